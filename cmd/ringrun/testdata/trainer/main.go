@@ -34,6 +34,7 @@ var (
 	pause = flag.Duration("pause", 5*time.Millisecond, "how long a step computes")
 	brake = flag.String("brake", "", "make no more than half of the steps while this `FILE` is there")
 	leave = flag.Bool("leave", false, "SIGTERM does what elastic makes of it, and does not end the program")
+	deaf  = flag.Bool("deaf", false, "ignore SIGTERM while training")
 	quiet = flag.Duration("silence", 20*time.Second, "how long a neighbour may be silent at least: nobody is lost because the machine is busy")
 )
 
@@ -70,6 +71,9 @@ func main() {
 }
 
 func train(ctx context.Context, g *elastic.Group) error {
+	if *deaf {
+		signal.Ignore(syscall.SIGTERM)
+	}
 	m := &model{make([]float32, 1000)}
 	g.SetState(m)
 	g.SetDigest([]byte(*kind), sameModel)
