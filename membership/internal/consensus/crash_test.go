@@ -3,6 +3,7 @@ package consensus
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -67,9 +68,23 @@ func tell(t *testing.T, story string, at int) (w *world, died bool) {
 		if tick == 300 {
 			w.fuse = 0 // the rest is to find an agreement
 		}
-		w.step()
+		if w.step(); w.fuse <= 0 && tick%10 == 0 && w.idle() {
+			break
+		}
 	}
 	return w, strings.Contains(strings.Join(log, "\n"), "dies")
+}
+
+// idle reports whether all agree and nothing more can happen: no message is on its way, and no peer
+// has anything to do but a witness, which asks for a later view as long as it lives.
+func (w *world) idle() bool {
+	busy := func(p *process) bool {
+		if p.a.self.Witness {
+			return p.out || p.a.wanted() || p.a.resend > 0 || p.a.vote.value != nil || p.a.proposer.proposal != nil
+		}
+		return !p.a.Settled()
+	}
+	return len(w.queue) == 0 && !slices.ContainsFunc(w.awake(), busy) && w.agreed()
 }
 
 // extinct reports whether nobody is left who could train.

@@ -1,7 +1,6 @@
 package consensus
 
 import (
-	"fmt"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -37,12 +36,12 @@ func TestBegins(t *testing.T) {
 		if comes[0] = 0; r.IntN(2) == 0 { // just when somebody has come
 			dies[0] = comes[1+r.IntN(size-1)] + 1 + r.IntN(10)
 		}
-		name := func(i int) string { return fmt.Sprint("p", i) }
+		names := []string{"p0", "p1", "p2", "p3", "p4", "p5"}
 		for range 3000 {
 			for i := range size {
-				switch p := w.peers[name(i)]; {
+				switch p := w.peers[names[i]]; {
 				case p == nil && comes[i] <= w.now:
-					p = w.add(peerOf(name(i)), i == 0, size)
+					p = w.add(peerOf(names[i]), i == 0, size)
 					p.a.joining.held = r.IntN(2) == 0 // it is ready some time later
 					w.flush(p)
 				case p != nil && p.a.joining.held && r.IntN(100) == 0:
@@ -53,7 +52,7 @@ func TestBegins(t *testing.T) {
 				}
 			}
 			w.step()
-			if p := w.peers[name(0)]; slices.Max(dies) == 0 && p.a.BeginsAlone() {
+			if p := w.peers[names[0]]; slices.Max(dies) == 0 && p.a.BeginsAlone() {
 				w.fail("the founder begins alone in %v", show(p.a.view))
 			}
 			if w.now%50 == 0 && w.now > max(slices.Max(comes), slices.Max(dies)) && w.agreed() {
@@ -75,7 +74,7 @@ func TestBegins(t *testing.T) {
 			w.fail("after the calm: %s", problem)
 		}
 		began++
-		if newest.Group != name(0) {
+		if newest.Group != names[0] {
 			inherited++
 		}
 		if slices.Max(dies) == 0 && len(newest.Peers) != size {

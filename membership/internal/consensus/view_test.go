@@ -144,40 +144,29 @@ func TestQuorumsMeet(t *testing.T) {
 
 func quorumsMeet(t *testing.T, v View) {
 	t.Helper()
-	{
-		n := len(v.Members())
-		all := 1 << n
-		pick := func(bits int) ids {
-			out := ids{}
-			for i, p := range v.Members() {
-				if bits>>i&1 == 1 {
-					out[p.ID] = true
-				}
+	members := v.Members()
+	pick := func(bits int) ids {
+		out := ids{}
+		for i, p := range members {
+			if bits>>i&1 == 1 {
+				out[p.ID] = true
 			}
-			return out
 		}
-		for dead1, have1 := range pairs(all) {
-			if !quorum(v, pick(dead1), pick(have1)) {
-				continue
-			}
-			for dead2, have2 := range pairs(all) {
-				if have1&have2 != 0 || !quorum(v, pick(dead2), pick(have2)) {
-					continue
-				}
-				if v.preferred() != "" || have1&^dead2 != 0 || have2&^dead1 != 0 {
-					t.Fatalf("of %v, %q preferred, %b decide with %b dead, and %b with %b dead", show(v), v.Prefer, have1, dead1, have2, dead2)
-				}
+		return out
+	}
+	type sets struct{ dead, have int } // a bit for each member
+	var quorums []sets
+	for dead := range 1 << len(members) {
+		for have := range 1 << len(members) {
+			if quorum(v, pick(dead), pick(have)) {
+				quorums = append(quorums, sets{dead, have})
 			}
 		}
 	}
-}
-
-// pairs yields all pairs of numbers below n.
-func pairs(n int) func(yield func(a, b int) bool) {
-	return func(yield func(a, b int) bool) {
-		for i := range n * n {
-			if !yield(i/n, i%n) {
-				return
+	for _, a := range quorums {
+		for _, b := range quorums {
+			if a.have&b.have == 0 && (v.preferred() != "" || a.have&^b.dead != 0 || b.have&^a.dead != 0) {
+				t.Fatalf("of %v, %q preferred, %b decide with %b dead, and %b with %b dead", show(v), v.Prefer, a.have, a.dead, b.have, b.dead)
 			}
 		}
 	}

@@ -16,7 +16,8 @@ type world struct {
 	rough  bool // the network loses or delays, or did
 	plant  plant
 	now    int
-	names  []string // in order of birth
+	names  []string   // in order of birth
+	all    []*process // likewise
 	peers  map[string]*process
 	queue  []packet
 	cut    map[way]bool
@@ -112,7 +113,7 @@ func (w *world) add(self Peer, found bool, expect int) *process {
 		a.proposer.quorum = w.plant.quorum
 	}
 	p := &process{name: name, a: a, probes: map[string]int{}, patience: 40}
-	w.names = append(w.names, name)
+	w.names, w.all = append(w.names, name), append(w.all, p)
 	w.peers[name] = p
 	return p
 }
@@ -147,11 +148,12 @@ func onlyOut(p Peer) bool { return strings.HasSuffix(p.ID, "~") }
 
 // beat lets those that can only dial outwards say to all others that they live.
 func (w *world) beat() {
-	for _, p := range w.awake() {
+	awake := w.awake()
+	for _, p := range awake {
 		if !onlyOut(Peer{ID: p.name}) {
 			continue
 		}
-		for _, q := range w.awake() {
+		for _, q := range awake {
 			l := way{p.name, q.name}
 			if q == p || onlyOut(Peer{ID: q.name}) || !w.reach(p.name, q.name) {
 				continue
@@ -183,9 +185,9 @@ func (w *world) silent(p *process, q string) bool {
 
 // awake returns the peers that run, in order of birth.
 func (w *world) awake() []*process {
-	var out []*process
-	for _, name := range w.names {
-		if p := w.peers[name]; !p.dead && !p.stopped {
+	out := make([]*process, 0, len(w.all))
+	for _, p := range w.all {
+		if !p.dead && !p.stopped {
 			out = append(out, p)
 		}
 	}
@@ -260,8 +262,8 @@ func (w *world) step() {
 	w.now++
 	w.beat()
 	w.deliver()
-	for _, name := range w.names {
-		if p := w.peers[name]; p.stopped {
+	for _, p := range w.all {
+		if p.stopped {
 			p.slept++
 		}
 	}
@@ -346,10 +348,10 @@ func (w *world) take(p *process, m Message) {
 
 // live is what a node does at a tick.
 func (w *world) live(p *process) {
-	var contacts []string
-	for _, name := range w.names {
-		if q := w.peers[name]; q != p && !q.dead && !q.out {
-			contacts = append(contacts, name)
+	contacts := p.a.joining.contacts[:0]
+	for _, q := range w.all {
+		if q != p && !q.dead && !q.out {
+			contacts = append(contacts, q.name)
 		}
 	}
 	p.a.SetContacts(contacts)
@@ -389,9 +391,8 @@ func (w *world) kill(p *process) { p.dead, p.stopped = true, false }
 // probe looks for proofs of death, which come late, but are true.
 func (w *world) probe(p *process) {
 	suspects := p.a.Suspects()
-	if v := p.a.view; len(v.Members()) > 1 && v.has(p.name) { // it holds on to the next one
-		next := v.Members()[(v.seat(p.name)+1)%len(v.Members())]
-		if w.peers[next.ID].dead {
+	if p.a.Has(p.name) { // it holds on to the next one
+		if next, ok := p.a.Next(); ok && w.peers[next.ID].dead {
 			suspects = append(suspects, next)
 		}
 	}
