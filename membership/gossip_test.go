@@ -326,7 +326,7 @@ func TestGossipCloseLeaksNothing(t *testing.T) {
 			w.Fatal(err)
 		}
 		defer silent.Close()
-		big := make([]byte, 1<<20)
+		big := make([]byte, 2*maxPieces) // only a stream carries it
 		for range 2 * maxQueued {
 			a.send(mute, big)
 			b.send(a.addr(), big)

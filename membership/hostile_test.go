@@ -102,6 +102,7 @@ func (w *world) duo(log *zap.Logger) (a, b *Node, v View) {
 // All that a peer has sent while it joined is sent again when it is dead, as it
 // was and with some bits changed. Nobody joins, and nobody cares.
 func TestReplayedJoin(t *testing.T) {
+	t.Parallel()
 	w := onMachine(t)
 	a, b, _ := w.duo(nil)
 	r := record(t, a.Addr())
@@ -149,6 +150,7 @@ func (r *recorder) replay(t *testing.T, to string) {
 // While thousands of connections say nothing and all kinds of strangers come and
 // go, the view stays, a peer gets in, and memory, goroutines and files are bounded.
 func TestHostileNetwork(t *testing.T) {
+	t.Parallel()
 	w := onMachine(t)
 	core, logs := observer.New(zap.WarnLevel)
 	began := time.Now()

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -23,7 +24,10 @@ type lab struct {
 	prefix string
 }
 
-// newLab skips the test where namespaces are not allowed.
+// labs counts the labs of this process, to keep their namespaces apart.
+var labs atomic.Int32
+
+// newLab makes the test parallel, or skips it where namespaces are not allowed.
 func newLab(t *testing.T) *lab {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -34,14 +38,32 @@ func newLab(t *testing.T) *lab {
 			t.Skip(err)
 		}
 	}
-	l := &lab{t, fmt.Sprintf("reach-%d-", os.Getpid())}
-	if out, err := exec.Command("ip", "netns", "add", l.prefix+"street").CombinedOutput(); err != nil {
-		t.Skipf("no network namespaces: %v: %s", err, out)
+	t.Parallel()
+	l := &lab{t, fmt.Sprintf("reach-%d-%d-", os.Getpid(), labs.Add(1))}
+	if err := l.namespace("street"); err != nil {
+		t.Skipf("no network namespaces: %v", err)
 	}
-	t.Cleanup(func() { exec.Command("ip", "netns", "del", l.prefix+"street").Run() })
-	l.in("street", "ip", "link", "add", "br0", "type", "bridge")
-	l.in("street", "ip", "link", "set", "br0", "up")
+	l.ip("street", "link add br0 up type bridge")
 	return l
+}
+
+// namespace makes a namespace, which ends with the test.
+func (l *lab) namespace(name string) error {
+	if out, err := exec.Command("ip", "netns", "add", l.prefix+name).CombinedOutput(); err != nil {
+		return fmt.Errorf("%w: %s", err, out)
+	}
+	l.t.Cleanup(func() { exec.Command("ip", "netns", "del", l.prefix+name).Run() })
+	return nil
+}
+
+// ip runs commands of ip in a namespace, all in one process.
+func (l *lab) ip(name string, commands ...string) {
+	l.t.Helper()
+	cmd := exec.Command("ip", "-netns", l.prefix+name, "-batch", "-")
+	cmd.Stdin = strings.NewReader(strings.Join(commands, "\n") + "\n")
+	if out, err := cmd.CombinedOutput(); err != nil {
+		l.t.Fatalf("in %s, ip %q: %v: %s", name, commands, err, out)
+	}
 }
 
 // in runs a command in a namespace.
@@ -53,25 +75,24 @@ func (l *lab) in(name string, args ...string) {
 	}
 }
 
-// add makes a namespace with an interface whose other end is in another one.
-func (l *lab) add(name, addr, other, there string) {
+// add makes a namespace with an interface whose other end, still down, is in another one. More
+// commands of ip may follow.
+func (l *lab) add(name, addr, other, there string, more ...string) {
 	l.t.Helper()
-	if out, err := exec.Command("ip", "netns", "add", l.prefix+name).CombinedOutput(); err != nil {
-		l.t.Fatalf("%v: %s", err, out)
+	if err := l.namespace(name); err != nil {
+		l.t.Fatal(err)
 	}
-	l.t.Cleanup(func() { exec.Command("ip", "netns", "del", l.prefix+name).Run() })
-	l.in(name, "ip", "link", "set", "lo", "up")
-	l.in(name, "ip", "link", "add", "eth0", "type", "veth", "peer", "name", there, "netns", l.prefix+other)
-	l.in(name, "ip", "addr", "add", addr, "dev", "eth0")
-	l.in(name, "ip", "link", "set", "eth0", "up")
-	l.in(other, "ip", "link", "set", there, "up")
+	l.ip(name, append([]string{
+		"link set lo up", "link add eth0 type veth peer name " + there + " netns " + l.prefix + other,
+		"addr add " + addr + "/24 dev eth0", "link set eth0 up",
+	}, more...)...)
 }
 
 // house gives a host a public address.
 func (l *lab) house(name, addr string) {
 	l.t.Helper()
-	l.add(name, addr+"/24", "street", name)
-	l.in("street", "ip", "link", "set", name, "master", "br0")
+	l.add(name, addr, "street", name)
+	l.ip("street", "link set "+name+" master br0 up")
 }
 
 // home hides a host behind a router with a public address.
@@ -79,21 +100,17 @@ func (l *lab) home(name, addr string) {
 	l.t.Helper()
 	router := name + "-router"
 	l.router(router, addr)
-	l.add(name, "192.168.1.2/24", router, "lan")
-	l.in(router, "ip", "addr", "add", "192.168.1.1/24", "dev", "lan")
-	l.in(name, "ip", "route", "add", "default", "via", "192.168.1.1")
+	l.add(name, "192.168.1.2", router, "lan", "route add default via 192.168.1.1")
+	l.ip(router, "link set lan up", "addr add 192.168.1.1/24 dev lan")
 }
 
 // share adds a host to the network of a home.
 func (l *lab) share(name, home, addr string) {
 	l.t.Helper()
 	router := home + "-router"
-	l.add(name, addr+"/24", router, name)
-	for _, c := range []string{"link add lan0 type bridge", "link set lan0 up", "link set lan master lan0", "link set " + name + " master lan0",
-		"addr del 192.168.1.1/24 dev lan", "addr add 192.168.1.1/24 dev lan0"} {
-		l.in(router, append([]string{"ip"}, strings.Fields(c)...)...)
-	}
-	l.in(name, "ip", "route", "add", "default", "via", "192.168.1.1")
+	l.add(name, addr, router, name, "route add default via 192.168.1.1")
+	l.ip(router, "link add lan0 up type bridge", "link set lan master lan0", "link set "+name+" master lan0 up",
+		"addr del 192.168.1.1/24 dev lan", "addr add 192.168.1.1/24 dev lan0")
 }
 
 // roam gives a host another network, with another address, behind another router.
@@ -101,13 +118,9 @@ func (l *lab) roam(name, addr string) {
 	l.t.Helper()
 	phone := name + "-phone"
 	l.router(phone, addr)
-	l.in(name, "ip", "link", "del", "eth0")
-	l.in(name, "ip", "link", "add", "wlan0", "type", "veth", "peer", "name", "lan", "netns", l.prefix+phone)
-	l.in(name, "ip", "addr", "add", "192.168.43.2/24", "dev", "wlan0")
-	l.in(name, "ip", "link", "set", "wlan0", "up")
-	l.in(phone, "ip", "link", "set", "lan", "up")
-	l.in(phone, "ip", "addr", "add", "192.168.43.1/24", "dev", "lan")
-	l.in(name, "ip", "route", "add", "default", "via", "192.168.43.1")
+	l.ip(name, "link del eth0", "link add wlan0 type veth peer name lan netns "+l.prefix+phone,
+		"addr add 192.168.43.2/24 dev wlan0", "link set wlan0 up", "route add default via 192.168.43.1")
+	l.ip(phone, "link set lan up", "addr add 192.168.43.1/24 dev lan")
 }
 
 // router makes a router that hides who is behind it.
@@ -241,7 +254,7 @@ func TestResident(t *testing.T) {
 	}()
 	go func() {
 		for s := bufio.NewScanner(os.Stdin); s.Scan(); {
-			for ctx.Err() == nil {
+			for sleep(ctx, redial) {
 				try, cancel := context.WithTimeout(ctx, time.Second)
 				c, via, err := n.Dial(try, s.Text(), "greet")
 				cancel()
@@ -280,6 +293,9 @@ func TestResident(t *testing.T) {
 	}
 }
 
+// redial is the pause between two attempts of a resident.
+const redial = 10 * time.Millisecond
+
 // greeted dials a member until it answers, or there is another view.
 func greeted(ctx context.Context, n *Node, peer string, epoch uint64) (said, via string) {
 	ctx, cancel := context.WithCancel(ctx)
@@ -288,7 +304,7 @@ func greeted(ctx context.Context, n *Node, peer string, epoch uint64) (said, via
 		n.Next(ctx, epoch)
 		cancel()
 	}()
-	for ctx.Err() == nil {
+	for ; ctx.Err() == nil; sleep(ctx, redial) {
 		try, done := context.WithTimeout(ctx, 5*time.Second)
 		c, via, err := n.Dial(try, peer, "greet")
 		done()

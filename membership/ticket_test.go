@@ -15,9 +15,9 @@ func TestTicket(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer tr.Shutdown()
-	addr := tr.listener.Addr().String()
+	addr, gone := tr.listener.Addr().String(), onMachine(t).gone()
 	in := func(d time.Duration) Ticket {
-		return NewTicket(secret, "run", []string{"127.0.0.1:1", addr}, time.Now().Add(d))
+		return NewTicket(secret, "run", []string{gone, addr}, time.Now().Add(d))
 	}
 
 	ticket, err := ParseTicket("“" + strings.Replace(in(time.Hour).String(), "a", "a\r\n> ", 1) + "”\n")
@@ -31,7 +31,7 @@ func TestTicket(t *testing.T) {
 	if err != nil || !bytes.Equal(got, secret) || from != addr {
 		t.Errorf("redeemed %x from %s, %v; want %x from %s", got, from, err, secret, addr)
 	}
-	if _, _, err := NewTicket(secret, "run", []string{"127.0.0.1:1"}, time.Now().Add(time.Hour)).Redeem(t.Context()); err == nil || !strings.Contains(err.Error(), "ask there for a new ticket") || !strings.Contains(err.Error(), "in the same network") || strings.Contains(err.Error(), "forward a port") {
+	if _, _, err := NewTicket(secret, "run", []string{gone}, time.Now().Add(time.Hour)).Redeem(t.Context()); err == nil || !strings.Contains(err.Error(), "ask there for a new ticket") || !strings.Contains(err.Error(), "in the same network") || strings.Contains(err.Error(), "forward a port") {
 		t.Errorf("a ticket whose peers have left, or from another network: %v", err)
 	}
 	if _, _, err := in(-time.Second).Redeem(t.Context()); err == nil || !strings.Contains(err.Error(), "the ticket has expired at") {

@@ -3,6 +3,7 @@ package membership
 import (
 	"context"
 	"errors"
+	"flag"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -17,6 +18,12 @@ const (
 	// ample is the time for what takes a moment on a machine that has time for us.
 	ample = time.Minute
 )
+
+// TestMain lets more tests run at a time than there are processors: the parallel ones mostly wait.
+func TestMain(m *testing.M) {
+	flag.Set("test.parallel", "8") // the command line is read later, and may say otherwise
+	m.Run()
+}
 
 // A world is where the nodes of a test live: this machine, or a network in memory, in virtual time.
 type world struct {
