@@ -195,8 +195,11 @@ func ours(stack string) bool {
 
 // goroutines returns the stacks of all goroutines but this one, by ID.
 func goroutines() map[string]string {
-	buf := make([]byte, 4<<20)
-	buf = buf[:runtime.Stack(buf, true)]
+	var buf []byte
+	for size := 32 << 10; len(buf) == cap(buf); size *= 4 {
+		buf = make([]byte, size)
+		buf = buf[:runtime.Stack(buf, true)]
+	}
 	found := map[string]string{}
 	for _, stack := range strings.Split(string(buf), "\n\n")[1:] {
 		id, _, _ := strings.Cut(strings.TrimPrefix(stack, "goroutine "), " ")

@@ -63,7 +63,7 @@ func (w *wire) peerWith(t *testing.T, cfg Config) *Transport {
 
 // Two peers that cannot reach each other meet at a TURN server.
 func TestRelay(t *testing.T) {
-	leakCheck(t)
+	t.Parallel()
 	servers := []webrtc.ICEServer{turnServer(t)}
 	w := newWire()
 	a := w.peerWith(t, Config{ID: "a", Servers: servers, RelayOnly: true, Loopback: true})
@@ -137,7 +137,7 @@ func TestParseServer(t *testing.T) {
 
 // Each server that does not work is named, with the reason, and left out from then on.
 func TestUselessServers(t *testing.T) {
-	leakCheck(t)
+	t.Parallel()
 	good := turnServer(t)
 	wrong := good
 	wrong.Credential = "guessed"

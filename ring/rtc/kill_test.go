@@ -54,49 +54,72 @@ func (p pipe) Receive(ctx context.Context) (string, []byte, error) {
 	}
 }
 
-func openRing(t *testing.T, self, other string, p pipe) *ring.Ring {
+func openRing(t *testing.T, self string, p pipe, silence time.Duration) (*ring.Ring, error) {
 	t.Helper()
 	tr, err := New(Config{ID: self, Signal: p, Loopback: true})
 	if err != nil {
 		t.Fatal(err)
 	}
+	tr.linger = 0 // nobody is left to deliver to
 	t.Cleanup(func() { tr.Close() })
-	r, err := ring.Open(testContext(t, patience), ring.Config{Self: self, Peers: []string{"a", "b"}, Epoch: 1, Transport: tr, Silence: 3 * time.Second})
-	if err != nil {
-		t.Fatal(err)
+	r, err := ring.Open(testContext(t, patience), ring.Config{Self: self, Peers: []string{"a", "b"}, Epoch: 1, Transport: tr, Silence: silence})
+	if err == nil {
+		t.Cleanup(func() { r.Close() })
 	}
-	t.Cleanup(func() { r.Close() })
-	return r
+	return r, err
 }
 
 // TestChild is the other process of TestKilled.
 func TestChild(t *testing.T) {
-	if os.Getenv(childEnv) == "" {
+	silence, err := time.ParseDuration(os.Getenv(childEnv))
+	if err != nil {
 		t.Skip("only run by TestKilled")
 	}
-	r := openRing(t, "b", "a", newPipe("a", os.Stdout, os.Stdin))
+	r, err := openRing(t, "b", newPipe("a", os.Stdout, os.Stdin), silence)
+	if err != nil {
+		t.Fatal(err)
+	}
 	if err := r.Lanes()[0].Send(ring.Header{}, []byte("ready")); err != nil {
 		t.Fatal(err)
 	}
 	<-r.Done()
 }
 
-// A process is killed: no fin, no DTLS alert. The heartbeats of the ring tell.
+// A process is killed: no fin, no DTLS alert. The heartbeats of the ring tell. On a busy machine a
+// short Silence may break the ring before that: then it is tried with a longer one.
 func TestKilled(t *testing.T) {
-	child, in, out := ringtest.StartChild(t, childEnv+"=1")
-	r := openRing(t, "a", "b", newPipe("b", in, out))
+	t.Parallel()
+	for silence := 400 * time.Millisecond; ; silence *= 4 {
+		err := killChild(t, silence)
+		if err == nil {
+			return
+		}
+		if silence > patience/4 {
+			t.Fatal(err)
+		}
+	}
+}
+
+// killChild returns an error if the ring breaks before the child is killed, or for another reason.
+func killChild(t *testing.T, silence time.Duration) error {
+	child, in, out := ringtest.StartChild(t, childEnv+"="+silence.String())
+	r, err := openRing(t, "a", newPipe("b", in, out), silence)
+	if err != nil {
+		return err
+	}
 	if _, err := r.Lanes()[0].Next(); err != nil {
-		t.Fatal(err)
+		return err
 	}
 	if err := child.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
 	select {
 	case <-r.Done():
-		if err := r.Err(); !strings.Contains(err.Error(), "b has been silent") {
-			t.Errorf("%v, want that b is silent", err)
-		}
 	case <-time.After(patience):
 		t.Fatal("nobody noticed")
 	}
+	if err := r.Err(); !strings.Contains(err.Error(), "b has been silent") {
+		return fmt.Errorf("%w, want that b is silent", err)
+	}
+	return nil
 }

@@ -3,9 +3,11 @@ package rtc
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"runtime"
 	"strings"
 	"sync"
@@ -13,6 +15,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/ring"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // wire is a signalling network in memory.
@@ -93,25 +96,37 @@ func (w *wire) peer(t testing.TB, id string) *Transport {
 	return tr
 }
 
-// leakCheck fails the test if goroutines that it starts outlive it for long.
+// TestMain looks for goroutines that the parallel tests have left behind.
+func TestMain(m *testing.M) {
+	before := runtime.NumGoroutine()
+	if m.Run() == 0 && flag.Lookup("test.fuzz").Value.String() == "" {
+		if err := awaitGoroutines(before); err != nil {
+			fmt.Println(err)
+			os.Exit(1)
+		}
+	}
+}
+
+// leakCheck fails a test that is not parallel if goroutines that it starts outlive it for long.
 // Call it before anything else.
 func leakCheck(t testing.TB) {
-	t.Helper()
 	before := runtime.NumGoroutine()
 	t.Cleanup(func() {
-		tick := time.NewTicker(20 * time.Millisecond)
-		defer tick.Stop()
-		deadline := time.After(patience)
-		for runtime.NumGoroutine() > before {
-			select {
-			case <-tick.C:
-			case <-deadline:
-				buf := make([]byte, 1<<20)
-				t.Errorf("%d goroutines, %d before:\n%s", runtime.NumGoroutine(), before, buf[:runtime.Stack(buf, true)])
-				return
-			}
+		if err := awaitGoroutines(before); err != nil {
+			t.Error(err)
 		}
 	})
+}
+
+// awaitGoroutines waits until there are at most so many.
+func awaitGoroutines(most int) error {
+	for late := time.Now().Add(patience); runtime.NumGoroutine() > most; time.Sleep(2 * time.Millisecond) {
+		if time.Now().After(late) {
+			buf := make([]byte, 1<<20)
+			return fmt.Errorf("%d goroutines, %d before:\n%s", runtime.NumGoroutine(), most, buf[:runtime.Stack(buf, true)])
+		}
+	}
+	return nil
 }
 
 func testContext(t testing.TB, d time.Duration) context.Context {
@@ -173,16 +188,12 @@ func recv(t testing.TB, l ring.Link) (ring.Header, []byte) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	body, err := io.ReadAll(readerFunc(l.Read))
+	body, err := io.ReadAll(l)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return h, body
 }
-
-type readerFunc func([]byte) (int, error)
-
-func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
 // How long it takes until an edge of four lanes is up, both ways at once, as
 // when a ring of two peers opens.
@@ -453,4 +464,16 @@ func TestBury(t *testing.T) {
 	}
 	send(t, ac, 1, nil)
 	recv(t, ca)
+}
+
+func TestTransport(t *testing.T) {
+	t.Parallel()
+	ringtest.TestTransport(t, func(t testing.TB, n int) []ring.Transport {
+		w := newWire()
+		var ts []ring.Transport
+		for i := range n {
+			ts = append(ts, w.peer(t, fmt.Sprintf("p%d", i)))
+		}
+		return ts
+	})
 }

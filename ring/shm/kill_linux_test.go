@@ -2,6 +2,7 @@ package shm
 
 import (
 	"bufio"
+	"context"
 	"fmt"
 	"io"
 	"os"
@@ -37,7 +38,10 @@ func TestChild(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := openRing(t, p1, silence)
+	r, err := openRing(t, p1, silence)
+	if err != nil {
+		t.Fatal(err)
+	}
 	body := make([]byte, r.FrameBytes())
 	for what == "sends" {
 		if err := r.Lanes()[0].Send(ring.Header{}, body); err != nil {
@@ -47,16 +51,17 @@ func TestChild(t *testing.T) {
 	<-r.Done()
 }
 
-func openRing(t *testing.T, tr *Transport, silence time.Duration) *ring.Ring {
+func openRing(t *testing.T, tr *Transport, silence time.Duration) (*ring.Ring, error) {
 	t.Helper()
-	r, err := ring.Open(t.Context(), ring.Config{
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	r, err := ring.Open(ctx, ring.Config{
 		Self: tr.cfg.ID, Peers: []string{"p0", "p1"}, Epoch: 1, Transport: tr, Silence: silence,
 	})
-	if err != nil {
-		t.Fatal(err)
+	if err == nil {
+		t.Cleanup(func() { r.Close() })
 	}
-	t.Cleanup(func() { r.Close() })
-	return r
+	return r, err
 }
 
 // TestDeath: a process is killed, or stopped, while it sleeps or sends. Its
@@ -65,55 +70,59 @@ func openRing(t *testing.T, tr *Transport, silence time.Duration) *ring.Ring {
 func TestDeath(t *testing.T) {
 	ringtest.CheckLeaks(t)
 	checkHoldings(t)
-	for _, tt := range []struct {
-		does    string
-		signal  syscall.Signal
-		silence time.Duration
-		why     string
-	}{
-		{"sleeps", syscall.SIGKILL, 10 * patience, "link to p1"},
-		{"sends", syscall.SIGKILL, 10 * patience, "link to p1"},
-		{"sleeps", syscall.SIGSTOP, 2 * time.Second, "silent"},
-		{"sends", syscall.SIGSTOP, 2 * time.Second, "silent"},
-	} {
-		t.Run(fmt.Sprintf("%s/%v", tt.does, tt.signal), func(t *testing.T) {
-			t.Parallel() // two of them wait for Silence
-			child, addr, tell := startChild(t, tt.does, tt.silence)
-			p0 := group(t, 1, func(_ int, cfg *Config) {
-				cfg.Resolve = func(string) (string, error) { return addr, nil }
-			})[0]
-			fmt.Fprintln(tell, p0.Addr())
-			r := openRing(t, p0, tt.silence)
-			frames := make(chan struct{}, 1000000)
-			go func() {
-				for {
-					if _, err := r.Lanes()[0].Next(); err != nil {
-						return
-					}
-					frames <- struct{}{}
-				}
-			}()
-			for range 100 {
-				if tt.does == "sends" {
-					<-frames
-				}
+	for _, does := range []string{"sleeps", "sends"} {
+		t.Run(does, func(t *testing.T) {
+			t.Parallel()
+			if err := signalChild(t, does, syscall.SIGKILL, 10*patience, "link to p1"); err != nil {
+				t.Error(err)
 			}
-			child.Process.Signal(tt.signal)
-			select {
-			case <-r.Done():
-			case <-time.After(patience):
-				t.Fatal("nobody noticed")
-			}
-			if err := r.Err(); !strings.Contains(err.Error(), tt.why) {
-				t.Errorf("%v does not mention %q", err, tt.why)
-			}
-			child.Process.Kill()
-			child.Wait()
-			if sockets, err := os.ReadFile("/proc/net/unix"); err != nil || strings.Contains(string(sockets), addr) {
-				t.Errorf("the socket of the dead process is still there, or nobody can tell: %v", err)
-			}
+			inTime(t, func(unit time.Duration) error {
+				return signalChild(t, does, syscall.SIGSTOP, 6*unit, "p1 has been silent")
+			})
 		})
 	}
+}
+
+// signalChild opens a ring with a child and sends that a signal. It returns an error unless the ring
+// breaks only then, and says why.
+func signalChild(t *testing.T, does string, signal syscall.Signal, silence time.Duration, why string) error {
+	child, addr, tell := startChild(t, does, silence)
+	p0 := group(t, 1, func(_ int, cfg *Config) {
+		cfg.Resolve = func(string) (string, error) { return addr, nil }
+	})[0]
+	fmt.Fprintln(tell, p0.Addr())
+	r, err := openRing(t, p0, silence)
+	if err != nil {
+		return err
+	}
+	for i := 0; does == "sends" && i < 100 && r.Err() == nil; i++ {
+		r.Lanes()[0].Next()
+	}
+	go func() {
+		for {
+			if _, err := r.Lanes()[0].Next(); err != nil {
+				return
+			}
+		}
+	}()
+	if err := r.Err(); err != nil {
+		return fmt.Errorf("before it was %v: %w", signal, err)
+	}
+	child.Process.Signal(signal)
+	select {
+	case <-r.Done():
+	case <-time.After(patience):
+		t.Fatalf("nobody noticed that it was %v", signal)
+	}
+	child.Process.Kill()
+	child.Wait()
+	if sockets, err := os.ReadFile("/proc/net/unix"); err != nil || strings.Contains(string(sockets), addr) {
+		t.Errorf("the socket of the dead process is still there, or nobody can tell: %v", err)
+	}
+	if err := r.Err(); !strings.Contains(err.Error(), why) {
+		return fmt.Errorf("%v: %w does not mention %q", signal, err, why)
+	}
+	return nil
 }
 
 // startChild starts the other process and returns its address.

@@ -206,7 +206,7 @@ func TestSleepers(t *testing.T) {
 	awaitSleep(t, dl, wordHungry)
 	const window = 100 * time.Millisecond
 	least := time.Minute
-	for range 5 { // others may burn something now and then, sleepers would always
+	for i := 0; i < 5 && least > window/10; i++ { // others may burn something now and then, sleepers would always
 		used := cpuTime(t)
 		<-time.After(window)
 		least = min(least, cpuTime(t)-used)
@@ -256,15 +256,20 @@ func cpuTime(t *testing.T) time.Duration {
 
 // TestDialSaysWhatWentWrong: nobody listens where p1 is said to be.
 func TestDialSaysWhatWentWrong(t *testing.T) {
+	gone := group(t, 1, nil)[0]
+	gone.Close()
 	p0 := group(t, 1, func(_ int, cfg *Config) {
-		cfg.Resolve = func(string) (string, error) { return "@ringrun-nobody", nil }
+		cfg.Resolve = func(string) (string, error) { return gone.Addr(), nil }
 	})[0]
-	err := dial(t, p0, 1, time.Second)
-	for _, want := range []string{"p1", "@ringrun-nobody", "refused", "deadline"} {
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%v does not mention %q", err, want)
+	inTime(t, func(unit time.Duration) error {
+		err := dial(t, p0, 1, unit)
+		for _, want := range []string{"p1", gone.Addr(), "refused", "deadline"} {
+			if err == nil || !strings.Contains(err.Error(), want) {
+				return fmt.Errorf("%v does not mention %q", err, want)
+			}
 		}
-	}
+		return nil
+	})
 }
 
 // TestLastWordsArrive: a peer sends, closes everything and is gone. Its

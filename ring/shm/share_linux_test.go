@@ -185,6 +185,8 @@ func TestShareManyPeers(t *testing.T) {
 // TestShareCulprit: one of many never comes, dies, hangs or lies when it has been let
 // in. All others learn in time which one.
 func TestShareCulprit(t *testing.T) {
+	ringtest.CheckLeaks(t)
+	checkHoldings(t)
 	const n, culprit = 23, 5 // it has some above and some below
 	for _, tt := range []struct {
 		name string
@@ -221,8 +223,7 @@ func TestShareCulprit(t *testing.T) {
 		}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			ringtest.CheckLeaks(t)
-			checkHoldings(t)
+			t.Parallel()
 			inTime(t, func(unit time.Duration) error { return shareWithout(t, n, culprit, unit, tt.does) })
 		})
 	}

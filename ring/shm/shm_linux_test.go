@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -40,20 +41,25 @@ func group(t testing.TB, n int, change func(i int, cfg *Config)) []*Transport {
 	return ts
 }
 
+// TestTransport holds rings of three sizes to the suite. The suites mostly wait, so they run side by
+// side, however few processors there are.
 func TestTransport(t *testing.T) {
+	ringtest.CheckLeaks(t)
+	checkHoldings(t)
+	var suites sync.WaitGroup
 	for _, ringBytes := range []int{0, minRing, 4 << 20} {
-		t.Run(fmt.Sprintf("ring=%d", ringBytes), func(t *testing.T) {
-			checkHoldings(t)
-			ringtest.TestTransport(t, func(t testing.TB, n int) []ring.Transport {
-				ringtest.CheckLeaks(t)
-				var ts []ring.Transport
-				for _, tr := range group(t, n, func(_ int, cfg *Config) { cfg.RingBytes = ringBytes }) {
-					ts = append(ts, tr)
-				}
-				return ts
+		suites.Go(func() {
+			t.Run(fmt.Sprintf("ring=%d", ringBytes), func(t *testing.T) {
+				ringtest.TestTransport(t, func(t testing.TB, n int) (ts []ring.Transport) {
+					for _, tr := range group(t, n, func(_ int, cfg *Config) { cfg.RingBytes = ringBytes }) {
+						ts = append(ts, tr)
+					}
+					return ts
+				})
 			})
 		})
 	}
+	suites.Wait()
 }
 
 // TestRefusal: a refusal is final, and says why.

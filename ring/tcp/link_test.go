@@ -53,26 +53,6 @@ func newTLS() *tls.Config {
 
 func always(_ int, cfg *Config) { cfg.TLS, cfg.Privacy = testTLS(), Always }
 
-// TestSealedTransport: encrypted links keep all promises, polled or not.
-func TestSealedTransport(t *testing.T) {
-	for name, plain := range map[string]bool{"polled": false, "plain": true} {
-		t.Run(name, func(t *testing.T) {
-			if plain && testing.Short() {
-				t.Skip("what Linux does not use takes some seconds")
-			}
-			ringtest.TestTransport(t, func(t testing.TB, n int) []ring.Transport {
-				ringtest.CheckLeaks(t)
-				var ts []ring.Transport
-				for _, tr := range group(t, n, always) {
-					tr.plain = plain
-					ts = append(ts, tr)
-				}
-				return ts
-			})
-		})
-	}
-}
-
 // TestPrivacy opens links between peers of different settings.
 func TestPrivacy(t *testing.T) {
 	ringtest.CheckLeaks(t)

@@ -34,21 +34,6 @@ func hidden(t testing.TB, n int, change func(i int, cfg *Config)) []*Transport {
 	})
 }
 
-func asRing(all []*Transport) (ts []ring.Transport) {
-	for _, tr := range all {
-		ts = append(ts, tr)
-	}
-	return ts
-}
-
-// TestOutwardTransport: a link opens whichever of its ends can dial the other.
-func TestOutwardTransport(t *testing.T) {
-	ringtest.TestTransport(t, func(t testing.TB, n int) []ring.Transport {
-		ringtest.CheckLeaks(t)
-		return asRing(hidden(t, n, nil))
-	})
-}
-
 // detouring opens transports that reach each other by relayed links alone.
 func detouring(t testing.TB, n int, change func(i int, cfg *Config)) []*Transport {
 	doors := map[string]string{}
@@ -71,13 +56,6 @@ func detouring(t testing.TB, n int, change func(i int, cfg *Config)) []*Transpor
 		tr.Serve(ln)
 	}
 	return ts
-}
-
-func TestDetourTransport(t *testing.T) {
-	ringtest.TestTransport(t, func(t testing.TB, n int) []ring.Transport {
-		ringtest.CheckLeaks(t)
-		return asRing(detouring(t, n, nil))
-	})
 }
 
 // join opens the link from one to the other, which is closed with the test.

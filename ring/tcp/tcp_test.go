@@ -2,6 +2,7 @@ package tcp
 
 import (
 	"fmt"
+	"sync"
 	"testing"
 
 	"github.com/ringrun/ringrun/ring"
@@ -37,27 +38,35 @@ func group(t testing.TB, n int, change func(i int, cfg *Config)) []*Transport {
 	return ts
 }
 
+// TestTransport holds links of every kind to the suite. The suites mostly wait, so they run side by
+// side, however few processors there are.
 func TestTransport(t *testing.T) {
-	ringtest.TestTransport(t, func(t testing.TB, n int) []ring.Transport {
-		ringtest.CheckLeaks(t)
-		var ts []ring.Transport
-		for _, tr := range group(t, n, nil) {
-			ts = append(ts, tr)
-		}
-		return ts
-	})
-}
-
-// TestPlainTransport does so for links that leave their connections to Go's
-// netpoller, as systems other than Linux have them.
-func TestPlainTransport(t *testing.T) {
-	ringtest.TestTransport(t, func(t testing.TB, n int) []ring.Transport {
-		ringtest.CheckLeaks(t)
-		var ts []ring.Transport
-		for _, tr := range group(t, n, nil) {
-			tr.plain = true
-			ts = append(ts, tr)
-		}
-		return ts
-	})
+	ringtest.CheckLeaks(t)
+	var suites sync.WaitGroup
+	for _, tt := range []struct {
+		name   string
+		open   func(testing.TB, int, func(int, *Config)) []*Transport
+		change func(int, *Config)
+		plain  bool // connections are left to Go's netpoller, as on other systems than Linux
+	}{
+		{"polled", group, nil, false},
+		{"plain", group, nil, true},
+		{"TLS", group, always, false},
+		{"plain TLS", group, always, true},
+		{"one end cannot be dialed", hidden, nil, false},
+		{"relayed", detouring, nil, false},
+	} {
+		suites.Go(func() {
+			t.Run(tt.name, func(t *testing.T) {
+				ringtest.TestTransport(t, func(t testing.TB, n int) (ts []ring.Transport) {
+					for _, tr := range tt.open(t, n, tt.change) {
+						tr.plain = tt.plain
+						ts = append(ts, tr)
+					}
+					return ts
+				})
+			})
+		})
+	}
+	suites.Wait()
 }
