@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/membership/internal/consensus"
-	"github.com/ringrun/ringrun/membership/internal/handshake"
+	"github.com/ringrun/ringrun/membership/internal/hello"
 	"github.com/ringrun/ringrun/membership/internal/relay"
 	"go.uber.org/zap"
 )
@@ -170,7 +170,7 @@ func (g *gossip) anybody(ctx context.Context, addrs []string) bool {
 	for i, addr := range addrs {
 		asked.Go(func() {
 			_, err := g.locate(ctx, addr)
-			maybe[i] = !errors.Is(err, syscall.ECONNREFUSED) && !errors.Is(err, relay.ErrNoRoute) && !errors.Is(err, errAlone) && !errors.As(err, new(*handshake.MismatchError))
+			maybe[i] = !errors.Is(err, syscall.ECONNREFUSED) && !errors.Is(err, relay.ErrNoRoute) && !errors.Is(err, errAlone) && !errors.As(err, new(*hello.MismatchError))
 		})
 	}
 	asked.Wait()

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/ringrun/ringrun/membership/internal/handshake"
+	"github.com/ringrun/ringrun/membership/internal/hello"
 )
 
 func TestDialects(t *testing.T) {
@@ -96,7 +96,7 @@ func TestJoinWait(t *testing.T) {
 	}{
 		{unknown, 0, 0, true}, {unknown, time.Minute, 10 * time.Minute, false}, {unknown, 11 * time.Minute, 10 * time.Minute, true},
 		{refused, time.Second, 0, false}, {refused, time.Minute, 0, true}, {refused, time.Minute, 10 * time.Minute, false},
-		{[]error{&handshake.MismatchError{Text: "another run"}}, 0, 10 * time.Minute, true},
+		{[]error{&hello.MismatchError{Text: "another run"}}, 0, 10 * time.Minute, true},
 	} {
 		if got := giveUp(tt.errs, tt.waited, tt.wait); got != tt.want {
 			t.Errorf("giveUp(%v, %v, %v) = %v", tt.errs, tt.waited, tt.wait, got)

@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/ringrun/ringrun/membership/internal/handshake"
+	"github.com/ringrun/ringrun/membership/internal/hello"
 	"github.com/ringrun/ringrun/membership/internal/relay"
 	"go.uber.org/zap"
 )
@@ -47,11 +47,11 @@ func ControlClient(secret []byte, run string) (*http.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := relay.NewClient(handshake.New(run, id, secret))
+	c := relay.NewClient(hello.New(run, id, secret))
 	dial := func(ctx context.Context, _, addr string) (net.Conn, error) {
 		ctx, cancel := context.WithTimeout(ctx, helloTimeout) // http dials on when the request has been given up
 		defer cancel()
-		conn, err := c.Dial(ctx, addr, handshake.Control)
+		conn, err := c.Dial(ctx, addr, hello.Control)
 		if err != nil {
 			return nil, err
 		}

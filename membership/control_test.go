@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/ringrun/ringrun/membership/internal/handshake"
+	"github.com/ringrun/ringrun/membership/internal/hello"
 	"github.com/ringrun/ringrun/membership/internal/relay"
 )
 
@@ -83,10 +83,10 @@ func TestControlOfTheMute(t *testing.T) {
 		}
 		closed <- err
 	}()
-	c := relay.NewClient(handshake.New("run", "a", randomBytes(minSecret)))
+	c := relay.NewClient(hello.New("run", "a", randomBytes(minSecret)))
 	for there, wait := false, 10*time.Millisecond; !there; wait *= 2 { // on a busy machine the time may be over before there is a connection
 		ctx, cancel := context.WithTimeout(t.Context(), wait)
-		if _, err := c.Dial(ctx, l.Addr().String(), handshake.Control); !errors.Is(err, context.DeadlineExceeded) {
+		if _, err := c.Dial(ctx, l.Addr().String(), hello.Control); !errors.Is(err, context.DeadlineExceeded) {
 			t.Fatalf("%v, want %v", err, context.DeadlineExceeded)
 		}
 		cancel()

@@ -12,7 +12,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 	"github.com/ringrun/ringrun/membership/internal/consensus"
-	"github.com/ringrun/ringrun/membership/internal/handshake"
+	"github.com/ringrun/ringrun/membership/internal/hello"
 	"go.uber.org/zap"
 )
 
@@ -86,8 +86,8 @@ func (g *gossip) config(cfg Config) *memberlist.Config {
 	c := memberlist.DefaultLANConfig()
 	c.Name = cfg.ID
 	c.Transport = g.port
-	c.SecretKey = handshake.DeriveKey(cfg.Secret, "gossip", cfg.Run) // 32 bytes: AES-256-GCM
-	c.Logger, _ = zap.NewStdLogAt(cfg.Logger, zap.DebugLevel)        // fails for no valid level
+	c.SecretKey = hello.DeriveKey(cfg.Secret, "gossip", cfg.Run) // 32 bytes: AES-256-GCM
+	c.Logger, _ = zap.NewStdLogAt(cfg.Logger, zap.DebugLevel)    // fails for no valid level
 	c.Delegate = delegate{g}
 	c.Events = events{g}
 	c.Conflict = events{g}

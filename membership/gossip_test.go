@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
-	"github.com/ringrun/ringrun/membership/internal/handshake"
+	"github.com/ringrun/ringrun/membership/internal/hello"
 	"github.com/ringrun/ringrun/membership/internal/relay"
 	"go.uber.org/zap"
 )
@@ -159,7 +159,7 @@ func TestGossipSendFails(t *testing.T) {
 		}
 		a.send(mute, []byte("x"))
 		a.leave(time.Second)
-		if _, _, err := a.port.relay.Dial(w.ctx, mute, handshake.Stream); !errors.Is(err, ErrClosed) {
+		if _, _, err := a.port.relay.Dial(w.ctx, mute, hello.Stream); !errors.Is(err, ErrClosed) {
 			w.Errorf("dial after close: %v, want ErrClosed", err)
 		}
 	})
@@ -345,7 +345,7 @@ func TestGossipCloseLeaksNothing(t *testing.T) {
 			w.Errorf("the probe that was cut short says %v", got)
 		}
 		synctest.Wait()
-		for _, ours := range []string{"membership.(*port)", "(*sendQueue)", "(*gossip)", "handshake.(*Identity)", "internal/relay."} {
+		for _, ours := range []string{"membership.(*port)", "(*sendQueue)", "(*gossip)", "hello.(*Identity)", "internal/relay."} {
 			if left := stacks(ours); len(left) > 0 {
 				w.Fatalf("left after close:\n%s", strings.Join(left, "\n\n"))
 			}

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/ringrun/ringrun/membership/internal/handshake"
+	"github.com/ringrun/ringrun/membership/internal/hello"
 	"github.com/ringrun/ringrun/membership/strangers/mob"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
@@ -157,8 +157,8 @@ func TestHostileNetwork(t *testing.T) {
 	a, b, v := w.duo(zap.New(core))
 	goroutines, files := runtime.NumGoroutine(), openFiles(t)
 	mob.HalfOpen(t, a.Addr(), *halfOpen)
-	stop := mob.Pester(t, a.Addr(), handshake.Magic)
-	mob.Pester(t, b.Addr(), handshake.Magic)
+	stop := mob.Pester(t, a.Addr(), magic)
+	mob.Pester(t, b.Addr(), magic)
 	w.stays(a, v, 500*time.Millisecond)
 	w.start(Config{ID: "c", JoinTimeout: ample}, a)
 	v = w.see(3, a)
@@ -198,7 +198,7 @@ func TestRefusalsAreNamed(t *testing.T) {
 		want string
 	}{
 		{greeting(5, 77, ""), "speaks version 5, not 4"},
-		{greeting(4, handshake.Stream, "\x05mnist\x01x"+strings.Repeat("?", 48)), `peer "x" of another run, "mnist", not "run"`},
+		{greeting(4, hello.Stream, "\x05mnist\x01x"+strings.Repeat("?", 48)), `peer "x" of another run, "mnist", not "run"`},
 	} {
 		core, logs := observer.New(zap.WarnLevel)
 		tr, err := listen(Config{ID: "a", Run: "run", Secret: []byte(testSecret), Logger: zap.New(core)}.withDefaults())

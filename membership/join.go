@@ -15,7 +15,8 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/membership/first"
-	"github.com/ringrun/ringrun/membership/internal/handshake"
+	"github.com/ringrun/ringrun/membership/handshake"
+	"github.com/ringrun/ringrun/membership/internal/hello"
 	"go.uber.org/zap"
 )
 
@@ -78,7 +79,7 @@ func (g *gossip) foundOrJoin(ctx context.Context, cfg Config) (founded bool, err
 		return false, nil
 	}
 	for i, err := range errs {
-		if m := (*handshake.MismatchError)(nil); errors.As(err, &m) && m.Ours {
+		if m := (*hello.MismatchError)(nil); errors.As(err, &m) && m.Ours {
 			return false, fmt.Errorf("membership: found or join %s: %w", addrs[i], err)
 		}
 		g.log.Info("gossip: no group there", zap.String("addr", addrs[i]), zap.Error(err))
@@ -106,12 +107,12 @@ func giveUp(errs []error, waited, wait time.Duration) bool {
 // lacksTime reports whether a member takes connections and does not come to answer, as where many
 // start on one machine. Without a launcher, which knows who is there, it may be another program.
 func (c Config) lacksTime(errs []error) bool {
-	return c.JoinFile != "" && slices.ContainsFunc(errs, func(err error) bool { return errors.Is(err, handshake.ErrMute) })
+	return c.JoinFile != "" && slices.ContainsFunc(errs, func(err error) bool { return errors.Is(err, hello.ErrMute) })
 }
 
 // final reports whether an error will be the same the next time.
 func final(err error) bool {
-	return errors.As(err, new(*handshake.StrangerError)) || errors.As(err, new(*handshake.MismatchError)) || unnamed(err)
+	return errors.Is(err, handshake.ErrStranger) || errors.As(err, new(*hello.MismatchError)) || unnamed(err)
 }
 
 // unnamed reports whether there is no such name.
@@ -216,14 +217,14 @@ func (g *gossip) isMember(ctx context.Context, at string) error {
 	case err != nil:
 		return err
 	case self.Is(w):
-		return &handshake.MismatchError{Text: "it is this peer itself"}
+		return &hello.MismatchError{Text: "it is this peer itself"}
 	case w.ID == self.ID:
-		return &handshake.MismatchError{Ours: true, Text: fmt.Sprintf(
+		return &hello.MismatchError{Ours: true, Text: fmt.Sprintf(
 			"it has the ID %q too: each start of a peer needs an ID of its own (RINGRUN_ID)", w.ID)}
 	case !w.Grouped:
 		return errAlone
 	case !sameHost && g.port.relay.Listens.Addr().IsLoopback():
-		return &handshake.MismatchError{Text: fmt.Sprintf(
+		return &hello.MismatchError{Text: fmt.Sprintf(
 			"it is on another host, which cannot reach this peer at %s: bind or advertise an address of this host's network", g.addr())}
 	}
 	return nil
@@ -261,8 +262,8 @@ func explain(err error) string {
 		return "no process listens there: is the address right, and that peer still running?"
 	case errors.As(err, &dns):
 		return fmt.Sprintf("the name %q cannot be resolved: %s", dns.Name, dns.Err)
-	case errors.Is(err, handshake.ErrMute):
-		return handshake.ErrMute.Error() + ": is that a ringrun peer's address and not another program's, and that peer not stopped?"
+	case errors.Is(err, hello.ErrMute):
+		return hello.ErrMute.Error() + ": is that a ringrun peer's address and not another program's, and that peer not stopped?"
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded):
 		return "no answer: is the host up, the port open in its firewall, and that peer not stopped?"
 	case hungUp(err):

@@ -15,7 +15,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/ringrun/ringrun/membership/internal/handshake"
+	"github.com/ringrun/ringrun/membership/internal/hello"
 )
 
 // joinFails returns the error of joining, and how long it took.
@@ -124,9 +124,12 @@ func (w *world) listenVersion() string {
 	})
 }
 
+// magic begins every message of the handshake at the gossip port.
+const magic = "RINGRUN"
+
 // greeting is how a peer of some version begins.
 func greeting(version, kind byte, body string) string {
-	return handshake.Magic + string([]byte{version, kind, 0, byte(len(body))}) + body
+	return magic + string([]byte{version, kind, 0, byte(len(body))}) + body
 }
 
 // Nobody listens, or somebody who says nothing: the user knows within 10 s.
@@ -297,7 +300,7 @@ func TestJoinThroughFile(t *testing.T) {
 
 // Who takes connections and does not answer is waited for if a launcher says that it is a member.
 func TestLacksTime(t *testing.T) {
-	mute, refused := fmt.Errorf("%w: late", handshake.ErrMute), error(syscall.ECONNREFUSED)
+	mute, refused := fmt.Errorf("%w: late", hello.ErrMute), error(syscall.ECONNREFUSED)
 	for _, tt := range []struct {
 		file string
 		errs []error

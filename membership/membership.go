@@ -19,7 +19,7 @@
 //	partition.go        what a peer does that cannot reach enough others; a witness helps
 //	gossip.go, join.go  how peers find each other, and messages their way
 //	port.go             the one port that a peer has
-//	internal/handshake  how each connection begins; ticket.go lends the secret
+//	internal/hello      how each connection begins; ticket.go lends the secret
 //	control.go          answers to launchers
 //	service.go          streams between members for the layer above
 //	config.go           settings, also those of other launchers

@@ -15,7 +15,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
-	"github.com/ringrun/ringrun/membership/internal/handshake"
+	"github.com/ringrun/ringrun/membership/handshake"
+	"github.com/ringrun/ringrun/membership/internal/hello"
 	"github.com/ringrun/ringrun/membership/internal/relay"
 	"github.com/ringrun/ringrun/membership/strangers"
 	"go.uber.org/zap"
@@ -53,7 +54,7 @@ type host interface {
 // connections is the proof of the peer's death.
 type port struct {
 	host
-	self     *handshake.Identity
+	self     *hello.Identity
 	log      *zap.Logger
 	listener net.Listener
 	socket   net.PacketConn
@@ -83,7 +84,7 @@ func listen(cfg Config) (*port, error) {
 		return nil, err
 	}
 	p := &port{
-		host: cfg.host, self: handshake.New(cfg.Run, cfg.ID, cfg.Secret), log: cfg.Logger, listener: l, socket: s,
+		host: cfg.host, self: hello.New(cfg.Run, cfg.ID, cfg.Secret), log: cfg.Logger, listener: l, socket: s,
 		packets: make(chan *memberlist.Packet), streams: make(chan net.Conn), slots: make(chan struct{}, maxStreams),
 	}
 	p.ctx, p.end = context.WithCancel(context.Background())
@@ -133,7 +134,7 @@ func (p *port) serve(c net.Conn, stranger *strangers.Stranger) {
 	defer s.Close()
 	c.SetDeadline(time.Now().Add(helloTimeout))
 	kind, id, err := p.self.Accept(c, p.grouped.Load())
-	stranger.Leave(blame(kind, err))
+	stranger.Leave(handshake.Blame(err))
 	if err != nil {
 		p.log.Debug("gossip: no hello", zap.Stringer("from", c.RemoteAddr()), zap.Error(err))
 		return
@@ -145,16 +146,16 @@ func (p *port) serve(c net.Conn, stranger *strangers.Stranger) {
 		return
 	}
 	switch kind {
-	case handshake.Hold:
+	case hello.Hold:
 		c.SetDeadline(time.Time{})
 		io.Copy(io.Discard, s) // until either end goes
-	case handshake.Control:
+	case hello.Control:
 		if l := p.listenerOf(control); l != nil {
 			l.take(s)
 		}
-	case handshake.Service:
+	case hello.Service:
 		p.serveService(s)
-	case handshake.Stream:
+	case hello.Stream:
 		select {
 		case p.streams <- s: // memberlist sets a deadline of its own
 			s.Wait()
@@ -163,14 +164,6 @@ func (p *port) serve(c net.Conn, stranger *strangers.Stranger) {
 	default:
 		p.relay.Serve(kind, s, id)
 	}
-}
-
-// blame says what is reported of a hello that has failed.
-func blame(kind byte, err error) string {
-	if refused, ok := errors.AsType[*handshake.RefusedError](err); ok {
-		return refused.Who
-	}
-	return strangers.Blame(err, kind != 0)
 }
 
 // receive reads packets until the socket is closed.
@@ -258,7 +251,7 @@ func (p *port) DialTimeout(addr string, timeout time.Duration) (net.Conn, error)
 func (p *port) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	s, w, err := p.relay.Dial(ctx, a.Addr, handshake.Stream)
+	s, w, err := p.relay.Dial(ctx, a.Addr, hello.Stream)
 	if err != nil {
 		return nil, err
 	}
@@ -275,7 +268,7 @@ type machine struct{}
 
 // Dial implements host.
 func (machine) Dial(ctx context.Context, addr string) (net.Conn, error) {
-	return handshake.DialTCP(ctx, addr)
+	return hello.DialTCP(ctx, addr)
 }
 
 // Listen implements host. With port 0 the free TCP port may be taken for UDP,

@@ -9,7 +9,8 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/ringrun/ringrun/membership/internal/handshake"
+	"github.com/ringrun/ringrun/membership/handshake"
+	"github.com/ringrun/ringrun/membership/internal/hello"
 	"github.com/ringrun/ringrun/membership/internal/relay"
 )
 
@@ -31,7 +32,7 @@ func (n *Node) Dial(ctx context.Context, peer, service string) (c net.Conn, via 
 	if !ok || peer == n.cfg.ID {
 		return nil, "", fmt.Errorf("membership: dial %s: it is in no view, and gossip does not know it", peer)
 	}
-	s, w, err := n.gossip.port.relay.Dial(ctx, addr, handshake.Service)
+	s, w, err := n.gossip.port.relay.Dial(ctx, addr, hello.Service)
 	if err != nil {
 		return nil, "", fmt.Errorf("membership: dial %s at %s: %w", peer, addr, err)
 	}
@@ -96,9 +97,8 @@ const (
 
 func requestService(ctx context.Context, s *relay.Stream, service string) error {
 	answer := make([]byte, 1)
-	err := handshake.Within(ctx, s, func() error {
-		ask := append([]byte{byte(len(service))}, service...)
-		if _, err := s.Write(append(append(ask, byte(len(s.Via))), s.Via...)); err != nil {
+	err := hello.Within(ctx, s, func() error {
+		if _, err := s.Write(handshake.AppendName(handshake.AppendName(nil, service), s.Via)); err != nil {
 			return err
 		}
 		_, err := io.ReadFull(s, answer)

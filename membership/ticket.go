@@ -20,7 +20,7 @@ import (
 	"unicode"
 
 	"github.com/ringrun/ringrun/membership/first"
-	"github.com/ringrun/ringrun/membership/internal/handshake"
+	"github.com/ringrun/ringrun/membership/internal/hello"
 )
 
 // A Ticket lets somebody join a run until it expires: it is worth the secret of
@@ -53,7 +53,7 @@ var ErrTicket = errors.New("membership: not a whole ticket: copy all of it, in q
 func NewTicket(secret []byte, run string, addrs []string, expires time.Time) Ticket {
 	t := Ticket{Run: run, Addrs: addrs, Until: expires.Unix(), Version: Version()}
 	t.Expires = time.Unix(t.Until, 0)
-	t.Key = handshake.TicketKey(secret, run, t.Until)
+	t.Key = hello.TicketKey(secret, run, t.Until)
 	return t
 }
 
@@ -132,7 +132,7 @@ type ticketError struct {
 func (e *ticketError) Unwrap() error { return e.why }
 
 func (e *ticketError) Error() string {
-	if m, ok := errors.AsType[*handshake.MismatchError](e.why); ok && m.Theirs {
+	if m, ok := errors.AsType[*hello.MismatchError](e.why); ok && m.Theirs {
 		return e.addr + ": another run is there now: ask for a new ticket (ringrun ticket)"
 	}
 	return e.addr + ": " + explain(e.why)
@@ -146,7 +146,7 @@ func (t Ticket) elsewhere(errs []error) []error {
 		if errors.As(err, new(*ticketError)) && !errors.Is(err, syscall.ECONNREFUSED) {
 			gone = false
 		}
-		if errors.As(err, new(*handshake.MismatchError)) {
+		if errors.As(err, new(*hello.MismatchError)) {
 			return errs
 		}
 	}
@@ -174,16 +174,16 @@ func (t Ticket) expired(where string) error {
 func (t Ticket) redeemAt(ctx context.Context, addr string) (secret []byte, err error) {
 	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
 	defer cancel()
-	c, err := handshake.DialTCP(ctx, addr)
+	c, err := hello.DialTCP(ctx, addr)
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
-	err = handshake.Within(ctx, c, func() (err error) {
-		secret, err = handshake.Redeem(c, t.Run, t.Key, t.Until)
+	err = hello.Within(ctx, c, func() (err error) {
+		secret, err = hello.Redeem(c, t.Run, t.Key, t.Until)
 		return err
 	})
-	if errors.Is(err, handshake.ErrExpired) {
+	if errors.Is(err, hello.ErrExpired) {
 		err = t.expired(" by the clock there")
 	}
 	return secret, err
@@ -204,7 +204,7 @@ func TLS(secret []byte, run, id string) (*tls.Config, error) {
 	if len(secret) < minSecret {
 		return nil, fmt.Errorf("membership: secret of %d bytes, at least %d are needed", len(secret), minSecret)
 	}
-	authority := ed25519.NewKeyFromSeed(handshake.DeriveKey(secret, "authority", run))
+	authority := ed25519.NewKeyFromSeed(hello.DeriveKey(secret, "authority", run))
 	root, err := certificate(certName+" "+run, nil, authority.Public(), authority)
 	if err != nil {
 		return nil, err

@@ -1,7 +1,5 @@
-// Package strangers bounds what those who have proved nothing yet can take of a
-// peer that listens: connections, and lines in its log. It also has what a handshake
-// needs: how a stranger proves that it is none ([Prove]), and what is said of one that
-// does not ([Blame], [Printable]).
+// Package strangers bounds what connections that have not authenticated yet can take of a peer that
+// listens: file descriptors, and lines in its log.
 package strangers
 
 import (

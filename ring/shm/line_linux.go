@@ -58,7 +58,7 @@ func (s *fdExchange) meet(ctx context.Context, rank int) (l *controlConn, err er
 		open = s.t.dial
 	}
 	e.Peer = s.peers[rank]
-	err = open(ctx, e, func(ctx context.Context, c *accept.Incoming) error {
+	err = open(ctx, e, func(ctx context.Context, c *accept.Conn) error {
 		err := accept.Agree(ctx, c, dials)
 		s.mu.Lock()
 		defer s.mu.Unlock()

@@ -1,6 +1,7 @@
 package shm
 
 import (
+	"bytes"
 	"errors"
 	"io"
 	"net"
@@ -98,7 +99,7 @@ func sendSegment(conn *net.UnixConn, kind byte, ringBytes int) (*segment, error)
 func receiveSegment(conn *net.UnixConn, kind byte) (*segment, error) {
 	head, fds, err := receiveHead(conn, 1)
 	if err == nil {
-		_, err = accept.ReadPayload(conn, head, kind, 0)
+		err = accept.Expect(io.MultiReader(bytes.NewReader(head[:]), conn), kind)
 	}
 	if err == nil && len(fds) != 1 {
 		err = accept.ErrStranger

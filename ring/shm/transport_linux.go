@@ -88,9 +88,9 @@ func (t *Transport) Dial(ctx context.Context, e ring.Edge) (ring.Link, error) {
 }
 
 // open makes a link where the two meet and swap segments, or gives up all of it.
-func (t *Transport) open(ctx context.Context, e ring.Edge, meet func(context.Context, ring.Edge, func(context.Context, *accept.Incoming) error) error,
+func (t *Transport) open(ctx context.Context, e ring.Edge, meet func(context.Context, ring.Edge, func(context.Context, *accept.Conn) error) error,
 	swap func(*net.UnixConn) (out, in *segment, err error)) (l ring.Link, err error) {
-	err = meet(ctx, e, func(ctx context.Context, c *accept.Incoming) error {
+	err = meet(ctx, e, func(ctx context.Context, c *accept.Conn) error {
 		conn := c.Conn.(*net.UnixConn)
 		var out, in *segment
 		err := accept.Within(ctx, conn, func() (err error) {
@@ -114,7 +114,7 @@ func (t *Transport) open(ctx context.Context, e ring.Edge, meet func(context.Con
 
 // dial connects to the peer of an edge and proves who we are, again and again
 // until meet succeeds with the connection, which then belongs to it.
-func (t *Transport) dial(ctx context.Context, e ring.Edge, meet func(context.Context, *accept.Incoming) error) error {
+func (t *Transport) dial(ctx context.Context, e ring.Edge, meet func(context.Context, *accept.Conn) error) error {
 	return t.listener.Dial(ctx, e, func(ctx context.Context) error {
 		addr, err := t.cfg.Resolve(e.Peer)
 		if err != nil {
@@ -123,9 +123,9 @@ func (t *Transport) dial(ctx context.Context, e ring.Edge, meet func(context.Con
 		if addr == "" {
 			return fmt.Errorf("shm: %s has no address", e.Peer)
 		}
-		knock, cancel := context.WithTimeout(ctx, accept.ConnectTime)
+		short, cancel := context.WithTimeout(ctx, accept.ConnectTime)
 		defer cancel()
-		conn, err := t.listener.Connect(knock, "unix", addr, e)
+		conn, err := t.listener.Connect(short, "unix", addr, e, false)
 		if err != nil {
 			return err
 		}

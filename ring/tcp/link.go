@@ -218,7 +218,7 @@ type tlsSealer struct {
 var errUnbound = errors.New("the TLS at the other end is that of another connection")
 
 // newTlsSealer greets the other end. The caller sees to it that it ends.
-func newTlsSealer(ctx context.Context, v *accept.Incoming, cfg *tls.Config, dialed bool) (*tlsSealer, error) {
+func newTlsSealer(ctx context.Context, v *accept.Conn, cfg *tls.Config, dialed bool) (*tlsSealer, error) {
 	cfg = cfg.Clone()
 	cfg.MinVersion = tls.VersionTLS13
 	cfg.NextProtos = []string{v.Name}

@@ -29,7 +29,7 @@ func (e *end) RTT() time.Duration { return e.path.rtt }
 
 // An arrival is a connection at whose other end is the peer.
 type arrival struct {
-	*accept.Incoming
+	*accept.Conn
 	dialed bool // by this end
 	path   Path
 }
@@ -47,20 +47,15 @@ var errNoWay = errors.New("the peer has no address, and has not called")
 // A way leads to a peer, or does not.
 type way = func(context.Context) (arrival, error)
 
-// first returns the first connection at whose other end is the peer: one to any of its
+// reach returns the first connection at whose other end is the peer: one to any of its
 // addresses, a detour if they take long or fail, or one that the peer has opened because
 // nobody gets in there.
-func (t *Transport) first(ctx context.Context, addrs []string, e ring.Edge) (arrival, error) {
-	ctx, cancel := context.WithTimeout(ctx, accept.ConnectTime)
-	defer cancel()
+func (t *Transport) reach(ctx context.Context, addrs []string, e ring.Edge) (arrival, error) {
 	others, ended := context.WithCancel(ctx) // all ways but that of a peer that calls back
 	tried := make(chan struct{})
 	outward := []way{func(ctx context.Context) (arrival, error) {
 		defer close(tried)
-		return firstOf(ctx, toEach(addrs, func(ctx context.Context, addr string) (arrival, error) {
-			v, err := t.listener.Connect(ctx, "tcp", addr, e)
-			return arrival{v, true, Path{Addr: addr}}, err
-		})...)
+		return t.connect(ctx, addrs, e, false)
 	}}
 	if t.cfg.Detour != nil {
 		outward = append(outward, func(ctx context.Context) (arrival, error) {
@@ -80,12 +75,16 @@ func (t *Transport) first(ctx context.Context, addrs []string, e ring.Edge) (arr
 	})
 }
 
-// toEach returns a way to each address.
-func toEach(addrs []string, dial func(ctx context.Context, addr string) (arrival, error)) (all []way) {
+// connect dials all addresses of the peer at once.
+func (t *Transport) connect(ctx context.Context, addrs []string, e ring.Edge, back bool) (arrival, error) {
+	var all []way
 	for _, addr := range addrs {
-		all = append(all, func(ctx context.Context) (arrival, error) { return dial(ctx, addr) })
+		all = append(all, func(ctx context.Context) (arrival, error) {
+			c, err := t.listener.Connect(ctx, "tcp", addr, e, back)
+			return arrival{c, true, Path{Addr: addr, Back: back}}, err
+		})
 	}
-	return all
+	return firstOf(ctx, all...)
 }
 
 // firstOf tries all ways at once. When none leads to the peer, a refusal says more than any
@@ -93,7 +92,7 @@ func toEach(addrs []string, dial func(ctx context.Context, addr string) (arrival
 func firstOf(ctx context.Context, ways ...way) (arrival, error) {
 	race := first.Race[arrival]{Drop: func(a arrival) { a.Close() }}
 	a, errs := race.Run(ctx, ways...)
-	if a.Incoming != nil {
+	if errs == nil {
 		return a, nil
 	}
 	why := errNoWay
@@ -142,37 +141,8 @@ func (t *Transport) detour(ctx context.Context, e ring.Edge) (arrival, error) {
 		conn = detoured{conn}
 	}
 	addr := conn.RemoteAddr().String()
-	v, err := t.listener.Introduce(ctx, conn, addr, e)
+	v, err := t.listener.Introduce(ctx, conn, addr, e, false)
 	return arrival{v, true, Path{Addr: addr, Detour: true, Via: via, Back: back}}, err
-}
-
-// callBack dials the peer whose link this end accepts.
-func (t *Transport) callBack(ctx context.Context, e ring.Edge) (link ring.Link, err error) {
-	err = t.listener.Dial(ctx, e, func(ctx context.Context) error {
-		addrs, err := t.cfg.Resolve(e.Peer)
-		if err != nil {
-			return err
-		}
-		a, err := t.knockBack(ctx, addrs, e)
-		if err != nil {
-			return err
-		}
-		link, err = t.complete(ctx, a, e)
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	return link, nil
-}
-
-func (t *Transport) knockBack(ctx context.Context, addrs []string, e ring.Edge) (arrival, error) {
-	ctx, cancel := context.WithTimeout(ctx, accept.ConnectTime)
-	defer cancel()
-	return firstOf(ctx, toEach(addrs, func(ctx context.Context, addr string) (arrival, error) {
-		v, err := t.listener.ConnectBack(ctx, "tcp", addr, e)
-		return arrival{v, true, Path{Addr: addr, Back: true}}, err
-	})...)
 }
 
 // relayedLinks accepts connections of which this end does not know where they come from.

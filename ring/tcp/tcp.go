@@ -99,59 +99,61 @@ var past = time.Unix(1, 0)
 
 // Accept implements ring.Transport.
 func (t *Transport) Accept(ctx context.Context, e ring.Edge) (link ring.Link, err error) {
-	if t.outwards(t.cfg.ID) { // the other end chooses between what gets in and what goes out
+	if t.outwards(t.cfg.ID) { // both ways are offered, and the other end chooses
 		return ring.FirstOf(ctx, e, t.acceptInward, t.callBack)
 	}
 	return t.acceptInward(ctx, e)
 }
 
+// acceptInward waits for the peer to dial.
 func (t *Transport) acceptInward(ctx context.Context, e ring.Edge) (link ring.Link, err error) {
-	err = t.listener.Accept(ctx, e, func(ctx context.Context, v *accept.Incoming) error {
-		link, err = t.complete(ctx, arrival{Incoming: v, path: pathOf(v.Conn)}, e)
+	err = t.listener.Accept(ctx, e, func(ctx context.Context, c *accept.Conn) (err error) {
+		link, err = t.complete(ctx, arrival{Conn: c, path: pathOf(c.Conn)}, e)
 		return err
 	})
-	if err != nil {
-		return nil, err
-	}
-	return link, nil
+	return link, err
+}
+
+// callBack dials the peer whose link this end accepts.
+func (t *Transport) callBack(ctx context.Context, e ring.Edge) (ring.Link, error) {
+	return t.dial(ctx, e, func(ctx context.Context, addrs []string, e ring.Edge) (arrival, error) {
+		return t.connect(ctx, addrs, e, true)
+	})
 }
 
 // Dial implements ring.Transport. It tries again until ctx ends; only a refusal
 // is final, and errors.As finds it as a *RefusedError.
 func (t *Transport) Dial(ctx context.Context, e ring.Edge) (link ring.Link, err error) {
-	err = t.listener.Dial(ctx, e, func(ctx context.Context) error {
-		link, err = t.attempt(ctx, e)
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	return link, nil
+	return t.dial(ctx, e, t.reach)
 }
 
-// attempt tries all ways to the peer, and makes a link of the first on which it
-// answers as it should.
-func (t *Transport) attempt(ctx context.Context, e ring.Edge) (ring.Link, error) {
-	addrs, err := t.cfg.Resolve(e.Peer)
-	if err != nil {
-		return nil, fmt.Errorf("tcp: resolve %s: %w", e.Peer, err)
-	}
-	a, err := t.first(ctx, addrs, e)
-	if err != nil {
-		return nil, err
-	}
-	link, err := t.complete(ctx, a, e)
-	if err != nil {
-		return nil, t.listener.Explain(err, a.RemoteAddr().String())
-	}
-	return link, nil
+// dial lets reach try the addresses of the peer, again and again, and makes a link of the first
+// connection on which the peer answers as it should.
+func (t *Transport) dial(ctx context.Context, e ring.Edge, reach func(context.Context, []string, ring.Edge) (arrival, error)) (link ring.Link, err error) {
+	err = t.listener.Dial(ctx, e, func(ctx context.Context) error {
+		addrs, err := t.cfg.Resolve(e.Peer)
+		if err != nil {
+			return fmt.Errorf("tcp: resolve %s: %w", e.Peer, err)
+		}
+		short, cancel := context.WithTimeout(ctx, accept.ConnectTime)
+		defer cancel()
+		a, err := reach(short, addrs, e)
+		if err != nil {
+			return err
+		}
+		if link, err = t.complete(ctx, a, e); err != nil {
+			return t.listener.Explain(err, a.RemoteAddr().String())
+		}
+		return nil
+	})
+	return link, err
 }
 
 // complete makes a link of a connection when both ends have said that they are
 // there.
 func (t *Transport) complete(ctx context.Context, a arrival, e ring.Edge) (ring.Link, error) {
 	var s *tlsSealer
-	v := a.Incoming
+	v := a.Conn
 	err := accept.Agree(ctx, v, a.dialed)
 	if err == nil && v.Encrypted {
 		err = accept.Within(ctx, v, func() (err error) {

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ringrun/ringrun/membership/internal/handshake"
+	"github.com/ringrun/ringrun/membership/internal/hello"
 	"go.uber.org/zap"
 )
 
@@ -91,7 +91,7 @@ func (l *locator) back(ctx context.Context, id string, listens, comes netip.Addr
 	if comes != listens {
 		why += fmt.Sprintf(", nor at %s", comes)
 	}
-	s, _, err := l.net.dialFirst(tcp, routes, handshake.Probe)
+	s, _, err := l.net.dialFirst(tcp, routes, hello.Probe)
 	if err != nil {
 		return reached, why
 	}

@@ -14,7 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/ringrun/ringrun/membership/internal/handshake"
+	"github.com/ringrun/ringrun/membership/internal/hello"
 )
 
 func TestConclude(t *testing.T) {
@@ -102,22 +102,22 @@ func TestRelayIsFull(t *testing.T) {
 		a, b, c := g.join("a", "203.0.113.1", ""), g.join("b", "192.168.1.2", "203.0.113.11"), g.join("c", "192.168.1.2", "203.0.113.12")
 		var all []*Stream
 		for range MaxRelayed {
-			s, _, err := b.Dial(g.Context(), c.Addr().String(), handshake.Hold)
+			s, _, err := b.Dial(g.Context(), c.Addr().String(), hello.Hold)
 			if err != nil {
 				g.Fatalf("stream %d of %d: %v", len(all), MaxRelayed, err)
 			}
 			all = append(all, s)
 		}
-		if _, _, err := b.Dial(g.Context(), c.Addr().String(), handshake.Hold); err == nil || !strings.Contains(err.Error(), "as many streams as it may") {
+		if _, _, err := b.Dial(g.Context(), c.Addr().String(), hello.Hold); err == nil || !strings.Contains(err.Error(), "as many streams as it may") {
 			g.Errorf("one too many: %v", err)
 		}
 		all[0].Close()
 		time.Sleep(2 * lastWords)
-		if _, _, err := b.Dial(g.Context(), c.Addr().String(), handshake.Hold); err != nil {
+		if _, _, err := b.Dial(g.Context(), c.Addr().String(), hello.Hold); err != nil {
 			g.Errorf("there is room again: %v", err)
 		}
 		a.end()
-		if _, _, err := b.Dial(g.Context(), c.Addr().String(), handshake.Hold); err == nil {
+		if _, _, err := b.Dial(g.Context(), c.Addr().String(), hello.Hold); err == nil {
 			g.Error("a stream through nobody")
 		}
 	})
@@ -127,20 +127,20 @@ func TestRelayIsFull(t *testing.T) {
 func TestClient(t *testing.T) {
 	inMemory(t, func(g *group) {
 		a, b := g.join("a", "203.0.113.1", ""), g.join("b", "192.168.1.2", "203.0.113.11")
-		c := NewClient(handshake.New("run", "control", []byte("sixteen bytes or more")))
+		c := NewClient(hello.New("run", "control", []byte("sixteen bytes or more")))
 		c.dial = g.net.Host("203.0.113.9", "").Dial
-		if _, err := c.Dial(g.Context(), b.Addr().String(), handshake.Control); err == nil {
+		if _, err := c.Dial(g.Context(), b.Addr().String(), hello.Control); err == nil {
 			g.Error("reached before anybody has answered")
 		}
 		for _, p := range []*peer{a, b} {
-			s, err := c.Dial(g.Context(), p.Addr().String(), handshake.Stream)
+			s, err := c.Dial(g.Context(), p.Addr().String(), hello.Stream)
 			if err != nil {
 				g.Fatalf("%s: %v", p.id, err)
 			}
 			s.Close()
 		}
 		b.end()
-		if _, err := c.Dial(g.Context(), b.Addr().String(), handshake.Control); !errors.Is(err, ErrNoRoute) || !strings.Contains(err.Error(), "has ended") {
+		if _, err := c.Dial(g.Context(), b.Addr().String(), hello.Control); !errors.Is(err, ErrNoRoute) || !strings.Contains(err.Error(), "has ended") {
 			g.Errorf("after b has ended: %v", err)
 		}
 	})
@@ -149,7 +149,7 @@ func TestClient(t *testing.T) {
 // A Client knows a member whose host is gone. It hears soon that a peer cannot be reached.
 func TestClientWithoutMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := NewClient(handshake.New("run", "control", []byte("sixteen bytes or more")))
+		c := NewClient(hello.New("run", "control", []byte("sixteen bytes or more")))
 		c.dial = func(ctx context.Context, addr string) (net.Conn, error) {
 			<-ctx.Done()
 			return nil, ctx.Err()
@@ -157,7 +157,7 @@ func TestClientWithoutMembers(t *testing.T) {
 		c.know("203.0.113.1:7946")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
-		if _, err := c.Dial(ctx, netip.AddrPortFrom(VirtualAddr("b"), 7946).String(), handshake.Control); err == nil || ctx.Err() != nil {
+		if _, err := c.Dial(ctx, netip.AddrPortFrom(VirtualAddr("b"), 7946).String(), hello.Control); err == nil || ctx.Err() != nil {
 			t.Errorf("%v, want an error long before the hour is over", err)
 		}
 	})
@@ -203,7 +203,7 @@ func TestReachedNoMore(t *testing.T) {
 		time.Sleep(2 * lookIdle)
 		b.kept.to("c").close()
 		for _, from := range []*peer{a, b} {
-			s, w, err := from.Dial(g.Context(), c.Addr().String(), handshake.Stream)
+			s, w, err := from.Dial(g.Context(), c.Addr().String(), hello.Stream)
 			if err != nil || w.ID != "c" {
 				g.Fatalf("%s reaches %q, %v; want c", from.id, w.ID, err)
 			}

@@ -9,12 +9,12 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/ringrun/ringrun/membership/internal/handshake"
+	"github.com/ringrun/ringrun/membership/internal/hello"
 )
 
 // A Client dials peers for somebody who is none: a launcher, say.
 type Client struct {
-	self *handshake.Identity
+	self *hello.Identity
 	dial func(ctx context.Context, addr string) (net.Conn, error)
 
 	mu      sync.Mutex // guards members
@@ -22,7 +22,7 @@ type Client struct {
 }
 
 // NewClient returns a Client that greets peers by some name.
-func NewClient(self *handshake.Identity) *Client { return &Client{self: self, dial: handshake.DialTCP} }
+func NewClient(self *hello.Identity) *Client { return &Client{self: self, dial: hello.DialTCP} }
 
 // maxMembers is how many members a Client asks for a peer that it cannot dial.
 const maxMembers = 3
@@ -83,7 +83,7 @@ func (c *Client) routes(to netip.AddrPort) (all []route) {
 	defer c.mu.Unlock()
 	for _, member := range c.members {
 		all = append(all, route{proof: true, open: func(ctx context.Context) (net.Conn, error) {
-			m, err := c.direct(member, false).greet(ctx, c.self, handshake.Relay)
+			m, err := c.direct(member, false).greet(ctx, c.self, hello.Relay)
 			if err != nil {
 				return nil, err
 			}

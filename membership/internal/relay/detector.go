@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/membership/internal/consensus"
-	"github.com/ringrun/ringrun/membership/internal/handshake"
+	"github.com/ringrun/ringrun/membership/internal/hello"
 )
 
 // A Verdict is what a probe has found out about a peer.
@@ -132,7 +132,7 @@ func (d *detector) Watch(ctx context.Context, id, addr string) Verdict {
 // hold keeps a stream to a peer open and returns when it is lost, or ctx ends. It returns false,
 // at once, if there is no getting through, or somebody else answers there.
 func (d *detector) hold(ctx context.Context, id, addr string) bool {
-	s, w, err := d.net.Dial(ctx, addr, handshake.Hold)
+	s, w, err := d.net.Dial(ctx, addr, hello.Hold)
 	if err != nil {
 		return false
 	}
@@ -233,7 +233,7 @@ func (d *detector) giveUp(ctx context.Context, id, addr string) bool {
 
 // askSilence asks a member how long a peer was silent. A member may be dead itself.
 func (d *detector) askSilence(ctx context.Context, member string, at, about netip.AddrPort) (s silence, dead bool, err error) {
-	c, w, err := d.net.dialFirst(ctx, d.net.directly(member, at), handshake.Relay)
+	c, w, err := d.net.dialFirst(ctx, d.net.directly(member, at), hello.Relay)
 	if errors.Is(err, syscall.ECONNREFUSED) {
 		return silence{}, true, nil
 	}

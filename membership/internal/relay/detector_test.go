@@ -11,7 +11,7 @@ import (
 	"unsafe"
 
 	"github.com/ringrun/ringrun/membership/internal/consensus"
-	"github.com/ringrun/ringrun/membership/internal/handshake"
+	"github.com/ringrun/ringrun/membership/internal/hello"
 )
 
 // A probe calls dead only what is proven to be.
@@ -21,7 +21,7 @@ func TestProbe(t *testing.T) {
 		gone.end()
 		time.Sleep(2 * consensus.InTime)
 		foreign := func(run, secret string) string {
-			p := g.start("b", "203.0.113."+secret[:1], "", func(cfg *Config) { cfg.Self = handshake.New(run, "b", []byte(secret)) })
+			p := g.start("b", "203.0.113."+secret[:1], "", func(cfg *Config) { cfg.Self = hello.New(run, "b", []byte(secret)) })
 			return p.Listens.String()
 		}
 		for _, tt := range []struct {
@@ -143,7 +143,7 @@ func TestCalledPeerIsNotProven(t *testing.T) {
 			from.routes.mu.Lock()
 			clear(from.routes.proven)
 			from.routes.mu.Unlock()
-			s, _, err := from.dialFirst(g.Context(), from.ways(to.Addr().String())[:1], handshake.Stream)
+			s, _, err := from.dialFirst(g.Context(), from.ways(to.Addr().String())[:1], hello.Stream)
 			if err != nil {
 				g.Fatal(err)
 			}

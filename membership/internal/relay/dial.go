@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/membership/first"
-	"github.com/ringrun/ringrun/membership/internal/handshake"
+	"github.com/ringrun/ringrun/membership/internal/hello"
 )
 
 const (
@@ -33,7 +33,7 @@ var (
 
 // Dial opens a stream of some kind, whatever route there is to the peer at an address. A port at
 // which nobody listens gives an error that wraps syscall.ECONNREFUSED.
-func (n *Network) Dial(ctx context.Context, addr string, kind byte) (s *Stream, w handshake.Welcome, err error) {
+func (n *Network) Dial(ctx context.Context, addr string, kind byte) (s *Stream, w hello.Welcome, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(n.ctx, cancel)()
@@ -55,17 +55,17 @@ func (n *Network) Dial(ctx context.Context, addr string, kind byte) (s *Stream, 
 }
 
 // Ask learns who listens at an address, and whether that is on this host.
-func (n *Network) Ask(ctx context.Context, addr string) (w handshake.Welcome, sameHost bool, err error) {
-	s, w, err := n.Dial(ctx, addr, handshake.Probe)
+func (n *Network) Ask(ctx context.Context, addr string) (w hello.Welcome, sameHost bool, err error) {
+	s, w, err := n.Dial(ctx, addr, hello.Probe)
 	if err != nil {
-		return handshake.Welcome{}, false, err
+		return hello.Welcome{}, false, err
 	}
 	defer s.Close()
 	return w, AddrPort(s.LocalAddr()).Addr() == AddrPort(s.RemoteAddr()).Addr(), nil
 }
 
 // dialFirst opens a stream by the first route that leads to a peer.
-func (n *Network) dialFirst(ctx context.Context, routes []route, kind byte) (*Stream, handshake.Welcome, error) {
+func (n *Network) dialFirst(ctx context.Context, routes []route, kind byte) (*Stream, hello.Welcome, error) {
 	m, err := tryRoutes(ctx, routes, func(ctx context.Context, by route) (greeted, error) {
 		if by.at != "" && !n.reaches(by.at) {
 			<-ctx.Done()
@@ -87,7 +87,7 @@ func (n *Network) dialFirst(ctx context.Context, routes []route, kind byte) (*St
 		return m, nil
 	})
 	if err != nil {
-		return nil, handshake.Welcome{}, err
+		return nil, hello.Welcome{}, err
 	}
 	return m.Conn.(*Stream), m.Welcome, nil
 }
@@ -111,13 +111,13 @@ type route struct {
 // greeted is a peer that has answered, and the connection to it.
 type greeted struct {
 	net.Conn
-	handshake.Welcome
+	hello.Welcome
 }
 
 // greet goes a route to a peer and says hello.
-func (by route) greet(ctx context.Context, self *handshake.Identity, kind byte) (m greeted, err error) {
+func (by route) greet(ctx context.Context, self *hello.Identity, kind byte) (m greeted, err error) {
 	if m.Conn, err = by.open(ctx); err == nil {
-		err = handshake.Within(ctx, m.Conn, func() (err error) {
+		err = hello.Within(ctx, m.Conn, func() (err error) {
 			m.Welcome, err = self.Dial(m.Conn, kind)
 			return err
 		})

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ringrun/ringrun/membership/internal/handshake"
+	"github.com/ringrun/ringrun/membership/internal/hello"
 	"go.uber.org/zap"
 )
 
@@ -43,7 +43,7 @@ func newKeeper(n *Network) *keeper {
 // if it is not known. If another peer of the run answers there, which has taken the place of that
 // member, it is as good.
 func (k *keeper) connect(ctx context.Context, id string, routes []route) (*conn, error) {
-	s, w, err := k.net.dialFirst(ctx, routes, handshake.Keep)
+	s, w, err := k.net.dialFirst(ctx, routes, hello.Keep)
 	if err != nil {
 		return nil, err
 	}
@@ -278,7 +278,7 @@ func (k *keeper) acquaint(c *conn) {
 	ctx, cancel := context.WithTimeout(k.net.ctx, connectTime)
 	defer cancel()
 	at := netip.AddrPortFrom(AddrPort(c.from()).Addr(), k.net.addrOf(c.id).Port())
-	if s, _, err := k.net.dialFirst(ctx, []route{{at: at.String()}}, handshake.Probe); err == nil {
+	if s, _, err := k.net.dialFirst(ctx, []route{{at: at.String()}}, hello.Probe); err == nil {
 		s.Close()
 	}
 }

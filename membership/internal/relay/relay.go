@@ -25,7 +25,7 @@ import (
 	"sync/atomic"
 
 	"github.com/ringrun/ringrun/membership/internal/consensus"
-	"github.com/ringrun/ringrun/membership/internal/handshake"
+	"github.com/ringrun/ringrun/membership/internal/hello"
 	"go.uber.org/zap"
 )
 
@@ -62,7 +62,7 @@ type Agreement interface {
 
 // A Config says whose Network it is.
 type Config struct {
-	Self    *handshake.Identity
+	Self    *hello.Identity
 	Listens netip.AddrPort              // where, as this peer believes, the others reach it
 	TLS     func() (*tls.Config, error) // for the connections that are kept
 	Rate    int                         // bytes a second of streams that are passed on at most, in all; 0: any number
@@ -120,13 +120,13 @@ func (n *Network) reaches(addr string) bool { return n.Reach == nil || n.Reach(a
 // on, or to answer a call. It returns when that has ended.
 func (n *Network) Serve(kind byte, s *Stream, id string) {
 	switch kind {
-	case handshake.Keep:
+	case hello.Keep:
 		if c, err := n.kept.secure(n.ctx, s, id, false); err == nil {
 			<-c.done
 		}
-	case handshake.Relay:
+	case hello.Relay:
 		n.serveRelay(s)
-	case handshake.Answer:
+	case hello.Answer:
 		n.streams.answered(s)
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/membership/internal/consensus"
-	"github.com/ringrun/ringrun/membership/internal/handshake"
+	"github.com/ringrun/ringrun/membership/internal/hello"
 	"github.com/ringrun/ringrun/membership/internal/memnet"
 	"go.uber.org/zap"
 )
@@ -66,7 +66,7 @@ func (g *group) start(id, addr, router string, change ...func(*Config)) *peer {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	cfg := Config{
-		Self: handshake.New("run", id, []byte("sixteen bytes or more")), Listens: AddrPort(l.Addr()),
+		Self: hello.New("run", id, []byte("sixteen bytes or more")), Listens: AddrPort(l.Addr()),
 		TLS: func() (*tls.Config, error) { return g.tls, nil }, Logger: zap.NewNop(),
 		Reach: func(addr string) bool {
 			_, cut := g.cut.Load(id + " to " + addr)
@@ -147,7 +147,7 @@ func (p port) Serve(c net.Conn) {
 	defer s.Close()
 	switch kind, id, err := p.Self.Accept(c, true); {
 	case err != nil:
-	case kind == handshake.Stream || kind == handshake.Hold:
+	case kind == hello.Stream || kind == hello.Hold:
 		io.Copy(s, s)
 	default:
 		p.Network.Serve(kind, s, id)
@@ -211,7 +211,7 @@ func TestEachReachesEach(t *testing.T) {
 					g.Error(err)
 				}
 				to.hears(from.id + " to " + to.id)
-				s, w, err := from.Dial(g.Context(), to.Addr().String(), handshake.Stream)
+				s, w, err := from.Dial(g.Context(), to.Addr().String(), hello.Stream)
 				if err != nil {
 					g.Fatalf("%s to %s: %v", from.id, to.id, err)
 				}

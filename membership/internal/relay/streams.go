@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/ringrun/ringrun/membership/internal/handshake"
+	"github.com/ringrun/ringrun/membership/internal/hello"
 	"go.uber.org/zap"
 )
 
@@ -56,7 +56,7 @@ func newStreams(rate int) *streams {
 
 // dialThrough asks a member for a stream to an address.
 func (n *Network) dialThrough(ctx context.Context, member string, to netip.AddrPort, hops byte) (net.Conn, error) {
-	s, w, err := n.dialFirst(ctx, n.directly(member, n.addrOf(member)), handshake.Relay)
+	s, w, err := n.dialFirst(ctx, n.directly(member, n.addrOf(member)), hello.Relay)
 	if err != nil {
 		return nil, fmt.Errorf("through %s: %v", member, err) // its refusal is not that of the other
 	}
@@ -89,7 +89,7 @@ func askRelay(ctx context.Context, c net.Conn, to netip.AddrPort, hops byte) err
 // query asks a member something about an address, and returns its answer of so many bytes.
 func query(ctx context.Context, c net.Conn, what, hops byte, about netip.AddrPort, size int) ([]byte, error) {
 	answer := make([]byte, size)
-	return answer, handshake.Within(ctx, c, func() error {
+	return answer, hello.Within(ctx, c, func() error {
 		if _, err := c.Write(appendAddr([]byte{what, hops}, about)); err != nil {
 			return err
 		}
@@ -156,7 +156,7 @@ func (n *Network) onwards(ctx context.Context, to netip.AddrPort, hops byte) (ne
 // as well, it is asked first who it is.
 func (n *Network) dialMember(ctx context.Context, id string, at netip.AddrPort) (net.Conn, error) {
 	if _, _, natted := n.routes.about(id); natted || n.outwards.Load() {
-		s, _, err := n.dialFirst(ctx, n.directly(id, at), handshake.Probe)
+		s, _, err := n.dialFirst(ctx, n.directly(id, at), hello.Probe)
 		if err != nil {
 			return nil, err
 		}
@@ -203,7 +203,7 @@ func (n *Network) answer(member net.Addr, token []byte) {
 	n.running.Go(func() {
 		ctx, cancel := context.WithTimeout(n.ctx, helloTimeout)
 		defer cancel()
-		s, _, err := n.dialFirst(ctx, []route{{at: member.String()}}, handshake.Answer)
+		s, _, err := n.dialFirst(ctx, []route{{at: member.String()}}, hello.Answer)
 		if err != nil {
 			n.Logger.Debug("gossip: no stream for a member that wants one", zap.Stringer("at", member), zap.Error(err))
 			return

@@ -12,13 +12,9 @@ import (
 
 // FuzzHello: what is read as a hello is written as the same bytes.
 func FuzzHello(f *testing.F) {
-	f.Add(hello{version: version, run: "r", from: "a", to: "b", epoch: 3, lane: 1}.appendTo(nil, testMagic))
+	f.Add(hello{to: "b", epoch: 3, lane: 1}.encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
-		h, said, err := readHello(bytes.NewReader(b), testMagic)
-		if err != nil || h.version != version {
-			return
-		}
-		if !bytes.HasPrefix(b, said) || !bytes.Equal(h.appendTo(nil, testMagic), said) {
+		if h, err := parseHello(b); err == nil && !bytes.Equal(h.encode(), b) {
 			t.Errorf("%x was read as %+v", b, h)
 		}
 	})
@@ -26,7 +22,7 @@ func FuzzHello(f *testing.F) {
 
 // FuzzStranger: no bytes make a stranger a peer.
 func FuzzStranger(f *testing.F) {
-	h := hello{version: version, run: "test", from: "p0", to: "p1", epoch: 1}.appendTo(nil, testMagic)
+	h := spoken{4, "test", hello{to: "p1", epoch: 1}}.bytes()
 	f.Add(h)
 	f.Add(append(h, append([]byte{proof, 0, 32}, make([]byte, 32)...)...))
 	cfg := &Config{Transport: "tcp", Magic: testMagic, ID: "p1", Run: "test", Secret: []byte("sixteen bytes or more")}

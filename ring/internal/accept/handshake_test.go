@@ -3,21 +3,80 @@ package accept
 import (
 	"bytes"
 	"context"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"io"
 	"net"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/ringrun/ringrun/membership/handshake"
 	"github.com/ringrun/ringrun/ring"
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // patience is for what takes milliseconds on a machine that has time for us.
 const patience = 30 * time.Second
+
+// The kinds of messages in the handshake of a link.
+const (
+	challenge = 1
+	proof     = 3
+)
+
+// spoken is the first message of p0, with a nonce of zeros, as a test writes it by hand.
+type spoken struct {
+	version byte
+	run     string
+	hello
+}
+
+func (s spoken) bytes() []byte {
+	body := slices.Concat(handshake.AppendName(nil, s.run), []byte("\x02p0"), s.encode(), make([]byte, 32))
+	return slices.Concat([]byte(testMagic), []byte{s.version, 0, byte(len(body))}, body)
+}
+
+// sum is a proof, or a name for TLS, as 8faea9a computes it.
+func sum(purpose string, hello, answer []byte) []byte {
+	m := hmac.New(sha256.New, []byte("sixteen bytes or more"))
+	m.Write(slices.Concat([]byte("ringrun tcp "+purpose+"\x00"), hello, answer))
+	return m.Sum(nil)
+}
+
+// Peers of other builds say and expect the same bytes.
+func TestWire(t *testing.T) {
+	said := spoken{4, "test", hello{"p1", 7, 2, Never, true}}.bytes()
+	if got, want := string(said[:len(said)-32]), "ringrun\x04\x00\x37\x04test\x02p0\x02p1\x00\x00\x00\x00\x00\x00\x00\x07\x00\x02\x02\x01"; got != want {
+		t.Errorf("hello %q, want %q", got, want)
+	}
+	here, there := net.Pipe()
+	defer here.Close()
+	name := make(chan string, 1)
+	go func() {
+		defer there.Close()
+		there.Write(said)
+		b := make([]byte, 3+1+32+32)
+		io.ReadFull(there, b)
+		answer := b[3 : 3+1+32]
+		if want := slices.Concat([]byte{challenge, 0, 65, byte(Never)}, answer[1:], sum("acceptor", said, answer)); !bytes.Equal(b, want) {
+			t.Errorf("challenge %x, want %x", b, want)
+		}
+		there.Write(append([]byte{proof, 0, 32}, sum("dialer", said, answer)...))
+		name <- hex.EncodeToString(sum("tls", said, answer))
+		io.Copy(io.Discard, there)
+	}()
+	cfg := &Config{Transport: "tcp", Magic: testMagic, ID: "p1", Run: "test", Secret: []byte("sixteen bytes or more")}
+	key, c, err := cfg.greet(here)
+	if want := (slotKey{ring.Edge{Self: "p1", Peer: "p0", Epoch: 7, Lane: 2}, true}); err != nil || key != want || c.Name != <-name {
+		t.Errorf("%+v, %+v, %v; want %+v, and another name", key, c, err, want)
+	}
+}
 
 // dial lets from dial p1 in the given epoch, until it succeeds or is refused.
 func dial(t *testing.T, from *guest, epoch uint64) error {
@@ -102,7 +161,7 @@ func awaitUsers(t *testing.T, g *guest, e ring.Edge, n int) {
 	t.Helper()
 	for late := time.Now().Add(patience); ; runtime.Gosched() {
 		g.mu.Lock()
-		s := g.slots[pendingAccept{e, false}]
+		s := g.slots[slotKey{e, false}]
 		here := s != nil && s.users == n
 		g.mu.Unlock()
 		if here {
@@ -118,11 +177,10 @@ func awaitUsers(t *testing.T, g *guest, e ring.Edge, n int) {
 func TestOtherVersion(t *testing.T) {
 	ringtest.CheckLeaks(t)
 	conn := stranger(t, group(t, 2, nil)[1])
-	h := hello{version: version + 1, run: "test", from: "p0", to: "p1"}
-	if _, err := conn.Write(h.appendTo(nil, testMagic)); err != nil {
+	if _, err := conn.Write(spoken{5, "test", hello{to: "p1"}}.bytes()); err != nil {
 		t.Fatal(err)
 	}
-	_, err := ReadMessage(conn, challenge, answerBytes+proofBytes)
+	err := Expect(conn, challenge)
 	want := "you speak version 5 of the protocol, this is version 4"
 	if r, ok := errors.AsType[*RefusedError](err); !ok || r.Reason != want {
 		t.Errorf("got %v, want a refusal: %s", err, want)
@@ -144,8 +202,8 @@ func TestImpostor(t *testing.T) {
 			return
 		}
 		defer conn.Close()
-		readHello(conn, testMagic)
-		WriteMessage(conn, challenge, make([]byte, answerBytes+proofBytes))
+		io.ReadFull(conn, spoken{4, "test", hello{to: "p1"}}.bytes())
+		messages.Write(conn, challenge, make([]byte, 1+32+32))
 		rest, _ := io.ReadAll(conn)
 		heard <- rest
 	}()
@@ -162,24 +220,23 @@ func TestImpostor(t *testing.T) {
 func TestReplay(t *testing.T) {
 	ringtest.CheckLeaks(t)
 	ts := group(t, 2, nil)
-	h := hello{version, "test", "p0", "p1", 1, 0, false, Either, newNonce()}
-	said := h.appendTo(nil, testMagic)
+	said := spoken{4, "test", hello{to: "p1", epoch: 1}}.bytes()
 	var recorded []byte
 	for i, want := range []string{"", "your secret is not the secret of run test"} {
 		conn := stranger(t, ts[1])
 		conn.Write(said)
-		answer, err := ReadMessage(conn, challenge, answerBytes+proofBytes)
+		answer, err := messages.Read(conn, challenge)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if i == 0 {
-			recorded = ts[1].cfg.prove("dialer", said, answer[:answerBytes])
+			recorded = sum("dialer", said, answer[:1+32])
 		}
-		WriteMessage(conn, proof, recorded)
+		messages.Write(conn, proof, recorded)
 		if want == "" {
 			continue // believed, as it should be: it waits to be accepted
 		}
-		_, err = ReadMessage(conn, Welcome, 0)
+		err = Expect(conn, Welcome)
 		if r, ok := errors.AsType[*RefusedError](err); !ok || r.Reason != want {
 			t.Errorf("got %v, want a refusal: %s", err, want)
 		}
@@ -202,10 +259,11 @@ func TestMeddler(t *testing.T) {
 			return
 		}
 		defer here.Close()
-		h, _, _ := readHello(here, testMagic)
-		h.epoch++
-		there.Write(h.appendTo(nil, testMagic))
-		io.CopyN(here, there, 3+answerBytes+proofBytes)
+		said := spoken{4, "test", hello{to: "p1"}}.bytes()
+		io.ReadFull(here, said)
+		said[len(said)-32-5]++ // the last byte of the epoch
+		there.Write(said)
+		io.CopyN(here, there, 3+1+32+32)
 		io.Copy(there, here)
 	}()
 	if err := dial(t, ts[0], 1); err == nil || !strings.Contains(err.Error(), "secret") {
@@ -272,32 +330,32 @@ func TestSlowStrangerIsDropped(t *testing.T) {
 // silent.
 func TestReports(t *testing.T) {
 	for _, tt := range []struct {
-		change func(h *hello)
+		change func(h *spoken)
 		want   string
 	}{
-		{func(h *hello) { h.version++ }, "somebody speaks version 5 of the protocol, this is version 4: use one build everywhere"},
-		{func(h *hello) { h.run = "mnist" }, `"p0" belongs to run "mnist", this is run "test"`},
-		{func(h *hello) { h.privacy = Always }, `"p0" and this peer differ in TLS`},
-		{func(h *hello) { h.to = "p7" }, ""}, // one of ours, with an old address
-		{func(h *hello) {}, `"p0" has another secret`},
+		{func(h *spoken) { h.version++ }, "a peer that speaks version 5, not 4: use one build of ringrun everywhere"},
+		{func(h *spoken) { h.run = "mnist" }, `peer "p0" of another run, "mnist", not "test"`},
+		{func(h *spoken) { h.privacy = Always }, `"p0" and this peer differ in TLS`},
+		{func(h *spoken) { h.to = "p7" }, ""}, // one of ours, with an old address
+		{func(h *spoken) {}, `peer "p0", which has another secret`},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			cfg := &Config{Transport: "tcp", Magic: testMagic, ID: "p1", Run: "test", Secret: []byte("sixteen bytes or more")}
 			here, there := net.Pipe()
-			h := hello{version: version, run: "test", from: "p0", to: "p1"}
+			h := spoken{4, "test", hello{to: "p1"}}
 			tt.change(&h)
 			go func() {
-				there.Write(h.appendTo(nil, testMagic))
-				if _, err := ReadMessage(there, challenge, answerBytes+proofBytes); err == nil {
-					WriteMessage(there, proof, make([]byte, proofBytes))
+				there.Write(h.bytes())
+				if _, err := messages.Read(there, challenge); err == nil {
+					messages.Write(there, proof, make([]byte, 32))
 				}
 				io.Copy(io.Discard, there)
 			}()
 			_, _, err := cfg.greet(here)
 			here.Close()
 			there.Close()
-			if err == nil || blame(err) != tt.want {
-				t.Errorf("%+v: reported %q (%v), want %q", h, blame(err), err, tt.want)
+			if err == nil || handshake.Blame(err) != tt.want {
+				t.Errorf("%+v: reported %q (%v), want %q", h, handshake.Blame(err), err, tt.want)
 			}
 		})
 	}
@@ -327,8 +385,8 @@ func TestBlame(t *testing.T) {
 				io.WriteString(there, tt.says)
 				tt.then(there)
 			}()
-			if err := <-done; blame(err) != tt.want {
-				t.Errorf("after %q: reported %q (%v), want %q", tt.says, blame(err), err, tt.want)
+			if err := <-done; handshake.Blame(err) != tt.want {
+				t.Errorf("after %q: reported %q (%v), want %q", tt.says, handshake.Blame(err), err, tt.want)
 			}
 			here.Close()
 			there.Close()
@@ -365,15 +423,9 @@ func stranger(t *testing.T, to *guest) net.Conn {
 }
 
 func TestHelloRoundTrip(t *testing.T) {
-	for _, h := range []hello{
-		{version: version},
-		{version, "run", "from", "to", 1<<64 - 1, 1<<16 - 1, true, Never, newNonce()},
-		{version, strings.Repeat("r", 255), strings.Repeat("f", 255), strings.Repeat("t", 255), 1, 2, false, Always, newNonce()},
-	} {
-		b := h.appendTo(nil, testMagic)
-		got, said, err := readHello(io.MultiReader(bytes.NewReader(b), strings.NewReader("more")), testMagic)
-		if err != nil || got != h || !bytes.Equal(said, b) {
-			t.Errorf("readHello(%+v) = %+v, %v", h, got, err)
+	for _, h := range []hello{{}, {"to", 1<<64 - 1, 1<<16 - 1, Never, true}, {strings.Repeat("t", 255), 1, 2, Always, false}} {
+		if got, err := parseHello(h.encode()); err != nil || got != h {
+			t.Errorf("parseHello(%+v) = %+v, %v", h, got, err)
 		}
 	}
 }

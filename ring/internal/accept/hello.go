@@ -1,213 +1,201 @@
 package accept
 
 import (
-	"crypto/hmac"
-	"crypto/rand"
-	"crypto/sha256"
+	"context"
 	"encoding/binary"
+	"encoding/hex"
 	"errors"
+	"fmt"
 	"io"
-	"strings"
+	"net"
+	"time"
 
+	"github.com/ringrun/ringrun/membership/handshake"
 	"github.com/ringrun/ringrun/ring"
 	"github.com/ringrun/ringrun/ring/internal/lobby"
 )
 
-// The handshake:
+// A hello is what the dialer of a link adds to the handshake (package membership/handshake): to
+// whom it wants to talk, on which edge, and whether under TLS. The acceptor answers with one byte, its
+// own Privacy. The proofs cover both, so nobody between the two can talk them out of TLS.
 //
 //	dialer                                    acceptor
-//	  | magic version size hello --------------> |  what, who, to whom, nonce
-//	  | <------------------ challenge, or refusal|  nonce, proof of the secret
-//	  | proof ---------------------------------> |
+//	  | handshake <----------------------------> |
 //	  |                                          |  … until the edge is accepted
 //	  | <-------------------- welcome, or refusal|
 //	  | going ---------------------------------> |
 //	  | TLS, if that was agreed <--------------> |
 //	  | what the transport has to say            |
 //
-// A proof is an HMAC-SHA256 over everything said before, keyed with the secret.
-// Hello and challenge say whether their sender wants TLS, so nobody between the
-// two can talk them out of it.
-// The hello's first ten bytes are the same in every version; so is a refusal.
-// After the hello a message is its kind, its size in two bytes, and a payload.
-// Welcome and going are the transport's to send. All integers are big-endian.
-//
-// Where nobody gets in to the end that accepts an edge, that end connects, and says
-// so in the hello: it is called back.
-
-const (
-	version = 4
-
-	magicBytes  = 7
-	prefixBytes = magicBytes + 1 + 2
-	nonceBytes  = 32
-	answerBytes = 1 + nonceBytes // of a challenge, without the proof
-	proofBytes  = sha256.Size
-	maxHello    = 1 << 10
-	maxReason   = 512
-
-	// MaxName is the longest that the ID of a peer or the name of a run may be.
-	MaxName = 255
-)
-
-const (
-	challenge byte = iota + 1
-	refusal
-	proof
-	// Welcome is what an acceptor says to a dialer whose link is wanted now.
-	Welcome
-	// Going is the dialer's answer to that: it is still there.
-	Going
-)
-
-// A RefusedError says why the peer at the other end wants no link.
-type RefusedError = lobby.RefusedError
-
-// ErrStranger reports bytes that no peer would have sent.
-var ErrStranger = errors.New("not a peer of this program")
-
-// A hello is the first message of a dialer.
+// Welcome and going are the transport's to send. Where the end that accepts an edge cannot be dialed,
+// that end connects, and says so in the hello: it calls back.
 type hello struct {
-	version  uint8
-	run      string
-	from, to string
-	epoch    uint64
-	lane     uint16
-	back     bool // from accepts this edge, and to dials it
-	privacy  Privacy
-	nonce    [nonceBytes]byte
+	to      string
+	epoch   uint64
+	lane    uint16
+	privacy Privacy
+	back    bool // the sender accepts this edge, and the receiver dials it
 }
 
-// pending returns where the acceptor lets the dialer wait.
-func (h hello) pending() pendingAccept {
-	return pendingAccept{ring.Edge{Self: h.to, Peer: h.from, Epoch: h.epoch, Lane: int(h.lane)}, h.back}
-}
+// MaxName is the longest that the ID of a peer or the name of a run may be.
+const MaxName = 255
 
-func (h hello) appendTo(b []byte, magic string) []byte {
-	b = append(b, magic...)
-	b = append(b, h.version)
-	size := len(b)
-	b = append(b, 0, 0)
-	for _, s := range []string{h.run, h.from, h.to} {
-		b = append(b, byte(len(s)))
-		b = append(b, s...)
-	}
+// encode returns the fields in their order; integers are big-endian.
+func (h hello) encode() []byte {
+	b := handshake.AppendName(nil, h.to)
 	b = binary.BigEndian.AppendUint64(b, h.epoch)
 	b = binary.BigEndian.AppendUint16(b, h.lane)
 	b = append(b, byte(h.privacy), 0)
 	if h.back {
 		b[len(b)-1] = 1
 	}
-	b = append(b, h.nonce[:]...)
-	binary.BigEndian.PutUint16(b[size:], uint16(len(b)-size-2))
 	return b
 }
 
-// readHello reads a hello and returns its bytes too, which the proofs cover. Of
-// a hello of another version only the version is known.
-func readHello(r io.Reader, magic string) (hello, []byte, error) {
-	b := make([]byte, prefixBytes)
-	if _, err := io.ReadFull(r, b); err != nil {
-		return hello{}, nil, err
+func parseHello(b []byte) (hello, error) {
+	to, b := handshake.CutName(b)
+	if len(b) != 8+2+1+1 || Privacy(b[10]) > Never || b[11] > 1 {
+		return hello{}, ErrStranger
 	}
-	size := int(binary.BigEndian.Uint16(b[magicBytes+1:]))
-	if string(b[:magicBytes]) != magic || size > maxHello {
-		return hello{}, nil, ErrStranger
-	}
-	h := hello{version: b[magicBytes]}
-	if h.version != version {
-		return h, nil, nil
-	}
-	b = append(b, make([]byte, size)...)
-	if _, err := io.ReadFull(r, b[prefixBytes:]); err != nil {
-		return hello{}, nil, err
-	}
-	err := h.parse(b[prefixBytes:])
-	return h, b, err
+	return hello{to, binary.BigEndian.Uint64(b), binary.BigEndian.Uint16(b[8:]), Privacy(b[10]), b[11] == 1}, nil
 }
 
-func (h *hello) parse(b []byte) error {
-	for _, s := range []*string{&h.run, &h.from, &h.to} {
-		if len(b) == 0 {
-			return ErrStranger
-		}
-		end := 1 + int(b[0])
-		if len(b) < end {
-			return ErrStranger
-		}
-		*s, b = string(b[1:end]), b[end:]
-	}
-	if len(b) != 8+2+1+1+nonceBytes || Privacy(b[10]) > Never || b[11] > 1 {
-		return ErrStranger
-	}
-	h.epoch = binary.BigEndian.Uint64(b)
-	h.lane = binary.BigEndian.Uint16(b[8:])
-	h.privacy = Privacy(b[10])
-	h.back = b[11] == 1
-	copy(h.nonce[:], b[12:])
-	return nil
+// Conn is a connection to a peer that has proved itself.
+type Conn struct {
+	net.Conn
+	// Encrypted reports that the two have agreed to speak TLS after the going.
+	Encrypted bool
+	// Name is that of this handshake, which no other has: TLS must be bound to
+	// it, or somebody between the two could join the ends of two connections.
+	Name string
+	// RTT is about how long it takes from here to the peer and back.
+	RTT time.Duration
 }
 
-func newNonce() (n [nonceBytes]byte) {
-	rand.Read(n[:]) // never fails
-	return n
+func newConn(conn net.Conn, s *handshake.Session, encrypted bool) *Conn {
+	return &Conn{conn, encrypted, hex.EncodeToString(s.Sum("tls")), s.RTT}
 }
 
-// prove returns the proof that the sender, "dialer" or "acceptor", knows the
-// secret and has seen the hello and the acceptor's answer.
-func (c *Config) prove(who string, hello, answer []byte) []byte {
-	m := hmac.New(sha256.New, c.Secret)
-	io.WriteString(m, "ringrun "+c.Transport+" "+who)
-	m.Write([]byte{0})
-	m.Write(hello)
-	m.Write(answer)
-	return m.Sum(nil)
+func (c *Config) party() handshake.Party {
+	return handshake.Party{Format: handshake.Link(c.Transport, c.Magic), Run: c.Run, ID: c.ID, Key: c.Secret}
 }
 
-// WriteMessage writes one message.
-func WriteMessage(w io.Writer, kind byte, payload []byte) error {
-	b := binary.BigEndian.AppendUint16([]byte{kind}, uint16(len(payload)))
-	_, err := w.Write(append(b, payload...))
-	return err
-}
-
-// HeadBytes is the size of a message without its payload.
-const HeadBytes = 3
-
-// ReadMessage reads a message that must be of the given kind and size. It
-// reads not a byte further. A refusal is a *RefusedError.
-func ReadMessage(r io.Reader, kind byte, size int) ([]byte, error) {
-	var head [HeadBytes]byte
-	if _, err := io.ReadFull(r, head[:]); err != nil {
-		return nil, err
-	}
-	return ReadPayload(r, head, kind, size)
-}
-
-// ReadPayload reads the rest of a message whose head has been read.
-func ReadPayload(r io.Reader, head [HeadBytes]byte, kind byte, size int) ([]byte, error) {
-	n := int(binary.BigEndian.Uint16(head[1:]))
-	refused := head[0] == refusal && n <= maxReason
-	if !refused && (head[0] != kind || n != size) {
+// introduce is the dialer's part of the handshake.
+func (c *Config) introduce(conn net.Conn, e ring.Edge, back bool) (*Conn, error) {
+	h := hello{e.Peer, e.Epoch, uint16(e.Lane), c.privacy(conn), back}
+	s, err := c.party().Dial(conn, handshake.Hello{Extra: h.encode()})
+	switch {
+	case errors.Is(err, handshake.ErrSecret):
+		return nil, &RefusedError{Reason: "its secret is not the secret of run " + c.Run}
+	case err != nil:
+		return nil, refused(err)
+	case len(s.Answer) != 1:
 		return nil, ErrStranger
 	}
-	b := make([]byte, n)
-	if _, err := io.ReadFull(r, b); err != nil {
-		return nil, err
+	encrypted, ok := agree(h.privacy, Privacy(s.Answer[0]))
+	if !ok { // it would have refused
+		return nil, ErrStranger
 	}
-	if refused {
-		return nil, &RefusedError{Reason: printable(string(b))}
-	}
-	return b, nil
+	return newConn(conn, s, encrypted), nil
 }
 
-// printable replaces what could disturb a terminal: the sender of a refusal has
-// proved nothing.
-func printable(s string) string {
-	return strings.Map(func(r rune) rune {
-		if r < ' ' || r == 0x7f || r == '\uFFFD' {
-			return '?'
+// greet is the acceptor's part. It returns for which edge the dialer has come.
+func (c *Config) greet(conn net.Conn) (slotKey, *Conn, error) {
+	conn.SetDeadline(time.Now().Add(StrangerTime))
+	var key slotKey
+	var encrypted, ok bool
+	s, err := c.party().Accept(conn, func(from handshake.Hello) ([]byte, error) {
+		h, err := parseHello(from.Extra)
+		if err != nil {
+			return nil, err
 		}
-		return r
-	}, s)
+		if h.to != c.ID { // one of ours with an old address: not worth a report
+			return nil, &handshake.Rejection{Reason: fmt.Sprintf("you look for peer %q, this is peer %q", h.to, c.ID)}
+		}
+		own := c.privacy(conn)
+		if encrypted, ok = agree(own, h.privacy); !ok {
+			return nil, &handshake.Rejection{Reason: disagreement(h.privacy), Report: fmt.Sprintf("%q and this peer differ in TLS", from.ID)}
+		}
+		key = slotKey{ring.Edge{Self: h.to, Peer: from.ID, Epoch: h.epoch, Lane: int(h.lane)}, h.back}
+		return []byte{byte(own)}, nil
+	})
+	if err != nil {
+		return key, nil, err
+	}
+	conn.SetDeadline(time.Time{})
+	return key, newConn(conn, s, encrypted), nil
+}
+
+// Privacy is what one end wants of a connection.
+type Privacy uint8
+
+const (
+	Either Privacy = iota // encrypted, if the other end wants it
+	Always                // encrypted, or there is no link
+	Never                 // in the clear, or there is no link
+)
+
+// agree returns what becomes of a connection whose ends want a and b.
+func agree(a, b Privacy) (encrypted, ok bool) {
+	encrypted = a == Always || b == Always
+	return encrypted, !encrypted || a != Never && b != Never
+}
+
+// disagreement tells a dialer that wants some Privacy why it cannot have that.
+func disagreement(dialer Privacy) string {
+	if dialer == Always {
+		return "you want links encrypted, this peer wants them in the clear: use one setting of TLS everywhere"
+	}
+	return "you want links in the clear, this peer wants them encrypted: use one setting of TLS everywhere"
+}
+
+// The kinds of the two messages after the handshake. They have no body.
+const (
+	Welcome byte = 4 // of the acceptor: the link is wanted now
+	Going   byte = 5 // of the dialer: it is still there
+
+	// HeadBytes is the size of such a message: its kind, and the size of the body in two bytes.
+	HeadBytes = 3
+)
+
+// messages is their format, which is the same for all transports.
+var messages = handshake.Link("", "")
+
+// Agree exchanges welcome and going.
+func Agree(ctx context.Context, conn net.Conn, dialed bool) error {
+	return Within(ctx, conn, func() error {
+		if dialed {
+			if err := Expect(conn, Welcome); err != nil {
+				return err
+			}
+			return messages.Write(conn, Going, nil)
+		}
+		if err := messages.Write(conn, Welcome, nil); err != nil {
+			return err
+		}
+		return Expect(conn, Going)
+	})
+}
+
+// Expect reads a welcome or a going, and not a byte more. A refusal is a *RefusedError.
+func Expect(r io.Reader, kind byte) error {
+	body, err := messages.Read(r, kind)
+	if len(body) > 0 {
+		return ErrStranger
+	}
+	return refused(err)
+}
+
+// ErrStranger reports bytes that no peer would have sent.
+var ErrStranger = handshake.ErrStranger
+
+// A RefusedError says why the peer at the other end wants no link.
+type RefusedError = lobby.RefusedError
+
+// refused turns a refusal into a *RefusedError, and leaves other errors as they are.
+func refused(err error) error {
+	if r, ok := errors.AsType[*handshake.Refusal](err); ok {
+		return &RefusedError{Reason: r.Text}
+	}
+	return err
 }

@@ -1,21 +1,22 @@
-// Package accept listens for those who want links, and names what arrives.
+// Package accept is what the transports tcp and shm have in common: a listener at which dialers
+// prove that they are peers of the run, say which link they want, and wait until this peer accepts
+// that link. What follows is the transport's own.
 //
-// A [Listener] answers whoever connects to a transport. All must prove that
-// they know the secret of the run before anything else is read from them, and
-// learn why if they are refused. Whoever has proved it says which link it wants,
-// and waits until this peer accepts that. What follows, up to the link, is the
-// transport's own.
+//	listener.go  the Listener, and its connections until they are links
+//	hello.go     what the two ends say to each other
+//	edge.go      Dial and Accept of an edge
 package accept
 
 import (
 	"context"
-	"encoding/hex"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"sync"
 	"time"
 
+	"github.com/ringrun/ringrun/membership/handshake"
 	"github.com/ringrun/ringrun/membership/strangers"
 	"github.com/ringrun/ringrun/ring"
 )
@@ -42,7 +43,7 @@ func (c *Config) privacy(conn net.Conn) Privacy {
 	return c.Privacy(conn)
 }
 
-// Validate reports what is wrong with what users say.
+// Validate checks the settings that all transports have.
 func (c *Config) Validate(frameBytes, lanes int) error {
 	switch {
 	case frameBytes < 0 || frameBytes > ring.MaxBody:
@@ -59,48 +60,46 @@ func (c *Config) Validate(frameBytes, lanes int) error {
 	return nil
 }
 
-// A Listener answers those who connect to its listeners.
+// A Listener answers those who connect to a transport.
 type Listener struct {
 	cfg     Config
 	ln      net.Listener
 	crowd   *strangers.Crowd
 	running sync.WaitGroup
-	closed  chan struct{}
+	ctx     context.Context // ends with Close
+	cancel  context.CancelCauseFunc
 
-	mu    sync.Mutex
-	stop  bool                    // closed is closed
-	more  []net.Listener          // of Serve
-	conns map[net.Conn]bool       // not links yet
-	slots map[pendingAccept]*slot // where dialers and acceptors meet
-	epoch uint64                  // number of the newest view that this peer has opened links in
-	newer chan struct{}           // closed and replaced when epoch grows
+	mu    sync.Mutex         // guards the fields below, and is held while ctx is ended
+	open  map[io.Closer]bool // further listeners, and connections that are not links yet
+	slots map[slotKey]*slot  // where dialers and acceptors meet
+	epoch uint64             // number of the newest view that this peer has opened links in
+	newer chan struct{}      // closed and replaced when epoch grows
 }
+
+// crowded bounds the connections that have not authenticated yet. There is room for all peers of a
+// host, which come from one address, and for as many others.
+var crowded = strangers.Limits{Total: 1024, Source: 512}
 
 // Listen starts to answer at a listener, which it takes over. Close ends that.
 func Listen(cfg Config, ln net.Listener) *Listener {
 	l := &Listener{
-		cfg:    cfg,
-		ln:     ln,
-		crowd:  strangers.New(crowded, cfg.Refused),
-		closed: make(chan struct{}),
-		conns:  map[net.Conn]bool{},
-		slots:  map[pendingAccept]*slot{},
-		newer:  make(chan struct{}),
+		cfg:   cfg,
+		ln:    ln,
+		crowd: strangers.New(crowded, cfg.Refused),
+		open:  map[io.Closer]bool{},
+		slots: map[slotKey]*slot{},
+		newer: make(chan struct{}),
 	}
+	l.ctx, l.cancel = context.WithCancelCause(context.Background())
 	l.running.Go(func() { l.listen(ln) })
 	return l
 }
 
 // Serve answers at another listener as well, and takes it over.
 func (l *Listener) Serve(ln net.Listener) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.stop {
-		ln.Close()
-		return
+	if l.track(ln) {
+		l.Background(func() { l.listen(ln) })
 	}
-	l.more = append(l.more, ln)
-	l.running.Go(func() { l.listen(ln) })
 }
 
 // Addr returns the address of the listener.
@@ -110,20 +109,14 @@ func (l *Listener) Addr() string { return l.ln.Addr().String() }
 // background.
 func (l *Listener) Close() error {
 	l.mu.Lock()
-	first := !l.stop
-	l.stop = true
-	if first {
-		close(l.closed)
-	}
-	for c := range l.conns {
+	first := l.ctx.Err() == nil
+	l.cancel(fmt.Errorf("%s: transport of %s: %w", l.cfg.Transport, l.cfg.ID, net.ErrClosed))
+	for c := range l.open {
 		c.Close()
 	}
-	more := l.more
+	clear(l.open)
 	l.mu.Unlock()
 	err := l.ln.Close()
-	for _, ln := range more {
-		ln.Close()
-	}
 	l.running.Wait()
 	l.crowd.Close()
 	if !first {
@@ -142,7 +135,7 @@ func (l *Listener) listen(ln net.Listener) {
 		if err != nil { // too many open files, say: it may pass
 			select {
 			case <-time.After(100 * time.Millisecond):
-			case <-l.closed:
+			case <-l.ctx.Done():
 				return
 			}
 			continue
@@ -152,9 +145,9 @@ func (l *Listener) listen(ln net.Listener) {
 		}
 		stranger := l.crowd.Enter(conn)
 		l.running.Go(func() {
-			d, v, err := l.cfg.greet(conn)
-			stranger.Leave(blame(err))
-			if err != nil || !l.wait(d, v) {
+			key, c, err := l.cfg.greet(conn)
+			stranger.Leave(handshake.Blame(err))
+			if err != nil || !l.wait(key, c) {
 				l.untrack(conn)
 				conn.Close()
 			}
@@ -162,23 +155,23 @@ func (l *Listener) listen(ln net.Listener) {
 	}
 }
 
-// track makes Close close the connection, until untrack is called. It closes
-// the connection itself, and returns false, when the listener is closed.
-func (l *Listener) track(conn net.Conn) bool {
+// track makes Close close a connection or a listener, until untrack is called. After Close it
+// closes that itself, and returns false.
+func (l *Listener) track(conn io.Closer) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.stop {
+	if l.ctx.Err() != nil {
 		conn.Close()
 		return false
 	}
-	l.conns[conn] = true
+	l.open[conn] = true
 	return true
 }
 
-func (l *Listener) untrack(conn net.Conn) {
+func (l *Listener) untrack(conn io.Closer) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	delete(l.conns, conn)
+	delete(l.open, conn)
 }
 
 // Background runs f and makes Close wait for it; it returns false when the
@@ -186,95 +179,19 @@ func (l *Listener) untrack(conn net.Conn) {
 func (l *Listener) Background(f func()) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.stop {
+	if l.ctx.Err() != nil {
 		return false
 	}
 	l.running.Go(f)
 	return true
 }
 
-// within returns a context that also ends when the listener is closed.
-func (l *Listener) within(ctx context.Context) (context.Context, context.CancelFunc, error) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	shut := fmt.Errorf("%s: transport of %s: %w", l.cfg.Transport, l.cfg.ID, net.ErrClosed)
-	ok := l.Background(func() {
-		select {
-		case <-l.closed:
-			cancel(shut)
-		case <-ctx.Done():
-		}
-	})
-	if !ok {
-		cancel(shut)
-		return nil, nil, shut
-	}
-	return ctx, func() { cancel(context.Canceled) }, nil
-}
-
 // Within lets talk use conn, whose I/O fails when ctx ends.
 func Within(ctx context.Context, conn net.Conn, talk func() error) error {
-	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(past) })
+	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 	err := talk()
 	if good := stop() && conn.SetDeadline(time.Time{}) == nil; !good && err == nil {
 		err = context.Cause(ctx)
 	}
 	return err
-}
-
-// Agree lets both ends say that they are there: the acceptor, and then the dialer.
-func Agree(ctx context.Context, conn net.Conn, dialed bool) error {
-	return Within(ctx, conn, func() error {
-		if dialed {
-			if _, err := ReadMessage(conn, Welcome, 0); err != nil {
-				return err
-			}
-			return WriteMessage(conn, Going, nil)
-		}
-		if err := WriteMessage(conn, Welcome, nil); err != nil {
-			return err
-		}
-		_, err := ReadMessage(conn, Going, 0)
-		return err
-	})
-}
-
-var past = time.Unix(1, 0)
-
-// Privacy is what one end wants of a connection.
-type Privacy uint8
-
-const (
-	Either Privacy = iota // encrypted, if the other end wants it
-	Always                // encrypted, or there is no link
-	Never                 // in the clear, or there is no link
-)
-
-// agree returns what becomes of a connection whose ends want a and b.
-func agree(a, b Privacy) (encrypted, ok bool) {
-	encrypted = a == Always || b == Always
-	return encrypted, !encrypted || a != Never && b != Never
-}
-
-// disagreement says in what way the two ends do not agree; you is who hears it.
-func disagreement(you Privacy) string {
-	if you == Always {
-		return "you want links encrypted, this peer wants them in the clear: use one setting of TLS everywhere"
-	}
-	return "you want links in the clear, this peer wants them encrypted: use one setting of TLS everywhere"
-}
-
-// Incoming is a connection to a peer that has proved itself.
-type Incoming struct {
-	net.Conn
-	// Encrypted reports that the two have agreed to speak TLS after the going.
-	Encrypted bool
-	// Name is that of this handshake, which no other has: TLS must be bound to
-	// it, or somebody between the two could join the ends of two connections.
-	Name string
-	// RTT is about how long it takes from here to the peer and back.
-	RTT time.Duration
-}
-
-func (c *Config) incoming(conn net.Conn, encrypted bool, hello, answer []byte, rtt time.Duration) *Incoming {
-	return &Incoming{conn, encrypted, hex.EncodeToString(c.prove("tls", hello, answer)), rtt}
 }

@@ -49,11 +49,11 @@ func group(t testing.TB, n int, change func(i int, g *guest)) []*guest {
 	return guests
 }
 
-func (g *guest) dial(ctx context.Context, e ring.Edge) (conn *Incoming, err error) {
+func (g *guest) dial(ctx context.Context, e ring.Edge) (conn *Conn, err error) {
 	err = g.Dial(ctx, e, func(ctx context.Context) error {
-		knock, cancel := context.WithTimeout(ctx, ConnectTime)
+		short, cancel := context.WithTimeout(ctx, ConnectTime)
 		defer cancel()
-		if conn, err = g.Connect(knock, "tcp", g.goal, e); err != nil {
+		if conn, err = g.Connect(short, "tcp", g.goal, e, false); err != nil {
 			return err
 		}
 		if err = Agree(ctx, conn, true); err != nil {
@@ -65,8 +65,8 @@ func (g *guest) dial(ctx context.Context, e ring.Edge) (conn *Incoming, err erro
 	return conn, err
 }
 
-func (g *guest) accept(ctx context.Context, e ring.Edge) (conn *Incoming, err error) {
-	err = g.Accept(ctx, e, func(ctx context.Context, c *Incoming) error {
+func (g *guest) accept(ctx context.Context, e ring.Edge) (conn *Conn, err error) {
+	err = g.Accept(ctx, e, func(ctx context.Context, c *Conn) error {
 		conn = c
 		err := Agree(ctx, c, false)
 		if err != nil {

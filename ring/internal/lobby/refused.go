@@ -1,5 +1,6 @@
-// Package lobby has one type, which packages tcp and shm export: programs that were built with it know it
-// by this path.
+// Package lobby has the one type that tcp.RefusedError and shm.RefusedError are aliases of. The
+// type was released under this path, which is part of its identity: to move it would count as an
+// incompatible change of both packages.
 package lobby
 
 import "fmt"

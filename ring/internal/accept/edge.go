@@ -1,0 +1,214 @@
+package accept
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"time"
+
+	"github.com/ringrun/ringrun/ring"
+)
+
+// Accept waits for dialers of an edge that have proved who they are, until meet succeeds with one:
+// a dialer that has given up meanwhile does not answer. The connection belongs to meet, whose context
+// ends after StrangerTime.
+func (l *Listener) Accept(ctx context.Context, e ring.Edge, meet func(context.Context, *Conn) error) error {
+	ctx, end, err := l.begin(ctx, e, "accepts a link")
+	if err != nil {
+		return err
+	}
+	defer end()
+	s, leave := l.slotOf(slotKey{e, false})
+	defer leave()
+	for ctx.Err() == nil {
+		select {
+		case c := <-s.arrived:
+			short, cancel := context.WithTimeout(ctx, StrangerTime)
+			err := meet(short, c)
+			cancel()
+			l.untrack(c.Conn)
+			if err == nil {
+				return nil
+			}
+		case <-ctx.Done():
+		}
+	}
+	return fmt.Errorf("%s: accept %s: %w", l.cfg.Transport, e.Peer, context.Cause(ctx))
+}
+
+const (
+	// StrangerTime is how long a dialer may take to prove itself, and after it has waited, to say that
+	// it is still there. It is long, for a host on which hundreds of peers start: a dialer that is cut
+	// short begins anew, and makes more work.
+	StrangerTime = 10 * time.Second
+	// ConnectTime is how long an address may take to connect and prove itself.
+	ConnectTime = 15 * time.Second
+
+	firstWait = 10 * time.Millisecond // before the next attempt to dial; doubles
+	longWait  = 250 * time.Millisecond
+)
+
+// Dial makes attempts at an edge until one succeeds or ctx ends. Only a refusal
+// is final, and errors.As finds it as a *RefusedError.
+func (l *Listener) Dial(ctx context.Context, e ring.Edge, attempt func(context.Context) error) error {
+	ctx, end, err := l.begin(ctx, e, "dials")
+	if err != nil {
+		return err
+	}
+	defer end()
+	var last error
+	for wait := firstWait; ctx.Err() == nil; wait = min(2*wait, longWait) {
+		err := attempt(ctx)
+		if _, refused := errors.AsType[*RefusedError](err); err == nil || refused {
+			return err
+		}
+		if last == nil || ctx.Err() == nil && !TimedOut(err) { // else it may only say that ctx ended
+			last = err
+		}
+		select {
+		case <-time.After(wait):
+		case <-ctx.Done():
+		}
+	}
+	if last == nil {
+		last = errors.New("not tried")
+	}
+	return fmt.Errorf("%s: dial %s: %w; last attempt: %w", l.cfg.Transport, e.Peer, context.Cause(ctx), last)
+}
+
+// TimedOut reports whether there was no answer in time.
+func TimedOut(err error) bool {
+	e, ok := errors.AsType[net.Error](err)
+	return ok && e.Timeout()
+}
+
+// begin starts a Dial or an Accept, whose context also ends when the listener is closed. From now on
+// dialers that want links of an older view are refused.
+func (l *Listener) begin(ctx context.Context, e ring.Edge, does string) (_ context.Context, end func(), err error) {
+	if e.Self != l.cfg.ID {
+		return nil, nil, fmt.Errorf("%s: %q %s in the name of %q", l.cfg.Transport, l.cfg.ID, does, e.Self)
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.ctx.Err() != nil {
+		return nil, nil, context.Cause(l.ctx)
+	}
+	if e.Epoch > l.epoch {
+		l.epoch = e.Epoch
+		close(l.newer)
+		l.newer = make(chan struct{})
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	l.running.Go(func() {
+		select {
+		case <-l.ctx.Done():
+			cancel(context.Cause(l.ctx))
+		case <-ctx.Done():
+		}
+	})
+	return ctx, func() { cancel(nil) }, nil
+}
+
+// Connect connects to an address and goes through the handshake. With back set, this end is the one
+// that accepts the edge: see Returning. The caller sees to it that ctx ends after ConnectTime.
+func (l *Listener) Connect(ctx context.Context, network, addr string, e ring.Edge, back bool) (*Conn, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", l.cfg.Transport, err)
+	}
+	return l.Introduce(ctx, conn, addr, e, back)
+}
+
+// Introduce is Connect on a connection that is open already.
+func (l *Listener) Introduce(ctx context.Context, conn net.Conn, addr string, e ring.Edge, back bool) (c *Conn, err error) {
+	err = Within(ctx, conn, func() (err error) {
+		c, err = l.cfg.introduce(conn, e, back)
+		return err
+	})
+	if err != nil {
+		conn.Close()
+		return nil, l.Explain(err, addr)
+	}
+	return c, nil
+}
+
+// Explain adds the address to an error of the handshake.
+func (l *Listener) Explain(err error, addr string) error {
+	if r, ok := errors.AsType[*RefusedError](err); ok {
+		return &RefusedError{Transport: l.cfg.Transport, Addr: addr, Reason: r.Reason}
+	}
+	return fmt.Errorf("%s: handshake with %s: %w", l.cfg.Transport, addr, err)
+}
+
+// Returning waits for the peer that accepts an edge of ours to call back. Its connection then belongs
+// to the caller. If ctx has ended, it still returns a peer that is there already.
+func (l *Listener) Returning(ctx context.Context, e ring.Edge) (c *Conn, err error) {
+	s, leave := l.slotOf(slotKey{e, true})
+	defer leave()
+	select {
+	case c = <-s.arrived:
+	default:
+		select {
+		case c = <-s.arrived:
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
+	}
+	l.untrack(c.Conn)
+	return c, nil
+}
+
+// A slot is where the dialers of an edge wait for it to be accepted.
+type slot struct {
+	arrived chan *Conn // no buffer: a connection has one owner at any time
+	users   int
+}
+
+// A slotKey is an edge as this peer sees it, and whether the dialer calls back.
+type slotKey struct {
+	ring.Edge
+	back bool
+}
+
+// slotOf returns a slot, which exists until all its users have called leave.
+func (l *Listener) slotOf(key slotKey) (s *slot, leave func()) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if s = l.slots[key]; s == nil {
+		s = &slot{arrived: make(chan *Conn)}
+		l.slots[key] = s
+	}
+	s.users++
+	return s, func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if s.users--; s.users == 0 {
+			delete(l.slots, key)
+		}
+	}
+}
+
+// wait lets a dialer wait until its edge is accepted. It returns false when
+// that will not happen any more.
+func (l *Listener) wait(key slotKey, c *Conn) bool {
+	s, leave := l.slotOf(key)
+	defer leave()
+	for {
+		l.mu.Lock()
+		now, newer := l.epoch, l.newer
+		l.mu.Unlock()
+		if key.Epoch < now {
+			c.SetDeadline(time.Now().Add(StrangerTime))
+			l.cfg.party().Refuse(c, fmt.Sprintf("epoch %d is over, this is epoch %d", key.Epoch, now))
+			return false
+		}
+		select {
+		case s.arrived <- c:
+			return true
+		case <-newer:
+		case <-l.ctx.Done():
+			return false
+		}
+	}
+}
