@@ -65,7 +65,7 @@ func TestJoinRefused(t *testing.T) {
 			{"same ID", a.addr(), Config{ID: "a"}, `it has the ID "a" too`},
 			{"stranger", w.listenStranger(), Config{ID: "b"}, `it is not a ringrun peer: it said "220 mail`},
 			{"it hangs up", w.listenAnd(func(c net.Conn) { c.Read(make([]byte, 4)) }), Config{ID: "b"}, "it hung up without a word"},
-			{"another version", w.listenVersion(), Config{ID: "b"}, "it speaks version 5 and this program version 4"},
+			{"another version", w.listenVersion(), Config{ID: "b"}, "it speaks version 4 and this program version 5"},
 		} {
 			tt.cfg.Join = []string{tt.addr}
 			took, err := w.joinFails(tt.cfg)
@@ -118,7 +118,7 @@ func (w *world) listenVersion() string {
 	return w.listenAnd(func(c net.Conn) {
 		if _, err := c.Read(make([]byte, 1)); err == nil {
 			const refusal = 4 // in every version
-			io.WriteString(c, greeting(5, refusal, "run"))
+			io.WriteString(c, greeting(4, refusal, "run"))
 			io.Copy(io.Discard, c)
 		}
 	})

@@ -20,6 +20,10 @@ import (
 // Heads and refusals are the same in every version, so that peers of different versions can name
 // each other. The body of a refusal is the refuser's run at the gossip port, and a text on a link.
 type Format struct {
+	// Version is raised by whatever makes peers of two builds unable to work together, be it in this
+	// package or above: a peer that is refused here disturbs nobody.
+	Version byte
+
 	magic string
 	label string // begins what a proof covers
 	link  bool
@@ -27,17 +31,13 @@ type Format struct {
 	challenge, refusal, proof byte // kinds of messages
 }
 
-// Gossip is the Format at the gossip port. Its magic is "RINGRUN".
-var Gossip = Format{magic: "RINGRUN", challenge: 3, refusal: 4, proof: 5}
+// Gossip is the Format at the gossip port. Its version stands for all that peers say to train together.
+var Gossip = Format{Version: 5, magic: "RINGRUN", challenge: 3, refusal: 4, proof: 5}
 
 // Link returns the Format of the links of a transport.
 func Link(transport, magic string) Format {
-	return Format{magic: magic, label: "ringrun " + transport + " ", link: true, challenge: 1, refusal: 2, proof: 3}
+	return Format{Version: 4, magic: magic, label: "ringrun " + transport + " ", link: true, challenge: 1, refusal: 2, proof: 3}
 }
-
-// Version is raised by whatever makes peers of two builds unable to train together, be it in this
-// package or above: a peer that is refused here disturbs nobody.
-const Version = 4
 
 // The kinds of messages at the gossip port that change the course of the handshake.
 const (
@@ -75,7 +75,7 @@ func (f Format) Write(w io.Writer, kind byte, body []byte) error {
 // head returns the head of a message. The hello of a link is of kind 0.
 func (f Format) head(kind byte, size int) (b []byte) {
 	if !f.link || kind == 0 {
-		b = append([]byte(f.magic), Version)
+		b = append([]byte(f.magic), f.Version)
 	}
 	if !f.link || kind != 0 {
 		b = append(b, kind)
@@ -91,7 +91,7 @@ func (f Format) Read(r io.Reader, kind byte) ([]byte, error) {
 	switch {
 	case err != nil:
 		return nil, err
-	case m.version != Version || m.kind == f.refusal || expired:
+	case m.version != f.Version || m.kind == f.refusal || expired:
 		return nil, &Refusal{m.version, expired, printable(string(m.body))}
 	case m.kind != kind:
 		return nil, stranger(m.head)
@@ -109,7 +109,7 @@ type message struct {
 // waiting for this end to go on.
 func (f Format) read(r io.Reader, hello bool) (m message, err error) {
 	hasMagic, hasKind := !f.link || hello, !f.link || !hello
-	m.version, m.head = Version, f.head(1, 0)
+	m.version, m.head = f.Version, f.head(1, 0)
 	if hello {
 		m.head = f.head(0, 0)
 	}
@@ -166,10 +166,10 @@ func (f Format) readHello(r io.Reader) (h Hello, said []byte, err error) {
 	if err != nil {
 		return h, nil, err
 	}
-	if m.version != Version {
+	if m.version != f.Version {
 		return h, nil, &Rejection{
-			Reason: fmt.Sprintf("you speak version %d of the protocol, this is version %d", m.version, Version),
-			Report: fmt.Sprintf("a peer that speaks version %d, not %d: use one build of ringrun everywhere", m.version, Version),
+			Reason: fmt.Sprintf("you speak version %d of the protocol, this is version %d", m.version, f.Version),
+			Report: fmt.Sprintf("a peer that speaks version %d, not %d: use one build of ringrun everywhere", m.version, f.Version),
 		}
 	}
 	b := m.body

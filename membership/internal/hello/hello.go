@@ -105,9 +105,9 @@ func explain(err error, run string) error {
 			"it is of run %q too but has another secret: all peers of a run share one (RINGRUN_SECRET)", run)}
 	case !refused:
 		return err
-	case r.Version != handshake.Version:
+	case r.Version != handshake.Gossip.Version:
 		return &MismatchError{Ours: r.Text == run, Text: fmt.Sprintf(
-			"it speaks version %d and this program version %d: use one build of ringrun everywhere", r.Version, handshake.Version)}
+			"it speaks version %d and this program version %d: use one build of ringrun everywhere", r.Version, handshake.Gossip.Version)}
 	case r.Expired:
 		return ErrExpired
 	case r.Text != run:

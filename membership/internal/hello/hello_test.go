@@ -105,11 +105,11 @@ func TestHelloForgedProof(t *testing.T) {
 		_, _, err := identity("b", "run", testSecret).Accept(b, true)
 		result <- err
 	}()
-	a.Write(message(4, Stream, "\x03run\x06forger"+strings.Repeat("?", startBytes+32)))
+	a.Write(message(5, Stream, "\x03run\x06forger"+strings.Repeat("?", startBytes+32)))
 	if _, err := handshake.Gossip.Read(a, challenge); err != nil {
 		t.Fatal(err)
 	}
-	a.Write(message(4, proof, strings.Repeat("?", 32)))
+	a.Write(message(5, proof, strings.Repeat("?", 32)))
 	var refused *handshake.Rejection
 	if err := <-result; !errors.As(err, &refused) || !strings.Contains(err.Error(), `"forger"`) {
 		t.Errorf("acceptor says %v, want a refusal that names the forger", err)
@@ -149,22 +149,28 @@ func (t tee) Write(b []byte) (int, error) {
 	return t.ReadWriter.Write(b)
 }
 
-// A peer of another version is named on both sides, whatever its bodies hold.
+// A peer of another version is named on both sides: one of version 4, and one whose bodies hold
+// anything.
 func TestHelloVersion(t *testing.T) {
 	ours := identity("a", "run", testSecret)
-	theirs := message(5, 77, "nobody knows")
+	theirs := message(4, Stream, "\x03run\x01b"+strings.Repeat("?", startBytes+32))
 
 	var out bytes.Buffer
 	_, _, err := ours.Accept(pair{bytes.NewReader(theirs), &out}, true)
-	if err == nil || !strings.Contains(err.Error(), "speaks version 5, not 4") {
+	if err == nil || !strings.Contains(err.Error(), "speaks version 4, not 5") {
 		t.Errorf("acceptor says %v", err)
 	}
-	if !bytes.Equal(out.Bytes(), message(4, refusal, "run")) {
+	if !bytes.Equal(out.Bytes(), message(5, refusal, "run")) {
 		t.Errorf("it was answered %q", out.Bytes())
 	}
 
-	_, err = ours.Dial(pair{bytes.NewReader(theirs), io.Discard}, Probe)
-	if err == nil || !strings.Contains(err.Error(), "speaks version 5 and this program version 4") {
+	_, _, err = ours.Accept(pair{bytes.NewReader(message(6, 77, "nobody knows")), io.Discard}, true)
+	if err == nil || !strings.Contains(err.Error(), "speaks version 6, not 5") {
+		t.Errorf("acceptor says %v", err)
+	}
+
+	_, err = ours.Dial(pair{bytes.NewReader(message(4, refusal, "run")), io.Discard}, Probe)
+	if err == nil || !strings.Contains(err.Error(), "speaks version 4 and this program version 5") {
 		t.Errorf("dialer says %v", err)
 	}
 }
@@ -198,7 +204,7 @@ func FuzzHandshake(f *testing.F) {
 	})
 }
 
-// Peers of other builds say and expect the same bytes: this is the handshake of 8faea9a, written out.
+// Peers of other builds say and expect the same bytes: this is the handshake, written out by hand.
 func TestWire(t *testing.T) {
 	const until = 1<<32 + 7
 	if got, want := hex.EncodeToString(TicketKey([]byte(testSecret), "run", 1893456000)), "feafe95402e3d7c9d92e1582a61544c663fc0bdc786dd87d2ed0c05947806b4a"; got != want {
@@ -228,17 +234,17 @@ func TestWire(t *testing.T) {
 			return m.Sum(nil)
 		}
 		withNonce := func(body string, sent bytes.Buffer) string { return body + sent.String()[11+len(body):][:32] }
-		hello := message(4, kind, withNonce(begins, dialer))
-		welcome := message(4, challenge, withNonce("\x01\x01b"+string(b.start[:]), acceptor)+string(make([]byte, 32)))
+		hello := message(5, kind, withNonce(begins, dialer))
+		welcome := message(5, challenge, withNonce("\x01\x01b"+string(b.start[:]), acceptor)+string(make([]byte, 32)))
 		open := welcome[:len(welcome)-32]
 		copy(welcome[len(open):], sum("acceptor", hello, open))
-		if want := slices.Concat(hello, message(4, proof, string(sum("dialer", hello, welcome)))); !bytes.Equal(dialer.Bytes(), want) {
+		if want := slices.Concat(hello, message(5, proof, string(sum("dialer", hello, welcome)))); !bytes.Equal(dialer.Bytes(), want) {
 			t.Errorf("kind %d: the dialer says %x, want %x", kind, dialer.Bytes(), want)
 		}
 		if kind == ticket {
 			block, _ := aes.NewCipher(sum("secret", hello, welcome))
 			gcm, _ := cipher.NewGCM(block)
-			welcome = append(welcome, message(4, secret, string(gcm.Seal(nil, make([]byte, 12), []byte(testSecret), nil)))...)
+			welcome = append(welcome, message(5, secret, string(gcm.Seal(nil, make([]byte, 12), []byte(testSecret), nil)))...)
 		}
 		if !bytes.Equal(acceptor.Bytes(), welcome) {
 			t.Errorf("kind %d: the acceptor says %x, want %x", kind, acceptor.Bytes(), welcome)

@@ -42,7 +42,7 @@ func (s spoken) bytes() []byte {
 	return slices.Concat([]byte(testMagic), []byte{s.version, 0, byte(len(body))}, body)
 }
 
-// sum is a proof, or a name for TLS, as 8faea9a computes it.
+// sum is a proof, or a name for TLS, computed by hand.
 func sum(purpose string, hello, answer []byte) []byte {
 	m := hmac.New(sha256.New, []byte("sixteen bytes or more"))
 	m.Write(slices.Concat([]byte("ringrun tcp "+purpose+"\x00"), hello, answer))
