@@ -19,6 +19,11 @@ var gigabit = func() *allreduce.Costs {
 	return &allreduce.Costs{cost, cost, cost}
 }()
 
+// untouched is memory for vectors of which only the size matters.
+var untouched [64 << 20]byte
+
+func ofSize(bytes int) allreduce.Vector { return allreduce.Of(untouched[:bytes]) }
+
 // TestTime compares the model with the formulas.
 func TestTime(t *testing.T) {
 	for _, tt := range []struct {
@@ -59,7 +64,7 @@ func TestSameChoice(t *testing.T) {
 				return fmt.Errorf("rank %d: costs %v, want those of rank 0", c.Rank(), k)
 			}
 			for bytes, want := range map[int]allreduce.Algorithm{tt.whole: allreduce.Dissemination, tt.cut: allreduce.Ring} {
-				if got := c.Choice(allreduce.Of(make([]byte, bytes))); got != want {
+				if got := c.Choice(ofSize(bytes)); got != want {
 					return fmt.Errorf("rank %d of %d: %v for %d bytes, want %v", c.Rank(), tt.n, got, bytes, want)
 				}
 			}
@@ -84,7 +89,7 @@ func TestGuess(t *testing.T) {
 			return err
 		}
 		for bytes, want := range map[int]allreduce.Algorithm{256 << 10: allreduce.Exchange, 1 << 20: allreduce.Ring} {
-			if got := c.Choice(allreduce.Of(make([]byte, bytes))); got != want {
+			if got := c.Choice(ofSize(bytes)); got != want {
 				return fmt.Errorf("%v for %d bytes, want %v", got, bytes, want)
 			}
 		}
@@ -114,7 +119,7 @@ func TestTune(t *testing.T) {
 					t.Errorf("rank %d has other costs than rank 0: %v, %v", rank, k, costs[0])
 				}
 				for bytes, want := range map[int]allreduce.Algorithm{4: best, 100 << 10: best, 64 << 20: allreduce.Ring} {
-					if got := g.comms[rank].Choice(allreduce.Of(make([]byte, bytes))); got != want {
+					if got := g.comms[rank].Choice(ofSize(bytes)); got != want {
 						t.Errorf("rank %d of %d: %v for %d bytes, want %v; %v", rank, n, got, bytes, want, k)
 					}
 				}
@@ -224,7 +229,7 @@ func TestTuneMany(t *testing.T) {
 					t.Errorf("rank %d has other costs than rank 0: %v, %v", rank, costs[rank], costs[0])
 				}
 				for bytes, want := range map[int]allreduce.Algorithm{4: small, 64 << 20: tt.large} {
-					if got := c.Choice(allreduce.Of(make([]byte, bytes))); got != want {
+					if got := c.Choice(ofSize(bytes)); got != want {
 						t.Errorf("rank %d of %d: %v for %d bytes, want %v; %v", rank, tt.n, got, bytes, want, costs[rank])
 					}
 				}

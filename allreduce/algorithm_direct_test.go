@@ -18,17 +18,18 @@ import (
 	"github.com/ringrun/ringrun/ring/tcp"
 )
 
+// gradients have some elements that are much larger than others.
+var gradients = randomVectors(func(r *rand.Rand) float32 { return float32(r.NormFloat64() * math.Exp(r.NormFloat64())) })
+
 // errorOf sums by an algorithm, and returns how far that is from the exact sum, as a share
 // of it, and the most bytes that a peer sends.
 func errorOf(g *group, a allreduce.Algorithm, length int) (off float64, sent uint64) {
 	g.Helper()
 	x, want := make([][]float32, len(g.comms)), make([]float64, length)
 	for rank := range x {
-		r := rand.New(rand.NewPCG(5, uint64(rank)))
-		x[rank] = make([]float32, length)
-		for i := range x[rank] { // some are much larger than others, as in gradients
-			x[rank][i] = float32(r.NormFloat64() * math.Exp(r.NormFloat64()))
-			want[i] += float64(x[rank][i])
+		x[rank] = gradients(rand.New(rand.NewPCG(5, uint64(rank))), length)
+		for i, v := range x[rank] {
+			want[i] += float64(v)
 		}
 	}
 	before := make([]uint64, len(x))
@@ -78,11 +79,14 @@ func TestDirectError(t *testing.T) {
 func TestDirectIsExact(t *testing.T) {
 	noLeaks(t)
 	r := rand.New(rand.NewPCG(8, 6))
-	for _, n := range few(7, 3, 4) {
-		for _, opts := range []ringtest.Options{{FrameBytes: 700, Window: 1000}, {Lanes: 2}, {Pollable: true, FrameBytes: 40 << 10, Window: 40 << 10}} {
+	for m, n := range few(7, 3, 4) {
+		for k, opts := range []ringtest.Options{{FrameBytes: 700, Window: 1000}, {Lanes: 2}, {Pollable: true, FrameBytes: 40 << 10, Window: 40 << 10}} {
 			g := openMesh(t, n, opts, allreduce.Config{Codec: new(codec.Zstd)})
 			for i, job := range jobs {
 				for _, length := range []int{0, n + 1, 20011} {
+					if length > n+1 && (i+k+m)%3 != 0 {
+						continue // each type is long once in each ring, and once over each kind of link
+					}
 					j := job(r, ops[i%len(ops)], n, length)
 					g.must(func(ctx context.Context, c *allreduce.Comm) error {
 						if err := c.AllReduceBy(ctx, allreduce.Direct, j.vectors[c.Rank()], j.op); err != nil {

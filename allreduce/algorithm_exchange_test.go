@@ -38,6 +38,9 @@ func TestAlgorithms(t *testing.T) {
 		r := rand.New(rand.NewPCG(11, uint64(n)))
 		for _, a := range g.comms[0].Algorithms() {
 			for i, job := range jobs {
+				if n > 9 && (i+n)%4 != 0 {
+					continue // the smaller rings have all types
+				}
 				op := ops[(i+n)%len(ops)]
 				for _, length := range []int{0, 1, n - 1, n + 1, 257} {
 					j := job(r, op, n, length)

@@ -55,15 +55,7 @@ func onLevels[T allreduce.Element](hosts string, x [][]T, op allreduce.Op) []T {
 			}
 			var sums [][]T
 			for _, of := range locals {
-				sum := make([]T, hi-lo)
-				for i := range sum {
-					rank := k
-					if !even {
-						rank = 0
-					}
-					sum[i] = chain(of, op, rank, plo+lo+i)
-				}
-				sums = append(sums, sum)
+				sums = append(sums, chain(of, op, k, plo+lo, plo+hi))
 			}
 			copy(out[plo+lo:], reduced(sums, op))
 			if !even {
@@ -91,12 +83,11 @@ func TestTwoLevels(t *testing.T) {
 		g := onHosts(t, hosts, ringtest.Options{FrameBytes: 64 << 10}, allreduce.Config{})
 		for _, length := range []int{0, 1, n - 1, 1001, 300001} {
 			r := rand.New(rand.NewPCG(uint64(length), uint64(n)))
-			x, copies := make([][]float32, n), make([][]float32, n)
+			x := make([][]float32, n)
 			for rank := range x {
 				x[rank] = random(length, rank+int(r.Uint32()%1000))
-				copies[rank] = append([]float32(nil), x[rank]...)
 			}
-			want := onLevels(hosts, copies, allreduce.Sum)
+			want := onLevels(hosts, x, allreduce.Sum)
 			g.must(func(ctx context.Context, c *allreduce.Comm) error {
 				return c.AllReduceBy(ctx, allreduce.TwoLevel, allreduce.Of(x[c.Rank()]), allreduce.Sum)
 			})

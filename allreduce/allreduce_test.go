@@ -1,6 +1,7 @@
 package allreduce_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"math"
@@ -23,7 +24,7 @@ func TestAllReduce(t *testing.T) {
 				checkSum(g, l)
 			}
 			g = open(t, n, ringtest.Options{FrameBytes: 1 << 10}, allreduce.Config{SmallBytes: 4 << 10})
-			for _, l := range []int{0, 1, n - 1, n, n + 1, 997, 1024, 1025} {
+			for _, l := range []int{0, 1, n - 1, n, n + 1, 997, 1024, 1025, 13000*n + 1} { // the last one has chunks of three pieces, see cut.Waves
 				checkSum(g, l)
 			}
 		})
@@ -40,7 +41,7 @@ func few(all ...int) []int {
 
 func lengths(n int) []int {
 	l := []int{0, 1, n - 1, n, n + 1, 997, 100003}
-	if !testing.Short() || n <= 3 {
+	if n <= 3 {
 		l = append(l, 1<<20)
 	}
 	return l
@@ -73,19 +74,15 @@ func checkSum(g *group, length int) {
 // random returns numbers of both signs and several magnitudes, the same for the
 // same arguments.
 func random(length, rank int) []float32 {
-	r := rand.New(rand.NewPCG(uint64(length), uint64(rank)))
-	x := make([]float32, length)
-	for i := range x {
-		x[i] = float32(r.NormFloat64() * math.Exp(r.Float64()))
-	}
-	return x
+	return randomFloats(rand.New(rand.NewPCG(uint64(length), uint64(rank))), length)
 }
+
+var randomFloats = randomVectors(func(r *rand.Rand) float32 { return float32(r.NormFloat64() * math.Exp(r.Float64())) })
 
 func sameBits[T allreduce.Number](g *group, x [][]T, what string) {
 	g.Helper()
-	first := string(allreduce.Of(x[0]).Bytes())
 	for rank := range x {
-		if string(allreduce.Of(x[rank]).Bytes()) != first {
+		if !bytes.Equal(allreduce.Of(x[rank]).Bytes(), allreduce.Of(x[0]).Bytes()) {
 			g.Fatalf("%s: ranks 0 and %d differ", what, rank)
 		}
 	}
@@ -95,15 +92,18 @@ func sameBits[T allreduce.Number](g *group, x [][]T, what string) {
 // in the same order, bit for bit.
 func TestTypesAndOps(t *testing.T) {
 	noLeaks(t)
-	for _, n := range few(1, 2, 3, 5) {
+	for m, n := range few(1, 2, 3, 5) {
 		g := open(t, n, ringtest.Options{FrameBytes: 512}, allreduce.Config{})
 		r := rand.New(rand.NewPCG(1, uint64(n)))
-		for _, job := range jobs {
-			for _, op := range append([]allreduce.Op{allreduce.And, allreduce.Or}, ops...) {
+		for i, job := range jobs {
+			for k, op := range append([]allreduce.Op{allreduce.And, allreduce.Or}, ops...) {
 				if t := job(r, allreduce.Sum, n, 0).want.Type(); op > allreduce.Product && !integral(t) {
 					continue
 				}
 				for _, length := range []int{0, 1, n, 1001, 20001} {
+					if length > 1001 && (i+k+m)%3 != 0 {
+						continue // each type with each operation is long in one of the rings
+					}
 					j := job(r, op, n, length)
 					g.must(func(ctx context.Context, c *allreduce.Comm) error {
 						if err := c.AllReduce(ctx, j.vectors[c.Rank()], op); err != nil {

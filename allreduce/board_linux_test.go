@@ -1,6 +1,7 @@
 package allreduce_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -20,6 +21,7 @@ import (
 type hosted struct {
 	*group
 	transports []*shm.Transport
+	taken      [][][]byte // from the arenas, by rank
 }
 
 func openShared(t testing.TB, n int, cfg allreduce.Config) hosted {
@@ -33,7 +35,7 @@ func openSharedOver(t testing.TB, n int, cfg allreduce.Config, over func(*shm.Tr
 	if shm.Identity() == "" {
 		t.Skip("no shared memory here")
 	}
-	g := hosted{group: &group{TB: t, mesh: allreduce.Meshes(cfg.Codec, n)}}
+	g := hosted{group: &group{TB: t, mesh: allreduce.Meshes(cfg.Codec, n)}, taken: make([][][]byte, n)}
 	addrs := map[string]string{}
 	byName := map[string]ring.Transport{}
 	for i := range n {
@@ -49,6 +51,7 @@ func openSharedOver(t testing.TB, n int, cfg allreduce.Config, over func(*shm.Tr
 		byName[fmt.Sprintf("p%d", i)] = over(tr)
 		g.transports = append(g.transports, tr)
 	}
+	t.Cleanup(g.freeArenas)
 	g.join(n, func(int) allreduce.Config { return cfg }, func(self string) ring.Transport { return byName[self] })
 	return g
 }
@@ -74,23 +77,33 @@ func openCrowds(t testing.TB, sizes ...int) iter.Seq2[int, hosted] {
 	}
 }
 
-// inArena copies a vector to where others can read it. It is freed with the test.
+// inArena copies a vector to where others can read it. It stays there until freeArenas.
 func (g hosted) inArena(rank int, x allreduce.Vector) allreduce.Vector {
 	g.Helper()
 	b, err := g.transports[rank].Alloc(len(x.Bytes()))
 	if err != nil {
 		g.Fatal(err)
 	}
-	g.Cleanup(func() { g.transports[rank].Free(b) })
+	g.taken[rank] = append(g.taken[rank], b)
 	copy(b, x.Bytes())
 	return allreduce.Over(b, x.Type())
+}
+
+// freeArenas frees what inArena has taken, so that the next vectors need no new pages.
+func (g hosted) freeArenas() {
+	for rank, all := range g.taken {
+		for _, b := range all {
+			g.transports[rank].Free(b)
+		}
+		g.taken[rank] = nil
+	}
 }
 
 // TestBoardTypesAndOps compares every type and operation with the oracle of the
 // ring, bit for bit, for vectors that take each of the ways there are.
 func TestBoardTypesAndOps(t *testing.T) {
 	noLeaks(t)
-	for n, g := range openCrowds(t, 1, 3, 5) {
+	for n, g := range openCrowds(t, 1, 2, 3, 5) {
 		r := rand.New(rand.NewPCG(1, uint64(n)))
 		for _, job := range jobs {
 			for _, op := range append([]allreduce.Op{allreduce.And, allreduce.Or}, ops...) {
@@ -113,6 +126,7 @@ func TestBoardTypesAndOps(t *testing.T) {
 							}
 							return j.check(c.Rank())
 						})
+						g.freeArenas()
 					}
 				}
 			}
@@ -321,6 +335,7 @@ func TestBoardReducesInto(t *testing.T) {
 					}
 					return x
 				}))
+				g.freeArenas()
 			}
 		}
 	}
@@ -344,36 +359,42 @@ func TestBoardGivesBack(t *testing.T) {
 			}
 			vectors = append(vectors, append(mine, allreduce.Of(make([]int32, 400_000))))
 		}
+		// In round i element k of a rank is i+k+rank, and their sum is sums[i+k].
+		count, sums := make([]int32, 400_000+rounds+n), make([]int32, 400_000+rounds)
+		for k := range count {
+			count[k] = int32(k)
+		}
+		for k := range sums {
+			sums[k] = int32(n*k + n*(n-1)/2)
+		}
 		g.must(func(ctx context.Context, c *allreduce.Comm) error {
 			for i := range rounds {
 				v := vectors[c.Rank()][i*i%11%5]
-				x := allreduce.Elements[int32](v)
-				for k := range x {
-					x[k] = int32(i + k + c.Rank())
+				copy(allreduce.Elements[int32](v), count[i+c.Rank():])
+				check := func(want []int32, lo, hi int) error {
+					if !bytes.Equal(v.Slice(lo, hi).Bytes(), allreduce.Of(want[lo:hi]).Bytes()) {
+						return fmt.Errorf("%d peers, round %d, %d elements: wrong between %d and %d", n, i, v.Len(), lo, hi)
+					}
+					return nil
 				}
-				lo, hi := 0, len(x)
-				sum := func(k int) int32 { return int32(n*(i+k) + n*(n-1)/2) }
-				var want func(k int) int32
 				var err error
 				switch i % 4 {
 				case 0:
-					err, want = c.AllReduce(ctx, v, allreduce.Sum), sum
+					err = errors.Join(c.AllReduce(ctx, v, allreduce.Sum), check(sums[i:], 0, v.Len()))
 				case 1:
-					err, want = c.ReduceScatter(ctx, v, allreduce.Sum, nil), sum
-					lo, hi = c.Part(len(x))
+					lo, hi := c.Part(v.Len())
+					err = errors.Join(c.ReduceScatter(ctx, v, allreduce.Sum, nil), check(sums[i:], lo, hi))
 				case 2:
-					err, want = c.Broadcast(ctx, v, i%n), func(k int) int32 { return int32(i + k + i%n) }
+					err = errors.Join(c.Broadcast(ctx, v, i%n), check(count[i+i%n:], 0, v.Len()))
 				case 3:
 					err = c.AllGather(ctx, v, nil)
-					want = func(k int) int32 { return int32(i + k + owner(k, len(x), n)) }
+					for owner := range n {
+						lo, hi := ring.Chunk(v.Len(), n, owner)
+						err = errors.Join(err, check(count[i+owner:], lo, hi))
+					}
 				}
 				if err != nil {
 					return err
-				}
-				for k := lo; k < hi; k++ {
-					if x[k] != want(k) {
-						return fmt.Errorf("%d peers, round %d, %d elements: %d at %d, want %d", n, i, len(x), x[k], k, want(k))
-					}
 				}
 			}
 			return nil
@@ -409,15 +430,14 @@ func TestBoardParts(t *testing.T) {
 							err, want = c.AllGather(ctx, v, parts), gathered(x, bounds)
 						default:
 							err = c.ReduceScatter(ctx, v, allreduce.Sum, parts)
-							for i := lo; i < hi; i++ {
-								want[i] = chain(x, allreduce.Sum, c.Rank(), i)
-							}
+							copy(want[lo:], chain(x, allreduce.Sum, c.Rank(), lo, hi))
 						}
 						if err != nil {
 							return err
 						}
 						return same(fmt.Sprintf("%s, %d peers, %d in arenas, parts %v", kind, n, in, parts), allreduce.Elements[float64](v), want)
 					})
+					g.freeArenas()
 					if after := g.comms[0].Stats().Frames; after != before {
 						t.Fatalf("%s: %d frames were sent", kind, after-before)
 					}
@@ -432,6 +452,7 @@ func TestBoardParts(t *testing.T) {
 func TestBoardGathers(t *testing.T) {
 	noLeaks(t)
 	for n, g := range openCrowds(t, 2, 3, 40) {
+		r := rand.New(rand.NewPCG(6, uint64(n)))
 		for _, length := range []func(rank int) int{
 			func(int) int { return 0 },
 			func(int) int { return 54 },
@@ -442,20 +463,17 @@ func TestBoardGathers(t *testing.T) {
 			if n == 40 && length(1) > 1_000_000 {
 				continue
 			}
-			blob := func(rank int) []byte {
-				b := make([]byte, length(rank))
-				for i := range b {
-					b[i] = byte(rank + i*i)
-				}
-				return b
+			var blobs [][]byte
+			for rank := range n {
+				blobs = append(blobs, randomBytes(r, length(rank)))
 			}
 			g.must(func(ctx context.Context, c *allreduce.Comm) error {
-				all, err := c.Gather(ctx, blob(c.Rank()))
+				all, err := c.Gather(ctx, slices.Clone(blobs[c.Rank()]))
 				if err != nil {
 					return err
 				}
 				for rank, b := range all {
-					if !slices.Equal(b, blob(rank)) {
+					if !bytes.Equal(b, blobs[rank]) {
 						return fmt.Errorf("%d peers: %d bytes of rank %d, want %d, or others", n, len(b), rank, length(rank))
 					}
 				}
@@ -466,14 +484,4 @@ func TestBoardGathers(t *testing.T) {
 			t.Errorf("%d peers: %d frames were sent", n, s.Frames)
 		}
 	}
-}
-
-// owner returns the rank whose part of a vector an element is in.
-func owner(k, length, n int) int {
-	for rank := range n {
-		if _, hi := ring.Chunk(length, n, rank); k < hi {
-			return rank
-		}
-	}
-	return n
 }

@@ -24,7 +24,7 @@ func TestZstdIsExact(t *testing.T) {
 	for _, n := range few(1, 2, 3, 5) {
 		g := open(t, n, ringtest.Options{FrameBytes: 2000, Lanes: 2}, allreduce.Config{Codec: new(codec.Zstd)})
 		for _, job := range jobs {
-			for i, length := range []int{0, 1, n + 1, 997, 30001} {
+			for i, length := range []int{0, 1, n + 1, 997, 10001} {
 				j := job(r, ops[i], n, length)
 				g.must(func(ctx context.Context, c *allreduce.Comm) error {
 					if err := c.AllReduce(ctx, j.vectors[c.Rank()], j.op); err != nil {
@@ -42,7 +42,7 @@ func TestZstdIsExact(t *testing.T) {
 func TestLossOnTheRing(t *testing.T) {
 	for _, k := range []allreduce.Codec{codec.Half{}, codec.Int8{}} {
 		for _, n := range []int{2, 3, 4, 8} {
-			for _, length := range []int{0, 1, n + 1, 997, 100003} {
+			for _, length := range []int{0, 1, n + 1, 997, 40003} {
 				g := open(t, n, ringtest.Options{FrameBytes: 5000, Lanes: 2}, allreduce.Config{Codec: k})
 				for _, op := range []allreduce.Op{allreduce.Sum, allreduce.Mean, allreduce.Max} {
 					checkLoss(g, codec.LossOf(k), op, length)

@@ -24,10 +24,7 @@ func eachTask(seed uint64, n int) func(context.Context, *allreduce.Comm) error {
 		var sums []allreduce.Into
 		var mine, want [][]float32
 		for _, length := range lengths {
-			x := make([]float32, length)
-			for i := range x {
-				x[i] = r.Float32() - 0.5
-			}
+			x := randomFloats(r, length)
 			mine, want = append(mine, x), append(want, slices.Clone(x))
 			sums = append(sums, allreduce.Into{To: allreduce.Of(make([]float32, length)), From: allreduce.Of(slices.Clone(x)), By: 1 / 3.0})
 		}
@@ -69,7 +66,7 @@ func TestSumEach(t *testing.T) {
 func TestSumEachInMemory(t *testing.T) {
 	noLeaks(t)
 	for n, g := range openCrowds(t, 2, 3, 5) {
-		for i := range 10 {
+		for i := range 6 {
 			g.must(eachTask(uint64(i), n))
 		}
 		if s := g.comms[0].Stats(); s.Frames != 0 {

@@ -120,9 +120,20 @@ type chapter struct {
 // kinds says how often what happens.
 var kinds = append([]string{"reduce", "reduce", "reduce", "reduce", "gather", "barrier"}, slices.Sorted(maps.Keys(tasks))...)
 
+var randomBytes = randomVectors(func(r *rand.Rand) byte { return byte(r.Uint32()) })
+
+// plan draws the input of the chapter.
 func (ch chapter) plan(r *rand.Rand, n int) chapter {
-	if make, ok := tasks[ch.kind]; ok {
-		ch.task = make(r, n, r.IntN(1+r.IntN(20000)))
+	switch ch.kind {
+	case "barrier":
+	case "reduce":
+		ch.job = jobs[r.IntN(len(jobs))](r, ops[r.IntN(len(ops))], n, r.IntN(1+r.IntN(30000)))
+	case "gather":
+		for range n {
+			ch.data = append(ch.data, randomBytes(r, r.IntN(1+r.IntN(20000))))
+		}
+	default:
+		ch.task = tasks[ch.kind](r, n, r.IntN(1+r.IntN(20000)))
 	}
 	return ch
 }
@@ -130,14 +141,6 @@ func (ch chapter) plan(r *rand.Rand, n int) chapter {
 func newStory(r *rand.Rand, n int) (s story) {
 	for range 1 + r.IntN(12) {
 		c := chapter{kind: kinds[r.IntN(len(kinds))]}
-		c.job = jobs[r.IntN(len(jobs))](r, ops[r.IntN(len(ops))], n, r.IntN(1+r.IntN(30000)))
-		for range n {
-			b := make([]byte, r.IntN(1+r.IntN(20000)))
-			for i := range b {
-				b[i] = byte(r.Uint32())
-			}
-			c.data = append(c.data, b)
-		}
 		s = append(s, c.plan(r, n))
 	}
 	return append(s, chapter{kind: "barrier"}) // nobody leaves who may have messages to pass on

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"math/bits"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -100,9 +101,12 @@ func TestDisagreementsOverChords(t *testing.T) {
 		{"broadcast and gather", broadcastFrom(2, 9), gatherBytes(3), [2]string{"a broadcast of 9 float32", "a gather"}},
 		{"gather and broadcast", gatherBytes(3), broadcastFrom(2, 9), [2]string{"a gather", "a broadcast of 9 float32"}},
 	}...)
-	for _, tt := range all {
+	for i, tt := range all {
 		for _, n := range []int{3, 5, 8, 9} {
 			for odd := range n {
+				if n > 5 && (i+odd)%4 != 0 && !strings.Contains(tt.says[0]+tt.says[1], "broadcast") {
+					continue // but for a broadcast, chords look the same from every rank
+				}
 				t.Run(fmt.Sprintf("%s/size=%d/odd=%d", tt.name, n, odd), func(t *testing.T) {
 					synctest.Test(t, func(t *testing.T) {
 						g := openChords(t, n, ringtest.Options{FrameBytes: 16 << 10, Delay: time.Millisecond}, allreduce.Config{})

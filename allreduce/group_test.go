@@ -141,7 +141,7 @@ func noLeaks(t testing.TB) {
 				b := make([]byte, 1<<20)
 				t.Fatalf("%d goroutines, before there were %d:\n%s", runtime.NumGoroutine(), before, b[:runtime.Stack(b, true)])
 			}
-			runtime.Gosched()
+			time.Sleep(100 * time.Microsecond)
 		}
 	})
 }

@@ -16,10 +16,7 @@ import (
 func intoTask(r *rand.Rand, n, length int, place func(rank, which int, x allreduce.Vector) allreduce.Vector) func(context.Context, *allreduce.Comm) error {
 	x := make([][]float32, n)
 	for rank := range x {
-		x[rank] = make([]float32, length)
-		for i := range x[rank] {
-			x[rank][i] = r.Float32() - 0.5
-		}
+		x[rank] = randomFloats(r, length)
 	}
 	return func(ctx context.Context, c *allreduce.Comm) error {
 		mine := x[c.Rank()]

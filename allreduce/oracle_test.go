@@ -3,6 +3,8 @@ package allreduce_test
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
+	"sync"
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/ring"
@@ -11,121 +13,180 @@ import (
 // reduced returns what an all-reduce must make of the vectors of all ranks,
 // bit for bit: chunk c is combined in the order c+1, c+2, …, c.
 func reduced[T allreduce.Element](x [][]T, op allreduce.Op) []T {
-	n := len(x)
-	out := make([]T, len(x[0]))
-	for c := range n {
-		lo, hi := ring.Chunk(len(out), n, c)
-		for i := lo; i < hi; i++ {
-			out[i] = chain(x, op, c, i)
-		}
+	out := make([]T, 0, len(x[0]))
+	for c := range x {
+		lo, hi := ring.Chunk(len(x[0]), len(x), c)
+		out = append(out, chain(x, op, c, lo, hi)...)
 	}
 	return out
 }
 
-// chain returns the result for element i when its chain ends at a rank.
-func chain[T allreduce.Element](x [][]T, op allreduce.Op, rank, i int) T {
+// chain returns the result for elements lo to hi when the given rank is the last to be added.
+func chain[T allreduce.Element](x [][]T, op allreduce.Op, rank, lo, hi int) []T {
 	n := len(x)
-	at := func(k int) T {
-		v := x[(rank+k)%n][i]
-		if _, half := any(v).(allreduce.F16); half && op == allreduce.Mean {
-			v = divided(v, n) // before it can overflow
+	_, half := any(x).([][]allreduce.F16)
+	at := func(k int) []T {
+		v := x[(rank+k)%n][lo:hi]
+		if half && op == allreduce.Mean {
+			v = slices.Clone(v)
+			divide(v, n) // before it can overflow
 		}
 		return v
 	}
-	acc := at(1)
+	acc := slices.Clone(at(1))
 	for k := 2; k <= n; k++ {
-		acc = combine(op, acc, at(k))
+		combine(op, acc, at(k))
 	}
-	if _, half := any(acc).(allreduce.F16); op == allreduce.Mean && !half {
-		acc = divided(acc, n)
+	if op == allreduce.Mean && !half {
+		divide(acc, n)
 	}
 	return acc
 }
 
-func combine[T allreduce.Element](op allreduce.Op, a, b T) T {
-	var r any
-	switch a := any(a).(type) {
-	case float32:
-		r = arithmetic(op, a, any(b).(float32))
-	case float64:
-		r = arithmetic(op, a, any(b).(float64))
-	case int32:
-		r = integer(op, a, any(b).(int32))
-	case int64:
-		r = integer(op, a, any(b).(int64))
-	case int16:
-		r = integer(op, a, any(b).(int16))
-	case int8:
-		r = integer(op, a, any(b).(int8))
-	case uint8:
-		r = integer(op, a, any(b).(uint8))
-	case uint16:
-		r = integer(op, a, any(b).(uint16))
-	case uint32:
-		r = integer(op, a, any(b).(uint32))
-	case uint64:
-		r = integer(op, a, any(b).(uint64))
-	case allreduce.F16:
-		r = allreduce.NewF16(arithmetic(op, a.Float32(), any(b).(allreduce.F16).Float32()))
-	case allreduce.BF16:
-		r = allreduce.NewBF16(arithmetic(op, a.Float32(), any(b).(allreduce.BF16).Float32()))
+// combine replaces each element of acc by its combination with that of x.
+func combine(op allreduce.Op, acc, x any) {
+	switch acc := acc.(type) {
+	case []float32:
+		arithmetic(op, acc, x.([]float32))
+	case []float64:
+		arithmetic(op, acc, x.([]float64))
+	case []int32:
+		integer(op, acc, x.([]int32))
+	case []int64:
+		integer(op, acc, x.([]int64))
+	case []int16:
+		integer(op, acc, x.([]int16))
+	case []int8:
+		integer(op, acc, x.([]int8))
+	case []uint8:
+		integer(op, acc, x.([]uint8))
+	case []uint16:
+		integer(op, acc, x.([]uint16))
+	case []uint32:
+		integer(op, acc, x.([]uint32))
+	case []uint64:
+		integer(op, acc, x.([]uint64))
+	case []allreduce.F16:
+		inFloat32(acc, allreduce.NewF16, func(f []float32) { arithmetic(op, f, widened(x.([]allreduce.F16))) })
+	case []allreduce.BF16:
+		inFloat32(acc, allreduce.NewBF16, func(f []float32) { arithmetic(op, f, widened(x.([]allreduce.BF16))) })
 	}
-	return r.(T)
 }
 
-func integer[T int8 | uint8 | int16 | int32 | int64 | uint16 | uint32 | uint64](op allreduce.Op, a, b T) T {
+type narrow interface{ Float32() float32 }
+
+func widened[T narrow](x []T) []float32 {
+	f := make([]float32, len(x))
+	for i, v := range x {
+		f[i] = v.Float32()
+	}
+	return f
+}
+
+// inFloat32 lets change work on the elements of x as float32, and rounds them again.
+func inFloat32[T narrow](x []T, round func(float32) T, change func([]float32)) {
+	f := widened(x)
+	change(f)
+	for i, v := range f {
+		x[i] = round(v)
+	}
+}
+
+func integer[T int8 | uint8 | int16 | int32 | int64 | uint16 | uint32 | uint64](op allreduce.Op, acc, x []T) {
 	switch op {
 	case allreduce.And:
-		return a & b
+		for i := range acc {
+			acc[i] &= x[i]
+		}
 	case allreduce.Or:
-		return a | b
+		for i := range acc {
+			acc[i] |= x[i]
+		}
+	default:
+		arithmetic(op, acc, x)
 	}
-	return arithmetic(op, a, b)
 }
 
-func arithmetic[T allreduce.Number](op allreduce.Op, a, b T) T {
-	switch op {
-	case allreduce.Sum, allreduce.Mean:
-		return a + b
-	case allreduce.Min:
-		return min(a, b)
-	case allreduce.Max:
-		return max(a, b)
-	case allreduce.Product:
-		return a * b
+func arithmetic[T allreduce.Number](op allreduce.Op, acc, x []T) {
+	for i, a := range acc {
+		switch op {
+		case allreduce.Sum, allreduce.Mean:
+			acc[i] = a + x[i]
+		case allreduce.Min:
+			acc[i] = min(a, x[i])
+		case allreduce.Max:
+			acc[i] = max(a, x[i])
+		case allreduce.Product:
+			acc[i] = a * x[i]
+		default:
+			panic(fmt.Sprint("no oracle for ", op))
+		}
 	}
-	panic(fmt.Sprint("no oracle for ", op))
 }
 
-func divided[T allreduce.Element](x T, n int) T {
-	var r any
-	switch x := any(x).(type) {
-	case float32:
-		r = x * (1 / float32(n))
-	case float64:
-		r = x * (1 / float64(n))
-	case int32:
-		r = x / int32(n)
-	case int64:
-		r = x / int64(n)
-	case int16:
-		r = int16(int(x) / n)
-	case int8:
-		r = int8(int(x) / n)
-	case uint8:
-		r = uint8(int(x) / n)
-	case uint16:
-		r = uint16(int(x) / n)
-	case uint32:
-		r = x / uint32(n)
-	case uint64:
-		r = x / uint64(n)
-	case allreduce.F16:
-		r = allreduce.NewF16(x.Float32() * (1 / float32(n)))
-	case allreduce.BF16:
-		r = allreduce.NewBF16(x.Float32() * (1 / float32(n)))
+// divide makes means of the sums of n peers.
+func divide(x any, n int) {
+	switch x := x.(type) {
+	case []float32:
+		multiply(x, 1/float32(n))
+	case []float64:
+		multiply(x, 1/float64(n))
+	case []int32:
+		truncate(x, n)
+	case []int64:
+		truncate(x, n)
+	case []int16:
+		truncate(x, n)
+	case []int8:
+		truncate(x, n)
+	case []uint8:
+		truncate(x, n)
+	case []uint16:
+		truncate(x, n)
+	case []uint32:
+		truncate(x, n)
+	case []uint64:
+		truncate(x, n)
+	case []allreduce.F16:
+		inFloat32(x, allreduce.NewF16, func(f []float32) { divide(f, n) })
+	case []allreduce.BF16:
+		inFloat32(x, allreduce.NewBF16, func(f []float32) { divide(f, n) })
 	}
-	return r.(T)
+}
+
+func multiply[T float32 | float64](x []T, by T) {
+	for i := range x {
+		x[i] *= by
+	}
+}
+
+// truncate divides integers. No ring of these tests has more peers than an int8 counts.
+func truncate[T allreduce.Number](x []T, n int) {
+	for i := range x {
+		x[i] /= T(n)
+	}
+}
+
+// tableLen is prime, so that an element that is off by chunks or frames does not meet its equal.
+const tableLen = 131101
+
+// randomVectors returns a function that makes vectors of what draw returns. They are copied from
+// a table that is drawn once, from a random place on: drawing takes longer than reducing.
+func randomVectors[T any](draw func(*rand.Rand) T) func(r *rand.Rand, length int) []T {
+	table := sync.OnceValue(func() []T {
+		r, all := rand.New(rand.NewPCG(1, 1)), make([]T, tableLen)
+		for i := range all {
+			all[i] = draw(r)
+		}
+		return all
+	})
+	return func(r *rand.Rand, length int) []T {
+		x := make([]T, length)
+		for at := copy(x, table()[r.IntN(tableLen):]); at < length; {
+			at += copy(x[at:], table())
+		}
+		return x
+	}
 }
 
 // A job is one collective on all ranks, of any type of elements.
@@ -155,14 +216,12 @@ var jobs = []func(r *rand.Rand, op allreduce.Op, n, length int) job{
 }
 
 func newJob[T allreduce.Element](draw func(*rand.Rand) T) func(r *rand.Rand, op allreduce.Op, n, length int) job {
+	vector := randomVectors(draw)
 	return func(r *rand.Rand, op allreduce.Op, n, length int) job {
 		x := make([][]T, n)
 		j := job{op: op}
 		for rank := range x {
-			x[rank] = make([]T, length)
-			for i := range x[rank] {
-				x[rank][i] = draw(r)
-			}
+			x[rank] = vector(r, length)
 			j.vectors = append(j.vectors, allreduce.Of(x[rank]))
 		}
 		j.want = allreduce.Of(reduced(x, op))

@@ -29,7 +29,11 @@ func TestDriving(t *testing.T) {
 				g := open(t, n, opts, allreduce.Config{InFlightBytes: 100000})
 				r := rand.New(rand.NewPCG(11, uint64(n)))
 				var todo []job
-				for i := range 60 {
+				count := 60
+				if opts.Delay > 0 { // pollers spin through every delay
+					count = 2 * len(jobs)
+				}
+				for i := range count {
 					todo = append(todo, jobs[i%len(jobs)](r, ops[i%len(ops)], n, r.IntN(20)*r.IntN(2000)))
 				}
 				g.must(func(ctx context.Context, c *allreduce.Comm) error { return waitTogether(ctx, c, todo) })

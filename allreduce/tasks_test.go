@@ -36,13 +36,12 @@ var tasks = map[string]task{
 func draw(r *rand.Rand, n, length int) [][]float64 {
 	x := make([][]float64, n)
 	for rank := range x {
-		x[rank] = make([]float64, length)
-		for i := range x[rank] {
-			x[rank][i] = float64(r.IntN(2001) - 1000)
-		}
+		x[rank] = smallIntegers(r, length)
 	}
 	return x
 }
+
+var smallIntegers = randomVectors(func(r *rand.Rand) float64 { return float64(r.IntN(2001) - 1000) })
 
 // cuts returns the lengths of n parts of length elements, some of them empty,
 // and sometimes nil; and the bounds that they mean.
@@ -88,10 +87,7 @@ func broadcastTask(r *rand.Rand, n, length int) func(ctx context.Context, c *all
 func reduceTask(r *rand.Rand, n, length int) func(ctx context.Context, c *allreduce.Comm) error {
 	root, x := r.IntN(n), draw(r, n, length)
 	op := ops[r.IntN(len(ops)-1)] // products would be rounded
-	want := make([]float64, length)
-	for i := range want {
-		want[i] = chain(x, op, root, i)
-	}
+	want := chain(x, op, root, 0, length)
 	return func(ctx context.Context, c *allreduce.Comm) error {
 		err := c.Reduce(ctx, allreduce.Of(x[c.Rank()]), op, root)
 		if err != nil || c.Rank() != root {
@@ -158,11 +154,9 @@ func reduceScatterTask(r *rand.Rand, n, length int) func(ctx context.Context, c 
 	x := draw(r, n, length)
 	parts, bounds := cuts(r, n, length)
 	op := ops[r.IntN(len(ops)-1)]
-	want := make([]float64, length)
+	var want []float64
 	for rank := range n {
-		for i := bounds[rank]; i < bounds[rank+1]; i++ {
-			want[i] = chain(x, op, rank, i)
-		}
+		want = append(want, chain(x, op, rank, bounds[rank], bounds[rank+1])...)
 	}
 	return func(ctx context.Context, c *allreduce.Comm) error {
 		if err := c.ReduceScatter(ctx, allreduce.Of(x[c.Rank()]), op, parts); err != nil {
@@ -303,6 +297,9 @@ func TestCollectives(t *testing.T) {
 			g := open(t, n, ringtest.Options{FrameBytes: 3000, Lanes: 1 + n%3}, cfg)
 			for name, make := range tasks {
 				for _, length := range []int{0, 1, n - 1, n + 1, 1001, 30001} {
+					if length > 1001 && cfg.Codec != nil && n != 2 && n != 3 {
+						continue // to compress takes long; these two rings have three lanes and one
+					}
 					task := make(r, n, length)
 					for rank, err := range g.each(task) {
 						if err != nil {

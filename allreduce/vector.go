@@ -80,18 +80,10 @@ type F16 uint16
 type BF16 uint16
 
 // NewF16 rounds to nearest, ties to even.
-func NewF16(f float32) F16 {
-	var h [1]uint16
-	simd.HalfFromFloat32(h[:], []float32{f})
-	return F16(h[0])
-}
+func NewF16(f float32) F16 { return F16(simd.Half(f)) }
 
 // Float32 returns the same number.
-func (h F16) Float32() float32 {
-	var f [1]float32
-	simd.Float32FromHalf(f[:], []uint16{uint16(h)})
-	return f[0]
-}
+func (h F16) Float32() float32 { return simd.FromHalf(uint16(h)) }
 
 // NewBF16 rounds to nearest, ties to even. A NaN stays one, made quiet.
 func NewBF16(f float32) BF16 {

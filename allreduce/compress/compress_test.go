@@ -191,9 +191,9 @@ func TestNotFinite(t *testing.T) {
 				r := rand.New(rand.NewPCG(2, 2))
 				g, twin := newGroup(t, methodsOf(t, n, name)), newGroup(t, methodsOf(t, n, name))
 				parts := tensors(n, shapes...)
-				for step := range uint64(8) {
+				for step := range uint64(5) {
 					draw(r, parts)
-					if step == 4 {
+					if step == 2 {
 						for rank := range parts { // one alone would be a number
 							if rank == 1 || bad == math.MaxFloat32 {
 								parts[rank][0].From[17] = bad

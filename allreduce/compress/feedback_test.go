@@ -133,12 +133,14 @@ func TestGuard(t *testing.T) {
 			g := newGroup(t, guards(t, 3, tt.choice, tt.codec, &said))
 			parts := tensors(3, []int{100, 200}, []int{5}, []int{3000})
 			r := rand.New(rand.NewPCG(1, 2))
-			for step := range 400 {
+			table := make([]float32, 100_000) // gradients are cut from it, with their rare elements in the same places
+			for i := range table {
+				table[i] = float32(tt.draw(r, i))
+			}
+			for step := range lookAgain + 3*lookEvery + 1 { // each tensor is checked, and the first one again
 				for _, p := range parts {
-					for _, x := range p {
-						for i := range x.From {
-							x.From[i] = float32(tt.draw(r, i))
-						}
+					for i := range p {
+						p[i].From = table[1000*r.IntN(80):][:len(p[i].To)]
 					}
 				}
 				g.each(func(rank int) error {

@@ -118,13 +118,28 @@ func tensors(n int, shapes ...[]int) (all [][]Tensor) {
 
 // draw gives all peers other numbers.
 func draw(r *rand.Rand, parts [][]Tensor) {
+	table := cubes()
 	for _, p := range parts {
 		for _, t := range p {
-			for i := range t.From {
-				v := r.NormFloat64()
-				t.From[i] = float32(v * v * v)
+			for at := 0; at < len(t.From); {
+				at += copy(t.From[at:], table[r.IntN(len(table)/2):])
 			}
 		}
+	}
+}
+
+// cubes are drawn once: that takes longer than to sum them.
+var cubes = sync.OnceValue(func() []float32 {
+	table := make([]float32, 1<<19)
+	drawCubes(rand.New(rand.NewPCG(1, 1)), table)
+	return table
+})
+
+// drawCubes fills x with the cubes of normally distributed numbers.
+func drawCubes(r *rand.Rand, x []float32) {
+	for i := range x {
+		v := r.NormFloat64()
+		x[i] = float32(v * v * v)
 	}
 }
 

@@ -57,9 +57,10 @@ func TestRank(t *testing.T) {
 func TestWarmStart(t *testing.T) {
 	g := newGroup(t, methodsOf(t, 2, "powersgd:2"))
 	parts := tensors(2, []int{60, 80})
-	draw(rand.New(rand.NewPCG(2, 2)), parts)
+	r := rand.New(rand.NewPCG(2, 2))
 	want := newTotal(parts[0])
 	for _, p := range parts {
+		drawCubes(r, p[0].From)
 		want.add(0, p[0].From, 1)
 	}
 	var far []float64

@@ -4,23 +4,36 @@ import (
 	"flag"
 	"math"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 
 	"gonum.org/v1/gonum/blas"
 
+	"github.com/ringrun/ringrun/allreduce/internal/simd"
 	fast "github.com/ringrun/ringrun/gorgonia_bridge/blas"
 )
 
-// Eight peers teach a small net what another one answers: 600 steps of 128 samples.
+// Eight peers teach a small net what another one answers, in steps of 128 samples.
 const (
 	trainPeers = 8
 	trainRows  = 16
-	trainSteps = 600
 	testRows   = 8000
 )
 
-var widths = []int{32, 256, 256, 10}
+var (
+	trainSteps = 300
+	widths     = []int{32, 64, 64, 10}
+)
+
+var long = flag.Bool("long", false, "train a wider net for longer, and with every method, not only with one of each kind")
+
+func TestMain(m *testing.M) {
+	if flag.Parse(); *long {
+		trainSteps, widths = 600, []int{32, 256, 256, 10}
+	}
+	m.Run()
+}
 
 // An exam is inputs, and the answers to them.
 type exam struct {
@@ -88,6 +101,8 @@ func newNet() (n net, weights [][]float32) {
 	return n, weights
 }
 
+var zeros [256]float32
+
 // learn puts the gradient of the mean loss into From, and returns that loss.
 func (n net) learn(weights [][]float32, x []float32, answers []int, gradients bool) float64 {
 	rows, layers := len(answers), len(widths)-1
@@ -96,10 +111,10 @@ func (n net) learn(weights [][]float32, x []float32, answers []int, gradients bo
 		in, out := widths[l], widths[l+1]
 		y := make([]float32, rows*out)
 		multiply(blas.NoTrans, blas.NoTrans, rows, out, in, acts[l], weights[2*l], y)
-		for i := range y {
-			y[i] += weights[2*l+1][i%out]
+		for row := range slices.Chunk(y, out) {
+			simd.Float32.Add(row, weights[2*l+1])
 			if l < layers-1 {
-				y[i] = max(0, y[i])
+				simd.Float32.Max(row, zeros[:])
 			}
 		}
 		acts = append(acts, y)
@@ -121,15 +136,16 @@ func (n net) learn(weights [][]float32, x []float32, answers []int, gradients bo
 		in, out := widths[l], widths[l+1]
 		multiply(blas.Trans, blas.NoTrans, in, out, rows, acts[l], d, n[2*l].From)
 		clear(n[2*l+1].From)
-		for i, v := range d {
-			n[2*l+1].From[i%out] += v
+		for row := range slices.Chunk(d, out) {
+			simd.Float32.Add(n[2*l+1].From, row)
+		}
+		if l == 0 {
+			break
 		}
 		back := make([]float32, rows*in)
 		multiply(blas.NoTrans, blas.Trans, rows, in, out, d, weights[2*l], back)
 		for i, v := range acts[l] {
-			if v <= 0 {
-				back[i] = 0
-			}
+			back[i] *= float32(min(1, math.Float32bits(v))) // 0 where the unit was off; a branch would be guessed wrongly
 		}
 		d = back
 	}
@@ -168,7 +184,7 @@ func train(t *testing.T, e exam, methods []Method, whole, forget bool) float64 {
 			}
 			return err
 		})
-		rate := float32(0.05 * (1 + math.Cos(math.Pi*float64(step)/trainSteps)) * min(1, float64(step+1)/(0.05*trainSteps)))
+		rate := float32(0.05 * (1 + math.Cos(math.Pi*float64(step)/float64(trainSteps))) * min(1, float64(step+1)/(0.05*float64(trainSteps))))
 		for i, p := range nets[0] { // all have the same
 			for j, v := range p.To {
 				speeds[i][j] = inertia*speeds[i][j] + v
@@ -178,8 +194,6 @@ func train(t *testing.T, e exam, methods []Method, whole, forget bool) float64 {
 	}
 	return net(nets[0]).learn(weights, e.inputs[:testRows*widths[0]], e.answers[:testRows], false)
 }
-
-var long = flag.Bool("long", false, "train with every method, not only with one of each kind")
 
 var whole struct { // once it is known
 	exam

@@ -144,6 +144,16 @@ var (
 	Stream = best.Stream
 )
 
+// Half is HalfFromFloat32 of one number. Unlike a call of that variable it does not allocate.
+func Half(f float32) uint16 {
+	var h [1]uint16
+	halves(h[:], []float32{f})
+	return h[0]
+}
+
+// FromHalf is the inverse of Half.
+func FromHalf(h uint16) float32 { return float(h) }
+
 func plainSet() Set {
 	return Set{
 		Level:               "go",
