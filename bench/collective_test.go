@@ -16,7 +16,7 @@ func TestSweepOfEveryCollective(t *testing.T) {
 		for _, codec := range []string{"raw", "zstd"} {
 			for _, size := range []int{1, 2, 3} {
 				s := quick(codec, 0, 8, 8*997)
-				s.Collective, s.Type = name, allreduce.Float64
+				s.Collective, s.Type, s.Rounds = name, allreduce.Float64, 1
 				got := sweepOn(t, size, s, sound)
 				for _, r := range got {
 					if r.Errors != 0 || !r.OK || r.Collective != name || (r.Op == "none") == slices.Contains([]string{"allreduce", "reducescatter", "reduce", "fused"}, name) {

@@ -67,24 +67,8 @@ type sweep struct {
 // Run takes part in the sweep; see Job.Run. A wrong result is not an error of
 // Run: it is counted in the results.
 func (s Sweep) Run(ctx context.Context, c Comm, report func(Result), progress func(string)) error {
-	s = s.withDefaults()
-	what, err := findCollective(s.Collective)
+	w, err := newSweep(s.withDefaults(), c, progress)
 	if err != nil {
-		return err
-	}
-	w := &sweep{Sweep: s, what: what, c: c, width: s.Type.Size(), progress: progress}
-	most := 0
-	for _, bytes := range s.Sizes {
-		if bytes < 0 || bytes%w.width != 0 {
-			return fmt.Errorf("bench: %d bytes are no whole number of %v", bytes, s.Type)
-		}
-		most = max(most, bytes)
-	}
-	if what.twice {
-		most *= 2
-	}
-	w.held = most
-	if w.buf, err = newBuffer(s.Type, most/w.width, s.Alloc); err != nil {
 		return err
 	}
 	for _, bytes := range s.Sizes {
@@ -97,6 +81,34 @@ func (s Sweep) Run(ctx context.Context, c Comm, report func(Result), progress fu
 		}
 	}
 	return nil
+}
+
+// newSweep checks the sizes and allocates a buffer for the largest.
+func newSweep(s Sweep, c Comm, progress func(string)) (*sweep, error) {
+	what, err := findCollective(s.Collective)
+	if err != nil {
+		return nil, err
+	}
+	w := &sweep{Sweep: s, what: what, c: c, width: s.Type.Size(), progress: progress}
+	if w.held, err = largestSize(s.Sizes, s.Type); err != nil {
+		return nil, err
+	}
+	if what.twice {
+		w.held *= 2
+	}
+	w.buf, err = newBuffer(s.Type, w.held/w.width, s.Alloc)
+	return w, err
+}
+
+// largestSize returns the largest of sizes, each of which must hold whole elements.
+func largestSize(sizes []int, t allreduce.Type) (most int, err error) {
+	for _, bytes := range sizes {
+		if bytes < 0 || bytes%t.Size() != 0 {
+			return 0, fmt.Errorf("bench: %d bytes are no whole number of %v", bytes, t)
+		}
+		most = max(most, bytes)
+	}
+	return most, nil
 }
 
 // size checks and measures one size.

@@ -3,6 +3,7 @@ package bench
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -13,7 +14,7 @@ import (
 
 // quick is a sweep that is over soon, however busy the machine is.
 func quick(codec string, sizes ...int) Sweep {
-	return Sweep{Transport: "memory", Codec: codec, Sizes: sizes, Rounds: 2, MinTime: time.Millisecond, MaxForeign: 100}
+	return Sweep{Transport: "memory", Codec: codec, Sizes: sizes, Rounds: 2, MinTime: time.Microsecond, MaxForeign: 100}
 }
 
 // sweepOn returns what rank 0 reports.
@@ -30,6 +31,23 @@ func sweepOn(t *testing.T, size int, s Sweep, wrap func(*allreduce.Comm) Comm) (
 	return results
 }
 
+// checkOnly does what a sweep does before it times a size, and wants no wrong element.
+func checkOnly(t *testing.T, size int, s Sweep) {
+	t.Helper()
+	onRing(t, size, s.Codec, func(ctx context.Context, c *allreduce.Comm) error {
+		w, err := newSweep(s.withDefaults(), c, nil)
+		if err != nil {
+			return err
+		}
+		for _, bytes := range s.Sizes {
+			if wrong, err := w.check(ctx, bytes/w.width); wrong != 0 || err != nil {
+				return fmt.Errorf("%v %v %s, %d bytes: %d errors, %v", s.Type, s.Op, s.Codec, bytes, wrong, err)
+			}
+		}
+		return nil
+	})
+}
+
 func sound(c *allreduce.Comm) Comm { return c }
 
 func TestSweepAcceptsEveryRightResult(t *testing.T) {
@@ -41,6 +59,10 @@ func TestSweepAcceptsEveryRightResult(t *testing.T) {
 				}
 				s := quick(coder, 0, 8, 8*997)
 				s.Type, s.Op, s.Rounds = typ, op, 1
+				if op != allreduce.Sum { // timing is the same for all operations, and takes most of the time
+					checkOnly(t, 3, s)
+					continue
+				}
 				for _, r := range sweepOn(t, 3, s, sound) {
 					if r.Errors != 0 || !r.OK {
 						t.Errorf("%v %v %s, %d bytes: %d errors", typ, op, coder, r.Bytes, r.Errors)

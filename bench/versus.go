@@ -291,12 +291,9 @@ const wholeMost = 512 << 20
 func (t Contest) Run(ctx context.Context, c Comm, report func(Result), progress func(string)) error {
 	t.Rounds = cmp.Or(t.Rounds, 5)
 	t.MinTime = cmp.Or(t.MinTime, 20*time.Millisecond)
-	most := 0
-	for _, bytes := range t.Sizes {
-		if bytes < 0 || bytes%4 != 0 {
-			return fmt.Errorf("bench: %d bytes are no whole number of float32", bytes)
-		}
-		most = max(most, bytes)
+	most, err := largestSize(t.Sizes, allreduce.Float32)
+	if err != nil {
+		return err
 	}
 	x := allreduce.Of(make([]float32, most/4))
 	for _, bytes := range t.Sizes {

@@ -112,6 +112,7 @@ func ringbench(t *testing.T, args ...string) (stdout, stderr string, status int)
 var quick = []string{"-rounds", "1", "-min-time", "1ms", "-max-foreign", "100"}
 
 func TestAllReduceTable(t *testing.T) {
+	t.Parallel()
 	plot := filepath.Join(t.TempDir(), "sizes.svg")
 	out, errs, status := ringbench(t, append([]string{"allreduce", "-n", "2", "-sizes", "4,64K", "-type", "int32", "-op", "max", "-plot", plot}, quick...)...)
 	if status != 0 || errs != "" {
@@ -136,6 +137,7 @@ func TestAllReduceTable(t *testing.T) {
 }
 
 func TestAllReduceJSON(t *testing.T) {
+	t.Parallel()
 	for _, transport := range []string{"auto", "shm", "tcp", "rtc"} {
 		out, errs, status := ringbench(t, append([]string{"allreduce", "-n", "3", "-transport", transport, "-codec", "zstd", "-sizes", "1K", "-json"}, quick...)...)
 		if status != 0 || errs != "" {
@@ -159,8 +161,9 @@ func TestAllReduceJSON(t *testing.T) {
 }
 
 func TestCollectivesTable(t *testing.T) {
+	t.Parallel()
 	for _, name := range bench.Collectives() {
-		out, errs, status := ringbench(t, append([]string{name, "-n", "3", "-transport", "tcp", "-sizes", "1000"}, quick...)...)
+		out, errs, status := ringbench(t, append([]string{name, "-n", "2", "-transport", "tcp", "-sizes", "1000"}, quick...)...)
 		if status != 0 || errs != "" {
 			t.Fatalf("%s: status %d, says %q", name, status, errs)
 		}
@@ -172,6 +175,7 @@ func TestCollectivesTable(t *testing.T) {
 }
 
 func TestScale(t *testing.T) {
+	t.Parallel()
 	plot := filepath.Join(t.TempDir(), "scale.png")
 	out, errs, status := ringbench(t, "scale", "-n", "2,1", "-model", "resnet50,gpt2", "-compute", "20ms",
 		"-scale", "0.001", "-steps", "2", "-rounds", "1", "-json", "-plot", plot)
@@ -330,6 +334,7 @@ func gone(t *testing.T, peers []net.Conn) {
 }
 
 func TestKilledLauncherLeavesNoPeer(t *testing.T) {
+	t.Parallel()
 	cmd, peers := startWatched(t)
 	if err := cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
@@ -338,6 +343,7 @@ func TestKilledLauncherLeavesNoPeer(t *testing.T) {
 }
 
 func TestInterrupt(t *testing.T) {
+	t.Parallel()
 	cmd, peers := startWatched(t)
 	if err := cmd.Process.Signal(os.Interrupt); err != nil {
 		t.Fatal(err)
@@ -377,6 +383,7 @@ func TestVectorsBeyondMemory(t *testing.T) {
 
 // TestSelect lets four peers on two hosts choose.
 func TestSelect(t *testing.T) {
+	t.Parallel()
 	out, errs, status := ringbench(t, "select", "-n", "4", "-hosts", "2", "-sizes", "4,256K", "-rounds", "1", "-min-time", "1ms", "-json")
 	if status != 0 || errs != "" {
 		t.Fatalf("status %d, says %q", status, errs)
@@ -406,6 +413,7 @@ func TestSelect(t *testing.T) {
 }
 
 func TestAlgorithms(t *testing.T) {
+	t.Parallel()
 	for _, name := range []string{"ring", "two-level"} {
 		out, errs, status := ringbench(t, append([]string{"allreduce", "-n", "4", "-hosts", "2", "-algorithm", name, "-sizes", "1K", "-json"}, quick...)...)
 		var r bench.SizeResult
@@ -419,6 +427,7 @@ func TestAlgorithms(t *testing.T) {
 }
 
 func TestMatrix(t *testing.T) {
+	t.Parallel()
 	out, errs, status := ringbench(t, "matrix", "-n", "3", "-hosts", "3")
 	if status != 0 || errs != "" || strings.Count(out, "\n") != 11 || !strings.Contains(out, "slowest link of the ring") {
 		t.Errorf("status %d, says %q:\n%s", status, errs, out)

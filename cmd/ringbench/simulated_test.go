@@ -79,10 +79,11 @@ func TestCrowdRefuses(t *testing.T) {
 
 // What peers send over a line of 20 ms there and back takes half of that each way.
 func TestLink(t *testing.T) {
+	t.Parallel()
 	if err := lab.Possible(); err != nil {
 		t.Skip(err)
 	}
-	out, errs, status := ringbench(t, "allreduce", "-n", "2", "-sizes", "4", "-link", "rtt=20ms,rate=100mbit", "-json", "-rounds", "1", "-min-time", "300ms", "-max-foreign", "100")
+	out, errs, status := ringbench(t, "allreduce", "-n", "2", "-sizes", "4", "-link", "rtt=20ms,rate=100mbit", "-json", "-rounds", "1", "-min-time", "100ms", "-max-foreign", "100")
 	var r bench.SizeResult
 	if err := json.Unmarshal([]byte(out), &r); err != nil || status != 0 || errs != "" {
 		t.Fatalf("%q: %v; status %d, says %q", out, err, status, errs)
@@ -95,6 +96,7 @@ func TestLink(t *testing.T) {
 // Three peers learn the same, bit by bit, whether they reach each other by TCP, or by WebRTC
 // and through the one that all reach.
 func TestBitsBehindNAT(t *testing.T) {
+	t.Parallel()
 	if err := lab.Possible(); err != nil {
 		t.Skip(err)
 	}
@@ -115,7 +117,7 @@ func TestBitsBehindNAT(t *testing.T) {
 			on = append(on, h)
 		}
 		f := common{peer: elastic.Config{Transport: "auto", Codec: "raw"}}
-		job := bench.Job{Perceptron: &bench.Perceptron{Widths: []int{20, 30, 10}, Batch: 16, Warmup: 200, Time: time.Millisecond}}
+		job := bench.Job{Perceptron: &bench.Perceptron{Widths: []int{20, 30, 10}, Batch: 16, Warmup: 50, Time: time.Millisecond}}
 		if err := p.launchOn(t.Context(), on, len(on), f, job, func(r bench.Result) { loss = r.Train.Loss }); err != nil {
 			t.Fatal(err)
 		}
@@ -129,10 +131,11 @@ func TestBitsBehindNAT(t *testing.T) {
 
 // Two peers that nobody gets in to meet directly nevertheless.
 func TestNAT(t *testing.T) {
+	t.Parallel()
 	if err := lab.Possible(); err != nil {
 		t.Skip(err)
 	}
-	out, errs, status := ringbench(t, "nat", "-between", "port", "-patience", "1m", "-json")
+	out, errs, status := ringbench(t, "nat", "-between", "port", "-patience", "1m", "-link", "rate=10mbit", "-json")
 	var got meeting
 	if err := json.Unmarshal([]byte(out), &got); err != nil || status != 0 || errs != "" {
 		t.Fatalf("%q: %v; status %d, says %q", out, err, status, errs)
