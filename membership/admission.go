@@ -18,21 +18,9 @@ import (
 	"go.uber.org/zap"
 )
 
-const (
-	// checkTime is how long the answer of a newcomer holds; it asks more often.
-	checkTime = 3 * time.Second
-	// checkPatience bounds the question, two round trips.
-	checkPatience = 1500 * time.Millisecond
-	// tellAgain is how long nothing more is said about those that do not answer.
-	tellAgain = 10 * time.Second
-	// maxChecks is how many newcomers are asked at a time.
-	maxChecks = 64
-)
-
-// A joinCheck asks back at the address of whoever wants in, before the agreement hears
-// of it. What comes in a packet is authentic, but may be old: somebody who has recorded
-// it can send it again when its sender is long dead, and the members would take in
-// nobody. A handshake cannot be recorded.
+// A joinCheck is a member's part in letting a newcomer in: before the agreement hears of a request
+// to join, the member dials the newcomer. A packet is authentic, but may be a recording that is
+// replayed when its sender is long dead; a handshake cannot be. The newcomer's part follows below.
 type joinCheck struct {
 	// passed says when a newcomer has answered last, by ID. It ends with the view: the
 	// newcomer may have been let in by the next one, and died.
@@ -41,7 +29,18 @@ type joinCheck struct {
 	told   time.Time // when the last line was written about one that does not answer
 }
 
-// admit takes up a request to join.
+const (
+	// checkTime is for how long a newcomer that has answered is not dialed again.
+	checkTime = 3 * time.Second
+	// checkTimeout bounds that dial, two round trips.
+	checkTimeout = 1500 * time.Millisecond
+	// tellAgain is the least time between two log lines about newcomers that do not answer.
+	tellAgain = 10 * time.Second
+	// maxChecks is how many newcomers are asked at a time.
+	maxChecks = 64
+)
+
+// admit handles a request to join.
 func (l *loop) admit(m consensus.Message) {
 	check := &l.joinCheck
 	if l.agreement.Status().View.Epoch == 0 || l.agreement.Has(m.From) || time.Since(check.passed[m.From]) < checkTime {
@@ -49,12 +48,12 @@ func (l *loop) admit(m consensus.Message) {
 		return
 	}
 	about := "join " + m.From
-	if l.asking.busy[about] || check.asked == maxChecks {
+	if l.probes.busy[about] || check.asked == maxChecks {
 		return // it asks again
 	}
 	check.asked++
-	l.asking.ask(about, func(ctx context.Context) func() {
-		lives := l.relay.Answers(ctx, m.From, m.Newcomers[0].Addr, checkPatience)
+	l.probes.ask(about, func(ctx context.Context) func() {
+		lives := l.relay.Answers(ctx, m.From, m.Newcomers[0].Addr, checkTimeout)
 		return func() {
 			check.asked--
 			maps.DeleteFunc(check.passed, func(_ string, at time.Time) bool { return time.Since(at) >= checkTime })
@@ -75,27 +74,26 @@ const (
 	lookAgain    = 500 * time.Millisecond // from one look at the others to the next
 	goneAfter    = 3                      // looks that find nobody until there is nobody
 	askFew       = 4                      // whom the first look asks
-	recheckAfter = 2 * time.Second        // without a word: perhaps nobody reaches this peer
+	recheckAfter = 2 * time.Second        // without an answer: perhaps nobody reaches this peer
 )
 
-// An entry is what a newcomer does until it is in a view: it looks whether
-// somebody is left who could let it in, and gives up when there is nobody, or
-// after Config.JoinTimeout.
-type entry struct {
-	began     time.Time
-	looked    time.Time
-	misses    int
-	rechecked time.Time // when we asked last whether we are reached
-	why       string    // we are not
-	full      bool      // it has been said that there is no room
+// newcomer is the state of this peer until it is in a view. It checks whether a member is left who
+// could let it in, and gives up when there is none, or after Config.JoinTimeout.
+type newcomer struct {
+	began     time.Time // of JoinTimeout
+	looked    time.Time // for a member, last
+	misses    int       // looks in a row that have found none
+	rechecked time.Time // when members were last asked whether they reach this peer
+	why       string    // they do not
+	full      bool      // it has been logged that the group has no room
 
 	listed []string // see joinAddrs
 	readAt time.Time
 }
 
-// wait is called at each tick.
-func (l *loop) wait() {
-	s, e := l.agreement.Status(), &l.entry
+// awaitAdmission is called at each tick, and does nothing once this peer is in a view.
+func (l *loop) awaitAdmission() {
+	s, e := l.agreement.Status(), &l.newcomer
 	if s.View.Epoch > 0 {
 		return
 	}
@@ -123,46 +121,46 @@ func (l *loop) wait() {
 	if !s.Heard && time.Since(e.began) > recheckAfter && time.Since(e.rechecked) > recheckAfter {
 		e.rechecked = time.Now()
 		few := contacts[:min(askFew, len(contacts))]
-		l.asking.ask("reach", func(ctx context.Context) func() {
+		l.probes.ask("reach", func(ctx context.Context) func() {
 			why := l.relay.Recheck(ctx, few)
 			return func() { e.why = cmp.Or(why, e.why) }
 		})
 	}
-	if s.Heard || l.asking.busy["group"] || time.Since(e.looked) < lookAgain {
+	if s.Heard || l.probes.busy["group"] || time.Since(e.looked) < lookAgain {
 		return
 	}
 	e.looked = time.Now()
 	if e.misses == 0 {
 		contacts = contacts[:min(askFew, len(contacts))] // one of them is enough
 	}
-	l.asking.ask("group", func(ctx context.Context) func() {
-		somebody := l.gossip.anybody(ctx, contacts)
-		return func() { l.found(somebody) }
+	l.probes.ask("group", func(ctx context.Context) func() {
+		somebody := l.gossip.anyMember(ctx, contacts)
+		return func() { l.noteSearch(somebody) }
 	})
 }
 
 // joinAddrs returns the addresses at which to ask. The file is read again after a while.
-func (e *entry) joinAddrs(cfg Config) []string {
+func (e *newcomer) joinAddrs(cfg Config) []string {
 	if time.Since(e.readAt) > lookAgain {
 		e.listed, e.readAt = cfg.joinAddrs(), time.Now()
 	}
 	return slices.Clone(e.listed)
 }
 
-// found takes up whether somebody was there.
-func (l *loop) found(somebody bool) {
+// noteSearch records whether a look has found a member.
+func (l *loop) noteSearch(somebody bool) {
 	if somebody || l.agreement.Status().Unbegun {
-		l.entry.misses = 0
+		l.newcomer.misses = 0
 		return
 	}
-	if l.entry.misses++; l.entry.misses >= goneAfter && l.agreement.Status().View.Epoch == 0 {
+	if l.newcomer.misses++; l.newcomer.misses >= goneAfter && l.agreement.Status().View.Epoch == 0 {
 		l.publish(consensus.View{}, fmt.Errorf("membership: nobody is left who could let %s in: the group at %s has ended", l.cfg.ID, strings.Join(l.contacts(), ", ")))
 	}
 }
 
-// anybody reports whether one of these addresses may belong to a member of the
+// anyMember reports whether one of these addresses may belong to a member of the
 // group: to one that does not answer, too, but not to another newcomer.
-func (g *gossip) anybody(ctx context.Context, addrs []string) bool {
+func (g *gossip) anyMember(ctx context.Context, addrs []string) bool {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	maybe := make([]bool, len(addrs))

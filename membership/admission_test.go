@@ -37,7 +37,7 @@ func TestTheGroupEndsBeforeNewcomersAreIn(t *testing.T) {
 func TestStrandedPeerGivesUp(t *testing.T) {
 	inMemory(t, func(w *world) {
 		nodes := w.group("a", "b", "c")
-		nodes[2].ask(func(l *loop) { l.agreement.Expire(int(3 * time.Second / tickTime)) })
+		nodes[2].call(func(l *loop) { l.agreement.Expire(int(3 * time.Second / tickTime)) })
 		nodes[0].Close()
 		nodes[1].Close()
 		if v, err := nodes[2].Next(w.ctx, 2); !errors.Is(err, ErrStranded) || !strings.Contains(err.Error(), "nobody has answered") {

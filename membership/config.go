@@ -22,12 +22,6 @@ import (
 	"go.uber.org/zap"
 )
 
-// Limits of what a Config may hold.
-const (
-	minSecret    = 16
-	maxNameBytes = 128
-)
-
 // A Config says who this peer is and which group it belongs to. Zero fields
 // mean the defaults given here.
 type Config struct {
@@ -127,9 +121,15 @@ type Config struct {
 	// between members that cannot reach each other. Default: 2.5 MB, which are 20 Mbit.
 	RelayRate int
 
-	peers []string // whom to ask as well when another launcher has said our place
+	peers []string // further addresses to join at, under another launcher
 	host  host     // nil: this machine
 }
+
+// Limits of what a Config may hold.
+const (
+	minSecret    = 16
+	maxNameBytes = 128
+)
 
 // Settings are those fields of c that can be set from outside.
 func (c *Config) Settings() settings.Table {
@@ -248,8 +248,8 @@ func splitAdvertise(s, defaultPort string) (host, port string) {
 
 // FromEnv returns the Config that the environment describes, by the variables of
 // Config.Settings. If neither RINGRUN_FOUND nor RINGRUN_JOIN is set, another launcher may
-// have said which process this is: RANK and WORLD_SIZE (or the words of MPI, Slurm and
-// Kubernetes for them), with MASTER_ADDR and MASTER_PORT. Processes that are started anew
+// have said which process this is: RANK and WORLD_SIZE (or their equivalents in MPI, Slurm
+// and Kubernetes), with MASTER_ADDR and MASTER_PORT. Processes that are started anew
 // in their old places, the first among them, need RINGRUN_PEERS as well. With nothing
 // set, this process is to found a group of one that nobody can join.
 func FromEnv() (Config, error) {
@@ -261,7 +261,7 @@ func FromEnv() (Config, error) {
 	peers := c.peers
 	c.peers = nil
 	if !c.Found && len(c.Join) == 0 {
-		if err := c.fromDialect(os.Getenv, peers); err != nil {
+		if err := c.fromLauncher(os.Getenv, peers); err != nil {
 			return Config{}, err
 		}
 	}
@@ -301,7 +301,7 @@ func (s *secret) Set(text string) error {
 	return nil
 }
 
-// A rate is in bytes a second, and written as that of a line.
+// A rate is in bytes a second, and written in Mbit.
 type rate int
 
 func (r rate) String() string {
@@ -343,13 +343,13 @@ func (a *addresses) Set(text string) error {
 	return nil
 }
 
-// A dialect is how another launcher tells a process its place: torchrun and its
+// rankVars are the variables by which another launcher tells a process its place: torchrun and its
 // kin, Open MPI, MPICH and Intel MPI, Slurm, an indexed job of Kubernetes.
-type dialect struct{ rank, size string }
+type rankVars struct{ rank, size string }
 
-// dialects are in the order in which they are believed: mpirun may itself have been
+// launchers are in the order in which they are believed: mpirun may itself have been
 // started by Slurm.
-var dialects = []dialect{
+var launchers = []rankVars{
 	{"RANK", "WORLD_SIZE"},
 	{"OMPI_COMM_WORLD_RANK", "OMPI_COMM_WORLD_SIZE"},
 	{"PMI_RANK", "PMI_SIZE"},
@@ -372,13 +372,13 @@ func SlurmStep(getenv func(string) string) string {
 	return id
 }
 
-// fromDialect fills in the place of a process that another launcher has started:
+// fromLauncher fills in the place of a process that another launcher has started:
 // rank 0 founds the group at MASTER_ADDR:MASTER_PORT, and the others join there.
 // If it may be started anew, it asks the peers first whether the group lives, and
 // the others join there, too. It changes nothing if no other launcher has started
 // more than one.
-func (c *Config) fromDialect(getenv func(string) string, peers []string) error {
-	d, rank, size, err := findDialect(getenv)
+func (c *Config) fromLauncher(getenv func(string) string, peers []string) error {
+	d, rank, size, err := findLauncher(getenv)
 	if err != nil || size < 2 {
 		return err
 	}
@@ -434,9 +434,9 @@ func (c *Config) beyondLoopback(host, port string) error {
 	return nil
 }
 
-// findDialect returns size 0 if there is none.
-func findDialect(getenv func(string) string) (d dialect, rank, size int, err error) {
-	for _, d := range dialects {
+// findLauncher returns size 0 if there is none.
+func findLauncher(getenv func(string) string) (d rankVars, rank, size int, err error) {
+	for _, d := range launchers {
 		rank, size := getenv(d.rank), getenv(d.size)
 		if rank == "" || size == "" || d.rank == slurmRank && SlurmStep(getenv) == "" {
 			continue
@@ -448,7 +448,7 @@ func findDialect(getenv func(string) string) (d dialect, rank, size int, err err
 		}
 		return d, r, n, nil
 	}
-	return dialect{}, 0, 0, nil
+	return rankVars{}, 0, 0, nil
 }
 
 // addressToward returns the address, with any port, from which this host sends

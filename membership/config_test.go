@@ -11,7 +11,7 @@ import (
 	"github.com/ringrun/ringrun/membership/internal/hello"
 )
 
-func TestDialects(t *testing.T) {
+func TestOtherLaunchers(t *testing.T) {
 	secret := strings.Repeat("5a", minSecret)
 	from := func(env ...string) (Config, error) {
 		for _, name := range []string{"RINGRUN_SECRET", "RINGRUN_FOUND", "RINGRUN_JOIN", "MASTER_ADDR", "MASTER_PORT",
@@ -26,7 +26,7 @@ func TestDialects(t *testing.T) {
 		return FromEnv()
 	}
 	meet := []string{"RINGRUN_SECRET=" + secret, "MASTER_ADDR=127.0.0.1", "MASTER_PORT=4711", "SLURM_STEP_ID=0"}
-	for _, d := range dialects {
+	for _, d := range launchers {
 		c, err := from(append(meet, d.rank+"=0", d.size+"=3")...)
 		if err != nil || !c.Found || c.Bind != "127.0.0.1:4711" || c.Expect != 3 {
 			t.Errorf("%s=0: %+v, %v", d.rank, c, err)

@@ -16,18 +16,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// maxPacket is the largest message sent as a packet only; what memberlist adds to
-// it stays below the usual MTU. Up to maxPieces it is sent as one as well as over
-// a stream: it may get through in pieces long before a stream does, if the way was
-// cut until now.
-const (
-	maxPacket = consensus.MaxPacket
-	maxPieces = 8 << 10
-)
-
-// A gossip is this peer's place in the gossip group. It knows the addresses of
-// others and carries messages to them; all that it says about who lives is
-// hearsay.
+// A gossip is the memberlist of a Node. It learns the addresses of the other peers, and carries the
+// messages of the agreement and signals to them. What it says about who lives is only a hint.
 type gossip struct {
 	port    *port
 	list    *memberlist.Memberlist
@@ -35,7 +25,7 @@ type gossip struct {
 	deliver func(b []byte)
 	out     *sendQueue
 	log     *zap.Logger
-	founded bool // the group; else we joined it
+	founded bool // this peer has founded the group, not joined it
 
 	life sync.Mutex // held by leave and close: memberlist panics if they meet
 
@@ -44,6 +34,15 @@ type gossip struct {
 	known   map[string]string // ID to address of the others thought alive
 	running sync.WaitGroup    // calls that close waits for
 }
+
+// maxPacket is the largest message sent as a packet only; what memberlist adds to
+// it stays below the usual MTU. Up to maxPieces it is sent as one as well as over
+// a stream: it may get through in pieces long before a stream does, if the way was
+// cut until now.
+const (
+	maxPacket = consensus.MaxPacket
+	maxPieces = 8 << 10
+)
 
 // startGossip binds the port, then founds the group or joins it. deliver gets
 // each message for this peer, in any order, some of them twice or never; it is
@@ -79,9 +78,8 @@ func startGossip(ctx context.Context, cfg Config, deliver func(b []byte)) (*goss
 	return g, nil
 }
 
-// config makes memberlist quiet: what matters the agreement tells, and each time that a
-// process wakes costs something. What a broadcast does not reach, the exchange of state
-// does.
+// config makes memberlist quiet: the agreement spreads what matters, and each wake-up of a process
+// takes time from training. What a broadcast misses, the periodic exchange of state brings.
 func (g *gossip) config(cfg Config) *memberlist.Config {
 	c := memberlist.DefaultLANConfig()
 	c.Name = cfg.ID
@@ -118,7 +116,7 @@ func (g *gossip) some(n int) []string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	addrs := make([]string, 0, min(n, len(g.known)))
-	for _, a := range g.known { // in an order of its own
+	for _, a := range g.known { // in random order
 		if len(addrs) == n {
 			break
 		}
@@ -130,16 +128,20 @@ func (g *gossip) some(n int) []string {
 // send sends a message to an address, which may or may not arrive. It does not
 // block and does not keep b.
 func (g *gossip) send(addr string, b []byte) {
+	if len(b) > maxPacket {
+		g.out.put(addr, bytes.Clone(b))
+	}
+	if len(b) <= maxPieces {
+		g.Tell(addr, b)
+	}
+}
+
+// Tell sends a message as a packet. It implements [relay.Gossip].
+func (g *gossip) Tell(addr string, b []byte) {
 	if !g.begin() {
 		return
 	}
 	defer g.running.Done()
-	if len(b) > maxPacket {
-		g.out.put(addr, bytes.Clone(b))
-	}
-	if len(b) > maxPieces {
-		return
-	}
 	if err := g.list.SendToAddress(memberlist.Address{Addr: addr}, b); err != nil {
 		g.log.Debug("gossip: packet not sent", zap.String("to", addr), zap.Error(err))
 	}
@@ -168,24 +170,13 @@ func (g *gossip) sendReliable(ctx context.Context, addr string, b []byte) error 
 	}
 }
 
-// Tell implements [relay.Gossip].
-func (g *gossip) Tell(member netip.AddrPort, message []byte) {
-	if !g.begin() {
-		return
-	}
-	defer g.running.Done()
-	if err := g.list.SendToAddress(memberlist.Address{Addr: member.String()}, message); err != nil {
-		g.log.Debug("gossip: packet not sent", zap.Stringer("to", member), zap.Error(err))
-	}
-}
-
 // Announce implements [relay.Gossip].
 func (g *gossip) Announce() {
 	if !g.begin() {
 		return
 	}
 	defer g.running.Done()
-	_ = g.list.UpdateNode(time.Millisecond) // who has not heard it by then hears it later
+	_ = g.list.UpdateNode(time.Millisecond) // the broadcast goes on after this timeout
 }
 
 // transmit sends a message over a stream, within 2·streamTimeout.
@@ -201,7 +192,7 @@ func (g *gossip) transmit(addr string, b []byte) error {
 	return nil
 }
 
-// begin counts a call in that close has to wait for, unless closed.
+// begin counts a call that close has to wait for. It reports false after close.
 func (g *gossip) begin() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -303,12 +294,12 @@ func (e events) NotifyConflict(mine, other *memberlist.Node) {
 }
 
 const (
-	maxQueues = 64 // addresses with a worker
-	maxQueued = 16 // messages waiting for one worker
+	maxQueues = 64 // addresses with a goroutine
+	maxQueued = 16 // messages waiting for one of them
 )
 
-// A sendQueue sends messages that block, each address by a worker of its own which
-// lives while it has something to send. What does not fit is dropped.
+// A sendQueue sends messages over streams, which may block: each address has a goroutine while
+// there is something to send to it. What does not fit is dropped.
 type sendQueue struct {
 	send func(addr string, b []byte) error
 	log  *zap.Logger
@@ -316,7 +307,7 @@ type sendQueue struct {
 
 	mu     sync.Mutex
 	closed bool
-	queues map[string][][]byte // an address is here while it has a worker
+	queues map[string][][]byte // an address is here while it has a goroutine
 }
 
 func (o *sendQueue) put(addr string, b []byte) {
@@ -341,7 +332,7 @@ func (o *sendQueue) drain(addr string) {
 	}
 }
 
-// take returns the next message, or nil when the worker is to end.
+// take returns the next message, or nil when the goroutine is to end.
 func (o *sendQueue) take(addr string) []byte {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -354,7 +345,7 @@ func (o *sendQueue) take(addr string) []byte {
 	return q[0]
 }
 
-// close waits for the workers; what they have not sent is lost.
+// close waits for the goroutines; what they have not sent is lost.
 func (o *sendQueue) close() {
 	o.mu.Lock()
 	o.closed = true

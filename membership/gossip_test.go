@@ -192,7 +192,7 @@ func plain(t *testing.T) *port {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p.taken.Store(true) // by the test
+	p.listReady.Store(true) // by the test
 	t.Cleanup(func() { p.Shutdown() })
 	return p
 }

@@ -20,26 +20,9 @@ import (
 	"go.uber.org/zap"
 )
 
-const (
-	// retryTime is how long a joiner tries again where nobody answers: the founder
-	// may have been started a little later. With foundTimeout it stays below the
-	// 10 s within which the user is to know.
-	retryTime = 8 * time.Second
-	// hangTime is the same where somebody hangs up.
-	hangTime = 2 * time.Second
-	// askTimeout bounds one question to one address.
-	askTimeout = 3 * time.Second
-	// foundTimeout bounds a founder's question whether its group lives, and the
-	// last question of a joiner.
-	foundTimeout = 1500 * time.Millisecond
-
-	firstPause = 100 * time.Millisecond
-	lastPause  = time.Second
-)
-
-var errAlone = errors.New("it is up but is in no group itself yet: was one founded?")
-
-// join finds the group, if there is one, and reports whether we founded it.
+// join finds a member of the group at the addresses of the Config and enters its gossip, or reports
+// that this peer founds the group. Start calls it. It tries again as long as that may help, and
+// then says what was wrong at each address.
 func (g *gossip) join(ctx context.Context, cfg Config) (founded bool, err error) {
 	if cfg.Found {
 		return g.foundOrJoin(ctx, cfg)
@@ -59,12 +42,31 @@ func (g *gossip) join(ctx context.Context, cfg Config) (founded bool, err error)
 		if last == nil || ctx.Err() == nil {
 			last, asked = errs, addrs
 		}
-		if !cfg.lacksTime(last) && giveUp(last, time.Since(start)+pause, cfg.JoinWait) || !sleep(ctx, pause) {
+		if !cfg.memberIsSlow(last) && giveUp(last, time.Since(start)+pause, cfg.JoinWait) || !sleep(ctx, pause) {
 			return false, joinError(cfg.Run, asked, last)
 		}
 		pause = min(2*pause, lastPause)
 	}
 }
+
+const (
+	// retryTime is how long a joiner tries again where nobody answers: the founder
+	// may have been started a little later. With foundTimeout it stays below the
+	// 10 s within which the user is to know.
+	retryTime = 8 * time.Second
+	// hangTime is the same where somebody hangs up.
+	hangTime = 2 * time.Second
+	// askTimeout bounds one question to one address.
+	askTimeout = 3 * time.Second
+	// foundTimeout bounds a founder's question whether its group lives, and the
+	// last question of a joiner.
+	foundTimeout = 1500 * time.Millisecond
+
+	firstPause = 100 * time.Millisecond
+	lastPause  = time.Second
+)
+
+var errAlone = errors.New("it is up but is in no group itself yet: was one founded?")
 
 // foundOrJoin founds a group unless somebody of the join list is in one. Other
 // runs may have the old ports by now, but our own run with another secret is a
@@ -87,16 +89,16 @@ func (g *gossip) foundOrJoin(ctx context.Context, cfg Config) (founded bool, err
 	return true, nil
 }
 
-// giveUp tells whether to try no more, given what each address said last and
-// how long we would have waited at the next attempt. Who is to wait for peers whose
-// hosts are not there yet expects neither their names nor an answer.
+// giveUp reports whether to try no more, given the last error of each address and how long the wait
+// would be at the next attempt. With a Config.JoinWait, hosts may not exist yet: then neither an
+// unknown name nor silence is final.
 func giveUp(errs []error, waited, wait time.Duration) bool {
 	for _, err := range errs {
 		limit := retryTime
 		if hungUp(err) {
 			limit = hangTime
 		}
-		unknown := wait > 0 && unnamed(err)
+		unknown := wait > 0 && unknownName(err)
 		if errors.Is(err, errAlone) || (!final(err) || unknown) && waited < max(limit, wait) {
 			return false
 		}
@@ -104,19 +106,20 @@ func giveUp(errs []error, waited, wait time.Duration) bool {
 	return true
 }
 
-// lacksTime reports whether a member takes connections and does not come to answer, as where many
-// start on one machine. Without a launcher, which knows who is there, it may be another program.
-func (c Config) lacksTime(errs []error) bool {
+// memberIsSlow reports whether a member takes connections but does not get round to answering, as
+// where many peers start on one host. That is believed only with a launcher's JoinFile: else it may
+// be another program.
+func (c Config) memberIsSlow(errs []error) bool {
 	return c.JoinFile != "" && slices.ContainsFunc(errs, func(err error) bool { return errors.Is(err, hello.ErrMute) })
 }
 
 // final reports whether an error will be the same the next time.
 func final(err error) bool {
-	return errors.Is(err, handshake.ErrStranger) || errors.As(err, new(*hello.MismatchError)) || unnamed(err)
+	return errors.Is(err, handshake.ErrStranger) || errors.As(err, new(*hello.MismatchError)) || unknownName(err)
 }
 
-// unnamed reports whether there is no such name.
-func unnamed(err error) bool {
+// unknownName reports whether there is no such name.
+func unknownName(err error) bool {
 	dns, ok := errors.AsType[*net.DNSError](err)
 	return ok && dns.IsNotFound
 }
@@ -130,16 +133,16 @@ func hungUp(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET)
 }
 
-// atOnce is how many addresses are asked at a time.
-const atOnce = 16
+// maxAsked is how many addresses are asked at a time.
+const maxAsked = 16
 
 // tryAll asks all addresses, many at once and in any order, and joins through the
 // first that is in a group. It returns nil, or one error for each address.
 func (g *gossip) tryAll(joining context.Context, addrs []string, timeout time.Duration) []error {
 	ctx, cancel := context.WithTimeout(joining, timeout)
 	defer cancel()
-	room := make(chan struct{}, atOnce)
-	var mu sync.Mutex // held by who joins
+	room := make(chan struct{}, maxAsked)
+	var mu sync.Mutex // held during joinAt
 	joined := false
 	errs := make([]error, len(addrs))
 	ways := make([]func(context.Context) (struct{}, error), len(addrs))
@@ -242,17 +245,17 @@ func joinError(run string, addrs []string, errs []error) error {
 	if nobody {
 		what = "nobody answers"
 	}
-	return &unjoinedError{text: "membership: " + what + " at " + strings.Join(lines, "; "), errs: errs}
+	return &joinFailure{text: "membership: " + what + " at " + strings.Join(lines, "; "), errs: errs}
 }
 
-// An unjoinedError reads well and still has its causes.
-type unjoinedError struct {
+// A joinFailure is an error with a text for users that still wraps its causes.
+type joinFailure struct {
 	text string
 	errs []error
 }
 
-func (e *unjoinedError) Error() string   { return e.text }
-func (e *unjoinedError) Unwrap() []error { return e.errs }
+func (e *joinFailure) Error() string   { return e.text }
+func (e *joinFailure) Unwrap() []error { return e.errs }
 
 // explain puts the usual errors of the network into words that say what to do.
 func explain(err error) string {
@@ -274,20 +277,18 @@ func explain(err error) string {
 	return err.Error()
 }
 
-// sleep returns false when ctx ends first.
+// sleep waits for d, and returns false if ctx ends first.
 func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
 	select {
-	case <-t.C:
+	case <-time.After(d):
 		return true
 	case <-ctx.Done():
 		return false
 	}
 }
 
-// mostListed bounds what is taken from Config.JoinFile: one living member is enough.
-const mostListed = 64
+// maxListed bounds what is taken from Config.JoinFile: one living member is enough.
+const maxListed = 64
 
 // joinAddrs returns the addresses at which members may be: those of Config.Join, then those that
 // its file has by now. Lines that are no addresses, half written ones say, are passed over.
@@ -298,7 +299,7 @@ func (c Config) joinAddrs() []string {
 	}
 	text, _ := os.ReadFile(c.JoinFile) // it may come later
 	for line := range strings.Lines(string(text)) {
-		if addr := strings.TrimSpace(line); len(all) < len(c.Join)+mostListed && checkHostPort(addr) == nil && !slices.Contains(all, addr) {
+		if addr := strings.TrimSpace(line); len(all) < len(c.Join)+maxListed && checkHostPort(addr) == nil && !slices.Contains(all, addr) {
 			all = append(all, addr)
 		}
 	}

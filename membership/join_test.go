@@ -299,7 +299,7 @@ func TestJoinThroughFile(t *testing.T) {
 }
 
 // Who takes connections and does not answer is waited for if a launcher says that it is a member.
-func TestLacksTime(t *testing.T) {
+func TestMemberIsSlow(t *testing.T) {
 	mute, refused := fmt.Errorf("%w: late", hello.ErrMute), error(syscall.ECONNREFUSED)
 	for _, tt := range []struct {
 		file string
@@ -310,7 +310,7 @@ func TestLacksTime(t *testing.T) {
 		{"addresses", []error{refused, mute}, true},
 		{"addresses", []error{refused}, false},
 	} {
-		if got := (Config{JoinFile: tt.file}).lacksTime(tt.errs); got != tt.want {
+		if got := (Config{JoinFile: tt.file}).memberIsSlow(tt.errs); got != tt.want {
 			t.Errorf("with the file %q, %v: %v, want %v", tt.file, tt.errs, got, tt.want)
 		}
 	}

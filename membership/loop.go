@@ -12,58 +12,52 @@ import (
 	"go.uber.org/zap"
 )
 
-const (
-	tickTime  = consensus.TickTime
-	lapseTime = 250 * time.Millisecond // without ticks: the others may have given us up meanwhile
-	someKnown = 12                     // of those thought alive, who are asked at a time
-)
-
-// A loop is the goroutine of a node. It owns the agreement: it tells it the time and what
-// others say, and does what it wants done.
+// A loop is the goroutine of a Node. It owns the consensus.Agreement, which does no I/O itself: the
+// loop feeds it ticks, messages and the verdicts of probes, sends its messages, and publishes its
+// views.
 type loop struct {
 	*Node
 	relay        *relay.Network
 	agreement    *consensus.Agreement
 	notices      *notices
-	asking       probes
+	probes       probes
 	stopWatching context.CancelFunc // ends watch
 	joinCheck    joinCheck
-	entry        entry
+	newcomer     newcomer
 	pause        pause
 
-	ticked time.Time
-	calm   bool // ticks are as long as consensus.CalmTime
-	cutOff bool // it has been said
+	ticked time.Time // up to when the agreement has counted the time
+	calm   bool      // ticks are as long as consensus.CalmTime
+	cutOff bool      // a pause without a quorum has been logged
 }
 
 // run lives until Close.
 func (l *loop) run() {
-	defer l.running.Done()
 	a := l.agreement
 	tick := time.NewTicker(tickTime)
 	defer tick.Stop()
 	for {
 		select {
-		case m := <-l.mail:
-			l.pass()
+		case m := <-l.messages:
+			l.catchUp()
 			if m.Kind == consensus.KindJoin {
 				l.admit(m)
 			} else {
 				a.Step(m)
 			}
 		case <-tick.C:
-			l.pass()
+			l.catchUp()
 			l.ticked = time.Now()
 			a.SetContacts(l.contacts())
 			a.Tick()
 			l.probe()
-			l.wait()
-			l.giveUp()
-			l.pause.look(l)
-		case answer := <-l.asking.answers:
+			l.awaitAdmission()
+			l.checkStranded()
+			l.pause.update(l)
+		case answer := <-l.probes.answers:
 			answer()
-		case f := <-l.asks:
-			l.pass()
+		case f := <-l.calls:
+			l.catchUp()
 			f(l)
 			l.probe()
 		case <-l.quit:
@@ -82,16 +76,22 @@ func (l *loop) run() {
 	}
 }
 
-// pass lets the time pass for which no tick has come: while all was calm, or while this
-// process did not run.
-func (l *loop) pass() {
+const (
+	tickTime   = consensus.TickTime
+	maxTickGap = 250 * time.Millisecond // after so long without a tick the others may have left this peer out
+	someKnown  = 12                     // how many of the peers that gossip knows are contacts at a time
+)
+
+// catchUp tells the agreement of the time for which no tick has come: while ticks were long, or
+// while this process did not run.
+func (l *loop) catchUp() {
 	d, usual := elapsed(l.ticked), time.Duration(0)
 	if l.calm {
 		usual = consensus.CalmTime
 	}
 	ticks := int(d / tickTime)
 	switch {
-	case d > lapseTime+usual:
+	case d > maxTickGap+usual:
 		l.agreement.Expire(ticks)
 		l.relay.Slept(d - usual)
 	case l.calm:
@@ -110,9 +110,9 @@ func elapsed(t time.Time) time.Duration {
 // flush does all the I/O that the agreement asks for.
 func (l *loop) flush() {
 	a := l.agreement
-	l.notices.look(a) // what leads to a view goes with it
+	l.notices.update(a) // what leads to a view goes with it
 	out, v, decided := a.Ready()
-	l.notices.look(a)
+	l.notices.update(a)
 	for _, m := range out {
 		l.gossip.send(m.Dest, a.Pack(m).Encode())
 	}
@@ -124,9 +124,9 @@ func (l *loop) flush() {
 		l.gossip.port.grouped.Store(true)
 		clear(l.joinCheck.passed)
 		l.relay.Follow(v)
-		l.publish(v, l.settleIn(v))
+		l.publish(v, l.checkPolicy(v))
 		l.watch()
-		l.pause.look(l)
+		l.pause.update(l)
 	}
 	if l.cfg.Witness && v.Epoch > 0 && a.AllLeave() {
 		l.publish(consensus.View{}, errEnded)
@@ -155,7 +155,7 @@ func (l *loop) flush() {
 }
 
 // leftOut reports whether this peer has to start anew.
-func (l *loop) leftOut() bool { return l.agreement.Status().LeftOut && elapsed(l.ticked) <= lapseTime }
+func (l *loop) leftOut() bool { return l.agreement.Status().LeftOut && elapsed(l.ticked) <= maxTickGap }
 
 // contacts returns whom to ask while we are not in a view, or have lost most of
 // it.
@@ -163,7 +163,7 @@ func (l *loop) contacts() []string {
 	if s := l.agreement.Status(); s.View.Epoch > 0 && !s.LostQuorum {
 		return nil
 	}
-	addrs := l.entry.joinAddrs(l.cfg)
+	addrs := l.newcomer.joinAddrs(l.cfg)
 	for _, at := range l.gossip.some(someKnown) {
 		if !slices.Contains(addrs, at) {
 			addrs = append(addrs, at)
@@ -172,16 +172,16 @@ func (l *loop) contacts() []string {
 	return addrs
 }
 
-// giveUp ends the pause of a peer that nobody answers. Those who could have are
-// dead, or are newcomers that it does not know.
-func (l *loop) giveUp() {
+// checkStranded ends a peer that has lost its quorum, and has asked in vain for JoinTimeout whether
+// there is a later view.
+func (l *loop) checkStranded() {
 	if l.agreement.Stranded(int(l.cfg.JoinTimeout / tickTime)) {
 		l.publish(consensus.View{}, fmt.Errorf("%w: most of view %d are dead, and may have gone on without %s before: nobody has answered for %v",
 			ErrStranded, l.agreement.Status().View.Epoch, l.cfg.ID, l.cfg.JoinTimeout))
 	}
 }
 
-// probe looks for proof that those are dead for whom the agreement waits.
+// probe looks for proof of the death of those for whom the agreement waits.
 func (l *loop) probe() {
 	for _, p := range l.agreement.Suspects() {
 		l.probeOne(p)
@@ -189,12 +189,12 @@ func (l *loop) probe() {
 }
 
 func (l *loop) probeOne(p consensus.Peer) {
-	l.asking.ask("probe "+p.ID, func(ctx context.Context) func() { return l.act(p.ID, l.relay.Probe(ctx, p.ID, p.Addr)) })
+	l.probes.ask("probe "+p.ID, func(ctx context.Context) func() { return l.act(p.ID, l.relay.Probe(ctx, p.ID, p.Addr)) })
 }
 
 // Missed implements [relay.Agreement].
 func (l *loop) Missed(id string) {
-	l.ask(func(l *loop) {
+	l.call(func(l *loop) {
 		for _, p := range l.agreement.Status().View.Members() {
 			if p.ID == id {
 				l.probeOne(p)
@@ -203,16 +203,8 @@ func (l *loop) Missed(id string) {
 	})
 }
 
-// Awake implements [relay.Agreement]: whatever the node's goroutine is asked, it looks first at
-// how much time has passed.
-func (l *loop) Awake() bool {
-	known := make(chan struct{})
-	if !l.ask(func(*loop) { close(known) }) {
-		return false
-	}
-	<-known
-	return true
-}
+// Awake implements [relay.Agreement]: the loop catches up before any call.
+func (l *loop) Awake() bool { return l.call(func(*loop) {}) }
 
 // act returns what the node's goroutine does about a verdict; nil: nothing.
 func (l *loop) act(id string, v relay.Verdict) func() {
@@ -235,24 +227,24 @@ func (l *loop) watch() {
 	if !ok {
 		return
 	}
-	ctx, cancel := context.WithCancel(l.asking.ctx)
+	ctx, cancel := context.WithCancel(l.probes.ctx)
 	l.stopWatching = cancel
-	l.asking.ask(fmt.Sprintf("watch in view %d", l.agreement.Status().View.Epoch), func(context.Context) func() {
+	l.probes.ask(fmt.Sprintf("watch in view %d", l.agreement.Status().View.Epoch), func(context.Context) func() {
 		return l.act(next.ID, l.relay.Watch(ctx, next.ID, next.Addr))
 	})
 }
 
-// probes are questions to other peers, which take their time. The node's goroutine
-// asks them and takes up the answers; each waits in a goroutine of its own.
+// probes runs questions to other peers, each in a goroutine of its own, and hands the answers to
+// the loop.
 type probes struct {
 	ctx     context.Context // ends all
 	running *sync.WaitGroup
-	busy    map[string]bool // what is being asked
-	answers chan func()     // what the node's goroutine does about them
+	busy    map[string]bool // the questions under way
+	answers chan func()     // for the loop to run
 }
 
-// ask asks a question unless it is being asked; then may be nil. Only the node's goroutine
-// may call it.
+// ask starts a question, unless one about the same thing is under way. The loop runs what that
+// returns, if it is not nil. Only the loop may call ask.
 func (q *probes) ask(about string, question func(context.Context) (then func())) {
 	if q.busy[about] {
 		return

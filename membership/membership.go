@@ -9,19 +9,21 @@
 //	…
 //	view, err := node.Next(ctx, 0)
 //
-// Gossip suggests, it never decides. Who does what:
+// Gossip only finds peers and carries messages; it decides nothing. Where to find what:
 //
-//	internal/consensus  who belongs to a view: the members of the view before agree on it
-//	internal/relay      how peers are reached, also behind NATs, and which are dead: that
-//	                    counts only when it is proven
-//	node.go, loop.go    what the layer above sees, and the goroutine that drives the consensus
-//	admission.go        who wants in, and how long it waits
-//	partition.go        what a peer does that cannot reach enough others; a witness helps
-//	gossip.go, join.go  how peers find each other, and messages their way
+//	node.go             the Node, as the layer above sees it
+//	loop.go             its goroutine, which drives the consensus
+//	internal/consensus  who is in a view: the members of the view before agree on it
+//	internal/relay      how a peer is reached, also behind a NAT, and whether it is dead
+//	join.go             how a newcomer finds the group
+//	admission.go        how it is let in
+//	partition.go        what a peer does that cannot reach a quorum; witnesses
+//	gossip.go           memberlist, and sending messages with it
 //	port.go             the one port that a peer has
-//	internal/hello      how each connection begins; ticket.go lends the secret
-//	control.go          answers to launchers
-//	service.go          streams between members for the layer above
+//	internal/hello      how each connection to that port begins
+//	service.go          streams between members, for the layer above
+//	control.go          HTTP for launchers and tools, and the TLS of a run
+//	ticket.go           joining without knowing the secret
 //	config.go           settings, also those of other launchers
 package membership
 
@@ -37,6 +39,49 @@ import (
 	"github.com/ringrun/ringrun/membership/internal/consensus"
 	"github.com/ringrun/ringrun/membership/internal/relay"
 )
+
+// A Peer is one process of the run. Its ID is new at every start and never used
+// again, so what was promised under an old ID needs no disk.
+type Peer struct {
+	ID   string
+	Addr string // host:port of its gossip, TCP and UDP
+	Meta []byte // opaque here: what the others need to open links to it
+
+	// Witness says that it has no model: it votes and does nothing else.
+	Witness bool `json:",omitempty"`
+}
+
+// Outwards reports whether nobody can dial the peer: it only dials others, as from behind
+// a NAT or a firewall. Its Addr is virtual: only members know a route to it.
+func (p Peer) Outwards() bool { return OnlyDialsOut(p.Addr) }
+
+// A View is one generation of the group: its number, and the peers that
+// take part in it, in rank order.
+type View struct {
+	Epoch uint64 // its number
+	Group string // ID of the peer that founded the group, and its last stands
+	Peers []Peer
+
+	// Witnesses vote on the next view like the peers, and have no rank.
+	Witnesses []Peer `json:",omitempty"`
+	// Prefer names the peer whose half goes on when a group is cut in two: an ID,
+	// or the part before the last dash of one. All views of a group have the same.
+	Prefer string `json:",omitempty"`
+	// Limit is the most peers that a view may have by letting newcomers in; 0: any
+	// number. All views of a group have the same.
+	Limit int `json:",omitempty"`
+	// Quarantine is how many ticks nobody is let in after this view, because it
+	// leaves out somebody who may live, or one before it did, unless these are
+	// proven dead meanwhile: see docs/protocol.md.
+	Quarantine int    `json:",omitempty"`
+	LeftOut    []Peer `json:",omitempty"`
+}
+
+// Rank returns the place of a peer in the view, and -1 if it is not in it or is
+// a witness.
+func (v View) Rank(id string) int {
+	return slices.IndexFunc(v.Peers, func(p Peer) bool { return p.ID == id })
+}
 
 var (
 	// ErrExcluded reports that the group went on without this peer. It may
@@ -74,50 +119,8 @@ var version = sync.OnceValue(func() string {
 	return "(devel)"
 })
 
-// A Peer is one process of the run. Its ID is new at every start and never used
-// again, so what was promised under an old ID needs no disk.
-type Peer struct {
-	ID   string
-	Addr string // host:port of its gossip, TCP and UDP
-	Meta []byte // opaque here: what the others need to open links to it
-
-	// Witness says that it has no model: it votes and does nothing else.
-	Witness bool `json:",omitempty"`
-}
-
-// Outwards reports whether nobody can dial the peer: it only dials others, as from behind
-// a NAT or a firewall. Its Addr stands for it, and leads nowhere.
-func (p Peer) Outwards() bool { return relay.OnlyDialsOut(p.Addr) }
-
-// A View is one generation of the group: its number, and the peers that
-// take part in it, in rank order.
-type View struct {
-	Epoch uint64 // its number
-	Group string // ID of the peer that founded the group, and its last stands
-	Peers []Peer
-
-	// Witnesses vote on the next view like the peers, and have no rank.
-	Witnesses []Peer `json:",omitempty"`
-	// Prefer names the peer whose half goes on when a group is cut in two: an ID,
-	// or the part before the last dash of one. All views of a group have the same.
-	Prefer string `json:",omitempty"`
-	// Limit is the most peers that a view may have by letting newcomers in; 0: any
-	// number. All views of a group have the same.
-	Limit int `json:",omitempty"`
-	// Quarantine is how many ticks nobody is let in after this view, because it
-	// leaves out somebody who may live, or one before it did, unless these are
-	// proven dead meanwhile: see docs/protocol.md.
-	Quarantine int    `json:",omitempty"`
-	LeftOut    []Peer `json:",omitempty"`
-}
-
-// Rank returns the place of a peer in the view, and -1 if it is not in it or is
-// a witness.
-func (v View) Rank(id string) int {
-	return slices.IndexFunc(v.Peers, func(p Peer) bool { return p.ID == id })
-}
-
-// publicView returns what users of this package see of a view.
+// publicView converts a view. Peer, View and End have the fields of those in package consensus, but
+// an alias of a type in another package would be an incompatible change of this one.
 func publicView(v consensus.View) View {
 	return View{
 		Epoch: v.Epoch, Group: v.Group, Peers: peersOf(v.Peers), Witnesses: peersOf(v.Witnesses),
@@ -178,23 +181,23 @@ type Notice struct {
 	Text  string
 }
 
-// What is what a Notice says.
+// What is the kind of a Notice.
 type What string
 
 const (
-	Wanted    What = "wanted"    // a successor of view Epoch is; Text says why
+	Wanted    What = "wanted"    // a successor of view Epoch is wanted; Text says why
 	Suspected What = "suspected" // Peer keeps the others waiting: it is probed
-	Proven    What = "proven"    // that Peer is dead
-	Leaving   What = "leaving"   // Peer, as it has asked to: the next view is without it
-	Proposed  What = "proposed"  // the successor of view Epoch, by Peer
-	Decided   What = "decided"   // view Epoch
-	LeftOut   What = "left out"  // this peer, of view Epoch
+	Proven    What = "proven"    // Peer is proven dead
+	Leaving   What = "leaving"   // Peer has asked to leave
+	Proposed  What = "proposed"  // Peer proposes the successor of view Epoch
+	Decided   What = "decided"   // view Epoch is decided
+	LeftOut   What = "left out"  // view Epoch is without this peer
 	Paused    What = "paused"    // this peer may not go on; Text says why
-	Resumed   What = "resumed"   // after that
+	Resumed   What = "resumed"   // the pause is over
 )
 
-// notices compare the agreement with what it was, and tell what is new. They
-// belong to the node's goroutine.
+// notices calls Config.Notice with what has changed in the agreement since the last update. It
+// belongs to the node's goroutine.
 type notices struct {
 	tell     func(Notice)
 	epoch    uint64
@@ -202,15 +205,15 @@ type notices struct {
 	excluded bool
 	paused   bool
 	voted    consensus.Ballot
-	told     map[Notice]bool // of the peers of this view
+	told     map[Notice]bool // about the peers of this view
 }
 
 func newNotices(tell func(Notice)) *notices {
 	return &notices{tell: tell, told: map[Notice]bool{}}
 }
 
-// look tells what is new.
-func (n *notices) look(a *consensus.Agreement) {
+// update tells what is new.
+func (n *notices) update(a *consensus.Agreement) {
 	if n.tell == nil {
 		return
 	}

@@ -163,22 +163,22 @@ func TestNotices(t *testing.T) {
 }
 
 // Each thing is told once, and nothing of the view before.
-func TestNoticer(t *testing.T) {
+func TestNoticesAreToldOnce(t *testing.T) {
 	var heard []string
 	n := newNotices(func(n Notice) { heard = append(heard, fmt.Sprintf("%s %d %s", n.What, n.Epoch, n.Peer)) })
 	a := consensus.New(consensus.Config{Self: consensus.Peer{ID: "a"}, Found: true})
 	a.Step(consensus.Message{Kind: "decided", From: "c", Epoch: 4, View: &consensus.View{Epoch: 4, Group: "a", Peers: []consensus.Peer{{ID: "a"}, {ID: "b"}, {ID: "c"}, {ID: "d"}}}})
-	n.look(a)
+	n.update(a)
 	a.Renew(4)
-	n.look(a)
+	n.update(a)
 	a.MarkDead("b")
 	a.Step(consensus.Message{Kind: "leave", From: "d", Epoch: 5, Group: "a"})
 	a.Step(consensus.Message{Kind: "prepare", From: "c", Epoch: 5, Ballot: consensus.Ballot{Round: 3, Rank: 2}, Group: "a"})
-	n.look(a)
-	n.look(a)
+	n.update(a)
+	n.update(a)
 	a.Step(consensus.Message{Kind: "decided", From: "c", Epoch: 5, View: &consensus.View{Epoch: 5, Group: "a", Peers: []consensus.Peer{{ID: "c"}, {ID: "d"}}}})
-	n.look(a)
-	n.look(a)
+	n.update(a)
+	n.update(a)
 	want := []string{"decided 4 ", "wanted 4 ", "suspected 4 b", "suspected 4 c", "suspected 4 d", "proven 4 b", "leaving 4 d", "proposed 4 c", "left out 5 "}
 	if !slices.Equal(heard, want) {
 		t.Errorf("heard %q, want %q", heard, want)

@@ -8,31 +8,24 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/membership/internal/consensus"
-	"github.com/ringrun/ringrun/membership/internal/relay"
 	"go.uber.org/zap"
 )
 
-const (
-	mailbox      = 4096 // messages that wait for the node; more are lost, as on the way
-	signalbox    = 256
-	leaveTimeout = 50 * time.Millisecond // to tell one of the others, by gossip
-)
-
-// A Node is this peer in the group: it learns views and carries signals. One
-// goroutine owns the agreement (loop.go); the others send to it.
+// A Node is this peer in the group: it learns views, and carries signals and streams to other
+// members. One goroutine (loop.go) owns the agreement; most methods pass a call to it.
 type Node struct {
 	cfg    Config
 	gossip *gossip
 	log    *zap.Logger
 
-	policy  policy
-	mail    chan consensus.Message
-	asks    chan func(*loop)
-	signals chan consensus.Message
-	quit    chan struct{} // closed by Close
-	once    sync.Once
-	running sync.WaitGroup
-	stop    context.CancelFunc // ends probes
+	policy   policy
+	messages chan consensus.Message
+	calls    chan func(*loop)
+	signals  chan consensus.Message
+	quit     chan struct{} // closed by Close
+	once     sync.Once
+	running  sync.WaitGroup
+	stop     context.CancelFunc // ends probes
 
 	mu      sync.Mutex // guards the fields below
 	view    consensus.View
@@ -40,6 +33,12 @@ type Node struct {
 	err     error          // no view will follow
 	changed chan struct{}
 }
+
+const (
+	maxMessages  = 4096 // messages that wait for the node; more are lost, as on the way
+	maxSignals   = 256
+	leaveTimeout = 50 * time.Millisecond // to tell one of the others, by gossip
+)
 
 // Start joins the gossip group, or founds one, and returns when gossip is up.
 // The peer may still have to wait for a view (Next).
@@ -51,11 +50,11 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	policy, _ := parsePolicy(cfg.OnPartition) // validate has read it, too
 	n := &Node{
 		cfg: cfg, policy: policy, log: cfg.Logger.With(zap.String("peer", cfg.ID)),
-		mail:    make(chan consensus.Message, mailbox),
-		asks:    make(chan func(*loop)),
-		signals: make(chan consensus.Message, signalbox),
-		quit:    make(chan struct{}),
-		changed: make(chan struct{}),
+		messages: make(chan consensus.Message, maxMessages),
+		calls:    make(chan func(*loop)),
+		signals:  make(chan consensus.Message, maxSignals),
+		quit:     make(chan struct{}),
+		changed:  make(chan struct{}),
 	}
 	var err error
 	if n.gossip, err = startGossip(ctx, cfg, n.deliver); err != nil {
@@ -64,9 +63,9 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	probing, stop := context.WithCancel(context.Background())
 	n.stop = stop
 	l := &loop{
-		Node: n, relay: n.gossip.port.relay, notices: newNotices(cfg.Notice), ticked: time.Now(), entry: entry{began: time.Now()},
+		Node: n, relay: n.gossip.port.relay, notices: newNotices(cfg.Notice), ticked: time.Now(), newcomer: newcomer{began: time.Now()},
 		joinCheck: joinCheck{passed: make(map[string]time.Time)},
-		asking:    probes{ctx: probing, running: &n.running, busy: make(map[string]bool), answers: make(chan func())},
+		probes:    probes{ctx: probing, running: &n.running, busy: make(map[string]bool), answers: make(chan func())},
 		agreement: consensus.New(consensus.Config{
 			Self:  consensus.Peer{ID: cfg.ID, Addr: n.gossip.addr(), Meta: cfg.Meta, Witness: cfg.Witness},
 			Found: n.gossip.founded, Prefer: policy.prefer, Limit: cfg.Limit,
@@ -74,12 +73,11 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 				Expect: cfg.Expect, Least: cfg.Least, Quiet: int(cfg.ExpectTimeout / tickTime), Alone: int(cfg.StartTimeout / tickTime),
 			},
 			Party: cfg.Party, Held: cfg.Held, Rings: cfg.Rings, Near: cfg.Near,
-			Outwards: func(p consensus.Peer) bool { return relay.OnlyDialsOut(p.Addr) },
+			Outwards: func(p consensus.Peer) bool { return Peer(p).Outwards() },
 		}),
 	}
 	l.relay.Report(l)
-	n.running.Add(1)
-	go l.run()
+	n.running.Go(l.run)
 	return n, nil
 }
 
@@ -100,7 +98,7 @@ func (n *Node) deliver(b []byte) {
 		n.log.Debug("dropped", zap.Error(err))
 		return
 	}
-	box := n.mail
+	box := n.messages
 	if m.Kind == consensus.KindSignal {
 		box = n.signals
 	}
@@ -111,6 +109,7 @@ func (n *Node) deliver(b []byte) {
 	}
 }
 
+// publish wakes Next with a new view, or with the error that ends all views.
 func (n *Node) publish(v consensus.View, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -168,46 +167,35 @@ func (n *Node) Next(ctx context.Context, after uint64) (View, error) {
 
 // Renew says that a view is of no more use: the members choose the next one.
 // It is idempotent, and does nothing if there is a later view already.
-func (n *Node) Renew(epoch uint64) { n.ask(func(l *loop) { l.agreement.Renew(epoch) }) }
+func (n *Node) Renew(epoch uint64) { n.call(func(l *loop) { l.agreement.Renew(epoch) }) }
 
 // Expect changes how many peers a founder waits for; see Config.
-func (n *Node) Expect(peers int) { n.ask(func(l *loop) { l.agreement.Expect(peers) }) }
+func (n *Node) Expect(peers int) { n.call(func(l *loop) { l.agreement.Expect(peers) }) }
 
 // Enter asks to be let in, if Config.Held has kept this peer from that.
-func (n *Node) Enter() { n.ask(func(l *loop) { l.agreement.Enter() }) }
+func (n *Node) Enter() { n.call(func(l *loop) { l.agreement.Enter() }) }
 
 // Outside waits until a member has heard of this peer, and reports whether Config.Held keeps it
 // out of a group that has begun.
 func (n *Node) Outside(ctx context.Context) bool {
-	tick := time.NewTicker(tickTime)
-	defer tick.Stop()
 	for {
-		known, outside := make(chan bool, 1), false
-		if !n.ask(func(l *loop) {
-			s := l.agreement.Status()
-			outside = s.Outside
-			known <- s.View.Epoch > 0 || s.Heard || s.Excluded
-		}) || <-known {
-			return outside
+		var s consensus.Status
+		if !n.call(func(l *loop) { s = l.agreement.Status() }) || s.View.Epoch > 0 || s.Heard || s.Excluded {
+			return s.Outside
 		}
 		n.mu.Lock()
 		err := n.err
 		n.mu.Unlock()
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return false
-		}
-		if err != nil {
+		if err != nil || !sleep(ctx, tickTime) {
 			return false
 		}
 	}
 }
 
 // BeginsAlone reports whether this peer founds the group, and no others are to come first.
-func (n *Node) BeginsAlone() bool {
-	alone := make(chan bool, 1)
-	return n.ask(func(l *loop) { alone <- l.agreement.BeginsAlone() }) && <-alone
+func (n *Node) BeginsAlone() (alone bool) {
+	n.call(func(l *loop) { alone = l.agreement.BeginsAlone() })
+	return alone
 }
 
 // Prefer says in which order peers should stand in the views to come, by ID; those
@@ -215,35 +203,35 @@ func (n *Node) BeginsAlone() bool {
 // the same order, because any of them may propose the next view.
 func (n *Node) Prefer(order []string) {
 	order = slices.Clone(order)
-	n.ask(func(l *loop) { l.agreement.Prefer(order) })
+	n.call(func(l *loop) { l.agreement.Prefer(order) })
 }
 
 // Confirm says that a view works: its ring has just carried a collective of all
 // members, so they have not gone on without this peer.
-func (n *Node) Confirm(epoch uint64) { n.ask(func(l *loop) { l.agreement.Confirm(epoch) }) }
+func (n *Node) Confirm(epoch uint64) { n.call(func(l *loop) { l.agreement.Confirm(epoch) }) }
 
 // Finish says that all members of a view have done everything. From now on this
 // node tells everybody who may not know it.
-func (n *Node) Finish(e End) { n.ask(func(l *loop) { l.agreement.Finish(consensus.End(e)) }) }
+func (n *Node) Finish(e End) { n.call(func(l *loop) { l.agreement.Finish(consensus.End(e)) }) }
 
 // Tell passes on what a launcher knows: that the run has ended so. Unless this node
 // has finished itself, Next returns an EndedError.
-func (n *Node) Tell(e End) { n.ask(func(l *loop) { l.agreement.HearEnd("", consensus.End(e)) }) }
+func (n *Node) Tell(e End) { n.call(func(l *loop) { l.agreement.HearEnd("", consensus.End(e)) }) }
 
 // Missing returns who may yet come: newcomers that wait to be let in, and who was left
-// out of a view and is not proven dead. Whoever asks makes the node look for proof.
-func (n *Node) Missing() []Peer {
-	all := make(chan []Peer, 1)
-	if !n.ask(func(l *loop) { all <- peersOf(l.agreement.Missing()) }) {
-		return nil
-	}
-	return <-all
+// out of a view and is not proven dead. A call makes the node probe the latter.
+func (n *Node) Missing() (all []Peer) {
+	n.call(func(l *loop) { all = peersOf(l.agreement.Missing()) })
+	return all
 }
 
-// ask runs f where the agreement lives. It reports false after Close.
-func (n *Node) ask(f func(*loop)) bool {
+// call runs f in the goroutine that owns the agreement, and waits for it. After Close it does not,
+// and reports false.
+func (n *Node) call(f func(*loop)) bool {
+	done := make(chan struct{})
 	select {
-	case n.asks <- f:
+	case n.calls <- func(l *loop) { f(l); close(done) }:
+		<-done
 		return true
 	case <-n.quit:
 		return false
@@ -254,33 +242,27 @@ func (n *Node) ask(f func(*loop)) bool {
 // waits nor closes the node: it still takes part until Next reports ErrExcluded.
 // When all members retire there is no such view. A peer that is in no view yet
 // asks nobody.
-func (n *Node) Retire() { n.ask(func(l *loop) { l.agreement.Leave() }) }
+func (n *Node) Retire() { n.call(func(l *loop) { l.agreement.Leave() }) }
 
 // Leave tells the members to go on without this peer, waits until they have
 // agreed to, all leave as well, or ctx ends, and closes the node.
 func (n *Node) Leave(ctx context.Context) error {
 	defer n.Close()
 	n.Retire()
-	tick := time.NewTicker(tickTime)
-	defer tick.Stop()
 	for {
-		gone := make(chan bool, 1)
-		if !n.ask(func(l *loop) {
-			gone <- l.leftOut() || l.agreement.Status().View.Epoch == 0 || l.agreement.AllLeave()
-		}) || <-gone {
+		gone := true // if the node is closed
+		n.call(func(l *loop) { gone = l.leftOut() || l.agreement.Status().View.Epoch == 0 || l.agreement.AllLeave() })
+		if gone {
 			n.gossip.leave(leaveTimeout)
 			return nil
 		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
+		if !sleep(ctx, tickTime) {
 			return fmt.Errorf("membership: leave: %w", context.Cause(ctx))
 		}
 	}
 }
 
-// Close ends the node at once and without a word; the others will prove that its
-// port is closed.
+// Close ends the node at once, without telling the others: they find its port closed.
 func (n *Node) Close() error {
 	n.once.Do(func() {
 		n.publish(consensus.View{}, ErrClosed)

@@ -13,22 +13,23 @@ import (
 	"go.uber.org/zap"
 )
 
+// A policy is Config.OnPartition, parsed: what a peer does when so many others are silent that
+// those it hears are no quorum. This file has that, and the witness, which helps one half to a
+// quorum.
+type policy struct {
+	stop   bool   // end, with ErrPartitioned; else wait
+	prefer string // whose half goes on
+}
+
 // ErrPartitioned reports that too many peers were silent, that nobody could prove
 // them dead, and that Config.OnPartition was "stop".
 var ErrPartitioned = errors.New("membership: cut off from the others")
 
 const (
 	stopAfter = 5 * time.Second // of a pause, under the policy "stop"
-	nameFew   = 8               // of those who are missing
+	maxNamed  = 8               // missing members that a message names
 	leaveTime = 5 * time.Second // for a witness to tell the others that it goes
 )
-
-// A policy says what a peer does when so many others are silent that those it
-// hears are no quorum.
-type policy struct {
-	stop   bool   // end, with ErrPartitioned; else wait
-	prefer string // whose half goes on
-}
 
 func parsePolicy(s string) (policy, error) {
 	name, id, has := strings.Cut(s, "=")
@@ -43,22 +44,22 @@ func parsePolicy(s string) (policy, error) {
 	return policy{}, errors.New("want pause, stop or prefer=ID")
 }
 
-// A pause is what the node has said about being cut off.
+// A pause is the time in which a change of view waits for silent members.
 type pause struct {
 	began time.Time // zero: there is none
 	alone time.Time // since then somebody was missing at every look
 	epoch uint64    // of the view that waits for its successor
 }
 
-// look says that a pause has begun or ended, and ends the run if that is the
-// policy.
-func (p *pause) look(l *loop) {
+// update logs that a pause has begun or ended, and ends the run if that is the policy. The loop
+// calls it at each tick.
+func (p *pause) update(l *loop) {
 	missing, ticks := l.agreement.Stalled()
 	if len(missing) == 0 || p.alone.IsZero() {
 		p.alone = time.Now()
 	}
 	v := l.agreement.Status().View
-	why := func() string { return lacks(v, missing, time.Duration(ticks)*tickTime) }
+	why := func() string { return describeMissing(v, missing, time.Duration(ticks)*tickTime) }
 	switch {
 	case len(missing) == 0:
 		if !p.began.IsZero() && v.Epoch > p.epoch && l.agreement.Has(l.cfg.ID) {
@@ -69,16 +70,16 @@ func (p *pause) look(l *loop) {
 	case p.began.IsZero():
 		p.began, p.epoch = time.Now(), v.Epoch
 		l.notices.pause(true, why())
-		l.log.Warn(why() + ": " + l.policy.outlook())
+		l.log.Warn(why() + ": " + l.policy.consequence())
 	case l.policy.stop && time.Since(p.alone) > stopAfter:
 		l.publish(consensus.View{}, fmt.Errorf("%w: %s", ErrPartitioned, why()))
 	}
 }
 
-// lacks says who is missing, and since when.
-func lacks(v consensus.View, missing []consensus.Peer, silence time.Duration) string {
+// describeMissing says who is missing, and since when.
+func describeMissing(v consensus.View, missing []consensus.Peer, silence time.Duration) string {
 	var names []string
-	for _, p := range missing[:min(len(missing), nameFew)] {
+	for _, p := range missing[:min(len(missing), maxNamed)] {
 		names = append(names, fmt.Sprintf("%s (%s)", p.ID, p.Addr))
 	}
 	if more := len(missing) - len(names); more > 0 {
@@ -88,8 +89,8 @@ func lacks(v consensus.View, missing []consensus.Peer, silence time.Duration) st
 		time.Now().Add(-silence).Format(time.TimeOnly), strings.Join(names, ", "), len(missing), len(v.Members()), v.Epoch)
 }
 
-// outlook says what happens next.
-func (p policy) outlook() string {
+// consequence says what happens next.
+func (p policy) consequence() string {
 	if p.stop {
 		return fmt.Sprintf("the run ends in %v unless they answer", stopAfter)
 	}
@@ -112,7 +113,7 @@ func Witness(ctx context.Context, cfg Config) error {
 		if err != nil {
 			return err
 		}
-		err = n.attend(ctx)
+		err = n.followViews(ctx)
 		switch {
 		case errors.Is(err, errEnded) || errors.As(err, new(*EndedError)):
 			return n.Close()
@@ -130,8 +131,8 @@ func Witness(ctx context.Context, cfg Config) error {
 	}
 }
 
-// attend follows the views until there are no more.
-func (n *Node) attend(ctx context.Context) error {
+// followViews follows the views until there are no more.
+func (n *Node) followViews(ctx context.Context) error {
 	for epoch := uint64(0); ; {
 		v, err := n.Next(ctx, epoch)
 		if err != nil {
@@ -142,9 +143,8 @@ func (n *Node) attend(ctx context.Context) error {
 	}
 }
 
-// settleIn is called with each new view: it compares the group's policy with
-// ours.
-func (n *Node) settleIn(v consensus.View) error {
+// checkPolicy returns an error if a view prefers another peer than this one was told to.
+func (n *Node) checkPolicy(v consensus.View) error {
 	if p := n.policy.prefer; p != "" && p != v.Prefer {
 		return fmt.Errorf("membership: this peer was told -on-partition prefer=%s, but its group prefers %s: all peers of a group have to prefer the same one",
 			p, cmp.Or(v.Prefer, "nobody"))

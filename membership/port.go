@@ -22,12 +22,39 @@ import (
 	"go.uber.org/zap"
 )
 
+// A port is the one port of a peer, a TCP listener and a UDP socket, and memberlist's transport.
+// Each stream begins with a handshake, whose hello says whom the stream is for: memberlist, a
+// service, or the relay. Whatever is sent goes through the relay.Network, which knows how each
+// address is reached.
+//
+// The port is held from the start of the peer to its end: that it refuses connections is the proof
+// of the peer's death.
+type port struct {
+	host
+	self     *hello.Identity
+	log      *zap.Logger
+	listener net.Listener
+	socket   net.PacketConn
+	relay    *relay.Network
+	services sync.Map // serviceListeners by name
+	crowd    *strangers.Crowd
+	slots    chan struct{} // one for each stream
+	grouped  atomic.Bool   // we are in a view, founded the group, or are known to it
+
+	packets   chan *memberlist.Packet // unbuffered: the kernel has a buffer
+	listReady atomic.Bool             // memberlist takes packets
+	streams   chan net.Conn           // unbuffered: memberlist only starts a goroutine
+	ctx       context.Context         // ends with Shutdown, and all streams with it
+	end       context.CancelFunc
+	wg        sync.WaitGroup
+}
+
 const (
 	// helloTimeout is how long an acceptor waits for a stranger to say hello.
 	helloTimeout = 5 * time.Second
 	// maxStreams bounds the accepted streams of those who have said hello; further
-	// ones are closed at once. A strangers.Crowd bounds the others. Each that this peer
-	// passes on may be two of them: there is room for its own as well.
+	// ones are closed at once. A strangers.Crowd bounds the others. A relayed stream may
+	// count as two.
 	maxStreams = 512 + 2*relay.MaxRelayed
 	// streamTimeout bounds writing to a stream that memberlist has dialed, for
 	// which it sets no deadline itself when it sends a message.
@@ -43,33 +70,6 @@ type host interface {
 	Listen(addr string) (net.Listener, net.PacketConn, error)
 	// Dial opens a connection. If nobody listens there, the error wraps syscall.ECONNREFUSED.
 	Dial(ctx context.Context, addr string) (net.Conn, error)
-}
-
-// A port carries memberlist's packets and streams over one UDP socket and one TCP
-// listener. Streams begin with our hello, so that memberlist only ever sees peers
-// who have proved that they know the secret. What memberlist sends goes through
-// the relay, which knows how each address is reached.
-//
-// The port is held from the start of the peer to its end: that it refuses
-// connections is the proof of the peer's death.
-type port struct {
-	host
-	self     *hello.Identity
-	log      *zap.Logger
-	listener net.Listener
-	socket   net.PacketConn
-	relay    *relay.Network
-	services sync.Map // serviceListeners by name
-	crowd    *strangers.Crowd
-	slots    chan struct{} // one for each stream
-	grouped  atomic.Bool   // we are in a view, founded the group, or are known to it
-
-	packets chan *memberlist.Packet // unbuffered: the kernel has a buffer
-	taken   atomic.Bool             // memberlist takes packets
-	streams chan net.Conn           // unbuffered: memberlist only starts a goroutine
-	ctx     context.Context         // ends with Shutdown, and all streams with it
-	end     context.CancelFunc
-	wg      sync.WaitGroup
 }
 
 var _ memberlist.NodeAwareTransport = (*port)(nil)
@@ -184,10 +184,10 @@ func (p *port) receive() {
 	}
 }
 
-// Deliver hands a packet to memberlist. Before there is one it is lost: whoever sends us packets
-// then takes us for somebody else who had this address, and what we ask others needs the socket.
+// Deliver hands a packet to memberlist. Before memberlist runs the packet is dropped: it is meant
+// for an earlier owner of the address, and must not block the socket, which STUN needs.
 func (p *port) Deliver(b []byte, from netip.AddrPort) {
-	if !p.taken.Load() {
+	if !p.listReady.Load() {
 		return
 	}
 	select {
@@ -216,7 +216,7 @@ func (p *port) Shutdown() error {
 
 // FinalAdvertiseAddr implements [memberlist.Transport]. It is called when memberlist begins.
 func (p *port) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
-	p.taken.Store(true)
+	p.listReady.Store(true)
 	at := p.relay.Addr()
 	return at.Addr().AsSlice(), int(at.Port()), nil
 }

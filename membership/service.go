@@ -14,14 +14,8 @@ import (
 	"github.com/ringrun/ringrun/membership/internal/relay"
 )
 
-// maxService bounds the name of a service.
-const maxService = 64
-
-// ErrNoService reports that a member does not listen to a service; it may later.
-var ErrNoService = errors.New("membership: nobody listens to that service there")
-
-// Dial opens a stream to a service of another member: directly where its address answers,
-// else through a member that has a connection to it. via is "" or the ID of that member. Both
+// Dial opens a stream to a service of another member, which is a name that it listens to (see
+// Listen): directly if that can be, else through a relay. via is "" or the ID of the relay. Both
 // ends have proved that they know the secret, and the other end is the peer that was asked
 // for; what travels is not encrypted, see [TLS].
 func (n *Node) Dial(ctx context.Context, peer, service string) (c net.Conn, via string, err error) {
@@ -48,6 +42,27 @@ func (n *Node) Dial(ctx context.Context, peer, service string) (c net.Conn, via 
 	return s, s.Via, nil
 }
 
+// Listen takes the streams that others open to a service of this peer. A dialer waits
+// until its stream is accepted. A service has one listener at a time. As at the other end, a
+// stream has the method Way() (via string, back bool): the ID of the member that it goes
+// through, or else whether the end that was wanted has dialed, since nobody gets in there.
+func (n *Node) Listen(service string) (net.Listener, error) {
+	if service == "" || len(service) > maxService {
+		return nil, fmt.Errorf("membership: a service with a name of %d bytes, want 1 to %d", len(service), maxService)
+	}
+	l := n.gossip.port.listenTo(service)
+	if l == nil {
+		return nil, fmt.Errorf("membership: there is a listener for service %q already", service)
+	}
+	return l, nil
+}
+
+// maxService bounds the name of a service.
+const maxService = 64
+
+// ErrNoService reports that a member does not listen to a service; it may later.
+var ErrNoService = errors.New("membership: nobody listens to that service there")
+
 // addrOf returns where a peer is reached, as the newest view has it, or gossip.
 func (n *Node) addrOf(peer string) (string, bool) {
 	n.mu.Lock()
@@ -73,21 +88,6 @@ func (n *Node) Observed() (addr netip.AddrPort, reachable bool) {
 // STUN returns the addresses of members that answer STUN on their gossip port.
 func (n *Node) STUN() []string { return n.gossip.port.relay.STUN() }
 
-// Listen takes the streams that others open to a service of this peer. Who dials while
-// nobody takes a stream waits. A service has one listener at a time. As at the other end, a
-// stream has the method Way() (via string, back bool): the ID of the member that it goes
-// through, or else whether the end that was wanted has dialed, since nobody gets in there.
-func (n *Node) Listen(service string) (net.Listener, error) {
-	if service == "" || len(service) > maxService {
-		return nil, fmt.Errorf("membership: a service with a name of %d bytes, want 1 to %d", len(service), maxService)
-	}
-	l := n.gossip.port.listenTo(service)
-	if l == nil {
-		return nil, fmt.Errorf("membership: there is a listener for service %q already", service)
-	}
-	return l, nil
-}
-
 // A stream to a service begins with its name, and the ID of the member through which it goes,
 // each after its length. The answer is one byte: whether somebody listens.
 const (
@@ -110,13 +110,13 @@ func requestService(ctx context.Context, s *relay.Stream, service string) error 
 	return err
 }
 
-// serveService hands a stream to who listens to the service that it names, and returns when it is
+// serveService hands a stream to the listener of the service that it names, and returns when it is
 // closed.
 func (p *port) serveService(conn *relay.Stream) {
 	conn.SetDeadline(time.Now().Add(helloTimeout))
-	name, err := readWord(conn)
+	name, err := readName(conn)
 	if err == nil {
-		conn.Via, err = readWord(conn)
+		conn.Via, err = readName(conn)
 	}
 	if err != nil {
 		return
@@ -131,8 +131,8 @@ func (p *port) serveService(conn *relay.Stream) {
 	}
 }
 
-// readWord reads what follows its length.
-func readWord(r io.Reader) (string, error) {
+// readName reads a name after its length.
+func readName(r io.Reader) (string, error) {
 	size := make([]byte, 1)
 	if _, err := io.ReadFull(r, size); err != nil {
 		return "", err
@@ -162,14 +162,14 @@ func (p *port) listenTo(service string) *serviceListener {
 	return l
 }
 
-// listenerOf returns who listens to a service; nil: nobody.
+// listenerOf returns the listener of a service; nil: there is none.
 func (p *port) listenerOf(service string) *serviceListener {
 	l, _ := p.services.Load(service)
 	found, _ := l.(*serviceListener)
 	return found
 }
 
-// take hands a stream to who accepts it, and returns when it is closed.
+// take hands a stream to Accept, and returns when it is closed.
 func (l *serviceListener) take(s *relay.Stream) {
 	s.SetDeadline(time.Time{})
 	select {

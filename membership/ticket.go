@@ -2,17 +2,11 @@ package membership
 
 import (
 	"context"
-	"crypto/ed25519"
-	"crypto/rand"
 	"crypto/sha256"
-	"crypto/tls"
-	"crypto/x509"
-	"crypto/x509/pkix"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"math/big"
 	"net/netip"
 	"strings"
 	"syscall"
@@ -120,7 +114,7 @@ func (t Ticket) Redeem(ctx context.Context) (secret []byte, addr string, err err
 	if t.Version != "" && t.Version != Version() {
 		errs = append(errs, fmt.Errorf("the ticket is of version %s, this is %s", t.Version, Version()))
 	}
-	return nil, "", fmt.Errorf("membership: nobody takes the ticket: %w", errors.Join(t.elsewhere(errs)...))
+	return nil, "", fmt.Errorf("membership: nobody takes the ticket: %w", errors.Join(t.addAdvice(errs)...))
 }
 
 // A ticketError says what has come of a ticket at one address.
@@ -138,9 +132,9 @@ func (e *ticketError) Error() string {
 	return e.addr + ": " + explain(e.why)
 }
 
-// elsewhere adds to the errors of all addresses what they mean together: that the peers have left,
-// or that the addresses may mean other hosts here than where the ticket was made.
-func (t Ticket) elsewhere(errs []error) []error {
+// addAdvice adds to the errors of all addresses what they mean together: that the peers have left,
+// or that private addresses may mean other hosts here than where the ticket was made.
+func (t Ticket) addAdvice(errs []error) []error {
 	gone, near := len(t.Addrs) > 0, true
 	for _, err := range errs {
 		if errors.As(err, new(*ticketError)) && !errors.Is(err, syscall.ECONNREFUSED) {
@@ -187,68 +181,4 @@ func (t Ticket) redeemAt(ctx context.Context, addr string) (secret []byte, err e
 		err = t.expired(" by the clock there")
 	}
 	return secret, err
-}
-
-// certName is the name in every certificate of a run: addresses prove nothing.
-const certName = "ringrun"
-
-// certTime is when certificates are made, checked and gone.
-var certTime = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
-
-// TLS returns what both ends of a TLS connection between peers of a run need.
-// The secret makes the key of an authority that signs a fresh certificate for
-// each process, so whoever knows the secret of the run is let in, from either
-// side, and nobody else. Certificates are good at one moment, which is always now:
-// the secret ends with the run, and clocks may be wrong.
-func TLS(secret []byte, run, id string) (*tls.Config, error) {
-	if len(secret) < minSecret {
-		return nil, fmt.Errorf("membership: secret of %d bytes, at least %d are needed", len(secret), minSecret)
-	}
-	authority := ed25519.NewKeyFromSeed(hello.DeriveKey(secret, "authority", run))
-	root, err := certificate(certName+" "+run, nil, authority.Public(), authority)
-	if err != nil {
-		return nil, err
-	}
-	public, private, err := ed25519.GenerateKey(rand.Reader)
-	if err != nil {
-		return nil, fmt.Errorf("membership: key: %w", err)
-	}
-	leaf, err := certificate(id, root, public, authority)
-	if err != nil {
-		return nil, err
-	}
-	pool := x509.NewCertPool()
-	pool.AddCert(root)
-	return &tls.Config{
-		MinVersion:   tls.VersionTLS13,
-		Certificates: []tls.Certificate{{Certificate: [][]byte{leaf.Raw}, PrivateKey: private, Leaf: leaf}},
-		ServerName:   certName,
-		RootCAs:      pool,
-		ClientCAs:    pool,
-		ClientAuth:   tls.RequireAndVerifyClientCert,
-		Time:         func() time.Time { return certTime },
-	}, nil
-}
-
-// certificate signs a public key; without a parent it is that of the authority.
-func certificate(name string, parent *x509.Certificate, public any, authority ed25519.PrivateKey) (*x509.Certificate, error) {
-	c := &x509.Certificate{
-		SerialNumber:          new(big.Int).SetBytes(randomBytes(16)),
-		Subject:               pkix.Name{CommonName: name},
-		DNSNames:              []string{certName},
-		NotBefore:             certTime,
-		NotAfter:              certTime,
-		KeyUsage:              x509.KeyUsageDigitalSignature,
-		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
-		BasicConstraintsValid: true,
-	}
-	if parent == nil {
-		c.IsCA, c.KeyUsage, c.ExtKeyUsage, c.DNSNames = true, x509.KeyUsageCertSign, nil, nil
-		parent = c
-	}
-	der, err := x509.CreateCertificate(rand.Reader, c, parent, public, authority)
-	if err != nil {
-		return nil, fmt.Errorf("membership: certificate: %w", err)
-	}
-	return x509.ParseCertificate(der)
 }

@@ -6,11 +6,12 @@ import (
 	"time"
 )
 
-// A Race says how. Its zero value lets all ways begin at once.
+// A Race tries several ways to get a T: routes to a peer, addresses of a group, transports of a
+// link. Its zero value lets all ways begin at once.
 type Race[T any] struct {
 	Pause time.Duration    // until the next way begins, unless the one before has failed
-	Drop  func(T)          // takes back what comes after the first; nil: nothing needs that
-	Ends  func(error) bool // whether no other way is worth trying after this error; nil: there is none such
+	Drop  func(T)          // releases the results of ways that succeed too late; may be nil
+	Ends  func(error) bool // whether no other way is worth trying after this error; may be nil
 }
 
 // Run returns what the first way gives that succeeds, or why each has failed: nil for one that was

@@ -7,15 +7,8 @@ import (
 	"time"
 )
 
-const (
-	// reportTime is the least time from one line to the next.
-	reportTime = time.Minute
-	// maxSources bounds those whose refusals are counted one by one.
-	maxSources = 64
-)
-
-// reports counts refusals and reports them: the first at once, those that follow
-// within a minute when that is over.
+// reports turns the refusals of a Crowd into lines for a log: the first at once, and those that
+// follow within a minute as one line when that is over.
 type reports struct {
 	report func(line string)
 
@@ -25,6 +18,13 @@ type reports struct {
 	counts map[netip.Prefix]*count
 	others int // refusals of sources for which there was no room
 }
+
+const (
+	// reportTime is the least time from one line to the next.
+	reportTime = time.Minute
+	// maxSources bounds those whose refusals are counted one by one.
+	maxSources = 64
+)
 
 type count struct {
 	n   int

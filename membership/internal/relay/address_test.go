@@ -43,9 +43,9 @@ func TestConclude(t *testing.T) {
 func TestFar(t *testing.T) {
 	cloud, outside, other := netip.MustParseAddrPort("172.31.5.5:7946"), netip.MustParseAddrPort("198.51.100.7:7946"), netip.MustParseAddrPort("192.0.2.1:7946")
 	r := newRoutes()
-	r.learn("cloud", known{addr: cloud})
-	r.learn("other", known{addr: other})
-	r.learn("home", known{addr: netip.AddrPortFrom(VirtualAddr("home"), 1)})
+	r.learn("cloud", knownPeer{addr: cloud})
+	r.learn("other", knownPeer{addr: other})
+	r.learn("home", knownPeer{addr: netip.AddrPortFrom(VirtualAddr("home"), 1)})
 	r.natted["cloud"], r.proven["cloud"] = true, outside
 	got := r.far(netip.MustParseAddrPort("203.0.113.1:1"), netip.MustParseAddrPort("203.0.114.1:1"))
 	if want := []netip.AddrPort{outside, other}; !slices.Equal(got, want) {
@@ -58,11 +58,11 @@ func TestMetaIsTold(t *testing.T) {
 	inMemory(t, func(g *group) {
 		p := g.start("a", "192.168.1.2", "203.0.113.11")
 		p.outwards.Store(true)
-		if known := p.kept.tell(""); known != "" {
+		if known := p.pool.announce(""); known != "" {
 			g.Errorf("the others know %s from nobody", known)
 		}
 		p.Begin(gossip{p})
-		if known := p.kept.tell(""); known == "" {
+		if known := p.pool.announce(""); known == "" {
 			g.Error("the others are told nothing")
 		}
 	})
@@ -80,19 +80,19 @@ func TestMayAnswer(t *testing.T) {
 				g.Errorf("%s, %d bytes from %v: answered %v, want %v", when, size, from, got, want)
 			}
 		}
-		check("before gossip", far, fair-1, false)
-		check("before gossip", far, fair, true)
+		check("before gossip", far, longestAnswer-1, false)
+		check("before gossip", far, longestAnswer, true)
 		a.Begin(gossip{a})
-		check("alone", far, fair, false)
+		check("alone", far, longestAnswer, false)
 		check("alone", router, 20, false)
 		g.peers = append(g.peers, a)
 		b := g.join("b", "192.168.1.2", "203.0.113.11")
-		check("with a connection", far, fair-1, false)
-		check("with a connection", far, fair, true)
+		check("with a connection", far, longestAnswer-1, false)
+		check("with a connection", far, longestAnswer, true)
 		check("with a connection", router, 20, true)
 		b.end()
 		time.Sleep(time.Second)
-		check("alone again", far, fair, false)
+		check("alone again", far, longestAnswer, false)
 	})
 }
 
@@ -112,7 +112,7 @@ func TestRelayIsFull(t *testing.T) {
 			g.Errorf("one too many: %v", err)
 		}
 		all[0].Close()
-		time.Sleep(2 * lastWords)
+		time.Sleep(2 * halfCloseTime)
 		if _, _, err := b.Dial(g.Context(), c.Addr().String(), hello.Hold); err != nil {
 			g.Errorf("there is room again: %v", err)
 		}
@@ -201,7 +201,7 @@ func TestReachedNoMore(t *testing.T) {
 			g.Errorf("c is not reached because %q", why)
 		}
 		time.Sleep(2 * lookIdle)
-		b.kept.to("c").close()
+		b.pool.to("c").close()
 		for _, from := range []*peer{a, b} {
 			s, w, err := from.Dial(g.Context(), c.Addr().String(), hello.Stream)
 			if err != nil || w.ID != "c" {

@@ -12,7 +12,8 @@ import (
 	"github.com/ringrun/ringrun/membership/internal/hello"
 )
 
-// A Client dials peers for somebody who is none: a launcher, say.
+// A Client dials peers for a process that is no peer itself, such as a launcher: see
+// membership.ControlClient.
 type Client struct {
 	self *hello.Identity
 	dial func(ctx context.Context, addr string) (net.Conn, error)
@@ -21,7 +22,7 @@ type Client struct {
 	members []string   // that have answered, the last first
 }
 
-// NewClient returns a Client that greets peers by some name.
+// NewClient returns a Client that says hello as self.
 func NewClient(self *hello.Identity) *Client { return &Client{self: self, dial: hello.DialTCP} }
 
 // maxMembers is how many members a Client asks for a peer that it cannot dial.
@@ -54,7 +55,8 @@ func (c *Client) Dial(ctx context.Context, addr string, kind byte) (net.Conn, er
 	return m.Conn, nil
 }
 
-// direct is the route that needs nobody. One of several, which proves nothing, has less time.
+// direct returns the route that dials an address. Without proof it is one of several guesses, and
+// gets less time.
 func (c *Client) direct(addr string, proof bool) route {
 	return route{proof: proof, open: func(ctx context.Context) (net.Conn, error) {
 		if !proof {
@@ -66,7 +68,7 @@ func (c *Client) direct(addr string, proof bool) route {
 	}}
 }
 
-// know notes a member that has answered.
+// know remembers a member that has answered, as a relay for later.
 func (c *Client) know(addr string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

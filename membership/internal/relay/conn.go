@@ -12,53 +12,53 @@ import (
 	"time"
 )
 
-const (
-	// beat is how often each end asks whether the other is there.
-	beat = 500 * time.Millisecond
-	// leastPatience and mostPatience are how long the end that has opened a connection waits for a
-	// word, eight round trips within these limits, before it looks for another way.
-	leastPatience = time.Second
-	mostPatience  = 5 * time.Second
-	roundTrips    = 8
-	// holdPatience is how long the other end waits.
-	holdPatience = mostPatience + 2*beat
-
-	queued     = 256 // frames that wait to be sent; more packets are lost, as on the way
-	remembered = 16  // pings that may yet be answered
-)
-
-// A conn is a connection that is kept between two members of which one can perhaps not be
-// dialed. It carries packets for that one, and asks it to dial where a stream is wanted.
+// A conn is a kept connection between a peer that cannot be dialed and one of its relays. It
+// carries gossip packets, requests to dial back, and pings. The pool owns it.
 type conn struct {
 	id      string // of the other end
 	ours    bool   // this peer has opened it
-	over    net.Conn
-	net     *Network // does what the other end wants
+	link    net.Conn
+	net     *Network // handles the frames
 	out     chan []byte
-	answers chan []byte // to ask
+	answers chan []byte // for ask
 	done    chan struct{}
 	once    sync.Once
 	wg      sync.WaitGroup
 
 	mu      sync.Mutex // guards the fields below
-	heard   time.Time
-	counted time.Time // the other end has answered what was sent then, and still counted on this peer
+	heard   time.Time  // when the last frame came
+	counted time.Time  // when the last ping left that the other end answered while it counted on this peer
 	rtt     time.Duration
-	cut     bool
-	pings   uint64
+	cut     bool            // the other end, or a router, has ended the connection
+	pings   uint64          // how many were sent
 	asked   map[uint64]ping // pings without an answer
 }
 
-// newConn returns a conn over a connection on which both ends have proved who they are. Run must
-// be called.
+const (
+	// pingInterval is how often each end asks whether the other is there.
+	pingInterval = 500 * time.Millisecond
+	// leastPatience and mostPatience are how long the end that has opened a connection waits for a
+	// frame, eight round trips within these limits, before it looks for another relay.
+	leastPatience = time.Second
+	mostPatience  = 5 * time.Second
+	roundTrips    = 8
+	// holdPatience is how long the other end waits.
+	holdPatience = mostPatience + 2*pingInterval
+
+	maxQueued = 256 // frames that wait to be sent; more packets are lost, as on the way
+	maxPings  = 16  // pings that may yet be answered
+)
+
+// newConn returns a conn over a connection on which both ends have authenticated. The caller calls
+// run.
 func newConn(n *Network, id string, ours bool, over net.Conn) *conn {
 	return &conn{
-		id: id, ours: ours, over: over, net: n, heard: time.Now(), asked: make(map[uint64]ping),
-		out: make(chan []byte, queued), done: make(chan struct{}), answers: make(chan []byte, 1),
+		id: id, ours: ours, link: over, net: n, heard: time.Now(), asked: make(map[uint64]ping),
+		out: make(chan []byte, maxQueued), done: make(chan struct{}), answers: make(chan []byte, 1),
 	}
 }
 
-// run carries what goes over the connection until it ends.
+// run reads and writes frames until the connection ends.
 func (c *conn) run() {
 	ctx, cancel := context.WithCancel(context.Background())
 	c.wg.Go(c.write)
@@ -72,15 +72,15 @@ func (c *conn) run() {
 func (c *conn) close() {
 	c.once.Do(func() {
 		close(c.done)
-		c.over.Close()
+		c.link.Close()
 	})
 }
 
 // from returns the address of the other end.
-func (c *conn) from() net.Addr { return c.over.RemoteAddr() }
+func (c *conn) from() net.Addr { return c.link.RemoteAddr() }
 
-// pass sends a packet. It is lost if the connection is full or has ended.
-func (c *conn) pass(p packet) { c.put(framePacket, p.appendTo(nil)) }
+// sendPacket sends a packet. It is lost if the connection is full or has ended.
+func (c *conn) sendPacket(p packet) { c.put(framePacket, p.appendTo(nil)) }
 
 // ask asks a question and waits for the answer. There may be one at a time.
 func (c *conn) ask(ctx context.Context, question []byte) ([]byte, error) {
@@ -112,8 +112,7 @@ func (c *conn) put(kind byte, body []byte) bool {
 	}
 }
 
-// silence returns when the other end was heard last, whether its host has ended the connection, and
-// when it counted on this peer.
+// silence returns what the connection tells about the life of the other end.
 func (c *conn) silence() silence {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -126,20 +125,20 @@ func (c *conn) patience() time.Duration {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return beat + min(max(roundTrips*c.rtt, leastPatience), mostPatience)
+	return pingInterval + min(max(roundTrips*c.rtt, leastPatience), mostPatience)
 }
 
-// write sends what is queued, and a ping at each beat.
+// write sends what is queued, and a ping at each pingInterval.
 func (c *conn) write() {
 	defer c.close()
-	tick := time.NewTicker(beat)
+	tick := time.NewTicker(pingInterval)
 	defer tick.Stop()
 	c.ping()
 	for {
 		select {
 		case b := <-c.out:
-			c.over.SetWriteDeadline(time.Now().Add(mostPatience))
-			if _, err := c.over.Write(b); err != nil {
+			c.link.SetWriteDeadline(time.Now().Add(mostPatience))
+			if _, err := c.link.Write(b); err != nil {
 				c.lost(err)
 				return
 			}
@@ -164,17 +163,17 @@ func (c *conn) ping() (answered <-chan struct{}) {
 	c.pings++
 	number := c.pings
 	c.asked[number] = p
-	delete(c.asked, number-remembered)
+	delete(c.asked, number-maxPings)
 	c.mu.Unlock()
 	c.put(framePing, binary.BigEndian.AppendUint64(nil, number))
 	return p.answered
 }
 
-// read takes up what the other end says until it goes, or is silent for too long.
+// read handles frames until the other end goes, or is silent for too long.
 func (c *conn) read(ctx context.Context) {
-	r := bufio.NewReader(c.over)
+	r := bufio.NewReader(c.link)
 	for {
-		c.over.SetReadDeadline(time.Now().Add(c.patience()))
+		c.link.SetReadDeadline(time.Now().Add(c.patience()))
 		kind, body, err := readFrame(r)
 		if err != nil {
 			c.lost(err)
@@ -189,7 +188,8 @@ func (c *conn) read(ctx context.Context) {
 	}
 }
 
-// lost notes why the connection has ended. Who writes may hear of it before who reads.
+// lost notes whether the other end has ended the connection. The writer may learn that before the
+// reader.
 func (c *conn) lost(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -198,7 +198,7 @@ func (c *conn) lost(err error) {
 	}
 }
 
-// take does what a frame asks for. It reports false if that makes no sense.
+// take handles a frame. It reports false for one that is malformed.
 func (c *conn) take(ctx context.Context, kind byte, body []byte) bool {
 	switch kind {
 	case framePacket:
@@ -206,20 +206,20 @@ func (c *conn) take(ctx context.Context, kind byte, body []byte) bool {
 		if err != nil {
 			return false
 		}
-		c.net.pass(p)
-	case frameCall:
-		c.net.answer(c.from(), body)
+		c.net.relayPacket(p)
+	case frameDialBack:
+		c.net.dialBack(c.from(), body)
 	case framePing:
 		counts := byte(0)
-		if c.net.kept.counts(c.id) {
+		if c.net.pool.countsOn(c.id) {
 			counts = 1
 		}
 		return len(body) == 8 && c.put(framePong, append(body, counts))
 	case framePong:
 		return c.pong(body)
 	case frameAsk:
-		c.wg.Go(func() { c.put(frameTell, c.net.checkBack(ctx, c.id, AddrPort(c.from()), body)) })
-	case frameTell:
+		c.wg.Go(func() { c.put(frameAnswer, c.net.checkBack(ctx, c.id, AddrPort(c.from()), body)) })
+	case frameAnswer:
 		select {
 		case c.answers <- body:
 		default: // nobody has asked
@@ -257,12 +257,12 @@ func (c *conn) pong(body []byte) bool {
 //	| kind | length | body … |   integers are big-endian
 //	+------+--------+--------+
 const (
-	framePacket = 'p' // a packet
-	frameCall   = 'c' // a token: dial back, and say it
-	framePing   = 'i' // anything of 8 bytes
-	framePong   = 'o' // the same, and 1 if the sender counts on the receiver
-	frameAsk    = 'a' // a reachQuestion
-	frameTell   = 't' // the reachAnswer
+	framePacket   = 'p' // a packet
+	frameDialBack = 'c' // a token, to be sent over a new connection
+	framePing     = 'i' // anything of 8 bytes
+	framePong     = 'o' // the same, and 1 if the sender counts on the receiver
+	frameAsk      = 'a' // a reachQuestion
+	frameAnswer   = 't' // the reachAnswer
 
 	frameHead = 1 + 4
 	maxBody   = 1<<16 + packetHead

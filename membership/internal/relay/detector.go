@@ -7,12 +7,40 @@ import (
 	"io"
 	"math"
 	"net/netip"
+	"slices"
 	"syscall"
 	"time"
 
 	"github.com/ringrun/ringrun/membership/internal/consensus"
 	"github.com/ringrun/ringrun/membership/internal/hello"
 )
+
+// Probe finds out whether a member is dead; the loop of a node calls it for those that keep a
+// change of view waiting. A peer holds its port for its whole life, and an ID belongs to one start
+// of a process, so a peer is dead when
+//
+//   - its own host refuses connections to the port, or
+//   - another peer answers there, and proves that it knows the secret.
+//
+// All else proves nothing: silence (it may be stopped, or cut off), a network that is unreachable,
+// an answer that anybody could give. The assumption is that no firewall answers in the host's name
+// with a reset.
+//
+// A peer that can only dial outwards has no port at which a connection could be refused. In place
+// of a proof it may be given up, when no member has heard of it for long: consensus/failures.go
+// says why that is safe.
+func (n *Network) Probe(ctx context.Context, id, addr string) Verdict {
+	patience, hidden := probeTimeout, OnlyDialsOut(addr)
+	if hidden {
+		patience = longProbe
+	}
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	if a := n.agreement.Load(); hidden && a != nil && (*a).Awake() && n.giveUp(ctx, id, addr) {
+		return GivenUp
+	}
+	return n.check(ctx, id, addr)
+}
 
 // A Verdict is what a probe has found out about a peer.
 type Verdict string
@@ -34,58 +62,29 @@ const (
 	// by one, so the port may seem open for another moment.
 	firstHoldPause = 10 * time.Millisecond
 	lastHoldPause  = time.Second
-	outHoldPause   = 50 * time.Millisecond // at most, for one that can only dial outwards: time decides about it, and to look costs nothing
+	outHoldPause   = 50 * time.Millisecond // at most, for one that can only dial outwards: it is given up by the clock, and to look costs nothing
 )
 
-// A detector says who is dead. A peer holds its port for its whole life, and an ID belongs to one
-// start of a process, so a peer is dead when
-//
-//   - its own host refuses connections to the port, or
-//   - somebody else answers there, who proves to know the secret.
-//
-// All else proves nothing: silence (it may be stopped, or cut off), a network that is
-// unreachable, an answer that anybody could give. The assumption is that no firewall answers in
-// the host's name with a reset.
-//
-// Nobody can be refused at the port of a peer that can only dial outwards. In place of a proof it
-// may be given up, when no member has heard of it for long: consensus/failures.go says why that
-// is safe.
-type detector struct{ net *Network }
-
-// Probe finds out whether a member is dead, or is to be given up.
-func (d *detector) Probe(ctx context.Context, id, addr string) Verdict {
-	patience, hidden := probeTimeout, OnlyDialsOut(addr)
-	if hidden {
-		patience = longProbe
-	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
-	defer cancel()
-	if a := d.net.agreement.Load(); hidden && a != nil && (*a).Awake() && d.giveUp(ctx, id, addr) {
-		return GivenUp
-	}
-	return d.look(ctx, id, addr)
-}
-
 // Answers reports whether a peer answers in time; one that can only dial outwards may take longer.
-func (d *detector) Answers(ctx context.Context, id, addr string, patience time.Duration) bool {
+func (n *Network) Answers(ctx context.Context, id, addr string, patience time.Duration) bool {
 	if OnlyDialsOut(addr) {
 		patience = longProbe
 	}
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	return d.look(ctx, id, addr) == Alive
+	return n.check(ctx, id, addr) == Alive
 }
 
-// look asks at the address of a peer.
-func (d *detector) look(ctx context.Context, id, addr string) Verdict {
+// check pings a peer over its kept connection, or else says hello at its address.
+func (n *Network) check(ctx context.Context, id, addr string) Verdict {
 	to, err := netip.ParseAddrPort(addr)
 	if err != nil {
 		return Unknown
 	}
-	if to.Addr().IsLoopback() && !d.net.Listens.Addr().IsLoopback() {
+	if to.Addr().IsLoopback() && !n.Listens.Addr().IsLoopback() {
 		return Unknown // the loopback of which host?
 	}
-	if c := d.net.keptTo(to); c != nil && c.id == id { // it has proved who it is, and one round trip is enough
+	if c := n.connTo(to); c != nil && c.id == id { // it has proved who it is, and one round trip is enough
 		select {
 		case <-c.ping():
 			return Alive
@@ -94,45 +93,42 @@ func (d *detector) look(ctx context.Context, id, addr string) Verdict {
 			return Unknown
 		}
 	}
-	w, _, err := d.net.Ask(ctx, addr)
+	w, _, err := n.Ask(ctx, addr)
 	switch {
 	case err == nil && w.ID == id:
 		return Alive
 	case err != nil && !errors.Is(err, syscall.ECONNREFUSED):
 		return Unknown
-	case d.net.kept.countedOn(id):
+	case n.pool.countedOn(id):
 		return DeadInTime
 	}
 	return Dead
 }
 
-// Watch holds on to a member, whatever links there are between the two, and probes it when it
-// lets go: a process that is killed lets go at once. It returns when the member is dead or given
-// up, or ctx ends.
-func (d *detector) Watch(ctx context.Context, id, addr string) Verdict {
+// Watch keeps a stream to a member open, and probes the member when that ends, as it does at once
+// when a process is killed. It returns when the member is dead or given up, or ctx ends.
+func (n *Network) Watch(ctx context.Context, id, addr string) Verdict {
 	last := lastHoldPause
 	if OnlyDialsOut(addr) {
 		last = outHoldPause
 	}
 	for pause := firstHoldPause; ; pause = min(2*pause, last) {
-		if d.hold(ctx, id, addr) {
+		if n.holdStream(ctx, id, addr) {
 			pause = firstHoldPause
 		}
-		if v := d.Probe(ctx, id, addr); v != Alive && v != Unknown {
+		if v := n.Probe(ctx, id, addr); v != Alive && v != Unknown {
 			return v
 		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
+		if !sleep(ctx, pause) {
 			return Unknown
 		}
 	}
 }
 
-// hold keeps a stream to a peer open and returns when it is lost, or ctx ends. It returns false,
+// holdStream keeps a stream to a peer open and returns when it is lost, or ctx ends. It returns false,
 // at once, if there is no getting through, or somebody else answers there.
-func (d *detector) hold(ctx context.Context, id, addr string) bool {
-	s, w, err := d.net.Dial(ctx, addr, hello.Hold)
+func (n *Network) holdStream(ctx context.Context, id, addr string) bool {
+	s, w, err := n.Dial(ctx, addr, hello.Hold)
 	if err != nil {
 		return false
 	}
@@ -149,14 +145,14 @@ const (
 	// cutSilence is how long a peer that can only dial outwards must have been silent for all
 	// members after its host, or something before it, has ended its connections.
 	cutSilence = consensus.SilenceTime
-	// bareSilence is the same where nobody has ended them: a suspended laptop, a cable.
-	bareSilence = 10 * time.Second
+	// quietSilence is the same where nobody has ended them: a suspended laptop, a cable.
+	quietSilence = 10 * time.Second
 	// mostAsked is the largest view in which all members are asked. In larger ones half of them
 	// are not lost at once.
 	mostAsked = 9
-	// stopped is how long this process may have had no processor, and still know how long the
+	// minSleep is how long this process may have had no processor, and still know how long the
 	// others were silent.
-	stopped = time.Second
+	minSleep = time.Second
 )
 
 // A silence is what is known about a peer that is not heard.
@@ -171,7 +167,7 @@ func (s silence) patience() time.Duration {
 	if s.cut {
 		return cutSilence
 	}
-	return bareSilence
+	return quietSilence
 }
 
 // encode returns the silence as it travels: since when, in ms, and whether the connection was cut.
@@ -190,37 +186,33 @@ func decodeSilence(b []byte) silence {
 	return silence{heard: time.Now().Add(-time.Duration(ago) * time.Millisecond), cut: b[8] == 1}
 }
 
-// long reports whether a peer was silent for long enough, as all members say.
-func long(all []silence) bool {
+// longEnough reports whether a peer was silent for long enough, as all members say.
+func longEnough(all []silence) bool {
 	patience := cutSilence
 	for _, s := range all {
 		patience = max(patience, s.patience())
 	}
-	for _, s := range all {
-		if time.Since(s.heard) < patience { // as long as the machine sleeps it hears nobody
-			return false
-		}
-	}
-	return true
+	// By the monotonic clock: a machine that sleeps hears nobody.
+	return !slices.ContainsFunc(all, func(s silence) bool { return time.Since(s.heard) < patience })
 }
 
 // giveUp reports whether a peer that can only dial outwards is given up: no member has heard
 // of it for long. From then on this peer does not count on it.
-func (d *detector) giveUp(ctx context.Context, id, addr string) bool {
+func (n *Network) giveUp(ctx context.Context, id, addr string) bool {
 	at, err := netip.ParseAddrPort(addr)
-	members := d.net.kept.view()
-	if err != nil || d.net.outwards.Load() || len(members) > mostAsked {
+	members := n.pool.view()
+	if err != nil || n.outwards.Load() || len(members) > mostAsked {
 		return false
 	}
-	heard := []silence{d.net.kept.silenceOf(id)}
-	if !long(heard) {
+	heard := []silence{n.pool.silenceOf(id)}
+	if !longEnough(heard) {
 		return false // lest all are asked at each tick
 	}
 	for other, addr := range members {
-		if other == id || other == d.net.Self.ID || Virtual(addr.Addr()) {
+		if other == id || other == n.Self.ID || Virtual(addr.Addr()) {
 			continue
 		}
-		s, dead, err := d.askSilence(ctx, other, addr, at)
+		s, dead, err := n.askSilence(ctx, other, addr, at)
 		switch {
 		case err != nil:
 			return false
@@ -228,12 +220,12 @@ func (d *detector) giveUp(ctx context.Context, id, addr string) bool {
 			heard = append(heard, s)
 		}
 	}
-	return d.net.kept.giveUp(id, heard)
+	return n.pool.giveUp(id, heard)
 }
 
 // askSilence asks a member how long a peer was silent. A member may be dead itself.
-func (d *detector) askSilence(ctx context.Context, member string, at, about netip.AddrPort) (s silence, dead bool, err error) {
-	c, w, err := d.net.dialFirst(ctx, d.net.directly(member, at), hello.Relay)
+func (n *Network) askSilence(ctx context.Context, member string, at, about netip.AddrPort) (s silence, dead bool, err error) {
+	c, w, err := n.dialFirst(ctx, n.directRoutes(member, at), hello.Relay)
 	if errors.Is(err, syscall.ECONNREFUSED) {
 		return silence{}, true, nil
 	}
@@ -253,50 +245,43 @@ func (d *detector) askSilence(ctx context.Context, member string, at, about neti
 
 // silenceAt returns how long whoever goes by an address was silent. This peer may not know yet who
 // that is.
-func (d *detector) silenceAt(to netip.AddrPort) silence {
-	if id := d.net.idOf(to); id != "" {
-		return d.net.kept.silenceOf(id)
+func (n *Network) silenceAt(to netip.AddrPort) silence {
+	if id := n.idOf(to); id != "" {
+		return n.pool.silenceOf(id)
 	}
 	return silence{heard: time.Now()}
 }
 
-// missed has the agreement look at a member, whose connection has ended, when it may have to be
-// given up, and again until it is back or out.
-func (d *detector) missed(id string, since silence) {
-	a := d.net.agreement.Load()
-	if a == nil || d.net.outwards.Load() {
+// reportMissing tells the agreement of a member whose connection has ended, when its silence is
+// long enough to give it up, and again until it is back or out of the view.
+func (n *Network) reportMissing(id string, since silence) {
+	a := n.agreement.Load()
+	if a == nil || n.outwards.Load() {
 		return
 	}
-	d.net.running.Go(func() {
-		for wait := since.patience() - time.Since(since.heard); ; wait = since.patience() {
-			select {
-			case <-time.After(wait):
-			case <-d.net.ctx.Done():
-				return
-			}
-			if !d.net.kept.misses(id, since) {
-				return
-			}
+	n.running.Go(func() {
+		wait := since.patience() - time.Since(since.heard)
+		for ; sleep(n.ctx, wait) && n.pool.stillMissing(id, since); wait = since.patience() {
 			(*a).Missed(id)
 		}
 	})
 }
 
-// Slept takes up that this process did not run for some time: what others said meanwhile is
-// still to be read.
-func (d *detector) Slept(t time.Duration) {
-	if t < stopped {
+// Slept records that this process did not run for some time. What others have sent meanwhile is
+// still to be read, so their silence counts from now.
+func (n *Network) Slept(t time.Duration) {
+	if t < minSleep {
 		return
 	}
-	d.net.kept.mu.Lock()
-	defer d.net.kept.mu.Unlock()
-	d.net.kept.woke = time.Now()
+	n.pool.mu.Lock()
+	defer n.pool.mu.Unlock()
+	n.pool.woke = time.Now()
 }
 
-// silenceOf returns how long this peer has not heard of one that can only dial outwards. For
-// one that had no connection here that is since somebody has asked first: it may have lost the
-// member to which it had one, and come here next.
-func (k *keeper) silenceOf(id string) silence {
+// silenceOf returns how long this peer has not heard of one that can only dial outwards. If that
+// had no connection here, the silence begins with the first question about it: it may have lost its
+// relay, and come here next.
+func (k *pool) silenceOf(id string) silence {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	s, known := k.gone[id]
@@ -313,40 +298,39 @@ func (k *keeper) silenceOf(id string) silence {
 }
 
 // giveUp gives up a peer that was silent for long enough, as all say, unless it is back.
-func (k *keeper) giveUp(id string, heard []silence) bool {
+func (k *pool) giveUp(id string, heard []silence) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.conns[id] != nil || !long(heard) {
+	if k.conns[id] != nil || !longEnough(heard) {
 		return false
 	}
 	k.givenUp[id] = true
 	return true
 }
 
-// misses reports whether a member that can only dial outwards has not come back since its
+// stillMissing reports whether a member that can only dial outwards has not come back since its
 // connection has ended.
-func (k *keeper) misses(id string, since silence) bool {
+func (k *pool) stillMissing(id string, since silence) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return Virtual(k.members[id].Addr()) && k.gone[id] == since
 }
 
-// counts reports whether this peer counts on another: it has not given it up, and its view is
+// countsOn reports whether this peer counts on another: it has not given it up, and its view is
 // not without it.
-func (k *keeper) counts(id string) bool {
+func (k *pool) countsOn(id string) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return !k.givenUp[id] && (k.members[id].IsValid() || len(k.members) == 0)
 }
 
-// countedOn reports whether a member has counted on this peer until a moment ago, also if the
-// machine has slept meanwhile.
-func (k *keeper) countedOn(id string) bool {
+// countedOn reports whether a member has counted on this peer until a moment ago.
+func (k *pool) countedOn(id string) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	at := k.gone[id].counted
 	if c := k.conns[id]; c != nil {
 		at = c.silence().counted
 	}
-	return !at.IsZero() && max(time.Since(at), time.Now().Round(0).Sub(at.Round(0))) <= consensus.InTime
+	return !at.IsZero() && elapsed(at) <= consensus.InTime
 }

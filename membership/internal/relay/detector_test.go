@@ -115,10 +115,10 @@ func TestProbeElsewhere(t *testing.T) {
 func TestRelayElsewhere(t *testing.T) {
 	inMemory(t, func(g *group) {
 		a, b := g.join("a", "203.0.113.1", ""), g.join("b", "203.0.113.2", "")
-		a.routes.hides("far")
+		a.routes.markNatted("far")
 		for _, at := range []netip.AddrPort{b.Addr(), netip.MustParseAddrPort("203.0.113.3:7946")} {
 			a.Learn("far", at, nil)
-			if c, err := a.onwards(g.Context(), at, 0); err == nil || errors.Is(err, syscall.ECONNREFUSED) {
+			if c, err := a.dialOnward(g.Context(), at, 0); err == nil || errors.Is(err, syscall.ECONNREFUSED) {
 				g.Errorf("%s: %v, %v; want no way", at, c, err)
 			}
 			if _, dead, err := a.askSilence(g.Context(), "far", at, at); dead || err == nil {
@@ -136,14 +136,14 @@ func TestCalledPeerIsNotProven(t *testing.T) {
 		b, c := g.join("b", "192.168.1.2", "203.0.113.11"), g.join("c", "192.168.1.3", "203.0.113.11")
 		for _, from := range []*peer{b, c} {
 			to := map[*peer]*peer{b: c, c: b}[from]
-			theirs := from.keptTo(to.Addr())
+			theirs := from.connTo(to.Addr())
 			if theirs == nil || theirs.ours {
 				continue
 			}
 			from.routes.mu.Lock()
 			clear(from.routes.proven)
 			from.routes.mu.Unlock()
-			s, _, err := from.dialFirst(g.Context(), from.ways(to.Addr().String())[:1], hello.Stream)
+			s, _, err := from.dialFirst(g.Context(), from.routesTo(to.Addr().String())[:1], hello.Stream)
 			if err != nil {
 				g.Fatal(err)
 			}
@@ -177,7 +177,7 @@ func TestLong(t *testing.T) {
 		for i, s := range tt.all { // it travels, too
 			tt.all[i] = decodeSilence(s.encode())
 		}
-		if got := long(tt.all); got != tt.want {
+		if got := longEnough(tt.all); got != tt.want {
 			t.Errorf("%+v: given up %v, want %v", tt.all, got, tt.want)
 		}
 	}
@@ -194,7 +194,7 @@ func TestClockIsSet(t *testing.T) {
 		loc  *time.Location
 	}
 	(*inside)(unsafe.Pointer(&heard)).wall -= 3600 << 30
-	if s := (silence{heard: heard, cut: true}); time.Now().Round(0).Sub(heard.Round(0)) < time.Hour || long([]silence{s}) || long([]silence{decodeSilence(s.encode())}) {
+	if s := (silence{heard: heard, cut: true}); time.Now().Round(0).Sub(heard.Round(0)) < time.Hour || longEnough([]silence{s}) || longEnough([]silence{decodeSilence(s.encode())}) {
 		t.Errorf("%v ago is long ago", time.Since(heard))
 	}
 }
@@ -212,8 +212,8 @@ func TestGiveUp(t *testing.T) {
 		if id := <-a.missed; id != "b" || time.Since(died) < consensus.SilenceTime {
 			g.Errorf("%s is missed after %v, want b after %v", id, time.Since(died), consensus.SilenceTime)
 		}
-		if got := a.Probe(g.Context(), "b", b.Addr().String()); got != GivenUp || a.kept.counts("b") {
-			g.Errorf("%v, and a counts on it: %v; want that it is given up", got, a.kept.counts("b"))
+		if got := a.Probe(g.Context(), "b", b.Addr().String()); got != GivenUp || a.pool.countsOn("b") {
+			g.Errorf("%v, and a counts on it: %v; want that it is given up", got, a.pool.countsOn("b"))
 		}
 	})
 }
@@ -251,13 +251,13 @@ func TestWakes(t *testing.T) {
 func TestHeardByAnother(t *testing.T) {
 	inMemory(t, func(g *group) {
 		a, b, c := g.join("a", "203.0.113.1", ""), g.join("b", "203.0.113.2", ""), g.join("c", "192.168.1.2", "203.0.113.11")
-		if a.kept.to("c") == nil || b.kept.to("c") == nil {
+		if a.pool.to("c") == nil || b.pool.to("c") == nil {
 			g.Fatal("c has no connection to both")
 		}
 		g.cut.Store("c to "+a.Addr().String(), true)
-		a.kept.to("c").close()
+		a.pool.to("c").close()
 		time.Sleep(time.Minute)
-		if !long([]silence{a.kept.silenceOf("c")}) {
+		if !longEnough([]silence{a.pool.silenceOf("c")}) {
 			g.Error("a still hears c: this tests nothing")
 		}
 		if a.giveUp(g.Context(), "c", c.Addr().String()) {
@@ -265,7 +265,7 @@ func TestHeardByAnother(t *testing.T) {
 		}
 		g.cut.Clear()
 		time.Sleep(time.Minute)
-		if a.kept.to("c") == nil {
+		if a.pool.to("c") == nil {
 			g.Error("c has no connection to a again")
 		}
 	})
@@ -277,11 +277,11 @@ func TestSilenceOfUnknown(t *testing.T) {
 	inMemory(t, func(g *group) {
 		a, b := g.join("a", "203.0.113.1", ""), g.join("b", "192.168.1.2", "203.0.113.11")
 		a.routes.forget("b")
-		a.kept.mu.Lock()
-		a.kept.gone[""] = silence{heard: ago(time.Hour), cut: true} // about somebody else
-		a.kept.mu.Unlock()
+		a.pool.mu.Lock()
+		a.pool.gone[""] = silence{heard: ago(time.Hour), cut: true} // about somebody else
+		a.pool.mu.Unlock()
 		for _, who := range []netip.AddrPort{b.Addr(), netip.AddrPortFrom(VirtualAddr("c"), 1)} {
-			if s := a.silenceAt(who); long([]silence{s}) {
+			if s := a.silenceAt(who); longEnough([]silence{s}) {
 				g.Errorf("%v has been silent since %v", who, s.heard)
 			}
 		}
@@ -297,11 +297,11 @@ func TestMovedNetwork(t *testing.T) {
 		over, other := net.Pipe()
 		defer other.Close()
 		last, gone := newConn(p.Network, "tower", true, over), newConn(p.Network, "attic", true, over)
-		p.kept.conns = map[string]*conn{"tower": last, "attic": gone}
-		if p.kept.ended(gone); len(p.routes.proven) != 2 {
+		p.pool.conns = map[string]*conn{"tower": last, "attic": gone}
+		if p.pool.ended(gone); len(p.routes.proven) != 2 {
 			g.Errorf("with a connection it knows only %v", p.routes.proven)
 		}
-		if p.kept.ended(last); len(p.routes.proven) != 1 || p.routes.proven["tower"] != tower {
+		if p.pool.ended(last); len(p.routes.proven) != 1 || p.routes.proven["tower"] != tower {
 			g.Errorf("without any it knows %v", p.routes.proven)
 		}
 	})

@@ -15,6 +15,30 @@ import (
 	"github.com/ringrun/ringrun/membership/internal/hello"
 )
 
+// Dial opens an authenticated stream of some kind to the peer at an address, by the first route
+// that works: directly, by asking the peer to dial back, or through a relay. If nobody listens at
+// the port, the error wraps syscall.ECONNREFUSED.
+func (n *Network) Dial(ctx context.Context, addr string, kind byte) (s *Stream, w hello.Welcome, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(n.ctx, cancel)()
+	if n.ctx.Err() != nil {
+		return nil, w, ErrClosed
+	}
+	if OnlyDialsOut(addr) && !n.reaches(addr) { // for other addresses dialFirst checks each route
+		<-ctx.Done()
+		return nil, w, context.Cause(ctx)
+	}
+	if s, w, err = n.dialFirst(ctx, n.routesTo(addr), kind); err != nil {
+		return nil, w, err
+	}
+	if to, err := netip.ParseAddrPort(addr); err == nil && Virtual(to.Addr()) && to.Addr() != VirtualAddr(w.ID) {
+		s.Close()
+		return nil, w, fmt.Errorf("it is %q that answers in its place", w.ID)
+	}
+	return s, w, nil
+}
+
 const (
 	// connectTimeout bounds the wait for a host, not for the peer there: a request
 	// that was lost is repeated later and later, so it is better to begin anew.
@@ -26,33 +50,9 @@ const (
 var (
 	// ErrClosed reports that this peer has ended.
 	ErrClosed = errors.New("membership: closed")
-	// ErrNoRoute reports that a peer can only dial outwards, and that nobody is known who
-	// passes on what is for it.
+	// ErrNoRoute reports that a peer can only dial outwards, and that none of its relays is known.
 	ErrNoRoute = errors.New("no member has a connection to it")
 )
-
-// Dial opens a stream of some kind, whatever route there is to the peer at an address. A port at
-// which nobody listens gives an error that wraps syscall.ECONNREFUSED.
-func (n *Network) Dial(ctx context.Context, addr string, kind byte) (s *Stream, w hello.Welcome, err error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(n.ctx, cancel)()
-	if n.ctx.Err() != nil {
-		return nil, w, ErrClosed
-	}
-	if OnlyDialsOut(addr) && !n.reaches(addr) { // of other addresses each route asks for itself
-		<-ctx.Done()
-		return nil, w, context.Cause(ctx)
-	}
-	if s, w, err = n.dialFirst(ctx, n.ways(addr), kind); err != nil {
-		return nil, w, err
-	}
-	if to, err := netip.ParseAddrPort(addr); err == nil && Virtual(to.Addr()) && to.Addr() != VirtualAddr(w.ID) {
-		s.Close()
-		return nil, w, fmt.Errorf("it is %q that answers in its place", w.ID)
-	}
-	return s, w, nil
-}
 
 // Ask learns who listens at an address, and whether that is on this host.
 func (n *Network) Ask(ctx context.Context, addr string) (w hello.Welcome, sameHost bool, err error) {
@@ -78,7 +78,7 @@ func (n *Network) dialFirst(ctx context.Context, routes []route, kind byte) (*St
 		if err != nil {
 			return greeted{}, err
 		}
-		if by.at != "" { // a peer that was called dials from any port, and does not listen there
+		if by.at != "" { // a peer that dials back does so from any port, and does not listen there
 			n.confirm(m.ID, AddrPort(m.RemoteAddr()))
 		}
 		s := n.NewStream(m.Conn)
@@ -104,8 +104,8 @@ type route struct {
 	at    string                                      // the address that is dialed; "": see open
 	open  func(ctx context.Context) (net.Conn, error) // nil: at is dialed
 	via   string                                      // the ID of the member that passes on the stream; "": none does
-	proof bool                                        // a refusal is that of the peer's own host, and who else answers has taken its port
-	want  string                                      // without proof: who is to answer, since others may have that address elsewhere
+	proof bool                                        // a refusal, or the answer of another peer, proves that the peer is dead
+	want  string                                      // without proof: the ID that must answer, since a private address may be another host's
 }
 
 // greeted is a peer that has answered, and the connection to it.
@@ -114,7 +114,7 @@ type greeted struct {
 	hello.Welcome
 }
 
-// greet goes a route to a peer and says hello.
+// greet opens the connection of a route, and goes through the handshake.
 func (by route) greet(ctx context.Context, self *hello.Identity, kind byte) (m greeted, err error) {
 	if m.Conn, err = by.open(ctx); err == nil {
 		err = hello.Within(ctx, m.Conn, func() (err error) {
@@ -151,7 +151,7 @@ func tryRoutes(ctx context.Context, routes []route, take func(context.Context, r
 	for i, by := range routes {
 		ways[i] = func(ctx context.Context) (greeted, error) { return take(ctx, by) }
 	}
-	refused := func(err error) bool { return errors.Is(err, syscall.ECONNREFUSED) } // its own host's word
+	refused := func(err error) bool { return errors.Is(err, syscall.ECONNREFUSED) } // only routes with proof return that
 	m, errs := first.Race[greeted]{Pause: headStart, Drop: func(m greeted) { m.Close() }, Ends: refused}.Run(ctx, ways...)
 	if i := slices.IndexFunc(errs, refused); i >= 0 {
 		return m, errs[i] // what the other routes say means nothing then
@@ -178,10 +178,10 @@ func (n *Network) NewStream(c net.Conn) *Stream {
 	return s
 }
 
-// Way says how the stream has come about: the ID of the member that it goes through, or else
-// whether the end that was wanted has dialed, since nobody gets in there.
+// Way returns the ID of the relay through which the stream goes, or else whether the peer that was
+// dialed has dialed back.
 func (s *Stream) Way() (via string, back bool) {
-	_, called := s.Conn.(*Stream) // it was dialed for a call, and what was wanted goes over it
+	_, called := s.Conn.(*Stream) // the stream below is one of kind Answer
 	return s.Via, called && s.Via == ""
 }
 

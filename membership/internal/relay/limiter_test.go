@@ -88,7 +88,7 @@ func TestJoinEnds(t *testing.T) {
 		}()
 		began := time.Now()
 		(&limiter{rate: 1}).join(t.Context(), left, right)
-		if took := time.Since(began); took > lastWords {
+		if took := time.Since(began); took > halfCloseTime {
 			t.Errorf("it took %v", took)
 		}
 	})

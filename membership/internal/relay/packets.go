@@ -7,15 +7,108 @@ import (
 	"net/netip"
 )
 
+// Send sends a packet of gossip to an address: over a kept connection if there is one, through
+// relays if either end cannot be dialed, and else by UDP. It may be lost.
+func (n *Network) Send(b []byte, to netip.AddrPort) error {
+	if Virtual(to.Addr()) && !n.reaches(to.String()) {
+		return nil
+	}
+	self := n.Addr()
+	p := packet{hops: maxHops, to: to, from: self, via: self, data: b}
+	if c := n.connTo(to); c != nil {
+		c.sendPacket(p) // or it is lost, as on the way
+		return nil
+	}
+	if n.outwards.Load() || n.routes.relayed(to) {
+		n.forward(p)
+		return nil
+	}
+	return n.transmit(b, to)
+}
+
+// transmit sends a packet without the help of others.
+func (n *Network) transmit(b []byte, to netip.AddrPort) error {
+	if !n.reaches(to.String()) {
+		return nil
+	}
+	return n.port.Send(b, to)
+}
+
+// Forward passes on the packet in a message of gossip that asks for that. It reports false for any
+// other message.
+func (n *Network) Forward(message []byte) (taken bool) {
+	if len(message) == 0 || message[0] != forwarded {
+		return false
+	}
+	if p, err := parsePacket(bytes.Clone(message[1:])); err == nil {
+		n.relayPacket(p)
+	}
+	return true
+}
+
+// relayPacket delivers a packet that another member has passed on, or passes it on in turn.
+func (n *Network) relayPacket(p packet) {
+	if p.via != p.from {
+		n.routes.hint(p.from, p.via)
+	}
+	if p.to == n.Addr() {
+		n.port.Deliver(p.data, p.from)
+		return
+	}
+	p.via = n.Addr()
+	if c := n.connTo(p.to); c != nil {
+		c.sendPacket(p)
+		return
+	}
+	if p.hops > 0 && n.routes.id(p.to) != "" {
+		p.hops--
+		n.forward(p)
+	}
+}
+
+// forward lets other members pass on a packet: over connections that are kept, if this peer can
+// only dial outwards, else by gossip.
+func (n *Network) forward(p packet) {
+	gossip := n.gossip.Load()
+	if gossip == nil {
+		return
+	}
+	through := n.routes.through(p.to)
+	if n.outwards.Load() {
+		var all []*conn
+		for _, at := range through {
+			if c := n.connTo(at); c != nil {
+				all = append(all, c)
+			}
+		}
+		if len(all) == 0 {
+			all = n.pool.list()
+		}
+		for _, c := range all[:min(len(all), forwardCopies)] {
+			c.sendPacket(p)
+		}
+		return
+	}
+	message := p.appendTo([]byte{forwarded})
+	if !n.routes.relayed(p.to) {
+		(*gossip).Tell(p.to.String(), message)
+		return
+	}
+	turn := int(n.turn.Add(1) % (1 << 16))
+	for i := range min(forwardCopies, len(through)) {
+		(*gossip).Tell(through[(turn+i)%len(through)].String(), message)
+	}
+}
+
 const (
-	maxHops = 3 // members that pass on one packet
-	copies  = 2 // members that are asked to, if there are so many: one may just have lost the connection
+	maxHops       = 3 // members that pass on one packet
+	forwardCopies = 2 // members that are asked to, if there are so many: one may just have lost the connection
 
 	// forwarded begins a message of gossip that asks its receiver to pass on a packet.
 	forwarded = 'f'
 )
 
-// A packet is one of gossip that others pass on.
+// A packet is one of gossip with the addresses that relays need.
 type packet struct {
 	hops uint8          // how many more may pass it on
 	to   netip.AddrPort // whom it is for
@@ -70,95 +163,4 @@ func appendAddr(b []byte, a netip.AddrPort) []byte {
 func cutAddr(b []byte) (netip.AddrPort, []byte) {
 	ip := netip.AddrFrom16([16]byte(b)).Unmap()
 	return netip.AddrPortFrom(ip, binary.BigEndian.Uint16(b[16:])), b[addrBytes:]
-}
-
-// Send sends a packet of gossip to an address, whatever way there is. It may be lost.
-func (n *Network) Send(b []byte, to netip.AddrPort) error {
-	if Virtual(to.Addr()) && !n.reaches(to.String()) {
-		return nil
-	}
-	self := n.Addr()
-	p := packet{hops: maxHops, to: to, from: self, via: self, data: b}
-	if c := n.keptTo(to); c != nil {
-		c.pass(p) // or it is lost, as on the way
-		return nil
-	}
-	if n.outwards.Load() || n.routes.relayed(to) {
-		n.forward(p)
-		return nil
-	}
-	return n.transmit(b, to)
-}
-
-// transmit sends a packet without the help of others.
-func (n *Network) transmit(b []byte, to netip.AddrPort) error {
-	if !n.reaches(to.String()) {
-		return nil
-	}
-	return n.port.Send(b, to)
-}
-
-// Forward takes those messages of gossip that ask to pass on a packet, and does so.
-func (n *Network) Forward(message []byte) (taken bool) {
-	if len(message) == 0 || message[0] != forwarded {
-		return false
-	}
-	if p, err := parsePacket(bytes.Clone(message[1:])); err == nil {
-		n.pass(p)
-	}
-	return true
-}
-
-// pass takes up a packet that another member has passed on.
-func (n *Network) pass(p packet) {
-	if p.via != p.from {
-		n.routes.hint(p.from, p.via)
-	}
-	if p.to == n.Addr() {
-		n.port.Deliver(p.data, p.from)
-		return
-	}
-	p.via = n.Addr()
-	if c := n.keptTo(p.to); c != nil {
-		c.pass(p)
-		return
-	}
-	if p.hops > 0 && n.routes.id(p.to) != "" {
-		p.hops--
-		n.forward(p)
-	}
-}
-
-// forward lets other members pass on a packet: over connections that are kept, if this peer can
-// only dial outwards, else by gossip.
-func (n *Network) forward(p packet) {
-	gossip := n.gossip.Load()
-	if gossip == nil {
-		return
-	}
-	through := n.routes.through(p.to)
-	if n.outwards.Load() {
-		var all []*conn
-		for _, at := range through {
-			if c := n.keptTo(at); c != nil {
-				all = append(all, c)
-			}
-		}
-		if len(all) == 0 {
-			all = n.kept.list()
-		}
-		for _, c := range all[:min(len(all), copies)] {
-			c.pass(p)
-		}
-		return
-	}
-	message := p.appendTo([]byte{forwarded})
-	if !n.routes.relayed(p.to) {
-		(*gossip).Tell(p.to, message)
-		return
-	}
-	turn := int(n.turn.Add(1) % (1 << 16))
-	for i := range min(copies, len(through)) {
-		(*gossip).Tell(through[(turn+i)%len(through)], message)
-	}
 }

@@ -1,18 +1,28 @@
-// Package relay lets peers reach each other of which some can only dial outwards, as from
-// behind a NAT or a firewall. Such a peer keeps connections to members that can be dialed, and
-// they pass on what is for it. Everybody else names an address, and a [Network] finds the way:
+// Package relay is how peers reach each other, also those behind a NAT or a firewall, which can
+// only dial outwards. The layers above name an address, and a [Network] finds the route.
 //
-//	dial.go      how does a stream reach an address?
-//	routes.go    where is a peer, and who passes on what is for it?
-//	streams.go   how does a member pass on a stream…
-//	packets.go   …and a packet of gossip?
-//	keep.go      which connections are kept, and how long?
-//	selector.go  to which members?
-//	conn.go      what travels over them?
-//	detector.go  is a peer dead, or silent for so long that it is given up?
-//	address.go   do the others reach this peer, and where?
-//	stun.go      from where do its packets come, as others see them?
-//	client.go    how does somebody reach a peer who is none?
+// A peer behind a NAT is reached so:
+//
+//  1. When it joins, it asks members to dial it. If they cannot, it takes a virtual address, which
+//     follows from its ID (address.go).
+//  2. It keeps connections to up to three members, its relays (pool.go, selector.go, conn.go), and
+//     tells everybody by gossip which they are (routes.go).
+//  3. A packet for a virtual address goes to one of these, which passes it on (packets.go).
+//  4. For a stream the relay asks the peer to dial back, and joins the two connections (dial.go,
+//     streams.go).
+//
+// In a picture:
+//
+//	any peer                     relay, which can be dialed          peer behind a NAT
+//	   |                            | <----- 2. kept connection ---------- |
+//	   | -- 3. packet ------------> | ------ over that connection -------> |
+//	   | -- 4. "a stream to it" --> | ------ "dial back" ----------------> |
+//	   |                            | <----- new connection -------------- |
+//	   | <========== the relay copies bytes between the two =============> |
+//
+// Peers behind the same NAT find that out by STUN (stun.go), and dial each other directly.
+// detector.go says whether a peer of either kind is dead, and client.go is dial.go for a launcher
+// or a tool.
 package relay
 
 import (
@@ -23,11 +33,36 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/ringrun/ringrun/membership/internal/consensus"
 	"github.com/ringrun/ringrun/membership/internal/hello"
 	"go.uber.org/zap"
 )
+
+// A Network sends packets and opens streams for one peer, directly or through relays, and is a
+// relay for others. Package membership has one for its port.
+type Network struct {
+	Config
+	stunEndpoint
+	port    Port
+	routes  *routes
+	pool    *pool
+	streams *streams
+	turn    atomic.Uint32 // which of several relays gets the next packet
+
+	address   atomic.Pointer[netip.AddrPort] // by which the others know this peer: where it listens, or its virtual address
+	outwards  atomic.Bool                    // this peer can only dial outwards
+	gossip    atomic.Pointer[Gossip]         // nil: there is none yet
+	agreement atomic.Pointer[Agreement]      // likewise
+
+	seen     atomic.Pointer[netip.AddrPort] // from where the packets of this peer come, as a member has said
+	seenOnce sync.Once                      // closes observed
+	observed chan struct{}                  // closed when a member has said that
+
+	ctx     context.Context // ends all that goes on here
+	running sync.WaitGroup
+}
 
 // A Port is where this peer listens, and from where it sends.
 type Port interface {
@@ -45,12 +80,12 @@ type Port interface {
 // by gossip, and all hear by gossip how this peer is reached.
 type Gossip interface {
 	// Tell sends a message to a member, whose Network gets it by Forward.
-	Tell(member netip.AddrPort, message []byte)
+	Tell(member string, message []byte)
 	// Announce tells the others that Meta has changed.
 	Announce()
 }
 
-// An Agreement is who acts on what the detector finds.
+// An Agreement is the layer above that acts on verdicts: the loop of a node.
 type Agreement interface {
 	// Missed says that a member has lost its connections for so long that it may have to be
 	// given up: the Agreement should Probe it.
@@ -60,7 +95,7 @@ type Agreement interface {
 	Awake() bool
 }
 
-// A Config says whose Network it is.
+// A Config describes the peer of a Network.
 type Config struct {
 	Self    *hello.Identity
 	Listens netip.AddrPort              // where, as this peer believes, the others reach it
@@ -70,45 +105,27 @@ type Config struct {
 	Logger  *zap.Logger
 }
 
-// A Network is how one peer reaches the others, and is reached.
-type Network struct {
-	Config
-	*locator
-	*detector
-	port    Port
-	routes  *routes
-	kept    *keeper
-	streams *streams
-	turn    atomic.Uint32 // who of several members passes on the next packet
-
-	address   atomic.Pointer[netip.AddrPort] // by which the others know this peer: where it listens, or what stands for it
-	outwards  atomic.Bool                    // this peer can only dial outwards
-	gossip    atomic.Pointer[Gossip]         // nil: there is none yet
-	agreement atomic.Pointer[Agreement]      // likewise
-
-	ctx     context.Context // ends all that goes on here
-	running sync.WaitGroup
-}
-
 // New returns a Network that lives until ctx ends.
 func New(ctx context.Context, cfg Config, port Port) *Network {
-	n := &Network{Config: cfg, port: port, routes: newRoutes(), streams: newStreams(cfg.Rate), ctx: ctx}
+	n := &Network{Config: cfg, port: port, routes: newRoutes(), streams: newStreams(cfg.Rate), observed: make(chan struct{}), ctx: ctx}
 	n.TLS = sync.OnceValues(cfg.TLS)
-	n.kept, n.detector, n.locator = newKeeper(n), &detector{n}, newLocator(n)
+	n.pool = newPool(n)
+	n.stunEndpoint = stunEndpoint{answers: n.mayAnswer, send: func(b []byte, to netip.AddrPort) { n.transmit(b, to) }}
+	n.seen.Store(new(netip.AddrPort))
 	n.address.Store(&n.Listens)
 	return n
 }
 
-// Wait returns when all has ended, after the context of the Network.
+// Wait returns when all goroutines have ended, after the context of the Network has.
 func (n *Network) Wait() { n.running.Wait() }
 
-// Begin says that there is gossip now.
+// Begin tells the Network that gossip has started.
 func (n *Network) Begin(g Gossip) {
 	n.gossip.Store(&g)
-	n.kept.changed()
+	n.pool.changed()
 }
 
-// Report says who acts on what the detector finds.
+// Report tells the Network to whom it reports missing members.
 func (n *Network) Report(a Agreement) { n.agreement.Store(&a) }
 
 // Addr returns the address by which the others know this peer.
@@ -116,34 +133,34 @@ func (n *Network) Addr() netip.AddrPort { return *n.address.Load() }
 
 func (n *Network) reaches(addr string) bool { return n.Reach == nil || n.Reach(addr) }
 
-// Serve does what another peer wants of a stream that is for relays: to keep it, to have it passed
-// on, or to answer a call. It returns when that has ended.
+// Serve handles an accepted stream of the kinds Keep, Relay and Answer, and returns when that has
+// ended.
 func (n *Network) Serve(kind byte, s *Stream, id string) {
 	switch kind {
 	case hello.Keep:
-		if c, err := n.kept.secure(n.ctx, s, id, false); err == nil {
+		if c, err := n.pool.secure(n.ctx, s, id, false); err == nil {
 			<-c.done
 		}
 	case hello.Relay:
 		n.serveRelay(s)
 	case hello.Answer:
-		n.streams.answered(s)
+		n.streams.acceptBack(s)
 	}
 }
 
-// Learn takes up what gossip tells of a peer: its address, and its Meta.
+// Learn records what gossip tells of a peer: its address, and its Meta.
 func (n *Network) Learn(id string, addr netip.AddrPort, b []byte) {
-	n.routes.learn(id, known{addr, parseMeta(b)})
+	n.routes.learn(id, knownPeer{addr, parseMeta(b)})
 }
 
-// Forget takes up that gossip has lost a peer. A member of the view may come back.
+// Forget drops a peer that gossip has lost, unless it is a member of the view: that may come back.
 func (n *Network) Forget(id string) {
-	if !n.kept.member(id).IsValid() {
+	if !n.pool.view()[id].IsValid() {
 		n.routes.forget(id)
 	}
 }
 
-// Follow takes up a new view: its members count on each other again.
+// Follow records a new view. Nobody in it is given up any more.
 func (n *Network) Follow(v consensus.View) {
 	members := make(map[string]netip.AddrPort)
 	for _, p := range v.Members() {
@@ -151,7 +168,7 @@ func (n *Network) Follow(v consensus.View) {
 			members[p.ID] = at
 		}
 	}
-	n.kept.follow(members)
+	n.pool.follow(members)
 }
 
 // Meta is what the others should know about how this peer is reached, beside its address.
@@ -160,7 +177,7 @@ func (n *Network) Meta() []byte {
 		return nil
 	}
 	m := meta{Near: n.Listens, Site: n.seenAt().Addr()}
-	for _, c := range n.kept.list() {
+	for _, c := range n.pool.list() {
 		m.Through = append(m.Through, c.id)
 	}
 	slices.Sort(m.Through)
@@ -175,4 +192,19 @@ func AddrPort(a net.Addr) netip.AddrPort {
 	}
 	ap := at.AddrPort()
 	return netip.AddrPortFrom(ap.Addr().Unmap(), ap.Port())
+}
+
+// sleep waits for d, and returns false if ctx ends first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// elapsed returns the time since t, also if the machine has slept meanwhile.
+func elapsed(t time.Time) time.Duration {
+	return max(time.Since(t), time.Now().Round(0).Sub(t.Round(0)))
 }

@@ -156,9 +156,9 @@ func (p port) Serve(c net.Conn) {
 
 type gossip struct{ *peer }
 
-func (p gossip) Tell(member netip.AddrPort, message []byte) {
+func (p gossip) Tell(member string, message []byte) {
 	for _, other := range p.group.peers {
-		if other.Addr() == member {
+		if other.Addr().String() == member {
 			other.Forward(message)
 		}
 	}
@@ -230,9 +230,9 @@ func TestKeepsWhatWorks(t *testing.T) {
 	inMemory(t, func(g *group) {
 		g.join("a", "203.0.113.1", "")
 		b := g.join("b", "192.168.1.2", "203.0.113.11")
-		c := b.kept.to("a")
-		if time.Sleep(time.Hour); c == nil || b.kept.to("a") != c {
-			g.Errorf("b had connection %p, and has %p", c, b.kept.to("a"))
+		c := b.pool.to("a")
+		if time.Sleep(time.Hour); c == nil || b.pool.to("a") != c {
+			g.Errorf("b had connection %p, and has %p", c, b.pool.to("a"))
 		}
 	})
 }
@@ -248,7 +248,7 @@ func TestKeepsAnyConnection(t *testing.T) {
 			over        net.Conn
 		}{{a, b, here}, {b, a, there}} {
 			end.self.Learn(end.other.id, end.other.Addr(), nil)
-			if _, err := end.self.kept.keep(end.other.id, end.self == a, end.over); err != nil {
+			if _, err := end.self.pool.keep(end.other.id, end.self == a, end.over); err != nil {
 				g.Fatal(err)
 			}
 		}

@@ -12,6 +12,36 @@ import (
 	"time"
 )
 
+// routes is what a Network knows about where the others are: their addresses and relays as gossip
+// has told them, and where they have answered. routesTo makes the routes for a dial of that.
+type routes struct {
+	mu     sync.Mutex // guards the fields below
+	peers  map[string]knownPeer
+	byAddr map[netip.AddrPort]string // their IDs
+	hints  map[netip.AddrPort]hint
+	proven map[string]netip.AddrPort // where a peer has answered this one, by ID
+	natted map[string]bool           // members that do not answer at the address by which the others know them
+}
+
+// A knownPeer is one of which gossip has told.
+type knownPeer struct {
+	addr netip.AddrPort
+	meta meta
+}
+
+// A hint says through which relay a packet of some peer has come, and when.
+type hint struct {
+	via netip.AddrPort
+	at  time.Time
+}
+
+func newRoutes() *routes {
+	return &routes{
+		peers: make(map[string]knownPeer), byAddr: make(map[netip.AddrPort]string), hints: make(map[netip.AddrPort]hint),
+		proven: make(map[string]netip.AddrPort), natted: make(map[string]bool),
+	}
+}
+
 // prefix begins every virtual address: a private network of IPv6 that is nowhere.
 var prefix = [6]byte{0xfd, 'r', 'i', 'n', 'g', 'r'}
 
@@ -40,7 +70,7 @@ func OnlyDialsOut(addr string) bool {
 
 // A meta is what a peer tells everybody about how it is reached, beside its address.
 type meta struct {
-	// Through are the IDs of members that pass on what is for it.
+	// Through are the IDs of its relays.
 	Through []string `json:"l,omitempty"`
 	// Near is where it listens in its own network, and Site from where that network's packets
 	// come, as others see them: whoever shares the site may reach it there.
@@ -79,37 +109,7 @@ const (
 	maxHints = 1 << 12
 )
 
-// routes know who the others are, where they have answered, and through whom those are reached
-// that cannot be dialed.
-type routes struct {
-	mu     sync.Mutex // guards the fields below
-	peers  map[string]known
-	byAddr map[netip.AddrPort]string // their IDs
-	hints  map[netip.AddrPort]hint
-	proven map[string]netip.AddrPort // where a peer has answered this one, by ID
-	natted map[string]bool           // members that do not answer where the others know them
-}
-
-// A known peer is one of which gossip has told.
-type known struct {
-	addr netip.AddrPort
-	meta meta
-}
-
-// A hint is who has passed on a packet of somebody, and when.
-type hint struct {
-	via netip.AddrPort
-	at  time.Time
-}
-
-func newRoutes() *routes {
-	return &routes{
-		peers: make(map[string]known), byAddr: make(map[netip.AddrPort]string), hints: make(map[netip.AddrPort]hint),
-		proven: make(map[string]netip.AddrPort), natted: make(map[string]bool),
-	}
-}
-
-func (r *routes) learn(id string, p known) {
+func (r *routes) learn(id string, p knownPeer) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.remove(id)
@@ -138,14 +138,14 @@ func (r *routes) id(addr netip.AddrPort) string {
 }
 
 // about returns what is known of a peer.
-func (r *routes) about(id string) (p known, proven netip.AddrPort, natted bool) {
+func (r *routes) about(id string) (p knownPeer, proven netip.AddrPort, natted bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.peers[id], r.proven[id], r.natted[id]
 }
 
 // all returns the addresses of all who are known, and what each says about how it is reached.
-func (r *routes) all() map[string]known {
+func (r *routes) all() map[string]knownPeer {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return maps.Clone(r.peers)
@@ -162,14 +162,13 @@ func (r *routes) behindNAT() map[string]netip.AddrPort {
 	return all
 }
 
-// relayed reports whether the peer at an address is not reached there, so that others pass on
-// what is for it.
+// relayed reports whether the peer with an address is reached through relays.
 func (r *routes) relayed(to netip.AddrPort) bool {
 	p, _, _ := r.about(r.id(to))
 	return Virtual(to.Addr()) || len(p.meta.Through) > 0
 }
 
-// hint takes up that a packet of somebody was passed on by a member.
+// hint records that a packet from an address has come through a relay.
 func (r *routes) hint(from, via netip.AddrPort) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -179,8 +178,8 @@ func (r *routes) hint(from, via netip.AddrPort) {
 	r.hints[from] = hint{via, time.Now()}
 }
 
-// through returns the members that may pass on something to an address, the likeliest first:
-// who has done so lately the other way, and those that have a connection to it and can be dialed.
+// through returns the addresses of the relays of a peer, the likeliest first: the one through which
+// its last packet has come, then those that it has announced.
 func (r *routes) through(to netip.AddrPort) (via []netip.AddrPort) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -206,15 +205,15 @@ func (n *Network) confirm(id string, at netip.AddrPort) {
 	}
 }
 
-// hides takes up that a member does not answer where the others know it.
-func (r *routes) hides(id string) {
+// markNatted records that a member does not answer at the address by which the others know it.
+func (r *routes) markNatted(id string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.natted[id] = true
 }
 
-// moved takes up that this peer may be in another network, where private addresses are those of
-// others: that one of them refuses proves nothing, except for those who are still connected.
+// moved forgets at which private addresses peers have answered, unless they are still connected:
+// this peer may be in another network now, where a refusal at such an address proves nothing.
 func (r *routes) moved(connected func(id string) bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -224,7 +223,7 @@ func (r *routes) moved(connected func(id string) bool) {
 // addrOf returns where a member is known to be.
 func (n *Network) addrOf(id string) netip.AddrPort {
 	p, proven, _ := n.routes.about(id)
-	for _, at := range []netip.AddrPort{p.addr, n.kept.member(id)} {
+	for _, at := range []netip.AddrPort{p.addr, n.pool.view()[id]} {
 		if at.IsValid() {
 			return at
 		}
@@ -238,29 +237,35 @@ func (n *Network) idOf(addr netip.AddrPort) string {
 	if id := n.routes.id(addr); id != "" {
 		return id
 	}
-	return n.kept.idOf(addr)
+	return n.pool.idOf(addr)
 }
 
-// keptTo returns the connection that is kept with who has an address; nil: there is none.
-func (n *Network) keptTo(to netip.AddrPort) *conn { return n.kept.to(n.idOf(to)) }
+// connTo returns the kept connection with the peer that has an address; nil: there is none.
+func (n *Network) connTo(to netip.AddrPort) *conn { return n.pool.to(n.idOf(to)) }
 
-// ways returns how an address may be reached, the best route first.
-func (n *Network) ways(addr string) []route {
+// routesTo returns how an address may be reached, the best route first.
+func (n *Network) routesTo(addr string) []route {
 	to, err := netip.ParseAddrPort(addr)
 	if err != nil {
 		return []route{{at: addr, proof: true}}
 	}
 	id := n.routes.id(to)
-	c := n.keptTo(to)
+	c := n.connTo(to)
 	if _, _, natted := n.routes.about(id); c == nil && !n.routes.relayed(to) && !n.outwards.Load() && !natted {
 		return []route{{at: addr, proof: true}}
 	}
 	var all []route
 	if c != nil && !c.ours {
-		all = append(all, route{open: func(ctx context.Context) (net.Conn, error) { return n.streams.call(ctx, c) }})
+		all = append(all, route{open: func(ctx context.Context) (net.Conn, error) { return n.streams.requestDialBack(ctx, c) }})
 	}
-	all = append(all, n.directly(id, to)...)
-	for _, member := range n.relays(to, id) {
+	all = append(all, n.directRoutes(id, to)...)
+	relays := n.relaysOf(to)
+	for _, own := range n.pool.list() { // this peer's own relays may know a way, too
+		if own.ours && own.id != id && !slices.Contains(relays, own.id) {
+			relays = append(relays, own.id)
+		}
+	}
+	for _, member := range relays {
 		all = append(all, route{via: member, proof: true, open: func(ctx context.Context) (net.Conn, error) {
 			return n.dialThrough(ctx, member, to, maxHops)
 		}})
@@ -268,10 +273,10 @@ func (n *Network) ways(addr string) []route {
 	return all
 }
 
-// directly returns the routes to a peer that need nobody: where it has answered before, and where
-// it says that it listens. In a private network somebody else may refuse us there, so that
-// proves nothing unless the peer itself has answered at that address.
-func (n *Network) directly(id string, at netip.AddrPort) (all []route) {
+// directRoutes returns the routes to a peer that need no relay: where it has answered before, and
+// where it says that it listens. A private address may be another host's here, so a refusal there
+// proves nothing unless the peer itself has answered at it.
+func (n *Network) directRoutes(id string, at netip.AddrPort) (all []route) {
 	p, proven, natted := n.routes.about(id)
 	if Virtual(at.Addr()) {
 		near, elsewhere := p.meta.near(n.seenAt())
@@ -291,8 +296,8 @@ func (n *Network) directly(id string, at netip.AddrPort) (all []route) {
 	return append(all, route{at: at.String(), want: id, proof: !moved && (!elsewhere || proven == at)})
 }
 
-// near returns where a peer listens that can only dial outwards, if it is in the same network
-// as one whose packets others see at an address; elsewhere reports that it is not.
+// near returns where a peer behind a NAT listens, if it is behind the same NAT as a peer whose
+// packets come from seen; elsewhere reports that it is known not to be.
 func (m meta) near(seen netip.AddrPort) (at netip.AddrPort, elsewhere bool) {
 	if !m.Site.IsValid() || !seen.IsValid() {
 		return at, false // it is not known yet
@@ -303,17 +308,11 @@ func (m meta) near(seen netip.AddrPort) (at netip.AddrPort, elsewhere bool) {
 	return m.Near, false
 }
 
-// relays returns the members that may pass on a stream to a peer: those through whom it is
-// known to be reached, and those to which this peer keeps connections.
-func (n *Network) relays(to netip.AddrPort, id string) (ids []string) {
+// relaysOf returns the IDs of the relays of a peer, other than this one.
+func (n *Network) relaysOf(to netip.AddrPort) (ids []string) {
 	for _, at := range n.routes.through(to) {
 		if member := n.routes.id(at); member != "" && member != n.Self.ID {
 			ids = append(ids, member)
-		}
-	}
-	for _, c := range n.kept.list() {
-		if c.ours && c.id != id && !slices.Contains(ids, c.id) {
-			ids = append(ids, c.id)
 		}
 	}
 	return ids

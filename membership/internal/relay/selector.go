@@ -8,33 +8,35 @@ import (
 	"time"
 )
 
-const (
-	// enough is to how many members a peer keeps connections, if there are so many: the loss of
-	// one costs nothing then.
-	enough = 3
-	atOnce = 8 // whom it tries at a time while it has no connection
-
-	firstRest = 250 * time.Millisecond // after a member could not be reached, twice as long each time
-	urgent    = time.Second            // at most, while there is no connection
-	lastRest  = 30 * time.Second       // at most
-)
-
-// A selector decides to which members a peer keeps connections. It has no clock and no socket: it
-// is told what time it is, since some beginning, and what became of each connection.
+// A selector decides for the pool which members are the relays of this peer: up to three, on
+// different hosts if possible, and with a backoff for those that could not be reached. It has no
+// clock and no socket: it is told the time since some beginning, and what became of each
+// connection.
 type selector struct {
 	self    string
 	members map[string]*candidate
 }
 
+const (
+	// wantedConns is to how many members a peer keeps connections, if there are so many: the loss of
+	// one costs nothing then.
+	wantedConns = 3
+	maxDials    = 8 // whom it tries at a time while it has no connection
+
+	firstBackoff  = 250 * time.Millisecond // after a member could not be reached, twice as long each time
+	urgentBackoff = time.Second            // at most, while there is no connection
+	maxBackoff    = 30 * time.Second       // at most
+)
+
 // A candidate is a member that can be dialed.
 type candidate struct {
 	id, host string
-	place    uint64 // order among those that are alike, another one for each peer
-	known    bool   // the others speak of it
+	order    uint64 // breaks ties, differently for each peer
+	known    bool   // it was among the last candidates
 	state    state
 	misses   int           // failures since it was reached last
-	left     time.Duration // when it was given up last…
-	rest     time.Duration // …and for how long
+	lostAt   time.Duration // when it was given up last…
+	backoff  time.Duration // …and for how long
 }
 
 // A state is that of the connection to a candidate.
@@ -51,9 +53,9 @@ func newSelector(self string) *selector {
 	return &selector{self: self, members: make(map[string]*candidate)}
 }
 
-// know says who may be reached: IDs with the hosts that they are on. Who is not among them
-// is not tried again when its connection ends.
-func (s *selector) know(hosts map[string]string) {
+// setCandidates says which members can be dialed, as hosts by ID. Any other is not tried again when
+// its connection ends.
+func (s *selector) setCandidates(hosts map[string]string) {
 	for id, m := range s.members {
 		if m.known = hosts[id] != ""; !m.known && m.state == none {
 			delete(s.members, id)
@@ -64,7 +66,7 @@ func (s *selector) know(hosts map[string]string) {
 		if m == nil {
 			h := fnv.New64a()
 			io.WriteString(h, s.self+"\x00"+id)
-			m = &candidate{id: id, place: h.Sum64()}
+			m = &candidate{id: id, order: h.Sum64()}
 			s.members[id] = m
 		}
 		m.host, m.known = host, true
@@ -87,9 +89,9 @@ func (s *selector) next(now time.Duration) (dial, drop []string) {
 	for _, m := range s.idle(now, steady) {
 		fresh := hosts[m.host] == 0
 		switch {
-		case steady == 0 && all < atOnce: // who answers first is the best
-		case all < enough && (fresh || !s.elsewhere(now, steady, hosts)):
-		case all == enough && fresh && len(hosts) < enough: // members of one host go together
+		case steady == 0 && all < maxDials: // the first to answer is the best
+		case all < wantedConns && (fresh || !s.elsewhere(now, steady, hosts)):
+		case all == wantedConns && fresh && len(hosts) < wantedConns: // members of one host die together
 		default:
 			continue
 		}
@@ -98,7 +100,7 @@ func (s *selector) next(now time.Duration) (dial, drop []string) {
 		all++
 		dial = append(dial, m.id)
 	}
-	for ; steady > enough; steady-- {
+	for ; steady > wantedConns; steady-- {
 		m := s.surplus(hosts)
 		m.state = closing
 		hosts[m.host]--
@@ -114,16 +116,16 @@ func (s *selector) idle(now time.Duration, steady int) (all []*candidate) {
 			all = append(all, m)
 		}
 	}
-	slices.SortFunc(all, func(a, b *candidate) int { return cmp.Or(a.misses-b.misses, cmp.Compare(a.place, b.place)) })
+	slices.SortFunc(all, func(a, b *candidate) int { return cmp.Or(a.misses-b.misses, cmp.Compare(a.order, b.order)) })
 	return all
 }
 
 // due returns when a member may be tried again: soon, if there is no connection at all.
 func (m *candidate) due(steady int) time.Duration {
 	if steady == 0 {
-		return m.left + min(m.rest, urgent)
+		return m.lostAt + min(m.backoff, urgentBackoff)
 	}
-	return m.left + m.rest
+	return m.lostAt + m.backoff
 }
 
 // elsewhere reports whether a member of a host without a connection may be tried.
@@ -137,7 +139,7 @@ func (s *selector) surplus(hosts map[string]int) (least *candidate) {
 		if m.state != open {
 			continue
 		}
-		if least == nil || cmp.Or(hosts[m.host]-hosts[least.host], cmp.Compare(m.place, least.place)) > 0 {
+		if least == nil || cmp.Or(hosts[m.host]-hosts[least.host], cmp.Compare(m.order, least.order)) > 0 {
 			least = m
 		}
 	}
@@ -147,7 +149,7 @@ func (s *selector) surplus(hosts map[string]int) (least *candidate) {
 // opened says that there is a connection. It may be said more than once.
 func (s *selector) opened(id string) {
 	if m := s.members[id]; m != nil && m.state != closing {
-		m.state, m.misses, m.rest = open, 0, 0
+		m.state, m.misses, m.backoff = open, 0, 0
 	}
 }
 
@@ -159,12 +161,12 @@ func (s *selector) lost(id string, now time.Duration) {
 	}
 	switch m.state {
 	case opening:
-		m.rest = min(firstRest<<min(m.misses, 10), lastRest)
+		m.backoff = min(firstBackoff<<min(m.misses, 10), maxBackoff)
 		m.misses++
 	case closing:
-		m.rest = lastRest
+		m.backoff = maxBackoff
 	}
-	m.left = now
+	m.lostAt = now
 	m.state = none
 	if !m.known {
 		delete(s.members, id)

@@ -28,7 +28,7 @@ func TestSelector(t *testing.T) {
 		for id := range s.hosts {
 			s.up[id] = true
 		}
-		for range int(2 * lastRest / tick) {
+		for range int(2 * maxBackoff / tick) {
 			s.step()
 		}
 		s.settled()
@@ -89,9 +89,9 @@ func (s *members) step() {
 			s.sel.lost(id, s.now)
 		}
 	}
-	s.sel.know(s.hosts)
+	s.sel.setCandidates(s.hosts)
 	dial, drop := s.sel.next(s.now)
-	if n := len(dial) + len(s.conns) - len(drop); n > enough+1 && len(s.conns) > 0 || n > atOnce {
+	if n := len(dial) + len(s.conns) - len(drop); n > wantedConns+1 && len(s.conns) > 0 || n > maxDials {
 		s.t.Fatalf("%d connections, less %d, and %d more on their way", len(s.conns), len(drop), len(dial))
 	}
 	for _, id := range dial {
@@ -119,8 +119,8 @@ func (s *members) step() {
 	if len(s.conns) > 0 || !answers {
 		s.alone = s.now
 	}
-	rounds := time.Duration(1 + len(s.hosts)/atOnce) // so many are tried at a time
-	if d := s.now - s.alone; d > urgent+rounds*tick {
+	rounds := time.Duration(1 + len(s.hosts)/maxDials) // so many are tried at a time
+	if d := s.now - s.alone; d > urgentBackoff+rounds*tick {
 		s.t.Fatalf("no connection for %v though somebody answers", d)
 	}
 }
@@ -134,7 +134,7 @@ func (s *members) settled() {
 	for id := range s.conns {
 		reached[s.hosts[id]] = true
 	}
-	if want := min(enough, len(s.hosts)); len(s.conns) != want || len(reached) != min(want, len(hosts)) {
+	if want := min(wantedConns, len(s.hosts)); len(s.conns) != want || len(reached) != min(want, len(hosts)) {
 		s.t.Errorf("connections %v to %d hosts; want %d to %d: members %v", s.conns, len(reached), want, min(want, len(hosts)), s.hosts)
 	}
 }

@@ -16,15 +16,27 @@ import (
 	"go.uber.org/zap"
 )
 
-// Where a peer cannot be dialed, a stream to it takes one of these ways:
+// streams is the state of a relay for streams to peers that cannot be dialed:
 //
-//	who dials          member with a connection    peer that can only dial outwards
-//	   |                    |  call, a token ----------> |
-//	   |                    | <---- answer, the token    |  over a new connection
+//	dialer                relay                   peer that can only dial outwards
+//	   | -- the address --> |  dial back, a token -----> |  over the kept connection
+//	   | <-- one byte ----- | <------------- the token   |  over a new connection
 //	   | <-- hello, proof … --- passed on as they are --> |
 //
-// Who dials may be the member itself. Else it asks one, with the address that it wants, and
-// hears in one byte what came of that.
+// The dialer may be the relay itself.
+type streams struct {
+	slots chan struct{} // one for each that is passed on
+	limit *limiter
+
+	mu      sync.Mutex              // guards pending
+	pending map[string]chan *Stream // requests to dial back, by token
+}
+
+func newStreams(rate int) *streams {
+	return &streams{slots: make(chan struct{}, MaxRelayed), limit: &limiter{rate: float64(rate)}, pending: make(map[string]chan *Stream)}
+}
+
+// What a dialer asks a relay, and what the relay answers.
 const (
 	askStream  = 'r'
 	askSilence = 's' // how long has it been silent? See detector.go
@@ -41,22 +53,9 @@ const (
 	MaxRelayed = 256
 )
 
-// streams are those that this peer passes on, and those that it has called for.
-type streams struct {
-	slots chan struct{} // one for each that is passed on
-	limit *limiter
-
-	mu    sync.Mutex              // guards calls
-	calls map[string]chan *Stream // by token
-}
-
-func newStreams(rate int) *streams {
-	return &streams{slots: make(chan struct{}, MaxRelayed), limit: &limiter{rate: float64(rate)}, calls: make(map[string]chan *Stream)}
-}
-
 // dialThrough asks a member for a stream to an address.
 func (n *Network) dialThrough(ctx context.Context, member string, to netip.AddrPort, hops byte) (net.Conn, error) {
-	s, w, err := n.dialFirst(ctx, n.directly(member, n.addrOf(member)), hello.Relay)
+	s, w, err := n.dialFirst(ctx, n.directRoutes(member, n.addrOf(member)), hello.Relay)
 	if err != nil {
 		return nil, fmt.Errorf("through %s: %v", member, err) // its refusal is not that of the other
 	}
@@ -98,7 +97,7 @@ func query(ctx context.Context, c net.Conn, what, hops byte, about netip.AddrPor
 	})
 }
 
-// serveRelay answers what query asks.
+// serveRelay is the other end of query.
 func (n *Network) serveRelay(s *Stream) {
 	ask := make([]byte, 2+addrBytes)
 	if _, err := io.ReadFull(s, ask); err != nil {
@@ -117,7 +116,7 @@ func (n *Network) serveRelay(s *Stream) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(n.ctx, helloTimeout)
-	out, err := n.onwards(ctx, to, min(ask[1], maxHops))
+	out, err := n.dialOnward(ctx, to, min(ask[1], maxHops))
 	cancel()
 	if err != nil {
 		answer := byte(relayNone)
@@ -134,20 +133,16 @@ func (n *Network) serveRelay(s *Stream) {
 	}
 }
 
-// onwards opens the second half of a stream that this peer passes on, to a member.
-func (n *Network) onwards(ctx context.Context, to netip.AddrPort, hops byte) (net.Conn, error) {
-	if c := n.keptTo(to); c != nil && !c.ours {
-		return n.streams.call(ctx, c)
+// dialOnward opens the second half of a stream that this peer passes on.
+func (n *Network) dialOnward(ctx context.Context, to netip.AddrPort, hops byte) (net.Conn, error) {
+	if c := n.connTo(to); c != nil && !c.ours {
+		return n.streams.requestDialBack(ctx, c)
 	}
 	if id := n.routes.id(to); id != "" && !n.routes.relayed(to) {
 		return n.dialMember(ctx, id, to)
 	}
-	if hops > 0 {
-		for _, at := range n.routes.through(to) {
-			if member := n.routes.id(at); member != "" && member != n.Self.ID {
-				return n.dialThrough(ctx, member, to, hops-1)
-			}
-		}
+	if relays := n.relaysOf(to); hops > 0 && len(relays) > 0 {
+		return n.dialThrough(ctx, relays[0], to, hops-1)
 	}
 	return nil, ErrNoRoute
 }
@@ -156,7 +151,7 @@ func (n *Network) onwards(ctx context.Context, to netip.AddrPort, hops byte) (ne
 // as well, it is asked first who it is.
 func (n *Network) dialMember(ctx context.Context, id string, at netip.AddrPort) (net.Conn, error) {
 	if _, _, natted := n.routes.about(id); natted || n.outwards.Load() {
-		s, _, err := n.dialFirst(ctx, n.directly(id, at), hello.Probe)
+		s, _, err := n.dialFirst(ctx, n.directRoutes(id, at), hello.Probe)
 		if err != nil {
 			return nil, err
 		}
@@ -166,17 +161,17 @@ func (n *Network) dialMember(ctx context.Context, id string, at netip.AddrPort) 
 	return n.direct(ctx, at.String())
 }
 
-// call asks the peer at the other end of a kept connection to dial this one.
-func (r *streams) call(ctx context.Context, c *conn) (net.Conn, error) {
+// requestDialBack asks the peer at the other end of a kept connection to dial this one.
+func (r *streams) requestDialBack(ctx context.Context, c *conn) (net.Conn, error) {
 	token := make([]byte, tokenBytes)
 	rand.Read(token) // never fails
 	answer := make(chan *Stream, 1)
 	r.mu.Lock()
-	r.calls[string(token)] = answer
+	r.pending[string(token)] = answer
 	r.mu.Unlock()
 	defer func() {
 		r.mu.Lock()
-		delete(r.calls, string(token))
+		delete(r.pending, string(token))
 		r.mu.Unlock()
 		select {
 		case late := <-answer:
@@ -184,7 +179,7 @@ func (r *streams) call(ctx context.Context, c *conn) (net.Conn, error) {
 		default:
 		}
 	}()
-	if !c.put(frameCall, token) {
+	if !c.put(frameDialBack, token) {
 		return nil, ErrNoRoute
 	}
 	select {
@@ -197,9 +192,9 @@ func (r *streams) call(ctx context.Context, c *conn) (net.Conn, error) {
 	}
 }
 
-// answer does what a call asks for: it dials the member, and serves what comes over that
-// connection as if the member had dialed.
-func (n *Network) answer(member net.Addr, token []byte) {
+// dialBack dials a relay that has asked for it, and serves the connection as if the relay had
+// dialed.
+func (n *Network) dialBack(member net.Addr, token []byte) {
 	n.running.Go(func() {
 		ctx, cancel := context.WithTimeout(n.ctx, helloTimeout)
 		defer cancel()
@@ -216,21 +211,94 @@ func (n *Network) answer(member net.Addr, token []byte) {
 	})
 }
 
-// answered takes up a connection that this peer has called for, until it is closed.
-func (r *streams) answered(s *Stream) {
+// acceptBack hands a stream to the requestDialBack whose token it begins with, and returns when it
+// is closed.
+func (r *streams) acceptBack(s *Stream) {
 	token := make([]byte, tokenBytes)
 	if _, err := io.ReadFull(s, token); err != nil {
 		return
 	}
 	s.SetDeadline(time.Time{})
 	r.mu.Lock()
-	answer := r.calls[string(token)]
-	delete(r.calls, string(token))
+	answer := r.pending[string(token)]
+	delete(r.pending, string(token))
 	if answer != nil {
 		answer <- s // there is room for the one that there can be
 	}
 	r.mu.Unlock()
 	if answer != nil {
 		s.Wait()
+	}
+}
+
+// A limiter bounds how many bytes go by in a second, however many streams share it.
+type limiter struct {
+	rate float64 // bytes a second; 0: as many as there are
+
+	mu   sync.Mutex
+	free time.Time // when all that was let through has gone by at that rate
+}
+
+// burst is for how long unused bandwidth is saved up.
+const burst = 100 * time.Millisecond
+
+// due takes room for n bytes, and returns how long they have to wait.
+func (l *limiter) due(n int, now time.Time) time.Duration {
+	if l.rate <= 0 {
+		return 0
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if at := now.Add(-burst); l.free.Before(at) {
+		l.free = at
+	}
+	l.free = l.free.Add(time.Duration(float64(n) / l.rate * float64(time.Second)))
+	return max(l.free.Sub(now), 0)
+}
+
+// halfCloseTime is how long one end may go on when the other has ended its half in order: links
+// wait for a second for what the other end has still to say.
+const halfCloseTime = 2 * time.Second
+
+// join copies between two streams, both ways, until they end, and closes both.
+func (l *limiter) join(ctx context.Context, a, b io.ReadWriteCloser) {
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	ended := make(chan bool, 2)
+	for _, way := range [][2]io.ReadWriteCloser{{a, b}, {b, a}} {
+		wg.Go(func() { ended <- l.copy(ctx, way[0], way[1]) == nil })
+	}
+	if inOrder := <-ended; inOrder {
+		select {
+		case <-ended:
+		case <-time.After(halfCloseTime):
+		case <-ctx.Done():
+		}
+	}
+	cancel()
+	a.Close()
+	b.Close()
+	wg.Wait()
+}
+
+// copy copies one direction. It returns nil if that has ended in order, and the end was passed on.
+func (l *limiter) copy(ctx context.Context, to io.Writer, from io.Reader) error {
+	buf := make([]byte, 32<<10)
+	for {
+		n, err := from.Read(buf)
+		if n > 0 {
+			if d := l.due(n, time.Now()); d > 0 && !sleep(ctx, d) {
+				return context.Cause(ctx)
+			}
+			if _, err := to.Write(buf[:n]); err != nil {
+				return err
+			}
+		}
+		if c, ok := to.(interface{ CloseWrite() error }); ok && err == io.EOF {
+			return c.CloseWrite()
+		}
+		if err != nil {
+			return err
+		}
 	}
 }

@@ -13,23 +13,10 @@ import (
 	"github.com/pion/stun"
 )
 
-const (
-	// fair is as long as the longest answer: who answers no shorter question of a stranger
-	// never sends more to anybody than was sent in his name.
-	fair = headerBytes + 24 // an IPv6 address
-
-	headerBytes = 20
-	attrHead    = 4
-	attrPadding = stun.AttrType(0x0026) // RFC 5780
-
-	again     = 200 * time.Millisecond // between two questions
-	echoTime  = time.Second            // for an answer
-	maxEchoes = 4
-)
-
-// An echo speaks STUN (RFC 8489) on a socket that others use as well: it tells who asks from where
-// its packets come, and asks others the same.
-type echo struct {
+// A stunEndpoint speaks STUN (RFC 8489) on the gossip socket. It tells others from which address
+// their packets come, and asks them the same: so a peer behind a NAT learns its public address, for
+// its neighbours and for WebRTC.
+type stunEndpoint struct {
 	send    func(b []byte, to netip.AddrPort)
 	answers func(from netip.AddrPort, size int) bool // whether a question of so many bytes is answered
 
@@ -37,8 +24,22 @@ type echo struct {
 	asked  map[[stun.TransactionIDSize]byte]chan netip.AddrPort
 }
 
-// TakeSTUN takes up a packet. It reports false if that is no STUN.
-func (e *echo) TakeSTUN(b []byte, from netip.AddrPort) bool {
+const (
+	// longestAnswer is the size of the longest answer. Shorter questions of strangers are not
+	// answered, so that nobody can amplify traffic with a forged sender.
+	longestAnswer = headerBytes + 24 // an IPv6 address
+
+	headerBytes = 20
+	attrHead    = 4
+	attrPadding = stun.AttrType(0x0026) // RFC 5780
+
+	stunRetry      = 200 * time.Millisecond // between two questions
+	stunTimeout    = time.Second            // for an answer
+	maxSTUNServers = 4
+)
+
+// TakeSTUN handles a packet. It reports false if that is not STUN.
+func (e *stunEndpoint) TakeSTUN(b []byte, from netip.AddrPort) bool {
 	if !stun.IsMessage(b) {
 		return false
 	}
@@ -65,7 +66,7 @@ func (e *echo) TakeSTUN(b []byte, from netip.AddrPort) bool {
 	return true
 }
 
-func (e *echo) answered(id [stun.TransactionIDSize]byte, seen netip.AddrPort) {
+func (e *stunEndpoint) answered(id [stun.TransactionIDSize]byte, seen netip.AddrPort) {
 	e.asking.Lock()
 	defer e.asking.Unlock()
 	if answer := e.asked[id]; answer != nil {
@@ -74,10 +75,10 @@ func (e *echo) answered(id [stun.TransactionIDSize]byte, seen netip.AddrPort) {
 	}
 }
 
-// ask asks at an address from where our packets come, again and again until ctx ends.
-func (e *echo) ask(ctx context.Context, at netip.AddrPort) (seen netip.AddrPort, err error) {
+// askSTUN asks at an address from where our packets come, again and again until ctx ends.
+func (e *stunEndpoint) askSTUN(ctx context.Context, at netip.AddrPort) (seen netip.AddrPort, err error) {
 	m, err := stun.Build(stun.TransactionID, stun.BindingRequest, stun.RawAttribute{
-		Type: attrPadding, Value: make([]byte, fair-headerBytes-attrHead),
+		Type: attrPadding, Value: make([]byte, longestAnswer-headerBytes-attrHead),
 	})
 	if err != nil {
 		return seen, err
@@ -94,7 +95,7 @@ func (e *echo) ask(ctx context.Context, at netip.AddrPort) (seen netip.AddrPort,
 		defer e.asking.Unlock()
 		delete(e.asked, m.TransactionID)
 	}()
-	tick := time.NewTicker(again)
+	tick := time.NewTicker(stunRetry)
 	defer tick.Stop()
 	for {
 		e.send(m.Raw, at)
@@ -108,77 +109,64 @@ func (e *echo) ask(ctx context.Context, at netip.AddrPort) (seen netip.AddrPort,
 	}
 }
 
-// mayAnswer reports whether a question where its packets come from is answered. Peers with whom there
-// is a connection have proved themselves. Others are answered while a peer needs this one, or
-// members find out whether they reach it, perhaps from another of their addresses; and only
-// if the answer is no longer than the question.
-func (l *locator) mayAnswer(from netip.AddrPort, size int) bool {
+// mayAnswer reports whether a STUN request is answered. Hosts with a kept connection have
+// authenticated. Others are answered while this peer is a relay, or has not joined yet (members
+// then check whether they reach it, perhaps from another of their addresses); and only if the
+// answer is no longer than the request.
+func (n *Network) mayAnswer(from netip.AddrPort, size int) bool {
 	known, needed := false, false
-	for _, c := range l.net.kept.list() {
+	for _, c := range n.pool.list() {
 		known = known || AddrPort(c.from()).Addr() == from.Addr()
 		needed = needed || !c.ours
 	}
-	return known || size >= fair && (needed || l.net.gossip.Load() == nil)
+	return known || size >= longestAnswer && (needed || n.gossip.Load() == nil)
 }
 
 // observe asks a member from where our packets come.
-func (l *locator) observe(at netip.AddrPort) {
-	ctx, cancel := context.WithTimeout(l.net.ctx, echoTime)
+func (n *Network) observe(at netip.AddrPort) {
+	ctx, cancel := context.WithTimeout(n.ctx, stunTimeout)
 	defer cancel()
-	if seen, err := l.ask(ctx, at); err == nil {
-		l.mu.Lock()
-		if l.seen = seen; l.looked != nil {
-			close(l.looked)
-			l.looked = nil
-		}
-		l.mu.Unlock()
-		l.net.kept.changed()
+	if seen, err := n.askSTUN(ctx, at); err == nil {
+		n.seen.Store(&seen)
+		n.seenOnce.Do(func() { close(n.observed) })
+		n.pool.changed()
 	}
 }
 
 // seenAt returns from where the packets of this peer come, as a member has said.
-func (l *locator) seenAt() netip.AddrPort {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.seen
-}
+func (n *Network) seenAt() netip.AddrPort { return *n.seen.Load() }
 
 // Observed returns the address at which the others see this peer's packets, and whether they
 // reach it there.
-func (l *locator) Observed() (netip.AddrPort, bool) {
-	if !l.net.outwards.Load() {
-		return l.net.Addr(), true
+func (n *Network) Observed() (netip.AddrPort, bool) {
+	if !n.outwards.Load() {
+		return n.Addr(), true
 	}
-	l.mu.Lock()
-	looked := l.looked
-	l.mu.Unlock()
-	if looked != nil {
-		select {
-		case <-looked:
-		case <-time.After(echoTime):
-		case <-l.net.ctx.Done():
-		}
+	select {
+	case <-n.observed:
+	case <-time.After(stunTimeout):
+	case <-n.ctx.Done():
 	}
-	return l.seenAt(), false
+	return n.seenAt(), false
 }
 
 // STUN returns the addresses of members that answer STUN: those with which this peer has a
 // connection, and others that can be dialed.
-func (l *locator) STUN() (all []string) {
+func (n *Network) STUN() (all []string) {
 	add := func(at netip.AddrPort) {
-		if at.IsValid() && !Virtual(at.Addr()) && len(all) < maxEchoes && !slices.Contains(all, at.String()) {
+		if at.IsValid() && !Virtual(at.Addr()) && len(all) < maxSTUNServers && !slices.Contains(all, at.String()) {
 			all = append(all, at.String())
 		}
 	}
-	kept := l.net.kept.list()
+	kept := n.pool.list()
 	slices.SortFunc(kept, func(a, b *conn) int { return strings.Compare(a.id, b.id) })
 	for _, c := range kept {
-		_, proven, _ := l.net.routes.about(c.id)
+		_, proven, _ := n.routes.about(c.id)
 		add(proven)
 	}
-	members := l.net.kept.view()
+	members := n.pool.view()
 	for _, id := range slices.Sorted(maps.Keys(members)) {
-		if _, proven, _ := l.net.routes.about(id); id != l.net.Self.ID && !proven.IsValid() {
+		if _, proven, _ := n.routes.about(id); id != n.Self.ID && !proven.IsValid() {
 			add(members[id])
 		}
 	}

@@ -11,10 +11,10 @@ import (
 
 // pair returns two ends: what one sends to the other comes from an address that a NAT has
 // given it.
-func pair(answers func(from netip.AddrPort, size int) bool) (a, b *echo, outside netip.AddrPort) {
+func pair(answers func(from netip.AddrPort, size int) bool) (a, b *stunEndpoint, outside netip.AddrPort) {
 	outside = netip.MustParseAddrPort("203.0.113.7:4711")
 	inside := netip.MustParseAddrPort("198.51.100.1:7946")
-	a, b = &echo{}, &echo{answers: answers}
+	a, b = &stunEndpoint{}, &stunEndpoint{answers: answers}
 	a.send = func(p []byte, _ netip.AddrPort) { b.TakeSTUN(p, outside) }
 	b.send = func(p []byte, _ netip.AddrPort) { a.TakeSTUN(p, inside) }
 	return a, b, outside
@@ -23,12 +23,12 @@ func pair(answers func(from netip.AddrPort, size int) bool) (a, b *echo, outside
 func TestSTUN(t *testing.T) {
 	sizes := make(chan int, 1)
 	a, _, outside := pair(func(_ netip.AddrPort, size int) bool { sizes <- size; return true })
-	seen, err := a.ask(t.Context(), netip.MustParseAddrPort("198.51.100.1:7946"))
+	seen, err := a.askSTUN(t.Context(), netip.MustParseAddrPort("198.51.100.1:7946"))
 	if err != nil || seen != outside {
 		t.Errorf("seen at %v, %v; want %v", seen, err, outside)
 	}
-	if size := <-sizes; size != fair {
-		t.Errorf("the question has %d bytes, want %d", size, fair)
+	if size := <-sizes; size != longestAnswer {
+		t.Errorf("the question has %d bytes, want %d", size, longestAnswer)
 	}
 }
 
@@ -37,7 +37,7 @@ func TestNoSTUN(t *testing.T) {
 	a, _, _ := pair(func(netip.AddrPort, int) bool { return false })
 	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 	defer cancel()
-	if seen, err := a.ask(ctx, netip.MustParseAddrPort("198.51.100.1:7946")); err == nil {
+	if seen, err := a.askSTUN(ctx, netip.MustParseAddrPort("198.51.100.1:7946")); err == nil {
 		t.Errorf("seen at %v, though nobody answers", seen)
 	}
 }
@@ -52,9 +52,9 @@ func FuzzTakeSTUN(f *testing.F) {
 	f.Add([]byte("gossip"))
 	six := netip.MustParseAddrPort("[2001:db8::1]:1")
 	f.Fuzz(func(t *testing.T, b []byte) {
-		e := &echo{answers: func(_ netip.AddrPort, size int) bool { return size == len(b) }}
+		e := &stunEndpoint{answers: func(_ netip.AddrPort, size int) bool { return size == len(b) }}
 		e.send = func(p []byte, to netip.AddrPort) {
-			if len(p) > fair || to != six {
+			if len(p) > longestAnswer || to != six {
 				t.Errorf("%d bytes to %v", len(p), to)
 			}
 		}

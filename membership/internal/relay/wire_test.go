@@ -68,7 +68,7 @@ func FuzzParsePacket(f *testing.F) {
 }
 
 func FuzzReadFrame(f *testing.F) {
-	f.Add(appendFrame(nil, frameCall, []byte("token")))
+	f.Add(appendFrame(nil, frameDialBack, []byte("token")))
 	f.Add(appendFrame(nil, framePing, make([]byte, 1<<10)))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		kind, body, err := readFrame(bytes.NewReader(b))
@@ -120,7 +120,7 @@ func TestWire(t *testing.T) {
 		{"frame", hex.EncodeToString(appendFrame(nil, framePing, []byte("12345678"))), "69000000083132333435363738"},
 		{"silence", hex.EncodeToString(silence{heard: time.Now().Add(-time.Hour), cut: true}.encode()[:6]), "000000000036"},
 		{"stream", hex.EncodeToString(appendAddr([]byte{askStream, 3}, a)), "720300000000000000000000ffffc0a801021f0a"},
-		{"kinds", string([]byte{framePacket, frameCall, framePing, framePong, frameAsk, frameTell, askSilence}) + fmt.Sprint(relayed, relayRefused, relayNone, relayFull), "pcioats0 1 2 3"},
+		{"kinds", string([]byte{framePacket, frameDialBack, framePing, framePong, frameAsk, frameAnswer, askSilence}) + fmt.Sprint(relayed, relayRefused, relayNone, relayFull), "pcioats0 1 2 3"},
 	} {
 		if tt.got != tt.want {
 			t.Errorf("%s: %s, want %s", tt.what, tt.got, tt.want)

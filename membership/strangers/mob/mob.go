@@ -1,5 +1,5 @@
-// Package mob is who knocks at an open port, for tests: scanners, programs that
-// have the wrong address, and people of ill will.
+// Package mob plays, for tests, the strangers that connect to an open port: scanners, programs that
+// have the wrong address, and attackers.
 package mob
 
 import (

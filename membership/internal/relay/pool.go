@@ -15,34 +15,34 @@ import (
 	"go.uber.org/zap"
 )
 
-// A keeper has the connections that are kept: those of this peer to members, because it can only
-// dial outwards, and those of such peers to this one. It remembers for how long others were silent.
-type keeper struct {
+// A pool has the kept connections of a Network: those that this peer has opened to its relays, and
+// those of peers whose relay it is. It opens new ones as its selector says, and remembers since
+// when a peer that has lost its connection is silent.
+type pool struct {
 	net     *Network
 	began   time.Time
-	news    chan struct{} // there is another connection, or one less
-	holding sync.Once
+	changes chan struct{} // wakes maintain
+	started sync.Once     // maintain
 
 	mu       sync.Mutex // guards the fields below
 	selector *selector
 	conns    map[string]*conn          // by the ID of the other end
 	members  map[string]netip.AddrPort // of the newest view; it is replaced, never changed
 	gone     map[string]silence        // of those whose connection has ended
-	woke     time.Time                 // when this process went on that had been stopped
+	woke     time.Time                 // when this process last went on after it had been stopped
 	givenUp  map[string]bool           // members on which this peer does not count in this view
 }
 
-func newKeeper(n *Network) *keeper {
-	return &keeper{
-		net: n, began: time.Now(), news: make(chan struct{}, 1), selector: newSelector(n.Self.ID),
+func newPool(n *Network) *pool {
+	return &pool{
+		net: n, began: time.Now(), changes: make(chan struct{}, 1), selector: newSelector(n.Self.ID),
 		conns: make(map[string]*conn), gone: make(map[string]silence), givenUp: make(map[string]bool),
 	}
 }
 
-// connect opens a connection to a member that one of some routes leads to, and keeps it; id is ""
-// if it is not known. If another peer of the run answers there, which has taken the place of that
-// member, it is as good.
-func (k *keeper) connect(ctx context.Context, id string, routes []route) (*conn, error) {
+// connect opens and keeps a connection to a member by one of some routes; id is "" if it is not
+// known. Another peer of the run that has taken the address of that member is as good.
+func (k *pool) connect(ctx context.Context, id string, routes []route) (*conn, error) {
 	s, w, err := k.net.dialFirst(ctx, routes, hello.Keep)
 	if err != nil {
 		return nil, err
@@ -62,7 +62,7 @@ func (k *keeper) connect(ctx context.Context, id string, routes []route) (*conn,
 }
 
 // secure encrypts a stream, and keeps it.
-func (k *keeper) secure(ctx context.Context, s *Stream, id string, ours bool) (*conn, error) {
+func (k *pool) secure(ctx context.Context, s *Stream, id string, ours bool) (*conn, error) {
 	cfg, err := k.net.TLS()
 	if err != nil {
 		return nil, err
@@ -82,10 +82,10 @@ func (k *keeper) secure(ctx context.Context, s *Stream, id string, ours bool) (*
 
 var errCrossed = errors.New("the other end has opened a connection as well")
 
-// keep uses a connection until it ends, in place of an older one with the same peer. It may be of
-// any kind, if both ends have proved who they are; ours says that this end has opened it. Where the
-// other end cannot dial its remote address, it carries packets, but nobody can be called over it.
-func (k *keeper) keep(id string, ours bool, over net.Conn) (*conn, error) {
+// keep adds a connection to the pool, in place of an older one with the same peer; ours says that
+// this end has opened it. Any connection will do on which both ends have authenticated. If the
+// other end cannot dial its remote address, it carries packets but cannot be used to dial back.
+func (k *pool) keep(id string, ours bool, over net.Conn) (*conn, error) {
 	c := newConn(k.net, id, ours, over)
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -98,19 +98,19 @@ func (k *keeper) keep(id string, ours bool, over net.Conn) (*conn, error) {
 	}
 	k.conns[id] = c
 	delete(k.gone, id)
-	k.net.running.Go(func() { k.carry(c) })
+	k.net.running.Go(func() { k.run(c) })
 	return c, nil
 }
 
-// carry lives as long as the connection.
-func (k *keeper) carry(c *conn) {
+// run lives as long as a connection.
+func (k *pool) run(c *conn) {
 	defer context.AfterFunc(k.net.ctx, c.close)()
 	k.changed()
 	if k.net.outwards.Load() {
 		if !Virtual(k.net.addrOf(c.id).Addr()) {
 			k.net.running.Go(func() { k.net.observe(AddrPort(c.from())) }) // this peer may be in another network now
 		} else if !c.ours {
-			k.net.running.Go(func() { k.acquaint(c) })
+			k.net.running.Go(func() { k.probeNeighbour(c) })
 		}
 	}
 	k.net.Logger.Debug("gossip: a connection is kept", zap.String("with", c.id), zap.Bool("ours", c.ours))
@@ -122,7 +122,7 @@ func (k *keeper) carry(c *conn) {
 
 // ended notes since when a peer is silent. If this peer has lost the last connection that it had
 // opened, and no host has ended that, it may be in another network.
-func (k *keeper) ended(c *conn) {
+func (k *pool) ended(c *conn) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.conns[c.id] != c {
@@ -131,7 +131,7 @@ func (k *keeper) ended(c *conn) {
 	s := c.silence()
 	delete(k.conns, c.id)
 	k.gone[c.id] = s
-	k.net.missed(c.id, s)
+	k.net.reportMissing(c.id, s)
 	if c.ours {
 		k.selector.lost(c.id, time.Since(k.began))
 	}
@@ -145,9 +145,9 @@ func (k *keeper) ended(c *conn) {
 	}
 }
 
-func (k *keeper) changed() {
+func (k *pool) changed() {
 	select {
-	case k.news <- struct{}{}:
+	case k.changes <- struct{}{}:
 	default:
 	}
 }
@@ -158,35 +158,36 @@ const (
 	connectTime = 5 * time.Second // for a connection to be kept
 )
 
-// hold begins to keep connections to members, if this peer does not do so yet.
-func (k *keeper) hold() { k.holding.Do(func() { k.net.running.Go(k.maintain) }) }
+// start begins to keep connections to relays, if this peer does not do so yet.
+func (k *pool) start() { k.started.Do(func() { k.net.running.Go(k.maintain) }) }
 
-// maintain keeps connections to members until this peer ends, and tells the others how it is
-// reached by that.
-func (k *keeper) maintain() {
+// maintain opens and closes connections until this peer ends, and announces its relays when they
+// change.
+func (k *pool) maintain() {
 	told := ""
 	for {
 		dial, drop, pause := k.next()
 		for _, id := range dial {
 			k.net.running.Go(func() { k.open(id) })
 		}
-		for _, c := range drop {
-			c.close()
+		for _, id := range drop {
+			if c := k.to(id); c != nil {
+				c.close()
+			}
 		}
-		told = k.tell(told)
-		look := time.NewTimer(pause)
+		told = k.announce(told)
 		select {
-		case <-k.news:
-		case <-look.C:
+		case <-k.changes:
+		case <-time.After(pause):
 		case <-k.net.ctx.Done():
 			return
 		}
-		look.Stop()
 	}
 }
 
-// tell tells the others how this peer is reached, unless they know it. It returns what they know.
-func (k *keeper) tell(known string) string {
+// announce has gossip spread the Meta of this peer, unless that is what the others know. It returns
+// what they know then.
+func (k *pool) announce(known string) string {
 	g, now := k.net.gossip.Load(), string(k.net.Meta())
 	if g == nil || now == known {
 		return known
@@ -197,7 +198,7 @@ func (k *keeper) tell(known string) string {
 
 // next returns to whom connections are to be opened now, which are to be closed, and when to look
 // again.
-func (k *keeper) next() (dial []string, drop []*conn, pause time.Duration) {
+func (k *pool) next() (dial, drop []string, pause time.Duration) {
 	hosts := k.hosts()
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -206,27 +207,23 @@ func (k *keeper) next() (dial []string, drop []*conn, pause time.Duration) {
 			delete(hosts, id) // a neighbour has opened it
 		}
 	}
-	k.selector.know(hosts)
+	k.selector.setCandidates(hosts)
 	for id, c := range k.conns {
 		if c.ours {
 			k.selector.opened(id) // perhaps while this peer asked whether it is reached
 		}
 	}
-	dial, surplus := k.selector.next(time.Since(k.began))
-	for _, id := range surplus {
-		if c := k.conns[id]; c != nil {
-			drop = append(drop, c)
-		}
-	}
+	dial, drop = k.selector.next(time.Since(k.began))
 	if len(k.conns) == 0 {
 		return dial, drop, lookAlone
 	}
 	return dial, drop, lookIdle
 }
 
-// hosts returns the hosts of all to whom a connection may be kept, by ID: of those that can be
-// dialed, or, if this peer is reached, of those that do not answer where the others know them.
-func (k *keeper) hosts() map[string]string {
+// hosts returns the candidates for the selector, as hosts by ID: the members that can be dialed,
+// or, if this peer can be dialed itself, those that do not answer at the address by which the
+// others know them.
+func (k *pool) hosts() map[string]string {
 	hosts := make(map[string]string)
 	if !k.net.outwards.Load() {
 		for id, at := range k.net.routes.behindNAT() {
@@ -256,10 +253,10 @@ func (k *keeper) hosts() map[string]string {
 }
 
 // open opens a connection that the selector wants.
-func (k *keeper) open(id string) {
+func (k *pool) open(id string) {
 	ctx, cancel := context.WithTimeout(k.net.ctx, connectTime)
 	defer cancel()
-	routes := k.net.directly(id, k.net.addrOf(id))
+	routes := k.net.directRoutes(id, k.net.addrOf(id))
 	for i := range routes {
 		routes[i].want = ""
 	}
@@ -272,9 +269,9 @@ func (k *keeper) open(id string) {
 	}
 }
 
-// acquaint dials a neighbour that has opened a connection: a refusal will prove its death only
+// probeNeighbour dials a neighbour that has opened a connection: a refusal will prove its death only
 // where it has answered before.
-func (k *keeper) acquaint(c *conn) {
+func (k *pool) probeNeighbour(c *conn) {
 	ctx, cancel := context.WithTimeout(k.net.ctx, connectTime)
 	defer cancel()
 	at := netip.AddrPortFrom(AddrPort(c.from()).Addr(), k.net.addrOf(c.id).Port())
@@ -283,8 +280,8 @@ func (k *keeper) acquaint(c *conn) {
 	}
 }
 
-// follow takes up the members of a new view.
-func (k *keeper) follow(members map[string]netip.AddrPort) {
+// follow records the members of a new view.
+func (k *pool) follow(members map[string]netip.AddrPort) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.members = members
@@ -296,32 +293,29 @@ func (k *keeper) follow(members map[string]netip.AddrPort) {
 }
 
 // view returns where the members of the newest view are, by ID.
-func (k *keeper) view() map[string]netip.AddrPort {
+func (k *pool) view() map[string]netip.AddrPort {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.members
 }
 
-// member returns where a member of the newest view is.
-func (k *keeper) member(id string) netip.AddrPort { return k.view()[id] }
-
 // to returns the connection with a peer; nil: there is none.
-func (k *keeper) to(id string) *conn {
+func (k *pool) to(id string) *conn {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.conns[id]
 }
 
-// list returns the connections, in an order of its own.
-func (k *keeper) list() []*conn {
+// list returns the connections, in random order.
+func (k *pool) list() []*conn {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return slices.Collect(maps.Values(k.conns))
 }
 
-// idOf returns the member of the view with an address, or who has a connection and is the one that
-// a virtual address stands for; "": nobody.
-func (k *keeper) idOf(addr netip.AddrPort) string {
+// idOf returns the ID of the member with an address, or of the connected peer with that virtual
+// address; "": there is none.
+func (k *pool) idOf(addr netip.AddrPort) string {
 	for id, at := range k.view() {
 		if at == addr {
 			return id
