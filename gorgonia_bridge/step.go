@@ -68,7 +68,7 @@ func (s *solver) Step(model []gorgonia.ValueGrad) error {
 				return err
 			}
 		}
-		if !b.inner.fast {
+		if _, fast := b.inner.stepper.(ours.Stepper); !fast {
 			return b.inner.stepper.Step(model)
 		}
 		return b.adapter.NearPass(func() error { return b.inner.stepper.Step(model) })
@@ -187,7 +187,6 @@ func (b *Bridge) Stats() Stats {
 type inner struct {
 	solver  gorgonia.Solver // nil before
 	stepper gorgonia.Solver // makes its steps
-	fast    bool            // it is of package solver
 	err     error           // why it cannot be used
 	zeroes  bool            // it zeroes the gradients that it has used
 
@@ -206,7 +205,7 @@ func newInner(s gorgonia.Solver) inner {
 		in.native, in.told, in.tuning = n, toldBy(n.Numbers()), tuningOf(n)
 	}
 	if fast := ours.StepperOf(s); fast != nil {
-		in.stepper, in.fast = fast, true
+		in.stepper = fast
 	}
 	return in
 }

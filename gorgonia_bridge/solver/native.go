@@ -11,14 +11,14 @@ import (
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/native"
 )
 
-// StepperOf returns what makes the steps of s fast, or nil if nothing does. A solver of this
-// package does so itself. For Gorgonia's Vanilla, Momentum, RMSProp, Adam and AdaGrad it is
+// StepperOf returns a fast way to make the steps of s, or nil if there is none. A solver of this
+// package is returned as it is. For Gorgonia's Vanilla, Momentum, RMSProp, Adam and AdaGrad it is
 // an adapter, many times as fast. It moves parameters as they do, to rounding, by the
-// options that s has in each step, and what they keep stays where they keep it: s itself
+// options that s has in each step, and their state stays where they keep it: s itself
 // may go on at any time.
-func StepperOf(s gorgonia.Solver) gorgonia.Solver {
-	switch s.(type) {
-	case *Solver:
+func StepperOf(s gorgonia.Solver) Stepper {
+	switch s := s.(type) {
+	case Stepper:
 		return s
 	case *gorgonia.VanillaSolver, *gorgonia.Momentum, *gorgonia.RMSPropSolver, *gorgonia.AdamSolver, *gorgonia.AdaGradSolver:
 		if n, err := native.Open(s); err == nil {
@@ -44,22 +44,13 @@ type program struct {
 	c64 nativeCoef[float64]
 }
 
-// Step leaves it to Gorgonia where memory is laid out in another way than kernels
-// want it, and to say what is wrong. Each gradient is zeroed before the next
-// parameter moves, which may have the same.
+// Step calls Gorgonia's own Step if a parameter is wrong, or lies in memory in a way that the
+// kernels cannot use. Each gradient is zeroed before the next parameter moves, which may have the
+// same one.
 func (s *adapter) Step(model []gorgonia.ValueGrad) error {
 	defer func() { clear(s.work) }()
-	s.work = s.work[:0]
-	for i, n := range model {
-		it, err := s.item(i, n, len(model))
-		if err != nil {
-			return s.theirs.Step(model)
-		}
-		s.work = append(s.work, it)
-	}
-	for i := range s.now {
-		r := s.updateRule(i == 1)
-		s.now[i] = program{r, newNativeCoef[float32](&r), newNativeCoef[float64](&r)}
+	if err := s.open(model); err != nil {
+		return s.theirs.Step(model)
 	}
 	for i := range s.work {
 		it := &s.work[i]
@@ -70,6 +61,23 @@ func (s *adapter) Step(model []gorgonia.ValueGrad) error {
 		}
 	}
 	s.native.Count()
+	return nil
+}
+
+// open looks up the parameters, and the options that the solver has now.
+func (s *adapter) open(model []gorgonia.ValueGrad) error {
+	s.work = s.work[:0]
+	for i, n := range model {
+		it, err := s.item(i, n, len(model))
+		if err != nil {
+			return fmt.Errorf("solver: parameter %d %w", i, err)
+		}
+		s.work = append(s.work, it)
+	}
+	for i := range s.now {
+		r := s.updateRule(i == 1)
+		s.now[i] = program{r, newNativeCoef[float32](&r), newNativeCoef[float64](&r)}
+	}
 	return nil
 }
 
@@ -84,7 +92,7 @@ func (s *adapter) item(i int, n gorgonia.ValueGrad, of int) (item, error) {
 	}
 	grad, err := n.Grad()
 	if err != nil {
-		return item{}, err
+		return item{}, fmt.Errorf("has no gradient: %w", err)
 	}
 	it := item{w: w, scalar: isScalar(value)}
 	if it.g, err = like(value, w, grad); err != nil || s.native.Pairs == nil {
@@ -94,7 +102,11 @@ func (s *adapter) item(i int, n gorgonia.ValueGrad, of int) (item, error) {
 	if err != nil {
 		return item{}, err
 	}
-	for k, v := range kept {
+	used := kept[:1] // a velocity or a mean square
+	if _, adam := s.theirs.(*gorgonia.AdamSolver); adam {
+		used = kept[:]
+	}
+	for k, v := range used {
 		if it.kept[k], err = like(value, w, v); err != nil {
 			return item{}, err
 		}
@@ -140,7 +152,7 @@ func keptOf(pairs *[]*[2]gorgonia.Value, i, of int, value, grad gorgonia.Value) 
 }
 
 func (s *adapter) update(it *item, lo, hi int) {
-	w, g, a, b := it.w.Part(lo, hi), it.g.Part(lo, hi), it.kept[0].Part(lo, hi), it.kept[1].Part(lo, hi)
+	w, g, a, b := it.part(lo, hi)
 	switch now := &s.now[0]; {
 	case it.scalar && w.F64 != nil:
 		updateScalar(&native64, &s.now[1], w.F64, g.F64, [2][]float64{a.F64, b.F64}, &s.now[1].c64)

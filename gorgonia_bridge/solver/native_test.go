@@ -198,8 +198,10 @@ func TestAdaptersAllocateNothing(t *testing.T) {
 // Solvers of which nothing is known are left as they are.
 func TestStepperOf(t *testing.T) {
 	own := NewAdam()
-	if StepperOf(own) != gorgonia.Solver(own) {
-		t.Error("a solver of ours does not make its own steps")
+	for _, s := range []Stepper{own, struct{ *Solver }{own}} {
+		if StepperOf(s) != s {
+			t.Errorf("a %T does not make its own steps", s)
+		}
 	}
 	for _, s := range []gorgonia.Solver{nil, gorgonia.NewBarzilaiBorweinSolver(), gorgonia.NewAdamW(), (*gorgonia.AdamSolver)(nil), &turns{}} {
 		if got := StepperOf(s); got != nil {

@@ -23,7 +23,8 @@
 //	kernel.go    the loops, in Go and (kernel_amd64.go) in assembly
 //	schedule.go  learning rates
 //	native.go    Gorgonia's solvers with loops of ours
-//	state.go     what goes on in another process
+//	state.go     Save and Load
+//	pending.go   a step in parts, which is deprecated
 package solver
 
 import (
@@ -43,8 +44,6 @@ import (
 // than WithMaxSkipped allows.
 var ErrNonFinite = errors.New("solver: gradients are not finite")
 
-var _ gorgonia.Solver = (*Solver)(nil)
-
 // A Solver is one of the algorithms with what it keeps between steps. It is for
 // one goroutine.
 type Solver struct {
@@ -57,18 +56,25 @@ type Solver struct {
 	inARow  int // of skipped
 	slots   map[string]*slot
 
-	calls   uint64
-	work    []item // of the step that runs
-	order   []item // the same, by name
+	calls   uint64 // of open
 	scratch array.Array
+
+	// The step in progress.
+	work        []item
+	order       []item  // the same, sorted by name
+	rate, scale float64 // the learning rate, and what gradients are multiplied by first
 }
 
-// An item is one parameter of a step.
+// An item is one parameter in a step: its weights, its gradient, and the solver's state for it.
 type item struct {
 	w, g   array.Array
 	kept   [2]array.Array
-	slot   *slot // of a Solver
-	scalar bool  // to an adapter
+	slot   *slot // for a Solver
+	scalar bool  // for an adapter
+}
+
+func (it *item) part(lo, hi int) (w, g, a, b array.Array) {
+	return it.w.Part(lo, hi), it.g.Part(lo, hi), it.kept[0].Part(lo, hi), it.kept[1].Part(lo, hi)
 }
 
 // A slot is what a solver keeps of one parameter.
@@ -121,95 +127,33 @@ func (s *Solver) Rate() float64 {
 // own and contiguous memory. If an element of a gradient is not finite, or as
 // large as 2^64 (float32) or 2^480 (float64), nothing moves.
 func (s *Solver) Step(model []gorgonia.ValueGrad) error {
-	if s.err != nil {
-		return s.err
-	}
-	rate, err := s.hyper.rateAt(s.steps)
-	if err != nil {
-		return err
-	}
 	defer func() { clear(s.work) }()
-	if err := s.gather(model); err != nil {
+	if err := s.open(model); err != nil {
 		return err
 	}
-	if i := slices.IndexFunc(s.work, func(it item) bool { return !sound(it.g) }); i >= 0 {
-		err = s.skip(s.work[i].slot.name)
-	} else {
-		s.move(rate)
+	seen := s.look()
+	err := s.decide(seen)
+	if seen.Unsound == 0 {
+		for i := range s.work {
+			s.update(&s.work[i], 0, s.work[i].w.Len())
+		}
 	}
+	s.count(seen.Unsound > 0)
 	for _, it := range s.work { // not before all have moved: two may have one gradient
 		it.g.Zero()
 	}
 	return err
 }
 
-// skip counts a step that is skipped because of a parameter.
-func (s *Solver) skip(name string) error {
-	s.skipped++
-	if s.inARow++; s.inARow > s.hyper.maxSkipped {
-		return fmt.Errorf("%w: that of %q; step %d was tried %d times", ErrNonFinite, name, s.steps, s.inARow)
+// open looks up the learning rate, the parameters, their gradients and their slots. No parameter
+// has changed when it fails.
+func (s *Solver) open(model []gorgonia.ValueGrad) (err error) {
+	if s.err != nil {
+		return s.err
 	}
-	return nil
-}
-
-// move moves all parameters.
-func (s *Solver) move(rate float64) {
-	scale := 1 / s.hyper.batch
-	if s.hyper.norm > 0 {
-		if norm := s.norm() * scale; norm > s.hyper.norm {
-			scale *= s.hyper.norm / norm
-		}
+	if s.rate, err = s.hyper.rateAt(s.steps); err != nil {
+		return err
 	}
-	for i := range s.work {
-		it := &s.work[i]
-		s.update(it, rate, scale)
-		it.slot.steps++
-	}
-	s.steps++
-	s.inARow = 0
-}
-
-// norm returns that of the whole gradient. Its squares are added in the order of the names,
-// which is the same for any order of the parameters.
-func (s *Solver) norm() float64 {
-	s.order = append(s.order[:0], s.work...)
-	defer func() { clear(s.order) }()
-	slices.SortFunc(s.order, func(a, b item) int { return strings.Compare(a.slot.name, b.slot.name) })
-	sum := 0.0
-	for _, it := range s.order {
-		sum += sumOfSquares(it.g)
-	}
-	return math.Sqrt(sum)
-}
-
-// update moves one parameter.
-func (s *Solver) update(it *item, rate, scale float64) {
-	w, g, a, b := it.w, it.g, it.kept[0], it.kept[1]
-	if w.F64 != nil {
-		x := part[float64]{w: w.F64, g: g.F64, kept: [2][]float64{a.F64, b.F64}, steps: it.slot.steps + 1, rate: rate, scale: scale, excluded: it.slot.excluded}
-		if s.algorithm.scratch {
-			x.scratch = atLeast(&s.scratch.F64, len(x.w))
-		}
-		s.algorithm.update64(&s.hyper, &kernels64, x)
-		return
-	}
-	x := part[float32]{w: w.F32, g: g.F32, kept: [2][]float32{a.F32, b.F32}, steps: it.slot.steps + 1, rate: rate, scale: scale, excluded: it.slot.excluded}
-	if s.algorithm.scratch {
-		x.scratch = atLeast(&s.scratch.F32, len(x.w))
-	}
-	s.algorithm.update32(&s.hyper, &kernels32, x)
-}
-
-func atLeast[T float](x *[]T, n int) []T {
-	if len(*x) < n {
-		*x = make([]T, n)
-	}
-	return (*x)[:n]
-}
-
-// gather looks up parameters, gradients and slots. No parameter has changed when
-// it fails.
-func (s *Solver) gather(model []gorgonia.ValueGrad) error {
 	s.calls++
 	s.work = s.work[:0]
 	for i, n := range model {
@@ -220,6 +164,73 @@ func (s *Solver) gather(model []gorgonia.ValueGrad) error {
 		s.work = append(s.work, it)
 	}
 	return nil
+}
+
+// Seen is what a step must know of all gradients before anything moves.
+type Seen struct {
+	Unsound int     // the first parameter, counted from 1, whose gradient makes the solver skip the step; 0: none
+	Squares float64 // the sum of the squares of the gradients, if the solver asks for it
+}
+
+// look examines all gradients. Their squares are added in the order of the names, so that the order
+// of the parameters changes no bit.
+func (s *Solver) look() Seen {
+	seen := Seen{Unsound: 1 + slices.IndexFunc(s.work, func(it item) bool { return !sound(it.g) })}
+	if seen.Unsound > 0 || s.hyper.norm == 0 {
+		return seen
+	}
+	s.order = append(s.order[:0], s.work...)
+	defer clear(s.order)
+	slices.SortFunc(s.order, func(a, b item) int { return strings.Compare(a.slot.name, b.slot.name) })
+	for _, it := range s.order {
+		seen.Squares += sumOfSquares(it.g)
+	}
+	return seen
+}
+
+// decide sets the scale of the gradients. It fails if the step is to be skipped, and too many have been.
+func (s *Solver) decide(seen Seen) error {
+	if tries := s.inARow + 1; seen.Unsound > 0 && tries > s.hyper.maxSkipped {
+		return fmt.Errorf("%w: that of %q; step %d was tried %d times", ErrNonFinite, s.work[seen.Unsound-1].slot.name, s.steps, tries)
+	}
+	s.scale = 1 / s.hyper.batch
+	if norm := math.Sqrt(seen.Squares) * s.scale; s.hyper.norm > 0 && norm > s.hyper.norm {
+		s.scale *= s.hyper.norm / norm
+	}
+	return nil
+}
+
+// count counts the step, as taken or as skipped.
+func (s *Solver) count(skipped bool) {
+	if skipped {
+		s.skipped++
+		s.inARow++
+		return
+	}
+	for _, it := range s.work {
+		it.slot.steps++
+	}
+	s.steps++
+	s.inARow = 0
+}
+
+// update moves elements lo to hi of one parameter.
+func (s *Solver) update(it *item, lo, hi int) {
+	w, g, a, b := it.part(lo, hi)
+	if w.F64 != nil {
+		s.algorithm.update64(&s.hyper, &kernels64, newPart(s, it.slot, w.F64, g.F64, a.F64, b.F64, &s.scratch.F64))
+	} else {
+		s.algorithm.update32(&s.hyper, &kernels32, newPart(s, it.slot, w.F32, g.F32, a.F32, b.F32, &s.scratch.F32))
+	}
+}
+
+func newPart[T float](s *Solver, sl *slot, w, g, a, b []T, scratch *[]T) part[T] {
+	p := part[T]{w: w, g: g, kept: [2][]T{a, b}, steps: sl.steps + 1, rate: s.rate, scale: s.scale, excluded: sl.excluded}
+	if s.algorithm.scratch {
+		*scratch = slices.Grow((*scratch)[:0], len(w))
+		p.scratch = (*scratch)[:len(w)]
+	}
+	return p
 }
 
 // item looks at parameter i.
