@@ -76,18 +76,18 @@ func BenchmarkAgainstGorgonia(b *testing.B) {
 		{"solver=RMSProp", func() *Solver { return NewRMSProp() }, func() gorgonia.Solver { return gorgonia.NewRMSPropSolver() }},
 	} {
 		b.Run(tt.name, func(b *testing.B) {
-			ours, theirs, adopted := newBout(tt.ours()), newBout(tt.theirs()), newBout(StepperOf(tt.theirs()))
+			ours, theirs, adapted := newBout(tt.ours()), newBout(tt.theirs()), newBout(StepperOf(tt.theirs()))
 			for b.Loop() {
 				ours.step(b)
 				theirs.step(b)
-				adopted.step(b)
+				adapted.step(b)
 			}
 			b.ReportMetric(ours.median().Seconds()*1e3, "ms/ours")
 			b.ReportMetric(theirs.median().Seconds()*1e3, "ms/gorgonia")
-			b.ReportMetric(adopted.median().Seconds()*1e3, "ms/adapter")
+			b.ReportMetric(adapted.median().Seconds()*1e3, "ms/adapter")
 			b.ReportMetric(0, "ns/op")
 			checkClose(b, "weights", ours.model.weights(), theirs.model.weights(), 1e-6*math.Sqrt(float64(len(ours.times))))
-			checkClose(b, "weights of the adapter", adopted.model.weights(), theirs.model.weights(), 1e-6)
+			checkClose(b, "weights of the adapter", adapted.model.weights(), theirs.model.weights(), 1e-6)
 		})
 	}
 }

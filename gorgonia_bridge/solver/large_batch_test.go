@@ -4,11 +4,13 @@ import (
 	"flag"
 	"math"
 	"math/rand/v2"
+	"slices"
 	"testing"
 
-	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
+
+	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
 )
 
 // A task is to learn what a fixed random network of 32-48-10 answers, with a
@@ -32,35 +34,35 @@ func newTask() *task {
 	return k
 }
 
-// sample writes a row and returns its class.
-func (k *task) sample(rng *rand.Rand, x []float32) int {
+// sample fills rows with noise, and returns their classes.
+func (k *task) sample(rng *rand.Rand, x []float32) []int {
 	for i := range x {
 		x[i] = float32(rng.NormFloat64())
 	}
-	h := dense(x, k.teacher[0], nil, func(y float32) float32 { return float32(math.Tanh(float64(y))) })
-	return argmax(dense(h, k.teacher[1], nil, func(y float32) float32 { return y }))
+	rows := len(x) / inputs
+	h := dense(rows, x, k.teacher[0], nil)
+	for i, y := range h {
+		h[i] = float32(math.Tanh(float64(y)))
+	}
+	return argmax(dense(rows, h, k.teacher[1], nil))
 }
 
-func dense(x, w, b []float32, f func(float32) float32) []float32 {
-	y := make([]float32, len(w)/len(x))
-	copy(y, b)
-	for i, v := range x {
-		for j, u := range w[i*len(y) : (i+1)*len(y)] {
-			y[j] += v * u
-		}
+// dense returns x·w + b for each row of x.
+func dense(rows int, x, w, b []float32) []float32 {
+	in := len(x) / rows
+	out := len(w) / in
+	y := make([]float32, rows*out)
+	for row := range slices.Chunk(y, out) {
+		copy(row, b)
 	}
-	for i := range y {
-		y[i] = f(y[i])
-	}
+	blas.Implementation{}.Sgemm('N', 'N', rows, out, in, 1, x, in, w, out, 1, y, out)
 	return y
 }
 
-func argmax(x []float32) int {
-	best := 0
-	for i, v := range x {
-		if v > x[best] {
-			best = i
-		}
+// argmax returns the class with the highest score in each row.
+func argmax(scores []float32) (best []int) {
+	for row := range slices.Chunk(scores, classes) {
+		best = append(best, slices.Index(row, slices.Max(row)))
 	}
 	return best
 }
@@ -99,7 +101,10 @@ func newStudent(t testing.TB, k *task, batch int) *student {
 	if _, err := gorgonia.Grad(loss, s.params...); err != nil {
 		t.Fatal(err)
 	}
-	s.vm = gorgonia.NewTapeMachine(g, gorgonia.BindDualValues(s.params...))
+	s.vm = gorgonia.NewTapeMachine(g, gorgonia.BindDualValues(s.params...), gorgonia.WithEngine(blas.Engine{}))
+	if err := blas.Refit(s.vm, nil); err != nil {
+		t.Fatal(err)
+	}
 	return s
 }
 
@@ -111,8 +116,7 @@ func (s *student) learn(t testing.TB, samples int, seed uint64, solver gorgonia.
 	batch := s.x.Shape()[0]
 	for range samples / batch {
 		s.y.Zero()
-		for row := range batch {
-			class := s.task.sample(rng, s.x.Float32s()[row*inputs:(row+1)*inputs])
+		for row, class := range s.task.sample(rng, s.x.Float32s()) {
 			s.y.Float32s()[row*classes+class] = 1
 		}
 		if err := s.vm.RunAll(); err != nil {
@@ -128,17 +132,17 @@ func (s *student) learn(t testing.TB, samples int, seed uint64, solver gorgonia.
 // accuracy is in percent, over samples that were not learned from.
 func (s *student) accuracy() float64 {
 	const samples = 4000
-	rng := rand.New(rand.NewPCG(99, 99))
-	right := 0
-	x := make([]float32, inputs)
-	for range samples {
-		class := s.task.sample(rng, x)
-		h := x
-		for i := 0; i < len(s.params); i += 2 {
-			w, b := mustMemory(s.params[i].Value()).F32, mustMemory(s.params[i+1].Value()).F32
-			h = dense(h, w, b, func(y float32) float32 { return max(y, 0) })
+	h := make([]float32, samples*inputs)
+	want := s.task.sample(rand.New(rand.NewPCG(99, 99)), h)
+	for i := 0; i < len(s.params); i += 2 {
+		h = dense(samples, h, mustMemory(s.params[i].Value()).F32, mustMemory(s.params[i+1].Value()).F32)
+		for k, y := range h {
+			h[k] = max(y, 0)
 		}
-		if argmax(h) == class {
+	}
+	right := 0
+	for i, class := range argmax(h) {
+		if class == want[i] {
 			right++
 		}
 	}

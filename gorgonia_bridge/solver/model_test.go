@@ -39,11 +39,17 @@ func newParam(name string, dt tensor.Dtype, dims ...int) *param {
 // A model is parameters of odd shapes: long and short, a bias, a scalar.
 type model []*param
 
-func newModel(dt tensor.Dtype, seed uint64) model {
+// newModel returns one with a parameter that is longer than a block.
+func newModel(dt tensor.Dtype, seed uint64) model { return modelOf(dt, seed, 5001) }
+
+// shortModel is for tests that try many cases of something that does not depend on lengths.
+func shortModel(dt tensor.Dtype, seed uint64) model { return modelOf(dt, seed, 41) }
+
+func modelOf(dt tensor.Dtype, seed uint64, longest int) model {
 	m := model{
 		newParam("w0", dt, 7, 13),
 		newParam("b0", dt, 1, 13),
-		newParam("w1", dt, 5001),
+		newParam("w1", dt, longest),
 		newParam("w2", dt, 3, 1, 3),
 		newParam("s", dt),
 	}

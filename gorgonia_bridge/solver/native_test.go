@@ -12,7 +12,7 @@ import (
 )
 
 // Gorgonia's solvers that have an adapter, with the options that they know.
-var adopted = []struct {
+var adapted = []struct {
 	name string
 	make func(...gorgonia.SolverOpt) gorgonia.Solver
 	opts []gorgonia.SolverOpt
@@ -35,9 +35,9 @@ var regularisers = []struct {
 	{"rate", gorgonia.WithLearnRate(0.01)},
 }
 
-// duel lets Gorgonia's own Step and the adapter train equal models, with equal
+// compareSteps lets Gorgonia's own Step and the adapter train equal models, with equal
 // gradients, and reports where weights differ.
-func duel(t *testing.T, what string, dt tensor.Dtype, steps int, theirs gorgonia.Solver, ours gorgonia.Solver, change func(step int, m model)) {
+func compareSteps(t *testing.T, what string, newModel func(tensor.Dtype, uint64) model, dt tensor.Dtype, steps int, theirs gorgonia.Solver, ours gorgonia.Solver, change func(step int, m model)) {
 	t.Helper()
 	a, b := newModel(dt, 1), newModel(dt, 1)
 	for _, m := range []model{a, b} {
@@ -79,11 +79,7 @@ func duel(t *testing.T, what string, dt tensor.Dtype, steps int, theirs gorgonia
 // An adapter moves tensors and scalars as Gorgonia's own Step does, with every
 // set of options.
 func TestAdaptersMoveAsGorgonia(t *testing.T) {
-	moves := 12
-	if testing.Short() {
-		moves = 4
-	}
-	for _, s := range adopted {
+	for _, s := range adapted {
 		for set := range 1 << len(regularisers) {
 			what, opts := s.name, slices.Clone(s.opts)
 			for i, r := range regularisers {
@@ -91,8 +87,12 @@ func TestAdaptersMoveAsGorgonia(t *testing.T) {
 					what, opts = what+", "+r.name, append(opts, r.opt)
 				}
 			}
+			size := shortModel
+			if set == 0 || set == 1<<len(regularisers)-1 {
+				size = newModel
+			}
 			for _, dt := range dtypes {
-				duel(t, what, dt, moves, s.make(opts...), StepperOf(s.make(opts...)), nil)
+				compareSteps(t, what, size, dt, 12, s.make(opts...), StepperOf(s.make(opts...)), nil)
 			}
 		}
 	}
@@ -101,9 +101,9 @@ func TestAdaptersMoveAsGorgonia(t *testing.T) {
 // Options that are changed between steps, as a schedule does it, are those of the
 // next one.
 func TestAdapterFollowsOptions(t *testing.T) {
-	for _, s := range adopted {
+	for _, s := range adapted {
 		theirs, inner := s.make(), s.make()
-		duel(t, s.name, tensor.Float32, 30, theirs, StepperOf(inner), func(step int, _ model) {
+		compareSteps(t, s.name, newModel, tensor.Float32, 30, theirs, StepperOf(inner), func(step int, _ model) {
 			for _, x := range []gorgonia.Solver{theirs, inner} {
 				gorgonia.WithLearnRate(0.1 / float64(step+1))(x)
 			}
@@ -114,10 +114,10 @@ func TestAdapterFollowsOptions(t *testing.T) {
 // The solver itself can go on where its adapter has been, and the other way round:
 // both keep the same in the same place.
 func TestAdaptersTakeTurns(t *testing.T) {
-	for _, s := range adopted {
+	for _, s := range adapted {
 		for _, dt := range dtypes {
 			inner := s.make(s.opts...)
-			duel(t, s.name, dt, 30, s.make(s.opts...), &turns{inner, StepperOf(inner), 0}, nil)
+			compareSteps(t, s.name, newModel, dt, 30, s.make(s.opts...), &turns{inner, StepperOf(inner), 0}, nil)
 		}
 	}
 }
@@ -137,7 +137,7 @@ func (s *turns) Step(model []gorgonia.ValueGrad) error {
 // A gradient that is not finite does to a weight what it does in Gorgonia, and
 // nothing to others.
 func TestAdaptersTakeWhatIsNotFinite(t *testing.T) {
-	for _, s := range adopted {
+	for _, s := range adapted {
 		for _, clip := range []bool{false, true} {
 			opts := slices.Clone(s.opts)
 			if clip {
@@ -179,7 +179,7 @@ func TestAdaptersTakeWhatIsNotFinite(t *testing.T) {
 
 // After the first step nothing is allocated.
 func TestAdaptersAllocateNothing(t *testing.T) {
-	for _, s := range adopted {
+	for _, s := range adapted {
 		for _, dt := range dtypes {
 			m, ours := newModel(dt, 1), StepperOf(s.make(gorgonia.WithClip(1), gorgonia.WithL2Reg(0.01)))
 			m.train(t, ours, 0, 1)

@@ -226,7 +226,7 @@ func TestBeginReportsNonFinite(t *testing.T) {
 // The adapters of Gorgonia's solvers make steps in parts, too, and show the state that is in use.
 func TestAdaptersStepInParts(t *testing.T) {
 	arrays := map[string]int{"Momentum": 1, "RMSProp": 1, "AdaGrad": 1, "Adam": 2}
-	for _, s := range adopted {
+	for _, s := range adapted {
 		rng := rand.New(rand.NewPCG(1, 1))
 		whole, parts := newModel(tensor.Float32, 1), newModel(tensor.Float32, 1)
 		whole.train(t, StepperOf(s.make(s.opts...)), 0, 3)

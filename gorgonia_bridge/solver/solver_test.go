@@ -48,7 +48,7 @@ func TestNonFiniteStepsAreSkipped(t *testing.T) {
 	for name, newSolver := range solvers {
 		for _, dt := range dtypes {
 			for _, bad := range []float64{math.NaN(), math.Inf(1), math.Inf(-1), 0x1p490} {
-				m, clean := newModel(dt, 1), newModel(dt, 1)
+				m, clean := shortModel(dt, 1), shortModel(dt, 1)
 				s, other := newSolver(), newSolver()
 				for step := range 6 {
 					clean.train(t, other, step, step+1)
