@@ -95,12 +95,21 @@ func sameTensor(a, b tensor.Tensor) bool {
 }
 
 func sameData(a, b any) bool {
-	x, ok := a.([]float32)
-	y, _ := b.([]float32)
-	if !ok {
-		return fmt.Sprint(a) == fmt.Sprint(b) && reflect.TypeOf(a) == reflect.TypeOf(b)
+	switch x := a.(type) {
+	case []float32:
+		y, _ := b.([]float32)
+		return len(x) == len(y) && firstDifference(x, y) < 0
+	case []float64:
+		y, _ := b.([]float64)
+		return slices.EqualFunc(x, y, func(x, y float64) bool { return math.Float64bits(x) == math.Float64bits(y) })
+	case []int32:
+		y, _ := b.([]int32)
+		return slices.Equal(x, y)
+	case []bool:
+		y, _ := b.([]bool)
+		return slices.Equal(x, y)
 	}
-	return len(x) == len(y) && firstDifference(x, y) < 0
+	return fmt.Sprint(a) == fmt.Sprint(b) && reflect.TypeOf(a) == reflect.TypeOf(b)
 }
 
 func TestPermutes(t *testing.T) {
@@ -290,11 +299,11 @@ func TestElementwiseInto(t *testing.T) {
 // for bit, and with gonum's product much the same.
 func TestTrain(t *testing.T) {
 	defer gorgonia.Use(gonum.Implementation{})
-	for _, build := range []func(batch int, engine tensor.Engine) *net{perceptron, convolutional, convolutionalOurs} {
+	for _, build := range []func(batch, width int, engine tensor.Engine) *net{perceptron, convolutional, convolutionalOurs} {
 		const batch, steps = 6, 4
 		train := func(b gorgonia.BLAS, e tensor.Engine) (losses []float32) {
 			gorgonia.Use(b)
-			n := build(batch, e)
+			n := build(batch, 64, e)
 			defer n.vm.Close()
 			for range steps {
 				losses = append(losses, n.step(t))

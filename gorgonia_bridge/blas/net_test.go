@@ -66,39 +66,40 @@ func (n *net) finish(x *gorgonia.Node, engine tensor.Engine) *net {
 	return n
 }
 
-// perceptron is 784-512-512-512-512-10.
-func perceptron(batch int, engine tensor.Engine) *net {
+// perceptron has four hidden layers of a width.
+func perceptron(batch, width int, engine tensor.Engine) *net {
 	n := newNet()
 	x := n.tensor("x", 1, batch, 784)
 	for range 4 {
-		x = gorgonia.Must(gorgonia.Rectify(n.dense(x, 512)))
+		x = gorgonia.Must(gorgonia.Rectify(n.dense(x, width)))
 	}
 	return n.finish(n.dense(x, classes), engine)
 }
 
-// convolutional has three layers of 3×3 convolutions, and two dense ones.
-func convolutional(batch int, engine tensor.Engine) *net {
-	return convolve(batch, engine, gorgonia.Conv2d, gorgonia.MaxPool2D)
+// convolutional has three layers of 3×3 convolutions, and two dense ones. With a width of 512
+// it is the net of Gorgonia's examples.
+func convolutional(batch, width int, engine tensor.Engine) *net {
+	return convolve(batch, width, engine, gorgonia.Conv2d, gorgonia.MaxPool2D)
 }
 
 // convolutionalOurs is the same with our layers.
-func convolutionalOurs(batch int, engine tensor.Engine) *net {
-	return convolve(batch, engine, Conv2d, MaxPool2D)
+func convolutionalOurs(batch, width int, engine tensor.Engine) *net {
+	return convolve(batch, width, engine, Conv2d, MaxPool2D)
 }
 
-func convolve(batch int, engine tensor.Engine,
+func convolve(batch, width int, engine tensor.Engine,
 	conv func(_, _ *gorgonia.Node, _ tensor.Shape, _, _, _ []int) (*gorgonia.Node, error),
 	pool func(_ *gorgonia.Node, _ tensor.Shape, _, _ []int) (*gorgonia.Node, error)) *net {
 	n := newNet()
 	x := n.tensor("x", 1, batch, 1, 28, 28)
-	for _, channels := range []int{32, 64, 128} {
+	for _, channels := range []int{width / 16, width / 8, width / 4} {
 		in := x.Shape()[1]
 		w := n.param(0.3/float64(in), channels, in, 3, 3)
 		x = gorgonia.Must(conv(x, w, tensor.Shape{3, 3}, []int{1, 1}, []int{1, 1}, []int{1, 1}))
 		x = gorgonia.Must(pool(gorgonia.Must(gorgonia.Rectify(x)), tensor.Shape{2, 2}, []int{0, 0}, []int{2, 2}))
 	}
-	x = gorgonia.Must(gorgonia.Reshape(x, tensor.Shape{batch, 128 * 9}))
-	return n.finish(n.dense(gorgonia.Must(gorgonia.Rectify(n.dense(x, 625))), classes), engine)
+	x = gorgonia.Must(gorgonia.Reshape(x, tensor.Shape{batch, width / 4 * 9}))
+	return n.finish(n.dense(gorgonia.Must(gorgonia.Rectify(n.dense(x, 625*width/512))), classes), engine)
 }
 
 // step trains once and returns the loss.
@@ -123,7 +124,7 @@ func BenchmarkStep(b *testing.B) {
 	for _, model := range []struct {
 		name  string
 		batch int
-		build func(batch int, engine tensor.Engine) *net
+		build func(batch, width int, engine tensor.Engine) *net
 	}{{"mlp", 128, perceptron}, {"conv", 32, convolutional}, {"conv-ours", 32, convolutionalOurs}} {
 		for _, with := range []struct {
 			name   string
@@ -136,7 +137,7 @@ func BenchmarkStep(b *testing.B) {
 		} {
 			b.Run(fmt.Sprintf("model=%s/batch=%d/with=%s", model.name, model.batch, with.name), func(b *testing.B) {
 				gorgonia.Use(with.blas)
-				n := model.build(model.batch, with.engine)
+				n := model.build(model.batch, 512, with.engine)
 				defer n.vm.Close()
 				n.step(b)
 				b.ReportAllocs()

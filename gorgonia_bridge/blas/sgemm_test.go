@@ -2,6 +2,7 @@ package blas
 
 import (
 	"fmt"
+	"maps"
 	"math"
 	"math/rand/v2"
 	"runtime"
@@ -96,15 +97,22 @@ func (x call) exact() (want, bound []float64) {
 	return want, bound
 }
 
-// compare fails if C is not as exact as it should be, or if what lies between
-// its rows has changed.
-func (x call) compare(t *testing.T, name string, got []float32) {
+// compare fails if, by any kernel or one of others, C is not as exact as it should be,
+// or what lies between its rows has changed.
+func (x call) compare(t *testing.T, others map[string]sgemm) {
 	t.Helper()
+	all := make(map[string]sgemm)
+	maps.Copy(all, others)
+	for _, kern := range kernels() {
+		all[kern.name] = kern.sgemm
+	}
 	want, bound := x.exact()
-	for i := range want {
-		w, g := want[i], float64(got[i])
-		if same := w == g || w != w && g != g; !same && !(math.Abs(w-g) <= bound[i]) {
-			t.Fatalf("%s, %v: element %d of row %d is %v, want %v within %v", name, x, i%x.ldc, i/x.ldc, g, w, bound[i])
+	for name, f := range all {
+		for i, got := range x.on(f) {
+			w, g := want[i], float64(got)
+			if same := w == g || w != w && g != g; !same && !(math.Abs(w-g) <= bound[i]) {
+				t.Fatalf("%s, %v: element %d of row %d is %v, want %v within %v", name, x, i%x.ldc, i/x.ldc, g, w, bound[i])
+			}
 		}
 	}
 }
@@ -132,11 +140,7 @@ func TestSgemm(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for _, s := range shapes(r) {
 		x := draw(r, s[0], s[1], s[2])
-		x.compare(t, "gonum", x.on(gonum.Implementation{}.Sgemm))
-		x.compare(t, "Implementation", x.on(Implementation{}.Sgemm))
-		for _, kern := range kernels() {
-			x.compare(t, kern.name, x.on(kern.sgemm))
-		}
+		x.compare(t, map[string]sgemm{"gonum": gonum.Implementation{}.Sgemm, "Implementation": Implementation{}.Sgemm})
 	}
 }
 
@@ -145,7 +149,7 @@ func TestSgemm(t *testing.T) {
 func TestSameBits(t *testing.T) {
 	r := rand.New(rand.NewPCG(3, 4))
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(0))
-	for _, s := range [][3]int{{128, 784, 520}, {300, 200, 100}, {15, 2000, 100}, {2000, 10, 128}, {1, 4000, 300}, {4000, 1, 300}, {211, 301, 401}} {
+	for _, s := range [][3]int{{16, 1100, 520}, {300, 200, 100}, {15, 2000, 100}, {2000, 10, 128}, {1, 4000, 300}, {4000, 1, 300}, {171, 101, 401}} {
 		x := draw(r, s[0], s[1], s[2])
 		x.alpha = 0.3
 		want := make(map[bool][]float32) // assembly, or not
@@ -217,9 +221,7 @@ func TestLongRow(t *testing.T) {
 		if x.tB == blas.NoTrans {
 			continue
 		}
-		for _, kern := range kernels() {
-			x.compare(t, kern.name, x.on(kern.sgemm))
-		}
+		x.compare(t, nil)
 	}
 }
 
@@ -246,9 +248,7 @@ func TestNotFinite(t *testing.T) {
 		x.b[r.IntN(len(x.b))] = odd[r.IntN(3)]
 		x.a[r.IntN(len(x.a))] = odd[r.IntN(3)]
 		x.c[r.IntN(len(x.c))] = odd[r.IntN(3)]
-		for _, kern := range kernels() {
-			x.compare(t, kern.name, x.on(kern.sgemm))
-		}
+		x.compare(t, nil)
 	}
 }
 
@@ -376,7 +376,7 @@ func TestGarbage(t *testing.T) {
 		// Not by testing.AllocsPerRun, which allows one thread. A collection may
 		// empty the pools now and then.
 		before := runtime.GOMAXPROCS(threads)
-		x := draw(rand.New(rand.NewPCG(12, 13)), 128, 512, 128)
+		x := draw(rand.New(rand.NewPCG(12, 13)), 128, 128, 128) // worth several threads
 		x.alpha = 1
 		run := func() {
 			Implementation{}.Sgemm(x.tA, x.tB, x.m, x.n, x.k, x.alpha, x.a, x.lda, x.b, x.ldb, x.beta, x.c, x.ldc)
