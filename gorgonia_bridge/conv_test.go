@@ -57,12 +57,6 @@ func newConvNet(t testing.TB, dtype tensor.Dtype, rows int) *net {
 	return n
 }
 
-// start makes the machine of a net that has none.
-func (n *net) start(t testing.TB, opt gorgonia.VMOpt) {
-	n.vm = gorgonia.NewTapeMachine(n.graph, opt)
-	t.Cleanup(func() { n.vm.Close() })
-}
-
 // convPass trains with as many images as there are rows.
 func (n *net) convPass(first int, s gorgonia.Solver) error {
 	n.y.Zero()

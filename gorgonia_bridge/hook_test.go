@@ -137,9 +137,8 @@ func TestAnotherEngineIsNotRefitted(t *testing.T) {
 	w.vm.Reset()
 	w.bridge.hook.machines = 0
 	building.Lock()
-	w.vm = gorgonia.NewTapeMachine(w.graph, w.bridge.VM(), gorgonia.WithEngine(blas.Engine{}))
+	w.start(t, w.bridge.VM(), gorgonia.WithEngine(blas.Engine{}))
 	building.Unlock()
-	t.Cleanup(func() { w.vm.Close() })
 	w.bridge.gradients.rebind()
 	if got := gradientsAfterPass(t, w); !slices.Equal(got, want) || len(aimed(w)) > 0 {
 		t.Errorf("the gradients are %v, want %v; at home are %v", got, want, aimed(w))

@@ -101,9 +101,21 @@ func newNet(t testing.TB, o netOptions) *net {
 	if o.kind == tapeBound {
 		opts = append(opts, gorgonia.BindDualValues(n.params...))
 	}
-	n.vm = gorgonia.NewTapeMachine(n.graph, opts...)
-	t.Cleanup(func() { n.vm.Close() })
+	n.start(t, opts...)
 	return n
+}
+
+// start makes the machine. It has a finalizer, so it is never collected while it is in a cycle: the
+// graph leads back to n, and the bridge to the test and its cleanup functions. It would keep the whole
+// group alive, and slow down the collection that every later machine with the option VM forces.
+func (n *net) start(t testing.TB, opts ...gorgonia.VMOpt) {
+	n.vm = gorgonia.NewTapeMachine(n.graph, opts...)
+	t.Cleanup(func() {
+		if n.vm != nil {
+			n.vm.Close()
+		}
+		n.vm = nil
+	})
 }
 
 // machine makes the machine of tapeVM, which needs the bridge.
@@ -112,8 +124,7 @@ func (n *net) machine(t testing.TB, b *Bridge) {
 	if n.kind == tapeVM {
 		building.Lock()
 		defer building.Unlock()
-		n.vm = gorgonia.NewTapeMachine(n.graph, b.VM())
-		t.Cleanup(func() { n.vm.Close() })
+		n.start(t, b.VM())
 	}
 }
 

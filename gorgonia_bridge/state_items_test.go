@@ -161,8 +161,7 @@ func newNormNet(t testing.TB, dtype tensor.Dtype, rows int) *net {
 	if _, err := gorgonia.Grad(loss, n.params...); err != nil {
 		t.Fatal(err)
 	}
-	n.vm = gorgonia.NewTapeMachine(n.graph, gorgonia.BindDualValues(n.params...))
-	t.Cleanup(func() { n.vm.Close() })
+	n.start(t, gorgonia.BindDualValues(n.params...))
 	return n
 }
 

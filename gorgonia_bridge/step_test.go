@@ -99,10 +99,6 @@ func (w *worker) step(step, rank, size int) error {
 // pass that is not full and with a peer that gets none, train like one process
 // with the whole batch; and all end with the same bits.
 func TestPeersTrainLikeOne(t *testing.T) {
-	sizes := []int{1, 5}
-	if testing.Short() {
-		sizes = []int{5}
-	}
 	for name, newSolver := range solvers {
 		for _, dtype := range both {
 			want, wantLoss := plain(t, dtype, newSolver())
@@ -113,14 +109,15 @@ func TestPeersTrainLikeOne(t *testing.T) {
 					tolerance = 1e-6
 				}
 			}
-			for _, kind := range []string{tapeVM, tapeBound, tapeNodes, lisp} {
+			kinds, sizes := []string{tapeVM, tapeBound, tapeNodes, lisp}, []int{5}
+			switch {
+			case !slices.Contains(someSolvers, name): // what comes before the solver is the same for all
+				kinds, sizes = []string{tapeVM}, []int{2}
+			case dtype == tensor.Float64 && !testing.Short(): // where no rounding hides a fault
+				sizes = []int{1, 5}
+			}
+			for _, kind := range kinds {
 				for _, size := range sizes {
-					if dtype == tensor.Float32 && size != 5 {
-						continue // the numbers of peers are tried where no rounding hides a fault
-					}
-					if !slices.Contains(someSolvers, name) && (kind != tapeVM || size != 5) {
-						continue // what comes before the solver is the same for all
-					}
 					t.Run(fmt.Sprintf("%s/%v/%s/%d", name, dtype, kind, size), func(t *testing.T) {
 						ws := trainTogether(t, dtype, kind, size, newSolver)
 						for i, got := range ws[0].weights(t) {

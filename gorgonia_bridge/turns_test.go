@@ -1,6 +1,7 @@
 package bridge
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,14 +15,14 @@ import (
 	"github.com/ringrun/ringrun/membership"
 )
 
-// A duel is two nets that step in turns: the first learns to tell labels, and the second, whose labels
+// A netPair is two nets that step in turns: the first learns to tell labels, and the second, whose labels
 // are shifted by what the first has come to, from the first as it is after its step.
-type duel struct {
+type netPair struct {
 	first, second *worker
 }
 
-func newDuel(t testing.TB, g *elastic.Group, i int, kind string) (*duel, error) {
-	d := &duel{}
+func newNetPair(t testing.TB, g *elastic.Group, i int, kind string) (*netPair, error) {
+	d := &netPair{}
 	var err error
 	if d.first, err = attached(t, g, netOptions{dtype: tensor.Float64, kind: kind, rows: batch, seed: uint64(1 + i)}, solvers["Adam"]()); err != nil {
 		return nil, err
@@ -31,7 +32,7 @@ func newDuel(t testing.TB, g *elastic.Group, i int, kind string) (*duel, error) 
 }
 
 // pass lets the first net step, and the second in the passes that are its.
-func (d *duel) pass(s elastic.Shard, both bool) error {
+func (d *netPair) pass(s elastic.Shard, both bool) error {
 	if err := d.first.passOf(s.Samples); err != nil || !both {
 		return err
 	}
@@ -46,7 +47,9 @@ func (d *duel) pass(s elastic.Shard, both bool) error {
 	return d.second.passOf(shifted)
 }
 
-func (d *duel) hash() string { return d.first.bridge.ParamsHash() + " " + d.second.bridge.ParamsHash() }
+func (d *netPair) hash() string {
+	return d.first.bridge.ParamsHash() + " " + d.second.bridge.ParamsHash()
+}
 
 // One peer and two come to the same, whichever machine computes, and if the second net steps more
 // rarely, too.
@@ -60,9 +63,9 @@ func TestNetsInTurns(t *testing.T) {
 			for _, size := range []int{1, 2} {
 				c := newCluster(t)
 				c.verify, c.codec = 1, tt.codec
-				ds := make([]*duel, size)
+				ds := make([]*netPair, size)
 				errs := c.start(size, func(i int, ctx context.Context, g *elastic.Group) (err error) {
-					if ds[i], err = newDuel(t, g, i, tt.kind); err != nil {
+					if ds[i], err = newNetPair(t, g, i, tt.kind); err != nil {
 						return err
 					}
 					samples := groupSamples
@@ -109,7 +112,7 @@ func TestNetsInTurnsLoseAndGainPeers(t *testing.T) {
 			const size = 3
 			c := newCluster(t)
 			c.verify = 1
-			joined := make(chan struct{})
+			lost, joined := make(chan struct{}), make(chan struct{})
 			join := sync.OnceFunc(func() { close(joined) })
 			var diverged []string
 			c.heard = func(e event) {
@@ -117,9 +120,12 @@ func TestNetsInTurnsLoseAndGainPeers(t *testing.T) {
 					diverged = append(diverged, e.Error)
 				}
 			}
-			ds, steps := make([]*duel, size+1), make([]uint64, size+1)
+			ds, steps := make([]*netPair, size+1), make([]uint64, size+1)
 			loop := func(i int, ctx context.Context, g *elastic.Group) (err error) {
-				if ds[i], err = newDuel(t, g, i, tapeVM); err != nil {
+				if i == 1 {
+					defer close(lost)
+				}
+				if ds[i], err = newNetPair(t, g, i, tapeVM); err != nil {
 					return err
 				}
 				samples := groupSamples
@@ -129,7 +135,7 @@ func TestNetsInTurnsLoseAndGainPeers(t *testing.T) {
 						if between {
 							err = ds[i].first.passOf(s.Samples)
 						}
-						err = cmp(err, errLost)
+						err = cmp.Or(err, errLost)
 					}
 					if i == size {
 						join()
@@ -148,7 +154,13 @@ func TestNetsInTurnsLoseAndGainPeers(t *testing.T) {
 				return nil
 			}
 			late := make(chan error, 1)
-			go func() { late <- c.run(size, size, loop) }()
+			go func() {
+				err := wait(c.ctx, lost) // or it might begin in the place of the one that is to fail
+				if err == nil {
+					err = c.run(size, size, loop)
+				}
+				late <- err
+			}()
 			errs := append(c.start(size, loop), <-late)
 			for i, err := range errs {
 				if i == 1 && !errors.Is(err, errLost) || i != 1 && err != nil {
@@ -170,19 +182,12 @@ func TestNetsInTurnsLoseAndGainPeers(t *testing.T) {
 	}
 }
 
-func cmp(err, other error) error {
-	if err != nil {
-		return err
-	}
-	return other
-}
-
 // Both nets go on from a checkpoint, with what their solvers keep.
 func TestNetsInTurnsGoOn(t *testing.T) {
 	var ends []string
 	for _, runs := range [][]int{{6}, {3, 6}} {
 		dir := t.TempDir()
-		var d *duel
+		var d *netPair
 		for _, epochs := range runs {
 			cfg := elastic.Config{
 				Membership: membership.Config{ID: fmt.Sprint("p", epochs), Run: t.Name(), Secret: []byte("a secret of the test"), Found: true},
@@ -190,7 +195,7 @@ func TestNetsInTurnsGoOn(t *testing.T) {
 			}
 			first := true
 			err := elastic.Run(t.Context(), cfg, func(ctx context.Context, g *elastic.Group) (err error) {
-				if d, err = newDuel(t, g, epochs-runs[0], tapeVM); err != nil {
+				if d, err = newNetPair(t, g, epochs-runs[0], tapeVM); err != nil {
 					return err
 				}
 				samples := groupSamples

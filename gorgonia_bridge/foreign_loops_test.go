@@ -12,17 +12,17 @@ import (
 	"gorgonia.org/tensor"
 )
 
-// An unseen loop is how somebody who does not know us writes one, in the shapes
+// A foreign loop is how somebody who does not know us writes one, in the shapes
 // that Gorgonia's examples have, with the few lines that join it to others. It
 // trains on one of so many equal parts of the same rows.
-type unseen struct {
-	loop func(d *desk) error
+type foreign struct {
+	loop func(d *loopPeer) error
 	late bool // the machine cannot be watched
 	held bool // it runs more than once before Step
 }
 
-// A desk is where one peer runs an unseen loop.
-type desk struct {
+// A loopPeer is one peer that runs a foreign loop.
+type loopPeer struct {
 	join        joiner
 	part, parts int
 	ctx         context.Context
@@ -30,32 +30,32 @@ type desk struct {
 	params      G.Nodes
 }
 
-const unseenRows, unseenSteps = 8, 12
+const foreignRows, foreignSteps = 8, 12
 
 // joined is Join, without the context.
-func (d *desk) joined(params ...*G.Node) (*Bridge, func(error) error, error) {
+func (d *loopPeer) joined(params ...*G.Node) (*Bridge, func(error) error, error) {
 	b, leave, err := d.join(params)
 	d.b, d.params = b, params
 	return b, leave, err
 }
 
 // rows returns this peer's rows of some noise, so many numbers each.
-func (d *desk) rows(width int, seed uint64) (*tensor.Dense, int) {
+func (d *loopPeer) rows(width int, seed uint64) (*tensor.Dense, int) {
 	rng := rand.New(rand.NewPCG(seed, 7))
-	all := make([]float64, unseenRows*width)
+	all := make([]float64, foreignRows*width)
 	for i := range all {
 		all[i] = rng.Float64()
 	}
-	n := unseenRows / d.parts
+	n := foreignRows / d.parts
 	return tensor.New(tensor.WithShape(n, width), tensor.WithBacking(all[d.part*n*width:][:n*width])), n
 }
 
 // weights are other ones on every peer; the first one's are to win.
-func (d *desk) weights(g *G.ExprGraph, name string, shape ...int) *G.Node {
+func (d *loopPeer) weights(g *G.ExprGraph, name string, shape ...int) *G.Node {
 	return G.NewTensor(g, G.Float64, len(shape), G.WithName(name), G.WithShape(shape...), G.WithValue(d.values(name, shape...)))
 }
 
-func (d *desk) values(name string, shape ...int) *tensor.Dense {
+func (d *loopPeer) values(name string, shape ...int) *tensor.Dense {
 	rng := rand.New(rand.NewPCG(uint64(len(name)*100+int(name[len(name)-1])), uint64(d.part)))
 	x := make([]float64, tensor.Shape(shape).TotalSize())
 	for i := range x {
@@ -64,7 +64,7 @@ func (d *desk) values(name string, shape ...int) *tensor.Dense {
 	return tensor.New(tensor.WithShape(shape...), tensor.WithBacking(x))
 }
 
-var unseenLoops = map[string]unseen{
+var foreignLoops = map[string]foreign{
 	"the Lisp machine, a growing graph":    {loop: lispLoop, late: true},
 	"no solver":                            {loop: ownUpdateLoop},
 	"several graphs, one bridge":           {loop: towersLoop},
@@ -80,14 +80,14 @@ var unseenLoops = map[string]unseen{
 // Two peers with half of the rows each run a loop that was written for one: they
 // end with the same bits, and with what one peer makes of all rows; the gradients
 // of all tensors go while the machine runs, where it can be watched.
-func TestUnseenLoops(t *testing.T) {
-	for name, u := range unseenLoops {
+func TestForeignLoops(t *testing.T) {
+	for name, u := range foreignLoops {
 		t.Run(name, func(t *testing.T) {
-			one := runUnseen(t, u, 1)[0]
-			two := runUnseen(t, u, 2)
+			one := runForeign(t, u, 1)[0]
+			two := runForeign(t, u, 2)
 			for i, d := range two {
 				s := d.b.Stats()
-				if tensors := uint64(len(d.b.adapter.Order())); (s.Late > 0) != u.late || (s.Held > 0) != u.held || s.Early+s.Held+s.Late != tensors*s.Steps || s.Steps < unseenSteps {
+				if tensors := uint64(len(d.b.adapter.Order())); (s.Late > 0) != u.late || (s.Held > 0) != u.held || s.Early+s.Held+s.Late != tensors*s.Steps || s.Steps < foreignSteps {
 					t.Errorf("peer %d: %v", i, s)
 				}
 				if d.b.ParamsHash() != two[0].b.ParamsHash() {
@@ -108,30 +108,30 @@ func TestUnseenLoops(t *testing.T) {
 	}
 }
 
-func runUnseen(t *testing.T, u unseen, n int) []*desk {
+func runForeign(t *testing.T, u foreign, n int) []*loopPeer {
 	t.Helper()
 	c := newCluster(t)
-	desks, errs := make([]*desk, n), make([]error, n)
+	peers, errs := make([]*loopPeer, n), make([]error, n)
 	together(n, func(i int) {
-		desks[i] = &desk{ctx: c.ctx, part: i, parts: n, join: func(params G.Nodes) (*Bridge, func(error) error, error) {
+		peers[i] = &loopPeer{ctx: c.ctx, part: i, parts: n, join: func(params G.Nodes) (*Bridge, func(error) error, error) {
 			building.Unlock() // the other builds its graph while this one joins
 			defer building.Lock()
 			return c.join(i, n, params)
 		}}
-		errs[i] = u.loop(desks[i])
+		errs[i] = u.loop(peers[i])
 	})
 	for i, err := range errs {
 		if err != nil {
 			t.Fatalf("peer %d of %d: %v", i, n, err)
 		}
 	}
-	return desks
+	return peers
 }
 
 // lispLoop is examples/charRNN: values that outlive their graphs, a graph that
 // grows with every step, of which a new Lisp machine runs a part, and now and then
 // a new graph.
-func lispLoop(d *desk) error {
+func lispLoop(d *loopPeer) error {
 	building.Lock()
 	wv, uv := d.values("w", 4, 3), d.values("u", 3, 1)
 	newGraph := func() (*G.ExprGraph, *G.Node, *G.Node) {
@@ -145,7 +145,7 @@ func lispLoop(d *desk) error {
 	}
 	building.Unlock()
 	solver := b.Solver(G.NewRMSPropSolver(G.WithLearnRate(0.01), G.WithClip(5))) // changed
-	for i := range unseenSteps {
+	for i := range foreignSteps {
 		building.Lock()
 		x, rows := d.rows(4, uint64(i))
 		h := G.Must(G.Tanh(G.Must(G.Mul(G.NodeFromAny(g, x, G.WithName(fmt.Sprint("x", i))), w))))
@@ -180,7 +180,7 @@ func layer(x, w, u *G.Node) *G.Node {
 }
 
 // ownUpdateLoop changes the weights itself, by what Grad says.
-func ownUpdateLoop(d *desk) error {
+func ownUpdateLoop(d *loopPeer) error {
 	building.Lock()
 	g := G.NewGraph()
 	_, rows := d.rows(4, 0)
@@ -199,7 +199,7 @@ func ownUpdateLoop(d *desk) error {
 	if err := b.Group().Sync(d.ctx); err != nil { // new
 		return leave(err)
 	}
-	for i := range unseenSteps {
+	for i := range foreignSteps {
 		xs, _ := d.rows(4, uint64(i))
 		G.Let(x, xs)
 		if err := vm.RunAll(); err != nil {
@@ -228,7 +228,7 @@ func ownUpdateLoop(d *desk) error {
 
 // towersLoop has two nets, each in a graph with a machine of its own, and one
 // solver for both.
-func towersLoop(d *desk) error {
+func towersLoop(d *loopPeer) error {
 	building.Lock()
 	_, rows := d.rows(4, 0)
 	var graphs []*G.ExprGraph
@@ -252,7 +252,7 @@ func towersLoop(d *desk) error {
 	}
 	building.Unlock()
 	solver := b.Solver(G.NewAdamSolver(G.WithLearnRate(0.01))) // changed
-	for i := range unseenSteps {
+	for i := range foreignSteps {
 		for k, vm := range machines {
 			xs, _ := d.rows(4, uint64(2*i+k))
 			G.Let(inputs[k], xs)
@@ -272,7 +272,7 @@ func towersLoop(d *desk) error {
 
 // concurrentLoop is example_concurrent_training_test.go: trainers with a graph
 // each, which run at once and share the memory of some weights.
-func concurrentLoop(d *desk) error {
+func concurrentLoop(d *loopPeer) error {
 	building.Lock()
 	_, rows := d.rows(4, 0)
 	weights := d.values("w", 4, 3).Data()
@@ -298,7 +298,7 @@ func concurrentLoop(d *desk) error {
 	}
 	building.Unlock()
 	solver := b.Solver(G.NewVanillaSolver(G.WithLearnRate(0.05))) // changed
-	for i := range unseenSteps {
+	for i := range foreignSteps {
 		var wg sync.WaitGroup
 		errs := make([]error, len(machines))
 		for k, vm := range machines {
@@ -323,7 +323,7 @@ func concurrentLoop(d *desk) error {
 }
 
 // recurrentLoop unrolls a net that uses its weights in every step of a sequence.
-func recurrentLoop(d *desk) error {
+func recurrentLoop(d *loopPeer) error {
 	building.Lock()
 	g := G.NewGraph()
 	_, rows := d.rows(4, 0)
@@ -352,7 +352,7 @@ func recurrentLoop(d *desk) error {
 	defer vm.Close()
 	building.Unlock()
 	solver := b.Solver(G.NewMomentum(G.WithLearnRate(0.05))) // changed
-	for i := range unseenSteps {
+	for i := range foreignSteps {
 		for k, x := range xs {
 			v, _ := d.rows(4, uint64(4*i+k))
 			G.Let(x, v)
@@ -370,12 +370,12 @@ func recurrentLoop(d *desk) error {
 
 // rebuiltLoop builds a graph and a machine for every batch, around the same
 // values.
-func rebuiltLoop(d *desk) error {
+func rebuiltLoop(d *loopPeer) error {
 	wv, uv := d.values("w", 4, 3), d.values("u", 3, 1)
 	var b *Bridge
 	var leave func(error) error
 	var solver G.Solver
-	for i := range unseenSteps {
+	for i := range foreignSteps {
 		building.Lock()
 		xs, _ := d.rows(4, uint64(i))
 		g := G.NewGraph()
@@ -410,7 +410,7 @@ func rebuiltLoop(d *desk) error {
 
 // tiedLoop is the pretraining of examples/stacked_autoencoder: the decoder is the
 // encoder transposed, and the machine computes nothing but what is asked for.
-func tiedLoop(d *desk) error {
+func tiedLoop(d *loopPeer) error {
 	building.Lock()
 	g := G.NewGraph()
 	_, rows := d.rows(6, 0)
@@ -437,7 +437,7 @@ func tiedLoop(d *desk) error {
 	defer vm.Close()
 	building.Unlock()
 	solver := b.Solver(G.NewVanillaSolver(G.WithLearnRate(0.3))) // changed
-	for i := range unseenSteps {
+	for i := range foreignSteps {
 		xs, _ := d.rows(6, uint64(i))
 		G.Let(x, xs)
 		if err := vm.RunAll(); err != nil {
@@ -453,7 +453,7 @@ func tiedLoop(d *desk) error {
 
 // addingLoop runs its machine over three batches before each step, and tells
 // nobody.
-func addingLoop(d *desk) error {
+func addingLoop(d *loopPeer) error {
 	building.Lock()
 	g := G.NewGraph()
 	_, rows := d.rows(4, 0)
@@ -470,7 +470,7 @@ func addingLoop(d *desk) error {
 	defer vm.Close()
 	building.Unlock()
 	solver := b.Solver(G.NewVanillaSolver(G.WithLearnRate(0.05))) // changed
-	for i := range 3 * unseenSteps {
+	for i := range 3 * foreignSteps {
 		xs, _ := d.rows(4, uint64(i))
 		G.Let(x, xs)
 		if err := vm.RunAll(); err != nil {
@@ -488,7 +488,7 @@ func addingLoop(d *desk) error {
 }
 
 // scalarLoop multiplies by a scalar that is trained, in float32.
-func scalarLoop(d *desk) error {
+func scalarLoop(d *loopPeer) error {
 	building.Lock()
 	g := G.NewGraph()
 	xs, rows := d.rows(3, 1)
@@ -511,7 +511,7 @@ func scalarLoop(d *desk) error {
 	defer vm.Close()
 	building.Unlock()
 	solver := b.Solver(G.NewVanillaSolver(G.WithLearnRate(0.01))) // changed
-	for range unseenSteps {
+	for range foreignSteps {
 		if err := vm.RunAll(); err != nil {
 			return leave(err)
 		}
@@ -525,7 +525,7 @@ func scalarLoop(d *desk) error {
 
 // embeddingLoop looks vectors up, and calls Reset before the pass, as
 // examples/logisticregression does.
-func embeddingLoop(d *desk) error {
+func embeddingLoop(d *loopPeer) error {
 	building.Lock()
 	g := G.NewGraph()
 	_, rows := d.rows(1, 0)
@@ -544,7 +544,7 @@ func embeddingLoop(d *desk) error {
 	defer vm.Close()
 	building.Unlock()
 	solver := b.Solver(G.NewAdamSolver(G.WithLearnRate(0.01))) // changed
-	for i := range unseenSteps {
+	for i := range foreignSteps {
 		vm.Reset()
 		noise, _ := d.rows(1, uint64(i))
 		ids := make([]int, rows)
