@@ -5,6 +5,12 @@ import (
 	"bytes"
 	"flag"
 	"fmt"
+	"go/ast"
+	"go/importer"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -16,7 +22,7 @@ import (
 	"time"
 )
 
-var all = flag.Bool("all", false, "also try GoMLX, which takes half a minute to build")
+var all = flag.Bool("all", false, "also train with GoMLX, which takes half a minute to build")
 
 func programs() []string {
 	if *all {
@@ -25,14 +31,14 @@ func programs() []string {
 	return []string{"spago"}
 }
 
-// epochs last much longer than it takes to kill one of four peers that have begun.
-var epochs = map[string]string{"spago": "30", "gomlx": "5"}
+// epochs take seconds of processor time; to kill one of four peers that have begun takes milliseconds.
+const epochs = "5"
 
 // build returns the path of a program that it builds, from the folder that its module is in.
 func build(t *testing.T, folder, program string) string {
 	t.Helper()
 	exe := filepath.Join(t.TempDir(), filepath.Base(program))
-	cmd := exec.Command("go", "build", "-o", exe, program)
+	cmd := exec.Command("go", "build", "-ldflags=-s -w", "-o", exe, program)
 	cmd.Dir, cmd.Env = folder, append(os.Environ(), "CGO_ENABLED=0")
 	if folder != "." {
 		cmd.Env = append(cmd.Env, "GOFLAGS=") // which may name another go.mod for the examples
@@ -91,12 +97,13 @@ func TestFourPeers(t *testing.T) {
 	if _, err := os.Stat("/proc/self/exe"); err != nil {
 		t.Skip("the processes to kill are found in /proc")
 	}
+	t.Parallel()
 	ringrun := build(t, "../..", "./cmd/ringrun")
 	for _, program := range programs() {
 		t.Run(program, func(t *testing.T) {
 			exe := build(t, ".", "./"+program)
 			out := &screen{lines: make(chan string, 1000)}
-			job := exec.Command(ringrun, "-n", "4", "-min-n", "4", exe, "-epochs", epochs[program]) // three wait for the fourth
+			job := exec.Command(ringrun, "-n", "4", "-min-n", "4", exe, "-epochs", epochs) // three wait for the fourth
 			job.Stdout, job.Stderr = out, out
 			if err := job.Start(); err != nil {
 				t.Fatal(err)
@@ -145,28 +152,90 @@ func watch(t *testing.T, job *exec.Cmd, exe string, lines <-chan string) {
 }
 
 // The diffs in the README tell by which lines, ten at most, each program differs from that for one
-// process: without them it still compiles.
+// process. With and without them it has no type errors.
 func TestReadme(t *testing.T) {
-	readme := read(t, "README.md")
-	for _, program := range programs() {
+	t.Parallel()
+	readme, c := read(t, "README.md"), newChecker(t)
+	for _, program := range []string{"spago", "gomlx"} {
 		_, diff, _ := strings.Cut(readme, "```diff\n+++ "+program+"/main.go\n")
 		diff, _, found := strings.Cut(diff, "```")
 		if !found {
 			t.Errorf("the README has no diff of %s", program)
 			continue
 		}
-		alone, lines := revert(t, read(t, program+"/main.go"), diff)
+		text := read(t, program+"/main.go")
+		alone, lines := revert(t, text, diff)
 		if lines < 1 || lines > 10 {
 			t.Errorf("%s: %d new lines, want 1 to 10", program, lines)
 		}
-		path := filepath.Join(t.TempDir(), "main.go")
-		if err := os.WriteFile(path, []byte(alone), 0o600); err != nil {
-			t.Fatal(err)
+		if err := c.check(text); err != nil {
+			t.Errorf("%s: %v", program, err)
 		}
-		if out, err := exec.Command("go", "build", "-o", os.DevNull, path).CombinedOutput(); err != nil {
-			t.Errorf("%s without the lines of its diff: %v\n%s", program, err, out)
+		if err := c.check(alone); err != nil {
+			t.Errorf("%s without the lines of its diff: %v", program, err)
 		}
 	}
+}
+
+// A checker finds the type errors of a program. Packages that spago imports are compiled anyway, and
+// it takes their export data; of the others it reads the declarations, which is much faster than
+// to compile them.
+type checker struct {
+	files    *token.FileSet
+	compiled types.Importer
+	exports  map[string]string   // files with export data, by import path
+	sources  map[string][]string // Go files, likewise
+	done     map[string]*types.Package
+}
+
+func newChecker(t *testing.T) *checker {
+	t.Helper()
+	list := func(each func(path string, files []string), args ...string) {
+		cmd := exec.Command("go", append([]string{"list", "-deps"}, args...)...)
+		cmd.Env, cmd.Stderr = append(os.Environ(), "CGO_ENABLED=0"), os.Stderr
+		out, err := cmd.Output()
+		if err != nil {
+			t.Fatalf("%v: %v", cmd, err)
+		}
+		for line := range strings.Lines(string(out)) {
+			fields := strings.Split(strings.TrimSuffix(line, "\n"), "\t")
+			each(fields[0], fields[1:])
+		}
+	}
+	c := &checker{files: token.NewFileSet(), exports: map[string]string{}, sources: map[string][]string{}, done: map[string]*types.Package{}}
+	list(func(path string, files []string) { c.exports[path] = files[0] }, "-export", "-f", "{{.ImportPath}}\t{{.Export}}", "./spago")
+	list(func(path string, files []string) { c.sources[path] = files }, "-f", "{{.ImportPath}}{{range .GoFiles}}\t{{$.Dir}}/{{.}}{{end}}", "./gomlx")
+	c.compiled = importer.ForCompiler(c.files, "gc", func(path string) (io.ReadCloser, error) { return os.Open(c.exports[path]) })
+	return c
+}
+
+func (c *checker) check(program string) error {
+	f, err := parser.ParseFile(c.files, "main.go", program, 0)
+	if err == nil {
+		_, err = (&types.Config{Importer: c}).Check("main", c.files, []*ast.File{f}, nil)
+	}
+	return err
+}
+
+// Import is for package types.
+func (c *checker) Import(path string) (_ *types.Package, err error) {
+	if _, ok := c.exports[path]; ok {
+		return c.compiled.Import(path)
+	}
+	if c.done[path] != nil {
+		return c.done[path], nil
+	}
+	if c.sources[path] == nil {
+		return nil, fmt.Errorf("neither program needs %s", path)
+	}
+	files := make([]*ast.File, len(c.sources[path]))
+	for i, name := range c.sources[path] {
+		if files[i], err = parser.ParseFile(c.files, name, nil, parser.SkipObjectResolution); err != nil {
+			return nil, err
+		}
+	}
+	c.done[path], err = (&types.Config{Importer: c, IgnoreFuncBodies: true}).Check(path, c.files, files, nil)
+	return c.done[path], err
 }
 
 func read(t *testing.T, path string) string {

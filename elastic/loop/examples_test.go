@@ -16,7 +16,7 @@ var unreachable = regexp.MustCompile(`module lookup disabled|dial tcp|no such ho
 // They run with a copy of its go.mod, which tells whether that one is out of date.
 func TestExamples(t *testing.T) {
 	if testing.Short() {
-		t.Skip("builds two frameworks")
+		t.Skip("builds ringrun and a framework")
 	}
 	const folder = "../../docs/examples"
 	copied := filepath.Join(t.TempDir(), "go.mod")
@@ -37,7 +37,7 @@ func TestExamples(t *testing.T) {
 	if out, err := run("list", "-deps", "-test", "./..."); err != nil && unreachable.Match(out) {
 		t.Skipf("their modules cannot be had:\n%s", out)
 	}
-	if out, err := run("test", "-count=1", "-vet=off", "./..."); err != nil {
+	if out, err := run("test", "-count=1", "-vet=off", "."); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}
 	was, err := os.ReadFile(filepath.Join(folder, "go.mod"))

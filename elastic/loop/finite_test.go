@@ -28,10 +28,10 @@ func TestNotFinite(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			core, logs := observer.New(zap.InfoLevel)
-			s := newSchool(t)
+			s := newCluster(t)
 			s.codec, s.logger = tt.codec, zap.New(core)
 			seen := make([]int, 2)
-			all := s.together(2, lessons, func(s *student) {
+			all := s.together(2, testSamples, func(s *program) {
 				me := int(s.b[0])
 				s.spoil = func(pass int) float64 {
 					if pass == 7 && me == 1 {
@@ -49,7 +49,7 @@ func TestNotFinite(t *testing.T) {
 					}
 				}
 			}, tt.opts...)
-			if far := all[0].distance(newStudent(0)); !(far > 0.1 && far < 10) {
+			if far := all[0].distance(newProgram(0)); !(far > 0.1 && far < 10) {
 				t.Errorf("ends with %s", all[0].state())
 			}
 			if tt.looks && (seen[0] != 1 || seen[1] != 1) {
@@ -70,15 +70,15 @@ func TestNotFinite(t *testing.T) {
 
 // If no step brings anything any more, the run ends, and says why.
 func TestNeverFinite(t *testing.T) {
-	s := newSchool(t)
+	s := newCluster(t)
 	tr, err := s.join(0, 1)
 	if err != nil {
 		t.Fatal(err)
 	}
-	st := newStudent(0)
+	st := newProgram(0)
 	st.spoil = func(pass int) float64 { return math.NaN() }
 	err = st.learn(tr, elastic.Samples{Count: 100, Batch: 10, Epochs: 5})
-	if err == nil || !strings.Contains(err.Error(), `the gradient of "w" on p0 was not finite`) || st.distance(newStudent(0)) != 0 {
+	if err == nil || !strings.Contains(err.Error(), `the gradient of "w" on p0 was not finite`) || st.distance(newProgram(0)) != 0 {
 		t.Errorf("ends with %s and error %v", st.state(), err)
 	}
 }

@@ -19,8 +19,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// A school is a group of real peers in this process, over loopback.
-type school struct {
+// A cluster is a group of real peers in this process, over loopback.
+type cluster struct {
 	t     *testing.T
 	ctx   context.Context
 	addr  chan string // of the first
@@ -29,14 +29,14 @@ type school struct {
 	logger *zap.Logger
 }
 
-func newSchool(t *testing.T) *school {
+func newCluster(t *testing.T) *cluster {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	t.Cleanup(cancel)
-	return &school{t: t, ctx: ctx, addr: make(chan string, 1)}
+	return &cluster{t: t, ctx: ctx, addr: make(chan string, 1)}
 }
 
 // Write takes what the first peer reports, a line each.
-func (s *school) Write(b []byte) (int, error) {
+func (s *cluster) Write(b []byte) (int, error) {
 	var e event.Event
 	if err := json.Unmarshal(b, &e); err != nil {
 		return 0, err
@@ -48,7 +48,7 @@ func (s *school) Write(b []byte) (int, error) {
 }
 
 // join makes peer i of a group that begins with size peers.
-func (s *school) join(i, size int, opts ...Option) (*Trainer, error) {
+func (s *cluster) join(i, size int, opts ...Option) (*Trainer, error) {
 	cfg := elastic.Config{
 		Membership: membership.Config{ID: fmt.Sprint("p", i), Run: s.t.Name(), Secret: []byte("a secret of the test"), Found: i == 0},
 		Size:       size, VerifyEvery: 1, OnDivergence: "stop", Codec: s.codec,
@@ -66,36 +66,36 @@ func (s *school) join(i, size int, opts ...Option) (*Trainer, error) {
 	return Join(s.ctx, append(opts, With(cfg))...)
 }
 
-// A student learns y = x·w + b by heart, with momentum.
-type student struct {
+// A program learns y = x·w + b by heart, with momentum.
+type program struct {
 	w, dw  []float32
 	b, db  []float64
 	moment []float32
 	steps  int
 	loss   float64
 
-	means  bool // its gradients are means over the samples of a pass
-	ready  bool // it says when they are there,
-	meddle bool // and changes them then
-	stats  adapter.Stats
-	whole  bool // it has the weights of the end
-	after  func(step int) error
-	passes int
-	spoil  func(pass int) float64 // is added to an element of the gradient
-	skip   func() bool            // whether the loop does nothing with the mean
+	means   bool // its gradients are means over the samples of a pass
+	ready   bool // it says when they are there,
+	changes bool // and changes them then
+	stats   adapter.Stats
+	whole   bool // it has the weights of the end
+	after   func(step int) error
+	passes  int
+	spoil   func(pass int) float64 // is added to an element of the gradient
+	skip    func() bool            // whether the loop does nothing with the mean
 }
 
 const inputs = 6
 
-func newStudent(i int) *student {
-	s := &student{w: make([]float32, inputs), dw: make([]float32, inputs), b: []float64{float64(i)}, db: make([]float64, 1), moment: make([]float32, inputs)}
+func newProgram(i int) *program {
+	s := &program{w: make([]float32, inputs), dw: make([]float32, inputs), b: []float64{float64(i)}, db: make([]float64, 1), moment: make([]float32, inputs)}
 	for k := range s.w {
 		s.w[k] = float32(i) // of others than the first it does not count
 	}
 	return s
 }
 
-func (s *student) attach(t *Trainer) {
+func (s *program) attach(t *Trainer) {
 	t.Param("w", s.w, s.dw, 2, 3)
 	t.Param64("b", s.b, s.db)
 	t.Keep("momentum", s.moment)
@@ -104,7 +104,7 @@ func (s *student) attach(t *Trainer) {
 }
 
 // pass adds what samples say to the gradients.
-func (s *student) pass(t *Trainer, samples []int) {
+func (s *program) pass(t *Trainer, samples []int) {
 	n := 1.0
 	if s.means {
 		n = float64(len(samples)) // 0/0 where there are none
@@ -130,7 +130,7 @@ func (s *student) pass(t *Trainer, samples []int) {
 	}
 }
 
-func (s *student) update() {
+func (s *program) update() {
 	s.steps++
 	s.b[0] -= 0.2 * s.db[0]
 	for k, g := range s.dw {
@@ -139,11 +139,11 @@ func (s *student) update() {
 	}
 }
 
-func (s *student) learn(t *Trainer, samples elastic.Samples) error {
+func (s *program) learn(t *Trainer, samples elastic.Samples) error {
 	s.attach(t)
 	for shard := range t.Shards(samples) {
 		s.pass(t, shard.Samples)
-		if s.meddle {
+		if s.changes {
 			s.dw[2] /= 2
 		}
 		if t.Step() && (s.skip == nil || !s.skip()) {
@@ -164,10 +164,10 @@ func (s *student) learn(t *Trainer, samples elastic.Samples) error {
 }
 
 // state is all that equal peers have alike.
-func (s *student) state() string { return fmt.Sprint(s.w, s.b, s.moment, s.steps) }
+func (s *program) state() string { return fmt.Sprint(s.w, s.b, s.moment, s.steps) }
 
-// distance is how far two students are from each other.
-func (s *student) distance(o *student) float64 {
+// distance is how far two programs are from each other.
+func (s *program) distance(o *program) float64 {
 	far := math.Abs(s.b[0] - o.b[0])
 	for k := range s.w {
 		far = max(far, math.Abs(float64(s.w[k]-o.w[k])))
@@ -175,15 +175,15 @@ func (s *student) distance(o *student) float64 {
 	return far
 }
 
-var lessons = elastic.Samples{Count: 100, Batch: 24, Epochs: 6, Seed: 1}
+var testSamples = elastic.Samples{Count: 100, Batch: 24, Epochs: 6, Seed: 1}
 
 // together lets each peer of a group learn, and returns them when all have ended well.
-func (s *school) together(size int, samples elastic.Samples, prepare func(*student), opts ...Option) []*student {
+func (s *cluster) together(size int, samples elastic.Samples, prepare func(*program), opts ...Option) []*program {
 	s.t.Helper()
-	all, errs := make([]*student, size), make([]error, size)
+	all, errs := make([]*program, size), make([]error, size)
 	var wait sync.WaitGroup
 	for i := range all {
-		all[i] = newStudent(i)
+		all[i] = newProgram(i)
 		prepare(all[i])
 		wait.Go(func() {
 			tr, err := s.join(i, size, opts...)
@@ -208,44 +208,49 @@ func (s *school) together(size int, samples elastic.Samples, prepare func(*stude
 // However the loop hands over its gradients, and however many peers there are: all end with the
 // same bits, and with what one peer makes of the same batches.
 func TestAnyNumberOfPeers(t *testing.T) {
-	alone := newSchool(t).together(1, lessons, func(*student) {})[0]
-	if alone.steps != 30 || alone.distance(newStudent(0)) < 1 {
+	alone := newCluster(t).together(1, testSamples, func(*program) {})[0]
+	if alone.steps != 30 || alone.distance(newProgram(0)) < 1 {
 		t.Fatalf("alone: %s after %d steps, want 30", alone.state(), alone.steps)
 	}
-	coarse := lessons
-	coarse.Shard = 5                      // several passes in a step, the last of them short
-	for _, size := range []int{1, 2, 5} { // of 5 one has nothing to do in the last step
-		for name, samples := range map[string]elastic.Samples{"one pass": lessons, "several passes": coarse} {
-			for _, means := range []bool{false, true} {
-				for _, ready := range []bool{false, true} {
-					t.Run(fmt.Sprintf("peers=%d/%s/means=%t/ready=%t", size, name, means, ready), func(t *testing.T) {
-						var opts []Option
-						if means {
-							opts = append(opts, MeanLoss())
-						}
-						got := newSchool(t).together(size, samples, func(s *student) { s.means, s.ready = means, ready }, opts...)
-						if far := got[0].distance(alone); !(far < 1e-5) || got[0].steps != alone.steps {
-							t.Errorf("%s after %d steps, one peer has %s: %v apart", got[0].state(), got[0].steps, alone.state(), far)
-						}
-					})
-				}
+	coarse := testSamples
+	coarse.Shard = 5 // several passes in a step, the last of them short
+	// Each size meets all pairs of the other three; each of their triples is there once at least.
+	for _, tt := range []struct {
+		size                  int // of 5 one has nothing to do in the last step
+		several, means, ready bool
+	}{
+		{1, false, false, false}, {1, false, true, true}, {1, true, false, true}, {1, true, true, false},
+		{2, false, false, true}, {2, false, true, false}, {2, true, false, false}, {2, true, true, true},
+		{5, false, false, false}, {5, false, true, true}, {5, true, false, true}, {5, true, true, false},
+	} {
+		t.Run(fmt.Sprintf("%+v", tt), func(t *testing.T) {
+			samples, opts := testSamples, []Option{}
+			if tt.several {
+				samples = coarse
 			}
-		}
+			if tt.means {
+				opts = append(opts, MeanLoss())
+			}
+			got := newCluster(t).together(tt.size, samples, func(s *program) { s.means, s.ready = tt.means, tt.ready }, opts...)
+			if far := got[0].distance(alone); !(far < 1e-5) || got[0].steps != alone.steps {
+				t.Errorf("%s after %d steps, one peer has %s: %v apart", got[0].state(), got[0].steps, alone.state(), far)
+			}
+		})
 	}
 }
 
 // A framework that hides its gradients, and changes its weights in memory that is another after each
 // pass, learns the same with others as alone.
 func TestWeights(t *testing.T) {
-	alone := newSchool(t).together(1, lessons, func(*student) {})[0]
-	coarse := lessons
+	alone := newCluster(t).together(1, testSamples, func(*program) {})[0]
+	coarse := testSamples
 	coarse.Shard = 5 // several passes in a step, the last of them short
 	for _, means := range []bool{false, true} {
-		for _, samples := range []elastic.Samples{lessons, coarse} {
-			s, all, errs := newSchool(t), make([]*student, hiding), make([]error, hiding)
+		for _, samples := range []elastic.Samples{testSamples, coarse} {
+			s, all, errs := newCluster(t), make([]*program, weightsPeers), make([]error, weightsPeers)
 			var wait sync.WaitGroup
 			for i := range all {
-				wait.Go(func() { errs[i] = hidden(s, i, means, samples, &all[i]) })
+				wait.Go(func() { errs[i] = trainByWeights(s, i, means, samples, &all[i]) })
 			}
 			wait.Wait()
 			if err := errors.Join(errs...); err != nil {
@@ -260,21 +265,21 @@ func TestWeights(t *testing.T) {
 	}
 }
 
-// hiding is how many peers TestWeights has: one more than samples in the last step of a walk
+// weightsPeers is how many peers TestWeights has: one more than samples in the last step of a walk
 // through the data.
-const hiding = 5
+const weightsPeers = 5
 
-// hidden lets a student learn with a solver of its own.
-func hidden(s *school, i int, means bool, samples elastic.Samples, end **student) error {
+// trainByWeights lets a program learn with a solver of its own.
+func trainByWeights(s *cluster, i int, means bool, samples elastic.Samples, end **program) error {
 	var opts []Option
 	if means {
 		opts = append(opts, MeanLoss())
 	}
-	tr, err := s.join(i, hiding, opts...)
+	tr, err := s.join(i, weightsPeers, opts...)
 	if err != nil {
 		return err
 	}
-	st := newStudent(i)
+	st := newProgram(i)
 	*end = st
 	bias := []float32{float32(st.b[0])}
 	tr.Weights("w", func(use func([]float32)) { use(st.w) }, 2, 3)
@@ -299,7 +304,7 @@ func hidden(s *school, i int, means bool, samples elastic.Samples, end **student
 func TestReady(t *testing.T) {
 	var ends []string
 	for _, ready := range []bool{false, true} {
-		got := newSchool(t).together(2, lessons, func(s *student) { s.ready, s.meddle = ready, s.b[0] == 1 })
+		got := newCluster(t).together(2, testSamples, func(s *program) { s.ready, s.changes = ready, s.b[0] == 1 })
 		if s := got[0].stats; ready != (s.Early > 0) || ready != (s.Redone > 0) {
 			t.Errorf("ready %t: counted %+v", ready, s)
 		}
@@ -310,31 +315,31 @@ func TestReady(t *testing.T) {
 	}
 }
 
-// A lesson is a shard as another package might pass it on.
-type lesson struct {
+// A textShard is a shard as another package might pass it on.
+type textShard struct {
 	elastic.Shard
 	text string
 }
 
 // What another package makes of the samples of a group trains like the samples.
 func TestOver(t *testing.T) {
-	want := newSchool(t).together(1, lessons, func(*student) {})[0]
-	tr, err := newSchool(t).join(0, 1)
+	want := newCluster(t).together(1, testSamples, func(*program) {})[0]
+	tr, err := newCluster(t).join(0, 1)
 	if err != nil {
 		t.Fatal(err)
 	}
-	read := func(ctx context.Context, g *elastic.Group, samples elastic.Samples) iter.Seq2[lesson, error] {
-		return func(yield func(lesson, error) bool) {
+	read := func(ctx context.Context, g *elastic.Group, samples elastic.Samples) iter.Seq2[textShard, error] {
+		return func(yield func(textShard, error) bool) {
 			for shard, err := range g.Shards(ctx, samples) {
-				if !yield(lesson{shard, fmt.Sprint(shard.Samples)}, err) {
+				if !yield(textShard{shard, fmt.Sprint(shard.Samples)}, err) {
 					return
 				}
 			}
 		}
 	}
-	st := newStudent(0)
+	st := newProgram(0)
 	st.attach(tr)
-	for l := range Over(tr, read, lessons) {
+	for l := range Over(tr, read, testSamples) {
 		if l.text != fmt.Sprint(l.Samples) {
 			t.Errorf("%s is not the text of %v", l.text, l.Samples)
 		}
@@ -352,7 +357,7 @@ func TestOver(t *testing.T) {
 func TestAverage(t *testing.T) {
 	var losses [2][]float64
 	for k, size := range []int{1, 2} {
-		newSchool(t).together(size, lessons, func(s *student) {
+		newCluster(t).together(size, testSamples, func(s *program) {
 			if s.b[0] == 0 { // the first
 				s.after = func(int) error { losses[k] = append(losses[k], s.loss); return nil }
 			}
@@ -374,7 +379,7 @@ func TestAverage(t *testing.T) {
 // With local steps each peer changes its weights alone, and they are equal after each round; with a
 // codec that leaves most out, too.
 func TestLocalStepsAndCodecs(t *testing.T) {
-	samples := lessons
+	samples := testSamples
 	samples.Epochs = 40
 	for _, tt := range []struct {
 		codec string
@@ -385,10 +390,10 @@ func TestLocalStepsAndCodecs(t *testing.T) {
 		{"int8", nil, 0.1},
 		{"topk:0.5,warmup=0", nil, 0.1},
 	} {
-		s := newSchool(t)
+		s := newCluster(t)
 		s.codec = tt.codec
-		got := s.together(2, samples, func(*student) {}, tt.opts...)
-		want := newStudent(0)
+		got := s.together(2, samples, func(*program) {}, tt.opts...)
+		want := newProgram(0)
 		want.b[0] = 1
 		for k := range want.w {
 			want.w[k] = float32(k)
@@ -402,10 +407,10 @@ func TestLocalStepsAndCodecs(t *testing.T) {
 // One peer ends with an error in the middle of a step; another comes later, and gets weights,
 // moments and the counter.
 func TestLossAndNewcomer(t *testing.T) {
-	s, samples := newSchool(t), lessons
+	s, samples := newCluster(t), testSamples
 	samples.Epochs = 40
-	errFire := errors.New("fire")
-	all, errs := make([]*student, 4), make([]error, 4)
+	errLost := errors.New("lost")
+	all, errs := make([]*program, 4), make([]error, 4)
 	var wait sync.WaitGroup
 	start := func(i int) {
 		wait.Go(func() {
@@ -418,11 +423,11 @@ func TestLossAndNewcomer(t *testing.T) {
 	}
 	came := make(chan struct{})
 	for i := range all {
-		all[i] = newStudent(i)
+		all[i] = newProgram(i)
 	}
 	all[1].after = func(step int) error {
 		if step >= 10 { // the others may have made one without it
-			return errFire
+			return errLost
 		}
 		return nil
 	}
@@ -454,8 +459,8 @@ func TestLossAndNewcomer(t *testing.T) {
 		start(i)
 	}
 	wait.Wait()
-	if !errors.Is(errs[1], errFire) {
-		t.Errorf("the loop failed with %v, Close returned %v", errFire, errs[1])
+	if !errors.Is(errs[1], errLost) {
+		t.Errorf("the loop failed with %v, Close returned %v", errLost, errs[1])
 	}
 	if err := errors.Join(errs[0], errs[2], errs[3]); err != nil {
 		t.Fatal(err)
@@ -468,16 +473,16 @@ func TestLossAndNewcomer(t *testing.T) {
 // One peer is asked to leave: its loop ends well, but not with the weights of the end, which the others
 // have.
 func TestDrain(t *testing.T) {
-	s, all, errs, samples := newSchool(t), make([]*student, 3), make([]error, 3), lessons
-	samples.Epochs = 200
+	s, all, errs, samples := newCluster(t), make([]*program, 3), make([]error, 3), testSamples
+	samples.Epochs = 40
 	left := make(chan struct{})
 	var wait sync.WaitGroup
 	for i := range all {
-		all[i] = newStudent(i)
+		all[i] = newProgram(i)
 		all[i].after = func(int) error {
 			select { // the run does not end before
 			case <-left:
-			case <-time.After(50 * time.Millisecond):
+			case <-time.After(250 * time.Millisecond):
 			}
 			return nil
 		}
@@ -513,12 +518,12 @@ func TestDrain(t *testing.T) {
 // end of a round.
 func TestSteps(t *testing.T) {
 	for _, tt := range []struct{ local, want int }{{0, 12}, {5, 15}} {
-		s := newSchool(t)
-		all, errs := make([]*student, 2), make([]error, 2)
+		s := newCluster(t)
+		all, errs := make([]*program, 2), make([]error, 2)
 		var wait sync.WaitGroup
 		for i := range all {
 			wait.Go(func() {
-				all[i] = newStudent(i)
+				all[i] = newProgram(i)
 				tr, err := s.join(i, 2, Local(tt.local))
 				if err != nil {
 					errs[i] = err

@@ -35,12 +35,12 @@ func TestMistakes(t *testing.T) {
 		{func(t *Trainer) { t.Param("w", w, dw); t.Step() }, "Step without a pass"},
 		{func(t *Trainer) { t.Param("w", w, dw); t.Ready("w") }, "Ready outside of a pass"},
 	} {
-		tr, err := newSchool(t).join(0, 1)
+		tr, err := newCluster(t).join(0, 1)
 		if err != nil {
 			t.Fatal(err)
 		}
 		tt.attach(tr)
-		for range tr.Shards(lessons) {
+		for range tr.Shards(testSamples) {
 			t.Errorf("%s: a pass", tt.want)
 			break
 		}
@@ -64,13 +64,13 @@ func TestMistakesInTheLoop(t *testing.T) {
 		{func(t *Trainer) { t.Param("late", make([]float32, 1), make([]float32, 1)); t.Step() }, `Param("late") after the first pass`},
 		{func(t *Trainer) { t.Keep("late", new(int)); t.Step() }, `Keep("late") after the first pass`},
 	} {
-		tr, err := newSchool(t).join(0, 1)
+		tr, err := newCluster(t).join(0, 1)
 		if err != nil {
 			t.Fatal(err)
 		}
-		newStudent(0).attach(tr)
+		newProgram(0).attach(tr)
 		passes := 0
-		for range tr.Shards(lessons) {
+		for range tr.Shards(testSamples) {
 			passes++
 			tt.pass(tr)
 		}
@@ -88,7 +88,7 @@ func TestAfterTheEnd(t *testing.T) {
 		want string
 	}{
 		{"Step where gradients only add up", func(t *Trainer) {
-			samples := lessons
+			samples := testSamples
 			samples.Shard = 5
 			for range t.Shards(samples) {
 				t.Step()
@@ -96,7 +96,7 @@ func TestAfterTheEnd(t *testing.T) {
 			}
 		}, "Step without a pass"},
 		{"no Step where gradients only add up", func(t *Trainer) {
-			samples := lessons
+			samples := testSamples
 			samples.Shard = 5
 			for shard := range t.Shards(samples) {
 				if shard.Last {
@@ -105,7 +105,7 @@ func TestAfterTheEnd(t *testing.T) {
 			}
 		}, "a pass without Step"},
 		{"Step after Shards", func(t *Trainer) {
-			for range t.Shards(lessons) {
+			for range t.Shards(testSamples) {
 				t.Step()
 			}
 			t.Step()
@@ -121,13 +121,13 @@ func TestAfterTheEnd(t *testing.T) {
 			}
 		}, "a pass without Step"},
 		{"Close in the loop", func(t *Trainer) {
-			for range t.Shards(lessons) {
+			for range t.Shards(testSamples) {
 				t.Step()
 				t.Close()
 			}
 		}, ""},
 		{"Step after Close", func(t *Trainer) {
-			for range t.Shards(lessons) {
+			for range t.Shards(testSamples) {
 				t.Step()
 				break
 			}
@@ -136,17 +136,17 @@ func TestAfterTheEnd(t *testing.T) {
 		}, "Step without a pass"},
 		{"Shards after Close", func(t *Trainer) {
 			t.Close()
-			for range t.Shards(lessons) {
+			for range t.Shards(testSamples) {
 				t.Step()
 			}
 		}, "after Close"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			tr, err := newSchool(t).join(0, 1)
+			tr, err := newCluster(t).join(0, 1)
 			if err != nil {
 				t.Fatal(err)
 			}
-			newStudent(0).attach(tr)
+			newProgram(0).attach(tr)
 			tt.loop(tr)
 			if err := tr.Close(); tt.want == "" && err != nil || tt.want != "" && (err == nil || !strings.Contains(err.Error(), tt.want)) {
 				t.Errorf("error %v, want it to say %q", err, tt.want)
@@ -159,23 +159,23 @@ func TestAfterTheEnd(t *testing.T) {
 func TestOtherSlices(t *testing.T) {
 	for _, tt := range []struct {
 		name string
-		pass func(s *student, tr *Trainer)
+		pass func(s *program, tr *Trainer)
 		want string // of the log; empty: nothing
 	}{
-		{"none", func(*student, *Trainer) {}, ""},
-		{"another gradient", func(s *student, _ *Trainer) { s.db = make([]float64, 1) }, `the gradient of "b" is still zero`},
-		{"other weights", func(s *student, _ *Trainer) { s.w = slices.Clone(s.w) }, `"w" has not changed`},
+		{"none", func(*program, *Trainer) {}, ""},
+		{"another gradient", func(s *program, _ *Trainer) { s.db = make([]float64, 1) }, `the gradient of "b" is still zero`},
+		{"other weights", func(s *program, _ *Trainer) { s.w = slices.Clone(s.w) }, `"w" has not changed`},
 	} {
-		s := newSchool(t)
+		s := newCluster(t)
 		core, logs := observer.New(zap.WarnLevel)
 		s.logger = zap.New(core)
 		tr, err := s.join(0, 1)
 		if err != nil {
 			t.Fatal(err)
 		}
-		st := newStudent(0)
+		st := newProgram(0)
 		st.attach(tr)
-		for shard := range tr.Shards(lessons) {
+		for shard := range tr.Shards(testSamples) {
 			tt.pass(st, tr)
 			st.pass(tr, shard.Samples)
 			if tr.Step() {
@@ -195,12 +195,12 @@ func TestOtherSlices(t *testing.T) {
 // number of peers.
 func TestMeansUnsaid(t *testing.T) {
 	for _, means := range []bool{false, true} {
-		s := newSchool(t)
+		s := newCluster(t)
 		core, logs := observer.New(zap.WarnLevel)
 		s.logger = zap.New(core)
-		samples := lessons
+		samples := testSamples
 		samples.Epochs = 20
-		s.together(2, samples, func(s *student) { s.means = means })
+		s.together(2, samples, func(s *program) { s.means = means })
 		told := logs.FilterMessageSnippet("loop.MeanLoss()").Len()
 		if want := map[bool]int{true: 2}[means]; told != want {
 			t.Errorf("means %t: %d peers warn, want %d", means, told, want)
@@ -210,7 +210,7 @@ func TestMeansUnsaid(t *testing.T) {
 
 // Peers whose programs differ are told in what.
 func TestProgramsThatDiffer(t *testing.T) {
-	s := newSchool(t)
+	s := newCluster(t)
 	errs := make([]error, 2)
 	var wait sync.WaitGroup
 	for i := range errs {
@@ -220,11 +220,11 @@ func TestProgramsThatDiffer(t *testing.T) {
 				errs[i] = err
 				return
 			}
-			st := newStudent(i)
+			st := newProgram(i)
 			if i == 1 {
 				tr.Keep("more", &st.steps)
 			}
-			errs[i] = st.learn(tr, lessons)
+			errs[i] = st.learn(tr, testSamples)
 		})
 	}
 	wait.Wait()

@@ -12,7 +12,7 @@ import (
 
 // A pair is two nets that step in turns: the second learns what the first is wrong by, after its step.
 type pair struct {
-	first, second *student
+	first, second *program
 }
 
 func (p *pair) learn(t *Trainer, samples elastic.Samples, every uint64, before func(elastic.Shard) error) error {
@@ -42,20 +42,20 @@ func (p *pair) learn(t *Trainer, samples elastic.Samples, every uint64, before f
 // Two nets come to the same with one peer and with two; so they do if one of three peers fails
 // on the way.
 func TestNetsInTurns(t *testing.T) {
-	errFire := errors.New("fire")
+	errLost := errors.New("lost")
 	for _, every := range []uint64{1, 2} {
 		var alone *pair
 		for _, size := range []int{1, 2, 3} {
-			s, all, errs := newSchool(t), make([]*pair, size), make([]error, size)
+			s, all, errs := newCluster(t), make([]*pair, size), make([]error, size)
 			var wait sync.WaitGroup
 			for i := range all {
-				all[i] = &pair{newStudent(i), newStudent(i)}
+				all[i] = &pair{newProgram(i), newProgram(i)}
 				wait.Go(func() {
 					tr, err := s.join(i, size)
 					if err == nil {
-						err = all[i].learn(tr, lessons, every, func(shard elastic.Shard) error {
+						err = all[i].learn(tr, testSamples, every, func(shard elastic.Shard) error {
 							if i == 2 && shard.Step == 7 {
-								return errFire
+								return errLost
 							}
 							return nil
 						})
@@ -65,7 +65,7 @@ func TestNetsInTurns(t *testing.T) {
 			}
 			wait.Wait()
 			if size == 3 {
-				if !errors.Is(errs[2], errFire) {
+				if !errors.Is(errs[2], errLost) {
 					t.Errorf("the third peer ends with %v", errs[2])
 				}
 				all, errs = all[:2], errs[:2]
@@ -96,14 +96,14 @@ func TestMistakesWithNets(t *testing.T) {
 		"Net after the first pass": func(t, _ *Trainer) { t.Net() },
 		"Step without a pass":      func(t, _ *Trainer) { t.Step(); t.Step() },
 	} {
-		tr, err := newSchool(t).join(0, 1)
+		tr, err := newCluster(t).join(0, 1)
 		if err != nil {
 			t.Fatal(err)
 		}
 		other := tr.Net()
-		newStudent(0).attach(tr)
-		newStudent(0).attach(other)
-		for range tr.Shards(lessons) {
+		newProgram(0).attach(tr)
+		newProgram(0).attach(other)
+		for range tr.Shards(testSamples) {
 			pass(tr, other)
 		}
 		if err := tr.Close(); err == nil || !strings.Contains(err.Error(), want) {
