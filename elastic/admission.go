@@ -40,8 +40,8 @@ const (
 	commonMost = 1 << 20         // bytes
 )
 
-// tellCommon answers GET /common, as soon as this peer has trained with others, or alone.
-func tellCommon(g *Group, w http.ResponseWriter, _ *http.Request) {
+// serveCommon answers GET /common, as soon as this peer has trained with others, or alone.
+func serveCommon(g *Group, w http.ResponseWriter, _ *http.Request) {
 	held := g.common.Load()
 	if held == nil {
 		w.WriteHeader(http.StatusNoContent)
@@ -53,9 +53,9 @@ func tellCommon(g *Group, w http.ResponseWriter, _ *http.Request) {
 	_ = json.NewEncoder(w).Encode(c) // whoever asked has gone
 }
 
-// apply lets a peer ask to be let in. One that does not fit the group fails with what differs.
-func apply(ctx context.Context, m *member) error {
-	if m.applied {
+// askToJoin lets a peer ask to be let in. One that does not fit the group fails with what differs.
+func askToJoin(ctx context.Context, m *member) error {
+	if m.askedToJoin {
 		return nil
 	}
 	if m.current() == nil && m.node().Outside(ctx) {
@@ -65,7 +65,7 @@ func apply(ctx context.Context, m *member) error {
 			}
 		}
 	}
-	m.applied = true
+	m.askedToJoin = true
 	m.node().Enter()
 	return nil
 }
@@ -114,7 +114,7 @@ func (c *common) differs(m *member) error {
 		return err
 	}
 	mine := status{ID: m.id(), mustMatch: matchOf(m)}
-	err := alike([]status{{ID: c.ID, Steps: c.Steps, mustMatch: c.mustMatch}, mine}, m.replica.compare)
+	err := checkAlike([]status{{ID: c.ID, Steps: c.Steps, mustMatch: c.mustMatch}, mine}, m.replica.compare)
 	if err != nil && mine.Samples != c.Samples {
 		return cmp.Or(c.otherOption(m, "local", "batch-policy"), err)
 	}
@@ -137,15 +137,15 @@ func (c *common) otherOption(m *member, flags ...string) error {
 
 // matchOf returns what a peer must have in common with the others.
 func matchOf(m *member) mustMatch {
-	c := mustMatch{Digest: m.replica.model.digest, Data: m.replica.data.digest, Shares: m.sampler.Parts.Told}
+	c := mustMatch{Digest: m.replica.model.digest, Data: m.replica.data.digest, Shares: m.sampler.Parts.Spec}
 	if m.sampler.State != nil {
 		c.Samples = Samples(m.sampler.State.Samples)
 	}
 	return c
 }
 
-// sayAlike returns the options that all peers of a run must have, but for defaults.
-func (c *Config) sayAlike() (all []string) {
+// alikeEnv returns the options that all peers of a run must have, but for defaults.
+func (c *Config) alikeEnv() (all []string) {
 	for _, row := range Alike(c) {
 		if v := row.String(); v != "" && v != row.Default {
 			all = append(all, row.Env+"="+v)
@@ -154,50 +154,50 @@ func (c *Config) sayAlike() (all []string) {
 	return all
 }
 
-// fit checks that all peers train the same model on the same samples. Each is held against the
+// checkFit checks that all peers train the same model on the same samples. Each is held against the
 // group, and against nobody else who has just come: who differs from that fails, and the others
 // go on without it.
-func fit(all []status, rank int, compare func([]status) error) error {
-	err := alike(all, compare)
+func checkFit(all []status, rank int, compare func([]status) error) error {
+	err := checkAlike(all, compare)
 	if err == nil {
 		return nil
 	}
-	model, split := standard(all, compare)
+	model, split := reference(all, compare)
 	if split != nil {
 		return incompatible{split}
 	}
-	if err := alike([]status{model, all[rank]}, compare); err != nil {
+	if err := checkAlike([]status{model, all[rank]}, compare); err != nil {
 		return incompatible{err}
 	}
 	for _, s := range all {
-		if err := alike([]status{model, s}, compare); err != nil {
+		if err := checkAlike([]status{model, s}, compare); err != nil {
 			return fmt.Errorf("%w: %w", ring.ErrBroken, err)
 		}
 	}
 	return incompatible{err}
 }
 
-// standard returns a peer that is as all are to be: one of those who have trained together, who
+// reference returns a peer that is as all are to be: one of those who have trained together, who
 // fail if they differ. Before the first step it is one of the most that are alike, or else the
 // founder.
-func standard(all []status, compare func([]status) error) (model status, split error) {
+func reference(all []status, compare func([]status) error) (model status, split error) {
 	var old []status
 	for _, s := range all {
-		if s.Shared {
+		if s.WasShared {
 			old = append(old, s)
 		}
 	}
 	if len(old) > 0 {
-		return old[0], alike(old, compare)
+		return old[0], checkAlike(old, compare)
 	}
 	var kinds []status // the first of each
 	var count []int
 	for _, s := range all {
-		if !s.Veteran {
+		if !s.HasState {
 			continue
 		}
 		i := 0
-		for i < len(kinds) && alike([]status{kinds[i], s}, compare) != nil {
+		for i < len(kinds) && checkAlike([]status{kinds[i], s}, compare) != nil {
 			i++
 		}
 		if i == len(kinds) {
@@ -217,15 +217,15 @@ type incompatible struct{ error }
 
 func (m incompatible) Unwrap() error { return m.error }
 
-func alike(all []status, compare func([]status) error) error {
+func checkAlike(all []status, compare func([]status) error) error {
 	if err := compare(all); err != nil {
 		return err
 	}
-	return agreed(all)
+	return checkSamples(all)
 }
 
-// agreed checks that all peers walk through the same data in the same way.
-func agreed(all []status) error {
+// checkSamples checks that all peers walk through the same data in the same way.
+func checkSamples(all []status) error {
 	for _, s := range all {
 		if a := all[0]; s.Samples != a.Samples {
 			theirs, ours := a.Samples.unlike(s.Samples), s.Samples.unlike(a.Samples)

@@ -57,40 +57,40 @@ type Share struct {
 // yet, and write that when the generation has ended: when it has died, or not.
 // What it has written before it died is with the launcher, whose pipe outlives it.
 type auditing struct {
-	idle
-	m      *member
-	gen    *generation
-	writer int // its rank
-	kept   []Record
-	only   bool // no other peer has a Config.Audit
+	noHooks
+	m           *member
+	gen         *generation
+	writer      int // its rank
+	unconfirmed []Record
+	only        bool // no other peer has a Config.Audit
 }
 
 func (a *auditing) attach(m *member) feature {
 	if a.m = m; m.cfg.Audit == "" {
-		return idle{}
+		return noHooks{}
 	}
 	return a
 }
 
-func (a *auditing) tell(_ *generation, s *status) { s.Audits = true }
+func (a *auditing) fillStatus(_ *generation, s *status) { s.Audits = true }
 
-func (a *auditing) meet(_ context.Context, gen *generation, all []status, _ bool) error {
+func (a *auditing) afterShare(_ context.Context, gen *generation, all []status, _ bool) error {
 	a.only = true
 	for r, s := range all {
 		a.only = a.only && (r == gen.rank || !s.Audits)
 	}
-	a.again(gen)
+	a.afterCatchUp(gen)
 	return nil
 }
 
-// again records that all peers are equal after a step. If they are those of before, the one that writes
+// afterCatchUp records that all peers are equal after a step. If they are those of before, the one that writes
 // has written of the steps that it was in, but maybe not yet of the last one, and may die before it does.
-func (a *auditing) again(gen *generation) {
+func (a *auditing) afterCatchUp(gen *generation) {
 	if a.gen == gen {
 		last := a.m.sampler.Steps
-		a.kept = slices.DeleteFunc(a.kept, func(r Record) bool { return r.Step < last && len(r.Took[a.writer].Positions) > 0 })
+		a.unconfirmed = slices.DeleteFunc(a.unconfirmed, func(r Record) bool { return r.Step < last && len(r.Took[a.writer].Positions) > 0 })
 	}
-	a.closed()
+	a.close()
 	a.gen, a.writer = gen, gen.view.Rank(session.Auditor(gen.view, a.m.cfg.Audit))
 	if a.writer != gen.rank {
 		return
@@ -102,8 +102,8 @@ func (a *auditing) again(gen *generation) {
 	a.record(r.in(gen))
 }
 
-// committed records a step.
-func (a *auditing) committed(gen *generation, e *event.Event, _ int) error {
+// afterApply records a step.
+func (a *auditing) afterApply(gen *generation, e *event.Event, _ int) error {
 	r := Record{Kind: "step", Step: e.Steps, Walk: e.Walk, Shares: e.Shares}
 	for rank, p := range gen.view.Peers {
 		s := Share{Peer: p.ID}
@@ -115,15 +115,15 @@ func (a *auditing) committed(gen *generation, e *event.Event, _ int) error {
 	if a.writer == gen.rank {
 		a.record(r.in(gen))
 	} else {
-		a.kept = append(a.kept, r.in(gen))
+		a.unconfirmed = append(a.unconfirmed, r.in(gen))
 	}
 	return nil
 }
 
-// compared takes up that all peers have sent reports after a step: the one that writes did so of all
+// afterCompare takes up that all peers have sent reports after a step: the one that writes did so of all
 // steps before its own.
-func (a *auditing) compared(gen *generation, mine report, all reports) {
-	a.kept = slices.DeleteFunc(a.kept, func(r Record) bool { return r.Step <= mine.Steps })
+func (a *auditing) afterCompare(gen *generation, mine report, all reports) {
+	a.unconfirmed = slices.DeleteFunc(a.unconfirmed, func(r Record) bool { return r.Step <= mine.Steps })
 	if a.writer != gen.rank || mine.StateStep == 0 {
 		return
 	}
@@ -139,19 +139,19 @@ func (a *auditing) compared(gen *generation, mine report, all reports) {
 
 const nobodyAudits = "the audit ends here: those who go on were started without -audit"
 
-// left: the others go on.
-func (a *auditing) left(*generation) {
+// afterLeave: the others go on.
+func (a *auditing) afterLeave(*generation) {
 	if a.only {
 		a.m.cfg.Logger.Warn(nobodyAudits)
 	}
 }
 
-// closed writes what the one that writes may not have written.
-func (a *auditing) closed() {
-	for _, r := range a.kept {
+// close writes what the one that writes may not have written.
+func (a *auditing) close() {
+	for _, r := range a.unconfirmed {
 		a.record(r)
 	}
-	a.kept = a.kept[:0]
+	a.unconfirmed = a.unconfirmed[:0]
 }
 
 func (a *auditing) record(r Record) {
@@ -234,7 +234,7 @@ func (r Record) followsShares(shard int) bool {
 	all, had := 0, make([]int, len(r.Took))
 	for i, took := range r.Took {
 		for _, span := range took.Positions {
-			if span[0] < 0 || span[1] < span[0] || span[1]-span[0] >= maxHand-had[i] {
+			if span[0] < 0 || span[1] < span[0] || span[1]-span[0] >= maxPositions-had[i] {
 				return false
 			}
 			had[i] += span[1] - span[0] + 1
@@ -389,7 +389,7 @@ func (a *audit) walks(order []uint64) {
 	}
 	walk := a.steps[order[0]].Walk
 	whole := order[0] == 1 // the first walk is recorded from its beginning
-	var took []viewRecord
+	var took []stepRange
 	for _, n := range order {
 		r := a.steps[n]
 		if r.Walk != walk {
@@ -416,33 +416,33 @@ func (a *audit) walks(order []uint64) {
 	}
 }
 
-// A viewRecord is a range of positions, both ends included, that a step consumed.
-type viewRecord struct {
+// A stepRange is a range of positions, both ends included, that a step consumed.
+type stepRange struct {
 	from, to int
 	step     uint64
 }
 
 // within returns the part of a span that the data set has.
-func (a *audit) within(step uint64, span [2]int) (viewRecord, bool) {
+func (a *audit) within(step uint64, span [2]int) (stepRange, bool) {
 	from, to, count := span[0], span[1], a.samples.Count
 	switch {
 	case from > to:
-		return viewRecord{}, false
+		return stepRange{}, false
 	case from < 0:
 		a.problem("step %d consumed position %d of %d", step, from, count)
 	case to >= count:
 		a.problem("step %d consumed position %d of %d", step, max(from, count), count)
 	}
 	from, to = max(from, 0), min(to, count-1)
-	return viewRecord{from, to, step}, from <= to
+	return stepRange{from, to, step}, from <= to
 }
 
 // covered looks for positions of a walk that were consumed twice, and returns how
 // many were not consumed, and the first of those. Its time follows the ranges, not
 // what is in them.
-func (a *audit) covered(walk int, took []viewRecord) (missing, first int) {
-	slices.SortFunc(took, func(x, y viewRecord) int { return cmp.Or(cmp.Compare(x.from, y.from), cmp.Compare(x.step, y.step)) })
-	last := viewRecord{to: -1} // of those so far, the one that reaches furthest
+func (a *audit) covered(walk int, took []stepRange) (missing, first int) {
+	slices.SortFunc(took, func(x, y stepRange) int { return cmp.Or(cmp.Compare(x.from, y.from), cmp.Compare(x.step, y.step)) })
+	last := stepRange{to: -1} // of those so far, the one that reaches furthest
 	miss := func(from, to int) {
 		if missing == 0 {
 			first = from

@@ -115,18 +115,18 @@ func TestAuditOfTheLastStepOfItsWriter(t *testing.T) {
 	m.switchOn()
 	peers := []membership.Peer{{ID: "a", Meta: []byte(`{"audit":"one"}`)}, {ID: "b", Meta: []byte(`{"audit":"one"}`)}, {ID: "c"}}
 	gen := &generation{view: membership.View{Epoch: 1, Peers: peers}, rank: 1}
-	m.audit.again(gen)
+	m.audit.afterCatchUp(gen)
 	for m.sampler.Steps = 1; ; m.sampler.Steps++ {
 		e := event.Event{Steps: m.sampler.Steps, Commit: event.Commit{Hands: [][]int{{0}, {1}, nil}}}
-		if err := m.audit.committed(gen, &e, 1); err != nil {
+		if err := m.audit.afterApply(gen, &e, 1); err != nil {
 			t.Fatal(err)
 		}
 		if m.sampler.Steps == 2 {
 			break
 		}
 	}
-	m.audit.again(gen)
-	m.audit.again(&generation{view: membership.View{Epoch: 2, Peers: peers[1:]}})
+	m.audit.afterCatchUp(gen)
+	m.audit.afterCatchUp(&generation{view: membership.View{Epoch: 2, Peers: peers[1:]}})
 	if got := told.String(); strings.Contains(got, `"step":1,"took"`) || !strings.Contains(got, `"step":2,"took"`) {
 		t.Errorf("written are not step 2 alone, and a view:\n%s", got)
 	}

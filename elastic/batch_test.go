@@ -52,7 +52,7 @@ func TestScaledBatch(t *testing.T) {
 	}
 	c.wait()
 	c.check(c.peers[1])
-	for step, want := range map[uint64]string{0: "4×96", dies - 1: "4×96", dies: "4×72", dies + 1: "3×72", comes - 1: "3×72", comes + maxGap + 1: "4×96"} {
+	for step, want := range map[uint64]string{0: "4×96", dies - 1: "4×96", dies: "4×72", dies + 1: "3×72", comes - 1: "3×72", comes + maxInterval + 1: "4×96"} {
 		if scales[step] != want {
 			t.Errorf("step %d had scale×samples %s, want %s", step, scales[step], want)
 		}

@@ -37,14 +37,14 @@ type Check struct {
 // Commit; without it only the State is compared.
 func (g *Group) SetCheck(c Check) { g.checksums.check = c }
 
-// maxTrail bounds the steps that are remembered: those between two reports, and those
+// maxHistory bounds the steps that are remembered: those between two reports, and those
 // before these were compared.
-const maxTrail = 2*maxGap + 2
+const maxHistory = 2*maxInterval + 2
 
 // checksums compare what the peers hold after each step: hashes of it ride in the reports that
 // follow a step anyway. They are kept until these have been compared.
 type checksums struct {
-	idle
+	noHooks
 	m     *member
 	check Check
 	every uint64 // steps from one look at the state to the next; 0: never
@@ -52,12 +52,12 @@ type checksums struct {
 	chain     uint64 // over what was reduced since the last report
 	stateStep uint64 // the last step since then after which the state was looked at
 	state     uint64
-	trail     []stepHashes
+	history   []stepHashes
 
-	standing
-	soon    bool // somebody has just come
-	eldest  bool // see Eldest
-	resumed bool // see Resumed
+	seniority
+	newcomer bool // somebody has just come
+	eldest   bool // see Eldest
+	resumed  bool // see Resumed
 }
 
 func (c *checksums) attach(m *member) feature {
@@ -65,23 +65,25 @@ func (c *checksums) attach(m *member) feature {
 	return c
 }
 
-// tell says what is known of the steps that were not compared yet.
-func (c *checksums) tell(_ *generation, s *status) { s.Trail, s.standing = c.trail, c.standing }
+// fillStatus says what is known of the steps that were not compared yet.
+func (c *checksums) fillStatus(_ *generation, s *status) {
+	s.Hashes, s.seniority = c.history, c.seniority
+}
 
-// compare finds peers that have done the same steps together, and hold something else.
-func (c *checksums) compare(gen *generation, all []status, p plan) error {
+// readStatuses finds peers that have done the same steps together, and hold something else.
+func (c *checksums) readStatuses(gen *generation, all []status, p plan) error {
 	m, mine := c.m, all[gen.rank]
 	c.eldest = gen.rank == eldest(all, p)
-	c.soon = slices.ContainsFunc(all, func(s status) bool { return !s.Shared })
+	c.newcomer = slices.ContainsFunc(all, func(s status) bool { return !s.WasShared })
 	if text := otherRate(mine, all[p.Source]); text != "" {
 		m.cfg.Logger.Warn(text)
 	}
-	e := diverged(all, p.Source, c.trail)
+	e := diverged(all, p.Source, c.history)
 	if e == nil {
 		return nil
 	}
 	e.heals = e.heals && m.cfg.OnDivergence != "stop"
-	if e.tells(all) {
+	if e.worthReporting(all) {
 		m.emit(event.Event{Kind: event.Diverged, Steps: m.sampler.Steps, Peers: e.Peers, Error: e.Error()})
 		m.monitor.Warn(e.Error())
 	}
@@ -91,30 +93,30 @@ func (c *checksums) compare(gen *generation, all []status, p plan) error {
 	return nil
 }
 
-// meet takes note that this peer has become equal to the others.
-func (c *checksums) meet(_ context.Context, gen *generation, all []status, needed bool) error {
+// afterShare takes note that this peer has become equal to the others.
+func (c *checksums) afterShare(_ context.Context, gen *generation, all []status, needed bool) error {
 	mine, steps := all[gen.rank], c.m.sampler.Steps
 	c.reset()
 	switch {
-	case !mine.Shared, needed && mine.Steps < steps: // it has missed some, too
-		c.standing = standing{Joined: steps}
-		c.resumed = mine.Veteran && mine.Steps > 0
+	case !mine.WasShared, needed && mine.Steps < steps: // it has missed some, too
+		c.seniority = seniority{Joined: steps}
+		c.resumed = mine.HasState && mine.Steps > 0
 	case needed && mine.Steps == steps:
 		c.Healed++
-		c.Proven = false
+		c.Verified = false
 	}
 	return nil
 }
 
-func (c *checksums) again(*generation) { c.reset() }
+func (c *checksums) afterCatchUp(*generation) { c.reset() }
 
 // reset forgets everything: the peers have just become equal.
 func (c *checksums) reset() {
-	c.chain, c.stateStep, c.state, c.trail = 0, 0, 0, c.trail[:0]
+	c.chain, c.stateStep, c.state, c.history = 0, 0, 0, c.history[:0]
 }
 
-// reduced looks at what was reduced.
-func (c *checksums) reduced(time.Time) {
+// afterReduce looks at what was reduced.
+func (c *checksums) afterReduce(time.Time) {
 	check := c.check.Reduced
 	if check == nil && c.m.meanHash != nil {
 		check = func() []Sum { return []Sum{{Part: "gradient", Hash: c.m.meanHash()}} }
@@ -123,29 +125,29 @@ func (c *checksums) reduced(time.Time) {
 		return
 	}
 	f := c.at(c.m.sampler.Steps + 1)
-	f.Reduced, f.reducedParts = split(check())
+	f.Reduced, f.reducedParts = hashesAndNames(check())
 	c.chain = fold(c.chain, f.Reduced)
 }
 
-// committed looks at the state after a step, if it is time to: also after the first one with a newcomer,
+// afterApply looks at the state after a step, if it is time to: also after the first one with a newcomer,
 // whose program may do something else.
-func (c *checksums) committed(*generation, *event.Event, int) error {
-	if c.every == 0 || c.m.sampler.Steps%c.every != 0 && !c.soon {
+func (c *checksums) afterApply(*generation, *event.Event, int) error {
+	if c.every == 0 || c.m.sampler.Steps%c.every != 0 && !c.newcomer {
 		return nil
 	}
-	c.soon = false
-	return c.look()
+	c.newcomer = false
+	return c.hashState()
 }
 
-// look looks at the state as it is now.
-func (c *checksums) look() error {
+// hashState looks at the state as it is now.
+func (c *checksums) hashState() error {
 	steps := c.m.sampler.Steps
 	if c.every == 0 || c.stateStep == steps {
 		return nil
 	}
 	f := c.at(steps)
 	if c.check.State != nil {
-		f.State, f.stateParts = split(c.check.State())
+		f.State, f.stateParts = hashesAndNames(c.check.State())
 	} else {
 		sum := xxhash.New()
 		if err := c.m.replica.save(sum); err != nil {
@@ -158,40 +160,40 @@ func (c *checksums) look() error {
 }
 
 func (c *checksums) at(step uint64) *stepHashes {
-	if n := len(c.trail); n == 0 || c.trail[n-1].Step != step {
-		if n == maxTrail {
-			c.trail = append(c.trail[:0], c.trail[1:]...)
+	if n := len(c.history); n == 0 || c.history[n-1].Step != step {
+		if n == maxHistory {
+			c.history = append(c.history[:0], c.history[1:]...)
 		}
-		c.trail = append(c.trail, stepHashes{Step: step})
+		c.history = append(c.history, stepHashes{Step: step})
 	}
-	return &c.trail[len(c.trail)-1]
+	return &c.history[len(c.history)-1]
 }
 
-// say tells in a report what was seen since the last one.
-func (c *checksums) say(_ *generation, r *report, words []uint64) []uint64 {
+// fillReport tells in a report what was seen since the last one.
+func (c *checksums) fillReport(_ *generation, r *report, words []uint64) []uint64 {
 	r.Reduced, r.StateStep, r.State = c.chain, c.stateStep, c.state
 	c.chain, c.stateStep, c.state = 0, 0, 0
 	return words
 }
 
-func (c *checksums) conclude(r *report) error {
-	if err := c.look(); err != nil {
+func (c *checksums) fillLastReport(r *report) error {
+	if err := c.hashState(); err != nil {
 		return err
 	}
-	c.say(nil, r, nil)
+	c.fillReport(nil, r, nil)
 	return nil
 }
 
-// compared forgets the steps up to one after which all peers held the same.
-func (c *checksums) compared(_ *generation, mine report, all reports) {
+// afterCompare forgets the steps up to one after which all peers held the same.
+func (c *checksums) afterCompare(_ *generation, mine report, all reports) {
 	if all != nil {
 		return
 	}
-	c.Proven = c.Proven || slices.ContainsFunc(c.trail, func(f stepHashes) bool { return f.Step <= mine.Steps && len(f.State) > 0 })
-	c.trail = slices.DeleteFunc(c.trail, func(f stepHashes) bool { return f.Step <= mine.Steps })
+	c.Verified = c.Verified || slices.ContainsFunc(c.history, func(f stepHashes) bool { return f.Step <= mine.Steps && len(f.State) > 0 })
+	c.history = slices.DeleteFunc(c.history, func(f stepHashes) bool { return f.Step <= mine.Steps })
 }
 
-func split(sums []Sum) (hashes []uint64, parts []string) {
+func hashesAndNames(sums []Sum) (hashes []uint64, parts []string) {
 	hashes, parts = make([]uint64, len(sums)), make([]string, len(sums))
 	for i, s := range sums {
 		hashes[i], parts[i] = s.Hash, s.Part
@@ -244,7 +246,7 @@ func (e *DivergedError) Unwrap() error { return ErrDiverged }
 func eldest(all []status, p plan) int {
 	first := p.Source
 	for r, s := range all {
-		if s.Veteran && !p.Needs[r] && s.before(&all[first].standing) {
+		if s.HasState && !p.Needs[r] && s.outranks(&all[first].seniority) {
 			first = r
 		}
 	}
@@ -263,7 +265,7 @@ func Resumed(g *Group) bool { return g.checksums.resumed }
 func diverged(all []status, source int, mine []stepHashes) *DivergedError {
 	right := all[source]
 	equals := slices.DeleteFunc(slices.Clone(all), func(s status) bool {
-		return !s.Shared || s.Steps != right.Steps
+		return !s.WasShared || s.Steps != right.Steps
 	})
 	e, reduced := firstDifference(equals, mine)
 	odd := slices.DeleteFunc(slices.Clone(equals), func(s status) bool { return s.Sum == right.Sum })
@@ -275,7 +277,7 @@ func diverged(all []status, source int, mine []stepHashes) *DivergedError {
 	}
 	if len(odd) > 0 { // it counts who is right now
 		e.Most = 2*len(odd) < len(equals)
-		e.Elder = !e.Most && !slices.ContainsFunc(odd, func(s status) bool { return !right.before(&s.standing) })
+		e.Elder = !e.Most && !slices.ContainsFunc(odd, func(s status) bool { return !right.outranks(&s.seniority) })
 		if !e.Most && !e.Elder {
 			odd = equals
 		}
@@ -304,7 +306,7 @@ func cause(right status, odd []status, reduced bool) string {
 		return "All reduce the same, so it was changed there before the program used it: by memory that fails, or by a goroutine that still writes to gradients"
 	}
 	for _, s := range odd {
-		if here, there := apart(shapes(s.Told), shapes(right.Told)); here+there != "" {
+		if here, there := difference(hyperparameters(s.Told), hyperparameters(right.Told)); here+there != "" {
 			return fmt.Sprintf("%s was started with %s, %s with %s: start all alike", s.ID, cmp.Or(here, "nothing of that kind"), right.ID, cmp.Or(there, "nothing of that kind"))
 		}
 	}
@@ -321,38 +323,38 @@ func cause(right status, odd []status, reduced bool) string {
 	}
 	other := ""
 	for _, s := range odd {
-		if here, there := apart(s.Told, right.Told); here+there != "" {
+		if here, there := difference(s.Told, right.Told); here+there != "" {
 			other = fmt.Sprintf(". Started with other numbers were %s (%s) and %s (%s)", s.ID, cmp.Or(here, "none"), right.ID, cmp.Or(there, "none"))
 		}
 	}
 	return "All had the same gradients, so they were used in another way: with a learning rate that follows the loss or the clock of each peer, or with random numbers of its own: " + write + other
 }
 
-// tells reports whether a difference is news: of a peer that differs again and again only
+// worthReporting reports whether a difference is news: of a peer that differs again and again only
 // the first, the tenth, the hundredth time is.
-func (e *DivergedError) tells(all []status) bool {
+func (e *DivergedError) worthReporting(all []status) bool {
 	if !e.heals {
 		return true
 	}
 	for _, s := range all {
-		if slices.Contains(e.Peers, s.ID) && rare(s.Healed+1) {
+		if slices.Contains(e.Peers, s.ID) && isPowerOfTen(s.Healed+1) {
 			return true
 		}
 	}
 	return false
 }
 
-// shaping matches the names of numbers that all peers should have alike: learning rates and the like.
-var shaping = regexp.MustCompile(`(?i)^-(.*[-_.])?(lr|eta|alpha|beta\d?|gamma|momentum|decay|wd|warmup|clip|eps|.*rate) `)
+// hyperparameter matches the names of numbers that all peers should have alike: learning rates and the like.
+var hyperparameter = regexp.MustCompile(`(?i)^-(.*[-_.])?(lr|eta|alpha|beta\d?|gamma|momentum|decay|wd|warmup|clip|eps|.*rate) `)
 
-func shapes(told []string) []string {
-	return slices.DeleteFunc(slices.Clone(told), func(s string) bool { return !shaping.MatchString(s) })
+func hyperparameters(told []string) []string {
+	return slices.DeleteFunc(slices.Clone(told), func(s string) bool { return !hyperparameter.MatchString(s) })
 }
 
 // otherRate returns a warning when this peer, which is new, was started with another learning rate
 // than the one whose state all get.
 func otherRate(mine, source status) string {
-	if here, there := apart(shapes(mine.Told), shapes(source.Told)); !mine.Shared && here != "" && there != "" {
+	if here, there := difference(hyperparameters(mine.Told), hyperparameters(source.Told)); !mine.WasShared && here != "" && there != "" {
 		return fmt.Sprintf("this peer was started with %s, %s with %s: all should change the weights alike", here, source.ID, there)
 	}
 	return ""
@@ -364,7 +366,7 @@ func firstDifference(all []status, mine []stepHashes) (e *DivergedError, reduced
 	if len(all) == 0 {
 		return nil, false
 	}
-	apart := different(all)
+	apart := distinctHistories(all)
 	if len(apart) < 2 {
 		return nil, false
 	}
@@ -372,12 +374,12 @@ func firstDifference(all []status, mine []stepHashes) (e *DivergedError, reduced
 		func(f *stepHashes) ([]uint64, []string) { return f.Reduced, f.reducedParts },
 		func(f *stepHashes) ([]uint64, []string) { return f.State, f.stateParts },
 	}
-	for _, f := range all[0].Trail {
+	for _, f := range all[0].Hashes {
 		for k, kind := range kinds {
 			hashes, _ := kind(&f)
 			for i := range hashes {
 				hash := func(s status) (uint64, bool) {
-					hashes, _ := kind(find(s.Trail, f.Step))
+					hashes, _ := kind(find(s.Hashes, f.Step))
 					if len(hashes) <= i {
 						return 0, false
 					}
@@ -398,14 +400,14 @@ func firstDifference(all []status, mine []stepHashes) (e *DivergedError, reduced
 	return nil, false
 }
 
-// different returns one status for each trail that peers have. Equal ones are the same
+// distinctHistories returns one status for each trail that peers have. Equal ones are the same
 // memory, see complete.
-func different(all []status) (some []status) {
+func distinctHistories(all []status) (some []status) {
 	seen := map[*stepHashes]bool{}
 	for _, s := range all {
 		var first *stepHashes
-		if len(s.Trail) > 0 {
-			first = &s.Trail[0]
+		if len(s.Hashes) > 0 {
+			first = &s.Hashes[0]
 		}
 		if !seen[first] {
 			seen[first] = true

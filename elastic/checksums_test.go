@@ -163,7 +163,7 @@ func TestCounterOfItsOwn(t *testing.T) {
 // What is known of peers that differ is told.
 func TestCause(t *testing.T) {
 	s := func(id string, sum, joined uint64, proven bool, told ...string) status {
-		return status{ID: id, Steps: 128, Sum: sum, Veteran: true, Shared: true, standing: standing{Joined: joined, Proven: proven}, resumeInfo: resumeInfo{Told: told, Processor: "amd64"}}
+		return status{ID: id, Steps: 128, Sum: sum, HasState: true, WasShared: true, seniority: seniority{Joined: joined, Verified: proven}, resumeInfo: resumeInfo{Told: told, Processor: "amd64"}}
 	}
 	arm := s("c", 2, 0, false)
 	arm.Processor = "arm64"
@@ -202,7 +202,7 @@ func TestStartedWith(t *testing.T) {
 	if want := "-lr 0.1, -decay 1e-4, -seed 7"; strings.Join(got, ", ") != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	if here, there := apart(got, []string{"-seed 7", "-lr 0.2", "-decay 1e-4"}); here != "-lr 0.1" || there != "-lr 0.2" {
+	if here, there := difference(got, []string{"-seed 7", "-lr 0.2", "-decay 1e-4"}); here != "-lr 0.1" || there != "-lr 0.2" {
 		t.Errorf("%q and %q", here, there)
 	}
 }

@@ -108,7 +108,7 @@ func (g *Group) Shards(ctx context.Context, s Samples) iter.Seq2[Shard, error] {
 // in those that the group has behind it.
 func (g *Group) begin(s Samples) (nothing bool, err error) {
 	l := &g.sampler
-	if l.Rule.Free = s.Shard == 0; l.Rule.Free {
+	if l.Rule.NoShards = s.Shard == 0; l.Rule.NoShards {
 		s.Shard = s.Batch
 	}
 	s.Scale = s.Scale || g.cfg.Batch == "scale"
@@ -118,7 +118,7 @@ func (g *Group) begin(s Samples) (nothing bool, err error) {
 	if err := sampler.Samples(s).Validate(); err != nil {
 		return false, err
 	}
-	if l.State == nil && g.hasState != "" {
+	if l.State == nil && g.sharedAs != "" {
 		return false, errors.New("elastic: Shards after a Commit without it: a loop takes all of its samples from Shards, or none")
 	}
 	if err := l.Begin(sampler.Samples(s)); err != nil || l.Calls == 1 {
@@ -130,7 +130,7 @@ func (g *Group) begin(s Samples) (nothing bool, err error) {
 	l.Call = l.Calls
 	was := g.ending.Over()
 	g.ending.Again()
-	g.views.end(nil)
+	g.views.setLast(nil)
 	if gen := g.current(); was && gen.comm.Err() != nil { // nobody has missed the ring
 		g.node().Renew(gen.view.Epoch)
 	}
@@ -143,30 +143,30 @@ var errUncommitted = errors.New("elastic: the loop asks for samples of the next 
 // shard returns the next pass. more is false at the end of the run, when all
 // peers have committed the last step.
 func (g *Group) shard(ctx context.Context) (s Shard, more bool, err error) {
-	defer g.enter(Computing)
+	defer g.setPhase(Computing)
 	switch {
-	case !g.sampler.Next.Holding:
-		g.enter(Waiting)
+	case !g.sampler.Next.Taken:
+		g.setPhase(Waiting)
 		if more, err := g.take(ctx); !more {
 			return Shard{}, false, err
 		}
 	case !g.sampler.Accumulating():
-		if err := g.passed(ctx); err != nil || g.sampler.Next.Holding {
+		if err := g.endPasses(ctx); err != nil || g.sampler.Next.Taken {
 			return Shard{}, false, cmp.Or(err, errUncommitted)
 		}
 		return g.shard(ctx)
 	}
 	gen := g.current()
 	for _, f := range g.features {
-		f.pass(gen)
+		f.beforePass(gen)
 	}
 	return Shard(g.sampler.Pass()), true, nil
 }
 
-// passed follows the last pass of a step, when the loop asks for more or has ended.
-func (m *member) passed(ctx context.Context) error {
+// endPasses follows the last pass of a step, when the loop asks for more or has ended.
+func (m *member) endPasses(ctx context.Context) error {
 	for _, f := range m.features {
-		if err := f.passed(ctx); err != nil {
+		if err := f.afterPasses(ctx); err != nil {
 			return err
 		}
 	}
@@ -217,19 +217,19 @@ func (g *Group) Accumulating() bool { return g.sampler.Accumulating() }
 // without it; the loop returns that to Run.
 func (g *Group) Commit(ctx context.Context, reduce func(c *allreduce.Comm, w Weights) error, apply func() error) (bool, error) {
 	for _, f := range g.features {
-		if err := f.refuse(); err != nil {
+		if err := f.checkProgram(); err != nil {
 			return false, err
 		}
 	}
 	next := &g.sampler.Next
 	if g.sampler.State == nil {
-		next.Holding = true
-	} else if !next.Holding {
+		next.Taken = true
+	} else if !next.Taken {
 		return false, errors.New("elastic: Commit without a step: take a shard first")
 	}
-	defer g.enter(Computing)
+	defer g.setPhase(Computing)
 	for {
-		g.enter(Waiting)
+		g.setPhase(Waiting)
 		gen, err := g.sync(ctx)
 		if g.ending.Left() && g.sampler.State != nil {
 			*next = sampler.Step{} // and Shards ends
@@ -238,28 +238,28 @@ func (g *Group) Commit(ctx context.Context, reduce func(c *allreduce.Comm, w Wei
 		if err != nil {
 			return false, err
 		}
-		if !next.Holding {
+		if !next.Taken {
 			return false, nil
 		}
-		g.enter(Reducing)
-		if !next.Dealt {
+		g.setPhase(Reducing)
+		if !next.Assigned {
 			*next = sampler.Even(len(gen.view.Peers))
 		}
-		comm, err := gen.who.enter(ctx)
+		comm, err := gen.participants.stepComm(ctx)
 		if err == nil && comm == nil {
 			continue
 		}
 		began, ready := time.Now(), true
 		for _, f := range g.features {
 			if err == nil && ready {
-				ready, err = f.ready(ctx, gen)
+				ready, err = f.beforeReduce(ctx, gen)
 			}
 		}
 		if !ready {
 			continue
 		}
 		if err == nil {
-			w, _ := g.sampler.Weigh(len(gen.view.Peers))
+			w, _ := g.sampler.Weights(len(gen.view.Peers))
 			err = reduce(g.replica.choice.On(comm), Weights(w))
 		}
 		if err == nil {
@@ -267,15 +267,15 @@ func (g *Group) Commit(ctx context.Context, reduce func(c *allreduce.Comm, w Wei
 		}
 		if err == nil {
 			for _, f := range g.features {
-				f.reduced(began)
+				f.afterReduce(began)
 			}
-			if time.Since(g.confirmed) > confirmTime { // that the generation works
-				g.confirmed = time.Now()
+			if time.Since(g.confirmedAt) > confirmTime { // that the generation works
+				g.confirmedAt = time.Now()
 				g.node().Confirm(gen.view.Epoch)
 			}
 			return true, g.commit(ctx, gen, apply)
 		}
-		if clashes(ctx, gen, err) {
+		if mismatched(ctx, gen, err) {
 			continue
 		}
 		if !retry(ctx, err) {
@@ -288,34 +288,34 @@ func (g *Group) Commit(ctx context.Context, reduce func(c *allreduce.Comm, w Wei
 
 // commit applies a step that was reduced, and lets the peers report to each other.
 func (m *member) commit(ctx context.Context, gen *generation, apply func() error) error {
-	m.enter(Applying)
+	m.setPhase(Applying)
 	if m.replica.choice.Keep(m.sampler.Whole()) {
 		m.sampler.Flush.Asked = true
 	}
-	m.replica.torn = true
+	m.replica.applying = true
 	if err := apply(); err != nil {
 		return err
 	}
-	m.replica.torn = false
+	m.replica.applying = false
 	done, walk, own := m.sampler.Commit()
-	e, err := m.committed(gen, walk, done)
+	e, err := m.emitStep(gen, walk, done)
 	for _, f := range m.features {
 		if err == nil {
-			err = f.committed(gen, e, own)
+			err = f.afterApply(gen, e, own)
 		}
 	}
 	if err != nil {
 		return err
 	}
-	if gen.writes && m.disk.Due(m.sampler.Steps) && m.sampler.Settled() {
+	if gen.writesCheckpoints && m.disk.Due(m.sampler.Steps) && m.sampler.Settled() {
 		m.checkpoint()
 	}
 	m.monitor.Count(gen.view.Epoch, gen.comm.Stats())
-	if err := m.report(ctx, gen); err != nil {
+	if err := m.exchangeReports(ctx, gen); err != nil {
 		return err
 	}
 	for _, f := range m.features {
-		if err := f.next(ctx, gen); err != nil {
+		if err := f.afterStep(ctx, gen); err != nil {
 			return err
 		}
 	}
@@ -357,12 +357,12 @@ func (g *Group) Early() (c *allreduce.Comm, w Weights, ok bool) {
 // those of what it has learned in local steps: ok is true while passes are left, too.
 func (g *Group) EarlyRound() (c *allreduce.Comm, w Weights, ok bool) {
 	gen := g.current()
-	if gen == nil || !gen.shared || gen.comm.Err() != nil || !gen.who.always() {
+	if gen == nil || !gen.shared || gen.comm.Err() != nil || !gen.participants.complete() {
 		return nil, Weights{}, false
 	}
-	weights, ok := g.sampler.Weigh(len(gen.view.Peers))
+	weights, ok := g.sampler.Weights(len(gen.view.Peers))
 	for _, f := range g.features {
-		if !ok || !f.early(gen) {
+		if !ok || !f.mayStartEarly(gen) {
 			return nil, Weights{}, false
 		}
 	}

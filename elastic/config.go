@@ -103,15 +103,15 @@ type Dealing struct {
 
 // hooks are what FromEnv and tests change.
 type hooks struct {
-	launched bool                                                                                 // the environment is that of one peer of several
-	measure  func(ctx context.Context, comm *allreduce.Comm, leaders []int) ([][]ring.Way, error) // Comm.Ways
-	wrap     func(self string, links ring.Transport) ring.Transport                               // what lies between peers
-	linger   time.Duration                                                                        // lingerTime
-	load     func() float64                                                                       // ring.Load
-	patience time.Duration                                                                        // claimPatience
-	notice   *notice                                                                              // nil: signals do what they always do
-	room     func() int                                                                           // ring.Processors
-	relieve  bool                                                                                 // some peers are in reserve whatever it gains
+	launched     bool                                                                                 // the environment is that of one peer of several
+	measure      func(ctx context.Context, comm *allreduce.Comm, leaders []int) ([][]ring.Way, error) // Comm.Ways
+	wrap         func(self string, links ring.Transport) ring.Transport                               // what lies between peers
+	linger       time.Duration                                                                        // lingerTime
+	load         func() float64                                                                       // ring.Load
+	lockTimeout  time.Duration                                                                        // claimPatience
+	signals      *signalDrain                                                                         // nil: signals do what they always do
+	processors   func() int                                                                           // ring.Processors
+	forceReserve bool                                                                                 // some peers are in reserve whatever it gains
 }
 
 // Settings are those fields of c that can be set from outside, by flags of ringrun and
@@ -170,7 +170,7 @@ func (c *Config) settings() settings.Table {
 func (c Config) withDefaults() Config {
 	c.settings().Defaults()
 	c.Size, c.MinSize, c.VerifyEvery = max(c.Size, 1), max(c.MinSize, 1), cmp.Or(c.VerifyEvery, 64)
-	c.linger, c.patience = cmp.Or(c.linger, lingerTime), cmp.Or(c.patience, claimPatience)
+	c.linger, c.lockTimeout = cmp.Or(c.linger, lingerTime), cmp.Or(c.lockTimeout, lockTimeout)
 	c.Logger = cmp.Or(c.Logger, zap.NewNop())
 	m := &c.Membership
 	m.Logger, m.Expect = cmp.Or(m.Logger, c.Logger), cmp.Or(m.Expect, c.Size)
@@ -179,10 +179,10 @@ func (c Config) withDefaults() Config {
 	if c.load == nil {
 		c.load = ring.Load
 	}
-	if c.room == nil {
-		c.room = func() int { return 0 }
+	if c.processors == nil {
+		c.processors = func() int { return 0 }
 		if c.launched && !c.ReportSteps { // else several peers may be one process, or each tells of each step
-			c.room = ring.Processors
+			c.processors = ring.Processors
 		}
 	}
 	if c.measure == nil {
@@ -234,8 +234,8 @@ func FromEnv() (Config, error) {
 		return Config{}, fmt.Errorf("elastic: %w", err)
 	}
 	if c.Grace > 0 || c.Checkpoint.Dir != "" {
-		c.notice = onNotice(echoTime)
-		c.Drain = c.notice.drain
+		c.signals = drainOnSignal(echoTime)
+		c.Drain = c.signals.drain
 	}
 	if c.Logger, err = stats.Logger(c.Log, c.LogFormat, zapcore.Lock(os.Stderr)); err != nil {
 		return Config{}, err

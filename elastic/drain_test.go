@@ -74,7 +74,7 @@ func TestDrainAll(t *testing.T) {
 			}
 			c.wait()
 			for _, p := range c.peers {
-				if !p.drained || p.err != nil || p.retries > 0 || p.steps != c.peers[0].steps || p.steps > 6+maxGap {
+				if !p.drained || p.err != nil || p.retries > 0 || p.steps != c.peers[0].steps || p.steps > 6+maxInterval {
 					t.Errorf("%s: drained %v after %d steps, %d twice, error %v; %s after %d", p.id, p.drained, p.steps, p.retries, p.err, c.peers[0].id, c.peers[0].steps)
 				}
 			}

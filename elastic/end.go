@@ -104,33 +104,33 @@ func (m *member) reportIdle() {
 // false, without an error, when that one has ended before, somebody has just
 // joined, or the peers hold different bits.
 func (m *member) end(ctx context.Context, gen *generation) (bool, error) {
-	if gen.who.end(ctx) != nil {
+	if gen.participants.loopEnded(ctx) != nil {
 		return false, nil
 	}
 	m.linger(ctx, gen)
-	if alike, err := m.conclude(ctx, gen); !alike {
+	if alike, err := m.exchangeLastReports(ctx, gen); !alike {
 		return false, err
 	}
-	m.views.end(gen)
+	m.views.setLast(gen)
 	m.ending.Complete(membership.End{Group: gen.view.Group, Epoch: gen.view.Epoch, Steps: m.sampler.Steps})
 	m.emit(event.Event{Kind: event.Complete, Steps: m.sampler.Steps})
 	return true, nil
 }
 
-// conclude tells all peers of a generation what this one has after the last step. It returns
+// exchangeLastReports tells all peers of a generation what this one has after the last step. It returns
 // true when all have told the same, and otherwise without an error when another generation
 // follows or they make their states equal first.
-func (m *member) conclude(ctx context.Context, gen *generation) (bool, error) {
-	mine := m.reportOf(gen)
+func (m *member) exchangeLastReports(ctx context.Context, gen *generation) (bool, error) {
+	mine := m.newReport(gen)
 	for _, f := range m.features {
-		if err := f.conclude(&mine); err != nil {
+		if err := f.fillLastReport(&mine); err != nil {
 			return false, err
 		}
 	}
 	mine.Saved = m.ending.Saves.Done()
 	b, err := gen.comm.Gather(ctx, mine.encode())
 	switch {
-	case retry(ctx, err), clashes(ctx, gen, err):
+	case retry(ctx, err), mismatched(ctx, gen, err):
 		return false, nil
 	case err != nil:
 		return false, err
@@ -142,7 +142,7 @@ func (m *member) conclude(ctx context.Context, gen *generation) (bool, error) {
 	for _, n := range all {
 		m.ending.Saves.Heard(n.Saved)
 	}
-	if all.goesOn() && !mine.Leaving && !mine.Out {
+	if all.knowsLater() && !mine.Leaving && !mine.Out {
 		gen.retire()
 		return false, nil
 	}
@@ -194,18 +194,18 @@ func (m *member) save(ctx context.Context, write func() error) error {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer cancel()
-	watching.Go(func() { m.untilApart(together, 2*m.cfg.linger, cancel) })
-	defer m.enter(m.enter(Waiting)) // who waits for long names the one that writes
+	watching.Go(func() { m.cancelWithoutRing(together, 2*m.cfg.linger, cancel) })
+	defer m.setPhase(m.setPhase(Waiting)) // who waits for long names the one that writes
 	saves := &m.ending.Saves
 	put := write
 	write = func() error {
-		defer m.enter(m.enter(Computing))
+		defer m.setPhase(m.setPhase(Computing))
 		return put()
 	}
 	for !saves.Over() {
 		gen, err := m.sync(together)
 		if err == nil && m.sampler.Calls < m.sampler.Call { // the others have heard that it is written, and are in the next loop
-			m.views.end(nil)
+			m.views.setLast(nil)
 			m.ending.Again()
 			return nil
 		}
@@ -218,7 +218,7 @@ func (m *member) save(ctx context.Context, write func() error) error {
 			}
 		}
 		if err == nil {
-			_, err = m.conclude(together, gen)
+			_, err = m.exchangeLastReports(together, gen)
 		}
 		switch {
 		case err == nil:
@@ -253,14 +253,14 @@ func (m *member) linger(ctx context.Context, gen *generation) {
 	defer tick.Stop()
 	for {
 		missing := m.node().Missing()
-		if len(missing) == 0 || !m.ending.Waits.IsZero() && time.Since(m.ending.Waits) > m.cfg.linger || m.moves(gen) {
+		if len(missing) == 0 || !m.ending.LingersSince.IsZero() && time.Since(m.ending.LingersSince) > m.cfg.linger || m.hasNext(gen) {
 			return
 		}
-		if m.ending.Waits.IsZero() {
-			m.ending.Waits = time.Now()
+		if m.ending.LingersSince.IsZero() {
+			m.ending.LingersSince = time.Now()
 			names := ids(membership.View{Peers: missing})
 			m.emit(event.Event{Kind: event.Lingers, Steps: m.sampler.Steps, Peers: names})
-			gen.say("all steps are done; waiting for peers that were left out", zap.Strings("peers", names), zap.Duration("at most", m.cfg.linger))
+			gen.log("all steps are done; waiting for peers that were left out", zap.Strings("peers", names), zap.Duration("at most", m.cfg.linger))
 		}
 		select {
 		case <-tick.C:
@@ -282,7 +282,7 @@ func (m *member) noMoreViews(err error) error {
 	case errors.Is(err, ErrDrained):
 		m.ending.Leave(ending.Drained)
 	case !errors.As(err, &over):
-	case m.has(over.End):
+	case m.hasFinalState(over.End):
 		m.ending.Complete(over.End)
 		return errFinal
 	default:
@@ -292,9 +292,9 @@ func (m *member) noMoreViews(err error) error {
 	return err
 }
 
-// has reports whether this peer's state is the one that the run ended with: it was
+// hasFinalState reports whether this peer's state is the one that the run ended with: it was
 // equal to that of all others in the last view, or one after it.
-func (m *member) has(e membership.End) bool {
+func (m *member) hasFinalState(e membership.End) bool {
 	return m.ending.Phase() != ending.Training && m.sampler.Steps == e.Steps && m.sharedIn.Group == e.Group && m.sharedIn.Epoch >= e.Epoch
 }
 
@@ -315,11 +315,11 @@ func (m *member) leave() {
 	m.session.Close()
 }
 
-// keepsLast reports whether this peer writes the checkpoint of the last step that was committed:
+// writesFinalCheckpoint reports whether this peer writes the checkpoint of the last step that was committed:
 // when it ends well, and when it was told to end at once and could not finish another step.
-func keepsLast(m *member, err error) bool {
+func writesFinalCheckpoint(m *member, err error) bool {
 	told := errors.Is(err, context.Canceled) || errors.Is(err, ErrGrace)
-	return (err == nil || errors.Is(err, ErrDrained) || told && !m.replica.torn) &&
+	return (err == nil || errors.Is(err, ErrDrained) || told && !m.replica.applying) &&
 		m.current().writesLast(m.ending.Phase() == ending.Drained)
 }
 
@@ -340,10 +340,10 @@ func goesOnAt(m *member) string {
 // reportEnd tells how this peer ends, and returns what Run does.
 func (m *member) reportEnd(err error) error {
 	for _, f := range m.features {
-		f.closed()
+		f.close()
 	}
 	if err != nil && !errors.Is(err, ErrOver) || m.ending.Phase() == ending.Disbanded {
-		m.disk.sayLost(m.sampler.Steps, m.current())
+		m.disk.warnLostSteps(m.sampler.Steps, m.current())
 	}
 	alone := m.ending.Phase() == ending.Alone
 	switch {
@@ -355,9 +355,9 @@ func (m *member) reportEnd(err error) error {
 	case m.ending.Left() && (err == nil || errors.Is(err, ErrDrained)):
 		if m.ending.Phase() != ending.Disbanded {
 			gen := m.current()
-			m.disk.sayLast(gen)
+			m.disk.warnLastWriter(gen)
 			for _, f := range m.features {
-				f.left(gen)
+				f.afterLeave(gen)
 			}
 		}
 		why := ""
@@ -417,25 +417,25 @@ func OnSignal(signals ...os.Signal) (drain <-chan struct{}, stop func()) {
 // echoTime is for how long SIGTERM may come again without meaning more.
 const echoTime = 3 * time.Second
 
-// A notice lets this process end in good order when it is told to, by SIGTERM or from a
+// A signalDrain lets this process end in good order when it is told to, by SIGTERM or from a
 // terminal by SIGINT: its peer is drained. Who ends a whole host or job tells each process,
 // so a peer hears it from the system and again from its launcher: only after a while does
 // one more SIGTERM end this process. Who presses Ctrl-C again means it. Where no peer has
 // begun there is nothing to keep, and the first one ends this process as ever.
-type notice struct {
+type signalDrain struct {
 	drain chan struct{}          // closed when it comes
 	peer  atomic.Pointer[member] // of this process, while Run holds it; nil: there is none
 	began atomic.Bool            // there was one
 }
 
-func onNotice(echo time.Duration) *notice {
-	n, heard := &notice{drain: make(chan struct{})}, make(chan os.Signal, 1)
+func drainOnSignal(echo time.Duration) *signalDrain {
+	n, heard := &signalDrain{drain: make(chan struct{})}, make(chan os.Signal, 1)
 	signal.Notify(heard, os.Interrupt, syscall.SIGTERM)
-	go n.heed(heard, echo)
+	go n.watch(heard, echo)
 	return n
 }
 
-func (n *notice) heed(heard chan os.Signal, echo time.Duration) {
+func (n *signalDrain) watch(heard chan os.Signal, echo time.Duration) {
 	s, from := <-heard, time.Now()
 	if n.peer.Load() != nil || n.began.Load() && s != os.Interrupt {
 		signal.Ignore(syscall.SIGPIPE) // who reads what this peer prints may have ended at once
@@ -446,7 +446,7 @@ func (n *notice) heed(heard chan os.Signal, echo time.Duration) {
 			again = since > echo || s == os.Interrupt && since > echo/10
 		}
 		if m := n.peer.Load(); m != nil {
-			m.disk.sayLost(m.monitor.Committed(), m.current())
+			m.disk.warnLostSteps(m.monitor.Committed(), m.current())
 		}
 	}
 	signal.Stop(heard)
@@ -456,7 +456,7 @@ func (n *notice) heed(heard chan os.Signal, echo time.Duration) {
 }
 
 // hold says which peer there is to keep something of, until release is called.
-func (n *notice) hold(m *member) (release func()) {
+func (n *signalDrain) hold(m *member) (release func()) {
 	if n == nil {
 		return func() {}
 	}
@@ -465,8 +465,8 @@ func (n *notice) hold(m *member) (release func()) {
 	return func() { n.peer.Store(nil) }
 }
 
-// heedDrain passes on Config.Drain, and ends a drain that takes too long.
-func (m *member) heedDrain(ctx context.Context, cancel context.CancelCauseFunc) {
+// watchDrain passes on Config.Drain, and ends a drain that takes too long.
+func (m *member) watchDrain(ctx context.Context, cancel context.CancelCauseFunc) {
 	select {
 	case <-m.cfg.Drain:
 		m.drain()

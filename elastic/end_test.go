@@ -115,7 +115,7 @@ func (f *finale) spread() {
 		p.mu.Lock()
 		g := p.g
 		p.mu.Unlock()
-		g.tell(&membership.EndedError{End: *end})
+		g.setEnded(&membership.EndedError{End: *end})
 	}
 }
 

@@ -36,82 +36,84 @@ func (m *member) switchOn() {
 // embeds idle defines only those that matter to it.
 type feature interface {
 	// When the peers of a generation compare what they have, and before they do.
-	tell(gen *generation, s *status)                                            // what the others must know
-	compare(gen *generation, all []status, p plan) error                        // what they have told, and whose state counts
-	meet(ctx context.Context, gen *generation, all []status, needed bool) error // all hold the same; needed: this peer had something else
+	fillStatus(gen *generation, s *status)                                            // what the others must know
+	readStatuses(gen *generation, all []status, p plan) error                         // what they have told, and whose state counts
+	afterShare(ctx context.Context, gen *generation, all []status, needed bool) error // all hold the same; needed: this peer had something else
 
-	again(gen *generation) // they do again, without having compared
+	afterCatchUp(gen *generation) // they do again, without having compared
 
 	// In a step.
-	pass(gen *generation)                                     // before each pass
-	passed(ctx context.Context) error                         // the program has made all passes of a step, and asks for more, or has ended
-	early(gen *generation) bool                               // whether collectives may begin before Commit
-	refuse() error                                            // Commit is called: why this program cannot train so
-	ready(ctx context.Context, gen *generation) (bool, error) // before the step is reduced; false: the peers meet first
-	reduced(began time.Time)                                  // and after that
-	committed(gen *generation, e *event.Event, own int) error // it was applied, and was so many steps of each peer's own
-	next(ctx context.Context, gen *generation) error          // all that follows a step is done
+	beforePass(gen *generation)                                      // before each pass
+	afterPasses(ctx context.Context) error                           // the program has made all passes of a step, and asks for more, or has ended
+	mayStartEarly(gen *generation) bool                              // whether collectives may begin before Commit
+	checkProgram() error                                             // Commit is called: why this program cannot train so
+	beforeReduce(ctx context.Context, gen *generation) (bool, error) // before the step is reduced; false: the peers meet first
+	afterReduce(began time.Time)                                     // and after that
+	afterApply(gen *generation, e *event.Event, own int) error       // it was applied, and was so many steps of each peer's own
+	afterStep(ctx context.Context, gen *generation) error            // all that follows a step is done
 
 	// When the peers report to each other after a step.
-	say(gen *generation, r *report, words []uint64) []uint64                              // appends what all must hear the largest of
-	hear(ctx context.Context, gen *generation, words []uint64) (rest []uint64, err error) // takes that off again
-	compared(gen *generation, mine report, all reports)                                   // nil: all hold the same
+	fillReport(gen *generation, r *report, words []uint64) []uint64                              // appends what all must hear the largest of
+	readReports(ctx context.Context, gen *generation, words []uint64) (rest []uint64, err error) // takes that off again
+	afterCompare(gen *generation, mine report, all reports)                                      // nil: all hold the same
 
 	// When the run ends.
-	conclude(r *report) error // what this peer has after the last step
-	left(gen *generation)     // this peer leaves, and others go on
-	closed()                  // the loop of this peer has ended
+	fillLastReport(r *report) error // what this peer has after the last step
+	afterLeave(gen *generation)     // this peer leaves, and others go on
+	close()                         // the loop of this peer has ended
 }
 
-// idle is a feature that does nothing.
-type idle struct{}
+// noHooks is a feature that does nothing.
+type noHooks struct{}
 
-func (idle) tell(*generation, *status)                                           {}
-func (idle) compare(*generation, []status, plan) error                           { return nil }
-func (idle) meet(context.Context, *generation, []status, bool) error             { return nil }
-func (idle) again(*generation)                                                   {}
-func (idle) pass(*generation)                                                    {}
-func (idle) passed(context.Context) error                                        { return nil }
-func (idle) early(*generation) bool                                              { return true }
-func (idle) refuse() error                                                       { return nil }
-func (idle) ready(context.Context, *generation) (bool, error)                    { return true, nil }
-func (idle) reduced(time.Time)                                                   {}
-func (idle) committed(*generation, *event.Event, int) error                      { return nil }
-func (idle) next(context.Context, *generation) error                             { return nil }
-func (idle) say(_ *generation, _ *report, words []uint64) []uint64               { return words }
-func (idle) hear(_ context.Context, _ *generation, w []uint64) ([]uint64, error) { return w, nil }
-func (idle) compared(*generation, report, reports)                               {}
-func (idle) conclude(*report) error                                              { return nil }
-func (idle) left(*generation)                                                    {}
-func (idle) closed()                                                             {}
+func (noHooks) fillStatus(*generation, *status)                               {}
+func (noHooks) readStatuses(*generation, []status, plan) error                { return nil }
+func (noHooks) afterShare(context.Context, *generation, []status, bool) error { return nil }
+func (noHooks) afterCatchUp(*generation)                                      {}
+func (noHooks) beforePass(*generation)                                        {}
+func (noHooks) afterPasses(context.Context) error                             { return nil }
+func (noHooks) mayStartEarly(*generation) bool                                { return true }
+func (noHooks) checkProgram() error                                           { return nil }
+func (noHooks) beforeReduce(context.Context, *generation) (bool, error)       { return true, nil }
+func (noHooks) afterReduce(time.Time)                                         {}
+func (noHooks) afterApply(*generation, *event.Event, int) error               { return nil }
+func (noHooks) afterStep(context.Context, *generation) error                  { return nil }
+func (noHooks) fillReport(_ *generation, _ *report, words []uint64) []uint64  { return words }
+func (noHooks) readReports(_ context.Context, _ *generation, w []uint64) ([]uint64, error) {
+	return w, nil
+}
+func (noHooks) afterCompare(*generation, report, reports) {}
+func (noHooks) fillLastReport(*report) error              { return nil }
+func (noHooks) afterLeave(*generation)                    {}
+func (noHooks) close()                                    {}
 
 // participants say who is in the steps of a generation: everybody, or all but some.
 type participants interface {
-	always() bool                                       // all peers are in each step
-	enter(ctx context.Context) (*allreduce.Comm, error) // on which to reduce a step; nil: the peers meet first
-	stepped(ctx context.Context) (all bool, err error)  // the step was made by all, who report to each other now
-	met(missed uint64, took time.Duration)              // all hold the same again, or the ring has broken
-	end(ctx context.Context) error                      // the loop of this peer has ended
+	complete() bool                                        // all peers are in each step
+	stepComm(ctx context.Context) (*allreduce.Comm, error) // on which to reduce a step; nil: the peers meet first
+	stepDone(ctx context.Context) (all bool, err error)    // the step was made by all, who report to each other now
+	shareDone(missed uint64, took time.Duration)           // all hold the same again, or the ring has broken
+	loopEnded(ctx context.Context) error                   // the loop of this peer has ended
 }
 
 type everybody struct{ comm *allreduce.Comm }
 
-func (everybody) always() bool                                     { return true }
-func (e everybody) enter(context.Context) (*allreduce.Comm, error) { return e.comm, nil }
-func (everybody) stepped(context.Context) (bool, error)            { return true, nil }
-func (everybody) met(uint64, time.Duration)                        {}
-func (everybody) end(context.Context) error                        { return nil }
+func (everybody) complete() bool                                      { return true }
+func (e everybody) stepComm(context.Context) (*allreduce.Comm, error) { return e.comm, nil }
+func (everybody) stepDone(context.Context) (bool, error)              { return true, nil }
+func (everybody) shareDone(uint64, time.Duration)                     {}
+func (everybody) loopEnded(context.Context) error                     { return nil }
 
 // canSkip reports whether this group can make some steps without a peer.
 func (m *member) canSkip(gen *generation) bool {
 	s := &m.sampler
-	return !m.neverSkips && !s.Rule.Anew && s.State != nil && s.Parts.Adapt() && !s.Flush.Carries && s.State.Rounds() <= 1 &&
+	return !m.neverSkips && !s.Rule.Restart && s.State != nil && s.Parts.FollowSpeed() && !s.Flush.Carries && s.State.RoundLength() <= 1 &&
 		m.replica.choice.Exact() && !gen.links.Limits().SlowToOpen && len(gen.view.Peers) > 1
 }
 
-// among opens links between some peers of a generation. made is false if there was no time for that, or the
+// subgroup opens links between some peers of a generation. made is false if there was no time for that, or the
 // ring has broken: then the next generation does without, or tries again. c is nil on who is not among them.
-func (m *member) among(ctx context.Context, gen *generation, ranks []int) (c *allreduce.Comm, made bool, err error) {
+func (m *member) subgroup(ctx context.Context, gen *generation, ranks []int) (c *allreduce.Comm, made bool, err error) {
 	opening, cancel := context.WithTimeout(ctx, openTime(len(ranks)))
 	defer cancel()
 	c, err = gen.comm.Group(opening, ranks)

@@ -8,7 +8,7 @@ import (
 
 // TestUsualFar: between homes, small vectors take few steps, and large ones few bytes.
 func TestUsualFar(t *testing.T) {
-	k := usualFar()
+	k := wideAreaCosts()
 	for _, tt := range []struct {
 		bytes         int
 		fast, another allreduce.Algorithm

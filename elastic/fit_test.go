@@ -23,7 +23,7 @@ func TestFit(t *testing.T) {
 		wrong := map[int]bool{}
 		old := 1 + r.IntN(4)
 		for i := range old {
-			all = append(all, status{Veteran: true, Shared: begun, mustMatch: mustMatch{Samples: someSamples}})
+			all = append(all, status{HasState: true, WasShared: begun, mustMatch: mustMatch{Samples: someSamples}})
 			if !begun && i > 0 && r.IntN(3) == 0 && 2*(len(wrong)+1) <= old { // the founder is right, with half of them at least
 				wrong[i] = true
 			}
@@ -51,7 +51,7 @@ func TestFit(t *testing.T) {
 			some = some || w
 		}
 		for i, s := range all {
-			err := fit(all, i, same)
+			err := checkFit(all, i, same)
 			is := errors.As(err, new(incompatible))
 			switch {
 			case is != wrong[i], !is && some != errors.Is(err, ring.ErrBroken), !some && err != nil:

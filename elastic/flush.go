@@ -6,15 +6,15 @@ import "context"
 // which only they have: what a codec has left out, say. The peers agree on the number of the next
 // one after each step.
 type flush struct {
-	idle
+	noHooks
 	m *member
 }
 
 func (f *flush) attach(m *member) feature { f.m = m; return f }
 
-// say appends the number of the step that this peer wants to be whole, inverted, so that the
+// fillReport appends the number of the step that this peer wants to be whole, inverted, so that the
 // largest is of the first; 0: none.
-func (f *flush) say(gen *generation, _ *report, words []uint64) []uint64 {
+func (f *flush) fillReport(gen *generation, _ *report, words []uint64) []uint64 {
 	if n := f.wants(gen); n > 0 {
 		return append(words, ^n)
 	}
@@ -30,16 +30,16 @@ func (f *flush) wants(gen *generation) uint64 {
 	known, soon := s.Steps, s.Steps+2
 	if s.Flush.Next == s.Steps+1 {
 		known++ // what is due by then has its whole step
-	} else if s.Flush.Asked || gen.writes && disk.Overdue() { // not where the disk was busy: bits would depend on that
+	} else if s.Flush.Asked || gen.writesCheckpoints && disk.Overdue() { // not where the disk was busy: bits would depend on that
 		return soon
 	}
-	if next := disk.Next(known); gen.writes && next > 0 {
+	if next := disk.Next(known); gen.writesCheckpoints && next > 0 {
 		return max(next, soon)
 	}
 	return 0
 }
 
-func (f *flush) hear(_ context.Context, _ *generation, words []uint64) ([]uint64, error) {
+func (f *flush) readReports(_ context.Context, _ *generation, words []uint64) ([]uint64, error) {
 	if words[0] > 0 {
 		f.m.sampler.Flush.Next = ^words[0]
 	}

@@ -10,7 +10,7 @@ import (
 // FuzzReports: a report that is read is written as the same bytes.
 func FuzzReports(f *testing.F) {
 	f.Add(report{Steps: 3, State: 1 << 63}.encode())
-	f.Add(report{Out: true, Leaving: true, Knows: true}.encode())
+	f.Add(report{Out: true, Leaving: true, KnowsLater: true}.encode())
 	f.Add([]byte{})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		all, err := parseReports([][]byte{report{}.encode(), b})
@@ -21,36 +21,36 @@ func FuzzReports(f *testing.F) {
 			t.Fatalf("%x was read as %+v", b, all[1])
 		}
 		all.differ()
-		all.goesOn()
+		all.knowsLater()
 	})
 }
 
 // FuzzStatuses: whatever a peer says about itself, the others find a plan or an
 // error, and every position of the batch is dealt once.
 func FuzzStatuses(f *testing.F) {
-	cut := func(s status) (statusHeader, [parts][]byte) {
-		h, long, err := s.cut()
+	cut := func(s status) (statusHeader, [sections][]byte) {
+		h, long, err := s.split()
 		if err != nil {
 			f.Fatal(err)
 		}
 		return h, long
 	}
-	own, long := cut(status{Steps: 3, Veteran: true, Shared: true})
+	own, long := cut(status{Steps: 3, HasState: true, WasShared: true})
 	for _, s := range []status{
-		{Steps: 3, Veteran: true, Holding: true, Hand: []int{1, 2}},
-		{Steps: 4, Sum: 1, Shared: true, Trail: []stepHashes{{}}, resumeInfo: resumeInfo{Clash: "x"}},
-		{Hand: []int{9, 1, 1 << 40}, mustMatch: mustMatch{Digest: []byte("x")}},
+		{Steps: 3, HasState: true, HasGradient: true, Positions: []int{1, 2}},
+		{Steps: 4, Sum: 1, WasShared: true, Hashes: []stepHashes{{}}, resumeInfo: resumeInfo{Clash: "x"}},
+		{Positions: []int{9, 1, 1 << 40}, mustMatch: mustMatch{Digest: []byte("x")}},
 	} {
 		h, parts := cut(s)
-		f.Add(h.encode(), say(tellers([]statusHeader{own, h}), 1, parts))
+		f.Add(h.encode(), sectionsToSend(sendersOf([]statusHeader{own, h}), 1, parts))
 	}
 	f.Fuzz(func(t *testing.T, b, told []byte) {
-		heads, err := parseHeads([]string{"a", "b"}, [][]byte{own.encode(), b})
+		heads, err := parseHeaders([]string{"a", "b"}, [][]byte{own.encode(), b})
 		if err != nil {
 			return
 		}
-		who := tellers(heads)
-		all, err := complete(heads, 0, long, who, [][]byte{say(who, 0, long), told})
+		who := sendersOf(heads)
+		all, err := assemble(heads, 0, long, who, [][]byte{sectionsToSend(who, 0, long), told})
 		if err != nil {
 			return
 		}
@@ -58,13 +58,13 @@ func FuzzStatuses(f *testing.F) {
 		if err != nil {
 			t.Fatalf("%x: %v, though a veteran is there", b, err)
 		}
-		diverged(all, p.Source, all[0].Trail)
-		agreed(all)
+		diverged(all, p.Source, all[0].Hashes)
+		checkSamples(all)
 		s := new(sampler.Sampler)
 		if err := s.Begin(sampler.Samples{Count: 8, Batch: 4, Shard: 2}); err != nil {
 			t.Fatal(err)
 		}
-		if s.Deal(p.parts(all), 0, false); s.Next.Dealt && len(s.Next.Parts) != 2 {
+		if s.Reassign(p.samplerPeers(all), 0, false); s.Next.Assigned && len(s.Next.Parts) != 2 {
 			t.Fatalf("%x: parts %v", b, s.Next.Parts)
 		}
 	})

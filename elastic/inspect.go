@@ -142,14 +142,14 @@ func newInspector(w *monitor) *inspector {
 	}))
 	in.mux.Handle("GET /metrics", in.metrics)
 	in.mux.HandleFunc("POST /drain", in.joined(func(g *Group, w http.ResponseWriter, _ *http.Request) {
-		assent(w, http.StatusAccepted)
+		acknowledge(w, http.StatusAccepted)
 		g.Drain()
 	}))
 	in.mux.HandleFunc("GET /stacks", func(w http.ResponseWriter, _ *http.Request) {
 		_ = profiles.Lookup("goroutine").WriteTo(w, 2) // whoever asked has gone
 	})
 	in.mux.HandleFunc("GET /output", pages.Output)
-	in.mux.HandleFunc("POST /output", in.keepsNot)
+	in.mux.HandleFunc("POST /output", in.setUnkept)
 	in.mux.HandleFunc("GET /trace", in.joined(func(_ *Group, to http.ResponseWriter, r *http.Request) {
 		if !w.Trace.Serve(r.Context(), to) {
 			http.Error(to, "this peer has ended", http.StatusServiceUnavailable)
@@ -158,7 +158,7 @@ func newInspector(w *monitor) *inspector {
 	in.mux.HandleFunc("POST /end", in.end)
 	in.mux.HandleFunc("POST /over", in.joined(in.over))
 	in.mux.HandleFunc("POST /expect", in.joined(in.expect))
-	in.mux.HandleFunc("GET /common", in.joined(tellCommon))
+	in.mux.HandleFunc("GET /common", in.joined(serveCommon))
 	in.mux.HandleFunc("GET /clock", func(to http.ResponseWriter, _ *http.Request) {
 		fmt.Fprint(to, w.Trace.Stamp(time.Now())) // in nanoseconds since 1970: by the clock of spans
 	})
@@ -187,9 +187,9 @@ func (in *inspector) status(g *Group, w http.ResponseWriter, _ *http.Request) {
 	_ = json.NewEncoder(w).Encode(s) // whoever asked has gone
 }
 
-// assent says at once that a request is good, before what it asks for is done: then this
+// acknowledge says at once that a request is good, before what it asks for is done: then this
 // process may be gone before its handler returns.
-func assent(w http.ResponseWriter, status int) {
+func acknowledge(w http.ResponseWriter, status int) {
 	w.Header().Set("Content-Length", "0")
 	w.WriteHeader(status)
 	_ = http.NewResponseController(w).Flush() // whoever asked has gone
@@ -205,12 +205,12 @@ func (g *Group) inspect() Status {
 	s := Status{
 		ID: g.id(), PID: os.Getpid(), Rank: -1,
 		Transport: g.cfg.Transport, Codec: g.cfg.Codec,
-		Steps: r.Step, StepTime: r.Pace, StatusPart: StatusPart{Share: r.Part, Shares: g.monitor.dealt.Load().shares(), Gain: r.Gain, Lapsed: g.disk.lapsed.Load()},
-		Bucket: r.Bucket, Buckets: r.Buckets, Pass: g.monitor.Pass().Seconds(), Why: g.monitor.Why(),
+		Steps: r.Step, StepTime: r.StepTime, StatusPart: StatusPart{Share: r.Part, Shares: g.monitor.assignment.Load().shares(), Gain: r.Gain, Lapsed: g.disk.lapsed.Load()},
+		Bucket: r.Bucket, Buckets: r.Buckets, Pass: g.monitor.PassTime().Seconds(), Why: g.monitor.Why(),
 		Phase: Phase(r.Phase), InPhase: time.Since(r.Since).Seconds(), Spent: map[Phase]float64{},
 	}
 	s.Host, _ = os.Hostname()
-	s.Alike = g.cfg.sayAlike()
+	s.Alike = g.cfg.alikeEnv()
 	for _, p := range g.monitor.Slow() {
 		s.Slow = append(s.Slow, Slow(p))
 	}
@@ -233,7 +233,7 @@ func (g *Group) inspect() Status {
 			s.Link = &StatusLink{latency.Seconds(), bandwidth, s.Codec == allreduce.Raw.Name() && gen.comm.Packs(usualBytes)}
 		}
 	}
-	if v := g.agreed(); v.Epoch > s.Epoch { // its ring is about to open
+	if v := g.newestView(); v.Epoch > s.Epoch { // its ring is about to open
 		s.Epoch, s.Rank, s.Peers = v.Epoch, v.Rank(s.ID), statusPeers(v)
 	}
 	in := make(map[string]bool, len(s.Peers))
@@ -277,7 +277,7 @@ func (in *inspector) end(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
 	}
-	assent(w, http.StatusOK)
+	acknowledge(w, http.StatusOK)
 	_ = end() // a process may always end itself
 }
 
@@ -325,8 +325,8 @@ func (in *inspector) expect(g *Group, w http.ResponseWriter, r *http.Request) {
 	}
 	if peers == 1 { // before the node knows, or this peer would begin alone
 		g.mu.Lock()
-		g.alone = true
-		g.change()
+		g.nobodyCame = true
+		g.notify()
 		g.mu.Unlock()
 	}
 	g.node().Expect(peers)
@@ -341,8 +341,8 @@ func (in *inspector) over(g *Group, w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
-	assent(w, http.StatusAccepted)
-	g.tell(&membership.EndedError{End: membership.End{Group: r.FormValue("group"), Epoch: epoch, Steps: steps}})
+	acknowledge(w, http.StatusAccepted)
+	g.setEnded(&membership.EndedError{End: membership.End{Group: r.FormValue("group"), Epoch: epoch, Steps: steps}})
 }
 
 // Unkept is what of a process's output its launcher was to keep and could not, as
@@ -375,7 +375,7 @@ func TellUnkept(ctx context.Context, client *http.Client, addr string, u Unkept)
 	return nil
 }
 
-func (in *inspector) keepsNot(w http.ResponseWriter, r *http.Request) {
+func (in *inspector) setUnkept(w http.ResponseWriter, r *http.Request) {
 	var u Unkept
 	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, 64<<10)).Decode(&u); err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)

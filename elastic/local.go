@@ -21,13 +21,13 @@ import (
 // A peer asks a while before it is done, so that it need not wait for the answer, and goes
 // through with the round then.
 type localRounds struct {
-	idle
+	noHooks
 	m     *member
 	round round
 
-	end             time.Time     // of the last round
-	steps, told     int           // of each peer's own in it, and in the one before the last reports
-	alone, together time.Duration // what that took this peer: for its own steps, and to reduce what it has learned
+	end                 time.Time     // of the last round
+	steps, reported     int           // of each peer's own in it, and in the one before the last reports
+	computing, reducing time.Duration // what that took this peer: for its own steps, and to reduce what it has learned
 }
 
 // A round is what is known of the one in progress.
@@ -40,14 +40,14 @@ type round struct {
 }
 
 const (
-	askTime   = 200 * time.Millisecond // before the end of a round a peer asks
-	longRound = 10 * time.Second       // longest with AutoLocal: a death costs what one peer had of it
+	askTime      = 200 * time.Millisecond // before the end of a round a peer asks
+	maxRoundTime = 10 * time.Second       // longest with AutoLocal: a death costs what one peer had of it
 )
 
 func (l *localRounds) attach(m *member) feature { l.m = m; return l }
 
-// in returns the round in progress.
-func (l *localRounds) in(gen *generation) *round {
+// current returns the round in progress.
+func (l *localRounds) current(gen *generation) *round {
 	if steps := l.m.sampler.Steps; l.round.gen != gen || l.round.step != steps {
 		l.round = round{gen: gen, step: steps}
 	}
@@ -66,8 +66,8 @@ func (r *round) ask(short bool) {
 	r.work = r.gen.comm.Start(allreduce.Of(r.word), allreduce.Max)
 }
 
-// refuse: a program was told to take local steps, and does not.
-func (l *localRounds) refuse() error {
+// checkProgram: a program was told to take local steps, and does not.
+func (l *localRounds) checkProgram() error {
 	if l.m.cfg.rounds() && !l.m.sampler.Rule.Local {
 		return incompatible{errNoLocal}
 	}
@@ -76,15 +76,15 @@ func (l *localRounds) refuse() error {
 
 var errNoLocal = errors.New("elastic: this program takes no local steps (it never asks Group.OwnStep): run it without -local")
 
-// pass cuts the round short, if that is needed.
-func (l *localRounds) pass(gen *generation) {
+// beforePass cuts the round short, if that is needed.
+func (l *localRounds) beforePass(gen *generation) {
 	s := &l.m.sampler
 	if !s.InRound() || s.Next.Short {
 		return
 	}
-	r := l.in(gen)
+	r := l.current(gen)
 	switch asked := r.work != nil; {
-	case !gen.shared || gen.comm.Err() != nil, !asked && (l.m.drained.Err() != nil || l.m.moves(gen)):
+	case !gen.shared || gen.comm.Err() != nil, !asked && (l.m.drained.Err() != nil || l.m.hasNext(gen)):
 		s.Next.CutShort()
 	case !asked:
 		if left, known := s.Next.Left(); known && left < askTime {
@@ -93,25 +93,25 @@ func (l *localRounds) pass(gen *generation) {
 	}
 }
 
-// early reports whether all peers are known to go through with the round.
-func (l *localRounds) early(gen *generation) bool {
+// mayStartEarly reports whether all peers are known to go through with the round.
+func (l *localRounds) mayStartEarly(gen *generation) bool {
 	if !l.m.sampler.InRound() {
 		return true
 	}
 	if l.m.sampler.Next.Short {
 		return false
 	}
-	r := l.in(gen)
+	r := l.current(gen)
 	r.ask(false)
 	return done(r.work) && r.work.Wait(context.Background()) == nil && r.word[0] == 0
 }
 
-// ready returns false when the peers have to tell each other first what each has computed.
-func (l *localRounds) ready(ctx context.Context, gen *generation) (bool, error) {
+// beforeReduce returns false when the peers have to tell each other first what each has computed.
+func (l *localRounds) beforeReduce(ctx context.Context, gen *generation) (bool, error) {
 	if !l.m.sampler.InRound() {
 		return true, nil
 	}
-	r := l.in(gen)
+	r := l.current(gen)
 	if r.short {
 		l.m.sampler.Settle() // the view is to change after it
 	}
@@ -123,41 +123,41 @@ func (l *localRounds) ready(ctx context.Context, gen *generation) (bool, error) 
 	return false, nil
 }
 
-func (l *localRounds) reduced(began time.Time) {
-	l.alone, l.together = 0, time.Since(began)
+func (l *localRounds) afterReduce(began time.Time) {
+	l.computing, l.reducing = 0, time.Since(began)
 	if !l.end.IsZero() {
-		l.alone = began.Sub(l.end)
+		l.computing = began.Sub(l.end)
 	}
 }
 
-func (l *localRounds) committed(_ *generation, _ *event.Event, own int) error {
+func (l *localRounds) afterApply(_ *generation, _ *event.Event, own int) error {
 	l.steps = own
 	return nil
 }
 
-func (l *localRounds) next(context.Context, *generation) error {
+func (l *localRounds) afterStep(context.Context, *generation) error {
 	l.end = time.Now()
 	return nil
 }
 
-func (l *localRounds) meet(context.Context, *generation, []status, bool) error {
+func (l *localRounds) afterShare(context.Context, *generation, []status, bool) error {
 	l.end, l.steps = time.Time{}, 0
-	l.alone, l.together = 0, 0
+	l.computing, l.reducing = 0, 0
 	return nil
 }
 
-// say appends, with AutoLocal, what the last round took this peer, in µs: to learn, and to reduce that.
+// fillReport appends, with AutoLocal, what the last round took this peer, in µs: to learn, and to reduce that.
 // The second word is inverted: who comes last waits for nobody.
-func (l *localRounds) say(_ *generation, _ *report, words []uint64) []uint64 {
-	l.told = l.steps
-	if st := l.m.sampler.State; st == nil || st.Samples.Local != AutoLocal || l.alone == 0 {
+func (l *localRounds) fillReport(_ *generation, _ *report, words []uint64) []uint64 {
+	l.reported = l.steps
+	if st := l.m.sampler.State; st == nil || st.Samples.Local != AutoLocal || l.computing == 0 {
 		return append(words, 0, 0)
 	}
-	return append(words, uint64(l.alone.Microseconds()), ^uint64(l.together.Microseconds()))
+	return append(words, uint64(l.computing.Microseconds()), ^uint64(l.reducing.Microseconds()))
 }
 
-func (l *localRounds) hear(_ context.Context, _ *generation, words []uint64) ([]uint64, error) {
-	l.m.sampler.Rule.Long = roundsOf(l.told, words[0], ^words[1])
+func (l *localRounds) readReports(_ context.Context, _ *generation, words []uint64) ([]uint64, error) {
+	l.m.sampler.Rule.LocalSteps = roundsOf(l.reported, words[0], ^words[1])
 	return words[2:], nil
 }
 
@@ -167,8 +167,8 @@ func roundsOf(steps int, alone, together uint64) int {
 	if alone == 0 || steps == 0 {
 		return 0
 	}
-	want := min(20*together, uint64(longRound.Microseconds())) * uint64(steps) / alone
-	n := int(min(max(want, sampler.LeastLocal), sampler.MostLocal))
+	want := min(20*together, uint64(maxRoundTime.Microseconds())) * uint64(steps) / alone
+	n := int(min(max(want, sampler.MinLocal), sampler.MaxLocal))
 	if 4*n > 3*steps && 3*n < 4*steps {
 		return 0
 	}
@@ -181,10 +181,10 @@ func roundsOf(steps int, alone, together uint64) int {
 func (g *Group) Local() int {
 	g.sampler.Rule.Local = true
 	if l := g.sampler.State; l != nil {
-		return l.Rounds()
+		return l.RoundLength()
 	}
 	if g.cfg.Local == AutoLocal {
-		return sampler.LeastLocal
+		return sampler.MinLocal
 	}
 	return g.cfg.Local
 }

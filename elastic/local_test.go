@@ -22,8 +22,8 @@ func TestAutoLocal(t *testing.T) {
 	}{
 		{10, []time.Duration{100 * ms, 90 * ms}, []time.Duration{60 * ms, 50 * ms}, 100},
 		{100, []time.Duration{1000 * ms}, []time.Duration{60 * ms}, 0},
-		{100, []time.Duration{1000 * ms}, []time.Duration{ms}, sampler.LeastLocal},
-		{10, []time.Duration{20 * ms}, []time.Duration{500 * ms}, sampler.MostLocal},
+		{100, []time.Duration{1000 * ms}, []time.Duration{ms}, sampler.MinLocal},
+		{10, []time.Duration{20 * ms}, []time.Duration{500 * ms}, sampler.MaxLocal},
 		{10, []time.Duration{time.Second}, []time.Duration{time.Minute}, 100}, // no round takes longer than longRound
 		{10, []time.Duration{0}, []time.Duration{60 * ms}, 0},
 	} {
@@ -49,10 +49,10 @@ func TestTimeOfChecksums(t *testing.T) {
 		m.checksums.check.Reduced = func() []Sum { time.Sleep(time.Second); return nil }
 		began := time.Now()
 		for _, f := range m.features {
-			f.reduced(began)
+			f.afterReduce(began)
 		}
-		if m.local.together > 0 || time.Since(began) == 0 {
-			t.Errorf("a sum that was there at once has taken %v", m.local.together)
+		if m.local.reducing > 0 || time.Since(began) == 0 {
+			t.Errorf("a sum that was there at once has taken %v", m.local.reducing)
 		}
 	})
 }

@@ -43,7 +43,7 @@ func Mean[T float32 | float64](ctx context.Context, g *Group, gradient []T, upda
 			}
 		}
 		if err == nil {
-			spoiled, err = blame(ctx, g, c, mean, gradient)
+			spoiled, err = whoseNotFinite(ctx, g, c, mean, gradient)
 		}
 		return err
 	}, func() error {
@@ -100,8 +100,8 @@ func NotFinite(ctx context.Context, g *Group, c *allreduce.Comm, own string) (st
 	return fmt.Sprintf("%s on %s was not finite", part, strings.Join(who, ", ")), nil
 }
 
-// blame is NotFinite for Mean, if the mean is not finite.
-func blame[T float32 | float64](ctx context.Context, g *Group, c *allreduce.Comm, mean, gradient []T) (string, error) {
+// whoseNotFinite is NotFinite for Mean, if the mean is not finite.
+func whoseNotFinite[T float32 | float64](ctx context.Context, g *Group, c *allreduce.Comm, mean, gradient []T) (string, error) {
 	if finite(mean) {
 		return "", nil
 	}
@@ -123,8 +123,8 @@ func finite[T float32 | float64](x []T) bool {
 	return a+b+c+d == 0
 }
 
-// mostUndone is how many steps in a row may change nothing.
-const mostUndone = 10
+// maxUndone is how many steps in a row may change nothing.
+const maxUndone = 10
 
 // Spoiled is for adapters, which say by it in apply that a step had gradients that were not finite, whose,
 // and how many steps in a row were undone, as weights would have become so. Too many are an error.
@@ -135,18 +135,18 @@ func Spoiled(g *Group, why string, undone int) error {
 		text += ", and the step changes nothing"
 	}
 	g.Observe("steps with gradients not finite", float64(g.spoiled))
-	if undone > mostUndone {
+	if undone > maxUndone {
 		return incompatible{fmt.Errorf("elastic: %d steps in a row have changed nothing: %s. Look at the samples, and for a learning rate that is too large", undone, text)}
 	}
-	if rare(g.spoiled) {
+	if isPowerOfTen(g.spoiled) {
 		g.emit(event.Event{Kind: event.Spoiled, Steps: g.sampler.Steps, For: text})
 		g.monitor.Warn(text)
 	}
 	return nil
 }
 
-// rare reports whether something is news: the first time, the tenth, the hundredth.
-func rare(times int) bool {
+// isPowerOfTen reports whether something is news: the first time, the tenth, the hundredth.
+func isPowerOfTen(times int) bool {
 	for times >= 10 && times%10 == 0 {
 		times /= 10
 	}

@@ -36,15 +36,15 @@ type member struct {
 	features []feature
 	sideFeatures
 
-	hasState   string          // the ID under which this peer last had the group's state
-	sharedIn   membership.View // the last one whose peers have become equal
-	few        time.Time       // since when there are fewer peers than Config.MinSize; zero: there are not
-	confirmed  time.Time       // when the node was told last that the generation works
-	retries    uint64          // steps that were reduced again
-	meanHash   func() uint64   // of what Mean has reduced; nil: the program does not call it
-	spoiled    int             // steps with gradients that were not finite
-	applied    bool            // see apply
-	neverSkips bool            // steps wait for who is late: a ring without one did not open in time
+	sharedAs    string          // the ID under which this peer last had the group's state
+	sharedIn    membership.View // the last one whose peers have become equal
+	tooFewSince time.Time       // since when there are fewer peers than Config.MinSize; zero: there are not
+	confirmedAt time.Time       // when the node was told last that the generation works
+	retries     uint64          // steps that were reduced again
+	meanHash    func() uint64   // of what Mean has reduced; nil: the program does not call it
+	spoiled     int             // steps with gradients that were not finite
+	askedToJoin bool            // see apply
+	neverSkips  bool            // steps wait for who is late: a ring without one did not open in time
 }
 
 // sync returns a generation whose peers all have the same state. It shares the
@@ -60,10 +60,10 @@ func (m *member) sync(ctx context.Context) (*generation, error) {
 	if err := m.restore(); err != nil {
 		return nil, err
 	}
-	if err := apply(ctx, m); err != nil {
+	if err := askToJoin(ctx, m); err != nil {
 		return nil, err
 	}
-	if err := m.gather(ctx); err != nil {
+	if err := m.awaitFirstPeers(ctx); err != nil {
 		return nil, m.noMoreViews(err)
 	}
 	for {
@@ -84,9 +84,9 @@ func (m *member) sync(ctx context.Context) (*generation, error) {
 		err = m.share(ctx, gen)
 		switch {
 		case err == nil:
-			gen.shared, gen.sync = true, stepSync{gap: 1, rest: restFor(m.session.Hosts(gen.view), gen.rank)}
+			gen.shared, gen.reports = true, reportExchange{interval: 1, minPause: minPauseFor(m.session.Hosts(gen.view), gen.rank)}
 			m.sharedIn = gen.view
-			if gen.equal.Store(true); m.drained.Err() != nil {
+			if gen.allHaveState.Store(true); m.drained.Err() != nil {
 				m.node().Retire() // which may have waited for that
 			}
 			m.monitor.Trace.Step(false)
@@ -108,29 +108,29 @@ func (g *Group) Sync(ctx context.Context) error {
 
 // restore loads a checkpoint, if this peer is one of those that the group begins with.
 func (m *member) restore() error {
-	if m.disk.looked || m.disk.Dir == "" || !m.cfg.Membership.Found && m.cfg.Size == 1 {
+	if m.disk.restored || m.disk.Dir == "" || !m.cfg.Membership.Found && m.cfg.Size == 1 {
 		return nil
 	}
-	defer m.enter(m.enter(Computing)) // others may wait for this peer
+	defer m.setPhase(m.setPhase(Computing)) // others may wait for this peer
 	path, err := m.disk.restore(&m.replica, m.id())
 	if err != nil || path == "" {
 		return err
 	}
 	m.sampler.Next = sampler.Step{} // a gradient that was computed before counts no more
-	m.monitor.At(m.sampler.Steps)
+	m.monitor.SetSteps(m.sampler.Steps)
 	m.emit(event.Event{Kind: event.Restored, File: path, Steps: m.sampler.Steps, For: m.disk.changed})
 	return nil
 }
 
-// gather waits as long as this peer is a founder whose group has not begun. When that is the node
+// awaitFirstPeers waits as long as this peer is a founder whose group has not begun. When that is the node
 // decides, for all: here it is only found out that nobody will come any more.
-func (m *member) gather(ctx context.Context) error {
-	if m.hasState != "" || m.cfg.Size == 1 {
+func (m *member) awaitFirstPeers(ctx context.Context) error {
+	if m.sharedAs != "" || m.cfg.Size == 1 {
 		return nil
 	}
 	for {
 		m.mu.Lock()
-		gen, err, changed, lonely := m.now, m.err, m.changed, m.alone
+		gen, err, changed, lonely := m.now, m.err, m.changed, m.nobodyCame
 		m.mu.Unlock()
 		if err != nil || gen != nil && gen.view.Epoch > 1 {
 			return err // if it is alone now, the others came and went
@@ -138,7 +138,7 @@ func (m *member) gather(ctx context.Context) error {
 		var look <-chan time.Time
 		switch {
 		case lonely && len(m.node().Missing()) == 0:
-			return errLonely
+			return errNobodyCame
 		case lonely:
 			look = time.After(lingerCheck) // whoever waits to be let in may die before
 		case gen != nil && m.node().BeginsAlone():
@@ -155,8 +155,8 @@ func (m *member) gather(ctx context.Context) error {
 	}
 }
 
-// errLonely is what a founder ends with that a launcher has told to wait for nobody.
-var errLonely = errors.New("elastic: all others that were to start have ended before they joined")
+// errNobodyCame is what a founder ends with that a launcher has told to wait for nobody.
+var errNobodyCame = errors.New("elastic: all others that were to start have ended before they joined")
 
 // processBegan is about when this process did.
 var processBegan = time.Now()
@@ -175,7 +175,7 @@ var errTooFew = errors.New("elastic: too few peers left")
 // are missing. At the end of the run nobody is.
 func (m *member) tooFew(gen *generation) bool {
 	if len(gen.view.Peers) >= m.cfg.MinSize || m.ending.Phase() != ending.Training {
-		m.few = time.Time{}
+		m.tooFewSince = time.Time{}
 		return false
 	}
 	return true
@@ -185,13 +185,13 @@ func (m *member) tooFew(gen *generation) bool {
 // too few peers for Config.MinWait. This peer holds the one it has lightly: it is
 // not in use, so the next one need not wait for a step to end.
 func (m *member) awaitMore(ctx context.Context, gen *generation) error {
-	if m.few.IsZero() {
-		m.few = time.Now()
+	if m.tooFewSince.IsZero() {
+		m.tooFewSince = time.Now()
 	}
 	if m.cfg.MinWait > 0 {
 		m.emit(event.Event{Kind: event.Few, Epoch: gen.view.Epoch, Peers: ids(gen.view), Count: m.cfg.MinSize})
 	}
-	late := time.After(m.cfg.MinWait - time.Since(m.few))
+	late := time.After(m.cfg.MinWait - time.Since(m.tooFewSince))
 	for {
 		m.mu.Lock()
 		now, err, changed := m.now, m.err, m.changed
@@ -220,27 +220,27 @@ func (m *member) awaitMore(ctx context.Context, gen *generation) error {
 // of one that is not.
 func (m *member) share(ctx context.Context, gen *generation) error {
 	began, waited := time.Now(), time.Duration(0)
-	who, again, steps := gen.who, !gen.who.always(), m.sampler.Steps
-	defer func() { who.met(m.sampler.Steps-steps, time.Since(began)-waited) }()
-	if m.sampler.Rule.Anew {
+	who, again, steps := gen.participants, !gen.participants.complete(), m.sampler.Steps
+	defer func() { who.shareDone(m.sampler.Steps-steps, time.Since(began)-waited) }()
+	if m.sampler.Rule.Restart {
 		m.sampler.Next = sampler.Step{} // its collectives were another ring's
 	}
 	founder, _, _ := strings.Cut(gen.view.Group, "+")
-	m.disk.claim(ctx, &m.replica, m.cfg.Membership.Run+" ("+founder+")", m.cfg.patience)
+	m.disk.lock(ctx, &m.replica, m.cfg.Membership.Run+" ("+founder+")", m.cfg.lockTimeout)
 	mine, err := m.status(gen)
 	if err != nil {
 		return err
 	}
 	from := time.Now()
 	defer m.monitor.Inside("agree on the state", from)
-	all, err := exchange(ctx, gen.comm, ids(gen.view), mine)
+	all, err := exchangeStatuses(ctx, gen.comm, ids(gen.view), mine)
 	waited = time.Since(from)
 	if err != nil {
 		return err
 	}
-	p, err := m.agree(all, gen)
+	p, err := m.makePlan(all, gen)
 	if err != nil {
-		part(ctx, gen.comm)
+		lastBarrier(ctx, gen.comm)
 		if errors.Is(err, ring.ErrBroken) {
 			gen.comm.Close()
 		}
@@ -251,20 +251,20 @@ func (m *member) share(ctx context.Context, gen *generation) error {
 			return err
 		}
 	}
-	m.hasState, m.disk.begun, m.disk.named = mine.ID, all[p.Source].Begun, all[p.Source].Named
-	m.disk.hear(all, gen)
+	m.sharedAs, m.disk.begun, m.disk.named = mine.ID, all[p.Source].Begun, all[p.Source].Named
+	m.disk.learn(all, gen)
 	if err := m.hashState(); err != nil {
 		return err
 	}
-	m.common.Store(&common{ID: mine.ID, Steps: m.sampler.Steps, Alike: m.cfg.sayAlike(), mustMatch: mine.mustMatch})
+	m.common.Store(&common{ID: mine.ID, Steps: m.sampler.Steps, Alike: m.cfg.alikeEnv(), mustMatch: mine.mustMatch})
 	m.excluded.Store(false)
-	m.sampler.Deal(p.parts(all), gen.rank, again)
+	m.sampler.Reassign(p.samplerPeers(all), gen.rank, again)
 	for _, f := range m.features {
-		if err := f.meet(ctx, gen, all, p.Needs[gen.rank]); err != nil {
+		if err := f.afterShare(ctx, gen, all, p.Needs[gen.rank]); err != nil {
 			return err
 		}
 	}
-	gen.say("shared", zap.Uint64("epoch", gen.view.Epoch), zap.Uint64("steps", m.sampler.Steps),
+	gen.log("shared", zap.Uint64("epoch", gen.view.Epoch), zap.Uint64("steps", m.sampler.Steps),
 		zap.Bool("moved", p.anyNeeds()), zap.Duration("took", time.Since(began)))
 	return nil
 }
@@ -272,56 +272,56 @@ func (m *member) share(ctx context.Context, gen *generation) error {
 func (m *member) status(gen *generation) (status, error) {
 	id, l, d := gen.view.Peers[gen.rank].ID, &m.sampler, &m.disk
 	s := status{
-		ID:         id,
-		Steps:      l.Steps,
-		Veteran:    m.hasState == id || gen.view.Group == id || gen.founding,
-		Holding:    l.Next.Holding,
-		Hand:       l.Next.Hand,
-		Stopped:    m.ending.Phase() == ending.Stopped || m.ending.Phase() == ending.Complete,
-		Call:       l.Call,
-		Shared:     m.hasState == id,
-		Patient:    m.neverSkips,
-		mustMatch:  matchOf(m),
-		resumeInfo: resumeInfo{Begun: d.begun, Named: d.named, Taken: d.taken, Refused: d.refused, Told: startedWith(os.Args[1:]), Processor: runtime.GOARCH, Kept: d.tell(gen.view, gen.rank)},
+		ID:          id,
+		Steps:       l.Steps,
+		HasState:    m.sharedAs == id || gen.view.Group == id || gen.founding,
+		HasGradient: l.Next.Taken,
+		Positions:   l.Next.Mine,
+		Stopped:     m.ending.Phase() == ending.Stopped || m.ending.Phase() == ending.Complete,
+		Call:        l.Call,
+		WasShared:   m.sharedAs == id,
+		NeverSkips:  m.neverSkips,
+		mustMatch:   matchOf(m),
+		resumeInfo:  resumeInfo{Begun: d.begun, Named: d.named, Taken: d.taken, Refused: d.refused, Told: startedWith(os.Args[1:]), Processor: runtime.GOARCH, Kept: d.describe(gen.view, gen.rank)},
 	}
-	if why := m.clash.Load(); why != nil {
+	if why := m.mismatch.Load(); why != nil {
 		s.Clash = (*why).Error()
 	}
 	if l.State != nil {
-		s.Dealt = l.State.DealtTo()
+		s.AssignedTo = l.State.AssignedTo()
 	}
 	for _, f := range m.features {
-		f.tell(gen, &s)
+		f.fillStatus(gen, &s)
 	}
-	defer m.enter(m.enter(Computing)) // others may wait for this peer
+	defer m.setPhase(m.setPhase(Computing)) // others may wait for this peer
 	var err error
 	s.Sum, s.Bytes, s.ViaRing, err = m.mover.Describe()
 	return s, err
 }
 
-// agree says what follows from the statuses of all peers. An error that wraps
+// makePlan says what follows from the statuses of all peers. An error that wraps
 // ring.ErrBroken is that of others: this peer goes on in the next generation.
-func (m *member) agree(all []status, gen *generation) (p plan, err error) {
-	if err = fit(all, gen.rank, m.replica.compare); err != nil {
+func (m *member) makePlan(all []status, gen *generation) (p plan, err error) {
+	if err = checkFit(all, gen.rank, m.replica.compare); err != nil {
 		if errors.Is(err, ring.ErrBroken) {
 			m.cfg.Logger.Warn("a newcomer does not fit", zap.Error(err))
 		}
 		return p, err
 	}
-	if err = settleClash(all, gen.rank, &m.clash); err != nil {
+	if err = settleMismatch(all, gen.rank, &m.mismatch); err != nil {
 		return p, err
 	}
 	for _, s := range all {
 		m.sampler.Call = max(m.sampler.Call, s.Call) // all are in that one
-		m.neverSkips = m.neverSkips || s.Patient
+		m.neverSkips = m.neverSkips || s.NeverSkips
 	}
-	if err = resumes(all); err != nil {
+	if err = checkResume(all); err != nil {
 		return p, err
 	}
-	p, err = decide(latest(all))
+	p, err = decide(ofLatestTraining(all))
 	for _, f := range m.features {
 		if err == nil {
-			err = f.compare(gen, all, p)
+			err = f.readStatuses(gen, all, p)
 		}
 	}
 	return p, err
@@ -335,14 +335,14 @@ func (m *member) transfer(ctx context.Context, gen *generation, p plan) error {
 		return err
 	}
 	if p.Needs[gen.rank] {
-		m.monitor.At(m.sampler.Steps)
+		m.monitor.SetSteps(m.sampler.Steps)
 	}
 	return nil
 }
 
-// part lets the others come as far as we did before our end breaks the ring, so
+// lastBarrier lets the others come as far as we did before our end breaks the ring, so
 // that they find the same error.
-func part(ctx context.Context, c *allreduce.Comm) {
+func lastBarrier(ctx context.Context, c *allreduce.Comm) {
 	ctx, cancel := context.WithTimeout(ctx, partTimeout)
 	defer cancel()
 	_ = c.Barrier(ctx) // who has gone already does not matter

@@ -47,7 +47,7 @@ func (g *Group) watchStalls(ctx context.Context) {
 			return
 		}
 		r := g.monitor.Read()
-		patience, asks := g.stallPatience(r.Usual)
+		patience, asks := g.stallPatience(r.ReduceTime)
 		if !asks {
 			late.Reset(fewAsk * patience)
 			continue

@@ -198,20 +198,20 @@ func WaitedForData(g *Group, began time.Time) { g.monitor.Inside("wait for data"
 // monitor is all that tells those outside of this peer.
 type monitor struct {
 	*stats.Stats
-	box    *recorder.Recorder
-	client func() (*http.Client, error) // to ask other peers; most never do in their first seconds, when all processors are busy
-	dealt  atomic.Pointer[dealt]        // of the last step
+	box        *recorder.Recorder
+	client     func() (*http.Client, error) // to ask other peers; most never do in their first seconds, when all processors are busy
+	assignment atomic.Pointer[assignment]   // of the last step
 }
 
-// A dealt is how the steps of a view are divided, as all of its peers know it alike.
-type dealt struct {
+// A assignment is how the steps of a view are divided, as all of its peers know it alike.
+type assignment struct {
 	view  membership.View
 	parts []int // of a whole step, by rank; nil: even ones
 	late  int   // the rank of a peer that the others do not wait for; -1: none
 }
 
 // shares says which part of a step each peer has. One that is late has none and is left out.
-func (d *dealt) shares() map[string]float64 {
+func (d *assignment) shares() map[string]float64 {
 	if d == nil {
 		return nil
 	}
@@ -245,7 +245,7 @@ func newMonitor(cfg *Config) *monitor {
 	}
 	m.Notice = box.Noticed
 	w := stats.New(stats.Config{ID: m.ID, Launcher: cfg.Report, Steps: cfg.ReportSteps, Box: box, Logger: cfg.Logger})
-	w.Place(raw)
+	w.Annotate(raw)
 	if cfg.Trace {
 		w.Trace.Record()
 	}
@@ -253,8 +253,8 @@ func newMonitor(cfg *Config) *monitor {
 	return &monitor{Stats: w, box: box, client: client}
 }
 
-// travels tells that gradients go another way from now on, and why.
-func (w *monitor) travels(how string) {
+// codecChanged tells that gradients go another way from now on, and why.
+func (w *monitor) codecChanged(how string) {
 	w.Emit(event.Event{Kind: event.Travels, For: how})
 	w.Warn(how)
 }
@@ -262,25 +262,25 @@ func (w *monitor) travels(how string) {
 // emit tells of an event.
 func (m *member) emit(e event.Event) { m.monitor.Emit(e) }
 
-// enter says what this peer does from now on, and returns what it did.
-func (m *member) enter(p Phase) Phase { return Phase(m.monitor.Enter(stats.Phase(p))) }
+// setPhase says what this peer does from now on, and returns what it did.
+func (m *member) setPhase(p Phase) Phase { return Phase(m.monitor.Enter(stats.Phase(p))) }
 
-// committed tells of a step that was just committed, and returns that: which positions it used, in
+// emitStep tells of a step that was just committed, and returns that: which positions it used, in
 // which walk through the data, and if the launcher wants to hear of each step, the hash of
 // the state before and after it (elastic/chaos.Step). Peers that committed the same steps
 // tell the same.
-func (m *member) committed(gen *generation, walk int, done sampler.Step) (*event.Event, error) {
+func (m *member) emitStep(gen *generation, walk int, done sampler.Step) (*event.Event, error) {
 	l := &m.sampler
 	e := event.Event{Kind: event.Step, Epoch: gen.view.Epoch, Steps: l.Steps, Commit: event.Commit{
-		Walk: walk, Taken: done.Used, Hands: done.Parts,
+		Walk: walk, Taken: done.All, Hands: done.Parts,
 		Passes: done.Weights.Mine, Part: done.Weights.Mine / done.Weights.Total, Gain: max(l.Parts.Gain, 1),
 	}}
-	d := &dealt{view: gen.view, late: l.Absent()}
+	d := &assignment{view: gen.view, late: l.Absent()}
 	if l.State != nil {
 		e.Count, e.Shares = l.State.Samples.Count, l.State.Shares
 		d.parts = l.Parts.OfRound(l.State, len(gen.view.Peers))
 	}
-	m.monitor.dealt.Store(d)
+	m.monitor.assignment.Store(d)
 	if m.cfg.ReportSteps {
 		was := m.replica.sum
 		if err := m.hashState(); err != nil {

@@ -109,7 +109,7 @@ func TestStatusOfNewView(t *testing.T) {
 		}
 		<-p.began
 		s := p.g.inspect()
-		if s.Epoch != e.Epoch || s.Rank != e.Rank || !slices.Equal(s.Peers, statusPeers(p.g.agreed())) || len(s.Peers) != len(e.Peers) {
+		if s.Epoch != e.Epoch || s.Rank != e.Rank || !slices.Equal(s.Peers, statusPeers(p.g.newestView())) || len(s.Peers) != len(e.Peers) {
 			t.Errorf("%+v after %+v", s, e)
 		}
 		asked.Add(1)

@@ -12,7 +12,7 @@ import (
 // passes are for programs that do more in a pass than to compute: that run collectives inside it, or
 // change several models one after another.
 type passes struct {
-	idle
+	noHooks
 	m     *member
 	gen   *generation                 // whose peers comm is of
 	comm  *allreduce.Comm             // for collectives inside passes; nil without BindPasses
@@ -21,17 +21,17 @@ type passes struct {
 
 func (p *passes) attach(m *member) feature { p.m = m; return p }
 
-// passed lets a program commit that takes turns.
-func (p *passes) passed(ctx context.Context) error {
+// afterPasses lets a program commit that takes turns.
+func (p *passes) afterPasses(ctx context.Context) error {
 	if p.turns == nil {
 		return nil
 	}
 	return p.turns(ctx)
 }
 
-// meet opens what collectives inside passes run on.
-func (p *passes) meet(ctx context.Context, gen *generation, _ []status, _ bool) (err error) {
-	if !p.m.sampler.Rule.Equal {
+// afterShare opens what collectives inside passes run on.
+func (p *passes) afterShare(ctx context.Context, gen *generation, _ []status, _ bool) (err error) {
+	if !p.m.sampler.Rule.EqualPasses {
 		return nil
 	}
 	p.gen, p.comm = gen, gen.comm
@@ -45,18 +45,18 @@ func (p *passes) meet(ctx context.Context, gen *generation, _ []status, _ bool) 
 	return err
 }
 
-// next opens the ring of the next pass, where Shards does not.
-func (p *passes) next(ctx context.Context, _ *generation) error {
-	if !p.m.sampler.Rule.Equal || p.m.sampler.State != nil {
+// afterStep opens the ring of the next pass, where Shards does not.
+func (p *passes) afterStep(ctx context.Context, _ *generation) error {
+	if !p.m.sampler.Rule.EqualPasses || p.m.sampler.State != nil {
 		return nil
 	}
 	_, err := p.m.sync(ctx)
 	return err
 }
 
-// brokenThrough waits, if what collectives inside passes run on is broken, until the
+// awaitBroken waits, if what collectives inside passes run on is broken, until the
 // whole generation is, which follows: or passes would be run again on it.
-func (p *passes) brokenThrough(ctx context.Context, gen *generation) bool {
+func (p *passes) awaitBroken(ctx context.Context, gen *generation) bool {
 	if p.gen != gen || p.comm == nil || p.comm.Err() == nil {
 		return true
 	}
@@ -76,7 +76,7 @@ func (p *passes) brokenThrough(ctx context.Context, gen *generation) bool {
 // on another ring than their own: when it breaks, those who are left begin the
 // step anew, also those that had come as far as Commit, which then returns false.
 func (g *Group) BindPasses() {
-	g.sampler.Rule.Equal, g.sampler.Rule.Anew = true, true
+	g.sampler.Rule.EqualPasses, g.sampler.Rule.Restart = true, true
 	g.sampler.Parts.EqualPasses()
 }
 
@@ -85,10 +85,10 @@ func (g *Group) BindPasses() {
 // step, or has ended, and calls Commit. If the ring breaks before, the adapter calls Again with the error, and
 // all begin the step anew.
 func TakeTurns(g *Group, commit func(context.Context) error) error {
-	if g.sampler.State != nil || g.hasState != "" {
+	if g.sampler.State != nil || g.sharedAs != "" {
 		return errors.New("elastic: a program attaches all of its models before the first step; after bridge.Join, before the first Solver")
 	}
-	g.sampler.Rule.Anew, g.passes.turns = true, commit
+	g.sampler.Rule.Restart, g.passes.turns = true, commit
 	return nil
 }
 
@@ -116,9 +116,9 @@ var ErrNoTurn = errors.Join(errNoPass, ring.ErrBroken)
 func (g *Group) Pass() (c *allreduce.Comm, samples int, err error) {
 	gen := g.current()
 	switch {
-	case !g.sampler.Rule.Equal:
+	case !g.sampler.Rule.EqualPasses:
 		return nil, 0, errors.New("elastic: Pass without BindPasses")
-	case gen == nil || !gen.shared || gen.comm.Err() != nil || g.sampler.State != nil && !g.sampler.Next.Holding:
+	case gen == nil || !gen.shared || gen.comm.Err() != nil || g.sampler.State != nil && !g.sampler.Next.Taken:
 		return nil, 0, ErrNoTurn
 	case g.sampler.State == nil:
 		return g.passes.comm, -1, nil
@@ -132,7 +132,7 @@ func (g *Group) Pass() (c *allreduce.Comm, samples int, err error) {
 // first pass that is dealt for it anew; without Shards all peers have the same
 // State, and the loop may take the same samples again.
 func (g *Group) Again(ctx context.Context, err error) bool {
-	if gen := g.current(); !g.sampler.Rule.Anew || !retry(ctx, err) || gen != nil && !g.passes.brokenThrough(ctx, gen) {
+	if gen := g.current(); !g.sampler.Rule.Restart || !retry(ctx, err) || gen != nil && !g.passes.awaitBroken(ctx, gen) {
 		return false
 	}
 	g.sampler.Next = sampler.Step{}
@@ -163,7 +163,7 @@ func (g *Group) LearningRateScale() float64 {
 	case l.State == nil || !l.State.Samples.Scale:
 		return 1
 	}
-	return float64(max(l.State.DealtTo(), 1))
+	return float64(max(l.State.AssignedTo(), 1))
 }
 
 // Dealt returns the shard. What has one in it has this method, too.

@@ -34,35 +34,35 @@ type rendezvous struct {
 	views   *views
 	over    func() bool // whether the run has ended, so that nobody misses a ring
 
-	following <-chan nextView // what the node says next; nil: nothing that matters
-	now       *generation     // the one published last, while its ring works; else nil
-	next      *pending        // the one after it; nil: none yet
-	out       bool            // the group goes on without this peer
-	seated    bool            // this peer is in a view, or was, under its present ID
-	shut      int             // rings that did not open, one after another
-	closed    time.Time       // since then none has opened; zero: the last one did
-	change    time.Time       // since then the group changes; zero: it does not
+	following   <-chan nextView // what the node says next; nil: nothing that matters
+	now         *generation     // the one published last, while its ring works; else nil
+	next        *pending        // the one after it; nil: none yet
+	excluded    bool            // the group goes on without this peer
+	admitted    bool            // this peer is in a view, or was, under its present ID
+	failedOpens int             // rings that did not open, one after another
+	noRingSince time.Time       // since then none has opened; zero: the last one did
+	changeBegan time.Time       // since then the group changes; zero: it does not
 
-	busy time.Duration // by which rings had longer to open since closed, see generation
+	extraTime time.Duration // by which rings had longer to open since closed, see generation
 
 	founding bool   // this peer is one of those that the group began with
 	tuning   tuning // of the last ring that was measured
 	measured string // names the hosts between which links were measured
 }
 
-// changing and changed enclose a change of the view, for the trace.
-func (m *rendezvous) changing() {
-	if m.change.IsZero() {
-		m.change = time.Now()
+// beginChange and changed enclose a change of the view, for the trace.
+func (m *rendezvous) beginChange() {
+	if m.changeBegan.IsZero() {
+		m.changeBegan = time.Now()
 	}
 }
 
-func (m *rendezvous) changed() {
+func (m *rendezvous) endChange() {
 	v := m.now.view
 	m.monitor.Trace.Tell(trace.Span{
 		Track: trace.Views, Name: fmt.Sprintf("view %d of %d", v.Epoch, len(v.Peers)), Step: m.monitor.Committed(), Epoch: v.Epoch,
-	}, m.change, time.Now())
-	m.change = time.Time{}
+	}, m.changeBegan, time.Now())
+	m.changeBegan = time.Time{}
 }
 
 // A pending generation is one whose ring opens, or stands and waits.
@@ -70,7 +70,7 @@ type pending struct {
 	gen    *generation
 	opened chan error // one is sent, and read once
 	cancel context.CancelFunc
-	stands bool
+	isOpen bool
 }
 
 // A nextView is what a node says next: a view, or why there is none.
@@ -83,7 +83,7 @@ type nextView struct {
 func (m *rendezvous) manage(ctx context.Context) {
 	m.follow(ctx, 0)
 	err := m.run(ctx)
-	m.drop()
+	m.dropNext()
 	if m.now != nil {
 		m.now.comm.Close()
 	}
@@ -91,34 +91,34 @@ func (m *rendezvous) manage(ctx context.Context) {
 }
 
 func (m *rendezvous) run(ctx context.Context) error {
-	drained, told := m.views.drained.Done(), m.views.told.Done()
+	drained, told := m.views.drained.Done(), m.views.ended.Done()
 	for {
 		var err error
 		select {
 		case t := <-m.following:
-			err = m.turn(ctx, t)
+			err = m.takeView(ctx, t)
 		case err = <-m.next.opening():
 			err = m.opened(ctx, err)
 		case <-m.next.done():
 			m.views.session.Node.Renew(m.next.gen.view.Epoch)
-			m.drop()
+			m.dropNext()
 		case <-m.now.done():
 			m.broke(ctx)
 		case <-drained:
 			drained = nil
-			if m.retire(); !m.seated {
+			if m.retire(); !m.admitted {
 				err = ErrDrained
 			}
 		case <-told:
 			told = nil
-			if over, ok := errors.AsType[*membership.EndedError](context.Cause(m.views.told)); ok {
+			if over, ok := errors.AsType[*membership.EndedError](context.Cause(m.views.ended)); ok {
 				m.views.session.Node.Tell(over.End)
 			}
 		case <-ctx.Done():
 			err = context.Cause(ctx)
 		}
 		if err == nil {
-			err = m.settle(ctx)
+			err = m.advance(ctx)
 		}
 		if err != nil {
 			return err
@@ -137,25 +137,25 @@ func (m *rendezvous) follow(ctx context.Context, after uint64) {
 	}()
 }
 
-// turn takes up what the node says.
-func (m *rendezvous) turn(ctx context.Context, t nextView) error {
+// takeView takes up what the node says.
+func (m *rendezvous) takeView(ctx context.Context, t nextView) error {
 	m.following = nil
-	m.drop()
+	m.dropNext()
 	switch {
 	case errors.Is(t.err, membership.ErrExcluded):
-		m.out = true
+		m.excluded = true
 		return nil
 	case t.err != nil:
 		return t.err
 	}
 	m.follow(ctx, t.view.Epoch)
-	m.changing()
+	m.beginChange()
 	if err := m.views.session.Learn(t.view); err != nil {
 		return incompatible{err}
 	}
 	m.views.mu.Lock()
-	before := m.views.seen
-	m.views.seen = t.view
+	before := m.views.newest
+	m.views.newest = t.view
 	m.views.mu.Unlock()
 	e := event.Event{
 		Kind: event.View, Epoch: t.view.Epoch, Rank: t.view.Rank(m.views.session.Node.ID()), Peers: ids(t.view),
@@ -166,10 +166,10 @@ func (m *rendezvous) turn(ctx context.Context, t nextView) error {
 	}
 	m.monitor.Emit(e)
 	if before.Epoch == 0 {
-		m.closed, m.founding = time.Now(), m.cfg.Size > 1 && t.view.Epoch <= 2
+		m.noRingSince, m.founding = time.Now(), m.cfg.Size > 1 && t.view.Epoch <= 2
 	}
-	m.seated = true
-	m.next = m.prospect(ctx, t.view)
+	m.admitted = true
+	m.next = m.startOpening(ctx, t.view)
 	if m.views.drained.Err() != nil {
 		m.retire() // it may not have been in a view when it was asked
 	}
@@ -181,16 +181,16 @@ func (m *rendezvous) turn(ctx context.Context, t nextView) error {
 func (m *rendezvous) retire() {
 	switch now := m.now; {
 	case now == nil:
-	case m.next != nil && comes(m.next.gen.view, now.view), now.used.Load() && !now.equal.Load():
+	case m.next != nil && hasNewcomer(m.next.gen.view, now.view), now.used.Load() && !now.allHaveState.Load():
 		return
 	}
 	m.views.session.Node.Retire()
 }
 
-func (m *rendezvous) prospect(ctx context.Context, v membership.View) *pending {
+func (m *rendezvous) startOpening(ctx context.Context, v membership.View) *pending {
 	gen := &generation{view: v, rank: v.Rank(m.views.session.Node.ID()), links: m.views.session.Links, founding: m.founding, logger: m.cfg.Logger}
-	gen.writes = writesFor(v, gen.rank)
-	gen.say("view", zap.Uint64("epoch", v.Epoch), zap.Strings("peers", ids(v)))
+	gen.writesCheckpoints = firstOfHost(v, gen.rank)
+	gen.log("view", zap.Uint64("epoch", v.Epoch), zap.Strings("peers", ids(v)))
 	ctx, cancel := context.WithCancel(ctx)
 	p := &pending{gen: gen, opened: make(chan error, 1), cancel: cancel}
 	go func() { p.opened <- m.open(ctx, gen) }()
@@ -198,14 +198,14 @@ func (m *rendezvous) prospect(ctx context.Context, v membership.View) *pending {
 }
 
 func (p *pending) opening() <-chan error {
-	if p == nil || p.stands {
+	if p == nil || p.isOpen {
 		return nil
 	}
 	return p.opened
 }
 
 func (p *pending) done() <-chan struct{} {
-	if p == nil || !p.stands {
+	if p == nil || !p.isOpen {
 		return nil
 	}
 	return p.gen.comm.Done()
@@ -218,16 +218,16 @@ func (gen *generation) done() <-chan struct{} {
 	return gen.comm.Done()
 }
 
-// drop gives up the next generation.
-func (m *rendezvous) drop() {
+// dropNext gives up the next generation.
+func (m *rendezvous) dropNext() {
 	p := m.next
 	if p == nil {
 		return
 	}
 	m.next = nil
-	m.views.expect(0, m.out)
+	m.views.setNext(0, m.excluded)
 	p.cancel()
-	if p.stands || <-p.opened == nil {
+	if p.isOpen || <-p.opened == nil {
 		p.gen.comm.Close()
 	}
 }
@@ -237,29 +237,29 @@ func (m *rendezvous) drop() {
 // ask for ever: the others lose time with each attempt.
 func (m *rendezvous) opened(ctx context.Context, err error) error {
 	e := m.next.gen.view.Epoch
-	m.busy += m.next.gen.busy
-	patience := openAttempts*openTime(len(m.next.gen.view.Peers)) + m.busy
+	m.extraTime += m.next.gen.extraTime
+	patience := openAttempts*openTime(len(m.next.gen.view.Peers)) + m.extraTime
 	m.next.cancel()
 	if err == nil {
 		m.views.session.Node.Confirm(e)
 		m.monitor.Emit(event.Event{Kind: event.RingOpen, Epoch: e})
-		m.next.stands = true
-		m.views.session.Stands(m.next.gen.view, m.next.gen.urgent && m.next.gen.rank == 0)
-		m.shut = 0
-		m.closed, m.busy = time.Time{}, 0
+		m.next.isOpen = true
+		m.views.session.RingOpened(m.next.gen.view, m.next.gen.urgent && m.next.gen.rank == 0)
+		m.failedOpens = 0
+		m.noRingSince, m.extraTime = time.Time{}, 0
 		return nil
 	}
 	m.monitor.Emit(event.Event{Kind: event.RingFailed, Epoch: e, Error: err.Error()})
-	m.next.gen.say("ring did not open", zap.Uint64("epoch", e), zap.Error(err))
+	m.next.gen.log("ring did not open", zap.Uint64("epoch", e), zap.Error(err))
 	if m.next = nil; m.views.drained.Err() != nil {
 		m.retire()
 	}
-	if ctx.Err() == nil && !m.closed.IsZero() && time.Since(m.closed) > patience {
+	if ctx.Err() == nil && !m.noRingSince.IsZero() && time.Since(m.noRingSince) > patience {
 		return fmt.Errorf("elastic: no ring has opened for %v: %w", patience.Round(time.Second), err)
 	}
 	node := m.views.session.Node
-	time.AfterFunc(pauseAfter(m.shut), func() { node.Renew(e) })
-	m.shut++
+	time.AfterFunc(pauseAfter(m.failedOpens), func() { node.Renew(e) })
+	m.failedOpens++
 	return nil
 }
 
@@ -281,14 +281,14 @@ const (
 func (m *rendezvous) broke(ctx context.Context) {
 	gen := m.now
 	m.now = nil
-	m.changing()
+	m.beginChange()
 	if why := gen.comm.Err(); errors.Is(why, allreduce.ErrMismatch) {
-		m.views.clash.Store(&why)
+		m.views.mismatch.Store(&why)
 	}
 	if !m.over() && !gen.retired.Load() && ctx.Err() == nil {
 		m.monitor.Emit(event.Event{Kind: event.Broken, Epoch: gen.view.Epoch, Error: gen.comm.Err().Error()})
-		gen.say("ring broke", zap.Uint64("epoch", gen.view.Epoch), zap.Error(gen.comm.Err()))
-		m.saySilent(gen)
+		gen.log("ring broke", zap.Uint64("epoch", gen.view.Epoch), zap.Error(gen.comm.Err()))
+		m.reportSilent(gen)
 	}
 	if !m.over() && ctx.Err() == nil {
 		m.views.session.Node.Renew(gen.view.Epoch) // nothing happens if there is a later view
@@ -296,8 +296,8 @@ func (m *rendezvous) broke(ctx context.Context) {
 	gen.comm.Close()
 }
 
-// saySilent tells, on every peer, of one whose silence has broken the ring.
-func (m *rendezvous) saySilent(gen *generation) {
+// reportSilent tells, on every peer, of one whose silence has broken the ring.
+func (m *rendezvous) reportSilent(gen *generation) {
 	abort, ok := errors.AsType[*ring.AbortError](gen.comm.Err())
 	if !ok || abort.About == "" {
 		return
@@ -306,41 +306,41 @@ func (m *rendezvous) saySilent(gen *generation) {
 	m.monitor.Emit(event.Event{Kind: event.Silent, Peers: []string{abort.About}, Error: abort.Text})
 }
 
-// settle lets the next generation begin if nothing holds the one before. One that
+// advance lets the next generation begin if nothing holds the one before. One that
 // nobody uses yet is not worth waiting for.
-func (m *rendezvous) settle(ctx context.Context) error {
-	if m.now != nil && (m.next != nil || m.out) && !m.now.used.Load() {
+func (m *rendezvous) advance(ctx context.Context) error {
+	if m.now != nil && (m.next != nil || m.excluded) && !m.now.used.Load() {
 		m.now.comm.Close()
 		m.now = nil
 	}
 	switch {
-	case m.now != nil && m.out:
-		m.views.expect(0, true)
-	case m.now != nil && m.next != nil && m.next.stands:
-		m.views.expect(m.next.gen.view.Epoch, false)
+	case m.now != nil && m.excluded:
+		m.views.setNext(0, true)
+	case m.now != nil && m.next != nil && m.next.isOpen:
+		m.views.setNext(m.next.gen.view.Epoch, false)
 	case m.now != nil:
-	case m.out && m.views.drained.Err() != nil:
+	case m.excluded && m.views.drained.Err() != nil:
 		return ErrDrained
-	case m.out:
+	case m.excluded:
 		if err := m.rejoin(ctx); err != nil {
 			return err
 		}
-		m.out, m.seated = false, false
-		m.views.expect(0, false)
+		m.excluded, m.admitted = false, false
+		m.views.setNext(0, false)
 		m.follow(ctx, 0)
-	case m.next != nil && m.next.stands:
+	case m.next != nil && m.next.isOpen:
 		m.now, m.next = m.next.gen, nil
-		m.changed()
-		m.views.expect(0, false)
-		m.begin()
+		m.endChange()
+		m.views.setNext(0, false)
+		m.publish()
 	}
 	return nil
 }
 
-// begin publishes the generation in use.
-func (m *rendezvous) begin() {
+// publish publishes the generation in use.
+func (m *rendezvous) publish() {
 	gen := m.now
-	before, left := m.views.before()
+	before, left := m.views.takeLeavers()
 	e := event.Event{Kind: event.Entered, Epoch: gen.view.Epoch, Rank: gen.rank, Peers: ids(gen.view), Left: left}
 	if before != nil {
 		s := before.comm.Stats()
@@ -364,13 +364,13 @@ func (m *rendezvous) rejoin(ctx context.Context) error {
 	old.Close()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(m.views.told, cancel)()
+	defer context.AfterFunc(m.views.ended, cancel)()
 	s, err := session.Join(ctx, cfg.session(), m.arena)
 	if errors.Is(err, syscall.EADDRINUSE) { // somebody has taken the port already
 		cfg.Membership.Bind = m.cfg.Membership.Bind
 		s, err = session.Join(ctx, cfg.session(), m.arena)
 	}
-	if over := context.Cause(m.views.told); over != nil {
+	if over := context.Cause(m.views.ended); over != nil {
 		if err == nil {
 			s.Close()
 		}

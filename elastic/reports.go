@@ -14,69 +14,69 @@ import (
 	"go.uber.org/zap"
 )
 
-// A stepSync is how the peers of a generation report to each other. All begin and hear the
+// A reportExchange is how the peers of a generation report to each other. All begin and hear the
 // reports at the same steps.
-type stepSync struct {
-	steps int           // since the last reports were begun
-	gap   int           // from one exchange to the next
-	rest  time.Duration // see restFor
-	mine  report        // of those that were begun last
-	words summary       // of all, and after it what the features say
-	work  *allreduce.Work
-	read  bool // work has ended
+type reportExchange struct {
+	steps    int           // since the last reports were begun
+	interval int           // from one exchange to the next
+	minPause time.Duration // see restFor
+	mine     report        // of those that were begun last
+	words    summary       // of all, and after it what the features say
+	work     *allreduce.Work
+	arrived  bool // work has ended
 }
 
-// report is what follows each committed step: the peers tell each other what
+// exchangeReports is what follows each committed step: the peers tell each other what
 // they must know before the next one, and may change to another generation, all
 // after the same step. A ring that breaks meanwhile is left to sync.
-func (m *member) report(ctx context.Context, gen *generation) error {
-	t, who := &gen.sync, gen.who
-	if all, err := who.stepped(ctx); !all || err != nil {
+func (m *member) exchangeReports(ctx context.Context, gen *generation) error {
+	t, who := &gen.reports, gen.participants
+	if all, err := who.stepDone(ctx); !all || err != nil {
 		return err
 	}
 	t.steps++
 	if t.work != nil { // begun after an earlier step
-		if heard, err := m.hear(ctx, gen); !heard {
+		if heard, err := m.awaitReports(ctx, gen); !heard {
 			return err
 		}
-		t.work, t.read, t.gap = nil, false, t.words.gap()
+		t.work, t.arrived, t.interval = nil, false, t.words.interval()
 		if t.words.differ() {
-			return m.compareAll(ctx, gen)
+			return m.gatherReports(ctx, gen)
 		}
 		words, err := []uint64(t.words[summaryWords:]), error(nil)
 		for _, f := range m.features {
-			f.compared(gen, t.mine, nil)
-			if words, err = f.hear(ctx, gen, words); err != nil {
+			f.afterCompare(gen, t.mine, nil)
+			if words, err = f.readReports(ctx, gen, words); err != nil {
 				return err
 			}
 		}
-		if gen.who != who { // some peers may not be in the next steps
-			if all, err := gen.who.stepped(ctx); !all || err != nil {
+		if gen.participants != who { // some peers may not be in the next steps
+			if all, err := gen.participants.stepDone(ctx); !all || err != nil {
 				return err
 			}
 		}
 	}
-	if t.steps < t.gap && !m.sampler.Flush.Now { // after a step that left nothing out the view may change
+	if t.steps < t.interval && !m.sampler.Flush.Done { // after a step that left nothing out the view may change
 		return nil
 	}
-	m.tellAll(gen)
-	if !t.mine.waits() {
+	m.startReports(gen)
+	if !t.mine.urgent() {
 		return nil
 	}
-	if heard, err := m.hear(ctx, gen); !heard {
+	if heard, err := m.awaitReports(ctx, gen); !heard {
 		return err
 	}
 	m.moveOn(gen)
 	return nil
 }
 
-// tellAll begins the exchange of reports.
-func (m *member) tellAll(gen *generation) {
-	t := &gen.sync
-	t.steps, t.mine = 0, m.reportOf(gen)
+// startReports begins the exchange of reports.
+func (m *member) startReports(gen *generation) {
+	t := &gen.reports
+	t.steps, t.mine = 0, m.newReport(gen)
 	var words []uint64
 	for _, f := range m.features {
-		words = f.say(gen, &t.mine, words)
+		words = f.fillReport(gen, &t.mine, words)
 	}
 	t.words = append(t.mine.summary(), words...)
 	m.monitor.Trace.Aside(true)
@@ -84,26 +84,26 @@ func (m *member) tellAll(gen *generation) {
 	m.monitor.Trace.Aside(false)
 }
 
-// hear waits for the reports that were begun last. It returns false when the ring has
+// awaitReports waits for the reports that were begun last. It returns false when the ring has
 // broken.
-func (m *member) hear(ctx context.Context, gen *generation) (bool, error) {
-	t := &gen.sync
-	if t.read {
+func (m *member) awaitReports(ctx context.Context, gen *generation) (bool, error) {
+	t := &gen.reports
+	if t.arrived {
 		return true, nil
 	}
 	err := m.monitor.Await(ctx, t.work)
-	if retry(ctx, err) || clashes(ctx, gen, err) {
+	if retry(ctx, err) || mismatched(ctx, gen, err) {
 		return false, nil
 	}
-	t.read = err == nil
-	return t.read, err
+	t.arrived = err == nil
+	return t.arrived, err
 }
 
-// compareAll lets the peers, which hold different bits, say who has which, and share
+// gatherReports lets the peers, which hold different bits, say who has which, and share
 // their state anew.
-func (m *member) compareAll(ctx context.Context, gen *generation) error {
-	blobs, err := gen.comm.Gather(ctx, gen.sync.mine.encode())
-	if retry(ctx, err) || clashes(ctx, gen, err) {
+func (m *member) gatherReports(ctx context.Context, gen *generation) error {
+	blobs, err := gen.comm.Gather(ctx, gen.reports.mine.encode())
+	if retry(ctx, err) || mismatched(ctx, gen, err) {
 		return nil
 	}
 	if err != nil {
@@ -113,7 +113,7 @@ func (m *member) compareAll(ctx context.Context, gen *generation) error {
 	if err != nil {
 		return err
 	}
-	m.compareReports(gen, gen.sync.mine, all)
+	m.compareReports(gen, gen.reports.mine, all)
 	return nil
 }
 
@@ -125,37 +125,37 @@ func (m *member) compareReports(gen *generation, mine report, all reports) (diff
 		all = nil
 	}
 	for _, f := range m.features {
-		f.compared(gen, mine, all)
+		f.afterCompare(gen, mine, all)
 	}
 	if differ {
-		gen.say("peers differ", zap.Uint64("epoch", gen.view.Epoch), zap.Uint64("steps", m.sampler.Steps))
+		gen.log("peers differ", zap.Uint64("epoch", gen.view.Epoch), zap.Uint64("steps", m.sampler.Steps))
 		gen.shared = false
 	}
 	return differ
 }
 
-// reportOf returns what this peer says, before the features add to it.
-func (m *member) reportOf(gen *generation) report {
+// newReport returns what this peer says, before the features add to it.
+func (m *member) newReport(gen *generation) report {
 	m.mu.Lock()
-	r := report{Ready: m.ready, Out: m.out, Knows: m.seen.Epoch > gen.view.Epoch}
-	r.Leaving = m.drained.Err() != nil && (r.Out || !comes(m.seen, gen.view)) // newcomers get the state first
+	r := report{Ready: m.nextReady, Out: m.notInNext, KnowsLater: m.newest.Epoch > gen.view.Epoch}
+	r.Leaving = m.drained.Err() != nil && (r.Out || !hasNewcomer(m.newest, gen.view)) // newcomers get the state first
 	m.mu.Unlock()
-	r.Steps, r.Pace, r.Rest = m.sampler.Steps, m.monitor.StepTime(), gen.sync.rest
+	r.Steps, r.StepTime, r.MinPause = m.sampler.Steps, m.monitor.StepTime(), gen.reports.minPause
 	return r
 }
 
 // moveOn changes to the next generation if all are ready. If they carry something, the
 // next step is whole, and they change after that.
 func (m *member) moveOn(gen *generation) {
-	mine, all := gen.sync.mine, gen.sync.words
+	mine, all := gen.reports.mine, gen.reports.words
 	switch {
-	case (all.allLeave() || all.move()) && !m.sampler.Settled():
+	case (all.allLeave() || all.allReady()) && !m.sampler.Settled():
 		m.sampler.Settle() // all peers have waited for these reports
 		return
 	case all.allLeave():
 		m.ending.Leave(ending.Disbanded)
-	case !all.move():
-		if all.goesOn() && !mine.Knows && !mine.Out {
+	case !all.allReady():
+		if all.knowsLater() && !mine.KnowsLater && !mine.Out {
 			m.node().Renew(gen.view.Epoch) // whoever knows of a later view answers
 		}
 		return
@@ -163,9 +163,9 @@ func (m *member) moveOn(gen *generation) {
 		if mine.Out && mine.Leaving {
 			m.ending.Leave(ending.Drained)
 		}
-		m.noteLeaving(gen)
+		m.noteLeavers(gen)
 	}
-	gen.say("view ends after a step", zap.Uint64("epoch", gen.view.Epoch), zap.Uint64("steps", m.sampler.Steps))
+	gen.log("view ends after a step", zap.Uint64("epoch", gen.view.Epoch), zap.Uint64("steps", m.sampler.Steps))
 	gen.retire()
 }
 
@@ -174,9 +174,9 @@ func retry(ctx context.Context, err error) bool {
 	return ctx.Err() == nil && errors.Is(err, ring.ErrBroken) && !errors.Is(err, allreduce.ErrMismatch)
 }
 
-// clashes reports whether err says that the peers of a generation wanted different
+// mismatched reports whether err says that the peers of a generation wanted different
 // things: then the next one finds out why.
-func clashes(ctx context.Context, gen *generation, err error) bool {
+func mismatched(ctx context.Context, gen *generation, err error) bool {
 	return ctx.Err() == nil && errors.Is(err, allreduce.ErrMismatch) && errors.Is(gen.comm.Err(), allreduce.ErrMismatch)
 }
 
@@ -198,36 +198,36 @@ func done(w *allreduce.Work) bool {
 //	+-------+-------+---------+------------+-------+-------+
 //	  1       8       8         8            8       8        bytes, little-endian
 type report struct {
-	Out       bool          // the next view is without this peer
-	Leaving   bool          // it was asked to leave
-	Knows     bool          // of a later view with this peer
-	Ready     uint64        // number of the next view, whose ring stands here; 0: none
-	Pace      time.Duration // what a step takes here
-	Rest      time.Duration // how far apart reports should be, as they cost time
-	Steps     uint64        // committed
-	Reduced   uint64        // hash of what was reduced since the report before
-	StateStep uint64        // after this step…
-	State     uint64        // …the state had this hash; both 0: not looked at
-	Saved     uint64        // how often the result was saved, see Group.Save
+	Out        bool          // the next view is without this peer
+	Leaving    bool          // it was asked to leave
+	KnowsLater bool          // of a later view with this peer
+	Ready      uint64        // number of the next view, whose ring stands here; 0: none
+	StepTime   time.Duration // what a step takes here
+	MinPause   time.Duration // how far apart reports should be, as they cost time
+	Steps      uint64        // committed
+	Reduced    uint64        // hash of what was reduced since the report before
+	StateStep  uint64        // after this step…
+	State      uint64        // …the state had this hash; both 0: not looked at
+	Saved      uint64        // how often the result was saved, see Group.Save
 }
 
 const reportBytes = 1 + 5*8
 
 func (r report) encode() []byte {
 	b := make([]byte, 1, reportBytes)
-	for i, f := range []bool{r.Out, r.Leaving, r.Knows} {
+	for i, f := range []bool{r.Out, r.Leaving, r.KnowsLater} {
 		if f {
 			b[0] |= 1 << i
 		}
 	}
-	for _, x := range append(r.held(), r.Saved) {
+	for _, x := range append(r.mustEqual(), r.Saved) {
 		b = binary.LittleEndian.AppendUint64(b, x)
 	}
 	return b
 }
 
-// held is what must be equal on all peers.
-func (r report) held() []uint64 { return []uint64{r.Steps, r.Reduced, r.StateStep, r.State} }
+// mustEqual is what must be equal on all peers.
+func (r report) mustEqual() []uint64 { return []uint64{r.Steps, r.Reduced, r.StateStep, r.State} }
 
 func parseReport(b []byte) (report, error) {
 	if len(b) != reportBytes || b[0] >= 1<<3 {
@@ -236,12 +236,12 @@ func parseReport(b []byte) (report, error) {
 	word := func(i int) uint64 { return binary.LittleEndian.Uint64(b[1+8*i:]) }
 	flag := func(i int) bool { return b[0]>>i&1 == 1 }
 	return report{
-		Out: flag(0), Leaving: flag(1), Knows: flag(2), Steps: word(0), Reduced: word(1), StateStep: word(2), State: word(3), Saved: word(4),
+		Out: flag(0), Leaving: flag(1), KnowsLater: flag(2), Steps: word(0), Reduced: word(1), StateStep: word(2), State: word(3), Saved: word(4),
 	}, nil
 }
 
-// waits reports whether its sender has to know at once what the others say.
-func (r report) waits() bool { return r.Out || r.Leaving || r.Ready > 0 }
+// urgent reports whether its sender has to know at once what the others say.
+func (r report) urgent() bool { return r.Out || r.Leaving || r.Ready > 0 }
 
 // reports are those of all peers of a generation after the same step, by rank. So
 // what follows from them is the same on all peers.
@@ -258,14 +258,14 @@ func parseReports(blobs [][]byte) (reports, error) {
 	return all, nil
 }
 
-// goesOn reports whether somebody knows of a later view.
-func (all reports) goesOn() bool {
-	return slices.ContainsFunc(all, func(r report) bool { return r.Knows || r.Out })
+// knowsLater reports whether somebody knows of a later view.
+func (all reports) knowsLater() bool {
+	return slices.ContainsFunc(all, func(r report) bool { return r.KnowsLater || r.Out })
 }
 
 // differ reports whether the peers hold different bits.
 func (all reports) differ() bool {
-	return slices.ContainsFunc(all, func(r report) bool { return !slices.Equal(r.held(), all[0].held()) })
+	return slices.ContainsFunc(all, func(r report) bool { return !slices.Equal(r.mustEqual(), all[0].mustEqual()) })
 }
 
 // A summary is what the reports of all peers come to: the largest of each word. It is one
@@ -275,14 +275,14 @@ type summary []uint64
 // The words of a summary. Those that are turned have all bits inverted, so that the largest
 // is of the smallest.
 const (
-	wordStays  = iota // 1: not asked to leave, and in the next view
-	wordGoesOn        // 1: knows of a later view
-	wordReady         // of those who are in the next view
-	wordReadyTurned
-	wordHeld // a hash
-	wordHeldTurned
-	wordPace // µs
-	wordRest // µs
+	wordStays      = iota // 1: not asked to leave, and in the next view
+	wordKnowsLater        // 1: knows of a later view
+	wordReady             // of those who are in the next view
+	wordReadyInverted
+	wordHash // a hash
+	wordHashInverted
+	wordStepTime // µs
+	wordMinPause // µs
 	summaryWords
 )
 
@@ -292,64 +292,64 @@ func (r report) summary() summary {
 	if !r.Leaving && !r.Out {
 		all[wordStays] = 1
 	}
-	if r.Knows || r.Out {
-		all[wordGoesOn] = 1
+	if r.KnowsLater || r.Out {
+		all[wordKnowsLater] = 1
 	}
 	if !r.Out {
-		all[wordReady], all[wordReadyTurned] = r.Ready, ^r.Ready
+		all[wordReady], all[wordReadyInverted] = r.Ready, ^r.Ready
 	}
-	all[wordHeld] = fold(0, r.held())
-	all[wordHeldTurned] = ^all[wordHeld]
-	all[wordPace], all[wordRest] = uint64(r.Pace.Microseconds()), uint64(r.Rest.Microseconds())
+	all[wordHash] = fold(0, r.mustEqual())
+	all[wordHashInverted] = ^all[wordHash]
+	all[wordStepTime], all[wordMinPause] = uint64(r.StepTime.Microseconds()), uint64(r.MinPause.Microseconds())
 	return all
 }
 
-// move reports whether the generation ends here: all who stay have the ring of
+// allReady reports whether the generation ends here: all who stay have the ring of
 // the same next view.
-func (s summary) move() bool { return s[wordReady] > 0 && s[wordReady] == ^s[wordReadyTurned] }
+func (s summary) allReady() bool { return s[wordReady] > 0 && s[wordReady] == ^s[wordReadyInverted] }
 
-// moves reports whether somebody wants another view, or has its ring.
-func (s summary) moves() bool { return s[wordReady] > 0 || s.goesOn() || s.allLeave() }
+// changePending reports whether somebody wants another view, or has its ring.
+func (s summary) changePending() bool { return s[wordReady] > 0 || s.knowsLater() || s.allLeave() }
 
 // allLeave reports whether nobody stays.
 func (s summary) allLeave() bool { return s[wordStays] == 0 }
 
-// goesOn reports whether somebody knows of a later view.
-func (s summary) goesOn() bool { return s[wordGoesOn] > 0 }
+// knowsLater reports whether somebody knows of a later view.
+func (s summary) knowsLater() bool { return s[wordKnowsLater] > 0 }
 
 // differ reports whether the peers hold different bits.
-func (s summary) differ() bool { return s[wordHeld] != ^s[wordHeldTurned] }
+func (s summary) differ() bool { return s[wordHash] != ^s[wordHashInverted] }
 
 // How often reports are worth their price: about every reportTime, or more where many peers
 // share a processor; at least every maxGap steps, at most every step.
 const (
-	reportTime = 5 * time.Millisecond
-	longRest   = 100 * time.Millisecond
-	fewCrowd   = 4 // peers on a processor
-	maxGap     = 16
+	reportTime        = 5 * time.Millisecond
+	maxReportPause    = 100 * time.Millisecond
+	peersPerProcessor = 4 // peers on a processor
+	maxInterval       = 16
 )
 
-// pace is what a step takes.
-func (s summary) pace() time.Duration { return time.Duration(s[wordPace]) * time.Microsecond }
+// stepTime is what a step takes.
+func (s summary) stepTime() time.Duration { return time.Duration(s[wordStepTime]) * time.Microsecond }
 
-// gap returns after how many steps the next reports follow.
-func (s summary) gap() int {
-	pace := s.pace()
+// interval returns after how many steps the next reports follow.
+func (s summary) interval() int {
+	pace := s.stepTime()
 	if pace <= 0 {
 		return 1
 	}
-	rest := min(max(time.Duration(s[wordRest])*time.Microsecond, reportTime), longRest)
-	return int(min(max((rest+pace-1)/pace, 1), maxGap))
+	rest := min(max(time.Duration(s[wordMinPause])*time.Microsecond, reportTime), maxReportPause)
+	return int(min(max((rest+pace-1)/pace, 1), maxInterval))
 }
 
-// restFor is how far apart reports should be for this peer's host: each takes every peer
+// minPauseFor is how far apart reports should be for this peer's host: each takes every peer
 // there a turn on a processor.
-func restFor(hosts []string, rank int) time.Duration {
+func minPauseFor(hosts []string, rank int) time.Duration {
 	here := 0
 	for _, h := range hosts {
 		if h == hosts[rank] {
 			here++
 		}
 	}
-	return reportTime * time.Duration(here) / time.Duration(fewCrowd*ring.Processors())
+	return reportTime * time.Duration(here) / time.Duration(peersPerProcessor*ring.Processors())
 }

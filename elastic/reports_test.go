@@ -27,7 +27,7 @@ func TestGist(t *testing.T) {
 		all := make(reports, 1+rng.IntN(4))
 		for r := range all {
 			all[r] = report{
-				Out: rng.IntN(3) == 0, Leaving: rng.IntN(2) == 0, Knows: rng.IntN(4) == 0, Ready: 7 + one(6) - 7*one(6),
+				Out: rng.IntN(3) == 0, Leaving: rng.IntN(2) == 0, KnowsLater: rng.IntN(4) == 0, Ready: 7 + one(6) - 7*one(6),
 				Steps: 5 + one(20), Reduced: one(20), StateStep: one(20), State: one(20),
 			}
 		}
@@ -43,8 +43,8 @@ func TestGist(t *testing.T) {
 			move = move && ready > 0 && (n.Out || n.Ready == ready)
 		}
 		got := summaryOf(all)
-		text := fmt.Sprint(got.move(), got.allLeave(), got.goesOn(), got.differ())
-		if want := fmt.Sprint(move, leave, all.goesOn(), all.differ()); text != want {
+		text := fmt.Sprint(got.allReady(), got.allLeave(), got.knowsLater(), got.differ())
+		if want := fmt.Sprint(move, leave, all.knowsLater(), all.differ()); text != want {
 			t.Fatalf("%+v: move, leave, goes on, differ are %s, want %s", all, text, want)
 		}
 		seen[text]++
@@ -63,11 +63,11 @@ func TestFirstWholeStep(t *testing.T) {
 			if m.switchOn(); step > 0 {
 				m.sampler.Flush.Carries, m.sampler.Flush.Asked, m.sampler.Steps = true, true, step-2
 			}
-			largest = max(largest, m.flush.say(new(generation), nil, nil)[0])
+			largest = max(largest, m.flush.fillReport(new(generation), nil, nil)[0])
 		}
 		m := new(member)
 		m.switchOn()
-		if _, err := m.flush.hear(t.Context(), nil, []uint64{largest}); err != nil || m.sampler.Flush.Next != tt.want {
+		if _, err := m.flush.readReports(t.Context(), nil, []uint64{largest}); err != nil || m.sampler.Flush.Next != tt.want {
 			t.Errorf("%+v: step %d (%v)", tt, m.sampler.Flush.Next, err)
 		}
 	}
@@ -81,10 +81,10 @@ func TestGap(t *testing.T) {
 		pace, rest time.Duration
 		want       int
 	}{
-		{0, 0, 1}, {100 * ms, 0, 1}, {5 * ms, 0, 1}, {2 * ms, 0, 3}, {ms / 100, 0, maxGap},
+		{0, 0, 1}, {100 * ms, 0, 1}, {5 * ms, 0, 1}, {2 * ms, 0, 3}, {ms / 100, 0, maxInterval},
 		{5 * ms, 40 * ms, 8}, {50 * ms, 40 * ms, 1}, {10 * ms, time.Hour, 10}, {200 * ms, time.Hour, 1}, {ms, ms, 5},
 	} {
-		if got := summaryOf(reports{{Pace: tt.pace}, {Pace: tt.pace / 2, Rest: tt.rest}}).gap(); got != tt.want {
+		if got := summaryOf(reports{{StepTime: tt.pace}, {StepTime: tt.pace / 2, MinPause: tt.rest}}).interval(); got != tt.want {
 			t.Errorf("steps of %v, reports %v apart: after %d steps, want %d", tt.pace, tt.rest, got, tt.want)
 		}
 	}

@@ -84,11 +84,11 @@ func TestResumedWithOtherOptions(t *testing.T) {
 // Peers with folders of their own may have checkpoints of several trainings.
 func TestLatest(t *testing.T) {
 	all := []status{
-		{ID: "a", Veteran: true, Steps: 500, Sum: 1, resumeInfo: resumeInfo{Begun: "2026-01"}},
-		{ID: "b", Veteran: true, Steps: 100, Sum: 2, resumeInfo: resumeInfo{Begun: "2026-02"}},
-		{ID: "c", Veteran: true, Sum: 3, resumeInfo: resumeInfo{Begun: "2026-03"}},
+		{ID: "a", HasState: true, Steps: 500, Sum: 1, resumeInfo: resumeInfo{Begun: "2026-01"}},
+		{ID: "b", HasState: true, Steps: 100, Sum: 2, resumeInfo: resumeInfo{Begun: "2026-02"}},
+		{ID: "c", HasState: true, Sum: 3, resumeInfo: resumeInfo{Begun: "2026-03"}},
 	}
-	p, err := decide(latest(all))
+	p, err := decide(ofLatestTraining(all))
 	if want := []bool{true, false, true}; err != nil || p.Source != 1 || !slices.Equal(p.Needs, want) {
 		t.Errorf("%+v, %v; want the state of b for the others", p, err)
 	}
@@ -134,7 +134,7 @@ func TestFolderInUse(t *testing.T) {
 	<-inside
 	for _, seed := range []uint64{1, 2} {
 		second := newRestart(t, same, 5).with(func(cfg *Config) {
-			cfg.Membership.Run, cfg.patience = "another", time.Millisecond
+			cfg.Membership.Run, cfg.lockTimeout = "another", time.Millisecond
 		})
 		second.samples.Seed = seed
 		second.start(1)

@@ -99,7 +99,7 @@ func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Gro
 	w := newMonitor(&cfg)
 	defer w.box.Close()
 	defer w.box.Panicked()
-	choice, err := compress.NewChoice(cfg.Codec, w.travels)
+	choice, err := compress.NewChoice(cfg.Codec, w.codecChanged)
 	if err != nil {
 		return err
 	}
@@ -124,7 +124,7 @@ func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Gro
 	}
 	w.Emit(event.Event{Kind: event.Listening, ID: s.Node.ID(), Addr: s.Node.Addr()})
 	g := newGroup(cfg, w, s, arena)
-	defer cfg.notice.hold(&g.member)()
+	defer cfg.signals.hold(&g.member)()
 	g.replica.choice = choice
 	if choice.Carries() {
 		g.sampler.Flush.Carries = true
@@ -136,14 +136,14 @@ func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Gro
 		m := rendezvous{cfg: cfg, comm: allreduce.Config{Codec: choice.Codec(), Pack: new(codec.Zstd), SmallBytes: smallBytes}, arena: arena, monitor: w, views: &g.views, over: g.ending.Over}
 		m.manage(ctx)
 	})
-	running.Go(func() { g.heedDrain(ctx, cancel) })
+	running.Go(func() { g.watchDrain(ctx, cancel) })
 	running.Go(func() { g.watchStalls(ctx) })
 	stop := record(ctx, &g.member)
 	running.Go(func() { in.servePages(ctx, g) })
-	g.enter(Computing) // the program may read its data, or build its model
+	g.setPhase(Computing) // the program may read its data, or build its model
 	err = train(ctx, g)
 	if err == nil {
-		err = g.passed(ctx)
+		err = g.endPasses(ctx)
 	}
 	if err == nil {
 		err = g.finish(ctx)
@@ -153,10 +153,10 @@ func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Gro
 	}
 	cancel(nil)
 	running.Wait()
-	g.disk.close(&g.member, keepsLast(&g.member, err))
+	g.disk.close(&g.member, writesFinalCheckpoint(&g.member, err))
 	err = g.reportEnd(err)
 	stop()
-	g.enter(Waiting)
+	g.setPhase(Waiting)
 	w.Trace.End()
 	g.leave()
 	return err
@@ -198,8 +198,8 @@ type Group struct {
 
 func newGroup(cfg Config, w *monitor, s *session.Session, arena *shm.Arena) *Group {
 	g := &Group{arena: arena, member: member{cfg: cfg, monitor: w, ending: ending.State{Logger: cfg.Logger}, disk: newDisk(cfg, w.Emit)}}
-	_ = g.sampler.Parts.Tell(cfg.Shares) // checked before
-	g.views.begin(s)
+	_ = g.sampler.Parts.SetSpec(cfg.Shares) // checked before
+	g.views.init(s)
 	g.replica = replica{sampler: &g.sampler, logger: cfg.Logger}
 	g.switchOn()
 	g.mover = transfer.Mover{Save: g.replica.save, Load: g.replica.load, Logger: cfg.Logger}
@@ -217,14 +217,14 @@ func (g *Group) State() State { return g.replica.state }
 // compares those of all peers, in rank order. It runs whenever the group has
 // changed, before any state is loaded; its error ends training on all peers.
 func (g *Group) SetDigest(mine []byte, check func(ids []string, all [][]byte) error) {
-	g.replica.model = likeness{mine, check}
+	g.replica.model = fingerprint{mine, check}
 }
 
 // SetDataDigest is Group.SetDigest for the samples. A peer that comes later with others does not
 // join, and a checkpoint of others is refused: check then calls it and this peer by what they are.
 // Package data does this for its sets, and has a Digest for those that a program reads itself.
 func SetDataDigest(g *Group, mine []byte, check func(ids []string, all [][]byte) error) {
-	g.replica.data = likeness{mine, check}
+	g.replica.data = fingerprint{mine, check}
 }
 
 // Method returns by what the gradients of all peers are summed, as Config.Codec says, or nil:
@@ -239,14 +239,14 @@ func (g *Group) Choice() *compress.Choice { return g.replica.choice }
 // Rank returns this peer's place in the current view, and -1 before the first. When
 // the run has ended, it stays what it was then, though others leave. It may be
 // called from any goroutine, as may Size and View.
-func (g *Group) Rank() int { return g.place().rank }
+func (g *Group) Rank() int { return g.enteredGeneration().rank }
 
 // Size returns the number of peers in the current view.
-func (g *Group) Size() int { return len(g.place().view.Peers) }
+func (g *Group) Size() int { return len(g.enteredGeneration().view.Peers) }
 
 // View returns the number of the current view. Each view has a greater one than those
 // before it.
-func (g *Group) View() uint64 { return g.place().view.Epoch }
+func (g *Group) View() uint64 { return g.enteredGeneration().view.Epoch }
 
 // Epoch returns the number of the current view.
 //

@@ -85,7 +85,7 @@ func (p *peer) kill() {
 func (p *peer) awaitChange(ctx context.Context, epoch uint64) {
 	for {
 		p.g.mu.Lock()
-		there, changed := p.g.ready >= epoch || p.g.out || p.g.now.view.Epoch >= epoch || p.g.err != nil, p.g.changed
+		there, changed := p.g.nextReady >= epoch || p.g.notInNext || p.g.now.view.Epoch >= epoch || p.g.err != nil, p.g.changed
 		p.g.mu.Unlock()
 		if there {
 			return
@@ -183,7 +183,7 @@ func (c *cluster) startAs(size int, change func(p *peer)) *peer {
 
 		Host:         c.host(i),
 		Order:        c.order,
-		hooks:        hooks{measure: c.measure, room: func() int { return c.room }},
+		hooks:        hooks{measure: c.measure, processors: func() int { return c.room }},
 		Audit:        c.audit,
 		VerifyEvery:  4,
 		OnDivergence: c.diverge,

@@ -17,11 +17,11 @@ import (
 // speeds let the peers tell each other how fast they are, about twice a second. Steps are divided by that,
 // slow peers are named, and so is a run that is slower than its fastest peer alone would be.
 type speeds struct {
-	idle
-	m      *member
-	silent time.Duration // about how long nothing was said of speed
-	own    int64         // ns that a shard takes this peer, as all know it
-	last   []stats.Speed // what all have said last, by rank; nil: nothing after this step
+	noHooks
+	m         *member
+	sinceLast time.Duration // about how long nothing was said of speed
+	own       int64         // ns that a shard takes this peer, as all know it
+	last      []stats.Speed // what all have said last, by rank; nil: nothing after this step
 
 	alone       shares.Alone
 	steps, sent uint64 // until the last look at that
@@ -31,45 +31,45 @@ const speedTime = 400 * time.Millisecond // from one look at the speed of each t
 
 func (s *speeds) attach(m *member) feature { s.m = m; return s }
 
-// tell says what a shard of samples takes this peer; 0: nobody knows.
-func (s *speeds) tell(gen *generation, st *status) {
+// fillStatus says what a shard of samples takes this peer; 0: nobody knows.
+func (s *speeds) fillStatus(gen *generation, st *status) {
 	if s.m.sampler.State == nil {
 		return
 	}
-	st.Fine, st.Took = s.m.sampler.Fine(), s.own
-	if !gen.who.always() { // all meet again, and want to know how it was since
-		st.Took = s.m.monitor.Took()
+	st.SplitsShards, st.ShardTime = s.m.sampler.SplitsShards(), s.own
+	if !gen.participants.complete() { // all meet again, and want to know how it was since
+		st.ShardTime = s.m.monitor.TakePassTime()
 	}
 }
 
-// compare lets this peer divide steps as the others do: or some samples would be in two parts and others in none.
-func (s *speeds) compare(_ *generation, all []status, p plan) error {
+// readStatuses lets this peer divide steps as the others do: or some samples would be in two parts and others in none.
+func (s *speeds) readStatuses(_ *generation, all []status, p plan) error {
 	parts, theirs := &s.m.sampler.Parts, all[p.Source]
-	if theirs.Shares == parts.Told {
+	if theirs.Shares == parts.Spec {
 		return nil
 	}
-	s.m.cfg.Logger.Info("steps are dealt as the others do", zap.String("shares", theirs.Shares), zap.String("not", parts.Told))
-	if err := parts.Tell(theirs.Shares); err != nil {
+	s.m.cfg.Logger.Info("steps are dealt as the others do", zap.String("shares", theirs.Shares), zap.String("not", parts.Spec))
+	if err := parts.SetSpec(theirs.Shares); err != nil {
 		return fmt.Errorf("elastic: shares of %s: %w", theirs.ID, err)
 	}
 	return nil
 }
 
-func (s *speeds) meet(_ context.Context, gen *generation, _ []status, _ bool) error {
-	if s.silent = 0; !gen.who.always() || s.m.sampler.Parts.Out != nil { // there may be no time to hear more than one report
-		s.silent = speedTime
+func (s *speeds) afterShare(_ context.Context, gen *generation, _ []status, _ bool) error {
+	if s.sinceLast = 0; !gen.participants.complete() || s.m.sampler.Parts.Idle != nil { // there may be no time to hear more than one report
+		s.sinceLast = speedTime
 	}
 	return nil
 }
 
-func (s *speeds) again(*generation) { s.silent = speedTime } // likewise
+func (s *speeds) afterCatchUp(*generation) { s.sinceLast = speedTime } // likewise
 
-// say appends how fast this peer is, if it is time to, in the place of its rank.
-func (s *speeds) say(gen *generation, _ *report, words []uint64) []uint64 {
-	if s.silent < speedTime {
+// fillReport appends how fast this peer is, if it is time to, in the place of its rank.
+func (s *speeds) fillReport(gen *generation, _ *report, words []uint64) []uint64 {
+	if s.sinceLast < speedTime {
 		return words
 	}
-	s.silent = 0
+	s.sinceLast = 0
 	all := make([]uint64, len(gen.view.Peers))
 	speed := s.m.monitor.Speed()
 	speed.Busy = s.m.cfg.load()*float64(ring.Processors()) > float64(2*len(all)+2) // other processes want the processors
@@ -77,9 +77,9 @@ func (s *speeds) say(gen *generation, _ *report, words []uint64) []uint64 {
 	return append(words, all...)
 }
 
-func (s *speeds) hear(_ context.Context, gen *generation, words []uint64) ([]uint64, error) {
-	pace := gen.sync.words.pace()
-	s.silent += time.Duration(gen.sync.gap) * pace
+func (s *speeds) readReports(_ context.Context, gen *generation, words []uint64) ([]uint64, error) {
+	pace := gen.reports.words.stepTime()
+	s.sinceLast += time.Duration(gen.reports.interval) * pace
 	if s.last = nil; len(words) == 0 {
 		return nil, nil
 	}
@@ -90,10 +90,10 @@ func (s *speeds) hear(_ context.Context, gen *generation, words []uint64) ([]uin
 		s.last[r] = stats.ParseSpeed(w)
 		took[r] = s.last[r].Pass
 	}
-	if parts := &m.sampler.Parts; parts.Out == nil {
-		parts.Hear(m.sampler.State, took, pace)
-		s.own = parts.Known()[gen.rank]
-		m.monitor.CompareSpeed(ids(gen.view), parts.Known(), s.last)
+	if parts := &m.sampler.Parts; parts.Idle == nil {
+		parts.Observe(m.sampler.State, took, pace)
+		s.own = parts.ShardTimes()[gen.rank]
+		m.monitor.CompareSpeed(ids(gen.view), parts.ShardTimes(), s.last)
 		if m.sampler.State != nil {
 			s.compareAlone(gen)
 		}
@@ -105,7 +105,7 @@ func (s *speeds) hear(_ context.Context, gen *generation, words []uint64) ([]uin
 // helps. All come to it after the same step.
 func (s *speeds) compareAlone(gen *generation) {
 	m, l := s.m, &s.m.sampler
-	known, pace := l.Parts.Known(), l.Parts.Pace
+	known, pace := l.Parts.ShardTimes(), l.Parts.StepTime
 	steps, sent := l.Steps-s.steps, gen.comm.Stats().Sent
 	bytes := (sent - min(s.sent, sent)) / max(steps, 1)
 	s.steps, s.sent = l.Steps, sent
@@ -117,7 +117,7 @@ func (s *speeds) compareAlone(gen *generation) {
 	}
 	shard := float64(l.State.Samples.Shard)
 	one := time.Duration(float64(l.State.Size()) / shard * float64(known[fastest]))
-	if steps > maxGap || len(known) == 1 || !s.alone.Look(time.Duration(steps)*pace, pace, one) {
+	if steps > maxInterval || len(known) == 1 || !s.alone.Update(time.Duration(steps)*pace, pace, one) {
 		return
 	}
 	b := behind{peer: gen.view.Peers[fastest].ID, step: pace, alone: one, bytes: bytes, raw: m.cfg.Codec == allreduce.Raw.Name(),

@@ -118,7 +118,7 @@ func TestSharesHeardByOne(t *testing.T) {
 		l.Commit()
 	}
 	for range 5 {
-		heard.Parts.Hear(heard.State, []int64{1000, 3000}, 200*time.Microsecond)
+		heard.Parts.Observe(heard.State, []int64{1000, 3000}, 200*time.Microsecond)
 	}
 	if heard.Parts.Uneven() == nil {
 		t.Fatal("a peer that takes three times as long gets as much as the other")
@@ -188,7 +188,7 @@ func TestReserve(t *testing.T) {
 			t.Parallel() // they mostly sleep
 			c := newCluster(t, Samples{Count: 2000, Batch: 8, Epochs: 3, Seed: 1})
 			c.room = 2
-			c.config = func(_ int, cfg *Config) { cfg.load, cfg.relieve = func() float64 { return 1 }, true }
+			c.config = func(_ int, cfg *Config) { cfg.load, cfg.forceReserve = func() float64 { return 1 }, true }
 			var l auditLog
 			c.audit, c.heard = "reserve", func(_ *peer, e event.Event) { l.hear(e) }
 			processors := make(chan bool, c.room)
@@ -230,7 +230,7 @@ func TestReserveOfAProgramThatCounts(t *testing.T) {
 	t.Parallel() // it mostly sleeps
 	c := newCluster(t, Samples{Count: 2000, Batch: 8, Epochs: 3, Seed: 1})
 	c.room = 2
-	c.config = func(_ int, cfg *Config) { cfg.load, cfg.relieve = func() float64 { return 1 }, true }
+	c.config = func(_ int, cfg *Config) { cfg.load, cfg.forceReserve = func() float64 { return 1 }, true }
 	c.at = func(*peer, Shard) error { time.Sleep(2 * time.Millisecond); return nil }
 	own := make([]float64, 4) // steps
 	c.applied = func(p *peer, _ uint64) {
@@ -258,7 +258,7 @@ func TestReserveWithoutSteps(t *testing.T) {
 	m.switchOn()
 	r := &m.reserve
 	r.gen, r.began, r.until = &generation{shared: true}, time.Now().Add(-time.Second), 0
-	if all, err := r.stepped(t.Context()); all || err != nil || r.gen.shared || r.pace != 0 {
-		t.Errorf("%t, %v; the peers meet: %t, and a step has taken %d ns", all, err, !r.gen.shared, r.pace)
+	if all, err := r.stepDone(t.Context()); all || err != nil || r.gen.shared || r.stepTime != 0 {
+		t.Errorf("%t, %v; the peers meet: %t, and a step has taken %d ns", all, err, !r.gen.shared, r.stepTime)
 	}
 }

@@ -42,8 +42,8 @@ func TestLonelyFounder(t *testing.T) {
 			t.Errorf("%s: status %d, want %d", query, w.Code, want)
 		}
 	}
-	if c.wait(); !errors.Is(p.err, errLonely) {
-		t.Errorf("%v, want %v", p.err, errLonely)
+	if c.wait(); !errors.Is(p.err, errNobodyCame) {
+		t.Errorf("%v, want %v", p.err, errNobodyCame)
 	}
 }
 

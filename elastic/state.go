@@ -48,23 +48,23 @@ type replica struct {
 	sampler *sampler.Sampler // of which steps and state count
 	logger  *zap.Logger
 
-	state State    // nil: the program has none
-	model likeness // see Group.SetDigest
-	data  likeness // see SetDataDigest
-	sum   uint64   // hash of the state, if the launcher hears of each step
+	state State       // nil: the program has none
+	model fingerprint // see Group.SetDigest
+	data  fingerprint // see SetDataDigest
+	sum   uint64      // hash of the state, if the launcher hears of each step
 
-	torn   bool             // a step is being applied, or that has failed
-	choice *compress.Choice // how gradients travel; nil: none do
+	applying bool             // a step is being applied, or that has failed
+	choice   *compress.Choice // how gradients travel; nil: none do
 }
 
-// A likeness is something that must be alike on all peers.
-type likeness struct {
+// A fingerprint is something that must be alike on all peers.
+type fingerprint struct {
 	digest []byte
 	check  func(ids []string, all [][]byte) error // may be nil
 }
 
 // compare finds a difference between peers, of which each has the digest that of returns.
-func (l likeness) compare(all []status, of func(status) []byte) error {
+func (l fingerprint) compare(all []status, of func(status) []byte) error {
 	if l.check == nil {
 		return nil
 	}
@@ -77,7 +77,7 @@ func (l likeness) compare(all []status, of func(status) []byte) error {
 
 // fits returns what says why the program cannot go on from a checkpoint with a digest; nil:
 // the digests have to be equal.
-func (l likeness) fits() func(digest []byte) error {
+func (l fingerprint) fits() func(digest []byte) error {
 	if l.check == nil {
 		return nil
 	}
@@ -290,8 +290,8 @@ func ParseEvery(s string) (steps uint64, interval time.Duration, err error) {
 	return 0, 0, fmt.Errorf("%q is neither a number of steps nor a duration such as 30s", s)
 }
 
-// claimPatience is how long a run waits for the end of one that was killed.
-const claimPatience = 3 * time.Second
+// lockTimeout is how long a run waits for the end of one that was killed.
+const lockTimeout = 3 * time.Second
 
 // ErrCheckpoint reports a file that is no checkpoint, is damaged, or belongs to
 // another model or another data set.
@@ -300,45 +300,45 @@ var ErrCheckpoint = checkpoint.ErrUnusable
 // A disk is what this peer has there of the run: the checkpoints, and where it began.
 type disk struct {
 	*checkpoint.Writer
-	claimed bool             // it has been seen whether another run has the folder
-	folder  *checkpoint.Lock // nil if it has, or nobody can tell
-	looked  bool             // for a checkpoint to go on from
-	resumed uint64           // steps in the one that this peer has loaded; 0: none
-	changed string           // with which other options that was written
+	locked   bool             // it has been seen whether another run has the folder
+	folder   *checkpoint.Lock // nil if it has, or nobody can tell
+	restored bool             // for a checkpoint to go on from
+	resumed  uint64           // steps in the one that this peer has loaded; 0: none
+	changed  string           // with which other options that was written
 
 	begun   string // see checkpoint.Lineage, as for
 	named   string
 	refused string // why none of the checkpoints that are there could be used
 	taken   string // why the folder must not be used
 
-	kept   kept
+	dirs   checkpointDirs
 	lapsed atomic.Bool // the run writes none any more
 }
 
 // Kept is what a run writes to disk, as its peers tell each other when a generation begins: who
 // was told nothing of that goes on with it when those have left who were.
-type kept struct {
+type checkpointDirs struct {
 	Every    uint64            `json:",omitempty"` // see Checkpoint
 	Interval time.Duration     `json:",omitempty"`
 	Keep     int               `json:",omitempty"`
 	Dirs     map[string]string `json:",omitempty"` // by host
 }
 
-// tell returns what this peer knows of that.
-func (d *disk) tell(v membership.View, rank int) kept {
+// describe returns what this peer knows of that.
+func (d *disk) describe(v membership.View, rank int) checkpointDirs {
 	if dir, err := filepath.Abs(d.Dir); d.Dir != "" && err == nil {
-		d.kept.learn(kept{d.Every, d.Interval, d.Keep, map[string]string{hostOf(v.Peers[rank]): dir}})
+		d.dirs.learn(checkpointDirs{d.Every, d.Interval, d.Keep, map[string]string{hostOf(v.Peers[rank]): dir}})
 	}
-	return d.kept
+	return d.dirs
 }
 
 // learn adds what another peer knows.
-func (k *kept) learn(other kept) {
+func (k *checkpointDirs) learn(other checkpointDirs) {
 	if len(other.Dirs) == 0 {
 		return
 	}
 	if len(k.Dirs) == 0 {
-		*k = kept{other.Every, other.Interval, other.Keep, map[string]string{}}
+		*k = checkpointDirs{other.Every, other.Interval, other.Keep, map[string]string{}}
 	}
 	for host, dir := range other.Dirs {
 		if k.Dirs[host] == "" {
@@ -348,34 +348,34 @@ func (k *kept) learn(other kept) {
 }
 
 // among reports whether one of these peers writes checkpoints, if the run does.
-func (k *kept) among(v membership.View) bool {
+func (k *checkpointDirs) among(v membership.View) bool {
 	return len(k.Dirs) == 0 || slices.ContainsFunc(v.Peers, func(p membership.Peer) bool { return k.Dirs[hostOf(p)] != "" })
 }
 
-// hear takes up what all peers of a generation know.
-func (d *disk) hear(all []status, gen *generation) {
+// learn takes up what all peers of a generation know.
+func (d *disk) learn(all []status, gen *generation) {
 	for _, s := range all {
-		d.kept.learn(s.Kept)
+		d.dirs.learn(s.Kept)
 	}
-	if dir := d.kept.Dirs[hostOf(gen.view.Peers[gen.rank])]; d.Dir == "" && dir != "" {
-		c := checkpoint.Config{Dir: dir, Every: d.kept.Every, Interval: d.kept.Interval, Keep: d.kept.Keep}
+	if dir := d.dirs.Dirs[hostOf(gen.view.Peers[gen.rank])]; d.Dir == "" && dir != "" {
+		c := checkpoint.Config{Dir: dir, Every: d.dirs.Every, Interval: d.dirs.Interval, Keep: d.dirs.Keep}
 		if err := d.Join(c); err != nil {
 			d.Logger.Warn("this peer cannot write the checkpoints of its host", zap.Error(err))
 		}
-		d.looked = true
+		d.restored = true
 	}
-	if lapsed := !d.kept.among(gen.view); lapsed != d.lapsed.Swap(lapsed) && lapsed && gen.rank == 0 {
+	if lapsed := !d.dirs.among(gen.view); lapsed != d.lapsed.Swap(lapsed) && lapsed && gen.rank == 0 {
 		d.Logger.Warn(nobodyWrites)
 	}
 }
 
-// sayLast is called when this peer leaves others that go on.
-func (d *disk) sayLast(gen *generation) {
-	if d.Dir == "" || gen == nil || !gen.writes {
+// warnLastWriter is called when this peer leaves others that go on.
+func (d *disk) warnLastWriter(gen *generation) {
+	if d.Dir == "" || gen == nil || !gen.writesCheckpoints {
 		return
 	}
 	others := membership.View{Peers: slices.Delete(slices.Clone(gen.view.Peers), gen.rank, gen.rank+1)}
-	if !d.kept.among(others) {
+	if !d.dirs.among(others) {
 		d.Logger.Warn(nobodyWrites)
 	}
 }
@@ -403,12 +403,12 @@ func (d *disk) lineage(r *replica) checkpoint.Lineage {
 	return l
 }
 
-// claim holds the folder for a run, once it is known which that is.
-func (d *disk) claim(ctx context.Context, r *replica, run string, patience time.Duration) {
-	if d.Dir == "" || d.claimed {
+// lock holds the folder for a run, once it is known which that is.
+func (d *disk) lock(ctx context.Context, r *replica, run string, patience time.Duration) {
+	if d.Dir == "" || d.locked {
 		return
 	}
-	d.claimed = true
+	d.locked = true
 	l := d.lineage(r)
 	l = checkpoint.Lineage{Count: l.Count, Seed: l.Seed} // another model would do no harm, but who can tell?
 	ctx, cancel := context.WithTimeout(ctx, patience)
@@ -428,12 +428,12 @@ func (d *disk) claim(ctx context.Context, r *replica, run string, patience time.
 
 // restore loads a checkpoint, and returns its file; "": there is none that can be used.
 func (d *disk) restore(r *replica, id string) (path string, err error) {
-	d.looked = true
+	d.restored = true
 	h, path, refused, err := d.Restore(checkpoint.Program{Lineage: d.lineage(r), Fits: r.fits(), FitsData: r.data.fits(), Resume: r.resume})
 	switch {
 	case path != "":
 		d.resumed, d.begun, d.named = h.Steps, h.Begun, h.Lineage.ID()
-		if now, then := apart(d.Told, h.Told); h.Told != nil && now+then != "" {
+		if now, then := difference(d.Told, h.Told); h.Told != nil && now+then != "" {
 			d.changed = fmt.Sprintf("it has %s, and had %s", cmp.Or(now, "the default"), cmp.Or(then, "the default"))
 		}
 	case d.Anew:
@@ -465,19 +465,19 @@ func (d *disk) close(m *member, well bool) {
 	}
 }
 
-// sayLost says what of so many steps is in no checkpoint, on one peer.
-func (d *disk) sayLost(steps uint64, gen *generation) {
+// warnLostSteps says what of so many steps is in no checkpoint, on one peer.
+func (d *disk) warnLostSteps(steps uint64, gen *generation) {
 	switch lost := steps - min(d.Written(), steps); {
 	case gen == nil || lost == 0:
-	case d.Dir != "" && gen.writes:
+	case d.Dir != "" && gen.writesCheckpoints:
 		d.Logger.Warn(fmt.Sprintf("%d steps since the last checkpoint are lost", lost))
 	case d.Dir == "" && gen.rank == 0:
 		d.Logger.Warn(fmt.Sprintf("the run ends after step %d, and there is no checkpoint of it (ringrun -checkpoint FOLDER writes them)", steps))
 	}
 }
 
-// writesFor reports whether the peer of a rank is the first of its host.
-func writesFor(v membership.View, rank int) bool {
+// firstOfHost reports whether the peer of a rank is the first of its host.
+func firstOfHost(v membership.View, rank int) bool {
 	if rank < 0 {
 		return false
 	}

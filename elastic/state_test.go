@@ -486,7 +486,7 @@ func TestWhoWrites(t *testing.T) {
 		v.Peers = append(v.Peers, membership.Peer{Addr: "10.0.0.2:9", Meta: []byte(`{"place":"` + place + `"}`)})
 	}
 	for rank, want := range []bool{true, false, true, false, true, true, true, false} {
-		if writesFor(v, rank) != want {
+		if firstOfHost(v, rank) != want {
 			t.Errorf("rank %d writes: %v, want %v", rank, !want, want)
 		}
 	}

@@ -24,28 +24,28 @@ import (
 
 // A status is what one peer tells the others at the start of a generation.
 type status struct {
-	ID      string // from the view
-	Steps   uint64 // steps it has committed
-	Sum     uint64 // of its state after them
-	Bytes   int64  // in that state, saved
-	ViaRing bool   // a direct link has failed here
-	Veteran bool   // has shared the state of this group before, or founded it
-	Holding bool   // has a gradient for the next step, or is computing it
-	Shared  bool   // has shared the state of this group before
-	Stopped bool   // its loop has ended before the run
-	Patient bool   // see member.neverSkips
-	Fine    bool   // takes its part of a step at once, and need not have whole shards
-	Dealt   int    // for how many peers the next step was dealt
-	Call    int    // of Shards, see sampler.Sampler
-	Took    int64  // ns that a shard of samples has taken it lately; 0: not known
-	Room    int    // processors that its host has for peers; 0: it is never in reserve
-	Pace    int64  // ns that a step has taken this peer while others were in reserve
-	Hand    []int  // positions that went into the next step
+	ID           string // from the view
+	Steps        uint64 // steps it has committed
+	Sum          uint64 // of its state after them
+	Bytes        int64  // in that state, saved
+	ViaRing      bool   // a direct link has failed here
+	HasState     bool   // has shared the state of this group before, or founded it
+	HasGradient  bool   // has a gradient for the next step, or is computing it
+	WasShared    bool   // has shared the state of this group before
+	Stopped      bool   // its loop has ended before the run
+	NeverSkips   bool   // see member.neverSkips
+	SplitsShards bool   // takes its part of a step at once, and need not have whole shards
+	AssignedTo   int    // for how many peers the next step was dealt
+	Call         int    // of Shards, see sampler.Sampler
+	ShardTime    int64  // ns that a shard of samples has taken it lately; 0: not known
+	Processors   int    // processors that its host has for peers; 0: it is never in reserve
+	StepTime     int64  // ns that a step has taken this peer while others were in reserve
+	Positions    []int  // positions that went into the next step
 
 	mustMatch
 	resumeInfo
-	standing
-	Trail []stepHashes // of the last steps
+	seniority
+	Hashes []stepHashes // of the last steps
 }
 
 // mustMatch is what a peer must have in common with the others.
@@ -58,23 +58,23 @@ type mustMatch struct {
 
 // resumeInfo is what a peer brings along.
 type resumeInfo struct {
-	Begun   string `json:",omitempty"` // of its lineage, as is
-	Named   string `json:",omitempty"`
-	Taken   string `json:",omitempty"` // by which run the folder of this peer's is in use
-	Refused string `json:",omitempty"` // why this peer could not go on from its checkpoints
-	Clash   string `json:",omitempty"` // see settleClash
-	Kept    kept   // what the run writes to disk
-	Audits  bool   `json:",omitempty"` // this peer has a Config.Audit
+	Begun   string         `json:",omitempty"` // of its lineage, as is
+	Named   string         `json:",omitempty"`
+	Taken   string         `json:",omitempty"` // by which run the folder of this peer's is in use
+	Refused string         `json:",omitempty"` // why this peer could not go on from its checkpoints
+	Clash   string         `json:",omitempty"` // see settleClash
+	Kept    checkpointDirs // what the run writes to disk
+	Audits  bool           `json:",omitempty"` // this peer has a Config.Audit
 
 	Told      []string `json:",omitempty"` // see startedWith
 	Processor string   `json:",omitempty"` // its kind, which rounding depends on
 }
 
-// A standing is how far a peer is to be believed when peers hold different bits.
-type standing struct {
-	Joined uint64 // steps that the group had made when this peer came
-	Healed int    // how often it got the state of the others because its own was another
-	Proven bool   // it was found equal to the others since, after steps of its own
+// A seniority is how far a peer is to be believed when peers hold different bits.
+type seniority struct {
+	Joined   uint64 // steps that the group had made when this peer came
+	Healed   int    // how often it got the state of the others because its own was another
+	Verified bool   // it was found equal to the others since, after steps of its own
 }
 
 // stepHashes are what one step has left: by them a difference is found again.
@@ -97,20 +97,20 @@ type stepHashes struct {
 //	                                                                                 before, length - 1
 type statusHeader struct {
 	status
-	hashes [parts]uint64
+	hashes [sections]uint64
 }
 
 const (
-	parts     = 3 // mustMatch, resumeInfo and Trail
-	headFixed = 1 + 8 + 8*parts
-	maxHand   = 1 << 24 // positions in a hand
+	sections     = 3 // mustMatch, resumeInfo and Trail
+	headerFixed  = 1 + 8 + 8*sections
+	maxPositions = 1 << 24 // positions in a hand
 )
 
-// part returns what the long part of a number is read into.
-func (s *status) part(i int) any { return [parts]any{&s.mustMatch, &s.resumeInfo, &s.Trail}[i] }
+// section returns what the long part of a number is read into.
+func (s *status) section(i int) any { return [sections]any{&s.mustMatch, &s.resumeInfo, &s.Hashes}[i] }
 
 func (s *status) flags() []*bool {
-	return []*bool{&s.ViaRing, &s.Veteran, &s.Holding, &s.Shared, &s.Stopped, &s.Fine, &s.Patient, &s.Proven}
+	return []*bool{&s.ViaRing, &s.HasState, &s.HasGradient, &s.WasShared, &s.Stopped, &s.SplitsShards, &s.NeverSkips, &s.Verified}
 }
 
 // ranges packs ascending positions.
@@ -127,7 +127,7 @@ func ranges(positions []int) [][2]int {
 }
 
 func (h *statusHeader) encode() []byte {
-	b := make([]byte, 1, headFixed+32)
+	b := make([]byte, 1, headerFixed+32)
 	for i, f := range h.flags() {
 		if *f {
 			b[0] |= 1 << i
@@ -137,11 +137,11 @@ func (h *statusHeader) encode() []byte {
 	for _, x := range h.hashes {
 		b = binary.LittleEndian.AppendUint64(b, x)
 	}
-	for _, x := range []int64{int64(h.Steps), h.Bytes, int64(h.Dealt), int64(h.Call), h.Took, int64(h.Joined), int64(h.Healed), int64(h.Room), h.Pace} {
+	for _, x := range []int64{int64(h.Steps), h.Bytes, int64(h.AssignedTo), int64(h.Call), h.ShardTime, int64(h.Joined), int64(h.Healed), int64(h.Processors), h.StepTime} {
 		b = binary.AppendVarint(b, x)
 	}
 	end := 0
-	for _, run := range ranges(h.Hand) {
+	for _, run := range ranges(h.Positions) {
 		b = binary.AppendVarint(b, int64(run[0]-end))
 		b = binary.AppendVarint(b, int64(run[1]-run[0]))
 		end = run[1]
@@ -149,12 +149,12 @@ func (h *statusHeader) encode() []byte {
 	return b
 }
 
-var errHead = errors.New("elastic: no status")
+var errStatus = errors.New("elastic: no status")
 
-// parseHead is the inverse of encode.
-func parseHead(b []byte) (h statusHeader, err error) {
-	if len(b) < headFixed || b[0]>>len(h.flags()) > 0 {
-		return h, errHead
+// parseHeader is the inverse of encode.
+func parseHeader(b []byte) (h statusHeader, err error) {
+	if len(b) < headerFixed || b[0]>>len(h.flags()) > 0 {
+		return h, errStatus
 	}
 	for i, f := range h.flags() {
 		*f = b[0]>>i&1 == 1
@@ -163,37 +163,37 @@ func parseHead(b []byte) (h statusHeader, err error) {
 	for i := range h.hashes {
 		h.hashes[i] = binary.LittleEndian.Uint64(b[9+8*i:])
 	}
-	b = b[headFixed:]
+	b = b[headerFixed:]
 	number := func() int64 {
 		x, n := binary.Varint(b)
 		if n <= 0 {
-			err, n = errHead, len(b)
+			err, n = errStatus, len(b)
 		}
 		b = b[n:]
 		return x
 	}
-	h.Steps, h.Bytes, h.Dealt, h.Call, h.Took = uint64(number()), number(), int(number()), int(number()), number()
-	h.Joined, h.Healed, h.Room, h.Pace = uint64(number()), int(number()), int(number()), number()
-	if h.Took < 0 || h.Took > stats.MostWork {
-		return h, fmt.Errorf("%w: a shard that takes %d ns", errHead, h.Took)
+	h.Steps, h.Bytes, h.AssignedTo, h.Call, h.ShardTime = uint64(number()), number(), int(number()), int(number()), number()
+	h.Joined, h.Healed, h.Processors, h.StepTime = uint64(number()), int(number()), int(number()), number()
+	if h.ShardTime < 0 || h.ShardTime > stats.MaxPassTime {
+		return h, fmt.Errorf("%w: a shard that takes %d ns", errStatus, h.ShardTime)
 	}
 	for end := int64(0); len(b) > 0 && err == nil; {
 		first, more := end+number(), number()
-		if first < 0 || first > math.MaxInt64/2 || more < 0 || more >= int64(maxHand-len(h.Hand)) {
-			return h, fmt.Errorf("%w: a hand with %d positions from %d on", errHead, more+1, first)
+		if first < 0 || first > math.MaxInt64/2 || more < 0 || more >= int64(maxPositions-len(h.Positions)) {
+			return h, fmt.Errorf("%w: a hand with %d positions from %d on", errStatus, more+1, first)
 		}
 		for end = first; end <= first+more; end++ {
-			h.Hand = append(h.Hand, int(end))
+			h.Positions = append(h.Positions, int(end))
 		}
 		end--
 	}
 	return h, err
 }
 
-// exchange tells all peers what each of them has: the heads first, then the parts that
+// exchangeStatuses tells all peers what each of them has: the heads first, then the parts that
 // not all have alike, each once.
-func exchange(ctx context.Context, c *allreduce.Comm, ids []string, mine status) ([]status, error) {
-	h, own, err := mine.cut()
+func exchangeStatuses(ctx context.Context, c *allreduce.Comm, ids []string, mine status) ([]status, error) {
+	h, own, err := mine.split()
 	if err != nil {
 		return nil, err
 	}
@@ -201,24 +201,24 @@ func exchange(ctx context.Context, c *allreduce.Comm, ids []string, mine status)
 	if err != nil {
 		return nil, err
 	}
-	heads, err := parseHeads(ids, blobs)
+	heads, err := parseHeaders(ids, blobs)
 	if err != nil {
 		return nil, err
 	}
-	told := tellers(heads)
+	told := sendersOf(heads)
 	if len(told) > 0 {
-		if blobs, err = c.Gather(ctx, say(told, c.Rank(), own)); err != nil {
+		if blobs, err = c.Gather(ctx, sectionsToSend(told, c.Rank(), own)); err != nil {
 			return nil, err
 		}
 	}
-	return complete(heads, c.Rank(), own, told, blobs)
+	return assemble(heads, c.Rank(), own, told, blobs)
 }
 
-// cut returns the head of a status, and its parts as they travel.
-func (s status) cut() (h statusHeader, own [parts][]byte, err error) {
+// split returns the head of a status, and its parts as they travel.
+func (s status) split() (h statusHeader, own [sections][]byte, err error) {
 	h.status = s
 	for i := range own {
-		if own[i], err = json.Marshal(s.part(i)); err != nil {
+		if own[i], err = json.Marshal(s.section(i)); err != nil {
 			return h, own, err
 		}
 		h.hashes[i] = xxh3.Hash(own[i])
@@ -226,11 +226,11 @@ func (s status) cut() (h statusHeader, own [parts][]byte, err error) {
 	return h, own, nil
 }
 
-func parseHeads(ids []string, blobs [][]byte) ([]statusHeader, error) {
+func parseHeaders(ids []string, blobs [][]byte) ([]statusHeader, error) {
 	heads := make([]statusHeader, len(blobs))
 	for r, b := range blobs {
 		var err error
-		if heads[r], err = parseHead(b); err != nil {
+		if heads[r], err = parseHeader(b); err != nil {
 			return nil, fmt.Errorf("%w of rank %d", err, r)
 		}
 		heads[r].ID = ids[r]
@@ -240,14 +240,14 @@ func parseHeads(ids []string, blobs [][]byte) ([]statusHeader, error) {
 
 // A statusSender is the first peer that has a part which others lack.
 type statusSender struct {
-	part, rank int
-	hash       uint64
+	section, rank int
+	hash          uint64
 }
 
-// tellers returns them by part and rank. They follow from the heads, so all peers know
+// sendersOf returns them by part and rank. They follow from the heads, so all peers know
 // who tells what.
-func tellers(heads []statusHeader) (all []statusSender) {
-	for i := range parts {
+func sendersOf(heads []statusHeader) (all []statusSender) {
+	for i := range sections {
 		seen := map[uint64]bool{}
 		before := len(all)
 		for r := range heads {
@@ -263,23 +263,23 @@ func tellers(heads []statusHeader) (all []statusSender) {
 	return all
 }
 
-// say returns what a rank has to tell: each part after its length.
-func say(told []statusSender, rank int, own [parts][]byte) (b []byte) {
+// sectionsToSend returns what a rank has to tell: each part after its length.
+func sectionsToSend(told []statusSender, rank int, own [sections][]byte) (b []byte) {
 	for _, t := range told {
 		if t.rank == rank {
-			b = append(binary.AppendUvarint(b, uint64(len(own[t.part]))), own[t.part]...)
+			b = append(binary.AppendUvarint(b, uint64(len(own[t.section]))), own[t.section]...)
 		}
 	}
 	return b
 }
 
-// complete gives each status its parts: those that this peer has as well, and those
+// assemble gives each status its parts: those that this peer has as well, and those
 // that were told.
-func complete(heads []statusHeader, rank int, own [parts][]byte, told []statusSender, blobs [][]byte) ([]status, error) {
-	var known [parts]map[uint64]status
+func assemble(heads []statusHeader, rank int, own [sections][]byte, told []statusSender, blobs [][]byte) ([]status, error) {
+	var known [sections]map[uint64]status
 	learn := func(i int, hash uint64, text []byte) error {
 		var s status
-		err := json.Unmarshal(text, s.part(i))
+		err := json.Unmarshal(text, s.section(i))
 		known[i][hash] = s
 		return err
 	}
@@ -293,18 +293,18 @@ func complete(heads []statusHeader, rank int, own [parts][]byte, told []statusSe
 		b := blobs[t.rank]
 		size, n := binary.Uvarint(b)
 		if n <= 0 || size > uint64(len(b)-n) {
-			return nil, fmt.Errorf("%w of rank %d: a part is missing", errHead, t.rank)
+			return nil, fmt.Errorf("%w of rank %d: a part is missing", errStatus, t.rank)
 		}
 		text := b[n : n+int(size)]
 		blobs[t.rank] = b[n+int(size):]
-		if err := learn(t.part, t.hash, text); err != nil {
+		if err := learn(t.section, t.hash, text); err != nil {
 			return nil, fmt.Errorf("elastic: status of rank %d: %w", t.rank, err)
 		}
 	}
 	all := make([]status, len(heads))
 	for r, h := range heads {
 		all[r] = h.status
-		all[r].mustMatch, all[r].resumeInfo, all[r].Trail = known[0][h.hashes[0]].mustMatch, known[1][h.hashes[1]].resumeInfo, known[2][h.hashes[2]].Trail
+		all[r].mustMatch, all[r].resumeInfo, all[r].Hashes = known[0][h.hashes[0]].mustMatch, known[1][h.hashes[1]].resumeInfo, known[2][h.hashes[2]].Hashes
 	}
 	return all, nil
 }
@@ -313,26 +313,26 @@ func complete(heads []statusHeader, rank int, own [parts][]byte, told []statusSe
 // and all get the same.
 type plan struct {
 	transfer.Plan
-	Hold []bool // ranks whose gradient counts
+	KeepsGradient []bool // ranks whose gradient counts
 }
 
 // anyNeeds reports whether the state has to travel.
 func (p plan) anyNeeds() bool { return slices.Contains(p.Needs, true) }
 
-// latest returns the statuses as if only the training that was begun anew last had
+// ofLatestTraining returns the statuses as if only the training that was begun anew last had
 // made steps: peers that resume from folders of their own may have those before it,
 // which got further.
-func latest(all []status) []status {
+func ofLatestTraining(all []status) []status {
 	last := ""
 	for _, s := range all {
-		if s.Veteran && s.Steps > 0 {
+		if s.HasState && s.Steps > 0 {
 			last = max(last, s.Begun)
 		}
 	}
 	all = slices.Clone(all)
 	for i, s := range all {
 		if s.Steps > 0 && s.Begun != last {
-			all[i].Steps, all[i].Holding = 0, false
+			all[i].Steps, all[i].HasGradient = 0, false
 		}
 	}
 	return all
@@ -342,18 +342,18 @@ func latest(all []status) []status {
 // count: the others may have begun alike to do something else.
 func votes(all []status) map[uint64]int {
 	n := make(map[uint64]int)
-	proven := slices.ContainsFunc(all, func(s status) bool { return s.Veteran && s.Steps > 0 && s.Proven })
+	proven := slices.ContainsFunc(all, func(s status) bool { return s.HasState && s.Steps > 0 && s.Verified })
 	for _, s := range all {
-		if s.Veteran && s.Steps > 0 && (s.Proven || !proven) {
+		if s.HasState && s.Steps > 0 && (s.Verified || !proven) {
 			n[s.Sum]++
 		}
 	}
 	return n
 }
 
-// before reports whether a peer is to be believed rather than another one, if there is no majority.
-func (s *standing) before(t *standing) bool {
-	return s.Proven && !t.Proven || s.Proven == t.Proven && s.Joined < t.Joined
+// outranks reports whether a peer is to be believed rather than another one, if there is no majority.
+func (s *seniority) outranks(t *seniority) bool {
+	return s.Verified && !t.Verified || s.Verified == t.Verified && s.Joined < t.Joined
 }
 
 // decide says whose state is the group's: that of the most steps among the
@@ -363,12 +363,12 @@ func decide(all []status) (plan, error) {
 	source := -1
 	votes := votes(all)
 	for r, s := range all {
-		if !s.Veteran {
+		if !s.HasState {
 			continue
 		}
 		if source < 0 || s.Steps > all[source].Steps ||
 			s.Steps == all[source].Steps && votes[s.Sum] > votes[all[source].Sum] ||
-			s.Steps == all[source].Steps && votes[s.Sum] == votes[all[source].Sum] && s.Sum != all[source].Sum && s.before(&all[source].standing) {
+			s.Steps == all[source].Steps && votes[s.Sum] == votes[all[source].Sum] && s.Sum != all[source].Sum && s.outranks(&all[source].seniority) {
 			source = r
 		}
 	}
@@ -377,20 +377,20 @@ func decide(all []status) (plan, error) {
 	}
 	p := plan{Plan: transfer.Plan{
 		Source: source, Needs: make([]bool, len(all)), Sum: all[source].Sum, Bytes: all[source].Bytes,
-	}, Hold: make([]bool, len(all))}
+	}, KeepsGradient: make([]bool, len(all))}
 	for r, s := range all {
 		p.ViaRing = p.ViaRing || s.ViaRing
 		p.Needs[r] = s.Steps != all[source].Steps || s.Sum != all[source].Sum
-		p.Hold[r] = s.Holding && s.Veteran && !p.Needs[r]
+		p.KeepsGradient[r] = s.HasGradient && s.HasState && !p.Needs[r]
 	}
 	return p, nil
 }
 
-// parts returns what the sampler must know of each peer.
-func (p plan) parts(all []status) []sampler.Peer {
+// samplerPeers returns what the sampler must know of each peer.
+func (p plan) samplerPeers(all []status) []sampler.Peer {
 	peers := make([]sampler.Peer, len(all))
 	for r, s := range all {
-		peers[r] = sampler.Peer{Holds: p.Hold[r], Hand: s.Hand, Dealt: s.Dealt, Fine: s.Fine, Took: s.Took}
+		peers[r] = sampler.Peer{HasGradient: p.KeepsGradient[r], Positions: s.Positions, AssignedTo: s.AssignedTo, SplitsShards: s.SplitsShards, ShardTime: s.ShardTime}
 	}
 	return peers
 }
@@ -405,9 +405,9 @@ func (p plan) parts(all []status) []sampler.Peer {
 // errAlone reports that this peer's loop has ended, and the others go on.
 var errAlone = errors.New("elastic: the loop of this peer has ended before those of the others")
 
-// settleClash says what follows from a clash in the generation before. own is what
+// settleMismatch says what follows from a clash in the generation before. own is what
 // this peer's communicator said, which is settled with that.
-func settleClash(all []status, rank int, own *atomic.Pointer[error]) error {
+func settleMismatch(all []status, rank int, own *atomic.Pointer[error]) error {
 	clash, stopped, calls := "", 0, false
 	for _, s := range all {
 		clash = cmp.Or(clash, s.Clash)
@@ -433,13 +433,13 @@ func settleClash(all []status, rank int, own *atomic.Pointer[error]) error {
 	return fmt.Errorf("%w: the loop of a peer has ended", ring.ErrBroken)
 }
 
-// resumes fails if another run uses the folder of a peer, and if the peers would begin
+// checkResume fails if another run uses the folder of a peer, and if the peers would begin
 // from scratch although there are checkpoints for them.
-func resumes(all []status) error {
+func checkResume(all []status) error {
 	why, steps := "", uint64(0)
 	for _, s := range all {
 		steps = max(steps, s.Steps)
-		if !s.Veteran {
+		if !s.HasState {
 			continue
 		}
 		if s.Taken != "" {
@@ -477,8 +477,8 @@ func startedWith(args []string) (told []string) {
 	return told
 }
 
-// apart returns what is only in the one and only in the other of two lists.
-func apart(a, b []string) (inA, inB string) {
+// difference returns what is only in the one and only in the other of two lists.
+func difference(a, b []string) (inA, inB string) {
 	less := func(a, b []string) string {
 		return strings.Join(slices.DeleteFunc(slices.Clone(a), func(s string) bool { return slices.Contains(b, s) }), ", ")
 	}

@@ -14,26 +14,26 @@ func tell(tb testing.TB, rank int, peers []status) (all []status, bytes int) {
 	tb.Helper()
 	var ids []string
 	var heads [][]byte
-	var long [][parts][]byte
+	var long [][sections][]byte
 	for _, s := range peers {
-		h, own, err := s.cut()
+		h, own, err := s.split()
 		if err != nil {
 			tb.Fatal(err)
 		}
 		ids, heads, long = append(ids, s.ID), append(heads, h.encode()), append(long, own)
 		bytes += len(heads[len(heads)-1])
 	}
-	parsed, err := parseHeads(ids, heads)
+	parsed, err := parseHeaders(ids, heads)
 	if err != nil {
 		tb.Fatal(err)
 	}
-	told := tellers(parsed)
+	told := sendersOf(parsed)
 	said := make([][]byte, len(peers))
 	for r := range said {
-		said[r] = say(told, r, long[r])
+		said[r] = sectionsToSend(told, r, long[r])
 		bytes += len(said[r])
 	}
-	if all, err = complete(parsed, rank, long[rank], told, said); err != nil {
+	if all, err = assemble(parsed, rank, long[rank], told, said); err != nil {
 		tb.Fatal(err)
 	}
 	return all, bytes
@@ -44,8 +44,8 @@ func TestStatusesTravel(t *testing.T) {
 	model := mustMatch{Digest: []byte("a model"), Samples: someSamples, Shares: "auto"}
 	trail := []stepHashes{{Step: 6, Reduced: []uint64{1, 2}}, {Step: 7, State: []uint64{3}}}
 	peers := []status{
-		{ID: "a", Steps: 7, Sum: 1 << 63, Bytes: 5, Veteran: true, Shared: true, Holding: true, Dealt: 3, Call: 1, Hand: []int{4, 5, 6, 1, 2, 9}, mustMatch: model, Trail: trail},
-		{ID: "b", Steps: 7, Sum: 1 << 63, Bytes: 5, Veteran: true, Shared: true, Stopped: true, mustMatch: model, Trail: trail[1:], resumeInfo: resumeInfo{Clash: "what"}},
+		{ID: "a", Steps: 7, Sum: 1 << 63, Bytes: 5, HasState: true, WasShared: true, HasGradient: true, AssignedTo: 3, Call: 1, Positions: []int{4, 5, 6, 1, 2, 9}, mustMatch: model, Hashes: trail},
+		{ID: "b", Steps: 7, Sum: 1 << 63, Bytes: 5, HasState: true, WasShared: true, Stopped: true, mustMatch: model, Hashes: trail[1:], resumeInfo: resumeInfo{Clash: "what"}},
 		{ID: "c", ViaRing: true, mustMatch: mustMatch{Digest: []byte("another"), Samples: someSamples, Shares: "2,1"}},
 		{ID: "d", mustMatch: mustMatch{Digest: []byte("another"), Samples: someSamples, Shares: "2,1"}, resumeInfo: resumeInfo{Begun: "then", Named: "so", Taken: "by", Refused: "for"}},
 	}
@@ -75,14 +75,14 @@ func TestStatusesAreSmall(t *testing.T) {
 func manyPeers(n int) []status {
 	digest := make([]byte, 1<<10)
 	var trail []stepHashes
-	for step := range uint64(maxTrail) {
+	for step := range uint64(maxHistory) {
 		trail = append(trail, stepHashes{Step: step, Reduced: make([]uint64, 16)})
 	}
 	peers := make([]status, n)
 	for r := range peers {
 		peers[r] = status{
-			ID: fmt.Sprint("p", r), Steps: 1000, Sum: 1 << 60, Bytes: 1 << 30, Veteran: true, Shared: true, Holding: true, Dealt: n,
-			Hand: []int{4 * r, 4*r + 1, 4*r + 2, 4*r + 3}, mustMatch: mustMatch{Digest: digest, Samples: someSamples, Shares: "auto"}, Trail: trail,
+			ID: fmt.Sprint("p", r), Steps: 1000, Sum: 1 << 60, Bytes: 1 << 30, HasState: true, WasShared: true, HasGradient: true, AssignedTo: n,
+			Positions: []int{4 * r, 4*r + 1, 4*r + 2, 4*r + 3}, mustMatch: mustMatch{Digest: digest, Samples: someSamples, Shares: "auto"}, Hashes: trail,
 		}
 	}
 	return peers
@@ -97,37 +97,37 @@ func BenchmarkPlan(b *testing.B) {
 				peers := manyPeers(n)
 				for r := range peers[:differ] {
 					peers[r].Sum++
-					peers[r].Trail = []stepHashes{{Step: maxTrail - 1, Reduced: []uint64{uint64(r) + 1}}}
+					peers[r].Hashes = []stepHashes{{Step: maxHistory - 1, Reduced: []uint64{uint64(r) + 1}}}
 				}
-				blobs, ids, long := make([][]byte, n), make([]string, n), make([][parts][]byte, n)
+				blobs, ids, long := make([][]byte, n), make([]string, n), make([][sections][]byte, n)
 				for r, s := range peers {
-					h, own, err := s.cut()
+					h, own, err := s.split()
 					if err != nil {
 						b.Fatal(err)
 					}
 					blobs[r], ids[r], long[r] = h.encode(), s.ID, own
 				}
 				for b.Loop() {
-					heads, err := parseHeads(ids, blobs)
+					heads, err := parseHeaders(ids, blobs)
 					if err != nil {
 						b.Fatal(err)
 					}
-					told := tellers(heads)
+					told := sendersOf(heads)
 					said := make([][]byte, n)
 					for _, t := range told {
 						if said[t.rank] == nil {
-							said[t.rank] = say(told, t.rank, long[t.rank])
+							said[t.rank] = sectionsToSend(told, t.rank, long[t.rank])
 						}
 					}
-					all, err := complete(heads, n-1, long[n-1], told, said)
+					all, err := assemble(heads, n-1, long[n-1], told, said)
 					if err != nil {
 						b.Fatal(err)
 					}
-					p, err := decide(latest(all))
-					if err != nil || agreed(all) != nil || (diverged(all, p.Source, nil) != nil) != (differ > 0) {
+					p, err := decide(ofLatestTraining(all))
+					if err != nil || checkSamples(all) != nil || (diverged(all, p.Source, nil) != nil) != (differ > 0) {
 						b.Fatal(err, differ)
 					}
-					p.parts(all)
+					p.samplerPeers(all)
 				}
 				b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N)/float64(n), "ns/peer")
 			})
@@ -136,7 +136,9 @@ func BenchmarkPlan(b *testing.B) {
 }
 
 func TestDecide(t *testing.T) {
-	v := func(steps, sum uint64) status { return status{Steps: steps, Sum: sum, Veteran: true, Holding: true} }
+	v := func(steps, sum uint64) status {
+		return status{Steps: steps, Sum: sum, HasState: true, HasGradient: true}
+	}
 	n := func(steps, sum uint64) status { return status{Steps: steps, Sum: sum} }
 	for _, tt := range []struct {
 		name   string
@@ -151,12 +153,12 @@ func TestDecide(t *testing.T) {
 		{"a newcomer", []status{v(5, 1), n(0, 9)}, 0, []bool{false, true}, []bool{true, false}},
 		{"a newcomer at rank 0 with more steps is no source", []status{n(9, 9), v(5, 1)}, 1, []bool{true, false}, []bool{false, true}},
 		{"one committed, two did not", []status{v(5, 1), v(6, 2), v(5, 1)}, 1, []bool{true, false, true}, []bool{false, true, false}},
-		{"a rejoined peer's gradient does not count", []status{v(5, 1), {Steps: 5, Sum: 1, Holding: true}}, 0, []bool{false, false}, []bool{true, false}},
+		{"a rejoined peer's gradient does not count", []status{v(5, 1), {Steps: 5, Sum: 1, HasGradient: true}}, 0, []bool{false, false}, []bool{true, false}},
 		{"divergence: the majority", []status{v(5, 3), v(5, 1), v(5, 1)}, 1, []bool{true, false, false}, []bool{false, true, true}},
 	} {
 		p, err := decide(tt.all)
-		if err != nil || p.Source != tt.source || !slices.Equal(p.Needs, tt.needs) || !slices.Equal(p.Hold, tt.hold) {
-			t.Errorf("%s: source %d needs %v hold %v (%v); want %d %v %v", tt.name, p.Source, p.Needs, p.Hold, err, tt.source, tt.needs, tt.hold)
+		if err != nil || p.Source != tt.source || !slices.Equal(p.Needs, tt.needs) || !slices.Equal(p.KeepsGradient, tt.hold) {
+			t.Errorf("%s: source %d needs %v hold %v (%v); want %d %v %v", tt.name, p.Source, p.Needs, p.KeepsGradient, err, tt.source, tt.needs, tt.hold)
 		}
 	}
 	if _, err := decide([]status{{ID: "late-1"}}); err == nil || !strings.Contains(err.Error(), "late-1") {

@@ -44,7 +44,7 @@ func TestLateStorm(t *testing.T) {
 			if shard.Step >= comes {
 				come.Do(func() { c.start(0) })
 			}
-			if r, late := p.g.current().who.(*straggler); late && r.late == p.g.Rank() && mix(seed, shard.Step)%2 == 0 {
+			if r, late := p.g.current().participants.(*straggler); late && r.late == p.g.Rank() && mix(seed, shard.Step)%2 == 0 {
 				missed.Add(1)
 				time.Sleep(time.Duration(mix(shard.Step, seed)%40) * time.Millisecond)
 			}
@@ -57,7 +57,7 @@ func TestLateStorm(t *testing.T) {
 		c.inside = func(p *peer, step uint64) { kill(p, step, 2) }
 		c.applied = func(p *peer, step uint64) { // all that are in the step come here
 			gen := p.g.current()
-			if gen.shared && gen.who.always() && mix(seed, step)%3 == 0 && p.g.canSkip(gen) {
+			if gen.shared && gen.participants.complete() && mix(seed, step)%3 == 0 && p.g.canSkip(gen) {
 				_ = p.g.straggler.goOnWithout(c.ctx, gen, int(mix(step, seed)%uint64(len(gen.view.Peers)))) // or the ring has broken
 			}
 		}

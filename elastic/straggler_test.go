@@ -170,10 +170,10 @@ func lateAgain(ctx context.Context, net *ringtest.Net, v membership.View, rank, 
 		if err := m.straggler.goOnWithout(ctx, gen, 1+i%2); err != nil {
 			return err
 		}
-		if gen.who.always() {
+		if gen.participants.complete() {
 			return fmt.Errorf("time %d: they wait for the late one", i)
 		}
-		gen.who = everybody{gen.comm}
+		gen.participants = everybody{gen.comm}
 	}
 	return gen.comm.Barrier(ctx) // nobody closes what others use
 }
@@ -183,8 +183,8 @@ func TestLateInTurns(t *testing.T) {
 	c := newCluster(t, Samples{Count: 60, Batch: 6, Epochs: 2})
 	c.applied = func(p *peer, step uint64) {
 		gen := p.g.current()
-		if r, late := gen.who.(*straggler); !late || r.said == in { // then all are here
-			gen.who = everybody{gen.comm}
+		if r, late := gen.participants.(*straggler); !late || r.verdict == included { // then all are here
+			gen.participants = everybody{gen.comm}
 			if err := p.g.straggler.goOnWithout(c.ctx, gen, int(step%2)); err != nil {
 				t.Error(err)
 			}

@@ -29,13 +29,13 @@ func (m *rendezvous) open(ctx context.Context, gen *generation) error {
 		Silence:   m.cfg.Silence,
 		Load:      m.cfg.load,
 		Pulse: ring.Pulse{
-			Say:  func() uint64 { return m.monitor.Doing().Word() },
+			Say:  func() uint64 { return m.monitor.Activity().Word() },
 			Read: func(word uint64) string { return stats.ParseActivity(word).String() },
 		},
 		Chords: !gen.links.Limits().SlowToOpen,
 		Mesh:   m.meshes(gen),
 	})
-	if gen.busy = stop(); err != nil {
+	if gen.extraTime = stop(); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, measureTimeout)
@@ -44,9 +44,9 @@ func (m *rendezvous) open(ctx context.Context, gen *generation) error {
 	cfg := m.comm
 	cfg.Trace = m.monitor.Trace.Of(gen.view.Epoch, m.monitor.Committed)
 	gen.comm = allreduce.New(r, cfg)
-	gen.who = everybody{gen.comm}
+	gen.participants = everybody{gen.comm}
 	if err = m.reorder(ctx, gen); err == nil && !gen.links.Limits().SlowToOpen {
-		err = m.group(ctx, gen)
+		err = m.groupPeers(ctx, gen)
 	}
 	if err == nil {
 		err = m.tune(ctx, gen)
@@ -85,20 +85,20 @@ func (m *rendezvous) meshes(gen *generation) bool {
 // the peers reach each other in the same ways. Rank 0, which is in the group
 // longest, gives what it knows to the others.
 type tuning struct {
-	ways  string
-	costs *allreduce.Costs
+	routes string
+	costs  *allreduce.Costs
 }
 
 // tune settles by which algorithms the peers of a generation reduce.
 func (m *rendezvous) tune(ctx context.Context, gen *generation) error {
-	ways := m.views.session.Ways(gen.view)
+	ways := m.views.session.RouteKey(gen.view)
 	known := m.tuning.costs
-	if m.tuning.ways != ways {
+	if m.tuning.routes != ways {
 		known = nil
 	}
 	guessed := known == nil && gen.urgent
 	if guessed {
-		known = cmp.Or(m.tuning.costs, usualFar())
+		known = cmp.Or(m.tuning.costs, wideAreaCosts())
 	}
 	costs, err := gen.comm.Tune(ctx, known)
 	if err == nil && costs != nil && !guessed {
@@ -124,7 +124,7 @@ func (m *rendezvous) reorder(ctx context.Context, gen *generation) error {
 		return nil
 	}
 	hosts := m.views.session.Hosts(gen.view)
-	leaders, key := firsts(hosts)
+	leaders, key := firstRanks(hosts)
 	todo := []int32{0} // rank 0 decides: a newcomer cannot know what was measured
 	if m.measured != key {
 		todo[0] = 1
@@ -152,8 +152,8 @@ func (m *rendezvous) reorder(ctx context.Context, gen *generation) error {
 	return errReorder
 }
 
-// firsts returns the first rank of each host, and what names the hosts together.
-func firsts(hosts []string) (leaders []int, key string) {
+// firstRanks returns the first rank of each host, and what names the hosts together.
+func firstRanks(hosts []string) (leaders []int, key string) {
 	var names []string
 	seen := map[string]bool{}
 	for rank, h := range hosts {
@@ -183,8 +183,8 @@ func preferred(v membership.View, hosts []string, leaders, order []int) (ids []s
 // was known before, or is usual between homes, and the next view measures while training goes
 // on, see Session.Stands.
 
-// usualFar returns what collectives cost at 40 ms from peer to peer and 50 Mbit/s.
-func usualFar() *allreduce.Costs {
+// wideAreaCosts returns what collectives cost at 40 ms from peer to peer and 50 Mbit/s.
+func wideAreaCosts() *allreduce.Costs {
 	var k allreduce.Costs
 	for i := range k {
 		k[i].Step = 40e6
@@ -194,10 +194,10 @@ func usualFar() *allreduce.Costs {
 	return &k
 }
 
-// group lets the peers of a generation reduce on two levels: within each host first, or
+// groupPeers lets the peers of a generation reduce on two levels: within each host first, or
 // where they are far apart, within each site. To find that out takes some round trips, for
 // which nobody waits.
-func (m *rendezvous) group(ctx context.Context, gen *generation) error {
+func (m *rendezvous) groupPeers(ctx context.Context, gen *generation) error {
 	if session.Spread(gen.view) {
 		hurried := []int32{0} // as rank 0 sees it
 		if gen.urgent {

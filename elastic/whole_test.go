@@ -40,7 +40,7 @@ func (h *hoard) hears(p *peer, e event.Event) {
 		h.broken[e.Epoch] = true
 	case event.Step:
 		at := [2]uint64{e.Epoch, e.Steps}
-		whole := p.g.sampler.Flush.Now
+		whole := p.g.sampler.Flush.Done
 		if was, seen := h.steps[at]; seen && was != whole {
 			h.t.Errorf("view %d, step %d: whole is %v for %s, and %v for others", e.Epoch, e.Steps, whole, p.id, was)
 		}

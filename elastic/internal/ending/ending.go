@@ -53,11 +53,11 @@ var next = map[Phase][]Phase{
 type State struct {
 	Logger *zap.Logger
 
-	Run   *membership.End        // how the run has ended, when it is Complete
-	Late  *membership.EndedError // how it has ended, when this peer is Late
-	Waits time.Time              // since then it waits for those who were left out; zero: it does not
-	Saves Saves                  // of the result, since the run has ended
-	Gone  bool                   // this peer has left the others for good
+	Run          *membership.End        // how the run has ended, when it is Complete
+	Late         *membership.EndedError // how it has ended, when this peer is Late
+	LingersSince time.Time              // since then it waits for those who were left out; zero: it does not
+	Saves        Saves                  // of the result, since the run has ended
+	Gone         bool                   // this peer has left the others for good
 
 	mu     sync.Mutex // guards the fields below; the goroutine that trains reads phase without
 	phase  Phase
@@ -100,7 +100,7 @@ func (s *State) Resume() {
 // Again says that the program begins another loop.
 func (s *State) Again() {
 	s.Resume()
-	s.Run, s.Waits, s.Saves = nil, time.Time{}, Saves{}
+	s.Run, s.LingersSince, s.Saves = nil, time.Time{}, Saves{}
 }
 
 // Complete says how the run has ended, with this peer.

@@ -17,31 +17,31 @@ import (
 // same step.
 type Parts struct {
 	shares.Balance
-	Told string        // how the group divides steps, see Parts.Tell
-	Out  []bool        // peers that get nothing, by rank; nil: all get their part
-	Gain float64       // how many times as long the slowest peer would compute with even parts
-	Pace time.Duration // of steps, as all have heard it last in this generation
+	Spec     string        // how the group divides steps, see Parts.Tell
+	Idle     []bool        // peers that get nothing, by rank; nil: all get their part
+	Gain     float64       // how many times as long the slowest peer would compute with even parts
+	StepTime time.Duration // of steps, as all have heard it last in this generation
 
-	rule  schedule // what Told says
-	fine  bool     // parts need not be whole shards
-	equal bool     // all peers take equally many passes, which uneven parts would make more
-	known []int64  // ns that a shard takes each peer, by rank
+	schedule     schedule // what Told says
+	splitsShards bool     // parts need not be whole shards
+	equal        bool     // all peers take equally many passes, which uneven parts would make more
+	shardTimes   []int64  // ns that a shard takes each peer, by rank
 }
 
-// Tell says how to divide steps: auto, even, or by weights, as Config.Shares says.
-func (p *Parts) Tell(how string) error {
+// SetSpec says how to divide steps: auto, even, or by weights, as Config.Shares says.
+func (p *Parts) SetSpec(how string) error {
 	rule, err := readSchedule(how)
 	if err == nil {
-		p.Told, p.rule = how, rule
+		p.Spec, p.schedule = how, rule
 	}
 	return err
 }
 
-// Adapt reports whether parts follow the speed of peers.
-func (p *Parts) Adapt() bool { return p.rule == nil && !p.equal }
+// FollowSpeed reports whether parts follow the speed of peers.
+func (p *Parts) FollowSpeed() bool { return p.schedule == nil && !p.equal }
 
 // Fixed reports whether they do not, though they could.
-func (p *Parts) Fixed() bool { return p.rule != nil && !p.equal }
+func (p *Parts) Fixed() bool { return p.schedule != nil && !p.equal }
 
 // EqualPasses lets parts stay even, as all peers take equally many passes.
 func (p *Parts) EqualPasses() { p.equal = true }
@@ -49,11 +49,11 @@ func (p *Parts) EqualPasses() { p.equal = true }
 // Weights returns those of so many peers: who gets nothing has none.
 func (p *Parts) Weights(peers int) []int {
 	w := p.Balance.Weights(peers)
-	if len(p.Out) != peers {
+	if len(p.Idle) != peers {
 		return w
 	}
 	w = slices.Clone(w)
-	for r, out := range p.Out {
+	for r, out := range p.Idle {
 		if out {
 			w[r] = 0
 		}
@@ -63,18 +63,18 @@ func (p *Parts) Weights(peers int) []int {
 
 // Uneven returns the weights, nil if they are even.
 func (p *Parts) Uneven() []int {
-	if p.Out != nil {
-		return p.Weights(len(p.Out))
+	if p.Idle != nil {
+		return p.Weights(len(p.Idle))
 	}
 	return p.Balance.Uneven()
 }
 
-// Known returns how many ns a shard takes each peer, by rank.
-func (p *Parts) Known() []int64 { return p.known }
+// ShardTimes returns how many ns a shard takes each peer, by rank.
+func (p *Parts) ShardTimes() []int64 { return p.shardTimes }
 
 // unit returns how many samples stay together.
 func (p *Parts) unit(shard int) int {
-	if p.fine {
+	if p.splitsShards {
 		return 1
 	}
 	return shard
@@ -82,12 +82,12 @@ func (p *Parts) unit(shard int) int {
 
 // Of returns how many samples of a step in which no peer takes several of its own each peer gets.
 func (p *Parts) Of(st *State, peers int) []int {
-	return Cut(st.Each(), p.unit(st.Samples.Shard), p.Weights(peers))
+	return Cut(st.BatchSize(), p.unit(st.Samples.Shard), p.Weights(peers))
 }
 
 // OfRound is Of for a whole round.
 func (p *Parts) OfRound(st *State, peers int) []int {
-	return Cut(st.Each()*max(st.Rounds(), 1), p.unit(st.Samples.Shard), p.Weights(peers))
+	return Cut(st.BatchSize()*max(st.RoundLength(), 1), p.unit(st.Samples.Shard), p.Weights(peers))
 }
 
 // assign deals positions to peers by their weights, and returns what each of them gets.
@@ -124,16 +124,16 @@ func (p *Parts) weigh(samples, shard int) (units int, perShard int64) {
 // state when a step was dealt so, see Sampler.Commit: a ring may break when some peers know of other
 // parts and others do not.
 func (p *Parts) begin(all []Peer, st *State) {
-	p.fine, p.Pace = true, 0
+	p.splitsShards, p.StepTime = true, 0
 	for _, one := range all {
-		p.fine = p.fine && one.Fine
+		p.splitsShards = p.splitsShards && one.SplitsShards
 	}
-	p.Balance, p.Out = shares.Balance{}, nil
-	if p.Set(st.Shares); !p.Adapt() {
+	p.Balance, p.Idle = shares.Balance{}, nil
+	if p.Set(st.Shares); !p.FollowSpeed() {
 		p.follow(st, len(all))
 		return
 	}
-	units, n := p.weigh(st.Each(), st.Samples.Shard)
+	units, n := p.weigh(st.BatchSize(), st.Samples.Shard)
 	took := tookOf(all)
 	for r := range took {
 		took[r] /= n
@@ -145,46 +145,46 @@ func (p *Parts) begin(all []Peer, st *State) {
 // again takes up what the peers of a generation say of themselves when one was late. If that is so in
 // every step, it is slow, and nobody will hear of it otherwise.
 func (p *Parts) again(all []Peer, st *State) {
-	if p.Out == nil { // else those who compute keep their parts
-		p.Hear(st, tookOf(all), p.Pace)
+	if p.Idle == nil { // else those who compute keep their parts
+		p.Observe(st, tookOf(all), p.StepTime)
 	}
 }
 
 func tookOf(all []Peer) []int64 {
 	took := make([]int64, len(all))
 	for r, one := range all {
-		took[r] = one.Took
+		took[r] = one.ShardTime
 	}
 	return took
 }
 
-// Hear takes up what a shard of samples has taken each peer, after a step that took so long.
-func (p *Parts) Hear(st *State, took []int64, step time.Duration) {
+// Observe takes up what a shard of samples has taken each peer, after a step that took so long.
+func (p *Parts) Observe(st *State, took []int64, step time.Duration) {
 	units, n := len(took), int64(1)
 	if st != nil {
-		units, n = p.weigh(st.Each(), st.Samples.Shard)
+		units, n = p.weigh(st.BatchSize(), st.Samples.Shard)
 	}
 	for r := range took {
 		took[r] /= n
 	}
-	if p.Pace = step; st == nil || !p.Adapt() {
+	if p.StepTime = step; st == nil || !p.FollowSpeed() {
 		p.Learn(units, took)
 	} else {
-		p.Look(units, took, step.Nanoseconds()/int64(max(st.Local(), 1)))
+		p.Update(units, took, step.Nanoseconds()/int64(max(st.Local(), 1)))
 		p.Gain = p.Balance.Gain(units)
 	}
-	p.known = p.Balance.Known()
-	for r := range p.known {
-		p.known[r] *= n
+	p.shardTimes = p.Balance.UnitTimes()
+	for r := range p.shardTimes {
+		p.shardTimes[r] *= n
 	}
 }
 
 // follow takes up what was set for the next step.
 func (p *Parts) follow(st *State, peers int) {
-	if p.Adapt() {
+	if p.FollowSpeed() {
 		return
 	}
-	w := p.rule.at(st.steps)
+	w := p.schedule.at(st.steps)
 	if len(w) != peers {
 		w = nil
 	}

@@ -35,12 +35,12 @@ type Sampler struct {
 
 // A Rule is what a program has asked for, for all of its steps.
 type Rule struct {
-	Free  bool // parts of a step need not be whole shards: the program has set no Shard
-	Equal bool // all peers take equally many passes
-	Anew  bool // a step that was interrupted is begun anew, by all
-	Local bool // it knows of local steps
-	Probe bool // in the first steps the first pass is smaller than it could be
-	Long  int  // local steps that all peers want from the next round on; 0: as many as before
+	NoShards    bool // parts of a step need not be whole shards: the program has set no Shard
+	EqualPasses bool // all peers take equally many passes
+	Restart     bool // a step that was interrupted is begun anew, by all
+	Local       bool // it knows of local steps
+	Probe       bool // in the first steps the first pass is smaller than it could be
+	LocalSteps  int  // local steps that all peers want from the next round on; 0: as many as before
 }
 
 // Flush says which steps leave nothing out, in programs that carry something from step to step
@@ -48,26 +48,26 @@ type Rule struct {
 type Flush struct {
 	Carries bool   // this is such a program
 	Asked   bool   // it wants one
-	Now     bool   // the last step left nothing out
+	Done    bool   // the last step left nothing out
 	Next    uint64 // number of one that all peers have agreed on
 }
 
 // Settled reports whether nobody has anything that the state of the group lacks.
-func (s *Sampler) Settled() bool { return s.Flush.Now || !s.Flush.Carries }
+func (s *Sampler) Settled() bool { return s.Flush.Done || !s.Flush.Carries }
 
 // Settle lets the next step leave nothing out. All peers do that alike.
 func (s *Sampler) Settle() { s.Flush.Next = s.Steps + 1 }
 
 // A Step is this peer's part in what all peers do together.
 type Step struct {
-	Dealt   bool      // the fields below are valid
-	Holding bool      // this peer works on it, or has its gradient
-	Begun   time.Time // when this peer took it up; zero: before the group has changed
-	Short   bool      // this peer has cut it short, and the others do not know
-	Parts   [][]int   // positions that each peer contributes, by rank
-	Hand    []int     // those of this peer
-	Used    []int     // those of all
-	Weights Weights
+	Assigned bool      // the fields below are valid
+	Taken    bool      // this peer works on it, or has its gradient
+	Begun    time.Time // when this peer took it up; zero: before the group has changed
+	Short    bool      // this peer has cut it short, and the others do not know
+	Parts    [][]int   // positions that each peer contributes, by rank
+	Mine     []int     // those of this peer
+	All      []int     // those of all
+	Weights  Weights
 
 	passes []pass // in which this peer computes its part
 	made   int    // how many of them have begun
@@ -115,7 +115,7 @@ func (s *Sampler) Done() bool { return s.State != nil && s.State.done(s.Steps, s
 
 // Take begins this peer's part of the next step.
 func (s *Sampler) Take(rank, peers int) {
-	if s.Next.Dealt {
+	if s.Next.Assigned {
 		s.Next = s.step(s.Next.Parts, rank) // Begin may have set other passes since
 	} else {
 		s.State.peers, s.State.steps = peers, s.Steps
@@ -126,12 +126,12 @@ func (s *Sampler) Take(rank, peers int) {
 			weights[s.absent-1] = 0
 		}
 		parts := assign(s.State.batch(), s.unit(), weights)
-		if s.State.Rounds() > 1 {
+		if s.State.RoundLength() > 1 {
 			parts = interleave(parts, s.unit())
 		}
 		s.Next = s.step(parts, rank)
 	}
-	s.Next.Holding = true
+	s.Next.Taken = true
 }
 
 // interleave deals a long round in blocks, of which each peer has a part: if it is cut short, then
@@ -155,21 +155,21 @@ func interleave(parts [][]int, unit int) [][]int {
 
 // step returns one to which each rank contributes one of the parts.
 func (s *Sampler) step(parts [][]int, rank int) Step {
-	n := Step{Dealt: true, Hand: parts[rank], Parts: parts}
+	n := Step{Assigned: true, Mine: parts[rank], Parts: parts}
 	for _, part := range parts {
-		n.Used = append(n.Used, part...)
+		n.All = append(n.All, part...)
 	}
 	shard, peers, own := s.State.Samples.Shard, len(parts), 1
-	n.Weights = Weights{Mine: float64(len(n.Hand)) / float64(shard), Total: float64(len(n.Used)) / float64(shard)}
-	n.rows = Cut(s.State.Each(), s.unit(), s.Parts.Weights(peers))[rank]
-	if s.State.Rounds() > 1 { // who is faster takes more steps of its own, not larger ones
-		n.rows = Cut(s.State.Each(), s.unit(), shares.Even(peers))[0]
-		own = (2*s.State.Local()*len(n.Hand)*peers/max(len(n.Used), 1) + 1) / 2 // rounded
-		own = max(own, roundUp(len(n.Hand), n.rows)/n.rows, 1)
+	n.Weights = Weights{Mine: float64(len(n.Mine)) / float64(shard), Total: float64(len(n.All)) / float64(shard)}
+	n.rows = Cut(s.State.BatchSize(), s.unit(), s.Parts.Weights(peers))[rank]
+	if s.State.RoundLength() > 1 { // who is faster takes more steps of its own, not larger ones
+		n.rows = Cut(s.State.BatchSize(), s.unit(), shares.Even(peers))[0]
+		own = (2*s.State.Local()*len(n.Mine)*peers/max(len(n.All), 1) + 1) / 2 // rounded
+		own = max(own, roundUp(len(n.Mine), n.rows)/n.rows, 1)
 	}
-	n.passes, n.probes = s.passes(len(n.Hand), own)
-	for s.Rule.Equal && len(n.passes) < mostPasses(parts, shard) {
-		n.passes = append(n.passes, pass{lo: len(n.Hand), hi: len(n.Hand)})
+	n.passes, n.probes = s.passes(len(n.Mine), own)
+	for s.Rule.EqualPasses && len(n.passes) < maxPasses(parts, shard) {
+		n.passes = append(n.passes, pass{lo: len(n.Mine), hi: len(n.Mine)})
 	}
 	return n
 }
@@ -177,7 +177,7 @@ func (s *Sampler) step(parts [][]int, rank int) Step {
 // passes cuts a hand into steps of this peer's own, as even as samples that stay together allow,
 // and these into passes. probes is set if the first one is smaller than it could be.
 func (s *Sampler) passes(hand, own int) (all []pass, probes bool) {
-	unit, most := s.unit(), s.most()
+	unit, most := s.unit(), s.maxPass()
 	units := roundUp(hand, unit) / unit
 	own = min(own, units)
 	for i := range own {
@@ -190,7 +190,7 @@ func (s *Sampler) passes(hand, own int) (all []pass, probes bool) {
 			}
 			all, at = append(all, pass{lo: at, hi: end}), end
 		}
-		if s.State.Rounds() > 1 {
+		if s.State.RoundLength() > 1 {
 			all[len(all)-1].own = hi - lo
 		}
 	}
@@ -201,11 +201,11 @@ const probeSteps = 64 // see Rule.Probe
 
 // probes reports whether this peer makes two passes of the step, though it could make one.
 func (s *Sampler) probes() bool {
-	return s.Rule.Probe && s.Steps < probeSteps && s.Rule.Free && s.Fine() && s.State.Rounds() <= 1
+	return s.Rule.Probe && s.Steps < probeSteps && s.Rule.NoShards && s.SplitsShards() && s.State.RoundLength() <= 1
 }
 
-// mostPasses returns how many passes of so many samples the peer makes that has most.
-func mostPasses(parts [][]int, shard int) int {
+// maxPasses returns how many passes of so many samples the peer makes that has most.
+func maxPasses(parts [][]int, shard int) int {
 	most := 1
 	for _, part := range parts {
 		most = max(most, (len(part)+shard-1)/shard)
@@ -216,28 +216,28 @@ func mostPasses(parts [][]int, shard int) int {
 // unit returns how many samples stay together.
 func (s *Sampler) unit() int { return s.Parts.unit(s.State.Samples.Shard) }
 
-// most returns the number of samples in the largest pass.
-func (s *Sampler) most() int {
+// maxPass returns the number of samples in the largest pass.
+func (s *Sampler) maxPass() int {
 	shard := s.State.Samples.Shard
-	if s.Rule.Equal {
+	if s.Rule.EqualPasses {
 		return shard
 	}
 	return max(shard, s.rows/shard*shard)
 }
 
-// Fine reports whether this peer's part of a step need not be whole shards.
-func (s *Sampler) Fine() bool {
-	return !s.Rule.Equal && (s.Rule.Free || s.most() > s.State.Samples.Shard)
+// SplitsShards reports whether this peer's part of a step need not be whole shards.
+func (s *Sampler) SplitsShards() bool {
+	return !s.Rule.EqualPasses && (s.Rule.NoShards || s.maxPass() > s.State.Samples.Shard)
 }
 
 // Accumulating reports whether this peer has passes left in the step.
 func (s *Sampler) Accumulating() bool {
-	return s.State != nil && s.Next.Holding && s.Next.made < len(s.Next.passes)
+	return s.State != nil && s.Next.Taken && s.Next.made < len(s.Next.passes)
 }
 
 // Pass returns the next pass of the step. A peer that has no samples makes one, too.
 func (s *Sampler) Pass() Shard {
-	n, shard, most := &s.Next, s.State.Samples.Shard, s.most()
+	n, shard, most := &s.Next, s.State.Samples.Shard, s.maxPass()
 	n.made++
 	p := n.pass()
 	out := Shard{Epoch: s.State.Epoch, Step: s.Steps, Last: !s.Accumulating(), Rows: shard}
@@ -245,7 +245,7 @@ func (s *Sampler) Pass() Shard {
 		out.Rows = min(most, max(n.rows, p.hi-p.lo, 1)) // no graph has no rows
 	}
 	o := newOrder(s.State.Samples.Count, s.State.Samples.Seed, s.State.Epoch)
-	for _, at := range n.Hand[p.lo:p.hi] {
+	for _, at := range n.Mine[p.lo:p.hi] {
 		out.Samples = append(out.Samples, o.at(at))
 	}
 	return out
@@ -279,14 +279,14 @@ func (n *Step) Left() (left time.Duration, ok bool) {
 	if made == 0 {
 		return 0, false
 	}
-	return n.Spent() / time.Duration(made) * time.Duration(len(n.Hand)-made), true
+	return n.Spent() / time.Duration(made) * time.Duration(len(n.Mine)-made), true
 }
 
 // CutShort lets the step end with the local step that the next pass belongs to.
 func (n *Step) CutShort() {
 	for i := n.made; i < len(n.passes)-1; i++ {
 		if n.passes[i].own > 0 {
-			n.Hand, n.passes, n.Short = n.Hand[:n.passes[i].hi], n.passes[:i+1], true
+			n.Mine, n.passes, n.Short = n.Mine[:n.passes[i].hi], n.passes[:i+1], true
 			return
 		}
 	}
@@ -294,37 +294,37 @@ func (n *Step) CutShort() {
 
 // InRound reports whether the step in progress is a round that can be cut short.
 func (s *Sampler) InRound() bool {
-	return s.State != nil && s.State.Rounds() > 1 && !s.Rule.Equal
+	return s.State != nil && s.State.RoundLength() > 1 && !s.Rule.EqualPasses
 }
 
 // Own returns how much there is in the step of this peer's own that ends with the last pass, in
 // full passes; 0: none does.
 func (s *Sampler) Own() float64 {
-	if s.State == nil || !s.Next.Holding {
+	if s.State == nil || !s.Next.Taken {
 		return 0
 	}
 	return float64(s.Next.pass().own) / float64(s.State.Samples.Shard)
 }
 
-// Weigh returns the weights of the step, and whether this peer has taken it up.
-func (s *Sampler) Weigh(peers int) (w Weights, ok bool) {
+// Weights returns the weights of the step, and whether this peer has taken it up.
+func (s *Sampler) Weights(peers int) (w Weights, ok bool) {
 	n := s.Next
-	if !n.Dealt {
+	if !n.Assigned {
 		n = Even(peers)
-		n.Holding = false
+		n.Taken = false
 	}
 	n.Weights.Whole = s.Whole()
-	return n.Weights, n.Holding || s.State == nil
+	return n.Weights, n.Taken || s.State == nil
 }
 
 // Whole reports whether the next step leaves nothing out: all peers know that alike.
 func (s *Sampler) Whole() bool {
-	return s.Flush.Carries && (s.Flush.Next == s.Steps+1 || s.State != nil && s.State.last(len(s.Next.Used), s.Call))
+	return s.Flush.Carries && (s.Flush.Next == s.Steps+1 || s.State != nil && s.State.last(len(s.Next.All), s.Call))
 }
 
 // Even returns a step without Samples, to which all peers contribute alike.
 func Even(peers int) Step {
-	return Step{Dealt: true, Holding: true, Weights: Weights{Mine: 1, Total: float64(peers)}}
+	return Step{Assigned: true, Taken: true, Weights: Weights{Mine: 1, Total: float64(peers)}}
 }
 
 // Without takes a late peer out of the step that this one has its part of.
@@ -332,73 +332,73 @@ func (s *Sampler) Without(late, rank int) {
 	was, parts := s.Next, slices.Clone(s.Next.Parts)
 	parts[late] = nil
 	s.Next = s.step(parts, rank)
-	s.Next.goOn(was)
+	s.Next.keepProgress(was)
 	s.absent = late + 1
 }
 
-// goOn takes over how far this peer has come with its part.
-func (n *Step) goOn(was Step) {
-	n.Holding, n.passes, n.made, n.probes, n.rows = was.Holding, was.passes, was.made, false, was.rows
+// keepProgress takes over how far this peer has come with its part.
+func (n *Step) keepProgress(was Step) {
+	n.Taken, n.passes, n.made, n.probes, n.rows = was.Taken, was.passes, was.made, false, was.rows
 }
 
 // Absent returns the rank of the peer that is not in these steps; -1: nobody.
 func (s *Sampler) Absent() int { return s.absent - 1 }
 
-// Meet lets all peers be in the next steps.
-func (s *Sampler) Meet() { s.absent = 0 }
+// IncludeAll lets all peers be in the next steps.
+func (s *Sampler) IncludeAll() { s.absent = 0 }
 
 // A Peer is what counts of each peer when the group has changed.
 type Peer struct {
-	Holds bool  // its gradient counts
-	Hand  []int // and what is in it
-	Dealt int   // for how many peers that step was dealt
-	Fine  bool  // see Sampler.Fine
-	Took  int64 // ns that a shard of samples has taken it lately; 0: not known
+	HasGradient  bool  // its gradient counts
+	Positions    []int // and what is in it
+	AssignedTo   int   // for how many peers that step was dealt
+	SplitsShards bool  // see Sampler.Fine
+	ShardTime    int64 // ns that a shard of samples has taken it lately; 0: not known
 }
 
-// Deal settles what each peer contributes to the next step, when the group has changed, or met
+// Reassign settles what each peer contributes to the next step, when the group has changed, or met
 // again without a change.
-func (s *Sampler) Deal(all []Peer, rank int, again bool) {
-	s.Flush.Next, s.Rule.Long = 0, 0 // newcomers have not heard of it
+func (s *Sampler) Reassign(all []Peer, rank int, again bool) {
+	s.Flush.Next, s.Rule.LocalSteps = 0, 0 // newcomers have not heard of it
 	if s.State == nil {
 		s.Next = Even(len(all))
-		s.Next.Holding = all[rank].Holds
+		s.Next.Taken = all[rank].HasGradient
 		return
 	}
-	s.State.peers, s.State.steps = dealtTo(all), s.Steps
+	s.State.peers, s.State.steps = assignedTo(all), s.Steps
 	if s.absent = 0; again {
 		s.Parts.again(all, s.State)
 	} else {
 		s.Parts.begin(all, s.State)
 	}
 	batch := s.State.batch()
-	if s.State.Rounds() > 1 && anyHolds(all) {
+	if s.State.RoundLength() > 1 && anyGradient(all) {
 		batch = nil // or those would wait a round long for the others
 	}
-	parts, anew := deal(all, batch, s.unit(), s.Parts.Weights(len(all)))
+	parts, anew := reassign(all, batch, s.unit(), s.Parts.Weights(len(all)))
 	if anew {
 		s.Next = Step{}
 		return
 	}
 	was := s.Next
-	if s.Next = s.step(parts, rank); all[rank].Holds {
-		s.Next.Holding = true
+	if s.Next = s.step(parts, rank); all[rank].HasGradient {
+		s.Next.Taken = true
 		s.Next.passes, s.Next.made, s.Next.probes = was.passes, was.made, false
 	}
 }
 
-// deal says what each peer contributes to the next step: those that hold a
+// reassign says what each peer contributes to the next step: those that hold a
 // gradient what is in it, the others a part of what is left of the batch.
 // When all hold one, what a lost peer had in hand stays for the step after.
 // If nothing at all would go into the step, the holders start it anew.
-func deal(all []Peer, batch []int, unit int, weights []int) (parts [][]int, anew bool) {
+func reassign(all []Peer, batch []int, unit int, weights []int) (parts [][]int, anew bool) {
 	parts = make([][]int, len(all))
 	var free, among []int
 	held := 0
 	for r, p := range all {
-		if p.Holds {
-			parts[r] = p.Hand
-			held += len(p.Hand)
+		if p.HasGradient {
+			parts[r] = p.Positions
+			held += len(p.Positions)
 		} else {
 			free, among = append(free, r), append(among, weights[r])
 		}
@@ -414,38 +414,38 @@ func deal(all []Peer, batch []int, unit int, weights []int) (parts [][]int, anew
 	return parts, false
 }
 
-// anyHolds reports whether a peer has samples in the next step, and is done with them.
-func anyHolds(all []Peer) bool {
-	return slices.ContainsFunc(all, func(p Peer) bool { return p.Holds && len(p.Hand) > 0 })
+// anyGradient reports whether a peer has samples in the next step, and is done with them.
+func anyGradient(all []Peer) bool {
+	return slices.ContainsFunc(all, func(p Peer) bool { return p.HasGradient && len(p.Positions) > 0 })
 }
 
-// dealtTo returns for how many peers the step in progress was dealt, or else how
+// assignedTo returns for how many peers the step in progress was dealt, or else how
 // many there are now: a step that was begun keeps its size.
-func dealtTo(all []Peer) int {
-	if i := slices.IndexFunc(all, func(p Peer) bool { return p.Holds }); i >= 0 {
-		return all[i].Dealt
+func assignedTo(all []Peer) int {
+	if i := slices.IndexFunc(all, func(p Peer) bool { return p.HasGradient }); i >= 0 {
+		return all[i].AssignedTo
 	}
 	return len(all)
 }
 
-// DealtTo returns for how many peers the next step was dealt.
-func (st *State) DealtTo() int { return st.peers }
+// AssignedTo returns for how many peers the next step was dealt.
+func (st *State) AssignedTo() int { return st.peers }
 
 // Commit takes up that the step is done, and returns it, in which walk through the data it was, and
 // how many steps of each peer's own it came to.
 func (s *Sampler) Commit() (done Step, walk, own int) {
-	s.Flush.Now = s.Whole()
-	s.Flush.Asked = s.Flush.Asked && !s.Flush.Now
+	s.Flush.Done = s.Whole()
+	s.Flush.Asked = s.Flush.Asked && !s.Flush.Done
 	s.Steps++
 	own = 1
 	if st := s.State; st != nil {
-		steps, _ := st.count(len(s.Next.Used))
+		steps, _ := st.count(len(s.Next.All))
 		walk, own = st.Epoch, int(steps)
-		st.commit(s.Next.Used)
+		st.commit(s.Next.All)
 		st.Shares = s.Parts.Uneven()
-		st.Long = cmp.Or(s.Rule.Long, st.Long)
+		st.Long = cmp.Or(s.Rule.LocalSteps, st.Long)
 	}
-	s.Rule.Long = 0
+	s.Rule.LocalSteps = 0
 	done, s.Next = s.Next, Step{}
 	return done, walk, own
 }
@@ -462,7 +462,7 @@ func (s *Sampler) Upcoming(rank, peers, n int) (next []int) {
 			}
 			idle = 0
 		}
-		if c.Next.Holding {
+		if c.Next.Taken {
 			c.Commit()
 		}
 		if c.Done() {

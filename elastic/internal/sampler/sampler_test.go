@@ -105,8 +105,8 @@ func TestRoundsHaveAllSamples(t *testing.T) {
 			for steps := uint64(0); !l.done(steps, calls); steps++ {
 				l.peers, l.steps = peers, steps
 				batch := l.batch()
-				if n := l.Local(); len(batch) == 0 || n < 1 || n > max(local, 1) || len(batch) > n*l.Each() || len(batch) <= (n-1)*l.Each() {
-					t.Fatalf("%+v: %d samples in %d local steps of %d", s, len(batch), n, l.Each())
+				if n := l.Local(); len(batch) == 0 || n < 1 || n > max(local, 1) || len(batch) > n*l.BatchSize() || len(batch) <= (n-1)*l.BatchSize() {
+					t.Fatalf("%+v: %d samples in %d local steps of %d", s, len(batch), n, l.BatchSize())
 				}
 				took[l.Epoch] = append(took[l.Epoch], batch...)
 				if l.commit(batch); l.Epoch == len(took) {
@@ -180,13 +180,13 @@ func TestLostPartsOfRoundsComeAgain(t *testing.T) {
 func TestCutShort(t *testing.T) {
 	l := &Sampler{State: &State{Samples: Samples{Count: 1 << 20, Batch: 32, Shard: 4, Local: 20000}}, rows: 32}
 	l.Take(1, 2)
-	all := len(l.Next.Hand)
+	all := len(l.Next.Mine)
 	for range 3 {
 		l.Pass()
 	}
 	l.Next.CutShort()
-	if l.Pass(); l.Accumulating() || l.Own() != 4 || len(l.Next.Hand) != 4*16 || all != 20000*16 {
-		t.Errorf("%d of %d samples in hand, %v in the last local step, more to come: %t", len(l.Next.Hand), all, l.Own(), l.Accumulating())
+	if l.Pass(); l.Accumulating() || l.Own() != 4 || len(l.Next.Mine) != 4*16 || all != 20000*16 {
+		t.Errorf("%d of %d samples in hand, %v in the last local step, more to come: %t", len(l.Next.Mine), all, l.Own(), l.Accumulating())
 	}
 	l.Commit()
 	if l.Steps+l.State.Own == 0 || len(l.State.Back) > blockSamples {
@@ -223,7 +223,7 @@ func TestPartsOfARound(t *testing.T) {
 		{12, 1, 8, "8 4|"},
 	} {
 		l := Sampler{State: &State{Samples: Samples{Count: 1000, Batch: 8, Shard: 4, Local: 9}}, rows: tt.rows}
-		l.Next = Step{Holding: true, Dealt: true, Hand: make([]int, tt.hand)}
+		l.Next = Step{Taken: true, Assigned: true, Mine: make([]int, tt.hand)}
 		l.Next.passes, _ = l.passes(tt.hand, tt.local)
 		var got strings.Builder
 		for more := true; more; more = l.Accumulating() {
@@ -245,7 +245,7 @@ func TestPartsOfARound(t *testing.T) {
 // others wait for as long as a round takes: the dead one's samples are in the next one.
 // If nobody has computed anything, it takes its part.
 func TestNewcomerInMidRound(t *testing.T) {
-	holds := func(hand ...int) Peer { return Peer{Holds: true, Hand: hand} }
+	holds := func(hand ...int) Peer { return Peer{HasGradient: true, Positions: hand} }
 	free := Peer{}
 	for _, tt := range []struct {
 		local int
@@ -258,7 +258,7 @@ func TestNewcomerInMidRound(t *testing.T) {
 		{2, []Peer{holds(), holds(), free}, []int{0, 0, 6}},
 	} {
 		l := Sampler{State: &State{Samples: Samples{Count: 100, Batch: 6 / max(tt.local, 1), Shard: 2, Local: tt.local}}}
-		l.Deal(tt.all, 0, false)
+		l.Reassign(tt.all, 0, false)
 		var got []int
 		for _, h := range l.Next.Parts {
 			got = append(got, len(h))
@@ -280,7 +280,7 @@ func TestPassesOfAStep(t *testing.T) {
 		for _, n := range tt.hands {
 			parts = append(parts, make([]int, n))
 		}
-		if got := mostPasses(parts, tt.shard); got != tt.want {
+		if got := maxPasses(parts, tt.shard); got != tt.want {
 			t.Errorf("hands of %v in shards of %d: %d passes, want %d", tt.hands, tt.shard, got, tt.want)
 		}
 	}
@@ -288,7 +288,7 @@ func TestPassesOfAStep(t *testing.T) {
 
 func TestDeal(t *testing.T) {
 	batch := []int{0, 1, 2, 3, 4, 5}
-	holds := func(hand ...int) Peer { return Peer{Holds: true, Hand: hand} }
+	holds := func(hand ...int) Peer { return Peer{HasGradient: true, Positions: hand} }
 	free := Peer{}
 	for _, tt := range []struct {
 		name  string
@@ -302,7 +302,7 @@ func TestDeal(t *testing.T) {
 		{"one is in the step, the others have not begun", []Peer{holds(0, 1), free, free}, [][]int{{0, 1}, {2, 3}, {4, 5}}, false},
 		{"all that had samples died", []Peer{holds(), holds()}, nil, true},
 	} {
-		hands, anew := deal(tt.all, batch, 2, shares.Even(len(tt.all)))
+		hands, anew := reassign(tt.all, batch, 2, shares.Even(len(tt.all)))
 		if anew != tt.anew || !slices.EqualFunc(hands, tt.hands, slices.Equal) {
 			t.Errorf("%s: %v, anew %v; want %v, %v", tt.name, hands, anew, tt.hands, tt.anew)
 		}
@@ -343,7 +343,7 @@ func TestSlowPeerIsLeftOut(t *testing.T) {
 		if l.Steps == 10 {
 			t.Fatal("a peer that takes three times as long gets as much as the others")
 		}
-		l.Deal([]Peer{{Took: 1000}, {Took: 1000}, {Took: 3000}}, 0, true)
+		l.Reassign([]Peer{{ShardTime: 1000}, {ShardTime: 1000}, {ShardTime: 3000}}, 0, true)
 		l.Take(0, 3)
 		l.Without(2, 0)
 		l.Commit()
@@ -373,7 +373,7 @@ func TestOtherRowsForADealtStep(t *testing.T) {
 			t.Fatal(err)
 		}
 		if rows == 8 {
-			s.Deal([]Peer{{}, {}}, 0, false)
+			s.Reassign([]Peer{{}, {}}, 0, false)
 		}
 	}
 	s.Take(0, 2)

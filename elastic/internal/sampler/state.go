@@ -19,10 +19,10 @@ type Samples struct {
 const AutoLocal = -1
 
 const (
-	LeastLocal = 10 // so many steps AutoLocal chooses at least, and at most
-	MostLocal  = 500
+	MinLocal = 10 // so many steps AutoLocal chooses at least, and at most
+	MaxLocal = 500
 
-	leastRounds  = 80       // in a run, as momentum needs some to pay
+	minRounds    = 80       // in a run, as momentum needs some to pay
 	blockSamples = 16 << 10 // of a long round that are dealt to all peers, before more are
 )
 
@@ -82,7 +82,7 @@ func (st *State) Validate() error {
 	if err := st.Samples.Validate(); err != nil {
 		return err
 	}
-	if st.Long < 0 || st.Long > MostLocal {
+	if st.Long < 0 || st.Long > MaxLocal {
 		return fmt.Errorf("elastic: a ledger with rounds of %d local steps", st.Long)
 	}
 	if st.Part < 0 || st.Part > st.Samples.Count {
@@ -104,51 +104,53 @@ func (st *State) Validate() error {
 	return nil
 }
 
-// Each returns how many samples a step has in which no peer takes several of its own.
-func (st *State) Each() int {
+// BatchSize returns how many samples a step has in which no peer takes several of its own.
+func (st *State) BatchSize() int {
 	if st.Samples.Scale {
 		return st.Samples.Batch * max(st.peers, 1)
 	}
 	return st.Samples.Batch
 }
 
-// Rounds returns how many steps each peer takes of its own in a whole round.
-func (st *State) Rounds() int {
+// RoundLength returns how many steps each peer takes of its own in a whole round.
+func (st *State) RoundLength() int {
 	s := st.Samples
 	if s.Local != AutoLocal {
 		return s.Local
 	}
-	most := MostLocal
+	most := MaxLocal
 	if s.Steps > 0 {
-		most = int(min(MostLocal, s.Steps/leastRounds))
+		most = int(min(MaxLocal, s.Steps/minRounds))
 	}
 	if s.Epochs > 0 {
-		most = min(most, s.Epochs*(s.Count/st.Each())/leastRounds)
+		most = min(most, s.Epochs*(s.Count/st.BatchSize())/minRounds)
 	}
-	return max(min(st.Long, most), LeastLocal)
+	return max(min(st.Long, most), MinLocal)
 }
 
 // Size returns how many samples the step in progress has.
 func (st *State) Size() int {
 	s, left := st.Samples, len(st.Back)+st.Samples.Count-st.Cursor
-	local := uint64(min(max(st.Rounds(), 1), left/st.Each()+1)) // more would be no more
+	local := uint64(min(max(st.RoundLength(), 1), left/st.BatchSize()+1)) // more would be no more
 	if s.Steps > 0 {
 		local = min(local, s.Steps-(st.steps+st.Own)%s.Steps)
 	}
-	return min(max(int(local)*st.Each()-st.Part, 1), left)
+	return min(max(int(local)*st.BatchSize()-st.Part, 1), left)
 }
 
 // Local returns how many steps each peer takes in the step in progress.
-func (st *State) Local() int { return max(roundUp(st.Part+st.Size(), st.Each())/st.Each(), 1) }
+func (st *State) Local() int {
+	return max(roundUp(st.Part+st.Size(), st.BatchSize())/st.BatchSize(), 1)
+}
 
 // count returns how many steps of each peer a step of the group comes to that consumes so
 // many samples, and what is left for the next one: a round may have been cut short, and a
 // peer may have died with its part. What is left at the end of a walk counts as a whole step.
 func (st *State) count(consumed int) (steps uint64, part int) {
-	if st.Rounds() <= 1 {
+	if st.RoundLength() <= 1 {
 		return 1, 0
 	}
-	each, all := st.Each(), st.Part+consumed
+	each, all := st.BatchSize(), st.Part+consumed
 	if consumed == len(st.Back)+st.Samples.Count-st.Cursor {
 		return uint64(roundUp(all, each) / each), 0
 	}

@@ -68,9 +68,9 @@ func (t *linkRouter) attach(n network, rtc ring.Transport) error {
 	return nil
 }
 
-// within returns the transport for a ring of these peers: if all share this
+// forPeers returns the transport for a ring of these peers: if all share this
 // host's memory, that alone, because its frames may be larger.
-func (t *linkRouter) within(peers map[string]meta, own meta) ring.Transport {
+func (t *linkRouter) forPeers(peers map[string]meta, own meta) ring.Transport {
 	for _, m := range peers {
 		if !own.sharesWith(m) {
 			return t
@@ -226,8 +226,8 @@ func (s *Session) route(peer string, from bool) Route {
 	return r
 }
 
-// sayLinks logs how this peer reaches its neighbours in the view.
-func (s *Session) sayLinks(v membership.View) {
+// logLinks logs how this peer reaches its neighbours in the view.
+func (s *Session) logLinks(v membership.View) {
 	routes := s.Routes(v)
 	if len(routes) == 0 {
 		return
@@ -267,9 +267,9 @@ func (s *Session) Hosts(v membership.View) []string {
 	return hosts
 }
 
-// Ways says how the neighbours in a view reach each other, on how many hosts they are, and
+// RouteKey says how the neighbours in a view reach each other, on how many hosts they are, and
 // how often links may have found better ways.
-func (s *Session) Ways(v membership.View) string {
+func (s *Session) RouteKey(v membership.View) string {
 	var all []string
 	for i, p := range v.Peers {
 		m, err := s.book.find(p.ID)
@@ -281,7 +281,7 @@ func (s *Session) Ways(v membership.View) string {
 	slices.Sort(all)
 	hosts := s.Hosts(v)
 	slices.Sort(hosts)
-	return fmt.Sprint(slices.Compact(all), len(slices.Compact(hosts)), s.better.views)
+	return fmt.Sprint(slices.Compact(all), len(slices.Compact(hosts)), s.search.views)
 }
 
 // Auditor returns the first peer of a view that has this Config.Audit.

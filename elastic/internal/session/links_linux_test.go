@@ -73,11 +73,11 @@ func TestEdgesChooseAlike(t *testing.T) {
 		}
 	}
 	here := map[string]meta{"p0": ts[0].book.peers["p0"], "p1": ts[0].book.peers["p1"]}
-	if ts[0].within(here, here["p0"]) != ring.Transport(ts[0].shm) {
+	if ts[0].forPeers(here, here["p0"]) != ring.Transport(ts[0].shm) {
 		t.Error("two peers of one host do not have a ring of shared memory alone")
 	}
 	for i, tr := range ts {
-		if tr.within(tr.book.peers, tr.book.peers[fmt.Sprintf("p%d", i)]) != ring.Transport(tr) {
+		if tr.forPeers(tr.book.peers, tr.book.peers[fmt.Sprintf("p%d", i)]) != ring.Transport(tr) {
 			t.Error("peers of two hosts have a ring of shared memory alone")
 		}
 	}
@@ -98,7 +98,7 @@ func TestLinksAreLogged(t *testing.T) {
 		own: {Transport: "auto", SHM: "@own", Host: "here"},
 		"b": {Transport: "auto", SHM: "@b", Host: "there"},
 	})
-	s.sayLinks(v)
+	s.logLinks(v)
 	entries := seen.All()
 	if len(entries) != 1 {
 		t.Fatalf("%d entries, want one", len(entries))

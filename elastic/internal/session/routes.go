@@ -155,8 +155,8 @@ func (w *routeHistory) find(peer string, from bool) (Route, bool) {
 	return w.routes[i], true
 }
 
-// through returns the peers whose links go through members: those that this end has dialed, or accepted.
-func (w *routeHistory) through(from bool) (peers []string) {
+// relayed returns the peers whose links go through members: those that this end has dialed, or accepted.
+func (w *routeHistory) relayed(from bool) (peers []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, r := range w.routes {
@@ -187,8 +187,8 @@ func (w *routeHistory) longest() time.Duration {
 	return w.far
 }
 
-// wanting reports whether any link goes through a member.
-func (w *routeHistory) wanting() bool { return len(w.through(true))+len(w.through(false)) > 0 }
+// anyRelayed reports whether any link goes through a member.
+func (w *routeHistory) anyRelayed() bool { return len(w.relayed(true))+len(w.relayed(false)) > 0 }
 
 // outcome takes up what has come of WebRTC with a peer.
 func (w *routeHistory) outcome(peer string, err error) {
@@ -291,7 +291,7 @@ func (s *routeSearch) follow(was, is map[string]meta) {
 func (t *linkRouter) improve(ctx context.Context, epoch uint64, renew func()) {
 	var answering sync.WaitGroup
 	defer answering.Wait()
-	for _, peer := range t.routeHistory.through(true) {
+	for _, peer := range t.routeHistory.relayed(true) {
 		answering.Go(func() { t.trial(ctx, peer, epoch, t.rtc.Accept) })
 	}
 	for pause := firstRetry; ctx.Err() == nil; pause *= 2 {
@@ -309,9 +309,9 @@ func (t *linkRouter) improve(ctx context.Context, epoch uint64, renew func()) {
 
 // warnOnce says, once for each peer, that its links go through a member.
 func (t *linkRouter) warnOnce() {
-	for _, peer := range t.routeHistory.through(false) {
+	for _, peer := range t.routeHistory.relayed(false) {
 		if r, _ := t.routeHistory.find(peer, false); t.routeHistory.warnOnce(peer) {
-			t.logger.Warn("links: " + carried(t.self, r))
+			t.logger.Warn("links: " + relayWarning(t.self, r))
 		}
 	}
 }
@@ -320,7 +320,7 @@ func (t *linkRouter) warnOnce() {
 // reports whether it gets through to any.
 func (t *linkRouter) tryAll(ctx context.Context, epoch uint64) bool {
 	var trials sync.WaitGroup
-	peers := t.routeHistory.through(false)
+	peers := t.routeHistory.relayed(false)
 	for _, peer := range peers {
 		if !t.routeHistory.due(peer) {
 			continue
@@ -393,8 +393,8 @@ func remedyFor(from, to meta) string {
 	return fmt.Sprintf("%s does not get through to %s: let TCP to %s pass", from.id, to.id, at)
 }
 
-// carried says what helps where links go through a member.
-func carried(self string, r Route) string {
+// relayWarning says what helps where links go through a member.
+func relayWarning(self string, r Route) string {
 	via := r.Via
 	if via == "" {
 		via = "another peer"

@@ -51,7 +51,7 @@ type Session struct {
 	wrap       func(string, ring.Transport) ring.Transport
 	departures departures
 
-	better routeSearch
+	search routeSearch
 }
 
 // meta is what a peer tells the others about itself in the view.
@@ -108,7 +108,7 @@ func Join(ctx context.Context, cfg Config, arena *shm.Arena) (*Session, error) {
 
 // Close ends the node and all links.
 func (s *Session) Close() {
-	s.better.end()
+	s.search.end()
 	s.Transport.Close()
 	s.Node.Close()
 }
@@ -138,12 +138,12 @@ func (s *Session) Learn(v membership.View) error {
 	case kindOf(own.Transport).oneHost && !own.sharesWith(group):
 		return fmt.Errorf("elastic: %s is on %q, but this peer (%s) on %q: transport %s does not reach so far, auto does", first, group.Host, s.Node.ID(), own.Host, own.Transport)
 	}
-	s.better.end()
-	s.better.follow(s.book.replace(peers), peers)
+	s.search.end()
+	s.search.follow(s.book.replace(peers), peers)
 	s.Links = s.Transport
 	if t, ok := s.Transport.(*linkRouter); ok {
 		t.routeHistory.keep(peers)
-		s.Links = t.within(peers, own)
+		s.Links = t.forPeers(peers, own)
 	}
 	if s.line != (slow.Line{}) {
 		s.Links = slow.Over(s.Links, s.line)
@@ -154,20 +154,20 @@ func (s *Session) Learn(v membership.View) error {
 	return nil
 }
 
-// Stands says that the ring of the view that was learned last has opened. While it works
+// RingOpened says that the ring of the view that was learned last has opened. While it works
 // this peer looks for better ways, and if it finds one asks for the next view. With again
 // it asks for that in any case, when all have had the time to look.
-func (s *Session) Stands(v membership.View, again bool) {
-	s.sayLinks(v)
+func (s *Session) RingOpened(v membership.View, again bool) {
+	s.logLinks(v)
 	if order := bySite(v); order != nil && !s.Measures(v) {
 		s.Node.Prefer(order)
 	}
 	t, ok := s.Transport.(*linkRouter)
-	looks := ok && t.rtc != nil && t.routeHistory.wanting()
+	looks := ok && t.rtc != nil && t.routeHistory.anyRelayed()
 	if !looks && !again {
 		return
 	}
-	s.better.begin(func(ctx context.Context) {
+	s.search.begin(func(ctx context.Context) {
 		renew := func() { s.Node.Renew(v.Epoch) }
 		if again {
 			defer time.AfterFunc(trialTime/2, renew).Stop()

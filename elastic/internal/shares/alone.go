@@ -13,9 +13,9 @@ type Alone struct {
 	slow  bool          // was said last
 }
 
-// Look takes for how long steps were made since the last look, what each has taken, and what it would take
+// Update takes for how long steps were made since the last look, what each has taken, and what it would take
 // the fastest peer alone. It reports whether to say that the run is slower: once, until that has changed.
-func (a *Alone) Look(passed, step, alone time.Duration) bool {
+func (a *Alone) Update(passed, step, alone time.Duration) bool {
 	if slow := step > alone+alone/behindPart; slow == a.slow || alone <= 0 {
 		a.lasts = 0
 		return false

@@ -22,7 +22,7 @@ func TestAlone(t *testing.T) {
 		var a Alone
 		said := 0
 		for at := time.Duration(0); at < 2*time.Minute; at += look {
-			if a.Look(look, tt.steps(int(at.Seconds())), alone) {
+			if a.Update(look, tt.steps(int(at.Seconds())), alone) {
 				said++
 			}
 		}

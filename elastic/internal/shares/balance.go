@@ -11,19 +11,19 @@ import "slices"
 //     counts. Peers that are slower show it at once, and get the shares before back.
 //   - Nobody has less than half of an even share before such trials have shown that it is right.
 const (
-	much  = 8  // an eighth of what the slowest peer computes is worth a change: graphs are built anew for other shares
-	worth = 10 // and from even shares a tenth of the whole step
+	minGainPart = 8  // an eighth of what the slowest peer computes is worth a change: graphs are built anew for other shares
+	minStepPart = 10 // and from even shares a tenth of the whole step
 
-	trial = 16  // looks, until uneven shares are tried nearer to even ones; four times as many when they have proved right
-	rare  = 128 // most
+	trial    = 16  // looks, until uneven shares are tried nearer to even ones; four times as many when they have proved right
+	maxTrial = 128 // most
 
-	full = 100 // weight of the fastest
+	fullWeight = 100 // weight of the fastest
 )
 
 // A Balance gives each peer work for about the same time. The zero Balance has even shares.
 type Balance struct {
 	weights []int   // nil: even
-	paces   []speed // of the peers
+	speeds  []speed // of the peers
 	looks   int     // since shares have changed
 	next    int     // of these, until the next trial
 	trust   int     // the same where shares need not be more uneven
@@ -50,51 +50,51 @@ func (b *Balance) Set(weights []int) { b.weights = slices.Clone(weights) }
 func (b *Balance) Begin(units int, took []int64) {
 	usual := typical(took)
 	if usual == 0 {
-		b.paces = nil
+		b.speeds = nil
 		if len(b.weights) != len(took) {
 			b.weights = nil
 		}
 		return
 	}
 	all := slices.Clone(took)
-	*b = Balance{paces: make([]speed, len(took))}
+	*b = Balance{speeds: make([]speed, len(took))}
 	for i, t := range all {
 		if t <= 0 {
 			all[i] = usual
 		}
-		b.paces[i].was = all[i]
+		b.speeds[i].was = all[i]
 	}
-	if now, best := longest(units, Even(len(all)), all), weigh(all); now-longest(units, best, all) > now/much {
+	if now, best := longest(units, Even(len(all)), all), weigh(all); now-longest(units, best, all) > now/minGainPart {
 		b.bound(best)
 		b.weights, b.next = best, trial
 	}
 }
 
-// Look takes what a unit of work took each peer lately, 0 if it had none, how many units a step
+// Update takes what a unit of work took each peer lately, 0 if it had none, how many units a step
 // has, and what a step takes in all, in the same unit of time. It reports whether weights have
 // changed.
-func (b *Balance) Look(units int, took []int64, step int64) bool {
+func (b *Balance) Update(units int, took []int64, step int64) bool {
 	b.looks++
 	if !b.Learn(units, took) {
 		return false
 	}
-	known := b.Known()
+	known := b.UnitTimes()
 	if b.weights != nil && b.looks >= b.next {
 		return b.try(units)
 	}
 	now := longest(units, b.Weights(len(took)), known)
-	if even := Even(len(took)); b.weights != nil && longest(units, even, known) <= now+now/(2*much) {
+	if even := Even(len(took)); b.weights != nil && longest(units, even, known) <= now+now/(2*minGainPart) {
 		return b.change(units, even, false)
 	}
-	gain, least := now-longest(units, weigh(known), known), now/much
+	gain, least := now-longest(units, weigh(known), known), now/minGainPart
 	if b.tried {
 		least /= 2
 	}
-	if gain <= least || b.weights == nil && gain <= step/worth {
+	if gain <= least || b.weights == nil && gain <= step/minStepPart {
 		return b.weights != nil && b.faster(known) && b.try(units)
 	}
-	if b.tried && b.looks <= 2*seen { // the shares before were right
-		b.trust = min(4*max(b.trust, trial), rare)
+	if b.tried && b.looks <= 2*minSamples { // the shares before were right
+		b.trust = min(4*max(b.trust, trial), maxTrial)
 		b.proved++
 	} else {
 		b.trust = trial
@@ -102,7 +102,7 @@ func (b *Balance) Look(units int, took []int64, step int64) bool {
 	}
 	w := weigh(known)
 	if b.next = b.trust; b.bound(w) {
-		b.next = seen
+		b.next = minSamples
 	}
 	return b.change(units, w, false)
 }
@@ -127,8 +127,8 @@ func (b *Balance) bound(w []int) (less bool) {
 // faster reports whether a peer has become so since shares have changed. What it takes tells little of
 // how it would do with more: part of that is the same for any number of samples.
 func (b *Balance) faster(known []int64) bool {
-	for i, p := range b.paces {
-		if known[i] < p.was-p.was/much {
+	for i, p := range b.speeds {
+		if known[i] < p.was-p.was/minGainPart {
 			return true
 		}
 	}
@@ -153,42 +153,42 @@ func (b *Balance) try(units int) bool {
 
 // change takes weights, or even ones where these are nearly as good.
 func (b *Balance) change(units int, w []int, trial bool) bool {
-	was, known := b.weights, b.Known()
+	was, known := b.weights, b.UnitTimes()
 	even, best := longest(units, Even(len(w)), known), longest(units, w, known)
-	if b.weights = w; even-best <= even/(2*much) {
+	if b.weights = w; even-best <= even/(2*minGainPart) {
 		b.weights = nil
 	}
 	b.looks, b.tried = 0, trial
-	for i := range b.paces {
-		b.paces[i] = speed{was: known[i]}
+	for i := range b.speeds {
+		b.speeds[i] = speed{was: known[i]}
 	}
 	return !slices.Equal(was, b.weights)
 }
 
-// Known returns what a unit takes each peer, as far as that is certain.
-func (b *Balance) Known() []int64 {
-	all := make([]int64, len(b.paces))
+// UnitTimes returns what a unit takes each peer, as far as that is certain.
+func (b *Balance) UnitTimes() []int64 {
+	all := make([]int64, len(b.speeds))
 	for i := range all {
-		all[i] = b.paces[i].mean()
+		all[i] = b.speeds[i].mean()
 	}
 	usual := typical(all)
 	for i := range all {
-		all[i] = b.paces[i].near(usual)
+		all[i] = b.speeds[i].near(usual)
 	}
 	return all
 }
 
 // Learn notes how fast peers are, and reports whether that is known of all that have units.
 func (b *Balance) Learn(units int, took []int64) (known bool) {
-	if len(b.paces) != len(took) {
-		b.paces = make([]speed, len(took))
+	if len(b.speeds) != len(took) {
+		b.speeds = make([]speed, len(took))
 	}
 	known = true
 	for i, has := range Cut(units, b.Weights(len(took))) {
 		if took[i] > 0 {
-			b.paces[i].see(took[i])
+			b.speeds[i].see(took[i])
 		}
-		known = known && (has == 0 || len(b.paces[i].last) >= seen)
+		known = known && (has == 0 || len(b.speeds[i].last) >= minSamples)
 	}
 	return known
 }
@@ -207,7 +207,7 @@ func typical(took []int64) int64 {
 func weigh(took []int64) []int {
 	fastest, w := slices.Min(took), make([]int, len(took))
 	for i, t := range took {
-		w[i] = int(max((2*full*fastest+t)/(2*t), 1))
+		w[i] = int(max((2*fullWeight*fastest+t)/(2*t), 1))
 	}
 	return w
 }
@@ -222,9 +222,9 @@ func longest(units int, weights []int, took []int64) (t int64) {
 
 // Gain returns how many times as long the slowest peer would compute with even shares.
 func (b *Balance) Gain(units int) float64 {
-	if b.weights == nil || len(b.paces) != len(b.weights) {
+	if b.weights == nil || len(b.speeds) != len(b.weights) {
 		return 1
 	}
-	known := b.Known()
+	known := b.UnitTimes()
 	return float64(longest(units, Even(len(known)), known)) / float64(max(longest(units, b.weights, known), 1))
 }

@@ -65,7 +65,7 @@ func (h *host) look() []float64 {
 			took[i] = int64(1000 * t / float64(steps*cut[i]))
 		}
 	}
-	h.b.Look(h.units, took, int64(1000*(h.now-began)/float64(steps)))
+	h.b.Update(h.units, took, int64(1000*(h.now-began)/float64(steps)))
 	share := make([]float64, n)
 	for i, u := range Cut(h.units, h.b.Weights(n)) {
 		share[i] = float64(u) / float64(h.units)

@@ -9,8 +9,8 @@ type speed struct {
 }
 
 const (
-	seen   = 5 // looks, until something is known
-	memory = 8 * seen
+	minSamples = 5 // looks, until something is known
+	maxSamples = 8 * minSamples
 )
 
 // chance is by how many percent of their mean deviation the mean of the last 5, 10, 20 and 40 looks may
@@ -18,12 +18,12 @@ const (
 var chance = [...]int64{170, 120, 85, 60}
 
 func (p *speed) see(took int64) {
-	p.last = append([]int64{took}, p.last[:min(len(p.last), memory-1)]...)
+	p.last = append([]int64{took}, p.last[:min(len(p.last), maxSamples-1)]...)
 }
 
 // usual returns the mean; 0: nothing is known.
 func (p *speed) mean() int64 {
-	if len(p.last) < seen {
+	if len(p.last) < minSamples {
 		return p.was
 	}
 	m, _ := spread(p.last)
@@ -44,10 +44,10 @@ func spread(all []int64) (mean, deviation int64) {
 // near returns what a unit takes this peer for certain: the usual, unless the last looks, few or many,
 // are off by more than chance.
 func (p *speed) near(usual int64) int64 {
-	if len(p.last) < seen {
+	if len(p.last) < minSamples {
 		return cmp.Or(p.was, usual)
 	}
-	for i, n := 0, seen; n <= len(p.last); i, n = i+1, 2*n {
+	for i, n := 0, minSamples; n <= len(p.last); i, n = i+1, 2*n {
 		m, d := spread(p.last[:n])
 		switch off := d * chance[i] / 100; {
 		case m-off > usual:

@@ -11,9 +11,9 @@ type Timeout struct{ late []time.Duration }
 
 const lateKept = 64 // steps
 
-// Came takes how long after the others the peer has come, whether they have waited or not; 0: it was
+// Record takes how long after the others the peer has come, whether they have waited or not; 0: it was
 // there before them.
-func (p *Timeout) Came(late time.Duration) {
+func (p *Timeout) Record(late time.Duration) {
 	if len(p.late) == lateKept {
 		p.late = p.late[1:]
 	}
@@ -24,7 +24,7 @@ func (p *Timeout) Came(late time.Duration) {
 // furthest so far. There are so many peers, a step takes so long, and so long to have the late one
 // back.
 func (p *Timeout) Wait(peers int, step, back time.Duration) time.Duration {
-	c := team{float64(peers), step.Seconds(), back.Seconds()}
+	c := costModel{float64(peers), step.Seconds(), back.Seconds()}
 	// To wait on then costs as much as to go on at once does, whenever it comes.
 	best := time.Duration((c.back + c.step/c.peers + c.alone() - c.step) * float64(time.Second))
 	most := c.rate(p.late, best)
@@ -37,16 +37,16 @@ func (p *Timeout) Wait(peers int, step, back time.Duration) time.Duration {
 	return best
 }
 
-// A team takes steps together. Times are in seconds.
-type team struct{ peers, step, back float64 }
+// A costModel takes steps together. Times are in seconds.
+type costModel struct{ peers, step, back float64 }
 
 // alone returns what a step takes without one of them.
-func (c team) alone() float64 { return c.step * c.peers / max(c.peers-1, 1) }
+func (c costModel) alone() float64 { return c.step * c.peers / max(c.peers-1, 1) }
 
 // rate returns how many steps a second they make if they wait so long for one that is as late as that,
 // time after time. Without it they lose what it has in hand, and then do its part until it is back,
 // which it is between two steps.
-func (c team) rate(late []time.Duration, wait time.Duration) float64 {
+func (c costModel) rate(late []time.Duration, wait time.Duration) float64 {
 	steps, time := 0.0, 0.0
 	for _, d := range late {
 		steps++

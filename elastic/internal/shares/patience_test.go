@@ -28,7 +28,7 @@ func (c troop) work(seed uint64, wait func(*Timeout) time.Duration) float64 {
 			late = c.stop
 		}
 		patience := wait(&p)
-		p.Came(late)
+		p.Record(late)
 		now, done = now+c.step+min(late, patience), done+1
 		if late <= patience {
 			continue

@@ -21,9 +21,9 @@ type Reserve struct {
 	last  time.Duration // pause
 }
 
-// Look takes what a step of all peers takes, and for how long there were only such steps. It reports whether those that
+// WithAll takes what a step of all peers takes, and for how long there were only such steps. It reports whether those that
 // follow are to be made without the reserve.
-func (r *Reserve) Look(step, passed time.Duration) bool {
+func (r *Reserve) WithAll(step, passed time.Duration) bool {
 	if r.pause = max(r.pause-passed, 0); r.looks == 0 || step < r.all {
 		r.all = step
 	}
@@ -31,8 +31,8 @@ func (r *Reserve) Look(step, passed time.Duration) bool {
 	return r.looks >= sureOf && r.pause == 0
 }
 
-// Period takes what a step has taken without the reserve. It reports whether to go on so.
-func (r *Reserve) Period(step time.Duration) bool {
+// WithFew takes what a step has taken without the reserve. It reports whether to go on so.
+func (r *Reserve) WithFew(step time.Duration) bool {
 	r.made++
 	switch {
 	case step > r.all-r.all/pays:
@@ -49,9 +49,9 @@ func (r *Reserve) Period(step time.Duration) bool {
 	return false
 }
 
-// Out says who is in reserve: on a host with fewer processors for its peers than peers, those of the highest ranks.
+// Idle says who is in reserve: on a host with fewer processors for its peers than peers, those of the highest ranks.
 // It returns nil if nobody would be.
-func Out(hosts []string, processors []int) []bool {
+func Idle(hosts []string, processors []int) []bool {
 	out, here, some := make([]bool, len(hosts)), map[string]int{}, false
 	for r, h := range hosts {
 		here[h]++

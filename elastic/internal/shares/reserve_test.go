@@ -36,9 +36,9 @@ func TestReserve(t *testing.T) {
 				good += d
 			}
 			if at += d; without {
-				without = r.Period(few)
+				without = r.WithFew(few)
 			} else {
-				without = r.Look(all, d)
+				without = r.WithAll(all, d)
 			}
 		}
 		if part := good.Seconds() / at.Seconds(); part < tt.least {
@@ -59,7 +59,7 @@ func TestOut(t *testing.T) {
 		{[]string{"a", "a"}, []int{2, 2}, nil},
 		{[]string{"a", "a"}, []int{0, 0}, nil}, // nobody knows
 	} {
-		if got := Out(tt.hosts, tt.processors); !slices.Equal(got, tt.want) {
+		if got := Idle(tt.hosts, tt.processors); !slices.Equal(got, tt.want) {
 			t.Errorf("%v with %v processors: %v are out, want %v", tt.hosts, tt.processors, got, tt.want)
 		}
 	}

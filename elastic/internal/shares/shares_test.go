@@ -97,7 +97,7 @@ func TestEqualPeersRest(t *testing.T) {
 		}
 		var b Balance
 		for look := range 1000 {
-			if b.Look(128, h.look(), 1000*128) {
+			if b.Update(128, h.look(), 1000*128) {
 				t.Fatalf("seed %d: %d equal peers have weights %v after %d looks", seed, len(h.took), b.Uneven(), look)
 			}
 		}
@@ -121,21 +121,21 @@ func TestSharesFollow(t *testing.T) {
 			for i, now := range h.look() {
 				was[i] = int64(part*float64(was[i]) + (1-part)*float64(now))
 			}
-			b.Look(units, was, 1)
+			b.Update(units, was, 1)
 			for range patience - 1 {
-				b.Look(units, h.look(), 1)
+				b.Update(units, h.look(), 1)
 			}
 			best := h.end(&Balance{weights: weigh(h.look())}, units)
 			over := h.end(&b, units) / best
-			for range seen + 1 { // it may have been a trial
-				b.Look(units, h.look(), 1)
+			for range minSamples + 1 { // it may have been a trial
+				b.Update(units, h.look(), 1)
 				over = min(over, h.end(&b, units)/best)
 			}
 			if over > 1.2 {
 				t.Fatalf("seed %d: peers that take %.0f have weights %v: a step takes %.2f times the best", seed, h.took, b.Weights(len(h.took)), over)
 			}
 			for range 200 {
-				if b.Look(units, h.look(), 1) {
+				if b.Update(units, h.look(), 1) {
 					changes++
 				}
 			}
@@ -159,7 +159,7 @@ func TestManyPeersRest(t *testing.T) {
 		units, changes := 32*len(h.took), 0
 		var b Balance
 		for look := range 200 {
-			if b.Look(units, h.look(), 1) && look > 10 {
+			if b.Update(units, h.look(), 1) && look > 10 {
 				changes++
 			}
 		}
@@ -173,7 +173,7 @@ func TestManyPeersRest(t *testing.T) {
 func TestSharesRestWhereNothingIsGained(t *testing.T) {
 	var b Balance
 	for range 50 {
-		if b.Look(100, []int64{10, 20}, 100_000) {
+		if b.Update(100, []int64{10, 20}, 100_000) {
 			t.Fatalf("weights %v gain 0.3 ms of 100", b.Uneven())
 		}
 	}
@@ -184,13 +184,13 @@ func TestIdlePeerIsTriedAgain(t *testing.T) {
 	var b Balance
 	took := []int64{100, 100, 1000}
 	for range 60 {
-		b.Look(6, took, 1)
+		b.Update(6, took, 1)
 	}
 	if units := Cut(6, b.Weights(3)); units[2] != 0 {
 		t.Fatalf("one that takes ten times as long has %d of 6 units", units[2])
 	}
 	for range 200 {
-		b.Look(6, []int64{100, 100, 0}, 1)
+		b.Update(6, []int64{100, 100, 0}, 1)
 		if Cut(6, b.Weights(3))[2] > 0 {
 			return
 		}
@@ -203,7 +203,7 @@ func TestNewcomerIsAwaited(t *testing.T) {
 	var b Balance
 	b.Begin(128, []int64{1000, 1000, 0})
 	for range 100 {
-		if b.Look(128, []int64{1000, 1000, 0}, 1) {
+		if b.Update(128, []int64{1000, 1000, 0}, 1) {
 			t.Fatalf("weights %v, and nothing is known of the third peer", b.Uneven())
 		}
 	}
@@ -227,7 +227,7 @@ func TestMorePeersThanUnits(t *testing.T) {
 					took[i] = 0
 				}
 			}
-			return b.Look(units, took, 1)
+			return b.Update(units, took, 1)
 		}
 		for range 200 {
 			if look() {
@@ -284,7 +284,7 @@ func TestSuspicion(t *testing.T) {
 		var s Detector
 		got := -1
 		for _, lost := range tt.looks {
-			got = s.Look(lost, tt.spared && got >= 0)
+			got = s.Update(lost, tt.spared && got >= 0)
 		}
 		if got != tt.want {
 			t.Errorf("%s: %d is suspected, want %d", tt.name, got, tt.want)

@@ -35,10 +35,10 @@ func (a *average) see(lost int) {
 	}
 }
 
-// Look takes how much time each peer has lost lately by being late, per mille, and whether a
+// Update takes how much time each peer has lost lately by being late, per mille, and whether a
 // step went on without the one that is suspected. It returns the rank of the one that is from
 // now on, or -1.
-func (s *Detector) Look(lost []int, spared bool) int {
+func (s *Detector) Update(lost []int, spared bool) int {
 	s.rest = max(s.rest-1, 0)
 	if s.whom > 0 {
 		s.stay(lost[s.whom-1], spared)

@@ -38,14 +38,14 @@ type Stats struct {
 	slowDetector slowDetector                     // for the goroutine that trains
 	slow         atomic.Pointer[[]event.SlowPeer] // what it has found last
 	cfg          Config
-	place        atomic.Pointer[place]
+	position     atomic.Pointer[position]
 
 	mu       sync.Mutex
 	launcher *json.Encoder // gets one object a line; whether anybody reads does not matter
 }
 
-// A place is where this peer is in the group.
-type place struct {
+// A position is where this peer is in the group.
+type position struct {
 	id    string
 	epoch uint64 // of the view; 0: in none yet
 	rank  int    // -1: likewise
@@ -57,20 +57,20 @@ func New(cfg Config) *Stats {
 	w.eventCounts.Observed = map[string]float64{}
 	w.slow.Store(new([]event.SlowPeer))
 	w.processStats = &processStats{now: time.Now, read: readCounters, computing: func() time.Duration { return w.Read().Spent[Computing] }}
-	w.place.Store(&place{id: cfg.ID, rank: -1})
+	w.position.Store(&position{id: cfg.ID, rank: -1})
 	return w
 }
 
 // Emit tells of an event of this peer. The listeners run one after the other, and are quick.
 func (w *Stats) Emit(e event.Event) {
-	at := w.place.Load()
+	at := w.position.Load()
 	switch e.Kind {
 	case event.Listening:
-		at = &place{e.ID, at.epoch, at.rank}
-		w.place.Store(at)
+		at = &position{e.ID, at.epoch, at.rank}
+		w.position.Store(at)
 	case event.Entered:
-		at = &place{at.id, e.Epoch, e.Rank}
-		w.place.Store(at)
+		at = &position{at.id, e.Epoch, e.Rank}
+		w.position.Store(at)
 	case event.Step:
 		w.cfg.Box.Committed(e.Epoch, e.Steps)
 		w.Meter.committed(&e)
@@ -176,7 +176,7 @@ func (w *Stats) Missed(steps uint64) {
 
 // Counted returns what Prometheus is told, but for what goes over the ring in use.
 func (w *Stats) Counted() metrics.Reading {
-	now, at, t := w.Read(), w.place.Load(), &w.eventCounts
+	now, at, t := w.Read(), w.position.Load(), &w.eventCounts
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	r := t.Reading
@@ -349,8 +349,8 @@ type locatedLogger struct {
 	watch *atomic.Pointer[Stats] // nil until there is one
 }
 
-// Place lets a logger of Logger tell where this peer is.
-func (w *Stats) Place(l *zap.Logger) {
+// Annotate lets a logger of Logger tell where this peer is.
+func (w *Stats) Annotate(l *zap.Logger) {
 	if p, ok := l.Core().(*locatedLogger); ok {
 		p.watch.Store(w)
 	}
@@ -375,7 +375,7 @@ func (p *locatedLogger) Write(e zapcore.Entry, fields []zapcore.Field) error {
 }
 
 func (w *Stats) fields() []zapcore.Field {
-	at, fields := w.place.Load(), []zapcore.Field{zap.Uint64("step", w.Committed())}
+	at, fields := w.position.Load(), []zapcore.Field{zap.Uint64("step", w.Committed())}
 	if at.id != "" {
 		fields = append(fields, zap.String("peer", at.id))
 	}

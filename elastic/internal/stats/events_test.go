@@ -140,14 +140,14 @@ func TestLogFields(t *testing.T) {
 	stay := func(rank int, epoch uint64, ids ...string) {
 		w.Emit(event.Event{Kind: event.Listening, ID: ids[rank]})
 		w.Emit(event.Event{Kind: event.Entered, Epoch: epoch, Rank: rank, Peers: ids})
-		w.At(w.Committed() + 5)
+		w.SetSteps(w.Committed() + 5)
 	}
 	for _, tt := range []struct {
 		begin func()
 		want  map[string]any
 	}{
 		{func() {}, map[string]any{}},
-		{func() { w.Place(l) }, map[string]any{"step": 0.0}},
+		{func() { w.Annotate(l) }, map[string]any{"step": 0.0}},
 		{func() { stay(1, 4, "p0", "p1") }, map[string]any{"step": 5.0, "peer": "p1", "rank": 1.0, "epoch": 4.0}},
 		{func() { stay(0, 6, "p1") }, map[string]any{"step": 10.0, "peer": "p1", "rank": 0.0, "epoch": 6.0}},
 	} {

@@ -37,13 +37,13 @@ const (
 type Meter struct {
 	Trace *trace.Tracer
 
-	mu    sync.Mutex
-	now   Phase
-	since time.Time
-	spent map[Phase]time.Duration
-	steps uint64
-	last  time.Time // when the last step was committed
-	pace  float64   // seconds a step, of the last few
+	mu       sync.Mutex
+	now      Phase
+	since    time.Time
+	spent    map[Phase]time.Duration
+	steps    uint64
+	last     time.Time // when the last step was committed
+	stepTime float64   // seconds a step, of the last few
 
 	lived time.Time // the last sign of life
 	due   time.Time // when the next look at this process should come; zero: nobody looks
@@ -52,12 +52,12 @@ type Meter struct {
 	part        float64 // of the last step that this peer had
 	gain        float64 // see event.Commit
 
-	box      *recorder.Recorder
-	computed time.Duration   // spent[Computing] when the last step was committed
-	passes   []time.Duration // what a pass has taken in the last steps, newest last
-	reduced  time.Duration   // spent[Reducing] when the last step was committed
-	usual    float64         // seconds a step of that
-	counted  counted
+	box        *recorder.Recorder
+	computed   time.Duration   // spent[Computing] when the last step was committed
+	passes     []time.Duration // what a pass has taken in the last steps, newest last
+	reduced    time.Duration   // spent[Reducing] when the last step was committed
+	reduceTime float64         // seconds a step of that
+	counted    counted
 }
 
 func newMeter(box *recorder.Recorder) *Meter {
@@ -74,7 +74,7 @@ func (m *Meter) Enter(p Phase) Phase {
 	m.spent[was] += now.Sub(m.since)
 	m.Trace.Tell(trace.Span{Track: trace.Phases, Name: string(was), Step: m.steps}, m.since, now)
 	m.now, m.since = p, now
-	m.pulse()
+	m.recordActivity()
 	return was
 }
 
@@ -88,7 +88,7 @@ func (m *Meter) Look(after time.Duration) {
 	if m.due = now.Add(after); after == 0 {
 		m.due = time.Time{}
 	}
-	m.pulse()
+	m.recordActivity()
 }
 
 // live notes a sign of life, and if this process did not run before: a look is late
@@ -128,14 +128,14 @@ func (m *Meter) committed(e *event.Event) {
 	defer m.mu.Unlock()
 	if !m.last.IsZero() && steps == m.steps+1 {
 		took := m.since.Sub(m.last).Seconds()
-		if m.pace == 0 {
-			m.pace = took
+		if m.stepTime == 0 {
+			m.stepTime = took
 		}
-		m.pace += paceWeight * (took - m.pace)
-		m.usual += paceWeight * ((m.spent[Reducing] - m.reduced).Seconds() - m.usual)
+		m.stepTime += paceWeight * (took - m.stepTime)
+		m.reduceTime += paceWeight * ((m.spent[Reducing] - m.reduced).Seconds() - m.reduceTime)
 	}
 	if m.steps > 0 && steps == m.steps+1 {
-		m.passed(passes)
+		m.addPasses(passes)
 	}
 	m.part, m.gain = e.Part, e.Gain
 	m.computed, m.reduced = m.spent[Computing], m.spent[Reducing]
@@ -146,12 +146,12 @@ func (m *Meter) committed(e *event.Event) {
 func (m *Meter) Wasted(passes float64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.passed(passes)
+	m.addPasses(passes)
 	m.computed = m.spent[Computing]
 }
 
-// passed takes up what the passes of a step have taken. It is called with m.mu held.
-func (m *Meter) passed(passes float64) {
+// addPasses takes up what the passes of a step have taken. It is called with m.mu held.
+func (m *Meter) addPasses(passes float64) {
 	took := m.spent[Computing] - m.computed
 	if passes > 0 {
 		if len(m.passes) == passesKept {
@@ -193,8 +193,8 @@ func (w *computeTime) add(d time.Duration, passes float64, usual time.Duration) 
 	w.passes += passes
 }
 
-// MostWork bounds what a pass is said to take, in ns: 9 minutes.
-const MostWork = 1<<39 - 1
+// MaxPassTime bounds what a pass is said to take, in ns: 9 minutes.
+const MaxPassTime = 1<<39 - 1
 
 // worked returns what a full pass has taken this peer since the last call, on average, in ns, 0 if there
 // was none; and how much of the time was lost in steps that took much longer than they usually do, per
@@ -204,7 +204,7 @@ func (m *Meter) worked() (took int64, lost int) {
 	defer m.mu.Unlock()
 	w, now := &m.computeTime, time.Now()
 	if w.passes > 0 {
-		took = int64(min(max(float64(w.time)/w.passes, 1), MostWork))
+		took = int64(min(max(float64(w.time)/w.passes, 1), MaxPassTime))
 		w.took = took
 	}
 	lost = int(min(1000*w.lost.Seconds()/max(now.Sub(w.asked), w.lost, 1).Seconds(), 1000))
@@ -212,17 +212,17 @@ func (m *Meter) worked() (took int64, lost int) {
 	return took, lost
 }
 
-// Took returns what a pass has taken on average since the last call of Speed or, if there was none
+// TakePassTime returns what a pass has taken on average since the last call of Speed or, if there was none
 // since, what was said last; 0: it never was. It begins anew, as Speed does.
-func (m *Meter) Took() int64 {
+func (m *Meter) TakePassTime() int64 {
 	m.worked()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.computeTime.took
 }
 
-// Pass returns what a pass of this peer has taken lately; 0: unknown.
-func (m *Meter) Pass() time.Duration {
+// PassTime returns what a pass of this peer has taken lately; 0: unknown.
+func (m *Meter) PassTime() time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return time.Duration(m.computeTime.took)
@@ -235,9 +235,9 @@ func (m *Meter) Committed() uint64 {
 	return m.steps
 }
 
-// At says that so many steps have been committed, by others or in an earlier run:
+// SetSteps says that so many steps have been committed, by others or in an earlier run:
 // their state was loaded.
-func (m *Meter) At(steps uint64) {
+func (m *Meter) SetSteps(steps uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.steps, m.last, m.computed = steps, time.Time{}, m.spent[Computing]
@@ -247,7 +247,7 @@ func (m *Meter) At(steps uint64) {
 func (m *Meter) StepTime() time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return time.Duration(m.pace * float64(time.Second))
+	return time.Duration(m.stepTime * float64(time.Second))
 }
 
 // Await waits for a work, and says so if it has to.
@@ -281,23 +281,23 @@ type counted struct {
 	epoch uint64
 }
 
-// Doing is what a heartbeat tells. It is a sign of life for the black box as well.
-func (m *Meter) Doing() Activity {
+// Activity is what a heartbeat tells. It is a sign of life for the black box as well.
+func (m *Meter) Activity() Activity {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.live(time.Now())
-	m.pulse()
-	return m.doingNow()
+	m.recordActivity()
+	return m.activity()
 }
 
-// pulse notes in the black box what this peer does. It is called with m.mu held.
-func (m *Meter) pulse() {
-	d := m.doingNow()
+// recordActivity notes in the black box what this peer does. It is called with m.mu held.
+func (m *Meter) recordActivity() {
+	d := m.activity()
 	m.box.Pulse(blackbox.Gauge{Phase: string(d.Phase), Since: m.since.UnixNano(), Step: d.Step, Bucket: uint32(d.Bucket), Buckets: uint32(d.Buckets)})
 }
 
-// doingNow is called with m.mu held.
-func (m *Meter) doingNow() Activity {
+// activity is called with m.mu held.
+func (m *Meter) activity() Activity {
 	begun, last := m.Trace.Buckets()
 	return Activity{m.now, m.steps, begun, last}
 }
@@ -305,12 +305,12 @@ func (m *Meter) doingNow() Activity {
 // A Reading is what a meter says at one moment.
 type Reading struct {
 	Activity
-	Since time.Time
-	Spent map[Phase]time.Duration // in all, until now
-	Pace  float64                 // seconds a step
-	Usual float64                 // seconds a step of reducing
-	Part  float64                 // of the last step that this peer had
-	Gain  float64                 // how many times as long it would have taken with even shares
+	Since      time.Time
+	Spent      map[Phase]time.Duration // in all, until now
+	StepTime   float64                 // seconds a step
+	ReduceTime float64                 // seconds a step of reducing
+	Part       float64                 // of the last step that this peer had
+	Gain       float64                 // how many times as long it would have taken with even shares
 }
 
 // Read returns what the meter says now.
@@ -318,7 +318,7 @@ func (m *Meter) Read() Reading {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	now := time.Now()
-	r := Reading{Activity: m.doingNow(), Since: m.since, Spent: maps.Clone(m.spent), Pace: m.pace, Usual: m.usual, Part: m.part, Gain: m.gain}
+	r := Reading{Activity: m.activity(), Since: m.since, Spent: maps.Clone(m.spent), StepTime: m.stepTime, ReduceTime: m.reduceTime, Part: m.part, Gain: m.gain}
 	r.Spent[m.now] += now.Sub(m.since)
 	return r
 }

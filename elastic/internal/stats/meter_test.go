@@ -27,7 +27,7 @@ func TestLateOrSlow(t *testing.T) {
 		pass := func(ms int) {
 			m.computed = m.spent[Computing]
 			m.spent[Computing] += time.Duration(ms) * time.Millisecond
-			m.passed(1)
+			m.addPasses(1)
 		}
 		for range passesKept {
 			pass(50)

@@ -60,12 +60,12 @@ func (v *processStats) look(after time.Duration) {
 type cause uint8
 
 const (
-	unknown  cause = iota // its clock rate, its disk or its network: the process is not told
-	paging                // amount: faults a second
-	squeezed              // amount: percent, by the limit of its cgroup
-	stolen                // amount: percent of the host
-	crowded               // amount: percent of the time in which it could run
-	starved               // amount: percent of the time that the loop had the word and no thread could run
+	unknown   cause = iota // its clock rate, its disk or its network: the process is not told
+	paging                 // amount: faults a second
+	throttled              // amount: percent, by the limit of its cgroup
+	stolen                 // amount: percent of the host
+	contended              // amount: percent of the time in which it could run
+	blocked                // amount: percent of the time that the loop had the word and no thread could run
 )
 
 // What is less than this slows nobody down by much.
@@ -88,13 +88,13 @@ func (r reason) String() string {
 	switch r.cause {
 	case paging:
 		return fmt.Sprintf("waits for its disk: %d page faults/s", r.amount)
-	case squeezed:
+	case throttled:
 		return fmt.Sprintf("its cgroup's processor limit stops it %d%% of the time", r.amount)
 	case stolen:
 		return fmt.Sprintf("the hypervisor takes %d%% of its host's time", r.amount)
-	case crowded:
+	case contended:
 		return fmt.Sprintf("other load: %d%% of the time it waits for a processor", r.amount)
-	case starved:
+	case blocked:
 		return fmt.Sprintf("waits %d%% of the time, and not for a processor: for its data, a disk or another program", r.amount)
 	}
 	return "cause unknown: a slower or throttled processor, or more work"
@@ -124,10 +124,10 @@ func since(a, b counters) reason {
 	if took > 0 && b.faults > a.faults {
 		faults = uint32(min(float64(b.faults-a.faults)/took.Seconds(), 1e9))
 	}
-	queued, ran, throttled := (b.queued - a.queued).Seconds(), (b.ran - a.ran).Seconds(), (b.throttled - a.throttled).Seconds()
+	queued, ran, stopped := (b.queued - a.queued).Seconds(), (b.ran - a.ran).Seconds(), (b.throttled - a.throttled).Seconds()
 	computing, idle := (b.computing - a.computing).Seconds(), 0.0
 	if ran > 0 { // else it is not told
-		idle = computing - ran - queued - throttled
+		idle = computing - ran - queued - stopped
 	}
 	starving := percent(idle, computing)
 	if starving < starveFrom {
@@ -135,10 +135,10 @@ func since(a, b counters) reason {
 	}
 	for _, r := range []reason{
 		{paging, faults},
-		{squeezed, percent(throttled, took.Seconds())},
+		{throttled, percent(stopped, took.Seconds())},
 		{stolen, percent(b.stolen-a.stolen, b.total-a.total)},
-		{starved, starving},
-		{crowded, percent(queued, queued+ran)},
+		{blocked, starving},
+		{contended, percent(queued, queued+ran)},
 	} {
 		if r.cause == paging && r.amount >= pagingFrom || r.cause != paging && r.amount >= shareFrom {
 			return r

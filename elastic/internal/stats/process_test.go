@@ -19,17 +19,17 @@ func TestCause(t *testing.T) {
 	}{
 		{"waits for its disk", counters{faults: 1200, ran: s}, reason{paging, 600}, "waits for its disk: 600 page faults/s"},
 		{"reads its program", counters{faults: 99, ran: s}, reason{}, "cause unknown"},
-		{"has a limit", counters{throttled: s, ran: s}, reason{squeezed, 50}, "limit stops it 50% of the time"},
+		{"has a limit", counters{throttled: s, ran: s}, reason{throttled, 50}, "limit stops it 50% of the time"},
 		{"is on a full machine", counters{stolen: 30, total: 200, ran: s}, reason{stolen, 15}, "the hypervisor takes 15%"},
-		{"has company", counters{ran: 1500 * time.Millisecond, queued: s / 2}, reason{crowded, 25}, "other load: 25%"},
+		{"has company", counters{ran: 1500 * time.Millisecond, queued: s / 2}, reason{contended, 25}, "other load: 25%"},
 		{"has little company", counters{ran: 1900 * time.Millisecond, queued: s / 10}, reason{}, "cause unknown"},
 		{"swaps, in company", counters{faults: 5000, ran: s, queued: s, throttled: s}, reason{paging, 2500}, "2500 page faults/s"},
-		{"has a limit that is reported late", counters{throttled: 5 * s}, reason{squeezed, 100}, "100%"},
+		{"has a limit that is reported late", counters{throttled: 5 * s}, reason{throttled, 100}, "100%"},
 		{"sleeps", counters{}, reason{}, "cause unknown"},
-		{"waits for data", counters{ran: s / 5, computing: 2 * s}, reason{starved, 90}, "waits 90% of the time, and not for a processor: for its data"},
+		{"waits for data", counters{ran: s / 5, computing: 2 * s}, reason{blocked, 90}, "waits 90% of the time, and not for a processor: for its data"},
 		{"waits for data now and then", counters{ran: 1500 * time.Millisecond, computing: 2 * s}, reason{}, "cause unknown"},
 		{"waits for the others", counters{ran: s / 5, computing: s / 5}, reason{}, "cause unknown"},
-		{"waits for data, in company", counters{ran: s / 5, queued: s / 5, computing: 2 * s}, reason{starved, 80}, "80%"},
+		{"waits for data, in company", counters{ran: s / 5, queued: s / 5, computing: 2 * s}, reason{blocked, 80}, "80%"},
 		{"is not told what it runs", counters{computing: 2 * s}, reason{}, "cause unknown"},
 	} {
 		tt.then.at = at.Add(2 * s)

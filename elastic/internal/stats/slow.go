@@ -23,29 +23,29 @@ const (
 
 // A slowDetector compares how long passes take on all peers. It has no clock.
 type slowDetector struct {
-	peers map[string]*pace
+	peers map[string]*slowState
 }
 
-// A pace is what is known of one peer.
-type pace struct {
+// A slowState is what is known of one peer.
+type slowState struct {
 	slow  bool
 	since time.Time // its passes have been on the other side of the line; zero: they are not
 	looks int
 	times int // that it has been slow
 }
 
-// look takes what a pass takes on each peer, 0 if it is not known, and returns the
+// update takes what a pass takes on each peer, 0 if it is not known, and returns the
 // factors of all, and those of whom the judgement has changed.
-func (p *slowDetector) look(now time.Time, ids []string, passes []time.Duration) (factors []float64, changed []int) {
+func (p *slowDetector) update(now time.Time, ids []string, passes []time.Duration) (factors []float64, changed []int) {
 	old := p.peers
-	p.peers = make(map[string]*pace, len(ids))
+	p.peers = make(map[string]*slowState, len(ids))
 	factors = make([]float64, len(ids))
 	known := slices.DeleteFunc(slices.Clone(passes), func(d time.Duration) bool { return d <= 0 })
 	slices.Sort(known)
 	for i, id := range ids {
 		q := old[id]
 		if q == nil {
-			q = &pace{}
+			q = &slowState{}
 		}
 		p.peers[id] = q
 		if passes[i] <= 0 || len(known) < 2 {
@@ -56,15 +56,15 @@ func (p *slowDetector) look(now time.Time, ids []string, passes []time.Duration)
 			continue
 		}
 		factors[i] = float64(passes[i]) / float64(others)
-		if q.turns(now, factors[i]) {
+		if q.update(now, factors[i]) {
 			changed = append(changed, i)
 		}
 	}
 	return factors, changed
 }
 
-// turns reports whether the judgement changes.
-func (q *pace) turns(now time.Time, factor float64) bool {
+// update reports whether the judgement changes.
+func (q *slowState) update(now time.Time, factor float64) bool {
 	if q.slow && factor >= fineFactor || !q.slow && factor <= slowFactor {
 		q.since, q.looks = time.Time{}, 0
 		return false
@@ -75,7 +75,7 @@ func (q *pace) turns(now time.Time, factor float64) bool {
 	if q.looks++; q.looks < slowLooks || now.Sub(q.since) < slowTime<<min(q.times, mostTimes) {
 		return false
 	}
-	*q = pace{slow: !q.slow, times: q.times}
+	*q = slowState{slow: !q.slow, times: q.times}
 	if !q.slow {
 		q.times++
 	}
@@ -102,7 +102,7 @@ type Speed struct {
 // Speed is for the goroutine that trains, as CompareSpeed is. It says what has been since the last call.
 func (w *Stats) Speed() (s Speed) {
 	s.Pass, s.Lost = w.worked()
-	if q := w.slowDetector.peers[w.place.Load().id]; q != nil && (q.slow || q.looks > 0) { // or is about to be called so
+	if q := w.slowDetector.peers[w.position.Load().id]; q != nil && (q.slow || q.looks > 0) { // or is about to be called so
 		s.why = w.processStats.reason()
 	} else {
 		w.processStats.look(lookSeldom)
@@ -126,7 +126,7 @@ func (s Speed) Word() uint64 {
 
 // ParseSpeed is the inverse of Word.
 func ParseSpeed(word uint64) Speed {
-	return Speed{int64(word >> 24 & MostWork), int(min(word>>14&(1<<10-1), 1000)), word>>63 == 1, reason{cause(word >> 11 & 7), uint32(word & mostAmount)}}
+	return Speed{int64(word >> 24 & MaxPassTime), int(min(word>>14&(1<<10-1), 1000)), word>>63 == 1, reason{cause(word >> 11 & 7), uint32(word & mostAmount)}}
 }
 
 // CompareSpeed looks at what all peers of the view say of their speed, and tells of those
@@ -136,7 +136,7 @@ func (w *Stats) CompareSpeed(peers []string, known []int64, speeds []Speed) {
 	for r, ns := range known {
 		passes[r] = time.Duration(ns)
 	}
-	factors, changed := w.slowDetector.look(time.Now(), peers, passes)
+	factors, changed := w.slowDetector.update(time.Now(), peers, passes)
 	var slow []event.SlowPeer
 	for r, id := range peers {
 		if w.slowDetector.peers[id].slow && factors[r] > 1 { // else it is about to be called slow no longer
@@ -156,7 +156,7 @@ func (w *Stats) tellSlow(s event.SlowPeer, slow bool) {
 		what, kind, s.Cause = "a peer is no longer slow", event.Recovered, ""
 	}
 	w.Emit(event.Event{Kind: kind, Steps: w.Committed(), Slow: &s})
-	if at := w.place.Load(); at.rank == 0 || s.ID == at.id {
+	if at := w.position.Load(); at.rank == 0 || s.ID == at.id {
 		fields := []zap.Field{zap.String("slow", s.ID), zap.Float64("factor", float64(int(s.Factor*100))/100)}
 		if slow {
 			fields = append(fields, zap.String("cause", s.Cause))

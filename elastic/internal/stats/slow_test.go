@@ -13,7 +13,7 @@ func compareAll(p *slowDetector, ids []string, until time.Duration, passes func(
 	var told []string
 	begin := time.Unix(1000, 0)
 	for at := time.Duration(0); at <= until; at += 100 * time.Millisecond {
-		_, changed := p.look(begin.Add(at), ids, passes(at))
+		_, changed := p.update(begin.Add(at), ids, passes(at))
 		for _, i := range changed {
 			told = append(told, fmt.Sprint(at, " ", ids[i], " ", p.peers[ids[i]].slow))
 		}
@@ -61,7 +61,7 @@ func TestSlowPeers(t *testing.T) {
 func TestSlowNeedsLooks(t *testing.T) {
 	p, at := &slowDetector{}, time.Unix(1000, 0)
 	for look := 1; look <= slowLooks; look++ {
-		_, changed := p.look(at, []string{"a", "b"}, []time.Duration{time.Second, 3 * time.Second})
+		_, changed := p.update(at, []string{"a", "b"}, []time.Duration{time.Second, 3 * time.Second})
 		if found := len(changed) > 0; found != (look == slowLooks) {
 			t.Errorf("look %d: changed %v", look, changed)
 		}

@@ -147,8 +147,8 @@ func (p *partial) keep(i int, b []byte) {
 	}
 }
 
-// resumePartial keeps a piece of another state that is the same, and reports whether it does.
-func (p *partial) resumePartial(i int, hash uint64, b []byte) bool {
+// reuse keeps a piece of another state that is the same, and reports whether it does.
+func (p *partial) reuse(i int, hash uint64, b []byte) bool {
 	same := b != nil && p.wants(i, hash) && len(b) == p.size(i)
 	if same {
 		p.keep(i, b)

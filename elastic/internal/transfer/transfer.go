@@ -48,12 +48,12 @@ type Mover struct {
 // Describe returns the size of this peer's state, and a hash that names it. viaRing is
 // true if this peer could not get a state over direct links.
 func (m *Mover) Describe() (sum uint64, bytes int64, viaRing bool, err error) {
-	m.own, err = m.survey(nil)
+	m.own, err = m.scan(nil)
 	return m.own.sum(), m.own.bytes, m.noLinks, err
 }
 
-// survey saves the state of this peer and describes it.
-func (m *Mover) survey(take receiver) (manifest, error) {
+// scan saves the state of this peer and describes it.
+func (m *Mover) scan(take receiver) (manifest, error) {
 	c := cutter{take: take}
 	if err := m.Save(&c); err != nil {
 		return manifest{}, err
@@ -73,7 +73,7 @@ func (m *Mover) survey(take receiver) (manifest, error) {
 // Nobody's state changes before everybody has everything, and a peer that loses
 // the ring meanwhile keeps the pieces that it has checked.
 func (m *Mover) Move(ctx context.Context, g Group, p Plan) error {
-	want, err := m.describe(ctx, g, p)
+	want, err := m.broadcastManifest(ctx, g, p)
 	if err != nil {
 		return err
 	}
@@ -99,16 +99,16 @@ func (m *Mover) Move(ctx context.Context, g Group, p Plan) error {
 }
 
 const (
-	smallState = 4 // pieces: to open links would take longer than to pass them all round
-	manyNeed   = 3 // one peer of so many, and more: the ring carries less than their links would
-	Donors     = 4 // from which a needer fetches at a time
-	standIns   = 4 // others that it may turn to
+	smallState   = 4 // pieces: to open links would take longer than to pass them all round
+	manyNeedPart = 3 // one peer of so many, and more: the ring carries less than their links would
+	Donors       = 4 // from which a needer fetches at a time
+	spareDonors  = 4 // others that it may turn to
 )
 
 // viaRing reports whether the state goes round the ring.
 func (p Plan) viaRing() bool {
 	needers, _ := p.sides()
-	return p.ViaRing || piecesIn(p.Bytes) <= smallState || manyNeed*len(needers) > len(p.Needs)
+	return p.ViaRing || piecesIn(p.Bytes) <= smallState || manyNeedPart*len(needers) > len(p.Needs)
 }
 
 // sides returns the ranks of those who need the state, and of those who have it.
@@ -129,7 +129,7 @@ func (p Plan) sides() (needers, donors []int) {
 func (p Plan) donors(needer int) []int {
 	needers, all := p.sides()
 	first := Donors * slices.Index(needers, needer)
-	some := make([]int, min(Donors+standIns, len(all)))
+	some := make([]int, min(Donors+spareDonors, len(all)))
 	for i := range some {
 		some[i] = all[(first+i)%len(all)]
 	}
@@ -143,13 +143,13 @@ func (p Plan) servedBy(donor int) Plan {
 	p.Needs = make([]bool, len(p.Needs))
 	for i, r := range needers {
 		after := (at - Donors*i%len(all) + len(all)) % len(all)
-		p.Needs[r] = after < Donors+standIns
+		p.Needs[r] = after < Donors+spareDonors
 	}
 	return p
 }
 
-// describe sends the source's manifest round the ring.
-func (m *Mover) describe(ctx context.Context, g Group, p Plan) (manifest, error) {
+// broadcastManifest sends the source's manifest round the ring.
+func (m *Mover) broadcastManifest(ctx context.Context, g Group, p Plan) (manifest, error) {
 	n := piecesIn(p.Bytes)
 	if p.Bytes < 0 || n > maxPieces {
 		return manifest{}, fmt.Errorf("elastic: %s has a state of %d bytes, at most %d pieces of %d can travel", g.Peers[p.Source], p.Bytes, maxPieces, PieceBytes)
@@ -176,7 +176,7 @@ func (m *Mover) resumePartial(want manifest) error {
 	m.partial = have
 	if old != nil {
 		for i, b := range old.pieces {
-			have.resumePartial(i, old.hashes[i], b)
+			have.reuse(i, old.hashes[i], b)
 		}
 	}
 	same := false
@@ -186,7 +186,7 @@ func (m *Mover) resumePartial(want manifest) error {
 	if !same {
 		return nil
 	}
-	_, err := m.survey(have.resumePartial)
+	_, err := m.scan(have.reuse)
 	return err
 }
 
@@ -210,7 +210,7 @@ func (m *Mover) direct(ctx context.Context, g Group, p Plan, want manifest) erro
 	case err := <-all:
 		return err
 	}
-	_, err := m.survey(s.put)
+	_, err := m.scan(s.put)
 	if err != nil {
 		cancel()
 	}
@@ -241,7 +241,7 @@ func (m *Mover) circulate(ctx context.Context, g Group, p Plan, want manifest) e
 	}
 	s := newPieceStore(len(want.hashes))
 	if g.Comm.Rank() == p.Source {
-		if _, err := m.survey(s.put); err != nil {
+		if _, err := m.scan(s.put); err != nil {
 			return err
 		}
 	}

@@ -119,7 +119,7 @@ func TestSalvage(t *testing.T) {
 	old.keep(2, make([]byte, 5))
 	p := newPartial(manifest{bytes: 3 * PieceBytes, hashes: []uint64{1, 2, 3}})
 	for i, b := range old.pieces {
-		if kept := p.resumePartial(i, old.hashes[i], b); kept != (i == 0) {
+		if kept := p.reuse(i, old.hashes[i], b); kept != (i == 0) {
 			t.Errorf("piece %d is kept: %t", i, kept)
 		}
 	}
