@@ -3,9 +3,7 @@ package elastic
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
-	"io"
 	"net/http"
 	"slices"
 	"strings"
@@ -15,18 +13,18 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// A newcomer asks to be let in when it is ready to train, and not before it has found out that
-// it fits: nobody waits while it loads its data, and the group does not change for one that
-// would fail.
+// This file checks that a peer fits the group: same options, model and samples. A newcomer checks itself
+// before it asks to be admitted, so no peer waits while it loads its data, and the view does not change for
+// a peer that would fail.
 //
-//	newcomer ── Held ──▶ members      I am here (the group has begun: it stays outside)
-//	   |     Shards, Commit or Sync: it is ready
-//	   | ──── GET /common ──▶ member  what do you have in common?
-//	   | ── Enter ─────────▶ members  let me in, if all that is as here; else Run fails
+//	newcomer ── Held ─────────▶ group    connects, and stays outside the view
+//	   |  Shards, Commit or Sync: the program is ready to train
+//	   | ────── GET /common ──▶ a peer   what must I have in common with you?
+//	   | ────── Enter ────────▶ group    admit me; if anything differs, Run fails instead
 //
-// While a group still comes together all are let in, and fit tells them apart.
+// The peers that start a run are all admitted, and checkFit compares them afterwards.
 
-// A common is what a peer has that others must have as well.
+// A common is the answer to GET /common: what a newcomer must have in common with a peer of the group.
 type common struct {
 	ID    string
 	Steps uint64
@@ -35,12 +33,11 @@ type common struct {
 }
 
 const (
-	commonTime = 5 * time.Second // for a newcomer to hear what the others have
-	commonEach = 2 * time.Second // from one of them
-	commonMost = 1 << 20         // bytes
+	commonTime = 5 * time.Second // for a newcomer to get that answer
+	commonEach = 2 * time.Second // from one peer
 )
 
-// serveCommon answers GET /common, as soon as this peer has trained with others, or alone.
+// serveCommon answers GET /common. It has nothing to say until this peer has begun to train.
 func serveCommon(g *Group, w http.ResponseWriter, _ *http.Request) {
 	held := g.common.Load()
 	if held == nil {
@@ -49,11 +46,11 @@ func serveCommon(g *Group, w http.ResponseWriter, _ *http.Request) {
 	}
 	c := *held
 	c.Steps = g.monitor.Committed()
-	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(c) // whoever asked has gone
+	answerJSON(w, c)
 }
 
-// askToJoin lets a peer ask to be let in. One that does not fit the group fails with what differs.
+// askToJoin asks the group to admit this peer. A peer that does not fit fails instead, and names the
+// difference.
 func askToJoin(ctx context.Context, m *member) error {
 	if m.askedToJoin {
 		return nil
@@ -70,8 +67,8 @@ func askToJoin(ctx context.Context, m *member) error {
 	return nil
 }
 
-// askCommon returns what a member says that has trained; nil: none answers, and the group will
-// find out whether this peer fits.
+// askCommon returns the answer of the first peer that has one. If none has, it returns nil, and checkFit
+// decides later.
 func askCommon(ctx context.Context, node *membership.Node, secret []byte) *common {
 	client, err := membership.ControlClient(secret, node.Run())
 	if err != nil {
@@ -81,34 +78,17 @@ func askCommon(ctx context.Context, node *membership.Node, secret []byte) *commo
 	ctx, cancel := context.WithTimeout(ctx, commonTime)
 	defer cancel()
 	for _, addr := range node.Others() {
-		if c := commonOf(ctx, client, addr); c != nil {
-			return c
+		ctx, cancel := context.WithTimeout(ctx, commonEach)
+		var c common
+		err := ask(ctx, client, http.MethodGet, addr, "/common", nil, &c)
+		if cancel(); err == nil {
+			return &c
 		}
 	}
 	return nil
 }
 
-func commonOf(ctx context.Context, client *http.Client, addr string) *common {
-	ctx, cancel := context.WithTimeout(ctx, commonEach)
-	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr+"/common", nil)
-	if err != nil {
-		return nil
-	}
-	resp, err := client.Do(req)
-	if err != nil {
-		return nil
-	}
-	defer resp.Body.Close()
-	var c common
-	if resp.StatusCode != http.StatusOK || json.NewDecoder(io.LimitReader(resp.Body, commonMost)).Decode(&c) != nil {
-		return nil
-	}
-	return &c
-}
-
-// differs says in what a newcomer is not as the group is: in an option, or else in what the
-// program wants to be alike.
+// differs names what a newcomer has otherwise than the group: an option, the model or the samples.
 func (c *common) differs(m *member) error {
 	if err := c.otherOption(m, "transport", "tls", "codec", "order"); err != nil {
 		return err
@@ -121,7 +101,7 @@ func (c *common) differs(m *member) error {
 	return err
 }
 
-// otherOption names the first of some options that a newcomer was not started with as the others.
+// otherOption names the first of these options in which the newcomer differs from the group.
 func (c *common) otherOption(m *member, flags ...string) error {
 	for _, row := range m.cfg.Settings().Only(flags...) {
 		want := row.Default
@@ -144,7 +124,7 @@ func matchOf(m *member) mustMatch {
 	return c
 }
 
-// alikeEnv returns the options that all peers of a run must have, but for defaults.
+// alikeEnv returns the options that all peers of a run must have, as NAME=value, without defaults.
 func (c *Config) alikeEnv() (all []string) {
 	for _, row := range Alike(c) {
 		if v := row.String(); v != "" && v != row.Default {
@@ -154,9 +134,8 @@ func (c *Config) alikeEnv() (all []string) {
 	return all
 }
 
-// checkFit checks that all peers train the same model on the same samples. Each is held against the
-// group, and against nobody else who has just come: who differs from that fails, and the others
-// go on without it.
+// checkFit checks that all peers train the same model on the same samples. Each peer is compared with the
+// group, not with other newcomers: a peer that differs fails, and the others go on without it.
 func checkFit(all []status, rank int, compare func([]status) error) error {
 	err := checkAlike(all, compare)
 	if err == nil {
@@ -177,9 +156,8 @@ func checkFit(all []status, rank int, compare func([]status) error) error {
 	return incompatible{err}
 }
 
-// reference returns a peer that is as all are to be: one of those who have trained together, who
-// fail if they differ. Before the first step it is one of the most that are alike, or else the
-// founder.
+// reference returns the peer with which all are compared: one of those that have trained together, and split
+// if these differ. Before the first step it is one of the largest set of equal peers, or else the founder.
 func reference(all []status, compare func([]status) error) (model status, split error) {
 	var old []status
 	for _, s := range all {
@@ -211,8 +189,7 @@ func reference(all []status, compare func([]status) error) (model status, split 
 	return kinds[slices.Index(count, slices.Max(count))], nil
 }
 
-// An incompatible error is one of a peer that would be the same if it were started again:
-// it does not fit the others.
+// An incompatible error is one that a restart of the worker would not cure.
 type incompatible struct{ error }
 
 func (m incompatible) Unwrap() error { return m.error }

@@ -12,6 +12,7 @@ import (
 // Two train. Somebody comes with another batch, and somebody with another codec: both fail with
 // what differs, and the two go on in the view that they have.
 func TestWrongNewcomerIsNotNoticed(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	c.config = func(i int, cfg *Config) {
 		if i == 3 {
@@ -55,6 +56,7 @@ func TestWrongNewcomerIsNotNoticed(t *testing.T) {
 // A newcomer gets ready inside Run. The other one makes steps meanwhile, in the view that it
 // has, and lets it in when it begins with Shards.
 func TestNobodyWaitsForALoadingNewcomer(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	ready := make(chan struct{})
 	var late *peer

@@ -15,6 +15,7 @@ import (
 // Some peers end their loop in the middle of the run. They leave, as if they were
 // drained, and the others go on without losing a sample. When all do, that is the end.
 func TestLoopsThatStopEarly(t *testing.T) {
+	t.Parallel()
 	for _, transport := range []string{"shm", "tcp"} {
 		for _, who := range [][]int{{0}, {1}, {0, 2}, {0, 1, 2}} {
 			t.Run(fmt.Sprint(transport, who), func(t *testing.T) {
@@ -43,6 +44,7 @@ func TestLoopsThatStopEarly(t *testing.T) {
 
 // Without Shards a peer that has one batch more makes that step alone.
 func TestOneBatchMore(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	c.loop = func(ctx context.Context, g *Group, p *peer) error {
 		if err := g.Sync(ctx); err != nil {
@@ -84,6 +86,7 @@ func TestOneBatchMore(t *testing.T) {
 
 // Peers whose programs differ fail, and hear what each of them wanted.
 func TestProgramsThatDiffer(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	c.vector = func(_ *Group, p *peer) []float64 {
 		if p.id == "p1-0" {
@@ -106,6 +109,7 @@ func TestProgramsThatDiffer(t *testing.T) {
 // A program may have a loop of its own around Shards. Whoever comes, or resumes, in the
 // middle of one of its rounds works to the end of the last.
 func TestLoopAroundShards(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	one := someSamples
 	one.Epochs = 1 // 16 steps
@@ -157,6 +161,7 @@ func TestLoopAroundShards(t *testing.T) {
 
 // Another loop over Shards is for the same samples.
 func TestLoopsOverOtherSamples(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	c.calls = 2
 	c.at = func(p *peer, _ Shard) error {

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"hash/maphash"
 	"math"
-	"runtime"
 	"slices"
 	"sync"
 	"testing"
@@ -116,28 +115,6 @@ func (s *stepper) verify() bool {
 	return len(s.downs) > 0
 }
 
-// A batch runs subtests side by side, some for each processor: they wait most of
-// the time.
-type batch struct {
-	t       *testing.T
-	room    chan struct{}
-	running sync.WaitGroup
-}
-
-func newBatch(t *testing.T) *batch {
-	return &batch{t: t, room: make(chan struct{}, 2*runtime.GOMAXPROCS(0))}
-}
-
-func (b *batch) run(name string, f func(t *testing.T)) {
-	b.room <- struct{}{}
-	b.running.Go(func() {
-		b.t.Run(name, f)
-		<-b.room
-	})
-}
-
-func (b *batch) wait() { b.running.Wait() }
-
 // stride is 1, or more when there is little time.
 func stride() int {
 	if testing.Short() {
@@ -150,11 +127,11 @@ func stride() int {
 // the schedule, and when its own part of the step is done and its neighbours' is
 // not. What is beyond the last frame of the step falls into the next one.
 func TestDeathAtEveryFrame(t *testing.T) {
-	together := newBatch(t)
-	defer together.wait()
+	t.Parallel()
 	for victim := range 3 {
 		for k := 1; k <= 12; k += stride() {
-			together.run(fmt.Sprintf("victim=%d/frame=%d", victim, k), func(t *testing.T) {
+			t.Run(fmt.Sprintf("victim=%d/frame=%d", victim, k), func(t *testing.T) {
+				t.Parallel()
 				s := newStepper(t)
 				s.tap.see = func(p *peer, _ ring.Edge, h ring.Header, _ []byte) error {
 					if p == s.peers[victim] && s.in(p) >= 3 && h.Kind == ring.Data && s.count(p) == k {
@@ -175,11 +152,11 @@ func TestDeathAtEveryFrame(t *testing.T) {
 
 // A peer dies between the reduction and the parameters, and right after them.
 func TestDeathAroundApply(t *testing.T) {
-	together := newBatch(t)
-	defer together.wait()
+	t.Parallel()
 	for victim := range 3 {
 		for _, point := range []string{"before", "after"} {
-			together.run(fmt.Sprintf("victim=%d/%s", victim, point), func(t *testing.T) {
+			t.Run(fmt.Sprintf("victim=%d/%s", victim, point), func(t *testing.T) {
+				t.Parallel()
 				s := newStepper(t)
 				die := func(p *peer, step uint64, here string) {
 					if p == s.peers[victim] && step == 2 && here == point {
@@ -206,11 +183,11 @@ func TestDeathAroundApply(t *testing.T) {
 // recovery: while statuses are exchanged, while a peer that lacks the step gets the
 // state, and in the first reduction after it.
 func TestDeathDuringRecovery(t *testing.T) {
-	together := newBatch(t)
-	defer together.wait()
+	t.Parallel()
 	for _, second := range []int{0, 2, 3} {
 		for k := 1; k <= 10; k += stride() {
-			together.run(fmt.Sprintf("second=%d/frame=%d", second, k), func(t *testing.T) {
+			t.Run(fmt.Sprintf("second=%d/frame=%d", second, k), func(t *testing.T) {
+				t.Parallel()
 				s := newStepper(t)
 				s.tap.see = func(p *peer, e ring.Edge, h ring.Header, _ []byte) error {
 					switch {

@@ -15,11 +15,13 @@ import (
 
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/elastic/internal/sampler"
-	"github.com/ringrun/ringrun/elastic/internal/session"
 	"github.com/ringrun/ringrun/elastic/internal/shares"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/membership/input"
 )
+
+// This feature records which samples each step used (auditing), and checks such records afterwards
+// (CheckAudit).
 
 // A Record is one line of an audit: what a run has done, in JSON, so that anybody
 // can check it (CheckAudit). A step is recorded once, or several times alike.
@@ -52,15 +54,14 @@ type Share struct {
 	Positions [][2]int `json:"positions,omitempty"`
 }
 
-// auditing keeps the records of one peer. Of the peers with the same Config.Audit
-// the one of the lowest rank writes; the others keep what it may not have written
-// yet, and write that when the generation has ended: when it has died, or not.
-// What it has written before it died is with the launcher, whose pipe outlives it.
+// auditing writes the records. Of the peers with the same Config.Audit the lowest rank is the writer. The
+// others keep the records that it may not have written yet, and write these when the generation ends, in case
+// the writer has died. What it wrote before is safe in its launcher's pipe.
 type auditing struct {
 	noHooks
 	m           *member
 	gen         *generation
-	writer      int // its rank
+	writer      int // rank
 	unconfirmed []Record
 	only        bool // no other peer has a Config.Audit
 }
@@ -72,27 +73,24 @@ func (a *auditing) attach(m *member) feature {
 	return a
 }
 
-func (a *auditing) fillStatus(_ *generation, s *status) { s.Audits = true }
+func (a *auditing) fillStatus(_ *generation, s *status) { s.Audit = a.m.cfg.Audit }
 
 func (a *auditing) afterShare(_ context.Context, gen *generation, all []status, _ bool) error {
-	a.only = true
-	for r, s := range all {
-		a.only = a.only && (r == gen.rank || !s.Audits)
-	}
+	a.writer = slices.IndexFunc(all, func(s status) bool { return s.Audit == a.m.cfg.Audit })
+	a.only = !slices.ContainsFunc(all, func(s status) bool { return s.Audit != "" && s.ID != all[gen.rank].ID })
 	a.afterCatchUp(gen)
 	return nil
 }
 
-// afterCatchUp records that all peers are equal after a step. If they are those of before, the one that writes
-// has written of the steps that it was in, but maybe not yet of the last one, and may die before it does.
+// afterCatchUp records a view. Within one generation the writer has recorded the steps that it was in, except
+// perhaps the last one, so the other peers write only the rest.
 func (a *auditing) afterCatchUp(gen *generation) {
 	if a.gen == gen {
 		last := a.m.sampler.Steps
 		a.unconfirmed = slices.DeleteFunc(a.unconfirmed, func(r Record) bool { return r.Step < last && len(r.Took[a.writer].Positions) > 0 })
 	}
-	a.close()
-	a.gen, a.writer = gen, gen.view.Rank(session.Auditor(gen.view, a.m.cfg.Audit))
-	if a.writer != gen.rank {
+	a.flush()
+	if a.gen = gen; a.writer != gen.rank {
 		return
 	}
 	r := Record{Kind: "view", Peers: ids(gen.view), Step: a.m.sampler.Steps, Version: membership.Version()}
@@ -120,8 +118,8 @@ func (a *auditing) afterApply(gen *generation, e *event.Event, _ int) error {
 	return nil
 }
 
-// afterCompare takes up that all peers have sent reports after a step: the one that writes did so of all
-// steps before its own.
+// afterCompare records a comparison of states. The writer's report shows that it has written all steps
+// before.
 func (a *auditing) afterCompare(gen *generation, mine report, all reports) {
 	a.unconfirmed = slices.DeleteFunc(a.unconfirmed, func(r Record) bool { return r.Step <= mine.Steps })
 	if a.writer != gen.rank || mine.StateStep == 0 {
@@ -139,15 +137,14 @@ func (a *auditing) afterCompare(gen *generation, mine report, all reports) {
 
 const nobodyAudits = "the audit ends here: those who go on were started without -audit"
 
-// afterLeave: the others go on.
-func (a *auditing) afterLeave(*generation) {
-	if a.only {
+func (a *auditing) close(othersGoOn bool) {
+	if a.flush(); othersGoOn && a.only {
 		a.m.cfg.Logger.Warn(nobodyAudits)
 	}
 }
 
-// close writes what the one that writes may not have written.
-func (a *auditing) close() {
+// flush writes the records that the writer may not have written.
+func (a *auditing) flush() {
 	for _, r := range a.unconfirmed {
 		a.record(r)
 	}
@@ -162,10 +159,9 @@ func (a *auditing) record(r Record) {
 	a.m.emit(event.Event{Kind: event.Audit, Record: b})
 }
 
-// in says where the record belongs.
+// in fills in the run and the view.
 func (r Record) in(gen *generation) Record {
-	r.Epoch = gen.view.Epoch
-	r.Run, _, _ = strings.Cut(gen.view.Group, "+") // without its last stands
+	r.Epoch, r.Run = gen.view.Epoch, gen.founder()
 	return r
 }
 
@@ -198,9 +194,8 @@ func CheckAudit(files ...io.Reader) (AuditReport, error) {
 	return a.AuditReport, nil
 }
 
-// DealtShares returns how the steps of a run were dealt, for Config.Shares of another that is to
-// come to the same bits, from the start or from a checkpoint. The records are those that
-// CheckAudit reads.
+// DealtShares returns how the steps of a run were divided, as a value of Config.Shares with which another run
+// comes to the same bits, from the start or from a checkpoint. It reads the same records as CheckAudit.
 func DealtShares(files ...io.Reader) (string, error) {
 	a, err := readAudit(files)
 	if err != nil {
@@ -248,9 +243,9 @@ func (r Record) followsShares(shard int) bool {
 	if sampler.ValidWeights(weights) != nil {
 		return false
 	}
-	dealt := func(grain int) bool {
+	matches := func(unit int) bool {
 		left := all
-		for i, n := range sampler.Cut(all, grain, weights) {
+		for i, n := range sampler.Cut(all, unit, weights) {
 			if n = min(n, left); n != had[i] {
 				return false
 			}
@@ -258,7 +253,7 @@ func (r Record) followsShares(shard int) bool {
 		}
 		return true
 	}
-	return dealt(1) || dealt(shard)
+	return matches(1) || matches(shard)
 }
 
 func readAudit(files []io.Reader) (*audit, error) {

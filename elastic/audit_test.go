@@ -50,6 +50,7 @@ func (l *auditLog) check(t *testing.T) AuditReport {
 // writes it dies before it has written a step that all have committed, then the next
 // one; one comes, and one leaves.
 func TestAudit(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	var l auditLog
 	c.audit = "one"
@@ -112,10 +113,11 @@ func TestAuditOfTheLastStepOfItsWriter(t *testing.T) {
 	var told bytes.Buffer
 	m := new(member)
 	m.cfg.Audit, m.monitor = "one", &monitor{Stats: stats.New(stats.Config{Launcher: &told})}
-	m.switchOn()
-	peers := []membership.Peer{{ID: "a", Meta: []byte(`{"audit":"one"}`)}, {ID: "b", Meta: []byte(`{"audit":"one"}`)}, {ID: "c"}}
+	m.audit.attach(m)
+	peers, all := []membership.Peer{{ID: "a"}, {ID: "b"}, {ID: "c"}}, []status{{ID: "a"}, {ID: "b"}, {ID: "c"}}
+	all[0].Audit, all[1].Audit = "one", "one"
 	gen := &generation{view: membership.View{Epoch: 1, Peers: peers}, rank: 1}
-	m.audit.afterCatchUp(gen)
+	_ = m.audit.afterShare(t.Context(), gen, all, false) // it cannot fail
 	for m.sampler.Steps = 1; ; m.sampler.Steps++ {
 		e := event.Event{Steps: m.sampler.Steps, Commit: event.Commit{Hands: [][]int{{0}, {1}, nil}}}
 		if err := m.audit.afterApply(gen, &e, 1); err != nil {
@@ -126,7 +128,7 @@ func TestAuditOfTheLastStepOfItsWriter(t *testing.T) {
 		}
 	}
 	m.audit.afterCatchUp(gen)
-	m.audit.afterCatchUp(&generation{view: membership.View{Epoch: 2, Peers: peers[1:]}})
+	_ = m.audit.afterShare(t.Context(), &generation{view: membership.View{Epoch: 2, Peers: peers[1:]}}, all[1:], false)
 	if got := told.String(); strings.Contains(got, `"step":1,"took"`) || !strings.Contains(got, `"step":2,"took"`) {
 		t.Errorf("written are not step 2 alone, and a view:\n%s", got)
 	}

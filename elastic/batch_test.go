@@ -11,6 +11,7 @@ import (
 // may learn: four peers, of whom one dies in the middle of a step, which keeps its
 // size; then a newcomer.
 func TestScaledBatch(t *testing.T) {
+	t.Parallel()
 	const count, batch, dies, comes = 2000, 24, 5, 12
 	c := newCluster(t, Samples{Count: count, Batch: batch, Shard: 4, Epochs: 2, Scale: true, Seed: 3})
 	var once sync.Once

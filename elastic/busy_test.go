@@ -2,7 +2,6 @@ package elastic
 
 import (
 	"runtime"
-	"sync"
 	"testing"
 	"time"
 )
@@ -11,21 +10,16 @@ import (
 // than Silence, are slow and not dead: their links beat, and nobody is left out.
 func TestBusyPeersAreNotDead(t *testing.T) {
 	const silence, busy = 4 * time.Second, 5 * time.Second
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // four peers keep one processor busier than two
 	c := newCluster(t, Samples{Count: 96, Batch: 32, Shard: 32, Epochs: 1, Seed: 1})
 	c.silence = silence // four peers share this process, and that the machine
 	c.at = func(p *peer, s Shard) error {
 		if s.Step != 1 {
 			return nil
 		}
-		var all sync.WaitGroup
-		for range runtime.GOMAXPROCS(0) {
-			all.Go(func() {
-				for began := time.Now(); time.Since(began) < busy; {
-					spin()
-				}
-			})
+		for began := time.Now(); time.Since(began) < busy; {
+			spin()
 		}
-		all.Wait()
 		return nil
 	}
 	c.inside = func(p *peer, step uint64) {

@@ -142,16 +142,20 @@ func (m moody) Load(r io.Reader) error {
 // pass, in a reduction, before they apply a step, while they share state, when a
 // ring opens. Whatever happens, those who are left end with equal bits, and every
 // sample was in exactly one step of each epoch.
-func TestChaos(t *testing.T) { seeds.Each(t, 12/stride(), runChaos) }
+func TestChaos(t *testing.T) {
+	t.Parallel()
+	seeds.Each(t, 12/stride(), runChaos)
+}
 
 func runChaos(t *testing.T, seed uint64) {
+	t.Parallel()
 	rng := rand.New(rand.NewPCG(seed, 0))
 	n := 2 + rng.IntN(4)
 	c := newCluster(t, Samples{Count: 300, Batch: 24, Shard: 4, Epochs: 4, Seed: seed, Local: []int{0, 1, 2, 0, 1, 12}[seed%6]})
 	x := &havoc{c: c, rng: rng, budget: 2 + rng.IntN(8), killed: map[*peer]bool{}, misfit: map[*peer]bool{}}
 	rock := rng.IntN(n)
 	var l auditLog
-	c.audit = "chaos"
+	c.audit, c.shares = "chaos", "auto"
 	c.state = func(p *peer) State {
 		return moody{&p.model, func(point string) error { return x.at(p, point) }}
 	}

@@ -14,6 +14,10 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
+// This feature detects peers whose bits differ. Each peer hashes what it reduces and, now and then, its state;
+// the hashes travel in the reports between steps. If they differ, the peers share their state again, and
+// diverged finds the step, the part and the likely cause.
+
 // A Sum is the hash of a part of what all peers hold alike.
 type Sum struct {
 	Part string // its name, as a message shall give it
@@ -37,25 +41,23 @@ type Check struct {
 // Commit; without it only the State is compared.
 func (g *Group) SetCheck(c Check) { g.checksums.check = c }
 
-// maxHistory bounds the steps that are remembered: those between two reports, and those
-// before these were compared.
+// maxHistory bounds the steps that are remembered: those between two reports, and those until these are read.
 const maxHistory = 2*maxInterval + 2
 
-// checksums compare what the peers hold after each step: hashes of it ride in the reports that
-// follow a step anyway. They are kept until these have been compared.
+// checksums keep the hashes of the steps that the peers have not compared yet.
 type checksums struct {
 	noHooks
 	m     *member
 	check Check
-	every uint64 // steps from one look at the state to the next; 0: never
+	every uint64 // steps from one hash of the state to the next; 0: never
 
 	chain     uint64 // over what was reduced since the last report
-	stateStep uint64 // the last step since then after which the state was looked at
+	stateStep uint64 // the last step since then after which the state was hashed
 	state     uint64
 	history   []stepHashes
 
 	seniority
-	newcomer bool // somebody has just come
+	newcomer bool // a peer has just joined
 	eldest   bool // see Eldest
 	resumed  bool // see Resumed
 }
@@ -65,12 +67,11 @@ func (c *checksums) attach(m *member) feature {
 	return c
 }
 
-// fillStatus says what is known of the steps that were not compared yet.
 func (c *checksums) fillStatus(_ *generation, s *status) {
 	s.Hashes, s.seniority = c.history, c.seniority
 }
 
-// readStatuses finds peers that have done the same steps together, and hold something else.
+// readStatuses finds peers that have made the same steps together and hold different bits.
 func (c *checksums) readStatuses(gen *generation, all []status, p plan) error {
 	m, mine := c.m, all[gen.rank]
 	c.eldest = gen.rank == eldest(all, p)
@@ -93,7 +94,7 @@ func (c *checksums) readStatuses(gen *generation, all []status, p plan) error {
 	return nil
 }
 
-// afterShare takes note that this peer has become equal to the others.
+// afterShare updates this peer's seniority.
 func (c *checksums) afterShare(_ context.Context, gen *generation, all []status, needed bool) error {
 	mine, steps := all[gen.rank], c.m.sampler.Steps
 	c.reset()
@@ -115,7 +116,7 @@ func (c *checksums) reset() {
 	c.chain, c.stateStep, c.state, c.history = 0, 0, 0, c.history[:0]
 }
 
-// afterReduce looks at what was reduced.
+// afterReduce hashes the result of the all-reduce.
 func (c *checksums) afterReduce(time.Time) {
 	check := c.check.Reduced
 	if check == nil && c.m.meanHash != nil {
@@ -129,8 +130,8 @@ func (c *checksums) afterReduce(time.Time) {
 	c.chain = fold(c.chain, f.Reduced)
 }
 
-// afterApply looks at the state after a step, if it is time to: also after the first one with a newcomer,
-// whose program may do something else.
+// afterApply hashes the state if that is due, and after the first step with a newcomer, whose program may
+// differ.
 func (c *checksums) afterApply(*generation, *event.Event, int) error {
 	if c.every == 0 || c.m.sampler.Steps%c.every != 0 && !c.newcomer {
 		return nil
@@ -139,7 +140,6 @@ func (c *checksums) afterApply(*generation, *event.Event, int) error {
 	return c.hashState()
 }
 
-// hashState looks at the state as it is now.
 func (c *checksums) hashState() error {
 	steps := c.m.sampler.Steps
 	if c.every == 0 || c.stateStep == steps {
@@ -169,7 +169,7 @@ func (c *checksums) at(step uint64) *stepHashes {
 	return &c.history[len(c.history)-1]
 }
 
-// fillReport tells in a report what was seen since the last one.
+// fillReport adds the hashes since the last report.
 func (c *checksums) fillReport(_ *generation, r *report, words []uint64) []uint64 {
 	r.Reduced, r.StateStep, r.State = c.chain, c.stateStep, c.state
 	c.chain, c.stateStep, c.state = 0, 0, 0
@@ -184,7 +184,7 @@ func (c *checksums) fillLastReport(r *report) error {
 	return nil
 }
 
-// afterCompare forgets the steps up to one after which all peers held the same.
+// afterCompare forgets the steps up to the one after which all peers were found equal.
 func (c *checksums) afterCompare(_ *generation, mine report, all reports) {
 	if all != nil {
 		return
@@ -242,7 +242,7 @@ func (e *DivergedError) Error() string {
 
 func (e *DivergedError) Unwrap() error { return ErrDiverged }
 
-// eldest returns the rank of the peer that is to be believed first, of those with the group's state.
+// eldest returns the senior one of the peers that have the group's state.
 func eldest(all []status, p plan) int {
 	first := p.Source
 	for r, s := range all {
@@ -253,15 +253,15 @@ func eldest(all []status, p plan) int {
 	return first
 }
 
-// Eldest is for adapters: it reports whether what this peer's program does beside its gradients, such
-// as a learning rate that it sets in each step, is what all others do as well. It is so on one peer.
+// Eldest is for adapters. It is true on exactly one peer, the senior one: what its program sets in each step,
+// such as a learning rate, counts for all peers.
 func Eldest(g *Group) bool { return g.checksums.eldest }
 
 // Resumed is for adapters: it reports whether this peer has begun with a checkpoint.
 func Resumed(g *Group) bool { return g.checksums.resumed }
 
-// diverged returns nil if the peers that have done the same steps together hold
-// the same as the source, whose state all get.
+// diverged compares the peers that have made the same steps with the source of the state. It returns nil if
+// all are equal.
 func diverged(all []status, source int, mine []stepHashes) *DivergedError {
 	right := all[source]
 	equals := slices.DeleteFunc(slices.Clone(all), func(s status) bool {
@@ -299,8 +299,8 @@ func diverged(all []status, source int, mine []stepHashes) *DivergedError {
 	return e
 }
 
-// cause returns what is known of why peers differ from one that is right, or that is one of them.
-// reduced says that they differed in what they had reduced, before the program used it.
+// cause guesses why the odd peers differ from the right one. reduced says that the results of their
+// all-reduce differed already.
 func cause(right status, odd []status, reduced bool) string {
 	if reduced {
 		return "All reduce the same, so it was changed there before the program used it: by memory that fails, or by a goroutine that still writes to gradients"
@@ -330,8 +330,8 @@ func cause(right status, odd []status, reduced bool) string {
 	return "All had the same gradients, so they were used in another way: with a learning rate that follows the loss or the clock of each peer, or with random numbers of its own: " + write + other
 }
 
-// worthReporting reports whether a difference is news: of a peer that differs again and again only
-// the first, the tenth, the hundredth time is.
+// worthReporting is true the first, tenth, hundredth … time that a peer differs, and whenever the run ends by
+// it.
 func (e *DivergedError) worthReporting(all []status) bool {
 	if !e.heals {
 		return true
@@ -400,8 +400,8 @@ func firstDifference(all []status, mine []stepHashes) (e *DivergedError, reduced
 	return nil, false
 }
 
-// distinctHistories returns one status for each trail that peers have. Equal ones are the same
-// memory, see complete.
+// distinctHistories returns one status for each different history. Equal histories share their memory; see
+// assemble.
 func distinctHistories(all []status) (some []status) {
 	seen := map[*stepHashes]bool{}
 	for _, s := range all {
@@ -426,8 +426,8 @@ func find(trail []stepHashes, step uint64) *stepHashes {
 	return &trail[i]
 }
 
-// minority returns who does not have the value that more than half of those who
-// have one have. If there is none such, it returns all who have one.
+// minority returns the peers that lack the value which more than half have, among those that have one.
+// Without such a majority it returns all of these.
 func minority(all []status, value func(status) (uint64, bool)) (odd []string, most bool) {
 	votes := make(map[uint64]int)
 	n := 0

@@ -28,6 +28,7 @@ func (p *peer) check() Check {
 // learn which, and that peer gets the state of the others; or the run stops. What
 // the others hold does not change.
 func TestFlippedBit(t *testing.T) {
+	t.Parallel()
 	for _, tt := range []struct {
 		where string
 		n     int
@@ -89,6 +90,7 @@ func TestFlippedBit(t *testing.T) {
 
 // What no Check looks at is compared as well, as it is saved.
 func TestFlippedBitWithoutCheck(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	heard := make(chan event.Event, 100)
 	c.heard = func(p *peer, e event.Event) {
@@ -114,6 +116,7 @@ func TestFlippedBitWithoutCheck(t *testing.T) {
 // A program counts steps itself, and its learning rate follows that. Who comes later begins anew, and
 // the run goes on by what the first peer does, whoever is in the majority. The cause is named, once.
 func TestCounterOfItsOwn(t *testing.T) {
+	t.Parallel()
 	for _, late := range []int{1, 2} {
 		t.Run(fmt.Sprintf("late=%d", late), func(t *testing.T) {
 			c := newCluster(t, Samples{Count: 500, Batch: 32, Shard: 4, Epochs: 10, Seed: 1})

@@ -13,6 +13,10 @@ import (
 	"go.uber.org/zap"
 )
 
+// This file is one training step. Shards yields the samples of each pass. After the last pass the loop calls
+// Commit, which all-reduces the gradients, tries again in the next view if the ring breaks, applies the
+// result once, and lets the peers exchange reports (reports.go).
+
 // Samples says how the data set is walked through. All peers of a run give the
 // same values.
 type Samples struct {
@@ -24,17 +28,16 @@ type Samples struct {
 	Seed   uint64 // of the random order
 	Scale  bool   // a step has Batch samples for each peer: see Group.LearningRateScale; default: as Config.Batch says
 
-	// Local is how many steps each peer takes of its own, see Group.OwnStep, in what is
-	// one step of the group: a round, of Local × Batch samples. It ends early with a walk
-	// through the data, when peers come or go, and where Steps says, which counts the steps
-	// of each peer: a run has as many samples as without Local, whoever comes and goes.
-	// 1: none; default: as Config.Local says. AutoLocal: see there.
+	// Local is how many steps each peer takes on its own (see Group.OwnStep) in one step of the group, which is
+	// then a round of Local × Batch samples. A round ends early at the end of an epoch, when peers come or go,
+	// and at Steps, which counts local steps: a run has as many samples as without Local. 1: no local steps;
+	// default: Config.Local. See also AutoLocal.
 	Local int `json:",omitempty"`
 
-	// Rows is the most samples in one pass. A peer then takes its part of a step at once,
-	// if it fits: see Shard.Rows. If all peers have room for more than a Shard, or none is
-	// set, parts need not be whole shards, and follow more closely how fast each peer is.
-	// What is learned does not depend on it. Default: Shard.
+	// Rows is the most samples in one pass. A peer then takes its part of a step at once if it fits; see
+	// Shard.Rows. If all peers have room for more than a Shard, or no Shard is set, parts need not be whole
+	// shards and follow the speed of the peers more closely. What is learned does not depend on Rows. Default:
+	// Shard.
 	Rows int `json:"-"`
 }
 
@@ -66,14 +69,12 @@ type Shard struct {
 	Rows int
 }
 
-// Shards deals out this peer's samples, pass by pass, until Samples says that
-// the run ends. After the last pass of each step the loop calls Commit; before
-// that it adds up gradients. Every sample is in exactly one committed step of an
-// epoch, whoever comes and goes. After an error there are no more passes, nor when
-// this peer was drained, or the run has ended without it: see Complete.
+// Shards yields this peer's samples, pass by pass, until Samples says that the run ends. The loop adds up the
+// gradients of the passes, and calls Commit after the last pass of each step. Every sample is in exactly one
+// committed step of an epoch, whichever peers come and go. The passes also end after an error, when this peer
+// was drained, and when the run has ended without it; see Complete.
 //
-// Called again with the same Samples it goes on for as long once more, so a program
-// may have a loop around it, for each walk through the data, say.
+// Called again with the same Samples it runs as long once more, so a program may call it once for each epoch.
 func (g *Group) Shards(ctx context.Context, s Samples) iter.Seq2[Shard, error] {
 	return func(yield func(Shard, error) bool) {
 		nothing, err := g.begin(s)
@@ -99,42 +100,40 @@ func (g *Group) Shards(ctx context.Context, s Samples) iter.Seq2[Shard, error] {
 	}
 }
 
-// begin takes up what Shards is called with. nothing is true if the group has done
-// that already.
+// begin starts a call of Shards. nothing is true if the group has finished that call already.
 //
-// A program may have a loop for each walk through the data. Where the group is, its steps
-// tell; in which call it is, the peers tell each other (see share): one that came later,
-// or resumed, works in its first call until that of the group ends, and has nothing to do
-// in those that the group has behind it.
+// A program may call Shards once for each epoch, and the peers tell each other in which call they are
+// (member.share). A peer that joined or resumed later works in its first call until the group's present call
+// ends, and skips the calls that the group has finished.
 func (g *Group) begin(s Samples) (nothing bool, err error) {
-	l := &g.sampler
-	if l.Rule.NoShards = s.Shard == 0; l.Rule.NoShards {
+	sm := &g.sampler
+	if sm.Rule.NoShards = s.Shard == 0; sm.Rule.NoShards {
 		s.Shard = s.Batch
 	}
 	s.Scale = s.Scale || g.cfg.Batch == "scale"
 	if s.Local = cmp.Or(s.Local, g.cfg.Local); s.Local == 1 {
-		s.Local = 0 // as where nobody knows of it
+		s.Local = 0 // the same as no local steps
 	}
 	if err := sampler.Samples(s).Validate(); err != nil {
 		return false, err
 	}
-	if l.State == nil && g.sharedAs != "" {
+	if sm.State == nil && g.sharedAs != "" {
 		return false, errors.New("elastic: Shards after a Commit without it: a loop takes all of its samples from Shards, or none")
 	}
-	if err := l.Begin(sampler.Samples(s)); err != nil || l.Calls == 1 {
+	if err := sm.Begin(sampler.Samples(s)); err != nil || sm.Calls == 1 {
 		return false, err
 	}
-	if l.Calls <= l.Call || g.ending.Left() {
+	if sm.Calls <= sm.Call || g.ending.Left() {
 		return g.ending.Left() || g.ending.Over(), nil
 	}
-	l.Call = l.Calls
+	sm.Call = sm.Calls
 	was := g.ending.Over()
 	g.ending.Again()
 	g.views.setLast(nil)
-	if gen := g.current(); was && gen.comm.Err() != nil { // nobody has missed the ring
+	if gen := g.current(); was && gen.comm.Err() != nil { // after the end no broken ring was replaced
 		g.node().Renew(gen.view.Epoch)
 	}
-	g.emit(event.Event{Kind: event.Again, Steps: l.Steps})
+	g.emit(event.Event{Kind: event.Again, Steps: sm.Steps})
 	return false, nil
 }
 
@@ -163,7 +162,7 @@ func (g *Group) shard(ctx context.Context) (s Shard, more bool, err error) {
 	return Shard(g.sampler.Pass()), true, nil
 }
 
-// endPasses follows the last pass of a step, when the loop asks for more or has ended.
+// endPasses is called when the loop asks for the next step, or ends, without a Commit.
 func (m *member) endPasses(ctx context.Context) error {
 	for _, f := range m.features {
 		if err := f.afterPasses(ctx); err != nil {
@@ -173,10 +172,9 @@ func (m *member) endPasses(ctx context.Context) error {
 	return nil
 }
 
-// take begins this peer's part of the next step. It returns false at the end of
-// the run. A peer that the others have left out just when it committed the last
-// step alone may find, waiting for them to end the run, that there is more to do:
-// it got their state.
+// take begins this peer's part of the next step. It returns false at the end of the run. It loops because a
+// peer that was excluded just when it committed the last step may get the state of the others, and find that
+// steps are left.
 func (g *Group) take(ctx context.Context) (more bool, err error) {
 	for {
 		gen, err := g.sync(ctx)
@@ -232,7 +230,7 @@ func (g *Group) Commit(ctx context.Context, reduce func(c *allreduce.Comm, w Wei
 		g.setPhase(Waiting)
 		gen, err := g.sync(ctx)
 		if g.ending.Left() && g.sampler.State != nil {
-			*next = sampler.Step{} // and Shards ends
+			*next = sampler.Step{} // so that Shards ends
 			return false, nil
 		}
 		if err != nil {
@@ -245,37 +243,11 @@ func (g *Group) Commit(ctx context.Context, reduce func(c *allreduce.Comm, w Wei
 		if !next.Assigned {
 			*next = sampler.Even(len(gen.view.Peers))
 		}
-		comm, err := gen.participants.stepComm(ctx)
-		if err == nil && comm == nil {
-			continue
-		}
-		began, ready := time.Now(), true
-		for _, f := range g.features {
-			if err == nil && ready {
-				ready, err = f.beforeReduce(ctx, gen)
-			}
-		}
-		if !ready {
-			continue
-		}
-		if err == nil {
-			w, _ := g.sampler.Weights(len(gen.view.Peers))
-			err = reduce(g.replica.choice.On(comm), Weights(w))
-		}
-		if err == nil {
-			err = g.replica.choice.Summed(ctx, time.Since(began))
-		}
-		if err == nil {
-			for _, f := range g.features {
-				f.afterReduce(began)
-			}
-			if time.Since(g.confirmedAt) > confirmTime { // that the generation works
-				g.confirmedAt = time.Now()
-				g.node().Confirm(gen.view.Epoch)
-			}
+		reduced, err := g.reduce(ctx, gen, reduce)
+		if reduced {
 			return true, g.commit(ctx, gen, apply)
 		}
-		if mismatched(ctx, gen, err) {
+		if err == nil || mismatched(ctx, gen, err) {
 			continue
 		}
 		if !retry(ctx, err) {
@@ -286,22 +258,52 @@ func (g *Group) Commit(ctx context.Context, reduce func(c *allreduce.Comm, w Wei
 	}
 }
 
-// commit applies a step that was reduced, and lets the peers report to each other.
+// reduce is one attempt to reduce the step. It returns false without an error if the peers must share their
+// state first.
+func (m *member) reduce(ctx context.Context, gen *generation, reduce func(*allreduce.Comm, Weights) error) (bool, error) {
+	comm, err := gen.participants.stepComm(ctx)
+	if comm == nil || err != nil {
+		return false, err
+	}
+	began := time.Now()
+	for _, f := range m.features {
+		if ready, err := f.beforeReduce(ctx, gen); !ready || err != nil {
+			return false, err
+		}
+	}
+	w, _ := m.sampler.Weights(len(gen.view.Peers))
+	if err := reduce(m.replica.choice.On(comm), Weights(w)); err != nil {
+		return false, err
+	}
+	if err := m.replica.choice.Summed(ctx, time.Since(began)); err != nil {
+		return false, err
+	}
+	for _, f := range m.features {
+		f.afterReduce(began)
+	}
+	if time.Since(m.confirmedAt) > confirmTime {
+		m.confirmedAt = time.Now()
+		m.node().Confirm(gen.view.Epoch)
+	}
+	return true, nil
+}
+
+// commit applies a step that was reduced, counts it, and lets the peers exchange reports.
 func (m *member) commit(ctx context.Context, gen *generation, apply func() error) error {
 	m.setPhase(Applying)
-	if m.replica.choice.Keep(m.sampler.Whole()) {
-		m.sampler.Flush.Asked = true
+	if m.replica.choice.Keep(m.sampler.Whole()) { // the codec is to change, and must send its residuals first
+		m.sampler.AskWhole()
 	}
 	m.replica.applying = true
 	if err := apply(); err != nil {
 		return err
 	}
 	m.replica.applying = false
-	done, walk, own := m.sampler.Commit()
-	e, err := m.emitStep(gen, walk, done)
+	done, epoch, localSteps := m.sampler.Commit()
+	e, err := m.emitStep(gen, epoch, done)
 	for _, f := range m.features {
 		if err == nil {
-			err = f.afterApply(gen, e, own)
+			err = f.afterApply(gen, e, localSteps)
 		}
 	}
 	if err != nil {
@@ -322,7 +324,7 @@ func (m *member) commit(ctx context.Context, gen *generation, apply func() error
 	return nil
 }
 
-// checkpoint begins to write one.
+// checkpoint copies the state, which is then written in the background.
 func (m *member) checkpoint() {
 	defer m.monitor.Inside("checkpoint", time.Now())
 	if err := m.disk.save(&m.replica); err != nil {
@@ -369,10 +371,9 @@ func (g *Group) EarlyRound() (c *allreduce.Comm, w Weights, ok bool) {
 	return g.replica.choice.On(gen.comm), Weights(weights), true
 }
 
-// Upcoming returns which samples this peer gets in its next passes, n of them or some more,
-// if nothing changes until then: nobody comes, goes or becomes slower. There are fewer where
-// the run ends, and none before the first pass. It is a hint for whoever reads samples ahead
-// of time: what counts is what Shards deals. It is for the goroutine that trains.
+// Upcoming predicts the samples of this peer's next passes, at least n of them, assuming that no peer comes,
+// goes or slows down. There are fewer near the end of the run, and none before the first pass. It is a hint
+// for code that reads ahead: only what Shards yields counts. It is for the goroutine that trains.
 func Upcoming(g *Group, n int) []int {
 	if g.sampler.State == nil || g.Rank() < 0 {
 		return nil

@@ -11,11 +11,11 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/allreduce/compress"
-	"github.com/ringrun/ringrun/elastic/internal/process"
 	"github.com/ringrun/ringrun/elastic/internal/sampler"
 	"github.com/ringrun/ringrun/elastic/internal/session"
 	"github.com/ringrun/ringrun/elastic/internal/stats"
@@ -23,6 +23,7 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 	"github.com/ringrun/ringrun/membership/settings"
 	"github.com/ringrun/ringrun/ring"
+	"github.com/ringrun/ringrun/ring/slow"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 )
@@ -91,27 +92,28 @@ type Between struct {
 	TURN string // servers that carry what such peers cannot send to each other: user:password@host:port,…
 }
 
-// Dealing says how the samples of a step are dealt. It is the same on all peers.
+// Dealing says how the samples of a step are divided. It is the same on all peers.
 type Dealing struct {
-	// Shares is auto: who is faster gets more; even; or a number for each rank, "2,2,1".
-	// What DealtShares returns lets a run deal as another did.
+	// Shares is auto: faster peers get more; even; or a number for each rank, "2,2,1". With the result of
+	// DealtShares a run divides its steps as another one did.
 	Shares string
 	// Local is how many steps each peer takes in one of the group, see Samples.Local; a
 	// program that takes none fails.
 	Local int
 }
 
-// hooks are what FromEnv and tests change.
+// hooks are the settings that only FromEnv and tests change. The comments name the defaults.
 type hooks struct {
-	launched     bool                                                                                 // the environment is that of one peer of several
-	measure      func(ctx context.Context, comm *allreduce.Comm, leaders []int) ([][]ring.Way, error) // Comm.Ways
-	wrap         func(self string, links ring.Transport) ring.Transport                               // what lies between peers
-	linger       time.Duration                                                                        // lingerTime
-	load         func() float64                                                                       // ring.Load
-	lockTimeout  time.Duration                                                                        // claimPatience
-	signals      *signalDrain                                                                         // nil: signals do what they always do
-	processors   func() int                                                                           // ring.Processors
-	forceReserve bool                                                                                 // some peers are in reserve whatever it gains
+	launched     bool           // the environment describes one peer of several
+	signals      *signalDrain   // nil: signals are not caught
+	linger       time.Duration  // lingerTime
+	lockTimeout  time.Duration  // lockTimeout
+	load         func() float64 // ring.Load
+	processors   func() int     // ring.Processors
+	forceReserve bool           // put peers in reserve even where steps get no faster
+
+	wrap    func(self string, links ring.Transport) ring.Transport                               // none
+	measure func(ctx context.Context, comm *allreduce.Comm, leaders []int) ([][]ring.Way, error) // Comm.Ways
 }
 
 // Settings are those fields of c that can be set from outside, by flags of ringrun and
@@ -124,9 +126,9 @@ func (c *Config) settings() settings.Table {
 	return slices.Concat(settings.About("How gradients travel", settings.Table{
 		{At: &c.Transport, Flag: "transport", Env: "RINGRUN_TRANSPORT", Default: "auto", Words: Transports(),
 			Help: "links between peers are `WORDS` (auto: for each link the best that works: shared memory, TCP, WebRTC, or through another peer; rtc: WebRTC data channels)"},
-		{At: &c.STUN, Flag: "stun", Env: "RINGRUN_STUN", Read: readServers(true),
+		{At: &c.STUN, Flag: "stun", Env: "RINGRUN_STUN", Read: readSTUN,
 			Help: "`SERVERS` that tell peers behind a NAT how others see them, beside the peers that do: host:port,…"},
-		{At: &c.TURN, Flag: "turn", Env: "RINGRUN_TURN", Read: readServers(false),
+		{At: &c.TURN, Flag: "turn", Env: "RINGRUN_TURN", Read: readTURN,
 			Help: "`SERVERS` that carry links between peers that cannot reach each other: user:password@host:port,…"},
 		{At: &c.TLS, Flag: "tls", Env: "RINGRUN_TLS", Default: "auto", Words: []string{"auto", "always", "never"},
 			Help: "which TCP links are encrypted: `WORDS` (auto: those between hosts)"},
@@ -212,10 +214,10 @@ func (c Config) validate() error {
 func Transports() []string { return session.Transports() }
 
 func (c Config) session() session.Config {
-	line, _ := session.ParseLine(c.Link) // checked before
+	line, _ := slow.Parse(c.Link) // checked before
 	servers, _ := session.ParseServers(c.STUN, c.TURN)
 	return session.Config{
-		Membership: c.Membership, Transport: c.Transport, Codec: c.Codec, TLS: c.TLS, Order: c.Order, Audit: c.Audit, Host: c.Host,
+		Membership: c.Membership, Transport: c.Transport, Codec: c.Codec, TLS: c.TLS, Order: c.Order, Host: c.Host,
 		Logger: c.Logger, Servers: servers, Line: line, Wrap: c.wrap,
 	}
 }
@@ -237,9 +239,7 @@ func FromEnv() (Config, error) {
 		c.signals = drainOnSignal(echoTime)
 		c.Drain = c.signals.drain
 	}
-	if c.Logger, err = stats.Logger(c.Log, c.LogFormat, zapcore.Lock(os.Stderr)); err != nil {
-		return Config{}, err
-	}
+	c.Logger = stats.Logger(c.Log, c.LogFormat, zapcore.Lock(os.Stderr))
 	return c, c.withDefaults().validate()
 }
 
@@ -255,7 +255,7 @@ func readAddress(s string) (string, error) {
 }
 
 func readLine(s string) (string, error) {
-	_, err := session.ParseLine(s)
+	_, err := slow.Parse(s)
 	return input.Trim(s), err
 }
 
@@ -281,21 +281,22 @@ func (r *reporter) Set(text string) error {
 	if err != nil || fd < 3 {
 		return errors.New("want a file descriptor from 3 on")
 	}
-	process.CloseOnExec(fd)
+	closeOnExec(syscall.CloseOnExec, fd)
 	r.Report = os.NewFile(uintptr(fd), "report")
 	return nil
 }
 
-// readServers returns what checks a list of STUN servers, or else of TURN servers.
-func readServers(stun bool) func(string) (string, error) {
-	return func(s string) (string, error) {
-		if stun {
-			_, err := session.ParseServers(s, "")
-			return input.Trim(s), err
-		}
-		_, err := session.ParseServers("", s)
-		return input.Trim(s), err
-	}
+// closeOnExec calls syscall.CloseOnExec, whose argument has another type on Windows.
+func closeOnExec[T ~int | ~uintptr](call func(T), fd int) { call(T(fd)) }
+
+func readSTUN(s string) (string, error) {
+	_, err := session.ParseServers(s, "")
+	return input.Trim(s), err
+}
+
+func readTURN(s string) (string, error) {
+	_, err := session.ParseServers("", s)
+	return input.Trim(s), err
 }
 
 // localSteps is Config.Local as users write it.

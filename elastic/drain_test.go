@@ -16,6 +16,7 @@ import (
 // Some of four peers are asked to leave in the middle of a step. They finish it
 // and leave, the others go on, and nobody reduces anything twice.
 func TestDrain(t *testing.T) {
+	t.Parallel()
 	for _, leavers := range [][]int{{0}, {3}, {1, 2}, {0, 2, 3}} {
 		t.Run(fmt.Sprint(leavers), func(t *testing.T) {
 			const when = 7
@@ -60,6 +61,7 @@ func TestDrain(t *testing.T) {
 // When all are asked to leave they leave together, after the same step. So does
 // one that is alone.
 func TestDrainAll(t *testing.T) {
+	t.Parallel()
 	for _, n := range []int{1, 3} {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
 			c := newCluster(t, someSamples)
@@ -85,6 +87,7 @@ func TestDrainAll(t *testing.T) {
 // One peer is killed while another was asked to leave: in that very step, before
 // the others know.
 func TestDrainDuringRecovery(t *testing.T) {
+	t.Parallel()
 	for _, leaver := range []int{0, 2} {
 		t.Run(fmt.Sprint(leaver), func(t *testing.T) {
 			c := newCluster(t, someSamples)
@@ -119,6 +122,7 @@ func TestDrainDuringRecovery(t *testing.T) {
 
 // A newcomer takes part from the end of a step on: nobody reduces one twice.
 func TestJoinRetriesNothing(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	var once sync.Once
 	c.at = func(p *peer, s Shard) error {
@@ -143,6 +147,7 @@ func TestJoinRetriesNothing(t *testing.T) {
 // A drain that takes too long ends with an error; a loop without Shards gets one
 // that Run does not return.
 func TestDrainGraceAndSentinel(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, Samples{Count: 1, Batch: 1})
 	c.loop = func(ctx context.Context, g *Group, p *peer) error {
 		x := make([]float64, 1)

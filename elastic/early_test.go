@@ -71,6 +71,7 @@ func (p *peer) index() int { return int(p.id[1] - '0') }
 // Commit; the others finish the step on the next ring. Every sample is in exactly
 // one step.
 func TestEarlyWorksOfABrokenRingDoNotCount(t *testing.T) {
+	t.Parallel()
 	for victim := range 3 {
 		t.Run(fmt.Sprint("victim=", victim), func(t *testing.T) {
 			c := newCluster(t, someSamples)
@@ -104,6 +105,7 @@ func TestEarlyWorksOfABrokenRingDoNotCount(t *testing.T) {
 
 // Before peers have agreed on their state nothing can be started.
 func TestNothingIsEarlyBeforeTheFirstStep(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	c.loop = func(ctx context.Context, g *Group, p *peer) error {
 		if _, _, ok := g.Early(); ok {

@@ -18,6 +18,9 @@ import (
 	"go.uber.org/zap"
 )
 
+// This file is how a peer's part in a run ends: together with all others after the last step (finish, end,
+// Save), or earlier because it is drained, by a call or a signal. Package ending has the states.
+
 var (
 	// ErrDrained reports that this peer has left the group between two steps, as
 	// it was asked to. Run returns it only if Config.DrainFails is set.
@@ -56,8 +59,8 @@ func (g *Group) Complete() bool { return g.ending.Phase() == ending.Complete }
 // broke. It is for the goroutine that trains.
 func (g *Group) Retries() uint64 { return g.retries }
 
-// finish waits until every peer has committed the last step: only then may the
-// first one leave, because another might still need its state.
+// finish waits until every peer has committed the last step. Until then another peer may need this one's
+// state.
 func (m *member) finish(ctx context.Context) error {
 	if m.ending.Left() {
 		return nil
@@ -95,14 +98,13 @@ func (m *member) reportIdle() {
 	}
 	end := l.State.Samples.End()
 	m.emit(event.Event{Kind: event.Idle, Steps: l.Steps, For: end})
-	if m.cfg.Report == io.Discard { // nobody else says it
+	if m.cfg.Report == io.Discard { // there is no launcher to say it
 		m.cfg.Logger.Warn("nothing is left to do: the checkpoint is of the end; ask for more, or begin anew", zap.Uint64("steps", l.Steps), zap.String("asked for", end))
 	}
 }
 
-// end tries to end the run together with all peers of a generation. It returns
-// false, without an error, when that one has ended before, somebody has just
-// joined, or the peers hold different bits.
+// end tries to end the run together with all peers of a generation. It returns false without an error if the
+// generation ends first, a peer has just joined, or the bits of the peers differ.
 func (m *member) end(ctx context.Context, gen *generation) (bool, error) {
 	if gen.participants.loopEnded(ctx) != nil {
 		return false, nil
@@ -117,9 +119,8 @@ func (m *member) end(ctx context.Context, gen *generation) (bool, error) {
 	return true, nil
 }
 
-// exchangeLastReports tells all peers of a generation what this one has after the last step. It returns
-// true when all have told the same, and otherwise without an error when another generation
-// follows or they make their states equal first.
+// exchangeLastReports gathers every peer's report after the last step, and returns true if all agree. It
+// returns false without an error if another generation or a share must come first.
 func (m *member) exchangeLastReports(ctx context.Context, gen *generation) (bool, error) {
 	mine := m.newReport(gen)
 	for _, f := range m.features {
@@ -173,7 +174,7 @@ func (g *Group) Save(ctx context.Context, write func() error) error {
 			g.Warn(fmt.Sprintf("the model was not saved: the run was ended after step %d; a file that is there is older", g.OwnSteps()))
 		}
 		return nil
-	case !g.Complete() || g.sampler.Calls < g.sampler.Call, // or the group has that behind it
+	case !g.Complete() || g.sampler.Calls < g.sampler.Call, // or the group is in a later call of Shards
 		g.ending.Gone && g.Rank() > 0: // too late to ask the others
 		return nil
 	case g.ending.Gone:
@@ -182,20 +183,20 @@ func (g *Group) Save(ctx context.Context, write func() error) error {
 	saves.Ask()
 	g.ending.Saving(true)
 	defer g.ending.Saving(false)
-	if gen := g.current(); gen.comm.Err() != nil { // nobody has missed the ring
+	if gen := g.current(); gen.comm.Err() != nil { // after the end no broken ring was replaced
 		g.node().Renew(gen.view.Epoch)
 	}
 	return g.save(ctx, write)
 }
 
-// save returns when the result is written, and the others know of it if this peer has done that.
+// save returns when the result is written. If this peer wrote it, the others know by then.
 func (m *member) save(ctx context.Context, write func() error) error {
 	together, cancel := context.WithCancel(ctx)
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer cancel()
 	watching.Go(func() { m.cancelWithoutRing(together, 2*m.cfg.linger, cancel) })
-	defer m.setPhase(m.setPhase(Waiting)) // who waits for long names the one that writes
+	defer m.setPhase(m.setPhase(Waiting)) // so that a long wait names the writer
 	saves := &m.ending.Saves
 	put := write
 	write = func() error {
@@ -235,8 +236,8 @@ func (m *member) save(ctx context.Context, write func() error) error {
 	return nil
 }
 
-// errFinal tells those who wait for the end that it has come: another peer has seen
-// all peers of a view commit the last step, this one among them.
+// errFinal tells a peer that waits for the end that the run has ended with it: another peer saw all peers of
+// a view commit the last step.
 var errFinal = errors.New("elastic: all peers have committed the last step")
 
 const (
@@ -246,8 +247,8 @@ const (
 	lingerCheck = 50 * time.Millisecond
 )
 
-// linger waits for peers that were left out, until each has come back, is proven to
-// be dead, or all have had their time; or the generation ends.
+// linger waits for excluded peers that may be alive, until each is back or proven dead, lingerTime is over,
+// or the generation ends.
 func (m *member) linger(ctx context.Context, gen *generation) {
 	tick := time.NewTicker(lingerCheck)
 	defer tick.Stop()
@@ -274,7 +275,7 @@ func (m *member) linger(ctx context.Context, gen *generation) {
 	}
 }
 
-// noMoreViews takes up why no generation follows.
+// noMoreViews records why no generation follows, and returns the error for the caller.
 func (m *member) noMoreViews(err error) error {
 	var over *membership.EndedError
 	switch {
@@ -292,14 +293,14 @@ func (m *member) noMoreViews(err error) error {
 	return err
 }
 
-// hasFinalState reports whether this peer's state is the one that the run ended with: it was
-// equal to that of all others in the last view, or one after it.
+// hasFinalState reports whether this peer has the state that the run ended with: it shared with the others in
+// the last view, or a later one.
 func (m *member) hasFinalState(e membership.End) bool {
 	return m.ending.Phase() != ending.Training && m.sampler.Steps == e.Steps && m.sharedIn.Group == e.Group && m.sharedIn.Epoch >= e.Epoch
 }
 
-// leave tells the others. It does not wait long for them: somewhat longer at the end
-// of the run, when one that was cut off just then may still have to hear of it.
+// leave tells the others that this peer goes. At the end of the run it waits a little longer, for a peer that
+// was cut off just then and must still learn of the end.
 func (m *member) leave() {
 	patience := leaveTimeout
 	m.ending.Gone = true
@@ -315,12 +316,14 @@ func (m *member) leave() {
 	m.session.Close()
 }
 
-// writesFinalCheckpoint reports whether this peer writes the checkpoint of the last step that was committed:
-// when it ends well, and when it was told to end at once and could not finish another step.
+// writesFinalCheckpoint reports whether this peer writes a checkpoint of the last committed step: when Run ends
+// well, or was cancelled between two steps. A drained peer whose ring broke writes one even if that is not its
+// turn, since the peers that were to go on may be dead.
 func writesFinalCheckpoint(m *member, err error) bool {
-	told := errors.Is(err, context.Canceled) || errors.Is(err, ErrGrace)
-	return (err == nil || errors.Is(err, ErrDrained) || told && !m.replica.applying) &&
-		m.current().writesLast(m.ending.Phase() == ending.Drained)
+	cancelled := errors.Is(err, context.Canceled) || errors.Is(err, ErrGrace)
+	whole := err == nil || errors.Is(err, ErrDrained) || cancelled && !m.replica.applying
+	gen := m.current()
+	return whole && gen != nil && (gen.writesCheckpoints || m.ending.Phase() == ending.Drained && !gen.retired.Load())
 }
 
 // goesOnAt returns the address of a peer that goes on when this one has left; "": none does.
@@ -337,29 +340,28 @@ func goesOnAt(m *member) string {
 	return ""
 }
 
-// reportEnd tells how this peer ends, and returns what Run does.
+// reportEnd emits how this peer ends, and returns the result of Run.
 func (m *member) reportEnd(err error) error {
+	phase := m.ending.Phase()
+	drained := m.ending.Left() && (err == nil || errors.Is(err, ErrDrained))
+	othersGoOn := drained && (phase == ending.Drained || phase == ending.Alone)
 	for _, f := range m.features {
-		f.close()
+		f.close(othersGoOn)
 	}
-	if err != nil && !errors.Is(err, ErrOver) || m.ending.Phase() == ending.Disbanded {
+	if othersGoOn {
+		m.disk.warnLastWriter(m.current())
+	}
+	if err != nil && !errors.Is(err, ErrOver) || phase == ending.Disbanded {
 		m.disk.warnLostSteps(m.sampler.Steps, m.current())
 	}
-	alone := m.ending.Phase() == ending.Alone
+	alone := phase == ending.Alone
 	switch {
 	case m.ending.Late != nil && (err == nil || errors.Is(err, ErrOver)):
 		late := m.ending.Late
 		m.cfg.Logger.Warn("came back too late", zap.Uint64("steps", m.sampler.Steps), zap.Error(late))
 		m.emit(event.Event{Kind: event.Over, Steps: m.sampler.Steps, Epoch: late.Epoch, Error: late.Error()})
 		return nil
-	case m.ending.Left() && (err == nil || errors.Is(err, ErrDrained)):
-		if m.ending.Phase() != ending.Disbanded {
-			gen := m.current()
-			m.disk.warnLastWriter(gen)
-			for _, f := range m.features {
-				f.afterLeave(gen)
-			}
-		}
+	case drained:
 		why := ""
 		if alone {
 			why = "its loop has ended, and the others go on"
@@ -380,14 +382,13 @@ func (m *member) reportEnd(err error) error {
 	return err
 }
 
-// failure tells of an error, and whether another peer in the place of this one would fail
-// likewise.
+// failure returns the event for an error. It is final if a replacement of this worker would fail as well.
 func failure(err error) event.Event {
 	final := errors.Is(err, errTooFew) || errors.Is(err, ErrGrace) || errors.As(err, new(incompatible))
 	return event.Event{Kind: event.Failed, Error: err.Error(), Final: final}
 }
 
-// reportDone tells with what this peer ends.
+// reportDone emits the end of a peer that has finished.
 func (m *member) reportDone() error {
 	e := event.Event{Kind: event.Done, Steps: m.sampler.Steps, Retries: m.retries}
 	if run := m.ending.Run; run != nil {
@@ -414,16 +415,15 @@ func OnSignal(signals ...os.Signal) (drain <-chan struct{}, stop func()) {
 	return ctx.Done(), stop
 }
 
-// echoTime is for how long SIGTERM may come again without meaning more.
+// echoTime is how long a second SIGTERM counts as a copy of the first.
 const echoTime = 3 * time.Second
 
-// A signalDrain lets this process end in good order when it is told to, by SIGTERM or from a
-// terminal by SIGINT: its peer is drained. Who ends a whole host or job tells each process,
-// so a peer hears it from the system and again from its launcher: only after a while does
-// one more SIGTERM end this process. Who presses Ctrl-C again means it. Where no peer has
-// begun there is nothing to keep, and the first one ends this process as ever.
+// A signalDrain drains this process's peer on SIGTERM or SIGINT. When a whole host or job ends, a worker gets
+// SIGTERM from the system and again from its launcher, so a second SIGTERM ends the process only after
+// echoTime. A second Ctrl-C ends it almost at once. Before Run there is nothing to save, and the first signal
+// ends the process.
 type signalDrain struct {
-	drain chan struct{}          // closed when it comes
+	drain chan struct{}          // closed at the first signal
 	peer  atomic.Pointer[member] // of this process, while Run holds it; nil: there is none
 	began atomic.Bool            // there was one
 }
@@ -438,7 +438,7 @@ func drainOnSignal(echo time.Duration) *signalDrain {
 func (n *signalDrain) watch(heard chan os.Signal, echo time.Duration) {
 	s, from := <-heard, time.Now()
 	if n.peer.Load() != nil || n.began.Load() && s != os.Interrupt {
-		signal.Ignore(syscall.SIGPIPE) // who reads what this peer prints may have ended at once
+		signal.Ignore(syscall.SIGPIPE) // the reader of this peer's output may have ended at once
 		close(n.drain)
 		for again := false; !again; {
 			s = <-heard
@@ -450,12 +450,17 @@ func (n *signalDrain) watch(heard chan os.Signal, echo time.Duration) {
 		}
 	}
 	signal.Stop(heard)
+	raise(s)
+}
+
+// raise sends a signal to this process, or exits where that cannot be done.
+func raise(s os.Signal) {
 	if self, err := os.FindProcess(os.Getpid()); err != nil || self.Signal(s) != nil {
 		os.Exit(1)
 	}
 }
 
-// hold says which peer there is to keep something of, until release is called.
+// hold registers the peer of this process until release is called.
 func (n *signalDrain) hold(m *member) (release func()) {
 	if n == nil {
 		return func() {}

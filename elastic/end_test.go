@@ -158,10 +158,12 @@ func (s *stage) committed(p int) uint64 {
 // all others hold who are, and that is saved; and all are if the fault is over soon. If it lasts until the others have gone,
 // a peer may learn from its launcher that the run has ended without it.
 func TestEnd(t *testing.T) {
-	together := newBatch(t)
-	defer together.wait()
+	t.Parallel()
 	for _, seed := range seeds.All(12 / stride()) {
-		together.run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) { playEnd(t, seed) })
+		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
+			t.Parallel()
+			playEnd(t, seed)
+		})
 	}
 }
 

@@ -9,58 +9,66 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// sideFeatures are what a group can do beside taking steps. Each has a file of its own. To take one
-// away, delete that file, its field here and its line in switchOn.
+// sideFeatures are what a group can do beside taking plain steps. Each has a file of its own, and the core
+// calls it only through the interfaces below. To take one away, delete its file, its field here and its
+// entry in switchOn.
 type sideFeatures struct {
-	checksums checksums
-	flush     flush
-	local     localRounds
-	passes    passes
-	speeds    speeds
-	straggler stragglers
-	reserve   reserve
-	audit     auditing
+	flush     flush       // flush.go: steps that send what a codec has held back
+	local     localRounds // local.go: several local steps between two all-reduces
+	speeds    speeds      // speeds.go: faster peers get more samples; straggler and reserve read its measurements
+	straggler stragglers  // straggler.go: steps without a peer that is late
+	audit     auditing    // audit.go: a record of which step used which samples
+	checksums checksums   // checksums.go: peers compare their bits
+	reserve   reserve     // reserve.go: some peers idle where a host has too few processors
+	passes    passes      // passes.go: collectives inside a pass
+
+	subgroups subgroups
 }
 
-// switchOn attaches them, in the order in which they are called and speak to the other peers. Rounds are
-// timed and a step is recorded before checksums take their time; the reserve takes back what these say; and
-// passes open links, which may fail when all else knows that the peers have met.
+// switchOn attaches the features. The core calls them in this order, which matters: local times a round and
+// audit records a step before checksums take their time; reserve clears what checksums put into a report;
+// and passes, whose links may fail to open, comes after all others have seen the new generation.
 func (m *member) switchOn() {
 	m.features = []feature{
-		m.flush.attach(m), m.local.attach(m), m.speeds.attach(m), m.straggler.attach(m),
-		m.audit.attach(m), m.checksums.attach(m), m.reserve.attach(m), m.passes.attach(m),
+		&m.subgroups,
+		m.flush.attach(m),
+		m.local.attach(m),
+		m.speeds.attach(m),
+		m.straggler.attach(m),
+		m.audit.attach(m),
+		m.checksums.attach(m),
+		m.reserve.attach(m),
+		m.passes.attach(m),
 	}
 }
 
-// A feature is called by the core at these moments, always by the goroutine that trains. One that
-// embeds idle defines only those that matter to it.
+// A feature is a set of hooks, which the training goroutine calls in the order in which they stand here.
+// A feature embeds noHooks and defines only those that it needs.
 type feature interface {
-	// When the peers of a generation compare what they have, and before they do.
-	fillStatus(gen *generation, s *status)                                            // what the others must know
-	readStatuses(gen *generation, all []status, p plan) error                         // what they have told, and whose state counts
-	afterShare(ctx context.Context, gen *generation, all []status, needed bool) error // all hold the same; needed: this peer had something else
+	// When the peers share their state (member.share).
+	fillStatus(gen *generation, s *status)                                            // adds what the other peers must know
+	readStatuses(gen *generation, all []status, p plan) error                         // sees all statuses, before the state travels
+	afterShare(ctx context.Context, gen *generation, all []status, loaded bool) error // loaded: this peer got the state of another
+	afterCatchUp(gen *generation)                                                     // all hold the same state again, without a share
 
-	afterCatchUp(gen *generation) // they do again, without having compared
-
-	// In a step.
-	beforePass(gen *generation)                                      // before each pass
-	afterPasses(ctx context.Context) error                           // the program has made all passes of a step, and asks for more, or has ended
+	// In a step (commit.go).
+	beforePass(gen *generation)
 	mayStartEarly(gen *generation) bool                              // whether collectives may begin before Commit
-	checkProgram() error                                             // Commit is called: why this program cannot train so
-	beforeReduce(ctx context.Context, gen *generation) (bool, error) // before the step is reduced; false: the peers meet first
-	afterReduce(began time.Time)                                     // and after that
-	afterApply(gen *generation, e *event.Event, own int) error       // it was applied, and was so many steps of each peer's own
-	afterStep(ctx context.Context, gen *generation) error            // all that follows a step is done
+	afterPasses(ctx context.Context) error                           // the loop asks for the next step, or ends, without a Commit
+	checkProgram() error                                             // at each Commit: why this program cannot train as configured
+	beforeReduce(ctx context.Context, gen *generation) (bool, error) // false: share the state first, and try again
+	afterReduce(began time.Time)
+	afterApply(gen *generation, e *event.Event, localSteps int) error
+	afterStep(ctx context.Context, gen *generation) error
 
-	// When the peers report to each other after a step.
-	fillReport(gen *generation, r *report, words []uint64) []uint64                              // appends what all must hear the largest of
-	readReports(ctx context.Context, gen *generation, words []uint64) (rest []uint64, err error) // takes that off again
-	afterCompare(gen *generation, mine report, all reports)                                      // nil: all hold the same
+	// Between steps (reports.go). All peers get the maximum of each word that the features append.
+	fillReport(gen *generation, r *report, words []uint64) []uint64
+	afterCompare(gen *generation, mine report, all reports)                             // all is nil if the peers hold the same bits
+	readReports(ctx context.Context, gen *generation, words []uint64) ([]uint64, error) // takes its words off the front
 
-	// When the run ends.
-	fillLastReport(r *report) error // what this peer has after the last step
-	afterLeave(gen *generation)     // this peer leaves, and others go on
-	close()                         // the loop of this peer has ended
+	// At the end (end.go).
+	fillLastReport(r *report) error
+	close(othersGoOn bool)
 }
 
 // noHooks is a feature that does nothing.
@@ -71,29 +79,29 @@ func (noHooks) readStatuses(*generation, []status, plan) error                { 
 func (noHooks) afterShare(context.Context, *generation, []status, bool) error { return nil }
 func (noHooks) afterCatchUp(*generation)                                      {}
 func (noHooks) beforePass(*generation)                                        {}
-func (noHooks) afterPasses(context.Context) error                             { return nil }
 func (noHooks) mayStartEarly(*generation) bool                                { return true }
+func (noHooks) afterPasses(context.Context) error                             { return nil }
 func (noHooks) checkProgram() error                                           { return nil }
 func (noHooks) beforeReduce(context.Context, *generation) (bool, error)       { return true, nil }
 func (noHooks) afterReduce(time.Time)                                         {}
 func (noHooks) afterApply(*generation, *event.Event, int) error               { return nil }
 func (noHooks) afterStep(context.Context, *generation) error                  { return nil }
 func (noHooks) fillReport(_ *generation, _ *report, words []uint64) []uint64  { return words }
-func (noHooks) readReports(_ context.Context, _ *generation, w []uint64) ([]uint64, error) {
-	return w, nil
+func (noHooks) afterCompare(*generation, report, reports)                     {}
+func (noHooks) fillLastReport(*report) error                                  { return nil }
+func (noHooks) close(bool)                                                    {}
+func (noHooks) readReports(_ context.Context, _ *generation, words []uint64) ([]uint64, error) {
+	return words, nil
 }
-func (noHooks) afterCompare(*generation, report, reports) {}
-func (noHooks) fillLastReport(*report) error              { return nil }
-func (noHooks) afterLeave(*generation)                    {}
-func (noHooks) close()                                    {}
 
-// participants say who is in the steps of a generation: everybody, or all but some.
+// participants decide which peers are in the steps of a generation. Usually that is everybody; a feature
+// that leaves peers out puts its own value into generation.participants.
 type participants interface {
-	complete() bool                                        // all peers are in each step
-	stepComm(ctx context.Context) (*allreduce.Comm, error) // on which to reduce a step; nil: the peers meet first
-	stepDone(ctx context.Context) (all bool, err error)    // the step was made by all, who report to each other now
-	shareDone(missed uint64, took time.Duration)           // all hold the same again, or the ring has broken
-	loopEnded(ctx context.Context) error                   // the loop of this peer has ended
+	complete() bool                                        // whether all peers are in every step
+	stepComm(ctx context.Context) (*allreduce.Comm, error) // where to reduce this step; nil: share the state first
+	stepDone(ctx context.Context) (all bool, err error)    // all: every peer was in the step, so reports can follow
+	shareDone(missedSteps uint64, took time.Duration)      // member.share has ended, well or not
+	loopEnded(ctx context.Context) error                   // the training loop of this peer has ended
 }
 
 type everybody struct{ comm *allreduce.Comm }
@@ -104,25 +112,42 @@ func (everybody) stepDone(context.Context) (bool, error)              { return t
 func (everybody) shareDone(uint64, time.Duration)                     {}
 func (everybody) loopEnded(context.Context) error                     { return nil }
 
-// canSkip reports whether this group can make some steps without a peer.
-func (m *member) canSkip(gen *generation) bool {
-	s := &m.sampler
-	return !m.neverSkips && !s.Rule.Restart && s.State != nil && s.Parts.FollowSpeed() && !s.Flush.Carries && s.State.RoundLength() <= 1 &&
-		m.replica.choice.Exact() && !gen.links.Limits().SlowToOpen && len(gen.view.Peers) > 1
+// subgroups open communicators for the features that leave peers out of steps. Once one has not opened in
+// time on any peer, all peers stop trying.
+type subgroups struct {
+	noHooks
+	failed bool
 }
 
-// subgroup opens links between some peers of a generation. made is false if there was no time for that, or the
-// ring has broken: then the next generation does without, or tries again. c is nil on who is not among them.
-func (m *member) subgroup(ctx context.Context, gen *generation, ranks []int) (c *allreduce.Comm, made bool, err error) {
+func (s *subgroups) fillStatus(_ *generation, mine *status) { mine.NeverSkips = s.failed }
+
+func (s *subgroups) readStatuses(_ *generation, all []status, _ plan) error {
+	for _, st := range all {
+		s.failed = s.failed || st.NeverSkips
+	}
+	return nil
+}
+
+// open returns the communicator of some ranks, nil on the other ranks. ok is false if it did not open in time
+// or the ring broke.
+func (s *subgroups) open(ctx context.Context, gen *generation, ranks []int) (c *allreduce.Comm, ok bool, err error) {
 	opening, cancel := context.WithTimeout(ctx, openTime(len(ranks)))
 	defer cancel()
 	c, err = gen.comm.Group(opening, ranks)
 	switch {
 	case retry(ctx, err):
-		m.neverSkips = m.neverSkips || opening.Err() != nil
+		s.failed = s.failed || opening.Err() != nil
 		return nil, false, nil
 	case err != nil && !errors.Is(err, allreduce.ErrNotMember):
 		return nil, false, err
 	}
 	return c, true, nil
+}
+
+// canSkip reports whether steps can be made without some peers. They cannot where a peer holds something
+// that only it has, such as residuals or local steps, or where the program needs all peers in each pass.
+func (m *member) canSkip(gen *generation) bool {
+	s := &m.sampler
+	return !m.subgroups.failed && !s.Rule.Restart && s.State != nil && s.Parts.FollowSpeed() && !s.Flush.Carries &&
+		s.State.RoundLength() <= 1 && m.replica.choice.Exact() && !gen.links.Limits().SlowToOpen && len(gen.view.Peers) > 1
 }

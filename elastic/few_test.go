@@ -11,6 +11,7 @@ import (
 
 // With fewer peers than MinSize the others wait, and go on when one has come.
 func TestTooFewPeersWait(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	c.minimum = 3
 	c.config = func(_ int, cfg *Config) { cfg.MinWait = 30 * time.Second }
@@ -34,6 +35,7 @@ func TestTooFewPeersWait(t *testing.T) {
 
 // They do not wait for ever, and who is asked to leave does not wait.
 func TestTooFewPeersGiveUp(t *testing.T) {
+	t.Parallel()
 	const patience = 300 * time.Millisecond
 	for _, drain := range []bool{false, true} {
 		c := newCluster(t, someSamples)

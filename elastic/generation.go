@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,29 +18,37 @@ import (
 	"go.uber.org/zap"
 )
 
-// A generation is the life of one view.
+// A generation is the life of one view: its peers, their open ring, and the steps made on it. The rendezvous
+// creates it and the training goroutine uses it; views, below, is where the two meet.
 type generation struct {
 	view   membership.View
 	rank   int
 	comm   *allreduce.Comm
-	links  ring.Transport // of its ring, and for direct links
+	links  ring.Transport // carries the ring, and direct links for the state
 	logger *zap.Logger
 
-	writesCheckpoints bool          // this peer writes its host's checkpoints
-	urgent            bool          // training waits for its ring
-	extraTime         time.Duration // by which the ring had longer to open, because the machine is busy
+	writesCheckpoints bool          // this peer is the first of its host
+	urgent            bool          // training is stopped until this ring opens; see rendezvous.urgent
+	extraTime         time.Duration // added to the time to open the ring, because the host was busy
 
-	// founding is set on the peers that the group began with: before the first
-	// step the state of each is as good as the founder's, should that die.
+	// founding is set on the peers that the group began with: before the first step the state
+	// of each is as good as the founder's, should the founder die.
 	founding bool
 
-	participants participants   // in a step; only the training goroutine looks, as at what follows
-	reports      reportExchange // how they report to each other after steps
-	shared       bool           // they have agreed on state
+	// These belong to the training goroutine.
+	participants participants
+	reports      reportExchange
+	shared       bool // the peers have made their states equal
 
-	used         atomic.Bool // this peer's training has come to it: it ends between two steps
-	allHaveState atomic.Bool // all of its peers have had the state
-	retired      atomic.Bool // it has ended so
+	used         atomic.Bool // training has begun on it, so it ends only between two steps
+	allHaveState atomic.Bool // newcomers have received the state
+	retired      atomic.Bool // it has ended between two steps, and not by a broken ring
+}
+
+// founder returns the ID of the peer that founded the group.
+func (gen *generation) founder() string {
+	id, _, _ := strings.Cut(gen.view.Group, "+") // a last stand appends to it
+	return id
 }
 
 // retire ends a generation whose collectives have all ended.
@@ -48,13 +57,7 @@ func (gen *generation) retire() {
 	gen.comm.Close()
 }
 
-// writesLast reports whether this peer writes the checkpoint of the end. If the ring broke when
-// it was about to leave, those who were to go on may be dead: then it does in any case.
-func (gen *generation) writesLast(drained bool) bool {
-	return gen != nil && (gen.writesCheckpoints || drained && !gen.retired.Load())
-}
-
-// log logs a change of the group: as information on one peer only.
+// log logs a change of the group: at level info on rank 0, at level debug elsewhere.
 func (gen *generation) log(what string, fields ...zap.Field) {
 	if gen.rank == 0 {
 		gen.logger.Info(what, fields...)
@@ -69,27 +72,27 @@ func (gen *generation) giveUp(why string) error {
 	return fmt.Errorf("%w: %s", ring.ErrBroken, why)
 }
 
-// views are what this peer knows of its group: the generation in use, and what follows it.
-// The rendezvous writes that; the goroutine that trains waits for it, and any other may look.
+// views hold the generation in use and what is known about the next one. The rendezvous writes them, the
+// training goroutine waits for them, and any goroutine may read them.
 type views struct {
 	mu         sync.Mutex       // guards the fields up to the next blank line
-	changed    chan struct{}    // closed and replaced when now, err, ready, out or alone change
+	changed    chan struct{}    // closed and replaced by notify
 	session    *session.Session // this peer under its present ID
-	now        *generation      // the newest one
-	last       *generation      // the one in which the run has ended; nil: it has not, or without this peer
-	err        error            // no generation will follow
-	newest     membership.View  // the newest one, whether its ring stands or not; number 0: none yet
-	nextReady  uint64           // number of the next view, whose ring stands; 0: none
+	now        *generation      // the newest generation
+	last       *generation      // the generation in which the run ended with this peer; nil: none
+	err        error            // why no generation will follow
+	newest     membership.View  // the newest view, whether its ring is open or not
+	nextReady  uint64           // number of the next view if its ring is open, else 0
 	notInNext  bool             // the next view is without this peer
-	leavers    []string         // those who are not in the next view, as they were asked
-	nobodyCame bool             // all others that were to begin have ended before they came
+	leavers    []string         // peers that are not in the next view because they asked to leave
+	nobodyCame bool             // all other workers of the start ended before they joined
 
 	drained  context.Context // ends when this peer is to leave
 	drain    context.CancelFunc
-	ended    context.Context // ends when a launcher says that the run has, with a membership.EndedError
+	ended    context.Context // ends with a membership.EndedError when a launcher says that the run is over
 	setEnded context.CancelCauseFunc
-	common   atomic.Pointer[common] // what a newcomer must have as well; nil: this peer has not trained
-	mismatch atomic.Pointer[error]  // why the ring before broke, if peers wanted different things
+	common   atomic.Pointer[common] // what a newcomer must match; nil until this peer has trained
+	mismatch atomic.Pointer[error]  // why the last ring broke, if peers called different collectives
 	excluded atomic.Bool            // the others went on without this peer, and it has not found them again
 }
 
@@ -99,7 +102,7 @@ func (v *views) init(s *session.Session) {
 	v.ended, v.setEnded = context.WithCancelCause(context.Background())
 }
 
-// notify wakes those who wait for a change. It is called with mu held.
+// notify wakes the goroutines that wait on changed. It is called with mu held.
 func (v *views) notify() {
 	close(v.changed)
 	v.changed = make(chan struct{})
@@ -113,7 +116,8 @@ func (v *views) current() *generation {
 
 var noGeneration = generation{rank: -1} // before the first view
 
-// enteredGeneration is standing for the program: who asks where it is wants to be somewhere.
+// enteredGeneration is lastOrCurrent for Group.Rank and its like. A program that asks for its rank before the
+// first view may be waiting for one, so this peer asks to be admitted.
 func (v *views) enteredGeneration() *generation {
 	gen := v.lastOrCurrent()
 	if gen == &noGeneration {
@@ -129,7 +133,7 @@ func (v *views) lastOrCurrent() *generation {
 	return cmp.Or(v.last, v.now, &noGeneration)
 }
 
-// setLast keeps the place that this peer has when the run ends; nil: it goes on.
+// setLast keeps this peer's rank as it is at the end of the run; nil: the run goes on.
 func (v *views) setLast(gen *generation) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -151,7 +155,7 @@ func (v *views) node() *membership.Node {
 
 func (v *views) id() string { return v.node().ID() }
 
-// await returns the newest generation as soon as its ring stands.
+// await returns the newest generation as soon as its ring is open.
 func (v *views) await(ctx context.Context) (*generation, error) {
 	for {
 		v.mu.Lock()
@@ -171,7 +175,7 @@ func (v *views) await(ctx context.Context) (*generation, error) {
 	}
 }
 
-// cancelWithoutRing calls cancel when no ring has stood for so long.
+// cancelWithoutRing calls cancel when no ring has been open for so long.
 func (v *views) cancelWithoutRing(ctx context.Context, patience time.Duration, cancel func()) {
 	tick := time.NewTicker(lingerCheck)
 	defer tick.Stop()
@@ -195,7 +199,7 @@ func (v *views) hasNext(gen *generation) bool {
 	return v.now != gen || v.nextReady > 0 || v.notInNext || v.err != nil
 }
 
-// setNext says what comes after the generation in use.
+// setNext records what comes after the generation in use.
 func (v *views) setNext(ready uint64, out bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -205,8 +209,7 @@ func (v *views) setNext(ready uint64, out bool) {
 	}
 }
 
-// takeLeavers returns the generation that another one is about to follow, and who has left it as
-// it was asked to.
+// takeLeavers returns the generation that is about to be replaced, and the peers that left it on request.
 func (v *views) takeLeavers() (gen *generation, left []string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -214,7 +217,7 @@ func (v *views) takeLeavers() (gen *generation, left []string) {
 	return v.now, left
 }
 
-// publish begins a generation, or says why none follows.
+// publish hands a generation to the training goroutine, or the reason why none follows.
 func (v *views) publish(gen *generation, err error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -225,8 +228,8 @@ func (v *views) publish(gen *generation, err error) {
 	v.notify()
 }
 
-// noteLeavers remembers who is not lost: the next view is without them, and they had it
-// as well.
+// noteLeavers records the peers of gen that the next view lacks. The generation ends between two steps, so
+// they are not lost.
 func (v *views) noteLeavers(gen *generation) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -235,7 +238,7 @@ func (v *views) noteLeavers(gen *generation) {
 	v.leavers = append(v.leavers, next.Lost...)
 }
 
-// hasNewcomer reports whether somebody is in a view who is not in the one before.
+// hasNewcomer reports whether a later view has a peer that the earlier one lacks.
 func hasNewcomer(v, before membership.View) bool {
 	return v.Epoch > before.Epoch && slices.ContainsFunc(v.Peers, func(p membership.Peer) bool { return before.Rank(p.ID) < 0 })
 }

@@ -20,6 +20,7 @@ import (
 // The second of two peers dies when it sees its first view. The founder does not
 // wait for others to start with: they were there.
 func TestTheOtherComesAndGoes(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	c.heard = func(p *peer, e event.Event) {
 		if p.id == "p1-0" && e.Kind == "view" {
@@ -34,6 +35,7 @@ func TestTheOtherComesAndGoes(t *testing.T) {
 // One peer has committed the last step alone, and the others have left it out.
 // When it comes back it takes their state, and finishes the step with them.
 func TestLeftOutAfterTheLastStep(t *testing.T) {
+	t.Parallel()
 	const last = 47
 	c := newCluster(t, someSamples)
 	back := make(chan struct{})
@@ -82,6 +84,7 @@ func (c *cluster) leaveOut(p *peer) {
 // A founder that was left out comes back where it was: those who know its address
 // can still join through it.
 func TestLeftOutFounderKeepsItsPort(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	var mu sync.Mutex
 	var addrs []string
@@ -125,6 +128,7 @@ func TestLeftOutFounderKeepsItsPort(t *testing.T) {
 // Without Shards every peer holds a gradient in every step. One dies and one
 // comes; all who are left have taken part in the same steps.
 func TestCommitWithoutShards(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, Samples{Count: 1, Batch: 1})
 	var once, arrive sync.Once
 	var late *peer
@@ -179,6 +183,7 @@ func TestCommitWithoutShards(t *testing.T) {
 
 // With fewer peers than MinSize the run ends on all of them.
 func TestTooFewPeers(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	c.minimum = 3
 	c.at = func(p *peer, s Shard) error {
@@ -204,6 +209,7 @@ var errGaveUp = errors.New("gave up")
 // One of three peers is asked to end, or its training fails, wherever it is: it
 // ends soon, and the others go on.
 func TestOneGivesUp(t *testing.T) {
+	t.Parallel()
 	for _, point := range []string{"view", "save", "pass", "reduce", "apply"} {
 		for _, victim := range []string{"p0-0", "p2-0"} {
 			t.Run(point+"/canceled/"+victim, func(t *testing.T) { giveUp(t, point, victim, true) })
@@ -270,6 +276,7 @@ func giveUp(t *testing.T, point, victim string, cancel bool) {
 
 // Who is told to end closes its ring. What then fails for that is not why it ends.
 func TestCanceledIsNotBroken(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	c.loop = func(ctx context.Context, _ *Group, p *peer) error {
 		p.cancel()

@@ -21,6 +21,7 @@ func encrypted(_ int, cfg *Config) { cfg.Transport, cfg.TLS = "tcp", "always" }
 // nothing, and all kinds of strangers come and go at the ports of all. There is
 // one view, no step is reduced twice, and at the end all is as it should be.
 func TestHostileNetwork(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	c.config = encrypted
 	var mu sync.Mutex
@@ -71,6 +72,7 @@ func (c *cluster) besiege(first *peer) {
 
 // Over encrypted links a peer dies, and another one comes and gets the state.
 func TestEncrypted(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	c.config = encrypted
 	var died, late sync.Once
@@ -98,6 +100,7 @@ func TestEncrypted(t *testing.T) {
 
 // A peer that was told otherwise about TLS fails alone, and says why.
 func TestOtherTLS(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	c.config = func(i int, cfg *Config) {
 		cfg.Transport, cfg.TLS = "tcp", "always"

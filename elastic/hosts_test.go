@@ -14,6 +14,7 @@ import (
 // Peers on two hosts, which come in turns, reduce on two levels. One of them is
 // killed in the middle of a step, so that one host has one peer fewer.
 func TestTwoHosts(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	c.hosts = []string{"x", "y"}
 	c.vector = func(*Group, *peer) []float64 { return make([]float64, 100_000) }
@@ -55,6 +56,7 @@ func TestTwoHosts(t *testing.T) {
 // Four hosts, between which links are fast in one order only: the peers agree on a
 // view in that, and do not measure again.
 func TestMeasuredOrder(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	c.hosts, c.order = []string{"w", "x", "y", "z"}, "measured"
 	var mu sync.Mutex

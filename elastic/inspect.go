@@ -16,10 +16,12 @@ import (
 	"sync/atomic"
 	"time"
 
+	"runtime"
+	"syscall"
+
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/elastic/internal/pages"
-	"github.com/ringrun/ringrun/elastic/internal/process"
 	"github.com/ringrun/ringrun/elastic/internal/recorder"
 	"github.com/ringrun/ringrun/elastic/internal/session"
 	"github.com/ringrun/ringrun/elastic/internal/stats"
@@ -27,6 +29,9 @@ import (
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/membership/settings"
 )
+
+// This file is the HTTP interface of a peer, which the ringrun command, the page and other peers ask. The
+// comment of inspector lists the routes.
 
 // Status is what a peer tells whoever asks how the run goes. Times are in
 // seconds.
@@ -108,7 +113,7 @@ type Boxes recorder.Boxes
 //	POST /drain          lets this peer leave between two steps
 //	GET /stacks          what every goroutine does, as text
 //	GET /output          what it has printed lately; ?follow=1: and what comes
-//	POST /output         tells it what of that is lost, an Unkept as JSON
+//	POST /output         tells it how much of that the launcher has lost: an Unkept, as JSON
 //	GET /trace           every Span that ends; see SpanReader
 //	GET /clock           what time it is here
 //	POST /end            asks it to end, by SIGTERM; ?kill=1: kills it
@@ -116,7 +121,7 @@ type Boxes recorder.Boxes
 //	POST /expect         tells a founder how many peers it is to wait for: ?peers=…
 //	GET /common          what a newcomer must have as well, see admission.go
 //	GET /blackbox        its black box, and those of which it has copies, see Boxes
-//	POST /blackbox       what is new in that of a neighbour
+//	POST /blackbox       what is new in a neighbour's black box
 //	GET /debug/pprof/…   Go's profiles
 type inspector struct {
 	monitor *monitor
@@ -146,7 +151,7 @@ func newInspector(w *monitor) *inspector {
 		g.Drain()
 	}))
 	in.mux.HandleFunc("GET /stacks", func(w http.ResponseWriter, _ *http.Request) {
-		_ = profiles.Lookup("goroutine").WriteTo(w, 2) // whoever asked has gone
+		_ = profiles.Lookup("goroutine").WriteTo(w, 2) // fails only if the client has gone
 	})
 	in.mux.HandleFunc("GET /output", pages.Output)
 	in.mux.HandleFunc("POST /output", in.setUnkept)
@@ -168,7 +173,7 @@ func newInspector(w *monitor) *inspector {
 	return in
 }
 
-// joined returns a handler for questions that a peer can answer when it has joined.
+// joined wraps a handler that needs the Group. Until there is one it answers 503.
 func (in *inspector) joined(answer func(*Group, http.ResponseWriter, *http.Request)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if g := in.group.Load(); g != nil {
@@ -183,16 +188,61 @@ func (in *inspector) status(g *Group, w http.ResponseWriter, _ *http.Request) {
 	s := g.inspect()
 	s.Uptime = time.Since(in.began).Seconds()
 	s.Unkept = in.unkept.Load()
-	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(s) // whoever asked has gone
+	answerJSON(w, s)
 }
 
-// acknowledge says at once that a request is good, before what it asks for is done: then this
-// process may be gone before its handler returns.
+func answerJSON(w http.ResponseWriter, v any) {
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(v) // fails only if the client has gone
+}
+
+// ask sends a request to the peer at addr, with body as JSON unless it is nil. If into is not nil, the
+// answer is decoded into it.
+func ask(ctx context.Context, client *http.Client, method, addr, path string, body, into any) error {
+	var text bytes.Buffer
+	if body != nil {
+		if err := json.NewEncoder(&text).Encode(body); err != nil {
+			return err
+		}
+	}
+	req, err := http.NewRequestWithContext(ctx, method, "http://"+addr+path, &text)
+	if err != nil {
+		return err
+	}
+	resp, err := client.Do(req)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	switch {
+	case resp.StatusCode == http.StatusServiceUnavailable:
+		return fmt.Errorf("peer at %s: %w", addr, ErrJoining)
+	case resp.StatusCode/100 != 2:
+		return fmt.Errorf("elastic: peer at %s: %s", addr, resp.Status)
+	case into == nil:
+		return nil
+	}
+	if err := json.NewDecoder(http.MaxBytesReader(nil, resp.Body, 1<<20)).Decode(into); err != nil {
+		return fmt.Errorf("elastic: %s of the peer at %s: %w", path[1:], addr, err)
+	}
+	return nil
+}
+
+// ErrJoining reports that a peer is running, but is not in the group yet.
+var ErrJoining = errors.New("elastic: it is joining")
+
+// AskStatus asks the peer at addr for its Status; see membership.ControlClient.
+func AskStatus(ctx context.Context, client *http.Client, addr string) (s Status, err error) {
+	err = ask(ctx, client, http.MethodGet, addr, "/status", nil, &s)
+	return s, err
+}
+
+// acknowledge answers a request before it is carried out, since the process may then end before the handler
+// returns.
 func acknowledge(w http.ResponseWriter, status int) {
 	w.Header().Set("Content-Length", "0")
 	w.WriteHeader(status)
-	_ = http.NewResponseController(w).Flush() // whoever asked has gone
+	_ = http.NewResponseController(w).Flush() // fails only if the client has gone
 }
 
 // Alike returns the settings that all peers of a run must have in common.
@@ -214,9 +264,9 @@ func (g *Group) inspect() Status {
 	for _, p := range g.monitor.Slow() {
 		s.Slow = append(s.Slow, Slow(p))
 	}
-	told := g.monitor.Told()
-	s.Retries, s.Missed, s.Observed = told.Retries, told.Missed, make(map[string]Number, len(told.Observed))
-	for name, v := range told.Observed {
+	counted := g.monitor.Counted()
+	s.Retries, s.Missed, s.Observed = counted.Retries, counted.Missed, map[string]Number{}
+	for name, v := range counted.Observed {
 		s.Observed[name] = Number(v)
 	}
 	for p, d := range r.Spent {
@@ -227,7 +277,7 @@ func (g *Group) inspect() Status {
 		counts := gen.comm.Stats()
 		s.Sent, s.Received = counts.Sent, counts.Received
 		s.Heard = gen.comm.Heard()
-		s.Routes = g.routes(gen)
+		s.Routes = Routes(g)
 		if k := gen.comm.Costs(); k != nil {
 			latency, bandwidth := k.Link()
 			s.Link = &StatusLink{latency.Seconds(), bandwidth, s.Codec == allreduce.Raw.Name() && gen.comm.Packs(usualBytes)}
@@ -250,17 +300,6 @@ func (g *Group) inspect() Status {
 // usualBytes is the size of most vectors in which gradients travel.
 const usualBytes = 256 << 10
 
-// routes says how the links of a generation travel.
-func (v *views) routes(gen *generation) (all []StatusRoute) {
-	v.mu.Lock()
-	s := v.session
-	v.mu.Unlock()
-	for _, r := range s.Routes(gen.view) {
-		all = append(all, StatusRoute(r))
-	}
-	return all
-}
-
 func statusPeers(v membership.View) []StatusPeer {
 	peers := make([]StatusPeer, len(v.Peers))
 	for i, p := range v.Peers {
@@ -272,13 +311,15 @@ func statusPeers(v membership.View) []StatusPeer {
 // end asks this process to end as a launcher does: by SIGTERM, or by SIGKILL.
 func (in *inspector) end(w http.ResponseWriter, r *http.Request) {
 	in.monitor.Emit(event.Event{Kind: event.Ending, For: "by ringrun stop"})
-	end, err := process.Ender(r.FormValue("kill") != "")
-	if err != nil {
-		http.Error(w, err.Error(), http.StatusInternalServerError)
+	signal := syscall.SIGTERM
+	if r.FormValue("kill") != "" {
+		signal = syscall.SIGKILL
+	} else if runtime.GOOS == "windows" { // which can only kill
+		http.Error(w, errors.ErrUnsupported.Error(), http.StatusInternalServerError)
 		return
 	}
 	acknowledge(w, http.StatusOK)
-	_ = end() // a process may always end itself
+	raise(signal)
 }
 
 // reading returns what Prometheus is told, as soon as there is a group.
@@ -308,7 +349,7 @@ func (g *Group) Warn(text string) { g.cfg.Logger.Warn(text) }
 // Sent returns how many bytes others have got from this peer, by links or shared memory.
 func (g *Group) Sent() uint64 { return g.counted().Sent }
 
-// servePages answers those who ask outside of the group.
+// servePages serves Config.UI and Config.Metrics.
 func (in *inspector) servePages(ctx context.Context, g *Group) {
 	pages.Serve(ctx, pages.Config{
 		Metrics: g.cfg.Metrics, UI: g.cfg.UI, Counts: in.metrics, Secret: g.cfg.Membership.Secret, Run: g.node().Run(),
@@ -316,7 +357,7 @@ func (in *inspector) servePages(ctx context.Context, g *Group) {
 	})
 }
 
-// expect is told by a launcher, one of whose workers has ended before it joined.
+// expect handles POST /expect, which a launcher sends when one of its workers has ended before it joined.
 func (in *inspector) expect(g *Group, w http.ResponseWriter, r *http.Request) {
 	peers, err := strconv.Atoi(r.FormValue("peers"))
 	if err != nil || peers < 1 {
@@ -333,7 +374,7 @@ func (in *inspector) expect(g *Group, w http.ResponseWriter, r *http.Request) {
 	w.WriteHeader(http.StatusAccepted)
 }
 
-// over is told by a launcher of which other workers have ended the run.
+// over handles POST /over, which a launcher sends when its other workers have ended the run.
 func (in *inspector) over(g *Group, w http.ResponseWriter, r *http.Request) {
 	epoch, err := strconv.ParseUint(r.FormValue("epoch"), 10, 64)
 	steps, err2 := strconv.ParseUint(r.FormValue("steps"), 10, 64)
@@ -345,8 +386,7 @@ func (in *inspector) over(g *Group, w http.ResponseWriter, r *http.Request) {
 	g.setEnded(&membership.EndedError{End: membership.End{Group: r.FormValue("group"), Epoch: epoch, Steps: steps}})
 }
 
-// Unkept is what of a process's output its launcher was to keep and could not, as
-// on a full disk.
+// Unkept is output of a worker that its launcher could not write to the log file, as on a full disk.
 type Unkept struct {
 	Bytes int64  `json:"bytes"`
 	File  string `json:"file"`
@@ -356,23 +396,7 @@ type Unkept struct {
 // TellUnkept tells the peer at addr, so that its Status says it; see
 // membership.ControlClient.
 func TellUnkept(ctx context.Context, client *http.Client, addr string, u Unkept) error {
-	body, err := json.Marshal(u)
-	if err != nil {
-		return err
-	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+addr+"/output", bytes.NewReader(body))
-	if err != nil {
-		return err
-	}
-	resp, err := client.Do(req)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusNoContent {
-		return fmt.Errorf("elastic: peer at %s: %s", addr, resp.Status)
-	}
-	return nil
+	return ask(ctx, client, http.MethodPost, addr, "/output", u, nil)
 }
 
 func (in *inspector) setUnkept(w http.ResponseWriter, r *http.Request) {
@@ -387,9 +411,14 @@ func (in *inspector) setUnkept(w http.ResponseWriter, r *http.Request) {
 
 // Routes says which ways the links of a peer take: the one to the next peer of the ring, and the one from the peer
 // before. It may be called at any time.
-func Routes(g *Group) []StatusRoute {
-	if gen := g.current(); gen != nil {
-		return g.routes(gen)
+func Routes(g *Group) (all []StatusRoute) {
+	g.mu.Lock()
+	s, gen := g.session, g.now
+	g.mu.Unlock()
+	if gen != nil {
+		for _, r := range s.Routes(gen.view) {
+			all = append(all, StatusRoute(r))
+		}
 	}
-	return nil
+	return all
 }

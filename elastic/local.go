@@ -10,38 +10,37 @@ import (
 	"github.com/ringrun/ringrun/elastic/internal/sampler"
 )
 
-// localRounds let each peer take several steps of its own in one of the group: a round.
+// localRounds is the feature of local steps (local SGD, DiLoCo): each peer takes several steps on its own in
+// one step of the group, a round. The sampler cuts rounds; package local has the outer optimizer. This file
+// ends a round early, and chooses its length with AutoLocal.
 //
-// A round may be long. A peer that is to leave, or learns that another view follows, cuts it
-// short: the local step that it begins is its last one. Before a round is reduced all peers hear
-// whether one has done that. Then they tell each other what each has computed, as when a
-// generation begins; the rest is dealt again later, and the step is whole, so that the view can
-// change after it.
-//
-// A peer asks a while before it is done, so that it need not wait for the answer, and goes
-// through with the round then.
+// A peer that is to leave, or learns of a new view, cuts the round short after its next local step. Before a
+// round is reduced, a one-word all-reduce tells all peers whether any has done so. If so they exchange
+// statuses, the unused samples go to a later round, and the step is whole, so that the view can change after
+// it. A peer starts that all-reduce shortly before it is done, to hide the latency, and then no longer cuts
+// the round.
 type localRounds struct {
 	noHooks
 	m     *member
 	round round
 
 	end                 time.Time     // of the last round
-	steps, reported     int           // of each peer's own in it, and in the one before the last reports
-	computing, reducing time.Duration // what that took this peer: for its own steps, and to reduce what it has learned
+	steps, reported     int           // local steps in that round, and in the round before the last reports
+	computing, reducing time.Duration // what the last round took this peer
 }
 
-// A round is what is known of the one in progress.
+// A round is the state of the round in progress.
 type round struct {
 	gen   *generation
 	step  uint64   // committed before it
-	short bool     // it was cut short, as all know
-	word  []uint64 // 1: somebody has cut it short
+	short bool     // all peers know that it was cut short
+	word  []uint64 // 1: a peer has cut it short
 	work  *allreduce.Work
 }
 
 const (
-	askTime      = 200 * time.Millisecond // before the end of a round a peer asks
-	maxRoundTime = 10 * time.Second       // longest with AutoLocal: a death costs what one peer had of it
+	askTime      = 200 * time.Millisecond // before the end of a round a peer starts to ask
+	maxRoundTime = 10 * time.Second       // with AutoLocal: a death costs one peer's part of a round
 )
 
 func (l *localRounds) attach(m *member) feature { l.m = m; return l }
@@ -54,7 +53,7 @@ func (l *localRounds) current(gen *generation) *round {
 	return &l.round
 }
 
-// ask asks all peers whether one has cut the round short, if this one has not asked before.
+// ask starts the all-reduce that tells whether a peer has cut the round short, once.
 func (r *round) ask(short bool) {
 	if r.work != nil {
 		return
@@ -66,7 +65,7 @@ func (r *round) ask(short bool) {
 	r.work = r.gen.comm.Start(allreduce.Of(r.word), allreduce.Max)
 }
 
-// checkProgram: a program was told to take local steps, and does not.
+// checkProgram fails if -local is set and the program takes no local steps.
 func (l *localRounds) checkProgram() error {
 	if l.m.cfg.rounds() && !l.m.sampler.Rule.Local {
 		return incompatible{errNoLocal}
@@ -93,7 +92,7 @@ func (l *localRounds) beforePass(gen *generation) {
 	}
 }
 
-// mayStartEarly reports whether all peers are known to go through with the round.
+// mayStartEarly reports whether all peers are known to complete the round.
 func (l *localRounds) mayStartEarly(gen *generation) bool {
 	if !l.m.sampler.InRound() {
 		return true
@@ -106,7 +105,7 @@ func (l *localRounds) mayStartEarly(gen *generation) bool {
 	return done(r.work) && r.work.Wait(context.Background()) == nil && r.word[0] == 0
 }
 
-// beforeReduce returns false when the peers have to tell each other first what each has computed.
+// beforeReduce returns false if the round was cut short: the peers exchange statuses first.
 func (l *localRounds) beforeReduce(ctx context.Context, gen *generation) (bool, error) {
 	if !l.m.sampler.InRound() {
 		return true, nil
@@ -146,8 +145,8 @@ func (l *localRounds) afterShare(context.Context, *generation, []status, bool) e
 	return nil
 }
 
-// fillReport appends, with AutoLocal, what the last round took this peer, in µs: to learn, and to reduce that.
-// The second word is inverted: who comes last waits for nobody.
+// fillReport appends, with AutoLocal, the µs that the last round took this peer to compute and to reduce. The
+// second word is inverted: the shortest time is that of the peer that waited for no other.
 func (l *localRounds) fillReport(_ *generation, _ *report, words []uint64) []uint64 {
 	l.reported = l.steps
 	if st := l.m.sampler.State; st == nil || st.Samples.Local != AutoLocal || l.computing == 0 {
@@ -161,8 +160,8 @@ func (l *localRounds) readReports(_ context.Context, _ *generation, words []uint
 	return words[2:], nil
 }
 
-// roundsOf returns how many local steps rounds should have from now on, when one of so many took the
-// peers so many µs alone and together; 0: as many as now. It does not follow every little change.
+// roundsOf returns the number of local steps for the next rounds, given the µs that a round of so many steps
+// took to compute (alone) and to reduce (together). It returns 0 if the change would be small.
 func roundsOf(steps int, alone, together uint64) int {
 	if alone == 0 || steps == 0 {
 		return 0

@@ -42,6 +42,7 @@ func TestAutoLocal(t *testing.T) {
 
 // What checksums take is no time that peers wait for each other: rounds would become longer.
 func TestTimeOfChecksums(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		m := new(member)
 		m.cfg.VerifyEvery = 1
@@ -60,10 +61,10 @@ func TestTimeOfChecksums(t *testing.T) {
 // Of four peers that take steps of their own one is killed in the middle of a round, one
 // joins and one is drained: every sample is in exactly one round of each walk.
 func TestChangesInMidRound(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, Samples{Count: 1000, Batch: 32, Shard: 4, Rows: 16, Epochs: 3, Seed: 1, Local: 5})
 	var l auditLog
 	c.audit, c.heard = "rounds", func(_ *peer, e event.Event) { l.hear(e) }
-	c.config = func(_ int, cfg *Config) { cfg.Shares = "even" } // who waits here would seem slow, and take fewer steps
 	var once sync.Once
 	var own [5]int // steps of each peer
 	var begun [5]struct {
@@ -124,6 +125,7 @@ func TestChangesInMidRound(t *testing.T) {
 // ends with the local step in hand, and what was learned is in it. What was not computed is in the rounds
 // that follow.
 func TestLongRoundIsCutShort(t *testing.T) {
+	t.Parallel()
 	const when = 5 // passes
 	for _, tt := range []struct {
 		name    string
@@ -196,6 +198,7 @@ func TestLongRoundIsCutShort(t *testing.T) {
 
 // A program that takes no local steps does not learn from rounds as if they were batches.
 func TestProgramWithoutLocalSteps(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	c.config = func(_ int, cfg *Config) { cfg.Local = 10 }
 	p := c.start(1)

@@ -57,8 +57,8 @@ func Mean[T float32 | float64](ctx context.Context, g *Group, gradient []T, upda
 	return err
 }
 
-// matrixOf cuts slices into a matrix and what is left over: methods do not take vectors, which
-// in most models are small.
+// matrixOf presents slices as a nearly square matrix and a rest, since compression methods leave vectors
+// alone.
 func matrixOf(to, from []float32) []compress.Tensor {
 	rows := max(1, int(math.Sqrt(float64(len(to)))))
 	cols := len(to) / rows
@@ -69,9 +69,9 @@ func matrixOf(to, from []float32) []compress.Tensor {
 	}
 }
 
-// NotFinite is for adapters that find a sum which is not finite. All peers call it in what Commit
-// reduces; own names what this peer has given that was not finite, or is empty. It returns who gave what. Without a
-// communicator it is this peer alone.
+// NotFinite is for adapters that find a reduced sum which is not finite. All peers call it inside the reduce
+// function of Commit; own names what was not finite on this peer, or is empty. It returns a sentence that
+// names the peers and the tensor. With a nil communicator it considers this peer alone.
 func NotFinite(ctx context.Context, g *Group, c *allreduce.Comm, own string) (string, error) {
 	mine := ""
 	if own != "" {
@@ -126,8 +126,8 @@ func finite[T float32 | float64](x []T) bool {
 // maxUndone is how many steps in a row may change nothing.
 const maxUndone = 10
 
-// Spoiled is for adapters, which say by it in apply that a step had gradients that were not finite, whose,
-// and how many steps in a row were undone, as weights would have become so. Too many are an error.
+// Spoiled is for adapters. They call it in apply to report a step whose gradients were not finite: why comes
+// from NotFinite, and undone is how many steps in a row were undone for that. Too many are an error.
 func Spoiled(g *Group, why string, undone int) error {
 	g.spoiled++
 	text := fmt.Sprintf("step %d: %s", g.sampler.Steps+1, why)
@@ -145,7 +145,6 @@ func Spoiled(g *Group, why string, undone int) error {
 	return nil
 }
 
-// isPowerOfTen reports whether something is news: the first time, the tenth, the hundredth.
 func isPowerOfTen(times int) bool {
 	for times >= 10 && times%10 == 0 {
 		times /= 10

@@ -14,6 +14,7 @@ import (
 // Mean is that over the samples of all peers, also of a short step at the end of an
 // epoch, and in the step in which a peer dies; without Shards it is that over all peers.
 func TestMean(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	c.loop = func(ctx context.Context, g *Group, p *peer) error {
 		gradient := make([]float32, 2)
@@ -82,6 +83,7 @@ func TestMean(t *testing.T) {
 // By a method that leaves something out peers come to the same parameters, though one dies, and
 // what was left out comes later: but for what the dead one had.
 func TestMeanByMethod(t *testing.T) {
+	t.Parallel()
 	const length = 3000
 	c := newCluster(t, someSamples)
 	c.config = func(_ int, cfg *Config) { cfg.Codec = "topk:0.5,warmup=0" }
@@ -132,6 +134,7 @@ func TestMeanByMethod(t *testing.T) {
 }
 
 func TestCodecIsChecked(t *testing.T) {
+	t.Parallel()
 	for codec, want := range map[string]string{
 		"topk:2":    `codec is "topk:2", which is wrong: topk: share is "2", want a number from 1e-06 to 1`,
 		"toppk:0.1": `codec is "toppk:0.1", want raw, half, zstd, int8`,
@@ -147,6 +150,7 @@ func TestCodecIsChecked(t *testing.T) {
 // Where a codec makes zeros of most elements all peers leave it after the same step, and one of them
 // says so.
 func TestCodecThatLosesTooMuch(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	c.config = func(_ int, cfg *Config) { cfg.Codec, cfg.VerifyEvery = "int8", 1 }
 	var said atomic.Int32
@@ -194,6 +198,7 @@ func TestCodecThatLosesTooMuch(t *testing.T) {
 
 // A gradient that is not finite is told, with the peer that had it.
 func TestMeanThatIsNotFinite(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, Samples{Count: 40, Batch: 20, Shard: 5, Epochs: 2, Seed: 1})
 	said := make(chan string, 10)
 	c.heard = func(p *peer, e event.Event) {

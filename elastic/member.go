@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"runtime"
-	"strings"
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
@@ -19,32 +17,29 @@ import (
 	"go.uber.org/zap"
 )
 
-// A member keeps this peer together with the others, for the goroutine that trains: it
-// makes their states equal when a generation begins (share), hears after a step whether
-// another follows (report), and ends the run with them (end).
+// A member is this peer as the training goroutine sees it. This file is what happens when a peer comes,
+// leaves or dies: sync waits for the next generation, and share makes the states of its peers equal.
 type member struct {
 	cfg     Config
 	monitor *monitor
 	views
 
 	sampler sampler.Sampler // which samples the steps have
-	replica replica         // what they make
-	ending  ending.State    // how far that is from its end
-	disk    disk
-	mover   transfer.Mover
+	replica replica         // the training state, equal on all peers
+	ending  ending.State    // how far the run is from its end
+	disk    disk            // checkpoints
+	mover   transfer.Mover  // sends and receives the state
 
 	features []feature
 	sideFeatures
 
 	sharedAs    string          // the ID under which this peer last had the group's state
-	sharedIn    membership.View // the last one whose peers have become equal
-	tooFewSince time.Time       // since when there are fewer peers than Config.MinSize; zero: there are not
-	confirmedAt time.Time       // when the node was told last that the generation works
+	sharedIn    membership.View // the last view whose peers made their states equal
+	tooFewSince time.Time       // since when there are fewer peers than Config.MinSize, else zero
+	confirmedAt time.Time       // when the node was last told that the generation works
 	retries     uint64          // steps that were reduced again
-	meanHash    func() uint64   // of what Mean has reduced; nil: the program does not call it
-	spoiled     int             // steps with gradients that were not finite
-	askedToJoin bool            // see apply
-	neverSkips  bool            // steps wait for who is late: a ring without one did not open in time
+	meanHash    func() uint64   // hashes what Mean has reduced; nil if the program does not call Mean
+	askedToJoin bool            // see askToJoin
 }
 
 // sync returns a generation whose peers all have the same state. It shares the
@@ -87,7 +82,7 @@ func (m *member) sync(ctx context.Context) (*generation, error) {
 			gen.shared, gen.reports = true, reportExchange{interval: 1, minPause: minPauseFor(m.session.Hosts(gen.view), gen.rank)}
 			m.sharedIn = gen.view
 			if gen.allHaveState.Store(true); m.drained.Err() != nil {
-				m.node().Retire() // which may have waited for that
+				m.node().Retire() // rendezvous.retire may have waited for newcomers to get the state
 			}
 			m.monitor.Trace.Step(false)
 			return gen, nil
@@ -97,10 +92,9 @@ func (m *member) sync(ctx context.Context) (*generation, error) {
 	}
 }
 
-// Sync waits until the peers to start with have come and all have the same State.
-// It is for loops without Shards that take a fixed number of steps: without it
-// the first Commit does this, and those who get the State there find that the
-// gradient they came with no longer counts.
+// Sync waits until the first peers have joined and all have the same State. It is for loops without Shards
+// that take a fixed number of steps. Without it the first Commit does this, and a peer that receives the
+// State there finds that its first gradient does not count.
 func (g *Group) Sync(ctx context.Context) error {
 	_, err := g.sync(ctx)
 	return err
@@ -111,7 +105,7 @@ func (m *member) restore() error {
 	if m.disk.restored || m.disk.Dir == "" || !m.cfg.Membership.Found && m.cfg.Size == 1 {
 		return nil
 	}
-	defer m.setPhase(m.setPhase(Computing)) // others may wait for this peer
+	defer m.setPhase(m.setPhase(Computing)) // so that peers which wait name this one
 	path, err := m.disk.restore(&m.replica, m.id())
 	if err != nil || path == "" {
 		return err
@@ -122,25 +116,25 @@ func (m *member) restore() error {
 	return nil
 }
 
-// awaitFirstPeers waits as long as this peer is a founder whose group has not begun. When that is the node
-// decides, for all: here it is only found out that nobody will come any more.
+// awaitFirstPeers waits while this peer is a founder whose group has not begun. The node decides when the
+// group begins; this only detects that no other peer will come any more.
 func (m *member) awaitFirstPeers(ctx context.Context) error {
 	if m.sharedAs != "" || m.cfg.Size == 1 {
 		return nil
 	}
 	for {
 		m.mu.Lock()
-		gen, err, changed, lonely := m.now, m.err, m.changed, m.nobodyCame
+		gen, err, changed, nobodyCame := m.now, m.err, m.changed, m.nobodyCame
 		m.mu.Unlock()
 		if err != nil || gen != nil && gen.view.Epoch > 1 {
-			return err // if it is alone now, the others came and went
+			return err // a founder that is alone by now has seen the others come and go
 		}
 		var look <-chan time.Time
 		switch {
-		case lonely && len(m.node().Missing()) == 0:
+		case nobodyCame && len(m.node().Missing()) == 0:
 			return errNobodyCame
-		case lonely:
-			look = time.After(lingerCheck) // whoever waits to be let in may die before
+		case nobodyCame:
+			look = time.After(lingerCheck) // a peer that waits to be admitted may still die
 		case gen != nil && m.node().BeginsAlone():
 			return nil
 		}
@@ -155,15 +149,15 @@ func (m *member) awaitFirstPeers(ctx context.Context) error {
 	}
 }
 
-// errNobodyCame is what a founder ends with that a launcher has told to wait for nobody.
+// errNobodyCame ends a founder whose launcher says that no other worker is left to wait for.
 var errNobodyCame = errors.New("elastic: all others that were to start have ended before they joined")
 
-// processBegan is about when this process did.
+// processBegan is about when this process started.
 var processBegan = time.Now()
 
-// quietTime is how long nobody new has come when a founder begins without those who are missing.
-// They are started when it listens: each may have as much to read first as the founder had. On
-// a crowded machine, and under a scheduler, there is more time from one to the next.
+// quietTime is how long a founder waits after the last arrival before it begins without the missing peers.
+// They are started when the founder listens, and each may need as long to load as the founder did. On a busy
+// host, or under a scheduler, arrivals are further apart.
 func quietTime(startup, joinWait time.Duration) time.Duration {
 	return expectTimeout + min(max(startup, 0), longestStartup) + min(joinWait, longestCrowding)
 }
@@ -171,8 +165,7 @@ func quietTime(startup, joinWait time.Duration) time.Duration {
 // errTooFew ends a run that has lost too many peers, and not got them back.
 var errTooFew = errors.New("elastic: too few peers left")
 
-// tooFew reports whether the peers of a generation may not train because others
-// are missing. At the end of the run nobody is.
+// tooFew reports whether a generation has too few peers to train. At the end of the run any number will do.
 func (m *member) tooFew(gen *generation) bool {
 	if len(gen.view.Peers) >= m.cfg.MinSize || m.ending.Phase() != ending.Training {
 		m.tooFewSince = time.Time{}
@@ -181,9 +174,8 @@ func (m *member) tooFew(gen *generation) bool {
 	return true
 }
 
-// awaitMore returns when there is another generation, and fails when there were
-// too few peers for Config.MinWait. This peer holds the one it has lightly: it is
-// not in use, so the next one need not wait for a step to end.
+// awaitMore returns when there is another generation, and fails when there were too few peers for
+// Config.MinWait. gen is not marked as used, so the next one need not wait for a step to end.
 func (m *member) awaitMore(ctx context.Context, gen *generation) error {
 	if m.tooFewSince.IsZero() {
 		m.tooFewSince = time.Now()
@@ -197,7 +189,7 @@ func (m *member) awaitMore(ctx context.Context, gen *generation) error {
 		now, err, changed := m.now, m.err, m.changed
 		m.mu.Unlock()
 		if err != nil || now != gen || gen.comm.Err() != nil {
-			return nil // await says more
+			return nil // views.await returns the error
 		}
 		select {
 		case <-changed:
@@ -215,18 +207,17 @@ func (m *member) awaitMore(ctx context.Context, gen *generation) error {
 	}
 }
 
-// share makes the peers of a new generation equal: each tells what it has, all
-// draw the same conclusion (decide, deal), and whoever is behind gets the state
-// of one that is not.
+// share makes the states of a generation's peers equal. Each peer sends its status to all, all compute the
+// same plan, and a peer that is behind receives the state. Then the samples of the next step are assigned:
+// gradients that survivors still hold are kept.
 func (m *member) share(ctx context.Context, gen *generation) error {
 	began, waited := time.Now(), time.Duration(0)
-	who, again, steps := gen.participants, !gen.participants.complete(), m.sampler.Steps
-	defer func() { who.shareDone(m.sampler.Steps-steps, time.Since(began)-waited) }()
+	in, again, steps := gen.participants, !gen.participants.complete(), m.sampler.Steps
+	defer func() { in.shareDone(m.sampler.Steps-steps, time.Since(began)-waited) }()
 	if m.sampler.Rule.Restart {
-		m.sampler.Next = sampler.Step{} // its collectives were another ring's
+		m.sampler.Next = sampler.Step{} // its collectives ran on another ring
 	}
-	founder, _, _ := strings.Cut(gen.view.Group, "+")
-	m.disk.lock(ctx, &m.replica, m.cfg.Membership.Run+" ("+founder+")", m.cfg.lockTimeout)
+	m.disk.lock(ctx, &m.replica, m.cfg.Membership.Run+" ("+gen.founder()+")", m.cfg.lockTimeout)
 	mine, err := m.status(gen)
 	if err != nil {
 		return err
@@ -269,6 +260,7 @@ func (m *member) share(ctx context.Context, gen *generation) error {
 	return nil
 }
 
+// status returns what this peer tells the others in share.
 func (m *member) status(gen *generation) (status, error) {
 	id, l, d := gen.view.Peers[gen.rank].ID, &m.sampler, &m.disk
 	s := status{
@@ -280,9 +272,11 @@ func (m *member) status(gen *generation) (status, error) {
 		Stopped:     m.ending.Phase() == ending.Stopped || m.ending.Phase() == ending.Complete,
 		Call:        l.Call,
 		WasShared:   m.sharedAs == id,
-		NeverSkips:  m.neverSkips,
 		mustMatch:   matchOf(m),
-		resumeInfo:  resumeInfo{Begun: d.begun, Named: d.named, Taken: d.taken, Refused: d.refused, Told: startedWith(os.Args[1:]), Processor: runtime.GOARCH, Kept: d.describe(gen.view, gen.rank)},
+		resumeInfo: resumeInfo{
+			Begun: d.begun, Named: d.named, Taken: d.taken, Refused: d.refused, Kept: d.describe(gen.view, gen.rank),
+			Told: d.Told, Processor: runtime.GOARCH,
+		},
 	}
 	if why := m.mismatch.Load(); why != nil {
 		s.Clash = (*why).Error()
@@ -293,14 +287,14 @@ func (m *member) status(gen *generation) (status, error) {
 	for _, f := range m.features {
 		f.fillStatus(gen, &s)
 	}
-	defer m.setPhase(m.setPhase(Computing)) // others may wait for this peer
+	defer m.setPhase(m.setPhase(Computing)) // so that peers which wait name this one
 	var err error
 	s.Sum, s.Bytes, s.ViaRing, err = m.mover.Describe()
 	return s, err
 }
 
-// makePlan says what follows from the statuses of all peers. An error that wraps
-// ring.ErrBroken is that of others: this peer goes on in the next generation.
+// makePlan derives the plan from the statuses of all peers. An error that wraps ring.ErrBroken means that
+// another peer must fail: this one goes on in the next generation.
 func (m *member) makePlan(all []status, gen *generation) (p plan, err error) {
 	if err = checkFit(all, gen.rank, m.replica.compare); err != nil {
 		if errors.Is(err, ring.ErrBroken) {
@@ -312,8 +306,7 @@ func (m *member) makePlan(all []status, gen *generation) (p plan, err error) {
 		return p, err
 	}
 	for _, s := range all {
-		m.sampler.Call = max(m.sampler.Call, s.Call) // all are in that one
-		m.neverSkips = m.neverSkips || s.NeverSkips
+		m.sampler.Call = max(m.sampler.Call, s.Call) // all peers are in the latest call of Shards
 	}
 	if err = checkResume(all); err != nil {
 		return p, err
@@ -327,7 +320,7 @@ func (m *member) makePlan(all []status, gen *generation) (p plan, err error) {
 	return p, err
 }
 
-// transfer gives the group's state to those who lack it.
+// transfer sends the group's state to the peers that lack it.
 func (m *member) transfer(ctx context.Context, gen *generation, p plan) error {
 	defer m.monitor.Inside("state transfer", time.Now())
 	all := transfer.Group{Comm: gen.comm, Links: gen.links, Peers: ids(gen.view), View: gen.view.Epoch}
@@ -340,10 +333,9 @@ func (m *member) transfer(ctx context.Context, gen *generation, p plan) error {
 	return nil
 }
 
-// lastBarrier lets the others come as far as we did before our end breaks the ring, so
-// that they find the same error.
+// lastBarrier lets the other peers reach the same error before this peer's exit breaks the ring.
 func lastBarrier(ctx context.Context, c *allreduce.Comm) {
 	ctx, cancel := context.WithTimeout(ctx, partTimeout)
 	defer cancel()
-	_ = c.Barrier(ctx) // who has gone already does not matter
+	_ = c.Barrier(ctx) // fails if a peer has gone already, which is as good
 }

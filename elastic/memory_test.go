@@ -54,6 +54,7 @@ func inArena(g *Group, n int) []float64 {
 // TestArenaOutlivesGenerations: vectors in the arena serve one generation after
 // the other, also when a peer was left out and is back under a new ID.
 func TestArenaOutlivesGenerations(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	c.vector = func(g *Group, _ *peer) []float64 { return inArena(g, 9000) }
 	var once sync.Once

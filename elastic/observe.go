@@ -23,11 +23,14 @@ import (
 	"github.com/ringrun/ringrun/membership"
 )
 
+// This file is what a peer tells the outside about itself: its phases, events, spans and black box. The
+// monitor at its end passes them on; inspect.go serves them over HTTP.
+
 // A Phase is what a peer does at the moment.
 type Phase string
 
 const (
-	Computing = Phase(stats.Computing) // the loop has the word: forward and backward passes
+	Computing = Phase(stats.Computing) // in the program's loop: forward and backward passes
 	Waiting   = Phase(stats.Waiting)   // for the group to agree, or for state
 	Reducing  = Phase(stats.Reducing)  // gradients travel
 	Applying  = Phase(stats.Applying)  // the solver changes the parameters
@@ -122,8 +125,7 @@ func (in *inspector) glance(g *Group, w http.ResponseWriter, r *http.Request) {
 	}{Glance: Glance{Now: time.Now().UnixMilli(), Status: g.inspect(), Ended: g.ending.Over()}}
 	out.Status.Uptime = time.Since(in.began).Seconds()
 	out.Events, out.Last, out.Points = g.monitor.Since(number, err == nil, after)
-	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(out) // whoever asked has gone
+	answerJSON(w, out)
 }
 
 // A Track says beside which other spans of a peer a span stands.
@@ -195,15 +197,15 @@ func (r *SpanReader) Next() (Span, error) {
 // it within the time that the pass took.
 func WaitedForData(g *Group, began time.Time) { g.monitor.Inside("wait for data", began) }
 
-// monitor is all that tells those outside of this peer.
+// A monitor passes what happens in this peer to the launcher, the pages, the log and the black box.
 type monitor struct {
 	*stats.Stats
 	box        *recorder.Recorder
-	client     func() (*http.Client, error) // to ask other peers; most never do in their first seconds, when all processors are busy
+	client     func() (*http.Client, error) // asks other peers; made on first use, since that costs time at the start
 	assignment atomic.Pointer[assignment]   // of the last step
 }
 
-// A assignment is how the steps of a view are divided, as all of its peers know it alike.
+// An assignment is how the steps of a view are divided; all of its peers know it alike.
 type assignment struct {
 	view  membership.View
 	parts []int // of a whole step, by rank; nil: even ones
@@ -232,8 +234,8 @@ func (d *assignment) shares() map[string]float64 {
 	return all
 }
 
-// newMonitor begins to watch a peer: what its node notices and what is logged is in the
-// black box as well.
+// newMonitor starts the monitor. It changes cfg so that log lines and notices of the node also reach the
+// black box.
 func newMonitor(cfg *Config) *monitor {
 	m, raw := &cfg.Membership, cfg.Logger
 	box := recorder.New(recorder.Config{
@@ -253,26 +255,23 @@ func newMonitor(cfg *Config) *monitor {
 	return &monitor{Stats: w, box: box, client: client}
 }
 
-// codecChanged tells that gradients go another way from now on, and why.
+// codecChanged says that gradients travel by another codec from now on, and why.
 func (w *monitor) codecChanged(how string) {
 	w.Emit(event.Event{Kind: event.Travels, For: how})
 	w.Warn(how)
 }
 
-// emit tells of an event.
 func (m *member) emit(e event.Event) { m.monitor.Emit(e) }
 
-// setPhase says what this peer does from now on, and returns what it did.
+// setPhase says what this peer does from now on, and returns the phase before.
 func (m *member) setPhase(p Phase) Phase { return Phase(m.monitor.Enter(stats.Phase(p))) }
 
-// emitStep tells of a step that was just committed, and returns that: which positions it used, in
-// which walk through the data, and if the launcher wants to hear of each step, the hash of
-// the state before and after it (elastic/chaos.Step). Peers that committed the same steps
-// tell the same.
-func (m *member) emitStep(gen *generation, walk int, done sampler.Step) (*event.Event, error) {
+// emitStep emits and returns the event of a committed step: its epoch, the positions that it used and, with
+// Config.ReportSteps, the hash of the state before and after. All peers emit the same for the same step.
+func (m *member) emitStep(gen *generation, epoch int, done sampler.Step) (*event.Event, error) {
 	l := &m.sampler
 	e := event.Event{Kind: event.Step, Epoch: gen.view.Epoch, Steps: l.Steps, Commit: event.Commit{
-		Walk: walk, Taken: done.All, Hands: done.Parts,
+		Walk: epoch, Taken: done.All, Hands: done.Parts,
 		Passes: done.Weights.Mine, Part: done.Weights.Mine / done.Weights.Total, Gain: max(l.Parts.Gain, 1),
 	}}
 	d := &assignment{view: gen.view, late: l.Absent()}
@@ -294,7 +293,7 @@ func (m *member) emitStep(gen *generation, walk int, done sampler.Step) (*event.
 
 func sumText(sum uint64) string { return fmt.Sprintf("%016x", sum) }
 
-// hashState notes the hash of the state that a generation begins with, for committed.
+// hashState hashes the state for emitStep, if Config.ReportSteps is set.
 func (m *member) hashState() error {
 	if !m.cfg.ReportSteps {
 		return nil
@@ -325,8 +324,8 @@ func record(ctx context.Context, m *member) (stop func()) {
 	}
 }
 
-// copyHolder returns who keeps a copy of the box of the peer of a rank: the next one
-// of the ring that is on another host, so that it outlives this one; else the next.
+// copyHolder returns the peer that keeps a copy of a rank's black box: the next one in the ring on another
+// host, so that the copy outlives this host, or else simply the next one.
 func copyHolder(v membership.View, rank int) membership.Peer {
 	n := len(v.Peers)
 	here := session.Near(v.Peers[rank].Meta)

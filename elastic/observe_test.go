@@ -18,6 +18,7 @@ import (
 
 // What peers see happen is counted by each, and told to who watches.
 func TestWatched(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, Samples{Count: 64, Batch: 16, Shard: 4, Epochs: 2})
 	killed, free := make(chan struct{}), make(chan struct{})
 	c.applied = func(p *peer, step uint64) { p.g.Observe("loss", 1/float64(step)) }
@@ -101,6 +102,7 @@ func TestWatched(t *testing.T) {
 // Who asks a peer that has reported a view is told who is in it, though its ring
 // does not stand yet.
 func TestStatusOfNewView(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	var asked atomic.Int32
 	c.heard = func(p *peer, e event.Event) {

@@ -18,6 +18,7 @@ var noLinger = flag.Bool("nolinger", false, "see TestLinger fail")
 // launcher knows that the run has ended, and says so: it ends well, without any
 // step of its own after the cut.
 func TestWordOfLauncher(t *testing.T) {
+	t.Parallel()
 	s := newStage(t, 0, Samples{Count: 320, Batch: 32, Shard: 4, Epochs: 2, Seed: 1})
 	plug := s.c.config
 	s.c.config = func(i int, cfg *Config) {
@@ -70,6 +71,7 @@ func TestWordOfLauncher(t *testing.T) {
 // without it, as far as it knows: it would do the last steps alone, and end well with
 // other bits.
 func TestLinger(t *testing.T) {
+	t.Parallel()
 	s := newStage(t, 0, Samples{Count: 320, Batch: 32, Shard: 4, Epochs: 2, Seed: 1})
 	if *noLinger {
 		plug := s.c.config

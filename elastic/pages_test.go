@@ -15,6 +15,7 @@ import (
 // A peer shows the run to who has the token, where others can reach it; at an
 // address of this machine alone, to everybody.
 func TestPage(t *testing.T) {
+	t.Parallel()
 	for _, tt := range []struct {
 		bind  string
 		token bool
@@ -99,6 +100,7 @@ func TestPageAddress(t *testing.T) {
 
 // That somebody else has the port is told, and what is served there once it is free.
 func TestPortTaken(t *testing.T) {
+	t.Parallel()
 	other, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -9,19 +9,20 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// passes are for programs that do more in a pass than to compute: that run collectives inside it, or
-// change several models one after another.
+// passes is the feature for programs that need the other peers inside a pass: batch norm over all peers
+// (BindPasses), or several models that step in turns (TakeTurns). If the ring breaks, all begin the step
+// anew.
 type passes struct {
 	noHooks
 	m     *member
-	gen   *generation                 // whose peers comm is of
+	gen   *generation                 // to which comm belongs
 	comm  *allreduce.Comm             // for collectives inside passes; nil without BindPasses
 	turns func(context.Context) error // see TakeTurns; nil: the program commits each step itself
 }
 
 func (p *passes) attach(m *member) feature { p.m = m; return p }
 
-// afterPasses lets a program commit that takes turns.
+// afterPasses commits the step of a program that takes turns.
 func (p *passes) afterPasses(ctx context.Context) error {
 	if p.turns == nil {
 		return nil
@@ -29,7 +30,7 @@ func (p *passes) afterPasses(ctx context.Context) error {
 	return p.turns(ctx)
 }
 
-// afterShare opens what collectives inside passes run on.
+// afterShare opens the communicator for collectives inside passes.
 func (p *passes) afterShare(ctx context.Context, gen *generation, _ []status, _ bool) (err error) {
 	if !p.m.sampler.Rule.EqualPasses {
 		return nil
@@ -45,7 +46,7 @@ func (p *passes) afterShare(ctx context.Context, gen *generation, _ []status, _ 
 	return err
 }
 
-// afterStep opens the ring of the next pass, where Shards does not.
+// afterStep waits for the next generation in a loop without Shards, which would otherwise do that.
 func (p *passes) afterStep(ctx context.Context, _ *generation) error {
 	if !p.m.sampler.Rule.EqualPasses || p.m.sampler.State != nil {
 		return nil
@@ -54,8 +55,8 @@ func (p *passes) afterStep(ctx context.Context, _ *generation) error {
 	return err
 }
 
-// awaitBroken waits, if what collectives inside passes run on is broken, until the
-// whole generation is, which follows: or passes would be run again on it.
+// awaitBroken waits until the generation's ring is broken too, if the communicator of the passes is.
+// Otherwise the pass would run again on the same generation.
 func (p *passes) awaitBroken(ctx context.Context, gen *generation) bool {
 	if p.gen != gen || p.comm == nil || p.comm.Err() == nil {
 		return true
@@ -68,13 +69,12 @@ func (p *passes) awaitBroken(ctx context.Context, gen *generation) bool {
 	}
 }
 
-// BindPasses is for programs that run collectives inside their passes, as batch
-// norm over all peers does. All peers call it, before the first Shards or Sync.
+// BindPasses is for programs that run collectives inside their passes, as batch norm over all peers does. All
+// peers call it, before the first Shards or Sync.
 //
-// From then on all peers take equally many passes in a step; those that Shards
-// gives to a peer on top of its part have no samples. And passes are worth nothing
-// on another ring than their own: when it breaks, those who are left begin the
-// step anew, also those that had come as far as Commit, which then returns false.
+// From then on all peers take equally many passes in a step; the extra passes of a peer with a smaller part
+// have no samples. When the ring breaks, all survivors begin the step anew, also those that had reached
+// Commit, which then returns false.
 func (g *Group) BindPasses() {
 	g.sampler.Rule.EqualPasses, g.sampler.Rule.Restart = true, true
 	g.sampler.Parts.EqualPasses()
@@ -92,11 +92,11 @@ func TakeTurns(g *Group, commit func(context.Context) error) error {
 	return nil
 }
 
-// CutPasses is for adapters that find out whether gradients grow with the samples in them, as
-// what Commit sums must. It is called before Shards. Where each peer has one pass in a step, since Samples
-// have no Shard, this one takes three quarters of its part, and then the rest: in the first 64 steps of the
-// run, so that one which goes on from a checkpoint has the same bits. is reports whether the step in
-// progress is cut.
+// CutPasses is for adapters that test whether gradients grow with the number of samples, as the sum in Commit
+// requires. It is called before Shards. If Samples has no Shard, so that a peer would make one pass a step,
+// it makes two: three quarters of its part, then the rest. That happens in the first 64 steps of the run
+// only, so a run that resumes from a checkpoint has the same bits. is reports whether the step in progress is
+// cut.
 func CutPasses(g *Group) (is func() bool) {
 	g.sampler.Rule.Probe = true
 	return g.sampler.Next.Probes
@@ -166,5 +166,6 @@ func (g *Group) LearningRateScale() float64 {
 	return float64(max(l.State.AssignedTo(), 1))
 }
 
-// Dealt returns the shard. What has one in it has this method, too.
+// Dealt returns the shard itself. A type that embeds a Shard inherits this method, by which the shard is
+// found.
 func (s Shard) Dealt() Shard { return s }

@@ -35,6 +35,7 @@ func inOrder(r blackbox.Recording, want ...blackbox.Kind) bool {
 // Of three peers one dies. The others' boxes say what came of it, and a neighbour
 // has the box of the dead one with its last moments and its clock.
 func TestBlackBox(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	c := newCluster(t, Samples{Count: 64, Batch: 16, Shard: 4, Epochs: 100})
 	c.config = func(_ int, cfg *Config) { cfg.BlackBox = dir }
@@ -125,6 +126,7 @@ func askBoxes(t *testing.T, c *cluster, p *peer) (all []blackbox.Recording) {
 
 // A panic of the program is noted and goes on; what it says when it returns is too.
 func TestBlackBoxOfFailures(t *testing.T) {
+	t.Parallel()
 	for _, tt := range []struct {
 		train func() error
 		want  blackbox.Kind
@@ -157,7 +159,7 @@ func TestBlackBoxOfFailures(t *testing.T) {
 }
 
 // The copy is on another host where there is one.
-func TestKeeper(t *testing.T) {
+func TestCopyHolder(t *testing.T) {
 	view := func(hosts ...string) (v membership.View) {
 		for i, h := range hosts {
 			v.Peers = append(v.Peers, membership.Peer{ID: fmt.Sprint(i), Meta: []byte(`{"place":"` + h + `"}`)})

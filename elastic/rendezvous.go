@@ -17,12 +17,12 @@ import (
 	"go.uber.org/zap"
 )
 
-// A rendezvous follows the views, opens a ring for each, and publishes generations.
-// The ring of a view is opened while the one before is still in use: as long as
-// that works, the peers change from one to the other between two steps, see
-// member.report. When it breaks, they change at once.
+// A rendezvous is the goroutine that turns views into generations: it follows the views that membership
+// agrees on, opens a ring for each, and publishes it. The next ring opens while the present one is still in
+// use, and the peers change between two steps (member.moveOn). If the present ring breaks, they change at
+// once.
 //
-//	view e+1 ──▶ its ring opens ──▶ stands ───────┐
+//	view e+1 ──▶ its ring opens ──▶ is open ──────┐
 //	                                              ▼
 //	ring e works ─┬─▶ all are ready: a step ends ─┴─▶ ring e closed, e+1 published
 //	              └─▶ it breaks ──────────────────▲
@@ -32,25 +32,25 @@ type rendezvous struct {
 	arena   *shm.Arena // nil where there is no shared memory
 	monitor *monitor
 	views   *views
-	over    func() bool // whether the run has ended, so that nobody misses a ring
+	over    func() bool // whether the run has ended, so that a broken ring need not be replaced
 
-	following   <-chan nextView // what the node says next; nil: nothing that matters
+	following   <-chan nextView // delivers the next view; nil while none is awaited
 	now         *generation     // the one published last, while its ring works; else nil
 	next        *pending        // the one after it; nil: none yet
 	excluded    bool            // the group goes on without this peer
-	admitted    bool            // this peer is in a view, or was, under its present ID
-	failedOpens int             // rings that did not open, one after another
-	noRingSince time.Time       // since then none has opened; zero: the last one did
-	changeBegan time.Time       // since then the group changes; zero: it does not
+	admitted    bool            // this peer has been in a view under its present ID
+	failedOpens int             // rings in a row that did not open
+	noRingSince time.Time       // zero once a ring has opened
+	changeBegan time.Time       // zero while the view does not change
 
-	extraTime time.Duration // by which rings had longer to open since closed, see generation
+	extraTime time.Duration // the sum of generation.extraTime since noRingSince
 
 	founding bool   // this peer is one of those that the group began with
 	tuning   tuning // of the last ring that was measured
 	measured string // names the hosts between which links were measured
 }
 
-// beginChange and changed enclose a change of the view, for the trace.
+// beginChange and endChange enclose a change of the view, for the trace.
 func (m *rendezvous) beginChange() {
 	if m.changeBegan.IsZero() {
 		m.changeBegan = time.Now()
@@ -65,7 +65,7 @@ func (m *rendezvous) endChange() {
 	m.changeBegan = time.Time{}
 }
 
-// A pending generation is one whose ring opens, or stands and waits.
+// A pending generation is one whose ring is opening, or is open and not yet published.
 type pending struct {
 	gen    *generation
 	opened chan error // one is sent, and read once
@@ -73,7 +73,7 @@ type pending struct {
 	isOpen bool
 }
 
-// A nextView is what a node says next: a view, or why there is none.
+// A nextView is the result of Node.Next.
 type nextView struct {
 	view membership.View
 	err  error
@@ -126,7 +126,7 @@ func (m *rendezvous) run(ctx context.Context) error {
 	}
 }
 
-// follow asks the node for the view after one.
+// follow asks the node for the first view after the one with this number.
 func (m *rendezvous) follow(ctx context.Context, after uint64) {
 	ch := make(chan nextView, 1) // so that the goroutine ends although nobody listens
 	m.following = ch
@@ -137,7 +137,7 @@ func (m *rendezvous) follow(ctx context.Context, after uint64) {
 	}()
 }
 
-// takeView takes up what the node says.
+// takeView begins to open the ring of a new view, or notes that this peer is excluded.
 func (m *rendezvous) takeView(ctx context.Context, t nextView) error {
 	m.following = nil
 	m.dropNext()
@@ -176,8 +176,8 @@ func (m *rendezvous) takeView(ctx context.Context, t nextView) error {
 	return nil
 }
 
-// retire asks the others to go on without this peer. Newcomers get the state first: maybe nobody
-// else has it; see sync.
+// retire asks the others to go on without this peer. It waits until newcomers have the state, since no other
+// peer may have it; member.sync asks again then.
 func (m *rendezvous) retire() {
 	switch now := m.now; {
 	case now == nil:
@@ -232,9 +232,8 @@ func (m *rendezvous) dropNext() {
 	}
 }
 
-// opened takes up that the ring of the next view stands, or why it does not.
-// Then the view after it may do better. A peer that never had a ring does not
-// ask for ever: the others lose time with each attempt.
+// opened handles the result of opening the next ring. After a failure it asks for another view. A peer that
+// never had a ring gives up in the end, since each attempt costs the others time.
 func (m *rendezvous) opened(ctx context.Context, err error) error {
 	e := m.next.gen.view.Epoch
 	m.extraTime += m.next.gen.extraTime
@@ -263,8 +262,7 @@ func (m *rendezvous) opened(ctx context.Context, err error) error {
 	return nil
 }
 
-// pauseAfter is how long to wait for the next view when so many rings have not
-// opened before. What was wrong with one may be with the next.
+// pauseAfter returns the backoff before the next view, after so many rings in a row did not open.
 func pauseAfter(rings int) time.Duration {
 	if rings == 0 {
 		return 0
@@ -277,7 +275,7 @@ const (
 	longestPause = time.Second
 )
 
-// broke takes up the end of the ring in use.
+// broke handles the end of the ring in use, and asks for the next view.
 func (m *rendezvous) broke(ctx context.Context) {
 	gen := m.now
 	m.now = nil
@@ -296,7 +294,7 @@ func (m *rendezvous) broke(ctx context.Context) {
 	gen.comm.Close()
 }
 
-// reportSilent tells, on every peer, of one whose silence has broken the ring.
+// reportSilent names, on every peer, the peer whose silence has broken the ring.
 func (m *rendezvous) reportSilent(gen *generation) {
 	abort, ok := errors.AsType[*ring.AbortError](gen.comm.Err())
 	if !ok || abort.About == "" {
@@ -306,8 +304,8 @@ func (m *rendezvous) reportSilent(gen *generation) {
 	m.monitor.Emit(event.Event{Kind: event.Silent, Peers: []string{abort.About}, Error: abort.Text})
 }
 
-// advance lets the next generation begin if nothing holds the one before. One that
-// nobody uses yet is not worth waiting for.
+// advance publishes the next generation, or rejoins the group, once the present one has ended. A generation
+// on which training has not begun is ended at once.
 func (m *rendezvous) advance(ctx context.Context) error {
 	if m.now != nil && (m.next != nil || m.excluded) && !m.now.used.Load() {
 		m.now.comm.Close()
@@ -337,7 +335,7 @@ func (m *rendezvous) advance(ctx context.Context) error {
 	return nil
 }
 
-// publish publishes the generation in use.
+// publish hands m.now to the training goroutine.
 func (m *rendezvous) publish() {
 	gen := m.now
 	before, left := m.views.takeLeavers()
@@ -350,7 +348,7 @@ func (m *rendezvous) publish() {
 	m.views.publish(gen, nil)
 }
 
-// rejoin starts anew under a fresh ID, through all who may be in the group.
+// rejoin joins the group again under a fresh ID, after this peer was excluded.
 func (m *rendezvous) rejoin(ctx context.Context) error {
 	cfg := m.cfg
 	old := m.views.session

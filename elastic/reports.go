@@ -14,24 +14,24 @@ import (
 	"go.uber.org/zap"
 )
 
-// A reportExchange is how the peers of a generation report to each other. All begin and hear the
-// reports at the same steps.
+// A reportExchange is the small all-reduce that follows a step, at most every few milliseconds. By it the
+// peers learn that their bits are equal and that the next view is ready, all after the same step. It starts
+// after one step and is read after the next, so usually no peer waits for it.
 type reportExchange struct {
-	steps    int           // since the last reports were begun
-	interval int           // from one exchange to the next
-	minPause time.Duration // see restFor
-	mine     report        // of those that were begun last
-	words    summary       // of all, and after it what the features say
+	steps    int           // since the last exchange started
+	interval int           // steps from one exchange to the next
+	minPause time.Duration // see minPauseFor
+	mine     report        // this peer's report in the last exchange
+	words    summary       // the summary, and after it the words of the features
 	work     *allreduce.Work
 	arrived  bool // work has ended
 }
 
-// exchangeReports is what follows each committed step: the peers tell each other what
-// they must know before the next one, and may change to another generation, all
-// after the same step. A ring that breaks meanwhile is left to sync.
+// exchangeReports follows each committed step. It reads the reports that started earlier, starts the next
+// ones if they are due, and may end the generation. A ring that breaks meanwhile is left to sync.
 func (m *member) exchangeReports(ctx context.Context, gen *generation) error {
-	t, who := &gen.reports, gen.participants
-	if all, err := who.stepDone(ctx); !all || err != nil {
+	t, before := &gen.reports, gen.participants
+	if all, err := before.stepDone(ctx); !all || err != nil {
 		return err
 	}
 	t.steps++
@@ -50,13 +50,13 @@ func (m *member) exchangeReports(ctx context.Context, gen *generation) error {
 				return err
 			}
 		}
-		if gen.participants != who { // some peers may not be in the next steps
+		if gen.participants != before { // some peers may not be in the next steps
 			if all, err := gen.participants.stepDone(ctx); !all || err != nil {
 				return err
 			}
 		}
 	}
-	if t.steps < t.interval && !m.sampler.Flush.Done { // after a step that left nothing out the view may change
+	if t.steps < t.interval && !m.sampler.WasWhole() { // reports follow a flush at once: only then may the view change
 		return nil
 	}
 	m.startReports(gen)
@@ -70,7 +70,7 @@ func (m *member) exchangeReports(ctx context.Context, gen *generation) error {
 	return nil
 }
 
-// startReports begins the exchange of reports.
+// startReports starts the all-reduce of the reports.
 func (m *member) startReports(gen *generation) {
 	t := &gen.reports
 	t.steps, t.mine = 0, m.newReport(gen)
@@ -84,8 +84,7 @@ func (m *member) startReports(gen *generation) {
 	m.monitor.Trace.Aside(false)
 }
 
-// awaitReports waits for the reports that were begun last. It returns false when the ring has
-// broken.
+// awaitReports waits for that all-reduce. It returns false if the ring has broken.
 func (m *member) awaitReports(ctx context.Context, gen *generation) (bool, error) {
 	t := &gen.reports
 	if t.arrived {
@@ -99,8 +98,7 @@ func (m *member) awaitReports(ctx context.Context, gen *generation) (bool, error
 	return t.arrived, err
 }
 
-// gatherReports lets the peers, which hold different bits, say who has which, and share
-// their state anew.
+// gatherReports gathers the whole report of each peer, after the summary has shown that their bits differ.
 func (m *member) gatherReports(ctx context.Context, gen *generation) error {
 	blobs, err := gen.comm.Gather(ctx, gen.reports.mine.encode())
 	if retry(ctx, err) || mismatched(ctx, gen, err) {
@@ -117,8 +115,8 @@ func (m *member) gatherReports(ctx context.Context, gen *generation) error {
 	return nil
 }
 
-// compareReports returns whether the peers were found to differ. Then they share
-// their state anew before the next step, and see who does.
+// compareReports reports whether the bits of the peers differ. If so, they share their state before the next
+// step, which shows the peers that are wrong.
 func (m *member) compareReports(gen *generation, mine report, all reports) (differ bool) {
 	differ = all.differ()
 	if !differ {
@@ -144,8 +142,8 @@ func (m *member) newReport(gen *generation) report {
 	return r
 }
 
-// moveOn changes to the next generation if all are ready. If they carry something, the
-// next step is whole, and they change after that.
+// moveOn ends the generation if all peers are ready for the next one. If a peer holds something that the
+// state lacks, a whole step comes first.
 func (m *member) moveOn(gen *generation) {
 	mine, all := gen.reports.mine, gen.reports.words
 	switch {
@@ -156,7 +154,7 @@ func (m *member) moveOn(gen *generation) {
 		m.ending.Leave(ending.Disbanded)
 	case !all.allReady():
 		if all.knowsLater() && !mine.KnowsLater && !mine.Out {
-			m.node().Renew(gen.view.Epoch) // whoever knows of a later view answers
+			m.node().Renew(gen.view.Epoch) // a peer that knows of a later view answers with it
 		}
 		return
 	default:
@@ -174,8 +172,8 @@ func retry(ctx context.Context, err error) bool {
 	return ctx.Err() == nil && errors.Is(err, ring.ErrBroken) && !errors.Is(err, allreduce.ErrMismatch)
 }
 
-// mismatched reports whether err says that the peers of a generation wanted different
-// things: then the next one finds out why.
+// mismatched reports whether err says that the peers called different collectives. The next generation finds
+// out why; see settleMismatch.
 func mismatched(ctx context.Context, gen *generation, err error) bool {
 	return ctx.Err() == nil && errors.Is(err, allreduce.ErrMismatch) && errors.Is(gen.comm.Err(), allreduce.ErrMismatch)
 }
@@ -189,9 +187,8 @@ func done(w *allreduce.Work) bool {
 	}
 }
 
-// A report is what each peer tells all others when a step has ended. Most often they need
-// not know who says what: then the reports are reduced to their summary. Where they differ,
-// and at the end of the run, they travel as they are:
+// A report is what a peer tells all others after a step. Usually the reports are reduced to their summary. If
+// they differ, and at the end of the run, each travels whole:
 //
 //	+-------+-------+---------+------------+-------+-------+
 //	| flags | steps | reduced | state step | state | saved |
@@ -200,14 +197,14 @@ func done(w *allreduce.Work) bool {
 type report struct {
 	Out        bool          // the next view is without this peer
 	Leaving    bool          // it was asked to leave
-	KnowsLater bool          // of a later view with this peer
-	Ready      uint64        // number of the next view, whose ring stands here; 0: none
-	StepTime   time.Duration // what a step takes here
-	MinPause   time.Duration // how far apart reports should be, as they cost time
+	KnowsLater bool          // it knows of a later view that it is in
+	Ready      uint64        // number of the next view if its ring is open here, else 0
+	StepTime   time.Duration // of the last steps
+	MinPause   time.Duration // see minPauseFor
 	Steps      uint64        // committed
 	Reduced    uint64        // hash of what was reduced since the report before
 	StateStep  uint64        // after this step…
-	State      uint64        // …the state had this hash; both 0: not looked at
+	State      uint64        // …the state had this hash; both 0: it was not hashed
 	Saved      uint64        // how often the result was saved, see Group.Save
 }
 
@@ -226,7 +223,7 @@ func (r report) encode() []byte {
 	return b
 }
 
-// mustEqual is what must be equal on all peers.
+// mustEqual returns the fields that must be equal on all peers.
 func (r report) mustEqual() []uint64 { return []uint64{r.Steps, r.Reduced, r.StateStep, r.State} }
 
 func parseReport(b []byte) (report, error) {
@@ -240,7 +237,7 @@ func parseReport(b []byte) (report, error) {
 	}, nil
 }
 
-// urgent reports whether its sender has to know at once what the others say.
+// urgent reports whether the sender waits for the other reports at once, because the view is to change.
 func (r report) urgent() bool { return r.Out || r.Leaving || r.Ready > 0 }
 
 // reports are those of all peers of a generation after the same step, by rank. So
@@ -258,7 +255,7 @@ func parseReports(blobs [][]byte) (reports, error) {
 	return all, nil
 }
 
-// knowsLater reports whether somebody knows of a later view.
+// knowsLater reports whether a peer knows of a later view.
 func (all reports) knowsLater() bool {
 	return slices.ContainsFunc(all, func(r report) bool { return r.KnowsLater || r.Out })
 }
@@ -268,25 +265,24 @@ func (all reports) differ() bool {
 	return slices.ContainsFunc(all, func(r report) bool { return !slices.Equal(r.mustEqual(), all[0].mustEqual()) })
 }
 
-// A summary is what the reports of all peers come to: the largest of each word. It is one
-// small all-reduce, however many peers there are.
+// A summary is the maximum of each word over the reports of all peers. It takes one small all-reduce, however
+// many peers there are.
 type summary []uint64
 
-// The words of a summary. Those that are turned have all bits inverted, so that the largest
-// is of the smallest.
+// The words of a summary. The maximum of an inverted word gives the minimum.
 const (
 	wordStays      = iota // 1: not asked to leave, and in the next view
 	wordKnowsLater        // 1: knows of a later view
-	wordReady             // of those who are in the next view
+	wordReady             // report.Ready, of peers that are in the next view
 	wordReadyInverted
-	wordHash // a hash
+	wordHash // of report.mustEqual
 	wordHashInverted
 	wordStepTime // µs
 	wordMinPause // µs
 	summaryWords
 )
 
-// summary returns that of one report.
+// summary returns the summary of this report alone.
 func (r report) summary() summary {
 	all := make(summary, summaryWords)
 	if !r.Leaving && !r.Out {
@@ -304,32 +300,30 @@ func (r report) summary() summary {
 	return all
 }
 
-// allReady reports whether the generation ends here: all who stay have the ring of
-// the same next view.
+// allReady reports whether all peers that stay have opened the ring of the same next view.
 func (s summary) allReady() bool { return s[wordReady] > 0 && s[wordReady] == ^s[wordReadyInverted] }
 
-// changePending reports whether somebody wants another view, or has its ring.
+// changePending reports whether any peer expects another view.
 func (s summary) changePending() bool { return s[wordReady] > 0 || s.knowsLater() || s.allLeave() }
 
-// allLeave reports whether nobody stays.
+// allLeave reports whether no peer stays.
 func (s summary) allLeave() bool { return s[wordStays] == 0 }
 
-// knowsLater reports whether somebody knows of a later view.
+// knowsLater reports whether a peer knows of a later view.
 func (s summary) knowsLater() bool { return s[wordKnowsLater] > 0 }
 
 // differ reports whether the peers hold different bits.
 func (s summary) differ() bool { return s[wordHash] != ^s[wordHashInverted] }
 
-// How often reports are worth their price: about every reportTime, or more where many peers
-// share a processor; at least every maxGap steps, at most every step.
+// Reports are exchanged about every reportTime, or less often where many peers share a processor; but at
+// least every maxInterval steps.
 const (
 	reportTime        = 5 * time.Millisecond
 	maxReportPause    = 100 * time.Millisecond
-	peersPerProcessor = 4 // peers on a processor
+	peersPerProcessor = 4 // above which reports become rarer
 	maxInterval       = 16
 )
 
-// stepTime is what a step takes.
 func (s summary) stepTime() time.Duration { return time.Duration(s[wordStepTime]) * time.Microsecond }
 
 // interval returns after how many steps the next reports follow.
@@ -342,8 +336,8 @@ func (s summary) interval() int {
 	return int(min(max((rest+pace-1)/pace, 1), maxInterval))
 }
 
-// minPauseFor is how far apart reports should be for this peer's host: each takes every peer
-// there a turn on a processor.
+// minPauseFor returns how far apart reports should be on this peer's host: an exchange gives every peer there
+// a turn on a processor.
 func minPauseFor(hosts []string, rank int) time.Duration {
 	here := 0
 	for _, h := range hosts {

@@ -19,7 +19,7 @@ func summaryOf(all reports) summary {
 }
 
 // What follows from the summary of reports is what follows from the reports.
-func TestGist(t *testing.T) {
+func TestSummary(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	one := func(n uint64) uint64 { return rng.Uint64N(n) / (n - 1) } // seldom 1
 	seen := map[string]int{}
@@ -75,7 +75,7 @@ func TestFirstWholeStep(t *testing.T) {
 
 // Reports follow each step, or each few of those that are short; and where many peers share
 // a processor they are further apart.
-func TestGap(t *testing.T) {
+func TestReportInterval(t *testing.T) {
 	const ms = time.Millisecond
 	for _, tt := range []struct {
 		pace, rest time.Duration

@@ -11,35 +11,35 @@ import (
 	"go.uber.org/zap"
 )
 
-// A reserve is peers that hold the state and leave their processor to others, where a host has fewer
-// than peers. The others make steps for about a second; then all make their states equal, as when a generation
-// begins, hear from each other in two steps, and do so again. If one of them is lost meanwhile, the next
-// generation finds out what is missing, as ever.
+// reserve is the feature for hosts with more peers than processors. The surplus peers keep the state and
+// sleep, so that the others are not slowed down. These make steps among themselves for about a second; then
+// all peers share the state, make two steps together, and the period repeats. If a peer dies meanwhile, the
+// next generation recovers as always.
 //
-//	in reserve  ── 2 steps ── (sleeps) ──────────────── gets the state ── 2 steps ── (sleeps) ──
-//	the others  ── 2 steps ── steps among themselves ── give it ───────── 2 steps ── steps …
+//	in reserve  ── 2 steps ── sleeps ────────────────── gets the state ── 2 steps ── sleeps ──
+//	the others  ── 2 steps ── steps among themselves ── send the state ── 2 steps ── steps …
 type reserve struct {
 	noHooks
 	m      *member
 	choice shares.Reserve
 
-	gen         *generation     // of which is what follows
-	out         []bool          // who would be in reserve, by rank; nil: nobody
-	others      *allreduce.Comm // of the others; nil in the reserve
-	opened      bool            // rest is
-	active      bool            // steps are made without the reserve
-	began       time.Time       // the first of them, and
-	from        uint64          // steps before it
-	until       uint64          // all meet after this one
-	stepTime    int64           // ns that one of them has taken this peer
-	slowestStep time.Duration   // what one has taken the slowest
-	lastSteps   uint64          // steps at the last look
+	gen         *generation     // to which the fields below belong
+	out         []bool          // the ranks that would be in reserve; nil: none
+	others      *allreduce.Comm // of the peers that compute; nil in reserve
+	opened      bool            // others was opened
+	active      bool            // a period without the reserve is running
+	began       time.Time       // when it began
+	from        uint64          // and after which step
+	until       uint64          // its last step
+	stepTime    int64           // ns that one of its steps took this peer
+	slowestStep time.Duration   // the maximum of that over all peers
+	lastSteps   uint64          // at the last readReports
 }
 
 const (
-	reserveTime  = 800 * time.Millisecond // less than after which peers are told that wait: stallTime
-	reserveSteps = 16                     // fewer at a time are not worth it
-	reserveFrom  = 1000                   // steps of a run: when the reserve begins depends on the clock, and short runs come to the same bits each time
+	reserveTime  = 800 * time.Millisecond // of a period; below stallTime, so that no stall is reported
+	reserveSteps = 16                     // a shorter period does not pay
+	reserveFrom  = 1000                   // steps before the first period: it depends on the clock, and short runs should repeat bit for bit
 )
 
 func (r *reserve) attach(m *member) feature { r.m = m; return r }
@@ -60,7 +60,7 @@ func (r *reserve) fillStatus(gen *generation, s *status) {
 	}
 }
 
-// afterShare finds out who would be in reserve.
+// afterShare ends a period, or finds the peers that would be in reserve in a new generation.
 func (r *reserve) afterShare(_ context.Context, gen *generation, all []status, _ bool) error {
 	if r.isIdle() {
 		r.m.setPhase(Waiting)
@@ -81,7 +81,8 @@ func (r *reserve) afterShare(_ context.Context, gen *generation, all []status, _
 	return nil
 }
 
-// fillReport: who is in reserve may apply these steps by a count of its own, and soon gets the state.
+// fillReport withholds the hash of the state. A peer in reserve may count steps itself and differ, and soon
+// receives the state anyway.
 func (r *reserve) fillReport(_ *generation, mine *report, words []uint64) []uint64 {
 	if r.m.sampler.Parts.Idle != nil {
 		mine.StateStep, mine.State = 0, 0
@@ -89,8 +90,7 @@ func (r *reserve) fillReport(_ *generation, mine *report, words []uint64) []uint
 	return words
 }
 
-// readReports decides whether the next steps are made without the reserve. All peers do that after the same
-// step, by what all have heard.
+// readReports decides whether a period without the reserve begins. All peers decide alike.
 func (r *reserve) readReports(ctx context.Context, gen *generation, words []uint64) ([]uint64, error) {
 	speeds, parts, steps, pace := r.m.speeds.last, &r.m.sampler.Parts, r.m.sampler.Steps, gen.reports.words.stepTime()
 	if speeds == nil || r.m.sampler.State == nil || !gen.participants.complete() {
@@ -127,7 +127,7 @@ func (r *reserve) readReports(ctx context.Context, gen *generation, words []uint
 	return words, nil
 }
 
-// open opens links among those who are not in reserve.
+// open opens the communicator of the peers that compute.
 func (r *reserve) open(ctx context.Context, gen *generation) error {
 	var others []int
 	for rank, out := range r.out {
@@ -135,7 +135,7 @@ func (r *reserve) open(ctx context.Context, gen *generation) error {
 			others = append(others, rank)
 		}
 	}
-	c, made, err := r.m.subgroup(ctx, gen, others)
+	c, made, err := r.m.subgroups.open(ctx, gen, others)
 	if !made {
 		return err
 	}
@@ -148,10 +148,10 @@ func (r *reserve) complete() bool { return false }
 
 func (r *reserve) stepComm(context.Context) (*allreduce.Comm, error) { return r.others, nil }
 
-// stepDone follows each step without the reserve.
+// stepDone ends the period after its last step.
 func (r *reserve) stepDone(context.Context) (all bool, err error) {
 	if s := &r.m.sampler; s.Steps >= r.until || s.Done() {
-		if made := s.Steps - r.from; made > 0 { // none if the loop ends with the step after which the reserve began
+		if made := s.Steps - r.from; made > 0 { // 0 if the loop ended just when the period began
 			r.stepTime = time.Since(r.began).Nanoseconds() / int64(made)
 		}
 		r.gen.shared = false
@@ -159,14 +159,14 @@ func (r *reserve) stepDone(context.Context) (all bool, err error) {
 	return false, nil
 }
 
-// shareDone: if the ring has broken instead, who was in reserve waits for the next one.
+// shareDone matters if the ring broke during the share: a peer in reserve then waits as the others do.
 func (r *reserve) shareDone(uint64, time.Duration) {
 	if r.isIdle() {
 		r.m.setPhase(Waiting)
 	}
 }
 
-// loopEnded: the loops of the others go on.
+// loopEnded breaks the ring, since the other loops go on.
 func (r *reserve) loopEnded(context.Context) error {
 	return r.gen.giveUp("the loop of this peer has ended")
 }

@@ -28,6 +28,7 @@ func (r *restart) with(change func(cfg *Config)) *restart {
 // names the difference. Told to, it begins anew and leaves them; what goes on after
 // that is the training begun last, though the other got further.
 func TestResumeOrAnew(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	same := func(int) string { return dir }
 	newRestart(t, same, 5).killAll(2, 23)
@@ -58,6 +59,7 @@ func TestResumeOrAnew(t *testing.T) {
 
 // What was typed otherwise than when the checkpoint was written is named as it was typed.
 func TestResumedWithOtherOptions(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	same := func(int) string { return dir }
 	first := newRestart(t, same, 5)
@@ -96,6 +98,7 @@ func TestLatest(t *testing.T) {
 
 // A run that has resumed at its end says that nothing is left, and what it was asked.
 func TestNothingLeftToDo(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	same := func(int) string { return dir }
 	newRestart(t, same, 5).finish(2)
@@ -120,6 +123,7 @@ func TestNothingLeftToDo(t *testing.T) {
 // While a run goes on, no other of the same model and data gets its folder; one of
 // other data does.
 func TestFolderInUse(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	same := func(int) string { return dir }
 	first := newRestart(t, same, 5)

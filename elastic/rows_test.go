@@ -6,6 +6,7 @@ import "testing"
 // Samples.Rows allows, and knows how much room they need; when another dies it
 // needs more.
 func TestRows(t *testing.T) {
+	t.Parallel()
 	for _, tt := range []struct {
 		rows, peers int
 		want        []int // by rank
@@ -37,6 +38,7 @@ func TestRows(t *testing.T) {
 
 // TestRowsAfterDeath: who is left needs room for the shards of the others.
 func TestRowsAfterDeath(t *testing.T) {
+	t.Parallel()
 	s := someSamples
 	s.Rows = s.Batch
 	c := newCluster(t, s)

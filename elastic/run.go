@@ -1,7 +1,7 @@
 // Package elastic trains on a group of peers that may change at any moment.
 //
 // Run joins the group and calls the training function once. Inside, two calls
-// matter: Shards deals out the samples of each step, and Mean ends it:
+// matter: Shards yields the samples of each step, and Mean ends it:
 //
 //	elastic.Run(ctx, cfg, func(ctx context.Context, g *elastic.Group) error {
 //		g.SetState(model)
@@ -26,19 +26,17 @@
 // the loop does not notice. A step that was interrupted is finished by those who
 // are left, with the gradients they still hold.
 //
-// For who reads the code, the usual path first:
+// To read the code, begin with the core:
 //
-//	commit.go      a step: Commit takes the communicator of the generation, lets the program reduce
-//	               on it, and applies what that leaves
-//	reports.go     after a step: reports to all peers, and whether another generation follows
-//	member.go      the beginning of a generation: all peers tell their status (status.go), and those
-//	               who lack the state get it
-//	rendezvous.go  how a view becomes a ring, and a generation (generation.go)
-//	end.go         that the run has ended, with all peers
+//	commit.go      a step: Shards yields the samples, Commit reduces the gradients and applies them
+//	reports.go     after a step: the peers exchange reports, and may change to the next view
+//	member.go      a new generation: the peers exchange statuses (status.go), and those that lack
+//	               the state (state.go) get it
+//	rendezvous.go  a view becomes a ring (tuner.go), and then a generation (generation.go)
+//	end.go         the peers end the run together
 //
-// Which samples a step has says internal/sampler. All else is a feature, which features.go switches
-// on and calls at certain moments: local, flush, passes, speeds, straggler, reserve, checksums, audit;
-// or it tells those outside what happens: observe, inspect, monitor.
+// Package internal/sampler decides which samples a step has. features.go lists the optional features, each in
+// a file of its own. observe.go, inspect.go and stall.go report to the outside.
 package elastic
 
 import (
@@ -73,7 +71,7 @@ type State interface {
 	Load(r io.Reader) error
 }
 
-// hasRun is set when this process is the peer that its launcher describes, or was.
+// hasRun is set once this process has joined as the peer that its launcher describes.
 var hasRun atomic.Bool
 
 var errTwice = errors.New("elastic: Run is called a second time in this process, but its launcher has started one run, and the peers find each other only once. " +
@@ -109,7 +107,7 @@ func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Gro
 	if arena != nil {
 		defer arena.Close()
 	}
-	if cfg.launched && hasRun.Swap(true) { // at once: another goroutine may run, too
+	if cfg.launched && hasRun.Swap(true) {
 		w.Emit(failure(errTwice))
 		return errTwice
 	}
@@ -123,12 +121,8 @@ func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Gro
 		return err
 	}
 	w.Emit(event.Event{Kind: event.Listening, ID: s.Node.ID(), Addr: s.Node.Addr()})
-	g := newGroup(cfg, w, s, arena)
+	g := newGroup(cfg, w, s, arena, choice)
 	defer cfg.signals.hold(&g.member)()
-	g.replica.choice = choice
-	if choice.Carries() {
-		g.sampler.Flush.Carries = true
-	}
 	in.group.Store(g)
 	ctx, cancel := context.WithCancelCause(ctx)
 	var running sync.WaitGroup
@@ -173,10 +167,10 @@ func freshID(old string) string {
 const (
 	openTimeout     = 5 * time.Second  // for a ring of peers that are all alive; see openTime
 	openEach        = openTimeout / 50 // more for each of them
-	measureTimeout  = 30 * time.Second // for what they measure on it first
+	measureTimeout  = 30 * time.Second // for the measurements on a new ring
 	expectTimeout   = 20 * time.Second // from one of the first peers to the next; see quietTime
 	openAttempts    = 4                // times openTime, for a peer that never had one
-	longestStartup  = 10 * time.Minute // of a founder that is taken for what the others need
+	longestStartup  = 10 * time.Minute // see quietTime
 	longestCrowding = time.Minute
 	leaveTimeout    = 2 * time.Second
 	partTimeout     = time.Second
@@ -193,14 +187,16 @@ func openTime(peers int) time.Duration { return openTimeout + time.Duration(peer
 type Group struct {
 	member
 	arena *shm.Arena // nil where there is no shared memory
-	mean  any        // memory of Mean
+
+	mean    any // the buffer of Mean
+	spoiled int // steps whose gradients were not finite
 }
 
-func newGroup(cfg Config, w *monitor, s *session.Session, arena *shm.Arena) *Group {
+func newGroup(cfg Config, w *monitor, s *session.Session, arena *shm.Arena, choice *compress.Choice) *Group {
 	g := &Group{arena: arena, member: member{cfg: cfg, monitor: w, ending: ending.State{Logger: cfg.Logger}, disk: newDisk(cfg, w.Emit)}}
 	_ = g.sampler.Parts.SetSpec(cfg.Shares) // checked before
 	g.views.init(s)
-	g.replica = replica{sampler: &g.sampler, logger: cfg.Logger}
+	g.replica = replica{sampler: &g.sampler, logger: cfg.Logger, choice: choice}
 	g.switchOn()
 	g.mover = transfer.Mover{Save: g.replica.save, Load: g.replica.load, Logger: cfg.Logger}
 	return g
@@ -220,20 +216,20 @@ func (g *Group) SetDigest(mine []byte, check func(ids []string, all [][]byte) er
 	g.replica.model = fingerprint{mine, check}
 }
 
-// SetDataDigest is Group.SetDigest for the samples. A peer that comes later with others does not
-// join, and a checkpoint of others is refused: check then calls it and this peer by what they are.
-// Package data does this for its sets, and has a Digest for those that a program reads itself.
+// SetDataDigest is Group.SetDigest for the samples. A newcomer with other samples is not admitted, and a
+// checkpoint of other samples is refused; check then gets "the checkpoint" and "this peer" as IDs. Package
+// data calls it for its sets, and has a Digest for data that a program reads itself.
 func SetDataDigest(g *Group, mine []byte, check func(ids []string, all [][]byte) error) {
 	g.replica.data = fingerprint{mine, check}
 }
 
-// Method returns by what the gradients of all peers are summed, as Config.Codec says, or nil:
-// then they are like any vector, and the communicator has its codec. Who reduces calls Sum
-// after the last pass; Commit keeps what that has left out.
+// Method returns the compression method that Config.Codec names, or nil if gradients are reduced like any
+// vector, with the codec of the communicator. The reduce function calls Sum after the last pass; Commit keeps
+// the residuals.
 func (g *Group) Method() compress.Method { return g.replica.choice.Method() }
 
-// Choice returns how the gradients of this step travel. Who reduces without a Method calls Look,
-// when that is due and the sums are there, so that no codec loses too much for long.
+// Choice returns how the gradients of this step travel. A reduce function that uses no Method calls Look on
+// the sums when that is due, so that no codec loses too much for long.
 func (g *Group) Choice() *compress.Choice { return g.replica.choice }
 
 // Rank returns this peer's place in the current view, and -1 before the first. When

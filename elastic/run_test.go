@@ -6,10 +6,12 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"iter"
 	"math/rand/v2"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -23,6 +25,15 @@ import (
 	"github.com/ringrun/ringrun/ring"
 	"go.uber.org/zap"
 )
+
+// TestMain lets more tests run at once than there are processors, unless -parallel says otherwise: they
+// mostly wait.
+func TestMain(m *testing.M) {
+	if err := flag.Set("test.parallel", fmt.Sprint(max(8, runtime.GOMAXPROCS(0)))); err != nil {
+		panic(err)
+	}
+	m.Run()
+}
 
 var errKilled = errors.New("killed by the test")
 
@@ -117,6 +128,7 @@ type cluster struct {
 	loop    func(ctx context.Context, g *Group, p *peer) error
 	end     func(ctx context.Context, g *Group, p *peer) error // called when the loop has ended
 	room    int                                                // processors for the peers of a host; 0: nobody is in reserve
+	shares  string                                             // Config.Shares; default: even, so that a busy machine changes no parts and skips no peer
 	minimum int                                                // Config.MinSize
 	hosts   []string                                           // Config.Host of peer 0, 1, …, and again
 	order   string                                             // Config.Order
@@ -181,6 +193,7 @@ func (c *cluster) startAs(size int, change func(p *peer)) *peer {
 		MinSize:    c.minimum,
 		Grace:      c.grace,
 
+		Dealing:      Dealing{Shares: cmp.Or(c.shares, "even")},
 		Host:         c.host(i),
 		Order:        c.order,
 		hooks:        hooks{measure: c.measure, processors: func() int { return c.room }},
@@ -387,9 +400,11 @@ func (c *cluster) check(killed ...*peer) {
 var someSamples = Samples{Count: 500, Batch: 32, Shard: 4, Epochs: 3, Seed: 1}
 
 func TestPeersTrainTogether(t *testing.T) {
+	t.Parallel()
 	for _, n := range []int{1, 2, 3, 5} {
 		t.Run(fmt.Sprintf("peers=%d", n), func(t *testing.T) {
 			c := newCluster(t, someSamples)
+			c.shares = "auto"
 			for range n {
 				c.start(n)
 			}
@@ -404,12 +419,14 @@ func TestPeersTrainTogether(t *testing.T) {
 // Any peer dies, at a random moment of a random step: before it computes, before
 // it reduces, or after the reduction and before the step is applied.
 func TestDeath(t *testing.T) {
+	t.Parallel()
 	for _, n := range []int{2, 3, 4} {
 		for victim := range n {
 			t.Run(fmt.Sprintf("peers=%d/victim=%d", n, victim), func(t *testing.T) {
 				rng := rand.New(rand.NewPCG(uint64(n), uint64(victim)))
 				when, inside := uint64(3+rng.IntN(30)), rng.IntN(2) == 0
 				c := newCluster(t, someSamples)
+				c.shares = "auto"
 				c.at = func(p *peer, shard Shard) error {
 					if !inside && p == c.peers[victim] && shard.Step == when {
 						p.kill()
@@ -433,6 +450,7 @@ func TestDeath(t *testing.T) {
 }
 
 func TestAllButOneDieAtOnce(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	var wg sync.WaitGroup
 	wg.Add(3)
@@ -453,8 +471,8 @@ func TestAllButOneDieAtOnce(t *testing.T) {
 
 // A peer that starts later gets the state and takes part until the end.
 func TestJoin(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
-	c.config = func(_ int, cfg *Config) { cfg.Shares = "even" } // however busy the machine is
 	var once sync.Once
 	started, joined := make(chan struct{}), make(chan struct{})
 	var worked atomic.Bool
@@ -496,6 +514,7 @@ func TestJoin(t *testing.T) {
 }
 
 func TestLoopThatForgetsToCommit(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	err := Run(c.ctx, Config{Membership: membership.Config{ID: "p0-0", Run: "test", Secret: c.secret, Found: true}},
 		func(ctx context.Context, g *Group) error {
@@ -513,6 +532,7 @@ func TestLoopThatForgetsToCommit(t *testing.T) {
 
 // Two begin together, and a third with another batch: it fails, and the two train.
 func TestPeersWithOtherSamples(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	c.start(3)
 	c.start(3)

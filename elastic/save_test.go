@@ -33,6 +33,7 @@ func (c *cluster) saves(write func(p *peer) error) {
 
 // The first peer writes the result, and nobody else.
 func TestSave(t *testing.T) {
+	t.Parallel()
 	for _, n := range []int{1, 2, 4} {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
 			c := newCluster(t, someSamples)
@@ -51,6 +52,7 @@ func TestSave(t *testing.T) {
 
 // The first peer dies when it is to write, or has no room for that, and the second as well.
 func TestSaveTakesOver(t *testing.T) {
+	t.Parallel()
 	full := errors.New("no room")
 	for name, fails := range map[string]func(p *peer) error{
 		"dies":    func(p *peer) error { p.kill(); return errKilled },
@@ -115,6 +117,7 @@ func TestSaveApart(t *testing.T) {
 // A program saves after each of its loops. One that comes in the second of them takes part in
 // what is left.
 func TestSaveAfterEachLoop(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, Samples{Count: 96, Batch: 32, Shard: 8, Epochs: 1, Seed: 1})
 	var s shelf
 	var once sync.Once
@@ -163,6 +166,7 @@ func TestSaveAfterEachLoop(t *testing.T) {
 // is written last is what all steps have come to, also where some of the others have heard of
 // a file and some have not.
 func TestSaveAndDie(t *testing.T) {
+	t.Parallel()
 	for victim := range 3 {
 		for frame := 1; frame <= 8; frame++ {
 			t.Run(fmt.Sprintf("victim=%d/frame=%d", victim, frame), func(t *testing.T) {

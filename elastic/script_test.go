@@ -40,7 +40,7 @@ func newStage(t *testing.T, n int, s Samples) *stage {
 		cfg.ReportSteps = true
 		st.f.plug(i, cfg)
 	}
-	st.c.silence = 500 * time.Millisecond
+	st.c.silence, st.c.shares = 500*time.Millisecond, "auto"
 	st.c.heard = st.hears
 	st.c.at = st.pass
 	for range n {
@@ -244,6 +244,7 @@ join at step 100`
 // completes, every sample of every walk was consumed once, all who are left hold
 // equal bits after every step, and never were there two groups.
 func TestRandomScripts(t *testing.T) {
+	t.Parallel()
 	seeds.Each(t, 4, func(t *testing.T, seed uint64) {
 		t.Parallel()
 		rng := rand.New(rand.NewPCG(seed, 0))

@@ -14,41 +14,43 @@ import (
 	"go.uber.org/zap"
 )
 
-// speeds let the peers tell each other how fast they are, about twice a second. Steps are divided by that,
-// slow peers are named, and so is a run that is slower than its fastest peer alone would be.
+// speeds is the feature by which faster peers get more samples. About twice a second the peers add their
+// speed to the reports, and the sampler divides steps by it. It also names slow peers, and warns when the run
+// is slower than its fastest peer alone would be.
 type speeds struct {
 	noHooks
 	m         *member
-	sinceLast time.Duration // about how long nothing was said of speed
+	sinceLast time.Duration // about how long ago speeds were exchanged
 	own       int64         // ns that a shard takes this peer, as all know it
-	last      []stats.Speed // what all have said last, by rank; nil: nothing after this step
+	last      []stats.Speed // by rank; nil if the last reports had none
 
 	alone       shares.Alone
-	steps, sent uint64 // until the last look at that
+	steps, sent uint64 // at the last compareAlone
 }
 
-const speedTime = 400 * time.Millisecond // from one look at the speed of each to the next
+const speedTime = 400 * time.Millisecond // from one exchange of speeds to the next
 
 func (s *speeds) attach(m *member) feature { s.m = m; return s }
 
-// fillStatus says what a shard of samples takes this peer; 0: nobody knows.
+// fillStatus says how long a shard takes this peer.
 func (s *speeds) fillStatus(gen *generation, st *status) {
 	if s.m.sampler.State == nil {
 		return
 	}
 	st.SplitsShards, st.ShardTime = s.m.sampler.SplitsShards(), s.own
-	if !gen.participants.complete() { // all meet again, and want to know how it was since
+	if !gen.participants.complete() { // no reports were exchanged, so the status carries the measurement
 		st.ShardTime = s.m.monitor.TakePassTime()
 	}
 }
 
-// readStatuses lets this peer divide steps as the others do: or some samples would be in two parts and others in none.
+// readStatuses adopts the group's Config.Shares. Otherwise some samples would be in two parts, and others in
+// none.
 func (s *speeds) readStatuses(_ *generation, all []status, p plan) error {
 	parts, theirs := &s.m.sampler.Parts, all[p.Source]
 	if theirs.Shares == parts.Spec {
 		return nil
 	}
-	s.m.cfg.Logger.Info("steps are dealt as the others do", zap.String("shares", theirs.Shares), zap.String("not", parts.Spec))
+	s.m.cfg.Logger.Info("this peer takes the shares of the group", zap.String("shares", theirs.Shares), zap.String("not", parts.Spec))
 	if err := parts.SetSpec(theirs.Shares); err != nil {
 		return fmt.Errorf("elastic: shares of %s: %w", theirs.ID, err)
 	}
@@ -56,15 +58,15 @@ func (s *speeds) readStatuses(_ *generation, all []status, p plan) error {
 }
 
 func (s *speeds) afterShare(_ context.Context, gen *generation, _ []status, _ bool) error {
-	if s.sinceLast = 0; !gen.participants.complete() || s.m.sampler.Parts.Idle != nil { // there may be no time to hear more than one report
+	if s.sinceLast = 0; !gen.participants.complete() || s.m.sampler.Parts.Idle != nil { // the next report may be the only one for a while
 		s.sinceLast = speedTime
 	}
 	return nil
 }
 
-func (s *speeds) afterCatchUp(*generation) { s.sinceLast = speedTime } // likewise
+func (s *speeds) afterCatchUp(*generation) { s.sinceLast = speedTime }
 
-// fillReport appends how fast this peer is, if it is time to, in the place of its rank.
+// fillReport appends one word for each rank if speeds are due, with this peer's speed in its own.
 func (s *speeds) fillReport(gen *generation, _ *report, words []uint64) []uint64 {
 	if s.sinceLast < speedTime {
 		return words
@@ -101,8 +103,7 @@ func (s *speeds) readReports(_ context.Context, gen *generation, words []uint64)
 	return words[n:], nil
 }
 
-// compareAlone says when peers that train together are slower than the fastest of them would be alone, and what
-// helps. All come to it after the same step.
+// compareAlone warns when the peers together are slower than the fastest of them alone, and says what helps.
 func (s *speeds) compareAlone(gen *generation) {
 	m, l := s.m, &s.m.sampler
 	known, pace := l.Parts.ShardTimes(), l.Parts.StepTime

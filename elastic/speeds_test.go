@@ -16,6 +16,7 @@ import (
 // Who gets more samples by Config.Shares computes more of each step, also of its own in rounds of
 // local steps. The audit says what was dealt, and DealtShares deals so again.
 func TestShares(t *testing.T) {
+	t.Parallel()
 	for _, local := range []int{0, 10} {
 		s := Samples{Count: 1400, Batch: 70, Shard: 7, Rows: 70, Epochs: 2, Seed: 1, Local: local}
 		deal := func(shares string) (AuditReport, string, [3]int) {
@@ -59,6 +60,7 @@ func TestShares(t *testing.T) {
 // Peers that were told otherwise deal as the one does from which they have their state: also one
 // that comes later.
 func TestSharesAreTheGroups(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, Samples{Count: 300, Batch: 10, Epochs: 2})
 	c.config = func(i int, cfg *Config) { cfg.Shares = []string{"3,1,1", "auto", "even", "1,2,3,4"}[i] }
 	var l auditLog
@@ -134,8 +136,8 @@ func TestSharesHeardByOne(t *testing.T) {
 
 // Without a Shard each peer has its part of the batch.
 func TestNobodyIsIdle(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, Samples{Count: 100, Batch: 10, Epochs: 1})
-	c.config = func(_ int, cfg *Config) { cfg.Shares = "even" } // however busy the machine is
 	var mu sync.Mutex
 	took := map[int]bool{}
 	c.at = func(_ *peer, s Shard) error {
@@ -172,6 +174,7 @@ func TestDealtSharesOfChangingPeers(t *testing.T) {
 // Four peers have two processors: soon two of them make the steps, and the others hold the state. Whoever dies,
 // leaves or comes, no sample is lost or used twice, and all end alike.
 func TestReserve(t *testing.T) {
+	t.Parallel()
 	for _, tt := range []struct {
 		name string
 		do   func(c *cluster, p *peer) error // by peer 0 or 1, when others are in reserve
@@ -187,6 +190,7 @@ func TestReserve(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel() // they mostly sleep
 			c := newCluster(t, Samples{Count: 2000, Batch: 8, Epochs: 3, Seed: 1})
+			c.shares = "auto"
 			c.room = 2
 			c.config = func(_ int, cfg *Config) { cfg.load, cfg.forceReserve = func() float64 { return 1 }, true }
 			var l auditLog
@@ -229,6 +233,7 @@ func TestReserve(t *testing.T) {
 func TestReserveOfAProgramThatCounts(t *testing.T) {
 	t.Parallel() // it mostly sleeps
 	c := newCluster(t, Samples{Count: 2000, Batch: 8, Epochs: 3, Seed: 1})
+	c.shares = "auto"
 	c.room = 2
 	c.config = func(_ int, cfg *Config) { cfg.load, cfg.forceReserve = func() float64 { return 1 }, true }
 	c.at = func(*peer, Shard) error { time.Sleep(2 * time.Millisecond); return nil }

@@ -30,6 +30,7 @@ func TestQuietTime(t *testing.T) {
 
 // A founder that is told that nobody else will come does not wait for them.
 func TestLonelyFounder(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	p := c.start(2)
 	<-p.began

@@ -27,6 +27,9 @@ import (
 	"go.uber.org/zap"
 )
 
+// This file is the training state: how it is saved and loaded (replica), and its checkpoints (disk). Package
+// checkpoint has the files.
+
 // A Resumer is a State that goes on from a checkpoint in another way than from a
 // peer: what the program was told when it was started today counts, and need not be
 // what the one was told that wrote the file.
@@ -42,10 +45,9 @@ type Resumer interface {
 	Resume(r io.Reader, digest []byte) (changed string, err error)
 }
 
-// A replica is what this peer holds alike with all others: how far the steps have come,
-// and the program's State.
+// A replica is the state that all peers hold alike: the progress of the sampler, and the program's State.
 type replica struct {
-	sampler *sampler.Sampler // of which steps and state count
+	sampler *sampler.Sampler
 	logger  *zap.Logger
 
 	state State       // nil: the program has none
@@ -53,17 +55,18 @@ type replica struct {
 	data  fingerprint // see SetDataDigest
 	sum   uint64      // hash of the state, if the launcher hears of each step
 
-	applying bool             // a step is being applied, or that has failed
+	applying bool             // a step is being applied, or that has failed: the state is not consistent
 	choice   *compress.Choice // how gradients travel; nil: none do
 }
 
-// A fingerprint is something that must be alike on all peers.
+// A fingerprint is a digest that must be alike on all peers, and the program's function that compares
+// digests.
 type fingerprint struct {
 	digest []byte
 	check  func(ids []string, all [][]byte) error // may be nil
 }
 
-// compare finds a difference between peers, of which each has the digest that of returns.
+// compare checks the digests of all peers; of picks the digest from a status.
 func (l fingerprint) compare(all []status, of func(status) []byte) error {
 	if l.check == nil {
 		return nil
@@ -75,8 +78,7 @@ func (l fingerprint) compare(all []status, of func(status) []byte) error {
 	return l.check(ids, digests)
 }
 
-// fits returns what says why the program cannot go on from a checkpoint with a digest; nil:
-// the digests have to be equal.
+// fits returns the check for the digest of a checkpoint, or nil if the digests must simply be equal.
 func (l fingerprint) fits() func(digest []byte) error {
 	if l.check == nil {
 		return nil
@@ -86,7 +88,7 @@ func (l fingerprint) fits() func(digest []byte) error {
 	}
 }
 
-// compare returns what is not alike on all peers. Other data come first: the model may depend on them.
+// compare names what differs between peers. It checks the data first, since the model may depend on them.
 func (r *replica) compare(all []status) error {
 	if err := r.data.compare(all, func(s status) []byte { return s.Data }); err != nil {
 		if steps := slices.MaxFunc(all, func(a, b status) int { return cmp.Compare(a.Steps, b.Steps) }).Steps; steps > 0 {
@@ -151,7 +153,7 @@ func (r *replica) load(from io.Reader) error {
 	}
 	missed := p.Steps == l.Steps+1 // the others had the sum of the step in which the ring broke
 	l.Steps, l.State = p.Steps, p.Ledger
-	// What a State has on its way by a method has ended: Load waits for that.
+	// The collectives of the codec have ended: Load waits for them.
 	if r.choice != nil && missed {
 		r.choice.Missed()
 	} else if r.choice != nil {
@@ -160,8 +162,7 @@ func (r *replica) load(from io.Reader) error {
 	return nil
 }
 
-// resume takes over what a checkpoint holds, but not how the samples were shared out or
-// when training was to end: that may be other now.
+// resume loads a checkpoint. It keeps this run's Samples, whose shard size and end may have changed.
 func (r *replica) resume(digest []byte, from io.Reader) error {
 	p, err := readProgress(from)
 	if err != nil {
@@ -192,7 +193,7 @@ func (r *replica) resume(digest []byte, from io.Reader) error {
 	return nil
 }
 
-// fits is that of the model: a State may know better.
+// fits returns the check for the model of a checkpoint. A Resumer has its own.
 func (r *replica) fits() func(digest []byte) error {
 	if s, ok := r.state.(Resumer); ok {
 		return s.Resumable
@@ -229,19 +230,16 @@ func readProgress(r io.Reader) (progress, error) {
 	return p, nil
 }
 
-// A Checkpoint says where and how often the state is written to disk, so that a
-// run in which all peers die can go on.
+// A Checkpoint says where and how often the state is written to disk, so that a run can go on after all peers
+// have died.
 //
-// On every host the first of its peers in rank order writes; when it is gone, the
-// next one does, also one that was told of no Dir: it has that of the others there. Between two steps it copies its state, and training goes on
-// while the copy is written. When a group is founded, the most advanced checkpoint
-// that any of the first peers finds in its Dir is where it begins, of the training
-// that was begun anew last, if one was. If there are
-// checkpoints and none can be used, because they are of another model, say, Run
+// On every host the peer of the lowest rank writes. When it is gone the next one does, even if it has no Dir:
+// it takes that of the other peers on its host. The writer copies its state between two steps, and training
+// goes on while the copy is written. A new group begins at the most advanced checkpoint that any of its first
+// peers finds, of the training that was begun anew last. If there are checkpoints and none can be used, Run
 // fails and names the difference.
 //
-// A Dir is for one run at a time: a second one with as many samples and the same seed
-// fails.
+// A Dir is for one run at a time: a second run with as many samples and the same seed fails.
 type Checkpoint struct {
 	Dir      string        // made if need be; "": no checkpoints
 	Every    uint64        // steps between two; default 100, or none if Interval is set
@@ -290,33 +288,33 @@ func ParseEvery(s string) (steps uint64, interval time.Duration, err error) {
 	return 0, 0, fmt.Errorf("%q is neither a number of steps nor a duration such as 30s", s)
 }
 
-// lockTimeout is how long a run waits for the end of one that was killed.
+// lockTimeout is how long a run waits for the checkpoint folder of one that was just killed.
 const lockTimeout = 3 * time.Second
 
 // ErrCheckpoint reports a file that is no checkpoint, is damaged, or belongs to
 // another model or another data set.
 var ErrCheckpoint = checkpoint.ErrUnusable
 
-// A disk is what this peer has there of the run: the checkpoints, and where it began.
+// A disk is this peer's checkpoint folder: the writer, the lock, and what was resumed from it.
 type disk struct {
 	*checkpoint.Writer
-	locked   bool             // it has been seen whether another run has the folder
-	folder   *checkpoint.Lock // nil if it has, or nobody can tell
-	restored bool             // for a checkpoint to go on from
-	resumed  uint64           // steps in the one that this peer has loaded; 0: none
-	changed  string           // with which other options that was written
+	locked   bool             // lock was called
+	folder   *checkpoint.Lock // nil if another run has it, or files cannot be locked
+	restored bool             // restore was called
+	resumed  uint64           // steps in the checkpoint that this peer loaded; 0: none
+	changed  string           // which options differed when that was written
 
-	begun   string // see checkpoint.Lineage, as for
-	named   string
+	begun   string // checkpoint.Lineage.Begun
+	named   string // checkpoint.Lineage.Name
 	refused string // why none of the checkpoints that are there could be used
 	taken   string // why the folder must not be used
 
 	dirs   checkpointDirs
-	lapsed atomic.Bool // the run writes none any more
+	lapsed atomic.Bool // the run wrote checkpoints, and no peer does any more
 }
 
-// Kept is what a run writes to disk, as its peers tell each other when a generation begins: who
-// was told nothing of that goes on with it when those have left who were.
+// checkpointDirs say where a run writes checkpoints. They travel in the statuses, so that a peer which was
+// started without a folder can take over from the others on its host.
 type checkpointDirs struct {
 	Every    uint64            `json:",omitempty"` // see Checkpoint
 	Interval time.Duration     `json:",omitempty"`
@@ -324,7 +322,7 @@ type checkpointDirs struct {
 	Dirs     map[string]string `json:",omitempty"` // by host
 }
 
-// describe returns what this peer knows of that.
+// describe returns the folders that this peer knows of, its own included.
 func (d *disk) describe(v membership.View, rank int) checkpointDirs {
 	if dir, err := filepath.Abs(d.Dir); d.Dir != "" && err == nil {
 		d.dirs.learn(checkpointDirs{d.Every, d.Interval, d.Keep, map[string]string{hostOf(v.Peers[rank]): dir}})
@@ -352,7 +350,7 @@ func (k *checkpointDirs) among(v membership.View) bool {
 	return len(k.Dirs) == 0 || slices.ContainsFunc(v.Peers, func(p membership.Peer) bool { return k.Dirs[hostOf(p)] != "" })
 }
 
-// learn takes up what all peers of a generation know.
+// learn merges the folders that all peers know of, and adopts the one of this host if this peer has none.
 func (d *disk) learn(all []status, gen *generation) {
 	for _, s := range all {
 		d.dirs.learn(s.Kept)
@@ -369,7 +367,7 @@ func (d *disk) learn(all []status, gen *generation) {
 	}
 }
 
-// warnLastWriter is called when this peer leaves others that go on.
+// warnLastWriter warns if this peer leaves, and none of those that go on writes checkpoints.
 func (d *disk) warnLastWriter(gen *generation) {
 	if d.Dir == "" || gen == nil || !gen.writesCheckpoints {
 		return
@@ -403,14 +401,14 @@ func (d *disk) lineage(r *replica) checkpoint.Lineage {
 	return l
 }
 
-// lock holds the folder for a run, once it is known which that is.
+// lock keeps other runs out of the folder. It needs the name of the run, and so the first view.
 func (d *disk) lock(ctx context.Context, r *replica, run string, patience time.Duration) {
 	if d.Dir == "" || d.locked {
 		return
 	}
 	d.locked = true
 	l := d.lineage(r)
-	l = checkpoint.Lineage{Count: l.Count, Seed: l.Seed} // another model would do no harm, but who can tell?
+	l = checkpoint.Lineage{Count: l.Count, Seed: l.Seed} // the digest changes with options, so it cannot tell runs apart
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	var err error
@@ -446,8 +444,7 @@ func (d *disk) restore(r *replica, id string) (path string, err error) {
 // save begins a checkpoint.
 func (d *disk) save(r *replica) error { return d.Begin(r.sampler.Steps, d.lineage(r), r.save) }
 
-// close is called when the run has ended. Training that ended well leaves a checkpoint
-// of its end.
+// close waits for the last write and releases the folder. With well it first writes a checkpoint of the end.
 func (d *disk) close(m *member, well bool) {
 	r := &m.replica
 	defer func() { d.folder.Release(goesOnAt(m)) }()
@@ -465,7 +462,7 @@ func (d *disk) close(m *member, well bool) {
 	}
 }
 
-// warnLostSteps says what of so many steps is in no checkpoint, on one peer.
+// warnLostSteps warns, on one peer, of steps that are in no checkpoint.
 func (d *disk) warnLostSteps(steps uint64, gen *generation) {
 	switch lost := steps - min(d.Written(), steps); {
 	case gen == nil || lost == 0:
@@ -485,7 +482,7 @@ func firstOfHost(v membership.View, rank int) bool {
 	return !slices.ContainsFunc(v.Peers[:rank], func(p membership.Peer) bool { return hostOf(p) == own })
 }
 
-// hostOf returns the place of a peer, or its address if it does not tell that.
+// hostOf returns the host of a peer: the name that it tells, or else its address.
 func hostOf(p membership.Peer) string {
 	if place := session.Near(p.Meta); place != "" {
 		return place

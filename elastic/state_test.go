@@ -237,6 +237,7 @@ func stepsIn(t *testing.T, dir string) []string {
 // All peers are killed. Others, more or fewer, go on from the last checkpoint, and
 // every sample is still in exactly one step of each epoch.
 func TestRestart(t *testing.T) {
+	t.Parallel()
 	for _, n := range []int{1, 2, 4} {
 		t.Run(fmt.Sprintf("peers=%d", n), func(t *testing.T) {
 			dir := t.TempDir()
@@ -258,6 +259,7 @@ func TestRestart(t *testing.T) {
 // Files that are damaged, of another data set or another model are named and left;
 // the one before is used.
 func TestRestartFromWhatIsGood(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	same := func(int) string { return dir }
 	newRestart(t, same, 5).killAll(2, 23)
@@ -303,6 +305,7 @@ func TestRestartWithoutFolder(t *testing.T) {
 
 // Peers have folders of their own: the most advanced wins, whoever has it.
 func TestRestartFromTheMostAdvanced(t *testing.T) {
+	t.Parallel()
 	root := t.TempDir()
 	own := func(i int) string { return filepath.Join(root, fmt.Sprint(i)) }
 	newRestart(t, own, 5).killAll(1, 12)
@@ -317,6 +320,7 @@ func TestRestartFromTheMostAdvanced(t *testing.T) {
 
 // The peer that writes dies; the next one writes.
 func TestWriterDies(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	r := newRestart(t, func(int) string { return dir }, 5)
 	var writers sync.Map
@@ -349,6 +353,7 @@ func TestWriterDies(t *testing.T) {
 // Training does not wait for the disk, and the copy that is being written does not
 // change.
 func TestSlowDisk(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	r := newRestart(t, func(int) string { return dir }, 1)
 	release := make(chan struct{})
@@ -380,6 +385,7 @@ func TestSlowDisk(t *testing.T) {
 // Peers are replaced one by one by some that were told of no folder. On the same host they go on writing into
 // that of the others; on another one it is said that nobody does.
 func TestWriterIsReplaced(t *testing.T) {
+	t.Parallel()
 	for _, host := range []string{"a", "b"} {
 		t.Run("on "+host, func(t *testing.T) {
 			dir := t.TempDir()
@@ -435,6 +441,7 @@ func TestWriterIsReplaced(t *testing.T) {
 // A program ends the context of its peers when it is told to end, in the middle of a step: the last step that
 // was whole is in a checkpoint.
 func TestCancelledRunIsKept(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	r := newRestart(t, func(int) string { return dir }, 1000)
 	var there sync.WaitGroup

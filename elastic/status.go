@@ -22,25 +22,26 @@ import (
 	"github.com/zeebo/xxh3"
 )
 
-// A status is what one peer tells the others at the start of a generation.
+// A status is what a peer tells all others when they share their state. This file has its encoding, and the
+// plan that every peer derives from all statuses.
 type status struct {
 	ID           string // from the view
 	Steps        uint64 // steps it has committed
 	Sum          uint64 // of its state after them
-	Bytes        int64  // in that state, saved
-	ViaRing      bool   // a direct link has failed here
-	HasState     bool   // has shared the state of this group before, or founded it
+	Bytes        int64  // size of that state
+	ViaRing      bool   // a direct link for the state has failed here
+	HasState     bool   // its state is one of this group: it has shared before, or is among the first peers
 	HasGradient  bool   // has a gradient for the next step, or is computing it
-	WasShared    bool   // has shared the state of this group before
+	WasShared    bool   // it has shared the state with this group before
 	Stopped      bool   // its loop has ended before the run
-	NeverSkips   bool   // see member.neverSkips
-	SplitsShards bool   // takes its part of a step at once, and need not have whole shards
-	AssignedTo   int    // for how many peers the next step was dealt
+	NeverSkips   bool   // see subgroups
+	SplitsShards bool   // its part of a step need not be whole shards
+	AssignedTo   int    // among how many peers the next step was divided
 	Call         int    // of Shards, see sampler.Sampler
-	ShardTime    int64  // ns that a shard of samples has taken it lately; 0: not known
-	Processors   int    // processors that its host has for peers; 0: it is never in reserve
-	StepTime     int64  // ns that a step has taken this peer while others were in reserve
-	Positions    []int  // positions that went into the next step
+	ShardTime    int64  // ns that a shard has taken it lately; 0: unknown
+	Processors   int    // that its host has for peers; 0: it is never in reserve
+	StepTime     int64  // ns that a step has taken it while others were in reserve
+	Positions    []int  // of the samples in its gradient
 
 	mustMatch
 	resumeInfo
@@ -53,31 +54,31 @@ type mustMatch struct {
 	Digest  []byte // what the program wants to be equal, or checks itself
 	Data    []byte `json:",omitempty"` // of the samples; see SetDataDigest
 	Samples Samples
-	Shares  string `json:",omitempty"` // see sampler.Parts: those of the group count
+	Shares  string `json:",omitempty"` // Config.Shares; a newcomer takes those of the group
 }
 
-// resumeInfo is what a peer brings along.
+// resumeInfo is what a peer was started with, and what it found on disk.
 type resumeInfo struct {
-	Begun   string         `json:",omitempty"` // of its lineage, as is
-	Named   string         `json:",omitempty"`
-	Taken   string         `json:",omitempty"` // by which run the folder of this peer's is in use
+	Begun   string         `json:",omitempty"` // checkpoint.Lineage.Begun
+	Named   string         `json:",omitempty"` // checkpoint.Lineage.Name
+	Taken   string         `json:",omitempty"` // which other run uses this peer's checkpoint folder
 	Refused string         `json:",omitempty"` // why this peer could not go on from its checkpoints
-	Clash   string         `json:",omitempty"` // see settleClash
-	Kept    checkpointDirs // what the run writes to disk
-	Audits  bool           `json:",omitempty"` // this peer has a Config.Audit
+	Clash   string         `json:",omitempty"` // see settleMismatch
+	Kept    checkpointDirs // where the run writes checkpoints
+	Audit   string         `json:",omitempty"` // Config.Audit
 
 	Told      []string `json:",omitempty"` // see startedWith
-	Processor string   `json:",omitempty"` // its kind, which rounding depends on
+	Processor string   `json:",omitempty"` // GOARCH, on which rounding depends
 }
 
-// A seniority is how far a peer is to be believed when peers hold different bits.
+// A seniority decides which peer is right when bits differ and there is no majority.
 type seniority struct {
 	Joined   uint64 // steps that the group had made when this peer came
-	Healed   int    // how often it got the state of the others because its own was another
-	Verified bool   // it was found equal to the others since, after steps of its own
+	Healed   int    // how often it received the state because its own differed
+	Verified bool   // its state was found equal to the others' since then, after steps of its own
 }
 
-// stepHashes are what one step has left: by them a difference is found again.
+// stepHashes are the hashes of one step, by which the first difference is found.
 type stepHashes struct {
 	Step    uint64   // committed with it
 	Reduced []uint64 `json:",omitempty"`
@@ -86,11 +87,11 @@ type stepHashes struct {
 	reducedParts, stateParts []string
 }
 
-// A statusHeader is what travels of a status at first. Its long parts are only named, by their
-// hashes: most often all peers have the same ones.
+// A statusHeader is the part of a status that always travels. The long sections are replaced by their hashes,
+// since usually all peers have the same ones.
 //
 //	+-------+-----+---------------------+------------------------------------------+--------------------+
-//	| flags | sum | hashes of the parts | steps, bytes, peers dealt to, call, took, | runs of the hand   |
+//	| flags | sum | hashes of sections  | the numbers, in the order of encode      | runs of positions  |
 //	+-------+-----+---------------------+------------------------------------------+--------------------+
 //	  1       8     8 each                varints                                    varints: from the
 //	                                                                                 end of the run
@@ -101,12 +102,12 @@ type statusHeader struct {
 }
 
 const (
-	sections     = 3 // mustMatch, resumeInfo and Trail
+	sections     = 3 // mustMatch, resumeInfo and Hashes
 	headerFixed  = 1 + 8 + 8*sections
-	maxPositions = 1 << 24 // positions in a hand
+	maxPositions = 1 << 24 // in a peer's part of a step
 )
 
-// section returns what the long part of a number is read into.
+// section returns a pointer to the i-th long section.
 func (s *status) section(i int) any { return [sections]any{&s.mustMatch, &s.resumeInfo, &s.Hashes}[i] }
 
 func (s *status) flags() []*bool {
@@ -180,7 +181,7 @@ func parseHeader(b []byte) (h statusHeader, err error) {
 	for end := int64(0); len(b) > 0 && err == nil; {
 		first, more := end+number(), number()
 		if first < 0 || first > math.MaxInt64/2 || more < 0 || more >= int64(maxPositions-len(h.Positions)) {
-			return h, fmt.Errorf("%w: a hand with %d positions from %d on", errStatus, more+1, first)
+			return h, fmt.Errorf("%w: %d positions from %d on", errStatus, more+1, first)
 		}
 		for end = first; end <= first+more; end++ {
 			h.Positions = append(h.Positions, int(end))
@@ -190,8 +191,8 @@ func parseHeader(b []byte) (h statusHeader, err error) {
 	return h, err
 }
 
-// exchangeStatuses tells all peers what each of them has: the heads first, then the parts that
-// not all have alike, each once.
+// exchangeStatuses gives every peer the statuses of all: first the headers, then each section that not all
+// peers have alike, once.
 func exchangeStatuses(ctx context.Context, c *allreduce.Comm, ids []string, mine status) ([]status, error) {
 	h, own, err := mine.split()
 	if err != nil {
@@ -201,20 +202,20 @@ func exchangeStatuses(ctx context.Context, c *allreduce.Comm, ids []string, mine
 	if err != nil {
 		return nil, err
 	}
-	heads, err := parseHeaders(ids, blobs)
+	headers, err := parseHeaders(ids, blobs)
 	if err != nil {
 		return nil, err
 	}
-	told := sendersOf(heads)
-	if len(told) > 0 {
-		if blobs, err = c.Gather(ctx, sectionsToSend(told, c.Rank(), own)); err != nil {
+	senders := sendersOf(headers)
+	if len(senders) > 0 {
+		if blobs, err = c.Gather(ctx, sectionsToSend(senders, c.Rank(), own)); err != nil {
 			return nil, err
 		}
 	}
-	return assemble(heads, c.Rank(), own, told, blobs)
+	return assemble(headers, c.Rank(), own, senders, blobs)
 }
 
-// split returns the head of a status, and its parts as they travel.
+// split returns the header of a status, and its sections as they travel.
 func (s status) split() (h statusHeader, own [sections][]byte, err error) {
 	h.status = s
 	for i := range own {
@@ -227,31 +228,30 @@ func (s status) split() (h statusHeader, own [sections][]byte, err error) {
 }
 
 func parseHeaders(ids []string, blobs [][]byte) ([]statusHeader, error) {
-	heads := make([]statusHeader, len(blobs))
+	headers := make([]statusHeader, len(blobs))
 	for r, b := range blobs {
 		var err error
-		if heads[r], err = parseHeader(b); err != nil {
+		if headers[r], err = parseHeader(b); err != nil {
 			return nil, fmt.Errorf("%w of rank %d", err, r)
 		}
-		heads[r].ID = ids[r]
+		headers[r].ID = ids[r]
 	}
-	return heads, nil
+	return headers, nil
 }
 
-// A statusSender is the first peer that has a part which others lack.
+// A statusSender is the lowest rank that has a section which other peers lack.
 type statusSender struct {
 	section, rank int
 	hash          uint64
 }
 
-// sendersOf returns them by part and rank. They follow from the heads, so all peers know
-// who tells what.
-func sendersOf(heads []statusHeader) (all []statusSender) {
+// sendersOf returns the senders by section and rank. They follow from the headers, so all peers know them.
+func sendersOf(headers []statusHeader) (all []statusSender) {
 	for i := range sections {
 		seen := map[uint64]bool{}
 		before := len(all)
-		for r := range heads {
-			if hash := heads[r].hashes[i]; !seen[hash] {
+		for r := range headers {
+			if hash := headers[r].hashes[i]; !seen[hash] {
 				seen[hash] = true
 				all = append(all, statusSender{i, r, hash})
 			}
@@ -263,9 +263,9 @@ func sendersOf(heads []statusHeader) (all []statusSender) {
 	return all
 }
 
-// sectionsToSend returns what a rank has to tell: each part after its length.
-func sectionsToSend(told []statusSender, rank int, own [sections][]byte) (b []byte) {
-	for _, t := range told {
+// sectionsToSend returns what a rank sends: each section after its length.
+func sectionsToSend(senders []statusSender, rank int, own [sections][]byte) (b []byte) {
+	for _, t := range senders {
 		if t.rank == rank {
 			b = append(binary.AppendUvarint(b, uint64(len(own[t.section]))), own[t.section]...)
 		}
@@ -273,9 +273,9 @@ func sectionsToSend(told []statusSender, rank int, own [sections][]byte) (b []by
 	return b
 }
 
-// assemble gives each status its parts: those that this peer has as well, and those
-// that were told.
-func assemble(heads []statusHeader, rank int, own [sections][]byte, told []statusSender, blobs [][]byte) ([]status, error) {
+// assemble completes each header with its sections: this peer's own where the hash is equal, else those
+// received.
+func assemble(headers []statusHeader, rank int, own [sections][]byte, senders []statusSender, blobs [][]byte) ([]status, error) {
 	var known [sections]map[uint64]status
 	learn := func(i int, hash uint64, text []byte) error {
 		var s status
@@ -285,15 +285,15 @@ func assemble(heads []statusHeader, rank int, own [sections][]byte, told []statu
 	}
 	for i := range known {
 		known[i] = map[uint64]status{}
-		if err := learn(i, heads[rank].hashes[i], own[i]); err != nil {
+		if err := learn(i, headers[rank].hashes[i], own[i]); err != nil {
 			return nil, err
 		}
 	}
-	for _, t := range told {
+	for _, t := range senders {
 		b := blobs[t.rank]
 		size, n := binary.Uvarint(b)
 		if n <= 0 || size > uint64(len(b)-n) {
-			return nil, fmt.Errorf("%w of rank %d: a part is missing", errStatus, t.rank)
+			return nil, fmt.Errorf("%w of rank %d: a section is missing", errStatus, t.rank)
 		}
 		text := b[n : n+int(size)]
 		blobs[t.rank] = b[n+int(size):]
@@ -301,8 +301,8 @@ func assemble(heads []statusHeader, rank int, own [sections][]byte, told []statu
 			return nil, fmt.Errorf("elastic: status of rank %d: %w", t.rank, err)
 		}
 	}
-	all := make([]status, len(heads))
-	for r, h := range heads {
+	all := make([]status, len(headers))
+	for r, h := range headers {
 		all[r] = h.status
 		all[r].mustMatch, all[r].resumeInfo, all[r].Hashes = known[0][h.hashes[0]].mustMatch, known[1][h.hashes[1]].resumeInfo, known[2][h.hashes[2]].Hashes
 	}
@@ -319,9 +319,8 @@ type plan struct {
 // anyNeeds reports whether the state has to travel.
 func (p plan) anyNeeds() bool { return slices.Contains(p.Needs, true) }
 
-// ofLatestTraining returns the statuses as if only the training that was begun anew last had
-// made steps: peers that resume from folders of their own may have those before it,
-// which got further.
+// ofLatestTraining returns the statuses as if only the training that was begun anew last had made steps.
+// Peers that resume from folders of their own may have an earlier training, which got further.
 func ofLatestTraining(all []status) []status {
 	last := ""
 	for _, s := range all {
@@ -338,8 +337,8 @@ func ofLatestTraining(all []status) []status {
 	return all
 }
 
-// votes counts which state the peers have. If some were found equal since they came, only they
-// count: the others may have begun alike to do something else.
+// votes counts the peers that have each state. If some peers are verified, only these count: newcomers may
+// all be wrong in the same way.
 func votes(all []status) map[uint64]int {
 	n := make(map[uint64]int)
 	proven := slices.ContainsFunc(all, func(s status) bool { return s.HasState && s.Steps > 0 && s.Verified })
@@ -351,14 +350,13 @@ func votes(all []status) map[uint64]int {
 	return n
 }
 
-// outranks reports whether a peer is to be believed rather than another one, if there is no majority.
+// outranks reports whether this peer is believed rather than another one.
 func (s *seniority) outranks(t *seniority) bool {
 	return s.Verified && !t.Verified || s.Verified == t.Verified && s.Joined < t.Joined
 }
 
-// decide says whose state is the group's: that of the most steps among the
-// veterans, and if they differ there, the one that most of them have, or else the one
-// of who came first, or of the lowest rank. Before the first step it is that of rank 0.
+// decide chooses the peer whose state is the group's. Among the peers that have a state, it is that with the
+// most steps; then the one that most peers have; then that of the senior peer; then that of the lowest rank.
 func decide(all []status) (plan, error) {
 	source := -1
 	votes := votes(all)
@@ -395,28 +393,26 @@ func (p plan) samplerPeers(all []status) []sampler.Peer {
 	return peers
 }
 
-// When the loop of one peer ends before those of the others, because it has seen
-// enough or has fewer batches, it wants to end the run and they want to reduce. Each
-// of them learns that from the communicator, which breaks: a clash. In the next
-// generation they tell each other who has ended its loop. Those leave, and the others
-// go on with the step; if nobody has, the programs differ, and all fail with what the
-// communicator said.
+// A loop may end before those of the other peers, because it has seen enough or has fewer batches. Then that
+// peer wants to end the run while the others want to reduce, and the communicator breaks with a mismatch. In
+// the next generation the statuses show whose loop has ended. These peers leave, and the others finish the
+// step. If no loop has ended the programs differ, and all fail with the error of the communicator.
 
 // errAlone reports that this peer's loop has ended, and the others go on.
 var errAlone = errors.New("elastic: the loop of this peer has ended before those of the others")
 
-// settleMismatch says what follows from a clash in the generation before. own is what
-// this peer's communicator said, which is settled with that.
+// settleMismatch returns what follows from a mismatch in the generation before. own is the error of this
+// peer's communicator, which it clears.
 func settleMismatch(all []status, rank int, own *atomic.Pointer[error]) error {
-	clash, stopped, calls := "", 0, false
+	mismatch, stopped, calls := "", 0, false
 	for _, s := range all {
-		clash = cmp.Or(clash, s.Clash)
+		mismatch = cmp.Or(mismatch, s.Clash)
 		calls = calls || s.Call != all[0].Call
 		if s.Stopped {
 			stopped++
 		}
 	}
-	if clash == "" {
+	if mismatch == "" {
 		return nil
 	}
 	why := own.Swap(nil)
@@ -426,15 +422,15 @@ func settleMismatch(all []status, rank int, own *atomic.Pointer[error]) error {
 	case stopped == 0 && why != nil:
 		return *why
 	case stopped == 0:
-		return errors.New(clash)
+		return errors.New(mismatch)
 	case all[rank].Stopped:
 		return errAlone
 	}
 	return fmt.Errorf("%w: the loop of a peer has ended", ring.ErrBroken)
 }
 
-// checkResume fails if another run uses the folder of a peer, and if the peers would begin
-// from scratch although there are checkpoints for them.
+// checkResume fails if another run uses a peer's checkpoint folder, or if the peers would begin from scratch
+// although there are checkpoints.
 func checkResume(all []status) error {
 	why, steps := "", uint64(0)
 	for _, s := range all {
@@ -461,8 +457,8 @@ func names(all []status) string {
 	return strings.Join(ids, ", ")
 }
 
-// startedWith returns the numbers among the arguments of a program, as "-lr 0.1". Text may be a
-// secret, and stays here.
+// startedWith returns the numeric options among a program's arguments, as "-lr 0.1". Other arguments may be
+// secrets, and are left out.
 func startedWith(args []string) (told []string) {
 	for i, a := range args {
 		name, value, ok := strings.Cut(a, "=")
@@ -477,7 +473,7 @@ func startedWith(args []string) (told []string) {
 	return told
 }
 
-// difference returns what is only in the one and only in the other of two lists.
+// difference returns what is only in a, and what is only in b.
 func difference(a, b []string) (inA, inB string) {
 	less := func(a, b []string) string {
 		return strings.Join(slices.DeleteFunc(slices.Clone(a), func(s string) bool { return slices.Contains(b, s) }), ", ")
@@ -485,6 +481,7 @@ func difference(a, b []string) (inA, inB string) {
 	return less(a, b), less(b, a)
 }
 
+// fold chains hashes onto h.
 func fold(h uint64, hashes []uint64) uint64 {
 	var b [16]byte
 	for _, x := range hashes {

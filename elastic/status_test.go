@@ -41,6 +41,7 @@ func tell(tb testing.TB, rank int, peers []status) (all []status, bytes int) {
 
 // All peers learn the status of each, whoever has what alike.
 func TestStatusesTravel(t *testing.T) {
+	t.Parallel()
 	model := mustMatch{Digest: []byte("a model"), Samples: someSamples, Shares: "auto"}
 	trail := []stepHashes{{Step: 6, Reduced: []uint64{1, 2}}, {Step: 7, State: []uint64{3}}}
 	peers := []status{
@@ -58,6 +59,7 @@ func TestStatusesTravel(t *testing.T) {
 
 // What all peers have alike does not travel, and what many do travels once.
 func TestStatusesAreSmall(t *testing.T) {
+	t.Parallel()
 	const most = 64 // bytes of one
 	peers := manyPeers(100)
 	if _, bytes := tell(t, 0, peers); bytes > 100*most {

@@ -14,6 +14,7 @@ import (
 // Peers are late at any step, also the last of a walk and where there are fewer samples than peers,
 // while others are killed, leave and come: every sample is in one step of each walk, and all end alike.
 func TestLateStorm(t *testing.T) {
+	t.Parallel()
 	seeds.Each(t, 4, func(t *testing.T, seed uint64) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		s := Samples{Count: 1 + rng.IntN(60), Batch: 1 + rng.IntN(20), Epochs: 4 + rng.IntN(5), Seed: seed}

@@ -12,23 +12,24 @@ import (
 	"go.uber.org/zap"
 )
 
-// stragglers are peers that are late again and again for a moment: their disk, their collector or their
-// host keeps them. Then the others go on without the one that is.
+// stragglers is the feature that leaves a late peer out of a step. It is for a peer that stalls again and
+// again, for its disk, its garbage collector or its host. readReports finds that peer by the measurements of
+// speeds.go, and then makes a straggler (below) the participants of the generation.
 type stragglers struct {
 	noHooks
 	m *member
 
-	gen         *generation                // of which is what follows
-	detector    shares.Detector            // of a peer that is late again and again
-	arrivals    map[int]*arrival           // by the rank that they come from
-	subgroups   map[int][2]*allreduce.Comm // see straggler.rest and pair, by the rank of the late peer
-	skipped     bool                       // a step went on without somebody since that was asked last
-	catchUpTime time.Duration              // to have one back
+	gen         *generation // to which the fields below belong
+	detector    shares.Detector
+	arrivals    map[int]*arrival           // by the rank of the late peer
+	subgroups   map[int][2]*allreduce.Comm // straggler.others and straggler.pair, likewise
+	skipped     bool                       // a peer was skipped since the last reports
+	catchUpTime time.Duration              // what it takes to bring a skipped peer back
 }
 
 func (s *stragglers) attach(m *member) feature { s.m = m; return s }
 
-// forGeneration forgets what was of another generation.
+// forGeneration resets the fields when the generation has changed.
 func (s *stragglers) forGeneration(gen *generation) *stragglers {
 	if s.gen != gen {
 		*s = stragglers{m: s.m, gen: gen, arrivals: map[int]*arrival{}, subgroups: map[int][2]*allreduce.Comm{}}
@@ -36,7 +37,7 @@ func (s *stragglers) forGeneration(gen *generation) *stragglers {
 	return s
 }
 
-// readReports takes up how much time each peer has lost by being late. All do that after the same step.
+// readReports begins or ends skipping, by how much time each peer has lost. All peers decide alike.
 func (s *stragglers) readReports(ctx context.Context, gen *generation, words []uint64) ([]uint64, error) {
 	speeds := s.m.speeds.last
 	if speeds == nil || s.m.sampler.Parts.Idle != nil || !s.m.canSkip(gen) {
@@ -47,43 +48,43 @@ func (s *stragglers) readReports(ctx context.Context, gen *generation, words []u
 		lost[r] = speed.Lost
 	}
 	s.forGeneration(gen)
-	whom := s.detector.Update(lost, s.skipped)
+	late := s.detector.Update(lost, s.skipped)
 	s.skipped = false
-	r, late := gen.participants.(*straggler)
-	if late && r.late != whom {
-		gen.participants, late = everybody{gen.comm}, false
+	r, skipping := gen.participants.(*straggler)
+	if skipping && r.late != late {
+		gen.participants, skipping = everybody{gen.comm}, false
 	}
-	if whom < 0 || late {
+	if late < 0 || skipping {
 		return words, nil
 	}
-	return words, s.goOnWithout(ctx, gen, whom)
+	return words, s.goOnWithout(ctx, gen, late)
 }
 
-// A straggler is a peer without which the others make steps when it is late. Before each step is
-// reduced, the first of the others, their leader, waits for it for a little, and says to all who is in the
-// step. What the late one had in hand is dealt again, as that of a dead peer, and when it is back it gets the
-// state of the others.
+// A straggler is the participants of a generation in which one peer may be late. Before each all-reduce the
+// leader, the first of the other peers, waits briefly for the late peer and tells all whether it is in the
+// step. If it is skipped, its samples go to a later step, as those of a dead peer do, and it receives the
+// state when it is back.
 //
-//	late peer                 leader                   the others
-//	  "here, at step 7" ───▶  waits for it, a little
-//	                          in, out, … ────────────▶ reduce with it or without
-//	  ◀──────── in, … ─────── if it has come
-//	  ◀──────── state ─────── after a step without it, when the next one has begun
+//	late peer                 leader                      the others
+//	  "here, at step 7" ───▶  waits for it briefly
+//	                          included or skipped ──────▶ reduce with it or without
+//	  ◀──────── verdict ───── once it has arrived
+//	  ◀──────── state ─────── after a step without it
 type straggler struct {
 	*stragglers
 
 	late, leader int             // ranks
-	others       *allreduce.Comm // all but the late one; nil there
+	others       *allreduce.Comm // all but the late peer; nil on that peer
 	pair         *allreduce.Comm // the leader and the late one, in this order; nil elsewhere
 	verdict      verdict         // of the last step
-	outSince     time.Time       // the late one is out; zero: it is not
-	arrival      *arrival        // of the leader, as what follows
-	timeout      shares.Timeout  // with the late one
-	worked       time.Duration   // on the step that the late one was not in first
-	large        bool            // the state is, for the leader to send it beside a step
-	stateCopy    *allreduce.Work // carries it to the late one; nil: none has
-	slow         bool            // that has taken longer than a step
-	sharedAt     time.Time       // when all have last made their states equal
+	outSince     time.Time       // since when the late peer is skipped, else zero
+	arrival      *arrival        // on the leader only, as are the fields below
+	timeout      shares.Timeout  // how long to wait for the late peer
+	worked       time.Duration   // on the first step that the late peer missed
+	large        bool            // the state is too large to send while steps go on
+	stateCopy    *allreduce.Work // the last such copy; nil: none yet
+	slow         bool            // that copy took longer than a step
+	sharedAt     time.Time       // when all peers last shared their state
 }
 
 // A verdict says whether the late peer is in a step.
@@ -91,49 +92,49 @@ type verdict uint64
 
 const (
 	included         verdict = iota
-	skipped                  // the others do it without
-	skippedThenShare         // likewise, and then all make their states equal
-	skippedThenCopy          // likewise, and then it gets the state, for which the others need not wait
+	skipped                  // it has not arrived
+	skippedThenShare         // it has arrived too late; after this step all peers share their state
+	skippedThenCopy          // likewise, but only the leader sends its state, and no other peer waits
 )
 
-// An arrival is what the late peer says next to the leader: how many steps it has committed, and how many ns
-// it has worked on the next one. The answer is the verdict. Messages go to who has waited longest: so
-// there is one arrival from each peer at a time.
+// An arrival is the leader's pending receive of the late peer's next message: how many steps it has
+// committed, and how many ns it has worked on the next one. Receives match in order, so there is only one for
+// each peer.
 type arrival struct {
 	word []uint64
 	work *allreduce.Work
 }
 
 const (
-	maxOut       = 30 * time.Second // others wait for one that is out for longer
-	maxUnshared  = time.Second      // until all make their states equal, and hear how fast each is
-	maxCopyBytes = 16 << 20         // of a state that is not large
-	maxSubgroups = 16               // of a generation, each of which has links of its own
+	maxOut       = 30 * time.Second // the others wait for a peer that was skipped for longer
+	maxUnshared  = time.Second      // until all peers share again, and so learn each other's speed
+	maxCopyBytes = 16 << 20         // see straggler.large
+	maxSubgroups = 16               // in a generation; each has links of its own
 )
 
-// goOnWithout lets the others make steps without a peer from now on, whenever it is late.
-func (s *stragglers) goOnWithout(ctx context.Context, gen *generation, whom int) error {
-	r := &straggler{stragglers: s.forGeneration(gen), late: whom, sharedAt: time.Now()}
+// goOnWithout lets the others skip a peer from now on, whenever it is late.
+func (s *stragglers) goOnWithout(ctx context.Context, gen *generation, late int) error {
+	r := &straggler{stragglers: s.forGeneration(gen), late: late, sharedAt: time.Now()}
 	var others []int
 	for rank := range gen.view.Peers {
-		if rank != whom {
+		if rank != late {
 			others = append(others, rank)
 		}
 	}
 	r.leader = others[0]
-	rest, made := s.subgroups[whom]
+	rest, made := s.subgroups[late]
 	if !made && len(s.subgroups) == maxSubgroups {
 		return nil
 	}
 	if !made {
-		for i, ranks := range [][]int{others, {r.leader, whom}} {
-			c, made, err := s.m.subgroup(ctx, gen, ranks)
+		for i, ranks := range [][]int{others, {r.leader, late}} {
+			c, made, err := s.m.subgroups.open(ctx, gen, ranks)
 			if !made {
 				return err
 			}
 			rest[i] = c
 		}
-		s.subgroups[whom] = rest
+		s.subgroups[late] = rest
 	}
 	r.others, r.pair = rest[0], rest[1]
 	if gen.rank == r.leader {
@@ -145,11 +146,11 @@ func (s *stragglers) goOnWithout(ctx context.Context, gen *generation, whom int)
 		r.large = n > maxCopyBytes
 	}
 	gen.participants = r
-	gen.log("steps go on without a peer when it is late", zap.String("late", gen.view.Peers[whom].ID), zap.Uint64("steps", s.m.sampler.Steps))
+	gen.log("steps go on without a peer when it is late", zap.String("late", gen.view.Peers[late].ID), zap.Uint64("steps", s.m.sampler.Steps))
 	return nil
 }
 
-// listen returns the arrival of the late peer, which outlives the straggler.
+// listen returns the pending arrival of the late peer. It outlives the straggler.
 func (r *straggler) listen() *arrival {
 	a := r.arrivals[r.late]
 	if a == nil {
@@ -160,14 +161,14 @@ func (r *straggler) listen() *arrival {
 	return a
 }
 
-// decide says whether the late peer is in the step that is to be reduced. wait: nobody goes on
-// without it.
+// decide gives every peer the leader's verdict on this step. With wait the leader waits however long it
+// takes.
 func (r *straggler) decide(ctx context.Context, wait bool) (verdict, error) {
 	word := make([]uint64, 1)
 	var err error
 	switch {
 	case r.gen.rank == r.late:
-		answer := r.pair.StartRecv(allreduce.Of(word), 0) // first: the leader must not wait for this peer to ask
+		answer := r.pair.StartRecv(allreduce.Of(word), 0) // posted first, so that the leader's Send does not block
 		if err = r.pair.Send(ctx, allreduce.Of([]uint64{r.m.sampler.Steps, uint64(r.m.sampler.Next.Spent())}), 0); err == nil {
 			err = answer.Wait(ctx)
 		}
@@ -184,7 +185,7 @@ func (r *straggler) decide(ctx context.Context, wait bool) (verdict, error) {
 	return r.verdict, err
 }
 
-// leaderDecides waits for the late peer as long as that is worth it.
+// leaderDecides waits for the late peer as long as that pays, and returns the verdict.
 func (r *straggler) leaderDecides(ctx context.Context, wait bool) (uint64, error) {
 	worked := r.m.sampler.Next.Spent()
 	if came, err := r.awaitLate(ctx, wait); err != nil {
@@ -201,7 +202,7 @@ func (r *straggler) leaderDecides(ctx context.Context, wait bool) (uint64, error
 	if !r.outSince.IsZero() {
 		worked = r.worked
 	}
-	said, step, its := included, r.arrival.word[0], time.Duration(r.arrival.word[1])
+	v, step, its := included, r.arrival.word[0], time.Duration(r.arrival.word[1])
 	if its > 0 && worked > 0 {
 		r.timeout.Record(max(its-worked, 0))
 	}
@@ -212,14 +213,13 @@ func (r *straggler) leaderDecides(ctx context.Context, wait bool) (uint64, error
 		return 0, r.gen.giveUp("the loop of the late peer has ended")
 	case r.m.sampler.Steps:
 	default:
-		said = r.howToCatchUp(wait)
+		v = r.howToCatchUp(wait)
 	}
-	return uint64(said), r.pair.Send(ctx, allreduce.Of([]uint64{uint64(said)}), 1)
+	return uint64(v), r.pair.Send(ctx, allreduce.Of([]uint64{uint64(v)}), 1)
 }
 
-// howToCatchUp says how the late peer gets the state of the others: from the leader while they go on, but for
-// a large one, or if it is time that all tell each other how fast they are, or if it came too late last
-// time.
+// howToCatchUp chooses how a skipped peer gets the state. A copy from the leader is cheapest; a share is
+// needed if the state is large, the last copy was slow, or the speeds are due.
 func (r *straggler) howToCatchUp(wait bool) verdict {
 	if wait || r.large || r.slow || r.mustWait() || time.Since(r.sharedAt) > maxUnshared {
 		r.sharedAt, r.slow = time.Now(), false
@@ -228,22 +228,23 @@ func (r *straggler) howToCatchUp(wait bool) verdict {
 	return skippedThenCopy
 }
 
-// noMoreSteps is what a late peer says that takes no more steps.
+// noMoreSteps is the arrival of a late peer whose loop has ended.
 const noMoreSteps = ^uint64(0)
 
-// awaitLate returns whether the late peer has come in time: nobody waits while it is out.
+// awaitLate reports whether the late peer arrives in time. While it is being skipped the leader does not
+// wait.
 func (r *straggler) awaitLate(ctx context.Context, wait bool) (bool, error) {
-	if done(r.arrival.work) { // it may have come while nobody waits for it
+	if done(r.arrival.work) { // it may have arrived while it was being skipped
 		return true, r.arrival.work.Wait(ctx)
 	}
-	from, patience := time.Now(), time.Duration(0)
+	from, timeout := time.Now(), time.Duration(0)
 	if r.outSince.IsZero() {
-		r.catchUpTime -= r.catchUpTime / 16 // it may have been a bad moment
-		patience = r.timeout.Wait(len(r.gen.view.Peers), r.m.sampler.Next.Spent(), r.catchUpTime)
+		r.catchUpTime -= r.catchUpTime / 16 // decays: the measurement may have been unlucky
+		timeout = r.timeout.Wait(len(r.gen.view.Peers), r.m.sampler.Next.Spent(), r.catchUpTime)
 	}
 	for {
 		if wait || r.mustWait() {
-			patience = 1<<63 - 1
+			timeout = 1<<63 - 1
 		}
 		r.m.mu.Lock()
 		gone, changed := r.m.nextReady > 0 && r.m.newest.Rank(r.gen.view.Peers[r.late].ID) < 0, r.m.changed
@@ -255,7 +256,7 @@ func (r *straggler) awaitLate(ctx context.Context, wait bool) (bool, error) {
 		case <-r.arrival.work.Done():
 			return true, r.arrival.work.Wait(ctx)
 		case <-changed:
-		case <-time.After(patience - time.Since(from)):
+		case <-time.After(timeout - time.Since(from)):
 			return false, nil
 		case <-ctx.Done():
 			return false, context.Cause(ctx)
@@ -266,24 +267,24 @@ func (r *straggler) awaitLate(ctx context.Context, wait bool) (bool, error) {
 // mustWait reports whether the others have to wait for the late peer.
 func (r *straggler) mustWait() bool {
 	next := r.m.sampler.Next
-	return len(next.All) == len(next.Parts[r.late]) || // nobody else has samples
+	return len(next.All) == len(next.Parts[r.late]) || // no other peer has samples
 		r.m.newReport(r.gen).urgent() || !r.outSince.IsZero() && time.Since(r.outSince) > maxOut
 }
 
 func (r *straggler) complete() bool { return false }
 
-// stepComm says on whom the others wait in this step. It returns nil if the peers have to make their states
-// equal first, or this one was late and has got that of the others.
+// stepComm returns the communicator of the peers that are in this step. It returns nil on a skipped peer,
+// which receives the state or shares it first.
 func (r *straggler) stepComm(ctx context.Context) (*allreduce.Comm, error) {
-	said, err := r.decide(ctx, false)
+	v, err := r.decide(ctx, false)
 	switch {
 	case err != nil:
 		return nil, err
-	case said == included:
+	case v == included:
 		return r.gen.comm, nil
 	case r.gen.rank == r.late:
 		r.m.monitor.Wasted(r.m.sampler.Next.Weights.Mine)
-		if said == skippedThenCopy {
+		if v == skippedThenCopy {
 			return nil, r.receive(ctx)
 		}
 		r.gen.shared = false
@@ -293,12 +294,12 @@ func (r *straggler) stepComm(ctx context.Context) (*allreduce.Comm, error) {
 	return r.others, nil
 }
 
-// stepDone follows a step. The peers report to each other after those that the late one was in.
+// stepDone brings a skipped peer back if it has arrived. Reports follow only steps that it was in.
 func (r *straggler) stepDone(ctx context.Context) (all bool, err error) {
 	if r.verdict == included {
 		return true, nil
 	}
-	for r.verdict == skipped && r.m.sampler.Done() { // there is no next step before which it might come
+	for r.verdict == skipped && r.m.sampler.Done() { // the last step is done, so wait for it
 		if _, err := r.decide(ctx, true); err != nil {
 			if retry(ctx, err) {
 				return false, nil
@@ -320,18 +321,18 @@ func (r *straggler) stepDone(ctx context.Context) (all bool, err error) {
 	return false, nil
 }
 
-// loopEnded: if the loops of the others go on, they learn why this peer leaves them.
+// loopEnded breaks the ring if the other loops go on, so that they learn of it in the next generation.
 func (r *straggler) loopEnded(ctx context.Context) error {
 	if r.gen.participants = (everybody{r.gen.comm}); r.m.sampler.Done() {
 		return nil
 	}
 	if r.gen.rank == r.late {
-		_ = r.pair.Send(ctx, allreduce.Of([]uint64{noMoreSteps, 0}), 0) // else the ring has broken, which says the same
+		_ = r.pair.Send(ctx, allreduce.Of([]uint64{noMoreSteps, 0}), 0) // fails only if the ring has broken, which has the same effect
 	}
 	return r.gen.giveUp("the loop of this peer has ended")
 }
 
-// shareDone notes how many steps this peer has missed, and what it took to have all equal again.
+// shareDone notes how many steps this peer has missed, and what it took to catch up.
 func (r *straggler) shareDone(missed uint64, took time.Duration) {
 	r.m.monitor.Missed(missed)
 	r.catchUpTime = (r.catchUpTime + took) / 2
@@ -345,7 +346,7 @@ func (n *byteCounter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// send begins to give the state to the late peer.
+// send starts to copy the leader's state to the late peer.
 func (r *straggler) send() error {
 	var b bytes.Buffer
 	if err := r.m.replica.save(&b); err != nil {
@@ -356,32 +357,32 @@ func (r *straggler) send() error {
 	return nil
 }
 
-// receive takes it up.
+// receive loads that copy.
 func (r *straggler) receive(ctx context.Context) error {
 	n := make([]uint64, 1)
 	if err := r.pair.Recv(ctx, allreduce.Of(n), 0); err != nil {
 		return err
 	}
-	if n[0] > 2*maxCopyBytes { // it has hardly grown since the others began to go on without this peer
+	if n[0] > 2*maxCopyBytes { // it was below maxCopyBytes when skipping began
 		return r.gen.giveUp(fmt.Sprintf("a state of %d bytes for a late peer", n[0]))
 	}
 	b := make([]byte, n[0])
 	if err := r.pair.Recv(ctx, allreduce.Of(b), 0); err != nil {
 		return err
 	}
-	l := &r.m.sampler
-	was := l.Steps
+	sm := &r.m.sampler
+	was := sm.Steps
 	if err := r.m.replica.load(bytes.NewReader(b)); err != nil {
 		return err
 	}
-	l.Next = sampler.Step{}
-	r.m.monitor.SetSteps(l.Steps)
-	r.m.monitor.Missed(l.Steps - was)
+	sm.Next = sampler.Step{}
+	r.m.monitor.SetSteps(sm.Steps)
+	r.m.monitor.Missed(sm.Steps - was)
 	r.rejoined()
 	return r.m.hashState()
 }
 
-// rejoined follows on all peers when the late one is to be in the next step.
+// rejoined is called on all peers when the late peer is to be in the next step again.
 func (r *straggler) rejoined() {
 	r.m.sampler.IncludeAll()
 	for _, f := range r.m.features {

@@ -24,6 +24,7 @@ const (
 // One of four peers is late in every third step. The others soon go on without it, whoever of
 // them is killed, leaves or comes meanwhile: no sample is lost or used twice, and all end alike.
 func TestLatePeer(t *testing.T) {
+	t.Parallel()
 	const late = 2
 	for _, tt := range []struct {
 		name string
@@ -41,6 +42,7 @@ func TestLatePeer(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel() // they mostly sleep
 			c := newCluster(t, Samples{Count: 2000, Batch: 64, Shard: 4, Epochs: 12, Seed: 1})
+			c.shares = "auto"
 			c.config = func(_ int, cfg *Config) { cfg.Codec = "zstd" } // as good as raw, which the storm has
 			var l auditLog
 			c.audit, c.heard = "late", func(_ *peer, e event.Event) { l.hear(e) }
@@ -93,6 +95,7 @@ func TestLatePeerOfAProgramThatTalks(t *testing.T) {
 	t.Parallel() // it mostly sleeps
 	const late = 3
 	c := newCluster(t, Samples{Count: 2000, Batch: 64, Shard: 4, Epochs: 6, Seed: 1})
+	c.shares = "auto"
 	c.loop = func(ctx context.Context, g *Group, p *peer) error {
 		sum, gradient := make([]float64, 8), make([]float64, 8)
 		reduce := func(comm *allreduce.Comm, _ Weights) error {
@@ -180,7 +183,9 @@ func lateAgain(ctx context.Context, net *ringtest.Net, v membership.View, rank, 
 
 // First one of two peers is late, which the other one waits for, and then that one.
 func TestLateInTurns(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, Samples{Count: 60, Batch: 6, Epochs: 2})
+	c.shares = "auto"
 	c.applied = func(p *peer, step uint64) {
 		gen := p.g.current()
 		if r, late := gen.participants.(*straggler); !late || r.verdict == included { // then all are here

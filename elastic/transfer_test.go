@@ -58,6 +58,7 @@ type depot struct {
 func newDepot(t *testing.T) *depot {
 	d := &depot{cluster: newCluster(t, someSamples), given: map[string]int{}, all: make(chan struct{}), first: 3, bulks: map[*peer]*bulk{}}
 	d.tap = &tap{}
+	d.config = func(_ int, cfg *Config) { cfg.VerifyEvery = 0 } // the default: hashing this state takes a while
 	d.state = func(p *peer) State {
 		seed := uint64(0)
 		if p.id == d.newcomer() {
@@ -148,6 +149,7 @@ func (d *depot) equal(killed ...*peer) {
 
 // A newcomer gets its state from all peers at once, and hardly a piece twice.
 func TestStateFromAll(t *testing.T) {
+	t.Parallel()
 	d := newDepot(t)
 	d.tap.see = func(p *peer, e ring.Edge, h ring.Header, _ []byte) error {
 		d.inTurn(p, e, h)
@@ -163,6 +165,7 @@ func TestStateFromAll(t *testing.T) {
 // A donor dies in the middle of a piece. What the newcomer has it keeps, and gets
 // the rest from the others.
 func TestDonorDies(t *testing.T) {
+	t.Parallel()
 	for _, last := range []int{1, 3} {
 		t.Run(fmt.Sprintf("piece=%d", last), func(t *testing.T) {
 			d := newDepot(t)
@@ -192,6 +195,7 @@ func TestDonorDies(t *testing.T) {
 
 // The newcomer dies while it is given the state; the others go on.
 func TestNewcomerDies(t *testing.T) {
+	t.Parallel()
 	d := newDepot(t)
 	d.tap.see = func(p *peer, e ring.Edge, h ring.Header, _ []byte) error {
 		if p.id == "p3-0" && e.Lane == transfer.Lane && h.Seq == 5 {
@@ -205,6 +209,7 @@ func TestNewcomerDies(t *testing.T) {
 
 // One donor's pieces arrive damaged: the others' are enough.
 func TestDamagedPieces(t *testing.T) {
+	t.Parallel()
 	d := newDepot(t)
 	d.tap.see = func(p *peer, e ring.Edge, h ring.Header, body []byte) error {
 		if e.Lane == transfer.Lane && h.Op == transfer.OpGive && p.id == "p2-0" {
@@ -223,6 +228,7 @@ func TestDamagedPieces(t *testing.T) {
 // Of seven peers four give the state to a newcomer. Where some of them cannot be reached
 // others stand in.
 func TestStandIns(t *testing.T) {
+	t.Parallel()
 	d := newDepot(t)
 	d.first = 7
 	d.tap.meet = func(p *peer, e ring.Edge) error {
@@ -241,6 +247,7 @@ func TestStandIns(t *testing.T) {
 
 // No direct link can be opened: the state goes round the ring.
 func TestNoDirectLinks(t *testing.T) {
+	t.Parallel()
 	d := newDepot(t)
 	d.tap.meet = func(p *peer, e ring.Edge) error {
 		if e.Lane == transfer.Lane && p.id == "p3-0" {
@@ -259,6 +266,7 @@ func TestNoDirectLinks(t *testing.T) {
 // Two of three newcomers lack a state that one peer has: it sends it once, round
 // the ring. That is also so at the start, if all begin differently.
 func TestStateRoundTheRing(t *testing.T) {
+	t.Parallel()
 	d := newDepot(t)
 	d.state = func(p *peer) State {
 		d.mu.Lock()
@@ -280,6 +288,7 @@ func TestStateRoundTheRing(t *testing.T) {
 
 // Parts of the state that the newcomer has already do not travel.
 func TestEqualPartsStay(t *testing.T) {
+	t.Parallel()
 	d := newDepot(t)
 	d.state = func(p *peer) State {
 		d.mu.Lock()

@@ -18,6 +18,9 @@ import (
 	"go.uber.org/zap"
 )
 
+// This file opens the ring of a generation and tunes it: the order of the hosts, the two levels of the
+// all-reduce, and the measured costs by which collectives choose their algorithm.
+
 // open opens the ring of a generation, and settles how its peers reduce on it.
 func (m *rendezvous) open(ctx context.Context, gen *generation) error {
 	opening, stop := ring.WithPatience(ctx, openTime(len(gen.view.Peers)), m.cfg.load)
@@ -57,9 +60,9 @@ func (m *rendezvous) open(ctx context.Context, gen *generation) error {
 	return err
 }
 
-// Where a link costs more than a socket, only so many peers have links to all others.
+// Where a link costs more than a socket, a full mesh is opened only up to so many peers.
 const (
-	meshShared = 8 // in shared memory: it takes 2 MiB
+	meshShared = 8 // in shared memory, where a link takes 2 MiB
 	meshSlow   = 4 // ring.Limits.SlowToOpen
 )
 
@@ -80,10 +83,9 @@ func (m *rendezvous) meshes(gen *generation) bool {
 	return err == nil && peers <= most && allreduce.Meshes(coder, peers)
 }
 
-// tuning is what a peer knows of the time that collectives take. Measuring it
-// takes a little while, and a generation may be short: so it is kept as long as
-// the peers reach each other in the same ways. Rank 0, which is in the group
-// longest, gives what it knows to the others.
+// A tuning is the measured cost of collectives. Measuring takes a while and a generation may be short, so it
+// is kept as long as the routes between the peers stay the same. Rank 0, the oldest peer, sends its own to
+// the others.
 type tuning struct {
 	routes string
 	costs  *allreduce.Costs
@@ -107,18 +109,13 @@ func (m *rendezvous) tune(ctx context.Context, gen *generation) error {
 	return err
 }
 
-// Where there are three hosts or more, the order of the hosts in the ring matters:
-// it is as fast as its slowest link. With Config.Order "measured" the peers measure
-// the links between the first peers of all hosts when a generation begins whose
-// hosts they have not measured. If another order is better, see ring.Better, all prefer
-// that, and choose the next view, in which it holds. Else peers stand by site, as their
-// addresses say; see Session.Stands.
-
 // errReorder ends a generation before it begins.
 var errReorder = errors.New("elastic: another order of the ring is faster")
 
-// reorder returns errReorder if a next view is to follow at once. All peers come
-// to the same result.
+// reorder implements Config.Order "measured". With three hosts or more their order matters, since a ring is
+// as fast as its slowest link. For a set of hosts that is new, the first peers of all hosts measure the links
+// between them. If another order is better, all peers prefer it and return errReorder, and the next view has
+// that order.
 func (m *rendezvous) reorder(ctx context.Context, gen *generation) error {
 	if !m.views.session.Measures(gen.view) {
 		return nil
@@ -152,7 +149,7 @@ func (m *rendezvous) reorder(ctx context.Context, gen *generation) error {
 	return errReorder
 }
 
-// firstRanks returns the first rank of each host, and what names the hosts together.
+// firstRanks returns the first rank of each host, and a key for the set of hosts.
 func firstRanks(hosts []string) (leaders []int, key string) {
 	var names []string
 	seen := map[string]bool{}
@@ -178,12 +175,8 @@ func preferred(v membership.View, hosts []string, leaders, order []int) (ids []s
 	return ids
 }
 
-// To measure what collectives cost takes seconds over long lines. Where some peers can only
-// dial outwards, from homes say, a ring for which training waits does without: it takes what
-// was known before, or is usual between homes, and the next view measures while training goes
-// on, see Session.Stands.
-
-// wideAreaCosts returns what collectives cost at 40 ms from peer to peer and 50 Mbit/s.
+// wideAreaCosts returns the costs at 40 ms and 50 Mbit/s. Measuring takes seconds over such links, so an
+// urgent ring begins with these, and the next view measures while training goes on; see Session.RingOpened.
 func wideAreaCosts() *allreduce.Costs {
 	var k allreduce.Costs
 	for i := range k {
@@ -194,19 +187,18 @@ func wideAreaCosts() *allreduce.Costs {
 	return &k
 }
 
-// groupPeers lets the peers of a generation reduce on two levels: within each host first, or
-// where they are far apart, within each site. To find that out takes some round trips, for
-// which nobody waits.
+// groupPeers lets the peers reduce on two levels: first within each host, or within each site if sites are
+// far apart. Finding the sites takes some round trips, so an urgent ring does without.
 func (m *rendezvous) groupPeers(ctx context.Context, gen *generation) error {
 	if session.Spread(gen.view) {
-		hurried := []int32{0} // as rank 0 sees it
+		urgent := []int32{0} // as rank 0 sees it
 		if gen.urgent {
-			hurried[0] = 1
+			urgent[0] = 1
 		}
-		if err := gen.comm.Broadcast(ctx, allreduce.Of(hurried), 0); err != nil {
+		if err := gen.comm.Broadcast(ctx, allreduce.Of(urgent), 0); err != nil {
 			return err
 		}
-		if hurried[0] == 0 {
+		if urgent[0] == 0 {
 			told, err := gen.comm.Gather(ctx, m.views.session.Site())
 			if err != nil {
 				return err
@@ -219,8 +211,7 @@ func (m *rendezvous) groupPeers(ctx context.Context, gen *generation) error {
 	return gen.comm.ByHosts(ctx, m.views.session.Hosts(gen.view))
 }
 
-// urgent reports whether training waits for a ring, and some of its peers can only dial
-// outwards.
+// urgent reports whether training waits for the ring of a view with peers behind NATs.
 func (m *rendezvous) urgent(v membership.View) bool {
 	if now := m.views.current(); m.monitor.Committed() > 0 && now != nil && now.comm.Err() == nil {
 		return false

@@ -10,14 +10,14 @@ import (
 // ends of steps, rounds and walks through the data, and nothing after the end. To ask changes
 // nothing.
 func TestUpcoming(t *testing.T) {
+	t.Parallel()
 	local, rows, few := someSamples, someSamples, someSamples
 	local.Local, rows.Rows, few.Shard = 5, 12, 32 // few shards: one for all peers
 	for name, s := range map[string]Samples{"steps": someSamples, "rounds": local, "rows": rows, "few shards": few} {
 		t.Run(name, func(t *testing.T) {
 			for _, peers := range []int{1, 3} {
 				c := newCluster(t, s)
-				c.config = func(_ int, cfg *Config) { cfg.Shares = "even" } // however busy the machine is
-				got, want := make([][]int, peers), make([][]int, peers)     // by peer
+				got, want := make([][]int, peers), make([][]int, peers) // by peer
 				c.at = func(p *peer, shard Shard) error {
 					i := slices.Index(c.peers, p)
 					got[i] = append(got[i], shard.Samples...)
@@ -49,6 +49,7 @@ func TestUpcoming(t *testing.T) {
 
 // TestUpcomingAfterDeath: the one who is left expects all samples, from the next step on.
 func TestUpcomingAfterDeath(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, someSamples)
 	var expected, got []int
 	c.at = func(p *peer, shard Shard) error {

@@ -13,11 +13,9 @@ import (
 
 // What the program logs by the logger of its Config says where its peer is.
 func TestLogOfRun(t *testing.T) {
+	t.Parallel()
 	var out bytes.Buffer
-	l, err := stats.Logger("info", "json", zapcore.AddSync(&out))
-	if err != nil {
-		t.Fatal(err)
-	}
+	l := stats.Logger("info", "json", zapcore.AddSync(&out))
 	cfg := Config{Membership: membership.Config{ID: "p0", Found: true, Secret: make([]byte, 16)}, Logger: l}
 	if err := Run(t.Context(), cfg, func(_ context.Context, g *Group) error {
 		g.cfg.Logger.Warn("here")
@@ -31,4 +29,20 @@ func TestLogOfRun(t *testing.T) {
 		}
 	}
 	t.Errorf("no line says where the peer is:\n%s", &out)
+}
+
+func TestLogFromEnv(t *testing.T) {
+	for _, tt := range []struct{ level, format, culprit string }{
+		{"loud", "", "RINGRUN_LOG "}, {"", "xml", "RINGRUN_LOG_FORMAT "}, {"info", "console", ""}, {"debug", "JSON", ""},
+	} {
+		t.Setenv("RINGRUN_LOG", tt.level)
+		t.Setenv("RINGRUN_LOG_FORMAT", tt.format)
+		cfg, err := FromEnv()
+		switch {
+		case tt.culprit != "" && (err == nil || !strings.Contains(err.Error(), tt.culprit)):
+			t.Errorf("%q, %q: %v, want an error that names %s", tt.level, tt.format, err, tt.culprit)
+		case tt.culprit == "" && (err != nil || cfg.Logger.Level().String() != tt.level || cfg.LogFormat != strings.ToLower(tt.format)):
+			t.Errorf("%q, %q: %+v, %v", tt.level, tt.format, cfg, err)
+		}
+	}
 }

@@ -134,10 +134,13 @@ func (h *hoard) verify(dir string) {
 // some runs one is killed. All see the same steps as whole; and if nobody died, nothing
 // that anybody has found is missing in the end, or in a checkpoint.
 func TestWholeSteps(t *testing.T) {
+	t.Parallel()
 	seeds.Each(t, 8, func(t *testing.T, seed uint64) {
+		t.Parallel()
 		rng := rand.New(rand.NewPCG(seed, 0))
 		n := 2 + rng.IntN(3)
 		h := newHoard(t, Samples{Count: 400, Batch: 24, Shard: 4, Epochs: 5, Seed: seed, Local: rng.IntN(3)})
+		h.shares = "auto"
 		every := Checkpoint{Dir: t.TempDir(), Keep: 1000, Every: uint64(2 + rng.IntN(12))}
 		if rng.IntN(3) == 0 {
 			every.Every, every.Interval = 0, time.Duration(1+rng.IntN(40))*time.Millisecond

@@ -43,7 +43,7 @@ type Header struct {
 	Bytes int64 // in the saved state
 	Lineage
 
-	// Told is with which options the program was started that has written it.
+	// Told is the numeric options of the program that wrote the file.
 	Told []string `json:",omitempty"`
 
 	head int64 // bytes before the state, in a file that was read
@@ -55,7 +55,7 @@ type Lineage struct {
 	Count  int    // samples in the data set
 	Seed   uint64 // of their order
 	Digest []byte // of the model: as the program gives it
-	Data   []byte `json:",omitempty"` // of the samples, likewise: not in files of old, nor in ID
+	Data   []byte `json:",omitempty"` // digest of the samples; older files lack it, and it is not part of ID
 
 	// Begun names a training that was told to begin anew, by when and where it did:
 	// its files are apart from those that were there, and of two the later is greater.
@@ -174,16 +174,14 @@ func verify(r io.Reader, size int64) (Header, error) {
 	return h, nil
 }
 
-// A Lock is this peer's part in a run's hold on a folder of checkpoints: a file that
-// names the run, which all of its peers there have locked. The system lets go of it
-// when a peer dies.
+// A Lock keeps other runs out of a checkpoint folder. It is a file that names the run, on which each of the
+// run's peers holds a shared lock. The system releases that when a peer dies.
 type Lock struct {
 	file      *os.File
 	elsewhere string
 }
 
-// Elsewhere returns where the run that had the folder before has gone on without this host, as
-// Release was told; "": it has not, or nobody knows.
+// Elsewhere returns the address at which the folder's previous run went on without this host, or "".
 func (c *Lock) Elsewhere() string {
 	if c == nil {
 		return ""
@@ -197,9 +195,8 @@ var ErrTaken = errors.New("elastic: the folder for checkpoints is in use")
 // claimPause is how long a run waits before it asks again.
 const claimPause = 150 * time.Millisecond
 
-// Hold holds a folder for a run, against others of a training. It waits while one of them
-// has it, and fails with [ErrTaken] when ctx ends. Where files cannot be locked nobody is
-// kept out.
+// Hold locks a folder against other runs of the same lineage. It waits while one of them has the lock, and
+// fails with [ErrTaken] when ctx ends. Where files cannot be locked, no run is kept out.
 func Hold(ctx context.Context, dir string, l Lineage, run string) (*Lock, error) {
 	for {
 		c, err := hold(dir, l.ID(), run)
@@ -238,8 +235,8 @@ func hold(dir, lineage, run string) (*Lock, error) {
 	}
 }
 
-// settle locks the file together with others, and returns what is in it: this run if
-// nobody had it. Then it says, too, where another one has gone on that had it before.
+// settle takes a shared lock on the file and returns its contents. If no run had the lock, it first writes
+// this run's name, and returns where the previous run went on.
 func settle(f *os.File, run string) (who, elsewhere string, err error) {
 	if alone, err := lockAlone(f); err != nil {
 		return "", "", err
@@ -267,8 +264,8 @@ func isStill(f *os.File, path string) bool {
 	return err == nil && err2 == nil && os.SameFile(a, b)
 }
 
-// Release lets go of the folder. The last one removes the file, or if the run goes on elsewhere
-// leaves a word of that for the next run.
+// Release unlocks the folder. The last peer removes the file or, if the run goes on elsewhere, leaves that
+// address in it.
 func (c *Lock) Release(elsewhere string) {
 	if c == nil {
 		return

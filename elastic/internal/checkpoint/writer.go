@@ -38,7 +38,7 @@ type Writer struct {
 	Config
 	Told   []string // see Header
 	Logger *zap.Logger
-	Wrote  func(steps uint64, path string, err error)         // hears of each write that has ended
+	Wrote  func(steps uint64, path string, err error)         // is called after each write
 	Write  func(c *Copy, dir string) (path string, err error) // Copy.Save, but in tests
 
 	wrote atomic.Uint64 // steps in the newest checkpoint that is on disk
@@ -159,7 +159,7 @@ func (k *Writer) save(c *Copy) (path string, err error) {
 
 func full(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }
 
-// makeRoom makes room by older checkpoints of this training. The last of them goes
+// makeRoom deletes older checkpoints of this training. The last of them goes
 // only when the new one fits where it is: for that moment the peers alone have the
 // state.
 func (k *Writer) makeRoom(c *Copy, why error) (path string, err error) {

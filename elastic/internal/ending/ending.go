@@ -55,7 +55,7 @@ type State struct {
 
 	Run          *membership.End        // how the run has ended, when it is Complete
 	Late         *membership.EndedError // how it has ended, when this peer is Late
-	LingersSince time.Time              // since then it waits for those who were left out; zero: it does not
+	LingersSince time.Time              // since when it waits for excluded peers, else zero
 	Saves        Saves                  // of the result, since the run has ended
 	Gone         bool                   // this peer has left the others for good
 
@@ -122,7 +122,7 @@ func (s *State) Miss(run *membership.EndedError) {
 // Left reports whether this peer has left before the end, or missed it.
 func (s *State) Left() bool { return s.phase > Complete }
 
-// Saving says whether this peer sees to it that the result is saved.
+// Saving says whether this peer is inside Group.Save, and so still needs the ring.
 func (s *State) Saving(on bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -137,8 +137,9 @@ func (s *State) Over() bool {
 	return s.phase == Complete && !s.saving || s.phase == Disbanded
 }
 
-// Saves are what one peer knows of who has saved the result of the run. The program asks for
-// that on all peers when the run has ended with them, maybe several times, for several files:
+// Saves track whether the result of the run is written. All peers call Group.Save after the end, maybe
+// several times for several files. A peer that has no view any more, and does not know that the result is
+// written, writes it: all hold the same.
 //
 //	first of the view     the others
 //	writes                wait
@@ -148,10 +149,10 @@ func (s *State) Over() bool {
 // Who has no view any more, and does not know that it is written, writes: all hold the same.
 type Saves struct {
 	asked uint64 // by this peer's program
-	done  uint64 // by anybody, as far as this peer knows
+	done  uint64 // by any peer, as far as this one knows
 	owes  bool   // it has written, and the others may not know
 
-	Writing bool // this peer does
+	Writing bool // this peer is inside Write
 }
 
 // Ask says that the program wants the result to be saved once more.
@@ -174,7 +175,7 @@ func (s *Saves) Write(write func() error) error {
 // Done returns how often the result was saved, for the others.
 func (s *Saves) Done() uint64 { return s.done }
 
-// Heard takes up what Done has returned on a peer. Then all have heard what it is on this one.
+// Heard takes another peer's Done from the last reports, which also carried this peer's.
 func (s *Saves) Heard(done uint64) { s.done, s.owes = max(s.done, done), false }
 
 // Written reports whether all is written that the program has asked for.

@@ -12,17 +12,16 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 )
 
-// Parts says how many samples of a step each peer gets: as many as it computes in the time that
-// the others take for theirs. All peers know how fast each is, and change their parts after the
-// same step.
+// Parts decides how many samples of a step each peer gets, so that all need about the same time. All peers
+// know the speed of each, and change their parts after the same step.
 type Parts struct {
 	shares.Balance
-	Spec     string        // how the group divides steps, see Parts.Tell
+	Spec     string        // Config.Shares of the group
 	Idle     []bool        // peers that get nothing, by rank; nil: all get their part
 	Gain     float64       // how many times as long the slowest peer would compute with even parts
-	StepTime time.Duration // of steps, as all have heard it last in this generation
+	StepTime time.Duration // as last reported in this generation
 
-	schedule     schedule // what Told says
+	schedule     schedule // Spec, parsed
 	splitsShards bool     // parts need not be whole shards
 	equal        bool     // all peers take equally many passes, which uneven parts would make more
 	shardTimes   []int64  // ns that a shard takes each peer, by rank
@@ -40,13 +39,13 @@ func (p *Parts) SetSpec(how string) error {
 // FollowSpeed reports whether parts follow the speed of peers.
 func (p *Parts) FollowSpeed() bool { return p.schedule == nil && !p.equal }
 
-// Fixed reports whether they do not, though they could.
+// Fixed reports whether Spec keeps parts from following the speed of peers.
 func (p *Parts) Fixed() bool { return p.schedule != nil && !p.equal }
 
 // EqualPasses lets parts stay even, as all peers take equally many passes.
 func (p *Parts) EqualPasses() { p.equal = true }
 
-// Weights returns those of so many peers: who gets nothing has none.
+// Weights returns the weight of each of so many peers; an idle peer has 0.
 func (p *Parts) Weights(peers int) []int {
 	w := p.Balance.Weights(peers)
 	if len(p.Idle) != peers {
@@ -80,7 +79,7 @@ func (p *Parts) unit(shard int) int {
 	return shard
 }
 
-// Of returns how many samples of a step in which no peer takes several of its own each peer gets.
+// Of returns how many samples of a batch each peer gets.
 func (p *Parts) Of(st *State, peers int) []int {
 	return Cut(st.BatchSize(), p.unit(st.Samples.Shard), p.Weights(peers))
 }
@@ -90,7 +89,7 @@ func (p *Parts) OfRound(st *State, peers int) []int {
 	return Cut(st.BatchSize()*max(st.RoundLength(), 1), p.unit(st.Samples.Shard), p.Weights(peers))
 }
 
-// assign deals positions to peers by their weights, and returns what each of them gets.
+// assign divides positions among peers by their weights.
 func assign(positions []int, unit int, weights []int) [][]int {
 	parts, at := make([][]int, len(weights)), 0
 	for i, n := range Cut(len(positions), unit, weights) {
@@ -100,8 +99,7 @@ func assign(positions []int, unit int, weights []int) [][]int {
 	return parts
 }
 
-// Cut returns how many of so many samples each peer gets, the last one maybe fewer, if so many
-// stay together.
+// Cut returns how many of so many samples each peer gets, in multiples of unit; the last may get fewer.
 func Cut(samples, unit int, weights []int) []int {
 	all := shares.Cut(roundUp(samples, unit)/unit, weights)
 	for i := range all {
@@ -113,16 +111,14 @@ func Cut(samples, unit int, weights []int) []int {
 // fineUnits is in how many parts a step is cut at least when shares are weighed.
 const fineUnits = 4096
 
-// weigh returns in how many units a step of so many samples is cut to weigh shares, and how
-// many of them are in a shard.
+// weigh returns into how many units a batch is cut to compute weights, and how many units a shard has.
 func (p *Parts) weigh(samples, shard int) (units int, perShard int64) {
 	unit := max(p.unit(shard), samples/fineUnits)
 	return roundUp(samples, unit) / unit, int64(max(shard/unit, 1))
 }
 
-// begin takes up what all peers of a new generation say of themselves. What follows is in their
-// state when a step was dealt so, see Sampler.Commit: a ring may break when some peers know of other
-// parts and others do not.
+// begin starts a generation with the speeds in the statuses. It takes the weights of the last committed step
+// from the State, since a ring may break when only some peers know of newer ones.
 func (p *Parts) begin(all []Peer, st *State) {
 	p.splitsShards, p.StepTime = true, 0
 	for _, one := range all {
@@ -142,8 +138,8 @@ func (p *Parts) begin(all []Peer, st *State) {
 	p.Gain = p.Balance.Gain(units)
 }
 
-// again takes up what the peers of a generation say of themselves when one was late. If that is so in
-// every step, it is slow, and nobody will hear of it otherwise.
+// again takes the speeds from the statuses when peers share within a generation. A peer that is late in every
+// step is slow, and no report would show that.
 func (p *Parts) again(all []Peer, st *State) {
 	if p.Idle == nil { // else those who compute keep their parts
 		p.Observe(st, tookOf(all), p.StepTime)
@@ -158,7 +154,7 @@ func tookOf(all []Peer) []int64 {
 	return took
 }
 
-// Observe takes up what a shard of samples has taken each peer, after a step that took so long.
+// Observe takes the ns that a shard has taken each peer, and the time of a step, and may change the parts.
 func (p *Parts) Observe(st *State, took []int64, step time.Duration) {
 	units, n := len(took), int64(1)
 	if st != nil {
@@ -179,7 +175,7 @@ func (p *Parts) Observe(st *State, took []int64, step time.Duration) {
 	}
 }
 
-// follow takes up what was set for the next step.
+// follow sets the weights that Spec prescribes for the next step.
 func (p *Parts) follow(st *State, peers int) {
 	if p.FollowSpeed() {
 		return

@@ -1,10 +1,10 @@
 // Package sampler says which samples a step has, which of them each peer computes, and in which
-// passes. It does no I/O: peers that feed it the same come to the same.
+// passes. It does no I/O: peers that give it the same input get the same result.
 //
 //	state.go    which samples the committed steps have used
 //	sampler.go  the step in progress: the part of each peer, and the passes of this one
 //	parts.go    how large each part is
-//	order.go    the random order of a walk through the data
+//	order.go    the random order of an epoch
 package sampler
 
 import (
@@ -17,7 +17,7 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// A Sampler is how far the program has come with its steps, and this peer's part in the next one.
+// A Sampler is the progress of training, and this peer's part in the next step.
 type Sampler struct {
 	Steps uint64 // committed since the run began
 	State *State // which samples they have used; nil when the program deals with samples itself
@@ -26,34 +26,39 @@ type Sampler struct {
 	Flush Flush
 	Rule  Rule
 
-	Call  int // of Shards that the group is in, from 1 on
-	Calls int // of Shards that this program has made
+	Call  int // the call of Shards that the group is in, from 1 on
+	Calls int // how often this program has called Shards
 
 	rows   int // Samples.Rows
-	absent int // rank + 1 of the peer that is not in these steps; 0: nobody
+	absent int // rank + 1 of a peer that gets no samples; 0: none
 }
 
 // A Rule is what a program has asked for, for all of its steps.
 type Rule struct {
 	NoShards    bool // parts of a step need not be whole shards: the program has set no Shard
 	EqualPasses bool // all peers take equally many passes
-	Restart     bool // a step that was interrupted is begun anew, by all
-	Local       bool // it knows of local steps
+	Restart     bool // all peers begin an interrupted step anew
+	Local       bool // the program can take local steps
 	Probe       bool // in the first steps the first pass is smaller than it could be
-	LocalSteps  int  // local steps that all peers want from the next round on; 0: as many as before
+	LocalSteps  int  // for the next rounds, as the peers agreed; 0: as before
 }
 
-// Flush says which steps leave nothing out, in programs that carry something from step to step
-// which only they have.
+// Flush tracks whole steps: those in which the peers send everything that they carry, such as residuals.
 type Flush struct {
-	Carries bool   // this is such a program
-	Asked   bool   // it wants one
-	Done    bool   // the last step left nothing out
-	Next    uint64 // number of one that all peers have agreed on
+	Carries bool   // the program carries something from step to step
+	Asked   bool   // this peer wants a whole step
+	Done    bool   // the last step was whole
+	Next    uint64 // the number of the next whole step, as the peers agreed
 }
 
-// Settled reports whether nobody has anything that the state of the group lacks.
+// Settled reports whether no peer holds anything that the state lacks.
 func (s *Sampler) Settled() bool { return s.Flush.Done || !s.Flush.Carries }
+
+// AskWhole asks the other peers for a step that leaves nothing out.
+func (s *Sampler) AskWhole() { s.Flush.Asked = true }
+
+// WasWhole reports whether the last step left nothing out, in a program whose other steps do.
+func (s *Sampler) WasWhole() bool { return s.Flush.Done }
 
 // Settle lets the next step leave nothing out. All peers do that alike.
 func (s *Sampler) Settle() { s.Flush.Next = s.Steps + 1 }
@@ -61,12 +66,12 @@ func (s *Sampler) Settle() { s.Flush.Next = s.Steps + 1 }
 // A Step is this peer's part in what all peers do together.
 type Step struct {
 	Assigned bool      // the fields below are valid
-	Taken    bool      // this peer works on it, or has its gradient
-	Begun    time.Time // when this peer took it up; zero: before the group has changed
+	Taken    bool      // this peer computes its part, or has the gradient
+	Begun    time.Time // when it began to; zero if that was before the view changed
 	Short    bool      // this peer has cut it short, and the others do not know
 	Parts    [][]int   // positions that each peer contributes, by rank
-	Mine     []int     // those of this peer
-	All      []int     // those of all
+	Mine     []int     // this peer's part
+	All      []int     // all parts, one after the other
 	Weights  Weights
 
 	passes []pass // in which this peer computes its part
@@ -75,10 +80,10 @@ type Step struct {
 	rows   int    // positions that this peer would have of a whole step
 }
 
-// A pass is a part of the hand that is computed at once.
+// A pass is a range of Step.Mine that is computed at once.
 type pass struct {
 	lo, hi int
-	own    int // positions in the step of this peer's own that ends with it; 0: none does
+	own    int // samples in the local step that ends with this pass; 0: none ends
 }
 
 // Weights says how much goes into a step, as elastic.Weights does.
@@ -96,9 +101,9 @@ type Shard struct {
 	Rows    int
 }
 
-// Begin takes up what the program wants to walk through. It may be called again, with the same.
+// Begin starts a call of Shards. Later calls must have the same Samples.
 func (s *Sampler) Begin(what Samples) error {
-	s.rows, what.Rows = what.Rows, 0 // the others need not know
+	s.rows, what.Rows = what.Rows, 0 // it may differ between peers
 	if s.State == nil {
 		s.State, s.Call = &State{Samples: what}, 1
 	}
@@ -134,8 +139,8 @@ func (s *Sampler) Take(rank, peers int) {
 	s.Next.Taken = true
 }
 
-// interleave deals a long round in blocks, of which each peer has a part: if it is cut short, then
-// what nobody has computed lies at its end, and not at the end of each part.
+// interleave spreads the parts of a long round over blocks, so that a round which is cut short leaves its
+// unused positions at the end, and not at the end of each part.
 func interleave(parts [][]int, unit int) [][]int {
 	all := slices.Concat(parts...)
 	blocks := len(all) / blockSamples
@@ -162,7 +167,7 @@ func (s *Sampler) step(parts [][]int, rank int) Step {
 	shard, peers, own := s.State.Samples.Shard, len(parts), 1
 	n.Weights = Weights{Mine: float64(len(n.Mine)) / float64(shard), Total: float64(len(n.All)) / float64(shard)}
 	n.rows = Cut(s.State.BatchSize(), s.unit(), s.Parts.Weights(peers))[rank]
-	if s.State.RoundLength() > 1 { // who is faster takes more steps of its own, not larger ones
+	if s.State.RoundLength() > 1 { // a faster peer takes more local steps, not larger ones
 		n.rows = Cut(s.State.BatchSize(), s.unit(), shares.Even(peers))[0]
 		own = (2*s.State.Local()*len(n.Mine)*peers/max(len(n.All), 1) + 1) / 2 // rounded
 		own = max(own, roundUp(len(n.Mine), n.rows)/n.rows, 1)
@@ -174,15 +179,15 @@ func (s *Sampler) step(parts [][]int, rank int) Step {
 	return n
 }
 
-// passes cuts a hand into steps of this peer's own, as even as samples that stay together allow,
-// and these into passes. probes is set if the first one is smaller than it could be.
-func (s *Sampler) passes(hand, own int) (all []pass, probes bool) {
+// passes cuts a part of size samples into own local steps, as even as units allow, and these into passes.
+// probes is set if the first pass is smaller than it could be.
+func (s *Sampler) passes(size, own int) (all []pass, probes bool) {
 	unit, most := s.unit(), s.maxPass()
-	units := roundUp(hand, unit) / unit
+	units := roundUp(size, unit) / unit
 	own = min(own, units)
 	for i := range own {
 		lo, hi := ring.Chunk(units, own, i)
-		lo, hi = lo*unit, min(hi*unit, hand)
+		lo, hi = lo*unit, min(hi*unit, size)
 		for at := lo; at < hi; {
 			end := min(at+most, hi)
 			if at == 0 && end > 3 && s.probes() {
@@ -204,7 +209,7 @@ func (s *Sampler) probes() bool {
 	return s.Rule.Probe && s.Steps < probeSteps && s.Rule.NoShards && s.SplitsShards() && s.State.RoundLength() <= 1
 }
 
-// maxPasses returns how many passes of so many samples the peer makes that has most.
+// maxPasses returns the number of passes of the largest part.
 func maxPasses(parts [][]int, shard int) int {
 	most := 1
 	for _, part := range parts {
@@ -242,7 +247,7 @@ func (s *Sampler) Pass() Shard {
 	p := n.pass()
 	out := Shard{Epoch: s.State.Epoch, Step: s.Steps, Last: !s.Accumulating(), Rows: shard}
 	if most > shard {
-		out.Rows = min(most, max(n.rows, p.hi-p.lo, 1)) // no graph has no rows
+		out.Rows = min(most, max(n.rows, p.hi-p.lo, 1)) // a graph has at least one row
 	}
 	o := newOrder(s.State.Samples.Count, s.State.Samples.Seed, s.State.Epoch)
 	for _, at := range n.Mine[p.lo:p.hi] {
@@ -265,7 +270,7 @@ func (n *Step) InPass() int { p := n.pass(); return p.hi - p.lo }
 // Probes reports whether the first pass is smaller than it could be.
 func (n *Step) Probes() bool { return n.probes && n.made > 0 }
 
-// Spent returns for how long this peer has worked on the step; 0: nobody knows.
+// Spent returns how long this peer has worked on the step; 0: unknown.
 func (n *Step) Spent() time.Duration {
 	if n.Begun.IsZero() {
 		return 0
@@ -273,7 +278,7 @@ func (n *Step) Spent() time.Duration {
 	return time.Since(n.Begun)
 }
 
-// Left returns how much longer it will, as far as the passes tell that have begun; ok is false before the first.
+// Left estimates from the passes so far how much longer the step takes. ok is false before the first pass.
 func (n *Step) Left() (left time.Duration, ok bool) {
 	made := n.pass().hi
 	if made == 0 {
@@ -297,8 +302,7 @@ func (s *Sampler) InRound() bool {
 	return s.State != nil && s.State.RoundLength() > 1 && !s.Rule.EqualPasses
 }
 
-// Own returns how much there is in the step of this peer's own that ends with the last pass, in
-// full passes; 0: none does.
+// Own returns the size of the local step that ends with the last pass, in shards; 0: none ends.
 func (s *Sampler) Own() float64 {
 	if s.State == nil || !s.Next.Taken {
 		return 0
@@ -306,7 +310,7 @@ func (s *Sampler) Own() float64 {
 	return float64(s.Next.pass().own) / float64(s.State.Samples.Shard)
 }
 
-// Weights returns the weights of the step, and whether this peer has taken it up.
+// Weights returns the weights of the step, and whether this peer has taken its part.
 func (s *Sampler) Weights(peers int) (w Weights, ok bool) {
 	n := s.Next
 	if !n.Assigned {
@@ -327,7 +331,8 @@ func Even(peers int) Step {
 	return Step{Assigned: true, Taken: true, Weights: Weights{Mine: 1, Total: float64(peers)}}
 }
 
-// Without takes a late peer out of the step that this one has its part of.
+// Without removes the part of another peer from the step in progress, and gives that peer no samples until
+// IncludeAll or Reassign.
 func (s *Sampler) Without(late, rank int) {
 	was, parts := s.Next, slices.Clone(s.Next.Parts)
 	parts[late] = nil
@@ -336,30 +341,30 @@ func (s *Sampler) Without(late, rank int) {
 	s.absent = late + 1
 }
 
-// keepProgress takes over how far this peer has come with its part.
+// keepProgress copies how far this peer has come with its passes.
 func (n *Step) keepProgress(was Step) {
 	n.Taken, n.passes, n.made, n.probes, n.rows = was.Taken, was.passes, was.made, false, was.rows
 }
 
-// Absent returns the rank of the peer that is not in these steps; -1: nobody.
+// Absent returns the rank that Without removed, or -1.
 func (s *Sampler) Absent() int { return s.absent - 1 }
 
 // IncludeAll lets all peers be in the next steps.
 func (s *Sampler) IncludeAll() { s.absent = 0 }
 
-// A Peer is what counts of each peer when the group has changed.
+// A Peer is what Reassign needs to know of each peer.
 type Peer struct {
 	HasGradient  bool  // its gradient counts
-	Positions    []int // and what is in it
-	AssignedTo   int   // for how many peers that step was dealt
-	SplitsShards bool  // see Sampler.Fine
+	Positions    []int // of the samples in that gradient
+	AssignedTo   int   // among how many peers that step was divided
+	SplitsShards bool  // see Sampler.SplitsShards
 	ShardTime    int64 // ns that a shard of samples has taken it lately; 0: not known
 }
 
-// Reassign settles what each peer contributes to the next step, when the group has changed, or met
-// again without a change.
+// Reassign divides the next step after the peers have shared their state. again says that the view is the
+// same.
 func (s *Sampler) Reassign(all []Peer, rank int, again bool) {
-	s.Flush.Next, s.Rule.LocalSteps = 0, 0 // newcomers have not heard of it
+	s.Flush.Next, s.Rule.LocalSteps = 0, 0 // newcomers do not know these
 	if s.State == nil {
 		s.Next = Even(len(all))
 		s.Next.Taken = all[rank].HasGradient
@@ -373,10 +378,10 @@ func (s *Sampler) Reassign(all []Peer, rank int, again bool) {
 	}
 	batch := s.State.batch()
 	if s.State.RoundLength() > 1 && anyGradient(all) {
-		batch = nil // or those would wait a round long for the others
+		batch = nil // or the peers that are done would wait a whole round for the others
 	}
-	parts, anew := reassign(all, batch, s.unit(), s.Parts.Weights(len(all)))
-	if anew {
+	parts, restart := reassign(all, batch, s.unit(), s.Parts.Weights(len(all)))
+	if restart {
 		s.Next = Step{}
 		return
 	}
@@ -387,11 +392,10 @@ func (s *Sampler) Reassign(all []Peer, rank int, again bool) {
 	}
 }
 
-// reassign says what each peer contributes to the next step: those that hold a
-// gradient what is in it, the others a part of what is left of the batch.
-// When all hold one, what a lost peer had in hand stays for the step after.
-// If nothing at all would go into the step, the holders start it anew.
-func reassign(all []Peer, batch []int, unit int, weights []int) (parts [][]int, anew bool) {
+// reassign returns the parts of the next step. A peer that has a gradient keeps its part, and the others
+// divide the rest of the batch. If all have one, the part of a lost peer is left for the step after. If the
+// step would be empty, restart is set.
+func reassign(all []Peer, batch []int, unit int, weights []int) (parts [][]int, restart bool) {
 	parts = make([][]int, len(all))
 	var free, among []int
 	held := 0
@@ -414,13 +418,13 @@ func reassign(all []Peer, batch []int, unit int, weights []int) (parts [][]int, 
 	return parts, false
 }
 
-// anyGradient reports whether a peer has samples in the next step, and is done with them.
+// anyGradient reports whether a peer has a gradient of at least one sample.
 func anyGradient(all []Peer) bool {
 	return slices.ContainsFunc(all, func(p Peer) bool { return p.HasGradient && len(p.Positions) > 0 })
 }
 
-// assignedTo returns for how many peers the step in progress was dealt, or else how
-// many there are now: a step that was begun keeps its size.
+// assignedTo returns among how many peers the step in progress was divided, or else their number now: a step
+// that was begun keeps its size.
 func assignedTo(all []Peer) int {
 	if i := slices.IndexFunc(all, func(p Peer) bool { return p.HasGradient }); i >= 0 {
 		return all[i].AssignedTo
@@ -428,11 +432,10 @@ func assignedTo(all []Peer) int {
 	return len(all)
 }
 
-// AssignedTo returns for how many peers the next step was dealt.
+// AssignedTo returns among how many peers the next step was divided.
 func (st *State) AssignedTo() int { return st.peers }
 
-// Commit takes up that the step is done, and returns it, in which walk through the data it was, and
-// how many steps of each peer's own it came to.
+// Commit counts the step as done. It returns the step, its epoch, and how many local steps it came to.
 func (s *Sampler) Commit() (done Step, walk, own int) {
 	s.Flush.Done = s.Whole()
 	s.Flush.Asked = s.Flush.Asked && !s.Flush.Done
@@ -450,10 +453,9 @@ func (s *Sampler) Commit() (done Step, walk, own int) {
 	return done, walk, own
 }
 
-// Upcoming returns which samples this peer gets in its next passes, n of them or some more, if
-// nothing changes until then.
+// Upcoming predicts the samples of this peer's next passes, at least n of them.
 func (s *Sampler) Upcoming(rank, peers, n int) (next []int) {
-	c, state := *s, *s.State // copies play on
+	c, state := *s, *s.State // the steps are played on copies
 	c.State = &state
 	for idle := 0; idle < 2; idle++ { // steps without a part for this peer: the last of a walk may be one
 		for c.Accumulating() {

@@ -22,8 +22,8 @@ const (
 	MinLocal = 10 // so many steps AutoLocal chooses at least, and at most
 	MaxLocal = 500
 
-	minRounds    = 80       // in a run, as momentum needs some to pay
-	blockSamples = 16 << 10 // of a long round that are dealt to all peers, before more are
+	minRounds    = 80       // in a run: the outer momentum needs that many
+	blockSamples = 16 << 10 // see interleave
 )
 
 // Validate says what is wrong with them.
@@ -57,24 +57,23 @@ func (s Samples) End() string {
 	return strings.Join(ends, ", ")
 }
 
-// A State knows which samples the committed steps have consumed. It speaks of
-// positions in the order of the epoch, not of samples, and depends on nothing
-// but its history, so all peers that committed the same steps hold equal
-// ones.
+// A State records which samples the committed steps have used; it is saved with the model. It counts
+// positions in the order of the epoch, not samples, and depends only on its history, so peers that committed
+// the same steps hold equal States.
 type State struct {
 	Samples Samples
 	Epoch   int   // walks through the data set that are complete
 	Cursor  int   // positions from here on have not been in any step
-	Back    []int // positions below Cursor that nobody finished, ascending
+	Back    []int // positions below Cursor that no committed step has used, ascending
 
-	Own  uint64 `json:",omitempty"` // steps of each peer so far, less those of the group, modulo 2⁶⁴; see Samples.Local
-	Part int    `json:",omitempty"` // samples of such a step that was not complete when a round ended
+	Own  uint64 `json:",omitempty"` // local steps so far minus steps of the group, modulo 2⁶⁴
+	Part int    `json:",omitempty"` // samples of a local step that was incomplete when its round ended
 	Long int    `json:",omitempty"` // with AutoLocal: what the peers have chosen
 
 	Shares []int `json:",omitempty"` // of the last step, by rank: see Parts; nil: even
 
-	peers int    // for which the step in progress was dealt; only Samples.Scale asks
-	steps uint64 // of the group before it; only Samples.Local asks
+	peers int    // among which the step in progress was divided; for Samples.Scale
+	steps uint64 // of the group before it; for Samples.Local
 }
 
 // Validate checks a State that came from another peer.
@@ -83,28 +82,28 @@ func (st *State) Validate() error {
 		return err
 	}
 	if st.Long < 0 || st.Long > MaxLocal {
-		return fmt.Errorf("elastic: a ledger with rounds of %d local steps", st.Long)
+		return fmt.Errorf("elastic: the progress has rounds of %d local steps", st.Long)
 	}
 	if st.Part < 0 || st.Part > st.Samples.Count {
-		return fmt.Errorf("elastic: a ledger with %d samples of a step", st.Part)
+		return fmt.Errorf("elastic: the progress has %d samples of a step", st.Part)
 	}
 	if err := ValidWeights(st.Shares); err != nil {
-		return fmt.Errorf("elastic: a ledger with shares: %w", err)
+		return fmt.Errorf("elastic: the progress has shares: %w", err)
 	}
 	if st.Epoch < 0 || st.Cursor < 0 || st.Cursor > st.Samples.Count {
-		return fmt.Errorf("elastic: a ledger at epoch %d, position %d of %d", st.Epoch, st.Cursor, st.Samples.Count)
+		return fmt.Errorf("elastic: the progress is at epoch %d, position %d of %d", st.Epoch, st.Cursor, st.Samples.Count)
 	}
 	last := -1
 	for _, p := range st.Back {
 		if p <= last || p >= st.Cursor {
-			return fmt.Errorf("elastic: a ledger that returns position %d after %d, before %d", p, last, st.Cursor)
+			return fmt.Errorf("elastic: the progress returns position %d after %d, before %d", p, last, st.Cursor)
 		}
 		last = p
 	}
 	return nil
 }
 
-// BatchSize returns how many samples a step has in which no peer takes several of its own.
+// BatchSize returns the samples of all peers in one step, or in one local step.
 func (st *State) BatchSize() int {
 	if st.Samples.Scale {
 		return st.Samples.Batch * max(st.peers, 1)
@@ -112,7 +111,7 @@ func (st *State) BatchSize() int {
 	return st.Samples.Batch
 }
 
-// RoundLength returns how many steps each peer takes of its own in a whole round.
+// RoundLength returns the number of local steps in a full round.
 func (st *State) RoundLength() int {
 	s := st.Samples
 	if s.Local != AutoLocal {
@@ -131,7 +130,7 @@ func (st *State) RoundLength() int {
 // Size returns how many samples the step in progress has.
 func (st *State) Size() int {
 	s, left := st.Samples, len(st.Back)+st.Samples.Count-st.Cursor
-	local := uint64(min(max(st.RoundLength(), 1), left/st.BatchSize()+1)) // more would be no more
+	local := uint64(min(max(st.RoundLength(), 1), left/st.BatchSize()+1)) // no round is longer than the epoch
 	if s.Steps > 0 {
 		local = min(local, s.Steps-(st.steps+st.Own)%s.Steps)
 	}
@@ -143,9 +142,9 @@ func (st *State) Local() int {
 	return max(roundUp(st.Part+st.Size(), st.BatchSize())/st.BatchSize(), 1)
 }
 
-// count returns how many steps of each peer a step of the group comes to that consumes so
-// many samples, and what is left for the next one: a round may have been cut short, and a
-// peer may have died with its part. What is left at the end of a walk counts as a whole step.
+// count returns how many local steps a round comes to that used so many samples, and the samples left over
+// for the next local step: a round may be cut short, or a peer may die with its part. The rest at the end of
+// an epoch counts as a full step.
 func (st *State) count(consumed int) (steps uint64, part int) {
 	if st.RoundLength() <= 1 {
 		return 1, 0
@@ -182,7 +181,7 @@ func (st *State) commit(consumed []int) {
 	}
 	st.Back = append(missed, st.Back[old:]...)
 	slices.Sort(st.Back)
-	for len(st.Back) > 0 && st.Back[len(st.Back)-1] == st.Cursor-1 { // as if it had not been dealt: a long round may have been cut short
+	for len(st.Back) > 0 && st.Back[len(st.Back)-1] == st.Cursor-1 { // as if it had not been assigned: a long round may have been cut short
 		st.Back, st.Cursor = st.Back[:len(st.Back)-1], st.Cursor-1
 	}
 	if len(st.Back) > 0 {
@@ -210,9 +209,9 @@ func (st *State) last(consumed, call int) bool {
 		s.Steps > 0 && st.steps+st.Own+steps >= s.Steps*uint64(call)
 }
 
-// without returns the positions of batch that are in none of the hands.
-func without(batch []int, hands [][]int) []int {
-	held := slices.Concat(hands...)
+// without returns the positions of batch that are in none of the parts.
+func without(batch []int, parts [][]int) []int {
+	held := slices.Concat(parts...)
 	slices.Sort(held)
 	return slices.DeleteFunc(slices.Clone(batch), func(p int) bool {
 		for len(held) > 0 && held[0] < p {

@@ -18,11 +18,10 @@ import (
 	"go.uber.org/zap"
 )
 
-// linkRouter opens each link by the best way between its two ends. Whether they share memory
-// both know from the view. Beyond a host the end that dials the link chooses, and the
-// other one lets in whatever comes: TCP, which either of them may have dialed, or which
-// goes through a member if neither gets in to the other; and WebRTC, once it has got
-// through between the two, see linkRouter.improve.
+// A linkRouter is the transport "auto": it opens each link by the best route between its ends. Both ends know
+// from the view whether they share memory. Between hosts the dialing end chooses, and the other accepts
+// whatever comes: TCP, dialed by either end or relayed by a third peer; or WebRTC, once improve has found
+// that it works.
 type linkRouter struct {
 	self         string
 	shm          *shm.Transport // nil where there is no shared memory
@@ -68,8 +67,8 @@ func (t *linkRouter) attach(n network, rtc ring.Transport) error {
 	return nil
 }
 
-// forPeers returns the transport for a ring of these peers: if all share this
-// host's memory, that alone, because its frames may be larger.
+// forPeers returns the transport for a ring of these peers. If all share memory it is shm alone, whose frames
+// are larger.
 func (t *linkRouter) forPeers(peers map[string]meta, own meta) ring.Transport {
 	for _, m := range peers {
 		if !own.sharesWith(m) {
@@ -108,7 +107,7 @@ func (t *linkRouter) Accept(ctx context.Context, e ring.Edge) (ring.Link, error)
 	return t.noted(e, false)(ring.FirstOf(ctx, e, t.tcp.Accept, t.rtc.Accept))
 }
 
-// noted returns what remembers the way of a link, if it has opened.
+// noted returns a function that records the route of a link that has opened, or explains its error.
 func (t *linkRouter) noted(e ring.Edge, dialed bool) func(ring.Link, error) (ring.Link, error) {
 	return func(l ring.Link, err error) (ring.Link, error) {
 		if err != nil {
@@ -238,16 +237,14 @@ func (s *Session) logLinks(v membership.View) {
 		zap.String("previous", previous.Peer), zap.String("from it by", previous.By), zap.String("for", previous.Why))
 }
 
-// place names the host that this peer is on, for those who ask which peers are on
-// the same one: between them vectors travel through memory, and beyond it as
-// little as can be. Config.Host, if it is set, stands for what the kernel says, so
-// that one machine can be several hosts.
+// place names this peer's host. Peers of one host reduce among themselves first. Config.Host overrides what
+// the kernel says, so that one machine can act as several hosts.
 func (c Config) place() string {
 	name, _ := os.Hostname()
 	return cmp.Or(c.Host, shm.Identity(), name, c.Membership.ID) // the last is a host of its own
 }
 
-// Near makes views keep the peers of a host together, so that a ring leaves each
+// Near returns the host in a peer's Meta. Views keep the peers of a host together, so that a ring leaves each
 // host once.
 func Near(raw []byte) string {
 	var m meta
@@ -257,7 +254,7 @@ func Near(raw []byte) string {
 	return m.Place
 }
 
-// Hosts returns the place of each peer of a view, by rank.
+// Hosts returns the host of each rank.
 func (s *Session) Hosts(v membership.View) []string {
 	hosts := make([]string, len(v.Peers))
 	for rank, p := range v.Peers {
@@ -267,8 +264,8 @@ func (s *Session) Hosts(v membership.View) []string {
 	return hosts
 }
 
-// RouteKey says how the neighbours in a view reach each other, on how many hosts they are, and
-// how often links may have found better ways.
+// RouteKey changes when the costs of collectives may have: with the kinds of links in the ring, the number of
+// hosts, or a better route.
 func (s *Session) RouteKey(v membership.View) string {
 	var all []string
 	for i, p := range v.Peers {
@@ -282,15 +279,4 @@ func (s *Session) RouteKey(v membership.View) string {
 	hosts := s.Hosts(v)
 	slices.Sort(hosts)
 	return fmt.Sprint(slices.Compact(all), len(slices.Compact(hosts)), s.search.views)
-}
-
-// Auditor returns the first peer of a view that has this Config.Audit.
-func Auditor(v membership.View, name string) (id string) {
-	for _, p := range v.Peers {
-		var m meta
-		if json.Unmarshal(p.Meta, &m) == nil && m.Audit == name {
-			return p.ID
-		}
-	}
-	return ""
 }

@@ -1,9 +1,11 @@
 package session
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -12,73 +14,48 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 	"github.com/ringrun/ringrun/ring"
 	"github.com/ringrun/ringrun/ring/rtc"
-	"github.com/ringrun/ringrun/ring/slow"
 	"github.com/ringrun/ringrun/ring/tcp"
 	"go.uber.org/zap"
 )
 
-// The ways that a link can take, the best first.
+// The routes that a link can take, the best first.
 const (
 	bySHM    = "shm"    // both ends share memory
 	byTCP    = "tcp"    // one end dials the other
-	byRTC    = "rtc"    // WebRTC, where neither gets in to the other
-	byMember = "member" // TCP through a peer that both reach
+	byRTC    = "rtc"    // WebRTC, where neither end can dial the other
+	byMember = "member" // TCP, relayed by a peer that both ends reach
 )
 
-// A Route is the way that one link of this peer takes, and why.
+const noDialing = "neither end can dial the other by TCP; "
+
+// A Route says how one link of this peer travels, and why.
 type Route struct {
 	Peer string `json:"peer"`
 	From bool   `json:"from,omitempty"` // it leads from there to here
 	By   string `json:"by"`             // shm, tcp, rtc or member
-	Via  string `json:"via,omitempty"`  // the member that carries it, if this end knows
+	Via  string `json:"via,omitempty"`  // the peer that relays it, if this end knows
 	Why  string `json:"why"`
 }
 
-func (r Route) String() string {
-	by := r.By
-	if r.By == byMember {
-		by = strings.TrimSpace("through a member " + r.Via)
+// routeOf describes a link that this peer has dialed or accepted. tried is the outcome of WebRTC between its ends.
+func routeOf(l ring.Link, e ring.Edge, dialed bool, tried linkAttempt) Route {
+	to := Route{Peer: e.Peer, From: !dialed, By: bySHM, Why: "on one host"}
+	if l, ok := l.(interface{ Path() string }); ok {
+		to.By, to.Why = byRTC, noDialing+l.Path()
 	}
-	return fmt.Sprintf("%s (%s)", by, r.Why)
-}
-
-// A report is what a link says about itself.
-type report struct {
-	shm bool
-	tcp *tcp.Path
-	rtc string // between which addresses
-}
-
-func reportOf(l ring.Link) (r report) {
-	switch l := l.(type) {
-	case interface{ Path() tcp.Path }:
-		p := l.Path()
-		r.tcp = &p
-	case interface{ Path() string }:
-		r.rtc = l.Path()
-	default:
-		r.shm = true
+	overTCP, ok := l.(interface{ Path() tcp.Path })
+	if !ok {
+		return to
 	}
-	return r
-}
-
-// route says what a report means for the end that has dialed the link, or accepted it.
-// tried is what has come of WebRTC between the two.
-func (r report) route(e ring.Edge, dialed bool, tried linkAttempt) Route {
-	to := Route{Peer: e.Peer, From: !dialed}
-	switch p := r.tcp; {
-	case r.shm:
-		to.By, to.Why = bySHM, "on one host"
-	case p == nil:
-		to.By, to.Why = byRTC, "neither end gets in to the other by TCP; "+r.rtc
+	switch p := overTCP.Path(); {
 	case p.Back && dialed:
-		to.By, to.Why = byTCP, "opened from there, where nobody gets in"
+		to.By, to.Why = byTCP, "opened from there: that end cannot be dialed"
 	case p.Back:
-		to.By, to.Why = byTCP, "opened from here, where nobody gets in: "+p.Addr
+		to.By, to.Why = byTCP, "opened from here, as this end cannot be dialed: "+p.Addr
 	case p.Detour && dialed && p.Via == "":
 		to.By, to.Why = byTCP, "at the port of its gossip: no other is open"
 	case p.Detour:
-		to.By, to.Via, to.Why = byMember, p.Via, "neither end gets in to the other; WebRTC "+tried.String()
+		to.By, to.Via, to.Why = byMember, p.Via, noDialing+"WebRTC "+tried.String()
 	case dialed:
 		to.By, to.Why = byTCP, "dialed at "+p.Addr
 	default:
@@ -87,7 +64,7 @@ func (r report) route(e ring.Edge, dialed bool, tried linkAttempt) Route {
 	return to
 }
 
-// A linkAttempt is what has come of WebRTC with a peer.
+// A linkAttempt is the outcome of trying WebRTC with a peer.
 type linkAttempt struct {
 	works  bool
 	err    error     // why it does not; nil: it was not tried, or works
@@ -106,12 +83,17 @@ func (a linkAttempt) String() string {
 	return "is being tried"
 }
 
-// routeHistory are what this peer knows of the ways to others.
+// A routeHistory is the route of each link of this peer, and the outcomes of WebRTC.
 type routeHistory struct {
-	mu     sync.Mutex    // guards the fields below
-	routes []Route       // of the newest links
-	far    time.Duration // the longest way of any link, there and back
+	mu     sync.Mutex        // guards the fields below
+	routes map[linkKey]Route // of the newest links
+	far    time.Duration     // the longest round trip of any link
 	tried  map[string]linkAttempt
+}
+
+type linkKey struct {
+	peer string
+	from bool
 }
 
 // keep forgets all peers but these.
@@ -119,43 +101,33 @@ func (w *routeHistory) keep(peers map[string]meta) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.far = 0
-	w.routes = slices.DeleteFunc(w.routes, func(r Route) bool { _, ok := peers[r.Peer]; return !ok })
-	for id := range w.tried {
-		if _, ok := peers[id]; !ok {
-			delete(w.tried, id)
-		}
-	}
+	maps.DeleteFunc(w.routes, func(k linkKey, _ Route) bool { _, ok := peers[k.peer]; return !ok })
+	maps.DeleteFunc(w.tried, func(id string, _ linkAttempt) bool { _, ok := peers[id]; return !ok })
 }
 
 // note remembers how a link has opened.
 func (w *routeHistory) note(e ring.Edge, dialed bool, l ring.Link) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	r := reportOf(l).route(e, dialed, w.tried[e.Peer])
+	if w.routes == nil {
+		w.routes = map[linkKey]Route{}
+	}
+	w.routes[linkKey{e.Peer, !dialed}] = routeOf(l, e, dialed, w.tried[e.Peer])
 	if d, ok := l.(ring.Distant); ok {
 		w.far = max(w.far, d.RTT())
 	}
-	if i := slices.IndexFunc(w.routes, r.sameLink); i >= 0 {
-		w.routes[i] = r
-		return
-	}
-	w.routes = append(w.routes, r)
 }
-
-func (r Route) sameLink(q Route) bool { return r.Peer == q.Peer && r.From == q.From }
 
 // find returns the route of the links to a peer, or from it.
 func (w *routeHistory) find(peer string, from bool) (Route, bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	i := slices.IndexFunc(w.routes, Route{Peer: peer, From: from}.sameLink)
-	if i < 0 {
-		return Route{}, false
-	}
-	return w.routes[i], true
+	r, ok := w.routes[linkKey{peer, from}]
+	return r, ok
 }
 
-// relayed returns the peers whose links go through members: those that this end has dialed, or accepted.
+// relayed returns the peers whose links are relayed: with from those that this end accepted, else those that
+// it dialed.
 func (w *routeHistory) relayed(from bool) (peers []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -187,10 +159,9 @@ func (w *routeHistory) longest() time.Duration {
 	return w.far
 }
 
-// anyRelayed reports whether any link goes through a member.
 func (w *routeHistory) anyRelayed() bool { return len(w.relayed(true))+len(w.relayed(false)) > 0 }
 
-// outcome takes up what has come of WebRTC with a peer.
+// outcome records the result of trying WebRTC with a peer.
 func (w *routeHistory) outcome(peer string, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -200,15 +171,16 @@ func (w *routeHistory) outcome(peer string, err error) {
 	a := w.tried[peer]
 	a.works, a.err = err == nil, err
 	w.tried[peer] = a
-	for i, r := range w.routes {
+	for k, r := range w.routes {
 		if r.Peer == peer && r.By == byMember {
-			w.routes[i].Why = "neither end gets in to the other; WebRTC " + w.tried[peer].String()
+			r.Why = noDialing + "WebRTC " + a.String()
+			w.routes[k] = r
 		}
 	}
 }
 
-// lost takes up that WebRTC with a peer does not work any more. It is tried again after a
-// pause that doubles, lest a ring opens every few seconds in vain.
+// lost records that WebRTC with a peer no longer works. It is tried again after a pause that doubles, so that
+// rings do not open in vain every few seconds.
 func (w *routeHistory) lost(peer string, err error) {
 	w.outcome(peer, err)
 	w.mu.Lock()
@@ -219,25 +191,14 @@ func (w *routeHistory) lost(peer string, err error) {
 	w.tried[peer] = a
 }
 
-// due reports whether WebRTC with a peer is to be tried now.
-func (w *routeHistory) due(peer string) bool {
+// attempt returns the outcome of WebRTC with a peer so far.
+func (w *routeHistory) attempt(peer string) linkAttempt {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	a := w.tried[peer]
-	return !a.works && !time.Now().Before(a.next)
+	return w.tried[peer]
 }
 
-// works reports whether WebRTC has got through to a peer.
-func (w *routeHistory) works(peer string) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.tried[peer].works
-}
-
-// A link that goes through a member costs that member, and is slow: it is there so that
-// training can begin at once. While the ring works its ends try WebRTC. If that gets
-// through, this peer asks for the next view, whose ring takes the better way; the peers
-// change to it between two steps.
+func (w *routeHistory) works(peer string) bool { return w.attempt(peer).works }
 
 const (
 	trialLane = 1<<16 - 1 // no ring has so many lanes
@@ -250,11 +211,11 @@ const (
 
 var errNoAnswer = fmt.Errorf("no packet has arrived within %v", trialTime)
 
-// A routeSearch is for better ways, and runs while a ring stands. One goroutine uses it.
+// A routeSearch runs improve while a ring is open. One goroutine uses it.
 type routeSearch struct {
 	running sync.WaitGroup
 	cancel  context.CancelFunc // nil: it does not run
-	views   int                // that may owe their better links to it
+	views   int                // views that may have better routes than the one before
 }
 
 func (s *routeSearch) begin(look func(context.Context)) {
@@ -271,8 +232,7 @@ func (s *routeSearch) end() {
 	s.running.Wait()
 }
 
-// follow takes up that a view follows another one. If its peers are the same, and nobody
-// can dial some of them, there may be better links.
+// follow counts a view that has the same peers as the one before, some of them behind NATs.
 func (s *routeSearch) follow(was, is map[string]meta) {
 	hidden := false
 	for id, m := range is {
@@ -286,8 +246,9 @@ func (s *routeSearch) follow(was, is map[string]meta) {
 	}
 }
 
-// improve looks for better ways than those that the links of a view take, until ctx ends
-// or one is found: then it calls renew.
+// improve tries WebRTC for the relayed links of a view, until ctx ends or one works. Then it calls renew, and
+// the ring of the next view takes the better route. A relayed link is slow and loads the relay; it is there
+// so that training can begin at once.
 func (t *linkRouter) improve(ctx context.Context, epoch uint64, renew func()) {
 	var answering sync.WaitGroup
 	defer answering.Wait()
@@ -307,7 +268,7 @@ func (t *linkRouter) improve(ctx context.Context, epoch uint64, renew func()) {
 	}
 }
 
-// warnOnce says, once for each peer, that its links go through a member.
+// warnOnce warns, once for each peer, that its links are relayed.
 func (t *linkRouter) warnOnce() {
 	for _, peer := range t.routeHistory.relayed(false) {
 		if r, _ := t.routeHistory.find(peer, false); t.routeHistory.warnOnce(peer) {
@@ -316,13 +277,12 @@ func (t *linkRouter) warnOnce() {
 	}
 }
 
-// tryAll tries WebRTC with all peers to which this one has links through members, and
-// reports whether it gets through to any.
+// tryAll tries WebRTC with all peers to which this one has relayed links, and reports whether any works.
 func (t *linkRouter) tryAll(ctx context.Context, epoch uint64) bool {
 	var trials sync.WaitGroup
 	peers := t.routeHistory.relayed(false)
 	for _, peer := range peers {
-		if !t.routeHistory.due(peer) {
+		if a := t.routeHistory.attempt(peer); a.works || time.Now().Before(a.next) {
 			continue
 		}
 		trials.Go(func() {
@@ -332,19 +292,14 @@ func (t *linkRouter) tryAll(ctx context.Context, epoch uint64) bool {
 		})
 	}
 	trials.Wait()
-	for _, peer := range peers {
-		if t.routeHistory.works(peer) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(peers, t.routeHistory.works)
 }
 
-// trial opens a link for nothing but to see whether it can be.
+// trial opens a link only to see whether it can be opened.
 func (t *linkRouter) trial(ctx context.Context, peer string, epoch uint64, open func(context.Context, ring.Edge) (ring.Link, error)) {
 	l, err := open(ctx, ring.Edge{Self: t.self, Peer: peer, Epoch: epoch, Lane: trialLane})
 	if err != nil && ctx.Err() != nil && !errors.Is(context.Cause(ctx), context.DeadlineExceeded) {
-		return // it was not wanted any more, which says nothing about the way
+		return // the trial was cancelled, which says nothing about the route
 	}
 	switch {
 	case err == nil:
@@ -356,16 +311,6 @@ func (t *linkRouter) trial(ctx context.Context, peer string, epoch uint64, open 
 	t.routeHistory.outcome(peer, err)
 }
 
-// A linkError says why there is no way between two peers, which of them cannot be reached,
-// and what helps.
-type linkError struct {
-	remedy string
-	why    error
-}
-
-func (e *linkError) Error() string { return fmt.Sprintf("%v. %s", e.why, e.remedy) }
-func (e *linkError) Unwrap() error { return e.why }
-
 // explained adds a remedy to the error of a link that has not opened in time.
 func (t *linkRouter) explained(e ring.Edge, dialed bool, err error) error {
 	if !errors.Is(err, context.DeadlineExceeded) {
@@ -376,7 +321,7 @@ func (t *linkRouter) explained(e ring.Edge, dialed bool, err error) error {
 	if !dialed {
 		from, to = to, from
 	}
-	return &linkError{remedyFor(from, to), err}
+	return fmt.Errorf("%w. %s", err, remedyFor(from, to))
 }
 
 const openPort = "open a port at one of them, and forward it (RINGRUN_BIND, RINGRUN_ADVERTISE)"
@@ -393,18 +338,11 @@ func remedyFor(from, to meta) string {
 	return fmt.Sprintf("%s does not get through to %s: let TCP to %s pass", from.id, to.id, at)
 }
 
-// relayWarning says what helps where links go through a member.
+// relayWarning says that a link is relayed, and what helps.
 func relayWarning(self string, r Route) string {
-	via := r.Via
-	if via == "" {
-		via = "another peer"
-	}
 	return fmt.Sprintf("what is between %s and %s goes through %s, which is slower: nobody can dial either of the two, and %s. To make it faster %s, or name a TURN server (-turn)",
-		self, r.Peer, via, strings.TrimPrefix(r.Why, "neither end gets in to the other; "), openPort)
+		self, r.Peer, cmp.Or(r.Via, "another peer"), strings.TrimPrefix(r.Why, noDialing), openPort)
 }
-
-// ParseLine reads Config.Line: "rate=20mbit,rtt=80ms,loss=1%", or some of it.
-func ParseLine(text string) (slow.Line, error) { return slow.Parse(text) }
 
 // ParseServers reads which servers of the user's help WebRTC: STUN servers as
 // host:port,…, and TURN servers as user:password@host:port,….

@@ -18,26 +18,34 @@ import (
 	"go.uber.org/zap"
 )
 
+// A linkWith is a link that tells its path, as those of TCP and WebRTC do.
+type linkWith[T any] struct {
+	ring.Link
+	path T
+}
+
+func (l linkWith[T]) Path() T { return l.path }
+
 func TestRoute(t *testing.T) {
 	e := ring.Edge{Self: "p0", Peer: "p1"}
 	refused := errors.New("no answer")
 	for name, tt := range map[string]struct {
-		report report
-		tried  linkAttempt
-		by     string // at the end that has dialed, and at the other
-		why    [2]string
+		link  ring.Link
+		tried linkAttempt
+		by    string // at the end that has dialed, and at the other
+		why   [2]string
 	}{
-		"shared memory": {report: report{shm: true}, by: bySHM, why: [2]string{"one host", "one host"}},
-		"dialed":        {report: report{tcp: &tcp.Path{Addr: "10.0.0.1:7"}}, by: byTCP, why: [2]string{"dialed at 10.0.0.1:7", "dialed from 10.0.0.1:7"}},
-		"called back":   {report: report{tcp: &tcp.Path{Back: true}}, by: byTCP, why: [2]string{"opened from there", "opened from here"}},
+		"shared memory": {by: bySHM, why: [2]string{"one host", "one host"}},
+		"dialed":        {link: linkWith[tcp.Path]{path: tcp.Path{Addr: "10.0.0.1:7"}}, by: byTCP, why: [2]string{"dialed at 10.0.0.1:7", "dialed from 10.0.0.1:7"}},
+		"called back":   {link: linkWith[tcp.Path]{path: tcp.Path{Back: true}}, by: byTCP, why: [2]string{"opened from there", "opened from here"}},
 		"through a member": {
-			report: report{tcp: &tcp.Path{Detour: true, Via: "p2"}}, tried: linkAttempt{err: refused},
+			link: linkWith[tcp.Path]{path: tcp.Path{Detour: true, Via: "p2"}}, tried: linkAttempt{err: refused},
 			by: byMember, why: [2]string{"no answer", "no answer"},
 		},
-		"WebRTC": {report: report{rtc: "a to b"}, by: byRTC, why: [2]string{"a to b", "a to b"}},
+		"WebRTC": {link: linkWith[string]{path: "a to b"}, by: byRTC, why: [2]string{"a to b", "a to b"}},
 	} {
 		for i, dialed := range []bool{true, false} {
-			r := tt.report.route(e, dialed, tt.tried)
+			r := routeOf(tt.link, e, dialed, tt.tried)
 			if r.By != tt.by || !strings.Contains(r.Why, tt.why[i]) || r.Peer != "p1" || r.From == dialed {
 				t.Errorf("%s, dialed here %v: %+v, want %s since %q", name, dialed, r, tt.by, tt.why[i])
 			}

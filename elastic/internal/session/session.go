@@ -30,7 +30,6 @@ type Config struct {
 	Codec      string
 	TLS        string
 	Order      string
-	Audit      string
 	Host       string
 	Logger     *zap.Logger
 	Servers    []rtc.Server                                           // that help WebRTC; see ParseServers
@@ -60,11 +59,10 @@ type meta struct {
 	Codec     string   `json:"codec"`
 	TCP       []string `json:"tcp,omitempty"`
 	SHM       string   `json:"shm,omitempty"`
-	Audit     string   `json:"audit,omitempty"` // Config.Audit
-	Host      string   `json:"host,omitempty"`  // shm.Identity, if it has an address there
-	Order     string   `json:"order"`           // Config.Order
-	TLS       string   `json:"tls"`             // Config.TLS
-	Place     string   `json:"place"`           // which host it is on, whether it shares memory or not
+	Host      string   `json:"host,omitempty"` // shm.Identity, if it has an address there
+	Order     string   `json:"order"`          // Config.Order
+	TLS       string   `json:"tls"`            // Config.TLS
+	Place     string   `json:"place"`          // its host, whether it shares memory or not
 
 	// From the view.
 	id       string
@@ -75,7 +73,7 @@ type meta struct {
 // addresses travel with the node's request to join.
 func Join(ctx context.Context, cfg Config, arena *shm.Arena) (*Session, error) {
 	s := &Session{host: cfg.Host, order: cfg.Order, book: &addressBook{}, logger: cfg.Logger, line: cfg.Line, wrap: cfg.Wrap}
-	m := meta{Transport: cfg.Transport, Codec: cfg.Codec, Audit: cfg.Audit, Order: cfg.Order, TLS: cfg.TLS, Place: cfg.place()}
+	m := meta{Transport: cfg.Transport, Codec: cfg.Codec, Order: cfg.Order, TLS: cfg.TLS, Place: cfg.place()}
 	var err error
 	if listen := kindOf(cfg.Transport).listen; listen != nil {
 		if s.Transport, err = listen(cfg, s.book, &m, arena); err != nil {
@@ -113,8 +111,8 @@ func (s *Session) Close() {
 	s.Node.Close()
 }
 
-// Learn takes up what the peers of a view say about themselves. It fails if this peer cannot talk to
-// the group, that is to the peer that is in it longest.
+// Learn reads the addresses and options of a view's peers. It fails if this peer cannot talk to rank 0, the
+// oldest one.
 func (s *Session) Learn(v membership.View) error {
 	peers := make(map[string]meta, len(v.Peers))
 	for _, p := range v.Peers {
@@ -154,9 +152,9 @@ func (s *Session) Learn(v membership.View) error {
 	return nil
 }
 
-// RingOpened says that the ring of the view that was learned last has opened. While it works
-// this peer looks for better ways, and if it finds one asks for the next view. With again
-// it asks for that in any case, when all have had the time to look.
+// RingOpened is called when the ring of the last learned view is open. While that works, this peer tries
+// WebRTC for its relayed links, and asks for the next view if it succeeds. With again it asks in any case,
+// after all peers had time to try.
 func (s *Session) RingOpened(v membership.View, again bool) {
 	s.logLinks(v)
 	if order := bySite(v); order != nil && !s.Measures(v) {
@@ -180,8 +178,8 @@ func (s *Session) RingOpened(v membership.View, again bool) {
 	})
 }
 
-// Bind returns the address to listen on that keeps the port of a session's node:
-// who knows one address of the group can still join through it.
+// Bind returns the address for the next session. It keeps this session's port, so that a known address of the
+// group stays good for joining.
 func (s *Session) Bind(was string) string {
 	host, port, err := net.SplitHostPort(was)
 	if was != "" && (err != nil || port != "0") {
@@ -196,19 +194,18 @@ func (s *Session) Bind(was string) string {
 	return net.JoinHostPort(host, port)
 }
 
-// departures are how peers go, as the node notices it. It belongs to a session.
+// departures records which peers leave on request, and tells the transport which are dead.
 type departures struct {
-	tell func(membership.Notice) // whoever listened before; nil: nobody
+	tell func(membership.Notice) // the configured Notice; may be nil
 
-	links atomic.Pointer[deathListener] // nil: there are none yet, or others
+	links atomic.Pointer[deathListener] // nil if the transport is no deathListener, or not open yet
 
 	mu     sync.Mutex // guards leaves
-	leaves []string   // those who have asked to leave between two steps
+	leaves []string   // peers that have asked to leave
 }
 
-// A deathListener is a transport that wants to know who is proven dead. The system of a
-// killed process resets its TCP connections; nobody does that for WebRTC, and the ring
-// would wait for Config.Silence.
+// A deathListener is a transport that must be told which peers are dead. The kernel resets the TCP
+// connections of a killed process, but not its WebRTC links, so the ring would wait for Config.Silence.
 type deathListener interface{ Bury(peer string) }
 
 func (p *departures) noticed(n membership.Notice) {
@@ -227,7 +224,7 @@ func (p *departures) noticed(n membership.Notice) {
 	}
 }
 
-// Left returns who is not in a view any more because it has asked for that.
+// Left returns the peers of one view that are not in the next because they asked to leave.
 func (s *Session) Left(was, is membership.View) (ids []string) {
 	s.departures.mu.Lock()
 	defer s.departures.mu.Unlock()
@@ -239,11 +236,10 @@ func (s *Session) Left(was, is membership.View) (ids []string) {
 	return ids
 }
 
-// Peers at one site, a home or an office, share what leads from it to the others. So they
-// first reduce among themselves. At which site a peer is follows from the address by which
-// others see it.
+// The peers of a site, a home or an office, share one uplink, so they reduce among themselves first. A peer's
+// site follows from the address at which others see it.
 
-// farAway is how long it takes from one site to another and back, at least.
+// farAway is the round-trip time from which sites count as far apart.
 const farAway = 10 * time.Millisecond
 
 // Spread reports whether the peers of a view may be at several sites. All peers of it say the
@@ -260,19 +256,18 @@ func Spread(v membership.View) bool {
 	return len(sites) > 1
 }
 
-// Measures reports whether the peers of a view stand in the ring as links between their hosts
-// were measured. Else those of a site stand together. All peers say the same.
+// Measures reports whether the hosts of a view are ordered by measuring their links, and not by site. All
+// peers answer alike.
 func (s *Session) Measures(v membership.View) bool {
 	hosts := slices.Compact(slices.Sorted(slices.Values(s.Hosts(v))))
 	return s.order == "measured" && !s.Transport.Limits().SlowToOpen && len(hosts) > 2
 }
 
-// Site says at which site this peer is, and whether any neighbour is far: what the peers of a
-// view tell each other for Sites.
+// Site returns this peer's site and whether a neighbour is far away, as Sites reads it.
 func (s *Session) Site() []byte {
 	t, ok := s.Transport.(*linkRouter)
 	seen, _ := s.Node.Observed()
-	site := cmp.Or(s.host, siteOf(seen.Addr())) // who names hosts knows better
+	site := cmp.Or(s.host, siteOf(seen.Addr())) // a configured host name overrides the address
 	if !ok || site == "" {
 		return nil
 	}

@@ -21,9 +21,8 @@ import (
 type transportKind struct {
 	name string
 
-	// These open it: listen before the node starts, noting in m where the others
-	// reach it; and connect, what needs the node. Either may be nil. What connect
-	// returns stands for what listen did, and closes it if it fails.
+	// listen opens the transport before the node starts, and notes its address in m. connect opens what needs the
+	// node; its result replaces that of listen, which it closes if it fails. Either may be nil.
 	listen  func(cfg Config, book *addressBook, m *meta, arena *shm.Arena) (ring.Transport, error)
 	connect func(cfg Config, n *membership.Node, t ring.Transport) (ring.Transport, error)
 
@@ -108,7 +107,7 @@ func connectAuto(cfg Config, n *membership.Node, t ring.Transport) (ring.Transpo
 	return t, nil
 }
 
-// listenTCP opens TCP. With around it also goes round what is in the way.
+// listenTCP opens TCP. With around it can also dial back and relay.
 func listenTCP(cfg Config, book *addressBook, m *meta, around *linkRouter) (*tcp.Transport, error) {
 	host, _, err := net.SplitHostPort(cfg.Membership.Bind)
 	if err != nil || host == "" {

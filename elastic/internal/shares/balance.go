@@ -1,21 +1,25 @@
+// Package shares decides how much of a step each peer gets: by its speed (Balance), nothing while it is late
+// (Detector, Timeout), or nothing while its host lacks processors (Reserve). It has no clock, so peers that feed it
+// the same measurements come to the same result.
 package shares
 
-import "slices"
+import (
+	"cmp"
+	"slices"
+	"time"
+)
 
-// What a peer takes for its part of a step does not all follow from the samples in it. On a busy host it
-// waits for a processor, as long for one sample as for a hundred: then each share seems right, whatever
-// it is, and chance would carry them off. Three rules keep them where the evidence is:
-//
-//   - What may be chance is none. See speed.near.
-//   - Uneven shares are tried nearer to even ones after a while, and what a unit takes there is all that
-//     counts. Peers that are slower show it at once, and get the shares before back.
-//   - Nobody has less than half of an even share before such trials have shown that it is right.
+// A peer's time for its part does not depend on the samples alone. On a busy host it waits for a processor,
+// as long for one sample as for a hundred; then any share seems right, and noise would make shares drift. So
+// Balance ignores differences that may be noise (speed.near); now and then it tries shares nearer to even,
+// and goes back only if the slow peers show again that they are slow; and it gives no peer less than half of
+// an even share until such trials have confirmed it.
 const (
-	minGainPart = 8  // an eighth of what the slowest peer computes is worth a change: graphs are built anew for other shares
-	minStepPart = 10 // and from even shares a tenth of the whole step
+	minGainPart = 8  // shares change for a gain of an eighth of the longest part: graphs are rebuilt for new shares
+	minStepPart = 10 // and leave even shares for a gain of a tenth of the whole step
 
-	trial    = 16  // looks, until uneven shares are tried nearer to even ones; four times as many when they have proved right
-	maxTrial = 128 // most
+	trial    = 16  // updates until uneven shares are tried nearer to even; four times as many after each confirmation
+	maxTrial = 128 // at most
 
 	fullWeight = 100 // weight of the fastest
 )
@@ -23,12 +27,12 @@ const (
 // A Balance gives each peer work for about the same time. The zero Balance has even shares.
 type Balance struct {
 	weights []int   // nil: even
-	speeds  []speed // of the peers
-	looks   int     // since shares have changed
-	next    int     // of these, until the next trial
-	trust   int     // the same where shares need not be more uneven
+	speeds  []speed // by rank
+	looks   int     // updates since the shares changed
+	next    int     // updates until the next trial
+	trust   int     // the same for shares that bound did not limit
 	tried   bool    // the last change was a trial
-	proved  int     // trials, one after another, that have shown the shares before them to be right
+	proved  int     // trials in a row that confirmed the shares before them
 }
 
 // Weights returns those of so many peers, for Cut.
@@ -45,8 +49,8 @@ func (b *Balance) Uneven() []int { return b.weights }
 // Set takes weights that were recorded, or given; nil: even ones.
 func (b *Balance) Set(weights []int) { b.weights = slices.Clone(weights) }
 
-// Begin begins with what is known of each peer, by rank: what a unit takes it, 0 if nothing
-// is. It keeps the weights there are if nobody knows anything, as after a restart.
+// Begin starts with the time of a unit on each peer, 0 where unknown. If none is known, as after a restart,
+// it keeps the weights.
 func (b *Balance) Begin(units int, took []int64) {
 	usual := typical(took)
 	if usual == 0 {
@@ -70,9 +74,8 @@ func (b *Balance) Begin(units int, took []int64) {
 	}
 }
 
-// Update takes what a unit of work took each peer lately, 0 if it had none, how many units a step
-// has, and what a step takes in all, in the same unit of time. It reports whether weights have
-// changed.
+// Update takes the units in a step, the recent time of a unit on each peer (0 if it had none), and the time
+// of a whole step. It reports whether the weights have changed.
 func (b *Balance) Update(units int, took []int64, step int64) bool {
 	b.looks++
 	if !b.Learn(units, took) {
@@ -107,8 +110,8 @@ func (b *Balance) Update(units int, took []int64, step int64) bool {
 	return b.change(units, w, false)
 }
 
-// bound lets nobody have less than about half of an even share, and half of that for each trial that has
-// proved it right.
+// bound raises weights to about half of an even share; each confirming trial halves that limit. It reports
+// whether it raised any.
 func (b *Balance) bound(w []int) (less bool) {
 	for range 4 {
 		sum := 0
@@ -124,8 +127,8 @@ func (b *Balance) bound(w []int) (less bool) {
 	return less
 }
 
-// faster reports whether a peer has become so since shares have changed. What it takes tells little of
-// how it would do with more: part of that is the same for any number of samples.
+// faster reports whether a peer has become faster since the shares changed. Only a trial shows how it does
+// with more samples, since part of its time is fixed.
 func (b *Balance) faster(known []int64) bool {
 	for i, p := range b.speeds {
 		if known[i] < p.was-p.was/minGainPart {
@@ -178,7 +181,8 @@ func (b *Balance) UnitTimes() []int64 {
 	return all
 }
 
-// Learn notes how fast peers are, and reports whether that is known of all that have units.
+// Learn records the time of a unit on each peer, and reports whether it is known for all peers that have
+// work.
 func (b *Balance) Learn(units int, took []int64) (known bool) {
 	if len(b.speeds) != len(took) {
 		b.speeds = make([]speed, len(took))
@@ -193,7 +197,7 @@ func (b *Balance) Learn(units int, took []int64) (known bool) {
 	return known
 }
 
-// typical returns what a unit takes most peers; 0: nobody knows.
+// typical returns the median of the known times; 0: none is known.
 func typical(took []int64) int64 {
 	known := slices.DeleteFunc(slices.Clone(took), func(t int64) bool { return t <= 0 })
 	if len(known) == 0 {
@@ -227,4 +231,129 @@ func (b *Balance) Gain(units int) float64 {
 	}
 	known := b.UnitTimes()
 	return float64(longest(units, Even(len(known)), known)) / float64(max(longest(units, b.weights, known), 1))
+}
+
+// A speed is the measured time of a unit on one peer.
+type speed struct {
+	last []int64 // since the shares changed, the newest first
+	was  int64   // the estimate before that; 0: none
+}
+
+const (
+	minSamples = 5 // until a speed counts as known
+	maxSamples = 8 * minSamples
+)
+
+// chance is by how many percent of their mean deviation the mean of the last 5, 10, 20 and 40 samples may be
+// off.
+var chance = [...]int64{170, 120, 85, 60}
+
+func (p *speed) see(took int64) {
+	p.last = append([]int64{took}, p.last[:min(len(p.last), maxSamples-1)]...)
+}
+
+// mean returns 0 if nothing is known.
+func (p *speed) mean() int64 {
+	if len(p.last) < minSamples {
+		return p.was
+	}
+	m, _ := spread(p.last)
+	return m
+}
+
+func spread(all []int64) (mean, deviation int64) {
+	for _, t := range all {
+		mean += t
+	}
+	mean /= int64(len(all))
+	for _, t := range all {
+		deviation += max(t-mean, mean-t)
+	}
+	return mean, deviation / int64(len(all))
+}
+
+// near returns the time nearest to usual that the samples allow: usual itself, unless the mean of the last
+// few or many differs from it by more than chance.
+func (p *speed) near(usual int64) int64 {
+	if len(p.last) < minSamples {
+		return cmp.Or(p.was, usual)
+	}
+	for i, n := 0, minSamples; n <= len(p.last); i, n = i+1, 2*n {
+		m, d := spread(p.last[:n])
+		switch off := d * chance[i] / 100; {
+		case m-off > usual:
+			return m - off
+		case m+off < usual:
+			return m + off
+		}
+	}
+	return usual
+}
+
+// Cut divides n units among peers whose speeds are proportional to the weights, so that the last one is done
+// as early as whole units allow. A weight of 0 gets none, unless all are 0.
+func Cut(n int, weights []int) []int {
+	all := int64(0)
+	for _, w := range weights {
+		all += int64(w)
+	}
+	if all == 0 {
+		return Cut(n, Even(len(weights)))
+	}
+	units, left := make([]int, len(weights)), n
+	for i, w := range weights {
+		units[i] = int(int64(n) * int64(w) / all)
+		left -= units[i]
+	}
+	for range left {
+		next := -1
+		for i, w := range weights {
+			if w > 0 && (next < 0 || sooner(units[i], w, units[next], weights[next])) {
+				next = i
+			}
+		}
+		units[next]++
+	}
+	return units
+}
+
+// sooner reports whether one peer would finish one more unit before another peer would. At a tie, fewer units
+// win.
+func sooner(units, weight, others, theirs int) bool {
+	a, b := int64(units+1)*int64(theirs), int64(others+1)*int64(weight)
+	return a < b || a == b && units < others
+}
+
+// Even returns equal weights.
+func Even(peers int) []int {
+	w := make([]int, peers)
+	for i := range w {
+		w[i] = 1
+	}
+	return w
+}
+
+const (
+	behindTime = 20 * time.Second // for which the run must be slower, until that is said
+	behindPart = 4                // by a quarter at least
+)
+
+// An Alone finds out whether peers together are slower than the fastest of them would be alone.
+type Alone struct {
+	lasts time.Duration // for which the steps have contradicted slow
+	slow  bool          // the last result
+}
+
+// Update takes the time since the last call, the time of a step, and what it would take the fastest peer
+// alone. It returns true once each time that the run has become slower.
+func (a *Alone) Update(passed, step, alone time.Duration) bool {
+	if slow := step > alone+alone/behindPart; slow == a.slow || alone <= 0 {
+		a.lasts = 0
+		return false
+	}
+	if a.lasts += passed; a.lasts < behindTime {
+		return false
+	}
+	a.lasts, a.slow = 0, !a.slow
+	return a.slow
 }

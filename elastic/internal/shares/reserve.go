@@ -3,26 +3,26 @@ package shares
 import "time"
 
 const (
-	sureOf     = 1                // looks at steps that all peers make, before fewer are tried
-	pays       = 10               // a tenth of the time is worth it
-	periods    = 60               // without the reserve, until it is measured again what steps of all take
-	firstPause = 20 * time.Second // until it is tried again when it did not pay; then twice as long
+	sureOf     = 1                // measurements of steps with all peers, before fewer are tried
+	pays       = 10               // fewer peers must save a tenth of the time
+	periods    = 60               // with fewer peers, until steps with all are measured again
+	firstPause = 20 * time.Second // until the next trial after one that did not pay; it doubles
 	mostPause  = 10 * time.Minute
 )
 
-// A Reserve says whether steps are made sooner if some peers of a host, which has fewer processors than
-// peers, hold the state and do nothing else. Like a Balance it comes to the same on all peers.
+// A Reserve decides whether steps are faster if the surplus peers of a host with too few processors stay
+// idle.
 type Reserve struct {
 	all   time.Duration // what a step of all peers takes
-	looks int           // at such steps
-	few   time.Duration // what the first steps without the reserve have taken since; 0: there were none
-	made  int           // periods without it
+	looks int           // measurements of that
+	few   time.Duration // what a step took in the first period with fewer peers; 0: there was none
+	made  int           // such periods
 	pause time.Duration // until the next trial
-	last  time.Duration // pause
+	last  time.Duration // the length of the last pause
 }
 
-// WithAll takes what a step of all peers takes, and for how long there were only such steps. It reports whether those that
-// follow are to be made without the reserve.
+// WithAll takes the time of a step with all peers, and the time since the last call. It reports whether to
+// begin a period with fewer peers.
 func (r *Reserve) WithAll(step, passed time.Duration) bool {
 	if r.pause = max(r.pause-passed, 0); r.looks == 0 || step < r.all {
 		r.all = step
@@ -31,7 +31,7 @@ func (r *Reserve) WithAll(step, passed time.Duration) bool {
 	return r.looks >= sureOf && r.pause == 0
 }
 
-// WithFew takes what a step has taken without the reserve. It reports whether to go on so.
+// WithFew takes the time of a step in such a period. It reports whether to begin another.
 func (r *Reserve) WithFew(step time.Duration) bool {
 	r.made++
 	switch {
@@ -49,8 +49,8 @@ func (r *Reserve) WithFew(step time.Duration) bool {
 	return false
 }
 
-// Idle says who is in reserve: on a host with fewer processors for its peers than peers, those of the highest ranks.
-// It returns nil if nobody would be.
+// Idle returns the ranks that would be in reserve, the highest of each host with too few processors; nil:
+// none.
 func Idle(hosts []string, processors []int) []bool {
 	out, here, some := make([]bool, len(hosts)), map[string]int{}, false
 	for r, h := range hosts {

@@ -1,8 +1,9 @@
-// Package stats knows what a peer does and what befalls it, for those outside who watch:
-// its launcher, pages, Prometheus, the log and the black box.
+// Package stats measures what a peer does, and passes its events on to the launcher, the page, Prometheus, the
+// log and the black box.
 package stats
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -21,7 +22,7 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// Config says who watches.
+// Config says where events go.
 type Config struct {
 	ID       string // of this peer, until it listens
 	Launcher io.Writer
@@ -30,7 +31,8 @@ type Config struct {
 	Logger   *zap.Logger
 }
 
-// A Stats passes on each event to all who want to know. Any goroutine may use it.
+// A Stats passes each event of a peer on to the launcher, the pages and the black box. Any goroutine may use
+// it.
 type Stats struct {
 	*Meter
 	eventCounts  eventCounts
@@ -41,7 +43,7 @@ type Stats struct {
 	position     atomic.Pointer[position]
 
 	mu       sync.Mutex
-	launcher *json.Encoder // gets one object a line; whether anybody reads does not matter
+	launcher *json.Encoder // gets one JSON object a line
 }
 
 // A position is where this peer is in the group.
@@ -51,17 +53,20 @@ type position struct {
 	rank  int    // -1: likewise
 }
 
-// New returns a Stats of a peer that begins.
+// New returns the Stats of a peer that starts.
 func New(cfg Config) *Stats {
 	w := &Stats{cfg: cfg, launcher: json.NewEncoder(cfg.Launcher), Meter: newMeter(cfg.Box)}
 	w.eventCounts.Observed = map[string]float64{}
 	w.slow.Store(new([]event.SlowPeer))
-	w.processStats = &processStats{now: time.Now, read: readCounters, computing: func() time.Duration { return w.Read().Spent[Computing] }}
+	w.processStats = &processStats{
+		now: time.Now, read: func() counters { return readCounters("/") },
+		computing: func() time.Duration { return w.Read().Spent[Computing] },
+	}
 	w.position.Store(&position{id: cfg.ID, rank: -1})
 	return w
 }
 
-// Emit tells of an event of this peer. The listeners run one after the other, and are quick.
+// Emit passes on an event. It does not block for long.
 func (w *Stats) Emit(e event.Event) {
 	at := w.position.Load()
 	switch e.Kind {
@@ -73,8 +78,8 @@ func (w *Stats) Emit(e event.Event) {
 		w.position.Store(at)
 	case event.Step:
 		w.cfg.Box.Committed(e.Epoch, e.Steps)
-		w.Meter.committed(&e)
-		w.eventCounts.committed(e.Steps, len(e.Taken))
+		now, took := w.Meter.committed(&e)
+		w.eventCounts.committed(now, took, e.Steps, len(e.Taken))
 		if !w.cfg.Steps {
 			return
 		}
@@ -94,8 +99,8 @@ func (w *Stats) Emit(e event.Event) {
 	}
 }
 
-// Warn logs what a launcher is told, too. Where there is one it would be said twice, and by
-// every peer.
+// Warn logs a warning that is also emitted as an event. With a launcher it logs at level info, since the
+// launcher prints the event, once for all peers.
 func (w *Stats) Warn(what string, fields ...zap.Field) {
 	if w.cfg.Launcher == io.Discard {
 		w.cfg.Logger.Warn(what, fields...)
@@ -104,13 +109,12 @@ func (w *Stats) Warn(what string, fields ...zap.Field) {
 	}
 }
 
-// eventCounts are of what this peer sees happen, for those who watch it. It costs a
-// step a lock and some additions. Any goroutine may use it.
+// eventCounts are the counters, recent events and history for Prometheus and the page. A step costs them a
+// lock and some additions.
 type eventCounts struct {
 	mu              sync.Mutex // guards all below
 	metrics.Reading            // as far as it is counted here; Sent and Received in the views that are over
 	peers           []string   // of the newest view in use
-	last            time.Time  // when Step was committed
 	times           [len(stepBounds) + 1]uint64
 	recentEvents    recentEvents
 	history         history
@@ -119,18 +123,16 @@ type eventCounts struct {
 // stepBounds are the upper ends of the classes of step times, in seconds.
 var stepBounds = [...]float64{.0005, .001, .002, .005, .01, .02, .05, .1, .2, .5, 1, 2, 5, 10, 30, 60}
 
-// committed notes the end of a step with so many samples of all peers.
-func (t *eventCounts) committed(step uint64, samples int) {
-	now := time.Now()
+// committed counts a step with so many samples of all peers. took is 0 if the step's time is not known.
+func (t *eventCounts) committed(now time.Time, took float64, step uint64, samples int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !t.last.IsZero() && step == t.Step+1 {
-		took := now.Sub(t.last).Seconds()
+	if took > 0 {
 		i, _ := slices.BinarySearch(stepBounds[:], took)
 		t.times[i]++
 		t.StepTimes.Sum += took
 	}
-	t.last, t.Step = now, step
+	t.Step = step
 	t.Samples += uint64(samples)
 	t.history.step(now, t)
 }
@@ -174,7 +176,7 @@ func (w *Stats) Missed(steps uint64) {
 	w.eventCounts.Missed += steps
 }
 
-// Counted returns what Prometheus is told, but for what goes over the ring in use.
+// Counted returns what Prometheus is told, without the bytes of the ring in use.
 func (w *Stats) Counted() metrics.Reading {
 	now, at, t := w.Read(), w.position.Load(), &w.eventCounts
 	t.mu.Lock()
@@ -194,8 +196,7 @@ func (w *Stats) Counted() metrics.Reading {
 	return r
 }
 
-// maxObserved is how many names a program may observe: each is a chart, and a
-// series that somebody keeps.
+// maxObserved is how many names a program may observe: each is a chart and a time series.
 const maxObserved = 16
 
 // Observe notes the newest value of something that the program knows. Of too many names
@@ -208,16 +209,6 @@ func (w *Stats) Observe(name string, value float64) {
 	if _, known := t.Observed[name]; known || len(t.Observed) < maxObserved {
 		t.Observed[name] = value
 	}
-}
-
-// Told returns what is counted here alone, and what the program observes.
-func (w *Stats) Told() metrics.Reading {
-	t := &w.eventCounts
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	r := t.Reading
-	r.Observed = maps.Clone(t.Observed)
-	return r
 }
 
 // Since returns the events after the one of a number, and the number of the last one; with
@@ -236,7 +227,7 @@ func (w *Stats) Since(number uint64, points bool, ms int64) (events []event.Note
 const (
 	historyEvery = time.Second
 	historySize  = 600
-	historyCalm  = 3 // times what a step takes: then none is under way that will end soon
+	historyCalm  = 3 // without a step for so many step times, a point is added all the same
 )
 
 // A history holds the last points. Its methods are called with the mu of its counts
@@ -260,7 +251,7 @@ func (h *history) step(now time.Time, t *eventCounts) {
 	}
 }
 
-// look is called when somebody asks: that nothing happens is worth a point, too.
+// look is called when a client asks, so that a pause in training shows as a point, too.
 func (h *history) look(now time.Time, pace time.Duration, t *eventCounts) {
 	if !h.at.IsZero() && now.Sub(h.at) >= max(historyEvery, historyCalm*pace) {
 		h.add(now, t)
@@ -319,28 +310,19 @@ func (d *recentEvents) after(number uint64) []event.Note {
 	return slices.Clone(d.events[i:])
 }
 
-// Logger returns a logger of what an environment asks for. In JSON each line is an object with ts, level,
-// logger, msg, and then peer, rank, epoch and step of the group it was made for.
-func Logger(level, format string, out zapcore.WriteSyncer) (*zap.Logger, error) {
-	if level == "" {
-		level = "warn"
-	}
-	l, err := zapcore.ParseLevel(level)
-	if err != nil {
-		return nil, fmt.Errorf("elastic: RINGRUN_LOG is %q, want debug, info, warn or error", level)
-	}
-	switch format {
-	case "", "console":
+// Logger returns the logger for Config.Log and Config.LogFormat, which have been checked. In JSON each line is
+// an object with ts, level, logger and msg, and after Annotate with peer, rank, epoch and step.
+func Logger(level, format string, out zapcore.WriteSyncer) *zap.Logger {
+	l, _ := zapcore.ParseLevel(cmp.Or(level, "warn"))
+	if format != "json" {
 		enc := zap.NewDevelopmentEncoderConfig()
 		enc.EncodeTime = zapcore.TimeEncoderOfLayout("15:04:05.000")
-		return zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(enc), out, l)), nil
-	case "json":
-		enc := zap.NewProductionEncoderConfig()
-		enc.EncodeTime = zapcore.RFC3339NanoTimeEncoder
-		enc.EncodeDuration = zapcore.SecondsDurationEncoder
-		return zap.New(&locatedLogger{zapcore.NewCore(zapcore.NewJSONEncoder(enc), out, l), &atomic.Pointer[Stats]{}}), nil
+		return zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(enc), out, l))
 	}
-	return nil, fmt.Errorf("elastic: RINGRUN_LOG_FORMAT is %q, want console or json", format)
+	enc := zap.NewProductionEncoderConfig()
+	enc.EncodeTime = zapcore.RFC3339NanoTimeEncoder
+	enc.EncodeDuration = zapcore.SecondsDurationEncoder
+	return zap.New(&locatedLogger{zapcore.NewCore(zapcore.NewJSONEncoder(enc), out, l), &atomic.Pointer[Stats]{}})
 }
 
 // locatedLogger is a core that adds to each line where this peer is.

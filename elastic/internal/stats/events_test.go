@@ -131,10 +131,7 @@ func BenchmarkStep(b *testing.B) {
 // another view of it.
 func TestLogFields(t *testing.T) {
 	var out bytes.Buffer
-	l, err := Logger("", "json", zapcore.AddSync(&out))
-	if err != nil {
-		t.Fatal(err)
-	}
+	l := Logger("", "json", zapcore.AddSync(&out))
 	named := l.Named("membership").With(zap.String("who", "b")) // as a package keeps it
 	w := New(Config{Launcher: io.Discard})
 	stay := func(rank int, epoch uint64, ids ...string) {
@@ -172,17 +169,6 @@ func TestLogFields(t *testing.T) {
 		}
 		if !reflect.DeepEqual(got, tt.want) {
 			t.Errorf("%v, want %v", got, tt.want)
-		}
-	}
-}
-
-func TestLogFormats(t *testing.T) {
-	for _, tt := range []struct{ level, format, want string }{
-		{"loud", "", "loud"}, {"", "xml", `RINGRUN_LOG_FORMAT is "xml", want console or json`}, {"info", "console", ""}, {"debug", "", ""},
-	} {
-		l, err := Logger(tt.level, tt.format, zapcore.AddSync(&bytes.Buffer{}))
-		if tt.want == "" && (err != nil || l == nil) || tt.want != "" && (err == nil || !strings.Contains(err.Error(), tt.want)) {
-			t.Errorf("%q, %q: %v, want %q", tt.level, tt.format, err, tt.want)
 		}
 	}
 }

@@ -20,7 +20,7 @@ import (
 type Phase string
 
 const (
-	Computing Phase = "computing"  // the loop has the word: forward and backward passes
+	Computing Phase = "computing"  // in the program's loop: forward and backward passes
 	Waiting   Phase = "waiting"    // for the group to agree, or for state
 	Reducing  Phase = "reducing"   // gradients travel
 	Applying  Phase = "applying"   // the solver changes the parameters
@@ -28,8 +28,8 @@ const (
 )
 
 const (
-	lapseTime = 750 * time.Millisecond // without a sign of life…
-	lateTime  = 100 * time.Millisecond // …and when one was due: it did not run
+	lapseTime = 750 * time.Millisecond // a process did not run if it gave no sign of life for so long…
+	lateTime  = 100 * time.Millisecond // …and one was overdue by so much
 )
 
 // A Meter knows in which phase a peer is and how long it has spent in each. Any
@@ -43,10 +43,10 @@ type Meter struct {
 	spent    map[Phase]time.Duration
 	steps    uint64
 	last     time.Time // when the last step was committed
-	stepTime float64   // seconds a step, of the last few
+	stepTime float64   // seconds, a moving average
 
 	lived time.Time // the last sign of life
-	due   time.Time // when the next look at this process should come; zero: nobody looks
+	due   time.Time // when the next Look should come; zero: none will
 
 	computeTime computeTime
 	part        float64 // of the last step that this peer had
@@ -56,7 +56,7 @@ type Meter struct {
 	computed   time.Duration   // spent[Computing] when the last step was committed
 	passes     []time.Duration // what a pass has taken in the last steps, newest last
 	reduced    time.Duration   // spent[Reducing] when the last step was committed
-	reduceTime float64         // seconds a step of that
+	reduceTime float64         // seconds of that phase a step, a moving average
 	counted    counted
 }
 
@@ -78,8 +78,7 @@ func (m *Meter) Enter(p Phase) Phase {
 	return was
 }
 
-// Look is a sign of life for the black box; another one will follow after a time, or none
-// if that is 0.
+// Look is a sign of life for the black box. The next one is due after this time; 0: none is.
 func (m *Meter) Look(after time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -91,8 +90,8 @@ func (m *Meter) Look(after time.Duration) {
 	m.recordActivity()
 }
 
-// live notes a sign of life, and if this process did not run before: a look is late
-// then, or there may just have been nothing to do. It is called with m.mu held.
+// live notes a sign of life. If one was long overdue the process did not run, which goes into the black box.
+// It is called with m.mu held.
 func (m *Meter) live(now time.Time) {
 	if !m.due.IsZero() && between(m.due, now) > lateTime {
 		if d := between(m.lived, now); d > lapseTime {
@@ -102,7 +101,7 @@ func (m *Meter) live(now time.Time) {
 	m.lived = now
 }
 
-// between is the time from one moment to another, with that in which the whole host slept.
+// between returns the time from a to b, including any time in which the host was suspended.
 func between(a, b time.Time) time.Duration { return max(b.Sub(a), b.Round(0).Sub(a.Round(0))) }
 
 // Inside notes what was done within a phase, since a time.
@@ -112,22 +111,22 @@ func (m *Meter) Inside(name string, began time.Time) {
 	}
 }
 
-// paceWeight is how much the newest step counts in the pace, and passesKept of how
-// many the typical pass is taken.
+// paceWeight is the weight of the newest step in the moving averages. passesKept is over how many steps the
+// usual time of a pass is taken.
 const (
 	paceWeight = 0.2
 	passesKept = 8
 )
 
-// committed notes the end of a step.
-func (m *Meter) committed(e *event.Event) {
+// committed notes the end of a step. It returns the time, and how many seconds the step took; 0: unknown.
+func (m *Meter) committed(e *event.Event) (now time.Time, took float64) {
 	steps, passes := e.Steps, e.Passes
 	m.Enter(Computing)
 	m.Trace.Step(true)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !m.last.IsZero() && steps == m.steps+1 {
-		took := m.since.Sub(m.last).Seconds()
+		took = m.since.Sub(m.last).Seconds()
 		if m.stepTime == 0 {
 			m.stepTime = took
 		}
@@ -140,6 +139,7 @@ func (m *Meter) committed(e *event.Event) {
 	m.part, m.gain = e.Part, e.Gain
 	m.computed, m.reduced = m.spent[Computing], m.spent[Reducing]
 	m.steps, m.last = steps, m.since
+	return m.since, took
 }
 
 // Wasted notes that so many passes were made for a step that the others have committed without them.
@@ -150,7 +150,7 @@ func (m *Meter) Wasted(passes float64) {
 	m.computed = m.spent[Computing]
 }
 
-// addPasses takes up what the passes of a step have taken. It is called with m.mu held.
+// addPasses records the computing time of a step's passes. It is called with m.mu held.
 func (m *Meter) addPasses(passes float64) {
 	took := m.spent[Computing] - m.computed
 	if passes > 0 {
@@ -164,26 +164,26 @@ func (m *Meter) addPasses(passes float64) {
 	}
 }
 
-// usually returns what a pass takes a peer that does not stop. Up to two stops in a row do not count,
-// nor do those in most steps; three passes that take long say that it has become slower.
+// usually returns the time of a pass without stalls. Up to two stalls in a row do not count, nor do stalls in
+// most steps; three long passes in a row mean that the peer has become slower.
 func usually(passes []time.Duration) time.Duration {
 	return max(slices.Sorted(slices.Values(passes))[len(passes)/4], slices.Min(passes[len(passes)-3:]))
 }
 
-// computeTime is what this peer has computed since somebody has asked.
+// A computeTime is what this peer has computed since the last call of worked.
 type computeTime struct {
 	time   time.Duration
 	passes float64
 	lost   time.Duration // in steps that were much longer than usual
 	asked  time.Time
-	took   int64 // ns for a pass, on average, when that was known last
+	took   int64 // the last known mean time of a pass, in ns
 }
 
-// longPause is by how much a step must be longer than usual for its peer to be late. A control group
-// with a quota is held back for most of each 100 ms, and that makes it slow.
+// longPause is by how much a step must be longer than usual to count as late. It is above the time for which
+// a control group's quota stops a process, within each 100 ms: that peer is slow, not late.
 const longPause = 98 * time.Millisecond
 
-// add takes up what the passes of a step have taken, and what they usually do.
+// add takes the time of a step's passes, and their usual time.
 func (w *computeTime) add(d time.Duration, passes float64, usual time.Duration) {
 	if late := d - usual; late > max(usual/2, longPause) { // it says nothing of how fast this peer is
 		w.lost += late
@@ -196,9 +196,8 @@ func (w *computeTime) add(d time.Duration, passes float64, usual time.Duration) 
 // MaxPassTime bounds what a pass is said to take, in ns: 9 minutes.
 const MaxPassTime = 1<<39 - 1
 
-// worked returns what a full pass has taken this peer since the last call, on average, in ns, 0 if there
-// was none; and how much of the time was lost in steps that took much longer than they usually do, per
-// mille.
+// worked returns the mean time of a full pass since the last call, in ns, or 0; and the time lost in late
+// steps, per mille.
 func (m *Meter) worked() (took int64, lost int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -212,13 +211,11 @@ func (m *Meter) worked() (took int64, lost int) {
 	return took, lost
 }
 
-// TakePassTime returns what a pass has taken on average since the last call of Speed or, if there was none
-// since, what was said last; 0: it never was. It begins anew, as Speed does.
+// TakePassTime returns the mean time of a pass since the last call of it or of Speed, in ns. If there was no
+// pass since, it returns the mean before that.
 func (m *Meter) TakePassTime() int64 {
 	m.worked()
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.computeTime.took
+	return int64(m.PassTime())
 }
 
 // PassTime returns what a pass of this peer has taken lately; 0: unknown.
@@ -228,15 +225,14 @@ func (m *Meter) PassTime() time.Duration {
 	return time.Duration(m.computeTime.took)
 }
 
-// Committed returns how many steps are.
+// Committed returns the number of committed steps.
 func (m *Meter) Committed() uint64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.steps
 }
 
-// SetSteps says that so many steps have been committed, by others or in an earlier run:
-// their state was loaded.
+// SetSteps sets that number after a state was loaded.
 func (m *Meter) SetSteps(steps uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -250,7 +246,7 @@ func (m *Meter) StepTime() time.Duration {
 	return time.Duration(m.stepTime * float64(time.Second))
 }
 
-// Await waits for a work, and says so if it has to.
+// Await waits for a collective, in the phase Waiting unless it is done already.
 func (m *Meter) Await(ctx context.Context, w *allreduce.Work) error {
 	select {
 	case <-w.Done():
@@ -260,7 +256,7 @@ func (m *Meter) Await(ctx context.Context, w *allreduce.Work) error {
 	return w.Wait(ctx)
 }
 
-// Count passes on how much has travelled with the last step.
+// Count traces the bytes that have travelled in the last step.
 func (m *Meter) Count(epoch uint64, now allreduce.Stats) {
 	if !m.Trace.On() {
 		return
@@ -275,13 +271,13 @@ func (m *Meter) Count(epoch uint64, now allreduce.Stats) {
 	m.Trace.Tell(trace.Span{Track: trace.Counts, Name: "bytes", Step: step, Epoch: epoch, Sent: now.Sent - was.Sent, Received: now.Received - was.Received}, at, at)
 }
 
-// counted is what had travelled in an epoch after a step.
+// counted is the bytes of a view up to the last Count.
 type counted struct {
 	allreduce.Stats
 	epoch uint64
 }
 
-// Activity is what a heartbeat tells. It is a sign of life for the black box as well.
+// Activity returns what a heartbeat carries. It is also a sign of life for the black box.
 func (m *Meter) Activity() Activity {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -2,12 +2,17 @@ package stats
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
 	"sync"
 	"time"
+
+	"github.com/prometheus/procfs"
 )
 
-// Counters are what the system has counted for this process since it began. A
-// system that does not tell leaves them 0.
+// counters are what the system has counted for this process since it began.
 type counters struct {
 	at        time.Time
 	faults    uint64        // page faults that had to wait for a disk
@@ -16,11 +21,45 @@ type counters struct {
 	throttled time.Duration // by the limit of the cgroup
 	stolen    float64       // share of the host's time since it started, taken by its hypervisor…
 	total     float64       // …of so many ticks
-	computing time.Duration // the loop had the word; see meter
+	computing time.Duration // in the phase Computing
 }
 
-// processStats keeps some counters, so that it can say what slows this process down. It looks
-// when somebody asks, and else seldom: any goroutine may.
+// readCounters reads them from the file systems proc and sys below root. What cannot be read, as on other
+// systems than Linux, is 0.
+func readCounters(root string) counters {
+	c := counters{at: time.Now()}
+	fs, err := procfs.NewFS(filepath.Join(root, "proc"))
+	if err != nil {
+		return c
+	}
+	if host, err := fs.Stat(); err == nil {
+		t := host.CPUTotal // guests are part of User and Nice
+		c.stolen, c.total = t.Steal, t.User+t.Nice+t.System+t.Idle+t.Iowait+t.IRQ+t.SoftIRQ+t.Steal
+	}
+	self, err := fs.Self()
+	if err != nil {
+		return c
+	}
+	stat, _ := self.Stat()
+	c.faults = uint64(stat.MajFlt)
+	threads, _ := fs.AllThreads(self.PID)
+	for _, t := range threads {
+		s, _ := t.Schedstat() // the thread may have ended
+		c.ran += time.Duration(s.RunningNanoseconds)
+		c.queued += time.Duration(s.WaitingNanoseconds)
+	}
+	groups, _ := self.Cgroups()
+	if i := slices.IndexFunc(groups, func(g procfs.Cgroup) bool { return g.HierarchyID == 0 }); i >= 0 { // version 2
+		text, _ := os.ReadFile(filepath.Join(root, "sys/fs/cgroup", groups[i].Path, "cpu.stat"))
+		_, rest, _ := strings.Cut(string(text), "throttled_usec ")
+		us, _, _ := strings.Cut(rest, "\n")
+		c.throttled, _ = time.ParseDuration(us + "us")
+	}
+	return c
+}
+
+// processStats finds out why this process is slow, from the system's counters. It reads them when it is
+// asked, and otherwise seldom. Any goroutine may use it.
 type processStats struct {
 	now       func() time.Time
 	read      func() counters
@@ -31,13 +70,13 @@ type processStats struct {
 }
 
 const (
-	lookEvery  = 500 * time.Millisecond // while somebody asks
+	lookEvery  = 500 * time.Millisecond // while it is being asked
 	looksKept  = 5
 	lookSeldom = 10 * time.Second // so that there is something to compare with
 )
 
-// look reads the counters if that was not done for some time. What they said long before
-// the last look is forgotten, as soon as there are two later ones.
+// look reads the counters unless that was done within the time after. It drops old readings once there are
+// two newer ones.
 func (v *processStats) look(after time.Duration) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -56,7 +95,7 @@ func (v *processStats) look(after time.Duration) {
 	v.looks = append(v.looks[old:], c)
 }
 
-// Cause is the likely reason why a peer is slow.
+// A cause is the likely reason why a peer is slow.
 type cause uint8
 
 const (
@@ -65,10 +104,10 @@ const (
 	throttled              // amount: percent, by the limit of its cgroup
 	stolen                 // amount: percent of the host
 	contended              // amount: percent of the time in which it could run
-	blocked                // amount: percent of the time that the loop had the word and no thread could run
+	blocked                // amount: percent of the computing time in which no thread could run
 )
 
-// What is less than this slows nobody down by much.
+// Smaller amounts do not slow a peer down much.
 const (
 	pagingFrom = 50 // faults/s
 	shareFrom  = 10 // percent
@@ -111,7 +150,7 @@ func (v *processStats) reason() reason {
 	return since(v.looks[0], v.looks[len(v.looks)-1])
 }
 
-// since compares two looks.
+// since returns the gravest cause that two readings show.
 func since(a, b counters) reason {
 	took := b.at.Sub(a.at)
 	percent := func(part, whole float64) uint32 {

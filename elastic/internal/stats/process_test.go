@@ -1,6 +1,10 @@
 package stats
 
 import (
+	"errors"
+	"os"
+	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -44,7 +48,7 @@ func TestCause(t *testing.T) {
 }
 
 // Nobody looks unless somebody asks. A cause passes when others have asked for a while.
-func TestVitalsForget(t *testing.T) {
+func TestOldCountersAreForgotten(t *testing.T) {
 	now, faults, reads := time.Unix(1000, 0), uint64(0), 0
 	v := &processStats{now: func() time.Time { return now }, read: func() counters { reads++; return counters{at: now, faults: faults} }}
 	if got := v.reason(); got != (reason{}) {
@@ -63,5 +67,37 @@ func TestVitalsForget(t *testing.T) {
 	}
 	if got := v.reason(); got != (reason{}) || len(v.looks) > looksKept+1 {
 		t.Errorf("long after: %+v of %d looks", got, len(v.looks))
+	}
+}
+
+func TestReadCounters(t *testing.T) {
+	root := t.TempDir()
+	if c := readCounters(root); c != (counters{at: c.at}) {
+		t.Errorf("without /proc: %+v", c)
+	}
+	for name, text := range map[string]string{
+		"proc/stat":                  "cpu  100 200 300 400 500 600 700 800 900 1000\n",
+		"proc/7/stat":                "7 (a) b (c) 1 2) R 1 7 7 0 7 0 9012 0 317" + strings.Repeat(" 0", 40) + "\n",
+		"proc/7/task/7/schedstat":    "1500000000 20000000 431\n",
+		"proc/7/task/8/schedstat":    "500000000 10000000 12\n",
+		"proc/7/task/9/status":       "a thread that has just ended",
+		"proc/7/cgroup":              "4:cpu:/x\n0::/a/b\n",
+		"sys/fs/cgroup/a/b/cpu.stat": "usage_usec 100\nnr_throttled 4\nthrottled_usec 2500000\nnr_bursts 0\n",
+	} {
+		path := filepath.Join(root, name)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(text), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := os.Symlink("7", filepath.Join(root, "proc/self")); err != nil {
+		t.Fatal(err)
+	}
+	got := readCounters(root)
+	want := counters{at: got.at, faults: 317, ran: 2 * time.Second, queued: 30 * time.Millisecond, throttled: 2500 * time.Millisecond, stolen: 8, total: 36}
+	if got != want {
+		t.Errorf("got %+v, want %+v", got, want)
+	}
+	if c := readCounters("/"); runtime.GOOS == "linux" && c.total == 0 {
+		t.Errorf("of this process: %+v", c)
 	}
 }

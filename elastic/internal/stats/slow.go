@@ -8,10 +8,9 @@ import (
 	"go.uber.org/zap"
 )
 
-// A peer is slow when its passes take slowFactor times those of the typical other
-// peer, for slowTime and slowLooks exchanges of reports; and is no longer slow when
-// they have taken less than fineFactor times, for as long. Each time that it comes and goes
-// it must last twice as long to be told: where that goes on, the first time has said it.
+// A peer is slow when its passes take slowFactor times the median of the other peers, for slowTime and
+// slowLooks exchanges of speeds. It has recovered when they take less than fineFactor times, for as long.
+// Each time that a peer is slow again, it must be so twice as long to be reported.
 const (
 	slowFactor = 1.3
 	fineFactor = 1.15
@@ -26,16 +25,16 @@ type slowDetector struct {
 	peers map[string]*slowState
 }
 
-// A slowState is what is known of one peer.
+// A slowState is the judgement of one peer.
 type slowState struct {
 	slow  bool
-	since time.Time // its passes have been on the other side of the line; zero: they are not
+	since time.Time // since when its passes contradict the judgement, else zero
 	looks int
-	times int // that it has been slow
+	times int // how often it has been slow
 }
 
-// update takes what a pass takes on each peer, 0 if it is not known, and returns the
-// factors of all, and those of whom the judgement has changed.
+// update takes the time of a pass on each peer, 0 if unknown. It returns how many times slower than the
+// others each peer is, and the ranks whose judgement has changed.
 func (p *slowDetector) update(now time.Time, ids []string, passes []time.Duration) (factors []float64, changed []int) {
 	old := p.peers
 	p.peers = make(map[string]*slowState, len(ids))
@@ -91,7 +90,7 @@ func typical(sorted []time.Duration, own time.Duration) time.Duration {
 	return sorted[middle]
 }
 
-// A Speed is what a peer tells of itself, for all to compare.
+// A Speed is what a peer reports about its speed.
 type Speed struct {
 	Pass int64 // ns that a full pass has taken lately, on average; 0: there was none
 	Lost int   // per mille of the time, in steps that took much longer than they usually do
@@ -99,7 +98,7 @@ type Speed struct {
 	why  reason
 }
 
-// Speed is for the goroutine that trains, as CompareSpeed is. It says what has been since the last call.
+// Speed returns this peer's speed since the last call. It and CompareSpeed are for the goroutine that trains.
 func (w *Stats) Speed() (s Speed) {
 	s.Pass, s.Lost = w.worked()
 	if q := w.slowDetector.peers[w.position.Load().id]; q != nil && (q.slow || q.looks > 0) { // or is about to be called so
@@ -129,8 +128,8 @@ func ParseSpeed(word uint64) Speed {
 	return Speed{int64(word >> 24 & MaxPassTime), int(min(word>>14&(1<<10-1), 1000)), word>>63 == 1, reason{cause(word >> 11 & 7), uint32(word & mostAmount)}}
 }
 
-// CompareSpeed looks at what all peers of the view say of their speed, and tells of those
-// that have become slow, or have recovered. A full pass is known to take each of them so many ns.
+// CompareSpeed reports the peers that have become slow or have recovered. known is the sampler's estimate of
+// a pass on each peer, in ns; speeds give the causes.
 func (w *Stats) CompareSpeed(peers []string, known []int64, speeds []Speed) {
 	passes := make([]time.Duration, len(known))
 	for r, ns := range known {
@@ -149,7 +148,7 @@ func (w *Stats) CompareSpeed(peers []string, known []int64, speeds []Speed) {
 	}
 }
 
-// tellSlow logs what is said by the peer itself, and by the first of the others.
+// tellSlow emits the change on every peer, and logs it on rank 0 and on the slow peer.
 func (w *Stats) tellSlow(s event.SlowPeer, slow bool) {
 	what, kind := "a peer is slow", event.Slow
 	if !slow {

@@ -90,7 +90,8 @@ func (f *fetch) lacks() int {
 	return f.have.missing
 }
 
-// fetched says what an attempt has come to.
+// fetched returns the result of a fetch. If no donor was reached, it breaks the ring so that the next
+// generation sends the state round it.
 func (m *Mover) fetched(g Group, have *partial) error {
 	if have.missing == 0 {
 		return nil
@@ -284,10 +285,10 @@ func answer(ctx context.Context, l ring.Link, g Group, s *pieceStore) error {
 	return nil
 }
 
-// A shelf holds the pieces of a state while others fetch them, each from when it
-// is there: a peer that saves a large state need not make them wait for the end.
+// A pieceStore holds the pieces of a state while other peers fetch them. Each can be fetched as soon as it is
+// saved.
 type pieceStore struct {
-	asked  chan struct{} // closed when somebody wants one
+	asked  chan struct{} // closed at the first request
 	mu     sync.Mutex    // guards the fields below, and the closing of asked
 	pieces [][]byte
 	more   chan struct{} // closed and replaced when a piece comes

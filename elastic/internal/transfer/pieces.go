@@ -67,11 +67,10 @@ func parseManifest(b []byte, bytes int64, sum uint64) (manifest, error) {
 	return m, nil
 }
 
-// A taker gets each piece of a state as it is saved. It may keep b if it returns true.
+// A receiver gets each piece of a state as it is saved. It may keep b if it returns true.
 type receiver func(piece int, hash uint64, b []byte) bool
 
-// A cutter cuts what is written to it into pieces. It keeps one in memory, and
-// gives it away if somebody wants it.
+// A cutter is a writer that cuts a state into pieces and hashes them. It holds one piece at a time.
 type cutter struct {
 	m    manifest
 	take receiver // may be nil

@@ -52,7 +52,7 @@ func (m *Mover) Describe() (sum uint64, bytes int64, viaRing bool, err error) {
 	return m.own.sum(), m.own.bytes, m.noLinks, err
 }
 
-// scan saves the state of this peer and describes it.
+// scan saves this peer's state, hands each piece to take, and returns the manifest.
 func (m *Mover) scan(take receiver) (manifest, error) {
 	c := cutter{take: take}
 	if err := m.Save(&c); err != nil {
@@ -68,7 +68,7 @@ func (m *Mover) scan(take receiver) (manifest, error) {
 // can be reached, the ring has it in the next generation.
 //
 //	donors   serve: save when the first piece is asked for ………… barrier
-//	needers  resume partial what is here ─ fetch from a few at once ─ barrier ─ load
+//	needers  reuse what is here ─ fetch from a few at once ─ barrier ─ load
 //
 // Nobody's state changes before everybody has everything, and a peer that loses
 // the ring meanwhile keeps the pieces that it has checked.
@@ -100,7 +100,7 @@ func (m *Mover) Move(ctx context.Context, g Group, p Plan) error {
 
 const (
 	smallState   = 4 // pieces: to open links would take longer than to pass them all round
-	manyNeedPart = 3 // one peer of so many, and more: the ring carries less than their links would
+	manyNeedPart = 3 // if more than a third of the peers need it, the ring carries less than direct links would
 	Donors       = 4 // from which a needer fetches at a time
 	spareDonors  = 4 // others that it may turn to
 )
@@ -257,7 +257,7 @@ func (m *Mover) circulate(ctx context.Context, g Group, p Plan, want manifest) e
 	return c.drain(ctx)
 }
 
-// A circle is the pieces that go round the ring now.
+// A ringTransfer is the pieces that are going round the ring.
 type ringTransfer struct {
 	m          *Mover
 	g          Group

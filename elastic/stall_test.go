@@ -14,6 +14,7 @@ import (
 // A peer that computes for long is named by the others, who wait for it; where there are
 // many, by one of the first.
 func TestStall(t *testing.T) {
+	t.Parallel()
 	for _, n := range []int{3, fewAsk + 2} {
 		t.Run(fmt.Sprintf("peers=%d", n), func(t *testing.T) { testStall(t, n) })
 	}

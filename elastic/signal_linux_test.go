@@ -19,7 +19,7 @@ import (
 
 // Who ends a host tells each process, and the launcher tells its workers again: the
 // second time does not kill them.
-func TestNoticeComesTwice(t *testing.T) {
+func TestSignalComesTwice(t *testing.T) {
 	signal.Reset(os.Interrupt, syscall.SIGTERM) // other tests call FromEnv
 	defer signal.Reset(os.Interrupt, syscall.SIGTERM, syscall.SIGPIPE)
 	n := drainOnSignal(time.Hour)

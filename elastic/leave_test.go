@@ -13,6 +13,7 @@ import (
 // with what they have in hand, so they finish the step, if they may decide that, and are
 // gone at once. The last checkpoint has all that they have done.
 func TestLeaveWhileOthersDie(t *testing.T) {
+	t.Parallel()
 	const when = 7
 	for _, tt := range []struct {
 		name           string

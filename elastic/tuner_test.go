@@ -6,8 +6,8 @@ import (
 	"github.com/ringrun/ringrun/allreduce"
 )
 
-// TestUsualFar: between homes, small vectors take few steps, and large ones few bytes.
-func TestUsualFar(t *testing.T) {
+// TestWideAreaCosts: between homes, small vectors take few steps, and large ones few bytes.
+func TestWideAreaCosts(t *testing.T) {
 	k := wideAreaCosts()
 	for _, tt := range []struct {
 		bytes         int

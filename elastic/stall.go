@@ -2,10 +2,7 @@ package elastic
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 	"sync"
@@ -16,15 +13,17 @@ import (
 	"go.uber.org/zap"
 )
 
+// This file finds out for which peers a step waits, and says so: "step 17 waits for p2 (computing)".
+
 const (
 	stallTime  = time.Second // of waiting for others, from which on they are named
 	stallCheck = stallTime / 5
 	stallAsk   = 2 * stallTime / 5 // for a peer to say what it does
-	silentTime = 2 * stallTime     // until those are named that do not answer
-	usualTimes = 1.5               // of what reducing takes usually; below that nobody is named
+	silentTime = 2 * stallTime     // of waiting, from which on peers that do not answer are named
+	usualTimes = 1.5               // a wait counts from this multiple of the usual time of an all-reduce
 
-	fewAsk = 8 // peers that ask all others; of more the first do that for all
-	scouts = 3 // so many, each a while after the one before
+	fewAsk = 8 // in a view of at most so many peers, each asks all others
+	scouts = 3 // in a larger view only so many do, each a while after the one before
 )
 
 // A blocker keeps others waiting.
@@ -33,8 +32,8 @@ type blocker struct {
 	silent   bool // it does not answer
 }
 
-// watchStalls names those for whom this peer waits: while gradients should
-// travel, or the group should agree, whoever still computes, or does not answer.
+// watchStalls runs beside training. When this peer has waited too long for gradients or for the group, it
+// names the peers that still compute or do not answer.
 func (g *Group) watchStalls(ctx context.Context) {
 	late := time.NewTimer(stallTime)
 	defer late.Stop()
@@ -73,8 +72,7 @@ func (g *Group) watchStalls(ctx context.Context) {
 	}
 }
 
-// lasting leaves out who does not answer, unless this peer has waited for long: when somebody dies the
-// others soon go on without it.
+// lasting drops the peers that do not answer, unless the wait is long: after a death the others soon go on.
 func lasting(all []blocker, waited time.Duration) []blocker {
 	if waited >= silentTime {
 		return all
@@ -82,9 +80,8 @@ func lasting(all []blocker, waited time.Duration) []blocker {
 	return slices.DeleteFunc(all, func(b blocker) bool { return b.silent })
 }
 
-// stallPatience returns how long this peer may wait for others until it asks who keeps
-// them, and whether it is one of those who ask. To ask many takes a while, and processor
-// time, which may be what they all lack.
+// stallPatience returns how long this peer waits before it asks the others, and whether it is one that asks.
+// Asking many peers takes processor time, which may be just what they lack.
 func (g *Group) stallPatience(usual float64) (patience time.Duration, asks bool) {
 	patience = max(stallTime, time.Duration(usualTimes*usual*float64(time.Second)))
 	gen := g.current()
@@ -97,8 +94,7 @@ func (g *Group) stallPatience(usual float64) (patience time.Duration, asks bool)
 	return patience * time.Duration((1+gen.rank)*(1+len(gen.view.Peers)/fewAsk)), gen.rank < scouts
 }
 
-// stalls returns how long it takes at least until this peer has waited too long for
-// others, 0 if it has.
+// stalls returns how much longer this peer must wait, at least, until it counts as stalled; 0: it is.
 func stalls(r stats.Reading, patience time.Duration) time.Duration {
 	if r.Phase != stats.Reducing && r.Phase != stats.Waiting {
 		return patience
@@ -123,8 +119,7 @@ func (s *stallSeries) goesOn(step uint64, all []blocker) bool {
 	return was.who == who && step == was.step+1
 }
 
-// sayStalled tells the launcher of each step that waits, and the log of the first in a
-// row.
+// sayStalled emits every stalled step, and logs the first of a series.
 func (m *member) sayStalled(r stats.Reading, all []blocker, again bool) {
 	var who, whats []string
 	for _, b := range all {
@@ -168,7 +163,7 @@ func (g *Group) blockers(ctx context.Context) []blocker {
 		})
 	}
 	asking.Wait()
-	heard := gen.comm.Heard() // what those who do not answer have said to their neighbours
+	heard := gen.comm.Heard() // the last heartbeats of peers that do not answer
 	for _, s := range said {
 		for id, word := range s.Heard {
 			heard[id] = max(heard[id], word)
@@ -213,30 +208,4 @@ func (s Status) Doing() string {
 		what += "; " + s.Why
 	}
 	return what
-}
-
-// ErrJoining reports that a peer is there, and not in the group yet.
-var ErrJoining = errors.New("elastic: it is joining")
-
-// AskStatus asks the peer at addr how it is; see membership.ControlClient.
-func AskStatus(ctx context.Context, client *http.Client, addr string) (s Status, err error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr+"/status", nil)
-	if err != nil {
-		return s, err
-	}
-	resp, err := client.Do(req)
-	if err != nil {
-		return s, err
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode == http.StatusServiceUnavailable {
-		return s, fmt.Errorf("peer at %s: %w", addr, ErrJoining)
-	}
-	if resp.StatusCode != http.StatusOK {
-		return s, fmt.Errorf("elastic: peer at %s: %s", addr, resp.Status)
-	}
-	if err := json.NewDecoder(http.MaxBytesReader(nil, resp.Body, 1<<20)).Decode(&s); err != nil {
-		return s, fmt.Errorf("elastic: status of the peer at %s: %w", addr, err)
-	}
-	return s, nil
 }

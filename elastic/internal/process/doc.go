@@ -1,2 +1,0 @@
-// Package process is what each system does in its own way with this process.
-package process
