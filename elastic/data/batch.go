@@ -10,7 +10,8 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 )
 
-// A Batch is what one pass works on: a Shard, and what its samples say.
+// A Batch is the data of one pass: a Shard, and its samples as numbers. [Set.Shards] and [Set.Batches]
+// yield batches.
 type Batch struct {
 	elastic.Shard
 
@@ -21,9 +22,9 @@ type Batch struct {
 }
 
 const (
-	aheadSamples = 1024     // are read before they are asked for,
-	aheadBytes   = 64 << 20 // as long as they take no more memory,
-	aheadPasses  = 2        // but always so many passes
+	aheadSamples = 1024     // samples to read ahead
+	aheadBytes   = 64 << 20 // fewer, if they would take more memory than this
+	aheadPasses  = 2        // but at least those of so many passes
 )
 
 // Shards is Group.Shards with the samples read: this peer's, pass by pass, most of them
@@ -52,7 +53,7 @@ func (s *Set) Shards(ctx context.Context, g *elastic.Group, samples elastic.Samp
 		f := s.batchReader(ctx, func(n int) []int { return elastic.Upcoming(g, n) })
 		defer f.end()
 		f.waited = func(began time.Time) { elastic.WaitedForData(g, began) }
-		f.tell = func(percent float64) { g.Observe("data wait %", percent) }
+		f.observe = func(percent float64) { g.Observe("data wait %", percent) }
 		for shard, err := range g.Shards(ctx, samples) {
 			if err == nil {
 				err = f.fill(ctx, shard)
@@ -102,24 +103,24 @@ func count(from, to int) []int {
 // A batchReader fills batches from what was read ahead.
 type batchReader struct {
 	set      *Set
-	ahead    *ahead
-	upcoming func(n int) []int // those after the pass that is being filled
-	planned  []int             // to come, as far as is known
-	more     bool              // others follow those
+	ahead    *prefetcher
+	upcoming func(n int) []int // the samples after the current pass
+	planned  []int             // the samples that the prefetcher expects
+	more     bool              // upcoming has more than these
 	batch    Batch
 	release  func() bool
 
-	waited func(began time.Time)
-	tell   func(percent float64)
-	lag    time.Duration // waited since
-	since  time.Time
+	waited   func(began time.Time)
+	observe  func(percent float64)
+	waitTime time.Duration // spent waiting for samples, from since on
+	since    time.Time
 }
 
 func (s *Set) batchReader(ctx context.Context, upcoming func(n int) []int) *batchReader {
 	f := &batchReader{
 		set: s, upcoming: upcoming, more: true, since: time.Now(),
-		ahead:  newAhead(s.Read, s.Width(), s.outputs, s.options.Readers),
-		waited: func(time.Time) {}, tell: func(float64) {},
+		ahead:  newPrefetcher(s.Read, s.Width(), s.outputs, s.options.Readers),
+		waited: func(time.Time) {}, observe: func(float64) {},
 	}
 	f.release = context.AfterFunc(ctx, f.ahead.stop)
 	return f
@@ -130,10 +131,10 @@ func (f *batchReader) end() {
 	f.ahead.close()
 }
 
-// fill reads the samples of a pass, and plans what follows when half of that is used up, or
-// when it has come otherwise.
+// fill reads the samples of a pass. It plans again when half of the plan is used up, or when the pass is
+// not the one that was planned.
 func (f *batchReader) fill(ctx context.Context, shard elastic.Shard) error {
-	if ctx.Err() != nil { // though all may be read
+	if ctx.Err() != nil { // even if all samples are there
 		f.batch = Batch{}
 		return context.Cause(ctx)
 	}
@@ -147,7 +148,7 @@ func (f *batchReader) fill(ctx context.Context, shard elastic.Shard) error {
 	}
 	f.planned = f.planned[n:]
 	f.batch.Shard = shard
-	f.batch.X, f.batch.Y = room(f.batch.X, shard.Rows*f.set.Width(), n*f.set.Width()), room(f.batch.Y, shard.Rows*f.set.outputs, n*f.set.outputs)
+	f.batch.X, f.batch.Y = resized(f.batch.X, shard.Rows*f.set.Width(), n*f.set.Width()), resized(f.batch.Y, shard.Rows*f.set.outputs, n*f.set.outputs)
 	err := f.take(ctx)
 	if err != nil {
 		f.batch = Batch{}
@@ -161,9 +162,8 @@ func (s *Set) window(rows int) int {
 	return max(min(aheadSamples, fit), aheadPasses*rows)
 }
 
-// room returns a slice of n numbers, in the memory of b if it has that length, with zeros
-// from a place on.
-func room(b []float32, n, from int) []float32 {
+// resized returns n numbers, in the memory of b if it has that length, and zeros from an index on.
+func resized(b []float32, n, from int) []float32 {
 	if len(b) != n {
 		b = make([]float32, n)
 	}
@@ -181,12 +181,12 @@ func (f *batchReader) take(ctx context.Context) error {
 	})
 	now := time.Now()
 	if !began.IsZero() {
-		f.lag += now.Sub(began)
+		f.waitTime += now.Sub(began)
 		f.waited(began)
 	}
 	if all := now.Sub(f.since); all >= time.Second {
-		f.tell(100 * f.lag.Seconds() / all.Seconds())
-		f.lag, f.since = 0, now
+		f.observe(100 * f.waitTime.Seconds() / all.Seconds())
+		f.waitTime, f.since = 0, now
 	}
 	return err
 }

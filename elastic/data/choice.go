@@ -10,13 +10,14 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 )
 
-// A choice says which fields of a table are learned from, and which one is to be learned.
+// A choice says which fields of a table are features, and which one is the label. choose makes it from
+// the Options and the first records, when a table is opened.
 type choice struct {
 	columns   []column
 	label     int // -1: none
 	labelName string
 	numbers   bool // the label is a quantity
-	named     bool // it is none, though it has numbers
+	named     bool // Options.Texts has the label: it is a class, even if it is a number
 }
 
 // width returns how many numbers X has.

@@ -16,7 +16,8 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 )
 
-// A dialect is how a program writes CSV.
+// A dialect is the grammar of a CSV file. sniffCSV guesses it, and the names of the columns, from the first
+// records. The second half of this file parses numbers as people and spreadsheets write them.
 type dialect struct {
 	comma  rune
 	fields int  // in a record; 0: unknown
@@ -66,7 +67,7 @@ const (
 // sniffCSV finds the dialect of a text from its beginning, and the names of its columns, if it
 // has any. rows are the first samples.
 func sniffCSV(head []byte, whole bool, like *Set) (d dialect, names []string, rows [][]string, err error) {
-	head = bytes.TrimPrefix(head, mark)
+	head = bytes.TrimPrefix(head, bom)
 	if d, names, rows = sniffARFF(head, whole); names != nil {
 		if len(rows) > 0 && strings.HasPrefix(input.Trim(rows[0][0]), "{") {
 			err = errors.New("its samples are sparse, {column value, …}: write all values, as Weka's filter SparseToNonSparse does")
@@ -183,9 +184,9 @@ func commas(head []byte) []rune {
 
 // firstRecords reads n or fewer from the beginning of a text.
 func firstRecords(head []byte, whole bool, as grammar, n int) (all [][]string) {
-	for r := as.records(bytes.NewReader(bytes.TrimPrefix(head, mark)), true); len(all) < n; {
+	for r := as.records(bytes.NewReader(bytes.TrimPrefix(head, bom)), true); len(all) < n; {
 		fields, _, end, err := r.next()
-		if err != nil || !whole && end >= int64(len(bytes.TrimPrefix(head, mark))) { // it may be cut off
+		if err != nil || !whole && end >= int64(len(bytes.TrimPrefix(head, bom))) { // it may be cut off
 			break
 		}
 		all = append(all, append([]string(nil), fields...))

@@ -1,5 +1,5 @@
-// Package data reads the samples that a group deals to this peer, ahead of time, from files as
-// people save them: [Open] takes CSV, JSON Lines and folders of images, [IDX] the files of
+// Package data is the data loader: it reads ahead the samples that a group assigns to this peer,
+// from common kinds of files. [Open] takes CSV, JSON Lines and folders of images, [IDX] the files of
 // MNIST, [Func] whatever a program can read itself. [Set.Shards] is the loop:
 //
 //	set, err := data.Open("digits.csv", data.Options{})
@@ -79,7 +79,7 @@ type form struct {
 	count   int
 	shape   []int    // of X
 	outputs int      // columns of Y
-	classes []string // by column of Y; nil: it is no choice between some
+	classes []string // by column of Y; nil: the label is no class
 	columns []column // of a table: those that X is made of,
 	label   string   // and that of Y; "-": none
 }
@@ -92,13 +92,14 @@ func (f form) width() int {
 	return n
 }
 
-// A source knows samples by their numbers. Several goroutines use it.
+// A source reads samples by their numbers: a table, an imageFolder, IDX files or a function. Several
+// goroutines use it at once.
 type source interface {
 	// read fills x, and y, which is all zeros.
 	read(sample int, x, y []float32) error
-	// sign writes what tells a sample from that of another data set: on each machine the same.
+	// sign writes a sample for the fingerprint, with the same bytes on every host.
 	sign(w io.Writer, sample int) error
-	// digest returns the sums of all samples, made by so many goroutines; nil: nobody can tell.
+	// digest hashes all samples, with so many goroutines. It returns nil if they may change.
 	digest(readers int) (*Digest, error)
 	io.Closer
 }
@@ -182,7 +183,7 @@ const (
 	mostNumbers = 64 << 20 // in a sample
 )
 
-// check refuses what no loop could use.
+// check refuses a set that is empty, too wide, or not like Options.Like.
 func (s *Set) check() error {
 	like := s.options.Like
 	switch {
@@ -201,7 +202,7 @@ func (s *Set) check() error {
 // Len returns the number of samples.
 func (s *Set) Len() int { return s.part.size(s.count) }
 
-// Shape returns that of a sample: its columns, or channels, rows and columns. It is that of
+// Shape returns the shape of a sample: its columns, or channels, rows and columns. That is
 // the tensor around Batch.X, without the first dimension.
 func (s *Set) Shape() []int { return slices.Clone(s.shape) }
 
@@ -211,10 +212,10 @@ func (s *Set) Width() int { return s.form.width() }
 // Outputs returns how many numbers Y has for each sample.
 func (s *Set) Outputs() int { return s.outputs }
 
-// Classes returns the names of the columns of Y, nil if it is no choice between classes.
+// Classes returns the names of the columns of Y, or nil if the label is no class.
 func (s *Set) Classes() []string { return slices.Clone(s.classes) }
 
-// Columns returns the names of the columns of X, as age and sex=female, nil if it is from no table.
+// Columns returns the names of the columns of X, such as age and sex=female, or nil if the set is no table.
 func (s *Set) Columns() (names []string) {
 	for _, c := range s.columns {
 		if c.texts == nil {
@@ -259,7 +260,7 @@ func (s *Set) Split(n int) (train, test *Set) {
 
 // A part is what this set has of a source; the zero part is all of it.
 type part struct {
-	every int // sample is in the test part
+	every int // each nth sample is in the test part
 	test  bool
 }
 
@@ -282,3 +283,40 @@ func (p part) sample(i int) int {
 	}
 	return i + i/(p.every-1)
 }
+
+// A function is the source for Func.
+type function struct {
+	call func(int) (x, y []float32, err error)
+	x, y int // numbers in a sample
+}
+
+func openFunc(n int, read func(int) (x, y []float32, err error)) (source, form, error) {
+	if n < 1 {
+		return nil, form{}, fmt.Errorf("Func with %d samples", n)
+	}
+	x, y, err := read(0)
+	if err != nil {
+		return nil, form{}, fmt.Errorf("sample 0: %w", err)
+	}
+	return &function{read, len(x), len(y)}, form{count: n, shape: []int{len(x)}, outputs: len(y)}, nil
+}
+
+func (f *function) read(sample int, x, y []float32) error {
+	gotX, gotY, err := f.call(sample)
+	if err == nil && (len(gotX) != f.x || len(gotY) != f.y) {
+		err = fmt.Errorf("it has %d and %d numbers, and sample 0 has %d and %d", len(gotX), len(gotY), f.x, f.y)
+	}
+	if err != nil {
+		return fmt.Errorf("sample %d: %w", sample, err)
+	}
+	copy(x, gotX)
+	copy(y, gotY)
+	return nil
+}
+
+// sign writes nothing: the function may change its samples at random.
+func (f *function) sign(io.Writer, int) error { return nil }
+
+func (f *function) digest(int) (*Digest, error) { return nil, nil }
+
+func (f *function) Close() error { return nil }

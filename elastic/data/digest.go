@@ -7,7 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"hash/fnv"
+	"io"
 	"slices"
+	"strings"
 
 	"github.com/ringrun/ringrun/elastic"
 )
@@ -16,24 +19,24 @@ import (
 // which is the first that differs. [Set.Shards] compares the file that it reads. A program that
 // reads its samples itself gives each to Add, and calls Compare before Group.Shards.
 type Digest struct {
-	facts  []string // what else must be alike, as people know it
-	form   uint64   // and what follows from options and samples
+	facts  []string // options that must be equal, in words
+	form   uint64   // the set's fingerprint
 	count  int      // of samples
 	level  uint     // a block has 1<<level of them
 	blocks []block
 
 	name  string                       // on this peer, for errors
-	where func(first, last int) string // likewise, of samples
+	where func(first, last int) string // names some samples, for errors
 }
 
-// A block has two sums over its samples: of what each hashes to, and of that times its number,
-// from 1 on. If one sample differs, the two differences say which.
+// A block has two sums over its samples: of their hashes, and of each hash times the sample's number,
+// from 1 on. If exactly one sample differs, the quotient of the two differences is its number.
 type block struct{ sum, placed uint64 }
 
 const mostBlocks = 512
 
-// NewDigest returns that of no samples. Errors call the third one of Add "line 3 of main.go", if each
-// is a "line", and the name "main.go".
+// NewDigest returns an empty digest. name and each are for errors: with "main.go" and "line", the third
+// sample is "line 3 of main.go".
 func NewDigest(name, each string) *Digest {
 	return &Digest{name: name, where: func(first, last int) string {
 		if first == last {
@@ -45,7 +48,7 @@ func NewDigest(name, each string) *Digest {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Add takes up the next sample.
+// Add adds the next sample.
 func (d *Digest) Add(sample []byte) { d.add(crc32.Checksum(sample, castagnoli)) }
 
 func (d *Digest) add(hash uint32) {
@@ -74,10 +77,10 @@ func (d *Digest) fold() {
 	d.blocks, d.level = d.blocks[:(len(d.blocks)+1)/2], d.level+1
 }
 
-// Note adds something else that all peers must have alike: an option that decides what the samples say.
+// Note adds something else that all peers must have alike, such as an option that changes the samples.
 func (d *Digest) Note(fact string) { d.facts = append(d.facts, fact) }
 
-// Compare lets the peers of a group compare their digests. Those who join later do so, too, and a
+// Compare lets the peers of a group compare their digests. Peers that join later do so, too, and a
 // checkpoint of other samples is refused. It does nothing if d is nil.
 func (d *Digest) Compare(g *elastic.Group) {
 	if d != nil {
@@ -119,7 +122,7 @@ func parseDigest(b []byte) (*Digest, error) {
 	return d, nil
 }
 
-// compare returns an error that names who has other samples than most of the peers, and where.
+// compare returns an error that names the peer whose samples differ from those of most, and where.
 func (d *Digest) compare(ids []string, all [][]byte) error {
 	odd, usual, more := minority(all)
 	if odd < 0 {
@@ -140,8 +143,8 @@ func (d *Digest) compare(ids []string, all [][]byte) error {
 	return errors.New(text + ". Give all peers the same data set and options")
 }
 
-// minority returns the first digest that is not as most are, the first of those, and how many others
-// differ from them; -1: none does. Peers without a digest say nothing.
+// minority returns the first peer whose digest differs from the most common one (-1: none), the first
+// peer with that, and how many more differ. Peers without a digest are ignored.
 func minority(all [][]byte) (odd, usual, more int) {
 	votes := make(map[string]int)
 	for _, b := range all {
@@ -166,7 +169,7 @@ func minority(all [][]byte) (odd, usual, more int) {
 	return odd, usual, more
 }
 
-// difference says in what a, on one peer, is not as b, on another.
+// difference says in words how a, of the peer on, differs from b, of the peer than.
 func (d *Digest) difference(a, b *Digest, on, than string) string {
 	if a.count == 0 && b.count > 0 {
 		return fmt.Sprintf("%s makes its samples itself, and %s reads %d from a file", on, than, b.count)
@@ -189,7 +192,7 @@ func (d *Digest) difference(a, b *Digest, on, than string) string {
 	return fmt.Sprintf("%s on %s differs from %s", d.where(first, last), on, than)
 }
 
-// differs returns between which samples the first one is that is not the same; -1: all are.
+// differs returns the range of samples that has the first difference; -1: there is none.
 func (d *Digest) differs(e *Digest) (first, last int) {
 	d, e = d.clone(), e.clone()
 	for d.level < e.level {
@@ -225,4 +228,82 @@ func (d *Digest) clone() *Digest {
 	c := *d
 	c.blocks = slices.Clone(d.blocks)
 	return &c
+}
+
+// signed is how many samples go into the fingerprint.
+const signed = 8
+
+// fingerprint is a quick hash of the data and the options. It seeds the order of samples, so checkpoints
+// from the middle of an epoch depend on it: do not change it. Peers compare the Digest, not this.
+func (s *Set) fingerprint() (uint64, error) {
+	h := fnv.New64a()
+	fmt.Fprintf(h, "%d %v %d %q %q %d %+v %v ", s.count, s.shape, s.outputs, s.classes, s.Columns(), s.options.Scale, s.part, s.scale.fill)
+	for _, c := range s.columns {
+		if c.texts != nil {
+			fmt.Fprintf(h, "%d ", c.texts.usual)
+		}
+	}
+	n := min(signed, s.count)
+	for i := range n {
+		if err := s.source.sign(h, i*((s.count-1)/max(n-1, 1))); err != nil {
+			return 0, fmt.Errorf("data: %w", err)
+		}
+	}
+	return h.Sum64(), nil
+}
+
+// writeValues writes a sample's numbers for the fingerprint.
+func writeValues(w io.Writer, x, y []float32) error {
+	if err := binary.Write(w, binary.LittleEndian, x); err != nil {
+		return err
+	}
+	return binary.Write(w, binary.LittleEndian, y)
+}
+
+// Digest returns the digest of the set, for a program that takes its samples with Read and calls
+// Group.Shards itself. It is nil for [Func], whose samples may change at random.
+func (s *Set) Digest() (*Digest, error) {
+	_, d, err := s.describe()
+	return d, err
+}
+
+func (s *Set) describe() (print uint64, d *Digest, err error) {
+	if print, err = s.fingerprint(); err != nil {
+		return 0, nil, err
+	}
+	sums, err := s.source.digest(s.options.Readers)
+	if err != nil {
+		return 0, nil, fmt.Errorf("data: %w", err)
+	}
+	if sums == nil {
+		return print, nil, nil
+	}
+	copied := *sums
+	copied.form, copied.facts = print, s.facts()
+	return print, &copied, nil
+}
+
+// facts returns the options that peers must have alike, in words for the error.
+func (s *Set) facts() []string {
+	facts := []string{fmt.Sprint("Options.Scale ", s.options.Scale), "all samples"}
+	if s.part.every > 0 {
+		facts[1] = fmt.Sprintf("the part of Split(%d)", s.part.every)
+	}
+	if s.columns == nil {
+		return append(facts, fmt.Sprint("samples of the shape ", s.shape), "classes "+short(s.classes))
+	}
+	var names []string
+	for _, c := range s.columns {
+		names = append(names, c.name)
+	}
+	return append(facts, "the label "+s.label, "columns "+short(names))
+}
+
+// short abbreviates a long list, and adds a checksum so that different lists still differ.
+func short(names []string) string {
+	all := strings.Join(names, ", ")
+	if len(names) <= 20 {
+		return all
+	}
+	return fmt.Sprintf("%s, … (%d, %08x)", strings.Join(names[:20], ", "), len(names), crc32.Checksum([]byte(all), castagnoli))
 }

@@ -10,7 +10,7 @@ import (
 	"strconv"
 )
 
-// An idx is a file of samples of one shape, big-endian:
+// An idx is a file in the format of MNIST, of which [IDX] opens two: samples and labels. It is big-endian:
 //
 //	+---+---+------+------+-------+-----+--------+
 //	| 0 | 0 | type | dims | count | ... | values |
@@ -19,7 +19,8 @@ import (
 type idx struct {
 	*file
 	as    encoding
-	shape []int // of a sample
+	bytes [256]float32 // the value of each byte, if values have one
+	shape []int        // of a sample
 	begin int64
 	count int
 }
@@ -58,6 +59,11 @@ func (x *idx) header() error {
 		return fmt.Errorf("this is no IDX file, the format of MNIST: it begins with %q; data.Open takes CSV, JSON and folders of images", head[:min(len(head), 16)])
 	}
 	x.as, x.begin = encodings[head[2]], 4+4*int64(head[3])
+	if x.as.size == 1 {
+		for v := range x.bytes {
+			x.bytes[v] = x.as.value([]byte{byte(v)})
+		}
+	}
 	if int64(len(head)) < x.begin {
 		return errors.New("it ends within its header")
 	}
@@ -84,14 +90,20 @@ func (x *idx) read(sample int, to []float32) error {
 	if err := x.at(b, x.begin+int64(sample)*int64(len(b))); err != nil {
 		return err
 	}
+	if x.as.size == 1 { // pixels: a table is several times as fast as a call
+		for i, v := range b {
+			to[i] = x.bytes[v]
+		}
+		return nil
+	}
 	for i := range to {
 		to[i] = x.as.value(b[i*x.as.size:])
 	}
 	return nil
 }
 
-// A pair is samples and their labels.
-type pair struct {
+// An idxPair is the source for IDX: the file of the samples, and their labels in memory.
+type idxPair struct {
 	samples *idx
 	labels  []float32
 	classes bool
@@ -109,7 +121,7 @@ func openIDX(samples, labels string, o Options) (source, form, error) {
 	if len(f.shape) == 0 {
 		f.shape = []int{1}
 	}
-	p := &pair{samples: x, classes: !o.Numbers}
+	p := &idxPair{samples: x, classes: !o.Numbers}
 	if labels == "" {
 		if o.Like != nil {
 			f.classes, f.outputs = o.Like.classes, o.Like.outputs
@@ -121,7 +133,7 @@ func openIDX(samples, labels string, o Options) (source, form, error) {
 	}
 	f.outputs = 1
 	if p.classes {
-		f.classes, err = p.name(o.Like)
+		f.classes, err = p.classNames(o.Like)
 		f.outputs = len(f.classes)
 	}
 	if err != nil {
@@ -130,7 +142,7 @@ func openIDX(samples, labels string, o Options) (source, form, error) {
 	return p, f, nil
 }
 
-func (p *pair) readLabels(name string) error {
+func (p *idxPair) readLabels(name string) error {
 	y, err := readIDX(name)
 	if err != nil {
 		return err
@@ -139,19 +151,15 @@ func (p *pair) readLabels(name string) error {
 	if len(y.shape) != 0 || y.count != p.samples.count {
 		return fmt.Errorf("%s has %d labels of the shape %v, and %s %d samples: want a number for each", name, y.count, y.shape, p.samples.name, p.samples.count)
 	}
-	if y.as.size == 1 {
-		y.as.value = func(b []byte) float32 { return float32(b[0]) }
+	for v := range y.bytes { // labels are no pixels
+		y.bytes[v] = float32(v)
 	}
 	p.labels = make([]float32, y.count)
-	if y.count == 0 {
-		return nil
-	}
-	all := idx{file: y.file, as: y.as, begin: y.begin}
-	return all.read(0, p.labels)
+	return y.read(0, p.labels)
 }
 
-// name gives the classes their numbers as names, from 0 to the greatest.
-func (p *pair) name(like *Set) ([]string, error) {
+// classNames names the classes by their numbers, from 0 to the greatest label.
+func (p *idxPair) classNames(like *Set) ([]string, error) {
 	most := float32(0)
 	for i, l := range p.labels {
 		if l < 0 || l >= mostClasses || l != float32(int(l)) {
@@ -172,7 +180,7 @@ func (p *pair) name(like *Set) ([]string, error) {
 	return names, nil
 }
 
-func (p *pair) read(sample int, x, y []float32) error {
+func (p *idxPair) read(sample int, x, y []float32) error {
 	if err := p.samples.read(sample, x); err != nil || p.labels == nil {
 		return err
 	}
@@ -184,7 +192,7 @@ func (p *pair) read(sample int, x, y []float32) error {
 	return nil
 }
 
-func (p *pair) sign(w io.Writer, sample int) error {
+func (p *idxPair) sign(w io.Writer, sample int) error {
 	x := make([]float32, form{shape: p.samples.shape}.width())
 	if err := p.samples.read(sample, x); err != nil || p.labels == nil {
 		return errors.Join(err, writeValues(w, x, nil))
@@ -192,7 +200,7 @@ func (p *pair) sign(w io.Writer, sample int) error {
 	return writeValues(w, x, p.labels[sample:sample+1])
 }
 
-func (p *pair) digest(int) (*Digest, error) {
+func (p *idxPair) digest(int) (*Digest, error) {
 	x := p.samples
 	size := x.as.size * form{shape: x.shape}.width()
 	d, some := NewDigest(x.name, "sample"), max(digestBytes/max(size, 1), 1)
@@ -213,6 +221,6 @@ func (p *pair) digest(int) (*Digest, error) {
 	return d, nil
 }
 
-const digestBytes = 1 << 20 // are read at a time
+const digestBytes = 1 << 20 // read at a time, for a digest
 
-func (p *pair) Close() error { return p.samples.Close() }
+func (p *idxPair) Close() error { return p.samples.Close() }

@@ -28,7 +28,8 @@ import (
 	_ "golang.org/x/image/webp"
 )
 
-// An imageFolder has a folder of images for each class.
+// An imageFolder is the source for a folder that has a folder of images for each class, like ImageFolder
+// in torchvision. Open lists and checks the files; read decodes and scales one.
 type imageFolder struct {
 	folder  string
 	classes []string
@@ -57,10 +58,14 @@ func openImages(folder string, o Options) (source, form, error) {
 	if err := g.check(o.Readers); err != nil {
 		return nil, f, err
 	}
-	if g.size.X == 0 {
-		if err := g.measure(); err != nil {
+	if g.size.X == 0 { // the first image decides
+		first, _ := g.image(0)
+		p, err := openPhoto(first)
+		if err != nil {
 			return nil, f, err
 		}
+		defer p.Close()
+		g.size = p.posture.Turn(p.size)
 	}
 	for _, name := range g.classes {
 		i := slices.Index(f.classes, name)
@@ -77,7 +82,7 @@ func openImages(folder string, o Options) (source, form, error) {
 	return g, f, nil
 }
 
-// list finds the images. Where a folder has others, nobody could tell their class.
+// list finds the images. It refuses one outside the folders of the classes.
 func (g *imageFolder) list() error {
 	all, err := os.ReadDir(g.folder)
 	if err != nil {
@@ -130,9 +135,9 @@ func imagesIn(folder string) (names []string, err error) {
 	return names, err
 }
 
-// isNote reports whether a file is text, as many have beside their images.
+// isNote reports whether a file is text, such as a README beside the images.
 func isNote(path string) bool {
-	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() { // a pipe would wait
+	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() { // to open a pipe would block
 		return false
 	}
 	f, err := os.Open(path)
@@ -141,9 +146,9 @@ func isNote(path string) bool {
 	}
 	defer f.Close()
 	head := make([]byte, 512)
-	n, _ := f.Read(head) // nothing is no text
+	n, _ := f.Read(head) // after an error n is 0: no text
 	if n > 2 && head[0] == 'P' && head[1] >= '1' && head[1] <= '3' && head[2] <= ' ' {
-		return false // a bitmap in decimal numbers
+		return false // a Netpbm image, which is written as text
 	}
 	return n > 0 && strings.HasPrefix(http.DetectContentType(head[:n]), "text/") && !bytes.Contains(head[:n], []byte("<svg"))
 }
@@ -152,7 +157,7 @@ func isImage(name string) bool {
 	return slices.Contains([]string{".png", ".jpg", ".jpeg", ".jfif", ".gif", ".bmp", ".webp"}, strings.ToLower(filepath.Ext(name)))
 }
 
-// isLeftover reports whether a system has put a file beside those of the user.
+// isLeftover reports whether a file is one that operating systems leave in folders.
 func isLeftover(name string) bool {
 	return strings.HasPrefix(name, ".") || strings.HasPrefix(name, "__MACOSX") || slices.Contains([]string{"thumbs.db", "desktop.ini"}, strings.ToLower(name))
 }
@@ -164,23 +169,11 @@ func (g *imageFolder) image(sample int) (path string, folder int) {
 	return filepath.Join(g.folder, g.classes[folder], g.names[folder][at]), folder
 }
 
-// measure takes the size of the first image for all.
-func (g *imageFolder) measure() error {
-	path, _ := g.image(0)
-	p, err := openPhoto(path)
-	if err != nil {
-		return fmt.Errorf("%s: %w", path, err)
-	}
-	defer p.Close()
-	g.size = p.posture.Turn(p.size)
-	return nil
-}
-
 func (g *imageFolder) read(sample int, x, y []float32) error {
 	path, folder := g.image(sample)
 	p, err := openPhoto(path)
 	if err != nil {
-		return fmt.Errorf("%s: %w", path, err)
+		return err
 	}
 	defer p.Close()
 	img, _, err := image.Decode(p)
@@ -199,7 +192,7 @@ func (g *imageFolder) read(sample int, x, y []float32) error {
 	return nil
 }
 
-// channels writes red, green and blue, or what an eye sees of them, one after the other.
+// channels writes the planes of red, green and blue one after the other, or one of gray.
 func (g *imageFolder) channels(from *image.RGBA, as exif.Posture, x []float32) {
 	n := g.size.X * g.size.Y
 	for i := range n {
@@ -229,83 +222,74 @@ func (g *imageFolder) Close() error { return nil }
 
 const (
 	mostPixels = 200_000_000 // of an image: more than any camera makes
-	firstBytes = 128 << 10   // of one are looked at first
+	firstBytes = 128 << 10   // of an image, for Exif and the digest
 )
 
-// A photo is the file of an image.
+// A photo is the open file of an image.
 type photo struct {
 	*os.File
+	bytes   int64
 	size    image.Point
 	posture exif.Posture
 	head    []byte // its first bytes: all, if they are few
 }
 
-// openPhoto opens an image that fits into memory.
+// openPhoto opens an image that fits into memory. Its errors begin with the path.
 func openPhoto(path string) (*photo, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, errors.Unwrap(err) // which would say the path again
+		return nil, fmt.Errorf("%s: %w", path, errors.Unwrap(err))
 	}
-	c, _, err := image.DecodeConfig(f)
-	if err == nil && int64(c.Width)*int64(c.Height) > mostPixels {
-		err = fmt.Errorf("it has %d x %d pixels, of at most %d million", c.Width, c.Height, mostPixels/1_000_000)
+	p := &photo{File: f}
+	if err := p.readHead(); err != nil {
+		return nil, errors.Join(fmt.Errorf("%s: %w", path, err), f.Close())
 	}
-	head := make([]byte, headOf(f))
-	n, _ := f.ReadAt(head, 0) // an error comes again
-	if err == nil {
-		_, err = f.Seek(0, io.SeekStart)
-	}
-	if err != nil {
-		return nil, errors.Join(err, f.Close())
-	}
-	return &photo{f, image.Pt(c.Width, c.Height), exif.Of(head[:n]), head[:n]}, nil
+	return p, nil
 }
 
-// headOf returns how many bytes of an image are looked at first.
-func headOf(f *os.File) int64 {
-	if info, err := f.Stat(); err == nil {
-		return min(info.Size(), firstBytes)
-	}
-	return firstBytes
-}
-
-// tail returns the last bytes of an image, and how many it has.
-func (p *photo) tail() (tail [16]byte, size int64, err error) {
+func (p *photo) readHead() error {
 	info, err := p.Stat()
 	if err != nil {
-		return tail, 0, err
+		return err
 	}
-	_, err = p.ReadAt(tail[:], max(info.Size()-16, 0))
-	if errors.Is(err, io.EOF) {
-		err = nil
+	c, _, err := image.DecodeConfig(io.NewSectionReader(p, 0, info.Size()))
+	if err != nil {
+		return err
 	}
-	return tail, info.Size(), err
+	if int64(c.Width)*int64(c.Height) > mostPixels {
+		return fmt.Errorf("it has %d x %d pixels, of at most %d million", c.Width, c.Height, mostPixels/1_000_000)
+	}
+	p.bytes, p.size, p.head = info.Size(), image.Pt(c.Width, c.Height), make([]byte, min(info.Size(), firstBytes))
+	_, err = p.ReadAt(p.head, 0)
+	p.posture = exif.Of(p.head)
+	return err
 }
 
-// ends reports whether an image ends as its format wants it. Some that do not are whole, too.
-func (p *photo) ends(tail [16]byte, all int64) bool {
+// endsWell reports whether an image has the length or the end marker that its format asks for. Some
+// that do not can still be decoded.
+func (p *photo) endsWell(tail []byte) bool {
 	var head [16]byte
 	copy(head[:], p.head)
 	size := func(at int) int64 { return int64(binary.LittleEndian.Uint32(head[at:])) }
 	switch string(head[:2]) {
 	case "RI":
-		return 8+size(4) <= all
+		return 8+size(4) <= p.bytes
 	case "BM":
-		return size(2) <= all
+		return size(2) <= p.bytes
 	case "GI":
-		return bytes.Contains(tail[:], []byte(";"))
+		return bytes.Contains(tail, []byte(";"))
 	case "\x89P":
-		return bytes.Contains(tail[:], []byte("IEND"))
+		return bytes.Contains(tail, []byte("IEND"))
 	}
-	return bytes.Contains(tail[:], []byte("\xff\xd9"))
+	return bytes.Contains(tail, []byte("\xff\xd9"))
 }
 
 const (
-	checked = 20_000 // images at most, which lie evenly in the folder
-	listed  = 10     // of those that are broken
+	checked = 20_000 // images at most, spread evenly over the folder
+	listed  = 10     // broken images are named in the error
 )
 
-// check looks for images that are broken, so many at a time: it would be late to find them in training.
+// check looks for broken images now, rather than in the middle of training.
 func (g *imageFolder) check(readers int) error {
 	g.sums = make([]uint32, min(g.count(), checked))
 	errs := atOnce(readers, len(g.sums), func(i int) (err error) {
@@ -316,7 +300,7 @@ func (g *imageFolder) check(readers int) error {
 		errs = append(errs[:listed], fmt.Errorf("and %d more", n-listed))
 	}
 	if err := errors.Join(errs...); err != nil {
-		return fmt.Errorf("broken images, to be mended or moved away: %w", err)
+		return fmt.Errorf("broken images, to be repaired or moved away: %w", err)
 	}
 	return nil
 }
@@ -326,7 +310,7 @@ func (g *imageFolder) checked(i int) int {
 	return int(int64(i) * int64(g.count()) / int64(len(g.sums)))
 }
 
-// atOnce calls f for 0 to n-1, so many at a time, and returns the errors.
+// atOnce calls f for 0 to n-1 on so many goroutines, and returns the errors.
 func atOnce(readers, n int, f func(i int) error) []error {
 	errs := make([]error, n)
 	var next atomic.Int64
@@ -342,29 +326,32 @@ func atOnce(readers, n int, f func(i int) error) []error {
 	return slices.DeleteFunc(errs, func(err error) bool { return err == nil })
 }
 
-// checkOne reads the ends of an image and, if something is missing there, all of it. It returns a
-// sum of the ends.
+// checkOne reads the beginning and the end of an image, and decodes it if it looks truncated. It returns
+// a checksum of these two parts.
 func (g *imageFolder) checkOne(sample int) (sum uint32, err error) {
 	path, _ := g.image(sample)
 	p, err := openPhoto(path)
 	if err != nil {
-		return 0, fmt.Errorf("%s: %w", path, err)
+		return 0, err
 	}
 	defer p.Close()
-	tail, size, err := p.tail()
-	if err == nil && !p.ends(tail, size) {
+	tail := make([]byte, 16)
+	if _, err = p.ReadAt(tail, max(p.bytes-16, 0)); errors.Is(err, io.EOF) {
+		err = nil
+	}
+	if err == nil && !p.endsWell(tail) {
 		_, _, err = image.Decode(p)
 	}
 	if err != nil {
 		return 0, fmt.Errorf("%s: %w", path, err)
 	}
-	return crc32.Update(crc32.Checksum(p.head, castagnoli), castagnoli, tail[:]), nil
+	return crc32.Update(crc32.Checksum(p.head, castagnoli), castagnoli, tail), nil
 }
 
-const wholeBytes = 1 << 30 // of images are read for a digest, if that is enough for all
+const wholeBytes = 1 << 30 // all images are read for the digest if that takes no more than this
 
-// digest has the names and sizes of all images. It has sums of those that were checked, and of the
-// others if they are small: then they stay in memory until training needs them.
+// digest covers the names and sizes of all images, and the checksums of those that were checked. If the
+// images are small it has checksums of all: they then stay in the page cache for training.
 func (g *imageFolder) digest(readers int) (*Digest, error) {
 	sizes, sums := make([]int64, g.count()), make([]uint32, g.count())
 	errs := atOnce(readers, len(sizes), func(i int) error {
@@ -401,7 +388,7 @@ func (g *imageFolder) digest(readers int) (*Digest, error) {
 	return d, nil
 }
 
-// between says where images are.
+// between names some images, for an error.
 func (g *imageFolder) between(first, last int) string {
 	if first >= g.count() {
 		return "what follows the last image of " + g.folder

@@ -6,11 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math"
 	"strings"
 )
 
-// A layout says which fields the values of JSON have: those of the first ones.
+// A layout is the grammar of a table in JSON: it flattens each object or array into fields, in the order
+// that the first records have. sniffJSON finds it.
 type layout struct {
 	listed bool  // all values stand in one array
 	keys   []key // of objects; none: values are arrays
@@ -25,7 +25,7 @@ type key struct {
 
 // sniffJSON reports whether a text is JSON, and finds its layout and the names of its fields.
 func sniffJSON(head []byte) (l *layout, names []string, is bool, err error) {
-	head = bytes.TrimSpace(bytes.TrimPrefix(head, mark))
+	head = bytes.TrimSpace(bytes.TrimPrefix(head, bom))
 	if len(head) == 0 || head[0] != '{' && head[0] != '[' {
 		return nil, nil, false, nil
 	}
@@ -216,44 +216,4 @@ func (j *jsonRecords) flatten(value json.RawMessage) error {
 		}
 	}
 	return nil
-}
-
-// An index knows where each record of a file begins, in little more than 4 bytes for each:
-// as many as from the first of its block.
-type index struct {
-	blocks []int64
-	inside []uint32
-	end    int64
-}
-
-const (
-	blockRecords = 256
-	mostRecord   = 8 << 20 // bytes; a block of such has less than 4 GB
-)
-
-// add appends a record that begins at a place.
-func (x *index) add(at int64) error {
-	if len(x.inside)%blockRecords == 0 {
-		x.blocks = append(x.blocks, at)
-	}
-	d := at - x.blocks[len(x.blocks)-1]
-	if d > math.MaxUint32 {
-		return fmt.Errorf("%d records take more than 4 GB", blockRecords)
-	}
-	x.inside = append(x.inside, uint32(d))
-	return nil
-}
-
-func (x *index) len() int { return len(x.inside) }
-
-// at returns where a record begins, and where the next one does.
-func (x *index) at(i int) (from, to int64) {
-	if i == len(x.inside) {
-		return x.end, x.end
-	}
-	from = x.blocks[i/blockRecords] + int64(x.inside[i])
-	if to = x.end; i+1 < len(x.inside) {
-		to = x.blocks[(i+1)/blockRecords] + int64(x.inside[i+1])
-	}
-	return from, to
 }

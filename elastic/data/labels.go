@@ -13,13 +13,14 @@ import (
 	"golang.org/x/text/unicode/norm"
 )
 
-const mostClasses = 10_000
-
-// Labels are the classes of a table, as far as it was read.
+// labels count the classes in the label column of a table while a columnScan reads it. Further down,
+// valueCounts do the same for other columns with texts, which become categories.
 type labels struct {
 	seen map[string]*class // by name
-	odd  int64             // where the record ends that check complains of
+	odd  int64             // end of the record that the error of check is about
 }
+
+const mostClasses = 10_000
 
 type class struct {
 	count int
@@ -38,7 +39,7 @@ func className(s string) string {
 	return s
 }
 
-// add notes the label of a record that ends at a place.
+// add counts the label of the record that ends at an offset.
 func (l *labels) add(label string, end int64) error {
 	if c := l.seen[label]; c != nil {
 		c.count++
@@ -65,7 +66,7 @@ func (l *labels) add(label string, end int64) error {
 	return nil
 }
 
-// join adds the labels of records behind these.
+// join adds the counts of the next part of the file.
 func (l *labels) join(next labels) error {
 	for name, c := range next.seen {
 		if mine := l.seen[name]; mine != nil {
@@ -81,7 +82,7 @@ func (l *labels) join(next labels) error {
 
 var errClasses = fmt.Errorf("has more than %d classes: to learn a quantity, set Options.Numbers", mostClasses)
 
-// isQuantity reports whether the classes are numbers that hardly come again, as prices.
+// isQuantity reports whether the classes are numbers that rarely repeat, such as prices.
 func (l *labels) isQuantity() bool {
 	all := 0
 	for name, c := range l.seen {
@@ -93,8 +94,8 @@ func (l *labels) isQuantity() bool {
 	return len(l.seen) > fewTexts && 3*len(l.seen) > all
 }
 
-// check finds a slip of the pen: what occurs once, and is another class but for its case or
-// a point, or a text where all others are numbers.
+// check looks for a typo: a class that occurs once and differs from another only in case or a final
+// point, or the only text among numbers.
 func (l *labels) check() error {
 	like, texts := make(map[string]string), 0
 	for name, c := range l.seen {
@@ -120,7 +121,7 @@ func (l *labels) check() error {
 	return nil
 }
 
-// alike returns the only class that has a name but for its case or a point, or -1.
+// alike returns the only class that equals name but for case or a final point, or -1.
 func alike(classes []string, name string) int {
 	found := -1
 	for i, class := range classes {
@@ -135,7 +136,7 @@ func alike(classes []string, name string) int {
 	return found
 }
 
-// bare is a name without its case, its width, and a point behind it.
+// bare returns a name in lower case and compatibility form, without final punctuation.
 func bare(name string) string {
 	return strings.TrimRight(strings.ToLower(norm.NFKC.String(name)), ".,;: ")
 }
@@ -173,11 +174,11 @@ func (c column) width() int {
 	return len(c.texts.all)
 }
 
-// Categories are the texts of a column in the file to train with.
+// categories are the texts that a column has in the training file. Each gets a one-hot column of X.
 type categories struct {
 	all   []string // in the order of their columns of X
 	place map[string]int
-	usual int // is taken where there is none; -1: none of them
+	usual int // replaces a missing text; -1: nothing does
 }
 
 const (
@@ -185,7 +186,7 @@ const (
 	fewTexts  = 10  // may all be different
 )
 
-// write lets x, with a number for each text, be 1 for s. A text that is not known has no 1.
+// write writes s one-hot into x. An unknown text is all zeros.
 func (v *categories) write(s string, x []float32) {
 	clear(x)
 	i, ok := v.place[s]
@@ -200,11 +201,11 @@ func (v *categories) write(s string, x []float32) {
 	}
 }
 
-// ValueCounts count the texts of a column, as far as it was read.
+// valueCounts count the texts of a column, as far as it was read.
 type valueCounts struct {
 	seen        map[string]int // nil from mostTexts on
 	given, none int
-	odd         string // one of them, no number if possible, for the user to know what is meant
+	odd         string // an example for errors; not a number, if possible
 }
 
 // add notes a text; it returns errMissing if s is none.
@@ -244,7 +245,7 @@ func (t *valueCounts) count(s string, n int) {
 	t.seen[s] += n
 }
 
-// join adds the texts of records behind these.
+// join adds the counts of the next part of the file.
 func (t *valueCounts) join(next *valueCounts) {
 	t.none += next.none
 	if t.odd == "" {
@@ -259,8 +260,7 @@ func (t *valueCounts) join(next *valueCounts) {
 	}
 }
 
-// tooMany is true for names, tickets and what else tells records apart: nothing can be learned
-// from what comes once.
+// tooMany is true for names, ticket numbers and the like: nothing can be learned from what occurs once.
 func (t *valueCounts) tooMany() bool {
 	return t.seen == nil || len(t.seen) > fewTexts && 2*len(t.seen) > t.given
 }
@@ -277,29 +277,8 @@ func (t *valueCounts) categories() *categories {
 	return out
 }
 
-// settleTexts gives the columns their texts, or says which have too many.
-func (c *columnScan) settleTexts() error {
-	if c.like != nil {
-		return nil
-	}
-	var many []string
-	for i, t := range c.counts {
-		switch {
-		case t == nil:
-		case t.tooMany():
-			many = append(many, fmt.Sprintf("%s (%.40q, …)", c.columns[i].name, t.odd))
-		default:
-			c.columns[i].texts = t.categories()
-		}
-	}
-	if len(many) == 0 {
-		return nil
-	}
-	return fmt.Errorf("too many different texts, more than %d or most of them once, to learn from: %s. Leave them out with Options.Without", mostTexts, list(many))
-}
-
-// hasTexts reports whether a column says names and not numbers. Some texts between numbers are
-// slips of the pen, or a mark for what is missing, unless they are many different ones.
+// hasTexts reports whether a column has categories rather than numbers. A few texts among numbers are
+// typos or marks for missing values, unless there are many different ones.
 func hasTexts(rows [][]string, i int) bool {
 	given, odd, different := 0, 0, make(map[string]bool)
 	for _, row := range rows {

@@ -11,7 +11,8 @@ import (
 	"sync"
 )
 
-// A table is a text of records with the same fields.
+// A table is the source for CSV and JSON. Open guesses how it is written (csv.go, json.go), chooses the
+// columns (choice.go) and indexes the records (scan.go); after that, read parses one record at a time.
 type table struct {
 	*file
 	grammar  grammar
@@ -20,10 +21,10 @@ type table struct {
 	classes  map[string]int // by name
 	notation notation
 	sums     *Digest
-	pages    sync.Pool // of *page
+	parsers  sync.Pool // of *recordParser
 }
 
-// A grammar knows how records are written.
+// A grammar is how records are written: a dialect of CSV, or a layout of JSON.
 type grammar interface {
 	// records reads a whole text, or a part that begins with a record.
 	records(r io.Reader, whole bool) records
@@ -35,16 +36,16 @@ type records interface {
 	next() (fields []string, from, to int64, err error)
 }
 
-// A page is the text of a record, and what reads it.
-type page struct {
+// A recordParser parses single records, and keeps its buffers from one to the next.
+type recordParser struct {
 	text   []byte
 	reader bytes.Reader
 	buffer *bufio.Reader
-	again  *csvRecords // reads one page after another; JSON's decoder cannot
+	again  *csvRecords // can be used for the next record; JSON's decoder cannot
 }
 
 // fields returns those of the record that the text begins with.
-func (p *page) fields(as grammar) ([]string, error) {
+func (p *recordParser) fields(as grammar) ([]string, error) {
 	p.reader.Reset(p.text)
 	p.buffer.Reset(&p.reader)
 	if p.again != nil {
@@ -68,19 +69,18 @@ func readTable(name string, o Options, part int64) (source, form, error) {
 		return nil, form{}, err
 	}
 	t := &table{file: f}
-	t.pages.New = func() any { return &page{buffer: bufio.NewReader(nil)} }
-	form, err := t.learn(o, part)
+	t.parsers.New = func() any { return &recordParser{buffer: bufio.NewReader(nil)} }
+	form, err := t.scan(o, part)
 	if err != nil {
 		return nil, form, errors.Join(fmt.Errorf("%s: %w", name, err), f.Close())
 	}
 	return t, form, nil
 }
 
-const headBytes = mostRecord // are looked at to find out how a table is written
+const headBytes = mostRecord // the beginning of a table from which its format is guessed
 
-// learn finds out how the table is written and what it says, and reads it once, in parts of so
-// many bytes or more.
-func (t *table) learn(o Options, part int64) (form, error) {
+// scan finds out how the table is written, and reads it once, in parts of at least so many bytes.
+func (t *table) scan(o Options, part int64) (form, error) {
 	head := t.head(headBytes)
 	whole := int64(len(head)) == t.size()
 	skip := 0
@@ -107,7 +107,7 @@ func (t *table) learn(o Options, part int64) (form, error) {
 	}
 	as, _ := t.grammar.(dialect)
 	c := &columnScan{file: t.file, grammar: t.grammar, fields: usual(rows), choice: t.chosen, fill: o.Fill, like: o.Like, semicolons: as.comma == ';'}
-	if c, err = c.all(skip, part); err != nil {
+	if c, err = c.readAll(skip, part); err != nil {
 		return form{}, err
 	}
 	if t.notation, err = c.settle(); err != nil {
@@ -120,7 +120,7 @@ func (t *table) learn(o Options, part int64) (form, error) {
 	return t.outputs(f, c.labels.names(), o)
 }
 
-// outputs says what Y is.
+// outputs completes a form with the columns of Y.
 func (t *table) outputs(f form, labels []string, o Options) (form, error) {
 	switch {
 	case t.chosen.labelName == "-":
@@ -152,8 +152,8 @@ func (t *table) outputs(f form, labels []string, o Options) (form, error) {
 
 func (t *table) read(sample int, x, y []float32) error {
 	from, to := t.index.at(sample)
-	p := t.pages.Get().(*page)
-	defer t.pages.Put(p)
+	p := t.parsers.Get().(*recordParser)
+	defer t.parsers.Put(p)
 	p.text = slices.Grow(p.text[:0], int(to-from))[:to-from]
 	if err := t.at(p.text, from); err != nil {
 		return err
@@ -204,7 +204,7 @@ func (t *table) readLabel(label string, y []float32) (err error) {
 
 func (t *table) digest(int) (*Digest, error) { return t.sums, nil }
 
-// lines says where samples are. The table may be closed.
+// lines names the lines of some samples, for an error. It opens the file again: the table may be closed.
 func (t *table) lines(first, last int) string {
 	f, err := openFile(t.name)
 	if err == nil {
@@ -233,4 +233,41 @@ func (t *table) sign(w io.Writer, sample int) error {
 		return err
 	}
 	return writeValues(w, x, y)
+}
+
+// An index has the offset of each record of a file, in little more than 4 bytes: the distance from the
+// first record of its block.
+type index struct {
+	blocks []int64
+	inside []uint32
+	end    int64
+}
+
+const (
+	blockRecords = 256
+	mostRecord   = 8 << 20 // bytes; a block of such has less than 4 GB
+)
+
+// add appends a record that begins at an offset.
+func (x *index) add(at int64) error {
+	if len(x.inside)%blockRecords == 0 {
+		x.blocks = append(x.blocks, at)
+	}
+	d := at - x.blocks[len(x.blocks)-1]
+	if d > math.MaxUint32 {
+		return fmt.Errorf("%d records take more than 4 GB", blockRecords)
+	}
+	x.inside = append(x.inside, uint32(d))
+	return nil
+}
+
+func (x *index) len() int { return len(x.inside) }
+
+// at returns where a record begins, and where the next one does.
+func (x *index) at(i int) (from, to int64) {
+	from = x.blocks[i/blockRecords] + int64(x.inside[i])
+	if to = x.end; i+1 < len(x.inside) {
+		to = x.blocks[(i+1)/blockRecords] + int64(x.inside[i+1])
+	}
+	return from, to
 }

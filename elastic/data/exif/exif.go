@@ -1,4 +1,4 @@
-// Package exif finds out how a camera was held, and turns its pictures.
+// Package exif reads the orientation tag of a JPEG photo, and maps pixels so that it is upright.
 package exif
 
 import (
@@ -7,13 +7,13 @@ import (
 	"image"
 )
 
-// A Posture is how a camera was held, as Exif counts it: from 1, upright, to 8.
+// A Posture is the Exif orientation, how the camera was held: from 1, upright, to 8.
 type Posture uint8
 
 // lying reports whether columns are to become rows.
 func (p Posture) lying() bool { return p >= 5 }
 
-// Turn exchanges width and height if the image lies.
+// Turn exchanges width and height if the image is on its side.
 func (p Posture) Turn(size image.Point) image.Point {
 	if p.lying() {
 		return image.Pt(size.Y, size.X)
@@ -21,7 +21,7 @@ func (p Posture) Turn(size image.Point) image.Point {
 	return size
 }
 
-// From returns which pixel of the file people see at a place of an image of some size.
+// From returns which pixel of the file belongs at x, y of the upright image, which has the given size.
 func (p Posture) From(x, y int, size image.Point) (column, row int) {
 	if p == 2 || p == 3 || p == 6 || p == 7 {
 		x = size.X - 1 - x
@@ -35,7 +35,7 @@ func (p Posture) From(x, y int, size image.Point) (column, row int) {
 	return x, y
 }
 
-// Of finds it in the first bytes of a JPEG file; 1 where it does not say.
+// Of returns the posture in the first bytes of a JPEG file, or 1 if there is none.
 //
 //	FF D8 | FF E1 | length | Exif 0 0 | II or MM, 42 | offset of the tags | … | tags
 //	                                    ^ offsets count from here

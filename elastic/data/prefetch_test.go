@@ -95,7 +95,7 @@ func TestUnplanned(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &shelf{}
 		set := s.set(t, 100, Options{Readers: 2})
-		a := newAhead(set.Read, 2, 1, 2)
+		a := newPrefetcher(set.Read, 2, 1, 2)
 		defer a.close()
 		for _, step := range []struct{ plan, take []int }{
 			{[]int{1, 2, 3, 4, 5, 1}, []int{1, 2}},
@@ -190,7 +190,7 @@ func TestTellsOfWaiting(t *testing.T) {
 		begun, told, spans := 0, 0.0, 0
 		f := set.batchReader(t.Context(), func(n int) []int { return count(begun, min(begun+n, 400)) })
 		defer f.end()
-		f.tell = func(percent float64) { told = percent }
+		f.observe = func(percent float64) { told = percent }
 		f.waited = func(time.Time) { spans++ }
 		for begun < 400 {
 			shard := elastic.Shard{Samples: count(begun, begun+10), Rows: 10}

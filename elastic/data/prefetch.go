@@ -5,21 +5,21 @@ import (
 	"sync"
 )
 
-// An ahead reads samples before they are asked for: those of a plan, in its order, some at
-// a time. What is asked for and was not planned is planned then, as the first.
-type ahead struct {
+// A prefetcher reads samples on several goroutines before the loop needs them. A batchReader tells it with
+// plan which samples will come, and gets them with take.
+type prefetcher struct {
 	read func(sample int, x, y []float32) error
 	x, y int // numbers in a sample
 
-	mu     sync.Mutex
-	rows   map[int]*row // by sample: those of the plan, and what is still being read
-	queue  []*row       // nobody has begun to read them; the most urgent first
-	spare  []*row
-	awaits *row // the loop waits for it
-	closed bool
-	work   sync.Cond // there is a queue, or the end
-	done   sync.Cond // the awaited row was read, or the end
-	all    sync.WaitGroup
+	mu      sync.Mutex
+	rows    map[int]*row // by sample: those of the plan, and what is still being read
+	queue   []*row       // not yet being read; the most urgent first
+	free    []*row
+	awaited *row // the loop waits for it
+	closed  bool
+	work    sync.Cond // signals that the queue has rows, or closed
+	done    sync.Cond // signals that awaited is ready, or closed
+	all     sync.WaitGroup
 }
 
 // A row is a sample in memory, or on its way there.
@@ -28,7 +28,7 @@ type row struct {
 	x, y   []float32
 	err    error
 	state  state
-	uses   int // so often the plan has it: a small data set comes again soon
+	uses   int // how often the plan has it: a small data set repeats soon
 }
 
 type state uint8
@@ -39,9 +39,9 @@ const (
 	ready
 )
 
-// newAhead starts to read with so many goroutines, which end with close.
-func newAhead(read func(int, []float32, []float32) error, x, y, readers int) *ahead {
-	a := &ahead{read: read, x: x, y: y, rows: make(map[int]*row)}
+// newPrefetcher starts to read with so many goroutines, which end with close.
+func newPrefetcher(read func(int, []float32, []float32) error, x, y, readers int) *prefetcher {
+	a := &prefetcher{read: read, x: x, y: y, rows: make(map[int]*row)}
 	a.work.L, a.done.L = &a.mu, &a.mu
 	for range readers {
 		a.all.Go(a.serve)
@@ -49,12 +49,12 @@ func newAhead(read func(int, []float32, []float32) error, x, y, readers int) *ah
 	return a
 }
 
-func (a *ahead) close() {
+func (a *prefetcher) close() {
 	a.stop()
 	a.all.Wait()
 }
 
-func (a *ahead) stop() {
+func (a *prefetcher) stop() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.closed = true
@@ -62,7 +62,7 @@ func (a *ahead) stop() {
 	a.done.Broadcast()
 }
 
-func (a *ahead) serve() {
+func (a *prefetcher) serve() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for {
@@ -81,7 +81,7 @@ func (a *ahead) serve() {
 		if r.uses == 0 {
 			a.drop(r)
 		}
-		if r == a.awaits {
+		if r == a.awaited {
 			a.done.Signal()
 		}
 	}
@@ -89,7 +89,7 @@ func (a *ahead) serve() {
 
 // plan says which samples will be asked for, in this order. What was read for the plan
 // before and is in this one stays.
-func (a *ahead) plan(samples []int) {
+func (a *prefetcher) plan(samples []int) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, r := range a.rows {
@@ -113,10 +113,10 @@ func (a *ahead) plan(samples []int) {
 	a.work.Broadcast()
 }
 
-func (a *ahead) newRow(sample int) *row {
+func (a *prefetcher) newRow(sample int) *row {
 	var r *row
-	if n := len(a.spare); n > 0 {
-		r, a.spare = a.spare[n-1], a.spare[:n-1]
+	if n := len(a.free); n > 0 {
+		r, a.free = a.free[n-1], a.free[:n-1]
 	} else {
 		all := make([]float32, a.x+a.y)
 		r = &row{x: all[:a.x:a.x], y: all[a.x:]}
@@ -126,14 +126,13 @@ func (a *ahead) newRow(sample int) *row {
 	return r
 }
 
-func (a *ahead) drop(r *row) {
+func (a *prefetcher) drop(r *row) {
 	delete(a.rows, r.sample)
-	a.spare = append(a.spare, r)
+	a.free = append(a.free, r)
 }
 
-// take copies samples of the plan to x and y, one after the other. It calls waits before it
-// waits for one.
-func (a *ahead) take(ctx context.Context, samples []int, x, y []float32, waits func()) error {
+// take copies planned samples to the rows of x and y. It calls waits before it blocks for one.
+func (a *prefetcher) take(ctx context.Context, samples []int, x, y []float32, waits func()) error {
 	for i, s := range samples {
 		r, err := a.await(ctx, s, waits)
 		if err == nil && r.err != nil { // a disk may have been away for a moment
@@ -150,25 +149,25 @@ func (a *ahead) take(ctx context.Context, samples []int, x, y []float32, waits f
 	return nil
 }
 
-// await returns the row of a sample when it was read. Only the loop drops it.
-func (a *ahead) await(ctx context.Context, sample int, waits func()) (*row, error) {
+// await returns the row of a sample once it is read. The row stays valid until used.
+func (a *prefetcher) await(ctx context.Context, sample int, waits func()) (*row, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	r := a.rows[sample]
 	if r.state != ready {
 		waits()
 	}
-	for a.awaits = r; r.state != ready && !a.closed; {
+	for a.awaited = r; r.state != ready && !a.closed; {
 		a.done.Wait()
 	}
-	a.awaits = nil
+	a.awaited = nil
 	if r.state != ready {
 		return nil, context.Cause(ctx)
 	}
 	return r, nil
 }
 
-func (a *ahead) used(r *row) {
+func (a *prefetcher) used(r *row) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if r.uses--; r.uses == 0 {
