@@ -10,8 +10,8 @@ import (
 	"github.com/ringrun/ringrun/elastic/web/webtest"
 )
 
-// history lets a cast have trained for a while.
-func (c *cast) history(seconds int) {
+// history lets a fakeGroup have trained for a while.
+func (c *fakeGroup) history(seconds int) {
 	now := time.Now().UnixMilli()
 	for i := range seconds {
 		x := float64(i)
@@ -29,7 +29,8 @@ const count = `document.querySelectorAll(%q).length === %d`
 
 // The page draws what the peers are and do, in a real browser.
 func TestBrowser(t *testing.T) {
-	c := newCast(t, 16)
+	t.Parallel()
+	c := newFakeGroup(t, 16)
 	c.history(240)
 	url := c.serve("")
 	b := webtest.Open(t) // last, so that it is gone before the server is
@@ -45,11 +46,11 @@ func TestBrowser(t *testing.T) {
 	b.Shot("sixteen-light")
 
 	c.mu.Lock()
-	c.actors[0].slow = []map[string]any{{"id": c.actors[7].id, "factor": 1.62, "cause": "other load"}}
-	for _, a := range c.actors {
+	c.peers[0].slow = []map[string]any{{"id": c.peers[7].id, "factor": 1.62, "cause": "other load"}}
+	for _, a := range c.peers {
 		a.stuck = time.Now().Add(-3 * time.Second)
 	}
-	c.actors[5].phase = "computing"
+	c.peers[5].phase = "computing"
 	c.mu.Unlock()
 	b.Until(fmt.Sprintf(count, "#ring .halo", 1) + ` && document.querySelector('#ring .warn').textContent === 'all wait for p5'`)
 	b.Until(fmt.Sprintf(count, "#ring line.wait", 15))
@@ -57,20 +58,20 @@ func TestBrowser(t *testing.T) {
 	b.Shot("blocked-light")
 
 	c.mu.Lock()
-	c.tell(event.Note{Kind: "stalled", Peers: []string{c.actors[5].id}, Text: "p5 (computing)"})
-	for _, a := range c.actors {
+	c.tell(event.Note{Kind: "stalled", Peers: []string{c.peers[5].id}, Text: "p5 (computing)"})
+	for _, a := range c.peers {
 		a.stuck = time.Time{}
 	}
-	c.actors[3].unkept = map[string]any{"bytes": 2_000_000, "file": "/out/worker-3.log", "error": "no space left on device"}
+	c.peers[3].unkept = map[string]any{"bytes": 2_000_000, "file": "/out/worker-3.log", "error": "no space left on device"}
 	c.mu.Unlock()
 	b.Until(`document.querySelector('#events').innerText.includes('step 0 waits for p5 (computing)')`)
 	b.Until(`document.querySelector('#alarm').innerText === '2.0 MB that p3 printed are missing in /out/worker-3.log: no space left on device'`)
 	c.mu.Lock()
-	c.actors[3].unkept = nil
+	c.peers[3].unkept = nil
 	c.mu.Unlock()
 
-	c.actors[5].kill()
-	b.Until(`document.querySelector('#ring g[data-id="` + c.actors[5].id + `"]').dataset.state === 'silent'`)
+	c.peers[5].kill()
+	b.Until(`document.querySelector('#ring g[data-id="` + c.peers[5].id + `"]').dataset.state === 'silent'`)
 	b.Until(`document.querySelector('#alarm').innerText.startsWith('No answer from p5')`)
 	c.leave(5, false)
 	b.Until(`document.querySelector('#ring g[data-state=lost]') !== null && document.querySelector('#alarm').hidden`)
@@ -85,7 +86,8 @@ func TestBrowser(t *testing.T) {
 
 // A page whose server has gone finds the next one at the same address.
 func TestBrowserReconnects(t *testing.T) {
-	c := newCast(t, 2)
+	t.Parallel()
+	c := newFakeGroup(t, 2)
 	c.history(5)
 	first, addr := c.serveAt(fmt.Sprintf("127.0.0.1:%d", webtest.FreePorts(t, 1)))
 	b := webtest.Open(t)
@@ -102,7 +104,7 @@ func TestBrowserReconnects(t *testing.T) {
 	b.Until(`document.querySelector('#ring .mid').textContent.startsWith('after ')`)
 	b.Until(fmt.Sprintf(count, "#ring .torn", 0) + " && " + fmt.Sprintf(count, "#ring g[data-state=ended]", 2))
 	b.Until(fmt.Sprintf(count, "#charts .chart", 4))
-	newCast(t, 3).serveAt(addr) // another run, which observes nothing
+	newFakeGroup(t, 3).serveAt(addr) // another run, which observes nothing
 	b.Until(fmt.Sprintf(count, "#charts .chart", 2) + " && " + fmt.Sprintf(count, "#ring g[data-state=live]", 3))
 	b.Go("about:blank")
 	b.Complaints() // that nobody answered for a while
@@ -110,6 +112,7 @@ func TestBrowserReconnects(t *testing.T) {
 
 // More that is drawn, in one browser: to start it takes longer than to look.
 func TestBrowserDetails(t *testing.T) {
+	t.Parallel()
 	b := webtest.Open(t)
 	for _, look := range []func(*testing.T, *webtest.Browser){arrows, steady, narrow, namesakes, longSteps} {
 		look(t, b)
@@ -120,7 +123,9 @@ func TestBrowserDetails(t *testing.T) {
 // However many peers there are, each has an arrow to the next, and no other.
 func arrows(t *testing.T, b *webtest.Browser) {
 	for _, n := range []int{2, 8, 24, 64} {
-		b.Go(newCast(t, n).serve(""))
+		c := newFakeGroup(t, n)
+		c.every = pollEvery // the first snapshot has all
+		b.Go(c.serve(""))
 		b.Until(fmt.Sprintf(count, "#ring g.node[data-state=live]", n))
 		b.Until(fmt.Sprintf(count, "#ring path.tip", n))
 		b.Until(fmt.Sprintf(`[...document.querySelectorAll('#ring path.edge')].every(e => e.getTotalLength() > 2 && e.getTotalLength() < %g)`, 2*math.Pi*250/float64(n)))
@@ -132,12 +137,12 @@ func arrows(t *testing.T, b *webtest.Browser) {
 // What is drawn anew does not disturb who looks: what is selected stays selected, and nothing moves by itself, which
 // would cost those who train more than all else.
 func steady(t *testing.T, b *webtest.Browser) {
-	c := newCast(t, 3)
+	c := newFakeGroup(t, 3)
 	c.history(20)
 	url := c.serve("")
 	b.Go(url)
 	b.Until(fmt.Sprintf(count, "#ring path.edge.flow", 3))
-	b.Until(`getSelection().selectAllChildren(document.querySelectorAll('#peers td.addr')[1]), getSelection().toString() === '` + c.actors[1].addr + `'`)
+	b.Until(`getSelection().selectAllChildren(document.querySelectorAll('#peers td.addr')[1]), getSelection().toString() === '` + c.peers[1].addr + `'`)
 	b.Until(`window.first = document.querySelector('#ring path.edge'), window.up = document.querySelector('#facts').innerText, true`)
 	b.Until(`document.querySelector('#facts').innerText !== window.up`) // drawn anew
 	if !b.Eval(`document.querySelector('#ring path.edge') === window.first && document.getAnimations().length === 0`) {
@@ -145,12 +150,15 @@ func steady(t *testing.T, b *webtest.Browser) {
 	}
 	c.join()
 	b.Until(fmt.Sprintf(count, "#peers tbody tr.live", 4))
-	if !b.Eval(`getSelection().toString() === '` + c.actors[1].addr + `'`) {
+	if !b.Eval(`getSelection().toString() === '` + c.peers[1].addr + `'`) {
 		t.Error("the selected address is no longer selected")
 	}
-	c.actors[3].kill()
+	c.peers[3].kill()
 	b.Until(`document.querySelector('#alarm').innerText === 'No answer from p3: nobody listens at its address'`)
 	b.Until(`window.word = document.querySelector('#alarm').firstChild, window.up = document.querySelector('#facts').innerText, true`)
+	c.mu.Lock()
+	c.tell(event.Note{Kind: "retry"}) // is drawn at once, and the numbers with it
+	c.mu.Unlock()
 	b.Until(`document.querySelector('#facts').innerText !== window.up`)
 	if !b.Eval(`document.querySelector('#alarm').firstChild === window.word`) {
 		t.Error("the alarm is read out again")
@@ -161,7 +169,7 @@ func steady(t *testing.T, b *webtest.Browser) {
 
 // On a telephone the header leaves room for the run, and what stands in the nodes can be read.
 func narrow(t *testing.T, b *webtest.Browser) {
-	c := newCast(t, 4)
+	c := newFakeGroup(t, 4)
 	c.history(60)
 	url := c.serve("")
 	b.Width(400)
@@ -175,8 +183,8 @@ func narrow(t *testing.T, b *webtest.Browser) {
 
 // One more peer, started by hand, is called p0 as well: the two are told apart.
 func namesakes(t *testing.T, b *webtest.Browser) {
-	c := newCast(t, 3)
-	c.actors[1].id = "p0-8183ae2f"
+	c := newFakeGroup(t, 3)
+	c.peers[1].id = "p0-8183ae2f"
 	url := c.serve("")
 	b.Go(url)
 	names := `[...document.querySelectorAll('#ring .name')].map(e => e.textContent).join() === `
@@ -189,7 +197,7 @@ func namesakes(t *testing.T, b *webtest.Browser) {
 
 // Where a step takes a minute, the charts show ten hours, and their axis can be read.
 func longSteps(t *testing.T, b *webtest.Browser) {
-	c := newCast(t, 1)
+	c := newFakeGroup(t, 1)
 	c.history(600)
 	for i := range c.points {
 		c.points[i].Time -= int64(599-i) * 59_000

@@ -11,29 +11,21 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// States of a node.
-const (
-	stateLive   = "live"
-	stateNew    = "new"    // in the view, and may not have been asked yet
-	stateSilent = "silent" // in the view, and does not answer
-	stateLost   = "lost"   // no longer in the view
-	stateLeft   = "left"   // likewise, after it said so
-	stateEnded  = "ended"  // the run is over for it
-)
-
-// A snapshot is what the page draws.
+// A snapshot is the state of the run as the page draws it. The watcher makes one after each poll, and the
+// Server sends it as JSON.
 type snapshot struct {
 	Time     int64         `json:"time"` // milliseconds since 1970
 	Epoch    uint64        `json:"epoch"`
-	Answer   int           `json:"answer"`   // how many peers do
-	Ended    bool          `json:"ended"`    // nobody answers any more, or all have ended
-	Why      string        `json:"why"`      // nobody ever did
+	Answer   int           `json:"answer"`   // how many peers answer
+	Ended    bool          `json:"ended"`    // no peer answers any more, or all have ended
+	Why      string        `json:"why"`      // the error, if no peer has ever answered
 	Nodes    []node        `json:"nodes"`    // in the order of the ring; those who are gone where they were
-	Blocking []string      `json:"blocking"` // for whom all others wait
+	Blocking []string      `json:"blocking"` // the peers for which all others wait
 	Events   []event.Note  `json:"events,omitempty"`
 	Points   []event.Point `json:"points,omitempty"`
 }
 
+// A node is a peer in a snapshot.
 type node struct {
 	ID     string          `json:"id"`
 	Addr   string          `json:"addr,omitempty"`
@@ -43,6 +35,16 @@ type node struct {
 	Share  string          `json:"share,omitempty"` // percent of the samples of one and the same step for all
 	Status json.RawMessage `json:"status,omitempty"`
 }
+
+// States of a node.
+const (
+	stateLive   = "live"
+	stateNew    = "new"    // in the view, and may not have been asked yet
+	stateSilent = "silent" // in the view, and does not answer
+	stateLost   = "lost"   // no longer in the view
+	stateLeft   = "left"   // likewise, after it said so
+	stateEnded  = "ended"  // the run is over for it
+)
 
 // draw makes a snapshot, without events and points. It is called with w.mu held.
 func (w *watcher) draw(now time.Time) *snapshot {
@@ -66,22 +68,22 @@ func (w *watcher) draw(now time.Time) *snapshot {
 		s.Why = w.reason()
 	}
 	listens := func(n node) bool { return n.Why != errGone.Error() }
-	if s.Ended && (ended > 0 || !slices.ContainsFunc(s.Nodes, listens)) { // the rest was quicker than we were
+	if s.Ended && (ended > 0 || !slices.ContainsFunc(s.Nodes, listens)) { // the others ended before they could say so
 		for i := range s.Nodes {
 			s.Nodes[i].State, s.Nodes[i].Why = stateEnded, ""
 		}
 	}
-	w.divide(s.Nodes)
+	w.setShares(s.Nodes)
 	s.Blocking = append(s.Blocking, w.blocking(s.Nodes)...)
-	s.Nodes = w.log.gone(s.Nodes, now.Add(-goneFor).UnixMilli())
-	if now.Sub(w.turned) < goneFor && !w.log.tells(w.view.Epoch) {
+	s.Nodes = w.log.withGone(s.Nodes, now.Add(-goneFor).UnixMilli())
+	if now.Sub(w.viewSince) < goneFor && !w.log.hasView(w.view.Epoch) {
 		s.Nodes = withMissing(s.Nodes, w.before)
 	}
 	return s
 }
 
-// divide says which part of a step each peer has, as whoever has come furthest tells.
-func (w *watcher) divide(nodes []node) {
+// setShares sets each node's share of a step, all from the status of the peer that has come furthest.
+func (w *watcher) setShares(nodes []node) {
 	var newest status
 	var ids []string
 	for _, n := range nodes {
@@ -100,8 +102,8 @@ func (w *watcher) divide(nodes []node) {
 	}
 }
 
-// withMissing adds those of the view before of whom it is still to be told why they are
-// not in this one: peers tell of a view before they tell what led to it.
+// withMissing adds the peers of the view before that are not in this one, until an event says why: a
+// status has the new view before there is an event for it.
 func withMissing(nodes []node, before []peer) []node {
 	for i, m := range before {
 		if !slices.ContainsFunc(nodes, func(n node) bool { return n.ID == m.ID }) {
@@ -111,6 +113,7 @@ func withMissing(nodes []node, before []peer) []node {
 	return nodes
 }
 
+// node returns the state of a peer of the view.
 func (w *watcher) node(m peer, now time.Time) node {
 	n := node{ID: m.ID, Addr: m.Addr, State: stateLive}
 	p := w.peers[m.Addr]
@@ -126,19 +129,19 @@ func (w *watcher) node(m peer, now time.Time) node {
 	switch {
 	case n.Status != nil && p.last.Ended && p.why != nil:
 		n.State = stateEnded
-	case p.why != nil && (late || !errors.Is(p.why, errMute)):
+	case p.why != nil && (late || !errors.Is(p.why, errSilent)):
 		n.State, n.Why = stateSilent, p.why.Error()
 	case n.Status == nil && !p.ok.IsZero():
 		n.State, n.Why = stateSilent, fmt.Sprintf("%s has taken its address", p.last.status.ID)
 	case late:
-		n.State, n.Why = stateSilent, errMute.Error()
+		n.State, n.Why = stateSilent, errSilent.Error()
 	case p.last.Ended:
 		n.State = stateEnded
 	}
 	return n
 }
 
-// reason says why nothing is known.
+// reason returns the error of some peer that does not answer.
 func (w *watcher) reason() string {
 	for addr, p := range w.peers {
 		if p.why != nil {
@@ -148,9 +151,10 @@ func (w *watcher) reason() string {
 	return ""
 }
 
-const blockingTime = 1.0 // s that others must have waited
+const blockingTime = 1.0 // seconds that the others must have waited
 
-// blocking names those who keep all others waiting.
+// blocking returns the peers for which the group waits: those that are silent or busy, if all others have
+// been reducing or waiting for blockingTime.
 func (w *watcher) blocking(nodes []node) []string {
 	var busy []string
 	for _, n := range nodes {
@@ -161,7 +165,7 @@ func (w *watcher) blocking(nodes []node) []string {
 		switch {
 		case n.State == stateEnded, n.State == stateNew:
 			return nil
-		case st.Phase == "in reserve": // nobody waits for it
+		case st.Phase == "in reserve": // no step needs it
 		case n.State == stateSilent || st.Phase != "reducing" && st.Phase != "waiting":
 			busy = append(busy, n.ID)
 		case st.InPhase < blockingTime:
@@ -174,23 +178,22 @@ func (w *watcher) blocking(nodes []node) []string {
 	return busy
 }
 
-// A log holds what all peers tell, once.
-type log struct {
+// An eventLog has the events of all peers. What several of them report is in it once.
+type eventLog struct {
 	events []event.Note
 	known  map[string]bool
 	number uint64
 }
 
-// add takes up an event that a peer tells whose clock is so many milliseconds
-// ahead of ours.
-func (l *log) add(e event.Note, peer string, ahead int64) {
+// add adds an event of a peer whose clock is so many milliseconds ahead of ours.
+func (l *eventLog) add(e event.Note, peer string, ahead int64) {
 	key := fmt.Sprint(e.Kind, e.Epoch, e.Step, e.Peers)
 	switch e.Kind {
 	case "checkpoint", "restored", "drained":
 		key += peer
 	case "view":
 		if len(e.Was) == 0 && e.Epoch > 1 {
-			return // to a newcomer all is new: the others tell what has changed
+			return // a newcomer does not know the view before: the others report the change
 		}
 	}
 	if l.known[key] {
@@ -206,13 +209,13 @@ func (l *log) add(e event.Note, peer string, ahead int64) {
 	l.events = l.events[max(0, len(l.events)-maxEvents):]
 }
 
-// tells reports whether it is known what a view has changed.
-func (l *log) tells(epoch uint64) bool {
+// hasView reports whether there is an event for the view of that number.
+func (l *eventLog) hasView(epoch uint64) bool {
 	return slices.ContainsFunc(l.events, func(e event.Note) bool { return e.Kind == "view" && e.Epoch == epoch })
 }
 
 // after returns the events that follow the one of a number, by time.
-func (l *log) after(number uint64) []event.Note {
+func (l *eventLog) after(number uint64) []event.Note {
 	i := slices.IndexFunc(l.events, func(e event.Note) bool { return e.Number > number })
 	if i < 0 {
 		return nil
@@ -222,9 +225,8 @@ func (l *log) after(number uint64) []event.Note {
 	return out
 }
 
-// gone adds the peers that have gone since a time, each behind the one that it
-// stood behind in its last view.
-func (l *log) gone(nodes []node, since int64) []node {
+// withGone adds the peers that have gone since a time, each at its place in its last view.
+func (l *eventLog) withGone(nodes []node, since int64) []node {
 	for _, e := range slices.Backward(l.events) { // an older view has room for who was in a later one
 		if e.Kind != "view" || e.Time < since {
 			continue

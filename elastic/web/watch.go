@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -16,23 +15,46 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
+// A watcher polls all peers of a run while a page is open, and makes a snapshot after each poll. It finds
+// the peers from a few seeds: each answer has the addresses of the view.
+type watcher struct {
+	client *http.Client
+	seeds  func() []string // where to ask when no peer answers
+	every  time.Duration   // between two polls
+
+	mu         sync.Mutex // guards all below
+	pages      int
+	stop       context.CancelFunc
+	stopped    chan struct{}
+	peers      map[string]*peerState // by address
+	view       status                // the status with the newest view
+	before     []peer                // of the view before that
+	viewSince  time.Time             // when view was first seen
+	log        eventLog
+	points     []event.Point // by the clock of this host
+	newest     int64         // the time of the last point, by the clock of its peer
+	pointsFrom string        // the address of that peer
+	snapshot   *snapshot
+	changed    chan struct{} // closed and replaced when there is another snapshot
+}
+
 const (
-	lookEvery  = time.Second            // as often as peers count anew
-	lookWait   = 250 * time.Millisecond // for answers, until the others are shown without
-	lookDeep   = 3                      // those whom the answers name are asked at once, and those whom these name
+	pollEvery  = time.Second            // as often as peers update their numbers
+	pollWait   = 250 * time.Millisecond // for answers; then the snapshot is made without the rest
+	pollRounds = 3                      // in one poll: peers that an answer names for the first time are asked at once
 	askTimeout = 1900 * time.Millisecond
 	lostAfter  = 2200 * time.Millisecond // without an answer
 	goneFor    = 15 * time.Second        // peers that are gone are still shown
 	maxAnswer  = 4 << 20                 // bytes
-	fewPeers   = 64                      // of more, each is asked as much more seldom
+	fewPeers   = 64                      // see stretch
 	maxKnown   = 4096                    // addresses of peers
 	maxEvents  = 500
 	maxPoints  = 600
 )
 
-// PeerPoints are what a peer answers; see elastic.Glance. The status goes on to the page
+// A glance is what a peer answers to GET /glance; see elastic.Glance. The status goes on to the page
 // as it is.
-type peerPoints struct {
+type glance struct {
 	Now    int64           `json:"now"`
 	Ended  bool            `json:"ended"`
 	Last   uint64          `json:"last"`
@@ -61,45 +83,24 @@ type peer struct {
 // A peerState is one peer, as the watcher knows it.
 type peerState struct {
 	addr   string
-	since  time.Time // its address is known
-	asking bool
+	since  time.Time // when its address became known
+	asking bool      // a request is on its way
 	ok     time.Time // of the last answer; zero: there was none
 	why    error     // why there was none since
-	last   peerPoints
-	events uint64 // number of the last one
-}
-
-// A watcher looks at all peers of a run while somebody looks at it.
-type watcher struct {
-	client *http.Client
-	seeds  func() []string // where to ask when no peer is known
-
-	mu       sync.Mutex // guards all below
-	lookers  int
-	stop     context.CancelFunc
-	stopped  chan struct{}
-	peers    map[string]*peerState // by address
-	view     status                // of the latest epoch that somebody told
-	before   []peer                // of the view before that
-	turned   time.Time             // when view was new
-	log      log
-	points   []event.Point // by the clock of this host
-	newest   int64         // the last point, by the clock of the peer that told it
-	teller   string        // the address of that
-	snapshot *snapshot
-	changed  chan struct{} // closed and replaced when there is another snapshot
+	last   glance
+	events uint64 // the number of its last event
 }
 
 func newWatcher(client *http.Client, seeds func() []string) *watcher {
-	return &watcher{client: client, seeds: seeds, peers: map[string]*peerState{}, changed: make(chan struct{})}
+	return &watcher{client: client, seeds: seeds, every: pollEvery, peers: map[string]*peerState{}, changed: make(chan struct{})}
 }
 
-// open begins to look, if nobody did, until close is called as often.
+// open is called for each page that opens. The first one starts the polling, and the last close stops it.
 func (w *watcher) open() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.lookers++
-	if w.lookers > 1 {
+	w.pages++
+	if w.pages > 1 {
 		return
 	}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -117,12 +118,12 @@ func (w *watcher) open() {
 func (w *watcher) close() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.lookers--; w.lookers == 0 {
+	if w.pages--; w.pages == 0 {
 		w.stop()
 	}
 }
 
-// wait returns when nobody looks any more, after the last close.
+// wait returns when the polling has stopped, after the last close.
 func (w *watcher) wait() {
 	w.mu.Lock()
 	stopped := w.stopped
@@ -135,18 +136,18 @@ func (w *watcher) wait() {
 func (w *watcher) run(ctx context.Context) {
 	var asking sync.WaitGroup
 	defer asking.Wait()
-	tick := time.NewTicker(lookEvery)
+	tick := time.NewTicker(w.every)
 	defer tick.Stop()
 	var waits atomic.Bool
 	for {
-		w.look(ctx, &asking)
-		if addr := w.answers(); addr != "" && waits.CompareAndSwap(false, true) {
+		w.poll(ctx, &asking)
+		if addr := w.firstAnswering(); addr != "" && waits.CompareAndSwap(false, true) {
 			asking.Go(func() {
 				defer waits.Store(false)
 				w.awaitLast(ctx, addr)
 			})
 		}
-		tick.Reset(stretch(lookEvery, len(w.viewed())))
+		tick.Reset(stretch(w.every, w.size()))
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -155,8 +156,8 @@ func (w *watcher) run(ctx context.Context) {
 	}
 }
 
-// answers returns the address of the first peer of the view that does; "" if none does.
-func (w *watcher) answers() string {
+// firstAnswering returns the address of the first peer of the view that answers, or "".
+func (w *watcher) firstAnswering() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, m := range w.view.Peers {
@@ -167,7 +168,8 @@ func (w *watcher) answers() string {
 	return ""
 }
 
-// awaitLast takes up what a peer says when it ends: it will be gone when it is to be asked again.
+// awaitLast waits for the status that a peer sends when it ends. A poll would miss it: the peer is gone
+// by then.
 func (w *watcher) awaitLast(ctx context.Context, addr string) {
 	g, err := w.fetch(ctx, "http://"+addr+"/last")
 	if err != nil {
@@ -180,21 +182,21 @@ func (w *watcher) awaitLast(ctx context.Context, addr string) {
 	}
 }
 
-// stretch makes a time that fits a few peers fit so many: to look at them costs them
-// no more together, and who is one of many has longer to answer.
+// stretch multiplies a time by the number of peers in units of fewPeers. So polling a large group costs it
+// no more in all, and each of its peers has longer to answer.
 func stretch(d time.Duration, peers int) time.Duration {
 	return d * time.Duration(max(1, (peers+fewPeers-1)/fewPeers))
 }
 
-// look asks all peers, and makes a snapshot when they have answered, or soon.
-func (w *watcher) look(ctx context.Context, asking *sync.WaitGroup) {
-	late := time.After(lookWait)
+// poll asks all peers, and makes a snapshot when they have answered, or after pollWait.
+func (w *watcher) poll(ctx context.Context, asking *sync.WaitGroup) {
+	late := time.After(pollWait)
 	who := w.targets(time.Now())
-	for range lookDeep {
+	for range pollRounds {
 		if len(who) == 0 || !w.askAll(ctx, asking, who, late) {
 			break
 		}
-		who = w.fresh()
+		who = w.unasked()
 	}
 	if ctx.Err() != nil {
 		return
@@ -227,44 +229,39 @@ func (w *watcher) askAll(ctx context.Context, asking *sync.WaitGroup, who []*pee
 	return true
 }
 
-// fresh returns whom of the view nobody has asked yet.
-func (w *watcher) fresh() (all []*peerState) {
-	for _, m := range w.viewed() {
-		p := w.peer(m.Addr)
-		w.mu.Lock()
-		if !p.asking && p.ok.IsZero() && p.why == nil && len(all) < maxKnown {
+// unasked returns the peers of the view that were never asked, and marks them as being asked.
+func (w *watcher) unasked() (all []*peerState) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, m := range w.view.Peers {
+		if p := w.peer(m.Addr); !p.asking && p.ok.IsZero() && p.why == nil && len(all) < maxKnown {
 			p.asking = true
 			all = append(all, p)
 		}
-		w.mu.Unlock()
 	}
 	return all
 }
 
-// targets returns whom to ask now: the peers of the view; if none of them has
-// answered lately, whoever was ever known.
-func (w *watcher) targets(now time.Time) []*peerState {
-	var addrs []string
-	heard := false
-	viewed := w.viewed()
-	for _, m := range viewed {
-		addrs = append(addrs, m.Addr)
-		p := w.peer(m.Addr)
-		w.mu.Lock()
-		heard = heard || !p.ok.IsZero() && now.Sub(p.ok) < stretch(lostAfter, len(viewed))
-		w.mu.Unlock()
+// targets returns the peers to ask now, and marks them as being asked: those of the view or, if none of
+// them has answered lately, the seeds and all that were ever known.
+func (w *watcher) targets(now time.Time) (all []*peerState) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	inView, heard := map[string]bool{}, false
+	for _, m := range w.view.Peers {
+		inView[m.Addr] = true
+		heard = now.Sub(w.peer(m.Addr).ok) < stretch(lostAfter, len(w.view.Peers)) || heard
 	}
 	if !heard {
-		addrs = append(addrs, w.seeds()...)
+		w.mu.Unlock() // seeds may read files
+		seeds := w.seeds()
+		w.mu.Lock()
+		for _, addr := range seeds {
+			w.peer(addr)
+		}
 	}
-	for _, a := range addrs {
-		w.peer(a)
-	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	var all []*peerState
 	for addr, p := range w.peers {
-		if !p.asking && len(all) < maxKnown && (!heard || slices.Contains(addrs, addr)) {
+		if !p.asking && len(all) < maxKnown && (!heard || inView[addr]) {
 			p.asking = true
 			all = append(all, p)
 		}
@@ -272,17 +269,16 @@ func (w *watcher) targets(now time.Time) []*peerState {
 	return all
 }
 
-func (w *watcher) viewed() []peer {
+// size returns the number of peers in the view.
+func (w *watcher) size() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.view.Peers
+	return len(w.view.Peers)
 }
 
-// peer returns what is known of an address. The one that was silent for longest
-// makes room.
+// peer returns the state of an address, and adds it if it is new. The one that was silent for longest
+// makes room. It is called with w.mu held.
 func (w *watcher) peer(addr string) *peerState {
-	w.mu.Lock()
-	defer w.mu.Unlock()
 	if p := w.peers[addr]; p != nil {
 		return p
 	}
@@ -300,23 +296,25 @@ func (w *watcher) peer(addr string) *peerState {
 	return p
 }
 
-// ask takes up what a peer answers.
+// ask requests a glance from a peer, and records the answer or the error.
 func (w *watcher) ask(ctx context.Context, p *peerState) {
 	w.mu.Lock()
 	query := fmt.Sprintf("http://%s/glance?events=%d", p.addr, p.events)
-	if w.teller == p.addr || w.teller == "" {
+	if w.pointsFrom == p.addr || w.pointsFrom == "" {
 		query += fmt.Sprintf("&points=%d", w.newest)
 	}
 	w.mu.Unlock()
-	g, err := w.get(ctx, query)
+	ctx, cancel := context.WithTimeoutCause(ctx, stretch(askTimeout, w.size()), errSilent)
+	defer cancel()
+	g, err := w.fetch(ctx, query)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	p.asking = false
 	now := time.Now()
 	if err != nil {
 		p.why = err
-		if w.teller == p.addr {
-			w.teller, w.newest = "", 0
+		if w.pointsFrom == p.addr {
+			w.pointsFrom, w.newest = "", 0
 		}
 		return
 	}
@@ -325,7 +323,7 @@ func (w *watcher) ask(ctx context.Context, p *peerState) {
 	}
 	p.ok, p.why, p.last = now, nil, g
 	if g.status.Epoch > w.view.Epoch {
-		w.before, w.turned = w.view.Peers, now
+		w.before, w.viewSince = w.view.Peers, now
 	}
 	if g.status.Epoch >= w.view.Epoch {
 		w.view = g.status
@@ -340,12 +338,13 @@ func (w *watcher) ask(ctx context.Context, p *peerState) {
 	w.takePoints(p.addr, g.Points, ahead)
 }
 
-// takePoints takes them from one peer, as long as that answers.
+// takePoints adds points for the charts. They come from one peer, for as long as it answers. Its clock is
+// so many milliseconds ahead.
 func (w *watcher) takePoints(addr string, points []event.Point, ahead int64) {
-	if w.teller == "" && len(points) > 0 {
-		w.teller = addr
+	if w.pointsFrom == "" && len(points) > 0 {
+		w.pointsFrom = addr
 	}
-	if w.teller != addr {
+	if w.pointsFrom != addr {
 		return
 	}
 	for _, pt := range points {
@@ -355,45 +354,39 @@ func (w *watcher) takePoints(addr string, points []event.Point, ahead int64) {
 		w.newest = pt.Time
 		pt.Time -= ahead
 		if n := len(w.points); n > 0 && pt.Time <= w.points[n-1].Time {
-			continue // another peer has told of that time
+			continue // the peer before has sent that time
 		}
 		w.points = append(w.points, pt)
 	}
 	w.points = w.points[max(0, len(w.points)-maxPoints):]
 }
 
-func (w *watcher) get(ctx context.Context, url string) (g peerPoints, err error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, stretch(askTimeout, len(w.viewed())), errMute)
-	defer cancel()
-	return w.fetch(ctx, url)
-}
-
-func (w *watcher) fetch(ctx context.Context, url string) (g peerPoints, err error) {
+func (w *watcher) fetch(ctx context.Context, url string) (g glance, err error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return g, err
 	}
 	resp, err := w.client.Do(req)
 	if err != nil {
-		return g, plain(ctx, err)
+		return g, shortError(ctx, err)
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
 		return g, fmt.Errorf("it answers %s", resp.Status)
 	}
 	if err := json.NewDecoder(io.LimitReader(resp.Body, maxAnswer)).Decode(&g); err != nil {
-		return g, plain(ctx, err)
+		return g, shortError(ctx, err)
 	}
 	return g, json.Unmarshal(g.Raw, &g.status)
 }
 
 var (
-	errMute = errors.New("it does not answer")
-	errGone = errors.New("nobody listens at its address")
+	errSilent = errors.New("it does not answer")
+	errGone   = errors.New("nobody listens at its address")
 )
 
-// plain says in a few words why a peer does not answer.
-func plain(ctx context.Context, err error) error {
+// shortError says in a few words why a peer does not answer.
+func shortError(ctx context.Context, err error) error {
 	switch {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)

@@ -1,5 +1,5 @@
 // Package web shows a run in a browser: the ring, how fast it goes, and what
-// happens to it. It only looks: nothing that a browser sends changes anything.
+// happens to it. It is read-only: nothing that a browser sends changes anything.
 package web
 
 import (
@@ -45,9 +45,9 @@ type Server struct {
 
 	mu      sync.Mutex // guards streams
 	streams int
-	quiet   sync.WaitGroup // of the streams
+	running sync.WaitGroup // the streams
 
-	end sync.Once // a last look at the peers
+	end sync.Once // the last poll
 }
 
 const (
@@ -55,7 +55,7 @@ const (
 	readTimeout = 10 * time.Second
 	sendTimeout = 10 * time.Second // for a browser to take what changed
 	retryMillis = 500              // for a browser to come back
-	lastWord    = time.Second      // for pages to be told that the run has ended
+	endTimeout  = time.Second      // for pages to be told that the run has ended
 )
 
 // New returns a server, to be closed.
@@ -86,7 +86,7 @@ func (s *Server) Serve(l net.Listener) error {
 	closed := make(chan struct{})
 	stop := context.AfterFunc(s.ctx, func() {
 		defer close(closed)
-		s.hush()
+		s.awaitStreams()
 		server.Close()
 	})
 	err := server.Serve(l)
@@ -99,17 +99,17 @@ func (s *Server) Serve(l net.Listener) error {
 	return nil
 }
 
-// hush waits until all streams have ended, but not for long: who does not read
+// awaitStreams waits until all streams have ended, for at most endTimeout: a browser that does not read
 // is cut off.
-func (s *Server) hush() {
-	quiet := make(chan struct{})
+func (s *Server) awaitStreams() {
+	done := make(chan struct{})
 	go func() { // ends with the last stream
-		s.quiet.Wait()
-		close(quiet)
+		s.running.Wait()
+		close(done)
 	}()
 	select {
-	case <-quiet:
-	case <-time.After(lastWord):
+	case <-done:
+	case <-time.After(endTimeout):
 	}
 }
 
@@ -118,7 +118,7 @@ func (s *Server) Close() {
 	s.mu.Lock()
 	s.cancel() // from now on none is added
 	s.mu.Unlock()
-	s.quiet.Wait()
+	s.running.Wait()
 	s.watch.wait()
 }
 
@@ -139,9 +139,9 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // admits reports whether a request may be answered, and answers it if not.
 //
-// Without a token, a page of a foreign site must not get at us by a name of its
-// own that it lets lead here; so we answer to no names. With a token that does not
-// help it: a browser shows the cookie only to the name that it got it from.
+// Without a token, only IP addresses and localhost are accepted as Host, against DNS
+// rebinding. With a token that is not needed: a browser sends the cookie only to the
+// name that it came from.
 func (s *Server) admits(w http.ResponseWriter, r *http.Request) bool {
 	if s.cfg.Token == "" {
 		host := r.Host
@@ -154,7 +154,7 @@ func (s *Server) admits(w http.ResponseWriter, r *http.Request) bool {
 		}
 		return true
 	}
-	if s.shown(r.URL.Query().Get("token")) {
+	if s.isToken(r.URL.Query().Get("token")) {
 		http.SetCookie(w, &http.Cookie{Name: s.cookie(r), Value: s.cfg.Token, Path: "/", HttpOnly: true, SameSite: http.SameSiteStrictMode})
 		if r.URL.Path == "/" {
 			http.Redirect(w, r, "/", http.StatusSeeOther) // so that the token is not in the address bar
@@ -162,18 +162,18 @@ func (s *Server) admits(w http.ResponseWriter, r *http.Request) bool {
 		}
 		return true
 	}
-	if c, err := r.Cookie(s.cookie(r)); err == nil && s.shown(c.Value) {
+	if c, err := r.Cookie(s.cookie(r)); err == nil && s.isToken(c.Value) {
 		return true
 	}
 	http.Error(w, "This page needs the token that is in the address that ringrun printed (…/?token=…).", http.StatusUnauthorized)
 	return false
 }
 
-func (s *Server) shown(token string) bool {
+func (s *Server) isToken(token string) bool {
 	return subtle.ConstantTimeCompare([]byte(token), []byte(s.cfg.Token)) == 1
 }
 
-// cookie is what ours is called: browsers do not tell ports apart.
+// cookie returns the name of our cookie. It has the port, which browsers ignore for cookies.
 func (s *Server) cookie(r *http.Request) string {
 	_, port, _ := net.SplitHostPort(r.Host)
 	return "ringrun-" + port
@@ -205,21 +205,21 @@ func (s *Server) live(w http.ResponseWriter, r *http.Request) {
 			return
 		case <-s.ctx.Done():
 			if s.cfg.Over != nil && s.cfg.Over() {
-				_ = flow.SetWriteDeadline(time.Now().Add(lastWord))
-				_, _ = s.tellEnd(w, &pos), flow.Flush() // nobody reads any more: that is all the same now
+				_ = flow.SetWriteDeadline(time.Now().Add(endTimeout))
+				_, _ = s.sendEnd(w, &pos), flow.Flush() // the page may be gone already
 			}
 			return
 		}
 	}
 }
 
-// tellEnd sends what the peers say at the end.
-func (s *Server) tellEnd(w io.Writer, pos *position) error {
+// sendEnd polls the peers a last time, and sends that the run has ended.
+func (s *Server) sendEnd(w io.Writer, pos *position) error {
 	s.end.Do(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), 2*lookWait)
+		ctx, cancel := context.WithTimeout(context.Background(), 2*pollWait)
 		defer cancel()
 		var asking sync.WaitGroup
-		s.watch.look(ctx, &asking)
+		s.watch.poll(ctx, &asking)
 		asking.Wait()
 	})
 	if shot := s.watch.ended(pos); shot != nil {
@@ -235,7 +235,7 @@ func (s *Server) enter() bool {
 		return false
 	}
 	s.streams++
-	s.quiet.Add(1)
+	s.running.Add(1)
 	return true
 }
 
@@ -243,7 +243,7 @@ func (s *Server) leave() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.streams--
-	s.quiet.Done()
+	s.running.Done()
 }
 
 func send(w io.Writer, shot *snapshot) error {
@@ -255,14 +255,14 @@ func send(w io.Writer, shot *snapshot) error {
 	return err
 }
 
-// A position is how far a page has come.
+// A position says which events and points a page has been sent.
 type position struct {
 	events uint64
 	points int64
 }
 
-// since returns the newest snapshot, if there is one, and what closes when there
-// is another.
+// since returns the newest snapshot, or nil, with what is new after pos, and a channel that is closed when
+// there is another.
 func (w *watcher) since(pos *position) (*snapshot, <-chan struct{}) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -281,7 +281,7 @@ func (w *watcher) since(pos *position) (*snapshot, <-chan struct{}) {
 	return &shot, w.changed
 }
 
-// ended is the newest snapshot of a run that has ended since.
+// ended is since for a run that has ended: it shows all peers of the view as ended.
 func (w *watcher) ended(pos *position) *snapshot {
 	shot, _ := w.since(pos)
 	if shot == nil {

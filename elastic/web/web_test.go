@@ -18,13 +18,14 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// A cast is a group of peers that answer as real ones do.
-type cast struct {
-	t    testing.TB
-	over atomic.Bool // the run has ended
+// A fakeGroup is a group of peers that answer as real ones do.
+type fakeGroup struct {
+	t     testing.TB
+	over  atomic.Bool   // the run has ended
+	every time.Duration // between two polls of its servers
 
 	mu     sync.Mutex // guards all below
-	actors []*actor
+	peers  []*fakePeer
 	epoch  uint64
 	step   uint64
 	began  time.Time
@@ -32,8 +33,8 @@ type cast struct {
 	events []event.Note
 }
 
-type actor struct {
-	cast   *cast
+type fakePeer struct {
+	group  *fakeGroup
 	id     string
 	server *httptest.Server
 	addr   string
@@ -45,8 +46,11 @@ type actor struct {
 	hangs  chan struct{} // while it is not nil nothing is answered
 }
 
-func newCast(t testing.TB, n int) *cast {
-	c := &cast{t: t, epoch: 2, began: time.Now()}
+func newFakeGroup(t testing.TB, n int) *fakeGroup {
+	c := &fakeGroup{t: t, epoch: 2, began: time.Now(), every: 50 * time.Millisecond}
+	if *long {
+		c.every = pollEvery
+	}
 	for range n {
 		c.enter()
 	}
@@ -56,30 +60,30 @@ func newCast(t testing.TB, n int) *cast {
 }
 
 // enter adds a peer.
-func (c *cast) enter() {
-	i := len(c.actors)
-	a := &actor{cast: c, id: fmt.Sprintf("p%d-%02x", i, 17*i), phase: "reducing"}
+func (c *fakeGroup) enter() {
+	i := len(c.peers)
+	a := &fakePeer{group: c, id: fmt.Sprintf("p%d-%02x", i, 17*i), phase: "reducing"}
 	a.server = httptest.NewServer(a)
 	a.addr = a.server.Listener.Addr().String()
 	c.t.Cleanup(a.server.Close)
-	c.actors = append(c.actors, a)
+	c.peers = append(c.peers, a)
 }
 
-func (c *cast) ids() []string {
+func (c *fakeGroup) ids() []string {
 	var ids []string
-	for _, a := range c.actors {
+	for _, a := range c.peers {
 		ids = append(ids, a.id)
 	}
 	return ids
 }
 
-func (c *cast) tell(e event.Note) {
+func (c *fakeGroup) tell(e event.Note) {
 	e.Number, e.Time = uint64(len(c.events)+1), time.Now().UnixMilli()
 	c.events = append(c.events, e)
 }
 
 // join adds a peer to the view.
-func (c *cast) join() {
+func (c *fakeGroup) join() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	was := c.ids()
@@ -89,12 +93,12 @@ func (c *cast) join() {
 }
 
 // leave takes a peer out of the view: it was lost, or has left.
-func (c *cast) leave(i int, left bool) {
+func (c *fakeGroup) leave(i int, left bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	was := c.ids()
-	gone := c.actors[i]
-	c.actors = slices.Delete(c.actors, i, i+1)
+	gone := c.peers[i]
+	c.peers = slices.Delete(c.peers, i, i+1)
 	c.epoch++
 	e := event.Note{Kind: "view", Epoch: c.epoch, Was: was, Peers: c.ids(), Lost: []string{gone.id}}
 	if left {
@@ -103,14 +107,14 @@ func (c *cast) leave(i int, left bool) {
 	c.tell(e)
 }
 
-func (a *actor) kill() {
+func (a *fakePeer) kill() {
 	a.server.CloseClientConnections()
 	a.server.Close()
 }
 
 // ServeHTTP is what a peer's control answers.
-func (a *actor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	c := a.cast
+func (a *fakePeer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	c := a.group
 	c.mu.Lock()
 	hangs := a.hangs
 	c.mu.Unlock()
@@ -120,19 +124,19 @@ func (a *actor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	up := time.Since(c.began).Seconds()
-	rank := slices.Index(c.actors, a)
+	rank := slices.Index(c.peers, a)
 	in := 0.01
 	if !a.stuck.IsZero() {
 		in = time.Since(a.stuck).Seconds()
 	}
 	var peers []peer
 	shares := map[string]float64{}
-	for i, b := range c.actors {
+	for i, b := range c.peers {
 		peers = append(peers, peer{b.id, b.addr})
 		shares[b.id] = []float64{.3, .15, 0, .3}[i%4]
 	}
 	st := map[string]any{
-		"id": a.id, "host": []string{"alpha", "beta"}[max(rank, 0)*2/max(len(c.actors), 1)%2], "epoch": c.epoch, "rank": rank, "peers": peers,
+		"id": a.id, "host": []string{"alpha", "beta"}[max(rank, 0)*2/max(len(c.peers), 1)%2], "epoch": c.epoch, "rank": rank, "peers": peers,
 		"transport": "auto", "codec": "raw", "steps": c.step, "phase": a.phase, "in_phase": in, "uptime": up, "memory": 90_000_000,
 		"sent": uint64(up * 5e6), "slow": a.slow, "why": "swapping", "shares": shares, "gain": 1.62,
 		"spent": map[string]float64{"computing": up * (.55 + .02*float64(rank%7)), "reducing": up * .2, "applying": up * .08, "waiting": up * (.17 - .02*float64(rank%7))},
@@ -162,17 +166,18 @@ func (a *actor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_ = json.NewEncoder(w).Encode(out)
 }
 
-// serve shows the cast; token as in Config.
-func (c *cast) serve(token string) (url string) {
+// serve shows the fakeGroup; token as in Config.
+func (c *fakeGroup) serve(token string) (url string) {
 	_, addr := c.serveFor(token, "127.0.0.1:0")
 	return "http://" + addr
 }
 
-func (c *cast) serveAt(addr string) (*Server, string) { return c.serveFor("", addr) }
+func (c *fakeGroup) serveAt(addr string) (*Server, string) { return c.serveFor("", addr) }
 
-func (c *cast) serveFor(token, addr string) (*Server, string) {
-	seed := c.actors[0].addr
+func (c *fakeGroup) serveFor(token, addr string) (*Server, string) {
+	seed := c.peers[0].addr
 	s := New(Config{Client: &http.Client{}, Seeds: func() []string { return []string{seed} }, Token: token, Over: c.over.Load})
+	s.watch.every = c.every
 	l, err := net.Listen("tcp", addr)
 	if err != nil {
 		c.t.Fatal(err)
@@ -262,13 +267,13 @@ func within(t *testing.T, took, most time.Duration) {
 
 func TestPeerKilled(t *testing.T) {
 	t.Parallel()
-	c := newCast(t, 3)
+	c := newFakeGroup(t, 3)
 	v := look(t, c.serve(""))
 	v.untilStates("p0 live, p1 live, p2 live")
 	if v.last.Epoch != 2 || v.last.Answer != 3 || len(v.last.Nodes[1].Status) == 0 || v.last.Nodes[1].Rank != 1 {
 		t.Errorf("%+v", v.last)
 	}
-	c.actors[1].kill()
+	c.peers[1].kill()
 	within(t, v.untilStates("p0 live, p1 silent, p2 live"), 2*time.Second)
 	v.until("it is said why", func(s snapshot) bool { return s.Nodes[1].Why == "nobody listens at its address" })
 	c.leave(1, false)
@@ -288,11 +293,11 @@ func TestPeerKilled(t *testing.T) {
 // page is opened, and not when it joins.
 func TestNewcomers(t *testing.T) {
 	t.Parallel()
-	c := newCast(t, 3)
+	c := newFakeGroup(t, 3)
 	v := look(t, c.serve(""))
 	quiet := func(s snapshot) bool {
 		for _, n := range s.Nodes {
-			if n.State == stateSilent && n.Why != errMute.Error() { // that may be, on a busy machine
+			if n.State == stateSilent && n.Why != errSilent.Error() { // that may be, on a busy machine
 				t.Errorf("view %d: %+v", s.Epoch, n)
 			}
 		}
@@ -320,11 +325,11 @@ func TestNew(t *testing.T) {
 // The peer that was known first is no more special than the others.
 func TestSeedKilled(t *testing.T) {
 	t.Parallel()
-	c := newCast(t, 3)
+	c := newFakeGroup(t, 3)
 	url := c.serve("")
 	v := look(t, url)
 	v.untilStates("p0 live, p1 live, p2 live")
-	c.actors[0].kill()
+	c.peers[0].kill()
 	c.leave(0, false)
 	v.untilStates("p0 lost, p1 live, p2 live")
 	look(t, url).untilStates("p0 lost, p1 live, p2 live") // somebody who comes later sees the same
@@ -332,42 +337,43 @@ func TestSeedKilled(t *testing.T) {
 
 func TestPeerHangs(t *testing.T) {
 	t.Parallel()
-	c := newCast(t, 2)
+	c := newFakeGroup(t, 2)
+	c.every = pollEvery
 	v := look(t, c.serve(""))
 	v.untilStates("p0 live, p1 live")
 	hangs := make(chan struct{})
 	c.mu.Lock()
-	c.actors[1].hangs = hangs
+	c.peers[1].hangs = hangs
 	c.mu.Unlock()
 	within(t, v.untilStates("p0 live, p1 silent"), 2500*time.Millisecond)
 	c.mu.Lock()
-	c.actors[1].hangs = nil
+	c.peers[1].hangs = nil
 	c.mu.Unlock()
 	close(hangs)
 	v.untilStates("p0 live, p1 live")
 }
 
 func TestBlocking(t *testing.T) {
-	c := newCast(t, 3)
+	c := newFakeGroup(t, 3)
 	long := time.Now().Add(-2 * time.Second)
-	for _, a := range c.actors {
+	for _, a := range c.peers {
 		a.stuck = long
 	}
-	c.actors[2].phase = "computing"
+	c.peers[2].phase = "computing"
 	v := look(t, c.serve(""))
-	v.until("who blocks is named", func(s snapshot) bool { return slices.Equal(s.Blocking, []string{c.actors[2].id}) })
+	v.until("who blocks is named", func(s snapshot) bool { return slices.Equal(s.Blocking, []string{c.peers[2].id}) })
 }
 
 func TestEnd(t *testing.T) {
 	t.Parallel()
-	c := newCast(t, 2)
+	c := newFakeGroup(t, 2)
 	v := look(t, c.serve(""))
 	v.untilStates("p0 live, p1 live")
 	c.mu.Lock()
-	c.actors[0].ended = true
+	c.peers[0].ended = true
 	c.mu.Unlock()
 	v.untilStates("p0 ended, p1 live")
-	for _, a := range c.actors {
+	for _, a := range c.peers {
 		a.kill()
 	}
 	v.untilStates("p0 ended, p1 ended")
@@ -378,7 +384,7 @@ func TestEnd(t *testing.T) {
 
 // Pages that a worker serves learn that the run has ended before it does.
 func TestEndOfServer(t *testing.T) {
-	c := newCast(t, 2)
+	c := newFakeGroup(t, 2)
 	s, addr := c.serveAt("127.0.0.1:0")
 	v := look(t, "http://"+addr)
 	v.untilStates("p0 live, p1 live")
@@ -394,8 +400,8 @@ func TestEndOfServer(t *testing.T) {
 }
 
 // What all peers say of the same is told once, although they say it in other words.
-func TestToldOnce(t *testing.T) {
-	var l log
+func TestEventsComeOnce(t *testing.T) {
+	var l eventLog
 	for i, text := range []string{"p2 (computing, 1.1s)", "p2 (computing, 1.2s)"} {
 		l.add(event.Note{Number: uint64(i), Kind: "stalled", Step: 5, Peers: []string{"p2-00"}, Text: text}, fmt.Sprint("p", i), 0)
 		l.add(event.Note{Number: uint64(i), Kind: "checkpoint", Step: 100, Text: "saved/100"}, fmt.Sprint("p", i), 0)
@@ -414,7 +420,7 @@ func TestToldOnce(t *testing.T) {
 // Points come from one peer at a time, and once.
 func TestPoints(t *testing.T) {
 	t.Parallel()
-	c := newCast(t, 2)
+	c := newFakeGroup(t, 2)
 	loss := 0.5
 	now := time.Now().UnixMilli()
 	for i := range 10 {
@@ -432,9 +438,9 @@ func TestPoints(t *testing.T) {
 }
 
 // Peers are left alone while nobody looks.
-func TestNobodyLooks(t *testing.T) {
-	c := newCast(t, 1)
-	s := New(Config{Client: &http.Client{}, Seeds: func() []string { return []string{c.actors[0].addr} }})
+func TestNoPollingWithoutPages(t *testing.T) {
+	c := newFakeGroup(t, 1)
+	s := New(Config{Client: &http.Client{}, Seeds: func() []string { return []string{c.peers[0].addr} }})
 	defer s.Close()
 	s.watch.open()
 	s.watch.open()
@@ -462,7 +468,7 @@ func get(t *testing.T, client *http.Client, url, host string) (int, http.Header)
 
 // A foreign site that lets a name of its own lead to this machine gets nothing.
 func TestHost(t *testing.T) {
-	url := newCast(t, 1).serve("")
+	url := newFakeGroup(t, 1).serve("")
 	for host, want := range map[string]int{
 		"": 200, "localhost": 200, "localhost:99": 200, "127.0.0.1:1": 200, "[::1]:7464": 200, "10.1.2.3": 200,
 		"evil.example": 403, "evil.example:7464": 403, "localhost.evil.example": 403, "127.0.0.1.evil.example:80": 403,
@@ -479,7 +485,7 @@ func TestHost(t *testing.T) {
 }
 
 func TestToken(t *testing.T) {
-	url := newCast(t, 1).serve("0123456789abcdef")
+	url := newFakeGroup(t, 1).serve("0123456789abcdef")
 	client := &http.Client{CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 	for path, want := range map[string]int{
 		"/": 401, "/live": 401, "/app.js": 401, "/?token=": 401, "/?token=0123456789abcde": 401,
@@ -509,7 +515,7 @@ func TestToken(t *testing.T) {
 }
 
 func TestReadOnly(t *testing.T) {
-	url := newCast(t, 1).serve("")
+	url := newFakeGroup(t, 1).serve("")
 	for _, method := range []string{http.MethodPost, http.MethodPut, http.MethodDelete} {
 		for _, path := range []string{"/", "/live", "/drain", "/end", "/status"} {
 			req, _ := http.NewRequest(method, url+path, nil)
@@ -543,7 +549,7 @@ func TestReadOnly(t *testing.T) {
 }
 
 func TestManyPages(t *testing.T) {
-	url := newCast(t, 1).serve("")
+	url := newFakeGroup(t, 1).serve("")
 	for range maxStreams {
 		look(t, url)
 	}
@@ -562,12 +568,12 @@ func TestStretch(t *testing.T) {
 
 // Peers tell of a view before they tell why: until then who is missing in it stands where
 // it was.
-func TestMissingUntilTold(t *testing.T) {
+func TestMissingUntilExplained(t *testing.T) {
 	now := time.Now()
 	w := newWatcher(nil, nil)
 	w.peers["a"] = &peerState{since: now}
 	w.peers["c"] = &peerState{since: now}
-	w.before, w.turned = []peer{{"p0", "a"}, {"p1", "b"}, {"p2", "c"}}, now
+	w.before, w.viewSince = []peer{{"p0", "a"}, {"p1", "b"}, {"p2", "c"}}, now
 	w.view = status{Epoch: 3, Peers: []peer{{"p0", "a"}, {"p2", "c"}}}
 	if shot := w.draw(now); states(*shot) != "p0 new, p1 silent, p2 new" {
 		t.Errorf("before it is told: %s", states(*shot))

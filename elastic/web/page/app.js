@@ -1,4 +1,4 @@
-// What the server says, once a second, and what becomes of it on the page.
+// The page: it receives a snapshot of the run from /live about once a second (see snapshot.go), and draws it.
 
 import { Chart, html, renew, svg, number } from './chart.js';
 import { drawRing, know, phases, short } from './ring.js';
@@ -42,7 +42,7 @@ setInterval(() => {
   }
 }, 1000);
 
-// Who does not look is told nothing, and costs nothing.
+// A hidden page closes its stream, so that the peers are not polled for it.
 document.addEventListener('visibilitychange', () => {
   if (!document.hidden) return connect();
   clearTimeout(retry);
@@ -69,8 +69,8 @@ function take(shot) {
 
 // --- drawing
 
-// To draw takes a part of the time that others need to train. What has happened is drawn at once; numbers wait until
-// what the last drawing took, on a machine that may be busy, is no more than this part of the time.
+// Drawing may take processor time from workers on the same host. Events and changes of state are drawn at once; new
+// numbers wait until the last drawing is no more than this part of the time, but not for longer than longest.
 const part = 0.01, longest = 4000; // ms
 let due = 0, planned = 0;
 
@@ -150,11 +150,11 @@ const withStatus = shot => shot.nodes.find(n => n.status && n.state === 'live') 
 
 const stepsOf = shot => Math.max(0, ...shot.nodes.map(n => n.status ? n.status.steps : 0));
 
-// ways says how what peers tell each other travels: a transport that is chosen has no other name.
-const ways = { shm: 'shared memory', tcp: 'TCP', rtc: 'WebRTC', member: 'through other peers' };
+// The names of the transports in use. They say more than the setting, which may be "auto".
+const transports = { shm: 'shared memory', tcp: 'TCP', rtc: 'WebRTC', member: 'through other peers' };
 
 function transport(shot, node) {
-  const used = new Set(shot.nodes.flatMap(n => (n.status && n.status.routes || []).map(r => ways[r.by] || r.by)));
+  const used = new Set(shot.nodes.flatMap(n => (n.status && n.status.routes || []).map(r => transports[r.by] || r.by)));
   return used.size > 0 ? [...used].sort().join(', ') : node.status.transport;
 }
 
@@ -208,7 +208,7 @@ function drawMap(shot) {
   const rate = last ? (last.samples > 0 ? [number(last.samples), 'samples/s'] : [number(last.steps), 'steps/s']) : ['', ''];
   const steps = stepsOf(shot);
   const center = shot.ended ? [['big', 'ended'], ['mid', `after ${steps.toLocaleString('en')} step${steps === 1 ? '' : 's'}`], ['mid', `view ${shot.epoch}`]]
-    : shot.nodes.length === 0 ? [['mid', shot.why ? 'nobody answers' : 'looking for peers']]
+    : shot.nodes.length === 0 ? [['mid', shot.why ? 'no peer answers' : 'looking for peers']]
     : [['big', rate[0]], ['mid', rate[1]], ['mid', `view ${shot.epoch} · ${plural(live, 'peer')}`],
       ['mid warn', shot.blocking.length ? 'all wait for ' + shot.blocking.map(short).slice(0, 3).join(', ') : '']];
   drawRing($('ring'), nodes, center, shot.blocking, last && last.steps > 0 && !shot.ended && shot.blocking.length === 0);
@@ -295,7 +295,7 @@ function renewRows(body, rows) {
   });
 }
 
-// Times below this are those of a run that goes on.
+// How long a peer has been in its phase is shown from this time on.
 const worthTelling = 1; // s
 
 function now(td, node, shot) {
@@ -316,9 +316,9 @@ function now(td, node, shot) {
 const listed = 8; // names in one line
 const names = ids => ids.slice(0, listed).map(short).join(', ') + (ids.length > listed ? ` and ${ids.length - listed} more` : '');
 
-// told says what happened, and how bad it is.
-function told(e) {
-  const step = e.step || 0, text = e.text || 'nobody knows why'; // what is 0 or empty is not sent
+// describe returns the sentence for an event, and its CSS class.
+function describe(e) {
+  const step = e.step || 0, text = e.text || 'reason unknown'; // what is 0 or empty is not sent
   switch (e.kind) {
     case 'view': {
       const parts = [];
@@ -350,7 +350,7 @@ function drawEvents() {
   newest = run.events.at(-1);
   const all = [...run.events].sort((a, b) => b.time - a.time || b.number - a.number);
   renew($('events'), all.map(e => {
-    const [text, how] = told(e);
+    const [text, how] = describe(e);
     const li = html(null, 'li', how);
     const t = html(li, 'time', '', new Date(e.time).toLocaleTimeString('en-GB'));
     t.dateTime = new Date(e.time).toISOString();

@@ -8,7 +8,7 @@ let twice = new Set();
 // short is the name of a peer, or all of its ID where two have the same name.
 export const short = id => twice.has(name(id)) ? id : name(id);
 
-// know takes the IDs of those that are spoken of.
+// know takes all IDs on the page, to find the names that occur twice.
 export function know(ids) {
   const once = new Set();
   twice = new Set();
@@ -22,7 +22,7 @@ let smallest = 10; // text that can be read, in the units of the picture
 let scale = 1;    // of what is between nodes: less where they are close to each other
 const spot = (angle, r = radius) => [middle + r * Math.sin(angle), middle - r * Math.cos(angle)];
 
-// draw shows nodes ({id, state, rank, shares, host}) and what stands in the middle.
+// drawRing shows nodes ({id, state, rank, shares, host}) and what stands in the middle.
 export function drawRing(page, nodes, center, blocking, flows) {
   const n = nodes.length, root = svg(null, 'svg');
   smallest = leastText * 2 * middle / Math.min(page.clientWidth || 2 * middle, 2 * middle);
@@ -61,7 +61,7 @@ function along(from, to) {
   return [`M${x1} ${y1}A${radius} ${radius} 0 ${to - from > Math.PI ? 1 : 0} 1 ${x2} ${y2}`, x2, y2, to * 180 / Math.PI + 2];
 }
 
-// skips reports whether somebody stands between the two who is gone.
+// skips reports whether a peer that is gone stands between the two.
 function skips(places, node, next) {
   const step = 2 * Math.PI / places.size;
   let gap = places.get(next.id) - places.get(node.id);
@@ -69,7 +69,7 @@ function skips(places, node, next) {
   return places.size > 2 && gap > 1.5 * step;
 }
 
-// inside passes by those who are gone.
+// inside curves inwards, around peers that are gone.
 function inside(places, node, next, size) {
   const a = places.get(node.id);
   let b = places.get(next.id);
@@ -84,7 +84,7 @@ function inside(places, node, next, size) {
   return [`M${x1} ${y1}Q${bend[0]} ${bend[1]} ${x2} ${y2}`, x2, y2, Math.atan2(y2 - bend[1], x2 - bend[0]) * 180 / Math.PI];
 }
 
-// waits leads from those who wait to those who keep them waiting.
+// waits draws lines from the peers that wait to those that block them.
 function waits(root, nodes, places, size, blocking) {
   if (nodes.length > 32) return;
   for (const to of blocking) {

@@ -4,6 +4,8 @@ package webtest
 import (
 	"encoding/json"
 	"fmt"
+	"math/rand/v2"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -15,7 +17,7 @@ import (
 // ShotsEnv names the variable with the folder in which Shot keeps pictures.
 const ShotsEnv = "RINGRUN_TEST_SHOTS"
 
-const patience = 2 * time.Minute // for what should take a moment: after that it hangs
+const patience = 2 * time.Minute // for anything; after that the browser is taken to hang
 
 // A Browser is one window of a headless Chromium of its own.
 type Browser struct {
@@ -45,7 +47,7 @@ func Open(t testing.TB) *Browser {
 		"--window-size=1400,1000", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync",
 		"--disable-extensions", "--disable-quic", "--disable-dev-shm-usage", "--disable-background-timer-throttling", "--hide-scrollbars", "about:blank")
 	var err error
-	if b.pipe, err = start(cmd, b.hear); err != nil {
+	if b.pipe, err = start(cmd, b.onEvent); err != nil {
 		t.Fatalf("browser: %v", err)
 	}
 	t.Cleanup(func() {
@@ -65,7 +67,7 @@ func Open(t testing.TB) *Browser {
 	return b
 }
 
-// attach makes a page, to which all that follows is said.
+// attach opens a page, to which all further commands go.
 func (b *Browser) attach() {
 	b.t.Helper()
 	var page struct {
@@ -80,8 +82,8 @@ func (b *Browser) attach() {
 	}
 }
 
-// hear takes what the browser says unasked.
-func (b *Browser) hear(m message) {
+// onEvent takes an event of the browser.
+func (b *Browser) onEvent(m message) {
 	var p struct {
 		Type string `json:"type"`
 		Args []struct {
@@ -225,7 +227,7 @@ func (b *Browser) Until(expression string) time.Duration {
 	return time.Since(began)
 }
 
-// Scheme lets the system want "light" or "dark".
+// Scheme sets the preferred colour scheme: "light" or "dark".
 func (b *Browser) Scheme(scheme string) {
 	b.t.Helper()
 	wanted := []map[string]string{{"name": "prefers-color-scheme", "value": scheme}}
@@ -238,7 +240,7 @@ func (b *Browser) Width(pixels int) {
 	b.do("Emulation.setDeviceMetricsOverride", map[string]any{"width": pixels, "height": 0, "deviceScaleFactor": 1, "mobile": false}, nil)
 }
 
-// Shot keeps a picture of the whole page, if somebody wants to look at it.
+// Shot saves a screenshot of the whole page, if ShotsEnv names a folder.
 func (b *Browser) Shot(name string) {
 	b.t.Helper()
 	dir := os.Getenv(ShotsEnv)
@@ -254,17 +256,35 @@ func (b *Browser) Shot(name string) {
 	}
 }
 
-// do lets the browser do something, but not for ever.
+// do sends a command, and fails the test if it fails.
 func (b *Browser) do(method string, params map[string]any, result any) {
 	b.t.Helper()
-	done := make(chan error, 1)
-	go func() { done <- b.pipe.do(method, params, result) }()
-	select {
-	case err := <-done:
-		if err != nil {
-			b.t.Fatalf("browser: %v", err)
-		}
-	case <-time.After(patience):
-		b.t.Fatalf("browser: %s: no answer within %v", method, patience)
+	if err := b.pipe.do(method, params, result); err != nil {
+		b.t.Fatalf("browser: %v", err)
 	}
+}
+
+// FreePorts returns the first of n consecutive ports of 127.0.0.1 that are free now. They are below the
+// ephemeral range, so the system gives none of them away before the test uses it.
+func FreePorts(t testing.TB, n int) (first int) {
+	t.Helper()
+	for range 100 {
+		first = 10_000 + rand.IntN(20_000)
+		if free(first, n) {
+			return first
+		}
+	}
+	t.Fatalf("no %d free ports in a row", n)
+	return 0
+}
+
+func free(first, n int) bool {
+	for port := first; port < first+n; port++ {
+		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port))
+		if err != nil {
+			return false
+		}
+		defer l.Close()
+	}
+	return true
 }

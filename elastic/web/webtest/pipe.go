@@ -6,19 +6,18 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"sync"
+	"time"
 )
 
-// A pipe speaks the DevTools protocol with a browser: commands have a number, which their
-// answers repeat, and events have none.
+// A pipe speaks the DevTools protocol with the browser of a Browser, one command at a time. Commands have
+// a number, which their answers repeat; events have none.
 type pipe struct {
 	to      *os.File
 	session string // the page that commands are for; "": the browser itself
+	last    int    // the number of the last command
 
-	mu      sync.Mutex
-	last    int
-	waiting map[int]chan message
-	err     error // why there are no more answers
+	answers chan message // closed when the browser has ended
+	err     error        // why; set before that
 }
 
 type message struct {
@@ -52,12 +51,13 @@ func start(cmd *exec.Cmd, event func(message)) (*pipe, error) {
 		from.Close()
 		return nil, err
 	}
-	p := &pipe{to: to, waiting: map[int]chan message{}}
+	p := &pipe{to: to, answers: make(chan message, 1)}
 	go p.listen(from, event)
 	return p, nil
 }
 
 func (p *pipe) listen(from *os.File, event func(message)) {
+	defer close(p.answers)
 	defer from.Close()
 	for r := bufio.NewReader(from); ; {
 		text, err := r.ReadBytes(0)
@@ -65,28 +65,15 @@ func (p *pipe) listen(from *os.File, event func(message)) {
 		if err == nil {
 			err = json.Unmarshal(text[:len(text)-1], &m)
 		}
-		if err != nil {
-			p.fail(fmt.Errorf("the browser has ended: %w", err))
+		switch {
+		case err != nil:
+			p.err = fmt.Errorf("the browser has ended: %w", err)
 			return
-		}
-		if m.ID == 0 {
+		case m.ID == 0:
 			event(m)
-			continue
+		default:
+			p.answers <- m
 		}
-		p.mu.Lock()
-		c := p.waiting[m.ID]
-		delete(p.waiting, m.ID)
-		p.mu.Unlock()
-		c <- m
-	}
-}
-
-func (p *pipe) fail(err error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.err = err
-	for _, c := range p.waiting {
-		close(c)
 	}
 }
 
@@ -96,30 +83,30 @@ func (p *pipe) do(method string, params map[string]any, result any) error {
 	if err != nil {
 		return err
 	}
-	c := make(chan message, 1)
-	p.mu.Lock()
-	if p.err != nil {
-		defer p.mu.Unlock()
-		return p.err
-	}
 	p.last++
-	p.waiting[p.last] = c
 	text, err := json.Marshal(message{ID: p.last, Session: p.session, Method: method, Params: args})
 	if err == nil {
 		_, err = p.to.Write(append(text, 0))
 	}
-	p.mu.Unlock()
 	if err != nil {
 		return err
 	}
-	m, answered := <-c
-	switch {
-	case !answered:
-		return p.err
-	case m.Error != nil:
-		return fmt.Errorf("%s: %s", method, m.Error.Message)
-	case result == nil:
-		return nil
+	for late := time.After(patience); ; {
+		select {
+		case <-late:
+			return fmt.Errorf("%s: no answer within %v", method, patience)
+		case m, open := <-p.answers:
+			switch {
+			case !open:
+				return p.err
+			case m.ID != p.last: // of a command that has timed out
+				continue
+			case m.Error != nil:
+				return fmt.Errorf("%s: %s", method, m.Error.Message)
+			case result == nil:
+				return nil
+			}
+			return json.Unmarshal(m.Result, result)
+		}
 	}
-	return json.Unmarshal(m.Result, result)
 }
