@@ -1,6 +1,6 @@
-// Package autopsy finds out from what is left of a run why it ended, or what
-// happened to it: [Examine] reads the black boxes of its peers, and what those who
-// started them know of their ends, and gives one [Fault] as the cause.
+// Package autopsy finds out why a run ended, or what went wrong in it, for ringrun autopsy. [Examine] reads
+// the black boxes of its peers and the launcher's records of how their processes ended, and names one
+// [Fault] as the cause.
 package autopsy
 
 import (
@@ -18,16 +18,16 @@ import (
 type Case struct {
 	Boxes []blackbox.Recording
 	Ends  []blackbox.End
-	// Boot is that of the host by whose clock times are given. Default: that of
+	// Boot names the host whose clock the report uses; see blackbox.Boot. Default: the host of
 	// the first box.
 	Boot string
-	// Clocks of hosts, as they were found to differ from that of Boot.
+	// Clocks say how the clocks of other hosts differ from that one.
 	Clocks []Clock
 	// Look says what a process does now: one of the states below. Default: unknown.
 	Look func(blackbox.Header) State
 }
 
-// A Clock is by how much that of a host is ahead, give or take Slack, in nanoseconds.
+// A Clock says by how much the clock of a host is ahead, give or take Slack, in nanoseconds.
 type Clock struct {
 	Boot         string
 	Ahead, Slack int64
@@ -44,13 +44,13 @@ const (
 	Rebooted State = "rebooted" // the host has started again since
 )
 
-// An Outcome is how the run stands.
+// An Outcome is how the run has ended, or that it has not.
 type Outcome string
 
 const (
 	Well    Outcome = "ended well"
 	GoesOn  Outcome = "goes on"
-	Halted  Outcome = "was ended" // by its launcher, or whoever could
+	Halted  Outcome = "was ended" // by its launcher, or by a signal
 	Failed  Outcome = "failed"
 	Nothing Outcome = "unknown"
 )
@@ -64,8 +64,8 @@ type Report struct {
 	Faults   []Fault `json:"faults,omitempty"` // all of them, in the order of their times
 	Peers    []Peer  `json:"peers"`
 	Timeline []Line  `json:"timeline"`
-	// Missing are the peers of which nothing is left, Unaligned those whose clock
-	// nobody has compared with the others'.
+	// Missing are the peers without any record, Unaligned those whose clock
+	// was never compared with the others'.
 	Missing   []string `json:"missing,omitempty"`
 	Unaligned []string `json:"unaligned,omitempty"`
 }
@@ -80,7 +80,7 @@ type Peer struct {
 	Phase  string   `json:"phase"`
 	Seen   int64    `json:"seen"` // the last sign of life
 	Memory uint64   `json:"memory"`
-	Copy   string   `json:"copy,omitempty"` // who kept the copy, if that is all there is
+	Copy   string   `json:"copy,omitempty"` // the peer that kept a copy of the box, if only that is left
 }
 
 // Examine finds out what happened.
@@ -125,12 +125,11 @@ type analysis struct {
 type worker struct {
 	name  string
 	ids   []string
-	box   blackbox.Recording // with times by the common clock; no ID: there is none
-	end   *blackbox.End      // likewise; nil: nobody knows
+	box   blackbox.Recording // with times by the common clock; zero: there is none
+	end   *blackbox.End      // likewise; nil: there is no record of it
 	state State
 	host  string
 	boot  string
-	lost  int64 // when the others went on without it; 0: they did not, or it came back
 }
 
 func newAnalysis(c Case) *analysis {
@@ -161,7 +160,7 @@ func idsOf(r blackbox.Recording) []string {
 	return all
 }
 
-// matchEnd gives an end to its process.
+// matchEnd gives the record of an end to its worker, or adds a worker that has no box.
 func (x *analysis) matchEnd(e blackbox.End) {
 	x.run = cmp.Or(x.run, e.Run)
 	for _, p := range x.workers {
@@ -174,7 +173,7 @@ func (x *analysis) matchEnd(e blackbox.End) {
 	x.workers = append(x.workers, &worker{ids: []string{e.ID}, end: &e, host: e.Host, boot: e.Boot, state: Gone})
 }
 
-// name calls each process by the beginning of its ID, where that is enough.
+// name names each worker by its ID without the random suffix, where that is unique.
 func (x *analysis) name() {
 	count := map[string]int{}
 	for _, p := range x.workers {
@@ -198,8 +197,8 @@ func base(id string) string {
 	return id
 }
 
-// called replaces the IDs in a text by names.
-func (x *analysis) called(text string) string {
+// withNames replaces the IDs in a text by names.
+func (x *analysis) withNames(text string) string {
 	ids := slices.SortedFunc(maps.Keys(x.byID), func(a, b string) int { // one may begin with another
 		return cmp.Or(cmp.Compare(len(b), len(a)), strings.Compare(a, b))
 	})
@@ -238,13 +237,13 @@ func (p *worker) last(kinds ...blackbox.Kind) (blackbox.Event, bool) {
 	return blackbox.Event{}, false
 }
 
-// left reports whether the process has ended its part by itself and well.
+// left reports whether the worker has ended normally.
 func (p *worker) left() bool {
 	_, ok := p.last(blackbox.Done, blackbox.Drained, blackbox.Over)
 	return ok
 }
 
-// events returns those of the kinds of all processes, with whose box they are in.
+// events yields the events of some kinds from all boxes, each with its worker.
 func (x *analysis) events(kinds ...blackbox.Kind) iter.Seq2[*worker, blackbox.Event] {
 	return func(yield func(*worker, blackbox.Event) bool) {
 		for _, p := range x.workers {
@@ -271,7 +270,7 @@ func (x *analysis) outcome() Outcome {
 	return Nothing
 }
 
-// missing returns the members of views of which nothing is left.
+// missing returns the peers that were in a view, and have no record.
 func (x *analysis) missing() (all []string) {
 	for _, e := range x.events(blackbox.View) {
 		for _, id := range e.Peers {

@@ -11,7 +11,8 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// death looks how a process ended, if not well.
+// death adds a fault if a worker has not ended normally. Examine calls it, and exclusions and losses below,
+// to find what happened to single workers.
 func (x *analysis) death(p *worker) {
 	f := Fault{Time: p.seen(), fatal: true}
 	panicked, crashed := p.last(blackbox.Panicked)
@@ -43,8 +44,8 @@ func (x *analysis) death(p *worker) {
 	default:
 		f.What, f.Text = x.vanished(p)
 	}
-	p.lost = x.lostAt(p)
-	f.minor = p.left() || p.lost > 0 && f.Time > p.lost+int64(time.Second) // the others did not need it any more
+	lost := x.lostAt(p)
+	f.minor = p.left() || lost > 0 && f.Time > lost+int64(time.Second) // the others did not need it any more
 	if f.class() == 3 {
 		f = p.doing(f)
 		f.Time = min(f.Time, x.noticed(p, f.Time))
@@ -52,8 +53,7 @@ func (x *analysis) death(p *worker) {
 	x.add(p, f)
 }
 
-// noticed returns when others noticed that a process was gone, if that was before
-// its agent did.
+// noticed returns when the other peers noticed that a worker was gone, if that was before its agent did.
 func (x *analysis) noticed(p *worker, gone int64) int64 {
 	first := gone
 	for q, e := range x.events(blackbox.RingBroke, blackbox.Dead) {
@@ -68,7 +68,7 @@ func (x *analysis) noticed(p *worker, gone int64) int64 {
 	return first
 }
 
-// vanished says what is known of a process whose end nobody saw.
+// vanished describes a worker whose end was not recorded.
 func (x *analysis) vanished(p *worker) (What, string) {
 	switch {
 	case p.state == Rebooted:
@@ -84,12 +84,12 @@ func (x *analysis) vanished(p *worker) (What, string) {
 // memory says how much a process had, and how much it might have.
 func (p *worker) memory() string {
 	used := max(p.end.Memory, p.box.Gauge.Memory)
-	limit := cmp.Or(p.box.Header.Limit, p.end.Limit) // its own word first: a script that starts it may have put it into a group
+	limit := cmp.Or(p.box.Header.Limit, p.end.Limit) // its own first: a script may have put it into another cgroup
 	return event.InUse(used, limit)
 }
 
-// lostAt returns when the others made a view without a process that neither was
-// proven dead nor left, and which did not come back; 0 if they did not.
+// lostAt returns when the others first made a view without a worker that did not come back; 0 if they
+// did not.
 func (x *analysis) lostAt(p *worker) int64 {
 	first := int64(0)
 	for _, q := range x.workers {
@@ -113,8 +113,7 @@ func (x *analysis) lostAt(p *worker) int64 {
 	return first
 }
 
-// proven reports whether somebody had a proof that a process was dead when the
-// others lost it.
+// proven reports whether some peer had proof that a worker was dead when the others lost it.
 func (x *analysis) proven(p *worker, lost int64) bool {
 	for _, e := range x.events(blackbox.Dead) {
 		if x.byID[e.Peer] == p && e.Time < lost+soon && e.Time > lost-5*soon {
@@ -124,8 +123,8 @@ func (x *analysis) proven(p *worker, lost int64) bool {
 	return false
 }
 
-// losses looks for processes that the others lost although they were not dead, and
-// that have not said so themselves.
+// losses adds a fault for each worker that the others went on without although it was not dead, unless
+// its own box says so: see exclusions.
 func (x *analysis) losses() {
 	for _, p := range x.workers {
 		lost := x.lostAt(p)
@@ -169,7 +168,7 @@ func (x *analysis) suspected(p *worker, lost int64) int64 {
 	return t
 }
 
-// exclusions looks why a process found that the others had gone on without it.
+// exclusions adds a fault for each time that a worker found that the others had gone on without it.
 func (x *analysis) exclusions(p *worker) {
 	for _, e := range p.box.Events {
 		if e.Kind != blackbox.Excluded || x.drains(p, e.Time) {
@@ -204,7 +203,8 @@ func frozen(l blackbox.Event) string {
 	return fmt.Sprintf("did not run for %v (it was stopped, or got no processor), and the others went on without it", event.Short(time.Duration(l.Value)))
 }
 
-// lapse returns the first one that explains a silence, if it was then.
+// lapse returns the first time that the worker did not run for half of silent or more, of those that
+// then accepts.
 func (p *worker) lapse(silent int64, then func(blackbox.Event) bool) (blackbox.Event, bool) {
 	for _, l := range p.box.Events {
 		if l.Kind == blackbox.Lapse && l.Value >= silent/2 && then(l) {
@@ -214,8 +214,8 @@ func (p *worker) lapse(silent int64, then func(blackbox.Event) bool) (blackbox.E
 	return blackbox.Event{}, false
 }
 
-// own reports whether a lapse was that of one process. One that most others had at
-// the same time tells that the host was busy, not why it was them who lost this one.
+// own reports whether only this worker had a lapse. If most others had one at the same time, the host
+// was busy, which does not explain why they lost this one.
 func (x *analysis) own(p *worker, l blackbox.Event) bool {
 	lapsed, others := 0, 0
 	for _, q := range x.workers {
@@ -232,7 +232,7 @@ func (x *analysis) own(p *worker, l blackbox.Event) bool {
 	return 2*lapsed <= others
 }
 
-// back returns when a process was in a view again after a moment.
+// back returns when a worker was next in a view, after some time.
 func (x *analysis) back(p *worker, after int64) (int64, bool) {
 	for _, e := range p.box.Events {
 		if e.Kind == blackbox.View && e.Time > after {

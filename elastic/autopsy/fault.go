@@ -6,29 +6,7 @@ import (
 	"time"
 )
 
-// A What is the kind of a Fault.
-type What string
-
-const (
-	Killed     What = "killed"     // by a signal
-	OOM        What = "oom"        // by the kernel, for want of memory
-	Crashed    What = "crashed"    // a panic, or a fatal error of the run-time system
-	Exited     What = "exited"     // with a status, and without a word to the group
-	Vanished   What = "vanished"   // it is gone, and nobody saw how
-	HostGone   What = "host gone"  // with its host, or out of reach
-	Frozen     What = "frozen"     // it did not run for a while
-	Cut        What = "cut off"    // it ran, but others could not be reached
-	Diverged   What = "diverged"   // it held other bits than the others
-	Stuck      What = "stuck"      // it kept the others waiting, and did something else
-	DiskFull   What = "disk full"  // a checkpoint could not be written for want of room
-	NoCheck    What = "checkpoint" // …for another reason
-	Partition  What = "partition"  // too few could reach each other to go on
-	Error      What = "error"      // it ended with an error
-	Ended      What = "ended"      // its launcher ended it
-	ShortStall What = "slow"       // it kept the others waiting for a while
-)
-
-// A Fault is something that went wrong.
+// A Fault is something that went wrong in a run. Examine lists all, and chooses one as the cause.
 type Fault struct {
 	What   What          `json:"what"`
 	Peer   string        `json:"peer"`
@@ -45,7 +23,29 @@ type Fault struct {
 	until int64 // when it was over; 0: never
 }
 
-// class is how much a fault explains: others follow from those of class 3.
+// A What is the kind of a Fault.
+type What string
+
+const (
+	Killed     What = "killed"     // by a signal
+	OOM        What = "oom"        // by the kernel: out of memory
+	Crashed    What = "crashed"    // a panic, or a fatal error of the run-time system
+	Exited     What = "exited"     // with a status, without leaving the group
+	Vanished   What = "vanished"   // it is gone, and its end was not recorded
+	HostGone   What = "host gone"  // with its host, or out of reach
+	Frozen     What = "frozen"     // it did not run for a while
+	Cut        What = "cut off"    // it ran, but others could not be reached
+	Diverged   What = "diverged"   // its state differed from the others'
+	Stuck      What = "stuck"      // it kept the others waiting, and did something else
+	DiskFull   What = "disk full"  // a checkpoint could not be written: no space
+	NoCheck    What = "checkpoint" // …for another reason
+	Partition  What = "partition"  // too few could reach each other to go on
+	Error      What = "error"      // it ended with an error
+	Ended      What = "ended"      // its launcher ended it
+	ShortStall What = "slow"       // it kept the others waiting for a while
+)
+
+// class is how much a fault explains: 3 is a root cause, 2 may follow from one, 1 is harmless or wanted.
 func (f Fault) class() int {
 	switch {
 	case f.minor || f.What == Ended || f.What == ShortStall:
@@ -56,12 +56,11 @@ func (f Fault) class() int {
 	return 3
 }
 
-// soon is how far two faults are apart of which the first leads to the second.
+// soon is the longest time from one fault to another that follows from it.
 const soon = int64(2 * time.Second)
 
-// choose returns the fault that explains best how things are: of those that
-// explain most the last, or the one that it came from. A fault that was never over
-// leads to all that follow. It returns nil if nothing went wrong.
+// choose returns the cause, or nil: of the faults of the highest class the last, or the one that it follows
+// from. All that come after a fault that was never over follow from it.
 func choose(faults []Fault) *Fault {
 	most := 0
 	for _, f := range faults {
@@ -78,14 +77,14 @@ func choose(faults []Fault) *Fault {
 	return &faults[i]
 }
 
-// add notes a fault of a process, and what that did.
+// add records a fault of a worker.
 func (x *analysis) add(p *worker, f Fault) {
 	f.Peer, f.Host = p.name, p.host
-	f.Text = x.called(f.Text)
+	f.Text = x.withNames(f.Text)
 	x.faults = append(x.faults, f)
 }
 
-// doing fills in what a process did when its gauge was read last.
+// doing fills in the step and the phase from the worker's last gauge.
 func (p *worker) doing(f Fault) Fault {
 	g := p.box.Gauge
 	if g.Turn == 0 || g.Phase == "" || p.left() {

@@ -10,8 +10,9 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// pauses looks at those who could not go on: whom did they miss, and did those run?
-// Then it was the network.
+// pauses adds a fault for each time that a peer waited for a quorum. If the peers that it missed were
+// running, the cause was the network. Examine calls it and the functions below to find faults of the
+// group as a whole, and to put the cause into a sentence.
 func (x *analysis) pauses() {
 	var cut *Fault
 	for _, p := range x.workers {
@@ -35,7 +36,7 @@ func (x *analysis) pauses() {
 	}
 }
 
-// missed returns those who are named in a pause, and ran in it.
+// missed returns the workers that a pause names, and that were still running then.
 func (x *analysis) missed(e blackbox.Event) (names []string) {
 	for _, q := range x.workers {
 		if slices.ContainsFunc(q.ids, func(id string) bool { return strings.Contains(e.Text, id) }) && q.seen() > e.Time {
@@ -45,7 +46,7 @@ func (x *analysis) missed(e blackbox.Event) (names []string) {
 	return names
 }
 
-// divergences looks for bits that were not alike. All peers say the same of them.
+// divergences adds a fault for each time that the states of the peers differed. All peers record it alike.
 func (x *analysis) divergences() {
 	told := map[string]bool{}
 	for who, e := range x.events(blackbox.Diverged) {
@@ -64,7 +65,7 @@ func (x *analysis) divergences() {
 	}
 }
 
-// steps returns how many steps anybody has committed.
+// steps returns the most steps that any peer has committed.
 func (x *analysis) steps() uint64 {
 	n := uint64(0)
 	for _, p := range x.workers {
@@ -73,8 +74,7 @@ func (x *analysis) steps() uint64 {
 	return n
 }
 
-// stalls looks for those who kept others waiting. A stall that a later step ended
-// is only slow.
+// stalls adds a fault for each peer that kept the others waiting. If a step followed, it was only slow.
 func (x *analysis) stalls() {
 	told := map[string]bool{}
 	for _, e := range x.events(blackbox.Stalled) {
@@ -107,7 +107,7 @@ func (x *analysis) stall(e blackbox.Event, id string) {
 	x.add(who, f)
 }
 
-// checkpoints looks for those that could not be written.
+// checkpoints adds a fault for each worker whose last checkpoint could not be written.
 func (x *analysis) checkpoints() {
 	for _, p := range x.workers {
 		if e, ok := p.last(blackbox.Checkpoint); ok && e.Text != "" {
@@ -142,7 +142,7 @@ func (x *analysis) recoveries() {
 // sentence says in one line what happened.
 func (x *analysis) sentence(r Report) string {
 	if r.Fault == nil || r.Fault.class() < 2 && r.Outcome == Well || r.Fault.What == ShortStall && r.Outcome != Failed {
-		return x.nothing(r)
+		return x.noFault(r)
 	}
 	f := *r.Fault
 	var b strings.Builder
@@ -172,7 +172,8 @@ func (x *analysis) sentence(r Report) string {
 	return b.String()
 }
 
-func (x *analysis) nothing(r Report) string {
+// noFault is the sentence for a run without a fault that matters.
+func (x *analysis) noFault(r Report) string {
 	drained, done := 0, 0
 	for _, p := range x.workers {
 		if _, ok := p.last(blackbox.Drained); ok {

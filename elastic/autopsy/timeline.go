@@ -9,7 +9,7 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// A Line is one line of the timeline: what one or more peers noted.
+// A Line is one line of the timeline of a Report: a fault, or an event of one or more peers.
 type Line struct {
 	Time   int64    `json:"time"`
 	Peers  []string `json:"peers"`
@@ -17,8 +17,7 @@ type Line struct {
 	Weight int      `json:"weight"` // 3: a fault; 2: what came of it; 1: the rest of the story; 0: details
 }
 
-// timeline merges what all have noted with the faults. What several say of the same
-// thing, at nearly the same time, is one line.
+// timeline merges the events of all boxes with the faults.
 func (x *analysis) timeline(r Report) []Line {
 	var all []Line
 	for _, f := range r.Faults {
@@ -27,17 +26,17 @@ func (x *analysis) timeline(r Report) []Line {
 	for _, p := range x.workers {
 		for _, e := range p.box.Events {
 			text, weight := event.Sentence(e)
-			all = append(all, Line{e.Time, []string{p.name}, x.called(text), weight})
+			all = append(all, Line{e.Time, []string{p.name}, x.withNames(text), weight})
 		}
 	}
 	slices.SortStableFunc(all, func(a, b Line) int {
 		return cmp.Or(cmp.Compare(a.Time, b.Time), cmp.Compare(b.Weight, a.Weight))
 	})
-	return together(all)
+	return mergeLines(all)
 }
 
-// together joins lines that say the same within a second.
-func together(lines []Line) (out []Line) {
+// mergeLines joins lines that have the same text within a second.
+func mergeLines(lines []Line) (out []Line) {
 	newest := map[string]int{}
 	for _, l := range lines {
 		i, ok := newest[l.Text]
@@ -53,8 +52,8 @@ func together(lines []Line) (out []Line) {
 	return out
 }
 
-// Important leaves of a timeline what is needed to understand a fault: what weighs
-// and, of the time around it, what leads there and comes of it.
+// Important shortens a timeline to at most so many lines. It keeps faults and their consequences, and
+// lesser events only near the time of f.
 func Important(lines []Line, f *Fault, most int) []Line {
 	const around = int64(10 * time.Second)
 	out := slices.DeleteFunc(slices.Clone(lines), func(l Line) bool {
@@ -70,22 +69,21 @@ func Important(lines []Line, f *Fault, most int) []Line {
 	return out
 }
 
-// A bridge says by how much the clock of one host is ahead of another's, as one
+// An offset says by how much the clock of one host is ahead of another's, as one
 // peer found it.
-type bridge struct {
+type offset struct {
 	from, to     string // boots
 	ahead, slack int64
 }
 
-// align gives all times by one clock. Processes of one start of a kernel have one
-// clock; between hosts it takes the way over the comparisons that are the most
-// exact together.
+// align converts all times to one clock. Workers with the same boot ID share a clock; between hosts it
+// follows the chain of measured offsets with the least total slack.
 func (x *analysis) align() {
 	here := func(p *worker) bool { return p.boot == x.Boot }
 	if !slices.ContainsFunc(x.workers, here) && len(x.Clocks) == 0 && len(x.workers) > 0 {
 		x.Boot = x.workers[0].boot // this host has no part in it
 	}
-	ahead := distances(x.Boot, x.bridges())
+	ahead := clocksAhead(x.Boot, x.offsets())
 	for _, p := range x.workers {
 		d, ok := ahead[p.boot]
 		if !ok && p.boot != "" {
@@ -95,25 +93,25 @@ func (x *analysis) align() {
 	}
 }
 
-func (x *analysis) bridges() (all []bridge) {
+func (x *analysis) offsets() (all []offset) {
 	for _, c := range x.Clocks {
-		all = append(all, bridge{x.Boot, c.Boot, c.Ahead, c.Slack})
+		all = append(all, offset{x.Boot, c.Boot, c.Ahead, c.Slack})
 	}
 	for p, e := range x.events(blackbox.Clock) {
 		if to := x.byID[e.Peer]; to != nil && to.boot != p.boot {
-			all = append(all, bridge{p.boot, to.boot, e.Value, e.Slack}, bridge{to.boot, p.boot, -e.Value, e.Slack})
+			all = append(all, offset{p.boot, to.boot, e.Value, e.Slack}, offset{to.boot, p.boot, -e.Value, e.Slack})
 		}
 	}
 	return all
 }
 
-// distances returns by how much each clock is ahead of that of one boot: over the
-// bridges with the least slack (Bellman and Ford).
-func distances(from string, bridges []bridge) map[string]int64 {
+// clocksAhead returns by how much each clock is ahead of that of one boot: shortest paths by slack, with
+// Bellman-Ford.
+func clocksAhead(from string, offsets []offset) map[string]int64 {
 	ahead, slack := map[string]int64{from: 0}, map[string]int64{from: 0}
 	for changed := true; changed; {
 		changed = false
-		for _, b := range bridges {
+		for _, b := range offsets {
 			s, ok := slack[b.from]
 			if !ok {
 				continue

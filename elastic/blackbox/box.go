@@ -1,13 +1,11 @@
-// Package blackbox keeps what befell a peer in its last minutes, in a file that
-// outlives the process however that ends.
+// Package blackbox is a flight recorder: it keeps the last minutes of a peer's events in a file that
+// outlives the process, however that ends.
 //
-// A [Box] is a ring of events in a mapped file: what is in it is the kernel's, so
-// SIGKILL does not lose it. A [Gauge] beside it says what the peer does now. What
-// a host takes with it when it goes, a neighbour has: each peer keeps a box for
-// another one, too. [ReadFolder] reads what is left.
+// A [Box] is a ring buffer of events in a memory-mapped file, so SIGKILL loses nothing. A [Gauge] beside it
+// says what the peer is doing. In case a whole host is lost, each peer also keeps a copy of a neighbour's
+// box. [ReadFolder] reads what is left.
 //
-// Boxes hold names, addresses, numbers and messages of the group; no secrets, and
-// nothing of what is trained on.
+// Boxes hold names, addresses, numbers and messages of the group; no secrets, and no training data.
 package blackbox
 
 import (
@@ -22,8 +20,7 @@ import (
 	"time"
 )
 
-// Size is that of a box: some thousand events, which are minutes even where much
-// happens.
+// Size is the size of a box in bytes: a few thousand events, which is minutes even in a busy group.
 const Size = 256 << 10
 
 // recent is how many events Since can give.
@@ -31,7 +28,7 @@ const recent = 512
 
 // A Box records what happens to a peer. Its methods may be called from any
 // goroutine, and on nil, which records nothing. It never fails and never waits: if
-// its file is taken away from it, it goes on in memory.
+// its file is truncated, it goes on in memory.
 type Box struct {
 	mu     sync.Mutex // guards all fields below but name
 	data   []byte
@@ -54,8 +51,8 @@ func New(h Header) *Box {
 	return b
 }
 
-// Create makes a box in a file in dir, which is made, too. The file is named by
-// the peer and by who keeps it.
+// Create makes a box in a file in dir, which is made, too. The file is named after
+// the peer and, for a copy, the peer that keeps it.
 func Create(dir string, h Header) (*Box, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("blackbox: %w", err)
@@ -99,7 +96,7 @@ func (b *Box) begin(h Header) {
 	b.store(0, []byte(magic))
 }
 
-// Name returns that of the file, "" if there is none.
+// Name returns the name of the file, "" if there is none.
 func (b *Box) Name() string {
 	if b == nil {
 		return ""
@@ -132,7 +129,7 @@ func (b *Box) Note(e Event) {
 	b.last = append(b.last, e)
 	b.buf = appendRecord(b.buf[:0], e)
 	if len(b.buf) > headLen+maxJSON {
-		return // texts that are all escapes: the rest of the ring is worth more
+		return // too long for a record, with texts that are all escapes
 	}
 	if b.at+len(b.buf) > len(b.data) {
 		b.at = recordAt
@@ -157,13 +154,13 @@ func (b *Box) Pulse(g Gauge) {
 
 // store writes into the box.
 func (b *Box) store(at int, p []byte) {
-	defer b.survive(debug.SetPanicOnFault(true))
+	defer b.recoverFault(debug.SetPanicOnFault(true))
 	copy(b.data[at:], p)
 }
 
-// survive is deferred where the file is touched. That somebody has made it shorter
-// is no reason to end a training run.
-func (b *Box) survive(was bool) {
+// recoverFault is deferred where the mapping is touched. If the file was truncated that faults, which
+// must not end a training run: the box goes on in memory.
+func (b *Box) recoverFault(was bool) {
 	debug.SetPanicOnFault(was)
 	e := recover()
 	if e == nil {
@@ -175,7 +172,7 @@ func (b *Box) survive(was bool) {
 	b.data, b.mapped = make([]byte, Size), false
 }
 
-// Since returns the events after one, as far as they are recent, and the gauge.
+// Since returns the recent events with a number above seq, and the gauge.
 func (b *Box) Since(seq uint64) ([]Event, Gauge) {
 	if b == nil {
 		return nil, Gauge{}
@@ -204,7 +201,7 @@ func (b *Box) Bytes() []byte {
 }
 
 func (b *Box) copied() []byte {
-	defer b.survive(debug.SetPanicOnFault(true))
+	defer b.recoverFault(debug.SetPanicOnFault(true))
 	return append([]byte(nil), b.data...)
 }
 
@@ -231,22 +228,22 @@ const (
 	Began      Kind = "began"      // this process is a peer; Text says of what
 	Named      Kind = "named"      // it is now Peer, at Text: it has joined again
 	View       Kind = "view"       // Epoch begins, its peers are in Peers
-	Wanted     Kind = "wanted"     // a change of view is; Text says why
+	Wanted     Kind = "wanted"     // a change of view is wanted; Text says why
 	Suspect    Kind = "suspect"    // Peer, who does not answer
 	Dead       Kind = "dead"       // Peer, proven
 	Proposed   Kind = "proposed"   // Epoch, by Peer
 	Excluded   Kind = "excluded"   // the others went on without us
 	Paused     Kind = "paused"     // we may not go on: too many are silent; Text
 	Resumed    Kind = "resumed"    // after Value ns
-	RingOpen   Kind = "ring"       // of Epoch stands
-	RingFailed Kind = "no ring"    // of Epoch; Text says why
+	RingOpen   Kind = "ring"       // the ring of Epoch is open
+	RingFailed Kind = "no ring"    // the ring of Epoch does not open; Text says why
 	RingBroke  Kind = "broke"      // the ring of Epoch; Text says why
 	WentOn     Kind = "went on"    // the first Step of Epoch is committed
 	Retried    Kind = "retried"    // Step is reduced again, because of Text
 	Steps      Kind = "steps"      // Step is committed: now and then
 	Stalled    Kind = "stalled"    // Step waits for Text
 	Lapse      Kind = "lapse"      // this process did not run for Value ns
-	Diverged   Kind = "diverged"   // Peers hold other bits after Step; Text
+	Diverged   Kind = "diverged"   // the state of Peers differs after Step; Text
 	Checkpoint Kind = "checkpoint" // of Step is written, or not: then Text says why
 	Draining   Kind = "draining"   // this peer is asked to leave
 	Asked      Kind = "asked"      // …to end; Text says by what

@@ -1,7 +1,6 @@
 package blackbox
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/binary"
 	"encoding/json"
@@ -13,12 +12,10 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
-	"sync"
 )
 
-// A box, in a file or not, is
+// The format of a box, which Box writes and Parse and ReadFolder read. In a file or in memory it is
 //
 //	0        +--------------------------------------------+
 //	         | magic, 8 bytes; a record: the Header       |
@@ -47,7 +44,7 @@ import (
 //
 // A reader needs no more than that: it takes every record whose checksum is right,
 // wherever it is, and sorts them. A record that was torn, by the death of the
-// writer or by the next lap, is not one. Gauges are written in turns, so that one
+// writer or when the ring wrapped around, is skipped. Gauges are written in turns, so that one
 // of them is whole.
 const (
 	magic    = "RINGBOX1"
@@ -66,7 +63,7 @@ var ErrNoBox = errors.New("blackbox: this is not a black box")
 
 var table = crc32.MakeTable(crc32.Castagnoli)
 
-// appendRecord appends a record without what fills it up to 8 bytes.
+// appendRecord appends a record, without padding.
 func appendRecord(b []byte, v any) []byte {
 	text, err := json.Marshal(v)
 	if err != nil {
@@ -186,7 +183,7 @@ const (
 	endSuffix = ".end"
 )
 
-// An End is what whoever started a peer knows of how its process ended.
+// An End is the launcher's record of how a worker ended, kept in a file beside the boxes.
 type End struct {
 	ID     string `json:"id"` // that it was started with
 	Run    string `json:"run"`
@@ -199,12 +196,12 @@ type End struct {
 	Signal string `json:"signal,omitempty"` // that killed it, such as SIGKILL
 	Number int    `json:"number,omitempty"` // of that signal
 	Status int    `json:"status,omitempty"` // otherwise
-	Asked  string `json:"asked,omitempty"`  // why and how we had asked it to end, if we had
+	Asked  string `json:"asked,omitempty"`  // why and how the launcher had asked it to end, if it had
 	Crash  string `json:"crash,omitempty"`  // the line with which it said that it crashes
 	Last   string `json:"last,omitempty"`   // the last line on its stderr
 	Memory uint64 `json:"memory,omitempty"` // most bytes that it had
 	Limit  uint64 `json:"limit,omitempty"`  // bytes that it and those beside it may have
-	OOM    bool   `json:"oom,omitempty"`    // the kernel killed somebody for want of memory just then
+	OOM    bool   `json:"oom,omitempty"`    // the kernel's OOM killer struck at that time
 }
 
 // Write keeps an End in dir.
@@ -232,9 +229,8 @@ func (e End) Write(dir string) error {
 	return nil
 }
 
-// ReadFolder reads the boxes and ends in a folder. Copies of a box are merged with
-// it. What is no box is left out, and so is a file that cannot be read: bad has
-// their names.
+// ReadFolder reads the boxes and ends in a folder, and merges the copies of each box. bad has the names
+// of the files that are damaged or cannot be read.
 func ReadFolder(dir string) (all []Recording, ends []End, bad []string, err error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -307,116 +303,4 @@ func Combine(all []Recording) []Recording {
 	return slices.SortedFunc(maps.Values(found), func(a, b Recording) int {
 		return strings.Compare(a.Header.ID+"\x00"+a.Header.Boot, b.Header.ID+"\x00"+b.Header.Boot)
 	})
-}
-
-// Boot names this start of this host's kernel: processes with the same one have
-// the same clock. Where the kernel does not say, the name of the host stands for it.
-func Boot() string {
-	b, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	if err != nil {
-		name, _ := os.Hostname()
-		return name
-	}
-	return strings.TrimSpace(string(b))
-}
-
-// StartOf returns when a process was started, in the kernel's ticks, and its state
-// (R, S, T, …); false if there is none, or nobody says.
-func StartOf(pid int) (ticks uint64, state string, ok bool) {
-	b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
-	if err != nil {
-		return 0, "", false
-	}
-	i := bytes.LastIndexByte(b, ')') // the name before may hold anything
-	fields := strings.Fields(string(b[i+1:]))
-	if i < 0 || len(fields) < 20 {
-		return 0, "", false
-	}
-	ticks, err = strconv.ParseUint(fields[19], 10, 64)
-	return ticks, fields[0], err == nil
-}
-
-// Resident returns the bytes of memory that this process has in use, 0 if nobody
-// says.
-func Resident() uint64 {
-	var b [128]byte
-	n, _ := statm().ReadAt(b[:], 0) // it ends before b does
-	fields := strings.Fields(string(b[:n]))
-	if len(fields) < 2 {
-		return 0
-	}
-	pages, _ := strconv.ParseUint(fields[1], 10, 64)
-	return pages * uint64(os.Getpagesize())
-}
-
-// statm stays open: who looks often looks without a search for it.
-var statm = sync.OnceValue(func() *os.File {
-	f, _ := os.Open("/proc/self/statm") // reading from none is an error
-	return f
-})
-
-// Limit returns how many bytes of memory a process may have, by its control group
-// or because the host has no more; 0 if nobody says.
-func Limit(pid int) uint64 {
-	text, _ := os.ReadFile("/proc/meminfo") // without it only the groups count
-	return leastMemory(memTotal(string(text)), Groups(pid))
-}
-
-func leastMemory(least uint64, groups []string) uint64 {
-	for _, name := range []string{"memory.max", "memory.limit_in_bytes"} {
-		for _, dir := range groups {
-			b, err := os.ReadFile(dir + "/" + name)
-			n, err2 := strconv.ParseUint(strings.TrimSpace(string(b)), 10, 64)
-			if err == nil && err2 == nil && (least == 0 || n < least) {
-				least = n
-			}
-		}
-	}
-	return least
-}
-
-func memTotal(meminfo string) uint64 {
-	for line := range strings.Lines(meminfo) {
-		if f := strings.Fields(line); len(f) == 3 && f[0] == "MemTotal:" {
-			kb, _ := strconv.ParseUint(f[1], 10, 64)
-			return kb << 10
-		}
-	}
-	return 0
-}
-
-// Groups returns the folders of the control groups that a process is in, as far as
-// they are about memory, the innermost first.
-func Groups(pid int) []string {
-	b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cgroup")
-	if err != nil {
-		return nil
-	}
-	return groupFolders(string(b))
-}
-
-func groupFolders(text string) []string {
-	var all []string
-	for line := range strings.Lines(text) {
-		f := strings.SplitN(strings.TrimSpace(line), ":", 3)
-		if len(f) != 3 {
-			continue
-		}
-		root := ""
-		switch {
-		case f[0] == "0" && f[1] == "":
-			root = "/sys/fs/cgroup"
-		case f[1] == "memory":
-			root = "/sys/fs/cgroup/memory"
-		default:
-			continue
-		}
-		for path := strings.TrimSuffix(f[2], "/"); ; path = path[:strings.LastIndexByte(path, '/')] {
-			all = append(all, root+path)
-			if !strings.Contains(path, "/") {
-				break
-			}
-		}
-	}
-	return all
 }

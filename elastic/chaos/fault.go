@@ -1,5 +1,5 @@
-// Package chaos is a language for what may befall a group of peers, and a player
-// of it. A script has one fault a line:
+// Package chaos injects faults into a group of peers, for ringrun chaos and for tests.
+// A script has one fault a line:
 //
 //	kill p2 at step 7               its process dies
 //	stop p1 for 3s                  it does nothing for a while
@@ -16,8 +16,8 @@
 // what lasts for a while goes on meanwhile. All after # is a comment; times are as
 // [input.Duration] reads them.
 //
-// [Parse] reads a script, [Random] invents faults, and [Play] lets them happen on
-// a [Stage]: real processes, or peers within a test.
+// [Parse] reads a script, [Random] invents faults, and a [Player] applies them to a [Stage]: real
+// processes, or peers within a test. An [Audit] then checks that training was not harmed.
 package chaos
 
 import (
@@ -134,7 +134,7 @@ func Parse(script string, n int) ([]Fault, error) {
 	return faults, nil
 }
 
-// Peers returns how many there are in all when a group begins with n.
+// Peers returns how many peers are started in all, if the group begins with n.
 func Peers(faults []Fault, n int) int {
 	for _, f := range faults {
 		n += f.Count
@@ -147,7 +147,7 @@ type parser struct {
 	line  int
 	words []string
 	at    int
-	peers int // that there are by then, at most
+	peers int // that were started before this line, at most
 	err   error
 }
 
@@ -196,7 +196,7 @@ func (p *parser) fault() Fault {
 	return f
 }
 
-// object reads whom or what a fault is about.
+// object reads the arguments of a fault.
 func (p *parser) object(f *Fault) {
 	switch f.Kind {
 	case Kill, Stop, Drain:
@@ -220,7 +220,7 @@ func (p *parser) object(f *Fault) {
 	}
 }
 
-// when reads at which step, after which time, until the end of the line.
+// when reads "at step N" and "after TIME", up to the end of the line.
 func (p *parser) when(f *Fault) {
 	for p.err == nil && p.at < len(p.words) {
 		switch p.peek() {

@@ -3,7 +3,6 @@ package chaos
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -12,22 +11,22 @@ import (
 	"time"
 )
 
-// A Stage is a group of peers to which things can be done. A fault that cannot
-// be, because its peer is gone, say, returns an error; the play goes on.
+// A Player applies faults to a group, one after the other: those of a script, or of a Random.
+type Player struct {
+	Stage Stage
+	Say   func(format string, args ...any) // prints a line for each fault
+
+	undoing sync.WaitGroup
+}
+
+// A Stage is the group that faults are applied to. If a fault cannot be applied, say because its peer is
+// gone, Do returns an error, and the Player goes on with the next.
 type Stage interface {
 	// Await waits until so many steps are committed.
 	Await(ctx context.Context, step uint64) error
 	// Do lets a fault begin. What lasts goes on until undo is called, which is
 	// nil for a fault that does not last.
 	Do(f Fault) (undo func() error, err error)
-}
-
-// A Player lets faults happen, one after the other.
-type Player struct {
-	Stage Stage
-	Say   func(format string, args ...any) // what happens, in lines
-
-	undoing sync.WaitGroup
 }
 
 // Play lets each fault happen in turn, and returns when all are over, or ctx has
@@ -89,9 +88,8 @@ func sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// A Random invents faults that a group must outlive: always there is somebody
-// left who has its state. It is told who is there, and keeps in mind what it has
-// done.
+// A Random invents faults that a group must survive: some peer with the state is always left. It is told
+// which peers are in the view, and remembers which it has stopped or cut off.
 type Random struct {
 	Rng     *rand.Rand
 	Allowed []Kind        // default: all but misfit and wait
@@ -104,8 +102,7 @@ type Random struct {
 	cutTill time.Time
 }
 
-// recovery is how long nobody is killed after a cut: if those die who went on
-// without the others, nobody has the state.
+// recovery is how long no peer is killed after a cut: if the side that went on dies, the state is lost.
 const recovery = 3 * time.Second
 
 func (r *Random) defaults() {
@@ -119,8 +116,7 @@ func (r *Random) defaults() {
 	}
 }
 
-// Next invents a fault for a group of which these peers are in the view, and so
-// many processes live, at a time.
+// Next invents a fault. view has the peers that are in the view now, living counts all workers.
 func (r *Random) Next(view []int, living int, now time.Time) Fault {
 	r.defaults()
 	view = slices.DeleteFunc(slices.Clone(view), func(p int) bool { return now.Before(r.stopped[p]) })
@@ -155,7 +151,7 @@ func (r *Random) fits(k Kind, view []int, living int, now time.Time) bool {
 	return false
 }
 
-// choose settles whom a fault is about, and for how long.
+// choose sets the peers of a fault, and how long it lasts.
 func (r *Random) choose(f *Fault, view []int, now time.Time) {
 	if len(view) > 0 {
 		f.Peer = view[r.Rng.IntN(len(view))]
@@ -179,125 +175,4 @@ func (r *Random) choose(f *Fault, view []int, now time.Time) {
 		f.Sides = [2][]int{slices.Sorted(slices.Values(view[:k])), slices.Sorted(slices.Values(view[k:]))}
 		r.cutTill = now.Add(f.After + lasts + recovery)
 	}
-}
-
-// ErrAudit is wrapped by all that an [Audit] finds wrong.
-var ErrAudit = errors.New("chaos: the books do not balance")
-
-// A Step is what one peer reports about a step that it has committed.
-type Step struct {
-	ID    string `json:"id"`
-	View  uint64 `json:"epoch"`
-	Steps uint64 `json:"steps"` // committed, this one included
-	Was   string `json:"was"`   // hash of the state before it
-	Sum   string `json:"sum"`   // and after it
-	Walk  int    `json:"walk"`  // walks through the data that were complete before it
-	Count int    `json:"count"` // samples in the data; 0: the program deals with them itself
-	Taken []int  `json:"taken"` // positions consumed
-}
-
-// An Audit holds what all peers report about their steps against what was promised:
-// the peers of a view commit the same bits; one history leads to the end, in which
-// every sample of a walk was consumed once; and beside it there are no others, but
-// for single steps that a peer committed in its last moment, alone, and whose bits
-// nobody has taken over.
-type Audit struct {
-	steps map[state]Step
-	views map[inView]Step
-	last  Step
-	err   error
-}
-
-// A state is the one that all peers hold after so many steps, named by its hash.
-type state struct {
-	steps uint64
-	sum   string
-}
-
-type inView struct{ view, steps uint64 }
-
-// Add takes up a report.
-func (a *Audit) Add(s Step) {
-	if a.steps == nil {
-		a.steps, a.views = map[state]Step{}, map[inView]Step{}
-	}
-	if other, known := a.views[inView{s.View, s.Steps}]; known && other.Sum != s.Sum && a.err == nil {
-		a.err = fmt.Errorf("%w: in view %d, %s and %s end step %d with different bits, %s and %s",
-			ErrAudit, s.View, other.ID, s.ID, s.Steps, other.Sum, s.Sum)
-	}
-	a.views[inView{s.View, s.Steps}] = s
-	a.steps[state{s.Steps, s.Sum}] = s
-	if s.Steps >= a.last.Steps {
-		a.last = s
-	}
-}
-
-// Steps returns the number of the newest step.
-func (a *Audit) Steps() uint64 { return a.last.Steps }
-
-// Verify checks the books of a run that has ended with a state of this hash; none:
-// with that of the last step. It returns how many single steps were lost with those
-// who had committed them.
-func (a *Audit) Verify(end string) (lost int, err error) {
-	if a.err != nil {
-		return 0, a.err
-	}
-	if a.steps == nil {
-		return 0, fmt.Errorf("%w: no step was reported", ErrAudit)
-	}
-	if end == "" {
-		end = a.last.Sum
-	}
-	at := state{a.last.Steps, end}
-	history := map[state]bool{}
-	walks := map[int]map[int]uint64{} // position to the step that consumed it
-	for at.steps > 0 {
-		s, known := a.steps[at]
-		if !known {
-			return 0, fmt.Errorf("%w: nobody has reported step %d, which led to the state %s", ErrAudit, at.steps, at.sum)
-		}
-		if err := enter(walks, s); err != nil {
-			return 0, err
-		}
-		history[at] = true
-		at = state{at.steps - 1, s.Was}
-	}
-	for w := range a.last.Walk { // all but the last one are complete
-		if got := len(walks[w]); got != a.last.Count {
-			return 0, fmt.Errorf("%w: walk %d has consumed %d of %d samples", ErrAudit, w, got, a.last.Count)
-		}
-	}
-	return a.aside(history)
-}
-
-// enter notes what a step has consumed.
-func enter(walks map[int]map[int]uint64, s Step) error {
-	if walks[s.Walk] == nil {
-		walks[s.Walk] = map[int]uint64{}
-	}
-	for _, p := range s.Taken {
-		if other, twice := walks[s.Walk][p]; twice {
-			return fmt.Errorf("%w: position %d of walk %d was consumed twice, by steps %d and %d", ErrAudit, p, s.Walk, s.Steps, other)
-		}
-		walks[s.Walk][p] = s.Steps
-	}
-	return nil
-}
-
-// aside counts the steps that are not part of the history. Two in a row would be a
-// second group.
-func (a *Audit) aside(history map[state]bool) (int, error) {
-	n := 0
-	for at, s := range a.steps {
-		if history[at] {
-			continue
-		}
-		n++
-		before := state{at.steps - 1, s.Was}
-		if _, known := a.steps[before]; known && !history[before] {
-			return 0, fmt.Errorf("%w: two groups: %s went on to step %d in view %d from a state that the others have not had",
-				ErrAudit, s.ID, s.Steps, s.View)
-		}
-	}
-	return n, nil
 }

@@ -1,6 +1,6 @@
-// Package event is what happens to a peer and its group, told once: an [Event] is what
-// the launcher reads, what the black box keeps and what pages show. The table of kinds has
-// a [Row] for each [Kind].
+// Package event defines what can happen to a peer and its group. A peer emits an [Event] once; the table
+// of kinds says, with a [Row] for each [Kind], whether it goes to the launcher, the black box and the page.
+// [Note] and [Point] are what the page gets.
 package event
 
 import (
@@ -20,11 +20,11 @@ import (
 // fields that a kind does not need are empty.
 type Event struct {
 	Kind  Kind     `json:"event"`
-	ID    string   `json:"id"` // of the peer that tells it
+	ID    string   `json:"id"` // of the peer that emits it
 	Addr  string   `json:"addr,omitempty"`
 	Epoch uint64   `json:"epoch,omitempty"` // the view's number
 	Rank  int      `json:"rank,omitempty"`
-	Peers []string `json:"peers,omitempty"` // of the view, or whom it is about
+	Peers []string `json:"peers,omitempty"` // of the view, or those that the event is about
 	Addrs []string `json:"addrs,omitempty"` // of the peers
 	Left  []string `json:"left,omitempty"`  // those who were in the view before, and have asked to leave
 	Steps uint64   `json:"steps,omitempty"` // committed
@@ -38,13 +38,13 @@ type Event struct {
 	Final  bool            `json:"final,omitempty"`
 	Record json.RawMessage `json:"record,omitempty"` // a line of the audit
 	Error  string          `json:"error,omitempty"`
-	For    string          `json:"for,omitempty"` // for whom, or what
+	For    string          `json:"for,omitempty"` // a text; see the kinds
 	Slow   *SlowPeer       `json:"slow,omitempty"`
 	File   string          `json:"file,omitempty"`  // a checkpoint
 	Count  int             `json:"count,omitempty"` // samples in the data, or peers that are wanted
 	Commit
 
-	// What only this process needs.
+	// Not sent to the launcher.
 	Value    int64  `json:"-"` // nanoseconds, or bytes
 	Slack    int64  `json:"-"` // of Value
 	Sent     uint64 `json:"-"` // bytes, over the ring of the view before
@@ -106,7 +106,7 @@ const (
 	Saved     Kind = "checkpoint"
 	Unsaved   Kind = "no checkpoint"
 	Draining  Kind = "draining"
-	Ending    Kind = "ending" // somebody has asked this peer to end, or kills it
+	Ending    Kind = "ending" // this peer is asked to end, or is being killed
 	Lapse     Kind = "lapse"  // this process did not run for Value ns
 	Panicked  Kind = "panic"
 	Logged    Kind = "log"
@@ -133,19 +133,19 @@ const (
 	Few        Kind = "few"       // Epoch, Peers; Count are wanted
 	WentOn     Kind = "went on"   // Steps is the first of Epoch
 	Broken     Kind = "broken"    // the ring of Epoch
-	Silent     Kind = "silent"    // Peers[0] is given up, since nothing was heard of it
-	Slow       Kind = "slow"      // Slow
-	Recovered  Kind = "recovered" // Slow no longer is
+	Silent     Kind = "silent"    // Peers[0] is given up: no heartbeat came from it
+	Slow       Kind = "slow"      // Slow computes slower than the others
+	Recovered  Kind = "recovered" // Slow is no longer slow
 	Behind     Kind = "behind"    // the run is slower than its fastest peer alone; For says why, and what helps
 
 	// Steps.
 	Step     Kind = "step"     // is committed: Commit
 	Retried  Kind = "retry"    // the step after Steps is reduced again
 	Stalled  Kind = "stalled"  // the step after Steps waits for Peers; For says what they do
-	Diverged Kind = "diverged" // Peers hold other bits
+	Diverged Kind = "diverged" // the state of Peers differs from the others'
 	Spoiled  Kind = "spoiled"  // gradients were not finite; For says whose, and what came of it
 	Audit    Kind = "audit"    // Record
-	Travels  Kind = "travels"  // gradients do so in another way from now on; For says how, and why
+	Travels  Kind = "travels"  // gradients are sent in another way from now on; For says how, and why
 
 	// The end.
 	Complete Kind = "complete" // this peer has all steps, though training may not have returned
@@ -158,7 +158,7 @@ const (
 	Failed   Kind = "failed"
 )
 
-// A Row says who is told of a kind, and how.
+// A Row says where the events of a kind go, and how an autopsy shows them.
 type Row struct {
 	Line bool          // launchers read it
 	Page bool          // pages list it
@@ -168,12 +168,12 @@ type Row struct {
 	// {text}, {why} (": " and the text, if there is one), {time}, {slack} and {size} stand
 	// for what the event has.
 	Say string
-	// Weight is how much it matters there. 3: a fault; 2: what came of it; 1: the rest of
-	// the story; 0: details.
+	// Weight is how much it matters there. 3: a fault; 2: its consequences; 1: other
+	// events; 0: details.
 	Weight int
 }
 
-// kinds has a row for each kind of event. A new one needs that row, and whoever emits it.
+// kinds has a row for each kind of event. A new kind needs a row here, and code that emits it.
 var kinds = map[Kind]Row{
 	Began:     {Box: blackbox.Began, Say: "started{why}", Weight: 1},
 	Listening: {Line: true, Box: blackbox.Named, Say: "listens at {text}", Weight: 1},
@@ -203,7 +203,7 @@ var kinds = map[Kind]Row{
 	Resumed:   {Box: blackbox.Resumed, Say: "need not wait any more", Weight: 2},
 
 	View:       {Line: true, Box: blackbox.View, Say: "view {epoch}: {peers}", Weight: 2},
-	RingOpen:   {Box: blackbox.RingOpen, Say: "the ring of view {epoch} stands", Weight: 1},
+	RingOpen:   {Box: blackbox.RingOpen, Say: "the ring of view {epoch} is open", Weight: 1},
 	RingFailed: {Box: blackbox.RingFailed, Say: "the ring of view {epoch} does not open{why}", Weight: 2},
 	Entered:    {Page: true},
 	Few:        {Line: true, Page: true},
@@ -232,17 +232,17 @@ var kinds = map[Kind]Row{
 	Failed:   {Line: true, Box: blackbox.Failed, Say: "ends with an error{why}", Weight: 2},
 }
 
-// Row returns that of the kind.
+// Row returns the row of the kind.
 func (k Kind) Row() Row { return kinds[k] }
 
-// Ends reports whether nothing follows in the story of a peer.
+// Ends reports whether this is the last event of a peer.
 func (k Kind) Ends() bool { return k == Done || k == Drained || k == Over || k == Failed }
 
 // about reports whether the event is about one peer, and not about several.
 func (r Row) about() bool { return strings.Contains(r.Say, "{peer}") }
 
-// Sentence says what an entry of a black box means, and how much it weighs. An entry of
-// a kind that is not known is as good as a line of the log.
+// Sentence returns the text and the weight of an entry of a black box. An unknown kind counts as a line
+// of the log.
 func Sentence(e blackbox.Event) (text string, weight int) {
 	row := Row{Say: string(e.Kind) + "{why}"}
 	for k, r := range kinds {
@@ -260,7 +260,7 @@ func Sentence(e blackbox.Event) (text string, weight int) {
 		"{size}", Size(uint64(max(e.Value, 0)))).Replace(row.Say), row.Weight
 }
 
-// Short leaves the digits of a time that matter.
+// Short rounds a time to two or three digits.
 func Short(d time.Duration) time.Duration {
 	switch {
 	case d < 0:
@@ -301,7 +301,7 @@ type Note struct {
 	Number uint64   `json:"number"` // counts those of one peer, from 1
 	Time   int64    `json:"time"`   // milliseconds since 1970, by the peer's clock
 	Kind   string   `json:"kind"`
-	Peer   string   `json:"peer,omitempty"` // who told it first, in a page's list
+	Peer   string   `json:"peer,omitempty"` // the peer that reported it first, in a page's list
 	Epoch  uint64   `json:"epoch,omitempty"`
 	Step   uint64   `json:"step,omitempty"` // committed before
 	Was    []string `json:"was,omitempty"`  // the peers of the view before
@@ -319,10 +319,10 @@ type Point struct {
 	Step     uint64              `json:"step"`
 	Steps    float64             `json:"steps"`              // by the second
 	Samples  float64             `json:"samples"`            // likewise, of all peers
-	Observed map[string]*float64 `json:"observed,omitempty"` // by the program; nil: what JSON does not know
+	Observed map[string]*float64 `json:"observed,omitempty"` // by the program; nil: NaN or infinite
 }
 
-// Compare says how the peers of a view differ from those before.
+// Compare fills in Was, Joined, Left and Lost, given the view before and the peers that asked to leave.
 func (n *Note) Compare(was, leaving []string) {
 	n.Was = was
 	before, now, leaves := setOf(was), setOf(n.Peers), setOf(leaving)
@@ -372,19 +372,16 @@ func Percent(shares map[string]float64, peers []string) map[string]string {
 	if least/total < 0.01 {
 		digits, units = 1, 1000
 	}
-	rest := map[string]float64{} // what rounding down takes away: the largest are rounded up
+	whole, rest := map[string]float64{}, map[string]float64{}
 	left := int(units)
 	for _, id := range in {
-		whole, part := math.Modf(shares[id]/total*units + 1e-9)
-		rest[id] = part
-		left -= int(whole)
+		whole[id], rest[id] = math.Modf(shares[id]/total*units + 1e-9)
+		left -= int(whole[id])
 	}
-	up := slices.Clone(in)
-	slices.SortStableFunc(up, func(a, b string) int { return cmp.Compare(rest[b], rest[a]) })
-	up = up[:max(0, min(left, len(up)))]
-	for _, id := range in {
-		n := math.Floor(shares[id]/total*units + 1e-9)
-		if slices.Contains(up, id) {
+	slices.SortStableFunc(in, func(a, b string) int { return cmp.Compare(rest[b], rest[a]) })
+	for i, id := range in {
+		n := whole[id]
+		if i < left { // the largest remainders are rounded up
 			n++
 		}
 		text[id] = strconv.FormatFloat(n*100/units, 'f', digits, 64)

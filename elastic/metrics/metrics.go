@@ -1,5 +1,4 @@
-// Package metrics tells a Prometheus server what a peer counts. Nothing happens
-// between two scrapes.
+// Package metrics serves a peer's counters to Prometheus. It does no work between two scrapes.
 package metrics
 
 import (
@@ -28,7 +27,7 @@ type Reading struct {
 
 	Views, Joined, Lost, Retries, Breaks, Checkpoints, Missed uint64
 
-	Observed map[string]float64 // what the program says
+	Observed map[string]float64 // what the program gives to Group.Observe
 }
 
 // A Histogram counts times up to each bound, those of the smaller ones included.
@@ -41,9 +40,8 @@ type Histogram struct {
 // inFlight is how many scrapes are served at the same time.
 const inFlight = 4
 
-// Handler serves what read returns, and what Go and the kernel know of the
-// process. read returns false as long as there is nothing to tell. What it takes is made
-// for the first scrape: most peers never see one.
+// Handler serves what read returns, and the standard metrics of Go and of the process. read returns false
+// while there is nothing to report. The registry is made at the first scrape: most peers never get one.
 func Handler(read func() (Reading, bool)) http.Handler {
 	serve := sync.OnceValue(func() http.Handler {
 		r := prometheus.NewRegistry()
@@ -53,7 +51,7 @@ func Handler(read func() (Reading, bool)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { serve().ServeHTTP(w, r) })
 }
 
-// A collector tells Prometheus what read returns. Which series there are it knows only then.
+// A collector turns a Reading into metrics. It is unchecked: its series are not known in advance.
 type collector func() (Reading, bool)
 
 // Describe implements [prometheus.Collector].
@@ -66,13 +64,13 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	if !ok {
 		return
 	}
-	tell := func(kind prometheus.ValueType, name, help string, v float64, labels prometheus.Labels) {
+	emit := func(kind prometheus.ValueType, name, help string, v float64, labels prometheus.Labels) {
 		ch <- prometheus.MustNewConstMetric(prometheus.NewDesc("ringrun_"+name, help, nil, labels), kind, v)
 	}
-	gauge := func(name, help string, v int) { tell(prometheus.GaugeValue, name, help, float64(v), nil) }
-	counter := func(name, help string, n uint64) { tell(prometheus.CounterValue, name, help, float64(n), nil) }
+	gauge := func(name, help string, v int) { emit(prometheus.GaugeValue, name, help, float64(v), nil) }
+	counter := func(name, help string, n uint64) { emit(prometheus.CounterValue, name, help, float64(n), nil) }
 
-	tell(prometheus.GaugeValue, "peer_info", "Always 1; names the peer, its transport and its codec.", 1,
+	emit(prometheus.GaugeValue, "peer_info", "Always 1; names the peer, its transport and its codec.", 1,
 		prometheus.Labels{"id": r.ID, "transport": r.Transport, "codec": r.Codec})
 	gauge("view_epoch", "Number of the view that this peer is in; 0 before the first.", int(r.Epoch))
 	gauge("view_peers", "Peers in the view.", r.Size)
@@ -81,7 +79,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	ch <- prometheus.MustNewConstHistogram(prometheus.NewDesc("ringrun_step_seconds", "From one committed step to the next.", nil, nil),
 		r.StepTimes.Count, r.StepTimes.Sum, r.StepTimes.Counts)
 	for p, seconds := range r.Phases {
-		tell(prometheus.CounterValue, "phase_seconds_total", "Time that this peer has spent in each phase.", seconds, prometheus.Labels{"phase": p})
+		emit(prometheus.CounterValue, "phase_seconds_total", "Time that this peer has spent in each phase.", seconds, prometheus.Labels{"phase": p})
 	}
 	counter("samples_total", "Samples of all peers in the steps that this peer has committed.", r.Samples)
 	counter("sent_bytes_total", "Bytes that others have got from this peer, by links or shared memory.", r.Sent)
@@ -94,6 +92,6 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	counter("ring_breaks_total", "Rings that broke.", r.Breaks)
 	counter("checkpoints_total", "Checkpoints that this peer has written.", r.Checkpoints)
 	for name, v := range r.Observed {
-		tell(prometheus.GaugeValue, "observed", "What the program says of itself, such as its loss.", v, prometheus.Labels{"name": name})
+		emit(prometheus.GaugeValue, "observed", "What the program says of itself, such as its loss.", v, prometheus.Labels{"name": name})
 	}
 }

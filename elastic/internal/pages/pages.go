@@ -1,5 +1,5 @@
-// Package pages answers those outside who watch a run: Prometheus, browsers, and whoever
-// asks what a peer prints.
+// Package pages has the HTTP endpoints with which a peer is watched from outside: the listeners for
+// Prometheus (-metrics) and for the page (-ui), and the handler that serves a worker's output.
 package pages
 
 import (
@@ -58,10 +58,9 @@ func Serve(ctx context.Context, c Config) {
 	}
 }
 
-// servePage serves at an address as soon as it is free. So of the peers of a host
-// that all have the same one answers, and the next when that is gone. That somebody
-// else has it is told when it is still so at the second attempt: one who has just
-// ended may have had it.
+// servePage serves at an address as soon as it is free. So if the peers of a host all have the same one,
+// one of them answers, and another when that has gone. That the address is taken is reported only at the
+// second attempt: a process that has just ended may have had it.
 func (c *Config) servePage(ctx context.Context, what event.Kind, addr string, serve func(net.Listener) error) {
 	log := c.Logger.With(zap.String("for", string(what)), zap.String("address", addr))
 	for attempts := 1; ; attempts++ {
@@ -104,8 +103,8 @@ func (c *Config) pageURL(what event.Kind, at net.Addr) string {
 	return url
 }
 
-// pageToken is what a browser on another host must show: the same at all peers,
-// and nothing that leads to the secret.
+// pageToken returns the token that a browser needs unless the address is loopback. It is the same on all
+// peers, and does not reveal the secret.
 func (c *Config) pageToken(at net.Addr) string {
 	if tcp, ok := at.(*net.TCPAddr); ok && tcp.IP.IsLoopback() {
 		return ""
@@ -145,8 +144,8 @@ func serveUntil(ctx context.Context, l net.Listener, h http.Handler) error {
 const OutputEnv = "RINGRUN_OUTPUT"
 
 const (
-	outputTail  = 64 << 10               // how much of it is shown at once
-	outputCheck = 200 * time.Millisecond // for more: a file tells nobody
+	outputTail  = 64 << 10               // bytes from the end of the file that are shown
+	outputCheck = 200 * time.Millisecond // how often the file is polled for more
 )
 
 // Output serves the end of the file in which the output of this process is kept,
@@ -194,8 +193,8 @@ func outputStart(name string) (int64, error) {
 	return at + int64(bytes.IndexByte(tail, '\n')) + 1, err // where there is no end of a line, all of it
 }
 
-// outputFrom copies what the file holds from a position on. A file that is
-// shorter is a new one.
+// outputFrom copies the file from an offset on, and returns the new offset. A file that is shorter was
+// rotated, and is copied from its beginning.
 func outputFrom(w io.Writer, name string, at int64) (int64, error) {
 	f, err := os.Open(name)
 	if err != nil {

@@ -3,44 +3,40 @@ package recorder
 import (
 	"encoding/json"
 	"errors"
-	"fmt"
 	"net/http"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/ringrun/ringrun/elastic/blackbox"
 )
 
+// heldCopies are the copies that this peer keeps of its neighbours' black boxes, in case their hosts are
+// lost. Receive updates them; Serve hands them to ringrun autopsy.
+type heldCopies struct {
+	run, holder string
+	dir         string // "": in memory
+
+	mu    sync.Mutex      // guards boxes
+	boxes []*blackbox.Box // the oldest first
+}
+
 const (
 	maxCopies = 8
 	maxUpdate = 1 << 20 // bytes of an update
 )
 
-// heldCopies are those of other peers' boxes.
-type heldCopies struct {
-	run, holder string
-	dir         string // "": in memory
-
-	mu    sync.Mutex // guards the fields below
-	boxes map[string]*blackbox.Box
-	order []string // their names, the oldest first
-}
-
-// put adds what an update says, and returns the newest event that the copy has.
+// put applies an update, and returns the number of the newest event in the copy.
 func (s *heldCopies) put(l boxUpdate) (uint64, error) {
 	if l.Header.Run != s.run || l.Header.ID == "" || len(l.Header.ID) > 128 || l.Header.ID == s.holder {
 		return 0, errors.New("elastic: not a box of this run")
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	name := fmt.Sprintf("%s %d %d", l.Header.ID, l.Header.PID, l.Header.Start)
-	b := s.boxes[name]
-	if b == nil {
-		var err error
-		if b, err = s.begin(name, l.Header); err != nil {
-			return 0, err
-		}
+	b, err := s.boxOf(l.Header)
+	if err != nil {
+		return 0, err
 	}
 	have := b.Last()
 	for _, e := range l.Events {
@@ -55,34 +51,35 @@ func (s *heldCopies) put(l boxUpdate) (uint64, error) {
 	return have, nil
 }
 
-func (s *heldCopies) begin(name string, h blackbox.Header) (*blackbox.Box, error) {
+// boxOf returns the copy of a box, and makes it if it is new. The oldest one makes room.
+func (s *heldCopies) boxOf(h blackbox.Header) (b *blackbox.Box, err error) {
+	for _, b := range s.boxes {
+		if has := b.Header(); has.ID == h.ID && has.PID == h.PID && has.Start == h.Start {
+			return b, nil
+		}
+	}
 	h.Keeper = s.holder
-	b, err := (*blackbox.Box)(nil), error(nil)
 	if s.dir == "" {
 		b = blackbox.New(h)
 	} else if b, err = blackbox.Create(s.dir, h); err != nil {
 		return nil, err
 	}
-	if len(s.order) == maxCopies { // the oldest one goes
-		old := s.boxes[s.order[0]]
+	if len(s.boxes) == maxCopies {
+		old := s.boxes[0]
 		_ = old.Close()
 		if old.Name() != "" {
 			_ = os.Remove(old.Name())
 		}
-		delete(s.boxes, s.order[0])
-		s.order = s.order[1:]
+		s.boxes = s.boxes[1:]
 	}
-	s.boxes[name], s.order = b, append(s.order, name)
+	s.boxes = append(s.boxes, b)
 	return b, nil
 }
 
-func (s *heldCopies) all() (boxes []*blackbox.Box) {
+func (s *heldCopies) all() []*blackbox.Box {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, name := range s.order {
-		boxes = append(boxes, s.boxes[name])
-	}
-	return boxes
+	return slices.Clone(s.boxes)
 }
 
 func (s *heldCopies) close() {
@@ -104,7 +101,7 @@ func (r *Recorder) Serve(w http.ResponseWriter, _ *http.Request) {
 		all.Boxes = append(all.Boxes, b.Bytes())
 	}
 	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(all) // whoever asked has gone
+	_ = json.NewEncoder(w).Encode(all) // the client has gone
 }
 
 // Receive takes what is new in the box of a neighbour: POST /blackbox.

@@ -15,25 +15,8 @@ import (
 	"go.uber.org/zap"
 )
 
-const (
-	lookTime    = time.Second // between two looks at this process itself
-	memoryEvery = 10 * time.Second
-)
-
-// A Peer is what a recorder asks of the one that it records.
-type Peer struct {
-	Meter interface {
-		Committed() uint64        // steps
-		Look(after time.Duration) // a sign of life; another one will follow after a time, or none if that is 0
-	}
-	Neighbour func() (membership.Peer, bool) // who keeps a copy of the box, if there is somebody
-	Client    func() (*http.Client, error)   // asks other peers
-	Logger    *zap.Logger
-	Leaves    func(event.Event) // is told that the peer is to leave
-}
-
-// Record keeps the box of this peer and its copy up to date until it is told to stop. Then
-// the neighbour still learns how it ended.
+// Record starts the background work of a Recorder: every second it notes steps and memory, and it sends
+// what is new in the box to the neighbour that keeps a copy. stop sends a last update, with how the peer ended.
 func (r *Recorder) Record(ctx context.Context, p Peer, drained <-chan struct{}) (stop func()) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	var running sync.WaitGroup
@@ -57,19 +40,35 @@ func (r *Recorder) Record(ctx context.Context, p Peer, drained <-chan struct{}) 
 	}
 }
 
-// watchSelf notes now and then that this process lives, or that it did not, and says when
-// it is time for an update to the neighbour.
+// A Peer is what a Recorder needs of the peer that it records.
+type Peer struct {
+	Meter interface {
+		Committed() uint64        // steps
+		Look(after time.Duration) // a sign of life; another one will follow after a time, or none if that is 0
+	}
+	Neighbour func() (membership.Peer, bool) // the peer that keeps a copy of the box, if any
+	Client    func() (*http.Client, error)   // asks other peers
+	Logger    *zap.Logger
+	Leaves    func(event.Event) // is called when the peer is asked to drain
+}
+
+const (
+	tickTime    = time.Second // between two samples of steps and memory
+	memoryEvery = 10 * time.Second
+)
+
+// watchSelf samples this process at each tick, and signals post when an update for the neighbour is due.
 func (r *Recorder) watchSelf(ctx context.Context, p Peer, drained <-chan struct{}, post chan<- struct{}) {
-	tick := time.NewTicker(lookTime)
+	tick := time.NewTicker(tickTime)
 	defer tick.Stop()
-	p.Meter.Look(lookTime)
+	p.Meter.Look(tickTime)
 	defer p.Meter.Look(0)
-	w := selfWatch{r: r}
+	w := sampler{r: r}
 	for {
 		select {
 		case <-tick.C:
-			w.look(p)
-			if w.update() {
+			w.sample(p)
+			if w.updateDue() {
 				select {
 				case post <- struct{}{}:
 				default: // it still sends the last one
@@ -84,17 +83,17 @@ func (r *Recorder) watchSelf(ctx context.Context, p Peer, drained <-chan struct{
 	}
 }
 
-// A selfWatch is what the recorder remembers from one look to the next.
-type selfWatch struct {
+// A sampler is the state of watchSelf from one tick to the next.
+type sampler struct {
 	r        *Recorder
 	steps    uint64
 	memory   uint64
 	memoryAt time.Time
-	posted   int    // looks since the last update
-	news     uint64 // as in it
+	ticks    int    // since the last update
+	news     uint64 // Recorder.news at that time
 }
 
-func (w *selfWatch) look(p Peer) {
+func (w *sampler) sample(p Peer) {
 	now := time.Now()
 	if steps := p.Meter.Committed(); steps != w.steps {
 		w.steps = steps
@@ -106,22 +105,22 @@ func (w *selfWatch) look(p Peer) {
 		w.memory, w.memoryAt = used, now
 		w.r.Hear(&event.Event{Kind: event.Memory, Value: int64(used)})
 	}
-	p.Meter.Look(lookTime)
+	p.Meter.Look(tickTime)
 }
 
-// update reports whether the neighbour should hear: at once that something has happened,
-// and else now and then that this peer lives.
-func (w *selfWatch) update() bool {
+// updateDue reports whether to send an update: at once after an event, else every idleTicks as a sign
+// of life.
+func (w *sampler) updateDue() bool {
 	news := w.r.news.Load()
-	if w.posted++; news == w.news && w.posted < calmLooks {
+	if w.ticks++; news == w.news && w.ticks < idleTicks {
 		return false
 	}
-	w.news, w.posted = news, 0
+	w.news, w.ticks = news, 0
 	return true
 }
 
 const (
-	calmLooks  = 4 // looks from one update of the neighbour to the next, while nothing happens: its connection lasts a little longer
+	idleTicks  = 4 // between two updates while nothing happens; an idle connection stays open a little longer
 	sendTime   = 2 * time.Second
 	lastSend   = 300 * time.Millisecond
 	clockEvery = 30 * time.Second // from one note of the neighbour's clock to the next
@@ -152,8 +151,7 @@ type replicator struct {
 	noted time.Time
 }
 
-// send does not fail: what did not arrive is in the next update, to whoever is the
-// neighbour then.
+// send sends an update. What does not arrive is in the next one, even if the neighbour has changed.
 func (m *replicator) send(ctx context.Context, within time.Duration) {
 	to, ok := m.peer.Neighbour()
 	if !ok {
@@ -200,8 +198,8 @@ func (m *replicator) post(ctx context.Context, l boxUpdate) (got ack, err error)
 	return got, err
 }
 
-// clock notes by how much the neighbour's is ahead, if that is news: the quicker
-// the answer, the more exact it is.
+// clock notes by how much the neighbour's clock is ahead, if the last note is old or much less exact. The
+// quicker the answer, the more exact it is.
 func (m *replicator) clock(began time.Time, took time.Duration, there int64) {
 	slack := took / 2
 	if old := time.Since(m.noted) > clockEvery; !old && slack > m.slack/2 {

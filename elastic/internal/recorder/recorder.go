@@ -30,13 +30,13 @@ type Recorder struct {
 	box        *blackbox.Box
 	epoch      atomic.Uint64 // of the generation in use
 	memory     atomic.Uint64
-	ended      atomic.Bool // what the others do when this peer leaves says nothing of it
+	ended      atomic.Bool // the last event is noted: notices after it are ignored
 	heldCopies heldCopies
-	news       atomic.Uint64 // events that are not of the steady kinds
+	news       atomic.Uint64 // counts the events that are not periodic
 
 	mu    sync.Mutex // guards the fields below
-	lines int        // of the log, noted since…
-	since time.Time
+	lines int        // of the log, in this second
+	since time.Time  // when it began
 }
 
 // New begins the box of a peer. Where no file can be made for it, it is in memory.
@@ -58,12 +58,12 @@ func New(cfg Config) *Recorder {
 	if r.box == nil {
 		r.box = blackbox.New(h)
 	}
-	r.heldCopies = heldCopies{run: h.Run, holder: h.ID, dir: cfg.Dir, boxes: map[string]*blackbox.Box{}}
+	r.heldCopies = heldCopies{run: h.Run, holder: h.ID, dir: cfg.Dir}
 	r.Hear(&event.Event{Kind: event.Began, For: cfg.About})
 	return r
 }
 
-// Hear notes an event.
+// Hear notes an event in the box.
 func (r *Recorder) Hear(e *event.Event) {
 	if r == nil {
 		return
@@ -79,19 +79,19 @@ func (r *Recorder) Hear(e *event.Event) {
 	}
 }
 
-// Logger returns one that the box hears, too, from information on.
+// Logger returns a logger that also writes to the box, from level info on.
 func (r *Recorder) Logger(l *zap.Logger) *zap.Logger {
 	lines := zapcore.NewConsoleEncoder(zapcore.EncoderConfig{MessageKey: "m", EncodeDuration: zapcore.StringDurationEncoder, SkipLineEnding: true})
-	box := zapcore.NewCore(lines, zapcore.AddSync((*logged)(r)), zapcore.InfoLevel)
+	box := zapcore.NewCore(lines, zapcore.AddSync((*logWriter)(r)), zapcore.InfoLevel)
 	return l.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core { return zapcore.NewTee(c, box) }))
 }
 
-const logsAtOnce = 20 // lines that are noted in a second: a log that runs wild does not fill the box
+const logsAtOnce = 20 // lines that are noted in a second: a flood of them must not fill the box
 
-// logged is a recorder to which a log is written, a line at a time.
-type logged Recorder
+// A logWriter is a Recorder as the destination of a log; each Write is a line.
+type logWriter Recorder
 
-func (r *logged) Write(line []byte) (int, error) {
+func (r *logWriter) Write(line []byte) (int, error) {
 	r.mu.Lock()
 	if time.Since(r.since) > time.Second {
 		r.lines, r.since = 0, time.Now()
@@ -105,7 +105,7 @@ func (r *logged) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// Noticed notes what the node has noticed; of the view itself the group tells.
+// Noticed notes a notice of the membership node. Views are not among them: the group reports those.
 func (r *Recorder) Noticed(n membership.Notice) {
 	e := event.Event{Kind: event.Kind(n.What), Epoch: n.Epoch, Error: n.Text}
 	if n.Peer != "" {

@@ -11,7 +11,7 @@ import (
 
 // Copies are of this run only, bounded in number, and take nothing twice.
 func TestCopies(t *testing.T) {
-	s := heldCopies{run: "r", holder: "me", dir: t.TempDir(), boxes: map[string]*blackbox.Box{}}
+	s := heldCopies{run: "r", holder: "me", dir: t.TempDir()}
 	for _, h := range []blackbox.Header{{Run: "other", ID: "p"}, {Run: "r"}, {Run: "r", ID: "me"}, {Run: "r", ID: strings.Repeat("x", 200)}} {
 		if _, err := s.put(boxUpdate{Header: h}); err == nil {
 			t.Errorf("a box of %+v was taken", h)
@@ -38,21 +38,21 @@ func TestCopies(t *testing.T) {
 	}
 }
 
-// The neighbour hears at the next look that something has happened, and else now and then.
-func TestLetters(t *testing.T) {
+// The neighbour hears at the next tick that something has happened, and else now and then.
+func TestUpdateDue(t *testing.T) {
 	r := &Recorder{box: blackbox.New(blackbox.Header{})}
-	w := selfWatch{r: r}
+	w := sampler{r: r}
 	got := ""
-	for look := range 12 {
+	for tick := range 12 {
 		r.Hear(&event.Event{Kind: event.Steps})
-		if look == 5 {
+		if tick == 5 {
 			r.Hear(&event.Event{Kind: event.Broken})
 		}
-		if w.update() {
-			got += fmt.Sprint(look, " ")
+		if w.updateDue() {
+			got += fmt.Sprint(tick, " ")
 		}
 	}
 	if got != "3 5 9 " {
-		t.Errorf("letters after looks %s, want 3 5 9", got)
+		t.Errorf("updates after ticks %s, want 3 5 9", got)
 	}
 }

@@ -8,18 +8,8 @@ import (
 	"io"
 )
 
-// A Track is an elastic.Track.
-type Track uint8
-
-const (
-	Phases Track = iota
-	Inside
-	Views
-	Collectives
-	Counts
-)
-
-// A Span is an elastic.Span, which says what the fields are.
+// A Span is one interval of a peer's time; elastic.Span says what the fields are. This file has its encoding
+// in the answer to GET /trace.
 type Span struct {
 	Track             Track
 	Name              string
@@ -33,14 +23,24 @@ type Span struct {
 	Sent, Received uint64 // and these of a count
 }
 
-// Type is that of the content of GET /trace.
+// A Track is an elastic.Track.
+type Track uint8
+
+const (
+	Phases Track = iota
+	Inside
+	Views
+	Collectives
+	Counts
+)
+
+// Type is the content type of GET /trace.
 const Type = "application/vnd.ringrun.spans; version=2"
 
 // maxText bounds the names in a Span.
 const maxText = 256
 
-// AppendTo appends the span as it travels: one number after the other, in as few
-// bytes as each takes.
+// AppendTo appends the encoded span: the track, then varints, and names with their length before them.
 func (s Span) AppendTo(b []byte) []byte {
 	failed := uint64(0)
 	if s.Failed {
@@ -76,7 +76,7 @@ var ErrSpan = errors.New("elastic: not a span")
 // A Reader reads what Serve sends.
 type Reader struct {
 	r     *bufio.Reader
-	texts map[string]string // those seen, so that they take memory once
+	texts map[string]string // interns the names
 	buf   [maxText]byte
 	err   error
 }

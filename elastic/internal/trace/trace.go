@@ -1,5 +1,5 @@
-// Package trace tells those who watch a peer on what it spends its time: as spans, which
-// cost next to nothing while nobody reads them.
+// Package trace records on what a peer spends its time, as spans, and streams them to ringrun trace. It
+// costs next to nothing while no client reads them.
 package trace
 
 import (
@@ -15,19 +15,18 @@ import (
 )
 
 const (
-	watcherSpans = 32 << 10               // that wait for somebody who reads them slowly
-	watcherWait  = 30 * time.Second       // for somebody to read what was recorded from the start
-	flushTime    = 250 * time.Millisecond // how often spans are sent: each time a processor is taken from the program
-	lastFlush    = 500 * time.Millisecond // for readers to take what came last
+	watcherSpans = 32 << 10               // that are buffered for a slow reader
+	watcherWait  = 30 * time.Second       // for a reader of what Record has recorded
+	flushTime    = 250 * time.Millisecond // how often spans are sent: each time takes a processor from the program
+	lastFlush    = 500 * time.Millisecond // for readers to take the last spans
 )
 
-// A Tracer passes on spans to those who watch. While nobody does, all it costs is
-// to find that out.
+// A Tracer passes spans on to its readers. Without any, a span costs one atomic load.
 type Tracer struct {
-	on      atomic.Bool // somebody watches
-	base    time.Time   // the clock of a peer is this one, and does not jump
-	begun   atomic.Int32
-	aside   atomic.Bool  // begin now: their all-reduce is none of the step's buckets
+	on      atomic.Bool  // there are watchers
+	base    time.Time    // times count from here on the monotonic clock, so they do not jump
+	begun   atomic.Int32 // all-reduces in this step
+	aside   atomic.Bool  // the all-reduce that begins now is none of the step's buckets
 	buckets atomic.Int32 // all-reduces in the last step
 
 	mu       sync.Mutex
@@ -43,16 +42,16 @@ type watcher struct {
 	lost  uint64
 }
 
-// A mark is a span as whoever works leaves it, in a few memory writes; the reader
-// turns it into what travels.
+// A mark is a buffered span. A bucket's name is formatted only when it is sent, off the hot path.
 type mark struct {
 	Span
 	bucket int // 0: the span has its name
 }
 
+// New returns a Tracer without readers.
 func New() *Tracer { return &Tracer{base: time.Now(), ended: make(chan struct{})} }
 
-// Record begins before anybody reads, and stops if nobody comes.
+// Record begins to buffer spans for the first reader. It stops if none comes within watcherWait.
 func (t *Tracer) Record() {
 	w := t.watch()
 	t.mu.Lock()
@@ -91,7 +90,7 @@ func (t *Tracer) unwatch(w *watcher) {
 	t.on.Store(len(t.watchers) > 0)
 }
 
-// On reports whether somebody watches.
+// On reports whether spans are recorded.
 func (t *Tracer) On() bool { return t.on.Load() }
 
 // Aside encloses the start of an all-reduce that is none of the step's buckets.
@@ -123,8 +122,8 @@ func (t *Tracer) tellOf(bucket int, s Span, begin, end time.Time) {
 	}
 }
 
-// Of returns what a communicator tells of its collectives. Those that reduce are
-// counted in any case; tag is the number of one, and a bit.
+// Of returns the hooks for the communicator of a view. All-reduces are counted even without readers. A tag
+// is the number of the bucket, from 1 on, shifted left, with the lowest bit set if the collective is traced.
 func (t *Tracer) Of(epoch uint64, step func() uint64) *allreduce.Trace {
 	return &allreduce.Trace{
 		Begins: func(kind string) (tag uint64) {
@@ -155,7 +154,7 @@ func (t *Tracer) Step(done bool) {
 
 // End lets readers take the last spans.
 func (t *Tracer) End() {
-	t.mu.Lock() // nobody enters any more
+	t.mu.Lock() // against enter
 	close(t.ended)
 	t.mu.Unlock()
 	gone := make(chan struct{})
@@ -169,8 +168,7 @@ func (t *Tracer) End() {
 	}
 }
 
-// Await calls tell when no span follows any more, which is when the peer has ended, and before it goes. Whoever waits has
-// ctx until then.
+// Await calls tell when the peer ends, unless ctx ends first. End waits for it, as for a reader.
 func (t *Tracer) Await(ctx context.Context, tell func()) {
 	if !t.enter() {
 		return
@@ -196,7 +194,7 @@ func (t *Tracer) enter() bool {
 	}
 }
 
-// Serve sends every span that ends, as long as somebody reads. It returns false if no span
+// Serve sends every span that ends, as long as the client reads. It returns false if no span
 // will follow.
 func (t *Tracer) Serve(ctx context.Context, to http.ResponseWriter) bool {
 	if !t.enter() {
