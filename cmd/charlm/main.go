@@ -8,8 +8,8 @@
 // per character, which is what an ideal packer would need with this model: 8 is
 // the file as it is, 2 a quarter of it.
 //
-// The model goes into a file that PyTorch reads, too, from which it learns on, measures
-// other texts, or continues them:
+// -save writes the model into a file that PyTorch reads, too. With -load it trains on from there,
+// measures other texts, or continues them:
 //
 //	ringrun -n 2 ./cmd/charlm -save m.safetensors
 //	charlm -load m.safetensors -predict main.go
@@ -23,20 +23,51 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"os"
 
 	"github.com/ringrun/ringrun/cmd/internal/example"
-	"github.com/ringrun/ringrun/cmd/internal/outcome"
 	"github.com/ringrun/ringrun/elastic"
-	"github.com/ringrun/ringrun/elastic/blackbox"
 	"github.com/ringrun/ringrun/elastic/safetensors/weights"
 	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
 	"gorgonia.org/gorgonia"
 )
 
+func init() { gorgonia.Use(blas.Implementation{}) }
+
 func main() { example.Main("charlm", run) }
 
-// Settings are the same on all peers.
+// run reads the text, trains in the group that the environment names, and prints a summary.
+func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	s, err := parseSettings(args, stderr)
+	if err != nil {
+		return err
+	}
+	if s.Predict {
+		return s.predict(stdout)
+	}
+	data, err := load(ctx, s)
+	if err != nil {
+		return err
+	}
+	cfg, err := elastic.FromEnv()
+	if err != nil {
+		return err
+	}
+	var result *trained
+	err = elastic.Run(ctx, cfg, func(ctx context.Context, g *elastic.Group) (err error) {
+		result, err = train(ctx, g, s, data, stdout)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	sum, err := result.evaluate(s, data, stdout)
+	if err != nil {
+		return err
+	}
+	return result.Report(stdout, stderr, sum)
+}
+
+// settings are what the flags say. They are the same on all peers.
 type settings struct {
 	steps  uint64
 	batch  int
@@ -49,11 +80,8 @@ type settings struct {
 	course string
 	shape  shape
 
-	save  string
-	form  weights.Form
-	load  string
-	from  *origin  // the model of load
-	files []string // to predict
+	example.Files
+	loaded *modelFile // of -load
 
 	local, delay int
 	average      bool
@@ -71,13 +99,9 @@ func parseSettings(args []string, stderr io.Writer) (settings, error) {
 	f.StringVar(&s.text, "text", "", "`file or folder` to learn, in UTF-8, UTF-16 or Windows-1252; of a folder the Go files, or all texts if there are none (default: the source of Go's standard library)")
 	f.IntVar(&s.bytes, "bytes", 1<<20, "how much of the text to learn, at most; what follows it is for the test")
 	f.IntVar(&s.sample, "sample", 0, "at the end, let the model write so many characters; with -predict, continue each text by so many")
-	f.StringVar(&s.save, "save", "", "write the model into this safetensors `file`")
-	f.Func("form", "write fewer bytes with -save: f16, bf16, i8, or keep=0.1 for the largest tenth of the weights", func(text string) (err error) {
-		s.form, err = weights.ParseForm(text)
-		return err
-	})
-	f.StringVar(&s.load, "load", "", "begin with the model in this safetensors `file`, which -save has written")
-	predict := f.Bool("predict", false, "do not train: tell with -load how many bits a character the texts take that follow")
+	f.StringVar(&s.Save, "save", "", "write the model into this safetensors `file`")
+	f.StringVar(&s.Load, "load", "", "begin with the model in this safetensors `file`, which -save has written")
+	f.BoolVar(&s.Predict, "predict", false, "do not train: tell with -load how many bits a character the texts take that follow")
 	f.StringVar(&s.course, "course", "", "write into this `file` how it learns: one JSON object a second")
 	f.IntVar(&s.local, "local", 0, "`steps` that each peer takes of its own before all tell each other what they have learned (default as ringrun -local says)")
 	f.IntVar(&s.delay, "delay", 0, "with -local: that travels during the last so many `steps`")
@@ -85,39 +109,21 @@ func parseSettings(args []string, stderr io.Writer) (settings, error) {
 	f.IntVar(&s.shape.context, "context", 8, "characters that a prediction looks back on")
 	f.IntVar(&s.shape.embedding, "embedding", 16, "numbers that stand for a character")
 	f.IntVar(&s.shape.hidden, "hidden", 256, "width of the hidden layer")
-	var err error
-	if s.files, err = example.ParseFiles(f, args); err != nil {
+	err := s.Parse(f, args, "give those with text to read: charlm -load m.safetensors -predict main.go")
+	if err != nil {
 		return settings{}, err
 	}
-	if err := s.validateFiles(*predict); err != nil {
-		return settings{}, err
-	}
-	if s.load != "" {
-		if s.from, err = readOrigin(s.load); err != nil {
+	if s.Load != "" {
+		if s.loaded, err = readModelFile(s.Load); err != nil {
 			return settings{}, err
 		}
-		f.Visit(func(f *flag.Flag) { err = cmp.Or(err, s.from.differs(f)) })
-		if s.shape = s.from.shape; err != nil {
+		f.Visit(func(f *flag.Flag) { err = cmp.Or(err, s.loaded.checkFlag(f)) })
+		if s.shape = s.loaded.shape; err != nil {
 			return settings{}, err
 		}
 	}
 	s.shard = cmp.Or(s.shard, max(1, s.batch/4))
 	return s, s.validate()
-}
-
-// validateFiles looks at what is to be read and written.
-func (s settings) validateFiles(predict bool) error {
-	switch {
-	case !predict && len(s.files) > 0:
-		return fmt.Errorf("unexpected argument %q", s.files[0])
-	case predict && len(s.files) == 0:
-		return errors.New("-predict: no files; give those with text to read: charlm -load m.safetensors -predict main.go")
-	case predict && s.load == "":
-		return errors.New("-predict needs -load and the file of a model, as -save writes it")
-	case s.form != (weights.Form{}) && s.save == "":
-		return fmt.Errorf("-form %v needs -save", s.form)
-	}
-	return example.Writable(s.save)
 }
 
 func (s settings) validate() error {
@@ -133,52 +139,17 @@ func (s settings) validate() error {
 			return fmt.Errorf("-%s %d, want %d to %d", f.name, f.x, f.lo, f.top)
 		}
 	}
-	if err := s.shape.fits(blackbox.Limit(os.Getpid())); err != nil {
+	hidden := uint64(s.shape.context) * uint64(s.shape.embedding) * uint64(s.shape.hidden) // weights of that layer
+	if err := example.CheckMemory("-context × -embedding × -hidden", hidden); err != nil {
 		return err
 	}
-	if s.steps == 0 {
+	switch {
+	case s.steps == 0:
 		return errors.New("-steps 0, want at least 1")
-	}
-	if !(s.lr > 0) {
+	case !(s.lr > 0):
 		return fmt.Errorf("-lr %v, want more than 0", s.lr)
+	case s.Form != (weights.Form{}) && s.Save == "":
+		return fmt.Errorf("-form %v needs -save", s.Form)
 	}
-	return nil
-}
-
-func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
-	s, err := parseSettings(args, stderr)
-	if err != nil {
-		return err
-	}
-	gorgonia.Use(blas.Implementation{})
-	if len(s.files) > 0 {
-		return s.predict(stdout)
-	}
-	data, err := load(ctx, s)
-	if err != nil {
-		return err
-	}
-	cfg, err := elastic.FromEnv()
-	if err != nil {
-		return err
-	}
-	var result *trained
-	err = elastic.Run(ctx, cfg, func(ctx context.Context, g *elastic.Group) (err error) {
-		if result, err = train(ctx, g, s, data, stdout); err != nil {
-			return err
-		}
-		return result.save(s, data) // while there are others who can, if this peer dies
-	})
-	if err != nil {
-		return err
-	}
-	sum, err := result.finish(s, data, stdout)
-	if err != nil {
-		return err
-	}
-	if err := outcome.Print(stdout, sum); err != nil {
-		return err
-	}
-	result.progress.Tell(stderr, sum)
 	return nil
 }

@@ -1,10 +1,8 @@
 package main
 
 import (
-	"bufio"
 	"bytes"
 	"cmp"
-	"compress/gzip"
 	"context"
 	"errors"
 	"fmt"
@@ -17,19 +15,20 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/ringrun/ringrun/cmd/internal/example"
 	"github.com/ringrun/ringrun/elastic/data"
 	"github.com/ringrun/ringrun/membership/input"
 	"golang.org/x/text/encoding/charmap"
 )
 
-// A text is a sequence of symbols: the characters (bytes) that its first part
-// has, and one more for all others.
+// A text is the data set: what -text names, as a sequence of symbols. There is a symbol for each character
+// (byte) of the training part, and one more for all others.
 type text struct {
 	train, test []byte // symbols
 	alphabet    []byte // the character of each symbol but the last
-	sum         uint32 // CRC-32 of the characters learned
-	learned     []byte // these
-	name        string // where they are from
+	sum         uint32 // CRC-32 of learned
+	learned     []byte // the training part as characters
+	name        string // of the file or folder
 }
 
 // digest lets peers find the first line that is not the same.
@@ -92,6 +91,18 @@ func (t *text) encode(chars []byte) []byte {
 	return encoded
 }
 
+// characters returns what the symbols stand for.
+func (t *text) characters(symbols []byte) []byte {
+	out := make([]byte, len(symbols))
+	for i, c := range symbols {
+		out[i] = '?'
+		if int(c) < t.unknown() {
+			out[i] = t.alphabet[c]
+		}
+	}
+	return out
+}
+
 const (
 	minLearn = 1 << 10
 	minTest  = 1 << 10
@@ -113,8 +124,8 @@ func load(ctx context.Context, s settings) (*text, error) {
 		return nil, err
 	}
 	var alphabet []byte
-	if s.from != nil {
-		alphabet = s.from.alphabet
+	if s.loaded != nil {
+		alphabet = s.loaded.alphabet
 	}
 	learn := s.bytes
 	if len(chars) < learn+minTest { // all of a short text, but for a tenth to test with
@@ -187,7 +198,7 @@ func read(path string, limit int) ([]byte, error) {
 	})
 }
 
-// walk puts together what take returns for the files and folders in one, until that is enough.
+// walk concatenates what take returns for the entries below a folder, up to limit bytes.
 func walk(path string, limit int, take func(name string, d fs.DirEntry) ([]byte, error)) (out []byte, err error) {
 	err = filepath.WalkDir(path, func(name string, d fs.DirEntry, err error) error {
 		if err != nil {
@@ -221,10 +232,7 @@ func readText(path string, limit int) ([]byte, error) {
 		return nil, err
 	}
 	defer f.Close()
-	var r io.Reader = bufio.NewReader(f)
-	if head, _ := r.(*bufio.Reader).Peek(2); string(head) == "\x1f\x8b" {
-		r, err = gzip.NewReader(r)
-	}
+	r, err := example.Gunzip(f)
 	var b []byte
 	if err == nil {
 		b, err = io.ReadAll(io.LimitReader(input.Reader(r), int64(limit)))
@@ -235,12 +243,12 @@ func readText(path string, limit int) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	return unicode(b), nil
+	return toUTF8(b), nil
 }
 
-// unicode returns a text in UTF-8. What is no such is taken for Windows-1252, and so for Latin-1, unless
-// most of it is: then some bytes are damaged.
-func unicode(b []byte) []byte {
+// toUTF8 decodes a text as Windows-1252, which includes Latin-1, unless it is mostly valid UTF-8: then
+// the invalid bytes are damage, and it stays as it is.
+func toUTF8(b []byte) []byte {
 	good, bad := 0, 0
 	for rest := b; len(rest) > 0; {
 		r, n := utf8.DecodeRune(rest)

@@ -19,8 +19,8 @@ import (
 	"gorgonia.org/gorgonia"
 )
 
-// train is the loop. What it needs besides Gorgonia is Attach, an option for the
-// machine, the wrapped solver, and Shards, which says which characters are this peer's.
+// train is an ordinary Gorgonia loop. Four things make it distributed: Attach, an option for the VM, the
+// wrapped solver, and Shards, which says which characters are this peer's.
 func train(ctx context.Context, g *elastic.Group, s settings, data *text, out io.Writer) (*trained, error) {
 	s.shape = data.shaped(s.shape)
 	m, err := newModel(s.shard, s.shape, s.seed, true)
@@ -31,17 +31,17 @@ func train(ctx context.Context, g *elastic.Group, s settings, data *text, out io
 	if err != nil {
 		return nil, err
 	}
-	if s.from != nil {
-		if _, err := b.ReadSafetensors(s.load, s.shape.inFile()...); err != nil {
+	if s.loaded != nil {
+		if _, err := b.ReadSafetensors(s.Load, s.shape.inFile()...); err != nil {
 			return nil, err
 		}
-		if s.from.pruned {
+		if s.loaded.pruned {
 			m.KeepZeros(b)
 		}
 	}
 	m.Start(b.VM())
 	defer func() { m.VM.Close() }()
-	solver := b.Local(s.solver(g.LearningRateScale), s.local, s.rounds()...)
+	solver := b.Local(s.solver(g.LearningRateScale), s.local, s.localOptions()...)
 	progress := newProgress(g, b, s, out)
 	data.digest().Compare(g) // all peers are to have the same text
 
@@ -67,7 +67,9 @@ func train(ctx context.Context, g *elastic.Group, s settings, data *text, out io
 			progress.step()
 		}
 	}
-	return &trained{model: m, bridge: b, progress: progress, summary: progress.end()}, nil
+	progress.End()
+	t := &trained{m, progress}
+	return t, t.save(s, data) // still in the group: if the writer dies, another peer takes over
 }
 
 // shaped completes a shape with what the text decides.
@@ -76,8 +78,8 @@ func (t *text) shaped(s shape) shape {
 	return s
 }
 
-// solver returns AdamW, the rate of which grows with the root of how many times
-// -batch a step has.
+// solver returns AdamW. Its rate grows with the root of what times returns: the size of a step in units
+// of -batch.
 func (s settings) solver(times func() float64) gorgonia.Solver {
 	steps := int(s.steps)
 	return solver.NewAdamW(
@@ -88,8 +90,8 @@ func (s settings) solver(times func() float64) gorgonia.Solver {
 	)
 }
 
-// rounds returns how they end, if peers take local steps.
-func (s settings) rounds() (opts []local.Option) {
+// localOptions say how a round of local steps ends.
+func (s settings) localOptions() (opts []local.Option) {
 	if s.average {
 		opts = append(opts, local.Average())
 	}
@@ -103,28 +105,26 @@ func (s settings) samples(data *text) elastic.Samples {
 	return elastic.Samples{Count: data.samples(s.shape.context), Batch: s.batch, Shard: s.shard, Rows: s.batch, Steps: s.steps, Seed: s.seed}
 }
 
-// trained is what is left when training is over.
+// trained is the result of train.
 type trained struct {
-	model    *model
-	bridge   *bridge.Bridge
-	progress *progress
-	summary  summary
+	model *model
+	*progress
 }
 
-// finish tests what was learned, and lets the first peer write some text.
-func (t *trained) finish(s settings, data *text, out io.Writer) (summary, error) {
-	s.shape = data.shaped(s.shape)
-	sum := t.summary
-	bits, err := s.shape.bits(t.model.Params, data.test)
+// evaluate tests the model, and returns the summary. With -sample the peer of rank 0 prints some text.
+func (t *trained) evaluate(s settings, data *text, out io.Writer) (summary, error) {
+	bits, err := t.model.bits(data.test)
 	if err != nil {
 		return summary{}, err
 	}
-	sum.TestBits = example.Finite(bits)
-	sum.Params = t.bridge.ParamsHash()
-	if s.sample == 0 || sum.Rank != 0 || sum.Drained { // half a model writes no sample
+	sum := summary{
+		Position: t.Position, Characters: t.Samples, Bits: example.Finite(t.bits), TestBits: example.Finite(bits),
+		CharactersPerSecond: t.PerSecond, Params: t.Bridge.ParamsHash(), Seconds: t.Seconds, Sent: t.Sent, Drained: t.Drained,
+	}
+	if s.sample == 0 || t.Rank != 0 || t.Drained { // a half-trained model writes no sample
 		return sum, nil
 	}
-	symbols, err := s.shape.write(t.model.Params, data.test, s.sample, rand.New(rand.NewPCG(s.seed, 's')))
+	symbols, err := t.model.write(data.test, s.sample, rand.New(rand.NewPCG(s.seed, 's')))
 	if err != nil {
 		return summary{}, err
 	}
@@ -132,19 +132,7 @@ func (t *trained) finish(s settings, data *text, out io.Writer) (summary, error)
 	return sum, err
 }
 
-// characters returns what the symbols stand for.
-func (t *text) characters(symbols []byte) []byte {
-	out := make([]byte, len(symbols))
-	for i, c := range symbols {
-		out[i] = '?'
-		if int(c) < t.unknown() {
-			out[i] = t.alphabet[c]
-		}
-	}
-	return out
-}
-
-// progress is in bits per character, as a mean in which older steps count less.
+// progress prints bits per character, as a moving average over about 50 steps.
 type progress struct {
 	example.Progress
 	bits float64
@@ -153,7 +141,7 @@ type progress struct {
 func newProgress(g *elastic.Group, b *bridge.Bridge, s settings, out io.Writer) *progress {
 	p := &progress{Progress: example.Progress{Group: g, Bridge: b, Shard: s.shard}, bits: math.NaN()}
 	p.Say = func(perSecond float64, peers string) {
-		p.tell(s.course)
+		p.logCourse(s.course)
 		fmt.Fprintf(out, "step %d of %d%s  %.3f bits/char  %.0f chars/s  %s\n", p.Steps, s.steps, p.Round(), p.bits, perSecond, peers)
 	}
 	return p
@@ -170,8 +158,8 @@ func (p *progress) step() {
 	p.Step(false)
 }
 
-// tell adds a line to the file of -course.
-func (p *progress) tell(file string) {
+// logCourse adds a line to the file of -course.
+func (p *progress) logCourse(file string) {
 	if file == "" {
 		return
 	}
@@ -195,11 +183,7 @@ func appendTo(file string, b []byte) error {
 
 // A summary is the last line that every peer prints.
 type summary struct {
-	Rank                int      `json:"rank"`
-	Size                int      `json:"size"`
-	Epoch               uint64   `json:"epoch"` // the number of the view
-	Steps               uint64   `json:"steps"` // of each peer, since the run began
-	Rounds              uint64   `json:"rounds,omitempty"`
+	example.Position
 	Characters          int      `json:"characters"` // of all peers, since the first step of this one
 	Bits                *float64 `json:"bits"`       // per character learned, over the last steps; null if there was none
 	TestBits            *float64 `json:"test_bits"`  // per character of what follows the text that was learned; null if the model computes no numbers
@@ -210,17 +194,10 @@ type summary struct {
 	Drained             bool     `json:"drained,omitempty"` // this peer has left before the end, as it was asked to, or come back after it
 }
 
-// String is what people read of it.
+// String is what a terminal shows of it.
 func (s summary) String() string {
 	if s.TestBits == nil {
 		return "the model computes no numbers: is -lr too large?"
 	}
 	return fmt.Sprintf("%.3g bits for each character of the test text", *s.TestBits)
-}
-
-// end returns all but what the test adds.
-func (p *progress) end() summary {
-	p.End()
-	return summary{Rank: p.Rank, Size: p.Size, Epoch: p.View, Steps: p.Steps, Rounds: p.Rounds, Drained: p.Drained,
-		Characters: p.Samples, Bits: example.Finite(p.bits), Seconds: p.Seconds, Sent: p.Sent, CharactersPerSecond: p.PerSecond}
 }

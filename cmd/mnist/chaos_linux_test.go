@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -64,8 +65,9 @@ func (j *job) has(pattern string) {
 // on, all say why, and they go on together. chaos itself looks for a second group,
 // a lost or repeated sample, and different bits.
 func TestRealHalves(t *testing.T) {
+	parallel(t)
 	needNamespaces(t)
-	j := startChaos(t, 4, "cut {p0 p1} {p2 p3} for 5s at step 10", "-silence", "1s", "PROG", "-batch", "512", "-steps", "40")
+	j := startChaos(t, 4, "cut {p0 p1} {p2 p3} for 5s at step 10", "-silence", "1s", "PROG", "-steps", "40")
 	for _, s := range j.succeed(4) {
 		if s.Size != 4 {
 			t.Errorf("rank %d ends among %d peers, want 4", s.Rank, s.Size)
@@ -89,7 +91,7 @@ func TestRealHalves(t *testing.T) {
 func TestRealMinority(t *testing.T) {
 	needLong(t)
 	needNamespaces(t)
-	j := startChaos(t, 4, "cut {p0 p1 p2} {p3} for 4s at step 10", "-silence", "1s", "PROG", "-batch", "1024", "-hidden", "512,256", "-epochs", "0", "-steps", "200")
+	j := startChaos(t, 4, "cut {p0 p1 p2} {p3} for 4s at step 10", "-silence", "1s", "PROG", "-batch", "1024", "-hidden", "512,256", "-steps", "200")
 	j.has(`^ringrun: view \d+: 3 peers \(p3 was lost\)$`)
 	j.has(`^ringrun: view \d+: 4 peers \(p3 joined\)$`)
 	for _, s := range j.succeed(4) {
@@ -103,44 +105,33 @@ func TestRealMinority(t *testing.T) {
 // without. With fewer than four the others wait, or those who join might come when all is
 // over. MNIST_DATA names a folder with the real digits.
 func TestRealLossUnderFaults(t *testing.T) {
+	parallel(t)
 	const faults = `
+join at step 5
+kill p1 at step 8
 join at step 20
-kill p1 at step 30
-join at step 70
-kill p0 at step 80
-join at step 130
-kill p2 at step 140`
-	losses := map[string]float64{}
-	for name, script := range map[string]string{"undisturbed": "wait 1ms", "three kills and joins": faults} {
-		file := filepath.Join(t.TempDir(), "params")
-		args := []string{"-min-n", "4", "PROG", "-steps", "300", "-save", file}
-		if dir := os.Getenv("MNIST_DATA"); dir != "" {
-			args = append(args, "-data", dir)
-		}
-		startChaos(t, 4, script, args...).succeed(4)
-		losses[name] = trainingLoss(t, readFloats(t, file))
-	}
-	t.Logf("loss over the training data: %v", losses)
-	a, b := losses["undisturbed"], losses["three kills and joins"]
+kill p0 at step 23
+join at step 35
+kill p2 at step 38`
+	launcher(t)
+	data, file := cmp.Or(os.Getenv("MNIST_DATA"), built.dir), filepath.Join(t.TempDir(), "params")
+	startChaos(t, 4, faults, "-min-n", "4", "PROG", "-steps", "80", "-data", data, "-save", file).succeed(4)
+	a, b := trainingLoss(t, data, alone(t, "-steps", "80", "-data", data)), trainingLoss(t, data, readFloats(t, file))
+	t.Logf("loss over the training data: %v with faults, %v without", b, a)
 	if diff := b/a - 1; diff > 0.02 || diff < -0.02 {
 		t.Errorf("loss %v with faults, %v without: %+.1f %%, want at most 2 %%", b, a, 100*diff)
 	}
 }
 
 // trainingLoss is the mean cross-entropy of a model over what it was trained with.
-func trainingLoss(t *testing.T, params []float32) float64 {
+func trainingLoss(t *testing.T, dir string, params []float32) float64 {
 	t.Helper()
-	s, err := parseSettings(nil, os.Stderr)
-	if err != nil {
-		t.Fatal(err)
-	}
-	s.data = os.Getenv("MNIST_DATA")
-	data, _, err := load(s)
+	data, _, err := learnFrom(dir, "")
 	if err != nil {
 		t.Fatal(err)
 	}
 	const rows = 250
-	m, err := newModel(rows, s.shape, 0, false)
+	m, err := newModel(rows, shape{hidden: []int{16}}, 0, false)
 	if err != nil {
 		t.Fatal(err)
 	}

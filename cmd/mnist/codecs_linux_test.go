@@ -1,8 +1,9 @@
 package main
 
 import (
+	"errors"
 	"path/filepath"
-	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -14,27 +15,36 @@ import (
 // With each way to send less one peer leaves, one dies and one joins. Every sample is used as
 // often as it should be, all who stay end alike, and with what an undisturbed run learns.
 func TestRealCodecs(t *testing.T) {
-	short := map[string]bool{"topk:0.001 -local 20": true} // a method of its own, in rounds
+	parallel(t)
+	t.Run("short", func(t *testing.T) {
+		// A method of its own, in rounds. To be quick, the model learns a few digits by heart. An
+		// epoch still has several rounds: only its last one sends all.
+		dir := t.TempDir()
+		digits, _ := usualDigits()
+		if err := errors.Join(writePart(dir, "train", digits, 104), writePart(dir, "t10k", digits, 104)); err != nil {
+			t.Fatal(err)
+		}
+		changes(t, "-codec topk:0.001 -local 20", 520, "-data", dir, "-batch", "4", "-shard", "1", "-lr", "0.004")
+	})
+	if !*long {
+		return
+	}
+	dir := digitsDir(t, generatedTrain, generatedTest)
 	for _, codec := range compress.Choices() {
 		for local, steps := range map[string]int{"": 1500, " -local 20": 4000} {
-			t.Run(codec+local, func(t *testing.T) {
-				if !short[codec+local] {
-					needLong(t)
-				}
-				changes(t, strings.Fields("-codec "+codec+local), steps)
-			})
+			t.Run(codec+local, func(t *testing.T) { changes(t, "-codec "+codec+local, steps, "-data", dir) })
 		}
 	}
 }
 
-func changes(t *testing.T, how []string, steps int) {
-	prog := strings.Fields("PROG -hidden 32 -epochs 0 -solver momentum -lr 0.002 -steps " + strconv.Itoa(steps))
-	args := func(more ...string) []string { return append(append(more, how...), prog...) }
+func changes(t *testing.T, how string, steps int, flags ...string) {
+	prog := append(strings.Fields("PROG -hidden 32 -solver momentum -lr 0.002 -steps "+strconv.Itoa(steps)), flags...)
+	args := func(more ...string) []string { return slices.Concat(more, strings.Fields(how), prog) }
 	calm := startJob(t, args("-n", "4")...).succeed(4)[0]
 
 	audit := filepath.Join(t.TempDir(), "audit")
 	j := startJob(t, args("-n", "4", "-min-n", "3", "-audit", audit)...)
-	addr := regexp.MustCompile(`-join (\S+:\d+)`).FindStringSubmatch(j.until(`-join \S+:\d+`))[1]
+	addr := j.addr()
 	j.until(`step \d+`)
 	j.kill(2, syscall.SIGTERM)
 	j.until(`view \d+: 3 peers`)

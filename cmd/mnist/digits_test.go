@@ -3,15 +3,55 @@ package main
 import (
 	"bytes"
 	"crypto/sha256"
+	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"runtime"
 	"slices"
+	"sync"
 	"testing"
 )
+
+// generate draws n samples, from number first on.
+func generate(seed uint64, first, n int) *samples {
+	s := generated(seed, first, n)
+	s.drawAll()
+	return s
+}
+
+// usualDigits are those that the program draws without -data, to train and to test with.
+var usualDigits = sync.OnceValues(func() (train, test *samples) {
+	return generate(1, 0, generatedTrain), generate(1, generatedTrain, generatedTest)
+})
+
+// writeDigits writes the first of the usual digits as files for -data: to read them is much quicker than
+// to draw them.
+func writeDigits(dir string, train, test int) error {
+	a, b := usualDigits()
+	return errors.Join(writePart(dir, "train", a, train), writePart(dir, "t10k", b, test))
+}
+
+func writePart(dir, part string, s *samples, n int) error {
+	return errors.Join(
+		os.WriteFile(filepath.Join(dir, part+"-images-idx3-ubyte"), append(header(imagesMagic, n, side, side), s.pixels[:n*imageBytes]...), 0o600),
+		os.WriteFile(filepath.Join(dir, part+"-labels-idx1-ubyte"), append(header(labelsMagic, n), s.labels[:n]...), 0o600))
+}
+
+// digitsDir returns a folder that writeDigits has filled.
+func digitsDir(t *testing.T, train, test int) string {
+	t.Helper()
+	dir := t.TempDir()
+	if err := writeDigits(dir, train, test); err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
 
 // TestDigitsStay: the pictures are those of the first release, to the last bit, and the same if only some
 // are drawn.
 func TestDigitsStay(t *testing.T) {
+	t.Parallel()
 	h := sha256.New()
 	for seed := range uint64(3) {
 		s := generate(seed, 7990, 2000)
@@ -21,7 +61,7 @@ func TestDigitsStay(t *testing.T) {
 	if got := fmt.Sprintf("%x", h.Sum(nil)); got != "84b7e6575616bb8da8d06c132b11a5907d8bff6b6f2651905f409f61d49599f4" && runtime.GOARCH == "amd64" { // others fuse products with sums
 		t.Errorf("drawn otherwise: %s", got)
 	}
-	all, some := generate(1, 10, 50), promise(1, 10, 50)
+	all, some := generate(1, 10, 50), generated(1, 10, 50)
 	x, y, wantX, wantY := make([]float32, 3*imageBytes), make([]float32, 3*classes), make([]float32, 3*imageBytes), make([]float32, 3*classes)
 	for range 2 {
 		some.fill(x, y, []int{40, 7})
@@ -49,7 +89,7 @@ func TestDigitsDependOnSeedAndNumberOnly(t *testing.T) {
 // Every digit is drawn about equally often, with ink on the canvas and not all
 // over it.
 func TestDigitsAreThere(t *testing.T) {
-	s := generate(4, 0, 2000)
+	_, s := usualDigits()
 	var count [classes]int
 	for i := range s.count() {
 		count[s.labels[i]]++

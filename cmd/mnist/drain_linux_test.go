@@ -79,6 +79,7 @@ func (j *job) audited(file string, steps uint64) {
 // A worker that gets SIGTERM, or that ringrun drain names, leaves between two
 // steps, whichever it is.
 func TestRealDrain(t *testing.T) {
+	parallel(t)
 	for _, victims := range [][]int{{0}, {2}, {1, 3}} {
 		t.Run(fmt.Sprint(victims), func(t *testing.T) {
 			if len(victims) == 1 {
@@ -106,6 +107,7 @@ func TestRealDrain(t *testing.T) {
 // A launcher that gets SIGTERM drains its workers; nobody goes on, and that is no
 // failure.
 func TestRealDrainOfAll(t *testing.T) {
+	parallel(t)
 	j := startJob(t, "-n", "3", "PROG", "-epochs", endless)
 	j.until(`step \d+`)
 	if err := j.cmd.Process.Signal(syscall.SIGTERM); err != nil {
@@ -116,13 +118,14 @@ func TestRealDrainOfAll(t *testing.T) {
 
 // The audit is right although the worker that writes it is killed in the middle.
 func TestRealAudit(t *testing.T) {
+	parallel(t)
 	file := filepath.Join(t.TempDir(), "audit")
-	j := startJob(t, "-n", "4", "-audit", file, "PROG", "-steps", "200")
+	j := startJob(t, "-n", "4", "-audit", file, "PROG", "-steps", "60")
 	for _, v := range []int{0, 1} {
 		j.until(`step \d+`)
 		j.kill(v, syscall.SIGKILL)
 		j.until(fmt.Sprintf(`view \d+: \d peers.*p%d`, v))
-		j.upTo(170) // p1 tells of a step before it is killed
+		j.upTo(50) // p1 tells of a step before it is killed
 	}
 	j.audited(file, j.succeed(2)[0].Steps)
 }

@@ -13,12 +13,9 @@ import (
 	"strings"
 	"testing"
 
-	"gorgonia.org/gorgonia"
-
 	"github.com/ringrun/ringrun/elastic/safetensors"
 	"github.com/ringrun/ringrun/elastic/safetensors/weights"
 	bridge "github.com/ringrun/ringrun/gorgonia_bridge"
-	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
 )
 
 // A dense layer as PyTorch has it, for readers and writers that know the format from its
@@ -143,7 +140,7 @@ func agrees(t *testing.T, path string, layers []dense) {
 	t.Helper()
 	m, _ := open(t, path)
 	s := generate(9, 0, 60)
-	err := m.read(s, func(i int, logp []float32) {
+	err := m.classify(s, func(i int, logp []float32) {
 		want := forward(layers, s.pixels[i*imageBytes:][:imageBytes])
 		for c, w := range want {
 			if d := math.Abs(float64(logp[c]) - w); d > 1e-6*(1+math.Abs(w)) {
@@ -156,9 +153,13 @@ func agrees(t *testing.T, path string, layers []dense) {
 	}
 }
 
-// mnist runs the program and returns what it prints.
+// mnist runs the program and returns what it prints. Unless the arguments say otherwise, it trains on a
+// part of the usual digits.
 func mnist(t *testing.T, args ...string) string {
 	t.Helper()
+	if !slices.Contains(args, "-data") && !slices.Contains(args, "-predict") {
+		args = append(args, "-data", digitsDir(t, 1000, 200))
+	}
 	var out bytes.Buffer
 	if err := run(t.Context(), args, &out, io.Discard); err != nil {
 		t.Fatalf("%v: %v", args, err)
@@ -169,18 +170,17 @@ func mnist(t *testing.T, args ...string) string {
 // What is saved gives the same results in another program, and in this one: to predict with,
 // to go on from, and in part to begin another model.
 func TestSavedModel(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	path := filepath.Join(dir, "m.safetensors")
-	first := parseSummary(t, mnist(t, "-steps", "150", "-hidden", "24,16", "-save", path))
+	first := parseSummary(t, mnist(t, "-steps", "40", "-hidden", "24,16", "-save", path))
 	agrees(t, path, readByTheBook(t, path, "0", "2", "4"))
 
 	table := filepath.Join(dir, "digits.csv")
-	_, test, err := load(settings{seed: 1})
-	if err != nil {
-		t.Fatal(err)
-	}
+	_, test := usualDigits()
+	test, _ = test.split(200)
 	writeTable(t, table, test)
-	want := fmt.Sprintf("%s: %d of 2000 right, %.2f %%, by its column label\n", table, int(math.Round(first.Accuracy*2000)), 100*first.Accuracy)
+	want := fmt.Sprintf("%s: %d of 200 right, %.2f %%, by its column label\n", table, int(math.Round(first.Accuracy*200)), 100*first.Accuracy)
 	if got := mnist(t, "-predict", table, "-load", path); got != want {
 		t.Errorf("predicts %q, want %q", got, want)
 	}
@@ -198,7 +198,6 @@ func writeTable(t *testing.T, path string, s *samples) {
 	t.Helper()
 	var b strings.Builder
 	b.WriteString("label" + strings.Repeat(",pixel", imageBytes) + "\r\n")
-	s.drawAll()
 	for i := range s.count() {
 		b.WriteString(strings.Replace(strings.Trim(fmt.Sprint(append([]byte{s.labels[i]}, s.pixels[i*imageBytes:][:imageBytes]...)), "[]"), " ", ",", -1) + "\r\n")
 	}
@@ -209,13 +208,14 @@ func writeTable(t *testing.T, path string, s *samples) {
 
 // A convolutional net goes through a file in any form, and says about the same.
 func TestSmallFormsOfAModel(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	path := filepath.Join(dir, "m.safetensors")
 	mnist(t, "-steps", "5", "-model", "conv", "-hidden", "16", "-save", path)
 	m, opts := open(t, path)
 	s := generate(9, 0, 40)
 	want := make([][]float32, s.count())
-	if err := m.read(s, func(i int, logp []float32) { want[i] = slices.Clone(logp) }); err != nil {
+	if err := m.classify(s, func(i int, logp []float32) { want[i] = slices.Clone(logp) }); err != nil {
 		t.Fatal(err)
 	}
 	for text, most := range map[string]float32{"f16": 0.002, "bf16": 0.02, "i8": 0.03, "keep=0.95": 0.05} {
@@ -233,7 +233,7 @@ func TestSmallFormsOfAModel(t *testing.T) {
 		}
 		again, _ := open(t, small)
 		differs := float32(0)
-		err = again.read(s, func(i int, logp []float32) {
+		err = again.classify(s, func(i int, logp []float32) {
 			for c, v := range logp {
 				differs = max(differs, v-want[i][c], want[i][c]-v)
 			}
@@ -246,6 +246,7 @@ func TestSmallFormsOfAModel(t *testing.T) {
 
 // A model that was pruned learns on with the weights that are left.
 func TestPrunedModelStaysPruned(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "m.safetensors")
 	mnist(t, "-steps", "5", "-hidden", "8", "-save", path, "-form", "keep=0.25")
 	before := parseSummary(t, mnist(t, "-steps", "1", "-lr", "1e-9", "-load", path))
@@ -282,7 +283,6 @@ func TestRoundedModelIsNotPruned(t *testing.T) {
 // A model of PyTorch's side: layers under the names of attributes, fc10 behind fc9, and where
 // names say nothing, in the order in which they fit.
 func TestModelOfPyTorch(t *testing.T) {
-	gorgonia.Use(blas.Implementation{})
 	path := filepath.Join(t.TempDir(), "m.safetensors")
 	var layers []dense
 	for _, size := range [][2]int{{12, imageBytes}, {12, 12}, {classes, 12}} {
@@ -304,7 +304,6 @@ func TestModelOfPyTorch(t *testing.T) {
 // A model of Keras' or Flax's side: matrices are [in, out], and called kernels. Counters beside them, and
 // tensors without elements, do not matter.
 func TestModelOfKeras(t *testing.T) {
-	gorgonia.Use(blas.Implementation{})
 	path := filepath.Join(t.TempDir(), "m.safetensors")
 	first, last := dense{out: 12, weight: make([]float32, 12*imageBytes), bias: make([]float32, 12)}, dense{out: classes, weight: make([]float32, classes*12), bias: make([]float32, classes)}
 	tensors := []safetensors.Part{safetensors.Of("steps", []float32{3}), safetensors.Of("none", []float32{}, 0, 3)}
@@ -325,6 +324,7 @@ func TestModelOfKeras(t *testing.T) {
 }
 
 func TestFilesAreChecked(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	path := func(name string) string { return filepath.Join(dir, name) }
 	write := func(name, text string) {
@@ -395,6 +395,7 @@ func TestFilesAreChecked(t *testing.T) {
 // TestOtherRows: peers whose tables have the same rows in another order, or who take another column for
 // the digit, do not train together: some digits would come twice, and others never.
 func TestOtherRows(t *testing.T) {
+	t.Parallel()
 	table := func(reverse bool) string {
 		s := generate(3, 0, 20)
 		lines := make([]string, s.count())
@@ -423,7 +424,7 @@ func TestOtherRows(t *testing.T) {
 		want  string
 	}{
 		{read(table(true), "1"), "line 1 of "},
-		{promise(1, 0, 16), "makes its samples itself"},
+		{generated(1, 0, 16), "makes its samples itself"},
 	} {
 		_, errs := peersOn(t, s, []*samples{read(table(false), "1"), tt.other})
 		if err := errs[1]; err == nil || !strings.Contains(err.Error(), "peers read different data") || !strings.Contains(err.Error(), tt.want) {

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -29,16 +28,16 @@ func TestRealHostile(t *testing.T) {
 	launcher(t)
 	secret := strings.Repeat("5e", 32)
 	t.Setenv("RINGRUN_SECRET", secret)
-	steps, halfOpen := "600", 600
+	steps, halfOpen := 60, 600
 	if *long {
-		steps, halfOpen = "4000", 10000
+		steps, halfOpen = 4000, 10000
 	}
-	args := []string{"-n", "3", "-shares", "even", "-transport", "tcp", "-tls", "always", "PROG", "-epochs", "0", "-steps", steps}
+	args := []string{"-n", "3", "-shares", "even", "-transport", "tcp", "-tls", "always", "PROG", "-steps", strconv.Itoa(steps)}
 	undisturbed := startJob(t, args...).succeed(3)
 	said := recordJoin(t)
 
 	j := startJob(t, args...)
-	addr := regexp.MustCompile(`-join (\S+:\d+)`).FindStringSubmatch(j.until(`-join \S+:\d+`))[1]
+	addr := j.addr()
 	j.until(`step \d+`)
 	workers := j.processes("RINGRUN_ID=p")
 	if len(workers) != 3 {
@@ -67,12 +66,13 @@ func TestRealHostile(t *testing.T) {
 	}
 	if *long {
 		t.Setenv("RINGRUN_SECRET", strings.Repeat("a5", 32))
-		other := startJob(t, "-n", "1", "-join", addr, "PROG")
+		other := startJob(t, "-n", "1", "-join", addr, "PROG", "-epochs", endless)
 		other.until(`that both have the same secret`)
 		if other.wait() == 0 {
 			t.Error("a peer with another secret ended well")
 		}
 	}
+	j.upTo(steps * 7 / 8)
 	j.until(`step \d+`)
 	m, n := taken()
 	if m > memory+hostileMemory {

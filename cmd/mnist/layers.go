@@ -11,38 +11,35 @@ import (
 	"github.com/ringrun/ringrun/elastic/safetensors/weights"
 )
 
-// A layer is one of a model as PyTorch has it: a tensor NAME.weight of this shape, [out, in]
-// or [out, in, 3, 3], and NAME.bias.
+// A layer is a layer of a model in a safetensors file, which -load and -save map to the parameters of the
+// graph. PyTorch writes a tensor NAME.weight of the shape [out, in] or [out, in, 3, 3], and NAME.bias.
 type layer struct {
-	name   string
-	own    string // what follows w and b in the names of the parameters here
-	shape  []int
-	kernel string // what the weight is called in a file; default: NAME.weight
-	turned bool   // the file has it as [in, out]
-	bare   bool   // it has no bias
-	pruned bool
+	name       string
+	param      string // the parameters in the graph are called "w"+param and "b"+param
+	shape      []int
+	weight     string // the name of that tensor
+	transposed bool   // the file has it as [in, out]
+	noBias     bool
+	pruned     bool
 }
 
-// weight returns the name of the weight.
-func (l layer) weight() string { return cmp.Or(l.kernel, l.name+".weight") }
-
-// maxChannels is how many layers of filters have a picture left to look at: each halves it.
+// maxChannels is the most layers of filters: each halves the side of the image.
 const maxChannels = 4
 
-// layers returns those of a model, named as in an nn.Sequential that is built alike: with
-// Conv2d(…, 3, padding=1), ReLU and MaxPool2d(2), then Flatten; with Linear and ReLU.
+// layers returns the layers of a model, named as in the same nn.Sequential: Conv2d(…, 3, padding=1),
+// ReLU and MaxPool2d(2), then Flatten; Linear and ReLU.
 func (s shape) layers() []layer {
 	var all []layer
 	in, at := 1, 0
 	for i, n := range s.channels {
-		all = append(all, layer{name: fmt.Sprint(at), own: fmt.Sprint("c", i), shape: []int{n, in, 3, 3}})
+		all = append(all, layer{name: fmt.Sprint(at), weight: fmt.Sprint(at, ".weight"), param: fmt.Sprint("c", i), shape: []int{n, in, 3, 3}})
 		in, at = n, at+3
 	}
 	if in = s.inputs(); len(s.channels) > 0 {
 		at++
 	}
 	for i, n := range append(slices.Clone(s.hidden), classes) {
-		all = append(all, layer{name: fmt.Sprint(at), own: fmt.Sprint(i), shape: []int{n, in}})
+		all = append(all, layer{name: fmt.Sprint(at), weight: fmt.Sprint(at, ".weight"), param: fmt.Sprint(i), shape: []int{n, in}})
 		in, at = n, at+2
 	}
 	return all
@@ -57,8 +54,8 @@ func (s shape) inputs() int {
 	return s.channels[n-1] * (side >> n) * (side >> n)
 }
 
-// readLayers returns the layers that a file has, whatever their names: in the order in which
-// they fit, or else of the numbers in these, convolutions first.
+// readLayers returns the layers in a file, whatever their names: in the order in which their shapes fit
+// together, or else in that of the numbers in their names, convolutions first.
 func readLayers(path string) ([]layer, error) {
 	f, err := safetensors.Open(path)
 	if err != nil {
@@ -68,7 +65,7 @@ func readLayers(path string) ([]layer, error) {
 	biased := make(map[string]bool)
 	var layers []layer
 	for _, t := range weights.List(f) {
-		name, last := cutLast(t.Name)
+		name, last := splitName(t.Name)
 		switch {
 		case last == "bias":
 			biased[name] = true
@@ -81,14 +78,14 @@ func readLayers(path string) ([]layer, error) {
 			if last != "weight" && last != "kernel" {
 				name = t.Name
 			}
-			layers = append(layers, layer{name: name, kernel: t.Name, shape: t.Shape, pruned: t.Form.Keep > 0})
+			layers = append(layers, layer{name: name, weight: t.Name, shape: t.Shape, pruned: t.Form.Keep > 0})
 		}
 	}
 	if len(layers) == 0 {
 		return nil, fmt.Errorf("%s has no layers", path)
 	}
 	for i, l := range layers {
-		layers[i].bare = !biased[l.name]
+		layers[i].noBias = !biased[l.name]
 		delete(biased, l.name)
 	}
 	for name := range biased {
@@ -97,36 +94,36 @@ func readLayers(path string) ([]layer, error) {
 	slices.SortFunc(layers, func(a, b layer) int {
 		return cmp.Or(cmp.Compare(len(b.shape), len(a.shape)), strings.Compare(sortable(a.name), sortable(b.name)))
 	})
-	for _, all := range [][]layer{layers, turned(layers)} {
-		if all, ok := chained(all); ok {
+	for _, all := range [][]layer{layers, transposed(layers)} {
+		if all, ok := inChain(all); ok {
 			return all, nil
 		}
 	}
 	return layers, nil
 }
 
-// cutLast returns the name of a layer, and what that of a tensor has behind it.
-func cutLast(tensor string) (layer, last string) {
+// splitName splits "fc1.weight" into "fc1" and "weight".
+func splitName(tensor string) (layer, last string) {
 	if i := strings.LastIndexAny(tensor, "./"); i >= 0 {
 		return tensor[:i], tensor[i+1:]
 	}
 	return tensor, ""
 }
 
-// turned returns dense layers as Keras and Flax have them, [in, out], as if PyTorch had written them.
-func turned(layers []layer) []layer {
+// transposed turns the shapes of dense layers from [in, out], as in Keras and Flax, into those of PyTorch.
+func transposed(layers []layer) []layer {
 	all := slices.Clone(layers)
 	for i, l := range all {
 		if len(l.shape) == 2 {
-			all[i].shape, all[i].turned = []int{l.shape[1], l.shape[0]}, true
+			all[i].shape, all[i].transposed = []int{l.shape[1], l.shape[0]}, true
 		}
 	}
 	return all
 }
 
-// chained puts layers into the order in which each takes what the one before gives, and the
-// last gives digits; of several that could come next, the first. ok is false if that leaves some.
-func chained(layers []layer) (all []layer, ok bool) {
+// inChain orders layers so that the inputs of each are the outputs of the one before, and the last has
+// 10 outputs. Of several that could come next it takes the first. ok is false if layers are left over.
+func inChain(layers []layer) (all []layer, ok bool) {
 	s, left := shape{}, slices.Clone(layers)
 	for in := 1; len(left) > 0; {
 		dims, next := len(left[0].shape), -1
@@ -156,7 +153,7 @@ func sortable(name string) string {
 	return digits.ReplaceAllStringFunc(name, func(n string) string { return fmt.Sprintf("%20s", n) })
 }
 
-// shapeOf returns that of the model which has these layers.
+// shapeOf returns the shape of the model that has these layers.
 func shapeOf(layers []layer) (s shape, err error) {
 	for _, l := range layers {
 		if len(l.shape) == 4 {
@@ -180,24 +177,24 @@ func shapeOf(layers []layer) (s shape, err error) {
 	return s, nil
 }
 
-// matching returns how the parameters of a model lie in a file, and how many of its layers
-// have no such in it: they are left as they are.
-func matching(model, file []layer) (opts []weights.Option, anew int) {
+// matching returns the options that map the parameters of a model to the tensors of a file, and how many
+// of its layers are missing there or have another shape. Those keep their initial weights.
+func matching(model, file []layer) (opts []weights.Option, missing int) {
 	names := make(map[string]string)
 	for i, l := range model {
-		w, b := "w"+l.own, "b"+l.own
+		w, b := "w"+l.param, "b"+l.param
 		if i >= len(file) || !slices.Equal(l.shape, file[i].shape) {
 			opts = append(opts, weights.Except(w, b))
-			anew++
+			missing++
 			continue
 		}
-		names[w], names[b] = file[i].weight(), file[i].name+".bias"
-		if len(l.shape) == 2 && !file[i].turned {
+		names[w], names[b] = file[i].weight, file[i].name+".bias"
+		if len(l.shape) == 2 && !file[i].transposed {
 			opts = append(opts, weights.Transposed(w))
 		}
-		if file[i].bare {
+		if file[i].noBias {
 			opts = append(opts, weights.Except(b))
 		}
 	}
-	return append(opts, weights.Partly(), weights.Names(names), weights.Vectors()), anew
+	return append(opts, weights.Partly(), weights.Names(names), weights.Vectors()), missing
 }

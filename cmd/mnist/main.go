@@ -7,7 +7,7 @@
 // It is an ordinary Gorgonia loop; see train for the few lines that join it to
 // the other peers. Without -data it draws its own digits.
 //
-// What it has learned it writes into a file that PyTorch reads, too, and reads digits with it:
+// -save writes the model into a file that PyTorch reads, too; -predict reads digits with it:
 //
 //	ringrun -n 4 ./cmd/mnist -save m.safetensors
 //	mnist -load m.safetensors -predict photo.png digits.csv
@@ -20,23 +20,67 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/ringrun/ringrun/cmd/internal/example"
-	"github.com/ringrun/ringrun/cmd/internal/outcome"
 	"github.com/ringrun/ringrun/elastic"
-	"github.com/ringrun/ringrun/elastic/blackbox"
 	"github.com/ringrun/ringrun/elastic/safetensors/weights"
 	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
 	"gorgonia.org/gorgonia"
 )
 
+func init() { gorgonia.Use(blas.Implementation{}) }
+
 func main() { example.Main("mnist", run) }
 
-// Settings are the same on all peers.
+// From manyPeers on, a peer needs so few of the generated digits that it draws them on demand.
+const manyPeers = 16
+
+// run reads the data, trains in the group that the environment names, and prints a summary.
+func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	s, err := parseSettings(args, stderr)
+	if err != nil {
+		return err
+	}
+	if s.Predict {
+		return s.predict(stdout)
+	}
+	data, test, err := load(s)
+	if err != nil {
+		return err
+	}
+	if data.labelsFrom != "" {
+		fmt.Fprintf(stdout, "%s: its %s says which digits they are\n", s.data, data.labelsFrom)
+	}
+	cfg, err := elastic.FromEnv()
+	if err != nil {
+		return err
+	}
+	var result *trained
+	err = elastic.Run(ctx, cfg, func(ctx context.Context, g *elastic.Group) (err error) {
+		if cfg.Size < manyPeers {
+			data.drawAll() // or the first steps would take longer
+		}
+		result, err = train(ctx, g, s, data, stdout)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	sum, err := result.evaluate(s, test)
+	if err != nil {
+		return err
+	}
+	if s.stats {
+		fmt.Fprintf(stdout, "stats %v\n", result.Bridge.Stats())
+	}
+	return result.Report(stdout, stderr, sum)
+}
+
+// settings are what the flags say. They are the same on all peers.
 type settings struct {
 	epochs int
 	steps  uint64
@@ -49,13 +93,11 @@ type settings struct {
 	data   string
 	label  string
 	shape  shape
-	save   string
-	form   weights.Form
-	load   string
-	layers []layer  // of the file of load
-	files  []string // to predict
 	stats  bool
 	local  int
+
+	example.Files
+	loaded []layer // the layers in the file of -load
 }
 
 func parseSettings(args []string, stderr io.Writer) (settings, error) {
@@ -74,20 +116,13 @@ func parseSettings(args []string, stderr io.Writer) (settings, error) {
 	f.StringVar(&s.label, "label", "", "`column` of a table that has the digit: its name, or its number from 1 on (default: label or class; without names the first or the last, whichever it can be)")
 	kind := f.String("model", "mlp", "mlp, or conv: two layers of 3×3 filters before the hidden ones")
 	hidden := f.String("hidden", "128", "`widths` of the hidden layers, such as 512,512; none for a linear model")
-	f.StringVar(&s.save, "save", "", "`file` to write the parameters to: if its name ends in .safetensors, with names and shapes as PyTorch has them; else in order, little-endian")
-	f.Func("form", "write fewer bytes with -save: f16, bf16, i8, or keep=0.1 for the largest tenth of the weights", func(text string) (err error) {
-		s.form, err = weights.ParseForm(text)
-		return err
-	})
-	f.StringVar(&s.load, "load", "", "begin with the model in this safetensors `file`, of this program or of PyTorch; with -model or -hidden, with those of its layers that fit")
-	predict := f.Bool("predict", false, "do not train: read with -load the digits in the files that follow: PNG, JPEG, GIF, BMP, WebP, IDX, CSV, a folder of such pictures, or one as -data has it")
+	f.StringVar(&s.Save, "save", "", "`file` to write the parameters to: if its name ends in .safetensors, with names and shapes as PyTorch has them; else in order, little-endian")
+	f.StringVar(&s.Load, "load", "", "begin with the model in this safetensors `file`, of this program or of PyTorch; with -model or -hidden, with those of its layers that fit")
+	f.BoolVar(&s.Predict, "predict", false, "do not train: read with -load the digits in the files that follow: PNG, JPEG, GIF, BMP, WebP, IDX, CSV, a folder of such pictures, or one as -data has it")
 	f.IntVar(&s.local, "local", 0, "`steps` that each peer takes of its own before all tell each other what they have learned (default as ringrun -local says)")
 	f.BoolVar(&s.stats, "stats", false, "say at the end how well communication was hidden behind the passes")
-	var err error
-	if s.files, err = example.ParseFiles(f, args); err != nil {
-		return settings{}, err
-	}
-	if err := s.validateFiles(*predict); err != nil {
+	err := s.Parse(f, args, "give those with digits to read: mnist -load m.safetensors -predict photo.png")
+	if err != nil {
 		return settings{}, err
 	}
 	if s.shape.hidden, err = parseWidths(*hidden); err != nil {
@@ -102,45 +137,30 @@ func parseSettings(args []string, stderr io.Writer) (settings, error) {
 	}
 	shaped := false
 	f.Visit(func(f *flag.Flag) { shaped = shaped || f.Name == "model" || f.Name == "hidden" })
-	if err := s.look(shaped); err != nil {
+	if err := s.readLoaded(shaped); err != nil {
 		return settings{}, err
 	}
 	s.shard = cmp.Or(s.shard, max(1, s.batch/8))
 	return s, s.validate()
 }
 
-// look reads of the file of -load which layers it has. Unless the user has said how, the
-// model is built like that.
-func (s *settings) look(shaped bool) (err error) {
-	if s.load == "" {
+// readLoaded reads which layers the file of -load has. They decide the shape of the model, unless
+// -model or -hidden has.
+func (s *settings) readLoaded(shaped bool) (err error) {
+	if s.Load == "" {
 		return nil
 	}
-	if s.layers, err = readLayers(s.load); err != nil || shaped {
+	if s.loaded, err = readLayers(s.Load); err != nil || shaped {
 		return err
 	}
-	if s.shape, err = shapeOf(s.layers); err != nil {
-		return fmt.Errorf("%s: %w", s.load, err)
+	if s.shape, err = shapeOf(s.loaded); err != nil {
+		return fmt.Errorf("%s: %w", s.Load, err)
 	}
 	return nil
 }
 
-// validateFiles looks at what is to be read and written.
-func (s settings) validateFiles(predict bool) error {
-	switch {
-	case !predict && len(s.files) > 0:
-		return fmt.Errorf("unexpected argument %q", s.files[0])
-	case predict && len(s.files) == 0:
-		return errors.New("-predict: no files; give those with digits to read: mnist -load m.safetensors -predict photo.png")
-	case predict && s.load == "":
-		return errors.New("-predict needs -load and the file of a model, as -save writes it")
-	case s.form != (weights.Form{}) && !named(s.save):
-		return fmt.Errorf("-form %v needs -save with a name that ends in .safetensors, not %q", s.form, s.save)
-	}
-	return example.Writable(s.save)
-}
-
-// named reports whether a file is to have names and shapes.
-func named(path string) bool { return strings.EqualFold(filepath.Ext(path), ".safetensors") }
+// isSafetensors reports whether -save is to write names and shapes, and not only the numbers.
+func isSafetensors(path string) bool { return strings.EqualFold(filepath.Ext(path), ".safetensors") }
 
 func (s settings) validate() error {
 	switch {
@@ -156,11 +176,16 @@ func (s settings) validate() error {
 		return fmt.Errorf("-local %d, want 0 or more", s.local)
 	case !(s.lr > 0):
 		return fmt.Errorf("-lr %v, want more than 0", s.lr)
+	case !slices.Contains(solvers, s.solver):
+		return fmt.Errorf("-solver %q, want one of %v", s.solver, solvers)
+	case !(s.scale >= 1):
+		return fmt.Errorf("-scale %v, want at least 1", s.scale)
+	case s.scale != 1 && s.solver != "momentum":
+		return fmt.Errorf("-scale is for -solver momentum, not %s", s.solver)
+	case s.Form != (weights.Form{}) && !isSafetensors(s.Save):
+		return fmt.Errorf("-form %v needs -save with a name that ends in .safetensors, not %q", s.Form, s.Save)
 	}
-	if err := s.shape.fits(blackbox.Limit(os.Getpid())); err != nil {
-		return err
-	}
-	return s.validateSolver()
+	return example.CheckMemory("-hidden", s.shape.denseWeights())
 }
 
 func parseWidths(list string) ([]int, error) {
@@ -176,67 +201,4 @@ func parseWidths(list string) ([]int, error) {
 		widths = append(widths, n)
 	}
 	return widths, nil
-}
-
-// generated is how many digits there are without -data.
-const (
-	generatedTrain = 8000
-	generatedTest  = 2000
-)
-
-func load(s settings) (train, test *samples, err error) {
-	if s.data != "" {
-		return learnFrom(s.data, s.label)
-	}
-	return promise(s.seed, 0, generatedTrain), promise(s.seed, generatedTrain, generatedTest), nil
-}
-
-// manyPeers is how many each have use for few of the digits that are drawn.
-const manyPeers = 16
-
-func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
-	s, err := parseSettings(args, stderr)
-	if err != nil {
-		return err
-	}
-	gorgonia.Use(blas.Implementation{})
-	if len(s.files) > 0 {
-		return s.predict(stdout)
-	}
-	data, test, err := load(s)
-	if err != nil {
-		return err
-	}
-	if data.known != "" {
-		fmt.Fprintf(stdout, "%s: its %s says which digits they are\n", s.data, data.known)
-	}
-	cfg, err := elastic.FromEnv()
-	if err != nil {
-		return err
-	}
-	var result *trained
-	err = elastic.Run(ctx, cfg, func(ctx context.Context, g *elastic.Group) (err error) {
-		if cfg.Size < manyPeers {
-			data.drawAll() // or the first steps would take longer
-		}
-		if result, err = train(ctx, g, s, data, stdout); err != nil {
-			return err
-		}
-		return result.save(s) // while there are others who can, if this peer dies
-	})
-	if err != nil {
-		return err
-	}
-	sum, err := result.finish(s, test)
-	if err != nil {
-		return err
-	}
-	if s.stats {
-		fmt.Fprintf(stdout, "stats %v\n", result.bridge.Stats())
-	}
-	if err := outcome.Print(stdout, sum); err != nil {
-		return err
-	}
-	result.progress.Tell(stderr, sum)
-	return nil
 }

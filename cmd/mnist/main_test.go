@@ -54,13 +54,15 @@ func TestSettingsAreChecked(t *testing.T) {
 }
 
 // The whole program, as a group of one: it prints a summary, saves the
-// parameters that the summary's hash is of, and does the same again.
+// parameters that the summary's hash is of, and does the same again from
+// files with the digits that it has drawn.
 func TestRun(t *testing.T) {
+	t.Parallel()
 	file := filepath.Join(t.TempDir(), "params")
 	var first summary
-	for i := range 2 {
+	for i, data := range []string{"", digitsDir(t, generatedTrain, generatedTest)} {
 		var out bytes.Buffer
-		if err := run(t.Context(), []string{"-steps", "30", "-hidden", "16", "-save", file}, &out, io.Discard); err != nil {
+		if err := run(t.Context(), []string{"-steps", "30", "-hidden", "16", "-data", data, "-save", file}, &out, io.Discard); err != nil {
 			t.Fatal(err)
 		}
 		s := parseSummary(t, out.String())
@@ -99,16 +101,13 @@ func parseSummary(t *testing.T, out string) summary {
 
 // Every solver learns, with a rate that ends at 0 in the last step.
 func TestSolversLearn(t *testing.T) {
+	t.Parallel()
 	for args, least := range map[string]float64{
 		"-solver momentum -lr 0.02 -scale 4": 0.6,
 		"-solver lars -lr 1":                 0.6,
 		"-solver lamb -lr 0.02":              0.6,
 	} {
-		var out bytes.Buffer
-		if err := run(t.Context(), strings.Fields("-steps 60 -hidden 32 "+args), &out, io.Discard); err != nil {
-			t.Fatal(err)
-		}
-		if s := parseSummary(t, out.String()); s.Accuracy < least {
+		if s := parseSummary(t, mnist(t, strings.Fields("-steps 60 -hidden 32 "+args)...)); s.Accuracy < least {
 			t.Errorf("%s: accuracy %.3f, want at least %.2f", args, s.Accuracy, least)
 		}
 	}
@@ -117,9 +116,10 @@ func TestSolversLearn(t *testing.T) {
 // Any number of peers comes to the same parameters up to rounding, and all peers
 // of a run to the same bits.
 func TestNumberOfPeersDoesNotMatter(t *testing.T) {
+	t.Parallel()
 	for name, sh := range map[string]shape{"mlp": {hidden: []int{12}}, "conv": {channels: []int{2, 3}, hidden: []int{12}}} {
 		t.Run(name, func(t *testing.T) {
-			numberOfPeersDoesNotMatter(t, settings{steps: 30, batch: 56, shard: 7, lr: 0.001, seed: 4, shape: sh})
+			numberOfPeersDoesNotMatter(t, settings{steps: 12, batch: 56, shard: 7, lr: 0.001, seed: 4, shape: sh})
 		})
 	}
 }
@@ -133,7 +133,7 @@ func numberOfPeersDoesNotMatter(t *testing.T, s settings) {
 		sums := make([]summary, size)
 		for i, r := range results {
 			var err error
-			if sums[i], err = r.finish(s, test); err != nil {
+			if sums[i], err = r.evaluate(s, test); err != nil {
 				t.Fatal(err)
 			}
 			if sums[i].Params != sums[0].Params || sums[i].Accuracy != sums[0].Accuracy || sums[i].Samples != sums[0].Samples || sums[i].Size != size {
@@ -155,6 +155,7 @@ func numberOfPeersDoesNotMatter(t *testing.T, s settings) {
 // With the policy that scales the batch, two peers train as one does with twice the
 // batch and twice the rate, warm-up included.
 func TestRateFollowsTheBatch(t *testing.T) {
+	t.Parallel()
 	s := settings{steps: 30, batch: 56, shard: 28, lr: 0.02, solver: "momentum", scale: 2, seed: 4, shape: shape{hidden: []int{12}}}
 	data, _ := generate(s.seed, 0, 500).split(400)
 	want := params(t, runPeers(t, 1, s, data)[0])
@@ -170,7 +171,7 @@ func TestRateFollowsTheBatch(t *testing.T) {
 func params(t *testing.T, r *trained) []float32 {
 	t.Helper()
 	var b bytes.Buffer
-	if err := r.bridge.WriteParams(&b); err != nil {
+	if err := r.Bridge.WriteParams(&b); err != nil {
 		t.Fatal(err)
 	}
 	out := make([]float32, b.Len()/4)

@@ -13,6 +13,15 @@ import (
 	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
 )
 
+// A model is the net that reads digits, as a Gorgonia graph: the layers of its shape, with ReLU between them.
+type model struct {
+	example.Classifier
+	shape  shape
+	rng    *rand.Rand
+	x, y   *gorgonia.Node // rows×784 (or rows×1×28×28) pixels, rows×10 one-hot labels
+	xs, ys []float32      // their memory
+}
+
 // A shape says how a model is built: hidden dense layers, and before them, for a
 // convolutional net, layers of 3×3 filters, each followed by 2×2 max pooling.
 type shape struct {
@@ -23,30 +32,14 @@ type shape struct {
 // convChannels are the filters of -model conv.
 var convChannels = []int{8, 16}
 
-// fits refuses a shape whose dense layers alone, with a gradient and two moments for
-// each weight, take more than so many bytes of memory. 0: nobody knows how many
-// there are.
-func (s shape) fits(memory uint64) error {
-	in, weights := uint64(s.inputs()), uint64(0)
-	for _, n := range append(slices.Clone(s.hidden), classes) {
-		weights += (in + 1) * uint64(n)
-		in = uint64(n)
+// denseWeights returns how many parameters the dense layers have.
+func (s shape) denseWeights() (n uint64) {
+	in := uint64(s.inputs())
+	for _, out := range append(slices.Clone(s.hidden), classes) {
+		n += (in + 1) * uint64(out)
+		in = uint64(out)
 	}
-	const bytes = 4 * 4 // the weight, its gradient, and what Adam keeps
-	if memory > 0 && weights > memory/bytes {
-		return fmt.Errorf("-hidden: %d million weights take %d MB with all that goes with them, and there are %d MB of memory",
-			weights/1e6, weights*bytes>>20, memory>>20)
-	}
-	return nil
-}
-
-// A model is such a net, with ReLU between the layers.
-type model struct {
-	example.Classifier
-	shape  shape
-	rng    *rand.Rand
-	x, y   *gorgonia.Node // rows×784 (or rows×1×28×28) pixels, rows×10 one-hot labels
-	xs, ys []float32      // their memory
+	return n
 }
 
 // newModel builds the graph, with gradients if it is to be trained. The same seed
@@ -116,16 +109,16 @@ func accuracy(params gorgonia.Nodes, sh shape, s *samples) (float64, error) {
 	}
 	m.StartWith(params)
 	defer m.VM.Close()
-	right, err := m.right(s)
+	right, err := m.countRight(s)
 	return float64(right) / float64(s.count()), err
 }
 
-// evaluatedRows is how many samples a model looks at together that is not trained.
+// evaluatedRows is the batch size for testing and predicting.
 const evaluatedRows = 250
 
-// right returns how many samples the model gets right.
-func (m *model) right(s *samples) (n int, err error) {
-	err = m.read(s, func(i int, logp []float32) {
+// countRight returns how many samples the model gets right.
+func (m *model) countRight(s *samples) (n int, err error) {
+	err = m.classify(s, func(i int, logp []float32) {
 		if best(logp) == int(s.labels[i]) {
 			n++
 		}
@@ -136,8 +129,8 @@ func (m *model) right(s *samples) (n int, err error) {
 // best returns the digit that is most probable.
 func best(logp []float32) int { return slices.Index(logp, slices.Max(logp)) }
 
-// read calls f for each sample, with the logarithms of how probable each digit is.
-func (m *model) read(s *samples, f func(i int, logp []float32)) error {
+// classify calls f for each sample, with the log-probability of each digit.
+func (m *model) classify(s *samples, f func(i int, logp []float32)) error {
 	for lo := 0; lo < s.count(); lo += m.Rows {
 		numbers := sequence(lo, min(lo+m.Rows, s.count()))
 		s.fill(m.xs, m.ys, numbers)

@@ -138,42 +138,14 @@ func TestWeightsDependOnSeedOnly(t *testing.T) {
 	}
 }
 
-// trainAlone runs plain Adam in this process, with no peers.
-func trainAlone(t *testing.T, sh shape, data *samples, batch, epochs int, lr float64) gorgonia.Nodes {
-	t.Helper()
-	m, err := newModel(batch, sh, 1, true)
-	if err != nil {
-		t.Fatal(err)
-	}
-	m.Start(gorgonia.BindDualValues(m.Params...))
-	defer m.VM.Close()
-	solver := gorgonia.NewAdamSolver(gorgonia.WithLearnRate(lr))
-	for range epochs {
-		for lo := 0; lo+batch <= data.count(); lo += batch {
-			data.fill(m.xs, m.ys, sequence(lo, lo+batch))
-			if err := m.VM.RunAll(); err != nil {
-				t.Fatal(err)
-			}
-			if err := solver.Step(gorgonia.NodesToValueGrads(m.Params)); err != nil {
-				t.Fatal(err)
-			}
-			m.VM.Reset()
-		}
-	}
-	return m.Params
-}
-
 // The generated digits are of use only if they need more than a weight for each
 // pixel.
 func TestLinearModelIsWorse(t *testing.T) {
-	digits, test := generate(1, 0, 8000), generate(1, 8000, 2000)
+	t.Parallel()
+	dir := digitsDir(t, generatedTrain, generatedTest)
 	got := make(map[string]float64)
-	for name, sh := range map[string]shape{"linear": {}, "mlp": {hidden: []int{128}}} {
-		a, err := accuracy(trainAlone(t, sh, digits, 100, 4, 0.003), sh, test)
-		if err != nil {
-			t.Fatal(err)
-		}
-		got[name] = a
+	for name, hidden := range map[string]string{"linear": "none", "mlp": "128"} {
+		got[name] = parseSummary(t, mnist(t, "-data", dir, "-hidden", hidden, "-batch", "100", "-epochs", "4", "-lr", "0.003")).Accuracy
 	}
 	t.Logf("linear %.4f, MLP %.4f", got["linear"], got["mlp"])
 	if got["linear"] > 0.90 || got["mlp"] < 0.95 {
@@ -234,12 +206,9 @@ func TestConvolutionalGradients(t *testing.T) {
 
 // Three walks through a few digits teach the convolutional net more than chance.
 func TestConvolutionalNetLearns(t *testing.T) {
-	sh := shape{channels: convChannels, hidden: []int{32}}
-	digits, test := generate(1, 0, 1500), generate(1, 8000, 500)
-	got, err := accuracy(trainAlone(t, sh, digits, 50, 3, 0.003), sh, test)
-	if err != nil {
-		t.Fatal(err)
-	}
+	t.Parallel()
+	out := mnist(t, "-data", digitsDir(t, 1500, 500), "-model", "conv", "-hidden", "32", "-batch", "50", "-epochs", "3", "-lr", "0.003")
+	got := parseSummary(t, out).Accuracy
 	t.Logf("accuracy %.4f", got)
 	if got < 0.80 {
 		t.Errorf("accuracy %.4f, want at least 0.80", got)

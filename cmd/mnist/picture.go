@@ -18,12 +18,53 @@ import (
 	"gonum.org/v1/gonum/mat"
 )
 
+// readPicture turns a photo or mainInk of one digit into an image like those of MNIST, for -predict: white
+// on black, the longer side 20 pixels, the centre of mass in the middle of 28×28. The picture may have any
+// size, be dark on light or light on dark, and be rotated if Exif says so. One of 28×28 is not scaled or moved.
+func readPicture(r io.ReadSeeker) ([]byte, error) {
+	info, format, err := image.DecodeConfig(r)
+	if err != nil {
+		return nil, err
+	}
+	if info.Width*info.Height > maxPicture || info.Width > maxPicture || info.Height > maxPicture {
+		return nil, fmt.Errorf("a picture of %d×%d, at most %d million pixels", info.Width, info.Height, int(maxPicture/1e6))
+	}
+	if _, err := r.Seek(0, io.SeekStart); err != nil {
+		return nil, err
+	}
+	head := make([]byte, 128<<10)
+	n, _ := io.ReadFull(r, head) // Decode reports the error
+	if _, err := r.Seek(0, io.SeekStart); err != nil {
+		return nil, err
+	}
+	picture, _, err := image.Decode(r)
+	if err != nil {
+		return nil, fmt.Errorf("a damaged %s: %w", format, err)
+	}
+	for _, background := range []float64{1, 0} { // white, or if nothing is seen there, black
+		c := inkOf(picture, background).upright(exif.Of(head[:n]))
+		part := c.cropped()
+		switch {
+		case part.ink == nil:
+		case c.width == side && c.height() == side: // it is as those of MNIST are
+			return c.bytes(), nil
+		default:
+			ink, n := c.mainInk()
+			if n > 1 {
+				return nil, fmt.Errorf("%d digits or more stand on it: cut out each for itself", n)
+			}
+			return ink.cropped().scaled().centred().bytes(), nil
+		}
+	}
+	return nil, errors.New("nothing is drawn on it")
+}
+
 const (
 	maxPicture = 64e6 // pixels
 	digitSide  = 20   // of the box that a digit of MNIST fills
-	paper      = 0.05 // of the darkest ink: what is lighter is none
-	pale       = 0.25 // of the light: if no pixel swallows more, nothing is drawn
-	faint      = 0.4  // of the darkest ink: what is lighter is no part of a digit: dust, or the lines of the paper
+	paper      = 0.05 // ink below this share of the darkest is background
+	pale       = 0.25 // if no pixel absorbs a larger share of the light, nothing is drawn
+	faint      = 0.4  // ink below this share of the darkest is no part of a digit: dust, or ruled lines
 )
 
 // A canvas is ink from 0 to 1, row by row.
@@ -42,59 +83,16 @@ func (c canvas) bytes() []byte {
 	return out
 }
 
-// readPicture returns the digit of a picture as those of MNIST are: white on black, the
-// longer side of 20 pixels, the centre of its mass in the middle of 28×28. It may be of any
-// size, dark on a light ground or the other way round, and taken with a camera held as you
-// like, if that says so. One of 28×28 is left as it is.
-func readPicture(r io.ReadSeeker) ([]byte, error) {
-	info, format, err := image.DecodeConfig(r)
-	if err != nil {
-		return nil, err
-	}
-	if info.Width*info.Height > maxPicture || info.Width > maxPicture || info.Height > maxPicture {
-		return nil, fmt.Errorf("a picture of %d×%d, at most %d million pixels", info.Width, info.Height, int(maxPicture/1e6))
-	}
-	if _, err := r.Seek(0, io.SeekStart); err != nil {
-		return nil, err
-	}
-	head := make([]byte, 128<<10)
-	n, _ := io.ReadFull(r, head) // an error comes again
-	if _, err := r.Seek(0, io.SeekStart); err != nil {
-		return nil, err
-	}
-	picture, _, err := image.Decode(r)
-	if err != nil {
-		return nil, fmt.Errorf("a damaged %s: %w", format, err)
-	}
-	for _, ground := range []float64{1, 0} { // white, or if nothing is seen there, black
-		c := inkOf(picture, ground).upright(exif.Of(head[:n]))
-		part := c.cropped()
-		switch {
-		case part.ink == nil:
-		case c.width == side && c.height() == side: // it is as those of MNIST are
-			return c.bytes(), nil
-		default:
-			drawing, n := c.drawing()
-			if n > 1 {
-				return nil, fmt.Errorf("%d digits or more stand on it: cut out each for itself", n)
-			}
-			return drawing.cropped().scaled().centred().bytes(), nil
-		}
-	}
-	return nil, errors.New("nothing is drawn on it")
-}
-
-// inkOf returns how far each pixel is from the ground. Where the picture is transparent, ground
-// is seen.
-func inkOf(p image.Image, ground float64) canvas {
+// inkOf returns how far each pixel is from the background. Transparent pixels get the brightness background.
+func inkOf(p image.Image, background float64) canvas {
 	b := p.Bounds()
 	c := canvas{width: b.Dx(), ink: make([]float64, 0, b.Dx()*b.Dy())}
 	for y := b.Min.Y; y < b.Max.Y; y++ {
 		for x := b.Min.X; x < b.Max.X; x++ {
-			c.ink = append(c.ink, brightnessOf(p.At(x, y), ground))
+			c.ink = append(c.ink, brightnessOf(p.At(x, y), background))
 		}
 	}
-	c.unlight()
+	c.removeLighting()
 	most := slices.Max(c.ink)
 	for i, v := range c.ink {
 		c.ink[i] = 0
@@ -105,7 +103,7 @@ func inkOf(p image.Image, ground float64) canvas {
 	return c
 }
 
-// upright turns what a camera has taken in some posture.
+// upright undoes the rotation that Exif has recorded.
 func (c canvas) upright(as exif.Posture) canvas {
 	size := as.Turn(image.Pt(c.width, c.height()))
 	out := canvas{size.X, make([]float64, 0, len(c.ink))}
@@ -116,9 +114,9 @@ func (c canvas) upright(as exif.Posture) canvas {
 	return out
 }
 
-func brightnessOf(c color.Color, ground float64) float64 {
+func brightnessOf(c color.Color, background float64) float64 {
 	r, g, b, a := c.RGBA() // multiplied by a
-	return (0.299*float64(r)+0.587*float64(g)+0.114*float64(b))/0xffff + ground*(1-float64(a)/0xffff)
+	return (0.299*float64(r)+0.587*float64(g)+0.114*float64(b))/0xffff + background*(1-float64(a)/0xffff)
 }
 
 // cropped returns the part with ink, or nothing.
@@ -144,8 +142,8 @@ func (c canvas) cropped() canvas {
 	return out
 }
 
-// scaled makes the longer side that of a digit. The ink of each pixel goes to those that it
-// covers then, each by its part.
+// scaled resizes to digitSide on the longer side. Each pixel spreads its ink over the pixels that it then
+// covers, by area.
 func (c canvas) scaled() canvas {
 	by := digitSide / float64(max(c.width, c.height()))
 	size := func(n int) int { return min(max(int(math.Round(float64(n)*by)), 1), digitSide) }
@@ -161,11 +159,10 @@ func (c canvas) scaled() canvas {
 			})
 		})
 	}
-	return out.full()
+	return out.normalized()
 }
 
-// spread calls f for the pixels that are covered from one point on for a length, and how much
-// of each is.
+// spread calls f for each pixel that the interval [from, from+length) overlaps, with the overlap.
 func spread(from, length float64, pixels int, f func(i int, part float64)) {
 	to := min(from+length, float64(pixels))
 	for i := int(from); i < pixels && float64(i) < to; i++ {
@@ -175,8 +172,8 @@ func spread(from, length float64, pixels int, f func(i int, part float64)) {
 	}
 }
 
-// full lets the darkest ink be 1: thin lines fade when they are made smaller.
-func (c canvas) full() canvas {
+// normalized scales the darkest ink to 1: thin lines fade when they are made smaller.
+func (c canvas) normalized() canvas {
 	if most := slices.Max(c.ink); most > 0 {
 		for i := range c.ink {
 			c.ink[i] /= most
@@ -207,12 +204,12 @@ func place(centre float64, length int) int {
 	return min(max(int(math.Round(side/2-centre)), 0), side-length)
 }
 
-// grid is how many cells the longer side of a picture has, where its light is looked at.
+// grid is how many cells the longer side of a picture is cut into, to estimate its lighting.
 const grid = 60
 
-// unlight makes ink of brightness: what part of the light in its place a pixel swallows. So
-// lamps and shadows do not count. What is drawn bright on a dark ground is taken as its negative.
-func (c canvas) unlight() {
+// removeLighting turns brightness into ink: the share of the local light that a pixel absorbs, so that
+// lamps and shadows do not count. A light digit on a dark background is inverted first.
+func (c canvas) removeLighting() {
 	cell := (max(c.width, c.height()) + grid - 1) / grid
 	cells := c.means(cell)
 	if cells.edge() < dim || cells.means(2).isNegative() {
@@ -222,21 +219,21 @@ func (c canvas) unlight() {
 			}
 		}
 	}
-	// Each is at least the light that there is: too much where shadows end, or near the edges.
-	shadows, lamp := cells.withoutLines(), cells.lamp()
-	for i, v := range lamp.ink {
+	// Both estimates are upper bounds of the light: too high at the rim of a shadow, or near the edges.
+	shadows, lighting := cells.withoutLines(), cells.lighting()
+	for i, v := range lighting.ink {
 		cells.ink[i] /= v
 	}
 	even := cells.withoutLines()
 	for i, v := range c.ink {
 		at := i/c.width/cell*cells.width + i%c.width/cell
-		light := min(shadows.ink[at], even.ink[at]*lamp.ink[at])
+		light := min(shadows.ink[at], even.ink[at]*lighting.ink[at])
 		c.ink[i] = max(0, (light-v)/max(light, dim))
 	}
 }
 
-// isNegative reports whether what is drawn is brighter than its ground: what most cells around are. Ink
-// swallows more of the light than a shadow does, so it is their ratio that counts.
+// isNegative reports whether the digit is brighter than its background, the median of the cells nearby.
+// Ink absorbs more of the light than a shadow does, so it is their ratio that counts.
 func (c canvas) isNegative() bool {
 	reach, sum := max(c.width, c.height())/4, 0.0
 	var near []float64
@@ -252,19 +249,18 @@ func (c canvas) isNegative() bool {
 	return sum > 0
 }
 
-// withoutLines leaves out what is dark and narrower than two fifths of the picture: each cell
-// takes the brightest one around, and then the darkest of those.
+// withoutLines is a morphological closing: it removes what is dark and narrower than two fifths of the
+// picture. Each cell takes the brightest one nearby, and then the darkest of those.
 func (c canvas) withoutLines() canvas {
 	reach := max(c.width, c.height()) / 5
-	return c.around(reach, math.Max).around(reach, math.Min)
+	return c.filter(reach, math.Max).filter(reach, math.Min)
 }
 
-// dim is the least light that a ground can have.
+// dim is the least light that a background can have.
 const dim = 0.02
 
-// lamp returns light as a lamp gives it: the surface of the second degree on which most cells
-// are.
-func (c canvas) lamp() canvas {
+// lighting fits a quadratic surface to the cells, ignoring outliers: the light as a lamp gives it.
+func (c canvas) lighting() canvas {
 	out := canvas{c.width, slices.Repeat([]float64{max(c.edge(), dim)}, len(c.ink))}
 	terms, light := mat.NewDense(len(c.ink), 6, nil), mat.NewVecDense(len(c.ink), nil)
 	for range 10 {
@@ -302,7 +298,7 @@ func (c canvas) means(cell int) canvas {
 	return out
 }
 
-// edge returns what is usual at the edges.
+// edge returns the median of the pixels at the edges.
 func (c canvas) edge() float64 {
 	var edge []float64
 	for i, v := range c.ink {
@@ -314,8 +310,8 @@ func (c canvas) edge() float64 {
 	return edge[len(edge)/2]
 }
 
-// around picks for each pixel from the square around it.
-func (c canvas) around(reach int, pick func(a, b float64) float64) canvas {
+// filter replaces each pixel by the minimum or maximum of the square around it.
+func (c canvas) filter(reach int, pick func(a, b float64) float64) canvas {
 	for range 2 { // along the rows, which become columns
 		out := canvas{width: c.height(), ink: make([]float64, 0, len(c.ink))}
 		for x := range c.width {
@@ -333,23 +329,23 @@ func (c canvas) around(reach int, pick func(a, b float64) float64) canvas {
 	return c
 }
 
-// A blot is ink that hangs together.
-type blot struct {
+// A blob is a connected area of ink.
+type blob struct {
 	pixels []int
 	box    image.Rectangle
 }
 
 const (
 	speck = 1. / 5000 // of a picture: what is smaller is dust
-	piece = 1. / 20   // of the largest blot: what is smaller is no part of the digit
+	piece = 1. / 20   // of the largest blob: what is smaller is no part of the digit
 )
 
-// drawing returns the ink of what was drawn, without dust and what comes in from the edges: a table, the
-// border of a shadow, lines. If nothing else is there, the digit reaches an edge itself. beside is how many
-// parts stand next to each other, as digits of a number do.
-func (c canvas) drawing() (out canvas, beside int) {
-	all, sheet := c.blots(), image.Rect(1, 1, c.width-1, c.height()-1)
-	var inside []blot
+// mainInk returns the ink without dust and without blobs that touch an edge: a table, the rim of a shadow,
+// ruled lines. If nothing else is there, the digit touches an edge itself. digits is how many parts stand
+// side by side, as those of a number do.
+func (c canvas) mainInk() (out canvas, digits int) {
+	all, sheet := c.blobs(), image.Rect(1, 1, c.width-1, c.height()-1)
+	var inside []blob
 	for _, b := range all {
 		if b.box.In(sheet) && float64(len(b.pixels)) >= speck*float64(len(c.ink)) {
 			inside = append(inside, b)
@@ -361,7 +357,7 @@ func (c canvas) drawing() (out canvas, beside int) {
 	}
 	most = largest(all)
 	out = canvas{c.width, make([]float64, len(c.ink))}
-	all = slices.DeleteFunc(all, func(b blot) bool { return float64(len(b.pixels)) < piece*float64(most) })
+	all = slices.DeleteFunc(all, func(b blob) bool { return float64(len(b.pixels)) < piece*float64(most) })
 	for _, b := range all {
 		for _, i := range b.pixels {
 			out.ink[i] = c.ink[i]
@@ -370,22 +366,22 @@ func (c canvas) drawing() (out canvas, beside int) {
 	return out, sideBySide(all)
 }
 
-// largest returns how many pixels the largest blot has.
-func largest(all []blot) (most int) {
+// largest returns how many pixels the largest blob has.
+func largest(all []blob) (most int) {
 	for _, b := range all {
 		most = max(most, len(b.pixels))
 	}
 	return most
 }
 
-// sideBySide counts blots between which there is a gap from top to bottom. Those that are much lower than
+// sideBySide counts blobs between which there is a gap from top to bottom. Those that are much lower than
 // others are no digits.
-func sideBySide(all []blot) (n int) {
+func sideBySide(all []blob) (n int) {
 	high, end := 0, math.MinInt/2
 	for _, b := range all {
 		high = max(high, b.box.Dy())
 	}
-	slices.SortFunc(all, func(a, b blot) int { return a.box.Min.X - b.box.Min.X })
+	slices.SortFunc(all, func(a, b blob) int { return a.box.Min.X - b.box.Min.X })
 	for _, b := range all {
 		if 2*b.box.Dy() > high && b.box.Min.X-end > high/8 {
 			n++
@@ -395,14 +391,14 @@ func sideBySide(all []blot) (n int) {
 	return n
 }
 
-// blots finds what is darker than faint.
-func (c canvas) blots() (all []blot) {
+// blobs finds the connected areas that are darker than faint.
+func (c canvas) blobs() (all []blob) {
 	seen := make([]bool, len(c.ink))
 	for from, v := range c.ink {
 		if v <= faint || seen[from] {
 			continue
 		}
-		b := blot{pixels: []int{from}}
+		b := blob{pixels: []int{from}}
 		seen[from] = true
 		for k := 0; k < len(b.pixels); k++ {
 			x, y := b.pixels[k]%c.width, b.pixels[k]/c.width

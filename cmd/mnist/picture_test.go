@@ -71,6 +71,7 @@ var sheets = map[string]func(ink byte) color.Color{
 
 // However a digit was drawn and saved, it comes as MNIST has them, and alike.
 func TestPictures(t *testing.T) {
+	t.Parallel()
 	digit, _ := clean(3, 4)
 	var first []byte
 	for name, of := range sheets {
@@ -117,6 +118,7 @@ func distanceOf(a, b []byte) float64 {
 
 // Neither a lamp nor a shadow counts, nor do the lines of the paper, dust, and the table around it.
 func TestLightDoesNotCount(t *testing.T) {
+	t.Parallel()
 	digit, _ := clean(3, 4)
 	sheet := paint(digit, 6, sheets["black on white"])
 	size := sheet.Bounds().Max
@@ -171,6 +173,7 @@ func TestLightDoesNotCount(t *testing.T) {
 
 // However the camera was held, a digit is upright if it has noted that.
 func TestPhotosAreTurned(t *testing.T) {
+	t.Parallel()
 	digit, _ := clean(3, 4)
 	upright := paint(digit, 6, sheets["black on white"])
 	want, err := readPicture(encoded(t, upright, "jpeg"))
@@ -266,6 +269,7 @@ func TestSeveralDigits(t *testing.T) {
 
 // Pictures and IDX files are read with the model, one line for each digit.
 func TestPredictPictures(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	model, one, two := filepath.Join(dir, "m.safetensors"), filepath.Join(dir, "one.png"), filepath.Join(dir, "two")
 	mnist(t, "-steps", "200", "-hidden", "32", "-save", model)

@@ -3,7 +3,6 @@ package main
 import (
 	"bufio"
 	"cmp"
-	"compress/gzip"
 	"errors"
 	"fmt"
 	"image"
@@ -12,41 +11,42 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"github.com/ringrun/ringrun/cmd/internal/example"
 )
 
-// predict reads the digits in the files with the model of -load. Where it is known what they
-// are it says how many are right, else each digit and how probable it is.
+// predict is -predict: it classifies the images in the files with the model of -load. For files with labels
+// it prints how many are right, for others each digit and its probability.
 func (s settings) predict(out io.Writer) error {
 	m, err := newModel(evaluatedRows, s.shape, 0, false)
 	if err != nil {
 		return err
 	}
-	opts, anew := matching(s.shape.layers(), s.layers)
-	if anew > 0 {
-		return fmt.Errorf("-predict takes the model as %s has it: leave out -model and -hidden", s.load)
+	opts, missing := matching(s.shape.layers(), s.loaded)
+	if missing > 0 {
+		return fmt.Errorf("-predict takes the model as %s has it: leave out -model and -hidden", s.Load)
 	}
-	if err := m.Read(s.load, opts...); err != nil {
+	if err := m.Read(s.Load, opts...); err != nil {
 		return err
 	}
 	m.StartWith(m.Params)
 	defer m.VM.Close()
 	w := bufio.NewWriter(out)
 	var errs []error // one bad photo does not keep the others from being read
-	for _, path := range s.files {
+	for _, path := range s.Inputs {
 		for _, path := range picturesIn(path) {
-			errs = append(errs, m.tell(w, path, s.label))
+			errs = append(errs, m.predictFile(w, path, s.label))
 		}
 	}
 	return errors.Join(append(errs, w.Flush())...)
 }
 
-// picturesIn returns the pictures in a folder, or the path itself if there are none, as in what -data
-// takes, or it is a file.
+// picturesIn returns the pictures in a folder. For a file, or a folder as -data takes it, it returns path itself.
 func picturesIn(path string) (all []string) {
-	if hasDigits(path) || find(path, "t10k-images-idx3-ubyte") != "" {
+	if hasDigitFolders(path) || find(path, "t10k-images-idx3-ubyte") != "" {
 		return []string{path}
 	}
-	files, _ := os.ReadDir(path) // an error comes again
+	files, _ := os.ReadDir(path) // readDigits reports the error
 	for _, f := range files {
 		switch strings.ToLower(filepath.Ext(f.Name())) {
 		case ".png", ".jpg", ".jpeg", ".gif", ".bmp", ".webp", ".jfif", ".heic", ".heif":
@@ -61,39 +61,37 @@ func picturesIn(path string) (all []string) {
 	return all
 }
 
-// tell prints what the model reads in a file.
-func (m *model) tell(w io.Writer, path, label string) error {
+// predictFile prints what the model reads in a file.
+func (m *model) predictFile(w io.Writer, path, label string) error {
 	s, known, err := readDigits(path, label)
 	if err != nil {
 		return err
 	}
 	if known != "" {
-		right, err := m.right(s)
+		right, err := m.countRight(s)
 		if err == nil {
 			_, err = fmt.Fprintf(w, "%s: %d of %d right, %.2f %%, by its %s\n", path, right, s.count(), 100*float64(right)/float64(s.count()), known)
 		}
 		return err
 	}
-	var lost error
-	err = m.read(s, func(i int, logp []float32) {
+	var notFinite error
+	err = m.classify(s, func(i int, logp []float32) {
 		name := path
 		if s.count() > 1 {
 			name = fmt.Sprintf("%s, image %d", path, i+1)
 		}
 		digit := best(logp)
 		if digit < 0 {
-			lost = errNoNumbers
+			notFinite = example.ErrNotFinite
 			return
 		}
 		fmt.Fprintf(w, "%s: %d (%.1f %%)\n", name, digit, 100*math.Exp(float64(logp[digit])))
 	})
-	return cmp.Or(err, lost)
+	return cmp.Or(err, notFinite)
 }
 
-var errNoNumbers = errors.New("the model of -load computes no numbers: some of its weights are infinite, NaN or far too large")
-
-// readDigits reads a file of any kind, or the part to test with of a folder as -data has it. known
-// says from what it is known which digits they are, or nothing.
+// readDigits reads a file of any kind, or the test set of a folder as -data takes it. known says where the
+// labels were found, and is "" if there are none.
 func readDigits(path, label string) (s *samples, known string, err error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -101,7 +99,7 @@ func readDigits(path, label string) (s *samples, known string, err error) {
 	}
 	defer f.Close()
 	if info, err := f.Stat(); err == nil && info.IsDir() {
-		if hasDigits(path) {
+		if hasDigitFolders(path) {
 			s, err = readImages(path)
 			return s, "folders", err
 		}
@@ -133,25 +131,20 @@ func readDigits(path, label string) (s *samples, known string, err error) {
 	return &samples{pixels: pixels, labels: []byte{0}}, "", nil
 }
 
-// unpackedHead returns the first bytes of a file, or of what is packed in it with gzip. Names do not tell:
-// browsers unpack what they download, and keep its name.
+// unpackedHead returns the first bytes of a file, unpacked if it is a gzip file.
 func unpackedHead(f io.ReadSeeker) ([]byte, error) {
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return nil, err
 	}
-	b := bufio.NewReader(f)
-	if head, _ := b.Peek(2); string(head) == "\x1f\x8b" {
-		zip, err := gzip.NewReader(b)
-		if err != nil {
-			return nil, err
-		}
-		b = bufio.NewReader(zip)
+	r, err := example.Gunzip(f)
+	if err != nil {
+		return nil, err
 	}
-	head, _ := b.Peek(512) // an error comes again
+	head, _ := io.ReadAll(io.LimitReader(r, 512)) // the reader of the format reports the error
 	return head, nil
 }
 
-// isText reports whether a file may be one, also in UTF-16.
+// isText reports whether a file may be text, also in UTF-16.
 func isText(head []byte) bool {
 	if len(head) > 1 && (head[0] == 0xff && head[1] == 0xfe || head[0] == 0xfe && head[1] == 0xff) {
 		return true

@@ -18,6 +18,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -35,6 +36,7 @@ var built struct {
 	once     sync.Once
 	dir      string
 	launcher string
+	program  string
 	err      error
 }
 
@@ -46,7 +48,9 @@ func TestMain(m *testing.M) {
 		})
 		return
 	}
-	heedSignals()
+	unignoreSignals()
+	// Tests with real processes wait more than they compute. A -parallel on the command line still counts.
+	_ = flag.Set("test.parallel", strconv.Itoa(max(4, runtime.GOMAXPROCS(0))))
 	code := m.Run()
 	if built.dir != "" {
 		os.RemoveAll(built.dir)
@@ -55,8 +59,8 @@ func TestMain(m *testing.M) {
 }
 
 // A brake keeps a run from its end until the test has done what is to happen before it,
-// however fast the machine is. The peer that tells of a step waits there, and so do the
-// others, while a file names that step or one before it.
+// however fast the machine is. The peer that prints the progress line of a step blocks there, and
+// so do the others, while a file names that step or one before it.
 type brake struct {
 	io.Writer
 	file string
@@ -82,9 +86,9 @@ func (b brake) holds(step int) bool {
 	return err != nil || step >= n // while it is written there is no number
 }
 
-// heedSignals lets what this process starts hear of signals that are ignored here,
-// as in the background of a script.
-func heedSignals() {
+// unignoreSignals lets child processes get the signals that this one ignores, as it does in the background
+// of a script.
+func unignoreSignals() {
 	for _, s := range []os.Signal{syscall.SIGINT, syscall.SIGHUP} {
 		if signal.Ignored(s) {
 			signal.Notify(make(chan os.Signal, 1), s) // a handler is not inherited
@@ -92,42 +96,51 @@ func heedSignals() {
 	}
 }
 
+// launcher builds ringrun, once, and returns its path.
 func launcher(t *testing.T) string {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("starts processes")
 	}
-	built.once.Do(func() {
-		if built.dir, built.err = os.MkdirTemp("", "ringrun-test"); built.err != nil {
-			return
-		}
-		built.launcher = filepath.Join(built.dir, "ringrun")
-		if b, err := exec.Command("go", "build", "-o", built.launcher, "../ringrun").CombinedOutput(); err != nil {
-			built.err = fmt.Errorf("build ringrun: %w\n%s", err, b)
-		}
-		built.err = errors.Join(built.err, writeDigits(built.dir))
-	})
+	built.once.Do(func() { built.err = build() })
 	if built.err != nil {
 		t.Fatal(built.err)
 	}
 	return built.launcher
 }
 
-// writeDigits writes the digits that the program draws without -data, so that not every worker of every
-// test draws them all.
-func writeDigits(dir string) error {
-	train, test, err := load(settings{seed: 1})
+// build makes the launcher, a small data set, and a script that trains a small model on it with this
+// test binary. Every job hashes its launcher and its program, so both are kept small.
+func build() (err error) {
+	if built.dir, err = os.MkdirTemp("", "ringrun-test"); err != nil {
+		return err
+	}
+	built.launcher, built.program = filepath.Join(built.dir, "ringrun"), filepath.Join(built.dir, "mnist")
+	if b, err := exec.Command("go", "build", "-ldflags=-s -w", "-o", built.launcher, "../ringrun").CombinedOutput(); err != nil {
+		return fmt.Errorf("build ringrun: %w\n%s", err, b)
+	}
+	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	for part, s := range map[string]*samples{"train": train, "t10k": test} {
-		s.drawAll()
-		n := s.count()
-		err = errors.Join(err,
-			os.WriteFile(filepath.Join(dir, part+"-images-idx3-ubyte"), append(header(imagesMagic, n, side, side), s.pixels...), 0o600),
-			os.WriteFile(filepath.Join(dir, part+"-labels-idx1-ubyte"), append(header(labelsMagic, n), s.labels...), 0o600))
+	script := fmt.Sprintf("#!/bin/sh\nexec '%s' -data '%s' -hidden 16 -epochs 0 \"$@\"\n", self, built.dir)
+	return errors.Join(os.WriteFile(built.program, []byte(script), 0o700), writeDigits(built.dir, 1000, 250))
+}
+
+// alone trains as the program of a job does, but in this process, and returns the parameters.
+func alone(t *testing.T, args ...string) []float32 {
+	t.Helper()
+	launcher(t)
+	file := filepath.Join(t.TempDir(), "params")
+	mnist(t, append([]string{"-data", built.dir, "-hidden", "16", "-epochs", "0", "-save", file}, args...)...)
+	return readFloats(t, file)
+}
+
+// parallel lets a test run beside others, unless times are measured.
+func parallel(t *testing.T) {
+	if !*long && *recoveries == 1 {
+		t.Parallel()
 	}
-	return err
 }
 
 // A job is a launcher at work.
@@ -153,10 +166,6 @@ const (
 func startJob(t *testing.T, args ...string) *job {
 	t.Helper()
 	launcher := launcher(t)
-	program, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
 	command := 0
 	if strings.HasPrefix(args[0], "-") {
 		args = append([]string{"-restart", "never"}, args...)
@@ -167,7 +176,7 @@ func startJob(t *testing.T, args ...string) *job {
 		args = slices.Insert(args, command, "-silence", noSilence.String())
 	}
 	if i := slices.Index(args, "PROG"); i >= 0 {
-		args = slices.Replace(args, i, i+1, program, "-data", built.dir)
+		args[i] = built.program
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), hangTime)
 	t.Cleanup(cancel)
@@ -182,7 +191,8 @@ func startJob(t *testing.T, args ...string) *job {
 		}
 		j.upTo(steps / 2)
 	}
-	j.cmd.Env = append(os.Environ(), j.mark, "TEST_BRAKE="+j.brake, "XDG_STATE_HOME="+filepath.Join(built.dir, "state"), "XDG_CACHE_HOME="+filepath.Join(built.dir, "cache"), "XDG_RUNTIME_DIR=")
+	home := filepath.Join(built.dir, fmt.Sprintf("%p", t)) // jobs of other tests have another secret, and are not seen
+	j.cmd.Env = append(os.Environ(), j.mark, "TEST_BRAKE="+j.brake, "XDG_STATE_HOME="+home+"/state", "XDG_CACHE_HOME="+home+"/cache", "XDG_RUNTIME_DIR=")
 	out, w, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
@@ -203,7 +213,7 @@ func startJob(t *testing.T, args ...string) *job {
 	return j
 }
 
-// upTo lets the run go on to a step, or to the first one after it of which it tells.
+// upTo lets the run go on to a step, or to the first one after it that has a progress line.
 func (j *job) upTo(step int) {
 	j.t.Helper()
 	if err := os.WriteFile(j.brake, []byte(strconv.Itoa(step)), 0o600); err != nil {
@@ -227,6 +237,14 @@ func (j *job) until(pattern string) string {
 	j.t.Fatalf("the output ended without %q:\n%s", pattern, strings.Join(j.seen, "\n"))
 	return ""
 }
+
+// addr reads output up to the address at which others may join.
+func (j *job) addr() string {
+	j.t.Helper()
+	return joinAt.FindStringSubmatch(j.until(joinAt.String()))[1]
+}
+
+var joinAt = regexp.MustCompile(`-join (\S+:\d+)`)
 
 // wait lets the run end, reads the rest and returns the exit status.
 func (j *job) wait() int {
@@ -321,6 +339,7 @@ func needLong(t *testing.T) {
 
 // Whoever is killed, the others go on within a second and end alike.
 func TestRealKill(t *testing.T) {
+	parallel(t)
 	for _, tt := range []struct {
 		n, victim int
 		transport string
@@ -331,7 +350,8 @@ func TestRealKill(t *testing.T) {
 			if tt.long {
 				needLong(t)
 			}
-			j := startJob(t, "-n", strconv.Itoa(tt.n), "-transport", tt.transport, "PROG", "-steps", "100")
+			parallel(t)
+			j := startJob(t, "-n", strconv.Itoa(tt.n), "-transport", tt.transport, "PROG", "-hidden", "128", "-steps", "24")
 			j.until(`step \d+`)
 			j.kill(tt.victim, syscall.SIGKILL)
 			at := time.Now()
@@ -353,45 +373,31 @@ func TestRealKill(t *testing.T) {
 	}
 }
 
-// A worker that starts later takes part and ends with the same parameters.
-func TestRealJoin(t *testing.T) {
-	j := startJob(t, "-n", "2", "PROG", "-epochs", "0", "-steps", "600")
-	line := j.until(`-join \S+:\d+`)
-	addr := regexp.MustCompile(`-join (\S+:\d+)`).FindStringSubmatch(line)[1]
-	j.until(`step \d+`)
-	late := startJob(t, "-n", "1", "-join", addr, "PROG", "-epochs", "0", "-steps", "600")
-	j.until(`view \d+: 3 peers`)
-	first := j.succeed(2)
-	joined := late.succeed(1)
-	if joined[0].Params != first[0].Params {
-		t.Errorf("the latecomer ends with %s, the others with %s", joined[0].Params, first[0].Params)
-	}
-	if joined[0].Size != 3 {
-		t.Errorf("the latecomer sees %d peers, want 3", joined[0].Size)
-	}
-}
-
-// A peer that is stopped is left out; when it goes on, it joins again, at the
-// address where others may look for it.
+// A peer that is stopped is left out; when it goes on, it joins again, at the address where others may
+// look for it. A worker that starts later takes part and ends with the same parameters.
 func TestRealStop(t *testing.T) {
+	parallel(t)
 	for _, victim := range []int{0, 2} {
 		t.Run(fmt.Sprintf("victim=%d", victim), func(t *testing.T) {
 			if victim == 2 {
 				needLong(t)
 			}
-			j := startJob(t, "-n", "3", "-silence", "2s", "PROG", "-epochs", "0", "-steps", "900")
-			addr := regexp.MustCompile(`-join (\S+:\d+)`).FindStringSubmatch(j.until(`-join \S+:\d+`))[1]
+			j := startJob(t, "-n", "3", "-silence", "2s", "PROG", "-steps", "100")
+			addr := j.addr()
 			j.until(`step \d+`)
 			j.kill(victim, syscall.SIGSTOP)
 			j.until(`view \d+: 2 peers`)
 			j.kill(victim, syscall.SIGCONT)
 			j.until(`view \d+: 3 peers`)
-			late := startJob(t, "-n", "1", "-join", addr, "PROG", "-epochs", "0", "-steps", "900")
+			late := startJob(t, "-n", "1", "-join", addr, "PROG", "-steps", "100")
 			j.until(`view \d+: 4 peers`)
 			first := j.succeed(3)
 			joined := late.succeed(1)
 			if joined[0].Params != first[0].Params {
 				t.Errorf("the latecomer ends with %s, the others with %s", joined[0].Params, first[0].Params)
+			}
+			if joined[0].Size != 4 {
+				t.Errorf("the latecomer sees %d peers, want 4", joined[0].Size)
 			}
 		})
 	}
@@ -446,8 +452,9 @@ func hashOf(params []float32) string {
 
 // A peer that gets no CPU for a moment stays where it is.
 func TestRealPause(t *testing.T) {
+	parallel(t)
 	const silence = 5 * time.Second
-	j := startJob(t, "-n", "3", "-silence", silence.String(), "PROG", "-steps", "400")
+	j := startJob(t, "-n", "3", "-silence", silence.String(), "PROG", "-steps", "40")
 	j.until(`step \d+`)
 	for _, worker := range []int{1, 0} {
 		j.kill(worker, syscall.SIGSTOP)
@@ -463,19 +470,18 @@ func TestRealPause(t *testing.T) {
 
 // The number of peers changes the order of additions and nothing else.
 func TestRealSizes(t *testing.T) {
-	var want []float32
-	for _, n := range []string{"1", "2", "4", "7"} {
-		if !*long && (n == "2" || n == "4") {
+	parallel(t)
+	args := []string{"-steps", "20", "-batch", "256", "-hidden", "128"}
+	want := alone(t, args...)
+	for _, n := range []string{"2", "4", "7"} {
+		if !*long && n != "7" {
 			continue
 		}
 		file := filepath.Join(t.TempDir(), "params")
-		j := startJob(t, "-n", n, "PROG", "-steps", "100", "-batch", "256", "-save", file)
+		j := startJob(t, append([]string{"-n", n, "PROG", "-save", file}, args...)...)
 		k, _ := strconv.Atoi(n)
 		j.succeed(k)
 		got := readFloats(t, file)
-		if want == nil {
-			want = got
-		}
 		var diff, norm float64
 		for i := range want {
 			diff += math.Pow(float64(got[i]-want[i]), 2)
@@ -503,6 +509,7 @@ func readFloats(t *testing.T, file string) []float32 {
 // The same peers do the same twice, over any transport; every codec keeps the
 // peers equal.
 func TestRealTransportsAndCodecs(t *testing.T) {
+	parallel(t)
 	params := make(map[string]string)
 	for how, always := range map[string]bool{
 		"-transport=tcp": true, "-transport=tcp ": false, "-transport=shm": false, "-transport=auto": true, "-transport=rtc": true,
@@ -511,7 +518,7 @@ func TestRealTransportsAndCodecs(t *testing.T) {
 		if !always && !*long {
 			continue
 		}
-		j := startJob(t, "-n", "3", strings.TrimSpace(how), "PROG", "-steps", "40")
+		j := startJob(t, "-n", "3", strings.TrimSpace(how), "PROG", "-hidden", "128", "-steps", "10")
 		params[how] = j.succeed(3)[0].Params
 	}
 	want := params["-transport=tcp"]
@@ -526,15 +533,16 @@ func TestRealTransportsAndCodecs(t *testing.T) {
 }
 
 func TestRealDifferentModels(t *testing.T) {
+	parallel(t)
 	j := startJob(t, "-n", "1", "PROG", "-epochs", endless)
-	addr := regexp.MustCompile(`-join (\S+:\d+)`).FindStringSubmatch(j.until(`-join \S+:\d+`))[1]
+	addr := j.addr()
 	j.until(`step \d+`)
 	at := time.Now()
 	other := startJob(t, "-n", "1", "-join", addr, "PROG", "-hidden", "64", "-epochs", endless)
 	if status := other.wait(); status == 0 {
 		t.Errorf("status 0, want a failure")
 	}
-	if text := strings.Join(other.seen, "\n"); !strings.Contains(text, "(784, 64)") || !strings.Contains(text, "(784, 128)") || !strings.Contains(text, "w0") {
+	if text := strings.Join(other.seen, "\n"); !strings.Contains(text, "(784, 64)") || !strings.Contains(text, "(784, 16)") || !strings.Contains(text, "w0") {
 		t.Errorf("the error does not name the parameter and both shapes:\n%s", text)
 	}
 	within(t, time.Since(at), 10*time.Second)

@@ -82,7 +82,7 @@ func recovery(t *testing.T, victim int, sig syscall.Signal, silence time.Duratio
 	a := &tail{t: t, path: filepath.Join(t.TempDir(), "audit")}
 	j := startJob(t, "-n", "4", "-silence", silence.String(), "-audit", a.path, "PROG", "-epochs", endless)
 	last := a.step(1)
-	time.Sleep(time.Duration(rand.IntN(300)) * time.Millisecond) // any moment of any step
+	time.Sleep(time.Duration(rand.IntN(30_000)) * time.Microsecond) // any moment of any step
 	j.kill(victim, sig)
 	began := time.Now()
 	a.step(last.Epoch)
@@ -97,6 +97,7 @@ func recovery(t *testing.T, victim int, sig syscall.Signal, silence time.Duratio
 }
 
 func TestRealRecovery(t *testing.T) {
+	parallel(t)
 	for _, tt := range []struct {
 		name         string
 		sig          syscall.Signal

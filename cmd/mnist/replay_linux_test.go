@@ -5,7 +5,6 @@ import (
 	"io"
 	"net"
 	"os"
-	"regexp"
 	"sync"
 	"testing"
 )
@@ -24,7 +23,7 @@ type wiretap struct {
 func recordJoin(t *testing.T) *wiretap {
 	t.Helper()
 	j := startJob(t, "-n", "1", "PROG", "-epochs", endless)
-	addr := regexp.MustCompile(`-join (\S+:\d+)`).FindStringSubmatch(j.until(`-join \S+:\d+`))[1]
+	addr := j.addr()
 	w := tap(t, addr)
 	late := startJob(t, "-n", "1", "-join", w.addr, "PROG", "-epochs", endless)
 	j.until(`view \d+: 2 peers`)

@@ -17,6 +17,7 @@ import (
 // goes on from the last checkpoint, and after 50 steps the parameters have the bits
 // that they have in a run that nobody disturbed and that wrote no checkpoints.
 func TestRealRestart(t *testing.T) {
+	parallel(t)
 	for _, n := range []int{2, 3} {
 		t.Run(fmt.Sprintf("peers=%d", n), func(t *testing.T) {
 			if n == 2 {

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -60,7 +59,7 @@ func TestRealRounds(t *testing.T) {
 
 	audit := filepath.Join(t.TempDir(), "audit")
 	j := startJob(t, append([]string{"-n", "4", "-min-n", "3", "-audit", audit}, args...)...)
-	addr := regexp.MustCompile(`-join (\S+:\d+)`).FindStringSubmatch(j.until(`-join \S+:\d+`))[1]
+	addr := j.addr()
 	j.until(`step \d+`)
 	j.kill(2, syscall.SIGTERM)
 	j.until(`worker 2 has left`)
@@ -84,8 +83,9 @@ func TestRealRounds(t *testing.T) {
 
 // From a checkpoint rounds go on to the same bits as if nobody had been killed.
 func TestRealRoundsRestart(t *testing.T) {
+	parallel(t)
 	run := func(dir, steps string) *job {
-		return startJob(t, "-n", "2", "-shares", "even", "-local", "5", "-checkpoint", dir, "-checkpoint-every", "10", "PROG", "-epochs", "0", "-steps", steps)
+		return startJob(t, "-n", "2", "-shares", "even", "-local", "5", "-checkpoint", dir, "-checkpoint-every", "10", "PROG", "-steps", steps)
 	}
 	dir := t.TempDir()
 	j := run(dir, "1000000")

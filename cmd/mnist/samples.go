@@ -7,21 +7,209 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/ringrun/ringrun/elastic/data"
 )
 
-// readData reads a folder in the layout of MNIST: the train-* files and the
+// samples are a data set in memory: images and their labels. load reads them from what -data names, and
+// fill copies some into the inputs of the model.
+type samples struct {
+	pixels     []byte // imageBytes each, 0 to 255
+	labels     []byte
+	labelsFrom string // which column of a table had the labels
+
+	draw   func(i int)  // draws a generated sample unless that is done; nil: all are there
+	digest *data.Digest // lets peers check that they have the same data
+}
+
+const (
+	side       = 28 // pixels
+	imageBytes = side * side
+	classes    = 10
+)
+
+func (s *samples) count() int { return len(s.labels) }
+
+// drawAll makes sure that all samples are there.
+func (s *samples) drawAll() {
+	if s.draw == nil {
+		return
+	}
+	for i := range s.count() {
+		s.draw(i)
+	}
+	s.draw = nil
+}
+
+// split cuts s into its first n samples and the rest.
+func (s *samples) split(n int) (a, b *samples) {
+	return &samples{pixels: s.pixels[:n*imageBytes], labels: s.labels[:n], digest: s.digest}, &samples{pixels: s.pixels[n*imageBytes:], labels: s.labels[n:]}
+}
+
+// fill writes the samples with the given numbers into the rows of a batch, x as
+// brightness from 0 to 1 and y as one-hot labels. The rows that are left become
+// zero in both, so that they add nothing to the loss.
+func (s *samples) fill(x, y []float32, numbers []int) {
+	clear(x[len(numbers)*imageBytes:])
+	clear(y)
+	for row, n := range numbers {
+		if s.draw != nil {
+			s.draw(n)
+		}
+		to, from := (*[imageBytes]float32)(x[row*imageBytes:]), (*[imageBytes]byte)(s.pixels[n*imageBytes:])
+		for i := range imageBytes {
+			to[i] = brightness[from[i]]
+		}
+		y[row*classes+int(s.labels[n])] = 1
+	}
+}
+
+// brightness is pixel/255 for each value: a lookup is cheaper than a division.
+var brightness = func() (b [256]float32) {
+	for p := range b {
+		b[p] = float32(p) / 255
+	}
+	return b
+}()
+
+// invert makes the digits light on dark, as in MNIST, if most pixels are light.
+func (s *samples) invert() {
+	light := 0
+	for _, p := range s.pixels {
+		light += int(p) - 128
+	}
+	for i, p := range s.pixels {
+		if light > 0 {
+			s.pixels[i] = 255 - p
+		}
+	}
+}
+
+// So many digits are generated without -data.
+const (
+	generatedTrain = 8000
+	generatedTest  = 2000
+)
+
+func load(s settings) (train, test *samples, err error) {
+	if s.data != "" {
+		return learnFrom(s.data, s.label)
+	}
+	return generated(s.seed, 0, generatedTrain), generated(s.seed, generatedTrain, generatedTest), nil
+}
+
+// learnFrom reads what -data names: a folder with the files of MNIST, one with a folder of images for
+// each digit, or a table. Without a test set of its own, every fifth image is held out.
+func learnFrom(path, label string) (train, test *samples, err error) {
+	if info, err := os.Stat(path); err != nil || info.IsDir() {
+		return readFolder(path)
+	}
+	s, known, err := readDigits(path, label)
+	switch {
+	case err != nil:
+		return nil, nil, err
+	case known == "":
+		return nil, nil, fmt.Errorf("-data %s: it does not say which digits its images are: want a folder with the four files of MNIST, or a table with %d columns", path, imageBytes+1)
+	}
+	s.labelsFrom = known
+	return s.holdOut(path)
+}
+
+// readFolder is learnFrom for folders.
+func readFolder(path string) (train, test *samples, err error) {
+	if hasDigitFolders(path) {
+		s, err := readImages(path)
+		if err != nil {
+			return nil, nil, err
+		}
+		return s.holdOut(path)
+	}
+	all, _ := os.ReadDir(path) // readMNIST reports the error
+	for _, e := range all {
+		part, name := filepath.Join(path, e.Name()), strings.ToLower(e.Name())
+		switch {
+		case err != nil || !hasDigitFolders(part):
+		case strings.HasPrefix(name, "train"):
+			train, err = readImages(part)
+		case strings.HasPrefix(name, "test"):
+			test, err = readImages(part)
+		}
+	}
+	switch {
+	case err != nil || train != nil && test != nil:
+		return train, test, err
+	case train != nil: // the test images have no labels, as on Kaggle
+		return train.holdOut(path)
+	}
+	if train, test, err = readMNIST(path); errors.Is(err, fs.ErrNotExist) {
+		err = fmt.Errorf("%w, or folders 0 to %d with images", err, classes-1)
+	}
+	return train, test, err
+}
+
+// hasDigitFolders reports whether a folder has any of the folders 0 to 9.
+func hasDigitFolders(path string) bool {
+	for digit := range classes {
+		if info, err := os.Stat(filepath.Join(path, strconv.Itoa(digit))); err == nil && info.IsDir() {
+			return true
+		}
+	}
+	return false
+}
+
+// holdOut sets every fifth image apart for testing.
+func (s *samples) holdOut(path string) (train, test *samples, err error) {
+	if s.count() < 5 {
+		return nil, nil, fmt.Errorf("-data %s: %d images, want some to train and some to test with", path, s.count())
+	}
+	train, test = &samples{digest: s.digest, labelsFrom: s.labelsFrom}, &samples{}
+	for i, label := range s.labels {
+		to := train
+		if i%5 == 4 {
+			to = test
+		}
+		to.pixels, to.labels = append(to.pixels, s.pixels[i*imageBytes:][:imageBytes]...), append(to.labels, label)
+	}
+	return train, test, nil
+}
+
+// readImages reads the folders 0 to 9.
+func readImages(path string) (*samples, error) {
+	set, err := data.Open(path, data.Options{Width: side, Height: side, Gray: true})
+	if err != nil {
+		return nil, err
+	}
+	defer set.Close()
+	for _, name := range set.Classes() {
+		if len(name) != 1 || name[0] < '0' || name[0] > '9' {
+			return nil, fmt.Errorf("%s is a folder of images beside those of digits: want 0 to %d", filepath.Join(path, name), classes-1)
+		}
+	}
+	s, err := readSet(set, path, func(_ int, y []float32) (byte, error) {
+		return set.Classes()[slices.Index(y, 1)][0] - '0', nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	if s.digest, err = set.Digest(); err != nil {
+		return nil, err
+	}
+	s.invert()
+	return s, nil
+}
+
+// readMNIST reads a folder in the layout of MNIST: the train-* files and the
 // t10k-* files to test with, or, where there are only the latter, four fifths of
 // them to train and the rest to test with. Files may be gzipped, whatever their
 // names say; see spellings for those.
-func readData(dir string) (train, test *samples, err error) {
-	test, err = readSamples(dir, "t10k")
+func readMNIST(dir string) (train, test *samples, err error) {
+	test, err = readPart(dir, "t10k")
 	if err != nil {
 		return nil, nil, err
 	}
-	train, err = readSamples(dir, "train")
+	train, err = readPart(dir, "train")
 	if errors.Is(err, fs.ErrNotExist) && find(dir, "train-images-idx3-ubyte") == "" && find(dir, "train-labels-idx1-ubyte") == "" {
 		train, test = test.split(test.count() * 4 / 5)
 		err = nil
@@ -35,8 +223,8 @@ func readData(dir string) (train, test *samples, err error) {
 	return train, test, nil
 }
 
-// readSamples reads the images and labels of one part. Their digest is in checkpoints, so it stays as it is.
-func readSamples(dir, part string) (*samples, error) {
+// readPart reads the images and labels of "train" or "t10k". Checkpoints hold the digest: do not change it.
+func readPart(dir, part string) (*samples, error) {
 	images, labels := part+"-images-idx3-ubyte", part+"-labels-idx1-ubyte"
 	for _, name := range []*string{&images, &labels} {
 		path := find(dir, *name)
@@ -50,8 +238,10 @@ func readSamples(dir, part string) (*samples, error) {
 		return nil, err
 	}
 	s.digest = data.NewDigest(images, "image")
+	var sample []byte
 	for i, label := range s.labels {
-		s.digest.Add(append(slices.Clone(s.pixels[i*imageBytes:][:imageBytes]), label))
+		sample = append(append(sample[:0], s.pixels[i*imageBytes:][:imageBytes]...), label)
+		s.digest.Add(sample)
 	}
 	return s, nil
 }
@@ -78,7 +268,7 @@ func find(dir, name string) string {
 	return ""
 }
 
-// readIDX reads images in the format of MNIST and their labels, or zeros if there is no file with those.
+// readIDX reads images in the format of MNIST, and their labels. If labels is "", all are 0.
 func readIDX(images, labels string) (*samples, error) {
 	set, err := data.IDX(images, labels, data.Options{Numbers: true})
 	if err != nil {
@@ -99,9 +289,9 @@ func readIDX(images, labels string) (*samples, error) {
 	})
 }
 
-// readSet reads the images of path. digit makes their labels of Y.
+// readSet reads all images of a set that was opened from path. digit turns a row of Y into a label.
 func readSet(set *data.Set, path string, digit func(i int, y []float32) (byte, error)) (*samples, error) {
-	s := &samples{pixels: make([]byte, 0, set.Len()*imageBytes), labels: make([]byte, set.Len())}
+	s := &samples{pixels: make([]byte, set.Len()*imageBytes), labels: make([]byte, set.Len())}
 	x, y := make([]float32, set.Width()), make([]float32, set.Outputs())
 	for i := range s.labels {
 		err := set.Read(i, x, y)
@@ -111,11 +301,12 @@ func readSet(set *data.Set, path string, digit func(i int, y []float32) (byte, e
 		if err != nil {
 			return nil, err
 		}
-		for _, v := range x {
+		pixels := s.pixels[i*imageBytes:][:len(x)]
+		for j, v := range x {
 			if !(v >= 0 && v <= 1) {
 				return nil, fmt.Errorf("%s: image %d has a pixel of %v, want bytes", path, i, v)
 			}
-			s.pixels = append(s.pixels, byte(v*255+.5))
+			pixels[j] = byte(v*255 + .5)
 		}
 	}
 	return s, nil

@@ -88,7 +88,7 @@ func TestReadData(t *testing.T) {
 		{"each in a folder", map[string][]byte{testImages + "/" + testImages: imagesFile(10), "t10k-labels.idx1-ubyte/t10k-labels.idx1-ubyte": labelsFile(10)}, 8, 2, 8},
 		{"names that do not say what is gzipped", map[string][]byte{testImages: zipped(imagesFile(10)), testLabels + ".gz": labelsFile(10)}, 8, 2, 8},
 	} {
-		train, test, err := readData(dirOf(t, tt.files))
+		train, test, err := readMNIST(dirOf(t, tt.files))
 		if err != nil {
 			t.Errorf("%s: %v", tt.name, err)
 			continue
@@ -127,7 +127,7 @@ func TestReadDataErrors(t *testing.T) {
 		{"too few to split", map[string][]byte{testImages: imagesFile(1), testLabels: labelsFile(1)}, []string{"0 samples to train"}},
 	} {
 		dir := dirOf(t, tt.files)
-		_, _, err := readData(dir)
+		_, _, err := readMNIST(dir)
 		if err == nil {
 			t.Errorf("%s: no error, want %q", tt.name, tt.want)
 			continue

@@ -12,6 +12,7 @@ import (
 // The first peer is killed while it writes the model, into a pipe that has taken the
 // beginning and no more. The next one writes all of it.
 func TestRealKillWhileSaving(t *testing.T) {
+	parallel(t)
 	launcher(t)
 	pipe := filepath.Join(t.TempDir(), "pipe.safetensors")
 	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
@@ -26,7 +27,7 @@ func TestRealKillWhileSaving(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	j := startJob(t, "-n", "3", "PROG", "-steps", "30", "-save", pipe)
+	j := startJob(t, "-n", "3", "PROG", "-hidden", "128", "-steps", "10", "-save", pipe) // more than a pipe holds
 	j.release()
 	first := make([]byte, 64)
 	if _, err := io.ReadFull(out, first); err != nil {
@@ -49,7 +50,7 @@ func TestRealKillWhileSaving(t *testing.T) {
 	if err := os.WriteFile(file, all[at:], 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if s := parseSummary(t, mnist(t, "-steps", "1", "-load", file, "-lr", "1e-9")); s.Accuracy != ends[0].Accuracy {
+	if s := parseSummary(t, mnist(t, "-data", built.dir, "-steps", "1", "-load", file, "-lr", "1e-9")); s.Accuracy != ends[0].Accuracy {
 		t.Errorf("the model in the file has an accuracy of %v, want %v", s.Accuracy, ends[0].Accuracy)
 	}
 }

@@ -1,11 +1,7 @@
 package main
 
 import (
-	"errors"
 	"fmt"
-	"io/fs"
-	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,9 +10,9 @@ import (
 	"github.com/ringrun/ringrun/elastic/data"
 )
 
-// readTable reads images of which each is a line, in whatever package data takes for a table: 784
-// numbers from 0 to 255 or, if none is more than 1, from 0 to 1. If there are 785, one is the digit. Its
-// column has the name or the number that label says, or is found out; digit tells which one it is.
+// readTable reads a table with an image in each line, as Kaggle has MNIST, in any format of package data:
+// 784 numbers from 0 to 255 or, if none is more than 1, from 0 to 1. If there are 785, one is the digit.
+// label names its column, or it is guessed; digit says which column that was.
 func readTable(path, label string) (s *samples, digit string, err error) {
 	set, err := data.Open(path, data.Options{Label: "-"})
 	if err != nil {
@@ -37,7 +33,7 @@ func readTable(path, label string) (s *samples, digit string, err error) {
 		}
 		t.values = t.values[:len(t.values)+len(row)]
 	}
-	at, err := t.digit(label)
+	at, err := t.digitColumn(label)
 	if err == nil {
 		s, err = t.samples(at)
 	}
@@ -64,8 +60,8 @@ func (t *table) rows() int { return len(t.values) / len(t.names) }
 
 func (t *table) at(row, column int) float32 { return t.values[row*len(t.names)+column] }
 
-// digit returns the column with the digits, or -1.
-func (t *table) digit(label string) (int, error) {
+// digitColumn returns the column with the digits, or -1.
+func (t *table) digitColumn(label string) (int, error) {
 	switch {
 	case len(t.names) == imageBytes && (label == "" || label == "-"):
 		return -1, nil
@@ -82,7 +78,7 @@ func (t *table) digit(label string) (int, error) {
 		}
 	}
 	ends := []int{0, len(t.names) - 1}
-	for _, can := range []func(column int) bool{t.digits, t.drawn} {
+	for _, can := range []func(column int) bool{t.hasDigits, t.nonzero} {
 		if left := slices.DeleteFunc(slices.Clone(ends), func(i int) bool { return !can(i) }); len(left) == 1 {
 			return left[0], nil
 		}
@@ -90,19 +86,19 @@ func (t *table) digit(label string) (int, error) {
 	return 0, fmt.Errorf("is the digit in the first column or in the last? Say -label %s or -label %s", t.names[0], t.names[len(t.names)-1])
 }
 
-// digits reports whether a column may have digits: corners of images hardly ever have more than one
-// brightness.
-func (t *table) digits(column int) bool {
+// hasDigits reports whether a column has only 0 to 9, and not only 0. The corner of an image, which is
+// the other candidate, hardly ever does.
+func (t *table) hasDigits(column int) bool {
 	for i := range t.rows() {
 		if !isDigit(t.at(i, column)) {
 			return false
 		}
 	}
-	return t.drawn(column)
+	return t.nonzero(column)
 }
 
-// drawn reports whether a column has more than zeros.
-func (t *table) drawn(column int) bool {
+// nonzero reports whether a column has more than zeros.
+func (t *table) nonzero(column int) bool {
 	for i := range t.rows() {
 		if t.at(i, column) != 0 {
 			return true
@@ -124,7 +120,7 @@ func (t *table) find(label string) (int, error) {
 	return 0, fmt.Errorf("-label %s: its %d columns are %s, %s, …, %s", label, len(t.names), t.names[0], t.names[1], t.names[len(t.names)-1])
 }
 
-// samples returns the images. Those without digits have zeros for them.
+// samples returns the images. If digit is -1, all labels are 0.
 func (t *table) samples(digit int) (*samples, error) {
 	s := &samples{pixels: make([]byte, 0, t.rows()*imageBytes), labels: make([]byte, t.rows())}
 	scale := float32(255)
@@ -153,8 +149,8 @@ func (t *table) samples(digit int) (*samples, error) {
 	return s, nil
 }
 
-// pixels returns the columns of these in their order: if all have numbers in their names, in that of the
-// numbers, since programs sort columns by name.
+// pixels returns the columns of the pixels. If all have numbers in their names it sorts them by these,
+// since some programs write pixel10 before pixel2.
 func (t *table) pixels(digit int) []int {
 	columns := slices.DeleteFunc(sequence(0, len(t.names)), func(i int) bool { return i == digit })
 	number := make(map[int]int)
@@ -167,113 +163,4 @@ func (t *table) pixels(digit int) []int {
 	}
 	slices.SortStableFunc(columns, func(a, b int) int { return number[a] - number[b] })
 	return columns
-}
-
-// invert lets digits that are dark on a light ground be as those of MNIST are.
-func (s *samples) invert() {
-	light := 0
-	for _, p := range s.pixels {
-		light += int(p) - 128
-	}
-	for i, p := range s.pixels {
-		if light > 0 {
-			s.pixels[i] = 255 - p
-		}
-	}
-}
-
-// learnFrom reads what -data names: a folder with the files of MNIST, one with a folder of images for
-// each digit, or a table. Where nothing is set apart to test with, that is every fifth image.
-func learnFrom(path, label string) (train, test *samples, err error) {
-	if info, err := os.Stat(path); err != nil || info.IsDir() {
-		return readFolder(path)
-	}
-	s, known, err := readDigits(path, label)
-	switch {
-	case err != nil:
-		return nil, nil, err
-	case known == "":
-		return nil, nil, fmt.Errorf("-data %s: it does not say which digits its images are: want a folder with the four files of MNIST, or a table with %d columns", path, imageBytes+1)
-	}
-	train, test, err = s.apart(path)
-	if err == nil {
-		train.known = known
-	}
-	return train, test, err
-}
-
-// readFolder is learnFrom for folders.
-func readFolder(path string) (train, test *samples, err error) {
-	if hasDigits(path) {
-		s, err := readImages(path)
-		if err != nil {
-			return nil, nil, err
-		}
-		return s.apart(path)
-	}
-	all, _ := os.ReadDir(path) // an error comes again
-	for _, e := range all {
-		part, name := filepath.Join(path, e.Name()), strings.ToLower(e.Name())
-		switch {
-		case err != nil || !hasDigits(part):
-		case strings.HasPrefix(name, "train"):
-			train, err = readImages(part)
-		case strings.HasPrefix(name, "test"):
-			test, err = readImages(part)
-		}
-	}
-	switch {
-	case err != nil || train != nil && test != nil:
-		return train, test, err
-	case train != nil: // what is to be tested has no digits, as on Kaggle
-		return train.apart(path)
-	}
-	if train, test, err = readData(path); errors.Is(err, fs.ErrNotExist) {
-		err = fmt.Errorf("%w, or folders 0 to %d with images", err, classes-1)
-	}
-	return train, test, err
-}
-
-// hasDigits reports whether a folder has one for each digit, or for some.
-func hasDigits(path string) bool {
-	for digit := range classes {
-		if info, err := os.Stat(filepath.Join(path, strconv.Itoa(digit))); err == nil && info.IsDir() {
-			return true
-		}
-	}
-	return false
-}
-
-// apart sets every fifth image apart.
-func (s *samples) apart(path string) (train, test *samples, err error) {
-	if s.count() < 5 {
-		return nil, nil, fmt.Errorf("-data %s: %d images, want some to train and some to test with", path, s.count())
-	}
-	train, test = s.deal(5)
-	return train, test, nil
-}
-
-// readImages reads the folders 0 to 9.
-func readImages(path string) (*samples, error) {
-	set, err := data.Open(path, data.Options{Width: side, Height: side, Gray: true})
-	if err != nil {
-		return nil, err
-	}
-	defer set.Close()
-	for _, name := range set.Classes() {
-		if len(name) != 1 || name[0] < '0' || name[0] > '9' {
-			return nil, fmt.Errorf("%s is a folder of images beside those of digits: want 0 to %d", filepath.Join(path, name), classes-1)
-		}
-	}
-	s, err := readSet(set, path, func(_ int, y []float32) (byte, error) {
-		return set.Classes()[slices.Index(y, 1)][0] - '0', nil
-	})
-	if err != nil {
-		return nil, err
-	}
-	if s.digest, err = set.Digest(); err != nil {
-		return nil, err
-	}
-	s.invert()
-	return s, nil
 }

@@ -16,8 +16,8 @@ import (
 	"gorgonia.org/gorgonia"
 )
 
-// train is the loop. What it needs besides Gorgonia is Attach, an option for the
-// machine, the wrapped solver, and Shards, which says which samples are this peer's.
+// train is an ordinary Gorgonia loop. Four things make it distributed: Attach, an option for the VM, the
+// wrapped solver, and Shards, which says which samples are this peer's.
 func train(ctx context.Context, g *elastic.Group, s settings, data *samples, out io.Writer) (*trained, error) {
 	m, err := newModel(s.shard, s.shape, s.seed, true)
 	if err != nil {
@@ -27,7 +27,7 @@ func train(ctx context.Context, g *elastic.Group, s settings, data *samples, out
 	if err != nil {
 		return nil, err
 	}
-	if err := s.begin(m, b, out); err != nil {
+	if err := s.loadLayers(m, b, out); err != nil {
 		return nil, err
 	}
 	m.Start(b.VM())
@@ -58,27 +58,29 @@ func train(ctx context.Context, g *elastic.Group, s settings, data *samples, out
 			progress.step(shard.Epoch)
 		}
 	}
-	return &trained{model: m, bridge: b, data: data, progress: progress, summary: progress.end()}, nil
+	progress.End()
+	t := &trained{m, progress}
+	return t, t.save(s, data) // still in the group: if the writer dies, another peer takes over
 }
 
-// begin reads the layers that the file of -load and the model have in common.
-func (s settings) begin(m *model, b *bridge.Bridge, out io.Writer) error {
-	if s.load == "" {
+// loadLayers reads the layers that the file of -load and the model have in common.
+func (s settings) loadLayers(m *model, b *bridge.Bridge, out io.Writer) error {
+	if s.Load == "" {
 		return nil
 	}
 	layers := s.shape.layers()
-	opts, anew := matching(layers, s.layers)
-	if anew == len(layers) {
-		return fmt.Errorf("%s has no layer that fits -model and -hidden: its first one is %v, want %v", s.load, s.layers[0].shape, layers[0].shape)
+	opts, missing := matching(layers, s.loaded)
+	if missing == len(layers) {
+		return fmt.Errorf("%s has no layer that fits -model and -hidden: its first one is %v, want %v", s.Load, s.loaded[0].shape, layers[0].shape)
 	}
-	if _, err := b.ReadSafetensors(s.load, opts...); err != nil {
+	if _, err := b.ReadSafetensors(s.Load, opts...); err != nil {
 		return err
 	}
-	if slices.ContainsFunc(s.layers, func(l layer) bool { return l.pruned }) {
+	if slices.ContainsFunc(s.loaded, func(l layer) bool { return l.pruned }) {
 		m.KeepZeros(b)
 	}
-	if anew > 0 {
-		fmt.Fprintf(out, "%d of %d layers begin as in %s, the others anew\n", len(layers)-anew, len(layers), s.load)
+	if missing > 0 {
+		fmt.Fprintf(out, "%d of %d layers begin as in %s, the others anew\n", len(layers)-missing, len(layers), s.Load)
 	}
 	return nil
 }
@@ -95,41 +97,27 @@ func (s settings) samples(data *samples) elastic.Samples {
 	}
 }
 
-// trained is what is left when training is over.
+// trained is the result of train.
 type trained struct {
-	model    *model
-	bridge   *bridge.Bridge
-	data     *samples
-	progress *progress
-	summary  summary
+	model *model
+	*progress
 }
 
-// finish evaluates what was learned.
-func (t *trained) finish(s settings, test *samples) (summary, error) {
-	out := t.summary
-	var err error
-	if out.Accuracy, err = accuracy(t.model.Params, s.shape, test); err != nil {
-		return summary{}, err
-	}
-	out.Params = t.bridge.ParamsHash()
-	return out, nil
-}
-
-// save writes the parameters. Several peers on one machine may write the same file without
-// names, all the same bytes.
-func (t *trained) save(s settings) error {
-	if s.save == "" {
+// save writes the parameters. A file without names may be written by several peers of one host: all
+// write the same bytes.
+func (t *trained) save(s settings, data *samples) error {
+	if s.Save == "" {
 		return nil
 	}
-	if !named(s.save) && !t.summary.Drained {
-		return safetensors.Replace(s.save, t.bridge.WriteParams)
+	if !isSafetensors(s.Save) && !t.Drained {
+		return safetensors.Replace(s.Save, t.Bridge.WriteParams)
 	}
 	layers := s.shape.layers()
 	opts, _ := matching(layers, layers)
-	return t.bridge.WriteSafetensors(s.save, append(opts, weights.In(s.form), weights.Note("format", "pt"), bridge.Order(s.samples(t.data)))...)
+	return t.Bridge.WriteSafetensors(s.Save, append(opts, weights.In(s.Form), weights.Note("format", "pt"), bridge.Order(s.samples(data)))...)
 }
 
-// progress has a line printed also when a walk through the data begins.
+// progress prints the loss, also at the first step of each epoch.
 type progress struct {
 	example.Progress
 	loss  float64 // of the last step
@@ -144,8 +132,7 @@ func newProgress(g *elastic.Group, b *bridge.Bridge, shard int, out io.Writer) *
 	return p
 }
 
-// step is called after each committed step with the walks through the data that
-// were complete before it.
+// step is called after each committed step, with the number of epochs that were complete before it.
 func (p *progress) step(epoch int) {
 	p.loss = p.Bridge.Metric("loss")
 	p.Group.Observe("loss", p.loss)
@@ -156,11 +143,7 @@ func (p *progress) step(epoch int) {
 
 // A summary is the last line that every peer prints.
 type summary struct {
-	Rank             int      `json:"rank"`
-	Size             int      `json:"size"`
-	Epoch            uint64   `json:"epoch"`              // the number of the view
-	Steps            uint64   `json:"steps"`              // of each peer, since the run began
-	Rounds           uint64   `json:"rounds,omitempty"`   // of local steps
+	example.Position
 	Samples          int      `json:"samples"`            // of all peers, since the first step of this one
 	Loss             *float64 `json:"loss"`               // mean over the last step; null if there was none, or not finite
 	Accuracy         float64  `json:"accuracy"`           // share of the test samples that are right
@@ -171,42 +154,32 @@ type summary struct {
 	Drained          bool     `json:"drained,omitempty"`  // this peer has left before the end, as it was asked to, or come back after it
 }
 
-// String is what people read of it.
+// String is what a terminal shows of it.
 func (s summary) String() string {
 	return fmt.Sprintf("%.4g %% of the test digits right", 100*s.Accuracy)
 }
 
-// end returns all but what evaluation adds.
-func (p *progress) end() summary {
-	p.End()
-	return summary{Rank: p.Rank, Size: p.Size, Epoch: p.View, Steps: p.Steps, Rounds: p.Rounds, Retries: p.Retries, Drained: p.Drained,
-		Samples: p.Samples, Loss: example.Finite(p.loss), Seconds: p.Seconds, SamplesPerSecond: p.PerSecond}
+// evaluate tests the model, and returns the summary.
+func (t *trained) evaluate(s settings, test *samples) (summary, error) {
+	right, err := accuracy(t.model.Params, s.shape, test)
+	return summary{
+		Position: t.Position, Samples: t.Samples, Loss: example.Finite(t.loss), Accuracy: right, SamplesPerSecond: t.PerSecond,
+		Params: t.Bridge.ParamsHash(), Seconds: t.Seconds, Retries: t.Retries, Drained: t.Drained,
+	}, err
 }
 
 var solvers = []string{"adam", "momentum", "lars", "lamb"}
 
-func (s settings) validateSolver() error {
-	switch {
-	case !slices.Contains(solvers, s.solver):
-		return fmt.Errorf("-solver %q, want one of %v", s.solver, solvers)
-	case !(s.scale >= 1):
-		return fmt.Errorf("-scale %v, want at least 1", s.scale)
-	case s.scale != 1 && s.solver != "momentum":
-		return fmt.Errorf("-scale is for -solver momentum, not %s", s.solver)
-	}
-	return nil
-}
-
-// newSolver returns what trains on so many samples. All but Adam warm up for a
+// newSolver returns the solver for a data set of so many samples. All but Adam warm up for a
 // tenth of the steps, and slow down until the last one.
 //
-// times is how many times -batch a step has. Momentum's rate grows with that, as
+// times returns the size of a step in units of -batch. Momentum's rate grows with it, as
 // for -scale; that of LARS and LAMB with its root (You et al., "Large batch
 // optimization for deep learning", 2020).
 func (s settings) newSolver(samples int, times func() float64) gorgonia.Solver {
 	steps := int(s.steps)
-	if walks := s.epochs * ((samples + s.batch - 1) / s.batch); steps == 0 || walks > 0 && walks < steps {
-		steps = walks
+	if all := s.epochs * ((samples + s.batch - 1) / s.batch); steps == 0 || all > 0 && all < steps {
+		steps = all
 	}
 	root := solver.WithBatchScale(func() float64 { return math.Sqrt(times()) }, steps/10)
 	switch s.solver {

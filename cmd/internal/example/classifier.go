@@ -1,6 +1,7 @@
 package example
 
 import (
+	"fmt"
 	"math/rand/v2"
 	"sync"
 
@@ -12,8 +13,8 @@ import (
 	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
 )
 
-// A Classifier is a graph that ends in softmax and cross-entropy. Shapes in Gorgonia are
-// static, so a graph takes a fixed number of rows; see Resize.
+// A Classifier is a graph that ends in softmax and cross-entropy; the models of the examples embed one and
+// add their layers to it. Shapes in Gorgonia are static, so a graph takes a fixed number of rows; see Refit.
 type Classifier struct {
 	Params gorgonia.Nodes
 	LogP   gorgonia.Value // rows×classes logarithms of the probabilities, after a run
@@ -32,15 +33,13 @@ type Classifier struct {
 // counters.
 var building sync.Mutex
 
-// Build makes the first graph of what layers adds to it, with gradients if it is to be
-// trained.
+// Build makes the first graph: what layers adds to it, the loss, and with trained the gradients.
 func (c *Classifier) Build(rows int, trained bool, layers func() (logits, labels *gorgonia.Node, err error)) error {
 	c.layers, c.shard, c.trained, c.weights = layers, rows, trained, map[string][]float32{}
 	return c.Resize(rows)
 }
 
-// Resize builds the graph anew, for another number of rows, with the same weights.
-// Then the bridge has to know it, and a machine is made.
+// Resize builds the graph again, for another number of rows, with the same weights.
 func (c *Classifier) Resize(rows int) error {
 	building.Lock()
 	defer building.Unlock()
@@ -52,8 +51,8 @@ func (c *Classifier) Resize(rows int) error {
 	return c.cost(logits, labels)
 }
 
-// Refit goes on with a graph that has room for so many rows: all the shards that this
-// peer has of a step, so that it makes one pass and not one for each.
+// Refit is Resize during training: it also tells the bridge and replaces the VM. With a row for each
+// sample that this peer has in a step, it makes one pass and not one for each shard.
 func (c *Classifier) Refit(b *bridge.Bridge, rows int) error {
 	if err := c.Resize(rows); err != nil {
 		return err
@@ -66,15 +65,15 @@ func (c *Classifier) Refit(b *bridge.Bridge, rows int) error {
 	return nil
 }
 
-// Start makes the machine, which the caller closes.
+// Start makes the VM, which the caller closes.
 func (c *Classifier) Start(opts ...gorgonia.VMOpt) {
 	building.Lock()
 	defer building.Unlock()
 	c.VM = gorgonia.NewTapeMachine(c.graph, opts...)
 }
 
-// StartWith makes a machine that evaluates, with the parameters of another graph:
-// machines on one graph disturb each other.
+// StartWith makes a VM for evaluation, with a copy of the parameters of another graph: two VMs on one
+// graph would disturb each other.
 func (c *Classifier) StartWith(params gorgonia.Nodes) {
 	for i, p := range params {
 		copy(c.Params[i].Value().Data().([]float32), p.Value().Data().([]float32))
@@ -91,7 +90,7 @@ func (c *Classifier) Read(path string, opts ...weights.Option) error {
 	return err
 }
 
-// Input adds a node with this memory.
+// Input adds a node whose values are in memory, a slice that the caller fills.
 func (c *Classifier) Input(name string, memory any, shape ...int) *gorgonia.Node {
 	t := tensor.New(tensor.WithShape(shape...), tensor.WithBacking(memory))
 	return gorgonia.NodeFromAny(c.graph, t, gorgonia.WithName(name))
@@ -160,4 +159,38 @@ func (c *Classifier) cost(x, y *gorgonia.Node) error {
 		_, err = gorgonia.Grad(loss, c.Params...)
 	}
 	return err
+}
+
+// KeepZeros keeps a pruned model pruned: weights that are zero now get no gradient, so the others learn
+// to do without them. All peers call it, after they have read the same file.
+func (c *Classifier) KeepZeros(b *bridge.Bridge) {
+	zeros := make([][]int, len(c.Params))
+	pruned := false
+	for i, p := range c.Params {
+		if p.Shape()[0] == 1 {
+			continue // a bias
+		}
+		for at, w := range p.Value().Data().([]float32) {
+			if w == 0 {
+				zeros[i] = append(zeros[i], at)
+				pruned = true
+			}
+		}
+	}
+	if !pruned {
+		return
+	}
+	b.Adjust(func() error {
+		for i, p := range c.Params { // Refit replaces the nodes
+			g, err := p.Grad()
+			if err != nil {
+				return fmt.Errorf("the gradient of %s: %w", p.Name(), err)
+			}
+			gradient := g.Data().([]float32)
+			for _, at := range zeros[i] {
+				gradient[at] = 0
+			}
+		}
+		return nil
+	})
 }

@@ -1,0 +1,168 @@
+package main
+
+import (
+	"bytes"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"io"
+	"math"
+	"math/rand/v2"
+	"slices"
+
+	"github.com/ringrun/ringrun/cmd/internal/example"
+	"github.com/ringrun/ringrun/elastic/safetensors"
+	"github.com/ringrun/ringrun/elastic/safetensors/weights"
+	bridge "github.com/ringrun/ringrun/gorgonia_bridge"
+)
+
+// A modelFile describes the safetensors file that -save writes, and -load and -predict read. Its tensors
+// are named as in a PyTorch module with an Embedding and the Linear layers hidden and out. Its metadata
+// has the alphabet, as a list of bytes.
+//
+//	embedding.weight  [symbols, embedding]; the last symbol stands for all other characters
+//	hidden.weight     [hidden, context · embedding], and hidden.bias; ReLU follows
+//	out.weight        [symbols, hidden], and out.bias
+type modelFile struct {
+	shape    shape
+	alphabet []byte
+	pruned   bool
+}
+
+const alphabetKey = "alphabet"
+
+// inFile maps the parameters of the graph to the tensors of the file.
+func (s shape) inFile() []weights.Option {
+	return []weights.Option{
+		weights.Names(map[string]string{
+			s.table(): "embedding.weight", "w0": "hidden.weight", "b0": "hidden.bias", "w1": "out.weight", "b1": "out.bias",
+		}),
+		weights.Transposed("w0", "w1"), weights.Vectors(),
+	}
+}
+
+// save writes the model.
+func (t *trained) save(s settings, data *text) error {
+	if s.Save == "" {
+		return nil
+	}
+	numbers := make([]int, len(data.alphabet))
+	for i, c := range data.alphabet {
+		numbers[i] = int(c)
+	}
+	alphabet, err := json.Marshal(numbers)
+	if err != nil {
+		return err
+	}
+	return t.Bridge.WriteSafetensors(s.Save, append(t.model.shape.inFile(), weights.In(s.Form),
+		weights.Note(alphabetKey, string(alphabet)), weights.Note("format", "pt"), bridge.Order(s.samples(data)))...)
+}
+
+// readModelFile reads all but the weights.
+func readModelFile(path string) (*modelFile, error) {
+	f, err := safetensors.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	o, shapes := &modelFile{}, make(map[string][]int)
+	for _, t := range weights.List(f) {
+		shapes[t.Name] = t.Shape
+		o.pruned = o.pruned || t.Form.Keep > 0
+	}
+	if err := o.parseAlphabet(f.Metadata()[alphabetKey]); err != nil {
+		return nil, fmt.Errorf("%s: %w; want a file that charlm -save has written", path, err)
+	}
+	table, hidden := shapeIn(shapes, "embedding"), shapeIn(shapes, "hidden")
+	if len(table) != 2 || len(hidden) != 2 || table[1] == 0 || hidden[1]%table[1] != 0 || table[0] != len(o.alphabet)+1 {
+		return nil, fmt.Errorf("%s has an embedding %v and a hidden layer %v for %d characters, which do not fit together", path, table, hidden, len(o.alphabet))
+	}
+	o.shape = shape{context: hidden[1] / table[1], embedding: table[1], hidden: hidden[0]}
+	return o, nil
+}
+
+// shapeIn returns the shape of a layer's weight, whose name has no suffix if it was pruned.
+func shapeIn(shapes map[string][]int, name string) []int {
+	if s, ok := shapes[name]; ok {
+		return s
+	}
+	return shapes[name+".weight"]
+}
+
+func (o *modelFile) parseAlphabet(text string) error {
+	var numbers []int
+	if err := json.Unmarshal([]byte(text), &numbers); err != nil || len(numbers) == 0 || len(numbers) > math.MaxUint8 {
+		return fmt.Errorf("its metadata has no %s", alphabetKey)
+	}
+	for _, n := range numbers {
+		if n < 0 || n > math.MaxUint8 || slices.Contains(o.alphabet, byte(n)) {
+			return fmt.Errorf("its %s has %d twice, or where a byte should be", alphabetKey, n)
+		}
+		o.alphabet = append(o.alphabet, byte(n))
+	}
+	return nil
+}
+
+// checkFlag refuses a flag that wants another shape than the model has.
+func (o *modelFile) checkFlag(f *flag.Flag) error {
+	has, ok := map[string]int{"context": o.shape.context, "embedding": o.shape.embedding, "hidden": o.shape.hidden}[f.Name]
+	if ok && f.Value.String() != fmt.Sprint(has) {
+		return fmt.Errorf("-%s %v, but the model of -load has %d", f.Name, f.Value, has)
+	}
+	return nil
+}
+
+// predict is -predict: it prints how well the model of -load predicts texts, or with -sample continues them.
+func (s settings) predict(out io.Writer) error {
+	known := &text{alphabet: s.loaded.alphabet}
+	s.shape = known.shaped(s.shape)
+	m, err := newModel(1, s.shape, 0, false)
+	if err == nil {
+		err = m.Read(s.Load, s.shape.inFile()...)
+	}
+	if err != nil {
+		return err
+	}
+	rng := rand.New(rand.NewPCG(s.seed, 's'))
+	for _, path := range s.Inputs {
+		chars, err := readText(path, s.bytes)
+		if err == nil && s.sample > 0 {
+			err = s.continueText(m, known, chars, rng, out)
+		} else if err == nil {
+			err = s.measure(m, known, path, chars, out)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// continueText prints a text and how the model continues it.
+func (s settings) continueText(m *model, known *text, chars []byte, rng *rand.Rand, out io.Writer) error {
+	// A text that is shorter than the context is padded with newlines.
+	beginning := append(bytes.Repeat([]byte("\n"), s.shape.context), chars...)
+	beginning = known.encode(beginning[len(beginning)-s.shape.context:])
+	symbols, err := m.write(beginning, s.sample, rng)
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintf(out, "%s%s\n", chars, known.characters(symbols[s.shape.context:]))
+	return err
+}
+
+// measure prints how many bits the model needs for a character of a text.
+func (s settings) measure(m *model, known *text, path string, chars []byte, out io.Writer) error {
+	if len(chars) <= s.shape.context {
+		return fmt.Errorf("%s has %d characters, and the model foresees one from the %d before it", path, len(chars), s.shape.context)
+	}
+	bits, err := m.bits(known.encode(chars))
+	if err == nil && example.Finite(bits) == nil {
+		err = example.ErrNotFinite
+	}
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintf(out, "%s: %.3f bits/char\n", path, bits)
+	return err
+}
