@@ -189,7 +189,7 @@ func (p *polled) step() (got, ok bool) {
 		p.l.fault(h, err)
 		return true, false
 	}
-	return true, true
+	return true, p.poller != nil // Read ends it when sending fails, even if the frame is complete
 }
 
 // pump sends what it can. It returns false when the link is broken.

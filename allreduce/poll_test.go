@@ -1,9 +1,11 @@
 package allreduce_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"sync"
 	"testing"
@@ -245,4 +247,94 @@ func TestDriverSendsFirst(t *testing.T) {
 		return nil
 	})
 	g.close()
+}
+
+// A failingSender is a transport on which sending fails while a frame is being received, whose body
+// has arrived in full.
+type failingSender struct {
+	ring.Transport
+	begun    chan struct{} // closed when a frame has begun to be sent
+	received bool          // a header has come since; belongs to the poller
+}
+
+type failingLink struct {
+	ring.Pollable
+	*failingSender
+	body bytes.Reader
+}
+
+func (t *failingSender) Dial(ctx context.Context, e ring.Edge) (ring.Link, error) {
+	return t.link(t.Transport.Dial(ctx, e))
+}
+
+func (t *failingSender) Accept(ctx context.Context, e ring.Edge) (ring.Link, error) {
+	return t.link(t.Transport.Accept(ctx, e))
+}
+
+func (t *failingSender) link(l ring.Link, err error) (ring.Link, error) {
+	if err != nil {
+		return nil, err
+	}
+	return &failingLink{Pollable: l.(ring.Pollable), failingSender: t}, nil
+}
+
+func (l *failingLink) Close() error { return l.Pollable.Close() }
+
+func (l *failingLink) Push(bool) (bool, error) {
+	if l.received {
+		return false, errors.New("no way out")
+	}
+	close(l.begun)
+	return false, nil
+}
+
+// Poll waits for the next frame of a collective, and keeps its body.
+func (l *failingLink) Poll() (h ring.Header, ok bool, err error) {
+	select {
+	case <-l.begun:
+	default:
+		return l.Pollable.Poll()
+	}
+	for err == nil && (!ok || h.Kind != ring.Data) {
+		h, ok, err = l.Pollable.Poll()
+	}
+	if err == nil {
+		body := make([]byte, h.Length)
+		_, err = io.ReadFull(l.Pollable, body)
+		l.body.Reset(body)
+		l.received = true
+	}
+	return h, ok, err
+}
+
+func (l *failingLink) Read(b []byte) (int, error) {
+	if l.body.Len() == 0 {
+		return l.Pollable.Read(b)
+	}
+	return l.body.Read(b)
+}
+
+// TestPollerCannotSend: a poller that has stopped in the middle of a frame, because it cannot send,
+// does not go on when the frame turns out to be complete.
+func TestPollerCannotSend(t *testing.T) {
+	noLeaks(t)
+	net := ringtest.NewNet(ringtest.Options{Pollable: true})
+	failing := &failingSender{Transport: net.Transport("p0"), begun: make(chan struct{})}
+	g := &group{TB: t, net: net}
+	g.join(2, func(int) allreduce.Config { return allreduce.Config{} }, func(self string) ring.Transport {
+		if self == "p0" {
+			return failing
+		}
+		return net.Transport(self)
+	})
+	for rank, err := range g.each(func(ctx context.Context, c *allreduce.Comm) error {
+		if c.Rank() == 1 {
+			<-failing.begun
+		}
+		return c.AllReduce(ctx, allreduce.Of(make([]float32, 4000)), allreduce.Sum)
+	}) {
+		if !errors.Is(err, ring.ErrBroken) {
+			t.Errorf("rank %d: %v, want a broken ring", rank, err)
+		}
+	}
 }
