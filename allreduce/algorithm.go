@@ -9,6 +9,9 @@ import (
 	"github.com/ringrun/ringrun/allreduce/internal/cut"
 )
 
+// This file names the algorithms of an all-reduce and chooses one for each call: see selector.auto.
+// Ring is in ringflow.go, Shared in board.go, and the others are in the files algorithm_….
+
 // Algorithm is a way to all-reduce. All but TwoLevel make the same bits, unless a codec
 // loses something.
 type Algorithm uint8
@@ -70,7 +73,7 @@ var algorithms = [...]algorithm{
 	Ring: byRing{}, Exchange: byExchange{}, Dissemination: byChords{}, Shared: byRing{}, TwoLevel: byHosts{}, Direct: byOwners{},
 }
 
-// by settles the algorithm, which is then part of what peers must agree on.
+// by sets the algorithm that the caller wants, which is then part of what peers must agree on.
 func (a *allReduce) by(how Algorithm) error {
 	if err := a.e.allows(how, a.codec); err != nil {
 		return err
@@ -89,7 +92,7 @@ func (a *allReduce) uses(l *lane) bool { return algorithms[a.algorithm].uses(a, 
 
 func (a *allReduce) flow(l *lane) flow { return algorithms[a.algorithm].flow(a, l) }
 
-// byRing is the usual algorithm. What is done in memory is not sent, and counts as much.
+// byRing is the usual algorithm. Its row also gives the costs of Shared, which uses no lanes.
 type byRing struct{}
 
 func (byRing) steps(n int) float64             { return float64(2 * (n - 1)) }
@@ -133,12 +136,12 @@ func (c *Comm) Packs(bytes int) bool {
 	return c.hierarchy != nil && c.auto(bytes, nil) == TwoLevel && c.hierarchy.codec(nil, bytes) != nil
 }
 
-// A selector knows by which algorithm an all-reduce is the fastest here.
+// A selector is the part of the engine that chooses the fastest algorithm.
 type selector struct {
 	engine    *engine
 	small     int        // Config.SmallBytes, -1 if that is 0
 	costs     *Costs     // by which it chooses; nil: by size alone; guarded by the engine's lock, with what follows
-	hierarchy *hierarchy // nil: peers are all on one host, or none
+	hierarchy *hierarchy // for TwoLevel; nil unless ByHosts or BySites has made one
 }
 
 func newSelector(e *engine, small int) selector {
@@ -200,9 +203,9 @@ func (c *selector) allows(a Algorithm, codec Codec) error {
 // Config.SmallBytes says.
 const exchangePair = 32 << 10
 
-// auto chooses for an all-reduce. It depends on nothing that
-// could differ between peers, but on what Tune has measured, which is alike since
-// the same number. It is called with the engine's lock held.
+// auto chooses the algorithm of an all-reduce. All peers must choose the same, so it uses only
+// what is alike on all: the costs too are set between the same two collectives
+// everywhere. It is called with the engine's lock held.
 func (c *selector) auto(bytes int, codec Codec) Algorithm {
 	e, small, encoded := c.engine, c.small, codec != nil
 	if e.size == 2 {
@@ -230,7 +233,3 @@ func (c *selector) auto(bytes int, codec Codec) Algorithm {
 	}
 	return Ring
 }
-
-// fewPeers gather and broadcast round the ring: to look at one link for some steps takes
-// no longer than to look at several for fewer.
-const fewPeers = 4

@@ -6,6 +6,9 @@ import (
 	"time"
 )
 
+// This file has the model that predicts the time of each algorithm (Costs), and Tune, which
+// measures its constants when a Comm has been opened. selector.auto chooses by it.
+
 // Costs are the constants of the model by which a Comm chooses an algorithm. To
 // all-reduce S bytes among n peers takes
 //
@@ -22,7 +25,7 @@ import (
 // serve for another.
 type Costs [costed]Cost // of Ring, Exchange, …
 
-// costed is how many Costs knows: all but Auto and Direct.
+// costed is how many algorithms have a Cost: all but Auto and Direct.
 const costed = int(TwoLevel)
 
 // Costs returns what Tune has found, nil if it has not.
@@ -35,13 +38,13 @@ func (c *selector) Costs() *Costs {
 // Cost is that of one algorithm, in nanoseconds. It is unknown if Step is 0.
 type Cost struct {
 	Step  float64
-	Bytes [len(probes)]float64 // what so many bytes on a link take: probes[i], from the first
+	Bytes [len(probes)]float64 // what probes[i] bytes take on a link, beyond what the first probe takes
 }
 
 // probes are the sizes at which Tune measures.
 var probes = [...]int{8, 16 << 10, 256 << 10}
 
-// slowLoad is how many nanoseconds a link that is not slow has bytes that travel whole.
+// slowLoad is the time in nanoseconds for the bytes of whole vectors from which on a link counts as slow.
 const slowLoad = 10e6
 
 // wholeBytes bounds the vectors that travel whole: every peer holds them all.
@@ -97,18 +100,17 @@ func (k *Costs) cheapest(among []Algorithm, n, bytes int) Algorithm {
 		if a.whole() && n*bytes > wholeBytes || k.of(a).Step == 0 {
 			continue
 		}
-		if k.fear(a, n, bytes) <= k.fear(best, n, bytes) {
+		if k.penalized(a, n, bytes) <= k.penalized(best, n, bytes) {
 			best = a
 		}
 	}
 	return best
 }
 
-// fear is Time, and a part more for bytes beyond the largest probe that travel
-// whole: nothing overlaps there, and they leave the caches sooner. On slow links it is
-// more for all that travel whole: buckets are on their way together, and wait for the
-// bytes of each other, but not for each other's steps.
-func (k *Costs) fear(a Algorithm, n, bytes int) time.Duration {
+// penalized is Time with penalties for algorithms that send vectors whole. Beyond the largest probe
+// nothing overlaps there, and the bytes leave the caches sooner. And on slow links several buckets
+// are in flight together, which wait for each other's bytes, but not for each other's steps.
+func (k *Costs) penalized(a Algorithm, n, bytes int) time.Duration {
 	t := k.Time(a, n, bytes)
 	if load := float64(algorithms[a].vectors(n) * k.link(a, bytes)); a.whole() && load > slowLoad {
 		t += time.Duration(load / 2)
@@ -133,7 +135,7 @@ func (c *Comm) Tune(ctx context.Context, known *Costs) (*Costs, error) {
 	if known != nil && c.rank == 0 {
 		t.found = *known
 	}
-	if err := t.share(ctx); err != nil {
+	if err := t.broadcastCosts(ctx); err != nil {
 		return nil, err
 	}
 	c.mu.Lock()
@@ -143,7 +145,7 @@ func (c *Comm) Tune(ctx context.Context, known *Costs) (*Costs, error) {
 		if err := t.measure(ctx); err != nil {
 			return nil, err
 		}
-		if err := t.share(ctx); err != nil {
+		if err := t.broadcastCosts(ctx); err != nil {
 			return nil, err
 		}
 	}
@@ -166,8 +168,8 @@ type tuner struct {
 	found Costs
 }
 
-// share replaces what was found by what rank 0 has found.
-func (c *tuner) share(ctx context.Context) error {
+// broadcastCosts replaces the costs of every peer by those of rank 0.
+func (c *tuner) broadcastCosts(ctx context.Context) error {
 	k, flat := &c.found, []float64(nil)
 	for _, cost := range k {
 		flat = append(append(flat, cost.Step), cost.Bytes[:]...)
@@ -192,11 +194,11 @@ const (
 	// timedPeers is how many peers time every algorithm. A ring takes 2(n-1) steps, so more
 	// would measure for long.
 	timedPeers = 8
-	manyBytes  = 256 << 10              // that one of more peers sends to learn what bytes take
-	manyTime   = 100 * time.Millisecond // among them a ring is not timed if once takes longer
+	manyBytes  = 256 << 10              // what a peer sends in one measurement, among more than timedPeers
+	manyTime   = 100 * time.Millisecond // there Ring is not timed if one all-reduce would take longer
 )
 
-// measure finds what the algorithms cost among which there is a choice.
+// measure times the algorithms among which there is a choice.
 func (c *tuner) measure(ctx context.Context) (err error) {
 	c.mu.Lock()
 	all, l := c.overLinks(), c.hierarchy
@@ -215,8 +217,8 @@ func (c *tuner) measure(ctx context.Context) (err error) {
 	return nil
 }
 
-// measureMany times the algorithm of the fewest steps. If it follows from them that a ring is
-// worth its time, that is timed as well; else its steps and bytes are taken to cost as much.
+// measureMany times the algorithm of the fewest steps, and Ring only if that would not take too long;
+// else Ring's steps and bytes are taken to cost the same.
 func (c *tuner) measureMany(ctx context.Context, all []Algorithm) error {
 	k := &c.found
 	whole := Exchange
@@ -238,8 +240,8 @@ func (c *tuner) measureMany(ctx context.Context, all []Algorithm) error {
 	return err
 }
 
-// measureLine times two levels between so many sites, among which there is nothing to choose. What
-// a line costs follows, and is what each link counts for.
+// measureLine times TwoLevel between so many sites, where no other algorithm is taken. The cost of
+// one line between sites follows from that, and stands for the others.
 func (c *tuner) measureLine(ctx context.Context, sites int) error {
 	cost, err := c.costOfMany(ctx, TwoLevel)
 	line, g := cost, float64(sites)
@@ -256,20 +258,20 @@ func (c *tuner) measureLine(ctx context.Context, sites int) error {
 	return err
 }
 
-// costOfMany is cost by two sizes.
+// costOfMany is cost with only two sizes, for large rings.
 func (c *tuner) costOfMany(ctx context.Context, a Algorithm) (Cost, error) {
 	bytes := max(2*probes[0], int(manyBytes/algorithms[a].vectors(c.size))&^3)
 	return c.cost(ctx, a, []int{probes[0], bytes}, 1)
 }
 
-// cost times an algorithm, one of several, with growing sizes. What lies between two sizes, and beyond the
-// last, is taken to be straight.
-func (c *tuner) cost(ctx context.Context, a Algorithm, sizes []int, several int) (cost Cost, err error) {
+// cost times an algorithm with growing sizes, and interpolates linearly between and beyond them.
+// It shares tuneTime with so many algorithms.
+func (c *tuner) cost(ctx context.Context, a Algorithm, sizes []int, sharing int) (cost Cost, err error) {
 	var took []float64
 	for i, bytes := range sizes {
 		if i > 1 {
 			most := took[i-1] + (took[i-1]-took[i-2])*float64(bytes/sizes[i-1])
-			more, err := c.decide(ctx, most*float64(several) < float64(tuneSlow))
+			more, err := c.decide(ctx, most*float64(sharing) < float64(tuneSlow))
 			if err != nil {
 				return cost, err
 			}
@@ -278,7 +280,7 @@ func (c *tuner) cost(ctx context.Context, a Algorithm, sizes []int, several int)
 				break
 			}
 		}
-		t, err := c.clock(ctx, a, bytes, tuneTime/time.Duration(several))
+		t, err := c.medianTime(ctx, a, bytes, tuneTime/time.Duration(sharing))
 		if err != nil {
 			return cost, err
 		}
@@ -299,7 +301,7 @@ func (c *tuner) cost(ctx context.Context, a Algorithm, sizes []int, several int)
 	return cost, nil
 }
 
-// decide returns what rank 0 says.
+// decide returns the yes of rank 0 on all peers.
 func (c *tuner) decide(ctx context.Context, yes bool) (bool, error) {
 	said := []int32{0}
 	if yes {
@@ -309,10 +311,10 @@ func (c *tuner) decide(ctx context.Context, yes bool) (bool, error) {
 	return said[0] > 0, err
 }
 
-// clock returns how many nanoseconds an all-reduce of so many bytes takes: the median of some. The
-// first half is not counted: somebody may be late, and links take a while to become fast. Rank 0 lets them go on for a while: the
-// sum is not 0 until it has had enough.
-func (c *tuner) clock(ctx context.Context, a Algorithm, bytes int, while time.Duration) (float64, error) {
+// medianTime returns the median nanoseconds of all-reduces of so many bytes, repeated for a while. The first
+// half is not counted: a peer may be late, and links take time to become fast. Rank 0 decides when to
+// stop, by the first element of the vector.
+func (c *tuner) medianTime(ctx context.Context, a Algorithm, bytes int, while time.Duration) (float64, error) {
 	var times []time.Duration
 	x := make([]float32, bytes/4)
 	start := time.Now()

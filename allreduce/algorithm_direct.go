@@ -8,7 +8,7 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// A codec that loses something rounds what it writes. Round a ring every peer writes the
+// byOwners is the algorithm Direct, which is for lossy codecs. Round a ring every peer rounds the
 // sum so far, so that the error grows with their number. Where there are lanes to all
 // others, parts go straight to the peer that owns their chunk:
 //
@@ -19,10 +19,10 @@ import (
 // as it is, and adopts what the others will decode. The bytes are those of a ring, and
 // chunks and the order of additions too.
 //
-// Chunks travel in pieces, in rounds: in each every peer sends one as far round the ring as
-// all others do, so that nobody has to take in more than it sends. A peer begins a round
-// when it has the piece of one some rounds before, so that no link falls behind. The sum of
-// a piece goes out among the later parts.
+// Chunks travel in pieces, in rounds. In each round all peers send a piece the same distance,
+// so that no peer receives more than it sends. A peer may be only so many rounds ahead of the
+// pieces that it has received, so that no link falls behind. The sum of a piece is sent as soon
+// as it is complete.
 type byOwners struct{}
 
 func (byOwners) steps(int) float64               { return 2 }
@@ -36,7 +36,7 @@ func (byOwners) flow(a *allReduce, l *lane) flow {
 	return &directLane{direct: a.direct, l: l}
 }
 
-// direct is one such all-reduce.
+// direct is the state of one such all-reduce, shared by its lanes.
 type direct struct {
 	w      *Work
 	chunk  func(rank int) (lo, hi int)
@@ -46,7 +46,7 @@ type direct struct {
 
 	// Guarded by the engine's lock.
 	lanes []*lane // by how far they lead
-	ahead int     // rounds that may have begun now
+	ahead int     // how many rounds may have begun by now
 	round int     // to begin next
 }
 
@@ -93,19 +93,15 @@ func newDirect(a *allReduce) *direct {
 	d.pieces = max(1, (longest+most-1)/most)
 	d.owned, d.lanes = make([]ownedPiece, d.pieces), make([]*lane, w.e.size)
 	d.ahead = max(w.e.size, int(ahead)/w.codec.Bound(w.x.typ, most))
-	after := w.after
-	w.after = func() { // nothing is on its way any more
+	w.beforeDone(func() { // the sums have been sent
 		for _, p := range d.owned {
 			w.e.buffers.Put(p.sum)
 		}
-		if after != nil {
-			after()
-		}
-	}
+	})
 	return d
 }
 
-// piece returns the elements of one, of a rank's chunk.
+// piece returns the bounds of piece i of a rank's chunk.
 func (d *direct) piece(rank, i int) (lo, hi int) {
 	at, end := d.chunk(rank)
 	lo, hi = ring.Chunk(end-at, d.pieces, i)
@@ -173,8 +169,8 @@ func (f *directLane) take(h ring.Header, b body) (bool, error) {
 	return f.here == [2]int{f.pieces, f.pieces}, err
 }
 
-// add takes in a part, and with the last one of a piece sends the sum. Pieces are
-// complete one after the other: on the lane of the last part of one the next is behind it.
+// add stores a peer's part of piece i, and with the last part sends the sum. Pieces are
+// completed in order, because each lane delivers its parts in order.
 func (f *directLane) add(i int, enc []byte) error {
 	p, e := &f.owned[i], f.w.e
 	e.mu.Lock()

@@ -8,19 +8,19 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// Small vectors travel whole: they are gathered, and every peer combines them itself, each chunk in the
-// order in which a ring would have. So the bits are the same.
+// byExchange is the algorithm Exchange, for small vectors. Every peer gets all vectors whole and
+// combines them itself, each chunk in the order of the ring algorithm, so the bits are the same.
+// Dissemination, at the end of this file, differs only in how the vectors travel.
 //
-// byExchange gathers them round the ring, in size-1 steps instead of 2(size-1).
-// A peer sends size-1 times the vector: with two peers no more
-// than by the ring algorithm, with more peers up to size/2 times as much, which a small vector
-// is worth.
+// Here they go round the ring, in size-1 steps instead of 2(size-1). A peer sends size-1 times
+// the vector: with two peers no more than by the ring algorithm, with more peers up to size/2
+// times as much.
 type byExchange struct{}
 
 func (byExchange) steps(n int) float64   { return float64(n - 1) }
 func (byExchange) vectors(n int) float64 { return float64(n - 1) }
 
-// shortBytes is up to where the short lane is faster.
+// shortBytes is the largest vector for which the short lane of two peers is faster.
 const shortBytes = 8 << 10
 
 func (byExchange) uses(a *allReduce, l *lane) bool {
@@ -37,11 +37,11 @@ func (byExchange) flow(a *allReduce, l *lane) flow {
 	return &exchange{ringGather: ringGather{w: &a.Work, l: l, unit: a.x.typ.Size()}}
 }
 
-// exchange is the flow of one.
+// exchange is the flow of an Exchange without a codec.
 type exchange struct {
 	ringGather
 	theirs []byte    // the vectors of the others
-	two    [2][]byte // parts, of two peers
+	two    [2][]byte // backs parts among two peers, to save an allocation
 }
 
 // open sends a copy: results may be written to the vector before it is sent.
@@ -76,7 +76,7 @@ func (f *exchange) take(h ring.Header, b body) (bool, error) {
 	return true, nil
 }
 
-// codedExchange is that of two peers with a codec that loses nothing. Each combines
+// codedExchange is the flow of two peers with a lossless codec. Each combines
 // the vectors when it has the other's, and its own has been sent.
 type codedExchange struct {
 	w      *Work
@@ -87,14 +87,10 @@ type codedExchange struct {
 func newCodedExchange(w *Work) *codedExchange {
 	b := w.e.buffers.Get(w.bytes)
 	f := &codedExchange{w: w, theirs: over(b, w.x.typ, w.x.len)}
-	after := w.after
-	w.after = func() {
+	w.beforeDone(func() {
 		reduce.CombineWhole(&w.reduction, w.x.Bytes(), f.of)
 		w.e.buffers.Put(b)
-		if after != nil {
-			after()
-		}
-	}
+	})
 	return f
 }
 
@@ -131,7 +127,8 @@ func (f *codedExchange) of(rank int) []byte {
 	return f.theirs.Bytes()
 }
 
-// byChords gathers them over the chords of the ring, in log2(size) steps; see bruck.
+// byChords is the algorithm Dissemination: the vectors travel over the chords of the ring, in
+// log2(size) steps; see bruck.
 type byChords struct{}
 
 func (byChords) steps(n int) float64             { return math.Ceil(math.Log2(float64(n))) }
@@ -141,7 +138,7 @@ func (byChords) uses(_ *allReduce, l *lane) bool { return l.index == 0 || l.chor
 func (byChords) flow(a *allReduce, l *lane) flow {
 	if a.bruck == nil {
 		a.reduction.Enter(a.x.Bytes())
-		a.bruck = newBruck(&a.Work, func(all *bruck) { reduce.CombineWhole(&a.reduction, a.x.Bytes(), all.of) })
+		a.bruck = newBruck(&a.Work)
 	}
 	return a.bruck.round(l)
 }

@@ -11,8 +11,9 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// An all-reduce on two levels sends between hosts only what must be. The vector
-// is cut into pieces, which follow each other through three stages:
+// byHosts is the algorithm TwoLevel, which sends as little as possible between hosts.
+// Comm.ByHosts and BySites set it up. The vector is cut into pieces, which follow each
+// other through three stages:
 //
 //	down    the peers of one host combine a piece: a reduce-scatter
 //	across  peers of all hosts combine what they have of it: an all-reduce
@@ -35,7 +36,7 @@ import (
 // bytes and steps between them. Where each peer has a site of its own there is only the way
 // across, for the vector as a whole, and the bits are those of a ring.
 //
-// Where lines are slow Config.Pack writes what goes across.
+// Where links are slow Config.Pack compresses what goes across.
 type byHosts struct{}
 
 func (byHosts) steps(int) float64               { return 1 } // depends on the hosts
@@ -45,17 +46,17 @@ func (byHosts) uses(_ *allReduce, l *lane) bool { return l.index == 0 }
 func (byHosts) flow(a *allReduce, _ *lane) flow {
 	a.pending++ // until the last stage has ended
 	a.e.hierarchy.push(&a.Work)
-	return introduction{&a.Work}
+	return greeting{&a.Work}
 }
 
-// A hierarchy is what a Comm has for that.
+// A hierarchy is the groups of peers and the pipeline of stages that TwoLevel needs.
 type hierarchy struct {
-	c        *Comm
-	down, up *Comm // of the peers of this host; nil: each has its own
-	across   *Comm // nil if another peer does it for the host
-	led      bool  // the first of each host does it
-	places   int   // hosts or sites
-	far      bool  // they are sites, few enough for links between all
+	c         *Comm
+	down, up  *Comm // of the peers of this host; nil: each has its own
+	across    *Comm // nil if another peer does it for the host
+	byLeaders bool  // only the first peer of each host works across
+	places    int   // hosts or sites
+	far       bool  // the places are sites, few enough for links between all
 
 	queue  []piece    // whole vectors; guarded by c.mu
 	filled *sync.Cond // queue is not empty, or c.over
@@ -66,8 +67,8 @@ const (
 	piecesAhead = 8 // between two stages
 	levelsBytes = 64 << 10
 
-	meshHosts  = 8       // so many have links to all others
-	briefBytes = 1 << 20 // are brief, see there, as long as nothing was measured
+	meshHosts    = 8       // up to so many hosts have links to all others
+	latencyBytes = 1 << 20 // the largest vector that is latencyBound while nothing is measured
 
 	// packNanos is what a byte of a vector must take on two levels to be worth packing: that saves
 	// a sixth of the bytes of gradients, and takes a processor 2 to 5 ns for each.
@@ -76,14 +77,14 @@ const (
 
 // A piece of a vector on its way through the stages.
 type piece struct {
-	w     *Work
-	codec Codec  // on the way across; nil: raw
-	brief bool   // the steps across count more than the bytes
-	costs *Costs // what was known when the work was launched, alike on all peers
-	x     Vector
-	rest  Vector // see Work
-	step  *Work  // in the stage that it is in; nil: nothing to wait for
-	last  bool   // of the vector
+	w            *Work
+	codec        Codec  // on the way across; nil: raw
+	latencyBound bool   // the steps across count more than the bytes
+	costs        *Costs // what was known when the work was launched, alike on all peers
+	x            Vector
+	rest         Vector // see Work
+	step         *Work  // in the stage that it is in; nil: nothing to wait for
+	last         bool   // of the vector
 }
 
 // start begins the goroutines of the stages. It is called with c.mu held.
@@ -114,22 +115,22 @@ func (l *hierarchy) start() {
 
 // push queues a work. It is called with c.mu held.
 func (l *hierarchy) push(w *Work) {
-	l.queue = append(l.queue, piece{w: w, codec: l.codec(w.codec, w.bytes), brief: l.brief(w.bytes), costs: l.c.costs, x: w.x, rest: w.rest})
+	l.queue = append(l.queue, piece{w: w, codec: l.codec(w.codec, w.bytes), latencyBound: l.latencyBound(w.bytes), costs: l.c.costs, x: w.x, rest: w.rest})
 	l.filled.Signal()
 }
 
-// brief reports whether the steps across count as much as the bytes of a vector, so that there
-// should be few; else one connection fills a line better than one to each of the others. It is
+// latencyBound reports whether the steps across take as long as the bytes of a vector, so that
+// Direct pays; else one connection fills a line better than one to each of the others. It is
 // called with c.mu held.
-func (l *hierarchy) brief(bytes int) bool {
+func (l *hierarchy) latencyBound(bytes int) bool {
 	if !l.far || l.c.costs == nil {
-		return bytes <= briefBytes
+		return bytes <= latencyBytes
 	}
 	cost := l.c.costs[TwoLevel-Ring]
 	return float64(cost.slope(len(probes)-1)*float64(bytes)) <= 4*cost.Step
 }
 
-// codec returns what writes a vector on the way across, given what the caller wants. It is
+// codec returns the codec for the way across, given the one that the caller wants. It is
 // called with c.mu held, and alike on all peers, as what Tune has found is.
 func (l *hierarchy) codec(wanted Codec, bytes int) Codec {
 	pack, k := l.c.config.Pack, l.c.costs
@@ -142,7 +143,7 @@ func (l *hierarchy) codec(wanted Codec, bytes int) Codec {
 	return pack
 }
 
-// pop waits for a work, and returns one of nil when there will be none.
+// pop waits for a queued work. It returns the zero piece when the Comm has ended.
 func (l *hierarchy) pop() piece {
 	l.c.mu.Lock()
 	defer l.c.mu.Unlock()
@@ -173,10 +174,10 @@ func (l *hierarchy) descend(all piece, out chan<- piece) bool {
 		w.reduction.Enter(p.x.Bytes())
 		switch {
 		case l.down == nil:
-		case l.led:
-			p.step = l.down.StartReduce(p.x, plain(w), 0)
+		case l.byLeaders:
+			p.step = l.down.StartReduce(p.x, undivided(w), 0)
 		default:
-			p.step = l.down.StartReduceScatter(p.x, plain(w), nil)
+			p.step = l.down.StartReduceScatter(p.x, undivided(w), nil)
 		}
 		if !l.pass(p, out) {
 			return false
@@ -185,8 +186,8 @@ func (l *hierarchy) descend(all piece, out chan<- piece) bool {
 	return true
 }
 
-// plain returns the operation without the division of a mean, which comes last.
-func plain(w *Work) Op {
+// undivided returns the operation without the division of a mean, which comes last.
+func undivided(w *Work) Op {
 	if w.reduction.Op == reduce.Mean {
 		return Sum
 	}
@@ -229,9 +230,9 @@ func (l *hierarchy) wait(p piece) bool {
 	return p.step.err == nil
 }
 
-// share returns what this peer has of a piece between down and up.
-func (l *hierarchy) share(x Vector) Vector {
-	if l.led || l.down == nil {
+// ownPart returns what this peer has of a piece between down and up.
+func (l *hierarchy) ownPart(x Vector) Vector {
+	if l.byLeaders || l.down == nil {
 		return x
 	}
 	return x.Slice(l.down.Part(x.len))
@@ -241,15 +242,15 @@ func (l *hierarchy) cross(p piece) *Work {
 	if l.across == nil {
 		return nil
 	}
-	w := newAllReduce(l.across.engine, l.share(p.x), plain(p.w), p.codec)
+	w := newAllReduce(l.across.engine, l.ownPart(p.x), undivided(p.w), p.codec)
 	if w.costs = p.costs; p.rest.len > 0 {
-		w.rest = l.share(p.rest)
+		w.rest = l.ownPart(p.rest)
 	}
 	switch {
 	case p.w.codec != nil:
 	case l.far && l.places == 2:
 		w.algorithm = Exchange // the same bytes and bits as in a ring, and one step
-	case l.across.meshed && p.brief:
+	case l.across.meshed && p.latencyBound:
 		w.algorithm = Direct // likewise, and two steps
 	case l.far:
 		w.algorithm = Ring
@@ -259,12 +260,12 @@ func (l *hierarchy) cross(p piece) *Work {
 
 func (l *hierarchy) ascend(p piece) *Work {
 	if l.across != nil {
-		p.w.reduction.Leave(l.share(p.x).Bytes())
+		p.w.reduction.Leave(l.ownPart(p.x).Bytes())
 	}
 	switch {
 	case l.up == nil:
 		return nil
-	case l.led:
+	case l.byLeaders:
 		return l.up.StartBroadcast(p.x, 0)
 	}
 	return l.up.StartAllGather(p.x, nil)
@@ -280,14 +281,14 @@ func (l *hierarchy) end() {
 	}
 }
 
-// introduction is the part of the ring of all in a work on two levels: an empty frame to
-// the next peer, so that those who disagree notice.
-type introduction struct{ w *Work }
+// greeting is the flow of TwoLevel on the ring of all peers: an empty frame to
+// the next peer, so that a mismatch is noticed.
+type greeting struct{ w *Work }
 
-func (f introduction) open() segment { return segment{work: f.w, last: true} }
+func (f greeting) open() segment { return segment{work: f.w, last: true} }
 
-func (f introduction) take(h ring.Header, _ body) (bool, error) {
-	return true, greeted(h)
+func (f greeting) take(h ring.Header, _ body) (bool, error) {
+	return true, checkGreeting(h)
 }
 
 // ByHosts tells the Comm on which host each peer is, by rank, so that all-reduces
@@ -327,7 +328,7 @@ func (c *Comm) byPlaces(ctx context.Context, places []string, sites bool) error 
 		(*g).codec = Raw
 	}
 	var ranks []int
-	ranks, l.led = acrossOf(locals, slices.Index(locals[mine], c.rank))
+	ranks, l.byLeaders = acrossOf(locals, slices.Index(locals[mine], c.rank))
 	open := (*ring.Ring).Group
 	if c.meshed || Meshes(c.codec, len(locals)) || len(locals) <= meshHosts {
 		open = (*ring.Ring).MeshedGroup
@@ -362,15 +363,15 @@ func byHost(hosts []string) (locals [][]int) {
 
 // acrossOf returns the ranks with which the k-th peer of a host works across, and
 // whether that is for the first ones only.
-func acrossOf(locals [][]int, k int) (ranks []int, led bool) {
+func acrossOf(locals [][]int, k int) (ranks []int, byLeaders bool) {
 	for _, ranks := range locals {
-		led = led || len(ranks) != len(locals[0])
+		byLeaders = byLeaders || len(ranks) != len(locals[0])
 	}
-	if led {
+	if byLeaders {
 		k = 0
 	}
 	for _, of := range locals {
 		ranks = append(ranks, of[k])
 	}
-	return ranks, led
+	return ranks, byLeaders
 }

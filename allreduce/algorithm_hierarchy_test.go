@@ -278,9 +278,9 @@ func TestTwoLevelDeath(t *testing.T) {
 	}
 }
 
-// TestByHostsSenseless: hosts that peers disagree about, and those that change
+// TestByHostsInvalid: hosts that peers disagree about, and those that change
 // nothing.
-func TestByHostsSenseless(t *testing.T) {
+func TestByHostsInvalid(t *testing.T) {
 	g := open(t, 4, ringtest.Options{}, allreduce.Config{})
 	for rank, err := range g.each(func(ctx context.Context, c *allreduce.Comm) error {
 		return c.ByHosts(ctx, []string{"a", "b"})

@@ -11,22 +11,22 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// A boardQueue lets one collective after the other onto the board, in the order of their numbers,
-// each in the goroutine of its caller, if that waits and nobody is before it, and else in
-// one of its own. Nothing else of the engine knows of the board, but that its collectives
-// have their place among the numbers of all. What ends the ring ends the turn.
+// A boardQueue runs collectives in shared memory, where all peers are on one host and no frames
+// are sent; package internal/board has the algorithms. Collectives take turns, in the order of their
+// numbers. A blocking call with nothing before it runs inline, in the caller's goroutine; all others
+// are queued for serve. When the ring breaks, the current turn fails.
 type boardQueue struct {
 	e      *engine
-	board  *board.Board // belongs to whoever has the turn, with failed
-	task   board.Task   // of the turn
-	failed bool         // the last turn has; there is no other
+	board  *board.Board // belongs to the goroutine that has the turn, as task and failed do
+	task   board.Task   // of the current turn
+	failed bool         // a turn has failed: no other follows
 
 	// Guarded by e.mu.
-	busy   bool       // somebody has the turn
-	inline *Work      // of a caller that does it itself
-	spare  allReduce  // for inline
+	busy   bool       // a turn is in progress
+	inline *Work      // the work that runs in its caller's goroutine, or nil
+	spare  allReduce  // memory for an inline all-reduce
 	queue  []*Work    // for serve
-	filled *sync.Cond // queue is not empty and the turn is free, or e.over, and then no work is inline
+	filled *sync.Cond // wakes serve, and awaitInline
 }
 
 func newBoardQueue(e *engine, mem ring.Board) *boardQueue {
@@ -35,47 +35,47 @@ func newBoardQueue(e *engine, mem ring.Board) *boardQueue {
 	return t
 }
 
-// allReduce does an all-reduce in the caller's goroutine, without taking memory,
-// unless others are before it.
+// allReduce does an all-reduce in the caller's goroutine, without allocating. It returns false if
+// other collectives are before it.
 func (t *boardQueue) allReduce(ctx context.Context, x Vector, op Op) (ok bool, err error) {
 	t.e.mu.Lock()
-	if !t.free(len(x.Bytes())) {
+	if !t.isFree(len(x.Bytes())) {
 		t.e.mu.Unlock()
 		return false, nil
 	}
-	t.spare.combine(t.e, kindAllReduce, x, op, nil)
+	t.spare.initReduce(t.e, kindAllReduce, x, op, nil)
 	t.spare.of = &t.spare
 	t.enter(&t.spare.Work)
 	t.e.mu.Unlock()
-	return true, t.perform(ctx, &t.spare.Work)
+	return true, t.runInline(ctx, &t.spare.Work)
 }
 
 // run is allReduce for any work that the board takes.
 func (t *boardQueue) run(ctx context.Context, of collective) (ok bool, err error) {
 	w := of.work()
 	t.e.mu.Lock()
-	if !t.free(w.bytes) {
+	if !t.isFree(w.bytes) {
 		t.e.mu.Unlock()
 		return false, nil
 	}
 	w.e, w.of = t.e, of
 	t.enter(w)
 	t.e.mu.Unlock()
-	err = t.perform(ctx, w)
+	err = t.runInline(ctx, w)
 	if err == nil && w.after != nil {
 		w.after()
 	}
 	return true, err
 }
 
-// free reports whether a collective can begin now. It is called with e.mu held.
-func (t *boardQueue) free(bytes int) bool {
+// isFree reports whether a collective can begin now. It is called with e.mu held.
+func (t *boardQueue) isFree(bytes int) bool {
 	e := t.e
 	if t.busy || e.over || e.err != nil || len(t.queue) > 0 || len(e.waiting) > 0 || !e.fits(bytes) {
 		return false
 	}
 	for _, l := range e.lanes {
-		if len(l.entries) > 0 && l.entries[e.next] != nil { // somebody means another collective
+		if len(l.entries) > 0 && l.entries[e.next] != nil { // a peer has sent frames for this number: a mismatch
 			return false
 		}
 	}
@@ -91,8 +91,8 @@ func (t *boardQueue) enter(w *Work) {
 	t.busy, t.inline = true, w
 }
 
-// perform does an inline work and gives back the turn.
-func (t *boardQueue) perform(ctx context.Context, w *Work) error {
+// runInline does an inline work and gives back the turn.
+func (t *boardQueue) runInline(ctx context.Context, w *Work) error {
 	e := t.e
 	err := t.do(ctx, w, true)
 	if w.traced.tag != 0 {
@@ -119,9 +119,8 @@ func (t *boardQueue) leave() {
 	}
 }
 
-// settle waits for the caller that does a work itself. It is called with e.mu
-// held, when e.over is set.
-func (t *boardQueue) settle() {
+// awaitInline waits until the inline work has ended. It is called with e.mu held, when e.over is set.
+func (t *boardQueue) awaitInline() {
 	for t != nil && t.inline != nil {
 		t.filled.Wait()
 	}
@@ -144,7 +143,7 @@ func (t *boardQueue) launch(w *Work) {
 	t.filled.Signal()
 }
 
-// serve is the goroutine that does what was started and not waited for at once.
+// serve is the goroutine that runs the queued works.
 func (t *boardQueue) serve() {
 	e := t.e
 	for {
@@ -180,16 +179,15 @@ func (t *boardQueue) find(seq uint32) *Work {
 	return &Work{e: t.e, head: t.inline.head}
 }
 
-// do does a work in the next turn. If it fails, the ring is broken, and no turn
-// follows: others may still read what was posted in this one. Waits says that the caller of
-// the collective does it.
+// do runs a work in the next turn; waits is set if the work is inline. If it fails, the ring is
+// broken, and no turn follows: others may still read what was posted in this one.
 func (t *boardQueue) do(ctx context.Context, w *Work, waits bool) error {
 	if t.failed {
 		return board.ErrEnded
 	}
 	t.board.Begin(ctx, waits)
 	t.task = board.Task{Header: &w.head, X: w.x.Bytes(), Reduction: &w.reduction}
-	err := w.of.share(t.board, &t.task)
+	err := w.of.onBoard(t.board, &t.task)
 	t.board.End()
 	if err == nil {
 		return nil

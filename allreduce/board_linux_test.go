@@ -56,8 +56,8 @@ func openSharedOver(t testing.TB, n int, cfg allreduce.Config, over func(*shm.Tr
 	return g
 }
 
-// openCrowds opens groups of so many peers, and each again oversubscribed.
-func openCrowds(t testing.TB, sizes ...int) iter.Seq2[int, hosted] {
+// openSharedGroups opens groups of so many peers, and each again oversubscribed.
+func openSharedGroups(t testing.TB, sizes ...int) iter.Seq2[int, hosted] {
 	return func(yield func(int, hosted) bool) {
 		for _, n := range few(sizes...) {
 			for _, oversubscribed := range []bool{false, true} {
@@ -103,7 +103,7 @@ func (g hosted) freeArenas() {
 // ring, bit for bit, for vectors that take each of the ways there are.
 func TestBoardTypesAndOps(t *testing.T) {
 	noLeaks(t)
-	for n, g := range openCrowds(t, 1, 2, 3, 5) {
+	for n, g := range openSharedGroups(t, 1, 2, 3, 5) {
 		r := rand.New(rand.NewPCG(1, uint64(n)))
 		for _, job := range jobs {
 			for _, op := range append([]allreduce.Op{allreduce.And, allreduce.Or}, ops...) {
@@ -292,7 +292,7 @@ func TestBoardStarted(t *testing.T) {
 // not, with all begun before the first is waited for.
 func TestBoardStartedOthers(t *testing.T) {
 	noLeaks(t)
-	for _, g := range openCrowds(t, 2, 3) {
+	for _, g := range openSharedGroups(t, 2, 3) {
 		g.must(started)
 	}
 }
@@ -323,7 +323,7 @@ func TestBoardNoAllocs(t *testing.T) {
 // ranks in the arenas.
 func TestBoardReducesInto(t *testing.T) {
 	noLeaks(t)
-	for n, g := range openCrowds(t, 2, 3) {
+	for n, g := range openSharedGroups(t, 2, 3) {
 		for _, length := range intoLengths {
 			for _, in := range [][2]int{{0, 0}, {n, n}, {n, 0}, {0, n}, {1, n}, {n, 1}} {
 				if length*4 < 32<<10 && in[0]+in[1] > 0 {
@@ -350,7 +350,7 @@ func TestBoardGivesBack(t *testing.T) {
 	if testing.Short() {
 		rounds = 44
 	}
-	for n, g := range openCrowds(t, 2, 3, 5) { // with more peers than processors somewhere
+	for n, g := range openSharedGroups(t, 2, 3, 5) { // with more peers than processors somewhere
 		var vectors [][]allreduce.Vector // by rank
 		for rank := range n {
 			var mine []allreduce.Vector
@@ -407,7 +407,7 @@ func TestBoardGivesBack(t *testing.T) {
 // peer does not own, and no result, stays as it was.
 func TestBoardParts(t *testing.T) {
 	noLeaks(t)
-	for n, g := range openCrowds(t, 2, 3, 5) {
+	for n, g := range openSharedGroups(t, 2, 3, 5) {
 		r := rand.New(rand.NewPCG(5, uint64(n)))
 		for _, length := range []int{0, 1, 5, 3001, 30_001, 150_001} {
 			for _, in := range []int{0, 1, n} {
@@ -451,7 +451,7 @@ func TestBoardParts(t *testing.T) {
 // it for a barrier.
 func TestBoardGathers(t *testing.T) {
 	noLeaks(t)
-	for n, g := range openCrowds(t, 2, 3, 40) {
+	for n, g := range openSharedGroups(t, 2, 3, 40) {
 		r := rand.New(rand.NewPCG(6, uint64(n)))
 		for _, length := range []func(rank int) int{
 			func(int) int { return 0 },

@@ -7,6 +7,9 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
+// This file has Broadcast. It runs down the ring as a ringFlow, or for small vectors down a
+// tree of chords: see treeLane.
+
 // Broadcast replaces x by the x of the peer of rank root. It may return before
 // the others have it.
 //
@@ -21,25 +24,22 @@ func (c *Comm) Broadcast(ctx context.Context, x Vector, root int) error {
 
 // StartBroadcast begins what Broadcast does, as Start does for AllReduce.
 func (c *Comm) StartBroadcast(x Vector, root int) *Work {
-	w, err := newBroadcast(c, x, root)
-	return c.startIf(w, err)
+	return c.startIf(newBroadcast(c, x, root))
 }
 
 func newBroadcast(c *Comm, x Vector, root int) (*broadcast, error) {
 	w := new(broadcast)
-	err := w.between(c.engine, "broadcast from", kindBroadcast, x, nil, root)
+	err := w.initRooted(c.engine, "broadcast from", kindBroadcast, x, nil, root)
 	if err != nil {
 		return nil, err
 	}
-	if w.mayShare(); w.algorithm != Shared && c.hasChords() && w.bytes <= treeBytes && c.size > fewPeers {
-		w.algorithm = Dissemination
-	}
+	w.settleRoute(w.bytes <= treeBytes && c.size > fewPeers)
 	return w, nil
 }
 
 type broadcast struct{ ringBased }
 
-func (*broadcast) says() (name, wants string) {
+func (*broadcast) names() (trace, wants string) {
 	return "broadcast", "a broadcast of $what from rank $root"
 }
 
@@ -51,7 +51,7 @@ func (w *broadcast) Part(rank int) (lo, hi int) {
 	return 0, 0
 }
 
-func (w *broadcast) share(b *board.Board, t *board.Task) error { return b.Spread(t, w) }
+func (w *broadcast) onBoard(b *board.Board, t *board.Task) error { return b.Spread(t, w) }
 
 func (w *broadcast) schedule() schedule {
 	arrival := func(int) hop { return w.whole() }
@@ -80,18 +80,18 @@ func (w *broadcast) flow(l *lane) flow {
 		return w.ringBased.flow(l)
 	}
 	if l.index > 0 {
-		w.pending-- // from there it only comes
+		w.pending-- // this lane only receives
 		return &treeLane{w: w, l: l}
 	}
 	for _, child := range w.childLanes() {
 		if child != l {
-			w.pending++ // and there it only goes
+			w.pending++ // that lane only sends
 		}
 	}
 	return &treeLane{w: w, l: l, greets: true}
 }
 
-// A branch is what one lane does in the broadcast of a small vector over chords. The
+// A treeLane is the flow of one lane in the broadcast of a small vector over chords. The
 // peer that is d further on than the root gets it from the one at d without its lowest
 // bit, and passes it on over all lanes that are shorter, the longest first:
 //
@@ -110,8 +110,8 @@ type treeLane struct {
 	done   int  // elements that are here
 }
 
-// parentStride returns how long the lane is over which the vector comes, and the size of the
-// ring at the root.
+// parentStride returns the stride of the lane over which the vector arrives; at the root, the
+// size of the ring.
 func (w *broadcast) parentStride() int {
 	if d := w.distance(); d > 0 {
 		return d & -d
@@ -121,9 +121,9 @@ func (w *broadcast) parentStride() int {
 
 // childLanes returns the lanes over which the vector goes on.
 func (w *broadcast) childLanes() (all []*lane) {
-	e, d, trunk := w.e, w.distance(), w.parentStride()
+	e, d, parent := w.e, w.distance(), w.parentStride()
 	for i := len(e.lanes) - 1; i >= 0; i-- {
-		if l := e.lanes[i]; (i == 0 || l.chord()) && l.stride < trunk && d+l.stride < e.size {
+		if l := e.lanes[i]; (i == 0 || l.chord()) && l.stride < parent && d+l.stride < e.size {
 			all = append(all, l)
 		}
 	}
@@ -134,8 +134,8 @@ func (f *treeLane) open() segment {
 	if f.l.index > 0 {
 		return segment{}
 	}
-	w, twigs := f.w, f.w.childLanes()
-	f.l.out.push(segment{work: &w.Work, last: len(twigs) == 0 || twigs[len(twigs)-1] != f.l})
+	w, children := f.w, f.w.childLanes()
+	f.l.out.push(segment{work: &w.Work, last: len(children) == 0 || children[len(children)-1] != f.l})
 	if w.e.rank == w.root {
 		w.sendDown(0, w.x.len)
 	}
@@ -153,7 +153,7 @@ func (f *treeLane) take(h ring.Header, b body) (bool, error) {
 	w := f.w
 	if f.greets {
 		f.greets = false
-		return w.parentStride() != f.l.stride, greeted(h)
+		return w.parentStride() != f.l.stride, checkGreeting(h)
 	}
 	size := w.x.typ.Size()
 	here := w.x.Bytes()[:f.done*size]

@@ -15,9 +15,9 @@ import (
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
-// TestSenseless makes calls that make no sense. They fail with the error that
+// TestInvalidCalls makes calls that make no sense. They fail with the error that
 // says why, and the Comm works on.
-func TestSenseless(t *testing.T) {
+func TestInvalidCalls(t *testing.T) {
 	f, i := allreduce.Of(make([]float32, 4)), allreduce.Of(make([]int32, 4))
 	three := []allreduce.Vector{f, f, f}
 	for name, tt := range map[string]struct {

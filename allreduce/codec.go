@@ -5,6 +5,9 @@ import (
 	"fmt"
 )
 
+// This file has the interface of codecs, which package codec implements, and the functions by which
+// flows encode and decode the body of a frame: a count of elements, then the codec's bytes.
+
 // A Codec writes elements into frames and reads them back. It is used by
 // several goroutines at once.
 //
@@ -112,6 +115,30 @@ func (w *Work) count(x Vector, length int, b body) (int, error) {
 		return 0, fmt.Errorf("%d bytes for %d encoded elements, want at most %d", length-countBytes, n, most)
 	}
 	return int(n), nil
+}
+
+// write returns what is sent as the body of a segment of the vector.
+func (w *Work) write(s *segment) []byte {
+	x := w.x.Slice(s.lo, s.hi)
+	if s.fresh {
+		w.reduction.Enter(x.Bytes())
+	}
+	if !s.encode {
+		return x.Bytes()
+	}
+	b := w.e.buffers.Get(countBytes + w.codec.Bound(x.typ, x.len))
+	b = binary.LittleEndian.AppendUint32(b[:0], uint32(x.len))
+	b = w.codec.AppendTo(b, x)
+	s.pooled = true
+	if w.rest.len > 0 {
+		rest := w.rest.Slice(s.lo, s.hi)
+		w.readBack(rest, b)
+		w.reduction.Rest(rest.Bytes(), x.Bytes())
+	}
+	if s.adopt {
+		w.readBack(x, b)
+	}
+	return b
 }
 
 // readBack decodes what this peer has encoded, behind the number of its elements.

@@ -11,26 +11,26 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// A collective is what all peers do together. Each kind is a type in a file of its own
-// that embeds the Work, which has the methods in which most are alike, and is one of
-// collectives.
+// A collective is an operation that all peers call together, as the engine sees it. Each
+// kind is a type that embeds Work, which has the default methods at the end of this file,
+// and has a row in collectives.
 type collective interface {
 	work() *Work
-	says() (name, wants string)            // name is for a Trace, wants for ErrMismatch: see describe
-	share(*board.Board, *board.Task) error // what it does in memory that all peers share, see Work.mayShare
+	names() (trace, wants string)            // for a Trace, and a template for ErrMismatch: see describe
+	onBoard(*board.Board, *board.Task) error // runs it in memory that all peers share, see Work.settleRoute
 
 	// The following are called with the engine's lock held.
 
 	choose()              // settles the algorithm when the work has its number
-	uses(l *lane) bool    // the lane has a flow
-	flow(l *lane) flow    // what that is; it counts in Work.pending where it has not two ends
-	expects(l *lane) bool // it cannot be done before something arrives on the lane
-	leave()               // it is done
-	title() string        // for errors; without the lock
+	uses(l *lane) bool    // reports whether it has a flow on the lane
+	flow(l *lane) flow    // returns that flow, and corrects Work.pending if the flow has not two events
+	expects(l *lane) bool // reports whether it cannot end before something arrives on the lane
+	leave()               // removes it from the engine when it is done
+	title() string        // names it in errors; called without the lock
 }
 
-// What Header.Op says. Those that reduce add their Op to their number: an all-reduce has
-// the bare Op.
+// The values of Header.Op. Collectives that reduce add their Op to their kind, so an all-reduce
+// has the bare Op.
 const (
 	kindAllReduce     = 0
 	kindBroadcast     = 16
@@ -49,7 +49,7 @@ const (
 	opMask = 15
 )
 
-// collectives has one of each, by kind.
+// collectives has a value of each kind, for describe.
 var collectives = map[uint8]collective{
 	kindAllReduce:     new(allReduce),
 	kindBroadcast:     new(broadcast),
@@ -63,8 +63,8 @@ var collectives = map[uint8]collective{
 	kindReduce:        new(reduceTo),
 }
 
-// anyCount is the Header.Count of a collective that peers may enter with different ones.
-// That of its frames is the length of a blob.
+// anyCount is the Header.Count of a collective whose length may differ between peers.
+// In its frames Count is the length of a blob.
 const anyCount = math.MaxUint64
 
 // same reports whether a frame belongs to the collective of a peer. Each peer checks the
@@ -88,12 +88,12 @@ func describe(h ring.Header) string {
 	if form := h.Root >> 16; form != 0 {
 		what += fmt.Sprintf(" in form %04x", form) // of parts, say
 	}
-	_, wants := c.says()
+	_, wants := c.names()
 	return strings.NewReplacer("$op", op.String(), "$what", what, "$type", Type(h.Type).String(), "$codec", codecName(h.Codec),
 		"$root", fmt.Sprint(h.Root&0xffff)).Replace(wants)
 }
 
-// What follows is how most collectives are.
+// The methods below are the defaults that collectives inherit from Work.
 
 // fit returns how many elements fit a frame.
 func (w *Work) fit() int {
@@ -122,10 +122,14 @@ func (w *Work) work() *Work { return w }
 
 func (w *Work) title() string { return fmt.Sprintf("collective %d", w.head.Seq) }
 
-// mayShare lets a collective be done in memory, where all peers share it.
-func (w *Work) mayShare() {
-	if w.e.sharesMemory(w.codec) {
+// settleRoute sends a collective to the board if all peers share memory, and else over the
+// chords if it wants them and the ring has some.
+func (w *Work) settleRoute(wantsChords bool) {
+	switch {
+	case w.e.sharesMemory(w.codec):
 		w.algorithm = Shared
+	case wantsChords && w.e.hasChords():
+		w.algorithm = Dissemination
 	}
 }
 
@@ -135,7 +139,7 @@ func (w *Work) uses(l *lane) bool {
 	return l.index == 0 || w.algorithm == Dissemination && l.chord()
 }
 
-func (w *Work) share(*board.Board, *board.Task) error {
+func (w *Work) onBoard(*board.Board, *board.Task) error {
 	panic("allreduce: nothing to do in shared memory")
 }
 
@@ -147,7 +151,7 @@ func (w *Work) expects(l *lane) bool {
 func (w *Work) leave() {
 	e := w.e
 	e.remember(w)
-	e.land(w)
+	e.release(w)
 	e.launch()
 	if len(e.works) == 0 {
 		for _, l := range e.lanes {
@@ -156,7 +160,16 @@ func (w *Work) leave() {
 	}
 }
 
-// runIf and startIf are run and start of a work that could be made.
+// beforeDone adds f to what is called when the work has succeeded, before those added earlier.
+func (w *Work) beforeDone(f func()) {
+	if later := w.after; later != nil {
+		w.after = func() { f(); later() }
+	} else {
+		w.after = f
+	}
+}
+
+// runIf and startIf are run and start, unless the constructor of the work has returned an error.
 func (e *engine) runIf(ctx context.Context, of collective, err error) error {
 	if err != nil {
 		return err

@@ -46,36 +46,37 @@
 // The usual path is that of a gradient between hosts, in five files:
 //
 //	comm.go      Start makes an allReduce, which is a Work; Wait returns when it has ended
-//	engine.go    begin numbers the work, and launch lets it onto the lanes
-//	ringflow.go  what it does on a lane: what is sent first, and what becomes of what arrives
-//	queue.go     sends what a lane has to send, over a link of the ring
-//	lane.go      gives what arrives to the work that it belongs to
+//	engine.go    begin gives the work its number, and launch starts it on the lanes
+//	ringflow.go  the ring algorithm; takeRaw adds a chunk that arrives to this peer's own
+//	queue.go     sends a lane's frames to the next peer
+//	lane.go      receives frames, and gives each to the work that it belongs to
+//
+// The addition itself is Reduction.Merge in internal/reduce, over the loops of internal/simd.
 //
 // All other files are beside that path. collective.go says what a new collective needs; parts.go,
-// broadcast.go, gather.go and rare.go have those that are no all-reduce, and scaled.go and many.go its
-// variants. The files algorithm_… have other ways to all-reduce, among which algorithm.go chooses. Where
-// peers share memory board.go takes the place of the lanes, and where links can be polled poll.go that of
-// their goroutines. group.go has groups of peers, and mismatch.go what happens when peers disagree. The
-// arithmetic is in internal/reduce and internal/simd.
+// broadcast.go, gather.go, alltoall.go and message.go have those that are no all-reduce, and scaled.go and
+// many.go its variants. The files algorithm_… have other ways to all-reduce, among which algorithm.go chooses.
+// Where peers share memory board.go takes the place of the lanes, and where links can be polled poll.go that of
+// their goroutines. group.go has groups of peers, and mismatch.go what happens when peers disagree.
 package allreduce
 
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce/internal/reduce"
 	"github.com/ringrun/ringrun/ring"
 )
 
-// Config holds what may be chosen. It must be alike on all peers.
+// Config holds the options of a Comm. It must be alike on all peers.
 type Config struct {
-	// Codec writes the vectors of what reduces, and if it loses nothing those
+	// Codec encodes the vectors of collectives that reduce, and if it is lossless those
 	// of AllGather; nil is Raw. Everything else is sent as it is.
 	Codec Codec
-	// Pack writes what goes raw between hosts or sites, on two levels, where Tune has found
-	// their lines to be slower than it. It must lose nothing: the bits are the same. Default:
-	// none.
+	// Pack compresses raw vectors between hosts or sites (see TwoLevel) where Tune has found
+	// the links to be slower than compression. It must be lossless. Default: none.
 	Pack Codec
 	// InFlightBytes bounds the vectors on which collectives work at the same
 	// time; further ones wait. One alone may be larger. It also bounds what is
@@ -89,7 +90,7 @@ type Config struct {
 	// and 50 µs. Default 0: every peer sends 2(n-1)/n of the vector. The bits are
 	// the same.
 	SmallBytes int
-	// Trace hears of what this peer does; it may differ. Default: none.
+	// Trace is told of this peer's collectives; it may differ between peers. Default: none.
 	Trace *Trace
 }
 
@@ -112,7 +113,7 @@ func New(r *ring.Ring, cfg Config) *Comm {
 	return c
 }
 
-// With returns the same Comm, but with another codec for what is begun by way of it;
+// With returns the same Comm, but with another codec for the collectives started on it;
 // nil is Raw. It costs next to nothing, and need not be closed. All peers use the same
 // codec for the same collective, or get ErrMismatch. Groups have that of Config.
 func (c *Comm) With(codec Codec) *Comm {
@@ -122,7 +123,7 @@ func (c *Comm) With(codec Codec) *Comm {
 	return &Comm{engine: c.engine, groups: c.groups, config: c.config, codec: codec}
 }
 
-// codecFor returns what writes elements of the type, nil where they go raw.
+// codecFor returns the codec for elements of the type, nil if they are sent raw.
 func (c *Comm) codecFor(t Type) Codec {
 	if c.codec.ID() == Raw.ID() || !c.codec.Supports(t) {
 		return nil
@@ -139,7 +140,7 @@ func (c *Comm) Close() error {
 	}
 	err := c.ring.Close()
 	<-c.ended
-	c.part()
+	c.closeGroups()
 	return err
 }
 
@@ -174,20 +175,20 @@ func (c *Comm) Start(x Vector, op Op) *Work {
 type Work struct {
 	e         *engine
 	of        collective
-	head      ring.Header // what all peers must mean; of every frame
+	head      ring.Header // what all peers must agree on; every frame carries it
 	x         Vector
 	codec     Codec            // nil: raw
 	costs     *Costs           // of its links; nil: those of e
 	rest      Vector           // gets what the codec leaves out; empty: nobody wants it
-	reduction reduce.Reduction // of those that reduce
+	reduction reduce.Reduction // only of collectives that reduce
 	algorithm Algorithm        // Shared: in memory that all peers share; Auto until the work has its number, and for what has no choice
 	bytes     int              // what it counts for in Config.InFlightBytes
 	frame     int              // how many elements fit a frame
-	after     func()           // called when all is well, before the work is done
-	traced    traced           // by the Trace
-	poller    poller           // whoever waits for it, and moves the frames of lanes meanwhile
+	after     func()           // called on success, before the work is done
+	traced    traced           // see Trace
+	poller    poller           // used by the goroutine that waits for it, see poll.go
 
-	pending int // ends of flows that are not done: of each the last frame sent and the last received; guarded by e.mu
+	pending int // events until it is done: two for each flow, its last frame sent and its last received; guarded by e.mu
 	done    chan struct{}
 	err     error     // set before done is closed
 	ended   time.Time // likewise
@@ -248,11 +249,92 @@ func (w *Work) complete() {
 	w.end(nil)
 }
 
-// alone does what a ring of one leaves to do.
+// alone completes a work in a ring of one peer, where only scaling is left to do.
 func (w *Work) alone() {
 	if w.reduction.Scaled {
 		w.reduction.Enter(w.x.Bytes())
 		w.reduction.Leave(w.x.Bytes())
 	}
 	w.complete()
+}
+
+// A Trace is told of the collectives of a Comm, but not of those of its groups, nor
+// of messages. Its functions are called from several goroutines, and may be called
+// while the Comm holds its lock: they must not wait, and must not call the Comm.
+type Trace struct {
+	// Begins is called when a collective has its number. Done is called if it
+	// returns a tag other than 0, with that tag.
+	Begins func(kind string) (tag uint64)
+	// Done is called when the collective has ended, well or not. Called for many
+	// of them it need not be in order.
+	Done func(tag uint64, e Event)
+}
+
+// An Event is a collective that has ended.
+type Event struct {
+	Seq          uint32 // alike on all peers
+	Kind         string // such as "all-reduce"
+	Bytes        int    // of this peer's vector
+	Algorithm    Algorithm
+	Began, Ended time.Time
+	Err          error
+}
+
+// traced is what a Work that is traced remembers.
+type traced struct {
+	tag   uint64
+	began time.Time
+}
+
+// traceBegin tells the Trace of a work that has its number.
+func (e *engine) traceBegin(w *Work) {
+	w.traced = traced{}
+	if e.trace == nil {
+		return
+	}
+	name, _ := w.of.names()
+	if tag := e.trace.Begins(name); tag != 0 {
+		w.traced = traced{tag, time.Now()}
+	}
+}
+
+// traceEnd tells the Trace that the work has ended.
+func (e *engine) traceEnd(w *Work, ended time.Time, err error) {
+	if w.traced.tag == 0 {
+		return
+	}
+	tag := w.traced.tag
+	w.traced.tag = 0
+	name, _ := w.of.names()
+	e.trace.Done(tag, Event{
+		Seq: w.head.Seq, Kind: name, Bytes: w.bytes, Algorithm: w.algorithm,
+		Began: w.traced.began, Ended: ended, Err: err,
+	})
+}
+
+// Stats counts what went over the wire.
+type Stats struct {
+	Sent, Received             uint64 // bytes, headers included
+	SentBodies, ReceivedBodies uint64 // bytes without headers
+	Frames                     uint64 // sent
+}
+
+type counters struct {
+	sent, received             atomic.Uint64 // bytes of bodies
+	sentFrames, receivedFrames atomic.Uint64
+	shared                     atomic.Uint64 // bytes in memory that others share, both ways
+}
+
+// Stats returns the counts since New. Heartbeats are not in them.
+func (e *engine) Stats() Stats {
+	shared := e.stats.shared.Load()
+	sent, received := e.stats.sent.Load()+shared, e.stats.received.Load()+shared
+	frames := e.stats.sentFrames.Load()
+	return Stats{
+		Sent:           sent + frames*ring.HeaderBytes,
+		Received:       received + e.stats.receivedFrames.Load()*ring.HeaderBytes,
+		SentBodies:     sent,
+		ReceivedBodies: received,
+		Frames:         frames,
+	}
 }

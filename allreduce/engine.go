@@ -12,27 +12,29 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// An engine carries out the works of a Comm: over the lanes of a ring, or, where all peers
-// share memory, one after the other on a board.
+// An engine runs the works of a Comm. It numbers them in the order of the calls (begin), starts
+// as many as Config.InFlightBytes allows on the lanes of the ring or on the board (launch), and
+// ends each when its last frame is through (finished). When the ring breaks it fails all of them
+// (supervise).
 type engine struct {
 	ring       *ring.Ring
 	rank       int
 	size       int
 	peers      []string
-	lanes      []*lane     // those of the ring, then its chords and others of its mesh, or its short one
-	width      int         // how many there are without those
+	lanes      []*lane     // the ring's lanes; then its chords, the rest of its mesh, or its short lane
+	width      int         // how many of the first kind
 	chords     int         // how many chords
-	meshed     bool        // there are lanes to all others, of which there are two at least
+	meshed     bool        // there is a lane to each other peer, and three peers or more
 	boardQueue *boardQueue // nil where peers do not share memory
 	buffers    pool.Buffers
 	stats      counters
-	trace      *Trace // nil: nobody looks
+	trace      *Trace // may be nil
 
 	running sync.WaitGroup // all goroutines that touch vectors
 	ended   chan struct{}  // closed when all of them have ended and all works are done
 
 	mu    sync.Mutex // guards what follows
-	err   error      // why the Comm is of no more use
+	err   error      // why the Comm has ended
 	over  bool       // no goroutine may be started any more
 	conds []*sync.Cond
 	inFlight
@@ -41,7 +43,7 @@ type engine struct {
 	messages
 }
 
-// open begins to listen to a ring.
+// open starts the goroutines that send and receive on the lanes of a ring.
 func (e *engine) open(r *ring.Ring, cfg Config) {
 	e.ring, e.rank, e.size, e.peers = r, r.Rank(), r.Size(), r.Peers()
 	e.trace, e.ended = cfg.Trace, make(chan struct{})
@@ -58,7 +60,7 @@ func (e *engine) open(r *ring.Ring, cfg Config) {
 		e.chords++
 	}
 	for i, link := range r.Mesh() {
-		if stride := i + 1; stride&(stride-1) != 0 { // the others are there
+		if stride := i + 1; stride&(stride-1) != 0 { // powers of two are chords
 			e.addLane(link, stride)
 		}
 		e.meshed = e.size > 2
@@ -82,11 +84,11 @@ func (e *engine) addLane(link *ring.Lane, stride int) {
 
 func (e *engine) hasChords() bool { return e.chords > 0 }
 
-// sharesMemory reports whether all peers share memory, in which they can do without frames what no
-// codec writes.
+// sharesMemory reports whether a collective with this codec can run on the board: all peers
+// share memory, and nothing is to be encoded.
 func (e *engine) sharesMemory(codec Codec) bool { return e.boardQueue != nil && codec == nil }
 
-// newCond returns a condition whose waiters also wait for the end.
+// newCond returns a condition on e.mu that is also broadcast when the engine ends.
 func (e *engine) newCond() *sync.Cond {
 	c := sync.NewCond(&e.mu)
 	e.conds = append(e.conds, c)
@@ -102,8 +104,8 @@ func (e *engine) Size() int { return e.size }
 // Epoch returns the number of the view that the ring belongs to.
 func (e *engine) Epoch() uint64 { return e.ring.Epoch() }
 
-// Heard returns what the peers to which this one has links have told of themselves
-// last; see ring.Pulse.
+// Heard returns the latest heartbeat value of each peer to which this one has a link;
+// see ring.Pulse.
 func (e *engine) Heard() map[string]uint64 { return e.ring.Heard() }
 
 // Done returns a channel that is closed when the ring is broken or closed and
@@ -122,7 +124,7 @@ func (e *engine) Err() error {
 const (
 	codeFault    = 1 + iota // a peer broke the rules of the wire, or went away
 	codeMismatch            // the text is that of ErrMismatch
-	codeCanceled            // somebody's context ended
+	codeCanceled            // the context of a call has ended
 )
 
 // note records why the Comm ends. The first reason counts.
@@ -146,7 +148,7 @@ func (e *engine) fail(code uint8, why error) {
 	e.ring.Fail(code, text)
 }
 
-// explain turns what a peer told the ring back into the error that it had.
+// explain turns an abort that a peer has sent because of a mismatch back into ErrMismatch.
 func explain(err error) error {
 	var abort *ring.AbortError
 	if errors.As(err, &abort) && abort.Code == codeMismatch {
@@ -162,7 +164,7 @@ func (e *engine) supervise() {
 	select {
 	case <-e.ring.Done():
 	case <-e.disputed:
-		e.settle()
+		e.awaitNotice()
 	}
 	e.note(explain(e.ring.Err()))
 	e.mu.Lock()
@@ -170,7 +172,7 @@ func (e *engine) supervise() {
 	for _, c := range e.conds {
 		c.Broadcast()
 	}
-	e.boardQueue.settle()
+	e.boardQueue.awaitInline()
 	e.mu.Unlock()
 	e.running.Wait()
 	e.boardQueue.close()
@@ -181,9 +183,9 @@ func (e *engine) supervise() {
 	e.messages.end(e.err)
 }
 
-// run does the work and waits for it. Where links can be polled this goroutine does that, if nobody
-// else does; and where not, it sends the first frame itself, if the lane is
-// idle: for small vectors waking another takes longer.
+// run starts a work and waits for it. For small vectors it takes longer to wake another goroutine
+// than to do its job: so the caller polls the links if it can, and else sends the first frame
+// itself if the lane is idle.
 func (e *engine) run(ctx context.Context, of collective) error {
 	w := of.work()
 	if w.algorithm == Shared {
@@ -213,8 +215,8 @@ func (e *engine) start(of collective) *Work {
 // sends the first frame itself.
 const helpBytes = exchangePair
 
-// begin is start. If the caller waits for the work, it tells what that must do
-// first: call help of the first lane's queue, whose goroutine has not been woken, or poll.
+// begin numbers a work and launches it if there is room. A caller that waits for the work is told
+// what to do first: help to send on the first lane, whose goroutine has not been woken, or poll.
 func (e *engine) begin(ctx context.Context, of collective, waits bool) (help, poll bool) {
 	w := of.work()
 	w.e, w.of, w.done = e, of, make(chan struct{})
@@ -270,14 +272,14 @@ func (e *engine) launch() {
 	}
 }
 
-// finished notes that one part of the work is done, and ends it with the last.
+// finished counts down Work.pending, and ends the work at zero.
 func (e *engine) finished(w *Work) {
 	if e.remove(w) {
 		w.complete()
 	}
 }
 
-// remove reports whether the work is done, and makes room for others.
+// remove counts down Work.pending. At zero it makes room for other works and returns true.
 func (e *engine) remove(w *Work) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -328,8 +330,8 @@ func (f *inFlight) launch() *Work {
 	return w
 }
 
-// land removes a work that is done.
-func (f *inFlight) land(w *Work) {
+// release removes a work that is done.
+func (f *inFlight) release(w *Work) {
 	delete(f.works, w.head.Seq)
 	f.bytes -= w.bytes
 }

@@ -8,8 +8,12 @@ import (
 	"slices"
 
 	"github.com/ringrun/ringrun/allreduce/internal/board"
+	"github.com/ringrun/ringrun/allreduce/internal/reduce"
 	"github.com/ringrun/ringrun/ring"
 )
+
+// This file has Gather and Barrier, and the two flows that give every peer what all have:
+// ringGather and bruck. Small all-reduces use them too, see algorithm_exchange.go.
 
 // Gather returns, on every rank, the bytes that the peers have given, in rank
 // order. The lengths may differ and need not be known. Over chords more than four
@@ -32,16 +36,18 @@ func (c *Comm) StartGather(mine []byte) (w *Work, blobs [][]byte) {
 	return c.start(g), g.blobs
 }
 
+// fewPeers is the most peers that gather and broadcast round the ring although it has chords: to
+// poll one link for some steps takes no longer than to poll several for fewer.
+const fewPeers = 4
+
 func newGather(c *Comm, mine []byte) *gather {
 	w := &gather{blobs: make([][]byte, c.size)}
 	w.blobs[c.rank] = mine
 	w.e, w.bytes = c.engine, c.size*len(mine)
 	w.head = ring.Header{Op: kindGather, Count: anyCount}
-	w.mayShare()
-	if w.algorithm != Shared && c.hasChords() && c.size > fewPeers {
+	if w.settleRoute(c.size > fewPeers); w.algorithm == Dissemination {
 		all := binary.AppendUvarint(make([]byte, 0, binary.MaxVarintLen64+len(mine)), uint64(len(mine)))
 		all = append(all, mine...)
-		w.algorithm = Dissemination
 		w.bruck = &bruck{w: &w.Work, unit: 1, all: all, blobs: w.blobs, ends: []int{len(all)}, have: 1}
 	}
 	return w
@@ -53,7 +59,7 @@ type gather struct {
 	bruck *bruck   // over chords
 }
 
-func (*gather) says() (name, wants string) { return "gather", "a gather" }
+func (*gather) names() (trace, wants string) { return "gather", "a gather" }
 
 func (g *gather) flow(l *lane) flow {
 	if g.bruck != nil {
@@ -62,17 +68,14 @@ func (g *gather) flow(l *lane) flow {
 	return &ringGather{w: &g.Work, l: l, unit: 1, parts: g.blobs}
 }
 
-func (g *gather) share(b *board.Board, t *board.Task) error { return b.Gather(t, g.blobs) }
+func (g *gather) onBoard(b *board.Board, t *board.Task) error { return b.Gather(t, g.blobs) }
 
 // Barrier returns when all peers have called it. It takes log2(size)
 // steps over chords, else size-1, and empty frames.
 func (c *Comm) Barrier(ctx context.Context) error {
 	w := new(barrier)
 	w.e, w.head.Op = c.engine, kindBarrier
-	w.mayShare()
-	if w.algorithm != Shared && c.hasChords() {
-		w.algorithm = Dissemination
-	}
+	w.settleRoute(true)
 	return c.run(ctx, w)
 }
 
@@ -82,19 +85,19 @@ type barrier struct {
 	bruck *bruck // over chords
 }
 
-func (*barrier) says() (name, wants string) { return "barrier", "a barrier" }
+func (*barrier) names() (trace, wants string) { return "barrier", "a barrier" }
 
 func (w *barrier) flow(l *lane) flow {
 	if w.algorithm != Dissemination {
 		return &ringGather{w: &w.Work, l: l, unit: 1, parts: make([][]byte, w.e.size)}
 	}
 	if w.bruck == nil {
-		w.bruck = newBruck(&w.Work, nil)
+		w.bruck = newBruck(&w.Work)
 	}
 	return w.bruck.round(l)
 }
 
-func (w *barrier) share(b *board.Board, t *board.Task) error { return b.Barrier(t) }
+func (w *barrier) onBoard(b *board.Board, t *board.Task) error { return b.Barrier(t) }
 
 // ringGather gives every peer what all have, round the ring and on one lane: at step s each sends on
 // what came at step s-1, and first its own.
@@ -142,8 +145,8 @@ func (f *ringGather) take(h ring.Header, b body) (bool, error) {
 	return f.step == size-1, nil
 }
 
-// grow adds what a frame carries to what is here of so many bytes that come at a step.
-// Memory is taken for what has arrived, not for what is said to come.
+// grow appends the body of a frame to a part, which is to have length bytes in the end.
+// Memory is taken for what has arrived, not for what a peer announces.
 func grow(part *[]byte, length uint64, unit, step int, h ring.Header, b body) (piece []byte, err error) {
 	at, n := len(*part), int(h.Length)
 	if int(h.Step) != step || h.Offset != uint64(at/unit) || n%unit != 0 || uint64(at+n) > length || n == 0 && length > 0 {
@@ -171,16 +174,15 @@ func grow(part *[]byte, length uint64, unit, step int, h ring.Header, b body) (p
 type bruck struct {
 	w      *Work
 	unit   int           // bytes that the Offset of a frame counts
-	all    []byte        // by how far away it comes from; ours first
+	all    []byte        // the parts, ordered by the distance of their peers; ours first
 	blobs  [][]byte      // by rank; nil: these are vectors, and all has room for them
 	ends   []int         // of blobs, in all
 	rounds []*bruckRound // by step
-	whole  func()        // called when everything is here, if not nil
 
 	// Guarded by the engine's lock.
 	have    int  // peers whose parts are here without a gap, from ours on
-	missing int  // rounds
-	adding  bool // somebody adds blobs to all, and so has it and ends
+	missing int  // rounds that have not arrived
+	adding  bool // a goroutine appends blobs, and owns all and ends meanwhile
 }
 
 // A bruckRound is one step of a bruck, on a lane of its own.
@@ -188,28 +190,20 @@ type bruckRound struct {
 	*bruck
 	l          *lane
 	step       int
-	peers      int    // whose parts are sent in the step, and as many received
-	came       []byte // so far
+	peers      int    // how many parts are sent in the step, and received
+	came       []byte // what has arrived so far
 	ends       []int  // of the blobs in it
-	sent, here bool   // whole; guarded by the engine's lock
+	sent, here bool   // in full; guarded by the engine's lock
 }
 
-// newBruck copies our vector: results are written to it before all is sent. Whole may be nil.
-func newBruck(w *Work, whole func(*bruck)) *bruck {
+// newBruck returns the bruck of an all-reduce or a barrier. It copies our vector, to which
+// results are written before all is sent.
+func newBruck(w *Work) *bruck {
 	d := &bruck{w: w, unit: 1, all: w.e.buffers.Get(w.e.size * w.bytes), have: 1}
 	if copy(d.all, w.x.Bytes()); w.x.typ != 0 {
 		d.unit = w.x.typ.Size()
 	}
-	if whole != nil {
-		d.whole = func() { whole(d) }
-	}
-	after := w.after
-	w.after = func() { // nothing is on its way any more
-		w.e.buffers.Put(d.all)
-		if after != nil {
-			after()
-		}
-	}
+	w.beforeDone(func() { w.e.buffers.Put(d.all) })
 	return d
 }
 
@@ -261,8 +255,8 @@ func (f *bruckRound) take(h ring.Header, b body) (bool, error) {
 			f.blobs[mod(f.w.e.rank-f.l.stride-i, f.w.e.size)] = blob
 		}
 	}
-	if f.add(f) && f.whole != nil {
-		f.whole()
+	if f.add(f) && f.blobs == nil && f.w.bytes > 0 {
+		reduce.CombineWhole(&f.w.reduction, f.w.x.Bytes(), f.of)
 	}
 	return true, nil
 }
@@ -321,8 +315,8 @@ func (d *bruck) add(f *bruckRound) (last bool) {
 	return last
 }
 
-// next returns the round whose parts follow those that are here without a gap. Nobody gets those of
-// the last one from here.
+// next returns the round that has arrived and continues the parts without a gap. The parts of
+// the last round are never sent on, so it does not count.
 func (d *bruck) next() *bruckRound {
 	for _, f := range d.rounds[:len(d.rounds)-1] {
 		if f.here && f.l.stride == d.have {

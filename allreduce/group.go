@@ -15,16 +15,9 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-var (
-	// ErrGroup reports that peers disagree about who is in a group. All peers
-	// get it alike, and the Comm works on.
-	ErrGroup = errors.New("allreduce: peers disagree about a group")
-	// ErrNotMember reports that this peer is in none of the groups that were made.
-	ErrNotMember = errors.New("allreduce: not in the group")
-)
-
-// groups is what a Comm knows of groups: those of which it is one, and those that are made
-// of it.
+// groups is the part of a Comm that makes Comms for subsets of its peers (Group, Split), and
+// knows its parent and the groups made of it. Ways, at the end of this file, measures links by a
+// group for each pair of peers.
 type groups struct {
 	comm      *Comm
 	parent    *Comm          // of which this is a group, or nil
@@ -34,6 +27,14 @@ type groups struct {
 	making    atomic.Int32   // 1 while this peer makes a group, of this Comm or of a group of it
 	members   map[*Comm]bool // groups that are not closed; guarded by the engine's lock
 }
+
+var (
+	// ErrGroup reports that peers disagree about who is in a group. All peers
+	// get it alike, and the Comm works on.
+	ErrGroup = errors.New("allreduce: peers disagree about a group")
+	// ErrNotMember reports that this peer is in none of the groups that were made.
+	ErrNotMember = errors.New("allreduce: not in the group")
+)
 
 // Group returns a Comm for some of the peers, given by their ranks here, in the
 // order of their ranks there. Every peer of c must call it at the same place among
@@ -71,9 +72,9 @@ func (f *groups) group(ctx context.Context, ranks []int, open opener) (*Comm, er
 	})
 }
 
-// Split is Group for those who know only a colour for themselves: peers of the
+// Split is Group for peers that know only their own colour: peers of the
 // same colour are a group, in the order of their keys, and of their ranks where
-// keys are equal. Who gives a negative colour gets ErrNotMember.
+// keys are equal. A peer that gives a negative colour gets ErrNotMember.
 func (f *groups) Split(ctx context.Context, color, key int) (*Comm, error) {
 	c := f.comm
 	return f.grouped(ctx, []int{color, key}, (*ring.Ring).Group, func(all [][]int) ([]int, error) {
@@ -91,8 +92,8 @@ func (f *groups) Split(ctx context.Context, color, key int) (*Comm, error) {
 	})
 }
 
-// grouped tells all peers what this one wants, lets members find the ranks of its
-// group in what all want, and opens that.
+// grouped gathers what all peers have asked for, calls members to find the ranks of this peer's
+// group in that, and opens its ring.
 func (f *groups) grouped(ctx context.Context, mine []int, open opener, members func(all [][]int) ([]int, error)) (*Comm, error) {
 	c := f.comm
 	select {
@@ -102,8 +103,8 @@ func (f *groups) grouped(ctx context.Context, mine []int, open opener, members f
 		c.fail(codeCanceled, fmt.Errorf("a group given up: %w", context.Cause(ctx))) // others wait for what we want
 		return nil, c.Err()
 	}
-	f.makes(1)
-	defer f.makes(-1)
+	f.countMaking(1)
+	defer f.countMaking(-1)
 	number, all, err := f.agreeGroup(ctx, mine)
 	if err != nil {
 		return nil, err
@@ -124,8 +125,8 @@ func (f *groups) grouped(ctx context.Context, mine []int, open opener, members f
 	return f.adopt(r), nil
 }
 
-// makes notes in all that would end with this Comm that a group is made of it.
-func (f *groups) makes(n int32) {
+// countMaking adds n to the count of groups being made, in this Comm and all its ancestors.
+func (f *groups) countMaking(n int32) {
 	for c := f.comm; c != nil; c = c.parent {
 		c.making.Add(n)
 	}
@@ -191,8 +192,8 @@ func (f *groups) adopt(r *ring.Ring) *Comm {
 	return g
 }
 
-// part waits for the Comms of groups, whose rings are closed, and leaves the parent.
-func (f *groups) part() {
+// closeGroups closes the groups made of this Comm, and removes it from its parent.
+func (f *groups) closeGroups() {
 	f.comm.mu.Lock()
 	all := slices.Collect(maps.Keys(f.members))
 	f.comm.mu.Unlock()
@@ -273,11 +274,11 @@ const (
 // measurePair measures the link between two peers. The longer it would take, the
 // less is sent.
 func measurePair(ctx context.Context, c *Comm) (way ring.Way, err error) {
-	tiny, err := swaps(ctx, c, 4, 9)
+	tiny, err := swapTime(ctx, c, 4, 9)
 	if err != nil {
 		return way, err
 	}
-	first, err := swaps(ctx, c, firstWay, 3)
+	first, err := swapTime(ctx, c, firstWay, 3)
 	if err != nil {
 		return way, err
 	}
@@ -285,15 +286,15 @@ func measurePair(ctx context.Context, c *Comm) (way ring.Way, err error) {
 	if err := c.Broadcast(ctx, Of(size), 0); err != nil {
 		return way, err
 	}
-	took, err := swaps(ctx, c, int(size[0]), 3)
+	took, err := swapTime(ctx, c, int(size[0]), 3)
 	if err != nil {
 		return way, err
 	}
 	return ring.Way{Rate: float64(size[0]) / took.Seconds(), Latency: tiny.Seconds()}, nil
 }
 
-// swaps returns the usual time in which both send so many bytes to each other.
-func swaps(ctx context.Context, c *Comm, bytes, times int) (time.Duration, error) {
+// swapTime returns the typical time in which two peers send so many bytes to each other.
+func swapTime(ctx context.Context, c *Comm, bytes, times int) (time.Duration, error) {
 	x := newVector(Uint8, 2*bytes)
 	var all []time.Duration
 	for range times + 1 {
@@ -307,13 +308,12 @@ func swaps(ctx context.Context, c *Comm, bytes, times int) (time.Duration, error
 		}
 		all = append(all, time.Since(begin))
 	}
-	return max(usual(all[1:]), 1), nil // in the first, who comes first waits for the other
+	return max(typical(all[1:]), 1), nil // the first includes the wait for the other peer
 }
 
-// usual returns what an exchange takes, given several that followed each other. One of two
-// peers that are out of step finds it too short and too long in turns, so that two of them
-// together are right.
-func usual(all []time.Duration) time.Duration {
+// typical returns the typical one of consecutive times: the median of the means of neighbours. A peer
+// that is out of step with the other measures too short and too long in turns.
+func typical(all []time.Duration) time.Duration {
 	var means []time.Duration
 	for i := range all[1:] {
 		means = append(means, (all[i]+all[i+1])/2)

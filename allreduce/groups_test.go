@@ -169,8 +169,8 @@ func TestGroupsOfGroups(t *testing.T) {
 	})
 }
 
-// TestGroupSenseless: calls that make no sense fail alike, and the Comm works on.
-func TestGroupSenseless(t *testing.T) {
+// TestGroupInvalid: calls that make no sense fail alike, and the Comm works on.
+func TestGroupInvalid(t *testing.T) {
 	for name, tt := range map[string]struct {
 		ranks func(rank int) []int
 		want  [3]error

@@ -10,13 +10,14 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// A lane takes what arrives over one lane of the ring to the flows of the works there, and
-// sends what they pass on.
+// A lane is the engine's end of a ring.Lane: a link from one peer and a link to another. This file
+// has the receiving half. accept gives each frame to the flow of its work, or buffers it if that work
+// has not been launched here yet. The sending half is the sendQueue.
 type lane struct {
 	mover
 	e      *engine
 	index  int
-	stride int // how far the lane leads
+	stride int // by how many ranks the lane leads ahead
 	link   *ring.Lane
 	out    sendQueue
 	body   stream // of the frame that is received
@@ -28,26 +29,26 @@ type lane struct {
 	gone    error             // why nothing more will arrive
 }
 
-// A mover receives the frames of a lane and sends those that are queued. Mostly two goroutines do;
-// where the link can be polled, whoever waits for a work does, see poll.go.
+// A mover receives the frames of a lane and sends those that are queued. There are two: goroutines,
+// and for links that can be polled, polled in poll.go.
 type mover interface {
-	receive()                   // takes what arrives until nothing more will; has a goroutine of its own
+	receive()                   // accepts frames until the link ends; runs in a goroutine of its own
 	Read(b []byte) (int, error) // reads from the body of the frame that is received
-	waited() bool               // who receives waits for a work, and must not wait for anything else
+	polling() bool              // a poller is receiving, and must not block
 
 	// The following are called with the engine's lock held.
 
 	queued()              // there is something to send
-	launched(late *entry) // a work has begun; late, if not nil, is its entry, which must be drained
+	launched(late *entry) // a work has begun; late, if not nil, is its entry, with early frames to drain
 }
 
-// entry is what a lane knows of one collective.
+// An entry is the state of one collective on one lane.
 type entry struct {
-	work       *Work // nil: not launched here
-	flow       flow
-	earlyFrame []earlyFrame // frames that came before, in order
-	draining   bool         // a goroutine works on them; more may be added meanwhile
-	over       bool         // the last frame is here; belongs to whoever takes frames
+	work     *Work // nil: not launched here
+	flow     flow
+	early    []earlyFrame // frames that came before the launch, in order
+	draining bool         // a goroutine works on them; more may be added meanwhile
+	over     bool         // the last frame has been taken; belongs to the goroutine that takes frames
 }
 
 // A flow is the part of one collective that runs over one lane.
@@ -77,7 +78,7 @@ func newLane(e *engine, index, stride int, link *ring.Lane) *lane {
 	return l
 }
 
-// chord reports whether the lane is one.
+// chord reports whether the lane is a chord of the ring.
 func (l *lane) chord() bool { return l.index >= l.e.width && l.index < l.e.width+l.e.chords }
 
 // previous returns the rank of the peer that sends to this one here.
@@ -107,7 +108,7 @@ func (l *lane) launch(w *Work) {
 		e.flow = unexpected{}
 	}
 	e.work = w
-	if e.draining = len(e.earlyFrame) > 0 || l.gone != nil; e.draining {
+	if e.draining = len(e.early) > 0 || l.gone != nil; e.draining {
 		l.launched(e)
 	} else {
 		l.launched(nil)
@@ -124,7 +125,7 @@ func (unexpected) take(h ring.Header, _ body) (bool, error) {
 	return false, fmt.Errorf("frame at %d on a lane that is not used", h.Offset)
 }
 
-// goroutines is the mover of a lane whose frames are received by one, and sent by sendQueue.send.
+// goroutines is the plain mover: one goroutine receives, and another runs sendQueue.send.
 type goroutines struct{ l *lane }
 
 func (m goroutines) receive() {
@@ -143,7 +144,7 @@ func (m goroutines) receive() {
 
 func (m goroutines) Read(b []byte) (int, error) { return m.l.link.Read(b) }
 
-func (goroutines) waited() bool { return false }
+func (goroutines) polling() bool { return false }
 
 func (m goroutines) queued() { m.l.out.filled.Signal() }
 
@@ -157,14 +158,14 @@ func (m goroutines) launched(late *entry) {
 func (l *lane) accept(h ring.Header) error {
 	l.e.stats.received.Add(uint64(h.Length))
 	l.e.stats.receivedFrames.Add(1)
-	if most := l.e.ring.FrameBytes(); int(h.Length) > most { // what is passed on must fit as well
+	if most := l.e.ring.FrameBytes(); int(h.Length) > most { // it may have to be passed on
 		return fmt.Errorf("frame of %d bytes, want at most %d", h.Length, most)
 	}
 	switch h.Op {
 	case kindNotice:
-		return l.e.hear(h, l)
+		return l.e.receiveNotice(h, l)
 	case kindMessage, kindGrant:
-		return l.e.carry(l, h)
+		return l.e.receiveMessage(l, h)
 	}
 	e, live, err := l.find(h)
 	if err != nil || e == nil {
@@ -180,7 +181,7 @@ func (l *lane) accept(h ring.Header) error {
 	if l.hold(e, earlyFrame{h, b}) {
 		return nil
 	}
-	return l.takeKept(e, earlyFrame{h, b})
+	return l.takeEarly(e, earlyFrame{h, b})
 }
 
 // find returns the entry of the frame's collective, and whether its flow can
@@ -211,14 +212,14 @@ func (l *lane) find(h ring.Header) (e *entry, live bool, err error) {
 	return e, e.work != nil && !e.draining, nil
 }
 
-// errLate is about a frame that no collective waits for.
+// errLate reports a frame that no collective waits for.
 var errLate = errors.New("frame of a collective that has ended")
 
 // take checks that both peers mean the same collective and lets the flow work
 // on the frame.
 func (l *lane) take(e *entry, h ring.Header, b body) error {
 	w := e.work
-	if e.over { // one of those that were kept
+	if e.over { // a buffered frame behind the last one
 		return errLate
 	}
 	if !same(&w.head, &h) {
@@ -235,15 +236,15 @@ func (l *lane) take(e *entry, h ring.Header, b body) error {
 		delete(l.entries, w.head.Seq)
 		l.e.mu.Unlock()
 		l.e.finished(w)
-		if w.algorithm.whole() && !l.waited() {
+		if w.algorithm.whole() && !l.polling() {
 			runtime.Gosched() // to whoever waits for it, rather than wake a thread
 		}
 	}
 	return nil
 }
 
-// end notes that nothing more will arrive. A peer that has left has sent all
-// that it owed to works that it has finished; others cannot be finished any more.
+// end records that nothing more will arrive. That breaks the ring only if a work still expects
+// a frame: a peer that leaves has sent everything for the works that it has finished.
 func (l *lane) end(err error) {
 	l.e.mu.Lock()
 	l.gone = err
@@ -257,8 +258,8 @@ func (l *lane) end(err error) {
 	}
 }
 
-// fault breaks the ring because of a frame. If it is broken already, that was
-// the reason.
+// fault breaks the ring because of a bad frame. If the ring is broken already, that explains
+// the error, and nothing is added.
 func (l *lane) fault(h ring.Header, err error) {
 	if why := l.e.ring.Err(); why != nil {
 		return
@@ -267,7 +268,7 @@ func (l *lane) fault(h ring.Header, err error) {
 		l.index, h.Seq, h.Step, l.e.peers[l.previous()], err))
 }
 
-// A body is what a frame carries.
+// A body is the payload of a frame.
 type body interface {
 	// fill reads len(p) bytes into p.
 	fill(p []byte) error
@@ -279,7 +280,7 @@ type body interface {
 // stream is a body that arrives over a link.
 type stream struct {
 	lane    *lane
-	scratch []byte // taken when it is needed: over most lanes nothing comes that is merged
+	scratch []byte // allocated at first use: most lanes never merge
 }
 
 func (s *stream) fill(p []byte) error {
@@ -319,21 +320,21 @@ type earlyFrame struct {
 	body   []byte
 }
 
-// hold keeps a frame for later and returns true, or false if its flow can take
-// it after all. When InFlightBytes are held, it waits, but never while a
-// collective or a message is in progress: its frames may be behind this one. Who waits for a
-// work does not wait here: it may be done meanwhile.
+// hold buffers an early frame and returns true, or false if its flow can take it after all.
+// When InFlightBytes are buffered it blocks, but never while a collective or a message is in
+// progress, whose frames may be behind this one. A poller never blocks here: its work may end
+// meanwhile.
 func (l *lane) hold(e *entry, f earlyFrame) bool {
 	g := l.e
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	for e.work == nil && !l.waited() && l.held > g.limit && len(g.works) == 0 && g.messages.idle() && !g.over && !g.inDispute() {
+	for e.work == nil && !l.polling() && l.held > g.limit && len(g.works) == 0 && g.messages.idle() && !g.over && !g.inDispute() {
 		l.room.Wait()
 	}
 	if e.work != nil && !e.draining {
 		return false
 	}
-	e.earlyFrame = append(e.earlyFrame, f)
+	e.early = append(e.early, f)
 	l.held += len(f.body) + ring.HeaderBytes
 	return true
 }
@@ -342,8 +343,8 @@ func (l *lane) hold(e *entry, f earlyFrame) bool {
 func (l *lane) drain(e *entry) {
 	for {
 		l.e.mu.Lock()
-		batch := e.earlyFrame
-		e.earlyFrame = nil
+		batch := e.early
+		e.early = nil
 		for _, f := range batch {
 			l.held -= len(f.body) + ring.HeaderBytes
 		}
@@ -361,7 +362,7 @@ func (l *lane) drain(e *entry) {
 		}
 		l.e.mu.Unlock()
 		for _, f := range batch {
-			if err := l.takeKept(e, f); err != nil {
+			if err := l.takeEarly(e, f); err != nil {
 				l.fault(f.header, err)
 				return
 			}
@@ -369,8 +370,8 @@ func (l *lane) drain(e *entry) {
 	}
 }
 
-// takeKept is take for a frame that has been kept.
-func (l *lane) takeKept(e *entry, f earlyFrame) error {
+// takeEarly is take for a frame that has been buffered.
+func (l *lane) takeEarly(e *entry, f earlyFrame) error {
 	b := buffered(f.body)
 	err := l.take(e, f.header, &b)
 	l.e.buffers.Put(f.body)

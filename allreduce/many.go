@@ -10,6 +10,9 @@ import (
 	"github.com/ringrun/ringrun/allreduce/internal/cut"
 )
 
+// This file all-reduces many small vectors as one, by copying them together: AllReduceAll, and the
+// deprecated Plan.
+
 // AllReduceAll is AllReduce of many vectors of one type as if they were one. For
 // small ones that is much faster: they cost the steps of one collective. They
 // are copied together and back. Number and lengths must be alike on all peers.
@@ -25,8 +28,7 @@ func (c *Comm) AllReduceAll(ctx context.Context, xs []Vector, op Op) error {
 // StartAll begins what AllReduceAll does, as Start does for AllReduce. The
 // vectors are written to before the Work is done.
 func (c *Comm) StartAll(xs []Vector, op Op) *Work {
-	w, err := newFused(c, xs, op)
-	return c.startIf(w, err)
+	return c.startIf(newFused(c, xs, op))
 }
 
 func newFused(c *Comm, xs []Vector, op Op) (*allReduce, error) {

@@ -11,36 +11,39 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// ErrMismatch reports that peers disagree about a collective: its kind, length,
-// type, operation, codec or root, or the order of collectives. The error names
-// two peers and what each of them wanted, and is the same on all peers.
-var ErrMismatch = errors.New("allreduce: peers disagree")
-
+// mismatches is the part of the engine that reports ErrMismatch. Lanes and the board call
+// dispute when another peer means a different collective than this one.
+//
 // Several peers may find that they disagree, each with another neighbour. To
 // have all report the same, each sends what it found round the ring. A peer
 // passes on only what comes from a lower rank than all that it has seen. So the
 // notice of the lowest rank, and no other, comes back to where it began, and
 // that peer breaks the ring with it (Chang and Roberts, "An improved algorithm
 // for decentralized extrema-finding", 1979). Should it not come back in time,
-// whoever waits breaks the ring with what it knows.
+// a peer that has sent one breaks the ring with its own.
 type mismatches struct {
 	engine   *engine
 	disputed chan struct{}          // closed when this peer has found a mismatch
-	accuser  int                    // lowest rank known to have found one, or size; guarded by the engine's lock, with what follows
-	claim    string                 // what this peer found
+	lowest   int                    // lowest rank known to have found one, or size; guarded by engine.mu, with what follows
+	found    string                 // what this peer found
 	past     [pastWorks]ring.Header // of the collectives that were last done
 }
 
+// ErrMismatch reports that peers disagree about a collective: its kind, length,
+// type, operation, codec or root, or the order of collectives. The error names
+// two peers and what each of them wanted, and is the same on all peers.
+var ErrMismatch = errors.New("allreduce: peers disagree")
+
 func newMismatches(e *engine) mismatches {
-	d := mismatches{engine: e, disputed: make(chan struct{}), accuser: e.size}
+	d := mismatches{engine: e, disputed: make(chan struct{}), lowest: e.size}
 	for i := range d.past {
 		d.past[i].Seq = math.MaxUint32 // none
 	}
 	return d
 }
 
-// inDispute reports whether there is one.
-func (d *mismatches) inDispute() bool { return d.accuser < d.engine.size }
+// inDispute reports whether this peer knows of a mismatch.
+func (d *mismatches) inDispute() bool { return d.lowest < d.engine.size }
 
 // disputeTime is how long a notice may be on its way.
 const disputeTime = time.Second
@@ -64,13 +67,11 @@ func (d *mismatches) disagree(own *ring.Header, h ring.Header, from int) {
 	if from < e.rank {
 		mine, theirs = theirs, mine
 	}
-	d.object(fmt.Sprintf("collective %d of epoch %d: %s, %s", own.Seq, e.Epoch(), mine, theirs))
+	d.openDispute(fmt.Sprintf("collective %d of epoch %d: %s, %s", own.Seq, e.Epoch(), mine, theirs))
 }
 
-// A broadcast can end here before a peer that means something else has come to it, whose
-// frames then arrive over a chord. So it is known for a while what has ended.
-
-// pastWorks is for how many collectives.
+// pastWorks is how many ended collectives are remembered. A broadcast can end here before
+// the frames of a peer that means something else arrive over a chord.
 const pastWorks = 64
 
 // remember notes what a collective meant that ends here. Those that end on the board are
@@ -91,28 +92,29 @@ func (d *mismatches) late(h ring.Header, from int) error {
 	return nil
 }
 
-// object opens a dispute. It is called with the engine's lock held.
-func (d *mismatches) object(text string) {
+// openDispute sends this peer's notice, unless it has passed on one of a lower rank.
+// It is called with the engine's lock held.
+func (d *mismatches) openDispute(text string) {
 	e := d.engine
-	if e.rank >= d.accuser {
+	if e.rank >= d.lowest {
 		return
 	}
-	d.claim = text[:min(len(text), maxNotice, e.ring.FrameBytes())]
-	d.reportMismatch(e.rank, d.claim)
+	d.found = text[:min(len(text), maxNotice, e.ring.FrameBytes())]
+	d.sendNotice(e.rank, d.found)
 	close(d.disputed)
 }
 
-// reportMismatch passes a notice on. It is called with the engine's lock held.
-func (d *mismatches) reportMismatch(rank int, text string) {
-	d.accuser = rank
+// sendNotice sends a notice to the next peer. It is called with the engine's lock held.
+func (d *mismatches) sendNotice(rank int, text string) {
+	d.lowest = rank
 	d.engine.lanes[0].out.pushUrgent(segment{header: &ring.Header{Op: kindNotice, Root: uint32(rank)}, body: []byte(text)})
 	for _, l := range d.engine.lanes {
 		l.room.Broadcast()
 	}
 }
 
-// hear takes in a notice of another peer, or our own that has been all round.
-func (d *mismatches) hear(h ring.Header, r io.Reader) error {
+// receiveNotice takes in a notice of another peer, or our own that has been all round.
+func (d *mismatches) receiveNotice(h ring.Header, r io.Reader) error {
 	e := d.engine
 	if int64(h.Root) >= int64(e.size) || int(h.Length) > min(maxNotice, e.ring.FrameBytes()) {
 		return fmt.Errorf("notice of rank %d in %d bytes", h.Root, h.Length)
@@ -128,13 +130,13 @@ func (d *mismatches) hear(h ring.Header, r io.Reader) error {
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if int(h.Root) < d.accuser {
-		d.reportMismatch(int(h.Root), text)
+	if int(h.Root) < d.lowest {
+		d.sendNotice(int(h.Root), text)
 	}
 	return nil
 }
 
-// maxNotice is what fits the ring's own last words.
+// maxNotice is the longest text that the ring's abort frame carries.
 const maxNotice = 4096
 
 // endByMismatch breaks the ring because of a mismatch.
@@ -143,8 +145,8 @@ func (d *mismatches) endByMismatch(text string) {
 	d.engine.ring.Fail(codeMismatch, text)
 }
 
-// settle ends a dispute that this peer has opened, at the latest after a while.
-func (d *mismatches) settle() {
+// awaitNotice waits for a notice to break the ring, and after disputeTime does so itself.
+func (d *mismatches) awaitNotice() {
 	e := d.engine
 	patience := time.NewTimer(disputeTime)
 	defer patience.Stop()
@@ -152,7 +154,7 @@ func (d *mismatches) settle() {
 	case <-e.ring.Done():
 	case <-patience.C:
 		e.mu.Lock()
-		text := d.claim
+		text := d.found
 		e.mu.Unlock()
 		d.endByMismatch(text)
 	}

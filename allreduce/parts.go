@@ -9,6 +9,9 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
+// This file has the collectives that move parts of a vector, or end at one rank: ReduceScatter,
+// AllGather, Reduce, Scatter and GatherTo. Each is a schedule, which ringflow.go carries out.
+
 // ReduceScatter combines the x of all peers and leaves every rank with its part
 // of the result, at its place in x. The rest of x then holds partial results.
 // The lengths of the parts are by rank, alike on all peers; nil is the even cut
@@ -25,8 +28,7 @@ func (c *Comm) ReduceScatter(ctx context.Context, x Vector, op Op, parts []int) 
 
 // StartReduceScatter begins what ReduceScatter does, as Start does for AllReduce.
 func (c *Comm) StartReduceScatter(x Vector, op Op, parts []int) *Work {
-	w, err := newReduceScatter(c, x, op, parts)
-	return c.startIf(w, err)
+	return c.startIf(newReduceScatter(c, x, op, parts))
 }
 
 func newReduceScatter(c *Comm, x Vector, op Op, parts []int) (*reduceScatter, error) {
@@ -34,7 +36,7 @@ func newReduceScatter(c *Comm, x Vector, op Op, parts []int) (*reduceScatter, er
 		return nil, err
 	}
 	w := new(reduceScatter)
-	w.combine(c.engine, kindReduceScatter, x, op, c.codecFor(x.typ))
+	w.initReduce(c.engine, kindReduceScatter, x, op, c.codecFor(x.typ))
 	return w, w.cutInto(parts)
 }
 
@@ -53,11 +55,11 @@ func (c *Comm) Part(n int) (lo, hi int) { return ring.Chunk(n, c.size, c.rank) }
 
 type reduceScatter struct{ ringBased }
 
-func (*reduceScatter) says() (name, wants string) {
+func (*reduceScatter) names() (trace, wants string) {
 	return "reduce-scatter", "a reduce-scatter, the $op of $what ($codec)"
 }
 
-func (r *reduceScatter) share(b *board.Board, t *board.Task) error { return b.ReduceScatter(t, r) }
+func (r *reduceScatter) onBoard(b *board.Board, t *board.Task) error { return b.ReduceScatter(t, r) }
 
 func (r *reduceScatter) schedule() schedule {
 	n, me := r.e.size, r.e.rank
@@ -85,8 +87,7 @@ func (c *Comm) AllGather(ctx context.Context, x Vector, parts []int) error {
 
 // StartAllGather begins what AllGather does, as Start does for AllReduce.
 func (c *Comm) StartAllGather(x Vector, parts []int) *Work {
-	w, err := newAllGather(c, x, parts)
-	return c.startIf(w, err)
+	return c.startIf(newAllGather(c, x, parts))
 }
 
 func newAllGather(c *Comm, x Vector, parts []int) (*allGather, error) {
@@ -97,15 +98,17 @@ func newAllGather(c *Comm, x Vector, parts []int) (*allGather, error) {
 	if c.codec.Lossy() {
 		codec = nil
 	}
-	w.move(c.engine, kindAllGather, x, codec)
+	w.init(c.engine, kindAllGather, x, codec)
 	return w, w.cutInto(parts)
 }
 
 type allGather struct{ ringBased }
 
-func (*allGather) says() (name, wants string) { return "all-gather", "an all-gather of $what ($codec)" }
+func (*allGather) names() (trace, wants string) {
+	return "all-gather", "an all-gather of $what ($codec)"
+}
 
-func (g *allGather) share(b *board.Board, t *board.Task) error { return b.Spread(t, g) }
+func (g *allGather) onBoard(b *board.Board, t *board.Task) error { return b.Spread(t, g) }
 
 func (g *allGather) schedule() schedule {
 	n, me := g.e.size, g.e.rank
@@ -130,8 +133,7 @@ func (c *Comm) Reduce(ctx context.Context, x Vector, op Op, root int) error {
 
 // StartReduce begins what Reduce does, as Start does for AllReduce.
 func (c *Comm) StartReduce(x Vector, op Op, root int) *Work {
-	w, err := newReduceTo(c, x, op, root)
-	return c.startIf(w, err)
+	return c.startIf(newReduceTo(c, x, op, root))
 }
 
 func newReduceTo(c *Comm, x Vector, op Op, root int) (*reduceTo, error) {
@@ -139,12 +141,12 @@ func newReduceTo(c *Comm, x Vector, op Op, root int) (*reduceTo, error) {
 		return nil, err
 	}
 	w := new(reduceTo)
-	w.combine(c.engine, kindReduce, x, op, c.codecFor(x.typ))
-	return w, w.at("reduce to", root)
+	w.initReduce(c.engine, kindReduce, x, op, c.codecFor(x.typ))
+	return w, w.setRoot("reduce to", root)
 }
 
-// at gives a work its root.
-func (r *ringBased) at(call string, root int) error {
+// setRoot gives a work its root.
+func (r *ringBased) setRoot(call string, root int) error {
 	r.rooted, r.root, r.algorithm = true, root, Auto
 	r.head.Root |= uint32(root)
 	return r.e.checkRank(call, root)
@@ -152,7 +154,7 @@ func (r *ringBased) at(call string, root int) error {
 
 type reduceTo struct{ ringBased }
 
-func (*reduceTo) says() (name, wants string) {
+func (*reduceTo) names() (trace, wants string) {
 	return "reduce", "a reduce, the $op of $what ($codec) to rank $root"
 }
 
@@ -178,22 +180,22 @@ func (r *reduceTo) schedule() schedule {
 // first; the k-th peer after it sends size-1-k of them. They are never encoded.
 func (c *Comm) Scatter(ctx context.Context, x Vector, parts []int, root int) error {
 	w := new(scatter)
-	return c.runIf(ctx, w, w.between(c.engine, "scatter from", kindScatter, x, parts, root))
+	return c.runIf(ctx, w, w.initRooted(c.engine, "scatter from", kindScatter, x, parts, root))
 }
 
 // StartScatter begins what Scatter does, as Start does for AllReduce.
 func (c *Comm) StartScatter(x Vector, parts []int, root int) *Work {
 	w := new(scatter)
-	return c.startIf(w, w.between(c.engine, "scatter from", kindScatter, x, parts, root))
+	return c.startIf(w, w.initRooted(c.engine, "scatter from", kindScatter, x, parts, root))
 }
 
-// between makes of the zero value a work on parts of x between a root and the others.
-func (r *ringBased) between(e *engine, call string, kind uint8, x Vector, parts []int, root int) error {
+// initRooted initializes a work that moves parts of x between a root and the others.
+func (r *ringBased) initRooted(e *engine, call string, kind uint8, x Vector, parts []int, root int) error {
 	if err := checkType(call, x); err != nil {
 		return err
 	}
-	r.move(e, kind, x, nil)
-	if err := r.at(call, root); err != nil {
+	r.init(e, kind, x, nil)
+	if err := r.setRoot(call, root); err != nil {
 		return err
 	}
 	return r.cutInto(parts)
@@ -201,7 +203,7 @@ func (r *ringBased) between(e *engine, call string, kind uint8, x Vector, parts 
 
 type scatter struct{ ringBased }
 
-func (*scatter) says() (name, wants string) { return "scatter", "a scatter of $what from rank $root" }
+func (*scatter) names() (trace, wants string) { return "scatter", "a scatter of $what from rank $root" }
 
 // schedule passes the parts on, the longest way first.
 func (s *scatter) schedule() schedule {
@@ -229,20 +231,20 @@ func (s *scatter) schedule() schedule {
 // never encoded.
 func (c *Comm) GatherTo(ctx context.Context, x Vector, parts []int, root int) error {
 	w := new(gatherTo)
-	return c.runIf(ctx, w, w.between(c.engine, "gather to", kindGatherTo, x, parts, root))
+	return c.runIf(ctx, w, w.initRooted(c.engine, "gather to", kindGatherTo, x, parts, root))
 }
 
 // StartGatherTo begins what GatherTo does, as Start does for AllReduce.
 func (c *Comm) StartGatherTo(x Vector, parts []int, root int) *Work {
 	w := new(gatherTo)
-	return c.startIf(w, w.between(c.engine, "gather to", kindGatherTo, x, parts, root))
+	return c.startIf(w, w.initRooted(c.engine, "gather to", kindGatherTo, x, parts, root))
 }
 
 type gatherTo struct{ ringBased }
 
-func (*gatherTo) says() (name, wants string) { return "gather", "a gather of $what to rank $root" }
+func (*gatherTo) names() (trace, wants string) { return "gather", "a gather of $what to rank $root" }
 
-// schedule passes the nearest part on first, then what that had from the one before.
+// schedule passes the nearest part on first, then those that the peer before has passed on.
 func (g *gatherTo) schedule() schedule {
 	n, me := g.e.size, g.e.rank
 	arrival := func(i int) hop { return g.hop(1+i, me-1-i) }

@@ -9,58 +9,54 @@ import (
 	"github.com/ringrun/ringrun/allreduce/internal/spin"
 )
 
-// A poller does what the goroutines of some lanes do, on behalf of whoever waits for a
-// work: it receives, and sends what that makes ready, without ever waiting for one while
-// there is something to do for the other. While frames follow each other within
-// microseconds that saves waking goroutines, and sleeping, which cost more than
-// a small frame itself. It needs links that can be polled; see ring.Pollable.
+// A poller lets the goroutine that waits for a work send and receive frames itself, in a loop that
+// never blocks on one while there is something to do for the other. Work.Wait and engine.run use it.
+// When frames follow each other within microseconds that saves waking the lanes' goroutines, which
+// costs more than a small frame does. It needs links that can be polled; see ring.Pollable.
 //
-// Only one at a time may receive from a lane. A poller has the right to it until its work is
-// done, or there is nothing more that it could do for it. Its sending never blocks: a
-// frame that does not fit the window stays in its hand, and goes to the sending
-// goroutine when the poller leaves or sleeps. So a ring of pollers whose windows
-// are all full empties as it does otherwise.
+// Only the holder of polled.receiving may receive from a lane. A poller holds it until its work is
+// done, or it can do nothing more for it. A frame that does not fit the window is handed to the
+// sending goroutine when the poller leaves or sleeps, so pollers whose windows are all full do not
+// deadlock.
 //
-// Meanwhile the receiving goroutine naps: were it asleep on the link, every frame
-// would wake it. It looks after the lane again when nobody has polled for a
-// while, or when a poller leaves works behind.
+// Meanwhile the receiving goroutine stays off the link, where every frame would wake it. It returns
+// when nobody has polled for idleTime, or when a poller leaves unfinished works behind.
 type poller struct {
 	w     *Work
 	ctx   context.Context // ends with the call that polls
-	lanes []*polled       // from which it may receive; nil: it does not poll
-	room  [2]*polled      // for lanes
+	lanes []*polled       // that it holds; nil: it does not poll
+	room  [2]*polled      // backs lanes, to save an allocation
 }
 
 // polled is the mover of a lane whose link can be polled.
 type polled struct {
 	goroutines // move the frames while nobody polls
 
-	right  sync.Mutex // held by whoever receives
-	poller *poller    // nil: a goroutine receives, or nobody; belongs to the holder, with what follows
-	idle   spin.Spin
-	hand   *outgoing // what the poller sends: nil or &frame
-	frame  outgoing
+	receiving sync.Mutex // held by the poller or goroutine that receives
+	poller    *poller    // nil: a goroutine receives, or nobody; belongs to the holder, with what follows
+	idle      spin.Spin
+	unsent    *outgoing // the frame that the poller is sending: nil or &frame
+	frame     outgoing
 
-	due    atomic.Bool   // there may be something to send for the poller
-	behind atomic.Bool   // there is a backlog
-	asleep atomic.Bool   // somebody waits on the link
-	shifts atomic.Uint32 // moves on when a poller comes or goes; odd while there is one
-	shift  uint32        // belongs to receive: shifts when it looked last
-	roused chan struct{} // capacity 1: receive must not nap
+	due     atomic.Bool   // there may be something to send for the poller
+	behind  atomic.Bool   // backlog is not empty
+	asleep  atomic.Bool   // the poller or the goroutine waits on the link
+	changes atomic.Uint32 // counts arrivals and departures of pollers; odd while there is one
+	seen    uint32        // changes when awaitIdle looked last
+	woken   chan struct{} // capacity 1: ends awaitIdle
 
 	// Guarded by the engine's lock.
 	sends   bool     // the poller sends what is queued
-	backlog []*entry // for it to drain
+	backlog []*entry // entries with early frames, for the poller to drain
 }
 
 func newPolled(l *lane) *polled {
-	return &polled{goroutines: goroutines{l}, roused: make(chan struct{}, 1)}
+	return &polled{goroutines: goroutines{l}, woken: make(chan struct{}, 1)}
 }
 
-// tryPoll makes the poller one of the lanes that the work needs, as far as
-// they are free: of several that share a long vector only the first, the others have
-// goroutines of their own. If it returns true, poll must be called. It is called with
-// the engine's lock held.
+// tryPoll takes the lanes that the work uses, as far as they are free. Of several that share a long
+// vector it takes only the first, and leaves the others to their goroutines. If it returns true,
+// poll must be called. It is called with the engine's lock held.
 func (d *poller) tryPoll(ctx context.Context, w *Work) bool {
 	e := w.e
 	if e.size == 1 || e.over || d.lanes != nil || w.algorithm == Direct && w.bytes > directPolled {
@@ -69,9 +65,9 @@ func (d *poller) tryPoll(ctx context.Context, w *Work) bool {
 	mine := d.room[:0]
 	for _, l := range e.lanes {
 		p, ok := l.mover.(*polled)
-		if ok && (l.index == 0 || l.index >= e.width) && w.of.uses(l) && l.gone == nil && p.right.TryLock() {
+		if ok && (l.index == 0 || l.index >= e.width) && w.of.uses(l) && l.gone == nil && p.receiving.TryLock() {
 			p.poller = d
-			p.shifts.Add(1)
+			p.changes.Add(1)
 			p.sends = true
 			mine = append(mine, p)
 		}
@@ -130,14 +126,14 @@ func (d *poller) toSender() {
 	}
 }
 
-// toPoller ends what toSender began.
+// toPoller undoes toSender.
 func (d *poller) toPoller() {
 	for _, p := range d.lanes {
 		p.toPoller()
 	}
 }
 
-// retire ends polling; what is in hand goes to the sending goroutines.
+// retire ends polling; frames that are not sent in full go to the sending goroutines.
 func (d *poller) retire() {
 	for _, p := range d.lanes {
 		p.poller = nil
@@ -145,18 +141,18 @@ func (d *poller) retire() {
 	}
 }
 
-// leave gives the lanes back to their goroutines, with what is left to do.
+// leave gives the lanes back to their goroutines, and wakes those if works are left.
 func (d *poller) leave() {
 	e := d.w.e
 	d.retire()
 	for _, p := range d.lanes {
-		p.shifts.Add(1)
-		p.right.Unlock()
+		p.changes.Add(1)
+		p.receiving.Unlock()
 	}
 	e.mu.Lock()
 	if len(e.works) > 0 || !e.messages.idle() {
 		for _, p := range d.lanes {
-			p.rouse()
+			p.wake()
 		}
 	}
 	d.lanes = nil
@@ -204,10 +200,10 @@ func (p *polled) pump() bool {
 
 // send sends what the window takes of a frame.
 func (p *polled) send() error {
-	if p.hand == nil && (!p.due.Load() || !p.nextFrame()) {
+	if p.unsent == nil && (!p.due.Load() || !p.nextFrame()) {
 		return nil
 	}
-	o, link := p.hand, p.l.link
+	o, link := p.unsent, p.l.link
 	if !o.begun {
 		if o.begun = link.Begin(o.head, o.bytes); !o.begun {
 			return nil // a heartbeat is being sent
@@ -216,11 +212,11 @@ func (p *polled) send() error {
 	done, err := link.Push(false)
 	if err != nil || !done {
 		if err != nil {
-			p.hand = nil
+			p.unsent = nil
 		}
 		return err
 	}
-	p.hand = nil
+	p.unsent = nil
 	p.l.out.sent(o)
 	p.l.e.mu.Lock()
 	p.l.out.sending = false
@@ -228,12 +224,12 @@ func (p *polled) send() error {
 	return nil
 }
 
-// nextFrame takes the next frame into the poller's hand.
+// nextFrame takes the next frame from the queue into p.unsent.
 func (p *polled) nextFrame() bool {
 	e, q := p.l.e, &p.l.out
 	e.mu.Lock()
 	if q.sending || e.over || q.empty() {
-		p.due.Store(false) // who sends goes on with the queue
+		p.due.Store(false) // the current sender goes on with the queue
 		e.mu.Unlock()
 		return false
 	}
@@ -241,7 +237,7 @@ func (p *polled) nextFrame() bool {
 	s := q.first()
 	e.mu.Unlock()
 	p.frame = prepare(s)
-	p.hand = &p.frame
+	p.unsent = &p.frame
 	return true
 }
 
@@ -267,9 +263,9 @@ func (p *polled) toSender() {
 	p.backlog = nil
 	p.behind.Store(false)
 	p.sends = false
-	if p.hand != nil {
-		p.l.out.takeOver(*p.hand)
-		p.hand = nil
+	if p.unsent != nil {
+		p.l.out.takeOver(*p.unsent)
+		p.unsent = nil
 	}
 	if !p.l.out.empty() || p.l.e.over {
 		p.l.out.filled.Signal()
@@ -282,8 +278,8 @@ func (p *polled) toPoller() {
 	p.sends = true
 }
 
-// sleep waits on the link, unless the receiving goroutine already does. Others
-// send meanwhile.
+// sleep waits on the link, unless the receiving goroutine already does. The sending
+// goroutine takes over meanwhile.
 func (p *polled) sleep() bool {
 	if !p.asleep.CompareAndSwap(false, true) {
 		return false
@@ -327,8 +323,8 @@ func (p *polled) Read(b []byte) (int, error) {
 	}
 }
 
-// waited implements mover.
-func (p *polled) waited() bool { return p.shifts.Load()%2 == 1 }
+// polling implements mover.
+func (p *polled) polling() bool { return p.changes.Load()%2 == 1 }
 
 // queued implements mover.
 func (p *polled) queued() {
@@ -339,12 +335,11 @@ func (p *polled) queued() {
 	}
 }
 
-// launched implements mover. If nobody polls, somebody must receive for a work that nobody waits
-// for yet.
+// launched implements mover. Without a poller the receiving goroutine must return to the link.
 func (p *polled) launched(late *entry) {
 	switch {
 	case !p.sends:
-		p.rouse()
+		p.wake()
 		p.goroutines.launched(late)
 	case late != nil:
 		p.backlog = append(p.backlog, late)
@@ -355,23 +350,23 @@ func (p *polled) launched(late *entry) {
 // receive implements mover: it takes what arrives while nobody polls.
 func (p *polled) receive() {
 	for {
-		p.calm(p.l.e.ring.Done())
+		p.awaitIdle(p.l.e.ring.Done())
 		if !p.asleep.CompareAndSwap(false, true) {
 			continue
 		}
 		err := p.l.link.Await()
 		p.asleep.Store(false)
 		if err != nil {
-			p.right.Lock() // who has it sees the error too
+			p.receiving.Lock() // a poller that holds it sees the error too
 			p.l.end(err)
-			p.right.Unlock()
+			p.receiving.Unlock()
 			return
 		}
-		if !p.right.TryLock() {
+		if !p.receiving.TryLock() {
 			continue
 		}
 		ok := p.serve()
-		p.right.Unlock()
+		p.receiving.Unlock()
 		if !ok {
 			return
 		}
@@ -396,35 +391,35 @@ func (p *polled) serve() bool {
 	}
 }
 
-// calmTime is how long nobody must have polled for the receiving goroutine to
+// idleTime is how long nobody must have polled for the receiving goroutine to
 // return to the link. For so long an idle peer may not see that the ring breaks.
-const calmTime = 4 * time.Millisecond
+const idleTime = 4 * time.Millisecond
 
-// calm waits until nobody has polled for a while, or somebody calls rouse.
-func (p *polled) calm(done <-chan struct{}) {
-	t := time.NewTimer(calmTime)
+// awaitIdle waits until nobody has polled for a while, or wake is called.
+func (p *polled) awaitIdle(done <-chan struct{}) {
+	t := time.NewTimer(idleTime)
 	defer t.Stop()
 	for {
-		n := p.shifts.Load()
-		if n == p.shift && n%2 == 0 {
+		n := p.changes.Load()
+		if n == p.seen && n%2 == 0 {
 			return
 		}
-		p.shift = n
+		p.seen = n
 		select {
-		case <-p.roused:
+		case <-p.woken:
 			return
 		case <-done:
 			return
 		case <-t.C:
-			t.Reset(calmTime)
+			t.Reset(idleTime)
 		}
 	}
 }
 
-// rouse sends the receiving goroutine back to the link.
-func (p *polled) rouse() {
+// wake sends the receiving goroutine back to the link.
+func (p *polled) wake() {
 	select {
-	case p.roused <- struct{}{}:
+	case p.woken <- struct{}{}:
 	default:
 	}
 }

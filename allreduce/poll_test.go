@@ -16,10 +16,10 @@ import (
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
-// TestDriving lets several goroutines of each rank wait for works that they have
+// TestPolling lets several goroutines of each rank wait for works that they have
 // started one after another, and for messages, over links that can be polled and
-// whose windows are tiny. One of them drives at a time.
-func TestDriving(t *testing.T) {
+// whose windows are tiny. One of them polls at a time.
+func TestPolling(t *testing.T) {
 	noLeaks(t)
 	for _, n := range []int{2, 3, 4} {
 		for _, opts := range []ringtest.Options{
@@ -86,10 +86,10 @@ func passRound(ctx context.Context, c *allreduce.Comm) error {
 	return nil
 }
 
-// TestNobodyDrives starts works right after one that was driven, and does not
+// TestNobodyPolls starts works right after one that was polled, and does not
 // wait for them: they end nevertheless. Then a rank closes, and the others see it
 // although they do nothing.
-func TestNobodyDrives(t *testing.T) {
+func TestNobodyPolls(t *testing.T) {
 	noLeaks(t)
 	for _, n := range []int{2, 3} {
 		g := open(t, n, ringtest.Options{Pollable: true}, allreduce.Config{})
@@ -129,9 +129,9 @@ func TestNobodyDrives(t *testing.T) {
 	}
 }
 
-// TestDriverGivesUp ends the context of a rank that drives and waits for one that
+// TestPollerGivesUp ends the context of a rank that polls and waits for one that
 // never comes, early, while it still spins, and late, while it sleeps.
-func TestDriverGivesUp(t *testing.T) {
+func TestPollerGivesUp(t *testing.T) {
 	noLeaks(t)
 	for _, patience := range []time.Duration{0, 100 * time.Microsecond, 20 * time.Millisecond} {
 		for _, length := range []int{1, 1 << 20} {
@@ -162,8 +162,8 @@ func TestDriverGivesUp(t *testing.T) {
 	}
 }
 
-// TestDriverSeesEnd closes a rank while the others drive.
-func TestDriverSeesEnd(t *testing.T) {
+// TestPollerSeesEnd closes a rank while the others poll.
+func TestPollerSeesEnd(t *testing.T) {
 	noLeaks(t)
 	for _, opts := range []ringtest.Options{{Pollable: true}, {Pollable: true, Window: 1 << 10, FrameBytes: 4 << 10}} {
 		for _, n := range []int{2, 4} {
@@ -174,8 +174,8 @@ func TestDriverSeesEnd(t *testing.T) {
 	}
 }
 
-// TestDriversDisagree: ErrMismatch for all, also while all drive.
-func TestDriversDisagree(t *testing.T) {
+// TestPollersDisagree: ErrMismatch for all, also while all poll.
+func TestPollersDisagree(t *testing.T) {
 	noLeaks(t)
 	for range 10 {
 		g := open(t, 3, ringtest.Options{Pollable: true, Window: 1 << 10}, allreduce.Config{})
@@ -193,7 +193,7 @@ func TestDriversDisagree(t *testing.T) {
 
 // A mixed transport has links that cannot be polled to some of the peers, as there are to
 // those of this host when others are reached over TCP. The others wake who waits there again
-// and again, so that the goroutine that receives soon leaves them to who drives.
+// and again, so that the goroutine that receives soon leaves them to who polls.
 type mixed struct {
 	ring.Transport
 	near map[string]string
@@ -226,9 +226,9 @@ func (t mixed) link(l ring.Link, e ring.Edge) ring.Link {
 	return restless{l.(ring.Pollable)}
 }
 
-// TestDriverSendsFirst: four peers on two hosts wait for each other's first frames. Who
-// sleeps on a lane to the other host has sent its own on the lane that it does not drive.
-func TestDriverSendsFirst(t *testing.T) {
+// TestPollerSendsFirst: four peers on two hosts wait for each other's first frames. Who
+// sleeps on a lane to the other host has sent its own on the lane that it does not poll.
+func TestPollerSendsFirst(t *testing.T) {
 	noLeaks(t)
 	net := ringtest.NewNet(ringtest.Options{Pollable: true})
 	near := map[string]string{"p0": "p1", "p1": "p0", "p2": "p3", "p3": "p2"}

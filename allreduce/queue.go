@@ -7,22 +7,24 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// A sendQueue is what is to be sent over a lane. It has no bound, so that receiving never waits
-// for sending: a ring of windows that are all full empties again. It does not grow
-// beyond what is received, which is at most the vectors in flight.
+// A sendQueue holds the segments that flows want sent over a lane, and cuts them into frames. Its
+// goroutine, send, writes them to the link, unless a caller that waits does so: see help and poll.go.
+//
+// It has no bound, so that receiving never waits for sending, and a ring whose windows are all full
+// cannot deadlock. It does not grow beyond what is received, which is at most the vectors in flight.
 type sendQueue struct {
 	lane *lane
 
 	// Guarded by the engine's lock.
 	queue   []segment  // by collective, then as pushed
 	urgent  []segment  // to be sent before the queue
-	filled  *sync.Cond // there is something for the goroutine of send
-	sending bool       // somebody sends
-	handed  *outgoing  // what another has left to the goroutine
-	helped  bool       // whoever launches works sends here itself afterwards
+	filled  *sync.Cond // wakes the goroutine of send
+	sending bool       // a frame is being sent
+	handed  *outgoing  // a frame that a poller has left to the goroutine
+	helped  bool       // the caller of launch will call help: do not wake the goroutine
 }
 
-// segment is something to be sent: elements lo to hi of the vector, or body.
+// A segment is something to be sent: elements lo to hi of the work's vector, or body.
 type segment struct {
 	work   *Work
 	step   int
@@ -32,8 +34,8 @@ type segment struct {
 	count  int          // of blobs: bytes in the whole of one
 	last   bool         // of this work on this lane
 	encode bool         // by the work's codec
-	fresh  bool         // elements that nobody has merged anything with
-	adopt  bool         // encoded, it is the result here too
+	fresh  bool         // this peer's own elements, not yet merged: Reduction.Enter is due
+	adopt  bool         // a result: this peer keeps what the others will decode
 	pooled bool         // body goes back to the engine's buffers
 	header *ring.Header // of a message, which may belong to no work of this peer
 }
@@ -118,12 +120,12 @@ func (q *sendQueue) help() {
 	e.mu.Unlock()
 }
 
-// An outgoing is a frame in the hands of whoever sends it.
+// An outgoing is a frame that is being sent.
 type outgoing struct {
 	segment
 	head  ring.Header
 	bytes []byte
-	begun bool // on the lane
+	begun bool // the link has a part of it
 }
 
 // prepare makes a frame of a segment.
@@ -138,7 +140,7 @@ func prepare(s segment) outgoing {
 	return outgoing{segment: s, head: s.work.header(s), bytes: body}
 }
 
-// transmit sends a frame and does what is due after that.
+// transmit sends a frame, or the rest of one that a poller has begun. It returns false if the link fails.
 func (q *sendQueue) transmit(o outgoing) bool {
 	var err error
 	if o.begun {
@@ -154,7 +156,7 @@ func (q *sendQueue) transmit(o outgoing) bool {
 	return true
 }
 
-// sent does what is due when a frame has been sent.
+// sent counts a frame that has been sent, frees its buffer, and tells its work if it was the last.
 func (q *sendQueue) sent(o *outgoing) {
 	e := q.lane.e
 	e.stats.sent.Add(uint64(len(o.bytes)))
@@ -167,8 +169,8 @@ func (q *sendQueue) sent(o *outgoing) {
 	}
 }
 
-// pop waits for a segment and for its turn, and takes as much of it as fits a
-// frame. The turn is over with the next call.
+// pop waits until there is a segment and nobody else sends, and returns the next frame. The caller
+// counts as sending until it calls pop again with sent set.
 func (q *sendQueue) pop(sent bool) (outgoing, bool) {
 	e := q.lane.e
 	e.mu.Lock()
@@ -212,8 +214,8 @@ func (q *sendQueue) first() segment {
 	return s
 }
 
-// takeOver leaves a frame that was taken, and perhaps begun, to the goroutine. It is called with
-// the engine's lock held.
+// takeOver gives the goroutine a frame that a poller has taken, and perhaps begun to send. It is
+// called with the engine's lock held.
 func (q *sendQueue) takeOver(o outgoing) {
 	q.handed = &o
 	q.filled.Signal()

@@ -1,7 +1,6 @@
 package allreduce
 
 import (
-	"encoding/binary"
 	"fmt"
 
 	"github.com/ringrun/ringrun/allreduce/internal/board"
@@ -10,7 +9,151 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// An allReduce goes round the ring in chunks, unless its algorithm is another one.
+// ringFlow is the ring algorithm on one lane. It sends this peer's first chunk (open); then
+// the lane calls take for each segment that arrives, which adds it to this peer's elements or
+// copies it (takeRaw), and passes it on. For an all-reduce that makes 2(size-1) steps, in each of
+// which a peer sends 1/size of the vector; see ring.Steps. Other collectives have other schedules.
+//
+// Lanes share every hop between them, and the chunks are those of the whole
+// vector, so the order of the additions does not depend on lanes or frames.
+//
+// Segments are sent from the vector itself. That is safe: an element is
+// overwritten only by a value that was made, somewhere on the ring, of the one
+// that we have sent from that place.
+//
+// With a codec each peer decodes the partial result, merges its own elements
+// and encodes the sum. In an all-reduce the owner of a chunk encodes the result
+// and adopts what its codec made of it; the others decode and pass on the very
+// same bytes.
+type ringFlow struct {
+	schedule
+	w      *Work
+	l      *lane
+	lanes  int  // that share the vector
+	greets bool // a greeting comes first, see checkGreeting
+	waves  cut.Waves
+	done   int // elements of the current piece that have arrived
+}
+
+// narrow cuts a hop down to this lane's share of it, and that to one of its pieces.
+func (f *ringFlow) narrow(g hop, piece int) hop {
+	a, b := ring.Chunk(g.hi-g.lo, f.lanes, f.l.index)
+	c, d := ring.Chunk(b-a, f.waves.Pieces, piece)
+	g.lo, g.hi = g.lo+a+c, g.lo+a+d
+	return g
+}
+
+func (f *ringFlow) open() segment {
+	var all []segment
+	if f.greets {
+		all = append(all, segment{work: f.w})
+	}
+	for _, g := range f.opening {
+		for piece := range min(f.waves.Pieces, cut.Ahead) {
+			all = append(all, f.first(g, piece))
+		}
+	}
+	last := len(all) - 1
+	for _, s := range all[:last] {
+		f.l.out.push(s)
+	}
+	all[last].last = f.onward == 0 && f.waves.Pieces <= cut.Ahead
+	return all[last]
+}
+
+// first returns a piece of what is sent before anything has arrived.
+func (f *ringFlow) first(g hop, piece int) segment {
+	g = f.narrow(g, piece)
+	return segment{work: f.w, step: g.step, piece: piece, lo: g.lo, hi: g.hi, encode: f.w.codec != nil, fresh: true}
+}
+
+// sendNextPiece queues the next piece of the opening, when the first hop of an earlier
+// one has arrived.
+func (f *ringFlow) sendNextPiece() {
+	piece := f.waves.Piece + cut.Ahead
+	if f.waves.Hop > 0 || piece >= f.waves.Pieces {
+		return
+	}
+	s := f.first(f.opening[0], piece)
+	s.last = f.onward == 0 && piece == f.waves.Pieces-1
+	f.l.out.forward(s)
+}
+
+func (f *ringFlow) take(h ring.Header, b body) (bool, error) {
+	if f.greets {
+		f.greets = false
+		return f.all == 0, checkGreeting(h)
+	}
+	g := f.narrow(f.arrival(f.waves.Hop), f.waves.Piece)
+	if int(h.Step) != g.step || h.Offset != uint64(g.lo+f.done) {
+		return false, fmt.Errorf("segment at %d, want step %d at %d", h.Offset, g.step, g.lo+f.done)
+	}
+	s, n, err := f.takeBody(g, int(h.Length), b)
+	if err != nil {
+		return false, err
+	}
+	if n == 0 && g.lo < g.hi {
+		return false, fmt.Errorf("empty segment of %d elements", g.hi-g.lo)
+	}
+	s.work, s.step, s.piece, s.lo, s.hi = f.w, g.next, f.waves.Piece, g.lo+f.done, g.lo+f.done+n
+	f.done += n
+	whole := g.lo+f.done == g.hi
+	if f.waves.Hop < f.onward {
+		s.last = whole && f.waves.Hop == f.onward-1 && f.waves.Piece == f.waves.Pieces-1
+		f.l.out.forward(s)
+	} else if s.pooled {
+		f.w.e.buffers.Put(s.body)
+	}
+	if !whole {
+		return false, nil
+	}
+	f.sendNextPiece()
+	f.done = 0
+	return !f.waves.Next(), nil
+}
+
+// checkGreeting checks a greeting: an empty frame whose header shows that the peers mean the same collective.
+func checkGreeting(h ring.Header) error {
+	if h.Step != 0 || h.Length != 0 {
+		return fmt.Errorf("%d bytes, want an empty frame of step 0 first", h.Length)
+	}
+	return nil
+}
+
+// takeBody takes in the elements of one frame, and returns how many there are and
+// how they go on: as they lie in the vector, as they came, or encoded anew.
+func (f *ringFlow) takeBody(g hop, length int, b body) (s segment, n int, err error) {
+	x := f.w.x.Slice(g.lo+f.done, g.hi)
+	if f.w.codec == nil {
+		n, err = f.takeRaw(g, x, length, b)
+		return segment{}, n, err
+	}
+	return f.takeEncoded(g, x, length, b)
+}
+
+// takeRaw is where two chunks are summed: it merges the body of a frame into the elements at the
+// start of x, or copies it there, and returns how many elements that were.
+func (f *ringFlow) takeRaw(g hop, x Vector, length int, b body) (int, error) {
+	size, mine := x.typ.Size(), x.Bytes()
+	if length%size != 0 || length > len(mine) {
+		return 0, fmt.Errorf("%d bytes of %v, want at most %d elements", length, x.typ, x.len)
+	}
+	if !g.merge {
+		return length / size, b.fill(mine[:length])
+	}
+	for at := 0; at < length; {
+		p, err := b.next(length - at)
+		if err != nil {
+			return 0, err
+		}
+		f.w.reduction.Merge(mine[at:at+len(p)], p, g.final)
+		at += len(p)
+	}
+	return length / size, nil
+}
+
+// An allReduce is the collective of that name. Its schedule is that of Ring; algorithm.go
+// may choose another algorithm.
 type allReduce struct {
 	ringBased
 	from   Vector // see StartInto; empty: x
@@ -20,7 +163,7 @@ type allReduce struct {
 
 func newAllReduce(e *engine, x Vector, op Op, codec Codec) *allReduce {
 	a := new(allReduce)
-	a.combine(e, kindAllReduce, x, op, codec)
+	a.initReduce(e, kindAllReduce, x, op, codec)
 	return a
 }
 
@@ -28,9 +171,9 @@ func (c *Comm) allReduce(x Vector, op Op) *allReduce {
 	return newAllReduce(c.engine, x, op, c.codecFor(x.typ))
 }
 
-func (*allReduce) says() (name, wants string) { return "all-reduce", "the $op of $what ($codec)" }
+func (*allReduce) names() (trace, wants string) { return "all-reduce", "the $op of $what ($codec)" }
 
-func (a *allReduce) share(b *board.Board, t *board.Task) error {
+func (a *allReduce) onBoard(b *board.Board, t *board.Task) error {
 	t.From = a.from.Bytes()
 	return b.AllReduce(t)
 }
@@ -61,12 +204,12 @@ type schedule struct {
 type hop struct {
 	step   int // in the headers of its frames
 	lo, hi int
-	merge  bool // with what is here; else it is copied
-	final  bool // merged, it is the result
+	merge  bool // with this peer's elements; else it is copied
+	final  bool // after this merge the elements are the result
 	next   int  // step at which it goes on, if it does
 }
 
-// ringBased is the part of a collective that has a schedule.
+// ringBased is embedded by the collectives that have a schedule, and run as a ringFlow.
 type ringBased struct {
 	Work
 	parts cut.Parts // of x
@@ -77,17 +220,17 @@ type ringBased struct {
 	root   int
 }
 
-// combine makes of the zero value a work that reduces.
-func (r *ringBased) combine(e *engine, kind uint8, x Vector, op Op, codec Codec) {
-	r.move(e, kind+uint8(op), x, codec)
+// initReduce initializes a work that reduces x.
+func (r *ringBased) initReduce(e *engine, kind uint8, x Vector, op Op, codec Codec) {
+	r.init(e, kind+uint8(op), x, codec)
 	early := op == Mean && (x.typ == Float16 || codec != nil && codec.Lossy()) // the sum may be out of range
 	r.reduction = reduce.Reduction{Type: reduce.Type(x.typ), Op: reduce.Op(op), Size: e.size, Early: early}
 }
 
-// move makes of the zero value a work on x.
-func (r *ringBased) move(e *engine, op uint8, x Vector, codec Codec) {
+// init initializes a work that sends x or parts of it.
+func (r *ringBased) init(e *engine, op uint8, x Vector, codec Codec) {
 	r.e, r.x, r.codec, r.bytes = e, x, codec, len(x.Bytes())
-	r.mayShare()
+	r.settleRoute(false)
 	r.parts = cut.Even(x.len, e.size)
 	r.head = ring.Header{Op: op, Type: uint8(x.typ), Count: uint64(x.len)}
 	if codec != nil {
@@ -128,169 +271,4 @@ func (r *ringBased) flow(l *lane) flow {
 		f.waves.Pieces = cut.Pieces(r.bytes/r.e.size/f.lanes, r.e.ring.FrameBytes())
 	}
 	return f
-}
-
-// ringFlow does what a schedule says, on one lane: receive a segment, merge or copy
-// it, pass it on. For an all-reduce that is the ring algorithm: 2(size-1) steps,
-// in each of which a peer sends 1/size of the vector; see ring.Steps.
-//
-// Lanes share every hop between them, and the chunks are those of the whole
-// vector, so the order of the additions does not depend on lanes or frames.
-//
-// Segments are sent from the vector itself. That is safe: an element is
-// overwritten only by a value that was made, somewhere on the ring, of the one
-// that we have sent from that place.
-//
-// With a codec each peer decodes the partial result, merges its own elements
-// and encodes the sum. In an all-reduce the owner of a chunk encodes the result
-// and adopts what its codec made of it; the others decode and pass on the very
-// same bytes.
-type ringFlow struct {
-	schedule
-	w      *Work
-	l      *lane
-	lanes  int  // that share the vector
-	greets bool // an empty frame comes first
-	waves  cut.Waves
-	done   int // elements of the piece to come that are here
-}
-
-// share cuts a hop down to the lane's share of it, and that to one of its pieces.
-func (f *ringFlow) share(g hop, piece int) hop {
-	a, b := ring.Chunk(g.hi-g.lo, f.lanes, f.l.index)
-	c, d := ring.Chunk(b-a, f.waves.Pieces, piece)
-	g.lo, g.hi = g.lo+a+c, g.lo+a+d
-	return g
-}
-
-func (f *ringFlow) open() segment {
-	var all []segment
-	if f.greets {
-		all = append(all, segment{work: f.w})
-	}
-	for _, g := range f.opening {
-		for piece := range min(f.waves.Pieces, cut.Ahead) {
-			all = append(all, f.first(g, piece))
-		}
-	}
-	last := len(all) - 1
-	for _, s := range all[:last] {
-		f.l.out.push(s)
-	}
-	all[last].last = f.onward == 0 && f.waves.Pieces <= cut.Ahead
-	return all[last]
-}
-
-// first returns a piece of what is sent before anything has arrived.
-func (f *ringFlow) first(g hop, piece int) segment {
-	g = f.share(g, piece)
-	return segment{work: f.w, step: g.step, piece: piece, lo: g.lo, hi: g.hi, encode: f.w.codec != nil, fresh: true}
-}
-
-// further queues the next piece of the opening, when the first hop of an earlier
-// one has arrived.
-func (f *ringFlow) further() {
-	piece := f.waves.Piece + cut.Ahead
-	if f.waves.Hop > 0 || piece >= f.waves.Pieces {
-		return
-	}
-	s := f.first(f.opening[0], piece)
-	s.last = f.onward == 0 && piece == f.waves.Pieces-1
-	f.l.out.forward(s)
-}
-
-func (f *ringFlow) take(h ring.Header, b body) (bool, error) {
-	if f.greets {
-		f.greets = false
-		return f.all == 0, greeted(h)
-	}
-	g := f.share(f.arrival(f.waves.Hop), f.waves.Piece)
-	if int(h.Step) != g.step || h.Offset != uint64(g.lo+f.done) {
-		return false, fmt.Errorf("segment at %d, want step %d at %d", h.Offset, g.step, g.lo+f.done)
-	}
-	s, n, err := f.work(g, int(h.Length), b)
-	if err != nil {
-		return false, err
-	}
-	if n == 0 && g.lo < g.hi {
-		return false, fmt.Errorf("empty segment of %d elements", g.hi-g.lo)
-	}
-	s.work, s.step, s.piece, s.lo, s.hi = f.w, g.next, f.waves.Piece, g.lo+f.done, g.lo+f.done+n
-	f.done += n
-	whole := g.lo+f.done == g.hi
-	if f.waves.Hop < f.onward {
-		s.last = whole && f.waves.Hop == f.onward-1 && f.waves.Piece == f.waves.Pieces-1
-		f.l.out.forward(s)
-	} else if s.pooled {
-		f.w.e.buffers.Put(s.body)
-	}
-	if !whole {
-		return false, nil
-	}
-	f.further()
-	f.done = 0
-	return !f.waves.Next(), nil
-}
-
-// greeted checks a frame that only says that a peer means the same collective.
-func greeted(h ring.Header) error {
-	if h.Step != 0 || h.Length != 0 {
-		return fmt.Errorf("%d bytes, want an empty frame of step 0 first", h.Length)
-	}
-	return nil
-}
-
-// work takes in the elements of one frame, and returns how many there are and
-// how they go on: as they lie in the vector, as they came, or encoded anew.
-func (f *ringFlow) work(g hop, length int, b body) (s segment, n int, err error) {
-	x := f.w.x.Slice(g.lo+f.done, g.hi)
-	if f.w.codec == nil {
-		n, err = f.takeRaw(g, x, length, b)
-		return segment{}, n, err
-	}
-	return f.takeEncoded(g, x, length, b)
-}
-
-// takeRaw merges or copies the elements at the start of x and returns how many.
-func (f *ringFlow) takeRaw(g hop, x Vector, length int, b body) (int, error) {
-	size, mine := x.typ.Size(), x.Bytes()
-	if length%size != 0 || length > len(mine) {
-		return 0, fmt.Errorf("%d bytes of %v, want at most %d elements", length, x.typ, x.len)
-	}
-	if !g.merge {
-		return length / size, b.fill(mine[:length])
-	}
-	for at := 0; at < length; {
-		p, err := b.next(length - at)
-		if err != nil {
-			return 0, err
-		}
-		f.w.reduction.Merge(mine[at:at+len(p)], p, g.final)
-		at += len(p)
-	}
-	return length / size, nil
-}
-
-// write returns what is sent as the body of a segment of the vector.
-func (w *Work) write(s *segment) []byte {
-	x := w.x.Slice(s.lo, s.hi)
-	if s.fresh {
-		w.reduction.Enter(x.Bytes())
-	}
-	if !s.encode {
-		return x.Bytes()
-	}
-	b := w.e.buffers.Get(countBytes + w.codec.Bound(x.typ, x.len))
-	b = binary.LittleEndian.AppendUint32(b[:0], uint32(x.len))
-	b = w.codec.AppendTo(b, x)
-	s.pooled = true
-	if w.rest.len > 0 {
-		rest := w.rest.Slice(s.lo, s.hi)
-		w.readBack(rest, b)
-		w.reduction.Rest(rest.Bytes(), x.Bytes())
-	}
-	if s.adopt {
-		w.readBack(x, b)
-	}
-	return b
 }

@@ -10,6 +10,9 @@ import (
 	"github.com/ringrun/ringrun/allreduce/internal/reduce"
 )
 
+// This file has the variants of an all-reduce that training uses: with factors, from one vector
+// into another, with the residual of a lossy codec, and of several vectors at once.
+
 // Scale says by what the elements of a vector are multiplied, each time with
 // one more rounding: the peer's own before they are combined with those of the
 // others, and the result, where it is complete, after. After must be alike on
@@ -27,8 +30,7 @@ func (c *Comm) AllReduceScaled(ctx context.Context, x Vector, op Op, by Scale) e
 
 // StartScaled begins what AllReduceScaled does, as Start does for AllReduce.
 func (c *Comm) StartScaled(x Vector, op Op, by Scale) *Work {
-	w, err := newScaled(c, x, op, by)
-	return c.startIf(w, err)
+	return c.startIf(newScaled(c, x, op, by))
 }
 
 // StartInto begins an all-reduce of from, of floats, that leaves from as it is and
@@ -40,8 +42,7 @@ func (c *Comm) StartScaled(x Vector, op Op, by Scale) *Work {
 // Where peers share memory, and both vectors are in it, that costs less than a
 // copy and an all-reduce.
 func (c *Comm) StartInto(x, from Vector, op Op, by float64) *Work {
-	w, err := newInto(c, Into{To: x, From: from, By: by}, op)
-	return c.startIf(w, err)
+	return c.startIf(newInto(c, Into{To: x, From: from, By: by}, op))
 }
 
 // WeightedMean replaces x by the mean of the x of all peers, each counted with
@@ -127,15 +128,14 @@ type Into struct {
 
 // StartSum begins one of the sums of SumEach, as Start does for AllReduce.
 func (c *Comm) StartSum(s Into) *Work {
-	w, err := newInto(c, s, Sum)
-	return c.startIf(w, err)
+	return c.startIf(newInto(c, s, Sum))
 }
 
 // SumEach does for each of the sums what StartInto does, to the same bits, and
 // waits for all. Where peers share memory they wait for each other only once, if
 // together the vectors are small.
 func (c *Comm) SumEach(ctx context.Context, sums []Into) error {
-	if c.size > 1 && fitBox(c, sums) {
+	if c.size > 1 && fitOneTurn(c, sums) {
 		for _, s := range sums {
 			clear(s.Rest.Bytes())
 		}
@@ -156,12 +156,12 @@ func (c *Comm) SumEach(ctx context.Context, sums []Into) error {
 // All peers get the same answer after the same collectives.
 func (c *Comm) AtOnce() bool { return c.boardQueue.narrow() }
 
-// crowdBytes is how much more a peer of several may read than if each summed up a
-// part.
-const crowdBytes = 1 << 20
+// maxExtraRead is how many more bytes a peer may read in SumEach than if each peer summed up
+// only its chunk.
+const maxExtraRead = 1 << 20
 
-// fitBox reports whether SumEach has room for all vectors: the same on all peers.
-func fitBox(c *Comm, sums []Into) bool {
+// fitOneTurn reports whether the board can sum all vectors in one turn: the same on all peers.
+func fitOneTurn(c *Comm, sums []Into) bool {
 	if len(sums) == 0 || !c.sharesMemory(nil) {
 		return false
 	}
@@ -172,7 +172,7 @@ func fitBox(c *Comm, sums []Into) bool {
 		}
 		bytes += board.RoomOf(len(s.To.Bytes()))
 	}
-	return bytes <= board.BoxBytes && (c.size-2)*bytes <= crowdBytes
+	return bytes <= board.BoxBytes && (c.size-2)*bytes <= maxExtraRead
 }
 
 // sumEach is an all-reduce of several vectors on the board, of which x is the first.
@@ -183,7 +183,7 @@ type sumEach struct {
 
 func newSumEach(c *Comm, sums []Into) *sumEach {
 	w := &sumEach{sums: make([]board.Sum, len(sums))}
-	w.combine(c.engine, kindAllReduce, sums[0].To, Sum, nil)
+	w.initReduce(c.engine, kindAllReduce, sums[0].To, Sum, nil)
 	w.bytes = 0
 	shape := make([]int, 0, 3*len(sums))
 	for i, s := range sums {
@@ -197,4 +197,4 @@ func newSumEach(c *Comm, sums []Into) *sumEach {
 	return w
 }
 
-func (w *sumEach) share(b *board.Board, t *board.Task) error { return b.SumEach(t, w.sums) }
+func (w *sumEach) onBoard(b *board.Board, t *board.Task) error { return b.SumEach(t, w.sums) }

@@ -81,9 +81,9 @@ func TestStarted(t *testing.T) {
 	}
 }
 
-// TestStartedSenseless: what makes no sense is a Work that has failed, and nobody
+// TestStartedInvalid: what makes no sense is a Work that has failed, and nobody
 // else is disturbed.
-func TestStartedSenseless(t *testing.T) {
+func TestStartedInvalid(t *testing.T) {
 	g := open(t, 2, ringtest.Options{}, allreduce.Config{})
 	f, i := allreduce.Of(make([]float32, 4)), allreduce.Of(make([]int32, 4))
 	g.must(func(ctx context.Context, c *allreduce.Comm) error {

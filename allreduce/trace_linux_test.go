@@ -39,7 +39,7 @@ func (l *ledger) trace() *allreduce.Trace {
 
 // Whoever traces hears of every collective that it has asked for, once, with what
 // it was: over links and over shared memory, alone or several at once.
-func TestTraceHearsOfCollectives(t *testing.T) {
+func TestTraceOfCollectives(t *testing.T) {
 	for name, open := range map[string]func(cfg allreduce.Config) *group{
 		"links":  func(cfg allreduce.Config) *group { return open(t, 2, ringtest.Options{}, cfg) },
 		"memory": func(cfg allreduce.Config) *group { return openShared(t, 2, cfg).group },
@@ -72,7 +72,7 @@ func TestTraceHearsOfCollectives(t *testing.T) {
 }
 
 // A collective that fails ends, too.
-func TestTraceHearsOfFailure(t *testing.T) {
+func TestTraceOfFailure(t *testing.T) {
 	var l ledger
 	g := open(t, 2, ringtest.Options{}, allreduce.Config{Trace: l.trace()})
 	w := g.comms[0].Start(allreduce.Of(make([]float32, 10)), allreduce.Sum)

@@ -10,6 +10,9 @@ import (
 	"github.com/ringrun/ringrun/allreduce/internal/simd"
 )
 
+// This file has what collectives are called with: a Vector of elements of a Type, and an Op.
+// The arithmetic is in internal/reduce, which numbers types and operations in the same way.
+
 // Type is the type of the elements of a Vector.
 type Type uint8
 

@@ -1,5 +1,5 @@
-// Package codec has ways to make an all-reduce send fewer bytes. Each is a type in a
-// file of its own, and one of codecs.
+// Package codec has ways to make an all-reduce send fewer bytes: Zstd, which is lossless, and
+// the types in lossy.go, which round. ByName returns one for allreduce.Config.Codec.
 package codec
 
 import (
@@ -14,7 +14,7 @@ import (
 	"github.com/ringrun/ringrun/allreduce"
 )
 
-// codecs makes those that there are, in the order of their IDs.
+// codecs has a constructor for each codec, in the order of their IDs.
 var codecs = []func() allreduce.Codec{
 	func() allreduce.Codec { return allreduce.Raw },
 	func() allreduce.Codec { return Half{} },
@@ -67,8 +67,8 @@ func LossOf(c allreduce.Codec) Loss {
 	return Loss{}
 }
 
-// A layout is how elements lie that are encoded in blocks: first numbers for each
-// block, then bits for each element.
+// A layout describes a format that encodes elements in blocks: first the scales or means of
+// all blocks, then the bits of all elements.
 //
 //	+----------------+------------------+
 //	| heads float32… | elements …       |   little-endian
@@ -108,7 +108,7 @@ func (l layout) encode(b []byte, x allreduce.Vector, f func(elements []byte, hea
 	return b
 }
 
-// decode is the inverse. It fails where f reports that nobody has encoded x so: encoding
+// decode is the inverse. It fails where f reports bytes that no encoder writes: encoding
 // again what was decoded might give something else then.
 func (l layout) decode(name string, x allreduce.Vector, b []byte, f func(x []float32, elements []byte, heads []float32) bool) error {
 	if len(b) != l.size(x.Len()) {
@@ -142,7 +142,7 @@ func (l layout) each(x allreduce.Vector, b []byte, f func(s *scratch, x allreduc
 	return nil
 }
 
-// floats is what codecs that round have in common.
+// floats is embedded by the codecs that round.
 type floats struct{}
 
 // Supports reports whether t is a type of floats. Integers go raw.
@@ -212,10 +212,13 @@ func narrow(b []byte, x allreduce.Vector, convert func(dst []uint16, src []float
 }
 
 // widen is the inverse of narrow.
-func widen(x allreduce.Vector, b []byte, convert func(dst []float32, src []uint16)) {
+func widen(name string, x allreduce.Vector, b []byte, convert func(dst []float32, src []uint16)) error {
+	if len(b) != 2*x.Len() {
+		return fmt.Errorf("codec: %s: %d bytes for %d elements", name, len(b), x.Len())
+	}
 	if h, ok := halves(b); ok && x.Type() == allreduce.Float32 {
 		convert(allreduce.Elements[float32](x), h)
-		return
+		return nil
 	}
 	s := halfPool.Get().(*halfScratch)
 	defer halfPool.Put(s)
@@ -227,6 +230,7 @@ func widen(x allreduce.Vector, b []byte, convert func(dst []float32, src []uint1
 		}
 		store(x.Slice(lo, hi), s.floats[:], func(f []float32) { convert(f, h) })
 	}
+	return nil
 }
 
 // littleEndian says whether this machine has numbers in memory as frames do.

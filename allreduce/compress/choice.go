@@ -10,31 +10,32 @@ import (
 	"github.com/ringrun/ringrun/allreduce/codec"
 )
 
-// Auto is the name of what finds out by itself how gradients travel best.
+// Auto is the name of the Choice that finds the fastest codec or method by trying them.
 const Auto = "auto"
 
-// A Choice says how the gradients of each step travel, alike on all peers: as the user wants,
-// or, for Auto, as makes the shortest steps here. An errorGuard watches over both, and where a codec
-// or a method loses too much the Choice goes back to one that loses less.
+// A Choice says by which codec or method the gradients of each step travel, alike on all peers: the
+// one that the user has named, or for Auto the one that makes the shortest steps. Where that loses too
+// much of the gradients, the Choice falls back to one that loses less.
 //
-// Each peer has one, and calls its methods at the same places among the collectives.
+// Each peer has one, and calls its methods at the same places among the collectives. Package
+// elastic does so in each step: On, the sums, Look if it is Due, Summed, Keep.
 type Choice struct {
 	auto   bool
 	routes []route // each loses more than those before it
-	usual  int     // the one with which each view begins
-	most   int     // the last one that does not lose too much
+	usual  int     // the route with which each view begins
+	most   int     // the last route that does not lose too much
 	say    func(string)
 
 	comm, by   *allreduce.Comm // of the view, as it is and with the codec of the step
 	now        int             // the route of the step
-	next       int             // that of the next one
+	next       int             // the route of the next step
 	steps      int             // on this communicator
-	began      time.Time       // the step
+	began      time.Time       // when the step began
 	codecTrial codecTrial
 	errorGuard errorGuard
 }
 
-// A route is a way for gradients.
+// A route is a codec, and perhaps a method, by which gradients can travel.
 type route struct {
 	name   string
 	codec  allreduce.Codec
@@ -43,18 +44,18 @@ type route struct {
 
 func (r route) lossy() bool { return r.method != nil || r.codec.Lossy() }
 
-// lesser are the codecs to go back to, in the order in which they lose more.
-var lesser = []allreduce.Codec{allreduce.Raw, codec.Half{}, codec.Int8{}}
+// fallbacks are the codecs to fall back to, each lossier than the one before.
+var fallbacks = []allreduce.Codec{allreduce.Raw, codec.Half{}, codec.Int8{}}
 
-// boldest is the method that Auto tries where even the last of lesser does not help enough: of all it
+// boldest is the method that Auto tries where even the last of fallbacks does not help enough: of all it
 // raises the loss of a model the least, under solvers like Adam, too (docs/performance.md).
 const boldest = "int4"
 
-// NewChoice returns that for a name: Auto, or what Choose knows. What changes by itself say is
-// told, on one peer.
+// NewChoice returns the Choice for a name: Auto, or one that Choose knows. When it changes the
+// codec by itself, it calls say on rank 0.
 func NewChoice(name string, say func(text string)) (*Choice, error) {
 	ch := &Choice{auto: name == Auto, say: say}
-	for _, c := range lesser {
+	for _, c := range fallbacks {
 		ch.routes = append(ch.routes, route{name: c.Name(), codec: c})
 	}
 	if ch.auto {
@@ -85,10 +86,10 @@ func least(c allreduce.Codec) float64 {
 	return l.Own + l.Block
 }
 
-// Method returns that of this step, nil if its gradients travel as any vector.
+// Method returns the method of this step, nil if its gradients travel as any vector.
 func (ch *Choice) Method() Method { return ch.routes[ch.now].method }
 
-// Codec returns that with which the communicator of each view is to be opened.
+// Codec returns the codec with which the communicator of each view is to be opened.
 func (ch *Choice) Codec() allreduce.Codec { return ch.routes[ch.usual].codec }
 
 // Carries reports whether a method may leave something out; then whole steps are needed.
@@ -127,20 +128,20 @@ func (ch *Choice) Due() bool {
 
 // watches reports whether the guard looks in this step.
 func (ch *Choice) watches() bool {
-	return ch.comm != nil && ch.comm.Size() > 1 && ch.steps >= ch.errorGuard.next && !ch.codecTrial.goes()
+	return ch.comm != nil && ch.comm.Size() > 1 && ch.steps >= ch.errorGuard.next && !ch.codecTrial.running()
 }
 
 // Look compares some of the sums of a step with what they are without a codec.
 func (ch *Choice) Look(ctx context.Context, s Step, tensors []Tensor) error {
 	bad, err := ch.errorGuard.look(ctx, ch.comm, s, tensors)
 	if bad {
-		ch.back()
+		ch.fallBack()
 	}
 	return err
 }
 
-// back leaves the route, which loses too much.
-func (ch *Choice) back() {
+// fallBack falls back from the current route, which loses too much.
+func (ch *Choice) fallBack() {
 	ch.most = ch.now - 1
 	ch.next = ch.most
 	ch.errorGuard = errorGuard{next: ch.steps + lookAgain}
@@ -172,7 +173,7 @@ func (ch *Choice) Summed(ctx context.Context, waited time.Duration) error {
 			return err
 		}
 		if bad {
-			ch.back()
+			ch.fallBack()
 		}
 	}
 	if !ch.auto {
@@ -181,7 +182,7 @@ func (ch *Choice) Summed(ctx context.Context, waited time.Duration) error {
 	return ch.try(ctx, took, waited)
 }
 
-// agree lets newcomers know what has lost too much before.
+// agree tells peers that have joined which routes have lost too much, and begins the trial of Auto.
 func (ch *Choice) agree(ctx context.Context) error {
 	if ch.auto {
 		// What was left out is too old when a method is tried again. Until the first step has been
@@ -231,7 +232,7 @@ func (ch *Choice) Forget() {
 	}
 }
 
-// try takes up what a step took, and goes on with the trial if there is one.
+// try records the times of a step, and advances the trial.
 func (ch *Choice) try(ctx context.Context, took, waited time.Duration) error {
 	t := &ch.codecTrial
 	if t.add(ch.now, took, waited) {
@@ -239,7 +240,7 @@ func (ch *Choice) try(ctx context.Context, took, waited time.Duration) error {
 		if err := ch.comm.AllReduce(ctx, allreduce.Of(times), allreduce.Max); err != nil {
 			return err
 		}
-		if tried := t.goes(); t.judge(times, ch.most) && tried {
+		if tried := t.running(); t.judge(times, ch.most) && tried {
 			ch.errorGuard = errorGuard{next: ch.steps + lookAgain}
 			if best := t.best; best > 0 {
 				ch.tell("gradients travel by %s: a step takes %v, and %v by %s", ch.routes[best].name,
@@ -251,7 +252,7 @@ func (ch *Choice) try(ctx context.Context, took, waited time.Duration) error {
 	return nil
 }
 
-// seconds leaves three digits.
+// seconds converts to a Duration, rounded to three digits.
 func seconds(s float64) time.Duration {
 	d := time.Duration(s * float64(time.Second))
 	for unit := time.Duration(1); ; unit *= 10 {
@@ -261,17 +262,17 @@ func seconds(s float64) time.Duration {
 	}
 }
 
-// A codecTrial finds the route with the shortest steps: one after the other is tried for some steps, twice.
-// It knows times only as all peers have them alike, and looks at no clock.
+// A codecTrial finds the route with the shortest steps, by trying each for a turn of some steps.
+// It reads no clock, and decides only by times that all peers have alike.
 type codecTrial struct {
 	stage   stage
 	turns   []int // the routes that are to be tried, the one in use first
 	length  int   // steps of a turn
-	made    int   // of this one, or since the last look at what steps take
+	made    int   // steps of this turn, or since the times were last compared
 	samples [][]sample
 	best    int
 	usual   float64 // seconds of a step by the best route, after the trial
-	slow    int     // looks in a row at which steps took much longer
+	slow    int     // comparisons in a row at which steps took much longer
 }
 
 type stage int
@@ -287,37 +288,37 @@ const (
 type sample struct{ took, waited float64 } // seconds: of a step, and for its sums alone
 
 const (
-	worth  = 0.05       // of a step is what peers wait for sums if there is to be a trial
-	still  = 1 - boldly // of a step is that, by the last codec, if the method is to be tried
-	nearly = 0.98       // of the time of another route is too much for a codec that loses more
-	boldly = 0.8        // and this for the method, with which nothing travels during the pass
+	trialShare  = 0.05           // a trial begins if peers wait for sums this share of a step
+	methodShare = 1 - methodGain // the method is tried if with the last codec they still wait this share
+	codecGain   = 0.98           // a lossier codec must take less than this share of the time of a step
+	methodGain  = 0.8            // and the method less than this: it does not overlap with the pass
 
-	turnSteps = 4                      // of which the first does not count: it began by another route
-	turnTime  = 200 * time.Millisecond // and more, up to turnMost, if they take less than this
+	turnSteps = 4                      // steps of a turn; the first does not count, it began by another route
+	turnTime  = 200 * time.Millisecond // a turn has more steps, up to turnMost, if it would be shorter
 	turnMost  = 20
 
-	paceSteps = 100 // from one look at what steps take to the next
-	slower    = 1.5 // times as long as usual they take
-	slowLooks = 2   // so often in a row, if there is to be another trial
+	paceSteps = 100 // after the trial, times are compared every so many steps
+	slower    = 1.5 // steps count as slow if they take so many times as long as usual
+	slowLooks = 2   // after so many slow comparisons in a row another trial begins
 )
 
-// begin begins with gradients as they are.
+// begin starts a trial, with raw gradients.
 func (t *codecTrial) begin(routes int) {
 	*t = codecTrial{stage: plain, turns: []int{0}, length: turnSteps, samples: make([][]sample, routes)}
 }
 
-// goes reports whether something is tried.
-func (t *codecTrial) goes() bool { return len(t.turns) > 0 }
+// running reports whether a route is being tried.
+func (t *codecTrial) running() bool { return len(t.turns) > 0 }
 
-// route returns that of the next step.
+// route returns the route of the next step.
 func (t *codecTrial) route() int {
-	if t.goes() {
+	if t.running() {
 		return t.turns[0]
 	}
 	return t.best
 }
 
-// add takes up a step. It returns true when the peers have to compare their times.
+// add records a step. It returns true when the peers have to compare their times.
 func (t *codecTrial) add(route int, took, waited time.Duration) bool {
 	if t.stage == none || route != t.route() { // a method has something left that it must send first
 		return false
@@ -325,7 +326,7 @@ func (t *codecTrial) add(route int, took, waited time.Duration) bool {
 	if t.made++; t.made > 1 {
 		t.samples[route] = append(t.samples[route], sample{took.Seconds(), waited.Seconds()})
 	}
-	if !t.goes() {
+	if !t.running() {
 		return t.made > paceSteps
 	}
 	if t.made < t.length {
@@ -339,8 +340,8 @@ func (t *codecTrial) add(route int, took, waited time.Duration) bool {
 	return false
 }
 
-// times returns what a step takes by each route, and what it waits for sums; 0: it was not tried. A
-// quarter of them takes less: whoever is late now and then counts no more than on another route.
+// times returns two numbers for each route: the seconds of a step, and of its wait for sums; 0 if it
+// was not tried. They are lower quartiles, so that a peer that is late now and then does not count.
 func (t *codecTrial) times() []float64 {
 	times := make([]float64, 2*len(t.samples))
 	for i, all := range t.samples {
@@ -358,8 +359,8 @@ func (t *codecTrial) times() []float64 {
 	return times
 }
 
-// judge draws its conclusions from the times of all peers, without the routes after last. It returns
-// true when the best one is known.
+// judge moves to the next stage, given the times of all peers and the last route that is allowed.
+// It returns true when the best route is known.
 func (t *codecTrial) judge(times []float64, last int) bool {
 	share := func(route int) float64 { return times[2*route+1] / times[2*route] }
 	t.made = 0
@@ -367,11 +368,11 @@ func (t *codecTrial) judge(times []float64, last int) bool {
 	coded := min(boldest-1, last)
 	switch t.stage {
 	case plain:
-		if share(0) < worth || last == 0 {
+		if share(0) < trialShare || last == 0 {
 			break
 		}
 		t.stage, t.turns = codecs, nil
-		if share(0) > still { // what is sent is all that counts, and steps are slow
+		if share(0) > methodShare { // what is sent is all that counts, and steps are slow
 			t.turns = []int{coded, coded}
 			return false
 		}
@@ -382,7 +383,7 @@ func (t *codecTrial) judge(times []float64, last int) bool {
 		t.length = int(min(max(turnTime.Seconds()/times[0], turnSteps), turnMost))
 		return false
 	case codecs:
-		if last == boldest && share(coded) > still {
+		if last == boldest && share(coded) > methodShare {
 			t.stage, t.turns = bold, []int{boldest}
 			return false
 		}
@@ -399,9 +400,9 @@ func (t *codecTrial) judge(times []float64, last int) bool {
 	}
 	t.stage, t.turns, t.best = settled, nil, 0
 	for route := range last + 1 {
-		less := nearly
+		less := codecGain
 		if route == boldest {
-			less = boldly
+			less = methodGain
 		}
 		if took := times[2*route]; took > 0 && took < less*times[2*t.best] {
 			t.best = route

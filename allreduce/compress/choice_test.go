@@ -121,7 +121,7 @@ func TestTrialAgain(t *testing.T) {
 	run := func(steps int, step func(route int) time.Duration) (tried int) {
 		for range steps {
 			took := step(tr.route())
-			if tr.goes() {
+			if tr.running() {
 				tried++
 			}
 			if tr.add(tr.route(), took, took/4) {

@@ -1,13 +1,14 @@
-// Package compress sums what all peers have learned with far fewer bytes than it has. What
-// a method leaves out of one step it adds to the next.
+// Package compress sums gradients approximately, with far fewer bytes than they have. What
+// a method leaves out of one step, the residual, it adds to the next.
 //
 //	m, err := compress.ByName("topk:0.001")
 //	err = m.Sum(ctx, comm, compress.Step{Number: steps, By: 1 / total}, gradients)
 //	… update parameters by the To of each tensor …
 //	m.Keep()
 //
-// Each method is a compressor in a file of its own, and a row of methods. What they have in common is
-// in feedback.go: memory for what was left out, and tensors that go as they are.
+// Each method is a compressor and a row of methods: top-k in sparse.go, PowerSGD in powersgd.go, and
+// lossy codecs in feedback.go, which also keeps the residuals for all. A Choice picks the method or
+// codec of each step.
 package compress
 
 import (
@@ -59,7 +60,7 @@ type Method interface {
 	Forget()
 }
 
-// methods are those that there are.
+// methods are all that ByName knows.
 var methods = append([]method{
 	{"topk", newTopK},
 	{"powersgd", newPowerSGD},
@@ -70,8 +71,8 @@ type method struct {
 	make func(*parameters) Method
 }
 
-// coarse are codecs that round so much off that a model does not learn well without it. What
-// others round off is less, or up as often as down, and gradients need not wait for a method.
+// coarse are the codecs that round so much that a model learns well only with error feedback. The
+// others round less, or without bias, and are used as plain codecs.
 var coarse = []string{"int4", "onebit"}
 
 // Names returns the names that ByName knows, with their usual parameters.
@@ -126,8 +127,8 @@ func Choices() []string {
 	return append(all, Auto)
 }
 
-// Read returns a choice as peers compare it, whatever a user has written. An error is the rest of
-// a sentence about that.
+// Read returns the canonical form of a choice that a user has written, which peers can compare. The
+// text of an error is meant to follow the name of the setting.
 func Read(text string) (string, error) {
 	name := strings.ToLower(strings.TrimSpace(text))
 	if name == Auto {
@@ -151,7 +152,7 @@ type parameters struct {
 	method string
 	given  []string
 	known  []string // what the method has asked for
-	used   []string // what is not as usual, as a user writes it
+	used   []string // the first, and those that differ from their defaults, as a user writes them
 	err    error
 }
 
@@ -212,12 +213,8 @@ func (p *parameters) fail(format string, args ...any) {
 func (p *parameters) check() error {
 	for _, g := range p.given {
 		key, _, named := strings.Cut(g, "=")
-		known := false
-		for _, k := range p.known {
-			known = known || named && k == key
-		}
 		switch {
-		case known:
+		case named && slices.Contains(p.known, key):
 		case len(p.known) == 0:
 			p.fail("no parameter %q, there are none", g)
 		default:

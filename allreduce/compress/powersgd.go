@@ -4,21 +4,21 @@ import (
 	"context"
 	"math"
 	"math/rand/v2"
+	"slices"
 
 	"github.com/ringrun/ringrun/allreduce"
-	"github.com/ringrun/ringrun/allreduce/codec"
 	"github.com/ringrun/ringrun/allreduce/internal/simd"
 )
 
-// powerSGD sums what a matrix M of all peers is in few dimensions: Vogels et al., "PowerSGD:
+// powerSGD is the compressor that sums a low-rank approximation of each matrix M: Vogels et al., "PowerSGD:
 // Practical Low-Rank Gradient Compression for Distributed Optimization" (2019). A tensor is a
 // matrix whose rows are its first dimension. In each step
 //
 //	P = M Q    summed, then made orthogonal
 //	Q = Mᵀ P   summed
-//	P Qᵀ       is the sum of all M, but for what all peers keep
+//	P Qᵀ       is the sum of all M, but for the residuals
 //
-// and the next one begins with that Q. Both sums are of what each peer has, because a product
+// and the next one begins with that Q. P and Q can be all-reduced, because a product
 // with a sum is the sum of the products. Everything that is made of P and Q after they were
 // summed has the same bits on all processors: no fused operations, and sums in a fixed order.
 type powerSGD struct {
@@ -33,7 +33,7 @@ func newPowerSGD(p *parameters) Method {
 	return &feedback{compressor: w, name: p.name()}
 }
 
-// A matrix is a tensor in few dimensions. Columns of its factors lie one after the other.
+// A matrix is the shape of a tensor and its low-rank factors. Columns of its factors lie one after the other.
 type matrix struct {
 	rows, cols, rank  int
 	left, right, mine []float32
@@ -76,8 +76,6 @@ func (w *powerSGD) sum(ctx context.Context, c *allreduce.Comm, step uint64, part
 		m.each(func(row, k int, by float32) {
 			w.addTimes(m.mine[k*m.cols:][:m.cols], parts[i].rest[row*m.cols:], by)
 		})
-	}
-	for i, m := range all {
 		m.each(func(row, k int, by float32) {
 			w.addTimes(parts[i].rest[row*m.cols:][:m.cols], m.mine[k*m.cols:], -by)
 		})
@@ -147,8 +145,8 @@ func (w *powerSGD) dot(x, y []float32) (sum float32) {
 	return sum
 }
 
-// orthogonalise gives columns of n elements the length 1, and right angles between them, by the
-// method of Gram and Schmidt. What is in the space of those before it becomes 0.
+// orthogonalise makes columns of n elements orthonormal, by the method of Gram and Schmidt.
+// A column in the span of those before it becomes 0.
 func orthogonalise(columns []float32, n int) {
 	x := make([]float64, n)
 	for at := 0; at < len(columns); at += n {
@@ -186,90 +184,15 @@ func length(x []float64) float64 {
 	return math.Sqrt(sum)
 }
 
-// fill draws the columns of n elements that are 0.
+// fill replaces the columns of n elements that are all 0 by random ones.
 func fill(columns []float32, n int, r *rand.Rand) {
 	for at := 0; at < len(columns); at += n {
 		column := columns[at : at+n]
-		empty := true
-		for _, v := range column {
-			empty = empty && v == 0
+		if slices.ContainsFunc(column, func(v float32) bool { return v != 0 }) {
+			continue
 		}
 		for i := range column {
-			if empty {
-				column[i] = r.Float32() - 0.5
-			}
-		}
-	}
-}
-
-// blocks sums tensors through a lossy codec, and keeps what that rounds off.
-type blocks struct {
-	codec allreduce.Codec
-	// columns says that a block is to hold weights of one output, as Seide et al. have it: their
-	// gradients are alike, and with one bit all have the same magnitude. In the weights of a
-	// dense layer that is a column; those of a convolution have outputs first.
-	columns bool
-
-	turned map[int][]float32 // such tensors, each with what is left of it
-}
-
-// throughCodecs returns a method for each lossy codec, by its name.
-func throughCodecs() (all []method) {
-	for _, name := range codec.Names() {
-		if c, err := codec.ByName(name); err == nil && c.Lossy() {
-			all = append(all, method{name, func(p *parameters) Method {
-				return &feedback{compressor: &blocks{codec: c, columns: name == "onebit", turned: map[int][]float32{}}, name: p.name()}
-			}})
-		}
-	}
-	return all
-}
-
-func (*blocks) takes(t Tensor) bool { return !flat(t) }
-
-func (*blocks) renew() {}
-
-func (b *blocks) sum(ctx context.Context, c *allreduce.Comm, _ uint64, parts []part) error {
-	c = c.With(b.codec)
-	var works []*allreduce.Work
-	for _, p := range parts {
-		to, rest := p.To, p.rest
-		if b.turns(p) {
-			if b.turned[p.index] == nil {
-				b.turned[p.index] = make([]float32, 2*len(to))
-			}
-			to, rest = b.turned[p.index][:len(to)], b.turned[p.index][len(to):]
-			turn(to, p.rest, p.Shape[0])
-		} else {
-			copy(to, rest)
-		}
-		x := allreduce.Of(to)
-		works = append(works, c.StartSum(allreduce.Into{To: x, From: x, By: 1, Rest: allreduce.Of(rest)}))
-	}
-	err := wait(ctx, works)
-	if ctx.Err() != nil { // they may not have ended
-		return err
-	}
-	for _, p := range parts {
-		if x, n := b.turned[p.index], len(p.To); b.turns(p) {
-			turn(p.To, x[:n], p.Shape[1])
-			turn(p.rest, x[n:], p.Shape[1])
-		}
-	}
-	return err
-}
-
-func (b *blocks) turns(p part) bool { return b.columns && len(p.Shape) == 2 }
-
-// turn makes columns of rows.
-func turn(to, from []float32, rows int) {
-	const lines = 16 // of the cache, that are read side by side
-	cols := len(from) / rows
-	for i := 0; i < rows; i += lines {
-		for j := range cols {
-			for k := i; k < min(i+lines, rows); k++ {
-				to[j*rows+k] = from[k*cols+j]
-			}
+			column[i] = r.Float32() - 0.5
 		}
 	}
 }

@@ -13,9 +13,9 @@ import (
 	"github.com/ringrun/ringrun/allreduce"
 )
 
-// topK sends the elements of the greatest magnitude, a share of each tensor: Lin et al., "Deep
+// topK is the compressor that sends only the elements of the greatest magnitude in each tensor: Lin et al., "Deep
 // Gradient Compression: Reducing the Communication Bandwidth for Distributed Training" (2018).
-// momentum has the rest of it. Every peer gets what all have chosen, and adds it in the order
+// momentum, below, is the rest of that paper. Every peer gets what all have chosen, and adds it in the order
 // of ranks.
 //
 // What a peer sends is for each tensor
@@ -277,19 +277,19 @@ func window(b []byte, at int) uint64 {
 	return binary.LittleEndian.Uint64(rest[:]) >> (at % 8)
 }
 
-// momentum is the rest of Deep Gradient Compression. Each peer sums its own velocity, in place of
-// the solver's, which then has none: so what is sent late has gained as much as if it had been sent
-// at once. Where an element is sent its velocity ends, lest an old one lead astray; in tensors that
-// go as they are it stays.
+// momentum is the rest of Deep Gradient Compression. Each peer accumulates its own velocity, and the
+// solver has no momentum: so an element that is sent late has gained as much as if it had been sent
+// at once. When an element is sent its velocity is set to zero, because it would be stale; in
+// tensors that are sent as they are it stays.
 type momentum struct {
 	feedback
 	by       float64 // what stays of a velocity in each step
 	clip     float64 // the norm to which the gradients of all peers together are held, 0: none
-	unmasked bool    // velocities do not end
+	unmasked bool    // velocities are never set to zero
 
 	speeds, next [][]float32
 	own          []Tensor // the tensors, with velocities
-	whole        bool     // the last step was
+	whole        bool     // the last step was whole
 }
 
 // Sum sums the velocities of all peers.
@@ -315,7 +315,7 @@ func (m *momentum) Sum(ctx context.Context, c *allreduce.Comm, s Step, tensors [
 	return m.feedback.Sum(ctx, c, s, m.own)
 }
 
-// mask ends the velocities of what was sent.
+// mask sets the velocities of the elements that were sent to zero.
 func (m *momentum) mask() {
 	for _, p := range m.parts {
 		for i, left := range p.rest {
@@ -339,9 +339,7 @@ func (m *momentum) clipped(by float64, peers int, tensors []Tensor) float64 {
 	}
 	sum := 0.0
 	for _, t := range tensors {
-		for _, v := range t.From {
-			sum += float64(v) * float64(v)
-		}
+		sum += square(t.From)
 	}
 	if norm, limit := by*math.Sqrt(sum), m.clip/math.Sqrt(float64(peers)); norm > limit && !math.IsInf(norm, 0) {
 		return limit / norm

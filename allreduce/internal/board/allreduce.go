@@ -9,6 +9,10 @@ import (
 	"github.com/ringrun/ringrun/allreduce/internal/simd"
 )
 
+// This file has AllReduce and ReduceScatter on the board. Small vectors are copied to a post or a
+// slot, where every peer combines them; large ones in the arenas are read in place (direct). The
+// all-reduce of other large vectors is staged, in collectives.go.
+
 // AllReduce replaces X by the combination of what all contribute.
 func (b *Board) AllReduce(t *Task) error {
 	if t.Reduction.Enters() {
@@ -21,9 +25,9 @@ func (b *Board) AllReduce(t *Task) error {
 	}
 	slot := b.small(b.me, len(mine))
 	if len(mine) > prepareBytes {
-		b.boxer.begin(b.turn, len(mine))
-		b.boxer.copy(slot, mine)
-		b.boxer.end()
+		b.slotCopier.begin(b.turn, len(mine))
+		b.slotCopier.copy(slot, mine)
+		b.slotCopier.end()
 	} else {
 		copy(slot, mine)
 	}
@@ -55,7 +59,7 @@ func (b *Board) combineSmall(t *Task) {
 // small returns where a small vector of a rank is in this turn: in the post or in a
 // slot.
 func (b *Board) small(rank, bytes int) []byte {
-	if bytes > whisperBytes {
+	if bytes > inlineBytes {
 		return b.slot(rank)[:bytes]
 	}
 	return b.posted(rank).words[:bytes]
@@ -66,7 +70,7 @@ func (b *Board) slot(rank int) []byte {
 	return b.mem.Sheet(rank)[at : at+slotBytes]
 }
 
-// A post of a large vector also says where its result is.
+// setResult and result access the place of the result, which the post of a large vector has too.
 func (p *post) setResult(place uint64) { binary.LittleEndian.PutUint64(p.words[:8], place) }
 
 func (p *post) result() uint64 { return binary.LittleEndian.Uint64(p.words[:8]) }
@@ -113,7 +117,7 @@ func (b *Board) place(x []byte) uint64 {
 	return uint64(p - begin)
 }
 
-// at returns the vector at a place in the arena of a rank, like the task's.
+// at returns the vector at a place in the arena of a rank. It has the length and type of the task's.
 func (b *Board) at(rank int, place uint64, t *Task) ([]byte, error) {
 	arena := b.mem.Arena(rank)
 	size := uint64(len(t.X))
@@ -131,19 +135,19 @@ func (b *Board) at(rank int, place uint64, t *Task) ([]byte, error) {
 // In the end all wait for each other: what is done with the vector then, others
 // must not see. Where peers outnumber processors that wait costs more than some
 // bytes, and a chunk that fits is written to the stage of its owner as well, and
-// copied from there, which needs no wait: who takes the next turn has copied it.
+// copied from there, which needs no wait: a peer in the next turn has copied it.
 //
 // What a peer copies is still in the caches of the owner, and what it overwrites
 // has just been read by it.
 type direct struct { // by rank
-	copied   []int    // blocks
-	results  [][]byte // or their chunks, in the stages
-	borrowed bool     // the latter
-	taker    copier   // of results, from those who made them
+	copied       []int    // blocks
+	results      [][]byte // or their chunks, in the stages
+	borrowed     bool     // results are in the stages
+	resultCopier copier   // of results, from their owners
 }
 
 func newDirect(size int) direct {
-	return direct{copied: make([]int, size), results: make([][]byte, size), taker: copier{way: simd.Overwrite, share: 1}}
+	return direct{copied: make([]int, size), results: make([][]byte, size), resultCopier: copier{special: simd.Overwrite, share: 1}}
 }
 
 func (b *Board) reduceDirect(t *Task) error {
@@ -152,8 +156,8 @@ func (b *Board) reduceDirect(t *Task) error {
 	lo, hi := t.chunk(b.size, b.me)
 	b.borrow(t)
 	clear(d.copied)
-	d.taker.begin(b.turn, len(t.X))
-	defer d.taker.end()
+	d.resultCopier.begin(b.turn, len(t.X))
+	defer d.resultCopier.end()
 	for k := 0; lo+k*block < hi; k++ {
 		at := lo + k*block
 		end := min(at+block, hi)
@@ -161,7 +165,7 @@ func (b *Board) reduceDirect(t *Task) error {
 		if d.borrowed {
 			also = d.results[b.me][at-lo : end-lo]
 		}
-		if d.taker.other {
+		if d.resultCopier.useSpecial {
 			b.terms.CombineAside(t.Reduction, t.X, b.me, at, end, also)
 		} else {
 			simd.Claim(t.X[at:end])
@@ -199,7 +203,7 @@ func (b *Board) reduceDirect(t *Task) error {
 	if d.borrowed {
 		return nil
 	}
-	return b.part()
+	return b.finishReads()
 }
 
 // borrowBytes is the largest vector that goes through the stages to save a wait.
@@ -236,22 +240,22 @@ func (b *Board) fetch(t *Task, rank, block int, progress uint64) error {
 	for at, last := lo+d.copied[rank]*block, min(lo+ready*block, hi); at < last; at += block {
 		end := min(at+block, last)
 		to, from := t.X[at:end], d.results[rank][at-base:end-base]
-		if len(t.X) >= pastBytes {
+		if len(t.X) >= streamBytes {
 			simd.Stream(to, from)
 			continue
 		}
-		if !d.taker.other {
+		if !d.resultCopier.useSpecial {
 			simd.Claim(to)
 		}
-		d.taker.copy(to, from)
+		d.resultCopier.copy(to, from)
 	}
 	d.copied[rank] = ready
 	return nil
 }
 
-// pastBytes is from where on what is copied is written past the caches, which
+// streamBytes is the size of vectors from which on copies bypass the caches, which
 // hardly keep so much.
-const pastBytes = 8 << 20
+const streamBytes = 8 << 20
 
 const (
 	maxBlock   = 64 << 10 // of what is copied at a time
@@ -296,10 +300,10 @@ func (b *Board) ReduceScatter(t *Task, parts Parts) error {
 	case err != nil:
 		return err
 	case !all:
-		return b.sharesStaged(t, parts)
+		return b.reduceScatterStaged(t, parts)
 	}
 	b.combinePart(t, lo, hi)
-	return b.part()
+	return b.finishReads()
 }
 
 // combinePart combines our part, block by block.
@@ -309,10 +313,10 @@ func (b *Board) combinePart(t *Task, lo, hi int) {
 	}
 }
 
-// sharesStaged passes what others own to them through the stage, in so many
+// reduceScatterStaged passes what others own to them through the stage, in so many
 // steps that a step's parts for all fit one half of it. It fills the next half
 // before it combines from this one, and again when all have combined from it.
-func (b *Board) sharesStaged(t *Task, parts Parts) error {
+func (b *Board) reduceScatterStaged(t *Task, parts Parts) error {
 	longest := 0
 	for rank := range b.size {
 		lo, hi := parts.Part(rank)

@@ -8,8 +8,11 @@ import (
 	"github.com/ringrun/ringrun/allreduce/internal/simd"
 )
 
+// This file has Gather and Spread (all-gather, broadcast) on the board, and the two all-reduces
+// that copy whole vectors to the sheets first: staged and SumEach.
+
 // Gather fills blobs, which has that of this peer, with those of all. It takes one turn
-// if they fit slots: who has seen the posts of all knows how long they are, and copies
+// if they fit slots: a peer that has seen the posts of all knows how long they are, and copies
 // them. Where there is a leader it puts them into its stage, one after the other behind
 // their lengths. Longer ones follow through the stages.
 func (b *Board) Gather(t *Task, blobs [][]byte) error {
@@ -67,8 +70,8 @@ func (b *Board) measure(lengths []int, of func(rank int) uint64) error {
 	return nil
 }
 
-// collected lets the leader collect the blobs. It returns their lengths, and what returns
-// them in the order of their ranks, or nil if they do not fit.
+// collected lets the leader copy the blobs to its stage, and fills lengths. It returns a function
+// that returns one blob after the other, in rank order, or nil if they do not fit the stage.
 func (b *Board) collected(t *Task, lengths []int) (from func(rank, bytes int) []byte, err error) {
 	stage := b.mem.Sheet(leaderRank)[stagesAt:boxesAt]
 	head := 8 * len(lengths)
@@ -160,13 +163,13 @@ func (b *Board) Spread(t *Task, parts Parts) error {
 	for d := 1; d < b.size; d++ {
 		rank := (b.me + d) % b.size
 		lo, hi := parts.Part(rank)
-		copyFrom(t.X[lo:hi], b.terms.Vectors[rank][lo:hi], len(t.X) >= pastBytes)
+		copyFrom(t.X[lo:hi], b.terms.Vectors[rank][lo:hi], len(t.X) >= streamBytes)
 	}
-	return b.part()
+	return b.finishReads()
 }
 
-// located lets the peers meet and tell where their vectors are. It reports whether
-// all are in the arenas; then the terms are these vectors.
+// located posts where our vector is, and waits for the others. It reports whether all
+// vectors are in the arenas; then they are in b.terms.Vectors.
 func (b *Board) located(t *Task) (all bool, err error) {
 	b.post(t.Header, b.place(t.X))
 	if err := b.meet(t.Header); err != nil {
@@ -197,8 +200,8 @@ func copyFrom(to, from []byte, past bool) {
 	}
 }
 
-// leastPart is the least that is worth a wait, which costs a turn of the processor
-// where peers have not one each.
+// leastPart is the smallest part that is worth a wait, which costs a context switch
+// where peers share processors.
 const leastPart = 64 << 10
 
 // halfStage is what a stage holds of one part.
@@ -214,10 +217,10 @@ func (b *Board) spreadStaged(t *Task, parts Parts, most int, all bool) error {
 	})
 }
 
-// pass sends bytes of each peer, or if not all have some, of a few, to all others
-// through the stages, in parts, as staged does: a peer fills the next part before it
+// pass copies bytes to all other peers through the stages; all says that every peer has some.
+// It goes in parts, as staged does: a peer fills the next part before it
 // copies this one. A stage is filled again two parts later, when all have copied what
-// was there. Where part j of a rank is, or goes, part says, once for each.
+// was there. part returns the source or destination of part j of a rank, and is called once for each.
 func (b *Board) pass(parts int, all bool, part func(rank, j int) []byte) error {
 	stage := func(rank, j int) []byte { return b.mem.Sheet(rank)[stagesAt+j&1*halfStage:][:halfStage] }
 	for j := range parts + 1 {
@@ -231,7 +234,7 @@ func (b *Board) pass(parts int, all bool, part func(rank, j int) []byte) error {
 		if j == 0 {
 			continue
 		}
-		if all { // else who has some is all that the others wait for
+		if all { // else the others wait only for the peers that have something
 			if err := b.gatherAtLeader(); err != nil {
 				return err
 			}
@@ -263,12 +266,12 @@ func (b *Board) pass(parts int, all bool, part func(rank, j int) []byte) error {
 //	copies   the other blocks from the stages of their owners.
 //
 // It fills the next part before it reduces this one, so what it waits for has
-// mostly come. A stage is filled again two parts later: who has filled the next
+// mostly come. A stage is filled again two parts later: a peer that has filled the next
 // part has copied all it needs from the one before.
 func (b *Board) staged(t *Task) error {
 	s := b.newStaging(t)
-	b.stager.begin(b.turn, len(t.X))
-	defer b.stager.end()
+	b.stageCopier.begin(b.turn, len(t.X))
+	defer b.stageCopier.end()
 	for j := 0; j <= s.parts; j++ {
 		if j < s.parts {
 			s.fill(j)
@@ -323,7 +326,7 @@ func (s *staging) fill(j int) {
 	for d := 1; d < s.size; d++ {
 		owner := (s.me + d) % s.size
 		if lo, hi := s.cut(j, owner); lo < hi {
-			s.stager.copy(s.place(s.me, j, owner, hi-lo), s.t.X[lo:hi])
+			s.stageCopier.copy(s.place(s.me, j, owner, hi-lo), s.t.X[lo:hi])
 		}
 	}
 	s.mem.Post(wordStaged, s.progress+uint64(j+1))
@@ -340,9 +343,9 @@ func (s *staging) reduce(j int) error {
 		mine := s.t.X[lo:hi]
 		s.terms.Order[s.size-1] = mine
 		place := s.place(s.me, j, s.me, hi-lo)
-		if s.stager.other { // others have read these lines: to add into them is slow
+		if s.stageCopier.useSpecial { // others have read these lines: to add into them is slow
 			s.terms.Reduce(s.t.Reduction, mine, nil)
-			s.stager.copy(place, mine)
+			s.stageCopier.copy(place, mine)
 		} else {
 			s.terms.Reduce(s.t.Reduction, mine, place)
 		}
@@ -381,15 +384,15 @@ type Sum struct {
 func RoomOf(bytes int) int { return (bytes + lineBytes - 1) &^ (lineBytes - 1) }
 
 // SumEach is an all-reduce of each of several small vectors in one turn. Each peer fills
-// its box, and each reads the boxes of all: whoever is in the next turn has read them.
+// its box, and each reads the boxes of all. A peer in the next turn has read them.
 func (b *Board) SumEach(t *Task, sums []Sum) error {
 	bytes := 0
 	for _, s := range sums {
 		bytes += len(s.To)
 	}
-	b.boxer.begin(b.turn, bytes)
-	b.eachIn(sums, b.me, func(s *Sum, box []byte) { b.boxer.copy(box, s.From) })
-	b.boxer.end()
+	b.slotCopier.begin(b.turn, bytes)
+	b.eachIn(sums, b.me, func(s *Sum, box []byte) { b.slotCopier.copy(box, s.From) })
+	b.slotCopier.end()
 	b.post(t.Header, nowhere)
 	b.count((b.size - 1) * bytes)
 	if b.leader.oversubscribed {

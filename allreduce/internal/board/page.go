@@ -13,9 +13,9 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// The pages are how peers tell each other where they are in a turn: the first 4 KB of
-// each one's sheet, of words that only their owner writes. Words that others wait for
-// have cache lines of their own.
+// pages is how peers synchronize on the board; all collectives of this package wait through it.
+// The first 4 KB of each peer's sheet hold words that only that peer writes, and that say how far
+// it has come. Words that others wait for have cache lines of their own. By offset:
 //
 //	  0  post of even turns
 //	128  post of odd turns
@@ -25,8 +25,8 @@ import (
 //	640  gone:    one more than the turns we have completed, when there will be no more
 //	768  cores:   how many processors we may use, and above them those of the host
 //	896  narrow:  1 if we have a single processor
-//	1024 here:    places in turns that we have come to
-//	1152 all:     of the leader, places that all have come to
+//	1024 here:    how many meeting points we have reached, see leader
+//	1152 all:     of the leader: how many meeting points all have reached
 //	4096 slots of even and odd turns, then stages of even and odd parts
 //	1 MB boxes of even and odd turns, see SumEach
 type pages struct {
@@ -38,7 +38,7 @@ type pages struct {
 	quit     func() error // p.look
 
 	turn     uint64          // number of the turn
-	progress uint64          // what the words of progress begin with in this turn
+	progress uint64          // the value of the words staged and reduced when this turn began
 	ctx      context.Context // of a caller that waits for the turn; it does not outlive the call
 	awaited  int             // the rank that we wait for
 	fence    atomic.Uint32   // see complete
@@ -62,20 +62,20 @@ const (
 	stagesAt    = slotsAt + 2*slotBytes
 	boxesAt     = 1 << 20
 
-	whisperBytes = postBytes - 40
+	inlineBytes = postBytes - 40
 	// lineBytes is the size of a line of the caches.
 	lineBytes = 64
 )
 
-// A post is what a peer says when a turn begins. The turn is its word, written
-// last.
+// A post is what a peer writes when a turn begins. Others wait for its field turn, which is
+// written last.
 type post struct {
 	turn  uint64
 	what  uint64 // operation and type
 	count uint64
 	name  uint64 // sequence number and root
 	place uint64 // offset in the arena, or nowhere; of a gather the length
-	words [whisperBytes]byte
+	words [inlineBytes]byte
 }
 
 // nowhere is the place of a vector that is not in the arena.
@@ -132,14 +132,14 @@ func (p *pages) meet(h *ring.Header) error {
 		}
 	}
 	if p.turn == 1 {
-		p.count()
+		p.countProcessors()
 	}
 	return nil
 }
 
-// count settles, after the first turn has begun everywhere, whether there are
+// countProcessors finds out, after the first turn has begun everywhere, whether there are
 // processors for all: the same on all peers.
-func (p *pages) count() {
+func (p *pages) countProcessors() {
 	fewest, here := uint64(p.size), uint64(p.size)
 	for rank := range p.size {
 		cores := p.mem.Peek(rank, wordCores)
@@ -169,18 +169,18 @@ func (p *pages) agree(h *ring.Header, rank int) error {
 	return &Mismatch{rank, t.header()}
 }
 
-// prepare takes back, while we wait in this turn, the lines that we shall write
+// prepare prefetches for writing, while we wait in this turn, the cache lines that we shall write
 // first in the next one. Others have read them in the turn before this one.
 func (p *pages) prepare(bytes int) {
 	mine, next := p.mem.Sheet(p.me), int(p.turn+1)&1
 	simd.Claim(mine[next*postBytes : (next+1)*postBytes])
-	if bytes > whisperBytes {
+	if bytes > inlineBytes {
 		at := slotsAt + next*slotBytes
 		simd.Claim(mine[at : at+min(bytes, prepareBytes)])
 	}
 }
 
-// prepareBytes is the most that is taken back before a turn.
+// prepareBytes is the most that prepare prefetches of a slot.
 const prepareBytes = 2 << 10
 
 // depart tells the others that we take part in no further turn. From then on our
@@ -196,7 +196,7 @@ func (p *pages) gone(rank int) bool {
 // ErrEnded reports a turn that failed because the ring has ended.
 var ErrEnded = errors.New("board: the ring has ended")
 
-// look is what we do now and then while we wait: it returns an error when there
+// look is called now and then during a wait. It returns an error when there
 // is nothing to wait for any more.
 func (p *pages) look() error {
 	select {
@@ -213,7 +213,7 @@ func (p *pages) look() error {
 	return nil
 }
 
-// reasonTime is how long a better reason may be on its way when a peer has left.
+// reasonTime is how long we wait for the ring to break, with a better reason, when a peer has left.
 // It is counted in ticks, of which a process that was stopped finds one on waking.
 const (
 	reasonTime  = 50 * time.Millisecond
@@ -247,13 +247,13 @@ func (p *pages) beyond(rank, at int, v, limit uint64) error {
 	return fmt.Errorf("%s has %d in word %d, want at most %d", p.peers[rank], v, at, limit)
 }
 
-// awaitPart waits until a peer has come so far in a turn of so many parts.
+// awaitPart waits until a word of a peer says that it has done so many of the parts of this turn.
 func (p *pages) awaitPart(rank, word, done, parts int) error {
 	_, err := p.await(rank, word, p.progress+uint64(done), p.progress+uint64(parts))
 	return err
 }
 
-// awaitAll waits until all others have.
+// awaitAll is awaitPart for all other peers.
 func (p *pages) awaitAll(word, done, parts int) error {
 	if done <= 0 {
 		return nil
@@ -269,7 +269,7 @@ func (p *pages) awaitAll(word, done, parts int) error {
 	return nil
 }
 
-// complete reports whether all that was read so far counts: a peer that has left
+// complete returns an error if what was read so far is not valid: a peer that has left
 // may have changed it. A processor like those of arm64 may read what comes before
 // an atomic load after it, but not after an atomic addition.
 func (p *pages) complete() error {
@@ -282,8 +282,8 @@ func (p *pages) complete() error {
 	return nil
 }
 
-// part ends a turn in which others read from our vector and we from theirs.
-func (p *pages) part() error {
+// finishReads ends a turn in which peers read each other's vectors: it waits until all have read.
+func (p *pages) finishReads() error {
 	if err := p.complete(); err != nil {
 		return err
 	}
@@ -302,25 +302,26 @@ func (p *pages) part() error {
 	return nil
 }
 
-// Where peers far outnumber processors, waiting for each of them would cost a peer
-// as many naps as there are others. So all wait for one, the leader, and it for them:
+// leader is the state of waiting through rank 0. Where peers far outnumber processors, to wait for
+// each of them would put a peer to sleep as often as there are others. So all wait for one,
+// the leader, and it for them:
 //
 //	others  post ─────────────── sleep ─────────────▶ read ▶
 //	leader       sleep, until all have posted ▶ sum ▶ wake all, with one call
 //
 // The leader also combines small vectors for all: one peer reads those of n, and n read
-// the result. What it says is believed no more than what anybody says: it may wake us
+// the result. The leader is trusted no more than other peers are: it may wake us
 // too early or never, or sum up wrongly, as any owner of a chunk may.
 type leader struct {
 	oversubscribed bool   // peers outnumber processors by far: there is a leader
-	places         uint64 // how often all have waited for it
+	places         uint64 // how many meeting points there have been
 	late           int    // the rank that it had to wait for last
 }
 
 const (
 	leaderRank = 0
-	// crowdedPeers to a processor need a leader; with fewer it is faster to offer the
-	// processor to others and to look again.
+	// More than crowdedPeers peers for each processor need a leader; with fewer it is faster
+	// to yield the processor and to poll again.
 	crowdedPeers = 8
 )
 

@@ -1,4 +1,5 @@
-// Package cut says where vectors are cut, and in which order the pieces travel.
+// Package cut computes where package allreduce cuts a vector: into a part for each rank (Parts),
+// and long parts into pieces, which travel in an order that suits the caches (Waves).
 package cut
 
 import (
@@ -63,8 +64,8 @@ func (p *Parts) Form() uint32 {
 	return Form(p.bounds...)
 }
 
-// Form returns 16 bits of a checksum, not 0, over what peers must agree on and no field of
-// a header says. They have their place in the upper half of Header.Root.
+// Form returns a 16-bit checksum, never 0, of numbers that peers must agree on but that have no field
+// in a header. It is shifted to its place, the upper half of Header.Root.
 func Form(numbers ...int) uint32 {
 	h := uint32(0)
 	for _, n := range numbers {
@@ -90,7 +91,7 @@ func Form(numbers ...int) uint32 {
 // from a smaller column, so none waits for another in a circle.
 type Waves struct {
 	Pieces, Hops int // how many there are
-	Hop, Piece   int // to come
+	Hop, Piece   int // the next to arrive
 }
 
 const (

@@ -10,6 +10,70 @@ import (
 	"github.com/ringrun/ringrun/allreduce/internal/simd"
 )
 
+// A Reduction says how the vectors of all peers become one. Its method Merge is the function that
+// sums two chunks. With the zero value Enter and Leave do nothing.
+type Reduction struct {
+	Type  Type
+	Op    Op
+	Size  int  // of the ring, by which a mean is divided
+	Early bool // for a mean each peer divides its own elements first; else the sum is divided
+
+	// Factors, for what this peer contributes and for the result, if Scaled.
+	Scaled        bool
+	Before, After float64
+}
+
+// Merge combines what came from the previous peer with our elements. The last
+// peer to do so, where the result is complete, also divides a mean.
+func (r *Reduction) Merge(mine, came []byte, final bool) {
+	r.Enter(mine)
+	r.Combine(mine, came)
+	if final {
+		r.Leave(mine)
+	}
+}
+
+// Combine only applies the operation, with src as the left operand, into dst.
+func (r *Reduction) Combine(dst, src []byte) { merge(r.Op, r.Type, dst, src) }
+
+// Enters reports whether Enter changes anything.
+func (r *Reduction) Enters() bool { return r.Early || r.Scaled && r.Before != 1 }
+
+// Enter scales this peer's own elements, before they are combined with others.
+func (r *Reduction) Enter(x []byte) {
+	if r.Early {
+		average(r.Type, x, r.Size)
+	}
+	if r.Scaled && r.Before != 1 {
+		scale(r.Type, x, r.Before)
+	}
+}
+
+// Leave scales complete results: it divides a mean, and applies After.
+func (r *Reduction) Leave(x []byte) {
+	if r.Op == Mean && !r.Early {
+		average(r.Type, x, r.Size)
+	}
+	if r.factor() {
+		scale(r.Type, x, r.After)
+	}
+}
+
+// Rest sets the floats of y to x-y, the residual of a codec, and to 0 where that is not finite.
+func (r *Reduction) Rest(y, x []byte) {
+	switch r.Type {
+	case Float32:
+		residual(elements[float32](y), elements[float32](x))
+	case Float64:
+		residual(elements[float64](y), elements[float64](x))
+	default:
+		inFloat32(r.Type, y, x, residual)
+	}
+}
+
+// factor reports whether results are multiplied.
+func (r *Reduction) factor() bool { return r.Scaled && r.After != 1 }
+
 // merge combines src, which came from the previous peer, with dst, which is
 // ours, into dst.
 func merge(op Op, t Type, dst, src []byte) {
@@ -39,7 +103,7 @@ func merge(op Op, t Type, dst, src []byte) {
 	case Uint64:
 		mergeUnsigned[uint64](op, Int64, dst, src)
 	case Float16, BFloat16:
-		mergeWidened(op, t, dst, src)
+		inFloat32(t, dst, src, func(d, s []float32) { merge(op, Float32, bytesOf(d), bytesOf(s)) })
 	}
 }
 
@@ -123,25 +187,20 @@ type wideScratch struct{ dst, src [wideBlock]float32 }
 
 var widePool = sync.Pool{New: func() any { return new(wideScratch) }}
 
-// mergeWidened works in float32.
-func mergeWidened(op Op, t Type, dst, src []byte) {
-	eachWidened(t, dst, func(s *wideScratch, lo int, d []float32) {
-		f := s.src[:len(d)]
-		widen(t, f, elements[uint16](src)[lo:lo+len(d)])
-		merge(op, Float32, bytesOf(d), bytesOf(f))
-	})
-}
-
-// eachWidened lets f change the elements of x, some at a time, as float32.
-func eachWidened(t Type, x []byte, f func(s *wideScratch, lo int, d []float32)) {
+// inFloat32 lets f change the 16-bit floats of dst as float32, some at a time. It gets the
+// same elements of src as well, unless that is nil.
+func inFloat32(t Type, dst, src []byte, f func(dst, src []float32)) {
 	s := widePool.Get().(*wideScratch)
 	defer widePool.Put(s)
-	all := elements[uint16](x)
+	all := elements[uint16](dst)
 	for lo := 0; lo < len(all); lo += wideBlock {
 		part := all[lo:min(lo+wideBlock, len(all))]
 		d := s.dst[:len(part)]
 		widen(t, d, part)
-		f(s, lo, d)
+		if src != nil {
+			widen(t, s.src[:len(d)], elements[uint16](src)[lo:lo+len(d)])
+		}
+		f(d, s.src[:len(d)])
 		if t == Float16 {
 			simd.HalfFromFloat32(part, d)
 		} else {
@@ -162,8 +221,8 @@ func bytesOf(x []float32) []byte {
 	return unsafe.Slice((*byte)(unsafe.Pointer(unsafe.SliceData(x))), 4*len(x))
 }
 
-// left replaces elements of y by what those of x are more, if that is finite.
-func left[T float32 | float64](y, x []T) {
+// residual sets y to x-y, and to 0 where that is not finite.
+func residual[T float32 | float64](y, x []T) {
 	x = x[:len(y)]
 	for i := range y {
 		d := x[i] - y[i]
@@ -219,74 +278,79 @@ func scale(t Type, x []byte, by float64) {
 	case Float64:
 		simd.Float64.Scale(elements[float64](x), by)
 	default:
-		eachWidened(t, x, func(_ *wideScratch, _ int, d []float32) { simd.Float32.Scale(d, float32(by)) })
+		inFloat32(t, x, nil, func(d, _ []float32) { simd.Float32.Scale(d, float32(by)) })
 	}
 }
 
-// A Reduction says how the vectors of all peers become one. With the zero value Enter
-// and Leave do nothing.
-type Reduction struct {
-	Type  Type
-	Op    Op
-	Size  int  // of the ring, by which a mean is divided
-	Early bool // each peer divides what it contributes to a mean, not the last one the sum
+// Type is the type of elements, by its number on the wire.
+type Type uint8
 
-	// Factors, for what this peer contributes and for the result, if Scaled.
-	Scaled        bool
-	Before, After float64
+// The element types.
+const (
+	Float32 Type = iota + 1
+	Float64
+	Int32
+	Int64
+	Int8
+	Uint8
+	Int16
+	Float16
+	BFloat16
+	Uint16
+	Uint32
+	Uint64
+)
+
+var types = [...]struct {
+	name     string
+	size     int
+	integral bool
+}{
+	Float32:  {"float32", 4, false},
+	Float64:  {"float64", 8, false},
+	Int32:    {"int32", 4, true},
+	Int64:    {"int64", 8, true},
+	Int8:     {"int8", 1, true},
+	Uint8:    {"uint8", 1, true},
+	Int16:    {"int16", 2, true},
+	Float16:  {"float16", 2, false},
+	BFloat16: {"bfloat16", 2, false},
+	Uint16:   {"uint16", 2, true},
+	Uint32:   {"uint32", 4, true},
+	Uint64:   {"uint64", 8, true},
 }
 
-// Merge combines what came from the previous peer with our elements. The last
-// peer to do so, where the result is complete, also divides a mean.
-func (r *Reduction) Merge(mine, came []byte, final bool) {
-	r.Enter(mine)
-	r.Combine(mine, came)
-	if final {
-		r.Leave(mine)
-	}
+// Valid reports whether there is such a type.
+func (t Type) Valid() bool { return t >= Float32 && int(t) < len(types) }
+
+// Name returns the name that the type has in Go, or would have.
+func (t Type) Name() string { return types[t].name }
+
+// Size returns the number of bytes of one element.
+func (t Type) Size() int { return types[t].size }
+
+// Integral reports whether the elements are integers.
+func (t Type) Integral() bool { return t.Valid() && types[t].integral }
+
+// Op says what becomes of the elements of all peers, by its number on the wire.
+type Op uint8
+
+// The operations.
+const (
+	Sum Op = iota
+	Mean
+	Min
+	Max
+	Product
+	And
+	Or
+)
+
+// Suits reports whether the operation can be applied to elements of the type.
+func (op Op) Suits(t Type) bool { return op <= Product || op <= Or && t.Integral() }
+
+// elements returns the same memory as numbers.
+func elements[T any](b []byte) []T {
+	var element T
+	return unsafe.Slice((*T)(unsafe.Pointer(unsafe.SliceData(b))), len(b)/int(unsafe.Sizeof(element)))
 }
-
-// Combine only applies the operation, with src as the left operand, into dst.
-func (r *Reduction) Combine(dst, src []byte) { merge(r.Op, r.Type, dst, src) }
-
-// Enters reports whether Enter changes anything.
-func (r *Reduction) Enters() bool { return r.Early || r.Scaled && r.Before != 1 }
-
-// Enter prepares elements of this peer that have not been combined with others.
-func (r *Reduction) Enter(x []byte) {
-	if r.Early {
-		average(r.Type, x, r.Size)
-	}
-	if r.Scaled && r.Before != 1 {
-		scale(r.Type, x, r.Before)
-	}
-}
-
-// Leave completes results.
-func (r *Reduction) Leave(x []byte) {
-	if r.Op == Mean && !r.Early {
-		average(r.Type, x, r.Size)
-	}
-	if r.factor() {
-		scale(r.Type, x, r.After)
-	}
-}
-
-// Rest replaces floats of y by what those of x are more, and by 0 where that is not finite.
-func (r *Reduction) Rest(y, x []byte) {
-	switch r.Type {
-	case Float32:
-		left(elements[float32](y), elements[float32](x))
-	case Float64:
-		left(elements[float64](y), elements[float64](x))
-	default:
-		eachWidened(r.Type, y, func(s *wideScratch, lo int, d []float32) {
-			f := s.src[:len(d)]
-			widen(r.Type, f, elements[uint16](x)[lo:lo+len(d)])
-			left(d, f)
-		})
-	}
-}
-
-// factor reports whether results are multiplied.
-func (r *Reduction) factor() bool { return r.Scaled && r.After != 1 }

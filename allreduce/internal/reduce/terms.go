@@ -8,10 +8,11 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// Terms are the vectors of all peers, and memory to combine them.
+// Terms combine the vectors of all peers in one pass, in the order of the ring algorithm, so that the
+// bits are those of Reduction.Merge. The board uses them, and the algorithms that send vectors whole.
 type Terms struct {
 	Vectors [][]byte // by rank
-	Order   [][]byte // their part, as they are combined
+	Order   [][]byte // the same range of each, in the order in which they are combined
 	scratch [2][]byte
 	aside   []byte
 
@@ -75,9 +76,8 @@ func (t *Terms) arrange(i, lo, hi int) {
 	}
 }
 
-// CombineAside is Combine by way of memory that nobody else reads, from where the
-// result is copied. Between far cores that is faster: lines that another core has
-// read are slow to write to, but for a copy.
+// CombineAside is Combine into private memory, from where the result is copied. Between cores that
+// share no cache that is faster: only a copy writes quickly to lines that another core has read.
 func (t *Terms) CombineAside(r *Reduction, x []byte, i, lo, hi int, also []byte) {
 	if t.aside == nil {
 		t.aside = aligned()
@@ -184,77 +184,4 @@ func (t *Terms) chain(r *Reduction, dst []byte) {
 			copy(d, acc)
 		}
 	}
-}
-
-// Type is the type of elements, by its number on the wire.
-type Type uint8
-
-// The element types.
-const (
-	Float32 Type = iota + 1
-	Float64
-	Int32
-	Int64
-	Int8
-	Uint8
-	Int16
-	Float16
-	BFloat16
-	Uint16
-	Uint32
-	Uint64
-)
-
-var types = [...]struct {
-	name     string
-	size     int
-	integral bool
-}{
-	Float32:  {"float32", 4, false},
-	Float64:  {"float64", 8, false},
-	Int32:    {"int32", 4, true},
-	Int64:    {"int64", 8, true},
-	Int8:     {"int8", 1, true},
-	Uint8:    {"uint8", 1, true},
-	Int16:    {"int16", 2, true},
-	Float16:  {"float16", 2, false},
-	BFloat16: {"bfloat16", 2, false},
-	Uint16:   {"uint16", 2, true},
-	Uint32:   {"uint32", 4, true},
-	Uint64:   {"uint64", 8, true},
-}
-
-// Valid reports whether there is such a type.
-func (t Type) Valid() bool { return t >= Float32 && int(t) < len(types) }
-
-// Name returns the name that the type has in Go, or would have.
-func (t Type) Name() string { return types[t].name }
-
-// Size returns the number of bytes of one element.
-func (t Type) Size() int { return types[t].size }
-
-// Integral reports whether the elements are integers.
-func (t Type) Integral() bool { return t.Valid() && types[t].integral }
-
-// Op says what becomes of the elements of all peers, by its number on the wire.
-type Op uint8
-
-// The operations.
-const (
-	Sum Op = iota
-	Mean
-	Min
-	Max
-	Product
-	And
-	Or
-)
-
-// Suits reports whether the operation can be applied to elements of the type.
-func (op Op) Suits(t Type) bool { return op <= Product || op <= Or && t.Integral() }
-
-// elements returns the same memory as numbers.
-func elements[T any](b []byte) []T {
-	var element T
-	return unsafe.Slice((*T)(unsafe.Pointer(unsafe.SliceData(b))), len(b)/int(unsafe.Sizeof(element)))
 }

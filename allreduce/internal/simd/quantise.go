@@ -9,6 +9,9 @@ import (
 	"unsafe"
 )
 
+// This file has the kernels behind the lossy codecs of package codec: floats to integers of eight
+// or four bits, to powers of two, and to signs. simd.go says what each computes.
+
 // BlockLen is how many elements share a scale.
 const BlockLen = 256
 
@@ -30,21 +33,21 @@ type quantiser struct {
 // cache still when they are read again.
 const quantum = 4096
 
-// A bench has the numbers between the loops. They are pooled: on the stack they would
-// not stay, since what is called is not known.
-type bench struct {
+// A scratch holds the numbers between the loops. It is pooled, because it would escape to
+// the heap through the calls of function values.
+type scratch struct {
 	by   [quantum / NibbleLen]float32
 	from [quantum / NibbleLen]uint32
 	q    [quantum]int8
 	sums [quantum / BlockLen * signSums]float32
 }
 
-var benches = sync.Pool{New: func() any { return new(bench) }}
+var scratches = sync.Pool{New: func() any { return new(scratch) }}
 
 // Quantise is the kernel of that name.
 func (k quantiser) Quantise(q []int8, scales, x []float32) {
-	w := benches.Get().(*bench)
-	defer benches.Put(w)
+	w := scratches.Get().(*scratch)
+	defer scratches.Put(w)
 	q, scales = q[:len(x)], scales[:Blocks(len(x))]
 	for len(x) > 0 {
 		n := min(quantum, len(x))
@@ -59,7 +62,7 @@ func (k quantiser) Dequantise(dst []float32, q []int8, scales []float32) {
 	k.dequantise(dst, q, scales, BlockLen)
 }
 
-// A width is that of the integers.
+// A width describes quantisation to integers of so many bits.
 type width struct {
 	block, bytes int     // elements that share a scale, and the bytes that they take
 	most         uint32  // the greatest number, and a mask of as many bits
@@ -76,7 +79,7 @@ func newWidth(block, bytes int, most uint32) width {
 }
 
 // part quantises a quantum, by chance if at, its place in the vector, is not negative.
-func (k quantiser) part(w *bench, q []int8, scales, x []float32, as width, at int) {
+func (k quantiser) part(w *scratch, q []int8, scales, x []float32, as width, at int) {
 	by := w.by[:len(scales)]
 	k.maxima(scales, x, as.block)
 	for i, m := range scales {
@@ -116,14 +119,14 @@ func (as width) has(scale float32) bool {
 // AreQuantised reports whether q and scales are what Quantise makes of some vector, where
 // x is what Dequantise has made of them: if so, Quantise makes them again of x.
 func (k quantiser) AreQuantised(x []float32, q []int8, scales []float32) bool {
-	return k.made(x, asBytes(q), scales, bytes8)
+	return k.valid(x, asBytes(q), scales, bytes8)
 }
 
-// made looks for the greatest number, which each block must have: so it also finds those
-// that are too great.
-func (k quantiser) made(x []float32, q []byte, scales []float32, as width) bool {
-	w := benches.Get().(*bench)
-	defer benches.Put(w)
+// valid reports whether q and scales can be the result of quantising: in each block the
+// greatest magnitude must be exactly the greatest integer times the scale.
+func (k quantiser) valid(x []float32, q []byte, scales []float32, as width) bool {
+	w := scratches.Get().(*scratch)
+	defer scratches.Put(w)
 	for i := 0; i < len(scales); i += len(w.by) {
 		most := w.by[:min(len(w.by), len(scales)-i)]
 		k.maxima(most, x[i*as.block:min((i+len(most))*as.block, len(x))], as.block)
@@ -253,8 +256,8 @@ const (
 
 // Powers is the kernel of that name.
 func (k quantiser) Powers(dst []uint8, x []float32) {
-	w := benches.Get().(*bench)
-	defer benches.Put(w)
+	w := scratches.Get().(*scratch)
+	defer scratches.Put(w)
 	dst = dst[:len(x)]
 	for at := 0; at < len(x); at += quantum {
 		hi := min(at+quantum, len(x))
@@ -321,8 +324,8 @@ const (
 
 // Signs is the kernel of that name.
 func (k signer) Signs(signs []byte, means, x []float32) {
-	w := benches.Get().(*bench)
-	defer benches.Put(w)
+	w := scratches.Get().(*scratch)
+	defer scratches.Put(w)
 	for len(x) > 0 {
 		n := min(quantum, len(x))
 		sums := w.sums[:signSums*Blocks(n)]
@@ -394,4 +397,91 @@ func fromSigns(dst []float32, signs []byte, means []float32) {
 	for i := range dst {
 		dst[i] = means[i/BlockLen*2+int(signs[i/8]>>(i%8)&1)]
 	}
+}
+
+// NibbleLen is how many elements share a scale where each has four bits.
+const NibbleLen = 64
+
+// NibbleBlocks returns how many such blocks n elements make.
+func NibbleBlocks(n int) int { return (n + NibbleLen - 1) / NibbleLen }
+
+// Bytes hold two elements: of a block of n those from 0 in the low halves, those from
+// (n+1)/2 in the high ones. So eight bytes are made of eight and eight at a time.
+
+// Nibbles is the kernel of that name.
+func (k quantiser) Nibbles(dst []byte, scales, x []float32, chance bool) {
+	w := scratches.Get().(*scratch)
+	defer scratches.Put(w)
+	for at := 0; at < len(x); at += quantum {
+		x, scales := x[at:min(at+quantum, len(x))], scales[at/NibbleLen:]
+		place := -1
+		if chance {
+			place = at
+		}
+		k.part(w, w.q[:len(x)], scales[:NibbleBlocks(len(x))], x, nibbles, place)
+		join(dst[at/2:], w.q[:len(x)])
+	}
+}
+
+// FromNibbles is the kernel of that name.
+func (k quantiser) FromNibbles(dst []float32, src []byte, scales []float32) {
+	w := scratches.Get().(*scratch)
+	defer scratches.Put(w)
+	for at := 0; at < len(dst); at += quantum {
+		dst := dst[at:min(at+quantum, len(dst))]
+		split(w.q[:len(dst)], src[at/2:])
+		k.dequantise(dst, w.q[:len(dst)], scales[at/NibbleLen:], NibbleLen)
+	}
+}
+
+const (
+	low  = 0x0f0f0f0f0f0f0f0f
+	each = 0x0101010101010101
+)
+
+func join(dst []byte, q []int8) {
+	for ; len(q) >= NibbleLen; q, dst = q[NibbleLen:], dst[NibbleLen/2:] {
+		b, dst := asBytes(q[:NibbleLen]), dst[:NibbleLen/2]
+		for i := 0; i < NibbleLen/2; i += 8 {
+			lo, hi := binary.LittleEndian.Uint64(b[i:]), binary.LittleEndian.Uint64(b[i+NibbleLen/2:])
+			binary.LittleEndian.PutUint64(dst[i:], lo&low|hi&low<<4)
+		}
+	}
+	half := (len(q) + 1) / 2
+	for i := range half {
+		dst[i] = byte(q[i]) & 15
+		if i+half < len(q) {
+			dst[i] |= byte(q[i+half]) << 4
+		}
+	}
+}
+
+func split(q []int8, src []byte) {
+	for ; len(q) >= NibbleLen; q, src = q[NibbleLen:], src[NibbleLen/2:] {
+		b, src := asBytes(q[:NibbleLen]), src[:NibbleLen/2]
+		for i := 0; i < NibbleLen/2; i += 8 {
+			u := binary.LittleEndian.Uint64(src[i:])
+			binary.LittleEndian.PutUint64(b[i:], extend(u&low))
+			binary.LittleEndian.PutUint64(b[i+NibbleLen/2:], extend(u>>4&low))
+		}
+	}
+	half := (len(q) + 1) / 2
+	for i := range half {
+		q[i] = int8(src[i]<<4) >> 4
+		if i+half < len(q) {
+			q[i+half] = int8(src[i]) >> 4
+		}
+	}
+}
+
+// extend gives each byte the sign that its lower half has: bit 3 is set where there is
+// one, and taking 8 from that carries it up.
+func extend(u uint64) uint64 {
+	return (u ^ 8*each | 0x80*each) - 8*each ^ 0x80*each
+}
+
+// AreNibbles reports whether src and scales are what Nibbles makes of some vector, where x
+// is what FromNibbles has made of them: if so, Nibbles makes them again of x.
+func (k quantiser) AreNibbles(x []float32, src []byte, scales []float32) bool {
+	return k.valid(x, src, scales, nibbles)
 }

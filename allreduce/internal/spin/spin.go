@@ -1,4 +1,4 @@
-// Package spin waits for what arrives within microseconds.
+// Package spin decides how long the poller of package allreduce busy-waits for a frame.
 package spin
 
 import (
@@ -6,26 +6,25 @@ import (
 	"time"
 )
 
-// A Spin is the waiting of somebody who looks again and again: for a while
-// without a pause, because what is on its way arrives within microseconds; then
-// offering the processor to others, because the peer that is waited for may need
-// it; and then no more.
+// A Spin paces a loop that polls. At first it does not pause, because a frame that is on its way
+// arrives within microseconds. Then it yields the processor between polls, because the peer that
+// is waited for may need it. Then it tells the loop to sleep.
 type Spin struct {
 	looks  int
 	since  time.Time
-	crowd  int // so many waits to come offer the processor at once
+	crowd  int // so many of the next waits yield at once
 	offers int
-	slow   int // so many waits to come are not worth looking at all
+	slow   int // so many of the next waits do not spin at all
 }
 
 const (
-	// stubborn is for how long the processor is kept.
-	stubborn = 20 * time.Microsecond
-	// spinTime is for how long sleeping would cost more.
+	// busyTime is how long a wait spins without yielding.
+	busyTime = 20 * time.Microsecond
+	// spinTime is how long it spins in all; after that sleeping is cheaper.
 	spinTime = 400 * time.Microsecond
-	// away is how long an offer takes if somebody takes it.
-	away = 5 * time.Microsecond
-	// crowded is how many waits do not keep the processor after that.
+	// switchTime is how long a yield takes at least if another thread has run.
+	switchTime = 5 * time.Microsecond
+	// crowded is how many waits yield at once after that.
 	crowded = 64
 	// goroutineOffers is how often other processes are let run for each time that
 	// our own goroutines are: they have other processors, and to let them run may
@@ -35,9 +34,9 @@ const (
 	slowBytes = 256
 	// slowWaits is how many waits sleep at once before the link is looked at again.
 	slowWaits = 16
-	// LongBytes is where what is waited for begins to be long.
+	// LongBytes is the size from which on a body counts as long, see Arrived.
 	LongBytes = 16 << 10
-	// looksPerTime is how often one looks between two looks at the clock.
+	// looksPerTime is how many polls there are between two readings of the clock.
 	looksPerTime = 4
 )
 
@@ -54,7 +53,7 @@ func (s *Spin) Arrived(n int) {
 	s.Reset()
 }
 
-// Again returns true if the caller should look again.
+// Again returns true if the caller should poll again, and false if it should sleep.
 func (s *Spin) Again() bool {
 	s.looks++
 	if s.looks == 1 {
@@ -73,7 +72,7 @@ func (s *Spin) Again() bool {
 		return true
 	}
 	switch waited := time.Since(s.since); {
-	case waited < stubborn && s.looks < crowded:
+	case waited < busyTime && s.looks < crowded:
 		return true
 	case waited < spinTime:
 		s.offer()
@@ -89,7 +88,7 @@ func (s *Spin) offer() {
 	}
 	begin := time.Now()
 	yield()
-	if time.Since(begin) > away {
+	if time.Since(begin) > switchTime {
 		s.crowd = crowded
 	}
 }

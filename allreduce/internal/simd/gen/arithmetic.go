@@ -8,6 +8,9 @@ import (
 	. "github.com/mmcloughlin/avo/reg"
 )
 
+// This file emits the loops of simd.Kernels for each type of elements: add, min, max, multiply,
+// scale and sum. Their plain forms are in ../plain.go.
+
 // An instruction has the form (b, a, dst): dst = a op b.
 type instruction func(ops ...Op)
 

@@ -6,6 +6,9 @@ import (
 	. "github.com/mmcloughlin/avo/reg"
 )
 
+// This file emits the loops that round up or down at random. Their plain forms are in
+// ../quantise.go, see stride there.
+
 // stride is simd.stride.
 const stride = 5184445
 

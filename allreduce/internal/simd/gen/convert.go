@@ -6,7 +6,7 @@ import (
 	. "github.com/mmcloughlin/avo/reg"
 )
 
-// conversions are those between float32 and the formats of 16 bits. A vector
+// conversions emits the loops between float32 and the formats of 16 bits. A vector
 // here is one of float32, or the half as many bytes of the others.
 func conversions(l level) {
 	narrow(l, "halfFromFloat32", func() converter {

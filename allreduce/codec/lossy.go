@@ -1,13 +1,68 @@
 package codec
 
 import (
-	"encoding/binary"
-	"math/bits"
 	"unsafe"
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/allreduce/internal/simd"
 )
+
+// This file has the codecs that round floats, from 16 bits an element down to one. Their loops are
+// in internal/simd; codec.go cuts vectors into blocks for them.
+
+// Half sends floats as IEEE 754 binary16: two bytes, eleven bits of precision,
+// nothing above 65504 (that becomes an infinity) and steps of 2^-24 below 2^-14.
+// Integers go raw.
+type Half struct{ floats }
+
+// ID returns 1.
+func (Half) ID() uint8 { return 1 }
+
+// Name returns "half".
+func (Half) Name() string { return "half" }
+
+// Loss returns half a unit in the eleventh bit. Below 2^-14 it is 2^-25.
+func (Half) Loss() Loss { return Loss{Own: 0x1p-11} }
+
+// Bound returns two bytes for each element.
+func (Half) Bound(_ allreduce.Type, n int) int { return 2 * n }
+
+// AppendTo rounds the elements of x, those of a float64 by way of float32.
+func (Half) AppendTo(b []byte, x allreduce.Vector) []byte {
+	return narrow(b, x, simd.HalfFromFloat32)
+}
+
+// Decode reads the elements back, exactly.
+func (Half) Decode(x allreduce.Vector, b []byte) error {
+	return widen("half", x, b, simd.Float32FromHalf)
+}
+
+// BF16 sends floats as bfloat16, the upper half of a float32: two bytes, the whole range
+// of float32, eight bits of precision. It suits numbers that Half has no place for.
+// Elements are rounded to nearest even.
+type BF16 struct{ floats }
+
+// ID returns 4.
+func (BF16) ID() uint8 { return 4 }
+
+// Name returns "bf16".
+func (BF16) Name() string { return "bf16" }
+
+// Loss returns half a unit in the eighth bit. Below 2^-126 it is 2^-134.
+func (BF16) Loss() Loss { return Loss{Own: 0x1p-8} }
+
+// Bound returns two bytes for each element.
+func (BF16) Bound(_ allreduce.Type, n int) int { return 2 * n }
+
+// AppendTo rounds the elements of x, those of a float64 by way of float32.
+func (BF16) AppendTo(b []byte, x allreduce.Vector) []byte {
+	return narrow(b, x, simd.BFloat16FromFloat32)
+}
+
+// Decode reads the elements back, exactly.
+func (BF16) Decode(x allreduce.Vector, b []byte) error {
+	return widen("bf16", x, b, simd.Float32FromBFloat16)
+}
 
 // Int8 sends floats as integers of eight bits, in units of a scale that up to 256 of
 // them share: a 127th of the greatest magnitude among them. That is a quarter of the
@@ -19,19 +74,13 @@ import (
 //
 // An element is rounded by at most half a scale. Where one is an infinity or NaN all
 // of its block become NaN, so that an overflow is seen. Integers go raw.
-type Int8 struct{}
+type Int8 struct{ floats }
 
 // ID returns 3.
 func (Int8) ID() uint8 { return 3 }
 
 // Name returns "int8".
 func (Int8) Name() string { return "int8" }
-
-// Supports reports whether t is a type of floats.
-func (Int8) Supports(t allreduce.Type) bool { return Half{}.Supports(t) }
-
-// Lossy returns true.
-func (Int8) Lossy() bool { return true }
 
 // Loss returns half a scale, and a little for what is rounded on the way to it.
 func (Int8) Loss() Loss { return Loss{Block: 0.5 / 127 * (1 + 0x1p-14)} }
@@ -201,70 +250,4 @@ func (QSGD) AppendTo(b []byte, x allreduce.Vector) []byte {
 // Decode reads the elements back, exactly.
 func (QSGD) Decode(x allreduce.Vector, b []byte) error {
 	return nibbles.decode("qsgd", x, b, fromNibbles)
-}
-
-// alike returns how likely two bytes of a plane are equal, as far as some of them show:
-// 1/256 if all are equally frequent, so that nothing could be made of it.
-func alike(plane []byte) float64 {
-	const some = 4096
-	var times [256]int
-	n := 0
-	for i := 0; i < len(plane); i += 1 + len(plane)/some {
-		times[plane[i]]++
-		n++
-	}
-	pairs := 0
-	for _, t := range times {
-		pairs += t * (t - 1)
-	}
-	return float64(pairs) / float64(max(1, n*(n-1)))
-}
-
-// split writes the planes of x, one behind the other.
-func split(planes []byte, x allreduce.Vector) {
-	b, n := x.Bytes(), x.Len()
-	if x.Type() == allreduce.Float32 { // as below, and faster
-		p0, p1, p2, p3 := planes[:n], planes[n:2*n], planes[2*n:3*n], planes[3*n:4*n]
-		for i := range p0 {
-			v := bits.RotateLeft32(binary.LittleEndian.Uint32(b[4*i:]), 1)
-			p0[i], p1[i], p2[i], p3[i] = byte(v), byte(v>>8), byte(v>>16), byte(v>>24)
-		}
-		return
-	}
-	size, turn := x.Type().Size(), turned(x.Type())
-	for k := range size {
-		below := (k + size - 1) % size
-		for i := range n {
-			planes[k*n+i] = b[i*size+k]<<turn | b[i*size+below]>>(8-turn)
-		}
-	}
-}
-
-// join is the inverse of split.
-func join(x allreduce.Vector, planes []byte) {
-	b, n := x.Bytes(), x.Len()
-	if x.Type() == allreduce.Float32 {
-		p0, p1, p2, p3 := planes[:n], planes[n:2*n], planes[2*n:3*n], planes[3*n:4*n]
-		for i := range p0 {
-			v := uint32(p0[i]) | uint32(p1[i])<<8 | uint32(p2[i])<<16 | uint32(p3[i])<<24
-			binary.LittleEndian.PutUint32(b[4*i:], bits.RotateLeft32(v, -1))
-		}
-		return
-	}
-	size, turn := x.Type().Size(), turned(x.Type())
-	for k := range size {
-		above := (k + 1) % size
-		for i := range n {
-			b[i*size+k] = planes[k*n+i]>>turn | planes[above*n+i]<<(8-turn)
-		}
-	}
-}
-
-// turned returns by how many bits the elements of a type are turned to the left.
-func turned(t allreduce.Type) int {
-	switch t {
-	case allreduce.Float16, allreduce.BFloat16, allreduce.Float32, allreduce.Float64:
-		return 1
-	}
-	return 0
 }

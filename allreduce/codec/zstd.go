@@ -4,86 +4,16 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math/bits"
 	"sync"
 
 	"github.com/klauspost/compress/huff0"
 	"github.com/klauspost/compress/zstd"
 	"github.com/ringrun/ringrun/allreduce"
-	"github.com/ringrun/ringrun/allreduce/internal/simd"
 )
 
-// Half sends floats as IEEE 754 binary16: two bytes, eleven bits of precision,
-// nothing above 65504 (that becomes an infinity) and steps of 2^-24 below 2^-14.
-// Integers go raw.
-type Half struct{}
-
-// ID returns 1.
-func (Half) ID() uint8 { return 1 }
-
-// Name returns "half".
-func (Half) Name() string { return "half" }
-
-// Supports reports whether t is a type of floats.
-func (Half) Supports(t allreduce.Type) bool {
-	return t == allreduce.Float32 || t == allreduce.Float64
-}
-
-// Lossy returns true.
-func (Half) Lossy() bool { return true }
-
-// Loss returns half a unit in the eleventh bit. Below 2^-14 it is 2^-25.
-func (Half) Loss() Loss { return Loss{Own: 0x1p-11} }
-
-// Bound returns two bytes for each element.
-func (Half) Bound(_ allreduce.Type, n int) int { return 2 * n }
-
-// AppendTo rounds the elements of x, those of a float64 by way of float32.
-func (Half) AppendTo(b []byte, x allreduce.Vector) []byte {
-	return narrow(b, x, simd.HalfFromFloat32)
-}
-
-// Decode reads the elements back, exactly.
-func (Half) Decode(x allreduce.Vector, b []byte) error {
-	if len(b) != 2*x.Len() {
-		return fmt.Errorf("codec: half: %d bytes for %d elements", len(b), x.Len())
-	}
-	widen(x, b, simd.Float32FromHalf)
-	return nil
-}
-
-// BF16 sends floats as bfloat16, the upper half of a float32: two bytes, the whole range
-// of float32, eight bits of precision. It suits numbers that Half has no place for.
-// Elements are rounded to nearest even.
-type BF16 struct{ floats }
-
-// ID returns 4.
-func (BF16) ID() uint8 { return 4 }
-
-// Name returns "bf16".
-func (BF16) Name() string { return "bf16" }
-
-// Loss returns half a unit in the eighth bit. Below 2^-126 it is 2^-134.
-func (BF16) Loss() Loss { return Loss{Own: 0x1p-8} }
-
-// Bound returns two bytes for each element.
-func (BF16) Bound(_ allreduce.Type, n int) int { return 2 * n }
-
-// AppendTo rounds the elements of x, those of a float64 by way of float32.
-func (BF16) AppendTo(b []byte, x allreduce.Vector) []byte {
-	return narrow(b, x, simd.BFloat16FromFloat32)
-}
-
-// Decode reads the elements back, exactly.
-func (BF16) Decode(x allreduce.Vector, b []byte) error {
-	if len(b) != 2*x.Len() {
-		return fmt.Errorf("codec: bf16: %d bytes for %d elements", len(b), x.Len())
-	}
-	widen(x, b, simd.Float32FromBFloat16)
-	return nil
-}
-
 // Zstd sends elements without loss, the first bytes of all of them, then the
-// second bytes, and so on. Those of floats are turned by a bit first, so that the sign
+// second bytes, and so on. Those of floats are rotated by a bit first, so that the sign
 // stands behind the mantissa and the exponent alone in front. The planes of the exponents
 // compress well, those of the low bits of gradients not at all; a plane that does not goes
 // as it is. It takes every type. The zero value is ready; use it by pointer.
@@ -157,9 +87,9 @@ func (z *Zstd) AppendTo(b []byte, x allreduce.Vector) []byte {
 }
 
 // pack appends a plane in the way that promises most, if that makes it shorter, and returns
-// what stands in its length: huffman or 0.
+// the flag for its length: huffman or 0.
 func (z *Zstd) pack(b, plane []byte) (packed []byte, how uint32) {
-	pairs := alike(plane)
+	pairs := collisionRate(plane)
 	if pairs > 0.005 && pairs < 0.25 {
 		s := z.table()
 		defer z.tables.Put(s)
@@ -210,7 +140,7 @@ func (z *Zstd) unpack(plane, b []byte, how uint64) (err error) {
 	got := b
 	switch {
 	case how == huffman:
-		got, err = z.spell(plane, b)
+		got, err = z.unpackHuffman(plane, b)
 	case len(b) < n:
 		got, err = z.decoder.DecodeAll(b, plane[:0:n])
 	default:
@@ -222,8 +152,8 @@ func (z *Zstd) unpack(plane, b []byte, how uint64) (err error) {
 	return err
 }
 
-// spell decodes what huff0 has written.
-func (z *Zstd) spell(plane, b []byte) ([]byte, error) {
+// unpackHuffman decodes a plane that huff0 has compressed.
+func (z *Zstd) unpackHuffman(plane, b []byte) ([]byte, error) {
 	if len(plane) == 0 || len(plane) > huff0.BlockSizeMax {
 		return nil, errors.New("no plane for huff0")
 	}
@@ -248,4 +178,70 @@ func (z *Zstd) memory(n int) []byte {
 		return (*p)[:n]
 	}
 	return make([]byte, n)
+}
+
+// collisionRate estimates from a sample how likely two bytes of a plane are equal:
+// 1/256 if all values are equally frequent, so that it cannot be compressed.
+func collisionRate(plane []byte) float64 {
+	const some = 4096
+	var times [256]int
+	n := 0
+	for i := 0; i < len(plane); i += 1 + len(plane)/some {
+		times[plane[i]]++
+		n++
+	}
+	pairs := 0
+	for _, t := range times {
+		pairs += t * (t - 1)
+	}
+	return float64(pairs) / float64(max(1, n*(n-1)))
+}
+
+// split writes the planes of x, one behind the other.
+func split(planes []byte, x allreduce.Vector) {
+	b, n := x.Bytes(), x.Len()
+	if x.Type() == allreduce.Float32 { // as below, and faster
+		p0, p1, p2, p3 := planes[:n], planes[n:2*n], planes[2*n:3*n], planes[3*n:4*n]
+		for i := range p0 {
+			v := bits.RotateLeft32(binary.LittleEndian.Uint32(b[4*i:]), 1)
+			p0[i], p1[i], p2[i], p3[i] = byte(v), byte(v>>8), byte(v>>16), byte(v>>24)
+		}
+		return
+	}
+	size, turn := x.Type().Size(), rotation(x.Type())
+	for k := range size {
+		below := (k + size - 1) % size
+		for i := range n {
+			planes[k*n+i] = b[i*size+k]<<turn | b[i*size+below]>>(8-turn)
+		}
+	}
+}
+
+// join is the inverse of split.
+func join(x allreduce.Vector, planes []byte) {
+	b, n := x.Bytes(), x.Len()
+	if x.Type() == allreduce.Float32 {
+		p0, p1, p2, p3 := planes[:n], planes[n:2*n], planes[2*n:3*n], planes[3*n:4*n]
+		for i := range p0 {
+			v := uint32(p0[i]) | uint32(p1[i])<<8 | uint32(p2[i])<<16 | uint32(p3[i])<<24
+			binary.LittleEndian.PutUint32(b[4*i:], bits.RotateLeft32(v, -1))
+		}
+		return
+	}
+	size, turn := x.Type().Size(), rotation(x.Type())
+	for k := range size {
+		above := (k + 1) % size
+		for i := range n {
+			b[i*size+k] = planes[k*n+i]>>turn | planes[above*n+i]<<(8-turn)
+		}
+	}
+}
+
+// rotation returns by how many bits the elements of a type are rotated left.
+func rotation(t allreduce.Type) int {
+	switch t {
+	case allreduce.Float16, allreduce.BFloat16, allreduce.Float32, allreduce.Float64:
+		return 1
+	}
+	return 0
 }

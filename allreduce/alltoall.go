@@ -1,0 +1,154 @@
+package allreduce
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/ringrun/ringrun/ring"
+)
+
+// This file has AllToAll, and its flow, pairwise.
+
+// AllToAll sends src[d] to rank d and fills dst[s] with what rank s sends here,
+// for all ranks; dst[rank] gets a copy of src[rank]. All vectors are of one
+// type. Lengths may differ, but dst[s] must be as long as what s sends: if not,
+// all peers get ErrMismatch. No dst may share memory with a src.
+//
+// Blocks are passed on from peer to peer, the furthest first: size-1 steps, and
+// with equal blocks a peer sends (size-1)/2 times what it gives away, since a
+// block has size/2 hops to go on average. Blocks on their way are buffered. They
+// are never encoded.
+func (c *Comm) AllToAll(ctx context.Context, dst, src []Vector) error {
+	w, err := newAllToAll(c, dst, src)
+	return c.runIf(ctx, w, err)
+}
+
+// StartAllToAll begins what AllToAll does, as Start does for AllReduce. Both
+// dst and src belong to the Work until it is done.
+func (c *Comm) StartAllToAll(dst, src []Vector) *Work {
+	return c.startIf(newAllToAll(c, dst, src))
+}
+
+func newAllToAll(c *Comm, dst, src []Vector) (*allToAll, error) {
+	if len(dst) != c.size || len(src) != c.size {
+		return nil, fmt.Errorf("%w: all-to-all of %d vectors into %d, with %d ranks", ErrParts, len(src), len(dst), c.size)
+	}
+	typ, bytes := src[0].typ, 0
+	for i := range c.size {
+		if err := checkType("all-to-all with", src[i]); err != nil {
+			return nil, err
+		}
+		if src[i].typ != typ || dst[i].typ != typ {
+			return nil, fmt.Errorf("%w: all-to-all of vectors of %v, %v and %v", ErrType, typ, src[i].typ, dst[i].typ)
+		}
+		bytes += len(src[i].Bytes())
+	}
+	mine := c.rank
+	if src[mine].len != dst[mine].len {
+		return nil, fmt.Errorf("%w: %d elements for oneself, with room for %d", ErrParts, src[mine].len, dst[mine].len)
+	}
+	copy(dst[mine].Bytes(), src[mine].Bytes())
+	w := &allToAll{dst: dst, src: src}
+	w.e, w.x.typ, w.bytes = c.engine, typ, bytes
+	w.head = ring.Header{Op: kindAllToAll, Type: uint8(typ), Count: anyCount}
+	return w, nil
+}
+
+type allToAll struct {
+	Work
+	dst, src []Vector
+}
+
+func (*allToAll) names() (trace, wants string) { return "all-to-all", "an all-to-all of $type" }
+
+func (w *allToAll) flow(l *lane) flow { return &pairwise{w: w, l: l} }
+
+// pairwise is an all-to-all, on lane 0. A block comes from a peer that is away hops
+// behind, and has left hops to go when it is sent to us. First come the blocks
+// of the previous peer, the furthest first, then those that it passes on, as
+// they came to it. The number of a block in that order is its step.
+type pairwise struct {
+	w          *allToAll
+	l          *lane
+	away, left int // of the block that arrives; 0: none has yet
+	done       int // bytes of it that are here
+	disputed   bool
+}
+
+// number returns the place of a block among those that arrive.
+func (f *pairwise) number(away, left int) int {
+	n := f.w.e.size
+	return (away-1)*n - away*(away-1)/2 + n - away - left
+}
+
+func (f *pairwise) open() segment {
+	e := f.w.e
+	f.away, f.left = 1, e.size-1
+	for left := e.size - 1; ; left-- {
+		b := f.w.src[mod(e.rank+left, e.size)].Bytes()
+		s := segment{work: &f.w.Work, step: f.number(1, left), body: b, count: len(b), last: e.size == 2}
+		s = cutBody(s, 1, f.l.out.push)
+		if left == 1 {
+			return s
+		}
+		f.l.out.push(s)
+	}
+}
+
+func (f *pairwise) take(h ring.Header, b body) (bool, error) {
+	if f.disputed { // buffered frames may still come
+		return false, nil
+	}
+	size := f.w.e.size
+	step := f.number(f.away, f.left)
+	if h.Step != uint16(step) || h.Offset != uint64(f.done) || uint64(f.done)+uint64(h.Length) > h.Count || h.Length == 0 && h.Count > 0 {
+		return false, fmt.Errorf("%d of %d bytes at %d, want step %d at %d", h.Length, h.Count, h.Offset, step, f.done)
+	}
+	whole := uint64(f.done)+uint64(h.Length) == h.Count
+	if f.left > 1 {
+		last := whole && f.away == size-2
+		if err := f.pass(h, b, last); err != nil {
+			return false, err
+		}
+	} else if err := f.keep(h, b); err != nil || f.disputed {
+		return false, err
+	}
+	f.done += int(h.Length)
+	if !whole {
+		return false, nil
+	}
+	f.done = 0
+	if f.left--; f.left == 0 {
+		f.away++
+		f.left = size - f.away
+	}
+	return f.away == size, nil
+}
+
+// pass sends a frame on.
+func (f *pairwise) pass(h ring.Header, b body, last bool) error {
+	p := f.w.e.buffers.Get(int(h.Length))
+	if err := b.fill(p); err != nil {
+		return err
+	}
+	f.l.out.forward(segment{
+		work: &f.w.Work, step: f.number(f.away+1, f.left-1), lo: f.done, body: p, count: int(h.Count), last: last, pooled: true,
+	})
+	return nil
+}
+
+// keep takes in a frame that is for this peer, or opens a dispute about it.
+func (f *pairwise) keep(h ring.Header, b body) error {
+	e := f.w.e
+	from := mod(e.rank-f.away, e.size)
+	dst := f.w.dst[from]
+	if h.Count != uint64(len(dst.Bytes())) {
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		e.openDispute(fmt.Sprintf("%s of epoch %d: in an all-to-all %s sends %d %v to %s, which wants %d",
+			f.w.title(), e.Epoch(), e.peers[from], int(h.Count)/dst.typ.Size(), dst.typ, e.peers[e.rank], dst.len))
+		f.disputed = true
+		return nil
+	}
+	return b.fill(dst.Bytes()[f.done : f.done+int(h.Length)])
+}
