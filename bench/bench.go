@@ -1,4 +1,4 @@
-// Package bench measures. Launch starts peers on this machine, each of which
+// Package bench has the benchmarks that cmd/ringbench runs. Launch starts peers on this machine, each of which
 // calls Serve; together they run a Job: a Sweep, which times the all-reduce over
 // a list of sizes, or a Training, which emulates data-parallel training of a
 // known model. Both report Results: lines for tables and JSON, points for plots.
@@ -25,7 +25,7 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// Comm is what is measured: an *allreduce.Comm, or in tests one with a fault.
+// Comm is the communicator that is measured: an *allreduce.Comm, or in tests one with a fault.
 type Comm interface {
 	Rank() int
 	Size() int
@@ -125,11 +125,11 @@ func BusFactor(size int) float64 {
 	return 2 * float64(size-1) / float64(size)
 }
 
-// measured is what the kept rounds add up to; times are this peer's own.
+// measured sums up the rounds that count; times are this peer's own.
 type measured struct {
 	times          [][]time.Duration
 	cpu, wall      float64 // seconds: of all peers; as rank 0 saw it
-	foreign, steal float64
+	foreign, steal float64 // processor seconds that other processes used, and that the hypervisor took
 }
 
 func (m *measured) add(r measured) {
@@ -178,7 +178,7 @@ func pause(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// Label names us in a result: the transport, and the codec if it does anything.
+// Label returns ringrun's name in a result: with the transport, and the codec unless it is raw.
 func Label(transport, codec string) string {
 	if codec == "" || codec == "raw" {
 		return "ringrun-" + transport
@@ -188,7 +188,7 @@ func Label(transport, codec string) string {
 
 func rate(gb float64, d time.Duration) float64 { return share(gb, d.Seconds()) }
 
-// share is a/b, and 0 where there is no b: JSON knows no infinity.
+// share is a/b, and 0 if b is 0: JSON has no infinity.
 func share(a, b float64) float64 {
 	if b == 0 {
 		return 0

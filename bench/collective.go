@@ -4,13 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sort"
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/ring"
 )
 
-// A collective is what a Sweep may time. The size of a measurement is that of
-// the whole vector, as in nccl-tests.
+// A collective is a row of the table from which a Sweep takes what it times: how to call it, how to
+// check its result, and how to count its bandwidth. The size of a measurement is that of the whole
+// vector, as in nccl-tests.
 type collective struct {
 	name    string
 	reduces bool                   // there is an operation
@@ -18,8 +20,8 @@ type collective struct {
 	alike   bool                   // all peers end with the same vector
 	bus     func(size int) float64 // busbw over algbw
 	run     func(s *sweep, ctx context.Context, n int) error
-	// where returns the elements of the buffer that must be right afterwards,
-	// and want one of them.
+	// where returns the range of the buffer that is checked afterwards, and want
+	// the right value of element i, with the scale to which errors compare.
 	where func(s *sweep, n int) (lo, hi int)
 	want  func(s *sweep, n, i int) (want, scale float64)
 }
@@ -52,27 +54,17 @@ var collectives = []collective{
 			return s.c.AllReduce(ctx, s.buf.vector(n), s.Op)
 		},
 	}, {
-		name: "reducescatter", reduces: true, bus: halfFactor, want: reducedElement,
-		where: func(s *sweep, n int) (lo, hi int) { return ring.Chunk(n, s.c.Size(), s.c.Rank()) },
+		name: "reducescatter", reduces: true, bus: halfFactor, where: ownChunk, want: reducedElement,
 		run: func(s *sweep, ctx context.Context, n int) error {
 			return s.c.ReduceScatter(ctx, s.buf.vector(n), s.Op, nil)
 		},
 	}, {
-		name: "allgather", alike: true, bus: halfFactor, where: whole,
-		want: func(s *sweep, n, i int) (want, scale float64) {
-			for rank := range s.c.Size() {
-				if lo, hi := ring.Chunk(n, s.c.Size(), rank); lo <= i && i < hi {
-					return s.operand(rank, i)
-				}
-			}
-			panic(fmt.Sprintf("bench: element %d of %d", i, n))
-		},
+		name: "allgather", alike: true, bus: halfFactor, where: whole, want: gatheredElement,
 		run: func(s *sweep, ctx context.Context, n int) error {
 			return s.c.AllGather(ctx, s.buf.vector(n), nil)
 		},
 	}, {
-		name: "broadcast", alike: true, bus: one, where: whole,
-		want: func(s *sweep, _, i int) (want, scale float64) { return s.operand(0, i) },
+		name: "broadcast", alike: true, bus: one, where: whole, want: rootElement,
 		run: func(s *sweep, ctx context.Context, n int) error {
 			return s.c.Broadcast(ctx, s.buf.vector(n), 0)
 		},
@@ -95,24 +87,18 @@ var collectives = []collective{
 			return s.c.AllToAll(ctx, dst, src)
 		},
 	}, {
-		// For the rest other benchmarks have no standard, or it ends with a result on
-		// some ranks only. The root is rank 0.
+		// Where a collective has a root, that is rank 0.
 		name: "reduce", reduces: true, bus: one, where: atRoot, want: reducedElement,
 		run: func(s *sweep, ctx context.Context, n int) error {
 			return s.c.Reduce(ctx, s.buf.vector(n), s.Op, 0)
 		},
 	}, {
-		name: "scatter", bus: halfFactor,
-		where: func(s *sweep, n int) (lo, hi int) { return ring.Chunk(n, s.c.Size(), s.c.Rank()) },
-		want:  func(s *sweep, _, i int) (want, scale float64) { return s.operand(0, i) },
+		name: "scatter", bus: halfFactor, where: ownChunk, want: rootElement,
 		run: func(s *sweep, ctx context.Context, n int) error {
 			return s.c.Scatter(ctx, s.buf.vector(n), nil, 0)
 		},
 	}, {
-		name: "gather", bus: halfFactor, where: atRoot,
-		want: func(s *sweep, n, i int) (want, scale float64) {
-			return s.operand(owner(ragged(n, s.c.Size(), false), i), i)
-		},
+		name: "gather", bus: halfFactor, where: atRoot, want: gatheredElement,
 		run: func(s *sweep, ctx context.Context, n int) error {
 			return s.c.GatherTo(ctx, s.buf.vector(n), nil, 0)
 		},
@@ -120,10 +106,10 @@ var collectives = []collective{
 		// The part of rank r is r+1 times as long as that of rank 0.
 		name: "allgatherv", alike: true, bus: halfFactor, where: whole,
 		want: func(s *sweep, n, i int) (want, scale float64) {
-			return s.operand(owner(ragged(n, s.c.Size(), true), i), i)
+			return s.operand(owner(ragged(n, s.c.Size()), i), i)
 		},
 		run: func(s *sweep, ctx context.Context, n int) error {
-			return s.c.AllGather(ctx, s.buf.vector(n), ragged(n, s.c.Size(), true))
+			return s.c.AllGather(ctx, s.buf.vector(n), ragged(n, s.c.Size()))
 		},
 	}, {
 		// All peers send to the next one, from the first half of the buffer, and
@@ -148,7 +134,7 @@ var collectives = []collective{
 			return errors.Join(sent.Wait(ctx), came.Wait(ctx))
 		},
 	}, {
-		// So many tensors, in one all-reduce.
+		// The vector is cut into fusedTensors tensors, for one AllReduceAll.
 		name: "fused", reduces: true, alike: true, bus: BusFactor, where: whole, want: reducedElement,
 		run: func(s *sweep, ctx context.Context, n int) error {
 			x, xs := s.buf.vector(n), make([]allreduce.Vector, fusedTensors)
@@ -167,11 +153,23 @@ var collectives = []collective{
 
 func whole(_ *sweep, n int) (lo, hi int) { return 0, n }
 
+func ownChunk(s *sweep, n int) (lo, hi int) { return ring.Chunk(n, s.c.Size(), s.c.Rank()) }
+
 // halfFactor is BusFactor for what sends half as much as an all-reduce.
 func halfFactor(size int) float64 { return BusFactor(size) / 2 }
 
 func reducedElement(s *sweep, _, i int) (want, scale float64) {
 	return expected(s.Type, s.Op, s.c.Size(), i)
+}
+
+func rootElement(s *sweep, _, i int) (want, scale float64) { return s.operand(0, i) }
+
+func gatheredElement(s *sweep, n, i int) (want, scale float64) {
+	owner := sort.Search(s.c.Size(), func(rank int) bool {
+		_, hi := ring.Chunk(n, s.c.Size(), rank)
+		return i < hi
+	})
+	return s.operand(owner, i)
 }
 
 // operand returns element i of what a rank gives.
@@ -191,14 +189,11 @@ func atRoot(s *sweep, n int) (lo, hi int) {
 	return 0, n
 }
 
-// ragged returns the lengths of parts: even, or growing with the rank.
-func ragged(n, size int, grows bool) []int {
+// ragged returns the lengths of parts that grow with the rank.
+func ragged(n, size int) []int {
 	parts, at := make([]int, size), 0
 	for rank := range size {
 		end := n * (rank + 1) * (rank + 2) / (size * (size + 1))
-		if !grows {
-			_, end = ring.Chunk(n, size, rank)
-		}
 		parts[rank], at = end-at, end
 	}
 	return parts

@@ -16,17 +16,21 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/allreduce/codec"
 	"github.com/ringrun/ringrun/bench/lab"
 	"github.com/ringrun/ringrun/bench/machine"
+	"github.com/ringrun/ringrun/elastic"
 )
 
-// A Launch starts peers on this machine, each a process that calls Serve.
+// A Launch runs a Job on this machine. It starts a worker process for each peer, which calls
+// Serve, sends it the job on its standard input, and reads results from its standard output.
 type Launch struct {
 	Peers     int
 	Transport string      // "auto", "shm", "tcp" or "rtc"
 	Codec     string      // one of codec.Names
-	Hosts     int         // the peers take it that they are on so many hosts, each of peers that follow each other; 0: on this one
-	Netns     []Netns     // the peers are in these namespaces of the network, likewise; none: in ours
+	Hosts     int         // consecutive peers pretend to be on the same one of so many hosts; 0: on this one
+	Netns     []Netns     // the peers are spread over these network namespaces, likewise; none: in ours
 	On        []*lab.Host // or on these hosts, likewise
 	Job       Job
 	Command   []string  // of a peer
@@ -39,17 +43,17 @@ type Launch struct {
 	founding time.Duration // for the founder to say where it is; default 10 s
 }
 
-// A Netns is a namespace of the network and an address in it.
+// A Netns is a network namespace and an address in it.
 type Netns struct{ Name, Addr string }
 
-// order is what a peer is told on its standard input; the input stays open as
-// long as whoever launched it lives.
+// An order is what a worker reads from its standard input. The input stays open as
+// long as the launching process lives.
 type order struct {
 	Peers int `json:"peers"`
 	Job   Job `json:"job"`
 }
 
-// launchEvent is what a peer says on its standard output, one object a line.
+// A launchEvent is what a worker writes to its standard output, one object a line.
 type launchEvent struct {
 	Result   *Result `json:"result,omitempty"`
 	Progress string  `json:"progress,omitempty"`
@@ -118,8 +122,9 @@ func (g *group) founded(ended <-chan struct{}) (addr string, ok bool) {
 	return "", false
 }
 
-func (g *group) id(i int) string {
-	return fmt.Sprintf("p%0*d", len(fmt.Sprint(g.Peers-1)), i)
+// peerName returns the name of peer i of so many; names sort as the numbers do.
+func peerName(i, peers int) string {
+	return fmt.Sprintf("p%0*d", len(fmt.Sprint(peers-1)), i)
 }
 
 // start runs peer i in a goroutine of its own. The channel is closed when the
@@ -141,7 +146,7 @@ func (g *group) fail(i int, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if len(g.errs) == 0 {
-		g.errs = append(g.errs, fmt.Errorf("peer %s: %w", g.id(i), err))
+		g.errs = append(g.errs, fmt.Errorf("peer %s: %w", peerName(i, g.Peers), err))
 	}
 	g.stop(errFailed)
 }
@@ -154,7 +159,7 @@ func (g *group) peer(i int, founder string) error {
 	}
 	var events sync.WaitGroup
 	events.Go(func() { p.listen(g.founder) })
-	said := g.hear(p.stdout)
+	said := g.readEvents(p.stdout)
 	err = p.cmd.Wait()
 	p.leave()
 	events.Wait()
@@ -165,9 +170,9 @@ func (g *group) peer(i int, founder string) error {
 	return err
 }
 
-// hear passes on what the peer says, until it ends, and returns the error that
-// it ends with.
-func (g *group) hear(r io.Reader) error {
+// readEvents passes on the results and progress of a worker until it ends, and returns the error
+// that it has reported.
+func (g *group) readEvents(r io.Reader) error {
 	s := bufio.NewScanner(r)
 	s.Buffer(nil, 1<<20)
 	var err error
@@ -204,7 +209,7 @@ type worker struct {
 	cmd    *exec.Cmd
 	stdout io.Reader // one launchEvent a line
 	events *os.File  // what elastic reports
-	leave  func()    // its processor
+	leave  func()    // gives back its processor, see Launch.Seated
 }
 
 // spawn starts peer i and tells it the job. When the group's context ends its
@@ -245,7 +250,7 @@ func (g *group) spawn(i int, founder string) (*worker, error) {
 	if err != nil {
 		return nil, err
 	}
-	_, _ = stdin.Write(append(input, '\n')) // who does not get this ends with an error
+	_, _ = stdin.Write(append(input, '\n')) // a worker that does not get this ends with an error
 	return p, nil
 }
 
@@ -271,7 +276,7 @@ func (g *group) env(i int, founder string) []string {
 	env = append(env,
 		"RINGRUN_RUN="+g.run,
 		"RINGRUN_SECRET="+g.secret,
-		"RINGRUN_ID="+g.id(i)+"-"+randomHex(2),
+		"RINGRUN_ID="+peerName(i, g.Peers)+"-"+randomHex(2),
 		"RINGRUN_BIND="+net.JoinHostPort(g.addr(i), "0"),
 		"RINGRUN_ADVERTISE=",
 		"RINGRUN_FOUND=",
@@ -301,7 +306,7 @@ func (g *group) addr(i int) string {
 	return cmp.Or(ns.Addr, "127.0.0.1")
 }
 
-// placeOf deals places out to peers, to each place those that follow each other.
+// placeOf returns the place of peer i. Each place gets an equal share of consecutive peers.
 func placeOf[T any](places []T, i, peers int) (place T, ok bool) {
 	if len(places) == 0 {
 		return place, false
@@ -331,3 +336,116 @@ func randomHex(bytes int) string {
 	rand.Read(b) // never fails: see its documentation
 	return hex.EncodeToString(b)
 }
+
+// ErrOrphan reports that whoever launched this peer is gone.
+var ErrOrphan = errors.New("bench: the launcher is gone")
+
+// Serve is the main function of a worker that Launch has started: it reads its job from in,
+// joins the group that the environment describes, takes part, and writes its results
+// to out. wrap, if not nil, stands between the job and the communicator.
+// Serve ends when in does. When that happens before the job is done, exit is
+// called first, because what Serve waits for may never come; it should end the
+// process after a while.
+func Serve(ctx context.Context, in io.Reader, out io.Writer, wrap func(Comm) Comm, exit func()) error {
+	p := &peer{out: json.NewEncoder(out), wrap: wrap}
+	lines := bufio.NewReader(in)
+	line, err := lines.ReadBytes('\n')
+	if err == nil {
+		err = json.Unmarshal(line, &p.order)
+	}
+	if err != nil {
+		return p.end(fmt.Errorf("bench: read the job: %w", err))
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	go func() { // ends with the process: nothing can interrupt its read
+		_, _ = io.Copy(io.Discard, lines)
+		if ctx.Err() == nil {
+			exit()
+			cancel(ErrOrphan)
+		}
+	}()
+	cfg, err := elastic.FromEnv()
+	if err != nil {
+		return p.end(err)
+	}
+	return p.end(elastic.Run(ctx, cfg, p.train))
+}
+
+// peer is a Serve in progress.
+type peer struct {
+	order
+	wrap func(Comm) Comm
+
+	mu  sync.Mutex // guards out
+	out *json.Encoder
+}
+
+// end tells the launcher how it ended.
+func (p *peer) end(err error) error {
+	if err != nil {
+		p.say(launchEvent{Error: err.Error()})
+	}
+	return err
+}
+
+func (p *peer) say(n launchEvent) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	_ = p.out.Encode(n) // if that fails the launcher is gone, and in has ended too
+}
+
+func (p *peer) report(r Result) { p.say(launchEvent{Result: &r}) }
+
+// train runs the job as one step of training. The step is not repeated when the group
+// changes: an interrupted measurement is an error.
+func (p *peer) train(ctx context.Context, g *elastic.Group) error {
+	if job := p.Job.Perceptron; job != nil {
+		return job.Run(g, p.report)
+	}
+	if job := p.Job.Meeting; job != nil {
+		return job.Run(ctx, g, p.Peers, p.report)
+	}
+	g.SetState(stateless{})
+	var failed error
+	_, err := g.Commit(ctx, func(c *allreduce.Comm, _ elastic.Weights) error {
+		if m := g.Method(); m != nil { // in training it has the codec, and the communicator none
+			coder, err := codec.ByName(m.Name())
+			if err != nil {
+				failed = err
+				return errInterrupted
+			}
+			c = c.With(coder)
+		}
+		if failed = p.measure(ctx, c, g.Alloc); failed != nil {
+			return errInterrupted
+		}
+		return nil
+	}, func() error { return nil })
+	if failed != nil {
+		return failed
+	}
+	return err
+}
+
+var errInterrupted = errors.New("bench: interrupted")
+
+func (p *peer) measure(ctx context.Context, c *allreduce.Comm, alloc func(bytes int) []byte) error {
+	if c.Size() != p.Peers {
+		return fmt.Errorf("bench: %d peers came together, want %d", c.Size(), p.Peers)
+	}
+	var measured Comm = c
+	if p.wrap != nil {
+		measured = p.wrap(c)
+	}
+	if p.Job.Sweep != nil {
+		p.Job.Sweep.Alloc = alloc
+	}
+	return p.Job.Run(ctx, measured, p.report, func(s string) { p.say(launchEvent{Progress: s}) })
+}
+
+// stateless is the State of peers that hold nothing in common.
+type stateless struct{}
+
+func (stateless) Save(io.Writer) error { return nil }
+func (stateless) Load(io.Reader) error { return nil }

@@ -7,6 +7,18 @@ import (
 	"time"
 )
 
+// A Model is the shape of a known network: the sizes of its gradients and the work of its layers,
+// which is all that a Training needs to emulate it. LookupModel returns one of those that this file
+// describes, layer by layer.
+type Model struct {
+	Name   string
+	Layers []Layer // in the order of the forward pass
+	// Compute is how long one forward and backward pass takes on one
+	// accelerator, and Source says where the figure comes from.
+	Compute time.Duration
+	Source  string
+}
+
 // A Tensor is one parameter of a layer, and so one gradient.
 type Tensor struct {
 	Name string
@@ -21,19 +33,9 @@ type Layer struct {
 	Work    float64  // multiplications for one sample, forward
 }
 
-// A Model is the shape of a network: what emulated training needs to know.
-type Model struct {
-	Name   string
-	Layers []Layer // in the order of the forward pass
-	// Compute is how long one forward and backward pass takes on one
-	// accelerator, and Source says where the figure comes from.
-	Compute time.Duration
-	Source  string
-}
-
 const (
-	fromTF    = "64 images on one P100, TensorFlow benchmarks"
-	fromNoOne = "assumed, of the order of the others"
+	fromTF  = "64 images on one P100, TensorFlow benchmarks"
+	assumed = "assumed, of the order of the others"
 )
 
 // images returns the time of a step of 64 images at a published rate.
@@ -51,8 +53,8 @@ var models = []struct {
 	{"resnet101", func() []Layer { return resnet(3, 4, 23, 3) }, images(126), fromTF},
 	{"vgg16", vgg16, images(154), fromTF},
 	{"inception3", inception3, images(142), fromTF},
-	{"bert", bert, 450 * time.Millisecond, fromNoOne},
-	{"gpt2", gpt2, 450 * time.Millisecond, fromNoOne},
+	{"bert", bert, 450 * time.Millisecond, assumed},
+	{"gpt2", gpt2, 450 * time.Millisecond, assumed},
 }
 
 // Models returns the names that LookupModel knows.
@@ -112,20 +114,6 @@ func (m Model) backward(total time.Duration) (order []int, done []time.Duration)
 		done = append(done, time.Duration(float64(total)*sum/all))
 	}
 	return order, done
-}
-
-// forward returns the time, from the start of the forward pass, at which each
-// layer is done, when it takes total.
-func (m Model) forward(total time.Duration) (done []time.Duration) {
-	var all, sum float64
-	for _, l := range m.Layers {
-		all += l.Work
-	}
-	for _, l := range m.Layers {
-		sum += l.Work
-		done = append(done, time.Duration(float64(total)*sum/all))
-	}
-	return done
 }
 
 // conv collects the layers of a convolutional network, keeping the size of the

@@ -68,11 +68,7 @@ func TestPassesAddUp(t *testing.T) {
 	for _, name := range Models() {
 		m, _ := LookupModel(name)
 		const total = 300 * time.Millisecond
-		forward := m.forward(total)
 		order, done := m.backward(total)
-		if got := forward[len(forward)-1]; got < total-time.Microsecond || got > total+time.Microsecond {
-			t.Errorf("%s: the forward pass ends at %v, want %v", name, got, total)
-		}
 		if got := done[len(done)-1]; got < total-time.Microsecond || got > total+time.Microsecond {
 			t.Errorf("%s: the backward pass ends at %v, want %v", name, got, total)
 		}

@@ -10,6 +10,9 @@ import (
 	"github.com/ringrun/ringrun/allreduce/codec"
 )
 
+// This file lets a Sweep and a Training check their results without communication: what each rank
+// gives is a function of rank and index, so every peer can compute the right answer.
+
 // operand returns element i of the vector with which rank enters an operation
 // among size peers. The same everywhere, so that every peer knows the result.
 //
@@ -36,7 +39,7 @@ func operand(t allreduce.Type, op allreduce.Op, rank, size, i int) float64 {
 	return float64(h&(1<<20-1))/(1<<17) - 4
 }
 
-// largest returns the largest operand of what has small integers, else 0.
+// largest returns the largest operand of a type whose operands are small integers, else 0.
 func largest(t allreduce.Type, size int) uint64 {
 	switch {
 	case t == allreduce.Uint8:
@@ -93,8 +96,8 @@ func expected(t allreduce.Type, op allreduce.Op, size, i int) (want, scale float
 
 // A margin says by how much a result may differ.
 type margin struct {
-	share float64 // of its scale
-	any   float64 // and whatever its scale is
+	share    float64 // of its scale
+	absolute float64 // and this much besides
 }
 
 // tolerance returns the margin of what was reduced.
@@ -145,10 +148,8 @@ type buffer interface {
 	vector(n int) allreduce.Vector
 	// fill writes this peer's operands.
 	fill(op allreduce.Op, rank, size, n int)
-	// draw writes what gradients look like: normally distributed floats. Others are operands.
+	// draw writes what gradients look like: normally distributed floats. Integers get operands.
 	draw(op allreduce.Op, rank, size, n int)
-	// wrong counts the elements that are not the result.
-	wrong(op allreduce.Op, size, n int, most margin) int
 	// differ counts the elements from lo to hi that are not what want says.
 	differ(lo, hi int, most margin, want func(i int) (want, scale float64)) int
 	// clear writes zeros.
@@ -160,38 +161,36 @@ type buffer interface {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// newBuffer takes n elements from alloc, which returns zeros. It touches all of
-// them: a first touch costs as much as an all-reduce, and must not be timed.
+// newBuffer takes n elements from alloc. It writes to all of them: a first touch
+// costs as much as an all-reduce, and must not be timed.
 func newBuffer(t allreduce.Type, n int, alloc func(bytes int) []byte) (buffer, error) {
+	x := allreduce.Over(alloc(n*t.Size()), t)
+	clear(x.Bytes())
 	switch t {
 	case allreduce.Float32:
-		return newNumbers[float32](t, n, alloc), nil
+		return numbers[float32](x), nil
 	case allreduce.Float64:
-		return newNumbers[float64](t, n, alloc), nil
+		return numbers[float64](x), nil
 	case allreduce.Int32:
-		return newNumbers[int32](t, n, alloc), nil
+		return numbers[int32](x), nil
 	case allreduce.Int64:
-		return newNumbers[int64](t, n, alloc), nil
+		return numbers[int64](x), nil
 	case allreduce.Int16:
-		return newNumbers[int16](t, n, alloc), nil
+		return numbers[int16](x), nil
 	case allreduce.Int8:
-		return newNumbers[int8](t, n, alloc), nil
+		return numbers[int8](x), nil
 	case allreduce.Uint8:
-		return newNumbers[uint8](t, n, alloc), nil
+		return numbers[uint8](x), nil
 	case allreduce.Uint16:
-		return newNumbers[uint16](t, n, alloc), nil
+		return numbers[uint16](x), nil
 	case allreduce.Uint32:
-		return newNumbers[uint32](t, n, alloc), nil
+		return numbers[uint32](x), nil
 	case allreduce.Uint64:
-		return newNumbers[uint64](t, n, alloc), nil
+		return numbers[uint64](x), nil
 	case allreduce.Float16:
-		return newMemory(t, take[allreduce.F16](t, n, alloc),
-			func(x float64) allreduce.F16 { return allreduce.NewF16(float32(x)) },
-			func(x allreduce.F16) float64 { return float64(x.Float32()) }), nil
+		return halves(x, allreduce.NewF16), nil
 	case allreduce.BFloat16:
-		return newMemory(t, take[allreduce.BF16](t, n, alloc),
-			func(x float64) allreduce.BF16 { return allreduce.NewBF16(float32(x)) },
-			func(x allreduce.BF16) float64 { return float64(x.Float32()) }), nil
+		return halves(x, allreduce.NewBF16), nil
 	}
 	return nil, fmt.Errorf("bench: no vectors of type %v", t)
 }
@@ -199,6 +198,7 @@ func newBuffer(t allreduce.Type, n int, alloc func(bytes int) []byte) (buffer, e
 // heap returns zeros in ordinary memory, aligned for every type of elements.
 func heap(bytes int) []byte { return allreduce.Of(make([]int64, (bytes+7)/8)).Bytes()[:bytes] }
 
+// memory is the buffer of one type.
 type memory[T allreduce.Element] struct {
 	t       allreduce.Type
 	x, kept []T
@@ -206,25 +206,21 @@ type memory[T allreduce.Element] struct {
 	to      func(T) float64
 }
 
-func take[T allreduce.Element](t allreduce.Type, n int, alloc func(bytes int) []byte) []T {
-	return allreduce.Elements[T](allreduce.Over(alloc(n*t.Size()), t))
+// numbers returns x as a buffer.
+func numbers[T allreduce.Number](x allreduce.Vector) buffer {
+	return &memory[T]{t: x.Type(), x: allreduce.Elements[T](x),
+		from: func(x float64) T { return T(x) },
+		to:   func(x T) float64 { return float64(x) }}
 }
 
-func newNumbers[T allreduce.Number](t allreduce.Type, n int, alloc func(bytes int) []byte) *memory[T] {
-	m := numbersIn(t, take[T](t, n, alloc))
-	m.clear(n)
-	return m
-}
-
-// numbersIn returns a buffer in memory that is there already.
-func numbersIn[T allreduce.Number](t allreduce.Type, x []T) *memory[T] {
-	return &memory[T]{t: t, x: x, from: func(x float64) T { return T(x) }, to: func(x T) float64 { return float64(x) }}
-}
-
-func newMemory[T allreduce.Element](t allreduce.Type, x []T, from func(float64) T, to func(T) float64) *memory[T] {
-	m := &memory[T]{t: t, x: x, from: from, to: to}
-	m.clear(len(x))
-	return m
+// halves is numbers for floats of 16 bits.
+func halves[T interface {
+	allreduce.Element
+	Float32() float32
+}](x allreduce.Vector, round func(float32) T) buffer {
+	return &memory[T]{t: x.Type(), x: allreduce.Elements[T](x),
+		from: func(x float64) T { return round(float32(x)) },
+		to:   func(x T) float64 { return float64(x.Float32()) }}
 }
 
 func (m *memory[T]) vector(n int) allreduce.Vector { return allreduce.Of(m.x[:n]) }
@@ -246,15 +242,11 @@ func (m *memory[T]) draw(op allreduce.Op, rank, size, n int) {
 	}
 }
 
-func (m *memory[T]) wrong(op allreduce.Op, size, n int, most margin) int {
-	return m.differ(0, n, most, func(i int) (want, scale float64) { return expected(m.t, op, size, i) })
-}
-
 func (m *memory[T]) differ(lo, hi int, most margin, element func(i int) (want, scale float64)) int {
 	count := 0
 	for i, got := range m.x[lo:hi] {
 		want, scale := element(lo + i)
-		if !(math.Abs(m.to(got)-want) <= most.share*scale+most.any) { // NaN is wrong
+		if !(math.Abs(m.to(got)-want) <= most.share*scale+most.absolute) { // NaN is wrong
 			count++
 		}
 	}

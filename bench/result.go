@@ -11,6 +11,8 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 )
 
+// This file has the results of a Sweep and of a Training, and writes them as tables and plots.
+
 // SizeResult is what a Sweep found for one size. In JSON it has the fields of
 // other all-reduce benchmarks' lines, so that they compare.
 type SizeResult struct {

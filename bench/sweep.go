@@ -11,8 +11,9 @@ import (
 	"github.com/ringrun/ringrun/bench/machine"
 )
 
-// A Sweep times a collective over a list of sizes. Zero fields mean what is
-// said beside them.
+// A Sweep times a collective over a list of sizes, as "ringbench allreduce" does. For each size
+// it checks one result, warms up, and measures some rounds. Zero fields mean the defaults
+// beside them.
 type Sweep struct {
 	Collective string // "allreduce"; see Collectives
 	Transport  string // what results are labelled with; the Comm decides
@@ -285,7 +286,7 @@ func (s *sweep) result(bytes, wrong, iters int, m measured) SizeResult {
 	}
 }
 
-// Label names us in the results.
+// Label returns ringrun's name in the results.
 func (s Sweep) Label() string {
 	if s.Arena {
 		return Label(s.Transport, s.Codec) + "-arena"

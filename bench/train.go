@@ -12,8 +12,8 @@ import (
 	"github.com/ringrun/ringrun/allreduce"
 )
 
-// A Training emulates data-parallel training of a model. The forward and the
-// backward pass are slept, layer by layer, each for its share of the model's
+// A Training emulates data-parallel training of a model. The forward pass is slept, and the
+// backward pass layer by layer, each for its share of the model's
 // multiplications; the gradients are real memory and really all-reduced, each
 // bucket as soon as the backward pass has been through its layers. Sleeping
 // takes no processor from the communication, as an accelerator would not; so
@@ -48,8 +48,8 @@ type training struct {
 	Training
 	c        Comm
 	say      func(format string, args ...any)
-	forward  []time.Duration // when each layer is done, from the start of the pass
-	backward []time.Duration // the same, in backward order
+	forward  time.Duration   // how long that pass takes
+	backward []time.Duration // when each layer is done, from the start of that pass
 	launch   [][]bucket      // those complete after each backward layer
 
 	comm, exposed []time.Duration // per step
@@ -109,8 +109,8 @@ type bucket []float32
 // fit, and at least one.
 func (t *training) build(m Model) {
 	var order []int
-	t.forward = m.forward(t.Compute / 3)
-	order, t.backward = m.backward(t.Compute - t.Compute/3)
+	t.forward = t.Compute / 3
+	order, t.backward = m.backward(t.Compute - t.forward)
 	t.launch = make([][]bucket, len(order))
 	limit, n, last := t.FirstBytes, 0, 0
 	cut := func() { t.launch[last] = append(t.launch[last], make(bucket, n)) }
@@ -135,13 +135,14 @@ func (t *training) buckets() []bucket { return slices.Concat(t.launch...) }
 func (t *training) check(ctx context.Context) (int, error) {
 	rank, size, wrong := t.c.Rank(), t.c.Size(), 0
 	limit := tolerance(allreduce.Float32, allreduce.Mean, t.Codec, size)
+	mean := func(i int) (want, scale float64) { return expected(allreduce.Float32, allreduce.Mean, size, i) }
 	for _, b := range t.buckets() {
-		m := numbersIn(allreduce.Float32, b)
+		m := numbers[float32](allreduce.Of(b))
 		m.fill(allreduce.Mean, rank, size, len(b))
 		if err := t.c.AllReduce(ctx, allreduce.Of(b), allreduce.Mean); err != nil {
 			return 0, err
 		}
-		wrong += m.wrong(allreduce.Mean, size, len(b), limit)
+		wrong += m.differ(0, len(b), limit, mean)
 		m.draw(allreduce.Mean, 0, size, len(b))
 	}
 	table, err := exchange(ctx, t.c, float64(wrong))
@@ -166,7 +167,7 @@ func (t *training) steps(ctx context.Context, n int) ([]time.Duration, error) {
 	return times, nil
 }
 
-// flight is a bucket on its way: when, from the start of the step.
+// A flight is the all-reduce of a bucket, with its times from the start of the step.
 type flight struct {
 	span
 	work *allreduce.Work
@@ -175,44 +176,38 @@ type flight struct {
 // step emulates one step that began at start. Layers end at fixed times after
 // it, so that what one sleep is late the next one makes up for.
 func (t *training) step(ctx context.Context, start time.Time) error {
-	for _, at := range t.forward {
-		if err := sleepUntil(ctx, start.Add(at)); err != nil {
-			return err
-		}
-	}
 	var flights []*flight
-	var landed sync.WaitGroup
-	turn := t.forward[len(t.forward)-1]
+	var ended sync.WaitGroup
 	for i, at := range t.backward {
-		if err := sleepUntil(ctx, start.Add(turn+at)); err != nil {
-			return errors.Join(err, land(ctx, flights, &landed))
+		if err := sleepUntil(ctx, start.Add(t.forward+at)); err != nil {
+			return errors.Join(err, waitAll(ctx, flights, &ended))
 		}
 		for _, b := range t.launch[i] {
 			f := &flight{span: span{from: time.Since(start)}, work: t.c.Start(allreduce.Of(b), allreduce.Mean)}
 			flights = append(flights, f)
-			landed.Go(func() {
+			ended.Go(func() {
 				<-f.work.Done()
 				f.to = time.Since(start)
 			})
 		}
 	}
 	computed := time.Since(start)
-	if err := land(ctx, flights, &landed); err != nil {
+	if err := waitAll(ctx, flights, &ended); err != nil {
 		return err
 	}
 	t.account(flights, computed)
 	return nil
 }
 
-// land waits for all flights; nothing stays in the air, whatever happens.
-func land(ctx context.Context, flights []*flight, landed *sync.WaitGroup) error {
+// waitAll waits for all flights, also after an error.
+func waitAll(ctx context.Context, flights []*flight, ended *sync.WaitGroup) error {
 	var first error
 	for _, f := range flights {
 		if err := f.work.Wait(ctx); err != nil && first == nil {
 			first = err
 		}
 	}
-	landed.Wait()
+	ended.Wait()
 	return first
 }
 

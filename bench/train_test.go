@@ -63,6 +63,9 @@ func TestBucketsLeaveDuringTheBackwardPass(t *testing.T) {
 		m, _ := LookupModel(name)
 		w := &training{Training: Training{Model: name, Compute: 300 * time.Millisecond, FirstBytes: 8 << 10, BucketBytes: 64 << 10}}
 		w.build(m.Scaled(0.01))
+		if all := w.forward + w.backward[len(w.backward)-1]; w.forward != w.Compute/3 || (all-w.Compute).Abs() > time.Microsecond {
+			t.Errorf("%s: the forward pass ends at %v and the backward pass at %v, of %v", name, w.forward, all, w.Compute)
+		}
 		sent, elements, ready := 0, 0, 0
 		order, _ := m.backward(time.Second)
 		for i, buckets := range w.launch {

@@ -3,7 +3,6 @@ package bench
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"context"
 	"embed"
 	"encoding/json"
@@ -23,11 +22,9 @@ import (
 	"github.com/ringrun/ringrun/allreduce"
 )
 
-//go:embed versus
-var rivalSources embed.FS
-
-// A Rival is somebody else's all-reduce, measured by a small program of ours
-// that is built when it is asked for. It prints lines like those of a Sweep.
+// A Rival is another library's all-reduce (Open MPI, MPICH, gloo), for "ringbench versus". A small
+// program in the folder versus measures it, and prints lines like those of a Sweep; Build compiles
+// that, Run runs it, and Compare sets its times against ringrun's.
 type Rival struct {
 	Name      string // as in the peer field of its lines
 	Transport string // what it may be compared with: "shm" or "tcp"
@@ -39,10 +36,16 @@ type Rival struct {
 	env      []string
 }
 
-func mpi(starter string, options ...string) func(string, int) []string {
-	return func(program string, peers int) []string {
-		args := append([]string{starter, "-np", strconv.Itoa(peers)}, options...)
-		if starter == "mpirun.openmpi" {
+//go:embed versus
+var rivalSources embed.FS
+
+// mpi returns a rival that an implementation of MPI runs: "openmpi" or "mpich".
+func mpi(name, transport, kind string, env []string, options ...string) Rival {
+	r := Rival{Name: name, Transport: transport, env: env, source: "mpi_allreduce.c", starter: "mpirun." + kind}
+	r.compiler = []string{"mpicc." + kind, "-O3", "-march=native"}
+	r.args = func(program string, peers int) []string {
+		args := append([]string{r.starter, "-np", strconv.Itoa(peers)}, options...)
+		if kind == "openmpi" {
 			args = append(args, "--allow-run-as-root", "--oversubscribe")
 			if peers > runtime.NumCPU() {
 				args = append(args, "--mca", "mpi_yield_when_idle", "1")
@@ -50,19 +53,17 @@ func mpi(starter string, options ...string) func(string, int) []string {
 		}
 		return append(args, program)
 	}
+	return r
 }
 
-func gloo(options ...string) func(string, int) []string {
-	return func(program string, peers int) []string {
+func gloo(name string, options ...string) Rival {
+	r := Rival{Name: name, Transport: "tcp", source: glooSource}
+	r.compiler = []string{"g++", "-std=c++17", "-O3", "-march=native"}
+	r.args = func(program string, peers int) []string {
 		return append([]string{program, "--np", strconv.Itoa(peers)}, options...)
 	}
+	return r
 }
-
-var (
-	openMPI = []string{"mpicc.openmpi", "-O3", "-march=native"}
-	mpich   = []string{"mpicc.mpich", "-O3", "-march=native"}
-	gloocc  = []string{"g++", "-std=c++17", "-O3", "-march=native"}
-)
 
 const glooSource = "gloo_allreduce.cc"
 
@@ -72,15 +73,15 @@ func Rivals() []Rival {
 	tcpOnly := []string{"--mca", "pml", "ob1", "--mca", "btl", "tcp,self", "--mca", "btl_tcp_if_include", "lo"}
 	ucx := []string{"--mca", "pml", "ucx", "--mca", "pml_ucx_tls", "any", "--mca", "pml_ucx_devices", "any"}
 	return []Rival{
-		{Name: "openmpi-shm", Transport: "shm", compiler: openMPI, starter: "mpirun.openmpi", source: "mpi_allreduce.c", args: mpi("mpirun.openmpi")},
-		{Name: "openmpi-ucx-shm", Transport: "shm", compiler: openMPI, starter: "mpirun.openmpi", source: "mpi_allreduce.c", args: mpi("mpirun.openmpi", ucx...), env: []string{"UCX_TLS=self,sysv,posix,cma"}},
-		{Name: "mpich-shm", Transport: "shm", compiler: mpich, starter: "mpirun.mpich", source: "mpi_allreduce.c", args: mpi("mpirun.mpich")},
-		{Name: "openmpi-tcp", Transport: "tcp", compiler: openMPI, starter: "mpirun.openmpi", source: "mpi_allreduce.c", args: mpi("mpirun.openmpi", tcpOnly...)},
-		{Name: "mpich-tcp", Transport: "tcp", compiler: mpich, starter: "mpirun.mpich", source: "mpi_allreduce.c", args: mpi("mpirun.mpich"), env: []string{"UCX_TLS=self,tcp", "UCX_NET_DEVICES=lo", "MPIR_CVAR_NOLOCAL=1"}},
-		{Name: "gloo-ring", Transport: "tcp", compiler: gloocc, source: glooSource, args: gloo("--algo", "ring")},
-		{Name: "gloo-bcube", Transport: "tcp", compiler: gloocc, source: glooSource, args: gloo("--algo", "bcube")},
-		{Name: "gloo-hd", Transport: "tcp", compiler: gloocc, source: glooSource, args: gloo("--algo", "old-hd")},
-		{Name: "gloo-hd-busy", Transport: "tcp", compiler: gloocc, source: glooSource, args: gloo("--algo", "old-hd", "--sync", "busy")},
+		mpi("openmpi-shm", "shm", "openmpi", nil),
+		mpi("openmpi-ucx-shm", "shm", "openmpi", []string{"UCX_TLS=self,sysv,posix,cma"}, ucx...),
+		mpi("mpich-shm", "shm", "mpich", nil),
+		mpi("openmpi-tcp", "tcp", "openmpi", nil, tcpOnly...),
+		mpi("mpich-tcp", "tcp", "mpich", []string{"UCX_TLS=self,tcp", "UCX_NET_DEVICES=lo", "MPIR_CVAR_NOLOCAL=1"}),
+		gloo("gloo-ring", "--algo", "ring"),
+		gloo("gloo-bcube", "--algo", "bcube"),
+		gloo("gloo-hd", "--algo", "old-hd"),
+		gloo("gloo-hd-busy", "--algo", "old-hd", "--sync", "busy"),
 	}
 }
 
@@ -130,11 +131,7 @@ func (r Rival) Build(ctx context.Context, dir string) (program string, err error
 // outlive ctx.
 func (r Rival) Run(ctx context.Context, program string, peers int, s Sweep) ([]SizeResult, error) {
 	s = s.withDefaults()
-	sizes := make([]string, len(s.Sizes))
-	for i, n := range s.Sizes {
-		sizes[i] = strconv.Itoa(n)
-	}
-	args := append(r.args(program, peers), "--peer", r.Name, "--sizes", strings.Join(sizes, ","),
+	args := append(r.args(program, peers), "--peer", r.Name, "--sizes", listed(s.Sizes),
 		"--rounds", strconv.Itoa(s.Rounds), "--min-time", strconv.FormatFloat(s.MinTime.Seconds(), 'f', -1, 64),
 		"--max-foreign", strconv.FormatFloat(s.MaxForeign, 'f', -1, 64), "--max-tries", strconv.Itoa(s.MaxTries))
 	if r.source == glooSource { // else it makes a folder of its own, which a killed one leaves behind
@@ -154,16 +151,21 @@ func (r Rival) Run(ctx context.Context, program string, peers int, s Sweep) ([]S
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	results, parseErr := parseResults(bytes.NewReader(out))
-	for i := range results { // what it does not say: it has no choice
+	for i := range results { // fields that the programs do not print, because they are fixed
 		l := &results[i]
 		l.Count, l.Type, l.Op, l.Collective = l.Bytes/4, allreduce.Float32.String(), allreduce.Sum.String(), "allreduce"
 		l.Transport, l.Codec = r.Transport, "raw"
 	}
 	if err != nil {
-		text := strings.TrimSpace(stderr.String())
-		return results, fmt.Errorf("%s: %w: %s", r.Name, err, text[max(0, len(text)-500):])
+		return results, fmt.Errorf("%s: %w: %s", r.Name, err, tail(&stderr))
 	}
 	return results, parseErr
+}
+
+// tail returns the end of what a program has written, for an error.
+func tail(stderr *bytes.Buffer) string {
+	text := strings.TrimSpace(stderr.String())
+	return text[max(0, len(text)-500):]
 }
 
 func parseResults(r io.Reader) ([]SizeResult, error) {
@@ -259,138 +261,4 @@ func CompareHeader(w io.Writer) {
 func (c Comparison) WriteRow(w io.Writer) {
 	fmt.Fprintf(w, " %12d %12s %18s %12s %8s %17s\n",
 		c.Bytes, figure(c.OursUS), c.Best, figure(c.BestUS), figure(c.Ratio), figure(c.Low)+" - "+figure(c.High))
-}
-
-// A Contest times an all-reduce of float32 by every algorithm that the ring
-// allows, and by the one that the peers choose by themselves, over a list of
-// sizes. The algorithms take turns in every round, so that what disturbs the
-// machine disturbs all of them. Zero fields mean what is said beside them.
-type Contest struct {
-	Transport string
-	Sizes     []int         // bytes, multiples of 4
-	Rounds    int           // 5
-	MinTime   time.Duration // 20 ms: an algorithm's turn lasts about so long
-}
-
-// A ContestResult is one line of a Contest.
-type ContestResult struct {
-	Size      int                `json:"np"`
-	Transport string             `json:"transport"`
-	Bytes     int                `json:"bytes"`
-	US        map[string]float64 `json:"median_us"` // by algorithm
-	AutoUS    float64            `json:"auto_us"`
-	Choice    string             `json:"choice"`
-	Best      string             `json:"best"`
-	Ratio     float64            `json:"choice_over_best"` // time of the chosen algorithm over the best one's
-}
-
-// wholeMost bounds what all peers together hold when vectors travel whole.
-const wholeMost = 512 << 20
-
-// Run takes part in the contest; see Job.Run.
-func (t Contest) Run(ctx context.Context, c Comm, report func(Result), progress func(string)) error {
-	t.Rounds = cmp.Or(t.Rounds, 5)
-	t.MinTime = cmp.Or(t.MinTime, 20*time.Millisecond)
-	most, err := largestSize(t.Sizes, allreduce.Float32)
-	if err != nil {
-		return err
-	}
-	x := allreduce.Of(make([]float32, most/4))
-	for _, bytes := range t.Sizes {
-		if c.Rank() == 0 {
-			progress(FormatSize(bytes))
-		}
-		r, err := t.size(ctx, c, x.Slice(0, bytes/4))
-		if err != nil {
-			return fmt.Errorf("%d bytes: %w", bytes, err)
-		}
-		if c.Rank() == 0 {
-			report(Result{Contest: &r})
-		}
-	}
-	return nil
-}
-
-func (t Contest) size(ctx context.Context, c Comm, x allreduce.Vector) (ContestResult, error) {
-	bytes := len(x.Bytes())
-	r := ContestResult{Size: c.Size(), Transport: t.Transport, Bytes: bytes, US: map[string]float64{}, Choice: c.Choice(x).String()}
-	turns := []allreduce.Algorithm{allreduce.Auto}
-	for _, a := range c.Algorithms() {
-		if a == allreduce.Ring || c.Size()*c.Size()*bytes <= wholeMost {
-			turns = append(turns, a)
-		}
-	}
-	times := map[allreduce.Algorithm][][]time.Duration{}
-	iters := make([]int, len(turns))
-	for round := range t.Rounds + 1 { // the first warms up, and says how many make a turn
-		for i, a := range turns {
-			took, err := t.turn(ctx, c, a, x, iters[i])
-			if err != nil {
-				return r, err
-			}
-			if round == 0 {
-				table, err := exchange(ctx, c, quantile(took, 0.5).Seconds())
-				if err != nil {
-					return r, err
-				}
-				iters[i] = int(min(max(t.MinTime.Seconds()/max(table[0][0], 1e-9), 3), 10000))
-				continue
-			}
-			times[a] = append(times[a], took)
-		}
-	}
-	for a, of := range times {
-		us := micros(spreadOf(of).Median)
-		if a == allreduce.Auto {
-			r.AutoUS = us
-			continue
-		}
-		r.US[a.String()] = us
-		if r.Best == "" || us < r.US[r.Best] {
-			r.Best = a.String()
-		}
-	}
-	if best := r.US[r.Best]; best > 0 {
-		r.Ratio = r.US[r.Choice] / best
-	}
-	return r, nil
-}
-
-// turn returns the times of some operations, of at least three.
-func (t Contest) turn(ctx context.Context, c Comm, a allreduce.Algorithm, x allreduce.Vector, iters int) (took []time.Duration, err error) {
-	last := time.Now()
-	for range max(iters, 3) {
-		if err := c.AllReduceBy(ctx, a, x, allreduce.Sum); err != nil {
-			return nil, err
-		}
-		now := time.Now()
-		took = append(took, now.Sub(last))
-		last = now
-	}
-	return took, nil
-}
-
-// contestants are the columns of the table.
-var contestants = []string{"ring", "exchange", "dissemination", "shared", "two-level", "direct"}
-
-// ContestHeader writes the head of the table that ContestResult.WriteRow fills.
-func ContestHeader(w io.Writer) {
-	fmt.Fprintf(w, "#%12s", "size (B)")
-	for _, name := range contestants {
-		fmt.Fprintf(w, " %14s", name)
-	}
-	fmt.Fprintf(w, " %12s %14s %14s %6s\n", "auto (us)", "choice", "best", "ratio")
-}
-
-// WriteRow writes one line of the table.
-func (r ContestResult) WriteRow(w io.Writer) {
-	fmt.Fprintf(w, " %12d", r.Bytes)
-	for _, name := range contestants {
-		cell := "-"
-		if us, ok := r.US[name]; ok {
-			cell = figure(us)
-		}
-		fmt.Fprintf(w, " %14s", cell)
-	}
-	fmt.Fprintf(w, " %12s %14s %14s %6.2f\n", figure(r.AutoUS), r.Choice, r.Best, r.Ratio)
 }

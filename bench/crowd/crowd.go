@@ -20,20 +20,20 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// Links are those between any two peers.
+// Links describes the simulated links, which are alike between any two peers.
 type Links struct {
 	Latency time.Duration
 	Rate    float64 // bytes that a peer sends in a second, to all others together
-	Seed    uint64  // of what chance decides; default 1
+	Seed    uint64  // of random choices; default 1
 }
 
-// Least is how many peers it takes to lose one and still reduce.
+// Least is the fewest peers that can lose one and still reduce.
 const Least = 3
 
-// Play lets so many peers go through all events, and reports each. If not all of that is played,
-// only their views come from code that runs, and the rest from its schedules.
+// Play takes so many peers through a start, a step, a death and a join, and reports the cost of each.
+// Unless played is set only their agreement on views is simulated, and the rest is computed.
 func (l Links) Play(ctx context.Context, peers int, played bool, report func(Row)) error {
-	// One after the other they are faster than side by side: all need the same locks.
+	// One processor is faster than several: all peers need the same lock.
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	c := &simGroup{links: l, first: peers, played: played}
 	defer c.close()
@@ -88,7 +88,8 @@ type peer struct {
 	comm *allreduce.Comm
 }
 
-// One byte travels for so many: every peer gets a copy of what all others have.
+// The sizes of what real peers send. To save memory a simulated peer sends one byte, which
+// counts as so many: see network.fold.
 const (
 	sumBytes    = 3 * 4 // three numbers
 	statusBytes = 43    // the head of one, see elastic/status.go
@@ -191,8 +192,8 @@ func (c *simGroup) leave(ctx context.Context) (Part, error) {
 	return c.end(ctx, 0, func(_ context.Context, p *peer) error { return p.comm.Close() })
 }
 
-// end returns what the end of the rings costs, but for time: how long it takes until all
-// know that one is broken is in the rehearsal of the next view, and nobody waits for one
+// end returns what the end of the rings costs, without its time. The time until all peers
+// know that a ring is broken is counted with the next view, and nobody waits for a ring
 // that closes.
 func (c *simGroup) end(ctx context.Context, text int, do func(context.Context, *peer) error) (Part, error) {
 	p, err := c.play(ctx, "end", 1, ended(len(c.ids), text), do)
@@ -214,9 +215,9 @@ func (c *simGroup) close() {
 	c.peers = nil
 }
 
-// play lets all peers do something, where one byte stands for fold of them, and the clock
-// go until everything that was sent for it has arrived. If nothing is played it takes the
-// cost by the schedule.
+// play calls do for all peers, and runs the clock until everything that they have sent
+// has arrived; each byte counts as fold bytes. If the group is not played it returns the
+// scheduled cost.
 func (c *simGroup) play(ctx context.Context, name string, fold int, scheduled Cost, do func(context.Context, *peer) error) (Part, error) {
 	if !c.played {
 		return Part{name, scheduled}, nil

@@ -1,11 +1,10 @@
 package crowd
 
 import (
-	"container/heap"
+	"context"
 	"errors"
 	"fmt"
 	"io"
-	"math/bits"
 	"net"
 	"runtime"
 	"runtime/metrics"
@@ -16,12 +15,14 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// A network links peers of this process. Its clock guards all that is below.
+// A network is the simulated ring.Transport of the peers of a simGroup. It counts the messages
+// and bytes of each peer, and delivers them by a simulated clock, whose lock guards all
+// of it. The network of ringtest needs testing/synctest for its time, which only tests have.
 type network struct {
 	clock
 	links      Links
 	frameBytes int
-	fold       int // for how many bytes one in the body of a frame stands
+	fold       int // each byte in the body of a frame counts as so many
 	hosts      map[string]*host
 	meetings   map[ring.Edge]*meeting // by the dialer's edge
 }
@@ -54,10 +55,10 @@ type tally struct {
 	messages, calls, bytes int
 }
 
-// Limits is that of a ring.Transport.
+// Limits implements ring.Transport.
 func (h *host) Limits() ring.Limits { return ring.Limits{FrameBytes: h.net.frameBytes, Lanes: 1} }
 
-// Close is that of a ring.Transport. Calls end with their contexts.
+// Close implements ring.Transport. Calls end with their contexts.
 func (h *host) Close() error { return nil }
 
 // post sends a message; arrive is called when it does. It is called with the clock's
@@ -78,7 +79,7 @@ func (h *host) later(do func()) {
 	h.net.after(max(h.free-h.net.now, 0)+h.net.links.Latency, do)
 }
 
-// A link is one end.
+// A link is one end of a simulated connection.
 type link struct {
 	host    *host
 	peer    string
@@ -87,7 +88,7 @@ type link struct {
 	closed  bool
 }
 
-// A pipe is one direction.
+// A pipe is one direction of a connection.
 type pipe struct {
 	changed sync.Cond
 	frames  []frame // that have arrived
@@ -186,6 +187,96 @@ func (h *host) kill() {
 
 func (l *link) wrap(err error) error { return fmt.Errorf("crowd: link to %s: %w", l.peer, err) }
 
+const runName = "crowd"
+
+// handshake is how many bytes the messages have that ring/internal/accept/hello.go draws:
+// hello, challenge, proof, welcome and going. A hello also names the two peers.
+var handshake = [...]int{7 + 1 + 2 + 3 + len(runName) + 8 + 2 + 1 + 32, 3 + 1 + 32 + 32, 3 + 32, 3, 3}
+
+// A meeting is the handshake of a link, in which a Dial and an Accept find each other.
+type meeting struct {
+	edge             ring.Edge // the dialer's
+	dialer, acceptor *host
+	proved, accepts  bool // the dialer has proved itself, the acceptor wants the link
+	dialed, accepted chan *link
+}
+
+// meet is called with the clock's lock held.
+func (n *network) meet(e ring.Edge) *meeting {
+	m := n.meetings[e]
+	if m == nil {
+		m = &meeting{edge: e, dialer: n.hosts[e.Self], acceptor: n.hosts[e.Peer],
+			dialed: make(chan *link, 1), accepted: make(chan *link, 1)}
+		n.meetings[e] = m
+	}
+	return m
+}
+
+// Dial implements ring.Transport.
+func (h *host) Dial(ctx context.Context, e ring.Edge) (ring.Link, error) {
+	n := h.net
+	n.mu.Lock()
+	m := n.meet(e)
+	h.calls++
+	n.after(2*n.links.Latency, m.greet) // when TCP has connected
+	n.mu.Unlock()
+	return wait(ctx, m.dialed)
+}
+
+// Accept implements ring.Transport.
+func (h *host) Accept(ctx context.Context, e ring.Edge) (ring.Link, error) {
+	e.Self, e.Peer = e.Peer, e.Self
+	n := h.net
+	n.mu.Lock()
+	m := n.meet(e)
+	m.accepts = true
+	m.welcome()
+	n.mu.Unlock()
+	return wait(ctx, m.accepted)
+}
+
+func wait(ctx context.Context, c <-chan *link) (ring.Link, error) {
+	select {
+	case l := <-c:
+		return l, nil
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+}
+
+func (m *meeting) greet() {
+	m.dialer.post(handshake[0]+len(m.edge.Self)+len(m.edge.Peer), func() {
+		m.acceptor.post(handshake[1], func() {
+			m.dialer.post(handshake[2], func() {
+				m.proved = true
+				m.welcome()
+			})
+		})
+	})
+}
+
+// welcome opens the link if both ends are here.
+func (m *meeting) welcome() {
+	if !m.proved || !m.accepts {
+		return
+	}
+	n := m.dialer.net
+	delete(n.meetings, m.edge)
+	there, back := n.pipe(), n.pipe()
+	m.acceptor.post(handshake[3], func() {
+		m.dialer.post(handshake[4], func() { m.accepted <- m.acceptor.link(m.edge.Self, there, back) })
+		m.dialed <- m.dialer.link(m.edge.Peer, back, there)
+	})
+}
+
+func (n *network) pipe() *pipe { return &pipe{changed: sync.Cond{L: &n.mu}} }
+
+func (h *host) link(peer string, in, out *pipe) *link {
+	l := &link{host: h, peer: peer, in: in, out: out}
+	h.links = append(h.links, l)
+	return l
+}
+
 // A clock simulates time for goroutines that know nothing of it. It stands still while any
 // of them can run, and then moves on to what happens next. So whatever a peer does takes
 // no time, and only the way of a frame does; and of two frames the one that arrives first
@@ -194,7 +285,7 @@ type clock struct {
 	mu     sync.Mutex // guards what follows, and all that events touch
 	now    time.Duration
 	events map[time.Duration][]func()
-	times  times // those of events, the next one first
+	times  []time.Duration // the keys of events, in order
 }
 
 // grain is how exactly the clock goes: frames that arrive together cost one look at the
@@ -205,7 +296,8 @@ const grain = time.Microsecond
 func (c *clock) after(d time.Duration, do func()) {
 	at := (c.now + d + grain - 1) / grain * grain
 	if _, ok := c.events[at]; !ok {
-		heap.Push(&c.times, at)
+		i, _ := slices.BinarySearch(c.times, at)
+		c.times = slices.Insert(c.times, i, at)
 	}
 	c.events[at] = append(c.events[at], do)
 }
@@ -219,7 +311,7 @@ func (c *clock) tick() bool {
 	if len(c.times) == 0 {
 		return false
 	}
-	c.now = heap.Pop(&c.times).(time.Duration)
+	c.now, c.times = c.times[0], c.times[1:]
 	all := c.events[c.now]
 	delete(c.events, c.now)
 	for _, do := range all {
@@ -257,102 +349,4 @@ func idle() {
 			looks = -1
 		}
 	}
-}
-
-type times []time.Duration
-
-func (t times) Len() int           { return len(t) }
-func (t times) Less(i, j int) bool { return t[i] < t[j] }
-func (t times) Swap(i, j int)      { t[i], t[j] = t[j], t[i] }
-func (t *times) Push(x any)        { *t = append(*t, x.(time.Duration)) }
-func (t *times) Pop() any {
-	last := (*t)[len(*t)-1]
-	*t = (*t)[:len(*t)-1]
-	return last
-}
-
-// What too many peers would have to do for real follows from the schedules by which the
-// code goes. TestSchedule compares that with what fewer of them do.
-
-// few peers gather and broadcast round the ring.
-const few = 4
-
-// gathered returns what a gather costs. Over chords it is an all-reduce with blobs for
-// vectors, each behind a byte with its length.
-func (l Links) gathered(size, blob int) (c Cost) {
-	if size > few {
-		return l.disseminated(size, 1+blob)
-	}
-	for range size - 1 {
-		c.frame(blob)
-		c.MS += ms(l.way(ring.HeaderBytes + blob))
-	}
-	return c
-}
-
-// disseminated returns what an all-reduce over chords costs. In each step a peer sends the
-// vectors that the other one lacks; in the last they may be so few that it need not wait
-// for those of the step before.
-func (l Links) disseminated(size, vector int) (c Cost) {
-	for _, stride := range strides(size) {
-		vectors := min(stride, size-stride)
-		c.frame(vectors * vector)
-		if stride == 1 || vectors > stride/2 {
-			c.MS += ms(l.way(ring.HeaderBytes + vectors*vector))
-		}
-	}
-	return c
-}
-
-// strides returns how far the links lead that a peer dials.
-func strides(size int) []int { return append([]int{1}, ring.Strides(size)...) }
-
-func (c *Cost) frame(body int) {
-	c.Messages++
-	c.Most++
-	c.Bytes += float64(ring.HeaderBytes + body)
-}
-
-// way returns how long a message takes.
-func (l Links) way(bytes int) time.Duration {
-	return l.Latency + time.Duration(float64(bytes)/l.Rate*1e9)
-}
-
-// opened returns what it costs to open a ring, where names have so many bytes: all links
-// are opened at the same time.
-func (l Links) opened(size, name int) Cost {
-	links := len(strides(size))
-	c := Cost{MS: 2 * ms(l.Latency), Messages: float64(links * len(handshake)), Most: links * len(handshake), Calls: float64(links)}
-	for i, bytes := range handshake {
-		if i == 0 {
-			bytes += 2 * name
-		}
-		c.MS += ms(l.way(links * bytes))
-		c.Bytes += float64(links * bytes)
-	}
-	return c
-}
-
-// passed returns what a broadcast costs: each peer greets the next, and all but the root
-// get what that has to say, over as many hops as there are bits in how far away they are.
-func (l Links) passed(size, bytes int) Cost {
-	c := Cost{Most: 1 + len(strides(size))}
-	if size <= few {
-		c.Most, c.MS = 2, l.gathered(size, bytes).MS // as many steps
-	}
-	for away := range size {
-		c.MS = max(c.MS, float64(bits.OnesCount(uint(away)))*ms(l.way(ring.HeaderBytes+bytes)))
-	}
-	senders := 1 - 1/float64(size)
-	c.Messages = 1 + senders
-	c.Bytes = ring.HeaderBytes + senders*float64(ring.HeaderBytes+bytes)
-	return c
-}
-
-// ended returns what the end of a ring costs: a last frame on both ends of each link.
-func ended(size, text int) (c Cost) {
-	for range 2 * len(strides(size)) {
-		c.frame(text)
-	}
-	return c
 }

@@ -9,7 +9,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -17,13 +16,16 @@ import (
 	"github.com/ringrun/ringrun/bench/chart"
 )
 
-// A Way is how peers tell each other what they learn.
+// This file is behind "ringbench codecs": it trains the language model over slow links, once for
+// each way to send less, and compares what it has learned.
+
+// A Way is a way to send less: a codec, and perhaps local steps.
 type Way struct {
 	Codec string
-	Local int // steps that each takes of its own before; 0: none
+	Local int // local steps between two sums; 0: none
 }
 
-// ParseWay reads a codec, and behind a plus how many steps each peer takes of its own:
+// ParseWay reads a codec, and after a plus sign a number of local steps:
 // "int8", "int8+50", "+50".
 func ParseWay(s string) (w Way, err error) {
 	name, local, rounds := strings.Cut(s, "+")
@@ -43,19 +45,19 @@ func (w Way) String() string {
 	return w.Codec + "+" + strconv.Itoa(w.Local)
 }
 
-// A Moment is how far the language model is: after so many seconds and bytes.
+// A Moment is a point of the learning curve.
 type Moment struct {
 	Step    uint64  `json:"step"`
 	Seconds float64 `json:"seconds"`
 	Sent    float64 `json:"sent"` // bytes, by one peer
-	Bits    float64 `json:"bits"` // a character, while it learns
+	Bits    float64 `json:"bits"` // training loss, in bits a character
 }
 
-// A Lesson is what the language model has learned by one Way.
+// A Lesson is the result of training the language model by one Way.
 type Lesson struct {
 	Way      string   `json:"way"`
 	Size     int      `json:"np"`
-	TestBits float64  `json:"test_bits"` // a character of text that it has not seen
+	TestBits float64  `json:"test_bits"` // loss on text that it has not seen, in bits a character
 	Seconds  float64  `json:"seconds"`
 	Sent     float64  `json:"sent"` // bytes, by one peer
 	Rate     float64  `json:"characters_per_second"`
@@ -124,80 +126,4 @@ func PlotLessons(file string, lessons []Lesson) (second string, err error) {
 		}
 	}
 	return second, errors.Join(time.Save(file), bytes.Save(second))
-}
-
-// A Pace is how fast an example trains with one number of peers: one value for
-// each turn, in samples per second of all of them.
-type Pace struct {
-	Model    string
-	Size     int
-	One      []float64 // of one peer
-	Together []float64
-	Apart    []float64 // of as many processes that do not talk
-}
-
-// A Result sums up a Pace. Ratios are taken turn by turn.
-type Result struct {
-	Model       string  `json:"model"`
-	Size        int     `json:"np"`
-	Rate        float64 `json:"samples_per_s"` // of all peers, the median of the turns
-	Low         float64 `json:"samples_per_s_lo"`
-	High        float64 `json:"samples_per_s_hi"`
-	Speedup     float64 `json:"speedup"` // times the rate of one peer
-	SpeedupLow  float64 `json:"speedup_lo"`
-	SpeedupHigh float64 `json:"speedup_hi"`
-	Efficiency  float64 `json:"efficiency"`          // speedup over the number of peers
-	Apart       float64 `json:"apart_samples_per_s"` // of processes that do not talk
-	OfApart     float64 `json:"of_apart"`            // the peers' rate over theirs
-	ApartTimes  float64 `json:"apart_speedup"`       // theirs over that of one peer
-	Turns       int     `json:"turns"`
-}
-
-// Result returns the medians over the turns.
-func (p Pace) Result() Result {
-	r := Result{Model: p.Model, Size: p.Size, Turns: len(p.Together)}
-	r.Low, r.Rate, r.High = middle(p.Together)
-	r.SpeedupLow, r.Speedup, r.SpeedupHigh = middle(ratios(p.Together, p.One))
-	r.Efficiency = r.Speedup / float64(p.Size)
-	_, r.Apart, _ = middle(p.Apart)
-	_, r.OfApart, _ = middle(ratios(p.Together, p.Apart))
-	_, r.ApartTimes, _ = middle(ratios(p.Apart, p.One))
-	return r
-}
-
-func ratios(a, b []float64) []float64 {
-	out := make([]float64, len(a))
-	for i := range a {
-		out[i] = a[i] / b[i]
-	}
-	return out
-}
-
-// middle returns the least, the median and the greatest of at least one value.
-func middle(v []float64) (lo, mid, hi float64) {
-	v = slices.Sorted(slices.Values(v))
-	return v[0], (v[(len(v)-1)/2] + v[len(v)/2]) / 2, v[len(v)-1]
-}
-
-// Header writes the head of the table that Result.WriteRow fills.
-func Header(w io.Writer) {
-	fmt.Fprintf(w, "#%9s %6s %12s %17s %9s %11s %12s %9s\n", "model", "peers", "samples/s", "turns", "times one", "efficiency", "do not talk", "of those")
-}
-
-// WriteRow writes one line of the table.
-func (r Result) WriteRow(w io.Writer) {
-	fmt.Fprintf(w, " %9s %6d %12.0f %17s %9.2f %11.2f %12.0f %9.2f\n",
-		r.Model, r.Size, r.Rate, fmt.Sprintf("%.0f - %.0f", r.Low, r.High), r.Speedup, r.Efficiency, r.Apart, r.OfApart)
-}
-
-// Plot draws how many times as fast as one peer several are, and as many processes
-// that do not talk.
-func Plot(file string, results []Result) error {
-	c := chart.Chart{Title: "Training", X: "peers", Y: "times the samples/s of one peer"}
-	for _, r := range results {
-		n, mark := float64(r.Size), strconv.Itoa(r.Size)
-		c.Add(r.Model, chart.Point{X: n, Y: r.Speedup, Low: r.SpeedupLow, High: r.SpeedupHigh}, mark)
-		c.Add(r.Model+", processes that do not talk", chart.Point{X: n, Y: r.ApartTimes}, mark)
-	}
-	return c.Save(file)
 }

@@ -6,9 +6,11 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"os/exec"
 	"runtime"
 	"sync"
 	"sync/atomic"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 )
@@ -23,15 +25,15 @@ type Host struct {
 	tun   *os.File // what eth0 sends and gets
 	done  chan struct{}
 
-	mu   sync.Mutex
-	deaf map[netip.Addr]int // who is cut off, by how many cuts
+	mu      sync.Mutex
+	blocked map[netip.Addr]int // addresses whose packets are dropped, by how many calls of Cut
 }
 
 // Host makes a host in the site.
 func (s *Site) Host() (*Host, error) {
-	h := &Host{done: make(chan struct{}), deaf: map[netip.Addr]int{}}
+	h := &Host{done: make(chan struct{}), blocked: map[netip.Addr]int{}}
 	unshare := func() error { return unix.Unshare(unix.CLONE_NEWNET) }
-	err := away(unshare, func() (err error) {
+	err := inNamespace(unshare, func() (err error) {
 		if h.space, err = os.Open(ownSpace); err != nil {
 			return err
 		}
@@ -42,7 +44,8 @@ func (s *Site) Host() (*Host, error) {
 		return errors.Join(up(1, 1<<16), h.arrive(s))
 	})
 	if err != nil {
-		h.discard()
+		h.tun.Close() // nil files do not mind
+		h.space.Close()
 		return nil, fmt.Errorf("lab: a host: %w", err)
 	}
 	go h.listen()
@@ -52,8 +55,8 @@ func (s *Site) Host() (*Host, error) {
 
 const ownSpace = "/proc/thread-self/ns/net"
 
-// away runs f on a thread that leaves the network of this process, and comes back.
-func away(leave, f func() error) error {
+// inNamespace runs f on a thread that leave has moved to another network namespace, and moves it back.
+func inNamespace(leave, f func() error) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	home, err := os.Open(ownSpace)
@@ -75,7 +78,7 @@ func away(leave, f func() error) error {
 // Do runs f in the network of the host: the sockets that f opens, and the processes that it
 // starts, stay there.
 func (h *Host) Do(f func() error) error {
-	return away(func() error { return unix.Setns(int(h.space.Fd()), unix.CLONE_NEWNET) }, f)
+	return inNamespace(func() error { return unix.Setns(int(h.space.Fd()), unix.CLONE_NEWNET) }, f)
 }
 
 // Command returns a command that others can start to run this one on the host.
@@ -168,29 +171,21 @@ func (h *Host) listen() {
 func (h *Host) take(packet []byte) {
 	from, _ := parse(packet)
 	h.mu.Lock()
-	deaf := h.deaf[from.src.Addr()] > 0
+	blocked := h.blocked[from.src.Addr()] > 0
 	h.mu.Unlock()
-	if !deaf {
+	if !blocked {
 		_, _ = h.tun.Write(packet) // what a host does not take is lost
 	}
 }
 
-// close ends the interface. Processes on the host are their starter's.
+// close ends the interface. Processes on the host are left to whoever started them.
 func (h *Host) close() {
 	h.tun.Close()
 	<-h.done
 	h.space.Close()
 }
 
-func (h *Host) discard() {
-	for _, f := range []*os.File{h.tun, h.space} {
-		if f != nil {
-			f.Close()
-		}
-	}
-}
-
-// Possible tells why there can be no laboratory here.
+// Possible returns nil if hosts can be made here, and else the reason why not.
 func Possible() error {
 	n := New()
 	defer n.Close()
@@ -199,4 +194,45 @@ func Possible() error {
 		return fmt.Errorf("%w: it takes root, or user namespaces and a /dev/net/tun that all may open", err)
 	}
 	return err
+}
+
+// entered is set for the second run of a program.
+const entered = "LAB_ENTERED"
+
+// Enter is for the start of a program whose user may be somebody else than root. If it takes
+// a user namespace to make hosts, the program runs a second time, in one of those: Enter
+// waits for that run and returns true with its exit status, for this one to end with.
+func Enter() (status int, ran bool) {
+	if os.Getenv(entered) != "" {
+		_ = up(1, 1<<16) // the new network namespace begins with its loopback interface down
+		return 0, false
+	}
+	if err := Possible(); !errors.Is(err, unix.EPERM) {
+		return 0, false
+	}
+	self, err := os.Executable()
+	if err != nil {
+		return 0, false
+	}
+	cmd := exec.Command(self, os.Args[1:]...)
+	cmd.Args[0] = os.Args[0]
+	cmd.Env = append(os.Environ(), entered+"=1")
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
+	cmd.SysProcAttr = &syscall.SysProcAttr{
+		Cloneflags:  unix.CLONE_NEWUSER | unix.CLONE_NEWNET,
+		UidMappings: []syscall.SysProcIDMap{{ContainerID: os.Getuid(), HostID: os.Getuid(), Size: 1}},
+		GidMappings: []syscall.SysProcIDMap{{ContainerID: os.Getgid(), HostID: os.Getgid(), Size: 1}},
+		AmbientCaps: []uintptr{unix.CAP_SYS_ADMIN, unix.CAP_NET_ADMIN},
+		Pdeathsig:   syscall.SIGTERM,
+	}
+	runtime.LockOSThread() // Pdeathsig is sent when this thread ends
+	defer runtime.UnlockOSThread()
+	if cmd.Start() != nil {
+		return 0, false // Possible says why there is no laboratory
+	}
+	_ = cmd.Wait()
+	if s, ok := cmd.ProcessState.Sys().(syscall.WaitStatus); ok && s.Signaled() {
+		return 128 + int(s.Signal()), true
+	}
+	return cmd.ProcessState.ExitCode(), true
 }

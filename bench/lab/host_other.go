@@ -12,8 +12,8 @@ import (
 type Host struct {
 	Addr, Addr6 netip.Addr
 
-	mu   sync.Mutex
-	deaf map[netip.Addr]int
+	mu      sync.Mutex
+	blocked map[netip.Addr]int
 }
 
 func (s *Site) Host() (*Host, error) { return nil, Possible() }
@@ -24,7 +24,7 @@ func (h *Host) Command(args ...string) []string { return args }
 
 func (h *Host) Move(*Site) error { return Possible() }
 
-// Possible tells why there can be no laboratory here.
+// Possible returns why hosts cannot be made here.
 func Possible() error { return errors.New("lab: hosts need Linux") }
 
 // Enter is for Linux.

@@ -1,4 +1,5 @@
-// Package lab makes an internet within a process: hosts in network namespaces, behind NATs, firewalls and slow lines.
+// Package lab simulates an internet for tests and ringbench: hosts in network namespaces, behind
+// NATs, firewalls and slow lines, all of which are code in this process.
 //
 //	world := lab.New()
 //	defer world.Close()
@@ -59,8 +60,8 @@ func Cut(left, right []*Host) (heal func()) {
 	change := func(by int) {
 		for _, a := range left {
 			for _, b := range right {
-				a.hear(b, by)
-				b.hear(a, by)
+				a.block(b, by)
+				b.block(a, by)
 			}
 		}
 	}
@@ -68,16 +69,16 @@ func Cut(left, right []*Host) (heal func()) {
 	return func() { change(-1) }
 }
 
-// hear makes a host deafer to another one, or less so.
-func (h *Host) hear(other *Host, by int) {
+// block adds to the number of cuts between this host and another one.
+func (h *Host) block(other *Host, by int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.deaf[other.Addr] += by
-	h.deaf[other.Addr6] += by
+	h.blocked[other.Addr] += by
+	h.blocked[other.Addr6] += by
 }
 
-// A Site is hosts that are near each other, behind a gate and a line. Its outside is
-// another site, and at last the internet, which is the site without one.
+// A Site is a local network of hosts, behind a Gate and a line. Sites nest: outside of each is
+// another one, up to the internet.
 type Site struct {
 	net      *Net
 	outside  *Site // nil: this is the internet
@@ -91,7 +92,7 @@ type Site struct {
 	sites  int
 }
 
-// A place takes packets that are for an address of its own.
+// A place is where a packet can be delivered: a Host, or a Site behind an address.
 type place interface{ take(packet []byte) }
 
 // leave takes a packet that a host of the site, or a site in it, sends.
@@ -150,7 +151,7 @@ func (s *Site) at(a netip.Addr) place {
 	return s.inside[a]
 }
 
-// settle makes a place reachable by an address, and nil an address free.
+// settle makes a place reachable by an address in this site; nil frees the address.
 func (s *Site) settle(a netip.Addr, p place) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -267,7 +268,7 @@ func subnet(a netip.Addr) netip.Prefix {
 }
 
 // register makes a place reachable by an address, here and as far out as nothing
-// translates it. No place frees the address.
+// translates it. A nil place frees the address.
 func (s *Site) register(a netip.Addr, p place) {
 	s.settle(a, p)
 	if s.outside == nil || s.gates.translates(a) {

@@ -141,13 +141,13 @@ func TestNewAddress(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	home, away := n.Internet.Site(g, slow.Line{}), n.Internet.Site(g, slow.Line{})
+	home, inNamespace := n.Internet.Site(g, slow.Line{}), n.Internet.Site(g, slow.Line{})
 	server, laptop := socket(t, newHost(t, n.Internet), 0), newHost(t, home)
 	c := socketAt(t, laptop, netip.AddrPortFrom(netip.IPv4Unspecified(), 5000))
 	seen := []netip.AddrPort{sees(t, c, server, local(server), true)}
 	for _, change := range []func() error{
 		func() error { home.Renumber(); return nil },
-		func() error { return laptop.Move(away) },
+		func() error { return laptop.Move(inNamespace) },
 	} {
 		if err := change(); err != nil {
 			t.Fatal(err)

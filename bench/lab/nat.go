@@ -14,7 +14,10 @@ import (
 	"github.com/ringrun/ringrun/ring/slow"
 )
 
-// A Gate is what stands between a site and the rest of the world.
+// This file has what a packet passes between a Site and its outside: the NAT or firewall (Gate, nat),
+// which rewrites IP headers, and the line that delays and drops it (wire).
+
+// A Gate describes the NAT or firewall between a site and the rest of the world.
 type Gate struct {
 	Name       string
 	Translates bool      // hosts of the site share one IPv4 address outside; otherwise they keep theirs
@@ -75,7 +78,7 @@ func GateNamed(name string) (Gate, error) {
 // idle is how long a gate remembers an endpoint that is silent.
 const idle = 2 * time.Minute
 
-// A nat is what a gate remembers.
+// A nat is a Gate with its table of mappings.
 type nat struct {
 	Gate
 
@@ -256,21 +259,21 @@ func (h *header) rewrite(b []byte, addr, port int, to netip.AddrPort) {
 	summed := h.proto != protoUDP || sum[0]|sum[1] != 0 // UDP may do without
 	was := binary.BigEndian.Uint16(b[port:])
 	if summed {
-		mend(sum, was, to.Port())
+		updateChecksum(sum, was, to.Port())
 	}
 	binary.BigEndian.PutUint16(b[port:], to.Port())
 	for i := 0; i < 4; i += 2 {
 		was, is := binary.BigEndian.Uint16(b[addr+i:]), binary.BigEndian.Uint16(next[i:])
-		mend(b[10:12], was, is)
+		updateChecksum(b[10:12], was, is)
 		if summed {
-			mend(sum, was, is)
+			updateChecksum(sum, was, is)
 		}
 	}
 	copy(b[addr:], next[:])
 }
 
-// mend makes a checksum right after 16 of the bits under it have changed (RFC 1624).
-func mend(sum []byte, was, is uint16) {
+// updateChecksum makes a checksum right after 16 of the bits under it have changed (RFC 1624).
+func updateChecksum(sum []byte, was, is uint16) {
 	s := uint32(^binary.BigEndian.Uint16(sum)) + uint32(^was) + uint32(is)
 	s = s&0xffff + s>>16
 	s = s&0xffff + s>>16
@@ -288,17 +291,17 @@ type wire struct {
 	mu     sync.Mutex // guards what follows
 	free   time.Time  // when all that it has taken is in it
 	closed bool
-	queue  chan parcel
+	queue  chan delayed
 	done   chan struct{}
 }
 
-type parcel struct {
+type delayed struct {
 	packet []byte
 	due    time.Time
 }
 
 func newWire(l slow.Line, next func([]byte)) *wire {
-	w := &wire{next: next, line: l, queue: make(chan parcel, 1<<14), done: make(chan struct{})}
+	w := &wire{next: next, line: l, queue: make(chan delayed, 1<<14), done: make(chan struct{})}
 	go w.carry()
 	return w
 }
@@ -328,7 +331,7 @@ func (w *wire) send(packet []byte) {
 		w.free = w.free.Add(time.Duration(float64(len(packet)) / l.Rate * float64(time.Second)))
 	}
 	select {
-	case w.queue <- parcel{bytes.Clone(packet), w.free.Add(l.RTT / 4)}:
+	case w.queue <- delayed{bytes.Clone(packet), w.free.Add(l.RTT / 4)}:
 	default:
 	}
 }

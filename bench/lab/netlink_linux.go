@@ -11,15 +11,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// An ask is a message to the kernel about the network of this thread.
-type ask struct {
+// A request is a netlink message that configures the network namespace of this thread. This file
+// does with such messages what the command ip would: interfaces, addresses and routes of a Host.
+type request struct {
 	kind  uint16
 	flags uint16
 	body  []byte // as the kernel's structure has it
 }
 
 // with adds an attribute.
-func (a ask) with(kind uint16, value []byte) ask {
+func (a request) with(kind uint16, value []byte) request {
 	size := unix.SizeofRtAttr + len(value)
 	a.body = binary.NativeEndian.AppendUint16(a.body, uint16(size))
 	a.body = binary.NativeEndian.AppendUint16(a.body, kind)
@@ -29,7 +30,7 @@ func (a ask) with(kind uint16, value []byte) ask {
 }
 
 // do sends the message, and returns what the kernel says.
-func (a ask) do() error {
+func (a request) do() error {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_ROUTE)
 	if err != nil {
 		return fmt.Errorf("netlink: %w", err)
@@ -62,7 +63,7 @@ func up(index, mtu int) error {
 	binary.NativeEndian.PutUint32(body[4:], uint32(index))
 	binary.NativeEndian.PutUint32(body[8:], unix.IFF_UP)
 	binary.NativeEndian.PutUint32(body[12:], unix.IFF_UP)
-	a := ask{kind: unix.RTM_NEWLINK, body: body}
+	a := request{kind: unix.RTM_NEWLINK, body: body}
 	return a.with(unix.IFLA_MTU, binary.NativeEndian.AppendUint32(nil, uint32(mtu))).do()
 }
 
@@ -70,7 +71,7 @@ func up(index, mtu int) error {
 func address(kind uint16, index int, p netip.Prefix) error {
 	body := []byte{family(p.Addr()), byte(p.Bits()), unix.IFA_F_NODAD, unix.RT_SCOPE_UNIVERSE}
 	body = binary.NativeEndian.AppendUint32(body, uint32(index))
-	a := ask{kind: kind, body: body}
+	a := request{kind: kind, body: body}
 	if kind == unix.RTM_NEWADDR {
 		a.flags = unix.NLM_F_CREATE | unix.NLM_F_EXCL
 	}
@@ -82,7 +83,7 @@ func address(kind uint16, index int, p netip.Prefix) error {
 func route(index int, source netip.Addr) error {
 	body := make([]byte, unix.SizeofRtMsg)
 	body[0], body[4], body[5], body[7] = family(source), unix.RT_TABLE_MAIN, unix.RTPROT_STATIC, unix.RTN_UNICAST
-	a := ask{kind: unix.RTM_NEWROUTE, flags: unix.NLM_F_CREATE | unix.NLM_F_REPLACE, body: body}
+	a := request{kind: unix.RTM_NEWROUTE, flags: unix.NLM_F_CREATE | unix.NLM_F_REPLACE, body: body}
 	return a.with(unix.RTA_OIF, binary.NativeEndian.AppendUint32(nil, uint32(index))).do()
 }
 

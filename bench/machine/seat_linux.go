@@ -7,15 +7,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// seats are the processors that processes have for themselves.
+// seats counts, for each processor, the processes that Seated has pinned to it.
 var seats = struct {
 	sync.Mutex
 	taken map[int]int
 }{taken: make(map[int]int)}
 
-// Seated starts a process that computes with one thread on the processor that the
-// fewest others have. That one is given back by leave. Else the system moves it now and
-// then, away from its caches.
+// Seated calls start, and pins the process that it starts to the processor with the fewest
+// such processes; else the system would move it now and then, away from its caches. Call leave
+// when the process has ended.
 func Seated(start func() error) (leave func(), err error) {
 	var all unix.CPUSet
 	if unix.SchedGetaffinity(0, &all) != nil {
@@ -31,7 +31,7 @@ func Seated(start func() error) (leave func(), err error) {
 	}
 	var one unix.CPUSet
 	one.Set(best)
-	runtime.LockOSThread() // whose processors the process gets
+	runtime.LockOSThread() // the process inherits this thread's affinity
 	defer runtime.UnlockOSThread()
 	if unix.SchedSetaffinity(0, &one) == nil {
 		defer func() { _ = unix.SchedSetaffinity(0, &all) }()

@@ -8,6 +8,9 @@ import (
 	"time"
 )
 
+// This file has the model behind Setup.Predict: what one all-reduce takes by each algorithm (cost),
+// and how the buckets of a step queue on the links (fly). Setup.Advice tries changes on that model.
+
 // A cost is what an all-reduce takes, in seconds: latency, which is the same for
 // all sizes, and what the bytes take.
 type cost struct {
@@ -130,7 +133,7 @@ func (s Setup) twoLevel(hosts, size int) cost {
 	}
 }
 
-// A flight is what became of the buckets of a step; times are in seconds from its
+// A flight sums up the all-reduces of a step; times are in seconds from its
 // beginning.
 type flight struct {
 	end       float64 // the last bucket is back
@@ -141,9 +144,8 @@ type flight struct {
 	algorithm string
 }
 
-// fly lets the buckets of a step travel, one behind the other on the links: the
-// bytes of one wait for those before, what messages take besides overlaps, as far
-// as so many bytes may be under way.
+// fly queues the buckets of a step on the links. The bytes of each wait for those
+// before, while latencies overlap, as far as no more than inFlight bytes are under way.
 func (s Setup) fly(compute float64) flight {
 	var f flight
 	if s.Peers == 1 {
@@ -162,7 +164,7 @@ func (s Setup) fly(compute float64) flight {
 		whole := c.latency + c.bytes
 		free = start + max(c.bytes, whole*min(1, float64(b.bytes)/inFlight))
 		if cycle > 0 {
-			free = start + whole // those who count cycles wait for what is under way
+			free = start + whole // with cycles a bucket waits until the one before is back
 		}
 		f.busy += min(whole, max(0, start+whole-max(f.end, start)))
 		f.end = max(f.end, start+whole)
@@ -259,11 +261,11 @@ type Advice struct {
 }
 
 const (
-	littleComm = 0.05 // of the time is what communication may take
+	littleComm = 0.05 // the share of the time that communication may take
 	mostLocal  = 500  // steps: beyond, a model learns less than peers gain
 )
 
-// enough returns with how many local steps communication takes little time, in one digit.
+// enough returns how many local steps bring communication down to littleComm, rounded up to one digit.
 func (s Setup) enough() int {
 	s.Alone = 2 // nothing is hidden
 	p := s.predict()
@@ -275,7 +277,7 @@ func (s Setup) enough() int {
 	return int(min(math.Ceil(least/digit)*digit, mostLocal))
 }
 
-// leastGain is what is worth a line.
+// leastGain is the smallest gain in efficiency that is worth an Advice.
 const leastGain = 0.01
 
 // Advice returns what would help, the most helpful first.

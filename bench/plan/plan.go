@@ -9,6 +9,7 @@
 package plan
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"math"
@@ -17,14 +18,14 @@ import (
 	"time"
 )
 
-// A Setup is what is planned. Zero fields mean the defaults given here.
+// A Setup describes the training run whose step is predicted. Zero fields mean the defaults given here.
 type Setup struct {
 	Peers   int
 	Slots   int           // peers on each host; default 1
 	Params  int           // parameters
 	Width   int           // bytes of one; default 4
 	Codec   string        // raw (default), half, bf16, int8 or int4
-	Alone   int           // steps that each peer takes alone before all sum what they have learned; default 1
+	Alone   int           // local steps between two sums; default 1
 	Compute time.Duration // of one peer in a step: forward and backward pass
 	Update  time.Duration // of the parameters, after all gradients are there
 	Batch   int           // samples of one peer in a step; 0: not known
@@ -32,8 +33,8 @@ type Setup struct {
 	// less. Default: the samples of each peer stay.
 	Constant bool
 
-	// Speeds are those of the peers, 1 where a step takes Compute; of more peers the first again.
-	// Each has its part of the samples by that, or as many as any other if Even is set.
+	// Speeds are those of the peers, 1 where a step takes Compute; the list repeats for more peers.
+	// Each gets samples in proportion, or as many as any other if Even is set.
 	// Default: all alike.
 	Speeds []float64
 	Even   bool
@@ -78,26 +79,18 @@ const (
 )
 
 func (s Setup) withDefaults() Setup {
-	s.Slots, s.Width, s.Alone = max(s.Slots, 1), orElse(s.Width, 4), orElse(s.Alone, 1)
-	s.Forward = orElse(s.Forward, 1./3)
-	s.First, s.Bucket = orElse(s.First, 64<<10), orElse(s.Bucket, 256<<10)
-	s.Codec = orElse(s.Codec, "raw")
-	s.Local.Latency = orElse(s.Local.Latency, time.Microsecond)
-	s.Local.Bandwidth = orElse(s.Local.Bandwidth, 10e9)
+	s.Slots, s.Width, s.Alone = max(s.Slots, 1), cmp.Or(s.Width, 4), cmp.Or(s.Alone, 1)
+	s.Forward = cmp.Or(s.Forward, 1./3)
+	s.First, s.Bucket = cmp.Or(s.First, 64<<10), cmp.Or(s.Bucket, 256<<10)
+	s.Codec = cmp.Or(s.Codec, "raw")
+	s.Local.Latency = cmp.Or(s.Local.Latency, time.Microsecond)
+	s.Local.Bandwidth = cmp.Or(s.Local.Bandwidth, 10e9)
 	if len(s.Layers) == 0 {
 		for i := range evenLayers {
 			s.Layers = append(s.Layers, Layer{Params: (i+1)*s.Params/evenLayers - i*s.Params/evenLayers, Work: 1})
 		}
 	}
 	return s
-}
-
-func orElse[T comparable](x, otherwise T) T {
-	var none T
-	if x == none {
-		return otherwise
-	}
-	return x
 }
 
 // validate checks a Setup that has its defaults.

@@ -4,18 +4,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"os"
+	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/bench"
-	"github.com/ringrun/ringrun/bench/examples"
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/membership/settings"
 	"github.com/urfave/cli/v3"
 )
+
+// This file has the commands that time collectives and what they are made of: one for each
+// collective, select (algorithms), kernels (inner loops) and matrix (links).
 
 // sweepCommands returns a command for every collective that can be timed.
 func (p *program) sweepCommands() (all []*cli.Command) {
@@ -44,7 +45,7 @@ func (p *program) sweepCommand(name string) *cli.Command {
 	}
 }
 
-// A sweep is what a command is told that times a collective.
+// A sweep holds the flags of a command that times a collective.
 type sweep struct {
 	common
 	bench.Sweep
@@ -108,77 +109,120 @@ func (s *sweep) check() error {
 	return fits(s.n, s.Sizes)
 }
 
-// usualWays are those that are worth a look on any slow link.
-var usualWays = []string{"raw", "half", "int8", "int4", "topk", "powersgd", "onebit", "raw+50", "int8+50", "int4+50"}
-
-func (p *program) codecsCommand() *cli.Command {
-	f := new(common)
-	run := examples.Run{Example: examples.Language, Transport: "auto"}
-	link := f.peer.Settings().Only("link")
-	link[0].Default = "rate=100mbit,rtt=10ms"
+func (p *program) selectCommand() *cli.Command {
+	f, t := new(common), new(bench.Contest)
 	return &cli.Command{
-		Name:  "codecs",
-		Usage: "train a small language model over slow links, by each way to send less, and compare what it learns",
-		Description: "A way is a codec, and maybe a plus and how many steps each peer takes of its own\n" +
-			"before all tell each other what they have learned:\n" +
-			"  ringbench codecs -link rate=20mbit,rtt=80ms raw int8 topk:0.01 int8+50\n" +
-			"All learn from the same characters. Loss is against the first way. -plot draws two\n" +
-			"files: what was learned over time, and over bytes.",
-		ArgsUsage: "[way …]",
-		Flags: cmdline.Flags(append(link, settings.Table{
-			f.numbers("4", "numbers of peers"),
-			{At: &run.Steps, Flag: "steps", Default: "1000", Min: "1", Help: "steps to train"},
-			f.asJSON(), f.drawn(),
-		}...)),
-		Action: func(ctx context.Context, c *cli.Command) error { return p.codecs(ctx, f, run, c.Args().Slice()) },
+		Name:  "select",
+		Usage: "time an all-reduce by every algorithm, and by the one that is chosen",
+		Description: "The algorithms take turns. Choice is what the peers choose by what they measured\n" +
+			"when they came together; ratio is its time over that of the best.",
+		Flags: cmdline.Flags(append(settings.Table{
+			f.numbers("4", "number of peers"),
+			{At: new(string), Flag: "sizes", Default: "4,64,1K,4K,16K,32K,64K,128K,256K,1M,4M,16M,64M", Read: list(&t.Sizes, bench.ParseSize), Help: "bytes of the vectors"},
+			{At: &t.MinTime, Flag: "min-time", Default: "20ms", Min: "1us", Help: "length of an algorithm's turn"},
+		}, f.measured()...)),
+		Action: func(ctx context.Context, _ *cli.Command) error { return p.selection(ctx, f, t) },
 	}
 }
 
-func (p *program) codecs(ctx context.Context, f *common, run examples.Run, names []string) error {
-	if len(names) == 0 {
-		names = usualWays
+func (p *program) selection(ctx context.Context, f *common, t *bench.Contest) error {
+	t.Transport, t.Rounds = f.peer.Transport, f.rounds
+	if err := whole(t.Sizes, allreduce.Float32); err != nil {
+		return err
 	}
-	var ways []examples.Way
-	for _, name := range names {
-		w, err := examples.ParseWay(name)
+	if err := fits(slices.Max(f.peers), t.Sizes); err != nil {
+		return err
+	}
+	if f.peer.Codec != "raw" {
+		return fmt.Errorf("-codec: with %s there is only the ring", f.peer.Codec)
+	}
+	for _, n := range f.peers {
+		if !f.json {
+			fmt.Fprintf(p.stdout, "# %d peers on this machine, %s; %d rounds\n", n, t.Transport, t.Rounds)
+			bench.ContestHeader(p.stdout)
+		}
+		err := p.launch(ctx, n, *f, bench.Job{Contest: t}, func(r bench.Result) { p.row(f.json, r.Contest, r.Contest.WriteRow) })
 		if err != nil {
 			return err
 		}
-		ways = append(ways, w)
 	}
-	dir, err := os.MkdirTemp("", "ringbench-codecs-")
+	return nil
+}
+
+func (p *program) kernelsCommand() *cli.Command {
+	f, k := new(common), &bench.Kernels{Progress: p.line.show}
+	return &cli.Command{
+		Name:  "kernels",
+		Usage: "time the inner loops: additions, conversions, copies",
+		Description: "GB/s of one vector, and of all memory that is read and written for it, on one\n" +
+			"core, for each level of instructions that this processor has. The ratios compare\n" +
+			"that traffic with Go's copy, and with the most that any loop has reached.",
+		Flags: cmdline.Flags(settings.Table{
+			{At: new(string), Flag: "sizes", Default: "64K,64M", Read: sorted(&k.Sizes, parseKernelSize), Help: "bytes of the vectors"},
+			{At: new(string), Flag: "only", Read: cmdline.As(&k.Only, regexp.Compile), Help: "measure the kernels that match this `REGEXP`, and copy"},
+			f.repeated("5"),
+			{At: &k.MinTime, Flag: "min-time", Default: "10ms", Min: "1us", Help: "of one loop in a round"},
+			f.asJSON(),
+		}),
+		Action: func(ctx context.Context, _ *cli.Command) error {
+			k.Rounds = f.rounds
+			return p.kernels(ctx, k, f.json)
+		},
+	}
+}
+
+func (p *program) kernels(ctx context.Context, k *bench.Kernels, asJSON bool) error {
+	results, err := k.Run(ctx)
+	p.line.clear()
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(dir)
-	files, err := p.examplePrograms(ctx, dir, []examples.Example{run.Example})
-	if err != nil {
-		return err
-	}
-	run.Ringrun, run.Program = files["ringrun"], files[run.Name]
-	if !f.json {
-		fmt.Fprintf(p.stdout, "# %s, %d steps over links of %s\n", run.Net, run.Steps, f.peer.Link)
-		examples.LessonHeader(p.stdout)
-	}
-	var lessons []examples.Lesson
-	for _, n := range f.peers {
-		first := len(lessons)
-		for _, w := range ways {
-			p.line.show(fmt.Sprintf("%d peers, %s", n, w))
-			l, err := run.Learn(ctx, n, f.peer.Link, w)
-			if err != nil {
-				return fmt.Errorf("%s: %w", w, err)
-			}
-			lessons = append(lessons, l)
-			p.row(f.json, l, func(to io.Writer) { l.WriteRow(to, lessons[first]) })
-		}
-	}
-	if f.plot == "" {
+	if !asJSON {
+		fmt.Fprintf(p.stdout, "# one core of this machine; medians of %d rounds of %v\n", k.Rounds, k.MinTime)
+		bench.WriteKernels(p.stdout, results)
 		return nil
 	}
-	second, err := examples.PlotLessons(f.plot, lessons)
-	if err == nil && !f.json {
-		fmt.Fprintf(p.stdout, "# drawn: %s, %s\n", f.plot, second)
+	for _, r := range results {
+		p.row(true, r, nil)
 	}
-	return err
+	return nil
 }
+
+// maxKernelBytes is the largest size for kernels, which allocates five such vectors.
+const maxKernelBytes = 1 << 30
+
+func parseKernelSize(s string) (int, error) {
+	bytes, err := bench.ParseSize(s)
+	if err == nil && (bytes < 1 || bytes > maxKernelBytes || bytes%bench.KernelUnit != 0) {
+		err = fmt.Errorf("%q, want a multiple of %s up to %s", s, bench.FormatSize(bench.KernelUnit), bench.FormatSize(maxKernelBytes))
+	}
+	return bytes, err
+}
+
+func (p *program) matrixCommand() *cli.Command {
+	f := new(common)
+	return &cli.Command{
+		Name:  "matrix",
+		Usage: "measure the links between all pairs of peers",
+		Description: "Pairs take turns, each over a link of its own. At the end stands the order in\n" +
+			"which a ring of these peers would be fastest.",
+		Flags:  cmdline.Flags(append(settings.Table{f.numbers("4", "number of peers")}, f.links()...)),
+		Action: func(ctx context.Context, _ *cli.Command) error { return p.matrix(ctx, f) },
+	}
+}
+
+func (p *program) matrix(ctx context.Context, f *common) error {
+	f.peer.Codec = "raw"
+	for _, n := range f.peers {
+		if n > maxMatrix {
+			return fmt.Errorf("-n: %d, want at most %d: each pair has a group of its own", n, maxMatrix)
+		}
+		err := p.launch(ctx, n, *f, bench.Job{Matrix: &bench.Matrix{}}, func(r bench.Result) { p.row(f.json, r.Matrix, r.Matrix.Write) })
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+const maxMatrix = 32

@@ -20,10 +20,8 @@ import (
 	"github.com/ringrun/ringrun/ring/slow"
 )
 
-// maxPeers is more than any one machine can want, and less than its undoing.
-const maxPeers = 256
-
-// common is what several commands are told; zero what one does not have.
+// common holds the flags that several commands share; those that a command lacks stay zero. Its
+// methods return their rows for a settings.Table, and the rest of this file parses values.
 type common struct {
 	peer          elastic.Config // its transport and its codec
 	peers         []int
@@ -33,11 +31,15 @@ type common struct {
 	link          string
 	line          slow.Line
 	env           []string // of the peers, beside ours
+	seated        bool     // see bench.Launch
 	json          bool
 	plot          string
 }
 
-// links say between whom something is measured, and how it is told.
+// maxPeers bounds -n, so that a slip does not start more processes than a machine bears.
+const maxPeers = 256
+
+// links returns the flags that say how peers are connected, and -json.
 func (f *common) links() settings.Table {
 	return append(f.peer.Settings().Only("transport"), settings.Table{
 		{At: &f.hosts, Flag: "hosts", Min: "0", Max: fmt.Sprint(maxPeers), Help: "let the peers take it that they are on so many hosts"},
@@ -47,12 +49,12 @@ func (f *common) links() settings.Table {
 	}...)
 }
 
-// measured are links, and by what and how often they are measured.
+// measured returns links, -codec and -rounds.
 func (f *common) measured() settings.Table {
 	return slices.Concat(f.links(), f.peer.Settings().Only("codec"), settings.Table{f.repeated("3")})
 }
 
-// checkCodec refuses what cannot be measured alone, as methods that look at whole tensors.
+// checkCodec refuses methods such as topk, which need whole tensors and are no codecs.
 func (f *common) checkCodec() error {
 	if _, err := codec.ByName(f.peer.Codec); err != nil {
 		return fmt.Errorf("-codec: %w", err)
@@ -82,7 +84,7 @@ func (f *common) drawn() settings.Setting {
 	return settings.Setting{At: &f.plot, Flag: "plot", Read: check, Help: "also draw `FILE`, an .svg or .png"}
 }
 
-// numbers are those of the peers with which a command measures.
+// numbers returns -n, a list of numbers of peers.
 func (f *common) numbers(usual, help string) settings.Setting {
 	return settings.Setting{At: new(string), Flag: "n", Default: usual, Read: sorted(&f.peers, numberOf(1, maxPeers)), Help: help}
 }

@@ -20,17 +20,16 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
-	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/bench"
 	"github.com/ringrun/ringrun/bench/lab"
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
-	"github.com/ringrun/ringrun/membership/settings"
 	"github.com/urfave/cli/v3"
+	"golang.org/x/term"
 )
 
 func main() {
@@ -53,7 +52,7 @@ const peerCommand = "peer"
 // orphanTimeout is how long a peer without launcher may take to end.
 const orphanTimeout = 2 * time.Second
 
-// peer is the whole life of a peer, and returns its exit status. Interrupts are
+// peer is the main function of a worker, and returns its exit status. Interrupts are
 // for the launcher, which shares the terminal.
 func peer(wrap func(bench.Comm) bench.Comm) int {
 	signal.Ignore(os.Interrupt)
@@ -158,6 +157,7 @@ func (p *program) launchOn(ctx context.Context, on []*lab.Host, peers int, f com
 		Job:       job,
 		Command:   []string{self, peerCommand},
 		Env:       f.env,
+		Seated:    f.seated,
 		Stderr:    p.line.above(p.stderr),
 		Report:    report,
 		Progress:  p.line.show,
@@ -174,42 +174,58 @@ func (p *program) row(asJSON bool, result any, write func(io.Writer)) {
 	}
 }
 
-func (p *program) selectCommand() *cli.Command {
-	f, t := new(common), new(bench.Contest)
-	return &cli.Command{
-		Name:  "select",
-		Usage: "time an all-reduce by every algorithm, and by the one that is chosen",
-		Description: "The algorithms take turns. Choice is what the peers choose by what they measured\n" +
-			"when they came together; ratio is its time over that of the best.",
-		Flags: cmdline.Flags(append(settings.Table{
-			f.numbers("4", "number of peers"),
-			{At: new(string), Flag: "sizes", Default: "4,64,1K,4K,16K,32K,64K,128K,256K,1M,4M,16M,64M", Read: list(&t.Sizes, bench.ParseSize), Help: "bytes of the vectors"},
-			{At: &t.MinTime, Flag: "min-time", Default: "20ms", Min: "1us", Help: "length of an algorithm's turn"},
-		}, f.measured()...)),
-		Action: func(ctx context.Context, _ *cli.Command) error { return p.selection(ctx, f, t) },
+// statusLine is the last line of a terminal, which says what is going on. Where
+// there is no terminal it says nothing.
+type statusLine struct {
+	w io.Writer // nil without a terminal
+
+	mu    sync.Mutex // guards shown, and w against mixed output
+	shown bool
+}
+
+func newStatusLine(w io.Writer) *statusLine {
+	if f, ok := w.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
+		return &statusLine{w: w}
+	}
+	return &statusLine{}
+}
+
+const eraseLine = "\r\x1b[K"
+
+func (s *statusLine) show(text string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.w != nil {
+		fmt.Fprint(s.w, eraseLine+text)
+		s.shown = true
 	}
 }
 
-func (p *program) selection(ctx context.Context, f *common, t *bench.Contest) error {
-	t.Transport, t.Rounds = f.peer.Transport, f.rounds
-	if err := whole(t.Sizes, allreduce.Float32); err != nil {
-		return err
+// clear makes room for other output.
+func (s *statusLine) clear() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.erase()
+}
+
+func (s *statusLine) erase() {
+	if s.shown {
+		fmt.Fprint(s.w, eraseLine)
+		s.shown = false
 	}
-	if err := fits(slices.Max(f.peers), t.Sizes); err != nil {
-		return err
-	}
-	if f.peer.Codec != "raw" {
-		return fmt.Errorf("-codec: with %s there is only the ring", f.peer.Codec)
-	}
-	for _, n := range f.peers {
-		if !f.json {
-			fmt.Fprintf(p.stdout, "# %d peers on this machine, %s; %d rounds\n", n, t.Transport, t.Rounds)
-			bench.ContestHeader(p.stdout)
-		}
-		err := p.launch(ctx, n, *f, bench.Job{Contest: t}, func(r bench.Result) { p.row(f.json, r.Contest, r.Contest.WriteRow) })
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+}
+
+// above returns a writer to w that clears the line first.
+func (s *statusLine) above(w io.Writer) io.Writer { return &aboveLine{s, w} }
+
+type aboveLine struct {
+	line *statusLine
+	w    io.Writer
+}
+
+func (a *aboveLine) Write(b []byte) (int, error) {
+	a.line.mu.Lock()
+	defer a.line.mu.Unlock()
+	a.line.erase()
+	return a.w.Write(b)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"slices"
 	"strings"
@@ -14,6 +15,9 @@ import (
 	"github.com/ringrun/ringrun/membership/settings"
 	"github.com/urfave/cli/v3"
 )
+
+// This file has the commands that measure training: scale, of emulated models or of the example
+// programs, and codecs.
 
 func (p *program) scaleCommand() *cli.Command {
 	f, t, models := new(common), new(bench.Training), new(string)
@@ -117,7 +121,7 @@ func (p *program) model(ctx context.Context, f *common, t bench.Training, result
 	return results, nil
 }
 
-// describe says what a training emulates and on what authority.
+// describe says what a training emulates, and where its time to compute comes from.
 func describe(t bench.Training, given bool) string {
 	m, err := bench.LookupModel(t.Model)
 	if err != nil {
@@ -242,4 +246,79 @@ func (p *program) examplesHeader(list []examples.Example, run examples.Run, turn
 		fmt.Fprintf(p.stdout, "# with %s\n", strings.Join(run.Args, " "))
 	}
 	examples.Header(p.stdout)
+}
+
+// usualWays are what codecs compares when it is given none.
+var usualWays = []string{"raw", "half", "int8", "int4", "topk", "powersgd", "onebit", "raw+50", "int8+50", "int4+50"}
+
+func (p *program) codecsCommand() *cli.Command {
+	f := new(common)
+	run := examples.Run{Example: examples.Language, Transport: "auto"}
+	link := f.peer.Settings().Only("link")
+	link[0].Default = "rate=100mbit,rtt=10ms"
+	return &cli.Command{
+		Name:  "codecs",
+		Usage: "train a small language model over slow links, by each way to send less, and compare what it learns",
+		Description: "A way is a codec, or a codec, a plus sign and a number of local steps, which each\n" +
+			"peer takes by itself between two sums:\n" +
+			"  ringbench codecs -link rate=20mbit,rtt=80ms raw int8 topk:0.01 int8+50\n" +
+			"All runs learn from the same text. The column loss compares each with the first.\n" +
+			"-plot draws two files: the loss over time, and over the bytes sent.",
+		ArgsUsage: "[way …]",
+		Flags: cmdline.Flags(append(link, settings.Table{
+			f.numbers("4", "numbers of peers"),
+			{At: &run.Steps, Flag: "steps", Default: "1000", Min: "1", Help: "steps to train"},
+			f.asJSON(), f.drawn(),
+		}...)),
+		Action: func(ctx context.Context, c *cli.Command) error { return p.codecs(ctx, f, run, c.Args().Slice()) },
+	}
+}
+
+func (p *program) codecs(ctx context.Context, f *common, run examples.Run, names []string) error {
+	if len(names) == 0 {
+		names = usualWays
+	}
+	var ways []examples.Way
+	for _, name := range names {
+		w, err := examples.ParseWay(name)
+		if err != nil {
+			return err
+		}
+		ways = append(ways, w)
+	}
+	dir, err := os.MkdirTemp("", "ringbench-codecs-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	files, err := p.examplePrograms(ctx, dir, []examples.Example{run.Example})
+	if err != nil {
+		return err
+	}
+	run.Ringrun, run.Program = files["ringrun"], files[run.Name]
+	if !f.json {
+		fmt.Fprintf(p.stdout, "# %s, %d steps over links of %s\n", run.Net, run.Steps, f.peer.Link)
+		examples.LessonHeader(p.stdout)
+	}
+	var lessons []examples.Lesson
+	for _, n := range f.peers {
+		first := len(lessons)
+		for _, w := range ways {
+			p.line.show(fmt.Sprintf("%d peers, %s", n, w))
+			l, err := run.Learn(ctx, n, f.peer.Link, w)
+			if err != nil {
+				return fmt.Errorf("%s: %w", w, err)
+			}
+			lessons = append(lessons, l)
+			p.row(f.json, l, func(to io.Writer) { l.WriteRow(to, lessons[first]) })
+		}
+	}
+	if f.plot == "" {
+		return nil
+	}
+	second, err := examples.PlotLessons(f.plot, lessons)
+	if err == nil && !f.json {
+		fmt.Fprintf(p.stdout, "# drawn: %s, %s\n", f.plot, second)
+	}
+	return err
 }

@@ -21,7 +21,10 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// A simulation is what the crowd is told.
+// This file has the commands that need a simulated network: crowd (package bench/crowd), and nat
+// and the flag -link (package bench/lab).
+
+// A simulation holds the flags of crowd.
 type simulation struct {
 	common
 	crowd.Links
@@ -38,8 +41,8 @@ func (p *program) crowdCommand() *cli.Command {
 		Description: "All peers are in this process and run the code of real ones: they agree on views, open\n" +
 			"rings and reduce. Links and time are simulated, so the times are those of machines that\n" +
 			"compute at once. A start ends when the first step can begin, a death when the step that\n" +
-			"it has interrupted is done. A step sums three numbers, and is followed by notes. The state\n" +
-			"that a newcomer gets is not in it.",
+			"it has interrupted is done. A step sums three numbers; then peers exchange their reports\n" +
+			"(the part notes). The copy of the state to a peer that joins is not counted.",
 		Flags: cmdline.Flags(settings.Table{
 			{At: new(string), Flag: "n", Default: "8,64,512,4096,10000", Read: sorted(&s.peers, numberOf(crowd.Least, membership.MaxPeers-1)), Help: "numbers of peers"},
 			{At: &s.played, Flag: "played", Default: "512", Min: "0", Max: fmt.Sprint(membership.MaxPeers - 1),

@@ -1,10 +1,8 @@
-// Package machine says what the machine does while something is measured on it, and
+// Package machine tells package bench how much processor time and memory are in use, and
 // gives a process a processor of its own.
 package machine
 
 import (
-	"bufio"
-	"bytes"
 	"os"
 	"strconv"
 	"strings"
@@ -27,11 +25,8 @@ func Seconds() (busy, steal float64) {
 // parseStat reads the first line of /proc/stat: "cpu", then ticks spent in user,
 // nice, system, idle, iowait, irq, softirq and steal.
 func parseStat(b []byte) (busy, steal float64) {
-	s := bufio.NewScanner(bytes.NewReader(b))
-	if !s.Scan() {
-		return 0, 0
-	}
-	fields := strings.Fields(s.Text())
+	line, _, _ := strings.Cut(string(b), "\n")
+	fields := strings.Fields(line)
 	if len(fields) < 9 || fields[0] != "cpu" {
 		return 0, 0
 	}
@@ -47,4 +42,30 @@ func parseStat(b []byte) (busy, steal float64) {
 		}
 	}
 	return busy, steal
+}
+
+// ResidentBytes returns the memory of this process: its proportional set size, in which
+// shared pages count in part; or its resident set size where the system has only that; or 0.
+func ResidentBytes() float64 {
+	if b, err := os.ReadFile("/proc/self/smaps_rollup"); err == nil {
+		return 1024 * kilobytes(string(b), "Pss:")
+	}
+	b, err := os.ReadFile("/proc/self/status")
+	if err != nil {
+		return 0
+	}
+	return 1024 * kilobytes(string(b), "VmRSS:")
+}
+
+// kilobytes returns the number behind a name at the start of a line, 0 if there is
+// none.
+func kilobytes(text, name string) float64 {
+	for line := range strings.Lines(text) {
+		fields := strings.Fields(line)
+		if len(fields) > 1 && fields[0] == name {
+			n, _ := strconv.ParseFloat(fields[1], 64)
+			return n
+		}
+	}
+	return 0
 }

@@ -1,0 +1,251 @@
+package bench
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/ring"
+)
+
+// This file has the jobs that measure links, not collectives: Matrix for "ringbench matrix", and
+// Meeting for "ringbench nat".
+
+// A Matrix measures the links between all pairs of peers, one after the other.
+type Matrix struct{}
+
+// A MatrixResult says what the links carry, and in which order a ring would be
+// fastest.
+type MatrixResult struct {
+	Size    int         `json:"np"`
+	MBps    [][]float64 `json:"MBps"`       // both ways at once
+	Latency [][]float64 `json:"latency_us"` // of an exchange of four bytes
+	Slowest float64     `json:"slowest_MBps"`
+	Order   []int       `json:"order"`
+	Best    float64     `json:"order_slowest_MBps"`
+}
+
+// Run takes part in the measurement; see Job.Run.
+func (Matrix) Run(ctx context.Context, c Comm, report func(Result), progress func(string)) error {
+	var all []int
+	for rank := range c.Size() {
+		all = append(all, rank)
+	}
+	if c.Rank() == 0 {
+		progress("measuring links")
+	}
+	ways, err := c.Ways(ctx, all)
+	if err != nil || c.Rank() != 0 {
+		return err
+	}
+	r := MatrixResult{Size: c.Size(), Order: ring.Order(ways)}
+	for _, row := range ways {
+		var rates, delays []float64
+		for _, w := range row {
+			rates, delays = append(rates, w.Rate/1e6), append(delays, w.Latency*1e6)
+		}
+		r.MBps, r.Latency = append(r.MBps, rates), append(r.Latency, delays)
+	}
+	r.Slowest, r.Best = slowest(r.MBps, all), slowest(r.MBps, r.Order)
+	report(Result{Matrix: &r})
+	return nil
+}
+
+// slowest returns the rate of the slowest link of a ring, 0 if there is none.
+func slowest(rates [][]float64, order []int) float64 {
+	if len(order) < 2 {
+		return 0
+	}
+	least := math.Inf(1)
+	for i, from := range order {
+		least = min(least, rates[from][order[(i+1)%len(order)]])
+	}
+	return least
+}
+
+// Write writes the tables.
+func (r MatrixResult) Write(w io.Writer) {
+	r.table(w, "# MB/s each way, both at once", r.MBps)
+	r.table(w, "# us for an exchange of 4 bytes", r.Latency)
+	if r.Size > 1 {
+		fmt.Fprintf(w, "# slowest link of the ring: %s MB/s; in the order %v: %s MB/s\n", figure(r.Slowest), r.Order, figure(r.Best))
+	}
+}
+
+func (r MatrixResult) table(w io.Writer, head string, cells [][]float64) {
+	fmt.Fprintf(w, "%s\n#%6s", head, "rank")
+	for to := range cells {
+		fmt.Fprintf(w, " %8d", to)
+	}
+	fmt.Fprintln(w)
+	for from, row := range cells {
+		fmt.Fprintf(w, " %6d", from)
+		for to, x := range row {
+			cell := "-"
+			if to != from {
+				cell = figure(x)
+			}
+			fmt.Fprintf(w, " %8s", cell)
+		}
+		fmt.Fprintln(w)
+	}
+}
+
+// A Meeting runs empty steps until two peers have found the best route to each
+// other, and then measures that route.
+type Meeting struct {
+	Between  [2]int        // the two, by their numbers in the Launch
+	Patience time.Duration // how long to wait for a relayed link to be replaced by a direct one
+}
+
+// A MeetingResult says how two peers reach each other.
+type MeetingResult struct {
+	By      string  `json:"by"`  // shm, tcp, rtc or member
+	Why     string  `json:"why"` // why no better route is used
+	Seconds float64 `json:"seconds"`
+	MBps    float64 `json:"MBps"` // both ways at once
+	Latency float64 `json:"latency_us"`
+}
+
+// checkEvery is how often a Meeting checks the route.
+const checkEvery = 50 * time.Millisecond
+
+// A peerCard is what each peer tells the others.
+type peerCard struct {
+	ID     string
+	Routes []elastic.StatusRoute
+	Late   bool // Patience is over
+}
+
+// Run takes part; rank 0 reports.
+func (m Meeting) Run(ctx context.Context, g *elastic.Group, peers int, report func(Result)) error {
+	g.SetState(stateless{})
+	begun := time.Now()
+	for {
+		var met *MeetingResult
+		_, err := g.Commit(ctx, func(c *allreduce.Comm, _ elastic.Weights) (err error) {
+			met = nil
+			if c.Size() == peers {
+				met, err = m.ask(ctx, c, g, begun)
+			}
+			return err
+		}, func() error { return nil })
+		if err != nil {
+			return err
+		}
+		if met != nil {
+			if g.Rank() == 0 {
+				report(Result{Meeting: met})
+			}
+			return nil
+		}
+		time.Sleep(checkEvery)
+	}
+}
+
+// ask exchanges cards, and returns a result when the link is as good as it gets.
+func (m Meeting) ask(ctx context.Context, c *allreduce.Comm, g *elastic.Group, begun time.Time) (*MeetingResult, error) {
+	mine, err := json.Marshal(peerCard{os.Getenv("RINGRUN_ID"), elastic.Routes(g), time.Since(begun) > m.Patience})
+	if err != nil {
+		return nil, err
+	}
+	all, err := c.Gather(ctx, mine)
+	if err != nil {
+		return nil, err
+	}
+	cards := make([]peerCard, len(all))
+	for i, b := range all {
+		if err := json.Unmarshal(b, &cards[i]); err != nil {
+			return nil, fmt.Errorf("bench: the card of rank %d: %w", i, err)
+		}
+	}
+	route, ranks, ok := m.route(cards)
+	if !ok || route.By == "member" && !cards[0].Late {
+		return nil, nil
+	}
+	took := time.Since(begun)
+	ways, err := c.Ways(ctx, ranks[:])
+	if err != nil {
+		return nil, err
+	}
+	rate, err := pairRate(ctx, c, ranks[:])
+	if err != nil {
+		return nil, err
+	}
+	return &MeetingResult{route.By, route.Why, took.Seconds(), rate / 1e6, ways[0][1].Latency * 1e6}, nil
+}
+
+const (
+	firstSum = 256 << 10 // bytes
+	mostSum  = 64 << 20
+	sumTime  = time.Second // is long enough for a line to be full
+)
+
+// pairRate returns the bytes a second that go each way between two peers under load. All
+// peers call it, and get the same.
+func pairRate(ctx context.Context, c *allreduce.Comm, ranks []int) (float64, error) {
+	rate := []float64{0}
+	pair, err := c.Group(ctx, ranks)
+	if err == nil {
+		rate[0], err = measureRate(ctx, pair)
+		pair.Close()
+	} else if errors.Is(err, allreduce.ErrNotMember) {
+		err = nil
+	}
+	if err != nil {
+		return 0, err
+	}
+	err = c.AllReduce(ctx, allreduce.Of(rate), allreduce.Max)
+	return rate[0], err
+}
+
+// measureRate all-reduces growing vectors until one takes sumTime, and returns its rate.
+// Each of two peers sends as much as a vector has.
+func measureRate(ctx context.Context, pair *allreduce.Comm) (float64, error) {
+	for bytes := firstSum; ; bytes *= 4 {
+		begun := time.Now()
+		if err := pair.AllReduce(ctx, allreduce.Of(make([]float32, bytes/4)), allreduce.Sum); err != nil {
+			return 0, err
+		}
+		took := time.Since(begun)
+		enough := []int32{0}
+		if took >= sumTime || bytes >= mostSum {
+			enough[0] = 1
+		}
+		if err := pair.Broadcast(ctx, allreduce.Of(enough), 0); err != nil {
+			return 0, err
+		}
+		if enough[0] == 1 {
+			return float64(bytes) / took.Seconds(), nil
+		}
+	}
+}
+
+// route finds the link between the two, and their ranks.
+func (m Meeting) route(cards []peerCard) (r elastic.StatusRoute, ranks [2]int, ok bool) {
+	for i, number := range m.Between {
+		name := peerName(number, len(cards)) + "-"
+		ranks[i] = slices.IndexFunc(cards, func(c peerCard) bool { return strings.HasPrefix(c.ID, name) })
+		if ranks[i] < 0 {
+			return r, ranks, false
+		}
+	}
+	for i, end := range ranks {
+		other := cards[ranks[1-i]].ID
+		for _, r := range cards[end].Routes {
+			if r.Peer == other && !r.From { // the end that has dialed knows more
+				return r, ranks, true
+			}
+		}
+	}
+	return r, ranks, false
+}

@@ -1,0 +1,350 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/ringrun/ringrun/bench"
+	"github.com/ringrun/ringrun/cmd/internal/cmdline"
+	"github.com/ringrun/ringrun/membership/settings"
+	"github.com/urfave/cli/v3"
+)
+
+// This file has the command versus-torch. Each contest is a list of programs (racers) that train the
+// same net in turns, by bench.Perceptron or bench.Torch, and whose speeds are compared.
+
+func (p *program) torchCommand() *cli.Command {
+	f := new(torchFlags)
+	return &cli.Command{
+		Name:  "versus-torch",
+		Usage: "train small nets in turns with PyTorch",
+		Description: "Both train the same weights on the same batches with the same solver, one thread\n" +
+			"in each process, and must come to the same loss. The contests are\n" +
+			"  step      one process of each\n" +
+			"  gorgonia  one process with our kernels, with gonum's product, and with\n" +
+			"            Gorgonia's own solver wrapped; needs no torch\n" +
+			"  ddp       one peer and several, against DistributedDataParallel over gloo, and\n" +
+			"            as many of ours at once that do not talk: so much do processes lose by\n" +
+			"            sharing the machine\n" +
+			"and the nets\n" + describeNets() +
+			"Times are medians over the turns; ratios are taken turn by turn, their median\n" +
+			"and range printed. A pass is forward and backward; beside its median stands what\n" +
+			"nine tenths of the passes take at most. Needs a Python with torch, as Debian's\n" +
+			"python3-torch.",
+		Flags: cmdline.Flags(append(f.peer.Settings().Only("transport"), settings.Table{
+			{At: new(string), Flag: "contest", Default: "step,gorgonia,ddp", Read: list(&f.contests, oneOf("step", "gorgonia", "ddp")), Help: "which of them"},
+			{At: new(string), Flag: "net", Read: list(&f.nets, oneOf(netNames()...)), Help: "which nets, or all (default: deep for step and gorgonia, mlp for ddp)"},
+			{At: new(string), Flag: "solver", Default: "sgd", Read: list(&f.solvers, oneOf(bench.Solvers()...)),
+				Help: strings.Join(bench.Solvers(), ", ") + "; several; PyTorch's rmsprop is another one"},
+			f.numbers("2", "numbers of peers in ddp"),
+			f.inTurns(),
+			{At: &f.time, Flag: "time", Default: "1s", Min: "1ms", Help: "of training in each turn"},
+			{At: &f.python, Flag: "python", Help: "the `program` that imports torch (default: python3)"},
+			f.asJSON(),
+		}...)),
+		Action: func(ctx context.Context, _ *cli.Command) error { return p.versusTorch(ctx, f) },
+	}
+}
+
+// An exercise is a net that both ringrun and PyTorch can train.
+type exercise struct {
+	name, title string
+	task        bench.Perceptron
+}
+
+var nets = []exercise{
+	{"mlp", "MLP 784-512-512-10, batch 64", bench.Perceptron{Widths: []int{784, 512, 512, 10}, Batch: 64}},
+	{"deep", "MLP 784-512-512-512-512-10, batch 128", bench.Perceptron{Widths: []int{784, 512, 512, 512, 512, 10}, Batch: 128}},
+	{"conv", "conv net of cmd/mnist, batch 128", bench.Perceptron{Widths: []int{784, 128, 10}, Filters: []int{8, 16}, Batch: 128}},
+	{"text", "language model of cmd/charlm, batch 128", bench.Perceptron{Widths: []int{8, 256, 142}, Embedding: 16, Batch: 128}},
+}
+
+func describeNets() string {
+	var b strings.Builder
+	for _, n := range nets {
+		fmt.Fprintf(&b, "  %-9s %s\n", n.name, n.title)
+	}
+	return b.String()
+}
+
+func netNames() []string {
+	names := []string{"", "all"}
+	for _, n := range nets {
+		names = append(names, n.name)
+	}
+	return names
+}
+
+// torchFlags are the flags of versus-torch.
+type torchFlags struct {
+	common
+	contests, nets, solvers []string
+	time                    time.Duration
+	python                  string
+}
+
+func (f torchFlags) needTorch() bool {
+	return slices.ContainsFunc(f.contests, func(name string) bool { return name != "gorgonia" })
+}
+
+// netsOf returns the nets of a contest.
+func (f torchFlags) netsOf(contest string) (out []exercise) {
+	names := f.nets
+	if len(names) == 0 || names[0] == "" {
+		names = []string{"deep"}
+		if contest == "ddp" {
+			names = []string{"mlp"}
+		}
+	}
+	for _, n := range nets {
+		if slices.Contains(names, n.name) || slices.Contains(names, "all") {
+			out = append(out, n)
+		}
+	}
+	return out
+}
+
+func (p *program) versusTorch(ctx context.Context, f *torchFlags) error {
+	if slices.Contains(f.solvers, "rmsprop") && f.needTorch() {
+		return errors.New("-solver: PyTorch's rmsprop is another one than ours; only -contest gorgonia has it")
+	}
+	torch := &bench.Torch{Version: "not asked"}
+	if f.needTorch() {
+		dir, err := os.MkdirTemp("", "ringbench-torch-")
+		if err != nil {
+			return err
+		}
+		defer os.RemoveAll(dir)
+		p.line.show("looking for torch")
+		if torch, err = bench.FindTorch(ctx, dir, f.python); err != nil {
+			return err
+		}
+	}
+	for _, contest := range p.contests(*f, torch) {
+		results, err := p.race(ctx, contest, f.turns)
+		if err != nil {
+			return err
+		}
+		p.line.clear()
+		if err := results.write(p.stdout, f.json, torch.Version); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// contests returns all that the flags want, in their order.
+func (p *program) contests(f torchFlags, torch *bench.Torch) (all []contest) {
+	for _, name := range f.contests {
+		for _, n := range f.netsOf(name) {
+			for _, solver := range f.solvers {
+				n.task.Time, n.task.Solver = f.time, solver
+				c := contest{title: n.title + ", " + solver + ", one thread", task: n.task.WithDefaults()}
+				all = append(all, p.fill(c, name, f, torch)...)
+			}
+		}
+	}
+	return all
+}
+
+// fill gives a contest its racers; one with several numbers of peers is several.
+func (p *program) fill(c contest, name string, f torchFlags, torch *bench.Torch) (all []contest) {
+	ours := func(task bench.Perceptron) runner {
+		return func(ctx context.Context, peers int) (bench.TrainResult, error) {
+			return p.train(ctx, task, peers, f.peer.Transport)
+		}
+	}
+	theirs := func(ctx context.Context, peers int) (bench.TrainResult, error) {
+		return torch.Train(ctx, c.task, peers)
+	}
+	switch name {
+	case "step":
+		return []contest{c.step(ours(c.task), theirs)}
+	case "gorgonia":
+		return []contest{c.gorgonia(ours)}
+	}
+	for _, peers := range f.peers {
+		all = append(all, c.ddp(ours(c.task), theirs, p.apart(ours(c.task)), peers, f.peer.Transport))
+	}
+	return all
+}
+
+// A runner trains once with so many peers.
+type runner = func(ctx context.Context, peers int) (bench.TrainResult, error)
+
+// A racer is one program of a contest.
+type racer struct {
+	name  string
+	peers int
+	apart bool // each trains alone
+	run   runner
+}
+
+// together returns how many of the racer's processes train one model.
+func (r racer) together() int {
+	if r.apart {
+		return 1
+	}
+	return r.peers
+}
+
+// A contest has racers that do the same work, and names the pairs of them whose
+// samples per second are compared.
+type contest struct {
+	title  string
+	task   bench.Perceptron
+	racers []racer
+	ratios [][2]int // of racers: the first's rate over the second's
+}
+
+// step is one process of ours against one of theirs.
+func (c contest) step(ours, theirs runner) contest {
+	c.racers = []racer{{"ringrun", 1, false, ours}, {"torch", 1, false, theirs}}
+	c.ratios = [][2]int{{0, 1}}
+	return c
+}
+
+// gorgonia is one process against itself with parts of Gorgonia's.
+func (c contest) gorgonia(ours func(bench.Perceptron) runner) contest {
+	gonum, foreign := c.task, c.task
+	gonum.Gonum, foreign.Foreign = true, true
+	c.racers = []racer{{"ringrun", 1, false, ours(c.task)}, {"ringrun, gonum's BLAS", 1, false, ours(gonum)}, {"ringrun, Gorgonia's solver", 1, false, ours(foreign)}}
+	c.ratios = [][2]int{{0, 1}, {2, 0}}
+	return c
+}
+
+// ddp is several peers against several of theirs, one of each, and several that
+// do not talk.
+func (c contest) ddp(ours, theirs, apart runner, peers int, transport string) contest {
+	c.title += " in each process, " + transport
+	c.racers = []racer{
+		{"ringrun", peers, false, ours}, {"ringrun", 1, false, ours}, {"ringrun, no talk", peers, true, apart},
+		{"torch DDP, gloo", peers, false, theirs}, {"torch", 1, false, theirs},
+	}
+	c.ratios = [][2]int{{0, 3}, {0, 1}, {2, 1}, {0, 2}, {3, 4}}
+	return c
+}
+
+// apart runs peers at the same time that know nothing of each other.
+func (p *program) apart(run runner) runner {
+	return func(ctx context.Context, peers int) (bench.TrainResult, error) {
+		results, errs := make([]bench.TrainResult, peers), make([]error, peers)
+		var all sync.WaitGroup
+		for i := range peers {
+			all.Go(func() { results[i], errs[i] = run(ctx, 1) })
+		}
+		all.Wait()
+		sum := results[0]
+		for _, r := range results[1:] {
+			sum.Rate += r.Rate
+			sum.MedianMS, sum.PassMS, sum.PassP90 = max(sum.MedianMS, r.MedianMS), max(sum.PassMS, r.PassMS), max(sum.PassP90, r.PassP90)
+		}
+		sum.Size = peers
+		return sum, errors.Join(errs...)
+	}
+}
+
+// train runs our own peers, with one thread each.
+func (p *program) train(ctx context.Context, task bench.Perceptron, peers int, transport string) (out bench.TrainResult, err error) {
+	f := common{env: []string{"GOMAXPROCS=1"}, seated: true}
+	f.peer.Transport, f.peer.Codec = transport, "raw"
+	err = p.launchOn(ctx, nil, peers, f, bench.Job{Perceptron: &task}, func(r bench.Result) { out = *r.Train })
+	return out, err
+}
+
+// raceResults are, for each racer, its turns.
+type raceResults struct {
+	contest
+	turns [][]bench.TrainResult
+}
+
+// race lets the racers take turns.
+func (p *program) race(ctx context.Context, c contest, turns int) (raceResults, error) {
+	out := raceResults{c, make([][]bench.TrainResult, len(c.racers))}
+	for turn := range turns {
+		for i, r := range c.racers {
+			p.line.show(fmt.Sprintf("turn %d of %d: %s, %d", turn+1, turns, r.name, r.peers))
+			result, err := r.run(ctx, r.peers)
+			if err != nil {
+				return out, err
+			}
+			if want := out.lossOf(r.together(), result.Loss); math.Abs(result.Loss-want) > 1e-3*want {
+				return out, fmt.Errorf("%s comes to a loss of %v where the first with %d peers came to %v: they do not do the same work", r.name, result.Loss, r.together(), want)
+			}
+			out.turns[i] = append(out.turns[i], result)
+		}
+	}
+	return out, nil
+}
+
+// lossOf returns the loss of the first racer with so many peers, or loss if none has run.
+func (r raceResults) lossOf(peers int, loss float64) float64 {
+	for i, racer := range r.racers {
+		if racer.together() == peers && len(r.turns[i]) > 0 {
+			return r.turns[i][0].Loss
+		}
+	}
+	return loss
+}
+
+func (r raceResults) write(w io.Writer, asJSON bool, torch string) error {
+	if asJSON {
+		for i := range r.racers {
+			for _, turn := range r.turns[i] {
+				turn.Contest, turn.Peer = r.title, r.racers[i].name
+				if err := json.NewEncoder(w).Encode(turn); err != nil {
+					return err
+				}
+			}
+		}
+		return nil
+	}
+	fmt.Fprintf(w, "# %s; torch %s; medians of %d turns of %v\n", r.title, torch, len(r.turns[0]), r.task.Time)
+	fmt.Fprintf(w, "#%27s %6s %8s %8s %10s %12s %10s\n", "", "peers", "ms/pass", "of 90 %", "ms/step", "samples/s", "loss")
+	for i, racer := range r.racers {
+		fmt.Fprintf(w, " %27s %6d %8.3f %8.3f %10.3f %12.0f %10.5f\n", racer.name, racer.peers,
+			r.median(i, func(t bench.TrainResult) float64 { return t.PassMS }),
+			r.median(i, func(t bench.TrainResult) float64 { return t.PassP90 }),
+			r.median(i, func(t bench.TrainResult) float64 { return t.MedianMS }),
+			r.median(i, func(t bench.TrainResult) float64 { return t.Rate }), r.turns[i][0].Loss)
+	}
+	for _, pair := range r.ratios {
+		a, b := r.racers[pair[0]], r.racers[pair[1]]
+		lo, mid, hi := r.ratio(pair[0], pair[1])
+		fmt.Fprintf(w, "# %s with %d over %s with %d: %.2f times the samples/s (%.2f to %.2f)\n", a.name, a.peers, b.name, b.peers, mid, lo, hi)
+	}
+	return nil
+}
+
+func (r raceResults) median(i int, of func(bench.TrainResult) float64) float64 {
+	var v []float64
+	for _, t := range r.turns[i] {
+		v = append(v, of(t))
+	}
+	_, mid, _ := middle(v)
+	return mid
+}
+
+// ratio compares two racers turn by turn.
+func (r raceResults) ratio(a, b int) (lo, mid, hi float64) {
+	var v []float64
+	for i := range r.turns[a] {
+		v = append(v, r.turns[a][i].Rate/r.turns[b][i].Rate)
+	}
+	return middle(v)
+}
+
+// middle returns the least, the median and the greatest of at least one value.
+func middle(v []float64) (lo, mid, hi float64) {
+	slices.Sort(v)
+	return v[0], (v[(len(v)-1)/2] + v[len(v)/2]) / 2, v[len(v)-1]
+}
