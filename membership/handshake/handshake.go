@@ -30,11 +30,6 @@ import (
 	"github.com/ringrun/ringrun/membership/strangers"
 )
 
-const (
-	nonceBytes = 32
-	proofBytes = sha256.Size
-)
-
 // A Party is one end of a handshake. It sets no deadlines: that is left to the caller.
 type Party struct {
 	Format
@@ -54,6 +49,11 @@ type Session struct {
 	key        []byte
 	transcript []byte // what the proofs cover
 }
+
+const (
+	nonceBytes = 32
+	proofBytes = sha256.Size
+)
 
 // ErrSecret reports to a dialer that the acceptor's proof is wrong.
 var ErrSecret = errors.New("it has another secret")

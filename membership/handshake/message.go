@@ -31,7 +31,8 @@ type Format struct {
 	challenge, refusal, proof byte // kinds of messages
 }
 
-// Gossip is the Format at the gossip port. Its version stands for all that peers say to train together.
+// Gossip is the Format at the gossip port. Its version covers all that peers say to each other in
+// order to train together.
 var Gossip = Format{Version: 5, magic: "RINGRUN", challenge: 3, refusal: 4, proof: 5}
 
 // Link returns the Format of the links of a transport.

@@ -8,20 +8,6 @@ import (
 	"time"
 )
 
-// units of time, as people write them, and as Go does.
-var timeUnits = map[string]string{
-	"ns": "ns", "us": "us", "µs": "us", "μs": "us", "ms": "ms", "msec": "ms",
-	"s": "s", "sec": "s", "secs": "s", "second": "s", "seconds": "s",
-	"m": "m", "min": "m", "mins": "m", "minute": "m", "minutes": "m",
-	"h": "h", "hr": "h", "hrs": "h", "hour": "h", "hours": "h",
-	"d": "d", "day": "d", "days": "d",
-}
-
-var (
-	timePart = regexp.MustCompile(`^[\s\p{Z}]*([0-9]+\.?[0-9]*|\.[0-9]+)[\s\p{Z}]*(\pL+)`)
-	clock    = regexp.MustCompile(`^([0-9]+):([0-9]{2}):([0-9]{2})$`)
-)
-
 // Duration reads a time: 90s, 1.5h, 2 min, 1h30m, 1 hour 30 minutes, 2d, 01:30:00.
 func Duration(s string) (time.Duration, error) {
 	text := Trim(s)
@@ -58,6 +44,20 @@ func Duration(s string) (time.Duration, error) {
 	}
 	return sign * sum, nil
 }
+
+// timeUnits maps units of time as people write them to those of Go, and "d".
+var timeUnits = map[string]string{
+	"ns": "ns", "us": "us", "µs": "us", "μs": "us", "ms": "ms", "msec": "ms",
+	"s": "s", "sec": "s", "secs": "s", "second": "s", "seconds": "s",
+	"m": "m", "min": "m", "mins": "m", "minute": "m", "minutes": "m",
+	"h": "h", "hr": "h", "hrs": "h", "hour": "h", "hours": "h",
+	"d": "d", "day": "d", "days": "d",
+}
+
+var (
+	timePart = regexp.MustCompile(`^[\s\p{Z}]*([0-9]+\.?[0-9]*|\.[0-9]+)[\s\p{Z}]*(\pL+)`)
+	clock    = regexp.MustCompile(`^([0-9]+):([0-9]{2}):([0-9]{2})$`)
+)
 
 func errDuration(s string) error {
 	return fmt.Errorf("%q is not a time such as 500ms, 90s, 2m or 1h30m", s)

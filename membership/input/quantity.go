@@ -8,17 +8,6 @@ import (
 	"strings"
 )
 
-const (
-	// MaxSize is the largest Size, in bytes.
-	MaxSize = 1 << 40
-
-	// MaxCount is the largest Count.
-	MaxCount = 1e13
-
-	// MaxRate is the largest Rate, in bytes a second.
-	MaxRate = 1e15
-)
-
 // Size reads a number of bytes: 4, 64K, 1.5 MB, 1GiB. K is 1024 in all of them.
 func Size(s string) (int, error) {
 	const want = "a size in bytes, such as 4, 64K, 1.5MB or 1GiB"
@@ -37,6 +26,17 @@ func Size(s string) (int, error) {
 	}
 	return int(x), nil
 }
+
+const (
+	// MaxSize is the largest Size, in bytes.
+	MaxSize = 1 << 40
+
+	// MaxCount is the largest Count.
+	MaxCount = 1e13
+
+	// MaxRate is the largest Rate, in bytes a second.
+	MaxRate = 1e15
+)
 
 // Rate reads how much a link carries, and returns bytes a second: 10Gbit, 10Gb/s
 // and 10Gbps are ten gigabits; 10GB, 10GB/s and 10GBps are gigabytes. K is 1000, and

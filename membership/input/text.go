@@ -18,10 +18,6 @@ import (
 	"golang.org/x/text/transform"
 )
 
-// MaxFile is how many bytes a file may have that ReadFile reads: a hundred times
-// what a hostfile for ten thousand hosts takes.
-const MaxFile = 16 << 20
-
 // Reader returns the text of r in UTF-8, without a byte-order mark and with \n at
 // the end of each line. The text is UTF-8 or UTF-16 of either order; its lines end
 // as on Unix, Windows or old Macs.
@@ -30,6 +26,10 @@ func Reader(r io.Reader) io.Reader {
 	head, _ := b.Peek(4) // an error comes again with the first Read
 	return transform.NewReader(b, transform.Chain(decoder(head), newlines{}))
 }
+
+// MaxFile is how many bytes a file may have that ReadFile reads: a hundred times
+// what a hostfile for ten thousand hosts takes.
+const MaxFile = 16 << 20
 
 // decoder finds the encoding of a text that begins so.
 func decoder(head []byte) transform.Transformer {

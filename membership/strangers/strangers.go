@@ -97,9 +97,9 @@ func (c *Crowd) remove(s *Stranger) {
 	}
 }
 
-// Leave takes the stranger out. If it was refused, why says so in few words; they
-// may hold what it has said, if that is printable. It is empty for who has proved
-// itself, or has gone without a word: a peer that has changed its mind, perhaps.
+// Leave takes the stranger out. If it was refused, why is a few printable words for the log. It is
+// empty for one that has proved itself, or has just gone: a peer that has changed its mind,
+// perhaps.
 func (s *Stranger) Leave(why string) {
 	s.crowd.mu.Lock()
 	s.crowd.remove(s)

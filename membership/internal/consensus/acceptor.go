@@ -5,32 +5,33 @@ import (
 	"maps"
 )
 
-// An acceptor is our vote on the next view: Paxos' part of that name.
+// An acceptor is this peer's vote on the next view: the part of that name in Paxos. Below it is
+// Agreement.Step, which hands each message to the part that it is for.
 type acceptor struct {
 	*member
-	promised Ballot // we accept nothing below it
-	accepted Ballot
-	value    *View // that we have accepted; nil: none
-	valuedAt int   // tick at which we did
-	inquired int   // how often we have asked since whether it was decided
+	promised   Ballot // we accept nothing below it
+	accepted   Ballot
+	value      *View // that we have accepted; nil: none
+	acceptedAt int   // tick at which we did
+	inquired   int   // how often we have asked since whether it was decided
 }
 
-// word returns a message without content about the view to be chosen.
-func (v *acceptor) word(k kind) Message {
+// message returns a message without content about the view to be chosen.
+func (v *acceptor) message(k kind) Message {
 	return Message{Kind: k, Epoch: v.view.Epoch + 1, Ballot: v.promised}
 }
 
 // tell sends a message without content to all members that are not dead.
 func (v *acceptor) tell(k kind) {
 	for _, p := range v.others(func(string) bool { return true }) {
-		v.send(p, v.word(k))
+		v.send(p, v.message(k))
 	}
 }
 
-// accept takes up a proposed view. It must not be below what we have promised.
+// accept handles a proposed view. It must not be below what we have promised.
 func (v *acceptor) accept(b Ballot, next *View) {
 	if v.accepted != b {
-		v.valuedAt, v.inquired = v.now, 0
+		v.acceptedAt, v.inquired = v.now, 0
 	}
 	v.accepted, v.value = b, next
 }
@@ -38,7 +39,7 @@ func (v *acceptor) accept(b Ballot, next *View) {
 // inquire asks whether what we have accepted was decided: the proposer, who may have
 // died, and then others, each twice as far away as the one before.
 func (v *acceptor) inquire() {
-	if v.value == nil || v.now-v.valuedAt < undecided*(v.inquired+1) {
+	if v.value == nil || v.now-v.acceptedAt < undecided*(v.inquired+1) {
 		return
 	}
 	all := v.view.Members()
@@ -48,7 +49,7 @@ func (v *acceptor) inquire() {
 	}
 	v.inquired++
 	if p := all[seat]; p.ID != v.self.ID && !v.dead[p.ID] {
-		v.send(p, v.word(kindAsk))
+		v.send(p, v.message(kindAsk))
 	}
 }
 
@@ -63,7 +64,7 @@ func (v *acceptor) begin() {
 	v.promised, v.accepted, v.value = Ballot{}, Ballot{}, nil
 }
 
-// Step takes up one message.
+// Step handles one message.
 func (a *Agreement) Step(m Message) {
 	m, err := a.unpack(m)
 	if err != nil {
@@ -71,8 +72,8 @@ func (a *Agreement) Step(m Message) {
 		case !errors.Is(err, errBase) || a.view.Epoch == 0 || a.excluded:
 		case m.Epoch <= a.view.Epoch && (m.Group == a.view.Group || descends(a.view.Group, m.Group)): // it is behind
 			a.answer(m)
-		default: // we may be
-			a.reply(m, a.vote.word(kindAsk))
+		default: // we may be behind
+			a.reply(m, a.vote.message(kindAsk))
 		}
 		return
 	}
@@ -86,7 +87,7 @@ func (a *Agreement) Step(m Message) {
 	if a.excluded {
 		return
 	}
-	if a.ending.end != nil && m.Kind.asksOn() {
+	if a.ending.end != nil && m.Kind.expectsView() {
 		a.ending.tell(Peer{ID: m.From, Addr: m.Addr})
 	}
 	if a.view.has(m.From) {
@@ -98,12 +99,12 @@ func (a *Agreement) Step(m Message) {
 		return
 	}
 	if m.Group != "" && a.view.Group != "" && m.Group != a.view.Group {
-		a.stranger(m)
+		a.fromOtherGroup(m)
 		return
 	}
 	switch m.Kind {
 	case KindJoin:
-		a.letIn(m)
+		a.handleJoin(m)
 		return
 	case kindAsk:
 		a.answer(m)
@@ -119,18 +120,18 @@ func (a *Agreement) Step(m Message) {
 	case m.Epoch < next:
 		a.answer(m)
 	case m.Epoch > next:
-		a.reply(m, a.vote.word(kindAsk))
+		a.reply(m, a.vote.message(kindAsk))
 	case a.view.has(m.From):
 		a.fromMember(m)
 	}
 }
 
-// stranger takes up a message from another group. Those who made a last stand
+// fromOtherGroup handles a message from another group. Those who made a last stand
 // have left the old group: whoever is still in that one is told, or asks.
-func (a *Agreement) stranger(m Message) {
+func (a *Agreement) fromOtherGroup(m Message) {
 	switch {
 	case descends(m.Group, a.view.Group):
-		a.reply(m, a.vote.word(kindAsk))
+		a.reply(m, a.vote.message(kindAsk))
 	case descends(a.view.Group, m.Group):
 		a.answer(m)
 	default:
@@ -138,7 +139,7 @@ func (a *Agreement) stranger(m Message) {
 	}
 }
 
-// fromMember takes up what another member says about the next view.
+// fromMember handles what another member says about the next view.
 func (a *Agreement) fromMember(m Message) {
 	switch m.Kind {
 	case kindRenew:
@@ -148,11 +149,11 @@ func (a *Agreement) fromMember(m Message) {
 	case kindNews:
 		a.dissemination.hear(m)
 	case kindPrepare, kindAccept:
-		if a.calls(m) {
+		if a.mayPropose(m) {
 			a.answerProposer(m)
 		}
 	case kindPromise, kindAccepted:
-		for _, id := range m.Dead { // who says so has proof
+		for _, id := range m.Dead { // the sender has proof
 			if !a.dead[id] {
 				a.MarkDead(id)
 			}
@@ -167,8 +168,8 @@ func (a *Agreement) fromMember(m Message) {
 	}
 }
 
-// calls reports whether a ballot is its sender's own, or was passed on by another member.
-func (a *Agreement) calls(m Message) bool {
+// mayPropose reports whether a ballot is its sender's own, or was passed on by another member.
+func (a *Agreement) mayPropose(m Message) bool {
 	all := a.view.Members()
 	if r := m.Ballot.Rank; r < 0 || r >= len(all) || all[r].ID == a.self.ID {
 		return false
@@ -179,7 +180,7 @@ func (a *Agreement) calls(m Message) bool {
 // answerProposer answers a proposer, who prepares a ballot or wants a view accepted.
 func (a *Agreement) answerProposer(m Message) {
 	if m.Ballot.less(a.vote.promised) {
-		a.send(a.view.Members()[m.Ballot.Rank], a.vote.word(kindRefuse))
+		a.send(a.view.Members()[m.Ballot.Rank], a.vote.message(kindRefuse))
 		return
 	}
 	a.proposer.backOff(m.Ballot)
@@ -191,23 +192,16 @@ func (a *Agreement) answerProposer(m Message) {
 	a.fanout.respond(m, Message{Kind: kindAccepted, Epoch: m.Epoch, Ballot: m.Ballot})
 }
 
-// passView passes on a view to those in our charge.
+// passView passes a decided view on to the subtree that its message names.
 func (a *Agreement) passView(m Message) {
-	if len(m.Charge) == 0 || a.excluded || a.view.Epoch != m.View.Epoch || a.view.Group != m.View.Group {
+	if len(m.Subtree) == 0 || a.excluded || a.view.Epoch != m.View.Epoch || a.view.Group != m.View.Group {
 		return
 	}
-	var seats []int
-	all := a.view.Members()
-	each(m.Charge, all, func(seat int, p Peer) {
-		if p.ID != a.self.ID {
-			seats = append(seats, seat)
-		}
-	})
-	a.pass(Message{Kind: kindDecided, Epoch: m.Epoch, Ballot: m.Ballot, View: m.View}, all, seats)
+	a.passOn(Message{Kind: kindDecided, Epoch: m.Epoch, Ballot: m.Ballot, View: m.View}, m.Subtree)
 }
 
-// letIn notes a newcomer, or tells it that it is in.
-func (a *Agreement) letIn(m Message) {
+// handleJoin notes a newcomer, or tells it that it is in.
+func (a *Agreement) handleJoin(m Message) {
 	switch {
 	case a.view.Epoch == 0 || a.ending.end != nil:
 	case a.view.has(m.From):
@@ -215,7 +209,7 @@ func (a *Agreement) letIn(m Message) {
 	case m.Held && !a.joins.gathers():
 		a.reply(m, a.joins.note())
 	default:
-		fresh := a.joins.welcome(m.Newcomers[0], m.Party)
+		fresh := a.joins.add(m.Newcomers[0], m.Party)
 		if m.Expect > 1 {
 			a.joins.startsWith(m.From)
 		}
@@ -240,9 +234,9 @@ func (a *Agreement) answer(m Message) {
 	}
 }
 
-// learn takes up a decision. After the promise of a last stand, one of the old
-// group is believed only as an answer to that ballot: else it may be the late
-// word of peers who are dead.
+// learn handles a decision. After the promise of a last stand, one of the old
+// group is believed only as an answer to that ballot: else it may be a late
+// message of peers who are dead.
 func (a *Agreement) learn(v View, b Ballot) {
 	switch {
 	case a.view.Epoch > 0 && v.Group != a.view.Group && !descends(v.Group, a.view.Group):

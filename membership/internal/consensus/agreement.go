@@ -1,18 +1,18 @@
-// Package consensus lets peers agree on views, one after the other. It has no clock, no
-// socket and no goroutine: an [Agreement] is told what time it is and what others say,
-// and returns what is to be said. Where to find what:
+// Package consensus lets peers agree on views, one after the other. It has no clock, no socket and
+// no goroutine: an [Agreement] is given ticks and messages, and returns the messages to send. The
+// members of a view are its peers and its witnesses, and a seat is an index into them.
 //
-//	view.go       what a view is, and who may decide on the next one (quorum)
-//	agreement.go  one peer's part in it all, and what the layer above should know
-//	acceptor.go   Paxos: what this peer has promised and accepted; it takes up messages
+//	view.go       what a view is, and whose votes suffice for the next one (quorum)
+//	agreement.go  the Agreement: what the layer above calls, and what a tick does
+//	acceptor.go   Paxos: what this peer has promised and accepted; Step handles messages
 //	proposer.go   Paxos: whose turn it is to propose, and what
-//	member.go     how to speak to few or many; fanout.go brings their words back
-//	join.go       how a newcomer asks, and when it is let in; when the founder dies before that
-//	failures.go   who was heard of, and for whom all wait; when most are dead; members that
-//	              nobody can dial
-//	end.go        when all is done
-//	message.go    the messages, and a shorter way to write views
-//	rehearse.go   thousands of peers in one process
+//	member.go     the state that all parts share, and sending
+//	fanout.go     large views: requests go down a tree, and answers come back up
+//	join.go       how a newcomer asks, and when it is let in; a founder that dies early
+//	failures.go   whom to probe; the last stand; members that cannot be dialed
+//	end.go        the end of a run
+//	message.go    the messages, and a view written as the change of the one before
+//	rehearse.go   thousands of simulated peers in one process
 package consensus
 
 import (
@@ -20,26 +20,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-)
-
-// TickTime is how long a tick lasts, and CalmTime from one to the next while nothing is to
-// be done. All other times here are in ticks.
-const (
-	TickTime = 25 * time.Millisecond
-	CalmTime = 20 * TickTime
-)
-
-const (
-	repeat      = 4  // between two sendings of what was not answered
-	rebroadcast = 3  // times that a decision is sent again
-	inquire     = 40 // between two questions of a witness whether there is a later view
-	undecided   = 8  // from what was accepted to the question whether it was decided, and between two
-	answerTime  = 2  // that members have to answer before they are suspects
-	maxSuspects = 64 // that are probed at a time
-	deputies    = 3  // times few: so many seats know whether those before them live
-	// wakeTime is how long a peer that was stopped, and learns that it was left out, reads
-	// on: the word that the run is over may be among its packets, too.
-	wakeTime = 2
 )
 
 // An Agreement chooses views, one after the other. The members of view e choose
@@ -51,19 +31,39 @@ type Agreement struct {
 	joining       *joining
 	joins         *joins
 	heard         *lastHeard
-	loss          *reconfiguration
+	loss          *quorumLoss
 	vote          *acceptor
 	proposer      *proposer
 	fanout        *fanout
 	dissemination *dissemination
 	ending        *ending
 
-	decided bool   // a view was adopted since the last ready
-	chosen  Ballot // of the newest view
+	decided bool   // a view was adopted since the last Ready
+	chosen  Ballot // with which the newest view was decided
 	resend  int    // times that we still announce it
 	foreign string // a group other than ours that talked to us
-	wokeAt  int    // tick at which time had passed without ticks
+	wokeAt  int    // tick of the last Expire
 }
+
+// TickTime is how long a tick lasts, and CalmTime from one to the next while nothing is to
+// be done. All other times here are in ticks.
+const (
+	TickTime = 25 * time.Millisecond
+	CalmTime = 20 * TickTime
+)
+
+const (
+	repeat        = 4  // between two sendings of what was not answered
+	rebroadcast   = 3  // times that a decision is sent again
+	inquire       = 40 // between two questions of a witness whether there is a later view
+	undecided     = 8  // from what was accepted to the question whether it was decided, and between two
+	answerTime    = 2  // that members have to answer before they are suspects
+	maxSuspects   = 64 // that are probed at a time
+	watchingSeats = 3  // times maxDirect: so many of the first seats probe those before them
+	// wakeTime is how long a peer that was stopped, and learns that it was left out, reads
+	// on: the message that the run is over may be among its packets, too.
+	wakeTime = 2
+)
 
 // A Config says who takes part in an Agreement, and how.
 type Config struct {
@@ -82,14 +82,14 @@ type Config struct {
 
 // New begins without a view, or with a group of one.
 func New(c Config) *Agreement {
-	m := &member{self: c.Self, few: few, dead: ids{}, leaving: ids{}, outwards: outwards{only: c.Outwards}}
+	m := &member{self: c.Self, few: maxDirect, dead: ids{}, leaving: ids{}, outwards: outwards{only: c.Outwards}}
 	m.outwards.begin()
 	a := &Agreement{
 		member: m, wokeAt: -wakeTime - 1,
-		joining: &joining{member: m, held: c.Held, party: c.Party, unbegun: unbegun{start: c.Start}},
+		joining: &joining{member: m, held: c.Held, party: c.Party, founding: founding{start: c.Start}},
 		joins:   &joins{member: m, newcomers: make(map[string]newcomer), start: c.Start, rings: c.Rings},
-		heard:   &lastHeard{since: make(map[string]int), lively: make(map[string]int)},
-		loss:    &reconfiguration{member: m},
+		heard:   &lastHeard{since: make(map[string]int), probedAt: make(map[string]int)},
+		loss:    &quorumLoss{member: m},
 		vote:    &acceptor{member: m},
 		fanout:  &fanout{member: m},
 		ending:  &ending{member: m, missing: make(map[string]missingPeer)},
@@ -124,7 +124,7 @@ func (a *Agreement) advance() {
 	if p := a.proposer.advance(a.wanted()); p != nil {
 		a.adopt(*p.view, p.ballot)
 		if a.resend = rebroadcast; a.many() && !a.excluded {
-			a.resend = 0 // who has not heard it asks
+			a.resend = 0 // a member that misses it asks
 		}
 		a.announce()
 	}
@@ -136,14 +136,7 @@ func (a *Agreement) announce() {
 	v := a.view
 	m := Message{Kind: kindDecided, Epoch: v.Epoch, Ballot: a.chosen, View: &v}
 	if len(a.before.Members()) > a.few+1 || a.many() {
-		var seats []int
-		all := v.Members()
-		for seat, p := range all {
-			if p.ID != a.self.ID {
-				seats = append(seats, seat)
-			}
-		}
-		a.pass(m, all, seats)
+		a.passOn(m, []span{{0, len(v.Members())}})
 		told := 0
 		for _, p := range a.before.Members() {
 			if told < a.few && !v.has(p.ID) && !a.dead[p.ID] && p.ID != a.self.ID {
@@ -174,13 +167,13 @@ func (a *Agreement) Tick() {
 			a.announce()
 		}
 	case a.view.Epoch == 0:
-		if a.joining.inherits() {
+		if a.joining.isSuccessor() {
 			a.refound()
 		} else {
 			a.joining.ask()
 		}
 	default:
-		a.remind()
+		a.resendLost()
 	}
 }
 
@@ -197,19 +190,18 @@ func (a *Agreement) Expire(ticks int) {
 	a.proposer.expire(ticks)
 }
 
-// Settled reports whether nothing will happen at the next ticks, unless somebody has a
-// word for us.
+// Settled reports whether the next ticks will do nothing unless a message comes.
 func (a *Agreement) Settled() bool {
 	if a.view.Epoch == 0 {
 		return a.joining.heard(askAgain) // we are waited for, or wait
 	}
 	quiet := a.proposer.proposal == nil && a.fanout.forwarded == nil && a.vote.value == nil && a.resend == 0 && a.loss.lostQuorum < 0 && a.ending.end == nil
-	return quiet && !a.excluded && !a.self.Witness && a.now >= a.ending.seekTill && a.now >= a.joins.shutTill &&
+	return quiet && !a.excluded && !a.self.Witness && a.now >= a.ending.seekTill && a.now >= a.joins.quarantineEnd &&
 		len(a.joins.newcomers) == 0 && !a.wanted()
 }
 
-// remind sends again what may have been lost.
-func (a *Agreement) remind() {
+// resendLost sends again what may have been lost.
+func (a *Agreement) resendLost() {
 	if a.resend > 0 {
 		a.resend--
 		a.announce()
@@ -235,7 +227,7 @@ func (a *Agreement) remind() {
 	}
 	if a.loss.lostQuorum >= 0 { // ask everybody we can think of for a later view
 		for _, addr := range a.joining.contacts {
-			a.send(Peer{Addr: addr}, a.vote.word(kindAsk))
+			a.send(Peer{Addr: addr}, a.vote.message(kindAsk))
 		}
 	}
 	if a.ending.finished {
@@ -286,10 +278,10 @@ func (a *Agreement) Renew(epoch uint64) {
 	}
 }
 
-// Confirm takes up the news that all members of a view are with us.
+// Confirm records that all members of a view are with us.
 func (a *Agreement) Confirm(epoch uint64) {
 	if epoch == a.view.Epoch {
-		a.heard.all, a.joins.stands = a.now, epoch
+		a.heard.all, a.joins.confirmed = a.now, epoch
 		a.loss.confirmAlive()
 	}
 }
@@ -302,7 +294,7 @@ func (a *Agreement) Leave() {
 	}
 }
 
-// MarkDead takes up a proof that a peer has died.
+// MarkDead handles a proof that a peer has died.
 func (a *Agreement) MarkDead(id string) {
 	if a.view.has(id) && id != a.self.ID {
 		a.dead[id] = true
@@ -317,28 +309,28 @@ func (a *Agreement) MarkDead(id string) {
 	a.ending.died(id)
 }
 
-// Runs takes up that a peer has answered a probe: it runs, and is only slow.
+// Runs records that a peer has answered a probe: it runs, and is only slow.
 func (a *Agreement) Runs(id string) {
 	if a.view.has(id) {
-		a.heard.lively[id] = a.now
+		a.heard.probedAt[id] = a.now
 	}
 }
 
 // A Status is what a node may have to act on, beside messages and views.
 type Status struct {
 	View       View   // the newest
-	Wanted     bool   // another one is; Reason says why
-	Voted      Ballot // for whom, in the choice of the next
-	Excluded   bool   // it is without us…
-	LeftOut    bool   // …and we have read on for a while after we woke
-	Told       bool   // who has to know of it has been told
+	Wanted     bool   // another one is wanted; Reason says why
+	Voted      Ballot // the highest ballot promised in the choice of the next
+	Excluded   bool   // it is without this peer…
+	LeftOut    bool   // …which has read its mail since it last woke
+	Told       bool   // this peer has no decision left to announce
 	LostQuorum bool   // too few are left to decide: others may know of a later view
-	Paused     bool   // and we must not call a last stand
+	Paused     bool   // and this peer must not call a last stand
 	Abandoned  bool   // we want to leave, and nobody is left who could decide on a view without us
 	End        *End   // the run is over, as others say
 	Heard      bool   // a member knows that we want in
 	Outside    bool   // and lets us in only when we want to Enter
-	Unbegun    bool   // it is alone with that, and if it dies a newcomer begins in its place
+	Unbegun    bool   // the group has not begun: if the founder dies, a newcomer takes its place
 	Alone      bool   // we have founded a group, and waited in vain for those with whom it was to begin
 	FullAt     int    // how many peers the group has, which cannot let us in; 0: not so
 }
@@ -348,7 +340,7 @@ func (a *Agreement) Status() Status {
 	s := Status{
 		View: a.view, Wanted: !a.excluded && a.wanted(), Voted: a.vote.promised, Excluded: a.excluded, LeftOut: a.excluded && a.now-a.wokeAt > wakeTime, Told: a.resend == 0,
 		LostQuorum: a.loss.lostQuorum >= 0, Paused: a.loss.pauses(), Heard: a.joining.heard(2 * askAgain), FullAt: a.joining.fullAt,
-		Outside: a.view.Epoch == 0 && a.joining.outside(), Unbegun: a.joining.waits(), Alone: a.joins.abandoned(),
+		Outside: a.view.Epoch == 0 && a.joining.outside(), Unbegun: a.joining.waits(), Alone: a.joins.waitedInVain(),
 		Abandoned: a.loss.lostQuorum >= 0 && a.leaving[a.self.ID] && a.AllLeave(),
 	}
 	if !a.ending.finished {

@@ -90,7 +90,7 @@ func TestPlantedScripts(t *testing.T) {
 			v.Witnesses = nil
 			return quorum(v, dead, have)
 		}}},
-		{"quarantine", plant{name: "no quarantine", ready: func(a *Agreement) { a.joins.shutTill = 0 }, step: func(_ *Agreement, m *Message) {
+		{"quarantine", plant{name: "no quarantine", ready: func(a *Agreement) { a.joins.quarantineEnd = 0 }, step: func(_ *Agreement, m *Message) {
 			if m.View != nil {
 				m.View.Quarantine = 0
 			}

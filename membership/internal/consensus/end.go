@@ -5,15 +5,20 @@ import (
 	"slices"
 )
 
-// When all members of a view have done all that was to be done, the run is over, for
-// everybody: no view of theirs can be followed by one that does more. Who has
-// finished says so to whoever asks, wants in, or was left out, until it leaves. One
-// that was stopped meanwhile finds the word among its packets when it goes on; one
-// that nobody could reach may hear it from its launcher.
+// An ending is what this peer knows of the end of the run, and who may not know of it.
 //
-//	over      member → any             the run has ended in view e
-//
-// The number in this message is not that of the view that is being chosen.
+// When all members of a view have done all that was to be done, the run is over for everybody: no
+// later view could do more. A peer that has finished sends "over" to whoever asks, wants in, or was
+// left out, until it leaves. One that was stopped meanwhile finds that among its packets when it
+// goes on; one that nobody could reach may hear it from its launcher. Unlike in other messages,
+// Epoch is the number of the last view.
+type ending struct {
+	*member
+	end      *End                   // the run is over
+	finished bool                   // and we have seen to that ourselves
+	missing  map[string]missingPeer // who was left out of a view
+	seekTill int                    // tick until which they are probed
+}
 
 // An End says how a run has ended.
 type End struct {
@@ -31,22 +36,13 @@ const (
 	returnTime = 40
 )
 
-// An ending is what we know of the end of the run, and who may not know it.
-type ending struct {
-	*member
-	end      *End                   // the run is over
-	finished bool                   // and we have seen to that ourselves
-	missing  map[string]missingPeer // who was left out of a view
-	seekTill int                    // tick until which they are probed
-}
-
 // A missingPeer was left out of a view.
 type missingPeer struct {
 	peer Peer
 	till int // the tick until which it is missed; 0: as long as it is not proven dead
 }
 
-// begin takes up who is left out of a new view.
+// begin records who is left out of a new view.
 func (o *ending) begin() {
 	for _, p := range o.view.LeftOut {
 		if !p.Witness { // which has no use for the result
@@ -100,8 +96,8 @@ func (o *ending) remind() {
 	}
 }
 
-// asksOn reports whether who says so does not know that the run is over.
-func (k kind) asksOn() bool {
+// expectsView reports whether the sender of such a message does not know that the run is over.
+func (k kind) expectsView() bool {
 	switch k {
 	case KindJoin, kindAsk, kindRenew, kindPrepare, kindAccept:
 		return true
@@ -120,7 +116,7 @@ func (a *Agreement) Missing() []Peer {
 	return slices.Concat(a.ending.absent(), a.joins.awaited())
 }
 
-// HearEnd takes up the word that the run is over; from is a peer, or nobody.
+// HearEnd records that the run is over, as a peer says, or with from == "" a launcher.
 func (a *Agreement) HearEnd(from string, e End) {
 	switch {
 	case a.view.Group != "" && e.Group != a.view.Group && !descends(e.Group, a.view.Group) && !descends(a.view.Group, e.Group):

@@ -6,12 +6,9 @@ import (
 	"strings"
 )
 
-const (
-	unheard    = 24 // without a word after which a member is missing
-	pauseAfter = 40 // from a wanted change until a pause is worth a word
-)
-
-// Suspects returns the members for whose death a proof would help.
+// Suspects returns the members whose death, if it were proven, would let a change of view go on;
+// the layer above probes them. This file has all that follows from silence and death: whom to
+// probe, when to report a pause, the last stand, and the rule for members that cannot be dialed.
 func (a *Agreement) Suspects() []Peer {
 	var out []Peer
 	if a.excluded {
@@ -20,7 +17,7 @@ func (a *Agreement) Suspects() []Peer {
 	if a.view.Epoch == 0 {
 		return a.joining.suspects()
 	}
-	if a.now < a.joins.shutTill && len(a.joins.newcomers) > 0 {
+	if a.now < a.joins.quarantineEnd && len(a.joins.newcomers) > 0 {
 		out = slices.Clone(a.joins.leftOut)
 	} else if a.now < a.ending.seekTill {
 		out = a.ending.absent()
@@ -34,17 +31,22 @@ func (a *Agreement) Suspects() []Peer {
 	if a.late() { // it waits for others to decide, who may have died after their vote
 		return append(out, a.others(func(string) bool { return true })...)
 	}
-	return append(out, a.proposer.mute()...)
+	return append(out, a.proposer.unanswered()...)
 }
 
-// suspectsOfMany returns those of whom this peer has to know: a proposer of those who
-// do not answer; one of the next in turn of those before it.
+const (
+	unheard    = 24 // ticks without a message after which a member is missing
+	pauseAfter = 40 // from a wanted change until a pause is reported
+)
+
+// suspectsOfMany is Suspects in a large view, where not all probe all: a proposer and an inner node
+// probe those that do not answer, and the next proposers in turn those before them.
 func (a *Agreement) suspectsOfMany() (out []Peer) {
 	if our := a.proposer.proposal; our != nil {
 		if a.now-our.staged < answerTime {
 			return nil
 		}
-		out = a.proposer.mute()
+		out = a.proposer.unanswered()
 		return out[:min(len(out), maxSuspects)]
 	}
 	all := a.view.Members()
@@ -52,7 +54,7 @@ func (a *Agreement) suspectsOfMany() (out []Peer) {
 		return e.silent(all)
 	}
 	seat := a.view.seat(a.self.ID)
-	if seat > deputies*a.few || a.now-a.proposer.since < answerTime {
+	if seat > watchingSeats*a.few || a.now-a.proposer.since < answerTime {
 		return nil
 	}
 	for _, p := range all[:seat] {
@@ -68,7 +70,7 @@ func (a *Agreement) suspectsOfMany() (out []Peer) {
 // yet come about.
 func (a *Agreement) Stalled() (missing []Peer, ticks int) {
 	wantedAt := a.loss.wantedAt
-	if a.view.Epoch == 0 || a.excluded || wantedAt < 0 || a.now-wantedAt < a.worthSaying() || a.many() && a.proposer.proposal == nil {
+	if a.view.Epoch == 0 || a.excluded || wantedAt < 0 || a.now-wantedAt < a.stallTicks() || a.many() && a.proposer.proposal == nil {
 		return nil, 0
 	}
 	have := ids{a.self.ID: true}
@@ -76,7 +78,7 @@ func (a *Agreement) Stalled() (missing []Peer, ticks int) {
 	for _, p := range a.view.Members() {
 		switch heard := a.heard.last(p.ID); {
 		case p.ID == a.self.ID || a.dead[p.ID]:
-		case a.now-heard <= unheard || a.many() && a.proposer.answered(p.ID): // of many few speak to us
+		case a.now-heard <= unheard || a.many() && a.proposer.answered(p.ID): // in a large view most answer through others
 			have[p.ID] = true
 		default:
 			missing, last = append(missing, p), max(last, heard)
@@ -88,9 +90,9 @@ func (a *Agreement) Stalled() (missing []Peer, ticks int) {
 	return missing, a.now - last
 }
 
-// worthSaying is how long a change of the view may wait without a word about it. Those that can
-// only dial outwards may be given up first.
-func (a *Agreement) worthSaying() int {
+// stallTicks is how long a change of view may wait before Stalled reports it. It is longer where
+// members that can only dial outwards may be given up first.
+func (a *Agreement) stallTicks() int {
 	for _, p := range a.view.Members() {
 		if a.only != nil && a.only(p) {
 			return pauseAfter*a.slack() + silence
@@ -101,14 +103,14 @@ func (a *Agreement) worthSaying() int {
 
 // lastHeard is who was heard of, and when.
 type lastHeard struct {
-	all    int            // tick at which all members were heard of
-	since  map[string]int // tick at which a member was, if that is later
-	lively map[string]int // tick at which a probe has found that a member runs
+	all      int            // tick at which all members were heard of
+	since    map[string]int // tick at which a member was, if that is later
+	probedAt map[string]int // tick at which a probe has found that a member runs
 }
 
 func (h *lastHeard) begin(now int) {
 	clear(h.since)
-	clear(h.lively)
+	clear(h.probedAt)
 	h.all = now
 }
 
@@ -117,7 +119,7 @@ func (h *lastHeard) last(id string) int { return max(h.since[id], h.all) }
 
 // runs reports whether a probe has found that a member runs, since a tick.
 func (h *lastHeard) runs(id string, since int) bool {
-	at, runs := h.lively[id]
+	at, runs := h.probedAt[id]
 	return runs && at > since
 }
 
@@ -128,29 +130,29 @@ func (h *lastHeard) runs(id string, since int) bool {
 // is a group of a new name, so that no view of the old one is contradicted, and
 // whoever still follows the old one is told apart.
 //
-// That nobody still follows it is the one thing here that time must vouch for.
+// That nobody still follows it is the one thing here that rests on time.
 // The dead may have let in a newcomer, and nobody else knows. So we ask around
 // and listen for a while; a newcomer whose ring is broken asks us as well. They
-// may have gone on without us, too, if we were silent. But who goes on without
-// somebody not proven dead lets nobody in for a while, the quarantine: so when we
-// prove the death of most within that time from our last word with them, nobody
+// may have gone on without us, too, if we were silent. But a view that leaves out
+// a peer not proven dead lets nobody in for a while, the quarantine: so when we
+// prove the death of most within that time from our last contact with them, nobody
 // follows a view of theirs. Else, because we were stopped, or waited long for
 // proofs, we call no last stand, and pause until somebody answers. (The quarantine
-// ends early when those who were left out are proven dead: who starts anew, having
-// learned it, need not wait.)
+// ends early when those who were left out are proven dead: a peer that starts anew,
+// having learned it, need not wait.)
 //
-//	our last word          we are left out                 somebody may be let in
+//	our last contact       we are left out                 somebody may be let in
 //	     |---- at least grace ----|------- quarantine ------------|
-//	     |--------- certain, at most -----------|  proof: they are dead
+//	     |-------- maxProofAge, at most --------|  proof: they are dead
 //
 // What remains: newcomers whom the dead let in together with us within moments
 // of their end, and who cannot reach us.
 const (
-	lastRound  = 1 << 32 // ballots of last stands are of this round or a later one
-	listenTime = 20      // ticks from the proof to the last stand
-	prompt     = 48      // ticks from a wanted change to the proof, at most
-	certain    = 80      // ticks from our last word with the others to the proof, at most
-	quarantine = 100     // ticks from a view without somebody who may live to the next newcomer
+	lastRound     = 1 << 32 // ballots of last stands are of this round or a later one
+	listenTime    = 20      // ticks from the proof to the last stand
+	maxProofDelay = 48      // ticks from a wanted change to the proof, at most
+	maxProofAge   = 80      // ticks from our last contact with the others to the proof, at most
+	quarantine    = 100     // ticks from a view without somebody who may live to the next newcomer
 )
 
 func (b Ballot) last() bool { return b.Round >= lastRound }
@@ -161,24 +163,24 @@ func refound(v View) string { return fmt.Sprintf("%s+%d", v.Group, v.Epoch) }
 // descends reports whether group g came out of the group old by last stands.
 func descends(g, old string) bool { return strings.HasPrefix(g, old+"+") }
 
-// A reconfiguration knows why another view is wanted, and whether so many members are lost that it
-// takes a last stand.
-type reconfiguration struct {
+// A quorumLoss knows whether so many members are dead that it takes a last stand, and whether this
+// peer may call one.
+type quorumLoss struct {
 	*member
-	wantedAt   int  // tick since which a change is wanted; -1: not wanted
-	lostQuorum int  // tick at which those not proven dead were too few for a quorum, or since then at which we woke; -1: not yet
-	fewSince   int  // tick at which they were too few first
-	doubtAt    int  // tick since which the others may have gone on without us; -1: they have not
-	cutOff     bool // when the quorum was lost they may have let newcomers in as well
+	wantedAt    int  // tick since which a change is wanted; -1: not wanted
+	lostQuorum  int  // tick at which those not proven dead were too few for a quorum, or since then at which we woke; -1: not yet
+	fewSince    int  // tick at which they were too few first
+	unsureSince int  // tick since which the others may have gone on without us; -1: they have not
+	cutOff      bool // when the quorum was lost they may have let newcomers in as well
 }
 
 // begin forgets all of the view before.
-func (m *reconfiguration) begin() {
-	m.wantedAt, m.lostQuorum, m.doubtAt, m.cutOff = -1, -1, -1, false
+func (m *quorumLoss) begin() {
+	m.wantedAt, m.lostQuorum, m.unsureSince, m.cutOff = -1, -1, -1, false
 }
 
 // watch notes since when a change is wanted.
-func (m *reconfiguration) watch(wanted bool) {
+func (m *quorumLoss) watch(wanted bool) {
 	switch {
 	case !wanted:
 		m.wantedAt = -1
@@ -189,7 +191,7 @@ func (m *reconfiguration) watch(wanted bool) {
 
 // countDead notes when so many of the view are proven dead that the others are no
 // quorum.
-func (m *reconfiguration) countDead() {
+func (m *quorumLoss) countDead() {
 	all := m.view.Members()
 	if 2*len(m.dead) < len(all) {
 		return
@@ -206,33 +208,33 @@ func (m *reconfiguration) countDead() {
 		return
 	}
 	m.lostQuorum, m.fewSince = m.now, m.now
-	m.cutOff = m.doubtAt >= 0 && m.now-m.doubtAt > certain || m.wantedAt >= 0 && m.now-m.wantedAt > prompt
+	m.cutOff = m.unsureSince >= 0 && m.now-m.unsureSince > maxProofAge || m.wantedAt >= 0 && m.now-m.wantedAt > maxProofDelay
 }
 
 // expire says that time has passed without ticks; see Agreement.Expire.
-func (m *reconfiguration) expire(ticks int) {
+func (m *quorumLoss) expire(ticks int) {
 	switch {
 	case m.lostQuorum >= 0:
 		m.lostQuorum = m.now // what was said meanwhile is still to be read
-	case m.doubtAt < 0:
-		m.doubtAt = m.now - ticks
+	case m.unsureSince < 0:
+		m.unsureSince = m.now - ticks
 	}
 }
 
-// confirmAlive takes up that the others have not gone on without us.
-func (m *reconfiguration) confirmAlive() {
+// confirmAlive records that the others have not gone on without us.
+func (m *quorumLoss) confirmAlive() {
 	if m.lostQuorum < 0 {
-		m.doubtAt = -1
+		m.unsureSince = -1
 	}
 }
 
 // mayStand reports whether this peer may call the others to a last stand.
-func (m *reconfiguration) mayStand() bool {
+func (m *quorumLoss) mayStand() bool {
 	return m.lostQuorum >= 0 && !m.pauses() && m.now-m.lostQuorum >= listenTime
 }
 
 // pauses reports whether this peer may not, and waits for word from others.
-func (m *reconfiguration) pauses() bool { return m.lostQuorum >= 0 && (m.cutOff || m.late()) }
+func (m *quorumLoss) pauses() bool { return m.lostQuorum >= 0 && (m.cutOff || m.late()) }
 
 // Some members can only dial outwards (behind a NAT, say). Nobody is refused at the port of
 // one that has died, so its death has no proof. Proof matters where exactly half of a view is
@@ -241,7 +243,7 @@ func (m *reconfiguration) pauses() bool { return m.lostQuorum >= 0 && (m.cutOff 
 //   - A member that can be dialed gives up one that cannot, when no member of the view has
 //     heard of it for silence ticks. From then on it does not count on it in this view.
 //   - One that can only dial outwards decides for a half only if it has proof of the deaths of
-//     all others, each in time: within certain ticks of a moment at which the dead one still
+//     all others, each in time: within maxProofAge ticks of a moment at which the dead one still
 //     counted on the member that has the proof.
 //
 // So no two halves go on. Say d decides for one, and t for the other. If each had proof of the
@@ -259,21 +261,21 @@ type outwards struct {
 	inTime ids             // of whose death we had proof in time
 }
 
-// silence is from the last word of a member that can only dial outwards until it may be given
-// up. It is more than certain.
+// silence is the ticks from the last message of a member that can only dial outwards until it may be given
+// up. It is more than maxProofAge.
 const silence = quarantine
 
 const (
 	// SilenceTime is silence as a time.
 	SilenceTime = silence * TickTime
-	// InTime is how old the last word may be that a peer counted on this one, for the proof of
-	// its death to be in time.
-	InTime = certain * TickTime
+	// InTime is maxProofAge as a time: a proof of death is in time if the dead peer counted on this
+	// one no longer ago than this.
+	InTime = maxProofAge * TickTime
 )
 
 func (o *outwards) begin() { o.gaveUp, o.inTime = ids{}, ids{} }
 
-// GiveUp takes up that no member has heard for silence ticks of one that can only dial
+// GiveUp records that no member has heard for silence ticks of one that can only dial
 // outwards.
 func (a *Agreement) GiveUp(id string) {
 	if a.view.has(id) && id != a.self.ID {

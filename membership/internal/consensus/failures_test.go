@@ -10,7 +10,7 @@ func TestStrandedWhilePausing(t *testing.T) {
 	v := View{Epoch: 2, Group: "g", Peers: peers("a b c")}
 	a := New(Config{Self: v.Peers[2]})
 	a.adopt(v, Ballot{})
-	a.Expire(certain + 1)
+	a.Expire(maxProofAge + 1)
 	a.MarkDead("a")
 	a.MarkDead("b")
 	const patience = 400

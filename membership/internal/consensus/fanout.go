@@ -5,48 +5,48 @@ import (
 	"slices"
 )
 
-// A fanout passes on what a proposer says to many, gathers the answers of those in the charge of
-// this member, and gives them back as one:
+// A fanout is an inner node of the tree by which a proposer reaches a large view. It passes a
+// request on to its subtree, gathers the answers, and returns them as one:
 //
-//	proposer ── prepare (charge: 2-9) ──▶ member 1 ── prepare ──▶ 2, 3, 4 …
-//	proposer ◀─ promise (also: 2-9) ───── member 1 ◀─ promise ─── 2, 3, 4 …
+//	proposer ── prepare (subtree: 2-9) ──▶ member 1 ── prepare ──▶ 2, 3, 4 …
+//	proposer ◀─ promise (also: 2-9) ────── member 1 ◀─ promise ─── 2, 3, 4 …
 //
-// From those in the charge of a member that is dead or silent nothing is heard, until the proposer
-// asks all who have not answered again, who are fewer, through others.
+// The subtree of a member that is dead or silent is not heard until the proposer asks again,
+// through other members, all that have not answered.
 type fanout struct {
 	*member
 	forwarded *forwarded // the one of the highest ballot; nil: none
 }
 
-// A forwarded word of a proposer is one that this peer has passed on, and what those in
-// its charge have answered.
+// forwarded is a request of a proposer that this peer has passed on, and what its subtree has
+// answered.
 type forwarded struct {
-	word   Message          // as we have it
-	giver  Peer             // from whom, and who gets the answers
-	told   map[string][]int // to whom we have passed it, with the seats in the charge of each
-	began  int              // tick
-	answer Message          // of all who have answered, put together; its kind and ballot are theirs
-	who    ids              // have answered, with us
-	wait   ids              // have not
-	news   bool             // the giver does not have all answers
-	sent   int              // tick at which it got some
+	request    Message          // as it has come
+	parent     Peer             // from whom; it gets the answers
+	told       map[string][]int // to whom we have passed it, with the subtree of each
+	began      int              // tick
+	answer     Message          // of all who have answered, put together; its kind and ballot are theirs
+	who        ids              // have answered, with us
+	wait       ids              // have not
+	unreported bool             // the parent does not have all answers
+	sent       int              // tick at which it got some
 }
 
-// respond answers a proposer, at once or when those in our charge have answered.
+// respond answers a proposer, at once or when our subtree has answered.
 func (d *fanout) respond(m, answer Message) {
 	e := d.forwarded
 	if e == nil || e.answer.Kind != answer.Kind || e.answer.Ballot != answer.Ballot {
-		if len(m.Charge) == 0 {
+		if len(m.Subtree) == 0 {
 			d.reply(m, answer)
 			return
 		}
 		e = &forwarded{answer: answer, who: ids{d.self.ID: true}, wait: ids{}}
 		d.forwarded = e
 	}
-	e.word, e.giver, e.news, e.began = m, Peer{ID: m.From, Addr: m.Addr}, true, d.now
+	e.request, e.parent, e.unreported, e.began = m, Peer{ID: m.From, Addr: m.Addr}, true, d.now
 	var ask []int
 	all := d.view.Members()
-	each(m.Charge, all, func(seat int, p Peer) {
+	each(m.Subtree, all, func(seat int, p Peer) {
 		if !e.who[p.ID] && !d.dead[p.ID] {
 			e.wait[p.ID] = true
 			ask = append(ask, seat)
@@ -56,7 +56,7 @@ func (d *fanout) respond(m, answer Message) {
 	d.finish()
 }
 
-// gather takes up an answer to the forwarded word.
+// gather handles an answer to the forwarded request.
 func (d *fanout) gather(m Message) {
 	e := d.forwarded
 	if e == nil || e.answer.Kind != m.Kind || e.answer.Ballot != m.Ballot {
@@ -67,8 +67,8 @@ func (d *fanout) gather(m Message) {
 		delete(e.wait, id)
 	}
 	count := func(id string) {
-		if !e.who[id] { // else two who have charged each other would answer for ever
-			e.who[id], e.news = true, true
+		if !e.who[id] { // else two that are in each other's subtree would answer for ever
+			e.who[id], e.unreported = true, true
 			delete(e.wait, id)
 		}
 	}
@@ -77,28 +77,28 @@ func (d *fanout) gather(m Message) {
 	d.finish()
 }
 
-// died takes up that a member is dead: those in its charge hear the word from others.
+// died records that a member is dead: its subtree gets the request from others.
 func (d *fanout) died(id string) {
 	e := d.forwarded
 	if e == nil || !e.wait[id] {
 		return
 	}
 	delete(e.wait, id)
-	e.answer.Dead, e.news = append(slices.Clone(e.answer.Dead), id), true
-	d.passAgain(e.word, e.told, id)
+	e.answer.Dead, e.unreported = append(slices.Clone(e.answer.Dead), id), true
+	d.passAgain(e.request, e.told, id)
 	d.finish()
 }
 
 // tick gives back what is there when the others take their time.
 func (d *fanout) tick() {
-	if e := d.forwarded; e != nil && e.news && d.now-e.sent >= repeat {
+	if e := d.forwarded; e != nil && e.unreported && d.now-e.sent >= repeat {
 		d.report()
 	}
 }
 
 // finish gives back the answers when all are there.
 func (d *fanout) finish() {
-	if e := d.forwarded; e != nil && e.news && len(e.wait) == 0 {
+	if e := d.forwarded; e != nil && e.unreported && len(e.wait) == 0 {
 		d.report()
 	}
 }
@@ -106,7 +106,7 @@ func (d *fanout) finish() {
 // report gives back the answers that are there.
 func (d *fanout) report() {
 	e := d.forwarded
-	e.news, e.sent = false, d.now
+	e.unreported, e.sent = false, d.now
 	var seats []int
 	for id := range e.who {
 		if id != d.self.ID {
@@ -116,7 +116,7 @@ func (d *fanout) report() {
 	slices.Sort(seats)
 	m := e.answer
 	m.Also = spansOf(seats)
-	d.send(e.giver, m)
+	d.send(e.parent, m)
 }
 
 // silent returns those whom we have told, and who have not answered.
@@ -151,14 +151,14 @@ func union(a, b []string) []string {
 	return slices.Compact(all)
 }
 
-// A dissemination brings what a member has to say about the next view to who proposes it.
-// Where the members are few each tells all others. Among many it tells its superior, who tells
-// the next one: so the first member, who proposes, hears of everything from a few.
+// A dissemination brings a member's reasons for a next view to the proposer. In a small view each
+// member tells all others. In a large one it tells its parent in a fixed tree, which tells its own:
+// so the first member, which proposes, hears of everything from a few.
 //
 //	seat 0 ◀── 1 … 8 ◀── 9 … 72 ◀── …
 //
-// One that is dead is passed over, and so is one more each time that the news has to
-// be told again.
+// A parent that is dead is skipped, and so is one more each time that the news has to be told
+// again.
 type dissemination struct {
 	*member
 	joins  *joins
@@ -169,9 +169,9 @@ type dissemination struct {
 // retell is after how many ticks news is told again.
 const retell = 20
 
-// superior returns who hears news from us first, after so many were passed over. The
+// parent returns who hears news from us first, after so many were passed over. The
 // first member has none.
-func (n *dissemination) superior(passOver int) (Peer, bool) {
+func (n *dissemination) parent(passOver int) (Peer, bool) {
 	all := n.view.Members()
 	for seat := n.view.seat(n.self.ID); seat > 0; {
 		seat = (seat - 1) / n.few
@@ -186,7 +186,7 @@ func (n *dissemination) superior(passOver int) (Peer, bool) {
 	return Peer{}, false
 }
 
-// tell tells what the superior may not know.
+// tell sends the parent what it may not know.
 func (n *dissemination) tell() {
 	m := Message{
 		Kind: kindNews, Epoch: n.view.Epoch + 1, Unwanted: n.unwanted, Party: n.joins.party,
@@ -195,13 +195,13 @@ func (n *dissemination) tell() {
 	if !m.Unwanted && len(m.Leaving) == 0 && len(m.Newcomers) == 0 {
 		return
 	}
-	if to, ok := n.superior(n.retold); ok {
+	if to, ok := n.parent(n.retold); ok {
 		n.send(to, m)
 	}
 	n.toldAt = n.now
 }
 
-// hear takes up what an inferior says, and passes on what is new.
+// hear handles what a child says, and passes on what is new.
 func (n *dissemination) hear(m Message) {
 	fresh := m.Unwanted && !n.unwanted
 	n.unwanted = n.unwanted || m.Unwanted
@@ -212,7 +212,7 @@ func (n *dissemination) hear(m Message) {
 	}
 	for _, p := range m.Newcomers {
 		if !n.view.has(p.ID) {
-			fresh = n.joins.welcome(p, m.Party) || fresh
+			fresh = n.joins.add(p, m.Party) || fresh
 		}
 	}
 	if fresh {

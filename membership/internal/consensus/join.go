@@ -5,6 +5,23 @@ import (
 	"slices"
 )
 
+// joins is a member's side of joining: the newcomers that it knows of, and when they may come in.
+// The newcomer's side, joining, follows below.
+type joins struct {
+	*member
+	newcomers     map[string]newcomer
+	party         int    // so many come together
+	joined        int    // tick at which the first of them came
+	arrivals      int    // how many have come so far
+	latest        int    // tick at which one came of whom we had not heard
+	start         Start  // of our own group, if we have founded one
+	rings         bool   // the layer above opens a ring for each view…
+	confirmed     uint64 // …and this is the number of the last that stands
+	adopted       int    // tick at which the view became ours
+	quarantineEnd int    // tick until which nobody is let in, see failures.go…
+	leftOut       []Peer // …because of these, who may live, and are not in the view
+}
+
 const (
 	settle    = 3    // from the first newcomer to the change that lets it in
 	forget    = 80   // after this a newcomer that no longer asks is forgotten
@@ -12,32 +29,16 @@ const (
 	formTime  = 1200 // for the ring of a view to stand, before newcomers may disturb it
 )
 
-// joins are the newcomers that a member knows of, and when they may come in.
-type joins struct {
-	*member
-	newcomers map[string]newcomer
-	party     int    // so many come together
-	joined    int    // tick at which the first of them came
-	comers    int    // how many have come so far
-	latest    int    // tick at which one came of whom we had not heard
-	start     Start  // of our own group, if we have founded one
-	rings     bool   // the layer above opens a ring for each view…
-	stands    uint64 // …and this is the number of the last that stands
-	adopted   int    // tick at which the view became ours
-	shutTill  int    // tick until which nobody is let in, see failures.go…
-	leftOut   []Peer // …because of these, who may live, and are not in the view
-}
-
 type newcomer struct {
 	peer   Peer
 	starts bool // it is one of those with whom the group is to begin
 	turn   int  // how many had come when it did
 	heard  int
-	told   int // tick at which our superior was told; 0: not yet
+	told   int // tick at which our parent was told; 0: not yet
 }
 
-// A Start says for whom a founder waits, alone in its first view. There is no other clock for
-// it: who has come is let in when all have, or when nobody new comes any more.
+// A Start says for whom a founder waits, alone in its first view. Newcomers are let in when
+// all have come, or when nobody new comes any more.
 type Start struct {
 	Expect int // so many peers are to begin, the founder among them…
 	Least  int // …and with fewer than so many it does not…
@@ -45,40 +46,40 @@ type Start struct {
 	Alone  int // after so many with fewer it gives up; 0: never
 }
 
-// welcome notes a newcomer, one of a party. It reports whether our superior should hear of it.
-func (c *joins) welcome(p Peer, party int) (fresh bool) {
+// add notes a newcomer, one of a party. It reports whether our parent should hear of it.
+func (c *joins) add(p Peer, party int) (fresh bool) {
 	if len(c.newcomers) == 0 {
 		c.joined, c.party = c.now, 0
 	}
 	n, known := c.newcomers[p.ID]
 	if !known {
-		c.comers++
-		n.turn, c.latest = c.comers, c.now
+		c.arrivals++
+		n.turn, c.latest = c.arrivals, c.now
 	}
 	n.peer, n.heard = p, c.now
 	c.newcomers[p.ID], c.party = n, max(c.party, party)
 	return n.told == 0 || n.heard-n.told >= retell
 }
 
-// tick forgets who does not ask any more.
+// tick forgets newcomers that do not ask any more.
 func (c *joins) tick() {
 	maps.DeleteFunc(c.newcomers, func(_ string, n newcomer) bool { return c.now-n.heard > forget })
 }
 
-// died takes up that somebody is dead, who may be why nobody is let in.
+// died records that somebody is dead, who may be why nobody is let in.
 func (c *joins) died(id string) {
 	c.leftOut = slices.DeleteFunc(c.leftOut, func(p Peer) bool { return p.ID == id })
 	if len(c.leftOut) == 0 {
-		c.shutTill = 0
+		c.quarantineEnd = 0
 	}
 	delete(c.newcomers, id)
 }
 
-// begin takes up a new view.
+// begin handles a new view.
 func (c *joins) begin() {
 	v := c.view
 	if v.Quarantine > 0 {
-		c.shutTill, c.leftOut = c.now+v.Quarantine, slices.Clone(v.LeftOut)
+		c.quarantineEnd, c.leftOut = c.now+v.Quarantine, slices.Clone(v.LeftOut)
 	}
 	c.adopted, c.joined = c.now, c.now
 	for id, n := range c.newcomers {
@@ -93,7 +94,7 @@ func (c *joins) begin() {
 
 // admits reports whether newcomers are waiting and have waited long enough.
 func (c *joins) admits() bool {
-	if len(c.newcomers) == 0 || c.now < c.shutTill {
+	if len(c.newcomers) == 0 || c.now < c.quarantineEnd {
 		return false
 	}
 	if c.view.full() && c.trainers() == len(c.newcomers) {
@@ -104,8 +105,8 @@ func (c *joins) admits() bool {
 	case c.gathers():
 		here := 1 + c.trainers()
 		return here >= c.start.Expect || here >= c.enough() && c.now-c.latest >= c.start.Quiet
-	case c.rings && c.view.Epoch > 1 && c.stands < c.view.Epoch && c.now-c.adopted < formTime:
-		return false // who comes now would only keep the others from coming together
+	case c.rings && c.view.Epoch > 1 && c.confirmed < c.view.Epoch && c.now-c.adopted < formTime:
+		return false // a newcomer would only delay the ring that is being opened
 	case c.trainers() < c.party && waited < partyTime:
 		return false
 	}
@@ -118,8 +119,8 @@ func (c *joins) gathers() bool { return c.view.Epoch == 1 && c.start.Expect > 1 
 // enough is with how many peers a founder begins although others are missing: not alone.
 func (c *joins) enough() int { return max(c.start.Least, 2) }
 
-// abandoned reports whether a founder has waited for the others in vain.
-func (c *joins) abandoned() bool {
+// waitedInVain reports whether a founder has waited for the others in vain.
+func (c *joins) waitedInVain() bool {
 	return c.gathers() && c.start.Alone > 0 && 1+c.trainers() < c.enough() && c.now-c.latest >= c.start.Alone
 }
 
@@ -150,8 +151,8 @@ func (c *joins) awaited() []Peer {
 	return slices.DeleteFunc(c.peers(), func(p Peer) bool { return p.Witness })
 }
 
-// untold returns those of whom our superior has not heard lately, and takes it that it
-// hears of them.
+// untold returns the newcomers of which our parent has not been told lately, and marks them as
+// told.
 func (c *joins) untold() (all []Peer) {
 	for _, p := range c.peers() {
 		n := c.newcomers[p.ID]
@@ -175,7 +176,7 @@ type joining struct {
 	contacts []string
 	held     bool // we are not ready for a group that has begun
 	party    int  // how many newcomers we are part of
-	unbegun
+	founding
 	asked   int // how many contacts we have asked
 	askedAt int // when we did last
 	tries   int // and how often
@@ -211,7 +212,7 @@ func (n *joining) ask() {
 	}
 	if p, ok := n.next(); ok && p.ID != n.self.ID {
 		request.Dest = p.Addr
-		n.out = append(n.out, request, n.appoint(p)) // the founder's word may not have reached it
+		n.out = append(n.out, request, n.notifySuccessor(p)) // the founder's note may not have reached it
 	}
 }
 
@@ -223,12 +224,13 @@ func (n *joining) ask() {
 //	founder ──▶ c   noted, c a b     c founds when the founder is proven dead,
 //	        ──▶ a   noted, c a b     a when c is dead as well, and so on
 //
-// A note begins with the founder itself. Who waits for another one passes its note on to that.
+// A note begins with the founder itself. A newcomer that waits for a successor passes
+// its note on to that one.
 
 const (
-	mostNamed = 8   // newcomers that the founder names
-	lastWord  = 60  // from the founder's death on: it may have let somebody in just before
-	staleWord = 400 // without ticks, after which others may have begun, and even ended
+	maxSuccessors = 8   // newcomers that the founder names
+	refoundDelay  = 60  // from the founder's death on: it may have let somebody in just before
+	staleAfter    = 400 // without ticks, after which others may have begun, and even ended
 )
 
 // startsWith notes that the group is to begin with a newcomer.
@@ -247,57 +249,57 @@ func (c *joins) note() Message {
 	line := slices.SortedFunc(maps.Values(c.newcomers), func(a, b newcomer) int { return a.turn - b.turn })
 	m.Expect, m.Newcomers = c.start.Expect, []Peer{{ID: c.self.ID, Addr: c.self.Addr}}
 	for _, n := range line {
-		if n.starts && len(m.Newcomers) <= mostNamed && (c.only == nil || !c.only(n.peer)) { // nobody could prove its death
+		if n.starts && len(m.Newcomers) <= maxSuccessors && (c.only == nil || !c.only(n.peer)) { // nobody could prove its death
 			m.Newcomers = append(m.Newcomers, Peer{ID: n.peer.ID, Addr: n.peer.Addr})
 		}
 	}
 	return m
 }
 
-// unbegun is what a newcomer knows of a group that has not begun.
-type unbegun struct {
-	first   View   // ours, if we found the group
-	start   Start  // of ours
-	founder Peer   // who has noted us; none: the group has begun, or nothing is known
-	line    []Peer // who may take its place, in this order
-	expect  int    // with so many the group was to begin
-	gone    ids    // of these, who are proven dead
-	goneAt  int    // tick at which the founder was
+// founding is what a newcomer knows of a group that has not begun.
+type founding struct {
+	first      View   // ours, if we found the group
+	start      Start  // of ours
+	founder    Peer   // who has noted us; none: the group has begun, or nothing is known
+	successors []Peer // who may take its place, in this order
+	expect     int    // with so many the group was to begin
+	gone       ids    // of these, who are proven dead
+	goneAt     int    // tick at which the founder was
 }
 
-// noted takes up that a member has heard us, or what another newcomer knows of the founder.
+// noted records that a member has heard us, or what another newcomer knows of the founder.
 func (n *joining) noted(m Message) {
 	passedOn := len(m.Newcomers) > 0 && m.Newcomers[0].ID != m.From
 	switch {
 	case !passedOn:
 		n.notedAt, n.fullAt = n.now, 0
-	case len(n.line) > 0 || n.heard(2*askAgain):
+	case len(n.successors) > 0 || n.heard(2*askAgain):
 		return
 	}
 	if len(m.Newcomers) == 0 {
-		n.founder, n.line = Peer{}, nil
+		n.founder, n.successors = Peer{}, nil
 		return
 	}
 	if n.founder.ID != m.Newcomers[0].ID {
 		n.gone = ids{}
 	}
-	n.founder, n.line, n.expect = m.Newcomers[0], m.Newcomers[1:], m.Expect
+	n.founder, n.successors, n.expect = m.Newcomers[0], m.Newcomers[1:], m.Expect
 }
 
 // outside reports whether a group that has begun knows that we are not ready.
 func (n *joining) outside() bool { return n.held && n.notedAt > 0 && n.founder.ID == "" }
 
-// appoint tells another newcomer that it is the first of those who live.
-func (n *joining) appoint(p Peer) Message {
+// notifySuccessor tells another newcomer that it is the first of those who live.
+func (n *joining) notifySuccessor(p Peer) Message {
 	return Message{
 		Kind: kindNoted, From: n.self.ID, Addr: n.self.Addr, To: p.ID, Dest: p.Addr,
-		Newcomers: append([]Peer{n.founder}, n.line...), Expect: n.expect,
+		Newcomers: append([]Peer{n.founder}, n.successors...), Expect: n.expect,
 	}
 }
 
 // suspects returns of whose death a proof would help, when the founder does not answer.
 func (n *joining) suspects() (all []Peer) {
-	if len(n.line) == 0 || n.heard(2*askAgain) {
+	if len(n.successors) == 0 || n.heard(2*askAgain) {
 		return nil
 	}
 	if !n.gone[n.founder.ID] {
@@ -309,7 +311,7 @@ func (n *joining) suspects() (all []Peer) {
 	return nil
 }
 
-// died takes up a proof that somebody is dead.
+// died handles a proof that somebody is dead.
 func (n *joining) died(id string) {
 	if n.gone == nil || n.gone[id] {
 		return
@@ -320,10 +322,10 @@ func (n *joining) died(id string) {
 	}
 }
 
-// expire forgets what was true long ago.
+// expire forgets the successors after a long stop.
 func (n *joining) expire(ticks int) {
-	if ticks > staleWord {
-		n.line = nil
+	if ticks > staleAfter {
+		n.successors = nil
 	}
 }
 
@@ -332,28 +334,29 @@ func (n *joining) next() (p Peer, ok bool) {
 	if !n.gone[n.founder.ID] {
 		return p, false
 	}
-	i := slices.IndexFunc(n.line, func(p Peer) bool { return !n.gone[p.ID] })
+	i := slices.IndexFunc(n.successors, func(p Peer) bool { return !n.gone[p.ID] })
 	if i < 0 {
 		return p, false
 	}
-	return n.line[i], true
+	return n.successors[i], true
 }
 
 // waits reports whether somebody is left who may begin, though the founder is dead.
 func (n *joining) waits() bool {
-	return slices.ContainsFunc(n.line, func(p Peer) bool { return !n.gone[p.ID] })
+	return slices.ContainsFunc(n.successors, func(p Peer) bool { return !n.gone[p.ID] })
 }
 
-// inherits reports whether that is us, and nobody has a word of another view.
-func (n *joining) inherits() bool {
+// isSuccessor reports whether this peer is to take the founder's place, and has waited for news of
+// another view for long enough.
+func (n *joining) isSuccessor() bool {
 	p, ok := n.next()
-	return ok && p.ID == n.self.ID && n.now-n.goneAt >= lastWord
+	return ok && p.ID == n.self.ID && n.now-n.goneAt >= refoundDelay
 }
 
-// refound founds the group anew. Who is dead is not waited for.
+// refound founds the group anew. It does not wait for the dead.
 func (a *Agreement) refound() {
 	a.joins.start.Expect = a.joining.expect - len(a.joining.gone)
 	a.view, a.decided = a.joining.first, true
 	a.joins.latest = a.now
-	a.joining.line = nil
+	a.joining.successors = nil
 }

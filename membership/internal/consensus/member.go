@@ -5,17 +5,16 @@ import (
 	"slices"
 )
 
-// A member is what all parts of an Agreement have in common: who we are, what time it
-// is, the newest view with what speaks for another one, and a way to the others.
+// A member is the state that all parts of an Agreement share: who this peer is, the time, the
+// newest view, the reasons for another one, and the messages to send.
 //
-// Among many members nobody speaks with all. Who has a word for them tells few, and
-// leaves the others in their charge; whoever has got it passes it on in the same way
-// (fanout.go gathers the answers, and goes the opposite way). So a change costs
-// each of them some messages, however many they are.
+// In a large view nobody talks to all. A message for all goes to a few, each with a subtree of the
+// others, to which that one passes it on in the same way; fanout.go gathers the answers. So a
+// change costs each member a few messages, however many they are.
 type member struct {
 	self Peer
 	now  int // ticks
-	few  int // see few
+	few  int // maxDirect, except in tests
 
 	view     View // the newest; number 0: none yet
 	before   View // the one before it
@@ -29,14 +28,13 @@ type member struct {
 	out []Message
 }
 
-// few is to how many peers one speaks itself.
-const few = 8
+// maxDirect is to how many members a peer sends a message itself.
+const maxDirect = 8
 
 // many reports whether the members are too many to speak with all.
 func (a *member) many() bool { return len(a.view.Peers)+len(a.view.Witnesses) > a.few+1 }
 
-// slack is how many times longer than among a few everything may take: the number of
-// those through whom a word goes.
+// slack is how many times longer everything may take than in a small view: the depth of the tree.
 func (a *member) slack() int {
 	levels := 1
 	for reach := a.few; reach < len(a.view.Peers)+len(a.view.Witnesses); reach *= a.few {
@@ -67,7 +65,7 @@ func (a *member) AllLeave() bool {
 	return !slices.ContainsFunc(a.view.Peers, func(p Peer) bool { return a.stays(p.ID) })
 }
 
-// others returns the members but us that are not proven dead, as far as they are wanted.
+// others returns the other members that are not proven dead, and for which want is true.
 func (a *member) others(want func(id string) bool) (out []Peer) {
 	for _, p := range a.view.Members() {
 		if p.ID != a.self.ID && !a.dead[p.ID] && want(p.ID) {
@@ -85,24 +83,36 @@ func (a *member) send(to Peer, m Message) {
 
 func (a *member) reply(to, m Message) { a.send(Peer{ID: to.From, Addr: to.Addr}, m) }
 
-// pass sends a message to the peers at some seats: itself to a few, who pass it on
-// to the others. It returns whom it was sent to, and who is in the charge of each.
+// pass sends a message to the peers at some seats: directly to a few, who pass it on to the others.
+// It returns the subtree of each of these few, by ID.
 func (a *member) pass(m Message, all []Peer, seats []int) map[string][]int {
 	parts := min(a.few, len(seats))
-	charges := make(map[string][]int, parts)
+	subtrees := make(map[string][]int, parts)
 	for i := range parts {
 		part := seats[i*len(seats)/parts : (i+1)*len(seats)/parts]
 		to := all[part[0]]
-		m.Charge = spansOf(part[1:])
+		m.Subtree = spansOf(part[1:])
 		a.send(to, m)
-		charges[to.ID] = part[1:]
+		subtrees[to.ID] = part[1:]
 	}
-	return charges
+	return subtrees
 }
 
-// passAgain passes a word to those who were in the charge of one that is dead.
-func (a *member) passAgain(word Message, told map[string][]int, dead string) {
+// passOn is pass for all other members at some spans of seats.
+func (a *member) passOn(m Message, at []span) {
+	var seats []int
 	all := a.view.Members()
-	charge := slices.DeleteFunc(slices.Clone(told[dead]), func(seat int) bool { return a.dead[all[seat].ID] })
-	maps.Copy(told, a.pass(word, all, charge))
+	each(at, all, func(seat int, p Peer) {
+		if p.ID != a.self.ID {
+			seats = append(seats, seat)
+		}
+	})
+	a.pass(m, all, seats)
+}
+
+// passAgain passes a message to the subtree of a member that is dead.
+func (a *member) passAgain(m Message, told map[string][]int, dead string) {
+	all := a.view.Members()
+	subtree := slices.DeleteFunc(slices.Clone(told[dead]), func(seat int) bool { return a.dead[all[seat].ID] })
+	maps.Copy(told, a.pass(m, all, subtree))
 }

@@ -2,6 +2,7 @@ package consensus
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -10,7 +11,37 @@ import (
 	"github.com/klauspost/compress/s2"
 )
 
-// What peers say to each other about views. Any message may be lost, repeated or
+// A Message is what one member says to another about views. It travels as JSON, compressed if it is
+// large; Decode checks all that comes from the network.
+type Message struct {
+	Kind      kind     `json:"kind"`
+	Group     string   `json:"group,omitempty"` // of the sender's view; none if it has none yet
+	From      string   `json:"from"`
+	Addr      string   `json:"addr"`         // of the sender
+	To        string   `json:"to,omitempty"` // none: whoever is at the address
+	Epoch     uint64   `json:"epoch,omitempty"`
+	Ballot    Ballot   `json:"ballot,omitzero"`
+	Accepted  Ballot   `json:"accepted,omitzero"` // in a promise: the ballot of View
+	View      *View    `json:"view,omitempty"`
+	Change    *change  `json:"change,omitempty"` // in place of View
+	Newcomers []Peer   `json:"newcomers,omitempty"`
+	Leaving   []string `json:"leaving,omitempty"`
+	Limit     int      `json:"limit,omitempty"`    // of the sender's view, when it is full
+	Party     int      `json:"party,omitempty"`    // so many newcomers come together
+	Expect    int      `json:"expect,omitempty"`   // with so many the group begins; in join: the sender is one of them
+	Held      bool     `json:"held,omitempty"`     // in join: let the sender in only if the group has not begun
+	Unwanted  bool     `json:"unwanted,omitempty"` // the view before is of no more use
+	Subtree   []span   `json:"charge,omitempty"`   // seats of those to whom the receiver passes this on
+	Dead      []string `json:"dead,omitempty"`     // members of whose death the sender has proof
+	Also      []span   `json:"also,omitempty"`     // seats of those for whom the sender answers as well
+	Steps     uint64   `json:"steps,omitempty"`    // in over
+	Data      []byte   `json:"data,omitempty"`
+
+	Dest  string `json:"-"` // address to send to
+	whole bool   // the receiver does not know the view before View
+}
+
+// A kind says what a message is for. Any message may be lost, repeated or
 // late; e is always the number of the view that is being chosen, one more than the sender's.
 //
 //	join      newcomer → members       let me in
@@ -56,35 +87,6 @@ type Ballot struct {
 
 func (b Ballot) less(c Ballot) bool {
 	return b.Round < c.Round || b.Round == c.Round && b.Rank < c.Rank
-}
-
-// A Message is what one peer says to another.
-type Message struct {
-	Kind      kind     `json:"kind"`
-	Group     string   `json:"group,omitempty"` // of the sender's view; none if it has none yet
-	From      string   `json:"from"`
-	Addr      string   `json:"addr"`         // of the sender
-	To        string   `json:"to,omitempty"` // none: whoever is at the address
-	Epoch     uint64   `json:"epoch,omitempty"`
-	Ballot    Ballot   `json:"ballot,omitzero"`
-	Accepted  Ballot   `json:"accepted,omitzero"` // in a promise: the ballot of View
-	View      *View    `json:"view,omitempty"`
-	Change    *change  `json:"change,omitempty"` // in place of View
-	Newcomers []Peer   `json:"newcomers,omitempty"`
-	Leaving   []string `json:"leaving,omitempty"`
-	Limit     int      `json:"limit,omitempty"`    // of the sender's view, when it is full
-	Party     int      `json:"party,omitempty"`    // so many newcomers come together
-	Expect    int      `json:"expect,omitempty"`   // with so many the group begins; in join: the sender is one of them
-	Held      bool     `json:"held,omitempty"`     // in join: let the sender in only if the group has not begun
-	Unwanted  bool     `json:"unwanted,omitempty"` // the view before is of no more use
-	Charge    []span   `json:"charge,omitempty"`   // seats of those to whom the receiver passes this on
-	Dead      []string `json:"dead,omitempty"`     // members of whose death the sender has proof
-	Also      []span   `json:"also,omitempty"`     // and of those for whom the sender answers
-	Steps     uint64   `json:"steps,omitempty"`    // in over
-	Data      []byte   `json:"data,omitempty"`
-
-	Dest  string `json:"-"` // address to send to; does not travel, as what follows
-	whole bool   // the receiver does not know the view before View
 }
 
 // MaxPeers is how many members a view can have.
@@ -215,8 +217,8 @@ func checkPeers(peers []Peer) error {
 	return nil
 }
 
-// A change is a view as it is told to somebody who knows the one before: who stays
-// is named by a seat, and only newcomers are there with all that they say about
+// A change is a view as it is sent to a peer that knows the one before: a member that stays
+// is named by its seat, and only newcomers are there with all that they say about
 // themselves. Seats beyond those of the view before are places among Others.
 type change struct {
 	Base       string // the group of the view before
@@ -255,11 +257,8 @@ func (c *change) apply(base View) (View, error) {
 		return View{}, errBase
 	}
 	next := View{
-		Epoch: base.Epoch + 1, Group: base.Group, Prefer: base.Prefer, Limit: base.Limit,
+		Epoch: base.Epoch + 1, Group: cmp.Or(c.Group, base.Group), Prefer: base.Prefer, Limit: base.Limit,
 		Quarantine: c.Quarantine,
-	}
-	if c.Group != "" {
-		next.Group = c.Group
 	}
 	all := slices.Concat(base.Members(), c.Others)
 	var err error
@@ -297,7 +296,7 @@ func (a *member) Pack(m Message) Message {
 	return m
 }
 
-// errBase: a change is of another view than ours.
+// errBase reports a change of a view that this peer does not have.
 var errBase = errors.New("membership: a change of another view")
 
 // unpack is the inverse of Pack. It fails with errBase if we do not know that view.

@@ -32,7 +32,7 @@ func sayings() []Message {
 		from(Message{Kind: kindFull, Limit: 4}),
 		from(Message{Kind: kindNoted}),
 		from(Message{Kind: kindNews, Epoch: 3, Unwanted: true, Party: 2, Leaving: []string{"c"}, Newcomers: []Peer{b}}),
-		from(Message{Kind: kindPrepare, Epoch: 3, Ballot: Ballot{2, 0}, Charge: []span{{1, 7}, {9, 10}}}),
+		from(Message{Kind: kindPrepare, Epoch: 3, Ballot: Ballot{2, 0}, Subtree: []span{{1, 7}, {9, 10}}}),
 		from(Message{Kind: kindAccepted, Epoch: 3, Ballot: Ballot{2, 0}, Also: []span{{1, 7}}, Dead: []string{"c"}}),
 		from(Message{Kind: kindDecided, Epoch: 3, Change: &change{Base: "a", Peers: []span{{0, 2}, {3, 4}}, Others: []Peer{b}}}),
 		from(Message{Kind: KindSignal, Data: []byte("offer")}),

@@ -8,7 +8,7 @@ import (
 // Each part of an Agreement can be tried by itself: all that it needs is a member.
 func seated(names string, seat int) *member {
 	all := peers(names)
-	return &member{self: all[seat], few: few, view: View{Epoch: 2, Group: "g", Peers: all}, dead: ids{}, leaving: ids{}}
+	return &member{self: all[seat], few: maxDirect, view: View{Epoch: 2, Group: "g", Peers: all}, dead: ids{}, leaving: ids{}}
 }
 
 // said returns what a member has sent since the last time, and to whom.
@@ -27,13 +27,13 @@ func TestArrivals(t *testing.T) {
 		when int // tick from which the newcomer may come in
 	}{
 		{"at once, but for others who come now", func(*joins) {}, settle},
-		{"after a quarantine", func(c *joins) { c.shutTill = 50 }, 50},
+		{"after a quarantine", func(c *joins) { c.quarantineEnd = 50 }, 50},
 		{"with its party", func(c *joins) { c.party = 2 }, partyTime},
 		{"when the ring stands", func(c *joins) { c.rings = true }, formTime},
 		{"never, where there is no room", func(c *joins) { c.view.Limit = 2 }, -1},
 	} {
 		c := &joins{member: seated("a b", 0), newcomers: map[string]newcomer{}}
-		c.welcome(Peer{ID: "c"}, 1)
+		c.add(Peer{ID: "c"}, 1)
 		tt.set(c)
 		got := -1
 		for ; c.now <= formTime && got < 0; c.now++ {
@@ -64,11 +64,11 @@ func TestAcceptorInquires(t *testing.T) {
 // Of three the last may call a last stand, unless it was cut off.
 func TestMourner(t *testing.T) {
 	for _, stopped := range []bool{false, true} {
-		m := &reconfiguration{member: seated("a b c", 2)}
+		m := &quorumLoss{member: seated("a b c", 2)}
 		m.begin()
 		if stopped {
-			m.now += certain + 1
-			m.expire(certain + 1)
+			m.now += maxProofAge + 1
+			m.expire(maxProofAge + 1)
 		}
 		m.dead = ids{"a": true}
 		if m.countDead(); m.lostQuorum >= 0 {
@@ -89,7 +89,7 @@ func TestMourner(t *testing.T) {
 // A delegate answers for those in its charge when it has heard of all of them.
 func TestDelegate(t *testing.T) {
 	d := &fanout{member: seated("a b c d", 1)}
-	word := Message{Kind: kindPrepare, From: "a", Ballot: Ballot{1, 0}, Charge: []span{{2, 4}}}
+	word := Message{Kind: kindPrepare, From: "a", Ballot: Ballot{1, 0}, Subtree: []span{{2, 4}}}
 	d.respond(word, Message{Kind: kindPromise, Ballot: word.Ballot})
 	if got := fmt.Sprint(d.said()); got != "[prepare c prepare d]" {
 		t.Errorf("it says %s", got)

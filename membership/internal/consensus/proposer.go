@@ -2,24 +2,14 @@ package consensus
 
 import "slices"
 
-const (
-	grace       = 12  // from a quorum's answer until those who did not answer are left out
-	mostGrace   = 200 // for those who run and do not answer
-	graceShare  = 4   // how many times longer the last may take than a quorum
-	stagger     = 3   // from the turn of one rank to propose to that of the next
-	lateTurn    = 60  // that all others leave those who have more than a few before them
-	patience    = 10  // how long somebody else may propose without a word, times our attempts…
-	mostPatient = 4   // …up to so many
-	holdOff     = 60  // how long a proposer that we hear may keep us from proposing
-)
-
-// A proposer has the next view chosen, when it is its turn: Paxos' part of that name.
+// A proposer has the next view chosen when it is this peer's turn: the part of that name in Paxos.
+// Agreement.Ready drives it by advance.
 type proposer struct {
 	*member
 	vote  *acceptor
 	joins *joins
 	heard *lastHeard
-	loss  *reconfiguration
+	loss  *quorumLoss
 
 	proposal  *proposal // while it has a chance
 	attempts  int
@@ -28,6 +18,17 @@ type proposer struct {
 
 	rules
 }
+
+const (
+	grace       = 12  // from a quorum's answer until those who did not answer are left out
+	mostGrace   = 200 // for those who run and do not answer
+	graceShare  = 4   // how many times longer the last may take than a quorum
+	stagger     = 3   // from the turn of one rank to propose to that of the next
+	lateTurn    = 60  // that all others leave those who have more than a few before them
+	patience    = 10  // how long somebody else may propose unheard, times our attempts…
+	mostPatient = 4   // …up to so many
+	holdOff     = 60  // how long a proposer that we hear may keep us from proposing
+)
 
 // rules are those by which the next view is made.
 type rules struct {
@@ -49,8 +50,8 @@ type proposal struct {
 	accepts  ids
 	sent     int // tick of the last sending
 	rounds   int // how often it was sent
-	word     Message
-	told     map[string][]int // as in a forwarded word
+	request  Message
+	told     map[string][]int // as in forwarded
 }
 
 // begin forgets all of the view before.
@@ -64,8 +65,8 @@ func (p *proposer) advance(wanted bool) (decided *proposal) {
 		if p.loss.mayStand() && !p.proposal.ballot.last() {
 			p.propose()
 		}
-		return p.carry()
-	case !wanted || p.AllLeave() && !p.finishes():
+		return p.drive()
+	case !wanted || p.AllLeave() && !p.allDrain():
 		p.since = -1
 		return nil
 	case p.since < 0:
@@ -75,7 +76,7 @@ func (p *proposer) advance(wanted bool) (decided *proposal) {
 		return nil
 	}
 	p.propose()
-	return p.carry()
+	return p.drive()
 }
 
 // expire gives those who are to answer our proposal the time in which we did not read.
@@ -134,7 +135,7 @@ func (p *proposer) propose() {
 	p.proposal.promises[p.self.ID] = p.promise(p.vote.promised)
 }
 
-// promise answers a prepare, with all that speaks about the next view here.
+// promise answers a prepare, with all that this peer knows about the next view.
 func (p *proposer) promise(b Ballot) Message {
 	return Message{
 		Kind: kindPromise, Epoch: p.view.Epoch + 1, Ballot: b, Accepted: p.vote.accepted, View: p.vote.value,
@@ -168,8 +169,8 @@ func (p *proposer) refused(b Ballot) {
 	}
 }
 
-// carry does the next thing for our proposal: send again, choose, or decide.
-func (p *proposer) carry() (decided *proposal) {
+// drive does the next thing for our proposal: send again, choose, or decide.
+func (p *proposer) drive() (decided *proposal) {
 	our := p.proposal
 	if our.view == nil {
 		p.choose()
@@ -192,19 +193,21 @@ func (p *proposer) carry() (decided *proposal) {
 			ask = append(ask, seat)
 		}
 	}
-	if len(ask) > p.few { // others pass it on each time
+	if len(ask) > p.few { // each time through other members
 		turn := our.rounds * len(ask) / 3 % len(ask)
 		ask = slices.Concat(ask[turn:], ask[:turn])
 	}
 	our.rounds++
-	our.word, our.told = m, p.pass(m, all, ask)
+	our.request, our.told = m, p.pass(m, all, ask)
 	return nil
 }
 
-// mute returns those who have not answered our proposal as it stands.
-func (p *proposer) mute() []Peer { return p.others(func(id string) bool { return !p.answered(id) }) }
+// unanswered returns those who have not answered our proposal as it stands.
+func (p *proposer) unanswered() []Peer {
+	return p.others(func(id string) bool { return !p.answered(id) })
+}
 
-// answered reports whether a member has.
+// answered reports whether a member has answered it.
 func (p *proposer) answered(id string) bool {
 	switch our := p.proposal; {
 	case our == nil:
@@ -225,7 +228,7 @@ func (p *proposer) enough(have ids) bool {
 	return p.proposal.ballot.last() && survivors > 0 && missing == 0
 }
 
-// gather takes up an answer to our proposal, and those that came with it.
+// gather handles an answer to our proposal, and those that came with it.
 func (p *proposer) gather(m Message) {
 	our := p.proposal
 	if (m.Kind == kindPromise) != (our.view == nil) {
@@ -242,10 +245,10 @@ func (p *proposer) gather(m Message) {
 	each(m.Also, p.view.Members(), func(_ int, other Peer) { have[other.ID] = true })
 }
 
-// died takes up that a member is dead: those in its charge hear the word from others.
+// died records that a member is dead: its subtree gets the request from others.
 func (p *proposer) died(id string) {
 	if our := p.proposal; our != nil && !p.answered(id) {
-		p.passAgain(our.word, our.told, id)
+		p.passAgain(our.request, our.told, id)
 	}
 }
 
@@ -272,8 +275,8 @@ func (p *proposer) choose() {
 	our.accepts[p.self.ID] = true
 }
 
-// worthWaiting reports whether somebody may yet answer: for a while everybody may, and
-// longer who is found to run.
+// worthWaiting reports whether a member may yet answer: any may for a while, and for longer one
+// that a probe has found running.
 func (p *proposer) worthWaiting() bool {
 	our := p.proposal
 	waited := p.now - our.quorumAt
@@ -292,14 +295,14 @@ func (p *proposer) awaited(have ids) []Peer {
 	return p.others(func(id string) bool { return !have[id] && p.remains(id) })
 }
 
-// finishes reports whether all that live are to leave, and the view is of no more use: then
+// allDrain reports whether all that live are to leave, and the view is of no more use: then
 // they go on together until they have done what they have in hand. They call no last stand:
 // others may have let newcomers in without them, since nobody waits for who leaves.
-func (p *proposer) finishes() bool { return p.unwanted && p.loss.lostQuorum < 0 && p.AllLeave() }
+func (p *proposer) allDrain() bool { return p.unwanted && p.loss.lostQuorum < 0 && p.AllLeave() }
 
 // remains reports whether a member is to be in the next view.
 func (p *proposer) remains(id string) bool {
-	return p.stays(id) || !p.dead[id] && p.finishes()
+	return p.stays(id) || !p.dead[id] && p.allDrain()
 }
 
 // candidate returns the view that a member of the quorum may already have
@@ -329,7 +332,7 @@ func (p *proposer) candidate() View {
 			stay[id] = true
 		}
 	}
-	shut, leftOut := max(p.joins.shutTill-p.now, 0), []Peer(nil)
+	shut, leftOut := max(p.joins.quarantineEnd-p.now, 0), []Peer(nil)
 	if shut > 0 {
 		// One who asked late may have been let in under its old ID.
 		leftOut = slices.DeleteFunc(slices.Clone(p.joins.leftOut), func(m Peer) bool { return p.view.has(m.ID) })

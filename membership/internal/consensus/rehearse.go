@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// A Rehearsal lets many peers agree without a machine for each: the code is that of
-// a Node, but for the network and the clock, which are played.
+// A Rehearsal is a simulation of many peers that agree on views, for benchmarks. The Agreement is
+// the real one; the network and the clock are simulated.
 type Rehearsal struct {
 	Peers   int           // in the first view, or that come together for it
 	Latency time.Duration // of a message; up to half as much is added by chance
@@ -32,52 +32,52 @@ type Cost struct {
 
 // A Rehearsed group can go on after each change.
 type Rehearsed struct {
-	r          Rehearsal
-	rng        *rand.Rand
-	now        time.Duration
-	eventQueue eventQueue
-	players    []*simPeer
-	at         map[string]*simPeer
-	epoch      uint64      // the newest view that somebody has
-	sizes      map[any]int // of views on the wire
+	r      Rehearsal
+	rng    *rand.Rand
+	now    time.Duration
+	events eventQueue
+	peers  []*simPeer
+	at     map[string]*simPeer
+	epoch  uint64      // the newest view that somebody has
+	sizes  map[any]int // of views on the wire
 }
 
 // A simPeer is a peer of a rehearsal.
 type simPeer struct {
-	a      *Agreement
-	dead   bool
-	ticked time.Duration
-	beat   int // number of the tick that is due
-	free   time.Duration
-	probes ids
+	a        *Agreement
+	dead     bool
+	ticked   time.Duration
+	nextTick int // number of the tick that is due
+	free     time.Duration
+	probes   ids
 
 	messages, calls int
 	bytes           int
 }
 
-// An item is something that happens at a time.
-type item struct {
+// An event is something that happens at a time.
+type event struct {
 	at time.Duration
 	no int
 	do func()
 }
 
 type eventQueue struct {
-	items []item
+	items []event
 	no    int
 }
 
 func (g *eventQueue) Len() int           { return len(g.items) }
 func (g *eventQueue) Less(i, j int) bool { return g.items[i].before(g.items[j]) }
 func (g *eventQueue) Swap(i, j int)      { g.items[i], g.items[j] = g.items[j], g.items[i] }
-func (g *eventQueue) Push(x any)         { g.items = append(g.items, x.(item)) }
+func (g *eventQueue) Push(x any)         { g.items = append(g.items, x.(event)) }
 func (g *eventQueue) Pop() any {
 	last := g.items[len(g.items)-1]
 	g.items = g.items[:len(g.items)-1]
 	return last
 }
 
-func (i item) before(j item) bool { return i.at < j.at || i.at == j.at && i.no < j.no }
+func (i event) before(j event) bool { return i.at < j.at || i.at == j.at && i.no < j.no }
 
 // ErrRehearsal reports that a view did not come about in the time it may take.
 var ErrRehearsal = errors.New("membership: no view within")
@@ -106,7 +106,7 @@ func (g *Rehearsed) Kill(ctx context.Context, peers int) (Cost, error) {
 	epoch := g.epoch
 	for _, p := range living[peers:] { // the news goes from link to link
 		g.after(g.delay()+time.Duration(g.rng.Int64N(int64(10*g.r.Latency+1))), func() {
-			g.let(p, func() { p.a.Renew(epoch) })
+			g.run(p, func() { p.a.Renew(epoch) })
 		})
 	}
 	return g.settle(ctx)
@@ -128,7 +128,7 @@ func (g *Rehearsed) Peers() []string {
 }
 
 func (g *Rehearsed) living() (all []*simPeer) {
-	for _, p := range g.players {
+	for _, p := range g.peers {
 		if !p.dead {
 			all = append(all, p)
 		}
@@ -137,41 +137,41 @@ func (g *Rehearsed) living() (all []*simPeer) {
 }
 
 func (g *Rehearsed) add(peers, expect int) {
-	var door string
-	for _, p := range g.living()[:min(1, len(g.living()))] {
-		door = p.a.self.Addr
+	var contact string
+	if living := g.living(); len(living) > 0 {
+		contact = living[0].a.self.Addr
 	}
 	for range peers {
-		n := len(g.players)
+		n := len(g.peers)
 		self := Peer{ID: fmt.Sprintf("p%05d-%04x", n, g.rng.IntN(1<<16)), Addr: fmt.Sprintf("10.%d.%d.%d:7946", n>>16, n>>8&255, n&255), Meta: g.r.Meta}
-		p := &simPeer{a: New(Config{Self: self, Found: door == "", Start: Start{Expect: expect, Quiet: int(30 * time.Second / TickTime)}, Rings: true}), probes: ids{}}
-		if door == "" {
-			door = self.Addr
+		p := &simPeer{a: New(Config{Self: self, Found: contact == "", Start: Start{Expect: expect, Quiet: int(30 * time.Second / TickTime)}, Rings: true}), probes: ids{}}
+		if contact == "" {
+			contact = self.Addr
 		} else {
-			p.a.SetContacts([]string{door})
+			p.a.SetContacts([]string{contact})
 			if expect == 0 {
 				p.a.joining.party = peers
 			}
 		}
-		g.players, g.at[self.Addr] = append(g.players, p), p
+		g.peers, g.at[self.Addr] = append(g.peers, p), p
 		g.after(time.Duration(g.rng.Int64N(int64(TickTime))), func() {
 			p.ticked = g.now
-			g.let(p, p.a.Tick)
+			g.run(p, p.a.Tick)
 		})
 	}
 }
 
 func (g *Rehearsed) after(d time.Duration, do func()) {
-	g.eventQueue.no++
-	heap.Push(&g.eventQueue, item{g.now + d, g.eventQueue.no, do})
+	g.events.no++
+	heap.Push(&g.events, event{g.now + d, g.events.no, do})
 }
 
 func (g *Rehearsed) delay() time.Duration {
 	return g.r.Latency + time.Duration(g.rng.Int64N(int64(g.r.Latency)/2+1))
 }
 
-// let lets a peer do something, as a node does, and whatever follows.
-func (g *Rehearsed) let(p *simPeer, do func()) {
+// run lets a peer do something, sends its messages and schedules its next tick, as a node does.
+func (g *Rehearsed) run(p *simPeer, do func()) {
 	if p.dead {
 		return
 	}
@@ -187,16 +187,16 @@ func (g *Rehearsed) let(p *simPeer, do func()) {
 	for _, m := range out {
 		g.post(p, m)
 	}
-	p.beat++
-	beat, next := p.beat, TickTime
+	p.nextTick++
+	beat, next := p.nextTick, TickTime
 	if p.a.Settled() {
 		next = CalmTime
 	}
 	g.after(next-(g.now-p.ticked), func() {
-		if p.beat != beat {
+		if p.nextTick != beat {
 			return
 		}
-		g.let(p, p.a.Tick)
+		g.run(p, p.a.Tick)
 		for _, s := range p.a.Suspects() {
 			g.probe(p, s)
 		}
@@ -218,7 +218,7 @@ func (g *Rehearsed) post(from *simPeer, m Message) {
 		from.free = max(from.free, g.now) + time.Duration(float64(size)/g.r.Rate*1e9)
 	}
 	g.after(max(from.free-g.now, 0)+g.delay(), func() {
-		g.let(to, func() {
+		g.run(to, func() {
 			if m.Kind == KindJoin && to.a.view.Epoch > 0 {
 				to.calls++ // it asks back, see the join check of a node
 			}
@@ -236,7 +236,7 @@ func (g *Rehearsed) probe(p *simPeer, s Peer) {
 	to := g.at[s.Addr]
 	g.after(2*g.delay(), func() {
 		delete(p.probes, s.ID)
-		g.let(p, func() {
+		g.run(p, func() {
 			if to.dead {
 				p.a.MarkDead(s.ID)
 			} else {
@@ -280,13 +280,13 @@ const rehearsalTime = 2 * time.Minute
 // settle plays until all who live have adopted one view of all of them.
 func (g *Rehearsed) settle(ctx context.Context) (Cost, error) {
 	began, epoch := g.now, g.epoch
-	for _, p := range g.players {
+	for _, p := range g.peers {
 		p.messages, p.calls, p.bytes = 0, 0, 0
 	}
 	living := g.living()
 	next := g.now
 	for g.now-began < rehearsalTime {
-		i := heap.Pop(&g.eventQueue).(item)
+		i := heap.Pop(&g.events).(event)
 		g.now = i.at
 		i.do()
 		if g.now >= next { // to look costs something

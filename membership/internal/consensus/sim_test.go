@@ -92,7 +92,7 @@ var plants = []plant{
 	{name: "silence is proof of death", liar: true},
 	{name: "those that nobody can dial give up each other", anybody: true},
 	{name: "last stand at once, cut off or not", ready: func(a *Agreement) {
-		a.loss.cutOff, a.loss.doubtAt = false, -1
+		a.loss.cutOff, a.loss.unsureSince = false, -1
 		if a.loss.lostQuorum > listenTime {
 			a.loss.lostQuorum = min(a.loss.lostQuorum, a.now-listenTime)
 		}

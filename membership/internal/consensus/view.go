@@ -6,15 +6,8 @@ import (
 	"strings"
 )
 
-// A Peer is one process of the run, as package membership explains.
-type Peer struct {
-	ID      string
-	Addr    string
-	Meta    []byte
-	Witness bool `json:",omitempty"`
-}
-
-// A View is one generation of the group, as package membership explains.
+// A View is one generation of the group; membership.View explains the fields. This file has what
+// follows from a view alone: its successor, and whose votes suffice to decide that (quorum).
 type View struct {
 	Epoch      uint64 // its number
 	Group      string
@@ -26,6 +19,14 @@ type View struct {
 	LeftOut    []Peer `json:",omitempty"`
 
 	seats map[string]int // of its members, by ID; nil: not indexed
+}
+
+// A Peer is one process of the run, as package membership explains.
+type Peer struct {
+	ID      string
+	Addr    string
+	Meta    []byte
+	Witness bool `json:",omitempty"`
 }
 
 // Rank returns the place of a peer in the view, and -1 if it is not in it or is

@@ -414,7 +414,7 @@ func (w *world) probe(p *process) {
 			w.flush(p)
 		}
 		if proof || w.plant.liar && (q.stopped || !w.reach(p.name, name)) {
-			if onlyOut(Peer{ID: p.name}) && w.now-w.counted[way{p.name, name}] <= certain {
+			if onlyOut(Peer{ID: p.name}) && w.now-w.counted[way{p.name, name}] <= maxProofAge {
 				p.a.MarkDeadInTime(name)
 			} else {
 				p.a.MarkDead(name)

@@ -21,6 +21,14 @@ import (
 	"github.com/ringrun/ringrun/membership/handshake"
 )
 
+// An Identity is this peer as it dials and accepts at gossip ports.
+type Identity struct {
+	ID     string
+	party  handshake.Party
+	start  [startBytes]byte // random
+	secret []byte           // for those who come with a ticket
+}
+
 // The kinds of messages. They share their numbers with those of handshake.Gossip.
 const (
 	Stream  = 1                // a hello: gossip follows
@@ -37,14 +45,6 @@ const (
 
 // startBytes is the size of what tells one start of a process from all others.
 const startBytes = 16
-
-// An Identity is this peer as it dials and accepts at gossip ports.
-type Identity struct {
-	ID     string
-	party  handshake.Party
-	start  [startBytes]byte // random
-	secret []byte           // for those who come with a ticket
-}
 
 // New returns the Identity of a process that has just started.
 func New(run, id string, secret []byte) *Identity {

@@ -228,24 +228,27 @@ type conn struct {
 	local, remote net.Addr
 }
 
-func (c *conn) LocalAddr() net.Addr               { return c.local }
-func (c *conn) RemoteAddr() net.Addr              { return c.remote }
-func (c *conn) Read(b []byte) (int, error)        { return c.in.read(b) }
-func (c *conn) Write(b []byte) (int, error)       { return c.out.write(b) }
-func (c *conn) SetDeadline(t time.Time) error     { return c.SetReadDeadline(t) }
-func (c *conn) SetWriteDeadline(time.Time) error  { return nil }
-func (c *conn) SetReadDeadline(t time.Time) error { c.in.change(func() { c.in.late = t }); return nil }
-func (c *conn) CloseWrite() error                 { c.out.change(func() { c.out.ended = true }); return nil }
-func (c *conn) Close() error                      { c.in.change(func() { c.in.deaf = true }); return c.CloseWrite() }
+func (c *conn) LocalAddr() net.Addr              { return c.local }
+func (c *conn) RemoteAddr() net.Addr             { return c.remote }
+func (c *conn) Read(b []byte) (int, error)       { return c.in.read(b) }
+func (c *conn) Write(b []byte) (int, error)      { return c.out.write(b) }
+func (c *conn) SetDeadline(t time.Time) error    { return c.SetReadDeadline(t) }
+func (c *conn) SetWriteDeadline(time.Time) error { return nil }
+func (c *conn) SetReadDeadline(t time.Time) error {
+	c.in.change(func() { c.in.deadline = t })
+	return nil
+}
+func (c *conn) CloseWrite() error { c.out.change(func() { c.out.ended = true }); return nil }
+func (c *conn) Close() error      { c.in.change(func() { c.in.unread = true }); return c.CloseWrite() }
 
 // A pipe is one direction of a connection.
 type pipe struct {
-	mu      sync.Mutex // guards the fields below
-	data    []byte
-	ended   bool          // who writes has closed it
-	deaf    bool          // who reads has
-	late    time.Time     // for who reads; zero: never
-	changed chan struct{} // closed, and replaced, when something has
+	mu       sync.Mutex // guards the fields below
+	data     []byte
+	ended    bool          // the writer has closed it
+	unread   bool          // the reader has closed it
+	deadline time.Time     // of the reader; zero: none
+	changed  chan struct{} // closed, and replaced, when something has changed
 }
 
 func newPipe() *pipe { return &pipe{changed: make(chan struct{})} }
@@ -263,7 +266,7 @@ func (p *pipe) write(b []byte) (n int, err error) {
 		switch {
 		case p.ended:
 			err = net.ErrClosed
-		case p.deaf:
+		case p.unread:
 			err = syscall.EPIPE
 		default:
 			p.data = append(p.data, b...)
@@ -291,17 +294,17 @@ func (p *pipe) take(b []byte) (n int, changed <-chan struct{}, late <-chan time.
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
-	case p.deaf:
+	case p.unread:
 		return 0, nil, nil, net.ErrClosed
-	case !p.late.IsZero() && !time.Now().Before(p.late):
+	case !p.deadline.IsZero() && !time.Now().Before(p.deadline):
 		return 0, nil, nil, os.ErrDeadlineExceeded
 	case len(p.data) > 0:
 		n = copy(b, p.data)
 		p.data = p.data[n:]
 	case p.ended:
 		return 0, nil, nil, io.EOF
-	case !p.late.IsZero():
-		late = time.After(time.Until(p.late))
+	case !p.deadline.IsZero():
+		late = time.After(time.Until(p.deadline))
 	}
 	return n, p.changed, late, nil
 }

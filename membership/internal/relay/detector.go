@@ -243,8 +243,8 @@ func (n *Network) askSilence(ctx context.Context, member string, at, about netip
 	return decodeSilence(answer), false, nil
 }
 
-// silenceAt returns how long whoever goes by an address was silent. This peer may not know yet who
-// that is.
+// silenceAt returns how long the peer with an address was silent. This peer may not know that
+// address yet.
 func (n *Network) silenceAt(to netip.AddrPort) silence {
 	if id := n.idOf(to); id != "" {
 		return n.pool.silenceOf(id)

@@ -130,7 +130,7 @@ func (r *routes) remove(id string) {
 	delete(r.peers, id)
 }
 
-// id returns who goes by an address; "": nobody that is known.
+// id returns the ID of the peer with an address; "": it is not known.
 func (r *routes) id(addr netip.AddrPort) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -231,7 +231,7 @@ func (n *Network) addrOf(id string) netip.AddrPort {
 	return proven
 }
 
-// idOf returns who goes by an address, also if gossip has not told of it; "": nobody that is
+// idOf returns the ID of the peer with an address, also if gossip has not told of it; "": it is not
 // known.
 func (n *Network) idOf(addr netip.AddrPort) string {
 	if id := n.routes.id(addr); id != "" {

@@ -12,9 +12,6 @@ import (
 	"time"
 )
 
-// pause is how long each of a crowd rests between two visits.
-const pause = 2 * time.Millisecond
-
 // Pester sends all kinds of strangers to an address, over TCP and UDP, until the
 // test ends or stop is called. Magic is how peers begin there.
 func Pester(t testing.TB, addr, magic string) (stop func()) {
@@ -40,6 +37,9 @@ func Pester(t testing.TB, addr, magic string) (stop func()) {
 	t.Cleanup(stop)
 	return stop
 }
+
+// pause is how long each stranger rests between two visits.
+const pause = 2 * time.Millisecond
 
 func visit(addr string, say func(net.Conn), quit <-chan struct{}) {
 	for again(quit, pause) {
