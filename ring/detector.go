@@ -9,13 +9,13 @@ import (
 	"time"
 )
 
-// Every peer beats to the one before it, over the link that this one has dialed for
-// the first lane, and there the ring itself always listens. So each peer is watched
-// by one other, whatever the size of the ring, and of peers that are cut off together
-// the first. On all other links nothing is sent until somebody has waited there for
+// watch is the goroutine of a ring that sends heartbeats, and breaks the ring when a peer falls
+// silent.
+//
+// Every peer sends heartbeats to the one before it, over the link that this one has dialed for the
+// first lane, where the ring itself always reads. So each peer is watched by one other, whatever
+// the size of the ring. On all other links nothing is sent until a reader has waited there for
 // long: then the peer is asked whether it is still there.
-
-// watch keeps the ring's links alive and breaks it when a peer falls silent.
 func (r *Ring) watch() {
 	tick := time.NewTicker(r.tick())
 	defer tick.Stop()
@@ -26,22 +26,22 @@ func (r *Ring) watch() {
 		case <-tick.C:
 		}
 		r.mu.Lock()
-		ends := r.ends // only ever appended to
+		ends := r.endpoints // only ever appended to
 		r.mu.Unlock()
 		now := time.Now()
 		r.measureLoad(now.Sub(last)-r.tick(), ends)
 		last = now
 		for _, e := range ends {
-			r.look(e)
+			r.checkLink(e)
 		}
 	}
 }
 
-// measureLoad takes in how late a tick is. What this host has to do is looked up only if that
-// may matter: when the tick is late, or a peer.
+// measureLoad records how late a tick is. The load of this host is read only if it may matter:
+// when the tick is late, or a heartbeat.
 func (r *Ring) measureLoad(late time.Duration, ends []*endpoint) {
 	load := 0.0
-	if late > punctual || slices.ContainsFunc(ends, func(e *endpoint) bool { return e.doubt.owed > 1 }) {
+	if late > punctual || slices.ContainsFunc(ends, func(e *endpoint) bool { return e.detector.owed > 1 }) {
 		load = r.load()
 	}
 	r.loadDelay.measureLoad(late, load)
@@ -52,18 +52,19 @@ const punctual = 5 * time.Millisecond
 
 func (r *Ring) tick() time.Duration { return r.silence / ticksPerSilence }
 
-func (r *Ring) look(e *endpoint) {
-	does := trust
-	if !e.dialed || e.doubt.beats { // elsewhere nothing is owed: who waits for data asks
-		here, there := r.loadDelay.delay(), time.Duration(e.strained.Load())
-		does = e.doubt.look(e.pulse.Load(), int(here/r.tick()), int(there/r.tick()))
+// checkLink does what a tick means for one link.
+func (r *Ring) checkLink(e *endpoint) {
+	does := noAction
+	if !e.dialed || e.detector.beats { // on other links only the end that waits for data asks
+		here, there := r.loadDelay.delay(), time.Duration(e.peerDelay.Load())
+		does = e.detector.look(e.progress.Load(), int(here/r.tick()), int(there/r.tick()))
 	}
 	switch {
-	case does == accuse:
-		r.abort(e.silent())
+	case does == giveUp:
+		r.abort(e.silenceError())
 	case does == ask:
-		e.alive(opAnswer)
-	case e.beats && !e.doubt.beats:
+		e.sendHeartbeat(opAnswer)
+	case e.beats && !e.detector.beats:
 		// The other end always listens, and would have to be stopped for minutes until
 		// the window is full: this does not wait, and needs no goroutine.
 		if h, ok := e.heartbeat(0); ok {
@@ -71,17 +72,17 @@ func (r *Ring) look(e *endpoint) {
 			<-e.turn
 		}
 	case e.beats:
-		e.alive(0)
+		e.sendHeartbeat(0)
 	}
 }
 
 // opAnswer in the Op of a heartbeat asks for another one.
 const opAnswer = 1
 
-// alive sends a heartbeat, unless somebody sends already: that is as good. The
+// sendHeartbeat sends a heartbeat, unless somebody sends already: that is as good. The
 // frame may have to wait for the window, and the other links must not wait
 // with it. Errors are left to whoever reads from the link.
-func (e *endpoint) alive(op uint8) {
+func (e *endpoint) sendHeartbeat(op uint8) {
 	if h, ok := e.heartbeat(op); ok {
 		e.ring.running.Go(func() {
 			e.link.Send(h, nil)
@@ -101,12 +102,12 @@ func (e *endpoint) heartbeat(op uint8) (Header, bool) {
 	return Header{Kind: Alive, Epoch: r.epoch, Op: op, Count: r.pulse.say(), Offset: uint64(r.loadDelay.delay())}, true
 }
 
-// beat takes in a heartbeat.
-func (e *endpoint) beat(h Header) {
+// onHeartbeat handles a heartbeat.
+func (e *endpoint) onHeartbeat(h Header) {
 	e.hear(h.Count)
-	e.strained.Store(int64(min(h.Offset, uint64(time.Hour))))
+	e.peerDelay.Store(int64(min(h.Offset, uint64(time.Hour))))
 	if h.Op == opAnswer {
-		e.alive(0)
+		e.sendHeartbeat(0)
 	}
 }
 
@@ -117,79 +118,78 @@ const (
 	// mostGrace is the most that delays explain: then a peer is given up, however busy
 	// its machine or ours may be.
 	mostGrace = 9 * ticksPerSilence
-	// memory is for how many ticks a delay counts; after that half of it does.
-	memory = 15 * ticksPerSilence
+	// delayMemory is for how many ticks a delay counts; after that half of it does.
+	delayMemory = 15 * ticksPerSilence
 )
 
-// A failure detector is what speaks against the peer at the other end of a link. It counts
-// ticks of the watch instead of reading a clock: a process that was itself stopped
-// finds one tick on waking, not the long time that has passed, and accuses nobody.
+// A failureDetector decides when the peer at the other end of a link has been silent for too long.
+// It counts ticks of watch instead of reading a clock: a process that was itself stopped finds one
+// tick on waking, not the long time that has passed, and gives up nobody.
 //
 //	nobody waits ──▶ nothing is owed ◀── a sign of life
 //	                        │
-//	  the peer beats: at once; else it is asked, after a wait that doubles
+//	  the peer sends heartbeats: at once; else it is asked, after a wait that doubles
 //	                        ▼
-//	          a sign of life is owed ──▶ for Silence and the grace: accused
+//	          a sign of life is owed ──▶ for Silence and the grace: given up
 //
-// The grace is what delays explain: twice the longest that a sign of life was late on
-// this link lately, what its length explains, or what the load of either machine makes
-// likely: whatever is most.
+// The grace is what delays explain, the most of: twice the longest that a sign of life was late on
+// this link lately, its round trip, and what the load of either host makes likely.
 type failureDetector struct {
 	beats bool // the peer sends a heartbeat every tick; else it is asked
 	far   int  // ticks that a question and its answer may take on the way
 
-	pulse uint32 // at the last tick
-	still int    // ticks waited in vain
-	wait  int    // of them before the peer is asked
-	asked bool
-	owed  int // ticks for which a sign of life is due
-	late  int // the longest that one was due lately, and came
-	age   int // ticks since then
-	grace int
-	why   string // there is one
+	progress uint32 // at the last tick
+	still    int    // ticks waited in vain
+	wait     int    // of them before the peer is asked
+	asked    bool
+	owed     int    // ticks for which a sign of life is due
+	late     int    // the longest that one was due lately, and came
+	age      int    // ticks since then
+	grace    int    // ticks
+	why      string // what explains the grace
 }
 
 type verdict int
 
 const (
-	trust verdict = iota
+	noAction verdict = iota
 	ask
-	accuse
+	giveUp
 )
 
-// look takes in a tick: the link's pulse, and how many ticks of delay the load of our
+// look handles a tick. It gets the link's progress, and how many ticks of delay the load of our
 // machine and of the peer's explains.
-func (s *failureDetector) look(pulse uint32, here, there int) verdict {
-	if s.age++; s.age >= memory {
+func (s *failureDetector) look(progress uint32, here, there int) verdict {
+	if s.age++; s.age >= delayMemory {
 		s.late, s.age = s.late/2, 0
 	}
-	if waiting := pulse%2 == 1; pulse != s.pulse || !waiting {
+	if waiting := progress%2 == 1; progress != s.progress || !waiting {
 		s.clear(waiting)
-		s.pulse = pulse
-		return trust
+		s.progress = progress
+		return noAction
 	}
 	s.still++
 	switch {
 	case s.beats || s.asked:
 		s.owed++
 	case s.still < s.wait:
-		return trust
+		return noAction
 	}
 	s.asked = !s.beats
-	s.excuse(2*s.late, "earlier delays explain")
-	s.excuse(s.far, "the length of the line explains")
-	s.excuse(there, "the load of its machine explains")
-	s.excuse(here, "the load of this machine explains")
+	s.allowGrace(2*s.late, "earlier delays explain")
+	s.allowGrace(s.far, "the length of the line explains")
+	s.allowGrace(there, "the load of its machine explains")
+	s.allowGrace(here, "the load of this machine explains")
 	switch {
 	case s.owed >= ticksPerSilence+s.grace:
-		return accuse
+		return giveUp
 	case s.asked: // again: the question may have found somebody sending
 		return ask
 	}
-	return trust
+	return noAction
 }
 
-// clear takes in that the peer has shown that it lives, or that nobody waits for it.
+// clear records that the peer has shown that it lives, or that nobody waits for it.
 func (s *failureDetector) clear(waiting bool) {
 	if late := s.owed - 1; waiting && late > s.late {
 		s.late, s.age = late, 0
@@ -202,7 +202,7 @@ func (s *failureDetector) clear(waiting bool) {
 	s.still, s.asked, s.owed, s.grace, s.why = 0, false, 0, 0, ""
 }
 
-func (s *failureDetector) excuse(ticks int, why string) {
+func (s *failureDetector) allowGrace(ticks int, why string) {
 	if ticks = min(ticks, mostGrace); ticks > s.grace {
 		s.grace, s.why = ticks, why
 	}
@@ -220,7 +220,7 @@ const (
 // goroutine measures it, and all may ask.
 type loadDelay struct{ now atomic.Int64 }
 
-// measureLoad takes in how late a tick of the watch is, and how many tasks there are for each
+// measureLoad records how late a tick of the watch is, and how many tasks there are for each
 // processor. What was measured before fades: load comes in bursts.
 func (s *loadDelay) measureLoad(late time.Duration, load float64) {
 	now := max(2*late, time.Duration((load-fairLoad)*float64(delayPerTask)))
@@ -240,7 +240,7 @@ func WithPatience(ctx context.Context, d time.Duration, load func() float64) (pa
 	ctx, cancel := context.WithCancelCause(ctx)
 	ended := make(chan time.Duration, 1)
 	go func() {
-		ended <- endure(ctx, d, load)
+		ended <- waitUnderLoad(ctx, d, load)
 		cancel(context.DeadlineExceeded)
 	}()
 	return ctx, func() time.Duration {
@@ -249,8 +249,8 @@ func WithPatience(ctx context.Context, d time.Duration, load func() float64) (pa
 	}
 }
 
-// endure returns when the time is over or ctx has ended.
-func endure(ctx context.Context, left time.Duration, load func() float64) (added time.Duration) {
+// waitUnderLoad returns when the time is over or ctx has ended.
+func waitUnderLoad(ctx context.Context, left time.Duration, load func() float64) (added time.Duration) {
 	var felt loadDelay
 	tick := time.NewTicker(min(patienceTick, left))
 	defer tick.Stop()
@@ -287,9 +287,9 @@ type runningTimer struct {
 	then  func()
 }
 
-// after starts a runningTimer. At its end then is called, if there is one, in a goroutine
+// startTimer starts a runningTimer. At its end then is called, if there is one, in a goroutine
 // of its own.
-func after(d time.Duration, then func()) *runningTimer {
+func startTimer(d time.Duration, then func()) *runningTimer {
 	s := &runningTimer{over: make(chan struct{}), left: timerTicks, tick: d / timerTicks, then: then}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -322,9 +322,9 @@ func (s *runningTimer) stop() {
 	s.left = 0
 }
 
-// A Pulse is what heartbeats tell: a word about what a peer does, that its
-// neighbours remember. When it falls silent, its last word is in the error.
-// Words grow: of those that came over several links the largest is the newest.
+// A Pulse is what heartbeats carry: a word of 64 bits about what a peer does, which its neighbours
+// remember. When it falls silent, its last word is in the error. Words only grow: of those that
+// came over several links the largest is the newest.
 type Pulse struct {
 	Say  func() uint64       // the word of this peer; 0: nothing. It must not wait.
 	Read func(uint64) string // how the word of another reads: "computing, step 17"
@@ -344,13 +344,13 @@ func (e *endpoint) hear(word uint64) {
 	}
 }
 
-// silent says that the peer has not been heard for Silence, and for as long as delays
+// silenceError says that the peer has not been heard for Silence, and for as long as delays
 // explain.
-func (e *endpoint) silent() *AbortError {
+func (e *endpoint) silenceError() *AbortError {
 	r := e.ring
-	text := fmt.Sprintf("lane %d: %s has been silent for %v", e.lane, e.peer, r.silence+time.Duration(e.doubt.grace)*r.tick())
-	if e.doubt.grace > 0 {
-		text += fmt.Sprintf(", %v and what %s", r.silence, e.doubt.why)
+	text := fmt.Sprintf("lane %d: %s has been silent for %v", e.lane, e.peer, r.silence+time.Duration(e.detector.grace)*r.tick())
+	if e.detector.grace > 0 {
+		text += fmt.Sprintf(", %v and what %s", r.silence, e.detector.why)
 	}
 	if word := r.Heard()[e.peer]; word != 0 && r.pulse.Read != nil {
 		text += "; last heard " + r.pulse.Read(word)
@@ -364,7 +364,7 @@ func (r *Ring) Heard() map[string]uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	all := make(map[string]uint64)
-	for _, e := range r.ends {
+	for _, e := range r.endpoints {
 		if word := e.heard.Load(); word > all[e.peer] {
 			all[e.peer] = word
 		}

@@ -11,20 +11,6 @@ import (
 	"time"
 )
 
-// Kind says what a frame is for.
-type Kind uint8
-
-const (
-	// Data carries a segment of a collective.
-	Data Kind = iota + 1
-	// Alive shows that its sender still runs. Count is its Pulse.
-	Alive
-	// Abort says why its sender breaks the ring; it is passed on all round.
-	Abort
-	// Bye says that its sender has finished and will close the link.
-	Bye
-)
-
 // Header describes one frame. The meaning of the fields from Codec on belongs
 // to the layer above; ring carries them.
 //
@@ -57,6 +43,20 @@ type Header struct {
 	Offset uint64 // first element of this segment
 	Root   uint32 // rank at which a rooted collective starts
 }
+
+// Kind says what a frame is for.
+type Kind uint8
+
+const (
+	// Data carries a segment of a collective.
+	Data Kind = iota + 1
+	// Alive shows that its sender still runs. Count is its Pulse.
+	Alive
+	// Abort says why its sender breaks the ring; it is passed on all round.
+	Abort
+	// Bye says that its sender has finished and will close the link.
+	Bye
+)
 
 const (
 	// HeaderBytes is the size of an encoded header.
@@ -139,9 +139,9 @@ func (e *AbortError) Error() string { return e.Peer + ": " + e.Text }
 const (
 	// maxText is the largest body of an Abort frame.
 	maxText = 4096
-	// farewell is how long the last frame may wait for its turn. A
+	// lastFrameTime is how long the last frame may wait for its turn. A
 	// link that is stuck is closed then, and whoever sends on it wakes.
-	farewell = 50 * time.Millisecond
+	lastFrameTime = 50 * time.Millisecond
 )
 
 // Fail breaks the ring and tells all peers why: the text travels all round in
@@ -176,7 +176,7 @@ func abortFrame(rank, about int, why *AbortError) (Header, []byte) {
 	return Header{Kind: Abort, Op: why.Code, Root: uint32(rank), Count: uint64(about + 1)}, []byte(text)
 }
 
-// aborted takes in an Abort frame, breaks the ring and so passes it on.
+// aborted handles an Abort frame, breaks the ring and so passes it on.
 func (e *endpoint) aborted(h Header) error {
 	r := e.ring
 	if int64(h.Root) >= int64(len(r.peers)) || h.Length > maxText {
@@ -185,8 +185,8 @@ func (e *endpoint) aborted(h Header) error {
 		return r.Err()
 	}
 	text := make([]byte, h.Length)
-	if _, err := io.ReadFull(readerFunc(e.link.Read), text); err != nil {
-		return e.lost(err)
+	if _, err := io.ReadFull(e.link, text); err != nil {
+		return e.readFailed(err)
 	}
 	clean := strings.ToValidUTF8(string(text), "�")
 	why := &AbortError{Peer: r.peers[h.Root], Code: h.Op, Text: clean}
@@ -196,10 +196,6 @@ func (e *endpoint) aborted(h Header) error {
 	r.abort(why)
 	return r.Err()
 }
-
-type readerFunc func([]byte) (int, error)
-
-func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
 func (r *Ring) rankOf(peer string) int {
 	if i := slices.Index(r.peers, peer); i >= 0 {
@@ -216,7 +212,7 @@ func (r *Ring) shut(why error, last Header, body []byte) {
 	}
 }
 
-// finish does that but for the rings of groups, and reports whether it was the first.
+// finish is shut without the rings of groups. It reports whether the ring had worked until now.
 func (r *Ring) finish(why error, last Header, body []byte) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -226,30 +222,30 @@ func (r *Ring) finish(why error, last Header, body []byte) bool {
 	r.err = why
 	close(r.done)
 	last.Epoch, last.Length = r.epoch, uint32(len(body))
-	for _, e := range r.ends {
-		r.running.Go(func() { e.part(last, body) })
+	for _, e := range r.endpoints {
+		r.running.Go(func() { e.sendLast(last, body) })
 	}
 	return true
 }
 
-// part sends the last frame and closes the link. The turn is never given back:
-// nothing may follow. Whoever has it and does not get on, or has begun a frame
-// and does something else, will find the link closed.
-func (e *endpoint) part(last Header, body []byte) {
+// sendLast sends the last frame and closes the link. The turn is never given back: nothing may
+// follow. A sender that has the turn and is stuck, or has begun a frame and does something else,
+// will find the link closed.
+func (e *endpoint) sendLast(last Header, body []byte) {
 	defer e.link.Close()
-	patience := after(farewell, nil)
+	patience := startTimer(lastFrameTime, nil)
 	defer patience.stop()
-	if !e.take(patience.over) {
+	if !e.takeTurn(patience.over) {
 		return
 	}
-	stuck := after(farewell, func() { e.link.Close() })
+	stuck := startTimer(lastFrameTime, func() { e.link.Close() })
 	defer stuck.stop()
 	e.link.Send(last, body) // its error changes nothing: the link closes in any case
 }
 
-// take takes the turn, and reports whether it got it before the wait was over. A
+// takeTurn takes the turn, and reports whether it got it before the wait was over. A
 // turn that is free is taken in any case.
-func (e *endpoint) take(over <-chan struct{}) bool {
+func (e *endpoint) takeTurn(over <-chan struct{}) bool {
 	select {
 	case e.turn <- struct{}{}:
 		return true

@@ -9,6 +9,18 @@ import (
 	"strings"
 )
 
+// Group opens a ring of some of the peers of r, given by their ranks, in the
+// order in which they are to stand in it. All of them must call it, with the same
+// ranks and the same number; no other ring that two of them share, in this
+// view, may have or have had that number, which is from 1 to MaxGroup.
+//
+// A ring and the rings of its groups die together: what breaks one breaks the
+// others, and closing a ring closes those of its groups. Closing the ring of a
+// group closes only that.
+func (r *Ring) Group(ctx context.Context, ranks []int, number int) (*Ring, error) {
+	return r.group(ctx, ranks, number, false)
+}
+
 // A lane is named on the wire by its number among all between two peers in one
 // view. The lanes of a ring of all peers take the numbers below lanesPerRing,
 // those of its group number g the same ones, g·lanesPerRing further on.
@@ -22,18 +34,6 @@ const (
 
 // MaxGroup is the largest number that a group may have.
 const MaxGroup = maxLaneNumber/lanesPerRing - 1
-
-// Group opens a ring of some of the peers of r, given by their ranks, in the
-// order in which they are to stand in it. All of them must call it, with the same
-// ranks and the same number; no other ring that two of them share, in this
-// view, may have or have had that number, which is from 1 to MaxGroup.
-//
-// A ring and the rings of its groups die together: what breaks one breaks the
-// others, and closing a ring closes those of its groups. Closing the ring of a
-// group closes only that.
-func (r *Ring) Group(ctx context.Context, ranks []int, number int) (*Ring, error) {
-	return r.group(ctx, ranks, number, false)
-}
 
 // MeshedGroup is Group of a ring that has a Mesh.
 func (r *Ring) MeshedGroup(ctx context.Context, ranks []int, number int) (*Ring, error) {

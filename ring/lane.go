@@ -45,11 +45,11 @@ func (l *Lane) Next() (Header, error) { return l.prev.receive() }
 // does: it returns what is there, and io.EOF at the end of the body.
 func (l *Lane) Read(p []byte) (int, error) {
 	e := l.prev
-	e.pulse.Add(1)
+	e.progress.Add(1)
 	n, err := e.link.Read(p)
-	e.pulse.Add(1)
+	e.progress.Add(1)
 	if err != nil && err != io.EOF {
-		err = e.lost(err)
+		err = e.readFailed(err)
 	}
 	return n, err
 }
@@ -59,31 +59,31 @@ type endpoint struct {
 	ring *Ring
 	peer string // the other end
 	lane int
-	link Link     // set before the end is in ring.ends
+	link Link     // set before the endpoint is in ring.endpoints
 	poll Pollable // the link, if it is one
 
 	dialed bool // by this peer, which sends its data there
 	beats  bool // this peer sends heartbeats
 
-	// turn holds a token while somebody sends. It is a channel because nobody
+	// turn is the lock of senders. It is a channel because nobody
 	// may wait for it longer than the ring lives.
 	turn chan struct{}
 	left chan struct{} // closed when the peer has said Bye
 	dead atomic.Bool   // reading has failed
 
-	// pulse is odd while a goroutine waits for the peer in Next or Read, and
+	// progress is odd while a goroutine waits for the peer in Next or Read, and
 	// moves on with every sign of life that arrives there.
-	pulse    atomic.Uint32
-	doubt    failureDetector // belongs to ring.watch
-	heard    atomic.Uint64   // see hear
-	strained atomic.Int64    // the peer's loadDelay as it has told, in ns
+	progress  atomic.Uint32
+	detector  failureDetector // belongs to ring.watch
+	heard     atomic.Uint64   // see hear
+	peerDelay atomic.Int64    // the peer's loadDelay as it has told, in ns
 }
 
 func newEndpoint(r *Ring, peer string, lane int) *endpoint {
 	return &endpoint{ring: r, peer: peer, lane: lane, turn: make(chan struct{}, 1), left: make(chan struct{})}
 }
 
-// open completes the end with a link. Heartbeats begin at once: the peer may
+// open gives the endpoint its link. Heartbeats begin at once: the peer may
 // have all its links long before we have ours.
 func (e *endpoint) open(ctx context.Context, verb string, f func(context.Context, Edge) (Link, error)) {
 	r := e.ring
@@ -101,9 +101,9 @@ func (e *endpoint) open(ctx context.Context, verb string, f func(context.Context
 	e.link = link
 	e.poll, _ = link.(Pollable)
 	if far, ok := link.(Distant); ok {
-		e.doubt.far = int(2 * far.RTT() / r.tick())
+		e.detector.far = int(2 * far.RTT() / r.tick())
 	}
-	r.ends = append(r.ends, e)
+	r.endpoints = append(r.endpoints, e)
 	if e.dialed {
 		r.running.Go(e.listen)
 	}
@@ -124,7 +124,7 @@ func (e *endpoint) send(h Header, body []byte) error {
 	err := e.link.Send(h, body)
 	<-e.turn
 	if err != nil {
-		return e.unsent(err)
+		return e.sendFailed(err)
 	}
 	return nil
 }
@@ -134,15 +134,15 @@ func (e *endpoint) receive() (Header, error) {
 	if e.hasLeft() {
 		return Header{}, e.leftError()
 	}
-	e.pulse.Add(1)
-	defer e.pulse.Add(1)
+	e.progress.Add(1)
+	defer e.progress.Add(1)
 	for {
 		h, err := e.link.Next()
 		if err != nil {
-			return Header{}, e.lost(err)
+			return Header{}, e.readFailed(err)
 		}
-		e.pulse.Add(2)
-		if err := e.admit(h); err != nil {
+		e.progress.Add(2)
+		if err := e.handle(h); err != nil {
 			return Header{}, err
 		}
 		if h.Kind == Data {
@@ -151,19 +151,19 @@ func (e *endpoint) receive() (Header, error) {
 	}
 }
 
-// admit deals with a frame that is not for the user of the lane.
-func (e *endpoint) admit(h Header) error {
+// handle deals with a frame that is not for the user of the lane.
+func (e *endpoint) handle(h Header) error {
 	if h.Epoch != e.ring.epoch {
 		e.ring.fail(fmt.Errorf("lane %d: frame of epoch %d from %s", e.lane, h.Epoch, e.peer))
 		return e.ring.Err()
 	}
 	switch h.Kind {
 	case Alive:
-		e.beat(h)
+		e.onHeartbeat(h)
 	case Abort:
 		return e.aborted(h)
 	case Bye: // nothing that we send is read any more
-		if !e.hasLeft() { // twice: of a peer that is not ours
+		if !e.hasLeft() { // a faulty peer may say it twice
 			close(e.left)
 		}
 		e.link.Close()
@@ -196,28 +196,28 @@ func (e *endpoint) leftError() error {
 	return fmt.Errorf("%w: epoch %d: %s has left", ErrBroken, e.ring.epoch, e.peer)
 }
 
-// patience is how long a lost link waits for a better reason: the
+// reasonTime is how long a lost link waits for a better reason: the
 // peer tells why on all links before it closes the first.
-const patience = 30 * time.Millisecond
+const reasonTime = 30 * time.Millisecond
 
-// lost breaks the ring because reading failed, and returns why it is broken.
-func (e *endpoint) lost(err error) error {
+// readFailed breaks the ring because reading failed, and returns why it is broken.
+func (e *endpoint) readFailed(err error) error {
 	e.dead.Store(true)
 	if !e.ring.allDead(e.peer) {
-		e.await()
+		e.awaitReason()
 	}
 	return e.broken(err)
 }
 
-// unsent breaks the ring because sending failed. Whoever reads from the same
+// sendFailed breaks the ring because sending failed. The reader of the same
 // link knows more: the peer may have said Bye, or why it broke the ring.
-func (e *endpoint) unsent(err error) error {
-	e.await()
+func (e *endpoint) sendFailed(err error) error {
+	e.awaitReason()
 	return e.broken(err)
 }
 
-func (e *endpoint) await() {
-	t := after(patience, nil)
+func (e *endpoint) awaitReason() {
+	t := startTimer(reasonTime, nil)
 	defer t.stop()
 	select {
 	case <-e.ring.done:
@@ -238,7 +238,7 @@ func (e *endpoint) broken(err error) error {
 func (r *Ring) allDead(peer string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return !slices.ContainsFunc(r.ends, func(e *endpoint) bool { return e.peer == peer && !e.dead.Load() })
+	return !slices.ContainsFunc(r.endpoints, func(e *endpoint) bool { return e.peer == peer && !e.dead.Load() })
 }
 
 // What follows lets one goroutine work a lane in both directions without
@@ -256,11 +256,11 @@ func (l *Lane) Poll() (Header, bool, error) {
 		h, ok, err := e.poll.Poll()
 		switch {
 		case err != nil:
-			return Header{}, false, e.lost(err)
+			return Header{}, false, e.readFailed(err)
 		case !ok:
 			return Header{}, false, nil
 		}
-		if err := e.admit(h); err != nil {
+		if err := e.handle(h); err != nil {
 			return Header{}, false, err
 		}
 		if h.Kind == Data {
@@ -274,30 +274,30 @@ func (l *Lane) Poll() (Header, bool, error) {
 func (l *Lane) TryRead(p []byte) (int, error) {
 	n, err := l.prev.poll.TryRead(p)
 	if err != nil && err != io.EOF {
-		err = l.prev.lost(err)
+		err = l.prev.readFailed(err)
 	}
 	return n, err
 }
 
 // Await waits until Poll or TryRead has something to return, or an error. It
 // reads nothing, so that another goroutine may poll meanwhile; and it may return
-// too early. Who polls in vain must call it after a while: only while somebody
-// waits here or in Next or Read is it noticed that the peer has fallen silent.
+// too early. A caller that polls in vain must call it after a while: only while a
+// goroutine waits here or in Next or Read is it noticed that the peer has fallen silent.
 func (l *Lane) Await() error {
 	e := l.prev
 	if e.hasLeft() {
 		return e.leftError()
 	}
-	e.pulse.Add(1)
-	defer e.pulse.Add(1)
+	e.progress.Add(1)
+	defer e.progress.Add(1)
 	if err := e.poll.Await(); err != nil {
-		return e.lost(err)
+		return e.readFailed(err)
 	}
 	return nil
 }
 
 // Begin starts to send a frame as Send does, unless somebody else sends: then it
-// returns false. Nothing is sent before Push; who has begun must call that until
+// returns false. Nothing is sent before Push; the caller must call that until
 // the frame is sent, and keep body as it is.
 func (l *Lane) Begin(h Header, body []byte) bool {
 	select {
@@ -319,7 +319,7 @@ func (l *Lane) Push(wait bool) (done bool, err error) {
 	}
 	<-e.turn
 	if err != nil {
-		return true, e.unsent(err)
+		return true, e.sendFailed(err)
 	}
 	return true, nil
 }

@@ -5,7 +5,8 @@ import (
 	"slices"
 )
 
-// A Way is what a link from one peer to another carries.
+// A Way is the rate and the delay of the link from one peer to another. This file has the arithmetic
+// of a ring: the best order of its peers, and below, which chunk goes where in an all-reduce.
 type Way struct {
 	Rate    float64 // bytes per second
 	Latency float64 // seconds

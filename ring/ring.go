@@ -49,6 +49,34 @@ import (
 	"time"
 )
 
+// Ring is this peer's place in one view, between two neighbours: its lanes, and whether they still
+// work. Package allreduce runs collectives on it.
+type Ring struct {
+	peers      []string
+	rank       int
+	epoch      uint64
+	silence    time.Duration
+	pulse      Pulse
+	load       func() float64
+	loadDelay  loadDelay
+	frameBytes int
+	lanes      []*Lane
+	chords     []*Lane
+	others     []*Lane // of the mesh, beside lanes and chords
+	transport  Transport
+	firstLane  int           // number of the first lane of the ring's links
+	parent     *Ring         // of a ring of a group
+	short      *Lane         // nil if there is none
+	done       chan struct{} // closed by shut
+	running    sync.WaitGroup
+
+	mu        sync.Mutex
+	err       error          // why done is closed
+	endpoints []*endpoint    // those whose link is open
+	groups    map[*Ring]bool // that are open, or being opened
+	board     Board          // nil: none, or taken
+}
+
 // ErrBroken reports that a ring lost a link, or was closed.
 var ErrBroken = errors.New("ring: broken")
 
@@ -93,33 +121,6 @@ func (c Config) validate() error {
 
 const maxLanes = 64
 
-// Ring is this peer's place in one view, between two neighbours.
-type Ring struct {
-	peers      []string
-	rank       int
-	epoch      uint64
-	silence    time.Duration
-	pulse      Pulse
-	load       func() float64
-	loadDelay  loadDelay
-	frameBytes int
-	lanes      []*Lane
-	chords     []*Lane
-	others     []*Lane // of the mesh, beside lanes and chords
-	transport  Transport
-	firstLane  int           // number of the first lane of the ring's links
-	parent     *Ring         // of a ring of a group
-	short      *Lane         // nil if there is none
-	done       chan struct{} // closed by shut
-	running    sync.WaitGroup
-
-	mu     sync.Mutex
-	err    error          // why done is closed
-	ends   []*endpoint    // those whose link is open
-	groups map[*Ring]bool // that are open, or being opened
-	board  Board          // nil: none, or taken
-}
-
 // Open opens the ring of one view. All its peers must call it; it returns
 // when the links to both neighbours are open, or with an error when that fails
 // or ctx ends. The error wraps ErrBroken and says which link was missing.
@@ -129,7 +130,7 @@ func Open(ctx context.Context, cfg Config) (*Ring, error) {
 	}
 	r := newRing(cfg)
 	if len(r.lanes) > 0 {
-		r.lanes[0].prev.beats, r.lanes[0].next.doubt.beats = true, true
+		r.lanes[0].prev.beats, r.lanes[0].next.detector.beats = true, true
 	}
 	if err := r.open(ctx); err != nil {
 		return nil, err
@@ -206,7 +207,7 @@ func newRing(cfg Config) *Ring {
 	}
 	if size == 2 && limits.Short {
 		e := newEndpoint(r, r.peers[1-r.rank], shortLane)
-		e.beats, e.doubt.beats = true, true // nobody need read there, who could answer
+		e.beats, e.detector.beats = true, true // there may be no reader that could answer a question
 		r.short = &Lane{next: e, prev: e}
 	}
 	return r
@@ -288,7 +289,7 @@ type Board interface {
 	Sheet(rank int) []byte
 	// Arena returns the memory of a rank's Alloc.
 	Arena(rank int) []byte
-	// Post sets the word at a place of our sheet, and wakes who waits for it. Who
+	// Post sets the word at a place of our sheet, and wakes its waiters. A peer that
 	// sees the value sees also all that was written before.
 	Post(at int, value uint64)
 	// Await waits until the word at a place of a rank's sheet has reached a value
@@ -301,8 +302,8 @@ type Board interface {
 	Close() error
 }
 
-// A Holder is a Board whose user can say that nothing else waits for the processor
-// in this process: then waits are cheaper, and the other goroutines get it late.
+// A Holder is a Board whose waits may keep the processor: its user can say that no other goroutine
+// of this process needs that. Then waits are cheaper, and other goroutines run late.
 type Holder interface {
 	Board
 	Hold(nothingElse bool)
@@ -361,7 +362,7 @@ func Strides(size int) (all []int) {
 // Chords returns the chords, none where Config.Chords was not set or the ring is
 // of less than three. Chord i leads to chord i of the peer that is Strides[i]
 // further on.
-func (r *Ring) Chords() []*Lane { return append([]*Lane(nil), r.chords...) }
+func (r *Ring) Chords() []*Lane { return slices.Clone(r.chords) }
 
 func (r *Ring) addChords() {
 	for i, stride := range Strides(len(r.peers)) {

@@ -8,6 +8,20 @@ import (
 	"github.com/ringrun/ringrun/membership/first"
 )
 
+// A Transport opens links for Open; ring/shm, ring/tcp and ring/rtc are some. It lives as long as its peer, across views.
+type Transport interface {
+	// Dial opens a link to e.Peer, which must be accepting the same edge, or
+	// will be before ctx ends. It does not return before the peer has accepted:
+	// from then on either end expects the other one to show that it lives.
+	Dial(ctx context.Context, e Edge) (Link, error)
+	// Accept waits for the link that e.Peer, and nobody else, dials.
+	Accept(ctx context.Context, e Edge) (Link, error)
+	// Limits returns what never changes during the life of the transport.
+	Limits() Limits
+	// Close ends all pending calls; links already open are not touched.
+	Close() error
+}
+
 // An Edge names one link as one of its two ends sees it.
 type Edge struct {
 	Self  string // this peer
@@ -60,8 +74,7 @@ type Pollable interface {
 	Push(wait bool) (done bool, err error)
 }
 
-// A Distant link has an idea of the time from here to the neighbour and back: so long is no
-// answer a sign of silence.
+// A Distant link knows about how long a round trip takes. The failure detector allows for that.
 type Distant interface{ RTT() time.Duration }
 
 // Limits says what a transport is good at.
@@ -76,20 +89,6 @@ type Limits struct {
 	SlowToOpen bool
 }
 
-// A Transport opens links. It lives as long as its peer, across views.
-type Transport interface {
-	// Dial opens a link to e.Peer, which must be accepting the same edge, or
-	// will be before ctx ends. It does not return before the peer has accepted:
-	// from then on either end expects the other one to show that it lives.
-	Dial(ctx context.Context, e Edge) (Link, error)
-	// Accept waits for the link that e.Peer, and nobody else, dials.
-	Accept(ctx context.Context, e Edge) (Link, error)
-	// Limits returns what never changes during the life of the transport.
-	Limits() Limits
-	// Close ends all pending calls; links already open are not touched.
-	Close() error
-}
-
 // FirstOf opens one link in several ways at once, each as [Transport]'s Dial or Accept
 // does. It returns the link that opens first, when all others have ended. Its error is
 // that of every way.
@@ -100,8 +99,5 @@ func FirstOf(ctx context.Context, e Edge, ways ...func(context.Context, Edge) (L
 		all[i] = func(ctx context.Context) (Link, error) { return open(ctx, e) }
 	}
 	l, errs := race.Run(ctx, all...)
-	if l != nil {
-		return l, nil
-	}
-	return nil, errors.Join(errs...)
+	return l, errors.Join(errs...)
 }

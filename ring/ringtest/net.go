@@ -19,17 +19,6 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// Options describes a network. Zero fields mean the defaults.
-type Options struct {
-	FrameBytes int           // default 64 KiB
-	Lanes      int           // default 1
-	Window     int           // bytes that a link holds before Send blocks; default 4 frames
-	Delay      time.Duration // from Send to the other end; default none
-	// Pollable makes links that can be polled, and a short lane. Who polls spins,
-	// so that the time in a testing/synctest bubble would stand still.
-	Pollable bool
-}
-
 // Net is an in-memory network between peers, with faults on demand.
 type Net struct {
 	opts Options
@@ -39,6 +28,17 @@ type Net struct {
 	links   map[*link]bool // open at this end
 	stalled map[string]bool
 	killed  map[string]bool
+}
+
+// Options describes a network. Zero fields mean the defaults.
+type Options struct {
+	FrameBytes int           // default 64 KiB
+	Lanes      int           // default 1
+	Window     int           // bytes that a link holds before Send blocks; default 4 frames
+	Delay      time.Duration // from Send to the other end; default none
+	// Pollable makes links that can be polled, and a short lane. Who polls spins,
+	// so that the time in a testing/synctest bubble would stand still.
+	Pollable bool
 }
 
 // NewNet returns a network without peers; Transport adds them.
@@ -121,7 +121,7 @@ type call struct {
 // A meeting is an end that waits for the other one.
 type meeting struct {
 	dials bool
-	link  chan *link // capacity 1: who comes second does not wait
+	link  chan *link // capacity 1: the end that comes second does not wait
 }
 
 type transport struct {
@@ -295,7 +295,7 @@ func (l *link) Send(h ring.Header, body []byte) error {
 	return nil
 }
 
-// arrived wakes who waits for a frame that was delayed. The lock is needed: without
+// arrived wakes the reader of a frame that was delayed. The lock is needed: without
 // it, a reader that has just looked at the clock and is about to wait is missed.
 func (p *pipe) arrived() {
 	p.changed.L.Lock()
@@ -387,4 +387,51 @@ func (l *link) closedError() error { return l.wrap(net.ErrClosed) }
 
 func (l *link) wrap(err error) error {
 	return fmt.Errorf("ringtest: link to %s: %w", l.edge.Peer, err)
+}
+
+// A pollable is a link that can be polled; see Options.Pollable.
+type pollable struct {
+	*link
+	begun ring.Header
+	left  []byte
+}
+
+// Poll implements ring.Pollable.
+func (l *pollable) Poll() (ring.Header, bool, error) {
+	l.net.mu.Lock()
+	defer l.net.mu.Unlock()
+	return l.take()
+}
+
+// TryRead implements ring.Pollable: a frame arrives as a whole.
+func (l *pollable) TryRead(p []byte) (int, error) { return l.Read(p) }
+
+// Await implements ring.Pollable.
+func (l *pollable) Await() error {
+	l.net.mu.Lock()
+	defer l.net.mu.Unlock()
+	for {
+		ok, err := l.here()
+		if l.closed {
+			return err
+		}
+		if ok || err != nil {
+			return nil // Poll says which
+		}
+		l.in.changed.Wait()
+	}
+}
+
+// Begin implements ring.Pollable.
+func (l *pollable) Begin(h ring.Header, body []byte) { l.begun, l.left = h, body }
+
+// Push implements ring.Pollable: a frame is sent as a whole.
+func (l *pollable) Push(wait bool) (bool, error) {
+	l.net.mu.Lock()
+	full := !wait && l.full(len(l.left))
+	l.net.mu.Unlock()
+	if full {
+		return false, nil
+	}
+	return true, l.Send(l.begun, l.left)
 }

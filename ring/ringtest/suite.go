@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"math/rand/v2"
 	"net"
@@ -29,13 +30,16 @@ func TestInMemory(t *testing.T, open func(t testing.TB, n int) []ring.Transport)
 	suite(t, open, synctest.Test)
 }
 
+// An opener is the argument of TestTransport.
+type opener = func(t testing.TB, n int) []ring.Transport
+
 // pause is how long the suite waits for what must not happen.
 const pause = 100 * time.Millisecond
 
-func suite(t *testing.T, open func(t testing.TB, n int) []ring.Transport, in func(t *testing.T, f func(t *testing.T))) {
+func suite(t *testing.T, open opener, in func(t *testing.T, f func(t *testing.T))) {
 	for _, c := range []struct {
 		name string
-		run  func(t *testing.T, open func(t testing.TB, n int) []ring.Transport)
+		run  func(t *testing.T, open opener)
 	}{
 		{"Limits", testLimits},
 		{"Order", testOrder},
@@ -62,7 +66,7 @@ func suite(t *testing.T, open func(t testing.TB, n int) []ring.Transport, in fun
 	}
 }
 
-func testLimits(t *testing.T, open func(t testing.TB, n int) []ring.Transport) {
+func testLimits(t *testing.T, open opener) {
 	l := open(t, 1)[0].Limits()
 	if l.FrameBytes < 4096 || l.FrameBytes > ring.MaxBody || l.Lanes < 1 {
 		t.Errorf("limits %+v: want frames of 4096 to %d bytes, and a lane", l, ring.MaxBody)
@@ -71,34 +75,26 @@ func testLimits(t *testing.T, open func(t testing.TB, n int) []ring.Transport) {
 
 // testOrder sends frames of random sizes; the receiver reads of each as much as
 // it likes.
-func testOrder(t *testing.T, open func(t testing.TB, n int) []ring.Transport) {
+func testOrder(t *testing.T, open opener) {
 	ts := open(t, 2)
 	a, b := connect(t, ts, 0, 1, 1, 0)
 	const frames = 2000
-	sent := background(func() error {
-		rnd := rand.New(rand.NewPCG(1, 2))
-		for i := range frames {
-			body := pattern(i, rnd.IntN(2000))
-			if err := a.Send(data(i, body), body); err != nil {
-				return err
-			}
-		}
-		return nil
+	sizes, parts := rand.New(rand.NewPCG(1, 2)), rand.New(rand.NewPCG(3, 4))
+	sent := repeat(frames, func(i int) error {
+		body := pattern(i, sizes.IntN(2000))
+		return a.Send(data(i, body), body)
 	})
-	rnd := rand.New(rand.NewPCG(3, 4))
-	got := background(func() error {
-		for i := range frames {
-			h, err := b.Next()
-			if err != nil {
-				return err
-			}
-			part := make([]byte, rnd.IntN(int(h.Length)+1))
-			if _, err := io.ReadFull(reader{b}, part); err != nil {
-				return err
-			}
-			if int(h.Seq) != i || !bytes.Equal(part, pattern(i, int(h.Length))[:len(part)]) {
-				t.Errorf("frame %d: header %+v, or its first %d bytes, are not what was sent", i, h, len(part))
-			}
+	got := repeat(frames, func(i int) error {
+		h, err := b.Next()
+		if err != nil {
+			return err
+		}
+		part := make([]byte, parts.IntN(int(h.Length)+1))
+		if _, err := io.ReadFull(b, part); err != nil {
+			return err
+		}
+		if int(h.Seq) != i || !bytes.Equal(part, pattern(i, len(part))) {
+			return fmt.Errorf("frame %d: header %+v, or its first %d bytes, are not what was sent", i, h, len(part))
 		}
 		return nil
 	})
@@ -106,7 +102,7 @@ func testOrder(t *testing.T, open func(t testing.TB, n int) []ring.Transport) {
 	finish(t, "receiver", got)
 }
 
-func testSizes(t *testing.T, open func(t testing.TB, n int) []ring.Transport) {
+func testSizes(t *testing.T, open opener) {
 	ts := open(t, 2)
 	a, b := connect(t, ts, 0, 1, 1, 0)
 	limit := ts[0].Limits().FrameBytes
@@ -115,43 +111,17 @@ func testSizes(t *testing.T, open func(t testing.TB, n int) []ring.Transport) {
 			Length: uint32(n), Count: 1 << 50, Offset: 1 << 40, Root: 1 << 30}
 	}
 	sizes := []int{0, 1, ring.HeaderBytes - 1, ring.HeaderBytes, 1000, 4095, 4096, limit - 1, limit, 0, 3}
-	sent := background(func() error {
-		for i, n := range sizes {
-			body := pattern(i, n)
-			if err := a.Send(header(i, n), body); err != nil {
-				return err
-			}
-			clear(body) // Send must not have kept it
-		}
-		return nil
+	sent := repeat(len(sizes), func(i int) error {
+		body := pattern(i, sizes[i])
+		defer clear(body) // Send must not have kept it
+		return a.Send(header(i, sizes[i]), body)
 	})
-	finish(t, "receiver", background(func() error {
-		for i, n := range sizes {
-			h, err := b.Next()
-			if err != nil {
-				return err
-			}
-			if want := header(i, n); h != want {
-				t.Errorf("got header %+v, want %+v", h, want)
-			}
-			body, err := io.ReadAll(reader{b})
-			if err != nil {
-				return err
-			}
-			if !bytes.Equal(body, pattern(i, n)) {
-				t.Errorf("frame of %d bytes: %d bytes arrived, or others", n, len(body))
-			}
-			if k, err := b.Read(make([]byte, 1)); k != 0 || err != io.EOF {
-				t.Errorf("Read after the end of the body = %d, %v; want 0, EOF", k, err)
-			}
-		}
-		return nil
-	}))
+	finish(t, "receiver", repeat(len(sizes), func(i int) error { return expect(b, header(i, sizes[i]), pattern(i, sizes[i])) }))
 	finish(t, "sender", sent)
 }
 
 // testFullDuplex lets both ends send more than any buffer holds, at once.
-func testFullDuplex(t *testing.T, open func(t testing.TB, n int) []ring.Transport) {
+func testFullDuplex(t *testing.T, open opener) {
 	ts := open(t, 2)
 	a, b := connect(t, ts, 0, 1, 1, 0)
 	limit := ts[0].Limits().FrameBytes
@@ -159,36 +129,16 @@ func testFullDuplex(t *testing.T, open func(t testing.TB, n int) []ring.Transpor
 	var jobs []<-chan error
 	for i, l := range []ring.Link{a, b} {
 		mine, theirs := pattern(i, limit), pattern(1-i, limit)
-		jobs = append(jobs, background(func() error {
-			for k := range frames {
-				if err := l.Send(data(k, mine), mine); err != nil {
-					return err
-				}
-			}
-			return nil
-		}), background(func() error {
-			buf := make([]byte, limit)
-			for k := range frames {
-				h, err := l.Next()
-				if err != nil {
-					return err
-				}
-				if _, err := io.ReadFull(reader{l}, buf[:h.Length]); err != nil {
-					return err
-				}
-				if int(h.Seq) != k || !bytes.Equal(buf[:h.Length], theirs) {
-					return errors.New("not what was sent")
-				}
-			}
-			return nil
-		}))
+		jobs = append(jobs,
+			repeat(frames, func(k int) error { return l.Send(data(k, mine), mine) }),
+			repeat(frames, func(k int) error { return expect(l, data(k, theirs), theirs) }))
 	}
 	for _, j := range jobs {
 		finish(t, "full duplex", j)
 	}
 }
 
-func testDialWaits(t *testing.T, open func(t testing.TB, n int) []ring.Transport) {
+func testDialWaits(t *testing.T, open opener) {
 	ts := open(t, 2)
 	dial, accept := edges(0, 1, 1, 0)
 	d := openLink(t.Context(), ts[0].Dial, dial)
@@ -201,7 +151,7 @@ func testDialWaits(t *testing.T, open func(t testing.TB, n int) []ring.Transport
 	exchange(t, take(t, "Dial", d), take(t, "Accept", a))
 }
 
-func testAcceptWaits(t *testing.T, open func(t testing.TB, n int) []ring.Transport) {
+func testAcceptWaits(t *testing.T, open opener) {
 	ts := open(t, 2)
 	dial, accept := edges(0, 1, 1, 0)
 	a := openLink(t.Context(), ts[1].Accept, accept)
@@ -216,7 +166,7 @@ func testAcceptWaits(t *testing.T, open func(t testing.TB, n int) []ring.Transpo
 
 // testContextEnds cancels a Dial and an Accept that nobody answers. The next
 // view must not suffer.
-func testContextEnds(t *testing.T, open func(t testing.TB, n int) []ring.Transport) {
+func testContextEnds(t *testing.T, open opener) {
 	ts := open(t, 2)
 	dial, accept := edges(0, 1, 1, 0)
 	for _, c := range []struct {
@@ -238,7 +188,7 @@ func testContextEnds(t *testing.T, open func(t testing.TB, n int) []ring.Transpo
 }
 
 // testWrongEdge: a link of one view or lane is never that of another.
-func testWrongEdge(t *testing.T, open func(t testing.TB, n int) []ring.Transport) {
+func testWrongEdge(t *testing.T, open opener) {
 	ts := open(t, 2)
 	_, accept := edges(0, 1, 5, 0)
 	ctx, cancel := context.WithTimeout(t.Context(), pause)
@@ -262,9 +212,9 @@ func testWrongEdge(t *testing.T, open func(t testing.TB, n int) []ring.Transport
 	exchange(t, from, to)
 }
 
-// testStranger: who is not the expected peer gets no link, and does not keep
-// that from the expected one.
-func testStranger(t *testing.T, open func(t testing.TB, n int) []ring.Transport) {
+// testStranger: another peer than the expected one gets no link, and does not
+// keep the expected one from getting it.
+func testStranger(t *testing.T, open opener) {
 	ts := open(t, 3)
 	dial, accept := edges(0, 1, 1, 0)
 	a := openLink(t.Context(), ts[1].Accept, accept)
@@ -282,7 +232,7 @@ func testStranger(t *testing.T, open func(t testing.TB, n int) []ring.Transport)
 }
 
 // testBothWays opens the two links of a ring of two.
-func testBothWays(t *testing.T, open func(t testing.TB, n int) []ring.Transport) {
+func testBothWays(t *testing.T, open opener) {
 	ts := open(t, 2)
 	d01, a10 := edges(0, 1, 1, 0)
 	d10, a01 := edges(1, 0, 1, 0)
@@ -299,7 +249,7 @@ func testBothWays(t *testing.T, open func(t testing.TB, n int) []ring.Transport)
 }
 
 // testLanes opens a ring of three with several lanes at once and uses all.
-func testLanes(t *testing.T, open func(t testing.TB, n int) []ring.Transport) {
+func testLanes(t *testing.T, open opener) {
 	ts := open(t, 3)
 	var dialed, accepted []<-chan opened
 	for i := range ts {
@@ -319,7 +269,7 @@ func testLanes(t *testing.T, open func(t testing.TB, n int) []ring.Transport) {
 
 // testCloseUnblocks closes a link while one goroutine waits for a frame and one
 // for the window.
-func testCloseUnblocks(t *testing.T, open func(t testing.TB, n int) []ring.Transport) {
+func testCloseUnblocks(t *testing.T, open opener) {
 	ts := open(t, 2)
 	a, _ := connect(t, ts, 0, 1, 1, 0)
 	var sent atomic.Int64
@@ -366,7 +316,7 @@ func testCloseUnblocks(t *testing.T, open func(t testing.TB, n int) []ring.Trans
 
 // testCloseDelivers closes a link right after sending on it, while the other
 // end sends too.
-func testCloseDelivers(t *testing.T, open func(t testing.TB, n int) []ring.Transport) {
+func testCloseDelivers(t *testing.T, open opener) {
 	ts := open(t, 2)
 	a, b := connect(t, ts, 0, 1, 1, 0)
 	const frames = 20
@@ -376,31 +326,17 @@ func testCloseDelivers(t *testing.T, open func(t testing.TB, n int) []ring.Trans
 			t.Fatal(err)
 		}
 	}
-	sent := background(func() error {
-		for i := range frames {
-			if err := a.Send(data(i, body), body); err != nil {
-				return err
-			}
+	sent := repeat(frames+1, func(i int) error {
+		if i == frames {
+			return a.Close()
 		}
-		return a.Close()
+		return a.Send(data(i, body), body)
 	})
-	finish(t, "receiver", background(func() error {
-		for i := range frames {
-			h, err := b.Next()
-			if err != nil {
-				t.Errorf("after %d of %d frames", i, frames)
-				return err
-			}
-			if got, err := io.ReadAll(reader{b}); err != nil || int(h.Seq) != i || !bytes.Equal(got, body) {
-				t.Errorf("frame %d: %d bytes, seq %d, %v", i, len(got), h.Seq, err)
-			}
-		}
-		return nil
-	}))
+	finish(t, "receiver", repeat(frames, func(i int) error { return expect(b, data(i, body), body) }))
 	finish(t, "sender", sent)
 }
 
-func testCloseIsSeen(t *testing.T, open func(t testing.TB, n int) []ring.Transport) {
+func testCloseIsSeen(t *testing.T, open opener) {
 	ts := open(t, 2)
 	a, b := connect(t, ts, 0, 1, 1, 0)
 	next := background(func() error {
@@ -415,7 +351,7 @@ func testCloseIsSeen(t *testing.T, open func(t testing.TB, n int) []ring.Transpo
 }
 
 // testTransportClose: pending calls end, later ones fail, links live on.
-func testTransportClose(t *testing.T, open func(t testing.TB, n int) []ring.Transport) {
+func testTransportClose(t *testing.T, open opener) {
 	ts := open(t, 2)
 	a, b := connect(t, ts, 0, 1, 1, 0)
 	dial, accept := edges(0, 1, 2, 0)

@@ -13,7 +13,9 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-func testRing(t *testing.T, open func(t testing.TB, n int) []ring.Transport) {
+// testRing is the part of the suite that opens whole rings: frames go round, a failure reaches all
+// peers, and the next view works again. The cases for links that can be polled follow.
+func testRing(t *testing.T, open opener) {
 	ts := open(t, 3)
 	for epoch := uint64(1); epoch <= 2; epoch++ {
 		rings := openRings(t, ts, epoch)
@@ -86,7 +88,7 @@ func openRings(t *testing.T, ts []ring.Transport, epoch uint64) []*ring.Ring {
 
 // testPolling works a link in both directions from one goroutine, which never
 // waits but in Await, against a peer that uses Send, Next and Read.
-func testPolling(t *testing.T, open func(t testing.TB, n int) []ring.Transport) {
+func testPolling(t *testing.T, open opener) {
 	ts := open(t, 2)
 	dialed, b := connect(t, ts, 0, 1, 1, 0)
 	a, ok := dialed.(ring.Pollable)
@@ -99,27 +101,22 @@ func testPolling(t *testing.T, open func(t testing.TB, n int) []ring.Transport) 
 	limit := ts[0].Limits().FrameBytes
 	frames := 8<<20/limit + 10
 	size := func(i int) int { return limit * (i % 4) / 3 }
-	peer := background(func() error { return echo(b, frames) })
+	peer := repeat(frames, func(int) error { return echo(b) })
 	finish(t, "polling", background(func() error { return pollEchoes(t, a, frames, size) }))
 	finish(t, "echo", peer)
 }
 
-// echo sends back every frame that comes. What comes meanwhile has to wait.
-func echo(l ring.Link, frames int) error {
-	for range frames {
-		h, err := l.Next()
-		if err != nil {
-			return err
-		}
-		body, err := io.ReadAll(reader{l})
-		if err != nil {
-			return err
-		}
-		if err := l.Send(h, body); err != nil {
-			return err
-		}
+// echo sends back the next frame. What comes meanwhile has to wait.
+func echo(l ring.Link) error {
+	h, err := l.Next()
+	if err != nil {
+		return err
 	}
-	return nil
+	body, err := io.ReadAll(l)
+	if err != nil {
+		return err
+	}
+	return l.Send(h, body)
 }
 
 // pollEchoes sends frames as the window allows, and checks what comes back.
@@ -186,7 +183,7 @@ func pollBody(l ring.Pollable, h ring.Header, seq, size int) error {
 
 // testPollingEnds closes a link while one goroutine waits in Await and a frame
 // has been begun that does not fit the window.
-func testPollingEnds(t *testing.T, open func(t testing.TB, n int) []ring.Transport) {
+func testPollingEnds(t *testing.T, open opener) {
 	ts := open(t, 2)
 	dialed, accepted := connect(t, ts, 0, 1, 1, 0)
 	a, ok := dialed.(ring.Pollable)

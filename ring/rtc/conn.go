@@ -12,17 +12,33 @@ import (
 	"time"
 
 	"github.com/pion/ice/v2"
+	"github.com/pion/logging"
+	"github.com/pion/transport/v2"
+	"github.com/pion/transport/v2/stdnet"
 	"github.com/pion/webrtc/v3"
+	"go.uber.org/zap"
 )
+
+// A conn is a PeerConnection of pion with one data channel: what Dial and Accept open, and what a
+// link then uses.
+type conn struct {
+	pc          *webrtc.PeerConnection
+	data        *webrtc.DataChannel
+	gather      time.Duration
+	slowServers func()           // called when servers take longer than that
+	key         *ecdh.PrivateKey // see seal
+	opened      chan channel     // capacity 1
+	failed      chan struct{}    // closed when ICE found no way, or lost it, or DTLS refused
+}
 
 // newAPI returns pion set up for what a ring needs.
 func newAPI(cfg Config) (*webrtc.API, error) {
-	n, err := newSockets() // of the interfaces that there are now
+	n, err := stdnet.NewNet() // of the interfaces that there are now
 	if err != nil {
 		return nil, fmt.Errorf("rtc: network: %w", err)
 	}
 	var s webrtc.SettingEngine
-	s.SetNet(n)
+	s.SetNet(sockets{n})
 	s.LoggerFactory = logs{cfg.Logger}
 	s.DetachDataChannels()
 	s.SetIncludeLoopbackCandidate(cfg.Loopback)
@@ -51,17 +67,6 @@ type channel interface {
 	WriteDataChannel(p []byte, text bool) (int, error)
 }
 
-// conn is a PeerConnection with one data channel.
-type conn struct {
-	pc     *webrtc.PeerConnection
-	data   *webrtc.DataChannel
-	gather time.Duration
-	doubt  func()           // called when servers take longer than that
-	key    *ecdh.PrivateKey // see seal
-	opened chan channel     // capacity 1
-	failed chan struct{}    // closed when ICE found no way, or lost it, or DTLS refused
-}
-
 func (t *Transport) newConn() (*conn, error) {
 	policy := webrtc.ICETransportPolicyAll
 	if t.cfg.RelayOnly {
@@ -78,19 +83,18 @@ func (t *Transport) newConn() (*conn, error) {
 		return nil, fmt.Errorf("rtc: new connection: %w", err)
 	}
 	// Both sides know the channel beforehand, which saves asking for it.
-	negotiated, ordered, id := true, true, uint16(0)
-	data, err := pc.CreateDataChannel("ring", &webrtc.DataChannelInit{Negotiated: &negotiated, Ordered: &ordered, ID: &id})
+	data, err := pc.CreateDataChannel("ring", &webrtc.DataChannelInit{Negotiated: new(true), Ordered: new(true), ID: new(uint16(0))})
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("rtc: new data channel: %w", err), pc.GracefulClose())
 	}
 	c := &conn{
-		pc:     pc,
-		data:   data,
-		gather: gather,
-		doubt:  t.doubt,
-		key:    newKey(),
-		opened: make(chan channel, 1),
-		failed: make(chan struct{}),
+		pc:          pc,
+		data:        data,
+		gather:      gather,
+		slowServers: t.recheckServers,
+		key:         newKey(),
+		opened:      make(chan channel, 1),
+		failed:      make(chan struct{}),
 	}
 	c.listen()
 	return c, nil
@@ -169,7 +173,7 @@ func (c *conn) describe(ctx context.Context, d webrtc.SessionDescription) (strin
 		select {
 		case <-patience.C:
 			enough = found
-			c.doubt()
+			c.slowServers()
 		case <-enough:
 			waiting = false
 		case <-gathered:
@@ -216,3 +220,53 @@ var errCertificate = errors.New("rtc: not the certificate that was announced")
 
 // close ends the connection and waits for pion's goroutines.
 func (c *conn) close() error { return c.pc.GracefulClose() }
+
+// socketBytes is the receive buffer that we ask the system for; it may give
+// less. The usual one holds about a hundred packets. A sender on this machine
+// sends more than that in one go, and then it takes SCTP a second, its shortest
+// timeout, to see that the last of them were lost.
+const socketBytes = 4 << 20
+
+// sockets opens pion's sockets, with larger buffers.
+type sockets struct{ *stdnet.Net }
+
+func (s sockets) ListenUDP(network string, addr *net.UDPAddr) (transport.UDPConn, error) {
+	c, err := s.Net.ListenUDP(network, addr)
+	if err == nil {
+		_ = c.SetReadBuffer(socketBytes) // works with less
+	}
+	return c, err
+}
+
+// ListenPacket opens the sockets towards TURN servers.
+func (s sockets) ListenPacket(network, addr string) (net.PacketConn, error) {
+	c, err := s.Net.ListenPacket(network, addr)
+	if u, ok := c.(*net.UDPConn); ok {
+		_ = u.SetReadBuffer(socketBytes)
+	}
+	return c, err
+}
+
+// logs gives pion's logs to zap. pion warns of much that is ordinary when
+// connections come and go, so all of it is for debugging.
+type logs struct{ *zap.Logger }
+
+func (l logs) NewLogger(scope string) logging.LeveledLogger {
+	return logger{l.Named("pion." + scope).Sugar()}
+}
+
+type logger struct{ to *zap.SugaredLogger }
+
+// What pion traces and debugs is about single packets, and is dropped.
+
+func (l logger) Trace(string)          {}
+func (l logger) Tracef(string, ...any) {}
+func (l logger) Debug(string)          {}
+func (l logger) Debugf(string, ...any) {}
+
+func (l logger) Info(msg string)                   { l.to.Debug(msg) }
+func (l logger) Infof(format string, args ...any)  { l.to.Debugf(format, args...) }
+func (l logger) Warn(msg string)                   { l.to.Debug(msg) }
+func (l logger) Warnf(format string, args ...any)  { l.to.Debugf(format, args...) }
+func (l logger) Error(msg string)                  { l.to.Debug(msg) }
+func (l logger) Errorf(format string, args ...any) { l.to.Debugf(format, args...) }

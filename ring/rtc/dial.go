@@ -10,7 +10,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// Dial implements ring.Transport. It fails at once if e.Peer cannot be
+// Dial implements ring.Transport: it sends an offer through the Signaler, and waits for the answer and
+// then for the connection. It fails at once if e.Peer cannot be
 // signalled, or has left e.Epoch behind.
 func (t *Transport) Dial(ctx context.Context, e ring.Edge) (ring.Link, error) {
 	ctx, end, err := t.begin(ctx, e)
@@ -18,7 +19,7 @@ func (t *Transport) Dial(ctx context.Context, e ring.Edge) (ring.Link, error) {
 		return nil, err
 	}
 	defer end()
-	t.reach(e.Epoch)
+	t.enterView(e.Epoch)
 	m := message{Kind: kindOffer, Session: newSession(), edge: edge{e.Self, e.Peer, e.Epoch, e.Lane}}
 	l, err := t.dial(ctx, e, m)
 	if err != nil {
@@ -32,8 +33,8 @@ func (t *Transport) Dial(ctx context.Context, e ring.Edge) (ring.Link, error) {
 
 func (t *Transport) dial(ctx context.Context, e ring.Edge, m message) (ring.Link, error) {
 	s := session{m.edge, m.Session}
-	inbox := t.mail.open(s)
-	defer t.mail.shut(s)
+	inbox := t.inbox.open(s)
+	defer t.inbox.shut(s)
 	return t.attempt(e, m, func(c *conn) (ring.Link, error) {
 		var err error
 		if m.SDP, err = c.offer(ctx); err != nil {
@@ -66,7 +67,7 @@ func awaitAnswer(ctx context.Context, inbox <-chan message) (description, error)
 	}
 }
 
-// Accept implements ring.Transport. A dialler that fails does not end it, for
+// Accept implements ring.Transport. A dialer that fails does not end it, for
 // the next may do better; but its error says why the last one failed.
 func (t *Transport) Accept(ctx context.Context, e ring.Edge) (ring.Link, error) {
 	ctx, end, err := t.begin(ctx, e)
@@ -74,25 +75,26 @@ func (t *Transport) Accept(ctx context.Context, e ring.Edge) (ring.Link, error) 
 		return nil, err
 	}
 	defer end()
-	t.reach(e.Epoch)
-	l, err := t.accept(ctx, e, edge{e.Peer, e.Self, e.Epoch, e.Lane})
+	t.enterView(e.Epoch)
+	name := edge{e.Peer, e.Self, e.Epoch, e.Lane}
+	l, err := t.accept(ctx, e, name)
 	if err != nil {
-		return nil, fmt.Errorf("rtc: accept %s: %w", edge{e.Peer, e.Self, e.Epoch, e.Lane}, err)
+		return nil, fmt.Errorf("rtc: accept %s: %w", name, err)
 	}
 	return l, nil
 }
 
 func (t *Transport) accept(ctx context.Context, e ring.Edge, name edge) (ring.Link, error) {
-	offers := t.mail.accept(name)
+	offers := t.inbox.accept(name)
 	if offers == nil {
 		return nil, errors.New("rtc: this edge is being accepted already")
 	}
-	defer t.mail.unaccept(name)
+	defer t.inbox.unaccept(name)
 	var last error
 	for {
 		select {
 		case m := <-offers:
-			l, err := t.take(ctx, e, m, offers)
+			l, err := t.answerOffer(ctx, e, m, offers)
 			if err == nil {
 				return l, nil
 			}
@@ -109,17 +111,17 @@ func (t *Transport) accept(ctx context.Context, e ring.Edge, name edge) (ring.Li
 	}
 }
 
-// take answers offer m, and gives up when a newer one comes: its dialler has
+// answerOffer answers offer m, and gives up when a newer one comes: its dialer has
 // forgotten this one.
-func (t *Transport) take(ctx context.Context, e ring.Edge, m message, newer <-chan message) (ring.Link, error) {
+func (t *Transport) answerOffer(ctx context.Context, e ring.Edge, m message, newer <-chan message) (ring.Link, error) {
 	d, err := parseDescription(m)
 	if err != nil {
-		t.end(e.Peer, m, err.Error())
+		t.endSession(e.Peer, m, err.Error())
 		return nil, err
 	}
 	s := session{m.edge, m.Session}
-	inbox := t.mail.open(s)
-	defer t.mail.shut(s)
+	inbox := t.inbox.open(s)
+	defer t.inbox.shut(s)
 	return t.attempt(e, m, func(c *conn) (ring.Link, error) {
 		a := message{Kind: kindAnswer, Session: m.Session, edge: m.edge, Key: c.key.PublicKey().Bytes()}
 		if a.SDP, err = c.answer(ctx, d); err != nil {
@@ -137,14 +139,14 @@ func (t *Transport) take(ctx context.Context, e ring.Edge, m message, newer <-ch
 func (t *Transport) attempt(e ring.Edge, m message, open func(*conn) (ring.Link, error)) (ring.Link, error) {
 	c, err := t.newConn()
 	if err != nil {
-		t.end(e.Peer, m, err.Error())
+		t.endSession(e.Peer, m, err.Error())
 		return nil, err
 	}
 	l, err := open(c)
 	if err != nil {
-		t.retire(func() { t.shut(c, e) })
+		t.closeLater(func() { t.shut(c, e) })
 		if !errors.Is(err, errRefused) {
-			t.end(e.Peer, m, err.Error())
+			t.endSession(e.Peer, m, err.Error())
 		}
 		return nil, err
 	}
@@ -169,7 +171,7 @@ func (t *Transport) await(ctx context.Context, c *conn, e ring.Edge, d descripti
 	case m := <-inbox:
 		return nil, refused(m)
 	case m := <-newer:
-		t.mail.putBack(m)
+		t.inbox.putBack(m)
 		return nil, errNewer
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
@@ -183,10 +185,10 @@ var (
 
 func refused(m message) error { return fmt.Errorf("%w: %s", errRefused, m.Reason) }
 
-// reach refuses the offers of views that are over.
-func (t *Transport) reach(epoch uint64) {
-	for _, m := range t.mail.reach(epoch) {
-		t.end(m.From, m, "epoch is over here")
+// enterView refuses the offers of views that are over.
+func (t *Transport) enterView(epoch uint64) {
+	for _, m := range t.inbox.enterView(epoch) {
+		t.endSession(m.From, m, "epoch is over here")
 	}
 }
 
@@ -224,9 +226,9 @@ func newSignalInbox() *signalInbox {
 	}
 }
 
-// reach tells that this peer works in a view now, and returns the offers of
+// enterView tells that this peer works in a view now, and returns the offers of
 // older views, which nobody will accept.
-func (b *signalInbox) reach(epoch uint64) (old []message) {
+func (b *signalInbox) enterView(epoch uint64) (old []message) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.newest = max(b.newest, epoch)

@@ -2,6 +2,7 @@ package rtc
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -13,9 +14,6 @@ import (
 	"github.com/ringrun/ringrun/ring"
 	"go.uber.org/zap"
 )
-
-// linger bounds how long a closed link tries to deliver what it had taken.
-const linger = 2 * time.Second
 
 // link is a ring.Link over one data channel. A binary message is a frame, header and
 // body, or if it is too long, the beginning of one; what is left of the body is in the
@@ -47,6 +45,9 @@ type link struct {
 	wg     sync.WaitGroup
 }
 
+// linger bounds how long a closed link tries to deliver what it had taken.
+const linger = 2 * time.Second
+
 const (
 	controlCredit = 'C'
 	controlFin    = 'F'
@@ -66,21 +67,19 @@ func (t *Transport) newLink(c *conn, ch channel, e ring.Edge) *link {
 		linger: t.linger,
 	}
 	l.shut = func() {
-		t.forget(l)
-		t.retire(func() {
+		t.closeLater(func() {
 			l.finish()
 			t.shut(c, e)
 			l.wg.Wait()
 		})
 	}
-	c.data.OnBufferedAmountLow(l.out.landed)
+	c.data.OnBufferedAmountLow(l.out.wake)
 	if pair, err := c.pc.SCTP().Transport().ICETransport().GetSelectedCandidatePair(); err == nil {
 		t.cfg.Logger.Debug("link open", zap.String("peer", e.Peer), zap.Uint64("epoch", e.Epoch), zap.Int("lane", e.Lane),
 			zap.Stringer("over", pair), zap.Duration("round trip", rtt))
 	}
-	l.wg.Go(l.pump)
-	l.wg.Go(l.watch)
-	t.remember(l)
+	l.wg.Go(l.readLoop)
+	l.wg.Go(func() { l.watch(t.peer(e.Peer)) })
 	return l
 }
 
@@ -146,7 +145,7 @@ func (l *link) Next() (ring.Header, error) {
 func (l *link) take() ([]byte, error) {
 	msg, credit, err := l.in.take()
 	if err == nil && credit > 0 {
-		// If it cannot be sent, the pump learns why.
+		// If it cannot be sent, readLoop learns why.
 		_, _ = l.ch.WriteDataChannel(binary.LittleEndian.AppendUint32([]byte{controlCredit}, uint32(credit)), true)
 	}
 	return msg, err
@@ -222,9 +221,9 @@ func (l *link) finish() {
 	}
 }
 
-// pump reads the channel until it ends, so that control gets through and the
+// readLoop reads the channel until it ends, so that control gets through and the
 // end is seen while nobody reads frames.
-func (l *link) pump() {
+func (l *link) readLoop() {
 	buf := make([]byte, messageBytes+1) // one more, to see what is too long
 	for {
 		n, text, err := l.ch.ReadDataChannel(buf)
@@ -261,11 +260,13 @@ func (l *link) control(msg []byte) error {
 	return fmt.Errorf("control message %.20q", msg)
 }
 
-// watch ends the link when ICE gives it up.
-func (l *link) watch() {
+// watch ends the link when ICE gives it up, or the peer is dead.
+func (l *link) watch(peer context.Context) {
 	select {
 	case <-l.conn.failed:
 		l.end(errors.New("connection lost"))
+	case <-peer.Done():
+		l.end(errDead)
 	case <-l.ended:
 	}
 }

@@ -15,7 +15,19 @@ import (
 	"go.uber.org/zap"
 )
 
-// The kinds of message. A dialler offers, the acceptor answers; either says end
+// A message is what two peers say through the Signaler to open a link, as JSON. The transport's
+// loops at the end of this file receive and send them.
+type message struct {
+	Version int    `json:"v"`
+	Kind    string `json:"kind"`
+	Session string `json:"session"` // one attempt of the dialer, random
+	edge
+	SDP    string `json:"sdp,omitempty"`    // of an offer or answer
+	Key    []byte `json:"key,omitempty"`    // likewise; see seal
+	Reason string `json:"reason,omitempty"` // of an end
+}
+
+// The kinds of message. A dialer offers, the acceptor answers; either says end
 // when it gives the session up, or does not know it.
 const (
 	kindOffer  = "offer"
@@ -37,7 +49,7 @@ const (
 
 // edge names a link alike on both sides.
 type edge struct {
-	From  string `json:"from"` // the dialler
+	From  string `json:"from"` // the dialer
 	To    string `json:"to"`   // the acceptor
 	Epoch uint64 `json:"epoch"`
 	Lane  int    `json:"lane"`
@@ -45,17 +57,6 @@ type edge struct {
 
 func (e edge) String() string {
 	return fmt.Sprintf("%s to %s, epoch %d, lane %d", e.From, e.To, e.Epoch, e.Lane)
-}
-
-// message is what peers say through the Signaler.
-type message struct {
-	Version int    `json:"v"`
-	Kind    string `json:"kind"`
-	Session string `json:"session"` // one attempt of the dialler, random
-	edge
-	SDP    string `json:"sdp,omitempty"`    // of an offer or answer
-	Key    []byte `json:"key,omitempty"`    // likewise; see seal
-	Reason string `json:"reason,omitempty"` // of an end
 }
 
 // errMessage reports a signal that is not a message of this version.
@@ -206,8 +207,8 @@ func (t *Transport) receive(ctx context.Context) {
 			t.cfg.Logger.Debug("signal ignored", zap.String("from", from), zap.Error(err))
 			continue
 		}
-		if refusal := t.mail.put(m); refusal != "" {
-			t.end(from, m, refusal)
+		if refusal := t.inbox.put(m); refusal != "" {
+			t.endSession(from, m, refusal)
 		}
 	}
 }
@@ -229,9 +230,9 @@ func (t *Transport) checkSender(from string, m message) error {
 	return nil
 }
 
-// end tells peer that the session of m is over. The note may get lost; then
+// endSession tells peer that the session of m is over. The note may get lost; then
 // the peer learns it when its context ends.
-func (t *Transport) end(peer string, m message, reason string) {
+func (t *Transport) endSession(peer string, m message, reason string) {
 	n := note{peer, message{Kind: kindEnd, Session: m.Session, edge: m.edge, Reason: reason}}
 	select {
 	case t.notes <- n:
@@ -240,8 +241,8 @@ func (t *Transport) end(peer string, m message, reason string) {
 	}
 }
 
-// post sends notes until ctx ends.
-func (t *Transport) post(ctx context.Context) {
+// sendNotes sends notes until ctx ends.
+func (t *Transport) sendNotes(ctx context.Context) {
 	for {
 		select {
 		case n := <-t.notes:

@@ -226,9 +226,9 @@ func TestOldEpoch(t *testing.T) {
 
 	early := dial(ctx, a, "b", 4, 0)
 	waitFor(t, "the offer to arrive", func() bool {
-		b.mail.mu.Lock()
-		defer b.mail.mu.Unlock()
-		return len(b.mail.early) == 1
+		b.inbox.mu.Lock()
+		defer b.inbox.mu.Unlock()
+		return len(b.inbox.early) == 1
 	})
 	waiting := accept(ctx, b, "a", 5, 0)
 	if o := <-early; !errors.Is(o.err, errRefused) {
@@ -345,7 +345,7 @@ func TestFlood(t *testing.T) {
 			t.Fatalf("offer %d: %q", i, refusal)
 		}
 	}
-	if old := b.reach(maxEarly); len(old) != maxEarly-1 || len(b.early) != 1 {
+	if old := b.enterView(maxEarly); len(old) != maxEarly-1 || len(b.early) != 1 {
 		t.Errorf("%d offers were old and %d are left, want %d and 1", len(old), len(b.early), maxEarly-1)
 	}
 }
@@ -408,9 +408,9 @@ func TestWrongEdges(t *testing.T) {
 	}
 	again := accept(ctx, a, "b", 1, 0)
 	waitFor(t, "Accept", func() bool {
-		a.mail.mu.Lock()
-		defer a.mail.mu.Unlock()
-		return len(a.mail.waiting) == 1
+		a.inbox.mu.Lock()
+		defer a.inbox.mu.Unlock()
+		return len(a.inbox.waiting) == 1
 	})
 	if o := <-accept(ctx, a, "b", 1, 0); o.err == nil || ctx.Err() != nil {
 		t.Errorf("a second Accept of one edge: %v, want an error at once", o.err)

@@ -8,10 +8,19 @@
 // Offers and answers travel through a Signaler, which must be authentic: the
 // descriptions hold the fingerprints of the certificates, and a link opens only
 // if DTLS shows the very certificate that the description announced. What links
-// carry is encrypted once more, see seal.go.
+// carry is encrypted once more.
+//
+//	dial.go     Dial and Accept: offers and answers
+//	message.go  these as they travel through the Signaler
+//	conn.go     a PeerConnection of pion
+//	link.go     frames over its data channel
+//	window.go   how fast they may be sent
+//	seal.go     the second encryption
+//	servers.go  STUN and TURN servers
 package rtc
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,6 +32,23 @@ import (
 	"github.com/ringrun/ringrun/ring"
 	"go.uber.org/zap"
 )
+
+// A Transport opens links over data channels. It implements ring.Transport.
+type Transport struct {
+	cfg     Config
+	inbox   *signalInbox
+	notes   chan note          // what receive and Dial have to say without waiting
+	cancel  context.CancelFunc // ends the loops
+	loops   sync.WaitGroup     // receive, sendNotes and watchServer
+	calls   sync.WaitGroup     // Dial and Accept
+	linger  time.Duration
+	clients []*turnClient // one for each of cfg.Servers
+
+	mu      sync.Mutex
+	open    lifetime                   // ends with Close, or when the Signaler fails
+	peers   map[string]lifetime        // each ends with Bury
+	closing map[chan struct{}]struct{} // connections that are being closed; a channel closes when one is
+}
 
 // A Signaler carries small messages between peers before there is a link.
 type Signaler interface {
@@ -73,9 +99,7 @@ func (c Config) validate() (Config, error) {
 	if c.Lanes < 0 || c.Lanes > maxLanes {
 		return c, fmt.Errorf("rtc: %d lanes, want 1 to %d", c.Lanes, maxLanes)
 	}
-	if c.Lanes == 0 {
-		c.Lanes = 1
-	}
+	c.Lanes = cmp.Or(c.Lanes, 1)
 	if c.Gather <= 0 {
 		c.Gather = time.Second
 	}
@@ -85,30 +109,15 @@ func (c Config) validate() (Config, error) {
 	return c, nil
 }
 
-// A Transport opens links over data channels. It implements ring.Transport.
-type Transport struct {
-	cfg    Config
-	mail   *signalInbox
-	notes  chan note          // what receive and Dial have to say without waiting
-	cancel context.CancelFunc // ends receive, post and help
-	loops  sync.WaitGroup     // receive, post and help
-	linger time.Duration
-
-	helpers []*turnClient // one for each of cfg.Servers
-
-	mu      sync.Mutex
-	closed  error                      // not nil after Close, or when the Signaler failed
-	calls   map[*call]struct{}         // Dial and Accept that are running
-	links   map[*link]struct{}         // that are open
-	dead    map[string]bool            // peers; see Bury
-	closing map[chan struct{}]struct{} // connections that are being closed; a channel closes when one is
+// A lifetime is a context, and the function that ends it.
+type lifetime struct {
+	context.Context
+	end context.CancelCauseFunc
 }
 
-// call is a running Dial or Accept.
-type call struct {
-	peer   string
-	cancel context.CancelCauseFunc
-	done   chan struct{}
+func newLifetime() lifetime {
+	ctx, end := context.WithCancelCause(context.Background())
+	return lifetime{ctx, end}
 }
 
 // New returns the transport of peer cfg.ID, which receives signals from now on.
@@ -120,23 +129,22 @@ func New(cfg Config) (*Transport, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	t := &Transport{
 		cfg:     cfg,
-		mail:    newSignalInbox(),
+		inbox:   newSignalInbox(),
 		notes:   make(chan note, 64), // a burst from all lanes of both neighbours
 		cancel:  cancel,
 		linger:  linger,
-		calls:   make(map[*call]struct{}),
-		links:   make(map[*link]struct{}),
-		dead:    make(map[string]bool),
+		open:    newLifetime(),
+		peers:   make(map[string]lifetime),
 		closing: make(map[chan struct{}]struct{}),
 	}
 	t.loops.Go(func() { t.receive(ctx) })
-	t.loops.Go(func() { t.post(ctx) })
+	t.loops.Go(func() { t.sendNotes(ctx) })
 	for _, s := range cfg.Servers {
 		for _, url := range s.URLs { // each works or not by itself
-			h := &turnClient{Server: s, doubt: make(chan struct{}, 1)}
+			h := &turnClient{Server: s, recheck: make(chan struct{}, 1)}
 			h.URLs = []string{url}
-			t.helpers = append(t.helpers, h)
-			t.loops.Go(func() { t.help(ctx, h) })
+			t.clients = append(t.clients, h)
+			t.loops.Go(func() { t.watchServer(ctx, h) })
 		}
 	}
 	return t, nil
@@ -150,9 +158,8 @@ func (t *Transport) Limits() ring.Limits {
 // Close ends all pending calls and waits until the links that were closed
 // before have delivered what they can. Open links are not touched.
 func (t *Transport) Close() error {
-	for c := range t.stop(fmt.Errorf("rtc: transport: %w", net.ErrClosed)) {
-		<-c.done
-	}
+	t.stop(fmt.Errorf("rtc: transport: %w", net.ErrClosed))
+	t.calls.Wait()
 	t.cancel()
 	t.loops.Wait()
 	t.mu.Lock()
@@ -164,17 +171,11 @@ func (t *Transport) Close() error {
 	return nil
 }
 
-// stop fails running and later calls with err, and returns the running ones.
-func (t *Transport) stop(err error) map[*call]struct{} {
+// stop fails running and later calls with err.
+func (t *Transport) stop(err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.closed == nil {
-		t.closed = err
-	}
-	for c := range t.calls {
-		c.cancel(err)
-	}
-	return maps.Clone(t.calls)
+	t.open.end(err)
 }
 
 // begin registers a Dial or Accept of edge e. The context that it returns ends
@@ -189,29 +190,32 @@ func (t *Transport) begin(ctx context.Context, e ring.Edge) (_ context.Context, 
 	case e.Lane < 0 || e.Lane >= maxLane:
 		return nil, nil, fmt.Errorf("rtc: lane %d, want 0 to %d", e.Lane, maxLane-1)
 	}
+	peer := t.peer(e.Peer)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.closed != nil {
-		return nil, nil, t.closed
-	}
-	if t.dead[e.Peer] {
-		return nil, nil, errDead
+	if err := cmp.Or(context.Cause(t.open), context.Cause(peer)); err != nil {
+		return nil, nil, err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
-	c := &call{e.Peer, cancel, make(chan struct{})}
-	t.calls[c] = struct{}{}
+	t.calls.Go(func() {
+		select {
+		case <-t.open.Done():
+			cancel(context.Cause(t.open))
+		case <-peer.Done():
+			cancel(errDead)
+		case <-ctx.Done():
+		}
+	})
+	t.calls.Add(1)
 	return ctx, func() {
 		cancel(nil)
-		t.mu.Lock()
-		delete(t.calls, c)
-		t.mu.Unlock()
-		close(c.done)
+		t.calls.Done()
 	}, nil
 }
 
-// retire runs shut, which closes a connection, without making the caller wait
+// closeLater runs shut, which closes a connection, without making the caller wait
 // for it. Close waits for it.
-func (t *Transport) retire(shut func()) {
+func (t *Transport) closeLater(shut func()) {
 	done := make(chan struct{})
 	t.mu.Lock()
 	t.closing[done] = struct{}{}
@@ -225,41 +229,21 @@ func (t *Transport) retire(shut func()) {
 	}()
 }
 
-// errDead is why a link ends whose other end is buried.
+// errDead is why a link ends after Bury.
 var errDead = errors.New("the peer is dead")
 
 // Bury says that a peer is dead, and no peer of its ID will ever live: links with
 // it end at once, and calls for it. Where a process is killed, nobody resets a
 // connection over UDP as the system does one of TCP; without being told, a link
 // would only grow silent.
-func (t *Transport) Bury(peer string) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.dead[peer] = true
-	for c := range t.calls {
-		if c.peer == peer {
-			c.cancel(errDead)
-		}
-	}
-	for l := range t.links {
-		if l.edge.Peer == peer {
-			l.end(errDead)
-		}
-	}
-}
+func (t *Transport) Bury(peer string) { t.peer(peer).end(errDead) }
 
-// remember lets Bury end a link until it is forgotten.
-func (t *Transport) remember(l *link) {
+// peer returns the lifetime of another peer.
+func (t *Transport) peer(id string) lifetime {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.links[l] = struct{}{}
-	if t.dead[l.edge.Peer] {
-		l.end(errDead)
+	if _, known := t.peers[id]; !known {
+		t.peers[id] = newLifetime()
 	}
-}
-
-func (t *Transport) forget(l *link) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	delete(t.links, l)
+	return t.peers[id]
 }

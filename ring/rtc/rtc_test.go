@@ -448,9 +448,9 @@ func TestBury(t *testing.T) {
 	ctx := testContext(t, patience)
 	waiting := accept(ctx, a, "b", 1, 1)
 	waitFor(t, "Accept to wait", func() bool {
-		a.mail.mu.Lock()
-		defer a.mail.mu.Unlock()
-		return len(a.mail.waiting) == 1
+		a.inbox.mu.Lock()
+		defer a.inbox.mu.Unlock()
+		return len(a.inbox.waiting) == 1
 	})
 	a.Bury("b")
 	if _, err := ab.Next(); !errors.Is(err, errDead) {

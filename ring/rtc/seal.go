@@ -11,13 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-
-	"github.com/pion/logging"
-	"go.uber.org/zap"
 )
-
-// sealBytes is what a seal adds to a message.
-const sealBytes = 16
 
 // A sealed channel encrypts messages before DTLS does. The DTLS that WebRTC brings
 // along draws the nonces of AES-GCM at random, 64 bits for each packet: a link that
@@ -30,13 +24,16 @@ type sealed struct {
 	channel
 	in, out cipher.AEAD
 
-	read uint64 // messages; of whoever reads, as buf is
+	read uint64 // messages; it belongs to the reader, as buf does
 	buf  []byte
 
-	mu   sync.Mutex // guards the fields below: who reads frames writes credit
+	mu   sync.Mutex // guards the fields below: the reader of frames writes, too: credit
 	sent uint64
 	msg  []byte
 }
+
+// sealBytes is what a seal adds to a message.
+const sealBytes = 16
 
 // errSeal reports a message that the other end has not sent, or not now.
 var errSeal = errors.New("rtc: somebody between the two has changed what was sent")
@@ -67,7 +64,7 @@ func seal(ch channel, own *ecdh.PrivateKey, other []byte) (*sealed, error) {
 	return s, err
 }
 
-// cipherFrom returns that of what one end sends to the other.
+// cipherFrom returns the cipher for what one end sends to the other.
 func cipherFrom(secret, from, to []byte) (cipher.AEAD, error) {
 	key, err := hkdf.Key(sha256.New, secret, append(from[:len(from):len(from)], to...), "ringrun rtc link", 16)
 	if err != nil {
@@ -117,42 +114,3 @@ func (s *sealed) ReadDataChannel(p []byte) (n int, text bool, err error) {
 	s.read++
 	return len(msg), text, nil
 }
-
-// logs gives pion's logs to zap. pion warns of much that is ordinary when
-// connections come and go, so all of it is for debugging.
-type logs struct{ *zap.Logger }
-
-func (l logs) NewLogger(scope string) logging.LeveledLogger {
-	return logger{l.Named("pion." + scope).Sugar(), l.Core().Enabled(zap.DebugLevel)}
-}
-
-type logger struct {
-	to *zap.SugaredLogger
-	on bool // saves the formatting, which is in pion's hot paths
-}
-
-func (l logger) print(msg string) {
-	if l.on {
-		l.to.Debug(msg)
-	}
-}
-
-func (l logger) printf(format string, args ...any) {
-	if l.on {
-		l.to.Debug(fmt.Sprintf(format, args...))
-	}
-}
-
-// What pion traces and debugs is about single packets, and is dropped.
-
-func (l logger) Trace(string)          {}
-func (l logger) Tracef(string, ...any) {}
-func (l logger) Debug(string)          {}
-func (l logger) Debugf(string, ...any) {}
-
-func (l logger) Info(msg string)                   { l.print(msg) }
-func (l logger) Infof(format string, args ...any)  { l.printf(format, args...) }
-func (l logger) Warn(msg string)                   { l.print(msg) }
-func (l logger) Warnf(format string, args ...any)  { l.printf(format, args...) }
-func (l logger) Error(msg string)                  { l.print(msg) }
-func (l logger) Errorf(format string, args ...any) { l.printf(format, args...) }

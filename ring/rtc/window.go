@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// Two things stop a sender: its rttWindow, and its credit, what the reader at
-// the other end has still to take.
+// A window is the flow control of a link. Two things stop a sender: its rttWindow, and its credit,
+// which bounds what the reader at the other end has still to take.
 //
 // Credit is needed because the window of SCTP is better never closed: pion
 // sends no update when a reader makes room, so the sender finds out by a probe a
@@ -15,12 +15,6 @@ import (
 // which the last fragment found no room keeps it closed for ever. So frames
 // are sent against credit, which the reader returns as it takes them, and the
 // receive buffer of SCTP is larger than all the credit there is.
-const (
-	creditBytes = 4 << 20
-	returnBytes = creditBytes / 16 // what a reader takes before it returns the credit
-)
-
-// window makes a sender wait for credit, and for its rttWindow.
 type window struct {
 	buffer buffer
 
@@ -32,15 +26,20 @@ type window struct {
 	err       error // the link has ended
 }
 
+const (
+	creditBytes = 4 << 20
+	returnBytes = creditBytes / 16 // what a reader takes before it returns the credit
+)
+
 // A buffer is what SCTP has and was not acknowledged.
 type buffer interface {
 	BufferedAmount() uint64
-	// SetBufferedAmountLowThreshold says at how much landed is called, when it falls.
+	// SetBufferedAmountLowThreshold says at how much wake is called, when it falls.
 	SetBufferedAmountLowThreshold(uint64)
 }
 
 func newWindow(rtt time.Duration, b buffer) *window {
-	w := &window{rttWindow: newRttWindow(rtt), buffer: b, credit: creditBytes}
+	w := &window{rttWindow: newRTTWindow(rtt), buffer: b, credit: creditBytes}
 	w.cond.L = &w.mu
 	w.watch()
 	return w
@@ -56,20 +55,20 @@ func (w *window) take(n int) error {
 	if w.err != nil {
 		return w.err
 	}
-	w.rttWindow.leave(time.Now(), n)
+	w.rttWindow.sent(time.Now(), n)
 	w.credit -= n
 	w.sent += uint64(n)
 	return nil
 }
 
 // fits reports whether n bytes may be sent now. If they do not fit the rttWindow, that is
-// above what watch has set, so landed will be called, as it will if it is too early.
+// above what watch has set, so wake will be called, as it will if it is too early.
 func (w *window) fits(n int) bool {
-	now, flying := time.Now(), w.buffer.BufferedAmount()
+	now, inFlight := time.Now(), w.buffer.BufferedAmount()
 	early := w.rttWindow.due(now)
-	full := int(flying)+n > w.rttWindow.limit
+	full := int(inFlight)+n > w.rttWindow.limit
 	was := w.rttWindow.limit
-	w.rttWindow.see(now, w.sent-min(flying, w.sent), full || early > 0)
+	w.rttWindow.observe(now, w.sent-min(inFlight, w.sent), full || early > 0)
 	if w.rttWindow.limit != was {
 		w.watch()
 		full = int(w.buffer.BufferedAmount())+n > w.rttWindow.limit
@@ -78,18 +77,18 @@ func (w *window) fits(n int) bool {
 		return false
 	}
 	if early > 0 {
-		time.AfterFunc(early, w.landed)
+		time.AfterFunc(early, w.wake)
 	}
 	return early <= 0
 }
 
-// watch lets landed be called as soon as any message fits the rttWindow.
+// watch lets wake be called as soon as any message fits the rttWindow.
 func (w *window) watch() {
 	w.buffer.SetBufferedAmountLowThreshold(uint64(w.rttWindow.limit - messageBytes - sealBytes))
 }
 
-// landed wakes take.
-func (w *window) landed() {
+// wake wakes take.
+func (w *window) wake() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.cond.Broadcast()
@@ -142,9 +141,9 @@ type rttWindow struct {
 	rate  float64   // bytes a second; 0: any
 	next  time.Time // for a message
 
-	began  time.Time // of the time that is measured; zero: none is
-	landed uint64    // bytes until then
-	rates  []float64 // bytes a second of the last times
+	began time.Time // of the time that is measured; zero: none is
+	acked uint64    // bytes until then
+	rates []float64 // bytes a second of the last times
 }
 
 const (
@@ -161,7 +160,7 @@ const (
 	times    = 8
 )
 
-func newRttWindow(rtt time.Duration) rttWindow {
+func newRTTWindow(rtt time.Duration) rttWindow {
 	if rtt < farRTT {
 		return rttWindow{rtt: rtt, limit: nearLimit}
 	}
@@ -175,9 +174,9 @@ func (f *rttWindow) set(limit int) {
 	f.limit, f.rate = min(limit, farLimit), pace*float64(limit)/f.rtt.Seconds()
 }
 
-// see takes in that so many bytes have landed since the link opened, while the sender
-// waits for it or does not. What lands while nobody waits says nothing.
-func (f *rttWindow) see(now time.Time, landed uint64, waits bool) {
+// observe records that so many bytes were acknowledged since the link opened, while the sender
+// waits for it or does not. What is acknowledged while nobody waits says nothing.
+func (f *rttWindow) observe(now time.Time, acked uint64, waits bool) {
 	if f.rtt < farRTT {
 		return
 	}
@@ -186,24 +185,25 @@ func (f *rttWindow) see(now time.Time, landed uint64, waits bool) {
 	case took < f.span():
 		return
 	case took < 4*f.span(): // or there was a pause
-		f.rates = append(f.rates, float64(landed-f.landed)/took.Seconds())
+		f.rates = append(f.rates, float64(acked-f.acked)/took.Seconds())
 		f.rates = f.rates[max(0, len(f.rates)-times):]
 		f.set(messageBytes + int(slices.Max(f.rates)*(spare*f.rtt.Seconds()+hostTime.Seconds())))
 	}
-	f.began, f.landed = time.Time{}, landed
+	f.began, f.acked = time.Time{}, acked
 	if waits {
 		f.began = now
 	}
 }
 
-// span is how long is measured together: a busy peer takes in late what has come, and then all at once.
+// span is the time over which a rate is measured: a busy peer acknowledges late, and then all at
+// once.
 func (f *rttWindow) span() time.Duration { return max(f.rtt, min(2*f.rtt, longSpan)) }
 
 // due returns how long the next message has to wait, though there is room for it.
 func (f *rttWindow) due(now time.Time) time.Duration { return f.next.Sub(now) }
 
-// leave notes that a message of n bytes leaves.
-func (f *rttWindow) leave(now time.Time, n int) {
+// sent notes that a message of n bytes leaves.
+func (f *rttWindow) sent(now time.Time, n int) {
 	if f.rate == 0 {
 		return
 	}

@@ -55,16 +55,16 @@ func TestFlight(t *testing.T) {
 				rtt := rtt * time.Millisecond
 				p := &line{rate: mbit * 1e6 / 8, rtt: rtt, now: time.Unix(0, 0)}
 				p.room = rtt*3/4 + hostTime + time.Duration(firstLimit/p.rate*float64(time.Second))
-				f := newRttWindow(rtt)
+				f := newRTTWindow(rtt)
 				before := uint64(0)
 				for ms := range 6000 {
 					for {
 						early := f.due(p.now) > 0
-						f.see(p.now, p.landed, early || int(p.sent-p.landed)+n > f.limit)
+						f.observe(p.now, p.landed, early || int(p.sent-p.landed)+n > f.limit)
 						if early || int(p.sent-p.landed)+n > f.limit {
 							break
 						}
-						f.leave(p.now, n)
+						f.sent(p.now, n)
 						p.send(n)
 					}
 					p.pass(time.Millisecond)
@@ -86,13 +86,13 @@ func TestFlight(t *testing.T) {
 
 // TestFlightAtRest: a sender that has little to say does not make the line look slow.
 func TestFlightAtRest(t *testing.T) {
-	f := newRttWindow(80 * time.Millisecond)
+	f := newRTTWindow(80 * time.Millisecond)
 	f.rates = []float64{10e6}
 	f.limit = 1 << 20
 	now := time.Unix(0, 0)
 	for i := range uint64(100) {
 		now = now.Add(50 * time.Millisecond)
-		f.see(now, 1000*i, false)
+		f.observe(now, 1000*i, false)
 	}
 	if f.limit != 1<<20 {
 		t.Errorf("the flight is %d now", f.limit)

@@ -73,8 +73,7 @@ func arenaSize() int {
 }
 
 // Alloc returns zeros, aligned to 128 bytes, or to a page, small or huge, if they
-// fill one. The
-// error wraps ErrArena if there is no room.
+// fill one. The error wraps ErrArena if there is no room.
 func (a *Arena) Alloc(bytes int) ([]byte, error) {
 	if bytes < 0 || bytes > maxArena {
 		return nil, fmt.Errorf("%w: %d bytes", ErrArena, bytes)
@@ -176,9 +175,9 @@ func (a *Arena) Close() error {
 	return nil
 }
 
-// lend returns a descriptor of the arena, for others to map, which the caller
+// share returns a descriptor of the arena, for others to map, which the caller
 // closes. It must be followed by release.
-func (a *Arena) lend() (fd int, err error) {
+func (a *Arena) share() (fd int, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.fd < 0 {

@@ -12,6 +12,36 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// A link is a ring.Link over two segments: it writes frames into the ring of its own, and reads
+// them from that of the other end. It makes no system call unless one of the ends sleeps.
+type link struct {
+	conn      *net.UnixConn // tells that the other end lives, and wakes a sleeping end
+	peer      string
+	out       *segment // ours
+	in        *segment // theirs, read-only
+	step      int      // how much is copied before the other end is told
+	linkState linkState
+
+	once   sync.Once
+	closed atomic.Bool
+
+	sending       sync.Mutex // held while somebody sends: Close must not unmap beneath it
+	sent          uint64     // bytes put into our ring
+	sentPublished uint64     // those that the other end knows of
+	slot          []byte     // the encoded header
+	space         waiter     // for the other end to take something
+	data          waker      // of the other end's waiter for data
+
+	reading        sync.Mutex
+	taken          uint64 // bytes taken from their ring
+	takenPublished uint64 // those that the other end knows of
+	head           []byte // a copy of the header: the other end could change the original while we look
+	rest           int    // bytes of the body not yet read
+	pad            int    // bytes behind it
+	arrival        waiter // for the other end to send something
+	room           waker  // of the other end's waiter for space
+}
+
 // In the ring of a segment every frame begins at a multiple of slotBytes:
 //
 //	| header | 0 … | body              | 0 … |
@@ -23,35 +53,6 @@ const (
 	// maxStride is how much is copied before the other end is told.
 	maxStride = 64 << 10
 )
-
-// A link is a ring.Link over two segments.
-type link struct {
-	conn      *net.UnixConn // tells that the other end lives, and wakes who sleeps
-	peer      string
-	out       *segment // ours
-	in        *segment // theirs, read-only
-	step      int      // how much is copied before the other end is told
-	linkState linkState
-
-	once   sync.Once
-	closed atomic.Bool
-
-	sending sync.Mutex // held while somebody sends: Close must not unmap beneath it
-	sent    uint64     // bytes put into our ring
-	shown   uint64     // those that the other end knows of
-	slot    []byte     // the encoded header
-	space   waiter     // for the other end to take something
-	data    waker      // of the other end's waiter for data
-
-	reading sync.Mutex
-	taken   uint64 // bytes taken from their ring
-	told    uint64 // those that the other end knows of
-	head    []byte // a copy of the header: the other end could change the original while we look
-	rest    int    // bytes of the body not yet read
-	pad     int    // bytes behind it
-	arrival waiter // for the other end to send something
-	room    waker  // of the other end's waiter for space
-}
 
 // What wakes the other end: one byte on the socket each.
 var (
@@ -65,8 +66,8 @@ func newLink(conn *net.UnixConn, e ring.Edge, out, in *segment) *link {
 	l.step = min(maxStride, len(out.ring)/4, len(in.ring)/4)
 	l.linkState.over = make(chan struct{})
 	l.space = newWaiter(&l.linkState, in.word(wordTaken), out.word(wordFull))
-	l.arrival = newWaiter(&l.linkState, in.word(wordSent), out.word(wordHungry))
-	l.data = waker{word: out.word(wordSent), asleep: in.word(wordHungry)}
+	l.arrival = newWaiter(&l.linkState, in.word(wordSent), out.word(wordEmpty))
+	l.data = waker{word: out.word(wordSent), asleep: in.word(wordEmpty)}
 	l.room = waker{word: out.word(wordTaken), asleep: in.word(wordFull)}
 	go l.watch() // Close waits for it
 	return l
@@ -114,7 +115,7 @@ func (l *link) Send(h ring.Header, body []byte) error {
 	if err != nil {
 		return l.explain(err, unix.EPIPE)
 	}
-	l.show()
+	l.publishSent()
 	return nil
 }
 
@@ -135,8 +136,8 @@ func (l *link) put(p []byte) error {
 		n := copy(l.out.from(l.sent), p[:step])
 		l.sent += uint64(n)
 		p = p[n:]
-		if l.sent-l.shown >= uint64(l.step) {
-			l.show()
+		if l.sent-l.sentPublished >= uint64(l.step) {
+			l.publishSent()
 		}
 	}
 	return nil
@@ -145,18 +146,18 @@ func (l *link) put(p []byte) error {
 // makeRoom waits for space for n bytes.
 func (l *link) makeRoom(n uint64) error {
 	target := l.sent + n - uint64(len(l.out.ring))
-	if ok, err := l.space.look(target, l.shown); ok || err != nil {
+	if ok, err := l.space.look(target, l.sentPublished); ok || err != nil {
 		return err
 	}
-	l.show()
-	return l.space.until(target, l.shown)
+	l.publishSent()
+	return l.space.until(target, l.sentPublished)
 }
 
-// show tells the other end what is in our ring.
-func (l *link) show() {
+// publishSent tells the other end what is in our ring.
+func (l *link) publishSent() {
 	sending()
 	l.out.word(wordSent).Store(l.sent)
-	l.shown = l.sent
+	l.sentPublished = l.sent
 	if l.data.wake() {
 		l.conn.Write(wakeForData) // its error is that the link has ended, which the watcher sees
 	}
@@ -211,8 +212,8 @@ func (l *link) Read(p []byte) (int, error) {
 	n = copy(p[:n], l.in.from(l.taken))
 	l.taken += uint64(n)
 	l.rest -= n
-	if l.taken-l.told >= uint64(l.step) {
-		l.tell()
+	if l.taken-l.takenPublished >= uint64(l.step) {
+		l.publishTaken()
 	}
 	return n, nil
 }
@@ -228,17 +229,17 @@ func (l *link) have(n uint64) error {
 	if ok, err := l.arrival.look(target, limit); ok || err != nil {
 		return err
 	}
-	l.tell()
+	l.publishTaken()
 	return l.arrival.until(target, limit)
 }
 
-// tell tells the other end what we have taken.
-func (l *link) tell() {
-	if l.told == l.taken {
+// publishTaken tells the other end what we have taken.
+func (l *link) publishTaken() {
+	if l.takenPublished == l.taken {
 		return
 	}
 	l.out.word(wordTaken).Store(l.taken)
-	l.told = l.taken
+	l.takenPublished = l.taken
 	if l.room.wake() {
 		l.conn.Write(wakeForRoom)
 	}

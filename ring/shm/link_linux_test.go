@@ -203,7 +203,7 @@ func TestSleepers(t *testing.T) {
 	go func() { got <- ringtest.Receive(d, 1, nil) }()
 	dl := d.(*link)
 	awaitSleep(t, dl, wordFull)
-	awaitSleep(t, dl, wordHungry)
+	awaitSleep(t, dl, wordEmpty)
 	const window = 100 * time.Millisecond
 	least := time.Minute
 	for i := 0; i < 5 && least > window/10; i++ { // others may burn something now and then, sleepers would always

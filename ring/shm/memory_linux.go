@@ -7,13 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// seals of memory that others map: its size never changes, so no access can
-// fault, and who gets it cannot map it for writing, nor write to it. Our own
-// mapping is older than the seals.
-const seals = unix.F_SEAL_SHRINK | unix.F_SEAL_GROW | unix.F_SEAL_FUTURE_WRITE | unix.F_SEAL_SEAL
-
-// newMemory makes memory that this process can write to, and those to whom it
-// gives the descriptor can read.
+// newMemory makes a sealed memory file, as segments, sheets and arenas are, and maps it. This
+// process can write to it; those to whom it gives the descriptor can only read.
 func newMemory(size, flags int) (mem []byte, fd int, err error) {
 	fd, err = unix.MemfdCreate("ringrun", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
@@ -37,6 +32,11 @@ func newMemory(size, flags int) (mem []byte, fd int, err error) {
 	}
 	return mem, fd, nil
 }
+
+// seals of memory that others map: its size never changes, so no access can
+// fault, and no receiver can map it for writing, nor write to it. Our own
+// mapping is older than the seals.
+const seals = unix.F_SEAL_SHRINK | unix.F_SEAL_GROW | unix.F_SEAL_FUTURE_WRITE | unix.F_SEAL_SEAL
 
 // inspect returns the size of memory that another process has made, if it may be
 // mapped for reading: nothing that could change its size, and nothing but ordinary

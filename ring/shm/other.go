@@ -9,6 +9,7 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
+// errUnsupported is what this package returns on other systems than Linux.
 var errUnsupported = errors.New("shm: shared memory needs Linux")
 
 // An Arena would be memory that all peers of the host may read.

@@ -17,7 +17,7 @@ import (
 //
 //	   0  sent     bytes that the owner has put into the ring, ever
 //	 128  taken    bytes that the owner has taken out of the other end's ring, ever
-//	 256  hungry   not 0 while the owner sleeps until the other end sends
+//	 256  empty    not 0 while the owner sleeps until the other end sends
 //	 384  full     not 0 while the owner sleeps until the other end takes
 //	4096  ring
 //
@@ -31,7 +31,7 @@ type segment struct {
 const (
 	wordSent = iota
 	wordTaken
-	wordHungry
+	wordEmpty
 	wordFull
 
 	wordBytes = 128

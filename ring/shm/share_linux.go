@@ -12,8 +12,8 @@ import (
 
 // Share implements ring.Sharer. Each peer has two descriptors to give, of its sheet
 // and of its arena. They travel along a tree, in which a peer knows the one above it
-// and at most branches below: up to rank 0, and from there down to all. Who passes
-// descriptors on has checked them, so what is wrong is the fault of whoever sent it.
+// and at most branches below: up to rank 0, and from there down to all. A peer checks
+// descriptors before it passes them on, so what is wrong is the fault of whoever sent it.
 // Then the connections are closed: the links tell who dies.
 func (t *Transport) Share(ctx context.Context, peers []string, at ring.Edge) (ring.Board, error) {
 	ctx, cancel := context.WithCancel(ctx)
@@ -24,7 +24,7 @@ func (t *Transport) Share(ctx context.Context, peers []string, at ring.Edge) (ri
 	}
 	defer s.end()
 	s.cancel = cancel
-	defer context.AfterFunc(ctx, func() { s.overtime(ctx) })()
+	defer context.AfterFunc(ctx, func() { s.setDeadlines(ctx) })()
 	s.collect(ctx)
 	s.spread(ctx)
 	b := newBoard(s.rank, s.mem, t.arena)
@@ -38,7 +38,7 @@ func (t *Transport) Share(ctx context.Context, peers []string, at ring.Edge) (ri
 	return b, nil
 }
 
-// fdExchange is a board in the making.
+// An fdExchange is one call of Share.
 type fdExchange struct {
 	t      *Transport
 	peers  []string
@@ -49,7 +49,7 @@ type fdExchange struct {
 	mem    [][]byte // the sheets, by rank
 
 	mu    sync.Mutex
-	lines []*controlConn // to other peers
+	conns []*controlConn // to other peers
 	err   error          // why there will be no board
 }
 
@@ -76,8 +76,8 @@ func (s *fdExchange) below(rank int) (all []int) {
 	return all
 }
 
-// besides returns the others, and where there are wakeups, their place behind all.
-func (s *fdExchange) besides(rank int) (all []int) {
+// notBelow returns all other ranks, and the place of the wakeups in files if there are any.
+func (s *fdExchange) notBelow(rank int) (all []int) {
 	below := s.below(rank)
 	for r := range s.files {
 		if _, found := slices.BinarySearch(below, r); !found {
@@ -87,7 +87,7 @@ func (s *fdExchange) besides(rank int) (all []int) {
 	return all
 }
 
-// fewPeers map all pages that they use everywhere at once. With more of them that
+// Up to fewPeers map the pages that all of them use at once. With more peers that
 // takes more memory and time than it saves.
 const fewPeers = 8
 
@@ -104,7 +104,7 @@ func (t *Transport) newExchange(peers []string, at ring.Edge) (*fdExchange, erro
 		s.files = append(s.files, wakeups)
 	}
 	mine := &s.files[s.rank]
-	if mine.arena, err = t.arena.lend(); err == nil {
+	if mine.arena, err = t.arena.share(); err == nil {
 		if s.mem[s.rank], mine.sheet, err = newMemory(pageBytes+sheetBytes, 0); err != nil {
 			t.arena.release()
 		}
@@ -125,13 +125,13 @@ func (t *Transport) newExchange(peers []string, at ring.Edge) (*fdExchange, erro
 // one above, which gets what is here first.
 func (s *fdExchange) collect(ctx context.Context) {
 	var above, below sync.WaitGroup
-	for kid := s.rank*branches + 1; kid <= s.rank*branches+branches && kid < len(s.peers); kid++ {
+	for child := s.rank*branches + 1; child <= s.rank*branches+branches && child < len(s.peers); child++ {
 		below.Go(func() {
-			l, err := s.meet(ctx, kid)
+			l, err := s.meet(ctx, child)
 			if err == nil {
-				err = s.take(ctx, l, s.below(kid))
+				err = s.receiveFiles(ctx, l, s.below(child))
 			}
-			s.fail(kid, err)
+			s.fail(child, err)
 		})
 	}
 	if s.rank > 0 {
@@ -142,10 +142,10 @@ func (s *fdExchange) collect(ctx context.Context) {
 				above.Go(func() {
 					below.Wait()
 					if s.failure() == nil {
-						s.fail(up, s.give(ctx, l, s.below(s.rank)))
+						s.fail(up, s.sendFiles(ctx, l, s.below(s.rank)))
 					}
 				})
-				err = s.take(ctx, l, s.besides(s.rank))
+				err = s.receiveFiles(ctx, l, s.notBelow(s.rank))
 			}
 			s.fail(up, err)
 		})
@@ -160,9 +160,9 @@ func (s *fdExchange) spread(ctx context.Context) {
 		return
 	}
 	var wait sync.WaitGroup
-	for _, l := range s.lines {
+	for _, l := range s.conns {
 		if l.rank > s.rank {
-			wait.Go(func() { s.fail(l.rank, s.give(ctx, l, s.besides(l.rank))) })
+			wait.Go(func() { s.fail(l.rank, s.sendFiles(ctx, l, s.notBelow(l.rank))) })
 		}
 	}
 	wait.Wait()
@@ -182,7 +182,7 @@ func (s *fdExchange) mapAll(b *board) error {
 		if s.mem[rank] = mem; len(s.peers) <= fewPeers {
 			populate(mem[:pageBytes+busyBytes], unix.MADV_POPULATE_READ)
 		}
-		b.lent[rank], f.arena = files{sheet: -1, arena: f.arena, arenaBytes: f.arenaBytes}, -1
+		b.unmapped[rank], f.arena = files{sheet: -1, arena: f.arena, arenaBytes: f.arenaBytes}, -1
 	}
 	if len(s.files) > len(s.peers) {
 		return b.openWakeups(&s.files[len(s.peers)])
@@ -192,7 +192,7 @@ func (s *fdExchange) mapAll(b *board) error {
 
 // end closes the connections, and the descriptors that nobody has taken.
 func (s *fdExchange) end() {
-	for _, l := range s.lines {
+	for _, l := range s.conns {
 		l.conn.Close()
 	}
 	for _, f := range s.files {

@@ -142,7 +142,7 @@ func shareWithout(t *testing.T, n, culprit int, unit time.Duration, does func(s 
 					<-time.After(2 * unit) // the others stand in the tree
 					s := &fdExchange{t: tr, peers: peers, at: at, rank: i, files: make([]files, n), cancel: func() {}}
 					does(s, ctx)
-					for _, l := range s.lines {
+					for _, l := range s.conns {
 						l.conn.Close()
 					}
 				}
@@ -217,7 +217,7 @@ func TestShareCulprit(t *testing.T) {
 			for _, rank := range s.below(culprit) {
 				s.files[rank] = files{sheet: int(null.Fd()), arena: int(null.Fd())}
 			}
-			s.give(ctx, l, s.below(culprit))
+			s.sendFiles(ctx, l, s.below(culprit))
 			s.files = nil
 			<-ctx.Done()
 		}},

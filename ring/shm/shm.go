@@ -3,13 +3,17 @@
 //
 // Each end of a link keeps what it sends in a segment of its own, which the
 // other end can read and cannot write. A socket between them carries the
-// handshake and the segments, wakes who sleeps, and tells at once when the
+// handshake and the segments, wakes a sleeping end, and tells at once when the
 // process at the other end dies. Nothing has a name in the file system, so no
 // death leaves anything behind.
 //
-// transport_linux.go opens links, link_linux.go is one, over the memory of segment_linux.go;
-// share_linux.go makes a ring's board, board_linux.go is one, over that of arena_linux.go; and
-// wait_linux.go and wakeup_linux.go let processes wait for each other.
+//	transport_linux.go  opens links
+//	link_linux.go       a link, over two segments (segment_linux.go)
+//	wait_linux.go       how its ends wait for each other
+//	share_linux.go      opens the board of a ring, over the sockets of control_linux.go
+//	board_linux.go      the board
+//	arena_linux.go      memory for vectors that all peers of the host can read
+//	memory_linux.go     sealed memory files
 //
 // It works on Linux. Elsewhere Identity is empty and Listen returns an error.
 package shm

@@ -13,25 +13,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// linkState is what the ends of a link know of each other's existence. The link's
-// watcher changes it once.
-type linkState struct {
-	ended atomic.Bool
-	over  chan struct{} // closed after ended is set
-}
-
-// errEnded: nothing more will come, because either end has closed the link.
-var errEnded = errors.New("the link has ended")
-
-// errCursor: the memory of the other end says what cannot be.
-var errCursor = errors.New("shm: the peer's cursor is out of bounds")
-
-// A waiter waits until a word of the other end has reached a number. It looks
-// again and again for a while, because what is on its way arrives within
-// microseconds; then lets other processes run, because the one waited for may
-// need this processor; then dozes on a futex, from which the other end wakes us
-// fastest; then sleeps in a Go channel, which takes neither a thread nor a
-// processor from other goroutines, until the other end wakes us.
+// A waiter is how one end of a link waits until a word of the other end has reached a number. It
+// spins for a while, because what is on its way arrives within microseconds; then yields, because
+// the other process may need this processor; then dozes on a futex, from which the other end wakes
+// it fastest; then sleeps in a Go channel, which takes neither a thread nor a processor from other
+// goroutines, until the other end writes to the socket.
 type waiter struct {
 	linkState  *linkState
 	word       *atomic.Uint64 // theirs
@@ -43,22 +29,43 @@ type waiter struct {
 	spinBudget
 }
 
-// spinBudget is how long looking again and again has paid so far.
+func newWaiter(l *linkState, word, asleep *atomic.Uint64) waiter {
+	w := waiter{linkState: l, word: word, asleep: asleep, woken: make(chan struct{}, 1), doze: dozeTime, spinBudget: spinBudget{spin: maxSpin}}
+	if runtime.GOMAXPROCS(0) == 1 {
+		w.doze = 0 // a doze keeps our other goroutines from running for a while
+	}
+	return w
+}
+
+// linkState is what the ends of a link know of each other's existence. The link's
+// watcher changes it once.
+type linkState struct {
+	ended atomic.Bool
+	over  chan struct{} // closed after ended is set
+}
+
+// errEnded reports that nothing more will come, because either end has closed the link.
+var errEnded = errors.New("the link has ended")
+
+// errCursor reports an impossible position in the segment of the other end.
+var errCursor = errors.New("shm: the peer's cursor is out of bounds")
+
+// spinBudget is how long spinning has paid so far.
 type spinBudget struct {
 	spin  time.Duration
-	crowd int // so many waits to come leave the processor at once
+	skips int // so many of the next waits do not spin
 }
 
 // begin returns how long to look before the processor is offered to others.
 func (t *spinBudget) begin() time.Duration {
-	if t.crowd > 0 {
-		t.crowd--
+	if t.skips > 0 {
+		t.skips--
 		return 0
 	}
 	return t.spin
 }
 
-// learn takes in how long a wait has lasted.
+// learn records how long a wait has lasted.
 func (t *spinBudget) learn(waited time.Duration) {
 	if waited <= maxSpin { // looking would have been enough
 		t.spin = min(2*t.spin, maxSpin)
@@ -67,25 +74,17 @@ func (t *spinBudget) learn(waited time.Duration) {
 	}
 }
 
-func newWaiter(l *linkState, word, asleep *atomic.Uint64) waiter {
-	w := waiter{linkState: l, word: word, asleep: asleep, woken: make(chan struct{}, 1), doze: dozeTime, spinBudget: spinBudget{spin: maxSpin}}
-	if runtime.GOMAXPROCS(0) == 1 {
-		w.doze = 0 // who dozes keeps others of our goroutines from running for a while
-	}
-	return w
-}
-
 const (
 	maxSpin = 20 * time.Microsecond
 	minSpin = 500 * time.Nanosecond
 	// yieldTime is how long a processor is offered to others before we sleep.
 	yieldTime = 2 * maxSpin
-	// dozeTime is so short that the end of a link need not wake who dozes.
+	// dozeTime is so short that the end of a link need not wake a dozing end.
 	dozeTime = 200 * time.Microsecond
-	// away is how long an offer takes if somebody takes it.
-	away = 5 * time.Microsecond
-	// crowded is how many waits do not spin after that.
-	crowded = 64
+	// yieldTaken is how long a yield takes at least if another process runs meanwhile.
+	yieldTaken = 5 * time.Microsecond
+	// skipsAfterYield is how many waits do not spin after that.
+	skipsAfterYield = 64
 )
 
 // look reports whether the word has reached target. It may not be beyond limit,
@@ -128,9 +127,9 @@ func (w *waiter) attempt(target, limit uint64, begin time.Time) error {
 		case waited < spin+yieldTime:
 			w.yield()
 		case waited < spin+yieldTime+w.doze:
-			w.sleep(target, dozes, w.nap)
+			w.sleep(target, dozes, w.sleepOnFutex)
 		default:
-			w.sleep(target, sleeps, w.rest)
+			w.sleep(target, sleeps, w.sleepOnChannel)
 		}
 	}
 }
@@ -144,8 +143,8 @@ func (t *spinBudget) yield() {
 	runtime.Gosched()
 	begin := time.Now()
 	unix.RawSyscall(unix.SYS_SCHED_YIELD, 0, 0, 0)
-	if time.Since(begin) > away {
-		t.crowd = crowded
+	if time.Since(begin) > yieldTaken {
+		t.skips = skipsAfterYield
 	}
 }
 
@@ -167,17 +166,17 @@ func (w *waiter) sleep(target, how uint64, down func(seen uint64)) {
 	w.asleep.Store(0)
 }
 
-// rest returns when the other end has written, or the link has ended.
-func (w *waiter) rest(uint64) {
+// sleepOnChannel returns when the other end has written, or the link has ended.
+func (w *waiter) sleepOnChannel(uint64) {
 	select {
 	case <-w.woken:
 	case <-w.linkState.over:
 	}
 }
 
-// nap returns when the other end wakes us, the word has changed, or dozeTime
+// sleepOnFutex returns when the other end wakes us, the word has changed, or dozeTime
 // has passed.
-func (w *waiter) nap(seen uint64) { futexSleep(w.word, seen, dozeTime) }
+func (w *waiter) sleepOnFutex(seen uint64) { futexSleep(w.word, seen, dozeTime) }
 
 // A waker wakes the waiter at the other end.
 type waker struct {

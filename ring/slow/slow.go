@@ -16,7 +16,7 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// Over returns links like those of t, at the end of a line.
+// Over returns a transport whose links are those of t, with the delay, rate and loss of a line.
 func Over(t ring.Transport, l Line) ring.Transport {
 	return &transport{Transport: t, line: l, up: meter{rate: l.Rate}, down: meter{rate: l.Rate}}
 }
@@ -172,14 +172,10 @@ func (l *link) carry() {
 		case f := <-l.frames:
 			l.deliver(f)
 		case <-l.closed:
-			for {
-				select {
-				case f := <-l.frames:
-					l.deliver(f)
-				default:
-					return
-				}
+			for len(l.frames) > 0 {
+				l.deliver(<-l.frames)
 			}
+			return
 		}
 	}
 }

@@ -16,21 +16,21 @@ import (
 // one direction. It is an epoll instance of its own, which Go's netpoller knows
 // instead of the descriptor, and it is armed only while somebody sleeps.
 type pollGate struct {
-	mu    sync.Mutex // held while somebody sleeps
-	fd    int
-	ready uint32 // the events that it waits for
-	file  *os.File
-	raw   syscall.RawConn
-	armed bool
-	stale bool // it is armed from before, and may have fired since
-	woken [2]syscall.EpollEvent
-	look  func(ep uintptr) bool
-	err   error // of the system call that arms
-	shut  bool  // nobody may wait any more, but the last; guarded by mu
+	mu        sync.Mutex // held while somebody sleeps
+	fd        int
+	ready     uint32 // the events that it waits for
+	file      *os.File
+	raw       syscall.RawConn
+	armed     bool
+	stale     bool // it is armed from before, and may have fired since
+	woken     [2]syscall.EpollEvent
+	checkFunc func(ep uintptr) bool
+	err       error // of the system call that arms
+	shut      bool  // only the caller of takeOver may wait; guarded by mu
 
-	ahead  *atomic.Bool // there is something to read without the descriptor; nil: never
-	waits  atomic.Bool  // somebody sleeps, or is about to
-	called atomic.Bool  // see wake
+	ahead      *atomic.Bool // there is something to read without the descriptor; nil: never
+	waits      atomic.Bool  // somebody sleeps, or is about to
+	wakeCalled atomic.Bool  // see wake
 }
 
 func newPollGate(fd int, ready uint32) (*pollGate, error) {
@@ -43,7 +43,7 @@ func newPollGate(fd int, ready uint32) (*pollGate, error) {
 		return nil, err
 	}
 	g := &pollGate{fd: fd, ready: ready, file: os.NewFile(uintptr(ep), "epoll"), stale: true} // errors fire always
-	g.look = g.check
+	g.checkFunc = g.check
 	err = syscall.EpollCtl(ep, syscall.EPOLL_CTL_ADD, fd, &syscall.EpollEvent{Events: oneShot, Fd: int32(fd)})
 	if err == nil {
 		err = g.file.SetDeadline(time.Time{}) // fails where the netpoller does not know it
@@ -63,8 +63,8 @@ const oneShot = 1 << 30 // syscall.EPOLLONESHOT
 // alwaysReady returns a descriptor that can be read at any time.
 var alwaysReady = sync.OnceValues(func() (int, error) { return unix.Eventfd(1, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK) })
 
-// heed lets wake work, for a descriptor from which somebody may read ahead.
-func (g *pollGate) heed(ahead *atomic.Bool) error {
+// enableWake lets wake work, for a descriptor from which somebody may read ahead.
+func (g *pollGate) enableWake(ahead *atomic.Bool) error {
 	g.ahead = ahead
 	fd, err := alwaysReady()
 	if err != nil {
@@ -76,7 +76,7 @@ func (g *pollGate) heed(ahead *atomic.Bool) error {
 // wake ends a wait: another has read ahead, and the descriptor may have nothing more.
 func (g *pollGate) wake() {
 	if g.waits.Load() {
-		g.called.Store(true)
+		g.wakeCalled.Store(true)
 		fd, _ := alwaysReady()
 		_ = g.call(syscall.EPOLL_CTL_MOD, fd, syscall.EPOLLIN) // the same call has worked in heed
 	}
@@ -93,7 +93,7 @@ func (g *pollGate) call(how, fd int, events uint32) (err error) {
 }
 
 // wait sleeps until the descriptor is ready, or in error. It may return too
-// early, and fails when it is kicked.
+// early, and fails after interrupt.
 func (g *pollGate) wait() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -103,12 +103,12 @@ func (g *pollGate) wait() error {
 	return g.sleep()
 }
 
-// sleep is wait of whoever has the gate for itself.
+// sleep is wait for a caller that has the gate to itself.
 func (g *pollGate) sleep() error {
 	g.waits.Store(true)
 	defer g.waits.Store(false)
 	g.armed = false
-	if err := g.raw.Read(g.look); err != nil {
+	if err := g.raw.Read(g.checkFunc); err != nil {
 		g.stale = true
 		return err
 	}
@@ -117,12 +117,12 @@ func (g *pollGate) sleep() error {
 
 // check arms the gate the first time. The second time the gate has fired, and
 // what it says must be taken out, or it would not fire again. It is armed already
-// when it is new, and when the last one was kicked or woken for nothing: what it
+// when it is new, and when the last sleeper was interrupted or woken for nothing: what it
 // has said since woke nobody, and is taken out first.
 func (g *pollGate) check(ep uintptr) bool {
 	if !g.armed {
 		g.armed = true
-		if g.called.Swap(false) || g.stale {
+		if g.wakeCalled.Swap(false) || g.stale {
 			g.take(ep)
 		}
 		e := syscall.EpollEvent{Events: g.ready | oneShot, Fd: int32(g.fd)}
@@ -140,13 +140,13 @@ func (g *pollGate) take(ep uintptr) bool {
 	return n > 0
 }
 
-// kick sets the time from which on wait fails.
-func (g *pollGate) kick(at time.Time) { g.file.SetDeadline(at) }
+// interrupt sets the time from which on wait fails.
+func (g *pollGate) interrupt(at time.Time) { g.file.SetDeadline(at) }
 
-// keep takes the gate from all others, who were kicked, until a time at which sleep
-// fails. A kick is forgotten when a later time is set: who was kicked and has not
-// woken yet, or was about to wait, must be out of here before that.
-func (g *pollGate) keep(until time.Time) {
+// takeOver takes the gate from all other goroutines, which were interrupted, until a time at which
+// sleep fails. A later deadline undoes the interrupt, so those that have not woken yet, or were
+// about to wait, must have left before it is set.
+func (g *pollGate) takeOver(until time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.shut = true

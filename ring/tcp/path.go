@@ -11,7 +11,8 @@ import (
 	"github.com/ringrun/ringrun/ring/internal/accept"
 )
 
-// A Path is how a link came about.
+// A Path is how a link came about: by a dial to one of the peer's addresses, by a dial of the
+// accepting end, or by a detour through a relay. This file tries these ways.
 type Path struct {
 	Addr   string // of the other end
 	Detour bool   // its addresses did not lead to it
@@ -22,10 +23,10 @@ type Path struct {
 }
 
 // Path returns how a link came about.
-func (e *end) Path() Path { return e.path }
+func (e *linkBase) Path() Path { return e.path }
 
 // RTT implements [ring.Distant].
-func (e *end) RTT() time.Duration { return e.path.rtt }
+func (e *linkBase) RTT() time.Duration { return e.path.rtt }
 
 // An arrival is a connection at whose other end is the peer.
 type arrival struct {

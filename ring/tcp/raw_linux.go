@@ -1,27 +1,32 @@
 //go:build !386
 
+// 386 has no system calls of its own for sockets.
+
 package tcp
 
 import (
+	"errors"
 	"io"
 	"net"
+	"os"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
+	"unsafe"
 
 	"github.com/ringrun/ringrun/ring"
 )
 
-// A rawLink is a link over a descriptor that Go's netpoller does not know: a
-// connection that it knows wakes one of its threads with every packet, and so
-// disturbs who polls. It sleeps at gates.
+// A rawLink is the TCP link on Linux, a ring.Pollable. It works on a descriptor that Go's netpoller
+// does not know: for a connection that the netpoller knows, every packet wakes one of its threads,
+// which disturbs a goroutine that polls. To wait, it sleeps at a pollGate.
 type rawLink struct {
-	end
-	fd       int
-	patience time.Duration // see linger
+	linkBase
+	fd         int
+	lingerTime time.Duration // see linger
 
-	writing   sync.Mutex // held while somebody sends: Close must not give back the descriptor
+	writing   sync.Mutex // held while a goroutine sends: Close must not give back the descriptor
 	head      [ring.HeaderBytes + copyBytes]byte
 	left      [2][]byte // of the frame that was begun
 	vec       vector
@@ -40,14 +45,14 @@ const (
 	// copyBytes is the largest body that is copied behind its header: less work
 	// than to tell the kernel of two places.
 	copyBytes = 2 << 10
-	// strideBytes is the most that is moved by one system call: who works both
-	// directions must get back to the other one.
+	// strideBytes is the most that is moved by one system call: a goroutine that works
+	// both directions must get back to the other one.
 	strideBytes = 512 << 10
 )
 
-// direct makes a rawLink of a connection, which it takes over. It returns nil
+// newRawLink makes a rawLink of a connection, which it takes over. It returns nil
 // when that cannot be done.
-func (t *Transport) direct(conn *net.TCPConn, s *tlsSealer, e ring.Edge, p Path) ring.Link {
+func (t *Transport) newRawLink(conn *net.TCPConn, s *tlsSealer, e ring.Edge, p Path) ring.Link {
 	if t.plain {
 		return nil
 	}
@@ -60,17 +65,17 @@ func (t *Transport) direct(conn *net.TCPConn, s *tlsSealer, e ring.Edge, p Path)
 	if err != nil || fd < 0 {
 		return nil
 	}
-	l := &rawLink{end: end{peer: e.Peer, addr: conn.RemoteAddr(), path: p, background: t.listener.Background}, fd: fd, patience: t.linger, tlsSealer: s}
+	l := &rawLink{linkBase: linkBase{peer: e.Peer, addr: conn.RemoteAddr(), path: p, background: t.listener.Background}, fd: fd, lingerTime: t.linger, tlsSealer: s}
 	if l.readable, err = newPollGate(fd, syscall.EPOLLIN|syscall.EPOLLRDHUP); err == nil {
-		err = l.readable.heed(&l.ahead)
+		err = l.readable.enableWake(&l.ahead)
 		if err == nil {
 			l.writable, err = newPollGate(fd, syscall.EPOLLOUT)
 		}
 		if err == nil {
 			conn.Close()
 			if s != nil {
-				l.ahead.Store(true) // it may have read on
-				s.pipe.turn(l.draw)
+				l.ahead.Store(true) // TLS may have read ahead
+				s.pipe.attach(l.readSocket)
 			}
 			return l
 		}
@@ -97,7 +102,7 @@ func (l *rawLink) Begin(h ring.Header, body []byte) {
 
 // Push implements ring.Pollable.
 func (l *rawLink) Push(wait bool) (done bool, err error) {
-	if l.closed.Load() { // whoever lingers has the lock
+	if l.closed.Load() { // linger may have the lock
 		return false, l.explain(net.ErrClosed)
 	}
 	l.writing.Lock()
@@ -173,7 +178,7 @@ func (l *rawLink) Poll() (h ring.Header, ok bool, err error) {
 	}
 	l.reading.Lock()
 	defer l.reading.Unlock()
-	defer func() { l.reads(ok) }()
+	defer func() { l.noteReadAhead(ok) }()
 	for l.rest > 0 || len(l.buf) < ring.HeaderBytes {
 		n := min(l.rest, len(l.buf))
 		l.buf, l.rest = l.buf[n:], l.rest-n
@@ -224,12 +229,12 @@ func (l *rawLink) TryRead(p []byte) (n int, err error) {
 		n, err = l.receive(p)
 	}
 	l.rest -= n
-	l.reads(n > 0)
+	l.noteReadAhead(n > 0)
 	return n, err
 }
 
-// reads notes whether there may be more than what the descriptor has, and tells who waits for that.
-func (l *rawLink) reads(ahead bool) {
+// noteReadAhead notes whether there may be more than what the descriptor has, and wakes a goroutine in Await.
+func (l *rawLink) noteReadAhead(ahead bool) {
 	l.ahead.Store(ahead)
 	if ahead && (len(l.buf) > l.rest || l.tlsSealer != nil) { // something of the next frame
 		l.readable.wake()
@@ -241,16 +246,16 @@ func (l *rawLink) receive(p []byte) (int, error) {
 	if l.closed.Load() {
 		return 0, l.explain(net.ErrClosed)
 	}
-	draw := l.draw
+	draw := l.readSocket
 	if l.tlsSealer != nil {
-		draw = l.tlsSealer.draw
+		draw = l.tlsSealer.readPlain
 	}
 	n, err := draw(p)
 	return n, l.explain(err)
 }
 
-// draw reads what the descriptor has.
-func (l *rawLink) draw(p []byte) (int, error) {
+// readSocket reads what the descriptor has.
+func (l *rawLink) readSocket(p []byte) (int, error) {
 	for {
 		if l.closed.Load() {
 			return 0, net.ErrClosed
@@ -279,32 +284,32 @@ func (l *rawLink) Await() error {
 	return l.explain(l.readable.wait())
 }
 
-// Close does what that of link does.
+// Close ends the sending half in order, as link.Close does.
 func (l *rawLink) Close() error {
 	l.once.Do(func() {
 		l.closed.Store(true)
-		l.readable.kick(past)
-		l.writable.kick(past)
+		l.readable.interrupt(past)
+		l.writable.interrupt(past)
 		syscall.Shutdown(l.fd, syscall.SHUT_WR)
 		if !l.background(l.linger) {
-			l.settle()
+			l.lockBoth()
 			l.release()
 		}
 	})
 	return nil
 }
 
-// settle waits until nobody uses the descriptor; see Close.
-func (l *rawLink) settle() {
+// lockBoth waits until nobody uses the descriptor; see Close.
+func (l *rawLink) lockBoth() {
 	l.writing.Lock()
 	l.reading.Lock()
 }
 
 func (l *rawLink) linger() {
-	l.settle()
+	l.lockBoth()
 	defer l.release()
 	l.ahead.Store(false) // only the descriptor counts
-	l.readable.keep(time.Now().Add(l.patience))
+	l.readable.takeOver(time.Now().Add(l.lingerTime))
 	for {
 		switch n, no := recv(l.fd, l.room[:]); {
 		case no == syscall.EAGAIN:
@@ -324,4 +329,108 @@ func (l *rawLink) release() {
 	syscall.Close(l.fd)
 	l.reading.Unlock()
 	l.writing.Unlock()
+}
+
+// transmit sends what was encrypted, and when all of that is sent, the next part
+// of what is left. It reports whether that was the rest of the frame.
+func (s *tlsSealer) transmit(fd int, left *[2][]byte) (done bool, err error) {
+	if s.pipe.empty() {
+		room := sealBytes
+		for i := range left {
+			part := left[i][:min(len(left[i]), room)]
+			if len(part) == 0 {
+				continue
+			}
+			if _, err := s.Write(part); err != nil {
+				return false, err
+			}
+			left[i] = left[i][len(part):]
+			room -= len(part)
+		}
+	}
+	if no := s.pipe.flush(fd); no != 0 {
+		return false, no
+	}
+	return s.pipe.empty() && advance(left, 0), nil
+}
+
+func (p *tlsPipe) empty() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.out) == 0
+}
+
+// flush sends what the window takes of what is collected.
+func (p *tlsPipe) flush(fd int) syscall.Errno {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	sending()
+	n, no := transfer(syscall.SYS_SENDTO, fd, p.out[p.sent:], sendFlags)
+	if no != 0 {
+		return no
+	}
+	if p.sent += n; p.sent == len(p.out) {
+		p.out, p.sent = p.out[:0], 0
+	}
+	return 0
+}
+
+// readPlain reads what is here, perhaps nothing.
+func (s *tlsSealer) readPlain(p []byte) (int, error) {
+	n, err := s.Read(p)
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		err = nil
+	}
+	return n, err
+}
+
+// A vector is what one call of sendmsg is told. It is part of a link, because
+// what the kernel reads must not be on a stack that may move.
+type vector struct {
+	parts [2]syscall.Iovec
+	msg   syscall.Msghdr
+}
+
+const sendFlags = syscall.MSG_DONTWAIT | syscall.MSG_NOSIGNAL
+
+// send sends what the window takes of two buffers, at most strideBytes, without
+// waiting.
+func (v *vector) send(fd int, left *[2][]byte) (int, syscall.Errno) {
+	total := min(len(left[0])+len(left[1]), strideBytes)
+	if len(left[1]) == 0 {
+		return transfer(syscall.SYS_SENDTO, fd, left[0], sendFlags)
+	}
+	if len(left[0]) == 0 {
+		return transfer(syscall.SYS_SENDTO, fd, left[1][:total], sendFlags)
+	}
+	v.parts[0] = syscall.Iovec{Base: &left[0][0]}
+	v.parts[0].SetLen(len(left[0]))
+	v.parts[1] = syscall.Iovec{Base: &left[1][0]}
+	v.parts[1].SetLen(total - len(left[0]))
+	v.msg = syscall.Msghdr{Iov: &v.parts[0], Iovlen: 2}
+	n, _, no := syscall.RawSyscall(syscall.SYS_SENDMSG, uintptr(fd), uintptr(unsafe.Pointer(&v.msg)), sendFlags)
+	v.parts[1].Base = nil
+	return int(n), no
+}
+
+func recv(fd int, p []byte) (int, syscall.Errno) {
+	return transfer(syscall.SYS_RECVFROM, fd, p, syscall.MSG_DONTWAIT)
+}
+
+// transfer does not tell the scheduler that it is in a system call: it never
+// waits in one, and a scheduler that is told may give our processor to another
+// thread while the kernel copies.
+func transfer(trap uintptr, fd int, p []byte, flags uintptr) (int, syscall.Errno) {
+	n, _, no := syscall.RawSyscall6(trap, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(p))), uintptr(len(p)), flags, 0, 0)
+	return int(n), no
+}
+
+// duplicate returns another descriptor of the same file, which is not passed on
+// to children.
+func duplicate(fd int) (int, error) {
+	n, _, no := syscall.Syscall(syscall.SYS_FCNTL, uintptr(fd), syscall.F_DUPFD_CLOEXEC, 0)
+	if no != 0 {
+		return -1, no
+	}
+	return int(n), nil
 }

@@ -42,7 +42,7 @@ func TestCloseWakesTheLate(t *testing.T) {
 				if !errors.Is(err, net.ErrClosed) {
 					t.Errorf("%s: %v, want net.ErrClosed", who, err)
 				}
-			case <-time.After(l.patience / 2):
+			case <-time.After(l.lingerTime / 2):
 				t.Errorf("link %d lingers, and who was %s waits for it", epoch, who)
 			}
 		}
@@ -55,7 +55,7 @@ func TestCloseWakesTheLate(t *testing.T) {
 		}()
 		select {
 		case <-gone:
-		case <-time.After(l.patience / 2):
+		case <-time.After(l.lingerTime / 2):
 			t.Errorf("link %d lingers, though the other end is closed", epoch)
 		}
 		if t.Failed() {

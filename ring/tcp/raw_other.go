@@ -8,4 +8,5 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-func (t *Transport) direct(*net.TCPConn, *tlsSealer, ring.Edge, Path) ring.Link { return nil }
+// newRawLink returns nil: here all links are left to the netpoller.
+func (t *Transport) newRawLink(*net.TCPConn, *tlsSealer, ring.Edge, Path) ring.Link { return nil }

@@ -3,6 +3,9 @@
 // Each peer listens on one port as long as it lives. Whoever connects must
 // prove that it knows the secret of the run before anything else is read from
 // it, and learns why if it is refused.
+//
+// path.go finds a connection to a peer, link.go and raw_linux.go carry frames over it, and tls.go
+// encrypts them.
 package tcp
 
 import (
@@ -17,6 +20,26 @@ import (
 	"github.com/ringrun/ringrun/ring"
 	"github.com/ringrun/ringrun/ring/internal/accept"
 )
+
+// Transport opens links over TCP.
+type Transport struct {
+	cfg      Config
+	plain    bool          // leave connections to the netpoller
+	linger   time.Duration // how long a link that polls waits for the other end to close
+	listener *accept.Listener
+}
+
+// Listen binds the port and starts to answer. Close ends that.
+func Listen(cfg Config) (*Transport, error) {
+	if err := cfg.validate(); err != nil {
+		return nil, err
+	}
+	ln, err := net.Listen("tcp", cfg.Bind)
+	if err != nil {
+		return nil, fmt.Errorf("tcp: bind %s: %w", cfg.Bind, err)
+	}
+	return &Transport{cfg: cfg, linger: lingerTime, listener: accept.Listen(cfg.accept(), ln)}, nil
+}
 
 // Config describes one peer's transport.
 type Config struct {
@@ -58,26 +81,6 @@ func (c *Config) accept() accept.Config {
 
 // A RefusedError says why the peer at the other end wants no link.
 type RefusedError = accept.RefusedError
-
-// Transport opens links over TCP.
-type Transport struct {
-	cfg      Config
-	plain    bool          // leave connections to the netpoller
-	linger   time.Duration // how long a link that polls waits for the other end to close
-	listener *accept.Listener
-}
-
-// Listen binds the port and starts to answer. Close ends that.
-func Listen(cfg Config) (*Transport, error) {
-	if err := cfg.validate(); err != nil {
-		return nil, err
-	}
-	ln, err := net.Listen("tcp", cfg.Bind)
-	if err != nil {
-		return nil, fmt.Errorf("tcp: bind %s: %w", cfg.Bind, err)
-	}
-	return &Transport{cfg: cfg, linger: lingerTime, listener: accept.Listen(cfg.accept(), ln)}, nil
-}
 
 // Addr returns the bound address.
 func (t *Transport) Addr() string { return t.listener.Addr() }
@@ -157,7 +160,7 @@ func (t *Transport) complete(ctx context.Context, a arrival, e ring.Edge) (ring.
 	err := accept.Agree(ctx, v, a.dialed)
 	if err == nil && v.Encrypted {
 		err = accept.Within(ctx, v, func() (err error) {
-			s, err = newTlsSealer(ctx, v, t.cfg.TLS, a.dialed)
+			s, err = newTLSSealer(ctx, v, t.cfg.TLS, a.dialed)
 			return err
 		})
 	}

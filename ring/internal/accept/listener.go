@@ -21,6 +21,22 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
+// A Listener answers those who connect to a transport.
+type Listener struct {
+	cfg     Config
+	ln      net.Listener
+	crowd   *strangers.Crowd
+	running sync.WaitGroup
+	ctx     context.Context // ends with Close
+	cancel  context.CancelCauseFunc
+
+	mu    sync.Mutex         // guards the fields below, and is held while ctx is ended
+	open  map[io.Closer]bool // further listeners, and connections that are not links yet
+	slots map[slotKey]*slot  // where dialers and acceptors meet
+	epoch uint64             // number of the newest view that this peer has opened links in
+	newer chan struct{}      // closed and replaced when epoch grows
+}
+
 // Config says for which peer a Listener is.
 type Config struct {
 	Transport string // its name, in errors and in proofs
@@ -58,22 +74,6 @@ func (c *Config) Validate(frameBytes, lanes int) error {
 		return fmt.Errorf("%s: secret of %d bytes, want at least 16", c.Transport, len(c.Secret))
 	}
 	return nil
-}
-
-// A Listener answers those who connect to a transport.
-type Listener struct {
-	cfg     Config
-	ln      net.Listener
-	crowd   *strangers.Crowd
-	running sync.WaitGroup
-	ctx     context.Context // ends with Close
-	cancel  context.CancelCauseFunc
-
-	mu    sync.Mutex         // guards the fields below, and is held while ctx is ended
-	open  map[io.Closer]bool // further listeners, and connections that are not links yet
-	slots map[slotKey]*slot  // where dialers and acceptors meet
-	epoch uint64             // number of the newest view that this peer has opened links in
-	newer chan struct{}      // closed and replaced when epoch grows
 }
 
 // crowded bounds the connections that have not authenticated yet. There is room for all peers of a

@@ -16,11 +16,6 @@ import (
 	"testing"
 )
 
-var (
-	one  = flag.Uint64("seed", 0, "the only seed that a simulation plays, telling its story")
-	many = flag.Int("seeds", 0, "how many seeds a simulation plays; default: as many as is usual for it")
-)
-
 // Each plays a simulation as subtests, one for each seed.
 func Each(t *testing.T, usual int, play func(t *testing.T, seed uint64)) {
 	t.Helper()
@@ -32,7 +27,12 @@ func Each(t *testing.T, usual int, play func(t *testing.T, seed uint64)) {
 	}
 }
 
-// All returns the seeds to play, for who does not want them one after the other.
+var (
+	one  = flag.Uint64("seed", 0, "the only seed that a simulation plays, telling its story")
+	many = flag.Int("seeds", 0, "how many seeds a simulation plays; default: as many as is usual for it")
+)
+
+// All returns the seeds to play, for a test that does not want them one after the other.
 func All(usual int) []uint64 {
 	if *one != 0 {
 		return []uint64{*one}

@@ -11,18 +11,18 @@ func TestSpell(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		begin := time.Now()
 		called := make(chan time.Duration, 1)
-		s := after(farewell, func() { called <- time.Since(begin) })
+		s := startTimer(lastFrameTime, func() { called <- time.Since(begin) })
 		<-s.over
-		if d := time.Since(begin); d != farewell {
-			t.Errorf("over after %v, want %v", d, farewell)
+		if d := time.Since(begin); d != lastFrameTime {
+			t.Errorf("over after %v, want %v", d, lastFrameTime)
 		}
-		if d := <-called; d != farewell {
-			t.Errorf("called after %v, want %v", d, farewell)
+		if d := <-called; d != lastFrameTime {
+			t.Errorf("called after %v, want %v", d, lastFrameTime)
 		}
 		s.stop() // does no harm any more
 
-		s = after(farewell, func() { called <- time.Since(begin) })
-		time.Sleep(farewell - 1)
+		s = startTimer(lastFrameTime, func() { called <- time.Since(begin) })
+		time.Sleep(lastFrameTime - 1)
 		s.stop()
 		time.Sleep(time.Minute)
 		select {
@@ -38,13 +38,13 @@ func TestSpell(t *testing.T) {
 // TestSpellOfStopped: who was stopped for a minute finds that one tick has passed.
 func TestSpellOfStopped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := after(farewell, nil)
+		s := startTimer(lastFrameTime, nil)
 		defer s.stop()
 		s.timer.Reset(time.Minute) // the first tick is seen so late
 		time.Sleep(time.Minute)
 		woken := time.Now()
 		<-s.over
-		if d, want := time.Since(woken), farewell*(timerTicks-1)/timerTicks; d != want {
+		if d, want := time.Since(woken), lastFrameTime*(timerTicks-1)/timerTicks; d != want {
 			t.Errorf("over %v after waking, want %v", d, want)
 		}
 	})
@@ -57,10 +57,10 @@ func TestTurnBeforeClock(t *testing.T) {
 		e := &endpoint{turn: make(chan struct{}, 1)}
 		over := make(chan struct{})
 		close(over)
-		if !e.take(over) {
+		if !e.takeTurn(over) {
 			t.Fatal("nobody has the turn, and it was not taken")
 		}
-		if e.take(over) {
+		if e.takeTurn(over) {
 			t.Fatal("the turn was taken twice")
 		}
 	}

@@ -49,7 +49,7 @@ func TestSuspicion(t *testing.T) {
 				if asks < 0 {
 					asks = i
 				}
-			case accuse:
+			case giveUp:
 				if at < 0 {
 					at = i
 				}
@@ -136,7 +136,7 @@ func TestNobodyIsAccused(t *testing.T) {
 				}
 				felt.measureLoad(time.Duration(delay(tasks)*float64(time.Millisecond)), seen)
 				grace := int(felt.delay().Milliseconds()) / tick
-				if s.look(pulse, grace, 0) != accuse {
+				if s.look(pulse, grace, 0) != giveUp {
 					if now > stops+ticksPerSilence+mostGrace+20 {
 						t.Fatalf("%s, seed %d: a peer that has stopped is never found", w.name, seed)
 					}

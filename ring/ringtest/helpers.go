@@ -3,6 +3,7 @@ package ringtest
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -14,155 +15,6 @@ import (
 
 	"github.com/ringrun/ringrun/ring"
 )
-
-// patience is how long the suite waits for what should take milliseconds.
-const patience = 30 * time.Second
-
-func name(i int) string { return fmt.Sprintf("p%d", i) }
-
-// edges returns the link from peer i to peer j as either end names it.
-func edges(i, j int, epoch uint64, lane int) (dial, accept ring.Edge) {
-	return ring.Edge{Self: name(i), Peer: name(j), Epoch: epoch, Lane: lane},
-		ring.Edge{Self: name(j), Peer: name(i), Epoch: epoch, Lane: lane}
-}
-
-type opened struct {
-	link ring.Link
-	err  error
-}
-
-func openLink(ctx context.Context, f func(context.Context, ring.Edge) (ring.Link, error), e ring.Edge) <-chan opened {
-	return background(func() opened {
-		l, err := f(ctx, e)
-		return opened{l, err}
-	})
-}
-
-func wait[T any](t testing.TB, what string, c <-chan T) T {
-	t.Helper()
-	select {
-	case r := <-c:
-		return r
-	case <-time.After(patience):
-		t.Fatalf("%s has not returned after %v", what, patience)
-		panic("unreachable")
-	}
-}
-
-// take waits for a link, which is closed with the test.
-func take(t testing.TB, what string, c <-chan opened) ring.Link {
-	t.Helper()
-	r := wait(t, what, c)
-	if r.err != nil {
-		t.Fatalf("%s: %v", what, r.err)
-	}
-	t.Cleanup(func() { r.link.Close() })
-	return r.link
-}
-
-// connect opens a link from peer i to peer j and returns both ends.
-func connect(t testing.TB, ts []ring.Transport, i, j int, epoch uint64, lane int) (dialed, accepted ring.Link) {
-	t.Helper()
-	dial, _ := edges(i, j, epoch, lane)
-	return Connect(t, ts[i], ts[j], dial)
-}
-
-// exchange sends a frame each way. It may run beside the test's goroutine.
-func exchange(t testing.TB, a, b ring.Link) {
-	t.Helper()
-	for i, way := range [][2]ring.Link{{a, b}, {b, a}} {
-		body := pattern(i, 3000)
-		sent := background(func() error { return way[0].Send(data(i, body), body) })
-		if h, err := way[1].Next(); err != nil || int(h.Seq) != i {
-			t.Errorf("Next: %+v, %v", h, err)
-			return
-		}
-		if got, err := io.ReadAll(reader{way[1]}); err != nil || !bytes.Equal(got, body) {
-			t.Errorf("body: %d bytes, %v; want %d others", len(got), err, len(body))
-		}
-		if err := <-sent; err != nil {
-			t.Error(err)
-		}
-	}
-}
-
-func background[T any](f func() T) <-chan T {
-	c := make(chan T, 1)
-	go func() { c <- f() }()
-	return c
-}
-
-func finish(t testing.TB, what string, c <-chan error) {
-	t.Helper()
-	if err := wait(t, what, c); err != nil {
-		t.Fatalf("%s: %v", what, err)
-	}
-}
-
-// reader is the body of a link as an io.Reader.
-type reader struct{ link ring.Link }
-
-func (r reader) Read(p []byte) (int, error) { return r.link.Read(p) }
-
-func data(seq int, body []byte) ring.Header {
-	return ring.Header{Kind: ring.Data, Epoch: 1, Seq: uint32(seq), Length: uint32(len(body))}
-}
-
-// pattern returns n bytes that differ for every i, and shift when bytes are lost.
-func pattern(i, n int) []byte {
-	b := make([]byte, n)
-	for k := range b {
-		b[k] = byte(k + k>>8*7 + i*13)
-	}
-	return b
-}
-
-// A pollable is a link that can be polled; see Options.Pollable.
-type pollable struct {
-	*link
-	begun ring.Header
-	left  []byte
-}
-
-// Poll implements ring.Pollable.
-func (l *pollable) Poll() (ring.Header, bool, error) {
-	l.net.mu.Lock()
-	defer l.net.mu.Unlock()
-	return l.take()
-}
-
-// TryRead implements ring.Pollable: a frame arrives as a whole.
-func (l *pollable) TryRead(p []byte) (int, error) { return l.Read(p) }
-
-// Await implements ring.Pollable.
-func (l *pollable) Await() error {
-	l.net.mu.Lock()
-	defer l.net.mu.Unlock()
-	for {
-		ok, err := l.here()
-		if l.closed {
-			return err
-		}
-		if ok || err != nil {
-			return nil // Poll says which
-		}
-		l.in.changed.Wait()
-	}
-}
-
-// Begin implements ring.Pollable.
-func (l *pollable) Begin(h ring.Header, body []byte) { l.begun, l.left = h, body }
-
-// Push implements ring.Pollable: a frame is sent as a whole.
-func (l *pollable) Push(wait bool) (bool, error) {
-	l.net.mu.Lock()
-	full := !wait && l.full(len(l.left))
-	l.net.mu.Unlock()
-	if full {
-		return false, nil
-	}
-	return true, l.Send(l.begun, l.left)
-}
 
 // CheckLeaks fails the test if goroutines that run code of this module and were
 // started after this call are still there when the test and its later cleanups
@@ -249,7 +101,7 @@ func Receive(l ring.Link, frames int, buf []byte) error {
 		if err != nil {
 			return err
 		}
-		if _, err := io.ReadFull(reader{l}, buf[:h.Length]); err != nil {
+		if _, err := io.ReadFull(l, buf[:h.Length]); err != nil {
 			return err
 		}
 		if n, err := l.Read(buf); n != 0 || err != io.EOF {
@@ -257,6 +109,128 @@ func Receive(l ring.Link, frames int, buf []byte) error {
 		}
 	}
 	return nil
+}
+
+// patience is how long the suite waits for what should take milliseconds.
+const patience = 30 * time.Second
+
+func name(i int) string { return fmt.Sprintf("p%d", i) }
+
+// edges returns the link from peer i to peer j as either end names it.
+func edges(i, j int, epoch uint64, lane int) (dial, accept ring.Edge) {
+	return ring.Edge{Self: name(i), Peer: name(j), Epoch: epoch, Lane: lane},
+		ring.Edge{Self: name(j), Peer: name(i), Epoch: epoch, Lane: lane}
+}
+
+type opened struct {
+	link ring.Link
+	err  error
+}
+
+func openLink(ctx context.Context, f func(context.Context, ring.Edge) (ring.Link, error), e ring.Edge) <-chan opened {
+	return background(func() opened {
+		l, err := f(ctx, e)
+		return opened{l, err}
+	})
+}
+
+func wait[T any](t testing.TB, what string, c <-chan T) T {
+	t.Helper()
+	select {
+	case r := <-c:
+		return r
+	case <-time.After(patience):
+		t.Fatalf("%s has not returned after %v", what, patience)
+		panic("unreachable")
+	}
+}
+
+// take waits for a link, which is closed with the test.
+func take(t testing.TB, what string, c <-chan opened) ring.Link {
+	t.Helper()
+	r := wait(t, what, c)
+	if r.err != nil {
+		t.Fatalf("%s: %v", what, r.err)
+	}
+	t.Cleanup(func() { r.link.Close() })
+	return r.link
+}
+
+// connect opens a link from peer i to peer j and returns both ends.
+func connect(t testing.TB, ts []ring.Transport, i, j int, epoch uint64, lane int) (dialed, accepted ring.Link) {
+	t.Helper()
+	dial, _ := edges(i, j, epoch, lane)
+	return Connect(t, ts[i], ts[j], dial)
+}
+
+// exchange sends a frame each way. It may run beside the test's goroutine.
+func exchange(t testing.TB, a, b ring.Link) {
+	t.Helper()
+	for i, way := range [][2]ring.Link{{a, b}, {b, a}} {
+		body := pattern(i, 3000)
+		sent := background(func() error { return way[0].Send(data(i, body), body) })
+		if err := expect(way[1], data(i, body), body); err != nil {
+			t.Error(err)
+			return
+		}
+		if err := <-sent; err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+// expect reads the next frame to its end, and returns an error unless it has this header and body.
+func expect(l ring.Link, want ring.Header, body []byte) error {
+	h, err := l.Next()
+	if err != nil || h != want {
+		return errors.Join(fmt.Errorf("got header %+v, want %+v", h, want), err)
+	}
+	got := make([]byte, len(body))
+	if _, err := io.ReadFull(l, got); err != nil || !bytes.Equal(got, body) {
+		return errors.Join(fmt.Errorf("frame %d: the %d bytes are not those that were sent", h.Seq, len(body)), err)
+	}
+	if n, err := l.Read(make([]byte, 1)); n != 0 || err != io.EOF {
+		return fmt.Errorf("frame %d: Read after the end of the body = %d, %v; want 0, EOF", h.Seq, n, err)
+	}
+	return nil
+}
+
+// repeat calls f n times beside the test's goroutine, until it fails.
+func repeat(n int, f func(i int) error) <-chan error {
+	return background(func() error {
+		for i := range n {
+			if err := f(i); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+func background[T any](f func() T) <-chan T {
+	c := make(chan T, 1)
+	go func() { c <- f() }()
+	return c
+}
+
+func finish(t testing.TB, what string, c <-chan error) {
+	t.Helper()
+	if err := wait(t, what, c); err != nil {
+		t.Fatalf("%s: %v", what, err)
+	}
+}
+
+func data(seq int, body []byte) ring.Header {
+	return ring.Header{Kind: ring.Data, Epoch: 1, Seq: uint32(seq), Length: uint32(len(body))}
+}
+
+// pattern returns n bytes that differ for every i, and shift when bytes are lost.
+func pattern(i, n int) []byte {
+	b := make([]byte, n)
+	for k := range b {
+		b[k] = byte(k + k>>8*7 + i*13)
+	}
+	return b
 }
 
 // BenchLink streams frames one way through a link. The bytes are those of the
@@ -288,16 +262,11 @@ func BenchPingPong(b *testing.B, open func(t testing.TB) (from, to ring.Link)) {
 			from, to := open(b)
 			there, back := make([]byte, size), make([]byte, size)
 			b.SetBytes(int64(2 * size))
-			echo := background(func() error {
-				for i := range b.N {
-					if err := Receive(to, 1, there); err != nil {
-						return err
-					}
-					if err := to.Send(data(i, there), there); err != nil {
-						return err
-					}
+			echo := repeat(b.N, func(i int) error {
+				if err := Receive(to, 1, there); err != nil {
+					return err
 				}
-				return nil
+				return to.Send(data(i, there), there)
 			})
 			for i := range b.N {
 				if err := from.Send(data(i, back), back); err != nil {

@@ -12,34 +12,32 @@ import (
 	"time"
 
 	"github.com/pion/stun"
-	"github.com/pion/transport/v2"
-	"github.com/pion/transport/v2/stdnet"
 	"github.com/pion/turn/v2"
 	"github.com/pion/webrtc/v3"
 	"go.uber.org/zap"
 )
 
-const (
-	helpTime   = 5 * time.Second // for the answer of a server
-	firstRetry = time.Second     // doubles
-	helpRetry  = 30 * time.Second
-	bindRetry  = 500 * time.Millisecond
-	mostGather = 3 * time.Second // for servers that are far away
-)
-
-// A turnClient is one of Config.Servers, and what is known about it. One that does not work is
+// A turnClient checks whether one of Config.Servers, for STUN or TURN, works. One that does not is
 // named to the user and left out: it would hold up every link that opens.
 type turnClient struct {
 	Server
-	doubt chan struct{} // something did not answer; capacity 1: once is enough
+	recheck chan struct{} // asks for another check; capacity 1: once is enough
 
 	mu   sync.Mutex    // guards the fields below
 	err  error         // why it does not work; nil: it does, or that is not known yet
 	took time.Duration // to answer
 }
 
-// help finds out whether a server works, at once and whenever that is in doubt.
-func (t *Transport) help(ctx context.Context, h *turnClient) {
+const (
+	serverTimeout = 5 * time.Second // for the answer of a server
+	firstRetry    = time.Second     // doubles
+	maxRetry      = 30 * time.Second
+	bindRetry     = 500 * time.Millisecond
+	mostGather    = 3 * time.Second // for servers that are far away
+)
+
+// watchServer finds out whether a server works, at once and whenever that is in doubt.
+func (t *Transport) watchServer(ctx context.Context, h *turnClient) {
 	for pause := firstRetry; ; {
 		begun := time.Now()
 		err := h.ask(ctx, t.cfg.Logger)
@@ -54,7 +52,7 @@ func (t *Transport) help(ctx context.Context, h *turnClient) {
 		if err == nil {
 			pause = firstRetry
 		} else {
-			retry, pause = time.After(pause), min(2*pause, helpRetry)
+			retry, pause = time.After(pause), min(2*pause, maxRetry)
 		}
 		switch {
 		case err != nil && was == nil:
@@ -63,7 +61,7 @@ func (t *Transport) help(ctx context.Context, h *turnClient) {
 			t.cfg.Logger.Info(fmt.Sprintf("links: %s works now", h.URLs[0]))
 		}
 		select {
-		case <-h.doubt:
+		case <-h.recheck:
 		case <-retry:
 		case <-ctx.Done():
 			return
@@ -71,9 +69,9 @@ func (t *Transport) help(ctx context.Context, h *turnClient) {
 	}
 }
 
-// ask wants of a server what links will want.
+// ask makes the request that links will make.
 func (h *turnClient) ask(ctx context.Context, log *zap.Logger) error {
-	ctx, cancel := context.WithTimeout(ctx, helpTime)
+	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()
 	u, err := stun.ParseURI(h.URLs[0])
 	if err != nil {
@@ -172,7 +170,7 @@ func (c connected) WriteTo(b []byte, _ net.Addr) (int, error) { return c.Write(b
 // servers returns those to ask now, and how long that may take.
 func (t *Transport) servers() (all []Server, gather time.Duration) {
 	gather = t.cfg.Gather
-	for _, h := range t.helpers {
+	for _, h := range t.clients {
 		h.mu.Lock()
 		if h.err == nil {
 			all = append(all, h.Server)
@@ -190,11 +188,11 @@ func (t *Transport) servers() (all []Server, gather time.Duration) {
 	return all, gather
 }
 
-// doubt lets all servers be asked again, since some did not answer.
-func (t *Transport) doubt() {
-	for _, h := range t.helpers {
+// recheckServers lets all servers be asked again, since some did not answer.
+func (t *Transport) recheckServers() {
+	for _, h := range t.clients {
 		select {
-		case h.doubt <- struct{}{}:
+		case h.recheck <- struct{}{}:
 		default:
 		}
 	}
@@ -270,35 +268,4 @@ func hostPort(s, defaultPort string) (string, error) {
 		return "", fmt.Errorf("%q is no host:port", s)
 	}
 	return net.JoinHostPort(host, port), nil
-}
-
-// socketBytes is the receive buffer that we ask the system for; it may give
-// less. The usual one holds about a hundred packets. A sender on this machine
-// sends more than that in one go, and then it takes SCTP a second, its shortest
-// timeout, to see that the last of them were lost.
-const socketBytes = 4 << 20
-
-// sockets opens pion's sockets, with larger buffers.
-type sockets struct{ *stdnet.Net }
-
-func newSockets() (sockets, error) {
-	n, err := stdnet.NewNet()
-	return sockets{n}, err
-}
-
-func (s sockets) ListenUDP(network string, addr *net.UDPAddr) (transport.UDPConn, error) {
-	c, err := s.Net.ListenUDP(network, addr)
-	if err == nil {
-		_ = c.SetReadBuffer(socketBytes) // works with less
-	}
-	return c, err
-}
-
-// ListenPacket opens the sockets towards TURN servers.
-func (s sockets) ListenPacket(network, addr string) (net.PacketConn, error) {
-	c, err := s.Net.ListenPacket(network, addr)
-	if u, ok := c.(*net.UDPConn); ok {
-		_ = u.SetReadBuffer(socketBytes)
-	}
-	return c, err
 }

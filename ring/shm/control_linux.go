@@ -18,21 +18,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A controlConn is a connection between two peers that stand next to each other in the tree
-// of a board in the making. After the handshake, with a welcome and a going without
-// descriptors, it carries messages like those of package accept:
+// A controlConn connects a peer to its parent or a child in the tree along which Share passes
+// descriptors. After the handshake, and a welcome and a going without descriptors, it carries
+// messages like those of package accept:
 //
 //	memory   no payload; with it go descriptors, of two for each peer, up to fdsPerMessage
 //	waiting  no payload: the sender's time is over, and it is not the one that is missing
-//	failed   why there will be no board, in at most maxWords bytes; nothing follows
+//	failed   why there will be no board, in at most maxReason bytes; nothing follows
 //
 // So all learn who is missing, whoever notices.
 type controlConn struct {
-	rank  int // at the other end
-	conn  *net.UnixConn
-	grace time.Duration // see reasonTime
-	say   sync.Mutex
-	heard atomic.Bool // that it waits as we do
+	rank    int // at the other end
+	conn    *net.UnixConn
+	grace   time.Duration // see reasonTime
+	writing sync.Mutex
+	heard   atomic.Bool // the other end has said that it waits
 }
 
 const (
@@ -41,10 +41,10 @@ const (
 	failed  byte = 0x43
 
 	fdsPerMessage = 64 // the kernel takes 253
-	maxWords      = 512
+	maxReason     = 512
 
 	// reasonTime is how long, after the time for the board is over, others may take to
-	// say who is missing. Who has heard that its neighbour waits as well gives it twice
+	// say who is missing. A neighbour that has said that it waits as well gets twice
 	// as long.
 	reasonTime = 250 * time.Millisecond
 	// lossTime is how long the ring may take to say why a neighbour has gone.
@@ -67,7 +67,7 @@ func (s *fdExchange) meet(ctx context.Context, rank int) (l *controlConn, err er
 			return err
 		}
 		l = &controlConn{rank: rank, conn: c.Conn.(*net.UnixConn), grace: s.t.grace}
-		s.lines = append(s.lines, l)
+		s.conns = append(s.conns, l)
 		return nil
 	})
 	return l, err
@@ -84,8 +84,8 @@ func (s *fdExchange) fail(rank int, err error) {
 	if err == nil {
 		return
 	}
-	if words, ok := errors.AsType[remoteError](err); ok {
-		err = words
+	if remote, ok := errors.AsType[remoteError](err); ok {
+		err = remote
 	} else {
 		err = fmt.Errorf("memory of %s: %w", s.peers[rank], err)
 	}
@@ -95,10 +95,10 @@ func (s *fdExchange) fail(rank int, err error) {
 		return
 	}
 	s.err = err
-	words := strings.ToValidUTF8(err.Error()[:min(len(err.Error()), maxWords)], "")
-	for _, l := range s.lines {
-		l.conn.SetDeadline(time.Now().Add(lossTime)) // for who sends just now
-		l.write(failed, []byte(words))
+	reason := strings.ToValidUTF8(err.Error()[:min(len(err.Error()), maxReason)], "")
+	for _, l := range s.conns {
+		l.conn.SetDeadline(time.Now().Add(lossTime)) // for a write that is under way
+		l.write(failed, []byte(reason))
 		l.conn.SetDeadline(past)
 	}
 	s.cancel()
@@ -113,13 +113,13 @@ func (s *fdExchange) failure() error {
 	return s.err
 }
 
-// overtime makes the calls on all lines end when ctx does, or if its time is over some
-// time later: then all say that they wait, and who hears nothing from a neighbour knows
-// who is missing.
-func (s *fdExchange) overtime(ctx context.Context) {
+// setDeadlines ends the calls on all connections when ctx has ended. If that is for its deadline
+// they get a little longer: all peers then say that they wait, and one that hears nothing from a
+// neighbour knows who is missing.
+func (s *fdExchange) setDeadlines(ctx context.Context) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, l := range s.lines {
+	for _, l := range s.conns {
 		switch {
 		case s.err != nil: // the calls have ended
 		case !errors.Is(context.Cause(ctx), context.DeadlineExceeded): // the ring knows why
@@ -136,8 +136,8 @@ func (s *fdExchange) overtime(ctx context.Context) {
 }
 
 func (l *controlConn) write(kind byte, payload []byte, fds ...int) error {
-	l.say.Lock()
-	defer l.say.Unlock()
+	l.writing.Lock()
+	defer l.writing.Unlock()
 	b := binary.BigEndian.AppendUint16([]byte{kind}, uint16(len(payload)))
 	var rights []byte
 	if len(fds) > 0 {
@@ -147,8 +147,8 @@ func (l *controlConn) write(kind byte, payload []byte, fds ...int) error {
 	return err
 }
 
-// give sends the descriptors of some peers.
-func (s *fdExchange) give(ctx context.Context, l *controlConn, ranks []int) error {
+// sendFiles sends the descriptors of some peers.
+func (s *fdExchange) sendFiles(ctx context.Context, l *controlConn, ranks []int) error {
 	for part := range slices.Chunk(ranks, fdsPerMessage/2) {
 		var fds []int
 		for _, rank := range part {
@@ -169,8 +169,8 @@ func (s *fdExchange) give(ctx context.Context, l *controlConn, ranks []int) erro
 	return nil
 }
 
-// take receives the descriptors of some peers, and checks them.
-func (s *fdExchange) take(ctx context.Context, l *controlConn, ranks []int) error {
+// receiveFiles receives the descriptors of some peers, and checks them.
+func (s *fdExchange) receiveFiles(ctx context.Context, l *controlConn, ranks []int) error {
 	for part := range slices.Chunk(ranks, fdsPerMessage/2) {
 		fds, err := l.receive(ctx, 2*len(part))
 		if err != nil {
@@ -216,10 +216,10 @@ func (l *controlConn) receive(ctx context.Context, want int) ([]int, error) {
 				l.conn.SetReadDeadline(time.Now().Add(2 * l.grace))
 			}
 			continue
-		case head[0] == failed && size <= maxWords && len(fds) == 0:
-			words := make([]byte, size)
-			if _, err = io.ReadFull(l.conn, words); err == nil {
-				err = remoteError(strings.ToValidUTF8(string(words), "?"))
+		case head[0] == failed && size <= maxReason && len(fds) == 0:
+			reason := make([]byte, size)
+			if _, err = io.ReadFull(l.conn, reason); err == nil {
+				err = remoteError(strings.ToValidUTF8(string(reason), "?"))
 			}
 		default:
 			err = accept.ErrStranger
