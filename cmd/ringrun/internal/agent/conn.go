@@ -62,16 +62,23 @@ type Conn struct {
 	stderr   string // last line
 }
 
-// Dial starts an agent, through ssh if r is not nil, and waits until it is
-// ready.
-func Dial(ctx context.Context, h hosts.Host, self, prog string, r *remote.Remote, g *proc.Guard, lease time.Duration, note func(string, ...any)) (*Conn, error) {
-	c := &Conn{Host: h, guard: g, unread: make(chan struct{}), cmd: exec.Command(self, "_agent", prog), Prog: prog}
-	if r != nil {
+// Dial installs ringrun and the program on a host, starts an agent there, and waits until that is ready.
+func Dial(ctx context.Context, in *remote.Installer, r *remote.Remote, lease time.Duration) (*Conn, error) {
+	paths, err := in.Install(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	h, self, prog := r.Host, paths[0], ""
+	if len(paths) > 1 {
+		prog = paths[1]
+	}
+	c := &Conn{Host: h, guard: in.Guard, unread: make(chan struct{}), cmd: exec.Command(self, "_agent", prog), Prog: prog}
+	if !h.Local {
 		c.cmd = remote.ShellOn(context.WithoutCancel(ctx), h, "exec "+proc.Quote(self)+" _agent "+proc.Quote(self)+" "+proc.Quote(prog))
 		c.cmd.Args = outlasting(c.cmd.Args, lease)
 	}
 	proc.InGroup(c.cmd)
-	if err := c.start(note); err != nil {
+	if err := c.start(in.Out.Note); err != nil {
 		return nil, fmt.Errorf("host %s: start the agent: %w", h.Name, err)
 	}
 	if err := c.awaitReady(ctx); err != nil {

@@ -127,7 +127,7 @@ func (x *checkup) run(ctx context.Context) ([]doctor.Finding, error) {
 	}
 	defer g.Close()
 	defer x.endAgents()
-	x.startAgents(ctx, g)
+	x.startAgents(ctx, &remote.Installer{Cache: x.cache, Guard: g, Out: x.out})
 	x.askFacts(ctx)
 	x.compare(ctx)
 	if ctx.Err() != nil {
@@ -163,12 +163,12 @@ func (h *host) fail(check string, err error) {
 }
 
 // startAgents starts an agent on every host.
-func (x *checkup) startAgents(ctx context.Context, g *proc.Guard) {
+func (x *checkup) startAgents(ctx context.Context, in *remote.Installer) {
 	var all sync.WaitGroup
 	for _, h := range x.hosts {
 		all.Go(func() {
 			begin := time.Now()
-			c, err := x.dial(ctx, h.Host, g)
+			c, err := dial(ctx, in, h.Host)
 			if err != nil {
 				h.fail(h.door(), err)
 				return
@@ -192,20 +192,12 @@ func (h *host) door() string {
 	return "ssh"
 }
 
-func (x *checkup) dial(ctx context.Context, h hosts.Host, g *proc.Guard) (*agent.Conn, error) {
-	r, err := remote.Reach(ctx, h, x.cache, g, x.out.Note)
+func dial(ctx context.Context, in *remote.Installer, h hosts.Host) (*agent.Conn, error) {
+	r, err := in.Reach(ctx, h)
 	if err != nil {
 		return nil, err
 	}
-	self, err := remote.SelfFor(ctx, h, r.On(), remote.Program{}, g, x.out)
-	if err != nil {
-		return nil, err
-	}
-	at, err := r.Supply(ctx, x.out, self)
-	if err != nil {
-		return nil, err
-	}
-	return agent.Dial(ctx, h, at[0], "", r, g, agent.DefaultLease, x.out.Note)
+	return agent.Dial(ctx, in, r, agent.DefaultLease)
 }
 
 // endAgents ends the agents.

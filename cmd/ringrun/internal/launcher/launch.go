@@ -87,7 +87,7 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 	}
 	defer audit.close()
 	o.worker.Audit, o.worker.Trace = audit.name, o.trace.File != ""
-	x := &dialer{opts: &o, out: out, builds: &remote.BuildCache{Prog: prog, Guard: g, Out: out}}
+	x := &dialer{opts: &o, out: out, installer: &remote.Installer{Prog: prog, Cache: o.cache, Guard: g, Out: out}}
 	if err := x.connect(ctx); err != nil {
 		return pointToDoctor(err, o.hosts)
 	}

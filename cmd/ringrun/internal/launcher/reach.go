@@ -24,10 +24,10 @@ import (
 // A dialer brings the program to hosts and starts an agent on each. All of them are
 // reached before the first worker starts.
 type dialer struct {
-	opts   *options
-	out    *console.Printer
-	builds *remote.BuildCache
-	conns  []*agent.Conn // by host, as they were at the start
+	opts      *options
+	out       *console.Printer
+	installer *remote.Installer
+	conns     []*agent.Conn // by host, as they were at the start
 }
 
 // connect builds the program and starts an agent on every host. It tries the
@@ -38,18 +38,18 @@ func (x *dialer) connect(ctx context.Context) error {
 		return err
 	}
 	progs := make([]string, len(x.opts.hosts))
-	for i, h := range x.opts.hosts {
-		p, err := x.builds.For(ctx, h, remotes[i].On())
+	for i, r := range remotes {
+		paths, err := x.installer.Build(ctx, r)
 		if err != nil {
 			return err
 		}
-		progs[i] = p.Prog.Path
+		progs[i] = paths[1]
 	}
 	dialing, dctx := errgroup.WithContext(ctx)
 	conns := make([]*agent.Conn, len(x.opts.hosts))
-	for i, h := range x.opts.hosts {
+	for i, r := range remotes {
 		dialing.Go(func() (err error) {
-			conns[i], err = x.agentOn(dctx, h, remotes[i])
+			conns[i], err = agent.Dial(dctx, x.installer, r, x.opts.lease)
 			return err
 		})
 	}
@@ -76,7 +76,7 @@ func (x *dialer) reachAll(ctx context.Context) ([]*remote.Remote, error) {
 	reaching, rctx := errgroup.WithContext(ctx)
 	for i, h := range x.opts.hosts {
 		reaching.Go(func() (err error) {
-			remotes[i], err = remote.Reach(rctx, h, x.opts.cache, x.builds.Guard, x.out.Note)
+			remotes[i], err = x.installer.Reach(rctx, h)
 			return err
 		})
 	}
@@ -85,11 +85,11 @@ func (x *dialer) reachAll(ctx context.Context) ([]*remote.Remote, error) {
 
 // lateHost starts an agent on a host while the job runs.
 func (x *dialer) lateHost(ctx context.Context, h hosts.Host) (*agent.Conn, error) {
-	r, err := remote.Reach(ctx, h, x.opts.cache, x.builds.Guard, x.out.Note)
+	r, err := x.installer.Reach(ctx, h)
 	if err != nil {
 		return nil, err
 	}
-	c, err := x.agentOn(ctx, h, r)
+	c, err := agent.Dial(ctx, x.installer, r, x.opts.lease)
 	if err != nil {
 		return nil, err
 	}
@@ -98,18 +98,6 @@ func (x *dialer) lateHost(ctx context.Context, h hosts.Host) (*agent.Conn, error
 		return nil, err
 	}
 	return c, nil
-}
-
-func (x *dialer) agentOn(ctx context.Context, h hosts.Host, r *remote.Remote) (*agent.Conn, error) {
-	p, err := x.builds.For(ctx, h, r.On())
-	if err != nil {
-		return nil, err
-	}
-	at, err := r.Supply(ctx, x.out, p.Ringrun, p.Prog)
-	if err != nil {
-		return nil, err
-	}
-	return agent.Dial(ctx, h, at[0], at[1], r, x.builds.Guard, x.opts.lease, x.out.Note)
 }
 
 // fits returns an error if a host has no room for its workers: that is known before any

@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
@@ -12,7 +13,6 @@ import (
 	"go/build"
 	"go/parser"
 	"go/token"
-	"io"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -20,16 +20,14 @@ import (
 	"runtime"
 	"runtime/debug"
 	"strings"
-	"sync"
 	"syscall"
 
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
 )
 
-// A Program is what the workers run: an executable, or Go code to build first.
+// A Program is what the workers run: an executable, or Go code that is built first, for each platform. The
+// launcher finds it with FindProgram and gives it to an Installer.
 type Program struct {
 	path   string // absolute
 	source bool   // a folder or a .go file
@@ -94,33 +92,33 @@ func checkFile(path, name string) error {
 	return nil
 }
 
-// Build returns the path of the executable for a platform. What it builds stays in
+// buildProgram returns the path of the program's executable for a platform. What it builds stays in
 // a cache, so that nothing is linked again if nothing has changed.
-func (p Program) Build(ctx context.Context, platform string, g *proc.Guard, note func(string, ...any), stderr io.Writer) (string, error) {
+func (in *Installer) buildProgram(ctx context.Context, platform string) (string, error) {
+	p := in.Prog
 	if !p.source {
 		return p.path, nil
 	}
-	gotool, err := exec.LookPath("go")
-	if err != nil {
+	if _, err := exec.LookPath("go"); err != nil {
 		return "", fmt.Errorf("%s is Go code, and there is no go command in PATH to build it", p.shown)
 	}
-	dir, pkg := p.path, "."
-	if strings.HasSuffix(p.shown, ".go") {
-		dir, pkg = filepath.Split(p.path)
+	dir, pkg := p.folder(), "."
+	if dir != p.path {
+		pkg = filepath.Base(p.path)
 	}
-	what := "building " + p.shown
+	target := ""
 	if platform != ThisPlatform {
-		what += " for " + platform
+		target = " for " + platform
 	}
-	exe, err := goBuild{
-		gotool: gotool, dir: dir, pkg: pkg, key: p.path, platform: platform,
+	exe, err := in.goBuild(ctx, goBuild{
+		what: p.shown + target, dir: dir, args: []string{pkg}, key: p.path, platform: platform,
 		name: strings.TrimSuffix(filepath.Base(p.path), ".go"),
-	}.run(ctx, g, func(hint string) { note("%s%s", what, hint) }, stderr)
+	})
 	if errors.As(err, new(noPlace)) {
 		return "", fmt.Errorf("%s is Go code, and %w", p.shown, err)
 	}
 	if err != nil && ctx.Err() == nil {
-		err = fmt.Errorf("%s does not build%s (%w): correct what the compiler says above", p.shown, strings.TrimPrefix(what, "building "+p.shown), err)
+		err = fmt.Errorf("%s does not build%s (%w): correct what the compiler says above", p.shown, target, err)
 		if platform != ThisPlatform {
 			err = fmt.Errorf("%w (other platforms are built without cgo; an executable that was built there can be given instead)", err)
 		}
@@ -154,14 +152,14 @@ func lockFolder(ctx context.Context, dir string) (unlock func(), err error) {
 // ThisPlatform is where this program runs.
 const ThisPlatform = runtime.GOOS + "/" + runtime.GOARCH
 
-// A goBuild makes an executable and keeps it in the cache.
+// A goBuild describes one call of go build.
 type goBuild struct {
-	gotool   string
-	dir, pkg string
-	flags    []string
-	key      string // of the place in the cache, with the platform
+	what     string // for the user
+	dir      string
+	args     []string // flags and package
+	key      string   // with the platform, chooses the folder in the cache
 	platform string
-	name     string
+	name     string // of the executable
 }
 
 // A noPlace says why nothing can be built, whatever the code is like.
@@ -171,18 +169,18 @@ func (e noPlace) Error() string {
 	return fmt.Sprintf("there is no place to build: %v: set HOME, or XDG_CACHE_HOME, to a folder that can be written", e.error)
 }
 
-// run builds, and returns the executable. begin gets what there is to say about how long it takes.
-func (b goBuild) run(ctx context.Context, g *proc.Guard, begin func(hint string), stderr io.Writer) (string, error) {
-	cache, err := buildCache()
+// goBuild builds into the cache, and returns the path of the executable.
+func (in *Installer) goBuild(ctx context.Context, b goBuild) (string, error) {
+	cache, err := xdg.Cache()
 	if err != nil {
-		return "", err
+		return "", noPlace{err}
 	}
 	key := b.key
 	if b.platform != ThisPlatform {
 		key += "\x00" + b.platform
 	}
 	sum := sha256.Sum256([]byte(key))
-	out := filepath.Join(cache, hex.EncodeToString(sum[:8]))
+	out := filepath.Join(cache, "ringrun", "build", hex.EncodeToString(sum[:8]))
 	unlock, err := lockFolder(ctx, out)
 	if err != nil && ctx.Err() == nil {
 		return "", noPlace{err}
@@ -194,125 +192,53 @@ func (b goBuild) run(ctx context.Context, g *proc.Guard, begin func(hint string)
 	if _, err := os.Stat(exe); err != nil {
 		hint = "; the first build may take some minutes"
 	}
-	begin(hint)
-	cmd := exec.CommandContext(ctx, b.gotool, append(append([]string{"build", "-o", exe}, b.flags...), b.pkg)...)
-	cmd.Dir, cmd.Stdout, cmd.Stderr = b.dir, stderr, stderr
+	in.Out.Note("building %s%s", b.what, hint)
+	cmd := exec.CommandContext(ctx, "go", append([]string{"build", "-o", exe}, b.args...)...)
+	messages := in.Out.Raw()
+	cmd.Dir, cmd.Stdout, cmd.Stderr = b.dir, messages, messages
 	if b.platform != ThisPlatform {
 		cmd.Env = append(os.Environ(), crossEnv(b.platform)...)
 	}
-	if err := proc.RunGuarded(cmd, g); err != nil {
-		if ctx.Err() != nil {
-			return "", context.Cause(ctx)
-		}
-		return "", err
+	if err := proc.RunGuarded(cmd, in.Guard); err != nil {
+		return "", cmp.Or(context.Cause(ctx), err)
 	}
 	return exe, nil
 }
 
-func buildCache() (string, error) {
-	cache, err := xdg.Cache()
-	if err != nil {
-		return "", noPlace{err}
-	}
-	return filepath.Join(cache, "ringrun", "build"), nil
-}
-
-// crossEnv lets the go command build for another platform, for the oldest
-// processors of its kind: which it is exactly we have not asked.
+// crossEnv makes the go command build for another platform, and for the oldest processors of that kind,
+// because we do not know the exact one.
 func crossEnv(platform string) []string {
 	system, machine, _ := strings.Cut(platform, "/")
 	return []string{"GOOS=" + system, "GOARCH=" + machine, "CGO_ENABLED=0", "GOARM=6", "GOAMD64=v1", "GOARM64=v8.0"}
 }
 
-const (
-	ourModule  = "github.com/ringrun/ringrun"
-	ourPackage = ourModule + "/cmd/ringrun"
-)
+const ourModule = "github.com/ringrun/ringrun"
 
-// Programs are what a host needs to take part.
-type Programs struct{ Ringrun, Prog File }
-
-// A BuildCache has them for all platforms of a job.
-type BuildCache struct {
-	Prog  Program
-	Guard *proc.Guard
-	Out   *console.Printer
-
-	mu    sync.Mutex // held while they are built, so that each is built once
-	built map[string]Programs
-}
-
-// For returns those of a host's platform.
-func (c *BuildCache) For(ctx context.Context, h hosts.Host, on string) (Programs, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if p, ok := c.built[on]; ok {
-		return p, nil
-	}
-	p, err := programsFor(ctx, h, on, c.Prog, c.Guard, c.Out)
-	if err == nil {
-		if c.built == nil {
-			c.built = map[string]Programs{}
-		}
-		c.built[on] = p
-	}
-	return p, err
-}
-
-// programsFor finds or builds ringrun and the program for the platform of a host.
-func programsFor(ctx context.Context, h hosts.Host, on string, prog Program, g *proc.Guard, out *console.Printer) (Programs, error) {
-	exe, err := prog.Build(ctx, on, g, out.Note, out.Raw())
-	if err != nil {
-		return Programs{}, err
-	}
-	is, err := PlatformsOf(exe)
-	if err != nil {
-		return Programs{}, fmt.Errorf("program %s: %w", prog.shown, err)
-	}
-	if !fits(is, on) {
-		return Programs{}, fmt.Errorf("host %s is %s, and %s is for %s: give its Go code (a folder with a main package), "+
-			"which is then built for each host, or an executable for %s", h.Name, on, prog.shown, strings.Join(is, ", "), on)
-	}
-	var p Programs
-	if p.Ringrun, err = SelfFor(ctx, h, on, prog, g, out); err == nil {
-		p.Prog, err = NewFile(exe)
-	}
-	return p, err
-}
-
-// SelfFor is ringrun for the platform of a host.
-func SelfFor(ctx context.Context, h hosts.Host, on string, prog Program, g *proc.Guard, out *console.Printer) (File, error) {
+// buildRingrun returns the path of ringrun for a platform: this program, one that lies beside it, or
+// one that is built from its source.
+func (in *Installer) buildRingrun(ctx context.Context, on string) (string, error) {
 	self, err := os.Executable()
 	if err != nil {
-		return File{}, fmt.Errorf("find ringrun itself: %w", err)
+		return "", fmt.Errorf("find ringrun itself: %w", err)
 	}
-	if on != ThisPlatform {
-		if self, err = ringrunFor(ctx, on, self, prog, g, out); err != nil {
-			return File{}, fmt.Errorf("host %s is %s: %w", h.Name, on, err)
-		}
+	if on == ThisPlatform {
+		return self, nil
 	}
-	return NewFile(self)
-}
-
-// ringrunFor returns ringrun for another platform: from beside this one, or built
-// from its source.
-func ringrunFor(ctx context.Context, on, self string, prog Program, g *proc.Guard, out *console.Printer) (string, error) {
 	beside := filepath.Join(filepath.Dir(self), "ringrun-"+strings.ReplaceAll(on, "/", "-"))
 	if _, err := os.Stat(beside); err == nil {
 		return beside, sameVersion(beside, on)
 	}
-	gotool, err := exec.LookPath("go")
-	if err != nil {
+	if _, err := exec.LookPath("go"); err != nil {
 		return "", fmt.Errorf("no go command in PATH to build ringrun for it: install Go, or put ringrun of that platform and the same version here: %s", beside)
 	}
-	dir, err := ourSource(ctx, gotool, prog, g)
+	dir, err := in.ourSource(ctx)
 	if err != nil {
 		return "", fmt.Errorf("to build ringrun for it its source is needed: %w; put ringrun of that platform and the same version here instead: %s", err, beside)
 	}
-	exe, err := goBuild{
-		gotool: gotool, dir: dir, pkg: "./cmd/ringrun", flags: []string{"-trimpath", "-ldflags=-s -w"},
-		key: ourPackage, platform: on, name: "ringrun",
-	}.run(ctx, g, func(hint string) { out.Note("building ringrun for %s%s", on, hint) }, out.Raw())
+	exe, err := in.goBuild(ctx, goBuild{
+		what: "ringrun for " + on, dir: dir, args: []string{"-trimpath", "-ldflags=-s -w", "./cmd/ringrun"},
+		key: ourModule + "/cmd/ringrun", platform: on, name: "ringrun",
+	})
 	if err != nil && ctx.Err() == nil {
 		return "", fmt.Errorf("ringrun does not build from %s: %w; put ringrun of that platform and the same version here instead: %s", dir, err, beside)
 	}
@@ -337,7 +263,7 @@ func sameVersion(file, on string) error {
 
 // ourSource is the folder with the source of this program: where it was built, or
 // the module of that version that the program uses, or the module cache.
-func ourSource(ctx context.Context, gotool string, prog Program, g *proc.Guard) (string, error) {
+func (in *Installer) ourSource(ctx context.Context) (string, error) {
 	if dir := builtFrom(); dir != "" {
 		return dir, nil
 	}
@@ -346,15 +272,14 @@ func ourSource(ctx context.Context, gotool string, prog Program, g *proc.Guard) 
 		version = info.Main.Version
 	}
 	known := strings.HasPrefix(version, "v") && !strings.Contains(version, "+")
-	ask := []string{gotool, "list", "-m", "-json", ourModule}
-	m, err := askGo(ctx, g, prog.folder(), ask...)
+	m, err := in.askGo(ctx, in.Prog.folder(), "list", "-m", "-json", ourModule)
 	if err == nil && m.Dir != "" && (!known || m.Version == version || m.Version == "") {
 		return m.Dir, nil
 	}
 	if !known {
-		return "", fmt.Errorf("this ringrun is version %s, and %s is of no module that uses %s", version, cmp.Or(prog.shown, "this folder"), ourModule)
+		return "", fmt.Errorf("this ringrun is version %s, and %s is of no module that uses %s", version, cmp.Or(in.Prog.shown, "this folder"), ourModule)
 	}
-	m, err = askGo(ctx, g, os.TempDir(), gotool, "mod", "download", "-json", ourModule+"@"+version)
+	m, err = in.askGo(ctx, os.TempDir(), "mod", "download", "-json", ourModule+"@"+version)
 	if err == nil && m.Dir == "" {
 		err = errors.New(m.Error)
 	}
@@ -363,17 +288,15 @@ func ourSource(ctx context.Context, gotool string, prog Program, g *proc.Guard) 
 
 type moduleInfo struct{ Dir, Version, Error string }
 
-func askGo(ctx context.Context, g *proc.Guard, dir string, args ...string) (m moduleInfo, err error) {
-	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
-	var stdout, stderr strings.Builder
+// askGo runs a go command that prints a module as JSON.
+func (in *Installer) askGo(ctx context.Context, dir string, args ...string) (m moduleInfo, err error) {
+	cmd := exec.CommandContext(ctx, "go", args...)
+	var stdout, stderr bytes.Buffer
 	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, &stdout, &stderr
-	err = proc.RunGuarded(cmd, g)
-	if e := json.Unmarshal([]byte(stdout.String()), &m); e != nil && err == nil {
-		err = e
+	if err := proc.RunGuarded(cmd, in.Guard); err != nil {
+		return m, proc.SaidLast(ctx, err, stderr.Bytes())
 	}
-	if last := proc.LastLine([]byte(stderr.String())); err != nil && last != "" {
-		err = errors.New(last)
-	}
+	err = json.Unmarshal(stdout.Bytes(), &m)
 	return m, err
 }
 

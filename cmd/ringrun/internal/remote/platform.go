@@ -11,7 +11,8 @@ import (
 	"strings"
 )
 
-// platform translates what uname says into Go's words.
+// platform translates the output of uname -sm into GOOS/GOARCH. With PlatformsOf and fits it lets the
+// Installer refuse an executable that a host cannot run.
 func platform(uname string) string {
 	system, machine, _ := strings.Cut(strings.ToLower(uname), " ")
 	switch {

@@ -7,13 +7,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path"
 	"slices"
-	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/doctor"
@@ -22,24 +21,29 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 )
 
-const reachWait = 9 * time.Second // for a host to answer at all
+// An Installer brings ringrun and the program to the hosts of a run. The launcher and ringrun doctor
+// call Reach for each host, and agent.Dial calls Install.
+type Installer struct {
+	Prog  Program // zero: only ringrun is installed
+	Cache string  // folder for copies on other hosts; "": the user's cache folder there
+	Guard *proc.Guard
+	Out   *console.Printer
 
-// A Remote is the part of another host that ringrun uses: a POSIX shell that ssh
-// or srun reaches, and a folder to which it copies itself and the program, each under its hash.
+	mu     sync.Mutex          // guards the fields below; held while building, so that each is built once
+	built  map[string][]string // by platform: the paths of ringrun and of the program
+	hashed map[string]File     // by path
+}
+
+// A Remote is a host that has answered. Unless it is this host, it has a POSIX shell that ssh or srun
+// reaches, and a folder for copies, in which each file lies under its hash.
 type Remote struct {
-	host     hosts.Host
+	Host     hosts.Host
 	Dir      string // absolute
 	platform string // as Go calls it: linux/arm64
 	guard    *proc.Guard
 }
 
-// On is the platform; without a remote, this one.
-func (r *Remote) On() string {
-	if r == nil {
-		return ThisPlatform
-	}
-	return r.platform
-}
+const reachWait = 9 * time.Second // for a host to answer at all
 
 // Marker begins the lines of our scripts; a login shell may say more.
 const Marker = "ringrun-says "
@@ -52,30 +56,29 @@ func ParseCache(dir string) (string, error) {
 	return dir, nil
 }
 
-// Reach makes sure that a host answers, and that there is a folder for copies:
-// cache, or its user's cache folder. This host has no remote. A node that Slurm has given us may need a while;
-// note hears that.
-func Reach(ctx context.Context, h hosts.Host, cache string, g *proc.Guard, note func(string, ...any)) (*Remote, error) {
+// Reach makes sure that a host answers, and that it has a folder for copies. A node of Slurm may
+// take long, which the user is told.
+func (in *Installer) Reach(ctx context.Context, h hosts.Host) (*Remote, error) {
+	r := &Remote{Host: h, platform: ThisPlatform, guard: in.Guard}
 	if h.Local {
-		return nil, nil
+		return r, nil
 	}
 	wait := reachWait
 	if h.Via == hosts.ViaSlurm {
 		wait = hosts.SrunWait
 		slow := time.AfterFunc(reachWait, func() {
-			note("host %s: srun has begun nothing there within %v: the node boots, or its prolog runs; waiting for it", h.Name, reachWait)
+			in.Out.Note("host %s: srun has begun nothing there within %v: the node boots, or its prolog runs; waiting for it", h.Name, reachWait)
 		})
 		defer slow.Stop()
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, wait, noAnswer(h, wait))
 	defer cancel()
-	r := &Remote{host: h, guard: g}
 	folder := `$(case $XDG_CACHE_HOME in (/*) echo "$XDG_CACHE_HOME" ;; (*) echo "$HOME/.cache" ;; esac)/ringrun
 [ "$d" != /.cache/ringrun ] || { echo "HOME is not set" >&2; exit 1; }`
-	if cache != "" {
-		folder = proc.Quote(cache)
+	if in.Cache != "" {
+		folder = proc.Quote(in.Cache)
 	}
-	said, err := r.script(ctx, nil, `
+	said, err := r.script(ctx, `
 umask 077
 d=`+folder+`
 mkdir -p "$d" && cd "$d" || exit 1
@@ -91,20 +94,83 @@ echo "`+Marker+`dir $(pwd)"`)
 	return r, nil
 }
 
-// script runs in a POSIX shell on the host. It returns what it said: the words
-// after the marker by their first word.
-func (r *Remote) script(ctx context.Context, stdin io.Reader, text string) (map[string]string, error) {
-	cmd := ShellOn(ctx, r.host, text)
+// Build finds or builds the executables for the platform of a host, and returns their paths on this
+// host: that of ringrun, and that of the program if there is one.
+func (in *Installer) Build(ctx context.Context, r *Remote) ([]string, error) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if paths, ok := in.built[r.platform]; ok {
+		return paths, nil
+	}
+	var paths []string
+	if in.Prog.path != "" {
+		exe, err := in.buildProgram(ctx, r.platform)
+		if err != nil {
+			return nil, err
+		}
+		if is, err := PlatformsOf(exe); err != nil {
+			return nil, fmt.Errorf("program %s: %w", in.Prog.shown, err)
+		} else if !fits(is, r.platform) {
+			return nil, fmt.Errorf("host %s is %s, and %s is for %s: give its Go code (a folder with a main package), "+
+				"which is then built for each host, or an executable for %[2]s", r.Host.Name, r.platform, in.Prog.shown, strings.Join(is, ", "))
+		}
+		paths = []string{exe}
+	}
+	self, err := in.buildRingrun(ctx, r.platform)
+	if err != nil {
+		return nil, fmt.Errorf("host %s is %s: %w", r.Host.Name, r.platform, err)
+	}
+	if in.built == nil {
+		in.built, in.hashed = map[string][]string{}, map[string]File{}
+	}
+	in.built[r.platform] = append([]string{self}, paths...)
+	return in.built[r.platform], nil
+}
+
+// Install makes sure that a host has what Build returns, and returns the paths there. Files are
+// hashed only for other hosts: that takes longer than the rest of a start on this one.
+func (in *Installer) Install(ctx context.Context, r *Remote) ([]string, error) {
+	paths, err := in.Build(ctx, r)
+	if err != nil || r.Host.Local {
+		return paths, err
+	}
+	files, err := in.hash(paths)
+	if err != nil {
+		return nil, err
+	}
+	return r.supply(ctx, in.Out, files)
+}
+
+// hash reads each file once, however many hosts need it.
+func (in *Installer) hash(paths []string) (files []File, err error) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	for _, p := range paths {
+		f, ok := in.hashed[p]
+		if !ok {
+			if f, err = NewFile(p); err != nil {
+				return nil, err
+			}
+		}
+		in.hashed[p], files = f, append(files, f)
+	}
+	return files, nil
+}
+
+// script runs text in a POSIX shell on the host. It returns the lines of its output that have the
+// marker, as a map from the first word to the rest.
+func (r *Remote) script(ctx context.Context, text string) (map[string]string, error) {
+	cmd := ShellOn(ctx, r.Host, text)
 	var said answers
 	var stderr bytes.Buffer
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = stdin, &said, &stderr
+	cmd.Stdout, cmd.Stderr = &said, &stderr
 	if err := proc.RunGuarded(cmd, r.guard); err != nil {
-		return nil, ShellError(ctx, r.host.Name, err, stderr.Bytes())
+		return nil, ShellError(ctx, r.Host.Name, err, stderr.Bytes())
 	}
 	return said.all, nil
 }
 
-// Answers pick what a script says, by the marker, from all that it prints.
+// Answers collects the lines with the marker from all that a script prints.
 type answers struct {
 	all  map[string]string
 	hear func(key, value string) // at once; may be nil
@@ -150,9 +216,8 @@ func ShellOn(ctx context.Context, h hosts.Host, script string) *exec.Cmd {
 		h.Name, forAnyShell(script))
 }
 
-// forAnyShell is a line that runs a script in sh, whatever shell the user has there: what
-// one of them may take for its own even in quotes, such as the end of a line in csh, is
-// written as a number.
+// forAnyShell returns a command line that runs a script in sh, whatever the user's login shell is. Bytes
+// that some shell treats specially even in quotes, such as a newline in csh, are written in octal.
 func forAnyShell(script string) string {
 	var b strings.Builder
 	for _, c := range []byte(script) {
@@ -165,8 +230,8 @@ func forAnyShell(script string) string {
 	return `exec sh -c 'eval "$(printf %b "` + b.String() + `")"'`
 }
 
-// ShellError prefers what ssh or srun said, and what that means, to the fact that
-// it failed.
+// ShellError returns the error for a failed ssh or srun: what it printed and what that means, if that is
+// known.
 func ShellError(ctx context.Context, host string, err error, stderr []byte) error {
 	if ctx.Err() == nil {
 		if t := doctor.Explain(host, string(stderr)+"\n"+err.Error()); t != nil {
@@ -176,7 +241,7 @@ func ShellError(ctx context.Context, host string, err error, stderr []byte) erro
 	return proc.SaidLast(ctx, err, stderr)
 }
 
-// noAnswer is why a host that ssh or srun may have reached is given up.
+// noAnswer is the error for a host that does not answer in time.
 func noAnswer(h hosts.Host, waited time.Duration) error {
 	said := fmt.Sprintf("no answer within %v", waited)
 	if h.Via == hosts.ViaSlurm {
@@ -205,9 +270,8 @@ func srun(ctx context.Context, node, script string) *exec.Cmd {
 	return cmd
 }
 
-// taskOptions are variables that srun reads as options, and that sbatch and salloc set
-// to what the user wants for one task or on all nodes together, or that would change what
-// we read from it.
+// taskOptions are variables that sbatch and salloc set and that srun reads as options. They describe one
+// task, or all nodes together, or change srun's output: none of that fits the step of an agent.
 var taskOptions = []string{
 	"SLURM_CPUS_PER_TASK", "SLURM_CPUS_PER_GPU", "SLURM_TRES_PER_TASK", "SLURM_GPUS", "SLURM_GPUS_PER_TASK", "SLURM_GPUS_PER_SOCKET", "SLURM_GPU_BIND",
 	"SLURM_MEM_PER_CPU", "SLURM_MEM_PER_GPU", "SLURM_MEM_PER_NODE", "SLURM_MEM_BIND", "SLURM_CPU_BIND",
@@ -217,7 +281,7 @@ var taskOptions = []string{
 	"SLURM_LABELIO", "SLURM_STDINMODE", "SLURM_STDOUTMODE", "SLURM_STDERRMODE", "SLURM_TIMELIMIT",
 }
 
-// withoutTaskOptions takes them away from srun, and returns what gives them back to
+// withoutTaskOptions returns the environment for srun, and shell commands that restore the taskOptions for
 // the workers: a program may start as many threads as SLURM_CPUS_PER_TASK says.
 func withoutTaskOptions(all []string) (env []string, back string) {
 	for _, v := range all {
@@ -231,56 +295,4 @@ func withoutTaskOptions(all []string) (env []string, back string) {
 		}
 	}
 	return env, back
-}
-
-// spareBytes is what a disk must have left after a copy.
-const spareBytes = 1 << 20
-
-// A diskFullError says that a file does not fit.
-type diskFullError struct {
-	dir        string
-	free, want int64  // free is -1 if it is not known
-	why        string // then
-}
-
-func (e *diskFullError) Error() string {
-	if e.free < 0 {
-		return e.why
-	}
-	return fmt.Sprintf("the disk with %s has %s left, and %s are needed", e.dir, console.Megabytes(e.free), console.Megabytes(e.want))
-}
-
-// diskFull reports whether a program says that it has no room.
-func diskFull(text string) bool {
-	text = strings.ToLower(text)
-	return strings.Contains(text, "no space left") || strings.Contains(text, "quota exceeded")
-}
-
-// freeOf reads the last line of df -Pk: device, blocks, used, available, …
-func freeOf(line string) (free int64, ok bool) {
-	f := strings.Fields(line)
-	for i, w := range f { // the name of a device may have spaces
-		if strings.HasSuffix(w, "%") && i >= 3 {
-			kilobytes, err := strconv.ParseInt(f[i-1], 10, 64)
-			return kilobytes << 10, err == nil && kilobytes >= 0
-		}
-	}
-	return 0, false
-}
-
-// withRemedy adds what helps to the error of a host that cannot take copies, if
-// nobody has done so yet.
-func withRemedy(host string, err error) error {
-	var full *diskFullError
-	var explained *doctor.Trouble
-	switch {
-	case errors.As(err, &explained):
-		return err
-	case errors.As(err, &full) && full.free >= 0:
-		return fmt.Errorf("%w: make room there, or name a folder on another disk: -cache DIR", err)
-	}
-	if t := doctor.Explain(host, err.Error()); t != nil {
-		return t
-	}
-	return err
 }

@@ -2,63 +2,81 @@ package remote
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"maps"
 	"os"
 	"path"
 	"path/filepath"
-	"regexp"
-	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/klauspost/compress/gzip"
 	"github.com/klauspost/compress/zstd"
+	"github.com/ringrun/ringrun/cmd/ringrun/doctor"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 )
 
+// A File is an executable that Install copies to other hosts, through their shell alone. There its folder
+// is named by its hash.
+type File struct {
+	Path string
+	hash string
+	size int64
+}
+
+// NewFile reads and hashes a file.
+func NewFile(file string) (File, error) {
+	f, err := os.Open(file)
+	if err != nil {
+		return File{}, err
+	}
+	defer f.Close()
+	h := sha256.New()
+	size, err := io.Copy(h, f)
+	if err != nil {
+		return File{}, err
+	}
+	return File{Path: file, hash: hex.EncodeToString(h.Sum(nil)), size: size}, nil
+}
+
+func (p File) name() string { return filepath.Base(p.Path) }
+
+// In returns the path of the file in a cache folder.
+func (p File) In(dir string) string { return path.Join(dir, p.hash, proc.ShellSafe(p.name())) }
+
 const (
 	stockWait = 30 * time.Second // to look for what a host has already
 	stallWait = 30 * time.Second // a copy that makes no progress for so long has failed
-	shipTries = 4                // of them all but the first go on where the one before was cut off
+	shipTries = 4                // a further try goes on where the one before was cut off
 	shipPause = time.Second      // between them
 )
 
-// sumFunc is the hash of a file in the shell, or nothing where there is no
-// command for it: then the length must do.
+// sumFunc defines two shell functions: the hash of a file, and its size. Where there is no command for
+// hashes, sum prints nothing and the size must do.
 const sumFunc = `
 sum() { { sha256sum "$1" || shasum -a 256 "$1"; } 2>/dev/null | cut -d " " -f 1; }
 size() { wc -c < "$1" | tr -d " "; }
 `
 
-// Supply makes sure that the host has some files, the first of which is ringrun,
-// and returns where. This host has them.
-func (r *Remote) Supply(ctx context.Context, out *console.Printer, files ...File) (at []string, err error) {
-	if r == nil {
-		for _, p := range files {
-			at = append(at, p.Path)
-		}
-		return at, nil
-	}
-	has, err := r.stock(ctx, files...)
+// supply copies the files that the host lacks, and returns the paths of all there. The first file
+// is ringrun.
+func (r *Remote) supply(ctx context.Context, out *console.Printer, files []File) (at []string, err error) {
+	has, err := r.stock(ctx, files)
 	if err != nil {
-		return nil, fmt.Errorf("host %s: %w", r.host.Name, withRemedy(r.host.Name, err))
+		return nil, fmt.Errorf("host %s: %w", r.Host.Name, withRemedy(r.Host.Name, err))
 	}
 	unpack := "" // the host has nothing but a shell
 	for i, p := range files {
 		if !has[i] {
 			if err := r.Put(ctx, p, unpack, out); err != nil {
-				return nil, fmt.Errorf("host %s: copy %s: %w", r.host.Name, p.name(), withRemedy(r.host.Name, err))
+				return nil, fmt.Errorf("host %s: copy %s: %w", r.Host.Name, p.name(), withRemedy(r.Host.Name, err))
 			}
 		}
 		at = append(at, p.In(r.Dir))
@@ -68,8 +86,8 @@ func (r *Remote) Supply(ctx context.Context, out *console.Printer, files ...File
 }
 
 // stock tells which files the host has, undamaged.
-func (r *Remote) stock(ctx context.Context, files ...File) ([]bool, error) {
-	wait := r.host.Patience(stockWait)
+func (r *Remote) stock(ctx context.Context, files []File) ([]bool, error) {
+	wait := r.Host.Patience(stockWait)
 	ctx, cancel := context.WithTimeoutCause(ctx, wait, fmt.Errorf("no answer within %v", wait))
 	defer cancel()
 	script := sumFunc
@@ -78,7 +96,7 @@ func (r *Remote) stock(ctx context.Context, files ...File) ([]bool, error) {
 		script += fmt.Sprintf(`[ -x %s ] && touch %s/.used && echo "%shas%d $(size %s) $(sum %s)"
 `, to, proc.Quote(path.Dir(p.In(r.Dir))), Marker, i, to, to)
 	}
-	said, err := r.script(ctx, nil, script+"exit 0")
+	said, err := r.script(ctx, script+"exit 0")
 	has := make([]bool, len(files))
 	for i, p := range files {
 		f := strings.Fields(said["has"+strconv.Itoa(i)])
@@ -92,8 +110,8 @@ var (
 	errDamaged = errors.New("arrived damaged")
 )
 
-// Put copies a file. A copy that was cut off, now or when ringrun ran before,
-// goes on where it was.
+// Put copies a file, and resumes a copy that was cut off, now or in an earlier run. unpack is the path of
+// ringrun on the host, which decompresses; "" if it is not there yet.
 func (r *Remote) Put(ctx context.Context, p File, unpack string, out *console.Printer) error {
 	for try := 1; ; try++ {
 		err := r.ship(ctx, p, unpack, out)
@@ -103,11 +121,11 @@ func (r *Remote) Put(ctx context.Context, p File, unpack string, out *console.Pr
 		var full *diskFullError
 		switch {
 		case errors.As(err, &full) && unpack != "" && try == 1:
-			if _, err2 := r.script(ctx, nil, proc.Quote(unpack)+" _prune "+proc.Quote(r.Dir)); err2 != nil {
+			if _, err2 := r.script(ctx, proc.Quote(unpack)+" _prune "+proc.Quote(r.Dir)); err2 != nil {
 				return err
 			}
 		case errors.Is(err, errCutOff), errors.Is(err, errDamaged):
-			out.Note("host %s: copy %s: %v; trying again", r.host.Name, p.name(), err)
+			out.Note("host %s: copy %s: %v; trying again", r.Host.Name, p.name(), err)
 			if err := proc.Sleep(ctx, shipPause); err != nil {
 				return err
 			}
@@ -117,8 +135,8 @@ func (r *Remote) Put(ctx context.Context, p File, unpack string, out *console.Pr
 	}
 }
 
-// ship copies a file, under a name of its own first: another launcher may do
-// the same, and what has the right name is whole. See shipScript.
+// ship is one attempt of Put. The copy has a temporary name until it is whole, because another launcher
+// may do the same. See shipScript.
 func (r *Remote) ship(ctx context.Context, p File, unpack string, out *console.Printer) error {
 	f, err := os.Open(p.Path)
 	if err != nil {
@@ -127,11 +145,11 @@ func (r *Remote) ship(ctx context.Context, p File, unpack string, out *console.P
 	defer f.Close()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	wait := r.host.Patience(stallWait)
+	wait := r.Host.Patience(stallWait)
 	stall := time.AfterFunc(wait, func() { cancel(fmt.Errorf("%w: no progress for %v", errCutOff, wait)) })
 	defer stall.Stop()
 
-	cmd := ShellOn(ctx, r.host, shipScript(p, r.Dir, unpack))
+	cmd := ShellOn(ctx, r.Host, shipScript(p, r.Dir, unpack))
 	stdin, err := cmd.StdinPipe()
 	if err != nil {
 		return err
@@ -150,7 +168,7 @@ func (r *Remote) ship(ctx context.Context, p File, unpack string, out *console.P
 		defer stdin.Close()
 		select {
 		case has := <-ready:
-			fed <- feed(f, p, has, r.Dir, stdin, out.Begin(p.name(), p.size, r.host.Name, func() { stall.Reset(wait) }))
+			fed <- feed(f, p, has, r.Dir, stdin, out.Begin(p.name(), p.size, r.Host.Name, func() { stall.Reset(wait) }))
 		case <-ended:
 			fed <- nil
 		}
@@ -187,8 +205,7 @@ func feed(f io.ReadSeeker, p File, said map[string]string, dir string, to io.Wri
 	return nil
 }
 
-// shipped tells how a copy went, by what the host said, how feeding ended, and
-// how ssh did.
+// shipped returns the result of a copy, from the answers of the script and the errors of feed and of ssh.
 func shipped(ctx context.Context, p File, said map[string]string, fed, ran error, stderr []byte) error {
 	last := proc.LastLine(stderr)
 	if last == "" && ran != nil {
@@ -221,9 +238,8 @@ func shipped(ctx context.Context, p File, said map[string]string, fed, ran error
 //	done HASH    all is there
 //	damaged N S  or all is there, but is N bytes long and has another hash
 //
-// The name of an unfinished copy has the host and the process that writes it, so
-// that only what nobody writes any more is gone on with, although hosts may share
-// the folder.
+// The name of an unfinished copy has the host and the process that writes it. So a
+// copy is resumed only if its writer has ended, even where hosts share the folder.
 func shipScript(p File, dir, unpack string) string {
 	how := `how=cat
 if command -v gzip >/dev/null 2>&1; then how=gzip; fi`
@@ -268,170 +284,8 @@ fi
 exit 0`, proc.Quote(to), p.size, p.hash, proc.Quote(path.Dir(to)), proc.Quote(path.Dir(to)), how, Marker, proc.Quote(unpack))
 }
 
-const (
-	cacheDays  = 14 * 24 * time.Hour // what nobody has used for so long goes
-	cacheBytes = 2 << 30             // then the oldest, until so much is left
-	freshTime  = time.Hour           // a launcher may have looked for it, and not have started it yet
-)
-
-// Folders of a cache are named by a hash. Who uses one holds a lock on this file
-// in it; that file's time is that of the last use.
-const (
-	lockName   = ".used"
-	goneSuffix = ".gone" // of what is being removed
-)
-
-var hashName = regexp.MustCompile(`^[0-9a-f]{16}([0-9a-f]{48})?$`)
-
-// UseCached keeps the folders of files from being pruned until release is called,
-// and prunes the cache that they are in.
-func UseCached(files []string) (release func()) {
-	held := holdCached(files)
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		if len(held) > 0 {
-			_ = PruneCache(filepath.Dir(filepath.Dir(held[0].Name())), time.Now(), cacheDays, cacheBytes) // next time, then
-		}
-	}()
-	return func() {
-		<-done
-		letGo(held)
-	}
-}
-
-func holdCached(files []string) (held []*os.File) {
-	for _, name := range files {
-		dir := filepath.Dir(name)
-		if !hashName.MatchString(filepath.Base(dir)) {
-			continue
-		}
-		f, err := os.OpenFile(filepath.Join(dir, lockName), os.O_CREATE|os.O_RDWR, 0o600)
-		if err != nil {
-			continue // a cache that cannot be written is not pruned either
-		}
-		_ = syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB) // without it: at worst pruned in two weeks
-		now := time.Now()
-		_ = os.Chtimes(f.Name(), now, now)
-		held = append(held, f)
-	}
-	return held
-}
-
-func letGo(held []*os.File) {
-	for _, f := range held {
-		f.Close()
-	}
-}
-
-type cached struct {
-	dir  string
-	used time.Time
-	size int64
-}
-
-// PruneCache removes what has not been used for a time, and then the oldest until
-// a number of bytes are left; never what is in use, or was a moment ago.
-func PruneCache(dir string, now time.Time, keep time.Duration, limit int64) error {
-	all, err := readCache(dir)
-	if err != nil {
-		return err
-	}
-	slices.SortFunc(all, func(a, b cached) int { return cmp.Compare(b.used.UnixNano(), a.used.UnixNano()) })
-	var total int64
-	var errs error
-	for _, c := range all { // newest first
-		total += c.size
-		age := now.Sub(c.used)
-		if age > max(keep, freshTime) || age > freshTime && total > limit {
-			gone, err := c.remove()
-			if errs = errors.Join(errs, err); gone {
-				total -= c.size
-			}
-		}
-	}
-	return errs
-}
-
-func readCache(dir string) ([]cached, error) {
-	entries, err := os.ReadDir(dir)
-	var all []cached
-	for _, e := range entries {
-		if name, ok := strings.CutSuffix(e.Name(), goneSuffix); ok && hashName.MatchString(name) {
-			_ = os.RemoveAll(filepath.Join(dir, e.Name())) // somebody was stopped in it, or is at it
-		}
-		if !e.IsDir() || !hashName.MatchString(e.Name()) {
-			continue
-		}
-		c := cached{dir: filepath.Join(dir, e.Name())}
-		_ = filepath.WalkDir(c.dir, func(_ string, d fs.DirEntry, err error) error {
-			if err != nil {
-				return nil // somebody else removes it
-			}
-			if st, err := d.Info(); err == nil {
-				if st.ModTime().After(c.used) {
-					c.used = st.ModTime()
-				}
-				if !d.IsDir() {
-					c.size += st.Size()
-				}
-			}
-			return nil
-		})
-		all = append(all, c)
-	}
-	return all, err
-}
-
-// remove does nothing to what is in use.
-func (c cached) remove() (gone bool, err error) {
-	f, err := os.OpenFile(filepath.Join(c.dir, lockName), os.O_CREATE|os.O_RDWR, 0o600)
-	if errors.Is(err, fs.ErrNotExist) { // somebody else was faster
-		return true, nil
-	}
-	if err != nil {
-		return false, err
-	}
-	defer f.Close()
-	if syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) != nil {
-		return false, nil
-	}
-	err = os.Rename(c.dir, c.dir+goneSuffix) // at once: nobody finds half of it
-	if err == nil {
-		err = os.RemoveAll(c.dir + goneSuffix)
-	}
-	return err == nil, err
-}
-
-// A File is one that hosts are to have. There it is known by its hash.
-type File struct {
-	Path string
-	hash string
-	size int64
-}
-
-func NewFile(file string) (File, error) {
-	f, err := os.Open(file)
-	if err != nil {
-		return File{}, err
-	}
-	defer f.Close()
-	h := sha256.New()
-	size, err := io.Copy(h, f)
-	if err != nil {
-		return File{}, err
-	}
-	return File{Path: file, hash: hex.EncodeToString(h.Sum(nil)), size: size}, nil
-}
-
-func (p File) name() string { return filepath.Base(p.Path) }
-
-// In is where it has its place in a cache folder.
-func (p File) In(dir string) string { return path.Join(dir, p.hash, proc.ShellSafe(p.name())) }
-
-// packer compresses what goes to a host, as fast as it can: at its worst, with a
-// network of some gigabits per second, it costs nothing, and with a slower one it
-// halves the time.
+// packer returns a writer that compresses at the fastest level: on a network of some gigabits per second
+// that costs nothing, and on a slower one it halves the time.
 func packer(how string, w io.Writer) (io.WriteCloser, error) {
 	switch how {
 	case "zstd":
@@ -448,7 +302,8 @@ type asIs struct{ io.Writer }
 
 func (asIs) Close() error { return nil }
 
-// RunUnpack is the other end, where ringrun has arrived already.
+// RunUnpack decompresses standard input. It is the hidden command _unpack, on a host that has ringrun
+// already.
 func RunUnpack() error {
 	d, err := zstd.NewReader(os.Stdin, zstd.WithDecoderConcurrency(1))
 	if err != nil {
@@ -456,5 +311,55 @@ func RunUnpack() error {
 	}
 	defer d.Close()
 	_, err = io.Copy(os.Stdout, d)
+	return err
+}
+
+// spareBytes is what a disk must have left after a copy.
+const spareBytes = 1 << 20
+
+// A diskFullError says that a file does not fit.
+type diskFullError struct {
+	dir        string
+	free, want int64  // free is -1 if it is not known
+	why        string // then
+}
+
+func (e *diskFullError) Error() string {
+	if e.free < 0 {
+		return e.why
+	}
+	return fmt.Sprintf("the disk with %s has %s left, and %s are needed", e.dir, console.Megabytes(e.free), console.Megabytes(e.want))
+}
+
+// diskFull reports whether a program says that it has no room.
+func diskFull(text string) bool {
+	text = strings.ToLower(text)
+	return strings.Contains(text, "no space left") || strings.Contains(text, "quota exceeded")
+}
+
+// freeOf reads the last line of df -Pk: device, blocks, used, available, …
+func freeOf(line string) (free int64, ok bool) {
+	f := strings.Fields(line)
+	for i, w := range f { // the name of a device may have spaces
+		if strings.HasSuffix(w, "%") && i >= 3 {
+			kilobytes, err := strconv.ParseInt(f[i-1], 10, 64)
+			return kilobytes << 10, err == nil && kilobytes >= 0
+		}
+	}
+	return 0, false
+}
+
+// withRemedy adds advice to the error of a host that cannot take copies, unless it has some.
+func withRemedy(host string, err error) error {
+	var full *diskFullError
+	switch {
+	case errors.As(err, new(*doctor.Trouble)):
+		return err
+	case errors.As(err, &full) && full.free >= 0:
+		return fmt.Errorf("%w: make room there, or name a folder on another disk: -cache DIR", err)
+	}
+	if t := doctor.Explain(host, err.Error()); t != nil {
+		return t
+	}
 	return err
 }

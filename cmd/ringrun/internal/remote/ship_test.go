@@ -114,7 +114,9 @@ func TestPruneCache(t *testing.T) {
 			t.Errorf("limit %d: %s is left, want %s", tt.limit, got, tt.want)
 		}
 	}
-	letGo(held)
+	for _, f := range held {
+		f.Close()
+	}
 	if err := PruneCache(dir, now, 0, 0); err != nil {
 		t.Fatal(err)
 	}
