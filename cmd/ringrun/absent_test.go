@@ -8,7 +8,7 @@ import (
 // A program that does not call elastic.Run is not waited for for ever: if it is the
 // founder, the run ends; if it is another one, that worker.
 func TestNeverJoins(t *testing.T) {
-	t.Parallel()
+	idle(t)
 	s := newStage(t)
 	s.ringrun("-n", "2", "-start-timeout", "1s", workerProg(t), "-mute").ends(1,
 		`^ringrun: worker 0 runs but has not called elastic.Run within 1s \(-start-timeout\): .*worker must call it, or what it does before takes longer$`)

@@ -14,6 +14,7 @@ import (
 // Who knows the address of a worker finds the run there also when another has taken its
 // place. A newcomer that loads its data hears meanwhile who is in the run.
 func TestAddressesStay(t *testing.T) {
+	parallel(t)
 	s := newStage(t)
 	port := webtest.FreePorts(t, 2)
 	first, second := fmt.Sprint("127.0.0.1:", port), fmt.Sprint("127.0.0.1:", port+1)

@@ -50,11 +50,11 @@ const p1Within = `case $RINGRUN_ID in p1-*) echo $$ > "$0/cgroup.procs" || exit 
 // It runs alone: who is killed meanwhile in another test would seem to have had no memory, too.
 func TestAutopsyOutOfMemory(t *testing.T) {
 	s := newStage(t)
-	dir := memoryGroup(t, 400<<20)
-	s.ringrun("-n", "3", "-min-n", "2", "-restart", "never", "sh", "-c", p1Within, dir, trainerProg(t), "-steps", "300", "-eat", "p1").ends(0,
-		`^ringrun: worker 1 was killed for want of memory: \d+ MB in use, the limit is 419 MB$`)
+	dir := memoryGroup(t, 128<<20)
+	s.ringrun("-n", "3", "-min-n", "2", "-restart", "never", "sh", "-c", p1Within, dir, trainerProg(t), "-steps", "60", "-eat", "p1").ends(0,
+		`^ringrun: worker 1 was killed for want of memory: \d+ MB in use, the limit is 134 MB$`)
 	s.ringrun("autopsy").ends(0,
-		`^p1 on host \S+ was killed by signal 9 \(out of memory: \d+ MB in use, the limit is 419 MB\), at .*; the others went on .* later, and ended well`)
+		`^p1 on host \S+ was killed by signal 9 \(out of memory: \d+ MB in use, the limit is 134 MB\), at .*; the others went on .* later, and ended well`)
 }
 
 // The network between two halves is cut, then between one peer and the others.
@@ -71,7 +71,7 @@ func TestAutopsyOfACut(t *testing.T) {
 		{"cut {p0 p1 p3} {p2} for 7s at step 20", `^p2 on host \S+ was cut off`},
 	} {
 		t.Run(tt.script, func(t *testing.T) {
-			t.Parallel()
+			idle(t)
 			s := newStage(t)
 			s.chaos(200, []string{"-n", "4", "-script", scriptFile(t, tt.script), trainerProg(t), "-silence", "0"}).ends(0)
 			s.ringrun("autopsy").ends(0, tt.want)

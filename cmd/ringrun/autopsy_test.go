@@ -56,16 +56,16 @@ func TestAutopsy(t *testing.T) {
 			`^p1 on host \S+ was killed by signal 9 \(SIGKILL\), at \d\d:\d\d:\d\d\.\d{3}, in step \d+ \(\w+(, bucket 1 of 1)?\); the others went on \d+(\.\d+)?ms later`},
 		{"stopped", "-silence 0", -1, strike(syscall.SIGSTOP, syscall.SIGCONT), autopsy.Frozen,
 			`^p1 on host \S+ (did not run for .* \(it was stopped, or got no processor\)|stopped: there is no sign of life from it since), and the others went on without it`},
-		{"crash", "-steps 300 -crash p1", 1, nil, autopsy.Crashed,
+		{"crash", "-steps 100 -crash p1", 1, nil, autopsy.Crashed,
 			`^p1 on host \S+ crashed: panic: runtime error: index out of range \[5\] with length 0, at .*, in step 6 \(computing\); the others went on .* later, and ended well`},
-		{"exit", "-steps 300 -exit p1", 1, nil, autopsy.Exited,
+		{"exit", "-steps 100 -exit p1", 1, nil, autopsy.Exited,
 			`^p1 on host \S+ ended with status 3, without a word to the others: no such file, at .*, in step 6 \(computing\); the others went on`},
 		{"stuck", "-slow p1", -1, func(l *command) { l.until(1, `^ringrun: step 5 waits for p1`) }, autopsy.Stuck,
 			`^p1 on host \S+ kept the others waiting: computing.*, at .*, in step 6; nobody made a step after that$`},
 		{"well", "-steps 20", 0, nil, "", `^nothing went wrong: 3 peers ended well after step 20`},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			t.Parallel()
+			parallel(t)
 			s := newStage(t)
 			l := s.ringrun(append([]string{"-n", "3", "-min-n", "2", "-restart", "never", "-silence", "3s", trainerProg(t)}, strings.Fields(tt.args)...)...)
 			if tt.during != nil {
@@ -92,7 +92,7 @@ func TestAutopsy(t *testing.T) {
 
 // While a run goes on its peers are asked, and a folder of boxes is as good.
 func TestAutopsyOfTheLiving(t *testing.T) {
-	t.Parallel()
+	parallel(t)
 	s := newStage(t)
 	s.ringrun("autopsy").ends(2, `no run of this user has left a black box here`)
 	l := s.ringrun("-n", "2", trainerProg(t))
@@ -128,9 +128,9 @@ func TestAutopsyOfTheLiving(t *testing.T) {
 // What the hosts of a run have kept is fetched from them, by the machine that started
 // it and by any other.
 func TestAutopsyOfHosts(t *testing.T) {
-	t.Parallel()
+	parallel(t)
 	s := newStage(t).withHosts()
-	s.ringrun("-H", "a,b:2", "-restart", "never", trainerProg(t), "-steps", "300", "-crash", "p1").ends(1)
+	s.ringrun("-H", "a,b:2", "-restart", "never", trainerProg(t), "-steps", "100", "-crash", "p1").ends(1)
 	text := s.ringrun("autopsy", "-H", "a,b,dead").ends(0,
 		`^p1 on host \S+ crashed: panic: runtime error: .*, in step 6 \(computing\); the others went on .* later, and ended well`,
 		`; from .*boxes, host a, host b`, `^host dead: .*Connection refused`)

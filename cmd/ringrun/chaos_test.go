@@ -39,7 +39,7 @@ func (s *stage) chaos(steps int, args []string, awaited ...string) *command {
 // A run keeps its promises although two peers die, one joins and others are held
 // up; chaos says so, and what it did.
 func TestChaosOfAScript(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	file := scriptFile(t, `
 kill p1 at step 10
 stop p2 for 50ms
@@ -54,7 +54,7 @@ kill p0 at step 60`)
 
 // Who loads for long comes late, and who has other options is not let in: both cost the others nothing.
 func TestChaosAtTheStart(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	file := scriptFile(t, `
 misfit at step 5
 join 1 loading 300ms
@@ -66,7 +66,7 @@ kill p0 at step 20`)
 }
 
 func TestChaosOfASeed(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	needLong(t)
 	newStage(t).chaos(400, []string{"-n", "3", "-seed", "5", "-faults", "8", "-pause", "100ms", "-without", "cut,drain,stop", trainerProg(t)}).ends(0,
 		`^ringrun: faults of seed 5$`, `^ringrun: 8 faults`, `^ringrun: all promises kept: `)
@@ -74,7 +74,7 @@ func TestChaosOfASeed(t *testing.T) {
 
 // What goes wrong is said, and the status tells.
 func TestChaosFindsWhatIsBroken(t *testing.T) {
-	t.Parallel()
+	idle(t)
 	s := newStage(t)
 	s.ringrun("chaos", "-n", "2", "-script", scriptFile(t, "wait 1ms"), workerProg(t), "-on", "p1", "-exit", "3", "-why", "cannot count").ends(1,
 		`^ringrun: BROKEN: worker 1 ended with exit status 3: cannot count$`, `^ringrun: BROKEN: .* no step was reported$`)
@@ -85,7 +85,7 @@ func TestChaosFindsWhatIsBroken(t *testing.T) {
 }
 
 func TestChaosUsage(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	for _, tt := range []struct {
 		args   string
@@ -110,7 +110,7 @@ func TestChaosUsage(t *testing.T) {
 
 // A witness finds the run as any newcomer does, and ends with it.
 func TestWitness(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	l := s.ringrun("-n", "2", trainerProg(t))
 	addr := l.until(1, `-join (\S+) `)[0][1]

@@ -8,7 +8,7 @@ import (
 )
 
 func TestConfigFile(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	file := filepath.Join(s.dir, "run.yaml")
 	write := func(text string) {
@@ -38,6 +38,7 @@ func TestConfigFile(t *testing.T) {
 }
 
 func TestManual(t *testing.T) {
+	parallel(t)
 	s := newStage(t)
 	page := s.ringrun("man").ends(0)
 	for _, f := range newCommand().Flags {

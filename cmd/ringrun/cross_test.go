@@ -22,13 +22,12 @@ func (s *stage) withUname(host, answer string) *stage {
 	}
 	system, machine, _ := strings.Cut(answer, " ")
 	script := "#!/bin/sh\ncase $1 in\n-s) echo " + system + " ;;\n-m) echo " + machine + " ;;\n*) echo somewhere ;;\nesac\n"
-	if err := os.WriteFile(filepath.Join(bin, "uname"), []byte(script), 0o700); err != nil {
-		s.t.Fatal(err)
-	}
+	writeFile(s.t, filepath.Join(bin, "uname"), script, 0o700)
 	return s
 }
 
 func TestOtherPlatform(t *testing.T) {
+	parallel(t)
 	s := newStage(t).withNewHosts().withUname("apple", "Darwin arm64")
 	s.ringrun("-H", "localhost,apple", workerProg(t)).ends(1,
 		`^ringrun: host apple is darwin/arm64, and \S+/worker is for `+remote.ThisPlatform+`: give its Go code \(a folder with a main package\), `+
@@ -39,9 +38,7 @@ func TestOtherPlatform(t *testing.T) {
 	ssh, _, _ := strings.Cut(envOf(s, "PATH"), ":")
 	s.env = append(s.env, "PATH="+ssh+":/usr/bin:/bin")
 	script := filepath.Join(s.dir, "anywhere")
-	if err := os.WriteFile(script, []byte("#!/bin/sh\nexit 3\n"), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, script, "#!/bin/sh\nexit 3\n", 0o700)
 	s.ringrun("-H", "apple", script).ends(1, `^ringrun: host apple is darwin/arm64: no go command in PATH to build ringrun for it: install Go, `+
 		`or put ringrun of that platform and the same version here: \S+/ringrun-darwin-arm64 \(ringrun doctor `)
 }

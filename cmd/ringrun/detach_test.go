@@ -8,7 +8,7 @@ import (
 )
 
 func TestDetach(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	for _, hosts := range []string{"localhost:3", "a:2,b"} {
 		t.Run(hosts, func(t *testing.T) {
 			s := newStage(t).withHosts()
@@ -38,6 +38,7 @@ func TestDetach(t *testing.T) {
 }
 
 func TestOutput(t *testing.T) {
+	parallel(t)
 	s := newStage(t)
 	dir := filepath.Join(t.TempDir(), "out")
 	s.ringrun("-n", "2", "-output", dir, workerProg(t), "-long", "10").ends(0, `^\[1\] xxxxxxxxxx\.$`)

@@ -14,7 +14,7 @@ import (
 )
 
 func TestDoctorHere(t *testing.T) {
-	t.Parallel()
+	parallel(t)
 	s := newStage(t)
 	text := s.ringrun("doctor").ends(0, `^  ok +localhost +memory +`, `^  ok +localhost +loopback +127\.0\.0\.1 answers$`)
 	if strings.Contains(text, "→") {
@@ -36,7 +36,7 @@ func TestDoctorHere(t *testing.T) {
 }
 
 func TestDoctorOutOfReach(t *testing.T) {
-	t.Parallel()
+	parallel(t)
 	newStage(t).withHosts().ringrun("doctor", "-H", "localhost,dead").ends(1,
 		`^  ok +localhost +agent `, `^  fail +dead +ssh +ssh: connect to host dead port 22: Connection refused$`, `^  remedy: start sshd there`)
 }
@@ -44,8 +44,7 @@ func TestDoctorOutOfReach(t *testing.T) {
 // Between two hosts and a router something is wrong; what the doctor finds on the
 // way from a to b, and back.
 func TestDoctorBetweenHosts(t *testing.T) {
-	meanwhile(t)
-	var cases []story
+	group(t)
 	for _, tt := range []struct {
 		what  string
 		quick bool // not only with -long
@@ -85,7 +84,8 @@ func TestDoctorBetweenHosts(t *testing.T) {
 		if !tt.quick && !*long {
 			continue
 		}
-		cases = append(cases, story{tt.what, func(t *testing.T) {
+		t.Run(tt.what, func(t *testing.T) {
+			idle(t)
 			n := newNetwork(t)
 			tt.ail(n)
 			s := newStage(t).withNetwork(n)
@@ -97,9 +97,8 @@ func TestDoctorBetweenHosts(t *testing.T) {
 			if text := asTable(t, findings); !regexp.MustCompile("(?m)" + tt.also).MatchString(text) {
 				t.Errorf("no %q in\n%s", tt.also, text)
 			}
-		}})
+		})
 	}
-	atOnce(t, cases)
 }
 
 func asTable(t *testing.T, findings []doctor.Finding) string {

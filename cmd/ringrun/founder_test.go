@@ -10,6 +10,7 @@ import (
 // The founder is killed while the other worker still loads its data. Another one founds the run
 // in its place, at the address that the other has been told.
 func TestFounderDiesWhileOthersLoad(t *testing.T) {
+	parallel(t)
 	s := newStage(t)
 	prog := checks.TempFile(t, fmt.Sprintf("#!/bin/sh\ncase $RINGRUN_ID in p1*) echo loads; exec sleep 1000 ;; esac\nexec %s \"$@\"\n", trainerProg(t)), 0o755)
 	l := s.ringrun("-n", "2", prog)

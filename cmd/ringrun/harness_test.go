@@ -11,8 +11,6 @@ import (
 	"os/signal"
 	"path/filepath"
 	"regexp"
-	"runtime"
-	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -41,7 +39,7 @@ func TestMain(m *testing.M) {
 	heedSignals()
 	flag.Parse()
 	if n := flag.Lookup("test.parallel"); n.Value.String() == n.DefValue {
-		_ = n.Value.Set(strconv.Itoa(max(most, runtime.GOMAXPROCS(0)))) // a number
+		_ = n.Value.Set("1000") // see turns
 	}
 	status := m.Run()
 	os.RemoveAll(dir)
@@ -71,24 +69,33 @@ func buildProg(name string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("%w: %s", err, out)
 	}
-	return exe, keepCopy(exe)
-}
-
-// keepCopy puts a program where hosts find it that have had ringrun before: to copy all to each of
-// them would take most of the time of these tests.
-func keepCopy(exe string) error {
 	f, err := remote.NewFile(exe)
 	if err != nil {
-		return err
+		return "", err
 	}
-	to := f.In(filepath.Join(binDir, "copies"))
+	return exe, keepCopy(f, filepath.Join(binDir, "copies"))
+}
+
+// selfFile is this program, as hosts know it.
+var selfFile = sync.OnceValues(func() (remote.File, error) {
+	self, err := os.Executable()
+	if err != nil {
+		return remote.File{}, err
+	}
+	return remote.NewFile(self)
+})
+
+// keepCopy puts a program into a cache, for hosts that have had ringrun before: to copy it to each of
+// them would take most of the time of these tests.
+func keepCopy(f remote.File, cache string) error {
+	to := f.In(cache)
 	if err := os.MkdirAll(filepath.Dir(to), 0o700); err != nil {
 		return err
 	}
-	if os.Link(exe, to) == nil {
+	if os.Link(f.Path, to) == nil {
 		return nil
 	}
-	text, err := os.ReadFile(exe)
+	text, err := os.ReadFile(f.Path)
 	if err != nil {
 		return err
 	}
@@ -97,17 +104,68 @@ func keepCopy(exe string) error {
 
 // oldHost returns a script that gives the home folder of a host these copies.
 var oldHost = sync.OnceValues(func() (string, error) {
-	self, err := os.Executable()
+	self, err := selfFile()
 	if err == nil {
-		err = keepCopy(self)
+		err = keepCopy(self, filepath.Join(binDir, "copies"))
 	}
 	if err != nil {
 		return "", err
 	}
 	script, from := filepath.Join(binDir, "old"), filepath.Join(binDir, "copies")
+	if err := os.Mkdir(fastSums(), 0o700); err != nil {
+		return "", err
+	}
+	if err := os.WriteFile(filepath.Join(fastSums(), "sha256sum"), fmt.Appendf(nil, fastSum, from, fastSums()), 0o700); err != nil {
+		return "", err
+	}
 	text := fmt.Sprintf("mkdir \"$HOME/.cache\" 2>/dev/null || exit 0\ncp -al %[1]s \"$HOME/.cache/ringrun\" 2>/dev/null || cp -a %[1]s \"$HOME/.cache/ringrun\"\n", from)
 	return script, os.WriteFile(script, []byte(text), 0o600)
 })
+
+// fastSum is the sha256sum of such hosts. It knows the hash of a link to one of the copies without
+// reading it.
+const fastSum = `#!/bin/sh
+dir=${1%%/*}
+[ "$1" -ef "%s/${dir##*/}/${1##*/}" ] && echo "${dir##*/}  $1" && exit
+PATH=${PATH#*%s:}
+exec sha256sum "$1"
+`
+
+// fastSums is the folder for PATH that has it.
+func fastSums() string { return filepath.Join(binDir, "sums") }
+
+// newWorkerProg is like workerProg, but no host has a copy of it.
+func newWorkerProg(t testing.TB) string {
+	t.Helper()
+	text, err := os.ReadFile(workerProg(t))
+	if err != nil {
+		t.Fatal(err)
+	}
+	exe := filepath.Join(t.TempDir(), "worker")
+	writeFile(t, exe, string(text)+"new", 0o700)
+	return exe
+}
+
+// writeFile keeps other tests from forking while the file is open: their child would hold it open
+// for a moment, and an executable that is open for writing cannot be started.
+func writeFile(t testing.TB, name, text string, mode os.FileMode) {
+	t.Helper()
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
+	if err := os.WriteFile(name, []byte(text), mode); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// eventually polls for what no event announces.
+func eventually(t testing.TB, what string, holds func() bool) {
+	t.Helper()
+	for late := time.Now().Add(patience); !holds(); time.Sleep(lookEvery) {
+		if time.Now().After(late) {
+			t.Fatalf("after %v still waiting for %s", patience, what)
+		}
+	}
+}
 
 // workerProg is the program in testdata/worker.
 func workerProg(t testing.TB) string {

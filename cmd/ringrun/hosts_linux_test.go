@@ -14,7 +14,7 @@ import (
 // Hosts come and go while a run goes on, and the script that tells so has its
 // bad moments.
 func TestHostsFrom(t *testing.T) {
-	meanwhile(t)
+	idle(t)
 	s := newStage(t).withHosts()
 	file := filepath.Join(t.TempDir(), "hosts")
 	list := func(text string) {
@@ -55,7 +55,7 @@ func TestHostsFrom(t *testing.T) {
 }
 
 func TestHostsFromBegin(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t).withHosts()
 	prog := workerProg(t)
 	s.ringrun("-hosts-from", "echo a:2; echo oh >&2", prog).ends(0, `^\[1\] together`)
@@ -72,7 +72,7 @@ func TestHostsFromBegin(t *testing.T) {
 
 // The agent of a host is killed, and the host comes back with new workers.
 func TestHostComesBack(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t).withHosts()
 	l := s.ringrun("-H", "a:1,b:1", workerProg(t), "-polite")
 	for _, w := range l.until(2, `^\[(\d)\] waiting (\d+) (\d+)`) {

@@ -13,6 +13,7 @@ import (
 )
 
 func TestManifest(t *testing.T) {
+	parallel(t)
 	s := newStage(t)
 	text := s.ringrun("kubernetes", "-n", "20", "-image", "registry.example/train:1", "-namespace", "lab", "-cpu", "500m", "-memory", "2Gi",
 		"-volume", "data:/data", "-checkpoint", "/data/saved", "-env", "DATA=/data/$(HOME),$X", "/bin/My_Prog", "-lr", `0.1 "x": #y`, "$(HOME)$").ends(0)
@@ -83,6 +84,7 @@ func TestManifest(t *testing.T) {
 
 // A name that is a word of YAML is a name all the same.
 func TestManifestNames(t *testing.T) {
+	parallel(t)
 	s := newStage(t)
 	_, service, job := decode(t, s.ringrun("kubernetes", "-n", "2", "-image", "i", "-namespace", "null", "-volume", "true:/data", "/bin/true").ends(0))
 	if job.Metadata.Name != "true" || service.Spec.Selector["app.kubernetes.io/name"] != "true" || job.Metadata.Namespace != "null" {
@@ -91,6 +93,7 @@ func TestManifestNames(t *testing.T) {
 }
 
 func TestManifestMistakes(t *testing.T) {
+	parallel(t)
 	s := newStage(t)
 	for args, want := range map[string]string{
 		"-n 2 -image i":              `kubernetes: no PROG`,
@@ -124,12 +127,10 @@ func freeAddrs(t *testing.T, n int) (addrs []string) {
 // environment of the pods come together, and the first, killed and started anew,
 // joins the two that are left.
 func TestPods(t *testing.T) {
+	parallel(t)
 	s := newStage(t)
 	_, _, job := decode(t, s.ringrun("kubernetes", "-n", "3", "-image", "i", "prog").ends(0))
-	exe := s.dir + "/trainer"
-	if out, err := exec.Command("go", "build", "-o", exe, "./testdata/trainer").CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
+	exe := trainerProg(t)
 	addrs := freeAddrs(t, 3)
 	port := addrs[0][strings.LastIndex(addrs[0], ":")+1:]
 	start := func(pod int) *command {

@@ -140,9 +140,7 @@ func (l *lab) up(addrs ...string) {
 		l.t.Fatal(err)
 	}
 	ssh := "#!/bin/sh\nexec /usr/bin/ssh -F " + l.ssh + "/config \"$@\"\n"
-	if err := os.WriteFile(bin+"/ssh", []byte(ssh), 0o700); err != nil {
-		l.t.Fatal(err)
-	}
+	writeFile(l.t, bin+"/ssh", ssh, 0o700)
 	l.env = append(l.env, "PATH="+bin+":"+os.Getenv("PATH"))
 }
 

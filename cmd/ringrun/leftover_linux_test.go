@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -64,21 +65,9 @@ func (s *stage) nothingLeft() {
 // untilRunning waits until a process of the stage has this command line.
 func (s *stage) untilRunning(cmdline string) {
 	s.t.Helper()
-	look := time.NewTicker(lookEvery)
-	defer look.Stop()
-	late := time.After(patience)
-	for {
-		for _, l := range s.left() {
-			if strings.TrimSpace(l) == cmdline {
-				return
-			}
-		}
-		select {
-		case <-look.C:
-		case <-late:
-			s.t.Fatalf("nobody runs %q", cmdline)
-		}
-	}
+	s.await("process "+cmdline, func(left map[string]string) bool {
+		return slices.ContainsFunc(slices.Collect(maps.Values(left)), func(l string) bool { return strings.TrimSpace(l) == cmdline })
+	})
 }
 
 // pidOf waits for the worker whose ID begins so, and returns its number.

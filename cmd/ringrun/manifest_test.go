@@ -195,9 +195,14 @@ func sortedJSON(t *testing.T, v any) string {
 }
 
 // What Kubernetes documents of names.
-var (
-	dnsLabel   = regexp.MustCompile(`^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$`)
-	labelKey   = regexp.MustCompile(`^([a-z0-9]([-a-z0-9.]{0,251}[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$`)
-	labelValue = regexp.MustCompile(`^([A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?)?$`)
-	portName   = regexp.MustCompile(`^[a-z0-9]([-a-z0-9]{0,13}[a-z0-9])?$`) // with a letter, and no two dashes together
+// They are compiled when a test needs them, and not at each start of this program as ringrun.
+const (
+	dnsLabel   pattern = `^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$`
+	labelKey   pattern = `^([a-z0-9]([-a-z0-9.]{0,251}[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$`
+	labelValue pattern = `^([A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?)?$`
+	portName   pattern = `^[a-z0-9]([-a-z0-9]{0,13}[a-z0-9])?$` // with a letter, and no two dashes together
 )
+
+type pattern string
+
+func (p pattern) MatchString(s string) bool { return regexp.MustCompile(string(p)).MatchString(s) }

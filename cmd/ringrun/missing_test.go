@@ -4,7 +4,7 @@ import "testing"
 
 // A worker that ends with status 0 while the run goes on has not finished it.
 func TestDeserters(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	s.ringrun("-n", "2", workerProg(t), "-desert").ends(1,
 		`^ringrun: worker 0 has ended with status 0 in the middle of the run`, `^ringrun: worker 1 has ended with status 0 in the middle of the run`,

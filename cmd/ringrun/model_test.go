@@ -12,7 +12,7 @@ import (
 )
 
 func TestModel(t *testing.T) {
-	t.Parallel()
+	parallel(t)
 	s, dir := newStage(t), t.TempDir()
 	path := filepath.Join(dir, "m.safetensors")
 	if err := safetensors.WriteFile(path, map[string]string{"steps": "5"}, safetensors.Of("w", []float32{1, -2}, 2, 1)); err != nil {

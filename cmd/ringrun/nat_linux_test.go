@@ -78,21 +78,27 @@ func (p *place) ticket() string {
 
 // TestNAT puts two peers behind gates of each pair of kinds, and a third where all reach it:
 // who has the ticket trains at once, and the two get a link of their own where gates let
-// them. Two pairs have the machine to themselves; the others, with -long, share it.
+// them. With -long all pairs are tried, and the usual two have the machine to themselves.
 func TestNAT(t *testing.T) {
-	var others []story
+	group(t)
 	gates := laboratory.Gates()[1:]
 	for i, a := range gates {
 		for _, b := range gates[i:] {
 			name := a.Name + " " + b.Name
 			if name == "port carrier" || name == "symmetric symmetric" {
-				t.Run(name, func(t *testing.T) { meet(t, a, b, 10*time.Second) })
+				t.Run(name, func(t *testing.T) {
+					parallel(t)
+					meet(t, a, b, 10*time.Second)
+				})
 			} else if *long {
-				others = append(others, story{name, func(t *testing.T) { meet(t, a, b, 40*time.Second) }})
+				t.Run(name, func(t *testing.T) {
+					t.Parallel()
+					takeTurn(t)
+					meet(t, a, b, 40*time.Second)
+				})
 			}
 		}
 	}
-	atOnce(t, others)
 }
 
 // punches reports whether packets of both ends open the gates for each other: not if one has
@@ -219,7 +225,6 @@ type trouble struct {
 // nobody up for long.
 func TestHomesInTrouble(t *testing.T) {
 	needLong(t)
-	var stories []story
 	for _, tt := range []trouble{
 		{"a server dies", 0, 3, 5 * time.Second, func(s *scene) { s.kill(1) }},
 		{"the other server dies", 1, 3, 5 * time.Second, func(s *scene) { s.kill(0) }},
@@ -231,12 +236,12 @@ func TestHomesInTrouble(t *testing.T) {
 			}
 		}},
 	} {
-		stories = append(stories, story{tt.what, tt.tell})
+		t.Run(tt.what, tt.check)
 	}
-	atOnce(t, stories)
 }
 
-func (tt trouble) tell(t *testing.T) {
+func (tt trouble) check(t *testing.T) {
+	t.Parallel()
 	s := newScene(t)
 	tt.do(s)
 	gap := s.runs[tt.watch].longest()

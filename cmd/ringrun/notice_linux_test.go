@@ -1,7 +1,6 @@
 package main
 
 import (
-	"os"
 	"path/filepath"
 	"syscall"
 	"testing"
@@ -12,16 +11,14 @@ import (
 func (s *stage) wrapped(prog string) string {
 	s.t.Helper()
 	name := filepath.Join(s.dir, "start.sh")
-	if err := os.WriteFile(name, []byte("#!/bin/sh\nexport DATA=/data\n'"+prog+"' -leave\nexit $?\n"), 0o700); err != nil {
-		s.t.Fatal(err)
-	}
+	writeFile(s.t, name, "#!/bin/sh\nexport DATA=/data\n'"+prog+"' -leave\nexit $?\n", 0o700)
 	return name
 }
 
 // Who is told to end by SIGTERM, whichever of the processes hear it, leaves between two
 // steps and writes a last checkpoint.
 func TestNotice(t *testing.T) {
-	meanwhile(t)
+	group(t)
 	for who, tell := range map[string]func(l *command){
 		"the launcher": func(l *command) { l.signal(syscall.SIGTERM) },
 		"by Ctrl-C":    func(l *command) { l.signal(syscall.SIGINT) },
@@ -35,6 +32,7 @@ func TestNotice(t *testing.T) {
 		"the agent": func(l *command) { kill(t, l.one(" _agent "), syscall.SIGTERM) },
 	} {
 		t.Run(who, func(t *testing.T) {
+			parallel(t)
 			s := newStage(t)
 			saved := filepath.Join(s.dir, "saved")
 			l := s.ringrun("-n", "2", "-grace", "1m", "-checkpoint", saved, "-checkpoint-every", "1h", s.wrapped(trainerProg(t)))
@@ -55,7 +53,7 @@ func TestNotice(t *testing.T) {
 
 // At shutdown the launcher may be out of reach before the last step ends.
 func TestNoticeWithoutLauncher(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	saved := filepath.Join(s.dir, "saved")
 	l := s.ringrun("-n", "2", "-grace", "1m", "-checkpoint", saved, "-checkpoint-every", "1h", trainerProg(t), "-leave", "-pause", "1s")
@@ -72,7 +70,7 @@ func TestNoticeWithoutLauncher(t *testing.T) {
 
 // Slurm tells the processes that it has started itself, and means the whole job.
 func TestNoticeOfSlurm(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t).withSlurm("SLURM_JOB_NODELIST=n[1-2]", "SLURM_TASKS_PER_NODE=1(x2)")
 	l := s.ringrun("-grace", "1m", trainerProg(t), "-leave")
 	l.until(2, `^\[\d\] step 11$`)

@@ -10,6 +10,7 @@ import (
 // With -log-format json nothing that a run writes is anything but an object: not
 // what its workers print, not the error at the end.
 func TestRunInObjects(t *testing.T) {
+	parallel(t)
 	for _, tt := range []struct {
 		args   []string
 		status int

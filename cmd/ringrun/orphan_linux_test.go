@@ -12,7 +12,7 @@ import (
 // The promise that matters most: whoever is killed, nothing is left. The
 // workers are stubborn and have children.
 func TestNoOrphans(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	for _, who := range []string{"launcher", "agent", "launcher and agent", "guard"} {
 		t.Run(who, func(t *testing.T) {
 			s := newStage(t)
@@ -38,7 +38,7 @@ func TestNoOrphans(t *testing.T) {
 
 // The kernel kills workers whose agent is gone, guard or no guard.
 func TestNoOrphansWithoutGuard(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	l := s.ringrun("-n", "2", workerProg(t), "-stubborn")
 	agent := l.until(2, `waiting (\d+) (\d+)`)[0][2]
@@ -81,12 +81,10 @@ func agentOf(t testing.TB, l *command) string {
 }
 
 func TestKilledWhileBuilding(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	bin := t.TempDir()
-	if err := os.WriteFile(bin+"/go", []byte("#!/bin/sh\necho compiling; sleep 1000 & wait\n"), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, bin+"/go", "#!/bin/sh\necho compiling; sleep 1000 & wait\n", 0o700)
 	s.env = append(s.env, "PATH="+bin+":"+os.Getenv("PATH"))
 	l := s.ringrun("./testdata/worker")
 	l.until(1, `compiling`)
@@ -99,7 +97,7 @@ func TestKilledWhileBuilding(t *testing.T) {
 }
 
 func TestInterruptWhileReaching(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t).withHosts()
 	l := s.ringrun("-H", "silent", workerProg(t))
 	s.untilRunning("sleep 1000")

@@ -10,6 +10,7 @@ import (
 // A worker that comes when the run has ended says so, and is not counted among those
 // who have finished; the job does not fail.
 func TestMissed(t *testing.T) {
+	parallel(t)
 	newStage(t).ringrun("-n", "3", "-min-n", "3", workerProg(t), "-on", "p1", "-missed").ends(0,
 		`^ringrun: worker 1 comes when the run has ended, and has nothing to do any more; it had 3 steps$`,
 		`^ringrun: done: 2 of 3 workers finished$`)
@@ -18,7 +19,7 @@ func TestMissed(t *testing.T) {
 // The only worker of a launcher that has joined a run dies, and the run ends well before another
 // one could take its place: there is nothing to try again, and nothing has failed.
 func TestEndsWithoutTheOneThatJoined(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	brake := filepath.Join(s.dir, "brake")
 	if err := os.WriteFile(brake, nil, 0o600); err != nil {

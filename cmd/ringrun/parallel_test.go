@@ -2,7 +2,7 @@ package main
 
 import (
 	"flag"
-	"sync"
+	"runtime"
 	"testing"
 	"time"
 )
@@ -28,34 +28,30 @@ func within(t testing.TB, took, most time.Duration) {
 	}
 }
 
-// meanwhile lets other tests run while this one waits. With -long it has the machine to
-// itself: its time counts.
-func meanwhile(t *testing.T) {
+// A test takes one of these turns while it runs, so that not all start their processes at once.
+var turns = make(chan struct{}, max(6, runtime.GOMAXPROCS(0)))
+
+func takeTurn(t *testing.T) {
+	turns <- struct{}{}
+	t.Cleanup(func() { <-turns })
+}
+
+// parallel lets a test run beside others, when it is its turn. With -long it has the machine to
+// itself, because its time counts. A test whose subtests call parallel calls group instead.
+func parallel(t *testing.T) {
+	if !*long {
+		t.Parallel()
+		takeTurn(t)
+	}
+}
+
+// group is parallel for a test that only starts subtests.
+func group(t *testing.T) {
 	if !*long {
 		t.Parallel()
 	}
 }
 
-// most is how many tests that wait more than they work run at a time, though there are
-// fewer processors.
-const most = 6
-
-// A story is one of many that are told at once.
-type story struct {
-	name string
-	tell func(t *testing.T)
-}
-
-// atOnce tells stories that wait more than they work.
-func atOnce(t *testing.T, stories []story) {
-	turn := make(chan struct{}, most)
-	var telling sync.WaitGroup
-	for _, s := range stories {
-		telling.Go(func() {
-			turn <- struct{}{}
-			defer func() { <-turn }()
-			t.Run(s.name, s.tell)
-		})
-	}
-	telling.Wait()
-}
+// idle is parallel for a test that spends many seconds waiting for a timeout of ringrun. It needs no
+// turn, and so begins at once.
+func idle(t *testing.T) { t.Parallel() }

@@ -52,9 +52,10 @@ func (s *stage) inPhase(p runPhase) *command {
 
 // The launcher is killed, and nothing is left.
 func TestKilledInEachPhase(t *testing.T) {
+	group(t)
 	for _, p := range runPhases {
 		t.Run(p.name, func(t *testing.T) {
-			t.Parallel()
+			parallel(t)
 			s := newStage(t).withHosts()
 			l := s.inPhase(p)
 			p.reached(l)
@@ -67,10 +68,11 @@ func TestKilledInEachPhase(t *testing.T) {
 // An agent, or a worker, is killed: nothing of it is left, and nothing of the
 // others when the launcher is killed after it.
 func TestOthersKilledInEachPhase(t *testing.T) {
+	group(t)
 	for _, p := range runPhases[4:] {
 		for _, who := range []string{"_agent", "worker"} {
 			t.Run(p.name+"/"+who, func(t *testing.T) {
-				t.Parallel()
+				parallel(t)
 				s := newStage(t).withHosts()
 				l := s.inPhase(p)
 				p.reached(l)
@@ -88,7 +90,7 @@ func TestOthersKilledInEachPhase(t *testing.T) {
 // Whoever is killed, whenever that is, nothing is left when the launcher is
 // killed as well. The launcher's guard is spared: it is there for the death of one.
 func TestKilledAtRandom(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	for range *orphanRounds {
 		p := runPhases[rand.IntN(len(runPhases))]
 		after := rand.N(time.Second)

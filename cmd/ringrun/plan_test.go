@@ -15,7 +15,7 @@ import (
 )
 
 func TestPlan(t *testing.T) {
-	t.Parallel()
+	parallel(t)
 	s := newStage(t)
 	svg := filepath.Join(t.TempDir(), "plan.svg")
 	s.ringrun("plan", "-n", "64", "-params", "25M", "-batch", "32", "-compute", "180ms", "-bandwidth", "1Gbit", "-latency", "100us", "-plot", svg).ends(0,
@@ -50,7 +50,7 @@ func TestPlan(t *testing.T) {
 
 // A run that goes on tells what plan needs.
 func TestPlanFromARun(t *testing.T) {
-	t.Parallel()
+	parallel(t)
 	s := newStage(t)
 	const atLeast20ms = `(?:(?:[2-9]\d|\d{3,})(?:\.\d+)?ms|[1-9]\d*(?:\.\d+)?s)`
 	l := s.ringrun("-n", "2", "-transport", "tcp", trainerProg(t), "-pause", "20ms")

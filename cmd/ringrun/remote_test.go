@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 )
 
 // withHosts gives the stage an ssh for which every name is a host.
@@ -32,7 +34,7 @@ func (s *stage) onHosts(bin string) {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	s.env = append(s.env, "PATH="+bin+":"+os.Getenv("PATH"), "TEST_HOSTS="+s.t.TempDir(), "TEST_HAD="+had)
+	s.env = append(s.env, "PATH="+bin+":"+fastSums()+":"+os.Getenv("PATH"), "TEST_HOSTS="+s.t.TempDir(), "TEST_HAD="+had)
 }
 
 // withNewHosts are hosts to which nothing was copied yet.
@@ -43,19 +45,19 @@ func (s *stage) withNewHosts() *stage {
 }
 
 func TestHosts(t *testing.T) {
-	meanwhile(t)
-	s := newStage(t).withNewHosts()
-	args := []string{"-H", "a:2,me@b", workerProg(t), "-env"}
+	parallel(t)
+	s := newStage(t).withHosts()
+	args := []string{"-H", "a:2,me@b", newWorkerProg(t), "-env"}
 	s.ringrun(args...).ends(0, `^ringrun: copying worker \(\d+\.\d MB\) to a$`, `^ringrun: copying worker .* to me@b$`,
 		`^\[0\] HOME=.*/a$`, `^\[1\] HOME=.*/a$`, `^\[2\] HOME=.*/me@b$`, `^\[2\] RINGRUN_ID=p2-`)
 	if text := s.ringrun(args...).ends(0); strings.Contains(text, "copying") {
 		t.Errorf("what was there is copied again:\n%s", text)
 	}
-	copies, _ := filepath.Glob(envOf(s, "TEST_HOSTS") + "/a/.cache/ringrun/*/worker")
-	if len(copies) != 1 {
-		t.Fatalf("copies on host a: %q", copies)
+	file, err := remote.NewFile(args[2])
+	if err != nil {
+		t.Fatal(err)
 	}
-	if err := os.Truncate(copies[0], 1000); err != nil {
+	if err := os.Truncate(file.In(envOf(s, "TEST_HOSTS")+"/a/.cache/ringrun"), 1000); err != nil {
 		t.Fatal(err)
 	}
 	text := s.ringrun(args...).ends(0, `^ringrun: copying worker .* to a$`)
@@ -67,19 +69,17 @@ func TestHosts(t *testing.T) {
 // A host's login script may print a title and no end of a line, and go on in the
 // background.
 func TestTalkativeLoginScript(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	newStage(t).withHosts().ringrun("-H", "titled", trainerProg(t), "-steps", "301").ends(0, `^\[0\] step 301$`)
 }
 
 // Workers on other hosts have what -env names, and it is said what they may miss.
 func TestEnvOfOtherHosts(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t).withHosts()
 	s.env = append(s.env, "TEST_BARE=a", "DATA=/data", "RATE=0.1, say")
 	prog := filepath.Join(s.dir, "start.sh")
-	if err := os.WriteFile(prog, []byte("#!/bin/sh\necho \"DATA is $DATA, RATE is $RATE\"\nexec '"+workerProg(t)+"'\n"), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, prog, "#!/bin/sh\necho \"DATA is $DATA, RATE is $RATE\"\nexec '"+workerProg(t)+"'\n", 0o700)
 	s.ringrun("-H", "localhost,a", prog).ends(0, `^\[0\] DATA is /data, RATE is 0.1, say$`, `^\[1\] DATA is , RATE is $`,
 		`^ringrun: DATA, RATE are set here and not on host a, and start.sh seems to read them: -env DATA,RATE takes them along$`)
 	text := s.ringrun("-H", "a", "-env", "RATE", "-env", "DATA=x,y", prog).ends(0, `^\[0\] DATA is x,y, RATE is 0.1, say$`)
@@ -105,7 +105,7 @@ func TestHostOutOfReach(t *testing.T) {
 		"silent,a":         `^ringrun: host silent: no answer within 9s: ssh waits for something`,
 	} {
 		t.Run(hosts, func(t *testing.T) {
-			t.Parallel()
+			idle(t)
 			s := newStage(t).withHosts()
 			begin := time.Now()
 			s.ringrun("-H", hosts, workerProg(t)).ends(1, want)
@@ -116,7 +116,7 @@ func TestHostOutOfReach(t *testing.T) {
 }
 
 func TestHostIsLost(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t).withHosts()
 	l := s.ringrun("-restart", "never", "-H", "localhost:2,b:1", workerProg(t), "-stay", "p0,p1,p2")
 	for _, w := range l.until(3, `^\[(\d)\] waiting (\d+) (\d+)`) {
@@ -135,7 +135,7 @@ func TestHostIsLost(t *testing.T) {
 }
 
 func TestNoOrphansOnHosts(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t).withHosts()
 	l := s.ringrun("-H", "a,b", workerProg(t), "-stubborn", "-child")
 	l.until(4, `waiting`)

@@ -9,7 +9,7 @@ import (
 // A worker of a real run is killed, and another comes in its place. Workers that
 // ringrun stop has to kill are not replaced.
 func TestRestart(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	l := s.ringrun("-n", "2", trainerProg(t), "-deaf")
 	l.until(2, `^\[\d\] step`)
@@ -27,7 +27,7 @@ func TestRestart(t *testing.T) {
 
 // Several of many are killed at once, and as many take their places.
 func TestRestartTogether(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	l := s.ringrun("-n", "12", trainerProg(t))
 	l.until(1, `^ringrun: view \d+: 12 peers$`)
@@ -46,7 +46,7 @@ func TestRestartTogether(t *testing.T) {
 // A run of two that needs two waits for another in the place of one that was killed. One more
 // has to wait until there is room.
 func TestMinAndMax(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	l := s.ringrun("-n", "2", "-min-n", "2", "-max-n", "2", "-lease", "1m", trainerProg(t))
 	addr := l.until(1, `^ringrun: listening; one more peer: ringrun -join (\S+) `)[0][1]

@@ -11,6 +11,7 @@ import (
 
 // Whoever fails each time, as soon as it is in the group, is not started for ever.
 func TestRestartEnds(t *testing.T) {
+	parallel(t)
 	l := newStage(t).ringrun("-n", "2", "-restart", "1", workerProg(t), "-stay", "p0", "-exit", "3", "-why", "cannot count")
 	l.until(1, `^ringrun: worker 1 \(with status 3\): starts again in .* as worker 2, 1 of 1$`)
 	l.until(1, `^ringrun: worker 2 \(with status 3\): its place on host localhost has lost 2 workers within \d+(\.\d)?s, `+
@@ -27,6 +28,7 @@ func (l *command) endStaying(worker string) {
 // A place is left empty where another worker would not do better, or nobody
 // wants one.
 func TestNoRestart(t *testing.T) {
+	group(t)
 	prog := workerProg(t)
 	for name, tt := range map[string]struct {
 		args   string
@@ -39,7 +41,7 @@ func TestNoRestart(t *testing.T) {
 		"the others have done their job": {prog + " -on p1 -suicide", 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+			parallel(t)
 			l := newStage(t).ringrun(append([]string{"-n", "2"}, strings.Fields(tt.args)...)...)
 			if name == "before it is in the group" {
 				l.until(1, `^ringrun: worker 1 failed with status 3`)

@@ -15,7 +15,7 @@ import (
 )
 
 func TestRun(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	text := newStage(t).ringrun("-n", "3", workerProg(t), "-n", "x", "--", "y").ends(1) // -n is the program's, which has none
 	if !strings.Contains(text, "flag provided but not defined: -n") {
 		t.Errorf("the program did not get its own flag:\n%s", text)
@@ -29,7 +29,7 @@ func TestRun(t *testing.T) {
 }
 
 func TestWorkerEnvironment(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	s.env = append(s.env, "RINGRUN_JOIN=left-over", "OTHER=kept")
 	cwd, err := os.Getwd()
@@ -52,16 +52,14 @@ func TestWorkerEnvironment(t *testing.T) {
 }
 
 func TestUsage(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	prog := workerProg(t)
 	notExec := filepath.Join(t.TempDir(), "data")
 	if err := os.WriteFile(notExec, []byte("x"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	notProgram := filepath.Join(t.TempDir(), "text")
-	if err := os.WriteFile(notProgram, []byte("x"), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, notProgram, "x", 0o700)
 	for _, tt := range []struct {
 		args   string
 		status int
@@ -111,7 +109,7 @@ func TestUsage(t *testing.T) {
 }
 
 func TestBuild(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	for _, prog := range []string{"./testdata/worker", "testdata/worker/main.go"} {
 		s.ringrun("-n", "2", prog, "built").ends(0, `^ringrun: building `+regexp.QuoteMeta(prog), `^\[1\] together p1-\w+ \[built\]`)
@@ -119,7 +117,7 @@ func TestBuild(t *testing.T) {
 }
 
 func TestFailingWorker(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	l := s.ringrun("-n", "3", workerProg(t), "-on", "p1", "-exit", "3", "-why", "cannot count")
 	l.ends(1, `^ringrun: worker 1 failed with status 3: cannot count$`, `^ringrun: the job failed: 1 of 3 workers failed$`,
@@ -127,7 +125,7 @@ func TestFailingWorker(t *testing.T) {
 }
 
 func TestKilledWorker(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	s.ringrun("-n", "3", workerProg(t), "-on", "p1", "-suicide").ends(0,
 		`^ringrun: worker 1 was killed by SIGKILL$`, `^ringrun: done: 2 of 3 workers finished$`)
@@ -136,7 +134,7 @@ func TestKilledWorker(t *testing.T) {
 }
 
 func TestViewIsToldOnce(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	l := newStage(t).ringrun("-n", "3", workerProg(t), "-hang")
 	waiting := l.until(3, `^\[(\d)\] waiting (\d+)`)
 	for _, w := range waiting {
@@ -150,7 +148,7 @@ func TestViewIsToldOnce(t *testing.T) {
 }
 
 func TestFounderDies(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	s.ringrun("-n", "2", workerProg(t), "-on", "p0", "-early", "4").ends(1,
 		`^ringrun: the founder, worker 0, ended before it could be joined \(with status 4\): last complaint$`)
@@ -159,7 +157,7 @@ func TestFounderDies(t *testing.T) {
 
 // A program that only asks a model, or prints its usage, ends well without a run.
 func TestNothingToTrain(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	if text := s.ringrun("echo", "8 (91.6 %)").ends(0, `^\[0\] 8 \(91.6 %\)$`); strings.Contains(text, "ringrun:") {
 		t.Errorf("more is said than the program's own words:\n%s", text)
@@ -168,6 +166,7 @@ func TestNothingToTrain(t *testing.T) {
 }
 
 func TestPort(t *testing.T) {
+	parallel(t)
 	port := strconv.Itoa(webtest.FreePorts(t, 1))
 	l, err := net.Listen("tcp", "127.0.0.1:"+port)
 	if err != nil {
@@ -182,6 +181,7 @@ func TestPort(t *testing.T) {
 }
 
 func TestLongLines(t *testing.T) {
+	parallel(t)
 	text := newStage(t).ringrun("-n", "1", workerProg(t), "-long", "300000").ends(0, `^\[0\] no end$`)
 	if !strings.Contains(text, "[0] "+strings.Repeat("x", 300000)+".\n") {
 		t.Errorf("the long line is not whole")
@@ -189,7 +189,7 @@ func TestLongLines(t *testing.T) {
 }
 
 func TestJoin(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	founder := s.ringrun("-n", "2", workerProg(t), "-polite")
 	founder.until(2, `waiting`)
@@ -214,6 +214,7 @@ func TestJoin(t *testing.T) {
 }
 
 func TestSecretFile(t *testing.T) {
+	parallel(t)
 	s := newStage(t)
 	name := filepath.Join(t.TempDir(), "secret")
 	if err := os.WriteFile(name, []byte(strings.Repeat("ab", 32)+"\n"), 0o600); err != nil {

@@ -8,7 +8,7 @@ import (
 // No process of a run, here or beyond ssh, shows the secret to those who list
 // processes.
 func TestSecretIsNotShown(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t).withHosts()
 	const secret = "000102030405060708090a0b0c0d0e0f5ec2e7"
 	s.env = append(s.env, "RINGRUN_SECRET="+secret)

@@ -20,6 +20,7 @@ import (
 type setup struct {
 	name  string
 	slow  bool // only with -long
+	idle  bool // it waits for a timeout
 	begin func(t *testing.T) *command
 	see   string // in the output, and in docs/failures.md
 	do    string // in the output: the remedy
@@ -30,17 +31,18 @@ const setupTime = 15 * time.Second
 
 func TestBrokenSetups(t *testing.T) {
 	t.Parallel()
-	var stories []story
 	for _, b := range slices.Concat(brokenOptions, brokenPrograms, brokenRuns, brokenHosts) {
 		if b.slow && !*long {
 			continue
 		}
-		stories = append(stories, story{b.name, b.check})
+		t.Run(b.name, b.check)
 	}
-	atOnce(t, stories)
 }
 
 func (b setup) check(t *testing.T) {
+	if t.Parallel(); !b.idle {
+		takeTurn(t)
+	}
 	began := time.Now()
 	l := b.begin(t)
 	select {
@@ -143,7 +145,7 @@ var brokenPrograms = []setup{
 		begin: func(t *testing.T) *command { return with(checks.TempFile(t, "#!/no/such/interpreter\n", 0o700))(t) }},
 	{name: "Go code does not compile", see: "does not build", do: "correct what the compiler says above", begin: with("./testdata/broken")},
 	{name: "program ends without a word", see: "ended before it could be joined", do: "does it call elastic.Run?", begin: with("-n", "2", "false")},
-	{name: "program never joins", see: "has not called elastic.Run", do: "Ctrl-C ends it",
+	{name: "program never joins", idle: true, see: "has not called elastic.Run", do: "Ctrl-C ends it",
 		begin: func(t *testing.T) *command {
 			l := with("-n", "2", workerProg(t), "-mute")(t)
 			l.until(1, "has not called elastic.Run")
@@ -165,7 +167,7 @@ var brokenRuns = []setup{
 	{name: "nobody listens", see: "nobody answers there", do: "is the address right", begin: with("-join", "127.0.0.1:1", "true")},
 	{name: "nobody listens, and the secret is known", see: "no process listens there", do: "is the address right", slow: true,
 		begin: in(`RINGRUN_SECRET=` + strings.Repeat("ab", 32) + ` exec "$RINGRUN" -join 127.0.0.1:1 "$TRAINER"`)},
-	{name: "another program listens", see: "it takes the connection and says nothing", do: "is that a ringrun peer's address",
+	{name: "another program listens", idle: true, see: "it takes the connection and says nothing", do: "is that a ringrun peer's address",
 		begin: func(t *testing.T) *command { return joinWith(t, answering(t, "")) }},
 	{name: "a web server listens", see: "it is not a ringrun peer", do: `it said "HTTP/1.1`,
 		begin: func(t *testing.T) *command { return joinWith(t, answering(t, "HTTP/1.1 400 Bad Request\r\n\r\n")) }},
@@ -264,11 +266,11 @@ func (f foundation) stop() {
 }
 
 var brokenHosts = []setup{
-	{name: "login hangs", see: "no answer within 9s", do: "ssh -v silent true", begin: onHosts("silent")},
+	{name: "login hangs", idle: true, see: "no answer within 9s", do: "ssh -v silent true", begin: onHosts("silent")},
 	{name: "login script starts another shell", see: "does not answer as a POSIX shell does", do: "ssh chatty sh -c true", begin: onHosts("chatty")},
 	{name: "disk full there", see: "are needed: make room there", do: "-cache DIR", begin: onDisk("size=1m")},
 	{name: "folder read-only there", see: "the file system of its cache folder cannot be written", do: "remount,rw", begin: onDisk("ro")},
-	{name: "folder noexec there", see: "is mounted noexec", do: "remount,exec", begin: onDisk("noexec")},
+	{name: "folder noexec there", idle: true, see: "is mounted noexec", do: "remount,exec", begin: onDisk("noexec")},
 	{name: "no home there", see: "that user has no home folder there", do: "-cache DIR", begin: onHosts("homeless")},
 	{name: "shared memory between hosts", see: "transport shm does not reach so far", do: "auto does", slow: true,
 		begin: func(t *testing.T) *command {

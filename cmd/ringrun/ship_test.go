@@ -16,7 +16,7 @@ import (
 
 // A copy that was cut off goes on where it was, in the same run of ringrun.
 func TestCopyGoesOn(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t).withNewHosts()
 	s.ringrun("-H", "cut", workerProg(t), "-env").ends(0,
 		`^ringrun: host cut: copy \S+: cut off: client_loop: send disconnect: Broken pipe; trying again$`,
@@ -78,20 +78,25 @@ func TestCopyOfAnother(t *testing.T) {
 }
 
 func TestDiskFull(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t).withNewHosts()
 	bin := filepath.Join(envOf(s, "TEST_HOSTS"), "full", "bin")
 	if err := os.MkdirAll(bin, 0o700); err != nil {
 		t.Fatal(err)
 	}
 	df := "#!/bin/sh\necho Filesystem 1024-blocks Used Available Capacity Mounted on\necho /dev/my disk 1000 990 10 99% /\n"
-	if err := os.WriteFile(filepath.Join(bin, "df"), []byte(df), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, filepath.Join(bin, "df"), df, 0o700)
 	s.ringrun("-H", "full", workerProg(t)).ends(1, `^ringrun: host full: copy \S+: the disk with \S+/full/\.cache/ringrun has 0\.0 MB left, `+
 		`and \d+\.\d MB are needed: make room there, or name a folder on another disk: -cache DIR \(ringrun doctor `)
 	if left, _ := filepath.Glob(envOf(s, "TEST_HOSTS") + "/full/.cache/ringrun/*/*"); len(left) > 0 {
 		t.Errorf("left behind: %q", left)
+	}
+	self, err := selfFile()
+	if err == nil {
+		err = keepCopy(self, filepath.Join(s.dir, "there")) // TestCopyGoesOn copies ringrun itself
+	}
+	if err != nil {
+		t.Fatal(err)
 	}
 	s.ringrun("-H", "a", "-cache", filepath.Join(s.dir, "there"), workerProg(t)).ends(0)
 	if copies, _ := filepath.Glob(s.dir + "/there/*/worker"); len(copies) != 1 {
@@ -113,7 +118,7 @@ func cachedHost(t *testing.T) (*remote.Remote, remote.File, *os.File) {
 		t.Fatal(err)
 	}
 	t.Cleanup(g.Close)
-	r, err := remote.Reach(t.Context(), hosts.Host{Name: "here"}, "", g, t.Logf)
+	r, err := (&remote.Installer{Guard: g}).Reach(t.Context(), hosts.Host{Name: "here"})
 	if err != nil {
 		t.Fatal(err)
 	}

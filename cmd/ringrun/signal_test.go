@@ -21,7 +21,7 @@ func kill(t testing.TB, pid string, s syscall.Signal) {
 
 // Whatever ends the launcher, the workers hear SIGTERM, and may leave in good order.
 func TestSignalsLetWorkersLeave(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	for _, s := range []syscall.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP} {
 		l := newStage(t).ringrun("-n", "2", workerProg(t), "-polite")
 		l.until(2, `waiting`)
@@ -32,7 +32,7 @@ func TestSignalsLetWorkersLeave(t *testing.T) {
 }
 
 func TestSecondSignalKills(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	l := newStage(t).ringrun("-n", "2", workerProg(t), "-stubborn")
 	l.until(2, `waiting`)
 	l.signal(syscall.SIGINT)
@@ -43,7 +43,7 @@ func TestSecondSignalKills(t *testing.T) {
 }
 
 func TestGraceEnds(t *testing.T) {
-	t.Parallel()
+	idle(t)
 	l := newStage(t).ringrun("-n", "2", workerProg(t), "-stubborn")
 	l.until(2, `waiting`)
 	l.signal(syscall.SIGTERM)
@@ -52,7 +52,7 @@ func TestGraceEnds(t *testing.T) {
 }
 
 func TestInterruptBeforeTheFounderListens(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	l := newStage(t).ringrun("-n", "2", workerProg(t), "-mute")
 	l.until(1, `mute`)
 	l.signal(syscall.SIGINT)
@@ -63,7 +63,7 @@ func TestInterruptBeforeTheFounderListens(t *testing.T) {
 // A Ctrl-C on a terminal goes to the whole foreground group. The workers must
 // hear it once, from the launcher.
 func TestTerminalInterrupt(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	l := s.ringrun("-n", "1", workerProg(t), "-polite")
 	pids := l.until(1, `waiting (\d+) (\d+)`)[0]
@@ -85,7 +85,7 @@ func TestTerminalInterrupt(t *testing.T) {
 
 // A child that a worker leaves behind ends with it, and does not hold up the job.
 func TestChildEndsWithItsWorker(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	l := newStage(t).ringrun("-n", "2", workerProg(t), "-child")
 	l.ends(0)
 	l.nothingLeft()
@@ -93,7 +93,7 @@ func TestChildEndsWithItsWorker(t *testing.T) {
 
 // Without a reader of its output, "ringrun … | head", a job ends.
 func TestBrokenPipe(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	exe, err := os.Executable()
 	if err != nil {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"maps"
 	"os"
 	"os/exec"
 	"strings"
@@ -12,7 +13,7 @@ import (
 // An agent that does not answer is named at once and given up later; until then
 // it may come back. The fake ssh becomes the agent, so that stopping it is a cut.
 func TestSilentHost(t *testing.T) {
-	t.Parallel()
+	idle(t)
 	s := newStage(t).withHosts()
 	l := s.ringrun("-restart", "never", "-lease", "12s", "-H", "a,b", workerProg(t), "-polite")
 	agent := ""
@@ -41,28 +42,16 @@ func TestSilentHost(t *testing.T) {
 // A launcher that is silent is gone, for all that its agents can know: they end
 // their workers.
 func TestSilentLauncher(t *testing.T) {
-	t.Parallel()
+	idle(t)
 	s := newStage(t).withHosts()
 	l := s.ringrun("-lease", "5s", "-H", "a,b", workerProg(t), "-stubborn", "-child")
 	l.until(4, `^\[\d\] waiting`)
 	l.signal(syscall.SIGSTOP)
-	began, late := time.Now(), time.After(patience)
-	for {
-		left := 0
-		for _, cmd := range s.left() {
-			if strings.Contains(cmd, "stubborn") && !strings.Contains(cmd, "-lease") {
-				left++
-			}
-		}
-		if left == 0 {
-			break
-		}
-		select {
-		case <-time.After(50 * time.Millisecond):
-		case <-late:
-			t.Fatalf("after %v %d processes are left of a run whose launcher is silent", patience, left)
-		}
-	}
+	began := time.Now()
+	s.await("end of the workers of a silent launcher", func(left map[string]string) bool {
+		maps.DeleteFunc(left, func(_, cmd string) bool { return !strings.Contains(cmd, "stubborn") || strings.Contains(cmd, "-lease") })
+		return len(left) == 0
+	})
 	within(t, time.Since(began), 8*time.Second)
 	l.signal(syscall.SIGCONT)
 	l.ends(1, `^ringrun: host a: ringrun: no word from the launcher for 5s: its workers end here$`)
@@ -71,7 +60,7 @@ func TestSilentLauncher(t *testing.T) {
 // Whoever does not take the output of ringrun for a while does not cut it off.
 func TestOutputIsNotTaken(t *testing.T) {
 	needLong(t)
-	t.Parallel()
+	idle(t)
 	s := newStage(t).withHosts()
 	exe, err := os.Executable()
 	if err != nil {

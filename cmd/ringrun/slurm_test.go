@@ -25,7 +25,7 @@ func (s *stage) withSlurm(env ...string) *stage {
 }
 
 func TestSlurmAllocation(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t).withSlurm("SLURM_JOB_NODELIST=n[1-2]", "SLURM_TASKS_PER_NODE=2,1")
 	s.ringrun(workerProg(t), "-env").ends(0, `^\[0\] HOME=.*/n1$`, `^\[1\] HOME=.*/n1$`, `^\[2\] HOME=.*/n2$`)
 	s.ringrun("-H", "localhost:2", workerProg(t), "-env").ends(0, `^\[1\] HOME=`)
@@ -36,7 +36,7 @@ func TestSlurmAllocation(t *testing.T) {
 }
 
 func TestSlurmStep(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	dir := t.TempDir()
 	var tasks []*command
 	for i := range 3 {

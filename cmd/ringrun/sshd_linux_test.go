@@ -21,22 +21,22 @@ var brokenSSH = []setup{
 	{name: "off", see: "no sshd listens at that port", do: "systemctl start sshd"},
 	{name: "noroute", see: "this machine has no route to that network", do: "ip route"},
 	{name: "rejected", see: "does not answer on its network, or a firewall", do: "ip route get rejected"},
-	{name: "dropped", see: "a firewall drops the packets, or the host is down", do: "let TCP port 22 pass"},
+	{name: "dropped", idle: true, see: "a firewall drops the packets, or the host is down", do: "let TCP port 22 pass"},
 }
 
 // The real ssh meets a real sshd on another host, or something on the way.
 func TestBrokenSSH(t *testing.T) {
 	t.Parallel()
 	bin := startSSHD(t)
-	stories := []story{{"nothing is broken", func(t *testing.T) {
+	t.Run("nothing is broken", func(t *testing.T) {
+		parallel(t)
 		newStage(t).withSSH(bin).ringrun("-H", "good", workerProg(t), "-env").ends(0, `^\[0\] RINGRUN_BIND=10\.77\.2\.2:0$`)
-	}}}
+	})
 	for _, b := range brokenSSH {
 		b.begin = func(t *testing.T) *command { return newStage(t).withSSH(bin).ringrun("-H", b.name, workerProg(t)) }
 		b.also = "ringrun doctor -H " + b.name + " tells more"
-		stories = append(stories, story{b.name, b.check})
+		t.Run(b.name, b.check)
 	}
-	atOnce(t, stories)
 }
 
 func (s *stage) withSSH(bin string) *stage {
@@ -77,9 +77,7 @@ func startSSHD(t *testing.T) (bin string) {
 		if err := os.MkdirAll(filepath.Dir(filepath.Join(dir, name)), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o700); err != nil {
-			t.Fatal(err)
-		}
+		writeFile(t, filepath.Join(dir, name), text, 0o700)
 	}
 	n.serve("b", "10.77.2.2:22", sshd, "-D", "-e", "-f", filepath.Join(dir, "sshd_config"))
 	return bin

@@ -7,7 +7,7 @@ import (
 )
 
 func TestStatus(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	s.ringrun("status").ends(2, `^ringrun: no run of this user goes on here: name the address`)
 	l := s.ringrun("-n", "3", trainerProg(t), "-slow", "p1-")

@@ -10,6 +10,7 @@ import (
 // A run on a server and in two homes, whose peers nobody can dial: at home one sees all of it, and
 // it ends for stop when the server's peer, the only way to the others, has left with them.
 func TestStopBehindNAT(t *testing.T) {
+	parallel(t)
 	i := newInternet(t)
 	server := i.at("public", slow.Line{})
 	runs := []*command{server.train("-network", "eth0", "-n", "1")}

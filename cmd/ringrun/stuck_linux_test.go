@@ -38,7 +38,7 @@ func (l *command) named(began time.Time, most time.Duration, pattern string) {
 }
 
 func TestBlockedReadIsNamed(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	fifo := filepath.Join(t.TempDir(), "fifo")
 	if err := unix.Mkfifo(fifo, 0o600); err != nil {
 		t.Fatal(err)
@@ -75,8 +75,7 @@ func TestSwappingIsNamed(t *testing.T) {
 // heard waits until the peer that watches p1 has heard of it what matches.
 func (s *stage) heard(pattern string) {
 	s.t.Helper()
-	late := time.Now().Add(patience)
-	for time.Now().Before(late) {
+	eventually(s.t, "a peer that hears of p1: "+pattern, func() bool {
 		text := s.ringrun("status", "-json").ends(0)
 		for line := range strings.Lines(text) {
 			var st elastic.Status
@@ -85,22 +84,23 @@ func (s *stage) heard(pattern string) {
 			}
 			for id, word := range st.Heard {
 				if strings.HasPrefix(id, "p1-") && regexp.MustCompile(pattern).MatchString(elastic.LastHeard(word)) {
-					return
+					return true
 				}
 			}
 		}
-	}
-	s.t.Fatalf("nobody hears %q of p1", pattern)
+		return false
+	})
 }
 
 // A peer that is stopped answers nobody. Others know what it has said last, even
 // when its silence breaks the ring before anybody asks.
 func TestStoppedIsNamed(t *testing.T) {
-	meanwhile(t)
+	group(t)
 	const last = `computing, step 5, last bucket 3 of 7`
 	const silent = ` has been silent for (3s|[\d.]+s, 3s and what [^;]+); last heard `
 	t.Run("and left out", func(t *testing.T) {
-		s, l, pid := stuckRun(t, "-silence", "3s", trainerProg(t), "-silence", "0", "-steps", "300")
+		parallel(t)
+		s, l, pid := stuckRun(t, "-silence", "3s", trainerProg(t), "-silence", "0", "-steps", "100")
 		s.heard(last)
 		began := time.Now()
 		kill(t, pid, syscall.SIGSTOP)
@@ -111,6 +111,7 @@ func TestStoppedIsNamed(t *testing.T) {
 		l.ends(0)
 	})
 	t.Run("and waited for", func(t *testing.T) {
+		parallel(t)
 		s, l, pid := stuckRun(t, "-silence", "8s", trainerProg(t))
 		s.heard(last)
 		began := time.Now()

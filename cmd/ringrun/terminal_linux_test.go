@@ -37,12 +37,11 @@ func terminal(t *testing.T) (ours, theirs *os.File) {
 
 // On a terminal a run ends with one sentence; where programs read, with the lines of its workers.
 func TestEndOnATerminal(t *testing.T) {
+	parallel(t)
 	s := newStage(t)
 	prog := filepath.Join(s.dir, "prog.sh")
 	script := "#!/bin/sh\n" + trainerProg(t) + ` -steps 5 && echo "summary {\"rank\":0${RINGRUN_TERMINAL:+,\"text\":\"all is learned\"}}"` + "\n"
-	if err := os.WriteFile(prog, []byte(script), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, prog, script, 0o700)
 	text := s.ringrun("-n", "2", prog).ends(0, `^\[0\] summary {"rank":0}$`, `^\[1\] summary {"rank":0}$`)
 	if strings.Contains(text, "done:") {
 		t.Errorf("a program reads what is for people:\n%s", text)

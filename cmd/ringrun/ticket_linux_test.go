@@ -6,7 +6,7 @@ import (
 )
 
 func TestJoinTicket(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	l := s.ringrun("-n", "2", "-codec", "half", "-batch-policy", "scale", trainerProg(t)) // the ticket says so
 	l.until(1, `^ringrun: view 2: 2 peers`)

@@ -41,7 +41,7 @@ func phases(events []checks.TraceEvent, pid int) (seen map[string]int, begin, en
 }
 
 func TestTraceCommand(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	l := s.ringrun("-n", "2", trainerProg(t))
 	l.until(2, `^\[\d\] step 1$`)
@@ -64,7 +64,7 @@ func TestTraceCommand(t *testing.T) {
 // A run is recorded from its first step to its last; that a peer is killed does
 // not spoil the file.
 func TestTraceOfRun(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	file := filepath.Join(s.dir, "run.json")
 	began := time.Now()
@@ -110,6 +110,7 @@ func TestTraceOfRun(t *testing.T) {
 
 // A time that is none is a mistake of who gave it, not of a peer.
 func TestTraceTime(t *testing.T) {
+	parallel(t)
 	s := newStage(t)
 	s.ringrun("trace", "-for", "-1s").ends(2, `^ringrun: -for -1s: want at least 1ms`)
 }

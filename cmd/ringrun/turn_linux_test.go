@@ -75,6 +75,7 @@ func (p *place) serveCoturn(user, password string) {
 // Two peers that find no way of their own to each other train through a TURN server. Another
 // one that does not serve them is named, and costs nothing else.
 func TestTURN(t *testing.T) {
+	parallel(t)
 	for _, tt := range []struct {
 		name  string
 		serve func(p *place, user, password string)

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/checks"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/web/webtest"
@@ -65,6 +66,7 @@ func (s *stage) kill(pid int) {
 
 // A worker serves the page, and another one when that is killed; each has metrics.
 func TestWorkersServe(t *testing.T) {
+	parallel(t)
 	s := newStage(t)
 	first := webtest.FreePorts(t, 4)
 	ui := first + 3
@@ -101,7 +103,7 @@ func TestWorkersServe(t *testing.T) {
 
 // Ports that other programs have are named, and used when they are free.
 func TestPortsTaken(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	var others [2]net.Listener
 	var ports [2]string
 	for i := range others {
@@ -127,18 +129,17 @@ func TestPortsTaken(t *testing.T) {
 
 // Whoever asks for the page when the run has just begun gets it as soon as there is something to see.
 func TestUIWaits(t *testing.T) {
+	parallel(t)
 	s := newStage(t)
 	slow, ready := filepath.Join(s.dir, "slow.sh"), filepath.Join(s.dir, "ready")
 	script := "#!/bin/sh\nuntil [ -e " + ready + " ]; do sleep 0.05; done\nexec " + trainerProg(t) + "\n"
-	if err := os.WriteFile(slow, []byte(script), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, slow, script, 0o700)
 	l := s.ringrun("-n", "1", slow)
-	for there := false; !there; { // until the launcher has told of its worker
+	eventually(t, "a status with the worker", func() bool {
 		status := s.ringrun("status")
 		<-status.done
-		there = status.cmd.ProcessState.Success()
-	}
+		return status.cmd.ProcessState.Success()
+	})
 	ui := s.ringrun("ui", "-listen", strconv.Itoa(webtest.FreePorts(t, 1)))
 	ui.until(1, `^ringrun: the run has just begun: waiting`)
 	if err := os.WriteFile(ready, nil, 0o600); err != nil {
@@ -153,8 +154,10 @@ func TestUIWaits(t *testing.T) {
 
 // When the run has ended the page counts as many steps as there were, though nobody can be asked any more.
 func TestUICountsToTheEnd(t *testing.T) {
+	parallel(t)
 	s := newStage(t)
-	l := s.ringrun("-n", "2", trainerProg(t), "-steps", "120", "-pause", "30ms")
+	brake := checks.TempFile(t, "", 0o600) // until the page shows the run
+	l := s.ringrun("-n", "2", trainerProg(t), "-steps", "120", "-brake", brake)
 	l.until(1, `step 1$`)
 	ui := s.ringrun("ui", "-listen", strconv.Itoa(webtest.FreePorts(t, 1)))
 	resp, err := http.Get(ui.until(1, `^ringrun: see (http://127.0.0.1:\d+/)$`)[0][1] + "live")
@@ -165,6 +168,9 @@ func TestUICountsToTheEnd(t *testing.T) {
 	shots := bufio.NewScanner(resp.Body)
 	shots.Buffer(nil, 1<<20)
 	for shots.Scan() {
+		if strings.Contains(shots.Text(), `"steps":60,`) {
+			os.Remove(brake)
+		}
 		if text := shots.Text(); strings.Contains(text, `"ended":true`) {
 			if !strings.Contains(text, `"steps":120,`) {
 				t.Errorf("at the end the page has %s", text)
@@ -180,6 +186,7 @@ func TestUICountsToTheEnd(t *testing.T) {
 // The page of ringrun ui shows a real run, in a real browser: a peer that is
 // killed is drawn within 2 s, though it was the one that was asked first.
 func TestUI(t *testing.T) {
+	parallel(t)
 	s := newStage(t)
 	s.ringrun("ui", "-listen", "nowhere").ends(2, `^ringrun: -listen nowhere: want a port, or host:port`)
 	l := s.ringrun("-n", "4", "-restart", "never", trainerProg(t))
@@ -219,7 +226,7 @@ func TestUI(t *testing.T) {
 
 // Who asks the peers of a run again and again can do so when the first is gone.
 func TestAskOthers(t *testing.T) {
-	meanwhile(t)
+	parallel(t)
 	s := newStage(t)
 	file := filepath.Join(s.dir, "secret")
 	if err := os.WriteFile(file, []byte("the secret of this test"), 0o600); err != nil {
@@ -244,16 +251,10 @@ func TestAskOthers(t *testing.T) {
 	}
 	s.kill(answers[0].PID)
 	l.until(1, `^ringrun: view 3: 1 peer \(p0 was lost\)$`)
-	look := time.NewTicker(lookEvery) // the peer tells of a view before it has its ring
-	defer look.Stop()
-	late := time.After(patience)
-	for answers, err = a.All(t.Context()); err == nil && len(answers) == 2; answers, err = a.All(t.Context()) {
-		select {
-		case <-look.C:
-		case <-late:
-			t.Fatal("the dead peer is still among those who are asked")
-		}
-	}
+	eventually(t, "an answer without the dead peer", func() bool { // the peer tells of a view before it has its ring
+		answers, err = a.All(t.Context())
+		return err != nil || len(answers) != 2
+	})
 	if err != nil || len(answers) != 1 || answers[0].Rank != 0 {
 		t.Errorf("%d answers, %v", len(answers), err)
 	}

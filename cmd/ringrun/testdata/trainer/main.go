@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
@@ -19,7 +20,7 @@ import (
 )
 
 var (
-	steps = flag.Int("steps", 1<<30, "end after so many steps")
+	steps = flag.Int("steps", endless, "end after so many steps")
 	slow  = flag.String("slow", "", "the worker with this `ID` prefix computes for ever in step 5")
 	crash = flag.String("crash", "", "the worker with this `ID` prefix crashes in step 5")
 	exit  = flag.String("exit", "", "the worker with this `ID` prefix ends in step 5, without a word to the others")
@@ -27,16 +28,17 @@ var (
 	mute  = flag.String("mute", "", "the workers with this `ID` prefix never call elastic.Run")
 	read  = flag.String("read", "", "and for that reads from this `FILE`")
 	walk  = flag.Int("walk", 0, "and for that walks through so many `MB` of memory again and again")
-	late  = flag.String("late", "", "the worker with this `ID` prefix computes three times as long until step 1000")
 	parts = flag.Int("buckets", 1, "all-reduces in a step; three of them begin before the backward pass ends")
 	data  = flag.Int("data", 0, "take samples from a set of `N`")
 	kind  = flag.String("model", "", "name of the model, which all peers must have alike")
-	pause = flag.Duration("pause", 5*time.Millisecond, "how long a step computes")
+	pause = flag.Duration("pause", 0, "how long a step computes (default: 5ms with -steps; else 25ms, since a test mostly waits then)")
 	brake = flag.String("brake", "", "make no more than half of the steps while this `FILE` is there")
 	leave = flag.Bool("leave", false, "SIGTERM does what elastic makes of it, and does not end the program")
 	deaf  = flag.Bool("deaf", false, "ignore SIGTERM while training")
 	quiet = flag.Duration("silence", 20*time.Second, "how long a neighbour may be silent at least: nobody is lost because the machine is busy")
 )
+
+const endless = 1 << 30
 
 var eaten [][]byte
 
@@ -47,6 +49,10 @@ func (m *model) Load(r io.Reader) error { _, err := io.Copy(io.Discard, r); retu
 
 func main() {
 	flag.Parse()
+	if *steps == endless {
+		*pause = cmp.Or(*pause, 25*time.Millisecond)
+	}
+	*pause = cmp.Or(*pause, 5*time.Millisecond)
 	if *mute != "" && strings.HasPrefix(os.Getenv("RINGRUN_ID"), *mute) {
 		time.Sleep(time.Hour)
 	}
@@ -97,9 +103,9 @@ func train(ctx context.Context, g *elastic.Group) error {
 			eaten = append(eaten, meal)
 		}
 		for braked(g.Steps()) && ctx.Err() == nil {
-			time.Sleep(time.Millisecond)
+			time.Sleep(20 * time.Millisecond)
 		}
-		if err := compute(ctx, g.Steps()); err != nil {
+		if err := compute(ctx); err != nil {
 			return err
 		}
 		r := reduction{x: m.x}
@@ -130,13 +136,9 @@ func braked(step uint64) bool {
 }
 
 // compute takes its time.
-func compute(ctx context.Context, step uint64) error {
-	d := *pause
-	if *late != "" && step < 1000 && strings.HasPrefix(os.Getenv("RINGRUN_ID"), *late) {
-		d *= 3
-	}
+func compute(ctx context.Context) error {
 	select {
-	case <-time.After(d):
+	case <-time.After(*pause):
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
