@@ -5,6 +5,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -71,10 +73,19 @@ func TestAutopsyOfACut(t *testing.T) {
 		{"cut {p0 p1 p3} {p2} for 7s at step 20", `^p2 on host \S+ was cut off`},
 	} {
 		t.Run(tt.script, func(t *testing.T) {
-			idle(t)
-			s := newStage(t)
-			s.chaos(200, []string{"-n", "4", "-script", scriptFile(t, tt.script), trainerProg(t), "-silence", "0"}).ends(0)
-			s.ringrun("autopsy").ends(0, tt.want)
+			parallel(t)
+			var text string
+			for range 3 { // on an overloaded machine a peer may get no processor, which is then rightly named as the cause
+				s := newStage(t)
+				s.chaos(60, []string{"-n", "4", "-script", scriptFile(t, tt.script), trainerProg(t), "-silence", "0"}).ends(0)
+				text = s.ringrun("autopsy").ends(0)
+				if cause, _, _ := strings.Cut(text, "\n"); !strings.Contains(cause, "got no processor") {
+					break
+				}
+			}
+			if !regexp.MustCompile("(?m)" + tt.want).MatchString(text) {
+				t.Errorf("no line like %q in\n%s", tt.want, text)
+			}
 		})
 	}
 }

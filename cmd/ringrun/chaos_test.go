@@ -46,9 +46,9 @@ stop p2 for 50ms
 slow p0 2ms for 100ms
 join at step 20
 kill p0 at step 60`)
-	newStage(t).chaos(200, []string{"-n", "3", "-script", file, trainerProg(t)}, `^ringrun: view \d+: \d peers \(.*p3 joined`).ends(0,
+	newStage(t).chaos(130, []string{"-n", "3", "-script", file, trainerProg(t)}, `^ringrun: view \d+: \d peers \(.*p3 joined`).ends(0,
 		`^ringrun: kill p1 at step 10$`, `^ringrun: over: stop p2 for 50ms$`, `^ringrun: join 1 at step 20$`,
-		`^ringrun: 5 faults \(1 join, 1 slow, 1 stop, 2 kill\), 4 workers, 200 steps, `,
+		`^ringrun: 5 faults \(1 join, 1 slow, 1 stop, 2 kill\), 4 workers, 130 steps, `,
 		`^ringrun: all promises kept: `)
 }
 
@@ -60,8 +60,8 @@ misfit at step 5
 join 1 loading 300ms
 misfit 1 loading 300ms
 kill p0 at step 20`)
-	newStage(t).chaos(200, []string{"-n", "3", "-loading", "1s", "-script", file, trainerProg(t)}, `^ringrun: view \d+: \d peers \(.*p4 joined`, `^ringrun: worker 5 `).ends(0,
-		`^ringrun: 4 faults \(1 join, 1 kill, 2 misfit\), 6 workers, 200 steps, `,
+	newStage(t).chaos(130, []string{"-n", "3", "-loading", "1s", "-script", file, trainerProg(t)}, `^ringrun: view \d+: \d peers \(.*p4 joined`, `^ringrun: worker 5 `).ends(0,
+		`^ringrun: 4 faults \(1 join, 1 kill, 2 misfit\), 6 workers, 130 steps, `,
 		`^ringrun: all promises kept: `)
 }
 

@@ -43,7 +43,7 @@ func TestOtherPlatform(t *testing.T) {
 		`or put ringrun of that platform and the same version here: \S+/ringrun-darwin-arm64 \(ringrun doctor `)
 }
 
-// Both are built for the host, and run there. The 32-bit cousin of this machine's
+// Both are built for the host, and run there. The 32-bit cousin of this host's
 // processor needs no other machine.
 func TestCrossBuild(t *testing.T) {
 	switch {

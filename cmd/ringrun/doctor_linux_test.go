@@ -85,7 +85,8 @@ func TestDoctorBetweenHosts(t *testing.T) {
 			continue
 		}
 		t.Run(tt.what, func(t *testing.T) {
-			idle(t)
+			t.Parallel()
+			takeTurn(t)
 			n := newNetwork(t)
 			tt.ail(n)
 			s := newStage(t).withNetwork(n)

@@ -300,9 +300,8 @@ func (l *command) until(n int, pattern string) [][]string {
 	}
 }
 
-// ends waits for the end and checks the exit status; lines are patterns that the
-// output must have.
-func (l *command) ends(status int, lines ...string) string {
+// wait waits for the end, and returns the output.
+func (l *command) wait() string {
 	l.t.Helper()
 	select {
 	case <-l.done:
@@ -311,6 +310,14 @@ func (l *command) ends(status int, lines ...string) string {
 		l.t.Fatalf("ringrun does not end; it said:\n%s", text)
 	}
 	text, _ := l.output()
+	return text
+}
+
+// ends waits for the end and checks the exit status; lines are patterns that the
+// output must have.
+func (l *command) ends(status int, lines ...string) string {
+	l.t.Helper()
+	text := l.wait()
 	if got := l.cmd.ProcessState.ExitCode(); got != status {
 		l.t.Errorf("exit status %d, want %d; ringrun said:\n%s", got, status, text)
 	}

@@ -11,7 +11,7 @@
 //	  |
 //	  workers            the peers: PROG, each in a process group of its own
 //
-// The agent and the guard are this same program, by hidden commands. Peers find each other by gossip, and any of
+// The agent and the guard are this same program, with a hidden first argument. Peers find each other by gossip, and any of
 // them may die.
 //
 // This package has the names of the commands and their help. What they do is in packages under internal:
@@ -20,10 +20,11 @@
 //	agent        is ringrun on each host, and the launcher's connection to it
 //	hosts        which hosts, how many workers on each, by which address
 //	remote       ssh and srun, builds and copies for other hosts
-//	runs         the runs of this user on this machine, and a client for their peers
-//	control      status, top, ui, logs, stacks, stop, drain, witness
-//	timeline, autopsy, doctor, plan, chaos, kubernetes    a command each
-//	console, proc, reach                                  output, processes, addresses
+//	runs         the runs of this user on this host, a client for their peers; ticket, trace
+//	control      status, top, ui, logs, stacks, autopsy, stop, drain, witness
+//	preflight    doctor, plan
+//	chaos, kubernetes, model    a command each
+//	console, proc, reach        output, processes, addresses
 package main
 
 import (
@@ -37,19 +38,15 @@ import (
 	"github.com/cpuguy83/go-md2man/v2/md2man"
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/autopsy"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/chaos"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/control"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/doctor"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/kubernetes"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/launcher"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/model"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/plan"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/preflight"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/timeline"
 	"github.com/urfave/cli/v3"
 )
 
@@ -68,16 +65,24 @@ func main() {
 	os.Exit(console.ExitCode(err))
 }
 
-const helpHead = `ringrun starts peers that train together: on this machine, on other machines,
-or as newcomers to a run that is under way.
+const helpHead = `ringrun starts peers that train together: on this host, on other hosts, or as
+newcomers to a run that is under way.
 
   ringrun [options] PROG [arguments of PROG]
 
 PROG is a program, or Go code that is built first: a folder with a main package,
 or a .go file. Options stand before PROG; all that follows it belongs to PROG.
 
+Words:
+  peer    one of the group that trains the model, with a copy of it
+  worker  the process of a peer: PROG, as ringrun has started it
+  host    a machine; it has slots, each for one worker
+  view    who the peers are; it has a number, which grows when one comes or goes
+  step    one update of the model, from the gradients of all peers
+  pass    one peer's forward and backward computation; a step has one or more
+
 Examples:
-  ringrun -n 4 ./cmd/mnist -epochs 3         four peers on this machine
+  ringrun -n 4 ./cmd/mnist -epochs 3         four peers on this host
   ringrun -H a:2,b:2 ./cmd/mnist             two peers each on the hosts a and b
   ringrun -join 127.0.0.1:41234 ./cmd/mnist  one more peer for the run that listens there
   ringrun -n 4 -codec half ./cmd/mnist       gradients travel as 16-bit floats
@@ -89,7 +94,7 @@ Commands, for the run that has a peer at ADDR; without ADDR, the only one here:
   ringrun top [ADDR]           the same, live: the ring, rates, who waits for whom
   ringrun ui [ADDR]            the same in the browser, with charts
   ringrun stacks PEER [ADDR]   prints what every goroutine of a peer does
-  ringrun logs [-f] [ADDR]     prints what the peers write, if -output or -detach keeps it
+  ringrun logs [-f] [ADDR]     prints what workers write, if -output or -detach keeps it
   ringrun trace [ADDR]         records a timeline of all peers for chrome://tracing
   ringrun ticket [ADDR]        prints one word with which others can join, from anywhere
   ringrun stop [ADDR]          asks all peers to end, and kills those that do not
@@ -114,7 +119,7 @@ Others:
 Each line of output begins with the number of its worker; lines of ringrun itself
 begin with "ringrun:". Ctrl-C lets the workers finish their step, and write a last
 checkpoint; a second one, or -grace, kills them. A worker that dies does not end the
-run: the others go on, and -restart says how often another takes its place.
+run: the others go on, and -restart says how often it is replaced.
 
 Exit status: 0 if every worker that was not killed returned 0, and at least -min-n
 of them did; 2 for a mistake on the command line; 128 and the signal's number if
@@ -132,14 +137,14 @@ func newCommand() *cli.Command {
 		control.UICommand(),
 		control.StacksCommand(),
 		control.LogsCommand(),
-		timeline.Command(),
+		runs.TraceCommand(),
 		runs.TicketCommand(),
 		control.StopCommand(),
 		control.DrainCommand(),
 		control.WitnessCommand(),
-		doctor.Command(),
-		autopsy.Command(),
-		plan.Command(),
+		preflight.DoctorCommand(),
+		control.AutopsyCommand(),
+		preflight.PlanCommand(),
 		launcher.AuditCommand(),
 		model.Command(),
 		chaos.Command(),
@@ -154,7 +159,6 @@ func newCommand() *cli.Command {
 		{Name: "_prune", Hidden: true, Action: func(_ context.Context, c *cli.Command) error {
 			return remote.PruneCache(c.Args().First(), time.Now(), 0, 0)
 		}},
-		{Name: "_guard", Hidden: true, Action: func(context.Context, *cli.Command) error { return proc.RunGuard() }},
 	}
 	for _, c := range all.Commands {
 		c.OnUsageError = all.OnUsageError
@@ -228,7 +232,7 @@ func manualText(all *cli.Command) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%% RINGRUN 1\n\n# NAME\n\nringrun - start peers that train together\n\n# SYNOPSIS\n\n"+
 		"**ringrun** [options] PROG [arguments of PROG]\n\n# DESCRIPTION\n\n")
-	b.WriteString(paragraphs(strings.TrimSuffix(helpHead, "Options:\n")))
+	b.WriteString(paragraphs(helpHead))
 	b.WriteString("# OPTIONS\n\n")
 	writeFlags(&b, all.Flags)
 	commands, status, _ := strings.Cut(helpTail, "Exit status: ")
@@ -263,7 +267,7 @@ const manualTail = `
 : where the folders below are; relative paths are ignored
 
 **SLURM_JOB_ID**, …
-: within a job of Slurm its nodes are the hosts
+: within a job of Slurm, the hosts are those of the job
 
 **NO_COLOR**
 : no colours on a terminal

@@ -29,7 +29,7 @@ func within(t testing.TB, took, most time.Duration) {
 }
 
 // A test takes one of these turns while it runs, so that not all start their processes at once.
-var turns = make(chan struct{}, max(6, runtime.GOMAXPROCS(0)))
+var turns = make(chan struct{}, max(8, runtime.GOMAXPROCS(0)))
 
 func takeTurn(t *testing.T) {
 	turns <- struct{}{}

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/plan"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/preflight"
 )
 
 func TestPlan(t *testing.T) {
@@ -31,7 +31,7 @@ func TestPlan(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	var f plan.Forecast
+	var f preflight.Forecast
 	if err := json.Unmarshal([]byte(s.ringrun("plan", "-n", "3", "-slots", "3", "-params", "1M", "-compute", "1s", "-json").ends(0)), &f); err != nil {
 		t.Fatal(err)
 	}

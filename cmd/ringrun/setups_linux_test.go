@@ -45,14 +45,8 @@ func (b setup) check(t *testing.T) {
 	}
 	began := time.Now()
 	l := b.begin(t)
-	select {
-	case <-l.done:
-	case <-time.After(patience):
-		text, _ := l.output()
-		t.Fatalf("ringrun does not end; it said:\n%s", text)
-	}
+	text := l.wait()
 	took := time.Since(began)
-	text, _ := l.output()
 	status := l.cmd.ProcessState.ExitCode()
 	within(t, took, setupTime)
 	if status == 0 || !strings.Contains(text, b.see) || !strings.Contains(text, b.do) || !strings.Contains(text, b.also) {

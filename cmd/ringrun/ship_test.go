@@ -112,7 +112,6 @@ func cachedHost(t *testing.T) (*remote.Remote, remote.File, *os.File) {
 	for _, name := range []string{"PATH", "TEST_HOSTS", "HOME"} {
 		t.Setenv(name, envOf(s, name))
 	}
-	t.Setenv("TEST_AS_RINGRUN", "1") // for the guard
 	g, err := proc.StartGuard()
 	if err != nil {
 		t.Fatal(err)

@@ -19,7 +19,7 @@ var brokenSSH = []setup{
 	{name: "new", see: "this user has never said that the host's key is the right one", do: "ssh-keyscan new"},
 	{name: "nowhere", see: "neither /etc/hosts nor DNS nor ~/.ssh/config knows that name", do: "check the spelling"},
 	{name: "off", see: "no sshd listens at that port", do: "systemctl start sshd"},
-	{name: "noroute", see: "this machine has no route to that network", do: "ip route"},
+	{name: "noroute", see: "has no route to that network", do: "ip route"},
 	{name: "rejected", see: "does not answer on its network, or a firewall", do: "ip route get rejected"},
 	{name: "dropped", idle: true, see: "a firewall drops the packets, or the host is down", do: "let TCP port 22 pass"},
 }

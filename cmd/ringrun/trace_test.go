@@ -1,6 +1,7 @@
 package main
 
 import (
+	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -46,7 +47,16 @@ func TestTraceCommand(t *testing.T) {
 	l := s.ringrun("-n", "2", trainerProg(t))
 	l.until(2, `^\[\d\] step 1$`)
 	file := filepath.Join(s.dir, "trace.json")
-	s.ringrun("trace", "-for", "2s", "-o", file).ends(0, `^ringrun: .*trace.json: \d+ spans of 2 peers$`)
+	brief := s.ringrun("trace", "-for", "2s", "-o", filepath.Join(s.dir, "brief.json"))
+	trace := s.ringrun("trace", "-for", "1h", "-o", file)
+	eventually(t, "40 steps of each peer in the trace", func() bool { // of at least 25 ms
+		text, _ := os.ReadFile(file)
+		steps := func(pid string) int { return strings.Count(string(text), `"applying","ph":"X","pid":`+pid) }
+		return min(steps("0"), steps("1")) >= 40
+	})
+	trace.signal(syscall.SIGINT)
+	trace.ends(0, `^ringrun: .*trace.json: \d+ spans of 2 peers$`)
+	brief.wait() // it ends by itself; on a busy machine perhaps before it has found the peers
 	l.signal(syscall.SIGTERM)
 	l.ends(128 + int(syscall.SIGTERM))
 	events := checks.ReadTrace(t, file)

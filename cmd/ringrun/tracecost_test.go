@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"flag"
 	"math"
@@ -15,8 +16,6 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/timeline"
-	"github.com/ringrun/ringrun/membership"
 )
 
 var (
@@ -58,11 +57,9 @@ func askerOf(t *testing.T, secret, addr string) *runs.Client {
 	if err != nil {
 		t.Fatal(err)
 	}
-	client, err := membership.ControlClient(cred.Secret, cred.Run())
-	if err != nil {
-		t.Fatal(err)
-	}
-	return &runs.Client{Credential: cred, HTTP: client, Addr: addr}
+	a := runs.ClientOf(cred)
+	a.Addr = addr
+	return a
 }
 
 // costOf compares, and returns the median of how much longer a step takes in the second
@@ -101,7 +98,8 @@ func paceOf(t *testing.T, a *runs.Client, trace bool) float64 {
 			t.Fatal(err)
 		}
 		defer nowhere.Close()
-		r, err := timeline.NewRecorder(ctx, a, filepath.Join(t.TempDir(), "trace.json"), timeline.Limits{Megabytes: 256})
+		file := filepath.Join(t.TempDir(), "trace.json")
+		r, err := runs.NewRecorder(ctx, a, file, runs.TraceLimits{Megabytes: 256})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -109,12 +107,10 @@ func paceOf(t *testing.T, a *runs.Client, trace bool) float64 {
 			r.Add(p)
 		}
 		defer r.Close(console.NewPrinter(nowhere, nowhere))
-		for !r.Hears(len(first.Peers)) {
-			if ctx.Err() != nil {
-				t.Fatal("not all peers are recorded")
-			}
-			time.Sleep(time.Millisecond)
-		}
+		eventually(t, "all peers in the trace", func() bool {
+			text, _ := os.ReadFile(file)
+			return bytes.Count(text, []byte("process_name")) == len(first.Peers)
+		})
 	}
 	began := time.Now()
 	from, err := a.Status(ctx, a.Addr)

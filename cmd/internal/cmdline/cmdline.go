@@ -1,6 +1,6 @@
-// Package cmdline makes the options of ringrun and ringbench of tables of settings, and
-// lets them take what people type: times and numbers as package input reads them, names
-// as other launchers and copied text spell them.
+// Package cmdline turns tables of settings into the options of ringrun and ringbench. The options accept
+// what people type: times and numbers as package input reads them, and names as other launchers and copied
+// text spell them.
 package cmdline
 
 import (
@@ -32,7 +32,7 @@ func Flags(t settings.Table) (flags []cli.Flag) {
 	return flags
 }
 
-// As is the Read of an option that stands for something else than its text.
+// As makes the Read function of a setting that parses its text into *to.
 func As[T any](to *T, parse func(string) (T, error)) func(string) (string, error) {
 	return func(text string) (string, error) {
 		x, err := parse(text)
@@ -43,7 +43,7 @@ func As[T any](to *T, parse func(string) (T, error)) func(string) (string, error
 	}
 }
 
-// An option sets a setting. It belongs to one command, and not to the commands of that.
+// An option is a cli.Flag that sets a setting. Sub-commands do not inherit it.
 type option struct {
 	settings.Setting
 	initial string
@@ -97,10 +97,8 @@ const notDefined = "flag provided but not defined: -"
 // says itself, which may begin with the value or a part of it.
 var badValue = regexp.MustCompile(`(?s)^invalid value (".*?") for flag -(\S+): (.*)$`)
 
-// Mistake says what is wrong with a command line as its user sees it. err is what
-// the parser said; remedies are what to write in the place of options that others
-// have and we have not; wrong is how the program puts an option, its value and what is
-// wanted of it.
+// Mistake rewords an error of the parser for the user. remedies say what to write instead of options that
+// only other launchers have; wrong is the format for an option, its bad value and what is wanted.
 func Mistake(c *cli.Command, err error, remedies map[string]string, wrong string) error {
 	if m := badValue.FindStringSubmatch(err.Error()); m != nil {
 		if value, err := strconv.Unquote(m[1]); err == nil && !strings.HasPrefix(m[3], `"`) {
@@ -201,8 +199,7 @@ func takesValue(f cli.Flag) bool {
 	return ok && doc.TakesValue()
 }
 
-// Nearest returns the name that somebody has mistyped as word; "" if it is none of
-// them.
+// Nearest returns the name of which word is a likely misspelling; "" if there is none.
 func Nearest(word string, names []string) string {
 	best, least := "", min(2, (len(word)-1)/2) // of three letters one may be wrong
 	for _, name := range names {
@@ -213,8 +210,8 @@ func Nearest(word string, names []string) string {
 	return best
 }
 
-// distance is how many letters must be added, removed, changed, or changed places
-// with their neighbour, to make b of a.
+// distance is the Damerau-Levenshtein distance: how many letters must be added, removed, changed or
+// swapped with their neighbour to make b of a.
 func distance(a, b string) int {
 	rows := make([][]int, len(a)+1)
 	for i := range rows {

@@ -1,5 +1,5 @@
-// Package outcome has the last line of a worker: an object for programs, and beside it a few words
-// for people, where ringrun shows what its workers print on a terminal.
+// Package outcome writes and reads the summary, the last line of a worker. It is a JSON object for
+// programs, with a few words for people in it if ringrun shows the output on a terminal.
 package outcome
 
 import (
@@ -17,8 +17,8 @@ const TerminalEnv = "RINGRUN_TERMINAL"
 
 const prefix = "summary "
 
-// Print writes the line. Whoever reads it on a terminal gets what String says, if s has that:
-// from ringrun at the end, once for all workers; from a program that runs alone, at once.
+// Print writes the line. On a terminal people get s.String() instead: from ringrun at the end, once for
+// all workers; from a program that runs alone, at once.
 func Print(w io.Writer, s fmt.Stringer) error {
 	if f, ok := w.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
 		_, err := fmt.Fprintf(w, "done: %s\n", s)

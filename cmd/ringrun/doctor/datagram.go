@@ -6,18 +6,20 @@ import (
 	"errors"
 	"net"
 	"slices"
+	"sort"
 	"strconv"
 	"syscall"
 	"time"
 )
 
-// An MTU is the size of the largest packet that a way takes.
+// An MTU is the size of the largest packet that gets from one host to another. Probe finds it, and whether
+// UDP passes at all, with the datagrams of this file.
 type MTU struct {
 	Believed int `json:"believed,omitempty"` // by this host, as routes and routers say
 	Passes   int `json:"passes,omitempty"`   // the largest tried that arrived; 0 if none, or not tried
 }
 
-// A datagrams is a socket for one address, with answers.
+// A datagrams is a UDP socket to the echo of one host.
 type datagrams struct {
 	conn  *net.UDPConn
 	token Token
@@ -86,7 +88,7 @@ func tryUDP(ctx context.Context, addr string, t Target) Verdict {
 var packetSizes = []int{576, 1280, 1400, 1420, 1440, 1450, 1460, 1476, 1480, 1492, 1500, 4000, 8950, 9000}
 
 // findMTU finds the largest packet that arrives without being cut into pieces.
-// If it is smaller than what this host believes, packets are lost without a word.
+// If it is smaller than what this host believes, packets are lost silently.
 func findMTU(ctx context.Context, addr string, t Target) MTU {
 	d, err := dialUDP(ctx, addr, t)
 	if err != nil {
@@ -129,16 +131,8 @@ func findMTU(ctx context.Context, addr string, t Target) MTU {
 // largest returns the last of sizes, in their order, that passes, and 0 if none
 // does.
 func largest(sizes []int, passes func(int) bool) int {
-	lo, hi := -1, len(sizes) // sizes[lo] passes, sizes[hi] does not
-	for hi-lo > 1 {
-		if mid := (lo + hi) / 2; passes(sizes[mid]) {
-			lo = mid
-		} else {
-			hi = mid
-		}
+	if n := sort.Search(len(sizes), func(i int) bool { return !passes(sizes[i]) }); n > 0 {
+		return sizes[n-1]
 	}
-	if lo < 0 {
-		return 0
-	}
-	return sizes[lo]
+	return 0
 }

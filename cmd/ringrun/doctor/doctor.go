@@ -10,6 +10,7 @@ package doctor
 import (
 	"fmt"
 	"io"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -64,7 +65,7 @@ func (t *Trouble) Error() string {
 	return t.Said + ": " + t.Cause + "; " + t.Remedy
 }
 
-// A page collects findings about one host or pair.
+// A page collects the findings about one host or pair.
 type page struct {
 	host, to string
 	findings []Finding
@@ -92,18 +93,17 @@ var (
 // Print writes findings for people: all of them in a table, and then those that
 // are not well, with what to do. Without width, lines are as long as they need be.
 func Print(w io.Writer, findings []Finding, width int, colour bool) error {
-	rows := slices.Clone(findings)
 	t := table.New().Headers("", "WHERE", "CHECK", "FOUND").Border(lipgloss.HiddenBorder()).Wrap(true).
 		StyleFunc(func(row, col int) lipgloss.Style {
 			switch {
 			case row == table.HeaderRow:
 				return head
-			case col == 0 && row < len(rows):
-				return marks[rows[row].Status]
+			case col == 0 && row < len(findings):
+				return marks[findings[row].Status]
 			}
 			return cell
 		})
-	for _, f := range rows {
+	for _, f := range findings {
 		t.Row(string(f.Status), f.Where(), f.Check, f.Found)
 	}
 	if width > 0 && lipgloss.Width(t.String()) > width {
@@ -142,26 +142,16 @@ func verdictLine(findings []Finding, bad int) string {
 	return strong.Render("All is well.")
 }
 
+// style matches the sequences that lipgloss writes.
+var style = regexp.MustCompile("\x1b\\[[^m]*m")
+
 // plainText removes colours, and blanks at the ends of lines.
 func plainText(text string) string {
 	var b strings.Builder
-	for line := range strings.Lines(stripStyles(text)) {
+	for line := range strings.Lines(style.ReplaceAllString(text, "")) {
 		b.WriteString(strings.TrimRight(line, " \n") + "\n")
 	}
 	return b.String()
-}
-
-// stripStyles removes the sequences that lipgloss writes: ESC [ … m.
-func stripStyles(s string) string {
-	var b strings.Builder
-	for {
-		before, after, found := strings.Cut(s, "\x1b[")
-		b.WriteString(before)
-		if !found {
-			return b.String()
-		}
-		_, s, _ = strings.Cut(after, "m")
-	}
 }
 
 // Rounds pairs n hosts so that each meets each other once, and none is in two
@@ -182,8 +172,8 @@ func Rounds(n int) [][][2]int {
 	return rounds
 }
 
-// seat is who sits at place i in round r of a circle of m in which all but the
-// last move on.
+// seat returns the host at position i in round r of a round-robin tournament of m, in which all but the
+// last rotate.
 func seat(r, i, m int) int {
 	if i == m-1 {
 		return m - 1

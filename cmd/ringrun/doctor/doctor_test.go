@@ -75,7 +75,7 @@ func TestJudgeHost(t *testing.T) {
 		{"little disk", func(f *Facts) { f.Folders[0].Free = 100 << 20 }, Warn, "folders", "little"},
 		{"read-only", func(f *Facts) { f.Folders[0].Error = "read-only file system" }, Fail, "folders", "nothing can be written"},
 		{"noexec", func(f *Facts) { f.Folders[0].NoExec = true }, Fail, "folders", "noexec"},
-		{"homeless", func(f *Facts) { f.Homeless, f.Folders = "$HOME is not defined", nil }, Fail, "folders", "no place"},
+		{"homeless", func(f *Facts) { f.Homeless, f.Folders = "$HOME is not defined", nil }, Fail, "folders", "no folder"},
 		{"port taken", func(f *Facts) { f.PortBusy = "address already in use" }, Fail, "port", "another process"},
 	} {
 		f := well()
@@ -209,7 +209,7 @@ func TestProbe(t *testing.T) {
 	}
 	target := Target{Host: "here", Addrs: []string{"127.0.0.1"}, Port: opened.Port, Token: token}
 	w := s.Serve(t.Context(), Request{Target: &target}).Ways[0]
-	for try := 1; try < 10 && (w.UDP != Reached || w.RTT <= 0 || w.Stalled); try++ { // this machine was busy with something else
+	for try := 1; try < 10 && (w.UDP != Reached || w.RTT <= 0 || w.Stalled); try++ { // this host was busy with something else
 		w = s.Serve(t.Context(), Request{Target: &target}).Ways[0]
 	}
 	if w.TCP != Reached || w.UDP != Reached || w.RTT <= 0 || w.Stalled || w.Bandwidth <= 0 {

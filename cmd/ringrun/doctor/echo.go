@@ -15,8 +15,8 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/reach"
 )
 
-// An echo answers the probes of other hosts at one port, over TCP and UDP. After the greeting of
-// package reach:
+// An echo answers the probes of other hosts at one port, over TCP and UDP; a Servant opens it.
+// After the greeting of package reach:
 //
 //	dialer                                 echo
 //	  | 'p': anything ----------------------> |   and back, until the end
@@ -32,7 +32,7 @@ type echo struct {
 	receiving sync.WaitGroup
 }
 
-// A Token is known to all who take part in one examination, and to nobody else.
+// A Token is the secret that the hosts of one examination share.
 type Token [16]byte
 
 // MarshalText is for JSON.
@@ -88,7 +88,7 @@ func (e *echo) Close() {
 	e.receiving.Wait()
 }
 
-// serve ignores errors: who has dialed sees what is missing.
+// serve answers one TCP connection. It ignores errors: the dialer sees what is missing.
 func serve(kind byte, c net.Conn) {
 	_ = c.SetDeadline(time.Now().Add(visitTime))
 	if kind == bulkKind {
@@ -98,7 +98,7 @@ func serve(kind byte, c net.Conn) {
 	_, _ = io.Copy(c, io.LimitReader(c, 1<<20))
 }
 
-// swallow reads for a moment, and tells how much that was after the first bytes.
+// swallow reads for bulkTime, and answers how much that was after the first bytes.
 func swallow(c net.Conn) error {
 	buf := make([]byte, 256<<10)
 	if _, err := c.Read(buf); err != nil {

@@ -3,6 +3,8 @@ package doctor
 import (
 	"context"
 	"errors"
+	"fmt"
+	"math"
 	"net"
 	"os"
 	"os/exec"
@@ -17,17 +19,12 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/ring/shm"
+	"golang.org/x/sys/cpu"
 	"golang.org/x/sys/unix"
 )
 
-// A Query says what else is to be found out about a host.
-type Query struct {
-	Names []string `json:"names,omitempty"` // to look up
-	Dirs  []string `json:"dirs,omitempty"`  // where checkpoints and output go
-	Cache string   `json:"cache,omitempty"` // where copies go, if not to the user's cache folder
-}
-
-// Facts are what a host knows about itself. They hold no judgement.
+// Facts are what a host knows about itself. A Servant collects them with Gather, and JudgeHost says what
+// they mean.
 type Facts struct {
 	Hostname string              `json:"hostname"`
 	Addrs    []string            `json:"addrs"`            // of its interfaces, but for loopback
@@ -54,6 +51,13 @@ type Facts struct {
 	Compiler string   `json:"compiler,omitempty"`
 	Folders  []Folder `json:"folders"`
 	Homeless string   `json:"homeless,omitempty"` // why there is no cache folder
+}
+
+// A Query says what else is to be found out about a host.
+type Query struct {
+	Names []string `json:"names,omitempty"` // to look up
+	Dirs  []string `json:"dirs,omitempty"`  // where checkpoints and output go
+	Cache string   `json:"cache,omitempty"` // where copies go, if not to the user's cache folder
 }
 
 // A Folder is a place where ringrun writes.
@@ -202,7 +206,7 @@ func existing(dir string) string {
 	return dir
 }
 
-// tryWrite writes as much as no file system keeps beside its data.
+// tryWrite writes a file that is too large to be stored in its inode.
 func tryWrite(dir string) error {
 	file, err := os.CreateTemp(dir, ".doctor")
 	if err != nil {
@@ -214,4 +218,72 @@ func tryWrite(dir string) error {
 		err = e
 	}
 	return err
+}
+
+// What an idle worker needs.
+const (
+	workerMemory = 18 << 20
+	workerTasks  = 12 // threads
+	workerPorts  = 2
+	workerFiles  = 6 // of its agent: pipes, its log, the process itself
+)
+
+// A Capacity is what a host has for workers, or its user may have there. Each agent sends the result of
+// Measure, and the launcher asks Lacks before it starts any worker.
+type Capacity struct {
+	Processors int    `json:"processors"`       // that workers may use
+	Memory     int64  `json:"memory,omitempty"` // bytes that can be had; 0: not known
+	Files      uint64 `json:"files,omitempty"`  // that a process may open; 0: not known
+	Tasks      int64  `json:"tasks,omitempty"`  // more processes and threads that there may be; 0: not known
+	TasksBy    string `json:"tasks_by,omitempty"`
+	Ports      int64  `json:"ports,omitempty"` // that the system hands out; 0: not known
+}
+
+// Lacks says why so many workers, among so many peers on all hosts, do not fit on a host, and how many do.
+// It names the resource that would run out first, and returns "" if they fit.
+func (c Capacity) Lacks(workers, peers int) string {
+	room, why := int64(math.MaxInt64), ""
+	add := func(known bool, wanted int, most int64, format string, args ...any) {
+		if most = max(most, 0); known && most < min(int64(wanted), room) {
+			room, why = most, fmt.Sprintf(format, args...)
+		}
+	}
+	add(c.Memory > 0, workers, c.Memory/workerMemory, "memory: %s are free, and each takes %s before it has a model; end other programs, or raise memory.max of the container",
+		size(c.Memory), size(workerMemory))
+	add(c.Tasks > 0, workers, c.Tasks/workerTasks, "processes and threads: there may be %d more, and each has about %d; raise %s", c.Tasks, workerTasks, c.TasksBy)
+	files := int64(c.Files) - leastFiles
+	add(c.Files > 0, max(workers, peers), min(files/workerFiles, files/filesPer), // each has links to others
+		"open files: a process may open only %d; raise the hard limit (ulimit -Hn, limits.conf, LimitNOFILE=)", c.Files)
+	add(c.Ports > 0, workers, c.Ports/workerPorts, "ports: the system hands out %d; widen net.ipv4.ip_local_port_range", c.Ports)
+	if why == "" {
+		return ""
+	}
+	return fmt.Sprintf("there is room for %d, and what runs out first is %s", room, why)
+}
+
+// processor lists what the processor has of what the kernels use, and what it
+// lacks of it so that they fall back to slower ones.
+func processor() (has, lacks []string) {
+	note := func(name string, there, needed bool) {
+		switch {
+		case there:
+			has = append(has, name)
+		case needed:
+			lacks = append(lacks, name)
+		}
+	}
+	switch runtime.GOARCH {
+	case "amd64":
+		note("AVX2", cpu.X86.HasAVX2, true)
+		note("FMA", cpu.X86.HasFMA, true)
+		note("F16C", cpu.X86.HasF16C, true)
+		note("AVX-512", cpu.X86.HasAVX512F && cpu.X86.HasAVX512BW && cpu.X86.HasAVX512VL, false)
+	case "arm64":
+		note("NEON", cpu.ARM64.HasASIMD || runtime.GOOS == "darwin", true)
+		note("FP16", cpu.ARM64.HasFPHP && cpu.ARM64.HasASIMDHP, false)
+	}
+	if runtime.GOARCH != "amd64" {
+		lacks = append(lacks, "our kernels in assembly, which are for amd64")
+	}
+	return has, lacks
 }

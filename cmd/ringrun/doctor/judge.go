@@ -8,7 +8,24 @@ import (
 	"time"
 )
 
-// Limits beyond which something is worth a word.
+// JudgeHost says what the facts of a host mean: one finding for each check, with a cause and a remedy
+// where something is wrong. It does no I/O.
+func JudgeHost(host string, f Facts, plan Plan) []Finding {
+	p := &page{host: host}
+	p.ok("system", "%s, kernel %s, %s, ringrun %s", f.Platform, f.Kernel, f.Go, f.Version)
+	p.ownName(f, plan)
+	p.loopback(f)
+	p.addresses(f, plan)
+	p.shared(f, plan)
+	p.processor(f, plan)
+	p.memory(f)
+	p.files(f, plan)
+	p.folders(f)
+	p.port(f)
+	return p.findings
+}
+
+// Limits beyond which a finding is a warning or a failure.
 const (
 	fewFiles    = 1024
 	leastFiles  = 64 // and filesPer peer
@@ -26,22 +43,6 @@ type Plan struct {
 	Slots int // peers on this host
 	Peers int // in all
 	Hosts int
-}
-
-// JudgeHost says what the facts of a host mean.
-func JudgeHost(host string, f Facts, plan Plan) []Finding {
-	p := &page{host: host}
-	p.ok("system", "%s, kernel %s, %s, ringrun %s", f.Platform, f.Kernel, f.Go, f.Version)
-	p.ownName(f, plan)
-	p.loopback(f)
-	p.addresses(f, plan)
-	p.shared(f, plan)
-	p.processor(f, plan)
-	p.memory(f)
-	p.files(f, plan)
-	p.folders(f)
-	p.port(f)
-	return p.findings
 }
 
 func (p *page) ownName(f Facts, plan Plan) {
@@ -112,7 +113,7 @@ func (p *page) processor(f Facts, plan Plan) {
 			"see what runs there: top", "%s, load %.1f", what, f.Load)
 	case len(f.Lacks) > 0:
 		p.add(Warn, "processor", "it lacks "+strings.Join(f.Lacks, ", ")+", so sums and matrix products take slower code",
-			"nothing, or another machine; in a virtual machine let it see the host's processor (host-passthrough)", "%s", what)
+			"nothing, or another host; let a virtual machine see the real processor (host-passthrough)", "%s", what)
 	default:
 		p.ok("processor", "%s, load %.1f", what, f.Load)
 	}
@@ -134,7 +135,7 @@ func (p *page) memory(f Facts) {
 
 func (p *page) files(f Facts, plan Plan) {
 	need := FilesFor(plan.Peers)
-	cause := fmt.Sprintf("a process may open %d files and sockets; among %d peers it needs up to %d", f.Files, plan.Peers, need)
+	cause := fmt.Sprintf("a worker may open %d files and sockets; among %d peers it needs up to %d", f.Files, plan.Peers, need)
 	remedy := "raise the hard limit: ulimit -Hn, nofile in /etc/security/limits.conf, LimitNOFILE= of the service, --ulimit nofile= of the container"
 	switch {
 	case f.Files < need:
@@ -153,14 +154,14 @@ const elsewhereCache = "XDG_CACHE_HOME here, -cache DIR for other hosts"
 
 func (p *page) folders(f Facts) {
 	if f.Homeless != "" {
-		p.add(Fail, "folders", "there is no place for programs, builds and records: "+f.Homeless, "set HOME, or XDG_CACHE_HOME; on other hosts, -cache DIR", "no cache folder")
+		p.add(Fail, "folders", "there is no folder for programs, builds and records: "+f.Homeless, "set HOME, or XDG_CACHE_HOME; on other hosts, -cache DIR", "no cache folder")
 	}
 	for _, d := range f.Folders {
 		found := d.Path
 		if d.Sized {
 			found += ", " + size(d.Free) + " free"
 		}
-		elsewhere := "free some, or choose another place: " + elsewhereCache
+		elsewhere := "free some, or choose another folder: " + elsewhereCache
 		if d.Use == UseData {
 			elsewhere = "free some, or choose another folder"
 		}
@@ -169,10 +170,10 @@ func (p *page) folders(f Facts) {
 			p.add(Fail, "folders", "the disk is full, and no room is left for "+d.Use, elsewhere, "%s", found)
 		case d.Error != "":
 			p.add(Fail, "folders", "nothing can be written there, and it is for "+d.Use+": "+d.Error,
-				"make it writable for this user (mount -o remount,rw; chown), or choose another place: "+elsewhereCache+"; -output, -checkpoint", "%s", found)
+				"make it writable for this user (mount -o remount,rw; chown), or choose another folder: "+elsewhereCache+"; -output, -checkpoint", "%s", found)
 		case d.NoExec && d.Use == UseCache:
 			p.add(Fail, "folders", "its file system is mounted noexec, so programs copied or built there do not start",
-				"mount -o remount,exec, or another place: "+elsewhereCache, "%s", found)
+				"mount -o remount,exec, or another folder: "+elsewhereCache, "%s", found)
 		case d.Sized && d.Free < leastDisk && d.Use == UseCache:
 			p.add(Fail, "folders", "there is not enough room for "+d.Use, elsewhere, "%s", found)
 		case d.Sized && d.Free < littleDisk:

@@ -9,6 +9,36 @@ import (
 	"time"
 )
 
+// JudgePair says what the results of a Probe from one host to another mean: whether TCP and UDP pass, and
+// if not why; the MTU; the speed. It does no I/O.
+func JudgePair(q Pair) []Finding {
+	p := &page{host: q.From, to: q.To}
+	if len(q.Ways) == 0 {
+		p.add(Fail, "path", q.To+" has no address that another host could use", "bring up its network", "no address")
+		return p.findings
+	}
+	w := q.Ways[0]
+	if w.TCP != Reached {
+		p.unreached(q, w)
+		return p.findings
+	}
+	if q.SameMemory() {
+		p.ok("path", "shared memory: both are one host")
+	} else {
+		p.ok("path", "TCP %s → %s%s", w.From, w.Addr, others(q))
+	}
+	if p.datagrams(q, w) {
+		p.mtu(w)
+	}
+	if w.Stalled {
+		p.add(Fail, "bandwidth", "short messages arrive, long ones do not: packets of full size are lost on the way",
+			"see the MTU; or a firewall that cuts long connections", "what is sent in bulk does not arrive")
+		return p.findings
+	}
+	p.speed(q, w)
+	return p.findings
+}
+
 const (
 	slowRTT  = 10 * time.Millisecond
 	slowRate = 12.5e6 // bytes/s: 100 Mbit/s
@@ -27,35 +57,6 @@ type Pair struct {
 
 // SameMemory reports whether peers on both hosts share memory.
 func (q Pair) SameMemory() bool { return q.FromFacts.Same != "" && q.FromFacts.Same == q.ToFacts.Same }
-
-// JudgePair says what the ways from one host to another mean.
-func JudgePair(q Pair) []Finding {
-	p := &page{host: q.From, to: q.To}
-	if len(q.Ways) == 0 {
-		p.add(Fail, "path", q.To+" has no address that another host could use", "bring up its network", "no address")
-		return p.findings
-	}
-	w := q.Ways[0]
-	if w.TCP != Reached {
-		p.unreached(q, w)
-		return p.findings
-	}
-	if q.SameMemory() {
-		p.ok("path", "shared memory: both are one machine")
-	} else {
-		p.ok("path", "TCP %s → %s%s", w.From, w.Addr, others(q))
-	}
-	if p.datagrams(q, w) {
-		p.mtu(w)
-	}
-	if w.Stalled {
-		p.add(Fail, "bandwidth", "short messages arrive, long ones do not: packets of full size are lost on the way",
-			"see the MTU; or a firewall that cuts long connections", "what is sent in bulk does not arrive")
-		return p.findings
-	}
-	p.speed(q, w)
-	return p.findings
-}
 
 // others tells of the ways that are not used.
 func others(q Pair) string {
@@ -91,8 +92,8 @@ func (p *page) unreached(q Pair, w Way) {
 	p.add(Fail, "path", because(q, w), remedy(q, w), "%s: %s", w.Addr, w.Said)
 }
 
-// because says why an address was not reached. That somebody listens there is
-// certain: its own agent has said so.
+// because says why an address was not reached. It is certain that the host listens there: its agent has
+// said so.
 func because(q Pair, w Way) string {
 	switch {
 	case net.ParseIP(w.Addr).IsLoopback():
@@ -100,7 +101,7 @@ func because(q Pair, w Way) string {
 	case slices.Contains(q.FromFacts.Addrs, w.Addr):
 		return fmt.Sprintf("both hosts have the address %s, so what %s sends there never leaves it", w.Addr, q.From)
 	case w.TCP == Refused:
-		return fmt.Sprintf("a firewall rejects the connection, or %s is also the address of another machine: %s listens there", w.Addr, q.To)
+		return fmt.Sprintf("a firewall rejects the connection, or %s is also the address of another host: %s listens there", w.Addr, q.To)
 	case w.TCP == Silent:
 		return "a firewall drops the packets, or the way back, without a word"
 	case w.TCP == Unreachable:
@@ -170,7 +171,7 @@ func (p *page) speed(q Pair, w Way) {
 			"ethtool DEV and ip route get on both hosts", "%s", found)
 	case w.RTT > slowRTT:
 		p.add(Warn, "speed", "the hosts are far apart, and each step waits for round trips: two for each peer of the ring",
-			"hosts of one place; or a larger batch, or -local 50, so that peers wait less often", "%s", found)
+			"hosts of one site; or a larger batch, or -local 50, so that peers wait less often", "%s", found)
 	default:
 		p.ok("speed", "%s", found)
 	}

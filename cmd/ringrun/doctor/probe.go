@@ -13,6 +13,21 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/reach"
 )
 
+// Probe tries all addresses of another host at once, and measures the first: UDP, MTU, round trip and
+// bandwidth. It takes 4 s at most. A Servant calls it, and JudgePair says what the result means.
+func Probe(ctx context.Context, t Target) []Way {
+	ways := make([]Way, len(t.Addrs))
+	var trying sync.WaitGroup
+	for i, addr := range t.Addrs {
+		trying.Go(func() { ways[i] = tryWay(ctx, addr, t) })
+	}
+	trying.Wait()
+	if len(ways) > 0 && ways[0].TCP == Reached {
+		ways[0].measure(ctx, t)
+	}
+	return ways
+}
+
 const (
 	dialTime = 2 * time.Second        // for a connection
 	pingTime = time.Second            // for all round trips
@@ -34,11 +49,11 @@ type Verdict string
 
 const (
 	Reached     = Verdict(reach.Reached)
-	Refused     = Verdict(reach.Refused)     // somebody said no
-	Silent      = Verdict(reach.Silent)      // nobody said anything
+	Refused     = Verdict(reach.Refused)     // the connection was rejected
+	Silent      = Verdict(reach.Silent)      // no answer came
 	Unreachable = Verdict(reach.Unreachable) // a router, or this host, knows no way
-	Prohibited  = Verdict(reach.Prohibited)  // a rule on this host, or a router's word
-	Stranger    = Verdict(reach.Answered)    // somebody else answered
+	Prohibited  = Verdict(reach.Prohibited)  // by a firewall on this host, or on a router
+	Stranger    = Verdict(reach.Answered)    // another host answered
 	Unknown     = Verdict(reach.Unknown)
 )
 
@@ -56,21 +71,6 @@ type Way struct {
 	Bandwidth float64       `json:"bandwidth,omitempty"`
 	Stalled   bool          `json:"stalled,omitempty"` // of what was sent in bulk not all arrived
 	MTU       MTU           `json:"mtu"`
-}
-
-// Probe tries all addresses of a target at once, and measures the first. It
-// takes 4 s at most.
-func Probe(ctx context.Context, t Target) []Way {
-	ways := make([]Way, len(t.Addrs))
-	var trying sync.WaitGroup
-	for i, addr := range t.Addrs {
-		trying.Go(func() { ways[i] = tryWay(ctx, addr, t) })
-	}
-	trying.Wait()
-	if len(ways) > 0 && ways[0].TCP == Reached {
-		ways[0].measure(ctx, t)
-	}
-	return ways
 }
 
 func tryWay(ctx context.Context, addr string, t Target) Way {

@@ -1,15 +1,22 @@
 package doctor
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"runtime"
 	"slices"
 	"strings"
 	"time"
-
-	"golang.org/x/sys/cpu"
 )
+
+// A Servant examines one host. The agent there has one, and passes it the requests of ringrun doctor. The
+// second half of this file is Explain, which turns the errors of ssh into advice.
+type Servant struct {
+	// Bind chooses the address of this host that peers bind, as in a run.
+	Bind func(reached, toward []string) string
+
+	echo *echo
+}
 
 // A Request is what a host is asked to do; one of its fields beside ID is set, or
 // none: then it tells the time.
@@ -39,14 +46,6 @@ type Reply struct {
 	Facts *Facts    `json:"facts,omitempty"`
 	Ways  []Way     `json:"ways,omitempty"`
 	Error string    `json:"error,omitempty"`
-}
-
-// A Servant does on a host what is asked of it.
-type Servant struct {
-	// Bind chooses the address of this host that peers bind, as in a run.
-	Bind func(reached, toward []string) string
-
-	echo *echo
 }
 
 // Serve answers one request. Those that open or close must not overlap others.
@@ -91,16 +90,16 @@ func (s *Servant) Close() {
 	}
 }
 
-// An explanation is for what another program says.
+// An explanation is the cause and remedy for a message of another program.
 type explanation struct {
-	words         string // some of them
+	words         string // a part of the message
 	cause, remedy string // HOST stands for the name of the host
 }
 
-// sshWords are searched in this order in all that ssh, its helpers and the shell
-// on the host have said, and then hostWords. The last line of it is what the user sees.
+// sshWords are searched for, in this order, in the messages of ssh, its helpers and the shell on the host;
+// then hostWords.
 var sshWords = []explanation{
-	{"IDENTIFICATION HAS CHANGED", "the host has another key than when it was last seen: it was installed anew, or another machine answers in its place",
+	{"IDENTIFICATION HAS CHANGED", "the host has another key than when it was last seen: it was installed anew, or another host answers at its address",
 		"if that is expected: ssh-keygen -R HOST; ssh HOST"},
 	{"Host key verification failed", "this user has never said that the host's key is the right one, and ringrun does not ask",
 		"ssh HOST once by hand, or ssh-keyscan HOST >>~/.ssh/known_hosts"},
@@ -118,19 +117,19 @@ var sshWords = []explanation{
 		"start sshd there (systemctl start sshd), or name its Port in ~/.ssh/config"},
 	{"No route to host", "the host does not answer on its network, or a firewall says that it may not be reached",
 		"is it up, and the address right? ip route get HOST; ping HOST"},
-	{"Network is unreachable", "this machine has no route to that network", "ip route; bring up the interface, VPN or default route to it"},
+	{"Network is unreachable", "this host has no route to that network", "ip route; bring up the interface, VPN or default route to it"},
 	{"Operation timed out", "a firewall drops the packets, or the host is down", "is it up? let TCP port 22 pass, or name a ProxyJump in ~/.ssh/config"},
 	{"Connection timed out", "a firewall drops the packets, or the host is down", "is it up? let TCP port 22 pass, or name a ProxyJump in ~/.ssh/config"},
 	{"banner exchange", "something else than sshd listens there, or sshd is overloaded", "name its Port in ~/.ssh/config; see MaxStartups in sshd_config"},
 	{"kex_exchange_identification", "sshd hung up at once: too many connections, or it refuses this address", "see MaxStartups in sshd_config, /etc/hosts.deny and fail2ban there"},
 	{"Bad configuration option", "ssh does not understand its own configuration", "correct the line it names"},
-	{"executable file not found", "there is no ssh client on this machine", "install it: openssh-client"},
+	{"executable file not found", "there is no ssh client on this host", "install it: openssh-client"},
 }
 
-// srunWords stand in their place where srun has spoken, or is to be started.
+// srunWords replace sshWords for messages of srun, or about it.
 var srunWords = []explanation{
 	{`"srun": executable file not found`, "this is the allocation of a Slurm job, and its srun is not in PATH",
-		"add it (module load slurm); or -H localhost, for this machine alone"},
+		"add it (module load slurm); or -H localhost, for this host alone"},
 }
 
 // hostWords are those of a shell on the host.
@@ -139,13 +138,13 @@ var hostWords = []explanation{
 	{"No space left on device", "the disk of its cache folder is full, or has no inode free", "free some; or name a folder on a larger disk: -cache DIR"},
 	{"Disk quota exceeded", "this user's quota on the disk of its cache folder is used up", "free some; or name another folder: -cache DIR"},
 	{"Read-only file system", "the file system of its cache folder cannot be written", "mount -o remount,rw there; or name another folder: -cache DIR"},
-	{"HOME is not set", "that user has no home folder there, and ringrun no place to copy to", "give it one (usermod -d), or name a folder: -cache DIR"},
+	{"HOME is not set", "that user has no home folder there, and ringrun no folder to copy to", "give it one (usermod -d), or name a folder: -cache DIR"},
 	{"mkdir: ", "its cache folder cannot be made", "let that user write there; or name another folder: -cache DIR"},
 	{"Exec format error", "the program is for another processor or system", "build it for that host: GOOS=… GOARCH=… go build"},
 	{"cannot execute binary file", "the program is for another processor or system", "build it for that host: GOOS=… GOARCH=… go build"},
 	{"annot execute", "its cache folder is mounted noexec, or the file there is damaged", "mount -o remount,exec there; or name another folder: -cache DIR"},
 	{"Permission denied", "its cache folder is not this user's, or is mounted noexec", "chown or mount -o remount,exec there; or name another folder: -cache DIR"},
-	{"srun: ", "Slurm does not start a step on that node", "sinfo -n HOST; the allocation must still stand: squeue"},
+	{"srun: ", "Slurm does not start a step on that host", "sinfo -n HOST; the allocation must still stand: squeue"},
 }
 
 // Explain tells why a host cannot be used, from what ssh, srun or a shell there said.
@@ -158,14 +157,14 @@ func Explain(host, said string) *Trouble {
 	for _, e := range slices.Concat(words, hostWords) {
 		if strings.Contains(said, e.words) {
 			named := strings.NewReplacer("HOST", host)
-			return &Trouble{Said: tell(said, e.words), Cause: e.cause, Remedy: named.Replace(e.remedy)}
+			return &Trouble{Said: lineWith(said, e.words), Cause: e.cause, Remedy: named.Replace(e.remedy)}
 		}
 	}
 	return nil
 }
 
-// tell returns the last line of ssh's with these words, or the last of all.
-func tell(said, words string) string {
+// lineWith returns the last line that has these words, or else the last of all.
+func lineWith(said, words string) string {
 	last, with := "", ""
 	for line := range strings.Lines(said) {
 		if line = strings.TrimSpace(line); line == "" {
@@ -175,35 +174,5 @@ func tell(said, words string) string {
 			with = strings.Trim(line, "@ ")
 		}
 	}
-	if with != "" {
-		return with
-	}
-	return last
-}
-
-// processor lists what the processor has of what the kernels use, and what it
-// lacks of it so that they fall back to slower ones.
-func processor() (has, lacks []string) {
-	note := func(name string, there, needed bool) {
-		switch {
-		case there:
-			has = append(has, name)
-		case needed:
-			lacks = append(lacks, name)
-		}
-	}
-	switch runtime.GOARCH {
-	case "amd64":
-		note("AVX2", cpu.X86.HasAVX2, true)
-		note("FMA", cpu.X86.HasFMA, true)
-		note("F16C", cpu.X86.HasF16C, true)
-		note("AVX-512", cpu.X86.HasAVX512F && cpu.X86.HasAVX512BW && cpu.X86.HasAVX512VL, false)
-	case "arm64":
-		note("NEON", cpu.ARM64.HasASIMD || runtime.GOOS == "darwin", true)
-		note("FP16", cpu.ARM64.HasFPHP && cpu.ARM64.HasASIMDHP, false)
-	}
-	if runtime.GOARCH != "amd64" {
-		lacks = append(lacks, "our kernels in assembly, which are for amd64")
-	}
-	return has, lacks
+	return cmp.Or(with, last)
 }

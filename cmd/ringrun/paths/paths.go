@@ -23,7 +23,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/reach"
 )
 
-// A Token is what those who belong together know, and the name of one of them.
+// A Token is the secret that the hosts of a run share, or the random name of one of them.
 type Token [16]byte
 
 // An Address is one that a host has, or that it is known by.
@@ -51,13 +51,13 @@ func (a Address) network() netip.Prefix {
 	return p
 }
 
-// A Host is one that others are to reach.
+// A Host is one that others are to reach, with the results of their tries.
 type Host struct {
 	Addresses []Address
-	Tries     [][]Result // by who tries and by address; nil: it tried nothing
+	Tries     [][]Result // by the host that tried, and by address; empty: it tried nothing
 }
 
-// by counts those who reach an address, of those who tried.
+// by counts the hosts that have reached an address.
 func (h Host) by(address int) (n int) {
 	for _, results := range h.Tries {
 		if address < len(results) && results[address].Reached {
@@ -149,7 +149,7 @@ func judge(hosts []Host) map[netip.Prefix]network {
 // maxOwn is how many addresses of a host are tried.
 const maxOwn = 16
 
-// Own are the addresses of this machine that may be of use to others; loopback if
+// Own are the addresses of this host that may be of use to others; loopback if
 // there is no other.
 func Own() ([]Address, error) {
 	own, err := reach.Own()
@@ -160,7 +160,7 @@ func Own() ([]Address, error) {
 	for _, a := range own[:min(len(own), maxOwn)] {
 		all = append(all, Address{IP: a.Addr().Unmap(), Bits: a.Bits(), Iface: a.Iface, Mbits: a.Mbits})
 	}
-	if len(all) == 0 { // others may be on this machine, too
+	if len(all) == 0 { // others may be on this host, too
 		all = []Address{{IP: netip.AddrFrom4([4]byte{127, 0, 0, 1}), Bits: 8, Iface: "loopback"}}
 	}
 	return all, nil

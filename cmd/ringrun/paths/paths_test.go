@@ -95,8 +95,8 @@ func TestTry(t *testing.T) {
 		want  Result
 	}{
 		{token, Target{name, d.Port, loopback}, Result{Reached: true}},
-		{token, Target{other, d.Port, loopback}, Result{Why: "another machine answers"}},
-		{other, Target{name, d.Port, loopback}, Result{Why: "another machine answers"}},
+		{token, Target{other, d.Port, loopback}, Result{Why: "another host answers"}},
+		{other, Target{name, d.Port, loopback}, Result{Why: "another host answers"}},
 		{token, Target{name, 1, loopback}, Result{Why: "refused"}},
 	} {
 		if got := Try(t.Context(), tt.token, []Target{tt.to})[0][0]; got != tt.want {

@@ -9,6 +9,19 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/reach"
 )
 
+// Try dials all addresses of all targets at once. It takes 2.5 s at most, and a quarter of a second when
+// every target has answered at one address. The agent of each host calls it, through a Servant, when the
+// launcher sends a Request.
+func Try(ctx context.Context, token Token, targets []Target) [][]Result {
+	all := make([][]Result, len(targets))
+	var trying sync.WaitGroup
+	for i, t := range targets {
+		trying.Go(func() { all[i] = t.try(ctx, token) })
+	}
+	trying.Wait()
+	return all
+}
+
 const (
 	tryTime  = 2500 * time.Millisecond // a lost packet is sent again after one second
 	lateTime = 250 * time.Millisecond  // for the other addresses when one has answered
@@ -17,7 +30,7 @@ const (
 // A Result is what became of the try to reach an address.
 type Result struct {
 	Reached bool   `json:"reached,omitempty"`
-	Why     string `json:"why,omitempty"` // not
+	Why     string `json:"why,omitempty"` // if it was not reached
 }
 
 // A Target is a host to be tried.
@@ -27,13 +40,13 @@ type Target struct {
 	Addresses []netip.Addr `json:"addresses"`
 }
 
-// A Door answers those who know the token with a name, until it is closed.
+// A Door is a listener: until it is closed, it answers dialers that know the token with a name.
 type Door struct {
 	Port     int
 	listener *reach.Listener
 }
 
-// Open opens one, at any port of all addresses.
+// Open listens at any port of all addresses.
 func Open(token, name Token) (*Door, error) {
 	l, err := reach.Listen("", 0, reach.Token(token), string(name[:]), nil)
 	if err != nil {
@@ -42,23 +55,11 @@ func Open(token, name Token) (*Door, error) {
 	return &Door{Port: l.Addr().Port, listener: l}, nil
 }
 
-// Close may be called on none.
+// Close does nothing for a nil door.
 func (d *Door) Close() {
 	if d != nil {
 		d.listener.Close()
 	}
-}
-
-// Try tries all addresses of all targets at once. It takes 2.5 s at most, and a
-// quarter of a second when every target has answered at one address.
-func Try(ctx context.Context, token Token, targets []Target) [][]Result {
-	all := make([][]Result, len(targets))
-	var trying sync.WaitGroup
-	for i, t := range targets {
-		trying.Go(func() { all[i] = t.try(ctx, token) })
-	}
-	trying.Wait()
-	return all
 }
 
 func (t Target) try(ctx context.Context, token Token) []Result {
@@ -90,7 +91,7 @@ func why(err error) string {
 	case reach.Unreachable:
 		return "no route"
 	case reach.Answered:
-		return "another machine answers"
+		return "another host answers"
 	case reach.Silent:
 		return "no answer"
 	}
@@ -124,7 +125,7 @@ type Reply struct {
 	Error     string     `json:"error,omitempty"`
 }
 
-// A Servant answers requests, one after the other.
+// A Servant is the server on each host: it answers requests, one after the other.
 type Servant struct{ door *Door }
 
 // Serve answers one; not a request to close.

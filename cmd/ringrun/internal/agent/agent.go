@@ -1,9 +1,9 @@
-// Package agent is ringrun on each host of a run: it starts the workers there and says
-// what they do. The launcher's end of the connection, Conn, is here as well, so that the
-// messages between the two concern nobody else.
+// Package agent is ringrun on each host of a run: it starts the workers there and reports what they do.
+// The launcher's end of the connection, Conn, is here as well, with the messages between the two.
 package agent
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -19,43 +19,45 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/doctor"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/cmd/ringrun/paths"
 	"golang.org/x/sys/unix"
 )
 
-// An agent runs the workers of one host for a launcher that may be on another.
+// An agent runs the workers of one host for a launcher, which may be on another. It is the hidden command
+// _agent; Dial starts it.
 type agent struct {
 	guard *proc.Guard
-	run   string        // its name, once known
-	dir   string        // where workers start, likewise
-	grace time.Duration // for them to end
-	left  bool          // they have had it
+	run   string        // name of the run, from the first Start
+	dir   string        // where workers start, once known
+	grace time.Duration // for workers to end
+	left  bool          // leave has given them that time
 
 	outMu sync.Mutex
 	out   *json.Encoder
 
 	workers sync.WaitGroup
-	servant doctor.Servant
+	doctor  doctor.Servant
 	paths   paths.Servant
 
 	heartbeat heartbeat
-	detached  bool // the end of stdin means nothing any more
+	detached  bool // the end of stdin no longer ends the agent
 
 	liveMu sync.Mutex
 	live   map[int]*worker // by process id
 
-	ooms  oomWatcher
-	doors joinFile
+	ooms     oomWatcher
+	joinFile joinFile
 }
 
-// Run serves the launcher on stdin and stdout until stdin ends. It must run
-// in the main goroutine, see init.
+// Run serves the launcher on stdin and stdout until stdin ends. It must run in the main goroutine, see
+// init in package main.
 func Run() error {
-	// Caught, not ignored: workers would inherit that. The launcher decides
-	// what a Ctrl-C means, and its death shows at stdin. Slurm may announce the end of a
-	// job by SIGUSR1, or what its user has chosen.
+	// These signals are caught, not ignored, because workers would inherit that. The launcher decides
+	// what a Ctrl-C means, and its death shows at stdin. Slurm may announce the end of a job by SIGUSR1
+	// or another signal of the user's choice.
 	unheard := make(chan os.Signal, 1)
 	signal.Notify(unheard, syscall.SIGINT, syscall.SIGHUP, syscall.SIGPIPE, syscall.SIGUSR1, syscall.SIGUSR2)
 	terminate := make(chan os.Signal, 1)
@@ -67,26 +69,31 @@ func Run() error {
 	}
 	defer g.Close()
 	a := &agent{guard: g, out: json.NewEncoder(os.Stdout), live: map[int]*worker{}}
+	a.doctor.Bind = hosts.BindAddress
 	defer a.paths.Close()
-	defer a.doors.remove()
+	defer a.joinFile.remove()
 	defer a.end(terminate)
 	a.send(Event{Kind: evReady, SSH: os.Getenv("SSH_CONNECTION"), Env: variables(), Capacity: doctor.Measure()})
 	requests, broken := readRequests(heartbeatReader{os.Stdin, a.heartbeat.heard}, a.alive())
 	beat := time.NewTicker(time.Hour)
 	defer beat.Stop()
+	var idle <-chan struct{} // of a detached agent
 	for {
 		select {
+		case <-idle:
+			return nil
 		case <-beat.C:
 			if lease := a.heartbeat.lease; lease > 0 && a.heartbeat.beat() >= lease {
 				return fmt.Errorf("no word from the launcher for %v: its workers end here", lease)
 			}
 		case r, ok := <-requests:
 			if !ok {
-				if a.detached {
-					a.outlive(terminate)
-					return nil
+				if !a.detached {
+					return <-broken
 				}
-				return <-broken
+				requests, idle = nil, a.idle()
+				beat.Stop()
+				continue
 			}
 			if r.Lease > 0 && a.heartbeat.lease != r.Lease {
 				a.heartbeat.lease = r.Lease
@@ -100,7 +107,7 @@ func Run() error {
 	}
 }
 
-// variables returns the names of those that are set.
+// variables returns the names of the environment variables.
 func variables() (names []string) {
 	for _, v := range os.Environ() {
 		name, _, _ := strings.Cut(v, "=")
@@ -109,8 +116,8 @@ func variables() (names []string) {
 	return names
 }
 
-// alive answers, for each call, that this agent is. Nothing else waits for that:
-// when nobody reads our events, what the launcher wants is still done.
+// alive returns a function that answers a heartbeat of the launcher. It never blocks, so requests are
+// still read and served when the launcher does not read our events.
 func (a *agent) alive() func() {
 	asked := make(chan struct{}, 1)
 	go func() { // until the process ends
@@ -126,8 +133,8 @@ func (a *agent) alive() func() {
 	}
 }
 
-// readRequests sends what it reads until the end, and then why it ended. It calls
-// alive for each renewal of the lease, and sends only the first of them.
+// readRequests sends the requests that it reads, and in the end the error, if any. It calls alive for each
+// renewal of the lease, and passes on only the first of them.
 func readRequests(r io.Reader, alive func()) (<-chan Request, <-chan error) {
 	requests, broken := make(chan Request), make(chan error, 1)
 	go func() {
@@ -164,15 +171,6 @@ func (a *agent) idle() <-chan struct{} {
 	return gone
 }
 
-// outlive waits for the last worker, or for a signal to end them.
-func (a *agent) outlive(terminate <-chan os.Signal) {
-	select {
-	case <-a.idle():
-	case <-terminate:
-		a.leave(nil)
-	}
-}
-
 func (a *agent) serve(r Request) {
 	if r.Detach {
 		a.detach()
@@ -181,13 +179,19 @@ func (a *agent) serve(r Request) {
 		a.signal(r.Signal, r.Only, "by ringrun")
 	}
 	if r.Doctor != nil {
-		a.examine(*r.Doctor)
+		a.workers.Go(func() { // it may hang on a disk, and the agent must still be able to end
+			reply := a.doctor.Serve(context.Background(), *r.Doctor)
+			a.send(Event{Kind: evDoctor, Doctor: &reply})
+		})
 	}
-	if r.Paths != nil {
-		a.network(*r.Paths)
+	if r.Paths != nil && r.Paths.Close {
+		a.paths.Close()
+	} else if r.Paths != nil {
+		reply := a.paths.Serve(context.Background(), *r.Paths) // which has deadlines
+		a.send(Event{Kind: evPaths, Paths: &reply})
 	}
-	if r.Doors != nil {
-		a.doors.write(a.run, r.Doors)
+	if r.JoinAddrs != nil {
+		a.joinFile.write(a.run, r.JoinAddrs)
 	}
 	if r.Start == nil {
 		return
@@ -202,7 +206,7 @@ func (a *agent) serve(r Request) {
 	a.workers.Go(func() { w.run(a) })
 }
 
-// send tells the launcher. If it is gone, the end of stdin says so as well.
+// send writes an event to the launcher. Errors are ignored: if the launcher is gone, stdin ends.
 func (a *agent) send(e Event) {
 	a.outMu.Lock()
 	defer a.outMu.Unlock()
@@ -212,8 +216,7 @@ func (a *agent) send(e Event) {
 	_ = a.out.Encode(e)
 }
 
-// signal reaches the workers, or only some, and all they have started in their
-// groups.
+// signal sends s to the process groups of all workers, or only of some. why is for the autopsy.
 func (a *agent) signal(s syscall.Signal, only []int, why string) {
 	a.liveMu.Lock()
 	defer a.liveMu.Unlock()
@@ -238,8 +241,8 @@ func (a *agent) add(w *worker) {
 	a.live[w.pid] = w
 }
 
-// remove comes before the worker is reaped, where the system allows: its number
-// may belong to another process afterwards.
+// remove is called before the worker is reaped, where the system allows: its process ID may be reused
+// afterwards.
 func (a *agent) remove(w *worker) {
 	a.liveMu.Lock()
 	delete(a.live, w.pid)
@@ -247,8 +250,8 @@ func (a *agent) remove(w *worker) {
 	a.guard.Release(w.pid)
 }
 
-// end leaves no worker behind. When a host is shut down the way to the launcher may end
-// a moment before this agent hears of that: then the workers have their time, too.
+// end leaves no worker behind. When a host shuts down, the connection to the launcher may end a moment
+// before the agent gets SIGTERM: then the workers still get their full grace.
 func (a *agent) end(terminate <-chan os.Signal) {
 	gone := a.idle()
 	for _, s := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
@@ -256,21 +259,19 @@ func (a *agent) end(terminate <-chan os.Signal) {
 		a.liveMu.Lock()
 		many := proc.Crowding(len(a.live))
 		a.liveMu.Unlock()
-		grace := time.NewTimer(proc.OrphanGrace + many)
 		select {
 		case <-gone:
-			grace.Stop()
 			return
 		case <-terminate:
 			if !a.left {
 				a.leave(nil)
 			}
-		case <-grace.C:
+		case <-time.After(proc.OrphanGrace + many):
 		}
 	}
 }
 
-// startIn is where workers start: the launcher's folder if this host has it.
+// startIn returns where workers start: in the launcher's folder if this host has it, else at home.
 func (a *agent) startIn(dir string) string {
 	if a.dir != "" {
 		return a.dir
@@ -293,61 +294,47 @@ func (a *agent) startIn(dir string) string {
 	return a.dir
 }
 
-// inFolder is the folder for output on this host.
-func (a *agent) inFolder(s Start) string {
+// outputDir returns the folder of -output on this host.
+func (a *agent) outputDir(s Start) string {
 	if s.Output == runs.DefaultOutput || filepath.IsAbs(s.Output) {
 		return s.Output
 	}
 	return filepath.Join(a.startIn(s.Dir), s.Output)
 }
 
-// Whoever ends what runs on a host, or a whole job, tells its processes by SIGTERM: all
-// of them (systemd, at shutdown also by SIGHUP) or some (Slurm: the script and the
-// agents, not the workers). Each passes it on, so that the workers leave between two
-// steps and write the last checkpoint, and lives until they have:
+// When a host shuts down or Slurm ends a job, SIGTERM goes to all processes (systemd, which
+// also sends SIGHUP) or to some (Slurm: the script and the agents, not the workers). Each
+// passes it on, so that the workers leave between two steps and write the last checkpoint,
+// and lives until they have:
 //
 //	launcher    asks all agents to pass it on; after -grace it kills
 //	agent       passes it on and tells the launcher; after -grace it kills
-//	ssh, guard  do not hear it
+//	ssh, guard  ignore it
 //	worker      takes what comes within echoTime for one notice (elastic.FromEnv)
 
-// leave lets the workers leave, as this agent was told to end, and returns when they
-// have, or the grace is over. That the launcher is gone changes nothing.
+// leave drains the workers because the agent has got SIGTERM. It returns when they have left or the grace
+// is over, whether or not the launcher is still there.
 func (a *agent) leave(requests <-chan Request) {
 	a.left = true
 	a.send(Event{Kind: EvLeaving})
 	a.signal(syscall.SIGTERM, nil, "because its host or its job was to end")
-	gone := a.idle()
-	late := time.NewTimer(a.grace)
-	defer late.Stop()
+	gone, late := a.idle(), time.After(a.grace)
 	for {
 		select {
 		case <-gone:
 			return
-		case <-late.C:
+		case <-late:
 			return
 		case r, ok := <-requests:
 			switch {
 			case !ok:
 				requests = nil
 			case r.Start != nil:
-				a.send(Event{Kind: EvRefused, Worker: r.Start.Worker, Text: "what runs on this host was told to end, by SIGTERM"})
+				a.send(Event{Kind: EvRefused, Worker: r.Start.Worker, Text: "its agent has got SIGTERM"})
 			case r.Signal != 0:
 				a.signal(r.Signal, r.Only, "by ringrun")
 			}
 		}
-	}
-}
-
-// awaitPeer waits for the peer of a worker whose process is gone, while it writes
-// reports: a script around it took SIGTERM for its own end, and did not wait.
-func (w *worker) awaitPeer(silent <-chan struct{}) {
-	_ = syscall.Kill(-w.pid, syscall.SIGTERM) // if only the script has got it
-	late := time.NewTimer(w.grace)
-	defer late.Stop()
-	select {
-	case <-silent:
-	case <-late.C:
 	}
 }
 
@@ -363,20 +350,4 @@ func (a *agent) detach() {
 		null.Close()
 	}
 	a.detached = true
-}
-
-// Leave lets go of an agent that has been told to stay.
-func (c *Conn) Leave() {
-	c.in.close()
-	if c.Host.Local {
-		select {
-		case <-c.in.sent:
-		case <-time.After(proc.KillWait): // it does not read: the end of its stdin ends it
-		}
-		_ = c.cmd.Process.Release()
-		return
-	}
-	late := time.AfterFunc(c.farewell(), c.Kill) // ssh, not the agent at its other end
-	defer late.Stop()
-	c.wait()
 }

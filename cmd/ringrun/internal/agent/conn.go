@@ -4,17 +4,13 @@ import (
 	"bufio"
 	"bytes"
 	"context"
-	"debug/elf"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"net"
 	"os"
 	"os/exec"
-	"runtime"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -27,12 +23,15 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/paths"
-	"github.com/ringrun/ringrun/elastic/blackbox"
 )
 
-const readyWait = 9 * time.Second // from the start of an agent to its first word
+const (
+	readyWait = 9 * time.Second // from the start of an agent to its first event
+	pathWait  = 8 * time.Second // for one answer about networks
+)
 
-// A Conn is the launcher's end of an agent.
+// A Conn is the launcher's end of the connection to an agent: the agent's stdin and stdout, through ssh or
+// srun for another host. The launcher and ringrun doctor get one from Dial.
 type Conn struct {
 	Host  hosts.Host
 	Prog  string      // the program's path on that host
@@ -45,17 +44,17 @@ type Conn struct {
 
 	// Addresses, for the choice of those that workers bind.
 	Server string // of the host, as ssh reached it
-	client string // of this machine, as the host saw it
+	client string // of this host, as the host saw it
 
 	Env      []string        // names of the variables that are set there
 	Capacity doctor.Capacity // before any worker ran there
-	Leaving  bool            // somebody ends what runs there; of the job's goroutine
+	Leaving  bool            // the agent has got SIGTERM; belongs to the job's event loop
 
 	heartbeat heartbeat
-	reading   atomic.Bool   // read waits for the agent, not for who takes its events
-	unread    chan struct{} // closed when read has ended
+	reading   atomic.Bool   // Read waits for the agent, and not for its callback
+	unread    chan struct{} // closed when Read has ended
 
-	At  paths.Address // by which the others reach the host; invalid if nobody has asked
+	At  paths.Address // by which other hosts reach it; invalid if none was chosen
 	Own string        // an address that the host has itself
 
 	stderrMu sync.Mutex
@@ -106,14 +105,14 @@ func (c *Conn) start(note func(string, ...any)) error {
 	c.lines = bufio.NewReaderSize(heartbeatReader{stdout, c.heartbeat.heard}, 64<<10)
 	begin := c.cmd.Start // the agent has a guard of its own, ssh has not
 	if !c.Host.Local {
-		// Who ends a job may tell all its processes here. ssh is needed until the last
+		// A shutdown sends these signals to all processes, and ssh is needed until the last
 		// worker has left.
 		begin = func() error { return c.guard.Start(c.cmd, syscall.SIGTERM, syscall.SIGHUP) }
 	}
 	if err := begin(); err != nil {
 		return err
 	}
-	c.in = newSendQueue(stdin)
+	c.in = &sendQueue{to: stdin}
 	c.notes.Go(func() {
 		console.EachLine(stderr, func(line []byte) {
 			text := strings.TrimSpace(string(line))
@@ -130,18 +129,14 @@ func (c *Conn) awaitReady(ctx context.Context) error {
 	wait := c.Host.Patience(readyWait)
 	ctx, cancel := context.WithTimeoutCause(ctx, wait, fmt.Errorf("its agent is not ready within %v", wait))
 	defer cancel()
-	stop := context.AfterFunc(ctx, c.Kill)
-	defer stop()
-	var e Event
-	for e.Kind != evReady {
-		var err error
-		e, err = c.next()
-		if ctx.Err() != nil {
-			return context.Cause(ctx)
+	e, err := c.await(ctx, evReady)
+	if err != nil && ctx.Err() == nil {
+		if t := doctor.Explain(c.Host.Name, err.Error()); t != nil {
+			err = t
 		}
-		if err != nil {
-			return c.startError(err)
-		}
+		return fmt.Errorf("its agent does not start: %w", err)
+	} else if err != nil {
+		return err
 	}
 	c.Env, c.Capacity = e.Env, e.Capacity
 	if f := strings.Fields(e.SSH); len(f) == 4 {
@@ -150,10 +145,51 @@ func (c *Conn) awaitReady(ctx context.Context) error {
 	return nil
 }
 
+// await reads events until one is of the kind. It is for an agent that runs no workers, and kills it when
+// ctx ends. If the agent ends by itself, the error is its last line on stderr.
+func (c *Conn) await(ctx context.Context, kind string) (Event, error) {
+	defer context.AfterFunc(ctx, c.Kill)()
+	for {
+		e, err := c.next()
+		switch {
+		case ctx.Err() != nil:
+			return e, context.Cause(ctx)
+		case err != nil:
+			return e, errors.New(c.lastStderr(err))
+		case e.Kind == kind:
+			return e, nil
+		}
+	}
+}
+
+// AskPaths sends a request about networks, before any worker is started, and waits for the answer.
+func (c *Conn) AskPaths(ctx context.Context, r paths.Request) (paths.Reply, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, pathWait, fmt.Errorf("no answer within %v", pathWait))
+	defer cancel()
+	c.Send(Request{Paths: &r})
+	switch e, err := c.await(ctx, evPaths); {
+	case err != nil:
+		return paths.Reply{}, fmt.Errorf("the agent on host %s is lost: %w", c.Host.Name, err)
+	case e.Paths.Error != "":
+		return paths.Reply{}, fmt.Errorf("host %s: %s", c.Host.Name, e.Paths.Error)
+	default:
+		return *e.Paths, nil
+	}
+}
+
+// AskDoctor sends a request of ringrun doctor and waits for the answer. After an error the agent is gone.
+func (c *Conn) AskDoctor(ctx context.Context, r doctor.Request) (doctor.Reply, error) {
+	c.Send(Request{Doctor: &r})
+	e, err := c.await(ctx, evDoctor)
+	if err != nil {
+		return doctor.Reply{}, fmt.Errorf("the agent on host %s is lost: %w", c.Host.Name, err)
+	}
+	return *e.Doctor, nil
+}
+
 var eventHead = []byte(`{"kind":`)
 
-// next reads an event. What a login script says, at any time and perhaps without the end
-// of a line, is none.
+// next reads an event. It skips what a login script prints, at any time and perhaps without a newline.
 func (c *Conn) next() (Event, error) {
 	for {
 		line, err := c.lines.ReadBytes('\n')
@@ -167,8 +203,8 @@ func (c *Conn) next() (Event, error) {
 	}
 }
 
-// lastWords waits for what the agent or ssh has to say in the end.
-func (c *Conn) lastWords(err error) string {
+// lastStderr waits for the end of stderr, and returns the last line of the agent or ssh, or else err.
+func (c *Conn) lastStderr(err error) string {
 	late := time.AfterFunc(proc.KillWait, func() { c.errs.Close() }) // a helper of ssh may hold it open
 	defer late.Stop()
 	c.notes.Wait()
@@ -192,7 +228,7 @@ func (c *Conn) Read(f func(Event)) {
 		c.reading.Store(false)
 		switch {
 		case err != nil:
-			f(Event{Kind: EvLost, Text: c.lastWords(err)})
+			f(Event{Kind: EvLost, Text: c.lastStderr(err)})
 			return
 		case e.Kind != evAlive:
 			f(e)
@@ -200,7 +236,7 @@ func (c *Conn) Read(f func(Event)) {
 	}
 }
 
-// Send does not wait, and ignores errors: when the agent is gone, read says so.
+// Send does not wait, and ignores errors: when the agent is gone, Read says so.
 func (c *Conn) Send(r Request) {
 	line, err := json.Marshal(r)
 	if err != nil {
@@ -212,13 +248,13 @@ func (c *Conn) Send(r Request) {
 // Close lets the agent end, with whatever it still runs, and waits for that.
 func (c *Conn) Close() {
 	c.in.close()
-	late := time.AfterFunc(c.farewell(), c.Kill)
+	late := time.AfterFunc(c.closeTime(), c.Kill)
 	defer late.Stop()
 	c.wait()
 }
 
-// farewell is how long an agent may take to end its workers and itself.
-func (c *Conn) farewell() time.Duration {
+// closeTime is how long an agent may take to end its workers and itself.
+func (c *Conn) closeTime() time.Duration {
 	return 2*proc.OrphanGrace + proc.KillWait + 2*proc.CrowdingOn(c.Capacity.Processors, c.Host.Slots)
 }
 
@@ -251,7 +287,7 @@ func (c *Conn) Reached(all []*Conn) []string {
 	return addrs
 }
 
-// Toward are addresses of the other hosts.
+// Toward returns addresses of the other hosts.
 func (c *Conn) Toward(all []*Conn) []string {
 	var addrs []string
 	for _, other := range all {
@@ -266,142 +302,30 @@ func (c *Conn) Toward(all []*Conn) []string {
 	return addrs
 }
 
-// The launcher and an agent talk in JSON, one object a line: requests on the
-// agent's stdin, events on its stdout. The end of stdin means that the launcher
-// is gone, and ends the agent with all its workers. Both ends are the same
-// binary, or built from the same source for another platform, so there are no versions.
-
-// A Request has one of its fields set.
-type Request struct {
-	Start  *Start         `json:"start,omitempty"`
-	Lease  time.Duration  `json:"lease,omitempty"`  // for so long the agent need not hear from us again
-	Detach bool           `json:"detach,omitempty"` // stay without the launcher until the last worker has ended
-	Signal syscall.Signal `json:"signal,omitempty"` // to the process groups of all workers
-	Only   []int          `json:"only,omitempty"`   // or of these
-	Doors  []string       `json:"doors,omitempty"`  // what Start.Doors are from now on, for all workers that have not joined yet
-
-	Doctor *doctor.Request `json:"doctor,omitempty"` // answered by evDoctor
-	Paths  *paths.Request  `json:"paths,omitempty"`  // answered by evPaths, unless it closes
-}
-
-// Start describes one worker.
-type Start struct {
-	Worker int      `json:"worker"`
-	Path   string   `json:"path"`
-	Args   []string `json:"args"`
-	Dir    string   `json:"dir"`              // where the launcher was started; home if there is no such folder
-	Env    []string `json:"env"`              // RINGRUN_* and what -env names; all others are the agent's own
-	Port   int      `json:"port"`             // to bind; 0 is any
-	Yields bool     `json:"yields,omitempty"` // it takes another port if that is not free
-	Beside int      `json:"beside,omitempty"` // workers of the job on this host, with this one
-	Place  int      `json:"place,omitempty"`  // its number among them
-
-	// Output is the folder for files with what the worker writes; none without.
-	// DefaultOutput leaves the choice to the agent.
-	Output string `json:"output,omitempty"`
-	Run    string `json:"run,omitempty"` // the name of the run
-
-	Grace time.Duration `json:"grace"` // from SIGTERM to SIGKILL, if the agent itself is told to end
-
-	// Doors are the addresses of those who can let it in, if it joins a run.
-	Doors []string `json:"doors,omitempty"`
-
-	// Bind is the address to bind, if the launcher knows it, and Advertise what
-	// others are told if that is another.
-	Bind      string `json:"bind,omitempty"`
-	Advertise string `json:"advertise,omitempty"`
-
-	// Else the address to bind is one by which the host was Reached, or that routes
-	// Toward the others; see BindAddress.
-	Reached []string `json:"reached,omitempty"`
-	Toward  []string `json:"toward,omitempty"`
-}
-
-// Kinds of event.
-const (
-	evReady   = "ready"   // SSH, Env, Capacity
-	EvStarted = "started" // Worker, Process
-	EvRefused = "refused" // Worker, Text: it could not be started
-	EvOutput  = "output"  // Worker, Stderr, Line, Live
-	EvReport  = "report"  // Worker, Line: JSON from the worker's RINGRUN_REPORT
-	EvExited  = "exited"  // Worker, Status or Signal
-	evAlive   = "alive"   // the answer to a lease
-	EvNote    = "note"    // Text, for the user
-	EvLeaving = "leaving" // somebody ends what runs on the host: the agent has got SIGTERM
-	evDoctor  = "doctor"  // Doctor
-	evPaths   = "paths"   // Paths
-	EvLost    = "lost"    // Text; made by the launcher when the agent is gone
-)
-
-type Event struct {
-	Kind   string `json:"kind"`
-	Worker int    `json:"worker,omitempty"`
-	Stderr bool   `json:"stderr,omitempty"`
-	Live   bool   `json:"live,omitempty"` // the line is being drawn, see drawing
-	Line   []byte `json:"line,omitempty"` // not a string: output may be any bytes
-	Text   string `json:"text,omitempty"`
-	Status int    `json:"status,omitempty"`
-
-	Process  proc.Process    `json:"process,omitzero"`
-	Capacity doctor.Capacity `json:"capacity,omitzero"`
-	Signal   syscall.Signal  `json:"signal,omitempty"`
-	End      *blackbox.End   `json:"end,omitempty"` // more of EvExited, for an autopsy
-	SSH      string          `json:"ssh,omitempty"` // the agent's SSH_CONNECTION: client, port, server, port
-
-	Env []string `json:"env,omitempty"` // names of the variables that workers there have
-
-	Doctor *doctor.Reply `json:"doctor,omitempty"`
-	Paths  *paths.Reply  `json:"paths,omitempty"`
-}
-
-// startError is why an agent does not start, from what ssh or a shell has said.
-func (c *Conn) startError(err error) error {
-	said := c.lastWords(err)
-	if t := doctor.Explain(c.Host.Name, said); t != nil {
-		return fmt.Errorf("its agent does not start: %w", t)
-	}
-	return fmt.Errorf("its agent does not start: %s", said)
-}
-
-// whyNoStart says what the system means by refusing to start a program.
-func whyNoStart(path string, err error) error {
-	said := err.Error()
-	switch {
-	case strings.Contains(said, syscall.ENOEXEC.Error()):
-		return fmt.Errorf("%w: it %s: build it for this host, GOOS=%s GOARCH=%s go build",
-			err, format(path), runtime.GOOS, runtime.GOARCH)
-	case errors.Is(err, fs.ErrPermission), strings.Contains(said, syscall.EACCES.Error()):
-		return fmt.Errorf("%w: this user may not, or its file system is mounted noexec: chmod +x, or another place for it", err)
-	case strings.Contains(said, syscall.ENOENT.Error()):
-		return fmt.Errorf("%w: it is gone, or the interpreter or linker that it names is not on this host: build with CGO_ENABLED=0", err)
-	case errors.Is(err, syscall.EMFILE), errors.Is(err, syscall.ENFILE), errors.Is(err, syscall.EAGAIN):
-		return fmt.Errorf("%w: a limit of this user is reached: raise ulimit -n, -u", err)
-	}
-	return err
-}
-
-// format says for which processor a program is.
-func format(path string) string {
-	f, err := elf.Open(path)
-	if err != nil {
-		return "is no program for " + runtime.GOOS
-	}
-	defer f.Close()
-	return fmt.Sprintf("is for %s, and this host is %s", strings.TrimPrefix(f.Machine.String(), "EM_"), runtime.GOARCH)
-}
-
-// enoughFiles makes sure that a worker with this environment is not stopped by
-// its limit of open files in the middle of a run.
-func enoughFiles(env []string) error {
-	peers := 1
-	for _, v := range env {
-		if n, ok := strings.CutPrefix(v, "RINGRUN_EXPECT="); ok {
-			peers, _ = strconv.Atoi(n)
+// Leave closes the connection to an agent that has been told to detach.
+func (c *Conn) Leave() {
+	sent := c.in.close()
+	if c.Host.Local {
+		select {
+		case <-sent:
+		case <-time.After(proc.KillWait): // it does not read: the end of its stdin ends it
 		}
+		_ = c.cmd.Process.Release()
+		return
 	}
-	limit, need := doctor.FileLimit(), doctor.FilesFor(peers)
-	if limit == 0 || limit >= need {
-		return nil
+	late := time.AfterFunc(c.closeTime(), c.Kill) // ssh, not the agent at its other end
+	defer late.Stop()
+	c.wait()
+}
+
+// Bind returns the address at which workers on the host listen, and the one that they tell others if that
+// is another. Both are empty if none was chosen.
+func (c *Conn) Bind() (bind, advertise string) {
+	switch {
+	case !c.At.IP.IsValid():
+		return "", ""
+	case c.At.Iface == "": // a router's
+		return c.Own, c.At.IP.String()
 	}
-	return fmt.Errorf("a process may open only %d files and sockets here, and one of %d peers needs about %d: raise the hard limit (ulimit -Hn, limits.conf, LimitNOFILE=)", limit, peers, need)
+	return c.At.IP.String(), ""
 }

@@ -17,8 +17,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// An exitRecorder knows of one worker what only its agent can: how it ended, what it
-// said last, and whether the kernel wanted its memory.
+// An exitRecorder notes, for ringrun autopsy, what only the agent knows of a worker: how it ended, its
+// last line on stderr, and whether the kernel killed it for want of memory.
 type exitRecorder struct {
 	dir  string // of the black boxes; "": nothing is kept
 	end  blackbox.End
@@ -30,7 +30,7 @@ type exitRecorder struct {
 	at    time.Time // when it was gone
 }
 
-// newExitRecorder begins with a worker that will be started with env.
+// newExitRecorder returns the recorder for a worker that will be started with env.
 func newExitRecorder(h *oomWatcher, worker int, env []string) *exitRecorder {
 	run := value(env, "RINGRUN_RUN")
 	c := &exitRecorder{dir: runs.BoxesFor(run), ooms: h}
@@ -39,7 +39,7 @@ func newExitRecorder(h *oomWatcher, worker int, env []string) *exitRecorder {
 	return c
 }
 
-// value returns that of a variable.
+// value returns the value of a variable in env.
 func value(env []string, name string) string {
 	for _, v := range env {
 		if s, ok := strings.CutPrefix(v, name+"="); ok {
@@ -49,16 +49,16 @@ func value(env []string, name string) string {
 	return ""
 }
 
-// begins takes up that the worker runs.
+// begins records that the worker runs.
 func (c *exitRecorder) begins(pid int) {
 	c.end.PID, c.end.Limit = pid, blackbox.Limit(pid)
 	c.ooms.watch(pid)
 }
 
-// crashes are how lines begin with which a program says that it crashes.
+// crashes are the beginnings of the lines with which a Go program crashes.
 var crashes = [][]byte{[]byte("panic: "), []byte("fatal error: "), []byte("runtime: out of memory"), []byte("unexpected fault address")}
 
-// hear takes up one line of stderr.
+// hear records one line of stderr.
 func (c *exitRecorder) hear(line []byte) {
 	line = bytes.TrimRight(line, " \t\r\n")
 	if len(line) == 0 {
@@ -75,7 +75,7 @@ func (c *exitRecorder) hear(line []byte) {
 	}
 }
 
-// gone takes up that the process is no more; what it has written may still come.
+// gone records the time at which the process has ended; its output may still come.
 func (c *exitRecorder) gone() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -119,9 +119,8 @@ func (c *exitRecorder) ends(e Event, state *os.ProcessState, asked string) *blac
 	return &end
 }
 
-// An oomWatcher knows when the kernel has killed processes for want of memory: on the
-// host, or in the control groups of the workers. It looks once a second, so that
-// one of long ago does not count.
+// An oomWatcher knows when the kernel has killed processes for want of memory: on the host, or in the
+// control groups of the workers. It looks once a second, so that an old kill does not count.
 type oomWatcher struct {
 	mu     sync.Mutex // guards the fields below
 	files  []string
@@ -160,7 +159,7 @@ func (h *oomWatcher) run() {
 	}
 }
 
-// grew reports whether the kernel has killed somebody in the last second or two.
+// grew reports whether the kernel has killed a process in the last second or two.
 func (h *oomWatcher) grew() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -11,8 +11,8 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 )
 
-// The launcher and the agents on other hosts hear of each other all the time, so
-// that each notices when the other is gone without a word: its host has lost
+// The launcher and the agents on other hosts exchange heartbeats, so that each
+// notices when the other is gone without closing the connection: its host has lost
 // power, or the network between them is cut.
 //
 //	          launcher                         agent
@@ -51,7 +51,7 @@ func (p *heartbeat) beat() time.Duration {
 	return time.Duration(p.silent) * beatOf(p.lease)
 }
 
-// heartbeatReader is a reader that tells of every byte.
+// A heartbeatReader calls heard whenever it has read something.
 type heartbeatReader struct {
 	io.Reader
 	heard func()
@@ -65,9 +65,9 @@ func (h heartbeatReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Beat renews the lease of an agent on another host until nobody reads its events
-// any more, and gives the agent up when it is silent for too long. While the
-// reader is busy, because nobody takes our output, silence means nothing.
+// Beat renews the lease of an agent on another host until Read has ended, and kills the connection when
+// the agent is silent for too long. Silence does not count while Read is blocked because the launcher's
+// own output is not read.
 func (c *Conn) Beat(lease time.Duration, note func(string, ...any)) {
 	c.heartbeat.lease = lease
 	tick := time.NewTicker(beatOf(lease))
@@ -100,8 +100,8 @@ func (c *Conn) Beat(lease time.Duration, note func(string, ...any)) {
 	}
 }
 
-// outlasting lets ssh itself wait longer than the lease, which then decides. Nor does it
-// become the master of later connections, which would stay, and not hear SIGTERM.
+// outlasting changes the options of ssh so that it waits longer than the lease, which then decides. It
+// also keeps ssh from becoming the master of later connections, which would stay and ignore SIGTERM.
 func outlasting(args []string, lease time.Duration) []string {
 	at := slices.Index(args, "-T")
 	if at < 0 {
@@ -110,67 +110,34 @@ func outlasting(args []string, lease time.Duration) []string {
 	return slices.Insert(args, at+1, "-o", fmt.Sprintf("ServerAliveInterval=%d", int(lease.Seconds())/3+2), "-o", "ControlMaster=no")
 }
 
-// A sendQueue writes to an agent in a goroutine of its own, so that whoever sends
-// never waits. The agent reads nothing while it starts a worker, and that may have
-// to wait until the launcher takes its events: the two would wait for each other.
+// A sendQueue writes lines to an agent in order, in the background, so that the sender never waits.
+// An agent reads nothing while it starts a worker, and that may block until the launcher takes its
+// events: the two would wait for each other.
 type sendQueue struct {
-	to   io.WriteCloser
-	sent chan struct{} // closed when all is written, and to is closed
+	to io.WriteCloser
 
-	mu    sync.Mutex // guards the fields below
-	more  sync.Cond
-	lines [][]byte
-	ended bool // none will follow
+	mu   sync.Mutex
+	last chan struct{} // closed when all that is queued is done; nil: nothing was
 }
 
-func newSendQueue(to io.WriteCloser) *sendQueue {
-	o := &sendQueue{to: to, sent: make(chan struct{})}
-	o.more.L = &o.mu
-	go o.run() // until close, or to can take no more
-	return o
-}
+// put queues a line, and keeps the slice. It is dropped after close, or if the agent is gone.
+func (q *sendQueue) put(line []byte) { q.do(func() { _, _ = q.to.Write(line) }) }
 
-// put takes a line, which belongs to the queue from then on. After close it does
-// nothing.
-func (o *sendQueue) put(line []byte) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if !o.ended {
-		o.lines = append(o.lines, line)
-		o.more.Signal()
-	}
-}
+// close queues the end of the agent's stdin.
+func (q *sendQueue) close() (done <-chan struct{}) { return q.do(func() { q.to.Close() }) }
 
-// close lets what was put be written, and then closes to. It does not wait.
-func (o *sendQueue) close() {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.ended = true
-	o.more.Signal()
-}
-
-func (o *sendQueue) run() {
-	defer close(o.sent)
-	defer o.to.Close()
-	for line := o.take(); line != nil; line = o.take() {
-		if _, err := o.to.Write(line); err != nil {
-			o.close() // the agent is gone, and its reader says so
-			return
+// do calls f after the functions of all earlier calls.
+func (q *sendQueue) do(f func()) <-chan struct{} {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	before, done := q.last, make(chan struct{})
+	q.last = done
+	go func() {
+		defer close(done)
+		if before != nil {
+			<-before
 		}
-	}
-}
-
-// take waits for a line, and returns nil after the last one.
-func (o *sendQueue) take() []byte {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	for len(o.lines) == 0 && !o.ended {
-		o.more.Wait()
-	}
-	if len(o.lines) == 0 {
-		return nil
-	}
-	line := o.lines[0]
-	o.lines = o.lines[1:]
-	return line
+		f()
+	}()
+	return done
 }

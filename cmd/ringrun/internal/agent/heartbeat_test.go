@@ -17,7 +17,7 @@ func TestSendNeverWaits(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer r.Close()
-	c := &Conn{in: newSendQueue(w)}
+	c := &Conn{in: &sendQueue{to: w}}
 	const n = 300
 	sent := make(chan struct{})
 	go func() {
@@ -42,7 +42,7 @@ func TestSendNeverWaits(t *testing.T) {
 	if err := d.Decode(&Request{}); err != io.EOF {
 		t.Errorf("after the last request: %v, want the end", err)
 	}
-	<-c.in.sent
+	<-c.in.close()
 }
 
 // An agent that is gone takes nothing: what is put after that is dropped.
@@ -52,9 +52,9 @@ func TestSendToNobody(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.Close()
-	c := &Conn{in: newSendQueue(w)}
+	c := &Conn{in: &sendQueue{to: w}}
 	c.Send(Request{Detach: true})
-	<-c.in.sent
+	<-c.in.close()
 	c.Send(Request{Detach: true})
-	c.in.close()
+	<-c.in.close()
 }

@@ -9,115 +9,27 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"net/http"
 	"sync"
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic"
-	"github.com/ringrun/ringrun/membership"
+	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// pushEvery is how often a worker is told what is new.
-const pushEvery = time.Second
-
-// A statusPusher tells a worker what its agent knows of its output, at the port of the
-// run, as often as that changes. Whoever asks the worker how it goes hears it, also
-// when the launcher has gone.
-type statusPusher struct {
-	worker int
-	env    []string // of the worker; it has the secret
-
-	life    context.Context
-	end     context.CancelFunc
-	running sync.WaitGroup
-
-	mu      sync.Mutex     // guards the fields below
-	addr    string         // of the worker; "": it does not listen yet
-	news    elastic.Unkept // the newest
-	started bool
-}
-
-func newStatusPusher(worker int, env []string) *statusPusher {
-	h := &statusPusher{worker: worker, env: env}
-	h.life, h.end = context.WithCancel(context.Background())
-	return h
-}
-
-// hear looks for the worker's address in what it reports.
-func (h *statusPusher) hear(report []byte) {
-	if !bytes.Contains(report, []byte(`"listening"`)) {
-		return
-	}
-	var r struct{ Event, Addr string }
-	if json.Unmarshal(report, &r) == nil && r.Event == "listening" {
-		h.mu.Lock()
-		defer h.mu.Unlock()
-		h.addr = r.Addr
-	}
-}
-
-func (h *statusPusher) put(u elastic.Unkept) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.news = u
-	if !h.started && h.life.Err() == nil {
-		h.started = true
-		h.running.Go(h.run)
-	}
-}
-
-func (h *statusPusher) run() {
-	secret, err := hex.DecodeString(value(h.env, "RINGRUN_SECRET"))
-	if err != nil {
-		return
-	}
-	client, err := membership.ControlClient(secret, value(h.env, "RINGRUN_RUN"))
-	if err != nil {
-		return
-	}
-	defer client.CloseIdleConnections()
-	every := time.NewTicker(pushEvery)
-	defer every.Stop()
-	var told elastic.Unkept
-	for {
-		h.mu.Lock()
-		addr, news := h.addr, h.news
-		h.mu.Unlock()
-		if addr != "" && news != told && h.say(client, addr, news) {
-			told = news
-		}
-		select {
-		case <-every.C:
-		case <-h.life.Done():
-			return
-		}
-	}
-}
-
-func (h *statusPusher) say(client *http.Client, addr string, news elastic.Unkept) bool {
-	ctx, cancel := context.WithTimeout(h.life, runs.AskTimeout)
-	defer cancel()
-	return elastic.TellUnkept(ctx, client, addr, news) == nil
-}
-
-func (h *statusPusher) close() {
-	h.end()
-	h.running.Wait()
-}
-
-// A logWriter writes what a worker prints into its files. What they do not take, as on
-// a full disk, is lost: training does not wait for room. The user is told when that
-// begins and how much it was in the end, the files say where it is missing, and the
-// worker knows it, for ringrun status.
+// A logWriter writes the output of a worker to its files, for -output and -detach. What does not fit, as
+// on a full disk, is lost: training does not wait for room. The user is told when that begins and how much
+// it was in the end, the file says where it is missing, and the worker is told, for ringrun status.
 type logWriter struct {
-	to   io.WriteCloser
-	name string
-	tell func(text string)
-	news *statusPusher
+	to     io.WriteCloser
+	name   string
+	worker int
+	tell   func(text string)
 
 	mu   sync.Mutex // guards the fields below
+	addr string     // of the worker; "": it does not listen yet
 	lost elastic.Unkept
 	gap  int64 // bytes of lost since the last line that was kept
 	torn bool  // the last line in the file has no end
@@ -131,8 +43,8 @@ func (k *logWriter) write(line []byte) {
 	k.put(line)
 }
 
-// draw keeps now and then what stands in a line that is being drawn: it may take
-// hours to end, and somebody may follow the file.
+// draw writes the current text of a progress bar now and then: it may take hours to end, and a user may
+// follow the file.
 func (k *logWriter) draw(line []byte) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -160,7 +72,7 @@ func (k *logWriter) put(line []byte) {
 		k.lost.Error = p.Err.Error() // the file is named beside it
 	}
 	if first {
-		k.tell(fmt.Sprintf("%s: %s: what worker %d prints is not kept until it can be; training goes on", k.name, k.lost.Error, k.news.worker))
+		k.tell(fmt.Sprintf("%s: %s: what worker %d prints is not kept until it can be; training goes on", k.name, k.lost.Error, k.worker))
 	}
 	k.lose(int64(len(line) + 1 - n))
 }
@@ -168,10 +80,9 @@ func (k *logWriter) put(line []byte) {
 func (k *logWriter) lose(n int64) {
 	k.gap += n
 	k.lost.Bytes += n
-	k.news.put(k.lost)
 }
 
-// mark says in the file that something is missing there, if there is room again.
+// mark notes in the file that something is missing there, and reports whether there was room for that.
 func (k *logWriter) mark() bool {
 	text := fmt.Sprintf("ringrun: %s are missing here: %s\n", console.Size(k.gap), k.lost.Error)
 	if k.torn {
@@ -194,8 +105,36 @@ func (k *logWriter) close() {
 		k.mark() // there may be room
 	}
 	if k.lost.Bytes > 0 {
-		k.tell(fmt.Sprintf("%s that worker %d printed are missing in %s: %s", console.Size(k.lost.Bytes), k.news.worker, k.name, k.lost.Error))
+		k.tell(fmt.Sprintf("%s that worker %d printed are missing in %s: %s", console.Size(k.lost.Bytes), k.worker, k.name, k.lost.Error))
 	}
 	k.to.Close()
-	k.news.close()
+}
+
+// hear looks for the worker's address in one of its reports.
+func (k *logWriter) hear(report []byte) {
+	var e event.Event
+	if bytes.Contains(report, []byte(event.Listening)) && json.Unmarshal(report, &e) == nil && e.Kind == event.Listening {
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		k.addr = e.Addr
+	}
+}
+
+// pushLoss tells the worker how much of its output is lost, whenever that has changed, until ctx ends.
+// So ringrun status learns it from the worker, even when the launcher has gone.
+func (k *logWriter) pushLoss(ctx context.Context, hexSecret string) {
+	secret, _ := hex.DecodeString(hexSecret) // the launcher has encoded it
+	client := runs.ClientOf(runs.Credential{Secret: secret}).HTTP
+	defer client.CloseIdleConnections()
+	var told elastic.Unkept
+	for range proc.Ticks(ctx, time.Second) {
+		k.mu.Lock()
+		addr, lost := k.addr, k.lost
+		k.mu.Unlock()
+		ctx, cancel := context.WithTimeout(ctx, runs.AskTimeout)
+		if addr != "" && lost != told && elastic.TellUnkept(ctx, client, addr, lost) == nil {
+			told = lost
+		}
+		cancel()
+	}
 }

@@ -11,9 +11,9 @@ import (
 // What a full disk does not take is told, when it begins and in all, and the file
 // says where it is missing.
 func TestLogOnFullDisk(t *testing.T) {
-	disk := &shelf{room: 10}
+	disk := &smallDisk{room: 10}
 	var told []string
-	k := &logWriter{to: disk, name: "/out/worker-3.log", news: newStatusPusher(3, nil), tell: func(s string) { told = append(told, s) }}
+	k := &logWriter{to: disk, name: "/out/worker-3.log", worker: 3, tell: func(s string) { told = append(told, s) }}
 	for _, line := range []string{"first", "second", "third"} { // the last letters of the second do not fit
 		k.write([]byte(line))
 	}
@@ -33,15 +33,15 @@ func TestLogOnFullDisk(t *testing.T) {
 	}
 }
 
-// A shelf is a disk with so much room.
-type shelf struct {
+// A smallDisk is a disk with so much room.
+type smallDisk struct {
 	text string
 	room int
 }
 
-func (s *shelf) Close() error { return nil }
+func (s *smallDisk) Close() error { return nil }
 
-func (s *shelf) Write(p []byte) (int, error) {
+func (s *smallDisk) Write(p []byte) (int, error) {
 	n := min(len(p), s.room)
 	s.text += string(p[:n])
 	if s.room -= n; n < len(p) {

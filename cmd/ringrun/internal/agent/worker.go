@@ -1,12 +1,16 @@
 package agent
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,20 +18,22 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/doctor"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 )
 
-// A worker is one running PROG, as its agent sees it.
+// A worker is one running PROG, as its agent sees it. This file starts it, passes on its output and
+// reports, and tells the launcher how it has ended.
 type worker struct {
 	index          int
 	pid            int // of the process and of its group
 	cmd            *exec.Cmd
 	stdout, stderr *os.File
 	report         *os.File
-	kept           *logWriter    // of what it writes; may be nil
+	kept           *logWriter    // of its output; nil without -output
 	grace          time.Duration // from SIGTERM to its end
 	exit           *exitRecorder
 	asked          string // how and why it was asked to end; guarded by the liveMu of its agent
@@ -53,20 +59,20 @@ func startWorker(a *agent, s Start) (*worker, error) {
 	if s.Advertise != "" {
 		w.cmd.Env = append(w.cmd.Env, "RINGRUN_ADVERTISE="+s.Advertise)
 	}
-	if s.Doors != nil {
-		a.doors.write(s.Run, s.Doors)
+	if s.JoinAddrs != nil {
+		a.joinFile.write(s.Run, s.JoinAddrs)
 	}
-	if s.Doors != nil && a.doors.name != "" {
-		w.cmd.Env = append(w.cmd.Env, "RINGRUN_JOIN_FILE="+a.doors.name)
+	if s.JoinAddrs != nil && a.joinFile.name != "" {
+		w.cmd.Env = append(w.cmd.Env, "RINGRUN_JOIN_FILE="+a.joinFile.name)
 	}
 	w.cmd.SysProcAttr = proc.WorkerAttr()
 	if s.Output != "" {
-		log, name, err := runs.OpenLog(a.inFolder(s), s.Run, s.Worker)
+		log, name, err := runs.OpenLog(a.outputDir(s), s.Run, s.Worker)
 		if err != nil {
 			return nil, err
 		}
 		w.kept = &logWriter{
-			to: log, name: name, news: newStatusPusher(s.Worker, s.Env),
+			to: log, name: name, worker: s.Worker,
 			tell: func(text string) { a.send(Event{Kind: EvNote, Text: text}) },
 		}
 		w.cmd.Env = append(w.cmd.Env, "RINGRUN_OUTPUT="+name)
@@ -85,7 +91,7 @@ func startWorker(a *agent, s Start) (*worker, error) {
 		for _, f := range w.pipes() {
 			f.Close()
 		}
-		return nil, whyNoStart(s.Path, err)
+		return nil, whyNoStart(err)
 	}
 	w.pid = w.cmd.Process.Pid
 	w.exit.begins(w.pid)
@@ -93,7 +99,7 @@ func startWorker(a *agent, s Start) (*worker, error) {
 	return w, nil
 }
 
-// plumb makes the pipes through which the worker speaks, and returns its ends.
+// plumb makes the pipes for the worker's stdout, stderr and reports, and returns the worker's ends.
 func (w *worker) plumb() (theirs []*os.File, err error) {
 	for _, ours := range []**os.File{&w.stdout, &w.stderr, &w.report} {
 		r, end, err := os.Pipe()
@@ -125,11 +131,15 @@ func (w *worker) run(a *agent) {
 		defer close(silent)
 		console.EachLine(w.report, func(line []byte) {
 			if w.kept != nil {
-				w.kept.news.hear(line)
+				w.kept.hear(line)
 			}
 			a.send(Event{Kind: EvReport, Worker: w.index, Line: line})
 		})
 	})
+	ctx, stopPushing := context.WithCancel(context.Background())
+	if w.kept != nil {
+		readers.Go(func() { w.kept.pushLoss(ctx, value(w.cmd.Env, "RINGRUN_SECRET")) })
+	}
 	asked := ""
 	err := proc.Reap(w.cmd, func(by syscall.Signal) {
 		if by == syscall.SIGTERM {
@@ -143,6 +153,7 @@ func (w *worker) run(a *agent) {
 	for _, f := range w.pipes() { // a process that left the group may hold them open
 		_ = f.SetReadDeadline(time.Now().Add(proc.KillWait))
 	}
+	stopPushing()
 	readers.Wait()
 	for _, f := range w.pipes() {
 		f.Close()
@@ -153,6 +164,16 @@ func (w *worker) run(a *agent) {
 	e := w.exited(err)
 	e.End = w.exit.ends(e, w.cmd.ProcessState, asked)
 	a.send(e)
+}
+
+// awaitPeer waits while the worker's reports are still open, though its process has ended. That process
+// was a script that SIGTERM has killed, and the program that it started is still leaving the group.
+func (w *worker) awaitPeer(silent <-chan struct{}) {
+	_ = syscall.Kill(-w.pid, syscall.SIGTERM) // in case only the script has got it
+	select {
+	case <-silent:
+	case <-time.After(w.grace):
+	}
 }
 
 // write passes on one line of output.
@@ -166,7 +187,7 @@ func (w *worker) write(a *agent, line []byte, stderr bool) {
 	}
 }
 
-// draw passes on what stands in a line that is not complete.
+// draw passes on the current text of a progress bar.
 func (w *worker) draw(a *agent, line []byte, stderr bool) {
 	a.send(Event{Kind: EvOutput, Worker: w.index, Stderr: stderr, Line: line, Live: true})
 	if w.kept != nil {
@@ -189,43 +210,27 @@ func (w *worker) exited(err error) Event {
 	return e
 }
 
-// A joinFile says, in the run's folder, who can let the workers of this host in: addresses,
-// one a line. A program may load for minutes before it asks, and those who were there when it
-// was started may be gone by then; membership reads the file at each attempt.
+// A joinFile lists, in the run's folder, the addresses at which the workers of this host can join, one a
+// line. A program may load for minutes before it joins, and the peers that were there at its start may be
+// gone by then; membership reads the file at each attempt.
 type joinFile struct {
 	name string // "": there is none
 	told string
 }
 
-// write puts the addresses in place of those before. If that fails a worker has only those
-// that it was started with.
+// write replaces the addresses. If that fails, a worker has only those that it was started with.
 func (f *joinFile) write(run string, addrs []string) {
 	text := strings.Join(addrs, "\n") + "\n"
 	if text == f.told {
 		return
 	}
-	dir := filepath.Dir(f.name)
-	if f.name == "" {
-		dir = runs.BoxesFor(run) // "" without a home: the file is among the temporary ones
+	name := f.name
+	if name == "" {
+		name = filepath.Join(cmp.Or(runs.BoxesFor(run), os.TempDir()), "join-"+runs.RandomHex(8))
 	}
-	file, err := os.CreateTemp(dir, "join-") // mode 0600
-	if err != nil {
-		return
+	if runs.WriteFile(name, []byte(text)) == nil {
+		f.name, f.told = name, text
 	}
-	_, err = file.WriteString(text)
-	err = errors.Join(err, file.Close())
-	switch {
-	case err != nil:
-	case f.name == "":
-		f.name = file.Name()
-	default:
-		err = os.Rename(file.Name(), f.name) // nobody reads half of it
-	}
-	if err != nil {
-		os.Remove(file.Name())
-		return
-	}
-	f.told = text
 }
 
 func (f *joinFile) remove() {
@@ -248,4 +253,32 @@ func isFree(host string, port int) bool {
 	}
 	u.Close()
 	return true
+}
+
+// whyNoStart adds the likely cause and a remedy to the error of starting a program.
+func whyNoStart(err error) error {
+	said := err.Error()
+	switch {
+	case strings.Contains(said, syscall.ENOEXEC.Error()):
+		return fmt.Errorf("%w: it is no program for %s/%s: build it for this host, GOOS=%[2]s GOARCH=%[3]s go build",
+			err, runtime.GOOS, runtime.GOARCH)
+	case errors.Is(err, fs.ErrPermission), strings.Contains(said, syscall.EACCES.Error()):
+		return fmt.Errorf("%w: this user may not, or its file system is mounted noexec: chmod +x, or move it", err)
+	case strings.Contains(said, syscall.ENOENT.Error()):
+		return fmt.Errorf("%w: it is gone, or the interpreter or linker that it names is not on this host: build with CGO_ENABLED=0", err)
+	case errors.Is(err, syscall.EMFILE), errors.Is(err, syscall.ENFILE), errors.Is(err, syscall.EAGAIN):
+		return fmt.Errorf("%w: a limit of this user is reached: raise ulimit -n, -u", err)
+	}
+	return err
+}
+
+// enoughFiles makes sure that a worker with this environment is not stopped by
+// its limit of open files in the middle of a run.
+func enoughFiles(env []string) error {
+	peers, _ := strconv.Atoi(cmp.Or(value(env, "RINGRUN_EXPECT"), "1"))
+	limit, need := doctor.FileLimit(), doctor.FilesFor(peers)
+	if limit == 0 || limit >= need {
+		return nil
+	}
+	return fmt.Errorf("a process may open only %d files and sockets here, and one of %d peers needs about %d: raise the hard limit (ulimit -Hn, limits.conf, LimitNOFILE=)", limit, peers, need)
 }

@@ -26,7 +26,18 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-const chaosHelp = `Starts PROG on peers of this machine, lets faults happen to them, and says at the
+// Command is ringrun chaos. It runs a scenario on a cluster (cluster.go, faults.go), and ends with a
+// verdict (verdict.go).
+func Command() *cli.Command {
+	progIsFirst, t := 1, new(scenario)
+	return &cli.Command{
+		Name: "chaos", Usage: "let faults happen to a run, and check that it keeps its promises",
+		ArgsUsage: "PROG [arguments of PROG]", Description: chaosHelp, StopOnNthArg: &progIsFirst,
+		Flags: cmdline.Flags(t.settings()), Action: func(ctx context.Context, c *cli.Command) error { return t.run(ctx, c) },
+	}
+}
+
+const chaosHelp = `Starts PROG as workers on this host, lets faults happen to them, and says at the
 end whether the run kept its promises: it completed, every sample was consumed
 once, the survivors hold equal bits after every step, there never were two groups,
 nothing hung, and nothing is left behind. Exit status 1 if it did not.
@@ -37,15 +48,6 @@ A script has one fault a line: kill p2 at step 7 · stop p1 for 3s · join 1 at 
 it says: at step N, after TIME. A misfit is a newcomer with another -codec, which must
 be refused. To cut, every worker gets a network namespace of its own, which needs
 Linux, and root or user namespaces.`
-
-func Command() *cli.Command {
-	progIsFirst, t := 1, new(scenario)
-	return &cli.Command{
-		Name: "chaos", Usage: "let faults happen to a run, and check that it keeps its promises",
-		ArgsUsage: "PROG [arguments of PROG]", Description: chaosHelp, StopOnNthArg: &progIsFirst,
-		Flags: cmdline.Flags(t.settings()), Action: func(ctx context.Context, c *cli.Command) error { return t.run(ctx, c) },
-	}
-}
 
 // A scenario is what the command line wants to happen.
 type scenario struct {
@@ -98,11 +100,11 @@ func (s *scenario) run(ctx context.Context, c *cli.Command) error {
 	cl := newCluster(s, console.NewPrinter(os.Stdout, os.Stderr))
 	defer cl.close()
 	err := s.play(ctx, cl)
-	cl.end() // who still runs hangs, or is not wanted any more
+	cl.end() // a worker that still runs hangs, or is no longer needed
 	if len(cl.workers) == 0 && cl.err != nil {
 		return cl.err
 	}
-	if verdict := cl.verdict(err); !verdict {
+	if !cl.verdict(err) {
 		return console.ExitStatus(1)
 	}
 	return nil
@@ -133,7 +135,7 @@ func (s *scenario) parse(c *cli.Command) error {
 		if cuts && s.gates != nil {
 			return console.Usagef("-behind, -script %s: peers behind NATs cannot be cut apart", c.String("script"))
 		}
-		if err := s.mayPart(cuts); err != nil {
+		if err := s.needNetworks(cuts); err != nil {
 			return err
 		}
 		if n := chaos.Peers(s.faults, s.n); s.apart && n > maxApart {
@@ -156,11 +158,11 @@ func (s *scenario) invent(c *cli.Command) error {
 		}
 		kinds = slices.DeleteFunc(kinds, func(have chaos.Kind) bool { return have == chaos.Kind(k) })
 	}
-	if s.gates != nil { // behind which nobody can be cut off from just some others
+	if s.gates != nil { // a worker behind a NAT cannot be cut off from only some others
 		kinds = slices.DeleteFunc(kinds, func(k chaos.Kind) bool { return k == chaos.Cut })
 	}
 	cuts := slices.Contains(kinds, chaos.Cut)
-	if err := s.mayPart(cuts); err != nil {
+	if err := s.needNetworks(cuts); err != nil {
 		return err
 	}
 	if len(kinds) == 0 {

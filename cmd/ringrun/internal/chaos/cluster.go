@@ -1,7 +1,6 @@
 package chaos
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -21,20 +20,21 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// A cluster is the workers to which the faults happen. The launcher starts them, as those of any
-// run, and tells what becomes of them.
+// A cluster is the workers to which the faults happen. It is the launcher.Driver of their job: the
+// launcher starts them as in any run, and calls the cluster to tell what becomes of them.
 type cluster struct {
 	want     *scenario
 	out      *console.Printer
-	networks *networks // nil: all share the network of this machine
+	networks *networks // nil: all share the network of this host
 	shm      map[string]bool
-	sizes    chan int // for how many workers there is a place
+	sizes    chan int      // tells the launcher for how many workers there are slots
+	done     chan struct{} // closed when the launcher has returned
 
 	mu      sync.Mutex // guards all below, and the fields of its workers
 	workers []*worker
-	places  int
-	coming  chaos.Fault // which brings the next workers
-	ended   bool        // the run
+	slots   int
+	coming  chaos.Fault // the fault that brings the next workers
+	ended   bool        // the launcher has returned
 	err     error       // of the launcher
 	audit   chaos.Audit
 	epoch   uint64
@@ -47,8 +47,8 @@ type cluster struct {
 
 func newCluster(s *scenario, out *console.Printer) *cluster {
 	cl := &cluster{
-		want: s, out: out, shm: segments(), sizes: make(chan int), places: s.n,
-		faults: map[chaos.Kind]int{}, changed: make(chan struct{}),
+		want: s, out: out, shm: segments(), sizes: make(chan int), slots: s.n,
+		faults: map[chaos.Kind]int{}, changed: make(chan struct{}), done: make(chan struct{}),
 	}
 	if s.apart {
 		cl.networks = newNetworks(s.gates, s.line)
@@ -56,20 +56,20 @@ func newCluster(s *scenario, out *console.Printer) *cluster {
 	return cl
 }
 
-// begin lets the launcher run the program, and waits until all workers run. Its error is
-// why none does.
+// begin starts the launcher, and waits until all first workers run. Its error is why none does.
 func (cl *cluster) begin(ctx context.Context) error {
 	w := cl.want.worker
 	w.ReportSteps = true
 	go func() {
+		defer close(cl.done)
 		err := launcher.Drive(ctx, cl.out, w, cl.want.n, append([]string{cl.want.prog}, cl.want.args...), cl, cl.sizes)
 		cl.mu.Lock()
 		defer cl.mu.Unlock()
 		cl.ended, cl.err = true, err
-		cl.tell()
+		cl.broadcast()
 	}()
 	go cl.watch(ctx)
-	if err := cl.await(ctx, func() bool { return cl.run(cl.want.n) }); err != nil {
+	if err := cl.await(ctx, func() bool { return cl.started(cl.want.n) }); err != nil {
 		return err
 	}
 	cl.mu.Lock()
@@ -80,41 +80,33 @@ func (cl *cluster) begin(ctx context.Context) error {
 	return nil
 }
 
-// run reports whether so many workers have been started, or none will be; mu is held.
-func (cl *cluster) run(n int) bool {
+// started reports whether so many workers have been started, or no more will be; mu is held.
+func (cl *cluster) started(n int) bool {
 	return cl.ended || len(cl.workers) >= n && !slices.ContainsFunc(cl.workers[:n], func(a *worker) bool { return a.process.PID == 0 })
 }
 
-// join makes places for more workers, and waits until those run.
+// join makes slots for more workers, and waits until those run.
 func (cl *cluster) join(f chaos.Fault) error {
 	cl.mu.Lock()
-	cl.places, cl.coming = cl.places+f.Count, f
-	want, changed := cl.places, cl.changed
+	cl.slots, cl.coming = cl.slots+f.Count, f
+	want := cl.slots
 	cl.mu.Unlock()
-	for {
-		select {
-		case cl.sizes <- want:
-			return cl.await(context.Background(), func() bool { return cl.run(want) })
-		case <-changed:
-			cl.mu.Lock()
-			ended := cl.ended
-			changed = cl.changed
-			cl.mu.Unlock()
-			if ended {
-				return errProgramEnded
-			}
-		}
+	select {
+	case cl.sizes <- want:
+		return cl.await(context.Background(), func() bool { return cl.started(want) })
+	case <-cl.done:
+		return errProgramEnded
 	}
 }
 
-// Starts gives a worker a network of its own, if there are any.
+// Starts prepares a worker: its delay, its options, and a network of its own if there are any.
 func (cl *cluster) Starts(s *agent.Start) error {
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
 	for len(cl.workers) <= s.Worker {
 		cl.workers = append(cl.workers, &worker{number: len(cl.workers), misfit: cl.coming.Kind == chaos.Misfit})
 	}
-	cl.comes(s)
+	cl.delayAndMisfit(s)
 	if cl.networks == nil {
 		return nil
 	}
@@ -127,8 +119,8 @@ func (cl *cluster) Starts(s *agent.Start) error {
 	return nil
 }
 
-// comes lets a worker load for a while, and a misfit have other options than the run.
-func (cl *cluster) comes(s *agent.Start) {
+// delayAndMisfit lets a worker load for a while, and gives a misfit another codec than the run.
+func (cl *cluster) delayAndMisfit(s *agent.Start) {
 	loads := cl.coming.Loads
 	if s.Worker < cl.want.n && cl.want.loading > 0 {
 		loads = time.Duration(rand.New(rand.NewPCG(cl.want.seed, uint64(s.Worker))).Int64N(int64(cl.want.loading)))
@@ -145,25 +137,27 @@ func (cl *cluster) comes(s *agent.Start) {
 	}
 }
 
-// Started takes up that a worker runs.
+// Started records that a worker runs.
 func (cl *cluster) Started(worker int, p proc.Process) {
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
 	cl.workers[worker].process = p
-	cl.tell()
+	cl.broadcast()
 }
 
-// Ended takes up that nothing of a worker is left.
-func (cl *cluster) Ended(worker int, how string) {
-	a := cl.workers[worker]
-	a.die()
+// Ended records how a worker has ended.
+func (cl *cluster) Ended(worker int, e agent.Event) {
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
-	a.ended, a.status = true, how
-	cl.tell()
+	a := cl.workers[worker]
+	a.ended, a.status = true, "exit status "+strconv.Itoa(e.Status)
+	if e.Signal != 0 {
+		a.status = "signal: " + e.Signal.String()
+	}
+	cl.broadcast()
 }
 
-// Heard takes what a worker reports.
+// Heard records what a worker reports.
 func (cl *cluster) Heard(worker int, r event.Event) {
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
@@ -194,16 +188,16 @@ func (cl *cluster) Heard(worker int, r event.Event) {
 	case event.Failed:
 		a.why = r.Error
 	}
-	cl.tell()
+	cl.broadcast()
 }
 
-// tell wakes whoever waits; mu is held.
-func (cl *cluster) tell() {
+// broadcast wakes all calls of await; mu is held.
+func (cl *cluster) broadcast() {
 	close(cl.changed)
 	cl.changed = make(chan struct{})
 }
 
-// numbers returns those of workers by the IDs of peers.
+// numbers returns the numbers of the workers that have these peer IDs.
 func numbers(ids []string) []int {
 	var out []int
 	for _, id := range ids {
@@ -215,7 +209,7 @@ func numbers(ids []string) []int {
 	return out
 }
 
-// await waits until something is so.
+// await waits until so, which is called with mu held, returns true.
 func (cl *cluster) await(ctx context.Context, so func() bool) error {
 	for {
 		cl.mu.Lock()
@@ -235,7 +229,7 @@ func (cl *cluster) await(ctx context.Context, so func() bool) error {
 // over reports whether the run has ended; mu is held.
 func (cl *cluster) over() bool { return cl.ended }
 
-// watch looks how the workers are until ctx ends.
+// watch samples the workers' memory, and the time without a step, until ctx ends.
 func (cl *cluster) watch(ctx context.Context) {
 	for now := range proc.Ticks(ctx, lookTime) {
 		cl.mu.Lock()
@@ -245,7 +239,7 @@ func (cl *cluster) watch(ctx context.Context) {
 				continue
 			}
 			living++
-			if a.stopped() {
+			if a.frozen > 0 {
 				frozen++
 			}
 			a.weigh()
@@ -267,13 +261,13 @@ func (cl *cluster) close() {
 func (cl *cluster) end() {
 	_ = cl.await(context.Background(), func() bool {
 		for _, a := range cl.workers {
-			a.kill()
+			_ = a.signal(syscall.SIGKILL) // gone: nothing to do
 		}
 		return cl.ended
 	})
 }
 
-// A worker is one of a cluster, which owns all but the last fields.
+// A worker is one process of a cluster. Its fields and methods need the cluster's mu.
 type worker struct {
 	number  int
 	process proc.Process // and its group; zero: it does not run yet
@@ -288,20 +282,11 @@ type worker struct {
 	ended   bool
 	status  string // how
 	rss     []int  // KiB, at each look
-
-	mu     sync.Mutex // guards frozen, and that signals come in its order
-	frozen int        // how many faults stop it
-	dead   bool
+	frozen  int    // how many faults stop it
 }
 
-func (w *worker) die() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.dead = true
-}
-
-// leaves reports whether something of its group outlives the worker. What was killed
-// with it may take a moment to be gone.
+// leaves reports whether a process of the worker's group outlives it. Those that were killed with it may
+// take a moment to be gone.
 func (w *worker) leaves() bool {
 	for late := time.Now().Add(proc.KillWait); w.process.PID > 0 && syscall.Kill(-w.process.PID, 0) == nil; time.Sleep(lookTime / 10) {
 		if time.Now().After(late) {
@@ -313,77 +298,10 @@ func (w *worker) leaves() bool {
 
 // signal reaches the worker and what it has started, unless it has ended.
 func (w *worker) signal(s syscall.Signal) error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.dead || w.process.PID == 0 {
+	if w.ended || w.process.PID == 0 {
 		return errGone
 	}
 	return syscall.Kill(-w.process.PID, s)
-}
-
-func (w *worker) kill() { _ = w.signal(syscall.SIGKILL) } // gone: nothing to do
-
-// strike kills or drains the worker.
-func (w *worker) strike(cl *cluster, k chaos.Kind, s syscall.Signal) error {
-	cl.mu.Lock()
-	w.struck = k
-	cl.mu.Unlock()
-	return w.signal(s)
-}
-
-// freeze stops the worker, until as many calls of thaw.
-func (w *worker) freeze() error { return w.hold(1) }
-func (w *worker) thaw() error   { return w.hold(-1) }
-
-func (w *worker) stopped() bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.frozen > 0
-}
-
-func (w *worker) hold(n int) error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.frozen += n
-	switch {
-	case w.dead || w.process.PID == 0:
-		return errGone
-	case n > 0 && w.frozen == 1:
-		return syscall.Kill(-w.process.PID, syscall.SIGSTOP)
-	case n < 0 && w.frozen == 0:
-		return syscall.Kill(-w.process.PID, syscall.SIGCONT)
-	}
-	return nil
-}
-
-// slow stops the worker for d, then lets it run for d, and so on, until undo.
-func (w *worker) slow(d time.Duration) (undo func() error) {
-	quit, ended := make(chan struct{}), make(chan struct{})
-	go func() {
-		defer close(ended)
-		half := time.NewTicker(d)
-		defer half.Stop()
-		for stopped := false; ; stopped = !stopped {
-			hold := w.freeze
-			if stopped {
-				hold = w.thaw
-			}
-			_ = hold() // gone: nothing to do
-			select {
-			case <-half.C:
-			case <-quit:
-				if !stopped {
-					_ = w.thaw()
-				}
-				return
-			}
-		}
-	}()
-	return func() error {
-		close(quit)
-		<-ended
-		return nil
-	}
 }
 
 // weigh notes the memory that the worker has.
@@ -392,11 +310,9 @@ func (w *worker) weigh() {
 	if err != nil {
 		return // gone, or not Linux
 	}
-	for line := range bytes.Lines(text) {
-		if rest, ok := bytes.CutPrefix(line, []byte("VmRSS:")); ok {
-			if kib, err := strconv.Atoi(strings.TrimSuffix(strings.TrimSpace(string(rest)), " kB")); err == nil {
-				w.rss = append(w.rss, kib)
-			}
-		}
+	_, rest, _ := strings.Cut(string(text), "VmRSS:")
+	var kib int
+	if _, err := fmt.Sscan(rest, &kib); err == nil {
+		w.rss = append(w.rss, kib)
 	}
 }

@@ -8,12 +8,44 @@ import (
 	"slices"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/ringrun/ringrun/bench/lab"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/elastic/chaos"
 	"github.com/ringrun/ringrun/membership/input"
 	"github.com/ringrun/ringrun/ring/slow"
 )
+
+// Do lets a fault begin. With Await it makes the cluster a chaos.Stage, on which a chaos.Player plays
+// faults: signals to workers, newcomers, and cuts between the workers' networks.
+func (cl *cluster) Do(f chaos.Fault) (undo func() error, err error) {
+	cl.mu.Lock()
+	cl.faults[f.Kind]++
+	workers := cl.workers
+	cl.mu.Unlock()
+	switch f.Kind {
+	case chaos.Join, chaos.Misfit:
+		return nil, cl.join(f)
+	case chaos.Cut:
+		return cl.cut(f)
+	}
+	if f.Peer >= len(workers) {
+		return nil, fmt.Errorf("p%d has not been started", f.Peer)
+	}
+	a := workers[f.Peer]
+	switch f.Kind {
+	case chaos.Kill:
+		return nil, cl.strike(a, f.Kind, syscall.SIGKILL)
+	case chaos.Drain:
+		return nil, cl.strike(a, f.Kind, syscall.SIGTERM)
+	case chaos.Stop:
+		return func() error { return cl.freeze(a, -1) }, cl.freeze(a, 1)
+	case chaos.Slow:
+		return cl.slow(a, f.Delay), nil
+	}
+	return nil, fmt.Errorf("%s is not for workers", f.Kind)
+}
 
 // Await waits for a step, or for the end of all workers.
 func (cl *cluster) Await(ctx context.Context, step uint64) error {
@@ -46,32 +78,12 @@ func (cl *cluster) present() (view []int, living int) {
 
 var errGone = errors.New("it has ended already")
 
-// Do lets a fault begin; see chaos.Stage.
-func (cl *cluster) Do(f chaos.Fault) (undo func() error, err error) {
+// strike kills or drains a worker.
+func (cl *cluster) strike(w *worker, k chaos.Kind, s syscall.Signal) error {
 	cl.mu.Lock()
-	cl.faults[f.Kind]++
-	cl.mu.Unlock()
-	switch f.Kind {
-	case chaos.Join, chaos.Misfit:
-		return nil, cl.join(f)
-	case chaos.Cut:
-		return cl.cut(f)
-	}
-	if f.Peer >= len(cl.workers) {
-		return nil, fmt.Errorf("p%d has not been started", f.Peer)
-	}
-	a := cl.workers[f.Peer]
-	switch f.Kind {
-	case chaos.Kill:
-		return nil, a.strike(cl, f.Kind, syscall.SIGKILL)
-	case chaos.Drain:
-		return nil, a.strike(cl, f.Kind, syscall.SIGTERM)
-	case chaos.Stop:
-		return a.thaw, a.freeze()
-	case chaos.Slow:
-		return a.slow(f.Delay), nil
-	}
-	return nil, fmt.Errorf("%s is not for processes", f.Kind)
+	defer cl.mu.Unlock()
+	w.struck = k
+	return w.signal(s)
 }
 
 func (cl *cluster) cut(f chaos.Fault) (undo func() error, err error) {
@@ -94,12 +106,12 @@ func (cl *cluster) cut(f chaos.Fault) (undo func() error, err error) {
 // maxApart is for how many workers there are networks.
 const maxApart = 200
 
-// networks are hosts of a laboratory, one for each worker, that can be cut off from each
-// other.
+// Networks are the network namespaces of package lab, one for each worker, which can be cut off from each
+// other or lie behind NATs.
 type networks struct {
 	world *lab.Net
 	site  *lab.Site  // of all; nil: each has its own
-	gates []lab.Gate // then
+	gates []lab.Gate // of the workers in turn, if each has its own site
 	line  slow.Line
 
 	mu    sync.Mutex
@@ -149,8 +161,8 @@ func (s *scenario) readLine(text string) (string, error) {
 	return text, err
 }
 
-// spare leaves out the last worker that others can dial, if it is one: without it those behind
-// NATs could not find each other.
+// spare returns the workers of a view to which faults may happen: not the last one that others can dial,
+// without which those behind NATs could not find each other.
 func (s *scenario) spare(view []int) []int {
 	if s.gates == nil {
 		return view
@@ -163,10 +175,10 @@ func (s *scenario) spare(view []int) []int {
 	return slices.Delete(slices.Clone(view), last, last+1)
 }
 
-// mayPart gives the workers networks of their own if something wants that, or tells why they
-// cannot have any. A user who is not root gets there in a second run of this program, of which
-// this one ends with the status.
-func (s *scenario) mayPart(cuts bool) error {
+// needNetworks gives the workers networks of their own if an option or a cut needs that, or tells why they
+// cannot have any. For a user who is not root it runs this program again in a user namespace, and exits
+// with its status.
+func (s *scenario) needNetworks(cuts bool) error {
 	what := ""
 	switch {
 	case s.gates != nil:
@@ -192,7 +204,36 @@ func (s *scenario) mayPart(cuts bool) error {
 	return nil
 }
 
-// host returns that of a worker, also before there is such a worker.
+// freeze stops a worker for n = 1, and undoes that for n = -1. It runs while no fault stops it.
+func (cl *cluster) freeze(w *worker, n int) error {
+	cl.mu.Lock()
+	defer cl.mu.Unlock()
+	if w.frozen += n; w.frozen > 0 {
+		return w.signal(syscall.SIGSTOP)
+	}
+	return w.signal(syscall.SIGCONT)
+}
+
+// slow stops a worker for d, then lets it run for d, and so on, until undo.
+func (cl *cluster) slow(w *worker, d time.Duration) (undo func() error) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var slowing sync.WaitGroup
+	slowing.Go(func() {
+		for ctx.Err() == nil {
+			for _, n := range []int{1, -1} {
+				_ = cl.freeze(w, n) // gone: nothing to do
+				_ = proc.Sleep(ctx, d)
+			}
+		}
+	})
+	return func() error {
+		cancel()
+		slowing.Wait()
+		return nil
+	}
+}
+
+// host returns the network namespace of a worker, which need not have been started yet.
 func (n *networks) host(worker int) (*lab.Host, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -210,7 +251,7 @@ func (n *networks) host(worker int) (*lab.Host, error) {
 }
 
 // cut lets nothing pass between two sides until heal is called: what one sends to the other
-// is lost without a word, as behind a cut cable.
+// is dropped silently, as behind a cut cable.
 func (n *networks) cut(left, right []int) (heal func(), err error) {
 	if n == nil {
 		return nil, errors.New("the workers have no networks of their own")

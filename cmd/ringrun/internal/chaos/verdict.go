@@ -11,14 +11,48 @@ import (
 	"github.com/ringrun/ringrun/elastic/chaos"
 )
 
+// verdict prints, at the end of ringrun chaos, how the run went, and reports whether it kept all promises.
+// played is the error of playing the faults.
+func (cl *cluster) verdict(played error) bool {
+	cl.mu.Lock()
+	defer cl.mu.Unlock()
+	cl.out.Note("%s", cl.summary())
+	var broken []string
+	add := func(format string, args ...any) { broken = append(broken, fmt.Sprintf(format, args...)) }
+	if played != nil {
+		add("%v", played)
+	}
+	end := cl.checkEnds(add)
+	if lost, err := cl.audit.Verify(end); err != nil {
+		add("%v", err)
+	} else if lost > 0 {
+		cl.out.Note("%s made again, which only lost peers had committed", console.Count(lost, "step"))
+	}
+	if cl.stall.longest > cl.want.hang {
+		add("no step for %v, though most workers ran and could reach each other", cl.stall.longest.Round(lookTime))
+	}
+	for name := range segments() {
+		if !cl.shm[name] && strings.Contains(name, "ringrun") {
+			add("the shared memory %s is left", name)
+		}
+	}
+	for _, b := range broken {
+		cl.out.Note("BROKEN: %s", b)
+	}
+	if len(broken) == 0 {
+		cl.out.Note("all promises kept: completed, every sample once, equal bits after each step, one group, no hang over %v, nothing left", cl.want.hang)
+	}
+	return len(broken) == 0
+}
+
 const (
 	lookTime   = 100 * time.Millisecond // between two looks at the workers
 	growth     = 64 << 10               // KiB by which the memory of a worker may grow after its start
 	settleTime = 50                     // looks after which a worker has all that it needs
 )
 
-// A stall measures how long no step is committed, leaving out the time for which
-// there is an excuse.
+// A stall measures how long no step is committed, leaving out the time in which a cut or stopped workers
+// explain that.
 type stall struct {
 	began, ended  bool
 	looked        time.Time
@@ -46,39 +80,6 @@ func segments() map[string]bool {
 	return have
 }
 
-// verdict says how the run went, in lines, and whether all promises were kept.
-func (cl *cluster) verdict(played error) bool {
-	cl.mu.Lock()
-	defer cl.mu.Unlock()
-	cl.out.Note("%s", cl.summary())
-	var broken []string
-	add := func(format string, args ...any) { broken = append(broken, fmt.Sprintf(format, args...)) }
-	if played != nil {
-		add("%v", played)
-	}
-	end := cl.checkEnds(add)
-	if lost, err := cl.audit.Verify(end); err != nil {
-		add("%v", err)
-	} else if lost > 0 {
-		cl.out.Note("the others made %s again that only workers had committed which died then", console.Count(lost, "step"))
-	}
-	if cl.stall.longest > cl.want.hang {
-		add("no step for %v, though most workers ran and could reach each other", cl.stall.longest.Round(lookTime))
-	}
-	for name := range segments() {
-		if !cl.shm[name] && strings.Contains(name, "ringrun") {
-			add("the shared memory %s is left", name)
-		}
-	}
-	for _, b := range broken {
-		cl.out.Note("BROKEN: %s", b)
-	}
-	if len(broken) == 0 {
-		cl.out.Note("all promises kept: completed, every sample once, equal bits after each step, one group, no hang over %v, nothing left", cl.want.hang)
-	}
-	return len(broken) == 0
-}
-
 func (cl *cluster) summary() string {
 	var kinds []string
 	total := 0
@@ -96,9 +97,8 @@ func (cl *cluster) summary() string {
 		cl.stall.longest.Round(lookTime), rss>>10)
 }
 
-// checkEnds looks how each worker ended: those who were not struck must have
-// finished alike, unless they came when there was nobody any more. It returns the
-// hash of what they hold at the end.
+// checkEnds checks how each worker has ended: those that were not killed or drained must have finished
+// alike, unless the run was over when they came. It returns the hash of their final state.
 func (cl *cluster) checkEnds(add func(format string, args ...any)) string {
 	var first *worker
 	for _, a := range cl.workers {

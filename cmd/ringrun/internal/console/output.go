@@ -3,6 +3,8 @@
 package console
 
 import (
+	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -14,45 +16,51 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/internal/outcome"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+	"go.uber.org/zap/zapio"
 
 	"golang.org/x/term"
 )
 
-// What terminals number: cyan, green, yellow, magenta and blue, then those brighter.
-var palette = []int{36, 32, 33, 35, 34, 96, 92, 93, 95, 94}
-
-const bold, notBold = 1, 22
-
-// A Printer writes whole lines, each with its origin in front.
+// A Printer is the stdout and stderr of ringrun. It writes whole lines, each with its origin in front: the
+// number of a worker, or "ringrun:". It may be used by many goroutines.
 type Printer struct {
 	mu       sync.Mutex
 	out, err stream
-	Live     bool   // err is a terminal
+	live     bool   // err is a terminal
 	last     string // status line
 	bars     bars
-	Sink     *sink // behind out; may be nil
+	sink     *sink // behind out; may be nil
 
-	people   bool // both streams are terminals
-	outcome  outcomes
+	people   bool                   // both streams are terminals
+	outcome  atomic.Pointer[string] // the text of the workers' last summary; see package outcome
 	progress progress
 	Merger   logMerger
 	Objects  *objects // nil: lines are for people
 }
+
+// palette has the ANSI colours of workers: cyan, green, yellow, magenta and blue, then their bright forms.
+var palette = []int{36, 32, 33, 35, 34, 96, 92, 93, 95, 94}
+
+const bold, notBold = 1, 22
 
 type stream struct {
 	w      io.Writer
 	colour bool
 }
 
+// NewPrinter returns a printer for two streams, which need not be terminals.
 func NewPrinter(out, err *os.File) *Printer {
 	to := &sink{to: out}
 	return &Printer{
-		Sink: to, out: stream{to, WantsColour(out)}, err: stream{err, WantsColour(err)},
-		Live: os.Getenv("TERM") != "dumb" && term.IsTerminal(int(err.Fd())), people: term.IsTerminal(int(out.Fd())) && term.IsTerminal(int(err.Fd())),
+		sink: to, out: stream{to, WantsColour(out)}, err: stream{err, WantsColour(err)},
+		live: os.Getenv("TERM") != "dumb" && term.IsTerminal(int(err.Fd())), people: term.IsTerminal(int(out.Fd())) && term.IsTerminal(int(err.Fd())),
 		bars: bars{size: screenSize(err)},
 	}
 }
 
+// WantsColour reports whether f is a terminal on which colours are welcome.
 func WantsColour(f *os.File) bool {
 	return os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb" && term.IsTerminal(int(f.Fd()))
 }
@@ -69,8 +77,11 @@ func (p *Printer) Line(worker int, stderr bool, text []byte) {
 		p.warn(worker, line, func() { p.write(worker, stderr, []byte(line)) })
 		return
 	}
-	if !stderr && p.ForPeople() && p.outcome.take(text) {
-		return
+	if !stderr && p.ForPeople() {
+		if said, ok := outcome.Text(text); ok { // all workers say the same: it is printed once, at the end
+			p.outcome.Store(&said)
+			return
+		}
 	}
 	p.write(worker, stderr, text)
 }
@@ -110,7 +121,7 @@ func (s stream) origin(text string, attr int) string {
 	return fmt.Sprintf("\x1b[%dm%s\x1b[%dm", attr, text, end)
 }
 
-// print ignores errors: there is nobody left to tell.
+// print ignores errors: they could not be reported anywhere.
 func (s stream) print(origin string, attr int, text []byte) {
 	origin = s.origin(origin, attr)
 	line := make([]byte, 0, len(origin)+len(text)+2)
@@ -120,8 +131,8 @@ func (s stream) print(origin string, attr int, text []byte) {
 	_, _ = s.w.Write(append(line, '\n'))
 }
 
-// A sink is standard output, which may lead to a disk that is full: what it does not
-// take is counted, and training goes on.
+// A sink is standard output, which may lead to a full disk. What it cannot write is counted, and training
+// goes on.
 type sink struct {
 	to io.Writer
 
@@ -131,7 +142,7 @@ type sink struct {
 	told bool
 }
 
-// Write implements [io.Writer]. It has no errors: they are told by news.
+// Write implements [io.Writer]. It never fails; news reports what was lost.
 func (s *sink) Write(p []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -161,22 +172,22 @@ func (s *sink) news(end bool) string {
 	return fmt.Sprintf("what workers print is lost until it can be written: %v; training goes on", s.err)
 }
 
-// TellLost tells of what standard output does not take.
+// TellLost tells the user if output is lost: once when that begins, and at the end how much.
 func (p *Printer) TellLost(end bool) {
-	if text := p.Sink.news(end); text != "" {
+	if text := p.sink.news(end); text != "" {
 		p.Note("%s", text)
 	}
 }
 
-// What one worker says waits so long for others that say the same: at first, and at most,
-// when it is said again and again.
+// How long a line of one worker waits for the same line of others: at first, and at most when
+// it comes again and again.
 const (
 	mergeHold   = 500 * time.Millisecond
 	longestHold = 8 * time.Second
 )
 
-// A logMerger prints once, for all of them, what many workers say alike at about the same
-// time. In a run of a few nothing waits.
+// A logMerger prints one line for many workers that say the same at about the same time. Unless Many is
+// set, nothing waits.
 type logMerger struct {
 	mu       sync.Mutex // guards the fields below
 	Many     bool
@@ -194,6 +205,7 @@ type message struct {
 	all     func(all []int) // if there are more
 }
 
+// Say prints a worker's message: by alone, or by all if other workers have one with the same key.
 func (c *logMerger) Say(worker int, key string, alone func(), all func(all []int)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -209,15 +221,15 @@ func (c *logMerger) Say(worker int, key string, alone func(), all func(all []int
 	v := c.messages[i]
 	if len(v.workers) == 0 {
 		v.due, v.alone, v.all = time.Now().Add(v.hold), alone, all
-		c.wind()
+		c.resetTimer()
 	}
 	if !slices.Contains(v.workers, worker) {
 		v.workers = append(v.workers, worker)
 	}
 }
 
-// wind sets the timer to the next message.
-func (c *logMerger) wind() {
+// resetTimer sets the timer to the next message.
+func (c *logMerger) resetTimer() {
 	if c.timer != nil {
 		c.timer.Stop()
 	}
@@ -230,8 +242,7 @@ func (c *logMerger) wind() {
 // Flush prints all that waits.
 func (c *logMerger) Flush() { c.print(time.Now().Add(2 * longestHold)) }
 
-// print prints what is due. What was not said again for as long as it would have waited
-// is forgotten.
+// print prints the messages that are due. One that has not come again during its hold is forgotten.
 func (c *logMerger) print(now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -252,18 +263,18 @@ func (c *logMerger) print(now time.Time) {
 		v.due = now.Add(v.hold)
 		return false
 	})
-	c.wind()
+	c.resetTimer()
 }
 
-// Of prints what is to be said of a worker: "worker 3 was killed", "workers 3, 5-9 were
-// killed".
+// Of prints something about a worker, merged with the same about others: "worker 3 was killed", "workers
+// 3, 5-9 were killed".
 func (p *Printer) Of(worker int, one, many string) {
 	p.Merger.Say(worker, one,
 		func() { p.Note("worker %d %s", worker, one) },
 		func(all []int) { p.Note("%s %s", Workers(all), many) })
 }
 
-// warning is how a line of a worker's log begins that is worth a look.
+// warning matches the beginning of a warning or error in a worker's log.
 var warning = regexp.MustCompile(`^\d\d:\d\d:\d\d\.\d+\t(WARN|ERROR)\t`)
 
 // wordsOf is what a line says, without the numbers, names and addresses that differ from one
@@ -282,18 +293,6 @@ func (p *Printer) warn(worker int, line string, alone func()) {
 	})
 }
 
-// Outcomes are what workers say to people with their last lines: all say the same, and it is told
-// once, when the run has ended.
-type outcomes struct{ last atomic.Pointer[string] }
-
-func (o *outcomes) take(line []byte) bool {
-	text, ok := outcome.Text(line)
-	if ok {
-		o.last.Store(&text)
-	}
-	return ok
-}
-
 // ForPeople reports whether all that is printed is read on a terminal, and not by programs.
 func (p *Printer) ForPeople() bool { return p.people && p.Objects == nil }
 
@@ -305,10 +304,61 @@ func (p *Printer) Environ() []string {
 	return []string{outcome.TerminalEnv + "=1"}
 }
 
-// Outcome returns what the workers have said; "" if they have not.
+// Outcome returns the text of the workers' summary; "" if there is none.
 func (p *Printer) Outcome() string {
-	if text := p.outcome.last.Load(); text != nil {
+	if text := p.outcome.Load(); text != nil {
 		return *text
 	}
 	return ""
+}
+
+// Objects are the two streams of a printer with -log-format json: one object a line, in the format of the
+// workers' own logs.
+type objects struct {
+	out, err *zap.Logger
+}
+
+// UseJSON makes the printer write objects.
+func (p *Printer) UseJSON() { p.Objects, p.live = newObjects(p.sink, p.err.w), false }
+
+func newObjects(out, err io.Writer) *objects {
+	enc := zap.NewProductionEncoderConfig()
+	enc.EncodeTime = zapcore.RFC3339NanoTimeEncoder
+	to := func(w io.Writer) *zap.Logger {
+		core := zapcore.NewCore(zapcore.NewJSONEncoder(enc), zapcore.Lock(zapcore.AddSync(w)), zap.InfoLevel)
+		return zap.New(core).Named("ringrun")
+	}
+	return &objects{to(out), to(err)}
+}
+
+// line prints a line of a worker. If that is an object, it stays one, so that its fields can be searched.
+func (o *objects) line(worker int, stderr bool, text []byte) {
+	to, stream := o.out, "stdout"
+	if stderr {
+		to, stream = o.err, "stderr"
+	}
+	what := zap.ByteString("line", text)
+	if len(text) > 0 && text[0] == '{' && json.Valid(text) {
+		what = zap.Reflect("entry", json.RawMessage(text))
+	}
+	to.Info("output", zap.Int("worker", worker), zap.String("stream", stream), what)
+}
+
+// Raw returns a writer for the messages of a helper, such as the compiler.
+func (p *Printer) Raw() io.Writer {
+	if p.Objects != nil {
+		return &zapio.Writer{Log: p.Objects.err}
+	}
+	return os.Stderr
+}
+
+// Ends prints the error that ends ringrun, if lines are objects; else that is left
+// to ExitCode.
+func (p *Printer) Ends(err error) error {
+	if err == nil || p.Objects == nil || errors.As(err, new(ExitStatus)) {
+		return err
+	}
+	text, status := explain(err)
+	p.Objects.err.Error(text)
+	return ExitStatus(status)
 }

@@ -1,11 +1,7 @@
 package console
 
 import (
-	"bufio"
-	"bytes"
 	"cmp"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -16,11 +12,17 @@ import (
 	"time"
 
 	"charm.land/lipgloss/v2"
-	"go.uber.org/zap"
-	"go.uber.org/zap/zapcore"
-	"go.uber.org/zap/zapio"
 	"golang.org/x/term"
 )
+
+// A progress shows the copies to other hosts that are under way, in one line at the bottom of a terminal.
+// This file draws that line and the progress bars of workers.
+type progress struct {
+	mu      sync.Mutex
+	now     []*Copying
+	shown   time.Time
+	visible bool
+}
 
 const (
 	progressAfter = time.Second            // a copy that takes longer is shown
@@ -28,14 +30,6 @@ const (
 	copyNews      = 3 * time.Second        // what took longer is told when it is over
 	maxStatus     = 79                     // columns of any terminal
 )
-
-// A progress shows copies under way in one line of a terminal.
-type progress struct {
-	mu      sync.Mutex
-	now     []*Copying
-	shown   time.Time
-	visible bool
-}
 
 // A Copying is one file on its way to one host.
 type Copying struct {
@@ -50,13 +44,12 @@ type Copying struct {
 	from, done int64
 }
 
-// Begin returns a copy that is not shown before it starts; alive is called at
-// each step.
+// Begin returns a copy that is not shown before Start. alive is called at each Write.
 func (p *Printer) Begin(name string, size int64, to string, alive func()) *Copying {
 	return &Copying{out: p, name: name, size: size, to: to, alive: alive}
 }
 
-// Start says that a number of bytes are there already.
+// Start announces the copy; from bytes are there already.
 func (c *Copying) Start(from int64) {
 	rest := ""
 	if from > 0 {
@@ -84,6 +77,7 @@ func (c *Copying) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
+// End removes the copy from the line.
 func (c *Copying) End() {
 	p := &c.out.progress
 	p.mu.Lock()
@@ -124,15 +118,15 @@ func (p *progress) line(now time.Time) string {
 func (p *Printer) status(line string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !p.Live {
+	if !p.live {
 		return
 	}
 	defer p.underStatus()()
 	p.last = line
 }
 
-// BarNews is how often a line that is drawn anew is printed where it cannot be
-// drawn: in a file or a pipe, which somebody may follow.
+// BarNews is how often a progress bar is printed as a line where it cannot be drawn: in a file or a pipe,
+// which a user may follow.
 const BarNews = time.Minute
 
 // A bar is a line that a worker draws again and again.
@@ -158,10 +152,10 @@ type bars struct {
 // controls are all escape sequences but those of colours.
 var controls = regexp.MustCompile(`\x1b(\[[0-9;?]*[@-ln-~]|[^\[])|[\x00-\x08\x0b-\x1a\x1c-\x1f]`)
 
-// Draw shows what stands in a line that a worker is drawing.
+// Draw shows the current text of a worker's progress bar.
 func (p *Printer) Draw(worker int, stderr bool, text []byte) {
 	p.mu.Lock()
-	if !p.Live {
+	if !p.live {
 		fresh := p.bars.due(worker, stderr)
 		p.mu.Unlock()
 		if fresh {
@@ -176,7 +170,7 @@ func (p *Printer) Draw(worker int, stderr bool, text []byte) {
 	slices.SortFunc(p.bars.all, func(a, b bar) int { return cmp.Compare(a.worker, b.worker) })
 }
 
-// Undraw forgets what a worker has drawn that is gone.
+// Undraw removes the bars of a worker that is gone.
 func (p *Printer) Undraw(worker int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -205,7 +199,7 @@ func (b *bars) due(worker int, stderr bool) bool {
 	return known // else it may be short, and end soon
 }
 
-// underStatus takes the lines at the bottom away until what it returns is called.
+// underStatus erases the lines at the bottom; restore draws them again.
 func (p *Printer) underStatus() (restore func()) {
 	if p.bars.drawn > 0 {
 		_, _ = io.WriteString(p.err.w, "\r\x1b[K"+strings.Repeat("\x1b[A\x1b[K", p.bars.drawn-1))
@@ -219,8 +213,8 @@ func (p *Printer) underStatus() (restore func()) {
 	}
 }
 
-// bottom returns the lines under all others. They leave half of the screen, and
-// none is longer than that is wide, or it could not be taken away.
+// bottom returns the lines under all others. They take at most half of the screen, and none is wider than
+// it, or it could not be erased.
 func (p *Printer) bottom() (lines []string) {
 	width, height := maxStatus+1, 24
 	if p.bars.size != nil {
@@ -251,200 +245,4 @@ func screenSize(f *os.File) func() (width, height int) {
 		}
 		return w, h
 	}
-}
-
-// drawEvery is how often a line that a worker draws anew is passed on.
-const drawEvery = 100 * time.Millisecond
-
-// A liveLine follows one stream of a worker as a terminal would: a line that begins
-// anew after a carriage return, as progress bars do, takes the place of what stood
-// there. f gets lines that have ended, as they stand then; live gets what stands in
-// one that is being drawn. They are not called at the same time, and must not keep
-// the slice.
-type liveLine struct {
-	f, live func(line []byte)
-
-	now   []byte // since the last carriage return
-	was   []byte // before it, if now is still empty
-	drawn bool   // there was one in this line
-
-	mu    sync.Mutex // guards the fields below, and calls
-	news  []byte     // for live
-	timer *time.Timer
-}
-
-// EachDrawn does that until reading ends. The last line may have no end; one longer
-// than MaxLine comes in pieces.
-func EachDrawn(r io.Reader, f, live func(line []byte)) {
-	d := &liveLine{f: f, live: live}
-	buf := make([]byte, 64<<10)
-	for {
-		n, err := r.Read(buf)
-		d.take(buf[:n])
-		if err != nil {
-			break
-		}
-	}
-	if len(d.now)+len(d.was) > 0 {
-		d.end()
-	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.timer != nil {
-		d.timer.Stop()
-	}
-}
-
-func (d *liveLine) take(b []byte) {
-	for len(b) > 0 {
-		i := bytes.IndexByte(b, '\n')
-		part := b
-		if i >= 0 {
-			part = b[:i]
-		}
-		d.add(part)
-		if i < 0 {
-			break
-		}
-		d.end()
-		b = b[i+1:]
-	}
-	if text := d.text(); d.drawn && len(text) > 0 {
-		d.draw(text)
-	}
-}
-
-// add takes a part of a line.
-func (d *liveLine) add(part []byte) {
-	for {
-		i := bytes.IndexByte(part, '\r')
-		if i < 0 {
-			break
-		}
-		if d.now = append(d.now, part[:i]...); len(d.now) > 0 {
-			d.was, d.now = d.now, d.was[:0]
-		}
-		d.drawn = true
-		part = part[i+1:]
-	}
-	for len(d.now)+len(part) >= MaxLine {
-		n := MaxLine - len(d.now)
-		d.now, part = append(d.now, part[:n]...), part[n:]
-		d.end()
-	}
-	d.now = append(d.now, part...)
-}
-
-func (d *liveLine) text() []byte {
-	if len(d.now) > 0 {
-		return d.now
-	}
-	return d.was
-}
-
-// end passes on the line as it stands, and begins the next.
-func (d *liveLine) end() {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.news = nil
-	d.f(d.text())
-	d.now, d.was, d.drawn = d.now[:0], d.was[:0], false
-}
-
-// draw passes a text on soon, unless there is a newer one by then.
-func (d *liveLine) draw(text []byte) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.news = append(d.news[:0], text...)
-	if d.timer == nil {
-		d.timer = time.AfterFunc(drawEvery, d.show)
-	}
-}
-
-func (d *liveLine) show() {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.timer = nil
-	if len(d.news) > 0 {
-		d.live(d.news)
-	}
-}
-
-// EachLine calls f with every line, without its end, until reading ends. The
-// last line may have no end; one longer than MaxLine comes in pieces. f must not
-// keep the slice.
-func EachLine(r io.Reader, f func(line []byte)) {
-	br := bufio.NewReaderSize(r, 64<<10)
-	var long []byte // the line so far, if it did not fit br's buffer
-	for {
-		part, err := br.ReadSlice('\n')
-		line := part
-		if len(long) > 0 || err != nil {
-			long = append(long, part...)
-			line = long
-		}
-		ended := err == nil
-		if ended {
-			line = line[:len(line)-1]
-		}
-		if ended || len(line) >= MaxLine || len(line) > 0 && err != bufio.ErrBufferFull {
-			f(line)
-			long = long[:0]
-		}
-		if err != nil && err != bufio.ErrBufferFull {
-			return
-		}
-	}
-}
-
-// MaxLine is where a line of output that does not end is broken.
-const MaxLine = 1 << 20
-
-// Objects are what a printer writes with -log-format json, one a line, in the
-// format of the workers' own logs.
-type objects struct {
-	out, err *zap.Logger
-}
-
-func NewObjects(out, err io.Writer) *objects {
-	enc := zap.NewProductionEncoderConfig()
-	enc.EncodeTime = zapcore.RFC3339NanoTimeEncoder
-	to := func(w io.Writer) *zap.Logger {
-		core := zapcore.NewCore(zapcore.NewJSONEncoder(enc), zapcore.Lock(zapcore.AddSync(w)), zap.InfoLevel)
-		return zap.New(core).Named("ringrun")
-	}
-	return &objects{to(out), to(err)}
-}
-
-// line keeps an object that a worker writes as one, so that its log can be
-// searched by its fields.
-func (o *objects) line(worker int, stderr bool, text []byte) {
-	to, stream := o.out, "stdout"
-	if stderr {
-		to, stream = o.err, "stderr"
-	}
-	what := zap.ByteString("line", text)
-	if len(text) > 0 && text[0] == '{' && json.Valid(text) {
-		what = zap.Reflect("entry", json.RawMessage(text))
-	}
-	to.Info("output", zap.Int("worker", worker), zap.String("stream", stream), what)
-}
-
-// Raw is where another program may write for the user to read.
-func (p *Printer) Raw() io.Writer {
-	if p.Objects != nil {
-		return &zapio.Writer{Log: p.Objects.err}
-	}
-	return os.Stderr
-}
-
-// Ends prints the error that ends ringrun, if lines are objects; else that is left
-// to ExitCode.
-func (p *Printer) Ends(err error) error {
-	if err == nil || p.Objects == nil || errors.As(err, new(ExitStatus)) {
-		return err
-	}
-	text, status := explain(err)
-	p.Objects.err.Error(text)
-	return ExitStatus(status)
 }

@@ -30,7 +30,7 @@ func TestProgressLine(t *testing.T) {
 func TestStatusLine(t *testing.T) {
 	var out output
 	p := out.printer()
-	p.Live = true
+	p.live = true
 	p.status("half")
 	p.Note("news")
 	p.status("")
@@ -115,7 +115,7 @@ func TestDrawnLive(t *testing.T) {
 // their line has ended.
 func TestBars(t *testing.T) {
 	var out bytes.Buffer
-	p := &Printer{out: stream{w: &out}, err: stream{w: &out}, Live: true, bars: bars{size: func() (int, int) { return 20, 8 }}}
+	p := &Printer{out: stream{w: &out}, err: stream{w: &out}, live: true, bars: bars{size: func() (int, int) { return 20, 8 }}}
 	expect := func(what, want string) {
 		t.Helper()
 		if got := out.String(); got != want {
@@ -163,7 +163,7 @@ func TestBarsInFile(t *testing.T) {
 
 func TestObjects(t *testing.T) {
 	var out, err bytes.Buffer
-	p := &Printer{Objects: NewObjects(&out, &err)}
+	p := &Printer{Objects: newObjects(&out, &err)}
 	p.Line(2, false, []byte(`say "hi" `+"\x00\xff"))
 	p.Line(12, true, []byte(`{"level":"warn","step":3}`))
 	p.Line(0, true, []byte(`{"half`))

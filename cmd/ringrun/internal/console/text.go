@@ -1,21 +1,25 @@
 package console
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"strconv"
 	"strings"
 	"time"
 )
 
+// This file has the helpers with which all commands word their messages, and their errors.
+
 const (
 	MostNamed = 8 // names or ranges that a line has room for
-	someNamed = 3 // of those that are more
+	someNamed = 3 // names that are shown of a longer list
 )
 
-// Few puts names into a line, however many they are: "p3, p5-p9", "3, 5, 17 and 25
-// others". Names that end with a number may stand for those between them.
+// Few fits any number of names into a line: "p3, p5-p9", or "3, 5, 17 and 25 others". Consecutive numbers
+// are shown as a range.
 func Few(names []string) string {
 	type span struct {
 		text  string
@@ -101,6 +105,7 @@ func Size(n int64) string {
 	return Megabytes(n)
 }
 
+// Round rounds a duration for people.
 func Round(d time.Duration) time.Duration {
 	if d >= 10*time.Second {
 		return d.Round(time.Second)
@@ -115,6 +120,7 @@ func (e UsageError) Error() string { return e.err.Error() }
 
 func (e UsageError) Unwrap() error { return e.err }
 
+// Usagef formats a UsageError.
 func Usagef(format string, args ...any) error { return UsageError{fmt.Errorf(format, args...)} }
 
 // An ExitStatus ends ringrun with that status and says nothing more.
@@ -122,6 +128,7 @@ type ExitStatus int
 
 func (s ExitStatus) Error() string { return fmt.Sprintf("exit status %d", int(s)) }
 
+// ExitCode prints the error that ends ringrun, if there is anything to print, and returns the exit status.
 func ExitCode(err error) int {
 	var said ExitStatus
 	if err == nil || errors.As(err, &said) {
@@ -134,8 +141,15 @@ func ExitCode(err error) int {
 
 // explain says what goes wrong, and what the exit status is then.
 func explain(err error) (text string, status int) {
-	if usage := new(UsageError); errors.As(err, usage) {
+	if errors.As(err, new(UsageError)) {
 		return fmt.Sprintf("%v (ringrun -h explains)", err), 2
 	}
 	return err.Error(), 1
+}
+
+// PrintJSON prints one indented object, for -json.
+func PrintJSON(w io.Writer, v any) error {
+	enc := json.NewEncoder(w)
+	enc.SetIndent("", "  ")
+	return enc.Encode(v)
 }

@@ -2,14 +2,14 @@ package control
 
 import (
 	"context"
-	"crypto/rand"
-	"encoding/hex"
+	"errors"
 	"fmt"
 	"net"
 	"os"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -25,6 +25,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
+// StopCommand is ringrun stop. This file has the commands that change who is in a run: stop, drain and
+// witness.
 func StopCommand() *cli.Command {
 	return &cli.Command{
 		Name: "stop", Usage: "ask all peers of a run to end, and kill those that do not", ArgsUsage: "[ADDR]",
@@ -38,8 +40,8 @@ func StopCommand() *cli.Command {
 
 const defaultGrace = 30 * time.Second
 
-// stopRun ends the run, however its peers may feel about it: also those that are in no group,
-// or do not answer.
+// stopRun ends all peers of the run, also those that are in no view or do not answer. It asks them first,
+// and kills those that are left after the grace.
 func stopRun(ctx context.Context, a *runs.Client, out *console.Printer, grace time.Duration) error {
 	answers, err := a.All(ctx)
 	if err != nil {
@@ -62,7 +64,7 @@ func stopRun(ctx context.Context, a *runs.Client, out *console.Printer, grace ti
 				w.End(round.worker)
 			}
 		}
-		if silent || len(left.unaware) > 0 { // a launcher reaches them, and would start others
+		if silent || len(left.unaware) > 0 { // their launcher can reach them, and would replace them
 			left.launchers = a.Launchers()
 			for _, l := range left.launchers {
 				l.Signal(round.launcher)
@@ -79,22 +81,22 @@ func stopRun(ctx context.Context, a *runs.Client, out *console.Printer, grace ti
 	return fmt.Errorf("%s cannot be killed, or cannot be reached: %s", console.Count(len(left.names()), "peer"), console.Few(left.names()))
 }
 
-// tell asks peers to end, and returns those that it does not reach. Those that only others can reach
-// are asked first: the others are their way.
+// tell asks peers to end, and returns those that it does not reach. Peers behind NATs are asked first,
+// because the others relay for them.
 func tell(ctx context.Context, a *runs.Client, peers []elastic.StatusPeer, path string) (unaware []elastic.StatusPeer) {
 	for _, hidden := range []bool{true, false} {
 		now := slices.DeleteFunc(slices.Clone(peers), func(p elastic.StatusPeer) bool { return membership.OnlyDialsOut(p.Addr) != hidden })
-		unaware = append(unaware, a.Each(now, func(p elastic.StatusPeer) bool { return a.Post(ctx, p.Addr, path) != nil })...)
+		unaware = append(unaware, filter(now, func(p elastic.StatusPeer) bool { return a.Post(ctx, p.Addr, path) != nil })...)
 	}
 	return unaware
 }
 
-// What is unfinished of a run that is to end: peers that listen, workers that its launcher
-// knows, and launchers that were told to end.
+// Unfinished is what is left of a run that is to end: peers that listen, workers that its launcher knows,
+// and launchers that were told to end.
 type unfinished struct {
 	client    *runs.Client
 	peers     []elastic.StatusPeer
-	unaware   []elastic.StatusPeer // of them, those that have not heard that they are to end
+	unaware   []elastic.StatusPeer // the peers that tell has not reached
 	workers   []runs.Worker
 	launchers []proc.Process
 }
@@ -103,15 +105,15 @@ func (u *unfinished) names() (names []string) {
 	for _, w := range u.workers {
 		names = append(names, w.ID)
 	}
-	return append(names, runs.IdsOf(u.peers)...)
+	return append(names, runs.IDs(u.peers)...)
 }
 
 // await returns how many are left when the grace is over.
 func (u *unfinished) await(ctx context.Context, grace time.Duration) (n int, err error) {
-	return u.client.Await(ctx, grace, func() int {
+	return poll(ctx, grace, func() int {
 		u.workers = u.client.Workers()
-		u.peers = u.client.Listening(ctx, slices.DeleteFunc(u.peers, func(p elastic.StatusPeer) bool {
-			return slices.ContainsFunc(u.workers, func(w runs.Worker) bool { return w.Is(p) }) // that is enough to know
+		u.peers = listening(ctx, u.client, slices.DeleteFunc(u.peers, func(p elastic.StatusPeer) bool {
+			return slices.ContainsFunc(u.workers, func(w runs.Worker) bool { return w.Is(p) }) // no need to ask: its worker lives
 		}), u.unaware)
 		if n := len(u.names()); n > 0 || !slices.ContainsFunc(u.launchers, proc.Process.Lives) {
 			return n
@@ -120,6 +122,43 @@ func (u *unfinished) await(ctx context.Context, grace time.Duration) (n int, err
 	})
 }
 
+// filter calls keep for all peers at once, and returns those for which it is true.
+func filter(peers []elastic.StatusPeer, keep func(elastic.StatusPeer) bool) []elastic.StatusPeer {
+	kept := make([]elastic.StatusPeer, len(peers))
+	var asking sync.WaitGroup
+	for i, p := range peers {
+		asking.Go(func() {
+			if keep(p) {
+				kept[i] = p
+			}
+		})
+	}
+	asking.Wait()
+	return slices.DeleteFunc(kept, func(p elastic.StatusPeer) bool { return p.Addr == "" })
+}
+
+// listening returns the peers whose address does not refuse connections. All but the unaware have
+// agreed to leave. A peer behind a NAT that has agreed counts as gone when it cannot be reached,
+// because its relay may have ended first.
+func listening(ctx context.Context, a *runs.Client, peers, unaware []elastic.StatusPeer) []elastic.StatusPeer {
+	return filter(peers, func(p elastic.StatusPeer) bool {
+		_, err := a.Status(ctx, p.Addr)
+		lost := err != nil && !errors.Is(err, runs.ErrMute) && membership.OnlyDialsOut(p.Addr) && !slices.Contains(unaware, p)
+		return !lost && !errors.Is(err, syscall.ECONNREFUSED)
+	})
+}
+
+// poll calls left until it returns 0 or the grace is over, and returns its last result.
+func poll(ctx context.Context, grace time.Duration, left func() int) (n int, err error) {
+	for over := time.Now().Add(grace); err == nil; err = proc.Sleep(ctx, runs.PollEvery) {
+		if n = left(); n == 0 || time.Now().After(over) {
+			break
+		}
+	}
+	return n, err
+}
+
+// DrainCommand is ringrun drain.
 func DrainCommand() *cli.Command {
 	return &cli.Command{
 		Name: "drain", Usage: "let peers leave between two steps; the others go on without a step done twice", ArgsUsage: "PEER…",
@@ -183,35 +222,35 @@ func leaversOf(ctx context.Context, a *runs.Client, names []string, host string)
 func drainPeers(ctx context.Context, a *runs.Client, out *console.Printer, peers []elastic.StatusPeer, grace time.Duration) error {
 	asking, actx := errgroup.WithContext(ctx)
 	for _, p := range peers {
-		asking.Go(func() error {
-			if err := a.Post(actx, p.Addr, "/drain"); err != nil {
-				return fmt.Errorf("peer %s at %s: %w", p.ID, p.Addr, runs.Plain(err))
-			}
-			return nil
-		})
+		asking.Go(func() error { return a.Post(actx, p.Addr, "/drain") })
 	}
 	if err := asking.Wait(); err != nil {
 		return err
 	}
-	left, err := a.AwaitEnd(ctx, peers, grace)
+	left := peers
+	_, err := poll(ctx, grace, func() int {
+		left = listening(ctx, a, left, nil)
+		return len(left)
+	})
 	if err != nil {
 		return err
 	}
 	if len(left) > 0 {
-		out.Note("%s %s not left within %v", console.Few(runs.IdsOf(left)), console.Either(len(left), "has", "have"), grace)
+		out.Note("%s %s not left within %v", console.Few(runs.IDs(left)), console.Either(len(left), "has", "have"), grace)
 		return console.ExitStatus(1)
 	}
 	out.Note("%s left", console.Count(len(peers), "peer"))
 	return nil
 }
 
+// WitnessCommand is ringrun witness.
 func WitnessCommand() *cli.Command {
 	return &cli.Command{
 		Name: "witness", Usage: "vote in a run, without a model: on a third host, so that one of two goes on when the other is cut off",
 		ArgsUsage: "ADDR",
 		Flags: runs.AskFlags(settings.Table{
 			{At: new(int), Flag: "port", Help: "listen on this `PORT` (default: any)"},
-			{At: new(string), Flag: "advertise", Help: "the others reach this machine at `HOST` (default: the address that routes to ADDR)"},
+			{At: new(string), Flag: "advertise", Help: "the others reach this host at `HOST` (default: the address that routes to ADDR)"},
 		}),
 		Action: runWitness,
 	}
@@ -249,10 +288,8 @@ func runWitness(ctx context.Context, c *cli.Command) error {
 	return err
 }
 
-// witnessID is never used again: in a container the number of the process would
-// be, after a restart that has forgotten what was promised before.
+// witnessID returns an ID that is never used again. A witness that restarts has forgotten its votes, so it
+// must not come back under the same ID, as it would with a process ID in a container.
 func witnessID(host string) string {
-	random := make([]byte, 4)
-	rand.Read(random) // never fails: see its documentation
-	return "witness-" + host + "-" + hex.EncodeToString(random)
+	return "witness-" + host + "-" + runs.RandomHex(4)
 }

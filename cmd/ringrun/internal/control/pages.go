@@ -3,8 +3,6 @@ package control
 import (
 	"bytes"
 	"context"
-	"crypto/rand"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -24,20 +22,22 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// uiPort spells RING on a telephone.
-const uiPort = "7464"
-
+// UICommand is ringrun ui, which serves the page of package web. This file also has logs and stacks, which
+// print what peers serve.
 func UICommand() *cli.Command {
 	return &cli.Command{
 		Name: "ui", Usage: "show a run in the browser: the ring, how fast it goes, what happens", ArgsUsage: "[ADDR]",
 		Flags: runs.AskFlags(settings.Table{{At: new(string), Flag: "listen", Read: hosts.ParseListen,
-			Help: "serve the page at this `ADDR`: a port, which is for this machine alone, or host:port (default: port " + uiPort + ", or any other)"}}),
+			Help: "serve the page at this `ADDR`: a port, which is for this host alone, or host:port (default: port " + uiPort + ", or any other)"}}),
 		Action: runs.Asking(func(ctx context.Context, c *cli.Command, a *runs.Client) error {
 			ctx, _ = proc.Signals(ctx)
 			return servePage(ctx, a, c.String("listen"), console.NewPrinter(os.Stdout, os.Stderr))
 		}),
 	}
 }
+
+// uiPort spells RING on a telephone.
+const uiPort = "7464"
 
 // servePage shows the run until ctx ends. The peers may all change meanwhile.
 func servePage(ctx context.Context, a *runs.Client, listen string, out *console.Printer) error {
@@ -52,9 +52,7 @@ func servePage(ctx context.Context, a *runs.Client, listen string, out *console.
 	cfg := web.Config{Client: a.HTTP, Seeds: a.Known}
 	at := url.URL{Scheme: "http", Host: l.Addr().String(), Path: "/"}
 	if tcp := l.Addr().(*net.TCPAddr); !tcp.IP.IsLoopback() {
-		token := make([]byte, 16)
-		rand.Read(token) // never fails: see its documentation
-		cfg.Token = hex.EncodeToString(token)
+		cfg.Token = runs.RandomHex(16)
 		at.RawQuery = "token=" + cfg.Token
 		if tcp.IP.IsUnspecified() {
 			name, _ := os.Hostname()
@@ -89,9 +87,10 @@ func listenForPage(listen string) (net.Listener, error) {
 	return l, err
 }
 
+// LogsCommand is ringrun logs.
 func LogsCommand() *cli.Command {
 	return &cli.Command{
-		Name: "logs", Usage: "print what the peers write, if -output or -detach keeps it", ArgsUsage: "[ADDR]",
+		Name: "logs", Usage: "print what the workers write, if -output or -detach keeps it", ArgsUsage: "[ADDR]",
 		Flags: runs.AskFlags(settings.Table{{At: new(bool), Flag: "f", Help: "follow: print what comes, until Ctrl-C or the end of the run"}}),
 		Action: runs.Asking(func(ctx context.Context, c *cli.Command, a *runs.Client) error {
 			ctx, _ = proc.Signals(ctx)
@@ -111,24 +110,23 @@ func showLogs(ctx context.Context, a *runs.Client, out *console.Printer, follow 
 	if follow {
 		path += "?follow=1"
 	}
-	errs := make([]error, len(answers))
 	kept := make([]bytes.Buffer, len(answers))
 	var reading sync.WaitGroup
 	for i, an := range answers {
-		if errs[i] = an.Err; an.Err != nil {
+		if an.Err != nil {
 			continue
 		}
 		reading.Go(func() {
 			if !follow {
 				ctx, cancel := context.WithTimeoutCause(ctx, runs.AskLimit, runs.ErrMute)
 				defer cancel()
-				errs[i] = runs.CopyPage(ctx, a, &kept[i], an.Peer.Addr, path)
+				answers[i].Err = a.Get(ctx, an.Peer.Addr, path, &kept[i])
 				return
 			}
 			r, w := io.Pipe()
-			go func() { w.CloseWithError(runs.CopyPage(ctx, a, w, an.Peer.Addr, path)) }()
+			go func() { w.CloseWithError(a.Get(ctx, an.Peer.Addr, path, w)) }()
 			console.EachLine(r, func(line []byte) { out.Line(i, false, line) })
-			_, errs[i] = r.Read(nil)
+			_, answers[i].Err = r.Read(nil)
 		})
 	}
 	reading.Wait()
@@ -138,14 +136,15 @@ func showLogs(ctx context.Context, a *runs.Client, out *console.Printer, follow 
 	if ctx.Err() != nil {
 		return nil
 	}
-	for i, err := range errs {
-		if err == io.EOF || follow && errors.Is(err, io.ErrUnexpectedEOF) { // the peer has ended
-			errs[i] = nil
+	for i, an := range answers {
+		if an.Err == io.EOF || follow && errors.Is(an.Err, io.ErrUnexpectedEOF) { // the peer has ended
+			answers[i].Err = nil
 		}
 	}
-	return runs.Together(answers, errs)
+	return runs.Together(answers)
 }
 
+// StacksCommand is ringrun stacks.
 func StacksCommand() *cli.Command {
 	return &cli.Command{
 		Name: "stacks", Usage: "print what every goroutine of a peer does", ArgsUsage: "PEER [ADDR]",
@@ -162,9 +161,9 @@ func StacksCommand() *cli.Command {
 			if err != nil {
 				return err
 			}
-			ctx, cancel := context.WithTimeoutCause(ctx, runs.AskTimeout, fmt.Errorf("no answer within %v", runs.AskTimeout))
+			ctx, cancel := context.WithTimeoutCause(ctx, runs.AskTimeout, runs.ErrMute)
 			defer cancel()
-			return runs.CopyPage(ctx, a, os.Stdout, p.Addr, "/stacks")
+			return a.Get(ctx, p.Addr, "/stacks", os.Stdout)
 		},
 	}
 }

@@ -1,5 +1,5 @@
 // Package control has the commands that look at a run and act on it: status, top, ui, logs, stacks,
-// stop, drain and witness.
+// autopsy, stop, drain and witness. They reach its peers through a runs.Client.
 package control
 
 import (
@@ -23,6 +23,8 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
+// StatusCommand is ringrun status: a table with a row for each peer, and remarks below it. ringrun top
+// shows the same rows and remarks.
 func StatusCommand() *cli.Command {
 	return &cli.Command{
 		Name: "status", Usage: "tell how a run goes: every peer, its steps, and what it does",
@@ -78,7 +80,7 @@ func printStatus(w io.Writer, answers []runs.Answer) error {
 	return nil
 }
 
-// remarks are what needs somebody's attention, the gravest first.
+// remarks returns lines about what needs the user's attention, the gravest first.
 func remarks(answers []runs.Answer) (all []string) {
 	for _, a := range answers {
 		if a.Err != nil && len(whyNot(a)) > longestWhy {
@@ -94,8 +96,12 @@ func remarks(answers []runs.Answer) (all []string) {
 	for _, s := range slow(answers) {
 		all = append(all, s.String())
 	}
-	if g := gained(answers); g >= leastGain {
-		all = append(all, fmt.Sprintf("who is faster gets more samples: with even shares the slowest peer would compute %.1f times as long", g))
+	gain := 0.0
+	for _, a := range answers {
+		gain = max(gain, a.Gain)
+	}
+	if gain >= leastGain {
+		all = append(all, fmt.Sprintf("faster peers get more samples: with even shares the slowest peer would compute %.1f times as long", gain))
 	}
 	if slices.ContainsFunc(answers, func(a runs.Answer) bool { return a.Lapsed }) {
 		all = append(all, "nobody writes checkpoints any more: start a peer that has -checkpoint")
@@ -111,8 +117,7 @@ func remarks(answers []runs.Answer) (all []string) {
 	return append(all, routes(answers)...)
 }
 
-// apart says how the workers stand to each other while they are not all in one view; ""
-// if they are.
+// apart says how the workers are divided while they are not all in one view; "" if they are.
 func apart(answers []runs.Answer) string {
 	var groups [][]string // by view, the newest first
 	var none, mute []string
@@ -128,21 +133,19 @@ func apart(answers []runs.Answer) string {
 		return true
 	})
 	for len(left) > 0 {
-		view := runs.NewestView(left)
-		in := func(a runs.Answer) bool {
-			return slices.ContainsFunc(view, func(p elastic.StatusPeer) bool { return p.ID == a.Peer.ID })
-		}
+		view := runs.IDs(runs.NewestView(left))
 		var group []string
-		rest := slices.DeleteFunc(slices.Clone(left), func(a runs.Answer) bool {
-			if in(a) {
+		left = slices.DeleteFunc(left, func(a runs.Answer) bool {
+			in := slices.Contains(view, a.Peer.ID)
+			if in {
 				group = append(group, a.Peer.ID)
 			}
-			return in(a)
+			return in
 		})
 		if len(group) == 0 {
-			break // they do not say with whom they are
+			break // the rest do not list their view
 		}
-		groups, left = append(groups, group), rest
+		groups = append(groups, group)
 	}
 	if len(groups) < 2 && len(none) == 0 {
 		return ""
@@ -164,7 +167,7 @@ func apart(answers []runs.Answer) string {
 	return fmt.Sprintf("%s: of %s, %s", what, console.Count(len(answers), "worker"), strings.Join(parts, ", "))
 }
 
-// slow lists the peers of which any says that they are, each once.
+// slow lists the peers that any peer reports as slow, each once.
 func slow(answers []runs.Answer) (all []elastic.Slow) {
 	for _, a := range answers {
 		for _, s := range a.Slow {
@@ -176,22 +179,14 @@ func slow(answers []runs.Answer) (all []elastic.Slow) {
 	return all
 }
 
-// leastGain is worth a line.
+// leastGain is the smallest gain of uneven shares that is worth a line.
 const leastGain = 1.05
-
-// gained returns how many times as long the slowest peer would compute with even shares.
-func gained(answers []runs.Answer) (g float64) {
-	for _, a := range answers {
-		g = max(g, a.Gain)
-	}
-	return g
-}
 
 var statusHeads = []string{"RANK", "PEER", "HOST", "ADDRESS", "VIEW", "STEPS", "STEP/S", "SHARE", "COMPUTE", "REDUCE", "WAIT", "NOW", "MEMORY"}
 
 // rowsOf describes peers in the columns of statusHeads.
 func rowsOf(answers []runs.Answer) [][]string {
-	shares := event.Percent(sharesOf(answers), runs.IdsOf(runs.Living(answers)))
+	shares := event.Percent(sharesOf(answers), runs.IDs(runs.Living(answers)))
 	rows := make([][]string, len(answers))
 	for i, a := range answers {
 		share := "-" // it is new, or late
@@ -205,7 +200,7 @@ func rowsOf(answers []runs.Answer) [][]string {
 	return rows
 }
 
-// sharesOf returns which part each peer has of the newest step that any of them tells of.
+// sharesOf returns each peer's share of the newest step that any of them reports.
 func sharesOf(answers []runs.Answer) map[string]float64 {
 	var newest elastic.Status
 	for _, a := range answers {
@@ -221,8 +216,7 @@ const longestWhy = 30
 
 // whyNot says in one line why a peer does not answer.
 func whyNot(a runs.Answer) string {
-	why := strings.TrimPrefix(a.Err.Error(), "peer at "+a.Peer.Addr+": ")
-	return strings.Join(strings.Fields(strings.ReplaceAll(why, "\n", "; ")), " ")
+	return strings.Join(strings.Fields(strings.ReplaceAll(a.Why(), "\n", "; ")), " ")
 }
 
 func rowOf(a runs.Answer, share string) []string {
@@ -274,7 +268,7 @@ func seconds(s float64) string {
 // blockingTime is how long others must have waited for a peer to be named.
 const blockingTime = 1.0 // s
 
-// blocking names those who compute while all others have waited for a while.
+// blocking names the peers that compute, or do not answer, while all others have waited for a while.
 func blocking(answers []runs.Answer) string {
 	var busy []string
 	for _, a := range answers {

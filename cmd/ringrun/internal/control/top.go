@@ -20,8 +20,8 @@ import (
 	"golang.org/x/term"
 )
 
-const topEvery = time.Second
-
+// TopCommand is ringrun top: the rows and remarks of ringrun status, asked for every second and fitted to
+// the screen.
 func TopCommand() *cli.Command {
 	return &cli.Command{
 		Name: "top", Usage: "watch a run: the ring, rates, and who waits for whom", ArgsUsage: "[ADDR]",
@@ -35,6 +35,8 @@ func TopCommand() *cli.Command {
 		}),
 	}
 }
+
+const topEvery = time.Second
 
 // A topModel is what the screen shows.
 type topModel struct {
@@ -86,12 +88,12 @@ func (m topModel) View() tea.View {
 	return v
 }
 
-// ended reports whether there was a run whose processes are all gone.
+// ended reports whether the run has answered before, and all its workers are gone now.
 func (m topModel) ended() bool {
 	return m.answers != nil && errors.Is(m.err, syscall.ECONNREFUSED)
 }
 
-// topWeight has the columns in the order in which they matter.
+// topWeight lists the columns, the most important first. On a narrow screen the last ones are left out.
 var topWeight = []string{"PEER", "NOW", "STEPS", "COMPUTE", "REDUCE", "WAIT", "STEP/S", "SHARE", "RANK", "SENT/S", "MEMORY", "HOST", "ADDRESS", "VIEW"}
 
 // NOW changes its width all the time, and no column shall come and go with that. Its
@@ -101,8 +103,7 @@ const (
 	widestNow = 24
 )
 
-// table shows the peers and columns that fit below so many lines, and names what
-// does not. Who needs attention is shown first.
+// table renders the peers and columns that fit below so many lines, and names those that do not.
 func (m topModel) table(above int) (text, omitted string) {
 	heads := append(slices.Clone(statusHeads), "SENT/S")
 	rows := rowsOf(m.answers)
@@ -145,8 +146,8 @@ func (m topModel) table(above int) (text, omitted string) {
 	return strings.Join(lines, "\n"), strings.Join(without, "; ")
 }
 
-// shown returns, in the order of the ring, n peers: first those that do not answer,
-// are slow or keep others waiting.
+// shown chooses n peers, preferring those that do not answer or have a remark, and returns them in the
+// order of the ring.
 func (m topModel) shown(n int) []int {
 	n = max(n, 1)
 	if m.height == 0 {
@@ -278,7 +279,7 @@ func (m topModel) summary() string {
 	return strings.Join(parts, " · ")
 }
 
-// ring shows who sends to whom, and what each does, as far as a line goes.
+// ring draws the peers in the order of the ring, with a mark for what each does.
 func (m topModel) ring() string {
 	const legend = "● computes  ◌ reduces  ◆ applies  ○ waits"
 	marks := map[elastic.Phase]string{
@@ -290,11 +291,7 @@ func (m topModel) ring() string {
 		if a.Err == nil {
 			mark = marks[a.Phase]
 		}
-		id := a.Peer.ID
-		if i := strings.LastIndexByte(id, '-'); i > 0 { // without what makes it the only one
-			id = id[:i]
-		}
-		names = append(names, mark+" "+id)
+		names = append(names, mark+" "+runs.ShortName(a.Peer.ID))
 	}
 	if len(names) > 1 {
 		names = append(names, names[0])

@@ -1,7 +1,6 @@
 package hosts
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"os/exec"
@@ -20,13 +19,13 @@ const (
 	maxAnswer = 1 << 20          // bytes of it
 )
 
-// A Finder asks a script, again and again, which hosts there are.
+// A Finder runs the script of -hosts-from again and again, and tells the launcher which hosts there are.
 type Finder struct {
 	Script string // for a shell
 	Guard  *proc.Guard
 	Note   func(string, ...any)
 
-	ill bool // that it does not answer has been said
+	failing bool // the user was told that the script fails
 }
 
 // ask runs the script once.
@@ -37,21 +36,19 @@ func (f *Finder) ask(ctx context.Context) ([]Host, error) {
 	var stdout, stderr limited
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	if err := proc.RunGuarded(cmd, f.Guard); err != nil {
-		return nil, proc.SaidLast(ctx, err, stderr.Bytes())
+		return nil, proc.SaidLast(ctx, err, stderr)
 	}
-	if stdout.Len() > maxAnswer {
+	if len(stdout) > maxAnswer {
 		return nil, fmt.Errorf("more than %d bytes", maxAnswer)
 	}
-	return parseHostLines(stdout.String())
+	return parseHostLines(string(stdout))
 }
 
-// limited is a buffer that keeps little more than an answer may have.
-type limited struct{ bytes.Buffer }
+// limited is a buffer that keeps one byte more than an answer may have.
+type limited []byte
 
 func (l *limited) Write(p []byte) (int, error) {
-	if room := maxAnswer + 1 - l.Len(); room > 0 {
-		l.Buffer.Write(p[:min(len(p), room)])
-	}
+	*l = append(*l, p[:min(len(p), maxAnswer+1-len(*l))]...)
 	return len(p), nil
 }
 
@@ -64,15 +61,15 @@ func (f *Finder) Next(ctx context.Context, last []Host) ([]Host, error) {
 		case ctx.Err() != nil:
 			return nil, context.Cause(ctx)
 		case err == nil:
-			if f.ill {
+			if f.failing {
 				f.Note("-hosts-from %s: it answers again", f.Script)
 			}
-			f.ill = false
+			f.failing = false
 			if !slices.Equal(hosts, last) {
 				return hosts, nil
 			}
-		case !f.ill:
-			f.ill = true
+		case !f.failing:
+			f.failing = true
 			f.Note("-hosts-from %s: %v; its last list holds", f.Script, err)
 		}
 		if err := proc.Sleep(ctx, findEvery); err != nil {
@@ -110,14 +107,6 @@ func (f *Finder) First(ctx context.Context, need int, patience time.Duration) ([
 		return nil, fmt.Errorf("-hosts-from %s: %w", f.Script, err)
 	}
 	return hosts, nil
-}
-
-func Slots(hosts []Host) int {
-	n := 0
-	for _, h := range hosts {
-		n += h.Slots
-	}
-	return n
 }
 
 // Settings are the options that Find reads; help says what -H is good for.

@@ -14,16 +14,18 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/reach"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/membership/input"
 )
 
-// A Host is a place where workers run.
+// A Host is a machine on which workers run. The launcher, doctor and autopsy get their hosts from Find;
+// this file parses those of -H and puts workers into their slots.
 type Host struct {
 	Name  string // as ssh understands it, without brackets
 	Slots int
-	Local bool   // this machine
-	Via   source // how else to get there
+	Local bool   // this host
+	Via   source // how another host is reached
 }
 
 // A source is a way to run a shell on another host.
@@ -37,7 +39,7 @@ const (
 // Address is how other hosts may know it: the name without a user.
 func (h Host) Address() string { return h.Name[strings.LastIndex(h.Name, "@")+1:] }
 
-// Loopback reports whether only this machine knows it by that name.
+// Loopback reports whether its name means the same host wherever it is used.
 func (h Host) Loopback() bool {
 	ip := net.ParseIP(h.Address())
 	return strings.EqualFold(h.Address(), "localhost") || ip != nil && ip.IsLoopback()
@@ -50,9 +52,6 @@ const MaxWorkers = membership.MaxPeers
 // that is named again has so many more. It takes Slurm's "n[01-04]:2" and LSF's
 // "a 2 b 4", too.
 func parseHosts(list string) ([]Host, error) {
-	if list == "" {
-		return nil, nil
-	}
 	var r slotList
 	if err := r.addList(list); err != nil {
 		return nil, err
@@ -183,18 +182,14 @@ func parseHost(s string) (Host, error) {
 	return Host{Name: name, Slots: n}, nil
 }
 
-// validHostName keeps what ssh or a shell would take for something else from
-// reaching them.
+// validHostName refuses names that ssh or a shell would take for an option or a command.
 func validHostName(s string) bool {
 	if s == "" || s[0] == '-' || s[0] == '@' || s[len(s)-1] == '@' {
 		return false
 	}
-	for _, r := range s {
-		if !('a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || strings.ContainsRune(".-_@:%", r)) {
-			return false
-		}
-	}
-	return true
+	return !strings.ContainsFunc(s, func(r rune) bool {
+		return !('a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || strings.ContainsRune(".-_@:%", r))
+	})
 }
 
 func zoneless(ip string) string {
@@ -202,7 +197,7 @@ func zoneless(ip string) string {
 	return ip
 }
 
-// IsLocal reports whether the name means this machine and this user, so that
+// IsLocal reports whether the name means this host and this user, so that
 // ssh is not needed.
 func IsLocal(h Host) bool {
 	if strings.Contains(h.Name, "@") {
@@ -244,7 +239,7 @@ func Place(hosts []Host, n int) ([]int, error) {
 	return place, nil
 }
 
-// Patience is how long a host may take for what begins within d elsewhere.
+// Patience extends a timeout for starting something on the host, if that is done by Slurm.
 func (h Host) Patience(d time.Duration) time.Duration {
 	if h.Via == ViaSlurm {
 		return max(d, stepWait)
@@ -252,7 +247,7 @@ func (h Host) Patience(d time.Duration) time.Duration {
 	return d
 }
 
-// ByHand is how the user gets there.
+// ByHand is the command with which the user logs in there.
 func (h Host) ByHand() string {
 	if h.Via == ViaSlurm {
 		return "srun --overlap -w " + h.Name
@@ -268,19 +263,14 @@ const (
 	stepWait = 2 * time.Minute
 )
 
-// DoctorCall is the command that examines these hosts, or nothing if they are no
-// others than this one. Those of a Slurm job it finds itself, and reaches as we do.
+// DoctorCall returns the command that examines these hosts; "" if they are only this one.
 func DoctorCall(hosts []Host) string {
 	var names []string
 	others := false
 	for _, h := range hosts {
 		name := h.Name
 		if strings.Contains(name, ":") {
-			user, addr := "", name
-			if i := strings.LastIndex(name, "@"); i >= 0 {
-				user, addr = name[:i+1], name[i+1:]
-			}
-			name = user + "[" + addr + "]"
+			name = strings.TrimSuffix(name, h.Address()) + "[" + h.Address() + "]"
 		}
 		names = append(names, name)
 		others = others || !h.Local
@@ -294,33 +284,23 @@ func DoctorCall(hosts []Host) string {
 	return "ringrun doctor -H " + strings.Join(names, ",")
 }
 
-// isOwnAddress reports whether ip belongs to an interface of this machine.
+// isOwnAddress reports whether ip belongs to any interface of this host, loopback included.
 func isOwnAddress(ip net.IP) bool {
-	return slices.ContainsFunc(ownAddresses(), ip.Equal)
+	addrs, _ := net.InterfaceAddrs()
+	return slices.ContainsFunc(addrs, func(a net.Addr) bool {
+		n, ok := a.(*net.IPNet)
+		return ok && n.IP.Equal(ip)
+	})
 }
 
-func ownAddresses() []net.IP {
-	var ips []net.IP
-	addrs, err := net.InterfaceAddrs()
-	if err != nil {
-		return nil
-	}
-	for _, a := range addrs {
-		if n, ok := a.(*net.IPNet); ok {
-			ips = append(ips, n.IP)
-		}
-	}
-	return ips
-}
-
-// BindAddress chooses the address of this machine at which the peers on other
+// BindAddress chooses the address of this host at which the peers on other
 // hosts reach its workers. Names of interfaces say nothing about that, routes
 // do. In this order:
-//   - an address by which others have reached this machine already;
-//   - the address from which this machine sends to one of them;
-//   - any address that is valid beyond this machine.
+//   - an address by which others have reached this host already;
+//   - the address from which this host sends to one of them;
+//   - any address that is valid beyond this host.
 //
-// With nobody to reach, and when all that is known is loopback, it is loopback.
+// With no other host, and when all that is known is loopback, it is loopback.
 func BindAddress(reached, toward []string) string {
 	for _, s := range reached {
 		if ip := net.ParseIP(s); ip != nil && !ip.IsLoopback() && isOwnAddress(ip) {
@@ -342,16 +322,14 @@ func BindAddress(reached, toward []string) string {
 		return loopback
 	}
 	if len(reached)+len(toward) > 0 {
-		for _, ip := range ownAddresses() {
-			if ip.IsGlobalUnicast() {
-				return ip.String()
-			}
+		if own, _ := reach.Own(); len(own) > 0 {
+			return own[0].Addr().String()
 		}
 	}
 	return "127.0.0.1"
 }
 
-// sourceAddress is the address from which this machine would send to the other;
+// sourceAddress is the address from which this host would send to the other;
 // nothing is sent. It is nil if there is no way.
 func sourceAddress(other string) net.IP {
 	d := net.Dialer{Timeout: 2 * time.Second} // for the name's sake
@@ -363,6 +341,7 @@ func sourceAddress(other string) net.IP {
 	return c.LocalAddr().(*net.UDPAddr).IP
 }
 
+// ParseAddrs reads a list of host:port.
 func ParseAddrs(list string) ([]string, error) {
 	var addrs []string
 	for _, a := range input.List(list) {
@@ -378,6 +357,7 @@ func ParseAddrs(list string) ([]string, error) {
 	return addrs, nil
 }
 
+// Of returns the hosts of addresses that are host:port.
 func Of(addrs []string) []string {
 	var hosts []string
 	for _, a := range addrs {
@@ -405,4 +385,13 @@ func ParseListen(s string) (string, error) {
 		return "", fmt.Errorf("%q is not a port", port)
 	}
 	return net.JoinHostPort(cmp.Or(host, "127.0.0.1"), port), nil
+}
+
+// Slots returns how many slots the hosts have together.
+func Slots(hosts []Host) int {
+	n := 0
+	for _, h := range hosts {
+		n += h.Slots
+	}
+	return n
 }

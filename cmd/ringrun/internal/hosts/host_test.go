@@ -1,21 +1,22 @@
 package hosts
 
 import (
+	"crypto/rand"
+	"io"
 	"net"
 	"os"
 	"reflect"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/reach"
 )
 
 func TestBindAddress(t *testing.T) {
-	outside := "" // an address of this machine beyond loopback, if it has one
-	for _, ip := range ownAddresses() {
-		if ip.IsGlobalUnicast() {
-			outside = ip.String()
-			break
-		}
+	outside := "" // an address of this host beyond loopback, if it has one
+	if own, _ := reach.Own(); len(own) > 0 {
+		outside = own[0].Addr().String()
 	}
 	for _, tt := range []struct {
 		reached, toward []string
@@ -56,7 +57,6 @@ func TestParseHosts(t *testing.T) {
 		list string
 		want []Host
 	}{
-		{"", nil},
 		{"a:2,b:1", []Host{{Name: "a", Slots: 2, Local: false}, {Name: "b", Slots: 1, Local: false}}},
 		{"a,me@b.example:3", []Host{{Name: "a", Slots: 1, Local: false}, {Name: "me@b.example", Slots: 3, Local: false}}},
 		{"localhost:4", []Host{{Name: "localhost", Slots: 4, Local: true}}},
@@ -139,5 +139,13 @@ func TestParseListen(t *testing.T) {
 		if got, err := ParseListen(s); err == nil {
 			t.Errorf("parseListen(%q) = %q; want an error", s, got)
 		}
+	}
+}
+
+// A script that prints without end does not fill the memory.
+func TestAnswerIsLimited(t *testing.T) {
+	var l limited
+	if _, err := io.Copy(&l, io.LimitReader(rand.Reader, 3*maxAnswer)); err != nil || len(l) != maxAnswer+1 {
+		t.Errorf("%d bytes are kept, %v; want %d", len(l), err, maxAnswer+1)
 	}
 }

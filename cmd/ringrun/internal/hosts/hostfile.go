@@ -12,7 +12,8 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 )
 
-// readHostFile reads hosts, one a line, as -H takes them, or as others write them:
+// readHostFile reads the file of -hostfile: hosts, one a line, as -H takes them or as other
+// launchers write them. The second half of this file reads the hosts of a Slurm job.
 //
 //	a slots=4 max_slots=8   # Open MPI, Horovod; all that follows a # is a comment
 //	me@b:4                  # MPICH

@@ -25,11 +25,8 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-//go:embed kubernetes.yaml
-var manifestText string
-
-var manifestTemplate = template.Must(template.New("manifest").Funcs(template.FuncMap{"q": yamlString, "text": yamlText}).Parse(manifestText))
-
+// Command is ringrun kubernetes. It fills the template kubernetes.yaml with a manifest made of its
+// options.
 func Command() *cli.Command {
 	progIsFirst, m := 1, new(manifest)
 	return &cli.Command{
@@ -40,10 +37,14 @@ func Command() *cli.Command {
 			if err := m.parse(c); err != nil {
 				return err
 			}
-			return manifestTemplate.Execute(os.Stdout, m)
+			t := template.New("manifest").Funcs(template.FuncMap{"q": yamlString, "text": yamlText})
+			return template.Must(t.Parse(manifestText)).Execute(os.Stdout, m)
 		},
 	}
 }
+
+//go:embed kubernetes.yaml
+var manifestText string
 
 // A manifest is what the template knows.
 type manifest struct {

@@ -2,22 +2,21 @@ package launcher
 
 import (
 	"context"
-	"crypto/rand"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/urfave/cli/v3"
 )
 
-// An auditFile gets the records that workers report; see elastic.Record. The zero
-// one keeps nothing.
+// An auditFile is the file of -audit, to which the job appends the records that workers report; see
+// elastic.Record. The zero value keeps nothing.
 type auditFile struct {
-	name string // for which workers report; see elastic.Config.Audit
+	name string // tells workers to report; see elastic.Config.Audit
 	file *os.File
 	bad  bool // writing has failed, and that was said
 }
@@ -30,9 +29,7 @@ func openAudit(path string) (auditFile, error) {
 	if err != nil {
 		return auditFile{}, fmt.Errorf("-audit: %w", err)
 	}
-	name := make([]byte, 4)
-	rand.Read(name) // never fails: see its documentation
-	return auditFile{name: hex.EncodeToString(name), file: f}, nil
+	return auditFile{name: runs.RandomHex(4), file: f}, nil
 }
 
 // write adds a record. It returns an error only once.
@@ -45,13 +42,7 @@ func (a *auditFile) write(record []byte) error {
 	return err
 }
 
-func (a *auditFile) close() error {
-	if a.file == nil {
-		return nil
-	}
-	return a.file.Close()
-}
-
+// AuditCommand is ringrun audit, which checks such files.
 func AuditCommand() *cli.Command {
 	return &cli.Command{
 		Name: "audit", Usage: "check that a run has used every sample exactly once", ArgsUsage: "FILE…",
@@ -93,7 +84,7 @@ func checkAudit(w io.Writer, paths []string) error {
 	fmt.Fprintf(w, "run %s: steps %d to %d in %s, %s through the data complete\n",
 		a.Run, a.First, a.Last, console.Count(a.Views, "view"), console.Count(a.Walks, "walk"))
 	if a.Again > 0 {
-		fmt.Fprintf(w, "%s that only the dead had committed done again\n", console.Count(a.Again, "step"))
+		fmt.Fprintf(w, "%s made again, which only lost peers had committed\n", console.Count(a.Again, "step"))
 	}
 	for _, p := range a.Problems {
 		fmt.Fprintf(w, "WRONG: %s\n", p)

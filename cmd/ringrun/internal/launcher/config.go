@@ -17,7 +17,8 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// A configFile holds options by their names, and the program with its arguments:
+// A configFile is the YAML file of -config. It holds options by their names, and the program with its
+// arguments:
 //
 //	n: 4
 //	silence: 2s
@@ -25,7 +26,7 @@ import (
 //	program: ./cmd/mnist
 //	args: [-epochs, 3]
 //
-// What stands on the command line counts more.
+// The command line overrides it.
 type configFile struct {
 	Program string
 	Args    []string
@@ -34,8 +35,7 @@ type configFile struct {
 	lines map[string]int // of the names that the file has
 }
 
-// insteadOf are the options of a file that do not count when the command line has
-// another that says the same, or makes them pointless.
+// insteadOf lists, for an option on the command line, the other options of a file that it overrides.
 var insteadOf = map[string][]string{
 	"H":              {"hostfile", "hosts-from"},
 	"hostfile":       {"H", "hosts-from"},
@@ -57,7 +57,7 @@ func readConfig(c *cli.Command) (configFile, error) {
 		}
 	}
 	top, err := readYAML(name)
-	if missing := (*fs.PathError)(nil); errors.As(err, &missing) { // it names the file
+	if errors.As(err, new(*fs.PathError)) { // it names the file
 		return f, console.Usagef("-config: %w", err)
 	} else if err != nil {
 		return f, console.Usagef("-config %s: %w", name, err)
@@ -96,8 +96,8 @@ func readYAML(name string) ([]*yaml.Node, error) {
 	return doc.Content[0].Content, nil
 }
 
-// plainSpaces makes ordinary spaces of those that web pages and some keyboards put
-// into YAML, which does not know them. Quoted text stays as it is.
+// plainSpaces turns non-breaking and other Unicode spaces, which YAML does not know, into ordinary ones.
+// Quoted text stays as it is.
 func plainSpaces(text string) string {
 	quote := rune(0)
 	return strings.Map(func(r rune) rune {
@@ -113,7 +113,7 @@ func plainSpaces(text string) string {
 	}, text)
 }
 
-// take takes one entry of the file.
+// take applies one entry of the file.
 func (f *configFile) take(c *cli.Command, key, value *yaml.Node) error {
 	name := strings.ReplaceAll(strings.TrimLeft(key.Value, "-"), "_", "-")
 	option := slices.IndexFunc(c.Flags, func(g cli.Flag) bool { return slices.Contains(g.Names(), name) })
@@ -153,7 +153,7 @@ func (f *configFile) take(c *cli.Command, key, value *yaml.Node) error {
 	return nil
 }
 
-// overruled reports whether the command line says something else.
+// overruled reports whether the command line overrides an option of the file.
 func (f *configFile) overruled(name string) bool {
 	return slices.ContainsFunc(f.given, func(given string) bool {
 		return given == name || slices.Contains(insteadOf[given], name)
@@ -196,8 +196,7 @@ func wordsOf(value *yaml.Node) ([]string, error) {
 	return words, nil
 }
 
-// remedies say what to write in the place of options of mpirun and torchrun that
-// have no counterpart here.
+// remedies say what to write instead of options of mpirun and torchrun that have no counterpart here.
 var remedies = func() map[string]string {
 	all := map[string]string{}
 	for _, r := range []struct{ names, remedy string }{
@@ -209,7 +208,7 @@ var remedies = func() map[string]string {
 			"leave it out: peers find each other"},
 		{"oversubscribe bind-to map-by rank-by report-bindings", "leave it out: workers run on any core, and may outnumber the cores"},
 		{"allow-run-as-root", "leave it out: root may do it"},
-		{"max-restarts", "-restart N says how often another worker takes the place of one that died"},
+		{"max-restarts", "-restart N says how often a worker that dies is replaced"},
 		{"log-dir redirects tee output-filename", "-output DIR keeps what workers write"},
 		{"wdir wd", "workers start in the folder in which ringrun is started"},
 	} {
@@ -220,7 +219,7 @@ var remedies = func() map[string]string {
 	return all
 }()
 
-// checkMistyped wants a program that is not there to be no mistyped command.
+// checkMistyped returns an error if there is no such program, and a command has a similar name.
 func checkMistyped(c *cli.Command, prog string) error {
 	if strings.Contains(prog, "/") {
 		return nil
@@ -241,10 +240,8 @@ func checkMistyped(c *cli.Command, prog string) error {
 	return nil
 }
 
-// misplaced returns the first of our options among the arguments of the program
-// that would say how many workers there are, if nothing else does: perhaps it should
-// stand before the program. Programs have options of such names, too, so nothing
-// but a hint follows from it.
+// misplaced returns an argument of the program that looks like an option of ringrun for the number of
+// workers, if no such option was given. Programs may have options of these names, so it is only a hint.
 func misplaced(c *cli.Command, args []string) string {
 	placing := []string{"n", "np", "nproc-per-node", "H", "hostfile"}
 	if slices.ContainsFunc(append(placing, "hosts-from", "join"), c.IsSet) {

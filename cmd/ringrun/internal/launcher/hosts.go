@@ -13,8 +13,9 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 )
 
-// A hostSlots is a host while the job uses it. Its agent may be lost, and started again; the host
-// may be taken from the list, and its workers leave.
+// A hostSlots is a host while the job uses it. This file keeps the slots of all hosts filled: a host may
+// be added by -hosts-from, taken from the list so that its workers leave, or lose its agent, which is then
+// started again.
 type hostSlots struct {
 	hosts.Host
 	conn     *agent.Conn // nil: there is no agent now
@@ -22,16 +23,16 @@ type hostSlots struct {
 	failures failureScore // of its agents, and of attempts to start one
 	slots    []*slot
 	gone     bool   // no longer listed
-	trouble  string // why it is not reached, as it was told
-	metrics  string // where those of its first worker are, as it was told
+	trouble  string // why it is not reached, as the user was last told
+	metrics  string // where its first worker serves them, as the user was last told
 }
 
-// A slot is a place on a host for one worker at a time.
+// A slot is room on a host for one worker at a time. A replacement inherits the slot.
 type slot struct {
 	host     *hostSlots
 	local    int  // its number on the host
-	port     int  // where its worker listens, so that those who know the address find the next one there; 0: any
-	taken    bool // by a worker, or one that is due, or it is left empty
+	port     int  // where its worker listens, so that a replacement has the same address; 0: any
+	taken    bool // by a worker that runs or is due; or it is left empty after many failures
 	failures failureScore
 }
 
@@ -51,7 +52,7 @@ func (h *hostSlots) vacant() int {
 	return n
 }
 
-// openHosts takes up the hosts that the job begins with, and returns the slots of its workers.
+// openHosts adds the hosts that the job begins with, and returns the slots of the first workers.
 func (p *pool) openHosts() []*slot {
 	for i, h := range p.opts.hosts {
 		p.hosts = append(p.hosts, &hostSlots{Host: h, conn: p.conns[i]})
@@ -59,7 +60,7 @@ func (p *pool) openHosts() []*slot {
 	all := make([]*slot, len(p.opts.place))
 	for i, h := range p.opts.place {
 		s := p.hosts[h].add()
-		if p.opts.step != nil { // others are of other launchers
+		if p.opts.step != nil { // the other tasks on this host have launchers of their own
 			s.local, _ = strconv.Atoi(os.Getenv("SLURM_LOCALID"))
 		}
 		s.port = p.opts.portOf(s.local)
@@ -117,10 +118,9 @@ func (p *pool) freeNumber(h *hostSlots) int {
 	return n
 }
 
-// listed takes a new list of hosts: who is new is filled with workers, and those
-// of hosts and slots that are gone leave.
+// listed applies a new list of hosts: new slots are filled, and workers in slots that are gone leave.
 func (j *job) listed(all []hosts.Host) {
-	if j.halts() || j.over {
+	if j.stopping() || j.over {
 		return
 	}
 	for _, h := range j.hosts {
@@ -139,8 +139,7 @@ func (j *job) listed(all []hosts.Host) {
 	j.fill()
 }
 
-// empty lets the workers of some slots leave between two steps, and kills those
-// that have not within the grace.
+// empty drains the workers of some slots, and kills those that have not left within the grace.
 func (j *job) empty(from []*slot, why string) {
 	var leave []int
 	for i, w := range j.workers {
@@ -157,13 +156,8 @@ func (j *job) empty(from []*slot, why string) {
 		return
 	}
 	j.out.Note("%s: %s %s to leave", why, console.Workers(leave), console.Either(len(leave), "is", "are"))
-	c := j.workers[leave[0]].conn
-	c.Send(agent.Request{Signal: syscall.SIGTERM, Only: leave})
-	j.timers.after(j.opts.worker.Grace, func() {
-		if slices.ContainsFunc(leave, func(i int) bool { return j.workers[i].state == running }) {
-			c.Send(agent.Request{Signal: syscall.SIGKILL, Only: leave})
-		}
-	})
+	j.signal(syscall.SIGTERM, leave...)
+	j.timers.after(j.opts.worker.Grace, func() { j.signal(syscall.SIGKILL, leave...) })
 }
 
 // dismiss ends the agent of a host that is gone, when its last worker has ended.
@@ -177,13 +171,12 @@ func (p *pool) dismiss(h *hostSlots) {
 // forget ends an agent that is no longer needed, or lost.
 func (p *pool) forget(c *agent.Conn) {
 	p.conns = slices.DeleteFunc(p.conns, func(other *agent.Conn) bool { return other == c })
-	p.dialers.Go(c.Close)
+	p.background.Go(c.Close)
 }
 
-// fill starts workers in empty slots, as many as there may be, and agents where
-// there are slots and none.
+// fill starts workers in vacant slots, up to the limit of the run, and agents on hosts that need one.
 func (j *job) fill() {
-	if !j.founded || j.halts() || j.over || j.gone {
+	if !j.founded || j.stopping() || j.over || j.detached {
 		return
 	}
 	most := j.opts.n
@@ -206,28 +199,27 @@ func (j *job) fill() {
 	}
 }
 
-// occupy starts workers in slots of a host that never had one, or lost it with
-// the agent.
+// occupy starts at most room workers in the vacant slots of a host, and returns how many.
 func (j *job) occupy(h *hostSlots, room int) (n int) {
-	doors := j.doors()
+	addrs := j.joinAddrs()
 	for _, s := range h.slots {
-		if s.taken || n >= room || len(doors) == 0 {
+		if s.taken || n >= room || len(addrs) == 0 {
 			continue
 		}
-		for _, w := range j.workers { // of an agent before
+		for _, w := range j.workers { // lost with an earlier agent
 			if w.slot == s && w.state == killed {
 				w.replaced = true
 			}
 		}
 		i := j.add(s)
 		j.workers[i].newcomer = true
-		j.start(i, doors)
+		j.start(i, addrs)
 		n++
 	}
 	return n
 }
 
-// A newHost is the end of an attempt to start an agent.
+// A newHost is the result of an attempt to start an agent.
 type newHost struct {
 	*hostSlots
 	conn *agent.Conn
@@ -237,8 +229,8 @@ type newHost struct {
 // dial starts an agent in the background.
 func (j *job) dial(h *hostSlots) {
 	listed := h.Host
-	j.dialers.Go(func() {
-		c, err := j.reach(j.life, listed)
+	j.background.Go(func() {
+		c, err := j.startAgent(j.ctx, listed)
 		select {
 		case j.arrivals <- newHost{h, c, err}:
 		case <-j.quit:
@@ -249,13 +241,13 @@ func (j *job) dial(h *hostSlots) {
 	})
 }
 
-// arrived takes up a new agent, or tries again later. No host is given up for ever.
+// arrived adds a new agent to the job, or tries again later. No host is given up for ever.
 func (j *job) arrived(a newHost) {
 	h := a.hostSlots
 	h.dialing = false
 	if a.err != nil {
 		wait := j.dialLater(h)
-		if text := a.err.Error(); !h.gone && !j.halts() && text != h.trouble {
+		if text := a.err.Error(); !h.gone && !j.stopping() && text != h.trouble {
 			h.trouble = text
 			j.out.Note("%s; tried again in %v, and as long as it is listed", text, console.Round(wait))
 		}
@@ -264,14 +256,14 @@ func (j *job) arrived(a newHost) {
 	j.conns = append(j.conns, a.conn)
 	h.conn, h.trouble = a.conn, ""
 	j.listen(a.conn)
-	if j.halts() {
+	if j.stopping() {
 		h.gone = true
 	}
 	j.dismiss(h)
 	j.fill()
 }
 
-// dialLater fills the host after a while, longer each time; until then no agent is started there.
+// dialLater counts a failure of a host and tries it again after a pause, which it returns.
 func (j *job) dialLater(h *hostSlots) time.Duration {
 	now := time.Now()
 	h.failures.add(now)
@@ -284,7 +276,7 @@ func (j *job) dialLater(h *hostSlots) time.Duration {
 	return wait
 }
 
-// vacate takes up that an agent is lost, whose slots are empty now.
+// vacate removes an agent that is lost, and starts another later if its host is still needed.
 func (j *job) vacate(c *agent.Conn) {
 	j.forget(c)
 	for _, h := range j.hosts {
@@ -292,7 +284,7 @@ func (j *job) vacate(c *agent.Conn) {
 			continue
 		}
 		h.conn = nil
-		if j.opts.restart > 0 && !h.gone && !j.halts() && !j.over && j.founded && h.vacant() > 0 {
+		if j.opts.restart > 0 && !h.gone && !j.stopping() && !j.over && j.founded && h.vacant() > 0 {
 			j.out.Note("host %s: its agent is started again in %v", h.Name, console.Round(j.dialLater(h)))
 		}
 	}

@@ -14,41 +14,40 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/timeline"
 	"golang.org/x/sys/unix"
 )
 
 // A job is one run of ringrun, from agents that are ready to the exit status. It decides which
 // workers are started, and which are to end.
 //
-// One goroutine, that of run, owns all of it; each conn has another that prints
-// what workers write and sends the rest to the first.
+// The goroutine of run, the event loop, owns all of it. Each agent's connection has another
+// goroutine, which prints the output of workers and sends all other events to the loop.
 type job struct {
 	*pool
 	notices notices
 	events  chan connEvent
 	quit    chan struct{} // closed when nobody reads events any more
-	endLife context.CancelFunc
+	cancel  context.CancelFunc
 	readers sync.WaitGroup
 	audit   auditFile
-	trace   *timeline.Recorder // nil: none
+	trace   *runs.Recorder // nil: none
 
 	// Hosts that come and go; see hosts.go.
-	lists    chan []hosts.Host
-	arrivals chan newHost
-	reach    func(context.Context, hosts.Host) (*agent.Conn, error) // starts an agent
+	lists      chan []hosts.Host
+	arrivals   chan newHost
+	startAgent func(context.Context, hosts.Host) (*agent.Conn, error)
 
-	// Workers that take the places of others; see restart.go.
+	// Replacements; see restart.go.
 	batch     *joinBatch // the next ones to start
-	undecided int        // dead workers whose places are not decided about
-	lastCame  time.Time  // when a worker began to listen last
+	undecided int        // dead workers for which it is still open whether they are replaced
+	lastCame  time.Time  // when the latest worker began to listen
 
 	// A run that others have founded; see join.go.
-	others     *runs.Client // nil: there is none, or it cannot be asked
+	others     *runs.Client // nil: this launcher founds the run
 	asking     bool         // it is being asked, or will be soon
 	answers    chan answer
-	awaited    map[string]bool // peers that are to say how it ends
-	othersOver bool            // it has ended, or nobody is left of it
+	awaited    map[string]bool // peers that were asked to report its end
+	othersOver bool            // it has ended, or none of its peers is left
 	othersDone bool            // all of its steps were done
 
 	// The end; see stop.go.
@@ -57,7 +56,7 @@ type job struct {
 	sigAt     time.Time      // when it came
 	broken    bool           // the job failed as a whole, and said why
 	untrained bool           // the founder has ended well, and had no run to found
-	spreading bool           // workers that still run are told how it has ended
+	announced bool           // workers that still run are being told that the run has ended
 }
 
 type connEvent struct {
@@ -80,9 +79,9 @@ func newJob(o options, cred runs.Credential, recs runs.Records, out *console.Pri
 		answers: make(chan answer), awaited: map[string]bool{}, deadline: time.NewTimer(time.Hour),
 	}
 	j.deadline.Stop()
-	p.life, j.endLife = context.WithCancel(context.Background())
-	if c, err := runs.ClientOf(cred); err == nil && len(o.join) > 0 {
-		j.others = c // without it workers have the addresses that were given
+	p.ctx, j.cancel = context.WithCancel(context.Background())
+	if len(o.join) > 0 {
+		j.others = runs.ClientOf(cred)
 	}
 	return j
 }
@@ -109,17 +108,17 @@ func (j *job) run(signals <-chan syscall.Signal) error {
 		j.start(0, nil) // the others join it; see found
 	}
 	j.writeList(proc.Identify(os.Getpid()))
-	for (j.left() > 0 || j.reviving()) && !j.gone {
+	for (j.left() > 0 || j.reviving()) && !j.detached {
 		select {
 		case e := <-j.events:
 			j.handle(e)
-			if j.opts.detach && !j.halts() {
-				j.mayLeave()
+			if j.opts.detach && !j.stopping() {
+				j.tryDetach()
 			}
 		case s := <-signals:
 			j.interrupt(s)
 		case <-j.deadline.C:
-			j.late()
+			j.deadlinePassed()
 		case <-j.notices.hold.C:
 			j.notices.tellViews(true)
 		case <-j.timers.timer.C:
@@ -138,16 +137,16 @@ func (j *job) run(signals <-chan syscall.Signal) error {
 	return j.notices.conclude(j.verdict())
 }
 
-// listen passes on what an agent says.
+// listen starts the goroutines that read an agent's events and exchange heartbeats with it.
 func (j *job) listen(c *agent.Conn) {
-	j.readers.Go(func() { c.Read(func(e agent.Event) { j.pass(c, e) }) })
+	j.readers.Go(func() { c.Read(func(e agent.Event) { j.forward(c, e) }) })
 	if !c.Host.Local {
 		j.readers.Go(func() { c.Beat(j.opts.lease, j.out.Note) })
 	}
 }
 
-// pass runs in the goroutine of a conn.
-func (j *job) pass(c *agent.Conn, e agent.Event) {
+// forward prints output, and sends other events to the loop. It runs in the goroutine of a connection.
+func (j *job) forward(c *agent.Conn, e agent.Event) {
 	j.workersMu.Lock()
 	workers := j.workers
 	j.workersMu.Unlock()
@@ -182,6 +181,7 @@ func (j *job) pass(c *agent.Conn, e agent.Event) {
 	}
 }
 
+// handle acts on one event of an agent.
 func (j *job) handle(e connEvent) {
 	w := j.workers[e.Worker]
 	switch e.Kind {
@@ -210,12 +210,15 @@ func (j *job) handle(e connEvent) {
 	}
 }
 
+// exited records how a worker has ended, tells the user, and starts what follows from that.
 func (j *job) exited(i int, e agent.Event) {
 	w := j.workers[i]
-	j.driver.Ended(i, howEnded(e))
+	j.driver.Ended(i, e)
 	j.listWorkers()
-	if dir := runs.BoxesFor(j.cred.Run()); e.End != nil && !w.conn.Host.Local && dir != "" {
-		_ = e.End.Write(dir) // for an autopsy here; the run does not depend on it
+	if e.End != nil && !w.conn.Host.Local {
+		if dir := runs.BoxesFor(j.cred.Run()); dir != "" {
+			_ = e.End.Write(dir) // for an autopsy here; the run does not depend on it
+		}
 	}
 	if w.forget != nil {
 		w.forget()
@@ -227,22 +230,22 @@ func (j *job) exited(i int, e agent.Event) {
 	case e.Signal != 0:
 		how = "killed by " + unix.SignalName(e.Signal)
 	}
-	if w.state = j.becomes(w, e); w.state == finished {
+	if w.state = j.stateAfter(w, e); w.state == finished {
 		j.views.finished[w.id] = true
 	}
 	switch {
-	case j.halts() || w.state == dropped:
+	case j.stopping() || w.state == dropped:
 	case j.founded || i > 0:
 		j.notices.exited(i, e, how)
 	case w.state == finished && j.opts.step == nil:
-		j.needNobody()
+		j.endUntrained()
 	default:
-		j.fail("the founder, worker 0, ended before it could be joined (%s)%s", how, w.lastWords())
+		j.fail("the founder, worker 0, ended before it could be joined (%s)%s", how, w.lastError())
 	}
-	if j.opts.restart > 0 && j.founded && !j.halts() && !j.over && w.replaceable(e.Signal) {
+	if j.opts.restart > 0 && j.founded && !j.stopping() && !j.over && w.replaceable(e.Signal) {
 		j.release(i, how)
 	}
-	j.missing()
+	j.lowerExpected()
 	j.ask()
 	j.dismiss(w.slot.host)
 	if w.exitReason == removed {
@@ -251,8 +254,8 @@ func (j *job) exited(i int, e agent.Event) {
 	j.notices.tellViews(false)
 }
 
-// becomes returns the state of a worker that has ended.
-func (p *pool) becomes(w *worker, e agent.Event) state {
+// stateAfter returns the state of a worker that has ended.
+func (p *pool) stateAfter(w *worker, e agent.Event) state {
 	switch {
 	case e.Signal == syscall.SIGTERM && w.part == drained: // a script around it did not wait for it
 		return finished
@@ -260,30 +263,23 @@ func (p *pool) becomes(w *worker, e agent.Event) state {
 		return killed
 	case e.Status == 0 && w.part == outlived:
 		return missed
-	case e.Status == 0 && w.part == training && w.exitReason < asked && !p.halts() && p.founded:
+	case e.Status == 0 && w.part == training && w.exitReason < asked && !p.stopping() && p.founded:
 		return deserted
 	case e.Status == 0:
 		return finished
-	case w.newcomer && !w.joined && p.over: // it came when there was nobody to join
+	case w.newcomer && !w.joined && p.over: // the run had ended before it could join
 		return dropped
-	case w.exitReason >= late && !p.halts(): // the others do not need it
+	case w.exitReason >= late && !p.stopping(): // the others do not need it
 		return killed
 	}
 	return failed
 }
 
-// needNobody takes up that the founder has ended well and has not trained: it has only asked a
-// model, say, or printed its usage. Nobody else is needed for that.
-func (j *job) needNobody() {
+// endUntrained ends the job when the founder has exited with 0 without calling elastic.Run, for example
+// after printing its usage. The other workers are not started.
+func (j *job) endUntrained() {
 	j.untrained = true
-	others := 0
-	for _, w := range j.workers {
-		if w.state == waiting {
-			w.state = dropped
-			others++
-		}
-	}
-	if others > 0 {
+	if others := j.dropUnstarted(); others > 0 {
 		j.out.Note("worker 0 has ended well without elastic.Run: there was nothing to train, and %s not started", console.Either(others, "worker 1 was", "the others were"))
 	}
 }
@@ -308,32 +304,30 @@ func (j *job) lost(c *agent.Conn, why string) {
 			j.fail("the founder is lost")
 		}
 	}
-	j.missing()
+	j.lowerExpected()
 	j.vacate(c)
 }
 
-// end lets the agents go and forgets the run.
+// end closes the agents, unless the job is detached, and removes the records of the run.
 func (j *job) end() {
 	close(j.quit)
-	j.endLife()
-	j.dialers.Wait()
+	j.cancel()
+	j.background.Wait()
+	if j.detached {
+		return
+	}
 	var all sync.WaitGroup
 	for _, c := range j.conns {
-		if !j.gone {
-			all.Go(c.Close)
-		}
+		all.Go(c.Close)
 	}
 	all.Wait()
-	for _, remove := range j.unrecord {
-		remove()
-	}
-	if j.listFile != "" && !j.gone {
+	j.removeRecords()
+	if j.listFile != "" {
 		os.Remove(j.listFile)
 	}
 }
 
-// Timers hold what a goroutine has to do later. They belong to that goroutine, which calls due
-// whenever the timer fires.
+// Timers hold functions that the event loop is to call later. The loop calls due whenever timer fires.
 type timers struct {
 	timer *time.Timer
 	tasks []task // by time
@@ -353,11 +347,11 @@ func newTimers() *timers {
 func (t *timers) after(d time.Duration, do func()) {
 	t.tasks = append(t.tasks, task{time.Now().Add(d), do})
 	slices.SortStableFunc(t.tasks, func(a, b task) int { return a.at.Compare(b.at) })
-	t.wind()
+	t.reset()
 }
 
-// afterBeats is after, in n parts: when this machine pauses, one of them passes and
-// not all, and what was to happen meanwhile is heard of first.
+// afterBeats is after, in n waits of one beat each. If this host is suspended, only one of them passes, so
+// events from that time are handled before do is called.
 func (t *timers) afterBeats(n int, beat time.Duration, do func()) {
 	if n == 0 {
 		do()
@@ -366,17 +360,17 @@ func (t *timers) afterBeats(n int, beat time.Duration, do func()) {
 	t.after(beat, func() { t.afterBeats(n-1, beat, do) })
 }
 
-// due does what is due.
+// due calls the functions whose time has come.
 func (t *timers) due() {
 	for len(t.tasks) > 0 && time.Until(t.tasks[0].at) <= 0 {
 		do := t.tasks[0].do
 		t.tasks = t.tasks[1:]
 		do()
 	}
-	t.wind()
+	t.reset()
 }
 
-func (t *timers) wind() {
+func (t *timers) reset() {
 	if len(t.tasks) > 0 {
 		t.timer.Reset(time.Until(t.tasks[0].at))
 	}

@@ -21,18 +21,18 @@ func TestDetachWaitsForWhoStarts(t *testing.T) {
 	j := newJob(options{detach: true, n: 2}, runs.Credential{}, runs.Records{}, console.NewPrinter(null, null))
 	j.workers = []*worker{{id: "p0", addr: "127.0.0.1:1", state: running}, {id: "p1", state: running}}
 	j.founded = true
-	j.mayLeave()
-	if j.late(); j.broken {
+	j.tryDetach()
+	if j.deadlinePassed(); j.broken {
 		t.Fatal("the workers were to end before p1 listened")
 	}
 	j.workers[1].addr = "127.0.0.1:2"
-	j.mayLeave()
+	j.tryDetach()
 	j.deadline.Stop()
-	j.mayLeave()
+	j.tryDetach()
 	if j.deadline.Stop() {
 		t.Error("the deadline was set a second time")
 	}
-	if j.late(); !j.broken {
+	if j.deadlinePassed(); !j.broken {
 		t.Error("all listen, do not come together, and the launcher waits for ever")
 	}
 }

@@ -11,21 +11,21 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic"
 )
 
-// credential finds the secret of the run; a task of a Slurm step that is not the
-// first also learns whom to join.
+// credential finds the secret of the run. For -join it also asks the run which options its peers have; a
+// task of a Slurm step that is not the first learns whom to join. The second half of this file keeps in
+// touch with such a run while no worker of this launcher is in it.
 func (o *options) credential(ctx context.Context, recs runs.Records, note func(string, ...any)) (runs.Credential, error) {
 	if o.ticket != nil {
 		return o.redeem(ctx)
 	}
 	if o.step == nil || o.step.Rank == 0 {
 		cred, err := runs.FindCredential(o.secretFile, o.join, os.Getenv("RINGRUN_SECRET"), recs)
-		if none := (*runs.NoSecret)(nil); errors.As(err, &none) {
+		if none, ok := errors.AsType[*runs.NoSecret](err); ok {
 			err = fmt.Errorf("-join %w", none)
 			if none.Ticket {
 				err = fmt.Errorf("%w; or instead of the address a ticket (ringrun ticket, there)", err)
@@ -41,8 +41,8 @@ func (o *options) credential(ctx context.Context, recs runs.Records, note func(s
 	return runs.Credential{Secret: rec.Secret}, err
 }
 
-// redeem exchanges the ticket for the secret and the address of a peer. What the peers there have
-// alike it names as well, for where the run itself does not answer.
+// redeem exchanges the ticket for the secret and the address of a peer. The ticket also has the options
+// that all peers share, in case the run does not answer meet.
 func (o *options) redeem(ctx context.Context) (runs.Credential, error) {
 	secret, addr, err := o.ticket.Redeem(ctx)
 	if err != nil {
@@ -56,17 +56,14 @@ func (o *options) redeem(ctx context.Context) (runs.Credential, error) {
 	return cred, o.meet(ctx, cred)
 }
 
-// meetTime is how long a run may take to say what its peers have in common. Without that
-// workers start as they are told here, and hear from the run what does not fit.
+// meetTime is how long meet waits. Without an answer, workers start with the options given here, and the
+// run refuses them if those do not fit.
 const meetTime = 1500 * time.Millisecond
 
-// meet asks the run that is to be joined what a newcomer must know: so nobody has to type it,
-// and what is typed wrongly is refused before a worker starts.
+// meet asks the run for the options that all its peers share. So the user need not type them, and a wrong
+// one is refused before a worker starts.
 func (o *options) meet(ctx context.Context, cred runs.Credential) error {
-	a, err := runs.ClientOf(cred)
-	if err != nil {
-		return nil // nor can any worker; it says why
-	}
+	a := runs.ClientOf(cred)
 	a.Know(o.join)
 	ctx, cancel := context.WithTimeout(ctx, meetTime)
 	defer cancel()
@@ -75,13 +72,13 @@ func (o *options) meet(ctx context.Context, cred runs.Credential) error {
 		return nil
 	}
 	for _, p := range there.Peers {
-		o.there = append(o.there, shortName(p.ID))
+		o.there = append(o.there, runs.ShortName(p.ID))
 	}
 	return o.follow(there.Alike)
 }
 
-// follow sets what the peers of the run have alike, which alike lists where it is not the
-// default. The user may say the same, and nothing else.
+// follow sets the options that all peers share; alike lists those that differ from the default. It is an
+// error if the user has given another value.
 func (o *options) follow(alike []string) error {
 	for _, s := range elastic.Alike(&o.worker) {
 		value := s.Default
@@ -101,21 +98,20 @@ func (o *options) follow(alike []string) error {
 	return nil
 }
 
-// mostDoors is how many addresses a newcomer is given.
-const mostDoors = 4
+// mostJoinAddrs is how many addresses a newcomer is given.
+const mostJoinAddrs = 4
 
-// few returns some of the addresses that a newcomer could ask: one of them should be there, and not
-// all newcomers shall ask everybody, or all the same one.
-func few(doors []string) []string {
-	if len(doors) > mostDoors {
-		doors = slices.Clone(doors)
-		rand.Shuffle(len(doors), func(a, b int) { doors[a], doors[b] = doors[b], doors[a] })
-		doors = doors[:mostDoors]
+// few picks some join addresses at random, so that newcomers neither ask all peers nor all the same one.
+func few(addrs []string) []string {
+	if len(addrs) > mostJoinAddrs {
+		addrs = slices.Clone(addrs)
+		rand.Shuffle(len(addrs), func(a, b int) { addrs[a], addrs[b] = addrs[b], addrs[a] })
+		addrs = addrs[:mostJoinAddrs]
 	}
-	return doors
+	return addrs
 }
 
-// An answer is what a run that others have founded says of its peers, or how it has ended.
+// An answer is what the run of another launcher says of its peers, or that it has ended well.
 type answer struct {
 	status elastic.Status
 	err    error
@@ -125,16 +121,16 @@ type answer struct {
 // askEvery is how often such a run is asked who its peers are.
 const askEvery = time.Second
 
-// ask asks the run that this job joins who its peers are, until a worker of ours is among
-// them: then that tells. It also hears how the run ends, if it does so without us.
+// ask polls the run that this job joins for its peers, as long as no worker of ours is in it to report
+// them. It also finds out when that run has ended.
 func (j *job) ask() {
-	if j.others == nil || j.asking || j.othersOver || j.halts() || j.over || j.takesPart() {
+	if j.others == nil || j.asking || j.othersOver || j.stopping() || j.over || j.takesPart() {
 		return
 	}
 	j.asking = true
-	j.others.Know(j.doors())
-	j.dialers.Go(func() {
-		s, err := j.others.First(j.life)
+	j.others.Know(j.joinAddrs())
+	j.background.Go(func() {
+		s, err := j.others.First(j.ctx)
 		j.answer(answer{status: s, err: err, ended: errors.Is(err, syscall.ECONNREFUSED) && runs.Done(j.cred.Run())})
 	})
 }
@@ -151,12 +147,12 @@ func (p *pool) takesPart() bool {
 	return slices.ContainsFunc(p.workers, func(w *worker) bool { return w.state == running && w.joined })
 }
 
-// answered takes up what the run has said. One that does not answer may do so later, but where
-// nobody listens at any of its addresses it is over.
+// answered acts on an answer. A run that is silent may answer later; one that refuses connections at all
+// its addresses is over.
 func (j *job) answered(a answer) {
 	lost := slices.ContainsFunc(j.workers, func(w *worker) bool { return w.joined })
 	switch {
-	case j.othersOver || j.halts() || lost && j.takesPart():
+	case j.othersOver || j.stopping() || lost && j.takesPart():
 		j.asking = false
 		return
 	case a.ended && lost:
@@ -164,7 +160,7 @@ func (j *job) answered(a answer) {
 		j.endOthers("the run has ended well, without the worker that was lost here")
 		return
 	case errors.Is(a.err, syscall.ECONNREFUSED) && lost:
-		j.endOthers("nobody of the run is left at " + strings.Join(few(j.doors()), ", ") + ": it has ended, and nobody can say how")
+		j.endOthers("no peer of the run is left at " + strings.Join(few(j.joinAddrs()), ", ") + ": it has ended, and it is not known how")
 		return
 	case a.err == nil && !a.ended:
 		var addrs []string
@@ -172,7 +168,7 @@ func (j *job) answered(a answer) {
 			addrs = append(addrs, p.Addr)
 		}
 		j.notices.learnAddrs(a.status.Epoch, addrs)
-		j.tellDoors()
+		j.sendJoinAddrs()
 		if lost {
 			j.awaitEnd(a.status.Peers)
 		}
@@ -183,32 +179,31 @@ func (j *job) answered(a answer) {
 	})
 }
 
-// awaitEnd lets some peers say when the run has ended: afterwards nobody is there to ask.
+// awaitEnd keeps a request open at some peers, which they answer when the run ends: afterwards none is
+// left to ask.
 func (j *job) awaitEnd(peers []elastic.StatusPeer) {
-	for _, p := range peers[:min(len(peers), mostDoors)] {
+	for _, p := range peers[:min(len(peers), mostJoinAddrs)] {
 		if j.awaited[p.ID] {
 			continue
 		}
 		j.awaited[p.ID] = true
-		j.dialers.Go(func() {
-			if j.others.AwaitLast(j.life, p.Addr) {
+		j.background.Go(func() {
+			if j.others.AwaitLast(j.ctx, p.Addr) {
 				j.answer(answer{ended: true})
 			}
 		})
 	}
 }
 
-// endOthers takes up that there is no run to join any more.
+// endOthers ends the workers here because there is no run to join any more.
 func (j *job) endOthers(why string) {
 	j.othersOver, j.over = true, true
 	j.out.Note("%s", why)
+	j.dropUnstarted()
 	for i, w := range j.workers {
-		switch w.state {
-		case due, waiting:
-			w.state = dropped
-		case running: // it would look for the others for a while
+		if w.state == running { // it would look for the others for a while
 			w.ask(asked)
-			w.conn.Send(agent.Request{Signal: syscall.SIGTERM, Only: []int{i}})
+			j.signal(syscall.SIGTERM, i)
 		}
 	}
 }

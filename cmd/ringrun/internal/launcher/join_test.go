@@ -13,7 +13,7 @@ import (
 
 // Newcomers are sent to those who are in the group: not to a worker that has died, nor to the
 // one at its address before that is in itself.
-func TestInnerDoors(t *testing.T) {
+func TestBestJoinAddrs(t *testing.T) {
 	j := newJob(options{}, runs.Credential{}, runs.Records{}, nil)
 	j.workers = []*worker{
 		{id: "p0", addr: "a:1", state: running, joined: true},
@@ -24,7 +24,7 @@ func TestInnerDoors(t *testing.T) {
 	j.notices.learnAddrs(4, []string{"a:1", "a:2", "b:1"})
 	check := func(want ...string) {
 		t.Helper()
-		if got := j.innerDoors(); !slices.Equal(got, want) {
+		if got := j.bestJoinAddrs(); !slices.Equal(got, want) {
 			t.Errorf("newcomers ask at %v, want %v", got, want)
 		}
 	}

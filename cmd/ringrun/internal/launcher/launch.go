@@ -1,15 +1,16 @@
 // Package launcher runs one job from its start to the exit status: it places workers on hosts,
 // starts, replaces and ends them, and tells what becomes of their group.
 //
-//	options.go, config.go   what the user wants
-//	launch.go, reach.go     from there to an agent on each host
-//	job.go                  the loop: every event of a run passes handle
-//	pool.go, worker.go      the workers: who they are, and what has become of each
-//	startup.go, join.go     the start, and a run that others have founded
-//	report.go, views.go     what workers tell of their group
-//	notices.go              what of it the user hears
-//	hosts.go, restart.go    who runs where, and who takes the place of the dead
-//	stop.go                 the end
+//	options.go, config.go   the command line, and the file of -config
+//	launch.go               from the options to a job that runs
+//	dial.go, network.go     an agent on each host, and the address at which others reach the host
+//	job.go                  the event loop: every event of a run passes job.handle
+//	pool.go, worker.go      the workers: their IDs, environment and state
+//	startup.go, join.go     the start of a new run, and joining that of another launcher
+//	report.go               what workers report of their group
+//	notices.go, views.go, repeats.go   what of that the user is told
+//	hosts.go, restart.go    hosts that come and go, and replacements for workers that die
+//	stop.go                 signals, -detach, and the exit status
 package launcher
 
 import (
@@ -18,16 +19,18 @@ import (
 	"fmt"
 	"os"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/timeline"
+	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/urfave/cli/v3"
 )
 
-// run is what the ringrun command does.
+// run is the action of ringrun without a sub-command: it parses the options and runs one job.
 func run(ctx context.Context, c *cli.Command, o *options) error {
 	if err := o.parse(c, os.Args[1:]); err != nil {
 		return err
@@ -39,13 +42,13 @@ func run(ctx context.Context, c *cli.Command, o *options) error {
 	err := runJob(ctx, *o, out)
 	out.Merger.Flush()
 	out.TellLost(true)
-	var sig proc.Interrupted
-	if errors.As(err, &sig) {
+	if sig, ok := errors.AsType[proc.Interrupted](err); ok {
 		return console.ExitStatus(128 + int(sig))
 	}
 	return out.Ends(err)
 }
 
+// runJob finds the run's secret and hosts, starts an agent on each, and runs the job to its end.
 func runJob(ctx context.Context, o options, out *console.Printer) error {
 	prog, err := remote.FindProgram(o.prog)
 	if err != nil {
@@ -72,7 +75,7 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 	var script *hosts.Finder
 	if o.hostsFrom != "" {
 		script = &hosts.Finder{Script: o.hostsFrom, Guard: g, Note: out.Note}
-		if err := o.settle(ctx, script); err != nil {
+		if err := o.firstHosts(ctx, script); err != nil {
 			return err
 		}
 	}
@@ -85,41 +88,34 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 	if err != nil {
 		return err
 	}
-	defer audit.close()
+	defer audit.file.Close() // harmless if there is none
 	o.worker.Audit, o.worker.Trace = audit.name, o.trace.File != ""
 	x := &dialer{opts: &o, out: out, installer: &remote.Installer{Prog: prog, Cache: o.cache, Guard: g, Out: out}}
 	if err := x.connect(ctx); err != nil {
 		return pointToDoctor(err, o.hosts)
 	}
 	j := newJob(o, cred, recs, out)
-	j.audit, j.conns, j.reach = audit, x.conns, x.lateHost
+	j.audit, j.conns, j.startAgent = audit, x.conns, x.lateHost
 	if script != nil {
-		j.dialers.Go(func() { script.Watch(j.life, o.found, j.lists) })
+		j.background.Go(func() { script.Watch(j.ctx, o.found, j.lists) })
 	}
 	if o.trace.File != "" && (o.step == nil || o.step.Rank == 0) {
-		if j.trace, err = startTrace(cred, o.trace); err != nil {
+		j.trace, err = runs.NewRecorder(context.Background(), runs.ClientOf(cred), o.trace.File, o.trace.TraceLimits)
+		if err != nil {
 			return fmt.Errorf("-trace: %w", err)
 		}
 		defer endTrace(j.trace, out)
 	}
 	err = j.run(signals)
-	dir, nowhere := runs.BoxFolder(run)
-	if err != nil && nowhere == nil && !errors.As(err, new(proc.Interrupted)) && runs.IsFolder(dir) {
+	dir, noHome := runs.BoxFolder(run)
+	if err != nil && noHome == nil && !errors.As(err, new(proc.Interrupted)) && runs.IsFolder(dir) {
 		out.Note("ringrun autopsy %s tells what happened", run)
 	}
 	return err
 }
 
-func startTrace(cred runs.Credential, o timeline.TraceOptions) (*timeline.Recorder, error) {
-	a, err := runs.ClientOf(cred)
-	if err != nil {
-		return nil, err
-	}
-	return timeline.NewRecorder(context.Background(), a, o.File, o.Limits)
-}
-
-func endTrace(r *timeline.Recorder, out *console.Printer) {
-	ctx, cancel := context.WithTimeout(context.Background(), timeline.RecordFarewell)
+func endTrace(r *runs.Recorder, out *console.Printer) {
+	ctx, cancel := context.WithTimeout(context.Background(), runs.RecordFarewell)
 	defer cancel()
 	r.Wait(ctx)
 	if err := r.Close(out); err != nil {
@@ -129,9 +125,38 @@ func endTrace(r *timeline.Recorder, out *console.Printer) {
 
 // pointToDoctor adds to an error of a start on other hosts which command tells more.
 func pointToDoctor(err error, all []hosts.Host) error {
-	var sig proc.Interrupted
-	if how := hosts.DoctorCall(all); how != "" && !errors.As(err, &sig) {
+	if how := hosts.DoctorCall(all); how != "" && !errors.As(err, new(proc.Interrupted)) {
 		return fmt.Errorf("%w (%s tells more)", err, how)
 	}
 	return err
 }
+
+// A Driver is another command that runs a job on this host and watches it, as ringrun chaos does. The job
+// calls it from its event loop, and waits for it.
+type Driver interface {
+	Starts(s *agent.Start) error // may change how a worker starts
+	Started(worker int, p proc.Process)
+	Heard(worker int, e event.Event)
+	Ended(worker int, e agent.Event)
+}
+
+// Drive runs a job of n workers on this host, and returns when the last one has ended. A number from sizes
+// is how many slots there are from then on: new ones are filled.
+func Drive(ctx context.Context, out *console.Printer, w elastic.Config, n int, command []string, d Driver, sizes <-chan int) error {
+	o := options{
+		worker: w, n: n, hosts: []hosts.Host{{Name: "localhost", Slots: n, Local: true}}, place: make([]int, n),
+		prog: command[0], args: command[1:], driver: d, sizes: sizes,
+	}
+	o.settings().Defaults()
+	o.restart = 0
+	return runJob(ctx, o, out)
+}
+
+// noHooks is the Driver of a job that has none.
+type noHooks struct{}
+
+func (noHooks) Starts(*agent.Start) error { return nil }
+
+func (noHooks) Started(int, proc.Process) {}
+func (noHooks) Heard(int, event.Event)    {}
+func (noHooks) Ended(int, agent.Event)    {}

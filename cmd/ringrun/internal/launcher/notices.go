@@ -18,23 +18,24 @@ import (
 	"github.com/ringrun/ringrun/membership"
 )
 
-// Notices are what the user hears of the group: all peers report the same, and it is said once.
+// Notices are the lines in which ringrun tells the user about the group. All peers report the same events,
+// and each is printed once. The job calls report for every event that it does not need itself.
 type notices struct {
 	*pool
-	said    map[string]bool // what is said once
+	said    map[string]bool // keys of once
 	stalls  stallLog
 	reasons reasons
-	reason  string      // why the last worker failed that said why
-	hold    *time.Timer // of what there is to say of a view
+	reason  string      // the last reason for a failure that a worker reported
+	hold    *time.Timer // fires when views are printed whether or not all is known; see viewHold
 	lastFew uint64      // the last view that had too few peers
-	door    int         // the worker whose address was told for joining
-	moves   bool        // another one is about to be told
+	contact int         // the worker whose address was told for joining
+	moves   bool        // another address is about to be told
 	page    string      // where browsers see the run
 	saved   uint64      // steps in the newest checkpoint
 	end     lastNotice
 }
 
-// once says something that all peers report, or that is true from then on.
+// once prints a line unless one with the same key was printed.
 func (n *notices) once(about, format string, args ...any) {
 	if !n.said[about] {
 		n.said[about] = true
@@ -42,7 +43,7 @@ func (n *notices) once(about, format string, args ...any) {
 	}
 }
 
-// report takes what a worker tells and only the user need know.
+// report prints what the user should know of an event of worker i.
 func (n *notices) report(i int, r event.Event) {
 	w := n.workers[i]
 	switch r.Kind {
@@ -56,7 +57,7 @@ func (n *notices) report(i int, r event.Event) {
 		n.once("idle", "nothing is left to do: the checkpoint is of step %d, and the program asks for no more (%s). "+
 			"With more it goes on; -checkpoint-anew begins from scratch", r.Steps, r.For)
 	case event.Lingers:
-		if !n.halts() {
+		if !n.stopping() {
 			n.once("lingers", "all %d steps are done; waiting some seconds for %s, which may come back for the result",
 				r.Steps, console.Few(n.views.names(r.Peers)))
 		}
@@ -67,13 +68,13 @@ func (n *notices) report(i int, r event.Event) {
 	case event.Behind:
 		n.once(fmt.Sprint(r.Kind, r.Steps), "%s", r.For) // all peers say so after the same step
 	case event.Stalled:
-		if !n.halts() && n.stalls.isNews(r.Steps, r.Peers, r.For) {
+		if !n.stopping() && n.stalls.isNews(r.Steps, r.Peers, r.For) {
 			n.out.Note("step %d waits for %s", r.Steps, n.named(r.For))
 		}
 	case event.Silent:
-		if len(r.Peers) == 1 && r.Peers[0] != r.ID && !n.halts() { // of itself a peer knows better
+		if len(r.Peers) == 1 && r.Peers[0] != r.ID && !n.stopping() { // of itself a peer knows better
 			why := r.Error
-			if _, text, ok := strings.Cut(why, ": "); ok { // the lane says nothing to who reads this
+			if _, text, ok := strings.Cut(why, ": "); ok { // the lane is of no use to the user
 				why = text
 			}
 			n.once("silent "+r.Peers[0], "%s", n.named(why))
@@ -83,7 +84,7 @@ func (n *notices) report(i int, r event.Event) {
 	case event.Page:
 		if n.page != r.Addr { // after the worker that served it is gone, another serves it at the same place
 			n.page = r.Addr
-			n.out.Note("see %s%s", r.Addr, w.fromAfar(r.Addr))
+			n.out.Note("see %s%s", r.Addr, w.tunnelHint(r.Addr))
 		}
 	case event.Metrics:
 		if h := w.slot.host; w.slot.local == 0 && h.metrics != r.Addr {
@@ -92,14 +93,14 @@ func (n *notices) report(i int, r event.Event) {
 			if len(h.slots) > 1 {
 				more = ", those of its other workers at the ports that follow"
 			}
-			n.out.Note("metrics of host %s: %s%s%s", h.Name, r.Addr, more, w.fromAfar(r.Addr))
+			n.out.Note("metrics of host %s: %s%s%s", h.Name, r.Addr, more, w.tunnelHint(r.Addr))
 		}
 	case event.Taken:
 		n.taken(i, r.For, r.Addr)
 	}
 }
 
-// named puts the names of workers in place of the IDs of peers.
+// named replaces the IDs of peers in a text by their short names.
 func (n *notices) named(text string) string {
 	for id, w := range n.views.index {
 		text = strings.ReplaceAll(text, id, ownName(id, w))
@@ -109,7 +110,7 @@ func (n *notices) named(text string) string {
 
 // few says once that a view has too few peers.
 func (n *notices) few(epoch uint64, have, want int) {
-	if epoch <= n.lastFew || n.halts() {
+	if epoch <= n.lastFew || n.stopping() {
 		return
 	}
 	n.lastFew = epoch
@@ -117,8 +118,8 @@ func (n *notices) few(epoch uint64, have, want int) {
 	n.out.Note("%s in view %d, and -min-n is %d: nobody trains until there are more, for at most %v", console.Count(have, "peer"), epoch, want, n.opts.worker.MinWait)
 }
 
-// taken says that a port is another program's, unless one of our workers shows
-// the page there.
+// taken says that the port of -metrics or -ui is another program's, unless one of our workers serves the
+// page there.
 func (n *notices) taken(i int, what, at string) {
 	_, port, _ := net.SplitHostPort(at)
 	host, who := n.workers[i].conn.Host.Name, ""
@@ -134,7 +135,7 @@ func (n *notices) taken(i int, what, at string) {
 	}
 }
 
-// listens takes up where a worker listens: so will the next one in its place.
+// listens records the port of a worker in its slot, and says so if it is not the one of -port.
 func (n *notices) listens(w *worker) {
 	_, text, err := net.SplitHostPort(w.addr)
 	port, err2 := strconv.Atoi(text)
@@ -147,9 +148,8 @@ func (n *notices) listens(w *worker) {
 	w.slot.port = port
 }
 
-// learnAddrs takes the addresses of a view. It says when the last peer has gone that others can dial:
-// those who are left still reach each other, but as soon as one of them loses its way nobody can
-// show it another.
+// learnAddrs records the addresses of a view. It warns when the last peer that can be dialed has gone: the
+// others still reach each other, but cannot find a new route when one breaks.
 func (n *notices) learnAddrs(epoch uint64, addrs []string) {
 	if len(addrs) == 0 || epoch < n.addrsOf {
 		return
@@ -157,18 +157,18 @@ func (n *notices) learnAddrs(epoch uint64, addrs []string) {
 	shut := func(all []string) bool {
 		return !slices.ContainsFunc(all, func(a string) bool { return !membership.OnlyDialsOut(a) })
 	}
-	if !shut(n.addrs) && shut(addrs) && epoch > n.addrsOf && !n.halts() {
+	if !shut(n.addrs) && shut(addrs) && epoch > n.addrsOf && !n.stopping() {
 		n.out.Note("the last peer that others could dial has gone: nobody can join this run any more, and the next death may stop it. " +
 			"ringrun stop ends it in good order; where a port is open (-port) it can begin again from its checkpoint")
 	}
 	n.addrs, n.addrsOf = addrs, epoch
 }
 
-// viewHold is how long what there is to say of a view waits for that of a worker's end:
-// whether it was lost or has finished is seen from two sides.
+// viewHold is how long the line about a view waits to learn how a missing worker has ended: the other
+// peers cannot tell whether it was lost or has finished.
 const viewHold = 500 * time.Millisecond
 
-// newView takes up that there is a view of so many peers.
+// newView records that a new view has so many peers.
 func (n *notices) newView(peers int) {
 	n.hold.Reset(viewHold)
 	if n.end.began.IsZero() && len(n.opts.join) == 0 && peers >= min(n.opts.n, 2) {
@@ -176,34 +176,35 @@ func (n *notices) newView(peers int) {
 	}
 }
 
+// tellViews prints the views that are ready, or all.
 func (n *notices) tellViews(all bool) {
 	for _, line := range n.views.lines(all, func(i int) bool { return n.workers[i].state == running }) {
-		if !n.halts() {
+		if !n.stopping() {
 			n.out.Note("%s", line)
 		}
 	}
-	n.tellDoor()
+	n.tellNewJoin()
 }
 
-// tellDoor tells another address for joining when the worker at the last one told is gone, unless
-// the others are about to go as well.
-func (n *notices) tellDoor() {
-	if n.opener() >= 0 && !n.moves {
+// tellNewJoin prints another command for joining when the worker at the last address told has ended. It
+// waits a moment, in case the others are about to end as well.
+func (n *notices) tellNewJoin() {
+	if n.nextContact() >= 0 && !n.moves {
 		n.moves = true
 		n.timers.after(viewHold, func() {
 			n.moves = false
-			if i := n.opener(); i >= 0 {
-				n.door = i
+			if i := n.nextContact(); i >= 0 {
+				n.contact = i
 				n.tellJoin(n.workers[i].addr, "")
 			}
 		})
 	}
 }
 
-// opener returns a worker to join in place of the one that was told and is gone; -1: there is no
+// nextContact returns a worker to join instead of the one that was told and has ended; -1: there is no
 // need, or none.
-func (n *notices) opener() int {
-	if !n.founded || n.halts() || n.workers[n.door].state == running {
+func (n *notices) nextContact() int {
+	if !n.founded || n.stopping() || n.workers[n.contact].state == running {
 		return -1
 	}
 	return slices.IndexFunc(n.workers, func(w *worker) bool {
@@ -211,7 +212,7 @@ func (n *notices) opener() int {
 	})
 }
 
-// tellJoin tells how to join at an address.
+// tellJoin prints the command that joins the run at an address.
 func (n *notices) tellJoin(addr, prefix string) {
 	how := ""
 	if n.cred.Shared != "" {
@@ -220,8 +221,8 @@ func (n *notices) tellJoin(addr, prefix string) {
 	n.out.Note("%sone more peer: %s%s", prefix, n.opts.joining(addr), how)
 }
 
-// joining is the command that starts one more peer of this run: with all that the
-// peers must have alike, and what shall go on when the workers here have left.
+// joining returns the command that starts one more peer of this run: with the options that all peers
+// share, and those of checkpoints and audit, which must go on when the workers here have left.
 func (o *options) joining(addr string) string {
 	words := []string{"ringrun", "-join", addr}
 	for _, s := range append(elastic.Alike(&o.worker), o.worker.Settings().Only("checkpoint", "checkpoint-every", "checkpoint-keep")...) {
@@ -284,8 +285,7 @@ func (n *notices) whatIsKept() string {
 	return "the workers finish their step and end; without -checkpoint only what the program itself saves is kept"
 }
 
-// whatIsLost says how many steps are in no checkpoint, as far as the black boxes of this host tell
-// how far the workers have come.
+// whatIsLost says how many steps are in no checkpoint, as far as the black boxes on this host tell.
 func (n *notices) whatIsLost() string {
 	lost := runs.StepsOf(n.cred.Run())
 	if lost -= min(n.saved, lost); lost == 0 || n.views.others() {
@@ -298,19 +298,18 @@ func (n *notices) whatIsLost() string {
 	return fmt.Sprintf(": %s%s %s lost", console.Count(int(lost), "step"), since, console.Either(int(lost), "is", "are"))
 }
 
-// A lastNotice is what there is to say when the run has ended. Programs read the last lines of the
-// workers; people get one sentence.
+// A lastNotice collects the one sentence that ends a run on a terminal.
 type lastNotice struct {
-	began time.Time // the peers were together; zero: this launcher came later
+	began time.Time // when the first peers had joined; zero: this launcher came later
 	from  uint64    // steps that the newest checkpoint had
-	file  string    // which is this
+	file  string    // that checkpoint
 	steps uint64    // in all
 	peers int
 	took  time.Duration
 	some  string // how many workers finished, if not all did
 }
 
-// restored takes up that a worker has a checkpoint. The run goes on from the newest.
+// restored records that a worker has found a checkpoint. The run goes on from the newest.
 func (n *notices) restored(r event.Event) {
 	if n.end.file == "" {
 		n.timers.after(viewHold, n.tellRestored)
@@ -330,7 +329,7 @@ func (n *notices) tellRestored() {
 	}
 }
 
-// done takes up that the run has ended with so many peers and steps.
+// done records that the run has ended with so many peers and steps.
 func (l *lastNotice) done(peers int, steps uint64) {
 	if l.peers > 0 {
 		return
@@ -341,7 +340,7 @@ func (l *lastNotice) done(peers int, steps uint64) {
 	}
 }
 
-// conclude says how the run has ended, unless that was said with the error.
+// conclude prints the last line of a job that has ended well, and returns err.
 func (n *notices) conclude(err error) error {
 	n.tellRestored()
 	switch {

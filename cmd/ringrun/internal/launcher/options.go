@@ -17,7 +17,6 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/timeline"
 	"github.com/ringrun/ringrun/cmd/ringrun/paths"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/membership"
@@ -26,7 +25,7 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// Command is ringrun without its sub-commands: it starts a run.
+// Command is ringrun without its sub-commands: it starts a run. This file defines and checks its options.
 func Command() *cli.Command { return command(new(options), run) }
 
 func command(o *options, action func(context.Context, *cli.Command, *options) error) *cli.Command {
@@ -55,31 +54,31 @@ type options struct {
 	hosts      []hosts.Host // where workers run; each has at least one
 	hostsFrom  string       // a script that tells the hosts; "": they do not change
 	found      []hosts.Host // all hosts that it has told first
-	place      []int        // worker to index in hosts
+	place      []int        // for each first worker, the index of its host
 	join       []string
 	startWait  time.Duration // for a worker to call elastic.Run; 0: any
-	restart    int           // how often a place may have lost its worker; 0: never start another
+	restart    int           // how often the worker of a slot is replaced in a short while
 	port       int           // of the first worker of each host; 0: any
 	own        ownAddress    // of workers on this host
 	lease      time.Duration
 	audit      string // file
 	replay     string // likewise, of an earlier run
 	output     string
-	trace      timeline.TraceOptions
+	trace      runs.TraceOptions
 	detach     bool
 	secretFile string
-	ticket     *membership.Ticket // that names join; nil: none
-	typed      []string           // which of the settings that all peers have alike the user has given
+	ticket     *membership.Ticket // given for -join; nil: none
+	typed      []string           // options that all peers share and that the user has given
 	there      []string           // names of the peers of the run that is joined
 	network    paths.Filter
 	cache      string          // folder for copies on other hosts
 	env        []string        // of workers, beside what their hosts have
-	step       *runs.SlurmStep // this launcher runs one of its tasks; nil: no such thing
+	step       *runs.SlurmStep // of which this launcher is one task; nil: none
 	prog       string
 	args       []string
 	misplaced  string // one of args that may be meant for ringrun
 
-	driver Driver     // nil: the user alone decides
+	driver Driver     // nil: none
 	sizes  <-chan int // see Drive
 }
 
@@ -93,7 +92,7 @@ func (o *options) settings() settings.Table {
 		{At: &o.n, Flag: "n np", Help: "start `N` workers (default: one, or one per slot of -H)"},
 		{At: new(int), Flag: "nproc-per-node ppn npernode", Min: "1", Max: strconv.Itoa(hosts.MaxWorkers), Help: "start `N` on each host, however many slots it has"},
 	}, hosts.Settings("start them on these `HOSTS`: name:slots,… by the system's ssh, without a password; "+
-		"[address]:slots for IPv6; localhost and this host's own name need no ssh (default: the nodes of the Slurm job we are in, "+
+		"[address]:slots for IPv6; localhost and this host's own name need no ssh (default: those of the Slurm job we are in, "+
 		"by srun; else this host)"), settings.Table{
 		{At: &o.hostsFrom, Flag: "hosts-from", Help: "the hosts are what this `SCRIPT`, for a shell, prints, as in a hostfile; it is asked every two seconds: " +
 			"workers start on hosts and slots that are added, up to -max-n, and leave those that are not"},
@@ -111,12 +110,12 @@ func (o *options) settings() settings.Table {
 		{At: new(string), Flag: "join", Help: "join the run that has a peer at `ADDR` (host:port), or that a ticket is for, instead of founding one"},
 		{At: &o.port, Flag: "port", Min: "0", Max: "65535", Help: "the first worker of each host listens on this `PORT`, and the others on those that follow, where they are free (default: any)"},
 		{At: &o.secretFile, Flag: "secret-file", Help: "the run's secret is in this `FILE`, at least 16 bytes (default: RINGRUN_SECRET, " +
-			"in hex; else a fresh one, which later -join of the same user on this machine find by themselves)"},
+			"in hex; else a fresh one, which later -join of the same user on this host find by themselves)"},
 	}), w.Settings().With(
 		settings.Setting{Flag: "elastic-timeout", Default: "1m"},
 		settings.Setting{Flag: "grace", Default: "5s", Min: "100ms"},
 		settings.Setting{Flag: "log-format", Help: "how they write that, and ringrun its own lines: `WORDS`; json makes every line an object"},
-		settings.Setting{Flag: "ui", Read: hosts.ParseListen, Help: "a worker serves a page that shows the run at this `ADDR`: a port of its own machine, or host:port; see also ringrun ui"},
+		settings.Setting{Flag: "ui", Read: hosts.ParseListen, Help: "a worker serves a page that shows the run at this `ADDR`: a port, for its own host alone, or host:port; see also ringrun ui"},
 		settings.Setting{Flag: "metrics", Read: hosts.ParseListen, Help: "the workers of each host serve /metrics for Prometheus at this `ADDR`, a port or host:port, and the ports after it, to whoever asks"},
 	), settings.About("Watching a run", slices.Concat(settings.Table{
 		{At: &o.output, Flag: "output", Help: "keep what each worker writes in files in this `DIR` on its host"},
@@ -126,13 +125,13 @@ func (o *options) settings() settings.Table {
 	return all.ByTopic()
 }
 
-// parse reads what the options have not taken from the command line themselves.
+// parse reads the file of -config and the arguments, and checks the options against each other.
 func (o *options) parse(c *cli.Command, raw []string) error {
 	file, err := readConfig(c)
 	if err != nil {
 		return err
 	}
-	if err := o.parseTicket(c); err != nil { // of one in several words the rest stands where a program should
+	if err := o.parseTicket(c); err != nil { // first: the rest of a ticket that was split by spaces looks like a program
 		return err
 	}
 	for _, s := range elastic.Alike(&o.worker) {
@@ -147,7 +146,7 @@ func (o *options) parse(c *cli.Command, raw []string) error {
 	if c.IsSet("n") && o.n < 1 {
 		return console.Usagef("-n %d: at least 1 worker is needed", o.n)
 	}
-	if err := o.parsePlaces(c); err != nil {
+	if err := o.parseHosts(c); err != nil {
 		return err
 	}
 	if o.env, err = proc.ParseEnv(c.StringSlice("env"), os.LookupEnv); err != nil {
@@ -183,7 +182,7 @@ func (o *options) parse(c *cli.Command, raw []string) error {
 	return checkMistyped(c, o.prog)
 }
 
-// parseTicket reads the ticket that stands in place of an address, if there is one.
+// parseTicket reads the ticket that -join has instead of an address, if there is one.
 func (o *options) parseTicket(c *cli.Command) error {
 	text := c.String("join")
 	switch {
@@ -204,11 +203,12 @@ func (o *options) parseTicket(c *cli.Command) error {
 	return nil
 }
 
-// longestHost is how long a part of a host's name may be. What is longer, and no address, has
-// been a ticket, which is not repeated.
+// longestHost is the longest part of a host name. A longer word that is no address is a damaged ticket,
+// which an error must not print.
 const longestHost = 63
 
-func (o *options) parsePlaces(c *cli.Command) error {
+// parseHosts finds the hosts and the number of workers on each.
+func (o *options) parseHosts(c *cli.Command) error {
 	var err error
 	if o.hosts, err = hosts.Find(c, os.Getenv); err != nil {
 		return err
@@ -243,15 +243,22 @@ func (o *options) parsePlaces(c *cli.Command) error {
 		}
 		o.hosts = []hosts.Host{{Name: "localhost", Slots: o.n, Local: true}}
 	}
-	if o.place, err = hosts.Place(o.hosts, o.n); err != nil {
+	if err := o.assign(o.hosts, o.n); err != nil {
 		if c.IsSet("n") {
 			err = fmt.Errorf("-n %d: %w", o.n, err)
 		}
 		return console.Usagef("%w", err)
 	}
-	o.n = len(o.place)
-	o.hosts = o.hosts[:o.place[o.n-1]+1]
 	return nil
+}
+
+// assign puts n workers on hosts, 0 for one in each slot, and keeps the hosts that get any.
+func (o *options) assign(all []hosts.Host, n int) (err error) {
+	if o.place, err = hosts.Place(all, n); err == nil {
+		o.n = len(o.place)
+		o.hosts = all[:o.place[o.n-1]+1]
+	}
+	return err
 }
 
 // validate checks what options say together.
@@ -299,7 +306,7 @@ func (o *options) validate(c *cli.Command) error {
 	return nil
 }
 
-// sharers returns for how many peers shares are: 0 if they say nothing of single ones.
+// sharers returns for how many peers a value of -shares is; 0 if it does not list single peers.
 func sharers(shares string) int {
 	first, _, _ := strings.Cut(shares, " ")
 	if _, list, scheduled := strings.Cut(first, ":"); scheduled {
@@ -311,17 +318,17 @@ func sharers(shares string) int {
 	return 0
 }
 
-// printer returns a printer of what the options ask for.
+// printer returns a printer for the -log-format.
 func (o *options) printer() *console.Printer {
 	p := console.NewPrinter(os.Stdout, os.Stderr)
 	if o.worker.LogFormat == "json" {
-		p.Objects, p.Live = console.NewObjects(p.Sink, os.Stderr), false
+		p.UseJSON()
 	}
 	return p
 }
 
-// settle asks for the hosts to begin with.
-func (o *options) settle(ctx context.Context, f *hosts.Finder) error {
+// firstHosts asks the script of -hosts-from for the hosts to begin with.
+func (o *options) firstHosts(ctx context.Context, f *hosts.Finder) error {
 	need := max(o.n, o.worker.MinSize)
 	all, err := f.First(ctx, need, max(o.worker.MinWait, hosts.FindWait))
 	if err != nil {
@@ -333,13 +340,8 @@ func (o *options) settle(ctx context.Context, f *hosts.Finder) error {
 			n = min(n, o.worker.Membership.Limit)
 		}
 	}
-	o.found, o.hosts = all, all
-	if o.place, err = hosts.Place(all, n); err != nil {
-		return err
-	}
-	o.n = len(o.place)
-	o.hosts = all[:o.place[o.n-1]+1]
-	return nil
+	o.found = all
+	return o.assign(all, n)
 }
 
 // metricsFit reports whether there are ports enough for all workers.

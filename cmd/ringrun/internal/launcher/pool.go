@@ -1,8 +1,8 @@
 package launcher
 
 import (
+	"cmp"
 	"context"
-	"crypto/rand"
 	"fmt"
 	"maps"
 	"net"
@@ -22,17 +22,16 @@ import (
 	"github.com/ringrun/ringrun/elastic/blackbox"
 )
 
-// A pool is the workers of a job and their hosts: who they are, what they are started with, and
-// where others can join them. It decides nothing: that does the job, and the goroutine of the job
-// owns it.
+// A pool is the workers of a job and their hosts: their IDs, their environment, and the addresses at which
+// newcomers can join them. It decides nothing. The job does, and its event loop owns the pool.
 type pool struct {
-	opts    options
-	cred    runs.Credential
-	out     *console.Printer
-	driver  Driver
-	timers  *timers
-	life    context.Context // ends with the job
-	dialers sync.WaitGroup  // goroutines that end with life
+	opts       options
+	cred       runs.Credential
+	out        *console.Printer
+	driver     Driver
+	timers     *timers
+	ctx        context.Context // ends with the job
+	background sync.WaitGroup  // goroutines that end with ctx
 
 	hosts     []*hostSlots
 	conns     []*agent.Conn // of hosts that have an agent
@@ -40,24 +39,24 @@ type pool struct {
 	workersMu sync.Mutex
 	views     viewLog
 
-	founded bool  // others can join
-	over    bool  // the run has ended
-	gone    bool  // the job goes on without this launcher
-	stage   stage // of the end
+	founded  bool  // others can join
+	over     bool  // the run has ended
+	detached bool  // the job goes on without this launcher
+	stage    stage // of the end
 
 	addrs     []string      // of the peers in the newest view, or those to join
 	addrsOf   uint64        // its number
-	toldAddrs []string      // what workers that have not joined yet know
+	toldAddrs []string      // the join addresses that were last sent to the agents
 	firstTook time.Duration // from the start of the first worker until it listened
 
 	recs     runs.Records
-	unrecord []func()
-	listing  bool   // the list of workers will be written soon
-	listFile string // "": none yet
+	unrecord []func() // each removes a record
+	listing  bool     // the list of workers will be written soon
+	listFile string   // "": none yet
 }
 
-// halts reports whether the workers are to end.
-func (p *pool) halts() bool { return p.stage >= halting }
+// stopping reports whether the workers have been asked to end.
+func (p *pool) stopping() bool { return p.stage >= terminating }
 
 // add adds a worker for a slot, which is still to be started.
 func (p *pool) add(s *slot) int {
@@ -85,11 +84,31 @@ func (p *pool) count(states ...state) (n int) {
 
 func (p *pool) left() int { return p.count(waiting, running) }
 
-// signal reaches all workers, or only some.
-func (p *pool) signal(s syscall.Signal, only ...int) {
-	for _, c := range p.conns {
-		c.Send(agent.Request{Signal: s, Only: only})
+// signal sends a signal to those of the given workers that still run.
+func (p *pool) signal(s syscall.Signal, workers ...int) {
+	for _, i := range workers {
+		if w := p.workers[i]; w.state == running {
+			w.conn.Send(agent.Request{Signal: s, Only: []int{i}})
+		}
 	}
+}
+
+// sendAll sends a request to all agents.
+func (p *pool) sendAll(r agent.Request) {
+	for _, c := range p.conns {
+		c.Send(r)
+	}
+}
+
+// dropUnstarted gives up the workers that have not been started, and returns how many they are.
+func (p *pool) dropUnstarted() (n int) {
+	for _, w := range p.workers {
+		if w.state == waiting || w.state == due {
+			w.state = dropped
+			n++
+		}
+	}
+	return n
 }
 
 // newID names the peer of a worker. It begins with the number of the worker, so that the IDs of one
@@ -98,23 +117,17 @@ func (p *pool) newID(i int, h hosts.Host) string {
 	n, unique := p.opts.n, 2
 	switch s := p.opts.step; {
 	case s == nil && len(p.opts.join) > 0:
-		return withRandom(p.hostID(h), 4)
+		return p.hostID(h) + "-" + runs.RandomHex(4)
 	case i >= n:
 		unique = 4
 	case s != nil:
 		i, n = s.Rank, s.Size
 	}
-	return withRandom(fmt.Sprintf("p%0*d", len(strconv.Itoa(n-1)), i), unique)
+	return fmt.Sprintf("p%0*d-%s", len(strconv.Itoa(n-1)), i, runs.RandomHex(unique))
 }
 
-func withRandom(name string, bytes int) string {
-	random := make([]byte, bytes)
-	rand.Read(random) // never fails: see its documentation
-	return fmt.Sprintf("%s-%x", name, random)
-}
-
-// hostID names a worker that joins the run of others by its host: each launcher counts its workers
-// from 0. Further ones on a host have a number as well.
+// hostID names a worker that joins the run of another launcher after its host, because each launcher
+// counts its workers from 0. Further workers of that host also get a number.
 func (p *pool) hostID(h hosts.Host) string {
 	name := h.Address()
 	if h.Local {
@@ -125,27 +138,16 @@ func (p *pool) hostID(h hosts.Host) string {
 	}
 	const longest = 32
 	name = proc.ShellSafe(name)
-	name = strings.Trim(name[:min(len(name), longest)], "-.")
-	if name == "" {
-		name = "p"
-	}
+	name = cmp.Or(strings.Trim(name[:min(len(name), longest)], "-."), "p")
 	taken := slices.Clone(p.opts.there)
 	for _, w := range p.workers {
-		taken = append(taken, shortName(w.id))
+		taken = append(taken, runs.ShortName(w.id))
 	}
 	unique := name
 	for n := 1; slices.Contains(taken, unique); n++ {
 		unique = fmt.Sprintf("%s.%d", name, n)
 	}
 	return unique
-}
-
-// shortName is an ID without what makes it the only one.
-func shortName(id string) string {
-	if i := strings.LastIndexByte(id, '-'); i > 0 {
-		return id[:i]
-	}
-	return id
 }
 
 // env is what a worker reads with elastic.FromEnv, but for the address to bind, which its agent
@@ -156,34 +158,33 @@ func (p *pool) env(w *worker) []string {
 	c := o.worker
 	m := &c.Membership
 	m.ID, m.Run, m.Secret, m.Expect = w.id, p.cred.Run(), p.cred.Secret, 1 // newcomers wait for nobody
-	// Where it stands among those that begin together, in the words of other launchers, for
-	// programs that ask.
-	place := []string{"LOCAL_RANK=" + strconv.Itoa(w.slot.local)}
+	// The variables of torchrun, for programs that read them. Newcomers have no rank among the first workers.
+	ranks := []string{"LOCAL_RANK=" + strconv.Itoa(w.slot.local)}
 	switch {
 	case w.newcomer:
 	case o.step == nil && len(o.join) > 0:
-		place = nil
+		ranks = nil
 	default:
 		rank, size := p.number(w), o.n
 		if o.step != nil {
 			rank, size = o.step.Rank, o.step.Size
 		}
 		m.Expect = size
-		place = append(place, "RANK="+strconv.Itoa(rank), "WORLD_SIZE="+strconv.Itoa(size))
+		ranks = append(ranks, "RANK="+strconv.Itoa(rank), "WORLD_SIZE="+strconv.Itoa(size))
 	}
 	if w.batch > 1 {
 		m.Party = w.batch
 	}
 	late := p.lateness(w.conn)
 	if late > time.Second && len(o.join) == 0 {
-		m.JoinWait = late // the founder is one of many, too
+		m.JoinWait = late // the founder is slowed down as much
 	}
 	if m.StartTimeout = 10000 * time.Hour; o.startWait > 0 {
-		m.StartTimeout = o.startWait + late + time.Minute // we tell the founder before
+		m.StartTimeout = o.startWait + late + time.Minute // the launcher acts first
 	}
 	c.Grace -= c.Grace / 10 // before we kill
 	c.UI, c.Metrics = p.pages(w.slot)
-	env := slices.Concat(o.env, place, c.Environ())
+	env := slices.Concat(o.env, ranks, c.Environ())
 	if !o.detach {
 		env = append(env, p.out.Environ()...)
 	}
@@ -193,9 +194,9 @@ func (p *pool) env(w *worker) []string {
 // pageServers is how many workers are ready to serve the page when another is gone.
 const pageServers = 8
 
-// pages returns where a worker serves what is to be seen from outside. The page is served on the
-// first host alone, by one of its first workers; each slot has metrics of its own, at the ports
-// that follow the one given.
+// pages returns the addresses at which the worker of a slot serves the page of -ui and its metrics. The
+// page is served on the first host alone, by one of its first workers; each slot has metrics of its own,
+// at the ports that follow the one given.
 func (p *pool) pages(s *slot) (ui, metrics string) {
 	c := &p.opts.worker
 	if s.host == p.hosts[0] && s.local < pageServers {
@@ -209,12 +210,12 @@ func (p *pool) pages(s *slot) (ui, metrics string) {
 	return ui, metrics
 }
 
-// slowest is how much of what the first worker took to listen counts: the rest it may
-// have spent waiting, as all do at the same time.
+// slowest limits how much of the first worker's start counts as work. It may have spent the rest waiting,
+// which all workers do at the same time.
 const slowest = 2 * time.Second
 
-// lateness is how much later than one alone a worker of this job may come: the others of
-// its host start beside it, and each takes what the first one took.
+// lateness is how much longer a worker may take to start because it shares the processors of its host with
+// the others there, each of which needs as long as the first one did.
 func (p *pool) lateness(c *agent.Conn) time.Duration {
 	if c == nil {
 		return 0
@@ -229,16 +230,16 @@ func (p *pool) lateness(c *agent.Conn) time.Duration {
 	return time.Duration(float64(late) * max(1, min(p.firstTook, slowest).Seconds()/proc.PerWorker.Seconds()))
 }
 
-// latest is the lateness of the host where it is greatest.
-func (p *pool) latest() (late time.Duration) {
+// maxLateness is the greatest lateness of any host.
+func (p *pool) maxLateness() (late time.Duration) {
 	for _, c := range p.conns {
 		late = max(late, p.lateness(c))
 	}
 	return late
 }
 
-// byAddr returns the workers that have listened: of several at one address the last one, for a
-// worker takes the address of the one before it in its place.
+// byAddr returns the workers by the address at which they have listened. A replacement hides the worker
+// whose address it has inherited.
 func (p *pool) byAddr() map[string]*worker {
 	at := map[string]*worker{}
 	for _, w := range p.workers {
@@ -249,8 +250,8 @@ func (p *pool) byAddr() map[string]*worker {
 	return at
 }
 
-// doors are the addresses of those who can let a newcomer in, as far as we know.
-func (p *pool) doors() []string {
+// joinAddrs returns the addresses of the peers that can admit a newcomer, as far as the launcher knows.
+func (p *pool) joinAddrs() []string {
 	open := map[string]bool{}
 	for _, addr := range p.addrs {
 		open[addr] = true
@@ -262,9 +263,9 @@ func (p *pool) doors() []string {
 	return slices.Sorted(maps.Keys(open))
 }
 
-// innerDoors are those of peers that have been let in themselves, if there are any.
-func (p *pool) innerDoors() []string {
-	all, ours := p.doors(), p.byAddr()
+// bestJoinAddrs returns those of joinAddrs whose peers are in a view, or all if none is.
+func (p *pool) bestJoinAddrs() []string {
+	all, ours := p.joinAddrs(), p.byAddr()
 	in := slices.DeleteFunc(slices.Clone(all), func(addr string) bool { return ours[addr] != nil && !ours[addr].joined })
 	if len(in) == 0 {
 		return all
@@ -272,17 +273,17 @@ func (p *pool) innerDoors() []string {
 	return in
 }
 
-// tellDoors lets the workers that have not joined yet know where to ask, if that has changed:
-// peers come and go while a program loads its data.
-func (p *pool) tellDoors() {
-	doors := p.innerDoors()
-	if len(doors) == 0 || slices.Equal(doors, p.toldAddrs) {
+// sendJoinAddrs sends the join addresses, if they have changed, to the agents of workers that have not
+// joined yet: peers come and go while a program loads its data.
+func (p *pool) sendJoinAddrs() {
+	addrs := p.bestJoinAddrs()
+	if len(addrs) == 0 || slices.Equal(addrs, p.toldAddrs) {
 		return
 	}
-	p.toldAddrs = doors
+	p.toldAddrs = addrs
 	for _, c := range p.conns {
 		if slices.ContainsFunc(p.workers, func(w *worker) bool { return w.conn == c && w.state == running && !w.joined }) {
-			c.Send(agent.Request{Doors: few(doors)})
+			c.Send(agent.Request{JoinAddrs: few(addrs)})
 		}
 	}
 }
@@ -290,23 +291,22 @@ func (p *pool) tellDoors() {
 // listEvery is how often the list of workers is written at most, while many start.
 const listEvery = 200 * time.Millisecond
 
-// listWorkers lets other commands of this user know soon who the workers are, and those that have
-// not joined yet whom to ask.
+// listWorkers schedules writeList, from which other commands learn of the workers, and sendJoinAddrs.
 func (p *pool) listWorkers() {
-	if p.listing || p.gone {
+	if p.listing || p.detached {
 		return
 	}
 	p.listing = true
 	p.timers.after(listEvery, func() {
 		p.listing = false
 		p.writeList(proc.Identify(os.Getpid()))
-		p.tellDoors()
+		p.sendJoinAddrs()
 	})
 }
 
-// writeList writes the file. The commands do without if that fails.
+// writeList writes the file with the workers that run. Other commands do without it if that fails.
 func (p *pool) writeList(launcher proc.Process) {
-	if p.gone || len(p.recs.Dirs) == 0 {
+	if p.detached || len(p.recs.Dirs) == 0 {
 		return
 	}
 	host, _ := os.Hostname()
@@ -343,4 +343,12 @@ func (p *pool) record(w *worker) {
 	}
 	w.forget = sync.OnceFunc(remove)
 	p.unrecord = append(p.unrecord, w.forget)
+}
+
+// removeRecords undoes record for all workers.
+func (p *pool) removeRecords() {
+	for _, remove := range p.unrecord {
+		remove()
+	}
+	p.unrecord = nil
 }

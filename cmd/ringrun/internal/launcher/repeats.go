@@ -10,18 +10,18 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// A stallLog is what was said of peers that keep others waiting, so that what all
-// peers report is told once.
+// A stallLog remembers what the user was told of peers that keep others waiting, so that notices print it
+// once though all peers report it. Further down, reasons do the same for failures.
 type stallLog struct {
 	stalls map[string]stalls
 	slow   map[string]pace // by the IDs of peers, which are never used again
 }
 
-// A pace is what was said of how fast a peer is.
+// A pace is what was reported and printed of a peer's speed.
 type pace struct {
 	slow  bool // as reported
-	times int  // that it has become so
-	told  bool // that it is slow, and not yet that it no longer is
+	times int  // how often it has become slow
+	told  bool // the last line about it said that it is slow
 }
 
 // Stalls are the waits for one peer. One wait may go on over many steps.
@@ -51,9 +51,9 @@ func (l *stallLog) isNews(step uint64, who []string, what string) (news bool) {
 	return news
 }
 
-// slow names one that computes slower than the others, or does so no longer.
+// slow names a peer that computes slower than the others, or no longer does.
 func (n *notices) slow(s *event.SlowPeer, is bool) {
-	if s == nil || n.halts() || !n.stalls.paceIsNews(s.ID, is) {
+	if s == nil || n.stopping() || !n.stalls.paceIsNews(s.ID, is) {
 		return
 	}
 	text := s.ID + " is as fast as the others again"
@@ -88,14 +88,14 @@ func (l *stallLog) paceIsNews(id string, slow bool) bool {
 	return p.told || was
 }
 
-// Reasons are why workers fail, as they have reported. Most programs print that as well, and many
-// workers fail for the same reason: it is shown once. Lines that do not have it are left alone.
+// Reasons are the errors with which workers have reported failure. Most programs also print theirs, and
+// many workers fail alike, so only the first worker's line is shown.
 type reasons struct {
 	mu    sync.Mutex
 	first map[string]int // the worker that has printed it; -1: none yet
 }
 
-// hear takes up a reason before its worker prints it.
+// hear records the reason in a report, before its worker prints it.
 func (r *reasons) hear(report []byte) {
 	if !bytes.Contains(report, []byte(event.Failed)) {
 		return

@@ -13,7 +13,8 @@ import (
 	"github.com/ringrun/ringrun/membership"
 )
 
-// report takes what a worker tells about its group.
+// report handles one line that worker i has written to RINGRUN_REPORT, an [event.Event]. Events that
+// change the state of the job are handled here; those that only concern the user go to notices.report.
 func (j *job) report(i int, line []byte) {
 	var r event.Event
 	if err := json.Unmarshal(line, &r); err != nil {
@@ -38,7 +39,7 @@ func (j *job) report(i int, line []byte) {
 		j.record(w)
 		j.listWorkers()
 		j.trace.Add(elastic.StatusPeer{ID: r.ID, Addr: r.Addr})
-		if i == 0 && !j.founded && !j.halts() {
+		if i == 0 && !j.founded && !j.stopping() {
 			j.found(r.Addr)
 		}
 	case event.View:
@@ -75,14 +76,14 @@ func (j *job) report(i int, line []byte) {
 	}
 }
 
-// finishes takes up that a worker has nothing to do any more.
+// finishes records that a worker has no more steps to make.
 func (j *job) finishes(i int, r event.Event) {
 	w := j.workers[i]
 	j.views.finished[w.id] = true
 	switch r.Kind {
 	case event.Done:
 		w.part, j.over = complete, true
-		j.spread(membership.End{Group: r.Group, Epoch: r.Epoch, Steps: r.Steps})
+		j.announceEnd(membership.End{Group: r.Group, Epoch: r.Epoch, Steps: r.Steps})
 		j.notices.end.done(len(j.views.newest()), max(r.Own, r.Steps))
 	case event.Drained:
 		w.part = drained
@@ -99,40 +100,35 @@ func (j *job) finishes(i int, r event.Event) {
 	j.notices.tellViews(false)
 }
 
-// wordEvery is how often workers that still run are told that the run has ended.
-const wordEvery = time.Second
+// announceEvery is how often workers that still run are told that the run has ended.
+const announceEvery = time.Second
 
-// spread tells the workers that still run how it has ended, as another one has
-// reported. Whoever does its last step hears it from the others; one that was
-// stopped, or cut off, finds nobody when it comes back.
-func (j *job) spread(e membership.End) {
-	if j.spreading || e.Epoch == 0 {
+// announceEnd tells the workers that still run, again and again, that the run has ended. A worker that was
+// stopped or cut off during the last step would otherwise find no peer to learn it from.
+func (j *job) announceEnd(e membership.End) {
+	if j.announced || e.Epoch == 0 {
 		return
 	}
-	j.spreading = true
-	a, err := runs.ClientOf(j.cred)
-	if err != nil {
-		j.out.Note("workers that come back late cannot be told that the run has ended: %v", err)
-		return
-	}
+	j.announced = true
+	a := runs.ClientOf(j.cred)
 	path := "/over?" + url.Values{"group": {e.Group}, "epoch": {fmt.Sprint(e.Epoch)}, "steps": {fmt.Sprint(e.Steps)}}.Encode()
 	var again func()
 	again = func() {
 		for _, w := range j.workers {
 			if w.state == running && w.addr != "" && !j.views.finished[w.id] && w.beingTold.CompareAndSwap(false, true) {
 				addr := w.addr
-				j.dialers.Go(func() {
+				j.background.Go(func() {
 					defer w.beingTold.Store(false)
-					_ = a.Post(j.life, addr, path) // if it does not hear it, it is told again
+					_ = a.Post(j.ctx, addr, path) // if it does not hear it, it is told again
 				})
 			}
 		}
-		j.timers.after(wordEvery, again)
+		j.timers.after(announceEvery, again)
 	}
-	j.timers.after(wordEvery, again)
+	j.timers.after(announceEvery, again)
 }
 
-// found starts the others when the founder listens.
+// found starts the other workers once the founder listens.
 func (j *job) found(addr string) {
 	j.founded = true
 	j.notices.tellJoin(addr, "listening; ")

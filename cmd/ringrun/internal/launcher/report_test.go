@@ -18,7 +18,7 @@ import (
 
 // When a worker reports that the run has ended, the launcher tells those that still
 // run, as long as they do.
-func TestSpread(t *testing.T) {
+func TestAnnounceEnd(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	cred := runs.Credential{Secret: []byte("a secret of the test")}
@@ -38,8 +38,8 @@ func TestSpread(t *testing.T) {
 	defer null.Close()
 	j := newJob(options{}, cred, runs.Records{}, console.NewPrinter(null, null))
 	defer func() {
-		j.endLife()
-		j.dialers.Wait()
+		j.cancel()
+		j.background.Wait()
 	}()
 	gone := &worker{id: "p2", state: killed, addr: "127.0.0.1:1"}
 	j.workers = []*worker{{id: "p0", state: running, addr: "127.0.0.1:1"}, {id: "p1", state: running, addr: n.Addr()}, gone}

@@ -14,41 +14,42 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 )
 
-// RestartHold is how long the decision about a dead worker waits, in so many beats:
-// when all die of the same mistake, or the run is just over, there is nobody to join.
-const (
-	RestartHold  = 300 * time.Millisecond
-	restartBeats = 6
-)
-
-// release decides, a moment later, about the place of a worker that has died.
+// release begins what -restart is for: the job calls it when a worker has died, and after a moment a
+// replacement is started in its slot, unless the slot has failed too often.
 func (j *job) release(i int, how string) {
 	w := j.workers[i]
 	w.slot.failures.add(time.Now())
 	j.undecided++
 	j.timers.afterBeats(restartBeats, RestartHold/restartBeats, func() {
 		j.undecided--
-		if !j.halts() && !j.over && !w.slot.host.gone && (len(j.doors()) > 0 || j.refounds()) {
+		if !j.stopping() && !j.over && !w.slot.host.gone && (len(j.joinAddrs()) > 0 || j.refounds()) {
 			j.replace(i, how)
 		}
 	})
 }
 
-// replace lets another worker take the place of one, or says why none does.
+// RestartHold is how long the job waits, in restartBeats parts, before it replaces a dead worker:
+// if all die of the same mistake, or the run has just ended, a replacement has no peer to join.
+const (
+	RestartHold  = 300 * time.Millisecond
+	restartBeats = 6
+)
+
+// replace schedules a replacement for worker i, or leaves its slot empty for a while.
 func (j *job) replace(i int, how string) {
 	now, s := time.Now(), j.workers[i].slot
 	n := s.failures.count(now)
 	if n > j.opts.restart {
 		rest := s.failures.rest(now)
-		j.out.Note("worker %d (%s): its place on host %s has lost %d workers within %v, and stays empty for %v (-restart %d)",
+		j.out.Note("worker %d (%s): its slot on host %s has lost %d workers within %v, and stays empty for %v (-restart %d)",
 			i, how, s.host.Name, n, console.Round(now.Sub(s.failures.first)), rest.Round(time.Minute), j.opts.restart)
 		j.timers.after(rest, func() {
-			if !j.halts() && !j.over && !s.host.gone {
-				j.out.Note("the place of worker %d on host %s is tried again, by worker %d", i, s.host.Name, len(j.workers))
+			if !j.stopping() && !j.over && !s.host.gone {
+				j.out.Note("the slot of worker %d on host %s is tried again, by worker %d", i, s.host.Name, len(j.workers))
 				j.enter(j.takeOver(i))
 			}
 		})
-		j.fill() // there may be another place
+		j.fill() // there may be a spare slot
 		return
 	}
 	next := j.takeOver(i)
@@ -61,7 +62,7 @@ func (j *job) replace(i int, how string) {
 		})
 }
 
-// takeOver adds a worker for the place of another.
+// takeOver adds a replacement for worker i, and returns its number.
 func (p *pool) takeOver(i int) (next int) {
 	last := p.workers[i]
 	next = p.add(last.slot)
@@ -71,14 +72,14 @@ func (p *pool) takeOver(i int) (next int) {
 	return next
 }
 
-// A joinBatch is workers that start at the same time, so that one view lets them all in.
+// A joinBatch is replacements that start at the same time, so that one view admits them all.
 type joinBatch struct {
 	at      time.Time
 	workers []int
 }
 
-// enterLater lets a worker start after a while, with others that are due at about that time, and
-// returns how long that is.
+// enterLater starts worker i after about wait, together with others that are due then. It returns the
+// actual wait.
 func (j *job) enterLater(i int, wait time.Duration) time.Duration {
 	if j.batch != nil {
 		if rest := time.Until(j.batch.at); rest > wait/2 && rest < 2*wait {
@@ -94,7 +95,7 @@ func (j *job) enterLater(i int, wait time.Duration) time.Duration {
 		}
 		together := len(b.workers)
 		if most := j.opts.worker.Membership.Limit; most > 0 {
-			together = min(together, most-len(j.doors()))
+			together = min(together, most-len(j.joinAddrs()))
 		}
 		for _, i := range b.workers {
 			j.workers[i].batch = together
@@ -106,41 +107,40 @@ func (j *job) enterLater(i int, wait time.Duration) time.Duration {
 
 // enter starts a worker that is due, if there is still a run to join.
 func (j *job) enter(i int) {
-	w, doors, most := j.workers[i], j.doors(), j.opts.worker.Membership.Limit
+	w, addrs, most := j.workers[i], j.joinAddrs(), j.opts.worker.Membership.Limit
 	switch {
 	case w.state != due:
-	case most > 0 && len(doors) >= most:
+	case most > 0 && len(addrs) >= most:
 		if !w.toldWaits {
 			j.out.Note("worker %d waits: the run has the %d peers of -max-n", i, most)
 		}
 		w.toldWaits = true
 		j.timers.after(FirstPause, func() { j.enter(i) })
-	case j.over || len(doors) == 0 && !j.refounds():
+	case j.over || len(addrs) == 0 && !j.refounds():
 		w.state = dropped
 	case w.slot.host.conn == nil: // it is filled when there is an agent again
 		w.state, w.slot.taken = dropped, false
 	default:
-		j.start(i, doors)
+		j.start(i, addrs)
 	}
 }
 
-// refounds reports whether the founder has died before anybody came, while others load: they
-// will ask at its address, where the next one founds the run anew.
+// refounds reports whether the founder has died before any worker joined, while others still load. They
+// will ask at its address, so its replacement founds the run again.
 func (p *pool) refounds() bool {
 	return p.opts.n > 1 && len(p.opts.join) == 0 && p.opts.step == nil && p.addrsOf <= 1 && len(p.absent(0)) > 0
 }
 
-// reviving reports whether a worker is still to be started for a place whose last
-// one has died.
+// reviving reports whether a replacement is still to be started.
 func (j *job) reviving() bool {
-	if j.over || j.halts() || len(j.doors()) == 0 {
+	if j.over || j.stopping() || len(j.joinAddrs()) == 0 {
 		return false
 	}
 	return j.undecided > 0 || j.count(due) > 0 ||
 		slices.ContainsFunc(j.hosts, func(h *hostSlots) bool { return h.dialing && h.vacant() > 0 })
 }
 
-// restarts is how often a worker is started again, as -restart says it.
+// restarts is the value of -restart.
 type restarts int
 
 func (r *restarts) String() string { return "" }
@@ -162,11 +162,11 @@ const (
 	scoreHalf   = 10 * time.Minute // in which half of a score is forgotten
 	FirstPause  = time.Second      // before the first new start
 	longestRest = time.Minute      // between two attempts to reach a host
-	rested      = 0.5              // a place with a lower score is as good as new
+	rested      = 0.5              // a slot with a lower score is as good as new
 )
 
-// A failureScore counts what has failed in a place, and forgets it with time: it halves every
-// scoreHalf. The zero value is that of a new place.
+// A failureScore counts the failures of a slot or host, and forgets them with time: it halves every
+// scoreHalf.
 type failureScore struct {
 	score float64
 	at    time.Time // when score was that
@@ -190,7 +190,7 @@ func (f failureScore) value(now time.Time) float64 {
 // count is how many failures the value stands for.
 func (f failureScore) count(now time.Time) int { return int(math.Round(f.value(now))) }
 
-// rest returns how long it takes until the place is as good as new.
+// rest returns how long it takes until the slot is as good as new.
 func (f failureScore) rest(now time.Time) time.Duration {
 	v := f.value(now)
 	if v <= rested {
@@ -199,9 +199,8 @@ func (f failureScore) rest(now time.Time) time.Duration {
 	return time.Duration(math.Log2(v/rested) * float64(scoreHalf))
 }
 
-// pause returns how long to wait after so many failures: twice as long with each,
-// and a quarter more or less, so that those who fail together do not come back
-// together. chance is from 0 to 1.
+// pause returns how long to wait after so many failures. It doubles with each, and varies by a quarter
+// with chance, from 0 to 1, so that workers that fail together do not all come back together.
 func pause(failures int, chance float64) time.Duration {
 	d := FirstPause << min(max(failures-1, 0), 10)
 	return time.Duration(float64(min(d, longestRest)) * (0.75 + chance/2))

@@ -83,7 +83,7 @@ func TestPause(t *testing.T) {
 	}
 }
 
-// However long this machine pauses, a beat is one.
+// However long this host pauses, a beat is one.
 func TestTimersInBeats(t *testing.T) {
 	a, done := newTimers(), false
 	a.afterBeats(3, time.Hour, func() { done = true })

@@ -1,11 +1,9 @@
 package launcher
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -15,12 +13,11 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
-	"github.com/ringrun/ringrun/elastic"
-	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// start starts a worker that joins the run at some of these addresses. Without any it founds the run.
-func (j *job) start(i int, doors []string) {
+// start asks the agent of its host to start worker i, which joins the run at some of joinAddrs, or founds
+// it if there are none. The rest of this file watches that workers then call elastic.Run in time.
+func (j *job) start(i int, addrs []string) {
 	w := j.workers[i]
 	w.conn, w.state = w.slot.host.conn, running
 	dir, err := os.Getwd()
@@ -31,18 +28,17 @@ func (j *job) start(i int, doors []string) {
 		Worker: i, Path: w.conn.Prog, Args: j.opts.args, Dir: dir, Env: j.env(w),
 		Output: j.opts.output, Run: j.cred.Run(), Grace: j.opts.worker.Grace,
 		Beside: len(w.slot.host.slots), Place: w.slot.local,
-		Port: w.slot.port, Yields: j.founded, // others may be told where a founder will be
+		Port: w.slot.port, Yields: j.founded, // a founder keeps its port: others may know it already
 	}
-	switch {
-	case len(doors) > 0:
-		s.Doors = few(doors)
-		s.Toward = hosts.Of(s.Doors)
-		s.Env = append(s.Env, "RINGRUN_JOIN="+strings.Join(s.Doors, ","))
-	case j.opts.step != nil:
-		s.Reached, s.Toward = w.conn.Reached(j.conns), j.opts.step.Others()
-		s.Env = append(s.Env, "RINGRUN_FOUND=1")
-	default:
+	if len(addrs) > 0 {
+		s.JoinAddrs = few(addrs)
+		s.Toward = hosts.Of(s.JoinAddrs)
+		s.Env = append(s.Env, "RINGRUN_JOIN="+strings.Join(s.JoinAddrs, ","))
+	} else {
 		s.Reached, s.Toward = w.conn.Reached(j.conns), w.conn.Toward(j.conns)
+		if j.opts.step != nil {
+			s.Toward = j.opts.step.Others()
+		}
 		s.Env = append(s.Env, "RINGRUN_FOUND=1")
 	}
 	j.opts.address(w, &s)
@@ -56,12 +52,13 @@ func (j *job) start(i int, doors []string) {
 }
 
 const (
-	absentAfter      = 10 * time.Second // a worker that has not called elastic.Run by then is worth a word
+	absentAfter      = 10 * time.Second // a worker that has not called elastic.Run by then is named
 	defaultStartWait = "10m"            // until it is given up
 )
 
-// expect looks, a while after a worker was started, whether it has called elastic.Run; and again as
-// long as others come: they are many, and it may be the next.
+// expect sets the timers for a worker that has just been started: one names it if it has not called
+// elastic.Run, one gives it up. The first is put off while other workers still arrive, because on a
+// crowded host they do so one after the other.
 func (j *job) expect(w *worker) {
 	w.began = time.Now()
 	late := j.lateness(w.conn)
@@ -80,8 +77,8 @@ func (j *job) expect(w *worker) {
 	}
 }
 
-// absent lists the workers that run for at least so long and have not called elastic.Run. Those
-// that have, and look for the run, say themselves why they do not find it.
+// absent lists the workers that have run for the given time without calling elastic.Run. A worker that has
+// called it and cannot find the run reports that itself.
 func (p *pool) absent(since time.Duration) (all []int) {
 	for i, w := range p.workers {
 		if w.state == running && w.addr == "" && !w.called && time.Since(w.began) >= since-absentAfter/10 {
@@ -91,10 +88,10 @@ func (p *pool) absent(since time.Duration) (all []int) {
 	return all
 }
 
-// tellAbsent says once of each worker that it has not come.
+// tellAbsent names each absent worker once.
 func (n *notices) tellAbsent(all []int, since time.Duration) {
 	all = slices.DeleteFunc(slices.Clone(all), func(i int) bool { return n.workers[i].toldAbsent })
-	if len(all) == 0 || n.halts() {
+	if len(all) == 0 || n.stopping() {
 		return
 	}
 	for _, i := range all {
@@ -119,10 +116,11 @@ func notCome(all []int, d time.Duration) string {
 	return fmt.Sprintf("%s %s not called elastic.Run within %v", console.Workers(all), verbs, d)
 }
 
-// giveUp ends a run whose founder does not come; the others do without any other worker.
+// giveUp acts on -start-timeout. It fails the job if the founder is absent, and kills other absent
+// workers.
 func (j *job) giveUp(w *worker) {
 	all := j.absent(j.opts.startWait)
-	if j.halts() || !slices.Contains(all, j.number(w)) {
+	if j.stopping() || !slices.Contains(all, j.number(w)) {
 		return
 	}
 	why := fmt.Sprintf("%s (-start-timeout): %s must call it, or what it does before takes longer", notCome(all, j.opts.startWait), j.opts.prog)
@@ -132,17 +130,17 @@ func (j *job) giveUp(w *worker) {
 	}
 	j.out.Note("%s; it is killed", why)
 	for _, i := range all {
-		j.workers[i].conn.Send(agent.Request{Signal: syscall.SIGKILL, Only: []int{i}})
+		j.signal(syscall.SIGKILL, i)
 	}
 }
 
-// missingPause is how long a founder that does not listen yet is left alone.
+// missingPause is the time between two attempts to reach the founder.
 const missingPause = 100 * time.Millisecond
 
-// missing is called when a worker has ended. The founder waits for all who begin with
-// it: if one of them has ended before it came, it is told not to.
-func (j *job) missing() {
-	if !j.founded || j.halts() || j.over || len(j.opts.join) > 0 || j.opts.step != nil || j.addrsOf > 1 {
+// lowerExpected is called when a worker has ended. The founder waits for all first workers; if one of them
+// has ended before it joined, the founder is told to expect fewer.
+func (j *job) lowerExpected() {
+	if !j.founded || j.stopping() || j.over || len(j.opts.join) > 0 || j.opts.step != nil || j.addrsOf > 1 {
 		return
 	}
 	expected := 0
@@ -156,50 +154,9 @@ func (j *job) missing() {
 	if expected == len(first) || founder.state != running {
 		return
 	}
-	a, err := runs.ClientOf(j.cred)
-	if err != nil {
-		return // it waits for them as long as it would have
-	}
-	addr, path := founder.addr, fmt.Sprintf("/expect?peers=%d", expected)
-	j.dialers.Go(func() {
-		for a.Post(j.life, addr, path) != nil && proc.Sleep(j.life, missingPause) == nil {
+	a, addr, path := runs.ClientOf(j.cred), founder.addr, fmt.Sprintf("/expect?peers=%d", expected)
+	j.background.Go(func() {
+		for a.Post(j.ctx, addr, path) != nil && proc.Sleep(j.ctx, missingPause) == nil {
 		}
 	})
 }
-
-// A Driver is another command that has this machine run a job, as ringrun chaos does. The
-// job calls it in its own goroutine, and waits for it.
-type Driver interface {
-	Starts(s *agent.Start) error // has the last word on how a worker starts
-	Started(worker int, p proc.Process)
-	Heard(worker int, e event.Event)
-	Ended(worker int, how string)
-}
-
-// Drive runs a job of n workers here, and returns when the last one has ended. A number
-// from sizes is how many places for workers there are from then on: new ones are filled.
-func Drive(ctx context.Context, out *console.Printer, w elastic.Config, n int, command []string, d Driver, sizes <-chan int) error {
-	o := options{
-		worker: w, n: n, hosts: []hosts.Host{{Name: "localhost", Slots: n, Local: true}}, place: make([]int, n),
-		prog: command[0], args: command[1:], driver: d, sizes: sizes,
-	}
-	o.settings().Defaults()
-	o.restart = 0
-	return runJob(ctx, o, out)
-}
-
-// howEnded says how a worker has ended.
-func howEnded(e agent.Event) string {
-	if e.Signal != 0 {
-		return "signal: " + e.Signal.String()
-	}
-	return "exit status " + strconv.Itoa(e.Status)
-}
-
-// noHooks is what a usual job has for a driver.
-type noHooks struct{}
-
-func (noHooks) Starts(*agent.Start) error { return nil }
-func (noHooks) Started(int, proc.Process) {}
-func (noHooks) Heard(int, event.Event)    {}
-func (noHooks) Ended(int, string)         {}

@@ -13,16 +13,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A stage is how far the end of a job has come, if it does not end by itself: all workers are asked
-// to, and killed when the grace is over. Each stage but the first has a deadline.
+// A stage is how far the job has come in ending early, on a signal, a failure or -detach: all workers are
+// asked to end, and killed when the grace is over. Each stage but the first has a deadline.
 type stage int
 
 const (
-	going     stage = iota
-	gathering       // with -detach: all workers listen, and are to come together
-	halting         // they are asked to end
-	killing         // they are killed
-	givenUp         // and so are their agents: whoever does not answer is not waited for
+	going       stage = iota
+	gathering         // with -detach: all workers listen, and are to come together
+	terminating       // they are asked to end
+	killing           // they are killed
+	givenUp           // and so are their agents; the job waits no longer
 )
 
 // fail ends the job as a whole.
@@ -31,10 +31,10 @@ func (j *job) fail(format string, args ...any) {
 		j.broken = true
 		j.out.Note(format, args...)
 	}
-	j.halt()
+	j.stop()
 }
 
-// echoTime is for how long SIGTERM and SIGHUP may come again without meaning more.
+// echoTime is for how long another SIGTERM or SIGHUP counts as the same signal: a shutdown sends several.
 const echoTime = 3 * time.Second
 
 // interrupt lets the workers leave between two steps, whichever signal it is; a second one
@@ -54,41 +54,36 @@ func (j *job) interrupt(s syscall.Signal) {
 		what = "Ctrl-C"
 	}
 	j.out.Note("%s: %s; once more kills what is left", what, j.notices.whatIsKept())
-	j.halt()
+	j.stop()
 }
 
-// halt asks all workers to end and starts the grace.
-func (j *job) halt() {
-	for _, w := range j.workers {
-		if w.state == waiting || w.state == due {
-			w.state = dropped
-		}
-	}
-	j.signal(syscall.SIGTERM)
-	if !j.halts() {
-		j.stage = halting
+// stop asks all workers to end and starts the grace.
+func (j *job) stop() {
+	j.dropUnstarted()
+	j.sendAll(agent.Request{Signal: syscall.SIGTERM})
+	if !j.stopping() {
+		j.stage = terminating
 		j.deadline.Reset(j.opts.worker.Grace)
 	}
 }
 
-// late is called when the deadline of a stage has passed.
-func (j *job) late() {
+// deadlinePassed goes on to the next stage.
+func (j *job) deadlinePassed() {
 	switch {
-	case j.halts():
+	case j.stopping():
 		j.kill()
 	case j.stage == gathering:
-		j.fail("the workers have not come together within %v", console.Round(detachWait+j.latest()))
+		j.fail("the workers have not come together within %v", console.Round(detachWait+j.maxLateness()))
 	}
 }
 
-// kill kills the workers and, if that does not help, their agents: whoever does
-// not answer is then given up.
+// kill kills the workers. Called again, it kills their agents and gives the workers up.
 func (j *job) kill() {
 	if j.stage < killing {
 		j.stage = killing
 		j.out.Note("killing %s%s", console.Count(j.left(), "worker"), j.notices.whatIsLost())
-		j.signal(syscall.SIGKILL)
-		j.deadline.Reset(proc.KillGrace + j.latest())
+		j.sendAll(agent.Request{Signal: syscall.SIGKILL})
+		j.deadline.Reset(proc.KillGrace + j.maxLateness())
 		return
 	}
 	j.stage = givenUp
@@ -102,18 +97,18 @@ func (j *job) kill() {
 	}
 }
 
-// verdict is how it went.
+// verdict returns the result of the job, from which its exit status follows.
 func (j *job) verdict() error {
-	n, places, allDrained := map[state]int{}, 0, true
+	n, slots, allDrained := map[state]int{}, 0, true
 	for _, w := range j.workers {
 		if !w.replaced {
 			n[w.fate()]++
-			places++
+			slots++
 			allDrained = allDrained && w.part == drained && w.state == finished
 		}
 	}
 	switch {
-	case j.gone, j.sig == syscall.SIGTERM && allDrained:
+	case j.detached, j.sig == syscall.SIGTERM && allDrained:
 		return nil
 	case j.sig != 0:
 		return proc.Interrupted(j.sig)
@@ -122,27 +117,27 @@ func (j *job) verdict() error {
 	case j.untrained, j.othersDone && n[failed] == 0:
 		return nil
 	case n[failed] > 0:
-		j.out.Note("the job failed: %d of %s failed", n[failed], console.Count(places, "worker"))
+		j.out.Note("the job failed: %d of %s failed", n[failed], console.Count(slots, "worker"))
 		return console.ExitStatus(1)
 	case n[finished]+n[missed] < j.opts.worker.MinSize:
 		j.out.Note("the job failed: %s finished, -min-n is %d", console.Count(n[finished], "worker"), j.opts.worker.MinSize)
 		return console.ExitStatus(1)
 	case n[killed]+n[dropped]+n[missed]+n[deserted] > 0:
-		j.notices.end.some = fmt.Sprintf("%d of %s finished", n[finished], console.Count(places, "worker"))
+		j.notices.end.some = fmt.Sprintf("%d of %s finished", n[finished], console.Count(slots, "worker"))
 	}
 	return nil
 }
 
-// hostLeaves takes up that all workers of a host leave, because somebody ends what runs
-// there. If that is Slurm it ends the job.
+// hostLeaves handles an agent that has got SIGTERM and drains its workers. Under Slurm that is the end of
+// the whole job.
 func (j *job) hostLeaves(c *agent.Conn) {
 	c.Leaving = true
 	switch {
-	case j.halts():
+	case j.stopping():
 	case c.Host.Via == hosts.ViaSlurm:
 		j.interrupt(syscall.SIGTERM)
 	default:
-		j.out.Note("host %s ends its processes (SIGTERM): its workers leave", c.Host.Name)
+		j.out.Note("host %s: its agent has got SIGTERM, so its workers leave", c.Host.Name)
 	}
 	for _, w := range j.workers {
 		if w.conn == c {
@@ -155,26 +150,23 @@ func (j *job) hostLeaves(c *agent.Conn) {
 // listen, before the launcher leaves it alone.
 const detachWait = 30 * time.Second
 
-// mayLeave leaves the group alone when all workers that were started are in one view. What a
-// program does before its worker listens may take its time.
-func (j *job) mayLeave() {
+// tryDetach detaches when all workers that were started are in one view. The deadline begins only when all
+// listen, because a program may load data for long before that.
+func (j *job) tryDetach() {
 	apart := func(w *worker) bool { return w.state == waiting || w.state == running && !j.views.has(w.id) }
 	switch {
 	case !j.founded:
 	case !slices.ContainsFunc(j.workers, apart):
-		j.leave()
+		j.detach()
 	case j.stage == going && !slices.ContainsFunc(j.workers, (*worker).silent):
 		j.stage = gathering
-		j.deadline.Reset(detachWait + j.latest())
+		j.deadline.Reset(detachWait + j.maxLateness())
 	}
 }
 
-// leave lets the job go on without this launcher.
-func (j *job) leave() {
-	for _, remove := range j.unrecord { // those would end with this process
-		remove()
-	}
-	j.unrecord = nil
+// detach lets the job go on without this launcher.
+func (j *job) detach() {
+	j.removeRecords() // their locks would end with this process
 	for _, w := range j.workers {
 		if w.state == running && w.addr != "" {
 			if err := j.recs.Keep(w.addr, j.cred.Secret); err != nil {
@@ -183,13 +175,11 @@ func (j *job) leave() {
 		}
 	}
 	j.writeList(proc.Process{})
-	for _, c := range j.conns {
-		c.Send(agent.Request{Detach: true})
-	}
+	j.sendAll(agent.Request{Detach: true})
 	j.out.Note("%s %s on without this launcher; see ringrun status %s, and logs, top, stop",
-		console.Count(j.left(), "worker"), console.Either(j.left(), "goes", "go"), j.workers[j.notices.door].addr)
+		console.Count(j.left(), "worker"), console.Either(j.left(), "goes", "go"), j.workers[j.notices.contact].addr)
 	for _, c := range j.conns {
 		c.Leave()
 	}
-	j.gone = true
+	j.detached = true
 }

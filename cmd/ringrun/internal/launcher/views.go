@@ -6,15 +6,17 @@ import (
 	"strings"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 )
 
-// A viewLog turns what all workers report about views into one line for each.
+// A viewLog turns the views that all workers report into one line each, such as "view 3: 2 peers (p1 was
+// lost)". Notices print these lines.
 type viewLog struct {
-	founding bool           // of more than one peer: view 1, the founder alone, is no news
+	founding bool           // this launcher founds a run of several: view 1, the founder alone, is not printed
 	index    map[string]int // peers that are workers of this launcher
 	finished map[string]bool
 	left     map[string]bool // peers that have asked to leave, or were asked to
-	single   bool            // this launcher has one place: what its worker does is told in other words
+	single   bool            // this launcher has one slot: other lines tell what its worker does
 
 	epoch uint64 // of the last view told
 	peers []string
@@ -39,7 +41,7 @@ func (l *viewLog) add(epoch uint64, peers []string) bool {
 	return true
 }
 
-// leave notes who has left a view as it had asked to.
+// leave records peers that have left on request.
 func (l *viewLog) leave(ids []string) {
 	for _, id := range ids {
 		if l.left == nil {
@@ -78,6 +80,7 @@ func (l *viewLog) lines(all bool, running func(worker int) bool) []string {
 	return lines
 }
 
+// unsure reports whether a peer is missing from the next view for a reason that is not known yet.
 func (l *viewLog) unsure(peers []string, running func(worker int) bool) bool {
 	return slices.ContainsFunc(l.peers, func(id string) bool {
 		w, mine := l.index[id]
@@ -134,7 +137,7 @@ func (l *viewLog) own(id string) bool {
 	return mine && l.single
 }
 
-// returned reports whether the worker that had this ID is among the peers, under another one.
+// returned reports whether the worker with this ID is among the peers, perhaps under another ID.
 func (l *viewLog) returned(id string, peers []string) bool {
 	w, mine := l.index[id]
 	return mine && slices.ContainsFunc(peers, func(is string) bool { v, ok := l.index[is]; return ok && v == w })
@@ -165,7 +168,7 @@ func (l *viewLog) say(ids []string, one, many string) string {
 
 // ownName is what a worker of this launcher is called in a line.
 func ownName(id string, worker int) string {
-	name := shortName(id)
+	name := runs.ShortName(id)
 	if strings.Trim(strings.TrimPrefix(name, "p"), "0123456789") == "" {
 		return fmt.Sprintf("p%d", worker)
 	}

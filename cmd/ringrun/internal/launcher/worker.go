@@ -13,8 +13,8 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// A worker is a process that runs the program. When it dies, another worker may take its place:
-// a new process, which joins the run.
+// A worker is a process that runs the program, as the launcher sees it. When it dies, a replacement may
+// get its slot: a new worker, which joins the run.
 type worker struct {
 	id      string // of its peer
 	addr    string // where it listens; "": it does not yet
@@ -27,8 +27,8 @@ type worker struct {
 	joined   bool    // it was in a view
 	newcomer bool    // it was started when others had begun
 	batch    int     // newcomers that start together with it
-	after    *worker // that has died, and whose place it has; nil: there was none
-	replaced bool    // another has its place
+	after    *worker // the worker that it replaces; nil: none
+	replaced bool    // another worker has its slot
 
 	state      state
 	part       part
@@ -37,9 +37,9 @@ type worker struct {
 	lastStderr atomic.Pointer[string] // its last line
 	forget     func()                 // removes the record of its address; nil: there is none
 
-	toldWaits  bool        // it was said that it waits for room in the run
-	toldAbsent bool        // it was said that it has not called elastic.Run
-	beingTold  atomic.Bool // a request on its way says how the run has ended
+	toldWaits  bool        // the user was told that it waits for room in the run
+	toldAbsent bool        // the user was told that it has not called elastic.Run
+	beingTold  atomic.Bool // a request of announceEnd is under way
 }
 
 // A state is what has become of a worker.
@@ -47,17 +47,17 @@ type state int
 
 const (
 	waiting  state = iota // for the founder
-	due                   // to be started, in the place of another
+	due                   // a replacement that is to be started
 	running               // as far as we know: the agent has been asked to
 	finished              // with status 0
-	failed                // with another
-	killed                // by a signal, or with its host; or it failed and nobody needs it
+	failed                // with another status
+	killed                // by a signal, or with its host; or it failed and is not needed
 	dropped               // never started: the job ended before; or came when it was over
 	missed                // it came when the run had ended, and knows that: status 0
 	deserted              // with status 0, while the run went on
 )
 
-// A part is what a worker has told of its part in the run.
+// A part is what a worker has last reported of its part in the run.
 type part int
 
 const (
@@ -67,24 +67,24 @@ const (
 	outlived      // it was left out, or late, and the run has ended without it
 )
 
-// An exitReason is why nobody takes the place of a worker that fails.
+// An exitReason is why a worker that ends is not replaced.
 type exitReason int
 
 const (
 	none    exitReason = iota
 	final              // the next one would fail likewise
 	late               // it was left out, and came back when the run was over
-	asked              // somebody wanted it to end
+	asked              // it was asked to end
 	removed            // likewise: its host or its slot is taken away
 )
 
-// silent reports whether a worker is still to tell where it listens.
+// silent reports whether a worker has yet to report where it listens.
 func (w *worker) silent() bool { return w.state == waiting || w.state == running && w.addr == "" }
 
-// ask takes up that somebody wants it to end, and perhaps wants its place as well.
+// ask records that the worker was asked to end.
 func (w *worker) ask(why exitReason) { w.exitReason = max(w.exitReason, why) }
 
-// fails takes what it tells of its failure.
+// fails records the worker's own report of a failure.
 func (w *worker) fails(r event.Event) {
 	w.why = r.Error
 	switch {
@@ -98,16 +98,15 @@ func (w *worker) fails(r event.Event) {
 	}
 }
 
-// replaceable reports whether another worker may take the place of one that has ended: not if it
-// ended well, or because somebody wanted it, nor if it never came into the group, where the next
-// one would fail again.
+// replaceable reports whether a worker that has ended may be replaced. One that ended well or on request
+// is not, nor one that never joined the group: its replacement would fail too.
 func (w *worker) replaceable(s syscall.Signal) bool {
 	return (w.state == failed || w.state == killed) && w.exitReason == none && (w.joined || w.newcomer) &&
 		s != syscall.SIGTERM && s != syscall.SIGINT && s != syscall.SIGHUP
 }
 
-// fate is what became of the place of a worker. Where the last one came too late, or never, it is
-// what became of the one before: so it does not matter how far the last one got.
+// fate is the state that counts for the worker's slot in the verdict. If a replacement came too late or
+// never started, it is the state of the worker before it.
 func (w *worker) fate() state {
 	for w.after != nil && !w.joined && (w.state == dropped || w.state == missed) {
 		w = w.after
@@ -115,7 +114,8 @@ func (w *worker) fate() state {
 	return w.state
 }
 
-func (w *worker) lastWords() string {
+// lastError is the best guess at why a worker has ended, to append to a message.
+func (w *worker) lastError() string {
 	if w.why != "" {
 		return ": " + w.why
 	}
@@ -125,8 +125,8 @@ func (w *worker) lastWords() string {
 	return ": it said nothing on stderr; does it call elastic.Run?"
 }
 
-// fromAfar tells how to come to what only the host of a worker reaches.
-func (w *worker) fromAfar(at string) string {
+// tunnelHint says how to reach a URL that a worker on another host serves on loopback; "" for other URLs.
+func (w *worker) tunnelHint(at string) string {
 	u, err := url.Parse(at)
 	if err != nil || w.conn.Host.Local {
 		return ""

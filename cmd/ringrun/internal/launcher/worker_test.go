@@ -33,7 +33,7 @@ func TestFate(t *testing.T) {
 }
 
 // What becomes of a worker depends on what it has told, and on who wanted it to end.
-func TestBecomes(t *testing.T) {
+func TestStateAfter(t *testing.T) {
 	term, failure, well := agent.Event{Signal: syscall.SIGTERM}, agent.Event{Status: 1}, agent.Event{}
 	for _, tt := range []struct {
 		name string
@@ -54,10 +54,10 @@ func TestBecomes(t *testing.T) {
 	} {
 		j := newJob(options{}, runs.Credential{}, runs.Records{}, nil)
 		j.founded = true
-		if got := j.becomes(tt.p, tt.end); got != tt.want {
+		if got := j.stateAfter(tt.p, tt.end); got != tt.want {
 			t.Errorf("%s: %d, want %d", tt.name, got, tt.want)
 		}
-		if j.stage = halting; tt.want == deserted && j.becomes(tt.p, tt.end) != finished {
+		if j.stage = terminating; tt.want == deserted && j.stateAfter(tt.p, tt.end) != finished {
 			t.Errorf("%s: deserted, though all were to end", tt.name)
 		}
 	}

@@ -19,9 +19,8 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// quick is how many bytes of elements are read without being asked for: about a second's.
-const quick = 256 << 20
-
+// Command is ringrun model. This file makes a Report of each file and compares them; print.go reads the
+// elements and prints the reports.
 func Command() *cli.Command {
 	var all, asJSON bool
 	return &cli.Command{
@@ -54,6 +53,9 @@ func Command() *cli.Command {
 		},
 	}
 }
+
+// quick is how many bytes of elements are read without being asked for: about a second's.
+const quick = 256 << 20
 
 // A Report is what is told of a file.
 type Report struct {
@@ -185,7 +187,7 @@ func find(all map[string]weights.Weight, name string) (w weights.Weight, there b
 	return w, there
 }
 
-// measure compares the elements. Those of types that nobody here knows count as equal.
+// measure compares the elements. Those of types that are unknown here count as equal.
 func (d *Difference) measure(first, here *safetensors.File, a, b weights.Weight) error {
 	readA, err := reader(first, a)
 	if err != nil {

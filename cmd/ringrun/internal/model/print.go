@@ -1,6 +1,7 @@
 package model
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"io"
@@ -17,7 +18,8 @@ import (
 	"github.com/ringrun/ringrun/elastic/safetensors/weights"
 )
 
-// printAll tells all of one file; of several, in what the others differ from the first.
+// printAll prints the reports of ringrun model: all about one file; of several, in what the others differ
+// from the first.
 func printAll(w io.Writer, reports []Report) error {
 	for _, r := range reports {
 		r.printHead(w)
@@ -95,7 +97,7 @@ func (r Report) printDifferences(w io.Writer, first Report) error {
 		if d.First != "" {
 			both++
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\n", printable(d.Name), orNone(d.First), orNone(d.Here), elements, by)
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\n", printable(d.Name), cmp.Or(d.First, "-"), cmp.Or(d.Here, "-"), elements, by)
 	}
 	if err := t.Flush(); err != nil {
 		return err
@@ -109,13 +111,6 @@ func equal(n int) string {
 		return "no tensor is equal in both"
 	}
 	return fmt.Sprintf("%s %s equal in both", console.Count(n, "tensor"), console.Either(n, "is", "are"))
-}
-
-func orNone(s string) string {
-	if s == "" {
-		return "-"
-	}
-	return s
 }
 
 // inWords is type and shape.
@@ -189,7 +184,7 @@ func pieces(n int, do func(n int) error) error {
 	return nil
 }
 
-// A kind is how elements lie in a file that are no weights for package weights.
+// A kind is how elements of a type that package weights does not read lie in a file.
 type kind struct {
 	bytes int
 	value func(b []byte) float64
@@ -229,8 +224,8 @@ func float8(b byte, mantissa int) float64 {
 	return x
 }
 
-// reader returns what reads the next n elements of a tensor, until the next call; nil if
-// nobody here knows its type.
+// reader returns a function that reads the next n elements of a tensor into a buffer that it reuses; nil
+// if the type is unknown here.
 func reader(f *safetensors.File, w weights.Weight) (func(n int) ([]float64, error), error) {
 	var x []float64
 	if w.Form != (weights.Form{}) {

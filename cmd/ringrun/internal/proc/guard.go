@@ -1,13 +1,11 @@
 package proc
 
 import (
-	"bufio"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
-	"os/signal"
 	"runtime"
 	"strconv"
 	"strings"
@@ -32,8 +30,10 @@ type Guard struct {
 	in io.WriteCloser
 }
 
+// GuardName is what ps shows for a guard.
 const GuardName = "rr-guard"
 
+// StartGuard starts this program again as a guard; see package gate.
 func StartGuard() (*Guard, error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -52,10 +52,9 @@ func StartGuard() (*Guard, error) {
 	return g, nil
 }
 
-// Start is cmd.Start for a cmd that has a process group of its own, and that ignores
-// some signals until it says otherwise. Nothing of the program runs before the guard
-// knows of it: what starts is a gatekeeper (package gate), which becomes the program when it
-// is told so.
+// Start is cmd.Start for a cmd that has a process group of its own, and that begins with some signals
+// ignored. Nothing of the program runs before the guard knows of it: the process starts as ringrun, waits
+// in package gate until it is told to go on, and then executes the program.
 func (g *Guard) Start(cmd *exec.Cmd, ignored ...syscall.Signal) error {
 	closed, open, err := os.Pipe()
 	if err != nil {
@@ -99,8 +98,7 @@ func (g *Guard) watch(pgid int) { g.tell("+%d\n", pgid) }
 // Release forgets a group that is gone.
 func (g *Guard) Release(pgid int) { g.tell("-%d\n", pgid) }
 
-// tell ignores errors: without a guard, which somebody must have killed, the
-// rest goes on as well.
+// tell ignores errors: if the guard was killed, the run goes on without it.
 func (g *Guard) tell(format string, pgid int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -115,33 +113,9 @@ func (g *Guard) Close() {
 	_ = g.cmd.Wait()
 }
 
-// RunGuard is the guard's own side.
-func RunGuard() error {
-	setProcessName(GuardName)
-	unheard := make(chan os.Signal, 1)
-	signal.Notify(unheard, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
-	groups := map[int]bool{}
-	for s := bufio.NewScanner(os.Stdin); s.Scan(); {
-		pgid, err := strconv.Atoi(s.Text())
-		switch {
-		case err != nil || pgid == 0:
-			return fmt.Errorf("guard: %q is not a process group", s.Text())
-		case pgid > 0:
-			groups[pgid] = true
-		default:
-			delete(groups, -pgid)
-		}
-	}
-	for pgid := range groups {
-		_ = syscall.Kill(-pgid, syscall.SIGKILL) // none left: nothing to do
-	}
-	return nil
-}
-
-// Threads are the variables that give a worker its share of the processors of this
-// host, which it has together with others, unless the user has said otherwise. Else all
-// compute, and collect garbage, on all of them, and each waits for the one that was
-// disturbed, or that another one was moved to.
+// Threads returns the variables that give a worker its share of this host's processors, unless the user
+// has set GOMAXPROCS. Otherwise all workers would compute and collect garbage on all processors, and
+// disturb each other. place is the worker's number among those of the host.
 func Threads(place, workers int) []string {
 	if _, said := os.LookupEnv("GOMAXPROCS"); said || workers < 2 {
 		return nil
@@ -161,8 +135,8 @@ func Threads(place, workers int) []string {
 	return env
 }
 
-// portion returns a worker's processors, as many as others have, or one that as many
-// share; nil if neither is possible: then the kernel does better.
+// portion returns a worker's processors: an equal part of all, or one that it shares with as many workers
+// as the others do. It returns nil if neither is possible; then the kernel does better.
 func portion(all []int, place, workers int) []int {
 	switch {
 	case len(all) >= workers && place < workers:

@@ -1,5 +1,6 @@
-// Package proc starts processes that end when whoever started them does, gives them their
-// processors, and reads how they end.
+// Package proc starts processes that end when their parent does, gives them their processors, and reads
+// how they end. It also has the small helpers for signals, waiting and shell quoting that all of ringrun
+// uses.
 package proc
 
 import (
@@ -21,13 +22,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A Process is known by its number and by when it was started: the number may belong to
-// another one later. The zero process is none.
+// A Process is identified by its ID and its start time, because the ID may be reused. The zero value is no
+// process.
 type Process struct {
 	PID   int    `json:"pid,omitempty"`
 	Start uint64 `json:"start,omitempty"`
 }
 
+// Identify returns the process that has this ID now.
 func Identify(pid int) Process {
 	start, _, _ := blackbox.StartOf(pid) // 0 where the system does not tell: there it never Lives
 	return Process{pid, start}
@@ -39,6 +41,7 @@ func (p Process) Lives() bool {
 	return p.PID > 0 && ok && start == p.Start && state != "Z" && state != "X"
 }
 
+// Signal sends a signal to the process, if it still lives.
 func (p Process) Signal(s syscall.Signal) {
 	if p.Lives() {
 		_ = syscall.Kill(p.PID, s)
@@ -56,7 +59,8 @@ func RunGuarded(cmd *exec.Cmd, g *Guard) error {
 	return cmd.Wait()
 }
 
-// SaidLast prefers what a program said last to the fact that it failed.
+// SaidLast returns the error for a helper that has failed: the cause of ctx, else its last line on stderr,
+// else err.
 func SaidLast(ctx context.Context, err error, stderr []byte) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -101,6 +105,7 @@ func ParseEnv(list []string, lookup func(string) (string, bool)) (env []string, 
 	return env, nil
 }
 
+// LastLine returns the last line that is not empty.
 func LastLine(b []byte) string {
 	b = bytes.TrimSpace(b)
 	return strings.TrimSpace(string(b[bytes.LastIndexByte(b, '\n')+1:]))
@@ -116,6 +121,7 @@ func InGroup(cmd *exec.Cmd) {
 	}
 }
 
+// Variable matches the name of an environment variable.
 var Variable = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
 
 // Interrupted is the error of a run that was ended by a signal to ringrun.
@@ -123,9 +129,8 @@ type Interrupted syscall.Signal
 
 func (s Interrupted) Error() string { return "ended by " + unix.SignalName(syscall.Signal(s)) }
 
-// Signals returns a context that the first signal cancels, and all signals.
-// One that whoever started us wants ignored (nohup, a shell's background job)
-// stays so.
+// Signals returns a context that the first signal cancels, and a channel with all signals. A signal that
+// our parent has ignored (nohup, a shell's background job) stays ignored.
 func Signals(ctx context.Context) (context.Context, <-chan syscall.Signal) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	raw, signals := make(chan os.Signal, 4), make(chan syscall.Signal, 4)
@@ -148,17 +153,15 @@ func Signals(ctx context.Context) (context.Context, <-chan syscall.Signal) {
 
 // Sleep returns when a time has passed, or with the reason why ctx has ended before.
 func Sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
 	select {
-	case <-t.C:
+	case <-time.After(d):
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
 }
 
-// Ticks goes round at every tick until ctx ends.
+// Ticks yields at every tick until ctx ends.
 func Ticks(ctx context.Context, every time.Duration) iter.Seq[time.Time] {
 	return func(yield func(time.Time) bool) {
 		tick := time.NewTicker(every)
@@ -180,10 +183,11 @@ func Ticks(ctx context.Context, every time.Duration) iter.Seq[time.Time] {
 // beside other work.
 const PerWorker = 250 * time.Millisecond
 
-// Crowding is what so many workers on this machine may take longer than one: whoever is
-// one of many shall not be taken for one that hangs.
+// Crowding is how much longer so many workers on this host may take to start or end than one alone.
+// Deadlines are extended by it, so that a crowded worker is not taken for one that hangs.
 func Crowding(workers int) time.Duration { return CrowdingOn(runtime.GOMAXPROCS(0), workers) }
 
+// CrowdingOn is Crowding for a host with so many processors.
 func CrowdingOn(processors, workers int) time.Duration {
 	processors = max(processors, 1)
 	return time.Duration(max(workers-processors, 0)) * PerWorker / time.Duration(processors)
@@ -206,7 +210,7 @@ func ShellWord(s string) string {
 	return s
 }
 
-// ShellSafe keeps a file name readable there, and harmless.
+// ShellSafe replaces the characters of a name that a shell might interpret.
 func ShellSafe(name string) string {
 	return strings.Map(func(r rune) rune {
 		if 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || strings.ContainsRune("._-", r) {

@@ -26,4 +26,5 @@ func Reap(cmd *exec.Cmd, ended func(by syscall.Signal)) error {
 // Peak is the most memory that a process had, in bytes.
 func Peak(ru *syscall.Rusage) uint64 { return uint64(ru.Maxrss) }
 
-func setProcessName(string) {}
+// processors returns nil: here no worker is bound to any.
+func processors() []int { return nil }

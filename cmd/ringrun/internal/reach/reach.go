@@ -1,12 +1,13 @@
-// Package reach tells whether hosts reach each other. Each lists its [Own] addresses and has a
-// [Listener], which says its name; the others [Dial] all of them, and [Judge] what has become of it.
+// Package reach tells whether hosts reach each other, for packages paths and doctor. Each host lists its
+// [Own] addresses and has a [Listener], which answers with the host's name; the others [Dial] all of these
+// addresses, and [Judge] the errors.
 //
-//	who dials                              listener
+//	dialer                                 listener
 //	  | token, kind ------------------------> |   16 bytes, 1 byte
 //	  | <------------------ size, host's name |
 //	  |                 …                     |   as the kind says
 //
-// Who does not know the token gets no answer.
+// A dialer that does not know the token gets no answer.
 package reach
 
 import (
@@ -69,10 +70,10 @@ func mbits(iface string) int {
 	return max(n, 0)
 }
 
-// A Token is known to the hosts that belong together, and to nobody else.
+// A Token is the secret that the hosts share.
 type Token = [16]byte
 
-// Ping is the kind of a visit that only wants to know who is there.
+// Ping is the kind of connection that only asks for the host's name.
 const Ping = 'p'
 
 const (
@@ -172,17 +173,17 @@ type Target struct {
 	Token Token
 }
 
-// A Stranger is the error when another than the target answers at its address.
+// A Stranger is the error that another host than the target answers at its address.
 type Stranger struct{ Name string } // of another host; "": it does not know the token
 
 func (s *Stranger) Error() string {
 	if s.Name == "" {
-		return "another machine answers"
+		return "another host answers"
 	}
 	return "host " + s.Name + " answers"
 }
 
-var errSilent = errors.New("somebody accepts the connection and says nothing")
+var errSilent = errors.New("the connection is accepted, and no answer comes")
 
 // Dial connects to a target at one of its addresses, and checks that it is that.
 func Dial(ctx context.Context, addr string, t Target, kind byte) (*net.TCPConn, error) {
@@ -225,11 +226,11 @@ type Outcome string
 
 const (
 	Reached     Outcome = "reached"
-	Refused     Outcome = "refused"     // somebody said no
-	Silent      Outcome = "silent"      // nobody said anything
+	Refused     Outcome = "refused"     // the connection was rejected
+	Silent      Outcome = "silent"      // no answer came
 	Unreachable Outcome = "unreachable" // a router, or this host, knows no way
-	Prohibited  Outcome = "prohibited"  // a rule on this host, or a router's word
-	Answered    Outcome = "stranger"    // by somebody else
+	Prohibited  Outcome = "prohibited"  // by a firewall on this host, or on a router
+	Answered    Outcome = "stranger"    // by another host
 	Unknown     Outcome = "unknown"
 )
 

@@ -16,21 +16,26 @@ import (
 	"github.com/ringrun/ringrun/membership"
 )
 
-// An Answer is what one peer says of itself, or why it says nothing.
+// An Answer is the status of one peer, or why there is none. Client.All collects them for status, top,
+// stop and the other commands that need the whole run.
 type Answer struct {
 	elastic.Status
 	Peer elastic.StatusPeer
 	Err  error
 }
 
-// AskLimit is for all that are asked at once, however slowly they answer.
+// Why is the text of Err without the peer's address.
+func (an Answer) Why() string {
+	return strings.TrimPrefix(an.Err.Error(), "peer at "+an.Peer.Addr+": ")
+}
+
+// AskLimit is the longest that All takes, however slowly peers answer.
 const AskLimit = 4 * AskTimeout
 
-// All asks everybody at once: those who are known, whom they name, and whom these name.
-// A group that has fallen apart is asked through all of its parts. Who is silent for
-// AskTimeout after the last answer is given up, all at the same time: so those who are
-// many on few processors have theirs. Workers that nobody can ask are those that
-// their launcher tells of.
+// All asks all peers at once: the known ones, the peers that they name, and so on, so a group that has
+// fallen apart is found through all its parts. It gives up when no answer has come for AskTimeout, which
+// leaves time to many peers on few processors. Workers that cannot be asked are added from their
+// launcher's list.
 func (a *Client) All(ctx context.Context) ([]Answer, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, AskLimit, ErrMute)
 	defer cancel()
@@ -40,8 +45,8 @@ func (a *Client) All(ctx context.Context) ([]Answer, error) {
 	defer late.Stop()
 
 	asked, again, pending := map[string]bool{}, map[string]bool{}, 0
-	var hidden []elastic.StatusPeer // whom nobody can dial: a member that has answered knows the way
-	known := false                  // there is one
+	var hidden []elastic.StatusPeer // behind NATs: they are asked again once a peer that can relay has answered
+	known := false                  // such a peer has answered
 	answers := make(chan Answer)
 	ask := func(p elastic.StatusPeer) {
 		if p.Addr == "" || asked[p.Addr] {
@@ -60,7 +65,7 @@ func (a *Client) All(ctx context.Context) ([]Answer, error) {
 	for _, w := range a.Workers() { // some listen since a moment ago
 		ask(elastic.StatusPeer{ID: w.ID, Addr: w.Addr})
 	}
-	mentioned := map[string]bool{} // by a peer that does not see it in a view: a witness perhaps, or one that was never there
+	mentioned := map[string]bool{} // addresses that a peer knows outside its view: a witness perhaps, or one that never joined
 	var got []Answer
 	for ; pending > 0; pending-- {
 		an := <-answers
@@ -95,6 +100,7 @@ func (a *Client) All(ctx context.Context) ([]Answer, error) {
 	return a.askWorkers(got, mentioned)
 }
 
+// ErrMute is the error of a peer that does not answer in time.
 var ErrMute = fmt.Errorf("no answer within %v", AskTimeout)
 
 // askWorkers puts the answers in order, and adds the workers that could not be asked.
@@ -117,7 +123,7 @@ func (a *Client) askWorkers(got []Answer, mentioned map[string]bool) ([]Answer, 
 			if p, in := names[an.Peer.Addr]; in {
 				an.Peer = p
 			} else if errors.Is(an.Err, syscall.ECONNREFUSED) || mentioned[an.Peer.Addr] && i < 0 {
-				continue // it has gone, and nobody misses it
+				continue // it has gone, and is in no view
 			}
 		}
 		if i >= 0 {
@@ -164,7 +170,7 @@ func NewestView(got []Answer) []elastic.StatusPeer {
 	return newest.Peers
 }
 
-// Living are those who have answered.
+// Living returns the peers that have answered.
 func Living(all []Answer) (peers []elastic.StatusPeer) {
 	for _, an := range all {
 		if an.Err == nil {
@@ -183,7 +189,8 @@ func addrsOf(all []Answer) (addrs []string) {
 	return addrs
 }
 
-func IdsOf(peers []elastic.StatusPeer) (ids []string) {
+// IDs returns the IDs of peers.
+func IDs(peers []elastic.StatusPeer) (ids []string) {
 	for _, p := range peers {
 		ids = append(ids, p.ID)
 	}
@@ -191,7 +198,7 @@ func IdsOf(peers []elastic.StatusPeer) (ids []string) {
 }
 
 // Workers returns the workers of this run that its launcher knows, if that was started on
-// this machine.
+// this host.
 func (a *Client) Workers() (all []Worker) {
 	for _, c := range a.recs.lists() {
 		if string(c.Secret) == string(a.Credential.Secret) {
@@ -208,7 +215,7 @@ func (an Answer) isOf(w Worker) bool {
 	return an.Peer.ID == w.ID || an.Peer.Addr == w.Addr || an.Err == nil && w.PID == an.PID && w.Host == "" && an.Host == host
 }
 
-// A Missing worker runs, and cannot be asked.
+// Missing is the error of a worker that runs and cannot be asked.
 type Missing struct{ Text string }
 
 func (e Missing) Error() string { return e.Text }
@@ -224,17 +231,17 @@ func (w Worker) absence(now time.Time) error {
 	return Missing{Text: fmt.Sprintf("joining %v", ago)}
 }
 
-// Together makes one error of those of all peers: what many say alike is said once.
-func Together(answers []Answer, errs []error) error {
+// Together joins the errors of answers into one, in which peers with the same error share a line.
+func Together(answers []Answer) error {
 	var texts []string
 	who := map[string][]string{}
-	for i, err := range errs {
-		if err != nil {
-			text := strings.TrimPrefix(err.Error(), "peer at "+answers[i].Peer.Addr+": ")
+	for _, an := range answers {
+		if an.Err != nil {
+			text := an.Why()
 			if who[text] == nil {
 				texts = append(texts, text)
 			}
-			who[text] = append(who[text], answers[i].Peer.ID)
+			who[text] = append(who[text], an.Peer.ID)
 		}
 	}
 	var all []error
@@ -242,4 +249,12 @@ func Together(answers []Answer, errs []error) error {
 		all = append(all, fmt.Errorf("%s: %s", console.Few(who[text]), text))
 	}
 	return errors.Join(all...)
+}
+
+// ShortName is the ID of a peer without its random suffix.
+func ShortName(id string) string {
+	if i := strings.LastIndexByte(id, '-'); i > 0 {
+		return id[:i]
+	}
+	return id
 }

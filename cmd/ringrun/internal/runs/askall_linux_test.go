@@ -47,12 +47,11 @@ func TestTogether(t *testing.T) {
 	for i := range answers {
 		answers[i].Peer = elastic.StatusPeer{ID: fmt.Sprintf("p%02d-0", i), Addr: fmt.Sprint("10.0.0.1:", i)}
 	}
-	errs := make([]error, len(answers))
 	for i, a := range answers {
-		errs[i] = fmt.Errorf("peer at %s: its output is not kept", a.Peer.Addr)
+		answers[i].Err = fmt.Errorf("peer at %s: its output is not kept", a.Peer.Addr)
 	}
-	errs[5] = errors.New("no answer")
-	err := Together(answers, errs)
+	answers[5].Err = errors.New("no answer")
+	err := Together(answers)
 	if want := "p00-0, p01-0, p02-0 and 60 others: its output is not kept\np05-0: no answer"; err == nil || err.Error() != want {
 		t.Errorf("got %q, want %q", err, strings.ReplaceAll(want, "\n", "; "))
 	}

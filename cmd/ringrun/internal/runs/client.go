@@ -7,11 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
+	"net/url"
 	"os"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
 
@@ -26,11 +27,15 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-const AskTimeout = 3 * time.Second // for a peer to answer
+const (
+	AskTimeout = 3 * time.Second        // for a peer to answer
+	PollEvery  = 200 * time.Millisecond // between two looks whether peers have come, or gone
+)
 
 var errNobodyYet = errors.New("no worker of this run has come into its group yet: ringrun status lists them")
 
-// A Client asks the peers of a run.
+// A Client asks the peers of a run, over HTTP at the port of each. The commands of package control get one
+// from NewClient; the launcher and the agents, which know the secret, from ClientOf.
 type Client struct {
 	Credential Credential
 	HTTP       *http.Client
@@ -40,7 +45,7 @@ type Client struct {
 }
 
 // NewClient finds the run that the command means: the one that has a peer at the
-// address given, or the only run of this user on this machine.
+// address given, or the only run of this user on this host.
 func NewClient(c *cli.Command, addr string) (*Client, error) {
 	recs := OpenRecords()
 	var cred Credential
@@ -55,20 +60,24 @@ func NewClient(c *cli.Command, addr string) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	a, err := ClientOf(cred)
+	a := ClientOf(cred)
 	a.recs = recs
 	a.Know(addrs)
-	return a, err
+	return a, nil
 }
 
-// ClientOf asks the peers of a run that this program knows.
-func ClientOf(c Credential) (*Client, error) {
+// ClientOf returns a client for the run with this secret. If the secret is unusable, every request says so.
+func ClientOf(c Credential) *Client {
 	client, err := membership.ControlClient(c.Secret, c.Run())
-	return &Client{Credential: c, HTTP: client}, err
+	if err != nil {
+		refuse := func(context.Context, string, string) (net.Conn, error) { return nil, err }
+		client = &http.Client{Transport: &http.Transport{DialContext: refuse}}
+	}
+	return &Client{Credential: c, HTTP: client}
 }
 
-// Asking is the action of a command for the run that has a peer at its first argument, or
-// for the only one here.
+// Asking makes the action of a command that is for the run with a peer at its first argument, or for the
+// only run here.
 func Asking(do func(context.Context, *cli.Command, *Client) error) cli.ActionFunc {
 	return func(ctx context.Context, c *cli.Command) error {
 		a, err := NewClient(c, c.Args().First())
@@ -82,10 +91,10 @@ func Asking(do func(context.Context, *cli.Command, *Client) error) cli.ActionFun
 // AskFlags are the options of a command that asks peers.
 func AskFlags(own settings.Table) []cli.Flag {
 	return cmdline.Flags(append(own, settings.Setting{At: new(string), Flag: "secret-file",
-		Help: "the run's secret is in this `FILE` (default: RINGRUN_SECRET, or what this machine knows)"}))
+		Help: "the run's secret is in this `FILE` (default: RINGRUN_SECRET, or what this host knows)"}))
 }
 
-// Know takes up whom to ask next time.
+// Know sets the addresses to ask. Addr stays the first.
 func (a *Client) Know(addrs []string) {
 	a.others = nil
 	for _, addr := range addrs {
@@ -98,7 +107,7 @@ func (a *Client) Know(addrs []string) {
 	}
 }
 
-// Known are all addresses to ask.
+// Known returns all addresses to ask.
 func (a *Client) Known() []string {
 	if a.Addr == "" {
 		return nil
@@ -109,8 +118,8 @@ func (a *Client) Known() []string {
 // hedge is how long an answer may take until another peer is asked as well.
 const hedge = 100 * time.Millisecond
 
-// First returns what the first says that answers. Its error is that nobody listens only
-// if that is so of all. A peer that is in no view yet has itself in the list.
+// First returns the status of the first peer that answers. Its error is ECONNREFUSED only if all addresses
+// refuse. A peer that is in no view yet lists itself as the only peer.
 func (a *Client) First(ctx context.Context) (elastic.Status, error) {
 	type reply struct {
 		addr string
@@ -144,8 +153,8 @@ func (a *Client) First(ctx context.Context) (elastic.Status, error) {
 	return r.Status, nil
 }
 
-// Meet waits until a peer of a run that has just been started answers; waits is called if that is not
-// at once.
+// Meet waits until a peer of a run that has just been started answers. It calls waits if that is not at
+// once.
 func (a *Client) Meet(ctx context.Context, waits func()) error {
 	for told := false; ; told = true {
 		_, err := a.First(ctx)
@@ -156,13 +165,14 @@ func (a *Client) Meet(ctx context.Context, waits func()) error {
 		if !told {
 			waits()
 		}
-		if err := proc.Sleep(ctx, stopCheck); err != nil {
+		if err := proc.Sleep(ctx, PollEvery); err != nil {
 			return err
 		}
 		a.Know(a.recs.runs()[string(a.Credential.Secret)])
 	}
 }
 
+// Status asks one peer, for at most AskTimeout.
 func (a *Client) Status(ctx context.Context, addr string) (elastic.Status, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, AskTimeout, ErrMute)
 	defer cancel()
@@ -173,31 +183,30 @@ func (a *Client) Status(ctx context.Context, addr string) (elastic.Status, error
 func (a *Client) AwaitLast(ctx context.Context, addr string) bool {
 	var text bytes.Buffer
 	var last elastic.Glance
-	err := CopyPage(ctx, a, &text, addr, "/last")
+	err := a.Get(ctx, addr, "/last", &text)
 	return err == nil && json.Unmarshal(text.Bytes(), &last) == nil && last.Ended
 }
 
-// ask waits as long as ctx lets it.
+// ask is Status without a timeout of its own.
 func (a *Client) ask(ctx context.Context, addr string) (elastic.Status, error) {
 	s, err := elastic.AskStatus(ctx, a.HTTP, addr)
 	if err != nil {
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
-		return s, fmt.Errorf("peer at %s: %w", addr, Plain(err))
+		return s, fmt.Errorf("peer at %s: %w", addr, plain(err))
 	}
 	return s, nil
 }
 
-// Find returns the address of a peer that is named by its ID, the beginning of
-// it, or its address.
+// Find returns the peer that is named by its ID, its short name or its address.
 func (a *Client) Find(ctx context.Context, name string) (elastic.StatusPeer, error) {
 	first, err := a.First(ctx)
 	if err != nil {
 		return elastic.StatusPeer{}, err
 	}
 	p, err := choose(first.Peers, name)
-	if errors.As(err, new(noPeer)) { // it may have lost the one we have asked
+	if errors.As(err, new(noPeer)) { // it may be in another part of the group than the peer that has answered
 		if answers, allErr := a.All(ctx); allErr == nil {
 			return choose(Living(answers), name)
 		}
@@ -205,7 +214,7 @@ func (a *Client) Find(ctx context.Context, name string) (elastic.StatusPeer, err
 	return p, err
 }
 
-// A noPeer says that nobody is called so.
+// A noPeer is the error that no peer has the name.
 type noPeer struct{ error }
 
 func choose(peers []elastic.StatusPeer, name string) (elastic.StatusPeer, error) {
@@ -222,96 +231,50 @@ func choose(peers []elastic.StatusPeer, name string) (elastic.StatusPeer, error)
 	case 1:
 		return found[0], nil
 	case 0:
-		return elastic.StatusPeer{}, noPeer{fmt.Errorf("there is no peer %s; there are %s", name, console.Few(IdsOf(peers)))}
+		return elastic.StatusPeer{}, noPeer{fmt.Errorf("there is no peer %s; there are %s", name, console.Few(IDs(peers)))}
 	}
-	return elastic.StatusPeer{}, fmt.Errorf("%d peers are called %s: give the whole ID, one of %s", len(found), name, console.Few(IdsOf(found)))
+	return elastic.StatusPeer{}, fmt.Errorf("%d peers are called %s: give the whole ID, one of %s", len(found), name, console.Few(IDs(found)))
 }
 
-// Plain takes away what package http puts around an error.
-func Plain(err error) error {
-	for {
-		inner := errors.Unwrap(err)
-		if inner == nil || !strings.HasPrefix(err.Error(), "Get ") && !strings.HasPrefix(err.Error(), "Post ") {
-			return err
-		}
-		err = inner
+// plain removes the method and URL that package http puts around an error.
+func plain(err error) error {
+	if u, ok := errors.AsType[*url.Error](err); ok {
+		return u.Err
 	}
+	return err
 }
 
+// Post sends a request without a body to a peer.
 func (a *Client) Post(ctx context.Context, addr, path string) error {
 	ctx, cancel := context.WithTimeout(ctx, AskTimeout)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+addr+path, nil)
-	if err != nil {
-		return err
-	}
-	resp, err := a.HTTP.Do(req)
+	resp, err := a.request(ctx, http.MethodPost, addr, path)
 	if err != nil {
 		return err
 	}
 	if resp.StatusCode >= 300 {
-		err = errors.New(resp.Status)
+		err = fmt.Errorf("peer at %s: %s", addr, resp.Status)
 	}
 	return errors.Join(err, resp.Body.Close())
 }
 
-// Each asks all at once and returns those for which the answer is yes.
-func (a *Client) Each(peers []elastic.StatusPeer, yes func(elastic.StatusPeer) bool) []elastic.StatusPeer {
-	said := make([]bool, len(peers))
-	var asking sync.WaitGroup
-	for i, p := range peers {
-		asking.Go(func() { said[i] = yes(p) })
-	}
-	asking.Wait()
-	i := -1
-	return slices.DeleteFunc(slices.Clone(peers), func(elastic.StatusPeer) bool { i++; return !said[i] })
-}
-
-// Listening returns those peers whose address is not refused. They were asked to leave, and have
-// agreed, but for the unaware. The only way to a peer that nobody can dial may have ended with
-// another one: if it has agreed, it has left.
-func (a *Client) Listening(ctx context.Context, peers, unaware []elastic.StatusPeer) []elastic.StatusPeer {
-	return a.Each(peers, func(p elastic.StatusPeer) bool {
-		_, err := a.Status(ctx, p.Addr)
-		lost := err != nil && !errors.Is(err, ErrMute) && membership.OnlyDialsOut(p.Addr) && !slices.Contains(unaware, p)
-		return !lost && !errors.Is(err, syscall.ECONNREFUSED)
-	})
-}
-
-// Await looks again and again until nobody is left, or the grace is over.
-func (a *Client) Await(ctx context.Context, grace time.Duration, left func() int) (n int, err error) {
-	for over := time.Now().Add(grace); ; {
-		if n = left(); n == 0 || time.Now().After(over) {
-			return n, nil
-		}
-		if err := proc.Sleep(ctx, stopCheck); err != nil {
-			return n, err
-		}
-	}
-}
-
-// AwaitEnd waits until no peer listens any more, and returns those that do when
-// the grace is over.
-func (a *Client) AwaitEnd(ctx context.Context, peers []elastic.StatusPeer, grace time.Duration) ([]elastic.StatusPeer, error) {
-	_, err := a.Await(ctx, grace, func() int {
-		peers = a.Listening(ctx, peers, nil)
-		return len(peers)
-	})
-	return peers, err
-}
-
-// stopCheck is how often stop looks who is left.
-const stopCheck = 200 * time.Millisecond
-
-// CopyPage writes what a peer answers.
-func CopyPage(ctx context.Context, a *Client, w io.Writer, addr, path string) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr+path, nil)
+func (a *Client) request(ctx context.Context, method, addr, path string) (*http.Response, error) {
+	req, err := http.NewRequestWithContext(ctx, method, "http://"+addr+path, nil)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	resp, err := a.HTTP.Do(req)
 	if err != nil {
-		return fmt.Errorf("peer at %s: %w", addr, Plain(err))
+		return nil, fmt.Errorf("peer at %s: %w", addr, plain(err))
+	}
+	return resp, nil
+}
+
+// Get copies a peer's answer to w.
+func (a *Client) Get(ctx context.Context, addr, path string, w io.Writer) error {
+	resp, err := a.request(ctx, http.MethodGet, addr, path)
+	if err != nil {
+		return err
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {

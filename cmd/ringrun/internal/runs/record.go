@@ -1,14 +1,11 @@
-// Package runs knows the runs of this user on this machine: their secrets and tickets, workers,
-// black boxes and logs. Its Client asks their peers.
+// Package runs knows the runs of this user on this host: their secrets, workers, black boxes and logs. Its
+// Client asks their peers, and its Recorder writes their timeline.
 package runs
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"io/fs"
 	"net"
 	"net/netip"
 	"net/url"
@@ -24,14 +21,13 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
 	"github.com/ringrun/ringrun/elastic/blackbox"
-	"gopkg.in/natefinch/lumberjack.v2"
 )
 
 // Records remember, in folders that only this user can read, the secrets of the
 // runs that were started here, by the address of each peer. So "ringrun -join
-// ADDR" needs nothing else on the same machine. The launcher holds a lock on its
+// ADDR" needs nothing else on the same host. The launcher holds a lock on its
 // records while it lives; one that is not locked is stale, and removed by
-// whoever finds it.
+// the next ringrun that reads it.
 type Records struct {
 	Dirs  []string   // the first is written
 	swept *sync.Once // before the first record; nil: before each
@@ -40,18 +36,17 @@ type Records struct {
 type record struct {
 	Addr   string `json:"addr"`
 	Secret []byte `json:"secret"`
-	// Kept without a lock: it is stale when nobody listens there any more.
+	// Kept without a lock: it is stale when its address refuses connections.
 	Kept bool `json:"kept,omitempty"`
-	// Host is the name of the machine that wrote it, and Boot changes when that starts
-	// anew: several may share the folder.
+	// Host is the name of the host that wrote it, and Boot changes when that reboots:
+	// several hosts may share the folder.
 	Host string `json:"host,omitempty"`
 	Boot string `json:"boot,omitempty"`
 }
 
 const recordSuffix = ".json"
 
-// OpenRecords prefers the folder that is still there when the user has logged out and
-// in again: a run may outlive that.
+// OpenRecords prefers the folder that survives a logout, because a run may do so too.
 func OpenRecords() Records {
 	r := Records{swept: new(sync.Once)}
 	if d, err := xdg.State(); err == nil {
@@ -71,13 +66,13 @@ func (r Records) Put(addr string, secret []byte) (remove func(), err error) {
 	return r.write(record{Addr: addr, Secret: secret})
 }
 
-// Keep records one peer until nobody listens there.
+// Keep records one peer until its address refuses connections.
 func (r Records) Keep(addr string, secret []byte) error {
 	_, err := r.write(record{Addr: addr, Secret: secret, Kept: true})
 	return err
 }
 
-// write takes the first folder that will do.
+// write uses the first folder that works.
 func (r Records) write(rec record) (remove func(), err error) {
 	rec.Host, _ = os.Hostname()
 	rec.Boot = blackbox.Boot()
@@ -120,8 +115,8 @@ func (rec record) write(dir string) (remove func(), err error) {
 	}, nil
 }
 
-// runs returns the addresses of all peers that are recorded, by the secret of their run.
-// One where nobody listens yet has none. Some may be gone since a moment ago.
+// runs returns the addresses of all recorded peers, by the secret of their run. A run whose workers do not
+// listen yet has none. Some peers may have just ended.
 func (r Records) runs() map[string][]string {
 	var names []string
 	for _, dir := range r.Dirs {
@@ -130,7 +125,7 @@ func (r Records) runs() map[string][]string {
 	}
 	read := make([]record, len(names))
 	var reading sync.WaitGroup
-	for i, name := range names { // it may have to be found out whether somebody listens there
+	for i, name := range names { // in parallel, because readRecord may dial
 		reading.Go(func() {
 			if rec, ok := readRecord(name); ok {
 				read[i] = rec
@@ -197,6 +192,7 @@ func recordFile(dir, addr string) string {
 	return filepath.Join(dir, url.PathEscape(addr)+recordSuffix)
 }
 
+// readRecord reads a record, and removes it if it is stale.
 func readRecord(name string) (record, bool) {
 	f, err := os.Open(name)
 	if err != nil {
@@ -216,22 +212,20 @@ func readRecord(name string) (record, bool) {
 	return rec, err == nil
 }
 
-// elsewhere reports whether the address means another machine than this one, though
-// it would be found here.
+// elsewhere reports whether the record is of a loopback address of another host.
 func (rec record) elsewhere() bool {
 	own, _ := os.Hostname()
 	addr, err := netip.ParseAddrPort(rec.Addr)
 	return rec.Host != "" && rec.Host != own && err == nil && addr.Addr().IsLoopback()
 }
 
-// outlived reports whether this machine was started anew since.
+// outlived reports whether this host has rebooted since it wrote the record.
 func (rec record) outlived() bool {
 	own, _ := os.Hostname()
 	return rec.Host == own && rec.Boot != "" && rec.Boot != blackbox.Boot()
 }
 
-// listens reports whether somebody may listen at an address; only a refusal says
-// that nobody does.
+// listens reports whether a peer may listen at an address; only a refusal proves that none does.
 func listens(addr string) bool {
 	c, err := net.DialTimeout("tcp", addr, time.Second)
 	if err == nil {
@@ -264,7 +258,7 @@ func removeSame(name string, f *os.File) {
 	}
 }
 
-// privateFolder makes the folder, or checks that nobody else can look inside.
+// privateFolder makes the folder, or checks that no other user can look inside.
 func privateFolder(dir string) error {
 	if err := xdg.Make(dir); err != nil {
 		return err
@@ -283,144 +277,4 @@ func privateFolder(dir string) error {
 		return fmt.Errorf("%s belongs to another user", dir)
 	}
 	return nil
-}
-
-// BoxesDir is where the black boxes of a run are, beside what -detach keeps of its
-// output.
-const BoxesDir = "boxes"
-
-// keptRuns is how many runs keep theirs: a box is a quarter of a megabyte.
-const keptRuns = 10
-
-func BoxFolder(run string) (string, error) {
-	dir, err := logFolder(run)
-	return filepath.Join(dir, BoxesDir), err
-}
-
-// BoxesFor returns the folder for the boxes of a run that begins here, and throws
-// away those of old ones. Without a home there is none: boxes are in memory then.
-func BoxesFor(run string) string {
-	dir, err := BoxFolder(run)
-	if err != nil || xdg.Make(dir) != nil {
-		return ""
-	}
-	for i, old := range BoxFolders(filepath.Dir(filepath.Dir(dir))) {
-		if i >= keptRuns && !anyLives(old) {
-			_ = os.RemoveAll(old)
-			_ = os.Remove(filepath.Dir(old)) // if it holds nothing else
-		}
-	}
-	return dir
-}
-
-// NoBoxes says why a run leaves no black boxes though this user has a home; "": it does, or has none.
-func NoBoxes(run string) string {
-	dir, err := BoxFolder(run)
-	if err != nil {
-		return ""
-	}
-	if err := xdg.Make(dir); errors.Is(err, fs.ErrPermission) {
-		return err.Error()
-	}
-	return ""
-}
-
-// BoxFolders lists those of all runs, the newest first.
-func BoxFolders(state string) []string {
-	all, _ := filepath.Glob(filepath.Join(state, "*", BoxesDir))
-	age := map[string]int64{}
-	for _, dir := range all {
-		if st, err := os.Stat(dir); err == nil {
-			age[dir] = st.ModTime().UnixNano()
-		}
-	}
-	slices.SortStableFunc(all, func(a, b string) int { return cmp.Compare(age[b], age[a]) })
-	return all
-}
-
-// StepsOf returns how many steps a run has made, as far as the black boxes of its peers on this
-// host know.
-func StepsOf(run string) (steps uint64) {
-	if dir, err := BoxFolder(run); err == nil {
-		boxes, _, _, _ := blackbox.ReadFolder(dir)
-		for _, r := range boxes {
-			if Lives(r.Header) {
-				steps = max(steps, r.Gauge.Step)
-			}
-		}
-	}
-	return steps
-}
-
-// Done reports whether a peer of the run that was on this host has seen all of it done.
-func Done(run string) bool {
-	dir, err := BoxFolder(run)
-	if err != nil {
-		return false
-	}
-	boxes, _, _, _ := blackbox.ReadFolder(dir)
-	return slices.ContainsFunc(boxes, func(r blackbox.Recording) bool {
-		return slices.ContainsFunc(r.Events, func(e blackbox.Event) bool { return e.Kind == blackbox.Done })
-	})
-}
-
-// anyLives reports whether a peer that writes in a folder still runs.
-func anyLives(dir string) bool {
-	boxes, _, _, _ := blackbox.ReadFolder(dir)
-	return slices.ContainsFunc(boxes, func(r blackbox.Recording) bool { return Lives(r.Header) })
-}
-
-// Lives reports whether the process that a box belongs to runs on this host.
-func Lives(h blackbox.Header) bool {
-	start, state, ok := blackbox.StartOf(h.PID)
-	return ok && h.Boot == blackbox.Boot() && start == h.Start && state != "Z" && state != "X"
-}
-
-func IsFolder(name string) bool {
-	st, err := os.Stat(name)
-	return err == nil && st.IsDir()
-}
-
-// The output of a worker is kept in files of this size, the newest few.
-const (
-	logMegabytes = 64
-	logBackups   = 3
-)
-
-// DefaultOutput stands for the folder that logFolder chooses.
-const DefaultOutput = "-"
-
-// logFolder is where the output of a run is kept if the user names no folder.
-func logFolder(run string) (string, error) {
-	state, err := xdg.State()
-	return filepath.Join(state, "ringrun", run), err
-}
-
-// OpenLog opens the file for the output of one worker. Both its streams go there,
-// line by line, and it is followed by other files when it has grown large. Where the
-// disk is full it begins when there is room: the worker starts in any case.
-func OpenLog(dir, run string, worker int) (io.WriteCloser, string, error) {
-	if dir == DefaultOutput {
-		var err error
-		if dir, err = logFolder(run); err != nil {
-			return nil, "", fmt.Errorf("a folder for the output: %w", err)
-		}
-	}
-	name := filepath.Join(dir, fmt.Sprintf("worker-%d.log", worker))
-	// The logger opens its file late; what is wrong with it shall show now.
-	if err := xdg.Make(dir); err != nil && !isFull(err) {
-		return nil, "", fmt.Errorf("a folder for the output: %w", err)
-	}
-	f, err := os.OpenFile(name, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
-	if err == nil {
-		f.Close()
-	} else if !isFull(err) && !errors.Is(err, fs.ErrNotExist) { // there was no room for the folder
-		return nil, "", fmt.Errorf("a file for the output: %w", err)
-	}
-	return &lumberjack.Logger{Filename: name, MaxSize: logMegabytes, MaxBackups: logBackups}, name, nil
-}
-
-// isFull reports whether an error goes away when somebody makes room.
-func isFull(err error) bool {
-	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }

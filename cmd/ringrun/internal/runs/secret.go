@@ -28,21 +28,21 @@ import (
 
 const minSecret = 16 // bytes
 
-// A Credential is what lets a peer into a run.
+// A Credential is what admits a peer to a run. The launcher and all commands that ask peers get it from
+// FindCredential. The second half of this file is ringrun ticket, which hands it to others.
 type Credential struct {
 	Secret []byte
-	Shared string // how it was given, if it was: the option a joiner needs as well
+	Shared string // the option or variable by which the user gave it; "": it was made or found here
 }
 
-// Run is the name of the run. It follows from the secret, so that whoever has
-// the one has the other, and it does not give the secret away.
+// Run is the name of the run. It is derived from the secret, and does not give it away.
 func (c Credential) Run() string {
 	sum := sha256.Sum256(append([]byte("ringrun run "), c.Secret...))
 	return hex.EncodeToString(sum[:4])
 }
 
 // FindCredential takes the secret from the file, the environment or the records
-// of the runs on this machine, or mints one for a new run.
+// of the runs on this host, or mints one for a new run.
 func FindCredential(secretFile string, join []string, env string, r Records) (Credential, error) {
 	if secretFile != "" {
 		return ReadSecretFile(secretFile)
@@ -64,11 +64,11 @@ func FindCredential(secretFile string, join []string, env string, r Records) (Cr
 			return Credential{Secret: secret}, nil
 		}
 	}
-	return Credential{}, findNobody(join)
+	return Credential{}, noSecretFor(join)
 }
 
-// A NoSecret is why there is none for some addresses; ticket says that somebody is
-// there for whom one would do.
+// A NoSecret is the error that no secret is known for some addresses. Ticket says that something listens
+// there, so a ticket might help.
 type NoSecret struct {
 	text   string
 	Ticket bool
@@ -76,22 +76,21 @@ type NoSecret struct {
 
 func (e *NoSecret) Error() string { return e.text }
 
-// findNobody says what is wrong with addresses that have no record: perhaps nobody
-// is there at all.
-func findNobody(addrs []string) error {
+// noSecretFor explains why addresses have no record: perhaps nothing listens there.
+func noSecretFor(addrs []string) error {
 	for _, addr := range addrs {
 		c, err := net.DialTimeout("tcp", addr, 3*time.Second)
 		if err == nil {
 			c.Close()
-			return &NoSecret{addr + ": somebody listens there, but not a run of this user on this machine, " +
+			return &NoSecret{addr + ": somebody listens there, but not a run of this user on this host, " +
 				"so its secret is needed: -secret-file, or RINGRUN_SECRET", true}
 		}
 	}
 	return &NoSecret{text: strings.Join(addrs, ",") + ": nobody answers there: is the address right, and does that run still go on?"}
 }
 
-// ReadSecretFile accepts hex, and takes anything else as a passphrase. It is the same
-// secret when an editor has saved it anew.
+// ReadSecretFile accepts hex, and takes anything else as a passphrase. The secret stays the same when an
+// editor saves the file with another encoding or line end.
 func ReadSecretFile(name string) (Credential, error) {
 	b, err := readSecretBytes(name)
 	if err != nil {
@@ -111,7 +110,7 @@ func ReadSecretFile(name string) (Credential, error) {
 	return Credential{sum[:], shared}, nil
 }
 
-// maxSecret is more than anybody remembers or makes.
+// maxSecret is the size above which a file is surely not a secret.
 const maxSecret = 1 << 20
 
 // readSecretBytes returns what is in the file, as UTF-8 if it is a text.
@@ -136,6 +135,7 @@ func readSecretBytes(name string) ([]byte, error) {
 	return []byte(input.Trim(text)), nil
 }
 
+// TicketCommand is ringrun ticket.
 func TicketCommand() *cli.Command {
 	return &cli.Command{
 		Name: "ticket", Usage: "print one word with which others can join a run", ArgsUsage: "[ADDR]",
@@ -175,8 +175,8 @@ func TicketCommand() *cli.Command {
 	}
 }
 
-// byHost puts one address of each host first: a ticket has room for a few, and a host that is taken
-// away shall not take all of them.
+// byHost puts one address of each host first: a ticket has room for a few, and must survive the loss of
+// one host.
 func byHost(addrs []string) []string {
 	seen := map[string]bool{}
 	var first, more []string
@@ -222,8 +222,8 @@ func public(addr string) bool {
 // ticketAddrs is how many peers a ticket names: one of them should be there.
 const ticketAddrs = 4
 
-// TicketEnv hands a ticket from the command line, where everybody on this host
-// can read it, to the same program without it.
+// TicketEnv hands a ticket from the command line, which all users of this host can read, to the same
+// program started again without it.
 const TicketEnv = "RINGRUN_TICKET"
 
 // HideTicket starts this program anew if there is a ticket among its arguments
@@ -253,4 +253,11 @@ func HideTicket(args []string) error {
 		return fmt.Errorf("start anew without the ticket in sight: %w", syscall.Exec(self, hidden, env))
 	}
 	return nil
+}
+
+// RandomHex returns so many random bytes in hex.
+func RandomHex(n int) string {
+	b := make([]byte, n)
+	rand.Read(b) // never fails: see its documentation
+	return hex.EncodeToString(b)
 }

@@ -21,9 +21,9 @@ import (
 	"github.com/ringrun/ringrun/membership"
 )
 
-// A WorkerList is what a launcher knows of its workers, in a file beside the records. It is for
-// the commands that look after a run: a worker that has not come into the group has no
-// address yet, and one that hangs does not answer at it.
+// A WorkerList is what a launcher knows of its workers, in a file beside the records. Commands such as
+// status and stop need it for workers that cannot be asked: one that has not joined has no address yet,
+// and one that hangs does not answer.
 type WorkerList struct {
 	Secret   []byte       `json:"secret"`
 	Host     string       `json:"host"`
@@ -44,7 +44,7 @@ type Worker struct {
 
 const listSuffix = ".crew"
 
-// ListFile returns a name in the folder that the records are in.
+// ListFile returns a new name for a list, in the first folder of the records that can be written.
 func (r Records) ListFile(run string) string {
 	for _, d := range r.Dirs {
 		if privateFolder(d) == nil {
@@ -58,20 +58,16 @@ func (r Records) ListFile(run string) string {
 	return ""
 }
 
-// Write replaces the file at once, so that nobody reads half of it.
+// Write replaces the file atomically.
 func (c WorkerList) Write(name string) error {
 	text, err := json.Marshal(c)
 	if err != nil {
 		return err
 	}
-	if err := os.WriteFile(name+".new", text, 0o600); err != nil {
-		return err
-	}
-	return os.Rename(name+".new", name)
+	return WriteFile(name, text)
 }
 
-// lists returns those of all runs that were started here and go on. The file of one that
-// has ended without removing it is removed.
+// lists returns the lists of all runs that were started here and go on, and removes stale ones.
 func (r Records) lists() (all []WorkerList) {
 	own, _ := os.Hostname()
 	for _, dir := range r.Dirs {
@@ -80,7 +76,7 @@ func (r Records) lists() (all []WorkerList) {
 			var c WorkerList
 			text, err := os.ReadFile(name)
 			if err != nil || len(text) == 0 || json.Unmarshal(text, &c) != nil || c.Host != own {
-				continue // it is being made, or of another machine that shares the folder
+				continue // it is being made, or of another host that shares the folder
 			}
 			if c = c.present(); len(c.Workers) == 0 && !c.Launcher.Lives() {
 				os.Remove(name)
@@ -92,8 +88,8 @@ func (r Records) lists() (all []WorkerList) {
 	return all
 }
 
-// present leaves out who is known to have ended. Of workers on other hosts only a
-// launcher that lives knows.
+// present leaves out the workers that are known to have ended. Workers on other hosts count as long as the
+// launcher lives.
 func (c WorkerList) present() WorkerList {
 	led := c.Launcher.Lives()
 	c.Workers = slices.DeleteFunc(slices.Clone(c.Workers), func(w Worker) bool {
@@ -115,7 +111,7 @@ func (w Worker) End(s syscall.Signal) {
 // Is reports whether a peer is this worker.
 func (w Worker) Is(p elastic.StatusPeer) bool { return p.ID == w.ID || p.Addr == w.Addr }
 
-// Launchers returns those of the run that live on this machine.
+// Launchers returns the launchers of the run that live on this host.
 func (a *Client) Launchers() (all []proc.Process) {
 	for _, c := range a.recs.lists() {
 		if string(c.Secret) == string(a.Credential.Secret) && c.Launcher.Lives() {
@@ -128,8 +124,8 @@ func (a *Client) Launchers() (all []proc.Process) {
 const (
 	meetWait  = 10 * time.Minute       // for the file of task 0, whose node may not be ready
 	meetLate  = 30 * time.Second       // until it is said what is awaited
-	meetCheck = 100 * time.Millisecond // between looks: a network file system tells nobody
-	meetLooks = 20                     // that do not find it any more, until it is gone
+	meetCheck = 100 * time.Millisecond // between two looks: a network file system sends no events
+	meetLooks = 20                     // that must miss a file that was there before it counts as gone
 )
 
 // A SlurmStep is this process's part of "srun ringrun PROG": Slurm starts one
@@ -172,31 +168,20 @@ func FindStep(getenv func(string) string) (*SlurmStep, error) {
 	return &SlurmStep{Rank: rank, Size: size, nodes: nodes, file: file}, err
 }
 
-// Others are the nodes but this one.
+// Others returns the other hosts of the step.
 func (s *SlurmStep) Others() []string {
 	return slices.DeleteFunc(slices.Clone(s.nodes), func(n string) bool { return hosts.IsLocal(hosts.Host{Name: n}) })
 }
 
-// Tell writes the record of the founder, which the others await; remove undoes it.
-// Without an address it says that there will be one.
+// Tell writes the founder's record, for which the other tasks wait; remove undoes it. Without an address
+// it announces that there will be one.
 func (s *SlurmStep) Tell(addr string, secret []byte) (remove func(), err error) {
-	f, err := os.CreateTemp(filepath.Dir(s.file), filepath.Base(s.file)) // mode 0600
-	if err != nil {
-		return nil, err
-	}
-	err = json.NewEncoder(f).Encode(record{Addr: addr, Secret: secret})
-	if err = errors.Join(err, f.Close()); err == nil {
-		err = os.Rename(f.Name(), s.file)
-	}
-	if err != nil {
-		os.Remove(f.Name())
-		return nil, err
-	}
-	return func() { os.Remove(s.file) }, nil
+	text, _ := json.Marshal(record{Addr: addr, Secret: secret}) // of strings and bytes
+	return func() { os.Remove(s.file) }, WriteFile(s.file, append(text, '\n'))
 }
 
-// Meet waits for the founder's address: a while for its file, and then as long as that
-// is there.
+// Meet waits for the founder's address: up to meetWait for its file to appear, and then as long as the
+// file is there.
 func (s *SlurmStep) Meet(ctx context.Context, note func(string, ...any)) (record, error) {
 	began, seen, told, missed := time.Now(), false, false, 0
 	for {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
@@ -11,7 +12,9 @@ import (
 
 // The others meet task 0 however long it takes to listen, once its file is there;
 // when that goes, it has ended.
-func TestSlurmMeet(t *testing.T) {
+func TestSlurmMeet(t *testing.T) { synctest.Test(t, slurmMeet) }
+
+func slurmMeet(t *testing.T) {
 	env := map[string]string{"SLURM_JOB_ID": "7", "SLURM_STEP_ID": "0", "SLURM_STEP_NUM_TASKS": "2", "SLURM_PROCID": "1",
 		"SLURM_STEP_NODELIST": "localhost", "SLURM_SUBMIT_DIR": t.TempDir()}
 	step := func() *SlurmStep {

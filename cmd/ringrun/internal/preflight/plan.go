@@ -1,11 +1,8 @@
-// Package plan is the command ringrun plan: it predicts how long a step takes with more peers,
-// and compares that with a run.
-package plan
+package preflight
 
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -23,8 +20,10 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-func Command() *cli.Command {
-	w := new(wanted)
+// PlanCommand is ringrun plan. It turns its options and measurements into a setup for package bench/plan,
+// and prints the prediction as a table, as JSON or as a chart.
+func PlanCommand() *cli.Command {
+	w := new(planOptions)
 	return &cli.Command{
 		Name: "plan", Usage: "predict how long a step takes among many peers, what limits it, and what would help",
 		Description: "The links are given by -bandwidth and -latency, or were measured: by ringrun doctor -json (-links), or by\n" +
@@ -45,9 +44,7 @@ func Command() *cli.Command {
 				}
 			}
 			if w.json {
-				enc := json.NewEncoder(os.Stdout)
-				enc.SetIndent("", "  ")
-				return enc.Encode(p)
+				return console.PrintJSON(os.Stdout, p)
 			}
 			return p.print(os.Stdout)
 		},
@@ -60,14 +57,14 @@ const (
 	payload    = 0.94                  // of the line rate, as measured
 )
 
-// What is wanted on the command line.
-type wanted struct {
+// planOptions are the options of ringrun plan.
+type planOptions struct {
 	plan.Setup
 	policy, shares, links, from, plot string
 	json                              bool
 }
 
-func (w *wanted) settings() settings.Table {
+func (w *planOptions) settings() settings.Table {
 	return settings.Table{
 		{At: &w.Peers, Flag: "n", Min: "1", Help: "how many peers (default: 8, or those of -from)"},
 		{At: &w.Slots, Flag: "slots", Default: "1", Help: "how many of them on each host"},
@@ -78,7 +75,7 @@ func (w *wanted) settings() settings.Table {
 		{At: &w.Compute, Flag: "compute", Help: "what a forward and backward pass takes one peer"},
 		{At: new(string), Flag: "speeds", Read: cmdline.As(&w.Speeds, parseSpeeds),
 			Help: "how fast the peers are, such as 1,1,1,0.5: 1 is the one of -compute; of more peers the first again (default: all alike)"},
-		{At: &w.shares, Flag: "shares", Default: "auto", Words: []string{"auto", "even"}, Help: "who is faster gets more samples (auto), or all get as many (even)"},
+		{At: &w.shares, Flag: "shares", Default: "auto", Words: []string{"auto", "even"}, Help: "faster peers get more samples (auto), or all get as many (even)"},
 		{At: &w.Update, Flag: "update", Help: "what the update of the parameters takes"},
 		{At: &w.Batch, Flag: "batch", Help: "samples of one peer in a step"},
 		{At: &w.policy, Flag: "batch-policy", Default: "scale", Words: []string{"constant", "scale"},
@@ -116,7 +113,7 @@ type Forecast struct {
 }
 
 // forecast begins with what was measured; what the command line says counts more.
-func (w *wanted) forecast(ctx context.Context, c *cli.Command) (*Forecast, error) {
+func (w *planOptions) forecast(ctx context.Context, c *cli.Command) (*Forecast, error) {
 	if w.plot != "" && !strings.HasSuffix(w.plot, ".svg") {
 		return nil, console.Usagef("-plot %s: want an .svg", w.plot)
 	}
@@ -156,8 +153,7 @@ func (p *Forecast) predict() (err error) {
 	if p.Table, err = p.Setup.Table(); err == nil {
 		p.Advice, err = p.Setup.Advice()
 	}
-	var mistake *plan.ErrSetup
-	if errors.As(err, &mistake) {
+	if mistake, ok := errors.AsType[*plan.ErrSetup](err); ok {
 		return console.Usagef("%s", mistake.Why)
 	}
 	return err
@@ -196,7 +192,7 @@ func (p *Forecast) print(w io.Writer) error {
 	}
 	fmt.Fprintln(w)
 	if last.Even > 0 {
-		fmt.Fprintf(w, "who is faster gets more samples; with even shares a step would take %v\n", milli(last.Even))
+		fmt.Fprintf(w, "faster peers get more samples; with even shares a step would take %v\n", milli(last.Even))
 	}
 	p.printAdvice(w, last)
 	return nil

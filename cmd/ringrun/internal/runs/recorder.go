@@ -1,13 +1,13 @@
-// Package timeline is the command ringrun trace: it reads the spans of all peers and writes
-// them to one file.
-package timeline
+package runs
 
 import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -16,25 +16,15 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/membership/settings"
 	"github.com/urfave/cli/v3"
 )
 
-const (
-	recordEvery    = 200 * time.Millisecond // collectives of which all parts are here are written
-	lookEvery      = time.Second            // for newcomers
-	clockEvery     = 10 * time.Second       // clocks drift
-	traceRetry     = 100 * time.Millisecond
-	tracePatience  = 10 * time.Second // for a peer that has just begun
-	RecordFarewell = time.Second      // for the last spans, when the run has ended
-)
-
-// A Recorder reads the spans of all peers of a run, whoever comes and goes, and
-// writes them to a timeline.
+// A Recorder reads the spans of all peers of a run, while they come and go, and writes them to a timeline
+// file. The command ringrun trace and the launcher's -trace use it.
 type Recorder struct {
-	ask   *runs.Client
+	ask   *Client
 	t     *timeline
 	steps uint64 // that are recorded; 0: all
 	ctx   context.Context
@@ -45,25 +35,32 @@ type Recorder struct {
 
 	mu    sync.Mutex
 	known map[string]elastic.StatusPeer
-	live  int           // readers
-	ended chan struct{} // has room for one: a reader has ended
-	mute  []runs.Answer // peers of which not all is recorded
-	errs  []error       // why, of each
+	live  int      // readers
+	mute  []Answer // peers of which not all is recorded, and why
 }
 
-// Limits say how much a recorder keeps.
-type Limits struct {
+const (
+	recordEvery    = 200 * time.Millisecond // collectives of which all parts are here are written
+	lookEvery      = time.Second            // for newcomers
+	clockEvery     = 10 * time.Second       // clocks drift
+	traceRetry     = 100 * time.Millisecond
+	tracePatience  = 10 * time.Second // for a peer that has just begun
+	RecordFarewell = time.Second      // for the last spans, when the run has ended
+)
+
+// TraceLimits say how much a recorder keeps.
+type TraceLimits struct {
 	steps     uint64
 	Megabytes int
 }
 
-// NewRecorder begins to record. The recorder lives until close, or ctx ends.
-func NewRecorder(ctx context.Context, a *runs.Client, file string, l Limits) (*Recorder, error) {
-	t, err := New(file, int64(l.Megabytes)<<20, time.Now())
+// NewRecorder begins to record. The recorder lives until Close, or ctx ends.
+func NewRecorder(ctx context.Context, a *Client, file string, l TraceLimits) (*Recorder, error) {
+	t, err := newTimeline(file, int64(l.Megabytes)<<20, time.Now())
 	if err != nil {
 		return nil, err
 	}
-	r := &Recorder{ask: a, t: t, steps: l.steps, known: map[string]elastic.StatusPeer{}, ended: make(chan struct{}, 1)}
+	r := &Recorder{ask: a, t: t, steps: l.steps, known: map[string]elastic.StatusPeer{}}
 	r.ctx, r.stop = context.WithCancel(ctx)
 	r.writers.Go(r.write)
 	r.writers.Go(r.look)
@@ -88,25 +85,25 @@ func (r *Recorder) Add(p elastic.StatusPeer) {
 		defer r.mu.Unlock()
 		r.live--
 		if err != nil {
-			r.mute, r.errs = append(r.mute, runs.Answer{Peer: p}), append(r.errs, err)
-		}
-		select {
-		case r.ended <- struct{}{}:
-		default:
+			r.mute = append(r.mute, Answer{Peer: p, Err: err})
 		}
 	})
 }
 
 func (r *Recorder) write() {
 	for now := range proc.Ticks(r.ctx, recordEvery) {
-		r.mu.Lock()
-		live := r.live
-		r.mu.Unlock()
-		r.t.settle(live, now)
+		r.t.settle(r.reading(), now)
 	}
 }
 
-// look asks the peers it knows, one after the other, for others.
+// reading returns how many peers are being read.
+func (r *Recorder) reading() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.live
+}
+
+// look finds newcomers, by asking the first known peer that answers.
 func (r *Recorder) look() {
 	for range proc.Ticks(r.ctx, lookEvery) {
 		for _, p := range r.peers() {
@@ -123,26 +120,21 @@ func (r *Recorder) look() {
 func (r *Recorder) peers() []elastic.StatusPeer {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	var all []elastic.StatusPeer
-	for _, p := range r.known {
-		all = append(all, p)
-	}
-	return all
+	return slices.Collect(maps.Values(r.known))
 }
 
 // follow records a peer until it ends.
 func (r *Recorder) follow(p elastic.StatusPeer) error {
 	began := time.Now()
 	for {
-		ahead, err := ClockOf(r.ctx, r.ask, p.Addr)
+		ahead, err := r.ask.ClockOf(r.ctx, p.Addr)
 		if err == nil {
 			err = r.read(p, ahead)
 		}
 		if err == nil || r.ctx.Err() != nil {
 			return nil
 		}
-		var joining notYet
-		if !errors.As(err, &joining) || time.Since(began) > tracePatience {
+		if !errors.As(err, new(notYet)) || time.Since(began) > tracePatience {
 			return err
 		}
 		if proc.Sleep(r.ctx, traceRetry) != nil {
@@ -157,13 +149,9 @@ type notYet struct{ error }
 func (r *Recorder) read(p elastic.StatusPeer, ahead int64) error {
 	ctx, cancel := context.WithCancel(r.ctx)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+p.Addr+"/trace", nil)
+	resp, err := r.ask.request(ctx, http.MethodGet, p.Addr, "/trace")
 	if err != nil {
 		return err
-	}
-	resp, err := r.ask.HTTP.Do(req)
-	if err != nil {
-		return fmt.Errorf("peer at %s: %w", p.Addr, runs.Plain(err))
 	}
 	defer resp.Body.Close()
 	switch got := resp.Header.Get("Content-Type"); {
@@ -190,7 +178,7 @@ func (r *Recorder) spans(p elastic.StatusPeer, in *elastic.SpanReader, ahead *at
 		switch {
 		case errors.Is(err, elastic.ErrSpan):
 			return fmt.Errorf("peer at %s: %w", p.Addr, err)
-		case err != nil: // it has ended, or we do
+		case err != nil: // the peer has ended, or the recorder does
 			return nil
 		case r.steps > 0 && s.Step >= r.steps:
 			return nil
@@ -206,7 +194,7 @@ func (r *Recorder) spans(p elastic.StatusPeer, in *elastic.SpanReader, ahead *at
 
 func (r *Recorder) watchClock(ctx context.Context, addr string, ahead *atomic.Int64) {
 	for range proc.Ticks(ctx, clockEvery) {
-		if d, err := ClockOf(ctx, r.ask, addr); err == nil {
+		if d, err := r.ask.ClockOf(ctx, addr); err == nil {
 			ahead.Store(d)
 		}
 	}
@@ -214,16 +202,8 @@ func (r *Recorder) watchClock(ctx context.Context, addr string, ahead *atomic.In
 
 // Wait waits until all peers have ended, at most until ctx does.
 func (r *Recorder) Wait(ctx context.Context) {
-	for {
-		r.mu.Lock()
-		live := r.live
-		r.mu.Unlock()
-		if live == 0 {
-			return
-		}
-		select {
-		case <-r.ended:
-		case <-ctx.Done():
+	for range proc.Ticks(ctx, traceRetry) {
+		if r.reading() == 0 {
 			return
 		}
 	}
@@ -231,10 +211,7 @@ func (r *Recorder) Wait(ctx context.Context) {
 
 // Close ends the timeline and says what is in it.
 func (r *Recorder) Close(out *console.Printer) error {
-	if r == nil {
-		return nil
-	}
-	r.mu.Lock() // nobody is added any more
+	r.mu.Lock() // Add does nothing from now on
 	r.stop()
 	r.mu.Unlock()
 	r.readers.Wait()
@@ -246,24 +223,18 @@ func (r *Recorder) Close(out *console.Printer) error {
 	if r.t.lost > 0 {
 		out.Note("%d more came too fast to be recorded", r.t.lost)
 	}
-	return errors.Join(runs.Together(r.mute, r.errs), err)
+	return errors.Join(Together(r.mute), err)
 }
 
-// Hears reports whether the spans of so many peers are coming.
-func (r *Recorder) Hears(peers int) bool {
-	r.t.mu.Lock()
-	defer r.t.mu.Unlock()
-	return len(r.t.peers) == peers
-}
-
-func Command() *cli.Command {
+// TraceCommand is ringrun trace.
+func TraceCommand() *cli.Command {
 	return &cli.Command{
 		Name: "trace", Usage: "record what all peers do, as a timeline for chrome://tracing or ui.perfetto.dev", ArgsUsage: "[ADDR]",
-		Flags: runs.AskFlags(settings.Table{
+		Flags: AskFlags(settings.Table{
 			{At: new(string), Flag: "o", Default: "trace.json", Help: "write the timeline to this `FILE`"},
 			{At: new(time.Duration), Flag: "for", Default: "5s", Min: "1ms", Help: "record for this `TIME`, or until Ctrl-C"},
 		}),
-		Action: runs.Asking(func(ctx context.Context, c *cli.Command, a *runs.Client) error {
+		Action: Asking(func(ctx context.Context, c *cli.Command, a *Client) error {
 			ctx, _ = proc.Signals(ctx)
 			ctx, cancel := context.WithTimeout(ctx, c.Duration("for"))
 			defer cancel()
@@ -275,29 +246,29 @@ func Command() *cli.Command {
 // TraceOptions are those of a run that is recorded from its start.
 type TraceOptions struct {
 	File string
-	Limits
+	TraceLimits
 }
 
-// Settings are the options of ringrun for it.
+// Settings are the options -trace, -trace-steps and -trace-mb.
 func (o *TraceOptions) Settings() settings.Table {
 	return settings.Table{
 		{At: &o.File, Flag: "trace", Help: "record what all peers do, from the first step on, to this `FILE`: a timeline for chrome://tracing or ui.perfetto.dev"},
 		{At: &o.steps, Flag: "trace-steps", Help: "of the first `N` steps only"},
-		{At: &o.Megabytes, Flag: "trace-mb", Default: "256", Min: "1", Help: "when FILE has this many `MB` it becomes FILE.1, in place of an older one"},
+		{At: &o.Megabytes, Flag: "trace-mb", Default: "256", Min: "1", Help: "when FILE has this many `MB` it becomes FILE.1, which replaces an older one"},
 	}
 }
 
 // traceRun records until ctx ends, or all peers do.
-func traceRun(ctx context.Context, a *runs.Client, file string, out *console.Printer) error {
+func traceRun(ctx context.Context, a *Client, file string, out *console.Printer) error {
 	answers, err := a.All(ctx)
 	if err != nil {
 		return err
 	}
-	r, err := NewRecorder(ctx, a, file, Limits{Megabytes: 256})
+	r, err := NewRecorder(ctx, a, file, TraceLimits{Megabytes: 256})
 	if err != nil {
 		return err
 	}
-	for _, p := range runs.Living(answers) {
+	for _, p := range Living(answers) {
 		r.Add(p)
 	}
 	r.Wait(ctx)
@@ -309,12 +280,12 @@ func traceRun(ctx context.Context, a *runs.Client, file string, out *console.Pri
 const clockLooks = 8
 
 // ClockOf returns by how many nanoseconds the clock of a peer is ahead of ours.
-func ClockOf(ctx context.Context, a *runs.Client, addr string) (ahead int64, err error) {
+func (a *Client) ClockOf(ctx context.Context, addr string) (ahead int64, err error) {
 	best := time.Duration(1 << 62)
 	for range clockLooks {
 		var b strings.Builder
 		began := time.Now()
-		if err := runs.CopyPage(ctx, a, &b, addr, "/clock"); err != nil {
+		if err := a.Get(ctx, addr, "/clock", &b); err != nil {
 			return 0, err
 		}
 		took := time.Since(began)

@@ -9,17 +9,6 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/gate"
 )
 
-// The guard and the gatekeeper are this binary, started again.
-func TestMain(m *testing.M) {
-	if len(os.Args) > 1 && os.Args[1] == "_guard" {
-		if err := RunGuard(); err != nil {
-			panic(err)
-		}
-		os.Exit(0)
-	}
-	os.Exit(m.Run())
-}
-
 // TestWorkersAreBound: what a gatekeeper becomes runs on the processors that it is
 // told, and does not hear of it.
 func TestWorkersAreBound(t *testing.T) {

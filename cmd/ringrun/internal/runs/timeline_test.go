@@ -1,4 +1,4 @@
-package timeline
+package runs
 
 import (
 	"os"
@@ -14,7 +14,7 @@ import (
 func TestTraceRotates(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "long.json")
 	now := time.Now()
-	tl, err := New(file, 20_000, now)
+	tl, err := newTimeline(file, 20_000, now)
 	if err != nil {
 		t.Fatal(err)
 	}

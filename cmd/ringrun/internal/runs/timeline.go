@@ -1,10 +1,11 @@
-package timeline
+package runs
 
 import (
 	"bufio"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -16,9 +17,9 @@ import (
 )
 
 // A timeline is a file in Chrome's Trace Event Format: an array of events, of
-// which each line holds one. A peer is a process in it. In the first of its
-// threads are the phases and what stands inside them, in the second changes of the
-// view, in the others collectives, so many that none overlaps another.
+// which each line holds one. A Recorder writes it. A peer is a process in it: its first
+// thread has the phases and the spans inside them, the second the changes of the view,
+// and the others the collectives, on so many threads that none overlaps another.
 type timeline struct {
 	name  string
 	limit int64 // bytes of a file; then the next begins, and the one before the last is lost
@@ -62,7 +63,7 @@ type part struct {
 	came time.Time
 }
 
-func New(name string, limit int64, now time.Time) (*timeline, error) {
+func newTimeline(name string, limit int64, now time.Time) (*timeline, error) {
 	t := &timeline{name: name, limit: limit, began: now.UnixNano(), pending: map[collective][]part{}}
 	return t, t.open()
 }
@@ -124,8 +125,8 @@ func (t *timeline) add(p *tracedPeer, s elastic.Span, now time.Time) {
 	}
 }
 
-// whole writes a span of a thread in which they follow each other. When the clock
-// of the peer was found to be a little other than before, they still do.
+// whole writes a span of a thread whose spans follow each other. It keeps them from overlapping when the
+// estimate of the peer's clock has changed.
 func (t *timeline) whole(p *tracedPeer, tid int, cat string, s elastic.Span) {
 	s.Begin = max(s.Begin, p.until[tid])
 	s.End = max(s.End, s.Begin)
@@ -152,8 +153,8 @@ const (
 	pendingTime = time.Second
 )
 
-// settle writes collectives that have parts of so many peers, or have waited for
-// long, and lets all be seen that was written.
+// settle writes the collectives that have parts of so many peers, or have waited for long, and flushes the
+// file.
 func (t *timeline) settle(peers int, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -165,8 +166,7 @@ func (t *timeline) settle(peers int, now time.Time) {
 	t.note(t.w.Flush())
 }
 
-// release writes a collective. Who has begun it last is the one for whom the
-// others have waited.
+// release writes a collective. The peer that began it last is the one for which the others have waited.
 func (t *timeline) release(key collective) {
 	parts := t.pending[key]
 	delete(t.pending, key)
@@ -237,7 +237,7 @@ func (t *timeline) rotate() {
 	t.note(os.Rename(t.name, t.older()))
 	if err := t.open(); err != nil {
 		t.note(err)
-		t.f, t.w = nil, bufio.NewWriter(nowhere{})
+		t.f, t.w = nil, bufio.NewWriter(io.Discard)
 	}
 	t.size = 0
 	line := t.line
@@ -253,10 +253,6 @@ func (t *timeline) older() string {
 	ext := filepath.Ext(t.name)
 	return strings.TrimSuffix(t.name, ext) + ".1" + ext
 }
-
-type nowhere struct{}
-
-func (nowhere) Write(p []byte) (int, error) { return len(p), nil }
 
 func (t *timeline) finish() {
 	end := "\n]\n"
@@ -298,9 +294,6 @@ func (ns micros) String() string { return fmt.Sprintf("%d.%03d", int64(ns)/1000,
 
 // quoted returns a JSON string.
 func quoted(s string) []byte {
-	b, err := json.Marshal(s)
-	if err != nil {
-		panic(err) // a string
-	}
+	b, _ := json.Marshal(s) // of a string, which cannot fail
 	return b
 }

@@ -1,15 +1,15 @@
-// Package autopsy is the command ringrun autopsy: it gathers what the peers of a run have
-// left, here, on their hosts and with those that live, and prints why the run ended.
-package autopsy
+package control
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"text/tabwriter"
+	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
@@ -20,11 +20,13 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-func Command() *cli.Command {
+// AutopsyCommand is ringrun autopsy. It gathers the black boxes of a run, from this host, from other hosts
+// and from peers that live, lets package autopsy examine them, and prints why the run ended.
+func AutopsyCommand() *cli.Command {
 	return &cli.Command{
 		Name: "autopsy", Usage: "tell why a run ended, or what happened to it, from the black boxes of its peers",
 		ArgsUsage: "[RUN | FOLDER… | ADDR]",
-		Description: "RUN is the name of a run that had peers on this machine; default: the last one. FOLDER has black boxes that\n" +
+		Description: "RUN is the name of a run that had peers on this host; default: the last one. FOLDER has black boxes that\n" +
 			"were copied from their hosts; with -H they are copied by ssh. If the run goes on, its peers are asked as well: those that are recorded here, or at ADDR.",
 		Flags: runs.AskFlags(append(hosts.Settings("the run was on these `HOSTS`: fetch what they have kept of it"), settings.Table{
 			{At: new(bool), Flag: "all", Help: "print the whole timeline, with every detail"},
@@ -37,9 +39,7 @@ func Command() *cli.Command {
 			}
 			r := autopsy.Examine(e.Case)
 			if c.Bool("json") {
-				enc := json.NewEncoder(os.Stdout)
-				enc.SetIndent("", "  ")
-				return enc.Encode(r)
+				return console.PrintJSON(os.Stdout, r)
 			}
 			return e.print(os.Stdout, r, c.Bool("all"))
 		},
@@ -57,10 +57,10 @@ type evidence struct {
 // gather finds the boxes that a command line means.
 func gather(ctx context.Context, c *cli.Command) (*evidence, error) {
 	e := &evidence{Case: autopsy.Case{Boot: blackbox.Boot()}}
+	e.Look = e.look
 	args := c.Args().Slice()
 	if len(args) == 1 {
 		if _, err := hosts.ParseAddrs(args[0]); err == nil && !runs.IsFolder(args[0]) {
-			e.Look = e.look
 			return e, e.ask(ctx, c, args[0])
 		}
 	}
@@ -86,12 +86,11 @@ func gather(ctx context.Context, c *cli.Command) (*evidence, error) {
 			e.lack = append(e.lack, "peers that run: "+err.Error())
 		}
 	}
-	e.Look = e.look
 	return e, nil
 }
 
-// gatherFrom takes what this machine and the hosts of a run have kept. The run is the
-// one named, or the last that this machine knows of.
+// gatherFrom takes what this host and the hosts of a run have kept. The run is the
+// one named, or the last that this host knows of.
 func (e *evidence) gatherFrom(ctx context.Context, c *cli.Command, args []string) error {
 	hosts, err := hosts.Find(c, os.Getenv)
 	if err != nil {
@@ -120,8 +119,7 @@ func (e *evidence) gatherFrom(ctx context.Context, c *cli.Command, args []string
 	return nil
 }
 
-// folderOf returns the folder of a run by its name, or the beginning of that; of
-// the last one without.
+// folderOf returns the folder of the run whose name begins so; of the last run for "".
 func folderOf(run string) (string, error) {
 	dir, err := runs.BoxFolder("any")
 	if err != nil {
@@ -141,7 +139,7 @@ func folderOf(run string) (string, error) {
 	return "", console.Usagef("there is no run %s, nor a folder of that name; there are %s", run, strings.Join(names, ", "))
 }
 
-// read takes what is in a folder: of boxes, or with one. From is how it is called.
+// read adds the boxes in a folder, or in its sub-folder of boxes. from is the folder's name for the user.
 func (e *evidence) read(dir, from string) error {
 	if sub := filepath.Join(dir, runs.BoxesDir); runs.IsFolder(sub) {
 		dir = sub
@@ -180,7 +178,7 @@ func (e *evidence) living() string {
 func (e *evidence) look(h blackbox.Header) autopsy.State {
 	start, state, ok := blackbox.StartOf(h.PID)
 	switch {
-	case slices.ContainsFunc(e.answered, func(id string) bool { return id == h.ID }):
+	case slices.Contains(e.answered, h.ID):
 		return autopsy.Running
 	case h.Boot != blackbox.Boot():
 		if name, _ := os.Hostname(); h.Host == name && h.Keeper == "" {
@@ -193,4 +191,59 @@ func (e *evidence) look(h blackbox.Header) autopsy.State {
 		return autopsy.Stopped
 	}
 	return autopsy.Running
+}
+
+// shownLines is how much of the timeline is shown unless all is asked for.
+const shownLines = 30
+
+func (e *evidence) print(w io.Writer, r autopsy.Report, all bool) error {
+	fmt.Fprintf(w, "%s\n\n", r.Cause)
+	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(t, "PEER\tHOST\tSTEPS\tLAST SEEN\tDOING\tMEMORY\tFATE")
+	for _, p := range r.Peers {
+		fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\t%.0f MB\t%s\n", p.Name, p.Host, p.Step, clockTime(p.Seen), p.Phase, float64(p.Memory)/1e6, p.Fate)
+	}
+	if err := t.Flush(); err != nil {
+		return err
+	}
+	lines := r.Timeline
+	if !all {
+		lines = autopsy.Important(lines, r.Fault, shownLines)
+	}
+	fmt.Fprintln(w)
+	for _, l := range lines {
+		mark := " "
+		if l.Weight == 3 {
+			mark = "*"
+		}
+		fmt.Fprintf(w, "%s %s  %s: %s\n", mark, clockTime(l.Time), strings.Join(l.Peers, " "), l.Text)
+	}
+	fmt.Fprintln(w)
+	return e.remarks(w, r, len(r.Timeline)-len(lines))
+}
+
+// remarks say what the report rests on.
+func (e *evidence) remarks(w io.Writer, r autopsy.Report, left int) error {
+	fmt.Fprintf(w, "run %s, %s; from %s", r.Run, r.Outcome, strings.Join(e.from, ", "))
+	if left > 0 {
+		fmt.Fprintf(w, "; %d more lines with -all", left)
+	}
+	fmt.Fprintln(w)
+	if len(r.Missing) > 0 {
+		fmt.Fprintf(w, "nothing is left here of %s: ringrun autopsy -H a,b fetches what their hosts have kept\n", strings.Join(r.Missing, ", "))
+	}
+	if len(r.Unaligned) > 0 {
+		fmt.Fprintf(w, "nobody has compared the clock of %s: their times may be off\n", strings.Join(r.Unaligned, ", "))
+	}
+	for _, s := range e.lack {
+		fmt.Fprintln(w, s)
+	}
+	return nil
+}
+
+func clockTime(t int64) string {
+	if t == 0 {
+		return "-"
+	}
+	return time.Unix(0, t).Format("15:04:05.000")
 }

@@ -1,4 +1,4 @@
-package autopsy
+package control
 
 import (
 	"errors"

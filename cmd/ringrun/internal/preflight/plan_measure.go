@@ -1,4 +1,4 @@
-package plan
+package preflight
 
 import (
 	"cmp"
@@ -18,16 +18,17 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// observeTime is how long a run is watched.
-const observeTime = 3 * time.Second
-
-// observed is what was measured of a run, and what the model says of it.
+// Observed is what ringrun plan -from has measured of a run, and what the model predicts for it. This file
+// has the two sources of measurements: such a run, and the file of -links.
 type observed struct {
 	Peers     int           `json:"peers"`
 	Steps     uint64        `json:"steps"`
 	Step      time.Duration `json:"step_ns"`
 	Predicted time.Duration `json:"predicted_ns"`
 }
+
+// observeTime is how long a run is watched.
+const observeTime = 3 * time.Second
 
 func (o *observed) print(w io.Writer) {
 	fmt.Fprintf(w, "the run of %s takes %v a step (%d steps seen); the model says %v for it, %+.0f %%\n",
@@ -106,38 +107,35 @@ func parseBandwidth(s string) (float64, error) {
 	return x, err
 }
 
-// slowestLink returns what ringrun doctor -json has measured, of the worst pair of
-// hosts: a ring is as fast as its slowest link.
+// slowestLink returns the slowest link in a file that ringrun doctor -json has written.
 func slowestLink(file string) (plan.Link, error) {
 	text, err := input.ReadFile(file)
 	if err != nil {
 		return plan.Link{}, fmt.Errorf("-links: %w", err)
 	}
-	var found struct {
-		Pairs []struct {
-			From, To string
-			Ways     []struct {
-				RTT       time.Duration `json:"rtt_ns"`
-				Bandwidth float64       `json:"bandwidth"`
-			}
-		}
-	}
+	var found struct{ Pairs []pair }
 	if err := json.Unmarshal([]byte(text), &found); err != nil {
 		return plan.Link{}, fmt.Errorf("-links %s: want what ringrun doctor -json prints: %w", file, err)
 	}
-	var l plan.Link
-	for _, p := range found.Pairs {
+	l, _ := slowest(found.Pairs)
+	if l.Bandwidth == 0 {
+		return l, fmt.Errorf("-links %s: no pair of hosts was measured in it: ringrun doctor -H a,b -json", file)
+	}
+	return l, nil
+}
+
+// slowest returns the least bandwidth and the greatest latency of all pairs, and the pair with that
+// bandwidth: a ring is as fast as its slowest link.
+func slowest(pairs []pair) (l plan.Link, at pair) {
+	for _, p := range pairs {
 		if len(p.Ways) == 0 || p.Ways[0].Bandwidth <= 0 {
 			continue
 		}
 		w := p.Ways[0]
 		if l.Bandwidth == 0 || w.Bandwidth < l.Bandwidth {
-			l.Bandwidth = w.Bandwidth
+			l.Bandwidth, at = w.Bandwidth, p
 		}
 		l.Latency = max(l.Latency, w.RTT/2+hopWork)
 	}
-	if l.Bandwidth == 0 {
-		return l, fmt.Errorf("-links %s: no pair of hosts was measured in it: ringrun doctor -H a,b -json", file)
-	}
-	return l, nil
+	return l, at
 }

@@ -1,12 +1,11 @@
-// Package doctor is the command ringrun doctor: it lets agents examine their hosts, and what
-// is between them.
-package doctor
+// Package preflight has the commands for before a run: ringrun doctor, which finds what would keep it from
+// working, and ringrun plan, which predicts how long a step takes.
+package preflight
 
 import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -33,10 +32,12 @@ import (
 	"golang.org/x/term"
 )
 
-func Command() *cli.Command {
+// DoctorCommand is ringrun doctor. It starts an agent on each host, has them examine their hosts and the
+// network between them, and lets package doctor judge what they find.
+func DoctorCommand() *cli.Command {
 	x, asJSON := new(checkup), new(bool)
 	return &cli.Command{
-		Name: "doctor", Usage: "tell what would keep a run from working, on this machine or between all",
+		Name: "doctor", Usage: "tell what would keep a run from working, on this host or between several",
 		UsageText: "ringrun doctor [-H HOSTS | -hostfile FILE] [options]",
 		Flags: cmdline.Flags(append(hosts.Settings("examine these `HOSTS`, and from each the ways to each other, as ringrun -H would use them"), settings.Table{
 			{At: &x.cache, Flag: "cache", Read: remote.ParseCache, Help: "they keep ringrun in this `DIR` (default: ~/.cache/ringrun there)"},
@@ -80,7 +81,7 @@ type checkup struct {
 // of a stage work on different hosts or pairs.
 type host struct {
 	hosts.Host
-	agent  *agent.DoctorConn // nil if the host cannot be used
+	agent  *agent.Conn // nil if the host cannot be used
 	facts  doctor.Facts
 	port   int                    // at which it answers probes
 	use    string                 // the address that peers on it bind
@@ -151,12 +152,21 @@ func (x *checkup) each(f func(h *host) error) {
 	all.Wait()
 }
 
+// ask sends a request to the host's agent. If that fails, the host is not examined further.
+func (h *host) ask(ctx context.Context, r doctor.Request) (doctor.Reply, error) {
+	reply, err := h.agent.AskDoctor(ctx, r)
+	if err != nil {
+		h.agent.Close()
+		h.agent = nil
+	}
+	return reply, err
+}
+
 // fail notes an error as a finding.
 func (h *host) fail(check string, err error) {
 	f := doctor.Finding{Status: doctor.Fail, Host: h.Name, Check: check, Found: err.Error(),
 		Cause: "the agent there does not do what it should", Remedy: h.ByHand() + " by hand; what it said is above"}
-	var t *doctor.Trouble
-	if errors.As(err, &t) {
+	if t, ok := errors.AsType[*doctor.Trouble](err); ok {
 		f.Found, f.Cause, f.Remedy = t.Said, t.Cause, t.Remedy
 	}
 	h.findings = append(h.findings, f)
@@ -170,19 +180,19 @@ func (x *checkup) startAgents(ctx context.Context, in *remote.Installer) {
 			begin := time.Now()
 			c, err := dial(ctx, in, h.Host)
 			if err != nil {
-				h.fail(h.door(), err)
+				h.fail(h.login(), err)
 				return
 			}
-			h.agent = agent.NewDoctorConn(c)
-			h.findings = append(h.findings, doctor.Finding{Status: doctor.OK, Host: h.Name, Check: h.door(),
+			h.agent = c
+			h.findings = append(h.findings, doctor.Finding{Status: doctor.OK, Host: h.Name, Check: h.login(),
 				Found: fmt.Sprintf("an agent runs there, after %v", time.Since(begin).Round(10*time.Millisecond))})
 		})
 	}
 	all.Wait()
 }
 
-// door is how the host is entered.
-func (h *host) door() string {
+// login names how the agent is started there.
+func (h *host) login() string {
 	switch {
 	case h.Local:
 		return "agent"
@@ -216,27 +226,33 @@ func (x *checkup) printJSON(w io.Writer, findings []doctor.Finding) error {
 		Sure  time.Duration `json:"clock_uncertain_ns"`
 		Facts doctor.Facts  `json:"facts"`
 	}
-	type pair struct {
-		From string       `json:"from"`
-		To   string       `json:"to"`
-		Ways []doctor.Way `json:"ways"`
-	}
 	out := struct {
 		OK       bool             `json:"ok"`
 		Findings []doctor.Finding `json:"findings"`
 		Hosts    []hostFacts      `json:"hosts"`
 		Pairs    []pair           `json:"pairs,omitempty"`
-	}{OK: !doctor.Sick(findings), Findings: findings}
+	}{OK: !doctor.Sick(findings), Findings: findings, Pairs: x.pairs()}
 	for _, h := range x.hosts {
 		out.Hosts = append(out.Hosts, hostFacts{h.Name, h.use, h.ahead, h.unsure, h.facts})
+	}
+	return console.PrintJSON(w, out)
+}
+
+// A pair is what one host has found out about its ways to another.
+type pair struct {
+	From string       `json:"from"`
+	To   string       `json:"to"`
+	Ways []doctor.Way `json:"ways"`
+}
+
+func (x *checkup) pairs() (all []pair) {
+	for _, h := range x.hosts {
 		for to, ways := range h.ways {
-			out.Pairs = append(out.Pairs, pair{h.Name, x.hosts[to].Name, ways})
+			all = append(all, pair{h.Name, x.hosts[to].Name, ways})
 		}
 	}
-	slices.SortFunc(out.Pairs, func(a, b pair) int { return cmp.Or(cmp.Compare(a.From, b.From), cmp.Compare(a.To, b.To)) })
-	enc := json.NewEncoder(w)
-	enc.SetIndent("", "  ")
-	return enc.Encode(out)
+	slices.SortFunc(all, func(a, b pair) int { return cmp.Or(cmp.Compare(a.From, b.From), cmp.Compare(a.To, b.To)) })
+	return all
 }
 
 const (
@@ -253,7 +269,7 @@ func (x *checkup) askFacts(ctx context.Context) {
 	var conns []*agent.Conn
 	for _, h := range x.hosts {
 		if h.agent != nil {
-			conns = append(conns, h.agent.Conn)
+			conns = append(conns, h.agent)
 		}
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, factsWait, errSlowAgent)
@@ -274,7 +290,7 @@ func (x *checkup) askFacts(ctx context.Context) {
 				q.Names = append(q.Names, other.Address())
 			}
 		}
-		reply, err := h.agent.Ask(ctx, doctor.Request{Query: &q})
+		reply, err := h.ask(ctx, doctor.Request{Query: &q})
 		if err == nil {
 			busy := h.facts.PortBusy
 			h.facts = *reply.Facts
@@ -296,7 +312,7 @@ func (h *host) limit(network paths.Filter) {
 	}
 	h.wanted = lets
 	var good []string
-	for _, a := range append([]string{h.use, h.agent.Conn.Server}, h.facts.Addrs...) {
+	for _, a := range append([]string{h.use, h.agent.Server}, h.facts.Addrs...) {
 		if lets(a) {
 			good = append(good, a)
 		}
@@ -305,7 +321,7 @@ func (h *host) limit(network paths.Filter) {
 		h.use = good[0]
 		return
 	}
-	h.port = 0 // nobody need try
+	h.port = 0 // the others need not probe it
 	h.findings = append(h.findings, doctor.Finding{Status: doctor.Fail, Host: h.Name, Check: "network",
 		Found: "it has " + strings.Join(h.facts.Addrs, ", "), Cause: "none of its addresses is in the -network wanted",
 		Remedy: "another -network, or an address of that network for the host"})
@@ -316,7 +332,7 @@ func (h *host) limit(network paths.Filter) {
 func (h *host) readClock(ctx context.Context) error {
 	for range clockAsks {
 		sent := time.Now()
-		reply, err := h.agent.Ask(ctx, doctor.Request{})
+		reply, err := h.ask(ctx, doctor.Request{})
 		if err != nil {
 			return err
 		}
@@ -331,15 +347,15 @@ func (h *host) readClock(ctx context.Context) error {
 // open lets a host answer probes: the first at the port that the founder is to
 // have, or at any if that one is taken.
 func (x *checkup) open(ctx context.Context, h *host, conns []*agent.Conn) error {
-	o := doctor.Open{Name: h.Name, Token: x.token, Reached: h.agent.Conn.Reached(conns), Toward: h.agent.Conn.Toward(conns)}
+	o := doctor.Open{Name: h.Name, Token: x.token, Reached: h.agent.Reached(conns), Toward: h.agent.Toward(conns)}
 	if h == x.hosts[0] {
 		o.Port = x.port
 	}
-	reply, err := h.agent.Ask(ctx, doctor.Request{Open: &o})
+	reply, err := h.ask(ctx, doctor.Request{Open: &o})
 	if err == nil && reply.Error != "" && o.Port != 0 {
 		h.facts.PortBusy = reply.Error
 		o.Port = 0
-		reply, err = h.agent.Ask(ctx, doctor.Request{Open: &o})
+		reply, err = h.ask(ctx, doctor.Request{Open: &o})
 	}
 	if err == nil && reply.Error != "" {
 		err = errors.New(reply.Error)
@@ -370,7 +386,7 @@ func (x *checkup) probe(ctx context.Context, from, to int) {
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, probeWait, errSlowAgent)
 	defer cancel()
-	reply, err := h.agent.Ask(ctx, doctor.Request{Target: &doctor.Target{Host: q.Name, Addrs: q.addrs(), Port: q.port, Token: x.token}})
+	reply, err := h.ask(ctx, doctor.Request{Target: &doctor.Target{Host: q.Name, Addrs: q.addrs(), Port: q.port, Token: x.token}})
 	if err != nil {
 		h.fail("agent", err)
 		return
@@ -385,7 +401,7 @@ const maxWays = 8
 func (h *host) addrs() []string {
 	addrs := []string{h.use}
 	seen := map[string]bool{h.use: true}
-	for _, a := range append([]string{h.agent.Conn.Server}, h.facts.Addrs...) {
+	for _, a := range append([]string{h.agent.Server}, h.facts.Addrs...) {
 		if a != "" && !seen[a] && len(addrs) < maxWays && (h.wanted == nil || h.wanted(a)) {
 			addrs, seen[a] = append(addrs, a), true
 		}
@@ -434,10 +450,8 @@ type model struct {
 	compute time.Duration // of one peer, for a step
 }
 
-const (
-	hopWork  = 20 * time.Microsecond // of the processors, for a message
-	wellUsed = 0.8                   // of what peers would do if they need not talk
-)
+// wellUsed is the efficiency below which the doctor recommends options.
+const wellUsed = 0.8
 
 // advise says what steps would take over the slowest link, which all peers of a ring wait for, and
 // by how much options would help.
@@ -446,21 +460,12 @@ func (x *checkup) advise() []doctor.Finding {
 	if s.Params == 0 || s.Compute == 0 {
 		return nil
 	}
-	f := doctor.Finding{Status: doctor.OK, Check: "model"}
 	for _, h := range x.hosts {
 		s.Peers, s.Slots = s.Peers+h.Slots, max(s.Slots, h.Slots)
-		for to, ways := range h.ways {
-			if len(ways) == 0 || ways[0].Bandwidth <= 0 {
-				continue
-			}
-			w := ways[0]
-			if s.Link.Bandwidth == 0 || w.Bandwidth < s.Link.Bandwidth {
-				s.Link.Bandwidth, f.Host, f.To = w.Bandwidth, h.Name, x.hosts[to].Name
-			}
-			s.Link.Latency = max(s.Link.Latency, w.RTT/2+hopWork)
-		}
 	}
-	if s.Link.Bandwidth == 0 {
+	link, at := slowest(x.pairs())
+	f := doctor.Finding{Status: doctor.OK, Host: at.From, To: at.To, Check: "model"}
+	if s.Link = link; link.Bandwidth == 0 {
 		return nil
 	}
 	now, err := s.Predict()

@@ -1,9 +1,10 @@
-package autopsy
+package control
 
 import (
 	"bufio"
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -18,16 +19,14 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
+	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/elastic/autopsy"
 	"github.com/ringrun/ringrun/elastic/blackbox"
+	"github.com/urfave/cli/v3"
 )
 
-const (
-	fetchWait = 30 * time.Second // for the boxes of one host
-	fetchMost = 256 << 20        // bytes of them
-)
-
-// fetch adds what other hosts have kept of a run that is over. A host that cannot be
-// asked is named; what the rest have is still worth a look.
+// fetch adds the boxes that other hosts have kept of a run, for ringrun autopsy -H. A host that cannot be
+// asked is named, and the others are still used. Further down, ask fetches boxes from peers that live.
 func (e *evidence) fetch(ctx context.Context, hosts []hosts.Host, run string) error {
 	g, err := proc.StartGuard()
 	if err != nil {
@@ -59,6 +58,11 @@ func (e *evidence) fetch(ctx context.Context, hosts []hosts.Host, run string) er
 	return nil
 }
 
+const (
+	fetchWait = 30 * time.Second // for the boxes of one host
+	fetchMost = 256 << 20        // bytes of them
+)
+
 // boxScript prints the files of a run, each after a line with its name and length.
 const boxScript = `
 case $XDG_STATE_HOME in /*) s=$XDG_STATE_HOME ;; *) s=$HOME/.local/state ;; esac
@@ -86,7 +90,7 @@ func fetchBoxes(ctx context.Context, h hosts.Host, run, dir string, g *proc.Guar
 	go func() {
 		err := unpackBoxes(io.LimitReader(out, fetchMost), dir)
 		unpacked <- err
-		_, _ = io.Copy(io.Discard, out) // so that whoever writes comes to its end
+		_, _ = io.Copy(io.Discard, out) // so that ssh can end
 	}()
 	ran := proc.RunGuarded(cmd, g)
 	in.Close()
@@ -137,4 +141,66 @@ func unpackBox(br *bufio.Reader, head, dir string) error {
 		return errCutBoxes
 	}
 	return os.WriteFile(filepath.Join(dir, name), b, 0o600)
+}
+
+// ask adds what the peers of a run that goes on have: their own boxes, and their
+// copies of others.
+func (e *evidence) ask(ctx context.Context, c *cli.Command, addr string) error {
+	a, err := runs.NewClient(c, addr)
+	if err != nil {
+		return err
+	}
+	first, err := a.First(ctx)
+	if err != nil {
+		return err
+	}
+	var mu sync.Mutex
+	var asking sync.WaitGroup
+	for _, p := range first.Peers {
+		asking.Go(func() {
+			boxes, clock, err := boxesOf(ctx, a, p.Addr)
+			mu.Lock()
+			defer mu.Unlock()
+			if err != nil {
+				e.lack = append(e.lack, fmt.Sprintf("%s: %v", p.ID, err))
+				return
+			}
+			clock.Boot = boxes[0].Header.Boot
+			e.Boxes, e.Clocks = append(e.Boxes, boxes...), append(e.Clocks, clock)
+			e.answered = append(e.answered, boxes[0].Header.ID)
+		})
+	}
+	asking.Wait()
+	e.from = append(e.from, fmt.Sprintf("%d of the %d peers of the run", len(e.answered), len(first.Peers)))
+	return nil
+}
+
+// boxesOf fetches the boxes that a peer has, its own first, and how its clock differs from ours.
+func boxesOf(ctx context.Context, a *runs.Client, addr string) (all []blackbox.Recording, c autopsy.Clock, err error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, runs.AskTimeout, runs.ErrMute)
+	defer cancel()
+	ahead, err := a.ClockOf(ctx, addr)
+	if err != nil {
+		return nil, c, err
+	}
+	var b bytes.Buffer
+	began := time.Now()
+	if err := a.Get(ctx, addr, "/blackbox", &b); err != nil {
+		return nil, c, err
+	}
+	var got elastic.Boxes
+	if err := json.Unmarshal(b.Bytes(), &got); err != nil {
+		return nil, c, err
+	}
+	for _, box := range got.Boxes {
+		r, err := blackbox.Parse(box)
+		if err != nil {
+			return nil, c, err
+		}
+		all = append(all, r)
+	}
+	if len(all) == 0 {
+		return nil, c, blackbox.ErrNoBox
+	}
+	return all, autopsy.Clock{Ahead: ahead, Slack: int64(time.Since(began))}, nil
 }

@@ -1,0 +1,189 @@
+package launcher
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
+	"golang.org/x/sync/errgroup"
+)
+
+// A dialer brings the program to hosts and starts an agent on each. runJob calls connect, so that all
+// hosts are ready before the first worker starts; the job calls lateHost.
+type dialer struct {
+	opts      *options
+	out       *console.Printer
+	installer *remote.Installer
+	conns     []*agent.Conn // by host, as they were at the start
+}
+
+// connect builds the program and starts an agent on every host. It tries the
+// hosts first, so that one out of reach is named at once.
+func (x *dialer) connect(ctx context.Context) error {
+	remotes, err := forAll(ctx, x.opts.hosts, func(ctx context.Context, _ int, h hosts.Host) (*remote.Remote, error) {
+		return x.installer.Reach(ctx, h)
+	})
+	if err != nil {
+		return err
+	}
+	progs := make([]string, len(x.opts.hosts))
+	for i, r := range remotes {
+		paths, err := x.installer.Build(ctx, r)
+		if err != nil {
+			return err
+		}
+		progs[i] = paths[1]
+	}
+	x.conns, err = forAll(ctx, remotes, func(ctx context.Context, _ int, r *remote.Remote) (*agent.Conn, error) {
+		return agent.Dial(ctx, x.installer, r, x.opts.lease)
+	})
+	if err == nil {
+		err = x.fits()
+	}
+	if err == nil {
+		x.hintEnv(progs)
+		err = x.findPaths(ctx)
+	}
+	for _, c := range x.conns {
+		if c != nil && err != nil {
+			c.Close()
+		}
+	}
+	return err
+}
+
+// forAll calls f for all items at once, and returns the results. The first error cancels the other calls.
+func forAll[T, R any](ctx context.Context, items []T, f func(context.Context, int, T) (R, error)) ([]R, error) {
+	results := make([]R, len(items))
+	calls, ctx := errgroup.WithContext(ctx)
+	for i, item := range items {
+		calls.Go(func() (err error) {
+			results[i], err = f(ctx, i, item)
+			return err
+		})
+	}
+	return results, calls.Wait()
+}
+
+// lateHost starts an agent on a host while the job runs.
+func (x *dialer) lateHost(ctx context.Context, h hosts.Host) (*agent.Conn, error) {
+	r, err := x.installer.Reach(ctx, h)
+	if err != nil {
+		return nil, err
+	}
+	c, err := agent.Dial(ctx, x.installer, r, x.opts.lease)
+	if err != nil {
+		return nil, err
+	}
+	if err := x.settle(ctx, c); err != nil {
+		c.Close()
+		return nil, err
+	}
+	return c, nil
+}
+
+// fits returns an error if a host has no room for its workers, and warns once if they far outnumber its
+// processors.
+func (x *dialer) fits() error {
+	peers := x.opts.n
+	if x.opts.step != nil {
+		peers = x.opts.step.Size
+	}
+	var full []string
+	for i, c := range x.conns {
+		workers := 0
+		for _, at := range x.opts.place {
+			if at == i {
+				workers++
+			}
+		}
+		if why := c.Capacity.Lacks(workers, peers); why != "" {
+			return fmt.Errorf("%s on host %s: %s", console.Count(workers, "worker"), c.Host.Name, why)
+		}
+		if n := c.Capacity.Processors; n > 0 && workers > crowded*n {
+			full = append(full, fmt.Sprintf("%s share %s of host %s", console.Count(workers, "worker"), console.Count(n, "processor"), c.Host.Name))
+		}
+	}
+	if len(full) > 0 {
+		x.out.Note("%s: they take turns, so they start slowly and train no faster than a few", strings.Join(full, "; "))
+	}
+	return nil
+}
+
+// hintEnv says which variables workers on other hosts may miss.
+func (x *dialer) hintEnv(progs []string) {
+	var names, hosts []string
+	for i, c := range x.conns {
+		if c.Host.Local {
+			continue
+		}
+		missing := missingEnv(os.Environ(), x.opts.env, c.Env, progs[i])
+		if len(missing) > 0 {
+			hosts = append(hosts, c.Host.Name)
+		}
+		names = append(names, missing...)
+	}
+	if len(names) == 0 {
+		return
+	}
+	slices.Sort(names)
+	names = slices.Compact(names)
+	are, them := console.Either(len(names), "is", "are"), console.Either(len(names), "it", "them")
+	x.out.Note("%s %s set here and not on host %s, and %s seems to read %s: -env %s takes %s along",
+		strings.Join(names, ", "), are, strings.Join(hosts, ", "), filepath.Base(x.opts.prog), them, strings.Join(names, ","), them)
+}
+
+// missingEnv returns the variables of own that the program mentions, and that are neither given by -env
+// nor among the names that a host has.
+func missingEnv(own []string, given, names []string, prog string) (missing []string) {
+	var text []byte
+	session := regexp.MustCompile(ofSession)
+	for _, v := range own {
+		name, value, _ := strings.Cut(v, "=")
+		if value == "" || !proc.Variable.MatchString(name) || session.MatchString(name) || slices.Contains(names, name) ||
+			slices.ContainsFunc(given, func(g string) bool { return strings.HasPrefix(g, name+"=") }) {
+			continue
+		}
+		if text == nil {
+			var err error
+			if text, err = os.ReadFile(prog); err != nil {
+				return nil
+			}
+		}
+		if mentions(text, name) {
+			missing = append(missing, name)
+		}
+	}
+	return missing
+}
+
+// mentions reports whether a program has the name of a variable in it. In a script it must be a whole
+// word. In an executable strings have no boundaries, so short names, which occur by chance, do not count.
+func mentions(text []byte, name string) bool {
+	if !bytes.HasPrefix(text, []byte("#!")) {
+		return len(name) > 3 && bytes.Contains(text, []byte(name))
+	}
+	found, _ := regexp.Match(`\b`+name+`\b`, text) // of letters, digits and _: a pattern always
+	return found
+}
+
+// ofSession matches variables that belong to a host, a login or a tool. They are not missed on other
+// hosts, though a program may mention them.
+const ofSession = `^(_|HOME|PWD|OLDPWD|SHLVL|SHELL|USER|LOGNAME|HOSTNAME|HOSTTYPE|OSTYPE|MACHTYPE|PATH|MANPATH|INFOPATH|LANG|LANGUAGE|LC_.*|` +
+	`TZ|TERM|TERM_.*|COLORTERM|NO_COLOR|COLUMNS|LINES|MAIL|TMPDIR|TEMP|TMP|DISPLAY|WAYLAND_DISPLAY|EDITOR|VISUAL|PAGER|LESS.*|LS_.*|HIST.*|PS[0-9]|` +
+	`SSH_.*|XDG_.*|DBUS_.*|SUDO_.*|GPG_.*|SYSTEMD_.*|INVOCATION_ID|JOURNAL_STREAM|WINDOWID|TMUX.*|STY|DEBUG|VERSION|GITHUB_.*|` +
+	`GOPATH|GOROOT|GOBIN|GOENV|GOFLAGS|GOCACHE.*|GOMODCACHE|GOMOD|GOTMPDIR|GOPROXY|GONOPROXY|GOSUMDB|GONOSUMDB|GOPRIVATE|GOINSECURE|GOVCS|GOWORK|` +
+	`GOTOOL.*|GOOS|GOARCH|GOAMD64|GOARM.*|GOEXPERIMENT|GOROOT_FINAL|GOTELEMETRY.*|CGO_.*|CC|CXX|AR|SSL_CERT_.*|(?i:.*_PROXY)|RINGRUN_.*)$`
+
+// crowded is the number of workers per processor above which the user is warned.
+const crowded = 8
