@@ -1,11 +1,27 @@
 package main
 
 import (
+	"encoding/json"
+	"encoding/xml"
 	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
+	"github.com/ringrun/ringrun/cmd/internal/reference"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/launcher"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/model"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/preflight"
+	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/elastic/safetensors"
+	"github.com/ringrun/ringrun/membership/settings"
 )
 
 // A command takes its own options, and refuses those of a launcher, which would
@@ -40,4 +56,184 @@ func TestManualSections(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestConfigFile(t *testing.T) {
+	parallel(t)
+	s := newStage(t)
+	file := filepath.Join(s.dir, "run.yaml")
+	write := func(text string) {
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write("n: 2\nH: [localhost:3]\nsilence: 3s\nprogram: " + workerProg(t) + "\nargs: [-env]\n")
+	s.ringrun("-config", file).ends(0, `^\[1\] RINGRUN_SILENCE=3s$`)
+	text := s.ringrun("-config", file, "-n", "1", "-silence", "2s").ends(0, `^\[0\] RINGRUN_SILENCE=2s$`)
+	if strings.Contains(text, "[1]") {
+		t.Errorf("the command line counts less than the file:\n%s", text)
+	}
+	for text, want := range map[string]string{
+		"n: 2\nspeed: 3\n": `line 2: there is no option "speed"`,
+		"n: two\n":         `line 1: n: .*"two"`,
+		"- n\n":            `want lines of the form option: value`,
+		"n: {a: 1}\n":      `line 1: n: want a value or a list`,
+		"n: [\n":           `yaml: line`,
+		"config: x\n":      `there is no option "config"`,
+		"n: 1\n":           `^ringrun: no PROG`,
+	} {
+		write(text)
+		s.ringrun("-config", file).ends(2, want)
+	}
+	s.ringrun("-config", filepath.Join(s.dir, "none")).ends(2, `-config: open .*none: no such file`)
+}
+
+func TestManual(t *testing.T) {
+	parallel(t)
+	s := newStage(t)
+	page := s.ringrun("man").ends(0)
+	for _, f := range newCommand().Flags {
+		if name := f.Names()[0]; !strings.Contains(page, `\fB-`+name+`\fP`) {
+			t.Errorf("option -%s is not in the manual", name)
+		}
+	}
+	if !strings.HasPrefix(page, ".nh\n.TH RINGRUN 1") || !strings.Contains(page, "ringrun -n 4 ./cmd/mnist") {
+		t.Errorf("no manual page:\n%.300s", page)
+	}
+	for _, shell := range []string{"bash", "zsh", "fish", "pwsh"} {
+		s.ringrun("completion", shell).ends(0, `generate-shell-completion`)
+	}
+}
+
+func TestReference(t *testing.T) {
+	reference.Check(t, "ringrun", topics(launcher.Settings()))
+	reference.Check(t, "ringrun commands", reference.Commands("ringrun", newCommand().Commands))
+	reference.Check(t, "internal", internal())
+}
+
+// topics lists settings by topic.
+func topics(t settings.Table) string {
+	var b strings.Builder
+	var config elastic.Config
+	shared, topic := config.Settings(), ""
+	for _, s := range t {
+		if s.Internal {
+			continue
+		}
+		if s.Topic != topic {
+			topic = s.Topic
+			fmt.Fprintf(&b, "\n### %s\n\n| option | variable | `elastic.Config` | default | |\n|---|---|---|---|---|\n", topic)
+		}
+		field := ""
+		if i := slices.IndexFunc(shared, func(c settings.Setting) bool { return c.Env == s.Env }); s.Env != "" && i >= 0 {
+			field = fieldAt(reflect.ValueOf(&config).Elem(), reflect.ValueOf(shared[i].At))
+		}
+		fmt.Fprintf(&b, "| %s | %s | %s | %s | %s |\n", reference.Option(s), reference.Code(s.Env), reference.Code(field), reference.Code(s.Default), reference.Help(s))
+	}
+	return b.String()
+}
+
+// internal lists the variables that are for launchers.
+func internal() string {
+	var b strings.Builder
+	b.WriteString("| variable | |\n|---|---|\n")
+	for _, s := range new(elastic.Config).Settings() {
+		if s.Internal {
+			fmt.Fprintf(&b, "| %s | %s |\n", reference.Code(s.Env), reference.Help(s))
+		}
+	}
+	return b.String()
+}
+
+// fieldAt returns the name of the field to which at points.
+func fieldAt(of, at reflect.Value) string {
+	for i := range of.NumField() {
+		f := of.Type().Field(i)
+		switch {
+		case !f.IsExported():
+		case of.Field(i).Addr().Pointer() == at.Pointer() && f.Type.Kind() == at.Type().Elem().Kind():
+			return f.Name
+		case f.Type.Kind() == reflect.Struct:
+			if name := fieldAt(of.Field(i), at); name != "" {
+				return f.Name + "." + name
+			}
+		}
+	}
+	return ""
+}
+
+func TestModel(t *testing.T) {
+	parallel(t)
+	s, dir := newStage(t), t.TempDir()
+	path := filepath.Join(dir, "m.safetensors")
+	if err := safetensors.WriteFile(path, map[string]string{"steps": "5"}, safetensors.Of("w", []float32{1, -2}, 2, 1)); err != nil {
+		t.Fatal(err)
+	}
+	s.ringrun("model", path).ends(0, `^  steps  5$`, `^w +f32 +\[2 1\] +-2 +1 *$`)
+	s.ringrun("model", path, path).ends(0, `m\.safetensors has the same 1 tensor as `)
+	var r model.Report
+	if err := json.Unmarshal([]byte(s.ringrun("model", "-json", path).ends(0)), &r); err != nil || r.Parameters != 2 || r.Tensors[0].Range.Least != -2 {
+		t.Errorf("%+v, error %v", r, err)
+	}
+	text := filepath.Join(dir, "text")
+	if err := os.WriteFile(text, []byte("no model at all"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for args, want := range map[string]string{
+		"model": `no FILE`, "model " + text: `text: .*this is no safetensors file$`, "model " + filepath.Dir(dir): `is a folder`, "model " + path + " " + dir + "/none": `none: no such file`,
+	} {
+		status := 1
+		if args == "model" {
+			status = 2
+		}
+		s.ringrun(strings.Fields(args)...).ends(status, want)
+	}
+}
+
+func TestPlan(t *testing.T) {
+	parallel(t)
+	s := newStage(t)
+	svg := filepath.Join(t.TempDir(), "plan.svg")
+	s.ringrun("plan", "-n", "64", "-params", "25M", "-batch", "32", "-compute", "180ms", "-bandwidth", "1Gbit", "-latency", "100us", "-plot", svg).ends(0,
+		`^64 peers, 1 on each host; 25 M parameters of 4 bytes, codec raw; 180ms of computation in a step of 32 samples; links of 118 MB/s and 100µs$`,
+		`^ +1 +180ms +0s +0s +0s +1\.00 +█{10} +1\.0 +178 *$`, `^ +64 +1\.\d+s `, `^limited by bandwidth: 196\.9 MB leave each host`,
+		`^  -codec int8 +0\.\d\d → 0\.\d\d, 3\.\d+ times as fast  \(gradients are rounded`)
+	text, err := os.ReadFile(svg)
+	if err != nil || strings.Count(string(text), "<circle") != 7 {
+		t.Errorf("%v\n%s", err, text)
+	}
+	for d := xml.NewDecoder(strings.NewReader(string(text))); err == nil; {
+		if _, err = d.Token(); err != nil && !errors.Is(err, io.EOF) {
+			t.Error(err)
+		}
+	}
+	var f preflight.Forecast
+	if err := json.Unmarshal([]byte(s.ringrun("plan", "-n", "3", "-slots", "3", "-params", "1M", "-compute", "1s", "-json").ends(0)), &f); err != nil {
+		t.Fatal(err)
+	}
+	if n := len(f.Table); n != 3 || f.Table[2].Algorithm != "shared" || f.Table[2].Efficiency < 0.9 {
+		t.Errorf("on one host: %+v", f.Table)
+	}
+	for args, want := range map[string]string{
+		"plan": `-params: how many parameters`, "plan -params 1M": `-compute: what does a step`, "plan -params 1M -compute 1s": `-bandwidth: what do the links`,
+		"plan -params x": `"x" is not a number such as 25M`, "plan -params 1M -compute 1s -bandwidth 3": `"3": bits or bytes`,
+		"plan -params 1M -compute 1s -bandwidth 1Gbit -codec zstd": `codec "zstd"`, "plan -batch-policy x": `want constant, scale`,
+		"plan -plot x.png": `want an \.svg`, "plan -params 1M -bucket 0": `-bucket 0: want`, "plan -params 1M -compute 1s -bandwidth 1Gbit -n 0": `-n 0: want at least 1`,
+	} {
+		s.ringrun(strings.Fields(args)...).ends(2, want)
+	}
+}
+
+// A run that goes on tells what plan needs.
+func TestPlanFromARun(t *testing.T) {
+	parallel(t)
+	s := newStage(t)
+	const atLeast20ms = `(?:(?:[2-9]\d|\d{3,})(?:\.\d+)?ms|[1-9]\d*(?:\.\d+)?s)`
+	l := s.ringrun("-n", "2", "-transport", "tcp", trainerProg(t), "-pause", "20ms")
+	l.pid(1)
+	addr := l.until(1, `-join (\S+) `)[0][1]
+	s.ringrun("plan", "-from", addr, "-n", "4").ends(0, `^4 peers, 1 on each host; .*codec raw; `+atLeast20ms+` of computation in a step; links of `,
+		`^the run of 2 peers takes `+atLeast20ms+` a step \(\d+ steps seen\); the model says `)
+	l.signal(syscall.SIGTERM)
+	<-l.done
 }

@@ -1,8 +1,12 @@
 package main
 
 import (
+	"flag"
+	"fmt"
+	"net"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -10,6 +14,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
+	"github.com/ringrun/ringrun/cmd/ringrun/paths"
 )
 
 // withHosts gives the stage an ssh for which every name is a host.
@@ -141,4 +146,146 @@ func TestNoOrphansOnHosts(t *testing.T) {
 	l.until(4, `waiting`)
 	l.signal(syscall.SIGKILL)
 	s.nothingLeft()
+}
+
+var crossed = flag.Bool("cross", false, "also build ringrun for another platform and run it, which takes a minute")
+
+// withUname gives a host another answer to uname.
+func (s *stage) withUname(host, answer string) *stage {
+	s.t.Helper()
+	bin := filepath.Join(envOf(s, "TEST_HOSTS"), host, "bin")
+	if err := os.MkdirAll(bin, 0o700); err != nil {
+		s.t.Fatal(err)
+	}
+	system, machine, _ := strings.Cut(answer, " ")
+	script := "#!/bin/sh\ncase $1 in\n-s) echo " + system + " ;;\n-m) echo " + machine + " ;;\n*) echo somewhere ;;\nesac\n"
+	writeFile(s.t, filepath.Join(bin, "uname"), script, 0o700)
+	return s
+}
+
+func TestOtherPlatform(t *testing.T) {
+	parallel(t)
+	s := newStage(t).withNewHosts().withUname("apple", "Darwin arm64")
+	s.ringrun("-H", "localhost,apple", workerProg(t)).ends(1,
+		`^ringrun: host apple is darwin/arm64, and \S+/worker is for `+remote.ThisPlatform+`: give its Go code \(a folder with a main package\), `+
+			`which is then built for each host, or an executable for darwin/arm64 \(ringrun doctor `)
+	if _, err := os.Stat("/usr/bin/go"); err == nil {
+		return // cannot be taken from PATH
+	}
+	ssh, _, _ := strings.Cut(envOf(s, "PATH"), ":")
+	s.env = append(s.env, "PATH="+ssh+":/usr/bin:/bin")
+	script := filepath.Join(s.dir, "anywhere")
+	writeFile(t, script, "#!/bin/sh\nexit 3\n", 0o700)
+	s.ringrun("-H", "apple", script).ends(1, `^ringrun: host apple is darwin/arm64: no go command in PATH to build ringrun for it: install Go, `+
+		`or put ringrun of that platform and the same version here: \S+/ringrun-darwin-arm64 \(ringrun doctor `)
+}
+
+// Both are built for the host, and run there. The 32-bit cousin of this host's
+// processor needs no other machine.
+func TestCrossBuild(t *testing.T) {
+	switch {
+	case remote.ThisPlatform != "linux/amd64":
+		t.Skipf("%s runs no programs of another platform", remote.ThisPlatform)
+	case !*crossed:
+		t.Skip("without -cross")
+	}
+	s := newStage(t).withNewHosts().withUname("old", "Linux i686")
+	s.ringrun("-H", "localhost,old", "./testdata/worker", "-env").ends(0,
+		`^ringrun: building ./testdata/worker for linux/386; `, `^ringrun: building ringrun for linux/386; `,
+		`^ringrun: copying worker .* to old$`, `^\[1\] HOME=.*/old$`)
+	copies, _ := filepath.Glob(envOf(s, "TEST_HOSTS") + "/old/.cache/ringrun/*/[a-z]*")
+	for _, c := range copies {
+		if is, err := remote.PlatformsOf(c); err != nil || !slices.Equal(is, []string{"linux/386"}) {
+			t.Errorf("%s is for %s, %v", c, is, err)
+		}
+	}
+	if len(copies) != 2 {
+		t.Errorf("copies: %q, want two", copies)
+	}
+}
+
+// A host that is added later listens in the network that the user wants, or not at
+// all.
+func TestNetworkOfLateHost(t *testing.T) {
+	needLong(t)
+	own, err := paths.Own()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, tt := range []struct{ network, late string }{
+		{own[0].IP.String(), `^\[1\] RINGRUN_BIND=` + regexp.QuoteMeta(net.JoinHostPort(own[0].IP.String(), "0")) + `$`},
+		{own[0].Iface, `^\[1\] RINGRUN_BIND=`},
+	} {
+		s := newStage(t).withHosts()
+		list := filepath.Join(s.dir, "hosts")
+		write := func(text string) {
+			if err := os.WriteFile(list, []byte(text), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		write("a\n")
+		l := s.ringrun("-network", tt.network, "-hosts-from", "cat "+list, workerProg(t), "-env", "-polite")
+		l.until(1, `^\[0\] waiting`)
+		write("a\nb\n")
+		l.until(1, tt.late)
+		l.signal(syscall.SIGTERM)
+		l.until(2, `got terminated`)
+		l.ends(128 + int(syscall.SIGTERM))
+	}
+}
+
+// withSlurm gives the stage an srun for which every name is a node.
+func (s *stage) withSlurm(env ...string) *stage {
+	s.t.Helper()
+	bin := s.t.TempDir()
+	script, err := filepath.Abs("testdata/srun")
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	if err := os.Symlink(script, filepath.Join(bin, "srun")); err != nil {
+		s.t.Fatal(err)
+	}
+	s.onHosts(bin)
+	s.env = append(append(s.env, "SLURM_JOB_ID=7"), env...)
+	return s
+}
+
+func TestSlurmAllocation(t *testing.T) {
+	parallel(t)
+	s := newStage(t).withSlurm("SLURM_JOB_NODELIST=n[1-2]", "SLURM_TASKS_PER_NODE=2,1")
+	s.ringrun(workerProg(t), "-env").ends(0, `^\[0\] HOME=.*/n1$`, `^\[1\] HOME=.*/n1$`, `^\[2\] HOME=.*/n2$`)
+	s.ringrun("-H", "localhost:2", workerProg(t), "-env").ends(0, `^\[1\] HOME=`)
+	down := newStage(t).withSlurm("SLURM_JOB_NODELIST=n1,down")
+	down.ringrun(workerProg(t)).ends(1, `^ringrun: host down: srun: error: Required node not available`)
+	none := newStage(t).withSlurm("SLURM_JOB_NODELIST=n1", "PATH="+t.TempDir())
+	none.ringrun(workerProg(t)).ends(1, `srun is not in PATH; add it \(module load slurm\).* \(ringrun doctor tells more\)$`)
+}
+
+func TestSlurmStep(t *testing.T) {
+	parallel(t)
+	dir := t.TempDir()
+	var tasks []*command
+	for i := range 3 {
+		s := newStage(t).withSlurm("SLURM_STEP_ID=0", "SLURM_STEP_NUM_TASKS=3", "SLURM_STEP_NODELIST=localhost",
+			fmt.Sprint("SLURM_PROCID=", i), "SLURM_SUBMIT_DIR="+dir)
+		if i == 0 {
+			s.ringrun("-detach", workerProg(t)).ends(2, `^ringrun: -detach: Slurm ends what a task of a step leaves behind`)
+		}
+		tasks = append(tasks, s.ringrun(workerProg(t), "-polite"))
+	}
+	for _, l := range tasks {
+		l.until(1, `^ringrun: view 2: 3 peers$`)
+		if st, err := os.Stat(filepath.Join(dir, ".ringrun-7.0")); err != nil || st.Mode().Perm() != 0o600 {
+			t.Errorf("the founder's record: %v, %v", st, err)
+		}
+	}
+	for _, l := range tasks {
+		l.signal(syscall.SIGTERM)
+	}
+	for _, l := range tasks {
+		l.ends(128 + int(syscall.SIGTERM))
+	}
+	if left, _ := os.ReadDir(dir); len(left) > 0 {
+		t.Errorf("left behind: %v", left)
+	}
 }

@@ -1,0 +1,102 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/checks"
+)
+
+func TestDetach(t *testing.T) {
+	parallel(t)
+	for _, hosts := range []string{"localhost:3", "a:2,b"} {
+		t.Run(hosts, func(t *testing.T) {
+			s := newStage(t).withHosts()
+			state := t.TempDir()
+			s.env = append(s.env, "XDG_STATE_HOME="+state, "TEST_SESSION=1")
+			s.ringrun("-H", hosts, "-detach", trainerProg(t)).ends(0,
+				`^ringrun: 3 workers go on without this launcher; see ringrun status \d+\.\d`)
+			follow := s.ringrun("logs", "-f")
+			follow.until(3, `^\[\d\] step \d1$`)
+			if err := os.RemoveAll(filepath.Join(s.dir, "ringrun")); err != nil { // XDG_RUNTIME_DIR, when the user has logged out
+				t.Fatal(err)
+			}
+			s.ringrun("status").ends(0, `^2 +p2-\w+`)
+			s.ringrun("logs").ends(0, `^\[0\] step 1$`, `^\[2\] step 1$`)
+			s.ringrun("stop").ends(0, `^ringrun: asking 3 peers to end$`)
+			follow.ends(0)
+			s.ringrun("status").ends(2, `no run of this user goes on here`)
+			logs, _ := filepath.Glob(filepath.Join(state, "ringrun", "*", "worker-2.log"))
+			if len(logs) != 1 {
+				t.Fatalf("logs of worker 2: %q", logs)
+			}
+			if b, err := os.ReadFile(logs[0]); err != nil || !strings.HasPrefix(string(b), "step 1\nstep 11\n") {
+				t.Errorf("%s: %.40q, %v", logs[0], b, err)
+			}
+		})
+	}
+}
+
+func TestOutput(t *testing.T) {
+	parallel(t)
+	s := newStage(t)
+	dir := filepath.Join(t.TempDir(), "out")
+	s.ringrun("-n", "2", "-output", dir, workerProg(t), "-long", "10").ends(0, `^\[1\] xxxxxxxxxx\.$`)
+	b, err := os.ReadFile(filepath.Join(dir, "worker-1.log"))
+	if err != nil || !strings.Contains(string(b), "xxxxxxxxxx.\nno end\n") {
+		t.Errorf("worker 1 wrote %q, %v", b, err)
+	}
+	s.ringrun("-output", "/proc/none", workerProg(t)).ends(1, `^ringrun: worker 0 does not start on host localhost: a folder for the output: `)
+}
+
+// With -log-format json nothing that a run writes is anything but an object: not
+// what its workers print, not the error at the end.
+func TestRunInObjects(t *testing.T) {
+	parallel(t)
+	for _, tt := range []struct {
+		args   []string
+		status int
+		msg    string
+		worker bool
+	}{
+		{[]string{"-n", "2", workerProg(t)}, 0, "view 2: 2 peers", true},
+		{[]string{"-n", "1", "no-such-program"}, 1, "no-such-program", false},
+	} {
+		text := newStage(t).ringrun(append([]string{"-log-format", "json"}, tt.args...)...).ends(tt.status)
+		said, line := false, false
+		for _, o := range checks.DecodeLines(t, text) {
+			msg, _ := o["msg"].(string)
+			said = said || strings.Contains(msg, tt.msg)
+			_, ok := o["line"].(string)
+			line = line || ok && o["stream"] == "stdout"
+		}
+		if !said || line != tt.worker {
+			t.Errorf("%v: %q %v, line of a worker %v:\n%s", tt.args, tt.msg, said, line, text)
+		}
+	}
+}
+
+// A run goes on though its output cannot be kept. The launcher says so, and the
+// worker that it is about, to whoever asks.
+func TestOutputLost(t *testing.T) {
+	parallel(t)
+	const full = "/dev/full"
+	if _, err := os.Stat(full); err != nil {
+		t.Skip(err)
+	}
+	s := newStage(t)
+	out := t.TempDir()
+	if err := os.Symlink(full, filepath.Join(out, "worker-1.log")); err != nil {
+		t.Fatal(err)
+	}
+	l := s.ringrun("-n", "2", "-output", out, trainerProg(t))
+	l.until(1, `^ringrun: \S+/worker-1.log: no space left on device: what worker 1 prints is not kept until it can be; training goes on$`)
+	lost := regexp.MustCompile(`(?m)^\d+ bytes that p1-\w+ printed are missing in \S+/worker-1.log on host \S+: no space left on device$`)
+	eventually(t, "a status that says what is lost", func() bool { return lost.MatchString(s.ringrun("status").ends(0)) })
+	l.signal(syscall.SIGTERM)
+	l.ends(128+int(syscall.SIGTERM), `^ringrun: \d+ bytes that worker 1 printed are missing in \S+: no space left on device$`)
+}
