@@ -43,6 +43,8 @@ func (b setup) check(t *testing.T) {
 	if t.Parallel(); !b.idle {
 		takeTurn(t)
 	}
+	workerProg(t) // building does not count
+	trainerProg(t)
 	began := time.Now()
 	l := b.begin(t)
 	text := l.wait()
@@ -264,7 +266,7 @@ var brokenHosts = []setup{
 	{name: "login script starts another shell", see: "does not answer as a POSIX shell does", do: "ssh chatty sh -c true", begin: onHosts("chatty")},
 	{name: "disk full there", see: "are needed: make room there", do: "-cache DIR", begin: onDisk("size=1m")},
 	{name: "folder read-only there", see: "the file system of its cache folder cannot be written", do: "remount,rw", begin: onDisk("ro")},
-	{name: "folder noexec there", idle: true, see: "is mounted noexec", do: "remount,exec", begin: onDisk("noexec")},
+	{name: "folder noexec there", see: "is mounted noexec", do: "remount,exec", begin: onDisk("noexec")},
 	{name: "no home there", see: "that user has no home folder there", do: "-cache DIR", begin: onHosts("homeless")},
 	{name: "shared memory between hosts", see: "transport shm does not reach so far", do: "auto does", slow: true,
 		begin: func(t *testing.T) *command {
