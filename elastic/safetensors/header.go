@@ -14,8 +14,12 @@ import (
 	"unicode/utf8"
 )
 
-// metadataKey is where tensors have their names, and the text beside them.
-const metadataKey = "__metadata__"
+// A header is the JSON at the beginning of a file. Write calls encode, and Open calls parseHeader,
+// which trusts nothing in it.
+type header struct {
+	metadata map[string]string
+	entries  []entry // in the order of the data
+}
 
 // An entry is a tensor and its place in the data.
 type entry struct {
@@ -23,11 +27,8 @@ type entry struct {
 	begin, end int64
 }
 
-// A header is all that stands before the data.
-type header struct {
-	metadata map[string]string
-	entries  []entry // in the order of the data
-}
+// metadataKey is the key of the header that is not a tensor: it has the metadata.
+const metadataKey = "__metadata__"
 
 // encode returns the header and its length, with spaces up to a multiple of eight bytes.
 func (h header) encode() ([]byte, error) {
@@ -95,7 +96,7 @@ func parseHeader(b []byte, data int64) (h header, err error) {
 	return h, h.fits(data)
 }
 
-// fits looks whether the tensors fill the data without gaps or overlaps.
+// fits checks that the tensors fill the data without gaps or overlaps.
 func (h header) fits(data int64) error {
 	at, before := int64(0), "the header"
 	for _, e := range h.entries {
@@ -141,13 +142,13 @@ func (s scanner) object(what string, each func(name string) error) error {
 	return s.fields(what, each)
 }
 
-// fields is object behind the brace.
+// fields is object after the opening brace.
 func (s scanner) fields(what string, each func(name string) error) error {
 	seen := make(map[string]bool)
 	for s.More() {
 		t, err := s.Token()
 		if err != nil {
-			return broken(err)
+			return jsonError(err)
 		}
 		name := t.(string) // or the decoder would have complained
 		if seen[name] {
@@ -159,20 +160,20 @@ func (s scanner) fields(what string, each func(name string) error) error {
 		}
 	}
 	_, err := s.Token()
-	return broken(err)
+	return jsonError(err)
 }
 
 func (s scanner) delimiter(want json.Delim, what string) error {
 	if t, err := s.Token(); err != nil {
-		return broken(err)
+		return jsonError(err)
 	} else if t != want {
 		return fmt.Errorf("%s is %v, want %v…", what, t, want)
 	}
 	return nil
 }
 
-// broken says where JSON is none.
-func broken(err error) error {
+// jsonError wraps an error of the JSON decoder.
+func jsonError(err error) error {
 	if err == nil {
 		return nil
 	}
@@ -182,12 +183,12 @@ func broken(err error) error {
 	return fmt.Errorf("its JSON: %w", err)
 }
 
-// end looks that nothing follows but spaces.
+// end checks that only spaces follow.
 func (s scanner) end() error {
 	if t, err := s.Token(); err == nil {
 		return fmt.Errorf("%v follows the JSON of its header", t)
 	} else if !errors.Is(err, io.EOF) {
-		return broken(err)
+		return jsonError(err)
 	}
 	return nil
 }
@@ -196,7 +197,7 @@ func (s scanner) end() error {
 func (s scanner) text(what string) (string, error) {
 	t, err := s.Token()
 	if err != nil {
-		return "", broken(err)
+		return "", jsonError(err)
 	}
 	text, ok := t.(string)
 	if !ok {
@@ -209,7 +210,7 @@ func (s scanner) text(what string) (string, error) {
 func (s scanner) texts() (map[string]string, error) {
 	switch t, err := s.Token(); {
 	case err != nil:
-		return nil, broken(err)
+		return nil, jsonError(err)
 	case t == nil:
 		return nil, nil
 	case t != json.Delim('{'):
@@ -223,7 +224,7 @@ func (s scanner) texts() (map[string]string, error) {
 	return all, err
 }
 
-// entry reads what the header says of a tensor. Names that it does not know may come.
+// entry reads the description of a tensor. It skips keys that it does not know.
 func (s scanner) entry(name string) (entry, error) {
 	e, what := entry{Tensor: Tensor{Name: name}}, fmt.Sprintf("tensor %q", name)
 	has := make(map[string]bool)
@@ -245,7 +246,7 @@ func (s scanner) entry(name string) (entry, error) {
 				e.begin, e.end = at[0], at[1]
 			}
 		default:
-			err = broken(s.Decode(new(json.RawMessage)))
+			err = jsonError(s.Decode(new(json.RawMessage)))
 		}
 		return err
 	})
@@ -266,7 +267,7 @@ func numbers[T int | int64](s scanner, what string) ([]T, error) {
 	for s.More() {
 		t, err := s.Token()
 		if err != nil {
-			return nil, broken(err)
+			return nil, jsonError(err)
 		}
 		n, err := strconv.ParseInt(fmt.Sprint(t), 10, 64)
 		if _, ok := t.(json.Number); !ok || err != nil || n < 0 || int64(T(n)) != n {
@@ -275,5 +276,5 @@ func numbers[T int | int64](s scanner, what string) ([]T, error) {
 		all = append(all, T(n))
 	}
 	_, err := s.Token()
-	return all, broken(err)
+	return all, jsonError(err)
 }

@@ -14,8 +14,8 @@ import (
 	"strings"
 )
 
-// A File is open for reading, and knows what its header says. Its methods may be called
-// from any goroutine.
+// A File is a safetensors file that is open for reading, or all files of an index. Open reads only
+// the header; Reader and Elements read one tensor. Its methods may be called from any goroutine.
 type File struct {
 	name     string
 	size     int64
@@ -75,7 +75,7 @@ func open(f *os.File, path string) (*File, error) {
 
 // fileIn returns the name of the only index in a folder, or of the only file with tensors, or nothing.
 func fileIn(folder string) string {
-	all, _ := os.ReadDir(folder) // an error comes again
+	all, _ := os.ReadDir(folder) // Open reports the error
 	for _, end := range []string{".safetensors.index.json", ".safetensors"} {
 		var names []string
 		for _, e := range all {
@@ -133,8 +133,8 @@ func parse(r io.ReaderAt, size int64, name string) (*File, error) {
 	return f, nil
 }
 
-// foreign returns what a file is that people take for one of these. The length of a header
-// may begin with the same bytes, but then a brace follows it.
+// foreign returns a message if the file has another well-known format. The length of a header may
+// begin with the same bytes, but then a brace follows it.
 func foreign(head []byte) string {
 	if len(head) > 8 && head[8] == '{' {
 		return ""
@@ -200,8 +200,8 @@ func (f *File) Reader(name string) (io.Reader, error) {
 	return &elements{section: io.NewSectionReader(p.r, p.begin, p.bytes), place: p}, nil
 }
 
-// Elements is a reader that says whose end is missing, if a file has been cut off since
-// it was opened.
+// elements reads one tensor. If the file has been truncated since it was opened, the error names
+// the tensor.
 type elements struct {
 	section *io.SectionReader
 	place   place
@@ -214,7 +214,7 @@ func (e *elements) Read(b []byte) (int, error) {
 	if errors.Is(err, io.EOF) && e.read < e.place.bytes {
 		err = io.ErrUnexpectedEOF
 	}
-	if err != nil && !errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+	if err != nil && !errors.Is(err, io.EOF) {
 		err = fmt.Errorf("%s: tensor %q, byte %d of %d: %w", e.place.file, e.place.Name, e.read, e.place.bytes, err)
 	}
 	return n, err
@@ -225,7 +225,8 @@ type Element interface {
 	float64 | float32 | int64 | int32 | int16 | int8 | uint64 | uint32 | uint16 | uint8 | bool
 }
 
-// typesOf returns which types of a file are read as T: the first is its own.
+// typesOf returns the types of a file that can be read as T. The first is the one that T is written
+// as.
 func typesOf[T Element]() []Type {
 	switch any(*new(T)).(type) {
 	case float64:
@@ -353,7 +354,7 @@ func parseIndex(b []byte) (files map[string]string, err error) {
 	s := newScanner(b)
 	err = s.object("the index", func(key string) error {
 		if key != "weight_map" {
-			return broken(s.Decode(new(json.RawMessage)))
+			return jsonError(s.Decode(new(json.RawMessage)))
 		}
 		files = make(map[string]string)
 		return s.object(key, func(name string) (err error) {

@@ -18,8 +18,7 @@
 // row, and tensors neither leave gaps nor overlap. The spaces let the elements begin at a
 // multiple of eight bytes.
 //
-// Elements are written as they are asked for and read where they are asked for: neither
-// takes memory for the file.
+// Tensors are streamed: neither reading nor writing holds the file in memory.
 package safetensors
 
 import (
@@ -36,8 +35,8 @@ import (
 	"unicode/utf8"
 )
 
-// A Part is a tensor to be written. Write is called once, when its turn comes, and
-// writes the elements, little-endian and row by row.
+// A Part is a tensor for Write. Its own Write is called once, and writes the elements,
+// little-endian and row by row.
 type Part struct {
 	Tensor
 	Write func(w io.Writer) error
@@ -99,7 +98,7 @@ func arrange(metadata map[string]string, parts []Part) (header, []Part, error) {
 	return h, parts, nil
 }
 
-// A counter takes no more than a tensor has.
+// A counter is a writer that refuses more bytes than a tensor has.
 type counter struct {
 	w    io.Writer
 	left int64
@@ -131,29 +130,37 @@ func Replace(path string, write func(w io.Writer) error) error {
 	}
 	old, err := os.Stat(path)
 	if err == nil && !old.Mode().IsRegular() {
-		return into(path, write)
+		return writeInPlace(path, write)
 	}
 	if err = replace(path, old, write); err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
-	return syncFolder(filepath.Dir(path))
+	if d, err := os.Open(filepath.Dir(path)); err == nil { // a folder may be writable, but not readable
+		_ = d.Sync() // for the new name to outlive a power failure; not all file systems can
+		d.Close()
+	}
+	return nil
 }
 
-// into writes what cannot be replaced.
-func into(path string, write func(w io.Writer) error) error {
+// writeInPlace writes to a device or a pipe, which cannot be replaced.
+func writeInPlace(path string, write func(w io.Writer) error) error {
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
 		return err
 	}
+	return errors.Join(buffered(f, write), f.Close())
+}
+
+func buffered(f *os.File, write func(w io.Writer) error) error {
 	w := bufio.NewWriterSize(f, 1<<20)
-	if err = write(w); err == nil {
-		err = w.Flush()
+	if err := write(w); err != nil {
+		return err
 	}
-	return errors.Join(err, f.Close())
+	return w.Flush()
 }
 
 func replace(path string, old os.FileInfo, write func(w io.Writer) error) (err error) {
-	// os.CreateTemp would hide it from those whom the user lets read new files.
+	// os.CreateTemp would make the file private, whatever the umask.
 	f, err := os.OpenFile(filepath.Join(filepath.Dir(path), fmt.Sprintf(".%s.%x.tmp", filepath.Base(path), rand.Uint64())),
 		os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o666)
 	if err != nil {
@@ -167,25 +174,13 @@ func replace(path string, old os.FileInfo, write func(w io.Writer) error) (err e
 	if old != nil {
 		_ = f.Chmod(old.Mode().Perm()) // some file systems have no permissions
 	}
-	w := bufio.NewWriterSize(f, 1<<20)
-	if err = write(w); err == nil {
-		err = errors.Join(w.Flush(), f.Sync())
+	if err = buffered(f, write); err == nil {
+		err = f.Sync()
 	}
 	if err = errors.Join(err, f.Close()); err != nil {
 		return err
 	}
 	return os.Rename(f.Name(), path)
-}
-
-// syncFolder lets a new name outlive a power failure, where folders can do that.
-func syncFolder(path string) error {
-	d, err := os.Open(path)
-	if err != nil {
-		return nil // it may be written to, but not be read
-	}
-	defer d.Close()
-	_ = d.Sync() // some file systems have none for folders
-	return nil
 }
 
 // MaxHeader is how many bytes a header may have, here as for others who read the format.
@@ -221,7 +216,7 @@ var sizes = map[Type]uint64{
 	"F6_E2M3": 6, "F6_E3M2": 6, "F4": 4,
 }
 
-// A Tensor is what a header says of one.
+// A Tensor describes a tensor as the header does.
 type Tensor struct {
 	Name  string
 	Type  Type
@@ -240,7 +235,7 @@ func (t Tensor) Len() int {
 	return n
 }
 
-// bytes returns how many the elements take, and why that cannot be.
+// bytes returns the size of the elements, or why there can be no such tensor.
 func (t Tensor) bytes() (int64, error) {
 	n, known := sizes[t.Type]
 	if !known {

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
+	"iter"
 	"math"
 	"slices"
 	"strconv"
@@ -14,7 +15,8 @@ import (
 	"github.com/ringrun/ringrun/elastic/safetensors"
 )
 
-// A Form is how weights are written. The zero Form has all bits that they have in memory.
+// A Form says how Write stores weights: in full, as 16-bit floats, quantised to 8 bits, or pruned.
+// The zero Form keeps all bits.
 type Form struct {
 	// Type is that of the elements: F32, F16, BF16, or I8 with a scale for up to 256 of them.
 	Type safetensors.Type
@@ -68,11 +70,11 @@ func (f Form) validate() error {
 	return nil
 }
 
-// parts returns what is written of a tensor.
+// parts returns the tensors of the file that t becomes.
 func (f Form) parts(t Tensor) []safetensors.Part {
 	switch {
 	case f.Keep > 0 && t.matrix():
-		return f.kept(t)
+		return f.pruned(t)
 	case f.Type == safetensors.I8 && t.matrix() && t.most() < infinity:
 		return quantised(t)
 	}
@@ -80,18 +82,20 @@ func (f Form) parts(t Tensor) []safetensors.Part {
 	info.Type = f.typeOf(t)
 	return []safetensors.Part{{Tensor: info, Write: func(w io.Writer) error {
 		var b []byte
-		return t.pieces(func(x allreduce.Vector) error {
+		for x := range t.pieces() {
 			b = appendAs(b[:0], info.Type, x)
-			_, err := w.Write(b)
-			return err
-		})
+			if _, err := w.Write(b); err != nil {
+				return err
+			}
+		}
+		return nil
 	}}}
 }
 
-// Magnitudes as bits: one that is none any more, and the first that F16 rounds to it.
+// The magnitudes of infinity, and of the smallest number that F16 rounds to infinity.
 var infinity, tooMuch = math.Float32bits(float32(math.Inf(1))), math.Float32bits(65520)
 
-// typeOf returns that of elements which are floats in the file.
+// typeOf returns the floating-point type in which t is written.
 func (f Form) typeOf(t Tensor) safetensors.Type {
 	if f.Type == "" || f.Type == safetensors.I8 || f.Type == safetensors.F16 && t.most() >= tooMuch {
 		return t.info().Type
@@ -119,7 +123,7 @@ func appendAs(b []byte, as safetensors.Type, x allreduce.Vector) []byte {
 }
 
 // singles yields the elements as float32.
-func singles(x allreduce.Vector) func(yield func(float32) bool) {
+func singles(x allreduce.Vector) iter.Seq[float32] {
 	return func(yield func(float32) bool) {
 		if x.Type() == allreduce.Float32 {
 			for _, v := range allreduce.Elements[float32](x) {
@@ -150,11 +154,13 @@ func quantised(t Tensor) []safetensors.Part {
 	encode := func(part func(b []byte, n int) []byte) func(io.Writer) error {
 		return func(w io.Writer) error {
 			var b []byte
-			return t.rows(length, func(x allreduce.Vector, _ bool) error {
+			for x := range t.rows(length) {
 				b = codec.Int8{}.AppendTo(b[:0], x)
-				_, err := w.Write(part(b, x.Len()))
-				return err
-			})
+				if _, err := w.Write(part(b, x.Len())); err != nil {
+					return err
+				}
+			}
+			return nil
 		}
 	}
 	return []safetensors.Part{{
@@ -168,7 +174,7 @@ func quantised(t Tensor) []safetensors.Part {
 
 func groups(length int) int { return (length + groupLen - 1) / groupLen }
 
-// A scaled reads integers and their scales side by side.
+// scaled reads a quantised weight: its integers and their scales, side by side.
 type scaled struct {
 	integers      io.Reader
 	scales        *floats

@@ -1,23 +1,21 @@
 package weights
 
 import (
+	"bufio"
+	"encoding/binary"
 	"fmt"
+	"io"
+	"math"
 	"slices"
 	"strings"
 
 	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/allreduce/codec"
 	"github.com/ringrun/ringrun/elastic/safetensors"
 )
 
-// Found says what Read has found in a file.
-type Found struct {
-	Missing  []string          // weights of the model that the file does not have: they are as before
-	Unused   []string          // tensors of the file that the model has no use for
-	Metadata map[string]string // the text beside the tensors
-}
-
-// Read takes the weights of a model from a file, in whatever form it has them; an index of
-// several files will do, too. If names or shapes do not fit, nothing changes.
+// Read fills the weights of a model from a file, or from an index of several files, in whatever
+// Form they were written. If names or shapes do not fit, nothing changes.
 func Read(path string, model []Tensor, opts ...Option) (Found, error) {
 	f, err := safetensors.Open(path)
 	if err != nil {
@@ -63,7 +61,14 @@ func ReadFrom(f *safetensors.File, model []Tensor, opts ...Option) (Found, error
 	return found, nil
 }
 
-// compare looks what file and model have in common.
+// Found says what Read has found in a file.
+type Found struct {
+	Missing  []string          // weights of the model that the file does not have: they are as before
+	Unused   []string          // tensors of the file that the model has no use for
+	Metadata map[string]string // the text beside the tensors
+}
+
+// compare lists the weights that only the file has, and those that only the model has.
 func compare(f *safetensors.File, placed []placed) Found {
 	found, used := Found{Metadata: f.Metadata()}, make(map[string]bool)
 	for _, p := range placed {
@@ -83,7 +88,7 @@ func compare(f *safetensors.File, placed []placed) Found {
 	return found
 }
 
-// refuse says in what file and model differ.
+// refuse returns the error for a file that does not fit the model.
 func (f Found) refuse(file *safetensors.File) error {
 	var why []string
 	if len(f.Missing) > 0 {
@@ -95,7 +100,7 @@ func (f Found) refuse(file *safetensors.File) error {
 	return fmt.Errorf("%s does not fit the model: %s; if they have other names there, see Names, and Partly takes what both have", file.Name(), strings.Join(why, ", "))
 }
 
-// some returns the first names.
+// some quotes the first few names.
 func some(names []string) string {
 	const most = 5
 	var quoted []string
@@ -108,7 +113,7 @@ func some(names []string) string {
 	return strings.Join(quoted, ", ")
 }
 
-// A source is a weight in a file, in any form.
+// A source reads one weight of a file, in any form.
 type source struct {
 	shape []int
 	reader
@@ -125,7 +130,7 @@ func tensorsOf(f *safetensors.File, name string) []string {
 		}
 		return []string{name}
 	}
-	compressed, bitmask, offsets, shape := keptNames(name)
+	compressed, bitmask, offsets, shape := prunedNames(name)
 	if _, ok := f.Tensor(compressed); ok {
 		return []string{compressed, bitmask, offsets, shape}
 	}
@@ -160,7 +165,7 @@ func (p placed) fits(f *safetensors.File, s *source) error {
 	return fmt.Errorf("%s: weight %q is %v, but %q of the model is %v%s", f.Name(), p.Name, s.shape, p.own.Name, p.own.Shape, hint)
 }
 
-// fill gives t all elements.
+// fill reads all elements into t.
 func (s *source) fill(t Tensor) error {
 	w, x := t.walk(), make([]float64, pieceLen)
 	for left := t.Len(); left > 0; left -= len(x) {
@@ -173,8 +178,8 @@ func (s *source) fill(t Tensor) error {
 	return nil
 }
 
-// Elements returns what reads the next elements of a weight, row by row, whatever form the
-// file has it in.
+// Elements returns a function that reads the next elements of a weight, row by row, in whatever
+// form the file has it.
 func Elements(f *safetensors.File, name string) (read func(x []float64) error, err error) {
 	s, err := open(f, name)
 	if err != nil {
@@ -183,7 +188,7 @@ func Elements(f *safetensors.File, name string) (read func(x []float64) error, e
 	return s.read, nil
 }
 
-// A Weight is what a file has of one.
+// A Weight describes a weight in a file.
 type Weight struct {
 	safetensors.Tensor      // with the shape that it has for a program
 	Form               Form // the zero Form if these are no weights, but integers, say
@@ -206,7 +211,7 @@ func List(f *safetensors.File) []Weight {
 	return slices.DeleteFunc(all, func(w Weight) bool { return parts[w.Name] })
 }
 
-// weightOf returns the weight that a tensor is, or has the elements of.
+// weightOf returns the weight that is stored in a tensor.
 func weightOf(f *safetensors.File, t safetensors.Tensor) Weight {
 	w := Weight{Tensor: t}
 	if floatSizes[t.Type] > 0 {
@@ -226,159 +231,53 @@ func weightOf(f *safetensors.File, t safetensors.Tensor) Weight {
 	return w
 }
 
-// pieceLen is how many elements are in work at a time.
-const pieceLen = 64 << 10
-
-// A walk visits the elements of a tensor in the order of a file: the last dimension
-// first, whatever their order in memory.
-type walk struct {
-	memory allreduce.Vector
-	shape  []int
-	steps  []int
-	index  []int
-	at     int              // in memory
-	piece  allreduce.Vector // for elements that do not lie side by side
+// floats reads a tensor of any floating-point type as float64.
+type floats struct {
+	r  *bufio.Reader
+	as safetensors.Type
+	b  []byte
 }
 
-func (t Tensor) walk() *walk {
-	w := &walk{memory: t.memory, shape: []int{t.memory.Len()}, steps: []int{1}}
-	if t.steps != nil {
-		w.shape, w.steps = t.Shape, t.steps
-		w.piece = allreduce.Of(make([]float32, pieceLen))
-		if t.memory.Type() == allreduce.Float64 {
-			w.piece = allreduce.Of(make([]float64, pieceLen))
+// floatSizes are the bytes that an element takes.
+var floatSizes = map[safetensors.Type]int{safetensors.F64: 8, safetensors.F32: 4, safetensors.F16: 2, safetensors.BF16: 2}
+
+func openFloats(f *safetensors.File, name string) (*floats, error) {
+	r, err := f.Reader(name)
+	if err != nil {
+		return nil, err
+	}
+	t, _ := f.Tensor(name)
+	if floatSizes[t.Type] == 0 {
+		return nil, fmt.Errorf("%s: tensor %v does not have floats", f.Name(), t)
+	}
+	return &floats{r: bufio.NewReaderSize(r, min(t.Len()*floatSizes[t.Type], 64<<10)), as: t.Type}, nil
+}
+
+func (f *floats) read(x []float64) error {
+	n := len(x) * floatSizes[f.as]
+	f.b = slices.Grow(f.b[:0], n)[:n]
+	if _, err := io.ReadFull(f.r, f.b); err != nil {
+		return err
+	}
+	switch f.as {
+	case safetensors.F16:
+		return codec.Half{}.Decode(allreduce.Of(x), f.b)
+	case safetensors.BF16:
+		return codec.BF16{}.Decode(allreduce.Of(x), f.b)
+	case safetensors.F64:
+		for i := range x {
+			x[i] = math.Float64frombits(binary.LittleEndian.Uint64(f.b[8*i:]))
 		}
-	}
-	w.index = make([]int, len(w.shape))
-	return w
-}
-
-// A run is elements that lie evenly, in memory and in a piece of the file.
-type run struct {
-	length   int
-	at, step int // in memory
-	to, by   int // in the piece
-}
-
-// each calls f for the next n elements, in runs. Several rows at once go the way that is
-// shorter in memory: of a transposed matrix, across them.
-func (w *walk) each(n int, f func(run)) {
-	last, done := len(w.shape)-1, 0
-	for done < n {
-		length, rows, across := min(n-done, w.shape[last]-w.index[last]), 1, 0
-		if last > 0 && length == w.shape[last] {
-			rows, across = min((n-done)/length, w.shape[last-1]-w.index[last-1]), w.steps[last-1]
-		}
-		if across < w.steps[last] && rows > 1 {
-			for i := range length {
-				f(run{rows, w.at + i*w.steps[last], across, done + i, length})
-			}
-		} else {
-			for i := range rows {
-				f(run{length, w.at + i*across, w.steps[last], done + i*length, 1})
-			}
-		}
-		done += rows * length
-		w.move(length, rows, across)
-	}
-}
-
-// move goes on behind so many rows.
-func (w *walk) move(length, rows, across int) {
-	last := len(w.shape) - 1
-	if rows > 1 {
-		w.index[last-1] += rows - 1
-		w.at += (rows - 1) * across
-	}
-	w.index[last] += length
-	w.at += length * w.steps[last]
-	for d := last; d > 0 && w.index[d] == w.shape[d]; d-- {
-		w.at += w.steps[d-1] - w.index[d]*w.steps[d]
-		w.index[d] = 0
-		w.index[d-1]++
-	}
-}
-
-// take returns the next n elements, at most pieceLen. They are valid until the next call.
-func (w *walk) take(n int) allreduce.Vector {
-	if w.piece.Len() == 0 {
-		w.at += n
-		return w.memory.Slice(w.at-n, w.at)
-	}
-	if w.memory.Type() == allreduce.Float64 {
-		gather[float64](w, n)
-	} else {
-		gather[float32](w, n)
-	}
-	return w.piece.Slice(0, n)
-}
-
-func gather[T allreduce.Element](w *walk, n int) {
-	to, from := allreduce.Elements[T](w.piece), allreduce.Elements[T](w.memory)
-	w.each(n, func(r run) {
-		for i := range r.length {
-			to[r.to+i*r.by] = from[r.at+i*r.step]
-		}
-	})
-}
-
-// put makes x the next elements.
-func (w *walk) put(x []float64) {
-	if w.memory.Type() == allreduce.Float64 {
-		scatter[float64](w, x)
-	} else {
-		scatter[float32](w, x)
-	}
-}
-
-func scatter[T float32 | float64](w *walk, x []float64) {
-	to := allreduce.Elements[T](w.memory)
-	w.each(len(x), func(r run) {
-		for i := range r.length {
-			to[r.at+i*r.step] = T(x[r.to+i*r.by])
-		}
-	})
-}
-
-// pieces calls f for all elements, some at a time.
-func (t Tensor) pieces(f func(x allreduce.Vector) error) error {
-	w := t.walk()
-	for left := t.memory.Len(); left > 0; left -= min(left, pieceLen) {
-		if err := f(w.take(min(left, pieceLen))); err != nil {
-			return err
+	default:
+		for i := range x {
+			x[i] = float64(math.Float32frombits(binary.LittleEndian.Uint32(f.b[4*i:])))
 		}
 	}
 	return nil
 }
 
-// rows calls f for all elements of rows that have so many, of a row or a part of one at a
-// time; last says whether it ends there.
-func (t Tensor) rows(length int, f func(x allreduce.Vector, last bool) error) error {
-	w := t.walk()
-	if length > pieceLen {
-		return t.longRows(w, length, f)
-	}
-	for left := t.memory.Len(); left > 0; {
-		x := w.take(min(left, pieceLen/length*length))
-		left -= x.Len()
-		for at := 0; at < x.Len(); at += length {
-			if err := f(x.Slice(at, at+length), true); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-func (t Tensor) longRows(w *walk, length int, f func(x allreduce.Vector, last bool) error) error {
-	for range t.memory.Len() / length {
-		for left := length; left > 0; {
-			n := min(left, pieceLen)
-			left -= n
-			if err := f(w.take(n), left == 0); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
+// ended reports whether no element follows.
+func (f *floats) ended() bool {
+	_, err := f.r.Peek(1)
+	return err != nil
 }

@@ -35,25 +35,21 @@
 package weights
 
 import (
-	"bufio"
-	"encoding/binary"
 	"fmt"
-	"io"
 	"maps"
-	"math"
 	"slices"
 
 	"github.com/ringrun/ringrun/allreduce"
-	"github.com/ringrun/ringrun/allreduce/codec"
 	"github.com/ringrun/ringrun/elastic/safetensors"
 )
 
-// A Tensor is weights of a program, in the memory where it has them.
+// A Tensor is a named parameter of a model. It refers to the program's memory, which Write reads
+// and Read fills.
 type Tensor struct {
 	Name   string
 	Shape  []int // empty: a single number
 	memory allreduce.Vector
-	steps  []int // from one element to the next, in each dimension; nil: row by row
+	steps  []int // the stride of each dimension; nil: row by row
 }
 
 // Of returns the tensor of this shape that lies row by row in memory.
@@ -92,18 +88,16 @@ func (t Tensor) info() safetensors.Tensor {
 	return info
 }
 
-// matrix reports whether t has a second dimension, and anything in it.
+// matrix reports whether t has two or more dimensions larger than 1, and any elements.
 func (t Tensor) matrix() bool { return len(squeezed(t.Shape)) > 1 && t.Len() > 0 }
 
-// most returns the greatest magnitude, as its bits: those of infinity and NaN are greater
-// than all others.
+// most returns the greatest magnitude. Those of infinity and NaN are greater than all others.
 func (t Tensor) most() (bits uint32) {
-	_ = t.pieces(func(x allreduce.Vector) error { // f returns no error
+	for x := range t.pieces() {
 		for v := range singles(x) {
 			bits = max(bits, magnitude(v))
 		}
-		return nil
-	})
+	}
 	return bits
 }
 
@@ -112,7 +106,7 @@ func squeezed(shape []int) []int {
 	return slices.DeleteFunc(slices.Clone(shape), func(n int) bool { return n == 1 })
 }
 
-// check looks whether the shape is that of the memory.
+// check reports a shape that does not fit the memory.
 func (t Tensor) check() error {
 	if n := t.Len(); n != t.memory.Len() || slices.Min(append([]int{1}, t.Shape...)) < 0 {
 		return fmt.Errorf("weights: %q has %d elements in memory, and the shape %v", t.Name, t.memory.Len(), t.Shape)
@@ -133,7 +127,9 @@ func Write(path string, model []Tensor, opts ...Option) error {
 	}
 	var parts []safetensors.Part
 	for _, p := range placed {
-		parts = append(parts, o.form.parts(p.Tensor)...)
+		if !p.except {
+			parts = append(parts, o.form.parts(p.Tensor)...)
+		}
 	}
 	return safetensors.WriteFile(path, o.notes, parts...)
 }
@@ -199,7 +195,7 @@ type placed struct {
 	except bool
 }
 
-// place applies the options to a model. Those of Except come last.
+// place applies the options to a model.
 func (o options) place(model []Tensor) ([]placed, error) {
 	if err := o.known(model); err != nil {
 		return nil, err
@@ -246,55 +242,4 @@ func (o options) known(model []Tensor) error {
 		}
 	}
 	return nil
-}
-
-// A floats reads elements of a type of floats.
-type floats struct {
-	r  *bufio.Reader
-	as safetensors.Type
-	b  []byte
-}
-
-// floatSizes are the bytes that an element takes.
-var floatSizes = map[safetensors.Type]int{safetensors.F64: 8, safetensors.F32: 4, safetensors.F16: 2, safetensors.BF16: 2}
-
-func openFloats(f *safetensors.File, name string) (*floats, error) {
-	r, err := f.Reader(name)
-	if err != nil {
-		return nil, err
-	}
-	t, _ := f.Tensor(name)
-	if floatSizes[t.Type] == 0 {
-		return nil, fmt.Errorf("%s: tensor %v does not have floats", f.Name(), t)
-	}
-	return &floats{r: bufio.NewReaderSize(r, min(t.Len()*floatSizes[t.Type], 64<<10)), as: t.Type}, nil
-}
-
-func (f *floats) read(x []float64) error {
-	n := len(x) * floatSizes[f.as]
-	f.b = slices.Grow(f.b[:0], n)[:n]
-	if _, err := io.ReadFull(f.r, f.b); err != nil {
-		return err
-	}
-	switch f.as {
-	case safetensors.F16:
-		return codec.Half{}.Decode(allreduce.Of(x), f.b)
-	case safetensors.BF16:
-		return codec.BF16{}.Decode(allreduce.Of(x), f.b)
-	case safetensors.F64:
-		for i := range x {
-			x[i] = math.Float64frombits(binary.LittleEndian.Uint64(f.b[8*i:]))
-		}
-	default:
-		for i := range x {
-			x[i] = float64(math.Float32frombits(binary.LittleEndian.Uint32(f.b[4*i:])))
-		}
-	}
-	return nil
-}
-
-// ended reports whether no element follows.
-func (f *floats) ended() bool {
-	_, err := f.r.Peek(1)
-	return err != nil
 }

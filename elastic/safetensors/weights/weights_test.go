@@ -398,3 +398,16 @@ func FuzzRead(f *testing.F) {
 		}
 	})
 }
+
+// Weights that Except names are not written.
+func TestWriteExcept(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "m")
+	model := []Tensor{Of("w", []float32{1, 2}, 2), Of("last", []float32{3}, 1)}
+	if err := Write(path, model, Except("last")); err != nil {
+		t.Fatal(err)
+	}
+	found, err := Read(path, model, Partly())
+	if err != nil || !slices.Equal(found.Missing, []string{"last"}) {
+		t.Errorf("the file lacks %q, want the last weight alone; error %v", found.Missing, err)
+	}
+}

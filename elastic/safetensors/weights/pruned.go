@@ -12,15 +12,10 @@ import (
 	"github.com/ringrun/ringrun/elastic/safetensors"
 )
 
-// keptNames returns the names of the tensors that are written of a pruned one.
-func keptNames(name string) (compressed, bitmask, offsets, shape string) {
-	name = strings.TrimSuffix(name, ".weight")
-	return name + ".compressed", name + ".bitmask", name + ".row_offsets", name + ".shape"
-}
-
-// kept returns the largest elements of a matrix, and where they were. It goes through the
-// weights anew for each part, and takes no memory for them.
-func (f Form) kept(t Tensor) []safetensors.Part {
+// pruned returns the four tensors that Write makes of a matrix with Form.Keep: its largest
+// elements, and where they were. masked reads them back. Each tensor is computed from the weights
+// when it is written, so no copy is needed.
+func (f Form) pruned(t Tensor) []safetensors.Part {
 	least, as := f.least(t), f.typeOf(t)
 	length := t.Shape[len(t.Shape)-1]
 	offsets, total := t.offsets(length, least)
@@ -28,7 +23,7 @@ func (f Form) kept(t Tensor) []safetensors.Part {
 	for i, n := range t.Shape {
 		shape[i] = int64(n)
 	}
-	compressedName, bitmaskName, offsetsName, shapeName := keptNames(t.Name)
+	compressedName, bitmaskName, offsetsName, shapeName := prunedNames(t.Name)
 	return []safetensors.Part{
 		safetensors.Of(shapeName, shape),
 		safetensors.Of(offsetsName, offsets),
@@ -42,10 +37,15 @@ func (f Form) kept(t Tensor) []safetensors.Part {
 	}
 }
 
-// offsets returns how many elements are kept before each row, and of all.
+// prunedNames returns the names of these tensors.
+func prunedNames(name string) (compressed, bitmask, offsets, shape string) {
+	name = strings.TrimSuffix(name, ".weight")
+	return name + ".compressed", name + ".bitmask", name + ".row_offsets", name + ".shape"
+}
+
+// offsets returns how many elements are kept before each row, and in all.
 func (t Tensor) offsets(length int, least uint32) (before []int64, total int) {
-	begins := true
-	_ = t.rows(length, func(x allreduce.Vector, last bool) error { // f returns no error
+	for x, begins := range t.rows(length) {
 		if begins {
 			before = append(before, int64(total))
 		}
@@ -54,9 +54,7 @@ func (t Tensor) offsets(length int, least uint32) (before []int64, total int) {
 				total++
 			}
 		}
-		begins = last
-		return nil
-	})
+	}
 	return before, total
 }
 
@@ -73,18 +71,17 @@ func (f Form) least(t Tensor) uint32 {
 	return max(upper<<16|lower, 1) // zeros are never kept
 }
 
-// count returns the greatest number of which, with those above it, there are at least so
-// many, and how many are above it.
+// count makes a histogram of number over all magnitudes. It returns the greatest n for which at
+// least atLeast elements have n or more, and how many have more.
 func (t Tensor) count(atLeast int, number func(magnitude uint32) (n uint32, counts bool)) (n uint32, above int) {
 	counts := make([]int, 1<<16)
-	_ = t.pieces(func(x allreduce.Vector) error { // f returns no error
+	for x := range t.pieces() {
 		for v := range singles(x) {
 			if n, ok := number(magnitude(v)); ok {
 				counts[n]++
 			}
 		}
-		return nil
-	})
+	}
 	for i := len(counts) - 1; i > 0; i-- {
 		if above+counts[i] >= atLeast {
 			return uint32(i), above
@@ -97,7 +94,7 @@ func (t Tensor) count(atLeast int, number func(magnitude uint32) (n uint32, coun
 func (t Tensor) writeKept(w io.Writer, as safetensors.Type, least uint32) error {
 	var b []byte
 	some := make([]float64, 0, pieceLen)
-	return t.pieces(func(x allreduce.Vector) error {
+	for x := range t.pieces() {
 		some = some[:0]
 		for i := range x.Len() {
 			if v := element(x, i); magnitude(float32(v)) >= least {
@@ -105,9 +102,11 @@ func (t Tensor) writeKept(w io.Writer, as safetensors.Type, least uint32) error 
 			}
 		}
 		b = appendAs(b[:0], as, allreduce.Of(some))
-		_, err := w.Write(b)
-		return err
-	})
+		if _, err := w.Write(b); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // element returns one of either type.
@@ -120,7 +119,7 @@ func element(x allreduce.Vector, i int) float64 {
 
 func (t Tensor) writeMask(w io.Writer, length int, least uint32) error {
 	b := make([]byte, pieceLen/8)
-	return t.rows(length, func(x allreduce.Vector, _ bool) error {
+	for x := range t.rows(length) {
 		clear(b)
 		i := 0
 		for v := range singles(x) {
@@ -129,12 +128,14 @@ func (t Tensor) writeMask(w io.Writer, length int, least uint32) error {
 			}
 			i++
 		}
-		_, err := w.Write(b[:(i+7)/8])
-		return err
-	})
+		if _, err := w.Write(b[:(i+7)/8]); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
-// A masked reads the elements that were kept, and zeros between them.
+// masked reads a pruned weight: the elements that were kept, and zeros between them.
 type masked struct {
 	values   *floats
 	mask     *bufio.Reader
@@ -143,9 +144,9 @@ type masked struct {
 	bits     byte
 }
 
-// openMasked finds what was kept of a weight.
+// openMasked opens the tensors of a pruned weight.
 func openMasked(f *safetensors.File, name string) (_ *masked, shape []int, err error) {
-	compressed, bitmask, _, shapeName := keptNames(name)
+	compressed, bitmask, _, shapeName := prunedNames(name)
 	sizes, err := safetensors.Elements[int64](f, shapeName)
 	if err != nil {
 		return nil, nil, err
