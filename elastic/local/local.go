@@ -1,6 +1,6 @@
-// Package local is for peers that take many steps of their own, and only once in a while tell
-// each other what they have learned: for links on which a mean of gradients in every step
-// takes longer than the step. A round is one step of the group, see elastic.Samples.Local.
+// Package local has local steps (local SGD and DiLoCo): each peer takes many steps alone, and after
+// such a round all average what they have learned. It is for links on which an all-reduce takes
+// longer than a step. A round is one step of the group, see elastic.Samples.Local.
 // A loop whose weights are slices needs two lines:
 //
 //	model, err := local.New(g, [][]float32{weights})           // new
@@ -27,8 +27,8 @@
 //
 // # Inside
 //
-//	outer.go  an Outer does all that for tensors of any kind, and knows no group
-//	local.go  a Model joins it to a group, for weights in slices
+//	outer.go  the outer optimizer, which does all that for any tensors
+//	local.go  a Model connects it to a group, for weights in slices
 package local
 
 import (
@@ -41,13 +41,105 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 )
 
+// A Model trains weights in plain slices by local steps: the loop updates them as if it were alone,
+// and calls Step after each pass. It is the State of the group.
+type Model struct {
+	outer *Outer
+	group *elastic.Group
+	own   int // local steps of this peer in the round
+}
+
+// New joins weights to a group, before the first Shards: all peers begin with those of one of
+// them. The loop goes on changing them where they are.
+func New(g *elastic.Group, weights [][]float32, opts ...Option) (*Model, error) {
+	var tensors []Tensor
+	add := func(name string, w []float32, shape ...int) {
+		tensors = append(tensors, Tensor{name, shape, func() allreduce.Vector { return allreduce.Of(w) }})
+	}
+	for i, w := range weights { // compression methods want matrices
+		rows := max(1, int(math.Sqrt(float64(len(w)))))
+		n := len(w) - len(w)%rows
+		add(fmt.Sprint("weights ", i), w[:n], rows, n/rows)
+		add(fmt.Sprint("rest of weights ", i), w[n:], len(w)-n)
+	}
+	o, err := NewOuter(g, tensors, opts...)
+	if err != nil {
+		return nil, err
+	}
+	m := &Model{outer: o, group: g}
+	g.SetState(m)
+	g.SetCheck(elastic.Check{Reduced: o.Reduced, State: o.Sums})
+	g.Carries()
+	return m, nil
+}
+
+// Step is called after each pass, when the loop has updated the weights; a pass without samples
+// must change nothing. At the end of a round it replaces the weights by the new global ones.
+// Without local steps that is after every step, and the default rule is then Average.
+func (m *Model) Step(ctx context.Context) error {
+	g := m.group
+	weight, last := g.OwnWeight(), !g.Accumulating()
+	if weight != 0 {
+		m.own++
+	}
+	left := g.Local() - m.own
+	if weight < 0 { // without Shards, where each pass is a step
+		last = left <= 0
+	}
+	if !last {
+		m.outer.Advance(left, g.EarlyRound)
+		return nil
+	}
+	if r := &m.outer.rule; g.Local() <= 1 && r.usual {
+		r.rate, r.momentum = 1, 0
+	}
+	m.own = 0
+	reduce := func(c *allreduce.Comm, w elastic.Weights) error { return m.outer.Reduce(ctx, c, w) }
+	counted, err := g.Commit(ctx, reduce, func() error {
+		m.outer.Apply()
+		return nil
+	})
+	if err == nil && !counted {
+		m.outer.Reset()
+	}
+	return err
+}
+
+// Save writes the state of the outer optimizer, and then the global weights.
+func (m *Model) Save(w io.Writer) error {
+	err := m.outer.Save(w)
+	for _, t := range m.outer.tensors {
+		if err == nil {
+			_, err = w.Write(t.global.vector().Bytes())
+		}
+	}
+	return err
+}
+
+// Load takes over what Save wrote.
+func (m *Model) Load(r io.Reader) error {
+	return m.outer.Load(r, func() error {
+		var all []byte // so that nothing changes if r ends early
+		for _, t := range m.outer.tensors {
+			all = append(all, t.Weights().Bytes()...)
+		}
+		if _, err := io.ReadFull(r, all); err != nil {
+			return fmt.Errorf("%w: %w", ErrState, err)
+		}
+		for _, t := range m.outer.tensors {
+			all = all[copy(t.Weights().Bytes(), all):]
+		}
+		return nil
+	})
+}
+
 // An Option changes how rounds end. All peers must use the same ones.
 type Option func(*rule)
 
 // A rule is what the options say.
 type rule struct {
 	rate, momentum float32
-	usual          bool // nobody has set these two
+	usual          bool // rate and momentum are the defaults
 	delay          int
 }
 
@@ -99,101 +191,14 @@ func Average() Option { return Nesterov(1, 0) }
 // travels there.
 func Delay(steps int) Option { return func(r *rule) { r.delay = steps } }
 
-// A Model is weights in slices that a group trains by local steps. It is the State of the
-// group.
-type Model struct {
-	outer *Outer
-	group group
-	own   int // steps of this peer's own in the round
-}
-
-// group is what a Model needs of an elastic.Group.
-type group interface {
-	Carrier
-	Accumulating() bool
-	OwnWeight() float64
-	Local() int
-	EarlyRound() (*allreduce.Comm, elastic.Weights, bool)
-	Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic.Weights) error, apply func() error) (bool, error)
-}
-
-// New joins weights to a group, before the first Shards: all peers begin with those of one of
-// them. The loop goes on changing them where they are.
-func New(g *elastic.Group, weights [][]float32, opts ...Option) (*Model, error) {
-	m, err := newModel(g, weights, opts)
-	if err != nil {
-		return nil, err
-	}
-	g.SetState(m)
-	g.SetCheck(elastic.Check{Reduced: m.outer.Reduced, State: m.outer.Sums})
-	g.Carries()
-	return m, nil
-}
-
-func newModel(g group, weights [][]float32, opts []Option) (*Model, error) {
-	var tensors []Tensor
-	add := func(name string, w []float32, shape ...int) {
-		tensors = append(tensors, Tensor{name, shape, func() allreduce.Vector { return allreduce.Of(w) }})
-	}
-	for i, w := range weights { // methods that leave something out want matrices
-		rows := max(1, int(math.Sqrt(float64(len(w)))))
-		n := len(w) - len(w)%rows
-		add(fmt.Sprint("weights ", i), w[:n], rows, n/rows)
-		add(fmt.Sprint("rest of weights ", i), w[n:], len(w)-n)
-	}
-	o, err := NewOuter(g, tensors, opts...)
-	return &Model{outer: o, group: g}, err
-}
-
-// Step is called after each pass, when the loop has changed the weights by what it found in
-// it; one without samples must change nothing. At the end of a round they become, on all
-// peers, what all have learned. Without local steps that is after every step, and then the
-// usual rule is Average.
-func (m *Model) Step(ctx context.Context) error {
-	g := m.group
-	weight, last := g.OwnWeight(), !g.Accumulating()
-	if weight != 0 {
-		m.own++
-	}
-	left := g.Local() - m.own
-	if weight < 0 { // without Shards, where each pass is a step
-		last = left <= 0
-	}
-	if !last {
-		m.outer.Advance(left, g.EarlyRound)
-		return nil
-	}
-	if r := &m.outer.rule; g.Local() <= 1 && r.usual {
-		r.rate, r.momentum = 1, 0
-	}
-	m.own = 0
-	reduce := func(c *allreduce.Comm, w elastic.Weights) error { return m.outer.Reduce(ctx, c, w) }
-	counted, err := g.Commit(ctx, reduce, func() error {
-		m.outer.Apply()
-		return nil
-	})
-	if err == nil && !counted {
-		m.outer.Reset()
-	}
-	return err
-}
-
-// Save writes what all peers have alike.
-func (m *Model) Save(w io.Writer) error { return m.outer.saveAll(w) }
-
-// Load takes over what Save wrote.
-func (m *Model) Load(r io.Reader) error { return m.outer.loadAll(r) }
-
-// Global weights are what all peers have alike of one tensor. They round alike on all processors.
+// globalWeights are those of one tensor, of float32 or float64. They round alike on all processors.
 type globalWeights interface {
 	vector() allreduce.Vector
-	// give makes the weights of this peer the global ones.
-	give(weights allreduce.Vector)
-	// take puts into sum so much of how far weights are from the global weights, and into sent, if
-	// there is one, all of it.
-	take(weights allreduce.Vector, lo, hi int, share float32, sum, sent []float32)
-	// step moves the global weights by what all peers have learned. Those of this peer become the
-	// same, plus what they have learned since sent was taken.
+	// difference sets sum to share·(global - weights) for elements lo to hi, and sent, unless it is
+	// nil, to global - weights.
+	difference(weights allreduce.Vector, lo, hi int, share float32, sum, sent []float32)
+	// step moves the global weights by sum, the mean difference. This peer's weights become the same,
+	// plus what they have learned since sent was taken.
 	step(r *rule, weights allreduce.Vector, lo, hi int, velocity, sum, sent []float32)
 }
 
@@ -211,9 +216,7 @@ type numbers[T float32 | float64] []T
 
 func (a numbers[T]) vector() allreduce.Vector { return allreduce.Of(a) }
 
-func (a numbers[T]) give(weights allreduce.Vector) { copy(allreduce.Elements[T](weights), a) }
-
-func (a numbers[T]) take(weights allreduce.Vector, lo, hi int, share float32, sum, sent []float32) {
+func (a numbers[T]) difference(weights allreduce.Vector, lo, hi int, share float32, sum, sent []float32) {
 	w := allreduce.Elements[T](weights)[lo:hi]
 	for i, x := range a[lo:hi] {
 		away := float32(x - w[i])

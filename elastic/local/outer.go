@@ -13,6 +13,35 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 )
 
+// An Outer is the outer optimizer of DiLoCo. It holds the global weights, from which a round
+// begins, and their velocity. At the end of a round Reduce averages how far each peer has moved
+// from them, and Apply moves them by that. Model and package adapter call it, on the goroutine that
+// trains.
+//
+// Differences are sent as float32, also those of weights in float64.
+type Outer struct {
+	rule    rule
+	carrier Carrier
+	tensors []tensor
+	length  int // of all tensors together
+
+	velocity []float32 // of the global weights
+	sum      []float32 // this peer's term of the mean difference, and then that mean
+	sent     []float32 // with Delay: this peer's differences when they were sent
+	share    float32   // the weight of this peer in the mean, when it last had samples
+	rounds   uint64
+
+	inFlight inFlight
+	began    time.Time // when the first all-reduce of the round started
+	took     [2]time.Duration
+}
+
+type tensor struct {
+	Tensor
+	at     int // offset in velocity, sum and sent
+	global globalWeights
+}
+
 // A Tensor is a part of the model.
 type Tensor struct {
 	Name  string
@@ -22,39 +51,12 @@ type Tensor struct {
 	Weights func() allreduce.Vector
 }
 
-// A Carrier is what differences travel by: an elastic.Group.
+// A Carrier is the part of an elastic.Group that an Outer needs.
 type Carrier interface {
 	Alloc(bytes int) []byte
-	// Method returns by what they are summed, or nil: then they are as any vector. Commit
-	// keeps what that leaves out.
+	// Method returns the compression method for the differences, or nil. Group.Commit keeps its
+	// residuals.
 	Method() compress.Method
-}
-
-// An Outer has what all peers have alike while each of them changes its weights: the global weights,
-// from which the round began, and their velocity. Its methods are for the goroutine that trains.
-//
-// Differences travel as float32, also those of weights in float64.
-type Outer struct {
-	rule    rule
-	carrier Carrier
-	tensors []tensor
-	length  int // of all tensors together
-
-	velocity []float32 // of the global weights
-	sum      []float32 // what this peer gives to the sum, and then the sum
-	sent     []float32 // with Delay: the differences that were taken for that
-	share    float32   // of this peer's in the sum, the last time that it had samples
-	rounds   uint64
-
-	inFlight inFlight
-	began    time.Time // the first sum of the round
-	took     [2]time.Duration
-}
-
-type tensor struct {
-	Tensor
-	at            int // in the vectors of all
-	globalWeights globalWeights
 }
 
 // NewOuter begins with the weights as they are.
@@ -85,8 +87,8 @@ func NewOuter(c Carrier, tensors []Tensor, opts ...Option) (*Outer, error) {
 	return o, nil
 }
 
-// Advance is called after each step of this peer's own but the last of a round, with how many
-// are left, and Group.EarlyRound. With Delay it may begin to sum.
+// Advance is called after each local step but the last of a round, with the number of steps left,
+// and Group.EarlyRound. With Delay it starts the all-reduces that are due.
 func (o *Outer) Advance(left int, early func() (*allreduce.Comm, elastic.Weights, bool)) {
 	if left > o.rule.delay || left < 1 {
 		return
@@ -98,20 +100,20 @@ func (o *Outer) Advance(left int, early func() (*allreduce.Comm, elastic.Weights
 	if c != o.inFlight.comm {
 		o.begin(c, w)
 	}
-	for k := o.inFlight.begun; k < len(o.inFlight.parts) && left <= o.rule.delay-k*o.rule.delay/len(o.inFlight.parts); k++ {
+	for k := len(o.inFlight.works); k < len(o.inFlight.parts) && left <= o.rule.delay-k*o.rule.delay/len(o.inFlight.parts); k++ {
 		o.launch(k)
 		o.inFlight.early++
 	}
 }
 
-// Reduce sums the differences of all peers; it is for Group.Commit, and called again if the
-// ring breaks. What was on its way then is taken anew, with all that was learned since.
+// Reduce averages the differences of all peers. Group.Commit calls it, and again if the ring
+// breaks; differences that were sent early are then taken anew.
 func (o *Outer) Reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weights) error {
 	if c != o.inFlight.comm {
 		o.begin(c, w)
 	}
 	from := time.Now()
-	for k := o.inFlight.begun; k < len(o.inFlight.parts); k++ {
+	for k := len(o.inFlight.works); k < len(o.inFlight.parts); k++ {
 		o.launch(k)
 	}
 	err := o.inFlight.wait(ctx)
@@ -123,8 +125,8 @@ func (o *Outer) Reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weights
 // and how much of that was after the last step.
 func (o *Outer) Took() (all, exposed time.Duration) { return o.took[0], o.took[1] }
 
-// begin makes ready to sum on a communicator. What is on its way on another one has ended, or
-// soon will.
+// begin prepares to send on c. All-reduces on an earlier communicator have ended or soon will, and
+// are discarded.
 func (o *Outer) begin(c *allreduce.Comm, w elastic.Weights) {
 	_ = o.inFlight.wait(context.Background())
 	parts := o.rule.cut(o.length, o.carrier.Method() != nil) // which may have changed
@@ -135,7 +137,7 @@ func (o *Outer) begin(c *allreduce.Comm, w elastic.Weights) {
 	}
 }
 
-// launch takes the differences in part k, and sends them on their way.
+// launch computes the differences in part k, and starts their all-reduce.
 func (o *Outer) launch(k int) {
 	f := &o.inFlight
 	lo, hi := f.parts[k].lo, f.parts[k].hi
@@ -147,13 +149,12 @@ func (o *Outer) launch(k int) {
 			if o.sent != nil {
 				sent = o.sent[t.at+from : t.at+to]
 			}
-			t.globalWeights.take(t.Weights(), from, to, o.share, o.sum[t.at+from:t.at+to], sent)
+			t.global.difference(t.Weights(), from, to, o.share, o.sum[t.at+from:t.at+to], sent)
 		})
 	}
-	f.begun++
 	m := o.carrier.Method()
 	if m == nil {
-		f.works = append(f.works, f.comm.Start(allreduce.Of(o.sum[lo:hi]), allreduce.Sum))
+		f.works = append(f.works, f.comm.Start(allreduce.Of(o.sum[lo:hi]), allreduce.Sum).Wait)
 		return
 	}
 	f.works = append(f.works, sumBy(m, f.comm, compress.Step{Number: o.rounds, By: 1, Whole: f.whole}, o.named()))
@@ -163,17 +164,18 @@ func (o *Outer) launch(k int) {
 func (o *Outer) named() []compress.Tensor {
 	all := make([]compress.Tensor, len(o.tensors))
 	for i, t := range o.tensors {
-		part := o.sum[t.at : t.at+t.globalWeights.vector().Len()]
+		part := o.sum[t.at : t.at+t.global.vector().Len()]
 		all[i] = compress.Tensor{Name: t.Name, Shape: t.Shape, To: part, From: part}
 	}
 	return all
 }
 
-// each calls f for what of the tensors is in a part of the vectors of all.
+// each calls f for every tensor that has elements between offsets lo and hi, with the range of
+// these in the tensor.
 func (o *Outer) each(lo, hi int, f func(t *tensor, from, to int)) {
 	for i := range o.tensors {
 		t := &o.tensors[i]
-		from, to := max(lo-t.at, 0), min(hi-t.at, t.globalWeights.vector().Len())
+		from, to := max(lo-t.at, 0), min(hi-t.at, t.global.vector().Len())
 		if from < to {
 			f(t, from, to)
 		}
@@ -183,15 +185,15 @@ func (o *Outer) each(lo, hi int, f func(t *tensor, from, to int)) {
 // Apply ends the round: it moves the global weights by what Reduce has summed, and this peer goes on
 // from there.
 func (o *Outer) Apply() {
-	late := 0 // elements of which something was learned since they were sent
+	late := 0 // the elements before it were sent early, and have changed since
 	if o.inFlight.early > 0 {
 		late = o.inFlight.parts[o.inFlight.early-1].hi
 	}
 	o.each(0, late, func(t *tensor, from, to int) {
-		t.globalWeights.step(&o.rule, t.Weights(), from, to, o.velocity[t.at+from:], o.sum[t.at+from:], o.sent[t.at+from:])
+		t.global.step(&o.rule, t.Weights(), from, to, o.velocity[t.at+from:], o.sum[t.at+from:], o.sent[t.at+from:])
 	})
 	o.each(late, o.length, func(t *tensor, from, to int) {
-		t.globalWeights.step(&o.rule, t.Weights(), from, to, o.velocity[t.at+from:], o.sum[t.at+from:], nil)
+		t.global.step(&o.rule, t.Weights(), from, to, o.velocity[t.at+from:], o.sum[t.at+from:], nil)
 	})
 	o.rounds++
 	o.inFlight.end()
@@ -202,18 +204,18 @@ func (o *Outer) Reset() {
 	_ = o.inFlight.wait(context.Background())
 	o.inFlight.end()
 	for _, t := range o.tensors {
-		t.globalWeights.give(t.Weights())
+		copy(t.Weights().Bytes(), t.global.vector().Bytes())
 	}
 }
 
-// Anchor returns what all peers have alike of tensor i, in its memory.
-func (o *Outer) Anchor(i int) allreduce.Vector { return o.tensors[i].globalWeights.vector() }
+// Anchor returns the memory of the global weights of tensor i.
+func (o *Outer) Anchor(i int) allreduce.Vector { return o.tensors[i].global.vector() }
 
 // Sums returns the hashes of the global weights, for elastic.Check.
 func (o *Outer) Sums() []elastic.Sum {
 	sums := make([]elastic.Sum, len(o.tensors))
 	for i, t := range o.tensors {
-		sums[i] = elastic.Sum{Part: fmt.Sprintf("parameter %q", t.Name), Hash: t.globalWeights.vector().Hash()}
+		sums[i] = elastic.Sum{Part: fmt.Sprintf("parameter %q", t.Name), Hash: t.global.vector().Hash()}
 	}
 	return sums
 }
@@ -226,23 +228,17 @@ func (o *Outer) Reduced() []elastic.Sum {
 // leastPart is how many elements of the differences are worth a sum of their own.
 const leastPart = 16 << 10
 
-// What is in flight are the parts of the differences that are on their way.
+// inFlight holds the all-reduces of one round on one communicator.
 type inFlight struct {
-	parts []part // all of the vectors, in the order in which they start
+	parts []part // of the differences, in the order in which they start
 	comm  *allreduce.Comm
-	works []work // of the parts that were started
-	begun int    // parts
-	early int    // parts of those that were started before the end of the round
-	whole bool   // nothing is held back
-	idle  bool   // this peer had no samples
+	works []func(context.Context) error // each waits for a part that was started
+	early int                           // parts that were started before the end of the round
+	whole bool                          // nothing is held back
+	idle  bool                          // this peer had no samples
 }
 
 type part struct{ lo, hi int }
-
-// A work is a sum in progress.
-type work interface {
-	Wait(ctx context.Context) error
-}
 
 // cut returns the parts of so many elements. A method has to see all of them at once.
 func (r rule) cut(length int, method bool) []part {
@@ -257,40 +253,34 @@ func (r rule) cut(length int, method bool) []part {
 	return parts
 }
 
-// wait waits for all works, whatever becomes of each: until then their memory is not ours.
+// wait waits for all works, even after an error: until then the communicator uses their memory.
 func (f *inFlight) wait(ctx context.Context) error {
 	var first error
-	for _, w := range f.works {
-		if err := w.Wait(ctx); err != nil && first == nil {
+	for _, wait := range f.works {
+		if err := wait(ctx); err != nil && first == nil {
 			first = err
 		}
 	}
 	return first
 }
 
-func (f *inFlight) end() { f.comm, f.works, f.begun, f.early = nil, f.works[:0], 0, 0 }
+func (f *inFlight) end() { f.comm, f.works, f.early = nil, f.works[:0], 0 }
 
-// A compressed sum is that of a method, which has no works of its own.
-type compressed struct {
-	done chan struct{}
-	err  error
-}
-
-func sumBy(m compress.Method, c *allreduce.Comm, s compress.Step, tensors []compress.Tensor) *compressed {
-	w := &compressed{done: make(chan struct{})}
+// sumBy starts to sum with a compression method, and returns a function that waits for the result.
+func sumBy(m compress.Method, c *allreduce.Comm, s compress.Step, tensors []compress.Tensor) func(context.Context) error {
+	var err error
+	done := make(chan struct{})
 	go func() {
-		defer close(w.done)
-		w.err = m.Sum(context.Background(), c, s, tensors) // which ends with the communicator
+		defer close(done)
+		err = m.Sum(context.Background(), c, s, tensors) // which ends with the communicator
 	}()
-	return w
-}
-
-func (w *compressed) Wait(ctx context.Context) error {
-	select {
-	case <-w.done:
-		return w.err
-	case <-ctx.Done():
-		return context.Cause(ctx)
+	return func(ctx context.Context) error {
+		select {
+		case <-done:
+			return err
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
 	}
 }
 
@@ -311,7 +301,7 @@ type head struct {
 	Rounds   uint64
 }
 
-// Save writes what there is besides the global weights, which the caller saves.
+// Save writes the velocity and the number of rounds. The caller saves the global weights.
 func (o *Outer) Save(w io.Writer) error {
 	h := head{Version: stateVersion, Elements: uint64(o.length), Rounds: o.rounds}
 	copy(h.Magic[:], stateMagic)
@@ -322,8 +312,9 @@ func (o *Outer) Save(w io.Writer) error {
 	return err
 }
 
-// Load takes over what Save wrote, if it fits; then weights is called, which loads the global ones. Of
-// a run that took no local steps there is nothing to read, and the velocity begins at zero.
+// Load reads what Save wrote. If that fits, it calls weights, which loads the peer's weights; they
+// become the global ones. If r is empty, as after a run without local steps, the velocity begins at
+// zero.
 func (o *Outer) Load(r io.Reader, weights func() error) error {
 	velocity, rounds, err := o.read(r)
 	if err == nil {
@@ -333,17 +324,11 @@ func (o *Outer) Load(r io.Reader, weights func() error) error {
 		return err
 	}
 	for _, t := range o.tensors {
-		copy(t.globalWeights.vector().Bytes(), t.Weights().Bytes())
+		copy(t.global.vector().Bytes(), t.Weights().Bytes())
 	}
-	o.take(velocity, rounds)
-	return nil
-}
-
-// take goes on from the global weights as they are.
-func (o *Outer) take(velocity []float32, rounds uint64) {
-	copy(o.velocity, velocity)
-	o.rounds, o.share = rounds, 0
+	o.velocity, o.rounds, o.share = velocity, rounds, 0
 	o.Reset()
+	return nil
 }
 
 func (o *Outer) read(r io.Reader) (velocity []float32, rounds uint64, err error) {
@@ -363,35 +348,4 @@ func (o *Outer) read(r io.Reader) (velocity []float32, rounds uint64, err error)
 		return nil, 0, fmt.Errorf("%w: %w", ErrState, err)
 	}
 	return velocity, h.Rounds, nil
-}
-
-// saveAll writes the global weights behind the rest.
-func (o *Outer) saveAll(w io.Writer) error {
-	err := o.Save(w)
-	for _, t := range o.tensors {
-		if err == nil {
-			_, err = w.Write(t.globalWeights.vector().Bytes())
-		}
-	}
-	return err
-}
-
-func (o *Outer) loadAll(r io.Reader) error {
-	velocity, rounds, err := o.read(r)
-	if err != nil {
-		return err
-	}
-	read := make([]byte, 0)
-	for _, t := range o.tensors {
-		b := make([]byte, len(t.globalWeights.vector().Bytes()))
-		if _, err := io.ReadFull(r, b); err != nil {
-			return fmt.Errorf("%w: %w", ErrState, err)
-		}
-		read = append(read, b...)
-	}
-	for _, t := range o.tensors {
-		read = read[copy(t.globalWeights.vector().Bytes(), read):]
-	}
-	o.take(velocity, rounds)
-	return nil
 }

@@ -142,7 +142,7 @@ func (c *crew) equal(weights bool) {
 	c.t.Helper()
 	for i, o := range c.outers {
 		var mine, first bytes.Buffer
-		if err := errors.Join(o.saveAll(&mine), c.outers[0].saveAll(&first)); err != nil {
+		if err := errors.Join((&Model{outer: o}).Save(&mine), (&Model{outer: c.outers[0]}).Save(&first)); err != nil {
 			c.t.Fatal(err)
 		}
 		if !bytes.Equal(mine.Bytes(), first.Bytes()) {
@@ -226,7 +226,7 @@ func TestDelayLosesNothing(t *testing.T) {
 func TestStateWhileAMethodSums(t *testing.T) {
 	c := newCrewBy(t, 2, true, Delay(3))
 	var saved bytes.Buffer
-	if err := c.outers[1].saveAll(&saved); err != nil {
+	if err := (&Model{outer: c.outers[1]}).Save(&saved); err != nil {
 		t.Fatal(err)
 	}
 	o, p := c.outers[0], c.outers[0].carrier.Method().(*plain)
@@ -237,7 +237,7 @@ func TestStateWhileAMethodSums(t *testing.T) {
 		t.Fatalf("%d sums have begun, want 1", len(o.inFlight.works))
 	}
 	go c.comms[0].Close()
-	if err := o.loadAll(&saved); err != nil {
+	if err := (&Model{outer: o}).Load(&saved); err != nil {
 		t.Fatal(err)
 	}
 	if p.Forget(); p.sums != 0 {
@@ -277,18 +277,18 @@ func TestState(t *testing.T) {
 	c.learn(1, rng)
 	c.reduce(false, 1, 1)
 	var saved bytes.Buffer
-	if err := c.outers[0].saveAll(&saved); err != nil {
+	if err := (&Model{outer: c.outers[0]}).Save(&saved); err != nil {
 		t.Fatal(err)
 	}
 	late := newCrew(t, 1)
 	before := slices.Clone(late.narrow[0])
 	for _, bad := range [][]byte{saved.Bytes()[:saved.Len()-1], saved.Bytes()[:9], append([]byte("RRST"), saved.Bytes()[4:]...)} {
-		if err := late.outers[0].loadAll(bytes.NewReader(bad)); !errors.Is(err, ErrState) || !slices.Equal(late.narrow[0], before) {
+		if err := (&Model{outer: late.outers[0]}).Load(bytes.NewReader(bad)); !errors.Is(err, ErrState) || !slices.Equal(late.narrow[0], before) {
 			t.Errorf("%d bytes: error %v", len(bad), err)
 		}
 	}
 	late.learn(0, rng)
-	if err := late.outers[0].loadAll(&saved); err != nil {
+	if err := (&Model{outer: late.outers[0]}).Load(&saved); err != nil {
 		t.Fatal(err)
 	}
 	c.narrow, c.wide, c.outers = append(c.narrow, late.narrow...), append(c.wide, late.wide...), append(c.outers, late.outers...)

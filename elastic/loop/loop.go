@@ -30,31 +30,42 @@
 // Ready, called in the backward pass as soon as a gradient is complete, sends it on its way
 // while others are computed. All else that elastic and ringrun offer is there, too: codecs, local
 // steps for slow links (ringrun -local 50), checkpoints, the audit.
+//
+// # Inside
+//
+//	loop.go   a Trainer, and what is attached to it
+//	pass.go   the loop: Shards, Ready and Step
+//	model.go  the attached slices, as package adapter sees them; that package does the reducing
 package loop
 
 import (
-	"cmp"
 	"context"
+	"encoding"
+	"encoding/binary"
 	"errors"
 	"fmt"
-	"iter"
+	"io"
+	"reflect"
 
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/local"
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
+	"github.com/ringrun/ringrun/elastic/loop/array"
 )
 
-// A Trainer is this peer's place among the others, for a loop over its own slices. Its methods are
-// for the goroutine of that loop; one that is locked to its thread stays so from the first pass on.
+// A Trainer connects a training loop over the program's own slices with the other peers. The
+// program attaches its slices (Param, Keep, Average), ranges over Shards or Steps, and calls Step
+// after each pass. All methods are for the goroutine of the loop; if that is locked to its thread,
+// it must stay so from the first pass on.
 type Trainer struct {
 	*run
 	options options
 	model   model
 	adapter *adapter.Adapter // nil before the first pass
-	scale   float64          // of the gradients of this pass, until they are taken
-	count   float64          // of the pass, for weights that it has changed
-	open    bool             // a pass is not taken in yet
-	updates bool             // the loop changes the weights: the step is half committed
+	scale   float64          // what the gradients of this pass are multiplied by
+	count   float64          // the weight of this pass, for what is attached by Weights
+	open    bool             // a pass has begun, and Step has not been called
+	updates bool             // Step has returned true, and the step is not committed yet
 
 	take func() (updating, ok bool) // see passes; nil before the first
 	stop func()
@@ -65,7 +76,7 @@ type run struct {
 	ctx   context.Context // of the loop, which ends with the run
 	group *elastic.Group
 	leave func(error) error
-	err   error      // the first: it ends the loop
+	err   error      // the first error, which ends the loop
 	nets  []*Trainer // more than one: see Net
 
 	hinted bool // see hint
@@ -88,9 +99,8 @@ func With(cfg elastic.Config) Option { return func(o *options) { o.cfg = &cfg } 
 // have it, not their sum. A pass with fewer samples than others counts for less.
 func MeanLoss() Option { return func(o *options) { o.means = true } }
 
-// Local lets peers take so many steps of their own before they tell each other what they have
-// learned, for slow links: see package local. What ringrun -local or elastic.Samples say counts
-// more.
+// Local lets each peer take so many steps alone before all average their weights, for slow links:
+// see package local. ringrun -local and elastic.Samples override the number.
 func Local(every int, opts ...local.Option) Option {
 	return func(o *options) { o.every, o.rounds = every, opts }
 }
@@ -144,7 +154,7 @@ func (t *Trainer) Net() *Trainer {
 	return o
 }
 
-// Group returns what else there is to know and do: Rank, Size, LearningRateScale, Complete.
+// Group returns the group, for Rank, Size, LearningRateScale, Complete and more.
 func (t *Trainer) Group() *elastic.Group { return t.group }
 
 // Param attaches weights and their gradient, before the first pass: all peers begin with the
@@ -152,12 +162,12 @@ func (t *Trainer) Group() *elastic.Group { return t.group }
 // it they see the most even one. Names are the program's own, and the same on all peers; without one
 // it is the number of the parameter.
 func (t *Trainer) Param(name string, weights, gradient []float32, shape ...int) {
-	t.attach(param32(name, weights, gradient, shape))
+	t.attach(param{name, shape, array.Array{F32: weights}, array.Array{F32: gradient}})
 }
 
 // Param64 is Param for float64.
 func (t *Trainer) Param64(name string, weights, gradient []float64, shape ...int) {
-	t.attach(param64(name, weights, gradient, shape))
+	t.attach(param{name, shape, array.Array{F64: weights}, array.Array{F64: gradient}})
 }
 
 func (t *Trainer) attach(p param) {
@@ -168,8 +178,8 @@ func (t *Trainer) attach(p param) {
 	t.fail(t.model.attach(p))
 }
 
-// Keep adds to what newcomers and checkpoints get something else that the program has after equal
-// steps: moments of the solver, a counter, a random generator. It changes only where weights do.
+// Keep adds a value to the state that newcomers and checkpoints get: moments of the solver, a counter,
+// a random generator. It must be equal on all peers after equal steps, and change only with the weights.
 // what is a []float32, []float64 or *int, a pointer to what encoding/binary can write, an
 // encoding.BinaryMarshaler that can also unmarshal, as *rand.PCG, or an elastic.State.
 func (t *Trainer) Keep(name string, what any) {
@@ -228,255 +238,77 @@ func (t *Trainer) Fail(err error) error {
 	return t.Close()
 }
 
-// Shards deals out this peer's samples, pass by pass, until Samples says that the run ends, this
-// peer was asked to leave, or an error that Close returns. Every sample is in exactly one step of a
-// walk through the data, whoever comes and goes.
-//
-// Without Samples.Shard each peer has one pass in a step, with all of its part, which has another size
-// when peers come or go, or work at another speed. Some of the first steps have two, which tell whether
-// gradients are sums over their samples; if they are not, the log says what to do.
-func (t *Trainer) Shards(s elastic.Samples) iter.Seq[elastic.Shard] {
-	return Over(t, func(ctx context.Context, g *elastic.Group, s elastic.Samples) iter.Seq2[elastic.Shard, error] {
-		return g.Shards(ctx, s)
-	}, s)
+// stateOf returns an elastic.State for an argument of Keep.
+func stateOf(what any) (elastic.State, error) {
+	switch x := what.(type) {
+	case elastic.State:
+		return x, nil
+	case marshaler:
+		return marshaled{x}, nil
+	case *int:
+		return integer{x}, nil
+	case []float32, []float64:
+		return fixed{x}, nil
+	case nil:
+		return nil, errors.New("of nothing")
+	}
+	if k := reflect.TypeOf(what).Kind(); binary.Size(what) <= 0 || k != reflect.Pointer && k != reflect.Slice {
+		return nil, fmt.Errorf("%T cannot be written and read again: want a []float32, []float64 or *int, a pointer to numbers or a struct of them, or something with Save and Load, or MarshalBinary and UnmarshalBinary", what)
+	}
+	return fixed{what}, nil
 }
 
-// Over is Trainer.Shards for what another package makes of the samples of a group: with package
-// data, which reads them from files, loop.Over(t, set.Shards, samples).
-func Over[B interface{ Dealt() elastic.Shard }](t *Trainer, deal func(context.Context, *elastic.Group, elastic.Samples) iter.Seq2[B, error], s elastic.Samples) iter.Seq[B] {
-	shard := cmp.Or(s.Shard, s.Batch)
-	return func(yield func(B) bool) {
-		if !t.begin(shard) {
-			return
-		}
-		for batch, err := range deal(t.ctx, t.group, s) {
-			if t.fail(err); err != nil {
-				return
-			}
-			samples := len(batch.Dealt().Samples)
-			learnsAll := true
-			for _, o := range t.nets {
-				o.weigh(float64(samples), float64(shard))
-				learnsAll = learnsAll && o.model.learnsAll()
-			}
-			pass := func() bool { return yield(batch) }
-			if samples == 0 && learnsAll {
-				pass = func() bool { // a framework may not like an empty batch
-					for _, o := range t.nets {
-						o.Step()
-					}
-					return true
-				}
-			}
-			if !t.give(pass) {
-				return
-			}
-		}
-		for _, o := range t.nets { // the last steps may have been made by others
-			o.model.catchUp()
-		}
-	}
-}
+// fixed is the State of a value of fixed size, as encoding/binary writes it.
+type fixed struct{ at any }
 
-// Steps is for loops that choose their samples themselves: games, random batches, a stream. Each
-// peer takes its own, and its gradient counts as much as that of any other; the loop gets the
-// number of steps made, until there are n. A newcomer begins where the others are.
-func (t *Trainer) Steps(n int) iter.Seq[int] {
-	return func(yield func(int) bool) {
-		if !t.begin(1) {
-			return
-		}
-		t.fail(t.group.Sync(t.ctx))
-		for t.err == nil {
-			step := int(t.group.OwnSteps()) + t.adapter.Own()
-			if step >= n && t.adapter.Own() == 0 { // a round of local steps is made to its end
-				return
-			}
-			t.scale, t.count = 1, 1
-			if !t.give(func() bool { return yield(step) }) {
-				return
-			}
-		}
-	}
-}
+func (f fixed) Save(w io.Writer) error { return binary.Write(w, binary.LittleEndian, f.at) }
 
-// begin joins the model to the group, once.
-func (t *Trainer) begin(shard int) bool {
-	if t.closed() {
-		t.fail(errors.New("loop: a pass after Close"))
-	}
-	if t.err != nil || t.adapter != nil {
-		return t.err == nil
-	}
-	for _, o := range t.nets {
-		if len(o.model.params) == 0 {
-			t.fail(errors.New("loop: no weights: call Param before the first pass"))
-			return false
-		}
-	}
-	if len(t.nets) > 1 {
-		t.fail(t.beginNets(float64(shard)))
-		return t.err == nil
-	}
-	var g adapter.Group = t.group
-	var cut func() bool
-	if !t.options.means {
-		g = bySamples{t.group, float64(shard)}
-		if len(t.model.learners) == 0 {
-			cut = elastic.CutPasses(t.group)
-		}
-	}
-	t.adapter = t.model.adapt(g, cut)
-	t.group.SetState(t.adapter)
-	t.group.SetCheck(elastic.Check{Reduced: t.adapter.Reduced, State: t.adapter.Sums})
-	if o := t.options; o.every > 0 {
-		t.fail(t.adapter.SetLocal(o.every, o.rounds...))
-	}
-	d := t.model.digest(t.adapter, t.options.means)
-	t.group.SetDigest(adapter.Encode(d), compare)
-	return t.err == nil
-}
-
-// beginNets joins the models of several nets to the group.
-func (t *Trainer) beginNets(shard float64) error {
-	if t.options.every > 0 {
-		return errors.New("loop: nets that step in turns take no local steps: leave out the option Local")
-	}
-	nets, err := adapter.NewNets(t.group, "loop", ErrState)
+// Load changes nothing if there are more bytes, or fewer.
+func (f fixed) Load(r io.Reader) error {
+	b, err := io.ReadAll(r)
 	if err != nil {
 		return err
 	}
-	for _, o := range t.nets {
-		net := nets.Add()
-		var g adapter.Group = net
-		if !o.options.means {
-			g = netBySamples{net, shard}
-		}
-		o.adapter = o.model.adapt(g, nil)
-		net.SetState(o.adapter)
-		net.SetCheck(elastic.Check{Reduced: o.adapter.Reduced, State: o.adapter.Sums})
-		net.SetDigest(adapter.Encode(o.model.digest(o.adapter, o.options.means)), compare)
+	if n := binary.Size(f.at); len(b) != n {
+		return fmt.Errorf("%d bytes, want %d", len(b), n)
 	}
-	return nil
+	_, err = binary.Decode(b, binary.LittleEndian, f.at)
+	return err
 }
 
-// weigh says how much the gradients of a pass count: sums as they are, and means as much as samples
-// are in them.
-func (t *Trainer) weigh(samples, shard float64) {
-	t.scale, t.count = 1, samples
-	if t.options.means {
-		t.scale, t.count = samples/shard, samples/shard
+// An integer is an int, which binary does not take as its size varies.
+type integer struct{ at *int }
+
+func (i integer) Save(w io.Writer) error { return binary.Write(w, binary.LittleEndian, int64(*i.at)) }
+
+func (i integer) Load(r io.Reader) error {
+	var x int64
+	err := fixed{&x}.Load(r)
+	if err == nil {
+		*i.at = int(x)
 	}
+	return err
 }
 
-// give lets the loop make a pass, and reports whether it goes on.
-func (t *Trainer) give(yield func() bool) bool {
-	for _, o := range t.nets {
-		o.model.catchUp()
-		o.open = true
-	}
-	t.hint()
-	more := yield()
-	t.finish()
-	stepped := false
-	for _, o := range t.nets {
-		stepped = stepped || !o.open
-		o.open = false
-	}
-	if more && !stepped {
-		t.fail(errors.New("loop: a pass without Step: it is called once after each, also where gradients only add up"))
-	}
-	return more && t.err == nil && !t.closed()
+type marshaler interface {
+	encoding.BinaryMarshaler
+	encoding.BinaryUnmarshaler
 }
 
-// hint says once what a program does not know that goes on from a checkpoint, and keeps nothing.
-func (t *Trainer) hint() {
-	if t.hinted {
-		return
+type marshaled struct{ marshaler }
+
+func (m marshaled) Save(w io.Writer) error {
+	b, err := m.MarshalBinary()
+	if err == nil {
+		_, err = w.Write(b)
 	}
-	t.hinted = true
-	if elastic.Resumed(t.group) && elastic.Eldest(t.group) && len(t.model.items.Names()) == 0 {
-		t.group.Warn(fmt.Sprintf("loop: training goes on after step %d. If the program counts steps itself, as for a learning rate that changes, it begins at 0 again: "+
-			"take the number from Group().Steps(), or give the counter to Keep", t.group.Steps()))
-	}
+	return err
 }
 
-// Ready says in the backward pass that the gradient of a parameter is complete. It is then on its
-// way to the other peers while others are computed, and not touched before Step. Parameters whose
-// gradients are complete first are attached last.
-func (t *Trainer) Ready(name string) {
-	i, ok := t.model.index[name]
-	switch {
-	case !t.open:
-		t.fail(errors.New("loop: Ready outside of a pass"))
-	case !ok:
-		t.fail(fmt.Errorf("loop: Ready(%q), but Param has no such name", name))
-	case t.model.learns(i):
-		t.fail(fmt.Errorf("loop: Ready(%q) of weights that the program changes itself: their gradient is known in Step", name))
-	case t.adapter.Times(i) > 0:
-		t.fail(fmt.Errorf("loop: Ready(%q) twice in a pass", name))
-	case t.err == nil:
-		t.model.params[i].scale(t.scale)
-		t.adapter.Ready(i)
+func (m marshaled) Load(r io.Reader) error {
+	b, err := io.ReadAll(r)
+	if err == nil {
+		err = m.UnmarshalBinary(b)
 	}
-}
-
-// Step is called after each pass. It returns true when the gradients are the means over all peers:
-// then the loop changes the weights, and what it has given to Keep, before it asks for the next pass. It
-// returns false where the gradients only add up, since this peer has more passes in the step, and when the
-// others have made the step without it, and it has their weights.
-func (t *Trainer) Step() bool {
-	t.finish() // what another net has begun
-	if !t.open {
-		t.fail(errors.New("loop: Step without a pass: it is called once after each that Shards or Steps gives"))
-	}
-	if t.open = false; t.err != nil {
-		return false
-	}
-	for i := range t.model.params {
-		if t.adapter.Times(i) == 0 {
-			t.model.params[i].scale(t.scale)
-		}
-	}
-	t.model.scaleMeans(t.scale)
-	if t.fail(t.model.learned(t.count)); t.err != nil {
-		return false
-	}
-	if t.count > 0 {
-		if text := t.model.unused.look(&t.model); text != "" {
-			t.group.Warn(text)
-		}
-	}
-	if t.take == nil {
-		t.take, t.stop = iter.Pull(t.passes)
-	}
-	t.updates, _ = t.take()
-	return t.updates
-}
-
-// passes takes in one pass after another, each when Step asks for it. While a step is half committed
-// it yields true, for the loop to change the weights, and goes on when that is done: see finish.
-func (t *Trainer) passes(yield func(updating bool) bool) {
-	for next := true; next; next = yield(false) {
-		t.fail(t.adapter.Pass(false, func() error {
-			t.model.take()
-			t.model.show()
-			t.model.tellMeans()
-			yield(true)
-			t.model.zeroMeans()
-			return nil
-		}))
-		t.model.behind = t.model.behind || t.group.Local() > 1 // and a round may have ended
-		t.model.catchUp()
-	}
-}
-
-// finish ends the step for which the loop has changed the weights of a net.
-func (r *run) finish() {
-	for _, t := range r.nets {
-		if t.updates {
-			t.updates = false
-			t.take()
-		}
-	}
+	return err
 }

@@ -1,13 +1,8 @@
 package loop
 
 import (
-	"bytes"
-	"context"
-	"encoding"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"math"
 	"reflect"
 	"slices"
@@ -22,7 +17,8 @@ import (
 // ErrState reports bytes that are not the saved state of this program.
 var ErrState = errors.New("loop: not a state of this program")
 
-// A model is what the program has attached. It is the Framework of its Adapter.
+// A model holds the slices that the program has attached to a Trainer, and is the adapter.Framework
+// through which the Adapter reads and writes them.
 type model struct {
 	params []param
 	index  map[string]int
@@ -30,7 +26,7 @@ type model struct {
 	means  []*average
 
 	learners []learner
-	behind   bool // the framework has other weights than those that all have in common
+	behind   bool // the learners' memory differs from the weights that all peers share
 	unused   unused
 }
 
@@ -43,14 +39,6 @@ type param struct {
 	name              string
 	shape             []int
 	weights, gradient array.Array
-}
-
-func param32(name string, w, dw []float32, shape []int) param {
-	return param{name, shape, array.Array{F32: w}, array.Array{F32: dw}}
-}
-
-func param64(name string, w, dw []float64, shape []int) param {
-	return param{name, shape, array.Array{F64: w}, array.Array{F64: dw}}
 }
 
 // check reports what is wrong with the slices or the shape.
@@ -76,8 +64,8 @@ func (p *param) check() error {
 	return nil
 }
 
-// meets reports whether two parameters share memory.
-func (p *param) meets(q param) bool {
+// overlaps reports whether two parameters share memory.
+func (p *param) overlaps(q param) bool {
 	return overlap(p.weights, q.weights) || overlap(p.weights, q.gradient) || overlap(p.gradient, q.weights) || overlap(p.gradient, q.gradient)
 }
 
@@ -108,7 +96,7 @@ func (m *model) attach(p param) error {
 		return fmt.Errorf("loop: two parameters are named %q", p.name)
 	}
 	for _, other := range m.params {
-		if p.meets(other) {
+		if p.overlaps(other) {
 			return fmt.Errorf("loop: parameter %q shares memory with parameter %q: each needs weights and a gradient of its own", p.name, other.name)
 		}
 	}
@@ -155,7 +143,8 @@ func (m *model) average(x *float64) error {
 	return nil
 }
 
-// tellMeans gives the program the means that go with the gradients, and zeroMeans takes them back.
+// tellMeans sets the averages to their means over all peers, for the update; zeroMeans clears them
+// afterwards.
 func (m *model) tellMeans() {
 	for _, a := range m.means {
 		*a.x = a.Now()
@@ -180,9 +169,9 @@ func (m *model) scaleMeans(by float64) {
 const flat = "loop: gradients do not grow with the samples of a pass, so they seem to be means over these. " +
 	"What Step leaves is then far too small, and depends on the number of peers: use loop.Join(ctx, loop.MeanLoss()), or add up without dividing, and clip what Step leaves"
 
-// adapt makes the Adapter for what is attached. cut is what elastic.CutPasses returns, or nil.
-func (m *model) adapt(g adapter.Group, cut func() bool) *adapter.Adapter {
-	c := adapter.Config{Who: "loop", Bad: ErrState, Changed: changed, Cut: cut, Flat: flat, Of: core(g)}
+// adapt makes the Adapter. of and cut are for adapter.Config.
+func (m *model) adapt(g adapter.Group, of *elastic.Group, cut func() bool) *adapter.Adapter {
+	c := adapter.Config{Who: "loop", Bad: ErrState, Changed: changed, Cut: cut, Flat: flat, Of: of}
 	for _, p := range m.params {
 		c.Params = append(c.Params, adapter.Param{Name: p.name, Shape: slices.Clone(p.shape), Size: p.weights.Size()})
 	}
@@ -190,21 +179,6 @@ func (m *model) adapt(g adapter.Group, cut func() bool) *adapter.Adapter {
 		c.Means = append(c.Means, a.Mean)
 	}
 	return adapter.New(g, m, c)
-}
-
-// core returns the group that an Adapter has; nil: none, in tests.
-func core(g adapter.Group) *elastic.Group {
-	switch g := g.(type) {
-	case *elastic.Group:
-		return g
-	case bySamples:
-		return g.Group
-	case *adapter.Net:
-		return g.Group()
-	case netBySamples:
-		return g.Net.Group()
-	}
-	return nil
 }
 
 func changed(param string) string {
@@ -261,54 +235,9 @@ func compare(ids []string, all [][]byte) error {
 	})
 }
 
-// BySamples is a group whose weights count samples, not full passes: so gradients that are sums
-// over samples become means over samples.
-type bySamples struct {
-	*elastic.Group
-	shard float64
-}
-
-func (g bySamples) count(w elastic.Weights) elastic.Weights {
-	w.Mine *= g.shard
-	w.Total *= g.shard
-	return w
-}
-
-func (g bySamples) Early() (*allreduce.Comm, elastic.Weights, bool) {
-	c, w, ok := g.Group.Early()
-	return c, g.count(w), ok
-}
-
-func (g bySamples) EarlyRound() (*allreduce.Comm, elastic.Weights, bool) {
-	c, w, ok := g.Group.EarlyRound()
-	return c, g.count(w), ok
-}
-
-// NetBySamples is that for one of several nets.
-type netBySamples struct {
-	*adapter.Net
-	shard float64
-}
-
-func (g netBySamples) Early() (*allreduce.Comm, elastic.Weights, bool) {
-	c, w, ok := g.Net.Early()
-	return c, bySamples{shard: g.shard}.count(w), ok
-}
-
-func (g netBySamples) Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic.Weights) error, apply func() error) (bool, error) {
-	return g.Net.Commit(ctx, func(c *allreduce.Comm, w elastic.Weights) error {
-		return reduce(c, bySamples{shard: g.shard}.count(w))
-	}, apply)
-}
-
-func (g bySamples) OwnWeight() float64 { return g.Group.OwnWeight() * g.shard }
-
-func (g bySamples) Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic.Weights) error, apply func() error) (bool, error) {
-	return g.Group.Commit(ctx, func(c *allreduce.Comm, w elastic.Weights) error { return reduce(c, g.count(w)) }, apply)
-}
-
-// A learner is weights that the framework changes by itself in each pass. What peers tell each other
-// is by how much: that is the gradient of a copy of the weights, which all have in common.
+// A learner is a parameter that the framework updates itself in each pass: see Trainer.Weights. The
+// model has a copy of the weights that is the same on all peers. The difference between copy and
+// framework after a pass is treated as the gradient of the copy.
 type learner struct {
 	param int
 	open  func(use func([]float32))
@@ -325,13 +254,14 @@ func (t *Trainer) Weights(name string, access func(use func(weights []float32)),
 	var common []float32
 	access(func(w []float32) { common = append(common, w...) })
 	n := len(t.model.params)
-	t.attach(param32(name, common, make([]float32, len(common)), shape))
+	t.attach(param{name, shape, array.Array{F32: common}, array.New(4, len(common))})
 	if len(t.model.params) > n {
 		t.model.learners = append(t.model.learners, learner{n, access})
 	}
 }
 
-// learned takes what the framework has changed in a pass, which counts so much, for a gradient.
+// learned sets the gradient of each learner to its change in the last pass, times the weight of
+// that pass.
 func (m *model) learned(count float64) error {
 	m.behind = true
 	for _, l := range m.learners {
@@ -356,8 +286,8 @@ func (m *model) learned(count float64) error {
 	return nil
 }
 
-// take moves the weights that all have in common by the mean of what peers have learned.
-func (m *model) take() {
+// applyLearned moves the shared copies by the mean change of all peers.
+func (m *model) applyLearned() {
 	for _, l := range m.learners {
 		p := &m.params[l.param]
 		for i, x := range p.gradient.F32 {
@@ -366,8 +296,8 @@ func (m *model) take() {
 	}
 }
 
-// show gives frameworks the weights that all have in common.
-func (m *model) show() {
+// publish writes the shared copies to the framework.
+func (m *model) publish() {
 	for _, l := range m.learners {
 		l.open(func(w []float32) { copy(w, m.params[l.param].weights.F32) })
 	}
@@ -376,7 +306,7 @@ func (m *model) show() {
 
 func (m *model) catchUp() {
 	if m.behind {
-		m.show()
+		m.publish()
 	}
 }
 
@@ -388,19 +318,18 @@ func (m *model) learns(param int) bool {
 // learnsAll reports whether the framework changes all parameters itself.
 func (m *model) learnsAll() bool { return len(m.learners) == len(m.params) }
 
-// A loop may write its gradients to other slices than those that Param was given, or change other
-// weights: append and many functions return a new one. It would run well, and learn nothing from the
-// other peers. So the first passes are watched. That is no error: a game may have no reward for long,
-// and a layer may rest.
+// unused watches the first passes for a loop that works on other slices than it gave to Param, as
+// after an append. Such a loop would run well, and learn nothing from the other peers. It only
+// warns: a game may have no reward for long, and a layer may be frozen.
 type unused struct {
 	passes int      // that had samples
-	filled []bool   // by parameter: its gradient was more than zeros
+	filled []bool   // by parameter: its gradient has not always been zero
 	began  []uint64 // hashes of the weights before the first pass
 }
 
 const watchedPasses = 20
 
-// look takes in what a pass has left, and returns what the user should know, or nothing.
+// look is called after a pass, and returns a warning or "".
 func (u *unused) look(m *model) string {
 	if u.passes++; u.passes > watchedPasses {
 		return ""
@@ -431,90 +360,6 @@ func hash(a array.Array) uint64 {
 }
 
 func zero(a array.Array) bool {
-	for _, x := range a.F32 {
-		if x != 0 {
-			return false
-		}
-	}
-	for _, x := range a.F64 {
-		if x != 0 {
-			return false
-		}
-	}
-	return true
-}
-
-// stateOf returns how something that a program keeps is saved and loaded.
-func stateOf(what any) (elastic.State, error) {
-	switch x := what.(type) {
-	case elastic.State:
-		return x, nil
-	case marshaler:
-		return marshaled{x}, nil
-	case *int:
-		return integer{x}, nil
-	case []float32, []float64:
-		return fixed{x}, nil
-	case nil:
-		return nil, errors.New("of nothing")
-	}
-	if k := reflect.TypeOf(what).Kind(); binary.Size(what) <= 0 || k != reflect.Pointer && k != reflect.Slice {
-		return nil, fmt.Errorf("%T cannot be written and read again: want a []float32, []float64 or *int, a pointer to numbers or a struct of them, or something with Save and Load, or MarshalBinary and UnmarshalBinary", what)
-	}
-	return fixed{what}, nil
-}
-
-// Fixed is numbers that have as many bytes at any time.
-type fixed struct{ at any }
-
-func (f fixed) Save(w io.Writer) error { return binary.Write(w, binary.LittleEndian, f.at) }
-
-// Load changes nothing if there are more bytes, or fewer.
-func (f fixed) Load(r io.Reader) error {
-	b, err := io.ReadAll(r)
-	if err != nil {
-		return err
-	}
-	if n := binary.Size(f.at); len(b) != n {
-		return fmt.Errorf("%d bytes, want %d", len(b), n)
-	}
-	_, err = binary.Decode(b, binary.LittleEndian, f.at)
-	return err
-}
-
-// An integer is an int, which binary does not take as its size varies.
-type integer struct{ at *int }
-
-func (i integer) Save(w io.Writer) error { return binary.Write(w, binary.LittleEndian, int64(*i.at)) }
-
-func (i integer) Load(r io.Reader) error {
-	var x int64
-	err := fixed{&x}.Load(r)
-	if err == nil {
-		*i.at = int(x)
-	}
-	return err
-}
-
-type marshaler interface {
-	encoding.BinaryMarshaler
-	encoding.BinaryUnmarshaler
-}
-
-type marshaled struct{ marshaler }
-
-func (m marshaled) Save(w io.Writer) error {
-	b, err := m.MarshalBinary()
-	if err == nil {
-		_, err = io.Copy(w, bytes.NewReader(b))
-	}
-	return err
-}
-
-func (m marshaled) Load(r io.Reader) error {
-	b, err := io.ReadAll(r)
-	if err == nil {
-		err = m.UnmarshalBinary(b)
-	}
-	return err
+	return !slices.ContainsFunc(a.F32, func(x float32) bool { return x != 0 }) &&
+		!slices.ContainsFunc(a.F64, func(x float64) bool { return x != 0 })
 }

@@ -52,7 +52,7 @@ func newKeeper(tb testing.TB, seed uint64) *keeper {
 	if t.err != nil {
 		tb.Fatal(t.err)
 	}
-	k.Adapter = t.model.adapt(nobody{}, nil)
+	k.Adapter = t.model.adapt(nobody{}, nil, nil)
 	return k
 }
 

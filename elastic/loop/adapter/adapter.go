@@ -1,25 +1,30 @@
-// Package adapter joins a model to a group, whatever framework it is computed with: it has
-// what package loop, for slices, and gorgonia_bridge have in common. Who connects another
-// framework implements Framework, and calls Ready and Pass.
+// Package adapter connects a model to a group of peers, whatever framework computes it. It is the
+// part that package loop and gorgonia_bridge share, like PyTorch's DistributedDataParallel: it
+// collects gradients in buckets, all-reduces them during the backward pass, and lets the program
+// apply the means. To connect another framework, implement Framework, and call Ready and Pass.
+//
+// A pass is one run forward and backward. A step has one or more passes on each peer, and one
+// update.
 //
 // # Inside
 //
-// A gradient's way, and the files along it:
-//
-//	gradient.go  passes add up in the local arena, or where the framework has them
-//	reduce.go    with the last gradient of a bucket an all-reduce starts: allreduce.Comm.StartInto
-//	adapter.go   Pass lets elastic.Group.Commit wait for all buckets and the trailer, and the program
-//	             use the means
-//
-// Buckets and the trailer, which has scalars and averages, are in bucket.go. Where peers take local
-// steps gradients do not travel, but what these have changed: rounds.go. What peers compare before
-// they train is in param.go, and what newcomers and checkpoints get in save.go.
+//	adapter.go   Pass, which ends a pass; after the last of a step it calls elastic.Group.Commit
+//	gradient.go  where the gradients of a step add up
+//	bucket.go    which gradients are all-reduced together
+//	reduce.go    the all-reduces
+//	trailer.go   the last one of a step: scalars, averages, the learning rate
+//	checks.go    mistakes of training loops
+//	rounds.go    local steps, in which peers average weights instead of gradients
+//	nets.go      several models that step in turns
+//	param.go     what peers compare before they train
+//	save.go      what newcomers and checkpoints get
 package adapter
 
 import (
 	"context"
+	"fmt"
 	"runtime"
-	"slices"
+	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic"
@@ -27,45 +32,9 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/state"
 )
 
-// A Framework has the parameters of a model, computes their gradients, and changes the one by
-// the other.
-type Framework interface {
-	// Weights returns the elements of parameter i, where they are now.
-	Weights(i int) (array.Array, error)
-
-	// Gradient returns what the pass just run has left of the gradient of parameter i, where it
-	// is. home says that this is Adapter.Home(i).
-	Gradient(i int) (a array.Array, home bool, err error)
-
-	// Show lets the program find the gradient of parameter i, which is at home, in another of the
-	// two places that Homes gives.
-	Show(i, side int)
-
-	// Keep writes what the program keeps between steps, as moments; Take reads it, and returns what
-	// lets the program go on with it.
-	Keep(*state.Encoder) error
-	Take(*state.Decoder) (take func() error)
-}
-
-// A Group is what an Adapter needs of an elastic.Group, which may have more: see rounds and
-// compressor.
-type Group interface {
-	allocator
-	Warn(string)
-	Accumulating() bool
-	Early() (*allreduce.Comm, elastic.Weights, bool)
-	Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic.Weights) error, apply func() error) (bool, error)
-}
-
-// A Rider is reduced in every step, beside the gradients: statistics, say.
-type Rider interface {
-	Reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weights) error
-	Commit()  // takes over what was reduced
-	Restore() // goes back to what was committed
-}
-
-// An Adapter connects the parameters of a model with a group. Its methods are for the
-// goroutine that trains, and Ready for one that it waits for.
+// An Adapter connects the parameters of a model with a group. The training loop calls Ready for
+// each gradient that the backward pass has completed, and Pass after each pass. Its methods are for
+// the goroutine of that loop; Ready may also be called by a goroutine that the loop waits for.
 type Adapter struct {
 	Config
 	group     Group
@@ -76,32 +45,70 @@ type Adapter struct {
 	meanProbe meanProbe
 	rider     Rider // or nil
 	passes    float64
-	spoiled   spoiled
+	nonFinite nonFinite
 }
 
-// A Config says what a model is, and what users have chosen.
+// A Config describes a model, and the options of the user.
 type Config struct {
-	Who    string  // begins errors: the package that the program calls
-	Bad    error   // wrapped by those about a state that does not fit
+	Who    string  // the prefix of errors: the package that the program calls
+	Bad    error   // wrapped by errors about a state that does not fit
 	Params []Param // trained
 	Frozen []Param // not trained, but the same on all peers
 	Means  []*Mean
 	Buckets
 
-	// Changed is the warning that the gradient of a parameter is another than when it was sent.
+	// Changed returns the warning that the gradient of a parameter was changed after it was sent.
 	Changed func(param string) string
-	// Largest returns the place of the element that is farthest from zero, for gradients that are
-	// at home. Without it the whole gradient is looked at.
+	// Largest returns the index of the element that is farthest from zero. It makes the checks of
+	// gradients cheaper, and may be nil.
 	Largest func(array.Array) int
 	// Cut is what elastic.CutPasses returns, and Flat the warning that gradients do not grow with the
-	// samples of a pass. Without Cut nobody looks.
+	// samples of a pass. If Cut is nil, that is not checked.
 	Cut  func() bool
 	Flat string
-	// Of is the group whose peers are to be told what is wrong with gradients, and which of them has the
-	// numbers of a Tuned framework. Without it nobody looks.
+	// Of is the group that is told of gradients that are not finite, and that chooses the peer whose
+	// numbers a Tuned framework gets. If it is nil, neither is done.
 	Of *elastic.Group
 	// Apart says that the framework computes passes on another thread than the one that calls it.
 	Apart bool
+}
+
+// A Framework holds the parameters of a model, and computes their gradients. It may keep a gradient in
+// memory of its own, or "at home": in the memory that Adapter.Homes gives it, which saves two copies.
+type Framework interface {
+	// Weights returns the memory of parameter i.
+	Weights(i int) (array.Array, error)
+
+	// Gradient returns the memory in which the last pass has left the gradient of parameter i.
+	// home says that this is Adapter.Home(i).
+	Gradient(i int) (a array.Array, home bool, err error)
+
+	// Show makes Adapter.Homes(i)[side] the gradient of parameter i. It is called only for gradients
+	// that are at home.
+	Show(i, side int)
+
+	// Keep writes the state of the optimizer, such as moments. Take reads it, and returns a function
+	// that puts it into effect.
+	Keep(*state.Encoder) error
+	Take(*state.Decoder) (take func() error)
+}
+
+// A Group is what an Adapter needs of an elastic.Group. For local steps it must also be a
+// roundGroup, and for compression a compressor.
+type Group interface {
+	allocator
+	Warn(string)
+	Accumulating() bool
+	Early() (*allreduce.Comm, elastic.Weights, bool)
+	Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic.Weights) error, apply func() error) (bool, error)
+}
+
+// A Rider is a vector that is reduced in every step beside the gradients, such as the statistics of
+// batch norm.
+type Rider interface {
+	Reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weights) error
+	Commit()  // adopts the result of Reduce
+	Restore() // goes back to the last Commit
 }
 
 // New returns an Adapter for a model. Gradients are taken to be ready in the opposite order of
@@ -115,69 +122,68 @@ func New(g Group, f Framework, c Config) *Adapter {
 	a := &Adapter{Config: c, group: g, framework: f, gradients: gs, reducer: r}
 	a.rounds.adapter = a
 	if c.Of != nil {
-		r.trailer.numbers.eldest = func() bool { return elastic.Eldest(c.Of) }
+		r.trailer.tuning.eldest = func() bool { return elastic.Eldest(c.Of) }
 	}
 	if a.rounds.group, _ = g.(roundGroup); a.rounds.group != nil {
-		a.rounds.group.Local() // now it knows that this program can
+		a.rounds.group.Local() // tells the group that this program can take local steps
 	}
 	r.early = a.early
 	a.Arrange(backwards(c.Params))
 	return a
 }
 
-// Join gives an Adapter that has made no pass yet another group.
+// Join moves an Adapter to another group, before its first pass.
 func (a *Adapter) Join(g Group) {
 	a.group, a.gradients.memory, a.reducer.warn = g, g, g.Warn
 	a.rounds.group, _ = g.(roundGroup)
 }
 
-// Ride adds what is reduced beside the gradients.
+// Ride sets the Rider.
 func (a *Adapter) Ride(r Rider) { a.rider = r }
 
-// Ready says that the gradient of parameter i is complete in this pass; the program does not
-// touch it before the step. With the last one of its bucket it starts to travel, if the
-// pass is the last of the step.
+// Ready says that the gradient of parameter i is complete in this pass; the program must not touch
+// it before the step. When all gradients of a bucket are ready in the last pass of a step, its
+// all-reduce starts.
 func (a *Adapter) Ready(i int) { a.reducer.ready(&a.gradients.each[i]) }
 
 // Times returns how often Ready was called for parameter i in this pass.
 func (a *Adapter) Times(i int) int { return a.gradients.each[i].ready }
 
-// Fresh reports whether nothing has been found for gradient i in this step yet.
+// Fresh reports whether gradient i is still zero in this step.
 func (a *Adapter) Fresh(i int) bool {
 	return a.gradients.each[i].ready == 0 && a.gradients.passes == 0
 }
 
-// Arrange says in which order gradients become ready, all but those of scalars; it is the same on
-// all peers. It does nothing when there is memory for them.
+// Arrange says in which order the gradients of tensors become ready, which must be the same on all
+// peers. It does nothing once their memory is allocated.
 func (a *Adapter) Arrange(order []int) { a.reducer.arrange(order) }
 
-// Order returns the parameters in the order in which their gradients lie, and travel.
+// Order returns the parameters in the order in which their gradients are laid out and sent.
 func (a *Adapter) Order() []int {
 	var order []int
-	for _, p := range a.gradients.places {
+	for _, p := range a.gradients.slots {
 		order = append(order, p.param)
 	}
 	return order
 }
 
-// Homes returns the two places that the gradient of parameter i may be in from now on: those that
-// are summed over all peers where they lie. The pass adds to the one of Side, Home.
+// Homes returns two buffers for the gradient of parameter i, from which it is all-reduced without a
+// copy. From now on the framework adds the gradient to the one that Side names.
 func (a *Adapter) Homes(i int) [2]array.Array {
 	gs := a.gradients
-	gs.settle()
+	gs.allocate()
 	g := &gs.each[i]
 	g.bound = true
 	return [2]array.Array{gs.arenas[0].at(g.slot), gs.arenas[1].at(g.slot)}
 }
 
-// Home returns where the current pass finds the gradient of parameter i.
+// Home returns the buffer to which the current pass adds the gradient of parameter i.
 func (a *Adapter) Home(i int) array.Array { return a.gradients.own().at(a.gradients.each[i].slot) }
 
 // Side returns which of Homes is Home; it changes with steps.
 func (a *Adapter) Side() int { return a.gradients.local }
 
-// Leave takes gradients to have no place in the memory of the Adapter any more; free gives it
-// back to the group.
+// Leave undoes Homes for all gradients. If free is true, it also returns their memory to the group.
 func (a *Adapter) Leave(free bool) {
 	a.gradients.unbind()
 	if free {
@@ -196,13 +202,11 @@ func (a *Adapter) Stats() Stats {
 	return s
 }
 
-// NearPass runs f on the thread on which the last pass was computed, if that is known to be
-// another one, and faster.
+// NearPass runs f on the processor that has computed the last pass, where that is faster.
 func (a *Adapter) NearPass(f func() error) error { return a.reducer.nearPass(f) }
 
-// Pass takes in the pass just run. After the last one of a step update uses the gradients, which
-// are the means over all peers then, to change the weights; zeroes says that it zeroes those
-// that are at home.
+// Pass ends a pass. After the last one of a step it averages the gradients over all peers and calls
+// update, which changes the weights. zeroes says that update zeroes the gradients that are at home.
 func (a *Adapter) Pass(zeroes bool, update func() error) error {
 	switch l, err := a.local(); {
 	case err != nil:
@@ -217,8 +221,8 @@ func (a *Adapter) Pass(zeroes bool, update func() error) error {
 	return a.step(zeroes, update)
 }
 
-// Sum runs a pass of which the gradients are added to those of the passes that follow until
-// Pass; nothing is sent. Under elastic.Group.Shards it is not needed.
+// Sum runs a pass whose gradients are added to those of the following passes; nothing is sent.
+// Under elastic.Group.Shards it is not needed.
 func (a *Adapter) Sum(run func() error) error {
 	a.reducer.quiet = true
 	err := run()
@@ -229,8 +233,8 @@ func (a *Adapter) Sum(run func() error) error {
 	return err
 }
 
-// closePass takes in the pass just run, and makes room for the next one if the step
-// has more.
+// closePass collects the gradients and averages of a pass, and prepares for the next pass if the
+// step has more.
 func (a *Adapter) closePass(more bool) error {
 	if err := a.gradients.collect(more); err != nil {
 		return err
@@ -248,22 +252,21 @@ func (a *Adapter) closePass(more bool) error {
 	return nil
 }
 
-// step lets the group commit a step: reduce what the passes have left, and let update
-// use the means, which zeroes them or not.
+// step commits a step: it reduces the gradients, and lets update apply the means.
 func (a *Adapter) step(zeroes bool, update func() error) error {
 	r, used := a.reducer, false
 	defer func() {
 		r.finish(used && zeroes)
 		r.endPass()
 	}()
-	r.note()
+	r.countGradients()
 	r.recheck()
 	peers, passes := 0, 0.0
 	reduce := func(c *allreduce.Comm, w elastic.Weights) error {
 		peers, passes = c.Size(), w.Total
 		err := r.reduce(context.Background(), c, w)
 		if err == nil && c.Size() > 1 {
-			err = a.inspect(context.Background(), c)
+			err = a.checkMeans(c)
 		}
 		if err != nil || a.rider == nil {
 			return err
@@ -272,7 +275,7 @@ func (a *Adapter) step(zeroes bool, update func() error) error {
 	}
 	counted, err := a.group.Commit(context.Background(), reduce, func() error {
 		if peers == 1 {
-			if err := a.inspectOwn(); err != nil {
+			if err := a.checkOwn(); err != nil {
 				return err
 			}
 		}
@@ -292,7 +295,7 @@ func (a *Adapter) step(zeroes bool, update func() error) error {
 	}
 	if err == nil && counted {
 		a.passes += passes
-		r.stats.add(r.noted, peers, a.gradients.bytes)
+		r.stats.add(r.counted, peers, a.gradients.bytes)
 	}
 	if next := r.planner.next; next != (plan{}) {
 		r.cut(next)
@@ -301,7 +304,7 @@ func (a *Adapter) step(zeroes bool, update func() error) error {
 	return err
 }
 
-// Between reports whether nothing of a step has been taken in yet.
+// Between reports whether the current step has no passes yet.
 func (a *Adapter) Between() bool { return a.gradients.passes == 0 }
 
 // Forget drops the gradients of the passes since the last step.
@@ -310,10 +313,10 @@ func (a *Adapter) Forget() {
 	a.reducer.endPass()
 }
 
-// Wait waits until nothing is on its way any more.
+// Wait waits for all all-reduces that have started.
 func (a *Adapter) Wait() error { return a.reducer.inFlight.wait(context.Background()) }
 
-// Abandon is Wait for what has been started on a ring that is broken, and is worth nothing.
+// Abandon waits for the all-reduces that were started on a ring that has broken, and discards them.
 func (a *Adapter) Abandon() {
 	_ = a.Wait()
 	a.reducer.inFlight.end()
@@ -327,7 +330,7 @@ func (a *Adapter) Reduced() []elastic.Sum {
 	return a.reducer.reduced()
 }
 
-// early is Group.Early for gradients, which with local steps do not travel.
+// early is Group.Early, except with local steps: then gradients are not sent.
 func (a *Adapter) early() (*allreduce.Comm, elastic.Weights, bool) {
 	if g := a.rounds.group; g != nil && g.Local() > 1 {
 		return nil, elastic.Weights{}, false
@@ -335,13 +338,13 @@ func (a *Adapter) early() (*allreduce.Comm, elastic.Weights, bool) {
 	return a.group.Early()
 }
 
-// Join joins a group for a program that has its loop where it calls Join, not in a function that
-// elastic.Run calls. leave ends that; the program calls it once, with the error that the loop
-// ended with, when that is over, and gets the one to end with. The context is that of the loop.
+// Join is elastic.Run for a program that has its loop in the calling function. The program calls
+// leave once, after its loop, with the error of the loop; leave returns the error of the run.
+// inside is the context for the loop.
 func Join(ctx context.Context, cfg elastic.Config) (inside context.Context, g *elastic.Group, leave func(error) error, err error) {
 	joined := make(chan struct{})
-	loop := make(chan error, 1)  // what the loop ended with
-	ended := make(chan error, 1) // what Run did
+	loop := make(chan error, 1)  // the error of the loop
+	ended := make(chan error, 1) // the error of Run
 	go func() {
 		ended <- elastic.Run(ctx, cfg, func(ctx context.Context, group *elastic.Group) error {
 			inside, g = ctx, group
@@ -360,44 +363,57 @@ func Join(ctx context.Context, cfg elastic.Config) (inside context.Context, g *e
 	}, nil
 }
 
-// A Tuned framework has numbers that its program may change before each step, a learning rate most
-// of all. Where that follows a counter of the program's own, which begins anew in whoever comes later,
-// peers would change their weights differently: so all use the numbers of the one that is to be
-// believed first, see elastic.Eldest.
-type Tuned interface {
-	// Numbers returns them as they are: equally many on all peers.
-	Numbers() []float64
-	// Use sets them for this step. mine says that this peer's own count.
-	Use(numbers []float64, mine bool)
+// Stats says how well communication was hidden behind the computation, on this
+// peer, since it began.
+type Stats struct {
+	Steps uint64 // committed
+
+	// Gradients of tensors in those steps. Early ones were sent during the backward pass. Held ones
+	// were ready then, but sent after it: there was no ring yet, the pass was run twice, or peers share
+	// memory and one has a single processor. Late ones were not known to be ready before the end of the
+	// pass, as with Gorgonia without the option VM. Gradients of scalars are sent with the averages,
+	// and do not count.
+	Early, Held, Late uint64
+	Redone            uint64 // steps that were reduced twice: a pass was run twice, or the loop has changed gradients
+
+	Bytes   uint64 // of gradients that were reduced over more than one peer
+	Buckets int    // in which they travel, now
+
+	// Comm is for how long buckets were on their way, waiting for slower peers
+	// included; Exposed is how much of that was after the pass, when there was
+	// nothing else to do.
+	Comm, Exposed time.Duration
+
+	// Hint is a line that would make the program faster, or empty.
+	Hint string
 }
 
-// Numbers are what the trailer has of them.
-type numbers struct {
-	eldest func() bool // nil: they do not travel
-	own    []float64
-}
+// Hidden returns for how long buckets were on their way during passes.
+func (s Stats) Hidden() time.Duration { return s.Comm - s.Exposed }
 
-// read returns how many places they need: one more than there are numbers, or none.
-func (n *numbers) read(f Framework) int {
-	t, ok := f.(Tuned)
-	if !ok || n.eldest == nil {
-		return 0
+// String returns one line.
+func (s Stats) String() string {
+	share := 0.0
+	if s.Comm > 0 {
+		share = 100 * float64(s.Hidden()) / float64(s.Comm)
 	}
-	n.own = t.Numbers()
-	return len(n.own) + 1
-}
-
-// put writes what this peer adds to the sum of all: nothing, but for one of them.
-func (n *numbers) put(to []float64) {
-	if len(to) > 0 && n.eldest() {
-		to[copy(to, n.own)] = 1
+	per := time.Duration(max(s.Steps, 1))
+	line := fmt.Sprintf("%d steps: gradients %d early, %d held, %d late, %d redone; %d buckets; a step communicates %v, %v of it exposed (%.0f%% hidden)",
+		s.Steps, s.Early, s.Held, s.Late, s.Redone, s.Buckets,
+		(s.Comm / per).Round(time.Microsecond), (s.Exposed / per).Round(time.Microsecond), share)
+	if s.Hint != "" {
+		line += "; faster with " + s.Hint
 	}
+	return line
 }
 
-// use lets the program go on with the numbers that count. If the peer that has them is late, and the
-// others make the step without it, each goes on with its own.
-func (n *numbers) use(f Framework, sum []float64) {
-	if last := len(sum) - 1; last >= 0 && sum[last] == 1 {
-		f.(Tuned).Use(slices.Clone(sum[:last]), n.eldest())
+// add counts a step that was committed.
+func (s *Stats) add(step Stats, peers, bytes int) {
+	s.Steps++
+	s.Early += step.Early
+	s.Held += step.Held
+	s.Late += step.Late
+	if peers > 1 {
+		s.Bytes += uint64(bytes)
 	}
 }

@@ -3,18 +3,16 @@ package adapter
 import (
 	"context"
 	"fmt"
-	"math"
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
-	"github.com/ringrun/ringrun/allreduce/compress"
-	"github.com/ringrun/ringrun/elastic"
-	"github.com/ringrun/ringrun/elastic/loop/array"
 )
 
-// A bucket is gradients that lie next to each other and travel together.
+// A bucket is a run of gradients that lie next to each other in an arena, and are all-reduced as
+// one vector, as in PyTorch's DistributedDataParallel. This file decides which gradients share a
+// bucket; the reducer sends them.
 type bucket struct {
-	name  string // for people
+	name  string // for messages
 	size  int    // bytes of an element
 	parts []slot
 }
@@ -26,11 +24,11 @@ func (b bucket) span() (off, n int) {
 	return first.off, (last.off - first.off + last.bytes()) / b.size
 }
 
-// A plan says how long gradients wait for others to travel with.
+// A plan is the size of the first bucket, and that of the others.
 type plan struct{ first, others int } // bytes
 
-// cut makes buckets of the places, in their order. A bucket is complete as soon
-// as it has as many bytes as the plan wants, or where the type changes.
+// cut divides slots into buckets, in their order. A bucket ends when it has the size of the plan,
+// or where the type of the elements changes.
 func (p plan) cut(all []slot) []bucket {
 	var buckets []bucket
 	want, have := p.first, 0
@@ -59,12 +57,11 @@ func nameBuckets(buckets []bucket, params []Param) {
 	}
 }
 
-// Buckets say how many bytes of gradients wait for each other before they travel together. Sums
-// must not depend on how fast they come, so that is the same everywhere; on fast links half of
-// the usual would do as well, and on slow ones twice would keep gradients waiting.
+// Buckets are the sizes of buckets, in bytes. They decide the order of additions, so by default
+// they do not depend on the links, although on fast links half would do as well.
 type Buckets struct {
 	First, Others int  // default: 64 KiB and 256 KiB
-	Measured      bool // by what the links do, whenever the group changes: not the same in all runs
+	Measured      bool // choose them by the speed of the links, in every view: runs then differ in bits
 }
 
 func (b Buckets) plan() plan {
@@ -91,10 +88,10 @@ const (
 	firstShare  = 8 // the first bucket has this part of the others
 )
 
-// measure finds out, once on every communicator and alike on all its peers, how
-// large buckets should be, of so many bytes of gradients. Each all-reduce costs some
-// time at any length, and some for each byte; a bucket should be so large that the
-// first is a tenth of it. Larger ones would only keep gradients waiting.
+// measure chooses the next plan by timing all-reduces, once for each communicator and alike on all
+// its peers. An all-reduce has a fixed cost and a cost per byte; a bucket should be so large that
+// the fixed cost is a tenth of the whole. Larger buckets would only start later. bytes is the size
+// of all gradients.
 func (p *planner) measure(ctx context.Context, c *allreduce.Comm, bytes int) error {
 	if p.measured == c {
 		return nil
@@ -123,8 +120,8 @@ func (p *planner) measure(ctx context.Context, c *allreduce.Comm, bytes int) err
 	return nil
 }
 
-// planFor returns the plan for links where an all-reduce takes the time short at
-// least, and long for so many bytes.
+// planFor returns the plan for links on which the smallest all-reduce takes short seconds, and one
+// of so many bytes takes long.
 func planFor(short, long float64, bytes int) plan {
 	others := float64(mostBucket)
 	if long > short {
@@ -132,195 +129,4 @@ func planFor(short, long float64, bytes int) plan {
 	}
 	size := int(min(max(others, leastBucket), mostBucket))
 	return plan{first: size / firstShare, others: size}
-}
-
-// A compressor is a group whose gradients travel with fewer bytes than they have.
-type compressor interface {
-	Method() compress.Method // or nil
-	Choice() *compress.Choice
-	Steps() uint64
-}
-
-// method returns that by which gradients are summed, or nil: then they are as any vector.
-func (r *reducer) method() compress.Method {
-	if g, ok := r.gradients.memory.(compressor); ok {
-		return g.Method()
-	}
-	return nil
-}
-
-// compress sums the gradients by a method when the pass is over: it looks at whole
-// tensors, and several times. Those of float64, and the trailer, go as they are. A peer
-// that is alone has a method, too, because of what is left of the time before.
-func (r *reducer) compress(ctx context.Context, m compress.Method) error {
-	from, gs, c, w := time.Now(), r.gradients, r.inFlight.comm, r.inFlight.weights
-	r.inputs = r.inputs[:0]
-	tensors := r.tensors(func(to, own array.Array) {
-		r.inputs = append(r.inputs, allreduce.Into{To: vectorOf(to), From: vectorOf(own), By: 1 / w.Total})
-	})
-	r.trailer.pack(gs, w, false)
-	values := allreduce.Of(r.trailer.values)
-	r.inputs = append(r.inputs, allreduce.Into{To: values, From: values, By: 1})
-	err := c.SumEach(ctx, r.inputs)
-	if err == nil && len(tensors) > 0 {
-		err = m.Sum(ctx, c, stepOf(r.gradients.memory.(compressor).Steps(), w), tensors)
-	}
-	if took := time.Since(from); err == nil && c.Size() > 1 {
-		r.stats.Comm += took
-		r.stats.Exposed += took
-	}
-	return err
-}
-
-// tensors returns the gradients of float32 of this peer, and where their means are. The others go
-// to rest.
-func (r *reducer) tensors(rest func(to, own array.Array)) (all []compress.Tensor) {
-	gs := r.gradients
-	for _, p := range gs.places {
-		own, to := gs.own().at(p), gs.means().at(p)
-		if r.inFlight.weights.Mine == 0 {
-			own.Zero()
-		} else {
-			own = gs.of(&gs.each[p.param])
-		}
-		if to.F32 == nil {
-			rest(to, own)
-			continue
-		}
-		all = append(all, gs.params[p.param].tensor(to, own))
-	}
-	return all
-}
-
-// look lets the group see now and then what a codec has made of the gradients.
-func (r *reducer) look(ctx context.Context) error {
-	g, ok := r.gradients.memory.(compressor)
-	if !ok || !g.Choice().Due() {
-		return nil
-	}
-	return g.Choice().Look(ctx, stepOf(g.Steps(), r.inFlight.weights), r.tensors(func(_, _ array.Array) {}))
-}
-
-// coarse reports whether a codec may change what is summed: then the trailer travels without it.
-func (r *reducer) coarse() bool {
-	g, ok := r.gradients.memory.(compressor)
-	return ok && !g.Choice().Exact()
-}
-
-func stepOf(number uint64, w elastic.Weights) compress.Step {
-	return compress.Step{Number: number, By: 1 / w.Total, Whole: w.Whole}
-}
-
-// A trailer is what travels last in every step: scalar parameters' gradients, which have no
-// place in an arena, what is averaged, and whether a peer wants the buckets reduced again.
-// All of it is float64: it is little.
-type trailer struct {
-	scalars []int // parameters
-	metrics []*Mean
-	numbers numbers
-	values  []float64 // of those, and whether a peer wants the buckets again
-}
-
-// A Mean is a number that is averaged along with the gradients, over all passes of all peers in a
-// step, and weighted like them.
-type Mean struct {
-	Name string
-	read func() (float64, error)
-	sum  float64 // of this peer's passes in the current step
-	now  float64 // see Now
-	last float64 // of all peers', for the last step
-}
-
-// NewMean returns the mean of a number, which read returns after each pass.
-func NewMean(name string, read func() (float64, error)) *Mean {
-	return &Mean{Name: name, read: read, last: math.NaN()}
-}
-
-// Last returns the mean over the last step that was committed; before the first it is not a
-// number.
-func (m *Mean) Last() float64 { return m.last }
-
-// Now returns what goes with the gradients that the program is using: the mean over all peers or, in
-// a step of this peer's own, over its passes.
-func (m *Mean) Now() float64 { return m.now }
-
-func newTrailer(params []Param, means []*Mean) trailer {
-	t := trailer{metrics: means}
-	for i, p := range params {
-		if p.scalar() {
-			t.scalars = append(t.scalars, i)
-		}
-	}
-	t.values = make([]float64, len(t.scalars)+len(means)+1)
-	return t
-}
-
-// add takes the metrics of one pass.
-func (t *trailer) add() error {
-	for _, m := range t.metrics {
-		x, err := m.read()
-		if err != nil {
-			return err
-		}
-		m.sum += x
-	}
-	return nil
-}
-
-// clear forgets the metrics of the current step.
-func (t *trailer) clear() {
-	for _, m := range t.metrics {
-		m.sum = 0
-	}
-}
-
-// pack fills in this peer's share.
-func (t *trailer) pack(gs *gradients, w elastic.Weights, redo bool) {
-	if n := len(t.scalars) + len(t.metrics) + t.numbers.read(gs.framework) + 1; n != len(t.values) {
-		t.values = make([]float64, n)
-	}
-	clear(t.values)
-	t.numbers.put(t.shared())
-	if w.Mine > 0 {
-		for i, p := range t.scalars {
-			t.values[i] = gs.of(&gs.each[p]).At(0) / w.Total
-		}
-		for i, m := range t.metrics {
-			t.values[len(t.scalars)+i] = m.sum / w.Total
-		}
-	}
-	if redo {
-		t.values[len(t.values)-1] = 1
-	}
-}
-
-// shared returns the place of the numbers that all peers take from one.
-func (t *trailer) shared() []float64 {
-	return t.values[len(t.scalars)+len(t.metrics) : len(t.values)-1]
-}
-
-// redo reports, when the trailer has been reduced, whether any peer wants that.
-func (t *trailer) redo() bool { return t.values[len(t.values)-1] > 0 }
-
-// deliver puts the means where they are looked for.
-func (t *trailer) deliver(gs *gradients) {
-	for i, p := range t.scalars {
-		gs.each[p].grad.Set(0, t.values[i])
-	}
-	for i, m := range t.metrics {
-		m.last = t.values[len(t.scalars)+i]
-		m.now = m.last
-	}
-	t.numbers.use(gs.framework, t.shared())
-}
-
-// deliverOwn puts the means of this peer's own passes, weights that add up to total, where they are
-// looked for.
-func (t *trailer) deliverOwn(gs *gradients, total float64) {
-	for _, p := range t.scalars {
-		gs.each[p].grad.Set(0, gs.of(&gs.each[p]).At(0)/total)
-	}
-	for _, m := range t.metrics {
-		m.now = m.sum / total
-	}
 }

@@ -6,22 +6,24 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/loop/state"
 )
 
-// Nets are the models of a program that trains several in turns, each with a solver of its own, as
-// the two of a GAN. All that it does with the samples which Shards gives for a step is one step of the group:
+// Nets lets a program train several models in turns, each with its own optimizer and Adapter, as
+// the two of a GAN. All updates with the samples of one step are a single step of the group:
 //
-//	for shard := range Shards {     the group deals samples
-//		…; critic.Step              its mean over all peers, and its solver
-//		…; generator.Step           likewise, with the critic as it is now
-//	}                               the group commits both
+//	for shard := range Shards {
+//		…; critic.Step     all-reduce and update of the critic
+//		…; generator.Step  likewise, with the updated critic
+//	}                      the group commits both
 //
-// A net may step several times in it, or not at all, alike on all peers. If the ring breaks before the end,
-// all nets go back to where they were, and the samples are dealt again: each is used once by every net.
+// A net may step several times in it, or not at all, alike on all peers. If the ring breaks before
+// the end, all nets are rolled back and the samples are assigned again, so every net uses each
+// sample once.
 type Nets struct {
 	group *elastic.Group
 	who   string
@@ -30,7 +32,7 @@ type Nets struct {
 	sums  []elastic.Sum // of what was reduced in this step
 }
 
-// A Net is the group as the Adapter of one model has it.
+// A Net is the Group that the Adapter of one model sees.
 type Net struct {
 	nets    *Nets
 	number  int // from 1 on
@@ -40,7 +42,7 @@ type Net struct {
 	compare func(ids []string, all [][]byte) error
 
 	stepped bool         // since the group's last step
-	before  bytes.Buffer // the state then, if there are others
+	before  bytes.Buffer // the state before that, to roll back to; empty for a peer that is alone
 }
 
 // NewNets lets a group have several models. It is called before the first Shards. Errors begin with who,
@@ -64,10 +66,10 @@ func (n *Nets) Add() *Net {
 // Group returns the group that all nets have.
 func (t *Net) Group() *elastic.Group { return t.nets.group }
 
-// Nets returns all of them.
+// Nets returns the Nets that t belongs to.
 func (t *Net) Nets() *Nets { return t.nets }
 
-// SetState says what of the group's State is this net's.
+// SetState sets this net's part of the group's State.
 func (t *Net) SetState(s elastic.State) { t.state = s }
 
 // SetCheck says how peers compare what they have of this net.
@@ -91,8 +93,8 @@ func (t *Net) Accumulating() bool     { return t.nets.group.Accumulating() }
 // Early is that of elastic.Group.
 func (t *Net) Early() (*allreduce.Comm, elastic.Weights, bool) { return t.nets.group.Early() }
 
-// Commit lets this net step within that of the group. It returns false when the step is void: the
-// ring has broken, and what follows until the next samples come is, too.
+// Commit makes a step of this net, within the step of the group. It returns false if the ring has
+// broken; so do all further calls until the next samples come.
 func (t *Net) Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic.Weights) error, apply func() error) (bool, error) {
 	n := t.nets
 	switch {
@@ -103,10 +105,10 @@ func (t *Net) Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic.W
 	}
 	c, w, ok := n.group.Early()
 	if !ok {
-		return false, n.void(ctx, elastic.ErrNoTurn)
+		return false, n.abort(ctx, elastic.ErrNoTurn)
 	}
 	if err := reduce(c, w); err != nil {
-		return false, n.void(ctx, err)
+		return false, n.abort(ctx, err)
 	}
 	if t.check.Reduced != nil {
 		n.sums = append(n.sums, t.named(t.check.Reduced())...)
@@ -121,8 +123,9 @@ func (t *Net) Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic.W
 	return true, apply()
 }
 
-// void gives up the group's step after an error, if that is of a broken ring.
-func (n *Nets) void(ctx context.Context, err error) error {
+// abort rolls back the group's step after an error. It returns nil if training goes on, as after a
+// broken ring.
+func (n *Nets) abort(ctx context.Context, err error) error {
 	if e := n.restore(); e != nil {
 		return e
 	}
@@ -132,7 +135,7 @@ func (n *Nets) void(ctx context.Context, err error) error {
 	return fmt.Errorf("%s: %w", n.who, err)
 }
 
-// restore goes back to where all nets were before the group's step.
+// restore rolls all nets back to the beginning of the group's step.
 func (n *Nets) restore() error {
 	n.sums = n.sums[:0]
 	for _, t := range n.all {
@@ -142,12 +145,12 @@ func (n *Nets) restore() error {
 			}
 		}
 	}
-	n.settle()
+	n.accept()
 	return nil
 }
 
-// settle takes all nets as they are for what the peers have in common.
-func (n *Nets) settle() {
+// accept forgets the states to roll back to.
+func (n *Nets) accept() {
 	for _, t := range n.all {
 		t.stepped = false
 		t.before.Reset()
@@ -156,16 +159,12 @@ func (n *Nets) settle() {
 
 // commit ends the step of the group, if any net has stepped.
 func (n *Nets) commit(ctx context.Context) error {
-	stepped := false
-	for _, t := range n.all {
-		stepped = stepped || t.stepped
-	}
-	if !stepped {
+	if !slices.ContainsFunc(n.all, func(t *Net) bool { return t.stepped }) {
 		return nil
 	}
 	counted, err := n.group.Commit(ctx, func(c *allreduce.Comm, _ elastic.Weights) error {
-		return c.Barrier(ctx) // who is over it knows that all have come so far
-	}, func() error { n.settle(); return nil })
+		return c.Barrier(ctx) // after it a peer knows that all have made their updates
+	}, func() error { n.accept(); return nil })
 	n.sums = n.sums[:0]
 	if err == nil && !counted {
 		err = n.restore()
@@ -184,7 +183,7 @@ func (n *Nets) state() (all []elastic.Sum) {
 	return all
 }
 
-// named says of which net sums are.
+// named adds the number of the net to the names of hashes.
 func (t *Net) named(sums []elastic.Sum) []elastic.Sum {
 	all := make([]elastic.Sum, len(sums))
 	for i, s := range sums {
@@ -253,7 +252,7 @@ func (n *Nets) load(r io.Reader, load func(*Net, io.Reader) error) error {
 	if err := d.Close(); err != nil {
 		return err
 	}
-	n.settle()
+	n.accept()
 	for i, t := range n.all {
 		if err := load(t, bytes.NewReader(saved[i])); err != nil {
 			return err
@@ -269,7 +268,7 @@ func (n *Nets) Resumable(was []byte) error {
 		return fmt.Errorf("%s: the checkpoint is of a program with other nets, here %d step in turns", n.who, len(n.all))
 	}
 	for i, t := range n.all {
-		err := error(nil)
+		var err error
 		if s, ok := t.state.(elastic.Resumer); ok {
 			err = s.Resumable(then[i])
 		} else {

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 
@@ -14,7 +13,8 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/array"
 )
 
-// A Param is what is fixed about a parameter, and the same on all peers.
+// A Param describes a parameter of the model. All peers must have the same ones: they compare a
+// Digest of them before they train, and hashes of their values (Sums) while they do.
 type Param struct {
 	Name     string
 	Shape    []int // of a scalar it is empty
@@ -53,7 +53,19 @@ func (p Param) tensor(to, from array.Array) compress.Tensor {
 // all returns the parameters, those that are not trained last.
 func (a *Adapter) all() []Param { return append(slices.Clone(a.Params), a.Frozen...) }
 
-// Sums returns the hashes of the parameters as all peers have them, for elastic.Check.
+// weights returns the memory of the first n of all parameters.
+func (a *Adapter) weights(n int) (all []array.Array, err error) {
+	all = make([]array.Array, n)
+	for i := range all {
+		if all[i], err = a.framework.Weights(i); err != nil {
+			return nil, err
+		}
+	}
+	return all, nil
+}
+
+// Sums returns the hashes of the parameters, for elastic.Check. With local steps they are those of
+// the global weights.
 func (a *Adapter) Sums() []elastic.Sum {
 	if l := &a.rounds; l.outer != nil {
 		return l.outer.Sums()
@@ -97,7 +109,7 @@ type Digest struct {
 	Rounds   string   `json:",omitempty"` // options of local steps
 }
 
-// A ParamDigest is what a Digest has of a parameter.
+// A ParamDigest is the entry of one parameter in a Digest.
 type ParamDigest struct {
 	Name     string
 	Shape    []int
@@ -126,7 +138,7 @@ func dims(shape []int) string {
 
 // Digest returns what this peer has to compare with others.
 func (a *Adapter) Digest() Digest {
-	d := Digest{Rounds: a.rounds.told}
+	d := Digest{Rounds: a.rounds.described}
 	for _, p := range a.all() {
 		d.Params = append(d.Params, ParamDigest{p.Name, slices.Clone(p.Shape), p.typeName(), p.ColMajor})
 	}
@@ -142,7 +154,7 @@ func (a *Adapter) Digest() Digest {
 	return d
 }
 
-// Encode returns a digest, or what has one in it, as elastic.Group.SetDigest takes it.
+// Encode returns a Digest, or a struct that embeds one, as JSON for elastic.Group.SetDigest.
 func Encode(digest any) []byte {
 	b, err := json.Marshal(digest)
 	if err != nil {
@@ -151,9 +163,9 @@ func Encode(digest any) []byte {
 	return b
 }
 
-// CompareAll returns an error that names the first difference between the peer of rank 0 and any
-// other, which compare finds in two digests; it begins with who. All peers call it with the same
-// arguments, so all return the same error.
+// CompareAll decodes the digests of all peers, and compares each with that of rank 0. It returns
+// the first difference, with who as a prefix. All peers call it with the same arguments, so all
+// return the same error.
 func CompareAll[D any](who string, ids []string, all [][]byte, compare func(d, e D, a, b string) error) error {
 	var first D
 	for i, b := range all {
@@ -174,7 +186,7 @@ func CompareAll[D any](who string, ids []string, all [][]byte, compare func(d, e
 	return nil
 }
 
-// Compare returns the first difference to e, where a has the one and b the other.
+// Compare returns the first difference between d, the digest of peer a, and e, that of peer b.
 func (d Digest) Compare(e Digest, a, b string) error {
 	if err := d.compareParams(e, a, b); err != nil {
 		return err
@@ -211,88 +223,4 @@ func (d Digest) compareParams(e Digest, a, b string) error {
 		}
 	}
 	return nil
-}
-
-// A loop may change gradients between a pass and Step, when they are on their way
-// already: it limits them, most of all. Peers then would sum old values and new
-// ones. So of each gradient that is sent early a few elements are remembered, the
-// largest among them, which changes with whatever limits or scales the gradient. In
-// the first steps it is all elements: a loop that always zeroes some does so there.
-// If they are others in Step, all peers reduce once more, and this one sends its
-// gradients after the pass from then on.
-
-// A mark is what is remembered of a gradient.
-type mark struct {
-	largest int    // its place
-	sum     uint64 // of its bits and those of some others
-}
-
-const (
-	markedElements = 8  // besides the largest
-	thoroughSteps  = 20 // in which all are
-)
-
-// watches reports whether gradients are remembered that are not sent early. They count as they are in Step,
-// but that a limit comes before the mean is to be told there, too.
-func (r *reducer) watches() bool {
-	f := &r.inFlight
-	return f.comm != nil && f.atOnce && f.comm.Size() > 1 && r.stats.Steps < thoroughSteps
-}
-
-// mark remembers the gradients of a bucket.
-func (r *reducer) mark(b bucket) {
-	for _, p := range b.parts {
-		g := &r.gradients.each[p.param]
-		a, at := r.gradients.sent(g), 0
-		if r.largest != nil {
-			at = r.largest(a)
-		}
-		g.mark = mark{at, r.sample(a, at)}
-	}
-}
-
-// sent returns the memory from which a gradient was sent early.
-func (gs *gradients) sent(g *gradient) array.Array {
-	if g.bound {
-		return gs.own().at(g.slot)
-	}
-	return g.grad
-}
-
-// sample sums up an element and some that lie evenly, or all.
-func (r *reducer) sample(a array.Array, at int) uint64 {
-	if r.largest == nil || r.stats.Steps < thoroughSteps {
-		return vectorOf(a).Hash()
-	}
-	sum := bitsAt(a, at)
-	for i := range markedElements {
-		sum = 31*sum + bitsAt(a, i*a.Len()/markedElements)
-	}
-	return sum
-}
-
-func bitsAt(a array.Array, i int) uint64 {
-	if a.F64 != nil {
-		return math.Float64bits(a.F64[i])
-	}
-	return uint64(math.Float32bits(a.F32[i]))
-}
-
-// recheck looks whether gradients are still what has been sent.
-func (r *reducer) recheck() {
-	f, gs := &r.inFlight, r.gradients
-	if f.comm == nil || f.redo {
-		return
-	}
-	for _, b := range gs.buckets[:f.marked] {
-		for _, p := range b.parts {
-			g := &gs.each[p.param]
-			if r.sample(gs.sent(g), g.mark.largest) == g.mark.sum {
-				continue
-			}
-			f.redo, r.twice = !f.atOnce, true
-			r.warn(r.changed(gs.params[p.param].Name))
-			return
-		}
-	}
 }

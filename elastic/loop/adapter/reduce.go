@@ -6,13 +6,15 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/allreduce/compress"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/loop/array"
 )
 
-// A reducer makes the means of all peers' gradients: it starts an all-reduce for each
-// bucket as soon as that is complete, while others are still computed, and sees to the
-// rest when the group commits the step.
+// A reducer averages the gradients of a step over all peers. Adapter.Ready calls ready, which
+// starts the all-reduce of a bucket as soon as the backward pass has completed it. Group.Commit
+// calls reduce, which starts the rest and waits for all; then deliver hands the means to the
+// program.
 type reducer struct {
 	gradients *gradients
 	trailer   trailer
@@ -23,42 +25,41 @@ type reducer struct {
 	largest   func(array.Array) int     // likewise
 
 	inFlight inFlight
-	missing  []int            // for each bucket, how many gradients have not come yet
-	inputs   []allreduce.Into // see sumUp
+	missing  []int            // for each bucket, how many gradients are not ready yet
+	inputs   []allreduce.Into // see reduceAtOnce
 	sums     []elastic.Sum    // see reduced
 
-	asked  bool // whether the step may be begun, in this pass
-	quiet  bool // in NoSync
-	twice  bool // a gradient was complete twice in this step
-	serial bool // never begin early
+	asked  bool // early has been called in this pass
+	quiet  bool // in Adapter.Sum, which sends nothing
+	twice  bool // a gradient was ready twice in this step, or changed afterwards
+	serial bool // that has happened in an earlier step: start nothing early any more
 	near   bool // see nearPass
 
-	stats Stats
-	noted Stats // of this step
+	stats   Stats
+	counted Stats // of this step
 }
 
-// What is in flight are the buckets of one step that are on their way on one communicator.
+// inFlight holds the all-reduces of one step on one communicator.
 type inFlight struct {
 	comm    *allreduce.Comm // nil: none
 	weights elastic.Weights
 	works   []*allreduce.Work // of the first buckets, in order; then the trailer
-	began   []time.Time       // each of them
-	marked  int               // buckets that are complete, and remembered: see mark
-	redo    bool              // gradients have changed since
-	atOnce  bool              // none is started before all are there: see sumUp
+	began   []time.Time       // of each work
+	marked  int               // buckets that are ready and have fingerprints
+	redo    bool              // gradients have changed since they were sent
+	atOnce  bool              // nothing starts before the end of the pass: see reduceAtOnce
 }
 
 // open reports whether buckets may be started.
 func (f *inFlight) open() bool { return f.comm != nil && !f.redo && !f.atOnce && f.comm.Size() > 1 }
 
-// start sends from on its way, times by; the sum over all peers comes to x.
+// start starts an all-reduce that sets x to the sum of from over all peers, times by.
 func (f *inFlight) start(x, from allreduce.Vector, by float64) {
 	f.began = append(f.began, time.Now())
 	f.works = append(f.works, f.comm.StartInto(x, from, allreduce.Sum, by))
 }
 
-// wait waits for all works, whatever becomes of each: until then their memory
-// belongs to the communicator.
+// wait waits for all works, even after an error: until then the communicator uses their memory.
 func (f *inFlight) wait(ctx context.Context) error {
 	var first error
 	for _, w := range f.works {
@@ -84,11 +85,11 @@ func (f *inFlight) done() bool {
 // end lets the next step begin anew.
 func (f *inFlight) end() { f.comm, f.redo = nil, false }
 
-// arrange puts the gradients in the order in which they become ready. It stays as it is once
-// there is memory for them.
+// arrange lays the gradients out in the order in which they become ready, unless their memory is
+// allocated already.
 func (r *reducer) arrange(order []int) {
 	if gs := r.gradients; gs.arenas[0] == nil {
-		gs.places, gs.bytes = layOut(gs.params, order)
+		gs.slots, gs.bytes = layOut(gs.params, order)
 		r.cut(r.planner.plan())
 	}
 }
@@ -110,9 +111,9 @@ func (r *reducer) endPass() {
 	}
 }
 
-// ready takes note of a gradient that is complete, and starts what waited for it. If it has
-// been complete before in this pass, then a machine has run twice, say: what is on its way
-// must be reduced again, which peers tell each other in the trailer.
+// ready notes that a gradient is complete, and starts the buckets that waited for it. If it was
+// ready before in this pass, as when a machine has run twice, the buckets that were sent are wrong.
+// The redo flag of the trailer tells the other peers.
 func (r *reducer) ready(g *gradient) {
 	if r.inFlight.comm == nil && !r.asked && !r.quiet && !r.serial && r.inFlight.done() {
 		r.asked = true
@@ -128,7 +129,7 @@ func (r *reducer) ready(g *gradient) {
 	if !g.bound {
 		a, _, err := r.gradients.framework.Gradient(g.slot.param)
 		if err != nil {
-			return // the end of the pass finds it, too
+			return // collect reports it
 		}
 		g.grad, g.early = a, true
 	}
@@ -141,10 +142,10 @@ func (r *reducer) ready(g *gradient) {
 	}
 }
 
-// begin makes ready to send on c. What is on its way on another communicator has ended or
-// soon will: that one is of no more use.
+// begin prepares to send on c. All-reduces on an earlier communicator have ended or soon will, and
+// are discarded.
 func (r *reducer) begin(c *allreduce.Comm, w elastic.Weights) {
-	_ = r.inFlight.wait(context.Background()) // what they say does not matter
+	_ = r.inFlight.wait(context.Background()) // their errors do not matter
 	r.inFlight = inFlight{comm: c, weights: w, works: r.inFlight.works[:0], began: r.inFlight.began[:0], atOnce: c.AtOnce() || r.method() != nil}
 	if p := &r.planner; c != p.measured && p.now != p.plan() {
 		r.cut(p.plan())
@@ -155,7 +156,7 @@ func (r *reducer) begin(c *allreduce.Comm, w elastic.Weights) {
 // nothing is copied.
 func (r *reducer) launch(k int) {
 	gs, w := r.gradients, r.inFlight.weights
-	gs.settle()
+	gs.allocate()
 	bucket := gs.buckets[k]
 	to := gs.means().bucket(bucket)
 	from := to
@@ -172,27 +173,26 @@ func (r *reducer) launch(k int) {
 	r.inFlight.start(vectorOf(to), vectorOf(from), 1/w.Total)
 }
 
-// reduce leaves the mean over all peers in the arena of the means and in the
-// trailer, and what it was made of untouched: when the ring breaks, it is called
-// again with the next one.
+// reduce leaves the means over all peers in the other arena and in the trailer. It does not change
+// this peer's gradients: if the ring breaks, it is called again with the next communicator.
 func (r *reducer) reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weights) error {
 	from := time.Now()
 	if r.inFlight.comm != c {
 		r.begin(c, w)
 	}
 	if m := r.method(); m != nil {
-		r.gradients.settle()
+		r.gradients.allocate()
 		return r.compress(ctx, m)
 	}
 	if c.Size() == 1 {
 		return nil // see deliver
 	}
-	r.gradients.settle()
+	r.gradients.allocate()
 	if r.inFlight.atOnce {
-		if err := r.sumUp(ctx); err != nil {
+		if err := r.reduceAtOnce(ctx); err != nil {
 			return err
 		}
-		return r.look(ctx)
+		return r.checkCodec(ctx)
 	}
 	if !r.inFlight.redo {
 		for k := len(r.inFlight.works); k < len(r.gradients.buckets); k++ {
@@ -202,15 +202,15 @@ func (r *reducer) reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weigh
 	if err := r.complete(ctx, from); err != nil {
 		return err
 	}
-	if err := r.look(ctx); err != nil {
+	if err := r.checkCodec(ctx); err != nil {
 		return err
 	}
 	return r.planner.measure(ctx, c, r.gradients.bytes)
 }
 
-// complete starts the trailer and waits for everything. If a peer has changed its
-// gradients since it started, then all reduce them once more. That peer may not
-// have started every bucket; it does so now, whatever is in them.
+// complete starts the trailer and waits for everything. If any peer has set the redo flag, all
+// reduce the buckets once more. That peer may not have started every bucket; it does so first, with
+// any content, because the others wait for them.
 func (r *reducer) complete(ctx context.Context, from time.Time) error {
 	f, gs := &r.inFlight, r.gradients
 	for k := len(f.works); k < len(gs.buckets); k++ {
@@ -219,10 +219,10 @@ func (r *reducer) complete(ctx context.Context, from time.Time) error {
 	}
 	r.trailer.pack(gs, f.weights, f.redo)
 	f.began = append(f.began, time.Now())
-	f.works = append(f.works, f.comm.With(nil).Start(allreduce.Of(r.trailer.values), allreduce.Sum)) // few numbers, which a codec would make coarse
+	f.works = append(f.works, f.comm.With(nil).Start(allreduce.Of(r.trailer.values), allreduce.Sum)) // without a codec, which would round it
 	err := f.wait(ctx)
 	if err == nil {
-		r.stats.flew(f, from)
+		r.stats.addTimes(f, from)
 	}
 	if err != nil || !r.trailer.redo() {
 		return err
@@ -235,9 +235,9 @@ func (r *reducer) complete(ctx context.Context, from time.Time) error {
 	return f.wait(ctx)
 }
 
-// sumUp does what complete does, in one collective: where peers share memory and few
-// processors, to begin early would only hold up the pass.
-func (r *reducer) sumUp(ctx context.Context) error {
+// reduceAtOnce reduces all buckets and the trailer in one collective. It is for peers that share memory
+// and few processors, where to start early would only hold up the pass.
+func (r *reducer) reduceAtOnce(ctx context.Context) error {
 	from, gs, w := time.Now(), r.gradients, r.inFlight.weights
 	r.inputs = r.inputs[:0]
 	for _, bucket := range gs.buckets {
@@ -257,29 +257,28 @@ func (r *reducer) sumUp(ctx context.Context) error {
 	r.trailer.pack(gs, w, false)
 	values := allreduce.Of(r.trailer.values)
 	last, comm := allreduce.Into{To: values, From: values, By: 1}, r.inFlight.comm
-	coarse := r.coarse()
-	if !coarse {
+	lossy := r.lossy()
+	if !lossy {
 		r.inputs = append(r.inputs, last)
 	}
 	err := r.nearPass(func() error {
 		err := comm.SumEach(ctx, r.inputs)
-		if err == nil && coarse {
+		if err == nil && lossy {
 			err = comm.With(nil).StartSum(last).Wait(ctx)
 		}
 		return err
 	})
-	if took := time.Since(from); err == nil {
-		r.stats.Comm += took
-		r.stats.Exposed += took
+	if err == nil {
+		r.stats.addExposed(time.Since(from))
 	}
 	return err
 }
 
-// nearPass runs f where the last pass has run. Where a framework holds its caller's thread and
-// runs the pass on another (Gorgonia's RunAll does), the system starts that on an idle
-// processor, if there is one. Weights and gradients are then in the caches of that one, and to
-// write to them from elsewhere is slow. So f, too, runs on a thread that takes the place of
-// its caller's. It must not be the program's.
+// nearPass runs f on the processor that has run the last pass. Gorgonia's RunAll locks its caller's
+// thread and runs the pass on another, which the system puts on an idle processor. Weights and
+// gradients are then in the caches of that processor, and to write to them from elsewhere is slow.
+// So f is started in the same way. It must not be code of the program, which may need its own
+// thread.
 func (r *reducer) nearPass(f func() error) (err error) {
 	if !r.near || r.inFlight.comm == nil || 2*r.inFlight.comm.Size() > runtime.NumCPU() { // the others may have all processors
 		return f()
@@ -295,21 +294,17 @@ func (r *reducer) nearPass(f func() error) (err error) {
 	return err
 }
 
-// deliver puts the means where they are looked for.
+// deliver hands the means to the program.
 func (r *reducer) deliver() {
 	alone, w := r.inFlight.comm.Size() == 1, r.inFlight.weights
-	if r.method() != nil {
-		r.gradients.deliver(false, w.Total)
-		if alone { // the arenas change places later where there are others
-			r.gradients.swap()
-		}
-		r.trailer.deliver(r.gradients)
-		return
-	}
-	if alone {
+	reduced := !alone || r.method() != nil
+	if !reduced {
 		r.trailer.pack(r.gradients, w, false)
 	}
-	r.gradients.deliver(alone, w.Total)
+	r.gradients.deliver(!reduced, w.Total)
+	if alone && reduced { // with several peers Adapter.step does it
+		r.gradients.swap()
+	}
 	r.trailer.deliver(r.gradients)
 }
 
@@ -327,20 +322,137 @@ func (r *reducer) reduced() []elastic.Sum {
 	return r.sums
 }
 
-// finish drops what this peer has of a step; zeroed says whether the solver has zeroed
-// the means that it has used.
+// finish ends a step. zeroed says that the optimizer has zeroed the gradients at home.
 func (r *reducer) finish(zeroed bool) {
 	r.gradients.finish(zeroed)
 	r.trailer.clear()
-	r.serial, r.twice = r.serial || r.twice, false // the loop does so in every step
+	r.serial, r.twice = r.serial || r.twice, false // such a loop does it in every step
 	r.inFlight.end()
 }
 
-// drop forgets the passes since the last step. The others wait for what has been
-// started of it.
+// drop forgets the passes since the last step. The other peers wait for the buckets that were
+// started, so these are reduced again later.
 func (r *reducer) drop() {
 	r.gradients.drop()
 	r.trailer.clear()
 	r.twice = false
 	r.inFlight.redo = len(r.inFlight.works) > 0
+}
+
+// A compressor is a group that can compress gradients.
+type compressor interface {
+	Method() compress.Method // or nil
+	Choice() *compress.Choice
+	Steps() uint64
+}
+
+// method returns the group's compression method, or nil.
+func (r *reducer) method() compress.Method {
+	if g, ok := r.gradients.memory.(compressor); ok {
+		return g.Method()
+	}
+	return nil
+}
+
+// compress sums the gradients by a compression method, after the pass: methods read whole tensors,
+// several times. Gradients of float64 and the trailer are sent as they are. A peer that is alone
+// uses the method, too, because it may have a residual from earlier steps.
+func (r *reducer) compress(ctx context.Context, m compress.Method) error {
+	from, gs, c, w := time.Now(), r.gradients, r.inFlight.comm, r.inFlight.weights
+	r.inputs = r.inputs[:0]
+	tensors := r.tensors(func(to, own array.Array) {
+		r.inputs = append(r.inputs, allreduce.Into{To: vectorOf(to), From: vectorOf(own), By: 1 / w.Total})
+	})
+	r.trailer.pack(gs, w, false)
+	values := allreduce.Of(r.trailer.values)
+	r.inputs = append(r.inputs, allreduce.Into{To: values, From: values, By: 1})
+	err := c.SumEach(ctx, r.inputs)
+	if err == nil && len(tensors) > 0 {
+		err = m.Sum(ctx, c, stepOf(r.gradients.memory.(compressor).Steps(), w), tensors)
+	}
+	if err == nil && c.Size() > 1 {
+		r.stats.addExposed(time.Since(from))
+	}
+	return err
+}
+
+// tensors returns this peer's gradients of float32, with the buffers for their means. For the
+// others it calls rest.
+func (r *reducer) tensors(rest func(to, own array.Array)) (all []compress.Tensor) {
+	gs := r.gradients
+	for _, p := range gs.slots {
+		own, to := gs.own().at(p), gs.means().at(p)
+		if r.inFlight.weights.Mine == 0 {
+			own.Zero()
+		} else {
+			own = gs.of(&gs.each[p.param])
+		}
+		if to.F32 == nil {
+			rest(to, own)
+			continue
+		}
+		all = append(all, gs.params[p.param].tensor(to, own))
+	}
+	return all
+}
+
+// checkCodec lets the group measure the error of its codec, in the steps in which that is due.
+func (r *reducer) checkCodec(ctx context.Context) error {
+	g, ok := r.gradients.memory.(compressor)
+	if !ok || !g.Choice().Due() {
+		return nil
+	}
+	return g.Choice().Look(ctx, stepOf(g.Steps(), r.inFlight.weights), r.tensors(func(_, _ array.Array) {}))
+}
+
+// lossy reports whether the codec loses precision. The trailer is then sent without it.
+func (r *reducer) lossy() bool {
+	g, ok := r.gradients.memory.(compressor)
+	return ok && !g.Choice().Exact()
+}
+
+func stepOf(number uint64, w elastic.Weights) compress.Step {
+	return compress.Step{Number: number, By: 1 / w.Total, Whole: w.Whole}
+}
+
+// addExposed adds the time of communication after the pass.
+func (s *Stats) addExposed(took time.Duration) { s.Comm, s.Exposed = s.Comm+took, s.Exposed+took }
+
+// addTimes adds the time for which all-reduces ran. What is after from, the end of the pass, is
+// exposed.
+func (s *Stats) addTimes(f *inFlight, from time.Time) {
+	var until time.Time
+	for i, w := range f.works {
+		began, ended := f.began[i], w.Ended()
+		if began.Before(until) {
+			began = until
+		}
+		if !ended.After(began) {
+			continue
+		}
+		s.Comm += ended.Sub(began)
+		if began.Before(from) {
+			began = from
+		}
+		s.Exposed += max(0, ended.Sub(began))
+		until = ended
+	}
+}
+
+// countGradients counts the gradients of a step as early, held or late, before the rest of them
+// start.
+func (r *reducer) countGradients() {
+	r.counted = Stats{}
+	for _, p := range r.gradients.slots {
+		switch g := &r.gradients.each[p.param]; {
+		case g.ready == 0:
+			r.counted.Late++
+		case r.inFlight.comm == nil, r.inFlight.redo:
+			r.counted.Held++
+		case r.inFlight.comm.Size() == 1, g.bucket < len(r.inFlight.works):
+			r.counted.Early++
+		default:
+			r.counted.Held++
+		}
+	}
 }

@@ -20,8 +20,8 @@ const (
 	MaxDims = 16
 )
 
-// Save writes the parameters and what the program keeps between steps. After the
-// same steps it writes the same bytes on all peers.
+// Save writes the state that newcomers and checkpoints get: the parameters and the state of the
+// optimizer. After the same steps it writes the same bytes on all peers.
 //
 //	+--------+---------+-------+----------------------------------+
 //	| "RRST" | version | count | count × (name, value)            |  parameters
@@ -46,17 +46,17 @@ func (a *Adapter) Save(w io.Writer) error {
 	}
 	e := state.NewEncoder(w, stateMagic, stateVersion)
 	all := a.all()
+	values, err := a.weights(len(all))
+	if err != nil {
+		return err
+	}
 	e.Uint(4, uint64(len(all)))
 	for i, p := range all {
-		v, err := a.framework.Weights(i)
-		if err != nil {
-			return err
-		}
 		if l != nil && i < len(a.Params) {
-			v = l.anchor(i)
+			values[i] = l.global(i)
 		}
 		e.Name(p.Name)
-		WriteValue(e, p.Shape, p.ColMajor, v)
+		WriteValue(e, p.Shape, p.ColMajor, values[i])
 	}
 	if l != nil {
 		e.Bytes(l.kept[keptHead : len(l.kept)-keptSum]...)
@@ -104,14 +104,11 @@ func (a *Adapter) Load(r io.Reader) error {
 		if err := take(); err != nil { // first: it may refuse
 			return err
 		}
-		for i, v := range values {
-			w, err := a.framework.Weights(i)
-			if err != nil {
-				return err
-			}
-			w.CopyFrom(v)
+		weights, err := a.weights(len(values))
+		for i, w := range weights {
+			w.CopyFrom(values[i])
 		}
-		return nil
+		return err
 	}
 	if l != nil {
 		return l.load(r, set)
@@ -141,8 +138,8 @@ func (a *Adapter) readParams(d *state.Decoder) []array.Array {
 	return values
 }
 
-// ReadShape reads what WriteValue writes before the elements: of a value of the type and length
-// of p, in p's shape or, where a program keeps it so, in another of as many elements.
+// ReadShape reads what WriteValue writes before the elements. The value must have the type and
+// length of p; its shape may differ, as some optimizers have it.
 func (p Param) ReadShape(d *state.Decoder, what string) (shape []int, colMajor bool) {
 	size, order, axes := d.Uint(1), d.Uint(1), d.Uint(1)
 	if d.Err() == nil && (size != uint64(p.Size) || order > 1 || axes > MaxDims || (axes == 0) != p.scalar()) {
@@ -167,21 +164,46 @@ func (p Param) ReadShape(d *state.Decoder, what string) (shape []int, colMajor b
 	return shape, order == 1
 }
 
+// saveOptimizer returns the state of the optimizer, between a version and a checksum.
+func (a *Adapter) saveOptimizer() ([]byte, error) {
+	var b bytes.Buffer
+	e := state.NewEncoder(&b, "", 0)
+	if err := a.framework.Keep(e); err != nil {
+		return nil, err
+	}
+	err := e.Close()
+	return b.Bytes(), err
+}
+
+// The bytes of that version and checksum.
+const keptHead, keptSum = 2, 4
+
+// loadOptimizer is the reverse of saveOptimizer.
+func (a *Adapter) loadOptimizer(kept []byte) error {
+	d := state.NewDecoder(bytes.NewReader(kept), a.Who, a.Bad)
+	d.Begin("", 0, "")
+	take := a.framework.Take(d)
+	err := d.Close()
+	if err == nil {
+		err = take()
+	}
+	return err
+}
+
 const (
 	itemsMagic   = "RRSI"
 	itemsVersion = 1
 	maxItems     = 1 << 16
 )
 
-// An item is something of the program's, under a name.
+// An item is a named part of the state.
 type item struct {
 	name string
 	elastic.State
 }
 
-// Items are what a program keeps besides its model. With them, the group's State is theirs and
-// the model's. An item must be equal on all peers after equal steps, and change only where all
-// of them change it.
+// Items are extra state that a program has registered with Keep, such as counters. Together with
+// the model they are the State of the group. An item must be equal on all peers after equal steps.
 type Items struct {
 	who   string
 	bad   error
@@ -189,7 +211,7 @@ type Items struct {
 	all   []item
 }
 
-// NewItems returns none, yet, for a model, which may be nil if the items are part of its state.
+// NewItems returns an empty list. model is nil if the model saves the items itself, with Write.
 // Errors begin with who, and those about bytes that do not fit wrap bad.
 func NewItems(who string, bad error, model elastic.Resumer) *Items {
 	return &Items{who: who, bad: bad, model: model}
@@ -204,17 +226,14 @@ func (s *Items) Add(name string, it elastic.State) error {
 		return fmt.Errorf("%s: Keep with a name of %d bytes, want 1 to %d", s.who, len(name), state.MaxName)
 	case len(s.all) == maxItems:
 		return fmt.Errorf("%s: Keep of more than %d items", s.who, maxItems)
-	}
-	for _, other := range s.all {
-		if other.name == name {
-			return fmt.Errorf("%s: Keep(%q) was called before", s.who, name)
-		}
+	case slices.ContainsFunc(s.all, func(other item) bool { return other.name == name }):
+		return fmt.Errorf("%s: Keep(%q) was called before", s.who, name)
 	}
 	s.all = append(s.all, item{name, it})
 	return nil
 }
 
-// Model returns the one that the items are kept besides.
+// Model returns the model given to NewItems.
 func (s *Items) Model() elastic.Resumer { return s.model }
 
 // Names returns those of the items, in their order.
@@ -287,7 +306,7 @@ func (s *Items) load(r io.Reader, model func(io.Reader) error) error {
 	return take()
 }
 
-// Read reads what Write wrote; take lets the items take it over.
+// Read reads what Write wrote; take loads it into the items.
 func (s *Items) Read(d *state.Decoder) (take func() error) {
 	if n := d.Uint(4); n != uint64(len(s.all)) {
 		d.Fail("%d items, here %d", n, len(s.all))

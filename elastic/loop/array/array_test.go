@@ -2,6 +2,7 @@ package array
 
 import (
 	"bytes"
+	"fmt"
 	"math"
 	"slices"
 	"testing"
@@ -29,5 +30,45 @@ func TestEncoding(t *testing.T) {
 				t.Errorf("%d elements of %d bytes come back otherwise", n, size)
 			}
 		}
+	}
+}
+
+// Wherever it lies, one element that is not finite is found.
+func TestFinite(t *testing.T) {
+	for _, size := range []int{4, 8} {
+		for n := range 40 {
+			for from := range min(n, 3) {
+				a := New(size, n).Part(from, n)
+				for i := range a.Len() {
+					a.Set(i, -math.MaxFloat32)
+				}
+				if !a.Finite() {
+					t.Fatalf("%d elements of %d bytes from %d on are taken for not finite", n, size, from)
+				}
+				for i := range a.Len() {
+					for _, x := range []float64{math.NaN(), math.Inf(1), math.Inf(-1)} {
+						a.Set(i, x)
+						if a.Finite() {
+							t.Fatalf("%v at %d of %d elements of %d bytes is not found", x, i, a.Len(), size)
+						}
+					}
+					a.Set(i, 1)
+				}
+			}
+		}
+	}
+}
+
+func BenchmarkFinite(b *testing.B) {
+	for _, n := range []int{1 << 10, 100 << 10, 10 << 20} {
+		a := New(4, n)
+		b.Run(fmt.Sprintf("len=%d", n), func(b *testing.B) {
+			b.SetBytes(int64(4 * n))
+			for b.Loop() {
+				if !a.Finite() {
+					b.Fatal("zeros")
+				}
+			}
+		})
 	}
 }

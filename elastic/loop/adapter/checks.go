@@ -1,0 +1,250 @@
+package adapter
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"slices"
+
+	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/elastic/loop/array"
+)
+
+// This file has three checks that an Adapter makes in a step, for common mistakes of training loops:
+// gradients that are not finite (nonFinite), gradients that are changed after they were sent
+// (fingerprint), and gradients that are means where sums are expected (meanProbe).
+
+// nonFinite says whether the mean gradient of the current step has a NaN or an infinity, which would soon
+// spread to all weights of all peers. The program gets that mean as it is, because it may scale its loss
+// and look for overflows itself. If its update makes weights not finite, all peers undo the update.
+type nonFinite struct {
+	is     bool
+	why    string // on which peer and in which parameter it began
+	undone int    // updates in a row that were undone
+}
+
+// checkMeans checks the means after the all-reduce. They are the same on all peers, so either all or none
+// go on to find out where a NaN began.
+func (a *Adapter) checkMeans(c *allreduce.Comm) (err error) {
+	a.nonFinite.is = a.Of != nil && !a.reducer.finite()
+	if a.nonFinite.is {
+		a.nonFinite.why, err = elastic.NotFinite(context.Background(), a.Of, c, a.ownNotFinite())
+	}
+	return err
+}
+
+// checkOwn checks the gradients of a peer that is alone, or takes a local step.
+func (a *Adapter) checkOwn() (err error) {
+	own := ""
+	if a.Of != nil {
+		own = a.ownNotFinite()
+	}
+	if a.nonFinite.is = own != ""; a.nonFinite.is {
+		a.nonFinite.why, err = elastic.NotFinite(context.Background(), a.Of, nil, own)
+	}
+	return err
+}
+
+// ownNotFinite names the first of this peer's gradients that is not finite; "": there is none.
+func (a *Adapter) ownNotFinite() string {
+	gs := a.gradients
+	for i := range gs.each {
+		if !a.reducer.isFinite(gs.of(&gs.each[i])) {
+			return fmt.Sprintf("the gradient of %q", gs.params[i].Name)
+		}
+	}
+	return ""
+}
+
+// finite reports whether all means are finite.
+func (r *reducer) finite() bool {
+	gs := r.gradients
+	for _, p := range gs.slots {
+		if !r.isFinite(gs.means().at(p)) {
+			return false
+		}
+	}
+	return array.Array{F64: r.trailer.values[:len(r.trailer.scalars)]}.Finite()
+}
+
+func (r *reducer) isFinite(a array.Array) bool {
+	if r.largest == nil || a.Len() == 0 {
+		return a.Finite()
+	}
+	at := r.largest(a)
+	return a.Part(at, at+1).Finite()
+}
+
+// guard calls update. If the gradients are not finite and make the weights so, it restores the weights and
+// the state of the optimizer.
+func (a *Adapter) guard(update func() error) error {
+	if !a.nonFinite.is {
+		a.nonFinite.undone = 0
+		return update()
+	}
+	kept, err := a.saveOptimizer()
+	if err != nil {
+		return err
+	}
+	before, err := a.weights(len(a.Params))
+	if err != nil {
+		return err
+	}
+	for i, w := range before {
+		before[i] = array.Array{F32: slices.Clone(w.F32), F64: slices.Clone(w.F64)}
+	}
+	if err := update(); err != nil {
+		return fmt.Errorf("%w (%s)", err, a.nonFinite.why)
+	}
+	after, err := a.weights(len(a.Params))
+	if err != nil {
+		return err
+	}
+	if !slices.ContainsFunc(after, func(w array.Array) bool { return !w.Finite() }) {
+		a.nonFinite.undone = 0
+		return elastic.Spoiled(a.Of, a.nonFinite.why, 0)
+	}
+	if err := a.loadOptimizer(kept); err != nil {
+		return err
+	}
+	for i, w := range after {
+		w.CopyFrom(before[i])
+	}
+	a.nonFinite.undone++
+	return elastic.Spoiled(a.Of, a.nonFinite.why, a.nonFinite.undone)
+}
+
+// A fingerprint shows whether the loop has changed a gradient after it was sent, as by clipping;
+// peers would then sum old values and new ones. It is a hash of a few elements, among them the
+// largest, which any clipping or scaling changes. In the first steps it covers all elements, to
+// catch a loop that always zeroes some. If a fingerprint differs at the end of the step, all peers
+// reduce once more, and this peer sends nothing early from then on.
+type fingerprint struct {
+	largest int // index
+	hash    uint64
+}
+
+const (
+	markedElements = 8  // besides the largest
+	thoroughSteps  = 20 // in which all elements are hashed
+)
+
+// watches reports whether fingerprints are taken although nothing is sent early. A change does no
+// harm to the sum then, but the user is still warned that it applies to one peer, not to the mean.
+func (r *reducer) watches() bool {
+	f := &r.inFlight
+	return f.comm != nil && f.atOnce && f.comm.Size() > 1 && r.stats.Steps < thoroughSteps
+}
+
+// mark takes the fingerprints of a bucket.
+func (r *reducer) mark(b bucket) {
+	for _, p := range b.parts {
+		g := &r.gradients.each[p.param]
+		a, at := r.gradients.sent(g), 0
+		if r.largest != nil {
+			at = r.largest(a)
+		}
+		g.sent = fingerprint{at, r.sample(a, at)}
+	}
+}
+
+// sent returns the memory from which a gradient was sent early.
+func (gs *gradients) sent(g *gradient) array.Array {
+	if g.bound {
+		return gs.own().at(g.slot)
+	}
+	return g.grad
+}
+
+// sample hashes element at and a few evenly spaced ones, or all elements.
+func (r *reducer) sample(a array.Array, at int) uint64 {
+	if r.largest == nil || r.stats.Steps < thoroughSteps {
+		return vectorOf(a).Hash()
+	}
+	sum := bitsAt(a, at)
+	for i := range markedElements {
+		sum = 31*sum + bitsAt(a, i*a.Len()/markedElements)
+	}
+	return sum
+}
+
+func bitsAt(a array.Array, i int) uint64 {
+	if a.F64 != nil {
+		return math.Float64bits(a.F64[i])
+	}
+	return uint64(math.Float32bits(a.F32[i]))
+}
+
+// recheck compares the gradients with their fingerprints.
+func (r *reducer) recheck() {
+	f, gs := &r.inFlight, r.gradients
+	if f.comm == nil || f.redo {
+		return
+	}
+	for _, b := range gs.buckets[:f.marked] {
+		for _, p := range b.parts {
+			g := &gs.each[p.param]
+			if r.sample(gs.sent(g), g.sent.largest) == g.sent.hash {
+				continue
+			}
+			f.redo, r.twice = !f.atOnce, true
+			r.warn(r.changed(gs.params[p.param].Name))
+			return
+		}
+	}
+}
+
+// A meanProbe finds out whether a loop gives means over the samples of a pass where it should give
+// sums. Alone that makes no difference, but four peers would take steps that are four times too
+// large. So each of the first steps is cut into two passes, the second with a quarter of the
+// samples (see elastic.CutPasses). With that pass a sum grows by a third at most, and the sum of
+// two means doubles.
+type meanProbe struct {
+	first         float64 // the squared norm of the gradient after the first pass
+	n             float64 // steps that were measured
+	mean, squares float64 // of the logarithm of its growth, by Welford's method
+	known         bool
+}
+
+const (
+	leastCuts = 8   // steps before there is a verdict
+	doubt     = 3.0 // standard errors that the mean must be away from halfway
+)
+
+// halfway lies between the logarithms of the two growths of the squared norm, (4/3)² and 2².
+var halfway = math.Log(16./9*4) / 2
+
+// flat measures the gradient after a pass. It returns true once, if the gradients have turned out
+// to be means.
+func (g *meanProbe) flat(gs *gradients, cut func() bool) bool {
+	if g.known || !cut() {
+		return false
+	}
+	now := 0.0
+	for i := range gs.each {
+		now += square(gs.of(&gs.each[i]))
+	}
+	was := g.first
+	if g.first = now; gs.passes != 1 || !(was > 0 && now >= 0) || math.IsInf(now, 0) {
+		return false
+	}
+	x := math.Log(min(max(now/was, 1./256), 16)) // sums that nearly cancel tell little
+	g.n++
+	d := x - g.mean
+	g.mean += d / g.n
+	g.squares += d * (x - g.mean)
+	away := g.mean - halfway
+	g.known = g.n >= leastCuts && math.Abs(away) > doubt*math.Sqrt(g.squares/(g.n-1)/g.n)
+	return g.known && away > 0
+}
+
+func square(a array.Array) (sum float64) {
+	for _, x := range a.F32 {
+		sum += float64(x) * float64(x)
+	}
+	for _, x := range a.F64 {
+		sum += x * x
+	}
+	return sum
+}

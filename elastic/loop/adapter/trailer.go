@@ -1,0 +1,168 @@
+package adapter
+
+import (
+	"math"
+	"slices"
+
+	"github.com/ringrun/ringrun/elastic"
+)
+
+// A trailer is the small vector that the reducer all-reduces last in every step. It is float64, and
+// has
+//
+//	gradients of scalars | averages (Mean) | hyperparameters (Tuned) | redo flag
+//
+// Scalars have no slot in an arena. The flag says that a peer wants all buckets reduced again.
+type trailer struct {
+	scalars []int // parameters
+	metrics []*Mean
+	tuning  tuning
+	values  []float64 // the vector
+}
+
+// A Mean is a number that is averaged along with the gradients, over all passes of all peers in a
+// step, and weighted like them.
+type Mean struct {
+	Name string
+	read func() (float64, error)
+	sum  float64 // of this peer's passes in the current step
+	now  float64 // see Now
+	last float64 // of all peers', for the last step
+}
+
+// NewMean returns the mean of a number, which read returns after each pass.
+func NewMean(name string, read func() (float64, error)) *Mean {
+	return &Mean{Name: name, read: read, last: math.NaN()}
+}
+
+// Last returns the mean over the last step that was committed; before the first it is not a
+// number.
+func (m *Mean) Last() float64 { return m.last }
+
+// Now returns the mean that belongs to the gradients of the current update: over all peers or, in a
+// local step, over the passes of this peer.
+func (m *Mean) Now() float64 { return m.now }
+
+func newTrailer(params []Param, means []*Mean) trailer {
+	t := trailer{metrics: means}
+	for i, p := range params {
+		if p.scalar() {
+			t.scalars = append(t.scalars, i)
+		}
+	}
+	t.values = make([]float64, len(t.scalars)+len(means)+1)
+	return t
+}
+
+// add takes the metrics of one pass.
+func (t *trailer) add() error {
+	for _, m := range t.metrics {
+		x, err := m.read()
+		if err != nil {
+			return err
+		}
+		m.sum += x
+	}
+	return nil
+}
+
+// clear forgets the metrics of the current step.
+func (t *trailer) clear() {
+	for _, m := range t.metrics {
+		m.sum = 0
+	}
+}
+
+// pack fills in this peer's share.
+func (t *trailer) pack(gs *gradients, w elastic.Weights, redo bool) {
+	if n := len(t.scalars) + len(t.metrics) + t.tuning.read(gs.framework) + 1; n != len(t.values) {
+		t.values = make([]float64, n)
+	}
+	clear(t.values)
+	t.tuning.put(t.shared())
+	if w.Mine > 0 {
+		for i, p := range t.scalars {
+			t.values[i] = gs.of(&gs.each[p]).At(0) / w.Total
+		}
+		for i, m := range t.metrics {
+			t.values[len(t.scalars)+i] = m.sum / w.Total
+		}
+	}
+	if redo {
+		t.values[len(t.values)-1] = 1
+	}
+}
+
+// shared returns the part of the vector that has the hyperparameters.
+func (t *trailer) shared() []float64 {
+	return t.values[len(t.scalars)+len(t.metrics) : len(t.values)-1]
+}
+
+// redo reports, after the all-reduce, whether any peer has set the flag.
+func (t *trailer) redo() bool { return t.values[len(t.values)-1] > 0 }
+
+// deliver hands the means to the program, after the all-reduce.
+func (t *trailer) deliver(gs *gradients) {
+	for i, p := range t.scalars {
+		gs.each[p].grad.Set(0, t.values[i])
+	}
+	for i, m := range t.metrics {
+		m.last = t.values[len(t.scalars)+i]
+		m.now = m.last
+	}
+	t.tuning.use(gs.framework, t.shared())
+}
+
+// deliverOwn hands the program the means over the passes of this peer, for a local step. total is
+// the weight of these passes.
+func (t *trailer) deliverOwn(gs *gradients, total float64) {
+	for _, p := range t.scalars {
+		gs.each[p].grad.Set(0, gs.of(&gs.each[p]).At(0)/total)
+	}
+	for _, m := range t.metrics {
+		m.now = m.sum / total
+	}
+}
+
+// A Tuned framework has hyperparameters that the program may set before each step, such as the
+// learning rate. If the program computes them from a counter of its own, which starts at 0 in a
+// newcomer, peers would diverge. So all use those of one peer: see elastic.Eldest.
+type Tuned interface {
+	// Numbers returns the hyperparameters of this peer. All peers have equally many.
+	Numbers() []float64
+	// Use sets them for this step. mine says that they are those of this peer.
+	Use(numbers []float64, mine bool)
+}
+
+// A tuning carries the hyperparameters of a Tuned framework in the trailer. The eldest peer adds
+// its own, followed by a 1; the others add zeros.
+type tuning struct {
+	eldest func() bool // nil: nothing is sent
+	own    []float64
+}
+
+// read asks the framework for its hyperparameters, and returns how many elements of the trailer
+// they take.
+func (n *tuning) read(f Framework) int {
+	t, ok := f.(Tuned)
+	if !ok || n.eldest == nil {
+		return 0
+	}
+	n.own = t.Numbers()
+	return len(n.own) + 1
+}
+
+// put writes this peer's term of the sum.
+func (n *tuning) put(to []float64) {
+	if len(to) > 0 && n.eldest() {
+		to[copy(to, n.own)] = 1
+	}
+}
+
+// use gives the framework the hyperparameters of the eldest peer. If that is a straggler, and not
+// in this step, each peer keeps its own.
+func (n *tuning) use(f Framework, sum []float64) {
+	if last := len(sum) - 1; last >= 0 && sum[last] == 1 {
+		f.(Tuned).Use(slices.Clone(sum[:last]), n.eldest())
+	}
+}

@@ -1,0 +1,319 @@
+package loop
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+
+	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/elastic/loop/adapter"
+)
+
+// This file has the training loop as a Trainer drives it. Shards and Steps give the program one pass after
+// another; in each it may call Ready, and must call Step, which hands the gradients to the Adapter.
+
+// Shards yields this peer's samples, pass by pass, until Samples says that the run ends, this
+// peer was asked to leave, or an error that Close returns. Every sample is in exactly one step of a
+// walk through the data, whoever comes and goes.
+//
+// Without Samples.Shard each peer has one pass in a step, with all of its part, which has another size
+// when peers come or go, or work at another speed. Some of the first steps have two, which tell whether
+// gradients are sums over their samples; if they are not, the log says what to do.
+func (t *Trainer) Shards(s elastic.Samples) iter.Seq[elastic.Shard] {
+	return Over(t, func(ctx context.Context, g *elastic.Group, s elastic.Samples) iter.Seq2[elastic.Shard, error] {
+		return g.Shards(ctx, s)
+	}, s)
+}
+
+// Over is Trainer.Shards for what another package makes of the samples of a group: with package
+// data, which reads them from files, loop.Over(t, set.Shards, samples).
+func Over[B interface{ Dealt() elastic.Shard }](t *Trainer, deal func(context.Context, *elastic.Group, elastic.Samples) iter.Seq2[B, error], s elastic.Samples) iter.Seq[B] {
+	shard := cmp.Or(s.Shard, s.Batch)
+	return func(yield func(B) bool) {
+		if !t.begin(shard) {
+			return
+		}
+		for batch, err := range deal(t.ctx, t.group, s) {
+			if t.fail(err); err != nil {
+				return
+			}
+			samples := len(batch.Dealt().Samples)
+			learnsAll := true
+			for _, o := range t.nets {
+				o.weigh(float64(samples), float64(shard))
+				learnsAll = learnsAll && o.model.learnsAll()
+			}
+			pass := func() bool { return yield(batch) }
+			if samples == 0 && learnsAll {
+				pass = func() bool { // a framework may not like an empty batch
+					for _, o := range t.nets {
+						o.Step()
+					}
+					return true
+				}
+			}
+			if !t.give(pass) {
+				return
+			}
+		}
+		for _, o := range t.nets { // the last steps may have been made by others
+			o.model.catchUp()
+		}
+	}
+}
+
+// Steps is for loops that choose their samples themselves: games, random batches, a stream. Each
+// peer takes its own, and its gradient counts as much as that of any other; the loop gets the
+// number of steps made, until there are n. A newcomer begins where the others are.
+func (t *Trainer) Steps(n int) iter.Seq[int] {
+	return func(yield func(int) bool) {
+		if !t.begin(1) {
+			return
+		}
+		t.fail(t.group.Sync(t.ctx))
+		for t.err == nil {
+			step := int(t.group.OwnSteps()) + t.adapter.Own()
+			if step >= n && t.adapter.Own() == 0 { // a round of local steps is made to its end
+				return
+			}
+			t.scale, t.count = 1, 1
+			if !t.give(func() bool { return yield(step) }) {
+				return
+			}
+		}
+	}
+}
+
+// begin connects the model to the group, before the first pass. It reports whether the loop may go
+// on.
+func (t *Trainer) begin(shard int) bool {
+	if t.closed() {
+		t.fail(errors.New("loop: a pass after Close"))
+	}
+	if t.err != nil || t.adapter != nil {
+		return t.err == nil
+	}
+	for _, o := range t.nets {
+		if len(o.model.params) == 0 {
+			t.fail(errors.New("loop: no weights: call Param before the first pass"))
+			return false
+		}
+	}
+	if len(t.nets) > 1 {
+		t.fail(t.beginNets(shardSize(shard)))
+		return t.err == nil
+	}
+	var g adapter.Group = t.group
+	var cut func() bool
+	if !t.options.means {
+		g = bySamples{t.group, shardSize(shard)}
+		if len(t.model.learners) == 0 {
+			cut = elastic.CutPasses(t.group)
+		}
+	}
+	t.adapter = t.model.adapt(g, t.group, cut)
+	t.group.SetState(t.adapter)
+	t.group.SetCheck(elastic.Check{Reduced: t.adapter.Reduced, State: t.adapter.Sums})
+	if o := t.options; o.every > 0 {
+		t.fail(t.adapter.SetLocal(o.every, o.rounds...))
+	}
+	d := t.model.digest(t.adapter, t.options.means)
+	t.group.SetDigest(adapter.Encode(d), compare)
+	return t.err == nil
+}
+
+// beginNets joins the models of several nets to the group.
+func (t *Trainer) beginNets(shard shardSize) error {
+	if t.options.every > 0 {
+		return errors.New("loop: nets that step in turns take no local steps: leave out the option Local")
+	}
+	nets, err := adapter.NewNets(t.group, "loop", ErrState)
+	if err != nil {
+		return err
+	}
+	for _, o := range t.nets {
+		net := nets.Add()
+		var g adapter.Group = net
+		if !o.options.means {
+			g = netBySamples{net, shard}
+		}
+		o.adapter = o.model.adapt(g, t.group, nil)
+		net.SetState(o.adapter)
+		net.SetCheck(elastic.Check{Reduced: o.adapter.Reduced, State: o.adapter.Sums})
+		net.SetDigest(adapter.Encode(o.model.digest(o.adapter, o.options.means)), compare)
+	}
+	return nil
+}
+
+// weigh sets the weight of the next pass. Sums count as they are, means by their share of a full
+// pass.
+func (t *Trainer) weigh(samples, shard float64) {
+	t.scale, t.count = 1, samples
+	if t.options.means {
+		t.scale, t.count = samples/shard, samples/shard
+	}
+}
+
+// give runs the body of the loop for one pass, and reports whether the loop goes on.
+func (t *Trainer) give(yield func() bool) bool {
+	for _, o := range t.nets {
+		o.model.catchUp()
+		o.open = true
+	}
+	t.hint()
+	more := yield()
+	t.finish()
+	stepped := false
+	for _, o := range t.nets {
+		stepped = stepped || !o.open
+		o.open = false
+	}
+	if more && !stepped {
+		t.fail(errors.New("loop: a pass without Step: it is called once after each, also where gradients only add up"))
+	}
+	return more && t.err == nil && !t.closed()
+}
+
+// hint warns once, after a checkpoint, a program that has not called Keep: its own counters start
+// at 0 again.
+func (t *Trainer) hint() {
+	if t.hinted {
+		return
+	}
+	t.hinted = true
+	if elastic.Resumed(t.group) && elastic.Eldest(t.group) && len(t.model.items.Names()) == 0 {
+		t.group.Warn(fmt.Sprintf("loop: training goes on after step %d. If the program counts steps itself, as for a learning rate that changes, it begins at 0 again: "+
+			"take the number from Group().Steps(), or give the counter to Keep", t.group.Steps()))
+	}
+}
+
+// Ready says in the backward pass that the gradient of a parameter is complete. It is then on its
+// way to the other peers while others are computed, and not touched before Step. Parameters whose
+// gradients are complete first are attached last.
+func (t *Trainer) Ready(name string) {
+	i, ok := t.model.index[name]
+	switch {
+	case !t.open:
+		t.fail(errors.New("loop: Ready outside of a pass"))
+	case !ok:
+		t.fail(fmt.Errorf("loop: Ready(%q), but Param has no such name", name))
+	case t.model.learns(i):
+		t.fail(fmt.Errorf("loop: Ready(%q) of weights that the program changes itself: their gradient is known in Step", name))
+	case t.adapter.Times(i) > 0:
+		t.fail(fmt.Errorf("loop: Ready(%q) twice in a pass", name))
+	case t.err == nil:
+		t.model.params[i].scale(t.scale)
+		t.adapter.Ready(i)
+	}
+}
+
+// Step is called after each pass. It returns true when the gradients are the means over all peers:
+// then the loop changes the weights, and what it has given to Keep, before it asks for the next pass. It
+// returns false where the gradients only add up, since this peer has more passes in the step, and when the
+// others have made the step without it, and it has their weights.
+func (t *Trainer) Step() bool {
+	t.finish() // the step of another net
+	if !t.open {
+		t.fail(errors.New("loop: Step without a pass: it is called once after each that Shards or Steps gives"))
+	}
+	if t.open = false; t.err != nil {
+		return false
+	}
+	for i := range t.model.params {
+		if t.adapter.Times(i) == 0 {
+			t.model.params[i].scale(t.scale)
+		}
+	}
+	t.model.scaleMeans(t.scale)
+	if t.fail(t.model.learned(t.count)); t.err != nil {
+		return false
+	}
+	if t.count > 0 {
+		if text := t.model.unused.look(&t.model); text != "" {
+			t.group.Warn(text)
+		}
+	}
+	if t.take == nil {
+		t.take, t.stop = iter.Pull(t.passes)
+	}
+	t.updates, _ = t.take()
+	return t.updates
+}
+
+// passes is a coroutine that calls Adapter.Pass once for each Step. Pass wants the update as a
+// function, but the program makes it after Step has returned. So that function yields true in the
+// middle of the commit, and finish resumes it when the program has made its update.
+func (t *Trainer) passes(yield func(updating bool) bool) {
+	for next := true; next; next = yield(false) {
+		t.fail(t.adapter.Pass(false, func() error {
+			t.model.applyLearned()
+			t.model.publish()
+			t.model.tellMeans()
+			yield(true)
+			t.model.zeroMeans()
+			return nil
+		}))
+		t.model.behind = t.model.behind || t.group.Local() > 1 // and a round may have ended
+		t.model.catchUp()
+	}
+}
+
+// finish completes the commit of any net for which Step has returned true.
+func (r *run) finish() {
+	for _, t := range r.nets {
+		if t.updates {
+			t.updates = false
+			t.take()
+		}
+	}
+}
+
+// bySamples is a group whose weights count samples, not full passes. With it, gradients that are sums
+// over samples become means over samples.
+type bySamples struct {
+	*elastic.Group
+	shard shardSize
+}
+
+// A shardSize is the number of samples in a full pass.
+type shardSize float64
+
+func (n shardSize) count(w elastic.Weights) elastic.Weights {
+	w.Mine *= float64(n)
+	w.Total *= float64(n)
+	return w
+}
+
+func (g bySamples) OwnWeight() float64 { return g.Group.OwnWeight() * float64(g.shard) }
+
+func (g bySamples) Early() (*allreduce.Comm, elastic.Weights, bool) {
+	c, w, ok := g.Group.Early()
+	return c, g.shard.count(w), ok
+}
+
+func (g bySamples) EarlyRound() (*allreduce.Comm, elastic.Weights, bool) {
+	c, w, ok := g.Group.EarlyRound()
+	return c, g.shard.count(w), ok
+}
+
+func (g bySamples) Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic.Weights) error, apply func() error) (bool, error) {
+	return g.Group.Commit(ctx, func(c *allreduce.Comm, w elastic.Weights) error { return reduce(c, g.shard.count(w)) }, apply)
+}
+
+// netBySamples is bySamples for one of several nets.
+type netBySamples struct {
+	*adapter.Net
+	shard shardSize
+}
+
+func (g netBySamples) Early() (*allreduce.Comm, elastic.Weights, bool) {
+	c, w, ok := g.Net.Early()
+	return c, g.shard.count(w), ok
+}
+
+func (g netBySamples) Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic.Weights) error, apply func() error) (bool, error) {
+	return g.Net.Commit(ctx, func(c *allreduce.Comm, w elastic.Weights) error { return reduce(c, g.shard.count(w)) }, apply)
+}
