@@ -9,6 +9,9 @@ import (
 	"gorgonia.org/tensor"
 )
 
+// This file has the compute functions (see loops) for arithmetic: elementwise operators, matrix products,
+// sums and softmax.
+
 // Operators of two operands, as Gorgonia numbers them.
 const (
 	plus uint64 = iota
@@ -36,16 +39,16 @@ func (l loops[T]) pairs(operator uint64, same bool) compute {
 	case over:
 		f = plainDiv[T]
 	}
-	return func(s *step, in []gorgonia.Value) gorgonia.Value {
+	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 		x, y := elements[T](in[0]), elements[T](in[1])
 		switch {
 		case f != nil && x != nil && y != nil && in[0].Shape().Eq(in[1].Shape()):
-			to := s.room()
+			to := s.output()
 			f(data[T](to), x, y)
 			return to
 		case operator == atLeast && same && x != nil:
 			if bound, ok := in[1].Data().(T); ok {
-				to := s.room()
+				to := s.output()
 				l.atLeast(data[T](to), x, bound)
 				return to
 			}
@@ -53,7 +56,7 @@ func (l loops[T]) pairs(operator uint64, same bool) compute {
 		if operator > power && !same {
 			return nil // of another type
 		}
-		v, err := s.Op.(gorgonia.UsePreallocDoer).UsePreallocDo(s.room(), in...)
+		v, err := s.Op.(gorgonia.UsePreallocDoer).UsePreallocDo(s.output(), in...)
 		if err != nil || !s.fits(v.(*tensor.Dense)) {
 			return nil
 		}
@@ -85,32 +88,32 @@ func atLeast64(dst, src []float64, bound float64) {
 	}
 }
 
-// gemm32 multiplies with the BLAS that Gorgonia was told to use.
-func gemm32(tA, tB blas.Transpose, m, n, k int, a []float32, lda int, b []float32, ldb int, c []float32) {
-	gorgonia.WhichBLAS().Sgemm(tA, tB, m, n, k, 1, a, lda, b, ldb, 0, c, n)
+// usedSgemm and usedDgemm multiply with the BLAS that Gorgonia was told to use.
+func usedSgemm(tA, tB blas.Transpose, m, n, k int, alpha float32, a []float32, lda int, b []float32, ldb int, beta float32, c []float32, ldc int) {
+	gorgonia.WhichBLAS().Sgemm(tA, tB, m, n, k, alpha, a, lda, b, ldb, beta, c, ldc)
 }
 
-func gemm64(tA, tB blas.Transpose, m, n, k int, a []float64, lda int, b []float64, ldb int, c []float64) {
-	gorgonia.WhichBLAS().Dgemm(tA, tB, m, n, k, 1, a, lda, b, ldb, 0, c, n)
+func usedDgemm(tA, tB blas.Transpose, m, n, k int, alpha float64, a []float64, lda int, b []float64, ldb int, beta float64, c []float64, ldc int) {
+	gorgonia.WhichBLAS().Dgemm(tA, tB, m, n, k, alpha, a, lda, b, ldb, beta, c, ldc)
 }
 
 // product multiplies matrices, transposed or not.
-func (l loops[T]) product(turnA, turnB bool) compute {
-	return func(s *step, in []gorgonia.Value) gorgonia.Value {
+func (l loops[T]) product(transA, transB bool) compute {
+	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 		a, b := elements[T](in[0]), elements[T](in[1])
 		if a == nil || b == nil {
 			return nil
 		}
 		lda, ldb := in[0].Shape()[1], in[1].Shape()[1]
 		tA, tB, k := blas.NoTrans, blas.NoTrans, lda
-		if turnA {
+		if transA {
 			tA, k = blas.Trans, in[0].Shape()[0]
 		}
-		if turnB {
+		if transB {
 			tB = blas.Trans
 		}
-		to := s.room()
-		l.gemm(tA, tB, s.shape[0], s.shape[1], k, a, lda, b, ldb, data[T](to))
+		to := s.output()
+		l.usedGemm(tA, tB, s.shape[0], s.shape[1], k, 1, a, lda, b, ldb, 0, data[T](to), s.shape[1])
 		return to
 	}
 }
@@ -127,7 +130,7 @@ func (l loops[T]) sum(axes reflect.Value) compute {
 		}
 	}
 	next := first + axes.Len()
-	return func(s *step, in []gorgonia.Value) gorgonia.Value {
+	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 		x := elements[T](in[0])
 		if x == nil {
 			return nil
@@ -137,7 +140,7 @@ func (l loops[T]) sum(axes reflect.Value) compute {
 		if s.shape.Dims() == 0 {
 			return scalar(total(x))
 		}
-		to := s.room()
+		to := s.output()
 		for dst := data[T](to); len(dst) > 0; dst = dst[inner:] {
 			if inner == 1 {
 				dst[0] = total(x[:n])
@@ -154,7 +157,7 @@ func (l loops[T]) sum(axes reflect.Value) compute {
 	}
 }
 
-// total has several sums, so that one need not wait for the other.
+// total adds up x. It has several partial sums, so that additions need not wait for each other.
 func total[T float](x []T) T {
 	var s0, s1, s2, s3, s4, s5, s6, s7 T
 	for ; len(x) >= 8; x = x[8:] {
@@ -186,19 +189,19 @@ func lastAxis(axis int, shape tensor.Shape) bool {
 	return last > 0 && shape[last] > 1 && (axis == -1 || axis == last)
 }
 
-// exponents is how many are computed at a time, in memory apart: results may be
-// written over operands.
+// exponents is how many exponentials are computed at a time, in separate memory: the result may
+// overwrite the operand.
 const exponents = 64
 
 // softMax computes the probabilities of each row, or their logarithms.
 func (l loops[T]) softMax(axis int, log bool) compute {
 	room := make([]T, exponents)
-	return func(s *step, in []gorgonia.Value) gorgonia.Value {
+	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 		x := elements[T](in[0])
 		if x == nil || !lastAxis(axis, s.shape) {
 			return nil
 		}
-		to := s.room()
+		to := s.output()
 		width := s.shape[s.shape.Dims()-1]
 		for y := data[T](to); len(y) > 0; x, y = x[width:], y[width:] {
 			l.softMaxRow(y[:width], x[:width], room, log)
@@ -210,7 +213,7 @@ func (l loops[T]) softMax(axis int, log bool) compute {
 func (l loops[T]) softMaxRow(y, x, room []T, log bool) {
 	largest := x[0]
 	for _, v := range x {
-		if v > largest { // one that is no number makes the sum none
+		if v > largest { // a NaN is skipped here, and makes the sum NaN
 			largest = v
 		}
 	}
@@ -253,12 +256,12 @@ func dot[T float](x, y []T) T {
 // and its gradient.
 func (l loops[T]) softMaxGradient(axis int, log bool) compute {
 	room := make([]T, exponents)
-	return func(s *step, in []gorgonia.Value) gorgonia.Value {
+	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 		y, dy := elements[T](in[1]), elements[T](in[2])
 		if y == nil || dy == nil || !lastAxis(axis, s.shape) {
 			return nil
 		}
-		to := s.room()
+		to := s.output()
 		width := s.shape[s.shape.Dims()-1]
 		for dx := data[T](to); len(dx) > 0; dx, y, dy = dx[width:], y[width:], dy[width:] {
 			l.softMaxRowGradient(dx[:width], y[:width], dy[:width], room, log)
@@ -321,4 +324,37 @@ func exp32(x float32) float32 {
 		p = float32(r * (c + p))
 	}
 	return (1 + p) * math.Float32frombits(uint32(int32(n)+127)<<23)
+}
+
+func computeBroadcast(b broadcast, dt tensor.Dtype) compute {
+	if dt == tensor.Float32 {
+		return loops32.broadcast(b)
+	}
+	return loops64.broadcast(b)
+}
+
+func (l loops[T]) broadcast(b broadcast) compute {
+	f := map[uint64]func(dst, x, y []T){plus: l.add, times: l.mul}[b.operator]
+	var same [256]T
+	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
+		x, y := contiguous[T](in[0].(*tensor.Dense)), contiguous[T](in[1].(*tensor.Dense))
+		to := s.output()
+		dst := data[T](to)
+		for range b.again {
+			if b.together == 1 {
+				f(dst[:b.each], x[:b.each], y)
+				dst, x = dst[b.each:], x[b.each:]
+				continue
+			}
+			for _, v := range y {
+				fill(same[:min(b.together, len(same))], v)
+				for left := b.together; left > 0; {
+					n := min(left, len(same))
+					f(dst[:n], x[:n], same[:n])
+					dst, x, left = dst[n:], x[n:], left-n
+				}
+			}
+		}
+		return to
+	}
 }

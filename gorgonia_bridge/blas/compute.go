@@ -5,17 +5,47 @@ import (
 	"unsafe"
 
 	"gonum.org/v1/gonum/blas"
+	"gonum.org/v1/gonum/blas/gonum"
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 )
 
+// loops are the inner loops for one type of elements: for float32 those of the best kernel, for float64
+// plain Go. Its methods, here and in arithmetic.go, make the compute functions of the fastOps that Refit
+// puts in the place of Gorgonia's ops; computeFor chooses among them.
+type loops[T float] struct {
+	add, mul    func(dst, x, y []T)
+	atLeast     func(dst, src []T, bound T)
+	transpose2D func(dst, src []T, rows, cols, ld int)
+	exp         func(dst, src []T, less T) // see plainExp
+	rectify     func(dst, x, bias []T)     // max(x + bias, 0); there is one bias for all elements, or one for each
+	rectifyDiff func(dst, x, bias, dy []T) // dy where x + bias is at least 0, else 0
+	total       func(x []T) T              // the sum of all elements
+	scratch     *scratch[T]
+
+	gemm     gemm[T] // for convolutions
+	usedGemm gemm[T] // of the BLAS that Gorgonia was told to use
+}
+
+type float interface{ float32 | float64 }
+
+type gemm[T float] func(tA, tB blas.Transpose, m, n, k int, alpha T, a []T, lda int, b []T, ldb int, beta T, c []T, ldc int)
+
 var (
-	loops32 = loops[float32]{add: best.add, mul: best.mul, atLeast: best.atLeast, turn: best.turn, gemm: gemm32, exp: best.exp}
-	loops64 = loops[float64]{add: plainAdd[float64], mul: plainMul[float64], atLeast: atLeast64, turn: turn[float64], gemm: gemm64, exp: exp64}
+	loops32 = loops[float32]{
+		add: best.add, mul: best.mul, atLeast: best.atLeast, transpose2D: best.transpose2D, exp: best.exp,
+		rectify: best.rectify, rectifyDiff: best.rectifyDiff, total: best.total,
+		scratch: new(scratch[float32]), gemm: best.sgemm, usedGemm: usedSgemm,
+	}
+	loops64 = loops[float64]{
+		add: plainAdd[float64], mul: plainMul[float64], atLeast: atLeast64, transpose2D: transpose2D[float64], exp: exp64,
+		rectify: plainRectify[float64], rectifyDiff: plainRectifyDiff[float64], total: total[float64],
+		scratch: new(scratch[float64]), gemm: gonum.Implementation{}.Dgemm, usedGemm: usedDgemm,
+	}
 )
 
-// computeFor returns what does the work of an op, or nil if that is better left to
-// Gorgonia. What an op does is in fields that Gorgonia does not export.
+// computeFor returns the compute function for one of Gorgonia's ops, or nil if the op is left as it
+// is. It reads the op's unexported fields.
 func computeFor(op gorgonia.Op, n *gorgonia.Node) compute {
 	switch n.Dtype() {
 	case tensor.Float32:
@@ -24,15 +54,6 @@ func computeFor(op gorgonia.Op, n *gorgonia.Node) compute {
 		return computeOf(op, n, loops64)
 	}
 	return nil
-}
-
-// Loops are those for one type of elements.
-type loops[T float] struct {
-	add, mul func(dst, x, y []T)
-	atLeast  func(dst, src []T, bound T)
-	turn     func(dst, src []T, rows, cols, ld int)
-	gemm     func(tA, tB blas.Transpose, m, n, k int, a []T, lda int, b []T, ldb int, c []T)
-	exp      func(dst, src []T, less T) // see plainExp
 }
 
 func computeOf[T float](op gorgonia.Op, n *gorgonia.Node, l loops[T]) compute {
@@ -67,9 +88,9 @@ func computeOf[T float](op gorgonia.Op, n *gorgonia.Node, l loops[T]) compute {
 	case "transposeOp":
 		return l.transpose(fields.FieldByName("pattern"))
 	case "byIndicesOp":
-		return l.pick(int(fields.FieldByName("axis").Int()))
+		return l.gatherRows(int(fields.FieldByName("axis").Int()))
 	case "byIndicesOpDiffOp":
-		return l.giveToPicked(int(fields.Field(0).Elem().FieldByName("axis").Int()))
+		return l.scatterRows(int(fields.Field(0).Elem().FieldByName("axis").Int()))
 	case "dropoutOp":
 		return l.dropout(fields)
 	case "dropoutDiffOp", "batchnormDiffOp":
@@ -118,59 +139,58 @@ func data[T float](d *tensor.Dense) []T {
 	return nil
 }
 
-// preallocated lets an op write to the step's memory.
-func preallocated(s *step, in []gorgonia.Value) gorgonia.Value {
-	v, err := s.Op.(gorgonia.UsePreallocDoer).UsePreallocDo(s.room(), in...)
-	if err != nil {
-		return nil
-	}
-	return v
+// preallocated lets an op write to the memory of the fastOp.
+func preallocated(s *fastOp, in []gorgonia.Value) gorgonia.Value {
+	return orNil(s.Op.(gorgonia.UsePreallocDoer).UsePreallocDo(s.output(), in...))
 }
 
 // unary lets Gorgonia compute a function of each element in place, on a copy.
-func unary(s *step, in []gorgonia.Value) gorgonia.Value {
-	x, ok := in[0].(*tensor.Dense)
+func unary(s *fastOp, in []gorgonia.Value) gorgonia.Value {
+	to := s.copyOf(in[0])
+	if to == nil {
+		return nil
+	}
+	return orNil(s.Op.(gorgonia.UnsafeDoer).UnsafeDo(to))
+}
+
+// overCopy is preallocated for an op that expects a copy of its operand in that memory.
+func overCopy(s *fastOp, in []gorgonia.Value) gorgonia.Value {
+	to := s.copyOf(in[0])
+	if to == nil {
+		return nil
+	}
+	return orNil(s.Op.(gorgonia.UsePreallocDoer).UsePreallocDo(to, in...))
+}
+
+// copyOf returns the tensor for the result with the elements of v in it, or nil.
+func (s *fastOp) copyOf(v gorgonia.Value) *tensor.Dense {
+	x, ok := v.(*tensor.Dense)
 	if !ok || !s.fits(x) {
 		return nil
 	}
-	to := s.room()
-	if to != x {
-		if err := tensor.Copy(to, x); err != nil {
-			return nil
-		}
+	to := s.output()
+	if to != x && tensor.Copy(to, x) != nil {
+		return nil
 	}
-	v, err := s.Op.(gorgonia.UnsafeDoer).UnsafeDo(to)
+	return to
+}
+
+// orNil returns nil after an error: the op itself will then run, and report it.
+func orNil(v gorgonia.Value, err error) gorgonia.Value {
 	if err != nil {
 		return nil
 	}
 	return v
 }
 
-// overCopy is preallocated for an op that changes what it finds in that memory.
-func overCopy(s *step, in []gorgonia.Value) gorgonia.Value {
-	x, ok := in[0].(*tensor.Dense)
-	if !ok || !s.fits(x) {
-		return nil
-	}
-	to := s.room()
-	if err := tensor.Copy(to, x); err != nil {
-		return nil
-	}
-	v, err := s.Op.(gorgonia.UsePreallocDoer).UsePreallocDo(to, in...)
-	if err != nil {
-		return nil
-	}
-	return v
-}
-
-// A view is a tensor in another shape, with the same elements.
+// A view caches the result of a reshape, which shares the memory of its operand.
 type view struct {
 	of   *tensor.Dense
 	at   uintptr
 	view gorgonia.Value
 }
 
-func (v *view) reshape(s *step, in []gorgonia.Value) gorgonia.Value {
+func (v *view) reshape(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 	d, ok := in[0].(*tensor.Dense)
 	if !ok || plain(d) == nil || !flat(d) || d.IsView() {
 		return nil
@@ -188,8 +208,8 @@ func (v *view) reshape(s *step, in []gorgonia.Value) gorgonia.Value {
 // repeat writes each part of a tensor along an axis several times, as often as fits
 // the shape of the result.
 func (l loops[T]) repeat(axis int) compute {
-	return func(s *step, in []gorgonia.Value) gorgonia.Value {
-		to := s.room()
+	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
+		to := s.output()
 		dst := data[T](to)
 		src, shape := []T(nil), in[0].Shape()
 		switch v := in[0].(type) {
@@ -227,7 +247,7 @@ func fill[T float](dst []T, x T) {
 
 // transpose writes the axes in another order.
 func (l loops[T]) transpose(order reflect.Value) compute {
-	return func(s *step, in []gorgonia.Value) gorgonia.Value {
+	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 		x := elements[T](in[0])
 		from := in[0].(*tensor.Dense).Strides()
 		if x == nil || len(from) != len(s.shape) || len(from) > 8 {
@@ -237,21 +257,21 @@ func (l loops[T]) transpose(order reflect.Value) compute {
 		for i := range from {
 			strides[i] = from[order.Index(i).Int()]
 		}
-		to := s.room()
-		permute(data[T](to), x, s.shape, strides[:len(from)], l.turn)
+		to := s.output()
+		permute(data[T](to), x, s.shape, strides[:len(from)], l.transpose2D)
 		return to
 	}
 }
 
-// pick copies the rows with these numbers, as an embedding does.
-func (loops[T]) pick(axis int) compute {
-	return func(s *step, in []gorgonia.Value) gorgonia.Value {
+// gatherRows copies the rows with the given indices, as an embedding does.
+func (loops[T]) gatherRows(axis int) compute {
+	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 		table := elements[T](in[0])
-		numbers, width, ok := picked(in[1], table, in[0].Shape(), axis)
+		numbers, width, ok := rowIndices(in[1], table, in[0].Shape(), axis)
 		if !ok {
 			return nil
 		}
-		to := s.room()
+		to := s.output()
 		dst := data[T](to)
 		for i, n := range numbers {
 			copy(dst[i*width:][:width], table[n*width:])
@@ -260,15 +280,16 @@ func (loops[T]) pick(axis int) compute {
 	}
 }
 
-// giveToPicked adds the gradients of picked rows up in those that they come from.
-func (l loops[T]) giveToPicked(axis int) compute {
-	return func(s *step, in []gorgonia.Value) gorgonia.Value {
+// scatterRows is the gradient of gatherRows: it adds each row of the gradient to the row that it
+// came from.
+func (l loops[T]) scatterRows(axis int) compute {
+	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 		table, dy := elements[T](in[0]), elements[T](in[1])
-		numbers, width, ok := picked(in[2], table, in[0].Shape(), axis)
+		numbers, width, ok := rowIndices(in[2], table, in[0].Shape(), axis)
 		if !ok || len(dy) != len(numbers)*width {
 			return nil
 		}
-		to := s.room()
+		to := s.output()
 		dx := data[T](to)
 		clear(dx)
 		for i, n := range numbers {
@@ -279,8 +300,8 @@ func (l loops[T]) giveToPicked(axis int) compute {
 	}
 }
 
-// picked returns the numbers of rows, if all are in the table, and their width.
-func picked[T float](v gorgonia.Value, table []T, shape tensor.Shape, axis int) (numbers []int, width int, ok bool) {
+// rowIndices returns the indices of rows, if all are in the table, and the width of a row.
+func rowIndices[T float](v gorgonia.Value, table []T, shape tensor.Shape, axis int) (numbers []int, width int, ok bool) {
 	numbers, ok = v.Data().([]int)
 	if !ok || axis != 0 || len(table) < 2 {
 		return nil, 0, false
@@ -293,19 +314,19 @@ func picked[T float](v gorgonia.Value, table []T, shape tensor.Shape, axis int) 
 	return numbers, len(table) / shape[0], true
 }
 
-// dropout takes some elements at random, as the op's generator says, and scales them
-// up for the others. Whether it trains may change at any time.
+// dropout zeroes elements at random, by the op's own generator, and scales the others up. Whether
+// it trains may change at any time.
 func (loops[T]) dropout(op reflect.Value) compute {
 	keep := 1 - op.FieldByName("probability").Float()
 	training := open(op.FieldByName("isTraining")).Addr().Interface().(*bool)
 	random := op.FieldByName("rndGen")
 	next := open(random).Convert(reflect.TypeFor[func() float64]()).Interface().(func() float64)
-	return func(s *step, in []gorgonia.Value) gorgonia.Value {
+	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 		x := elements[T](in[0])
 		if x == nil {
 			return nil
 		}
-		to := s.room()
+		to := s.output()
 		y := data[T](to)
 		if !*training || keep == 1 {
 			copy(y, x)

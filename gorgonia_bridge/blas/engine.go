@@ -17,22 +17,18 @@
 //
 // # Inside
 //
-//	engine.go   the engine, and the matrix product, in blocks that threads share (product.go)
+//	engine.go   Engine
+//	product.go  Sgemm; threads.go shares it among threads
 //	kernel.go   the innermost loops, in Go and (kernel_amd64.go) in assembly, which gen writes
-//	conv.go     our ops, as pool.go and rectify.go
-//	tape.go     Refit: it reads a program, finds in it what is one op of ours, and puts steps
-//	            (step.go) in the place of ops; they compute with the loops of compute.go and
-//	            arithmetic.go
+//	conv.go     Conv2d; pool.go and rectify.go have the other ops
+//	tape.go     Refit, which replaces ops in the program of a tape machine by fast ones (fastop.go);
+//	            match.go finds convolutions and broadcasts, compute.go and arithmetic.go compute
 package blas
 
 import (
-	"fmt"
-	"hash/fnv"
 	"slices"
 	"sync"
 
-	"gonum.org/v1/gonum/blas"
-	"gonum.org/v1/gonum/blas/gonum"
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 )
@@ -51,10 +47,10 @@ func (e Engine) Transpose(a tensor.Tensor, expStrides []int) error {
 	if d := plain(a); d != nil && permutes(d.Shape(), d.Strides(), d.DataSize()) {
 		switch d.Dtype() {
 		case tensor.Float32:
-			permuteInPlace(d.Float32s(), d.Shape(), d.Strides(), &scratch32, best.turn)
+			permuteInPlace(d.Float32s(), d.Shape(), d.Strides(), &loops32)
 			return nil
 		case tensor.Float64:
-			permuteInPlace(d.Float64s(), d.Shape(), d.Strides(), &scratch64, turn[float64])
+			permuteInPlace(d.Float64s(), d.Shape(), d.Strides(), &loops64)
 			return nil
 		}
 	}
@@ -96,7 +92,7 @@ func permutes(shape, strides []int, n int) bool {
 	return next == n && len(dims) > 1
 }
 
-// A scratch has memory that is used again.
+// A scratch is a pool of temporary slices.
 type scratch[T float] struct{ pool sync.Pool } // of *[]T
 
 // get returns at least n elements, which must be given back.
@@ -111,17 +107,12 @@ func (s *scratch[T]) get(n int) *[]T {
 	return r
 }
 
-var (
-	scratch32 scratch[float32]
-	scratch64 scratch[float64]
-)
-
-// permuteInPlace does so by way of other memory.
-func permuteInPlace[T float](data []T, shape, strides []int, other *scratch[T], turn func(dst, src []T, rows, cols, ld int)) {
-	room := other.get(len(data))
-	defer other.pool.Put(room)
+// permuteInPlace is permute with one slice as source and destination.
+func permuteInPlace[T float](data []T, shape, strides []int, l *loops[T]) {
+	room := l.scratch.get(len(data))
+	defer l.scratch.pool.Put(room)
 	tmp := (*room)[:len(data)]
-	permute(tmp, data, shape, strides, turn)
+	permute(tmp, data, shape, strides, l.transpose2D)
 	copy(data, tmp)
 }
 
@@ -197,10 +188,7 @@ func scalar32(s interface{}) (float32, bool) {
 	return v, ok
 }
 
-func contiguous32(d *tensor.Dense) bool {
-	return d.Dtype() == tensor.Float32 && !d.IsScalar() && !d.RequiresIterator() &&
-		inOrder(d.Shape(), d.Strides()) && len(d.Float32s()) == d.Shape().TotalSize()
-}
+func contiguous32(d *tensor.Dense) bool { return d.Dtype() == tensor.Float32 && flat(d) }
 
 // inOrder reports whether the strides are those of a row-major tensor. Those of a
 // slice of a transposed one are not, though it may need no iterator.
@@ -218,127 +206,71 @@ func inOrder(shape tensor.Shape, strides []int) bool {
 	return true
 }
 
-// An op is one of ours: a convolution, max pooling or AddRectify, or a gradient of one.
-type op interface {
-	gorgonia.SDOp
-	gorgonia.UsePreallocDoer
-	shape() tensor.Shape // of the result
-}
-
-var _ = []op{convOp{}, poolOp{}, rectifyOp{}}
-
-func hashOf(o gorgonia.Op) uint32 {
-	h := fnv.New32a()
-	o.WriteHash(h)
-	return h.Sum32()
-}
-
-// doNew computes into new memory.
-func doNew(o op, inputs []gorgonia.Value) (gorgonia.Value, error) {
-	return o.UsePreallocDo(tensor.New(tensor.WithShape(o.shape()...), tensor.Of(inputs[0].Dtype())), inputs...)
-}
-
-// tensorsOf returns where an op writes to and what it reads, all of one type: float32 or
-// float64.
-func tensorsOf(o op, prealloc gorgonia.Value, inputs []gorgonia.Value) (to *tensor.Dense, in [3]*tensor.Dense, err error) {
-	to, ok := prealloc.(*tensor.Dense)
-	for i, v := range inputs {
-		d, tensorial := v.(*tensor.Dense)
-		in[i], ok = d, ok && tensorial
+// contiguous returns the elements of a value in row-major order. It does not ask
+// the tensor whether they lie so: that only knows about gaps.
+func contiguous[T float](v *tensor.Dense) []T {
+	data, shape, strides := v.Data().([]T), v.Shape(), v.Strides()
+	if inOrder(shape, strides) {
+		return data[:shape.TotalSize()]
 	}
-	if !ok {
-		return nil, in, fmt.Errorf("blas: %v of %T into %T, want tensors", o, inputs[0], prealloc)
-	}
-	if dt := in[0].Dtype(); dt != to.Dtype() || dt != tensor.Float32 && dt != tensor.Float64 {
-		return nil, in, fmt.Errorf("blas: %v of %v into %v, want float32 or float64", o, dt, to.Dtype())
-	}
-	return to, in, nil
+	ordered := make([]T, shape.TotalSize())
+	permute(ordered, data, shape, strides, transpose2D[T])
+	return ordered
 }
 
-// Implementation is gonum's BLAS with a faster Sgemm.
-type Implementation struct{ gonum.Implementation }
-
-var _ blas.Float32 = Implementation{}
-
-// Sgemm computes C = alpha·op(A)·op(B) + beta·C, where op transposes or not. It
-// takes, and refuses, the same arguments as gonum's. If beta is 0, what C held
-// does not matter, and if alpha is 0, A and B do not; otherwise NaN and infinity
-// in A and B always reach C, whereas gonum leaves out products with 0.
-func (Implementation) Sgemm(tA, tB blas.Transpose, m, n, k int, alpha float32, a []float32, lda int, b []float32, ldb int, beta float32, c []float32, ldc int) {
-	best.sgemm(tA, tB, m, n, k, alpha, a, lda, b, ldb, beta, c, ldc)
+// permute writes all of src into dst in the order of the indices (i, j, …), of
+// which the element is at src[i*strides[0] + j*strides[1] + …].
+func permute[T float](dst, src []T, shape, strides []int, transpose2D func(dst, src []T, rows, cols, ld int)) {
+	var room [2][8]int
+	shape, strides = merged(shape, strides, room[0][:0], room[1][:0])
+	walk(dst, src, shape, strides, transpose2D)
 }
 
-func (kern *kernel) sgemm(tA, tB blas.Transpose, m, n, k int, alpha float32, a []float32, lda int, b []float32, ldb int, beta float32, c []float32, ldc int) {
-	check(tA, tB, m, n, k, a, lda, b, ldb, c, ldc)
-	p := product{
-		kern: kern, m: m, n: n, k: k,
-		a: operand(a, lda, tA), b: operand(b, ldb, tB), c: operand(c, ldc, blas.NoTrans),
-		scaleA: alpha, scaleB: 1, beta: beta,
+// merged leaves out dimensions of one element, and makes one of two that are
+// walked as one.
+func merged(shape, strides, newShape, newStrides []int) ([]int, []int) {
+	for i, n := range shape {
+		last := len(newShape) - 1
+		switch {
+		case n == 1:
+		case last >= 0 && newStrides[last] == n*strides[i]:
+			newShape[last] *= n
+			newStrides[last] = strides[i]
+		default:
+			newShape, newStrides = append(newShape, n), append(newStrides, strides[i])
+		}
 	}
+	return newShape, newStrides
+}
+
+// walk goes down to the last two dimensions, of which it does a matrix at once.
+func walk[T float](dst, src []T, shape, strides []int, transpose2D func(dst, src []T, rows, cols, ld int)) {
 	switch {
-	case m == 0 || n == 0:
-	case k == 0 || alpha == 0:
-		p.scaleC()
+	case len(shape) == 1:
+		gather(dst[:shape[0]], src, strides[0])
+	case len(shape) == 2 && strides[0] == 1:
+		transpose2D(dst, src, shape[0], shape[1], strides[1])
 	default:
-		p.orient()
-		p.spread()
+		each := len(dst) / shape[0]
+		for i := range shape[0] {
+			walk(dst[i*each:][:each], src[i*strides[0]:], shape[1:], strides[1:], transpose2D)
+		}
 	}
 }
 
-// What gonum panics with.
-const (
-	mLT0         = "blas: m < 0"
-	nLT0         = "blas: n < 0"
-	kLT0         = "blas: k < 0"
-	badTranspose = "blas: illegal transpose"
-	badLdA       = "blas: bad leading dimension of A"
-	badLdB       = "blas: bad leading dimension of B"
-	badLdC       = "blas: bad leading dimension of C"
-	shortA       = "blas: insufficient length of a"
-	shortB       = "blas: insufficient length of b"
-	shortC       = "blas: insufficient length of c"
-)
-
-// check panics as gonum does, and in the same order.
-func check(tA, tB blas.Transpose, m, n, k int, a []float32, lda int, b []float32, ldb int, c []float32, ldc int) {
-	rowsA, colsA := stored(tA, m, k)
-	rowsB, colsB := stored(tB, k, n)
-	switch {
-	case m < 0:
-		panic(mLT0)
-	case n < 0:
-		panic(nLT0)
-	case k < 0:
-		panic(kLT0)
-	case lda < max(1, colsA):
-		panic(badLdA)
-	case ldb < max(1, colsB):
-		panic(badLdB)
-	case ldc < max(1, n):
-		panic(badLdC)
-	case m == 0 || n == 0:
-	case short(a, rowsA, colsA, lda):
-		panic(shortA)
-	case short(b, rowsB, colsB, ldb):
-		panic(shortB)
-	case short(c, m, n, ldc):
-		panic(shortC)
+func gather[T float](dst, src []T, stride int) {
+	if stride == 1 {
+		copy(dst, src)
+		return
+	}
+	for i := range dst {
+		dst[i] = src[i*stride]
 	}
 }
 
-// short reports whether x has less than the (rows-1)·ld+cols elements of a matrix.
-// That may be more than an int can hold.
-func short(x []float32, rows, cols, ld int) bool {
-	return rows > 0 && (len(x) < cols || (len(x)-cols)/ld < rows-1)
-}
-
-// stored returns the shape in memory of a matrix that is rows×cols after op.
-func stored(t blas.Transpose, rows, cols int) (int, int) {
-	switch t {
-	case blas.NoTrans:
-		return rows, cols
-	case blas.Trans, blas.ConjTrans:
-		return cols, rows
+// transpose2D transposes a matrix: row i and column j of dst is element i + j*ld of src.
+func transpose2D[T float](dst, src []T, rows, cols, ld int) {
+	for i := range rows {
+		gather(dst[i*cols:][:cols], src[i:], ld)
 	}
-	panic(badTranspose)
 }

@@ -56,7 +56,7 @@ func TestLoopsStayInside(t *testing.T) {
 			for rows := 1; rows < 30; rows++ {
 				for cols := 1; cols < 30; cols++ {
 					ld := rows + rows%3
-					kern.turn(ringtest.Within[float32](a, rows*cols, last), fenced(b, cols, rows, ld, last), rows, cols, ld)
+					kern.transpose2D(ringtest.Within[float32](a, rows*cols, last), fenced(b, cols, rows, ld, last), rows, cols, ld)
 				}
 			}
 		}

@@ -2,12 +2,9 @@ package blas
 
 import "math"
 
-// A tile multiplies k columns of a packed strip of A by k rows of a strip of B,
-// which are step elements apart, and stores the result in C, of which the rows
-// are ldc elements apart, or adds it there.
-type tile func(k int, a, b []float32, step int, c []float32, ldc int, add bool)
-
-// A kernel is the innermost loops for one kind of processor.
+// A kernel is the set of innermost float32 loops for one kind of processor; best is the one for
+// this machine. This file has the kernel in plain Go, which also does the elements that assembly
+// leaves over.
 type kernel struct {
 	name        string
 	tiles       []tile // by rows; all are right.width columns wide
@@ -17,15 +14,20 @@ type kernel struct {
 	latency     int                          // fewer rows are not faster
 
 	// For the engine.
-	turn    func(dst, src []float32, rows, cols, ld int) // transposes, see turn
-	atLeast func(dst, src []float32, bound float32)      // 1 where src ≥ bound, else 0
+	transpose2D func(dst, src []float32, rows, cols, ld int) // see the function
+	atLeast     func(dst, src []float32, bound float32)      // 1 where src ≥ bound, else 0
 
 	add, mul func(dst, x, y []float32)              // element by element; dst may be x or y
 	exp      func(dst, src []float32, less float32) // see plainExp
 
-	rectify     func(dst, x, bias []float32) // see rectifier
+	rectify     func(dst, x, bias []float32) // see loops
 	rectifyDiff func(dst, x, bias, dy []float32)
 }
+
+// A tile multiplies k columns of a packed strip of A by k rows of a strip of B,
+// which are step elements apart, and stores the result in C, of which the rows
+// are ldc elements apart, or adds it there.
+type tile func(k int, a, b []float32, step int, c []float32, ldc int, add bool)
 
 // cost is how many multiplications a product of m×n elements of C takes, by
 // element of its depth.
@@ -43,18 +45,18 @@ func (kern *kernel) height(m int) int {
 
 // generic is the kernel in Go.
 var generic = &kernel{
-	name:     "generic",
-	tiles:    []tile{1: plainTile(1), 2: plainTile(2), 3: plainTile(3), 4: plainTile(4)},
-	left:     plainPacker(plainRows),
-	right:    plainPacker(plainCols),
-	dot:      plainDot,
-	unpacked: 0, // plainSums counts on it
-	latency:  1,
-	turn:     turn[float32],
-	atLeast:  plainAtLeast,
-	add:      plainAdd[float32],
-	mul:      plainMul[float32],
-	exp:      plainExp,
+	name:        "generic",
+	tiles:       []tile{1: plainTile(1), 2: plainTile(2), 3: plainTile(3), 4: plainTile(4)},
+	left:        plainPacker(plainRows),
+	right:       plainPacker(plainCols),
+	dot:         plainDot,
+	unpacked:    0, // plainSums counts on it
+	latency:     1,
+	transpose2D: transpose2D[float32],
+	atLeast:     plainAtLeast,
+	add:         plainAdd[float32],
+	mul:         plainMul[float32],
+	exp:         plainExp,
 
 	rectify:     plainRectify[float32],
 	rectifyDiff: plainRectifyDiff[float32],

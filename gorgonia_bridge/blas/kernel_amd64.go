@@ -6,41 +6,34 @@ import "golang.org/x/sys/cpu"
 
 //go:generate go run gen/main.go
 
+// avx2 is the kernel for processors with AVX2 and FMA. Its assembly, which gen writes, does whole
+// vectors; the functions below leave the rest to the loops in Go.
 var avx2 = &kernel{
-	name:     "avx2",
-	tiles:    tilesAVX2,
-	left:     packer{6, copy6, interleaving(6)},
-	right:    packer{16, copy16, interleaving(8, 8)},
-	dot:      dotAVX2,
-	unpacked: 12 * 6,
-	latency:  4,
-	turn:     turnAVX2,
-	atLeast:  atLeastAVX2,
-	add:      addAVX2,
-	mul:      mulAVX2,
-	exp:      expAVX2,
+	name:        "avx2",
+	tiles:       tilesAVX2,
+	left:        packer{6, copy6, interleaving(6)},
+	right:       packer{16, copy16, interleaving(8, 8)},
+	dot:         dotAVX2,
+	unpacked:    12 * 6,
+	latency:     4,
+	transpose2D: transposeAVX2,
+	atLeast:     atLeastAVX2,
+	add:         addAVX2,
+	mul:         mulAVX2,
+	exp:         expAVX2,
 
 	rectify:     rectifyAVX2,
 	rectifyDiff: rectifyDiffAVX2,
 }
 
-var avx512 = &kernel{
-	name:     "avx512",
-	tiles:    tilesAVX512,
-	left:     packer{14, copy14, interleaving(8, 6)},
-	right:    packer{32, copy32, interleaving(8, 8, 8, 8)},
-	dot:      dotAVX2,
-	unpacked: 12 * 14,
-	latency:  4,
-	turn:     turnAVX2,
-	atLeast:  atLeastAVX2,
-	add:      addAVX2,
-	mul:      mulAVX2,
-	exp:      expAVX2,
-
-	rectify:     rectifyAVX2,
-	rectifyDiff: rectifyDiffAVX2,
-}
+// avx512 has larger tiles than avx2, and shares its other loops.
+var avx512 = func() *kernel {
+	k := *avx2
+	k.name, k.tiles, k.unpacked = "avx512", tilesAVX512, 12*14
+	k.left = packer{14, copy14, interleaving(8, 6)}
+	k.right = packer{32, copy32, interleaving(8, 8, 8, 8)}
+	return &k
+}()
 
 var best = choose()
 
@@ -97,7 +90,7 @@ func dotAVX2(x, y []float32) float32 {
 	return sum
 }
 
-func turnAVX2(dst, src []float32, rows, cols, ld int) {
+func transposeAVX2(dst, src []float32, rows, cols, ld int) {
 	wholeRows, wholeCols := rows&^7, cols&^7
 	if wholeRows > 0 {
 		for j := 0; j < wholeCols; j += 8 {

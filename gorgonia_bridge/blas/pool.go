@@ -25,20 +25,18 @@ func MaxPool2D(x *gorgonia.Node, kernel tensor.Shape, pad, stride []int) (*gorgo
 	case w.pad[0] >= w.kernel[0] || w.pad[1] >= w.kernel[1]:
 		return nil, fmt.Errorf("blas: pooling of %v: with a padding of %v a kernel of %v would find nothing", s, pad, kernel)
 	}
-	return gorgonia.ApplyOp(poolOp{w, [4]int(s), false}, x)
+	return gorgonia.ApplyOp(poolOp{window: w, images: [4]int(s)}, x)
 }
 
-// A poolOp takes the largest of what the window meets, or of images, result and
-// the gradient of the result computes that of the images.
+// A poolOp is max pooling or, with diff, its gradient. The inputs of that are the images, the
+// result, and the gradient of the result.
 type poolOp struct {
+	pureOp
 	window window
 	images [4]int
 	diff   bool
 }
 
-func (op poolOp) ReturnsPtr() bool      { return false }
-func (op poolOp) CallsExtern() bool     { return false }
-func (op poolOp) OverwritesInput() int  { return -1 }
 func (op poolOp) Hashcode() uint32      { return hashOf(op) }
 func (op poolOp) WriteHash(h hash.Hash) { fmt.Fprintf(h, "ringrun %v", op) }
 func (op poolOp) String() string {
@@ -52,13 +50,7 @@ func (op poolOp) Arity() int {
 	return 1
 }
 
-func (op poolOp) Type() hm.Type {
-	t := gorgonia.TensorType{Dims: 4, Of: hm.TypeVariable('a')}
-	if op.diff {
-		return hm.NewFnType(t, t, t, t)
-	}
-	return hm.NewFnType(t, t)
-}
+func (op poolOp) Type() hm.Type { return typeOf(4, op.Arity()) }
 
 func (op poolOp) shape() tensor.Shape {
 	m := op.window.image(op.images[:])
@@ -119,17 +111,17 @@ func pool[T float](op poolOp, to []T, in [3]*tensor.Dense) {
 	each(op.images[0]*m.channels, func(i int) {
 		dx := to[i*pixels:][:pixels]
 		clear(dx)
-		giveBack(w, m, dx, x[i*pixels:][:pixels], y[i*places:][:places], dy[i*places:][:places])
+		poolGradient(w, m, dx, x[i*pixels:][:pixels], y[i*places:][:places], dy[i*places:][:places])
 	})
 }
 
-// cells returns the pixels that the window meets along an axis of n at a place.
+// cells returns the pixels that the window covers at a place, along an axis of n.
 func (w window) cells(axis, place, n int) (lo, hi int) {
 	at := place*w.stride[axis] - w.pad[axis]
 	return max(at, 0), min(at+w.kernel[axis], n)
 }
 
-// halves reports whether the window is the usual one, which meets each pixel once.
+// halves reports whether the window is the usual 2×2 one, which covers each pixel once.
 func (w window) halves() bool {
 	return w.kernel == [2]int{2, 2} && w.stride == [2]int{2, 2} && w.pad == [2]int{}
 }
@@ -159,14 +151,13 @@ func largest[T float](w window, m image, y, x []T) {
 	}
 }
 
-// giveBack adds the gradient of each place to the first pixel that was the
-// largest there.
-func giveBack[T float](w window, m image, dx, x, y, dy []T) {
+// poolGradient adds the gradient of each place to the first pixel that was the largest there.
+func poolGradient[T float](w window, m image, dx, x, y, dy []T) {
 	for py := range m.oh {
 		top, bottom := w.cells(0, py, m.h)
 		if w.halves() {
 			at, n := top*m.w, 2*m.ow
-			giveHalves(dx[at:][:n], dx[at+m.w:][:n], x[at:][:n], x[at+m.w:][:n], y[py*m.ow:][:m.ow], dy[py*m.ow:][:m.ow])
+			halvesGradient(dx[at:][:n], dx[at+m.w:][:n], x[at:][:n], x[at+m.w:][:n], y[py*m.ow:][:m.ow], dy[py*m.ow:][:m.ow])
 			continue
 		}
 		for px := range m.ow {
@@ -178,8 +169,8 @@ func giveBack[T float](w window, m image, dx, x, y, dy []T) {
 	}
 }
 
-// giveHalves does so for two rows of pixels, and places that share none.
-func giveHalves[T float](da, db, a, b, y, dy []T) {
+// halvesGradient is poolGradient for two rows of pixels and a 2×2 window.
+func halvesGradient[T float](da, db, a, b, y, dy []T) {
 	for i, v := range y {
 		switch {
 		case a[2*i] == v:
@@ -194,7 +185,7 @@ func giveHalves[T float](da, db, a, b, y, dy []T) {
 	}
 }
 
-// first returns the first pixel of a rectangle that is v, or -1: v is no number.
+// first returns the first pixel of a rectangle that equals v, or -1 if v is NaN.
 func first[T float](x []T, v T, width, top, bottom, left, right int) int {
 	for r := top; r < bottom; r++ {
 		for i := r*width + left; i < r*width+right; i++ {

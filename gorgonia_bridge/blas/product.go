@@ -1,12 +1,101 @@
 package blas
 
 import (
-	"runtime"
 	"sync"
-	"sync/atomic"
 
 	"gonum.org/v1/gonum/blas"
+	"gonum.org/v1/gonum/blas/gonum"
 )
+
+// Implementation is gonum's BLAS with a faster Sgemm, for gorgonia.Use. Sgemm describes its work as
+// a product, which is computed block by block: packers copy blocks of A and B into strips, and
+// tiles multiply these.
+type Implementation struct{ gonum.Implementation }
+
+var _ blas.Float32 = Implementation{}
+
+// Sgemm computes C = alpha·op(A)·op(B) + beta·C, where op transposes or not. It
+// takes, and refuses, the same arguments as gonum's. If beta is 0, what C held
+// does not matter, and if alpha is 0, A and B do not; otherwise NaN and infinity
+// in A and B always reach C, whereas gonum leaves out products with 0.
+func (Implementation) Sgemm(tA, tB blas.Transpose, m, n, k int, alpha float32, a []float32, lda int, b []float32, ldb int, beta float32, c []float32, ldc int) {
+	best.sgemm(tA, tB, m, n, k, alpha, a, lda, b, ldb, beta, c, ldc)
+}
+
+func (kern *kernel) sgemm(tA, tB blas.Transpose, m, n, k int, alpha float32, a []float32, lda int, b []float32, ldb int, beta float32, c []float32, ldc int) {
+	check(tA, tB, m, n, k, a, lda, b, ldb, c, ldc)
+	p := product{
+		kern: kern, m: m, n: n, k: k,
+		a: operand(a, lda, tA), b: operand(b, ldb, tB), c: operand(c, ldc, blas.NoTrans),
+		scaleA: alpha, scaleB: 1, beta: beta,
+	}
+	switch {
+	case m == 0 || n == 0:
+	case k == 0 || alpha == 0:
+		p.scaleC()
+	default:
+		p.orient()
+		p.computeParallel()
+	}
+}
+
+// What gonum panics with.
+const (
+	mLT0         = "blas: m < 0"
+	nLT0         = "blas: n < 0"
+	kLT0         = "blas: k < 0"
+	badTranspose = "blas: illegal transpose"
+	badLdA       = "blas: bad leading dimension of A"
+	badLdB       = "blas: bad leading dimension of B"
+	badLdC       = "blas: bad leading dimension of C"
+	shortA       = "blas: insufficient length of a"
+	shortB       = "blas: insufficient length of b"
+	shortC       = "blas: insufficient length of c"
+)
+
+// check panics as gonum does, and in the same order.
+func check(tA, tB blas.Transpose, m, n, k int, a []float32, lda int, b []float32, ldb int, c []float32, ldc int) {
+	rowsA, colsA := stored(tA, m, k)
+	rowsB, colsB := stored(tB, k, n)
+	switch {
+	case m < 0:
+		panic(mLT0)
+	case n < 0:
+		panic(nLT0)
+	case k < 0:
+		panic(kLT0)
+	case lda < max(1, colsA):
+		panic(badLdA)
+	case ldb < max(1, colsB):
+		panic(badLdB)
+	case ldc < max(1, n):
+		panic(badLdC)
+	case m == 0 || n == 0:
+	case short(a, rowsA, colsA, lda):
+		panic(shortA)
+	case short(b, rowsB, colsB, ldb):
+		panic(shortB)
+	case short(c, m, n, ldc):
+		panic(shortC)
+	}
+}
+
+// short reports whether x has less than the (rows-1)·ld+cols elements of a matrix.
+// That may be more than an int can hold.
+func short(x []float32, rows, cols, ld int) bool {
+	return rows > 0 && (len(x) < cols || (len(x)-cols)/ld < rows-1)
+}
+
+// stored returns the shape in memory of a matrix that is rows×cols after op.
+func stored(t blas.Transpose, rows, cols int) (int, int) {
+	switch t {
+	case blas.NoTrans:
+		return rows, cols
+	case blas.Trans, blas.ConjTrans:
+		return cols, rows
+	}
+	panic(badTranspose)
+}
 
 // A matrix has element (i, j) at data[i*row + j*col]. One of row and col is 1.
 type matrix struct {
@@ -21,7 +110,7 @@ func operand(data []float32, ld int, t blas.Transpose) matrix {
 	return matrix{data, 1, ld}
 }
 
-func (x matrix) turned() matrix { return matrix{x.data, x.col, x.row} }
+func (x matrix) transposed() matrix { return matrix{x.data, x.col, x.row} }
 
 // from returns what is right of and below element (i, j).
 func (x matrix) from(i, j int) matrix {
@@ -60,13 +149,13 @@ func (p *product) orient() {
 	dots := p.n == 1 && p.a.col == 1
 	if dots || (kept-turned)*p.k > transposing*p.m*p.n {
 		p.m, p.n = p.n, p.m
-		p.a, p.b, p.c = p.b.turned(), p.a.turned(), p.c.turned()
+		p.a, p.b, p.c = p.b.transposed(), p.a.transposed(), p.c.transposed()
 		p.scaleA, p.scaleB = p.scaleB, p.scaleA
 	}
 	p.dots = dots
 }
 
-// scaleC is what remains of a product by nothing.
+// scaleC multiplies C by beta.
 func (p *product) scaleC() {
 	if p.beta == 1 {
 		return
@@ -100,7 +189,7 @@ func (p *product) compute(w *workspace) {
 			b := p.panel(w, l, j, k, n)
 			for i := 0; i < p.m; i += down {
 				m := min(down, p.m-i)
-				p.kern.left.pack(w.a[:], p.a.from(i, l).turned(), k, m, p.kern.height(m), p.scaleA)
+				p.kern.left.pack(w.a[:], p.a.from(i, l).transposed(), k, m, p.kern.height(m), p.scaleA)
 				p.block(w, b, i, j, m, n, k, l > 0 || p.beta != 0)
 			}
 		}
@@ -255,121 +344,4 @@ func (p *product) computeHere() {
 	w := workspaces.Get().(*workspace)
 	defer workspaces.Put(w)
 	p.compute(w)
-}
-
-// worthwhile is how many multiplications a further thread should have: several
-// times as many as it could do while it is woken.
-const worthwhile = 1 << 19
-
-// helping is how many goroutines work for others. All products together keep it
-// below GOMAXPROCS.
-var helping atomic.Int64
-
-// engage reserves up to n helpers, and returns how many it got.
-func engage(n int) int {
-	free := int64(runtime.GOMAXPROCS(0)) - 1
-	for n > 0 {
-		busy := helping.Load()
-		n = min(n, int(free-busy))
-		if n > 0 && helping.CompareAndSwap(busy, busy+int64(n)) {
-			return n
-		}
-	}
-	return 0
-}
-
-// A team is a product cut into parts, one for each thread. It is pooled, so that
-// a product leaves no garbage.
-type team struct {
-	parts   []*part
-	waiting sync.WaitGroup
-}
-
-type part struct {
-	product
-	start func() // run, as a value made once
-	team  *team
-}
-
-var teams = sync.Pool{New: func() any { return new(team) }}
-
-// spread computes the product on as many threads as it is worth. Every thread
-// does all the work for its own rows and columns of C; that elements of C do not
-// depend on the others makes the result the same for any number of threads.
-func (p *product) spread() {
-	helpers := 0
-	if more := p.m * p.n * p.k / worthwhile; more > 0 {
-		helpers = engage(more)
-	}
-	if helpers == 0 {
-		p.computeHere()
-		return
-	}
-	defer helping.Add(int64(-helpers))
-	t := teams.Get().(*team)
-	n := t.cut(p, helpers+1)
-	t.waiting.Add(n - 1)
-	for _, part := range t.parts[1:n] {
-		go part.start()
-	}
-	t.parts[0].computeHere()
-	t.waiting.Wait()
-	t.release(n)
-}
-
-func (p *part) run() {
-	defer p.team.waiting.Done()
-	p.computeHere()
-}
-
-// cut divides the product among so many threads or fewer, along tiles, and so
-// that they pack as little as possible. It returns the number of parts.
-func (t *team) cut(p *product, threads int) int {
-	down, across := p.grid(threads)
-	n := 0
-	for i := range down {
-		top, bottom := share(p.m, p.kern.left.width, down, i)
-		for j := range across {
-			left, end := share(p.n, p.kern.right.width, across, j)
-			if top == bottom || left == end {
-				continue
-			}
-			if n == len(t.parts) {
-				part := &part{team: t}
-				part.start = part.run
-				t.parts = append(t.parts, part)
-			}
-			q := &t.parts[n].product
-			*q = *p
-			q.m, q.n = bottom-top, end-left
-			q.a, q.b, q.c = p.a.from(top, 0), p.b.from(0, left), p.c.from(top, left)
-			n++
-		}
-	}
-	return n
-}
-
-// grid chooses how many parts lie below, and how many beside each other.
-func (p *product) grid(threads int) (int, int) {
-	down, least := 1, p.m+p.n/threads
-	for i := 2; i <= threads; i++ {
-		if packed := p.m/i + p.n/(threads/i); threads%i == 0 && packed < least {
-			down, least = i, packed
-		}
-	}
-	return down, threads / down
-}
-
-// share returns the bounds of part i of n elements in whole units.
-func share(n, unit, parts, i int) (lo, hi int) {
-	units := (n + unit - 1) / unit
-	return min(units*i/parts*unit, n), min(units*(i+1)/parts*unit, n)
-}
-
-// release forgets the matrices, so that the pool does not keep them.
-func (t *team) release(n int) {
-	for _, part := range t.parts[:n] {
-		part.product = product{}
-	}
-	teams.Put(t)
 }

@@ -40,14 +40,12 @@ const (
 
 // A rectifyOp rectifies a sum, or computes a gradient of that.
 type rectifyOp struct {
+	pureOp
 	what                string
 	rows, width, places int // places: elements with the same bias beside each other
 	dims, height        int
 }
 
-func (op rectifyOp) ReturnsPtr() bool      { return false }
-func (op rectifyOp) CallsExtern() bool     { return false }
-func (op rectifyOp) OverwritesInput() int  { return -1 }
 func (op rectifyOp) Hashcode() uint32      { return hashOf(op) }
 func (op rectifyOp) WriteHash(h hash.Hash) { fmt.Fprintf(h, "ringrun %v", op) }
 func (op rectifyOp) String() string        { return fmt.Sprintf("%s%v", op.what, op.shape()) }
@@ -56,14 +54,7 @@ func (op rectifyOp) Arity() int {
 	return map[string]int{rectified: 2, rectifiedX: 3, rectifiedBias: 1}[op.what]
 }
 
-func (op rectifyOp) Type() hm.Type {
-	t := gorgonia.TensorType{Dims: op.dims, Of: hm.TypeVariable('a')}
-	all := []hm.Type{t}
-	for range op.Arity() {
-		all = append(all, t)
-	}
-	return hm.NewFnType(all...)
-}
+func (op rectifyOp) Type() hm.Type { return typeOf(op.dims, op.Arity()) }
 
 func (op rectifyOp) shape() tensor.Shape {
 	rows, height, across := op.rows, op.height, 0
@@ -79,11 +70,7 @@ func (op rectifyOp) shape() tensor.Shape {
 func (op rectifyOp) InferShape(...gorgonia.DimSizer) (tensor.Shape, error) { return op.shape(), nil }
 
 func (op rectifyOp) DiffWRT(n int) []bool {
-	wrt := make([]bool, n)
-	for i := range wrt {
-		wrt[i] = op.what == rectified
-	}
-	return wrt
+	return slices.Repeat([]bool{op.what == rectified}, n)
 }
 
 // SymDiff adds the gradients to the graph: that of the bias is the sum of the other.
@@ -111,32 +98,18 @@ func (op rectifyOp) UsePreallocDo(prealloc gorgonia.Value, inputs ...gorgonia.Va
 	case err != nil:
 		return nil, err
 	case to.Dtype() == tensor.Float32:
-		rectify(op, &rectify32, to.Float32s(), in)
+		rectify(op, &loops32, to.Float32s(), in)
 	default:
-		rectify(op, &rectify64, to.Float64s(), in)
+		rectify(op, &loops64, to.Float64s(), in)
 	}
 	return to, nil
 }
 
-// A rectifier is the loops for one type. There is one bias for all elements, or
-// one for each.
-type rectifier[T float] struct {
-	sum  func(dst, x, bias []T)     // max(x + bias, 0)
-	diff func(dst, x, bias, dy []T) // dy where x + bias is at least 0, else 0
-	add  func(dst, x, y []T)
-	all  func(x []T) T // the sum of all elements
-}
-
-var (
-	rectify32 = rectifier[float32]{best.rectify, best.rectifyDiff, best.add, best.total}
-	rectify64 = rectifier[float64]{plainRectify[float64], plainRectifyDiff[float64], plainAdd[float64], total[float64]}
-)
-
 // rectify computes what op says, piece by piece.
-func rectify[T float](op rectifyOp, r *rectifier[T], to []T, in [3]*tensor.Dense) {
+func rectify[T float](op rectifyOp, r *loops[T], to []T, in [3]*tensor.Dense) {
 	x := contiguous[T](in[0])
 	if op.what == rectifiedBias {
-		r.addUp(op, to, x)
+		r.biasGradient(op, to, x)
 		return
 	}
 	bias := contiguous[T](in[1])
@@ -146,9 +119,9 @@ func rectify[T float](op rectifyOp, r *rectifier[T], to []T, in [3]*tensor.Dense
 	}
 	piece := func(lo, n int, bias []T) {
 		if dy == nil {
-			r.sum(to[lo:][:n], x[lo:][:n], bias)
+			r.rectify(to[lo:][:n], x[lo:][:n], bias)
 		} else {
-			r.diff(to[lo:][:n], x[lo:][:n], bias, dy[lo:][:n])
+			r.rectifyDiff(to[lo:][:n], x[lo:][:n], bias, dy[lo:][:n])
 		}
 	}
 	if op.dims == 2 {
@@ -164,8 +137,8 @@ func rectify[T float](op rectifyOp, r *rectifier[T], to []T, in [3]*tensor.Dense
 	})
 }
 
-// addUp adds what belongs to each bias, in the order of the rows.
-func (r *rectifier[T]) addUp(op rectifyOp, to, x []T) {
+// biasGradient sums the gradient of x for each bias, in the order of the rows.
+func (r *loops[T]) biasGradient(op rectifyOp, to, x []T) {
 	clear(to)
 	for range op.rows {
 		if op.dims == 2 {
@@ -174,7 +147,7 @@ func (r *rectifier[T]) addUp(op rectifyOp, to, x []T) {
 			continue
 		}
 		for c := range to {
-			to[c] += r.all(x[:op.places])
+			to[c] += r.total(x[:op.places])
 			x = x[op.places:]
 		}
 	}
@@ -199,19 +172,13 @@ func plainRectifyDiff[T float](dst, x, bias, dy []T) {
 	}
 }
 
-var units [1024]float32
-
-func init() {
-	for i := range units {
-		units[i] = 1
-	}
-}
+var allOnes = slices.Repeat([]float32{1}, 1024)
 
 // total adds up all elements.
 func (kern *kernel) total(x []float32) (sum float32) {
 	for len(x) > 0 {
-		n := min(len(x), len(units))
-		sum += kern.dot(x[:n], units[:n])
+		n := min(len(x), len(allOnes))
+		sum += kern.dot(x[:n], allOnes[:n])
 		x = x[n:]
 	}
 	return sum

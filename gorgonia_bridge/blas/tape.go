@@ -9,23 +9,21 @@ import (
 	"gorgonia.org/tensor"
 )
 
-// Refit makes a tape machine keep the memory of its results from one pass to the
-// next, compute with the loops of this package where they do what an op of Gorgonia
-// does, and leave out what nobody reads: gradients without a name, such as that of the
-// first layer's input, and the parts of Gorgonia's convolutions and broadcasts. Their
-// nodes have no value. It is to be called before the first pass.
+// Refit rewrites the program of a tape machine, before its first pass, to make it faster. The machine
+// then reuses the memory of its results in every pass, and computes with the loops of this package
+// where there is one for an op. It also leaves out what nobody reads: gradients without a name, such
+// as that of the first layer's input, and the parts of Gorgonia's convolutions and broadcasts. Their
+// nodes have no value.
 //
 // Tensors that a node had after a pass are written again by the next one, unless
 // the program was seen to keep them for longer in the first passes. What
 // gorgonia.Read has filled in is a copy, as ever.
 //
-// home, if not nil, is asked once for each node that is the gradient of others,
-// and read by nobody else: a function that returns where its value is to be written
-// in a pass, or nil, makes that the value.
+// home, if not nil, is called once for each gradient node that no other op reads. It may return a
+// function that says in each pass to which tensor that gradient is written, or nil for any.
 //
-// What a program looks like Gorgonia does not export: it is read through
-// reflection. Where that finds anything but what gorgonia v0.9.18 has, the error
-// says so, and the machine works as before.
+// Gorgonia does not export its programs, so they are read through reflection. If that finds
+// anything but what gorgonia v0.9.18 has, the error says so, and the machine works as before.
 func Refit(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense) (err error) {
 	defer func() { // what we expect is not there
 		if r := recover(); r != nil {
@@ -34,17 +32,17 @@ func Refit(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense) (err e
 	}()
 	machine := reflect.ValueOf(m).Elem()
 	if !machine.FieldByName("logger").IsNil() {
-		return fmt.Errorf("blas: refit %T: it has a logger, which is to hear of every instruction", m)
+		return fmt.Errorf("blas: refit %T: it has a logger, which must see every instruction", m)
 	}
 	at := machine.FieldByName("p")
 	old := at.Elem()
 	instructions := open(old.FieldByName("instructions"))
-	t := &tape{graph: open(old.FieldByName("g")).Interface().(*gorgonia.ExprGraph), watch: new(watch), inner: make(map[*gorgonia.Node]bool)}
+	t := &tape{graph: open(old.FieldByName("g")).Interface().(*gorgonia.ExprGraph), reuse: new(reuseCheck), inner: make(map[*gorgonia.Node]bool)}
 	t.batches = !machine.FieldByName("ExternMetadata").FieldByName("b").IsNil()
 	t.read(instructions)
 	t.replace()
 	t.prune()
-	t.settle(home)
+	t.assignOutputs(home)
 
 	program := reflect.New(old.Type())
 	program.Elem().Set(open(at).Elem())
@@ -65,12 +63,12 @@ type tape struct {
 	registers int
 	makers    map[*gorgonia.Node]*instruction
 	graph     *gorgonia.ExprGraph
-	inner     map[*gorgonia.Node]bool // nodes of what is one op for us, and several for Gorgonia
+	inner     map[*gorgonia.Node]bool // nodes that are not computed, because one op of ours replaces several
 	batches   bool                    // whether the BLAS puts off its work until it is flushed
-	watch     *watch
+	reuse     *reuseCheck
 }
 
-// replace gives steps to the ops that we know.
+// replace gives a fastOp to each instruction whose op we know.
 func (t *tape) replace() {
 	for i := range t.program {
 		in := &t.program[i]
@@ -90,7 +88,7 @@ func (t *tape) replace() {
 		if f == nil {
 			continue
 		}
-		in.step = &step{Op: op, compute: f, shape: in.node.Shape().Clone(), dtype: in.node.Dtype(), node: in.node, watch: t.watch, over: -1}
+		in.fast = &fastOp{Op: op, compute: f, shape: in.node.Shape().Clone(), dtype: in.node.Dtype(), node: in.node, reuse: t.reuse, over: -1}
 		if typeName(in.op) == "repeatOp" {
 			in.reads = in.reads[:1] // the other says how often, which the shape does, too
 		}
@@ -104,29 +102,29 @@ func (t *tape) prune() {
 		in := &t.program[i]
 		switch in.kind {
 		case "free": // does nothing on a CPU
-			in.gone = true
+			in.removed = true
 		case "flushInstr":
-			in.gone = !t.batches
+			in.removed = !t.batches
 		case "alloc":
-			in.gone = in.of == nil || in.of.gone || in.of.step != nil
+			in.removed = in.of == nil || in.of.removed || in.of.fast != nil
 		default:
-			in.gone = in.op != nil && !wanted[in.write] && t.private(in)
+			in.removed = in.op != nil && !wanted[in.write] && t.private(in)
 		}
-		if in.gone || in.kind == "alloc" {
+		if in.removed || in.kind == "alloc" {
 			continue
 		}
 		for _, r := range in.reads {
 			wanted[r] = true
 		}
-		if in.step != nil && t.watch.last == nil {
-			t.watch.last = in.step
+		if in.fast != nil && t.reuse.last == nil {
+			t.reuse.last = in.fast
 		}
 	}
 }
 
-// private reports whether a program has no way to what an op computes, other than
-// to search the graph: its node is a part of ours, or was added by gorgonia.Grad and
-// is no gradient that has a name, or is the size of an axis, for a repetition.
+// private reports whether a program could get at the result of an op only by searching the graph.
+// That holds for inner nodes, for gradients without a name, and for the size of an axis that is
+// repeated.
 func (t *tape) private(in *instruction) bool {
 	if t.inner[in.node] || typeName(in.op) == "sizeOp" {
 		return true
@@ -136,16 +134,16 @@ func (t *tape) private(in *instruction) bool {
 			return false
 		}
 	}
-	return in.step != nil && reflect.ValueOf(in.node).Elem().FieldByName("group").String() == "gradients"
+	return in.fast != nil && reflect.ValueOf(in.node).Elem().FieldByName("group").String() == "gradients"
 }
 
-// settle says which steps write to a place of their own, and which write over an
-// operand: where Gorgonia does so, if nobody reads it afterwards.
-func (t *tape) settle(home func(*gorgonia.Node) func() *tensor.Dense) {
+// assignOutputs decides which fastOps write to a home, and which overwrite an operand: those for
+// which Gorgonia does so, if nothing reads the operand afterwards.
+func (t *tape) assignOutputs(home func(*gorgonia.Node) func() *tensor.Dense) {
 	last, viewed, by := make(map[int]int), make(map[int]bool), make(map[int]*instruction)
 	for i := range t.program {
 		in := &t.program[i]
-		if in.gone || in.kind == "alloc" {
+		if in.removed || in.kind == "alloc" {
 			continue
 		}
 		for _, r := range in.reads {
@@ -156,18 +154,18 @@ func (t *tape) settle(home func(*gorgonia.Node) func() *tensor.Dense) {
 	}
 	for i := range t.program {
 		in := &t.program[i]
-		if in.gone || in.step == nil {
+		if in.removed || in.fast == nil {
 			continue
 		}
 		if in.over >= 0 && (typeName(in.op) == "elemBinOp" || typeName(in.op) == "elemUnaryOp") {
 			r := in.reads[in.over]
-			if from := by[r]; last[r] == i && !viewed[r] && from.step != nil && typeName(from.op) != "reshapeOp" && from.step.home == nil {
-				in.step.over = in.over
+			if from := by[r]; last[r] == i && !viewed[r] && from.fast != nil && typeName(from.op) != "reshapeOp" && from.fast.home == nil {
+				in.fast.over = in.over
 				continue
 			}
 		}
 		if _, read := last[in.write]; !read && home != nil && len(in.node.DerivOf()) > 0 {
-			in.step.home = home(in.node)
+			in.fast.home = home(in.node)
 		}
 	}
 }
@@ -184,23 +182,23 @@ func typeName(op gorgonia.Op) string {
 	return t.Name()
 }
 
-// An instruction writes to a register, or to -1, what it makes of others. We give
-// each result a register of its own; in Gorgonia's program, what is written over an
-// operand has that one's.
+// An instruction is one of the tape machine's. It reads registers and writes one, or -1. We give
+// each result a register of its own; in Gorgonia's program a result that overwrites an operand has
+// the register of that operand.
 type instruction struct {
-	is    reflect.Value
-	kind  string // the name of its type
-	reads []int
-	write int
-	over  int            // which operand it writes over, or -1
-	node  *gorgonia.Node // of an op
-	op    gorgonia.Op
-	of    *instruction // that an alloc makes a tensor for
-	step  *step        // that takes the op's place
-	gone  bool
+	is      reflect.Value
+	kind    string // the name of its type
+	reads   []int
+	write   int
+	over    int            // the index of the operand that it overwrites, or -1
+	node    *gorgonia.Node // of an op
+	op      gorgonia.Op
+	of      *instruction // for an alloc: the instruction that gets the tensor
+	fast    *fastOp      // replaces op
+	removed bool
 }
 
-// read understands a program.
+// read parses a program, and renumbers its registers.
 func (t *tape) read(fragment reflect.Value) {
 	t.program = make([]instruction, fragment.Len())
 	t.makers = make(map[*gorgonia.Node]*instruction)
@@ -236,12 +234,12 @@ func (t *tape) read(fragment reflect.Value) {
 			a.of = in
 		}
 		now[r] = in.write
-		t.meet(in)
+		t.findNode(in)
 	}
 }
 
-// meet finds the node that an instruction computes or loads.
-func (t *tape) meet(in *instruction) {
+// findNode finds the node that an instruction computes or loads.
+func (t *tape) findNode(in *instruction) {
 	fields := reflect.Indirect(in.is.Elem())
 	switch in.kind {
 	case "execOp":
@@ -282,14 +280,15 @@ func register(f reflect.Value) int {
 func (t *tape) write(fragment reflect.Type) reflect.Value {
 	all := reflect.MakeSlice(fragment, 0, len(t.program))
 	for _, in := range t.program {
-		if !in.gone {
+		if !in.removed {
 			all = reflect.Append(all, in.written())
 		}
 	}
 	return all
 }
 
-// written returns a copy of an instruction with our registers, which runs the step.
+// written returns a copy of Gorgonia's instruction with our registers, and with the fastOp if it
+// has one.
 func (in instruction) written() reflect.Value {
 	old := reflect.Indirect(in.is.Elem())
 	own := reflect.New(old.Type())
@@ -313,8 +312,8 @@ func (in instruction) written() reflect.Value {
 	if in.op != nil {
 		open(fields.FieldByName("useUnsafe")).SetBool(false) // the operand may be needed
 	}
-	if in.step != nil {
-		open(fields.FieldByName("op")).Set(reflect.ValueOf(in.step))
+	if in.fast != nil {
+		open(fields.FieldByName("op")).Set(reflect.ValueOf(in.fast))
 		open(fields.FieldByName("preAllocated")).SetBool(false)
 	}
 	if in.is.Elem().Kind() != reflect.Pointer {

@@ -229,14 +229,14 @@ func TestRefit(t *testing.T) {
 	}
 }
 
-// ops returns how many ops of each type a machine's program has, steps by what they do.
+// ops returns how many ops of each type a machine's program has, fastOps by the op that they replace.
 func (r *trial) ops() map[string]int {
 	all := make(map[string]int)
 	program := open(reflect.ValueOf(r.vm).Elem().FieldByName("p").Elem().FieldByName("instructions"))
 	for i := range program.Len() {
 		if in := reflect.Indirect(program.Index(i).Elem()); in.Type().Name() == "execOp" {
 			op := open(in.FieldByName("op")).Interface().(gorgonia.Op)
-			if s, ok := op.(*step); ok {
+			if s, ok := op.(*fastOp); ok {
 				op = s.Op
 			}
 			all[typeName(op)]++
@@ -336,7 +336,7 @@ func TestPassesKeepTheirMemory(t *testing.T) {
 				}
 				r.vm.Reset()
 			}
-			for range watched + 1 {
+			for range checkedPasses + 1 {
 				run()
 			}
 			var before, after runtime.MemStats

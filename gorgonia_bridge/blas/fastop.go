@@ -1,0 +1,102 @@
+package blas
+
+import (
+	"runtime"
+	"slices"
+	"unsafe"
+	"weak"
+
+	"gorgonia.org/gorgonia"
+	"gorgonia.org/tensor"
+)
+
+// A fastOp replaces an op of Gorgonia in the program of one tape machine; Refit puts it there. It computes
+// with the loops of this package, and writes its result to the same memory in every pass.
+type fastOp struct {
+	gorgonia.Op // the replaced op, for operands that compute does not take
+	compute     compute
+	shape       tensor.Shape // of the result
+	dtype       tensor.Dtype
+	node        *gorgonia.Node
+	home        func() *tensor.Dense // if not nil, says where to write the result: see Refit
+	over        int                  // the index of an operand that the result may overwrite, or -1
+
+	operand *tensor.Dense      // that operand, in this pass
+	kept    *tensor.Dense      // the memory that is reused
+	held    bool               // the program keeps results for longer than a pass: nothing is reused
+	old     weak.Pointer[byte] // the result of the first pass
+	reuse   *reuseCheck
+}
+
+// A compute returns the result of an op, usually in the tensor that output gives. It returns nil
+// for operands that it does not handle.
+type compute func(s *fastOp, in []gorgonia.Value) gorgonia.Value
+
+// Do is what the machine calls.
+func (s *fastOp) Do(in ...gorgonia.Value) (v gorgonia.Value, err error) {
+	if s.over >= 0 {
+		s.operand, _ = in[s.over].(*tensor.Dense)
+	}
+	if v = s.compute(s, in); v == nil {
+		if v, err = s.Op.Do(in...); err != nil {
+			return nil, err
+		}
+	}
+	if s.reuse.last == s && s.reuse.passes < checkedPasses {
+		s.reuse.end(s, v)
+	}
+	return v, nil
+}
+
+// output returns the tensor for the result. All of it must be overwritten.
+func (s *fastOp) output() *tensor.Dense {
+	if s.operand != nil && s.fits(s.operand) {
+		return s.operand
+	}
+	if s.home != nil {
+		if d := s.home(); d != nil && s.fits(d) {
+			return d
+		}
+	}
+	if s.kept == nil || s.held || s.reuse.passes < checkedPasses || !s.fits(s.kept) {
+		s.kept = tensor.New(tensor.Of(s.dtype), tensor.WithShape(s.shape.Clone()...))
+		s.reuse.add(s)
+	}
+	return s.kept
+}
+
+func (s *fastOp) fits(d *tensor.Dense) bool {
+	return d.Dtype() == s.dtype && slices.Equal(d.Shape(), s.shape) && plain(d) != nil && flat(d)
+}
+
+// A reuseCheck finds the results that the program keeps for longer than a pass, whose memory must
+// not be reused. In the first passes every result gets new memory, as in Gorgonia. Then a garbage
+// collection shows which results of the first pass are still in use.
+type reuseCheck struct {
+	passes int
+	last   *fastOp // of a pass
+	ops    []*fastOp
+}
+
+// checkedPasses is the number of those passes.
+const checkedPasses = 2
+
+func (w *reuseCheck) add(s *fastOp) {
+	if w.passes == 0 {
+		s.old = weak.Make(unsafe.SliceData(s.kept.Raw))
+		w.ops = append(w.ops, s)
+	}
+}
+
+// end is called when the last fastOp of a pass has computed v.
+func (w *reuseCheck) end(last *fastOp, v gorgonia.Value) {
+	if w.passes++; w.passes < checkedPasses {
+		return
+	}
+	_ = gorgonia.UnsafeLet(last.node, v) // as the machine will do; else the node has the old one
+	runtime.GC()
+	for _, s := range w.ops {
+		s.held = s.old.Value() != nil
+	}
+	w.ops = nil
+}

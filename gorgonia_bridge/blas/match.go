@@ -1,0 +1,204 @@
+package blas
+
+import (
+	"reflect"
+
+	"gorgonia.org/gorgonia"
+	"gorgonia.org/tensor"
+)
+
+// This file finds, for Refit, the groups of Gorgonia's ops that one op of ours can replace: convolutions,
+// max pooling, and sums and products with a broadcast.
+
+// convolution recognises the last of the seven ops that Gorgonia's Conv2d is made of (im2col, a
+// matrix product, reshapes and a transpose), or of one of its gradients. It returns our op for the
+// whole, with the registers of its operands; or nil.
+func (t *tape) convolution(n *gorgonia.Node) (op convOp, operands []int) {
+	var im, filter, grad *gorgonia.Node
+	switch typeName(n.Op()) {
+	case "transposeOp": // of the result
+		product := behind(behind(n, "transposeOp", 0, 3, 1, 2), "reshapeOp")
+		im, filter = patches(factor(product, 0, false, true)), behind(factor(product, 1, false, true), "reshapeOp")
+		op.what = convForward
+	case "col2imOp":
+		product := behind(behind(n, "col2imOp"), "reshapeOp")
+		grad, filter = rows(factor(product, 0, false, false)), behind(factor(product, 1, false, false), "reshapeOp")
+		im = n
+		op.what = convImages
+	case "reshapeOp": // of the filters' gradient
+		product := behind(n, "reshapeOp")
+		grad, im = rows(factor(product, 0, true, false)), patches(factor(product, 1, true, false))
+		filter = n
+		op.what = convFilters
+	}
+	if im == nil || filter == nil || im.Shape().Dims() != 4 || filter.Shape().Dims() != 4 || (grad == nil) != (op.what == convForward) {
+		return op, nil
+	}
+	op.images, op.filters = [4]int(im.Shape()), [4]int(filter.Shape())
+	window, ok := windowOf(n, op)
+	if !ok {
+		return op, nil
+	}
+	op.window = window
+	for _, of := range map[string]gorgonia.Nodes{convForward: {im, filter}, convImages: {filter, grad}, convFilters: {im, grad}}[op.what] {
+		maker := t.makers[of]
+		if maker == nil {
+			return op, nil
+		}
+		operands = append(operands, maker.write)
+	}
+	t.markInner(n, op.what)
+	return op, operands
+}
+
+// behind returns the only operand of n, if the op of n has this name and, for a transpose, this
+// order of axes; or nil.
+func behind(n *gorgonia.Node, name string, order ...int) *gorgonia.Node {
+	if n == nil || typeName(n.Op()) != name {
+		return nil
+	}
+	if name == "transposeOp" {
+		pattern := reflect.Indirect(reflect.ValueOf(n.Op())).FieldByName("pattern")
+		for i, axis := range order {
+			if pattern.Len() != len(order) || int(pattern.Index(i).Int()) != axis {
+				return nil
+			}
+		}
+	}
+	return operandsOf(n)[0]
+}
+
+// factor returns operand i of a matrix product whose operands are transposed as given; or nil.
+func factor(product *gorgonia.Node, i int, transA, transB bool) *gorgonia.Node {
+	if product == nil || typeName(product.Op()) != "linAlgBinOp" {
+		return nil
+	}
+	fields := reflect.Indirect(reflect.ValueOf(product.Op()))
+	if fields.Field(0).Uint() != 0 || fields.FieldByName("transA").Bool() != transA || fields.FieldByName("transB").Bool() != transB {
+		return nil
+	}
+	return operandsOf(product)[i]
+}
+
+// patches returns the images from which im2col has made n.
+func patches(n *gorgonia.Node) *gorgonia.Node {
+	return behind(behind(n, "reshapeOp"), "im2colOp")
+}
+
+// rows returns the gradient of a convolution's result, of which n is a matrix with one row for each
+// position of the window.
+func rows(n *gorgonia.Node) *gorgonia.Node {
+	return behind(behind(n, "reshapeOp"), "transposeOp", 0, 2, 3, 1)
+}
+
+func operandsOf(n *gorgonia.Node) gorgonia.Nodes {
+	return open(reflect.ValueOf(n).Elem().FieldByName("children")).Interface().(gorgonia.Nodes)
+}
+
+// windowOf returns that of the im2col or col2im behind or at n.
+func windowOf(n *gorgonia.Node, op convOp) (window, bool) {
+	for depth := 0; n != nil && depth < 5; depth++ {
+		if name := typeName(n.Op()); name == "im2colOp" || name == "col2imOp" {
+			f := func(name string) int { return int(reflect.Indirect(reflect.ValueOf(n.Op())).FieldByName(name).Int()) }
+			w, err := newWindow(tensor.Shape{f("h"), f("w")}, []int{f("padH"), f("padW")}, []int{f("strideH"), f("strideW")}, []int{f("dilationH"), f("dilationW")})
+			return w, err == nil && w.kernel == [2]int{op.filters[2], op.filters[3]} && op.images[1] == op.filters[1]
+		}
+		next := operandsOf(n)
+		if op.what == convFilters && typeName(n.Op()) == "linAlgBinOp" {
+			next = next[1:]
+		}
+		n = next[0]
+	}
+	return window{}, false
+}
+
+// markInner marks the nodes between the last op of a convolution and its operands.
+func (t *tape) markInner(last *gorgonia.Node, what string) {
+	n := operandsOf(last)[0]
+	for ; typeName(n.Op()) == "reshapeOp"; n = operandsOf(n)[0] {
+		t.inner[n] = true
+	}
+	t.inner[n] = true // the product
+	for i, x := range operandsOf(n) {
+		t.inner[x] = true
+		if i == 0 || what == convFilters { // else it is the filters in another shape
+			t.inner[operandsOf(x)[0]] = true
+		}
+	}
+}
+
+// pooling returns our op for one of gorgonia.MaxPool2D.
+func pooling(theirs gorgonia.Op) (poolOp, bool) {
+	name := typeName(theirs)
+	if name != "maxPoolOp" && name != "maxPoolDiffOp" {
+		return poolOp{}, false
+	}
+	fields := reflect.ValueOf(theirs).Elem()
+	f := func(name string) int { return int(fields.FieldByName(name).Int()) }
+	w, err := newWindow(tensor.Shape{f("h"), f("w")}, []int{f("padNorth"), f("padWest")}, []int{f("strideH"), f("strideW")}, nil)
+	images := [4]int{f("unpaddedB"), f("unpaddedC"), f("unpaddedH"), f("unpaddedW")}
+	op := poolOp{window: w, images: images, diff: name == "maxPoolDiffOp"}
+	return op, err == nil && !fields.FieldByName("explicitPadding").Bool() && w.pad[0] < w.kernel[0] && w.pad[1] < w.kernel[1]
+}
+
+// A broadcast is an elementwise sum or product of a tensor with a smaller one, such as a bias for
+// each column or channel. Gorgonia first repeats the smaller one to the full size; we do not. The
+// larger one is seen as again × each × together elements, and the smaller one has each.
+type broadcast struct {
+	operator              uint64
+	again, each, together int
+}
+
+// broadcast returns that of an instruction, with the registers of its operands, the smaller
+// one last; or nil.
+func (t *tape) broadcast(in *instruction) (b broadcast, operands []int) {
+	if dt := in.node.Dtype(); typeName(in.op) != "elemBinOp" || in.node.Shape().Dims() == 0 || dt != tensor.Float32 && dt != tensor.Float64 {
+		return b, nil
+	}
+	kind := reflect.ValueOf(in.op).Field(0).Elem()
+	if kind.Type().Name() != "tBinOp" || kind.Field(0).Uint() != plus && kind.Field(0).Uint() != times {
+		return b, nil
+	}
+	b.operator = kind.Field(0).Uint()
+	for i, n := range operandsOf(in.node) {
+		larger, from := operandsOf(in.node)[1-i], n
+		var hidden gorgonia.Nodes
+		for typeName(from.Op()) == "repeatOp" {
+			hidden, from = append(hidden, from), operandsOf(from)[0]
+		}
+		if hidden == nil || t.makers[from] == nil || t.makers[larger] == nil || !larger.Shape().Eq(in.node.Shape()) || !b.fits(from.Shape(), larger.Shape()) {
+			continue
+		}
+		for _, n := range hidden {
+			t.inner[n] = true
+		}
+		if in.over == 1-i {
+			in.over = 0
+		} else {
+			in.over = -1
+		}
+		return b, []int{t.makers[larger].write, t.makers[from].write}
+	}
+	return b, nil
+}
+
+// fits sets the three sizes, and reports whether the shapes have that form.
+func (b *broadcast) fits(small, large tensor.Shape) bool {
+	if len(small) != len(large) {
+		return false
+	}
+	b.again, b.each, b.together = 1, 1, 1
+	for i, n := range large {
+		switch {
+		case small[i] == n && n > 1 && b.together == 1:
+			b.each *= n
+		case small[i] != 1:
+			return false
+		case b.each == 1:
+			b.again *= n
+		default:
+			b.together *= n
+		}
+	}
+	return b.each > 1
+}

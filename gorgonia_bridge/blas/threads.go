@@ -1,0 +1,145 @@
+package blas
+
+import (
+	"runtime"
+	"sync"
+	"sync/atomic"
+)
+
+// computeParallel computes the product on as many threads as it is worth; Sgemm calls it. Each
+// thread computes its own rows and columns of C, so the result is the same for any number of
+// threads.
+func (p *product) computeParallel() {
+	helpers := 0
+	if more := p.m * p.n * p.k / worthwhile; more > 0 {
+		helpers = reserveHelpers(more)
+	}
+	if helpers == 0 {
+		p.computeHere()
+		return
+	}
+	defer helping.Add(int64(-helpers))
+	t := teams.Get().(*team)
+	n := t.cut(p, helpers+1)
+	t.waiting.Add(n - 1)
+	for _, part := range t.parts[1:n] {
+		go part.start()
+	}
+	t.parts[0].computeHere()
+	t.waiting.Wait()
+	t.release(n)
+}
+
+// worthwhile is the number of multiplications that justify one more thread: several times as many
+// as it could do while it wakes up.
+const worthwhile = 1 << 19
+
+// helping counts the goroutines that help with products. All products together keep it below
+// GOMAXPROCS.
+var helping atomic.Int64
+
+// reserveHelpers reserves up to n helpers, and returns how many it got.
+func reserveHelpers(n int) int {
+	free := int64(runtime.GOMAXPROCS(0)) - 1
+	for n > 0 {
+		busy := helping.Load()
+		n = min(n, int(free-busy))
+		if n > 0 && helping.CompareAndSwap(busy, busy+int64(n)) {
+			return n
+		}
+	}
+	return 0
+}
+
+// A team is a product cut into parts, one for each thread. It is pooled, so that
+// a product leaves no garbage.
+type team struct {
+	parts   []*part
+	waiting sync.WaitGroup
+}
+
+type part struct {
+	product
+	start func() // run, as a value made once
+	team  *team
+}
+
+var teams = sync.Pool{New: func() any { return new(team) }}
+
+func (p *part) run() {
+	defer p.team.waiting.Done()
+	p.computeHere()
+}
+
+// cut divides the product among so many threads or fewer, along tiles, and so
+// that they pack as little as possible. It returns the number of parts.
+func (t *team) cut(p *product, threads int) int {
+	down, across := p.grid(threads)
+	n := 0
+	for i := range down {
+		top, bottom := share(p.m, p.kern.left.width, down, i)
+		for j := range across {
+			left, end := share(p.n, p.kern.right.width, across, j)
+			if top == bottom || left == end {
+				continue
+			}
+			if n == len(t.parts) {
+				part := &part{team: t}
+				part.start = part.run
+				t.parts = append(t.parts, part)
+			}
+			q := &t.parts[n].product
+			*q = *p
+			q.m, q.n = bottom-top, end-left
+			q.a, q.b, q.c = p.a.from(top, 0), p.b.from(0, left), p.c.from(top, left)
+			n++
+		}
+	}
+	return n
+}
+
+// grid chooses how many parts lie below, and how many beside each other.
+func (p *product) grid(threads int) (int, int) {
+	down, least := 1, p.m+p.n/threads
+	for i := 2; i <= threads; i++ {
+		if packed := p.m/i + p.n/(threads/i); threads%i == 0 && packed < least {
+			down, least = i, packed
+		}
+	}
+	return down, threads / down
+}
+
+// share returns the bounds of part i of n elements in whole units.
+func share(n, unit, parts, i int) (lo, hi int) {
+	units := (n + unit - 1) / unit
+	return min(units*i/parts*unit, n), min(units*(i+1)/parts*unit, n)
+}
+
+// release forgets the matrices, so that the pool does not keep them.
+func (t *team) release(n int) {
+	for _, part := range t.parts[:n] {
+		part.product = product{}
+	}
+	teams.Put(t)
+}
+
+// each calls f for 0 to n-1, on as many threads as there are.
+func each(n int, f func(i int)) {
+	threads := min(n, runtime.GOMAXPROCS(0))
+	if threads == 1 {
+		for i := range n {
+			f(i)
+		}
+		return
+	}
+	var next atomic.Int64
+	var all sync.WaitGroup
+	for range threads {
+		all.Go(func() {
+			for i := int(next.Add(1)) - 1; i < n; i = int(next.Add(1)) - 1 {
+				f(i)
+			}
+		})
+	}
+	all.Wait()
+}

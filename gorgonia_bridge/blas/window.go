@@ -1,0 +1,182 @@
+package blas
+
+import (
+	"fmt"
+	"slices"
+
+	"gorgonia.org/tensor"
+)
+
+// A window is the kernel of a convolution or a pooling, with the way it slides over an image; index
+// 0 is for rows, 1 for columns. Each of its positions is a place of the result. This file has
+// im2col and col2im, with which convolutions become matrix products.
+type window struct {
+	kernel, pad, stride, dilation [2]int
+}
+
+func newWindow(kernel tensor.Shape, pad, stride, dilation []int) (window, error) {
+	if pad == nil {
+		pad = []int{0, 0}
+	}
+	if dilation == nil {
+		dilation = []int{1, 1}
+	}
+	least := []int{1, 0, 1, 1}
+	for i, from := range [][]int{kernel, pad, stride, dilation} {
+		if len(from) != 2 {
+			return window{}, fmt.Errorf("blas: kernel %v, pad %v, stride %v, dilation %v: want two numbers each", kernel, pad, stride, dilation)
+		}
+		if x := slices.Min(from); x < least[i] {
+			return window{}, fmt.Errorf("blas: kernel %v, pad %v, stride %v, dilation %v: %d is too small", kernel, pad, stride, dilation, x)
+		}
+	}
+	return window{[2]int(kernel), [2]int(pad), [2]int(stride), [2]int(dilation)}, nil
+}
+
+// over returns how many places the window has along axis 0 or 1 of n pixels; if
+// it does not fit, less than 1.
+func (w window) over(axis, n int) int {
+	free := n + 2*w.pad[axis] - w.dilation[axis]*(w.kernel[axis]-1) - 1
+	if free < 0 {
+		return 0
+	}
+	return free/w.stride[axis] + 1
+}
+
+// inside returns the places lo to hi of all, at which offset k of the window lies
+// within n pixels along an axis, and the pixel at place lo.
+func (w window) inside(axis, k, n, all int) (lo, hi, first int) {
+	at := k*w.dilation[axis] - w.pad[axis] // of place 0
+	if at < 0 {
+		lo = (-at + w.stride[axis] - 1) / w.stride[axis]
+	}
+	if hi = 0; at < n {
+		hi = (n-at-1)/w.stride[axis] + 1
+	}
+	lo, hi = min(lo, all), min(hi, all)
+	return lo, max(lo, hi), at + lo*w.stride[axis]
+}
+
+// An image is channels of h×w pixels, and the places of a window over them.
+type image struct {
+	channels, h, w int
+	oh, ow         int
+}
+
+func (w window) image(s tensor.Shape) image {
+	return image{s[1], s[2], s[3], w.over(0, s[2]), w.over(1, s[3])}
+}
+
+func (m image) pixels() int { return m.channels * m.h * m.w }
+func (m image) places() int { return m.oh * m.ow }
+
+// rows walks through the matrix of im2col, in which row k belongs to a channel and an offset in the
+// window. It calls f for each run of n places that come from the image, beginning at pixel, and
+// zero for each run that comes from the padding.
+func (w window) rows(m image, f func(pixel, k, place, n int), zero func(k, place, n int)) {
+	k := 0
+	for c := range m.channels {
+		for ky := range w.kernel[0] {
+			top, bottom, y := w.inside(0, ky, m.h, m.oh)
+			for kx := range w.kernel[1] {
+				left, right, x := w.inside(1, kx, m.w, m.ow)
+				zero(k, 0, top*m.ow)
+				zero(k, bottom*m.ow, (m.oh-bottom)*m.ow)
+				for oy := top; oy < bottom; oy++ {
+					at := oy * m.ow
+					zero(k, at, left)
+					zero(k, at+right, m.ow-right)
+					if right > left {
+						f((c*m.h+y+(oy-top)*w.stride[0])*m.w+x, k, at+left, right-left)
+					}
+				}
+				k++
+			}
+		}
+	}
+}
+
+// im2col fills cols, which has a row for each channel and offset in the window, and a column for
+// each place.
+func im2col[T float](w window, m image, cols, pixels []T) {
+	places, step := m.places(), w.stride[1]
+	if w.keeps(m) {
+		w.shifts(m, func(k, channel, shift, lo, hi, left, right int) {
+			to := cols[k*places:][:places]
+			clear(to[:lo])
+			copy(to[lo:hi], pixels[channel+lo+shift:])
+			clear(to[hi:])
+			clearEdges(to, m.ow, left, right)
+		})
+		return
+	}
+	w.rows(m, func(pixel, k, place, n int) {
+		to, from := cols[k*places+place:][:n], pixels[pixel:]
+		for i := range to {
+			to[i] = from[i*step]
+		}
+	}, func(k, place, n int) { clear(cols[k*places+place:][:n]) })
+}
+
+// col2im is the gradient of im2col: it adds each element of cols to the pixel that it came from. It
+// may overwrite the elements of cols that came from the padding.
+func col2im[T float](w window, m image, pixels, cols []T, add func(dst, x, y []T)) {
+	places, step := m.places(), w.stride[1]
+	if w.keeps(m) {
+		w.shifts(m, func(k, channel, shift, lo, hi, left, right int) {
+			from := cols[k*places:][:places]
+			clearEdges(from, m.ow, left, right)
+			to := pixels[channel+lo+shift:][:hi-lo]
+			add(to, to, from[lo:hi])
+		})
+		return
+	}
+	w.rows(m, func(pixel, k, place, n int) {
+		from, to := cols[k*places+place:][:n], pixels[pixel:]
+		for i, x := range from {
+			to[i*step] += x
+		}
+	}, func(int, int, int) {})
+}
+
+// keeps reports whether the result has the size of the image. A row of im2col is then a shifted
+// copy of a channel, except at the edges.
+func (w window) keeps(m image) bool {
+	return w.stride == [2]int{1, 1} && m.oh == m.h && m.ow == m.w
+}
+
+// shifts calls f for every row k of im2col; its channel begins at that index. Places lo to hi come
+// from the pixels that are shift further on, if their column is left to right.
+func (w window) shifts(m image, f func(k, channel, shift, lo, hi, left, right int)) {
+	k, places := 0, m.places()
+	for c := range m.channels {
+		for ky := range w.kernel[0] {
+			for kx := range w.kernel[1] {
+				shift := (ky*w.dilation[0]-w.pad[0])*m.w + kx*w.dilation[1] - w.pad[1]
+				lo := min(max(0, -shift), places)
+				hi := max(lo, min(places, places-shift))
+				left, right, _ := w.inside(1, kx, m.w, m.ow)
+				if lo == hi {
+					shift = 0 // it covers nothing, wherever that is
+				}
+				f(k, c*places, shift, lo, hi, left, right)
+				k++
+			}
+		}
+	}
+}
+
+// clearEdges clears the columns before left and from right on.
+func clearEdges[T float](x []T, width, left, right int) {
+	if left == 0 && right == width {
+		return
+	}
+	for ; len(x) > 0; x = x[width:] {
+		for i := range left {
+			x[i] = 0
+		}
+		for i := right; i < width; i++ {
+			x[i] = 0
+		}
+	}
+}
