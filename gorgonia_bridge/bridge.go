@@ -23,40 +23,42 @@
 //
 // # Inside
 //
-// A gradient's way, and the files along it:
+// What does not depend on Gorgonia, such as buckets and their all-reduces, is in package
+// elastic/loop/adapter. The files here connect it with Gorgonia:
 //
-//	hook.go      the tape machine adds it to its home in the memory of package adapter, and says so
-//	adapter      then it starts to travel, in a bucket with others: what a bridge does that does not
-//	             depend on the framework is in elastic/loop/adapter, local steps too
-//	gradient.go  where Gorgonia finds gradients and their means
-//	step.go      solver.Step lets the Adapter commit the step, and the inner solver use the means
-//
-// Beside it are what solvers keep (state.go, and for those of Gorgonia internal/native), and batch
-// norm: over the rows of all peers (syncnorm.go), or with running statistics that all have (norms.go).
+//	bridge.go    Attach, and its options
+//	hook.go      the tape machine tells the Adapter of each gradient that is complete
+//	gradient.go  the Adapter reads and writes Gorgonia's gradients
+//	step.go      solver.Step lets the Adapter commit the step, and the inner solver apply the means
+//	inner.go     that solver, and its learning rate
+//	state.go     what newcomers and checkpoints get
+//	norms.go     running statistics of batch norm
+//	syncnorm.go  batch norm over the rows of all peers
+//	turns.go     several nets that step in turns
 package bridge
 
 import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
+
+	"gorgonia.org/gorgonia"
+	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
 	"github.com/ringrun/ringrun/elastic/loop/array"
-	"github.com/ringrun/ringrun/gorgonia_bridge/internal/native"
 	ours "github.com/ringrun/ringrun/gorgonia_bridge/solver"
-	"gorgonia.org/gorgonia"
 )
 
-// A Bridge connects the parameters of one or several graphs with a group. It is
-// an elastic.State: what it saves is the parameters and what the solver keeps
-// between steps. Its methods are for the goroutine that trains.
+// A Bridge connects the parameters of one or several graphs with a group, as
+// DistributedDataParallel does in PyTorch. It is an elastic.State that saves the parameters and the
+// state of the solver. Its methods are for the goroutine that trains.
 type Bridge struct {
 	group    group
 	joined   *elastic.Group // by Join
-	together func() error   // waits for the peers to start with
+	together func() error   // after Join: waits until the first peers are there and have the same state
 
 	model     *model
 	gradients *gradients
@@ -108,13 +110,17 @@ func attach(g group, nodes gorgonia.Nodes, opts ...Option) (*Bridge, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := distinct(o.means); err != nil {
-		return nil, err
+	for i, m := range o.means {
+		if slices.ContainsFunc(o.means[:i], func(other *adapter.Mean) bool { return other.Name == m.Name }) {
+			return nil, fmt.Errorf("bridge: two averages are named %q", m.Name)
+		}
 	}
 	m := &model{params: all[:len(nodes):len(nodes)], frozen: all[len(nodes):]}
 	b := &Bridge{group: g, model: m}
-	b.gradients = newGradients(m, &b.inner)
-	b.gradients.warn = g.Warn
+	b.gradients = &gradients{
+		model: m, inner: &b.inner, warn: g.Warn,
+		homes: make([][2]*tensor.Dense, len(m.params)), tensors: make(map[*tensor.Dense]int),
+	}
 	b.adapter = adapter.New(g, b.gradients, adapter.Config{
 		Who: "bridge", Bad: ErrState, Params: describe(m.params), Frozen: describe(m.frozen),
 		Means: o.means, Buckets: o.buckets, Changed: changed, Largest: largest, Apart: true, Of: coreOf(g),
@@ -131,7 +137,7 @@ func attach(g group, nodes gorgonia.Nodes, opts ...Option) (*Bridge, error) {
 	return b, nil
 }
 
-// compares returns how peers find out that they differ.
+// compares returns the hashes by which peers notice that they have diverged.
 func (b *Bridge) compares() elastic.Check {
 	return elastic.Check{Reduced: b.adapter.Reduced, State: b.adapter.Sums}
 }
@@ -143,11 +149,10 @@ func changed(param string) string {
 		"to limit or scale the mean over all peers give the solver WithClip or WithClipNorm, or do it in the function that Bridge.Adjust takes", param)
 }
 
-// Keep adds something of the program's to the state that newcomers and laggards
-// get: a counter, a random generator, an average of the weights. It must be equal
-// on all peers after equal steps, and change only where all of them change it, as
-// after a Step that was committed. Names are the bridge's own, and the same on all
-// peers. Keep is called before the first Shards or Step.
+// Keep adds a value of the program to the state that newcomers and stragglers get: a counter, a
+// random generator, an average of the weights. It must be equal on all peers after equal steps, and
+// change only where all of them change it, as after a Step that was committed. Its name must be
+// unique in this Bridge, and the same on all peers. Keep is called before the first Shards or Step.
 func (b *Bridge) Keep(name string, s elastic.State) error {
 	items := b.items
 	if items == nil {
@@ -179,7 +184,7 @@ func (b *Bridge) Rebind(params gorgonia.Nodes) error {
 // Close gives back the memory of the gradients, which are then Gorgonia's again.
 // A Bridge need not be closed when the process ends anyway.
 func (b *Bridge) Close() {
-	_ = b.adapter.Wait() // of a communicator that is closed, or has finished them
+	_ = b.adapter.Wait() // until no all-reduce uses the memory
 	b.hook.unfitted.Store(nil)
 	b.gradients.release()
 }
@@ -234,17 +239,6 @@ func scalarOf(name string, v gorgonia.Value) (float64, error) {
 	return a.At(0), nil
 }
 
-func distinct(means []*adapter.Mean) error {
-	for i, m := range means {
-		for _, other := range means[:i] {
-			if m.Name == other.Name {
-				return fmt.Errorf("bridge: two averages are named %q", m.Name)
-			}
-		}
-	}
-	return nil
-}
-
 // Metric returns the mean of a value given to Average, over the last step that
 // was committed; before the first it is not a number. It panics when there is no
 // such value.
@@ -257,11 +251,10 @@ func (b *Bridge) Metric(name string) float64 {
 	panic(fmt.Sprintf("bridge: no value %q was given to Average", name))
 }
 
-// Join is for a program that has its loop in main and is to change as little as
-// can be: it joins the group that the launcher describes in the environment, and
-// attaches the parameters. Without a launcher that is a group of one. leave ends
-// it; the program calls it once, with the error that the loop ended with, when
-// that is over, and gets the one to end with.
+// Join is for a program that keeps its loop in main: it joins the group that the launcher
+// describes in the environment, and attaches the parameters. Without a launcher that is a
+// group of one. The program calls leave once, after its loop, with the error of the loop;
+// leave returns the error of the run.
 //
 //	b, leave, err := bridge.Join(ctx, params)
 //	…
@@ -286,18 +279,13 @@ func join(ctx context.Context, cfg elastic.Config, params gorgonia.Nodes, opts .
 	}
 	b, err := Attach(g, params, opts...)
 	if err != nil {
-		return nil, nil, errors.Join(err, dropSame(leave(err), err))
+		if ended := leave(err); !errors.Is(ended, err) {
+			err = errors.Join(err, ended)
+		}
+		return nil, nil, err
 	}
 	b.joined, b.together = g, func() error { return g.Sync(ctx) }
 	return b, leave, nil
-}
-
-// dropSame returns err unless it says no more than what is known.
-func dropSame(err, known error) error {
-	if errors.Is(err, known) {
-		return nil
-	}
-	return err
 }
 
 // Group returns the group of a Bridge that was made by Join, or nil.
@@ -307,17 +295,17 @@ func (b *Bridge) Group() *elastic.Group { return b.joined }
 type digest struct {
 	adapter.Digest
 	Solver string
-	Told   []string `json:",omitempty"` // to a solver of Gorgonia, when it was wrapped; may differ: peers get that of one of them
+	Told   []string `json:",omitempty"` // the first options of a solver of Gorgonia; not compared, but see Resume
 	Synced int      `json:",omitempty"` // nodes of SyncBatchNorm
 }
 
-// describe gives the group what it compares with the other peers.
+// describe gives the group the digest, which it compares with those of the other peers.
 func (b *Bridge) describe() {
 	b.group.SetDigest(adapter.Encode(b.digest()), compareDigests)
 }
 
 func (b *Bridge) digest() digest {
-	return digest{Digest: b.adapter.Digest(), Solver: b.inner.name(), Told: b.inner.told, Synced: len(b.norms.ops)}
+	return digest{Digest: b.adapter.Digest(), Solver: b.inner.name(), Told: b.inner.options, Synced: len(b.norms.ops)}
 }
 
 // compareDigests returns an error that names the first difference between the
@@ -337,80 +325,4 @@ func (d digest) compare(e digest, a, b string) error {
 		return fmt.Errorf("%d nodes of SyncBatchNorm on %s but %d on %s", d.Synced, a, e.Synced, b)
 	}
 	return nil
-}
-
-// Many loops set the learning rate of a solver of Gorgonia in every step, by a counter of their own. It
-// begins anew in a peer that comes later, and in all of them after a checkpoint. So all peers use what
-// the solver of one of them is told: see adapter.Tuned.
-
-// A tuning is the options of a solver of Gorgonia that are numbers.
-type tuning struct {
-	names []string
-	at    []*float64 // in the solver
-
-	follows bool    // other numbers than this peer's own were used in the last step
-	warned  bool    // and that was said
-	resumed float64 // the rate at which a checkpoint was written, until the first step after it; 0: none
-}
-
-const rateName = "eta"
-
-func tuningOf(s *native.Solver) (t tuning) {
-	t.names, t.at = s.Floats()
-	return t
-}
-
-// rate returns the learning rate, or 0.
-func (t *tuning) rate() float64 {
-	for i, name := range t.names {
-		if name == rateName {
-			return *t.at[i]
-		}
-	}
-	return 0
-}
-
-// Numbers returns what the solver is told.
-func (gs *gradients) Numbers() []float64 {
-	t := &gs.inner.tuning
-	all := make([]float64, len(t.at))
-	for i, at := range t.at {
-		all[i] = *at
-	}
-	return all
-}
-
-// Use tells the solver what all peers use in this step.
-func (gs *gradients) Use(numbers []float64, mine bool) {
-	t := &gs.inner.tuning
-	if text := t.use(numbers, mine); text != "" {
-		gs.warn("bridge: " + text + ". If the program counts steps itself, as for a schedule, its counter began anew: take the number of steps from Group.Steps")
-	}
-}
-
-// use returns what the user should know, or nothing.
-func (t *tuning) use(numbers []float64, mine bool) (warning string) {
-	own, before := t.rate(), t.resumed
-	if t.resumed = 0; before > 0 && own > 0 && math.Abs(math.Log(own/before)) > math.Log(1.5) {
-		warning = fmt.Sprintf("the learning rate is %v in the first step after a checkpoint that was written at %v", own, before)
-	}
-	if mine && t.follows {
-		warning = fmt.Sprintf("the learning rate is %v from here on, as this peer sets it: the one that all followed has left", own)
-	}
-	t.follows = false
-	for i, at := range t.at {
-		if *at == numbers[i] || math.IsNaN(numbers[i]) {
-			continue
-		}
-		if t.follows = true; !t.warned {
-			t.warned = true
-			name := t.names[i]
-			if name == rateName {
-				name = "learning rate"
-			}
-			warning = fmt.Sprintf("the %s is %v here and %v on the peer that was there first, which all use", name, *at, numbers[i])
-		}
-		*at = numbers[i]
-	}
-	return warning
 }

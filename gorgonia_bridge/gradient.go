@@ -12,21 +12,18 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/state"
 )
 
-// Gradients are where Gorgonia keeps them: in nodes' dual values, and those of tensors, with
-// the option VM, in the memory of the Adapter. They are its Framework.
+// gradients is the adapter.Framework for Gorgonia: through it the Adapter reads and writes the
+// weights, the gradients and the state of the solver. Gorgonia keeps gradients in the dual values
+// of nodes. With the option VM these are tensors around the Adapter's own buffers, their homes.
 type gradients struct {
 	*model
 	inner   *inner
 	adapter *adapter.Adapter
 	warn    func(string)
 
-	homes   [][2]*tensor.Dense    // of each parameter, as Gorgonia has them; nil without VM
+	homes   [][2]*tensor.Dense    // of each parameter; nil without VM
 	tensors map[*tensor.Dense]int // parameters, by their homes
-	engine  tensor.Engine         // with which it adds to them
-}
-
-func newGradients(m *model, in *inner) *gradients {
-	return &gradients{model: m, inner: in, homes: make([][2]*tensor.Dense, len(m.params)), tensors: make(map[*tensor.Dense]int)}
+	engine  tensor.Engine         // the hook's
 }
 
 // Weights returns the elements of a parameter as it is now.
@@ -47,13 +44,13 @@ func (gs *gradients) Gradient(i int) (a array.Array, home bool, err error) {
 	return a, d != nil && v == gorgonia.Value(d), nil
 }
 
-// Show makes another home of a gradient the one that the solver sees.
+// Show makes one of the two homes the gradient of the node.
 func (gs *gradients) Show(i, side int) { gorgonia.WithGrad(gs.homes[i][side])(gs.params[i].node) }
 
-// Keep writes what the solver keeps.
+// Keep writes the state of the solver.
 func (gs *gradients) Keep(e *state.Encoder) error { return gs.inner.write(e, gs.params) }
 
-// Take reads what a solver like this one keeps.
+// Take reads the state of a solver like this one.
 func (gs *gradients) Take(d *state.Decoder) (take func() error) { return gs.inner.load(d, gs.params) }
 
 // SetSteps tells a solver whose learning rate follows its steps how many there were.
@@ -79,8 +76,8 @@ func (gs *gradients) bind() {
 	gs.rebind()
 }
 
-// rebind lets Gorgonia add gradients up at home, and the engine see it: a machine that was
-// made since on the same graph has put its own there.
+// rebind makes the current homes the gradients of the nodes, with our engine. A machine that was
+// made on the same graph since may have replaced either.
 func (gs *gradients) rebind() {
 	for i, p := range gs.params {
 		d := gs.homes[i][gs.adapter.Side()]
@@ -103,8 +100,7 @@ func (gs *gradients) unbind() {
 	gs.adapter.Leave(false)
 }
 
-// release gives the memory back. Parameters get gradients, and their nodes values, of
-// their own.
+// release returns the memory of the homes to the group. Nodes that refer to it get copies.
 func (gs *gradients) release() {
 	for i, p := range gs.params {
 		if n := p.node.Deriv(); n != nil && gs.has(i, n.Value()) {
@@ -140,7 +136,7 @@ func (gs *gradients) watched() bool {
 // errNotRun reports a Step without a pass before it.
 var errNotRun = fmt.Errorf("bridge: no parameter has a new gradient: did the machine run, and was it Reset after the last time?")
 
-// check reports what makes the gradients of a pass worthless.
+// check reports a pass that has not run, or not to its end.
 func (gs *gradients) check() error {
 	first, times := -1, gs.adapter.Times
 	for _, i := range gs.adapter.Order() {

@@ -15,8 +15,10 @@ import (
 	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
 )
 
-// A hook is where tape machines that run, each on a goroutine of its own, tell the
-// Adapter which gradients are complete. While it is locked the gradients are its own.
+// A hook tells the Adapter when the tape machine has completed a gradient, like an autograd hook in
+// PyTorch. Gorgonia has no such hooks, but its machine adds each finished gradient to the parameter
+// through a tensor.Engine; the option VM installs an engine that calls the hook. Machines run on
+// goroutines of their own, and hold the lock while they touch gradients.
 type hook struct {
 	sync.Mutex
 	gradients *gradients
@@ -26,9 +28,9 @@ type hook struct {
 	modes    modes
 	err      error                       // why machines cannot be used
 	machines int                         // made with VM
-	unfitted atomic.Pointer[gorgonia.VM] // the one of them that is to be refitted, or nil
-	unfit    error                       // why it could not be
-	stepping bool                        // the inner solver works on gradients
+	unfitted atomic.Pointer[gorgonia.VM] // the machine that is still to be refitted, or nil
+	unfit    error                       // why that has failed
+	stepping bool                        // the inner solver is running
 }
 
 func newHook(gs *gradients) *hook {
@@ -62,7 +64,7 @@ func (b *Bridge) VM() gorgonia.VMOpt {
 	}
 }
 
-// check reports what makes all passes worthless.
+// check reports why no pass of the machine can be used.
 func (h *hook) check() error {
 	if h.err != nil {
 		return h.err
@@ -70,7 +72,7 @@ func (h *hook) check() error {
 	return h.modes.check()
 }
 
-// prepare makes everything ready for a machine that is watched.
+// prepare moves the gradients into the Adapter's memory, for a machine with the option VM.
 func (b *Bridge) prepare() (err error) {
 	for _, p := range b.model.params {
 		if p.node.Deriv() == nil {
@@ -130,15 +132,14 @@ func (e *engine) AllocAccessible() bool {
 	return e.Engine.AllocAccessible()
 }
 
-// find returns the parameter of which a pass adds up the gradient in d.
+// find returns the parameter whose gradient is added up in d, if there is one.
 func (h *hook) find(d *tensor.Dense) (int, bool) {
 	i, ok := h.gradients.tensors[d]
 	return i, ok && !h.stepping && d == h.gradients.homes[i][h.adapter.Side()]
 }
 
-// take adds what a pass has found to gradient i, and lets it go on its way. It
-// never blocks, and does not panic: the machine runs it on a goroutine of its own,
-// where a panic ends the process.
+// take adds y to gradient i, which is d, and tells the Adapter. It never waits for other peers, and
+// does not panic: the machine runs it on a goroutine of its own, where a panic ends the process.
 func (h *hook) take(i int, d *tensor.Dense, y tensor.Tensor, opts []tensor.FuncOpt) (sum tensor.Tensor, err error) {
 	h.Lock() // several machines may run at once
 	defer h.Unlock()
@@ -164,7 +165,7 @@ func (h *hook) take(i int, d *tensor.Dense, y tensor.Tensor, opts []tensor.FuncO
 	return d, nil
 }
 
-// addend returns the elements of y if they lie as those of the gradient of p do.
+// addend returns the elements of y, if it has the layout of p's gradient.
 func addend(y tensor.Tensor, p param) (array.Array, bool) {
 	d, ok := y.(*tensor.Dense)
 	if !ok || d.IsMasked() || d.DataOrder().IsColMajor() || d.DataOrder().IsNotContiguous() || !d.IsNativelyAccessible() {
@@ -174,13 +175,9 @@ func addend(y tensor.Tensor, p param) (array.Array, bool) {
 	return a, err == nil
 }
 
-// The tape machine makes a new tensor for nearly every result, and adds gradients
-// to those that parameters have: memory that is taken, zeroed, written, read and
-// dropped in every pass. So we refit it (see blas.Refit), and let it write gradients
-// to their homes at once.
-
-// refit is called when the machine has its program. What cannot be refitted works as
-// ever.
+// refit is called when the machine has compiled its program. The tape machine allocates a new
+// tensor for nearly every result. After blas.Refit it reuses them, and writes gradients straight to
+// the Adapter's memory. A machine that cannot be refitted works as before.
 func (h *hook) refit() {
 	if h.unfitted.Load() == nil { // as nearly always: machines that run at once ask, too
 		return
@@ -190,16 +187,16 @@ func (h *hook) refit() {
 	}
 }
 
-// computesWith reports whether a machine has our engine, which knows what it means
-// when a gradient in its place is added to itself.
+// computesWith reports whether a machine still has our engine. No other knows that to add a
+// gradient to itself means that it is in place already.
 func computesWith(m gorgonia.VM, e *engine) bool {
 	f := reflect.ValueOf(m).Elem().FieldByName("Engine")
 	return f.IsValid() && f.Interface() == any(e)
 }
 
-// placeOf returns what says where the machine is to write a node's value, if that
-// is the gradient of a parameter: at home, if nothing is there.
-// If there are several machines, they may run at once, and it is nowhere.
+// placeOf returns nil unless n is the gradient of a parameter. Then it returns a function that says
+// in each pass where the machine is to write n: to the gradient's home if that is still zero, or
+// else to nil, memory of its own. Several machines may run at once, so they always get nil.
 func (h *hook) placeOf(n *gorgonia.Node) func() *tensor.Dense {
 	gs := h.gradients
 	for i, p := range gs.params {
@@ -222,8 +219,8 @@ func (h *hook) placeOf(n *gorgonia.Node) func() *tensor.Dense {
 	return nil
 }
 
-// hint returns what would make the program faster: a line of it that is missing, or
-// why the machine could not be refitted; or nothing.
+// hint returns what would make the program faster: a line that it lacks, or why the machine could
+// not be refitted; or "".
 func (h *hook) hint() string {
 	_, slow := gorgonia.WhichBLAS().(gonum.Implementation)
 	switch {
@@ -235,4 +232,68 @@ func (h *hook) hint() string {
 		return "a machine as gorgonia v0.9.18 has it: " + h.unfit.Error()
 	}
 	return ""
+}
+
+// modes are the flags of a graph's ops that act differently when the graph is
+// not trained, such as dropout and batch norm. Gorgonia keeps them in the ops,
+// which all machines on a graph share.
+type modes []mode
+
+type mode struct {
+	op       string
+	training reflect.Value
+}
+
+// modesOf finds the flags in the graphs of the parameters.
+func modesOf(params []param) (all modes) {
+	for _, op := range opsOf[gorgonia.TrainModeOp](params) {
+		v := reflect.Indirect(reflect.ValueOf(op))
+		if v.Kind() != reflect.Struct {
+			continue
+		}
+		for _, name := range []string{"training", "isTraining"} {
+			if f := v.FieldByName(name); f.Kind() == reflect.Bool {
+				all = append(all, mode{fmt.Sprintf("%T", op), f})
+			}
+		}
+	}
+	return all
+}
+
+// check reports an op that is not training, because another machine was made on
+// the graph to evaluate it.
+func (m modes) check() error {
+	for _, mode := range m {
+		if !mode.training.Bool() {
+			return fmt.Errorf("bridge: %s is not training any more: a machine with gorgonia.EvalMode was made on the same graph, and they share their ops; build another graph to evaluate", mode.op)
+		}
+	}
+	return nil
+}
+
+// Pruned is an option for gorgonia.NewTapeMachine that computes the gradients of
+// params, what gorgonia.Read asks for and the outputs, and leaves out the rest.
+// A machine without it computes all that is in the graph, except that the option VM
+// leaves out gradients that have no name. Reads are to be made before.
+func Pruned(g *gorgonia.ExprGraph, params gorgonia.Nodes, outputs ...*gorgonia.Node) (gorgonia.VMOpt, error) {
+	var wanted gorgonia.Nodes
+	for _, p := range params {
+		d := p.Deriv()
+		if d == nil {
+			return nil, fmt.Errorf("bridge: parameter %q has no gradient: Pruned comes after gorgonia.Grad", p.Name())
+		}
+		wanted = append(wanted, d)
+	}
+	wanted = append(wanted, outputs...)
+	for _, n := range g.AllNodes() {
+		if fmt.Sprintf("%T", n.Op()) == "gorgonia.readOp" { // of gorgonia.Read; the type is not exported
+			wanted = append(wanted, n)
+		}
+	}
+	inputs := g.ExactSubgraphRoots(wanted...).Inputs()
+	program, registers, err := gorgonia.CompileFunction(g, inputs, wanted)
+	if err != nil {
+		return nil, fmt.Errorf("bridge: compile the graph: %w", err)
+	}
+	return gorgonia.WithPrecompiled(program, registers), nil
 }

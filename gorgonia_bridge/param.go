@@ -15,7 +15,8 @@ import (
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/array"
 )
 
-// A model is the parameters of a Bridge, which all peers have alike.
+// A model is the list of a Bridge's parameters. This file checks that Gorgonia's nodes can be
+// trained with other peers, and finds the memory of their values and gradients.
 type model struct {
 	params []param // trained
 	frozen []param
@@ -37,7 +38,7 @@ func (m *model) check(given []gorgonia.ValueGrad) error {
 	return nil
 }
 
-// again returns the parameters that are trained as another graph has them.
+// again checks that the nodes of a new graph match the trained parameters, and returns them.
 func (m *model) again(nodes gorgonia.Nodes) ([]param, error) {
 	all, err := newParams(nodes)
 	if err != nil {
@@ -134,6 +135,22 @@ func nodesOf(params []param) gorgonia.Nodes {
 	return nodes
 }
 
+// opsOf returns the ops of type T in the graphs of the parameters.
+func opsOf[T any](params []param) (ops []T) {
+	seen := make(map[*gorgonia.ExprGraph]bool)
+	for _, p := range params {
+		if g := p.node.Graph(); !seen[g] {
+			seen[g] = true
+			for _, n := range g.AllNodes() {
+				if op, ok := n.Op().(T); ok {
+					ops = append(ops, op)
+				}
+			}
+		}
+	}
+	return ops
+}
+
 // elementsOf returns the memory of a scalar, or of a tensor that has dimensions.
 func elementsOf(v gorgonia.Value) (array.Array, error) {
 	if d, ok := v.(*tensor.Dense); ok && d.Shape().IsScalar() {
@@ -142,7 +159,7 @@ func elementsOf(v gorgonia.Value) (array.Array, error) {
 	return array.Of(v)
 }
 
-// describe returns what all peers have alike of parameters.
+// describe returns the parameters as the Adapter takes them.
 func describe(params []param) []adapter.Param {
 	all := make([]adapter.Param, len(params))
 	for i, p := range params {

@@ -22,9 +22,9 @@ import (
 // say otherwise, and beside them the steps made, the version of this module, and what Order
 // adds. The file appears whole or not at all.
 //
-// All peers may call it, after the same step: that of rank 0 writes, or at the end the next
-// one if it dies, see elastic.Group.Save. One that was drained does not, since its parameters
-// are not those of the end.
+// All peers may call it, after the same step, and rank 0 writes. At the end of the run the next
+// peer takes over if that one dies: see elastic.Group.Save. A peer that was drained does not write,
+// since its parameters are not the final ones.
 func (b *Bridge) WriteSafetensors(path string, opts ...weights.Option) error {
 	write := func() error { return b.writeSafetensors(path, opts) }
 	switch g := coreOf(b.group); {
@@ -62,10 +62,10 @@ func Order(s elastic.Samples) weights.Option {
 
 var errReadLate = errors.New("bridge: ReadSafetensors after training has begun, when peers have their parameters from each other: call it right after Attach, KeepNorms or Join")
 
-// ReadSafetensors takes the parameters from a file, of this program or another, to go on from
-// there or to learn something else: package weights has the options. It is called before the
-// first Shards, and after Join before Solver. All peers read the file; who comes later does,
-// too, and then gets what the others have learned since.
+// ReadSafetensors loads the parameters from a file, of this program or another, to go on training
+// or to fine-tune: package weights has the options. It is called before the first Shards, and after
+// Join before Solver. All peers read the file; a newcomer then gets what the others have learned
+// since.
 func (b *Bridge) ReadSafetensors(path string, opts ...weights.Option) (weights.Found, error) {
 	g := coreOf(b.group)
 	if b.together != nil && b.inner.solver != nil || g != nil && g.Steps() > 0 {
@@ -83,7 +83,7 @@ func (b *Bridge) ReadSafetensors(path string, opts ...weights.Option) (weights.F
 	return found, errors.Join(b.running.Save(&kept), b.running.Load(&kept))
 }
 
-// weights returns all that a file has of the model.
+// weights returns the tensors of the file.
 func (b *Bridge) weights() ([]weights.Tensor, error) {
 	var all []weights.Tensor
 	for _, p := range b.model.all() {
@@ -129,7 +129,7 @@ func weightsOf(name string, a array.Array, shape []int) weights.Tensor {
 	return weights.Of(name, a.F32, shape...)
 }
 
-// weights returns what is kept: of the first node norm0.running_mean and norm0.running_var.
+// weights returns the statistics as norm0.running_mean, norm0.running_var and so on.
 func (n *runningNorms) weights() []weights.Tensor {
 	var all []weights.Tensor
 	kept := n.kept

@@ -17,11 +17,8 @@ import (
 	"gorgonia.org/tensor"
 )
 
-// ErrState reports bytes that are not the saved state of this model.
-var ErrState = errors.New("bridge: not a state of this model")
-
-// Save writes the parameters and what the solver keeps between steps. After the
-// same steps it writes the same bytes on all peers.
+// Save writes the state that newcomers and checkpoints get: the parameters and the state of the
+// solver. After the same steps it writes the same bytes on all peers.
 //
 //	+--------+---------+-------+----------------------------------+
 //	| "RRST" | version | count | count × (name, value)            |  parameters
@@ -44,13 +41,27 @@ var ErrState = errors.New("bridge: not a state of this model")
 // Integers are little-endian: version uint16, counts and lengths uint32, bits
 // uint64, kind and values uint8. Readers refuse any version but their own.
 func (b *Bridge) Save(w io.Writer) error {
-	if err := b.sound(); err != nil {
+	if err := b.checkState(); err != nil {
 		return err
 	}
 	return b.adapter.Save(w)
 }
 
-// write writes what the solver keeps: numbers and values, or bytes that it saves.
+// Load takes over what Save wrote, on this peer or another. Either all of it
+// fits this model and solver, or nothing changes. Errors about what it reads
+// wrap ErrState.
+func (b *Bridge) Load(r io.Reader) error {
+	if err := b.checkState(); err != nil {
+		return err
+	}
+	return b.adapter.Load(r)
+}
+
+// ErrState reports bytes that are not the saved state of this model.
+var ErrState = errors.New("bridge: not a state of this model")
+
+// write writes the state of the solver: the numbers and values of one of Gorgonia's, or the bytes
+// that another one saves.
 func (in *inner) write(e *state.Encoder, params []param) error {
 	var numbers []native.Number
 	var kept [][]gorgonia.Value
@@ -86,25 +97,15 @@ func (in *inner) write(e *state.Encoder, params []param) error {
 	return nil
 }
 
-// Load takes over what Save wrote, on this peer or another. Either all of it
-// fits this model and solver, or nothing changes. Errors about what it reads
-// wrap ErrState.
-func (b *Bridge) Load(r io.Reader) error {
-	if err := b.sound(); err != nil {
-		return err
-	}
-	return b.adapter.Load(r)
-}
-
-// sound reports why there is no state.
-func (b *Bridge) sound() error {
+// checkState reports why there is no state to save or load.
+func (b *Bridge) checkState() error {
 	if b.inner.err != nil {
 		return b.inner.err
 	}
-	return b.apart()
+	return b.checkLocal()
 }
 
-// load reads what a solver like this one keeps; take lets this one go on with it.
+// load reads what write wrote; take puts it into the solver.
 func (in *inner) load(d *state.Decoder, params []param) (take func() error) {
 	numbers, kept := in.read(d, params)
 	own := in.state()
@@ -126,9 +127,8 @@ func (in *inner) load(d *state.Decoder, params []param) (take func() error) {
 	}
 }
 
-// read reads a value of the type and length of p, in p's shape or, where a
-// solver keeps it so, in another of as many elements. It takes no memory because a
-// number in the input says so.
+// read reads a value of the solver's state. It must have the type and length of p, so damaged input
+// cannot make it allocate more; its shape may differ.
 func (p param) read(d *state.Decoder, what string) gorgonia.Value {
 	shape, colMajor := describe([]param{p})[0].ReadShape(d, what)
 	if d.Err() != nil {
@@ -143,7 +143,7 @@ func (p param) read(d *state.Decoder, what string) gorgonia.Value {
 	return v
 }
 
-// read reads what a solver like this one keeps.
+// read reads the numbers and values of one of Gorgonia's solvers.
 func (in *inner) read(d *state.Decoder, params []param) (numbers []native.Number, kept [][]gorgonia.Value) {
 	values := 0
 	if in.native != nil {
@@ -195,11 +195,6 @@ func readKept(d *state.Decoder, params []param, per int) [][]gorgonia.Value {
 	return out
 }
 
-// Peers give each other all that a solver of Gorgonia holds, also the rate that the
-// loop has set since it began. Of a checkpoint they take what it keeps between
-// steps: what it is told is up to the program, which may have been started with
-// another rate today.
-
 var _ elastic.Resumer = (*Bridge)(nil)
 
 // Resumable returns why training cannot go on from the state of a program with
@@ -220,9 +215,9 @@ func (b *Bridge) Resumable(was []byte) error {
 	return nil
 }
 
-// Resume is Load with the solver's options as this program has set them. changed
-// says which ones the program that saved the state was started with instead, by its
-// digest; that may be nil.
+// Resume is Load for a checkpoint: the solver keeps the options that this program has set, such as
+// a new learning rate. was is the digest of the program that saved the state, or nil; changed says
+// which options differ from it.
 func (b *Bridge) Resume(r io.Reader, was []byte) (changed string, err error) {
 	var then digest
 	if was != nil {
@@ -246,9 +241,9 @@ func (b *Bridge) Resume(r io.Reader, was []byte) (changed string, err error) {
 		return "", err
 	}
 	if then.Told == nil {
-		then.Told = toldBy(saved)
+		then.Told = optionsOf(saved)
 	}
-	return difference(then.Told, b.inner.told), nil
+	return difference(then.Told, b.inner.options), nil
 }
 
 func parseDigest(b []byte) (d digest, err error) {
@@ -258,7 +253,7 @@ func parseDigest(b []byte) (d digest, err error) {
 	return d, nil
 }
 
-// optionsIn returns those that a solver says it has: "Adam(beta1 0.9, rate 0.001)".
+// optionsIn returns the options in a string such as "Adam(beta1 0.9, rate 0.001)".
 func optionsIn(solver string) []string {
 	_, options, _ := strings.Cut(strings.TrimSuffix(solver, ")"), "(")
 	return strings.Split(options, ", ")

@@ -2,18 +2,13 @@ package bridge
 
 import (
 	"errors"
-	"fmt"
-	"reflect"
-	"slices"
-	"strings"
 	"time"
 
-	"github.com/ringrun/ringrun/elastic"
+	"gorgonia.org/gorgonia"
+
 	"github.com/ringrun/ringrun/elastic/local"
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
-	"github.com/ringrun/ringrun/gorgonia_bridge/internal/native"
 	ours "github.com/ringrun/ringrun/gorgonia_bridge/solver"
-	"gorgonia.org/gorgonia"
 )
 
 // Solver wraps a solver of Gorgonia: Step on the last pass of a step averages
@@ -24,15 +19,13 @@ import (
 // Gorgonia's Vanilla, Momentum, RMSProp, Adam and AdaGrad solvers are computed by
 // package solver, in their place and to their results; see solver.StepperOf.
 //
-// What the inner solver keeps between steps is part of the state that newcomers
-// get. So it must be one of Gorgonia's own, or an elastic.State as those of
-// package solver are; any other makes Step fail. If it is a fmt.Stringer, then
-// peers of whose solvers the strings differ cannot train together. From a checkpoint
-// they go on if the part before the first parenthesis is the same: what follows are
-// options, which may change.
+// Newcomers get the state of the inner solver. So it must be one of Gorgonia's own, or an
+// elastic.State as those of package solver are; any other makes Step fail. If it is a fmt.Stringer,
+// peers can train together only if their strings are equal. To go on from a checkpoint only the
+// part before the first parenthesis must be equal: the rest are options, which may change.
 //
-// After Join it waits for the peers to start with, and all get the parameters of
-// one of them; Step returns the error if that fails.
+// After Join, Solver waits for the first peers, and all get the parameters of one of them; if that
+// fails, Step returns the error.
 func (b *Bridge) Solver(s gorgonia.Solver) gorgonia.Solver {
 	if b.inner.solver != nil {
 		return &solver{b: b, err: errors.New("bridge: a second solver on the same parameters: " + perNet)}
@@ -51,7 +44,8 @@ type solver struct {
 	err error
 }
 
-// Step is one pass of this peer, and on the last one the step of all peers.
+// Step ends a pass of this peer. After the last pass of a step it averages the gradients and
+// updates the parameters.
 //
 // Gorgonia's Solver has no context; the one given to elastic.Run ends it.
 func (s *solver) Step(model []gorgonia.ValueGrad) error {
@@ -87,10 +81,10 @@ func (b *Bridge) Adjust(change func() error) { b.adjust = change }
 // zero. What update keeps between steps newcomers do not get.
 func (b *Bridge) Step(update func() error) error { return b.pass(false, update) }
 
-// pass takes in the pass just run. After the last one of a step update uses the means, which
-// it zeroes or not.
+// pass ends a pass. After the last one of a step it calls update with the mean gradients. zeroes
+// says that update zeroes them.
 func (b *Bridge) pass(zeroes bool, update func() error) error {
-	if err := b.apart(); err != nil {
+	if err := b.checkLocal(); err != nil {
 		return err
 	}
 	if err := b.check(); err != nil {
@@ -109,7 +103,7 @@ func (b *Bridge) pass(zeroes bool, update func() error) error {
 	})
 }
 
-// check reports what makes the pass just run worthless.
+// check reports why the gradients of the last pass cannot be used.
 func (b *Bridge) check() error {
 	if err := b.hook.check(); err != nil {
 		return err
@@ -131,10 +125,9 @@ func (b *Bridge) NoSync(run func() error) error {
 	})
 }
 
-// Local is Solver for peers that take so many steps of their own, each with its own
-// gradients and what its own solver keeps, and then tell each other what they have learned:
-// see package local. So does Solver, with the usual options, if the launcher says so
-// (ringrun -local) or elastic.Samples does; what they say counts more than every.
+// Local is Solver with local steps: each peer takes so many steps with its own gradients and solver
+// state, and then all average what they have learned; see package local. ringrun -local and
+// elastic.Samples override every, and switch local steps on for Solver, too.
 func (b *Bridge) Local(s gorgonia.Solver, every int, opts ...local.Option) gorgonia.Solver {
 	if err := b.adapter.SetLocal(every, opts...); err != nil {
 		return &solver{b: b, err: err}
@@ -144,8 +137,8 @@ func (b *Bridge) Local(s gorgonia.Solver, every int, opts ...local.Option) gorgo
 
 var errSyncedRounds = errors.New("bridge: SyncBatchNorm needs all peers in every pass, and with local steps each goes its own way: use gorgonia.BatchNorm and KeepNorms, or no local steps")
 
-// apart reports why peers cannot take local steps, if they are to.
-func (b *Bridge) apart() error {
+// checkLocal reports an error if there are both local steps and SyncBatchNorm.
+func (b *Bridge) checkLocal() error {
 	if g, ok := b.group.(interface{ Local() int }); ok && len(b.norms.ops) > 0 && g.Local() > 1 {
 		return errSyncedRounds
 	}
@@ -180,172 +173,4 @@ func (b *Bridge) Stats() Stats {
 	s := Stats(b.adapter.Stats())
 	s.Hint = b.hook.hint()
 	return s
-}
-
-// An inner solver is the one that the program has given to Solver, and what is known of
-// it.
-type inner struct {
-	solver  gorgonia.Solver // nil before
-	stepper gorgonia.Solver // makes its steps
-	err     error           // why it cannot be used
-	zeroes  bool            // it zeroes the gradients that it has used
-
-	native *native.Solver // one of Gorgonia's from inside; nil: it saves itself what it keeps
-	told   []string       // the options that it had when it was wrapped
-	tuning tuning
-}
-
-func newInner(s gorgonia.Solver) inner {
-	in := inner{solver: s, stepper: s, zeroes: true} // as Gorgonia's do
-	if _, own := s.(elastic.State); own {
-		_, in.zeroes = s.(*ours.Solver)
-	} else if n, err := native.Open(s); err != nil {
-		in.err = fmt.Errorf("bridge: %w", err)
-	} else {
-		in.native, in.told, in.tuning = n, toldBy(n.Numbers()), tuningOf(n)
-	}
-	if fast := ours.StepperOf(s); fast != nil {
-		in.stepper = fast
-	}
-	return in
-}
-
-// state returns the solver if it saves itself what it keeps, or nil.
-func (in *inner) state() elastic.State {
-	s, _ := in.solver.(elastic.State)
-	return s
-}
-
-// name returns what is compared between peers.
-func (in *inner) name() string {
-	if s, ok := in.solver.(fmt.Stringer); ok && in.state() != nil {
-		return s.String()
-	}
-	return in.typeName()
-}
-
-// typeName returns "" for no solver.
-func (in *inner) typeName() string {
-	if in.solver == nil {
-		return ""
-	}
-	return fmt.Sprintf("%T", in.solver)
-}
-
-// setOptions gives one of Gorgonia's its own options again, but for those that both
-// programs were started with alike: what became of them since is the loop's doing,
-// which goes on.
-func (in *inner) setOptions(mine, saved []native.Number, then []string) {
-	numbers := slices.Clone(saved)
-	for _, told := range in.told {
-		at := slices.IndexFunc(numbers, func(n native.Number) bool { return strings.HasPrefix(told, n.Name+" ") })
-		if !slices.Contains(then, told) {
-			numbers[at] = mine[at]
-		}
-	}
-	in.native.SetNumbers(numbers)
-	in.tuning.resumed = in.tuning.rate()
-}
-
-// toldBy returns the options among the numbers of a solver of Gorgonia, each as
-// "eta 0.001".
-func toldBy(numbers []native.Number) []string {
-	out := []string{}
-	for _, n := range numbers {
-		if n.Name != "iter" { // counts its steps
-			out = append(out, n.String())
-		}
-	}
-	return out
-}
-
-// modes are the flags of a graph's ops that act differently when the graph is
-// not trained, such as dropout and batch norm. Gorgonia keeps them in the ops,
-// which all machines on a graph share.
-type modes []mode
-
-type mode struct {
-	op       string
-	training reflect.Value
-}
-
-// modesOf finds those of the parameters' graphs.
-func modesOf(params []param) modes {
-	var all modes
-	for _, g := range graphsOf(params) {
-		for _, n := range g.AllNodes() {
-			if op, ok := n.Op().(gorgonia.TrainModeOp); ok {
-				all = all.with(op)
-			}
-		}
-	}
-	return all
-}
-
-func (m modes) with(op gorgonia.TrainModeOp) modes {
-	v := reflect.Indirect(reflect.ValueOf(op))
-	if v.Kind() != reflect.Struct {
-		return m
-	}
-	for _, name := range []string{"training", "isTraining"} {
-		if f := v.FieldByName(name); f.IsValid() && f.Kind() == reflect.Bool {
-			return append(m, mode{fmt.Sprintf("%T", op), f})
-		}
-	}
-	return m
-}
-
-// check reports an op that is not training, because another machine was made on
-// the graph to evaluate it.
-func (m modes) check() error {
-	for _, mode := range m {
-		if !mode.training.Bool() {
-			return fmt.Errorf("bridge: %s is not training any more: a machine with gorgonia.EvalMode was made on the same graph, and they share their ops; build another graph to evaluate", mode.op)
-		}
-	}
-	return nil
-}
-
-// graphsOf returns the graphs of the parameters, each once.
-func graphsOf(params []param) []*gorgonia.ExprGraph {
-	var all []*gorgonia.ExprGraph
-	for _, p := range params {
-		if g := p.node.Graph(); !slices.Contains(all, g) {
-			all = append(all, g)
-		}
-	}
-	return all
-}
-
-// Pruned is an option for gorgonia.NewTapeMachine that computes the gradients of
-// params, what gorgonia.Read asks for and the outputs, and leaves out the rest.
-// A machine without it computes all that is in the graph, except that the option VM
-// leaves out gradients that have no name. Reads are to be made before.
-func Pruned(g *gorgonia.ExprGraph, params gorgonia.Nodes, outputs ...*gorgonia.Node) (gorgonia.VMOpt, error) {
-	var wanted gorgonia.Nodes
-	for _, p := range params {
-		d := p.Deriv()
-		if d == nil {
-			return nil, fmt.Errorf("bridge: parameter %q has no gradient: Pruned comes after gorgonia.Grad", p.Name())
-		}
-		wanted = append(wanted, d)
-	}
-	wanted = append(wanted, outputs...)
-	for _, n := range g.AllNodes() {
-		if isRead(n) {
-			wanted = append(wanted, n)
-		}
-	}
-	inputs := g.ExactSubgraphRoots(wanted...).Inputs()
-	program, registers, err := gorgonia.CompileFunction(g, inputs, wanted)
-	if err != nil {
-		return nil, fmt.Errorf("bridge: compile the graph: %w", err)
-	}
-	return gorgonia.WithPrecompiled(program, registers), nil
-}
-
-// isRead reports whether a node is that of gorgonia.Read, which has no exported
-// type.
-func isRead(n *gorgonia.Node) bool {
-	return n.Op() != nil && fmt.Sprintf("%T", n.Op()) == "gorgonia.readOp"
 }

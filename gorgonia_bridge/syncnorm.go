@@ -87,15 +87,16 @@ func newSyncNorm(dt tensor.Dtype, dims, channels int, momentum, epsilon float64)
 
 func (op *SyncNormOp) reset() {
 	for i := range op.mean.Len() {
-		mustArray(op.mean).Set(i, 0)
-		mustArray(op.variance).Set(i, 1)
+		statisticOf(op.mean).Set(i, 0)
+		statisticOf(op.variance).Set(i, 1)
 	}
 }
 
-func mustArray(t *tensor.Dense) array.Array {
+// statisticOf returns the memory of a running mean or variance.
+func statisticOf(t tensor.Tensor) array.Array {
 	a, err := elementsOf(t)
 	if err != nil {
-		panic(fmt.Sprintf("bridge: a statistic %v", err)) // we made it
+		panic(fmt.Sprintf("bridge: a statistic of BatchNorm %v", err))
 	}
 	return a
 }
@@ -161,7 +162,7 @@ func like(d *tensor.Dense, elements any) *tensor.Dense {
 }
 
 func forward[T float](op *SyncNormOp, d *tensor.Dense, x planes[T]) (gorgonia.Value, error) {
-	mean, variance := mustArray(op.mean), mustArray(op.variance)
+	mean, variance := statisticOf(op.mean), statisticOf(op.variance)
 	if !op.training {
 		return like(d, normalised(runningMoments(mean, variance), x, op.epsilon)), nil
 	}
@@ -279,8 +280,8 @@ func (op *syncNormDiff) SymDiff(gorgonia.Nodes, *gorgonia.Node, *gorgonia.Node) 
 // because they do not run equally many passes in a step.
 var ErrPasses = errors.New("bridge: batch statistics over all peers need one pass at a time on each of them")
 
-// SyncNorms are the SyncBatchNorm nodes of the parameters' graphs, with the collectives
-// inside a pass that they need.
+// syncNorms holds the SyncBatchNorm nodes of a Bridge, and runs the all-reduces that they need in
+// the middle of a pass.
 type syncNorms struct {
 	group passGroup
 	ops   []*SyncNormOp
@@ -296,14 +297,9 @@ type passGroup interface {
 
 // connect finds the nodes.
 func (s *syncNorms) connect(g group, params []param) error {
-	s.ops = s.ops[:0]
-	for _, graph := range graphsOf(params) {
-		for _, n := range graph.AllNodes() {
-			if op, ok := n.Op().(*SyncNormOp); ok {
-				op.peers, op.ran = s, false
-				s.ops = append(s.ops, op)
-			}
-		}
+	s.ops = opsOf[*SyncNormOp](params)
+	for _, op := range s.ops {
+		op.peers, op.ran = s, false
 	}
 	if len(s.ops) == 0 {
 		return nil
@@ -323,7 +319,8 @@ func (s *syncNorms) endPass() {
 	}
 }
 
-// pass returns what collectives inside a pass need, and keeps the error.
+// pass returns the communicator and the number of samples of the current pass. It records an error
+// for Again.
 func (s *syncNorms) pass() (c *allreduce.Comm, samples int, err error) {
 	if len(s.ops) == 0 { // the graph is one from before Rebind
 		return nil, 0, ErrPasses
@@ -363,7 +360,7 @@ func (s *syncNorms) merge(m *moments) error {
 	return nil
 }
 
-// add adds those of all peers up.
+// add replaces sums by their sums over all peers.
 func (s *syncNorms) add(sums []float64) error {
 	c, _, err := s.pass()
 	if err != nil || c.Size() == 1 {

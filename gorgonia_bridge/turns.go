@@ -10,7 +10,8 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
 )
 
-// Nets that step in turns have a Bridge and a solver each:
+// This file lets Attach be called several times for one group, for nets that step in turns, as those
+// of a GAN. Each has a Bridge and a solver:
 //
 //	critic, err := bridge.Attach(g, criticParams)
 //	generator, err := bridge.Attach(g, generatorParams)
@@ -64,13 +65,13 @@ func attachNext(g *elastic.Group, params gorgonia.Nodes, opts ...Option) (*Bridg
 	return b, nil
 }
 
-// nets are those of a group, with their Bridges.
+// nets is the State of a group with several Bridges.
 type nets struct {
 	*adapter.Nets
 	bridges []*Bridge
 }
 
-// newNets makes the Bridge that a group has the first of several.
+// newNets moves the only Bridge of a group into a nets, when a second one is attached.
 func newNets(g *elastic.Group, first *Bridge) (*nets, error) {
 	if len(first.norms.ops) > 0 {
 		return nil, errNorms
@@ -90,7 +91,7 @@ func newNets(g *elastic.Group, first *Bridge) (*nets, error) {
 	}
 	net.SetCheck(first.compares())
 	first.describe()
-	if together := first.together; together != nil { // with what all solvers keep
+	if together := first.together; together != nil { // wait only when every net has its solver, whose state is shared, too
 		first.together = func() error {
 			if slices.ContainsFunc(n.bridges, func(b *Bridge) bool { return b.inner.solver == nil }) {
 				return nil

@@ -2,10 +2,12 @@ package solver
 
 import "math"
 
-// An algorithm is what a constructor makes a solver of.
+// An algorithm is an update rule, such as Adam. Each constructor below describes one, and
+// Solver.Step calls its update function for every parameter. These functions compute coefficients;
+// the loops are in kernel.go.
 type algorithm struct {
 	name     string
-	keeps    []string // what it keeps for each element
+	keeps    []string // the names of its state, each an array as long as the parameter
 	takes    []string // its options besides the common ones
 	scratch  bool     // whether it needs memory for a direction
 	defaults hyper
@@ -13,7 +15,7 @@ type algorithm struct {
 	update64 func(*hyper, *kernels[float64], part[float64])
 }
 
-// A part is the work of one step on one parameter.
+// A part is the input of one update: a parameter, or a range of its elements.
 type part[T float] struct {
 	w, g     []T
 	kept     [2][]T // as in algorithm.keeps
@@ -200,10 +202,9 @@ func (c *coef[T]) setMeans(h *hyper, steps int, rate float64) {
 	c.beta2, c.new2 = T(h.beta2), T(1-h.beta2)
 }
 
-// above0 keeps what is too small for its type from becoming 0, which no divisor
-// may be.
+// above0 converts eps, and keeps it from becoming 0: it is added to a divisor.
 func above0[T float](eps float64) T { return max(T(eps), math.SmallestNonzeroFloat32) }
 
-// finite keeps a factor for what has all but vanished from becoming infinite: 0
-// times that is no number.
+// finite converts a factor, and keeps it from becoming infinite, as it may for a tiny norm: 0 times
+// infinity is NaN.
 func finite[T float](factor float64) T { return T(min(factor, math.MaxFloat32)) }

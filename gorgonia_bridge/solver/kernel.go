@@ -9,11 +9,11 @@ import (
 
 type float interface{ float32 | float64 }
 
-// Kernels are one pass each over the elements of a parameter. Every product is
-// converted before it is added: without that the compiler may round product and
-// sum together where the processor can (GOAMD64=v3, arm64), and ranks on
-// different processors would drift apart. Assembly may take the place of the
-// plain ones, and then gives the same bits.
+// kernels are the inner loops of the solvers, each one pass over the elements of a parameter. Those
+// here are in Go; for float32, kernel_amd64.go has assembly that gives the same bits.
+//
+// Every product is converted before it is added. Without that the compiler may fuse product and sum
+// where the processor can (GOAMD64=v3, arm64), and peers on different processors would drift apart.
 type kernels[T float] struct {
 	sgd                         func(w, g []T, c coef[T])
 	momentum, nesterov, rmsprop func(w, g, v []T, c coef[T])
@@ -122,9 +122,9 @@ func clamp[T float](x, limit T) T {
 	return x
 }
 
-// alive returns 0 for x that is next to it. What decays step by step, as the mean of
-// a gradient that has become 0, would else end among numbers with which processors
-// are many times slower, and stay there.
+// alive flushes tiny numbers to 0. A value that decays in every step, as the mean of a gradient
+// that has become 0, would otherwise become denormal and stay so, and processors are many times
+// slower with those.
 func alive[T float](x T) T {
 	if x < least && x > -least {
 		return 0
@@ -132,7 +132,7 @@ func alive[T float](x T) T {
 	return x
 }
 
-// aliveSquare is alive for what is not below 0.
+// aliveSquare is alive for x ≥ 0.
 func aliveSquare[T float](x T) T {
 	if x < least {
 		return 0
@@ -140,7 +140,7 @@ func aliveSquare[T float](x T) T {
 	return x
 }
 
-// rooted returns 0 for x of which alive would return that for the square.
+// rooted flushes x to 0 if alive would flush its square.
 func rooted[T float](x T) T {
 	if x < leastRoot && x > -leastRoot {
 		return 0
@@ -177,7 +177,7 @@ func usable[T float](x []T) bool {
 	return bad>>63 == 0
 }
 
-// tooLargeBits returns a number of which the highest bit says it.
+// tooLargeBits returns a number whose highest bit is set if x is NaN or too large.
 func tooLargeBits[T float](x T) uint64 {
 	if unsafe.Sizeof(x) == 4 {
 		return uint64(tooLarge32-1-math.Float32bits(float32(x))&math.MaxInt32) << 32
@@ -191,8 +191,7 @@ type Elements struct {
 	F64 []float64
 }
 
-// Largest returns the place of the element that is farthest from zero; of what is
-// no number that is farther than any.
+// Largest returns the index of the element that is farthest from zero. NaN counts as the farthest.
 func (e Elements) Largest() int {
 	if e.F64 != nil {
 		return kernels64.largest(e.F64)
@@ -235,7 +234,7 @@ func magnitude[T float](x T) uint64 {
 	return math.Float64bits(float64(x)) & math.MaxInt64
 }
 
-// squares returns the sum of the squares of all elements.
+// sumOfSquares returns the sum of the squares of all elements.
 func sumOfSquares(a array.Array) float64 { return kernels32.squares(a.F32) + kernels64.squares(a.F64) }
 
 const (

@@ -28,8 +28,8 @@ func StepperOf(s gorgonia.Solver) Stepper {
 	return nil
 }
 
-// An adapter makes the steps of a solver of Gorgonia. Like that it skips none: a
-// gradient that is not finite goes where it goes there.
+// An adapter makes the steps of one of Gorgonia's solvers with the kernels below, on that solver's
+// own state. Like Gorgonia, it does not skip steps with gradients that are not finite.
 type adapter struct {
 	theirs gorgonia.Solver
 	native *native.Solver
@@ -83,7 +83,7 @@ func (s *adapter) open(model []gorgonia.ValueGrad) error {
 
 var errOrder = errors.New("has its elements in another order than its gradient, or what is kept of it")
 
-// item looks at parameter i of so many.
+// item checks parameter i of so many, and looks up its memory.
 func (s *adapter) item(i int, n gorgonia.ValueGrad, of int) (item, error) {
 	value := n.Value()
 	w, err := memoryOf(value)
@@ -114,7 +114,7 @@ func (s *adapter) item(i int, n gorgonia.ValueGrad, of int) (item, error) {
 	return it, nil
 }
 
-// like returns the memory of v, which goes with a parameter.
+// like returns the memory of v, which must have the type and layout of the parameter.
 func like(value gorgonia.Value, w array.Array, v gorgonia.Value) (array.Array, error) {
 	a, err := memoryOf(v)
 	if err == nil && (a.Size() != w.Size() || a.Len() != w.Len() || isScalar(v) != isScalar(value) || colMajor(v) != colMajor(value)) {
@@ -128,7 +128,7 @@ func isScalar(v gorgonia.Value) bool {
 	return ok
 }
 
-// keptOf returns what Gorgonia keeps of parameter i, and has it begin at zero.
+// keptOf returns Gorgonia's state for parameter i. In the first step it makes that, as zeros.
 func keptOf(pairs *[]*[2]gorgonia.Value, i, of int, value, grad gorgonia.Value) (*[2]gorgonia.Value, error) {
 	if *pairs == nil {
 		*pairs = make([]*[2]gorgonia.Value, of)
@@ -181,8 +181,8 @@ func updateScalar[T float](k *nativeKernels[T], now *program, w, g []T, kept [2]
 	}
 }
 
-// An updateRule is what a solver does to a tensor, or to a scalar, which is seldom quite the
-// same, with the options that it has now.
+// An updateRule is what one of Gorgonia's solvers does with its current options. Most treat scalars
+// a little differently from tensors, so there is a rule for each.
 type updateRule struct {
 	rule         rule
 	l1, l2       float64 // times the sign of the weight and times the weight, is added to the gradient
@@ -191,7 +191,7 @@ type updateRule struct {
 	beta1, beta2 float64
 	new2         float64    // of squares; 0: 1 - beta2, computed in the type of the parameter
 	bias         [2]float64 // of the means, which began at zero
-	forgets      bool       // what it keeps
+	forgets      bool       // the state is not updated, as AdaGrad has it for scalars
 }
 
 func (s *adapter) updateRule(scalar bool) updateRule {
@@ -209,7 +209,7 @@ func (s *adapter) updateRule(scalar bool) updateRule {
 		r.rule, r.bias = ruleAdam, [2]float64{1 - power(r.beta1, steps), 1 - power(r.beta2, steps)}
 		useClip = useClip && (get("clip") > 0 || scalar)
 	case *gorgonia.Momentum:
-		if r.beta1 = get("momentum"); !scalar { // of which no velocity is kept
+		if r.beta1 = get("momentum"); !scalar { // scalars have no velocity
 			r.rule = ruleMomentum
 		}
 		useClip = useClip && (get("clip") > 0 || scalar)
@@ -238,10 +238,9 @@ const (
 	ruleAdam
 )
 
-// Native kernels do the operations of Gorgonia's solvers in their order, but all in one
-// pass. Where the compiler does not fuse Gorgonia's products and sums they come to its
-// bits, but for what is next to 0 (see alive). Like the kernels of our own solvers they
-// come to the same bits on all processors.
+// nativeKernels do the operations of Gorgonia's solvers in the same order, but in one pass. Where
+// the compiler does not fuse Gorgonia's products and sums they give its bits, except for tiny
+// numbers (see alive). They give the same bits on all processors.
 type nativeKernels[T float] struct {
 	sgd               func(w, g []T, c *nativeCoef[T])
 	momentum, rmsprop func(w, g, v []T, c *nativeCoef[T])

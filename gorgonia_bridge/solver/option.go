@@ -12,7 +12,14 @@ import (
 	"gorgonia.org/tensor"
 )
 
-// hyper is what the options set.
+// An Option changes a hyperparameter of a solver. One that the solver does not
+// have, or a value that makes no sense, is an error of every Step.
+type Option struct {
+	name string
+	set  func(*hyper) error
+}
+
+// hyper holds the hyperparameters that the options set.
 type hyper struct {
 	rate, momentum, beta1, beta2, rho, eps, trust float64
 
@@ -22,16 +29,9 @@ type hyper struct {
 	nesterov   bool
 	maxSkipped int
 	schedule   Schedule       // nil: rate
-	times      func() float64 // nil: once; see WithBatchScale
+	times      func() float64 // nil: 1; see WithBatchScale
 	warmup     int            // steps
 	exclude    func(name string, shape tensor.Shape) bool
-}
-
-// An Option changes a hyperparameter of a solver. One that the solver does not
-// have, or a value that makes no sense, is an error of every Step.
-type Option struct {
-	name string
-	set  func(*hyper) error
 }
 
 func number(name string, x float64, in func(x float64) bool, want string, at func(*hyper) *float64) Option {

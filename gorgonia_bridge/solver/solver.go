@@ -5,7 +5,7 @@
 //	…
 //	s.Step(gorgonia.NodesToValueGrads(params))
 //
-// What they keep between steps belongs to the names of the parameters: their
+// Their state, such as moments, is kept by the names of the parameters: their
 // order does not matter, nor does the graph, which may be built anew. Save and
 // Load move it to another process, and so the bridge does; options stay what the
 // program says.
@@ -22,7 +22,7 @@
 //	solver.go    a Solver and its step; the constructors are in algorithm.go and option.go
 //	kernel.go    the loops, in Go and (kernel_amd64.go) in assembly
 //	schedule.go  learning rates
-//	native.go    Gorgonia's solvers with loops of ours
+//	native.go    fast steps for Gorgonia's own solvers
 //	state.go     Save and Load
 //	pending.go   a step in parts, which is deprecated
 package solver
@@ -44,8 +44,8 @@ import (
 // than WithMaxSkipped allows.
 var ErrNonFinite = errors.New("solver: gradients are not finite")
 
-// A Solver is one of the algorithms with what it keeps between steps. It is for
-// one goroutine.
+// A Solver is an optimizer with its state. The constructors, such as NewAdam, choose its algorithm,
+// and the training loop calls Step. It is for one goroutine.
 type Solver struct {
 	algorithm algorithm
 	hyper     hyper
@@ -53,7 +53,7 @@ type Solver struct {
 
 	steps   int // taken, not skipped
 	skipped int
-	inARow  int // of skipped
+	inARow  int // steps skipped since the last one that was taken
 	slots   map[string]*slot
 
 	calls   uint64 // of open
@@ -77,7 +77,7 @@ func (it *item) part(lo, hi int) (w, g, a, b array.Array) {
 	return it.w.Part(lo, hi), it.g.Part(lo, hi), it.kept[0].Part(lo, hi), it.kept[1].Part(lo, hi)
 }
 
-// A slot is what a solver keeps of one parameter.
+// A slot is the state of a solver for one parameter.
 type slot struct {
 	name     string
 	steps    int // that the parameter was in
@@ -86,7 +86,7 @@ type slot struct {
 	kept     []array.Array // as in algorithm.keeps
 	excluded bool
 	asked    bool   // whether excluded is known
-	call     uint64 // the last that it was in
+	call     uint64 // the last of Solver.calls that had the parameter
 }
 
 func newSolver(a algorithm, opts []Option) *Solver {
@@ -99,8 +99,8 @@ func newSolver(a algorithm, opts []Option) *Solver {
 	return s
 }
 
-// String returns the algorithm and its options. Solvers that say the same act
-// the same, but for WithExclude.
+// String returns the algorithm and its options. Solvers with equal strings act alike, but for
+// WithExclude.
 func (s *Solver) String() string {
 	if s.err != nil {
 		return s.algorithm.name + "(" + s.err.Error() + ")"
@@ -233,7 +233,7 @@ func newPart[T float](s *Solver, sl *slot, w, g, a, b []T, scratch *[]T) part[T]
 	return p
 }
 
-// item looks at parameter i.
+// item checks parameter i, and looks up its memory.
 func (s *Solver) item(i int, n gorgonia.ValueGrad) (item, error) {
 	named, ok := n.(gorgonia.Namer)
 	if !ok || named.Name() == "" {

@@ -11,39 +11,8 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/state"
 )
 
-const (
-	stateMagic   = "RRSO"
-	stateVersion = 1
-)
-
-// ErrState reports bytes that are not the saved state of this solver.
-var ErrState = errors.New("solver: not a state of this solver")
-
-// A Record is what a solver keeps of one parameter.
-type Record struct {
-	Steps  int                  // that the parameter was in
-	Values map[string][]float64 // "velocity"; or "mean", "square"; in the order of memory
-}
-
-// State returns a copy of what is kept, by the names of the parameters.
-func (s *Solver) State() map[string]Record {
-	out := make(map[string]Record, len(s.slots))
-	for name, sl := range s.slots {
-		r := Record{Steps: sl.steps, Values: make(map[string][]float64)}
-		for i, what := range s.algorithm.keeps {
-			values := make([]float64, sl.len)
-			for k := range values {
-				values[k] = sl.kept[i].At(k)
-			}
-			r.Values[what] = values
-		}
-		out[name] = r
-	}
-	return out
-}
-
-// Save writes what is kept. After the same steps it writes the same bytes on all
-// peers. Options are not in it.
+// Save writes the state of the solver, for newcomers and checkpoints. After the same steps it
+// writes the same bytes on all peers. Options are not in it.
 //
 //	+--------+---------+-----------+-------+---------+--------+-------+
 //	| "RRSO" | version | algorithm | steps | skipped | in row | count |
@@ -84,8 +53,8 @@ func (s *Solver) Save(w io.Writer) error {
 	return nil
 }
 
-// Load takes over what Save wrote, in this process or another, in place of what
-// is kept. Whether lengths are those of the model shows in the next Step. Errors
+// Load takes over what Save wrote, in this process or another, in place of the
+// current state. Whether lengths are those of the model shows in the next Step. Errors
 // about what it reads wrap ErrState; then nothing changes.
 func (s *Solver) Load(r io.Reader) error {
 	if s.err != nil {
@@ -103,6 +72,37 @@ func (s *Solver) Load(r io.Reader) error {
 	}
 	s.steps, s.skipped, s.inARow, s.slots = steps, skipped, inARow, slots
 	return nil
+}
+
+const (
+	stateMagic   = "RRSO"
+	stateVersion = 1
+)
+
+// ErrState reports bytes that are not the saved state of this solver.
+var ErrState = errors.New("solver: not a state of this solver")
+
+// A Record is the state of a solver for one parameter.
+type Record struct {
+	Steps  int                  // that the parameter was in
+	Values map[string][]float64 // "velocity"; or "mean", "square"; in the order of memory
+}
+
+// State returns a copy of the state, by the names of the parameters.
+func (s *Solver) State() map[string]Record {
+	out := make(map[string]Record, len(s.slots))
+	for name, sl := range s.slots {
+		r := Record{Steps: sl.steps, Values: make(map[string][]float64)}
+		for i, what := range s.algorithm.keeps {
+			values := make([]float64, sl.len)
+			for k := range values {
+				values[k] = sl.kept[i].At(k)
+			}
+			r.Values[what] = values
+		}
+		out[name] = r
+	}
+	return out
 }
 
 // readSlots reads parameters of which each has so many arrays.

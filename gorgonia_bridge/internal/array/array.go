@@ -1,5 +1,4 @@
-// Package array finds the elements of Gorgonia's values, float32 or float64, where
-// they lie.
+// Package array gives the memory of Gorgonia's values as slices of float32 or float64.
 package array
 
 import (
@@ -18,8 +17,8 @@ type Array = array.Array
 // New returns n zeros of so many bytes each, 4 or 8.
 func New(size, n int) Array { return array.New(size, n) }
 
-// Of returns the very memory of v, of a scalar too: what is written there is the new
-// value. The error says what v is instead of float32 or float64 without gaps.
+// Of returns the memory of v, not a copy, even for a scalar. If v is not contiguous float32 or
+// float64, the error says what it is, without a subject.
 func Of(v gorgonia.Value) (Array, error) {
 	switch v := v.(type) {
 	case *gorgonia.F32:

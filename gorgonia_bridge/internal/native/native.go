@@ -14,8 +14,9 @@ import (
 	"gorgonia.org/tensor"
 )
 
-// A Solver is one of Gorgonia's, seen from inside. It has numbers, and it keeps two or three
-// values of each parameter, or nothing.
+// A Solver gives access to the unexported fields of one of Gorgonia's solvers: its numbers
+// (options, and a step counter), and its state of two or three values for each parameter. The
+// bridge saves and loads them, and package solver makes steps with them.
 type Solver struct {
 	numbers []field
 
@@ -33,7 +34,7 @@ type field struct {
 	reflect.Value
 }
 
-// Open returns what is in s, or why it cannot be known.
+// Open returns access to the fields of s, or why they are not known.
 func Open(s gorgonia.Solver) (*Solver, error) {
 	switch s.(type) {
 	case nil:
@@ -146,7 +147,7 @@ func (s *Solver) SetNumbers(all []Number) {
 	}
 }
 
-// Floats returns where the numbers are that are float64.
+// Floats returns the names and addresses of the numbers that are float64.
 func (s *Solver) Floats() (names []string, at []*float64) {
 	for _, f := range s.numbers {
 		if f.CanFloat() {

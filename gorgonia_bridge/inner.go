@@ -1,0 +1,163 @@
+package bridge
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+
+	"gorgonia.org/gorgonia"
+
+	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/native"
+	ours "github.com/ringrun/ringrun/gorgonia_bridge/solver"
+)
+
+// inner is the solver that the program has given to Bridge.Solver. It is either one of Gorgonia's, whose
+// options and state the bridge reaches through package native, or one that saves its state itself.
+type inner struct {
+	solver  gorgonia.Solver // nil before Bridge.Solver
+	stepper gorgonia.Solver // makes its steps: see solver.StepperOf
+	err     error           // why it cannot be used
+	zeroes  bool            // it zeroes the gradients that it has used
+
+	// For one of Gorgonia's.
+	native  *native.Solver
+	options []string // its options when it was wrapped
+	tuning  tuning
+}
+
+func newInner(s gorgonia.Solver) inner {
+	in := inner{solver: s, stepper: s, zeroes: true} // as Gorgonia's do
+	if _, own := s.(elastic.State); own {
+		_, in.zeroes = s.(*ours.Solver)
+	} else if n, err := native.Open(s); err != nil {
+		in.err = fmt.Errorf("bridge: %w", err)
+	} else {
+		in.native, in.options, in.tuning = n, optionsOf(n.Numbers()), tuningOf(n)
+	}
+	if fast := ours.StepperOf(s); fast != nil {
+		in.stepper = fast
+	}
+	return in
+}
+
+// state returns the solver if it saves its state itself, or nil.
+func (in *inner) state() elastic.State {
+	s, _ := in.solver.(elastic.State)
+	return s
+}
+
+// name returns the description that peers compare.
+func (in *inner) name() string {
+	if s, ok := in.solver.(fmt.Stringer); ok && in.state() != nil {
+		return s.String()
+	}
+	return in.typeName()
+}
+
+// typeName returns "" for no solver.
+func (in *inner) typeName() string {
+	if in.solver == nil {
+		return ""
+	}
+	return fmt.Sprintf("%T", in.solver)
+}
+
+// setOptions sets the options of one of Gorgonia's solvers after a checkpoint was loaded. then
+// lists those that the earlier program was started with. An option that this program was started
+// with, too, keeps its saved value, which a schedule in the loop may have set. Any other gets the
+// value in mine, from before the load.
+func (in *inner) setOptions(mine, saved []native.Number, then []string) {
+	numbers := slices.Clone(saved)
+	for _, option := range in.options {
+		at := slices.IndexFunc(numbers, func(n native.Number) bool { return strings.HasPrefix(option, n.Name+" ") })
+		if !slices.Contains(then, option) {
+			numbers[at] = mine[at]
+		}
+	}
+	in.native.SetNumbers(numbers)
+	in.tuning.resumed = in.tuning.rate()
+}
+
+// optionsOf returns the options among the numbers of a solver of Gorgonia, each as "eta 0.001".
+func optionsOf(numbers []native.Number) []string {
+	out := []string{}
+	for _, n := range numbers {
+		if n.Name != "iter" { // counts its steps
+			out = append(out, n.String())
+		}
+	}
+	return out
+}
+
+// A tuning keeps the float options of one of Gorgonia's solvers equal on all peers. Many loops set
+// the learning rate in every step by a counter of their own, which starts at 0 in a newcomer. So
+// all peers use the options of one of them: see adapter.Tuned.
+type tuning struct {
+	names []string
+	at    []*float64 // in the solver
+
+	follows bool    // other numbers than this peer's own were used in the last step
+	warned  bool    // the user has been warned of that
+	resumed float64 // the rate at which a checkpoint was written, until the first step after it; 0: none
+}
+
+const rateName = "eta"
+
+func tuningOf(s *native.Solver) (t tuning) {
+	t.names, t.at = s.Floats()
+	return t
+}
+
+// rate returns the learning rate, or 0.
+func (t *tuning) rate() float64 {
+	if i := slices.Index(t.names, rateName); i >= 0 {
+		return *t.at[i]
+	}
+	return 0
+}
+
+// Numbers returns the float options of the solver.
+func (gs *gradients) Numbers() []float64 {
+	t := &gs.inner.tuning
+	all := make([]float64, len(t.at))
+	for i, at := range t.at {
+		all[i] = *at
+	}
+	return all
+}
+
+// Use sets them to those that all peers use in this step.
+func (gs *gradients) Use(numbers []float64, mine bool) {
+	if text := gs.inner.tuning.use(numbers, mine); text != "" {
+		gs.warn("bridge: " + text + ". If the program counts steps itself, as for a schedule, its counter began anew: take the number of steps from Group.Steps")
+	}
+}
+
+// use sets the options, and returns a warning or "".
+func (t *tuning) use(numbers []float64, mine bool) (warning string) {
+	own, before := t.rate(), t.resumed
+	if t.resumed = 0; before > 0 && own > 0 && math.Abs(math.Log(own/before)) > math.Log(1.5) {
+		warning = fmt.Sprintf("the learning rate is %v in the first step after a checkpoint that was written at %v", own, before)
+	}
+	if mine && t.follows {
+		warning = fmt.Sprintf("the learning rate is %v from here on, as this peer sets it: the one that all followed has left", own)
+	}
+	t.follows = false
+	for i, at := range t.at {
+		if *at == numbers[i] || math.IsNaN(numbers[i]) {
+			continue
+		}
+		if t.follows = true; !t.warned {
+			t.warned = true
+			name := t.names[i]
+			if name == rateName {
+				name = "learning rate"
+			}
+			warning = fmt.Sprintf("the %s is %v here and %v on the peer that was there first, which all use", name, *at, numbers[i])
+		}
+		*at = numbers[i]
+	}
+	return warning
+}
