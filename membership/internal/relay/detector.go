@@ -8,12 +8,22 @@ import (
 	"math"
 	"net/netip"
 	"slices"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/ringrun/ringrun/membership/internal/consensus"
 	"github.com/ringrun/ringrun/membership/internal/hello"
 )
+
+// A detector is the part of a Network that says whether a member is dead.
+type detector struct {
+	net       *Network
+	agreement atomic.Pointer[Agreement] // nil: there is none yet
+}
+
+// Report tells the detector to whom it reports missing members.
+func (d *detector) Report(a Agreement) { d.agreement.Store(&a) }
 
 // Probe finds out whether a member is dead; the loop of a node calls it for those that keep a
 // change of view waiting. A peer holds its port for its whole life, and an ID belongs to one start
@@ -29,17 +39,17 @@ import (
 // A peer that can only dial outwards has no port at which a connection could be refused. In place
 // of a proof it may be given up, when no member has heard of it for long: consensus/failures.go
 // says why that is safe.
-func (n *Network) Probe(ctx context.Context, id, addr string) Verdict {
+func (d *detector) Probe(ctx context.Context, id, addr string) Verdict {
 	patience, hidden := probeTimeout, OnlyDialsOut(addr)
 	if hidden {
 		patience = longProbe
 	}
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	if a := n.agreement.Load(); hidden && a != nil && (*a).Awake() && n.giveUp(ctx, id, addr) {
+	if a := d.agreement.Load(); hidden && a != nil && (*a).Awake() && d.giveUp(ctx, id, addr) {
 		return GivenUp
 	}
-	return n.check(ctx, id, addr)
+	return d.check(ctx, id, addr)
 }
 
 // A Verdict is what a probe has found out about a peer.
@@ -66,25 +76,25 @@ const (
 )
 
 // Answers reports whether a peer answers in time; one that can only dial outwards may take longer.
-func (n *Network) Answers(ctx context.Context, id, addr string, patience time.Duration) bool {
+func (d *detector) Answers(ctx context.Context, id, addr string, patience time.Duration) bool {
 	if OnlyDialsOut(addr) {
 		patience = longProbe
 	}
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	return n.check(ctx, id, addr) == Alive
+	return d.check(ctx, id, addr) == Alive
 }
 
 // check pings a peer over its kept connection, or else says hello at its address.
-func (n *Network) check(ctx context.Context, id, addr string) Verdict {
+func (d *detector) check(ctx context.Context, id, addr string) Verdict {
 	to, err := netip.ParseAddrPort(addr)
 	if err != nil {
 		return Unknown
 	}
-	if to.Addr().IsLoopback() && !n.Listens.Addr().IsLoopback() {
+	if to.Addr().IsLoopback() && !d.net.Listens.Addr().IsLoopback() {
 		return Unknown // the loopback of which host?
 	}
-	if c := n.connTo(to); c != nil && c.id == id { // it has proved who it is, and one round trip is enough
+	if c := d.net.connTo(to); c != nil && c.id == id { // it has proved who it is, and one round trip is enough
 		select {
 		case <-c.ping():
 			return Alive
@@ -93,13 +103,13 @@ func (n *Network) check(ctx context.Context, id, addr string) Verdict {
 			return Unknown
 		}
 	}
-	w, _, err := n.Ask(ctx, addr)
+	w, _, err := d.net.Ask(ctx, addr)
 	switch {
 	case err == nil && w.ID == id:
 		return Alive
 	case err != nil && !errors.Is(err, syscall.ECONNREFUSED):
 		return Unknown
-	case n.pool.countedOn(id):
+	case d.net.pool.countedOn(id):
 		return DeadInTime
 	}
 	return Dead
@@ -107,16 +117,16 @@ func (n *Network) check(ctx context.Context, id, addr string) Verdict {
 
 // Watch keeps a stream to a member open, and probes the member when that ends, as it does at once
 // when a process is killed. It returns when the member is dead or given up, or ctx ends.
-func (n *Network) Watch(ctx context.Context, id, addr string) Verdict {
+func (d *detector) Watch(ctx context.Context, id, addr string) Verdict {
 	last := lastHoldPause
 	if OnlyDialsOut(addr) {
 		last = outHoldPause
 	}
 	for pause := firstHoldPause; ; pause = min(2*pause, last) {
-		if n.holdStream(ctx, id, addr) {
+		if d.holdStream(ctx, id, addr) {
 			pause = firstHoldPause
 		}
-		if v := n.Probe(ctx, id, addr); v != Alive && v != Unknown {
+		if v := d.Probe(ctx, id, addr); v != Alive && v != Unknown {
 			return v
 		}
 		if !sleep(ctx, pause) {
@@ -127,8 +137,8 @@ func (n *Network) Watch(ctx context.Context, id, addr string) Verdict {
 
 // holdStream keeps a stream to a peer open and returns when it is lost, or ctx ends. It returns false,
 // at once, if there is no getting through, or somebody else answers there.
-func (n *Network) holdStream(ctx context.Context, id, addr string) bool {
-	s, w, err := n.Dial(ctx, addr, hello.Hold)
+func (d *detector) holdStream(ctx context.Context, id, addr string) bool {
+	s, w, err := d.net.Dial(ctx, addr, hello.Hold)
 	if err != nil {
 		return false
 	}
@@ -198,21 +208,21 @@ func longEnough(all []silence) bool {
 
 // giveUp reports whether a peer that can only dial outwards is given up: no member has heard
 // of it for long. From then on this peer does not count on it.
-func (n *Network) giveUp(ctx context.Context, id, addr string) bool {
+func (d *detector) giveUp(ctx context.Context, id, addr string) bool {
 	at, err := netip.ParseAddrPort(addr)
-	members := n.pool.view()
-	if err != nil || n.outwards.Load() || len(members) > mostAsked {
+	members := d.net.pool.view()
+	if err != nil || d.net.outwards.Load() || len(members) > mostAsked {
 		return false
 	}
-	heard := []silence{n.pool.silenceOf(id)}
+	heard := []silence{d.net.pool.silenceOf(id)}
 	if !longEnough(heard) {
 		return false // lest all are asked at each tick
 	}
 	for other, addr := range members {
-		if other == id || other == n.Self.ID || Virtual(addr.Addr()) {
+		if other == id || other == d.net.Self.ID || Virtual(addr.Addr()) {
 			continue
 		}
-		s, dead, err := n.askSilence(ctx, other, addr, at)
+		s, dead, err := d.askSilence(ctx, other, addr, at)
 		switch {
 		case err != nil:
 			return false
@@ -220,12 +230,12 @@ func (n *Network) giveUp(ctx context.Context, id, addr string) bool {
 			heard = append(heard, s)
 		}
 	}
-	return n.pool.giveUp(id, heard)
+	return d.net.pool.giveUp(id, heard)
 }
 
 // askSilence asks a member how long a peer was silent. A member may be dead itself.
-func (n *Network) askSilence(ctx context.Context, member string, at, about netip.AddrPort) (s silence, dead bool, err error) {
-	c, w, err := n.dialFirst(ctx, n.directRoutes(member, at), hello.Relay)
+func (d *detector) askSilence(ctx context.Context, member string, at, about netip.AddrPort) (s silence, dead bool, err error) {
+	c, w, err := d.net.dialFirst(ctx, d.net.directRoutes(member, at), hello.Relay)
 	if errors.Is(err, syscall.ECONNREFUSED) {
 		return silence{}, true, nil
 	}
@@ -245,23 +255,23 @@ func (n *Network) askSilence(ctx context.Context, member string, at, about netip
 
 // silenceAt returns how long the peer with an address was silent. This peer may not know that
 // address yet.
-func (n *Network) silenceAt(to netip.AddrPort) silence {
-	if id := n.idOf(to); id != "" {
-		return n.pool.silenceOf(id)
+func (d *detector) silenceAt(to netip.AddrPort) silence {
+	if id := d.net.idOf(to); id != "" {
+		return d.net.pool.silenceOf(id)
 	}
 	return silence{heard: time.Now()}
 }
 
 // reportMissing tells the agreement of a member whose connection has ended, when its silence is
 // long enough to give it up, and again until it is back or out of the view.
-func (n *Network) reportMissing(id string, since silence) {
-	a := n.agreement.Load()
-	if a == nil || n.outwards.Load() {
+func (d *detector) reportMissing(id string, since silence) {
+	a := d.agreement.Load()
+	if a == nil || d.net.outwards.Load() {
 		return
 	}
-	n.running.Go(func() {
+	d.net.running.Go(func() {
 		wait := since.patience() - time.Since(since.heard)
-		for ; sleep(n.ctx, wait) && n.pool.stillMissing(id, since); wait = since.patience() {
+		for ; sleep(d.net.ctx, wait) && d.net.pool.stillMissing(id, since); wait = since.patience() {
 			(*a).Missed(id)
 		}
 	})
@@ -269,13 +279,13 @@ func (n *Network) reportMissing(id string, since silence) {
 
 // Slept records that this process did not run for some time. What others have sent meanwhile is
 // still to be read, so their silence counts from now.
-func (n *Network) Slept(t time.Duration) {
+func (d *detector) Slept(t time.Duration) {
 	if t < minSleep {
 		return
 	}
-	n.pool.mu.Lock()
-	defer n.pool.mu.Unlock()
-	n.pool.woke = time.Now()
+	d.net.pool.mu.Lock()
+	defer d.net.pool.mu.Unlock()
+	d.net.pool.woke = time.Now()
 }
 
 // silenceOf returns how long this peer has not heard of one that can only dial outwards. If that

@@ -44,6 +44,7 @@ import (
 // relay for others. Package membership has one for its port.
 type Network struct {
 	Config
+	detector
 	stunEndpoint
 	port    Port
 	routes  *routes
@@ -51,10 +52,9 @@ type Network struct {
 	streams *streams
 	turn    atomic.Uint32 // which of several relays gets the next packet
 
-	address   atomic.Pointer[netip.AddrPort] // by which the others know this peer: where it listens, or its virtual address
-	outwards  atomic.Bool                    // this peer can only dial outwards
-	gossip    atomic.Pointer[Gossip]         // nil: there is none yet
-	agreement atomic.Pointer[Agreement]      // likewise
+	address  atomic.Pointer[netip.AddrPort] // by which the others know this peer: where it listens, or its virtual address
+	outwards atomic.Bool                    // this peer can only dial outwards
+	gossip   atomic.Pointer[Gossip]         // nil: there is none yet
 
 	seen     atomic.Pointer[netip.AddrPort] // from where the packets of this peer come, as a member has said
 	seenOnce sync.Once                      // closes observed
@@ -109,7 +109,7 @@ type Config struct {
 func New(ctx context.Context, cfg Config, port Port) *Network {
 	n := &Network{Config: cfg, port: port, routes: newRoutes(), streams: newStreams(cfg.Rate), observed: make(chan struct{}), ctx: ctx}
 	n.TLS = sync.OnceValues(cfg.TLS)
-	n.pool = newPool(n)
+	n.pool, n.detector.net = newPool(n), n
 	n.stunEndpoint = stunEndpoint{answers: n.mayAnswer, send: func(b []byte, to netip.AddrPort) { n.transmit(b, to) }}
 	n.seen.Store(new(netip.AddrPort))
 	n.address.Store(&n.Listens)
@@ -124,9 +124,6 @@ func (n *Network) Begin(g Gossip) {
 	n.gossip.Store(&g)
 	n.pool.changed()
 }
-
-// Report tells the Network to whom it reports missing members.
-func (n *Network) Report(a Agreement) { n.agreement.Store(&a) }
 
 // Addr returns the address by which the others know this peer.
 func (n *Network) Addr() netip.AddrPort { return *n.address.Load() }
