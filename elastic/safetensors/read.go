@@ -10,6 +10,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 )
@@ -227,30 +228,12 @@ type Element interface {
 
 // typesOf returns the types of a file that can be read as T. The first is the one that T is written
 // as.
-func typesOf[T Element]() []Type {
-	switch any(*new(T)).(type) {
-	case float64:
-		return []Type{F64}
-	case float32:
-		return []Type{F32}
-	case int64:
-		return []Type{I64}
-	case int32:
-		return []Type{I32}
-	case int16:
-		return []Type{I16}
-	case int8:
-		return []Type{I8}
-	case uint64:
-		return []Type{U64}
-	case uint32:
-		return []Type{U32}
-	case uint16:
-		return []Type{U16, F16, BF16}
-	case bool:
-		return []Type{Bool}
-	}
-	return []Type{U8}
+func typesOf[T Element]() []Type { return elementTypes[reflect.TypeFor[T]().Kind()] }
+
+var elementTypes = map[reflect.Kind][]Type{
+	reflect.Float64: {F64}, reflect.Float32: {F32}, reflect.Bool: {Bool},
+	reflect.Int64: {I64}, reflect.Int32: {I32}, reflect.Int16: {I16}, reflect.Int8: {I8},
+	reflect.Uint64: {U64}, reflect.Uint32: {U32}, reflect.Uint16: {U16, F16, BF16}, reflect.Uint8: {U8},
 }
 
 // pieceLen is how many elements are converted at a time.

@@ -39,44 +39,30 @@ func (kern *kernel) sgemm(tA, tB blas.Transpose, m, n, k int, alpha float32, a [
 	}
 }
 
-// What gonum panics with.
-const (
-	mLT0         = "blas: m < 0"
-	nLT0         = "blas: n < 0"
-	kLT0         = "blas: k < 0"
-	badTranspose = "blas: illegal transpose"
-	badLdA       = "blas: bad leading dimension of A"
-	badLdB       = "blas: bad leading dimension of B"
-	badLdC       = "blas: bad leading dimension of C"
-	shortA       = "blas: insufficient length of a"
-	shortB       = "blas: insufficient length of b"
-	shortC       = "blas: insufficient length of c"
-)
-
-// check panics as gonum does, and in the same order.
+// check panics as gonum does, in the same words and order.
 func check(tA, tB blas.Transpose, m, n, k int, a []float32, lda int, b []float32, ldb int, c []float32, ldc int) {
 	rowsA, colsA := stored(tA, m, k)
 	rowsB, colsB := stored(tB, k, n)
 	switch {
 	case m < 0:
-		panic(mLT0)
+		panic("blas: m < 0")
 	case n < 0:
-		panic(nLT0)
+		panic("blas: n < 0")
 	case k < 0:
-		panic(kLT0)
+		panic("blas: k < 0")
 	case lda < max(1, colsA):
-		panic(badLdA)
+		panic("blas: bad leading dimension of A")
 	case ldb < max(1, colsB):
-		panic(badLdB)
+		panic("blas: bad leading dimension of B")
 	case ldc < max(1, n):
-		panic(badLdC)
+		panic("blas: bad leading dimension of C")
 	case m == 0 || n == 0:
 	case short(a, rowsA, colsA, lda):
-		panic(shortA)
+		panic("blas: insufficient length of a")
 	case short(b, rowsB, colsB, ldb):
-		panic(shortB)
+		panic("blas: insufficient length of b")
 	case short(c, m, n, ldc):
-		panic(shortC)
+		panic("blas: insufficient length of c")
 	}
 }
 
@@ -94,7 +80,7 @@ func stored(t blas.Transpose, rows, cols int) (int, int) {
 	case blas.Trans, blas.ConjTrans:
 		return cols, rows
 	}
-	panic(badTranspose)
+	panic("blas: illegal transpose")
 }
 
 // A matrix has element (i, j) at data[i*row + j*col]. One of row and col is 1.

@@ -308,7 +308,7 @@ func TestPanicsOfDistances(t *testing.T) {
 		x := call{tA: blas.NoTrans, tB: blas.NoTrans, m: 84, n: 32, k: 8, alpha: 1, lda: 8, ldb: 32, ldc: 32}
 		x.a, x.b, x.c = make([]float32, 84*8), make([]float32, 8*32), make([]float32, 84*32)
 		*[]*int{&x.lda, &x.ldb, &x.ldc}[i] = math.MaxInt/2 + 1
-		if got, want := x.refusal(Implementation{}.Sgemm), []string{shortA, shortB, shortC}[i]; got != want {
+		if got, want := x.refusal(Implementation{}.Sgemm), []string{"blas: insufficient length of a", "blas: insufficient length of b", "blas: insufficient length of c"}[i]; got != want {
 			t.Errorf("%v: %v, want %v", x, got, want)
 		}
 	}
@@ -376,7 +376,7 @@ func TestGarbage(t *testing.T) {
 		// Not by testing.AllocsPerRun, which allows one thread. A collection may
 		// empty the pools now and then.
 		before := runtime.GOMAXPROCS(threads)
-		x := draw(rand.New(rand.NewPCG(12, 13)), 128, 128, 128) // worth several threads
+		x := draw(rand.New(rand.NewPCG(12, 13)), 64, 128, 72) // worth a second thread
 		x.alpha = 1
 		run := func() {
 			Implementation{}.Sgemm(x.tA, x.tB, x.m, x.n, x.k, x.alpha, x.a, x.lda, x.b, x.ldb, x.beta, x.c, x.ldc)

@@ -1,5 +1,7 @@
 //go:build !noasm
 
+//lint:file-ignore U1000 the assembly reads the constants at the end
+
 package solver
 
 import (
@@ -116,7 +118,7 @@ func peakAVX2(x *float32, n int) uint32
 //go:noescape
 func squaresAVX2(x *float32, n int, lane *[8]float64)
 
-// Constants of ALIVE and ROOTED.
+// Constants of the macros ALIVE and ROOTED.
 var (
 	unsigned   = repeated(math.MaxInt32) // all bits but the sign
 	leasts     = repeated(math.Float32bits(least))
