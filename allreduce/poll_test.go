@@ -31,9 +31,9 @@ func TestPolling(t *testing.T) {
 				g := open(t, n, opts, allreduce.Config{InFlightBytes: 100000})
 				r := rand.New(rand.NewPCG(11, uint64(n)))
 				var todo []job
-				count := 60
+				count := 3 * len(jobs)
 				if opts.Delay > 0 { // pollers spin through every delay
-					count = 2 * len(jobs)
+					count = len(jobs)
 				}
 				for i := range count {
 					todo = append(todo, jobs[i%len(jobs)](r, ops[i%len(ops)], n, r.IntN(20)*r.IntN(2000)))

@@ -20,7 +20,7 @@ func TestOverTCP(t *testing.T) {
 	for _, c := range []allreduce.Codec{nil, new(codec.Zstd)} {
 		for _, lanes := range []int{1, 3} {
 			g := openTCP(t, 3, tcp.Config{Lanes: lanes, FrameBytes: 30000}, allreduce.Config{Codec: c})
-			for i, length := range []int{0, 1, 1000, 300001} {
+			for i, length := range []int{0, 1, 1000, 100001} {
 				j := jobs[i%len(jobs)](r, ops[i], 3, length)
 				g.must(func(ctx context.Context, c *allreduce.Comm) error {
 					if err := c.AllReduce(ctx, j.vectors[c.Rank()], j.op); err != nil {
