@@ -105,13 +105,13 @@ type Request struct {
 	Close  bool    `json:"close,omitempty"`  // answered with nothing
 }
 
-// Listen opens the host's door.
+// Listen asks a host to open its Door.
 type Listen struct {
 	Token Token `json:"token"`
 	Name  Token `json:"name"`
 }
 
-// Tries are those at the doors of others.
+// Tries ask a host to dial the Doors of others.
 type Tries struct {
 	Token   Token    `json:"token"`
 	Targets []Target `json:"targets"`

@@ -344,7 +344,7 @@ func (a *agent) detach() {
 	a.out = nil
 	a.outMu.Unlock()
 	if null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0); err == nil {
-		for fd := range 3 { // ssh waits until nobody holds its pipes
+		for fd := range 3 { // ssh ends only when its pipes are closed
 			_ = unix.Dup2(int(null.Fd()), fd)
 		}
 		null.Close()

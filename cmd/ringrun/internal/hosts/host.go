@@ -369,7 +369,7 @@ func Of(addrs []string) []string {
 }
 
 // ParseListen reads where to listen: a port stands for one that only this
-// machine reaches.
+// host reaches.
 func ParseListen(s string) (string, error) {
 	if s == "" {
 		return "", nil

@@ -99,14 +99,13 @@ func (x *dialer) fits() error {
 	if x.opts.step != nil {
 		peers = x.opts.step.Size
 	}
+	perHost := make([]int, len(x.conns))
+	for _, host := range x.opts.place {
+		perHost[host]++
+	}
 	var full []string
 	for i, c := range x.conns {
-		workers := 0
-		for _, at := range x.opts.place {
-			if at == i {
-				workers++
-			}
-		}
+		workers := perHost[i]
 		if why := c.Capacity.Lacks(workers, peers); why != "" {
 			return fmt.Errorf("%s on host %s: %s", console.Count(workers, "worker"), c.Host.Name, why)
 		}

@@ -26,7 +26,7 @@ type job struct {
 	*pool
 	notices notices
 	events  chan connEvent
-	quit    chan struct{} // closed when nobody reads events any more
+	quit    chan struct{} // closed when the loop no longer reads events
 	cancel  context.CancelFunc
 	readers sync.WaitGroup
 	audit   auditFile

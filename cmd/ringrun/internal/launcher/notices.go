@@ -215,7 +215,7 @@ func (n *notices) nextContact() int {
 // tellJoin prints the command that joins the run at an address.
 func (n *notices) tellJoin(addr, prefix string) {
 	how := ""
-	if n.cred.Shared != "" {
+	if n.cred.Given {
 		how = " (elsewhere with the same secret)"
 	}
 	n.out.Note("%sone more peer: %s%s", prefix, n.opts.joining(addr), how)

@@ -157,7 +157,7 @@ func (p *pool) env(w *worker) []string {
 	o := &p.opts
 	c := o.worker
 	m := &c.Membership
-	m.ID, m.Run, m.Secret, m.Expect = w.id, p.cred.Run(), p.cred.Secret, 1 // newcomers wait for nobody
+	m.ID, m.Run, m.Secret, m.Expect = w.id, p.cred.Run(), p.cred.Secret, 1 // a newcomer waits for no other peer
 	// The variables of torchrun, for programs that read them. Newcomers have no rank among the first workers.
 	ranks := []string{"LOCAL_RANK=" + strconv.Itoa(w.slot.local)}
 	switch {

@@ -67,7 +67,7 @@ func (n *notices) slow(s *event.SlowPeer, is bool) {
 }
 
 // paceIsNews reports whether it is worth a line that a peer has become slow, or is no longer.
-// What comes and goes, as on a busy machine, is told the first time, the fourth, and then more
+// What comes and goes, as on a busy host, is told the first time, the fourth, and then more
 // and more seldom.
 func (l *stallLog) paceIsNews(id string, slow bool) bool {
 	p := l.slow[id]

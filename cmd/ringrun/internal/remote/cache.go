@@ -107,7 +107,7 @@ func readCache(dir string) ([]cached, error) {
 		c := cached{dir: filepath.Join(dir, e.Name())}
 		_ = filepath.WalkDir(c.dir, func(_ string, d fs.DirEntry, err error) error {
 			if err != nil {
-				return nil // somebody else removes it
+				return nil // another process removes it
 			}
 			if st, err := d.Info(); err == nil {
 				if st.ModTime().After(c.used) {
@@ -127,7 +127,7 @@ func readCache(dir string) ([]cached, error) {
 // remove does nothing to what is in use.
 func (c cached) remove() (gone bool, err error) {
 	f, err := os.OpenFile(filepath.Join(c.dir, lockName), os.O_CREATE|os.O_RDWR, 0o600)
-	if errors.Is(err, fs.ErrNotExist) { // somebody else was faster
+	if errors.Is(err, fs.ErrNotExist) { // another process was faster
 		return true, nil
 	}
 	if err != nil {
@@ -137,7 +137,7 @@ func (c cached) remove() (gone bool, err error) {
 	if syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) != nil {
 		return false, nil
 	}
-	err = os.Rename(c.dir, c.dir+goneSuffix) // at once: nobody finds half of it
+	err = os.Rename(c.dir, c.dir+goneSuffix) // atomically, so that no launcher finds half of it
 	if err == nil {
 		err = os.RemoveAll(c.dir + goneSuffix)
 	}

@@ -110,7 +110,7 @@ func pePlatform(f io.ReaderAt) []string {
 }
 
 // fits reports whether an executable for some platforms runs on one. All that is
-// known of a machine is its kernel, which may run 32-bit programs as well.
+// known of a host is its kernel, which may run 32-bit programs as well.
 func fits(platforms []string, on string) bool {
 	return len(platforms) == 0 || slices.Contains(platforms, on) ||
 		on == "linux/amd64" && slices.Contains(platforms, "linux/386")

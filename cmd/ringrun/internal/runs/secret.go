@@ -32,7 +32,7 @@ const minSecret = 16 // bytes
 // FindCredential. The second half of this file is ringrun ticket, which hands it to others.
 type Credential struct {
 	Secret []byte
-	Shared string // the option or variable by which the user gave it; "": it was made or found here
+	Given  bool // by the user, who can give it on other hosts too; else it was made or found here
 }
 
 // Run is the name of the run. It is derived from the secret, and does not give it away.
@@ -52,7 +52,7 @@ func FindCredential(secretFile string, join []string, env string, r Records) (Cr
 		if err != nil || len(secret) < minSecret {
 			return Credential{}, fmt.Errorf("RINGRUN_SECRET: want at least %d bytes in hex: openssl rand -hex 32 makes some", minSecret)
 		}
-		return Credential{secret, "RINGRUN_SECRET=…"}, nil
+		return Credential{secret, true}, nil
 	}
 	if len(join) == 0 {
 		secret := make([]byte, 32)
@@ -99,15 +99,14 @@ func ReadSecretFile(name string) (Credential, error) {
 	if len(b) < minSecret {
 		return Credential{}, fmt.Errorf("-secret-file %s: %d bytes, want at least %d: openssl rand -hex 32 makes some", name, len(b), minSecret)
 	}
-	shared := "-secret-file FILE"
 	if secret, err := hex.DecodeString(string(b)); err == nil && len(secret) >= minSecret {
-		return Credential{secret, shared}, nil
+		return Credential{secret, true}, nil
 	}
 	if strings.Trim(string(b), "0123456789abcdefABCDEF") == "" && len(b) >= 2*minSecret-1 {
 		fmt.Fprintf(os.Stderr, "ringrun: -secret-file %s: %d hex digits are no whole number of bytes, so they are taken as a passphrase: is one missing?\n", name, len(b))
 	}
 	sum := sha256.Sum256(b)
-	return Credential{sum[:], shared}, nil
+	return Credential{sum[:], true}, nil
 }
 
 // maxSecret is the size above which a file is surely not a secret.
