@@ -154,7 +154,7 @@ func (s settings) continueText(m *model, known *text, chars []byte, rng *rand.Ra
 // measure prints how many bits the model needs for a character of a text.
 func (s settings) measure(m *model, known *text, path string, chars []byte, out io.Writer) error {
 	if len(chars) <= s.shape.context {
-		return fmt.Errorf("%s has %d characters, and the model foresees one from the %d before it", path, len(chars), s.shape.context)
+		return fmt.Errorf("%s has %d characters, and the model predicts one from the %d before it", path, len(chars), s.shape.context)
 	}
 	bits, err := m.bits(known.encode(chars))
 	if err == nil && example.Finite(bits) == nil {

@@ -90,7 +90,7 @@ func TestFilesAreChecked(t *testing.T) {
 		"-load " + file("[7,7]"):       "its alphabet has 7 twice",
 		"-load " + file("[7]"):         "has an embedding [] and a hidden layer [] for 1 characters",
 		"-load " + path + " -hidden 9": "-hidden 9, but the model of -load has 8",
-		"-load " + path + " -predict " + write(t, "tiny", []byte("if")): "tiny has 2 characters, and the model foresees one from the 8 before it",
+		"-load " + path + " -predict " + write(t, "tiny", []byte("if")): "tiny has 2 characters, and the model predicts one from the 8 before it",
 	} {
 		err := run(t.Context(), strings.Fields(args), io.Discard, io.Discard)
 		if err == nil || !strings.Contains(err.Error(), want) {

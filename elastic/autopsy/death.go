@@ -76,7 +76,7 @@ func (x *analysis) vanished(p *worker) (What, string) {
 	case p.box.Header.Keeper != "":
 		return HostGone, fmt.Sprintf("is gone, or out of reach, with its host: only the copy of its black box at %s is left", x.nameOf(p.box.Header.Keeper))
 	case p.state == Gone:
-		return Vanished, "is gone, and nobody saw how: it was killed together with its launcher, or has exited without a word"
+		return Vanished, "is gone, and its end was not recorded: it was killed together with its launcher, or has exited without a word"
 	}
 	return Vanished, "has not been heard of since"
 }

@@ -188,7 +188,7 @@ func (x *analysis) noFault(r Report) string {
 	case r.Outcome == GoesOn:
 		return fmt.Sprintf("nothing went wrong so far: the run goes on, after step %d", x.steps())
 	case r.Outcome == Failed || r.Outcome == Halted:
-		return fmt.Sprintf("no fault is recorded, but nobody has ended well; the last step was %d", x.steps())
+		return fmt.Sprintf("no fault is recorded, but no peer has ended well; the last step was %d", x.steps())
 	case drained > 0:
 		return fmt.Sprintf("nothing went wrong: %d peers ended well after step %d, %d had been drained", done, x.steps(), drained)
 	}

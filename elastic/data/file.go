@@ -14,11 +14,13 @@ import (
 )
 
 // A file is a table or an IDX file that several goroutines read at any offset. If it is gzipped, or text
-// in an encoding that the parsers do not read, it is a temporary copy.
+// in an encoding that the parsers do not read, they read a copy.
 type file struct {
 	name string // as the user knows it
-	*os.File
-	was fs.FileInfo // when it was opened
+	io.ReaderAt
+	size int64
+	disk *os.File    // nil: a copy in memory
+	was  fs.FileInfo // of the original when it was opened; nil: this is a copy
 }
 
 // openFile opens a file, and unpacks it if it is packed.
@@ -35,7 +37,7 @@ func openFile(name string) (*file, error) {
 		f.Close()
 		return nil, err
 	}
-	out := &file{name: name, File: f, was: info}
+	out := &file{name: name, ReaderAt: f, size: info.Size(), disk: f, was: info}
 	head := out.head(4)
 	switch {
 	case bytes.HasPrefix(head, []byte("\x1f\x8b")): // whatever its name says
@@ -52,28 +54,42 @@ func openFile(name string) (*file, error) {
 
 // head returns the first bytes, n at most.
 func (f *file) head(n int) []byte {
-	b := make([]byte, min(int64(n), f.size()))
+	b := make([]byte, min(int64(n), f.size))
 	n, _ = f.ReadAt(b, 0) // the next read reports the error
 	return b[:n]
 }
 
-// replaceWith replaces the file by a temporary one with the contents of r. It closes f if that fails.
+const mostInMemory = 256 << 20 // bytes of a copy
+
+// replaceWith replaces the file by a copy of what r reads: a temporary file or, on a host without a
+// folder for those, memory. It closes f if that fails.
 func (f *file) replaceWith(r io.Reader) error {
+	defer f.disk.Close()
 	to, err := os.CreateTemp("", "ringrun-data-*")
-	if err != nil {
-		return errors.Join(err, f.File.Close())
-	}
-	_ = os.Remove(to.Name()) // it lives as long as it is open; Windows keeps it
-	_, err = io.Copy(to, r)
-	err = errors.Join(err, f.File.Close())
-	f.File = to
 	if err == nil {
-		f.was, err = to.Stat()
+		_ = os.Remove(to.Name()) // it lives as long as it is open; Windows keeps it
+		f.ReaderAt, f.disk, f.was = to, to, nil
+		if f.size, err = io.Copy(to, r); err != nil {
+			return errors.Join(fmt.Errorf("%s, read into %s: %w", f.name, os.TempDir(), err), to.Close())
+		}
+		return nil
 	}
-	if err != nil {
-		return errors.Join(fmt.Errorf("%s, read into %s: %w", f.name, os.TempDir(), err), to.Close())
+	b, e := io.ReadAll(io.LimitReader(r, mostInMemory))
+	switch {
+	case e != nil:
+		return fmt.Errorf("%s: %w", f.name, e)
+	case len(b) == mostInMemory:
+		return fmt.Errorf("%s needs a temporary file: %w", f.name, err)
 	}
+	f.ReaderAt, f.size, f.disk, f.was = bytes.NewReader(b), int64(len(b)), nil, nil
 	return nil
+}
+
+func (f *file) Close() error {
+	if f.disk == nil {
+		return nil
+	}
+	return f.disk.Close()
 }
 
 // bom is the byte order mark that some editors write before UTF-8.
@@ -87,7 +103,7 @@ func (f *file) toText() error {
 	if !utf16 && !onlyCR {
 		return nil
 	}
-	if err := f.replaceWith(input.Reader(io.NewSectionReader(f, 0, f.size()))); err != nil {
+	if err := f.replaceWith(input.Reader(io.NewSectionReader(f.ReaderAt, 0, f.size))); err != nil {
 		return err
 	}
 	if bytes.IndexByte(f.head(1<<16), 0) >= 0 {
@@ -96,14 +112,14 @@ func (f *file) toText() error {
 	return nil
 }
 
-func (f *file) size() int64 { return f.was.Size() }
-
 // at reads a part of the file, and fails if it was written to since it was opened. If it was replaced
 // by another file, the old one is still read.
 func (f *file) at(b []byte, from int64) error {
-	if _, err := f.ReadAt(b, from); err != nil && !errors.Is(err, io.EOF) {
+	_, err := f.ReadAt(b, from)
+	if f.was == nil || err != nil && !errors.Is(err, io.EOF) {
 		return err
-	} else if now, e := f.Stat(); e != nil || err != nil || now.Size() != f.was.Size() || !now.ModTime().Equal(f.was.ModTime()) {
+	}
+	if now, e := f.disk.Stat(); e != nil || err != nil || now.Size() != f.size || !now.ModTime().Equal(f.was.ModTime()) {
 		return fmt.Errorf("%s has changed since training began: train on a copy that nobody writes to", f.name)
 	}
 	return nil
@@ -125,7 +141,7 @@ func (f *file) line(at int64) int {
 func (f *file) cuts(from int64, n int) []int64 {
 	cuts, b := []int64{from}, make([]byte, 1<<16)
 	for i := 1; i < n; i++ {
-		at := from + (f.size()-from)/int64(n)*int64(i)
+		at := from + (f.size-from)/int64(n)*int64(i)
 		for r := io.NewSectionReader(f, at, mostRecord); ; {
 			k, err := r.Read(b)
 			if end := bytes.IndexByte(b[:k], '\n'); end >= 0 {
@@ -136,9 +152,9 @@ func (f *file) cuts(from int64, n int) []int64 {
 				break
 			}
 		}
-		if at > cuts[len(cuts)-1] && at < f.size() {
+		if at > cuts[len(cuts)-1] && at < f.size {
 			cuts = append(cuts, at)
 		}
 	}
-	return append(cuts, f.size())
+	return append(cuts, f.size)
 }

@@ -56,7 +56,7 @@ func readIDX(name string) (*idx, error) {
 func (x *idx) header() error {
 	head := x.head(4 + 4*255)
 	if len(head) < 8 || head[0] != 0 || head[1] != 0 || encodings[head[2]].size == 0 || head[3] == 0 {
-		return fmt.Errorf("this is no IDX file, the format of MNIST: it begins with %q; data.Open takes CSV, JSON and folders of images", head[:min(len(head), 16)])
+		return fmt.Errorf("this is not an IDX file, the format of MNIST: it begins with %q; data.Open takes CSV, JSON and folders of images", head[:min(len(head), 16)])
 	}
 	x.as, x.begin = encodings[head[2]], 4+4*int64(head[3])
 	if x.as.size == 1 {
@@ -79,8 +79,8 @@ func (x *idx) header() error {
 		}
 		x.shape = append(x.shape, int(d))
 	}
-	if want *= int64(x.count); x.size()-x.begin != want {
-		return fmt.Errorf("%d bytes after the header, which says %d: it is cut off, or not whole yet", x.size()-x.begin, want)
+	if want *= int64(x.count); x.size-x.begin != want {
+		return fmt.Errorf("%d bytes after the header, which says %d: it is cut off, or still being written", x.size-x.begin, want)
 	}
 	return nil
 }

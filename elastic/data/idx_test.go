@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"compress/gzip"
 	"encoding/binary"
+	"path/filepath"
 	"strings"
 	"testing"
 )
@@ -50,12 +51,32 @@ func TestIDX(t *testing.T) {
 	}
 }
 
+// A gzipped file is read on a host that has no folder for temporary files, too.
+func TestWithoutTempDir(t *testing.T) {
+	var zipped bytes.Buffer
+	zip := gzip.NewWriter(&zipped)
+	zip.Write([]byte(idxText(8, []int{2, 1}, 0, 255)))
+	zip.Close()
+	whole, cut := write(t, "whole", zipped.String()), write(t, "cut", zipped.String()[:15])
+	t.Setenv("TMPDIR", filepath.Join(t.TempDir(), "none"))
+	s, err := IDX(whole, "", Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, want := say(s), "[1] []\n[0] []\n[1] []\n"; got != want || s.Close() != nil {
+		t.Errorf("got\n%swant\n%s", got, want)
+	}
+	if _, err := IDX(cut, "", Options{}); err == nil || !strings.Contains(err.Error(), cut+": unexpected EOF") {
+		t.Errorf("error %v, want it to name the file that is cut off", err)
+	}
+}
+
 func TestWrongIDX(t *testing.T) {
 	images, labels := idxText(8, []int{2, 1, 1}, 1, 2), idxText(8, []int{2}, 0, 1)
 	for _, tt := range []struct{ images, labels, want string }{
 		{images[:len(images)-1], labels, "images: 1 bytes after the header, which says 2"},
 		{images + "x", labels, "3 bytes after the header"},
-		{flowers, labels, "images: this is no IDX file"},
+		{flowers, labels, "images: this is not an IDX file"},
 		{images[:9], labels, "ends within its header"},
 		{images, idxText(8, []int{3}, 0, 1, 2), "labels has 3 labels"},
 		{images, images, "labels has 2 labels of the shape [1 1]"},

@@ -174,9 +174,9 @@ func TestCancelled(t *testing.T) {
 	})
 }
 
-// TestTellsOfWaiting: a disk that takes three times as long as the passes lets them wait for two
+// TestReportsWaiting: a disk that takes three times as long as the passes lets them wait for two
 // thirds of the time, and that is told.
-func TestTellsOfWaiting(t *testing.T) {
+func TestReportsWaiting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		set, err := Func(400, func(i int) ([]float32, []float32, error) {
 			if i > 0 {
@@ -206,9 +206,9 @@ func TestTellsOfWaiting(t *testing.T) {
 	})
 }
 
-// TestHidesADisk: by the bubble's clock, a disk that takes as long as the passes costs the time of
+// TestHidesSlowDisk: by the bubble's clock, a disk that takes as long as the passes costs the time of
 // the first one, and no more.
-func TestHidesADisk(t *testing.T) {
+func TestHidesSlowDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const rows, passes = 10, 200
 		set, err := Func(rows*passes, func(i int) ([]float32, []float32, error) {

@@ -56,9 +56,9 @@ func TestRealTables(t *testing.T) {
 	}
 }
 
-// TestCensus: the file to test with of the UCI repository begins with a remark, and ends each
+// TestColumnScan: the file to test with of the UCI repository begins with a remark, and ends each
 // class with a point.
-func TestCensus(t *testing.T) {
+func TestColumnScan(t *testing.T) {
 	train, err := open(t, "adult.data", "39, State-gov, 13, <=50K\n50, ?, 9, >50K\n38, Private, 9, <=50K\n28, Private, 13, >50K\n\n", Options{Label: "4", Fill: true})
 	if err != nil {
 		t.Fatal(err)

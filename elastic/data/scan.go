@@ -72,14 +72,14 @@ func (c *columnScan) readAll(skip int, part int64) (*columnScan, error) {
 	if bytes.Equal(c.file.head(len(bom)), bom) {
 		start = int64(len(bom))
 	}
-	if _, is := c.grammar.(dialect); is && c.file.size() > 2*part {
-		if whole, ok := c.readParallel(c.file.cuts(start, min(int(c.file.size()/part), runtime.GOMAXPROCS(0))), skip); ok {
+	if _, is := c.grammar.(dialect); is && c.file.size > 2*part {
+		if whole, ok := c.readParallel(c.file.cuts(start, min(int(c.file.size/part), runtime.GOMAXPROCS(0))), skip); ok {
 			return whole, nil
 		}
 	}
 	whole := c.empty()
 	whole.digest = &Digest{}
-	return whole, whole.read(start, c.file.size(), skip)
+	return whole, whole.read(start, c.file.size, skip)
 }
 
 // readParallel reads the parts between the offsets in cuts.

@@ -82,7 +82,7 @@ const headBytes = mostRecord // the beginning of a table from which its format i
 // scan finds out how the table is written, and reads it once, in parts of at least so many bytes.
 func (t *table) scan(o Options, part int64) (form, error) {
 	head := t.head(headBytes)
-	whole := int64(len(head)) == t.size()
+	whole := int64(len(head)) == t.size
 	skip := 0
 	layout, names, is, err := sniffJSON(head)
 	if err != nil {

@@ -149,7 +149,7 @@ func (s *Server) admits(w http.ResponseWriter, r *http.Request) bool {
 			host = h
 		}
 		if host != "localhost" && net.ParseIP(strings.Trim(host, "[]")) == nil {
-			http.Error(w, fmt.Sprintf("This page is to be asked for at an IP address or as localhost, not as %q.", host), http.StatusForbidden)
+			http.Error(w, fmt.Sprintf("Open this page at an IP address or as localhost, not as %q.", host), http.StatusForbidden)
 			return false
 		}
 		return true

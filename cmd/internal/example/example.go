@@ -104,7 +104,7 @@ var ErrNotFinite = errors.New("the model of -load computes no numbers: some of i
 func CheckMemory(flags string, weights uint64) error {
 	const bytes = 4 * 4 // the weight, its gradient, and Adam's two moments
 	if memory := blackbox.Limit(os.Getpid()); memory > 0 && weights > memory/bytes {
-		return fmt.Errorf("%s: %d million weights take %d MB with all that goes with them, and there are %d MB of memory",
+		return fmt.Errorf("%s: %d million weights take %d MB with their gradients and optimizer state, and there are %d MB of memory",
 			flags, weights/1e6, weights*bytes>>20, memory>>20)
 	}
 	return nil
