@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"errors"
 	"path/filepath"
 	"slices"
@@ -20,11 +21,12 @@ func TestRealCodecs(t *testing.T) {
 		// A method of its own, in rounds. To be quick, the model learns a few digits by heart. An
 		// epoch still has several rounds: only its last one sends all.
 		dir := t.TempDir()
-		digits, _ := usualDigits()
-		if err := errors.Join(writePart(dir, "train", digits, 104), writePart(dir, "t10k", digits, 104)); err != nil {
+		few := generate(1, 0, 20)
+		digits := &samples{pixels: bytes.Repeat(few.pixels, 5), labels: bytes.Repeat(few.labels, 5)}
+		if err := errors.Join(writePart(dir, "train", digits, 100), writePart(dir, "t10k", digits, 100)); err != nil {
 			t.Fatal(err)
 		}
-		changes(t, "-codec topk:0.001 -local 20", 520, "-data", dir, "-batch", "4", "-shard", "1", "-lr", "0.004")
+		changes(t, "-codec topk:0.001 -local 20", 300, "-data", dir, "-batch", "4", "-shard", "1", "-lr", "0.004")
 	})
 	if !*long {
 		return

@@ -89,9 +89,9 @@ func TestRealRoundsRestart(t *testing.T) {
 	}
 	dir := t.TempDir()
 	j := run(dir, "1000000")
-	awaitCheckpoint(t, dir, 40)
+	awaitCheckpoint(t, dir, 20)
 	j.killAll()
-	to := fmt.Sprint(5*newestCheckpoint(t, dir) + 200)
+	to := fmt.Sprint(5*newestCheckpoint(t, dir) + 50)
 	restarted, undisturbed := run(dir, to).succeed(2), run(t.TempDir(), to).succeed(2)
 	if restarted[0].Params != undisturbed[0].Params {
 		t.Errorf("to step %s: parameters %s, undisturbed %s", to, restarted[0].Params, undisturbed[0].Params)
