@@ -110,13 +110,13 @@ func launcher(t *testing.T) string {
 }
 
 // build makes the launcher, a small data set, and a script that trains a small model on it with this
-// test binary. Every job hashes its launcher and its program, so both are kept small.
+// test binary.
 func build() (err error) {
 	if built.dir, err = os.MkdirTemp("", "ringrun-test"); err != nil {
 		return err
 	}
 	built.launcher, built.program = filepath.Join(built.dir, "ringrun"), filepath.Join(built.dir, "mnist")
-	if b, err := exec.Command("go", "build", "-ldflags=-s -w", "-o", built.launcher, "../ringrun").CombinedOutput(); err != nil {
+	if b, err := exec.Command("go", "build", "-ldflags=-s -w", "-o", built.launcher, "../ringrun").CombinedOutput(); err != nil { // links faster
 		return fmt.Errorf("build ringrun: %w\n%s", err, b)
 	}
 	self, err := os.Executable()

@@ -82,6 +82,9 @@ func TestBrowser(t *testing.T) {
 	b.Until(`document.querySelector('#theme').innerText === 'colours: light' && getComputedStyle(document.body).backgroundColor === 'rgb(244, 246, 249)'`)
 	b.Click("#theme")
 	b.Until(`getComputedStyle(document.body).backgroundColor === 'rgb(16, 20, 27)'`)
+
+	steady(t, b)        // it waits for redraws, so it runs beside TestBrowserDetails
+	b.Go("about:blank") // before its server goes
 }
 
 // A page whose server has gone finds the next one at the same address.
@@ -114,7 +117,7 @@ func TestBrowserReconnects(t *testing.T) {
 func TestBrowserDetails(t *testing.T) {
 	t.Parallel()
 	b := webtest.Open(t)
-	for _, look := range []func(*testing.T, *webtest.Browser){arrows, steady, narrow, namesakes, longSteps} {
+	for _, look := range []func(*testing.T, *webtest.Browser){arrows, narrow, namesakes, longSteps} {
 		look(t, b)
 		b.Go("about:blank") // before the server goes
 	}
