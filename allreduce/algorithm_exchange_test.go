@@ -29,7 +29,7 @@ func by(a allreduce.Algorithm, length int) call {
 // between the powers of two.
 func TestAlgorithms(t *testing.T) {
 	noLeaks(t)
-	for _, n := range few(1, 2, 3, 4, 5, 6, 7, 8, 16, 17, 9) {
+	for _, n := range few(1, 2, 3, 4, 7, 8, 9, 16, 17, 5, 6) {
 		open := openChords
 		if n%2 == 0 {
 			open = openMesh

@@ -104,7 +104,7 @@ func (g hosted) freeArenas() {
 func TestBoardTypesAndOps(t *testing.T) {
 	noLeaks(t)
 	groups := 0
-	for n, g := range openSharedGroups(t, 1, 2, 3, 5) {
+	for n, g := range openSharedGroups(t, 1, 5, 2, 3) {
 		groups++
 		r := rand.New(rand.NewPCG(1, uint64(n)))
 		for i, job := range jobs {
@@ -355,7 +355,7 @@ func TestBoardGivesBack(t *testing.T) {
 	if testing.Short() {
 		rounds = 44
 	}
-	for n, g := range openSharedGroups(t, 2, 3, 5) { // with more peers than processors somewhere
+	for n, g := range openSharedGroups(t, 5, 2, 3) { // with more peers than processors somewhere
 		var vectors [][]allreduce.Vector // by rank
 		for rank := range n {
 			var mine []allreduce.Vector
@@ -412,7 +412,7 @@ func TestBoardGivesBack(t *testing.T) {
 // peer does not own, and no result, stays as it was.
 func TestBoardParts(t *testing.T) {
 	noLeaks(t)
-	for n, g := range openSharedGroups(t, 2, 3, 5) {
+	for n, g := range openSharedGroups(t, 5, 2, 3) {
 		r := rand.New(rand.NewPCG(5, uint64(n)))
 		for _, length := range []int{0, 1, 5, 3001, 30_001, 150_001} {
 			for _, in := range []int{0, 1, n} {
@@ -459,7 +459,7 @@ func TestBoardParts(t *testing.T) {
 // it for a barrier.
 func TestBoardGathers(t *testing.T) {
 	noLeaks(t)
-	for n, g := range openSharedGroups(t, 2, 3, 40) {
+	for n, g := range openSharedGroups(t, 40, 2, 3) {
 		r := rand.New(rand.NewPCG(6, uint64(n)))
 		for _, length := range []func(rank int) int{
 			func(int) int { return 0 },

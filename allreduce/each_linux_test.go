@@ -65,7 +65,7 @@ func TestSumEach(t *testing.T) {
 // TestSumEachInMemory: in shared memory nothing is sent, and the bits are the same.
 func TestSumEachInMemory(t *testing.T) {
 	noLeaks(t)
-	for n, g := range openSharedGroups(t, 2, 3, 5) {
+	for n, g := range openSharedGroups(t, 5, 2, 3) {
 		for i := range 6 {
 			g.must(eachTask(uint64(i), n))
 		}

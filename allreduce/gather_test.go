@@ -102,7 +102,7 @@ func TestDisagreementsOverChords(t *testing.T) {
 		{"gather and broadcast", gatherBytes(3), broadcastFrom(2, 9), [2]string{"a gather", "a broadcast of 9 float32"}},
 	}...)
 	for i, tt := range all {
-		for _, n := range []int{3, 5, 8, 9} {
+		for _, n := range few(8, 9, 3, 5) {
 			for odd := range n {
 				if n > 5 && (i+odd)%4 != 0 && !strings.Contains(tt.says[0]+tt.says[1], "broadcast") {
 					continue // but for a broadcast, chords look the same from every rank

@@ -21,7 +21,7 @@ import (
 // whose windows are tiny. One of them polls at a time.
 func TestPolling(t *testing.T) {
 	noLeaks(t)
-	for _, n := range []int{2, 3, 4} {
+	for _, n := range few(4, 2, 3) {
 		for _, opts := range []ringtest.Options{
 			{Pollable: true},
 			{Pollable: true, FrameBytes: 1 << 10, Window: 1 << 10},
@@ -254,7 +254,8 @@ func TestPollerSendsFirst(t *testing.T) {
 type failingSender struct {
 	ring.Transport
 	begun    chan struct{} // closed when a frame has begun to be sent
-	received bool          // a header has come since; belongs to the poller
+	once     sync.Once
+	received bool // a header has come since; belongs to the poller
 }
 
 type failingLink struct {
@@ -280,11 +281,20 @@ func (t *failingSender) link(l ring.Link, err error) (ring.Link, error) {
 
 func (l *failingLink) Close() error { return l.Pollable.Close() }
 
+// Send is only called for a collective if a heartbeat has kept the poller from the lane.
+func (l *failingLink) Send(h ring.Header, body []byte) error {
+	if h.Kind != ring.Data {
+		return l.Pollable.Send(h, body)
+	}
+	l.once.Do(func() { close(l.begun) })
+	return errors.New("no way out")
+}
+
 func (l *failingLink) Push(bool) (bool, error) {
 	if l.received {
 		return false, errors.New("no way out")
 	}
-	close(l.begun)
+	l.once.Do(func() { close(l.begun) })
 	return false, nil
 }
 
