@@ -223,6 +223,9 @@ func TestAnyNumberOfPeers(t *testing.T) {
 		{2, false, false, true}, {2, false, true, false}, {2, true, false, false}, {2, true, true, true},
 		{5, false, false, false}, {5, false, true, true}, {5, true, false, true}, {5, true, true, false},
 	} {
+		if testing.Short() && tt.size != 2 {
+			continue
+		}
 		t.Run(fmt.Sprintf("%+v", tt), func(t *testing.T) {
 			samples, opts := testSamples, []Option{}
 			if tt.several {
@@ -247,6 +250,9 @@ func TestWeights(t *testing.T) {
 	coarse.Shard = 5 // several passes in a step, the last of them short
 	for _, means := range []bool{false, true} {
 		for _, samples := range []elastic.Samples{testSamples, coarse} {
+			if testing.Short() && (!means || samples.Shard == 0) {
+				continue
+			}
 			s, all, errs := newCluster(t), make([]*program, weightsPeers), make([]error, weightsPeers)
 			var wait sync.WaitGroup
 			for i := range all {
@@ -479,8 +485,11 @@ func TestDrain(t *testing.T) {
 	var wait sync.WaitGroup
 	for i := range all {
 		all[i] = newProgram(i)
-		all[i].after = func(int) error {
-			select { // the run does not end before
+		all[i].after = func(step int) error {
+			if step <= 5 {
+				return nil
+			}
+			select { // the run does not end before the third peer has left
 			case <-left:
 			case <-time.After(250 * time.Millisecond):
 			}

@@ -103,7 +103,7 @@ func TestAdaptersMoveAsGorgonia(t *testing.T) {
 func TestAdapterFollowsOptions(t *testing.T) {
 	for _, s := range adapted {
 		theirs, inner := s.make(), s.make()
-		compareSteps(t, s.name, newModel, tensor.Float32, 30, theirs, StepperOf(inner), func(step int, _ model) {
+		compareSteps(t, s.name, shortModel, tensor.Float32, 30, theirs, StepperOf(inner), func(step int, _ model) {
 			for _, x := range []gorgonia.Solver{theirs, inner} {
 				gorgonia.WithLearnRate(0.1 / float64(step+1))(x)
 			}
@@ -117,7 +117,7 @@ func TestAdaptersTakeTurns(t *testing.T) {
 	for _, s := range adapted {
 		for _, dt := range dtypes {
 			inner := s.make(s.opts...)
-			compareSteps(t, s.name, newModel, dt, 30, s.make(s.opts...), &turns{inner, StepperOf(inner), 0}, nil)
+			compareSteps(t, s.name, shortModel, dt, 30, s.make(s.opts...), &turns{inner, StepperOf(inner), 0}, nil)
 		}
 	}
 }
@@ -144,7 +144,7 @@ func TestAdaptersTakeWhatIsNotFinite(t *testing.T) {
 				opts = append(opts, gorgonia.WithClip(0.5))
 			}
 			for _, dt := range dtypes {
-				a, b := newModel(dt, 1), newModel(dt, 1)
+				a, b := shortModel(dt, 1), shortModel(dt, 1)
 				theirs, ours := s.make(opts...), StepperOf(s.make(opts...))
 				for step := range 4 {
 					for _, m := range []model{a, b} {

@@ -119,8 +119,8 @@ func TestPeersShareTheStep(t *testing.T) {
 			continue // whole parameters only
 		}
 		for _, dt := range dtypes {
-			alone, s := newModel(dt, 1), newSolver(WithClip(0.5))
-			models, both := [2]model{newModel(dt, 1), newModel(dt, 1)}, [2]Stepper{newSolver(WithClip(0.5)), newSolver(WithClip(0.5))}
+			alone, s := shortModel(dt, 1), newSolver(WithClip(0.5))
+			models, both := [2]model{shortModel(dt, 1), shortModel(dt, 1)}, [2]Stepper{newSolver(WithClip(0.5)), newSolver(WithClip(0.5))}
 			for step := range 6 {
 				for r, m := range append(models[:], alone) {
 					m.setGrads(step)

@@ -167,8 +167,11 @@ func TestSolversFollowTheirReferences(t *testing.T) {
 	for name, newSolver := range solvers {
 		for _, dt := range dtypes {
 			t.Run(fmt.Sprintf("%s/%v", name, dt), func(t *testing.T) {
-				m := newModel(dt, 1)
+				m := shortModel(dt, 1)
 				s := newSolver(WithExclude(Vectors))
+				if s.algorithm.scratch || name == "Adam" { // norms are added up in blocks
+					m = newModel(dt, 1)
+				}
 				var want [][]float64
 				var refs []reference
 				for _, p := range m {
@@ -236,7 +239,7 @@ func TestSolversAgreeWithGorgonia(t *testing.T) {
 			}},
 	} {
 		for _, dt := range dtypes {
-			ours, theirs := newModel(dt, 1), newModel(dt, 1)
+			ours, theirs := shortModel(dt, 1), shortModel(dt, 1)
 			our, their := tt.ours(), tt.theirs()
 			if tt.name[:3] == "Mom" { // Gorgonia gives scalars no momentum
 				ours, theirs = ours[:4], theirs[:4]

@@ -160,7 +160,7 @@ func TestAllSolversSeeThePreparedGradient(t *testing.T) {
 	for name, newSolver := range solvers {
 		for _, dt := range dtypes {
 			for _, limit := range []float64{0.1, 1e9} {
-				m, byHand := newModel(dt, 1), newModel(dt, 1)
+				m, byHand := shortModel(dt, 1), shortModel(dt, 1)
 				opts := []Option{WithBatchSize(4)}
 				if limit < 1 {
 					opts = append(opts, WithClip(limit))

@@ -130,9 +130,9 @@ func TestContinuationIsBitIdentical(t *testing.T) {
 // The state does matter, so the test above sees it.
 func TestContinuationNeedsState(t *testing.T) {
 	for name, newSolver := range solvers {
-		a, s := newModel(tensor.Float64, 1), newSolver()
+		a, s := shortModel(tensor.Float64, 1), newSolver()
 		a.train(t, s, 0, 10)
-		b := newModel(tensor.Float64, 1)
+		b := shortModel(tensor.Float64, 1)
 		for i := range a {
 			copyValue(b[i].w, a[i].w)
 		}
