@@ -101,7 +101,7 @@ func TestGuess(t *testing.T) {
 // of the fewest steps wins, whatever the size, until vectors are too large to be
 // held by all.
 func TestTune(t *testing.T) {
-	for _, n := range []int{2, 3, 6} {
+	for _, n := range few(6, 2, 3) {
 		synctest.Test(t, func(t *testing.T) {
 			const delay = 2 * time.Millisecond
 			g := openChords(t, n, ringtest.Options{Delay: delay, Window: 64 << 20}, allreduce.Config{})
@@ -198,7 +198,7 @@ func TestTuneMany(t *testing.T) {
 		{n: 96, chords: true, large: allreduce.Ring},
 		{n: 12, chords: true, hosts: "aaaabbbbcccc", large: allreduce.TwoLevel},
 	} {
-		if testing.Short() && tt.n > 12 {
+		if testing.Short() && tt.hosts == "" {
 			continue
 		}
 		synctest.Test(t, func(t *testing.T) {

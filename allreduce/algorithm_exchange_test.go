@@ -100,7 +100,7 @@ func TestSameBits(t *testing.T) {
 // step is one delay.
 func TestSteps(t *testing.T) {
 	const delay = 10 * time.Millisecond
-	for _, n := range []int{2, 3, 4, 5, 8, 9, 16} {
+	for _, n := range few(3, 4, 8, 9, 16, 2, 5) {
 		last := bits.Len(uint(n-1)) - 1 // step, to which so many vectors are left:
 		left := n - 1<<last
 		log := max(last, 1+bits.Len(uint(left-1)))
@@ -232,7 +232,7 @@ func TestMismatchOverChords(t *testing.T) {
 		{"algorithm", by(allreduce.Ring, 100), by(allreduce.Dissemination, 100),
 			[2]string{"the sum of 100 float32 in form ", "the sum of 100 float32 in form "}},
 	} {
-		for _, n := range []int{3, 4, 7} {
+		for _, n := range few(7, 3, 4) {
 			for odd := range n {
 				t.Run(fmt.Sprintf("%s/size=%d/odd=%d", tt.name, n, odd), func(t *testing.T) {
 					synctest.Test(t, func(t *testing.T) {

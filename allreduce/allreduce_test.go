@@ -17,7 +17,7 @@ import (
 // with a sum in float64, and the ranks with each other bit for bit.
 func TestAllReduce(t *testing.T) {
 	noLeaks(t)
-	for _, n := range []int{1, 2, 3, 4, 5, 6, 7, 8, 16} {
+	for _, n := range few(1, 3, 4, 6, 7, 8, 16, 2, 5) {
 		t.Run(fmt.Sprint("size=", n), func(t *testing.T) {
 			g := open(t, n, ringtest.Options{FrameBytes: 4 << 10}, allreduce.Config{})
 			for _, l := range lengths(n) {
@@ -32,7 +32,7 @@ func TestAllReduce(t *testing.T) {
 }
 
 // few returns all, and of them only the last two to a short test.
-func few(all ...int) []int {
+func few[T any](all ...T) []T {
 	if testing.Short() {
 		return all[max(0, len(all)-2):]
 	}
@@ -41,7 +41,7 @@ func few(all ...int) []int {
 
 func lengths(n int) []int {
 	l := []int{0, 1, n - 1, n, n + 1, 997, 100003}
-	if n <= 3 {
+	if n <= 3 && !testing.Short() {
 		l = append(l, 1<<20)
 	}
 	return l
@@ -147,7 +147,7 @@ func TestNaN(t *testing.T) {
 // TestPayload counts bytes: each rank sends every chunk but one twice, or passes
 // on all small vectors but one, and nothing else but headers.
 func TestPayload(t *testing.T) {
-	for _, n := range []int{2, 3, 4, 7, 8, 16} {
+	for _, n := range few(4, 7, 8, 16, 2, 3) {
 		for _, length := range []int{0, 1, n - 1, n + 1, 100003, 1 << 18} {
 			for _, small := range []int{0, 4 << 10} {
 				g := open(t, n, ringtest.Options{}, allreduce.Config{SmallBytes: small})
@@ -200,8 +200,8 @@ func checkPayload(t *testing.T, s allreduce.Stats, rank, n, length, small int) {
 func TestLanesAndFrames(t *testing.T) {
 	const n, length = 3, 200001
 	r := rand.New(rand.NewPCG(2, 2))
-	for _, lanes := range []int{1, 2, 3, 4} {
-		for _, frame := range []int{1000, 4 << 10, 60000, 1 << 20} {
+	for _, lanes := range few(2, 4, 1, 3) {
+		for _, frame := range few(1000, 60000, 4<<10, 1<<20) {
 			g := open(t, n, ringtest.Options{Lanes: lanes, FrameBytes: frame, Window: 4 << 10}, allreduce.Config{})
 			j := jobs[0](r, allreduce.Mean, n, length)
 			g.must(func(ctx context.Context, c *allreduce.Comm) error {

@@ -9,6 +9,9 @@ import (
 // Combine against the loop that it stands for, over more than one part.
 func TestCombine(t *testing.T) {
 	for _, n := range []int{0, 1, 17, combineBytes/4 + 5} {
+		if n > 17 && testing.Short() {
+			continue
+		}
 		for _, by := range []float64{1, 0.3} {
 			for srcs := 1; srcs <= 3; srcs++ {
 				combineOnce[float32](t, n, srcs, by)

@@ -235,7 +235,7 @@ func TestSitesTunedMeanwhile(t *testing.T) {
 // own site the bits are those of a ring.
 func TestSitesBits(t *testing.T) {
 	slow := slowLines()
-	for _, sites := range []string{"ab", "abcd", "aabbb", "abcabc"} {
+	for _, sites := range few("abcd", "abcabc", "ab", "aabbb") {
 		for _, op := range []allreduce.Op{allreduce.Sum, allreduce.Mean} {
 			var was string
 			for _, pack := range []allreduce.Codec{nil, new(codec.Zstd)} {

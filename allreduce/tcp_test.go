@@ -41,7 +41,7 @@ func closing(g *group) {
 	errs := g.each(func(ctx context.Context, c *allreduce.Comm) error {
 		x := make([]float32, 100000)
 		for i := 0; ; i++ {
-			if c.Rank() == 1 && i == 10 {
+			if c.Rank() == 1 && i == 3 {
 				go c.Close()
 			}
 			if err := c.AllReduce(ctx, allreduce.Of(x), allreduce.Sum); err != nil {
