@@ -59,15 +59,17 @@ func stopRun(ctx context.Context, a *runs.Client, out *console.Printer, grace ti
 		launcher syscall.Signal // the second one kills
 	}{{"/end", syscall.SIGTERM, syscall.SIGTERM}, {"/end?kill=1", syscall.SIGKILL, syscall.SIGINT}} {
 		left.unaware = tell(ctx, a, left.peers, round.path)
-		for _, w := range a.Workers() {
-			if round.worker == syscall.SIGKILL || !slices.ContainsFunc(left.peers, w.Is) || slices.ContainsFunc(left.unaware, w.Is) {
-				w.End(round.worker)
-			}
-		}
-		if silent || len(left.unaware) > 0 { // their launcher can reach them, and would replace them
+		// Their launcher can reach them, and would replace them. It is told before its workers die, or
+		// it would take that for a failure.
+		if silent || len(left.unaware) > 0 {
 			left.launchers = a.Launchers()
 			for _, l := range left.launchers {
 				l.Signal(round.launcher)
+			}
+		}
+		for _, w := range a.Workers() {
+			if round.worker == syscall.SIGKILL || !slices.ContainsFunc(left.peers, w.Is) || slices.ContainsFunc(left.unaware, w.Is) {
+				w.End(round.worker)
 			}
 		}
 		if n, err := left.await(ctx, grace); err != nil || n == 0 {
