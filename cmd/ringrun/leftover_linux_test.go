@@ -21,13 +21,12 @@ import (
 func (s *stage) left() map[string]string {
 	s.t.Helper()
 	found := map[string]string{}
-	envs, err := filepath.Glob("/proc/[0-9]*/environ")
+	dirs, err := filepath.Glob("/proc/[0-9]*") // with /environ, Glob would list the folder of every process
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	for _, name := range envs {
-		dir := filepath.Dir(name)
-		env, err := os.ReadFile(name)
+	for _, dir := range dirs {
+		env, err := os.ReadFile(filepath.Join(dir, "environ"))
 		if err != nil || !bytes.Contains(env, []byte(s.mark)) {
 			continue // not ours, or gone by now
 		}

@@ -72,10 +72,10 @@ func TestTraceCommand(t *testing.T) {
 	file := filepath.Join(s.dir, "trace.json")
 	brief := s.ringrun("trace", "-for", "2s", "-o", filepath.Join(s.dir, "brief.json"))
 	trace := s.ringrun("trace", "-for", "1h", "-o", file)
-	eventually(t, "40 steps of each peer in the trace", func() bool { // of at least 25 ms
+	eventually(t, "25 steps of each peer in the trace", func() bool { // of at least 40 ms
 		text, _ := os.ReadFile(file)
 		steps := func(pid string) int { return strings.Count(string(text), `"applying","ph":"X","pid":`+pid) }
-		return min(steps("0"), steps("1")) >= 40
+		return min(steps("0"), steps("1")) >= 25
 	})
 	trace.signal(syscall.SIGINT)
 	trace.ends(0, `^ringrun: .*trace.json: \d+ spans of 2 peers$`)

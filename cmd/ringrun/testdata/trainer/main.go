@@ -31,7 +31,7 @@ var (
 	parts = flag.Int("buckets", 1, "all-reduces in a step; three of them begin before the backward pass ends")
 	data  = flag.Int("data", 0, "take samples from a set of `N`")
 	kind  = flag.String("model", "", "name of the model, which all peers must have alike")
-	pause = flag.Duration("pause", 0, "how long a step computes (default: 5ms with -steps; else 25ms, since a test mostly waits then)")
+	pause = flag.Duration("pause", 0, "how long a step computes (default: 5ms with -steps; else 40ms, since a test mostly waits then)")
 	brake = flag.String("brake", "", "make no more than half of the steps while this `FILE` is there")
 	leave = flag.Bool("leave", false, "SIGTERM does what elastic makes of it, and does not end the program")
 	deaf  = flag.Bool("deaf", false, "ignore SIGTERM while training")
@@ -50,7 +50,7 @@ func (m *model) Load(r io.Reader) error { _, err := io.Copy(io.Discard, r); retu
 func main() {
 	flag.Parse()
 	if *steps == endless {
-		*pause = cmp.Or(*pause, 25*time.Millisecond)
+		*pause = cmp.Or(*pause, 40*time.Millisecond)
 	}
 	*pause = cmp.Or(*pause, 5*time.Millisecond)
 	if *mute != "" && strings.HasPrefix(os.Getenv("RINGRUN_ID"), *mute) {
