@@ -77,7 +77,7 @@ func TestDoctorBetweenHosts(t *testing.T) {
 			n.run("r", "tc", "qdisc", "add", "dev", "tob", "root", "tbf", "rate", "40mbit", "burst", "32kb", "latency", "50ms")
 		},
 			[]string{"warn a → b speed: the link is slow"}, `Mbit/s, round trip`},
-		{"an address that both have", false, func(n *network) {
+		{"an address that both have", true, func(n *network) {
 			n.on("a", "addr add 10.77.2.2/32 dev lo")
 		}, []string{"fail a → b path: both hosts have the address 10.77.2.2", "fail b → a path: "}, `an address of its own`},
 	} {

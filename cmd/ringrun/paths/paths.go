@@ -157,8 +157,10 @@ func Own() ([]Address, error) {
 		return nil, err
 	}
 	var all []Address
-	for _, a := range own[:min(len(own), maxOwn)] {
-		all = append(all, Address{IP: a.Addr().Unmap(), Bits: a.Bits(), Iface: a.Iface, Mbits: a.Mbits})
+	for _, a := range own {
+		if a.Linked && len(all) < maxOwn {
+			all = append(all, Address{IP: a.Addr().Unmap(), Bits: a.Bits(), Iface: a.Iface, Mbits: a.Mbits})
+		}
 	}
 	if len(all) == 0 { // others may be on this host, too
 		all = []Address{{IP: netip.AddrFrom4([4]byte{127, 0, 0, 1}), Bits: 8, Iface: "loopback"}}

@@ -29,12 +29,13 @@ import (
 // An Address is one of this host.
 type Address struct {
 	netip.Prefix
-	Iface string
-	Mbits int // of the interface, as Linux says; 0 is unknown
+	Iface  string
+	Mbits  int  // of the interface, as Linux says; 0 is unknown
+	Linked bool // the interface is up, and leads to a network
 }
 
-// Own are the addresses of this host beyond loopback, but for those that are of no use without
-// naming an interface.
+// Own returns the addresses of this host, but for loopback and link-local ones. An ordinary address on the
+// loopback interface is among them: it hides the same address of another host.
 func Own() ([]Address, error) {
 	interfaces, err := net.Interfaces()
 	if err != nil {
@@ -42,16 +43,14 @@ func Own() ([]Address, error) {
 	}
 	var all []Address
 	for _, i := range interfaces {
-		if i.Flags&net.FlagUp == 0 || i.Flags&net.FlagLoopback != 0 {
-			continue
-		}
+		linked := i.Flags&net.FlagUp != 0 && i.Flags&net.FlagLoopback == 0
 		addrs, err := i.Addrs()
 		if err != nil {
 			continue // it is gone
 		}
 		for _, a := range addrs {
 			if p, err := netip.ParsePrefix(a.String()); err == nil && p.Addr().IsGlobalUnicast() {
-				all = append(all, Address{Prefix: p, Iface: i.Name, Mbits: mbits(i.Name)})
+				all = append(all, Address{Prefix: p, Iface: i.Name, Mbits: mbits(i.Name), Linked: linked})
 			}
 		}
 	}
