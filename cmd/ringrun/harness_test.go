@@ -205,7 +205,7 @@ func newStage(t testing.TB) *stage {
 	s.env = append(os.Environ(),
 		"TEST_AS_RINGRUN=1", s.mark, "HOME="+s.dir, "XDG_CACHE_HOME="+filepath.Join(s.dir, "cache"), "XDG_RUNTIME_DIR="+s.dir, "XDG_STATE_HOME=",
 		"GOFLAGS=", "NO_COLOR=1",
-		"GOGC=400", // most processes end before they need a collection
+		"GOGC=400",                 // most processes end before they need a collection
 		"GORACE=atexit_sleep_ms=0") // with -race every process would take a second to end
 	caches, err := goCaches()
 	if err != nil {
