@@ -1,9 +1,8 @@
 package docs
 
 import (
+	"bytes"
 	"encoding/json"
-	"errors"
-	"io"
 	"os"
 	"os/exec"
 	"slices"
@@ -20,8 +19,11 @@ type row struct{ ours, others []string }
 func TestLayers(t *testing.T) {
 	table := readTable(t)
 	seen := make(map[string]bool)
-	for _, p := range listPackages(t) {
+	for _, p := range list(t, "..", nil, "./...") {
 		name := strings.TrimPrefix(p.ImportPath, module)
+		if name == "docs" {
+			continue
+		}
 		key, r, ok := find(table, name)
 		if !ok {
 			t.Errorf("package %s has no row in docs/design.md", name)
@@ -105,29 +107,32 @@ func words(cell string) []string {
 	return strings.Fields(cell)
 }
 
+// A listed package is what go list says of it.
 type listed struct {
-	ImportPath string
-	Imports    []string
+	ImportPath, Name, Dir, Export string
+	Imports, GoFiles              []string
+	ImportMap                     map[string]string
 }
 
-func listPackages(t *testing.T) []listed {
+// list runs go list in a folder, with more variables in its environment.
+func list(t *testing.T, dir string, env []string, args ...string) (all []listed) {
 	t.Helper()
-	cmd := exec.Command("go", "list", "-json=ImportPath,Imports", module+"...")
-	cmd.Stderr = os.Stderr
+	fields := "-json=ImportPath,Name,Dir,Imports,GoFiles,ImportMap"
+	if slices.Contains(args, "-export") {
+		fields += ",Export"
+	}
+	cmd := exec.Command("go", append([]string{"list", fields}, args...)...)
+	cmd.Dir, cmd.Env, cmd.Stderr = dir, append(os.Environ(), env...), os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
 		t.Fatal(err)
 	}
-	var all []listed
-	for dec := json.NewDecoder(strings.NewReader(string(out))); ; {
+	for text := json.NewDecoder(bytes.NewReader(out)); text.More(); {
 		var p listed
-		if err := dec.Decode(&p); errors.Is(err, io.EOF) {
-			return all
-		} else if err != nil {
+		if err := text.Decode(&p); err != nil {
 			t.Fatal(err)
 		}
-		if p.ImportPath != module+"docs" {
-			all = append(all, p)
-		}
+		all = append(all, p)
 	}
+	return all
 }
