@@ -5,64 +5,123 @@ import (
 	"go/parser"
 	"go/token"
 	"go/types"
+	"path"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 )
 
-// TestCoreNamesNoFeature holds the core of package elastic apart from what is beside the usual path. A
-// feature is a file with an attach method: nothing that it declares, nor the field in which features.go
-// keeps it, is used by a core file. To take one away is to delete its file and its lines in features.go.
-func TestCoreNamesNoFeature(t *testing.T) {
-	paths, err := filepath.Glob("../elastic/*.go")
-	if err != nil {
-		t.Fatal(err)
-	}
-	set := token.NewFileSet()
-	var files []*ast.File
-	features := map[string]bool{}
-	for _, path := range paths {
-		if strings.HasSuffix(path, "_test.go") {
-			continue
-		}
-		f, err := parser.ParseFile(set, path, nil, parser.SkipObjectResolution)
+// A source is the files of one package, with what their names refer to inside it.
+type source struct {
+	set   *token.FileSet
+	files []*ast.File
+	pkg   *types.Package
+	uses  map[*ast.Ident]types.Object
+}
+
+func readSource(t *testing.T, dir string) source {
+	s := source{set: token.NewFileSet(), uses: map[*ast.Ident]types.Object{}}
+	for _, name := range list(t, "..", nil, "./"+dir)[0].GoFiles {
+		f, err := parser.ParseFile(s.set, filepath.Join("..", dir, name), nil, parser.SkipObjectResolution)
 		if err != nil {
 			t.Fatal(err)
 		}
-		files = append(files, f)
+		s.files = append(s.files, f)
+	}
+	empty := importFunc(func(at string) *types.Package {
+		p := types.NewPackage(at, path.Base(at))
+		p.MarkComplete()
+		return p
+	})
+	check := types.Config{Importer: empty, Error: func(error) {}} // names of other packages do not matter
+	s.pkg, _ = check.Check(dir, s.set, s.files, &types.Info{Uses: s.uses})
+	return s
+}
+
+func (s source) file(at token.Pos) string { return filepath.Base(s.set.Position(at).Filename) }
+
+// features returns the files of package elastic that have an attach method.
+func (s source) features(t *testing.T) map[string]bool {
+	all := map[string]bool{}
+	for _, f := range s.files {
 		for _, d := range f.Decls {
 			if fn, ok := d.(*ast.FuncDecl); ok && fn.Recv != nil && fn.Name.Name == "attach" {
-				features[filepath.Base(path)] = true
+				all[s.file(f.Pos())] = true
 			}
 		}
 	}
-	if len(features) < 5 {
-		t.Fatalf("only %d features are left", len(features))
+	if !all["straggler.go"] {
+		t.Fatalf("the features are %v", all)
 	}
-	info := types.Info{Uses: map[*ast.Ident]types.Object{}}
-	check := types.Config{Importer: nothing{}, Error: func(error) {}} // what is imported does not matter
-	pkg, _ := check.Check("elastic", set, files, &info)
-	of := func(o types.Object) string {
-		return filepath.Base(set.Position(o.Pos()).Filename)
+	return all
+}
+
+// builtOn is the one feature that others may use: they read its measurements.
+const builtOn = "speeds.go"
+
+// TestCoreNamesNoFeature holds that a feature of package elastic can be deleted: only its own file and
+// features.go use what it declares, or the field in which it is kept.
+func TestCoreNamesNoFeature(t *testing.T) {
+	s := readSource(t, "elastic")
+	features := s.features(t)
+	fieldOf := map[types.Object]string{}
+	for f := range s.pkg.Scope().Lookup("sideFeatures").Type().Underlying().(*types.Struct).Fields() {
+		fieldOf[f] = s.file(f.Type().(*types.Named).Obj().Pos())
 	}
-	kept := map[types.Object]bool{}
-	all := pkg.Scope().Lookup("sideFeatures").Type().Underlying().(*types.Struct)
-	for i := range all.NumFields() {
-		kept[all.Field(i)] = true
-	}
-	for id, o := range info.Uses {
-		user := filepath.Base(set.Position(id.Pos()).Filename)
-		if o.Pkg() == pkg && user != "features.go" && !features[user] && (kept[o] || features[of(o)]) {
-			t.Errorf("%v names %s of the feature %s", set.Position(id.Pos()), id.Name, of(o))
+	for id, o := range s.uses {
+		if o.Pkg() != s.pkg {
+			continue
+		}
+		user, owner := s.file(id.Pos()), s.file(o.Pos())
+		if file, ok := fieldOf[o]; ok {
+			owner = file
+		}
+		if features[owner] && user != owner && user != "features.go" && (owner != builtOn || !features[user]) {
+			t.Errorf("%v names %s of the feature %s", s.set.Position(id.Pos()), id.Name, owner)
 		}
 	}
 }
 
-// nothing is what a package imports, for who does not ask.
-type nothing struct{}
+// TestFeatureIsSwitchedOnOnce holds that each feature is attached by one call, in features.go.
+func TestFeatureIsSwitchedOnOnce(t *testing.T) {
+	s := readSource(t, "elastic")
+	calls := map[string][]string{}
+	for id, o := range s.uses {
+		if id.Name == "attach" {
+			calls[s.file(o.Pos())] = append(calls[s.file(o.Pos())], s.file(id.Pos()))
+		}
+	}
+	for feature := range s.features(t) {
+		if got := strings.Join(calls[feature], ", "); got != "features.go" {
+			t.Errorf("%s is switched on in %q, want once in features.go", feature, got)
+		}
+	}
+}
 
-func (nothing) Import(path string) (*types.Package, error) {
-	p := types.NewPackage(path, path[strings.LastIndex(path, "/")+1:])
-	p.MarkComplete()
-	return p, nil
+// TestUsualPath holds the files of the usual path free of the words of side features, also where these are declared
+// in other packages.
+func TestUsualPath(t *testing.T) {
+	for _, tt := range []struct{ dir, files, words string }{
+		{"elastic", `^(commit|member|reports|generation|rendezvous|run|end)\.go$`, `(?i)straggl|skip|reserve|audit|checksum|flush|speed`},
+		{"membership", `^(node|loop|gossip|join|admission|partition)\.go$`, `NAT|STUN|[Oo]utwards|[Dd]etour`},
+		{"allreduce", `^(engine|lane|queue|ringflow)\.go$`, `(?i)board`},
+	} {
+		s, files, words := readSource(t, tt.dir), regexp.MustCompile(tt.files), regexp.MustCompile(tt.words)
+		seen := 0
+		for _, f := range s.files {
+			if !files.MatchString(s.file(f.Pos())) {
+				continue
+			}
+			seen++
+			for n := range ast.Preorder(f) {
+				if id, ok := n.(*ast.Ident); ok && words.MatchString(id.Name) {
+					t.Errorf("%v names %s", s.set.Position(id.Pos()), id.Name)
+				}
+			}
+		}
+		if want := strings.Count(tt.files, "|") + 1; seen != want {
+			t.Errorf("%s has %d of the %d files %s", tt.dir, seen, want, tt.files)
+		}
+	}
 }
