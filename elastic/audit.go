@@ -39,10 +39,10 @@ type Record struct {
 	Epoch   uint64            `json:"epoch"`
 	Step    uint64            `json:"step"`
 	Walk    int               `json:"walk,omitempty"`
-	Samples *Samples          `json:"samples,omitempty"` // of a view, if the group deals with samples
+	Samples *Samples          `json:"samples,omitempty"` // of a view, if the program calls Shards
 	Peers   []string          `json:"peers,omitempty"`   // of a view, in rank order
 	Took    []Share           `json:"took,omitempty"`
-	Shares  []int             `json:"shares,omitempty"` // by which a step was dealt, by rank; none: even ones
+	Shares  []int             `json:"shares,omitempty"` // by which a step was divided, by rank; none: even ones
 	Sums    map[string]string `json:"sums,omitempty"`
 	Version string            `json:"version,omitempty"` // of a view: that of the peer that writes
 }
@@ -380,7 +380,7 @@ func (a *audit) state(step uint64) {
 // walks follows the samples through the steps.
 func (a *audit) walks(order []uint64) {
 	if a.samples == nil {
-		return // the program deals with samples itself
+		return // the program chooses its samples itself
 	}
 	walk := a.steps[order[0]].Walk
 	whole := order[0] == 1 // the first walk is recorded from its beginning

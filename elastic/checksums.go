@@ -275,7 +275,7 @@ func diverged(all []status, source int, mine []stepHashes) *DivergedError {
 	if e == nil {
 		e = &DivergedError{Step: right.Steps, Part: "state"}
 	}
-	if len(odd) > 0 { // it counts who is right now
+	if len(odd) > 0 { // the states as they are now decide which peers are right
 		e.Most = 2*len(odd) < len(equals)
 		e.Elder = !e.Most && !slices.ContainsFunc(odd, func(s status) bool { return !right.outranks(&s.seniority) })
 		if !e.Most && !e.Elder {

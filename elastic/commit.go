@@ -17,13 +17,13 @@ import (
 // Commit, which all-reduces the gradients, tries again in the next view if the ring breaks, applies the
 // result once, and lets the peers exchange reports (reports.go).
 
-// Samples says how the data set is walked through. All peers of a run give the
+// Samples says how the data set is cut into steps and passes. All peers of a run give the
 // same values.
 type Samples struct {
 	Count  int    // samples in the data set
 	Batch  int    // samples in one step, over all peers, however many there are; see Scale
 	Shard  int    // samples in one pass of one peer; default: Batch, of which each has its part
-	Epochs int    // end after so many walks through the data set; 0: no such end
+	Epochs int    // end after so many epochs; 0: no such end
 	Steps  uint64 // end after so many steps; 0: no such end
 	Seed   uint64 // of the random order
 	Scale  bool   // a step has Batch samples for each peer: see Group.LearningRateScale; default: as Config.Batch says
@@ -58,7 +58,7 @@ type Weights struct {
 
 // A Shard is what one pass of the loop works on.
 type Shard struct {
-	Epoch   int    // walks through the data set that are complete
+	Epoch   int    // complete epochs before this step
 	Step    uint64 // steps committed before this one
 	Samples []int  // at most Rows sample numbers; none if there are more peers than shards
 	Last    bool   // this peer's part of the step ends with this pass
@@ -333,10 +333,10 @@ func (m *member) checkpoint() {
 }
 
 // Early returns what Commit would give to reduce if it were called now: the
-// communicator and the weights of the step in progress. Whoever has it may start
+// communicator and the weights of the step in progress. The caller may then start
 // the collectives of the step before Commit, while gradients are still being
 // computed. ok is false when there is nothing to start yet: more passes follow,
-// or no ring stands on whose state all peers have agreed. Then Commit does it
+// or no ring is open on whose state all peers have agreed. Then Commit does it
 // all.
 //
 // Works that were started early belong to the communicator on which they were:

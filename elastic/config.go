@@ -34,7 +34,7 @@ type Config struct {
 	Membership membership.Config
 	Host       string        // the host that this peer is on
 	Size       int           // peers to wait for before the first step; default 1
-	MinSize    int           // with fewer peers than this nobody trains
+	MinSize    int           // with fewer peers than this training stops
 	MinWait    time.Duration // and when that has lasted so long, Run ends
 	Silence    time.Duration // a neighbour that is silent so long is lost
 
@@ -43,7 +43,7 @@ type Config struct {
 	TLS       string // which TCP links are encrypted
 	Codec     string // how gradients are written
 	Batch     string // whether Samples.Batch is that of all peers together, or of each
-	// Order is how peers stand in the ring: "hosts", those of a host together, or
+	// Order is that of the peers in the ring: "hosts", those of a host together, or
 	// "measured": the hosts, too, by what the links between them carry, which is
 	// measured when a generation begins with hosts that it was not measured for.
 	Order string
@@ -64,7 +64,7 @@ type Config struct {
 	LogFormat string      // and in which form
 	Metrics   string      // address at which Prometheus may ask, without a secret; default: none
 	UI        string      // address at which browsers see the run, see package web; default: none
-	Trace     bool        // keep what is traced from the first step on, for who asks in the first half minute
+	Trace     bool        // keep what is traced from the first step on, for a client that asks within half a minute
 	Report    io.Writer   // one JSON object a line on every change, for a launcher; default: none
 	// ReportSteps writes every committed step to Report as well, with a hash of
 	// the state: it is for tests of what a run does, and costs time.
@@ -137,9 +137,9 @@ func (c *Config) settings() settings.Table {
 		{At: (*localSteps)(&c.Local), Flag: "local", Env: "RINGRUN_LOCAL", Default: "1",
 			Help: "peers take `K` steps of their own, and then tell each other what they have learned; auto: as many as these links need; for programs that can"},
 		{At: &c.Shares, Flag: "shares", Env: "RINGRUN_SHARES", Default: "auto", Read: readShares,
-			Help: "how a step is dealt: `SHARES` are auto (who is faster gets more), even, or a number for each peer, such as 2,2,1"},
+			Help: "how the samples of a step are divided: `SHARES` are auto (faster peers get more), even, or a number for each peer, such as 2,2,1"},
 		{At: &c.Order, Flag: "order", Env: "RINGRUN_ORDER", Default: "hosts", Words: []string{"hosts", "measured"},
-			Help: "how peers stand in the ring: `WORDS` (those of a host together; the hosts, too, by what their links carry)"},
+			Help: "the order of peers in the ring: `WORDS` (those of a host together; the hosts, too, by what their links carry)"},
 		{At: &c.Link, Flag: "link", Env: "RINGRUN_LINK", Read: readLine,
 			Help: "make links as slow as a `LINE`, such as rate=20mbit,rtt=80ms, to see how a run would go between homes or sites"},
 		{At: &c.Host, Env: "RINGRUN_HOST", Read: settings.Trim, Help: "name of the host that this peer is on (default: what the kernel says)"},
@@ -156,7 +156,7 @@ func (c *Config) settings() settings.Table {
 		{At: &c.DrainFails, Env: "RINGRUN_DRAIN_FAILS", Help: "a drained peer returns an error, for schedulers that start anew only what fails"},
 	}), c.Checkpoint.settings(), settings.About("Watching a run", settings.Table{
 		{At: &c.UI, Flag: "ui", Env: "RINGRUN_UI", Read: readAddress, Help: "a page shows the run at this `ADDR` (host:port); see also ringrun ui"},
-		{At: &c.Metrics, Flag: "metrics", Env: "RINGRUN_METRICS", Read: readAddress, Help: "serve /metrics for Prometheus at this `ADDR` (host:port), to whoever asks"},
+		{At: &c.Metrics, Flag: "metrics", Env: "RINGRUN_METRICS", Read: readAddress, Help: "serve /metrics for Prometheus at this `ADDR` (host:port), without a secret"},
 		{At: &c.Log, Flag: "log", Env: "RINGRUN_LOG", Default: "warn", Read: readLevel, Help: "what peers log of their group: `debug|info|warn|error`"},
 		{At: &c.LogFormat, Flag: "log-format", Env: "RINGRUN_LOG_FORMAT", Default: "console", Words: []string{"console", "json"},
 			Help: "how they write that: `WORDS`; json makes every line an object"},

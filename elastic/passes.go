@@ -129,7 +129,7 @@ func (g *Group) Pass() (c *allreduce.Comm, samples int, err error) {
 // Again reports whether a pass that failed with err, which Pass or a collective
 // inside it returned, is to be run again: a peer was lost, and all others do the
 // same. Then it has dropped this peer's part of the step. Shards goes on with the
-// first pass that is dealt for it anew; without Shards all peers have the same
+// first pass that is assigned to it anew; without Shards all peers have the same
 // State, and the loop may take the same samples again.
 func (g *Group) Again(ctx context.Context, err error) bool {
 	if gen := g.current(); !g.sampler.Rule.Restart || !retry(ctx, err) || gen != nil && !g.passes.awaitBroken(ctx, gen) {
@@ -148,12 +148,12 @@ func (g *Group) Again(ctx context.Context, err error) bool {
 // LearningRateScale returns how many times Samples.Batch a step has, a local one, too,
 // for a solver that shall learn that much faster (the linear rule of Goyal et al.,
 // "Accurate, large minibatch SGD", 2017). With a constant batch it is 1; with
-// Samples.Scale it is the number of peers for which the step was dealt, the same on
+// Samples.Scale it is the number of peers among which the step was divided, the same on
 // all of them, also when one is lost before the step is committed. The short last
 // step of an epoch counts as a whole one. It is for the function that Commit calls
 // to apply the step, and for Shards' loop.
 //
-// Without Shards the program deals with samples itself: then it is 1, or the number
+// Without Shards the program chooses its samples itself: then it is 1, or the number
 // of peers if Config.Batch is "scale".
 func (g *Group) LearningRateScale() float64 {
 	l := &g.sampler

@@ -145,8 +145,6 @@ func (s *State) Over() bool {
 //	writes                wait
 //	says so ────────────▶ are done
 //	dies before that ───▶ the next view: its first one writes
-//
-// Who has no view any more, and does not know that it is written, writes: all hold the same.
 type Saves struct {
 	asked uint64 // by this peer's program
 	done  uint64 // by any peer, as far as this one knows

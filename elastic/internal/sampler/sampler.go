@@ -20,7 +20,7 @@ import (
 // A Sampler is the progress of training, and this peer's part in the next step.
 type Sampler struct {
 	Steps uint64 // committed since the run began
-	State *State // which samples they have used; nil when the program deals with samples itself
+	State *State // which samples they have used; nil when the program chooses its samples itself
 	Parts Parts  // how the next steps are divided
 	Next  Step   // the one that is not committed yet
 	Flush Flush
@@ -457,7 +457,7 @@ func (s *Sampler) Commit() (done Step, walk, own int) {
 func (s *Sampler) Upcoming(rank, peers, n int) (next []int) {
 	c, state := *s, *s.State // the steps are played on copies
 	c.State = &state
-	for idle := 0; idle < 2; idle++ { // steps without a part for this peer: the last of a walk may be one
+	for idle := 0; idle < 2; idle++ { // steps without a part for this peer: the last of an epoch may be one
 		for c.Accumulating() {
 			if next = append(next, c.Pass().Samples...); len(next) >= n {
 				return next

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// Samples says how the data set is walked through, field by field as elastic.Samples does.
+// Samples is elastic.Samples, which describes the fields.
 type Samples struct {
 	Count, Batch, Shard, Epochs int
 	Steps, Seed                 uint64
@@ -62,7 +62,7 @@ func (s Samples) End() string {
 // the same steps hold equal States.
 type State struct {
 	Samples Samples
-	Epoch   int   // walks through the data set that are complete
+	Epoch   int   // complete epochs before this step
 	Cursor  int   // positions from here on have not been in any step
 	Back    []int // positions below Cursor that no committed step has used, ascending
 

@@ -258,7 +258,7 @@ func Near(raw []byte) string {
 func (s *Session) Hosts(v membership.View) []string {
 	hosts := make([]string, len(v.Peers))
 	for rank, p := range v.Peers {
-		m, _ := s.book.find(p.ID) // whoever is not in the book has no place
+		m, _ := s.book.find(p.ID) // an unknown peer has no host
 		hosts[rank] = m.Place
 	}
 	return hosts

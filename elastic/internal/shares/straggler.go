@@ -107,7 +107,7 @@ func (p *Timeout) Wait(peers int, step, back time.Duration) time.Duration {
 	best := time.Duration((c.back + c.step/c.peers + c.alone() - c.step) * float64(time.Second))
 	most := c.rate(p.late, best)
 	for _, w := range slices.Compact(slices.Sorted(slices.Values(p.late))) {
-		w = max(w+w/4, step/16) // nobody is always in time
+		w = max(w+w/4, step/16) // a margin, since no peer is always on time
 		if r := c.rate(p.late, w); r > most {
 			best, most = w, r
 		}
