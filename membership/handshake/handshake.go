@@ -61,7 +61,7 @@ var ErrSecret = errors.New("it has another secret")
 // Dial is the dialer's part; it fills in Run and ID of the hello. Its error is a [*Refusal],
 // [ErrSecret], [ErrStranger], or that of the connection.
 func (p Party) Dial(rw io.ReadWriter, h Hello) (*Session, error) {
-	h.Run, h.ID = p.Run, p.ID
+	h.Run, h.ID, p.Format = p.Run, p.ID, p.For(h.Kind)
 	s := &Session{Hello: h, format: p.Format, key: p.Key, transcript: p.encodeHello(h, newNonce())}
 	sent := time.Now()
 	if _, err := rw.Write(s.transcript); err != nil {
@@ -97,12 +97,13 @@ func (p Party) Accept(rw io.ReadWriter, answer func(Hello) ([]byte, error)) (*Se
 	return s, err
 }
 
-func (p Party) accept(rw io.ReadWriter, answer func(Hello) ([]byte, error)) (*Session, error) {
+// accept sets the Format of p to that of the hello.
+func (p *Party) accept(rw io.ReadWriter, answer func(Hello) ([]byte, error)) (*Session, error) {
 	h, said, err := p.readHello(rw)
 	if err != nil {
 		return nil, errors.Join(errNoHello, err)
 	}
-	if h.Run != p.Run {
+	if p.Format = p.For(h.Kind); h.Run != p.Run {
 		return nil, &Rejection{
 			Reason: fmt.Sprintf("you belong to run %q, this is run %q", h.Run, p.Run),
 			Report: fmt.Sprintf("peer %q of another run, %q, not %q", h.ID, h.Run, p.Run),

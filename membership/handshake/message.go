@@ -35,6 +35,16 @@ type Format struct {
 // order to train together.
 var Gossip = Format{Version: 5, magic: "RINGRUN", challenge: 3, refusal: 4, proof: 5}
 
+// For returns the Format of a handshake that begins with a hello of this kind. Control requests and tickets
+// have a version of their own, since the ringrun command that sends them may be of another build than the
+// program.
+func (f Format) For(kind byte) Format {
+	if !f.link && (kind == Control || kind == Ticket) {
+		f.Version = 4
+	}
+	return f
+}
+
 // Link returns the Format of the links of a transport.
 func Link(transport, magic string) Format {
 	return Format{Version: 4, magic: magic, label: "ringrun " + transport + " ", link: true, challenge: 1, refusal: 2, proof: 3}
@@ -43,7 +53,8 @@ func Link(transport, magic string) Format {
 // The kinds of messages at the gossip port that change the course of the handshake.
 const (
 	Probe   = 2  // a hello that only asks who is there
-	Ticket  = 8  // the hello of somebody who has a ticket in place of the secret
+	Control = 7  // a hello after which TLS and HTTP follow
+	Ticket  = 8  // the hello of a dialer that has a ticket in place of the secret
 	Expired = 10 // the refusal of a ticket
 )
 
@@ -167,7 +178,7 @@ func (f Format) readHello(r io.Reader) (h Hello, said []byte, err error) {
 	if err != nil {
 		return h, nil, err
 	}
-	if m.version != f.Version {
+	if f = f.For(m.kind); m.version != f.Version {
 		return h, nil, &Rejection{
 			Reason: fmt.Sprintf("you speak version %d of the protocol, this is version %d", m.version, f.Version),
 			Report: fmt.Sprintf("a peer that speaks version %d, not %d: use one build of ringrun everywhere", m.version, f.Version),

@@ -20,7 +20,7 @@ func TestHelloRoundTrip(t *testing.T) {
 			if f.link && h.Kind != 0 {
 				continue
 			}
-			b := f.encodeHello(h, newNonce())
+			b := f.For(h.Kind).encodeHello(h, newNonce())
 			got, said, err := f.readHello(iotest.OneByteReader(io.MultiReader(bytes.NewReader(b), strings.NewReader("more"))))
 			if err != nil || fmt.Sprint(got) != fmt.Sprint(h) || !bytes.Equal(said, b) {
 				t.Errorf("readHello(%+v) = %+v, %v", h, got, err)

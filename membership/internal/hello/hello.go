@@ -31,16 +31,16 @@ type Identity struct {
 
 // The kinds of messages. They share their numbers with those of handshake.Gossip.
 const (
-	Stream  = 1                // a hello: gossip follows
-	Probe   = handshake.Probe  // who are you?
-	Hold    = 6                // nothing follows: the dialer waits for the stream to end
-	Control = 7                // TLS and HTTP follow
-	ticket  = handshake.Ticket // the acceptor sends the secret, see Redeem
-	secret  = 9                // no hello, but that message
-	Service = 11               // the name of a service follows
-	Keep    = 12               // TLS follows, and the frames of a connection that package relay keeps
-	Relay   = 13               // a question of package relay about an address follows
-	Answer  = 14               // a token follows, and then the stream that the acceptor has asked for with it
+	Stream  = 1                 // a hello: gossip follows
+	Probe   = handshake.Probe   // who are you?
+	Hold    = 6                 // nothing follows: the dialer waits for the stream to end
+	Control = handshake.Control // TLS and HTTP follow
+	ticket  = handshake.Ticket  // the acceptor sends the secret, see Redeem
+	secret  = 9                 // no hello, but that message
+	Service = 11                // the name of a service follows
+	Keep    = 12                // TLS follows, and the frames of a connection that package relay keeps
+	Relay   = 13                // a question of package relay about an address follows
+	Answer  = 14                // a token follows, and then the stream that the acceptor has asked for with it
 )
 
 // startBytes is the size of what tells one start of a process from all others.
@@ -77,7 +77,7 @@ func (d *Identity) Is(w Welcome) bool { return w.start == d.start }
 func (d *Identity) Dial(rw io.ReadWriter, kind byte) (Welcome, error) {
 	s, err := d.party.Dial(rw, handshake.Hello{Kind: kind, Extra: d.start[:]})
 	if err != nil {
-		return Welcome{}, explain(err, d.party.Run)
+		return Welcome{}, explain(err, d.party.Run, kind)
 	}
 	id, start := handshake.CutName(s.Answer[min(1, len(s.Answer)):])
 	if len(start) != startBytes || s.Answer[0] > 1 {
@@ -97,7 +97,8 @@ type MismatchError struct {
 func (e *MismatchError) Error() string { return e.Text }
 
 // explain turns the error of a dialer in some run into one that says what to do.
-func explain(err error, run string) error {
+func explain(err error, run string, kind byte) error {
+	version := handshake.Gossip.For(kind).Version
 	r, refused := errors.AsType[*handshake.Refusal](err)
 	switch {
 	case errors.Is(err, handshake.ErrSecret):
@@ -105,9 +106,9 @@ func explain(err error, run string) error {
 			"it is of run %q too but has another secret: all peers of a run share one (RINGRUN_SECRET)", run)}
 	case !refused:
 		return err
-	case r.Version != handshake.Gossip.Version:
+	case r.Version != version:
 		return &MismatchError{Ours: r.Text == run, Text: fmt.Sprintf(
-			"it speaks version %d and this program version %d: use one build of ringrun everywhere", r.Version, handshake.Gossip.Version)}
+			"it speaks version %d and this program version %d: use one build of ringrun everywhere", r.Version, version)}
 	case r.Expired:
 		return ErrExpired
 	case r.Text != run:
@@ -126,7 +127,7 @@ func (d *Identity) Accept(rw io.ReadWriter, grouped bool) (kind byte, id string,
 		}
 		if h.Kind == ticket && time.Now().Unix() >= h.Until {
 			expired := &handshake.Rejection{Report: fmt.Sprintf("somebody with a ticket that has expired at %v", time.Unix(h.Until, 0))}
-			return nil, errors.Join(expired, d.party.Write(rw, handshake.Expired, nil))
+			return nil, errors.Join(expired, d.party.For(ticket).Write(rw, handshake.Expired, nil))
 		}
 		welcome := []byte{0}
 		if grouped {
@@ -138,7 +139,7 @@ func (d *Identity) Accept(rw io.ReadWriter, grouped bool) (kind byte, id string,
 		return 0, "", err
 	}
 	if s.Kind == ticket {
-		err = d.party.Write(rw, secret, ticketCipher(s).Seal(nil, make([]byte, 12), d.secret, nil))
+		err = d.party.For(ticket).Write(rw, secret, ticketCipher(s).Seal(nil, make([]byte, 12), d.secret, nil))
 	}
 	return s.Kind, s.ID, err
 }
@@ -156,9 +157,9 @@ func Redeem(rw io.ReadWriter, run string, key []byte, until int64) ([]byte, erro
 	party := handshake.Party{Format: handshake.Gossip, Run: run, ID: "ticket", Key: key}
 	s, err := party.Dial(rw, handshake.Hello{Kind: ticket, Until: until, Extra: make([]byte, startBytes)})
 	if err != nil {
-		return nil, explain(err, run)
+		return nil, explain(err, run, ticket)
 	}
-	sealed, err := party.Read(rw, secret)
+	sealed, err := party.For(ticket).Read(rw, secret)
 	if err != nil {
 		return nil, err
 	}

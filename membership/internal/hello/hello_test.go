@@ -213,7 +213,7 @@ func TestWire(t *testing.T) {
 	if got := []byte{Stream, Probe, Hold, Control, ticket, secret, handshake.Expired, Service, Keep, Relay, Answer}; !bytes.Equal(got, []byte{1, 2, 6, 7, 8, 9, 10, 11, 12, 13, 14}) {
 		t.Errorf("kinds %v", got)
 	}
-	for _, kind := range []byte{Stream, ticket} {
+	for kind, version := range map[byte]byte{Stream: 5, Control: 4, ticket: 4} { // the ringrun command may be of another build
 		a, b := identity("a", "run", testSecret), identity("b", "run", testSecret)
 		key, begins := DeriveKey([]byte(testSecret), "hello", "run"), "\x03run\x01a"+string(a.start[:])
 		var dialer, acceptor bytes.Buffer
@@ -234,17 +234,17 @@ func TestWire(t *testing.T) {
 			return m.Sum(nil)
 		}
 		withNonce := func(body string, sent bytes.Buffer) string { return body + sent.String()[11+len(body):][:32] }
-		hello := message(5, kind, withNonce(begins, dialer))
-		welcome := message(5, challenge, withNonce("\x01\x01b"+string(b.start[:]), acceptor)+string(make([]byte, 32)))
+		hello := message(version, kind, withNonce(begins, dialer))
+		welcome := message(version, challenge, withNonce("\x01\x01b"+string(b.start[:]), acceptor)+string(make([]byte, 32)))
 		open := welcome[:len(welcome)-32]
 		copy(welcome[len(open):], sum("acceptor", hello, open))
-		if want := slices.Concat(hello, message(5, proof, string(sum("dialer", hello, welcome)))); !bytes.Equal(dialer.Bytes(), want) {
+		if want := slices.Concat(hello, message(version, proof, string(sum("dialer", hello, welcome)))); !bytes.Equal(dialer.Bytes(), want) {
 			t.Errorf("kind %d: the dialer says %x, want %x", kind, dialer.Bytes(), want)
 		}
 		if kind == ticket {
 			block, _ := aes.NewCipher(sum("secret", hello, welcome))
 			gcm, _ := cipher.NewGCM(block)
-			welcome = append(welcome, message(5, secret, string(gcm.Seal(nil, make([]byte, 12), []byte(testSecret), nil)))...)
+			welcome = append(welcome, message(version, secret, string(gcm.Seal(nil, make([]byte, 12), []byte(testSecret), nil)))...)
 		}
 		if !bytes.Equal(acceptor.Bytes(), welcome) {
 			t.Errorf("kind %d: the acceptor says %x, want %x", kind, acceptor.Bytes(), welcome)
