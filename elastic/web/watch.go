@@ -34,6 +34,7 @@ type watcher struct {
 	points     []event.Point // by the clock of this host
 	newest     int64         // the time of the last point, by the clock of its peer
 	pointsFrom string        // the address of that peer
+	over       bool          // pollLast has begun
 	snapshot   *snapshot
 	changed    chan struct{} // closed and replaced when there is another snapshot
 }
@@ -198,14 +199,34 @@ func (w *watcher) poll(ctx context.Context, asking *sync.WaitGroup) {
 		}
 		who = w.unasked()
 	}
-	if ctx.Err() != nil {
-		return
+	if ctx.Err() == nil {
+		w.publish()
 	}
+}
+
+// publish makes a snapshot for the open pages.
+func (w *watcher) publish() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.snapshot = w.draw(time.Now())
 	close(w.changed)
 	w.changed = make(chan struct{})
+}
+
+// pollLast asks the peers once more when the run has ended, also those that have yet to answer an earlier
+// request, and makes the last snapshot.
+func (w *watcher) pollLast() {
+	ctx, cancel := context.WithTimeout(context.Background(), askTimeout)
+	defer cancel()
+	var asking sync.WaitGroup
+	w.mu.Lock()
+	w.over = true
+	for _, p := range w.peers {
+		asking.Go(func() { w.ask(ctx, p) })
+	}
+	w.mu.Unlock()
+	asking.Wait()
+	w.publish()
 }
 
 // askAll reports whether all have answered before it was late.
@@ -317,6 +338,9 @@ func (w *watcher) ask(ctx context.Context, p *peerState) {
 			w.pointsFrom, w.newest = "", 0
 		}
 		return
+	}
+	if g.Now < p.last.Now && g.status.ID == p.last.status.ID && w.over {
+		return // pollLast has overtaken this request
 	}
 	if g.Last < p.events {
 		p.events = 0 // another process has its address now, and will be asked for all

@@ -55,7 +55,7 @@ const (
 	readTimeout = 10 * time.Second
 	sendTimeout = 10 * time.Second // for a browser to take what changed
 	retryMillis = 500              // for a browser to come back
-	endTimeout  = time.Second      // for pages to be told that the run has ended
+	endTimeout  = 3 * time.Second  // for pages to be told that the run has ended; more than askTimeout
 )
 
 // New returns a server, to be closed.
@@ -215,13 +215,7 @@ func (s *Server) live(w http.ResponseWriter, r *http.Request) {
 
 // sendEnd polls the peers a last time, and sends that the run has ended.
 func (s *Server) sendEnd(w io.Writer, pos *position) error {
-	s.end.Do(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), 2*pollWait)
-		defer cancel()
-		var asking sync.WaitGroup
-		s.watch.poll(ctx, &asking)
-		asking.Wait()
-	})
+	s.end.Do(s.watch.pollLast)
 	if shot := s.watch.ended(pos); shot != nil {
 		return send(w, shot)
 	}

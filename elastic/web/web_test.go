@@ -382,14 +382,22 @@ func TestEnd(t *testing.T) {
 	}
 }
 
-// Pages that a worker serves learn that the run has ended before it does.
+// Pages that a worker serves learn that the run has ended before it does, with the last step of every peer,
+// also of one that has yet to answer an earlier request.
 func TestEndOfServer(t *testing.T) {
 	c := newFakeGroup(t, 2)
 	s, addr := c.serveAt("127.0.0.1:0")
 	v := look(t, "http://"+addr)
 	v.untilStates("p0 live, p1 live")
+	hangs := make(chan struct{})
+	defer close(hangs)
 	c.mu.Lock()
-	c.step = 77 // of which nobody had asked yet
+	c.peers[1].hangs = hangs
+	c.mu.Unlock()
+	hung := time.Now().Add(pollWait).UnixMilli()
+	v.until("a poll goes on without p1", func(s snapshot) bool { return s.Time > hung })
+	c.mu.Lock()
+	c.peers[1].hangs, c.step = nil, 77
 	c.mu.Unlock()
 	c.over.Store(true)
 	s.Close()
