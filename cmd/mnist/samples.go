@@ -187,11 +187,16 @@ func readImages(path string) (*samples, error) {
 			return nil, fmt.Errorf("%s is a folder of images beside those of digits: want 0 to %d", filepath.Join(path, name), classes-1)
 		}
 	}
-	s, err := readSet(set, path, func(_ int, y []float32) (byte, error) {
-		return set.Classes()[slices.Index(y, 1)][0] - '0', nil
-	})
-	if err != nil {
-		return nil, err
+	s := &samples{labels: make([]byte, set.Len())}
+	x, y := make([]float32, set.Width()), make([]float32, set.Outputs())
+	for i := range s.labels {
+		if err := set.Read(i, x, y); err != nil {
+			return nil, err
+		}
+		s.labels[i] = set.Classes()[slices.Index(y, 1)][0] - '0'
+		for _, v := range x {
+			s.pixels = append(s.pixels, byte(v*255+.5))
+		}
 	}
 	if s.digest, err = set.Digest(); err != nil {
 		return nil, err
@@ -270,44 +275,19 @@ func find(dir, name string) string {
 
 // readIDX reads images in the format of MNIST, and their labels. If labels is "", all are 0.
 func readIDX(images, labels string) (*samples, error) {
-	set, err := data.IDX(images, labels, data.Options{Numbers: true})
+	shape, pixels, digits, err := data.IDXBytes(images, labels)
 	if err != nil {
 		return nil, err
 	}
-	defer set.Close()
-	if shape := set.Shape(); !slices.Equal(shape, []int{1, side, side}) {
+	if !slices.Equal(shape, []int{1, side, side}) {
 		return nil, fmt.Errorf("%s: its samples have the shape %v, want images of %dx%d", images, shape, side, side)
 	}
-	return readSet(set, images, func(i int, y []float32) (byte, error) {
-		switch {
-		case len(y) == 0:
-			return 0, nil
-		case !isDigit(y[0]):
-			return 0, fmt.Errorf("%s: label %d is %v, want 0 to %d", labels, i, y[0], classes-1)
+	s := &samples{pixels: pixels, labels: make([]byte, len(pixels)/imageBytes)}
+	for i, digit := range digits {
+		if !isDigit(digit) {
+			return nil, fmt.Errorf("%s: label %d is %v, want 0 to %d", labels, i, digit, classes-1)
 		}
-		return byte(y[0]), nil
-	})
-}
-
-// readSet reads all images of a set that was opened from path. digit turns a row of Y into a label.
-func readSet(set *data.Set, path string, digit func(i int, y []float32) (byte, error)) (*samples, error) {
-	s := &samples{pixels: make([]byte, set.Len()*imageBytes), labels: make([]byte, set.Len())}
-	x, y := make([]float32, set.Width()), make([]float32, set.Outputs())
-	for i := range s.labels {
-		err := set.Read(i, x, y)
-		if err == nil {
-			s.labels[i], err = digit(i, y)
-		}
-		if err != nil {
-			return nil, err
-		}
-		pixels := s.pixels[i*imageBytes:][:len(x)]
-		for j, v := range x {
-			if !(v >= 0 && v <= 1) {
-				return nil, fmt.Errorf("%s: image %d has a pixel of %v, want bytes", path, i, v)
-			}
-			pixels[j] = byte(v*255 + .5)
-		}
+		s.labels[i] = byte(digit)
 	}
 	return s, nil
 }

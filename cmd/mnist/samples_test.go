@@ -121,7 +121,7 @@ func TestReadDataErrors(t *testing.T) {
 		{"huge count", map[string][]byte{testImages: header(imagesMagic, 1<<32-1, side, side), testLabels: labels}, []string{testImages, "its header says 4294967295 samples"}},
 		{"too long", map[string][]byte{testImages: append(bytes.Clone(images), 7), testLabels: labels}, []string{testImages, "7841 bytes after the header, which says 7840"}},
 		{"other size", map[string][]byte{testImages: append(header(imagesMagic, 10, 32, 32), make([]byte, 10*32*32)...), testLabels: labels}, []string{"[1 32 32], want images of 28x28"}},
-		{"no bytes", map[string][]byte{testImages: append(header(0xd03, 10, side, side), bytes.Repeat([]byte{64}, 4*10*imageBytes)...), testLabels: labels}, []string{testImages, "image 0 has a pixel of 3."}},
+		{"no bytes", map[string][]byte{testImages: append(header(0xd03, 10, side, side), bytes.Repeat([]byte{64}, 4*10*imageBytes)...), testLabels: labels}, []string{testImages, "type 0x0d, want bytes"}},
 		{"counts differ", map[string][]byte{testImages: images, testLabels: labelsFile(9)}, []string{testLabels, "has 9 labels", testImages, "10 samples"}},
 		{"no such label", map[string][]byte{testImages: images, testLabels: wrongLabel}, []string{testLabels, "label 3 is 12, want 0 to 9"}},
 		{"too few to split", map[string][]byte{testImages: imagesFile(1), testLabels: labelsFile(1)}, []string{"0 samples to train"}},

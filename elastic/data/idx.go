@@ -142,6 +142,22 @@ func openIDX(samples, labels string, o Options) (source, form, error) {
 	return p, f, nil
 }
 
+// IDXBytes reads two files as [IDX] does, but whole, and leaves the samples the bytes that they are: for
+// programs that keep pixels in memory. shape is that of a sample, and y is nil without labels.
+func IDXBytes(samples, labels string) (shape []int, x []byte, y []float32, err error) {
+	src, f, err := openIDX(samples, labels, Options{Numbers: true})
+	if err != nil {
+		return nil, nil, nil, err
+	}
+	defer src.Close()
+	p := src.(*idxPair)
+	if kind := p.samples.head(3)[2]; kind != 0x08 {
+		return nil, nil, nil, fmt.Errorf("%s: its values are of type %#02x, want bytes (0x08)", samples, kind)
+	}
+	x = make([]byte, p.samples.size-p.samples.begin)
+	return f.shape, x, p.labels, p.samples.at(x, p.samples.begin)
+}
+
 func (p *idxPair) readLabels(name string) error {
 	y, err := readIDX(name)
 	if err != nil {
