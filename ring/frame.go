@@ -209,6 +209,7 @@ func (r *Ring) rankOf(peer string) int {
 func (r *Ring) shut(why error, last Header, body []byte) {
 	if r.finish(why, last, body) {
 		r.shutOthers(why, last)
+		r.running.Done()
 	}
 }
 
@@ -220,6 +221,7 @@ func (r *Ring) finish(why error, last Header, body []byte) bool {
 		return false
 	}
 	r.err = why
+	r.running.Add(1) // until shut has told the groups why: else Fail or Close would end them with a Bye
 	close(r.done)
 	last.Epoch, last.Length = r.epoch, uint32(len(body))
 	for _, e := range r.endpoints {
