@@ -104,8 +104,7 @@ func TestFeatureIsSwitchedOnOnce(t *testing.T) {
 func TestUsualPath(t *testing.T) {
 	for _, tt := range []struct{ dir, files, words string }{
 		{"elastic", `^(commit|member|reports|generation|rendezvous|run|end)\.go$`, `(?i)straggl|skip|reserve|audit|checksum|flush|speed`},
-		{"membership", `^(node|loop|gossip|join|admission|partition)\.go$`, `NAT|STUN|[Oo]utwards|[Dd]etour`},
-		{"allreduce", `^(engine|lane|queue|ringflow)\.go$`, `(?i)board`},
+		{"membership", `^(loop|gossip|join|admission|partition)\.go$`, `\bNAT|\bSTUN|Outwards|DialsOut|Via$`},
 	} {
 		s, files, words := readSource(t, tt.dir), regexp.MustCompile(tt.files), regexp.MustCompile(tt.words)
 		seen := 0
@@ -123,5 +122,19 @@ func TestUsualPath(t *testing.T) {
 		if want := strings.Count(tt.files, "|") + 1; seen != want {
 			t.Errorf("%s has %d of the %d files %s", tt.dir, seen, want, tt.files)
 		}
+	}
+}
+
+// TestSharedMemoryIsAskedSeldom holds that a new collective does not ask for itself whether peers share memory.
+func TestSharedMemoryIsAskedSeldom(t *testing.T) {
+	s, most := readSource(t, "allreduce"), 5
+	var asks []string
+	for id := range s.uses {
+		if id.Name == "sharesMemory" {
+			asks = append(asks, s.set.Position(id.Pos()).String())
+		}
+	}
+	if len(asks) == 0 || len(asks) > most {
+		t.Errorf("sharesMemory is called at %q, want 1 to %d places", asks, most)
 	}
 }
