@@ -388,3 +388,22 @@ func Percent(shares map[string]float64, peers []string) map[string]string {
 	}
 	return text
 }
+
+// Blocking returns the peers for which a step waits: those that compute or do not answer, if all others have been
+// reducing or waiting for a second. of returns the ID of a peer, its phase ("" if it does not answer), and its
+// seconds in that phase.
+func Blocking[T any](peers []T, of func(T) (id, phase string, seconds float64)) (ids []string) {
+	for _, p := range peers {
+		switch id, phase, seconds := of(p); {
+		case phase == "in reserve": // no step needs it
+		case phase != "reducing" && phase != "waiting":
+			ids = append(ids, id)
+		case seconds < 1:
+			return nil
+		}
+	}
+	if len(ids) == len(peers) {
+		return nil
+	}
+	return ids
+}

@@ -151,31 +151,18 @@ func (w *watcher) reason() string {
 	return ""
 }
 
-const blockingTime = 1.0 // seconds that the others must have waited
-
-// blocking returns the peers for which the group waits: those that are silent or busy, if all others have
-// been reducing or waiting for blockingTime.
+// blocking returns the peers for which the group waits.
 func (w *watcher) blocking(nodes []node) []string {
-	var busy []string
-	for _, n := range nodes {
-		var st status
-		if n.State == stateLive {
-			st = w.peers[n.Addr].last.status
-		}
-		switch {
-		case n.State == stateEnded, n.State == stateNew:
-			return nil
-		case st.Phase == "in reserve": // no step needs it
-		case n.State == stateSilent || st.Phase != "reducing" && st.Phase != "waiting":
-			busy = append(busy, n.ID)
-		case st.InPhase < blockingTime:
-			return nil
-		}
-	}
-	if len(busy) == len(nodes) {
+	if slices.ContainsFunc(nodes, func(n node) bool { return n.State == stateEnded || n.State == stateNew }) {
 		return nil
 	}
-	return busy
+	return event.Blocking(nodes, func(n node) (string, string, float64) {
+		if n.State != stateLive {
+			return n.ID, "", 0
+		}
+		st := w.peers[n.Addr].last.status
+		return n.ID, st.Phase, st.InPhase
+	})
 }
 
 // An eventLog has the events of all peers. What several of them report is in it once.

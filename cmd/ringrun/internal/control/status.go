@@ -265,25 +265,14 @@ func seconds(s float64) string {
 	return d.Round(100 * time.Millisecond).String()
 }
 
-// blockingTime is how long others must have waited for a peer to be named.
-const blockingTime = 1.0 // s
-
-// blocking names the peers that compute, or do not answer, while all others have waited for a while.
+// blocking names the peers for which the group waits.
 func blocking(answers []runs.Answer) string {
-	var busy []string
-	for _, a := range answers {
-		switch {
-		case a.Err == nil && a.Phase == elastic.Reserve:
-		case a.Err != nil || a.Phase != elastic.Reducing && a.Phase != elastic.Waiting:
-			busy = append(busy, a.Peer.ID)
-		case a.InPhase < blockingTime:
-			return ""
+	return console.Few(event.Blocking(answers, func(a runs.Answer) (string, string, float64) {
+		if a.Err != nil {
+			return a.Peer.ID, "", 0
 		}
-	}
-	if len(busy) == len(answers) {
-		return ""
-	}
-	return console.Few(busy)
+		return a.Peer.ID, string(a.Phase), a.InPhase
+	}))
 }
 
 // routes says which links are neither in shared memory nor by TCP from one end to the other,
