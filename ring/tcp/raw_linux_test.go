@@ -28,12 +28,18 @@ func TestCloseWakesTheLate(t *testing.T) {
 			t.Skip("no such links here")
 		}
 		early := make(chan error, 1)
-		go func() { early <- l.Await() }()
+		go func() {
+			var err error
+			for err == nil { // Await may return for nothing
+				err = l.Await()
+			}
+			early <- err
+		}()
 		if epoch%2 == 0 {
-			awaitLock(&l.readable.mu) // it waits
+			awaitLock(&l.readable.mu, early) // it waits
 		}
 		l.Close()
-		awaitLock(&l.reading) // it lingers
+		awaitLock(&l.reading, nil) // it lingers
 		late := make(chan error, 1)
 		go func() { late <- l.Await() }()
 		for who, c := range map[string]chan error{"early": early, "late": late} {
@@ -64,9 +70,9 @@ func TestCloseWakesTheLate(t *testing.T) {
 	}
 }
 
-// awaitLock waits until somebody has the lock.
-func awaitLock(mu *sync.Mutex) {
-	for mu.TryLock() {
+// awaitLock waits until another goroutine holds the lock, or has sent its result.
+func awaitLock(mu *sync.Mutex, result chan error) {
+	for len(result) == 0 && mu.TryLock() {
 		mu.Unlock()
 		runtime.Gosched()
 	}
@@ -102,7 +108,7 @@ func TestAwaitSeesWhatWasReadAhead(t *testing.T) {
 			}
 			woke := make(chan error, 1)
 			go func() { woke <- l.Await() }()
-			awaitLock(&l.readable.mu)
+			awaitLock(&l.readable.mu, woke) // Await may return for nothing
 			for range 2 {
 				if err := a.Send(ring.Header{Kind: ring.Data}, nil); err != nil {
 					t.Fatal(err)
