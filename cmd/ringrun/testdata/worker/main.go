@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -200,14 +201,16 @@ type arrival struct {
 	conn net.Conn
 }
 
-// accept passes on who says its ID. Launchers call here, too, and do not.
+var idLine = regexp.MustCompile(`^[!-~]+-[!-~]+\n$`)
+
+// accept passes on the workers that say their ID. Launchers call here, too, and their random bytes may hold a line.
 func accept(l net.Listener, arrivals chan<- arrival) {
 	for {
 		c, err := l.Accept()
 		check(err)
 		go func() {
 			id, err := bufio.NewReader(c).ReadString('\n')
-			if err != nil || !strings.Contains(id, "-") {
+			if err != nil || !idLine.MatchString(id) {
 				c.Close()
 				return
 			}
