@@ -219,7 +219,16 @@ func (c *conn) failure(announced [32]byte) error {
 var errCertificate = errors.New("rtc: not the certificate that was announced")
 
 // close ends the connection and waits for pion's goroutines.
-func (c *conn) close() error { return c.pc.GracefulClose() }
+func (c *conn) close() (err error) {
+	// If ICE connects during the call, ICETransport.stop of pion v3.3.6 can see a mux without a lock
+	// and close nil in its place. The sockets are closed by then, and the peer must not die of it.
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("rtc: close: %v", p)
+		}
+	}()
+	return c.pc.GracefulClose()
+}
 
 // socketBytes is the receive buffer that we ask the system for; it may give
 // less. The usual one holds about a hundred packets. A sender on this machine
