@@ -144,7 +144,7 @@ func (m moody) Load(r io.Reader) error {
 // sample was in exactly one step of each epoch.
 func TestChaos(t *testing.T) {
 	t.Parallel()
-	seeds.Each(t, 12/stride(), runChaos)
+	seeds.Each(t, 12, runChaos)
 }
 
 func runChaos(t *testing.T, seed uint64) {

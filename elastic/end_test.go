@@ -159,7 +159,7 @@ func (s *stage) committed(p int) uint64 {
 // a peer may learn from its launcher that the run has ended without it.
 func TestEnd(t *testing.T) {
 	t.Parallel()
-	for _, seed := range seeds.All(12 / stride()) {
+	for _, seed := range seeds.All(12) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			t.Parallel()
 			playEnd(t, seed)

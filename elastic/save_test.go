@@ -168,7 +168,7 @@ func TestSaveAfterEachLoop(t *testing.T) {
 func TestSaveAndDie(t *testing.T) {
 	t.Parallel()
 	for victim := range 3 {
-		for frame := 1; frame <= 8; frame++ {
+		for frame := 1; frame <= 8; frame += stride() {
 			t.Run(fmt.Sprintf("victim=%d/frame=%d", victim, frame), func(t *testing.T) {
 				t.Parallel()
 				c := newCluster(t, Samples{Count: 96, Batch: 32, Shard: 8, Epochs: 1, Seed: 1})

@@ -189,8 +189,8 @@ func (l *link) wrap(err error) error { return fmt.Errorf("crowd: link to %s: %w"
 
 const runName = "crowd"
 
-// handshake is how many bytes the messages have that ring/internal/accept/hello.go draws:
-// hello, challenge, proof, welcome and going. A hello also names the two peers.
+// handshake is how many bytes the messages have that open a link: hello, challenge and proof (package
+// membership/handshake), welcome and going (ring/internal/accept). A hello also names the two peers.
 var handshake = [...]int{7 + 1 + 2 + 3 + len(runName) + 8 + 2 + 1 + 32, 3 + 1 + 32 + 32, 3 + 32, 3, 3}
 
 // A meeting is the handshake of a link, in which a Dial and an Accept find each other.

@@ -4,7 +4,7 @@
 //	go test ./elastic -run TestChaos -seeds 200    play so many
 //	go test ./elastic -run TestChaos -seed 17 -v   play this one, and tell its story
 //
-// One that fails says the command that repeats it.
+// One that fails says the command that repeats it. With -short a quarter of the usual seeds is played.
 package seeds
 
 import (
@@ -39,6 +39,8 @@ func All(usual int) []uint64 {
 	}
 	if *many > 0 {
 		usual = *many
+	} else if testing.Short() {
+		usual = (usual + 3) / 4
 	}
 	all := make([]uint64, usual)
 	for i := range all {
