@@ -1,15 +1,13 @@
-// Package bench has the benchmarks that cmd/ringbench runs. Launch starts peers on this machine, each of which
-// calls Serve; together they run a Job: a Sweep, which times the all-reduce over
-// a list of sizes, or a Training, which emulates data-parallel training of a
-// known model. Both report Results: lines for tables and JSON, points for plots.
+// Package bench implements the benchmarks of cmd/ringbench. [Launch] starts one process per peer on this machine,
+// each of which calls [Serve]. Together they run a [Job], such as a [Sweep], which times a collective over a list
+// of sizes, or a [Training], which emulates data-parallel training of a known model. Rank 0 reports the Results,
+// which can be written as tables, JSON or plots.
 //
-// Bandwidth is counted as nccl-tests do: algbw is bytes per second of the
-// vector, busbw is that times 2(n-1)/n, what each peer sends and receives, so
-// that numbers of different sizes compare.
+// Bandwidth is defined as in nccl-tests: algbw is the vector's size divided by the time. For an all-reduce, busbw
+// is algbw times 2(n-1)/n: the rate at which each peer sends and receives, comparable across numbers of peers.
 //
-// Durations are taken from the monotonic clock of rank 0, operations one behind
-// the other without a barrier between. A time is the median of all operations
-// of all rounds; beside it stands the range of the rounds' medians.
+// Operations run back to back, without barriers, and are timed on the monotonic clock of rank 0. They are measured
+// in several rounds. A reported time is the median of all operations; its range is that of the rounds' medians.
 package bench
 
 import (
@@ -49,19 +47,19 @@ type Comm interface {
 	Ways(ctx context.Context, among []int) ([][]ring.Way, error)
 }
 
-// A Job is one measurement, alike on all peers. Exactly one field is set.
+// A Job is one measurement; all peers run the same Job. Exactly one field is set.
 type Job struct {
 	Sweep    *Sweep    `json:"sweep,omitempty"`
 	Training *Training `json:"training,omitempty"`
 
-	Perceptron *Perceptron `json:"perceptron,omitempty"` // needs a group: see Serve
+	Perceptron *Perceptron `json:"perceptron,omitempty"` // run by Serve, not by Job.Run: it needs an elastic.Group
 	Meeting    *Meeting    `json:"meeting,omitempty"`    // likewise
 	Contest    *Contest    `json:"contest,omitempty"`
 	Matrix     *Matrix     `json:"matrix,omitempty"`
 }
 
-// Run takes part in the job. On rank 0 it calls report for each result and
-// says, through progress, what it is doing.
+// Run executes this peer's part of the job. All peers must call it. On rank 0 it calls report for each
+// result, and progress with status messages.
 func (j Job) Run(ctx context.Context, c Comm, report func(Result), progress func(string)) error {
 	switch {
 	case j.Sweep != nil:
@@ -76,7 +74,7 @@ func (j Job) Run(ctx context.Context, c Comm, report func(Result), progress func
 	return fmt.Errorf("bench: a job without content")
 }
 
-// A Result is one line of what was measured: exactly one field is set.
+// A Result is one row of a job's output. Exactly one field is set.
 type Result struct {
 	Size *SizeResult `json:"size,omitempty"`
 	Step *StepResult `json:"step,omitempty"`
@@ -87,8 +85,7 @@ type Result struct {
 	Meeting *MeetingResult `json:"meeting,omitempty"`
 }
 
-// exchange gives every peer everybody's numbers, in rank order. It is also a
-// barrier.
+// exchange all-gathers a row of numbers from each peer, and returns the rows in rank order. It is also a barrier.
 func exchange(ctx context.Context, c Comm, mine ...float64) ([][]float64, error) {
 	var b []byte
 	for _, x := range mine {
@@ -110,7 +107,7 @@ func exchange(ctx context.Context, c Comm, mine ...float64) ([][]float64, error)
 	return table, nil
 }
 
-// column adds up one column of what exchange returned.
+// column sums column i of a table returned by exchange.
 func column(table [][]float64, i int) float64 {
 	sum := 0.0
 	for _, row := range table {
@@ -119,17 +116,17 @@ func column(table [][]float64, i int) float64 {
 	return sum
 }
 
-// BusFactor is busbw over algbw: what of a vector each of size peers sends. One
-// peer alone sends nothing.
+// BusFactor returns busbw/algbw for an all-reduce among size peers: the bytes that each peer sends per byte of
+// the vector. It is 0 for a single peer.
 func BusFactor(size int) float64 {
 	return 2 * float64(size-1) / float64(size)
 }
 
-// measured sums up the rounds that count; times are this peer's own.
+// measured accumulates the measurements of one or more rounds.
 type measured struct {
-	times          [][]time.Duration
-	cpu, wall      float64 // seconds: of all peers; as rank 0 saw it
-	foreign, steal float64 // processor seconds that other processes used, and that the hypervisor took
+	times          [][]time.Duration // this peer's operation times, by round
+	cpu, wall      float64           // seconds: CPU time of all peers; elapsed time on rank 0
+	foreign, steal float64           // processor seconds that other processes used, and that the hypervisor took
 }
 
 func (m *measured) add(r measured) {
@@ -140,10 +137,10 @@ func (m *measured) add(r measured) {
 	m.steal += r.steal
 }
 
-// round measures one round of f on all peers. All see the same figures, rank
-// 0's, but for times.
+// round runs f once on every peer and measures its CPU and wall time. All peers get the same result, except
+// for times, which is what their own f returned.
 func round(ctx context.Context, c Comm, f func() ([]time.Duration, error)) (measured, error) {
-	if _, err := exchange(ctx, c); err != nil { // nobody starts before all are here
+	if _, err := exchange(ctx, c); err != nil { // barrier
 		return measured{}, err
 	}
 	busy, steal := machine.Seconds()
@@ -178,7 +175,7 @@ func pause(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// Label returns ringrun's name in a result: with the transport, and the codec unless it is raw.
+// Label returns ringrun's name in results: "ringrun-TRANSPORT", followed by "-CODEC" unless the codec is raw.
 func Label(transport, codec string) string {
 	if codec == "" || codec == "raw" {
 		return "ringrun-" + transport
@@ -188,7 +185,7 @@ func Label(transport, codec string) string {
 
 func rate(gb float64, d time.Duration) float64 { return share(gb, d.Seconds()) }
 
-// share is a/b, and 0 if b is 0: JSON has no infinity.
+// share returns a/b, or 0 if b is 0, because JSON has no infinity.
 func share(a, b float64) float64 {
 	if b == 0 {
 		return 0
@@ -196,7 +193,7 @@ func share(a, b float64) float64 {
 	return a / b
 }
 
-// quantile returns the value below which the share q of v lies; 0 of nothing.
+// quantile returns the q-quantile of v, or 0 if v is empty.
 func quantile(v []time.Duration, q float64) time.Duration {
 	if len(v) == 0 {
 		return 0
@@ -205,7 +202,7 @@ func quantile(v []time.Duration, q float64) time.Duration {
 	return v[int(q*float64(len(v)-1)+0.5)]
 }
 
-// A spread sums up the durations of several rounds.
+// A spread summarizes the operation times of several rounds.
 type spread struct {
 	Median, Min, P99, Mean time.Duration // of all operations of all rounds
 	Low, High              time.Duration // least and greatest median of a round
@@ -234,10 +231,10 @@ func spreadOf(rounds [][]time.Duration) spread {
 	}
 }
 
-// A span is a stretch of time, counted from some common start.
+// A span is a time interval, relative to a common start.
 type span struct{ from, to time.Duration }
 
-// covered returns how much time lies in at least one of the spans.
+// covered returns the length of the union of the spans.
 func covered(spans []span) time.Duration {
 	spans = slices.SortedFunc(slices.Values(spans), func(a, b span) int { return int(a.from - b.from) })
 	var sum, end time.Duration

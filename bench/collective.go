@@ -10,23 +10,23 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// A collective is a row of the table from which a Sweep takes what it times: how to call it, how to
-// check its result, and how to count its bandwidth. The size of a measurement is that of the whole
-// vector, as in nccl-tests.
+// A collective describes one operation that a Sweep can time: how to call it, how to check its result, and how
+// to count its bandwidth. This file is the table of them. Throughout, n is the number of elements of the whole
+// vector (as in nccl-tests), and size is the number of peers.
 type collective struct {
 	name    string
-	reduces bool                   // there is an operation
+	reduces bool                   // takes a reduction operator
 	twice   bool                   // the buffer holds two vectors
 	alike   bool                   // all peers end with the same vector
 	bus     func(size int) float64 // busbw over algbw
 	run     func(s *sweep, ctx context.Context, n int) error
-	// where returns the range of the buffer that is checked afterwards, and want
-	// the right value of element i, with the scale to which errors compare.
+	// where returns the range of the buffer to check after run. want returns the correct
+	// value of element i, and the magnitude to which its tolerance is relative.
 	where func(s *sweep, n int) (lo, hi int)
 	want  func(s *sweep, n, i int) (want, scale float64)
 }
 
-// Collectives names what a Sweep can time.
+// Collectives returns the valid values of Sweep.Collective.
 func Collectives() (names []string) {
 	for _, c := range collectives {
 		names = append(names, c.name)
@@ -34,16 +34,6 @@ func Collectives() (names []string) {
 	return names
 }
 
-func findCollective(name string) (collective, error) {
-	for _, c := range collectives {
-		if c.name == name {
-			return c, nil
-		}
-	}
-	return collective{}, fmt.Errorf("bench: no collective %q; there are %q", name, Collectives())
-}
-
-// collectives has all that a Sweep can time.
 var collectives = []collective{
 	{
 		name: "allreduce", reduces: true, alike: true, bus: BusFactor, where: whole, want: reducedElement,
@@ -69,8 +59,8 @@ var collectives = []collective{
 			return s.c.Broadcast(ctx, s.buf.vector(n), 0)
 		},
 	}, {
-		// Blocks are of n/size elements, rounded down. They go from the first n
-		// elements of the buffer to the second.
+		// Blocks have n/size elements, rounded down. The first n elements of the
+		// buffer are the source, the second n the destination.
 		name: "alltoall", twice: true, bus: halfFactor,
 		where: func(s *sweep, n int) (lo, hi int) { return n, n + n/s.c.Size()*s.c.Size() },
 		want: func(s *sweep, n, i int) (want, scale float64) {
@@ -144,18 +134,27 @@ var collectives = []collective{
 			return s.c.AllReduceAll(ctx, xs, s.Op)
 		},
 	}, {
-		// It has no vector, whatever size is asked for.
+		// A barrier has no vector; the size is ignored.
 		name: "barrier", bus: func(int) float64 { return 0 },
 		where: func(*sweep, int) (lo, hi int) { return 0, 0 },
 		run:   func(s *sweep, ctx context.Context, _ int) error { return s.c.Barrier(ctx) },
 	},
 }
 
+func findCollective(name string) (collective, error) {
+	for _, c := range collectives {
+		if c.name == name {
+			return c, nil
+		}
+	}
+	return collective{}, fmt.Errorf("bench: no collective %q; there are %q", name, Collectives())
+}
+
 func whole(_ *sweep, n int) (lo, hi int) { return 0, n }
 
 func ownChunk(s *sweep, n int) (lo, hi int) { return ring.Chunk(n, s.c.Size(), s.c.Rank()) }
 
-// halfFactor is BusFactor for what sends half as much as an all-reduce.
+// halfFactor is BusFactor for a collective that sends half as much as an all-reduce.
 func halfFactor(size int) float64 { return BusFactor(size) / 2 }
 
 func reducedElement(s *sweep, _, i int) (want, scale float64) {
@@ -172,7 +171,7 @@ func gatheredElement(s *sweep, n, i int) (want, scale float64) {
 	return s.operand(owner, i)
 }
 
-// operand returns element i of what a rank gives.
+// operand returns element i of a rank's input, and its magnitude.
 func (s *sweep) operand(rank, i int) (want, scale float64) {
 	x := operand(s.Type, s.Op, rank, s.c.Size(), i)
 	return x, max(x, -x)

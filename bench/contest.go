@@ -10,18 +10,17 @@ import (
 	"github.com/ringrun/ringrun/allreduce"
 )
 
-// A Contest times an all-reduce of float32 by every algorithm that the ring allows, and by the one
-// that the peers choose by themselves, over a list of sizes: that is "ringbench select". The
-// algorithms take turns in every round, so that what disturbs the machine disturbs all of them.
-// Zero fields mean the defaults beside them.
+// A Contest checks the automatic choice of the all-reduce algorithm, for "ringbench select". For each size it
+// times a float32 all-reduce with every available algorithm and with allreduce.Auto. The algorithms are
+// interleaved within each round, so that background load affects all alike.
 type Contest struct {
 	Transport string
 	Sizes     []int         // bytes, multiples of 4
-	Rounds    int           // 5
-	MinTime   time.Duration // 20 ms: an algorithm's turn lasts about so long
+	Rounds    int           // default 5
+	MinTime   time.Duration // approximate time per algorithm and round; default 20 ms
 }
 
-// A ContestResult is one line of a Contest.
+// A ContestResult holds the times of a Contest for one size.
 type ContestResult struct {
 	Size      int                `json:"np"`
 	Transport string             `json:"transport"`
@@ -33,10 +32,11 @@ type ContestResult struct {
 	Ratio     float64            `json:"choice_over_best"` // time of the chosen algorithm over the best one's
 }
 
-// wholeMost bounds what all peers together hold when vectors travel whole.
+// wholeMost limits peers² × vector bytes, the total memory needed if every peer collects every vector.
+// Above it only Ring and Auto are timed.
 const wholeMost = 512 << 20
 
-// Run takes part in the contest; see Job.Run.
+// Run executes this peer's part of the contest; see Job.Run.
 func (t Contest) Run(ctx context.Context, c Comm, report func(Result), progress func(string)) error {
 	t.Rounds = cmp.Or(t.Rounds, 5)
 	t.MinTime = cmp.Or(t.MinTime, 20*time.Millisecond)
@@ -60,6 +60,7 @@ func (t Contest) Run(ctx context.Context, c Comm, report func(Result), progress 
 	return nil
 }
 
+// size times all algorithms on the vector x.
 func (t Contest) size(ctx context.Context, c Comm, x allreduce.Vector) (ContestResult, error) {
 	bytes := len(x.Bytes())
 	r := ContestResult{Size: c.Size(), Transport: t.Transport, Bytes: bytes, US: map[string]float64{}, Choice: c.Choice(x).String()}
@@ -71,7 +72,7 @@ func (t Contest) size(ctx context.Context, c Comm, x allreduce.Vector) (ContestR
 	}
 	times := map[allreduce.Algorithm][][]time.Duration{}
 	iters := make([]int, len(turns))
-	for round := range t.Rounds + 1 { // the first warms up, and says how many make a turn
+	for round := range t.Rounds + 1 { // round 0 warms up and calibrates iters
 		for i, a := range turns {
 			took, err := t.turn(ctx, c, a, x, iters[i])
 			if err != nil {
@@ -105,7 +106,7 @@ func (t Contest) size(ctx context.Context, c Comm, x allreduce.Vector) (ContestR
 	return r, nil
 }
 
-// turn returns the times of some operations, of at least three.
+// turn runs iters all-reduces with algorithm a, but at least three, and returns their times.
 func (t Contest) turn(ctx context.Context, c Comm, a allreduce.Algorithm, x allreduce.Vector, iters int) (took []time.Duration, err error) {
 	last := time.Now()
 	for range max(iters, 3) {
@@ -122,7 +123,7 @@ func (t Contest) turn(ctx context.Context, c Comm, a allreduce.Algorithm, x allr
 // contestants are the columns of the table.
 var contestants = []string{"ring", "exchange", "dissemination", "shared", "two-level", "direct"}
 
-// ContestHeader writes the head of the table that ContestResult.WriteRow fills.
+// ContestHeader writes the table header for ContestResult.WriteRow.
 func ContestHeader(w io.Writer) {
 	fmt.Fprintf(w, "#%12s", "size (B)")
 	for _, name := range contestants {

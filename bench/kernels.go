@@ -11,36 +11,35 @@ import (
 	"github.com/ringrun/ringrun/allreduce/kernels"
 )
 
-// Kernels measures the inner loops of package allreduce (additions, conversions, copies) on this
-// machine, one at a time on one core: that is "ringbench kernels".
+// Kernels benchmarks the inner loops of package allreduce (additions, conversions, copies), for "ringbench
+// kernels". Each kernel runs alone on one core, at each level: the implementation in Go, AVX2, and so on.
 type Kernels struct {
 	Sizes   []int // bytes of the vectors: multiples of KernelUnit
 	Rounds  int
-	MinTime time.Duration  // of one kernel in a round
-	Only    *regexp.Regexp // kernels, besides copy; default: all
-	// Progress is told what is going on; optional.
+	MinTime time.Duration  // per kernel and round
+	Only    *regexp.Regexp // selects kernels by name; copy always runs; default: all
+	// Progress receives status messages; optional.
 	Progress func(string)
 }
 
-// KernelUnit is what the sizes of Kernels must be multiples of.
+// KernelUnit is the granularity of Kernels.Sizes, in bytes.
 const KernelUnit = 1024
 
-// A KernelResult is how fast one form of a loop was with one size of vectors.
+// A KernelResult is the speed of one kernel at one level and vector size.
 type KernelResult struct {
 	Kernel  string  `json:"kernel"`
 	Level   string  `json:"level"`
 	Bytes   int     `json:"bytes"`
-	GBps    float64 `json:"gbps"` // of the vector; the median of the rounds
+	GBps    float64 `json:"gbps"` // vector bytes per second; median of the rounds
 	Low     float64 `json:"gbps_low"`
 	High    float64 `json:"gbps_high"`
-	Traffic float64 `json:"traffic_gbps"` // all that is read and written
-	OfCopy  float64 `json:"of_copy"`      // traffic over that of a copy
-	OfBest  float64 `json:"of_best"`      // traffic over the most that any kernel had
+	Traffic float64 `json:"traffic_gbps"` // bytes read and written per second
+	OfCopy  float64 `json:"of_copy"`      // Traffic relative to the copy kernel
+	OfBest  float64 `json:"of_best"`      // Traffic relative to the highest at this size
 }
 
-// Run measures all kernels of all levels. In a round each has its turn, so that
-// whatever disturbs the machine disturbs all of them. The results go by kernel,
-// then by level, then by size.
+// Run measures all kernels at all levels. The kernels are interleaved within each round, so that background
+// load affects all alike. Results are sorted by kernel, then level, then size.
 func (k Kernels) Run(ctx context.Context) ([]KernelResult, error) {
 	memory := kernels.NewMemory(slices.Max(k.Sizes))
 	var bySize [][]KernelResult
@@ -98,7 +97,7 @@ func (k Kernels) size(ctx context.Context, memory *kernels.Memory, size int) ([]
 
 // time returns how long f takes, on average over at least MinTime.
 func (k Kernels) time(f func()) time.Duration {
-	f() // the caches are now as they will be
+	f() // warm the caches
 	for n := 1; ; n *= 2 {
 		start := time.Now()
 		for range n {

@@ -23,47 +23,47 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 )
 
-// A Launch runs a Job on this machine. It starts a worker process for each peer, which calls
-// Serve, sends it the job on its standard input, and reads results from its standard output.
+// A Launch runs a Job on this machine. It starts a worker process for each peer, writes the job to the worker's
+// standard input, and reads results from its standard output, both as JSON. The worker's side is Serve, at the
+// end of this file. Peer 0 is the founder: it starts the group, and the others join at its address.
 type Launch struct {
 	Peers     int
 	Transport string      // "auto", "shm", "tcp" or "rtc"
 	Codec     string      // one of codec.Names
-	Hosts     int         // consecutive peers pretend to be on the same one of so many hosts; 0: on this one
-	Netns     []Netns     // the peers are spread over these network namespaces, likewise; none: in ours
-	On        []*lab.Host // or on these hosts, likewise
+	Hosts     int         // if > 0, the peers pretend to be on this many hosts, in consecutive blocks
+	Netns     []Netns     // if set, the peers are spread over these network namespaces, likewise
+	On        []*lab.Host // or over these simulated hosts
 	Job       Job
-	Command   []string  // of a peer
-	Env       []string  // of a peer, on top of ours
-	Seated    bool      // each peer keeps to one processor, as workers of ringrun do
-	Stderr    io.Writer // what peers write there; default: ours
+	Command   []string  // the worker's command line; it must call Serve
+	Env       []string  // added to this process's environment for the workers
+	Seated    bool      // pin each worker to one CPU, as the ringrun launcher does
+	Stderr    io.Writer // receives the workers' standard error; default os.Stderr
 	Report    func(Result)
 	Progress  func(string) // optional
 
-	founding time.Duration // for the founder to say where it is; default 10 s
+	founding time.Duration // timeout for the founder to report its address; default 10 s
 }
 
 // A Netns is a network namespace and an address in it.
 type Netns struct{ Name, Addr string }
 
-// An order is what a worker reads from its standard input. The input stays open as
-// long as the launching process lives.
+// An order is the message that a worker reads from its standard input. The input then stays open as long
+// as the launching process lives.
 type order struct {
 	Peers int `json:"peers"`
 	Job   Job `json:"job"`
 }
 
-// A launchEvent is what a worker writes to its standard output, one object a line.
+// A launchEvent is a message that a worker writes to its standard output, one JSON object per line.
 type launchEvent struct {
 	Result   *Result `json:"result,omitempty"`
 	Progress string  `json:"progress,omitempty"`
 	Error    string  `json:"error,omitempty"`
 }
 
-// Run starts the peers, the first as founder, the others when it listens, and
-// waits for all of them. No peer outlives Run: when ctx ends or a peer fails the
-// others are told to end, and killed if they do not. Should this process die,
-// their standard input ends, which Serve watches.
+// Run starts the founder, starts the other peers once it listens, and waits for all of them. No peer
+// outlives Run: when ctx ends or a peer fails, the workers' standard input is closed, and those that do
+// not exit are killed. If this process dies, the input closes too, and Serve ends.
 func (l Launch) Run(ctx context.Context) error {
 	if l.Peers < 1 {
 		return fmt.Errorf("bench: %d peers, want at least 1", l.Peers)
@@ -106,7 +106,7 @@ type group struct {
 
 var errFailed = errors.New("bench: a peer failed")
 
-// founded waits until the founder listens.
+// founded waits for the founder's address. ended is closed if the founder exits.
 func (g *group) founded(ended <-chan struct{}) (addr string, ok bool) {
 	t := time.NewTimer(g.founding)
 	defer t.Stop()
@@ -122,7 +122,7 @@ func (g *group) founded(ended <-chan struct{}) (addr string, ok bool) {
 	return "", false
 }
 
-// peerName returns the name of peer i of so many; names sort as the numbers do.
+// peerName returns the name of peer i, zero-padded so that names sort numerically.
 func peerName(i, peers int) string {
 	return fmt.Sprintf("p%0*d", len(fmt.Sprint(peers-1)), i)
 }
@@ -140,8 +140,7 @@ func (g *group) start(i int, founder string) <-chan struct{} {
 	return ended
 }
 
-// fail notes what went wrong and ends the others. What they report because of
-// it only repeats the first error from the other side, and is left out.
+// fail records the first error and stops all peers. Later errors are consequences of the first, and are dropped.
 func (g *group) fail(i int, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -151,7 +150,7 @@ func (g *group) fail(i int, err error) {
 	g.stop(errFailed)
 }
 
-// peer runs one peer to its end. Its standard input is closed to tell it to end.
+// peer runs the worker of peer i until it exits, and returns its error.
 func (g *group) peer(i int, founder string) error {
 	p, err := g.spawn(i, founder)
 	if err != nil {
@@ -190,6 +189,7 @@ func (g *group) readEvents(r io.Reader) error {
 	return errors.Join(err, s.Err())
 }
 
+// pass forwards an event to the Progress and Report callbacks, one at a time.
 func (g *group) pass(n launchEvent) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -201,19 +201,19 @@ func (g *group) pass(n launchEvent) {
 	}
 }
 
-// graceTimeout is how long a peer may take to end when it is told to.
+// graceTimeout is how long a worker may take to exit after its standard input is closed.
 const graceTimeout = 3 * time.Second
 
 // A worker is the process of a peer.
 type worker struct {
 	cmd    *exec.Cmd
 	stdout io.Reader // one launchEvent a line
-	events *os.File  // what elastic reports
-	leave  func()    // gives back its processor, see Launch.Seated
+	events *os.File  // package elastic's event stream (RINGRUN_REPORT)
+	leave  func()    // releases its CPU; see Launch.Seated
 }
 
-// spawn starts peer i and tells it the job. When the group's context ends its
-// standard input is closed, and a little later it is killed.
+// spawn starts peer i and sends it the job. When the group's context ends, the worker's
+// standard input is closed, and after graceTimeout it is killed.
 func (g *group) spawn(i int, founder string) (*worker, error) {
 	input, err := json.Marshal(order{Peers: g.Peers, Job: g.Job})
 	if err != nil {
@@ -297,7 +297,7 @@ func (g *group) env(i int, founder string) []string {
 	return append(env, "RINGRUN_JOIN="+founder)
 }
 
-// addr returns where a peer listens.
+// addr returns the IP address on which peer i listens.
 func (g *group) addr(i int) string {
 	if h, ok := placeOf(g.On, i, g.Peers); ok {
 		return h.Addr.String()
@@ -314,8 +314,8 @@ func placeOf[T any](places []T, i, peers int) (place T, ok bool) {
 	return places[i*len(places)/peers], true
 }
 
-// listen reads what elastic reports until the process ends, and passes on the
-// first address at which it listens.
+// listen reads the worker's elastic events until it exits, and offers the address of each
+// "listening" event on addr.
 func (p *worker) listen(addr chan<- string) {
 	for dec := json.NewDecoder(p.events); ; {
 		var e struct{ Event, Addr string }
@@ -337,15 +337,15 @@ func randomHex(bytes int) string {
 	return hex.EncodeToString(b)
 }
 
-// ErrOrphan reports that whoever launched this peer is gone.
+// ErrOrphan reports that the process that launched this worker has exited, or has closed the worker's input.
 var ErrOrphan = errors.New("bench: the launcher is gone")
 
-// Serve is the main function of a worker that Launch has started: it reads its job from in,
-// joins the group that the environment describes, takes part, and writes its results
-// to out. wrap, if not nil, stands between the job and the communicator.
-// Serve ends when in does. When that happens before the job is done, exit is
-// called first, because what Serve waits for may never come; it should end the
-// process after a while.
+// Serve is the main function of a worker started by Launch. It reads the job from in, joins the group that the
+// environment describes, runs the job, and writes results to out. If wrap is not nil, the job uses the
+// communicator that wrap returns.
+//
+// If in reaches EOF before the job is done, Serve calls exit and cancels the job. The job may be blocked for
+// good, so exit should end the process after a delay.
 func Serve(ctx context.Context, in io.Reader, out io.Writer, wrap func(Comm) Comm, exit func()) error {
 	p := &peer{out: json.NewEncoder(out), wrap: wrap}
 	lines := bufio.NewReader(in)
@@ -381,7 +381,7 @@ type peer struct {
 	out *json.Encoder
 }
 
-// end tells the launcher how it ended.
+// end reports err, if any, to the launcher, and returns it.
 func (p *peer) end(err error) error {
 	if err != nil {
 		p.say(launchEvent{Error: err.Error()})
@@ -409,7 +409,7 @@ func (p *peer) train(ctx context.Context, g *elastic.Group) error {
 	g.SetState(stateless{})
 	var failed error
 	_, err := g.Commit(ctx, func(c *allreduce.Comm, _ elastic.Weights) error {
-		if m := g.Method(); m != nil { // in training it has the codec, and the communicator none
+		if m := g.Method(); m != nil { // the codec was configured as a compression method, so c lacks it
 			coder, err := codec.ByName(m.Name())
 			if err != nil {
 				failed = err
@@ -444,7 +444,7 @@ func (p *peer) measure(ctx context.Context, c *allreduce.Comm, alloc func(bytes 
 	return p.Job.Run(ctx, measured, p.report, func(s string) { p.say(launchEvent{Progress: s}) })
 }
 
-// stateless is the State of peers that hold nothing in common.
+// stateless is the State of peers that share no model.
 type stateless struct{}
 
 func (stateless) Save(io.Writer) error { return nil }

@@ -23,8 +23,8 @@ import (
 // A Matrix measures the links between all pairs of peers, one after the other.
 type Matrix struct{}
 
-// A MatrixResult says what the links carry, and in which order a ring would be
-// fastest.
+// A MatrixResult holds the bandwidth and latency between all pairs of ranks, and the order of
+// ranks that would give the fastest ring.
 type MatrixResult struct {
 	Size    int         `json:"np"`
 	MBps    [][]float64 `json:"MBps"`       // both ways at once
@@ -34,7 +34,7 @@ type MatrixResult struct {
 	Best    float64     `json:"order_slowest_MBps"`
 }
 
-// Run takes part in the measurement; see Job.Run.
+// Run executes this peer's part of the measurement; see Job.Run.
 func (Matrix) Run(ctx context.Context, c Comm, report func(Result), progress func(string)) error {
 	var all []int
 	for rank := range c.Size() {
@@ -100,16 +100,16 @@ func (r MatrixResult) table(w io.Writer, head string, cells [][]float64) {
 	}
 }
 
-// A Meeting runs empty steps until two peers have found the best route to each
-// other, and then measures that route.
+// A Meeting measures the route between two peers that may be behind NATs. It runs empty steps until the two
+// have a direct link, or a relayed one after Patience, and then measures its bandwidth and latency.
 type Meeting struct {
-	Between  [2]int        // the two, by their numbers in the Launch
+	Between  [2]int        // the two peers, by their indices in the Launch
 	Patience time.Duration // how long to wait for a relayed link to be replaced by a direct one
 }
 
-// A MeetingResult says how two peers reach each other.
+// A MeetingResult describes the route between two peers.
 type MeetingResult struct {
-	By      string  `json:"by"`  // shm, tcp, rtc or member
+	By      string  `json:"by"`  // shm, tcp, rtc, or member (relayed by another peer)
 	Why     string  `json:"why"` // why no better route is used
 	Seconds float64 `json:"seconds"`
 	MBps    float64 `json:"MBps"` // both ways at once
@@ -119,14 +119,14 @@ type MeetingResult struct {
 // checkEvery is how often a Meeting checks the route.
 const checkEvery = 50 * time.Millisecond
 
-// A peerCard is what each peer tells the others.
+// A peerCard is the routing status that each peer sends to all others in each step of a Meeting.
 type peerCard struct {
 	ID     string
 	Routes []elastic.StatusRoute
-	Late   bool // Patience is over
+	Late   bool // Patience has run out
 }
 
-// Run takes part; rank 0 reports.
+// Run executes this peer's part of the Meeting. All peers must call it; rank 0 reports.
 func (m Meeting) Run(ctx context.Context, g *elastic.Group, peers int, report func(Result)) error {
 	g.SetState(stateless{})
 	begun := time.Now()
@@ -152,7 +152,7 @@ func (m Meeting) Run(ctx context.Context, g *elastic.Group, peers int, report fu
 	}
 }
 
-// ask exchanges cards, and returns a result when the link is as good as it gets.
+// ask all-gathers the peers' cards and measures the route. It returns nil while a better route may still appear.
 func (m Meeting) ask(ctx context.Context, c *allreduce.Comm, g *elastic.Group, begun time.Time) (*MeetingResult, error) {
 	mine, err := json.Marshal(peerCard{os.Getenv("RINGRUN_ID"), elastic.Routes(g), time.Since(begun) > m.Patience})
 	if err != nil {
@@ -185,13 +185,13 @@ func (m Meeting) ask(ctx context.Context, c *allreduce.Comm, g *elastic.Group, b
 }
 
 const (
-	firstSum = 256 << 10 // bytes
-	mostSum  = 64 << 20
-	sumTime  = time.Second // is long enough for a line to be full
+	firstSum = 256 << 10   // bytes of the first vector
+	mostSum  = 64 << 20    // bytes of the largest
+	sumTime  = time.Second // long enough to saturate a link
 )
 
-// pairRate returns the bytes a second that go each way between two peers under load. All
-// peers call it, and get the same.
+// pairRate returns the bandwidth between two ranks, in bytes per second in each direction. All
+// peers must call it, and get the same result.
 func pairRate(ctx context.Context, c *allreduce.Comm, ranks []int) (float64, error) {
 	rate := []float64{0}
 	pair, err := c.Group(ctx, ranks)
@@ -209,7 +209,7 @@ func pairRate(ctx context.Context, c *allreduce.Comm, ranks []int) (float64, err
 }
 
 // measureRate all-reduces growing vectors until one takes sumTime, and returns its rate.
-// Each of two peers sends as much as a vector has.
+// In an all-reduce between two peers, each sends one vector's worth of bytes.
 func measureRate(ctx context.Context, pair *allreduce.Comm) (float64, error) {
 	for bytes := firstSum; ; bytes *= 4 {
 		begun := time.Now()
@@ -230,7 +230,7 @@ func measureRate(ctx context.Context, pair *allreduce.Comm) (float64, error) {
 	}
 }
 
-// route finds the link between the two, and their ranks.
+// route returns the route between the peers of m.Between, and their ranks.
 func (m Meeting) route(cards []peerCard) (r elastic.StatusRoute, ranks [2]int, ok bool) {
 	for i, number := range m.Between {
 		name := peerName(number, len(cards)) + "-"
@@ -242,7 +242,7 @@ func (m Meeting) route(cards []peerCard) (r elastic.StatusRoute, ranks [2]int, o
 	for i, end := range ranks {
 		other := cards[ranks[1-i]].ID
 		for _, r := range cards[end].Routes {
-			if r.Peer == other && !r.From { // the end that has dialed knows more
+			if r.Peer == other && !r.From { // the dialing end has more detail
 				return r, ranks, true
 			}
 		}

@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// A Model is the shape of a known network: the sizes of its gradients and the work of its layers,
-// which is all that a Training needs to emulate it. LookupModel returns one of those that this file
-// describes, layer by layer.
+// A Model describes a well-known neural network by the sizes of its gradients and the work of its layers,
+// which is all that a Training needs to emulate it. This file derives these numbers from the architectures
+// of ResNet, VGG, Inception, BERT and GPT-2; see LookupModel.
 type Model struct {
 	Name   string
 	Layers []Layer // in the order of the forward pass
@@ -87,8 +87,8 @@ func (m Model) Params() int {
 	return sum
 }
 
-// Scaled returns the model with every tensor shrunk to the share scale of its
-// length, at least one element. What is computed stays.
+// Scaled returns a copy of the model with the length of every tensor multiplied by scale, but at
+// least 1. Work and Compute are unchanged.
 func (m Model) Scaled(scale float64) Model {
 	m.Layers = slices.Clone(m.Layers)
 	for i, l := range m.Layers {
@@ -101,8 +101,8 @@ func (m Model) Scaled(scale float64) Model {
 	return m
 }
 
-// backward returns the layers' indices in the order of the backward pass and
-// the time, from its start, at which each is done, when it takes total.
+// backward returns the layers' indices in backward order, and the time at which each layer
+// finishes in a backward pass that takes total.
 func (m Model) backward(total time.Duration) (order []int, done []time.Duration) {
 	var all, sum float64
 	for _, l := range m.Layers {
@@ -116,14 +116,14 @@ func (m Model) backward(total time.Duration) (order []int, done []time.Duration)
 	return order, done
 }
 
-// conv collects the layers of a convolutional network, keeping the size of the
-// picture, which decides how often a kernel is applied.
+// conv builds the layers of a convolutional network. It tracks the size of the feature
+// map, which determines how often a kernel is applied.
 type conv struct {
 	layers []Layer
 	h, w   int
 }
 
-// window is the area under a convolution: its kernel, stride and padding.
+// window is the geometry of a convolution or pooling: kernel size, stride and padding.
 type window struct{ kh, kw, stride, ph, pw int }
 
 func square(k, stride, pad int) window { return window{k, k, stride, pad, pad} }
@@ -132,7 +132,7 @@ func (c *conv) add(name string, work int, tensors ...Tensor) {
 	c.layers = append(c.layers, Layer{Name: name, Tensors: tensors, Work: float64(work)})
 }
 
-// slide moves a window over the picture.
+// slide sets the size of the feature map to the output size of w.
 func (c *conv) slide(w window) {
 	c.h = (c.h+2*w.ph-w.kh)/w.stride + 1
 	c.w = (c.w+2*w.pw-w.kw)/w.stride + 1
@@ -146,7 +146,7 @@ func (c *conv) normed(name string, in, out int, w window) {
 	c.add(name+".norm", out*pixels, Tensor{"weight", out}, Tensor{"bias", out})
 }
 
-// aside runs f, which adds a branch, and puts the size of the picture back.
+// aside runs f, which adds a side branch, and then restores the size of the feature map.
 func (c *conv) aside(f func()) {
 	h, w := c.h, c.w
 	f()
@@ -157,9 +157,8 @@ func (c *conv) dense(name string, in, out int) {
 	c.add(name, in*out, Tensor{"weight", in * out}, Tensor{"bias", out})
 }
 
-// resnet returns the bottleneck residual network with so many blocks in each of
-// its four stages, for 224x224 pictures (He et al., 2015; the stride is in the
-// 3x3 convolution).
+// resnet returns the bottleneck residual network with the given number of blocks in each of its four
+// stages, for 224x224 images (He et al., 2015; the stride is in the 3x3 convolution).
 func resnet(blocks ...int) []Layer {
 	c := &conv{h: 224, w: 224}
 	c.normed("stem", 3, 64, square(7, 2, 3))
@@ -186,8 +185,7 @@ func resnet(blocks ...int) []Layer {
 	return c.layers
 }
 
-// vgg16 returns configuration D of Simonyan and Zisserman (2014), for 224x224
-// pictures.
+// vgg16 returns configuration D of Simonyan and Zisserman (2014), for 224x224 images.
 func vgg16() []Layer {
 	c := &conv{h: 224, w: 224}
 	in := 3
@@ -207,13 +205,13 @@ func vgg16() []Layer {
 	return c.layers
 }
 
-// link is one convolution of a branch: its width and window.
+// link is one convolution of a branch: its output channels and window.
 type link struct {
 	out int
 	w   window
 }
 
-// Windows that keep the size of the picture, and the one that halves it.
+// The windows of Inception. All preserve the size of the feature map, except half.
 var (
 	dot  = square(1, 1, 0)
 	box  = square(3, 1, 1)
@@ -224,7 +222,7 @@ var (
 	half = square(3, 2, 0)
 )
 
-// chain adds convolutions one after another and returns the width at the end.
+// chain adds convolutions in sequence and returns the number of output channels.
 func (c *conv) chain(name string, in int, links ...link) int {
 	for i, l := range links {
 		c.normed(fmt.Sprintf("%s.%d", name, i), in, l.out, l.w)
@@ -233,8 +231,8 @@ func (c *conv) chain(name string, in int, links ...link) int {
 	return in
 }
 
-// branches adds chains side by side, all on the same input, and returns the sum
-// of their widths. All keep the size of the picture.
+// branches adds parallel chains on the same input, and returns the sum of their output
+// channels. The size of the feature map is unchanged.
 func (c *conv) branches(name string, in int, chains ...[]link) int {
 	sum := 0
 	for i, links := range chains {
@@ -243,15 +241,15 @@ func (c *conv) branches(name string, in int, chains ...[]link) int {
 	return sum
 }
 
-// halved is branches for chains that end in the window half, beside a pooling
-// that does the same and keeps the width.
+// halved adds a downsampling module: parallel chains that end in the window half, and a
+// pooling branch that keeps its channels.
 func (c *conv) halved(name string, in int, chains ...[]link) int {
 	out := c.branches(name, in, chains...) + in
 	c.slide(half)
 	return out
 }
 
-// inception3 returns Inception v3 (Szegedy et al., 2015) for 299x299 pictures,
+// inception3 returns Inception v3 (Szegedy et al., 2015) for 299x299 images,
 // without the auxiliary classifier.
 func inception3() []Layer {
 	c := &conv{h: 299, w: 299}
@@ -286,8 +284,7 @@ func inception3() []Layer {
 	return c.layers
 }
 
-// fan adds the last kind of module, two of whose branches fork into a row and a
-// column at their ends.
+// fan adds Inception's last kind of module, in which two branches fork into a 1x3 and a 3x1 convolution.
 func (c *conv) fan(name string, in int) int {
 	out := c.branches(name, in, []link{{320, dot}}, []link{{192, dot}})
 	for i, stem := range [][]link{{{384, dot}}, {{448, dot}, {384, box}}} {
@@ -298,7 +295,7 @@ func (c *conv) fan(name string, in int) int {
 	return out
 }
 
-// text collects the layers of a transformer that reads so many tokens at once.
+// text builds the layers of a transformer, for a given sequence length and model width.
 type text struct {
 	layers        []Layer
 	tokens, width int
@@ -308,7 +305,7 @@ func (t *text) add(name string, workPerToken int, tensors ...Tensor) {
 	t.layers = append(t.layers, Layer{Name: name, Tensors: tensors, Work: float64(workPerToken * t.tokens)})
 }
 
-// table adds an embedding: only looked up, so nearly for nothing.
+// table adds an embedding table. A lookup costs almost no work.
 func (t *text) table(name string, rows int) {
 	t.add(name, t.width, Tensor{"weight", rows * t.width})
 }
@@ -321,7 +318,7 @@ func (t *text) norm(name string) {
 	t.add(name, t.width, Tensor{"weight", t.width}, Tensor{"bias", t.width})
 }
 
-// attend adds what has no parameters: every token's products with all others.
+// attend adds the attention products, which cost work but have no parameters.
 func (t *text) attend(name string) { t.add(name, 2*t.tokens*t.width) }
 
 // bert returns BERT base, uncased, with its pooler (Devlin et al., 2018), for

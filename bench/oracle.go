@@ -10,16 +10,15 @@ import (
 	"github.com/ringrun/ringrun/allreduce/codec"
 )
 
-// This file lets a Sweep and a Training check their results without communication: what each rank
-// gives is a function of rank and index, so every peer can compute the right answer.
+// The oracle, with which a Sweep and a Training check their results. Each rank's input is a function of rank
+// and index (operand), so every peer can compute the correct result locally (expected) and compare within a
+// tolerance. A buffer applies this to vectors of any element type.
 
-// operand returns element i of the vector with which rank enters an operation
-// among size peers. The same everywhere, so that every peer knows the result.
+// operand returns element i of a rank's input to an operation among size peers.
 //
-// Integers are so small that their sums fit, and those without signs are not
-// negative. Floats have 20 significant bits: their sums in float32 are exact, and
-// a codec that rounds without being asked to is seen; those of 16 bits are small
-// integers. Factors are ±1, but for one rank, whose factor is up to 5: no product
+// Integers are small enough that their sums fit, and are not negative for unsigned types. Floats have 20
+// significant bits, so their float32 sums are exact and unintended rounding by a codec is detected; 16-bit
+// floats are small integers. For a product, one rank's factor is up to 5 and the others are ±1, so nothing
 // overflows.
 func operand(t allreduce.Type, op allreduce.Op, rank, size, i int) float64 {
 	h := mix(uint64(rank)<<40 ^ uint64(i))
@@ -62,8 +61,8 @@ func mix(x uint64) uint64 {
 	return x ^ x>>31
 }
 
-// expected returns element i of the result, and the sum of what went in without
-// signs, to which rounding errors compare.
+// expected returns element i of the correct result, and the sum of the inputs' magnitudes, to
+// which the tolerance is relative.
 func expected(t allreduce.Type, op allreduce.Op, size, i int) (want, scale float64) {
 	for r := range size {
 		x := operand(t, op, r, size, i)
@@ -94,13 +93,13 @@ func expected(t allreduce.Type, op allreduce.Op, size, i int) (want, scale float
 	return want, scale
 }
 
-// A margin says by how much a result may differ.
+// A margin is the error allowed in a result.
 type margin struct {
-	share    float64 // of its scale
-	absolute float64 // and this much besides
+	share    float64 // relative to the scale
+	absolute float64 // added to that
 }
 
-// tolerance returns the margin of what was reduced.
+// tolerance returns the error allowed in a reduction among size peers with the named codec.
 func tolerance(t allreduce.Type, op allreduce.Op, coder string, size int) margin {
 	k, err := codec.ByName(coder)
 	if err == nil && k.Lossy() && k.Supports(t) { // rounds at every hop, and once more at the end
@@ -108,7 +107,7 @@ func tolerance(t allreduce.Type, op allreduce.Op, coder string, size int) margin
 		switch op {
 		case allreduce.Sum:
 			greatest *= float64(size)
-		case allreduce.Product: // what is off one factor is multiplied by the others
+		case allreduce.Product: // the error in one factor is multiplied by the others
 			greatest = math.Pow(greatest, float64(size))
 		}
 		return margin{float64(size+1) * loss.Own, float64(size+1) * loss.Block * greatest}
@@ -148,21 +147,21 @@ type buffer interface {
 	vector(n int) allreduce.Vector
 	// fill writes this peer's operands.
 	fill(op allreduce.Op, rank, size, n int)
-	// draw writes what gradients look like: normally distributed floats. Integers get operands.
+	// draw writes normally distributed floats, which resemble gradients. For integer types it is fill.
 	draw(op allreduce.Op, rank, size, n int)
-	// differ counts the elements from lo to hi that are not what want says.
+	// differ counts the elements in [lo, hi) that differ from want by more than the margin.
 	differ(lo, hi int, most margin, want func(i int) (want, scale float64)) int
 	// clear writes zeros.
 	clear(n int)
-	// keep remembers the elements for restore.
+	// keep saves a copy of the elements for restore.
 	keep(n int)
 	restore(n int)
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// newBuffer takes n elements from alloc. It writes to all of them: a first touch
-// costs as much as an all-reduce, and must not be timed.
+// newBuffer allocates n elements with alloc. It writes to all of them, because the page faults of a
+// first access cost as much as an all-reduce and must not be timed.
 func newBuffer(t allreduce.Type, n int, alloc func(bytes int) []byte) (buffer, error) {
 	x := allreduce.Over(alloc(n*t.Size()), t)
 	clear(x.Bytes())
@@ -195,10 +194,10 @@ func newBuffer(t allreduce.Type, n int, alloc func(bytes int) []byte) (buffer, e
 	return nil, fmt.Errorf("bench: no vectors of type %v", t)
 }
 
-// heap returns zeros in ordinary memory, aligned for every type of elements.
+// heap allocates zeroed Go memory, aligned for every element type.
 func heap(bytes int) []byte { return allreduce.Of(make([]int64, (bytes+7)/8)).Bytes()[:bytes] }
 
-// memory is the buffer of one type.
+// memory implements buffer for element type T.
 type memory[T allreduce.Element] struct {
 	t       allreduce.Type
 	x, kept []T

@@ -25,19 +25,19 @@ import (
 // before the layers make it a convolutional net or a language model.
 type Perceptron struct {
 	Widths []int         `json:"widths"`
-	Batch  int           `json:"batch"` // of each peer
-	Time   time.Duration `json:"time"`  // of what is measured
-	Warmup int           `json:"warmup"`
-	Rate   float64       `json:"rate"`
-	Gonum  bool          `json:"gonum"` // multiply with gonum, not with our assembly
+	Batch  int           `json:"batch"`  // samples per peer
+	Time   time.Duration `json:"time"`   // how long to measure
+	Warmup int           `json:"warmup"` // steps
+	Rate   float64       `json:"rate"`   // learning rate
+	Gonum  bool          `json:"gonum"`  // use gonum's BLAS instead of ringrun's
 
-	Filters   []int  `json:"filters"`   // of 3×3 convolutions, each with ReLU and 2×2 max pooling: the input is a square picture
-	Embedding int    `json:"embedding"` // numbers that stand for a symbol: the input is Widths[0] symbols, of as many as there are classes
+	Filters   []int  `json:"filters"`   // channels of 3×3 convolutions, each with ReLU and 2×2 max pooling, on a square image
+	Embedding int    `json:"embedding"` // embedding width; the input is then Widths[0] tokens, and the classes are the vocabulary
 	Solver    string `json:"solver"`    // one of Solvers; default: sgd
-	Foreign   bool   `json:"foreign"`   // Gorgonia's own solver, wrapped, in place of ours
+	Foreign   bool   `json:"foreign"`   // use Gorgonia's own solver, wrapped, instead of ringrun's
 }
 
-// WithDefaults sets what is zero.
+// WithDefaults returns p with defaults for Time, Warmup, Solver and Rate where they are zero.
 func (p Perceptron) WithDefaults() Perceptron {
 	p.Time = cmp.Or(p.Time, time.Second)
 	p.Warmup = cmp.Or(p.Warmup, 10)
@@ -46,20 +46,20 @@ func (p Perceptron) WithDefaults() Perceptron {
 	return p
 }
 
-// TrainResult is what one program reached with one Perceptron.
+// TrainResult is the speed at which ringrun or PyTorch trained a Perceptron.
 type TrainResult struct {
 	Contest  string  `json:"contest,omitempty"` // what was trained, in words
 	Peer     string  `json:"peer"`
 	Size     int     `json:"np"`
 	MedianMS float64 `json:"median_ms"`     // of a step
 	PassMS   float64 `json:"pass_ms"`       // the median forward and backward pass
-	PassP90  float64 `json:"pass_p90_ms"`   // what nine tenths of the passes take at most
+	PassP90  float64 `json:"pass_p90_ms"`   // its 90th percentile
 	Rate     float64 `json:"samples_per_s"` // of all peers
 	Loss     float64 `json:"loss"`          // mean over the peers, in the last step of the warm-up
 	Steps    int     `json:"steps"`         // that were measured
 }
 
-// Run takes part in the training; rank 0 reports.
+// Run executes this peer's part of the training. All peers must call it; rank 0 reports.
 func (p Perceptron) Run(g *elastic.Group, report func(Result)) error {
 	p = p.WithDefaults()
 	if _, ok := solvers[p.Solver]; !ok {
@@ -106,14 +106,14 @@ func (p Perceptron) result(peers int, loss float64, t stepTimes) *TrainResult {
 	return r
 }
 
-// perceptron is a Perceptron that trains.
+// perceptron is a Perceptron's graph and training state on one peer.
 type perceptron struct {
 	Perceptron
 	graph      *gorgonia.ExprGraph
 	params     gorgonia.Nodes
 	input      batch
 	y          []float32
-	loss, late gorgonia.Value // late: 1 when this peer's time is over
+	loss, late gorgonia.Value // late becomes 1 when Time has elapsed on this peer
 	vm         gorgonia.VM
 	bridge     *bridge.Bridge
 	solver     gorgonia.Solver
@@ -146,7 +146,7 @@ func (n *perceptron) node(name string, memory any, shape ...int) *gorgonia.Node 
 	return gorgonia.NodeFromAny(n.graph, t, gorgonia.WithName(name))
 }
 
-// param adds weights between ±scale/2, or zeros.
+// param adds a parameter with pseudo-random values within ±scale/2; zeros if scale is 0.
 func (n *perceptron) param(name string, seed int, scale float64, shape ...int) *gorgonia.Node {
 	weights := make([]float32, tensor.Shape(shape).TotalSize())
 	if scale > 0 {
@@ -166,6 +166,7 @@ func (n *perceptron) layer(x *gorgonia.Node, i, width int) (*gorgonia.Node, erro
 	return gorgonia.BroadcastAdd(xw, n.param(fmt.Sprint("b", i), 0, 0, 1, width), nil, []byte{0})
 }
 
+// cost adds the cross-entropy of the logits x and the one-hot labels y, and its gradients.
 func (n *perceptron) cost(x, y *gorgonia.Node) error {
 	logp, err := gorgonia.LogSoftMax(x)
 	if err != nil {
@@ -188,7 +189,7 @@ func (n *perceptron) cost(x, y *gorgonia.Node) error {
 	return err
 }
 
-// attach joins the others.
+// attach connects the graph to the group, and creates the VM and the solver.
 func (n *perceptron) attach(g *elastic.Group) error {
 	var err error
 	n.bridge, err = bridge.Attach(g, n.params, bridge.Average("loss", &n.loss), bridge.Average("late", &n.late))
@@ -223,7 +224,7 @@ func noise(x []float32, seed int, scale float32) {
 	}
 }
 
-// step returns how long the forward and backward pass took.
+// step trains one step, and returns the duration of its forward and backward pass.
 func (n *perceptron) step() (pass time.Duration, err error) {
 	began := time.Now()
 	if err := n.vm.RunAll(); err != nil {
@@ -237,14 +238,14 @@ func (n *perceptron) step() (pass time.Duration, err error) {
 	return pass, nil
 }
 
-// stepTimes are those of the steps that are measured.
+// stepTimes holds the durations of the measured steps and of their passes.
 type stepTimes struct {
 	steps, passes []time.Duration
 	wall          time.Duration
 }
 
-// measure takes steps until the time of one peer is over, which all learn in the
-// same step.
+// measure trains until Time has elapsed on any peer. The flag "late" is averaged over the
+// peers, so all stop after the same step.
 func (n *perceptron) measure() (t stepTimes, err error) {
 	began := time.Now()
 	for last := began; n.bridge.Metric("late") == 0; {
@@ -263,8 +264,7 @@ func (n *perceptron) measure() (t stepTimes, err error) {
 	return t, nil
 }
 
-// solvers are those of a Perceptron, with the rate that each has by default, and
-// how we and Gorgonia make them.
+// solvers maps each solver's name to its default learning rate and to its constructors in ringrun and Gorgonia.
 var solvers = map[string]struct {
 	rate    float64
 	ours    func(...solver.Option) *solver.Solver
@@ -284,8 +284,8 @@ var solvers = map[string]struct {
 	}},
 }
 
-// Solvers returns the names of the solvers that a Perceptron can have. PyTorch
-// has the same but for rmsprop, in which it adds eps to the root, not under it.
+// Solvers returns the valid values of Perceptron.Solver. They match PyTorch's, except that
+// PyTorch's rmsprop adds eps outside the square root.
 func Solvers() []string { return slices.Sorted(maps.Keys(solvers)) }
 
 func (p Perceptron) newSolver() gorgonia.Solver {
@@ -296,7 +296,7 @@ func (p Perceptron) newSolver() gorgonia.Solver {
 	return s.ours(solver.WithLearnRate(p.Rate))
 }
 
-// batch is the memory of a Perceptron's batch: numbers, or symbols.
+// batch holds a Perceptron's input: floats, or token indices for an embedding.
 type batch struct {
 	numbers []float32
 	symbols []int
@@ -314,8 +314,7 @@ func (in batch) fill(seed, symbols int) {
 	}
 }
 
-// front returns what the dense layers see: the input, or what filters or an
-// embedding make of it.
+// front adds the input node and any embedding or convolutions, and returns the input of the dense layers.
 func (n *perceptron) front() (*gorgonia.Node, error) {
 	rows, width := n.Batch, n.Widths[0]
 	if n.Embedding > 0 {

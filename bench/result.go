@@ -13,10 +13,10 @@ import (
 
 // This file has the results of a Sweep and of a Training, and writes them as tables and plots.
 
-// SizeResult is what a Sweep found for one size. In JSON it has the fields of
-// other all-reduce benchmarks' lines, so that they compare.
+// SizeResult is the result of a Sweep for one size. Its JSON fields match the output of the
+// benchmarks for other libraries (see Rival), so that they can be compared.
 type SizeResult struct {
-	Peer       string  `json:"peer"` // whose all-reduce: ringrun, transport, codec
+	Peer       string  `json:"peer"` // the implementation measured: a Label or a Rival's name
 	Size       int     `json:"np"`
 	Bytes      int     `json:"bytes"`
 	Count      int     `json:"count"`
@@ -31,9 +31,9 @@ type SizeResult struct {
 	BusGBps    float64 `json:"busbw_GBps"`
 	BusLow     float64 `json:"busbw_lo"`     // of the slowest round
 	BusHigh    float64 `json:"busbw_hi"`     // of the fastest round
-	CPUPerGB   float64 `json:"cpu_s_per_GB"` // seconds, all peers, per GB of vector
-	CPUs       float64 `json:"cpu_util"`     // processors that the peers kept busy
-	Foreign    float64 `json:"foreign_cpu"`  // processors that others kept busy
+	CPUPerGB   float64 `json:"cpu_s_per_GB"` // CPU seconds of all peers per GB of vector
+	CPUs       float64 `json:"cpu_util"`     // CPUs that the peers kept busy
+	Foreign    float64 `json:"foreign_cpu"`  // CPUs that other processes kept busy
 	Steal      float64 `json:"steal"`
 	Iters      int     `json:"iters"` // operations per round
 	Rounds     int     `json:"rounds"`
@@ -42,12 +42,12 @@ type SizeResult struct {
 	Transport  string  `json:"transport"`
 	Codec      string  `json:"codec"`
 	Algorithm  string  `json:"algorithm,omitempty"` // of an all-reduce
-	Packed     bool    `json:"packed,omitempty"`    // compressed between sites, without loss
+	Packed     bool    `json:"packed,omitempty"`    // losslessly compressed between hosts or sites
 	Warmup     int     `json:"warmup_iters"`        // before the first round
-	MemoryMB   float64 `json:"mem_MB"`              // of the largest peer, beside its vectors
+	MemoryMB   float64 `json:"mem_MB"`              // the most that a peer uses, not counting its vectors
 }
 
-// StepResult is what a Training found with one number of peers.
+// StepResult is the result of a Training with one number of peers.
 type StepResult struct {
 	Model      string  `json:"model"`
 	Size       int     `json:"np"`
@@ -56,16 +56,16 @@ type StepResult struct {
 	Params     int     `json:"params"` // after scaling
 	Bytes      int     `json:"bytes"`
 	Buckets    int     `json:"buckets"`
-	ComputeMS  float64 `json:"compute_ms"` // what was slept per step
+	ComputeMS  float64 `json:"compute_ms"` // emulated compute time per step
 	StepMS     float64 `json:"step_ms"`
 	StepLow    float64 `json:"step_ms_lo"` // of the fastest round
 	StepHigh   float64 `json:"step_ms_hi"` // of the slowest round
-	CommMS     float64 `json:"comm_ms"`    // with at least one bucket on its way
-	ExposedMS  float64 `json:"exposed_ms"` // of that, after the backward pass
+	CommMS     float64 `json:"comm_ms"`    // time with at least one all-reduce in flight
+	ExposedMS  float64 `json:"exposed_ms"` // the part of it after the backward pass
 	Efficiency float64 `json:"efficiency"` // T1/Tn
 	BaseMS     float64 `json:"base_ms"`    // T1
 	BaseFrom   string  `json:"base_from"`  // "measured" or "computed"
-	BusGBps    float64 `json:"busbw_GBps"` // while buckets were on their way
+	BusGBps    float64 `json:"busbw_GBps"` // over CommMS
 	CPUPerGB   float64 `json:"cpu_s_per_GB"`
 	Foreign    float64 `json:"foreign_cpu"`
 	Steps      int     `json:"steps"` // per round
@@ -74,8 +74,8 @@ type StepResult struct {
 	OK         bool    `json:"ok"`
 }
 
-// WithBase sets the efficiency against T1: the measured step of one peer, or if
-// that is nil, the time that the step computes.
+// WithBase returns r with its efficiency computed against T1, the step time of a single peer.
+// T1 is taken from one, or is the compute time if one is nil.
 func (r StepResult) WithBase(one *StepResult) StepResult {
 	r.BaseMS, r.BaseFrom = r.ComputeMS, "computed"
 	if one != nil {
@@ -87,7 +87,7 @@ func (r StepResult) WithBase(one *StepResult) StepResult {
 	return r
 }
 
-// SizeHeader writes the head of the table that SizeResult.WriteRow fills.
+// SizeHeader writes the table header for SizeResult.WriteRow.
 func SizeHeader(w io.Writer) {
 	fmt.Fprintf(w, "#%12s %12s %8s %8s %12s %8s %8s %17s %8s %8s\n",
 		"size", "count", "type", "redop", "time", "algbw", "busbw", "busbw, rounds", "cpu", "errors")
@@ -106,7 +106,7 @@ func (r SizeResult) WriteRow(w io.Writer) {
 		figure(r.BusLow)+" - "+figure(r.BusHigh), figure(r.CPUPerGB), r.Errors, note)
 }
 
-// StepHeader writes the head of the table that StepResult.WriteRow fills.
+// StepHeader writes the table header for StepResult.WriteRow.
 func StepHeader(w io.Writer) {
 	fmt.Fprintf(w, "#%11s %6s %10s %17s %10s %10s %10s %8s %8s %8s\n",
 		"model", "peers", "step", "step, rounds", "efficiency", "comm", "exposed", "busbw", "cpu", "errors")
@@ -121,7 +121,7 @@ func (r StepResult) WriteRow(w io.Writer) {
 		figure(r.CommMS), figure(r.ExposedMS), figure(r.BusGBps), figure(r.CPUPerGB), r.Errors)
 }
 
-// figure writes a number so that three or four digits of it are seen.
+// figure formats x with about three or four significant digits.
 func figure(x float64) string {
 	digits := 0
 	switch {
@@ -139,10 +139,10 @@ func figure(x float64) string {
 	return fmt.Sprintf("%.*f", digits, x)
 }
 
-// ParseSize reads a number of bytes, as package membership/input does: 4, 64K, 1.5M, 1 GB.
+// ParseSize parses a byte count such as 4, 64K, 1.5M or 1 GB, as package membership/input does.
 func ParseSize(s string) (int, error) { return input.Size(s) }
 
-// FormatSize writes a number of bytes the way ParseSize reads it.
+// FormatSize formats a byte count in a form that ParseSize accepts.
 func FormatSize(bytes int) string {
 	for _, unit := range []struct {
 		bytes int
@@ -165,7 +165,7 @@ func PlotSizes(file string, results []SizeResult) error {
 	empty := true
 	for _, r := range results {
 		c.Title = results[0].Collective
-		if r.Bytes > 0 { // else it has no logarithm
+		if r.Bytes > 0 { // 0 has no place on a log scale
 			empty = false
 			c.Add(fmt.Sprintf("%s, %d peers", r.Peer, r.Size), chart.Point{X: float64(r.Bytes), Y: r.BusGBps, Low: r.BusLow, High: r.BusHigh}, FormatSize(r.Bytes))
 		}

@@ -11,24 +11,23 @@ import (
 	"github.com/ringrun/ringrun/bench/machine"
 )
 
-// A Sweep times a collective over a list of sizes, as "ringbench allreduce" does. For each size
-// it checks one result, warms up, and measures some rounds. Zero fields mean the defaults
-// beside them.
+// A Sweep times a collective over a list of sizes, for "ringbench allreduce". For each size it checks
+// one result, warms up, and measures several rounds of many operations each.
 type Sweep struct {
-	Collective string // "allreduce"; see Collectives
-	Transport  string // what results are labelled with; the Comm decides
+	Collective string // one of Collectives; default "allreduce"
+	Transport  string // only labels the results; the Comm determines the transport
 	Codec      string
-	Algorithm  allreduce.Algorithm // of an all-reduce; Auto
+	Algorithm  allreduce.Algorithm // of an all-reduce; default Auto
 	Sizes      []int               // bytes, multiples of the type's size
-	Type       allreduce.Type      // Float32
-	Op         allreduce.Op        // Sum
-	Rounds     int                 // 3
-	MinTime    time.Duration       // 500 ms: a round lasts about so long
-	MaxForeign float64             // 0.08: rounds in which others used more processors are repeated,
-	MaxTries   int                 // 4: but so many times the rounds at most
+	Type       allreduce.Type      // default Float32
+	Op         allreduce.Op        // default Sum
+	Rounds     int                 // default 3
+	MinTime    time.Duration       // approximate duration of a round; default 500 ms
+	MaxForeign float64             // a round is repeated if other processes kept more CPUs busy; default 0.08
+	MaxTries   int                 // rounds are no longer repeated after Rounds × MaxTries attempts; default 4
 
-	// Arena: vectors lie where the peers of this host reduce them in place; Alloc
-	// says where that is, on each peer.
+	// Arena allocates the vectors with Alloc, in shared memory where the peers of a host
+	// reduce them in place. Serve sets Alloc on each peer.
 	Arena bool
 	Alloc func(bytes int) []byte `json:"-"`
 }
@@ -37,7 +36,7 @@ const (
 	minIters    = 3
 	maxIters    = 100_000
 	warmup      = 50 * time.Millisecond
-	disturbance = 200 * time.Millisecond // wait so long when others disturbed a round
+	disturbance = 200 * time.Millisecond // pause after a round that other processes disturbed
 )
 
 func (s Sweep) withDefaults() Sweep {
@@ -65,8 +64,8 @@ type sweep struct {
 	progress func(string)
 }
 
-// Run takes part in the sweep; see Job.Run. A wrong result is not an error of
-// Run: it is counted in the results.
+// Run executes this peer's part of the sweep; see Job.Run. Wrong elements are
+// counted in SizeResult.Errors, not returned as an error.
 func (s Sweep) Run(ctx context.Context, c Comm, report func(Result), progress func(string)) error {
 	w, err := newSweep(s.withDefaults(), c, progress)
 	if err != nil {
@@ -167,10 +166,9 @@ func (s *sweep) check(ctx context.Context, n int) (int, error) {
 	return wrong, nil
 }
 
-// prepare sets what the timed operations reduce. Raw bytes cost the same
-// whatever they are: zeros stay zeros, however often they are summed. Codecs, and what is
-// compressed on its way, get what gradients look like, put back before each operation
-// (outside its time).
+// prepare fills the buffer for the timed operations. Without compression the values do not affect the
+// time, so it uses zeros, which stay zeros under repeated sums. With compression it uses gradient-like
+// values, which run restores before each operation, outside the timed span.
 func (s *sweep) prepare(n int) {
 	if s.raw(n) {
 		s.buf.clear(n)
@@ -182,14 +180,14 @@ func (s *sweep) prepare(n int) {
 
 func (s *sweep) raw(n int) bool { return (s.Codec == "" || s.Codec == "raw") && !s.packed(n) }
 
-// packed reports whether all-reduces of n elements are compressed on their way.
+// packed reports whether all-reduces of n elements are losslessly compressed between hosts or sites.
 func (s *sweep) packed(n int) bool {
 	c, ok := s.c.(interface{ Packs(bytes int) bool })
 	return ok && (s.Codec == "" || s.Codec == "raw") && s.Collective == "allreduce" && (s.Algorithm == allreduce.Auto || s.Algorithm == allreduce.TwoLevel) && c.Packs(n*s.width)
 }
 
-// run does iters operations and appends their durations to times. time.Since reads
-// one clock, as programs in C do; time.Now reads two.
+// run does iters operations and appends their durations to times. It uses time.Since, which
+// reads one clock, as the C benchmarks do; time.Now reads two.
 func (s *sweep) run(ctx context.Context, n, iters int, times []time.Duration) ([]time.Duration, error) {
 	raw := s.raw(n)
 	begin, last := time.Now(), time.Duration(0)
@@ -208,8 +206,8 @@ func (s *sweep) run(ctx context.Context, n, iters int, times []time.Duration) ([
 	return times, nil
 }
 
-// calibrate warms up, for 50 ms but no longer than a round, and returns how many operations fill MinTime, as rank 0
-// sees it.
+// calibrate warms up for about 50 ms, or MinTime if that is shorter, and returns how many
+// operations fill MinTime by the clock of rank 0.
 func (s *sweep) calibrate(ctx context.Context, n int) (int, error) {
 	for k := 1; ; k *= 2 {
 		start := time.Now()
@@ -300,7 +298,7 @@ func (s *sweep) say(format string, args ...any) {
 	}
 }
 
-// algorithm names the one by which an all-reduce was done.
+// algorithm returns the name of the all-reduce algorithm used for this size; "" for other collectives.
 func (s *sweep) algorithm(bytes int) string {
 	switch {
 	case s.Collective != "allreduce":

@@ -16,16 +16,16 @@ import (
 	"github.com/ringrun/ringrun/bench/machine"
 )
 
-// A Torch is PyTorch's side of "ringbench versus-torch": a Python that has torch, and the script
-// versus/torch_train.py, which trains what a Perceptron does.
+// A Torch is PyTorch's side of "ringbench versus-torch": a Python interpreter that can import torch, and
+// the embedded script versus/torch_train.py, which trains the same model as a Perceptron.
 type Torch struct {
 	Python  string
 	Version string
 	script  string
 }
 
-// FindTorch looks for a Python that can import torch, and writes the script to a
-// folder. If there is none, the error wraps ErrNotInstalled.
+// FindTorch looks for a Python that can import torch, first among pythons, and writes the
+// script to dir. If there is none, the error wraps ErrNotInstalled.
 func FindTorch(ctx context.Context, dir string, pythons ...string) (*Torch, error) {
 	var tried []string
 	for _, python := range append(pythons, "python3", "/usr/bin/python3") {
@@ -62,7 +62,7 @@ func torchCommand(ctx context.Context, python string, args ...string) *exec.Cmd 
 }
 
 // Train runs the same training as Perceptron, with DistributedDataParallel if
-// there are several peers. What it starts does not outlive ctx.
+// there are several peers. Its processes do not outlive ctx.
 func (t *Torch) Train(ctx context.Context, p Perceptron, peers int) (TrainResult, error) {
 	p = p.WithDefaults()
 	dir, err := os.MkdirTemp(filepath.Dir(t.script), "store")
@@ -70,7 +70,7 @@ func (t *Torch) Train(ctx context.Context, p Perceptron, peers int) (TrainResult
 		return TrainResult{}, err
 	}
 	defer os.RemoveAll(dir)
-	ctx, cancel := context.WithCancel(ctx) // one that fails ends the others
+	ctx, cancel := context.WithCancel(ctx) // the first failure stops the other ranks
 	defer cancel()
 	outs, errs := make([][]byte, peers), make([]error, peers)
 	var all sync.WaitGroup
@@ -103,7 +103,7 @@ func (t *Torch) run(ctx context.Context, p Perceptron, rank, peers int, store st
 	leave, err := func() {}, error(nil)
 	if peers == 1 {
 		leave, err = machine.Seated(cmd.Start)
-	} else { // DistributedDataParallel has threads beside the one that computes, and torchrun binds none
+	} else { // not pinned: DistributedDataParallel has background threads, and torchrun does not pin either
 		err = cmd.Start()
 	}
 	if err == nil {

@@ -12,21 +12,19 @@ import (
 	"github.com/ringrun/ringrun/allreduce"
 )
 
-// A Training emulates data-parallel training of a model. The forward pass is slept, and the
-// backward pass layer by layer, each for its share of the model's
-// multiplications; the gradients are real memory and really all-reduced, each
-// bucket as soon as the backward pass has been through its layers. Sleeping
-// takes no processor from the communication, as an accelerator would not; so
-// many peers fit on few processors.
+// A Training emulates data-parallel training of a model. It replaces computation by sleeping: once for the
+// forward pass, and per layer, in proportion to its work, for the backward pass. The gradients are real memory
+// and are really all-reduced, each bucket as soon as the backward pass has finished its layers. Like an
+// accelerator, sleeping leaves the CPUs to the communication, so many peers fit on few CPUs.
 //
-// Gradients lie in the buckets from the start: nothing is packed. A step ends
-// when all buckets are reduced; nothing is updated.
+// Gradients live in the buckets, so nothing is copied. A step ends when all buckets are reduced; there is no
+// parameter update.
 type Training struct {
-	Transport   string // what results are labelled with; the Comm decides
+	Transport   string // only labels the results; the Comm determines the transport
 	Codec       string
 	Model       string
 	Compute     time.Duration // of one step; default: the model's. A third of it is the forward pass
-	Scale       float64       // share of the model's bytes that is moved; default 1
+	Scale       float64       // factor for the size of the gradients; default 1
 	FirstBytes  int           // of the first bucket; default 1 MiB
 	BucketBytes int           // of the others; default 25 MiB
 	Steps       int           // per round; default 5
@@ -48,14 +46,14 @@ type training struct {
 	Training
 	c        Comm
 	say      func(format string, args ...any)
-	forward  time.Duration   // how long that pass takes
-	backward []time.Duration // when each layer is done, from the start of that pass
-	launch   [][]bucket      // those complete after each backward layer
+	forward  time.Duration   // duration of the forward pass
+	backward []time.Duration // when each layer finishes, from the start of the backward pass
+	launch   [][]bucket      // the buckets to start after each layer of the backward pass
 
 	comm, exposed []time.Duration // per step
 }
 
-// Run takes part in the training; see Job.Run.
+// Run executes this peer's part of the training; see Job.Run.
 func (t Training) Run(ctx context.Context, c Comm, report func(Result), progress func(string)) error {
 	m, err := LookupModel(t.Model)
 	if err != nil {
@@ -102,7 +100,7 @@ func (t *training) rounds(ctx context.Context) (measured, error) {
 	return sum, nil
 }
 
-// A bucket is gradients that travel together.
+// A bucket holds gradients that are all-reduced together.
 type bucket []float32
 
 // build plans the buckets in backward order: each takes gradients as long as they
@@ -126,12 +124,11 @@ func (t *training) build(m Model) {
 	cut()
 }
 
-// buckets returns all of them in the order in which they leave.
+// buckets returns all buckets in the order in which they are started.
 func (t *training) buckets() []bucket { return slices.Concat(t.launch...) }
 
-// check reduces all buckets once and counts, over all peers, the elements that
-// are wrong. What later steps average looks like gradients, and is equal on all
-// peers, so that it stays as it is.
+// check reduces all buckets once and counts the wrong elements on all peers. It then fills the
+// buckets with the same gradient-like values on every peer, which later averaging leaves unchanged.
 func (t *training) check(ctx context.Context) (int, error) {
 	rank, size, wrong := t.c.Rank(), t.c.Size(), 0
 	limit := tolerance(allreduce.Float32, allreduce.Mean, t.Codec, size)
@@ -173,8 +170,8 @@ type flight struct {
 	work *allreduce.Work
 }
 
-// step emulates one step that began at start. Layers end at fixed times after
-// it, so that what one sleep is late the next one makes up for.
+// step emulates one step that began at start. Layers finish at fixed offsets from start, so
+// oversleeping does not accumulate.
 func (t *training) step(ctx context.Context, start time.Time) error {
 	var flights []*flight
 	var ended sync.WaitGroup
@@ -211,8 +208,7 @@ func waitAll(ctx context.Context, flights []*flight, ended *sync.WaitGroup) erro
 	return first
 }
 
-// account notes how long the step communicated, and how long of that after the
-// backward pass.
+// account records the step's communication time, and the part of it after the backward pass.
 func (t *training) account(flights []*flight, computed time.Duration) {
 	var spans []span
 	end := computed

@@ -22,15 +22,15 @@ import (
 	"github.com/ringrun/ringrun/allreduce"
 )
 
-// A Rival is another library's all-reduce (Open MPI, MPICH, gloo), for "ringbench versus". A small
-// program in the folder versus measures it, and prints lines like those of a Sweep; Build compiles
-// that, Run runs it, and Compare sets its times against ringrun's.
+// A Rival is another library's all-reduce (Open MPI, MPICH, gloo), for "ringbench versus". A small C or C++
+// program, embedded from the directory versus, benchmarks it and prints SizeResults as JSON lines. Build
+// compiles that program, Run runs it, and Compare compares its times with ringrun's.
 type Rival struct {
-	Name      string // as in the peer field of its lines
-	Transport string // what it may be compared with: "shm" or "tcp"
+	Name      string // appears as SizeResult.Peer
+	Transport string // the ringrun transport to compare with: "shm" or "tcp"
 
-	compiler []string // what builds it; the first word must be installed
-	starter  string   // must be installed as well, unless empty
+	compiler []string // the compiler and its flags
+	starter  string   // the mpirun command, if one is needed
 	source   string
 	args     func(program string, peers int) []string
 	env      []string
@@ -39,7 +39,7 @@ type Rival struct {
 //go:embed versus
 var rivalSources embed.FS
 
-// mpi returns a rival that an implementation of MPI runs: "openmpi" or "mpich".
+// mpi returns a rival for an MPI implementation; kind is "openmpi" or "mpich".
 func mpi(name, transport, kind string, env []string, options ...string) Rival {
 	r := Rival{Name: name, Transport: transport, env: env, source: "mpi_allreduce.c", starter: "mpirun." + kind}
 	r.compiler = []string{"mpicc." + kind, "-O3", "-march=native"}
@@ -67,8 +67,7 @@ func gloo(name string, options ...string) Rival {
 
 const glooSource = "gloo_allreduce.cc"
 
-// Rivals returns all that can be compared with, installed or not. Where one has
-// several ways to do the same, each is a rival of its own.
+// Rivals returns all known rivals, installed or not. Each transport or algorithm of a library is a separate rival.
 func Rivals() []Rival {
 	tcpOnly := []string{"--mca", "pml", "ob1", "--mca", "btl", "tcp,self", "--mca", "btl_tcp_if_include", "lo"}
 	ucx := []string{"--mca", "pml", "ucx", "--mca", "pml_ucx_tls", "any", "--mca", "pml_ucx_devices", "any"}
@@ -111,7 +110,7 @@ func (r Rival) Build(ctx context.Context, dir string) (program string, err error
 	}
 	program = filepath.Join(dir, r.compiler[0]+"-"+strings.TrimSuffix(r.source, filepath.Ext(r.source)))
 	if _, err := os.Stat(program); err == nil {
-		return program, nil // another rival has the same
+		return program, nil // already built for another rival
 	}
 	args := append(slices.Clone(r.compiler[1:]), "-o", program, filepath.Join(dir, r.source))
 	if r.source == glooSource {
@@ -127,14 +126,13 @@ func (r Rival) Build(ctx context.Context, dir string) (program string, err error
 	return "", fmt.Errorf("%s: build: %w\n%s", r.Name, err, out)
 }
 
-// Run measures once and returns a result per size. What it starts does not
-// outlive ctx.
+// Run runs the benchmark once and returns a result per size. Its processes do not outlive ctx.
 func (r Rival) Run(ctx context.Context, program string, peers int, s Sweep) ([]SizeResult, error) {
 	s = s.withDefaults()
 	args := append(r.args(program, peers), "--peer", r.Name, "--sizes", listed(s.Sizes),
 		"--rounds", strconv.Itoa(s.Rounds), "--min-time", strconv.FormatFloat(s.MinTime.Seconds(), 'f', -1, 64),
 		"--max-foreign", strconv.FormatFloat(s.MaxForeign, 'f', -1, 64), "--max-tries", strconv.Itoa(s.MaxTries))
-	if r.source == glooSource { // else it makes a folder of its own, which a killed one leaves behind
+	if r.source == glooSource { // otherwise the program creates its own directory, and leaks it if killed
 		store, err := os.MkdirTemp(filepath.Dir(program), "store")
 		if err != nil {
 			return nil, err
@@ -162,7 +160,7 @@ func (r Rival) Run(ctx context.Context, program string, peers int, s Sweep) ([]S
 	return results, parseErr
 }
 
-// tail returns the end of what a program has written, for an error.
+// tail returns the last 500 bytes of a program's standard error, for an error message.
 func tail(stderr *bytes.Buffer) string {
 	text := strings.TrimSpace(stderr.String())
 	return text[max(0, len(text)-500):]
@@ -184,7 +182,7 @@ func parseResults(r io.Reader) ([]SizeResult, error) {
 	return results, lines.Err()
 }
 
-// A Comparison is one size of a contest: the medians over all turns.
+// A Comparison compares ringrun with the fastest rival at one size. Times are medians over all turns.
 type Comparison struct {
 	Size   int     `json:"np"`
 	Bytes  int     `json:"bytes"`
@@ -198,11 +196,11 @@ type Comparison struct {
 	Turns  int     `json:"turns"`
 }
 
-// Compare pairs our turns with those of the rivals. turns[i] are all results of
-// turn i; those whose peer is ours are ours.
+// Compare returns a Comparison for each size. A turn is one run of ringrun and of each rival; turns[i]
+// holds all results of turn i. Results whose Peer equals ours are ringrun's.
 func Compare(ours string, turns [][]SizeResult) []Comparison {
-	times := make(map[int]map[string][]float64)  // bytes, peer, one per turn in which it managed that
-	ratios := make(map[int]map[string][]float64) // likewise: over ours of the same turn
+	times := make(map[int]map[string][]float64)  // by size and peer name: one time per turn that has a result
+	ratios := make(map[int]map[string][]float64) // likewise, divided by ringrun's time in the same turn
 	var sizes []int
 	peers := 0
 	for _, turn := range turns {
@@ -234,7 +232,7 @@ func Compare(ours string, turns [][]SizeResult) []Comparison {
 			}
 		}
 		single := ratios[size][c.Best]
-		if len(single) == 0 { // there is no rival, or none of ours
+		if len(single) == 0 { // no turn has results of both ringrun and a rival
 			continue
 		}
 		c.Ratio, c.Low, c.High = c.BestUS/c.OursUS, slices.Min(single), slices.Max(single)
@@ -251,7 +249,7 @@ func median(v []float64) float64 {
 	return (v[(len(v)-1)/2] + v[len(v)/2]) / 2
 }
 
-// CompareHeader writes the head of the table that Comparison.WriteRow fills.
+// CompareHeader writes the table header for Comparison.WriteRow.
 func CompareHeader(w io.Writer) {
 	fmt.Fprintf(w, "#%12s %12s %18s %12s %8s %17s\n", "size", "ours", "best rival", "its time", "ratio", "ratio, turns")
 	fmt.Fprintf(w, "#%12s %12s %18s %12s %8s %17s\n", "(B)", "(us)", "", "(us)", "", "")

@@ -1,5 +1,4 @@
-// Package chart draws what was measured as lines, over numbers of peers or over
-// sizes.
+// Package chart draws benchmark results as line charts with error bars, and saves them as SVG or PNG.
 package chart
 
 import (
@@ -25,7 +24,7 @@ func CheckFile(file string) error {
 	return nil
 }
 
-// A Chart is lines in the order in which they were begun.
+// A Chart is a set of labelled lines, drawn in the order in which they were first added.
 type Chart struct {
 	Title, X, Y string
 	LogX, LogY  bool // logarithmic scales
@@ -34,7 +33,7 @@ type Chart struct {
 	ticks []plot.Tick
 }
 
-// A Point may have a range around it, that of the rounds.
+// A Point is a data point. Low and High are the ends of its error bar, if it has one.
 type Point struct{ X, Y, Low, High float64 }
 
 type line struct {
@@ -43,8 +42,8 @@ type line struct {
 	points []Point
 }
 
-// Add puts a point at the end of the line of that label, and a mark on the axis
-// below it, unless that is empty: an axis without marks has numbers.
+// Add appends a point to the line with the given label. A non-empty mark labels a tick on the
+// X axis at p.X. A chart without marks gets numeric ticks.
 func (c *Chart) Add(label string, p Point, mark string) {
 	c.add(label, false, p)
 	if mark != "" {
@@ -52,7 +51,7 @@ func (c *Chart) Add(label string, p Point, mark string) {
 	}
 }
 
-// AddDashed is Add for a second line of the same colour.
+// AddDashed is like Add, for a second, dashed line with the same label and colour.
 func (c *Chart) AddDashed(label string, p Point) { c.add(label, true, p) }
 
 func (c *Chart) add(label string, dashed bool, p Point) {
@@ -116,7 +115,7 @@ func (c *Chart) scale(p *plot.Plot, labels int) {
 	p.Y.Min, p.Y.Max = 1, p.Y.Max*20
 }
 
-// ranged are points with their ranges.
+// ranged is a list of points with error bars.
 type ranged struct {
 	plotter.XYs
 	plotter.YErrors

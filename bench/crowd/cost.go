@@ -11,17 +11,17 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// This file has what Play reports, as rows of a table and as a plot, and the formulas that give
-// the same costs for more peers than can be simulated.
+// The costs that Play reports, their table and plot, and closed formulas that give the same costs for more
+// peers than can be simulated. The formulas count chords: links across the ring, to the peers 2, 4, 8, … ahead.
 
-// A Cost is what peers pay for something.
+// A Cost is the time and traffic of an event, or of a part of one.
 type Cost struct {
-	MS       float64 `json:"ms"`       // until all are done
-	Messages float64 `json:"messages"` // that a peer sends, on average, but for those of links
-	Most     int     `json:"most"`     // that one peer sends
-	Calls    float64 `json:"calls"`    // connections that a peer opens, on average
-	Linking  float64 `json:"linking"`  // messages that a peer sends to open links and to end them, on average
-	Bytes    float64 `json:"bytes"`    // that a peer sends, on average
+	MS       float64 `json:"ms"`       // until all peers are done
+	Messages float64 `json:"messages"` // sent per peer, on average, not counting Linking
+	Most     int     `json:"most"`     // the most messages that any one peer sends
+	Calls    float64 `json:"calls"`    // connections opened per peer, on average
+	Linking  float64 `json:"linking"`  // messages sent per peer to open and close links, on average
+	Bytes    float64 `json:"bytes"`    // sent per peer, on average
 }
 
 // ofLinks counts all messages as Linking.
@@ -30,19 +30,18 @@ func (c Cost) ofLinks() Cost {
 	return c
 }
 
-// A Part is one of the things that an event consists of. Each begins when all peers are
-// done with the one before.
+// A Part is one phase of an event. It begins when all peers have finished the previous phase.
 type Part struct {
 	Name string `json:"part"`
 	Cost
 }
 
-// A Row is what an event costs a number of peers. Most is the sum of those of the parts.
+// A Row is the cost of one event for one number of peers. Its Most is the sum of the parts' Most.
 type Row struct {
 	Peers int    `json:"np"`
 	Event string `json:"event"`
 	Cost
-	Played bool   `json:"played"` // else all but the view follows from the schedules
+	Played bool   `json:"played"` // if false, only the agreement on views was simulated, and the rest computed
 	Parts  []Part `json:"parts"`
 }
 
@@ -56,7 +55,7 @@ func (r *Row) add(p Part) {
 	r.Bytes += p.Bytes
 }
 
-// Header writes the head of the table that Row.Write fills.
+// Header writes the table header for Row.Write.
 func Header(w io.Writer) {
 	row := func(cells ...any) { fmt.Fprintf(w, "#%7s  %-10s %12s %10s %8s %12s %14s %12s\n", cells...) }
 	row("peers", "event", "time", "messages", "most", "connections", "open and end", "bytes")
@@ -95,11 +94,11 @@ func Plot(file string, rows []Row) error {
 // The formulas below follow the schedules of packages ring and allreduce. TestSchedule
 // compares them with the simulation.
 
-// few is the most peers that gather and broadcast round the ring, not over chords.
+// few is the largest group that gathers and broadcasts around the ring instead of over chords.
 const few = 4
 
-// gathered returns what a gather costs. Over chords it is an all-reduce with blobs for
-// vectors, each behind a byte with its length.
+// gathered returns the cost of an all-gather of blob bytes per peer. Over chords it costs
+// as much as an all-reduce whose vector is a blob with a length byte.
 func (l Links) gathered(size, blob int) (c Cost) {
 	if size > few {
 		return l.disseminated(size, 1+blob)
@@ -111,9 +110,9 @@ func (l Links) gathered(size, blob int) (c Cost) {
 	return c
 }
 
-// disseminated returns what an all-reduce over chords costs. In each step a peer sends the
-// vectors that the other one lacks; in the last they may be so few that it need not wait
-// for those of the step before.
+// disseminated returns the cost of an all-reduce by dissemination over chords. In each round a peer
+// sends the vectors that the receiver lacks. The last round adds no time if it needs none of the
+// vectors from the round before.
 func (l Links) disseminated(size, vector int) (c Cost) {
 	for _, stride := range strides(size) {
 		vectors := min(stride, size-stride)
@@ -125,7 +124,7 @@ func (l Links) disseminated(size, vector int) (c Cost) {
 	return c
 }
 
-// strides returns how far the links lead that a peer dials.
+// strides returns the distances, in ranks, of the links that a peer dials.
 func strides(size int) []int { return append([]int{1}, ring.Strides(size)...) }
 
 func (c *Cost) frame(body int) {
@@ -134,13 +133,12 @@ func (c *Cost) frame(body int) {
 	c.Bytes += float64(ring.HeaderBytes + body)
 }
 
-// way returns how long a message takes.
+// way returns the time from sending a message to its arrival.
 func (l Links) way(bytes int) time.Duration {
 	return l.Latency + time.Duration(float64(bytes)/l.Rate*1e9)
 }
 
-// opened returns what it costs to open a ring, where names have so many bytes: all links
-// are opened at the same time.
+// opened returns the cost of opening a ring whose peer IDs have name bytes. All links are opened concurrently.
 func (l Links) opened(size, name int) Cost {
 	links := len(strides(size))
 	c := Cost{MS: 2 * ms(l.Latency), Messages: float64(links * len(handshake)), Most: links * len(handshake), Calls: float64(links)}
@@ -154,12 +152,12 @@ func (l Links) opened(size, name int) Cost {
 	return c
 }
 
-// passed returns what a broadcast costs: each peer greets the next, and all but the root
-// get what that has to say, over as many hops as there are bits in how far away they are.
+// passed returns the cost of a broadcast. Each peer sends an empty frame to the next, and all but the root
+// receive the payload. Over chords it takes one hop for each bit set in the peer's distance from the root.
 func (l Links) passed(size, bytes int) Cost {
 	c := Cost{Most: 1 + len(strides(size))}
 	if size <= few {
-		c.Most, c.MS = 2, l.gathered(size, bytes).MS // as many steps
+		c.Most, c.MS = 2, l.gathered(size, bytes).MS // as many hops as an all-gather
 	}
 	for away := range size {
 		c.MS = max(c.MS, float64(bits.OnesCount(uint(away)))*ms(l.way(ring.HeaderBytes+bytes)))
@@ -170,7 +168,7 @@ func (l Links) passed(size, bytes int) Cost {
 	return c
 }
 
-// ended returns what the end of a ring costs: a last frame on both ends of each link.
+// ended returns the cost of closing a ring: a final frame of text bytes from both ends of each link.
 func ended(size, text int) (c Cost) {
 	for range 2 * len(strides(size)) {
 		c.frame(text)

@@ -1,6 +1,6 @@
-// Package crowd shows what it costs many peers to come together, to lose one of them, to
-// let one in and to do a step, without a machine for each: they agree, open rings and
-// reduce by the code of a real run, in one process and in simulated time.
+// Package crowd measures the time and messages that a large group needs to start, take a step, lose a peer
+// and admit one. The peers run the real membership, ring and all-reduce code, but in one process, over a
+// simulated network with a simulated clock. For larger groups, formulas replace the rings.
 //
 //	err := crowd.Links{Latency: time.Millisecond, Rate: 125e6}.Play(ctx, 500, true, func(r crowd.Row) { … })
 package crowd
@@ -23,15 +23,15 @@ import (
 // Links describes the simulated links, which are alike between any two peers.
 type Links struct {
 	Latency time.Duration
-	Rate    float64 // bytes that a peer sends in a second, to all others together
+	Rate    float64 // bytes per second that a peer can send, over all its links
 	Seed    uint64  // of random choices; default 1
 }
 
-// Least is the fewest peers that can lose one and still reduce.
+// Least is the smallest group that can lose a peer and still all-reduce.
 const Least = 3
 
-// Play takes so many peers through a start, a step, a death and a join, and reports the cost of each.
-// Unless played is set only their agreement on views is simulated, and the rest is computed.
+// Play takes a group of peers through four events (start, step, death, join) and reports the cost of each.
+// If played is false, only the agreement on views is simulated, and the other costs come from formulas.
 func (l Links) Play(ctx context.Context, peers int, played bool, report func(Row)) error {
 	// One processor is faster than several: all peers need the same lock.
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
@@ -59,28 +59,28 @@ func (l Links) Play(ctx context.Context, peers int, played bool, report func(Row
 	return nil
 }
 
-// A part of an event is what all peers do at the same time.
+// A part runs one phase of an event on all peers concurrently.
 type part func(context.Context) (Part, error)
 
 func ms(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 
-// Memory returns about how many bytes it takes to play so many peers.
+// Memory estimates the bytes needed to simulate the given number of peers in full.
 func Memory(peers int) uint64 {
 	n := uint64(peers)
 	return n*(360<<10) + n*n*130
 }
 
-// A simGroup is all peers of a view with their rings. Its methods are what package elastic
-// does with them, in that order.
+// A simGroup holds all peers of a view (the agreed list of members) and their rings. Its
+// methods of type part imitate the phases that package elastic goes through.
 type simGroup struct {
 	links  Links
-	first  int  // how many peers come together
-	played bool // else costs follow from the schedules
+	first  int  // initial number of peers
+	played bool // simulate the rings; if false, use the formulas
 	views  *membership.Rehearsed
-	ids    []string // by rank, of the view that is to be opened, or is open
+	ids    []string // peers of the current view, by rank
 	epoch  uint64
 	net    *network
-	peers  []*peer // by rank; none if nothing is played
+	peers  []*peer // by rank; empty unless played
 }
 
 type peer struct {
@@ -88,19 +88,20 @@ type peer struct {
 	comm *allreduce.Comm
 }
 
-// The sizes of what real peers send. To save memory a simulated peer sends one byte, which
-// counts as so many: see network.fold.
+// The sizes of real payloads. To save memory a simulated peer sends one byte, which the
+// network counts as this many: see network.fold.
 const (
 	sumBytes    = 3 * 4 // three numbers
-	statusBytes = 43    // the head of one, see elastic/status.go
-	noteBytes   = 8 * 8 // what peers tell each other between two steps
+	statusBytes = 43    // the header of a status; see elastic/status.go
+	noteBytes   = 8 * 8 // control data exchanged between two steps
 
 	smallBytes = 4 << 10 // as in elastic
 )
 
-// never is longer than any simulation: nobody falls silent.
+// never is a silence timeout longer than any simulation.
 const never = 1000 * time.Hour
 
+// open opens the ring of the current view.
 func (c *simGroup) open(ctx context.Context) (Part, error) {
 	c.epoch++
 	if c.played {
@@ -120,7 +121,7 @@ func (c *simGroup) open(ctx context.Context) (Part, error) {
 	return p, err
 }
 
-// tune lets rank 0 tell what it knows of the links. To measure them takes a real clock.
+// tune broadcasts link costs from rank 0. They are given, since measuring them needs a real clock.
 func (c *simGroup) tune(ctx context.Context) (Part, error) {
 	var known allreduce.Costs
 	for i := range known {
@@ -132,9 +133,10 @@ func (c *simGroup) tune(ctx context.Context) (Part, error) {
 	})
 }
 
+// statuses all-gathers the peers' statuses, as at the start of a view.
 func (c *simGroup) statuses(ctx context.Context) (Part, error) {
 	fold := statusBytes
-	if len(c.ids) > few { // then a blob of one byte has its length before it
+	if len(c.ids) > few { // over chords a length byte is added, so two bytes are sent
 		fold = (1 + statusBytes) / 2
 	}
 	return c.play(ctx, "statuses", fold, c.links.gathered(len(c.ids), statusBytes), func(ctx context.Context, p *peer) error {
@@ -154,7 +156,7 @@ func (c *simGroup) notes(ctx context.Context) (Part, error) {
 	return c.reduce(ctx, "notes", noteBytes, allreduce.Max, 1)
 }
 
-// reduce all-reduces ones.
+// reduce all-reduces a 1 from each peer, and checks that the result is want.
 func (c *simGroup) reduce(ctx context.Context, name string, fold int, op allreduce.Op, want int) (Part, error) {
 	return c.play(ctx, name, fold, c.links.disseminated(len(c.ids), fold), func(ctx context.Context, p *peer) error {
 		x := []uint8{1}
@@ -166,7 +168,7 @@ func (c *simGroup) reduce(ctx context.Context, name string, fold int, op allredu
 	})
 }
 
-// abortText is about how many bytes it takes to say which link was lost, and why.
+// abortText is the approximate size of the message that reports which link was lost, and why.
 const abortText = 80
 
 // lose kills a peer, which breaks the rings of the others.
@@ -187,14 +189,13 @@ func (c *simGroup) lose(ctx context.Context) (Part, error) {
 	})
 }
 
-// leave closes the rings of all.
+// leave closes the ring on all peers.
 func (c *simGroup) leave(ctx context.Context) (Part, error) {
 	return c.end(ctx, 0, func(_ context.Context, p *peer) error { return p.comm.Close() })
 }
 
-// end returns what the end of the rings costs, without its time. The time until all peers
-// know that a ring is broken is counted with the next view, and nobody waits for a ring
-// that closes.
+// end runs do on all peers to end the ring, and returns the cost with a time of zero: the time to
+// detect a broken ring is counted with the next view, and no peer waits for an orderly close.
 func (c *simGroup) end(ctx context.Context, text int, do func(context.Context, *peer) error) (Part, error) {
 	p, err := c.play(ctx, "end", 1, ended(len(c.ids), text), do)
 	c.close()
@@ -203,7 +204,7 @@ func (c *simGroup) end(ctx context.Context, text int, do func(context.Context, *
 	return p, err
 }
 
-// close ends what is left of the rings.
+// close closes the remaining communicators.
 func (c *simGroup) close() {
 	var all sync.WaitGroup
 	for _, p := range c.peers {
@@ -232,7 +233,7 @@ func (c *simGroup) play(ctx context.Context, name string, fold int, scheduled Co
 		p.host.tally = tally{}
 		running.Go(func() {
 			if err := do(ctx, p); err != nil {
-				cancel(err) // the first counts
+				cancel(err) // only the first cause is kept
 			}
 			ends[i] = c.net.time()
 		})
@@ -259,10 +260,10 @@ func (c *simGroup) cost(took time.Duration) Cost {
 	return sum
 }
 
-// metaBytes is about what elastic tells of a peer in a view.
+// metaBytes is the approximate size of the metadata that package elastic attaches to each peer of a view.
 const metaBytes = 320
 
-// found lets the first peers come together.
+// found simulates the agreement on the first view.
 func (c *simGroup) found(ctx context.Context) (Part, error) {
 	views, cost, err := membership.Rehearse(ctx, membership.Rehearsal{
 		Peers: c.first, Latency: c.links.Latency, Rate: c.links.Rate, Meta: bytes.Repeat([]byte("m"), metaBytes), Seed: max(c.links.Seed, 1),
@@ -271,7 +272,7 @@ func (c *simGroup) found(ctx context.Context) (Part, error) {
 	return c.agreed(cost, err)
 }
 
-// kill lets the others agree on a view without one of them.
+// kill simulates the agreement on a view without the dead peer.
 func (c *simGroup) kill(ctx context.Context) (Part, error) { return c.agreed(c.views.Kill(ctx, 1)) }
 
 func (c *simGroup) join(ctx context.Context) (Part, error) { return c.agreed(c.views.Join(ctx, 1)) }

@@ -15,14 +15,14 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// A network is the simulated ring.Transport of the peers of a simGroup. It counts the messages
-// and bytes of each peer, and delivers them by a simulated clock, whose lock guards all
-// of it. The network of ringtest needs testing/synctest for its time, which only tests have.
+// A network is the simulated network of a simGroup. It delivers frames after a delay computed from latency and
+// rate, by a discrete-event clock, and counts each peer's messages and bytes. The clock's mutex guards all its
+// state. The network of package ringtest cannot be used here: it needs testing/synctest, which is only for tests.
 type network struct {
 	clock
 	links      Links
 	frameBytes int
-	fold       int // each byte in the body of a frame counts as so many
+	fold       int // each byte of a frame's body counts as this many
 	hosts      map[string]*host
 	meetings   map[ring.Edge]*meeting // by the dialer's edge
 }
@@ -39,18 +39,17 @@ func (n *network) host(id string) *host {
 	return h
 }
 
-// A host is a peer's place in the network, and its ring.Transport. Its links have no
-// window: a simulation that runs to its end needs none.
+// A host is one peer's ring.Transport. Its links have no flow control, which a finite simulation does not need.
 type host struct {
 	net   *network
 	id    string
-	free  time.Duration // when all that it has sent so far is on its way
+	free  time.Duration // when it finishes transmitting what it has queued
 	links []*link
 	dead  bool
 	tally
 }
 
-// A tally is what a peer has sent.
+// A tally counts the messages, connections and bytes that a peer has originated.
 type tally struct {
 	messages, calls, bytes int
 }
@@ -61,8 +60,7 @@ func (h *host) Limits() ring.Limits { return ring.Limits{FrameBytes: h.net.frame
 // Close implements ring.Transport. Calls end with their contexts.
 func (h *host) Close() error { return nil }
 
-// post sends a message; arrive is called when it does. It is called with the clock's
-// lock held.
+// post sends a message, and schedules arrive for its arrival. The caller holds the clock's lock.
 func (h *host) post(bytes int, arrive func()) {
 	if h.dead {
 		return
@@ -73,8 +71,7 @@ func (h *host) post(bytes int, arrive func()) {
 	h.later(arrive)
 }
 
-// later lets something happen at the other end of a link when all that was sent before
-// is there.
+// later schedules do for the time when everything that h has sent so far has arrived.
 func (h *host) later(do func()) {
 	h.net.after(max(h.free-h.net.now, 0)+h.net.links.Latency, do)
 }
@@ -84,7 +81,7 @@ type link struct {
 	host    *host
 	peer    string
 	in, out *pipe
-	body    []byte // what is left of the frame that Next announced
+	body    []byte // unread part of the frame that Next returned
 	closed  bool
 }
 
@@ -92,7 +89,7 @@ type link struct {
 type pipe struct {
 	changed sync.Cond
 	frames  []frame // that have arrived
-	err     error   // after them
+	err     error   // returned once frames is empty
 	unread  bool    // the receiver has closed its end
 }
 
@@ -175,7 +172,7 @@ func (l *link) close(why error) {
 
 var errReset = errors.New("connection reset by peer")
 
-// kill ends a peer as its system would: nothing more is sent, and all links end.
+// kill simulates the death of a peer's process: it sends nothing more, and all its links are reset.
 func (h *host) kill() {
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
@@ -189,19 +186,19 @@ func (l *link) wrap(err error) error { return fmt.Errorf("crowd: link to %s: %w"
 
 const runName = "crowd"
 
-// handshake is how many bytes the messages have that open a link: hello, challenge and proof (package
-// membership/handshake), welcome and going (ring/internal/accept). A hello also names the two peers.
+// handshake lists the sizes of the messages that open a link: hello, challenge and proof (package
+// membership/handshake), then welcome and going (ring/internal/accept). A hello also carries both peer IDs.
 var handshake = [...]int{7 + 1 + 2 + 3 + len(runName) + 8 + 2 + 1 + 32, 3 + 1 + 32 + 32, 3 + 32, 3, 3}
 
 // A meeting is the handshake of a link, in which a Dial and an Accept find each other.
 type meeting struct {
 	edge             ring.Edge // the dialer's
 	dialer, acceptor *host
-	proved, accepts  bool // the dialer has proved itself, the acceptor wants the link
+	proved, accepts  bool // the dialer has sent its proof; Accept has been called
 	dialed, accepted chan *link
 }
 
-// meet is called with the clock's lock held.
+// meet returns the handshake of an edge, creating it if needed. The caller holds the clock's lock.
 func (n *network) meet(e ring.Edge) *meeting {
 	m := n.meetings[e]
 	if m == nil {
@@ -255,7 +252,7 @@ func (m *meeting) greet() {
 	})
 }
 
-// welcome opens the link if both ends are here.
+// welcome completes the handshake once the proof has arrived and Accept has been called.
 func (m *meeting) welcome() {
 	if !m.proved || !m.accepts {
 		return
@@ -277,10 +274,9 @@ func (h *host) link(peer string, in, out *pipe) *link {
 	return l
 }
 
-// A clock simulates time for goroutines that know nothing of it. It stands still while any
-// of them can run, and then moves on to what happens next. So whatever a peer does takes
-// no time, and only the way of a frame does; and of two frames the one that arrives first
-// is read first, however busy this machine is.
+// A clock is a discrete-event clock for goroutines that are unaware of it. It stands still while any
+// goroutine is runnable, and then jumps to the next event. So computation takes no simulated time, only
+// transmission does, and frames are read in order of arrival however busy this machine is.
 type clock struct {
 	mu     sync.Mutex // guards what follows, and all that events touch
 	now    time.Duration
@@ -288,11 +284,10 @@ type clock struct {
 	times  []time.Duration // the keys of events, in order
 }
 
-// grain is how exactly the clock goes: frames that arrive together cost one look at the
-// scheduler.
+// grain is the clock's resolution. Events within one grain share one call of idle.
 const grain = time.Microsecond
 
-// after lets something happen later. It is called with c.mu held, as do will be.
+// after schedules do to run after d. The caller holds c.mu, and do runs with it held.
 func (c *clock) after(d time.Duration, do func()) {
 	at := (c.now + d + grain - 1) / grain * grain
 	if _, ok := c.events[at]; !ok {
@@ -302,8 +297,8 @@ func (c *clock) after(d time.Duration, do func()) {
 	c.events[at] = append(c.events[at], do)
 }
 
-// tick moves on to the next events when nobody can run any more. It returns false if
-// there are none.
+// tick waits until no goroutine is runnable, then advances to the next events and runs them. It
+// returns false if there are none.
 func (c *clock) tick() bool {
 	idle()
 	c.mu.Lock()
@@ -320,8 +315,8 @@ func (c *clock) tick() bool {
 	return true
 }
 
-// run lets the clock go until all is done and nothing is on its way any more. Whoever
-// waits for a real timer does so while nothing happens.
+// run advances the clock until done is closed and no event is pending. While there is no event it
+// polls, since a goroutine may be waiting for a real timer.
 func (c *clock) run(done <-chan struct{}) {
 	for {
 		for c.tick() {
@@ -340,10 +335,10 @@ func (c *clock) time() time.Duration {
 	return c.now
 }
 
-// idle returns when no other goroutine of this process runs or could.
+// idle returns when no other goroutine of this process is running or runnable.
 func idle() {
 	s := []metrics.Sample{{Name: "/sched/goroutines/runnable:goroutines"}, {Name: "/sched/goroutines/running:goroutines"}}
-	for looks := 0; looks < 2; looks++ { // one may miss who wakes another and sleeps
+	for looks := 0; looks < 2; looks++ { // twice: one sample can miss a goroutine that wakes another and blocks
 		runtime.Gosched()
 		if metrics.Read(s); s[0].Value.Uint64() > 0 || s[1].Value.Uint64() > 1 {
 			looks = -1

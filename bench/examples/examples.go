@@ -1,5 +1,6 @@
-// Package examples trains for real: it runs the example programs of this module with
-// several numbers of peers, and says how much faster each is than one.
+// Package examples benchmarks real training. It runs this module's example programs (mnist, charlm) under the
+// ringrun launcher with several numbers of peers, reads the throughput from the summary line that they print,
+// and reports the speedup over one peer.
 package examples
 
 import (
@@ -24,16 +25,15 @@ import (
 	"github.com/ringrun/ringrun/bench/chart"
 )
 
-// An Example is one of the example programs, which trains a real net and says at
-// the end how fast.
+// An Example is an example program that trains a network and prints its throughput at the end.
 type Example struct {
 	Name string
 	Net  string   // what it trains, in words
-	rate string   // the field of its summary that says how fast
+	rate string   // the summary's JSON key for the throughput
 	ends []string // the flags before the number of steps
 }
 
-// Language is charlm, the example that learns to write Go.
+// Language is charlm, the character-level language model.
 var Language = Example{"charlm", "a language model that reads Go, AdamW, a batch of 128 over all peers", "characters_per_second", []string{"-steps"}}
 
 var examples = []Example{
@@ -44,11 +44,11 @@ var examples = []Example{
 // All returns all example programs.
 func All() []Example { return examples }
 
-// A Run says how an example is run.
+// A Run holds the settings with which an example is run.
 type Run struct {
 	Example
-	Ringrun   string // the launcher, a file
-	Program   string // the example, a file
+	Ringrun   string // path of the launcher
+	Program   string // path of the example's executable
 	Args      []string
 	Steps     int
 	Transport string
@@ -56,8 +56,8 @@ type Run struct {
 	Link      string // see elastic.Config.Link
 }
 
-// Measure runs the example with one peer and with each number of peers, and for comparison as
-// that many independent processes, all of it so many turns.
+// Measure runs the example with one peer and with each number of peers. As a baseline it also runs the
+// same number of independent processes. It repeats the whole series turns times.
 func (r Run) Measure(ctx context.Context, peers []int, turns int, progress func(string)) ([]Pace, error) {
 	if !slices.Contains(peers, 1) {
 		peers = append([]int{1}, peers...)
@@ -96,15 +96,14 @@ func (r Run) Together(ctx context.Context, peers int) (float64, error) {
 	return r.run(ctx, r.Ringrun, append(append(args, r.Program), r.args()...))
 }
 
-// Apart runs as many processes at once that know nothing of each other, and
-// returns the samples per second of all of them. Each has its share of the cores, as
-// workers of ringrun have.
+// Apart runs independent copies of the example concurrently, and returns their total samples per
+// second. The cores are divided among them, as among the workers of ringrun.
 func (r Run) Apart(ctx context.Context, processes int) (sum float64, err error) {
 	var env []string
 	if _, said := os.LookupEnv("GOMAXPROCS"); !said {
 		env = []string{"GOMAXPROCS=" + strconv.Itoa(max(1, runtime.GOMAXPROCS(0)/processes))}
 	}
-	ctx, cancel := context.WithCancel(ctx) // one that fails ends the others
+	ctx, cancel := context.WithCancel(ctx) // the first failure stops the others
 	defer cancel()
 	rates, errs := make([]float64, processes), make([]error, processes)
 	var all sync.WaitGroup
@@ -127,6 +126,7 @@ func (r Run) args() []string {
 	return slices.Concat(r.ends, []string{strconv.Itoa(r.Steps)}, r.Args)
 }
 
+// run runs a program and returns the throughput from its summary.
 func (r Run) run(ctx context.Context, program string, args []string, env ...string) (float64, error) {
 	out, err := r.output(ctx, program, args, env...)
 	if err != nil {
@@ -146,7 +146,7 @@ func (r Run) run(ctx context.Context, program string, args []string, env ...stri
 func (r Run) output(ctx context.Context, program string, args []string, env ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, program, args...)
 	for _, e := range os.Environ() {
-		if !strings.HasPrefix(e, "RINGRUN_") { // of a run that we are part of, or of another one
+		if !strings.HasPrefix(e, "RINGRUN_") { // do not inherit the settings of another run
 			cmd.Env = append(cmd.Env, e)
 		}
 	}
@@ -181,17 +181,17 @@ func summary(out string, into any) error {
 	return errors.New("printed no summary: it is not the example of this name")
 }
 
-// A Pace is how fast an example trains with one number of peers: one value for
-// each turn, in samples per second of all of them.
+// A Pace holds an example's throughput with one number of peers: one value per turn, in total
+// samples per second.
 type Pace struct {
 	Model    string
 	Size     int
 	One      []float64 // of one peer
 	Together []float64
-	Apart    []float64 // of as many processes that do not talk
+	Apart    []float64 // of Size independent processes
 }
 
-// A Result sums up a Pace. Ratios are taken turn by turn.
+// A Result summarizes a Pace. Ratios are computed within each turn.
 type Result struct {
 	Model       string  `json:"model"`
 	Size        int     `json:"np"`
@@ -202,9 +202,9 @@ type Result struct {
 	SpeedupLow  float64 `json:"speedup_lo"`
 	SpeedupHigh float64 `json:"speedup_hi"`
 	Efficiency  float64 `json:"efficiency"`          // speedup over the number of peers
-	Apart       float64 `json:"apart_samples_per_s"` // of processes that do not talk
-	OfApart     float64 `json:"of_apart"`            // the peers' rate over theirs
-	ApartTimes  float64 `json:"apart_speedup"`       // theirs over that of one peer
+	Apart       float64 `json:"apart_samples_per_s"` // total rate of independent processes
+	OfApart     float64 `json:"of_apart"`            // Rate relative to Apart
+	ApartTimes  float64 `json:"apart_speedup"`       // Apart relative to the rate of one peer
 	Turns       int     `json:"turns"`
 }
 
@@ -234,7 +234,7 @@ func middle(v []float64) (lo, mid, hi float64) {
 	return v[0], (v[(len(v)-1)/2] + v[len(v)/2]) / 2, v[len(v)-1]
 }
 
-// Header writes the head of the table that Result.WriteRow fills.
+// Header writes the table header for Result.WriteRow.
 func Header(w io.Writer) {
 	fmt.Fprintf(w, "#%9s %6s %12s %17s %9s %11s %12s %9s\n", "model", "peers", "samples/s", "turns", "times one", "efficiency", "do not talk", "of those")
 }
@@ -245,8 +245,7 @@ func (r Result) WriteRow(w io.Writer) {
 		r.Model, r.Size, r.Rate, fmt.Sprintf("%.0f - %.0f", r.Low, r.High), r.Speedup, r.Efficiency, r.Apart, r.OfApart)
 }
 
-// Plot draws how many times as fast as one peer several are, and as many processes
-// that do not talk.
+// Plot draws the speedup over one peer, for peers and for the same number of independent processes.
 func Plot(file string, results []Result) error {
 	c := chart.Chart{Title: "Training", X: "peers", Y: "times the samples/s of one peer"}
 	for _, r := range results {
@@ -259,9 +258,9 @@ func Plot(file string, results []Result) error {
 
 const module = "github.com/ringrun/ringrun"
 
-// FindPrograms returns the files of programs of this module, by their names.
-// Where its source is, as in a clone, they are built into a folder; elsewhere they
-// must lie beside this program or in PATH, or the error wraps bench.ErrNotInstalled.
+// FindPrograms returns the paths of the named commands of this module. If the module's source is
+// available, it builds them into dir. Otherwise it looks beside this executable and in PATH; if
+// one is missing, the error wraps bench.ErrNotInstalled.
 func FindPrograms(ctx context.Context, dir string, names ...string) (map[string]string, error) {
 	var packages []string
 	for _, name := range names {

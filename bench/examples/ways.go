@@ -16,16 +16,16 @@ import (
 	"github.com/ringrun/ringrun/bench/chart"
 )
 
-// This file is behind "ringbench codecs": it trains the language model over slow links, once for
-// each way to send less, and compares what it has learned.
+// The benchmark of "ringbench codecs": it trains the language model over slow links, once for each Way
+// of reducing traffic, and compares test loss, time and bytes sent.
 
-// A Way is a way to send less: a codec, and perhaps local steps.
+// A Way is a method of reducing traffic: a codec, optionally combined with local steps.
 type Way struct {
 	Codec string
-	Local int // local steps between two sums; 0: none
+	Local int // local steps between two all-reduces; 0: none
 }
 
-// ParseWay reads a codec, and after a plus sign a number of local steps:
+// ParseWay parses a codec name, optionally followed by "+" and a number of local steps:
 // "int8", "int8+50", "+50".
 func ParseWay(s string) (w Way, err error) {
 	name, local, rounds := strings.Cut(s, "+")
@@ -50,22 +50,22 @@ type Moment struct {
 	Step    uint64  `json:"step"`
 	Seconds float64 `json:"seconds"`
 	Sent    float64 `json:"sent"` // bytes, by one peer
-	Bits    float64 `json:"bits"` // training loss, in bits a character
+	Bits    float64 `json:"bits"` // training loss, in bits per character
 }
 
 // A Lesson is the result of training the language model by one Way.
 type Lesson struct {
 	Way      string   `json:"way"`
 	Size     int      `json:"np"`
-	TestBits float64  `json:"test_bits"` // loss on text that it has not seen, in bits a character
+	TestBits float64  `json:"test_bits"` // loss on held-out text, in bits per character
 	Seconds  float64  `json:"seconds"`
 	Sent     float64  `json:"sent"` // bytes, by one peer
 	Rate     float64  `json:"characters_per_second"`
-	Course   []Moment `json:"course"`
+	Course   []Moment `json:"course"` // the learning curve
 }
 
-// Learn lets peers train the language model over links that are as slow as a line, see
-// elastic.Config.Link.
+// Learn trains the language model with the given number of peers and Way. line describes the
+// emulated slow link, in the syntax of elastic.Config.Link.
 func (r Run) Learn(ctx context.Context, peers int, line string, w Way) (Lesson, error) {
 	dir, err := os.MkdirTemp("", "ringbench-codecs-")
 	if err != nil {
@@ -101,19 +101,19 @@ func (r Run) Learn(ctx context.Context, peers int, line string, w Way) (Lesson, 
 	}
 }
 
-// LessonHeader writes the head of the table that Lesson.WriteRow fills.
+// LessonHeader writes the table header for Lesson.WriteRow.
 func LessonHeader(w io.Writer) {
 	fmt.Fprintf(w, "#%15s %6s %10s %9s %9s %9s %9s\n", "way", "peers", "test bits", "loss", "MB sent", "seconds", "chars/s")
 }
 
-// WriteRow writes one line of the table; loss is against that of the first.
+// WriteRow writes one line of the table. The loss column is relative to first.
 func (l Lesson) WriteRow(w io.Writer, first Lesson) {
 	fmt.Fprintf(w, " %15s %6d %10.3f %+8.1f%% %9.2f %9.1f %9.0f\n",
 		l.Way, l.Size, l.TestBits, 100*(l.TestBits/first.TestBits-1), l.Sent/1e6, l.Seconds, l.Rate)
 }
 
-// PlotLessons draws what was learned over the time that it took, and into a second file,
-// which it returns, over the bytes that one peer has sent.
+// PlotLessons plots the training loss over time into file, and over the bytes sent per peer into a
+// second file, whose name it returns.
 func PlotLessons(file string, lessons []Lesson) (second string, err error) {
 	ext := filepath.Ext(file)
 	second = strings.TrimSuffix(file, ext) + "-bytes" + ext

@@ -15,18 +15,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A Host is a network namespace with one interface, eth0, all packets of which pass
-// through this process. The kernel removes it when this process and those in it have ended.
+// A Host is a simulated machine: a Linux network namespace whose interface eth0 is a TUN device. This process
+// reads every packet that the host sends, and routes it through the host's Site. The kernel removes the
+// namespace when this process and all processes in it have exited.
 type Host struct {
-	Addr, Addr6 netip.Addr // where hosts of its site reach it; Addr6 only where the gate has IPv6
+	Addr, Addr6 netip.Addr // its addresses within its site; Addr6 only if the gate has IPv6
 
 	site  atomic.Pointer[Site]
 	space *os.File // the namespace
-	tun   *os.File // what eth0 sends and gets
+	tun   *os.File // the TUN device behind eth0
 	done  chan struct{}
 
 	mu      sync.Mutex
-	blocked map[netip.Addr]int // addresses whose packets are dropped, by how many calls of Cut
+	blocked map[netip.Addr]int // source addresses to drop, with the number of active Cuts
 }
 
 // Host makes a host in the site.
@@ -40,11 +41,11 @@ func (s *Site) Host() (*Host, error) {
 		if h.tun, err = openTUN(); err != nil {
 			return err
 		}
-		_ = os.WriteFile("/proc/sys/net/ipv6/conf/eth0/addr_gen_mode", []byte("1"), 0) // no address but those given
+		_ = os.WriteFile("/proc/sys/net/ipv6/conf/eth0/addr_gen_mode", []byte("1"), 0) // no automatic IPv6 addresses
 		return errors.Join(up(1, 1<<16), h.arrive(s))
 	})
 	if err != nil {
-		h.tun.Close() // nil files do not mind
+		h.tun.Close() // safe on a nil file
 		h.space.Close()
 		return nil, fmt.Errorf("lab: a host: %w", err)
 	}
@@ -55,7 +56,7 @@ func (s *Site) Host() (*Host, error) {
 
 const ownSpace = "/proc/thread-self/ns/net"
 
-// inNamespace runs f on a thread that leave has moved to another network namespace, and moves it back.
+// inNamespace calls leave to move this thread to another network namespace, runs f, and moves the thread back.
 func inNamespace(leave, f func() error) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -81,12 +82,12 @@ func (h *Host) Do(f func() error) error {
 	return inNamespace(func() error { return unix.Setns(int(h.space.Fd()), unix.CLONE_NEWNET) }, f)
 }
 
-// Command returns a command that others can start to run this one on the host.
+// Command returns a command line that runs args on the host, through nsenter. Other processes can run it too.
 func (h *Host) Command(args ...string) []string {
 	return append([]string{"nsenter", fmt.Sprintf("--net=/proc/%d/fd/%d", os.Getpid(), h.space.Fd()), "--"}, args...)
 }
 
-// openTUN makes the interface eth0, the packets of which are read and written here.
+// openTUN creates the TUN interface eth0, and returns the file that reads and writes its packets.
 func openTUN() (*os.File, error) {
 	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
@@ -112,7 +113,7 @@ func eth0() int {
 	return i.Index
 }
 
-// arrive gives the host addresses of a site; it runs in the host's network.
+// arrive gives the host addresses and routes in site s. It must run in the host's namespace.
 func (h *Host) arrive(s *Site) error {
 	four, six, err := s.addresses()
 	if err != nil {
@@ -136,8 +137,8 @@ func (h *Host) arrive(s *Site) error {
 	return nil
 }
 
-// Move takes the host to another site, as a laptop goes from one network to the next: it
-// has other addresses, and its connections are dead.
+// Move moves the host to another site, like a laptop that changes networks: it gets new
+// addresses, and its connections break.
 func (h *Host) Move(to *Site) error {
 	return h.Do(func() error {
 		index := eth0()
@@ -154,7 +155,7 @@ func (h *Host) Move(to *Site) error {
 	})
 }
 
-// listen passes on what the host sends.
+// listen forwards the packets that the host sends to its site.
 func (h *Host) listen() {
 	defer close(h.done)
 	packet := make([]byte, 1<<16)
@@ -167,18 +168,18 @@ func (h *Host) listen() {
 	}
 }
 
-// take gives the host a packet.
+// take delivers a packet to the host, unless its source is blocked.
 func (h *Host) take(packet []byte) {
 	from, _ := parse(packet)
 	h.mu.Lock()
 	blocked := h.blocked[from.src.Addr()] > 0
 	h.mu.Unlock()
 	if !blocked {
-		_, _ = h.tun.Write(packet) // what a host does not take is lost
+		_, _ = h.tun.Write(packet) // an error is a lost packet
 	}
 }
 
-// close ends the interface. Processes on the host are left to whoever started them.
+// close removes the interface. It does not stop the processes on the host.
 func (h *Host) close() {
 	h.tun.Close()
 	<-h.done
@@ -196,12 +197,12 @@ func Possible() error {
 	return err
 }
 
-// entered is set for the second run of a program.
+// entered is the environment variable that marks the process re-executed by Enter.
 const entered = "LAB_ENTERED"
 
-// Enter is for the start of a program whose user may be somebody else than root. If it takes
-// a user namespace to make hosts, the program runs a second time, in one of those: Enter
-// waits for that run and returns true with its exit status, for this one to end with.
+// Enter lets users other than root create hosts; call it at the start of the program. If the process lacks
+// the privileges, Enter runs the program again in a new user namespace, waits for it, and returns its exit
+// status and true. The caller should then exit with that status.
 func Enter() (status int, ran bool) {
 	if os.Getenv(entered) != "" {
 		_ = up(1, 1<<16) // the new network namespace begins with its loopback interface down
@@ -228,7 +229,7 @@ func Enter() (status int, ran bool) {
 	runtime.LockOSThread() // Pdeathsig is sent when this thread ends
 	defer runtime.UnlockOSThread()
 	if cmd.Start() != nil {
-		return 0, false // Possible says why there is no laboratory
+		return 0, false // the caller learns the reason from Possible
 	}
 	_ = cmd.Wait()
 	if s, ok := cmd.ProcessState.Sys().(syscall.WaitStatus); ok && s.Signaled() {

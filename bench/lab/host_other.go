@@ -8,7 +8,7 @@ import (
 	"sync"
 )
 
-// A Host is a network namespace, where there are such.
+// A Host is a simulated machine. Hosts need Linux network namespaces, so on this platform none can be created.
 type Host struct {
 	Addr, Addr6 netip.Addr
 
@@ -27,5 +27,5 @@ func (h *Host) Move(*Site) error { return Possible() }
 // Possible returns why hosts cannot be made here.
 func Possible() error { return errors.New("lab: hosts need Linux") }
 
-// Enter is for Linux.
+// Enter does nothing on this platform.
 func Enter() (status int, ran bool) { return 0, false }

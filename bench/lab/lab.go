@@ -1,5 +1,6 @@
-// Package lab simulates an internet for tests and ringbench: hosts in network namespaces, behind
-// NATs, firewalls and slow lines, all of which are code in this process.
+// Package lab simulates an internet for tests and ringbench. Hosts are network namespaces, grouped in sites
+// (local networks). Each site is behind a gate (a NAT or firewall) and a line (an uplink with delay, rate
+// limit and loss). Routing, gates and lines are code in this process.
 //
 //	world := lab.New()
 //	defer world.Close()
@@ -8,8 +9,8 @@
 //	laptop, err := home.Host()
 //	err = laptop.Do(cmd.Start)
 //
-// Nothing leaves it: the only way out of a host is through this process. What it takes
-// is Linux with /dev/net/tun; see Enter for users who are not root.
+// No packet reaches the real network. The package needs Linux with /dev/net/tun; see Enter for users
+// other than root.
 package lab
 
 import (
@@ -21,7 +22,7 @@ import (
 	"github.com/ringrun/ringrun/ring/slow"
 )
 
-// A Net is all sites and hosts of one laboratory.
+// A Net is a simulated internet with all its sites and hosts.
 type Net struct {
 	Internet *Site
 
@@ -29,14 +30,14 @@ type Net struct {
 	parts []interface{ close() }
 }
 
-// New returns an internet with nobody in it.
+// New returns an empty Net.
 func New() *Net {
 	n := &Net{}
 	n.Internet = &Site{net: n, gates: newNAT(Gate{IPv6: true}), inside: map[netip.Addr]place{}}
 	return n
 }
 
-// keep remembers what is to be closed.
+// keep registers a part to be closed by Close.
 func (n *Net) keep(part interface{ close() }) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -54,8 +55,8 @@ func (n *Net) Close() {
 	}
 }
 
-// Cut lets nothing pass between two sides until heal is called. It knows hosts by the
-// addresses in their sites, so that it is for those between whom nothing translates.
+// Cut drops all packets between the left and the right hosts until heal is called. It filters
+// by the hosts' own addresses, so it works only between hosts with no NAT between them.
 func Cut(left, right []*Host) (heal func()) {
 	change := func(by int) {
 		for _, a := range left {
@@ -84,18 +85,18 @@ type Site struct {
 	outside  *Site // nil: this is the internet
 	gates    *nat
 	up, down *wire
-	number   int // among the sites of its outside
+	number   int // its number within the outer site; part of its addresses
 
 	mu     sync.RWMutex
 	inside map[netip.Addr]place
-	hosts  int // that were ever made in it
+	hosts  int // counts the hosts ever created in it
 	sites  int
 }
 
 // A place is where a packet can be delivered: a Host, or a Site behind an address.
 type place interface{ take(packet []byte) }
 
-// leave takes a packet that a host of the site, or a site in it, sends.
+// leave routes a packet sent from inside the site: to a local destination, or out through the gate.
 func (s *Site) leave(packet []byte) {
 	h, ok := parse(packet)
 	if !ok {
@@ -106,14 +107,14 @@ func (s *Site) leave(packet []byte) {
 		return
 	}
 	if s.outside == nil || s.gates.translates(h.src.Addr()) && h.ports == 0 {
-		return // nobody is there, or a gate cannot translate it
+		return // no such address, or no ports for the NAT to translate
 	}
 	if s.gates.Filters {
 		if outer := s.gates.leaves(h, time.Now()); outer != h.src {
 			h.setSource(packet, outer)
 		}
 	}
-	if s.outside.at(h.dst.Addr()) == place(s) { // to the site's own address outside
+	if s.outside.at(h.dst.Addr()) == place(s) { // addressed to the site's own external address
 		if s.gates.Hairpin {
 			s.enter(packet)
 		}
@@ -122,10 +123,10 @@ func (s *Site) leave(packet []byte) {
 	s.up.send(packet)
 }
 
-// take takes a packet from outside.
+// take queues a packet from outside on the site's downlink.
 func (s *Site) take(packet []byte) { s.down.send(packet) }
 
-// enter lets a packet from outside in, if it may.
+// enter passes an inbound packet through the gate, and delivers it if the gate admits it.
 func (s *Site) enter(packet []byte) {
 	h, ok := parse(packet)
 	if !ok {
@@ -164,7 +165,7 @@ func (s *Site) settle(a netip.Addr, p place) {
 
 // Site makes a site in this one.
 func (s *Site) Site(g Gate, l slow.Line) *Site {
-	if g.Layers > 1 { // the carrier's gate with the line, and the home's
+	if g.Layers > 1 { // double NAT: the carrier's gate with the line, then the home's
 		outer := g
 		outer.Layers = 0
 		g.Layers--
@@ -187,8 +188,8 @@ func (s *Site) next() int {
 	return s.sites
 }
 
-// Renumber gives a site that translates another address outside, as when its line is
-// dialled anew: whoever was in touch with its hosts no longer is.
+// Renumber gives a site behind a NAT a new external address, as when its uplink reconnects.
+// Existing connections with the outside break.
 func (s *Site) Renumber() {
 	next := s.outside.next()
 	s.mu.Lock()
@@ -201,8 +202,8 @@ func (s *Site) Renumber() {
 	s.outside.register(now, s)
 }
 
-// mtu is the size of packets: as usual, if a line is to lose some and to let others pass,
-// otherwise as large as can be, because each costs this process the same.
+// mtu returns 1500 if a simulated line lies between the site and the internet, so that loss hits packets
+// of realistic size. Otherwise it returns nearly the maximum, since this process pays per packet.
 func (s *Site) mtu() int {
 	for ; s.outside != nil; s = s.outside {
 		if s.up.line != (slow.Line{}) {
@@ -217,18 +218,18 @@ func (s *Site) close() {
 	s.down.close()
 }
 
-// Who has which address:
+// The address plan (N is the site's number, H the host's):
 //
-//	198.18.N.H       hosts that the internet reaches, and at H = 1 gates that translate
-//	192.168.1.H      hosts behind such a gate: in all homes the same
-//	100.64.N.H       what is between the two gates of a carrier
-//	2001:db8:P:N::H  hosts with IPv6; P is the site around theirs
+//	198.18.N.H       public hosts; H = 1 is the external address of a NAT
+//	192.168.1.H      hosts behind a NAT, the same in every such site
+//	100.64.N.H       between the two NATs of a carrier
+//	2001:db8:P:N::H  hosts with IPv6; P is the number of the outer site
 
 // firstHost is the number of the first host in its site.
 const firstHost = 10
 
-// addresses returns those of the next host, with the networks that they are in; six is the
-// zero value where there is no IPv6.
+// addresses allocates the addresses of the next host, with their prefixes. six is the
+// zero value if the site has no IPv6.
 func (s *Site) addresses() (four, six netip.Prefix, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -251,7 +252,7 @@ func (s *Site) addresses() (four, six netip.Prefix, err error) {
 	return subnet(a), six, nil
 }
 
-// outer is an address that the outside gives to the site.
+// outer returns the address with this host number in the subnet that the outer site assigns to s.
 func (s *Site) outer(host byte) netip.Addr {
 	if s.outside != nil && s.outside.gates.Translates {
 		return netip.AddrFrom4([4]byte{100, 64, byte(s.number), host})
@@ -267,8 +268,8 @@ func subnet(a netip.Addr) netip.Prefix {
 	return netip.PrefixFrom(a, 64)
 }
 
-// register makes a place reachable by an address, here and as far out as nothing
-// translates it. A nil place frees the address.
+// register makes a place reachable by an address, in this site and in the outer sites up to the
+// first NAT that translates the address. A nil place frees the address.
 func (s *Site) register(a netip.Addr, p place) {
 	s.settle(a, p)
 	if s.outside == nil || s.gates.translates(a) {

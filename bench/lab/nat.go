@@ -20,25 +20,25 @@ import (
 // A Gate describes the NAT or firewall between a site and the rest of the world.
 type Gate struct {
 	Name       string
-	Translates bool      // hosts of the site share one IPv4 address outside; otherwise they keep theirs
-	Filters    bool      // only who was sent something may send something in
-	Mapping    Dependent // what it takes for an endpoint inside to get another port outside
-	Filter     Dependent // who may answer, where Filters is set
-	Hairpin    bool      // hosts of the site reach each other by their addresses outside
+	Translates bool      // hosts share one external IPv4 address; otherwise they keep their own
+	Filters    bool      // inbound packets pass only after an outbound packet, as Filter specifies
+	Mapping    Dependent // which parts of the destination select the external port
+	Filter     Dependent // which parts of an inbound packet's source must match an earlier destination
+	Hairpin    bool      // hosts of the site can reach each other by their external addresses
 	IPv6       bool      // hosts also have IPv6 addresses, which nothing translates
-	Layers     int       // how many such gates are behind each other; 0 is 1
+	Layers     int       // number of such gates in series; 0 means 1
 }
 
-// Dependent says which parts of a remote address matter to a gate.
+// Dependent says which parts of a remote endpoint a gate's mapping or filtering depends on, as in RFC 4787.
 type Dependent int
 
 const (
-	Nothing     Dependent = iota // all remote hosts are alike
-	Address                      // other addresses are others
-	AddressPort                  // so are other ports
+	Nothing     Dependent = iota // endpoint-independent
+	Address                      // address-dependent
+	AddressPort                  // address- and port-dependent
 )
 
-// of returns what a gate sees of a remote address.
+// of returns remote with the parts that do not matter zeroed.
 func (d Dependent) of(remote netip.AddrPort) netip.AddrPort {
 	switch d {
 	case Nothing:
@@ -49,7 +49,7 @@ func (d Dependent) of(remote netip.AddrPort) netip.AddrPort {
 	return remote
 }
 
-// Gates are the kinds that homes, offices and carriers have.
+// Gates returns the common kinds of gates in homes, offices and carrier networks.
 func Gates() []Gate {
 	return []Gate{
 		{Name: "public"},
@@ -75,7 +75,7 @@ func GateNamed(name string) (Gate, error) {
 	return Gate{}, fmt.Errorf("%q, want one of %s", name, strings.Join(names, ", "))
 }
 
-// idle is how long a gate remembers an endpoint that is silent.
+// idle is the timeout of an unused mapping or filter entry.
 const idle = 2 * time.Minute
 
 // A nat is a Gate with its table of mappings.
@@ -93,16 +93,17 @@ type endpoint struct {
 	netip.AddrPort
 }
 
-// A flow has a mapping of its own.
+// A flow is the key of a mapping.
 type flow struct {
 	inner  endpoint
-	remote netip.AddrPort // as far as it matters
+	remote netip.AddrPort // reduced by Gate.Mapping
 }
 
+// A mapping is an entry of the NAT table: the external endpoint of a flow.
 type mapping struct {
 	flow
 	outer   endpoint
-	allowed map[netip.AddrPort]time.Time // who may answer, and when something was last sent there
+	allowed map[netip.AddrPort]time.Time // remote endpoints that may send in, with the time of last use
 	used    time.Time
 }
 
@@ -110,8 +111,7 @@ func newNAT(g Gate) *nat {
 	return &nat{Gate: g, out: map[flow]*mapping{}, in: map[endpoint]*mapping{}}
 }
 
-// leaves returns the endpoint outside by which a packet leaves the site, and notes that it
-// may be answered.
+// leaves returns the external source endpoint for an outbound packet, and allows replies from its destination.
 func (n *nat) leaves(h header, now time.Time) netip.AddrPort {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -127,7 +127,7 @@ func (n *nat) leaves(h header, now time.Time) netip.AddrPort {
 	return m.outer.AddrPort
 }
 
-// enters returns for whom in the site a packet is, if it may come in.
+// enters returns the internal destination of an inbound packet, and whether the filter admits it.
 func (n *nat) enters(h header, now time.Time) (inner netip.AddrPort, ok bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -143,8 +143,8 @@ func (n *nat) enters(h header, now time.Time) (inner netip.AddrPort, ok bool) {
 	return m.inner.AddrPort, true
 }
 
-// choose returns a free endpoint outside: with the same port, if that is free and the
-// gate does not give another one to each remote host.
+// choose returns a free external endpoint. It preserves the port if that is free and the
+// mapping is endpoint-independent; otherwise it picks a random port.
 func (n *nat) choose(inner endpoint) endpoint {
 	if !n.translates(inner.Addr()) {
 		return inner
@@ -159,7 +159,7 @@ func (n *nat) choose(inner endpoint) endpoint {
 	return e
 }
 
-// translates tells whether hosts with such an address have another one outside.
+// translates reports whether the gate translates the address a.
 func (n *nat) translates(a netip.Addr) bool { return n.Translates && a.Is4() }
 
 func (n *nat) forget(m *mapping) {
@@ -169,7 +169,7 @@ func (n *nat) forget(m *mapping) {
 	}
 }
 
-// renumber gives the gate another address, and forgets all: as when a line is dialled anew.
+// renumber sets the gate's external address and drops all mappings.
 func (n *nat) renumber(outer netip.Addr) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -183,14 +183,14 @@ const (
 	protoUDP = 17
 )
 
-// A header says between whom an IP packet travels.
+// A header holds the protocol and endpoints of an IP packet.
 type header struct {
 	proto    byte
 	src, dst netip.AddrPort // port 0 where there is none
-	ports    int            // where the ports are in the packet; 0: nowhere
+	ports    int            // offset of the ports in the packet; 0 if it has none
 }
 
-// parse reads the header of a packet, and says whether it has one.
+// parse parses the header of an IPv4 or IPv6 packet.
 func parse(b []byte) (h header, ok bool) {
 	if len(b) == 0 {
 		return h, false
@@ -243,12 +243,13 @@ func (h *header) setSource(b []byte, to netip.AddrPort) {
 	h.src = to
 }
 
-// setTarget is setSource for where the packet goes.
+// setTarget is setSource for the destination.
 func (h *header) setTarget(b []byte, to netip.AddrPort) {
 	h.rewrite(b, 16, h.ports+2, to)
 	h.dst = to
 }
 
+// rewrite replaces the address and port at the given offsets, and updates the IP and transport checksums.
 func (h *header) rewrite(b []byte, addr, port int, to netip.AddrPort) {
 	next := to.Addr().As4()
 	at := h.ports + 16 // the checksum of TCP
@@ -256,7 +257,7 @@ func (h *header) rewrite(b []byte, addr, port int, to netip.AddrPort) {
 		at = h.ports + 6
 	}
 	sum := b[at : at+2]
-	summed := h.proto != protoUDP || sum[0]|sum[1] != 0 // UDP may do without
+	summed := h.proto != protoUDP || sum[0]|sum[1] != 0 // the UDP checksum is optional
 	was := binary.BigEndian.Uint16(b[port:])
 	if summed {
 		updateChecksum(sum, was, to.Port())
@@ -272,7 +273,7 @@ func (h *header) rewrite(b []byte, addr, port int, to netip.AddrPort) {
 	copy(b[addr:], next[:])
 }
 
-// updateChecksum makes a checksum right after 16 of the bits under it have changed (RFC 1624).
+// updateChecksum adjusts a checksum for the change of one 16-bit word (RFC 1624).
 func updateChecksum(sum []byte, was, is uint16) {
 	s := uint32(^binary.BigEndian.Uint16(sum)) + uint32(^was) + uint32(is)
 	s = s&0xffff + s>>16
@@ -280,7 +281,7 @@ func updateChecksum(sum []byte, was, is uint16) {
 	binary.BigEndian.PutUint16(sum, ^uint16(s))
 }
 
-// held is for how long packets wait at the head of a full line before more are dropped.
+// held is the longest backlog of a wire; beyond it, new packets are dropped.
 const held = 100 * time.Millisecond
 
 // A wire is one direction of a site's line.
@@ -289,7 +290,7 @@ type wire struct {
 	line slow.Line
 
 	mu     sync.Mutex // guards what follows
-	free   time.Time  // when all that it has taken is in it
+	free   time.Time  // when it finishes transmitting the queued packets
 	closed bool
 	queue  chan delayed
 	done   chan struct{}
@@ -306,9 +307,8 @@ func newWire(l slow.Line, next func([]byte)) *wire {
 	return w
 }
 
-// send takes a packet, and does not keep it. Two sites with equal lines are
-// apart what those say, so that each wire has a quarter of the way there and back, and
-// half of the losses.
+// send drops the packet or queues a copy of it. A Line describes the path between two sites that both
+// have it. That path crosses two wires each way, so a wire applies a quarter of the RTT and about half the loss.
 func (w *wire) send(packet []byte) {
 	l := w.line
 	if l == (slow.Line{}) {

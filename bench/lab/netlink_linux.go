@@ -11,12 +11,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A request is a netlink message that configures the network namespace of this thread. This file
-// does with such messages what the command ip would: interfaces, addresses and routes of a Host.
+// A request is an rtnetlink message that configures the network namespace of the calling thread. This
+// file uses such messages, instead of the ip command, to set up a Host's interfaces, addresses and routes.
 type request struct {
 	kind  uint16
 	flags uint16
-	body  []byte // as the kernel's structure has it
+	body  []byte // in the layout of the kernel's struct
 }
 
 // with adds an attribute.
@@ -29,7 +29,7 @@ func (a request) with(kind uint16, value []byte) request {
 	return a
 }
 
-// do sends the message, and returns what the kernel says.
+// do sends the message, and returns the kernel's error, if any.
 func (a request) do() error {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_ROUTE)
 	if err != nil {
@@ -39,7 +39,7 @@ func (a request) do() error {
 	m := binary.NativeEndian.AppendUint32(nil, uint32(unix.SizeofNlMsghdr+len(a.body)))
 	m = binary.NativeEndian.AppendUint16(m, a.kind)
 	m = binary.NativeEndian.AppendUint16(m, a.flags|unix.NLM_F_REQUEST|unix.NLM_F_ACK)
-	m = append(m, make([]byte, 8)...) // number and sender
+	m = append(m, make([]byte, 8)...) // sequence number and port ID
 	if err := unix.Sendto(fd, append(m, a.body...), 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK}); err != nil {
 		return fmt.Errorf("netlink: %w", err)
 	}
@@ -57,7 +57,7 @@ func (a request) do() error {
 	return nil
 }
 
-// up starts an interface, for packets of so many bytes.
+// up brings an interface up and sets its MTU.
 func up(index, mtu int) error {
 	body := make([]byte, unix.SizeofIfInfomsg)
 	binary.NativeEndian.PutUint32(body[4:], uint32(index))
@@ -67,7 +67,7 @@ func up(index, mtu int) error {
 	return a.with(unix.IFLA_MTU, binary.NativeEndian.AppendUint32(nil, uint32(mtu))).do()
 }
 
-// address gives an interface an address, or takes it away.
+// address adds (RTM_NEWADDR) or removes (RTM_DELADDR) an address of an interface.
 func address(kind uint16, index int, p netip.Prefix) error {
 	body := []byte{family(p.Addr()), byte(p.Bits()), unix.IFA_F_NODAD, unix.RT_SCOPE_UNIVERSE}
 	body = binary.NativeEndian.AppendUint32(body, uint32(index))
@@ -79,7 +79,7 @@ func address(kind uint16, index int, p netip.Prefix) error {
 	return a.with(unix.IFA_LOCAL, b).with(unix.IFA_ADDRESS, b).do()
 }
 
-// route sends all that is for other networks out by an interface.
+// route sets the default route for the address family of source to the interface.
 func route(index int, source netip.Addr) error {
 	body := make([]byte, unix.SizeofRtMsg)
 	body[0], body[4], body[5], body[7] = family(source), unix.RT_TABLE_MAIN, unix.RTPROT_STATIC, unix.RTN_UNICAST

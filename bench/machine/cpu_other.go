@@ -2,5 +2,5 @@
 
 package machine
 
-// ProcessSeconds is not known here: results show 0.
+// ProcessSeconds returns 0: the process's CPU time is not available on this platform.
 func ProcessSeconds() float64 { return 0 }

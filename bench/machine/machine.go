@@ -1,5 +1,4 @@
-// Package machine tells package bench how much processor time and memory are in use, and
-// gives a process a processor of its own.
+// Package machine reads CPU time and memory usage for package bench, and pins processes to CPUs.
 package machine
 
 import (
@@ -11,9 +10,8 @@ import (
 // userHz is the unit of /proc/stat, which Linux fixes at 1/100 s.
 const userHz = 100
 
-// Seconds returns how long the processors of this machine have been busy
-// and how long the host under it took them away, since it started; zeros
-// where there is no /proc/stat.
+// Seconds returns the busy time of all CPUs since boot, and the time that the hypervisor
+// stole from them. It returns zeros if there is no /proc/stat.
 func Seconds() (busy, steal float64) {
 	b, err := os.ReadFile("/proc/stat")
 	if err != nil {
@@ -57,8 +55,7 @@ func ResidentBytes() float64 {
 	return 1024 * kilobytes(string(b), "VmRSS:")
 }
 
-// kilobytes returns the number behind a name at the start of a line, 0 if there is
-// none.
+// kilobytes returns the number that follows name at the start of a line of text, or 0 if there is none.
 func kilobytes(text, name string) float64 {
 	for line := range strings.Lines(text) {
 		fields := strings.Fields(line)

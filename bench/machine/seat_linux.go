@@ -13,9 +13,9 @@ var seats = struct {
 	taken map[int]int
 }{taken: make(map[int]int)}
 
-// Seated calls start, and pins the process that it starts to the processor with the fewest
-// such processes; else the system would move it now and then, away from its caches. Call leave
-// when the process has ended.
+// Seated calls start, and pins the process that start creates to the CPU with the fewest pinned
+// processes, so that the scheduler does not move it away from its caches. Call leave when the
+// process has exited.
 func Seated(start func() error) (leave func(), err error) {
 	var all unix.CPUSet
 	if unix.SchedGetaffinity(0, &all) != nil {

@@ -2,5 +2,5 @@
 
 package machine
 
-// Seated starts a process. Which processors it gets only Linux can be told.
+// Seated calls start. Pinning the new process to a CPU is implemented only on Linux.
 func Seated(start func() error) (leave func(), err error) { return func() {}, start() }

@@ -8,11 +8,11 @@ import (
 	"time"
 )
 
-// This file has the model behind Setup.Predict: what one all-reduce takes by each algorithm (cost),
-// and how the buckets of a step queue on the links (fly). Setup.Advice tries changes on that model.
+// The cost model behind Setup.Predict. An all-reduce costs latency plus transfer time, by a formula for each
+// algorithm (Setup.cost). The buckets of a step then queue for the links as the backward pass completes them
+// (Setup.fly). Setup.Advice evaluates changes to the Setup on the same model.
 
-// A cost is what an all-reduce takes, in seconds: latency, which is the same for
-// all sizes, and what the bytes take.
+// A cost is the time of an all-reduce, in seconds: latency, independent of its size, and transfer time (bytes).
 type cost struct {
 	latency, bytes float64
 	wire           float64 // bytes that a host sends
@@ -21,15 +21,15 @@ type cost struct {
 
 func (c cost) time() float64 { return c.latency + c.bytes }
 
-// A codec is how gradients are written.
+// A codec describes an encoding of the gradients.
 type codec struct {
-	share float64 // bytes on the wire for each of the vector
-	speed float64 // with which a processor writes and reads them, in bytes of the vector a second
-	late  bool    // they travel when the pass is over
-	loses string
+	share float64 // bytes on the wire per byte of the vector
+	speed float64 // of encoding and decoding, in vector bytes per second
+	late  bool    // nothing is sent before the backward pass ends
+	loses string  // the loss of precision, in words
 }
 
-// codecs are those of which the size does not depend on the gradients, nor on the form of the model.
+// codecs lists the codecs whose output size depends neither on the values nor on the shapes of the gradients.
 var codecs = map[string]codec{
 	"raw":  {share: 1, speed: math.Inf(1)},
 	"half": {share: 0.5, speed: 6e9, loses: "gradients are rounded to 16 bits"},
@@ -38,17 +38,17 @@ var codecs = map[string]codec{
 	"int4": {share: 9. / 64, speed: 4e9, late: true, loses: "to 4 bits, and the rest comes in the next step"},
 }
 
-// Share returns how many bytes travel for each of a gradient, 0 if Setup does not know the codec.
+// Share returns the bytes that the named codec sends per byte of gradient, or 0 if this package does not know it.
 func Share(name string) float64 { return codecs[name].share }
 
-// meshPeers is up to how many peers have links to all others, if a codec loses something.
+// meshPeers is the largest group in which all pairs of peers are linked when a lossy codec is used.
 const meshPeers = 64
 
-// wholeBytes bounds the vectors that travel whole.
+// wholeBytes limits peers × vector bytes for the algorithms that send whole vectors.
 const wholeBytes = 16 << 20
 
-// cost returns that of the way that peers choose to all-reduce so many bytes: the
-// cheapest for one vector alone.
+// cost returns the cost of all-reducing size bytes by the algorithm that the peers would choose: the
+// fastest for a single vector.
 func (s Setup) cost(size int) cost {
 	hosts := (s.Peers + s.Slots - 1) / s.Slots
 	if hosts == 1 {
@@ -73,7 +73,7 @@ func (s Setup) cost(size int) cost {
 	return best
 }
 
-// carry returns what so many bytes of a vector take on the link of a host.
+// carry returns the seconds that a host needs to send size bytes of a vector, limited by its link or by the codec.
 func (s Setup) carry(size float64) float64 {
 	return max(s.written(size)/s.Link.Bandwidth, size/codecs[s.Codec].speed)
 }
@@ -87,8 +87,8 @@ func (s Setup) direct(size int) cost {
 	return c
 }
 
-// ring takes 2(n-1) steps and sends 2(n-1)/n vectors. It leaves each host once, so
-// only as many of the hops as there are hosts are between them.
+// ring takes 2(n-1) steps and sends 2(n-1)/n vectors. The ring leaves each host once, so
+// only hosts of its n hops cross the network.
 func (s Setup) ring(n, hosts, size int) cost {
 	steps, sent := float64(2*(n-1)), 2*float64(n-1)/float64(n)*float64(size)
 	far := float64(hosts) / float64(n)
@@ -110,18 +110,16 @@ func (s Setup) dissemination(size int) cost {
 	return cost{math.Ceil(math.Log2(n)) * s.Link.Latency.Seconds(), s.carry(sent), sent, "dissemination"}
 }
 
-// shared reads what others have from their memory.
+// shared is an all-reduce within one host, where peers read each other's vectors from shared memory.
 func (s Setup) shared(n, size int) cost {
 	return cost{float64(n) * s.Local.Latency.Seconds(), float64(n) / 2 * float64(size) / s.Local.Bandwidth, 0, "shared"}
 }
 
-// pieceBytes is how much of a vector goes through the stages of two levels at a
-// time.
+// pieceBytes is the size of the pieces in which the two-level algorithm pipelines a vector.
 const pieceBytes = 512 << 10
 
-// twoLevel reduces within hosts, across them and within them again; pieces of the
-// vector follow each other, so the slowest stage counts, and the first piece's way
-// through the others.
+// twoLevel reduces within hosts, then across hosts, and distributes the result within hosts. The stages
+// are pipelined, so the time is that of the slower stage plus that of one piece in the other.
 func (s Setup) twoLevel(hosts, size int) cost {
 	across, within := s.ring(hosts, hosts, size), s.shared(s.Slots, size)
 	first := min(1, pieceBytes/float64(size))
@@ -133,19 +131,18 @@ func (s Setup) twoLevel(hosts, size int) cost {
 	}
 }
 
-// A flight sums up the all-reduces of a step; times are in seconds from its
-// beginning.
+// A flight summarizes the all-reduces of a step. Times are in seconds from the start of the step.
 type flight struct {
-	end       float64 // the last bucket is back
-	busy      float64 // time with something under way
-	bytes     float64 // what the bytes alone take
+	end       float64 // when the last bucket is reduced
+	busy      float64 // time with at least one all-reduce in flight
+	bytes     float64 // transfer time, without latency
 	wire      float64 // bytes that a host sends
 	buckets   int
 	algorithm string
 }
 
-// fly queues the buckets of a step on the links. The bytes of each wait for those
-// before, while latencies overlap, as far as no more than inFlight bytes are under way.
+// fly simulates the all-reduces of a step whose passes take compute seconds. Transfers are
+// serialized, but latencies overlap as long as at most inFlight bytes are in flight.
 func (s Setup) fly(compute float64) flight {
 	var f flight
 	if s.Peers == 1 {
@@ -164,7 +161,7 @@ func (s Setup) fly(compute float64) flight {
 		whole := c.latency + c.bytes
 		free = start + max(c.bytes, whole*min(1, float64(b.bytes)/inFlight))
 		if cycle > 0 {
-			free = start + whole // with cycles a bucket waits until the one before is back
+			free = start + whole // with cycles, a bucket waits until the previous one is reduced
 		}
 		f.busy += min(whole, max(0, start+whole-max(f.end, start)))
 		f.end = max(f.end, start+whole)
@@ -177,7 +174,7 @@ func (s Setup) fly(compute float64) flight {
 	return f
 }
 
-// A bucket is so many bytes of gradients that are ready at a moment.
+// A bucket is a group of gradients: its size, and the time at which it is ready.
 type bucket struct {
 	bytes int
 	ready float64
@@ -210,7 +207,7 @@ func (s Setup) buckets(compute float64) (all []bucket) {
 	return all
 }
 
-// limit says what keeps a step from being quicker.
+// limit describes the bottleneck of the step.
 func (s Setup) limit(p Prediction, compute float64) string {
 	exposed, step := p.Exposed.Seconds(), p.Step.Seconds()
 	comm, backward := p.Comm.Seconds(), compute*(1-s.Forward)
@@ -242,7 +239,7 @@ func size(bytes float64) string {
 	return fmt.Sprintf("%.0f kB", bytes/1e3)
 }
 
-// round leaves three digits or so.
+// round rounds d to three significant digits.
 func round(d time.Duration) time.Duration {
 	for unit := time.Duration(1); ; unit *= 10 {
 		if d < 1000*unit {
@@ -251,21 +248,22 @@ func round(d time.Duration) time.Duration {
 	}
 }
 
-// An Advice is something to change, and what comes of it.
+// An Advice is a suggested change to a Setup, with its predicted effect.
 type Advice struct {
 	What  string     `json:"what"`
-	Needs string     `json:"needs"` // what else it changes
+	Needs string     `json:"needs"` // its side effects or requirements
 	Then  Prediction `json:"then"`
 	Gain  float64    `json:"gain"`  // in efficiency
-	Times float64    `json:"times"` // as many samples a second as now
+	Times float64    `json:"times"` // throughput relative to the unchanged Setup
 }
 
 const (
-	littleComm = 0.05 // the share of the time that communication may take
-	mostLocal  = 500  // steps: beyond, a model learns less than peers gain
+	littleComm = 0.05 // target for communication's share of the time
+	mostLocal  = 500  // most local steps to suggest: beyond, the loss in learning outweighs the gain in speed
 )
 
-// enough returns how many local steps bring communication down to littleComm, rounded up to one digit.
+// enough returns the number of local steps that brings communication down to littleComm, rounded up
+// to one significant digit.
 func (s Setup) enough() int {
 	s.Alone = 2 // nothing is hidden
 	p := s.predict()
@@ -280,7 +278,7 @@ func (s Setup) enough() int {
 // leastGain is the smallest gain in efficiency that is worth an Advice.
 const leastGain = 0.01
 
-// Advice returns what would help, the most helpful first.
+// Advice returns the changes that would improve efficiency, the largest gain first.
 func (s Setup) Advice() ([]Advice, error) {
 	s = s.withDefaults()
 	if err := s.validate(); err != nil {

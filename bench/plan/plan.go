@@ -1,11 +1,10 @@
-// Package plan predicts how long a step of data-parallel training takes among n
-// peers, from what a step takes one of them and what the links between them carry.
+// Package plan predicts the step time of data-parallel training on n peers, from the step time of one peer
+// and the latency and bandwidth of the links.
 //
-// [Setup.Predict] gives the time, how much of the communication the backward pass
-// hides, and what limits; [Setup.Advice] what would help. The model is that of
-// docs/performance.md: gradients become ready one after another while the backward
-// pass goes on, travel in buckets, one behind the other, and the step ends when
-// the last is back.
+// [Setup.Predict] returns the time, how much communication the backward pass hides, and the bottleneck.
+// [Setup.Advice] suggests improvements. The model is that of docs/performance.md: gradients become ready
+// layer by layer during the backward pass and are all-reduced in buckets, one after another; the step ends
+// when the last bucket is reduced.
 package plan
 
 import (
@@ -23,36 +22,36 @@ type Setup struct {
 	Peers   int
 	Slots   int           // peers on each host; default 1
 	Params  int           // parameters
-	Width   int           // bytes of one; default 4
+	Width   int           // bytes per parameter; default 4
 	Codec   string        // raw (default), half, bf16, int8 or int4
-	Alone   int           // local steps between two sums; default 1
+	Alone   int           // local steps between two all-reduces; default 1
 	Compute time.Duration // of one peer in a step: forward and backward pass
-	Update  time.Duration // of the parameters, after all gradients are there
+	Update  time.Duration // time of the parameter update
 	Batch   int           // samples of one peer in a step; 0: not known
-	// Constant keeps the samples of a step when there are more peers: each computes
-	// less. Default: the samples of each peer stay.
+	// Constant keeps the global batch fixed as peers are added (strong scaling). By default
+	// the batch of each peer is fixed (weak scaling).
 	Constant bool
 
-	// Speeds are those of the peers, 1 where a step takes Compute; the list repeats for more peers.
-	// Each gets samples in proportion, or as many as any other if Even is set.
-	// Default: all alike.
+	// Speeds are the relative speeds of the peers; at speed 1 a step takes Compute. The list repeats if
+	// there are more peers. Samples are divided in proportion to speed, or equally if Even is set.
+	// Default: all 1.
 	Speeds []float64
 	Even   bool
 
-	Forward float64       // share of Compute; default 1/3
+	Forward float64       // the forward pass's fraction of Compute; default 1/3
 	Layers  []Layer       // in the order of the backward pass; default: 64 alike
 	First   int           // bytes of the first bucket; default 64 KiB
 	Bucket  int           // of the others; default 256 KiB
-	Late    bool          // nothing travels before the backward pass has ended
-	Cycle   time.Duration // buckets begin at multiples of it; default: at any time
-	Jitter  float64       // standard deviation of Compute from peer to peer and step to step, as a share of it
+	Late    bool          // no overlap: communication starts after the backward pass
+	Cycle   time.Duration // all-reduces start only at multiples of it; default: at any time
+	Jitter  float64       // relative standard deviation of Compute across peers and steps
 
 	Link  Link // between hosts
 	Local Link // within one; default: shared memory, 10 GB/s and 1 µs
 }
 
-// A Link carries a message in Latency, with what processors do for it, plus its
-// bytes through Bandwidth, in bytes a second. All peers of a host share it.
+// A Link delivers a message in Latency, which includes CPU overhead, plus its size divided by
+// Bandwidth, in bytes per second. All peers of a host share the link.
 type Link struct {
 	Latency   time.Duration
 	Bandwidth float64
@@ -65,7 +64,7 @@ type Layer struct {
 	Work   float64 // of the backward pass, in any unit
 }
 
-// ErrSetup reports a Setup that makes no sense.
+// ErrSetup reports an invalid Setup.
 type ErrSetup struct{ Why string }
 
 func (e *ErrSetup) Error() string { return "plan: " + e.Why }
@@ -91,6 +90,103 @@ func (s Setup) withDefaults() Setup {
 		}
 	}
 	return s
+}
+
+// A Prediction is the predicted time of a step, and its breakdown.
+type Prediction struct {
+	Peers      int           `json:"peers"`
+	Step       time.Duration `json:"step_ns"`
+	Even       time.Duration `json:"even_ns,omitempty"` // Step if samples were divided equally among unequal peers
+	Compute    time.Duration `json:"compute_ns"`        // with the update, of the slowest peer
+	Comm       time.Duration `json:"comm_ns"`           // time with an all-reduce in flight
+	Hidden     time.Duration `json:"hidden_ns"`         // the part of Comm that overlaps the backward pass
+	Exposed    time.Duration `json:"exposed_ns"`        // the rest
+	Efficiency float64       `json:"efficiency"`        // throughput relative to the same peers without communication
+	Speedup    float64       `json:"speedup"`           // over one peer
+	Algorithm  string        `json:"algorithm"`         // of the largest bucket
+	Buckets    int           `json:"buckets"`
+	Wire       float64       `json:"wire_bytes"` // that a host sends in a step
+	Limit      string        `json:"limit"`      // the bottleneck, in words
+
+	latency float64 // seconds of Comm in which no bytes are transferred
+}
+
+// Predict returns the predicted step, or an *ErrSetup if s is invalid.
+func (s Setup) Predict() (Prediction, error) {
+	s = s.withDefaults()
+	if err := s.validate(); err != nil {
+		return Prediction{}, err
+	}
+	return s.predict(), nil
+}
+
+// Table returns predictions for 1, 2, 4, … peers, and last for s.Peers.
+func (s Setup) Table() ([]Prediction, error) {
+	s = s.withDefaults()
+	if err := s.validate(); err != nil {
+		return nil, err
+	}
+	var all []Prediction
+	most := s.Peers
+	for n := 1; n < most; n *= 2 {
+		s.Peers = n
+		all = append(all, s.predict())
+	}
+	s.Peers = most
+	return append(all, s.predict()), nil
+}
+
+func (s Setup) predict() Prediction {
+	share := 1.0
+	if s.Constant {
+		share = 1 / float64(s.Peers)
+	}
+	alone := s.Compute.Seconds()
+	rounds := 1 / float64(s.Alone) // all-reduces per step
+	together, last := s.speed()
+	ideal := alone * share * float64(s.Peers) / together
+	if !s.Even {
+		last = together / float64(s.Peers)
+	}
+	compute := alone * share / last * slowest(s.Peers, s.Jitter*math.Sqrt(rounds))
+	f := s.fly(compute)
+	f.end = compute + (f.end-compute)*rounds
+	f.busy, f.bytes, f.wire = f.busy*rounds, f.bytes*rounds, f.wire*rounds
+	update := s.Update.Seconds()
+	step := max(f.end, compute) + update
+	p := Prediction{
+		Peers: s.Peers, Step: seconds(step), Compute: seconds(compute + update),
+		Comm: seconds(f.busy), Exposed: seconds(max(0, f.end-compute)), Hidden: seconds(max(0, f.busy-max(0, f.end-compute))),
+		Efficiency: (ideal + update) / step, Algorithm: f.algorithm, Buckets: f.buckets, Wire: f.wire, latency: max(0, f.busy-f.bytes),
+	}
+	p.Speedup = (alone + update) / step * float64(s.Peers)
+	if s.Constant {
+		p.Speedup = (alone + update) / step
+		p.Efficiency = p.Speedup / together
+	}
+	if !s.Even && slices.Max(s.speeds()) > slices.Min(s.speeds()) {
+		s.Even = true
+		p.Even = s.predict().Step
+	}
+	p.Limit = s.limit(p, compute)
+	return p
+}
+
+// speeds returns the entries of Speeds that are in use, or 1 if there are none.
+func (s Setup) speeds() []float64 {
+	if len(s.Speeds) == 0 {
+		return []float64{1}
+	}
+	return s.Speeds[:min(len(s.Speeds), s.Peers)]
+}
+
+// speed returns the sum of the peers' speeds, and the lowest speed.
+func (s Setup) speed() (all, last float64) {
+	speeds := s.speeds()
+	for i := range s.Peers {
+		all += speeds[i%len(speeds)]
+	}
+	return all, slices.Min(speeds)
 }
 
 // validate checks a Setup that has its defaults.
@@ -131,108 +227,10 @@ func (s Setup) validate() error {
 	return nil
 }
 
-// A Prediction is what a step takes.
-type Prediction struct {
-	Peers      int           `json:"peers"`
-	Step       time.Duration `json:"step_ns"`
-	Even       time.Duration `json:"even_ns,omitempty"` // what it would take if the samples were dealt evenly
-	Compute    time.Duration `json:"compute_ns"`        // with the update, of the slowest peer
-	Comm       time.Duration `json:"comm_ns"`           // during which something travels
-	Hidden     time.Duration `json:"hidden_ns"`         // of that, behind the backward pass
-	Exposed    time.Duration `json:"exposed_ns"`        // the rest
-	Efficiency float64       `json:"efficiency"`        // of what so many peers would do if they need not talk
-	Speedup    float64       `json:"speedup"`           // over one peer
-	Algorithm  string        `json:"algorithm"`         // for most bytes
-	Buckets    int           `json:"buckets"`
-	Wire       float64       `json:"wire_bytes"` // that a host sends in a step
-	Limit      string        `json:"limit"`      // what keeps it from being quicker
-
-	latency float64 // seconds of Comm in which no bytes of others take the links
-}
-
-// Predict returns what a step takes.
-func (s Setup) Predict() (Prediction, error) {
-	s = s.withDefaults()
-	if err := s.validate(); err != nil {
-		return Prediction{}, err
-	}
-	return s.predict(), nil
-}
-
-// Table predicts for 1, 2, 4, … peers, and as many as are planned.
-func (s Setup) Table() ([]Prediction, error) {
-	s = s.withDefaults()
-	if err := s.validate(); err != nil {
-		return nil, err
-	}
-	var all []Prediction
-	most := s.Peers
-	for n := 1; n < most; n *= 2 {
-		s.Peers = n
-		all = append(all, s.predict())
-	}
-	s.Peers = most
-	return append(all, s.predict()), nil
-}
-
-func (s Setup) predict() Prediction {
-	share := 1.0
-	if s.Constant {
-		share = 1 / float64(s.Peers)
-	}
-	alone := s.Compute.Seconds()
-	rounds := 1 / float64(s.Alone) // in a step
-	together, last := s.speed()
-	ideal := alone * share * float64(s.Peers) / together
-	if !s.Even {
-		last = together / float64(s.Peers)
-	}
-	compute := alone * share / last * slowest(s.Peers, s.Jitter*math.Sqrt(rounds))
-	f := s.fly(compute)
-	f.end = compute + (f.end-compute)*rounds
-	f.busy, f.bytes, f.wire = f.busy*rounds, f.bytes*rounds, f.wire*rounds
-	update := s.Update.Seconds()
-	step := max(f.end, compute) + update
-	p := Prediction{
-		Peers: s.Peers, Step: seconds(step), Compute: seconds(compute + update),
-		Comm: seconds(f.busy), Exposed: seconds(max(0, f.end-compute)), Hidden: seconds(max(0, f.busy-max(0, f.end-compute))),
-		Efficiency: (ideal + update) / step, Algorithm: f.algorithm, Buckets: f.buckets, Wire: f.wire, latency: max(0, f.busy-f.bytes),
-	}
-	p.Speedup = (alone + update) / step * float64(s.Peers)
-	if s.Constant {
-		p.Speedup = (alone + update) / step
-		p.Efficiency = p.Speedup / together
-	}
-	if !s.Even && slices.Max(s.speeds()) > slices.Min(s.speeds()) {
-		s.Even = true
-		p.Even = s.predict().Step
-	}
-	p.Limit = s.limit(p, compute)
-	return p
-}
-
-// speeds are those of the peers.
-func (s Setup) speeds() []float64 {
-	if len(s.Speeds) == 0 {
-		return []float64{1}
-	}
-	return s.Speeds[:min(len(s.Speeds), s.Peers)]
-}
-
-// speed returns how fast all peers are together, and the slowest of them.
-func (s Setup) speed() (all, last float64) {
-	speeds := s.speeds()
-	for i := range s.Peers {
-		all += speeds[i%len(speeds)]
-	}
-	return all, slices.Min(speeds)
-}
-
 func seconds(x float64) time.Duration { return time.Duration(x * float64(time.Second)) }
 
-// slowest is how many times as long as usual the slowest of n peers computes: the
-// expectation of the largest of n values of a lognormal distribution, with Blom's
-// approximation of that of the normal one.
+// slowest returns the factor by which jitter lengthens the computation of the slowest of n peers. It
+// estimates the maximum of n lognormal values, with Blom's approximation of the normal order statistic.
 func slowest(n int, sigma float64) float64 {
 	if n < 2 || sigma == 0 {
 		return 1

@@ -16,9 +16,10 @@ import (
 	bridge "github.com/ringrun/ringrun/gorgonia_bridge"
 )
 
-// A modelFile describes the safetensors file that -save writes, and -load and -predict read. Its tensors
-// are named as in a PyTorch module with an Embedding and the Linear layers hidden and out. Its metadata
-// has the alphabet, as a list of bytes.
+// The model's file (-save, -load), and -predict, which applies a saved model to texts.
+
+// A modelFile describes a model's safetensors file. Its tensors are named as in a PyTorch module with an
+// Embedding and the Linear layers hidden and out. Its metadata holds the alphabet, as a JSON list of bytes.
 //
 //	embedding.weight  [symbols, embedding]; the last symbol stands for all other characters
 //	hidden.weight     [hidden, context · embedding], and hidden.bias; ReLU follows
@@ -41,7 +42,7 @@ func (s shape) inFile() []weights.Option {
 	}
 }
 
-// save writes the model.
+// save writes the model to the file of -save, if any.
 func (t *trained) save(s settings, data *text) error {
 	if s.Save == "" {
 		return nil
@@ -58,7 +59,7 @@ func (t *trained) save(s settings, data *text) error {
 		weights.Note(alphabetKey, string(alphabet)), weights.Note("format", "pt"), bridge.Order(s.samples(data)))...)
 }
 
-// readModelFile reads all but the weights.
+// readModelFile reads a model's shape and alphabet, but not its weights.
 func readModelFile(path string) (*modelFile, error) {
 	f, err := safetensors.Open(path)
 	if err != nil {
@@ -103,7 +104,7 @@ func (o *modelFile) parseAlphabet(text string) error {
 	return nil
 }
 
-// checkFlag refuses a flag that wants another shape than the model has.
+// checkFlag returns an error if the flag contradicts the shape of the loaded model.
 func (o *modelFile) checkFlag(f *flag.Flag) error {
 	has, ok := map[string]int{"context": o.shape.context, "embedding": o.shape.embedding, "hidden": o.shape.hidden}[f.Name]
 	if ok && f.Value.String() != fmt.Sprint(has) {
@@ -112,7 +113,7 @@ func (o *modelFile) checkFlag(f *flag.Flag) error {
 	return nil
 }
 
-// predict is -predict: it prints how well the model of -load predicts texts, or with -sample continues them.
+// predict implements -predict: it prints the model's bits per character on each text, or with -sample continues it.
 func (s settings) predict(out io.Writer) error {
 	known := &text{alphabet: s.loaded.alphabet}
 	s.shape = known.shaped(s.shape)
@@ -151,7 +152,7 @@ func (s settings) continueText(m *model, known *text, chars []byte, rng *rand.Ra
 	return err
 }
 
-// measure prints how many bits the model needs for a character of a text.
+// measure prints the model's loss on a text, in bits per character.
 func (s settings) measure(m *model, known *text, path string, chars []byte, out io.Writer) error {
 	if len(chars) <= s.shape.context {
 		return fmt.Errorf("%s has %d characters, and the model predicts one from the %d before it", path, len(chars), s.shape.context)

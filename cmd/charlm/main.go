@@ -4,12 +4,12 @@
 //	ringrun -n 2 ./cmd/charlm
 //
 // The text is the standard library of the Go toolchain that is installed, so
-// nothing is downloaded; -text takes another file or folder. Progress is in bits
-// per character, which is what an ideal packer would need with this model: 8 is
-// the file as it is, 2 a quarter of it.
+// nothing is downloaded; -text takes another file or folder. The loss is shown in
+// bits per character, the size to which the model could compress the text: 8 is
+// no compression, 2 is a quarter. The training loop is in train.go.
 //
-// -save writes the model into a file that PyTorch reads, too. With -load it trains on from there,
-// measures other texts, or continues them:
+// -save writes the model to a safetensors file that PyTorch can read. With -load, charlm
+// continues training from such a file, evaluates other texts, or generates continuations:
 //
 //	ringrun -n 2 ./cmd/charlm -save m.safetensors
 //	charlm -load m.safetensors -predict main.go
@@ -35,7 +35,7 @@ func init() { gorgonia.Use(blas.Implementation{}) }
 
 func main() { example.Main("charlm", run) }
 
-// run reads the text, trains in the group that the environment names, and prints a summary.
+// run reads the text, trains in the group that the environment describes, and prints a summary.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	s, err := parseSettings(args, stderr)
 	if err != nil {
@@ -67,7 +67,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	return result.Report(stdout, stderr, sum)
 }
 
-// settings are what the flags say. They are the same on all peers.
+// settings holds the command-line flags. They are the same on all peers.
 type settings struct {
 	steps  uint64
 	batch  int

@@ -10,17 +10,17 @@ import (
 	"gorgonia.org/tensor"
 )
 
-// A model predicts the next character, as in Bengio et al. (2003): the embeddings of the last characters,
-// side by side, go through a hidden layer with ReLU into a softmax over all symbols.
+// A model predicts the next character, as in Bengio et al. (2003): the concatenated embeddings of the
+// preceding characters go through a hidden layer with ReLU into a softmax over all symbols.
 type model struct {
 	example.Classifier
 	shape shape
 	rng   *rand.Rand
-	xs    []int     // the memory of the inputs, rows×context symbols
-	ys    []float32 // and of the labels, rows×symbols
+	xs    []int     // backs the input node: rows×context symbols
+	ys    []float32 // backs the one-hot labels: rows×symbols
 }
 
-// A shape says how large a model is.
+// A shape holds a model's dimensions.
 type shape struct {
 	context, embedding, hidden int
 	symbols                    int
@@ -100,7 +100,8 @@ func (m *model) bits(symbols []byte) (float64, error) {
 	return nats / float64(count) / math.Ln2, nil
 }
 
-// write continues a text by n symbols, each sampled from the probabilities that the model gives.
+// write generates n symbols by sampling from the model. The prompt is the first context symbols of
+// beginning, and is included in the result.
 func (m *model) write(beginning []byte, n int, rng *rand.Rand) ([]byte, error) {
 	m, err := m.clone(1)
 	if err != nil {

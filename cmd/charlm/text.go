@@ -21,8 +21,8 @@ import (
 	"golang.org/x/text/encoding/charmap"
 )
 
-// A text is the data set: what -text names, as a sequence of symbols. There is a symbol for each character
-// (byte) of the training part, and one more for all others.
+// A text is the data set: the file or folder of -text, encoded as symbols (token indices). There is a symbol
+// for each byte value that occurs in the training part, and one more for all others.
 type text struct {
 	train, test []byte // symbols
 	alphabet    []byte // the character of each symbol but the last
@@ -31,7 +31,39 @@ type text struct {
 	name        string // of the file or folder
 }
 
-// digest lets peers find the first line that is not the same.
+// load reads the text of -text, or else the source of Go's standard library.
+func load(ctx context.Context, s settings) (*text, error) {
+	path := s.text
+	if path == "" {
+		root, err := goRoot(ctx)
+		if err != nil {
+			return nil, err
+		}
+		path = filepath.Join(root, "src")
+	}
+	chars, err := read(path, s.bytes+maxTest)
+	if err != nil {
+		return nil, err
+	}
+	var alphabet []byte
+	if s.loaded != nil {
+		alphabet = s.loaded.alphabet
+	}
+	learn := s.bytes
+	if len(chars) < learn+minTest { // a short text: hold out a tenth, and train on the rest
+		learn = len(chars) - max(minTest, len(chars)/10)
+	}
+	if learn < minLearn {
+		return nil, fmt.Errorf("%s has %d bytes of text, want %d or more", path, len(chars), minLearn+minTest)
+	}
+	t, err := newText(chars, learn, alphabet)
+	if err == nil {
+		t.name = path
+	}
+	return t, err
+}
+
+// digest returns a digest by lines, with which peers find the first line where their texts differ.
 func (t *text) digest() *data.Digest {
 	d := data.NewDigest(cmp.Or(t.name, "the text"), "line")
 	for line := range bytes.Lines(t.learned) {
@@ -40,14 +72,14 @@ func (t *text) digest() *data.Digest {
 	return d
 }
 
-// unknown stands for characters that are not in the alphabet.
+// unknown returns the symbol for characters that are not in the alphabet.
 func (t *text) unknown() int { return len(t.alphabet) }
 
-// symbols is how many different ones there are.
+// symbols returns the size of the vocabulary.
 func (t *text) symbols() int { return len(t.alphabet) + 1 }
 
-// newText splits characters into those to learn and, from there on, those to be
-// tested with. The alphabet is that of a model that has learned before, or nil.
+// newText encodes chars: the first learn of them for training, the rest for testing. alphabet is
+// that of a loaded model, or nil to derive it from the training part.
 func newText(chars []byte, learn int, alphabet []byte) (*text, error) {
 	if len(chars) < learn+minTest {
 		return nil, fmt.Errorf("a text of %d bytes, want %d to learn and %d to test with; see -bytes", len(chars), learn, minTest)
@@ -56,7 +88,7 @@ func newText(chars []byte, learn int, alphabet []byte) (*text, error) {
 	if alphabet == nil {
 		t.alphabet = alphabetOf(chars[:learn])
 	}
-	if len(t.alphabet) >= 255 { // \r became \n
+	if len(t.alphabet) >= 255 { // 255 is all: reading has turned \r into \n
 		return nil, errors.New("the text has all 256 bytes: it is not a text")
 	}
 	encoded := t.encode(chars)
@@ -91,7 +123,7 @@ func (t *text) encode(chars []byte) []byte {
 	return encoded
 }
 
-// characters returns what the symbols stand for.
+// characters decodes symbols. The unknown symbol becomes '?'.
 func (t *text) characters(symbols []byte) []byte {
 	out := make([]byte, len(symbols))
 	for i, c := range symbols {
@@ -109,39 +141,7 @@ const (
 	maxTest  = 16 << 10
 )
 
-// load reads the text that the settings want.
-func load(ctx context.Context, s settings) (*text, error) {
-	path := s.text
-	if path == "" {
-		root, err := goRoot(ctx)
-		if err != nil {
-			return nil, err
-		}
-		path = filepath.Join(root, "src")
-	}
-	chars, err := read(path, s.bytes+maxTest)
-	if err != nil {
-		return nil, err
-	}
-	var alphabet []byte
-	if s.loaded != nil {
-		alphabet = s.loaded.alphabet
-	}
-	learn := s.bytes
-	if len(chars) < learn+minTest { // all of a short text, but for a tenth to test with
-		learn = len(chars) - max(minTest, len(chars)/10)
-	}
-	if learn < minLearn {
-		return nil, fmt.Errorf("%s has %d bytes of text, want %d or more", path, len(chars), minLearn+minTest)
-	}
-	t, err := newText(chars, learn, alphabet)
-	if err == nil {
-		t.name = path
-	}
-	return t, err
-}
-
-// goRoot asks the toolchain where it is.
+// goRoot returns the root directory of the installed Go toolchain.
 func goRoot(ctx context.Context) (string, error) {
 	if root := os.Getenv("GOROOT"); root != "" {
 		return root, nil
@@ -154,8 +154,8 @@ func goRoot(ctx context.Context) (string, error) {
 	return root, nil
 }
 
-// read returns the first bytes of a text, or of a folder's Go files, in order, or of its texts if it has
-// none. Tests and test data are left out, as are files that are generated tables.
+// read returns up to limit bytes of a text file, or of a folder's Go files, concatenated, without tests,
+// test data and generated files. From a folder without Go files it reads all text files.
 func read(path string, limit int) ([]byte, error) {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -191,7 +191,7 @@ func read(path string, limit int) ([]byte, error) {
 			return nil, nil
 		}
 		b, err := readText(name, limit)
-		if errors.Is(err, errNoText) { // a picture beside them
+		if errors.Is(err, errNoText) { // skip binary files
 			return nil, nil
 		}
 		return b, err
@@ -225,7 +225,7 @@ func readHead(path string, limit int) ([]byte, error) {
 
 var errNoText = errors.New("this is no text")
 
-// readText reads the beginning of a text, packed with gzip or not, in whatever encoding it was saved.
+// readText reads up to limit bytes of a text file, which may be gzipped, and converts them to UTF-8.
 func readText(path string, limit int) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -265,12 +265,11 @@ func toUTF8(b []byte) []byte {
 	return out
 }
 
-// samples is how many predictions the learned part offers.
+// samples returns the number of training samples: one for each character that has a full context.
 func (t *text) samples(context int) int { return len(t.train) - context }
 
-// fill writes the predictions with the given numbers into the rows of a batch:
-// what comes before a character, and the character as a one-hot label. The rows
-// that are left have no label, so that they add nothing to the loss.
+// fill writes the samples with the given numbers into the rows of a batch: a context in x, and the next
+// symbol as a one-hot label in y. The remaining rows have no label, so they add nothing to the loss.
 func (s shape) fill(symbols []byte, x []int, y []float32, numbers []int) {
 	clear(x)
 	clear(y)

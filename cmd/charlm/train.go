@@ -72,14 +72,14 @@ func train(ctx context.Context, g *elastic.Group, s settings, data *text, out io
 	return t, t.save(s, data) // still in the group: if the writer dies, another peer takes over
 }
 
-// shaped completes a shape with what the text decides.
+// shaped returns s with the text's vocabulary size and checksum.
 func (t *text) shaped(s shape) shape {
 	s.symbols, s.sum = t.symbols(), t.sum
 	return s
 }
 
-// solver returns AdamW. Its rate grows with the root of what times returns: the size of a step in units
-// of -batch.
+// solver returns AdamW. Its learning rate is scaled by the square root of times(), the current
+// global batch divided by -batch.
 func (s settings) solver(times func() float64) gorgonia.Solver {
 	steps := int(s.steps)
 	return solver.NewAdamW(
@@ -90,7 +90,7 @@ func (s settings) solver(times func() float64) gorgonia.Solver {
 	)
 }
 
-// localOptions say how a round of local steps ends.
+// localOptions returns the options for local steps, from -average and -delay.
 func (s settings) localOptions() (opts []local.Option) {
 	if s.average {
 		opts = append(opts, local.Average())
@@ -158,7 +158,7 @@ func (p *progress) step() {
 	p.Step(false)
 }
 
-// logCourse adds a line to the file of -course.
+// logCourse appends a point of the learning curve to the file of -course, if any.
 func (p *progress) logCourse(file string) {
 	if file == "" {
 		return
@@ -185,16 +185,16 @@ func appendTo(file string, b []byte) error {
 type summary struct {
 	example.Position
 	Characters          int      `json:"characters"` // of all peers, since the first step of this one
-	Bits                *float64 `json:"bits"`       // per character learned, over the last steps; null if there was none
-	TestBits            *float64 `json:"test_bits"`  // per character of what follows the text that was learned; null if the model computes no numbers
+	Bits                *float64 `json:"bits"`       // training loss per character, a moving average; null if there was no step
+	TestBits            *float64 `json:"test_bits"`  // loss per character of the held-out text; null if not finite
 	CharactersPerSecond float64  `json:"characters_per_second"`
 	Params              string   `json:"params"` // SHA-256 of the parameters in order
 	Seconds             float64  `json:"seconds"`
-	Sent                uint64   `json:"sent"`              // bytes that others have got from this peer
-	Drained             bool     `json:"drained,omitempty"` // this peer has left before the end, as it was asked to, or come back after it
+	Sent                uint64   `json:"sent"`              // bytes sent to other peers
+	Drained             bool     `json:"drained,omitempty"` // this peer left early on request, or rejoined after the end
 }
 
-// String is what a terminal shows of it.
+// String returns the summary as shown on a terminal.
 func (s summary) String() string {
 	if s.TestBits == nil {
 		return "the model computes no numbers: is -lr too large?"

@@ -8,9 +8,9 @@ import (
 	"github.com/ringrun/ringrun/elastic/data"
 )
 
-// generated returns n synthetic digits, from number first on: the data set without -data. Each is drawn
-// when fill first asks for it, from strokes that are shifted, turned and blurred at random. Sample i of a
-// seed is always the same, whatever else is drawn.
+// generated returns n synthetic digits, numbered from first: the data set used without -data. Each is
+// rendered on first use, from pen strokes with a random shift, rotation, shear and noise. A sample
+// depends only on the seed and its number.
 func generated(seed uint64, first, n int) *samples {
 	s := &samples{pixels: make([]byte, n*imageBytes), labels: make([]byte, n), digest: data.NewDigest("", "")}
 	s.digest.Note(fmt.Sprint("digits drawn with -seed ", seed))
@@ -34,7 +34,7 @@ type point struct{ x, y float64 }
 // A stroke is a line through points, drawn with one thickness.
 type stroke []point
 
-// glyphs are the ways to write each digit, each a list of strokes.
+// glyphs lists the variants of each digit. A variant is a list of strokes.
 var glyphs = [classes][][]stroke{
 	0: {
 		{arc(.5, .5, .32, .45, 0, 360)},
@@ -103,7 +103,7 @@ func join(strokes ...stroke) stroke {
 	return out
 }
 
-// How much the samples differ: a model that only weighs pixels must not cope.
+// The random variation of the samples, chosen to be too much for a linear model.
 const (
 	maxTurn   = 0.30 // radians, either way
 	maxShear  = 0.28

@@ -11,19 +11,23 @@ import (
 	"github.com/ringrun/ringrun/elastic/safetensors/weights"
 )
 
-// A layer is a layer of a model in a safetensors file, which -load and -save map to the parameters of the
-// graph. PyTorch writes a tensor NAME.weight of the shape [out, in] or [out, in, 3, 3], and NAME.bias.
+// The mapping between the tensors of a safetensors file and the model's parameters, for -load and -save.
+// -save uses the names of a PyTorch nn.Sequential. -load accepts any names: it infers the order of the
+// layers from their shapes.
+
+// A layer describes one layer in a file. PyTorch stores it as NAME.weight, of shape [out, in] or
+// [out, in, 3, 3], and NAME.bias.
 type layer struct {
 	name       string
 	param      string // the parameters in the graph are called "w"+param and "b"+param
 	shape      []int
-	weight     string // the name of that tensor
+	weight     string // the name of the weight tensor
 	transposed bool   // the file has it as [in, out]
 	noBias     bool
 	pruned     bool
 }
 
-// maxChannels is the most layers of filters: each halves the side of the image.
+// maxChannels is the maximum number of convolutional layers: each halves the side of the image.
 const maxChannels = 4
 
 // layers returns the layers of a model, named as in the same nn.Sequential: Conv2d(…, 3, padding=1),
@@ -45,7 +49,7 @@ func (s shape) layers() []layer {
 	return all
 }
 
-// inputs returns how many numbers the dense layers see.
+// inputs returns the input width of the first dense layer.
 func (s shape) inputs() int {
 	n := len(s.channels)
 	if n == 0 {
@@ -69,7 +73,7 @@ func readLayers(path string) ([]layer, error) {
 		switch {
 		case last == "bias":
 			biased[name] = true
-		case last != "weight" && last != "kernel" && len(t.Shape) < 3 && t.Len() < 2: // a counter, or nothing
+		case last != "weight" && last != "kernel" && len(t.Shape) < 3 && t.Len() < 2: // skip counters and empty tensors
 		case len(t.Shape) != 2 && len(t.Shape) != 4 || t.Len() == 0:
 			return nil, fmt.Errorf("%s: tensor %v is no weight of a layer that mnist has: see its -model and -hidden", path, t)
 		case len(t.Shape) == 4 && (t.Shape[2] != 3 || t.Shape[3] != 3):
@@ -127,7 +131,7 @@ func inChain(layers []layer) (all []layer, ok bool) {
 	s, left := shape{}, slices.Clone(layers)
 	for in := 1; len(left) > 0; {
 		dims, next := len(left[0].shape), -1
-		if dims == 2 && len(all) == len(s.channels) { // the first behind the filters
+		if dims == 2 && len(all) == len(s.channels) { // the first dense layer
 			in = s.inputs()
 		}
 		for i, l := range left {
@@ -148,7 +152,7 @@ func inChain(layers []layer) (all []layer, ok bool) {
 
 var digits = regexp.MustCompile(`[0-9]+`)
 
-// sortable returns a name in which 10 comes after 9.
+// sortable pads the numbers in a name, so that 10 sorts after 9.
 func sortable(name string) string {
 	return digits.ReplaceAllStringFunc(name, func(n string) string { return fmt.Sprintf("%20s", n) })
 }

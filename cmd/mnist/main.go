@@ -5,9 +5,9 @@
 //	ringrun -n 2 ./cmd/mnist -model conv
 //
 // It is an ordinary Gorgonia loop; see train for the few lines that join it to
-// the other peers. Without -data it draws its own digits.
+// the other peers. Without -data it generates synthetic digits.
 //
-// -save writes the model into a file that PyTorch reads, too; -predict reads digits with it:
+// -save writes the model to a safetensors file that PyTorch can read; -predict classifies images with it:
 //
 //	ringrun -n 4 ./cmd/mnist -save m.safetensors
 //	mnist -load m.safetensors -predict photo.png digits.csv
@@ -36,10 +36,10 @@ func init() { gorgonia.Use(blas.Implementation{}) }
 
 func main() { example.Main("mnist", run) }
 
-// From manyPeers on, a peer needs so few of the generated digits that it draws them on demand.
+// With manyPeers or more, each peer needs so few of the generated digits that it renders them on demand.
 const manyPeers = 16
 
-// run reads the data, trains in the group that the environment names, and prints a summary.
+// run reads the data, trains in the group that the environment describes, and prints a summary.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	s, err := parseSettings(args, stderr)
 	if err != nil {
@@ -80,7 +80,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	return result.Report(stdout, stderr, sum)
 }
 
-// settings are what the flags say. They are the same on all peers.
+// settings holds the command-line flags. They are the same on all peers.
 type settings struct {
 	epochs int
 	steps  uint64
@@ -144,8 +144,8 @@ func parseSettings(args []string, stderr io.Writer) (settings, error) {
 	return s, s.validate()
 }
 
-// readLoaded reads which layers the file of -load has. They decide the shape of the model, unless
-// -model or -hidden has.
+// readLoaded reads the list of layers in the file of -load. They determine the model's shape, unless
+// shaped reports that -model or -hidden was given.
 func (s *settings) readLoaded(shaped bool) (err error) {
 	if s.Load == "" {
 		return nil

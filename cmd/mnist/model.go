@@ -13,7 +13,7 @@ import (
 	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
 )
 
-// A model is the net that reads digits, as a Gorgonia graph: the layers of its shape, with ReLU between them.
+// A model is the digit classifier as a Gorgonia graph: the layers of its shape, with ReLU between them.
 type model struct {
 	example.Classifier
 	shape  shape
@@ -64,11 +64,10 @@ func (m *model) layers() (logits, labels *gorgonia.Node, err error) {
 	return out, m.y, err
 }
 
-// he returns He's initial weights for so many inputs: of variance 2/in.
+// he returns He initialization for a layer with in inputs: normal, with variance 2/in.
 func he(rng *rand.Rand, in int) example.Initial { return example.Normal(rng, math.Sqrt(2/float64(in))) }
 
-// features is what the dense layers see: the pixels, or what convolutions make of
-// them.
+// features adds the input node and any convolutions, and returns the input of the dense layers.
 func (m *model) features() (*gorgonia.Node, error) {
 	if len(m.shape.channels) == 0 {
 		m.x = m.Input("x", m.xs, m.Rows, imageBytes)

@@ -18,9 +18,13 @@ import (
 	"gonum.org/v1/gonum/mat"
 )
 
-// readPicture turns a photo or mainInk of one digit into an image like those of MNIST, for -predict: white
-// on black, the longer side 20 pixels, the centre of mass in the middle of 28×28. The picture may have any
-// size, be dark on light or light on dark, and be rotated if Exif says so. One of 28×28 is not scaled or moved.
+// Preprocessing of photos and drawings for -predict. A picture is converted to "ink" (how much each pixel
+// differs from the locally estimated background), cleaned of dust and of shapes that touch its edges, and then
+// cropped, scaled and centred as MNIST's images were.
+
+// readPicture converts a picture of one digit to MNIST's format: 28×28, white on black, the digit's longer
+// side 20 pixels, its centre of mass in the middle. The picture may have any size, be dark on light or light
+// on dark, and have an Exif orientation. A 28×28 picture is not scaled or moved.
 func readPicture(r io.ReadSeeker) ([]byte, error) {
 	info, format, err := image.DecodeConfig(r)
 	if err != nil {
@@ -41,12 +45,12 @@ func readPicture(r io.ReadSeeker) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("a damaged %s: %w", format, err)
 	}
-	for _, background := range []float64{1, 0} { // white, or if nothing is seen there, black
+	for _, background := range []float64{1, 0} { // for transparent pixels: try white, then black
 		c := inkOf(picture, background).upright(exif.Of(head[:n]))
 		part := c.cropped()
 		switch {
 		case part.ink == nil:
-		case c.width == side && c.height() == side: // it is as those of MNIST are
+		case c.width == side && c.height() == side: // already in MNIST's format
 			return c.bytes(), nil
 		default:
 			ink, n := c.mainInk()
@@ -67,7 +71,8 @@ const (
 	faint      = 0.4  // ink below this share of the darkest is no part of a digit: dust, or ruled lines
 )
 
-// A canvas is ink from 0 to 1, row by row.
+// A canvas is a grayscale image with values from 0 to 1, in row-major order. The values are ink,
+// or brightness before removeLighting.
 type canvas struct {
 	width int
 	ink   []float64
@@ -83,7 +88,8 @@ func (c canvas) bytes() []byte {
 	return out
 }
 
-// inkOf returns how far each pixel is from the background. Transparent pixels get the brightness background.
+// inkOf converts a picture to ink, normalized so that the strongest is 1. Transparent pixels get the
+// brightness background.
 func inkOf(p image.Image, background float64) canvas {
 	b := p.Bounds()
 	c := canvas{width: b.Dx(), ink: make([]float64, 0, b.Dx()*b.Dy())}
@@ -119,7 +125,7 @@ func brightnessOf(c color.Color, background float64) float64 {
 	return (0.299*float64(r)+0.587*float64(g)+0.114*float64(b))/0xffff + background*(1-float64(a)/0xffff)
 }
 
-// cropped returns the part with ink, or nothing.
+// cropped returns the bounding box of the ink, or the zero canvas if there is no ink.
 func (c canvas) cropped() canvas {
 	left, right, top, bottom := c.width, 0, c.height(), 0
 	for i, v := range c.ink {
@@ -198,8 +204,8 @@ func (c canvas) centred() canvas {
 	return out
 }
 
-// place returns where a digit begins whose centre is to be in the middle, as far as the
-// image has room for all of it.
+// place returns the offset that puts centre in the middle of the image, clamped so that a digit
+// of the given length fits.
 func place(centre float64, length int) int {
 	return min(max(int(math.Round(side/2-centre)), 0), side-length)
 }
@@ -256,23 +262,24 @@ func (c canvas) withoutLines() canvas {
 	return c.filter(reach, math.Max).filter(reach, math.Min)
 }
 
-// dim is the least light that a background can have.
+// dim is the lowest brightness assumed for a background.
 const dim = 0.02
 
-// lighting fits a quadratic surface to the cells, ignoring outliers: the light as a lamp gives it.
+// lighting estimates smooth illumination: it fits a quadratic surface to the cells by iteratively
+// reweighted least squares, so that outliers such as ink hardly count.
 func (c canvas) lighting() canvas {
 	out := canvas{c.width, slices.Repeat([]float64{max(c.edge(), dim)}, len(c.ink))}
 	terms, light := mat.NewDense(len(c.ink), 6, nil), mat.NewVecDense(len(c.ink), nil)
 	for range 10 {
 		for i, v := range c.ink {
-			weight := 1 / (0.03 + math.Abs(v-out.ink[i])) // what is far from the surface hardly counts
+			weight := 1 / (0.03 + math.Abs(v-out.ink[i]))
 			x, y := float64(i%c.width)/grid, float64(i/c.width)/grid
 			terms.SetRow(i, []float64{weight, weight * x, weight * y, weight * x * x, weight * x * y, weight * y * y})
 			light.SetVec(i, weight*v)
 		}
 		var k mat.VecDense
 		if err := k.SolveVec(terms, light); err != nil {
-			break // a picture of a line or two
+			break // too few rows or columns to fit
 		}
 		for i := range out.ink {
 			x, y := float64(i%c.width)/grid, float64(i/c.width)/grid
@@ -282,7 +289,7 @@ func (c canvas) lighting() canvas {
 	return out
 }
 
-// means returns the mean of each cell of so many pixels.
+// means downsamples c: it returns the mean of each block of cell×cell pixels.
 func (c canvas) means(cell int) canvas {
 	out := canvas{width: (c.width + cell - 1) / cell}
 	out.ink = make([]float64, out.width*((c.height()+cell-1)/cell))
@@ -336,13 +343,13 @@ type blob struct {
 }
 
 const (
-	speck = 1. / 5000 // of a picture: what is smaller is dust
-	piece = 1. / 20   // of the largest blob: what is smaller is no part of the digit
+	speck = 1. / 5000 // a blob smaller than this fraction of the picture is dust
+	piece = 1. / 20   // one smaller than this fraction of the largest blob is not part of the digit
 )
 
-// mainInk returns the ink without dust and without blobs that touch an edge: a table, the rim of a shadow,
-// ruled lines. If nothing else is there, the digit touches an edge itself. digits is how many parts stand
-// side by side, as those of a number do.
+// mainInk removes dust and the blobs that touch an edge, such as a tabletop, the rim of a shadow or ruled lines.
+// If almost nothing would be left, the digit itself touches an edge, and those blobs are kept. digits is the
+// number of shapes that stand side by side, as in a number of several digits.
 func (c canvas) mainInk() (out canvas, digits int) {
 	all, sheet := c.blobs(), image.Rect(1, 1, c.width-1, c.height()-1)
 	var inside []blob
@@ -374,8 +381,8 @@ func largest(all []blob) (most int) {
 	return most
 }
 
-// sideBySide counts blobs between which there is a gap from top to bottom. Those that are much lower than
-// others are no digits.
+// sideBySide counts the groups of blobs that are separated by vertical gaps. Blobs of at most
+// half the greatest height do not count.
 func sideBySide(all []blob) (n int) {
 	high, end := 0, math.MinInt/2
 	for _, b := range all {

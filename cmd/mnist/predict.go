@@ -15,8 +15,8 @@ import (
 	"github.com/ringrun/ringrun/cmd/internal/example"
 )
 
-// predict is -predict: it classifies the images in the files with the model of -load. For files with labels
-// it prints how many are right, for others each digit and its probability.
+// predict implements -predict: it classifies the images in the input files with the model of -load. For a file
+// with labels it prints the accuracy; for others, each predicted digit and its probability.
 func (s settings) predict(out io.Writer) error {
 	m, err := newModel(evaluatedRows, s.shape, 0, false)
 	if err != nil {
@@ -41,7 +41,7 @@ func (s settings) predict(out io.Writer) error {
 	return errors.Join(append(errs, w.Flush())...)
 }
 
-// picturesIn returns the pictures in a folder. For a file, or a folder as -data takes it, it returns path itself.
+// picturesIn returns the pictures in a folder. For a file, or a data set in a layout of -data, it returns path itself.
 func picturesIn(path string) (all []string) {
 	if hasDigitFolders(path) || find(path, "t10k-images-idx3-ubyte") != "" {
 		return []string{path}
@@ -61,7 +61,7 @@ func picturesIn(path string) (all []string) {
 	return all
 }
 
-// predictFile prints what the model reads in a file.
+// predictFile classifies the images in one file or data set, and prints the result.
 func (m *model) predictFile(w io.Writer, path, label string) error {
 	s, known, err := readDigits(path, label)
 	if err != nil {
@@ -90,8 +90,8 @@ func (m *model) predictFile(w io.Writer, path, label string) error {
 	return cmp.Or(err, notFinite)
 }
 
-// readDigits reads a file of any kind, or the test set of a folder as -data takes it. known says where the
-// labels were found, and is "" if there are none.
+// readDigits reads a file, whose format it detects from the contents, or a data set folder (its test set, if
+// it is split). known describes where the labels were found, and is "" if there are none.
 func readDigits(path, label string) (s *samples, known string, err error) {
 	f, err := os.Open(path)
 	if err != nil {

@@ -13,14 +13,14 @@ import (
 	"github.com/ringrun/ringrun/elastic/data"
 )
 
-// samples are a data set in memory: images and their labels. load reads them from what -data names, and
-// fill copies some into the inputs of the model.
+// samples is a data set in memory: images and their labels. load generates it or reads it from -data (MNIST's
+// IDX files, folders of images, or a table), and fill copies a batch into the model's inputs.
 type samples struct {
 	pixels     []byte // imageBytes each, 0 to 255
 	labels     []byte
 	labelsFrom string // which column of a table had the labels
 
-	draw   func(i int)  // draws a generated sample unless that is done; nil: all are there
+	draw   func(i int)  // renders generated sample i if needed; nil if all samples are ready
 	digest *data.Digest // lets peers check that they have the same data
 }
 
@@ -32,7 +32,15 @@ const (
 
 func (s *samples) count() int { return len(s.labels) }
 
-// drawAll makes sure that all samples are there.
+// load returns the training and the test set: read from -data, or generated.
+func load(s settings) (train, test *samples, err error) {
+	if s.data != "" {
+		return learnFrom(s.data, s.label)
+	}
+	return generated(s.seed, 0, generatedTrain), generated(s.seed, generatedTrain, generatedTest), nil
+}
+
+// drawAll renders all generated samples now, instead of on demand.
 func (s *samples) drawAll() {
 	if s.draw == nil {
 		return
@@ -87,18 +95,11 @@ func (s *samples) invert() {
 	}
 }
 
-// So many digits are generated without -data.
+// The sizes of the generated data set, used without -data.
 const (
 	generatedTrain = 8000
 	generatedTest  = 2000
 )
-
-func load(s settings) (train, test *samples, err error) {
-	if s.data != "" {
-		return learnFrom(s.data, s.label)
-	}
-	return generated(s.seed, 0, generatedTrain), generated(s.seed, generatedTrain, generatedTest), nil
-}
 
 // learnFrom reads what -data names: a folder with the files of MNIST, one with a folder of images for
 // each digit, or a table. Without a test set of its own, every fifth image is held out.
@@ -205,10 +206,9 @@ func readImages(path string) (*samples, error) {
 	return s, nil
 }
 
-// readMNIST reads a folder in the layout of MNIST: the train-* files and the
-// t10k-* files to test with, or, where there are only the latter, four fifths of
-// them to train and the rest to test with. Files may be gzipped, whatever their
-// names say; see spellings for those.
+// readMNIST reads a folder in the layout of MNIST: the train-* files for training and the t10k-* files for
+// testing. If there are only t10k-* files, it trains on four fifths of them and tests on the rest. Files
+// may be gzipped under any name; spellings lists the accepted names.
 func readMNIST(dir string) (train, test *samples, err error) {
 	test, err = readPart(dir, "t10k")
 	if err != nil {
@@ -228,7 +228,8 @@ func readMNIST(dir string) (train, test *samples, err error) {
 	return train, test, nil
 }
 
-// readPart reads the images and labels of "train" or "t10k". Checkpoints hold the digest: do not change it.
+// readPart reads the images and labels of "train" or "t10k". The digest is stored in checkpoints, so
+// the way it is computed must not change.
 func readPart(dir, part string) (*samples, error) {
 	images, labels := part+"-images-idx3-ubyte", part+"-labels-idx1-ubyte"
 	for _, name := range []*string{&images, &labels} {
@@ -251,9 +252,8 @@ func readPart(dir, part string) (*samples, error) {
 	return s, nil
 }
 
-// spellings are the names under which sites offer a file: as its author does, and
-// with a dot before idx, as Kaggle does; each also with .gz, or as a folder with the
-// file in it.
+// spellings returns the names under which an MNIST file is distributed: the original, and Kaggle's
+// with a dot before idx; each also with .gz, or inside a folder of the same name.
 func spellings(name string) []string {
 	var all []string
 	for _, n := range []string{name, strings.Replace(name, "-idx", ".idx", 1)} {
@@ -262,7 +262,7 @@ func spellings(name string) []string {
 	return all
 }
 
-// find returns the path of a file under one of its names, or nothing.
+// find returns the path of a file in dir under any of its spellings, or "".
 func find(dir, name string) string {
 	for _, n := range spellings(name) {
 		path := filepath.Join(dir, n)

@@ -10,9 +10,9 @@ import (
 	"github.com/ringrun/ringrun/elastic/data"
 )
 
-// readTable reads a table with an image in each line, as Kaggle has MNIST, in any format of package data:
-// 784 numbers from 0 to 255 or, if none is more than 1, from 0 to 1. If there are 785, one is the digit.
-// label names its column, or it is guessed; digit says which column that was.
+// readTable reads a table with one image per row, like Kaggle's MNIST CSV, in any format of package data. A
+// row has 784 pixels from 0 to 255 (or 0 to 1, if no pixel exceeds 1), and optionally a label. label names
+// the label column; if it is "", the column is guessed. The result digit describes the column used.
 func readTable(path, label string) (s *samples, digit string, err error) {
 	set, err := data.Open(path, data.Options{Label: "-"})
 	if err != nil {
@@ -60,7 +60,8 @@ func (t *table) rows() int { return len(t.values) / len(t.names) }
 
 func (t *table) at(row, column int) float32 { return t.values[row*len(t.names)+column] }
 
-// digitColumn returns the column with the digits, or -1.
+// digitColumn returns the label column, or -1 if there is none. Without label it looks for a common
+// column name, and then at the values of the first and last columns.
 func (t *table) digitColumn(label string) (int, error) {
 	switch {
 	case len(t.names) == imageBytes && (label == "" || label == "-"):
@@ -97,7 +98,7 @@ func (t *table) hasDigits(column int) bool {
 	return t.nonzero(column)
 }
 
-// nonzero reports whether a column has more than zeros.
+// nonzero reports whether a column has any value other than 0.
 func (t *table) nonzero(column int) bool {
 	for i := range t.rows() {
 		if t.at(i, column) != 0 {
@@ -109,7 +110,7 @@ func (t *table) nonzero(column int) bool {
 
 func isDigit(v float32) bool { return v >= 0 && v < classes && v == float32(int(v)) }
 
-// find returns the column that has a name, or else a number.
+// find returns the index of the column that label gives by name or by number, counted from 1.
 func (t *table) find(label string) (int, error) {
 	if i := slices.IndexFunc(t.names, func(name string) bool { return strings.EqualFold(name, label) }); i >= 0 {
 		return i, nil
@@ -120,7 +121,7 @@ func (t *table) find(label string) (int, error) {
 	return 0, fmt.Errorf("-label %s: its %d columns are %s, %s, …, %s", label, len(t.names), t.names[0], t.names[1], t.names[len(t.names)-1])
 }
 
-// samples returns the images. If digit is -1, all labels are 0.
+// samples converts the table to samples. digit is the label column; if it is -1, all labels are 0.
 func (t *table) samples(digit int) (*samples, error) {
 	s := &samples{pixels: make([]byte, 0, t.rows()*imageBytes), labels: make([]byte, t.rows())}
 	scale := float32(255)

@@ -103,8 +103,8 @@ type trained struct {
 	*progress
 }
 
-// save writes the parameters. A file without names may be written by several peers of one host: all
-// write the same bytes.
+// save writes the parameters to the file of -save, if any. Several peers of one host may write a raw (not
+// safetensors) file; all write the same bytes.
 func (t *trained) save(s settings, data *samples) error {
 	if s.Save == "" {
 		return nil
@@ -121,7 +121,7 @@ func (t *trained) save(s settings, data *samples) error {
 type progress struct {
 	example.Progress
 	loss  float64 // of the last step
-	epoch int     // of the data, then
+	epoch int     // the data epoch of that step
 }
 
 func newProgress(g *elastic.Group, b *bridge.Bridge, shard int, out io.Writer) *progress {
@@ -151,10 +151,10 @@ type summary struct {
 	Params           string   `json:"params"`             // SHA-256 of the parameters in order
 	Seconds          float64  `json:"seconds"`            // of training
 	Retries          uint64   `json:"retries"`            // steps that were reduced again because a ring broke
-	Drained          bool     `json:"drained,omitempty"`  // this peer has left before the end, as it was asked to, or come back after it
+	Drained          bool     `json:"drained,omitempty"`  // this peer left early on request, or rejoined after the end
 }
 
-// String is what a terminal shows of it.
+// String returns the summary as shown on a terminal.
 func (s summary) String() string {
 	return fmt.Sprintf("%.4g %% of the test digits right", 100*s.Accuracy)
 }
@@ -170,12 +170,12 @@ func (t *trained) evaluate(s settings, test *samples) (summary, error) {
 
 var solvers = []string{"adam", "momentum", "lars", "lamb"}
 
-// newSolver returns the solver for a data set of so many samples. All but Adam warm up for a
-// tenth of the steps, and slow down until the last one.
+// newSolver returns the solver for a data set with the given number of samples. For all but Adam, the
+// learning rate warms up for a tenth of the steps and then decays to 0.
 //
-// times returns the size of a step in units of -batch. Momentum's rate grows with it, as
-// for -scale; that of LARS and LAMB with its root (You et al., "Large batch
-// optimization for deep learning", 2020).
+// times returns the current global batch divided by -batch. Momentum's learning rate scales linearly with
+// it, as with -scale; that of LARS and LAMB with its square root (You et al., "Large batch optimization
+// for deep learning", 2020).
 func (s settings) newSolver(samples int, times func() float64) gorgonia.Solver {
 	steps := int(s.steps)
 	if all := s.epochs * ((samples + s.batch - 1) / s.batch); steps == 0 || all > 0 && all < steps {

@@ -15,8 +15,8 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// This file has the commands that time collectives and what they are made of: one for each
-// collective, select (algorithms), kernels (inner loops) and matrix (links).
+// The commands that time collectives and their building blocks: one command per collective (a sweep over
+// vector sizes), select (all-reduce algorithms), kernels (inner loops) and matrix (links).
 
 // sweepCommands returns a command for every collective that can be timed.
 func (p *program) sweepCommands() (all []*cli.Command) {
@@ -91,7 +91,7 @@ func (p *program) sweep(ctx context.Context, s *sweep) error {
 	return err
 }
 
-// check completes what is to be measured, and checks what the options say together.
+// check copies the common flags into the Sweep, and validates the combination of flags.
 func (s *sweep) check() error {
 	s.Transport, s.Codec, s.Rounds, s.Arena = s.peer.Transport, s.peer.Codec, s.rounds, s.memory == "arena"
 	switch {

@@ -21,22 +21,22 @@ import (
 )
 
 // common holds the flags that several commands share; those that a command lacks stay zero. Its
-// methods return their rows for a settings.Table, and the rest of this file parses values.
+// methods return the flags' definitions, for a settings.Table. The rest of this file parses and validates values.
 type common struct {
-	peer          elastic.Config // its transport and its codec
+	peer          elastic.Config // only Transport, Codec and Link are used
 	peers         []int
 	hosts         int
 	rounds, turns int
 	netns         []bench.Netns
 	link          string
 	line          slow.Line
-	env           []string // of the peers, beside ours
+	env           []string // extra environment of the peers
 	seated        bool     // see bench.Launch
 	json          bool
 	plot          string
 }
 
-// maxPeers bounds -n, so that a slip does not start more processes than a machine bears.
+// maxPeers bounds -n, so that a typo does not overload the machine with processes.
 const maxPeers = 256
 
 // links returns the flags that say how peers are connected, and -json.
@@ -54,7 +54,7 @@ func (f *common) measured() settings.Table {
 	return slices.Concat(f.links(), f.peer.Settings().Only("codec"), settings.Table{f.repeated("3")})
 }
 
-// checkCodec refuses methods such as topk, which need whole tensors and are no codecs.
+// checkCodec rejects compression methods such as topk, which need whole tensors and are not codecs.
 func (f *common) checkCodec() error {
 	if _, err := codec.ByName(f.peer.Codec); err != nil {
 		return fmt.Errorf("-codec: %w", err)
@@ -84,12 +84,12 @@ func (f *common) drawn() settings.Setting {
 	return settings.Setting{At: &f.plot, Flag: "plot", Read: check, Help: "also draw `FILE`, an .svg or .png"}
 }
 
-// numbers returns -n, a list of numbers of peers.
+// numbers returns the flag -n, a list of peer counts, with the default usual.
 func (f *common) numbers(usual, help string) settings.Setting {
 	return settings.Setting{At: new(string), Flag: "n", Default: usual, Read: sorted(&f.peers, numberOf(1, maxPeers)), Help: help}
 }
 
-// numberOf reads a number of peers.
+// numberOf returns a parser for a number of peers from least to most.
 func numberOf(least, most int) func(string) (int, error) {
 	return func(s string) (int, error) {
 		n, err := input.Int(s)
@@ -100,7 +100,7 @@ func numberOf(least, most int) func(string) (int, error) {
 	}
 }
 
-// list is the Read of an option whose value has parts with commas between.
+// list returns a Setting.Read function that parses a comma-separated list into *to, each element with part.
 func list[T any](to *[]T, part func(string) (T, error)) func(string) (string, error) {
 	return func(text string) (string, error) {
 		*to = nil
@@ -115,7 +115,7 @@ func list[T any](to *[]T, part func(string) (T, error)) func(string) (string, er
 	}
 }
 
-// sorted is a list in order, with each part once.
+// sorted is like list, but sorts the elements and removes duplicates.
 func sorted[T cmp.Ordered](to *[]T, part func(string) (T, error)) func(string) (string, error) {
 	read := list(to, part)
 	return func(text string) (string, error) {
@@ -126,7 +126,7 @@ func sorted[T cmp.Ordered](to *[]T, part func(string) (T, error)) func(string) (
 	}
 }
 
-// oneOf reads the name of one of all.
+// oneOf returns a parser that accepts the printed form of any value in all.
 func oneOf[T any](all ...T) func(string) (T, error) {
 	return func(name string) (x T, err error) {
 		var names []string
@@ -141,7 +141,7 @@ func oneOf[T any](all ...T) func(string) (T, error) {
 
 var errBothNets = errors.New("-link makes a network, and -netns is one that is there: choose")
 
-// parseNetns reads namespaces and the addresses that peers have there, if any are given.
+// parseNetns parses -netns, a list of NAME=ADDRESS.
 func (f *common) parseNetns(text string) (string, error) {
 	if text == "" {
 		return "", nil
@@ -158,7 +158,7 @@ func (f *common) parseNetns(text string) (string, error) {
 	})(text)
 }
 
-// parseLink reads a line, if one is given.
+// parseLink parses -link, the description of a simulated slow line.
 func (f *common) parseLink(text string) (string, error) {
 	if text == "" {
 		return "", nil
@@ -171,8 +171,7 @@ func (f *common) parseLink(text string) (string, error) {
 	return input.Trim(text), err
 }
 
-// fits refuses vectors that this machine, or the limit of this process, has no memory
-// for when each of the peers has one.
+// fits returns an error if the memory available to this process cannot hold the largest vector once per peer.
 func fits(peers int, sizes []int) error {
 	most, have := slices.Max(sizes), blackbox.Limit(os.Getpid())
 	if have > 0 && uint64(most) > have/uint64(peers) {
@@ -182,7 +181,7 @@ func fits(peers int, sizes []int) error {
 	return nil
 }
 
-// whole refuses vectors that end within an element.
+// whole returns an error if a size is not a multiple of the element size.
 func whole(sizes []int, of allreduce.Type) error {
 	for _, n := range sizes {
 		if n%of.Size() != 0 {

@@ -10,6 +10,9 @@
 //	ringbench kernels
 //	ringbench crowd -n 8,64,512
 //	ringbench nat -between port,symmetric
+//
+// The commands parse flags and print results; the measurements are in package bench and below it.
+// Peers are copies of this program, started with the hidden command "peer".
 package main
 
 import (
@@ -46,14 +49,14 @@ func main() {
 	os.Exit(run(ctx, os.Args, os.Stdout, os.Stderr))
 }
 
-// peerCommand is how ringbench starts itself as one of the peers.
+// peerCommand is the argument with which ringbench starts itself as a peer.
 const peerCommand = "peer"
 
-// orphanTimeout is how long a peer without launcher may take to end.
+// orphanTimeout is how long a peer may keep running after its launcher has gone.
 const orphanTimeout = 2 * time.Second
 
-// peer is the main function of a worker, and returns its exit status. Interrupts are
-// for the launcher, which shares the terminal.
+// peer is the main function of a worker, and returns its exit status. It ignores Ctrl-C, which
+// the launcher, on the same terminal, handles.
 func peer(wrap func(bench.Comm) bench.Comm) int {
 	signal.Ignore(os.Interrupt)
 	exit := func() { time.AfterFunc(orphanTimeout, func() { os.Exit(1) }) }
@@ -63,11 +66,10 @@ func peer(wrap func(bench.Comm) bench.Comm) int {
 	return 0
 }
 
-// errWrong means that everything was measured, but results were wrong: the
-// table has said which.
+// errWrong reports that the measurements completed, but some collectives returned wrong values.
 var errWrong = errors.New("wrong results; see the errors column")
 
-// run is main without the process, and returns the exit status.
+// run executes a command line and returns the exit status.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	p := &program{stdout: stdout, stderr: stderr, line: newStatusLine(stderr)}
 	cmd := p.command()
@@ -83,7 +85,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	return 0
 }
 
-// command is ringbench with all its commands.
+// command returns the root command, with all subcommands.
 func (p *program) command() *cli.Command {
 	cmd := &cli.Command{
 		Name:           "ringbench",
@@ -92,7 +94,7 @@ func (p *program) command() *cli.Command {
 		Version:        cmdline.Version(),
 		Writer:         p.stdout,
 		ErrWriter:      p.stderr,
-		ExitErrHandler: func(context.Context, *cli.Command, error) {}, // run does it
+		ExitErrHandler: func(context.Context, *cli.Command, error) {}, // run reports errors
 		Action: func(_ context.Context, c *cli.Command) error {
 			if c.Args().Present() {
 				var names []string
@@ -141,7 +143,7 @@ func (p *program) launch(ctx context.Context, peers int, f common, job bench.Job
 	return p.launchOn(ctx, on, peers, f, job, report)
 }
 
-// launchOn is launch with peers on these hosts of a laboratory, if there are any.
+// launchOn is like launch, with the peers on the given simulated hosts, if any.
 func (p *program) launchOn(ctx context.Context, on []*lab.Host, peers int, f common, job bench.Job, report func(bench.Result)) error {
 	self, err := os.Executable()
 	if err != nil {
@@ -164,7 +166,7 @@ func (p *program) launchOn(ctx context.Context, on []*lab.Host, peers int, f com
 	}.Run(ctx)
 }
 
-// row prints a result: as an object on a line, or as write does, for a table.
+// row prints a result: as a line of JSON, or as a table row by calling write.
 func (p *program) row(asJSON bool, result any, write func(io.Writer)) {
 	p.line.clear()
 	if asJSON {
@@ -174,8 +176,7 @@ func (p *program) row(asJSON bool, result any, write func(io.Writer)) {
 	}
 }
 
-// statusLine is the last line of a terminal, which says what is going on. Where
-// there is no terminal it says nothing.
+// A statusLine shows progress on the last line of a terminal. Without a terminal it prints nothing.
 type statusLine struct {
 	w io.Writer // nil without a terminal
 

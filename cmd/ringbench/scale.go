@@ -16,8 +16,9 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// This file has the commands that measure training: scale, of emulated models or of the example
-// programs, and codecs.
+// The commands that measure training. scale measures how it scales with the number of peers, either emulated
+// (bench.Training) or with the real example programs (package examples). codecs compares compression methods
+// by training the language model over slow links.
 
 func (p *program) scaleCommand() *cli.Command {
 	f, t, models := new(common), new(bench.Training), new(string)
@@ -121,7 +122,7 @@ func (p *program) model(ctx context.Context, f *common, t bench.Training, result
 	return results, nil
 }
 
-// describe says what a training emulates, and where its time to compute comes from.
+// describe returns a header line for an emulated model: its size, and its compute time with the source.
 func describe(t bench.Training, given bool) string {
 	m, err := bench.LookupModel(t.Model)
 	if err != nil {
@@ -136,8 +137,8 @@ func describe(t bench.Training, given bool) string {
 		m.Name, m.Params(), moved, t.Compute, source)
 }
 
-// withModels returns t for each model of a list, with the model's own time to
-// compute unless one was given.
+// withModels returns a copy of t for each model in a comma-separated list. Unless t.Compute is set, each
+// gets its model's compute time.
 func withModels(t bench.Training, list string) ([]bench.Training, error) {
 	names := strings.Split(list, ",")
 	if list == "all" {
@@ -166,10 +167,10 @@ const exampleHelp = "With -model mnist or charlm the example program of that nam
 	"In a clone of the repository the programs are built first; elsewhere ringrun and\n" +
 	"the example must be installed."
 
-// exampleSteps are enough for some seconds.
+// exampleSteps is the default of -steps for the example programs: a few seconds of training.
 const exampleSteps = 2000
 
-// parseExamples returns the examples that -model names; none if it names models.
+// parseExamples returns the example programs that -model names, or nil if it names emulated models.
 func parseExamples(c *cli.Command, models string) (found []examples.Example, err error) {
 	all, names := examples.All(), strings.Split(models, ",")
 	for _, name := range names {
@@ -248,7 +249,7 @@ func (p *program) examplesHeader(list []examples.Example, run examples.Run, turn
 	examples.Header(p.stdout)
 }
 
-// usualWays are what codecs compares when it is given none.
+// usualWays are the methods that the command codecs compares by default.
 var usualWays = []string{"raw", "half", "int8", "int4", "topk", "powersgd", "onebit", "raw+50", "int8+50", "int4+50"}
 
 func (p *program) codecsCommand() *cli.Command {

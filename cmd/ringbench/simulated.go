@@ -21,8 +21,8 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// This file has the commands that need a simulated network: crowd (package bench/crowd), and nat
-// and the flag -link (package bench/lab).
+// The commands that use a simulated network. crowd simulates up to thousands of peers in this process (package
+// bench/crowd). nat, and the flag -link, run real peers behind simulated NATs and slow lines (package bench/lab).
 
 // A simulation holds the flags of crowd.
 type simulation struct {
@@ -89,7 +89,7 @@ func (p *program) crowd(ctx context.Context, s *simulation) error {
 	return nil
 }
 
-// roomFor refuses to simulate more peers than there is memory for; 0: nobody knows.
+// roomFor returns an error if a full simulation needs more than have bytes of memory. 0 means no known limit.
 func roomFor(peers []int, played int, have uint64) error {
 	for _, n := range peers {
 		if need := crowd.Memory(n); n <= played && have > 0 && need > have {
@@ -99,7 +99,7 @@ func roomFor(peers []int, played int, have uint64) error {
 	return nil
 }
 
-// A meeting is a pair of peers and how they reach each other.
+// A meeting is one row of the command nat: the gates (NATs or firewalls) of two peers, and the route between them.
 type meeting struct {
 	A string `json:"a"`
 	B string `json:"b"`
@@ -153,7 +153,8 @@ func (p *program) nat(ctx context.Context, f *common, gates []lab.Gate, patience
 	return nil
 }
 
-// meet brings a pair together.
+// meet launches three peers, one public and one behind each of the gates a and b, and measures the route
+// between the latter two.
 func (p *program) meet(ctx context.Context, f *common, a, b lab.Gate, patience time.Duration) (meeting, error) {
 	world := lab.New()
 	defer world.Close()
@@ -166,7 +167,7 @@ func (p *program) meet(ctx context.Context, f *common, a, b lab.Gate, patience t
 		}
 		on = append(on, h)
 	}
-	f.env = []string{"RINGRUN_LOG=" + cmp.Or(os.Getenv("RINGRUN_LOG"), "error")} // that a peer is not reached is what is wanted
+	f.env = []string{"RINGRUN_LOG=" + cmp.Or(os.Getenv("RINGRUN_LOG"), "error")} // warnings about unreachable peers are expected
 	job := bench.Job{Meeting: &bench.Meeting{Between: [2]int{1, 2}, Patience: patience}}
 	err := p.launchOn(ctx, on, len(on), *f, job, func(r bench.Result) { e.MeetingResult = r.Meeting })
 	if err == nil && e.MeetingResult == nil {
@@ -179,7 +180,7 @@ func (e meeting) write(w io.Writer) {
 	fmt.Fprintf(w, " %11s %11s %8s %9.1f %10.3g %8.0f  %s\n", e.A, e.B, e.By, e.Seconds, e.MBps, e.Latency, e.Why)
 }
 
-// wantsLab tells whether a command line asks for hosts of a laboratory.
+// wantsLab reports whether a command line needs the simulated hosts of package lab.
 func wantsLab(args []string) bool {
 	if len(args) > 1 && args[1] == "nat" {
 		return true
@@ -192,7 +193,7 @@ func wantsLab(args []string) bool {
 	return false
 }
 
-// sites makes hosts for the peers, each at the end of a line as -link says; none without it.
+// sites creates simulated hosts for the peers, each behind the line of -link. Without -link it returns nil.
 func (f *common) sites(world *lab.Net, peers int) (on []*lab.Host, err error) {
 	if f.line == (slow.Line{}) {
 		return nil, nil

@@ -19,8 +19,9 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// This file has the command versus-torch. Each contest is a list of programs (racers) that train the
-// same net in turns, by bench.Perceptron or bench.Torch, and whose speeds are compared.
+// The command versus-torch compares training speed with PyTorch. A contest is a list of racers: configurations
+// of ringrun (bench.Perceptron) or PyTorch (bench.Torch) that train the same net and must reach the same loss.
+// Each turn runs every racer once, and speeds are compared within a turn.
 
 func (p *program) torchCommand() *cli.Command {
 	f := new(torchFlags)
@@ -53,6 +54,35 @@ func (p *program) torchCommand() *cli.Command {
 		}...)),
 		Action: func(ctx context.Context, _ *cli.Command) error { return p.versusTorch(ctx, f) },
 	}
+}
+
+func (p *program) versusTorch(ctx context.Context, f *torchFlags) error {
+	if slices.Contains(f.solvers, "rmsprop") && f.needTorch() {
+		return errors.New("-solver: PyTorch's rmsprop is another one than ours; only -contest gorgonia has it")
+	}
+	torch := &bench.Torch{Version: "not asked"}
+	if f.needTorch() {
+		dir, err := os.MkdirTemp("", "ringbench-torch-")
+		if err != nil {
+			return err
+		}
+		defer os.RemoveAll(dir)
+		p.line.show("looking for torch")
+		if torch, err = bench.FindTorch(ctx, dir, f.python); err != nil {
+			return err
+		}
+	}
+	for _, contest := range p.contests(*f, torch) {
+		results, err := p.race(ctx, contest, f.turns)
+		if err != nil {
+			return err
+		}
+		p.line.clear()
+		if err := results.write(p.stdout, f.json, torch.Version); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // An exercise is a net that both ringrun and PyTorch can train.
@@ -113,36 +143,7 @@ func (f torchFlags) netsOf(contest string) (out []exercise) {
 	return out
 }
 
-func (p *program) versusTorch(ctx context.Context, f *torchFlags) error {
-	if slices.Contains(f.solvers, "rmsprop") && f.needTorch() {
-		return errors.New("-solver: PyTorch's rmsprop is another one than ours; only -contest gorgonia has it")
-	}
-	torch := &bench.Torch{Version: "not asked"}
-	if f.needTorch() {
-		dir, err := os.MkdirTemp("", "ringbench-torch-")
-		if err != nil {
-			return err
-		}
-		defer os.RemoveAll(dir)
-		p.line.show("looking for torch")
-		if torch, err = bench.FindTorch(ctx, dir, f.python); err != nil {
-			return err
-		}
-	}
-	for _, contest := range p.contests(*f, torch) {
-		results, err := p.race(ctx, contest, f.turns)
-		if err != nil {
-			return err
-		}
-		p.line.clear()
-		if err := results.write(p.stdout, f.json, torch.Version); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// contests returns all that the flags want, in their order.
+// contests returns the contests that the flags select, in order.
 func (p *program) contests(f torchFlags, torch *bench.Torch) (all []contest) {
 	for _, name := range f.contests {
 		for _, n := range f.netsOf(name) {
@@ -156,7 +157,7 @@ func (p *program) contests(f torchFlags, torch *bench.Torch) (all []contest) {
 	return all
 }
 
-// fill gives a contest its racers; one with several numbers of peers is several.
+// fill adds the racers of the named contest to c. For "ddp" it returns one contest per number of peers.
 func (p *program) fill(c contest, name string, f torchFlags, torch *bench.Torch) (all []contest) {
 	ours := func(task bench.Perceptron) runner {
 		return func(ctx context.Context, peers int) (bench.TrainResult, error) {
@@ -178,14 +179,14 @@ func (p *program) fill(c contest, name string, f torchFlags, torch *bench.Torch)
 	return all
 }
 
-// A runner trains once with so many peers.
+// A runner runs one training with the given number of peers.
 type runner = func(ctx context.Context, peers int) (bench.TrainResult, error)
 
 // A racer is one program of a contest.
 type racer struct {
 	name  string
 	peers int
-	apart bool // each trains alone
+	apart bool // the processes are independent
 	run   runner
 }
 
@@ -197,23 +198,22 @@ func (r racer) together() int {
 	return r.peers
 }
 
-// A contest has racers that do the same work, and names the pairs of them whose
-// samples per second are compared.
+// A contest lists racers that do the same work, and the pairs of them whose throughput is compared.
 type contest struct {
 	title  string
 	task   bench.Perceptron
 	racers []racer
-	ratios [][2]int // of racers: the first's rate over the second's
+	ratios [][2]int // indices into racers: the first's rate is divided by the second's
 }
 
-// step is one process of ours against one of theirs.
+// step compares one ringrun process with one PyTorch process.
 func (c contest) step(ours, theirs runner) contest {
 	c.racers = []racer{{"ringrun", 1, false, ours}, {"torch", 1, false, theirs}}
 	c.ratios = [][2]int{{0, 1}}
 	return c
 }
 
-// gorgonia is one process against itself with parts of Gorgonia's.
+// gorgonia compares one ringrun process with variants that use gonum's BLAS or Gorgonia's own solver.
 func (c contest) gorgonia(ours func(bench.Perceptron) runner) contest {
 	gonum, foreign := c.task, c.task
 	gonum.Gonum, foreign.Foreign = true, true
@@ -222,8 +222,8 @@ func (c contest) gorgonia(ours func(bench.Perceptron) runner) contest {
 	return c
 }
 
-// ddp is several peers against several of theirs, one of each, and several that
-// do not talk.
+// ddp compares several ringrun peers with PyTorch's DDP. The baselines are one process of each, and
+// independent ringrun processes.
 func (c contest) ddp(ours, theirs, apart runner, peers int, transport string) contest {
 	c.title += " in each process, " + transport
 	c.racers = []racer{
@@ -234,7 +234,7 @@ func (c contest) ddp(ours, theirs, apart runner, peers int, transport string) co
 	return c
 }
 
-// apart runs peers at the same time that know nothing of each other.
+// apart returns a runner that runs independent single-peer trainings concurrently, and sums their rates.
 func (p *program) apart(run runner) runner {
 	return func(ctx context.Context, peers int) (bench.TrainResult, error) {
 		results, errs := make([]bench.TrainResult, peers), make([]error, peers)
@@ -253,7 +253,7 @@ func (p *program) apart(run runner) runner {
 	}
 }
 
-// train runs our own peers, with one thread each.
+// train runs a training on ringrun peers, with one thread each.
 func (p *program) train(ctx context.Context, task bench.Perceptron, peers int, transport string) (out bench.TrainResult, err error) {
 	f := common{env: []string{"GOMAXPROCS=1"}, seated: true}
 	f.peer.Transport, f.peer.Codec = transport, "raw"
@@ -261,13 +261,13 @@ func (p *program) train(ctx context.Context, task bench.Perceptron, peers int, t
 	return out, err
 }
 
-// raceResults are, for each racer, its turns.
+// raceResults holds a contest's results, by racer and turn.
 type raceResults struct {
 	contest
 	turns [][]bench.TrainResult
 }
 
-// race lets the racers take turns.
+// race runs every racer once per turn, and checks that those with the same group size reach the same loss.
 func (p *program) race(ctx context.Context, c contest, turns int) (raceResults, error) {
 	out := raceResults{c, make([][]bench.TrainResult, len(c.racers))}
 	for turn := range turns {
@@ -286,7 +286,7 @@ func (p *program) race(ctx context.Context, c contest, turns int) (raceResults, 
 	return out, nil
 }
 
-// lossOf returns the loss of the first racer with so many peers, or loss if none has run.
+// lossOf returns the loss of the first racer with this group size that has run, or loss if there is none.
 func (r raceResults) lossOf(peers int, loss float64) float64 {
 	for i, racer := range r.racers {
 		if racer.together() == peers && len(r.turns[i]) > 0 {

@@ -13,7 +13,8 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// This file has the command versus, which runs a sweep in turns with the rivals of package bench.
+// The command versus compares ringrun's all-reduce with those of other libraries (bench.Rival: Open MPI, MPICH,
+// gloo). Each turn runs the same sweep once with ringrun and once with every installed rival.
 
 func (p *program) versusCommand() *cli.Command {
 	s := &sweep{Sweep: bench.Sweep{Collective: "allreduce"}}
@@ -33,7 +34,7 @@ func (p *program) versusCommand() *cli.Command {
 	}
 }
 
-// A contestant is a rival that is built.
+// A contestant is a rival with its compiled benchmark program.
 type contestant struct {
 	bench.Rival
 	program string
@@ -76,7 +77,7 @@ func (p *program) versus(ctx context.Context, s *sweep) error {
 	return nil
 }
 
-// rivals builds those that can be compared with the transport.
+// rivals builds the rivals that are comparable with the transport, and skips those that are not installed.
 func (p *program) rivals(ctx context.Context, dir, transport string) ([]contestant, error) {
 	kind := "tcp"
 	if transport == "shm" || transport == "auto" {
@@ -136,7 +137,7 @@ func (p *program) turn(ctx context.Context, turn int, s *sweep, rivals []contest
 		if err := context.Cause(ctx); err != nil {
 			return nil, err
 		}
-		if err != nil { // it may not manage every size, and is compared where it does
+		if err != nil { // not fatal: the rival is compared at the sizes that it completed
 			p.line.clear()
 			fmt.Fprintf(p.stderr, "ringbench: %v\n", err)
 		}

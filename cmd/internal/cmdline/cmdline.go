@@ -1,6 +1,6 @@
-// Package cmdline turns tables of settings into the options of ringrun and ringbench. The options accept
-// what people type: times and numbers as package input reads them, and names as other launchers and copied
-// text spell them.
+// Package cmdline builds the command-line options of ringrun and ringbench: it adapts a settings.Table to
+// urfave/cli flags, normalizes common variants of their spelling (-n4, -min_n, typographic dashes), and
+// rewords the parser's errors, with suggestions.
 package cmdline
 
 import (
@@ -21,7 +21,7 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// Flags returns an option for each setting that has one, and sets the defaults.
+// Flags returns a cli.Flag for each setting that has a flag name, and applies their defaults.
 func Flags(t settings.Table) (flags []cli.Flag) {
 	for _, s := range t {
 		if s.Flag != "" {
@@ -32,7 +32,7 @@ func Flags(t settings.Table) (flags []cli.Flag) {
 	return flags
 }
 
-// As makes the Read function of a setting that parses its text into *to.
+// As returns a Setting.Read function that parses the text with parse and stores the result in *to.
 func As[T any](to *T, parse func(string) (T, error)) func(string) (string, error) {
 	return func(text string) (string, error) {
 		x, err := parse(text)
@@ -56,7 +56,7 @@ func (o *option) Set(_, text string) error {
 	return err
 }
 
-// Get returns what is set by its own type, or as a user would write it.
+// Get returns the current value; for a flag.Value, its string form.
 func (o *option) Get() any {
 	if v, ok := o.At.(flag.Value); ok {
 		return v.String()
@@ -93,12 +93,12 @@ func (o *option) GetCategory() string    { return o.Topic }
 
 const notDefined = "flag provided but not defined: -"
 
-// badValue is what the parser says about a value; the last part is what the option
-// says itself, which may begin with the value or a part of it.
+// badValue matches the parser's error for an invalid value. The groups are the quoted value, the flag's
+// name, and the setting's own error, which may begin by quoting the value or a part of it.
 var badValue = regexp.MustCompile(`(?s)^invalid value (".*?") for flag -(\S+): (.*)$`)
 
-// Mistake rewords an error of the parser for the user. remedies say what to write instead of options that
-// only other launchers have; wrong is the format for an option, its bad value and what is wanted.
+// Mistake rewords a parser error for the user. remedies maps options of other launchers to advice on what
+// to use instead. wrong is the format for an invalid value; it gets the flag's name, the value and the reason.
 func Mistake(c *cli.Command, err error, remedies map[string]string, wrong string) error {
 	if m := badValue.FindStringSubmatch(err.Error()); m != nil {
 		if value, err := strconv.Unquote(m[1]); err == nil && !strings.HasPrefix(m[3], `"`) {
@@ -124,15 +124,14 @@ func Mistake(c *cli.Command, err error, remedies map[string]string, wrong string
 	return errors.New(text)
 }
 
-// dashes are what word processors and web pages make of a -.
+// dashes lists the hyphen and the characters that word processors and web pages replace it with.
 const dashes = "-\u2010\u2011\u2012\u2013\u2014\u2212"
 
-// attached is a short option with its number: -n4.
+// attached matches a one-letter option with its number attached, as in -n4.
 var attached = regexp.MustCompile(`^([a-zA-Z])([0-9]+)$`)
 
-// Respell writes the options of a command line as the command knows them: -n4 as
-// -n 4, -min_n as -min-n, and a long dash as a short one. What belongs to a program
-// that is to run stays as it is.
+// Respell normalizes the options in args for the parser: -n4 becomes -n 4, -min_n becomes -min-n, and a
+// typographic dash a hyphen. The arguments of a program to be launched are left unchanged.
 func Respell(c *cli.Command, args []string) []string {
 	var out []string
 	for len(args) > 0 {
@@ -164,7 +163,7 @@ func isOption(arg string) bool {
 	return name != arg && unicode.IsLetter(first)
 }
 
-// respell does it for one option, and reports whether its value is the next word.
+// respell normalizes one option, and reports whether its value is the next argument.
 func respell(c *cli.Command, arg string) (words []string, needsValue bool) {
 	name, value, given := strings.Cut(strings.TrimLeft(arg, dashes), "=")
 	for _, name := range []string{name, strings.ReplaceAll(name, "_", "-")} {
@@ -201,7 +200,7 @@ func takesValue(f cli.Flag) bool {
 
 // Nearest returns the name of which word is a likely misspelling; "" if there is none.
 func Nearest(word string, names []string) string {
-	best, least := "", min(2, (len(word)-1)/2) // of three letters one may be wrong
+	best, least := "", min(2, (len(word)-1)/2) // words of 3 or 4 letters may have one error, longer ones two
 	for _, name := range names {
 		if d := distance(word, name); d <= least && (best == "" || d < least) {
 			best, least = name, d
@@ -234,7 +233,7 @@ func distance(a, b string) int {
 	return rows[len(a)][len(b)]
 }
 
-// Version tells of which version this program is, and how and for what it was built.
+// Version returns the program's version, with the Go version and platform of the build.
 func Version() string {
 	return fmt.Sprintf("%s (%s, %s/%s)", membership.Version(), runtime.Version(), runtime.GOOS, runtime.GOARCH)
 }

@@ -17,14 +17,14 @@ import (
 // add their layers to it. Shapes in Gorgonia are static, so a graph takes a fixed number of rows; see Refit.
 type Classifier struct {
 	Params gorgonia.Nodes
-	LogP   gorgonia.Value // rows×classes logarithms of the probabilities, after a run
-	Loss   gorgonia.Value // after a run: the sum over the rows in nats, divided by those of a shard
+	LogP   gorgonia.Value // after a run: rows×classes log-probabilities
+	Loss   gorgonia.Value // after a run: the sum over the rows, in nats, divided by the shard size
 	VM     gorgonia.VM
 	Rows   int
 
 	graph   *gorgonia.ExprGraph
 	layers  func() (logits, labels *gorgonia.Node, err error)
-	shard   int // the rows that the first graph had
+	shard   int // the shard size: the rows of the first graph
 	trained bool
 	weights map[string][]float32 // the memory of Params, by name
 }
@@ -33,7 +33,7 @@ type Classifier struct {
 // counters.
 var building sync.Mutex
 
-// Build makes the first graph: what layers adds to it, the loss, and with trained the gradients.
+// Build builds the first graph: the nodes that layers adds, the loss, and, if trained is set, the gradients.
 func (c *Classifier) Build(rows int, trained bool, layers func() (logits, labels *gorgonia.Node, err error)) error {
 	c.layers, c.shard, c.trained, c.weights = layers, rows, trained, map[string][]float32{}
 	return c.Resize(rows)
@@ -51,8 +51,8 @@ func (c *Classifier) Resize(rows int) error {
 	return c.cost(logits, labels)
 }
 
-// Refit is Resize during training: it also tells the bridge and replaces the VM. With a row for each
-// sample that this peer has in a step, it makes one pass and not one for each shard.
+// Refit is Resize during training: it also rebinds the bridge and replaces the VM. It lets a peer
+// process all its samples of a step in one pass instead of one pass per shard.
 func (c *Classifier) Refit(b *bridge.Bridge, rows int) error {
 	if err := c.Resize(rows); err != nil {
 		return err
@@ -81,7 +81,7 @@ func (c *Classifier) StartWith(params gorgonia.Nodes) {
 	c.Start(gorgonia.WithEngine(blas.Engine{}))
 }
 
-// Read takes the parameters from a file, for a classifier that is not trained.
+// Read loads the parameters from a safetensors file, for inference.
 func (c *Classifier) Read(path string, opts ...weights.Option) error {
 	all, err := bridge.Weights(c.Params)
 	if err == nil {
@@ -90,19 +90,19 @@ func (c *Classifier) Read(path string, opts ...weights.Option) error {
 	return err
 }
 
-// Input adds a node whose values are in memory, a slice that the caller fills.
+// Input adds a node backed by memory, a slice that the caller fills.
 func (c *Classifier) Input(name string, memory any, shape ...int) *gorgonia.Node {
 	t := tensor.New(tensor.WithShape(shape...), tensor.WithBacking(memory))
 	return gorgonia.NodeFromAny(c.graph, t, gorgonia.WithName(name))
 }
 
-// Initial returns the n weights that a parameter begins with.
+// An Initial returns the n initial weights of a parameter.
 type Initial func(n int) []float32
 
-// Zeros are for biases.
+// Zeros is the Initial for biases.
 func Zeros(n int) []float32 { return make([]float32, n) }
 
-// Normal draws weights with this deviation.
+// Normal returns an Initial that draws from a normal distribution with standard deviation sigma.
 func Normal(rng *rand.Rand, sigma float64) Initial {
 	return func(n int) []float32 {
 		weights := make([]float32, n)
@@ -113,7 +113,7 @@ func Normal(rng *rand.Rand, sigma float64) Initial {
 	}
 }
 
-// Param adds a parameter, with the weights that it had in the graph before.
+// Param adds a parameter. initial is used for the first graph only; after Resize the weights are kept.
 func (c *Classifier) Param(name string, initial Initial, shape ...int) *gorgonia.Node {
 	if c.weights[name] == nil {
 		c.weights[name] = initial(tensor.Shape(shape).TotalSize())

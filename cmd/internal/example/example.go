@@ -1,5 +1,5 @@
-// Package example has what cmd/mnist and cmd/charlm share, so that each of them shows only its data, its
-// model and its loop: main, the flags for files, progress lines, and the graph of a classifier.
+// Package example holds the code that cmd/mnist and cmd/charlm share, so that each shows only its data, model
+// and training loop: main, the flags for model files, progress output, and the graph of a classifier.
 package example
 
 import (
@@ -27,12 +27,12 @@ func Main(name string, run func(ctx context.Context, args []string, stdout, stde
 	}
 }
 
-// Files are the arguments that say which model is read and written, and what it is applied to.
+// Files holds the flags that name the model files to load and save, and the inputs to predict on.
 type Files struct {
 	Save, Load string       // -save, -load
 	Form       weights.Form // -form
 	Predict    bool         // -predict
-	Inputs     []string     // the arguments that are no flags: files for -predict
+	Inputs     []string     // the positional arguments: files for -predict
 }
 
 // Parse adds -form to the flags and parses args, in which files may stand anywhere among the flags. If
@@ -62,8 +62,8 @@ func (s *Files) Parse(f *flag.FlagSet, args []string, hint string) error {
 	return checkWritable(s.Save)
 }
 
-// checkWritable refuses a file that cannot be written, before training rather than after it. Its folder
-// has to be on every host, since any peer may be the one that writes.
+// checkWritable returns an error if path cannot be written, so that a run fails before training, not after.
+// The folder must exist on every host, since any peer may be the one that writes.
 func checkWritable(path string) error {
 	if path == "" {
 		return nil
@@ -99,8 +99,8 @@ func Finite(x float64) *float64 {
 // ErrNotFinite is for -predict with a model whose outputs are NaN.
 var ErrNotFinite = errors.New("the model of -load computes no numbers: some of its weights are infinite, NaN or far too large")
 
-// CheckMemory refuses a model of so many weights if training it takes more memory than this process may
-// have. The error begins with the flags that set its size.
+// CheckMemory returns an error if training a model with this many weights needs more memory than the
+// process may use. The message begins with flags, the options that set the model's size.
 func CheckMemory(flags string, weights uint64) error {
 	const bytes = 4 * 4 // the weight, its gradient, and Adam's two moments
 	if memory := blackbox.Limit(os.Getpid()); memory > 0 && weights > memory/bytes {
@@ -110,8 +110,8 @@ func CheckMemory(flags string, weights uint64) error {
 	return nil
 }
 
-// Gunzip returns the contents of r, unpacked if they begin like a gzip file. Names do not tell: browsers
-// unpack what they download, and keep its name.
+// Gunzip returns the contents of r, decompressed if they begin with gzip's magic number. The file name is
+// no guide: browsers may decompress a download and keep its name.
 func Gunzip(r io.Reader) (io.Reader, error) {
 	b := bufio.NewReader(r)
 	if head, _ := b.Peek(2); string(head) == "\x1f\x8b" {

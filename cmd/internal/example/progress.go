@@ -11,19 +11,19 @@ import (
 	bridge "github.com/ringrun/ringrun/gorgonia_bridge"
 )
 
-// A Progress counts what a training loop has done. On the peer of rank 0 it has a line printed about every
-// second. The loop calls Pass, Step and End.
+// A Progress counts the steps and samples of a training loop, and on rank 0 calls Say about once a second
+// to print a progress line. The loop calls Pass, Step and End.
 type Progress struct {
 	Group  *elastic.Group
 	Bridge *bridge.Bridge
-	Shard  int                                   // samples in a pass
+	Shard  int                                   // samples per shard
 	Say    func(perSecond float64, peers string) // prints a line
 
 	// As of the last step.
 	Position
 	Samples int    // of all peers, since the first step of this one
 	Retries uint64 // steps that were reduced again
-	Sent    uint64 // bytes that others have got from this peer
+	Sent    uint64 // bytes sent to other peers
 
 	// Set by End.
 	Seconds, PerSecond float64
@@ -40,7 +40,7 @@ type Progress struct {
 	saidSamples int       // Samples at that time
 }
 
-// A Position says where a peer is in its group and in the run. Summaries begin with it.
+// A Position is a peer's place in its group and in the run. Summaries embed it.
 type Position struct {
 	Rank   int    `json:"rank"`
 	Size   int    `json:"size"`
@@ -57,7 +57,7 @@ func (p *Progress) Pass() {
 	}
 }
 
-// Step is called after each committed step. With line it prints one at once.
+// Step is called after each committed step. If line is set, it prints a progress line immediately.
 func (p *Progress) Step(line bool) {
 	p.readGroup()
 	p.countSamples()
@@ -66,8 +66,8 @@ func (p *Progress) Step(line bool) {
 	}
 }
 
-// countSamples updates Samples. A step that was made without this peer, which was late or in reserve,
-// counts as much as the largest of its own: only the last step of an epoch is smaller.
+// countSamples updates Samples. A step that this peer missed, being late or in reserve, is assumed to be as
+// large as the largest that it took part in: only the last step of an epoch is smaller.
 func (p *Progress) countSamples() {
 	steps, passes := p.Group.Steps(), p.Bridge.Passes()
 	missed := 0.0
@@ -84,7 +84,8 @@ func (p *Progress) countSamples() {
 	p.Samples = int(math.Round((p.passes + p.missedPasses) * float64(p.Shard)))
 }
 
-// readGroup copies the numbers of the group. At the end it is too late for that: the other peers leave.
+// readGroup copies the group's rank, size and counters. Step calls it, because by the end of
+// training the other peers may have left.
 func (p *Progress) readGroup() {
 	g := p.Group
 	p.Rank, p.Size, p.Epoch, p.Steps, p.Retries = g.Rank(), g.Size(), g.View(), g.OwnSteps(), g.Retries()
@@ -130,8 +131,7 @@ func (p *Progress) End() {
 	p.PerSecond = float64(p.Samples) / p.Seconds
 }
 
-// Report prints the summary. If the run was stopped early, the peer of rank 0 also says on stderr how
-// far it has come.
+// Report prints the summary. If this peer has rank 0 and stopped early, it also prints the last step to stderr.
 func (p *Progress) Report(stdout, stderr io.Writer, summary fmt.Stringer) error {
 	err := outcome.Print(stdout, summary)
 	if err == nil && p.Rank == 0 && p.Drained {

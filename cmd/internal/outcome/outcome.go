@@ -1,5 +1,5 @@
-// Package outcome writes and reads the summary, the last line of a worker. It is a JSON object for
-// programs, with a few words for people in it if ringrun shows the output on a terminal.
+// Package outcome writes and parses a worker's last line of output: "summary " and a JSON object. When
+// ringrun's output is a terminal, the object has an extra field "text", which ringrun shows instead.
 package outcome
 
 import (
@@ -12,13 +12,13 @@ import (
 	"golang.org/x/term"
 )
 
-// TerminalEnv names the variable that ringrun sets where people read what its workers print.
+// TerminalEnv names the variable that ringrun sets for its workers when its output is a terminal.
 const TerminalEnv = "RINGRUN_TERMINAL"
 
 const prefix = "summary "
 
-// Print writes the line. On a terminal people get s.String() instead: from ringrun at the end, once for
-// all workers; from a program that runs alone, at once.
+// Print writes the summary line for s. If w is itself a terminal, it writes s.String() instead. If
+// TerminalEnv is set, it adds s.String() as the field "text", which ringrun prints once for all workers.
 func Print(w io.Writer, s fmt.Stringer) error {
 	if f, ok := w.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
 		_, err := fmt.Fprintf(w, "done: %s\n", s)
@@ -39,8 +39,7 @@ func Print(w io.Writer, s fmt.Stringer) error {
 	return err
 }
 
-// Text returns what a line says to people. It is false for all other lines, and for summaries that
-// say nothing to them.
+// Text returns the field "text" of a summary line. It returns false for other lines, and if the field is empty.
 func Text(line []byte) (string, bool) {
 	object, ok := bytes.CutPrefix(line, []byte(prefix))
 	if !ok {

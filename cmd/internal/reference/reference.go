@@ -1,5 +1,5 @@
-// Package reference writes docs/reference.md, for tests: a section for each program, made
-// of the options that it has.
+// Package reference generates and checks docs/reference.md. Each program has a test that renders its
+// options as Markdown tables with this package, and passes the text to Check.
 package reference
 
 import (
@@ -14,8 +14,8 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// Check wants the section of a program to be text. With REFERENCE=write in the
-// environment, as go generate ./docs has it, it writes the section.
+// Check fails the test unless the program's section of docs/reference.md equals text. With REFERENCE=write
+// in the environment, which go generate ./docs sets, it rewrites the section instead.
 func Check(t *testing.T, program, text string) {
 	t.Helper()
 	const file = "../../docs/reference.md" // from the folder of a program
@@ -38,7 +38,7 @@ func Check(t *testing.T, program, text string) {
 	}
 }
 
-// Commands has a table for each command; those with the same options share one.
+// Commands renders a table of options for each command. Consecutive commands with the same options share one.
 func Commands(name string, all []*cli.Command) string {
 	var b strings.Builder
 	last := ""
@@ -56,7 +56,7 @@ func Commands(name string, all []*cli.Command) string {
 	return b.String() + last
 }
 
-// Options is a table of options and what they are good for.
+// Options renders settings as a table of option, default and help.
 func Options(t settings.Table) string {
 	var b strings.Builder
 	for i, s := range t {
@@ -68,7 +68,7 @@ func Options(t settings.Table) string {
 	return b.String()
 }
 
-// optionsOf returns the rows that options were made of; the parser's own have none.
+// optionsOf returns the settings behind flags made by package cmdline, and skips other flags.
 func optionsOf(flags []cli.Flag) (t settings.Table) {
 	for _, f := range flags {
 		if row := reflect.ValueOf(f).Elem().FieldByName("Setting"); row.IsValid() {
@@ -78,7 +78,7 @@ func optionsOf(flags []cli.Flag) (t settings.Table) {
 	return t
 }
 
-// Example reads what an example program says with -h.
+// Example parses the -h output of an example program into settings.
 func Example(usage string) (t settings.Table) {
 	for _, m := range exampleFlag.FindAllStringSubmatch(usage, -1) {
 		t = append(t, settings.Setting{Flag: m[1], Help: m[2], Default: strings.Trim(m[3], `"`)})
@@ -89,7 +89,7 @@ func Example(usage string) (t settings.Table) {
 // exampleFlag matches an option as package flag prints it.
 var exampleFlag = regexp.MustCompile(`(?m)^  -(\S+).*\n?    \t(.*?)(?: \(default ([^ ]+)\))?$`)
 
-// Code is a word as code.
+// Code renders s as inline code, unless it is empty.
 func Code(s string) string {
 	if s == "" {
 		return ""
@@ -99,7 +99,7 @@ func Code(s string) string {
 
 var placeholder = regexp.MustCompile("`([^`]*)`")
 
-// Option is how it is written, with what stands for its value.
+// Option renders a setting's flag, with the placeholder for its value.
 func Option(s settings.Setting) string {
 	if s.Flag == "" {
 		return ""
@@ -111,7 +111,7 @@ func Option(s settings.Setting) string {
 	return Code(name)
 }
 
-// Help is the help of a setting with its limits and its other names.
+// Help renders a setting's help text, with its limits and aliases.
 func Help(s settings.Setting) string {
 	text := placeholder.ReplaceAllStringFunc(s.Usage(), func(m string) string {
 		if strings.Contains(m, "|") {
