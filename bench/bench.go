@@ -183,10 +183,10 @@ func Label(transport, codec string) string {
 	return "ringrun-" + transport + "-" + codec
 }
 
-func rate(gb float64, d time.Duration) float64 { return share(gb, d.Seconds()) }
+func rate(gb float64, d time.Duration) float64 { return ratio(gb, d.Seconds()) }
 
-// share returns a/b, or 0 if b is 0, because JSON has no infinity.
-func share(a, b float64) float64 {
+// ratio returns a/b, or 0 if b is 0, because JSON has no infinity.
+func ratio(a, b float64) float64 {
 	if b == 0 {
 		return 0
 	}

@@ -32,9 +32,9 @@ type ContestResult struct {
 	Ratio     float64            `json:"choice_over_best"` // time of the chosen algorithm over the best one's
 }
 
-// wholeMost limits peers² × vector bytes, the total memory needed if every peer collects every vector.
+// maxWholeBytes limits peers² × vector bytes, the total memory needed if every peer collects every vector.
 // Above it only Ring and Auto are timed.
-const wholeMost = 512 << 20
+const maxWholeBytes = 512 << 20
 
 // Run executes this peer's part of the contest; see Job.Run.
 func (t Contest) Run(ctx context.Context, c Comm, report func(Result), progress func(string)) error {
@@ -66,7 +66,7 @@ func (t Contest) size(ctx context.Context, c Comm, x allreduce.Vector) (ContestR
 	r := ContestResult{Size: c.Size(), Transport: t.Transport, Bytes: bytes, US: map[string]float64{}, Choice: c.Choice(x).String()}
 	turns := []allreduce.Algorithm{allreduce.Auto}
 	for _, a := range c.Algorithms() {
-		if a == allreduce.Ring || c.Size()*c.Size()*bytes <= wholeMost {
+		if a == allreduce.Ring || c.Size()*c.Size()*bytes <= maxWholeBytes {
 			turns = append(turns, a)
 		}
 	}
@@ -138,9 +138,9 @@ func (r ContestResult) WriteRow(w io.Writer) {
 	for _, name := range contestants {
 		cell := "-"
 		if us, ok := r.US[name]; ok {
-			cell = figure(us)
+			cell = formatNumber(us)
 		}
 		fmt.Fprintf(w, " %14s", cell)
 	}
-	fmt.Fprintf(w, " %12s %14s %14s %6.2f\n", figure(r.AutoUS), r.Choice, r.Best, r.Ratio)
+	fmt.Fprintf(w, " %12s %14s %14s %6.2f\n", formatNumber(r.AutoUS), r.Choice, r.Best, r.Ratio)
 }

@@ -119,8 +119,8 @@ func compare(results []KernelResult) {
 		}
 	}
 	for i, r := range results {
-		results[i].OfCopy = share(r.Traffic, copied)
-		results[i].OfBest = share(r.Traffic, best)
+		results[i].OfCopy = ratio(r.Traffic, copied)
+		results[i].OfBest = ratio(r.Traffic, best)
 	}
 }
 

@@ -47,9 +47,9 @@ type Launch struct {
 // A Netns is a network namespace and an address in it.
 type Netns struct{ Name, Addr string }
 
-// An order is the message that a worker reads from its standard input. The input then stays open as long
+// A jobMessage is the message that a worker reads from its standard input. The input then stays open as long
 // as the launching process lives.
-type order struct {
+type jobMessage struct {
 	Peers int `json:"peers"`
 	Job   Job `json:"job"`
 }
@@ -79,7 +79,7 @@ func (l Launch) Run(ctx context.Context) error {
 	g.ctx, g.stop = context.WithCancelCause(ctx)
 	defer g.stop(nil)
 	l.Progress(fmt.Sprintf("starting %d peers", l.Peers))
-	if addr, ok := g.founded(g.start(0, "")); ok {
+	if addr, ok := g.waitForFounder(g.start(0, "")); ok {
 		for i := 1; i < l.Peers; i++ {
 			g.start(i, addr)
 		}
@@ -106,8 +106,8 @@ type group struct {
 
 var errFailed = errors.New("bench: a peer failed")
 
-// founded waits for the founder's address. ended is closed if the founder exits.
-func (g *group) founded(ended <-chan struct{}) (addr string, ok bool) {
+// waitForFounder waits for the founder's address. ended is closed if the founder exits.
+func (g *group) waitForFounder(ended <-chan struct{}) (addr string, ok bool) {
 	t := time.NewTimer(g.founding)
 	defer t.Stop()
 	select {
@@ -181,7 +181,7 @@ func (g *group) readEvents(r io.Reader) error {
 			err = fmt.Errorf("said %q, which is no line of a peer", s.Text())
 			continue
 		}
-		g.pass(n)
+		g.forward(n)
 		if n.Error != "" {
 			err = errors.New(n.Error)
 		}
@@ -189,8 +189,8 @@ func (g *group) readEvents(r io.Reader) error {
 	return errors.Join(err, s.Err())
 }
 
-// pass forwards an event to the Progress and Report callbacks, one at a time.
-func (g *group) pass(n launchEvent) {
+// forward hands an event to the Progress and Report callbacks, one at a time.
+func (g *group) forward(n launchEvent) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if n.Progress != "" {
@@ -215,7 +215,7 @@ type worker struct {
 // spawn starts peer i and sends it the job. When the group's context ends, the worker's
 // standard input is closed, and after graceTimeout it is killed.
 func (g *group) spawn(i int, founder string) (*worker, error) {
-	input, err := json.Marshal(order{Peers: g.Peers, Job: g.Job})
+	input, err := json.Marshal(jobMessage{Peers: g.Peers, Job: g.Job})
 	if err != nil {
 		return nil, err
 	}
@@ -351,7 +351,7 @@ func Serve(ctx context.Context, in io.Reader, out io.Writer, wrap func(Comm) Com
 	lines := bufio.NewReader(in)
 	line, err := lines.ReadBytes('\n')
 	if err == nil {
-		err = json.Unmarshal(line, &p.order)
+		err = json.Unmarshal(line, &p.jobMessage)
 	}
 	if err != nil {
 		return p.end(fmt.Errorf("bench: read the job: %w", err))
@@ -374,7 +374,7 @@ func Serve(ctx context.Context, in io.Reader, out io.Writer, wrap func(Comm) Com
 
 // peer is a Serve in progress.
 type peer struct {
-	order
+	jobMessage
 	wrap func(Comm) Comm
 
 	mu  sync.Mutex // guards out
@@ -384,18 +384,18 @@ type peer struct {
 // end reports err, if any, to the launcher, and returns it.
 func (p *peer) end(err error) error {
 	if err != nil {
-		p.say(launchEvent{Error: err.Error()})
+		p.send(launchEvent{Error: err.Error()})
 	}
 	return err
 }
 
-func (p *peer) say(n launchEvent) {
+func (p *peer) send(n launchEvent) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	_ = p.out.Encode(n) // if that fails the launcher is gone, and in has ended too
 }
 
-func (p *peer) report(r Result) { p.say(launchEvent{Result: &r}) }
+func (p *peer) report(r Result) { p.send(launchEvent{Result: &r}) }
 
 // train runs the job as one step of training. The step is not repeated when the group
 // changes: an interrupted measurement is an error.
@@ -441,7 +441,7 @@ func (p *peer) measure(ctx context.Context, c *allreduce.Comm, alloc func(bytes 
 	if p.Job.Sweep != nil {
 		p.Job.Sweep.Alloc = alloc
 	}
-	return p.Job.Run(ctx, measured, p.report, func(s string) { p.say(launchEvent{Progress: s}) })
+	return p.Job.Run(ctx, measured, p.report, func(s string) { p.send(launchEvent{Progress: s}) })
 }
 
 // stateless is the State of peers that share no model.

@@ -77,7 +77,7 @@ func (r MatrixResult) Write(w io.Writer) {
 	r.table(w, "# MB/s each way, both at once", r.MBps)
 	r.table(w, "# us for an exchange of 4 bytes", r.Latency)
 	if r.Size > 1 {
-		fmt.Fprintf(w, "# slowest link of the ring: %s MB/s; in the order %v: %s MB/s\n", figure(r.Slowest), r.Order, figure(r.Best))
+		fmt.Fprintf(w, "# slowest link of the ring: %s MB/s; in the order %v: %s MB/s\n", formatNumber(r.Slowest), r.Order, formatNumber(r.Best))
 	}
 }
 
@@ -92,7 +92,7 @@ func (r MatrixResult) table(w io.Writer, head string, cells [][]float64) {
 		for to, x := range row {
 			cell := "-"
 			if to != from {
-				cell = figure(x)
+				cell = formatNumber(x)
 			}
 			fmt.Fprintf(w, " %8s", cell)
 		}
@@ -185,9 +185,9 @@ func (m Meeting) ask(ctx context.Context, c *allreduce.Comm, g *elastic.Group, b
 }
 
 const (
-	firstSum = 256 << 10   // bytes of the first vector
-	mostSum  = 64 << 20    // bytes of the largest
-	sumTime  = time.Second // long enough to saturate a link
+	firstProbeBytes = 256 << 10   // bytes of the first vector
+	maxProbeBytes   = 64 << 20    // bytes of the largest
+	probeTime       = time.Second // long enough to saturate a link
 )
 
 // pairRate returns the bandwidth between two ranks, in bytes per second in each direction. All
@@ -208,17 +208,17 @@ func pairRate(ctx context.Context, c *allreduce.Comm, ranks []int) (float64, err
 	return rate[0], err
 }
 
-// measureRate all-reduces growing vectors until one takes sumTime, and returns its rate.
+// measureRate all-reduces growing vectors until one takes probeTime, and returns its rate.
 // In an all-reduce between two peers, each sends one vector's worth of bytes.
 func measureRate(ctx context.Context, pair *allreduce.Comm) (float64, error) {
-	for bytes := firstSum; ; bytes *= 4 {
+	for bytes := firstProbeBytes; ; bytes *= 4 {
 		begun := time.Now()
 		if err := pair.AllReduce(ctx, allreduce.Of(make([]float32, bytes/4)), allreduce.Sum); err != nil {
 			return 0, err
 		}
 		took := time.Since(begun)
 		enough := []int32{0}
-		if took >= sumTime || bytes >= mostSum {
+		if took >= probeTime || bytes >= maxProbeBytes {
 			enough[0] = 1
 		}
 		if err := pair.Broadcast(ctx, allreduce.Of(enough), 0); err != nil {

@@ -116,9 +116,9 @@ func (m Model) backward(total time.Duration) (order []int, done []time.Duration)
 	return order, done
 }
 
-// conv builds the layers of a convolutional network. It tracks the size of the feature
+// convBuilder builds the layers of a convolutional network. It tracks the size of the feature
 // map, which determines how often a kernel is applied.
-type conv struct {
+type convBuilder struct {
 	layers []Layer
 	h, w   int
 }
@@ -128,18 +128,18 @@ type window struct{ kh, kw, stride, ph, pw int }
 
 func square(k, stride, pad int) window { return window{k, k, stride, pad, pad} }
 
-func (c *conv) add(name string, work int, tensors ...Tensor) {
+func (c *convBuilder) add(name string, work int, tensors ...Tensor) {
 	c.layers = append(c.layers, Layer{Name: name, Tensors: tensors, Work: float64(work)})
 }
 
 // slide sets the size of the feature map to the output size of w.
-func (c *conv) slide(w window) {
+func (c *convBuilder) slide(w window) {
 	c.h = (c.h+2*w.ph-w.kh)/w.stride + 1
 	c.w = (c.w+2*w.pw-w.kw)/w.stride + 1
 }
 
 // normed adds a convolution without bias and its batch normalisation.
-func (c *conv) normed(name string, in, out int, w window) {
+func (c *convBuilder) normed(name string, in, out int, w window) {
 	c.slide(w)
 	kernel, pixels := in*out*w.kh*w.kw, c.h*c.w
 	c.add(name, kernel*pixels, Tensor{"weight", kernel})
@@ -147,20 +147,20 @@ func (c *conv) normed(name string, in, out int, w window) {
 }
 
 // aside runs f, which adds a side branch, and then restores the size of the feature map.
-func (c *conv) aside(f func()) {
+func (c *convBuilder) aside(f func()) {
 	h, w := c.h, c.w
 	f()
 	c.h, c.w = h, w
 }
 
-func (c *conv) dense(name string, in, out int) {
+func (c *convBuilder) dense(name string, in, out int) {
 	c.add(name, in*out, Tensor{"weight", in * out}, Tensor{"bias", out})
 }
 
 // resnet returns the bottleneck residual network with the given number of blocks in each of its four
 // stages, for 224x224 images (He et al., 2015; the stride is in the 3x3 convolution).
 func resnet(blocks ...int) []Layer {
-	c := &conv{h: 224, w: 224}
+	c := &convBuilder{h: 224, w: 224}
 	c.normed("stem", 3, 64, square(7, 2, 3))
 	c.slide(square(3, 2, 1))
 	in := 64
@@ -187,7 +187,7 @@ func resnet(blocks ...int) []Layer {
 
 // vgg16 returns configuration D of Simonyan and Zisserman (2014), for 224x224 images.
 func vgg16() []Layer {
-	c := &conv{h: 224, w: 224}
+	c := &convBuilder{h: 224, w: 224}
 	in := 3
 	for stage, widths := range [][]int{{64, 64}, {128, 128}, {256, 256, 256}, {512, 512, 512}, {512, 512, 512}} {
 		for i, out := range widths {
@@ -205,8 +205,8 @@ func vgg16() []Layer {
 	return c.layers
 }
 
-// link is one convolution of a branch: its output channels and window.
-type link struct {
+// convSpec is one convolution of a branch: its output channels and window.
+type convSpec struct {
 	out int
 	w   window
 }
@@ -223,7 +223,7 @@ var (
 )
 
 // chain adds convolutions in sequence and returns the number of output channels.
-func (c *conv) chain(name string, in int, links ...link) int {
+func (c *convBuilder) chain(name string, in int, links ...convSpec) int {
 	for i, l := range links {
 		c.normed(fmt.Sprintf("%s.%d", name, i), in, l.out, l.w)
 		in = l.out
@@ -233,7 +233,7 @@ func (c *conv) chain(name string, in int, links ...link) int {
 
 // branches adds parallel chains on the same input, and returns the sum of their output
 // channels. The size of the feature map is unchanged.
-func (c *conv) branches(name string, in int, chains ...[]link) int {
+func (c *convBuilder) branches(name string, in int, chains ...[]convSpec) int {
 	sum := 0
 	for i, links := range chains {
 		c.aside(func() { sum += c.chain(fmt.Sprintf("%s.branch%d", name, i), in, links...) })
@@ -243,7 +243,7 @@ func (c *conv) branches(name string, in int, chains ...[]link) int {
 
 // halved adds a downsampling module: parallel chains that end in the window half, and a
 // pooling branch that keeps its channels.
-func (c *conv) halved(name string, in int, chains ...[]link) int {
+func (c *convBuilder) halved(name string, in int, chains ...[]convSpec) int {
 	out := c.branches(name, in, chains...) + in
 	c.slide(half)
 	return out
@@ -252,31 +252,31 @@ func (c *conv) halved(name string, in int, chains ...[]link) int {
 // inception3 returns Inception v3 (Szegedy et al., 2015) for 299x299 images,
 // without the auxiliary classifier.
 func inception3() []Layer {
-	c := &conv{h: 299, w: 299}
-	in := c.chain("stem", 3, link{32, half}, link{32, square(3, 1, 0)}, link{64, box})
+	c := &convBuilder{h: 299, w: 299}
+	in := c.chain("stem", 3, convSpec{32, half}, convSpec{32, square(3, 1, 0)}, convSpec{64, box})
 	c.slide(half)
-	in = c.chain("stem2", in, link{80, dot}, link{192, square(3, 1, 0)})
+	in = c.chain("stem2", in, convSpec{80, dot}, convSpec{192, square(3, 1, 0)})
 	c.slide(half)
 	for i, pool := range []int{32, 64, 64} {
 		in = c.branches(fmt.Sprintf("a%d", i), in,
-			[]link{{64, dot}},
-			[]link{{48, dot}, {64, square(5, 1, 2)}},
-			[]link{{64, dot}, {96, box}, {96, box}},
-			[]link{{pool, dot}})
+			[]convSpec{{64, dot}},
+			[]convSpec{{48, dot}, {64, square(5, 1, 2)}},
+			[]convSpec{{64, dot}, {96, box}, {96, box}},
+			[]convSpec{{pool, dot}})
 	}
 	in = c.halved("b", in,
-		[]link{{384, half}},
-		[]link{{64, dot}, {96, box}, {96, half}})
+		[]convSpec{{384, half}},
+		[]convSpec{{64, dot}, {96, box}, {96, half}})
 	for i, mid := range []int{128, 160, 160, 192} {
 		in = c.branches(fmt.Sprintf("c%d", i), in,
-			[]link{{192, dot}},
-			[]link{{mid, dot}, {mid, row7}, {192, col7}},
-			[]link{{mid, dot}, {mid, col7}, {mid, row7}, {mid, col7}, {192, row7}},
-			[]link{{192, dot}})
+			[]convSpec{{192, dot}},
+			[]convSpec{{mid, dot}, {mid, row7}, {192, col7}},
+			[]convSpec{{mid, dot}, {mid, col7}, {mid, row7}, {mid, col7}, {192, row7}},
+			[]convSpec{{192, dot}})
 	}
 	in = c.halved("d", in,
-		[]link{{192, dot}, {320, half}},
-		[]link{{192, dot}, {192, row7}, {192, col7}, {192, half}})
+		[]convSpec{{192, dot}, {320, half}},
+		[]convSpec{{192, dot}, {192, row7}, {192, col7}, {192, half}})
 	for i := range 2 {
 		in = c.fan(fmt.Sprintf("e%d", i), in)
 	}
@@ -285,46 +285,46 @@ func inception3() []Layer {
 }
 
 // fan adds Inception's last kind of module, in which two branches fork into a 1x3 and a 3x1 convolution.
-func (c *conv) fan(name string, in int) int {
-	out := c.branches(name, in, []link{{320, dot}}, []link{{192, dot}})
-	for i, stem := range [][]link{{{384, dot}}, {{448, dot}, {384, box}}} {
+func (c *convBuilder) fan(name string, in int) int {
+	out := c.branches(name, in, []convSpec{{320, dot}}, []convSpec{{192, dot}})
+	for i, stem := range [][]convSpec{{{384, dot}}, {{448, dot}, {384, box}}} {
 		fork := fmt.Sprintf("%s.fork%d", name, i)
 		mid := c.chain(fork, in, stem...)
-		out += c.branches(fork, mid, []link{{384, row3}}, []link{{384, col3}})
+		out += c.branches(fork, mid, []convSpec{{384, row3}}, []convSpec{{384, col3}})
 	}
 	return out
 }
 
-// text builds the layers of a transformer, for a given sequence length and model width.
-type text struct {
+// transformerBuilder builds the layers of a transformer, for a given sequence length and model width.
+type transformerBuilder struct {
 	layers        []Layer
 	tokens, width int
 }
 
-func (t *text) add(name string, workPerToken int, tensors ...Tensor) {
+func (t *transformerBuilder) add(name string, workPerToken int, tensors ...Tensor) {
 	t.layers = append(t.layers, Layer{Name: name, Tensors: tensors, Work: float64(workPerToken * t.tokens)})
 }
 
 // table adds an embedding table. A lookup costs almost no work.
-func (t *text) table(name string, rows int) {
+func (t *transformerBuilder) table(name string, rows int) {
 	t.add(name, t.width, Tensor{"weight", rows * t.width})
 }
 
-func (t *text) dense(name string, in, out int) {
+func (t *transformerBuilder) dense(name string, in, out int) {
 	t.add(name, in*out, Tensor{"weight", in * out}, Tensor{"bias", out})
 }
 
-func (t *text) norm(name string) {
+func (t *transformerBuilder) norm(name string) {
 	t.add(name, t.width, Tensor{"weight", t.width}, Tensor{"bias", t.width})
 }
 
 // attend adds the attention products, which cost work but have no parameters.
-func (t *text) attend(name string) { t.add(name, 2*t.tokens*t.width) }
+func (t *transformerBuilder) attend(name string) { t.add(name, 2*t.tokens*t.width) }
 
 // bert returns BERT base, uncased, with its pooler (Devlin et al., 2018), for
 // sequences of 128 tokens.
 func bert() []Layer {
-	t := &text{tokens: 128, width: 768}
+	t := &transformerBuilder{tokens: 128, width: 768}
 	t.table("word", 30522)
 	t.table("position", 512)
 	t.table("segment", 2)
@@ -352,7 +352,7 @@ func bert() []Layer {
 // the forward pass, but its gradient is complete only at the very end of the
 // backward pass, with the embedding's.
 func gpt2() []Layer {
-	t := &text{tokens: 1024, width: 768}
+	t := &transformerBuilder{tokens: 1024, width: 768}
 	const vocabulary = 50257
 	t.table("word", vocabulary)
 	t.table("position", 1024)

@@ -32,7 +32,7 @@ type Perceptron struct {
 	Gonum  bool          `json:"gonum"`  // use gonum's BLAS instead of ringrun's
 
 	Filters   []int  `json:"filters"`   // channels of 3×3 convolutions, each with ReLU and 2×2 max pooling, on a square image
-	Embedding int    `json:"embedding"` // embedding width; the input is then Widths[0] tokens, and the classes are the vocabulary
+	Embedding int    `json:"embedding"` // its width; the input is then Widths[0] tokens, with the classes as vocabulary
 	Solver    string `json:"solver"`    // one of Solvers; default: sgd
 	Foreign   bool   `json:"foreign"`   // use Gorgonia's own solver, wrapped, instead of ringrun's
 }
@@ -102,7 +102,7 @@ func (p Perceptron) result(peers int, loss float64, t stepTimes) *TrainResult {
 	if p.Gonum {
 		r.Peer = "ringrun-gonum"
 	}
-	r.Rate = share(float64(len(t.steps)*p.Batch*peers), t.wall.Seconds())
+	r.Rate = ratio(float64(len(t.steps)*p.Batch*peers), t.wall.Seconds())
 	return r
 }
 

@@ -102,8 +102,8 @@ func (r SizeResult) WriteRow(w io.Writer) {
 		note = "  compressed between sites"
 	}
 	fmt.Fprintf(w, " %12d %12d %8s %8s %12s %8s %8s %17s %8s %8d%s\n",
-		r.Bytes, r.Count, r.Type, r.Op, figure(r.MedianUS), figure(r.AlgGBps), figure(r.BusGBps),
-		figure(r.BusLow)+" - "+figure(r.BusHigh), figure(r.CPUPerGB), r.Errors, note)
+		r.Bytes, r.Count, r.Type, r.Op, formatNumber(r.MedianUS), formatNumber(r.AlgGBps), formatNumber(r.BusGBps),
+		formatNumber(r.BusLow)+" - "+formatNumber(r.BusHigh), formatNumber(r.CPUPerGB), r.Errors, note)
 }
 
 // StepHeader writes the table header for StepResult.WriteRow.
@@ -117,12 +117,12 @@ func StepHeader(w io.Writer) {
 // WriteRow writes one line of the table.
 func (r StepResult) WriteRow(w io.Writer) {
 	fmt.Fprintf(w, " %11s %6d %10s %17s %10.3f %10s %10s %8s %8s %8d\n",
-		r.Model, r.Size, figure(r.StepMS), figure(r.StepLow)+" - "+figure(r.StepHigh), r.Efficiency,
-		figure(r.CommMS), figure(r.ExposedMS), figure(r.BusGBps), figure(r.CPUPerGB), r.Errors)
+		r.Model, r.Size, formatNumber(r.StepMS), formatNumber(r.StepLow)+" - "+formatNumber(r.StepHigh), r.Efficiency,
+		formatNumber(r.CommMS), formatNumber(r.ExposedMS), formatNumber(r.BusGBps), formatNumber(r.CPUPerGB), r.Errors)
 }
 
-// figure formats x with about three or four significant digits.
-func figure(x float64) string {
+// formatNumber formats x with about three or four significant digits.
+func formatNumber(x float64) string {
 	digits := 0
 	switch {
 	case x == 0:

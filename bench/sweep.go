@@ -114,7 +114,7 @@ func largestSize(sizes []int, t allreduce.Type) (most int, err error) {
 // size checks and measures one size.
 func (s *sweep) size(ctx context.Context, bytes int) (SizeResult, error) {
 	n := bytes / s.width
-	s.say("%s: checking the result", FormatSize(bytes))
+	s.reportProgress("%s: checking the result", FormatSize(bytes))
 	wrong, err := s.check(ctx, n)
 	if err != nil {
 		return SizeResult{}, err
@@ -231,7 +231,7 @@ func (s *sweep) calibrate(ctx context.Context, n int) (int, error) {
 func (s *sweep) rounds(ctx context.Context, n, iters int) (measured, error) {
 	var m measured
 	for try := 1; len(m.times) < s.Rounds; try++ {
-		s.say("%s: round %d of %d, %d operations", FormatSize(n*s.width), len(m.times)+1, s.Rounds, iters)
+		s.reportProgress("%s: round %d of %d, %d operations", FormatSize(n*s.width), len(m.times)+1, s.Rounds, iters)
 		r, err := round(ctx, s.c, func() ([]time.Duration, error) {
 			return s.run(ctx, n, iters, make([]time.Duration, 0, iters))
 		})
@@ -239,7 +239,7 @@ func (s *sweep) rounds(ctx context.Context, n, iters int) (measured, error) {
 			return m, err
 		}
 		if r.foreign/r.wall > s.MaxForeign && try < s.Rounds*s.MaxTries {
-			s.say("%s: others used %.2f processors; once more", FormatSize(n*s.width), r.foreign/r.wall)
+			s.reportProgress("%s: others used %.2f processors; once more", FormatSize(n*s.width), r.foreign/r.wall)
 			if err := pause(ctx, disturbance); err != nil {
 				return m, err
 			}
@@ -270,10 +270,10 @@ func (s *sweep) result(bytes, wrong, iters int, m measured) SizeResult {
 		BusGBps:  bus * rate(gb, sp.Median),
 		BusLow:   bus * rate(gb, sp.High),
 		BusHigh:  bus * rate(gb, sp.Low),
-		CPUPerGB: share(m.cpu, gb*ops),
-		CPUs:     share(m.cpu, m.wall),
-		Foreign:  share(m.foreign, m.wall),
-		Steal:    share(m.steal, m.wall),
+		CPUPerGB: ratio(m.cpu, gb*ops),
+		CPUs:     ratio(m.cpu, m.wall),
+		Foreign:  ratio(m.foreign, m.wall),
+		Steal:    ratio(m.steal, m.wall),
 		Iters:    iters, Rounds: len(m.times),
 		Errors:    wrong,
 		OK:        wrong == 0,
@@ -292,7 +292,7 @@ func (s Sweep) Label() string {
 	return Label(s.Transport, s.Codec)
 }
 
-func (s *sweep) say(format string, args ...any) {
+func (s *sweep) reportProgress(format string, args ...any) {
 	if s.c.Rank() == 0 {
 		s.progress(fmt.Sprintf(format, args...))
 	}

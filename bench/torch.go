@@ -94,8 +94,8 @@ func (t *Torch) Train(ctx context.Context, p Perceptron, peers int) (TrainResult
 
 func (t *Torch) run(ctx context.Context, p Perceptron, rank, peers int, store string) ([]byte, error) {
 	number := func(x float64) string { return strconv.FormatFloat(x, 'g', -1, 64) }
-	cmd := torchCommand(ctx, t.Python, t.script, "--widths", listed(p.Widths), "--batch", strconv.Itoa(p.Batch),
-		"--filters", listed(p.Filters), "--embedding", strconv.Itoa(p.Embedding), "--solver", p.Solver,
+	cmd := torchCommand(ctx, t.Python, t.script, "--widths", joinInts(p.Widths), "--batch", strconv.Itoa(p.Batch),
+		"--filters", joinInts(p.Filters), "--embedding", strconv.Itoa(p.Embedding), "--solver", p.Solver,
 		"--seconds", number(p.Time.Seconds()), "--warmup", strconv.Itoa(p.Warmup), "--rate", number(p.Rate),
 		"--rank", strconv.Itoa(rank), "--world", strconv.Itoa(peers), "--store", store)
 	var stdout, stderr bytes.Buffer
@@ -116,7 +116,7 @@ func (t *Torch) run(ctx context.Context, p Perceptron, rank, peers int, store st
 	return bytes.TrimSpace(stdout.Bytes()), nil
 }
 
-func listed(numbers []int) string {
+func joinInts(numbers []int) string {
 	words := make([]string, len(numbers))
 	for i, n := range numbers {
 		words[i] = strconv.Itoa(n)

@@ -129,7 +129,7 @@ func (r Rival) Build(ctx context.Context, dir string) (program string, err error
 // Run runs the benchmark once and returns a result per size. Its processes do not outlive ctx.
 func (r Rival) Run(ctx context.Context, program string, peers int, s Sweep) ([]SizeResult, error) {
 	s = s.withDefaults()
-	args := append(r.args(program, peers), "--peer", r.Name, "--sizes", listed(s.Sizes),
+	args := append(r.args(program, peers), "--peer", r.Name, "--sizes", joinInts(s.Sizes),
 		"--rounds", strconv.Itoa(s.Rounds), "--min-time", strconv.FormatFloat(s.MinTime.Seconds(), 'f', -1, 64),
 		"--max-foreign", strconv.FormatFloat(s.MaxForeign, 'f', -1, 64), "--max-tries", strconv.Itoa(s.MaxTries))
 	if r.source == glooSource { // otherwise the program creates its own directory, and leaks it if killed
@@ -258,5 +258,5 @@ func CompareHeader(w io.Writer) {
 // WriteRow writes one line of the table.
 func (c Comparison) WriteRow(w io.Writer) {
 	fmt.Fprintf(w, " %12d %12s %18s %12s %8s %17s\n",
-		c.Bytes, figure(c.OursUS), c.Best, figure(c.BestUS), figure(c.Ratio), figure(c.Low)+" - "+figure(c.High))
+		c.Bytes, formatNumber(c.OursUS), c.Best, formatNumber(c.BestUS), formatNumber(c.Ratio), formatNumber(c.Low)+" - "+formatNumber(c.High))
 }

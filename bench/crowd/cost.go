@@ -94,31 +94,31 @@ func Plot(file string, rows []Row) error {
 // The formulas below follow the schedules of packages ring and allreduce. TestSchedule
 // compares them with the simulation.
 
-// few is the largest group that gathers and broadcasts around the ring instead of over chords.
-const few = 4
+// maxRingOnly is the largest group that gathers and broadcasts around the ring instead of over chords.
+const maxRingOnly = 4
 
-// gathered returns the cost of an all-gather of blob bytes per peer. Over chords it costs
+// gatherCost returns the cost of an all-gather of blob bytes per peer. Over chords it costs
 // as much as an all-reduce whose vector is a blob with a length byte.
-func (l Links) gathered(size, blob int) (c Cost) {
-	if size > few {
-		return l.disseminated(size, 1+blob)
+func (l Links) gatherCost(size, blob int) (c Cost) {
+	if size > maxRingOnly {
+		return l.allReduceCost(size, 1+blob)
 	}
 	for range size - 1 {
 		c.frame(blob)
-		c.MS += ms(l.way(ring.HeaderBytes + blob))
+		c.MS += ms(l.transitTime(ring.HeaderBytes + blob))
 	}
 	return c
 }
 
-// disseminated returns the cost of an all-reduce by dissemination over chords. In each round a peer
+// allReduceCost returns the cost of an all-reduce by dissemination over chords. In each round a peer
 // sends the vectors that the receiver lacks. The last round adds no time if it needs none of the
 // vectors from the round before.
-func (l Links) disseminated(size, vector int) (c Cost) {
+func (l Links) allReduceCost(size, vector int) (c Cost) {
 	for _, stride := range strides(size) {
 		vectors := min(stride, size-stride)
 		c.frame(vectors * vector)
 		if stride == 1 || vectors > stride/2 {
-			c.MS += ms(l.way(ring.HeaderBytes + vectors*vector))
+			c.MS += ms(l.transitTime(ring.HeaderBytes + vectors*vector))
 		}
 	}
 	return c
@@ -133,34 +133,34 @@ func (c *Cost) frame(body int) {
 	c.Bytes += float64(ring.HeaderBytes + body)
 }
 
-// way returns the time from sending a message to its arrival.
-func (l Links) way(bytes int) time.Duration {
+// transitTime returns the time from sending a message to its arrival.
+func (l Links) transitTime(bytes int) time.Duration {
 	return l.Latency + time.Duration(float64(bytes)/l.Rate*1e9)
 }
 
-// opened returns the cost of opening a ring whose peer IDs have name bytes. All links are opened concurrently.
-func (l Links) opened(size, name int) Cost {
+// openCost returns the cost of opening a ring whose peer IDs have name bytes. All links are opened concurrently.
+func (l Links) openCost(size, name int) Cost {
 	links := len(strides(size))
 	c := Cost{MS: 2 * ms(l.Latency), Messages: float64(links * len(handshake)), Most: links * len(handshake), Calls: float64(links)}
 	for i, bytes := range handshake {
 		if i == 0 {
 			bytes += 2 * name
 		}
-		c.MS += ms(l.way(links * bytes))
+		c.MS += ms(l.transitTime(links * bytes))
 		c.Bytes += float64(links * bytes)
 	}
 	return c
 }
 
-// passed returns the cost of a broadcast. Each peer sends an empty frame to the next, and all but the root
+// broadcastCost returns the cost of a broadcast. Each peer sends an empty frame to the next, and all but the root
 // receive the payload. Over chords it takes one hop for each bit set in the peer's distance from the root.
-func (l Links) passed(size, bytes int) Cost {
+func (l Links) broadcastCost(size, bytes int) Cost {
 	c := Cost{Most: 1 + len(strides(size))}
-	if size <= few {
-		c.Most, c.MS = 2, l.gathered(size, bytes).MS // as many hops as an all-gather
+	if size <= maxRingOnly {
+		c.Most, c.MS = 2, l.gatherCost(size, bytes).MS // as many hops as an all-gather
 	}
 	for away := range size {
-		c.MS = max(c.MS, float64(bits.OnesCount(uint(away)))*ms(l.way(ring.HeaderBytes+bytes)))
+		c.MS = max(c.MS, float64(bits.OnesCount(uint(away)))*ms(l.transitTime(ring.HeaderBytes+bytes)))
 	}
 	senders := 1 - 1/float64(size)
 	c.Messages = 1 + senders
@@ -168,8 +168,8 @@ func (l Links) passed(size, bytes int) Cost {
 	return c
 }
 
-// ended returns the cost of closing a ring: a final frame of text bytes from both ends of each link.
-func ended(size, text int) (c Cost) {
+// closeCost returns the cost of closing a ring: a final frame of text bytes from both ends of each link.
+func closeCost(size, text int) (c Cost) {
 	for range 2 * len(strides(size)) {
 		c.frame(text)
 	}

@@ -89,7 +89,7 @@ type peer struct {
 }
 
 // The sizes of real payloads. To save memory a simulated peer sends one byte, which the
-// network counts as this many: see network.fold.
+// network counts as this many: see network.byteWeight.
 const (
 	sumBytes    = 3 * 4 // three numbers
 	statusBytes = 43    // the header of a status; see elastic/status.go
@@ -110,7 +110,7 @@ func (c *simGroup) open(ctx context.Context) (Part, error) {
 			c.peers = append(c.peers, &peer{host: c.net.host(id)})
 		}
 	}
-	p, err := c.play(ctx, "ring", 1, c.links.opened(len(c.ids), len(c.ids[0])), func(ctx context.Context, p *peer) error {
+	p, err := c.play(ctx, "ring", 1, c.links.openCost(len(c.ids), len(c.ids[0])), func(ctx context.Context, p *peer) error {
 		r, err := ring.Open(ctx, ring.Config{Self: p.host.id, Peers: c.ids, Epoch: c.epoch, Transport: p.host, Chords: true, Silence: never})
 		if err == nil {
 			p.comm = allreduce.New(r, allreduce.Config{SmallBytes: smallBytes})
@@ -127,7 +127,7 @@ func (c *simGroup) tune(ctx context.Context) (Part, error) {
 	for i := range known {
 		known[i].Step = float64(c.links.Latency) // which is all that matters to small vectors
 	}
-	return c.play(ctx, "costs", 1, c.links.passed(len(c.ids), binary.Size(known)), func(ctx context.Context, p *peer) error {
+	return c.play(ctx, "costs", 1, c.links.broadcastCost(len(c.ids), binary.Size(known)), func(ctx context.Context, p *peer) error {
 		_, err := p.comm.Tune(ctx, &known)
 		return err
 	})
@@ -136,10 +136,10 @@ func (c *simGroup) tune(ctx context.Context) (Part, error) {
 // statuses all-gathers the peers' statuses, as at the start of a view.
 func (c *simGroup) statuses(ctx context.Context) (Part, error) {
 	fold := statusBytes
-	if len(c.ids) > few { // over chords a length byte is added, so two bytes are sent
+	if len(c.ids) > maxRingOnly { // over chords a length byte is added, so two bytes are sent
 		fold = (1 + statusBytes) / 2
 	}
-	return c.play(ctx, "statuses", fold, c.links.gathered(len(c.ids), statusBytes), func(ctx context.Context, p *peer) error {
+	return c.play(ctx, "statuses", fold, c.links.gatherCost(len(c.ids), statusBytes), func(ctx context.Context, p *peer) error {
 		all, err := p.comm.Gather(ctx, []byte{1})
 		if err == nil && bytes.Count(slices.Concat(all...), []byte{1}) != len(c.ids) {
 			err = fmt.Errorf("crowd: a gather of %v", all)
@@ -158,7 +158,7 @@ func (c *simGroup) notes(ctx context.Context) (Part, error) {
 
 // reduce all-reduces a 1 from each peer, and checks that the result is want.
 func (c *simGroup) reduce(ctx context.Context, name string, fold int, op allreduce.Op, want int) (Part, error) {
-	return c.play(ctx, name, fold, c.links.disseminated(len(c.ids), fold), func(ctx context.Context, p *peer) error {
+	return c.play(ctx, name, fold, c.links.allReduceCost(len(c.ids), fold), func(ctx context.Context, p *peer) error {
 		x := []uint8{1}
 		err := p.comm.AllReduce(ctx, allreduce.Of(x), op)
 		if err == nil && x[0] != uint8(want) {
@@ -197,7 +197,7 @@ func (c *simGroup) leave(ctx context.Context) (Part, error) {
 // end runs do on all peers to end the ring, and returns the cost with a time of zero: the time to
 // detect a broken ring is counted with the next view, and no peer waits for an orderly close.
 func (c *simGroup) end(ctx context.Context, text int, do func(context.Context, *peer) error) (Part, error) {
-	p, err := c.play(ctx, "end", 1, ended(len(c.ids), text), do)
+	p, err := c.play(ctx, "end", 1, closeCost(len(c.ids), text), do)
 	c.close()
 	p.Cost = p.ofLinks()
 	p.MS = 0
@@ -225,7 +225,7 @@ func (c *simGroup) play(ctx context.Context, name string, fold int, scheduled Co
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	c.net.fold = fold
+	c.net.byteWeight = fold
 	began := c.net.time()
 	ends := make([]time.Duration, len(c.peers))
 	var running sync.WaitGroup

@@ -22,13 +22,13 @@ type network struct {
 	clock
 	links      Links
 	frameBytes int
-	fold       int // each byte of a frame's body counts as this many
+	byteWeight int // each byte of a frame's body counts as this many
 	hosts      map[string]*host
-	meetings   map[ring.Edge]*meeting // by the dialer's edge
+	meetings   map[ring.Edge]*pendingLink // by the dialer's edge
 }
 
 func newNetwork(links Links, frameBytes int) *network {
-	n := &network{links: links, frameBytes: frameBytes, fold: 1, hosts: map[string]*host{}, meetings: map[ring.Edge]*meeting{}}
+	n := &network{links: links, frameBytes: frameBytes, byteWeight: 1, hosts: map[string]*host{}, meetings: map[ring.Edge]*pendingLink{}}
 	n.events = map[time.Duration][]func(){}
 	return n
 }
@@ -106,7 +106,7 @@ func (l *link) Send(h ring.Header, body []byte) error {
 	if l.closed {
 		return l.wrap(net.ErrClosed)
 	}
-	l.host.post(ring.HeaderBytes+n.fold*len(body), func() { l.out.arrive(f) })
+	l.host.post(ring.HeaderBytes+n.byteWeight*len(body), func() { l.out.arrive(f) })
 	return nil
 }
 
@@ -190,8 +190,8 @@ const runName = "crowd"
 // membership/handshake), then welcome and going (ring/internal/accept). A hello also carries both peer IDs.
 var handshake = [...]int{7 + 1 + 2 + 3 + len(runName) + 8 + 2 + 1 + 32, 3 + 1 + 32 + 32, 3 + 32, 3, 3}
 
-// A meeting is the handshake of a link, in which a Dial and an Accept find each other.
-type meeting struct {
+// A pendingLink is the handshake of a link, in which a Dial and an Accept find each other.
+type pendingLink struct {
 	edge             ring.Edge // the dialer's
 	dialer, acceptor *host
 	proved, accepts  bool // the dialer has sent its proof; Accept has been called
@@ -199,10 +199,10 @@ type meeting struct {
 }
 
 // meet returns the handshake of an edge, creating it if needed. The caller holds the clock's lock.
-func (n *network) meet(e ring.Edge) *meeting {
+func (n *network) meet(e ring.Edge) *pendingLink {
 	m := n.meetings[e]
 	if m == nil {
-		m = &meeting{edge: e, dialer: n.hosts[e.Self], acceptor: n.hosts[e.Peer],
+		m = &pendingLink{edge: e, dialer: n.hosts[e.Self], acceptor: n.hosts[e.Peer],
 			dialed: make(chan *link, 1), accepted: make(chan *link, 1)}
 		n.meetings[e] = m
 	}
@@ -241,7 +241,7 @@ func wait(ctx context.Context, c <-chan *link) (ring.Link, error) {
 	}
 }
 
-func (m *meeting) greet() {
+func (m *pendingLink) greet() {
 	m.dialer.post(handshake[0]+len(m.edge.Self)+len(m.edge.Peer), func() {
 		m.acceptor.post(handshake[1], func() {
 			m.dialer.post(handshake[2], func() {
@@ -253,7 +253,7 @@ func (m *meeting) greet() {
 }
 
 // welcome completes the handshake once the proof has arrived and Accept has been called.
-func (m *meeting) welcome() {
+func (m *pendingLink) welcome() {
 	if !m.proved || !m.accepts {
 		return
 	}
@@ -284,7 +284,7 @@ type clock struct {
 	times  []time.Duration // the keys of events, in order
 }
 
-// grain is the clock's resolution. Events within one grain share one call of idle.
+// grain is the clock's resolution. Events within one grain share one call of waitIdle.
 const grain = time.Microsecond
 
 // after schedules do to run after d. The caller holds c.mu, and do runs with it held.
@@ -300,7 +300,7 @@ func (c *clock) after(d time.Duration, do func()) {
 // tick waits until no goroutine is runnable, then advances to the next events and runs them. It
 // returns false if there are none.
 func (c *clock) tick() bool {
-	idle()
+	waitIdle()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.times) == 0 {
@@ -335,8 +335,8 @@ func (c *clock) time() time.Duration {
 	return c.now
 }
 
-// idle returns when no other goroutine of this process is running or runnable.
-func idle() {
+// waitIdle returns when no other goroutine of this process is running or runnable.
+func waitIdle() {
 	s := []metrics.Sample{{Name: "/sched/goroutines/runnable:goroutines"}, {Name: "/sched/goroutines/running:goroutines"}}
 	for looks := 0; looks < 2; looks++ { // twice: one sample can miss a goroutine that wakes another and blocks
 		runtime.Gosched()

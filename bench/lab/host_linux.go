@@ -42,7 +42,7 @@ func (s *Site) Host() (*Host, error) {
 			return err
 		}
 		_ = os.WriteFile("/proc/sys/net/ipv6/conf/eth0/addr_gen_mode", []byte("1"), 0) // no automatic IPv6 addresses
-		return errors.Join(up(1, 1<<16), h.arrive(s))
+		return errors.Join(up(1, 1<<16), h.joinSite(s))
 	})
 	if err != nil {
 		h.tun.Close() // safe on a nil file
@@ -113,8 +113,8 @@ func eth0() int {
 	return i.Index
 }
 
-// arrive gives the host addresses and routes in site s. It must run in the host's namespace.
-func (h *Host) arrive(s *Site) error {
+// joinSite gives the host addresses and routes in site s. It must run in the host's namespace.
+func (h *Host) joinSite(s *Site) error {
 	four, six, err := s.addresses()
 	if err != nil {
 		return err
@@ -151,7 +151,7 @@ func (h *Host) Move(to *Site) error {
 				return fmt.Errorf("lab: %v leaves: %w", a, err)
 			}
 		}
-		return h.arrive(to)
+		return h.joinSite(to)
 	})
 }
 
@@ -164,7 +164,7 @@ func (h *Host) listen() {
 		if err != nil {
 			return
 		}
-		h.site.Load().leave(packet[:n])
+		h.site.Load().routeOutbound(packet[:n])
 	}
 }
 

@@ -96,8 +96,8 @@ type Site struct {
 // A place is where a packet can be delivered: a Host, or a Site behind an address.
 type place interface{ take(packet []byte) }
 
-// leave routes a packet sent from inside the site: to a local destination, or out through the gate.
-func (s *Site) leave(packet []byte) {
+// routeOutbound routes a packet sent from inside the site: to a local destination, or out through the gate.
+func (s *Site) routeOutbound(packet []byte) {
 	h, ok := parse(packet)
 	if !ok {
 		return
@@ -110,13 +110,13 @@ func (s *Site) leave(packet []byte) {
 		return // no such address, or no ports for the NAT to translate
 	}
 	if s.gates.Filters {
-		if outer := s.gates.leaves(h, time.Now()); outer != h.src {
+		if outer := s.gates.mapOutbound(h, time.Now()); outer != h.src {
 			h.setSource(packet, outer)
 		}
 	}
 	if s.outside.at(h.dst.Addr()) == place(s) { // addressed to the site's own external address
 		if s.gates.Hairpin {
-			s.enter(packet)
+			s.routeInbound(packet)
 		}
 		return
 	}
@@ -126,14 +126,14 @@ func (s *Site) leave(packet []byte) {
 // take queues a packet from outside on the site's downlink.
 func (s *Site) take(packet []byte) { s.down.send(packet) }
 
-// enter passes an inbound packet through the gate, and delivers it if the gate admits it.
-func (s *Site) enter(packet []byte) {
+// routeInbound passes an inbound packet through the gate, and delivers it if the gate admits it.
+func (s *Site) routeInbound(packet []byte) {
 	h, ok := parse(packet)
 	if !ok {
 		return
 	}
 	if s.gates.Filters {
-		inner, ok := s.gates.enters(h, time.Now())
+		inner, ok := s.gates.mapInbound(h, time.Now())
 		if !ok {
 			return
 		}
@@ -152,8 +152,8 @@ func (s *Site) at(a netip.Addr) place {
 	return s.inside[a]
 }
 
-// settle makes a place reachable by an address in this site; nil frees the address.
-func (s *Site) settle(a netip.Addr, p place) {
+// setRoute makes a place reachable by an address in this site; nil frees the address.
+func (s *Site) setRoute(a netip.Addr, p place) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if p == nil {
@@ -172,7 +172,7 @@ func (s *Site) Site(g Gate, l slow.Line) *Site {
 		return s.Site(outer, l).Site(g, slow.Line{})
 	}
 	in := &Site{net: s.net, outside: s, gates: newNAT(g), inside: map[netip.Addr]place{}, number: s.next()}
-	in.up, in.down = newWire(l, s.leave), newWire(l, in.enter)
+	in.up, in.down = newWire(l, s.routeOutbound), newWire(l, in.routeInbound)
 	if g.Translates {
 		in.gates.renumber(in.outer(1))
 		s.register(in.outer(1), in)
@@ -271,7 +271,7 @@ func subnet(a netip.Addr) netip.Prefix {
 // register makes a place reachable by an address, in this site and in the outer sites up to the
 // first NAT that translates the address. A nil place frees the address.
 func (s *Site) register(a netip.Addr, p place) {
-	s.settle(a, p)
+	s.setRoute(a, p)
 	if s.outside == nil || s.gates.translates(a) {
 		return
 	}

@@ -75,8 +75,8 @@ func GateNamed(name string) (Gate, error) {
 	return Gate{}, fmt.Errorf("%q, want one of %s", name, strings.Join(names, ", "))
 }
 
-// idle is the timeout of an unused mapping or filter entry.
-const idle = 2 * time.Minute
+// mappingTimeout is the timeout of an unused mapping or filter entry.
+const mappingTimeout = 2 * time.Minute
 
 // A nat is a Gate with its table of mappings.
 type nat struct {
@@ -111,13 +111,13 @@ func newNAT(g Gate) *nat {
 	return &nat{Gate: g, out: map[flow]*mapping{}, in: map[endpoint]*mapping{}}
 }
 
-// leaves returns the external source endpoint for an outbound packet, and allows replies from its destination.
-func (n *nat) leaves(h header, now time.Time) netip.AddrPort {
+// mapOutbound returns the external source endpoint for an outbound packet, and allows replies from its destination.
+func (n *nat) mapOutbound(h header, now time.Time) netip.AddrPort {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	f := flow{endpoint{h.proto, h.src}, n.Mapping.of(h.dst)}
 	m := n.out[f]
-	if m == nil || now.Sub(m.used) > idle {
+	if m == nil || now.Sub(m.used) > mappingTimeout {
 		n.forget(m)
 		m = &mapping{flow: f, outer: n.choose(f.inner), allowed: map[netip.AddrPort]time.Time{}}
 		n.out[f], n.in[m.outer] = m, m
@@ -127,16 +127,16 @@ func (n *nat) leaves(h header, now time.Time) netip.AddrPort {
 	return m.outer.AddrPort
 }
 
-// enters returns the internal destination of an inbound packet, and whether the filter admits it.
-func (n *nat) enters(h header, now time.Time) (inner netip.AddrPort, ok bool) {
+// mapInbound returns the internal destination of an inbound packet, and whether the filter admits it.
+func (n *nat) mapInbound(h header, now time.Time) (inner netip.AddrPort, ok bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	m := n.in[endpoint{h.proto, h.dst}]
-	if m == nil || now.Sub(m.used) > idle {
+	if m == nil || now.Sub(m.used) > mappingTimeout {
 		return inner, false
 	}
 	sent, ok := m.allowed[n.Filter.of(h.src)]
-	if !ok || now.Sub(sent) > idle {
+	if !ok || now.Sub(sent) > mappingTimeout {
 		return inner, false
 	}
 	m.used, m.allowed[n.Filter.of(h.src)] = now, now
@@ -281,8 +281,8 @@ func updateChecksum(sum []byte, was, is uint16) {
 	binary.BigEndian.PutUint16(sum, ^uint16(s))
 }
 
-// held is the longest backlog of a wire; beyond it, new packets are dropped.
-const held = 100 * time.Millisecond
+// maxBacklog is the longest backlog of a wire; beyond it, new packets are dropped.
+const maxBacklog = 100 * time.Millisecond
 
 // A wire is one direction of a site's line.
 type wire struct {
@@ -324,7 +324,7 @@ func (w *wire) send(packet []byte) {
 	if w.free.Before(now) {
 		w.free = now
 	}
-	if w.closed || w.free.Sub(now) > held {
+	if w.closed || w.free.Sub(now) > maxBacklog {
 		return
 	}
 	if l.Rate > 0 {

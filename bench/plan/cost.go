@@ -10,7 +10,7 @@ import (
 
 // The cost model behind Setup.Predict. An all-reduce costs latency plus transfer time, by a formula for each
 // algorithm (Setup.cost). The buckets of a step then queue for the links as the backward pass completes them
-// (Setup.fly). Setup.Advice evaluates changes to the Setup on the same model.
+// (Setup.simulateBuckets). Setup.Advice evaluates changes to the Setup on the same model.
 
 // A cost is the time of an all-reduce, in seconds: latency, independent of its size, and transfer time (bytes).
 type cost struct {
@@ -73,12 +73,12 @@ func (s Setup) cost(size int) cost {
 	return best
 }
 
-// carry returns the seconds that a host needs to send size bytes of a vector, limited by its link or by the codec.
-func (s Setup) carry(size float64) float64 {
-	return max(s.written(size)/s.Link.Bandwidth, size/codecs[s.Codec].speed)
+// sendTime returns the seconds that a host needs to send size bytes of a vector, limited by its link or by the codec.
+func (s Setup) sendTime(size float64) float64 {
+	return max(s.encodedBytes(size)/s.Link.Bandwidth, size/codecs[s.Codec].speed)
 }
 
-func (s Setup) written(size float64) float64 { return size * codecs[s.Codec].share }
+func (s Setup) encodedBytes(size float64) float64 { return size * codecs[s.Codec].share }
 
 // direct takes 2 steps, and sends what a ring does.
 func (s Setup) direct(size int) cost {
@@ -93,13 +93,13 @@ func (s Setup) ring(n, hosts, size int) cost {
 	steps, sent := float64(2*(n-1)), 2*float64(n-1)/float64(n)*float64(size)
 	far := float64(hosts) / float64(n)
 	hop := far*s.Link.Latency.Seconds() + (1-far)*s.Local.Latency.Seconds()
-	return cost{steps * hop, s.carry(sent), s.written(sent), "ring"}
+	return cost{steps * hop, s.sendTime(sent), s.encodedBytes(sent), "ring"}
 }
 
 // exchange takes n-1 steps and sends n-1 vectors.
 func (s Setup) exchange(size int) cost {
 	n := float64(s.Peers)
-	return cost{(n - 1) * s.Link.Latency.Seconds(), s.carry((n - 1) * float64(size)), (n - 1) * float64(size), "exchange"}
+	return cost{(n - 1) * s.Link.Latency.Seconds(), s.sendTime((n - 1) * float64(size)), (n - 1) * float64(size), "exchange"}
 }
 
 // dissemination takes log2 n steps and sends n-1 vectors; those of all peers of a
@@ -107,7 +107,7 @@ func (s Setup) exchange(size int) cost {
 func (s Setup) dissemination(size int) cost {
 	n := float64(s.Peers)
 	sent := (n - 1) * float64(size) * float64(s.Slots)
-	return cost{math.Ceil(math.Log2(n)) * s.Link.Latency.Seconds(), s.carry(sent), sent, "dissemination"}
+	return cost{math.Ceil(math.Log2(n)) * s.Link.Latency.Seconds(), s.sendTime(sent), sent, "dissemination"}
 }
 
 // shared is an all-reduce within one host, where peers read each other's vectors from shared memory.
@@ -131,8 +131,8 @@ func (s Setup) twoLevel(hosts, size int) cost {
 	}
 }
 
-// A flight summarizes the all-reduces of a step. Times are in seconds from the start of the step.
-type flight struct {
+// A stepComm summarizes the all-reduces of a step. Times are in seconds from the start of the step.
+type stepComm struct {
 	end       float64 // when the last bucket is reduced
 	busy      float64 // time with at least one all-reduce in flight
 	bytes     float64 // transfer time, without latency
@@ -141,10 +141,10 @@ type flight struct {
 	algorithm string
 }
 
-// fly simulates the all-reduces of a step whose passes take compute seconds. Transfers are
+// simulateBuckets simulates the all-reduces of a step whose passes take compute seconds. Transfers are
 // serialized, but latencies overlap as long as at most inFlight bytes are in flight.
-func (s Setup) fly(compute float64) flight {
-	var f flight
+func (s Setup) simulateBuckets(compute float64) stepComm {
+	var f stepComm
 	if s.Peers == 1 {
 		f.end = compute
 		return f
@@ -207,8 +207,8 @@ func (s Setup) buckets(compute float64) (all []bucket) {
 	return all
 }
 
-// limit describes the bottleneck of the step.
-func (s Setup) limit(p Prediction, compute float64) string {
+// bottleneck describes what limits the step, for Prediction.Limit.
+func (s Setup) bottleneck(p Prediction, compute float64) string {
 	exposed, step := p.Exposed.Seconds(), p.Step.Seconds()
 	comm, backward := p.Comm.Seconds(), compute*(1-s.Forward)
 	switch {
@@ -262,9 +262,9 @@ const (
 	mostLocal  = 500  // most local steps to suggest: beyond, the loss in learning outweighs the gain in speed
 )
 
-// enough returns the number of local steps that brings communication down to littleComm, rounded up
+// localStepsNeeded returns the number of local steps that brings communication down to littleComm, rounded up
 // to one significant digit.
-func (s Setup) enough() int {
+func (s Setup) localStepsNeeded() int {
 	s.Alone = 2 // nothing is hidden
 	p := s.predict()
 	least := p.Exposed.Seconds() * 2 * (1 - littleComm) / littleComm / p.Compute.Seconds()
@@ -299,7 +299,7 @@ func (s Setup) Advice() ([]Advice, error) {
 			try("-codec "+name, codecs[name].loses, func(t *Setup) { t.Codec = name })
 		}
 	}
-	if n := s.enough(); n > s.Alone {
+	if n := s.localStepsNeeded(); n > s.Alone {
 		try(fmt.Sprintf("-local %d", n), "peers take so many steps alone: the model may learn less from each", func(t *Setup) { t.Alone = n })
 	}
 	if s.Late {

@@ -149,7 +149,7 @@ func (s Setup) predict() Prediction {
 		last = together / float64(s.Peers)
 	}
 	compute := alone * share / last * slowest(s.Peers, s.Jitter*math.Sqrt(rounds))
-	f := s.fly(compute)
+	f := s.simulateBuckets(compute)
 	f.end = compute + (f.end-compute)*rounds
 	f.busy, f.bytes, f.wire = f.busy*rounds, f.bytes*rounds, f.wire*rounds
 	update := s.Update.Seconds()
@@ -168,7 +168,7 @@ func (s Setup) predict() Prediction {
 		s.Even = true
 		p.Even = s.predict().Step
 	}
-	p.Limit = s.limit(p, compute)
+	p.Limit = s.bottleneck(p, compute)
 	return p
 }
 

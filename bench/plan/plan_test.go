@@ -240,7 +240,7 @@ func TestLocalSteps(t *testing.T) {
 	if !slices.ContainsFunc(all, func(a Advice) bool { return strings.HasPrefix(a.What, "-local") && a.Times > 2.5 }) {
 		t.Errorf("no local steps in %+v", all)
 	}
-	s.Alone = s.withDefaults().enough()
+	s.Alone = s.withDefaults().localStepsNeeded()
 	if p := predict(t, s); s.Alone < 10 || s.Alone > 100 || p.Efficiency < 0.945 || p.Efficiency > 0.98 {
 		t.Errorf("with %d local steps: %+v", s.Alone, p)
 	}

@@ -130,7 +130,7 @@ func (s settings) predict(out io.Writer) error {
 		if err == nil && s.sample > 0 {
 			err = s.continueText(m, known, chars, rng, out)
 		} else if err == nil {
-			err = s.measure(m, known, path, chars, out)
+			err = s.printLoss(m, known, path, chars, out)
 		}
 		if err != nil {
 			return err
@@ -144,7 +144,7 @@ func (s settings) continueText(m *model, known *text, chars []byte, rng *rand.Ra
 	// A text that is shorter than the context is padded with newlines.
 	beginning := append(bytes.Repeat([]byte("\n"), s.shape.context), chars...)
 	beginning = known.encode(beginning[len(beginning)-s.shape.context:])
-	symbols, err := m.write(beginning, s.sample, rng)
+	symbols, err := m.generate(beginning, s.sample, rng)
 	if err != nil {
 		return err
 	}
@@ -152,8 +152,8 @@ func (s settings) continueText(m *model, known *text, chars []byte, rng *rand.Ra
 	return err
 }
 
-// measure prints the model's loss on a text, in bits per character.
-func (s settings) measure(m *model, known *text, path string, chars []byte, out io.Writer) error {
+// printLoss prints the model's loss on a text, in bits per character.
+func (s settings) printLoss(m *model, known *text, path string, chars []byte, out io.Writer) error {
 	if len(chars) <= s.shape.context {
 		return fmt.Errorf("%s has %d characters, and the model predicts one from the %d before it", path, len(chars), s.shape.context)
 	}

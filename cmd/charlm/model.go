@@ -100,9 +100,9 @@ func (m *model) bits(symbols []byte) (float64, error) {
 	return nats / float64(count) / math.Ln2, nil
 }
 
-// write generates n symbols by sampling from the model. The prompt is the first context symbols of
+// generate samples n symbols from the model. The prompt is the first context symbols of
 // beginning, and is included in the result.
-func (m *model) write(beginning []byte, n int, rng *rand.Rand) ([]byte, error) {
+func (m *model) generate(beginning []byte, n int, rng *rand.Rand) ([]byte, error) {
 	m, err := m.clone(1)
 	if err != nil {
 		return nil, err

@@ -124,7 +124,7 @@ func (t *trained) evaluate(s settings, data *text, out io.Writer) (summary, erro
 	if s.sample == 0 || t.Rank != 0 || t.Drained { // a half-trained model writes no sample
 		return sum, nil
 	}
-	symbols, err := t.model.write(data.test, s.sample, rand.New(rand.NewPCG(s.seed, 's')))
+	symbols, err := t.model.generate(data.test, s.sample, rand.New(rand.NewPCG(s.seed, 's')))
 	if err != nil {
 		return summary{}, err
 	}

@@ -412,7 +412,7 @@ func TestOtherRows(t *testing.T) {
 		return path
 	}
 	read := func(path, label string) *samples {
-		train, _, err := learnFrom(path, label)
+		train, _, err := readDataSet(path, label)
 		if err != nil {
 			t.Fatal(err)
 		}

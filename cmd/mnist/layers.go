@@ -27,8 +27,8 @@ type layer struct {
 	pruned     bool
 }
 
-// maxChannels is the maximum number of convolutional layers: each halves the side of the image.
-const maxChannels = 4
+// maxConvLayers is the maximum number of convolutional layers: each halves the side of the image.
+const maxConvLayers = 4
 
 // layers returns the layers of a model, named as in the same nn.Sequential: Conv2d(…, 3, padding=1),
 // ReLU and MaxPool2d(2), then Flatten; Linear and ReLU.
@@ -99,7 +99,7 @@ func readLayers(path string) ([]layer, error) {
 		return cmp.Or(cmp.Compare(len(b.shape), len(a.shape)), strings.Compare(sortable(a.name), sortable(b.name)))
 	})
 	for _, all := range [][]layer{layers, transposed(layers)} {
-		if all, ok := inChain(all); ok {
+		if all, ok := orderByShape(all); ok {
 			return all, nil
 		}
 	}
@@ -125,9 +125,9 @@ func transposed(layers []layer) []layer {
 	return all
 }
 
-// inChain orders layers so that the inputs of each are the outputs of the one before, and the last has
+// orderByShape orders layers so that the inputs of each are the outputs of the one before, and the last has
 // 10 outputs. Of several that could come next it takes the first. ok is false if layers are left over.
-func inChain(layers []layer) (all []layer, ok bool) {
+func orderByShape(layers []layer) (all []layer, ok bool) {
 	s, left := shape{}, slices.Clone(layers)
 	for in := 1; len(left) > 0; {
 		dims, next := len(left[0].shape), -1
@@ -170,8 +170,8 @@ func shapeOf(layers []layer) (s shape, err error) {
 		return s, fmt.Errorf("its last layer does not have the %d outputs of digits", classes)
 	}
 	s.hidden = s.hidden[:len(s.hidden)-1]
-	if len(s.channels) > maxChannels {
-		return s, fmt.Errorf("%d layers of filters, at most %d", len(s.channels), maxChannels)
+	if len(s.channels) > maxConvLayers {
+		return s, fmt.Errorf("%d layers of filters, at most %d", len(s.channels), maxConvLayers)
 	}
 	for i, l := range s.layers() {
 		if !slices.Equal(l.shape, layers[i].shape) {

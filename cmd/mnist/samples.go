@@ -35,7 +35,7 @@ func (s *samples) count() int { return len(s.labels) }
 // load returns the training and the test set: read from -data, or generated.
 func load(s settings) (train, test *samples, err error) {
 	if s.data != "" {
-		return learnFrom(s.data, s.label)
+		return readDataSet(s.data, s.label)
 	}
 	return generated(s.seed, 0, generatedTrain), generated(s.seed, generatedTrain, generatedTest), nil
 }
@@ -101,9 +101,9 @@ const (
 	generatedTest  = 2000
 )
 
-// learnFrom reads what -data names: a folder with the files of MNIST, one with a folder of images for
+// readDataSet reads what -data names: a folder with the files of MNIST, one with a folder of images for
 // each digit, or a table. Without a test set of its own, every fifth image is held out.
-func learnFrom(path, label string) (train, test *samples, err error) {
+func readDataSet(path, label string) (train, test *samples, err error) {
 	if info, err := os.Stat(path); err != nil || info.IsDir() {
 		return readFolder(path)
 	}
@@ -118,7 +118,7 @@ func learnFrom(path, label string) (train, test *samples, err error) {
 	return s.holdOut(path)
 }
 
-// readFolder is learnFrom for folders.
+// readFolder is readDataSet for folders.
 func readFolder(path string) (train, test *samples, err error) {
 	if hasDigitFolders(path) {
 		s, err := readImages(path)

@@ -130,7 +130,7 @@ func TestFolderOfImages(t *testing.T) {
 	}
 	dir := filepath.Join(dirOf(t, files), "MNIST [png]")
 	for path, want := range map[string][2]int{dir: {20, 7}, dir + "/Training": {16, 4}} {
-		train, test, err := learnFrom(path, "")
+		train, test, err := readDataSet(path, "")
 		if err != nil || train.count() != want[0] || test.count() != want[1] {
 			t.Fatalf("%s: %v, error %v, want %v images", path, train, err, want)
 		}

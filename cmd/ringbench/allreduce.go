@@ -40,7 +40,7 @@ func (p *program) sweepCommand(name string) *cli.Command {
 		Flags: cmdline.Flags(append(s.settings(),
 			settings.Setting{At: new(string), Flag: "algorithm", Default: "auto", Read: cmdline.As(&s.Algorithm, algorithm),
 				Help: "of allreduce: auto, ring, exchange, dissemination, shared, two-level or direct, as far as the peers have it"},
-			s.drawn())),
+			s.plotFlag())),
 		Action: func(ctx context.Context, _ *cli.Command) error { return p.sweep(ctx, s) },
 	}
 }
@@ -65,7 +65,7 @@ func (s *sweep) settings() settings.Table {
 		{At: &s.memory, Flag: "memory", Default: "heap", Words: []string{"heap", "arena"},
 			Help: "where vectors are: `WORDS`; arena is memory that peers of one host share, see elastic.Group.Alloc"},
 		{At: &s.MaxForeign, Flag: "max-foreign", Default: "0.08", Min: "0.000001", Help: "repeat a round in which others used more processors"},
-	}, s.measured()...)
+	}, s.measureFlags()...)
 }
 
 func (p *program) sweep(ctx context.Context, s *sweep) error {
@@ -100,13 +100,13 @@ func (s *sweep) check() error {
 	case s.Algorithm != allreduce.Auto && s.Collective != "allreduce":
 		return errors.New("-algorithm: only allreduce has a choice")
 	}
-	if err := whole(s.Sizes, s.Type); err != nil {
+	if err := checkSizes(s.Sizes, s.Type); err != nil {
 		return err
 	}
 	if err := s.checkCodec(); err != nil {
 		return err
 	}
-	return fits(s.n, s.Sizes)
+	return checkMemory(s.n, s.Sizes)
 }
 
 func (p *program) selectCommand() *cli.Command {
@@ -117,20 +117,20 @@ func (p *program) selectCommand() *cli.Command {
 		Description: "The algorithms take turns. Choice is what the peers choose by what they measured\n" +
 			"when they came together; ratio is its time over that of the best.",
 		Flags: cmdline.Flags(append(settings.Table{
-			f.numbers("4", "number of peers"),
+			f.peersFlag("4", "number of peers"),
 			{At: new(string), Flag: "sizes", Default: "4,64,1K,4K,16K,32K,64K,128K,256K,1M,4M,16M,64M", Read: list(&t.Sizes, bench.ParseSize), Help: "bytes of the vectors"},
 			{At: &t.MinTime, Flag: "min-time", Default: "20ms", Min: "1us", Help: "length of an algorithm's turn"},
-		}, f.measured()...)),
+		}, f.measureFlags()...)),
 		Action: func(ctx context.Context, _ *cli.Command) error { return p.selection(ctx, f, t) },
 	}
 }
 
 func (p *program) selection(ctx context.Context, f *common, t *bench.Contest) error {
 	t.Transport, t.Rounds = f.peer.Transport, f.rounds
-	if err := whole(t.Sizes, allreduce.Float32); err != nil {
+	if err := checkSizes(t.Sizes, allreduce.Float32); err != nil {
 		return err
 	}
-	if err := fits(slices.Max(f.peers), t.Sizes); err != nil {
+	if err := checkMemory(slices.Max(f.peers), t.Sizes); err != nil {
 		return err
 	}
 	if f.peer.Codec != "raw" {
@@ -160,9 +160,9 @@ func (p *program) kernelsCommand() *cli.Command {
 		Flags: cmdline.Flags(settings.Table{
 			{At: new(string), Flag: "sizes", Default: "64K,64M", Read: sorted(&k.Sizes, parseKernelSize), Help: "bytes of the vectors"},
 			{At: new(string), Flag: "only", Read: cmdline.As(&k.Only, regexp.Compile), Help: "measure the kernels that match this `REGEXP`, and copy"},
-			f.repeated("5"),
+			f.roundsFlag("5"),
 			{At: &k.MinTime, Flag: "min-time", Default: "10ms", Min: "1us", Help: "of one loop in a round"},
-			f.asJSON(),
+			f.jsonFlag(),
 		}),
 		Action: func(ctx context.Context, _ *cli.Command) error {
 			k.Rounds = f.rounds
@@ -206,7 +206,7 @@ func (p *program) matrixCommand() *cli.Command {
 		Usage: "measure the links between all pairs of peers",
 		Description: "Pairs take turns, each over a link of its own. At the end stands the order in\n" +
 			"which a ring of these peers would be fastest.",
-		Flags:  cmdline.Flags(append(settings.Table{f.numbers("4", "number of peers")}, f.links()...)),
+		Flags:  cmdline.Flags(append(settings.Table{f.peersFlag("4", "number of peers")}, f.linkFlags()...)),
 		Action: func(ctx context.Context, _ *cli.Command) error { return p.matrix(ctx, f) },
 	}
 }

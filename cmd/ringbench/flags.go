@@ -39,19 +39,19 @@ type common struct {
 // maxPeers bounds -n, so that a typo does not overload the machine with processes.
 const maxPeers = 256
 
-// links returns the flags that say how peers are connected, and -json.
-func (f *common) links() settings.Table {
+// linkFlags returns the flags that say how peers are connected, and -json.
+func (f *common) linkFlags() settings.Table {
 	return append(f.peer.Settings().Only("transport"), settings.Table{
 		{At: &f.hosts, Flag: "hosts", Min: "0", Max: fmt.Sprint(maxPeers), Help: "let the peers take it that they are on so many hosts"},
 		{At: &f.link, Flag: "link", Read: f.parseLink, Help: "peers reach each other over a `LINE` such as rtt=80ms,rate=50mbit,loss=1%"},
 		{At: new(string), Flag: "netns", Read: f.parseNetns, Help: "namespaces of the network in which the peers are, in equal shares: `NAME=ADDRESS,…`"},
-		f.asJSON(),
+		f.jsonFlag(),
 	}...)
 }
 
-// measured returns links, -codec and -rounds.
-func (f *common) measured() settings.Table {
-	return slices.Concat(f.links(), f.peer.Settings().Only("codec"), settings.Table{f.repeated("3")})
+// measureFlags returns linkFlags, -codec and -rounds.
+func (f *common) measureFlags() settings.Table {
+	return slices.Concat(f.linkFlags(), f.peer.Settings().Only("codec"), settings.Table{f.roundsFlag("3")})
 }
 
 // checkCodec rejects compression methods such as topk, which need whole tensors and are not codecs.
@@ -62,19 +62,19 @@ func (f *common) checkCodec() error {
 	return nil
 }
 
-func (f *common) repeated(times string) settings.Setting {
+func (f *common) roundsFlag(times string) settings.Setting {
 	return settings.Setting{At: &f.rounds, Flag: "rounds", Default: times, Min: "1", Max: "1000", Help: "how often to measure"}
 }
 
-func (f *common) inTurns() settings.Setting {
+func (f *common) turnsFlag() settings.Setting {
 	return settings.Setting{At: &f.turns, Flag: "turns", Default: "3", Min: "1", Help: "how often each is measured"}
 }
 
-func (f *common) asJSON() settings.Setting {
+func (f *common) jsonFlag() settings.Setting {
 	return settings.Setting{At: &f.json, Flag: "json", Help: "print one JSON object a line instead of a table"}
 }
 
-func (f *common) drawn() settings.Setting {
+func (f *common) plotFlag() settings.Setting {
 	check := func(file string) (string, error) {
 		if file == "" {
 			return "", nil
@@ -84,8 +84,8 @@ func (f *common) drawn() settings.Setting {
 	return settings.Setting{At: &f.plot, Flag: "plot", Read: check, Help: "also draw `FILE`, an .svg or .png"}
 }
 
-// numbers returns the flag -n, a list of peer counts, with the default usual.
-func (f *common) numbers(usual, help string) settings.Setting {
+// peersFlag returns the flag -n, a list of peer counts, with the default usual.
+func (f *common) peersFlag(usual, help string) settings.Setting {
 	return settings.Setting{At: new(string), Flag: "n", Default: usual, Read: sorted(&f.peers, numberOf(1, maxPeers)), Help: help}
 }
 
@@ -171,8 +171,8 @@ func (f *common) parseLink(text string) (string, error) {
 	return input.Trim(text), err
 }
 
-// fits returns an error if the memory available to this process cannot hold the largest vector once per peer.
-func fits(peers int, sizes []int) error {
+// checkMemory returns an error if the memory available to this process cannot hold the largest vector once per peer.
+func checkMemory(peers int, sizes []int) error {
 	most, have := slices.Max(sizes), blackbox.Limit(os.Getpid())
 	if have > 0 && uint64(most) > have/uint64(peers) {
 		return fmt.Errorf("-sizes: %s for each of -n %d, and there are %d MB of memory: at most %s each",
@@ -181,8 +181,8 @@ func fits(peers int, sizes []int) error {
 	return nil
 }
 
-// whole returns an error if a size is not a multiple of the element size.
-func whole(sizes []int, of allreduce.Type) error {
+// checkSizes returns an error if a size is not a multiple of the element size.
+func checkSizes(sizes []int, of allreduce.Type) error {
 	for _, n := range sizes {
 		if n%of.Size() != 0 {
 			return fmt.Errorf("-sizes: %s is no multiple of %d bytes, the size of a %v", bench.FormatSize(n), of.Size(), of)

@@ -32,15 +32,15 @@ func (p *program) scaleCommand() *cli.Command {
 			exampleHelp,
 		ArgsUsage: "[-- options of mnist or charlm]",
 		Flags: cmdline.Flags(append(settings.Table{
-			f.numbers("1,2,4", "numbers of peers"),
+			f.peersFlag("1,2,4", "numbers of peers"),
 			{At: models, Flag: "model", Default: "resnet50", Help: strings.Join(bench.Models(), ", ") + "; several, or all; or mnist, charlm, which train for real"},
 			{At: &t.Compute, Flag: "compute", Min: "1ms", Max: "1m", Help: "time of a forward and backward pass; default: as published for 64 images on a P100, else 450ms"},
 			{At: &t.Scale, Flag: "scale", Default: "1", Min: "0.000001", Max: "1", Help: "move only this share of the gradients"},
 			{At: &t.Steps, Flag: "steps", Default: "5", Min: "1", Max: "1000000", Help: "steps per round; of mnist and charlm 2000, unless it is given"},
 			{At: new(string), Flag: "first", Default: "1M", Read: cmdline.As(&t.FirstBytes, bucketSize), Help: "bytes of the first bucket"},
 			{At: new(string), Flag: "bucket", Default: "25M", Read: cmdline.As(&t.BucketBytes, bucketSize), Help: "bytes of the other buckets"},
-			f.drawn(),
-		}, f.measured()...)),
+			f.plotFlag(),
+		}, f.measureFlags()...)),
 		Action: func(ctx context.Context, c *cli.Command) error {
 			programs, err := parseExamples(c, *models)
 			switch {
@@ -267,9 +267,9 @@ func (p *program) codecsCommand() *cli.Command {
 			"-plot draws two files: the loss over time, and over the bytes sent.",
 		ArgsUsage: "[way …]",
 		Flags: cmdline.Flags(append(link, settings.Table{
-			f.numbers("4", "numbers of peers"),
+			f.peersFlag("4", "numbers of peers"),
 			{At: &run.Steps, Flag: "steps", Default: "1000", Min: "1", Help: "steps to train"},
-			f.asJSON(), f.drawn(),
+			f.jsonFlag(), f.plotFlag(),
 		}...)),
 		Action: func(ctx context.Context, c *cli.Command) error { return p.codecs(ctx, f, run, c.Args().Slice()) },
 	}

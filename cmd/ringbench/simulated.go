@@ -50,7 +50,7 @@ func (p *program) crowdCommand() *cli.Command {
 			{At: &s.Latency, Flag: "latency", Default: "1ms", Min: "1us", Max: "1s", Help: "from one peer to another"},
 			{At: &s.rate, Flag: "rate", Default: "1Gbit", Read: cmdline.As(&s.Rate, parseRate), Help: "what a peer can send in a second, such as 10Gbit or 118MB"},
 			{At: &s.parts, Flag: "parts", Help: "also say of what each event consists"},
-			s.asJSON(), s.drawn(),
+			s.jsonFlag(), s.plotFlag(),
 		}),
 		Action: func(ctx context.Context, _ *cli.Command) error { return p.crowd(ctx, s) },
 	}
@@ -62,7 +62,7 @@ func parseRate(s string) (float64, error) {
 }
 
 func (p *program) crowd(ctx context.Context, s *simulation) error {
-	if err := roomFor(s.peers, s.played, blackbox.Limit(os.Getpid())); err != nil {
+	if err := checkCrowdMemory(s.peers, s.played, blackbox.Limit(os.Getpid())); err != nil {
 		return err
 	}
 	if !s.json {
@@ -89,8 +89,8 @@ func (p *program) crowd(ctx context.Context, s *simulation) error {
 	return nil
 }
 
-// roomFor returns an error if a full simulation needs more than have bytes of memory. 0 means no known limit.
-func roomFor(peers []int, played int, have uint64) error {
+// checkCrowdMemory returns an error if a full simulation needs more than have bytes of memory. 0 means no known limit.
+func checkCrowdMemory(peers []int, played int, have uint64) error {
 	for _, n := range peers {
 		if need := crowd.Memory(n); n <= played && have > 0 && need > have {
 			return fmt.Errorf("-played: %d peers take about %d MB, and there are %d MB of memory", n, need>>20, have>>20)
@@ -130,7 +130,7 @@ func (p *program) natCommand() *cli.Command {
 			{At: new(string), Flag: "between", Default: "firewall,port,symmetric,carrier", Read: list(gates, lab.GateNamed), Help: "all pairs of these `KINDS`: " + strings.Join(names, ", ")},
 			{At: &f.link, Flag: "link", Read: f.parseLink, Help: "each site is at the end of a `LINE` such as rtt=80ms,rate=50mbit,loss=1%"},
 			{At: patience, Flag: "patience", Default: "15s", Min: "0", Help: "for this `TIME` a link through another peer may become a better one"},
-			f.asJSON(),
+			f.jsonFlag(),
 		}),
 		Action: func(ctx context.Context, _ *cli.Command) error { return p.nat(ctx, f, *gates, *patience) },
 	}

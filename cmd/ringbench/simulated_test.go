@@ -66,13 +66,13 @@ func TestCrowdRefuses(t *testing.T) {
 			t.Errorf("%s: status %d, %q, says %q, want %q", args, status, out, errs, want)
 		}
 	}
-	if err := roomFor([]int{8, 4000, 9000}, 4000, 4<<30); err != nil {
+	if err := checkCrowdMemory([]int{8, 4000, 9000}, 4000, 4<<30); err != nil {
 		t.Errorf("4000 peers in 4 GiB, and 9000 of which nothing is played: %v", err)
 	}
-	if err := roomFor([]int{8, 4000, 9000}, 9000, 4<<30); err == nil || !strings.Contains(err.Error(), "9000 peers take about") {
+	if err := checkCrowdMemory([]int{8, 4000, 9000}, 9000, 4<<30); err == nil || !strings.Contains(err.Error(), "9000 peers take about") {
 		t.Errorf("9000 peers in 4 GiB: %v", err)
 	}
-	if err := roomFor([]int{9000}, 9000, 0); err != nil {
+	if err := checkCrowdMemory([]int{9000}, 9000, 0); err != nil {
 		t.Errorf("nobody knows how much memory there is: %v", err)
 	}
 }

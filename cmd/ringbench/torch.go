@@ -46,11 +46,11 @@ func (p *program) torchCommand() *cli.Command {
 			{At: new(string), Flag: "net", Read: list(&f.nets, oneOf(netNames()...)), Help: "which nets, or all (default: deep for step and gorgonia, mlp for ddp)"},
 			{At: new(string), Flag: "solver", Default: "sgd", Read: list(&f.solvers, oneOf(bench.Solvers()...)),
 				Help: strings.Join(bench.Solvers(), ", ") + "; several; PyTorch's rmsprop is another one"},
-			f.numbers("2", "numbers of peers in ddp"),
-			f.inTurns(),
+			f.peersFlag("2", "numbers of peers in ddp"),
+			f.turnsFlag(),
 			{At: &f.time, Flag: "time", Default: "1s", Min: "1ms", Help: "of training in each turn"},
 			{At: &f.python, Flag: "python", Help: "the `program` that imports torch (default: python3)"},
-			f.asJSON(),
+			f.jsonFlag(),
 		}...)),
 		Action: func(ctx context.Context, _ *cli.Command) error { return p.versusTorch(ctx, f) },
 	}
@@ -85,13 +85,13 @@ func (p *program) versusTorch(ctx context.Context, f *torchFlags) error {
 	return nil
 }
 
-// An exercise is a net that both ringrun and PyTorch can train.
-type exercise struct {
+// A netSpec is a net that both ringrun and PyTorch can train.
+type netSpec struct {
 	name, title string
 	task        bench.Perceptron
 }
 
-var nets = []exercise{
+var nets = []netSpec{
 	{"mlp", "MLP 784-512-512-10, batch 64", bench.Perceptron{Widths: []int{784, 512, 512, 10}, Batch: 64}},
 	{"deep", "MLP 784-512-512-512-512-10, batch 128", bench.Perceptron{Widths: []int{784, 512, 512, 512, 512, 10}, Batch: 128}},
 	{"conv", "conv net of cmd/mnist, batch 128", bench.Perceptron{Widths: []int{784, 128, 10}, Filters: []int{8, 16}, Batch: 128}},
@@ -127,7 +127,7 @@ func (f torchFlags) needTorch() bool {
 }
 
 // netsOf returns the nets of a contest.
-func (f torchFlags) netsOf(contest string) (out []exercise) {
+func (f torchFlags) netsOf(contest string) (out []netSpec) {
 	names := f.nets
 	if len(names) == 0 || names[0] == "" {
 		names = []string{"deep"}

@@ -29,7 +29,7 @@ func (p *program) versusCommand() *cli.Command {
 			settings.Setting{Flag: "type", Help: "only float32, which all of them have"},
 			settings.Setting{Flag: "op", Help: "only sum"},
 			settings.Setting{Flag: "min-time", Default: "300ms"},
-		), s.inTurns())),
+		), s.turnsFlag())),
 		Action: func(ctx context.Context, _ *cli.Command) error { return p.versus(ctx, s) },
 	}
 }
