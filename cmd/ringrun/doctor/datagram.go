@@ -12,34 +12,37 @@ import (
 	"time"
 )
 
-// An MTU is the size of the largest packet that gets from one host to another. Probe finds it, and whether
-// UDP passes at all, with the datagrams of this file.
+// The UDP part of Probe: it checks that datagrams reach another host's echo server (echo.go), and finds
+// the path MTU. A request is the 16-byte token, a sequence number and padding; the reply is the token,
+// the sequence number and the length received. Both numbers are big-endian uint32.
+
+// An MTU is the size in bytes of the largest IP packet that gets from one host to another.
 type MTU struct {
-	Believed int `json:"believed,omitempty"` // by this host, as routes and routers say
-	Passes   int `json:"passes,omitempty"`   // the largest tried that arrived; 0 if none, or not tried
+	Believed int `json:"believed,omitempty"` // this host's kernel's estimate
+	Passes   int `json:"passes,omitempty"`   // the largest size that arrived; 0 if none, or not tried
 }
 
-// A datagrams is a UDP socket to the echo of one host.
-type datagrams struct {
+// A udpClient is a UDP socket connected to one echo server.
+type udpClient struct {
 	conn  *net.UDPConn
 	token Token
 	next  uint32
 }
 
-// answerTime is how long an answer may take; then it is asked again, twice.
+// answerTime is the timeout of a request's first try.
 const answerTime = 200 * time.Millisecond
 
-func dialUDP(ctx context.Context, addr string, t Target) (*datagrams, error) {
+func dialUDP(ctx context.Context, addr string, t Target) (*udpClient, error) {
 	var d net.Dialer
 	c, err := d.DialContext(ctx, "udp", net.JoinHostPort(addr, strconv.Itoa(t.Port)))
 	if err != nil {
 		return nil, err
 	}
-	return &datagrams{conn: c.(*net.UDPConn), token: t.Token}, nil
+	return &udpClient{conn: c.(*net.UDPConn), token: t.Token}, nil
 }
 
-// ask sends a datagram of a size until its arrival is confirmed.
-func (d *datagrams) ask(ctx context.Context, size int) error {
+// ask sends a datagram of the given size and waits for the reply. It tries three times, doubling the timeout.
+func (d *udpClient) ask(ctx context.Context, size int) error {
 	var err error
 	for try := range 3 {
 		if ctx.Err() != nil {
@@ -52,7 +55,7 @@ func (d *datagrams) ask(ctx context.Context, size int) error {
 	return err
 }
 
-func (d *datagrams) askOnce(size int, wait time.Duration) error {
+func (d *udpClient) askOnce(size int, wait time.Duration) error {
 	d.next++
 	packet := make([]byte, max(size, len(d.token)+4))
 	copy(packet, d.token[:])
@@ -83,53 +86,51 @@ func tryUDP(ctx context.Context, addr string, t Target) Verdict {
 	return verdict(d.ask(ctx, 0))
 }
 
-// packetSizes are those of the usual links and tunnels, beside what this host
-// believes.
+// packetSizes are the MTUs of common links and tunnels, in ascending order.
 var packetSizes = []int{576, 1280, 1400, 1420, 1440, 1450, 1460, 1476, 1480, 1492, 1500, 4000, 8950, 9000}
 
-// findMTU finds the largest packet that arrives without being cut into pieces.
-// If it is smaller than what this host believes, packets are lost silently.
+// findMTU finds the largest packet that arrives unfragmented. It tries the kernel's estimate, and if
+// that is dropped, searches the smaller packetSizes.
 func findMTU(ctx context.Context, addr string, t Target) MTU {
 	d, err := dialUDP(ctx, addr, t)
 	if err != nil {
 		return MTU{}
 	}
 	defer d.conn.Close()
-	heads := 28 // of IP and UDP
+	headerBytes := 28 // IP and UDP
 	if net.ParseIP(addr).To4() == nil {
-		heads = 48
+		headerBytes = 48
 	}
-	if !neverFragment(d.conn, heads == 48) {
+	if !neverFragment(d.conn, headerBytes == 48) {
 		return MTU{}
 	}
 	var m MTU
-	for range 3 { // a router may say that it is less, and another one less than that
-		believed := min(pathMTU(d.conn, heads == 48), 65535)
-		if believed <= heads {
+	for range 3 { // each router on the path may lower the estimate by ICMP
+		believed := min(pathMTU(d.conn, headerBytes == 48), 65535)
+		if believed <= headerBytes {
 			return MTU{}
 		}
 		m.Believed = believed
-		if d.ask(ctx, believed-heads) == nil {
+		if d.ask(ctx, believed-headerBytes) == nil {
 			m.Passes = believed
 			return m
 		}
-		if now := pathMTU(d.conn, heads == 48); now >= believed {
+		if now := pathMTU(d.conn, headerBytes == 48); now >= believed {
 			break
 		}
 	}
 	sizes := slices.DeleteFunc(slices.Clone(packetSizes), func(n int) bool { return n >= m.Believed })
 	m.Passes = largest(sizes, func(n int) bool {
-		err := d.askOnce(n-heads, answerTime)
+		err := d.askOnce(n-headerBytes, answerTime)
 		if err != nil {
-			err = d.askOnce(n-heads, answerTime)
+			err = d.askOnce(n-headerBytes, answerTime)
 		}
 		return err == nil
 	})
 	return m
 }
 
-// largest returns the last of sizes, in their order, that passes, and 0 if none
-// does.
+// largest returns, by binary search, the last of sizes that passes, or 0 if none does.
 func largest(sizes []int, passes func(int) bool) int {
 	if n := sort.Search(len(sizes), func(i int) bool { return !passes(sizes[i]) }); n > 0 {
 		return sizes[n-1]

@@ -1,10 +1,9 @@
-// Package doctor finds out what would keep peers from training together on some
-// hosts, or make them slow.
+// Package doctor implements the checks of "ringrun doctor", which finds problems that would keep peers
+// on a set of hosts from training together, or slow them down.
 //
-// A [Servant] on every host tells what is known there ([Facts]) and tries the
-// ways to the others ([Probe]). What that means is for the pure part: [JudgeHost],
-// [JudgeName], [JudgeClock] and [JudgePair] turn it into findings, each with its cause
-// and what to do.
+// A [Servant] on each host collects local [Facts] and tests the network paths to the other hosts
+// ([Probe]). [JudgeHost], [JudgeName], [JudgeClock] and [JudgePair] do no I/O: they turn the results into
+// findings, each with a cause and a remedy, and [Print] formats these.
 package doctor
 
 import (
@@ -18,16 +17,16 @@ import (
 	"charm.land/lipgloss/v2/table"
 )
 
-// A Status says how bad a finding is.
+// A Status is the severity of a finding.
 type Status string
 
 const (
 	OK   Status = "ok"
-	Warn Status = "warn" // it works, but not well, or not always
-	Fail Status = "fail" // it keeps a run from working
+	Warn Status = "warn" // a run works, but slowly or unreliably
+	Fail Status = "fail" // a run does not work
 )
 
-// A Finding is one thing that was looked at.
+// A Finding is the result of one check.
 type Finding struct {
 	Status Status `json:"status"`
 	Host   string `json:"host"`
@@ -46,14 +45,14 @@ func (f Finding) Where() string {
 	return f.Host + " → " + f.To
 }
 
-// Sick reports whether anything keeps a run from working.
+// Sick reports whether any finding has the status Fail.
 func Sick(findings []Finding) bool {
 	return slices.ContainsFunc(findings, func(f Finding) bool { return f.Status == Fail })
 }
 
-// A Trouble is an error that says what to do.
+// A Trouble is an error with a cause and a remedy.
 type Trouble struct {
-	Said   string // by the system, ssh, …; may be empty
+	Said   string // the original message of the system, ssh, …; may be empty
 	Cause  string
 	Remedy string
 }
@@ -65,19 +64,19 @@ func (t *Trouble) Error() string {
 	return t.Said + ": " + t.Cause + "; " + t.Remedy
 }
 
-// A page collects the findings about one host or pair.
-type page struct {
+// A checklist collects the findings about one host or pair.
+type checklist struct {
 	host, to string
 	findings []Finding
 }
 
-func (p *page) add(s Status, check, cause, remedy, format string, args ...any) {
+func (p *checklist) add(s Status, check, cause, remedy, format string, args ...any) {
 	p.findings = append(p.findings, Finding{
 		Status: s, Host: p.host, To: p.to, Check: check, Found: fmt.Sprintf(format, args...), Cause: cause, Remedy: remedy,
 	})
 }
 
-func (p *page) ok(check, format string, args ...any) { p.add(OK, check, "", "", format, args...) }
+func (p *checklist) ok(check, format string, args ...any) { p.add(OK, check, "", "", format, args...) }
 
 var (
 	cell   = lipgloss.NewStyle().Padding(0, 1)
@@ -90,8 +89,8 @@ var (
 	}
 )
 
-// Print writes findings for people: all of them in a table, and then those that
-// are not well, with what to do. Without width, lines are as long as they need be.
+// Print writes a table of all findings, then the cause and remedy of each warning and failure.
+// The table is wrapped to width columns, unless width is 0.
 func Print(w io.Writer, findings []Finding, width int, colour bool) error {
 	t := table.New().Headers("", "WHERE", "CHECK", "FOUND").Border(lipgloss.HiddenBorder()).Wrap(true).
 		StyleFunc(func(row, col int) lipgloss.Style {
@@ -142,7 +141,7 @@ func verdictLine(findings []Finding, bad int) string {
 	return strong.Render("All is well.")
 }
 
-// style matches the sequences that lipgloss writes.
+// style matches the ANSI escape sequences that lipgloss writes.
 var style = regexp.MustCompile("\x1b\\[[^m]*m")
 
 // plainText removes colours, and blanks at the ends of lines.
@@ -154,10 +153,10 @@ func plainText(text string) string {
 	return b.String()
 }
 
-// Rounds pairs n hosts so that each meets each other once, and none is in two
-// pairs of one round: what is measured does not share a host's link.
+// Rounds schedules the probes among n hosts as a round-robin tournament: each pair occurs once, and no
+// host is in two pairs of one round, so that concurrent measurements do not share a host's link.
 func Rounds(n int) [][][2]int {
-	m := n + n%2 // an odd one out meets nobody
+	m := n + n%2 // if n is odd, one host sits out each round
 	var rounds [][][2]int
 	for r := range m - 1 {
 		var round [][2]int
@@ -172,8 +171,7 @@ func Rounds(n int) [][][2]int {
 	return rounds
 }
 
-// seat returns the host at position i in round r of a round-robin tournament of m, in which all but the
-// last rotate.
+// seat returns the host at position i in round r among m hosts. All but the last rotate.
 func seat(r, i, m int) int {
 	if i == m-1 {
 		return m - 1

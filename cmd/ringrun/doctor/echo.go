@@ -15,13 +15,12 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/reach"
 )
 
-// An echo answers the probes of other hosts at one port, over TCP and UDP; a Servant opens it.
-// After the greeting of package reach:
+// An echo is the server that answers other hosts' probes, over TCP and UDP on one port. A Servant opens
+// it. The handshake of package reach checks the token and selects the kind of a TCP connection:
 //
 //	dialer                                 echo
-//	  | 'p': anything ----------------------> |   and back, until the end
-//	  | 'b': as much as there is room for --> |   until the end of it
-//	  | <----------------- bytes, nanoseconds |
+//	  | 'p' (ping): any bytes --------------> |   echoed back
+//	  | 'b' (bulk): data at full speed -----> |   counted for bulkTime
 //
 //	  | token, number, padding -------------> |   one datagram
 //	  | <-------------- token, number, length |
@@ -32,13 +31,13 @@ type echo struct {
 	receiving sync.WaitGroup
 }
 
-// A Token is the secret that the hosts of one examination share.
+// A Token is the secret shared by the hosts of one "ringrun doctor" run.
 type Token [16]byte
 
-// MarshalText is for JSON.
+// MarshalText encodes the token in hexadecimal.
 func (t Token) MarshalText() ([]byte, error) { return hex.AppendEncode(nil, t[:]), nil }
 
-// UnmarshalText is for JSON.
+// UnmarshalText decodes a hexadecimal token.
 func (t *Token) UnmarshalText(b []byte) error {
 	if len(b) != 2*len(t) {
 		return fmt.Errorf("doctor: %d characters are no token", len(b))
@@ -55,7 +54,7 @@ func newToken() (t Token) {
 const (
 	bulkKind = 'b'
 
-	visitTime = 20 * time.Second // for one connection
+	visitTime = 20 * time.Second // deadline of one connection
 )
 
 // listenEcho listens at a port that is free for TCP and UDP.
@@ -69,11 +68,11 @@ func listenEcho(host string, port int, token Token, name string) (*echo, error) 
 		var u *net.UDPConn
 		if u, err = net.ListenUDP("udp", &net.UDPAddr{IP: l.Addr().IP, Port: l.Addr().Port}); err == nil {
 			e := &echo{Listener: l, token: token, udp: u}
-			_ = u.SetReadBuffer(1 << 20) // it works with less
+			_ = u.SetReadBuffer(1 << 20) // best effort
 			e.receiving.Go(e.receive)
 			return e, nil
 		}
-		defer l.Close() // only now, lest we get the same port again
+		defer l.Close() // keep the port taken, so that the next try gets another
 		if port != 0 {
 			break
 		}
@@ -81,25 +80,25 @@ func listenEcho(host string, port int, token Token, name string) (*echo, error) 
 	return nil, err
 }
 
-// Close ends all visits and waits for that.
+// Close closes all connections and waits for their handlers.
 func (e *echo) Close() {
 	e.Listener.Close()
 	e.udp.Close()
 	e.receiving.Wait()
 }
 
-// serve answers one TCP connection. It ignores errors: the dialer sees what is missing.
+// serve answers one TCP connection. It ignores errors: the dialer detects a missing reply.
 func serve(kind byte, c net.Conn) {
 	_ = c.SetDeadline(time.Now().Add(visitTime))
 	if kind == bulkKind {
-		_ = swallow(c)
+		_ = receiveBulk(c)
 		return
 	}
 	_, _ = io.Copy(c, io.LimitReader(c, 1<<20))
 }
 
-// swallow reads for bulkTime, and answers how much that was after the first bytes.
-func swallow(c net.Conn) error {
+// receiveBulk reads for bulkTime, and replies with the bytes and nanoseconds counted after the first read.
+func receiveBulk(c net.Conn) error {
 	buf := make([]byte, 256<<10)
 	if _, err := c.Read(buf); err != nil {
 		return err
@@ -110,7 +109,7 @@ func swallow(c net.Conn) error {
 		n, err := c.Read(buf)
 		total += int64(n)
 		if err != nil {
-			break // the end of the moment, or the dialer's
+			break // bulkTime has passed, or the dialer has closed
 		}
 	}
 	out := binary.BigEndian.AppendUint64(nil, uint64(total))
@@ -118,7 +117,7 @@ func swallow(c net.Conn) error {
 		return err
 	}
 	_ = c.SetReadDeadline(time.Now().Add(bulkWait))
-	_, err := io.Copy(io.Discard, c) // until the dialer has read that
+	_, err := io.Copy(io.Discard, c) // drain until the dialer has read the reply and closes
 	return err
 }
 
@@ -135,6 +134,6 @@ func (e *echo) receive() {
 			continue
 		}
 		answer := binary.BigEndian.AppendUint32(buf[:head:head], uint32(n))
-		_, _ = e.udp.WriteToUDPAddrPort(answer, from) // lost: asked again
+		_, _ = e.udp.WriteToUDPAddrPort(answer, from) // if it is lost, the dialer retries
 	}
 }

@@ -23,41 +23,41 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Facts are what a host knows about itself. A Servant collects them with Gather, and JudgeHost says what
-// they mean.
+// Facts describe one host: its addresses, processor, resource limits and folders. A Servant collects
+// them with Gather, and JudgeHost turns them into findings.
 type Facts struct {
 	Hostname string              `json:"hostname"`
-	Addrs    []string            `json:"addrs"`            // of its interfaces, but for loopback
-	Ifaces   map[string]string   `json:"ifaces,omitempty"` // of each of them
-	Names    map[string][]string `json:"names"`            // what they stand for here; nothing if they are unknown
-	Loopback string              `json:"loopback,omitempty"`
-	PortBusy string              `json:"port_busy,omitempty"` // why the founder could not listen on its port
-	Ports    string              `json:"ports,omitempty"`     // the range of those that the system hands out
+	Addrs    []string            `json:"addrs"`               // of its interfaces, except loopback
+	Ifaces   map[string]string   `json:"ifaces,omitempty"`    // interface name by address
+	Names    map[string][]string `json:"names"`               // addresses by host name, as resolved here
+	Loopback string              `json:"loopback,omitempty"`  // why 127.0.0.1 is unreachable
+	PortBusy string              `json:"port_busy,omitempty"` // why the first peer's port cannot be opened
+	Ports    string              `json:"ports,omitempty"`     // the ephemeral port range
 
-	Same     string   `json:"same"`                // hosts with the same share memory
+	Same     string   `json:"same"`                // hosts with equal values share memory
 	NoShared string   `json:"no_shared,omitempty"` // why there is no shared memory
 	Platform string   `json:"platform"`
 	Go       string   `json:"go"`
 	Version  string   `json:"version"`
 	Kernel   string   `json:"kernel"`
-	Cores    int      `json:"cores"` // that this process may use
-	Quota    float64  `json:"quota,omitempty"`
+	Cores    int      `json:"cores"`           // that this process may use
+	Quota    float64  `json:"quota,omitempty"` // cgroup CPU limit, in cores
 	Load     float64  `json:"load"`
 	Features []string `json:"features"` // of the processor
 	Lacks    []string `json:"lacks,omitempty"`
-	Memory   int64    `json:"memory"` // bytes that can be had; 0: not known
-	Files    uint64   `json:"files"`  // that a process may open
-	SSH      bool     `json:"ssh"`    // there is a client
+	Memory   int64    `json:"memory"` // available bytes; 0 if unknown
+	Files    uint64   `json:"files"`  // limit of open files
+	SSH      bool     `json:"ssh"`    // an ssh client is installed
 	Compiler string   `json:"compiler,omitempty"`
 	Folders  []Folder `json:"folders"`
 	Homeless string   `json:"homeless,omitempty"` // why there is no cache folder
 }
 
-// A Query says what else is to be found out about a host.
+// A Query lists the names and folders that Gather checks in addition.
 type Query struct {
 	Names []string `json:"names,omitempty"` // to look up
 	Dirs  []string `json:"dirs,omitempty"`  // where checkpoints and output go
-	Cache string   `json:"cache,omitempty"` // where copies go, if not to the user's cache folder
+	Cache string   `json:"cache,omitempty"` // for copied programs; default: the user's cache folder
 }
 
 // A Folder is a place where ringrun writes.
@@ -68,20 +68,19 @@ type Folder struct {
 	NoExec bool   `json:"no_exec"`          // programs cannot be started there
 	Error  string `json:"error,omitempty"`  // why it cannot be written
 	Sized  bool   `json:"sized"`            // Free is known
-	Inodes bool   `json:"inodes,omitempty"` // none is free
+	Inodes bool   `json:"inodes,omitempty"` // no inode is free
 }
 
-// lookupTime bounds the look-up of names.
 const lookupTime = 3 * time.Second
 
-// Gather finds out about this host.
+// Gather collects the facts of this host.
 func Gather(ctx context.Context, q Query) Facts {
 	f := Facts{
 		Platform: runtime.GOOS + "/" + runtime.GOARCH, Go: runtime.Version(), Version: membership.Version(),
 		Cores: runtime.NumCPU(), Same: shm.Identity(),
 	}
-	f.Hostname, _ = os.Hostname() // empty: judged
-	own, _ := reach.Own()         // none: judged
+	f.Hostname, _ = os.Hostname() // JudgeHost reports an empty name
+	own, _ := reach.Own()         // and missing addresses
 	f.Ifaces = map[string]string{}
 	for _, a := range own {
 		f.Addrs = append(f.Addrs, a.Addr().String())
@@ -102,8 +101,7 @@ func Gather(ctx context.Context, q Query) Facts {
 	return f
 }
 
-// lookUpAll looks up names at once, so that a DNS server that is dead costs no
-// more time for many than for one.
+// lookUpAll resolves names concurrently, so that a dead DNS server costs only one timeout.
 func lookUpAll(ctx context.Context, names []string) map[string][]string {
 	ctx, cancel := context.WithTimeout(ctx, lookupTime)
 	defer cancel()
@@ -122,7 +120,7 @@ func lookUpAll(ctx context.Context, names []string) map[string][]string {
 	return all
 }
 
-// tryLoopback sends something to this host itself.
+// tryLoopback checks that a TCP connection to 127.0.0.1 works.
 func tryLoopback(ctx context.Context) error {
 	e, err := listenEcho("127.0.0.1", 0, newToken(), "loopback")
 	if err != nil {
@@ -136,7 +134,7 @@ func tryLoopback(ctx context.Context) error {
 	return nil
 }
 
-// tryShared says why there is no shared memory, if there is none.
+// tryShared returns why shared memory is unavailable, or "" if it works.
 func tryShared(identity string) string {
 	a, err := shm.NewArena()
 	if err != nil {
@@ -149,14 +147,13 @@ func tryShared(identity string) string {
 	return ""
 }
 
-// FileLimit is how many files and sockets a process of this user may open; 0 if
-// the system does not say.
+// FileLimit returns how many files and sockets a process of this user may open, or 0 if unknown.
 func FileLimit() uint64 {
 	var l unix.Rlimit
 	if unix.Getrlimit(unix.RLIMIT_NOFILE, &l) != nil {
 		return 0
 	}
-	return uint64(l.Max) // Go programs raise theirs to that
+	return uint64(l.Max) // Go raises the soft limit to the hard one
 }
 
 func (f *Facts) folders(q Query) {
@@ -167,24 +164,24 @@ func (f *Facts) folders(q Query) {
 		f.Homeless = err.Error()
 	}
 	if cache != "" {
-		f.Folders = append(f.Folders, lookInto(cache, UseCache))
+		f.Folders = append(f.Folders, checkFolder(cache, UseCache))
 	}
 	for _, d := range q.Dirs {
 		if home, err := os.UserHomeDir(); err == nil && strings.HasPrefix(d, "~/") {
 			d = filepath.Join(home, d[2:])
 		}
-		f.Folders = append(f.Folders, lookInto(d, UseData))
+		f.Folders = append(f.Folders, checkFolder(d, UseData))
 	}
 }
 
-// What folders are for.
+// Values of Folder.Use.
 const (
 	UseCache = "ringrun and programs, copied or built"
 	UseData  = "checkpoints and output"
 )
 
-// lookInto tries to write to a folder, which it makes if need be.
-func lookInto(dir, use string) Folder {
+// checkFolder creates a folder if necessary, tries to write to it, and reads its free space.
+func checkFolder(dir, use string) Folder {
 	f := Folder{Path: dir, Use: use}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		f.Error = err.Error()
@@ -220,27 +217,27 @@ func tryWrite(dir string) error {
 	return err
 }
 
-// What an idle worker needs.
+// Resources that an idle worker needs.
 const (
 	workerMemory = 18 << 20
 	workerTasks  = 12 // threads
 	workerPorts  = 2
-	workerFiles  = 6 // of its agent: pipes, its log, the process itself
+	workerFiles  = 6 // in its agent: pipes, its log, the process handle
 )
 
-// A Capacity is what a host has for workers, or its user may have there. Each agent sends the result of
-// Measure, and the launcher asks Lacks before it starts any worker.
+// A Capacity holds the resources that a host has left for workers. Each host's agent sends the result
+// of Measure, and the launcher calls Lacks before it starts any worker.
 type Capacity struct {
-	Processors int    `json:"processors"`       // that workers may use
-	Memory     int64  `json:"memory,omitempty"` // bytes that can be had; 0: not known
-	Files      uint64 `json:"files,omitempty"`  // that a process may open; 0: not known
-	Tasks      int64  `json:"tasks,omitempty"`  // more processes and threads that there may be; 0: not known
-	TasksBy    string `json:"tasks_by,omitempty"`
-	Ports      int64  `json:"ports,omitempty"` // that the system hands out; 0: not known
+	Processors int    `json:"processors"`         // that workers may use
+	Memory     int64  `json:"memory,omitempty"`   // available bytes; 0 if unknown
+	Files      uint64 `json:"files,omitempty"`    // limit of open files; 0 if unknown
+	Tasks      int64  `json:"tasks,omitempty"`    // processes and threads left; 0 if unknown
+	TasksBy    string `json:"tasks_by,omitempty"` // the limit that determines Tasks
+	Ports      int64  `json:"ports,omitempty"`    // ephemeral ports; 0 if unknown
 }
 
-// Lacks says why so many workers, among so many peers on all hosts, do not fit on a host, and how many do.
-// It names the resource that would run out first, and returns "" if they fit.
+// Lacks returns "" if the host has room for that many workers in a run of that many peers. Otherwise it
+// returns a message that names the resource that would run out first, and how many workers fit.
 func (c Capacity) Lacks(workers, peers int) string {
 	room, why := int64(math.MaxInt64), ""
 	add := func(known bool, wanted int, most int64, format string, args ...any) {
@@ -252,7 +249,7 @@ func (c Capacity) Lacks(workers, peers int) string {
 		size(c.Memory), size(workerMemory))
 	add(c.Tasks > 0, workers, c.Tasks/workerTasks, "processes and threads: there may be %d more, and each has about %d; raise %s", c.Tasks, workerTasks, c.TasksBy)
 	files := int64(c.Files) - leastFiles
-	add(c.Files > 0, max(workers, peers), min(files/workerFiles, files/filesPer), // each has links to others
+	add(c.Files > 0, max(workers, peers), min(files/workerFiles, files/filesPer), // a worker has links to the other peers
 		"open files: a process may open only %d; raise the hard limit (ulimit -Hn, limits.conf, LimitNOFILE=)", c.Files)
 	add(c.Ports > 0, workers, c.Ports/workerPorts, "ports: the system hands out %d; widen net.ipv4.ip_local_port_range", c.Ports)
 	if why == "" {
@@ -261,8 +258,8 @@ func (c Capacity) Lacks(workers, peers int) string {
 	return fmt.Sprintf("there is room for %d, and what runs out first is %s", room, why)
 }
 
-// processor lists what the processor has of what the kernels use, and what it
-// lacks of it so that they fall back to slower ones.
+// processor returns the CPU features that the compute kernels can use, and the missing ones that force
+// slower code.
 func processor() (has, lacks []string) {
 	note := func(name string, there, needed bool) {
 		switch {

@@ -8,10 +8,10 @@ import (
 	"time"
 )
 
-// JudgeHost says what the facts of a host mean: one finding for each check, with a cause and a remedy
-// where something is wrong. It does no I/O.
+// JudgeHost turns the facts of a host into findings: one for each check, with a cause and a remedy
+// if something is wrong. It does no I/O.
 func JudgeHost(host string, f Facts, plan Plan) []Finding {
-	p := &page{host: host}
+	p := &checklist{host: host}
 	p.ok("system", "%s, kernel %s, %s, ringrun %s", f.Platform, f.Kernel, f.Go, f.Version)
 	p.ownName(f, plan)
 	p.loopback(f)
@@ -28,7 +28,7 @@ func JudgeHost(host string, f Facts, plan Plan) []Finding {
 // Limits beyond which a finding is a warning or a failure.
 const (
 	fewFiles    = 1024
-	leastFiles  = 64 // and filesPer peer
+	leastFiles  = 64 // plus filesPer for each peer
 	filesPer    = 4  // links, gossip, and pipes to the agent
 	littleDisk  = 512 << 20
 	leastDisk   = 64 << 20
@@ -38,14 +38,14 @@ const (
 	clockBroken = 12 * time.Hour // certificates allow for a day
 )
 
-// A Plan says what is to run.
+// A Plan is the size of the intended run.
 type Plan struct {
 	Slots int // peers on this host
 	Peers int // in all
 	Hosts int
 }
 
-func (p *page) ownName(f Facts, plan Plan) {
+func (p *checklist) ownName(f Facts, plan Plan) {
 	addrs := f.Names[f.Hostname]
 	switch {
 	case f.Hostname == "":
@@ -65,7 +65,7 @@ func allLoopback(addrs []string) bool {
 	return !slices.ContainsFunc(addrs, func(a string) bool { return !net.ParseIP(a).IsLoopback() })
 }
 
-func (p *page) loopback(f Facts) {
+func (p *checklist) loopback(f Facts) {
 	if f.Loopback != "" {
 		p.add(Fail, "loopback", "this host cannot reach itself at 127.0.0.1: the interface lo is down, or a firewall stops it",
 			"ip link set lo up", "%s", f.Loopback)
@@ -74,7 +74,7 @@ func (p *page) loopback(f Facts) {
 	p.ok("loopback", "127.0.0.1 answers")
 }
 
-func (p *page) addresses(f Facts, plan Plan) {
+func (p *checklist) addresses(f Facts, plan Plan) {
 	switch {
 	case len(f.Addrs) > 0:
 		p.ok("addresses", "%s", strings.Join(f.Addrs, ", "))
@@ -85,7 +85,7 @@ func (p *page) addresses(f Facts, plan Plan) {
 	}
 }
 
-func (p *page) shared(f Facts, plan Plan) {
+func (p *checklist) shared(f Facts, plan Plan) {
 	switch {
 	case f.NoShared == "":
 		p.ok("shared memory", "memory files with seals")
@@ -97,7 +97,7 @@ func (p *page) shared(f Facts, plan Plan) {
 	}
 }
 
-func (p *page) processor(f Facts, plan Plan) {
+func (p *checklist) processor(f Facts, plan Plan) {
 	what := fmt.Sprintf("%d cores (%s)", f.Cores, strings.Join(f.Features, " "))
 	cores := float64(f.Cores)
 	if f.Quota > 0 && f.Quota < cores {
@@ -119,7 +119,7 @@ func (p *page) processor(f Facts, plan Plan) {
 	}
 }
 
-func (p *page) memory(f Facts) {
+func (p *checklist) memory(f Facts) {
 	free := size(f.Memory)
 	switch {
 	case f.Memory == 0:
@@ -133,7 +133,7 @@ func (p *page) memory(f Facts) {
 	}
 }
 
-func (p *page) files(f Facts, plan Plan) {
+func (p *checklist) files(f Facts, plan Plan) {
 	need := FilesFor(plan.Peers)
 	cause := fmt.Sprintf("a worker may open %d files and sockets; among %d peers it needs up to %d", f.Files, plan.Peers, need)
 	remedy := "raise the hard limit: ulimit -Hn, nofile in /etc/security/limits.conf, LimitNOFILE= of the service, --ulimit nofile= of the container"
@@ -147,12 +147,12 @@ func (p *page) files(f Facts, plan Plan) {
 	}
 }
 
-// FilesFor is how many files and sockets a process needs among some peers.
+// FilesFor returns how many files and sockets a process needs in a run of that many peers.
 func FilesFor(peers int) uint64 { return uint64(leastFiles + filesPer*peers) }
 
 const elsewhereCache = "XDG_CACHE_HOME here, -cache DIR for other hosts"
 
-func (p *page) folders(f Facts) {
+func (p *checklist) folders(f Facts) {
 	if f.Homeless != "" {
 		p.add(Fail, "folders", "there is no folder for programs, builds and records: "+f.Homeless, "set HOME, or XDG_CACHE_HOME; on other hosts, -cache DIR", "no cache folder")
 	}
@@ -184,16 +184,16 @@ func (p *page) folders(f Facts) {
 	}
 }
 
-func (p *page) port(f Facts) {
+func (p *checklist) port(f Facts) {
 	if f.PortBusy != "" {
 		p.add(Fail, "port", "the founder could not listen on it: another process does, or it is below 1024 and this user may not",
 			"find that process (ss -ltnup), or choose another -port", "%s", f.PortBusy)
 	}
 }
 
-// JudgeName says what it means how a host knows another one by name.
+// JudgeName checks that host, whose facts are f, resolves the name other to one of that host's addresses.
 func JudgeName(host, other string, f Facts, others Facts) []Finding {
-	p := &page{host: host, to: other}
+	p := &checklist{host: host, to: other}
 	name := other[strings.LastIndex(other, "@")+1:]
 	addrs := f.Names[name]
 	switch {
@@ -210,10 +210,9 @@ func JudgeName(host, other string, f Facts, others Facts) []Finding {
 	return p.findings
 }
 
-// JudgeClock says what it means that a clock is ahead of this host's, give or
-// take an uncertainty.
+// JudgeClock checks the clock of a host, which is ahead of the local one by ahead ± uncertain.
 func JudgeClock(host string, ahead, uncertain time.Duration) Finding {
-	p := &page{host: host}
+	p := &checklist{host: host}
 	how := "ahead of"
 	off := ahead
 	if off < 0 {

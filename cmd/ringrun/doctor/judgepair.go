@@ -9,10 +9,10 @@ import (
 	"time"
 )
 
-// JudgePair says what the results of a Probe from one host to another mean: whether TCP and UDP pass, and
-// if not why; the MTU; the speed. It does no I/O.
+// JudgePair turns the results of a Probe from one host to another into findings: whether TCP and UDP get
+// through and why not, the MTU, and the speed. It does no I/O.
 func JudgePair(q Pair) []Finding {
-	p := &page{host: q.From, to: q.To}
+	p := &checklist{host: q.From, to: q.To}
 	if len(q.Ways) == 0 {
 		p.add(Fail, "path", q.To+" has no address that another host could use", "bring up its network", "no address")
 		return p.findings
@@ -25,9 +25,9 @@ func JudgePair(q Pair) []Finding {
 	if q.SameMemory() {
 		p.ok("path", "shared memory: both are one host")
 	} else {
-		p.ok("path", "TCP %s → %s%s", w.From, w.Addr, others(q))
+		p.ok("path", "TCP %s → %s%s", w.From, w.Addr, otherAddrs(q))
 	}
-	if p.datagrams(q, w) {
+	if p.checkUDP(q, w) {
 		p.mtu(w)
 	}
 	if w.Stalled {
@@ -42,28 +42,28 @@ func JudgePair(q Pair) []Finding {
 const (
 	slowRTT  = 10 * time.Millisecond
 	slowRate = 12.5e6 // bytes/s: 100 Mbit/s
-	lopsided = 4      // times as fast in one direction
-	wholeMTU = 1280   // below, something is wrong
+	lopsided = 4      // speed ratio between the two directions
+	smallMTU = 1280   // a smaller MTU is a warning
 )
 
-// A Pair is two hosts, as the first sees the second.
+// A Pair holds the results of probing host To from host From.
 type Pair struct {
 	From, To  string
 	FromFacts Facts
 	ToFacts   Facts
 	Ways      []Way   // the first is the one that peers use
-	Back      float64 // bandwidth the other way; 0: unknown
+	Back      float64 // bytes/s in the opposite direction; 0 if unknown
 }
 
 // SameMemory reports whether peers on both hosts share memory.
 func (q Pair) SameMemory() bool { return q.FromFacts.Same != "" && q.FromFacts.Same == q.ToFacts.Same }
 
-// others tells of the ways that are not used.
-func others(q Pair) string {
+// otherAddrs describes which of the addresses that peers do not use were reached.
+func otherAddrs(q Pair) string {
 	var works, fails []string
 	for _, w := range q.Ways[1:] {
 		switch {
-		case slices.Contains(q.FromFacts.Addrs, w.Addr): // both have it: a bridge of containers, say
+		case slices.Contains(q.FromFacts.Addrs, w.Addr): // both hosts have it, e.g. a container bridge
 			fails = append(fails, w.Addr+" (both have it)")
 		case w.TCP == Reached:
 			works = append(works, w.Addr)
@@ -81,7 +81,7 @@ func others(q Pair) string {
 	return text
 }
 
-func (p *page) unreached(q Pair, w Way) {
+func (p *checklist) unreached(q Pair, w Way) {
 	for _, other := range q.Ways[1:] {
 		if other.TCP == Reached && !slices.Contains(q.FromFacts.Addrs, other.Addr) {
 			p.add(Fail, "path", fmt.Sprintf("peers on %s use an address that %s does not reach: %s", q.To, q.From, because(q, w)),
@@ -92,8 +92,8 @@ func (p *page) unreached(q Pair, w Way) {
 	p.add(Fail, "path", because(q, w), remedy(q, w), "%s: %s", w.Addr, w.Said)
 }
 
-// because says why an address was not reached. It is certain that the host listens there: its agent has
-// said so.
+// because returns why an address was not reached. The host is known to listen there: its agent
+// reported so.
 func because(q Pair, w Way) string {
 	switch {
 	case net.ParseIP(w.Addr).IsLoopback():
@@ -131,8 +131,8 @@ func remedy(q Pair, w Way) string {
 	return fmt.Sprintf("let TCP and UDP from %s to ports %s of %s pass (nft list ruleset, iptables -L, security groups of the cloud)", q.From, ports, q.To)
 }
 
-// datagrams returns whether they arrive.
-func (p *page) datagrams(q Pair, w Way) bool {
+// checkUDP reports whether datagrams arrive, and adds a failure if not.
+func (p *checklist) checkUDP(q Pair, w Way) bool {
 	if w.UDP == Reached {
 		return true
 	}
@@ -141,11 +141,11 @@ func (p *page) datagrams(q Pair, w Way) bool {
 	return false
 }
 
-func (p *page) mtu(w Way) {
+func (p *checklist) mtu(w Way) {
 	m := w.MTU
 	switch {
 	case m.Believed == 0:
-	case m.Passes == m.Believed && m.Passes < wholeMTU:
+	case m.Passes == m.Believed && m.Passes < smallMTU:
 		p.add(Warn, "MTU", "packets are very small, so each byte costs more", "raise the MTU of the interface: ip link set DEV mtu 1500", "%d bytes", m.Passes)
 	case m.Passes == m.Believed:
 		p.ok("MTU", "%d bytes", m.Passes)
@@ -158,7 +158,7 @@ func (p *page) mtu(w Way) {
 	}
 }
 
-func (p *page) speed(q Pair, w Way) {
+func (p *checklist) speed(q Pair, w Way) {
 	found := fmt.Sprintf("%s, round trip %s", rate(w.Bandwidth), short(w.RTT))
 	switch {
 	case q.SameMemory():

@@ -13,8 +13,8 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/reach"
 )
 
-// Probe tries all addresses of another host at once, and measures the first: UDP, MTU, round trip and
-// bandwidth. It takes 4 s at most. A Servant calls it, and JudgePair says what the result means.
+// Probe dials all addresses of another host's echo server concurrently, and measures the first: UDP, MTU,
+// round trip and bandwidth. It takes a few seconds at most. A Servant calls it, and JudgePair judges the result.
 func Probe(ctx context.Context, t Target) []Way {
 	ways := make([]Way, len(t.Addrs))
 	var trying sync.WaitGroup
@@ -32,44 +32,44 @@ const (
 	dialTime = 2 * time.Second        // for a connection
 	pingTime = time.Second            // for all round trips
 	bulkTime = 300 * time.Millisecond // to send as much as possible
-	bulkWait = 2 * time.Second        // for that to arrive
+	bulkWait = 2 * time.Second        // timeout of the bandwidth test
 	pings    = 30
 )
 
-// A Target is a host as another one sees it.
+// A Target identifies the echo server of a host.
 type Target struct {
-	Host  string   `json:"host"` // the name its echo says
+	Host  string   `json:"host"` // the name that the server must answer with
 	Addrs []string `json:"addrs"`
 	Port  int      `json:"port"`
 	Token Token    `json:"token"`
 }
 
-// A Verdict says what became of a packet.
+// A Verdict is the outcome of an attempt to reach an address.
 type Verdict string
 
 const (
 	Reached     = Verdict(reach.Reached)
 	Refused     = Verdict(reach.Refused)     // the connection was rejected
 	Silent      = Verdict(reach.Silent)      // no answer came
-	Unreachable = Verdict(reach.Unreachable) // a router, or this host, knows no way
+	Unreachable = Verdict(reach.Unreachable) // this host or a router has no route
 	Prohibited  = Verdict(reach.Prohibited)  // by a firewall on this host, or on a router
 	Stranger    = Verdict(reach.Answered)    // another host answered
 	Unknown     = Verdict(reach.Unknown)
 )
 
-// A Way is what was found out about one address.
+// A Way is the result of probing one address.
 type Way struct {
 	Addr string  `json:"addr"`
-	From string  `json:"from,omitempty"` // this host's address on it
+	From string  `json:"from,omitempty"` // the local address of the connection
 	TCP  Verdict `json:"tcp"`
-	Said string  `json:"said,omitempty"` // by the system, if it was not reached
-	Who  string  `json:"who,omitempty"`  // answered instead
+	Said string  `json:"said,omitempty"` // the error message, if not reached
+	Who  string  `json:"who,omitempty"`  // the host that answered instead
 
-	// Of the first way of a probe only, if it was reached.
+	// Set only for the first way of a probe, if it was reached.
 	UDP       Verdict       `json:"udp,omitempty"`
-	RTT       time.Duration `json:"rtt_ns,omitempty"` // median, with a TCP connection
-	Bandwidth float64       `json:"bandwidth,omitempty"`
-	Stalled   bool          `json:"stalled,omitempty"` // of what was sent in bulk not all arrived
+	RTT       time.Duration `json:"rtt_ns,omitempty"`    // median, over TCP
+	Bandwidth float64       `json:"bandwidth,omitempty"` // bytes/s
+	Stalled   bool          `json:"stalled,omitempty"`   // the bandwidth test got no reply
 	MTU       MTU           `json:"mtu"`
 }
 
@@ -92,14 +92,13 @@ func tryWay(ctx context.Context, addr string, t Target) Way {
 
 func verdict(err error) Verdict { return Verdict(reach.Judge(err)) }
 
-// dial connects to the echo of a target.
 func (t Target) dial(ctx context.Context, addr string, kind byte) (*net.TCPConn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTime)
 	defer cancel()
 	return reach.Dial(ctx, addr, reach.Target{Name: t.Host, Port: t.Port, Token: reach.Token(t.Token)}, kind)
 }
 
-// measure looks closer at a way by which the target was reached.
+// measure fills in UDP, MTU, RTT and bandwidth for an address that TCP has reached.
 func (w *Way) measure(ctx context.Context, t Target) {
 	ctx, cancel := context.WithTimeout(ctx, pingTime+bulkWait)
 	defer cancel()
@@ -111,7 +110,7 @@ func (w *Way) measure(ctx context.Context, t Target) {
 	w.Bandwidth, w.Stalled = t.bulk(ctx, w.Addr)
 }
 
-// ping returns the median of some round trips, and 0 if there were none.
+// ping returns the median round-trip time, or 0 if no round trip succeeded.
 func (t Target) ping(ctx context.Context, addr string) time.Duration {
 	c, err := t.dial(ctx, addr, reach.Ping)
 	if err != nil {
@@ -138,8 +137,7 @@ func (t Target) ping(ctx context.Context, addr string) time.Duration {
 	return took[len(took)/2]
 }
 
-// bulk sends until the other end has counted for a moment, and returns how many
-// bytes a second arrived.
+// bulk sends data until the server replies with its count, and returns the bytes per second received.
 func (t Target) bulk(ctx context.Context, addr string) (rate float64, stalled bool) {
 	c, err := t.dial(ctx, addr, bulkKind)
 	if err != nil {

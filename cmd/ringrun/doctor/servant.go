@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// A Servant examines one host. The agent there has one, and passes it the requests of ringrun doctor. The
-// second half of this file is Explain, which turns the errors of ssh into advice.
+// A Servant runs the checks on one host. The agent, ringrun's process on that host, passes it the
+// requests of "ringrun doctor". The second half of this file is Explain, which turns ssh errors into advice.
 type Servant struct {
 	// Bind chooses the address of this host that peers bind, as in a run.
 	Bind func(reached, toward []string) string
@@ -18,8 +18,8 @@ type Servant struct {
 	echo *echo
 }
 
-// A Request is what a host is asked to do; one of its fields beside ID is set, or
-// none: then it tells the time.
+// A Request is one command to a Servant. At most one field besides ID is set; with none, the reply
+// carries only the host's time.
 type Request struct {
 	ID     int     `json:"id"`
 	Open   *Open   `json:"open,omitempty"`
@@ -27,8 +27,7 @@ type Request struct {
 	Target *Target `json:"target,omitempty"`
 }
 
-// Open lets a host answer the probes of others. It also finds the address that
-// its peers would use.
+// Open starts the host's echo server, and asks for the address that its peers would bind.
 type Open struct {
 	Name    string   `json:"name"` // of this host, for the others
 	Token   Token    `json:"token"`
@@ -48,7 +47,7 @@ type Reply struct {
 	Error string    `json:"error,omitempty"`
 }
 
-// Serve answers one request. Those that open or close must not overlap others.
+// Serve answers one request. An Open request, like Close, must not run concurrently with others.
 func (s *Servant) Serve(ctx context.Context, r Request) Reply {
 	reply := Reply{ID: r.ID, Now: time.Now()}
 	var err error
@@ -82,7 +81,7 @@ func (s *Servant) open(o Open) (int, error) {
 	return e.Addr().Port, nil
 }
 
-// Close ends the answers to others.
+// Close stops the echo server.
 func (s *Servant) Close() {
 	if s.echo != nil {
 		s.echo.Close()
@@ -96,8 +95,7 @@ type explanation struct {
 	cause, remedy string // HOST stands for the name of the host
 }
 
-// sshWords are searched for, in this order, in the messages of ssh, its helpers and the shell on the host;
-// then hostWords.
+// sshWords are matched in order, before hostWords, against the messages of ssh and the remote shell.
 var sshWords = []explanation{
 	{"IDENTIFICATION HAS CHANGED", "the host has another key than when it was last seen: it was installed anew, or another host answers at its address",
 		"if that is expected: ssh-keygen -R HOST; ssh HOST"},
@@ -132,7 +130,7 @@ var srunWords = []explanation{
 		"add it (module load slurm); or -H localhost, for this host alone"},
 }
 
-// hostWords are those of a shell on the host.
+// hostWords match the messages of the remote shell.
 var hostWords = []explanation{
 	{"account is currently not available", "that user may not run programs there", "name another user: user@HOST"},
 	{"No space left on device", "the disk of its cache folder is full, or has no inode free", "free some; or name a folder on a larger disk: -cache DIR"},
@@ -147,8 +145,8 @@ var hostWords = []explanation{
 	{"srun: ", "Slurm does not start a step on that host", "sinfo -n HOST; the allocation must still stand: squeue"},
 }
 
-// Explain tells why a host cannot be used, from what ssh, srun or a shell there said.
-// What it does not know it leaves as it is, and returns nil.
+// Explain returns why a host cannot be used, given the error output of ssh, srun or the remote shell.
+// It returns nil if it does not recognize the output.
 func Explain(host, said string) *Trouble {
 	words := sshWords
 	if strings.Contains(said, "srun: ") || strings.Contains(said, `"srun"`) {
@@ -163,7 +161,7 @@ func Explain(host, said string) *Trouble {
 	return nil
 }
 
-// lineWith returns the last line that has these words, or else the last of all.
+// lineWith returns the last line that contains words, or else the last non-empty line.
 func lineWith(said, words string) string {
 	last, with := "", ""
 	for line := range strings.Lines(said) {

@@ -12,8 +12,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// system fills in what Linux tells in /proc and /sys. This file has all that the package asks of Linux:
-// facts for Gather, limits for Measure, and socket options for findMTU.
+// The Linux-specific queries, mostly of /proc and /sys/fs/cgroup: host facts for Gather, resource limits
+// for Measure, and socket options for findMTU.
+
+// system fills in the kernel version, port range, load, available memory and CPU quota.
 func (f *Facts) system() {
 	var u unix.Utsname
 	if unix.Uname(&u) == nil {
@@ -28,7 +30,7 @@ func (f *Facts) system() {
 			f.Memory = number(words[1]) << 10
 		}
 	}
-	f.confine(read("/proc/self/cgroup"), "/sys/fs/cgroup")
+	f.readCgroupLimits(read("/proc/self/cgroup"), "/sys/fs/cgroup")
 }
 
 func read(name string) string {
@@ -36,9 +38,9 @@ func read(name string) string {
 	return string(b)
 }
 
-// confine takes the limits of the control group and of those above it: version 2,
-// and what most containers show of version 1.
-func (f *Facts) confine(groups, root string) {
+// readCgroupLimits lowers Quota and Memory to the limits of this process's cgroup and its ancestors.
+// Of cgroup v1 it reads only the root, which is what most containers expose.
+func (f *Facts) readCgroupLimits(groups, root string) {
 	group := "/"
 	for line := range strings.Lines(groups) {
 		if rest, ok := strings.CutPrefix(strings.TrimSpace(line), "0::"); ok {
@@ -56,7 +58,7 @@ func (f *Facts) confine(groups, root string) {
 		read(filepath.Join(root, "memory/memory.stat")))
 }
 
-// groupDirs returns the folder of a control group and those of the groups above it.
+// groupDirs returns the directories of a cgroup and its ancestors.
 func groupDirs(root, group string) (dirs []string) {
 	for ; group != "/" && group != "."; group = filepath.Dir(group) {
 		dirs = append(dirs, filepath.Join(root, group))
@@ -75,8 +77,7 @@ func (f *Facts) limitCPU(quota, period string) {
 	}
 }
 
-// limitMemory lowers Memory to what a group may still have. The page cache counts as used there, but is
-// given up on demand.
+// limitMemory lowers Memory to what a cgroup has left. The page cache is reclaimable, so it counts as free.
 func (f *Facts) limitMemory(limit, used, stat string) {
 	l, err := strconv.ParseInt(strings.TrimSpace(limit), 10, 64)
 	u, err2 := strconv.ParseInt(strings.TrimSpace(used), 10, 64)
@@ -84,7 +85,7 @@ func (f *Facts) limitMemory(limit, used, stat string) {
 		return
 	}
 	prefix := ""
-	if strings.Contains(stat, "total_") { // version 1: with the groups below
+	if strings.Contains(stat, "total_") { // cgroup v1: includes child groups
 		prefix = "total_"
 	}
 	for line := range strings.Lines(stat) {
@@ -92,11 +93,10 @@ func (f *Facts) limitMemory(limit, used, stat string) {
 			u -= number(words[1])
 		}
 	}
-	f.Memory = min(f.Memory, max(l-max(u, 0), 1)) // 0: not known
+	f.Memory = min(f.Memory, max(l-max(u, 0), 1)) // 0 would mean unknown
 }
 
-// fileSystem tells how much may be written to a folder, and whether programs run
-// there.
+// fileSystem returns the free bytes of dir's file system, and whether it is noexec or out of inodes.
 func fileSystem(dir string) (free int64, noExec, noInodes, ok bool) {
 	var st unix.Statfs_t
 	if unix.Statfs(dir, &st) != nil {
@@ -105,8 +105,7 @@ func fileSystem(dir string) (free int64, noExec, noInodes, ok bool) {
 	return int64(st.Bavail) * int64(st.Bsize), st.Flags&unix.ST_NOEXEC != 0, st.Files > 0 && st.Ffree == 0, true
 }
 
-// Measure reads the limits of this host, of the control groups of this process, and of
-// its user.
+// Measure reads the resource limits of this host, of this process's cgroups, and of its user.
 func Measure() Capacity {
 	var f Facts
 	f.system()
@@ -114,14 +113,14 @@ func Measure() Capacity {
 	if low, high, ok := strings.Cut(f.Ports, "-"); ok {
 		c.Ports = number(high) - number(low) + 1
 	}
-	running := int64(0)
+	allTasks := int64(0)
 	if words := strings.Fields(read("/proc/loadavg")); len(words) > 3 {
 		_, all, _ := strings.Cut(words[3], "/")
-		running = number(all)
+		allTasks = number(all)
 	}
 	for _, name := range []string{"pid_max", "threads-max"} {
 		if limit := number(read("/proc/sys/kernel/" + name)); limit > 0 {
-			c.limitTasks(limit-running, "kernel."+name)
+			c.limitTasks(limit-allTasks, "kernel."+name)
 		}
 	}
 	var l unix.Rlimit
@@ -130,14 +129,14 @@ func Measure() Capacity {
 	}
 	for line := range strings.Lines(read("/proc/self/cgroup")) {
 		if f := strings.SplitN(strings.TrimSpace(line), ":", 3); len(f) == 3 && (f[1] == "" || f[1] == "pids") {
-			c.confineTasks(filepath.Join("/sys/fs/cgroup", f[1]), f[2])
+			c.readCgroupTasks(filepath.Join("/sys/fs/cgroup", f[1]), f[2])
 		}
 	}
 	return c
 }
 
-// confineTasks takes the limits of a control group and of those above it.
-func (c *Capacity) confineTasks(root, group string) {
+// readCgroupTasks lowers Tasks to what a cgroup and its ancestors have left.
+func (c *Capacity) readCgroupTasks(root, group string) {
 	for _, dir := range groupDirs(root, group) {
 		if limit := number(read(filepath.Join(dir, "pids.max"))); limit > 0 { // not "max"
 			c.limitTasks(limit-number(read(filepath.Join(dir, "pids.current"))), "pids.max of the container or service (TasksMax=)")
@@ -147,7 +146,7 @@ func (c *Capacity) confineTasks(root, group string) {
 
 func (c *Capacity) limitTasks(n int64, by string) {
 	if c.Tasks == 0 || n < c.Tasks {
-		c.Tasks, c.TasksBy = max(n, 1), by // 0: not known
+		c.Tasks, c.TasksBy = max(n, 1), by // 0 would mean unknown
 	}
 }
 
@@ -171,13 +170,13 @@ func tasksOf(uid int) (n int64) {
 	return n
 }
 
-// number returns 0 for a text that is no number.
+// number parses an integer, and returns 0 on error.
 func number(s string) int64 {
 	n, _ := strconv.ParseInt(strings.TrimSpace(s), 10, 64)
 	return n
 }
 
-// neverFragment makes the kernel send packets whole, or not at all.
+// neverFragment sets the don't-fragment option, and reports whether that worked.
 func neverFragment(c *net.UDPConn, v6 bool) bool {
 	return control(c, func(fd int) error {
 		if v6 {
@@ -187,8 +186,7 @@ func neverFragment(c *net.UDPConn, v6 bool) bool {
 	}) == nil
 }
 
-// pathMTU is what the kernel believes of the way to where the socket is
-// connected; 0 if it does not say.
+// pathMTU returns the kernel's path MTU estimate for a connected socket, or 0 if it has none.
 func pathMTU(c *net.UDPConn, v6 bool) (mtu int) {
 	_ = control(c, func(fd int) (err error) {
 		if v6 {

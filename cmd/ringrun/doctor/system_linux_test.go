@@ -21,7 +21,7 @@ func TestGather(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "no"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if d := lookInto(filepath.Join(dir, "no", "x"), UseData); d.Error == "" || !d.Sized {
+	if d := checkFolder(filepath.Join(dir, "no", "x"), UseData); d.Error == "" || !d.Sized {
 		t.Errorf("a folder under a file: %+v", d)
 	}
 }
@@ -86,7 +86,7 @@ func TestConfine(t *testing.T) {
 		}
 	}
 	f := Facts{Memory: 5000}
-	f.confine("1:name=x:/y\n0::/a/b\n", root)
+	f.readCgroupLimits("1:name=x:/y\n0::/a/b\n", root)
 	if f.Quota != 1.5 || f.Memory != 600 {
 		t.Errorf("quota %v, memory %d; want 1.5, 600", f.Quota, f.Memory)
 	}

@@ -9,7 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// system fills in the little that systems other than Linux tell.
+// Reduced versions of the queries in system_linux.go, for other systems.
+
 func (f *Facts) system() {
 	var u unix.Utsname
 	if unix.Uname(&u) == nil {
@@ -17,7 +18,7 @@ func (f *Facts) system() {
 	}
 }
 
-// fileSystem tells how much may be written to a folder.
+// fileSystem returns the free bytes of dir's file system. It does not detect noexec.
 func fileSystem(dir string) (free int64, noExec, noInodes, ok bool) {
 	var st unix.Statfs_t
 	if unix.Statfs(dir, &st) != nil {
@@ -26,10 +27,10 @@ func fileSystem(dir string) (free int64, noExec, noInodes, ok bool) {
 	return int64(st.Bavail) * int64(st.Bsize), false, st.Files > 0 && st.Ffree == 0, true
 }
 
-// Measure reads what this system tells.
+// Measure returns the processor count and the open-file limit.
 func Measure() Capacity { return Capacity{Processors: runtime.GOMAXPROCS(0), Files: FileLimit()} }
 
-// neverFragment is not possible here, so the MTU is not looked at.
+// neverFragment is not implemented here, so the MTU check is skipped.
 func neverFragment(*net.UDPConn, bool) bool { return false }
 
 func pathMTU(*net.UDPConn, bool) int { return 0 }

@@ -20,8 +20,9 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// AutopsyCommand is ringrun autopsy. It gathers the black boxes of a run, from this host, from other hosts
-// and from peers that live, lets package autopsy examine them, and prints why the run ended.
+// AutopsyCommand returns "ringrun autopsy", which prints why a run ended. It gathers the run's black boxes
+// (files in which each peer records its last minutes) from this host, from other hosts and from live
+// peers, passes them to autopsy.Examine, and formats the report.
 func AutopsyCommand() *cli.Command {
 	return &cli.Command{
 		Name: "autopsy", Usage: "tell why a run ended, or what happened to it, from the black boxes of its peers",
@@ -46,22 +47,22 @@ func AutopsyCommand() *cli.Command {
 	}
 }
 
-// evidence is all that could be found of a run.
+// evidence holds the black boxes found for a run, and their sources.
 type evidence struct {
 	autopsy.Case
-	from     []string // where
-	lack     []string // what could not be read, and why
-	answered []string // peers that live
+	from     []string // names of the sources
+	problems []string // what could not be read, and why
+	answered []string // IDs of live peers
 }
 
-// gather finds the boxes that a command line means.
+// gather collects the black boxes that the arguments select: a run name, folders, or a peer's address.
 func gather(ctx context.Context, c *cli.Command) (*evidence, error) {
 	e := &evidence{Case: autopsy.Case{Boot: blackbox.Boot()}}
-	e.Look = e.look
+	e.Look = e.processState
 	args := c.Args().Slice()
 	if len(args) == 1 {
 		if _, err := hosts.ParseAddrs(args[0]); err == nil && !runs.IsFolder(args[0]) {
-			return e, e.ask(ctx, c, args[0])
+			return e, e.askPeers(ctx, c, args[0])
 		}
 	}
 	if c.IsSet("H") || c.IsSet("hostfile") {
@@ -81,16 +82,16 @@ func gather(ctx context.Context, c *cli.Command) (*evidence, error) {
 			return nil, err
 		}
 	}
-	if addr := e.living(); addr != "" {
-		if err := e.ask(ctx, c, addr); err != nil {
-			e.lack = append(e.lack, "peers that run: "+err.Error())
+	if addr := e.liveAddr(); addr != "" {
+		if err := e.askPeers(ctx, c, addr); err != nil {
+			e.problems = append(e.problems, "peers that run: "+err.Error())
 		}
 	}
 	return e, nil
 }
 
-// gatherFrom takes what this host and the hosts of a run have kept. The run is the
-// one named, or the last that this host knows of.
+// gatherFrom reads the local boxes of a run and fetches those on the hosts of -H. The run is the one
+// that args name, or else the most recent one on this host.
 func (e *evidence) gatherFrom(ctx context.Context, c *cli.Command, args []string) error {
 	hosts, err := hosts.Find(c, os.Getenv)
 	if err != nil {
@@ -103,7 +104,7 @@ func (e *evidence) gatherFrom(ctx context.Context, c *cli.Command, args []string
 	if dir, err := folderOf(run); err == nil {
 		run = filepath.Base(filepath.Dir(dir))
 		if err := e.read(dir, dir); err != nil {
-			e.lack = append(e.lack, err.Error())
+			e.problems = append(e.problems, err.Error())
 		}
 	} else if run != filepath.Base(run) && run != "" {
 		return console.Usagef("autopsy -H %s: it is no name of a run", run)
@@ -114,12 +115,12 @@ func (e *evidence) gatherFrom(ctx context.Context, c *cli.Command, args []string
 		return err
 	}
 	if len(e.from) == 0 {
-		return fmt.Errorf("nothing is left of run %s: %s", run, strings.Join(e.lack, "; "))
+		return fmt.Errorf("nothing is left of run %s: %s", run, strings.Join(e.problems, "; "))
 	}
 	return nil
 }
 
-// folderOf returns the folder of the run whose name begins so; of the last run for "".
+// folderOf returns the box folder of the most recent run whose name has the prefix run.
 func folderOf(run string) (string, error) {
 	dir, err := runs.BoxFolder("any")
 	if err != nil {
@@ -139,7 +140,7 @@ func folderOf(run string) (string, error) {
 	return "", console.Usagef("there is no run %s, nor a folder of that name; there are %s", run, strings.Join(names, ", "))
 }
 
-// read adds the boxes in a folder, or in its sub-folder of boxes. from is the folder's name for the user.
+// read adds the boxes in dir, or in its subfolder runs.BoxesDir. from names the source in messages.
 func (e *evidence) read(dir, from string) error {
 	if sub := filepath.Join(dir, runs.BoxesDir); runs.IsFolder(sub) {
 		dir = sub
@@ -154,13 +155,13 @@ func (e *evidence) read(dir, from string) error {
 	e.from = append(e.from, from)
 	e.Boxes, e.Ends = append(e.Boxes, boxes...), append(e.Ends, ends...)
 	for _, name := range bad {
-		e.lack = append(e.lack, filepath.Join(from, name)+" is no black box, or not a whole one")
+		e.problems = append(e.problems, filepath.Join(from, name)+" is no black box, or not a whole one")
 	}
 	return nil
 }
 
-// living returns the address of a peer that runs here, "" if there is none.
-func (e *evidence) living() string {
+// liveAddr returns the address of a peer that is still running on this host, or "".
+func (e *evidence) liveAddr() string {
 	for _, r := range e.Boxes {
 		if !runs.Lives(r.Header) {
 			continue
@@ -174,8 +175,8 @@ func (e *evidence) living() string {
 	return ""
 }
 
-// look says what a process does now, as far as this host can tell.
-func (e *evidence) look(h blackbox.Header) autopsy.State {
+// processState returns the current state of the process that a box belongs to, as far as this host knows.
+func (e *evidence) processState(h blackbox.Header) autopsy.State {
 	start, state, ok := blackbox.StartOf(h.PID)
 	switch {
 	case slices.Contains(e.answered, h.ID):
@@ -193,7 +194,7 @@ func (e *evidence) look(h blackbox.Header) autopsy.State {
 	return autopsy.Running
 }
 
-// shownLines is how much of the timeline is shown unless all is asked for.
+// shownLines is the number of timeline lines printed without -all.
 const shownLines = 30
 
 func (e *evidence) print(w io.Writer, r autopsy.Report, all bool) error {
@@ -219,11 +220,11 @@ func (e *evidence) print(w io.Writer, r autopsy.Report, all bool) error {
 		fmt.Fprintf(w, "%s %s  %s: %s\n", mark, clockTime(l.Time), strings.Join(l.Peers, " "), l.Text)
 	}
 	fmt.Fprintln(w)
-	return e.remarks(w, r, len(r.Timeline)-len(lines))
+	return e.printFooter(w, r, len(r.Timeline)-len(lines))
 }
 
-// remarks say what the report rests on.
-func (e *evidence) remarks(w io.Writer, r autopsy.Report, left int) error {
+// printFooter prints the sources of the report and what it lacks. left counts the omitted timeline lines.
+func (e *evidence) printFooter(w io.Writer, r autopsy.Report, left int) error {
 	fmt.Fprintf(w, "run %s, %s; from %s", r.Run, r.Outcome, strings.Join(e.from, ", "))
 	if left > 0 {
 		fmt.Fprintf(w, "; %d more lines with -all", left)
@@ -235,7 +236,7 @@ func (e *evidence) remarks(w io.Writer, r autopsy.Report, left int) error {
 	if len(r.Unaligned) > 0 {
 		fmt.Fprintf(w, "nobody has compared the clock of %s: their times may be off\n", strings.Join(r.Unaligned, ", "))
 	}
-	for _, s := range e.lack {
+	for _, s := range e.problems {
 		fmt.Fprintln(w, s)
 	}
 	return nil

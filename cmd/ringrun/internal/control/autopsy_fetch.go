@@ -25,8 +25,10 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// fetch adds the boxes that other hosts have kept of a run, for ringrun autopsy -H. A host that cannot be
-// asked is named, and the others are still used. Further down, ask fetches boxes from peers that live.
+// Remote black boxes for "ringrun autopsy": fetch copies their files from other hosts by running a shell
+// script there, and askPeers downloads them from live peers over HTTP.
+
+// fetch adds the boxes of a run from all remote hosts. A host that fails is recorded and skipped.
 func (e *evidence) fetch(ctx context.Context, hosts []hosts.Host, run string) error {
 	g, err := proc.StartGuard()
 	if err != nil {
@@ -41,7 +43,7 @@ func (e *evidence) fetch(ctx context.Context, hosts []hosts.Host, run string) er
 	dirs, errs := make([]string, len(hosts)), make([]error, len(hosts))
 	var asking sync.WaitGroup
 	for i, h := range hosts {
-		if !h.Local { // the folder here is read in any case
+		if !h.Local { // the caller reads the local folder
 			dirs[i] = filepath.Join(tmp, strconv.Itoa(i))
 			asking.Go(func() { errs[i] = fetchBoxes(ctx, h, run, dirs[i], g) })
 		}
@@ -52,15 +54,15 @@ func (e *evidence) fetch(ctx context.Context, hosts []hosts.Host, run string) er
 			errs[i] = e.read(dirs[i], "host "+h.Name)
 		}
 		if errs[i] != nil {
-			e.lack = append(e.lack, fmt.Sprintf("host %s: %v", h.Name, errs[i]))
+			e.problems = append(e.problems, fmt.Sprintf("host %s: %v", h.Name, errs[i]))
 		}
 	}
 	return nil
 }
 
 const (
-	fetchWait = 30 * time.Second // for the boxes of one host
-	fetchMost = 256 << 20        // bytes of them
+	fetchWait = 30 * time.Second // timeout for one host
+	fetchMost = 256 << 20        // limit of bytes from one host
 )
 
 // boxScript prints the files of a run, each after a line with its name and length.
@@ -75,7 +77,7 @@ for f in *; do
 done
 echo "` + remote.Marker + `end"`
 
-// fetchBoxes copies the folder of a run from a host to one here.
+// fetchBoxes copies the boxes of a run from host h into the local folder dir.
 func fetchBoxes(ctx context.Context, h hosts.Host, run, dir string, g *proc.Guard) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, fetchWait, fmt.Errorf("its black boxes have not come within %v", fetchWait))
 	defer cancel()
@@ -106,8 +108,8 @@ var (
 	errCutBoxes = errors.New("its black boxes came only in part")
 )
 
-// unpackBoxes writes the files that boxScript prints. A login shell may say more
-// before.
+// unpackBoxes parses the output of boxScript into files in dir. It skips lines without the marker, which
+// a login shell may print.
 func unpackBoxes(r io.Reader, dir string) error {
 	for br := bufio.NewReader(r); ; {
 		line, err := br.ReadString('\n')
@@ -143,9 +145,8 @@ func unpackBox(br *bufio.Reader, head, dir string) error {
 	return os.WriteFile(filepath.Join(dir, name), b, 0o600)
 }
 
-// ask adds what the peers of a run that goes on have: their own boxes, and their
-// copies of others.
-func (e *evidence) ask(ctx context.Context, c *cli.Command, addr string) error {
+// askPeers adds the boxes that the live peers of a run hold: their own, and their copies of other peers'.
+func (e *evidence) askPeers(ctx context.Context, c *cli.Command, addr string) error {
 	a, err := runs.NewClient(c, addr)
 	if err != nil {
 		return err
@@ -162,7 +163,7 @@ func (e *evidence) ask(ctx context.Context, c *cli.Command, addr string) error {
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
-				e.lack = append(e.lack, fmt.Sprintf("%s: %v", p.ID, err))
+				e.problems = append(e.problems, fmt.Sprintf("%s: %v", p.ID, err))
 				return
 			}
 			clock.Boot = boxes[0].Header.Boot
@@ -175,7 +176,7 @@ func (e *evidence) ask(ctx context.Context, c *cli.Command, addr string) error {
 	return nil
 }
 
-// boxesOf fetches the boxes that a peer has, its own first, and how its clock differs from ours.
+// boxesOf downloads the boxes that a peer holds, its own first, and measures its clock offset.
 func boxesOf(ctx context.Context, a *runs.Client, addr string) (all []blackbox.Recording, c autopsy.Clock, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, runs.AskTimeout, runs.ErrMute)
 	defer cancel()

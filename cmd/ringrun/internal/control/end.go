@@ -25,8 +25,10 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// StopCommand is ringrun stop. This file has the commands that change who is in a run: stop, drain and
-// witness.
+// The commands that change the membership of a run: stop ends all peers, drain removes some between two
+// steps, and witness adds a member that votes but does not train.
+
+// StopCommand returns "ringrun stop".
 func StopCommand() *cli.Command {
 	return &cli.Command{
 		Name: "stop", Usage: "ask all peers of a run to end, and kill those that do not", ArgsUsage: "[ADDR]",
@@ -40,8 +42,8 @@ func StopCommand() *cli.Command {
 
 const defaultGrace = 30 * time.Second
 
-// stopRun ends all peers of the run, also those that are in no view or do not answer. It asks them first,
-// and kills those that are left after the grace.
+// stopRun ends all peers of the run, including those that are in no view or do not answer. It asks them
+// to exit, and kills those that are left after the grace period.
 func stopRun(ctx context.Context, a *runs.Client, out *console.Printer, grace time.Duration) error {
 	answers, err := a.All(ctx)
 	if err != nil {
@@ -56,11 +58,11 @@ func stopRun(ctx context.Context, a *runs.Client, out *console.Printer, grace ti
 	for _, round := range []struct {
 		path     string
 		worker   syscall.Signal
-		launcher syscall.Signal // the second one kills
+		launcher syscall.Signal // a launcher kills its workers on the second signal
 	}{{"/end", syscall.SIGTERM, syscall.SIGTERM}, {"/end?kill=1", syscall.SIGKILL, syscall.SIGINT}} {
-		left.unaware = tell(ctx, a, left.peers, round.path)
-		// Their launcher can reach them, and would replace them. It is told before its workers die, or
-		// it would take that for a failure.
+		left.unaware = postAll(ctx, a, left.peers, round.path)
+		// Signal the launchers too: they can reach unresponsive workers, and would otherwise restart
+		// them. Do it before the workers die, or a launcher would count that as a failure.
 		if silent || len(left.unaware) > 0 {
 			left.launchers = a.Launchers()
 			for _, l := range left.launchers {
@@ -83,9 +85,9 @@ func stopRun(ctx context.Context, a *runs.Client, out *console.Printer, grace ti
 	return fmt.Errorf("%s cannot be killed, or cannot be reached: %s", console.Count(len(left.names()), "peer"), console.Few(left.names()))
 }
 
-// tell asks peers to end, and returns those that it does not reach. Peers behind NATs are asked first,
+// postAll posts path to all peers, and returns those for which that fails. Peers behind NATs come first,
 // because the others relay for them.
-func tell(ctx context.Context, a *runs.Client, peers []elastic.StatusPeer, path string) (unaware []elastic.StatusPeer) {
+func postAll(ctx context.Context, a *runs.Client, peers []elastic.StatusPeer, path string) (unaware []elastic.StatusPeer) {
 	for _, hidden := range []bool{true, false} {
 		now := slices.DeleteFunc(slices.Clone(peers), func(p elastic.StatusPeer) bool { return membership.OnlyDialsOut(p.Addr) != hidden })
 		unaware = append(unaware, filter(now, func(p elastic.StatusPeer) bool { return a.Post(ctx, p.Addr, path) != nil })...)
@@ -93,12 +95,12 @@ func tell(ctx context.Context, a *runs.Client, peers []elastic.StatusPeer, path 
 	return unaware
 }
 
-// Unfinished is what is left of a run that is to end: peers that listen, workers that its launcher knows,
-// and launchers that were told to end.
+// unfinished tracks what is still running of a run that is being stopped: peers that still listen, workers
+// in the launcher's list, and launchers that were signaled.
 type unfinished struct {
 	client    *runs.Client
 	peers     []elastic.StatusPeer
-	unaware   []elastic.StatusPeer // the peers that tell has not reached
+	unaware   []elastic.StatusPeer // the peers that postAll did not reach
 	workers   []runs.Worker
 	launchers []proc.Process
 }
@@ -110,12 +112,12 @@ func (u *unfinished) names() (names []string) {
 	return append(names, runs.IDs(u.peers)...)
 }
 
-// await returns how many are left when the grace is over.
+// await waits until nothing is left or the grace period ends, and returns how many are left.
 func (u *unfinished) await(ctx context.Context, grace time.Duration) (n int, err error) {
 	return poll(ctx, grace, func() int {
 		u.workers = u.client.Workers()
 		u.peers = listening(ctx, u.client, slices.DeleteFunc(u.peers, func(p elastic.StatusPeer) bool {
-			return slices.ContainsFunc(u.workers, func(w runs.Worker) bool { return w.Is(p) }) // no need to ask: its worker lives
+			return slices.ContainsFunc(u.workers, func(w runs.Worker) bool { return w.Is(p) }) // alive, no need to ask
 		}), u.unaware)
 		if n := len(u.names()); n > 0 || !slices.ContainsFunc(u.launchers, proc.Process.Lives) {
 			return n
@@ -124,7 +126,7 @@ func (u *unfinished) await(ctx context.Context, grace time.Duration) (n int, err
 	})
 }
 
-// filter calls keep for all peers at once, and returns those for which it is true.
+// filter calls keep for all peers concurrently, and returns those for which it is true.
 func filter(peers []elastic.StatusPeer, keep func(elastic.StatusPeer) bool) []elastic.StatusPeer {
 	kept := make([]elastic.StatusPeer, len(peers))
 	var asking sync.WaitGroup
@@ -139,9 +141,9 @@ func filter(peers []elastic.StatusPeer, keep func(elastic.StatusPeer) bool) []el
 	return slices.DeleteFunc(kept, func(p elastic.StatusPeer) bool { return p.Addr == "" })
 }
 
-// listening returns the peers whose address does not refuse connections. All but the unaware have
-// agreed to leave. A peer behind a NAT that has agreed counts as gone when it cannot be reached,
-// because its relay may have ended first.
+// listening returns the peers whose address does not refuse connections. All peers except those in
+// unaware have agreed to leave. Such a peer behind a NAT also counts as gone when it is unreachable,
+// because its relay may have exited first.
 func listening(ctx context.Context, a *runs.Client, peers, unaware []elastic.StatusPeer) []elastic.StatusPeer {
 	return filter(peers, func(p elastic.StatusPeer) bool {
 		_, err := a.Status(ctx, p.Addr)
@@ -150,7 +152,7 @@ func listening(ctx context.Context, a *runs.Client, peers, unaware []elastic.Sta
 	})
 }
 
-// poll calls left until it returns 0 or the grace is over, and returns its last result.
+// poll calls left until it returns 0 or the grace period ends, and returns its last result.
 func poll(ctx context.Context, grace time.Duration, left func() int) (n int, err error) {
 	for over := time.Now().Add(grace); err == nil; err = proc.Sleep(ctx, runs.PollEvery) {
 		if n = left(); n == 0 || time.Now().After(over) {
@@ -160,7 +162,7 @@ func poll(ctx context.Context, grace time.Duration, left func() int) (n int, err
 	return n, err
 }
 
-// DrainCommand is ringrun drain.
+// DrainCommand returns "ringrun drain".
 func DrainCommand() *cli.Command {
 	return &cli.Command{
 		Name: "drain", Usage: "let peers leave between two steps; the others go on without a step done twice", ArgsUsage: "PEER…",
@@ -187,7 +189,7 @@ func DrainCommand() *cli.Command {
 	}
 }
 
-// leaversOf finds the peers that are named, or those on a host.
+// leaversOf returns the named peers, plus all peers on host if that is not empty.
 func leaversOf(ctx context.Context, a *runs.Client, names []string, host string) ([]elastic.StatusPeer, error) {
 	var found []elastic.StatusPeer
 	for _, name := range names {
@@ -245,7 +247,7 @@ func drainPeers(ctx context.Context, a *runs.Client, out *console.Printer, peers
 	return nil
 }
 
-// WitnessCommand is ringrun witness.
+// WitnessCommand returns "ringrun witness".
 func WitnessCommand() *cli.Command {
 	return &cli.Command{
 		Name: "witness", Usage: "vote in a run, without a model: on a third host, so that one of two goes on when the other is cut off",
@@ -258,8 +260,7 @@ func WitnessCommand() *cli.Command {
 	}
 }
 
-// runWitness votes in the run that has a peer at an address until its peers have
-// left, or a signal ends it.
+// runWitness joins a run as a witness, until all its peers have left or a signal arrives.
 func runWitness(ctx context.Context, c *cli.Command) error {
 	if c.NArg() == 0 {
 		return console.Usagef("witness: which ADDR has a peer of the run?")

@@ -22,8 +22,10 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// UICommand is ringrun ui, which serves the page of package web. This file also has logs and stacks, which
-// print what peers serve.
+// The commands that display what the peers of a run serve over HTTP: ui runs the dashboard of package
+// web, logs prints the workers' output, and stacks prints one peer's goroutines.
+
+// UICommand returns "ringrun ui".
 func UICommand() *cli.Command {
 	return &cli.Command{
 		Name: "ui", Usage: "show a run in the browser: the ring, how fast it goes, what happens", ArgsUsage: "[ADDR]",
@@ -39,10 +41,10 @@ func UICommand() *cli.Command {
 // uiPort spells RING on a telephone.
 const uiPort = "7464"
 
-// servePage shows the run until ctx ends. The peers may all change meanwhile.
+// servePage serves the dashboard until ctx ends. On a non-loopback address it requires a random token.
 func servePage(ctx context.Context, a *runs.Client, listen string, out *console.Printer) error {
 	err := a.Meet(ctx, func() { out.Note("the run has just begun: waiting until its first worker listens") })
-	if err != nil { // wrong secrets and addresses are named here
+	if err != nil { // a wrong secret or address fails here
 		return err
 	}
 	l, err := listenForPage(listen)
@@ -87,7 +89,7 @@ func listenForPage(listen string) (net.Listener, error) {
 	return l, err
 }
 
-// LogsCommand is ringrun logs.
+// LogsCommand returns "ringrun logs".
 func LogsCommand() *cli.Command {
 	return &cli.Command{
 		Name: "logs", Usage: "print what the workers write, if -output or -detach keeps it", ArgsUsage: "[ADDR]",
@@ -99,8 +101,8 @@ func LogsCommand() *cli.Command {
 	}
 }
 
-// showLogs prints the output of all peers, one after another, or mixed while it
-// follows them. All are asked at once.
+// showLogs requests the output of all peers concurrently. It prints it peer by peer, or with follow,
+// interleaved as it arrives.
 func showLogs(ctx context.Context, a *runs.Client, out *console.Printer, follow bool) error {
 	answers, err := a.All(ctx)
 	if err != nil {
@@ -144,7 +146,7 @@ func showLogs(ctx context.Context, a *runs.Client, out *console.Printer, follow 
 	return runs.Together(answers)
 }
 
-// StacksCommand is ringrun stacks.
+// StacksCommand returns "ringrun stacks".
 func StacksCommand() *cli.Command {
 	return &cli.Command{
 		Name: "stacks", Usage: "print what every goroutine of a peer does", ArgsUsage: "PEER [ADDR]",

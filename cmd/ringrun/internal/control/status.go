@@ -1,4 +1,4 @@
-// Package control has the commands that look at a run and act on it: status, top, ui, logs, stacks,
+// Package control implements the commands that inspect or change a run: status, top, ui, logs, stacks,
 // autopsy, stop, drain and witness. They reach its peers through a runs.Client.
 package control
 
@@ -23,8 +23,8 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// StatusCommand is ringrun status: a table with a row for each peer, and remarks below it. ringrun top
-// shows the same rows and remarks.
+// StatusCommand returns "ringrun status", which asks all peers for their status and prints a table with
+// a row for each, followed by remarks on anything unusual. "ringrun top" reuses the rows and remarks.
 func StatusCommand() *cli.Command {
 	return &cli.Command{
 		Name: "status", Usage: "tell how a run goes: every peer, its steps, and what it does",
@@ -80,15 +80,15 @@ func printStatus(w io.Writer, answers []runs.Answer) error {
 	return nil
 }
 
-// remarks returns lines about what needs the user's attention, the gravest first.
+// remarks returns a line for each thing that needs the user's attention, most serious first.
 func remarks(answers []runs.Answer) (all []string) {
 	for _, a := range answers {
 		if a.Err != nil && len(whyNot(a)) > longestWhy {
 			all = append(all, fmt.Sprintf("%s does not answer: %s", a.Peer.ID, whyNot(a)))
 		}
 	}
-	if apart := apart(answers); apart != "" {
-		return append([]string{apart}, all...) // who waits for whom follows from that
+	if split := describeSplit(answers); split != "" {
+		return append([]string{split}, all...) // the split explains any waiting
 	}
 	if who := blocking(answers); who != "" {
 		all = append(all, "all wait for "+who)
@@ -117,8 +117,8 @@ func remarks(answers []runs.Answer) (all []string) {
 	return append(all, routes(answers)...)
 }
 
-// apart says how the workers are divided while they are not all in one view; "" if they are.
-func apart(answers []runs.Answer) string {
+// describeSplit describes how the workers are divided among views. It returns "" if all are in one.
+func describeSplit(answers []runs.Answer) string {
 	var groups [][]string // by view, the newest first
 	var none, mute []string
 	left := slices.DeleteFunc(slices.Clone(answers), func(a runs.Answer) bool {
@@ -179,17 +179,17 @@ func slow(answers []runs.Answer) (all []elastic.Slow) {
 	return all
 }
 
-// leastGain is the smallest gain of uneven shares that is worth a line.
+// leastGain is the smallest speedup from uneven sample shares that gets a remark.
 const leastGain = 1.05
 
 var statusHeads = []string{"RANK", "PEER", "HOST", "ADDRESS", "VIEW", "STEPS", "STEP/S", "SHARE", "COMPUTE", "REDUCE", "WAIT", "NOW", "MEMORY"}
 
-// rowsOf describes peers in the columns of statusHeads.
+// rowsOf returns a row for each peer, with the columns of statusHeads.
 func rowsOf(answers []runs.Answer) [][]string {
 	shares := event.Percent(sharesOf(answers), runs.IDs(runs.Living(answers)))
 	rows := make([][]string, len(answers))
 	for i, a := range answers {
-		share := "-" // it is new, or late
+		share := "-" // the peer is new, or late
 		if text, ok := shares[a.Peer.ID]; ok {
 			if share = text + "%"; text == "0" {
 				share = "reserve"
@@ -211,10 +211,10 @@ func sharesOf(answers []runs.Answer) map[string]float64 {
 	return newest.Shares
 }
 
-// longestWhy is as much as the table has room for: what is longer stands below it.
+// longestWhy is the longest error text that fits in the table; a longer one becomes a remark.
 const longestWhy = 30
 
-// whyNot says in one line why a peer does not answer.
+// whyNot returns the error of an answer on one line.
 func whyNot(a runs.Answer) string {
 	return strings.Join(strings.Fields(strings.ReplaceAll(a.Why(), "\n", "; ")), " ")
 }
@@ -275,13 +275,12 @@ func blocking(answers []runs.Answer) string {
 	}))
 }
 
-// routes says which links are neither in shared memory nor by TCP from one end to the other,
-// and why, and whether what they carry is compressed.
+// routes returns remarks on the links that use WebRTC or a relay, with the reason, and on compression.
 func routes(answers []runs.Answer) (all []string) {
 	for _, a := range answers {
 		for _, r := range a.Routes {
 			if r.From {
-				continue // the peer there says it, too
+				continue // the other end reports the same link
 			}
 			switch r.By {
 			case "rtc":

@@ -24,7 +24,7 @@ func TestApart(t *testing.T) {
 		{append(append(aPart(4, 0, 40), aPart(2, 40, 60)...), lost, late),
 			"the group has fallen apart: of 62 workers, 40 with p00-0, 20 with p40-0, 1 in no view yet (p98-0), 1 without an answer (p99-0)"},
 	} {
-		if got := apart(tt.all); got != tt.want {
+		if got := describeSplit(tt.all); got != tt.want {
 			t.Errorf("got  %q\nwant %q", got, tt.want)
 		}
 	}

@@ -20,8 +20,8 @@ import (
 	"golang.org/x/term"
 )
 
-// TopCommand is ringrun top: the rows and remarks of ringrun status, asked for every second and fitted to
-// the screen.
+// TopCommand returns "ringrun top", a full-screen Bubble Tea program. It polls all peers every second and
+// shows the rows and remarks of "ringrun status", dropping the columns and peers that do not fit.
 func TopCommand() *cli.Command {
 	return &cli.Command{
 		Name: "top", Usage: "watch a run: the ring, rates, and who waits for whom", ArgsUsage: "[ADDR]",
@@ -38,32 +38,32 @@ func TopCommand() *cli.Command {
 
 const topEvery = time.Second
 
-// A topModel is what the screen shows.
+// A topModel is the state of the screen, and implements tea.Model.
 type topModel struct {
 	ctx     context.Context
 	ask     *runs.Client
-	answers []runs.Answer // the last there were
-	before  []runs.Answer // a tick ago
-	took    time.Duration
+	answers []runs.Answer // of the last successful poll
+	before  []runs.Answer // of the poll before it
+	took    time.Duration // between these two polls
 	at      time.Time
-	err     error // why there are none now
+	err     error // of the last poll
 
-	width, height int // of the screen; 0: any
+	width, height int // of the screen; 0: unlimited
 }
 
-// update is what the peers have said.
+// update is the message that carries the result of a poll.
 type update struct {
 	answers []runs.Answer
 	err     error
 	at      time.Time
 }
 
-func (m topModel) look() tea.Msg {
+func (m topModel) poll() tea.Msg {
 	answers, err := m.ask.All(m.ctx)
 	return update{answers, err, time.Now()}
 }
 
-func (m topModel) Init() tea.Cmd { return m.look }
+func (m topModel) Init() tea.Cmd { return m.poll }
 
 func (m topModel) Update(msg tea.Msg) (tea.Model, tea.Cmd) {
 	switch msg := msg.(type) {
@@ -77,7 +77,7 @@ func (m topModel) Update(msg tea.Msg) (tea.Model, tea.Cmd) {
 		if m.err = msg.err; msg.err == nil {
 			m.before, m.answers, m.took, m.at = m.answers, msg.answers, msg.at.Sub(m.at), msg.at
 		}
-		return m, tea.Tick(topEvery, func(time.Time) tea.Msg { return m.look() })
+		return m, tea.Tick(topEvery, func(time.Time) tea.Msg { return m.poll() })
 	}
 	return m, nil
 }
@@ -93,22 +93,22 @@ func (m topModel) ended() bool {
 	return m.answers != nil && errors.Is(m.err, syscall.ECONNREFUSED)
 }
 
-// topWeight lists the columns, the most important first. On a narrow screen the last ones are left out.
-var topWeight = []string{"PEER", "NOW", "STEPS", "COMPUTE", "REDUCE", "WAIT", "STEP/S", "SHARE", "RANK", "SENT/S", "MEMORY", "HOST", "ADDRESS", "VIEW"}
+// columnPriority lists the columns, most important first. A narrow screen drops the last ones.
+var columnPriority = []string{"PEER", "NOW", "STEPS", "COMPUTE", "REDUCE", "WAIT", "STEP/S", "SHARE", "RANK", "SENT/S", "MEMORY", "HOST", "ADDRESS", "VIEW"}
 
-// NOW changes its width all the time, and no column shall come and go with that. Its
-// text is cut if there is not room for all.
+// Widths of the NOW column. Its text changes constantly, so it has a minimum width, lest other columns
+// flicker in and out. On a narrow screen it is truncated to widestNow.
 const (
 	usualNow  = len("computing 999ms")
 	widestNow = 24
 )
 
-// table renders the peers and columns that fit below so many lines, and names those that do not.
+// table renders the rows and columns that fit when other text takes above lines, and describes the rest.
 func (m topModel) table(above int) (text, omitted string) {
 	heads := append(slices.Clone(statusHeads), "SENT/S")
 	rows := rowsOf(m.answers)
 	for i, a := range m.answers {
-		rows[i] = append(rows[i], m.sending(a))
+		rows[i] = append(rows[i], m.sendRate(a))
 	}
 	var without []string
 	shown := m.shown(len(rows) - max(0, above+len(rows)-m.height))
@@ -125,7 +125,7 @@ func (m topModel) table(above int) (text, omitted string) {
 		widths[now] = 0
 	}
 	var narrow []string
-	for _, name := range slices.Backward(topWeight) {
+	for _, name := range slices.Backward(columnPriority) {
 		if m.width == 0 || total(widths) <= m.width {
 			break
 		}
@@ -146,8 +146,7 @@ func (m topModel) table(above int) (text, omitted string) {
 	return strings.Join(lines, "\n"), strings.Join(without, "; ")
 }
 
-// shown chooses n peers, preferring those that do not answer or have a remark, and returns them in the
-// order of the ring.
+// shown returns the indexes of n peers in ring order, preferring those that do not answer or have a remark.
 func (m topModel) shown(n int) []int {
 	n = max(n, 1)
 	if m.height == 0 {
@@ -189,7 +188,7 @@ func total(widths []int) int {
 	return sum
 }
 
-// topRow lays out the cells whose column has a width.
+// topRow formats one row, skipping columns of width 0.
 func topRow(cells []string, widths []int) string {
 	var b strings.Builder
 	for i, cell := range cells {
@@ -201,8 +200,8 @@ func topRow(cells []string, widths []int) string {
 	return strings.TrimRight(b.String(), " ")
 }
 
-// sending is what a peer has sent since the last tick, by the second.
-func (m topModel) sending(a runs.Answer) string {
+// sendRate formats the bytes per second that a peer has sent since the previous poll.
+func (m topModel) sendRate(a runs.Answer) string {
 	i := slices.IndexFunc(m.before, func(b runs.Answer) bool { return b.Peer.ID == a.Peer.ID })
 	if i < 0 || a.Err != nil || m.before[i].Epoch != a.Epoch || a.Sent < m.before[i].Sent || m.took <= 0 {
 		return "-"
@@ -217,8 +216,7 @@ var (
 	topFaint = lipgloss.NewStyle().Faint(true)
 )
 
-// text is the whole screen. What does not fit is left out by its weight, and the
-// last line says so.
+// text renders the whole screen. The last line lists what did not fit.
 func (m topModel) text() string {
 	var top []string
 	switch {
@@ -240,7 +238,7 @@ func (m topModel) text() string {
 		}
 	}
 	above := strings.Join(top, "\n")
-	table, omitted := m.table(lipgloss.Height(above) + 3) // an empty line, the heads, the last line
+	table, omitted := m.table(lipgloss.Height(above) + 3) // a blank line, the header, the last line
 	last := "q leaves"
 	if omitted != "" {
 		last += "; not on this screen: " + omitted
@@ -248,7 +246,7 @@ func (m topModel) text() string {
 	return above + "\n\n" + table + "\n" + m.cut(topFaint, last)
 }
 
-// wrap breaks a text that is longer than the screen is wide; cut shortens it.
+// wrap wraps text to the screen's width; cut truncates it instead.
 func (m topModel) wrap(s lipgloss.Style, text string) string {
 	if m.width > 0 && lipgloss.Width(text) > m.width {
 		s = s.Width(m.width)
@@ -279,7 +277,7 @@ func (m topModel) summary() string {
 	return strings.Join(parts, " · ")
 }
 
-// ring draws the peers in the order of the ring, with a mark for what each does.
+// ring draws the peers in ring order, each with a symbol for its phase.
 func (m topModel) ring() string {
 	const legend = "● computes  ◌ reduces  ◆ applies  ○ waits"
 	marks := map[elastic.Phase]string{

@@ -16,8 +16,10 @@ import (
 	"github.com/ringrun/ringrun/membership"
 )
 
-// An Answer is the status of one peer, or why there is none. Client.All collects them for status, top,
-// stop and the other commands that need the whole run.
+// Client.All, which finds all peers of a run and collects their status, for status, top, stop and other
+// commands. It follows the addresses in the answers, and merges the result with the launcher's worker list.
+
+// An Answer is the status of one peer, or the error of asking it.
 type Answer struct {
 	elastic.Status
 	Peer elastic.StatusPeer
@@ -29,13 +31,12 @@ func (an Answer) Why() string {
 	return strings.TrimPrefix(an.Err.Error(), "peer at "+an.Peer.Addr+": ")
 }
 
-// AskLimit is the longest that All takes, however slowly peers answer.
+// AskLimit is the overall timeout of All.
 const AskLimit = 4 * AskTimeout
 
-// All asks all peers at once: the known ones, the peers that they name, and so on, so a group that has
-// fallen apart is found through all its parts. It gives up when no answer has come for AskTimeout, which
-// leaves time to many peers on few processors. Workers that cannot be asked are added from their
-// launcher's list.
+// All asks the known peers concurrently, then the peers that they name, and so on, so it finds all parts
+// of a group that has split. It gives up when no answer has arrived for AskTimeout, which allows for many
+// peers on few processors. Workers that cannot be asked are added from their launcher's list.
 func (a *Client) All(ctx context.Context) ([]Answer, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, AskLimit, ErrMute)
 	defer cancel()
@@ -45,8 +46,8 @@ func (a *Client) All(ctx context.Context) ([]Answer, error) {
 	defer late.Stop()
 
 	asked, again, pending := map[string]bool{}, map[string]bool{}, 0
-	var hidden []elastic.StatusPeer // behind NATs: they are asked again once a peer that can relay has answered
-	known := false                  // such a peer has answered
+	var hidden []elastic.StatusPeer // behind NATs: retried once a possible relay has answered
+	known := false                  // a possible relay has answered
 	answers := make(chan Answer)
 	ask := func(p elastic.StatusPeer) {
 		if p.Addr == "" || asked[p.Addr] {
@@ -62,10 +63,10 @@ func (a *Client) All(ctx context.Context) ([]Answer, error) {
 	for _, addr := range a.Known() {
 		ask(elastic.StatusPeer{Addr: addr})
 	}
-	for _, w := range a.Workers() { // some listen since a moment ago
+	for _, w := range a.Workers() { // some have only just started to listen
 		ask(elastic.StatusPeer{ID: w.ID, Addr: w.Addr})
 	}
-	mentioned := map[string]bool{} // addresses that a peer knows outside its view: a witness perhaps, or one that never joined
+	mentioned := map[string]bool{} // addresses named outside any view: witnesses, or peers that never joined
 	var got []Answer
 	for ; pending > 0; pending-- {
 		an := <-answers
@@ -97,14 +98,14 @@ func (a *Client) All(ctx context.Context) ([]Answer, error) {
 			hidden = nil
 		}
 	}
-	return a.askWorkers(got, mentioned)
+	return a.mergeWorkers(got, mentioned)
 }
 
 // ErrMute is the error of a peer that does not answer in time.
 var ErrMute = fmt.Errorf("no answer within %v", AskTimeout)
 
-// askWorkers puts the answers in order, and adds the workers that could not be asked.
-func (a *Client) askWorkers(got []Answer, mentioned map[string]bool) ([]Answer, error) {
+// mergeWorkers adds the listed workers that have no answer, drops departed peers, and sorts by rank.
+func (a *Client) mergeWorkers(got []Answer, mentioned map[string]bool) ([]Answer, error) {
 	names := map[string]elastic.StatusPeer{} // by address, in the newest view
 	rank := map[string]int{}
 	for i, p := range NewestView(got) {
@@ -158,8 +159,7 @@ func (a *Client) askWorkers(got []Answer, mentioned map[string]bool) ([]Answer, 
 	return all, nil
 }
 
-// NewestView returns the peers of the view with the highest epoch, and among those the
-// one with the most.
+// NewestView returns the peers of the view with the highest epoch; of several, the largest.
 func NewestView(got []Answer) []elastic.StatusPeer {
 	var newest elastic.Status
 	for _, an := range got {
@@ -197,8 +197,7 @@ func IDs(peers []elastic.StatusPeer) (ids []string) {
 	return ids
 }
 
-// Workers returns the workers of this run that its launcher knows, if that was started on
-// this host.
+// Workers returns the workers in the lists of this run's launchers on this host.
 func (a *Client) Workers() (all []Worker) {
 	for _, c := range a.recs.lists() {
 		if string(c.Secret) == string(a.Credential.Secret) {
@@ -208,14 +207,13 @@ func (a *Client) Workers() (all []Worker) {
 	return all
 }
 
-// isOf reports whether the answer is that of a worker, which may have started anew under
-// another ID.
+// isOf reports whether the answer came from worker w, which may have restarted under another ID.
 func (an Answer) isOf(w Worker) bool {
 	host, _ := os.Hostname()
 	return an.Peer.ID == w.ID || an.Peer.Addr == w.Addr || an.Err == nil && w.PID == an.PID && w.Host == "" && an.Host == host
 }
 
-// Missing is the error of a worker that runs and cannot be asked.
+// Missing is the error for a worker that is running but cannot be asked.
 type Missing struct{ Text string }
 
 func (e Missing) Error() string { return e.Text }
@@ -231,7 +229,7 @@ func (w Worker) absence(now time.Time) error {
 	return Missing{Text: fmt.Sprintf("joining %v", ago)}
 }
 
-// Together joins the errors of answers into one, in which peers with the same error share a line.
+// Together joins the errors of answers into one, with one line for all peers that have the same error.
 func Together(answers []Answer) error {
 	var texts []string
 	who := map[string][]string{}

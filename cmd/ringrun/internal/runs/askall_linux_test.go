@@ -32,11 +32,11 @@ func TestAllHang(t *testing.T) {
 		t.Fatal(err)
 	}
 	mute := Answer{Peer: elastic.StatusPeer{Addr: "10.0.0.1:1"}, Err: ErrMute}
-	all, err := (&Client{Credential: cred, recs: r}).askWorkers([]Answer{mute}, nil)
+	all, err := (&Client{Credential: cred, recs: r}).mergeWorkers([]Answer{mute}, nil)
 	if err != nil || len(all) != 1 || all[0].Peer.ID != "p0-1" {
 		t.Errorf("%+v, %v; want p0-1 alone", all, err)
 	}
-	if _, err := (&Client{recs: r}).askWorkers([]Answer{mute}, nil); err == nil {
+	if _, err := (&Client{recs: r}).mergeWorkers([]Answer{mute}, nil); err == nil {
 		t.Error("the workers of another run are listed")
 	}
 }

@@ -28,24 +28,24 @@ import (
 )
 
 const (
-	AskTimeout = 3 * time.Second        // for a peer to answer
-	PollEvery  = 200 * time.Millisecond // between two looks whether peers have come, or gone
+	AskTimeout = 3 * time.Second        // timeout of one request
+	PollEvery  = 200 * time.Millisecond // interval of polling for peers to appear or exit
 )
 
 var errNobodyYet = errors.New("no worker of this run has come into its group yet: ringrun status lists them")
 
-// A Client asks the peers of a run, over HTTP at the port of each. The commands of package control get one
-// from NewClient; the launcher and the agents, which know the secret, from ClientOf.
+// A Client sends HTTP requests to the peers of a run, authenticated by the run's secret. The commands of
+// package control get one from NewClient; the launcher and the agents, which know the secret, from ClientOf.
 type Client struct {
 	Credential Credential
 	HTTP       *http.Client
 	recs       Records
-	Addr       string   // of one peer; "": no worker listens yet
-	others     []string // those of the rest, as far as they are known
+	Addr       string   // the peer to ask first; "" if no worker listens yet
+	others     []string // the other known addresses
 }
 
-// NewClient finds the run that the command means: the one that has a peer at the
-// address given, or the only run of this user on this host.
+// NewClient returns a client for the run that has a peer at addr, or if addr is empty, for this user's
+// only run on this host.
 func NewClient(c *cli.Command, addr string) (*Client, error) {
 	recs := OpenRecords()
 	var cred Credential
@@ -66,7 +66,7 @@ func NewClient(c *cli.Command, addr string) (*Client, error) {
 	return a, nil
 }
 
-// ClientOf returns a client for the run with this secret. If the secret is unusable, every request says so.
+// ClientOf returns a client for the run with this secret. If the secret is invalid, every request fails.
 func ClientOf(c Credential) *Client {
 	client, err := membership.ControlClient(c.Secret, c.Run())
 	if err != nil {
@@ -76,8 +76,7 @@ func ClientOf(c Credential) *Client {
 	return &Client{Credential: c, HTTP: client}
 }
 
-// Asking makes the action of a command that is for the run with a peer at its first argument, or for the
-// only run here.
+// Asking wraps do as a command action, passing it NewClient's result for the command's first argument.
 func Asking(do func(context.Context, *cli.Command, *Client) error) cli.ActionFunc {
 	return func(ctx context.Context, c *cli.Command) error {
 		a, err := NewClient(c, c.Args().First())
@@ -88,13 +87,13 @@ func Asking(do func(context.Context, *cli.Command, *Client) error) cli.ActionFun
 	}
 }
 
-// AskFlags are the options of a command that asks peers.
+// AskFlags returns the flags of a command that uses a Client: its own, plus -secret-file.
 func AskFlags(own settings.Table) []cli.Flag {
 	return cmdline.Flags(append(own, settings.Setting{At: new(string), Flag: "secret-file",
 		Help: "the run's secret is in this `FILE` (default: RINGRUN_SECRET, or what this host knows)"}))
 }
 
-// Know sets the addresses to ask. Addr stays the first.
+// Know replaces the known addresses. It keeps Addr, if that is set.
 func (a *Client) Know(addrs []string) {
 	a.others = nil
 	for _, addr := range addrs {
@@ -107,7 +106,7 @@ func (a *Client) Know(addrs []string) {
 	}
 }
 
-// Known returns all addresses to ask.
+// Known returns the known addresses, Addr first.
 func (a *Client) Known() []string {
 	if a.Addr == "" {
 		return nil
@@ -115,7 +114,7 @@ func (a *Client) Known() []string {
 	return append([]string{a.Addr}, a.others...)
 }
 
-// hedge is how long an answer may take until another peer is asked as well.
+// hedge is how long First waits for one peer before it also asks the next.
 const hedge = 100 * time.Millisecond
 
 // First returns the status of the first peer that answers. Its error is ECONNREFUSED only if all addresses
@@ -153,8 +152,7 @@ func (a *Client) First(ctx context.Context) (elastic.Status, error) {
 	return r.Status, nil
 }
 
-// Meet waits until a peer of a run that has just been started answers. It calls waits if that is not at
-// once.
+// Meet waits until a peer of a newly started run answers. If it has to wait, it calls waits once.
 func (a *Client) Meet(ctx context.Context, waits func()) error {
 	for told := false; ; told = true {
 		_, err := a.First(ctx)
@@ -179,7 +177,7 @@ func (a *Client) Status(ctx context.Context, addr string) (elastic.Status, error
 	return a.ask(ctx, addr)
 }
 
-// AwaitLast returns when a peer has ended, and reports whether the run was done then.
+// AwaitLast blocks until a peer ends, and reports whether the run was complete by then.
 func (a *Client) AwaitLast(ctx context.Context, addr string) bool {
 	var text bytes.Buffer
 	var last elastic.Glance
@@ -194,19 +192,19 @@ func (a *Client) ask(ctx context.Context, addr string) (elastic.Status, error) {
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
-		return s, fmt.Errorf("peer at %s: %w", addr, plain(err))
+		return s, fmt.Errorf("peer at %s: %w", addr, unwrapURL(err))
 	}
 	return s, nil
 }
 
-// Find returns the peer that is named by its ID, its short name or its address.
+// Find returns the peer with the given ID, short name or address.
 func (a *Client) Find(ctx context.Context, name string) (elastic.StatusPeer, error) {
 	first, err := a.First(ctx)
 	if err != nil {
 		return elastic.StatusPeer{}, err
 	}
 	p, err := choose(first.Peers, name)
-	if errors.As(err, new(noPeer)) { // it may be in another part of the group than the peer that has answered
+	if errors.As(err, new(noPeer)) { // the group may have split
 		if answers, allErr := a.All(ctx); allErr == nil {
 			return choose(Living(answers), name)
 		}
@@ -214,7 +212,7 @@ func (a *Client) Find(ctx context.Context, name string) (elastic.StatusPeer, err
 	return p, err
 }
 
-// A noPeer is the error that no peer has the name.
+// A noPeer is the error for a name that matches no peer.
 type noPeer struct{ error }
 
 func choose(peers []elastic.StatusPeer, name string) (elastic.StatusPeer, error) {
@@ -236,8 +234,8 @@ func choose(peers []elastic.StatusPeer, name string) (elastic.StatusPeer, error)
 	return elastic.StatusPeer{}, fmt.Errorf("%d peers are called %s: give the whole ID, one of %s", len(found), name, console.Few(IDs(found)))
 }
 
-// plain removes the method and URL that package http puts around an error.
-func plain(err error) error {
+// unwrapURL removes the method and URL that package http adds to an error.
+func unwrapURL(err error) error {
 	if u, ok := errors.AsType[*url.Error](err); ok {
 		return u.Err
 	}
@@ -265,12 +263,12 @@ func (a *Client) request(ctx context.Context, method, addr, path string) (*http.
 	}
 	resp, err := a.HTTP.Do(req)
 	if err != nil {
-		return nil, fmt.Errorf("peer at %s: %w", addr, plain(err))
+		return nil, fmt.Errorf("peer at %s: %w", addr, unwrapURL(err))
 	}
 	return resp, nil
 }
 
-// Get copies a peer's answer to w.
+// Get requests path from a peer and copies the response body to w.
 func (a *Client) Get(ctx context.Context, addr, path string, w io.Writer) error {
 	resp, err := a.request(ctx, http.MethodGet, addr, path)
 	if err != nil {

@@ -17,22 +17,23 @@ import (
 	"gopkg.in/natefinch/lumberjack.v2"
 )
 
-// BoxFolder returns the folder in which the workers of a run keep their black boxes on this host, for
-// ringrun autopsy. This file also has the files of -output and -detach, which lie beside it.
+// The files of a run on this host, by default under $XDG_STATE_HOME/ringrun/RUN: the workers' black boxes
+// (records of a peer's last minutes, for "ringrun autopsy"), and the logs of -output and -detach.
+
+// BoxFolder returns the folder for the black boxes of a run.
 func BoxFolder(run string) (string, error) {
 	dir, err := logFolder(run)
 	return filepath.Join(dir, BoxesDir), err
 }
 
-// BoxesDir is where the black boxes of a run are, beside what -detach keeps of its
-// output.
+// BoxesDir is the subfolder for black boxes in the folder of a run.
 const BoxesDir = "boxes"
 
-// keptRuns is how many runs keep their boxes: one is a quarter of a megabyte.
+// keptRuns is the number of recent runs whose boxes are kept. A box takes about 250 KB.
 const keptRuns = 10
 
-// BoxesFor makes the folder for the boxes of a run, and removes those of old runs. Without a home it
-// returns "": boxes are in memory then.
+// BoxesFor creates the box folder of a run, and removes those of old runs. If it cannot create the
+// folder it returns "", and the boxes stay in memory.
 func BoxesFor(run string) string {
 	dir, err := BoxFolder(run)
 	if err != nil || xdg.Make(dir) != nil {
@@ -47,7 +48,7 @@ func BoxesFor(run string) string {
 	return dir
 }
 
-// NoBoxes says why a run cannot keep black boxes although this user has a home; otherwise "".
+// NoBoxes returns the error text if permissions prevent creating the box folder of a run, or else "".
 func NoBoxes(run string) string {
 	dir, err := BoxFolder(run)
 	if err != nil {
@@ -59,7 +60,7 @@ func NoBoxes(run string) string {
 	return ""
 }
 
-// BoxFolders lists the folders of all runs, the newest first.
+// BoxFolders lists the box folders of all runs under state, newest first.
 func BoxFolders(state string) []string {
 	all, _ := filepath.Glob(filepath.Join(state, "*", BoxesDir))
 	age := map[string]int64{}
@@ -72,8 +73,7 @@ func BoxFolders(state string) []string {
 	return all
 }
 
-// StepsOf returns how many steps a run has made, as far as the black boxes of its peers on this
-// host know.
+// StepsOf returns the highest step count in the black boxes of a run's live peers on this host.
 func StepsOf(run string) (steps uint64) {
 	for _, r := range boxesOf(run) {
 		if Lives(r.Header) {
@@ -83,7 +83,7 @@ func StepsOf(run string) (steps uint64) {
 	return steps
 }
 
-// Done reports whether the black box of a peer on this host says that the run is complete.
+// Done reports whether a black box on this host records that the run is complete.
 func Done(run string) bool {
 	return slices.ContainsFunc(boxesOf(run), func(r blackbox.Recording) bool {
 		return slices.ContainsFunc(r.Events, func(e blackbox.Event) bool { return e.Kind == blackbox.Done })
@@ -97,7 +97,7 @@ func boxesOf(run string) (boxes []blackbox.Recording) {
 	return boxes
 }
 
-// anyLives reports whether a peer that writes in a folder still runs.
+// anyLives reports whether any box in dir belongs to a running process.
 func anyLives(dir string) bool {
 	boxes, _, _, _ := blackbox.ReadFolder(dir)
 	return slices.ContainsFunc(boxes, func(r blackbox.Recording) bool { return Lives(r.Header) })
@@ -108,30 +108,28 @@ func Lives(h blackbox.Header) bool {
 	return h.Boot == blackbox.Boot() && proc.Process{PID: h.PID, Start: h.Start}.Lives()
 }
 
-// IsFolder reports whether there is a folder of that name.
 func IsFolder(name string) bool {
 	st, err := os.Stat(name)
 	return err == nil && st.IsDir()
 }
 
-// The output of a worker is kept in files of this size, the newest few.
+// Log rotation: the size of one file, and the number of older files kept.
 const (
 	logMegabytes = 64
 	logBackups   = 3
 )
 
-// DefaultOutput stands for the folder that logFolder chooses.
+// DefaultOutput, as the dir of OpenLog, selects the default folder.
 const DefaultOutput = "-"
 
-// logFolder is where the output of a run is kept if the user names no folder.
+// logFolder returns the default folder for the output of a run.
 func logFolder(run string) (string, error) {
 	state, err := xdg.State()
 	return filepath.Join(state, "ringrun", run), err
 }
 
-// OpenLog opens the file for the output of one worker. Both its streams go there, line by line, and it is
-// rotated when it has grown large. A full disk is no error: the worker starts, and the file begins when
-// there is room.
+// OpenLog opens the rotating log file for the stdout and stderr of one worker, and returns its name.
+// A full disk is not an error: the worker starts, and the file is created when there is room.
 func OpenLog(dir, run string, worker int) (io.WriteCloser, string, error) {
 	if dir == DefaultOutput {
 		var err error
@@ -140,14 +138,14 @@ func OpenLog(dir, run string, worker int) (io.WriteCloser, string, error) {
 		}
 	}
 	name := filepath.Join(dir, fmt.Sprintf("worker-%d.log", worker))
-	// The logger opens its file late; what is wrong with it shall show now.
+	// The logger opens its file lazily, so open it once here to report errors early.
 	if err := xdg.Make(dir); err != nil && !isFull(err) {
 		return nil, "", fmt.Errorf("a folder for the output: %w", err)
 	}
 	f, err := os.OpenFile(name, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err == nil {
 		f.Close()
-	} else if !isFull(err) && !errors.Is(err, fs.ErrNotExist) { // there was no room for the folder
+	} else if !isFull(err) && !errors.Is(err, fs.ErrNotExist) { // ErrNotExist: no room for the folder
 		return nil, "", fmt.Errorf("a file for the output: %w", err)
 	}
 	return &lumberjack.Logger{Filename: name, MaxSize: logMegabytes, MaxBackups: logBackups}, name, nil

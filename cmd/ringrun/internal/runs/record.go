@@ -1,5 +1,5 @@
-// Package runs knows the runs of this user on this host: their secrets, workers, black boxes and logs. Its
-// Client asks their peers, and its Recorder writes their timeline.
+// Package runs keeps track of this user's runs on this host: their secrets, workers, black boxes and logs.
+// A [Client] sends requests to the peers of a run, and a [Recorder] writes a trace of what they do.
 package runs
 
 import (
@@ -23,30 +23,28 @@ import (
 	"github.com/ringrun/ringrun/elastic/blackbox"
 )
 
-// Records remember, in folders that only this user can read, the secrets of the
-// runs that were started here, by the address of each peer. So "ringrun -join
-// ADDR" needs nothing else on the same host. The launcher holds a lock on its
-// records while it lives; one that is not locked is stale, and removed by
-// the next ringrun that reads it.
+// Records store the secrets of the runs started on this host, so that "ringrun -join ADDR" and other
+// commands here need no secret. There is one file for each peer address, in a folder that only this user
+// can read. The launcher holds a flock on its records while it lives; an unlocked record is stale, and
+// the next reader removes it.
 type Records struct {
-	Dirs  []string   // the first is written
-	swept *sync.Once // before the first record; nil: before each
+	Dirs  []string   // all are read; the first usable one is written
+	swept *sync.Once // removes stale records before the first write; nil: before each
 }
 
 type record struct {
 	Addr   string `json:"addr"`
 	Secret []byte `json:"secret"`
-	// Kept without a lock: it is stale when its address refuses connections.
+	// Kept marks a record that needs no lock: it is stale when its address refuses connections.
 	Kept bool `json:"kept,omitempty"`
-	// Host is the name of the host that wrote it, and Boot changes when that reboots:
-	// several hosts may share the folder.
+	// Host and Boot (a boot ID) identify the writer, because several hosts may share the folder.
 	Host string `json:"host,omitempty"`
 	Boot string `json:"boot,omitempty"`
 }
 
 const recordSuffix = ".json"
 
-// OpenRecords prefers the folder that survives a logout, because a run may do so too.
+// OpenRecords returns this user's records. It prefers the folder that survives a logout, as a run may.
 func OpenRecords() Records {
 	r := Records{swept: new(sync.Once)}
 	if d, err := xdg.State(); err == nil {
@@ -115,8 +113,8 @@ func (rec record) write(dir string) (remove func(), err error) {
 	}, nil
 }
 
-// runs returns the addresses of all recorded peers, by the secret of their run. A run whose workers do not
-// listen yet has none. Some peers may have just ended.
+// runs returns the addresses of all recorded peers, keyed by the secret of their run. A run whose workers
+// do not listen yet has no addresses. Some peers may have just ended.
 func (r Records) runs() map[string][]string {
 	var names []string
 	for _, dir := range r.Dirs {
@@ -148,7 +146,7 @@ func (r Records) runs() map[string][]string {
 	return runs
 }
 
-// only returns the secret and the addresses of the run that is recorded, if there is one.
+// only returns the secret and addresses of the only recorded run, or an error if there are none or several.
 func (r Records) only() (secret []byte, addrs []string, err error) {
 	runs := r.runs()
 	var first []string
@@ -205,22 +203,22 @@ func readRecord(name string) (record, bool) {
 	if err == nil && rec.elsewhere() {
 		return record{}, false
 	}
-	if free && (err != nil || !rec.Kept || rec.outlived() || !listens(rec.Addr)) {
+	if free && (err != nil || !rec.Kept || rec.rebooted() || !listens(rec.Addr)) {
 		removeSame(name, f)
 		return record{}, false
 	}
 	return rec, err == nil
 }
 
-// elsewhere reports whether the record is of a loopback address of another host.
+// elsewhere reports whether the record is for a loopback address of another host.
 func (rec record) elsewhere() bool {
 	own, _ := os.Hostname()
 	addr, err := netip.ParseAddrPort(rec.Addr)
 	return rec.Host != "" && rec.Host != own && err == nil && addr.Addr().IsLoopback()
 }
 
-// outlived reports whether this host has rebooted since it wrote the record.
-func (rec record) outlived() bool {
+// rebooted reports whether this host wrote the record and has rebooted since.
+func (rec record) rebooted() bool {
 	own, _ := os.Hostname()
 	return rec.Host == own && rec.Boot != "" && rec.Boot != blackbox.Boot()
 }
@@ -247,7 +245,7 @@ func sweep(dir string) {
 	}
 }
 
-// removeSame removes the file unless another has taken its name since.
+// removeSame removes name if it still refers to the open file f.
 func removeSame(name string, f *os.File) {
 	at, err := os.Stat(name)
 	if err != nil {
@@ -258,7 +256,7 @@ func removeSame(name string, f *os.File) {
 	}
 }
 
-// privateFolder makes the folder, or checks that no other user can look inside.
+// privateFolder creates dir if necessary, and checks that no other user can access it.
 func privateFolder(dir string) error {
 	if err := xdg.Make(dir); err != nil {
 		return err

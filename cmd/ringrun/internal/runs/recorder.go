@@ -21,40 +21,41 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// A Recorder reads the spans of all peers of a run, while they come and go, and writes them to a timeline
-// file. The command ringrun trace and the launcher's -trace use it.
+// A Recorder streams the spans (timed activities) of all peers of a run, converts them to the local clock,
+// and writes them to a timeline file. It has a goroutine for each peer, and polls for peers that join.
+// "ringrun trace" and the launcher's -trace use it.
 type Recorder struct {
 	ask   *Client
 	t     *timeline
-	steps uint64 // that are recorded; 0: all
+	steps uint64 // number of steps to record; 0: all
 	ctx   context.Context
 	stop  context.CancelFunc
 
 	readers sync.WaitGroup
 	writers sync.WaitGroup
 
-	mu    sync.Mutex
-	known map[string]elastic.StatusPeer
-	live  int      // readers
-	mute  []Answer // peers of which not all is recorded, and why
+	mu     sync.Mutex
+	known  map[string]elastic.StatusPeer
+	live   int      // running readers
+	failed []Answer // peers whose stream failed, with the error
 }
 
 const (
-	recordEvery    = 200 * time.Millisecond // collectives of which all parts are here are written
-	lookEvery      = time.Second            // for newcomers
-	clockEvery     = 10 * time.Second       // clocks drift
+	recordEvery    = 200 * time.Millisecond // interval of writing complete collectives
+	discoverEvery  = time.Second            // interval of polling for new peers
+	clockEvery     = 10 * time.Second       // interval of measuring clock offsets, which drift
 	traceRetry     = 100 * time.Millisecond
-	tracePatience  = 10 * time.Second // for a peer that has just begun
-	RecordFarewell = time.Second      // for the last spans, when the run has ended
+	tracePatience  = 10 * time.Second // how long to retry a peer that is still joining
+	RecordFarewell = time.Second      // wait for the last spans after the run has ended
 )
 
-// TraceLimits say how much a recorder keeps.
+// TraceLimits limit how much a Recorder keeps.
 type TraceLimits struct {
 	steps     uint64
 	Megabytes int
 }
 
-// NewRecorder begins to record. The recorder lives until Close, or ctx ends.
+// NewRecorder starts recording to file, until Close is called or ctx ends.
 func NewRecorder(ctx context.Context, a *Client, file string, l TraceLimits) (*Recorder, error) {
 	t, err := newTimeline(file, int64(l.Megabytes)<<20, time.Now())
 	if err != nil {
@@ -63,11 +64,11 @@ func NewRecorder(ctx context.Context, a *Client, file string, l TraceLimits) (*R
 	r := &Recorder{ask: a, t: t, steps: l.steps, known: map[string]elastic.StatusPeer{}}
 	r.ctx, r.stop = context.WithCancel(ctx)
 	r.writers.Go(r.write)
-	r.writers.Go(r.look)
+	r.writers.Go(r.discover)
 	return r, nil
 }
 
-// Add records one more peer.
+// Add starts recording a peer, unless it is already known. On a nil Recorder it does nothing.
 func (r *Recorder) Add(p elastic.StatusPeer) {
 	if r == nil {
 		return
@@ -85,14 +86,14 @@ func (r *Recorder) Add(p elastic.StatusPeer) {
 		defer r.mu.Unlock()
 		r.live--
 		if err != nil {
-			r.mute = append(r.mute, Answer{Peer: p, Err: err})
+			r.failed = append(r.failed, Answer{Peer: p, Err: err})
 		}
 	})
 }
 
 func (r *Recorder) write() {
 	for now := range proc.Ticks(r.ctx, recordEvery) {
-		r.t.settle(r.reading(), now)
+		r.t.flush(r.reading(), now)
 	}
 }
 
@@ -103,9 +104,9 @@ func (r *Recorder) reading() int {
 	return r.live
 }
 
-// look finds newcomers, by asking the first known peer that answers.
-func (r *Recorder) look() {
-	for range proc.Ticks(r.ctx, lookEvery) {
+// discover periodically adds the peers in the view of the first known peer that answers.
+func (r *Recorder) discover() {
+	for range proc.Ticks(r.ctx, discoverEvery) {
 		for _, p := range r.peers() {
 			if s, err := r.ask.Status(r.ctx, p.Addr); err == nil {
 				for _, q := range s.Peers {
@@ -143,7 +144,7 @@ func (r *Recorder) follow(p elastic.StatusPeer) error {
 	}
 }
 
-// notYet is the answer of a peer that is still joining.
+// notYet is the error for a peer that is still joining.
 type notYet struct{ error }
 
 func (r *Recorder) read(p elastic.StatusPeer, ahead int64) error {
@@ -169,7 +170,7 @@ func (r *Recorder) read(p elastic.StatusPeer, ahead int64) error {
 	return r.spans(p, elastic.NewSpanReader(resp.Body), &later)
 }
 
-// spans records what a peer sends.
+// spans copies a peer's spans to the timeline, subtracting the offset of its clock.
 func (r *Recorder) spans(p elastic.StatusPeer, in *elastic.SpanReader, ahead *atomic.Int64) error {
 	to := r.t.peer(p.ID)
 	off := ahead.Load()
@@ -178,7 +179,7 @@ func (r *Recorder) spans(p elastic.StatusPeer, in *elastic.SpanReader, ahead *at
 		switch {
 		case errors.Is(err, elastic.ErrSpan):
 			return fmt.Errorf("peer at %s: %w", p.Addr, err)
-		case err != nil: // the peer has ended, or the recorder does
+		case err != nil: // the peer or the recorder has ended
 			return nil
 		case r.steps > 0 && s.Step >= r.steps:
 			return nil
@@ -186,7 +187,7 @@ func (r *Recorder) spans(p elastic.StatusPeer, in *elastic.SpanReader, ahead *at
 		s.Begin -= off
 		s.End -= off
 		r.t.add(to, s, time.Now())
-		if s.Track == elastic.Phases { // nothing that was inside is still to come
+		if s.Track == elastic.Phases { // change the offset only between phases, so nested spans stay nested
 			off = ahead.Load()
 		}
 	}
@@ -200,7 +201,7 @@ func (r *Recorder) watchClock(ctx context.Context, addr string, ahead *atomic.In
 	}
 }
 
-// Wait waits until all peers have ended, at most until ctx does.
+// Wait blocks until all peers have ended, or ctx has.
 func (r *Recorder) Wait(ctx context.Context) {
 	for range proc.Ticks(ctx, traceRetry) {
 		if r.reading() == 0 {
@@ -209,7 +210,7 @@ func (r *Recorder) Wait(ctx context.Context) {
 	}
 }
 
-// Close ends the timeline and says what is in it.
+// Close stops recording, completes the file, and prints a summary.
 func (r *Recorder) Close(out *console.Printer) error {
 	r.mu.Lock() // Add does nothing from now on
 	r.stop()
@@ -223,10 +224,10 @@ func (r *Recorder) Close(out *console.Printer) error {
 	if r.t.lost > 0 {
 		out.Note("%d more came too fast to be recorded", r.t.lost)
 	}
-	return errors.Join(Together(r.mute), err)
+	return errors.Join(Together(r.failed), err)
 }
 
-// TraceCommand is ringrun trace.
+// TraceCommand returns "ringrun trace".
 func TraceCommand() *cli.Command {
 	return &cli.Command{
 		Name: "trace", Usage: "record what all peers do, as a timeline for chrome://tracing or ui.perfetto.dev", ArgsUsage: "[ADDR]",
@@ -243,13 +244,13 @@ func TraceCommand() *cli.Command {
 	}
 }
 
-// TraceOptions are those of a run that is recorded from its start.
+// TraceOptions are the launcher's options for recording a run from its start.
 type TraceOptions struct {
 	File string
 	TraceLimits
 }
 
-// Settings are the options -trace, -trace-steps and -trace-mb.
+// Settings returns the options -trace, -trace-steps and -trace-mb.
 func (o *TraceOptions) Settings() settings.Table {
 	return settings.Table{
 		{At: &o.File, Flag: "trace", Help: "record what all peers do, from the first step on, to this `FILE`: a timeline for chrome://tracing or ui.perfetto.dev"},
@@ -258,7 +259,7 @@ func (o *TraceOptions) Settings() settings.Table {
 	}
 }
 
-// traceRun records until ctx ends, or all peers do.
+// traceRun records until ctx or all peers have ended.
 func traceRun(ctx context.Context, a *Client, file string, out *console.Printer) error {
 	answers, err := a.All(ctx)
 	if err != nil {
@@ -275,14 +276,13 @@ func traceRun(ctx context.Context, a *Client, file string, out *console.Printer)
 	return r.Close(out)
 }
 
-// clockLooks is how often the clock of a peer is read; the quickest answer is the
-// most exact.
-const clockLooks = 8
+// clockSamples is how often ClockOf reads a peer's clock. It uses the sample with the shortest round trip.
+const clockSamples = 8
 
 // ClockOf returns by how many nanoseconds the clock of a peer is ahead of ours.
 func (a *Client) ClockOf(ctx context.Context, addr string) (ahead int64, err error) {
 	best := time.Duration(1 << 62)
-	for range clockLooks {
+	for range clockSamples {
 		var b strings.Builder
 		began := time.Now()
 		if err := a.Get(ctx, addr, "/clock", &b); err != nil {

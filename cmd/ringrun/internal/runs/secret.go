@@ -26,23 +26,26 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
+// The secret of a run, which every peer and command needs to connect to it. FindCredential finds or
+// generates it. "ringrun ticket", in the second half of the file, prints a ticket: one word with a key
+// derived from the secret and some peer addresses, with which others can join until it expires.
+
 const minSecret = 16 // bytes
 
-// A Credential is what admits a peer to a run. The launcher and all commands that ask peers get it from
-// FindCredential. The second half of this file is ringrun ticket, which hands it to others.
+// A Credential admits a peer or a command to a run.
 type Credential struct {
 	Secret []byte
-	Given  bool // by the user, who can give it on other hosts too; else it was made or found here
+	Given  bool // supplied by the user, who can supply it on other hosts too
 }
 
-// Run is the name of the run. It is derived from the secret, and does not give it away.
+// Run returns the name of the run, a hash of the secret.
 func (c Credential) Run() string {
 	sum := sha256.Sum256(append([]byte("ringrun run "), c.Secret...))
 	return hex.EncodeToString(sum[:4])
 }
 
-// FindCredential takes the secret from the file, the environment or the records
-// of the runs on this host, or mints one for a new run.
+// FindCredential takes the secret from secretFile, or else from env, the value of RINGRUN_SECRET. Without
+// either it looks up the join addresses in the records, or if there are none, generates a new secret.
 func FindCredential(secretFile string, join []string, env string, r Records) (Credential, error) {
 	if secretFile != "" {
 		return ReadSecretFile(secretFile)
@@ -67,8 +70,8 @@ func FindCredential(secretFile string, join []string, env string, r Records) (Cr
 	return Credential{}, noSecretFor(join)
 }
 
-// A NoSecret is the error that no secret is known for some addresses. Ticket says that something listens
-// there, so a ticket might help.
+// A NoSecret is the error for addresses whose secret is not known. Ticket is set if something listens
+// there, so that a ticket might help.
 type NoSecret struct {
 	text   string
 	Ticket bool
@@ -76,7 +79,7 @@ type NoSecret struct {
 
 func (e *NoSecret) Error() string { return e.text }
 
-// noSecretFor explains why addresses have no record: perhaps nothing listens there.
+// noSecretFor returns the error for addresses without a record. It dials them to see if anything listens.
 func noSecretFor(addrs []string) error {
 	for _, addr := range addrs {
 		c, err := net.DialTimeout("tcp", addr, 3*time.Second)
@@ -89,8 +92,8 @@ func noSecretFor(addrs []string) error {
 	return &NoSecret{text: strings.Join(addrs, ",") + ": nobody answers there: is the address right, and does that run still go on?"}
 }
 
-// ReadSecretFile accepts hex, and takes anything else as a passphrase. The secret stays the same when an
-// editor saves the file with another encoding or line end.
+// ReadSecretFile reads a secret in hex, and hashes any other content as a passphrase. The secret does not
+// depend on the file's text encoding or line endings.
 func ReadSecretFile(name string) (Credential, error) {
 	b, err := readSecretBytes(name)
 	if err != nil {
@@ -112,7 +115,7 @@ func ReadSecretFile(name string) (Credential, error) {
 // maxSecret is the size above which a file is surely not a secret.
 const maxSecret = 1 << 20
 
-// readSecretBytes returns what is in the file, as UTF-8 if it is a text.
+// readSecretBytes returns the trimmed content of the file, converted to UTF-8 if it is text.
 func readSecretBytes(name string) ([]byte, error) {
 	f, err := os.Open(name)
 	if err != nil {
@@ -134,7 +137,7 @@ func readSecretBytes(name string) ([]byte, error) {
 	return []byte(input.Trim(text)), nil
 }
 
-// TicketCommand is ringrun ticket.
+// TicketCommand returns "ringrun ticket".
 func TicketCommand() *cli.Command {
 	return &cli.Command{
 		Name: "ticket", Usage: "print one word with which others can join a run", ArgsUsage: "[ADDR]",
@@ -147,7 +150,7 @@ func TicketCommand() *cli.Command {
 			if err != nil {
 				return err
 			}
-			at, err := outside(c.String("at"), a.Addr)
+			at, err := parseAt(c.String("at"), a.Addr)
 			if err != nil {
 				return err
 			}
@@ -174,8 +177,8 @@ func TicketCommand() *cli.Command {
 	}
 }
 
-// byHost puts one address of each host first: a ticket has room for a few, and must survive the loss of
-// one host.
+// byHost moves one address of each host to the front: a ticket holds only a few, and must survive the
+// loss of one host.
 func byHost(addrs []string) []string {
 	seen := map[string]bool{}
 	var first, more []string
@@ -191,9 +194,8 @@ func byHost(addrs []string) []string {
 	return append(first, more...)
 }
 
-// outside returns the addresses at which others reach the run; those without a port have that
-// of the peer.
-func outside(list, peer string) (addrs []string, err error) {
+// parseAt parses the addresses of -at. An address without a port gets the port of peer.
+func parseAt(list, peer string) (addrs []string, err error) {
 	_, port, err := net.SplitHostPort(peer)
 	if err != nil {
 		return nil, err
@@ -212,21 +214,20 @@ func outside(list, peer string) (addrs []string, err error) {
 	return addrs, nil
 }
 
-// public reports whether an address may be reached from anywhere. A name may.
+// public reports whether an address may be globally reachable. Host names count as public.
 func public(addr string) bool {
 	at, err := netip.ParseAddrPort(addr)
 	return err != nil || at.Addr().IsGlobalUnicast() && !at.Addr().IsPrivate()
 }
 
-// ticketAddrs is how many peers a ticket names: one of them should be there.
+// ticketAddrs is the most peer addresses in a ticket.
 const ticketAddrs = 4
 
-// TicketEnv hands a ticket from the command line, which all users of this host can read, to the same
-// program started again without it.
+// TicketEnv is the environment variable in which HideTicket passes the ticket.
 const TicketEnv = "RINGRUN_TICKET"
 
-// HideTicket starts this program anew if there is a ticket among its arguments
-// before PROG. It returns only if there is none, or with an error.
+// HideTicket re-executes this program with the ticket of -join moved to the environment, because all users
+// of a host can read a command line. It returns only if there is no ticket, or with an error.
 func HideTicket(args []string) error {
 	for i, a := range args {
 		if i == 0 || !strings.Contains(a, membership.TicketPrefix) {
@@ -254,7 +255,7 @@ func HideTicket(args []string) error {
 	return nil
 }
 
-// RandomHex returns so many random bytes in hex.
+// RandomHex returns n random bytes in hex.
 func RandomHex(n int) string {
 	b := make([]byte, n)
 	rand.Read(b) // never fails: see its documentation

@@ -16,20 +16,19 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 )
 
-// A timeline is a file in Chrome's Trace Event Format: an array of events, of
-// which each line holds one. A Recorder writes it. A peer is a process in it: its first
-// thread has the phases and the spans inside them, the second the changes of the view,
-// and the others the collectives, on so many threads that none overlaps another.
+// A timeline writes a Recorder's spans to a file in Chrome's Trace Event Format, a JSON array with one
+// event per line. Each peer appears as a process. Its first thread shows the phases of a step and the spans
+// nested in them, the second the view changes, and the others the collectives, spread so that none overlap.
 type timeline struct {
 	name  string
-	limit int64 // bytes of a file; then the next begins, and the one before the last is lost
-	began int64 // nanoseconds since 1970: zero in the file
+	limit int64 // file size at which to rotate; one older file is kept
+	began int64 // time zero of the file, in Unix nanoseconds
 
 	mu      sync.Mutex
 	f       *os.File
 	w       *bufio.Writer
 	size    int64
-	err     error // the first of writing
+	err     error // the first write error
 	line    []byte
 	peers   []*tracedPeer
 	spans   int
@@ -42,21 +41,22 @@ type timeline struct {
 const (
 	phaseThread = iota
 	viewThread
-	wireThread // and those that follow
+	wireThread // the first of those for collectives
 )
 
 // A tracedPeer is one process of a timeline.
 type tracedPeer struct {
-	pid   int
-	id    string
-	names []string // of its threads
-	until [wireThread]int64
-	lanes []int64 // until when each of the threads for collectives is taken
+	pid       int
+	id        string
+	names     []string          // of its threads
+	until     [wireThread]int64 // end of the last span on each
+	busyUntil []int64           // the same for the collectives' threads
 }
 
-// A collective is the same on all peers, each of which has a part in it.
+// A collective identifies one collective operation across all peers.
 type collective struct{ epoch, seq uint64 }
 
+// A part is one peer's span of a collective.
 type part struct {
 	peer *tracedPeer
 	span elastic.Span
@@ -83,12 +83,12 @@ func (t *timeline) peer(id string) *tracedPeer {
 	defer t.mu.Unlock()
 	p := &tracedPeer{pid: len(t.peers), id: id, names: []string{"phases", "views"}}
 	t.peers = append(t.peers, p)
-	t.introduce(p)
+	t.writeNames(p)
 	return p
 }
 
-// introduce says what a process and its threads are called.
-func (t *timeline) introduce(p *tracedPeer) {
+// writeNames writes the metadata events that name a process and its threads.
+func (t *timeline) writeNames(p *tracedPeer) {
 	t.meta("process_name", p.pid, 0, p.id)
 	for tid, name := range p.names {
 		t.meta("thread_name", p.pid, tid, name)
@@ -101,7 +101,7 @@ func (t *timeline) meta(what string, pid, tid int, name string) {
 	t.write("}}")
 }
 
-// add takes a span, by the clock of this host.
+// add records a span whose times are already converted to the local clock.
 func (t *timeline) add(p *tracedPeer, s elastic.Span, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -110,9 +110,9 @@ func (t *timeline) add(p *tracedPeer, s elastic.Span, now time.Time) {
 	s.Begin, s.End = max(s.Begin-t.began, 0), max(s.End-t.began, 0)
 	switch s.Track {
 	case elastic.Phases:
-		t.whole(p, phaseThread, "phase", s)
+		t.writeSequential(p, phaseThread, "phase", s)
 	case elastic.Views:
-		t.whole(p, viewThread, "view", s)
+		t.writeSequential(p, viewThread, "view", s)
 	case elastic.Inside:
 		t.event(p, phaseThread, "inside", s)
 		t.write("}}")
@@ -125,9 +125,9 @@ func (t *timeline) add(p *tracedPeer, s elastic.Span, now time.Time) {
 	}
 }
 
-// whole writes a span of a thread whose spans follow each other. It keeps them from overlapping when the
-// estimate of the peer's clock has changed.
-func (t *timeline) whole(p *tracedPeer, tid int, cat string, s elastic.Span) {
+// writeSequential writes a span on a thread whose spans follow each other. It keeps them from overlapping
+// when the estimate of the peer's clock has changed.
+func (t *timeline) writeSequential(p *tracedPeer, tid int, cat string, s elastic.Span) {
 	s.Begin = max(s.Begin, p.until[tid])
 	s.End = max(s.End, s.Begin)
 	p.until[tid] = s.End
@@ -135,7 +135,7 @@ func (t *timeline) whole(p *tracedPeer, tid int, cat string, s elastic.Span) {
 	t.write("}}")
 }
 
-// hold keeps a part of a collective until those of all peers are here.
+// hold buffers a peer's part of a collective until the parts of all peers have arrived.
 func (t *timeline) hold(p *tracedPeer, s elastic.Span, now time.Time) {
 	key := collective{s.Epoch, s.Seq}
 	parts, known := t.pending[key]
@@ -153,9 +153,9 @@ const (
 	pendingTime = time.Second
 )
 
-// settle writes the collectives that have parts of so many peers, or have waited for long, and flushes the
-// file.
-func (t *timeline) settle(peers int, now time.Time) {
+// flush writes the collectives that have a part from every peer or are older than pendingTime, and
+// flushes the file.
+func (t *timeline) flush(peers int, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, key := range slices.Clone(t.order) {
@@ -163,10 +163,10 @@ func (t *timeline) settle(peers int, now time.Time) {
 			t.release(key)
 		}
 	}
-	t.note(t.w.Flush())
+	t.keepError(t.w.Flush())
 }
 
-// release writes a collective. The peer that began it last is the one for which the others have waited.
+// release writes a collective, noting that the other peers waited for the one that began it last.
 func (t *timeline) release(key collective) {
 	parts := t.pending[key]
 	delete(t.pending, key)
@@ -175,7 +175,7 @@ func (t *timeline) release(key collective) {
 	}
 	last := slices.MaxFunc(parts, func(a, b part) int { return int(a.span.Begin - b.span.Begin) })
 	for _, p := range parts {
-		t.event(p.peer, p.peer.lane(t, p.span), "collective", p.span)
+		t.event(p.peer, p.peer.freeThread(t, p.span), "collective", p.span)
 		t.line = fmt.Appendf(t.line, `,"bytes":%d,"algorithm":%s,"collective":%d`, p.span.Bytes, quoted(p.span.Algorithm), p.span.Seq)
 		if late := last.span.Begin - p.span.Begin; late > 0 {
 			t.line = fmt.Appendf(t.line, `,"waited for":%s,"for µs":%v`, quoted(last.peer.id), micros(late))
@@ -187,21 +187,21 @@ func (t *timeline) release(key collective) {
 	}
 }
 
-// lane returns a thread in which nothing overlaps the span.
-func (p *tracedPeer) lane(t *timeline, s elastic.Span) int {
-	i := slices.IndexFunc(p.lanes, func(until int64) bool { return until <= s.Begin })
+// freeThread returns a thread on which nothing overlaps the span, adding one if necessary.
+func (p *tracedPeer) freeThread(t *timeline, s elastic.Span) int {
+	i := slices.IndexFunc(p.busyUntil, func(until int64) bool { return until <= s.Begin })
 	if i < 0 {
-		i = len(p.lanes)
-		p.lanes = append(p.lanes, 0)
+		i = len(p.busyUntil)
+		p.busyUntil = append(p.busyUntil, 0)
 		name := fmt.Sprintf("collectives %d", i+1)
 		p.names = append(p.names, name)
 		t.meta("thread_name", p.pid, wireThread+i, name)
 	}
-	p.lanes[i] = s.End
+	p.busyUntil[i] = s.End
 	return wireThread + i
 }
 
-// event begins the line of a span; its arguments are still open.
+// event starts the line of a span, leaving its "args" object open.
 func (t *timeline) event(p *tracedPeer, tid int, cat string, s elastic.Span) {
 	t.begin(s.Name, "X", p.pid, tid)
 	t.line = fmt.Appendf(t.line, `,"cat":%s,"ts":%v,"dur":%v,"args":{"step":%d`, quoted(cat), micros(s.Begin), micros(s.End-s.Begin), s.Step)
@@ -214,7 +214,7 @@ func (t *timeline) begin(name, ph string, pid, tid int) {
 	t.line = fmt.Appendf(t.line[:0], `{"name":%s,"ph":"%s","pid":%d,"tid":%d`, quoted(name), ph, pid, tid)
 }
 
-// write ends the line.
+// write appends end to the current line and writes the line.
 func (t *timeline) write(end string) {
 	t.line = append(t.line, end...)
 	sep := ",\n"
@@ -222,28 +222,28 @@ func (t *timeline) write(end string) {
 		sep = "[\n"
 	}
 	_, err := t.w.WriteString(sep)
-	t.note(err)
+	t.keepError(err)
 	_, err = t.w.Write(t.line)
-	t.note(err)
+	t.keepError(err)
 	t.size += int64(len(sep) + len(t.line))
 	if t.limit > 0 && t.size > t.limit {
 		t.rotate()
 	}
 }
 
-// rotate goes on with a new file.
+// rotate renames the file and continues in a new one.
 func (t *timeline) rotate() {
 	t.finish()
-	t.note(os.Rename(t.name, t.older()))
+	t.keepError(os.Rename(t.name, t.older()))
 	if err := t.open(); err != nil {
-		t.note(err)
+		t.keepError(err)
 		t.f, t.w = nil, bufio.NewWriter(io.Discard)
 	}
 	t.size = 0
 	line := t.line
 	t.line = nil
 	for _, p := range t.peers {
-		t.introduce(p)
+		t.writeNames(p)
 	}
 	t.line = line
 }
@@ -260,14 +260,14 @@ func (t *timeline) finish() {
 		end = "[]\n"
 	}
 	_, err := t.w.WriteString(end)
-	t.note(err)
-	t.note(t.w.Flush())
+	t.keepError(err)
+	t.keepError(t.w.Flush())
 	if t.f != nil {
-		t.note(t.f.Close())
+		t.keepError(t.f.Close())
 	}
 }
 
-// close writes what is left, and the end.
+// close writes the pending collectives and completes the file.
 func (t *timeline) close() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -281,13 +281,13 @@ func (t *timeline) close() error {
 	return nil
 }
 
-func (t *timeline) note(err error) {
+func (t *timeline) keepError(err error) {
 	if err != nil && t.err == nil && !errors.Is(err, os.ErrClosed) {
 		t.err = err
 	}
 }
 
-// Micros are nanoseconds, written as microseconds.
+// micros are nanoseconds that print as microseconds.
 type micros int64
 
 func (ns micros) String() string { return fmt.Sprintf("%d.%03d", int64(ns)/1000, int64(ns)%1000) }

@@ -25,7 +25,7 @@ func TestTraceRotates(t *testing.T) {
 			tl.add(p, elastic.Span{Track: elastic.Phases, Name: "computing", Begin: at, End: at + 1000, Step: uint64(i)}, now)
 			tl.add(p, elastic.Span{Track: elastic.Collectives, Name: "bucket 0", Begin: at - 10, End: at + 1010, Seq: uint64(i), Epoch: 2}, now)
 		}
-		tl.settle(2, now)
+		tl.flush(2, now)
 		at += 1000
 	}
 	if err := tl.close(); err != nil {

@@ -21,14 +21,16 @@ import (
 	"github.com/ringrun/ringrun/membership"
 )
 
-// A WorkerList is what a launcher knows of its workers, in a file beside the records. Commands such as
-// status and stop need it for workers that cannot be asked: one that has not joined has no address yet,
-// and one that hangs does not answer.
+// Two files in which a launcher publishes its state: the WorkerList, for commands on the same host, and
+// the file of a SlurmStep, for the other launchers of an srun.
+
+// A WorkerList is a launcher's list of its workers, stored beside the Records. Commands such as status and
+// stop need it for workers that cannot be asked: those that have not joined yet, and those that hang.
 type WorkerList struct {
 	Secret   []byte       `json:"secret"`
 	Host     string       `json:"host"`
 	Boot     string       `json:"boot"`
-	Launcher proc.Process `json:"launcher"` // zero: the run goes on without it
+	Launcher proc.Process `json:"launcher"` // zero if the run continues without a launcher
 	Workers  []Worker     `json:"workers"`
 }
 
@@ -44,7 +46,7 @@ type Worker struct {
 
 const listSuffix = ".crew"
 
-// ListFile returns a new name for a list, in the first folder of the records that can be written.
+// ListFile creates an empty file for a list in the first writable folder, and returns its name, or "".
 func (r Records) ListFile(run string) string {
 	for _, d := range r.Dirs {
 		if privateFolder(d) == nil {
@@ -67,7 +69,7 @@ func (c WorkerList) Write(name string) error {
 	return WriteFile(name, text)
 }
 
-// lists returns the lists of all runs that were started here and go on, and removes stale ones.
+// lists returns the lists of the live runs started on this host, and removes stale ones.
 func (r Records) lists() (all []WorkerList) {
 	own, _ := os.Hostname()
 	for _, dir := range r.Dirs {
@@ -76,7 +78,7 @@ func (r Records) lists() (all []WorkerList) {
 			var c WorkerList
 			text, err := os.ReadFile(name)
 			if err != nil || len(text) == 0 || json.Unmarshal(text, &c) != nil || c.Host != own {
-				continue // it is being made, or of another host that shares the folder
+				continue // incomplete, or of another host that shares the folder
 			}
 			if c = c.present(); len(c.Workers) == 0 && !c.Launcher.Lives() {
 				os.Remove(name)
@@ -88,8 +90,8 @@ func (r Records) lists() (all []WorkerList) {
 	return all
 }
 
-// present leaves out the workers that are known to have ended. Workers on other hosts count as long as the
-// launcher lives.
+// present returns the list without the workers that have ended. Workers on other hosts count as alive
+// while the launcher is.
 func (c WorkerList) present() WorkerList {
 	led := c.Launcher.Lives()
 	c.Workers = slices.DeleteFunc(slices.Clone(c.Workers), func(w Worker) bool {
@@ -101,7 +103,7 @@ func (c WorkerList) present() WorkerList {
 	return c
 }
 
-// End sends a signal to the worker and all that it has started in its group.
+// End sends a signal to the worker's process group.
 func (w Worker) End(s syscall.Signal) {
 	if w.Lives() {
 		_ = syscall.Kill(-w.PID, s)
@@ -122,25 +124,23 @@ func (a *Client) Launchers() (all []proc.Process) {
 }
 
 const (
-	meetWait  = 10 * time.Minute       // for the file of task 0, whose node may not be ready
-	meetLate  = 30 * time.Second       // until it is said what is awaited
-	meetCheck = 100 * time.Millisecond // between two looks: a network file system sends no events
-	meetLooks = 20                     // that must miss a file that was there before it counts as gone
+	meetWait   = 10 * time.Minute       // timeout for task 0's file; its node may not be ready
+	meetLate   = 30 * time.Second       // delay before a notice about the wait
+	meetCheck  = 100 * time.Millisecond // polling interval: a network file system sends no events
+	meetMisses = 20                     // consecutive misses after which a file counts as removed
 )
 
-// A SlurmStep is this process's part of "srun ringrun PROG": Slurm starts one
-// launcher for each task, each runs one worker, and the first founds the group.
-// The others learn address and secret from a file in the folder that the job was
-// submitted from, which only this user can read and all nodes share. It is there from
-// the start, without an address, so that they know that the folder is the right one:
-// the founder may be built, and read its data, for long.
+// A SlurmStep is this process's part of "srun ringrun PROG". Slurm starts one launcher per task, each runs
+// one worker, and task 0 founds the group. The others read its address and secret from a private file in
+// the job's submit folder, which all nodes share. Task 0 first writes the file without an address, to show
+// that the folder is shared, because building the program and loading data may take long.
 type SlurmStep struct {
 	Rank, Size int
 	nodes      []string
 	file       string
 }
 
-// FindStep returns nil outside of a step, and in one of a single task.
+// FindStep reads the Slurm step from the environment. It returns nil outside a step, or if that has one task.
 func FindStep(getenv func(string) string) (*SlurmStep, error) {
 	job, id := getenv("SLURM_JOB_ID"), membership.SlurmStep(getenv)
 	if job == "" || id == "" {
@@ -173,15 +173,13 @@ func (s *SlurmStep) Others() []string {
 	return slices.DeleteFunc(slices.Clone(s.nodes), func(n string) bool { return hosts.IsLocal(hosts.Host{Name: n}) })
 }
 
-// Tell writes the founder's record, for which the other tasks wait; remove undoes it. Without an address
-// it announces that there will be one.
+// Tell writes task 0's file, for which the other tasks wait; remove deletes it. addr is empty at first.
 func (s *SlurmStep) Tell(addr string, secret []byte) (remove func(), err error) {
 	text, _ := json.Marshal(record{Addr: addr, Secret: secret}) // of strings and bytes
 	return func() { os.Remove(s.file) }, WriteFile(s.file, append(text, '\n'))
 }
 
-// Meet waits for the founder's address: up to meetWait for its file to appear, and then as long as the
-// file is there.
+// Meet waits for task 0's address: up to meetWait for its file to appear, and then as long as the file exists.
 func (s *SlurmStep) Meet(ctx context.Context, note func(string, ...any)) (record, error) {
 	began, seen, told, missed := time.Now(), false, false, 0
 	for {
@@ -194,7 +192,7 @@ func (s *SlurmStep) Meet(ctx context.Context, note func(string, ...any)) (record
 		case !errors.Is(err, fs.ErrNotExist):
 			return rec, fmt.Errorf("the record of Slurm's task 0: %w", err)
 		case seen:
-			if missed++; missed == meetLooks {
+			if missed++; missed == meetMisses {
 				return rec, errors.New("task 0 of the Slurm step has ended before anybody could join it")
 			}
 		case waited >= meetWait:
@@ -209,7 +207,7 @@ func (s *SlurmStep) Meet(ctx context.Context, note func(string, ...any)) (record
 	}
 }
 
-// read returns the record, if there is one of this user.
+// read reads task 0's file, which must belong to this user.
 func (s *SlurmStep) read() (rec record, err error) {
 	f, err := os.Open(s.file)
 	if err != nil {
