@@ -1,6 +1,6 @@
-// Package autopsy finds out why a run ended, or what went wrong in it, for ringrun autopsy. [Examine] reads
-// the black boxes of its peers and the launcher's records of how their processes ended, and names one
-// [Fault] as the cause.
+// Package autopsy finds out why a run ended, or what went wrong in it, for "ringrun autopsy". [Examine]
+// reads the black boxes of its peers (each peer's recent events, see package blackbox) and the launcher's
+// records of how their processes exited, and names one [Fault] as the cause.
 package autopsy
 
 import (
@@ -14,76 +14,8 @@ import (
 	"github.com/ringrun/ringrun/elastic/blackbox"
 )
 
-// A Case is all that is known of a run.
-type Case struct {
-	Boxes []blackbox.Recording
-	Ends  []blackbox.End
-	// Boot names the host whose clock the report uses; see blackbox.Boot. Default: the host of
-	// the first box.
-	Boot string
-	// Clocks say how the clocks of other hosts differ from that one.
-	Clocks []Clock
-	// Look says what a process does now: one of the states below. Default: unknown.
-	Look func(blackbox.Header) State
-}
-
-// A Clock says by how much the clock of a host is ahead, give or take Slack, in nanoseconds.
-type Clock struct {
-	Boot         string
-	Ahead, Slack int64
-}
-
-// A State is what a process does now.
-type State string
-
-const (
-	Unknown  State = ""
-	Running  State = "running"
-	Stopped  State = "stopped" // by SIGSTOP, or a debugger
-	Gone     State = "gone"
-	Rebooted State = "rebooted" // the host has started again since
-)
-
-// An Outcome is how the run has ended, or that it has not.
-type Outcome string
-
-const (
-	Well    Outcome = "ended well"
-	GoesOn  Outcome = "goes on"
-	Halted  Outcome = "was ended" // by its launcher, or by a signal
-	Failed  Outcome = "failed"
-	Nothing Outcome = "unknown"
-)
-
-// A Report is what Examine finds. Times are in nanoseconds since 1970.
-type Report struct {
-	Run      string  `json:"run"`
-	Outcome  Outcome `json:"outcome"`
-	Cause    string  `json:"cause"` // one line
-	Fault    *Fault  `json:"fault,omitempty"`
-	Faults   []Fault `json:"faults,omitempty"` // all of them, in the order of their times
-	Peers    []Peer  `json:"peers"`
-	Timeline []Line  `json:"timeline"`
-	// Missing are the peers without any record, Unaligned those whose clock
-	// was never compared with the others'.
-	Missing   []string `json:"missing,omitempty"`
-	Unaligned []string `json:"unaligned,omitempty"`
-}
-
-// A Peer is one process of the run.
-type Peer struct {
-	Name   string   `json:"name"`
-	IDs    []string `json:"ids"` // more than one if it has joined again
-	Host   string   `json:"host"`
-	Fate   string   `json:"fate"`
-	Step   uint64   `json:"step"` // committed
-	Phase  string   `json:"phase"`
-	Seen   int64    `json:"seen"` // the last sign of life
-	Memory uint64   `json:"memory"`
-	Copy   string   `json:"copy,omitempty"` // the peer that kept a copy of the box, if only that is left
-}
-
-// Examine finds out what happened.
+// Examine converts all times to one clock, collects the faults of single workers and of the group, and
+// chooses the cause among them.
 func Examine(c Case) Report {
 	x := newAnalysis(c)
 	for _, p := range x.workers {
@@ -111,7 +43,75 @@ func Examine(c Case) Report {
 	return r
 }
 
-// An analysis is an autopsy in progress.
+// A Case is the input of Examine: everything recorded about a run.
+type Case struct {
+	Boxes []blackbox.Recording
+	Ends  []blackbox.End
+	// Boot is the boot ID of the host whose clock the report uses; see blackbox.Boot. Default: the host
+	// of the first box.
+	Boot string
+	// Clocks are the measured offsets of other hosts' clocks from that one.
+	Clocks []Clock
+	// Look returns the current state of the process that a box belongs to. Default: Unknown.
+	Look func(blackbox.Header) State
+}
+
+// A Clock records that the clock of a host is ahead by Ahead ± Slack nanoseconds.
+type Clock struct {
+	Boot         string
+	Ahead, Slack int64
+}
+
+// A State is the current state of a process.
+type State string
+
+const (
+	Unknown  State = ""
+	Running  State = "running"
+	Stopped  State = "stopped" // by SIGSTOP, or a debugger
+	Gone     State = "gone"
+	Rebooted State = "rebooted" // the host has rebooted since
+)
+
+// An Outcome is how a run ended, or GoesOn if it is still running.
+type Outcome string
+
+const (
+	Well    Outcome = "ended well"
+	GoesOn  Outcome = "goes on"
+	Halted  Outcome = "was ended" // by its launcher, or by a signal
+	Failed  Outcome = "failed"
+	Nothing Outcome = "unknown"
+)
+
+// A Report is the result of Examine. Times are Unix nanoseconds.
+type Report struct {
+	Run      string  `json:"run"`
+	Outcome  Outcome `json:"outcome"`
+	Cause    string  `json:"cause"` // one line
+	Fault    *Fault  `json:"fault,omitempty"`
+	Faults   []Fault `json:"faults,omitempty"` // all faults, by time
+	Peers    []Peer  `json:"peers"`
+	Timeline []Line  `json:"timeline"`
+	// Missing lists the peers without any record, Unaligned those whose clock offset is unknown.
+	Missing   []string `json:"missing,omitempty"`
+	Unaligned []string `json:"unaligned,omitempty"`
+}
+
+// A Peer is one process of the run.
+type Peer struct {
+	Name   string   `json:"name"`
+	IDs    []string `json:"ids"` // several if it has rejoined
+	Host   string   `json:"host"`
+	Fate   string   `json:"fate"`
+	Step   uint64   `json:"step"` // committed
+	Phase  string   `json:"phase"`
+	Seen   int64    `json:"seen"` // the last sign of life
+	Memory uint64   `json:"memory"`
+	Copy   string   `json:"copy,omitempty"` // if only a copy of the box is left, the peer that kept it
+}
+
+// An analysis is the working state of Examine.
 type analysis struct {
 	Case
 	run       string
@@ -125,8 +125,8 @@ type analysis struct {
 type worker struct {
 	name  string
 	ids   []string
-	box   blackbox.Recording // with times by the common clock; zero: there is none
-	end   *blackbox.End      // likewise; nil: there is no record of it
+	box   blackbox.Recording // times are in the common clock; zero if there is no box
+	end   *blackbox.End      // likewise; nil if the exit was not recorded
 	state State
 	host  string
 	boot  string
@@ -160,7 +160,7 @@ func idsOf(r blackbox.Recording) []string {
 	return all
 }
 
-// matchEnd gives the record of an end to its worker, or adds a worker that has no box.
+// matchEnd attaches an exit record to its worker, or adds a worker without a box.
 func (x *analysis) matchEnd(e blackbox.End) {
 	x.run = cmp.Or(x.run, e.Run)
 	for _, p := range x.workers {
@@ -215,7 +215,7 @@ func (x *analysis) nameOf(id string) string {
 	return id
 }
 
-// seen is the last sign of life.
+// seen returns the time of the worker's last sign of life.
 func (p *worker) seen() int64 {
 	t := p.box.Gauge.Time
 	if n := len(p.box.Events); n > 0 {
@@ -237,7 +237,7 @@ func (p *worker) last(kinds ...blackbox.Kind) (blackbox.Event, bool) {
 	return blackbox.Event{}, false
 }
 
-// left reports whether the worker has ended normally.
+// left reports whether the worker ended normally.
 func (p *worker) left() bool {
 	_, ok := p.last(blackbox.Done, blackbox.Drained, blackbox.Over)
 	return ok
@@ -283,7 +283,7 @@ func (x *analysis) missing() (all []string) {
 	return all
 }
 
-// fate says in a few words how a process ended.
+// fate describes in a few words how a worker ended.
 func (x *analysis) fate(p *worker) string {
 	switch e, _ := p.last(blackbox.Done, blackbox.Drained, blackbox.Over); e.Kind {
 	case blackbox.Drained:
@@ -307,5 +307,5 @@ func (x *analysis) fate(p *worker) string {
 	return "not known"
 }
 
-// at is a time of day.
+// at formats Unix nanoseconds as a time of day.
 func at(t int64) string { return time.Unix(0, t).Format("15:04:05.000") }

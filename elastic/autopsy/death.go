@@ -11,8 +11,11 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// death adds a fault if a worker has not ended normally. Examine calls it, and exclusions and losses below,
-// to find what happened to single workers.
+// Faults of single workers, for Examine: a process died (death), or it was alive but frozen or cut off
+// by the network, and the others formed a view without it (losses, exclusions). A lapse is an interval
+// in which a process did not run; the process records it when it runs again.
+
+// death adds a fault if a worker ended abnormally. The first matching case determines the kind.
 func (x *analysis) death(p *worker) {
 	f := Fault{Time: p.seen(), fatal: true}
 	panicked, crashed := p.last(blackbox.Panicked)
@@ -45,15 +48,15 @@ func (x *analysis) death(p *worker) {
 		f.What, f.Text = x.vanished(p)
 	}
 	lost := x.lostAt(p)
-	f.minor = p.left() || lost > 0 && f.Time > lost+int64(time.Second) // the others did not need it any more
+	f.minor = p.left() || lost > 0 && f.Time > lost+int64(time.Second) // the others had already continued without it
 	if f.class() == 3 {
-		f = p.doing(f)
+		f = p.withPhase(f)
 		f.Time = min(f.Time, x.noticed(p, f.Time))
 	}
 	x.add(p, f)
 }
 
-// noticed returns when the other peers noticed that a worker was gone, if that was before its agent did.
+// noticed returns when another peer first noticed that p was gone, or gone if that is earlier.
 func (x *analysis) noticed(p *worker, gone int64) int64 {
 	first := gone
 	for q, e := range x.events(blackbox.RingBroke, blackbox.Dead) {
@@ -81,15 +84,14 @@ func (x *analysis) vanished(p *worker) (What, string) {
 	return Vanished, "has not been heard of since"
 }
 
-// memory says how much a process had, and how much it might have.
+// memory describes a worker's memory use and limit.
 func (p *worker) memory() string {
 	used := max(p.end.Memory, p.box.Gauge.Memory)
-	limit := cmp.Or(p.box.Header.Limit, p.end.Limit) // its own first: a script may have put it into another cgroup
+	limit := cmp.Or(p.box.Header.Limit, p.end.Limit) // prefer the worker's own: a script may have changed its cgroup
 	return event.InUse(used, limit)
 }
 
-// lostAt returns when the others first made a view without a worker that did not come back; 0 if they
-// did not.
+// lostAt returns when the others first formed a view without p, after which p did not return; or 0.
 func (x *analysis) lostAt(p *worker) int64 {
 	first := int64(0)
 	for _, q := range x.workers {
@@ -113,8 +115,8 @@ func (x *analysis) lostAt(p *worker) int64 {
 	return first
 }
 
-// proven reports whether some peer had proof that a worker was dead when the others lost it.
-func (x *analysis) proven(p *worker, lost int64) bool {
+// provenDead reports whether some peer had proof of p's death around the time lost.
+func (x *analysis) provenDead(p *worker, lost int64) bool {
 	for _, e := range x.events(blackbox.Dead) {
 		if x.byID[e.Peer] == p && e.Time < lost+soon && e.Time > lost-5*soon {
 			return true
@@ -123,12 +125,12 @@ func (x *analysis) proven(p *worker, lost int64) bool {
 	return false
 }
 
-// losses adds a fault for each worker that the others went on without although it was not dead, unless
-// its own box says so: see exclusions.
+// losses adds a fault for each worker that the others dropped from the view although it was not dead.
+// If the worker recorded this itself, exclusions handles it instead.
 func (x *analysis) losses() {
 	for _, p := range x.workers {
 		lost := x.lostAt(p)
-		if _, said := p.last(blackbox.Excluded); lost == 0 || said || p.left() || len(p.box.Events) == 0 || x.proven(p, lost) || x.drains(p, lost) {
+		if _, said := p.last(blackbox.Excluded); lost == 0 || said || p.left() || len(p.box.Events) == 0 || x.provenDead(p, lost) || x.drained(p, lost) {
 			continue
 		}
 		if p.end != nil && p.end.Time < lost { // it was dead, proven or not
@@ -150,14 +152,14 @@ func (x *analysis) losses() {
 			f.What, f.Time = Cut, x.suspected(p, lost)
 			f.Text = "was cut off: it ran, but the others heard nothing from it, and went on without it"
 		}
-		if f.What == Frozen && !lapsed { // else the gauge is of a later time
-			f = p.doing(f)
+		if f.What == Frozen && !lapsed { // after a lapse, the gauge shows a later time
+			f = p.withPhase(f)
 		}
 		x.add(p, f)
 	}
 }
 
-// suspected returns when a process was suspected first before it was lost.
+// suspected returns when p was first suspected in the seconds before the time lost.
 func (x *analysis) suspected(p *worker, lost int64) int64 {
 	t := lost
 	for _, e := range x.events(blackbox.Suspect, blackbox.Silent) {
@@ -168,32 +170,31 @@ func (x *analysis) suspected(p *worker, lost int64) int64 {
 	return t
 }
 
-// exclusions adds a fault for each time that a worker found that the others had gone on without it.
+// exclusions adds a fault for each time that p learned that the others had continued without it.
 func (x *analysis) exclusions(p *worker) {
 	for _, e := range p.box.Events {
-		if e.Kind != blackbox.Excluded || x.drains(p, e.Time) {
+		if e.Kind != blackbox.Excluded || x.drained(p, e.Time) {
 			continue
 		}
 		f := Fault{What: Cut, Time: e.Time, Text: "was cut off: it ran, but heard nothing from the others, who went on without it"}
 		around := func(l blackbox.Event) bool { return l.Time > e.Time-5*soon && l.Time < e.Time+soon }
-		if l, ok := p.lapse(p.box.Header.Silent, around); ok && x.own(p, l) {
+		if l, ok := p.lapse(p.box.Header.Silent, around); ok && x.lapsedAlone(p, l) {
 			f.What, f.Time, f.Text = Frozen, l.Time-l.Value, frozen(l)
 		} else {
 			f.Time = x.suspected(p, e.Time)
 		}
-		if back, ok := x.back(p, e.Time); ok {
+		if back, ok := x.rejoinedAt(p, e.Time); ok {
 			f.Text += fmt.Sprintf("; it joined again %v later", event.Short(time.Duration(back-e.Time)))
 		}
 		x.add(p, f)
 	}
 }
 
-// drains reports whether a process left the others because it was asked to: they
-// then go on without it, too.
-func (x *analysis) drains(p *worker, left int64) bool {
+// drained reports whether p was absent at the time left because it had been asked to leave.
+func (x *analysis) drained(p *worker, left int64) bool {
 	e, asked := p.last(blackbox.Draining)
-	_, back := x.back(p, left)
-	if lost := x.lostAt(p); lost > 0 { // what it was asked later is not why they went on
+	_, back := x.rejoinedAt(p, left)
+	if lost := x.lostAt(p); lost > 0 { // a later request cannot be the reason
 		left = min(left, lost)
 	}
 	return asked && e.Time < left && !back
@@ -203,20 +204,19 @@ func frozen(l blackbox.Event) string {
 	return fmt.Sprintf("did not run for %v (it was stopped, or got no processor), and the others went on without it", event.Short(time.Duration(l.Value)))
 }
 
-// lapse returns the first time that the worker did not run for half of silent or more, of those that
-// then accepts.
-func (p *worker) lapse(silent int64, then func(blackbox.Event) bool) (blackbox.Event, bool) {
+// lapse returns the worker's first lapse that lasted at least silent/2 and satisfies match.
+func (p *worker) lapse(silent int64, match func(blackbox.Event) bool) (blackbox.Event, bool) {
 	for _, l := range p.box.Events {
-		if l.Kind == blackbox.Lapse && l.Value >= silent/2 && then(l) {
+		if l.Kind == blackbox.Lapse && l.Value >= silent/2 && match(l) {
 			return l, true
 		}
 	}
 	return blackbox.Event{}, false
 }
 
-// own reports whether only this worker had a lapse. If most others had one at the same time, the host
-// was busy, which does not explain why they lost this one.
-func (x *analysis) own(p *worker, l blackbox.Event) bool {
+// lapsedAlone reports whether at most half of the other workers shared p's lapse l. If more did, the host
+// was busy, which does not explain why they dropped p.
+func (x *analysis) lapsedAlone(p *worker, l blackbox.Event) bool {
 	lapsed, others := 0, 0
 	for _, q := range x.workers {
 		if q == p || len(q.box.Events) == 0 {
@@ -232,8 +232,8 @@ func (x *analysis) own(p *worker, l blackbox.Event) bool {
 	return 2*lapsed <= others
 }
 
-// back returns when a worker was next in a view, after some time.
-func (x *analysis) back(p *worker, after int64) (int64, bool) {
+// rejoinedAt returns the time of p's first view after the given time.
+func (x *analysis) rejoinedAt(p *worker, after int64) (int64, bool) {
 	for _, e := range p.box.Events {
 		if e.Kind == blackbox.View && e.Time > after {
 			return e.Time, true

@@ -13,14 +13,14 @@ type Fault struct {
 	Host   string        `json:"host,omitempty"`
 	Time   int64         `json:"time"`
 	Text   string        `json:"text"`            // what happened to the peer, or what it did
-	Step   uint64        `json:"step,omitempty"`  // in which it was
-	Phase  string        `json:"phase,omitempty"` // and what it did there
-	WentOn time.Duration `json:"went_on"`         // until the others made a step; 0: they did not
-	Also   []string      `json:"also,omitempty"`  // peers to which the same happened
+	Step   uint64        `json:"step,omitempty"`  // the step in progress
+	Phase  string        `json:"phase,omitempty"` // the phase of that step
+	WentOn time.Duration `json:"went_on"`         // time until the others committed a step; 0 if they did not
+	Also   []string      `json:"also,omitempty"`  // other peers with the same fault
 
-	fatal bool  // the process ended by it
-	minor bool  // it follows from another, or does no harm
-	until int64 // when it was over; 0: never
+	fatal bool  // it ended the process
+	minor bool  // it follows from another fault, or is harmless
+	until int64 // when it ended; 0: never
 }
 
 // A What is the kind of a Fault.
@@ -29,23 +29,23 @@ type What string
 const (
 	Killed     What = "killed"     // by a signal
 	OOM        What = "oom"        // by the kernel: out of memory
-	Crashed    What = "crashed"    // a panic, or a fatal error of the run-time system
-	Exited     What = "exited"     // with a status, without leaving the group
-	Vanished   What = "vanished"   // it is gone, and its end was not recorded
-	HostGone   What = "host gone"  // with its host, or out of reach
+	Crashed    What = "crashed"    // a panic, or a fatal runtime error
+	Exited     What = "exited"     // with a nonzero status, without leaving the group
+	Vanished   What = "vanished"   // gone, without an exit record
+	HostGone   What = "host gone"  // its host is down or unreachable
 	Frozen     What = "frozen"     // it did not run for a while
-	Cut        What = "cut off"    // it ran, but others could not be reached
+	Cut        What = "cut off"    // it ran, but could not reach the others
 	Diverged   What = "diverged"   // its state differed from the others'
-	Stuck      What = "stuck"      // it kept the others waiting, and did something else
+	Stuck      What = "stuck"      // it kept the others waiting, and no step followed
 	DiskFull   What = "disk full"  // a checkpoint could not be written: no space
 	NoCheck    What = "checkpoint" // …for another reason
-	Partition  What = "partition"  // too few could reach each other to go on
+	Partition  What = "partition"  // too few peers could reach each other to continue
 	Error      What = "error"      // it ended with an error
-	Ended      What = "ended"      // its launcher ended it
+	Ended      What = "ended"      // it was asked to end
 	ShortStall What = "slow"       // it kept the others waiting for a while
 )
 
-// class is how much a fault explains: 3 is a root cause, 2 may follow from one, 1 is harmless or wanted.
+// class ranks a fault: 3 is a root cause, 2 may follow from one, 1 is harmless or intended.
 func (f Fault) class() int {
 	switch {
 	case f.minor || f.What == Ended || f.What == ShortStall:
@@ -56,11 +56,11 @@ func (f Fault) class() int {
 	return 3
 }
 
-// soon is the longest time from one fault to another that follows from it.
+// soon is the longest delay between a fault and its consequence.
 const soon = int64(2 * time.Second)
 
-// choose returns the cause, or nil: of the faults of the highest class the last, or the one that it follows
-// from. All that come after a fault that was never over follow from it.
+// choose returns the root cause, or nil. Among the faults of the highest class it starts at the last, and
+// walks back while the previous fault never ended, or ended less than soon before.
 func choose(faults []Fault) *Fault {
 	most := 0
 	for _, f := range faults {
@@ -84,8 +84,8 @@ func (x *analysis) add(p *worker, f Fault) {
 	x.faults = append(x.faults, f)
 }
 
-// doing fills in the step and the phase from the worker's last gauge.
-func (p *worker) doing(f Fault) Fault {
+// withPhase fills in the fault's step and phase from the worker's last gauge.
+func (p *worker) withPhase(f Fault) Fault {
 	g := p.box.Gauge
 	if g.Turn == 0 || g.Phase == "" || p.left() {
 		return f

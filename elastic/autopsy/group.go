@@ -10,9 +10,11 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// pauses adds a fault for each time that a peer waited for a quorum. If the peers that it missed were
-// running, the cause was the network. Examine calls it and the functions below to find faults of the
-// group as a whole, and to put the cause into a sentence.
+// Faults of the group as a whole, for Examine: a lost quorum, diverged states, stalled steps and failed
+// checkpoints. The end of the file words the one-line cause of a Report.
+
+// pauses adds a fault for each time that a peer waited for a quorum. If the missing peers were running,
+// it also blames the network.
 func (x *analysis) pauses() {
 	var cut *Fault
 	for _, p := range x.workers {
@@ -36,7 +38,7 @@ func (x *analysis) pauses() {
 	}
 }
 
-// missed returns the workers that a pause names, and that were still running then.
+// missed returns the workers that a Paused event names and that were still running then.
 func (x *analysis) missed(e blackbox.Event) (names []string) {
 	for _, q := range x.workers {
 		if slices.ContainsFunc(q.ids, func(id string) bool { return strings.Contains(e.Text, id) }) && q.seen() > e.Time {
@@ -46,7 +48,7 @@ func (x *analysis) missed(e blackbox.Event) (names []string) {
 	return names
 }
 
-// divergences adds a fault for each time that the states of the peers differed. All peers record it alike.
+// divergences adds a fault for each time that the peers' states differed, once, although all peers record it.
 func (x *analysis) divergences() {
 	told := map[string]bool{}
 	for who, e := range x.events(blackbox.Diverged) {
@@ -87,8 +89,8 @@ func (x *analysis) stalls() {
 	}
 }
 
-// stall adds that a peer kept the others waiting. The text of the event says of each
-// what it did: "p1 (computing, 2.1s), p2 (does not answer)".
+// stall adds the fault that peer id kept the others waiting. It parses the event's text, which has the
+// form "p1 (computing, 2.1s), p2 (does not answer)".
 func (x *analysis) stall(e blackbox.Event, id string) {
 	who := x.byID[id]
 	if who == nil {
@@ -120,7 +122,7 @@ func (x *analysis) checkpoints() {
 	}
 }
 
-// recoveries finds out how long each fault kept the others from going on.
+// recoveries sets, for each root cause, how long the other peers took to commit their next step.
 func (x *analysis) recoveries() {
 	for i := range x.faults {
 		f := &x.faults[i]
@@ -139,7 +141,7 @@ func (x *analysis) recoveries() {
 	}
 }
 
-// sentence says in one line what happened.
+// sentence returns the text of Report.Cause.
 func (x *analysis) sentence(r Report) string {
 	if r.Fault == nil || r.Fault.class() < 2 && r.Outcome == Well || r.Fault.What == ShortStall && r.Outcome != Failed {
 		return x.noFault(r)
@@ -172,7 +174,7 @@ func (x *analysis) sentence(r Report) string {
 	return b.String()
 }
 
-// noFault is the sentence for a run without a fault that matters.
+// noFault returns that text for a run without a relevant fault.
 func (x *analysis) noFault(r Report) string {
 	drained, done := 0, 0
 	for _, p := range x.workers {

@@ -9,12 +9,15 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// A Line is one line of the timeline of a Report: a fault, or an event of one or more peers.
+// The timeline of a Report: the events of all black boxes and the faults, merged by time. Hosts have
+// different clocks, so align, in the second half of the file, first converts all times to one of them.
+
+// A Line is one entry of the timeline: a fault, or an event of one or more peers.
 type Line struct {
 	Time   int64    `json:"time"`
 	Peers  []string `json:"peers"`
 	Text   string   `json:"text"`
-	Weight int      `json:"weight"` // 3: a fault; 2: what came of it; 1: the rest of the story; 0: details
+	Weight int      `json:"weight"` // 3: a fault; 2: a consequence; 1: another event; 0: a detail
 }
 
 // timeline merges the events of all boxes with the faults.
@@ -52,8 +55,8 @@ func mergeLines(lines []Line) (out []Line) {
 	return out
 }
 
-// Important shortens a timeline to at most so many lines. It keeps faults and their consequences, and
-// lesser events only near the time of f.
+// Important shortens a timeline to at most the given number of lines. It drops weight 0, and weight 1
+// unless within 10 s of f. While too many remain it drops weight 1, then 2, then the oldest faults.
 func Important(lines []Line, f *Fault, most int) []Line {
 	const around = int64(10 * time.Second)
 	out := slices.DeleteFunc(slices.Clone(lines), func(l Line) bool {
@@ -69,19 +72,18 @@ func Important(lines []Line, f *Fault, most int) []Line {
 	return out
 }
 
-// An offset says by how much the clock of one host is ahead of another's, as one
-// peer found it.
+// An offset is one measurement: the clock of host to is ahead of that of host from by ahead ± slack ns.
 type offset struct {
-	from, to     string // boots
+	from, to     string // boot IDs, which identify a host's clock
 	ahead, slack int64
 }
 
 // align converts all times to one clock. Workers with the same boot ID share a clock; between hosts it
-// follows the chain of measured offsets with the least total slack.
+// follows the chain of measured offsets with the least total uncertainty.
 func (x *analysis) align() {
 	here := func(p *worker) bool { return p.boot == x.Boot }
 	if !slices.ContainsFunc(x.workers, here) && len(x.Clocks) == 0 && len(x.workers) > 0 {
-		x.Boot = x.workers[0].boot // this host has no part in it
+		x.Boot = x.workers[0].boot // no worker ran on that host
 	}
 	ahead := clocksAhead(x.Boot, x.offsets())
 	for _, p := range x.workers {
@@ -105,8 +107,8 @@ func (x *analysis) offsets() (all []offset) {
 	return all
 }
 
-// clocksAhead returns by how much each clock is ahead of that of one boot: shortest paths by slack, with
-// Bellman-Ford.
+// clocksAhead returns, by boot ID, how far each clock is ahead of from. It runs Bellman-Ford with slack
+// as the distance.
 func clocksAhead(from string, offsets []offset) map[string]int64 {
 	ahead, slack := map[string]int64{from: 0}, map[string]int64{from: 0}
 	for changed := true; changed; {
@@ -125,7 +127,7 @@ func clocksAhead(from string, offsets []offset) map[string]int64 {
 	return ahead
 }
 
-// shift moves all times of a process. Its end may have been seen by another host.
+// shift adds by to the times in p's box. The exit record is converted by the clock of the host that wrote it.
 func (p *worker) shift(by int64, ahead map[string]int64) {
 	events := slices.Clone(p.box.Events)
 	for i := range events {

@@ -1,9 +1,9 @@
 // Package blackbox is a flight recorder: it keeps the last minutes of a peer's events in a file that
 // outlives the process, however that ends.
 //
-// A [Box] is a ring buffer of events in a memory-mapped file, so SIGKILL loses nothing. A [Gauge] beside it
-// says what the peer is doing. In case a whole host is lost, each peer also keeps a copy of a neighbour's
-// box. [ReadFolder] reads what is left.
+// A [Box] is a circular buffer of events in a memory-mapped file, so SIGKILL loses nothing. It also holds
+// a [Gauge], the peer's current activity. In case a whole host is lost, each peer also keeps a copy of a
+// neighbour's box. [ReadFolder] reads the files, for package autopsy.
 //
 // Boxes hold names, addresses, numbers and messages of the group; no secrets, and no training data.
 package blackbox
@@ -23,36 +23,34 @@ import (
 // Size is the size of a box in bytes: a few thousand events, which is minutes even in a busy group.
 const Size = 256 << 10
 
-// recent is how many events Since can give.
+// recent is the least number of latest events kept for Since.
 const recent = 512
 
-// A Box records what happens to a peer. Its methods may be called from any
-// goroutine, and on nil, which records nothing. It never fails and never waits: if
-// its file is truncated, it goes on in memory.
+// A Box records the events of one peer. It is safe for concurrent use. Note and Pulse do nothing on a nil
+// Box, and never fail or wait for I/O: if the file is truncated, the box continues in memory.
 type Box struct {
 	mu     sync.Mutex // guards all fields below but name
 	data   []byte
 	mapped bool
 	header Header
-	at     int // where the next record goes
+	at     int // offset of the next record
 	seq    uint64
 	gauge  Gauge
-	last   []Event // the newest ones
+	last   []Event // the latest events, for Since
 	buf    []byte
 
 	name string
 }
 
-// New returns a box in memory: it dies with the process, but Since and Bytes can
-// give it to others before.
+// New returns a box in memory. It is lost with the process, except for copies made with Since or Bytes.
 func New(h Header) *Box {
 	b := &Box{data: make([]byte, Size)}
 	b.begin(h)
 	return b
 }
 
-// Create makes a box in a file in dir, which is made, too. The file is named after
-// the peer and, for a copy, the peer that keeps it.
+// Create creates a box in a file in dir, creating dir if necessary. The file is named after the peer
+// and, for a copy, the peer that keeps it.
 func Create(dir string, h Header) (*Box, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("blackbox: %w", err)
@@ -69,8 +67,8 @@ func Create(dir string, h Header) (*Box, error) {
 	return b, nil
 }
 
-// open maps a new file. All of it is written first: a hole that a full disk cannot
-// fill would be a fault when it is written to.
+// open creates and maps the file. It writes the whole file first: with a sparse file on a full disk,
+// a store into the mapping would fault.
 func (b *Box) open() error {
 	f, err := os.OpenFile(b.name, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
@@ -104,20 +102,19 @@ func (b *Box) Name() string {
 	return b.name
 }
 
-// Header returns whose box it is.
+// Header returns the header of the box.
 func (b *Box) Header() Header {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.header
 }
 
-// Note records an event. Seq and Time are set unless they are: a copy keeps those
-// of the original.
+// Note records an event. It fills in Seq and Time if they are zero, so a copy keeps those of the original.
 func (b *Box) Note(e Event) {
 	if b == nil {
 		return
 	}
-	e = e.cut()
+	e = e.truncated()
 	e.Time = cmp.Or(e.Time, time.Now().UnixNano())
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -128,8 +125,8 @@ func (b *Box) Note(e Event) {
 	}
 	b.last = append(b.last, e)
 	b.buf = appendRecord(b.buf[:0], e)
-	if len(b.buf) > headLen+maxJSON {
-		return // too long for a record, with texts that are all escapes
+	if len(b.buf) > headLen+maxPayload {
+		return // JSON escapes made it too long for a record
 	}
 	if b.at+len(b.buf) > len(b.data) {
 		b.at = recordAt
@@ -138,7 +135,7 @@ func (b *Box) Note(e Event) {
 	b.at += padded(len(b.buf))
 }
 
-// Pulse records what the peer does now. Time and Turn are set unless they are.
+// Pulse records the peer's current activity. It fills in Time and Turn if they are zero.
 func (b *Box) Pulse(g Gauge) {
 	if b == nil {
 		return
@@ -149,17 +146,17 @@ func (b *Box) Pulse(g Gauge) {
 	g.Phase = shorten(g.Phase, 32)
 	b.gauge = g
 	b.buf = g.appendTo(b.buf[:0])
-	b.store(gaugeAt+int(g.Turn%2)*gaugeTo, b.buf)
+	b.store(gaugeAt+int(g.Turn%2)*gaugeSize, b.buf)
 }
 
-// store writes into the box.
+// store copies p into the box at an offset, surviving a memory fault.
 func (b *Box) store(at int, p []byte) {
 	defer b.recoverFault(debug.SetPanicOnFault(true))
 	copy(b.data[at:], p)
 }
 
-// recoverFault is deferred where the mapping is touched. If the file was truncated that faults, which
-// must not end a training run: the box goes on in memory.
+// recoverFault is deferred around accesses to the mapping. These fault if the file was truncated, which
+// must not end a training run, so the box continues in memory.
 func (b *Box) recoverFault(was bool) {
 	debug.SetPanicOnFault(was)
 	e := recover()
@@ -172,7 +169,7 @@ func (b *Box) recoverFault(was bool) {
 	b.data, b.mapped = make([]byte, Size), false
 }
 
-// Since returns the recent events with a number above seq, and the gauge.
+// Since returns the recent events with a sequence number above seq, and the gauge.
 func (b *Box) Since(seq uint64) ([]Event, Gauge) {
 	if b == nil {
 		return nil, Gauge{}
@@ -186,7 +183,7 @@ func (b *Box) Since(seq uint64) ([]Event, Gauge) {
 	return append([]Event(nil), b.last[i:]...), b.gauge
 }
 
-// Last returns the number of the newest event, 0 if there is none.
+// Last returns the sequence number of the newest event, or 0.
 func (b *Box) Last() uint64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -205,7 +202,7 @@ func (b *Box) copied() []byte {
 	return append([]byte(nil), b.data...)
 }
 
-// Close lets go of the file, which stays.
+// Close unmaps the file, which stays on disk. The box continues in memory.
 func (b *Box) Close() error {
 	if b == nil {
 		return nil
@@ -220,50 +217,49 @@ func (b *Box) Close() error {
 	return unmap(data)
 }
 
-// A Kind says what an event is. Events of kinds that a reader does not know are
-// as good as Log.
+// A Kind is the type of an event. Readers treat an unknown kind like Log.
 type Kind string
 
 const (
-	Began      Kind = "began"      // this process is a peer; Text says of what
-	Named      Kind = "named"      // it is now Peer, at Text: it has joined again
-	View       Kind = "view"       // Epoch begins, its peers are in Peers
-	Wanted     Kind = "wanted"     // a change of view is wanted; Text says why
-	Suspect    Kind = "suspect"    // Peer, who does not answer
-	Dead       Kind = "dead"       // Peer, proven
-	Proposed   Kind = "proposed"   // Epoch, by Peer
-	Excluded   Kind = "excluded"   // the others went on without us
-	Paused     Kind = "paused"     // we may not go on: too many are silent; Text
-	Resumed    Kind = "resumed"    // after Value ns
+	Began      Kind = "began"      // the peer has started; Text describes it
+	Named      Kind = "named"      // it listens at address Text with ID Peer, which is new after a rejoin
+	View       Kind = "view"       // view Epoch begins, with Peers
+	Wanted     Kind = "wanted"     // a view change is requested; Text is the reason
+	Suspect    Kind = "suspect"    // Peer does not answer
+	Dead       Kind = "dead"       // Peer is proven dead
+	Proposed   Kind = "proposed"   // Peer has proposed the next view
+	Excluded   Kind = "excluded"   // the others have continued without this peer
+	Paused     Kind = "paused"     // no quorum: too many peers are silent; see Text
+	Resumed    Kind = "resumed"    // the pause has ended
 	RingOpen   Kind = "ring"       // the ring of Epoch is open
-	RingFailed Kind = "no ring"    // the ring of Epoch does not open; Text says why
-	RingBroke  Kind = "broke"      // the ring of Epoch; Text says why
-	WentOn     Kind = "went on"    // the first Step of Epoch is committed
+	RingFailed Kind = "no ring"    // the ring of Epoch failed to open; Text is the error
+	RingBroke  Kind = "broke"      // the ring of Epoch broke; Text is the error
+	WentOn     Kind = "went on"    // Step, the first of view Epoch, is committed
 	Retried    Kind = "retried"    // Step is reduced again, because of Text
-	Steps      Kind = "steps"      // Step is committed: now and then
-	Stalled    Kind = "stalled"    // Step waits for Text
+	Steps      Kind = "steps"      // periodic: Step steps are committed
+	Stalled    Kind = "stalled"    // the step after Step waits for Peers; see Text
 	Lapse      Kind = "lapse"      // this process did not run for Value ns
 	Diverged   Kind = "diverged"   // the state of Peers differs after Step; Text
-	Checkpoint Kind = "checkpoint" // of Step is written, or not: then Text says why
+	Checkpoint Kind = "checkpoint" // written after Step; if that failed, Text is the error
 	Draining   Kind = "draining"   // this peer is asked to leave
-	Asked      Kind = "asked"      // …to end; Text says by what
-	Silent     Kind = "silent"     // Peer; Text says since when
-	Clock      Kind = "clock"      // Peer's is ahead of ours by Value ns, give or take Slack
-	Memory     Kind = "memory"     // of this process, Value bytes
-	Panicked   Kind = "panic"      // with Text, in the goroutine that trains
+	Asked      Kind = "asked"      // this peer is asked to end; Text says by what
+	Silent     Kind = "silent"     // no heartbeat came from Peer; see Text
+	Clock      Kind = "clock"      // Peer's clock is ahead by Value ± Slack ns
+	Memory     Kind = "memory"     // this process uses Value bytes
+	Panicked   Kind = "panic"      // the training goroutine panicked with Text
 	Log        Kind = "log"        // a line of the log
 
-	// The last event of a box whose peer has ended by itself.
+	// The last event of a peer that ended by itself.
 	Done    Kind = "done"
 	Drained Kind = "drained"
-	Over    Kind = "over"   // it came back when the run had ended
+	Over    Kind = "over"   // it came back after the run had ended
 	Failed  Kind = "failed" // Text says why
 )
 
 // An Event is one entry of a box.
 type Event struct {
-	Seq   uint64   `json:"q"` // counts the events of a box, from 1
-	Time  int64    `json:"t"` // nanoseconds since 1970, by the clock of the peer
+	Seq   uint64   `json:"q"` // sequence number within the box, from 1
+	Time  int64    `json:"t"` // Unix nanoseconds, by the peer's clock
 	Kind  Kind     `json:"k"`
 	Peer  string   `json:"p,omitempty"`
 	Epoch uint64   `json:"e,omitempty"`
@@ -280,8 +276,8 @@ const (
 	maxPeers = 40
 )
 
-// cut makes an event small enough for a record.
-func (e Event) cut() Event {
+// truncated returns the event with its texts and list shortened to fit a record.
+func (e Event) truncated() Event {
 	e.Text, e.Peer = shorten(e.Text, maxText), shorten(e.Peer, maxText)
 	if len(e.Peers) > maxPeers {
 		e.Peers = e.Peers[:maxPeers]
@@ -302,25 +298,25 @@ func shorten(s string, most int) string {
 	return s[:most] + "…"
 }
 
-// A Header says whose box it is.
+// A Header identifies the process that a box belongs to.
 type Header struct {
 	Run    string `json:"run"`
-	ID     string `json:"id"`     // the first one, see Named
-	Host   string `json:"host"`   // its name
-	Boot   string `json:"boot"`   // names this start of its kernel, and so its clock
-	PID    int    `json:"pid"`    // in its own namespace
-	Start  uint64 `json:"start"`  // of the process, in the kernel's ticks: with PID, it names it
-	Began  int64  `json:"began"`  // by the peer's clock
-	Limit  uint64 `json:"limit"`  // bytes of memory that it may have; 0: not known
-	Silent int64  `json:"silent"` // ns after which a neighbour is lost
+	ID     string `json:"id"`     // the peer's first ID; see Named
+	Host   string `json:"host"`   // host name
+	Boot   string `json:"boot"`   // boot ID of the host, which identifies its clock
+	PID    int    `json:"pid"`    // in its own PID namespace
+	Start  uint64 `json:"start"`  // process start in kernel ticks, against PID reuse
+	Began  int64  `json:"began"`  // Unix nanoseconds, by the peer's clock
+	Limit  uint64 `json:"limit"`  // memory limit in bytes; 0 if unknown
+	Silent int64  `json:"silent"` // heartbeat timeout in ns
 	Keeper string `json:"keeper"` // the peer that keeps this copy; empty in the original
 }
 
-// A Gauge says what a peer does at a moment.
+// A Gauge is a snapshot of a peer's activity. A box keeps only the latest.
 type Gauge struct {
-	Turn    uint64 `json:"turn"`  // counts the readings
+	Turn    uint64 `json:"turn"`  // sequence number, from 1
 	Time    int64  `json:"time"`  // of the last sign of life, by the peer's clock
-	Since   int64  `json:"since"` // …in this Phase
+	Since   int64  `json:"since"` // when Phase began
 	Phase   string `json:"phase"`
 	Step    uint64 `json:"step"` // committed
 	Epoch   uint64 `json:"epoch"`

@@ -15,50 +15,49 @@ import (
 	"strings"
 )
 
-// The format of a box, which Box writes and Parse and ReadFolder read. In a file or in memory it is
+// The file formats of the package: the black box, in which a Box records a peer's recent events so that
+// they survive a crash, and further down the End, a JSON file on how a process exited. A box is
 //
 //	0        +--------------------------------------------+
 //	         | magic, 8 bytes; a record: the Header       |
 //	3072     +--------------------------------------------+
-//	         | Gauge, even turns                          |
+//	         | Gauge (current activity), if Turn is even  |
 //	3584     +--------------------------------------------+
-//	         | Gauge, odd turns                           |
+//	         | Gauge, if Turn is odd                      |
 //	4096     +--------------------------------------------+
-//	         | records, each an Event, one after another  |
-//	         | and again from the front                   |
+//	         | circular buffer of records, each an Event  |
 //	         +--------------------------------------------+
 //
-// and a record, which begins at a multiple of 8 bytes,
+// A record begins at a multiple of 8 bytes:
 //
 //	+--------+-------+----------------+
 //	| length | crc32 | JSON           |
 //	+--------+-------+----------------+
 //	  4        4       length           bytes, little-endian
 //
-// but for that of a gauge, which is written several times a step:
+// The record of a gauge, which is written several times per step, is binary instead:
 //
 //	+--------+-------+----------------------------------------+-----------------+-------+
 //	| length | crc32 | turn, time, since, step, epoch, memory | bucket, buckets | phase |
 //	+--------+-------+----------------------------------------+-----------------+-------+
 //	  4        4       8 each                                   4 each            the rest
 //
-// A reader needs no more than that: it takes every record whose checksum is right,
-// wherever it is, and sorts them. A record that was torn, by the death of the
-// writer or when the ring wrapped around, is skipped. Gauges are written in turns, so that one
-// of them is whole.
+// The checksum is the CRC-32C of the payload, seeded with the length. There is no write position: Parse
+// scans for records with a valid checksum and sorts them by sequence number. So it skips a record that is
+// torn by a crash or partly overwritten. The two gauge slots are written alternately, so one is intact.
 const (
-	magic    = "RINGBOX1"
-	gaugeAt  = 3072
-	gaugeTo  = 512
-	recordAt = 4096
-	headLen  = 8
-	maxJSON  = 2800 // of a record: an Event that is cut, with all of it quoted
+	magic      = "RINGBOX1"
+	gaugeAt    = 3072
+	gaugeSize  = 512
+	recordAt   = 4096
+	headLen    = 8
+	maxPayload = 2800 // largest payload of a record
 
-	// MaxSize is how large a box can be.
+	// MaxSize is the largest box that Parse accepts, in bytes.
 	MaxSize = 1 << 22
 )
 
-// ErrNoBox reports that bytes are not those of a box.
+// ErrNoBox is returned for data that is not a black box.
 var ErrNoBox = errors.New("blackbox: this is not a black box")
 
 var table = crc32.MakeTable(crc32.Castagnoli)
@@ -72,7 +71,7 @@ func appendRecord(b []byte, v any) []byte {
 	return seal(append(append(b, make([]byte, headLen)...), text...), len(b))
 }
 
-// seal fills in the head of the record that begins at a position of b.
+// seal fills in the length and checksum of the record b[at:].
 func seal(b []byte, at int) []byte {
 	text := b[at+headLen:]
 	binary.LittleEndian.PutUint32(b[at:], uint32(len(text)))
@@ -80,30 +79,30 @@ func seal(b []byte, at int) []byte {
 	return b
 }
 
-// record returns the JSON of the record at the beginning of b.
+// record returns the payload of the record at the start of b, and whether its checksum is valid.
 func record(b []byte) (text []byte, ok bool) {
 	if len(b) < headLen {
 		return nil, false
 	}
 	n := binary.LittleEndian.Uint32(b)
-	if n == 0 || n > maxJSON || int(n) > len(b)-headLen {
+	if n == 0 || n > maxPayload || int(n) > len(b)-headLen {
 		return nil, false
 	}
 	text = b[headLen : headLen+int(n)]
 	return text, crc32.Update(n, table, text) == binary.LittleEndian.Uint32(b[4:])
 }
 
-// padded is how much room a record of n bytes takes.
+// padded rounds n up to a multiple of 8.
 func padded(n int) int { return (n + 7) &^ 7 }
 
-// A Recording is what was in a box.
+// A Recording is the parsed content of a box.
 type Recording struct {
 	Header Header  `json:"header"`
 	Gauge  Gauge   `json:"gauge"`
-	Events []Event `json:"events"` // in their order
+	Events []Event `json:"events"` // by sequence number
 }
 
-// Parse reads a box, or as much as is whole of it.
+// Parse decodes a box, skipping damaged events and gauges.
 func Parse(b []byte) (Recording, error) {
 	var r Recording
 	if len(b) < recordAt || len(b) > MaxSize || string(b[:len(magic)]) != magic {
@@ -115,8 +114,8 @@ func Parse(b []byte) (Recording, error) {
 	}
 	for i := range 2 {
 		var g Gauge
-		at := gaugeAt + i*gaugeTo
-		if text, ok := record(b[at : at+gaugeTo]); ok && g.parse(text) && g.Turn > r.Gauge.Turn {
+		at := gaugeAt + i*gaugeSize
+		if text, ok := record(b[at : at+gaugeSize]); ok && g.parse(text) && g.Turn > r.Gauge.Turn {
 			r.Gauge = g
 		}
 	}
@@ -148,7 +147,7 @@ func (g *Gauge) appendTo(b []byte) []byte {
 	return seal(b, at)
 }
 
-// parse is the inverse, for what follows the head.
+// parse decodes the payload of a gauge's record.
 func (g *Gauge) parse(b []byte) bool {
 	if len(b) < 7*8 {
 		return false
@@ -159,13 +158,14 @@ func (g *Gauge) parse(b []byte) bool {
 	return true
 }
 
-// inOrder sorts events, and drops those that are there twice.
+// inOrder sorts events by sequence number and removes duplicates.
 func inOrder(events []Event) []Event {
 	slices.SortStableFunc(events, func(a, b Event) int { return cmp.Compare(a.Seq, b.Seq) })
 	return slices.CompactFunc(events, func(a, b Event) bool { return a.Seq == b.Seq })
 }
 
-// Merge adds what a copy of the same box has.
+// Merge combines two copies of one box: all events, the newer gauge, and the original's header (the one
+// without a Keeper) if either has it.
 func (r Recording) Merge(o Recording) Recording {
 	r.Events = inOrder(slices.Concat(r.Events, o.Events))
 	if o.Gauge.Turn > r.Gauge.Turn {
@@ -183,28 +183,28 @@ const (
 	endSuffix = ".end"
 )
 
-// An End is the launcher's record of how a worker ended, kept in a file beside the boxes.
+// An End is the launcher's record of how a worker's process exited, kept in a file beside the boxes.
 type End struct {
-	ID     string `json:"id"` // that it was started with
+	ID     string `json:"id"` // the peer ID that it was started with
 	Run    string `json:"run"`
 	Worker int    `json:"worker"`
 	Host   string `json:"host"`
 	Boot   string `json:"boot"` // as in a Header
 	PID    int    `json:"pid"`
-	Began  int64  `json:"began"`
-	Time   int64  `json:"time"`             // when it was gone
-	Signal string `json:"signal,omitempty"` // that killed it, such as SIGKILL
-	Number int    `json:"number,omitempty"` // of that signal
-	Status int    `json:"status,omitempty"` // otherwise
-	Asked  string `json:"asked,omitempty"`  // why and how the launcher had asked it to end, if it had
-	Crash  string `json:"crash,omitempty"`  // the line with which it said that it crashes
+	Began  int64  `json:"began"`            // start time in Unix nanoseconds
+	Time   int64  `json:"time"`             // exit time
+	Signal string `json:"signal,omitempty"` // the signal that killed it, such as SIGKILL
+	Number int    `json:"number,omitempty"` // the number of that signal
+	Status int    `json:"status,omitempty"` // exit status, if there was no signal
+	Asked  string `json:"asked,omitempty"`  // why and how the launcher asked it to end, if it did
+	Crash  string `json:"crash,omitempty"`  // the panic or fatal error line on its stderr
 	Last   string `json:"last,omitempty"`   // the last line on its stderr
-	Memory uint64 `json:"memory,omitempty"` // most bytes that it had
-	Limit  uint64 `json:"limit,omitempty"`  // bytes that it and those beside it may have
-	OOM    bool   `json:"oom,omitempty"`    // the kernel's OOM killer struck at that time
+	Memory uint64 `json:"memory,omitempty"` // peak memory use in bytes
+	Limit  uint64 `json:"limit,omitempty"`  // memory limit of its cgroup or host
+	OOM    bool   `json:"oom,omitempty"`    // the OOM killer was active at that time
 }
 
-// Write keeps an End in dir.
+// Write stores the End in a file in dir, atomically.
 func (e End) Write(dir string) error {
 	e.Crash, e.Last = shorten(e.Crash, maxText), shorten(e.Last, maxText)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -284,7 +284,7 @@ func readEnd(name string) (e End, err error) {
 	return e, err
 }
 
-// Combine merges the copies of each box, and sorts them by the names of the peers.
+// Combine merges the recordings that are copies of the same box, and sorts the result by peer ID.
 func Combine(all []Recording) []Recording {
 	type owner struct {
 		run, id, boot string

@@ -8,8 +8,8 @@ import (
 	"sync"
 )
 
-// What the kernel says about a process and its host, for a Header, a Gauge or an End. It is read from
-// /proc and /sys; other systems give zeros.
+// Facts about a process and its host, for a Header, a Gauge or an End: boot ID, start time, memory use
+// and limit. They are read from /proc and /sys; other systems give zeros.
 
 // Boot returns the ID of this boot of the host's kernel: processes with the same one share a clock.
 // Without such an ID it returns the name of the host.
@@ -22,14 +22,14 @@ func Boot() string {
 	return strings.TrimSpace(string(b))
 }
 
-// StartOf returns when a process was started, in the kernel's ticks, and its state
-// (R, S, T, …); false if there is no such process.
+// StartOf returns the start time of a process in kernel ticks, and its state (R, S, T, …).
+// ok is false if there is no such process.
 func StartOf(pid int) (ticks uint64, state string, ok bool) {
 	b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 	if err != nil {
 		return 0, "", false
 	}
-	i := bytes.LastIndexByte(b, ')') // the name before may hold anything
+	i := bytes.LastIndexByte(b, ')') // the command name before it may contain anything
 	fields := strings.Fields(string(b[i+1:]))
 	if i < 0 || len(fields) < 20 {
 		return 0, "", false
@@ -38,10 +38,10 @@ func StartOf(pid int) (ticks uint64, state string, ok bool) {
 	return ticks, fields[0], err == nil
 }
 
-// Resident returns the bytes of memory that this process has in use, or 0.
+// Resident returns the resident set size of this process in bytes, or 0.
 func Resident() uint64 {
 	var b [128]byte
-	n, _ := statm().ReadAt(b[:], 0) // it ends before b does
+	n, _ := statm().ReadAt(b[:], 0) // io.EOF is expected
 	fields := strings.Fields(string(b[:n]))
 	if len(fields) < 2 {
 		return 0
@@ -56,10 +56,10 @@ var statm = sync.OnceValue(func() *os.File {
 	return f
 })
 
-// Limit returns how many bytes of memory a process may have, by its control group
-// or because the host has no more; 0 if that is not known.
+// Limit returns the memory limit of a process in bytes: the least of its cgroups' limits and the
+// host's memory, or 0 if unknown.
 func Limit(pid int) uint64 {
-	text, _ := os.ReadFile("/proc/meminfo") // without it only the groups count
+	text, _ := os.ReadFile("/proc/meminfo") // on error only the cgroups count
 	return leastMemory(memTotal(string(text)), Groups(pid))
 }
 
@@ -86,8 +86,7 @@ func memTotal(meminfo string) uint64 {
 	return 0
 }
 
-// Groups returns the folders of the control groups that a process is in, as far as
-// they are about memory, the innermost first.
+// Groups returns the directories of a process's memory cgroups and their ancestors, innermost first.
 func Groups(pid int) []string {
 	b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cgroup")
 	if err != nil {

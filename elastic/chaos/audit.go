@@ -5,10 +5,12 @@ import (
 	"fmt"
 )
 
-// An Audit checks the steps that all peers report during a run with faults. The peers of a view must commit
-// the same bits. One chain of steps must lead to the end, and consume every sample once in each epoch.
-// There may be no other chain, except single steps that a peer committed alone just before it died, and
-// whose state no other peer took over.
+// An Audit checks that faults did not corrupt training. Add collects each peer's report of each committed
+// step, with hashes of the state before and after, and Verify follows these hashes back from the end:
+//
+//   - The peers of a view must commit identical states.
+//   - One chain of steps must lead to the final state, and use every sample once per epoch.
+//   - Off that chain there may be only single steps, which a peer committed just before it died.
 type Audit struct {
 	steps map[state]Step
 	views map[inView]Step
@@ -16,7 +18,7 @@ type Audit struct {
 	err   error
 }
 
-// ErrAudit is wrapped by all that an [Audit] finds wrong.
+// ErrAudit is wrapped by all errors of an [Audit].
 var ErrAudit = errors.New("chaos: the audit has failed")
 
 // A Step is what one peer reports about a step that it has committed.
@@ -26,12 +28,12 @@ type Step struct {
 	Steps uint64 `json:"steps"` // committed, this one included
 	Was   string `json:"was"`   // hash of the state before it
 	Sum   string `json:"sum"`   // and after it
-	Walk  int    `json:"walk"`  // walks through the data that were complete before it
-	Count int    `json:"count"` // samples in the data; 0: the program deals with them itself
-	Taken []int  `json:"taken"` // positions consumed
+	Walk  int    `json:"walk"`  // completed epochs before this step
+	Count int    `json:"count"` // size of the data set; 0 if the program samples by itself
+	Taken []int  `json:"taken"` // positions of the samples used
 }
 
-// A state is the one that all peers hold after so many steps, named by its hash.
+// A state identifies the training state by step count and hash.
 type state struct {
 	steps uint64
 	sum   string
@@ -58,8 +60,8 @@ func (a *Audit) Add(s Step) {
 // Steps returns the number of the newest step.
 func (a *Audit) Steps() uint64 { return a.last.Steps }
 
-// Verify checks a run that has ended with the state of this hash; "": with that of the last step. It
-// returns how many single steps were lost with the peers that had committed them.
+// Verify checks a run whose final state has the hash end; "" means that of the last reported step.
+// It returns how many single steps were lost with the peers that committed them.
 func (a *Audit) Verify(end string) (lost int, err error) {
 	if a.err != nil {
 		return 0, a.err
@@ -72,7 +74,7 @@ func (a *Audit) Verify(end string) (lost int, err error) {
 	}
 	at := state{a.last.Steps, end}
 	history := map[state]bool{}
-	walks := map[int]map[int]uint64{} // position to the step that consumed it
+	walks := map[int]map[int]uint64{} // by epoch and position, the step that used the sample
 	for at.steps > 0 {
 		s, known := a.steps[at]
 		if !known {
@@ -92,7 +94,7 @@ func (a *Audit) Verify(end string) (lost int, err error) {
 	return a.countLost(history)
 }
 
-// markConsumed notes what a step has consumed.
+// markConsumed records the samples of a step, and fails if one was already used in that epoch.
 func markConsumed(walks map[int]map[int]uint64, s Step) error {
 	if walks[s.Walk] == nil {
 		walks[s.Walk] = map[int]uint64{}
@@ -106,8 +108,7 @@ func markConsumed(walks map[int]map[int]uint64, s Step) error {
 	return nil
 }
 
-// countLost counts the steps that are not part of the history. Two in a row would be a
-// second group.
+// countLost counts the steps outside history. Two in a row are an error: a second group was training.
 func (a *Audit) countLost(history map[state]bool) (int, error) {
 	n := 0
 	for at, s := range a.steps {

@@ -1,22 +1,21 @@
-// Package chaos injects faults into a group of peers, for ringrun chaos and for tests.
-// A script has one fault a line:
+// Package chaos injects faults into a group of peers, for "ringrun chaos" and for tests.
+// A script has one fault per line:
 //
-//	kill p2 at step 7               its process dies
-//	stop p1 for 3s                  it does nothing for a while
-//	join 1 at step 20               a newcomer starts
-//	join 2 loading 3s               two, which take so long before they call elastic.Run
-//	misfit at step 20               one whose options differ: it must be refused
-//	drain p0 after 500ms            it is asked to leave
-//	cut {p0 p1} {p2 p3} for 5s      nothing passes between the two sides
-//	slow p1 10ms for 5s             it is held up again and again
-//	wait 2s                         nothing happens for so long
+//	kill p2 at step 7               kill its process
+//	stop p1 for 3s                  suspend it
+//	join 1 at step 20               start a new peer
+//	join 2 loading 3s               start two, which wait 3s before they call elastic.Run
+//	misfit at step 20               start one with other options, which must be refused
+//	drain p0 after 500ms            ask it to leave
+//	cut {p0 p1} {p2 p3} for 5s      partition the network
+//	slow p1 10ms for 5s             delay it repeatedly
+//	wait 2s                         pause the script
 //
-// Peers are numbered in the order of their starts, from p0 on. A line takes effect
-// as soon as the one before it has, or at the step or after the time that it says;
-// what lasts for a while goes on meanwhile. All after # is a comment; times are as
-// [input.Duration] reads them.
+// Peers are numbered in start order, from p0. A line takes effect right after the previous one has
+// begun, or at its step, or after its delay; faults with a duration overlap the following lines.
+// A # starts a comment. Times are parsed by [input.Duration].
 //
-// [Parse] reads a script, [Random] invents faults, and a [Player] applies them to a [Stage]: real
+// [Parse] reads a script, [Random] generates faults, and a [Player] applies them to a [Stage]: real
 // processes, or peers within a test. An [Audit] then checks that training was not harmed.
 package chaos
 
@@ -31,7 +30,7 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 )
 
-// A Kind is what a fault does.
+// A Kind is the type of a fault, the first word of its line.
 type Kind string
 
 const (
@@ -51,17 +50,33 @@ type Fault struct {
 	Kind  Kind
 	Peer  int           // of kill, stop, drain and slow
 	Count int           // of join and misfit
-	Loads time.Duration // likewise
+	Loads time.Duration // of join and misfit: delay before elastic.Run
 	Sides [2][]int      // of cut
 	Delay time.Duration // of slow
 	For   time.Duration // of stop, cut, slow and wait
 
-	Step  uint64        // not before so many steps are committed
-	After time.Duration // and so long after the fault before
-	Line  int           // of the script; 0: it was invented
+	Step  uint64        // wait until this many steps are committed
+	After time.Duration // delay after the previous fault
+	Line  int           // in the script; 0 if generated
 }
 
-// String writes a fault as a line of a script.
+// Parse reads a script for a group that begins with n peers.
+func Parse(script string, n int) ([]Fault, error) {
+	var faults []Fault
+	script = strings.NewReplacer("{", " { ", "}", " } ", ", ", " ", ",p", " p").Replace(strings.ToLower(script))
+	for line, words := range input.Lines(script) {
+		p := parser{line: line, words: words, peers: n}
+		f := p.fault()
+		if p.err != nil {
+			return nil, p.err
+		}
+		n += f.Count
+		faults = append(faults, f)
+	}
+	return faults, nil
+}
+
+// String formats a fault as a line of a script.
 func (f Fault) String() string {
 	words := []string{string(f.Kind)}
 	switch f.Kind {
@@ -101,10 +116,10 @@ func side(peers []int) string {
 	return "{" + strings.Join(names, " ") + "}"
 }
 
-// A SyntaxError says which word of a script cannot be understood.
+// A SyntaxError reports an unexpected word in a script.
 type SyntaxError struct {
 	Line, Word int    // from 1 on
-	Text       string // the word; none at the end of a line
+	Text       string // the word; empty at the end of a line
 	Want       string
 }
 
@@ -115,24 +130,8 @@ func (e *SyntaxError) Error() string {
 	return fmt.Sprintf("line %d, word %d: %q, want %s", e.Line, e.Word, e.Text, e.Want)
 }
 
-// MaxJoin is how many newcomers a line may bring.
+// MaxJoin is the most peers that one line may start.
 const MaxJoin = 200
-
-// Parse reads a script for a group that begins with n peers.
-func Parse(script string, n int) ([]Fault, error) {
-	var faults []Fault
-	script = strings.NewReplacer("{", " { ", "}", " } ", ", ", " ", ",p", " p").Replace(strings.ToLower(script))
-	for line, words := range input.Lines(script) {
-		p := parser{line: line, words: words, peers: n}
-		f := p.fault()
-		if p.err != nil {
-			return nil, p.err
-		}
-		n += f.Count
-		faults = append(faults, f)
-	}
-	return faults, nil
-}
 
 // Peers returns how many peers are started in all, if the group begins with n.
 func Peers(faults []Fault, n int) int {
@@ -142,12 +141,12 @@ func Peers(faults []Fault, n int) int {
 	return n
 }
 
-// A parser reads one line. After the first error all that it returns is zero.
+// A parser parses one line. After the first error its methods return zero values.
 type parser struct {
 	line  int
 	words []string
 	at    int
-	peers int // that were started before this line, at most
+	peers int // the most peers started before this line
 	err   error
 }
 
@@ -169,8 +168,8 @@ func (p *parser) peek() string {
 	return p.words[p.at]
 }
 
-// take reads a word that must be there.
-func (p *parser) take(word string) {
+// expect consumes the given word, or fails.
+func (p *parser) expect(word string) {
 	if p.peek() != word {
 		p.fail(strconv.Quote(word))
 		return
@@ -187,17 +186,17 @@ func (p *parser) fault() Fault {
 		p.fail("kill, stop, join, misfit, drain, cut, slow or wait")
 		return Fault{}
 	}
-	p.object(&f)
+	p.args(&f)
 	if f.Kind == Stop || f.Kind == Cut || f.Kind == Slow {
-		p.take("for")
+		p.expect("for")
 		f.For = p.duration()
 	}
 	p.when(&f)
 	return f
 }
 
-// object reads the arguments of a fault.
-func (p *parser) object(f *Fault) {
+// args parses the arguments of a fault.
+func (p *parser) args(f *Fault) {
 	switch f.Kind {
 	case Kill, Stop, Drain:
 		f.Peer = p.peer()
@@ -226,7 +225,7 @@ func (p *parser) when(f *Fault) {
 		switch p.peek() {
 		case "at":
 			p.at++
-			p.take("step")
+			p.expect("step")
 			f.Step = p.number("the number of a step", math.MaxInt32)
 		case "after":
 			p.at++
@@ -247,9 +246,9 @@ func (p *parser) peer() int {
 	return n
 }
 
-// side reads {p0 p1}, none of which is on the other side.
+// side parses a set such as {p0 p1}, which must not overlap other.
 func (p *parser) side(other []int) []int {
-	p.take("{")
+	p.expect("{")
 	var peers []int
 	for p.err == nil && (len(peers) == 0 || p.peek() != "}") {
 		one := p.peer()
@@ -259,7 +258,7 @@ func (p *parser) side(other []int) []int {
 		}
 		peers = append(peers, one)
 	}
-	p.take("}")
+	p.expect("}")
 	return peers
 }
 
@@ -276,7 +275,7 @@ func (p *parser) number(want string, most uint64) uint64 {
 	return n
 }
 
-// duration reads a time of one word, or two: 2 min.
+// duration parses a time of one word, or of two as in "2 min".
 func (p *parser) duration() time.Duration {
 	for n := 2; n > 0; n-- {
 		if p.err != nil || p.at+n > len(p.words) {

@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-// A Player applies faults to a group, one after the other: those of a script, or of a Random.
+// A Player applies faults to a group in order, each at its time, and undoes those that have a duration.
+// The faults come from Parse, or from a Random, which is the second half of this file.
 type Player struct {
 	Stage Stage
 	Say   func(format string, args ...any) // prints a line for each fault
@@ -20,17 +21,16 @@ type Player struct {
 }
 
 // A Stage is the group that faults are applied to. If a fault cannot be applied, say because its peer is
-// gone, Do returns an error, and the Player goes on with the next.
+// gone, Do returns an error, and the Player continues with the next.
 type Stage interface {
-	// Await waits until so many steps are committed.
+	// Await blocks until the given number of steps is committed.
 	Await(ctx context.Context, step uint64) error
-	// Do lets a fault begin. What lasts goes on until undo is called, which is
-	// nil for a fault that does not last.
+	// Do starts a fault. For a fault with a duration it returns undo, which ends it; otherwise nil.
 	Do(f Fault) (undo func() error, err error)
 }
 
-// Play lets each fault happen in turn, and returns when all are over, or ctx has
-// ended: then what lasts has been undone.
+// Play applies the faults in order. It returns when all have ended or ctx has; in either case all
+// faults with a duration have been undone.
 func (p *Player) Play(ctx context.Context, faults []Fault) error {
 	defer p.undoing.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -44,8 +44,7 @@ func (p *Player) Play(ctx context.Context, faults []Fault) error {
 	return nil
 }
 
-// One waits for the time of one fault, and lets it begin. Its error is that of
-// the context, or of Await.
+// One waits until a fault is due, and starts it. It returns only errors of ctx and of Stage.Await.
 func (p *Player) One(ctx context.Context, f Fault) error {
 	if err := sleep(ctx, f.After); err != nil {
 		return err
@@ -67,7 +66,7 @@ func (p *Player) One(ctx context.Context, f Fault) error {
 		return nil
 	}
 	p.undoing.Go(func() {
-		_ = sleep(ctx, f.For) // undone early, if the play ends
+		_ = sleep(ctx, f.For) // undo early if ctx ends
 		p.Say("over: %s", f)
 		if err := undo(); err != nil {
 			p.Say("%s is over: %v", f, err)
@@ -76,7 +75,7 @@ func (p *Player) One(ctx context.Context, f Fault) error {
 	return nil
 }
 
-// Wait waits until nothing lasts any more.
+// Wait blocks until all started faults have been undone.
 func (p *Player) Wait() { p.undoing.Wait() }
 
 func sleep(ctx context.Context, d time.Duration) error {
@@ -88,13 +87,13 @@ func sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// A Random invents faults that a group must survive: some peer with the state is always left. It is told
-// which peers are in the view, and remembers which it has stopped or cut off.
+// A Random generates faults that a group must survive: some peer with the state is always left. It
+// remembers which peers it has stopped, and until when the network is cut.
 type Random struct {
 	Rng     *rand.Rand
 	Allowed []Kind        // default: all but misfit and wait
 	Least   int           // peers to leave untouched; default 2
-	Most    int           // peers at a time; default 6
+	Most    int           // the most workers at a time; default 6
 	Pause   time.Duration // longest time between two faults; default 500 ms
 	Last    time.Duration // longest time that a fault lasts; default 2 s
 
@@ -102,7 +101,7 @@ type Random struct {
 	cutTill time.Time
 }
 
-// recovery is how long no peer is killed after a cut: if the side that went on dies, the state is lost.
+// recovery is how long after a cut no peer is killed: if the side that kept training dies, the state is lost.
 const recovery = 3 * time.Second
 
 func (r *Random) defaults() {
@@ -116,7 +115,7 @@ func (r *Random) defaults() {
 	}
 }
 
-// Next invents a fault. view has the peers that are in the view now, living counts all workers.
+// Next generates a fault. view lists the peers of the current view; living counts all workers.
 func (r *Random) Next(view []int, living int, now time.Time) Fault {
 	r.defaults()
 	view = slices.DeleteFunc(slices.Clone(view), func(p int) bool { return now.Before(r.stopped[p]) })

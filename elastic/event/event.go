@@ -1,6 +1,7 @@
-// Package event defines what can happen to a peer and its group. A peer emits an [Event] once; the table
-// of kinds says, with a [Row] for each [Kind], whether it goes to the launcher, the black box and the page.
-// [Note] and [Point] are what the page gets.
+// Package event defines the events that a peer reports about itself and its group. A peer emits each
+// [Event] once, and the [Row] of its [Kind] routes it to any of three consumers: the launcher, the black box
+// (a crash-proof log, see package blackbox) and the web page. The page receives a [Note] for each event, and
+// a [Point] for its charts about once a second.
 package event
 
 import (
@@ -16,8 +17,8 @@ import (
 	"github.com/ringrun/ringrun/elastic/blackbox"
 )
 
-// An Event is one thing that has happened. Its JSON is the line that a launcher reads;
-// fields that a kind does not need are empty.
+// An Event is one report of a peer. The launcher reads it as a line of JSON. Fields that its kind does not
+// use are empty.
 type Event struct {
 	Kind  Kind     `json:"event"`
 	ID    string   `json:"id"` // of the peer that emits it
@@ -26,49 +27,49 @@ type Event struct {
 	Rank  int      `json:"rank,omitempty"`
 	Peers []string `json:"peers,omitempty"` // of the view, or those that the event is about
 	Addrs []string `json:"addrs,omitempty"` // of the peers
-	Left  []string `json:"left,omitempty"`  // those who were in the view before, and have asked to leave
+	Left  []string `json:"left,omitempty"`  // peers of the previous view that asked to leave
 	Steps uint64   `json:"steps,omitempty"` // committed
-	Own   uint64   `json:"own,omitempty"`   // those that each peer has taken in them, if they are more
+	Own   uint64   `json:"own,omitempty"`   // with local steps, how many each peer has taken
 	// Retries is how many steps this peer had to reduce again.
 	Retries uint64 `json:"retries,omitempty"`
-	Group   string `json:"group,omitempty"` // in which the run has ended; see membership.End
-	// Late is set if this peer failed only to find the others again.
+	Group   string `json:"group,omitempty"` // the group in which the run ended; see membership.End
+	// Late is set if this peer failed only because it could not rejoin the others.
 	Late bool `json:"late,omitempty"`
-	// Final is set if another peer in its place would fail likewise.
+	// Final is set if a replacement for this peer would fail too.
 	Final  bool            `json:"final,omitempty"`
 	Record json.RawMessage `json:"record,omitempty"` // a line of the audit
 	Error  string          `json:"error,omitempty"`
-	For    string          `json:"for,omitempty"` // a text; see the kinds
+	For    string          `json:"for,omitempty"` // free text; its meaning depends on Kind
 	Slow   *SlowPeer       `json:"slow,omitempty"`
 	File   string          `json:"file,omitempty"`  // a checkpoint
-	Count  int             `json:"count,omitempty"` // samples in the data, or peers that are wanted
+	Count  int             `json:"count,omitempty"` // size of the data set, or number of peers required
 	Commit
 
 	// Not sent to the launcher.
 	Value    int64  `json:"-"` // nanoseconds, or bytes
-	Slack    int64  `json:"-"` // of Value
-	Sent     uint64 `json:"-"` // bytes, over the ring of the view before
+	Slack    int64  `json:"-"` // uncertainty of Value
+	Sent     uint64 `json:"-"` // bytes, on the ring of the previous view
 	Received uint64 `json:"-"`
 }
 
-// A Commit is what a committed step has consumed, and made of the state.
+// A Commit describes a committed step: the samples it used, and the state before and after.
 type Commit struct {
-	Was   string `json:"was,omitempty"` // hash of the state before it
-	Sum   string `json:"sum,omitempty"` // and after it
-	Walk  int    `json:"walk,omitempty"`
-	Taken []int  `json:"taken,omitempty"` // positions
+	Was   string `json:"was,omitempty"`   // hash of the state before it
+	Sum   string `json:"sum,omitempty"`   // and after it
+	Walk  int    `json:"walk,omitempty"`  // the epoch of the data set
+	Taken []int  `json:"taken,omitempty"` // positions of the samples used
 
-	Hands  [][]int `json:"-"` // the same by rank
-	Shares []int   `json:"-"` // that were to be dealt, by rank; nil: even ones
+	Hands  [][]int `json:"-"` // Taken, by rank
+	Shares []int   `json:"-"` // planned shares of the samples, by rank; nil: even
 	Passes float64 `json:"-"` // of this peer
-	Part   float64 `json:"-"` // of the samples of all that this peer had
-	Gain   float64 `json:"-"` // how many times as long the slowest would have computed with even shares
+	Part   float64 `json:"-"` // this peer's fraction of the samples
+	Gain   float64 `json:"-"` // speedup of the slowest peer's compute time over even shares
 }
 
 // A SlowPeer computes slower than the others.
 type SlowPeer struct {
 	ID     string  `json:"id"`
-	Factor float64 `json:"factor"` // of what the typical other peer takes
+	Factor float64 `json:"factor"` // its compute time relative to the median of the others
 	Cause  string  `json:"cause"`
 }
 
@@ -76,7 +77,7 @@ func (s SlowPeer) String() string {
 	return fmt.Sprintf("%s computes %.1f times as long as the others (%s)", s.ID, s.Factor, s.Cause)
 }
 
-// Entry is the event as the black box keeps it.
+// Entry converts the event to its form in a black box.
 func (e *Event) Entry() blackbox.Event {
 	row := kinds[e.Kind]
 	out := blackbox.Event{Kind: row.Box, Epoch: e.Epoch, Step: e.Steps, Peers: e.Peers, Text: cmp.Or(e.Error, e.For), Value: e.Value, Slack: e.Slack}
@@ -84,25 +85,26 @@ func (e *Event) Entry() blackbox.Event {
 	case e.Kind == Listening:
 		out.Peer, out.Text = e.ID, e.Addr
 	case e.Kind == Retried:
-		out.Step++ // the one that is made again
-	case row.about() && len(e.Peers) > 0:
+		out.Step++ // the step that is retried
+	case row.onePeer() && len(e.Peers) > 0:
 		out.Peer, out.Peers = e.Peers[0], nil
 	}
 	return out
 }
 
-// A Kind says what has happened. Launchers and pages know events by these words.
+// A Kind is the type of an event. The launcher and the page match these strings. The comment on each
+// constant names the fields of Event that it sets.
 type Kind string
 
 const (
-	// Of this peer.
+	// Events of this peer.
 	Began     Kind = "began"
 	Joining   Kind = "joining"   // the program has called elastic.Run, and this peer looks for its group
-	Listening Kind = "listening" // Addr; under a new ID if it has joined again
-	Taken     Kind = "taken"     // For, at Addr: another process listens there
-	Page      Kind = "page"      // Addr, where browsers see the run
-	Metrics   Kind = "metrics"   // Addr, where Prometheus may ask
-	Restored  Kind = "restored"  // File, Steps
+	Listening Kind = "listening" // at Addr; with a new ID after a rejoin
+	Taken     Kind = "taken"     // Addr, wanted for the service For, is in use
+	Page      Kind = "page"      // the web page is served at Addr
+	Metrics   Kind = "metrics"   // Prometheus metrics are served at Addr
+	Restored  Kind = "restored"  // from checkpoint File, after Steps
 	Saved     Kind = "checkpoint"
 	Unsaved   Kind = "no checkpoint"
 	Draining  Kind = "draining"
@@ -111,12 +113,12 @@ const (
 	Panicked  Kind = "panic"
 	Logged    Kind = "log"
 
-	// What is noted now and then.
+	// Periodic events.
 	Steps  Kind = "steps"
 	Memory Kind = "memory" // Value bytes
-	Clock  Kind = "clock"  // that of Peers[0] is ahead by Value ns, give or take Slack
+	Clock  Kind = "clock"  // the clock of Peers[0] is ahead by Value ± Slack ns
 
-	// What the node notices of the group: the words of membership.What.
+	// Notices of the membership node; the strings are those of membership.What.
 	Wanted    Kind = "wanted"
 	Suspected Kind = "suspected"
 	Proven    Kind = "proven"
@@ -130,27 +132,27 @@ const (
 	RingOpen   Kind = "ring"      // of Epoch
 	RingFailed Kind = "no ring"   // of Epoch
 	Entered    Kind = "entered"   // Epoch, Peers, Left: its ring is in use
-	Few        Kind = "few"       // Epoch, Peers; Count are wanted
-	WentOn     Kind = "went on"   // Steps is the first of Epoch
-	Broken     Kind = "broken"    // the ring of Epoch
-	Silent     Kind = "silent"    // Peers[0] is given up: no heartbeat came from it
+	Few        Kind = "few"       // Epoch, Peers: fewer than the Count required
+	WentOn     Kind = "went on"   // Steps, the first step of view Epoch, is committed
+	Broken     Kind = "broken"    // the ring of Epoch broke
+	Silent     Kind = "silent"    // the heartbeats of Peers[0] timed out
 	Slow       Kind = "slow"      // Slow computes slower than the others
 	Recovered  Kind = "recovered" // Slow is no longer slow
 	Behind     Kind = "behind"    // the run is slower than its fastest peer alone; For says why, and what helps
 
 	// Steps.
-	Step     Kind = "step"     // is committed: Commit
+	Step     Kind = "step"     // a step is committed; see Commit
 	Retried  Kind = "retry"    // the step after Steps is reduced again
 	Stalled  Kind = "stalled"  // the step after Steps waits for Peers; For says what they do
 	Diverged Kind = "diverged" // the state of Peers differs from the others'
-	Spoiled  Kind = "spoiled"  // gradients were not finite; For says whose, and what came of it
+	Spoiled  Kind = "spoiled"  // gradients were not finite; For says whose, and the outcome
 	Audit    Kind = "audit"    // Record
-	Travels  Kind = "travels"  // gradients are sent in another way from now on; For says how, and why
+	Travels  Kind = "travels"  // the way gradients are sent has changed; For says how and why
 
-	// The end.
+	// The end of a run.
 	Complete Kind = "complete" // this peer has all steps, though training may not have returned
-	Again    Kind = "again"    // the program goes on after all
-	Idle     Kind = "idle"     // this peer has resumed where the run ends; For says what it was asked to do
+	Again    Kind = "again"    // the program continues training after Complete
+	Idle     Kind = "idle"     // the restored checkpoint is already the end, which For describes
 	Lingers  Kind = "lingers"  // all steps are done, and the peers wait for Peers
 	Done     Kind = "done"
 	Drained  Kind = "drained" // this peer has left between two steps: it was asked to, or its loop has ended
@@ -158,18 +160,16 @@ const (
 	Failed   Kind = "failed"
 )
 
-// A Row says where the events of a kind go, and how an autopsy shows them.
+// A Row routes the events of one kind, and defines how an autopsy prints them.
 type Row struct {
-	Line bool          // launchers read it
-	Page bool          // pages list it
-	Box  blackbox.Kind // what it is in a black box; "": it is not kept there
+	Line bool          // sent to the launcher
+	Page bool          // listed on the web page
+	Box  blackbox.Kind // its kind in a black box; "": not recorded
 
-	// Say is the sentence in the timeline of an autopsy: {peer}, {peers}, {epoch}, {step},
-	// {text}, {why} (": " and the text, if there is one), {time}, {slack} and {size} stand
-	// for what the event has.
+	// Say is the template for the timeline of an autopsy. Its placeholders are {peer}, {peers}, {epoch},
+	// {step}, {next} (step+1), {text}, {why} (": " and the text, if any), {time}, {slack} and {size}.
 	Say string
-	// Weight is how much it matters there. 3: a fault; 2: its consequences; 1: other
-	// events; 0: details.
+	// Weight is the importance there. 3: a fault; 2: a consequence; 1: another event; 0: a detail.
 	Weight int
 }
 
@@ -235,14 +235,13 @@ var kinds = map[Kind]Row{
 // Row returns the row of the kind.
 func (k Kind) Row() Row { return kinds[k] }
 
-// Ends reports whether this is the last event of a peer.
+// Ends reports whether an event of this kind is a peer's last.
 func (k Kind) Ends() bool { return k == Done || k == Drained || k == Over || k == Failed }
 
-// about reports whether the event is about one peer, and not about several.
-func (r Row) about() bool { return strings.Contains(r.Say, "{peer}") }
+// onePeer reports whether the event is about a single peer.
+func (r Row) onePeer() bool { return strings.Contains(r.Say, "{peer}") }
 
-// Sentence returns the text and the weight of an entry of a black box. An unknown kind counts as a line
-// of the log.
+// Sentence returns the text and weight of a black box entry. An unknown kind has weight 0.
 func Sentence(e blackbox.Event) (text string, weight int) {
 	row := Row{Say: string(e.Kind) + "{why}"}
 	for k, r := range kinds {
@@ -275,7 +274,7 @@ func Short(d time.Duration) time.Duration {
 	return d.Round(10 * time.Microsecond)
 }
 
-// InUse says how much memory a process has had, and how much it may have if that is not 0.
+// InUse formats a process's memory use, and its limit unless that is 0.
 func InUse(bytes, limit uint64) string {
 	if limit == 0 {
 		return Size(bytes) + " in use"
@@ -283,7 +282,7 @@ func InUse(bytes, limit uint64) string {
 	return fmt.Sprintf("%s in use, the limit is %s", Size(bytes), Size(limit))
 }
 
-// Size is a number of bytes as people read it.
+// Size formats a number of bytes in kB, MB or GB.
 func Size(n uint64) string {
 	switch f := float64(n); {
 	case f >= 1e9:
@@ -295,30 +294,29 @@ func Size(n uint64) string {
 	}
 }
 
-// A Note is one change of the group as pages list it: what a peer answers to GET /glance.
-// Its kinds are those that elastic.Event names.
+// A Note is an event as the web page lists it; a peer returns its notes for GET /glance.
+// elastic.Event lists the kinds.
 type Note struct {
-	Number uint64   `json:"number"` // counts those of one peer, from 1
+	Number uint64   `json:"number"` // sequence number on one peer, from 1
 	Time   int64    `json:"time"`   // milliseconds since 1970, by the peer's clock
 	Kind   string   `json:"kind"`
 	Peer   string   `json:"peer,omitempty"` // the peer that reported it first, in a page's list
 	Epoch  uint64   `json:"epoch,omitempty"`
 	Step   uint64   `json:"step,omitempty"` // committed before
-	Was    []string `json:"was,omitempty"`  // the peers of the view before
+	Was    []string `json:"was,omitempty"`  // the peers of the previous view
 	Peers  []string `json:"peers,omitempty"`
 	Joined []string `json:"joined,omitempty"`
 	Lost   []string `json:"lost,omitempty"`
-	Left   []string `json:"left,omitempty"` // after they had said so
+	Left   []string `json:"left,omitempty"` // gone after announcing it, unlike Lost
 	Text   string   `json:"text,omitempty"`
 }
 
-// A Point is how a run went for about a second, or for a step that took longer. Pages draw
-// points as charts.
+// A Point is one sample for the page's charts. It covers about a second, or one step if that is longer.
 type Point struct {
 	Time     int64               `json:"time"` // of its end: milliseconds since 1970, by the peer's clock
 	Step     uint64              `json:"step"`
-	Steps    float64             `json:"steps"`              // by the second
-	Samples  float64             `json:"samples"`            // likewise, of all peers
+	Steps    float64             `json:"steps"`              // per second
+	Samples  float64             `json:"samples"`            // per second, of all peers
 	Observed map[string]*float64 `json:"observed,omitempty"` // by the program; nil: NaN or infinite
 }
 
@@ -350,9 +348,8 @@ func setOf(names []string) map[string]bool {
 	return set
 }
 
-// Percent writes the shares that peers have of a step such that those of the peers listed add up
-// to 100. Shares are rounded to whole numbers, or to tenths where one would vanish. A peer that
-// is not in the step is not in the result either.
+// Percent formats the listed peers' shares of a step as percentages that add up to 100. It rounds to whole
+// numbers, or to tenths if a share is below 1%. Peers without an entry in shares are omitted.
 func Percent(shares map[string]float64, peers []string) map[string]string {
 	total, least := 0.0, 1.0
 	var in []string

@@ -10,7 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
-// A Reading is what a peer has counted since it began. Times are in seconds.
+// A Reading holds a peer's counters since it started. Times are in seconds.
 type Reading struct {
 	ID, Transport, Codec string
 
@@ -20,24 +20,24 @@ type Reading struct {
 
 	Step      uint64 // committed since the run began
 	StepTimes Histogram
-	Phases    map[string]float64 // what it spent in each
-	Samples   uint64             // of all peers, in the steps that it committed
+	Phases    map[string]float64 // total time in each phase
+	Samples   uint64             // of all peers, in the steps that this peer committed
 	Sent      uint64             // bytes
 	Received  uint64
 
 	Views, Joined, Lost, Retries, Breaks, Checkpoints, Missed uint64
 
-	Observed map[string]float64 // what the program gives to Group.Observe
+	Observed map[string]float64 // the latest values passed to Group.Observe
 }
 
-// A Histogram counts times up to each bound, those of the smaller ones included.
+// A Histogram is cumulative: Counts maps each upper bound to the number of observations up to it.
 type Histogram struct {
 	Count  uint64
 	Sum    float64
 	Counts map[float64]uint64
 }
 
-// inFlight is how many scrapes are served at the same time.
+// inFlight limits concurrent scrapes.
 const inFlight = 4
 
 // Handler serves what read returns, and the standard metrics of Go and of the process. read returns false
@@ -57,8 +57,8 @@ type collector func() (Reading, bool)
 // Describe implements [prometheus.Collector].
 func (c collector) Describe(chan<- *prometheus.Desc) {}
 
-// Collect implements [prometheus.Collector]. The IDs of peers are in one metric alone: a peer
-// that starts anew has another, and would begin every series again.
+// Collect implements [prometheus.Collector]. Only peer_info has the peer's ID as a label: the ID changes
+// with each restart, which would start every series anew.
 func (c collector) Collect(ch chan<- prometheus.Metric) {
 	r, ok := c()
 	if !ok {

@@ -11,15 +11,15 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// A snapshot is the state of the run as the page draws it. The watcher makes one after each poll, and the
-// Server sends it as JSON.
+// A snapshot is the state of the run as the page draws it. The watcher builds one after each poll from the
+// peers' latest answers and the merged eventLog, and the Server sends it as JSON.
 type snapshot struct {
 	Time     int64         `json:"time"` // milliseconds since 1970
 	Epoch    uint64        `json:"epoch"`
 	Answer   int           `json:"answer"`   // how many peers answer
 	Ended    bool          `json:"ended"`    // no peer answers any more, or all have ended
 	Why      string        `json:"why"`      // the error, if no peer has ever answered
-	Nodes    []node        `json:"nodes"`    // in the order of the ring; those who are gone where they were
+	Nodes    []node        `json:"nodes"`    // in ring order; departed peers keep their place
 	Blocking []string      `json:"blocking"` // the peers for which all others wait
 	Events   []event.Note  `json:"events,omitempty"`
 	Points   []event.Point `json:"points,omitempty"`
@@ -32,22 +32,22 @@ type node struct {
 	State  string          `json:"state"`
 	Rank   int             `json:"rank"` // -1: not in the view
 	Why    string          `json:"why,omitempty"`
-	Share  string          `json:"share,omitempty"` // percent of the samples of one and the same step for all
+	Share  string          `json:"share,omitempty"` // percent of a step's samples
 	Status json.RawMessage `json:"status,omitempty"`
 }
 
 // States of a node.
 const (
 	stateLive   = "live"
-	stateNew    = "new"    // in the view, and may not have been asked yet
+	stateNew    = "new"    // in the view, but no answer is due yet
 	stateSilent = "silent" // in the view, and does not answer
 	stateLost   = "lost"   // no longer in the view
-	stateLeft   = "left"   // likewise, after it said so
-	stateEnded  = "ended"  // the run is over for it
+	stateLeft   = "left"   // no longer in the view, after announcing it
+	stateEnded  = "ended"  // the run has ended for it
 )
 
-// draw makes a snapshot, without events and points. It is called with w.mu held.
-func (w *watcher) draw(now time.Time) *snapshot {
+// buildSnapshot returns a snapshot without events and points. The caller holds w.mu.
+func (w *watcher) buildSnapshot(now time.Time) *snapshot {
 	s := &snapshot{Time: now.UnixMilli(), Epoch: w.view.Epoch, Nodes: []node{}, Blocking: []string{}}
 	ended, fresh := 0, 0
 	for rank, m := range w.view.Peers {
@@ -68,7 +68,7 @@ func (w *watcher) draw(now time.Time) *snapshot {
 		s.Why = w.reason()
 	}
 	listens := func(n node) bool { return n.Why != errGone.Error() }
-	if s.Ended && (ended > 0 || !slices.ContainsFunc(s.Nodes, listens)) { // the others ended before they could say so
+	if s.Ended && (ended > 0 || !slices.ContainsFunc(s.Nodes, listens)) { // the rest exited without a report
 		for i := range s.Nodes {
 			s.Nodes[i].State, s.Nodes[i].Why = stateEnded, ""
 		}
@@ -82,7 +82,7 @@ func (w *watcher) draw(now time.Time) *snapshot {
 	return s
 }
 
-// setShares sets each node's share of a step, all from the status of the peer that has come furthest.
+// setShares sets each node's share of a step, all from the most advanced peer's status, so they add up.
 func (w *watcher) setShares(nodes []node) {
 	var newest status
 	var ids []string
@@ -102,8 +102,8 @@ func (w *watcher) setShares(nodes []node) {
 	}
 }
 
-// withMissing adds the peers of the view before that are not in this one, until an event says why: a
-// status has the new view before there is an event for it.
+// withMissing adds, as silent, the peers of the previous view that are not in nodes. It bridges the time
+// in which a status already has the new view, but the event that explains the change has not arrived.
 func withMissing(nodes []node, before []peer) []node {
 	for i, m := range before {
 		if !slices.ContainsFunc(nodes, func(n node) bool { return n.ID == m.ID }) {
@@ -165,14 +165,14 @@ func (w *watcher) blocking(nodes []node) []string {
 	})
 }
 
-// An eventLog has the events of all peers. What several of them report is in it once.
+// An eventLog merges the events of all peers, without duplicates.
 type eventLog struct {
 	events []event.Note
 	known  map[string]bool
 	number uint64
 }
 
-// add adds an event of a peer whose clock is so many milliseconds ahead of ours.
+// add adds an event from a peer whose clock is ahead of ours by ahead milliseconds.
 func (l *eventLog) add(e event.Note, peer string, ahead int64) {
 	key := fmt.Sprint(e.Kind, e.Epoch, e.Step, e.Peers)
 	switch e.Kind {
@@ -180,7 +180,7 @@ func (l *eventLog) add(e event.Note, peer string, ahead int64) {
 		key += peer
 	case "view":
 		if len(e.Was) == 0 && e.Epoch > 1 {
-			return // a newcomer does not know the view before: the others report the change
+			return // a new peer does not know the previous view; the others report the change
 		}
 	}
 	if l.known[key] {
@@ -196,12 +196,12 @@ func (l *eventLog) add(e event.Note, peer string, ahead int64) {
 	l.events = l.events[max(0, len(l.events)-maxEvents):]
 }
 
-// hasView reports whether there is an event for the view of that number.
+// hasView reports whether the log has the event of view epoch.
 func (l *eventLog) hasView(epoch uint64) bool {
 	return slices.ContainsFunc(l.events, func(e event.Note) bool { return e.Kind == "view" && e.Epoch == epoch })
 }
 
-// after returns the events that follow the one of a number, by time.
+// after returns the events with a sequence number above number, sorted by time.
 func (l *eventLog) after(number uint64) []event.Note {
 	i := slices.IndexFunc(l.events, func(e event.Note) bool { return e.Number > number })
 	if i < 0 {
@@ -212,9 +212,9 @@ func (l *eventLog) after(number uint64) []event.Note {
 	return out
 }
 
-// withGone adds the peers that have gone since a time, each at its place in its last view.
+// withGone inserts the peers that departed after since, each at its place in its last view.
 func (l *eventLog) withGone(nodes []node, since int64) []node {
-	for _, e := range slices.Backward(l.events) { // an older view has room for who was in a later one
+	for _, e := range slices.Backward(l.events) { // newest first, so that a peer's predecessor is already in nodes
 		if e.Kind != "view" || e.Time < since {
 			continue
 		}

@@ -15,37 +15,37 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// A watcher polls all peers of a run while a page is open, and makes a snapshot after each poll. It finds
-// the peers from a few seeds: each answer has the addresses of the view.
+// A watcher polls GET /glance on all peers of a run while a page is open, and publishes a snapshot after
+// each poll. It discovers the peers from a few seed addresses: each answer lists the peers of the view.
 type watcher struct {
 	client *http.Client
-	seeds  func() []string // where to ask when no peer answers
+	seeds  func() []string // addresses to ask when no peer answers
 	every  time.Duration   // between two polls
 
 	mu         sync.Mutex // guards all below
-	pages      int
+	pages      int        // open pages
 	stop       context.CancelFunc
 	stopped    chan struct{}
 	peers      map[string]*peerState // by address
 	view       status                // the status with the newest view
-	before     []peer                // of the view before that
+	before     []peer                // the peers of the previous view
 	viewSince  time.Time             // when view was first seen
 	log        eventLog
 	points     []event.Point // by the clock of this host
-	newest     int64         // the time of the last point, by the clock of its peer
+	newest     int64         // time of the last point, by its peer's clock
 	pointsFrom string        // the address of that peer
 	over       bool          // pollLast has begun
 	snapshot   *snapshot
-	changed    chan struct{} // closed and replaced when there is another snapshot
+	changed    chan struct{} // closed and replaced with each new snapshot
 }
 
 const (
 	pollEvery  = time.Second            // as often as peers update their numbers
-	pollWait   = 250 * time.Millisecond // for answers; then the snapshot is made without the rest
-	pollRounds = 3                      // in one poll: peers that an answer names for the first time are asked at once
+	pollWait   = 250 * time.Millisecond // wait for answers before publishing without the rest
+	pollRounds = 3                      // rounds per poll: newly discovered peers are asked at once
 	askTimeout = 1900 * time.Millisecond
-	lostAfter  = 2200 * time.Millisecond // without an answer
-	goneFor    = 15 * time.Second        // peers that are gone are still shown
+	lostAfter  = 2200 * time.Millisecond // a peer without an answer for this long is shown as silent
+	goneFor    = 15 * time.Second        // how long departed peers stay on the page
 	maxAnswer  = 4 << 20                 // bytes
 	fewPeers   = 64                      // see stretch
 	maxKnown   = 4096                    // addresses of peers
@@ -53,8 +53,7 @@ const (
 	maxPoints  = 600
 )
 
-// A glance is what a peer answers to GET /glance; see elastic.Glance. The status goes on to the page
-// as it is.
+// A glance is a peer's answer to GET /glance; see elastic.Glance. Raw is passed to the page unchanged.
 type glance struct {
 	Now    int64           `json:"now"`
 	Ended  bool            `json:"ended"`
@@ -63,7 +62,7 @@ type glance struct {
 	Events []event.Note    `json:"events"`
 	Points []event.Point   `json:"points"`
 
-	status status // Raw, as far as it matters here
+	status status // the fields of Raw that the watcher needs
 }
 
 type status struct {
@@ -81,15 +80,15 @@ type peer struct {
 	Addr string `json:"addr"`
 }
 
-// A peerState is one peer, as the watcher knows it.
+// A peerState is what the watcher knows about one address.
 type peerState struct {
 	addr   string
 	since  time.Time // when its address became known
-	asking bool      // a request is on its way
-	ok     time.Time // of the last answer; zero: there was none
-	why    error     // why there was none since
+	asking bool      // a request is in flight
+	ok     time.Time // time of the last answer; zero if none
+	why    error     // error of the last request
 	last   glance
-	events uint64 // the number of its last event
+	events uint64 // sequence number of its last event
 }
 
 func newWatcher(client *http.Client, seeds func() []string) *watcher {
@@ -169,12 +168,11 @@ func (w *watcher) firstAnswering() string {
 	return ""
 }
 
-// awaitLast waits for the status that a peer sends when it ends. A poll would miss it: the peer is gone
-// by then.
+// awaitLast long-polls a peer for its final status. A regular poll would miss it, because the peer exits.
 func (w *watcher) awaitLast(ctx context.Context, addr string) {
 	g, err := w.fetch(ctx, "http://"+addr+"/last")
 	if err != nil {
-		return // it was lost
+		return // the peer died
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -183,8 +181,8 @@ func (w *watcher) awaitLast(ctx context.Context, addr string) {
 	}
 }
 
-// stretch multiplies a time by the number of peers in units of fewPeers. So polling a large group costs it
-// no more in all, and each of its peers has longer to answer.
+// stretch multiplies d by peers/fewPeers, rounded up. This bounds the request rate for a large group,
+// and gives its peers longer to answer.
 func stretch(d time.Duration, peers int) time.Duration {
 	return d * time.Duration(max(1, (peers+fewPeers-1)/fewPeers))
 }
@@ -208,13 +206,13 @@ func (w *watcher) poll(ctx context.Context, asking *sync.WaitGroup) {
 func (w *watcher) publish() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.snapshot = w.draw(time.Now())
+	w.snapshot = w.buildSnapshot(time.Now())
 	close(w.changed)
 	w.changed = make(chan struct{})
 }
 
-// pollLast asks the peers once more when the run has ended, also those that have yet to answer an earlier
-// request, and makes the last snapshot.
+// pollLast asks all peers once more after the run has ended, even those with a request in flight, and
+// publishes the final snapshot.
 func (w *watcher) pollLast() {
 	ctx, cancel := context.WithTimeout(context.Background(), askTimeout)
 	defer cancel()
@@ -229,7 +227,7 @@ func (w *watcher) pollLast() {
 	w.publish()
 }
 
-// askAll reports whether all have answered before it was late.
+// askAll asks peers concurrently, and reports whether all requests finished before late fired.
 func (w *watcher) askAll(ctx context.Context, asking *sync.WaitGroup, who []*peerState, late <-chan time.Time) bool {
 	answered := make(chan struct{}, len(who))
 	for _, p := range who {
@@ -264,7 +262,7 @@ func (w *watcher) unasked() (all []*peerState) {
 }
 
 // targets returns the peers to ask now, and marks them as being asked: those of the view or, if none of
-// them has answered lately, the seeds and all that were ever known.
+// these has answered recently, the seeds and all addresses ever known.
 func (w *watcher) targets(now time.Time) (all []*peerState) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -297,8 +295,8 @@ func (w *watcher) size() int {
 	return len(w.view.Peers)
 }
 
-// peer returns the state of an address, and adds it if it is new. The one that was silent for longest
-// makes room. It is called with w.mu held.
+// peer returns the state of an address, adding it if it is new. At maxKnown it evicts the address that
+// has been silent longest. The caller holds w.mu.
 func (w *watcher) peer(addr string) *peerState {
 	if p := w.peers[addr]; p != nil {
 		return p
@@ -343,7 +341,7 @@ func (w *watcher) ask(ctx context.Context, p *peerState) {
 		return // pollLast has overtaken this request
 	}
 	if g.Last < p.events {
-		p.events = 0 // another process has its address now, and will be asked for all
+		p.events = 0 // a new process has this address: request all its events
 	}
 	p.ok, p.why, p.last = now, nil, g
 	if g.status.Epoch > w.view.Epoch {
@@ -362,8 +360,8 @@ func (w *watcher) ask(ctx context.Context, p *peerState) {
 	w.takePoints(p.addr, g.Points, ahead)
 }
 
-// takePoints adds points for the charts. They come from one peer, for as long as it answers. Its clock is
-// so many milliseconds ahead.
+// takePoints adds chart points, converted to the local clock. It accepts them from one peer only, as long
+// as that answers.
 func (w *watcher) takePoints(addr string, points []event.Point, ahead int64) {
 	if w.pointsFrom == "" && len(points) > 0 {
 		w.pointsFrom = addr
@@ -378,7 +376,7 @@ func (w *watcher) takePoints(addr string, points []event.Point, ahead int64) {
 		w.newest = pt.Time
 		pt.Time -= ahead
 		if n := len(w.points); n > 0 && pt.Time <= w.points[n-1].Time {
-			continue // the peer before has sent that time
+			continue // the previous source has covered that time
 		}
 		w.points = append(w.points, pt)
 	}
@@ -409,7 +407,7 @@ var (
 	errGone   = errors.New("nobody listens at its address")
 )
 
-// shortError says in a few words why a peer does not answer.
+// shortError reduces the error of a request to a few words for the page.
 func shortError(ctx context.Context, err error) error {
 	switch {
 	case ctx.Err() != nil:

@@ -1,5 +1,6 @@
-// Package web shows a run in a browser: the ring, how fast it goes, and what
-// happens to it. It is read-only: nothing that a browser sends changes anything.
+// Package web is the read-only dashboard of a run: the ring, its speed, and its events. A [Server] serves
+// the embedded page, polls the peers (watch.go), and streams snapshots of the run (snapshot.go) to browsers
+// as server-sent events. "ringrun ui" and a peer's -ui option use it.
 package web
 
 import (
@@ -23,19 +24,19 @@ var page embed.FS
 
 // Config says which run to show, and to whom.
 type Config struct {
-	// Client asks peers; see membership.ControlClient.
+	// Client sends requests to peers; see membership.ControlClient.
 	Client *http.Client
-	// Seeds returns addresses of peers that may be asked for the others.
+	// Seeds returns the addresses of some peers, from which the others are discovered.
 	Seeds func() []string
-	// Token is what a browser must show, in ?token= the first time. Without one
-	// everybody may look who reaches the server at an IP address or as localhost.
+	// Token must be given by a browser as ?token= on its first request. If it is empty, anyone who
+	// reaches the server by IP address or as localhost has access.
 	Token string
-	// Over, unless nil, says whether the run has ended. Pages that are open when the
-	// server is closed then show that, not a connection that is lost.
+	// Over, if not nil, reports whether the run has ended. If so when the server closes, open pages
+	// show the end instead of a lost connection.
 	Over func() bool
 }
 
-// A Server answers browsers. Peers are asked only while a page is open.
+// A Server serves the dashboard. It polls the peers only while a page is open.
 type Server struct {
 	cfg    Config
 	mux    *http.ServeMux
@@ -53,12 +54,12 @@ type Server struct {
 const (
 	maxStreams  = 64 // open pages
 	readTimeout = 10 * time.Second
-	sendTimeout = 10 * time.Second // for a browser to take what changed
-	retryMillis = 500              // for a browser to come back
-	endTimeout  = 3 * time.Second  // for pages to be told that the run has ended; more than askTimeout
+	sendTimeout = 10 * time.Second // for a browser to accept a snapshot
+	retryMillis = 500              // reconnect delay for browsers
+	endTimeout  = 3 * time.Second  // for sending the end of the run; more than askTimeout
 )
 
-// New returns a server, to be closed.
+// New returns a server. The caller must close it.
 func New(cfg Config) *Server {
 	s := &Server{cfg: cfg, mux: http.NewServeMux(), watch: newWatcher(cfg.Client, cfg.Seeds)}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
@@ -80,7 +81,7 @@ func New(cfg Config) *Server {
 	return s
 }
 
-// Serve answers at l until Close.
+// Serve accepts connections on l until Close is called.
 func (s *Server) Serve(l net.Listener) error {
 	server := &http.Server{Handler: s, ReadHeaderTimeout: readTimeout, IdleTimeout: readTimeout, MaxHeaderBytes: 16 << 10}
 	closed := make(chan struct{})
@@ -116,7 +117,7 @@ func (s *Server) awaitStreams() {
 // Close ends all streams.
 func (s *Server) Close() {
 	s.mu.Lock()
-	s.cancel() // from now on none is added
+	s.cancel() // enter now refuses new streams
 	s.mu.Unlock()
 	s.running.Wait()
 	s.watch.wait()
@@ -137,7 +138,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.mux.ServeHTTP(w, r)
 }
 
-// admits reports whether a request may be answered, and answers it if not.
+// admits reports whether a request is authorized. If it returns false, it has written the response.
 //
 // Without a token, only IP addresses and localhost are accepted as Host, against DNS
 // rebinding. With a token that is not needed: a browser sends the cookie only to the
@@ -173,14 +174,13 @@ func (s *Server) isToken(token string) bool {
 	return subtle.ConstantTimeCompare([]byte(token), []byte(s.cfg.Token)) == 1
 }
 
-// cookie returns the name of our cookie. It has the port, which browsers ignore for cookies.
+// cookie returns the name of the token cookie. It includes the port, because all ports share cookies.
 func (s *Server) cookie(r *http.Request) string {
 	_, port, _ := net.SplitHostPort(r.Host)
 	return "ringrun-" + port
 }
 
-// live sends a snapshot whenever there is a new one, with the events and points
-// that are new since the one before, as server-sent events.
+// live streams each new snapshot as a server-sent event, with the events and points added since the last.
 func (s *Server) live(w http.ResponseWriter, r *http.Request) {
 	if !s.enter() {
 		http.Error(w, fmt.Sprintf("%d pages are open already", maxStreams), http.StatusServiceUnavailable)
@@ -195,7 +195,7 @@ func (s *Server) live(w http.ResponseWriter, r *http.Request) {
 	var pos position
 	for {
 		shot, changed := s.watch.since(&pos)
-		_ = flow.SetWriteDeadline(time.Now().Add(sendTimeout)) // in tests there is none
+		_ = flow.SetWriteDeadline(time.Now().Add(sendTimeout)) // unsupported in tests
 		if shot != nil && send(w, shot) != nil || flow.Flush() != nil {
 			return
 		}
@@ -249,14 +249,14 @@ func send(w io.Writer, shot *snapshot) error {
 	return err
 }
 
-// A position says which events and points a page has been sent.
+// A position marks the last event and point sent to a page.
 type position struct {
 	events uint64
 	points int64
 }
 
-// since returns the newest snapshot, or nil, with what is new after pos, and a channel that is closed when
-// there is another.
+// since returns the newest snapshot, or nil, with the events and points after pos, and advances pos.
+// The channel is closed when a newer snapshot exists.
 func (w *watcher) since(pos *position) (*snapshot, <-chan struct{}) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -275,7 +275,7 @@ func (w *watcher) since(pos *position) (*snapshot, <-chan struct{}) {
 	return &shot, w.changed
 }
 
-// ended is since for a run that has ended: it shows all peers of the view as ended.
+// ended is like since, but marks the run and all peers of the view as ended.
 func (w *watcher) ended(pos *position) *snapshot {
 	shot, _ := w.since(pos)
 	if shot == nil {

@@ -317,7 +317,7 @@ func TestNew(t *testing.T) {
 	w.peers["b"] = &peerState{since: now.Add(-2 * lostAfter)}
 	w.peers["c"] = &peerState{since: now, why: errGone}
 	w.view.Peers = []peer{{"p0", "a"}, {"p1", "b"}, {"p2", "c"}, {"p3", "d"}}
-	if shot := w.draw(now); states(*shot) != "p0 new, p1 silent, p2 silent, p3 new" || shot.Ended || len(shot.Blocking) > 0 {
+	if shot := w.buildSnapshot(now); states(*shot) != "p0 new, p1 silent, p2 silent, p3 new" || shot.Ended || len(shot.Blocking) > 0 {
 		t.Errorf("%+v", shot)
 	}
 }
@@ -583,11 +583,11 @@ func TestMissingUntilExplained(t *testing.T) {
 	w.peers["c"] = &peerState{since: now}
 	w.before, w.viewSince = []peer{{"p0", "a"}, {"p1", "b"}, {"p2", "c"}}, now
 	w.view = status{Epoch: 3, Peers: []peer{{"p0", "a"}, {"p2", "c"}}}
-	if shot := w.draw(now); states(*shot) != "p0 new, p1 silent, p2 new" {
+	if shot := w.buildSnapshot(now); states(*shot) != "p0 new, p1 silent, p2 new" {
 		t.Errorf("before it is told: %s", states(*shot))
 	}
 	w.log.add(event.Note{Kind: "view", Epoch: 3, Time: now.UnixMilli(), Was: []string{"p0", "p1", "p2"}, Peers: []string{"p0", "p2"}, Left: []string{"p1"}}, "p0", 0)
-	if shot := w.draw(now); states(*shot) != "p0 new, p1 left, p2 new" {
+	if shot := w.buildSnapshot(now); states(*shot) != "p0 new, p1 left, p2 new" {
 		t.Errorf("when it is told: %s", states(*shot))
 	}
 }

@@ -25,15 +25,15 @@ import (
 )
 
 const (
-	pageRetry   = 500 * time.Millisecond // for an address that another process has
-	pageTimeout = 10 * time.Second       // for the head of a request, and an answer
+	pageRetry   = 500 * time.Millisecond // retry interval for an address in use
+	pageTimeout = 10 * time.Second       // for reading a request header, and writing a response
 )
 
-// Config says what is served where, and to whom.
+// Config configures the listeners of Serve.
 type Config struct {
-	Metrics string // address at which Prometheus may ask; "": none
-	UI      string // address of the page; "": none
-	Counts  http.Handler
+	Metrics string       // listen address for Prometheus; "": none
+	UI      string       // listen address of the page; "": none
+	Counts  http.Handler // serves the metrics
 	Secret  []byte
 	Run     string
 	Addr    func() string // of this peer
@@ -42,7 +42,7 @@ type Config struct {
 	Logger  *zap.Logger
 }
 
-// Serve answers until ctx ends.
+// Serve runs the configured listeners until ctx ends.
 func Serve(ctx context.Context, c Config) {
 	var serving sync.WaitGroup
 	defer serving.Wait()
@@ -58,9 +58,9 @@ func Serve(ctx context.Context, c Config) {
 	}
 }
 
-// servePage serves at an address as soon as it is free. So if the peers of a host all have the same one,
-// one of them answers, and another when that has gone. That the address is taken is reported only at the
-// second attempt: a process that has just ended may have had it.
+// servePage serves at addr as soon as that is free. So if all peers of a host have the same address, one
+// of them serves it, and another takes over when that one exits. An address in use is reported only at the
+// second attempt, because a process that has just ended may have held it.
 func (c *Config) servePage(ctx context.Context, what event.Kind, addr string, serve func(net.Listener) error) {
 	log := c.Logger.With(zap.String("for", string(what)), zap.String("address", addr))
 	for attempts := 1; ; attempts++ {
@@ -87,7 +87,7 @@ func (c *Config) servePage(ctx context.Context, what event.Kind, addr string, se
 	}
 }
 
-// pageURL is where a browser finds what is served at an address.
+// pageURL returns the URL of the page or the metrics for a listen address.
 func (c *Config) pageURL(what event.Kind, at net.Addr) string {
 	host, port, _ := net.SplitHostPort(at.String())
 	if ip := net.ParseIP(host); ip == nil || ip.IsUnspecified() {
@@ -149,7 +149,7 @@ const (
 )
 
 // Output serves the end of the file in which the output of this process is kept,
-// and with ?follow=1 what is added to it.
+// and with ?follow=1 streams what is appended.
 func Output(w http.ResponseWriter, r *http.Request) {
 	name := os.Getenv(OutputEnv)
 	if name == "" {
@@ -177,7 +177,7 @@ func Output(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// outputStart returns where the last lines begin.
+// outputStart returns the offset of the first complete line in the last outputTail bytes.
 func outputStart(name string) (int64, error) {
 	f, err := os.Open(name)
 	if err != nil {
@@ -190,7 +190,7 @@ func outputStart(name string) (int64, error) {
 	}
 	at := st.Size() - outputTail
 	tail, err := io.ReadAll(io.NewSectionReader(f, at, outputTail))
-	return at + int64(bytes.IndexByte(tail, '\n')) + 1, err // where there is no end of a line, all of it
+	return at + int64(bytes.IndexByte(tail, '\n')) + 1, err // without a newline, the whole tail
 }
 
 // outputFrom copies the file from an offset on, and returns the new offset. A file that is shorter was

@@ -13,7 +13,7 @@ import (
 )
 
 // heldCopies are the copies that this peer keeps of its neighbours' black boxes, in case their hosts are
-// lost. Receive updates them; Serve hands them to ringrun autopsy.
+// lost. Receive applies the neighbours' updates; Serve sends all boxes to "ringrun autopsy".
 type heldCopies struct {
 	run, holder string
 	dir         string // "": in memory
@@ -27,7 +27,7 @@ const (
 	maxUpdate = 1 << 20 // bytes of an update
 )
 
-// put applies an update, and returns the number of the newest event in the copy.
+// put applies an update, and returns the sequence number of the newest event in the copy.
 func (s *heldCopies) put(l boxUpdate) (uint64, error) {
 	if l.Header.Run != s.run || l.Header.ID == "" || len(l.Header.ID) > 128 || l.Header.ID == s.holder {
 		return 0, errors.New("elastic: not a box of this run")
@@ -51,7 +51,7 @@ func (s *heldCopies) put(l boxUpdate) (uint64, error) {
 	return have, nil
 }
 
-// boxOf returns the copy of a box, and makes it if it is new. The oldest one makes room.
+// boxOf returns the copy of a box, creating it if necessary. At maxCopies it evicts the oldest.
 func (s *heldCopies) boxOf(h blackbox.Header) (b *blackbox.Box, err error) {
 	for _, b := range s.boxes {
 		if has := b.Header(); has.ID == h.ID && has.PID == h.PID && has.Start == h.Start {
@@ -84,14 +84,14 @@ func (s *heldCopies) all() []*blackbox.Box {
 
 func (s *heldCopies) close() {
 	for _, b := range s.all() {
-		_ = b.Close() // what is in it is in the file
+		_ = b.Close() // the data is already in the file
 	}
 }
 
-// Boxes is what a peer has of black boxes.
+// Boxes is the response to GET /blackbox.
 type Boxes struct {
-	Clock int64    `json:"clock"` // when it answered
-	Boxes [][]byte `json:"boxes"` // for blackbox.Parse, its own first
+	Clock int64    `json:"clock"` // time of the response, in Unix nanoseconds
+	Boxes [][]byte `json:"boxes"` // for blackbox.Parse; the peer's own box first
 }
 
 // Serve answers GET /blackbox with Boxes.
@@ -101,10 +101,10 @@ func (r *Recorder) Serve(w http.ResponseWriter, _ *http.Request) {
 		all.Boxes = append(all.Boxes, b.Bytes())
 	}
 	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(all) // the client has gone
+	_ = json.NewEncoder(w).Encode(all) // fails only if the client is gone
 }
 
-// Receive takes what is new in the box of a neighbour: POST /blackbox.
+// Receive handles POST /blackbox, an update of a neighbour's box.
 func (r *Recorder) Receive(w http.ResponseWriter, q *http.Request) {
 	now := time.Now().UnixNano()
 	var l boxUpdate

@@ -15,8 +15,9 @@ import (
 	"go.uber.org/zap"
 )
 
-// Record starts the background work of a Recorder: every second it notes steps and memory, and it sends
-// what is new in the box to the neighbour that keeps a copy. stop sends a last update, with how the peer ended.
+// Record starts the two goroutines of a Recorder. One samples the step count and memory every second into
+// the black box. The other replicates new events to a neighbouring peer, which keeps a copy in case this
+// host is lost, and measures that peer's clock offset. stop sends a last update, with how the peer ended.
 func (r *Recorder) Record(ctx context.Context, p Peer, drained <-chan struct{}) (stop func()) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	var running sync.WaitGroup
@@ -44,10 +45,10 @@ func (r *Recorder) Record(ctx context.Context, p Peer, drained <-chan struct{}) 
 type Peer struct {
 	Meter interface {
 		Committed() uint64        // steps
-		Look(after time.Duration) // a sign of life; another one will follow after a time, or none if that is 0
+		Look(after time.Duration) // records a sign of life; the next is due after this time, never if 0
 	}
 	Neighbour func() (membership.Peer, bool) // the peer that keeps a copy of the box, if any
-	Client    func() (*http.Client, error)   // asks other peers
+	Client    func() (*http.Client, error)   // for requests to other peers
 	Logger    *zap.Logger
 	Leaves    func(event.Event) // is called when the peer is asked to drain
 }
@@ -71,7 +72,7 @@ func (r *Recorder) watchSelf(ctx context.Context, p Peer, drained <-chan struct{
 			if w.updateDue() {
 				select {
 				case post <- struct{}{}:
-				default: // it still sends the last one
+				default: // an update is already pending
 				}
 			}
 		case <-drained:
@@ -90,7 +91,7 @@ type sampler struct {
 	memory   uint64
 	memoryAt time.Time
 	ticks    int    // since the last update
-	news     uint64 // Recorder.news at that time
+	news     uint64 // Recorder.news at the last update
 }
 
 func (w *sampler) sample(p Peer) {
@@ -108,8 +109,8 @@ func (w *sampler) sample(p Peer) {
 	p.Meter.Look(tickTime)
 }
 
-// updateDue reports whether to send an update: at once after an event, else every idleTicks as a sign
-// of life.
+// updateDue reports whether to send an update: at the first tick after an event, and otherwise every
+// idleTicks as a sign of life.
 func (w *sampler) updateDue() bool {
 	news := w.r.news.Load()
 	if w.ticks++; news == w.news && w.ticks < idleTicks {
@@ -120,38 +121,37 @@ func (w *sampler) updateDue() bool {
 }
 
 const (
-	idleTicks  = 4 // between two updates while nothing happens; an idle connection stays open a little longer
+	idleTicks  = 4 // shorter than the timeout of an idle connection
 	sendTime   = 2 * time.Second
 	lastSend   = 300 * time.Millisecond
-	clockEvery = 30 * time.Second // from one note of the neighbour's clock to the next
+	clockEvery = 30 * time.Second // interval of recording the neighbour's clock offset
 )
 
-// A boxUpdate is what a peer tells the neighbour that keeps a copy of its box:
-// POST /blackbox.
+// A boxUpdate is the body of POST /blackbox: the events that the neighbour's copy lacks.
 type boxUpdate struct {
 	Header blackbox.Header  `json:"header"`
 	Gauge  blackbox.Gauge   `json:"gauge"`
 	Events []blackbox.Event `json:"events"`
 }
 
-// An ack answers it.
+// An ack is the response to a boxUpdate.
 type ack struct {
-	Have  uint64 `json:"have"`  // the newest event in the copy
+	Have  uint64 `json:"have"`  // sequence number of the newest event in the copy
 	Clock int64  `json:"clock"` // of the neighbour, in nanoseconds since 1970
 }
 
-// A replicator sends what is new in this peer's box to a neighbour. It belongs to one
-// goroutine.
+// A replicator sends the new events of this peer's box to a neighbour. Only one goroutine uses it.
 type replicator struct {
 	*Recorder
 	peer  Peer
 	to    membership.Peer
-	have  uint64        // what the neighbour has
-	slack time.Duration // of the clock noted last
+	have  uint64        // the last ack.Have
+	slack time.Duration // uncertainty of the last recorded clock offset
 	noted time.Time
 }
 
-// send sends an update. What does not arrive is in the next one, even if the neighbour has changed.
+// send sends an update. Events that do not arrive are sent again in the next; a new neighbour gets all
+// recent events.
 func (m *replicator) send(ctx context.Context, within time.Duration) {
 	to, ok := m.peer.Neighbour()
 	if !ok {
@@ -170,7 +170,7 @@ func (m *replicator) send(ctx context.Context, within time.Duration) {
 		return
 	}
 	m.have = got.Have
-	m.clock(began, time.Since(began), got.Clock)
+	m.noteClock(began, time.Since(began), got.Clock)
 }
 
 func (m *replicator) post(ctx context.Context, l boxUpdate) (got ack, err error) {
@@ -198,9 +198,9 @@ func (m *replicator) post(ctx context.Context, l boxUpdate) (got ack, err error)
 	return got, err
 }
 
-// clock notes by how much the neighbour's clock is ahead, if the last note is old or much less exact. The
-// quicker the answer, the more exact it is.
-func (m *replicator) clock(began time.Time, took time.Duration, there int64) {
+// noteClock records the neighbour's clock offset, if the last record is old or twice as uncertain.
+// The uncertainty is half the round trip.
+func (m *replicator) noteClock(began time.Time, took time.Duration, there int64) {
 	slack := took / 2
 	if old := time.Since(m.noted) > clockEvery; !old && slack > m.slack/2 {
 		return

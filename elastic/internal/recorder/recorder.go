@@ -1,4 +1,6 @@
-// Package recorder keeps the black box of a peer, and copies of those of its neighbours.
+// Package recorder writes a peer's events and log lines to its black box, the file that survives a crash
+// for "ringrun autopsy" (see package blackbox). It also replicates the box to a neighbouring peer
+// (record.go), and keeps the copies that neighbours send (copies.go).
 package recorder
 
 import (
@@ -15,31 +17,31 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// Config says whose box it is.
+// Config describes the peer of a Recorder.
 type Config struct {
 	Run, ID string
-	About   string        // what the peer is
+	About   string        // text of the first event
 	Dir     string        // of the files; "": boxes are in memory
-	Silence time.Duration // after which a neighbour is lost
+	Silence time.Duration // heartbeat timeout
 	Logger  *zap.Logger
 }
 
-// A Recorder keeps the black box of this peer, and copies of those of others. Its
-// methods may be called from any goroutine, and on nil.
+// A Recorder keeps the black box of this peer, and copies of other peers' boxes. It is safe for concurrent
+// use. Hear, Committed, Pulse and Close do nothing on a nil Recorder.
 type Recorder struct {
 	box        *blackbox.Box
-	epoch      atomic.Uint64 // of the generation in use
+	epoch      atomic.Uint64 // the view of the last committed step
 	memory     atomic.Uint64
-	ended      atomic.Bool // the last event is noted: notices after it are ignored
+	ended      atomic.Bool // the final event is recorded; later notices are ignored
 	heldCopies heldCopies
 	news       atomic.Uint64 // counts the events that are not periodic
 
 	mu    sync.Mutex // guards the fields below
-	lines int        // of the log, in this second
-	since time.Time  // when it began
+	lines int        // log lines in the current second
+	since time.Time  // start of that second
 }
 
-// New begins the box of a peer. Where no file can be made for it, it is in memory.
+// New creates the box of a peer: in a file if possible, otherwise in memory.
 func New(cfg Config) *Recorder {
 	h := blackbox.Header{
 		Run: cfg.Run, ID: cfg.ID, Boot: blackbox.Boot(), PID: os.Getpid(),
@@ -63,7 +65,7 @@ func New(cfg Config) *Recorder {
 	return r
 }
 
-// Hear notes an event in the box.
+// Hear records an event in the box.
 func (r *Recorder) Hear(e *event.Event) {
 	if r == nil {
 		return
@@ -79,14 +81,14 @@ func (r *Recorder) Hear(e *event.Event) {
 	}
 }
 
-// Logger returns a logger that also writes to the box, from level info on.
+// Logger returns a logger that also writes lines of level info and above to the box.
 func (r *Recorder) Logger(l *zap.Logger) *zap.Logger {
 	lines := zapcore.NewConsoleEncoder(zapcore.EncoderConfig{MessageKey: "m", EncodeDuration: zapcore.StringDurationEncoder, SkipLineEnding: true})
 	box := zapcore.NewCore(lines, zapcore.AddSync((*logWriter)(r)), zapcore.InfoLevel)
 	return l.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core { return zapcore.NewTee(c, box) }))
 }
 
-const logsAtOnce = 20 // lines that are noted in a second: a flood of them must not fill the box
+const logsPerSecond = 20 // limit, so that a flood of log lines does not overwrite the box
 
 // A logWriter is a Recorder as the destination of a log; each Write is a line.
 type logWriter Recorder
@@ -97,7 +99,7 @@ func (r *logWriter) Write(line []byte) (int, error) {
 		r.lines, r.since = 0, time.Now()
 	}
 	r.lines++
-	noted := r.lines <= logsAtOnce
+	noted := r.lines <= logsPerSecond
 	r.mu.Unlock()
 	if noted {
 		(*Recorder)(r).Hear(&event.Event{Kind: event.Logged, Error: string(line)})
@@ -105,7 +107,7 @@ func (r *logWriter) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// Noticed notes a notice of the membership node. Views are not among them: the group reports those.
+// Noticed records a notice of the membership node. Views are not among them: the group reports those.
 func (r *Recorder) Noticed(n membership.Notice) {
 	e := event.Event{Kind: event.Kind(n.What), Epoch: n.Epoch, Error: n.Text}
 	if n.Peer != "" {
@@ -116,7 +118,7 @@ func (r *Recorder) Noticed(n membership.Notice) {
 	}
 }
 
-// Committed notes the first step of a view: the group goes on.
+// Committed is called after each step, and records the first step of each view.
 func (r *Recorder) Committed(epoch, steps uint64) {
 	if r == nil || r.epoch.Load() == epoch {
 		return
@@ -125,7 +127,7 @@ func (r *Recorder) Committed(epoch, steps uint64) {
 	r.Hear(&event.Event{Kind: event.WentOn, Epoch: epoch, Steps: steps})
 }
 
-// Pulse notes what the peer does now.
+// Pulse records the peer's current activity.
 func (r *Recorder) Pulse(g blackbox.Gauge) {
 	if r != nil {
 		g.Epoch, g.Memory = r.epoch.Load(), r.memory.Load()
@@ -133,7 +135,7 @@ func (r *Recorder) Pulse(g blackbox.Gauge) {
 	}
 }
 
-// Panicked is deferred around the program's own code: it notes a panic, and lets it go on.
+// Panicked is deferred around the user's code. It records a panic, and panics again.
 func (r *Recorder) Panicked() {
 	if e := recover(); e != nil {
 		r.Hear(&event.Event{Kind: event.Panicked, Error: fmt.Sprint(e)})
@@ -141,10 +143,10 @@ func (r *Recorder) Panicked() {
 	}
 }
 
-// Close lets go of all boxes.
+// Close closes all boxes.
 func (r *Recorder) Close() {
 	if r != nil {
 		r.heldCopies.close()
-		_ = r.box.Close() // what is in it is in the file
+		_ = r.box.Close() // the data is already in the file
 	}
 }

@@ -1,5 +1,6 @@
-// Package stats measures what a peer does, and passes its events on to the launcher, the page, Prometheus, the
-// log and the black box.
+// Package stats measures what a peer does, and distributes its events. [Stats.Emit] routes each event to the
+// launcher, the black box, and the counters and history that Prometheus and the web page read. A [Meter]
+// times the phases of a step, and [Stats.CompareSpeed] detects slow peers.
 package stats
 
 import (
@@ -24,36 +25,35 @@ import (
 
 // Config says where events go.
 type Config struct {
-	ID       string // of this peer, until it listens
+	ID       string // of this peer, until a Listening event replaces it
 	Launcher io.Writer
-	Steps    bool // the launcher wants to hear of each
+	Steps    bool // send every step to the launcher
 	Box      *recorder.Recorder
 	Logger   *zap.Logger
 }
 
-// A Stats passes each event of a peer on to the launcher, the pages and the black box. Any goroutine may use
-// it.
+// A Stats holds the measurements of one peer, and routes its events. It is safe for concurrent use.
 type Stats struct {
 	*Meter
 	eventCounts  eventCounts
 	processStats *processStats
-	slowDetector slowDetector                     // for the goroutine that trains
-	slow         atomic.Pointer[[]event.SlowPeer] // what it has found last
+	slowDetector slowDetector                     // used only by the training goroutine
+	slow         atomic.Pointer[[]event.SlowPeer] // its latest result
 	cfg          Config
 	position     atomic.Pointer[position]
 
 	mu       sync.Mutex
-	launcher *json.Encoder // gets one JSON object a line
+	launcher *json.Encoder // one JSON object per line
 }
 
-// A position is where this peer is in the group.
+// A position is this peer's identity and place in the group.
 type position struct {
 	id    string
 	epoch uint64 // of the view; 0: in none yet
 	rank  int    // -1: likewise
 }
 
-// New returns the Stats of a peer that starts.
+// New returns the Stats for a starting peer.
 func New(cfg Config) *Stats {
 	w := &Stats{cfg: cfg, launcher: json.NewEncoder(cfg.Launcher), Meter: newMeter(cfg.Box)}
 	w.eventCounts.Observed = map[string]float64{}
@@ -66,7 +66,7 @@ func New(cfg Config) *Stats {
 	return w
 }
 
-// Emit passes on an event. It does not block for long.
+// Emit sends an event to the consumers that event.Row lists for its kind. It does not block for long.
 func (w *Stats) Emit(e event.Event) {
 	at := w.position.Load()
 	switch e.Kind {
@@ -90,12 +90,12 @@ func (w *Stats) Emit(e event.Event) {
 		w.cfg.Box.Hear(&e)
 	}
 	if row.Page {
-		w.eventCounts.heard(&e)
+		w.eventCounts.record(&e)
 	}
 	if row.Line {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		_ = w.launcher.Encode(e) // nobody reads any more: the run goes on
+		_ = w.launcher.Encode(e) // the run continues without a launcher
 	}
 }
 
@@ -113,17 +113,17 @@ func (w *Stats) Warn(what string, fields ...zap.Field) {
 // lock and some additions.
 type eventCounts struct {
 	mu              sync.Mutex // guards all below
-	metrics.Reading            // as far as it is counted here; Sent and Received in the views that are over
+	metrics.Reading            // Sent and Received cover only past views
 	peers           []string   // of the newest view in use
 	times           [len(stepBounds) + 1]uint64
 	recentEvents    recentEvents
 	history         history
 }
 
-// stepBounds are the upper ends of the classes of step times, in seconds.
+// stepBounds are the upper bounds of the step-time histogram, in seconds.
 var stepBounds = [...]float64{.0005, .001, .002, .005, .01, .02, .05, .1, .2, .5, 1, 2, 5, 10, 30, 60}
 
-// committed counts a step with so many samples of all peers. took is 0 if the step's time is not known.
+// committed counts a step and the samples of all peers in it. took is in seconds, 0 if unknown.
 func (t *eventCounts) committed(now time.Time, took float64, step uint64, samples int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -137,8 +137,8 @@ func (t *eventCounts) committed(now time.Time, took float64, step uint64, sample
 	t.history.step(now, t)
 }
 
-// heard notes an event that pages list, and counts it for Prometheus.
-func (t *eventCounts) heard(e *event.Event) {
+// record keeps an event for the page, and counts it for Prometheus.
+func (t *eventCounts) record(e *event.Event) {
 	note := event.Note{Kind: string(e.Kind), Epoch: e.Epoch, Step: e.Steps, Peers: e.Peers, Text: e.For + e.File + e.Error}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -176,7 +176,7 @@ func (w *Stats) Missed(steps uint64) {
 	w.eventCounts.Missed += steps
 }
 
-// Counted returns what Prometheus is told, without the bytes of the ring in use.
+// Counted returns the metrics for Prometheus, without the bytes of the current ring.
 func (w *Stats) Counted() metrics.Reading {
 	now, at, t := w.Read(), w.position.Load(), &w.eventCounts
 	t.mu.Lock()
@@ -199,8 +199,7 @@ func (w *Stats) Counted() metrics.Reading {
 // maxObserved is how many names a program may observe: each is a chart and a time series.
 const maxObserved = 16
 
-// Observe notes the newest value of something that the program knows. Of too many names
-// the later ones are dropped.
+// Observe records the latest value of a user metric, such as the loss. Names beyond maxObserved are dropped.
 func (w *Stats) Observe(name string, value float64) {
 	name = strings.ToValidUTF8(name, "\uFFFD") // Prometheus' package would panic
 	t := &w.eventCounts
@@ -211,13 +210,13 @@ func (w *Stats) Observe(name string, value float64) {
 	}
 }
 
-// Since returns the events after the one of a number, and the number of the last one; with
-// points, those after a time in milliseconds.
+// Since returns the events with a sequence number above number, and the latest sequence number. If points
+// is set, it also returns the chart points after ms, in Unix milliseconds.
 func (w *Stats) Since(number uint64, points bool, ms int64) (events []event.Note, last uint64, history []event.Point) {
 	t := &w.eventCounts
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.history.look(time.Now(), w.StepTime(), t)
+	t.history.addIfIdle(time.Now(), w.StepTime(), t)
 	if points {
 		history = t.history.after(ms)
 	}
@@ -227,21 +226,20 @@ func (w *Stats) Since(number uint64, points bool, ms int64) (events []event.Note
 const (
 	historyEvery = time.Second
 	historySize  = 600
-	historyCalm  = 3 // without a step for so many step times, a point is added all the same
+	historyCalm  = 3 // step times without a step, after which a point is added anyway
 )
 
-// A history holds the last points. Its methods are called with the mu of its counts
-// held.
+// A history holds the latest chart points. Callers of its methods hold eventCounts.mu.
 type history struct {
 	points  []event.Point
-	at      time.Time // of the last one; at first, of the first step
+	at      time.Time // time of the last point, or of the first step
 	steps   uint64    // since then
-	samples uint64    // counted at that time
+	samples uint64    // total at that time
 }
 
 // step is called after each step.
 func (h *history) step(now time.Time, t *eventCounts) {
-	if h.at.IsZero() { // what was before the first step is no pace
+	if h.at.IsZero() { // start-up time must not count toward the rate
 		h.at, h.samples = now, t.Samples
 		return
 	}
@@ -251,8 +249,8 @@ func (h *history) step(now time.Time, t *eventCounts) {
 	}
 }
 
-// look is called when a client asks, so that a pause in training shows as a point, too.
-func (h *history) look(now time.Time, pace time.Duration, t *eventCounts) {
+// addIfIdle is called when a client asks, so that a pause in training shows as a point, too.
+func (h *history) addIfIdle(now time.Time, pace time.Duration, t *eventCounts) {
 	if !h.at.IsZero() && now.Sub(h.at) >= max(historyEvery, historyCalm*pace) {
 		h.add(now, t)
 	}
@@ -292,7 +290,7 @@ func numbers(m map[string]float64) map[string]*float64 {
 // recentSize is how many events a peer remembers.
 const recentSize = 256
 
-// recentEvents are the last ones that pages list.
+// recentEvents are the latest events for the page.
 type recentEvents struct {
 	events []event.Note
 	number uint64
@@ -304,7 +302,7 @@ func (d *recentEvents) add(e event.Note) {
 	d.events = append(d.events[max(0, len(d.events)-recentSize+1):], e)
 }
 
-// after returns the events that follow the one of a number.
+// after returns the events with a sequence number above number.
 func (d *recentEvents) after(number uint64) []event.Note {
 	i, _ := slices.BinarySearchFunc(d.events, number+1, func(e event.Note, n uint64) int { return int(int64(e.Number) - int64(n)) })
 	return slices.Clone(d.events[i:])
@@ -325,13 +323,13 @@ func Logger(level, format string, out zapcore.WriteSyncer) *zap.Logger {
 	return zap.New(&locatedLogger{zapcore.NewCore(zapcore.NewJSONEncoder(enc), out, l), &atomic.Pointer[Stats]{}})
 }
 
-// locatedLogger is a core that adds to each line where this peer is.
+// locatedLogger is a zap core that adds the peer's ID, rank, view and step to each line.
 type locatedLogger struct {
 	zapcore.Core
-	watch *atomic.Pointer[Stats] // nil until there is one
+	watch *atomic.Pointer[Stats] // nil until Annotate
 }
 
-// Annotate lets a logger of Logger tell where this peer is.
+// Annotate makes a JSON logger from Logger add this peer's position to each line.
 func (w *Stats) Annotate(l *zap.Logger) {
 	if p, ok := l.Core().(*locatedLogger); ok {
 		p.watch.Store(w)

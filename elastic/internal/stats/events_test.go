@@ -80,10 +80,10 @@ func TestHistory(t *testing.T) {
 	if len(h.points) != 2 || math.Abs(h.points[1].Steps-10) > 0.01 || math.Abs(h.points[1].Samples-320) > 0.5 || h.points[1].Step != 20 {
 		t.Fatalf("%+v", h.points)
 	}
-	h.look(at(3.5), 100*time.Millisecond, tl) // five steps, and then nothing
-	h.look(at(3.7), 100*time.Millisecond, tl)
-	h.look(at(6), 100*time.Millisecond, tl)
-	h.look(at(12), 10*time.Second, tl) // a step may be under way
+	h.addIfIdle(at(3.5), 100*time.Millisecond, tl) // five steps, and then nothing
+	h.addIfIdle(at(3.7), 100*time.Millisecond, tl)
+	h.addIfIdle(at(6), 100*time.Millisecond, tl)
+	h.addIfIdle(at(12), 10*time.Second, tl) // a step may be under way
 	if len(h.points) != 4 || h.points[3].Steps != 0 || math.Abs(h.points[2].Steps-10./3) > 0.5 {
 		t.Errorf("%+v", h.points)
 	}

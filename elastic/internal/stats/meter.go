@@ -16,24 +16,10 @@ import (
 	"github.com/ringrun/ringrun/elastic/internal/trace"
 )
 
-// A Phase is what a peer does at the moment.
-type Phase string
-
-const (
-	Computing Phase = "computing"  // in the program's loop: forward and backward passes
-	Waiting   Phase = "waiting"    // for the group to agree, or for state
-	Reducing  Phase = "reducing"   // gradients travel
-	Applying  Phase = "applying"   // the solver changes the parameters
-	Reserve   Phase = "in reserve" // others have all processors, and this peer takes over when one is lost
-)
-
-const (
-	lapseTime = 750 * time.Millisecond // a process did not run if it gave no sign of life for so long…
-	lateTime  = 100 * time.Millisecond // …and one was overdue by so much
-)
-
-// A Meter knows in which phase a peer is and how long it has spent in each. Any
-// goroutine may read it.
+// A Meter measures how a peer spends its time. The training loop reports each change of phase and each
+// committed step. The Meter derives the time per phase, per step and per pass (one forward and backward
+// pass), for status pages and load balancing, and forwards the phases to the tracer and the black box.
+// It is safe for concurrent use.
 type Meter struct {
 	Trace *trace.Tracer
 
@@ -49,27 +35,43 @@ type Meter struct {
 	due   time.Time // when the next Look should come; zero: none will
 
 	computeTime computeTime
-	part        float64 // of the last step that this peer had
+	part        float64 // this peer's fraction of the last step's samples
 	gain        float64 // see event.Commit
 
 	box        *recorder.Recorder
 	computed   time.Duration   // spent[Computing] when the last step was committed
-	passes     []time.Duration // what a pass has taken in the last steps, newest last
+	passes     []time.Duration // time per pass in the last steps, newest last
 	reduced    time.Duration   // spent[Reducing] when the last step was committed
-	reduceTime float64         // seconds of that phase a step, a moving average
+	reduceTime float64         // seconds of Reducing per step, a moving average
 	counted    counted
 }
+
+// A Phase is the part of a step that a peer is in.
+type Phase string
+
+const (
+	Computing Phase = "computing"  // in the program's loop: forward and backward passes
+	Waiting   Phase = "waiting"    // for the group to agree, or for state
+	Reducing  Phase = "reducing"   // all-reduce of the gradients
+	Applying  Phase = "applying"   // the solver changes the parameters
+	Reserve   Phase = "in reserve" // idle for lack of processors; takes over when a peer is lost
+)
+
+const (
+	lapseTime = 750 * time.Millisecond // a gap between signs of life counts as a lapse if it is longer than this…
+	lateTime  = 100 * time.Millisecond // …and the next sign was overdue by this much
+)
 
 func newMeter(box *recorder.Recorder) *Meter {
 	return &Meter{box: box, now: Waiting, since: time.Now(), spent: map[Phase]time.Duration{}, Trace: trace.New()}
 }
 
-// Enter changes the phase and returns the one before.
+// Enter changes the phase and returns the previous one.
 func (m *Meter) Enter(p Phase) Phase {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	now := time.Now()
-	m.live(now)
+	m.markAlive(now)
 	was := m.now
 	m.spent[was] += now.Sub(m.since)
 	m.Trace.Tell(trace.Span{Track: trace.Phases, Name: string(was), Step: m.steps}, m.since, now)
@@ -78,21 +80,21 @@ func (m *Meter) Enter(p Phase) Phase {
 	return was
 }
 
-// Look is a sign of life for the black box. The next one is due after this time; 0: none is.
+// Look records a sign of life in the black box. The next one is due after the given time, never if 0.
 func (m *Meter) Look(after time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	now := time.Now()
-	m.live(now)
+	m.markAlive(now)
 	if m.due = now.Add(after); after == 0 {
 		m.due = time.Time{}
 	}
 	m.recordActivity()
 }
 
-// live notes a sign of life. If one was long overdue the process did not run, which goes into the black box.
-// It is called with m.mu held.
-func (m *Meter) live(now time.Time) {
+// markAlive notes a sign of life. If it is long overdue, the process did not run, which is recorded in
+// the black box as a lapse. The caller holds m.mu.
+func (m *Meter) markAlive(now time.Time) {
 	if !m.due.IsZero() && between(m.due, now) > lateTime {
 		if d := between(m.lived, now); d > lapseTime {
 			m.box.Hear(&event.Event{Kind: event.Lapse, Value: int64(d)})
@@ -104,21 +106,21 @@ func (m *Meter) live(now time.Time) {
 // between returns the time from a to b, including any time in which the host was suspended.
 func between(a, b time.Time) time.Duration { return max(b.Sub(a), b.Round(0).Sub(a.Round(0))) }
 
-// Inside notes what was done within a phase, since a time.
+// Inside traces a span nested in the current phase, from began until now.
 func (m *Meter) Inside(name string, began time.Time) {
 	if m.Trace.On() {
 		m.Trace.Tell(trace.Span{Track: trace.Inside, Name: name, Step: m.Committed()}, began, time.Now())
 	}
 }
 
-// paceWeight is the weight of the newest step in the moving averages. passesKept is over how many steps the
-// usual time of a pass is taken.
+// paceWeight is the weight of the newest step in the moving averages. passesKept is the number of steps
+// from which usualPass is computed.
 const (
 	paceWeight = 0.2
 	passesKept = 8
 )
 
-// committed notes the end of a step. It returns the time, and how many seconds the step took; 0: unknown.
+// committed records the end of a step. It returns the time, and the step's duration in seconds, 0 if unknown.
 func (m *Meter) committed(e *event.Event) (now time.Time, took float64) {
 	steps, passes := e.Steps, e.Passes
 	m.Enter(Computing)
@@ -142,7 +144,7 @@ func (m *Meter) committed(e *event.Event) (now time.Time, took float64) {
 	return m.since, took
 }
 
-// Wasted notes that so many passes were made for a step that the others have committed without them.
+// Wasted records passes that this peer computed for a step that the others committed without it.
 func (m *Meter) Wasted(passes float64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -160,32 +162,32 @@ func (m *Meter) addPasses(passes float64) {
 		m.passes = append(m.passes, time.Duration(float64(took)/passes))
 	}
 	if len(m.passes) >= passesKept/2 {
-		m.computeTime.add(took, passes, time.Duration(float64(usually(m.passes))*passes))
+		m.computeTime.add(took, passes, time.Duration(float64(usualPass(m.passes))*passes))
 	}
 }
 
-// usually returns the time of a pass without stalls. Up to two stalls in a row do not count, nor do stalls in
-// most steps; three long passes in a row mean that the peer has become slower.
-func usually(passes []time.Duration) time.Duration {
+// usualPass estimates the time of a pass without stalls: the lower quartile, which ignores even frequent
+// stalls, or the least of the last three, since three long passes in a row mean that the peer has slowed.
+func usualPass(passes []time.Duration) time.Duration {
 	return max(slices.Sorted(slices.Values(passes))[len(passes)/4], slices.Min(passes[len(passes)-3:]))
 }
 
-// A computeTime is what this peer has computed since the last call of worked.
+// A computeTime accumulates this peer's passes since the last call of takeComputeTime.
 type computeTime struct {
 	time   time.Duration
 	passes float64
-	lost   time.Duration // in steps that were much longer than usual
-	asked  time.Time
-	took   int64 // the last known mean time of a pass, in ns
+	lost   time.Duration // excess time of steps much longer than usual
+	asked  time.Time     // time of that call
+	took   int64         // the last known mean time of a pass, in ns
 }
 
-// longPause is by how much a step must be longer than usual to count as late. It is above the time for which
-// a control group's quota stops a process, within each 100 ms: that peer is slow, not late.
+// longPause is how much longer than usual a step must be to count as late. It exceeds the time for which
+// a cgroup's CPU quota suspends a process in each 100 ms period: such a peer is slow, not late.
 const longPause = 98 * time.Millisecond
 
-// add takes the time of a step's passes, and their usual time.
+// add adds a step whose passes took d, and usually take usual.
 func (w *computeTime) add(d time.Duration, passes float64, usual time.Duration) {
-	if late := d - usual; late > max(usual/2, longPause) { // it says nothing of how fast this peer is
+	if late := d - usual; late > max(usual/2, longPause) { // a stall says nothing about the peer's speed
 		w.lost += late
 		d = usual
 	}
@@ -193,12 +195,12 @@ func (w *computeTime) add(d time.Duration, passes float64, usual time.Duration) 
 	w.passes += passes
 }
 
-// MaxPassTime bounds what a pass is said to take, in ns: 9 minutes.
+// MaxPassTime is the largest pass time that a Speed can hold, in ns: 9 minutes.
 const MaxPassTime = 1<<39 - 1
 
-// worked returns the mean time of a full pass since the last call, in ns, or 0; and the time lost in late
-// steps, per mille.
-func (m *Meter) worked() (took int64, lost int) {
+// takeComputeTime returns the mean time of a full pass since the last call, in ns, or 0; and the per mille
+// of that interval lost in late steps.
+func (m *Meter) takeComputeTime() (took int64, lost int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	w, now := &m.computeTime, time.Now()
@@ -211,14 +213,14 @@ func (m *Meter) worked() (took int64, lost int) {
 	return took, lost
 }
 
-// TakePassTime returns the mean time of a pass since the last call of it or of Speed, in ns. If there was no
-// pass since, it returns the mean before that.
+// TakePassTime returns the mean time of a pass, in ns, since the last call of TakePassTime or Stats.Speed.
+// If there was no pass since, it returns the previous mean.
 func (m *Meter) TakePassTime() int64 {
-	m.worked()
+	m.takeComputeTime()
 	return int64(m.PassTime())
 }
 
-// PassTime returns what a pass of this peer has taken lately; 0: unknown.
+// PassTime returns the last computed mean time of a pass, or 0.
 func (m *Meter) PassTime() time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -232,14 +234,14 @@ func (m *Meter) Committed() uint64 {
 	return m.steps
 }
 
-// SetSteps sets that number after a state was loaded.
+// SetSteps sets the number of committed steps after a state was loaded.
 func (m *Meter) SetSteps(steps uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.steps, m.last, m.computed = steps, time.Time{}, m.spent[Computing]
 }
 
-// StepTime returns how long the last few steps took, 0 if there were none.
+// StepTime returns the moving average of the step time, or 0.
 func (m *Meter) StepTime() time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -256,7 +258,7 @@ func (m *Meter) Await(ctx context.Context, w *allreduce.Work) error {
 	return w.Wait(ctx)
 }
 
-// Count traces the bytes that have travelled in the last step.
+// Count traces the bytes sent and received in the last step, given the view's totals.
 func (m *Meter) Count(epoch uint64, now allreduce.Stats) {
 	if !m.Trace.On() {
 		return
@@ -271,22 +273,22 @@ func (m *Meter) Count(epoch uint64, now allreduce.Stats) {
 	m.Trace.Tell(trace.Span{Track: trace.Counts, Name: "bytes", Step: step, Epoch: epoch, Sent: now.Sent - was.Sent, Received: now.Received - was.Received}, at, at)
 }
 
-// counted is the bytes of a view up to the last Count.
+// counted holds a view's totals at the last call of Count.
 type counted struct {
 	allreduce.Stats
 	epoch uint64
 }
 
-// Activity returns what a heartbeat carries. It is also a sign of life for the black box.
+// Activity returns the current activity, for a heartbeat. It also counts as a sign of life.
 func (m *Meter) Activity() Activity {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.live(time.Now())
+	m.markAlive(time.Now())
 	m.recordActivity()
 	return m.activity()
 }
 
-// recordActivity notes in the black box what this peer does. It is called with m.mu held.
+// recordActivity writes the current activity to the black box. The caller holds m.mu.
 func (m *Meter) recordActivity() {
 	d := m.activity()
 	m.box.Pulse(blackbox.Gauge{Phase: string(d.Phase), Since: m.since.UnixNano(), Step: d.Step, Bucket: uint32(d.Bucket), Buckets: uint32(d.Buckets)})
@@ -298,18 +300,18 @@ func (m *Meter) activity() Activity {
 	return Activity{m.now, m.steps, begun, last}
 }
 
-// A Reading is what a meter says at one moment.
+// A Reading is a snapshot of a Meter.
 type Reading struct {
 	Activity
 	Since      time.Time
-	Spent      map[Phase]time.Duration // in all, until now
-	StepTime   float64                 // seconds a step
-	ReduceTime float64                 // seconds a step of reducing
-	Part       float64                 // of the last step that this peer had
-	Gain       float64                 // how many times as long it would have taken with even shares
+	Spent      map[Phase]time.Duration // total time in each phase
+	StepTime   float64                 // seconds per step
+	ReduceTime float64                 // seconds of Reducing per step
+	Part       float64                 // this peer's fraction of the last step's samples
+	Gain       float64                 // see event.Commit
 }
 
-// Read returns what the meter says now.
+// Read returns a snapshot of the meter.
 func (m *Meter) Read() Reading {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -319,8 +321,8 @@ func (m *Meter) Read() Reading {
 	return r
 }
 
-// An Activity is what a peer does at one moment, as far as others need to know when
-// they wait for it.
+// An Activity is a peer's progress within a step. Heartbeats carry it, so that peers know what a peer that
+// they wait for is doing.
 type Activity struct {
 	Phase   Phase
 	Step    uint64 // committed before
@@ -328,17 +330,17 @@ type Activity struct {
 	Buckets int    // in the step before; 0: unknown
 }
 
-// phaseCodes are the phases in the order in which a step has them.
+// phaseCodes numbers the phases for Word, in their order within a step.
 var phaseCodes = []Phase{"", Waiting, Computing, Reducing, Applying, Reserve}
 
-// Word packs what fits a heartbeat:
+// Word packs the activity into the 64 bits of a heartbeat:
 //
 //	+------+--------+---------+-------+
 //	| step | bucket | buckets | phase |
 //	+------+--------+---------+-------+
 //	  32     12       12        8       bits
 //
-// The step stands first, so that words grow; see ring.Pulse.
+// The step is in the highest bits, so that later words are larger; see ring.Pulse.
 func (d Activity) Word() uint64 {
 	code := max(slices.Index(phaseCodes, d.Phase), 0)
 	return d.Step&(1<<32-1)<<32 | uint64(min(d.Bucket, 1<<12-1))<<20 | uint64(min(d.Buckets, 1<<12-1))<<8 | uint64(code)
@@ -353,7 +355,7 @@ func ParseActivity(word uint64) Activity {
 	return d
 }
 
-// String is "computing, step 17, last bucket 3 of 7".
+// String returns a text such as "computing, step 17, last bucket 3 of 7".
 func (d Activity) String() string {
 	parts := []string{string(d.Phase), fmt.Sprintf("step %d", d.Step), d.Progress()}
 	if d.Phase == "" {
@@ -362,8 +364,7 @@ func (d Activity) String() string {
 	return strings.TrimSuffix(strings.Join(parts, ", "), ", ")
 }
 
-// Progress is how far the step has come: "last bucket 3 of 7", or "" if nothing is
-// to be said.
+// Progress returns a text such as "last bucket 3 of 7", or "" if no buckets are known.
 func (d Activity) Progress() string {
 	switch {
 	case d.Buckets > 0 && d.Bucket == 0:

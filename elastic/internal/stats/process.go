@@ -12,20 +12,22 @@ import (
 	"github.com/prometheus/procfs"
 )
 
-// counters are what the system has counted for this process since it began.
+// Diagnosis of why this process is slow: paging, a cgroup CPU limit, a hypervisor, other load, or blocking.
+// It compares two readings of the kernel's counters. Stats.Speed and Stats.Why report the result.
+
+// counters are one reading of the kernel's cumulative counters for this process and its host.
 type counters struct {
 	at        time.Time
-	faults    uint64        // page faults that had to wait for a disk
-	ran       time.Duration // all threads together
-	queued    time.Duration // ready to run, without a processor; likewise
+	faults    uint64        // major page faults
+	ran       time.Duration // CPU time of all threads
+	queued    time.Duration // time in the run queue, of all threads
 	throttled time.Duration // by the limit of the cgroup
-	stolen    float64       // share of the host's time since it started, taken by its hypervisor…
-	total     float64       // …of so many ticks
+	stolen    float64       // the host's CPU time taken by its hypervisor
+	total     float64       // the host's total CPU time
 	computing time.Duration // in the phase Computing
 }
 
-// readCounters reads them from the file systems proc and sys below root. What cannot be read, as on other
-// systems than Linux, is 0.
+// readCounters reads proc and sys under root. Counters that cannot be read, as outside Linux, are 0.
 func readCounters(root string) counters {
 	c := counters{at: time.Now()}
 	fs, err := procfs.NewFS(filepath.Join(root, "proc"))
@@ -58,30 +60,30 @@ func readCounters(root string) counters {
 	return c
 }
 
-// processStats finds out why this process is slow, from the system's counters. It reads them when it is
-// asked, and otherwise seldom. Any goroutine may use it.
+// processStats keeps recent readings of the counters. It reads them when a reason is requested, and rarely
+// otherwise. It is safe for concurrent use.
 type processStats struct {
 	now       func() time.Time
 	read      func() counters
 	computing func() time.Duration // nil: unknown
 
-	mu    sync.Mutex
-	looks []counters // oldest first
+	mu       sync.Mutex
+	readings []counters // oldest first
 }
 
 const (
-	lookEvery  = 500 * time.Millisecond // while it is being asked
-	looksKept  = 5
-	lookSeldom = 10 * time.Second // so that there is something to compare with
+	sampleEvery  = 500 * time.Millisecond // least interval while reasons are requested
+	samplesKept  = 5
+	sampleSeldom = 10 * time.Second // interval otherwise, to have a baseline
 )
 
-// look reads the counters unless that was done within the time after. It drops old readings once there are
-// two newer ones.
-func (v *processStats) look(after time.Duration) {
+// sample reads the counters, unless the last reading is younger than after. It drops old readings, but
+// keeps at least two.
+func (v *processStats) sample(after time.Duration) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	n := len(v.looks)
-	if n > 0 && v.now().Sub(v.looks[n-1].at) < after {
+	n := len(v.readings)
+	if n > 0 && v.now().Sub(v.readings[n-1].at) < after {
 		return
 	}
 	c := v.read()
@@ -89,32 +91,32 @@ func (v *processStats) look(after time.Duration) {
 		c.computing = v.computing()
 	}
 	old := 0
-	for old < n-1 && c.at.Sub(v.looks[old].at) >= looksKept*lookEvery {
+	for old < n-1 && c.at.Sub(v.readings[old].at) >= samplesKept*sampleEvery {
 		old++
 	}
-	v.looks = append(v.looks[old:], c)
+	v.readings = append(v.readings[old:], c)
 }
 
 // A cause is the likely reason why a peer is slow.
 type cause uint8
 
 const (
-	unknown   cause = iota // its clock rate, its disk or its network: the process is not told
-	paging                 // amount: faults a second
+	unknown   cause = iota // e.g. clock rate, disk or network, which no counter shows
+	paging                 // amount: faults per second
 	throttled              // amount: percent, by the limit of its cgroup
 	stolen                 // amount: percent of the host
-	contended              // amount: percent of the time in which it could run
+	contended              // amount: percent of its runnable time spent queued
 	blocked                // amount: percent of the computing time in which no thread could run
 )
 
-// Smaller amounts do not slow a peer down much.
+// Thresholds below which a cause is not reported.
 const (
 	pagingFrom = 50 // faults/s
 	shareFrom  = 10 // percent
-	starveFrom = 30 // percent: programs wait a little here and there
+	starveFrom = 30 // percent, for blocked: every program waits a little
 )
 
-// mostAmount is what a Speed has room for: more page faults are as bad.
+// mostAmount is the largest amount that Speed.Word can hold.
 const mostAmount = 1<<11 - 1
 
 // A reason is a cause with its amount.
@@ -139,19 +141,19 @@ func (r reason) String() string {
 	return "cause unknown: a slower or throttled processor, or more work"
 }
 
-// reason says what slows this process down lately, the gravest cause first.
+// reason returns the most serious recent cause of slowness.
 func (v *processStats) reason() reason {
-	v.look(lookEvery)
+	v.sample(sampleEvery)
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if len(v.looks) < 2 {
+	if len(v.readings) < 2 {
 		return reason{}
 	}
-	return since(v.looks[0], v.looks[len(v.looks)-1])
+	return reasonBetween(v.readings[0], v.readings[len(v.readings)-1])
 }
 
-// since returns the gravest cause that two readings show.
-func since(a, b counters) reason {
+// reasonBetween returns the most serious cause between an earlier reading a and a later one b.
+func reasonBetween(a, b counters) reason {
 	took := b.at.Sub(a.at)
 	percent := func(part, whole float64) uint32 {
 		if whole <= 0 || part <= 0 {
@@ -165,7 +167,7 @@ func since(a, b counters) reason {
 	}
 	queued, ran, stopped := (b.queued - a.queued).Seconds(), (b.ran - a.ran).Seconds(), (b.throttled - a.throttled).Seconds()
 	computing, idle := (b.computing - a.computing).Seconds(), 0.0
-	if ran > 0 { // else it is not told
+	if ran > 0 { // otherwise the kernel has no schedstat
 		idle = computing - ran - queued - stopped
 	}
 	starving := percent(idle, computing)

@@ -37,12 +37,12 @@ func TestCause(t *testing.T) {
 		{"is not told what it runs", counters{computing: 2 * s}, reason{}, "cause unknown"},
 	} {
 		tt.then.at = at.Add(2 * s)
-		got := since(counters{at: at}, tt.then)
+		got := reasonBetween(counters{at: at}, tt.then)
 		if got != tt.want || !strings.Contains(got.String(), tt.text) {
 			t.Errorf("a peer that %s: %+v, %q; want %+v, %q", tt.name, got, got, tt.want, tt.text)
 		}
 	}
-	if got := since(counters{at: at, faults: 9, stolen: 9, total: 9}, counters{at: at}); got != (reason{}) {
+	if got := reasonBetween(counters{at: at, faults: 9, stolen: 9, total: 9}, counters{at: at}); got != (reason{}) {
 		t.Errorf("counters that begin anew: %+v", got)
 	}
 }
@@ -59,14 +59,14 @@ func TestOldCountersAreForgotten(t *testing.T) {
 		if got := v.reason(); got != (reason{paging, 2000}) || reads != 2 {
 			t.Errorf("after 40000 faults in 20 s: %+v, looked %d times", got, reads)
 		}
-		v.look(lookSeldom)
+		v.sample(sampleSeldom)
 	}
-	for range looksKept {
-		now = now.Add(lookEvery)
+	for range samplesKept {
+		now = now.Add(sampleEvery)
 		v.reason()
 	}
-	if got := v.reason(); got != (reason{}) || len(v.looks) > looksKept+1 {
-		t.Errorf("long after: %+v of %d looks", got, len(v.looks))
+	if got := v.reason(); got != (reason{}) || len(v.readings) > samplesKept+1 {
+		t.Errorf("long after: %+v of %d looks", got, len(v.readings))
 	}
 }
 

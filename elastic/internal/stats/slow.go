@@ -8,33 +8,37 @@ import (
 	"go.uber.org/zap"
 )
 
-// A peer is slow when its passes take slowFactor times the median of the other peers, for slowTime and
-// slowLooks exchanges of speeds. It has recovered when they take less than fineFactor times, for as long.
-// Each time that a peer is slow again, it must be so twice as long to be reported.
+// Detection of slow peers, for reporting only. The peers periodically exchange a Speed, and each passes the
+// result to CompareSpeed, which emits an event when a peer becomes slow or recovers.
+//
+// A peer is slow when its passes take slowFactor times the median of the other peers, for both slowTime and
+// slowExchanges exchanges. It has recovered when they take less than fineFactor times, for as long.
+// slowTime doubles after each of its recoveries, against flapping.
+
 const (
-	slowFactor = 1.3
-	fineFactor = 1.15
-	slowTime   = 2 * time.Second
-	slowLooks  = 5
-	slowPass   = 100 * time.Microsecond // shorter passes are not compared
-	mostTimes  = 7                      // it must last 4 minutes then
+	slowFactor    = 1.3
+	fineFactor    = 1.15
+	slowTime      = 2 * time.Second
+	slowExchanges = 5
+	slowPass      = 100 * time.Microsecond // shorter passes are not compared
+	mostTimes     = 7                      // most doublings of slowTime: 4 minutes
 )
 
-// A slowDetector compares how long passes take on all peers. It has no clock.
+// A slowDetector compares the pass times of all peers. The caller supplies the current time.
 type slowDetector struct {
 	peers map[string]*slowState
 }
 
-// A slowState is the judgement of one peer.
+// A slowState is the verdict on one peer.
 type slowState struct {
-	slow  bool
-	since time.Time // since when its passes contradict the judgement, else zero
-	looks int
-	times int // how often it has been slow
+	slow      bool
+	since     time.Time // since when its passes contradict the verdict, or zero
+	exchanges int       // exchanges since then
+	times     int       // how often it has recovered
 }
 
 // update takes the time of a pass on each peer, 0 if unknown. It returns how many times slower than the
-// others each peer is, and the ranks whose judgement has changed.
+// others each peer is, and the ranks whose verdict has changed.
 func (p *slowDetector) update(now time.Time, ids []string, passes []time.Duration) (factors []float64, changed []int) {
 	old := p.peers
 	p.peers = make(map[string]*slowState, len(ids))
@@ -50,7 +54,7 @@ func (p *slowDetector) update(now time.Time, ids []string, passes []time.Duratio
 		if passes[i] <= 0 || len(known) < 2 {
 			continue
 		}
-		others := typical(known, passes[i])
+		others := medianOfOthers(known, passes[i])
 		if others < slowPass {
 			continue
 		}
@@ -62,16 +66,16 @@ func (p *slowDetector) update(now time.Time, ids []string, passes []time.Duratio
 	return factors, changed
 }
 
-// update reports whether the judgement changes.
+// update reports whether the verdict changes.
 func (q *slowState) update(now time.Time, factor float64) bool {
 	if q.slow && factor >= fineFactor || !q.slow && factor <= slowFactor {
-		q.since, q.looks = time.Time{}, 0
+		q.since, q.exchanges = time.Time{}, 0
 		return false
 	}
 	if q.since.IsZero() {
 		q.since = now
 	}
-	if q.looks++; q.looks < slowLooks || now.Sub(q.since) < slowTime<<min(q.times, mostTimes) {
+	if q.exchanges++; q.exchanges < slowExchanges || now.Sub(q.since) < slowTime<<min(q.times, mostTimes) {
 		return false
 	}
 	*q = slowState{slow: !q.slow, times: q.times}
@@ -81,8 +85,8 @@ func (q *slowState) update(now time.Time, factor float64) bool {
 	return true
 }
 
-// typical is the median of the others, for one of the sorted passes.
-func typical(sorted []time.Duration, own time.Duration) time.Duration {
+// medianOfOthers returns the median of sorted without its element own.
+func medianOfOthers(sorted []time.Duration, own time.Duration) time.Duration {
 	middle := (len(sorted) - 2) / 2
 	if at, _ := slices.BinarySearch(sorted, own); at <= middle {
 		middle++
@@ -92,24 +96,24 @@ func typical(sorted []time.Duration, own time.Duration) time.Duration {
 
 // A Speed is what a peer reports about its speed.
 type Speed struct {
-	Pass int64 // ns that a full pass has taken lately, on average; 0: there was none
-	Lost int   // per mille of the time, in steps that took much longer than they usually do
-	Busy bool  // other processes want the processors of its host
+	Pass int64 // recent mean time of a full pass, in ns; 0 if there was none
+	Lost int   // per mille of the time lost in unusually long steps
+	Busy bool  // other processes compete for the host's processors
 	why  reason
 }
 
-// Speed returns this peer's speed since the last call. It and CompareSpeed are for the goroutine that trains.
+// Speed returns this peer's speed since the last call. Speed and CompareSpeed belong to the training goroutine.
 func (w *Stats) Speed() (s Speed) {
-	s.Pass, s.Lost = w.worked()
-	if q := w.slowDetector.peers[w.position.Load().id]; q != nil && (q.slow || q.looks > 0) { // or is about to be called so
+	s.Pass, s.Lost = w.takeComputeTime()
+	if q := w.slowDetector.peers[w.position.Load().id]; q != nil && (q.slow || q.exchanges > 0) { // slow, or about to be
 		s.why = w.processStats.reason()
 	} else {
-		w.processStats.look(lookSeldom)
+		w.processStats.sample(sampleSeldom)
 	}
 	return s
 }
 
-// Word packs it:
+// Word packs the speed into 64 bits:
 //
 //	+------+------+------+-------+--------+
 //	| busy | pass | lost | cause | amount |
@@ -138,18 +142,18 @@ func (w *Stats) CompareSpeed(peers []string, known []int64, speeds []Speed) {
 	factors, changed := w.slowDetector.update(time.Now(), peers, passes)
 	var slow []event.SlowPeer
 	for r, id := range peers {
-		if w.slowDetector.peers[id].slow && factors[r] > 1 { // else it is about to be called slow no longer
+		if w.slowDetector.peers[id].slow && factors[r] > 1 { // otherwise it is about to recover
 			slow = append(slow, event.SlowPeer{ID: id, Factor: factors[r], Cause: speeds[r].why.String()})
 		}
 	}
 	w.slow.Store(&slow)
 	for _, r := range changed {
-		w.tellSlow(event.SlowPeer{ID: peers[r], Factor: factors[r], Cause: speeds[r].why.String()}, w.slowDetector.peers[peers[r]].slow)
+		w.reportSlow(event.SlowPeer{ID: peers[r], Factor: factors[r], Cause: speeds[r].why.String()}, w.slowDetector.peers[peers[r]].slow)
 	}
 }
 
-// tellSlow emits the change on every peer, and logs it on rank 0 and on the slow peer.
-func (w *Stats) tellSlow(s event.SlowPeer, slow bool) {
+// reportSlow emits the change on every peer, and logs it on rank 0 and on the slow peer.
+func (w *Stats) reportSlow(s event.SlowPeer, slow bool) {
 	what, kind := "a peer is slow", event.Slow
 	if !slow {
 		what, kind, s.Cause = "a peer is no longer slow", event.Recovered, ""
@@ -167,7 +171,7 @@ func (w *Stats) tellSlow(s event.SlowPeer, slow bool) {
 // Slow returns the peers that are slow now.
 func (w *Stats) Slow() []event.SlowPeer { return *w.slow.Load() }
 
-// Why says what may slow this peer down, "" if nothing is known to.
+// Why returns what may be slowing this peer down, or "" if no cause is known.
 func (w *Stats) Why() string {
 	if why := w.processStats.reason(); why.cause != unknown {
 		return why.String()

@@ -60,9 +60,9 @@ func TestSlowPeers(t *testing.T) {
 // Seldom exchanged reports are not enough of them after two seconds.
 func TestSlowNeedsLooks(t *testing.T) {
 	p, at := &slowDetector{}, time.Unix(1000, 0)
-	for look := 1; look <= slowLooks; look++ {
+	for look := 1; look <= slowExchanges; look++ {
 		_, changed := p.update(at, []string{"a", "b"}, []time.Duration{time.Second, 3 * time.Second})
-		if found := len(changed) > 0; found != (look == slowLooks) {
+		if found := len(changed) > 0; found != (look == slowExchanges) {
 			t.Errorf("look %d: changed %v", look, changed)
 		}
 		at = at.Add(slowTime)

@@ -8,22 +8,23 @@ import (
 	"io"
 )
 
-// A Span is one interval of a peer's time; elastic.Span says what the fields are. This file has its encoding
-// in the answer to GET /trace.
+// The wire format of GET /trace, a sequence of spans: AppendTo encodes one, and a Reader decodes them.
+
+// A Span is one timed activity of a peer; see elastic.Span for its fields.
 type Span struct {
 	Track             Track
 	Name              string
 	Begin, End        int64
 	Step, Epoch, Lost uint64
 
-	Seq, Bytes uint64 // these are of a collective
+	Seq, Bytes uint64 // only on the track Collectives
 	Algorithm  string
 	Failed     bool
 
-	Sent, Received uint64 // and these of a count
+	Sent, Received uint64 // only on the track Counts
 }
 
-// A Track is an elastic.Track.
+// A Track is the category of a span; see elastic.Track.
 type Track uint8
 
 const (
@@ -40,7 +41,7 @@ const Type = "application/vnd.ringrun.spans; version=2"
 // maxText bounds the names in a Span.
 const maxText = 256
 
-// AppendTo appends the encoded span: the track, then varints, and names with their length before them.
+// AppendTo appends the encoded span: the track byte, then varints and length-prefixed strings.
 func (s Span) AppendTo(b []byte) []byte {
 	failed := uint64(0)
 	if s.Failed {
@@ -70,10 +71,10 @@ func appendText(b []byte, s string) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
-// ErrSpan reports bytes that are no spans.
+// ErrSpan is returned for malformed input.
 var ErrSpan = errors.New("elastic: not a span")
 
-// A Reader reads what Serve sends.
+// A Reader decodes the stream that Tracer.Serve sends.
 type Reader struct {
 	r     *bufio.Reader
 	texts map[string]string // interns the names
@@ -131,7 +132,7 @@ func (r *Reader) number() uint64 {
 	return 0
 }
 
-// maxTexts is how many different names are kept.
+// maxTexts limits the number of interned names.
 const maxTexts = 4096
 
 func (r *Reader) text() string {

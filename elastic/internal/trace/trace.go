@@ -1,5 +1,5 @@
-// Package trace records on what a peer spends its time, as spans, and streams them to ringrun trace. It
-// costs next to nothing while no client reads them.
+// Package trace records how a peer spends its time, as spans (phases of a step, collectives, view changes),
+// and streams them over HTTP to "ringrun trace". It costs almost nothing while no client reads them.
 package trace
 
 import (
@@ -15,37 +15,37 @@ import (
 )
 
 const (
-	watcherSpans = 32 << 10               // that are buffered for a slow reader
-	watcherWait  = 30 * time.Second       // for a reader of what Record has recorded
-	flushTime    = 250 * time.Millisecond // how often spans are sent: each time takes a processor from the program
-	lastFlush    = 500 * time.Millisecond // for readers to take the last spans
+	watcherSpans = 32 << 10               // buffer size for one reader
+	watcherWait  = 30 * time.Second       // how long Record waits for the first reader
+	flushTime    = 250 * time.Millisecond // send interval: each send takes CPU time from training
+	lastFlush    = 500 * time.Millisecond // how long End waits for readers
 )
 
-// A Tracer passes spans on to its readers. Without any, a span costs one atomic load.
+// A Tracer buffers spans for each of its readers. Without readers, a span costs one atomic load.
 type Tracer struct {
 	on      atomic.Bool  // there are watchers
 	base    time.Time    // times count from here on the monotonic clock, so they do not jump
 	begun   atomic.Int32 // all-reduces in this step
-	aside   atomic.Bool  // the all-reduce that begins now is none of the step's buckets
+	aside   atomic.Bool  // the all-reduce now starting is not a gradient bucket
 	buckets atomic.Int32 // all-reduces in the last step
 
 	mu       sync.Mutex
 	watchers []*watcher
-	first    *watcher      // has recorded from the start, and waits for a reader
+	first    *watcher      // buffers from the start, until the first reader takes it over
 	ended    chan struct{} // closed when no span will follow
 	readers  sync.WaitGroup
 }
 
-// A watcher keeps the spans that its reader has not taken yet.
+// A watcher buffers the spans that one reader has not been sent yet.
 type watcher struct {
-	spans []mark
+	spans []bufferedSpan
 	lost  uint64
 }
 
-// A mark is a buffered span. A bucket's name is formatted only when it is sent, off the hot path.
-type mark struct {
+// A bufferedSpan is a span in a watcher. A bucket's name is formatted only when it is sent, off the hot path.
+type bufferedSpan struct {
 	Span
-	bucket int // 0: the span has its name
+	bucket int // from 1; 0: not a bucket
 }
 
 // New returns a Tracer without readers.
@@ -93,16 +93,16 @@ func (t *Tracer) unwatch(w *watcher) {
 // On reports whether spans are recorded.
 func (t *Tracer) On() bool { return t.on.Load() }
 
-// Aside encloses the start of an all-reduce that is none of the step's buckets.
+// Aside is set to true around the start of an all-reduce that is not one of the step's gradient buckets.
 func (t *Tracer) Aside(on bool) { t.aside.Store(on) }
 
 // Buckets returns how many all-reduces have begun in this step, and in the last one.
 func (t *Tracer) Buckets() (begun, last int) { return int(t.begun.Load()), int(t.buckets.Load()) }
 
-// Stamp is the time by the clock of this peer.
+// Stamp converts a time to Unix nanoseconds, using the monotonic clock.
 func (t *Tracer) Stamp(at time.Time) int64 { return t.base.UnixNano() + int64(at.Sub(t.base)) }
 
-// Tell passes on a span. It does not wait.
+// Tell adds a span to each reader's buffer. It never waits for a reader: a full buffer drops the span.
 func (t *Tracer) Tell(s Span, begin, end time.Time) { t.tellOf(0, s, begin, end) }
 
 func (t *Tracer) tellOf(bucket int, s Span, begin, end time.Time) {
@@ -118,12 +118,12 @@ func (t *Tracer) tellOf(bucket int, s Span, begin, end time.Time) {
 			continue
 		}
 		s.Lost, w.lost = w.lost, 0
-		w.spans = append(w.spans, mark{s, bucket})
+		w.spans = append(w.spans, bufferedSpan{s, bucket})
 	}
 }
 
-// Of returns the hooks for the communicator of a view. All-reduces are counted even without readers. A tag
-// is the number of the bucket, from 1 on, shifted left, with the lowest bit set if the collective is traced.
+// Of returns the trace hooks for the communicator of a view. They count all-reduces even without readers.
+// A tag is bucket<<1 | 1, with buckets counted from 1, or 0 if the collective is not traced.
 func (t *Tracer) Of(epoch uint64, step func() uint64) *allreduce.Trace {
 	return &allreduce.Trace{
 		Begins: func(kind string) (tag uint64) {
@@ -144,7 +144,7 @@ func (t *Tracer) Of(epoch uint64, step func() uint64) *allreduce.Trace {
 	}
 }
 
-// Step begins to count buckets anew; done says whether the step was committed.
+// Step resets the bucket count at the end of a step; done says whether the step was committed.
 func (t *Tracer) Step(done bool) {
 	n := t.begun.Swap(0)
 	if done {
@@ -152,9 +152,9 @@ func (t *Tracer) Step(done bool) {
 	}
 }
 
-// End lets readers take the last spans.
+// End marks the end of the trace, and waits up to lastFlush for readers to finish.
 func (t *Tracer) End() {
-	t.mu.Lock() // against enter
+	t.mu.Lock() // excludes enter
 	close(t.ended)
 	t.mu.Unlock()
 	gone := make(chan struct{})
@@ -168,7 +168,7 @@ func (t *Tracer) End() {
 	}
 }
 
-// Await calls tell when the peer ends, unless ctx ends first. End waits for it, as for a reader.
+// Await calls tell when End is called, unless ctx ends first. End waits for it, as for a reader.
 func (t *Tracer) Await(ctx context.Context, tell func()) {
 	if !t.enter() {
 		return
@@ -181,7 +181,7 @@ func (t *Tracer) Await(ctx context.Context, tell func()) {
 	}
 }
 
-// enter counts a reader, unless no span will follow.
+// enter registers a reader. It returns false after End.
 func (t *Tracer) enter() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -194,8 +194,8 @@ func (t *Tracer) enter() bool {
 	}
 }
 
-// Serve sends every span that ends, as long as the client reads. It returns false if no span
-// will follow.
+// Serve streams spans to a client until it disconnects or End is called. If End was called before,
+// it writes nothing and returns false.
 func (t *Tracer) Serve(ctx context.Context, to http.ResponseWriter) bool {
 	if !t.enter() {
 		return false
@@ -207,11 +207,11 @@ func (t *Tracer) Serve(ctx context.Context, to http.ResponseWriter) bool {
 	flow := http.NewResponseController(to)
 	tick := time.NewTicker(flushTime)
 	defer tick.Stop()
-	var spans []mark
+	var spans []bufferedSpan
 	var b []byte
 	for last := false; ; {
 		t.mu.Lock()
-		spans, w.spans = w.spans, spans[:0] // memory to use again
+		spans, w.spans = w.spans, spans[:0] // swap the two buffers
 		t.mu.Unlock()
 		b = b[:0]
 		for _, m := range spans {

@@ -1,4 +1,4 @@
-// Package webtest looks at pages with a real browser, in tests.
+// Package webtest drives a headless Chromium over the DevTools protocol, to test the page of package web.
 package webtest
 
 import (
@@ -14,25 +14,25 @@ import (
 	"time"
 )
 
-// ShotsEnv names the variable with the folder in which Shot keeps pictures.
+// ShotsEnv is the environment variable that names the folder for screenshots.
 const ShotsEnv = "RINGRUN_TEST_SHOTS"
 
-const patience = 2 * time.Minute // for anything; after that the browser is taken to hang
+const timeout = 2 * time.Minute // timeout of every operation
 
-// A Browser is one window of a headless Chromium of its own.
+// A Browser is a headless Chromium process with one tab. Its methods fail the test on error.
 type Browser struct {
 	t       testing.TB
 	pipe    *pipe
-	console chan complaint
-	loaded  chan struct{} // a page is complete
+	console chan consoleLine
+	loaded  chan struct{} // signals each page load
 	marks   int
 }
 
-// A complaint is a line on the browser's console, of any kind.
-type complaint struct{ kind, text string }
+// A consoleLine is a message on the browser's console.
+type consoleLine struct{ kind, text string }
 
-// Open starts a Chromium, or skips the test: where there is none, and with -short.
-// When the test ends, the browser does, and must have had nothing to complain about.
+// Open starts a Chromium, or skips the test if none is installed or with -short. At the end of the test
+// it closes the browser, and fails the test if there are Complaints.
 func Open(t testing.TB) *Browser {
 	t.Helper()
 	if testing.Short() {
@@ -42,7 +42,7 @@ func Open(t testing.TB) *Browser {
 	if exe == "" {
 		t.Skip("no Chromium is installed: the page is not tried in a browser")
 	}
-	b := &Browser{t: t, console: make(chan complaint, 1000), loaded: make(chan struct{}, 100)}
+	b := &Browser{t: t, console: make(chan consoleLine, 1000), loaded: make(chan struct{}, 100)}
 	cmd := exec.Command(exe, "--headless", "--remote-debugging-pipe", "--no-sandbox", "--disable-gpu", "--user-data-dir="+t.TempDir(),
 		"--window-size=1400,1000", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync",
 		"--disable-extensions", "--disable-quic", "--disable-dev-shm-usage", "--disable-background-timer-throttling", "--hide-scrollbars", "about:blank")
@@ -51,11 +51,11 @@ func Open(t testing.TB) *Browser {
 		t.Fatalf("browser: %v", err)
 	}
 	t.Cleanup(func() {
-		gone := time.AfterFunc(patience, func() { _ = cmd.Process.Kill() })
+		gone := time.AfterFunc(timeout, func() { _ = cmd.Process.Kill() })
 		b.pipe.session = ""
-		_ = b.pipe.do("Browser.close", nil, nil) // it may be gone before it answers
+		_ = b.pipe.do("Browser.close", nil, nil) // it may exit before it answers
 		b.pipe.to.Close()
-		_ = cmd.Wait() // its status says nothing of the page
+		_ = cmd.Wait() // the exit status is irrelevant
 		gone.Stop()
 	})
 	b.attach()
@@ -82,7 +82,7 @@ func (b *Browser) attach() {
 	}
 }
 
-// onEvent takes an event of the browser.
+// onEvent forwards page loads and console messages to their channels.
 func (b *Browser) onEvent(m message) {
 	var p struct {
 		Type string `json:"type"`
@@ -102,9 +102,9 @@ func (b *Browser) onEvent(m message) {
 	case "Page.loadEventFired":
 		b.loaded <- struct{}{}
 	case "Runtime.exceptionThrown":
-		b.console <- complaint{"error", string(p.ExceptionDetails)}
+		b.console <- consoleLine{"error", string(p.ExceptionDetails)}
 	case "Log.entryAdded":
-		b.console <- complaint{p.Entry.Level, p.Entry.Text + " " + p.Entry.URL}
+		b.console <- consoleLine{p.Entry.Level, p.Entry.Text + " " + p.Entry.URL}
 	case "Runtime.consoleAPICalled":
 		var words []string
 		for _, a := range p.Args {
@@ -113,7 +113,7 @@ func (b *Browser) onEvent(m message) {
 			}
 			words = append(words, fmt.Sprint(a.Value))
 		}
-		b.console <- complaint{p.Type, strings.Join(words, " ")}
+		b.console <- consoleLine{p.Type, strings.Join(words, " ")}
 	}
 }
 
@@ -126,14 +126,15 @@ func find() string {
 	return ""
 }
 
-// Complaints returns what the browser complained about since the last call.
+// Complaints returns the console's errors and warnings since the last call. It logs a marker and reads up
+// to it, so that it misses none in flight.
 func (b *Browser) Complaints() []string {
 	b.t.Helper()
 	b.marks++
 	mark := fmt.Sprintf("mark %d", b.marks)
 	b.Eval(fmt.Sprintf("console.log(%q) || true", mark))
 	var all []string
-	for late := time.After(patience); ; {
+	for late := time.After(timeout); ; {
 		select {
 		case m := <-b.console:
 			switch {
@@ -143,12 +144,12 @@ func (b *Browser) Complaints() []string {
 				all = append(all, m.text)
 			}
 		case <-late:
-			b.t.Fatalf("the console of the browser says nothing for %v", patience)
+			b.t.Fatalf("the console of the browser says nothing for %v", timeout)
 		}
 	}
 }
 
-// Go opens a page.
+// Go navigates to url and waits until the page has loaded.
 func (b *Browser) Go(url string) {
 	b.t.Helper()
 	for len(b.loaded) > 0 {
@@ -163,12 +164,12 @@ func (b *Browser) Go(url string) {
 	}
 	select {
 	case <-b.loaded:
-	case <-time.After(patience):
-		b.t.Fatalf("browser: %s is not complete within %v", url, patience)
+	case <-time.After(timeout):
+		b.t.Fatalf("browser: %s is not complete within %v", url, timeout)
 	}
 }
 
-// Click clicks what a CSS selector finds.
+// Click clicks the first element that matches a CSS selector.
 func (b *Browser) Click(selector string) {
 	b.t.Helper()
 	var at []float64
@@ -183,14 +184,14 @@ func (b *Browser) Click(selector string) {
 	}
 }
 
-// Eval returns whether a JavaScript expression is true.
+// Eval reports whether a JavaScript expression is true.
 func (b *Browser) Eval(expression string) (is bool) {
 	b.t.Helper()
 	b.eval(expression, &is)
 	return is
 }
 
-// Text returns what the page says.
+// Text returns the visible text of the page.
 func (b *Browser) Text() (text string) {
 	b.t.Helper()
 	b.eval("document.body.innerText", &text)
@@ -214,13 +215,12 @@ func (b *Browser) eval(expression string, value any) {
 	}
 }
 
-// Until waits until a JavaScript expression is true, and returns how long that
-// took.
+// Until waits until a JavaScript expression is true, and returns how long that took.
 func (b *Browser) Until(expression string) time.Duration {
 	b.t.Helper()
 	began := time.Now()
 	for look := time.Tick(20 * time.Millisecond); !b.Eval(expression); <-look {
-		if time.Since(began) > patience {
+		if time.Since(began) > timeout {
 			b.t.Fatalf("never true: %s; the page says\n%s", expression, b.Text())
 		}
 	}
@@ -234,7 +234,7 @@ func (b *Browser) Scheme(scheme string) {
 	b.do("Emulation.setEmulatedMedia", map[string]any{"features": wanted}, nil)
 }
 
-// Width makes the window as wide as that of a telephone, say; 0: as wide as it was.
+// Width sets the width of the viewport; 0 restores the default.
 func (b *Browser) Width(pixels int) {
 	b.t.Helper()
 	b.do("Emulation.setDeviceMetricsOverride", map[string]any{"width": pixels, "height": 0, "deviceScaleFactor": 1, "mobile": false}, nil)

@@ -9,15 +9,15 @@ import (
 	"time"
 )
 
-// A pipe speaks the DevTools protocol with the browser of a Browser, one command at a time. Commands have
-// a number, which their answers repeat; events have none.
+// A pipe is a Browser's DevTools protocol connection: NUL-terminated JSON messages over two OS pipes, one
+// command at a time. A reply repeats the ID of its command; events have no ID.
 type pipe struct {
 	to      *os.File
 	session string // the page that commands are for; "": the browser itself
-	last    int    // the number of the last command
+	last    int    // ID of the last command
 
 	answers chan message // closed when the browser has ended
-	err     error        // why; set before that
+	err     error        // why; set before answers is closed
 }
 
 type message struct {
@@ -31,8 +31,8 @@ type message struct {
 	} `json:"error,omitempty"`
 }
 
-// start runs a browser that takes commands from its file 3 and answers by file 4. It ends
-// when the pipe is closed.
+// start runs a browser that reads commands from file descriptor 3 and replies on 4. It exits when the
+// pipe is closed.
 func start(cmd *exec.Cmd, event func(message)) (*pipe, error) {
 	commands, to, err := os.Pipe()
 	if err != nil {
@@ -77,7 +77,7 @@ func (p *pipe) listen(from *os.File, event func(message)) {
 	}
 }
 
-// do sends a command, and reads its result if the caller wants it.
+// do sends a command, waits for the reply, and decodes it into result unless that is nil.
 func (p *pipe) do(method string, params map[string]any, result any) error {
 	args, err := json.Marshal(params)
 	if err != nil {
@@ -91,10 +91,10 @@ func (p *pipe) do(method string, params map[string]any, result any) error {
 	if err != nil {
 		return err
 	}
-	for late := time.After(patience); ; {
+	for late := time.After(timeout); ; {
 		select {
 		case <-late:
-			return fmt.Errorf("%s: no answer within %v", method, patience)
+			return fmt.Errorf("%s: no answer within %v", method, timeout)
 		case m, open := <-p.answers:
 			switch {
 			case !open:
