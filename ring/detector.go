@@ -9,13 +9,14 @@ import (
 	"time"
 )
 
-// watch is the goroutine of a ring that sends heartbeats, and breaks the ring when a peer falls
-// silent.
+// Failure detection: every ring runs one goroutine, watch, that sends heartbeats and breaks the ring
+// when a peer has been silent for too long. The timeout grows with the load of either host.
 //
-// Every peer sends heartbeats to the one before it, over the link that this one has dialed for the
-// first lane, where the ring itself always reads. So each peer is watched by one other, whatever
-// the size of the ring. On all other links nothing is sent until a reader has waited there for
-// long: then the peer is asked whether it is still there.
+// Each peer sends heartbeats to its predecessor, over the link that the predecessor dialed for the first
+// lane and always reads. So each peer is watched by one other, whatever the size of the ring. Other
+// links carry heartbeats on request: a peer that has waited there for long pings the other end.
+
+// watch checks all links once per tick, until the ring ends.
 func (r *Ring) watch() {
 	tick := time.NewTicker(r.tick())
 	defer tick.Stop()
@@ -37,8 +38,8 @@ func (r *Ring) watch() {
 	}
 }
 
-// measureLoad records how late a tick is. The load of this host is read only if it may matter:
-// when the tick is late, or a heartbeat.
+// measureLoad records how late a tick is. It reads the load of this host only if the tick or a
+// heartbeat is late.
 func (r *Ring) measureLoad(late time.Duration, ends []*endpoint) {
 	load := 0.0
 	if late > punctual || slices.ContainsFunc(ends, func(e *endpoint) bool { return e.detector.owed > 1 }) {
@@ -47,15 +48,15 @@ func (r *Ring) measureLoad(late time.Duration, ends []*endpoint) {
 	r.loadDelay.measureLoad(late, load)
 }
 
-// punctual is how late a tick may be on a machine that has nothing else to do.
+// punctual is how late a tick may be on an idle machine.
 const punctual = 5 * time.Millisecond
 
 func (r *Ring) tick() time.Duration { return r.silence / ticksPerSilence }
 
-// checkLink does what a tick means for one link.
+// checkLink handles a tick for one link: it sends a heartbeat or a ping, or breaks the ring.
 func (r *Ring) checkLink(e *endpoint) {
 	does := noAction
-	if !e.dialed || e.detector.beats { // on other links only the end that waits for data asks
+	if !e.dialed || e.detector.beats { // on other links only the end that waits for data pings
 		here, there := r.loadDelay.delay(), time.Duration(e.peerDelay.Load())
 		does = e.detector.look(e.progress.Load(), int(here/r.tick()), int(there/r.tick()))
 	}
@@ -65,8 +66,8 @@ func (r *Ring) checkLink(e *endpoint) {
 	case does == ask:
 		e.sendHeartbeat(opAnswer)
 	case e.beats && !e.detector.beats:
-		// The other end always listens, and would have to be stopped for minutes until
-		// the window is full: this does not wait, and needs no goroutine.
+		// The other end always reads, and would have to be stopped for minutes to fill
+		// the window. So Send does not block, and needs no goroutine.
 		if h, ok := e.heartbeat(0); ok {
 			e.link.Send(h, nil)
 			<-e.turn
@@ -76,12 +77,12 @@ func (r *Ring) checkLink(e *endpoint) {
 	}
 }
 
-// opAnswer in the Op of a heartbeat asks for another one.
+// opAnswer in the Op of a heartbeat makes it a ping: the receiver answers with a heartbeat.
 const opAnswer = 1
 
-// sendHeartbeat sends a heartbeat, unless somebody sends already: that is as good. The
-// frame may have to wait for the window, and the other links must not wait
-// with it. Errors are left to whoever reads from the link.
+// sendHeartbeat sends a heartbeat, unless another frame is being sent, which is a sign of life too.
+// It sends in a goroutine, so that a full window does not delay the other links. The reader of
+// the link reports errors.
 func (e *endpoint) sendHeartbeat(op uint8) {
 	if h, ok := e.heartbeat(op); ok {
 		e.ring.running.Go(func() {
@@ -91,7 +92,7 @@ func (e *endpoint) sendHeartbeat(op uint8) {
 	}
 }
 
-// heartbeat takes the turn if it is free, and returns what to send.
+// heartbeat takes the send lock if it is free, and returns the frame to send. The caller unlocks.
 func (e *endpoint) heartbeat(op uint8) (Header, bool) {
 	select {
 	case e.turn <- struct{}{}:
@@ -102,7 +103,7 @@ func (e *endpoint) heartbeat(op uint8) (Header, bool) {
 	return Header{Kind: Alive, Epoch: r.epoch, Op: op, Count: r.pulse.say(), Offset: uint64(r.loadDelay.delay())}, true
 }
 
-// onHeartbeat handles a heartbeat.
+// onHeartbeat records the pulse and the load delay of the peer, and answers a ping.
 func (e *endpoint) onHeartbeat(h Header) {
 	e.hear(h.Count)
 	e.peerDelay.Store(int64(min(h.Offset, uint64(time.Hour))))
@@ -113,40 +114,37 @@ func (e *endpoint) onHeartbeat(h Header) {
 
 const (
 	ticksPerSilence = 4
-	// longestWait is after how many ticks of waiting a peer is asked at the latest.
+	// longestWait is the most ticks that a reader waits before it pings the peer.
 	longestWait = 16 * ticksPerSilence
-	// mostGrace is the most that delays explain: then a peer is given up, however busy
-	// its machine or ours may be.
+	// mostGrace is the most ticks that are added to the timeout, however busy the hosts are.
 	mostGrace = 9 * ticksPerSilence
-	// delayMemory is for how many ticks a delay counts; after that half of it does.
+	// delayMemory is the half-life, in ticks, of a recorded delay.
 	delayMemory = 15 * ticksPerSilence
 )
 
 // A failureDetector decides when the peer at the other end of a link has been silent for too long.
-// It counts ticks of watch instead of reading a clock: a process that was itself stopped finds one
-// tick on waking, not the long time that has passed, and gives up nobody.
+// It counts ticks of watch instead of reading a clock: a process that was itself suspended sees one
+// tick when it resumes, not the long time that has passed, and so does not blame its peers.
 //
-//	nobody waits ──▶ nothing is owed ◀── a sign of life
-//	                        │
-//	  the peer sends heartbeats: at once; else it is asked, after a wait that doubles
-//	                        ▼
-//	          a sign of life is owed ──▶ for Silence and the grace: given up
+// While a goroutine waits on the link, a sign of life is due: at once if the peer sends heartbeats,
+// otherwise after a ping, which is sent after a wait that doubles with each answered ping. The peer
+// is given up when the sign of life is overdue by Config.Silence plus a grace period.
 //
-// The grace is what delays explain, the most of: twice the longest that a sign of life was late on
-// this link lately, its round trip, and what the load of either host makes likely.
+// The grace period is the largest of: twice the longest recent delay of a sign of life on this
+// link, twice its round trip, and the delay that the load of either host makes likely.
 type failureDetector struct {
-	beats bool // the peer sends a heartbeat every tick; else it is asked
-	far   int  // ticks that a question and its answer may take on the way
+	beats bool // the peer sends a heartbeat every tick; otherwise it is pinged
+	far   int  // ticks allowed for a ping and its answer to travel
 
-	progress uint32 // at the last tick
-	still    int    // ticks waited in vain
-	wait     int    // of them before the peer is asked
-	asked    bool
-	owed     int    // ticks for which a sign of life is due
-	late     int    // the longest that one was due lately, and came
-	age      int    // ticks since then
+	progress uint32 // endpoint.progress at the last tick
+	still    int    // ticks waited without progress
+	wait     int    // ticks without progress before the peer is pinged
+	asked    bool   // a ping is unanswered
+	owed     int    // ticks for which a sign of life has been due
+	late     int    // the longest recent delay, in ticks, of a sign of life that did arrive
+	age      int    // ticks since late was set
 	grace    int    // ticks
-	why      string // what explains the grace
+	why      string // the reason for the grace period, for the error message
 }
 
 type verdict int
@@ -157,8 +155,8 @@ const (
 	giveUp
 )
 
-// look handles a tick. It gets the link's progress, and how many ticks of delay the load of our
-// machine and of the peer's explains.
+// onTick advances the detector by one tick. It gets the link's progress counter, and the ticks of
+// delay that the load of this host and of the peer's explains.
 func (s *failureDetector) look(progress uint32, here, there int) verdict {
 	if s.age++; s.age >= delayMemory {
 		s.late, s.age = s.late/2, 0
@@ -183,13 +181,13 @@ func (s *failureDetector) look(progress uint32, here, there int) verdict {
 	switch {
 	case s.owed >= ticksPerSilence+s.grace:
 		return giveUp
-	case s.asked: // again: the question may have found somebody sending
+	case s.asked: // ping again: the last one may have been skipped because the link was busy
 		return ask
 	}
 	return noAction
 }
 
-// clear records that the peer has shown that it lives, or that nobody waits for it.
+// clear resets the detector after a sign of life, or when no goroutine waits for the peer.
 func (s *failureDetector) clear(waiting bool) {
 	if late := s.owed - 1; waiting && late > s.late {
 		s.late, s.age = late, 0
@@ -209,19 +207,19 @@ func (s *failureDetector) allowGrace(ticks int, why string) {
 }
 
 const (
-	// fairLoad is how many tasks for each processor delay nobody.
+	// fairLoad is the number of runnable tasks per processor that causes no delay.
 	fairLoad = 2
 	// delayPerTask is how late a heartbeat may be for each task beyond that: among 32
 	// peers on 2 processors it was 27 ms, now and then.
 	delayPerTask = 100 * time.Millisecond
 )
 
-// A loadDelay is how long the load of a machine may delay a peer that runs there. One
-// goroutine measures it, and all may ask.
+// A loadDelay estimates how long the load of a machine may delay a peer that runs there. One
+// goroutine updates it, and any may read it.
 type loadDelay struct{ now atomic.Int64 }
 
-// measureLoad records how late a tick of the watch is, and how many tasks there are for each
-// processor. What was measured before fades: load comes in bursts.
+// measureLoad updates the estimate from the lateness of a tick and the runnable tasks per
+// processor. The previous estimate decays slowly, because load comes in bursts.
 func (s *loadDelay) measureLoad(late time.Duration, load float64) {
 	now := max(2*late, time.Duration((load-fairLoad)*float64(delayPerTask)))
 	s.now.Store(max(int64(now), s.now.Load()*3/4))
@@ -229,13 +227,12 @@ func (s *loadDelay) measureLoad(late time.Duration, load float64) {
 
 func (s *loadDelay) delay() time.Duration { return time.Duration(s.now.Load()) }
 
-// patienceTick is from one look at the load to the next.
+// patienceTick is the interval at which WithPatience samples the load.
 const patienceTick = time.Second / ticksPerSilence
 
-// WithPatience returns a context that ends after a time, as context.WithTimeout does, but later
-// on a busy machine: each second there has as much more as a peer's sign of life may be late
-// for its load, nine seconds at most. Config.Load is such a load. stop ends it, and returns how
-// much was added; it is called once.
+// WithPatience is like context.WithTimeout, but extends the timeout on a busy machine: each second
+// is stretched by the delay that the load explains, at most by nine seconds. load is a function
+// like Config.Load. stop cancels the context and returns the time that was added; call it once.
 func WithPatience(ctx context.Context, d time.Duration, load func() float64) (patient context.Context, stop func() (added time.Duration)) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	ended := make(chan time.Duration, 1)
@@ -249,7 +246,7 @@ func WithPatience(ctx context.Context, d time.Duration, load func() float64) (pa
 	}
 }
 
-// waitUnderLoad returns when the time is over or ctx has ended.
+// waitUnderLoad returns when the stretched time has elapsed or ctx has ended.
 func waitUnderLoad(ctx context.Context, left time.Duration, load func() float64) (added time.Duration) {
 	var felt loadDelay
 	tick := time.NewTicker(min(patienceTick, left))
@@ -271,24 +268,23 @@ func waitUnderLoad(ctx context.Context, left time.Duration, load func() float64)
 	return added
 }
 
-// timerTicks is into how many ticks a runningTimer cuts its time.
+// timerTicks is the number of ticks into which a runningTimer divides its duration.
 const timerTicks = 5
 
-// A runningTimer counts time only while this process runs: as the watch does,
-// it counts its own ticks. A process that was stopped for long finds one of them on
-// waking, and has the rest of the time to do what it was about to do.
+// A runningTimer is a timer that advances only while this process runs: like watch, it counts
+// ticks. A process that was suspended for long sees one tick when it resumes, and still has the
+// rest of the time.
 type runningTimer struct {
-	over chan struct{} // closed at the end, unless stop came first
+	over chan struct{} // closed on expiry, unless stop came first
 
 	mu    sync.Mutex // guards what follows
-	left  int        // ticks; 0: over or stopped
+	left  int        // ticks; 0: expired or stopped
 	tick  time.Duration
 	timer *time.Timer
 	then  func()
 }
 
-// startTimer starts a runningTimer. At its end then is called, if there is one, in a goroutine
-// of its own.
+// startTimer starts a runningTimer. On expiry it calls then, if not nil, in a new goroutine.
 func startTimer(d time.Duration, then func()) *runningTimer {
 	s := &runningTimer{over: make(chan struct{}), left: timerTicks, tick: d / timerTicks, then: then}
 	s.mu.Lock()
@@ -297,7 +293,7 @@ func startTimer(d time.Duration, then func()) *runningTimer {
 	return s
 }
 
-// pass counts a tick.
+// onTick counts a tick, and fires the timer after the last one.
 func (s *runningTimer) pass() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -314,7 +310,6 @@ func (s *runningTimer) pass() {
 	}
 }
 
-// stop ends the timer before its time.
 func (s *runningTimer) stop() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -322,12 +317,12 @@ func (s *runningTimer) stop() {
 	s.left = 0
 }
 
-// A Pulse is what heartbeats carry: a word of 64 bits about what a peer does, which its neighbours
-// remember. When it falls silent, its last word is in the error. Words only grow: of those that
-// came over several links the largest is the newest.
+// A Pulse defines the status that heartbeats carry: a 64-bit word that describes what a peer is doing.
+// When a peer falls silent, the error includes its last status. The word must only grow, so that
+// of those that arrive over several links the largest is the newest.
 type Pulse struct {
-	Say  func() uint64       // the word of this peer; 0: nothing. It must not wait.
-	Read func(uint64) string // how the word of another reads: "computing, step 17"
+	Say  func() uint64       // returns this peer's status, or 0 for none; it must not block
+	Read func(uint64) string // formats another peer's status: "computing, step 17"
 }
 
 func (p Pulse) say() uint64 {
@@ -337,15 +332,14 @@ func (p Pulse) say() uint64 {
 	return p.Say()
 }
 
-// hear notes the word of a heartbeat.
+// recordPulse keeps the newest status that the peer has sent.
 func (e *endpoint) hear(word uint64) {
 	if word > e.heard.Load() {
 		e.heard.Store(word)
 	}
 }
 
-// silenceError says that the peer has not been heard for Silence, and for as long as delays
-// explain.
+// silenceError returns the error for a peer that has been silent for Silence plus the grace period.
 func (e *endpoint) silenceError() *AbortError {
 	r := e.ring
 	text := fmt.Sprintf("lane %d: %s has been silent for %v", e.lane, e.peer, r.silence+time.Duration(e.detector.grace)*r.tick())
@@ -358,8 +352,7 @@ func (e *endpoint) silenceError() *AbortError {
 	return &AbortError{Peer: r.peers[r.rank], About: e.peer, Text: text}
 }
 
-// Heard returns the last word of every peer to which this one has a link, if it
-// has said one; see Pulse.
+// Heard returns the last status of every directly linked peer that has sent one; see Pulse.
 func (r *Ring) Heard() map[string]uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -11,8 +11,12 @@ import (
 	"time"
 )
 
-// Header describes one frame. The meaning of the fields from Codec on belongs
-// to the layer above; ring carries them.
+// The wire format of frames, and the shutdown of a ring. A ring ends by sending a last frame on each
+// link: Bye after Close, or Abort with the reason after a failure. A peer that receives an Abort breaks
+// its own ring and forwards the frame, so that all peers learn the reason.
+
+// Header describes one frame. The ring uses Kind, Epoch and Length; in a Data frame the other
+// fields belong to the layer above.
 //
 //	 0      1      2      3      4      5      6      7
 //	+------+------+------+------+------+------+------+------+
@@ -34,7 +38,7 @@ type Header struct {
 	Kind   Kind
 	Codec  uint8  // how the body is encoded
 	Type   uint8  // element type of the vector
-	Op     uint8  // what is done with it
+	Op     uint8  // operation on the vector
 	Step   uint16 // step of the schedule
 	Epoch  uint64 // filled in and checked by the ring
 	Seq    uint32 // number of the collective within the view
@@ -44,17 +48,17 @@ type Header struct {
 	Root   uint32 // rank at which a rooted collective starts
 }
 
-// Kind says what a frame is for.
+// Kind is the type of a frame.
 type Kind uint8
 
 const (
 	// Data carries a segment of a collective.
 	Data Kind = iota + 1
-	// Alive shows that its sender still runs. Count is its Pulse.
+	// Alive is a heartbeat. Count is the sender's status; see Pulse.
 	Alive
-	// Abort says why its sender breaks the ring; it is passed on all round.
+	// Abort carries the reason why the ring broke; every peer forwards it.
 	Abort
-	// Bye says that its sender has finished and will close the link.
+	// Bye announces that its sender has finished and will close the link.
 	Bye
 )
 
@@ -125,12 +129,12 @@ func ParseHeader(b []byte) (Header, error) {
 	return h, nil
 }
 
-// AbortError says which peer broke the ring, and why.
+// AbortError reports which peer broke the ring, and why.
 type AbortError struct {
 	Peer string // who broke it
 	Code uint8  // as given to Fail; 0 when a link failed
 	Text string
-	// About is the peer that fell silent; empty when that is not why.
+	// About is the peer that fell silent, or empty if the ring broke for another reason.
 	About string
 }
 
@@ -139,8 +143,8 @@ func (e *AbortError) Error() string { return e.Peer + ": " + e.Text }
 const (
 	// maxText is the largest body of an Abort frame.
 	maxText = 4096
-	// lastFrameTime is how long the last frame may wait for its turn. A
-	// link that is stuck is closed then, and whoever sends on it wakes.
+	// lastFrameTime is how long the last frame may wait for the send lock, and then for the
+	// window. After that the link is closed, which wakes a blocked sender.
 	lastFrameTime = 50 * time.Millisecond
 )
 
@@ -155,7 +159,7 @@ func (r *Ring) Fail(code uint8, text string) {
 	r.forget()
 }
 
-// fail breaks the ring because of something that this peer saw itself.
+// fail breaks the ring because of an error that this peer observed itself.
 func (r *Ring) fail(why error) {
 	self := r.peers[r.rank]
 	h, text := abortFrame(r.rank, -1, &AbortError{Peer: self, Text: why.Error()})
@@ -168,15 +172,14 @@ func (r *Ring) abort(why *AbortError) {
 	r.shut(fmt.Errorf("%w: epoch %d: %w", ErrBroken, r.epoch, why), h, text)
 }
 
-// In an Abort frame Root is the rank of the peer that broke the ring, Op is the
-// code, Count is one more than the rank of the peer that fell silent, if one did,
-// and the body is the text.
+// abortFrame encodes an Abort frame: Root is the rank of the peer that broke the ring, Op is the
+// code, Count is one more than the rank of the silent peer (0: none), and the body is the text.
 func abortFrame(rank, about int, why *AbortError) (Header, []byte) {
 	text := strings.ToValidUTF8(why.Text[:min(len(why.Text), maxText)], "")
 	return Header{Kind: Abort, Op: why.Code, Root: uint32(rank), Count: uint64(about + 1)}, []byte(text)
 }
 
-// aborted handles an Abort frame, breaks the ring and so passes it on.
+// onAbort handles an Abort frame: it breaks the ring, which forwards the frame.
 func (e *endpoint) aborted(h Header) error {
 	r := e.ring
 	if int64(h.Root) >= int64(len(r.peers)) || h.Length > maxText {
@@ -204,8 +207,8 @@ func (r *Ring) rankOf(peer string) int {
 	panic(fmt.Sprintf("ring: %q is not among the peers %q", peer, r.peers))
 }
 
-// shut ends the ring, once: it notes why, and on every link sends a last frame
-// and closes it. It does not wait.
+// shut ends the ring and the rings that depend on it, once: it records why, sends a last frame on
+// every link and closes the link. It does not wait.
 func (r *Ring) shut(why error, last Header, body []byte) {
 	if r.finish(why, last, body) {
 		r.shutOthers(why, last)
@@ -213,7 +216,7 @@ func (r *Ring) shut(why error, last Header, body []byte) {
 	}
 }
 
-// finish is shut without the rings of groups. It reports whether the ring had worked until now.
+// finish is shut for this ring alone. It reports whether the ring had worked until now.
 func (r *Ring) finish(why error, last Header, body []byte) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -221,7 +224,7 @@ func (r *Ring) finish(why error, last Header, body []byte) bool {
 		return false
 	}
 	r.err = why
-	r.running.Add(1) // until shut has told the groups why: else Fail or Close would end them with a Bye
+	r.running.Add(1) // until shut has aborted the groups; otherwise Fail or Close would end them with a Bye
 	close(r.done)
 	last.Epoch, last.Length = r.epoch, uint32(len(body))
 	for _, e := range r.endpoints {
@@ -230,9 +233,9 @@ func (r *Ring) finish(why error, last Header, body []byte) bool {
 	return true
 }
 
-// sendLast sends the last frame and closes the link. The turn is never given back: nothing may
-// follow. A sender that has the turn and is stuck, or has begun a frame and does something else,
-// will find the link closed.
+// sendLast sends the last frame and closes the link. It never releases the send lock, so that no frame
+// follows. A sender that holds the lock for too long, because it is blocked or has left a frame
+// unfinished, finds the link closed.
 func (e *endpoint) sendLast(last Header, body []byte) {
 	defer e.link.Close()
 	patience := startTimer(lastFrameTime, nil)
@@ -245,8 +248,8 @@ func (e *endpoint) sendLast(last Header, body []byte) {
 	e.link.Send(last, body) // its error changes nothing: the link closes in any case
 }
 
-// takeTurn takes the turn, and reports whether it got it before the wait was over. A
-// turn that is free is taken in any case.
+// lockSend takes the send lock, and reports whether it succeeded before over was closed. A lock
+// that is free is always taken.
 func (e *endpoint) takeTurn(over <-chan struct{}) bool {
 	select {
 	case e.turn <- struct{}{}:

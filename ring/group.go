@@ -9,24 +9,24 @@ import (
 	"strings"
 )
 
-// Group opens a ring of some of the peers of r, given by their ranks, in the
-// order in which they are to stand in it. All of them must call it, with the same
-// ranks and the same number; no other ring that two of them share, in this
-// view, may have or have had that number, which is from 1 to MaxGroup.
+// Groups: a ring of a subset of the peers of another ring, with links of its own, for collectives
+// in which not all peers take part.
+
+// Group opens a ring of the peers of r that have the given ranks, in that order. All of them must
+// call it with the same ranks and the same number, from 1 to MaxGroup. No two of them may have used
+// that number for another common ring in this view.
 //
-// A ring and the rings of its groups die together: what breaks one breaks the
-// others, and closing a ring closes those of its groups. Closing the ring of a
-// group closes only that.
+// A failure of a ring or of one of its groups breaks all of them. Closing a ring closes its groups;
+// closing a group closes only that group.
 func (r *Ring) Group(ctx context.Context, ranks []int, number int) (*Ring, error) {
 	return r.group(ctx, ranks, number, false)
 }
 
-// A lane is named on the wire by its number among all between two peers in one
-// view. The lanes of a ring of all peers take the numbers below lanesPerRing,
-// those of its group number g the same ones, g·lanesPerRing further on.
+// On the wire, a number tells apart the lanes between two peers in one view. The ring of all peers
+// uses the numbers below lanesPerRing; group g adds g·lanesPerRing to them.
 const (
 	shortLane     = firstChord + 15 // a ring of 2^16 has 15 chords
-	otherLane     = shortLane       // of a mesh, which a ring of two needs none for
+	otherLane     = shortLane       // the extra lanes of a mesh; only a ring of two has a short lane, and it has none of these
 	boardLane     = shortLane + 1
 	lanesPerRing  = boardLane + 1
 	maxLaneNumber = 1 << 16
@@ -35,7 +35,7 @@ const (
 // MaxGroup is the largest number that a group may have.
 const MaxGroup = maxLaneNumber/lanesPerRing - 1
 
-// MeshedGroup is Group of a ring that has a Mesh.
+// MeshedGroup is like Group, but the ring has a lane to each of its peers; see Mesh.
 func (r *Ring) MeshedGroup(ctx context.Context, ranks []int, number int) (*Ring, error) {
 	return r.group(ctx, ranks, number, true)
 }
@@ -80,7 +80,7 @@ func (r *Ring) members(ranks []int) ([]string, error) {
 	return peers, nil
 }
 
-// adopt makes g end with r.
+// adopt registers g as a group of r, so that it ends with r.
 func (r *Ring) adopt(g *Ring) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -94,7 +94,7 @@ func (r *Ring) adopt(g *Ring) error {
 	return nil
 }
 
-// forget waits for the rings of all groups, and lets the parent forget this one.
+// closeGroups closes all groups of r and waits for them, and removes r from its parent.
 func (r *Ring) forget() {
 	r.mu.Lock()
 	all := slices.Collect(maps.Keys(r.groups))
@@ -109,8 +109,7 @@ func (r *Ring) forget() {
 	}
 }
 
-// shutOthers ends the rings that cannot live without this one. The others learn
-// the reason as this ring's peers do.
+// shutRelated ends the groups of r and, after a failure, its parent. Their peers get the same reason.
 func (r *Ring) shutOthers(why error, last Header) {
 	r.mu.Lock()
 	all := slices.Collect(maps.Keys(r.groups))
@@ -128,7 +127,7 @@ func (r *Ring) shutOthers(why error, last Header) {
 	}
 }
 
-// abortReason makes an Abort frame of why another ring broke.
+// abortReason returns an Abort frame for r, given the error that broke a related ring.
 func (r *Ring) abortReason(why error) (Header, []byte) {
 	self := r.peers[r.rank]
 	abort, ok := errors.AsType[*AbortError](why)

@@ -12,8 +12,11 @@ import (
 	"syscall"
 )
 
-// Load returns how many tasks run or want to run on this host at this moment, for each
-// of its processors; 0 where the system does not tell.
+// The load and the processor count of this host, from /proc and /sys. The failure detector extends
+// its timeout under load; shared memory stops spinning when processors are scarce.
+
+// Load returns the number of runnable tasks per processor on this host at this moment, or 0 if
+// the system does not report it.
 func Load() float64 {
 	fd, err := syscall.Open("/proc/loadavg", syscall.O_RDONLY|syscall.O_CLOEXEC, 0)
 	if err != nil {
@@ -25,7 +28,7 @@ func Load() float64 {
 	return float64(running(b[:max(n, 0)])) / float64(processors())
 }
 
-// running returns the fourth number of /proc/loadavg: "0.20 0.18 0.12 1/80 11206".
+// runnableTasks parses the fourth number of /proc/loadavg: 1 in "0.20 0.18 0.12 1/80 11206".
 func running(b []byte) int {
 	fields := bytes.Fields(b)
 	if len(fields) < 4 {
@@ -36,7 +39,7 @@ func running(b []byte) int {
 	return n
 }
 
-// processors returns how many the host has; this process may have fewer.
+// processors returns the number of online processors; this process may be allowed fewer.
 var processors = sync.OnceValue(func() int {
 	b, _ := os.ReadFile("/sys/devices/system/cpu/online")
 	return max(countRanges(strings.TrimSpace(string(b))), runtime.NumCPU())
@@ -59,12 +62,12 @@ func countRanges(list string) (n int) {
 	return n
 }
 
-// Processors returns how many this host has for its peers. A launcher may have given
-// each of them its share; itself it has them all.
+// Processors returns the number of processors that the peers on this host share. It also counts
+// those of the parent process, because a launcher may have pinned each peer to a subset.
 func Processors() int { return forPeers() }
 
 var forPeers = sync.OnceValue(func() int {
-	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", os.Getppid())) // without it our own count
+	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", os.Getppid())) // on error, runtime.NumCPU counts
 	return max(runtime.NumCPU(), allowedIn(b))
 })
 

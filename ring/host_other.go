@@ -4,9 +4,9 @@ package ring
 
 import "runtime"
 
-// Load returns how many tasks run or want to run on this host at this moment, for each
-// of its processors; 0 where the system does not tell.
+// Load returns the number of runnable tasks per processor on this host at this moment, or 0 if
+// the system does not report it.
 func Load() float64 { return 0 }
 
-// Processors returns how many this host has for its peers.
+// Processors returns the number of processors that the peers on this host share.
 func Processors() int { return runtime.NumCPU() }

@@ -9,8 +9,11 @@ import (
 	"time"
 )
 
-// Lane is one pair of links: to the next peer and from the previous one. Lanes
-// are independent of each other.
+// Sending and receiving frames. Each link is wrapped in an endpoint, which serializes senders, handles
+// control frames (heartbeat, Abort, Bye), and turns an I/O error into a broken ring.
+
+// Lane is one pair of links: to the next peer and from the previous one. Collectives send their
+// data through it. Lanes are independent of each other.
 //
 // Any number of goroutines may send. One goroutine at a time may call Next and
 // Read.
@@ -19,10 +22,9 @@ type Lane struct {
 }
 
 // Send transmits one Data frame to the next peer; it fills in Kind, Epoch and
-// Length. It blocks while the window is full, and does not keep body. When the
-// next peer has closed its ring, Send returns an error that wraps ErrBroken and
-// says so, and the ring is not broken by that. A body larger than FrameBytes is
-// a mistake of the caller, and panics.
+// Length. It blocks while the link's window is full, and does not retain body. If the
+// next peer has closed its ring, Send returns an error that wraps ErrBroken, but
+// this ring stays intact. Send panics if body is larger than FrameBytes.
 func (l *Lane) Send(h Header, body []byte) error {
 	return l.next.send(l.complete(h, body), body)
 }
@@ -37,12 +39,12 @@ func (l *Lane) complete(h Header, body []byte) Header {
 }
 
 // Next waits for the next Data frame from the previous peer and returns its
-// header. What is left of the body of the frame before is skipped. When the
-// previous peer has closed its ring, Next returns an error as Send does.
+// header. It skips any unread part of the previous body. If the previous peer
+// has closed its ring, Next returns an error as Send does.
 func (l *Lane) Next() (Header, error) { return l.prev.receive() }
 
 // Read reads from the body of the frame that Next returned, as an io.Reader
-// does: it returns what is there, and io.EOF at the end of the body.
+// does: it returns the bytes that are available, and io.EOF at the end of the body.
 func (l *Lane) Read(p []byte) (int, error) {
 	e := l.prev
 	e.progress.Add(1)
@@ -60,30 +62,29 @@ type endpoint struct {
 	peer string // the other end
 	lane int
 	link Link     // set before the endpoint is in ring.endpoints
-	poll Pollable // the link, if it is one
+	poll Pollable // link, if it is Pollable
 
-	dialed bool // by this peer, which sends its data there
+	dialed bool // this peer dialed the link, and sends its data on it
 	beats  bool // this peer sends heartbeats
 
-	// turn is the lock of senders. It is a channel because nobody
-	// may wait for it longer than the ring lives.
+	// sendLock serializes senders. It is a channel so that a wait for it can end with the ring.
 	turn chan struct{}
-	left chan struct{} // closed when the peer has said Bye
+	left chan struct{} // closed when the peer has sent Bye
 	dead atomic.Bool   // reading has failed
 
 	// progress is odd while a goroutine waits for the peer in Next or Read, and
-	// moves on with every sign of life that arrives there.
+	// advances with every sign of life from the peer.
 	progress  atomic.Uint32
 	detector  failureDetector // belongs to ring.watch
-	heard     atomic.Uint64   // see hear
-	peerDelay atomic.Int64    // the peer's loadDelay as it has told, in ns
+	heard     atomic.Uint64   // the peer's last status; see Pulse
+	peerDelay atomic.Int64    // the loadDelay that the peer has reported, in ns
 }
 
 func newEndpoint(r *Ring, peer string, lane int) *endpoint {
 	return &endpoint{ring: r, peer: peer, lane: lane, turn: make(chan struct{}, 1), left: make(chan struct{})}
 }
 
-// open gives the endpoint its link. Heartbeats begin at once: the peer may
+// open dials or accepts the link with f. Heartbeats begin at once: the peer may
 // have all its links long before we have ours.
 func (e *endpoint) open(ctx context.Context, verb string, f func(context.Context, Edge) (Link, error)) {
 	r := e.ring
@@ -129,7 +130,7 @@ func (e *endpoint) send(h Header, body []byte) error {
 	return nil
 }
 
-// receive returns the next Data header and deals with all other frames.
+// receive returns the next Data header, and handles the control frames before it.
 func (e *endpoint) receive() (Header, error) {
 	if e.hasLeft() {
 		return Header{}, e.leftError()
@@ -151,7 +152,7 @@ func (e *endpoint) receive() (Header, error) {
 	}
 }
 
-// handle deals with a frame that is not for the user of the lane.
+// handle checks the epoch of a frame, and acts on it if it is a control frame.
 func (e *endpoint) handle(h Header) error {
 	if h.Epoch != e.ring.epoch {
 		e.ring.fail(fmt.Errorf("lane %d: frame of epoch %d from %s", e.lane, h.Epoch, e.peer))
@@ -162,8 +163,8 @@ func (e *endpoint) handle(h Header) error {
 		e.onHeartbeat(h)
 	case Abort:
 		return e.aborted(h)
-	case Bye: // nothing that we send is read any more
-		if !e.hasLeft() { // a faulty peer may say it twice
+	case Bye: // the peer no longer reads what we send
+		if !e.hasLeft() { // a faulty peer may send it twice
 			close(e.left)
 		}
 		e.link.Close()
@@ -172,8 +173,8 @@ func (e *endpoint) handle(h Header) error {
 	return nil
 }
 
-// listen reads what the next peer sends backward, so that its death is seen at
-// once, also while nothing is sent.
+// listen reads the control frames on a dialed link, so that the death of the next peer is
+// noticed at once, even while nothing is sent.
 func (e *endpoint) listen() {
 	if h, err := e.receive(); err == nil {
 		e.ring.fail(fmt.Errorf("lane %d: %s sent data backward, seq %d", e.lane, e.peer, h.Seq))
@@ -196,8 +197,8 @@ func (e *endpoint) leftError() error {
 	return fmt.Errorf("%w: epoch %d: %s has left", ErrBroken, e.ring.epoch, e.peer)
 }
 
-// reasonTime is how long a lost link waits for a better reason: the
-// peer tells why on all links before it closes the first.
+// reasonTime is how long to wait, after a link has failed, for an Abort that explains the failure.
+// It may arrive on another link to the same peer.
 const reasonTime = 30 * time.Millisecond
 
 // readFailed breaks the ring because reading failed, and returns why it is broken.
@@ -209,8 +210,8 @@ func (e *endpoint) readFailed(err error) error {
 	return e.broken(err)
 }
 
-// sendFailed breaks the ring because sending failed. The reader of the same
-// link knows more: the peer may have said Bye, or why it broke the ring.
+// sendFailed breaks the ring because sending failed. It first waits for the reader of the
+// link, which may receive a Bye or an Abort that explains the failure.
 func (e *endpoint) sendFailed(err error) error {
 	e.awaitReason()
 	return e.broken(err)
@@ -241,15 +242,14 @@ func (r *Ring) allDead(peer string) bool {
 	return !slices.ContainsFunc(r.endpoints, func(e *endpoint) bool { return e.peer == peer && !e.dead.Load() })
 }
 
-// What follows lets one goroutine work a lane in both directions without
-// waiting, if its links can: see Pollable. It may be mixed with Send, Next and
-// Read.
+// The methods below let one goroutine drive both directions of a lane without blocking, if its
+// links are Pollable. They may be mixed with Send, Next and Read.
 
 // Pollable reports whether the lane can be polled; else Poll, TryRead, Await,
 // Begin and Push must not be called.
 func (l *Lane) Pollable() bool { return l.next.poll != nil && l.prev.poll != nil }
 
-// Poll is Next that does not wait. It returns false if no Data frame is here.
+// Poll is a non-blocking Next. It returns false if no Data frame has arrived.
 func (l *Lane) Poll() (Header, bool, error) {
 	e := l.prev
 	for {
@@ -269,8 +269,7 @@ func (l *Lane) Poll() (Header, bool, error) {
 	}
 }
 
-// TryRead is Read that does not wait. It returns 0 and no error if nothing is
-// here.
+// TryRead is a non-blocking Read. It returns 0 and no error if no bytes are available.
 func (l *Lane) TryRead(p []byte) (int, error) {
 	n, err := l.prev.poll.TryRead(p)
 	if err != nil && err != io.EOF {
@@ -279,10 +278,10 @@ func (l *Lane) TryRead(p []byte) (int, error) {
 	return n, err
 }
 
-// Await waits until Poll or TryRead has something to return, or an error. It
-// reads nothing, so that another goroutine may poll meanwhile; and it may return
-// too early. A caller that polls in vain must call it after a while: only while a
-// goroutine waits here or in Next or Read is it noticed that the peer has fallen silent.
+// Await waits until Poll or TryRead has data or an error to return. It consumes nothing, so another
+// goroutine may poll meanwhile, and it may return spuriously. A caller that polls without success
+// must call it eventually: a silent peer is detected only while a goroutine waits in Await, Next
+// or Read.
 func (l *Lane) Await() error {
 	e := l.prev
 	if e.hasLeft() {
@@ -296,9 +295,9 @@ func (l *Lane) Await() error {
 	return nil
 }
 
-// Begin starts to send a frame as Send does, unless somebody else sends: then it
-// returns false. Nothing is sent before Push; the caller must call that until
-// the frame is sent, and keep body as it is.
+// Begin starts to send a frame as Send does, or returns false if another frame is being
+// sent. Nothing is sent before Push; the caller must call Push until the frame is
+// complete, and must not modify body until then.
 func (l *Lane) Begin(h Header, body []byte) bool {
 	select {
 	case l.next.turn <- struct{}{}:
@@ -309,8 +308,8 @@ func (l *Lane) Begin(h Header, body []byte) bool {
 	return true
 }
 
-// Push sends what the window takes of the frame that was begun, or if wait is
-// set, all of it. It reports whether that was the rest.
+// Push sends as much of the begun frame as the window takes, or all of it if wait is
+// set. It reports whether the frame is complete.
 func (l *Lane) Push(wait bool) (done bool, err error) {
 	e := l.next
 	done, err = e.poll.Push(wait)

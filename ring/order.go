@@ -5,25 +5,26 @@ import (
 	"slices"
 )
 
-// A Way is the rate and the delay of the link from one peer to another. This file has the arithmetic
-// of a ring: the best order of its peers, and below, which chunk goes where in an all-reduce.
+// The arithmetic of a ring, without I/O. The first part finds the fastest order of the peers from
+// measured links, a travelling salesman problem. The second part, from Steps on, is the schedule of
+// a ring all-reduce: which chunk a rank sends and receives at each step.
+
+// A Way is the rate and the latency of the link from one peer to another.
 type Way struct {
 	Rate    float64 // bytes per second
 	Latency float64 // seconds
 }
 
-// Order returns the order of peers, by rank and with rank 0 first, in which a ring
-// is fastest: a ring is as fast as its slowest link, so that counts first, and then
-// the sum of the latencies. ways[i][j] leads from i to j. For up to twelve peers it
-// is the best order, for more a good one.
+// Order returns the ranks in the order that makes the fastest ring, rank 0 first. It maximizes the
+// rate of the slowest link, and then minimizes the sum of the latencies. ways[i][j] leads from i to
+// j. The order is optimal for up to twelve peers, and a heuristic for more.
 //
-// Rates as measured are never equal. Those that are as good as the slowest link of the best
-// ring, or nearly, count as equal: so where some lines are slow, as between sites, a ring goes
-// over each once.
+// Measured rates are noisy, so all rates near or above that of the best ring's slowest link count as
+// equal, and latency decides. Thus a ring uses slow lines, as between sites, as rarely as it can.
 func Order(ways [][]Way) []int {
 	best, now := pathCost(ways, fastest(ways)).slowest, pathCost(ways, identity(len(ways))).slowest
 	enough := best / worthwhile
-	if best >= worthwhile*now { // then the order that is chosen must be Better, too
+	if best >= worthwhile*now { // then the chosen order must be Better than the present one
 		enough = max(enough, worthwhile*now)
 	}
 	even := make([][]Way, len(ways))
@@ -37,19 +38,19 @@ func Order(ways [][]Way) []int {
 }
 
 const (
-	worthwhile = 1.25  // times as good is another order that counts as better
-	leastGain  = 0.005 // seconds that it saves of a message's way round, if that is why
+	worthwhile = 1.25  // factor by which an order must be faster to count as better
+	leastGain  = 0.005 // seconds by which a lower total latency must be lower to count
 )
 
-// Better reports whether a ring in one order is worth a change from another: its slowest link
-// carries more, or as much while messages take less time to go round.
+// Better reports whether it is worth changing from order was to order is: the slowest link is
+// clearly faster, or about as fast while the total latency is clearly lower.
 func Better(ways [][]Way, is, was []int) bool {
 	a, b := pathCost(ways, is), pathCost(ways, was)
 	quicker := a.latency <= b.latency/worthwhile && a.latency <= b.latency-leastGain
 	return a.slowest >= worthwhile*b.slowest || quicker && a.slowest >= b.slowest/worthwhile
 }
 
-// fastest is Order where rates that differ are different.
+// fastest is Order without the tolerance for noise.
 func fastest(ways [][]Way) []int {
 	n := len(ways)
 	if n < 3 {
@@ -68,7 +69,7 @@ func fastest(ways [][]Way) []int {
 	return improve(ways, nearest(ways))
 }
 
-// exactOrder is up to how many peers all orders are looked at: n²·2ⁿ of steps.
+// exactOrder is the most peers for which the optimum is computed, in n²·2ⁿ steps.
 const exactOrder = 12
 
 func identity(n int) []int {
@@ -79,7 +80,7 @@ func identity(n int) []int {
 	return order
 }
 
-// A cost is that of a ring; less is better.
+// A cost rates a ring by its slowest link and its total latency; less is better.
 type cost struct{ slowest, latency float64 }
 
 func (c cost) less(d cost) bool {
@@ -96,12 +97,12 @@ func pathCost(ways [][]Way, order []int) cost {
 	return c
 }
 
-// tour returns the round from 0 through all peers whose lengths, put together by
-// join, are least (Held and Karp, "A dynamic programming approach to sequencing
-// problems", 1962).
+// tour returns the shortest cycle from 0 through all peers. join combines the lengths of its
+// links, and nothing is the identity of join (Held and Karp, "A dynamic programming approach to
+// sequencing problems", 1962).
 func tour(ways [][]Way, length func(i, j int) float64, join func(a, b float64) float64, nothing float64) []int {
 	n := len(ways)
-	best := make([][]float64, 1<<n) // of the ways from 0 through a set, by the last
+	best := make([][]float64, 1<<n) // best[set][last]: the shortest path from 0 through set that ends at last
 	from := make([][]int, 1<<n)
 	for set := 1; set < 1<<n; set += 2 {
 		best[set], from[set] = make([]float64, n), make([]int, n)
@@ -140,7 +141,7 @@ func tour(ways [][]Way, length func(i, j int) float64, join func(a, b float64) f
 	return order
 }
 
-// nearest goes from each peer to the one that is reached best.
+// nearest builds an order greedily: from each peer it takes the best link to an unvisited one.
 func nearest(ways [][]Way) []int {
 	order, left := []int{0}, identity(len(ways))[1:]
 	for len(left) > 0 {
@@ -157,7 +158,7 @@ func nearest(ways [][]Way) []int {
 	return order
 }
 
-// improve turns stretches round, and moves peers, as long as that helps.
+// improve is a local search: it reverses a range (2-opt) or moves one peer while that lowers the cost.
 func improve(ways [][]Way, order []int) []int {
 	now := pathCost(ways, order)
 	for better := true; better; {
@@ -179,10 +180,10 @@ func improve(ways [][]Way, order []int) []int {
 }
 
 // Reduce-scatter and all-gather are one schedule of 2(size-1) steps: the chunk
-// received at step s is the one sent at step s+1. In the first size-1 steps
-// what is received is merged, then it is copied. Chunk c is thus summed in one
-// fixed chain, c+1, c+2, …, c (mod size), whoever runs it, and ends complete at
-// rank c, its owner; the others copy the owner's bits.
+// received at step s is the one sent at step s+1. In the first size-1 steps a
+// received chunk is merged, in the others it is copied. Chunk c is thus summed in
+// a fixed order of ranks, c+1, c+2, …, c (mod size), and is complete at rank c,
+// its owner; the others copy the owner's bits.
 //
 // Each rank sends and receives 2(size-1)/size of the vector, which is optimal
 // (Patarasuk and Yuan, "Bandwidth optimal all-reduce algorithms for clusters of
@@ -191,7 +192,7 @@ func improve(ways [][]Way, order []int) []int {
 // Steps returns the number of steps of an all-reduce.
 func Steps(size int) int { return 2 * (size - 1) }
 
-// Reduces reports whether what is received at step s is merged, not copied.
+// Reduces reports whether the chunk received at step s is merged, not copied.
 func Reduces(size, s int) bool { return s < size-1 }
 
 // SendChunk returns the chunk that rank sends to the next peer at step s.

@@ -1,9 +1,10 @@
 // Package ring arranges the peers of one view in a ring and carries frames
 // between neighbours.
 //
-// Open dials the next peer and accepts the previous one, on every lane. A ring
-// works until anything goes wrong: then it is broken, tells every peer why, and
-// is never repaired. The next view opens a new one.
+// A view is the agreed list of peers, numbered by its epoch. A link connects two peers, and a lane
+// is a pair of links: to the next peer and from the previous one. Open opens all lanes. The first
+// error breaks the ring, and every peer is told why. A ring is never repaired: the next view opens
+// a new one.
 //
 //	r, err := ring.Open(ctx, ring.Config{Self: "a", Peers: []string{"a", "b"}, Epoch: 1, Transport: t})
 //	…
@@ -14,23 +15,23 @@
 //
 // Where to find what:
 //
-//	ring.go        a ring opens and closes, with lanes across it and memory that all peers share
-//	group.go       a ring of some of its peers
-//	lane.go        frames to and from a neighbour, also without waiting for them
-//	frame.go       what is on the wire; a ring breaks, and everybody learns why
-//	detector.go    who watches whom, and when a peer has been silent for too long
-//	order.go       which chunk goes where in an all-reduce, and which order of peers is the best
-//	host_linux.go  how busy this machine is
-//	transport.go   what a transport is; FirstOf opens a link in one of several ways
+//	ring.go        Open and Close; chords (lanes across the ring) and the board (shared memory)
+//	group.go       rings of a subset of the peers
+//	lane.go        sending and receiving frames, blocking or polled
+//	frame.go       the wire format; how a failure reaches all peers
+//	detector.go    heartbeats and timeouts
+//	order.go       the chunk schedule of an all-reduce, and the fastest order of peers
+//	host_linux.go  the load of this machine
+//	transport.go   the interfaces that a transport implements
 //
 // # Another transport
 //
-// Links are opened by a [Transport]; ring/shm, ring/tcp and ring/rtc are some. Another one
-// is a package beside them. Its type implements Transport, and what that opens [Link]. Two
-// more interfaces are worth it where they fit: a [Pollable] link is faster, and a [Sharer]
-// gives the ring a board. [Limits] says what is peculiar to it: nobody asks for its name.
+// Links are opened by a [Transport], such as ring/shm, ring/tcp and ring/rtc. A new one is a package
+// beside them that implements Transport and [Link]. Two interfaces are optional: a [Pollable] link is
+// faster, and a [Sharer] gives the ring a board. [Limits] describes the transport's properties, so
+// that no caller depends on its name.
 //
-// One test holds it to all that a ring relies on:
+// One test checks everything that a ring relies on:
 //
 //	func TestSuite(t *testing.T) {
 //		ringtest.TestTransport(t, func(t testing.TB, n int) []ring.Transport { … })
@@ -62,10 +63,10 @@ type Ring struct {
 	frameBytes int
 	lanes      []*Lane
 	chords     []*Lane
-	others     []*Lane // of the mesh, beside lanes and chords
+	others     []*Lane // the lanes that a mesh needs besides lanes and chords
 	transport  Transport
 	firstLane  int           // number of the first lane of the ring's links
-	parent     *Ring         // of a ring of a group
+	parent     *Ring         // nil unless this ring is a group
 	short      *Lane         // nil if there is none
 	done       chan struct{} // closed by shut
 	running    sync.WaitGroup
@@ -73,29 +74,28 @@ type Ring struct {
 	mu        sync.Mutex
 	err       error          // why done is closed
 	endpoints []*endpoint    // those whose link is open
-	groups    map[*Ring]bool // that are open, or being opened
+	groups    map[*Ring]bool // open, or being opened
 	board     Board          // nil: none, or taken
 }
 
 // ErrBroken reports that a ring lost a link, or was closed.
 var ErrBroken = errors.New("ring: broken")
 
-// Config says who is in the ring and how links are opened.
+// Config lists the peers of a ring and configures its links.
 type Config struct {
 	Self      string   // this peer
 	Peers     []string // all peers, in rank order
 	Epoch     uint64
 	Transport Transport // not needed by a ring of one
-	Lanes     int       // alike on all peers; default: what the transport says
-	Chords    bool      // alike on all peers; see Ring.Chords
+	Lanes     int       // the same on all peers; default: the transport's Limits().Lanes
+	Chords    bool      // the same on all peers; see Ring.Chords
 	Mesh      bool      // likewise; see Ring.Mesh
-	// Silence is for how long a peer may be silent before the ring breaks, if nothing
-	// explains it: where machines are busy it may be for longer, at most ten times as
-	// long. Default 1 s.
+	// Silence is how long a peer may be silent before the ring breaks. Busy hosts and
+	// slow links extend it, to at most ten times as long. Default 1 s.
 	Silence time.Duration
-	Pulse   Pulse // what heartbeats tell; default: nothing
-	// Load returns how many tasks there are for each processor of this host, as the
-	// function of that name does; default: nobody knows.
+	Pulse   Pulse // the status that heartbeats carry; default: none
+	// Load returns the runnable tasks per processor of this host, like the function
+	// Load; default: the load is ignored.
 	Load func() float64
 }
 
@@ -138,6 +138,7 @@ func Open(ctx context.Context, cfg Config) (*Ring, error) {
 	return r, nil
 }
 
+// open opens all links and the board concurrently. If any of them fails, it closes the ring.
 func (r *Ring) open(ctx context.Context) error {
 	if len(r.lanes) == 0 {
 		return nil
@@ -145,7 +146,7 @@ func (r *Ring) open(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	r.running.Go(r.watch)
-	r.running.Go(func() { // what breaks the ring ends the calls that would complete it
+	r.running.Go(func() { // cancel the pending dials and accepts when the ring breaks
 		select {
 		case <-r.done:
 			cancel()
@@ -199,7 +200,7 @@ func newRing(cfg Config) *Ring {
 	for i := range cmp.Or(cfg.Lanes, max(1, limits.Lanes)) {
 		r.lanes = append(r.lanes, r.lane(1, i))
 	}
-	if _, shares := cfg.Transport.(Sharer); cfg.Mesh || cfg.Chords && !shares { // a board does all that they are for
+	if _, shares := cfg.Transport.(Sharer); cfg.Mesh || cfg.Chords && !shares { // a board makes chords unnecessary
 		r.addChords()
 	}
 	if cfg.Mesh {
@@ -207,13 +208,13 @@ func newRing(cfg Config) *Ring {
 	}
 	if size == 2 && limits.Short {
 		e := newEndpoint(r, r.peers[1-r.rank], shortLane)
-		e.beats, e.detector.beats = true, true // there may be no reader that could answer a question
+		e.beats, e.detector.beats = true, true // there may be no reader to answer a ping
 		r.short = &Lane{next: e, prev: e}
 	}
 	return r
 }
 
-// lane returns a lane to the peer that is stride further on.
+// lane returns a lane to the peer stride ranks ahead, and from the peer stride ranks behind.
 func (r *Ring) lane(stride, number int) *Lane {
 	size := len(r.peers)
 	l := &Lane{
@@ -243,27 +244,26 @@ func (r *Ring) FrameBytes() int { return r.frameBytes }
 // the next peer.
 func (r *Ring) Lanes() []*Lane { return slices.Clone(r.lanes) }
 
-// Short returns the lane for small frames of a ring of two, or nil. Its frames to
-// and fro share one link, so that each also acknowledges the one before: that
-// saves the transport messages of its own. Where much is sent both ways at the
-// same time two links are better.
+// Short returns the lane for small frames of a ring of two, or nil. Both directions
+// share one link, so that each frame carries the acknowledgement of the previous one,
+// which saves packets. For bulk data in both directions at once, two links are faster.
 func (r *Ring) Short() *Lane { return r.short }
 
 // Done returns a channel that is closed when the ring is broken or closed.
 func (r *Ring) Done() <-chan struct{} { return r.done }
 
 // Err returns nil while the ring works, and then why it does not. The error
-// wraps ErrBroken, and an *AbortError if a peer said why.
+// wraps ErrBroken, and an *AbortError if a peer gave a reason.
 func (r *Ring) Err() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.err
 }
 
-// Close says Bye to both neighbours, closes the links, and the rings of groups,
-// and waits for the goroutines of the ring. What was sent before is still
-// delivered if the transport can. The neighbours do not take it for a failure.
-// Only the first Close, or Fail, has an effect on the ring; all wait.
+// Close sends Bye to the neighbours, closes the links and the rings of groups, and
+// waits for the goroutines of the ring. Frames sent before are still delivered if
+// the transport can. The neighbours do not treat it as a failure. Only the first
+// Close or Fail has an effect on the ring; all of them wait.
 func (r *Ring) Close() error {
 	r.shut(fmt.Errorf("%w: closed", ErrBroken), Header{Kind: Bye}, nil)
 	r.running.Wait()
@@ -274,47 +274,45 @@ func (r *Ring) Close() error {
 	return nil
 }
 
-// A Board is memory that the peers of a ring have in common. Each peer has a
-// sheet and an arena to which it alone can write, and which all can read. It
-// lives for one view, but the arenas behind it live on.
+// A Board is memory shared by the peers of a ring on one host. Each peer has two regions that only
+// it can write and all can read: a sheet, for signals and small data, and an arena, for vectors. A
+// board lives for one view; the arenas outlive it.
 //
-// A word is 64 bits at a multiple of 8 bytes in a sheet. Nothing that is read
-// from another peer can be trusted; but it is there to be read, whatever becomes
-// of that peer, until Close.
+// A word is 64 bits at an offset in a sheet that is a multiple of 8. Another peer's memory is
+// untrusted input, but it stays readable until Close, even if that peer dies.
 //
 // One goroutine at a time may use a Board.
 type Board interface {
-	// Sheet returns the sheet of a rank; all have the same length, and begin with
-	// zeros.
+	// Sheet returns the sheet of a rank. All sheets have the same length and start zeroed.
 	Sheet(rank int) []byte
-	// Arena returns the memory of a rank's Alloc.
+	// Arena returns the memory from which a rank's transport allocates vectors.
 	Arena(rank int) []byte
-	// Post sets the word at a place of our sheet, and wakes its waiters. A peer that
-	// sees the value sees also all that was written before.
+	// Post stores the word at offset at of our sheet, and wakes its waiters. A peer that
+	// sees the value also sees all earlier writes.
 	Post(at int, value uint64)
-	// Await waits until the word at a place of a rank's sheet has reached a value
-	// and returns the word. It calls quit every now and then, at the latest after
-	// some milliseconds, or as many as there are peers, and returns its error.
+	// Await waits until the word at offset at of a rank's sheet is at least value, and
+	// returns the word. It calls quit periodically, and gives up if that returns an error.
+	// The period is some milliseconds, or about one per peer if there are many.
 	Await(rank, at int, value uint64, quit func() error) (uint64, error)
-	// Peek returns the word at a place of a rank's sheet.
+	// Peek returns the word at offset at of a rank's sheet.
 	Peek(rank, at int) uint64
 	// Close unmaps the memory.
 	Close() error
 }
 
-// A Holder is a Board whose waits may keep the processor: its user can say that no other goroutine
-// of this process needs that. Then waits are cheaper, and other goroutines run late.
+// A Holder is a Board that can wait without releasing the processor to Go's scheduler. Hold(true)
+// declares that no other goroutine of this process needs it: waits get cheaper, and other goroutines run late.
 type Holder interface {
 	Board
 	Hold(nothingElse bool)
 }
 
-// A Sharer is a Transport whose peers share memory, all of them.
+// A Sharer is a Transport whose peers all share memory.
 type Sharer interface {
 	Transport
 	// Share opens the board of a ring. All peers call it, with the same names in
-	// rank order. The place of an edge between two of them is taken by no link. It
-	// returns when this peer has the memory of all others, or when ctx ends.
+	// rank order, and an edge whose lane number no link uses. It returns when this peer
+	// has the memory of all others, or when ctx ends.
 	Share(ctx context.Context, peers []string, at Edge) (Board, error)
 }
 
@@ -330,9 +328,8 @@ func (r *Ring) openBoard(ctx context.Context, s Sharer) {
 	r.board = b
 }
 
-// TakeBoard returns the ring's board, which belongs to the caller from then on,
-// and nil where there is none, or no more. Close closes a board that nobody has
-// taken.
+// TakeBoard returns the ring's board and passes its ownership to the caller. It returns nil
+// if the ring has none or it was taken before. Close closes a board that was not taken.
 func (r *Ring) TakeBoard() Board {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -341,17 +338,15 @@ func (r *Ring) TakeBoard() Board {
 	return b
 }
 
-// Chords are lanes across the ring: chord k leads to the peer that is 2^(k+1)
-// further on, as long as that is less than the size. With them and the lanes to
-// the next peer, what a peer sends to all others needs the logarithm of the size
-// in steps, where the ring alone needs size-1. They carry frames and aborts as lanes
-// do, and no heartbeats: neighbours watch each other already.
+// Chords are lanes across the ring: chord k leads to the peer 2^(k+1) ranks ahead,
+// as long as that is less than the size. With chords, data reaches all peers in
+// log2(size) steps instead of size-1. They carry frames and aborts as lanes do, but
+// no regular heartbeats: neighbours watch each other already.
 
-// firstChord is the number of chord 0 among the lanes; those of the ring come
-// before it.
+// firstChord is the lane number of chord 0; the ordinary lanes come before it.
 const firstChord = maxLanes
 
-// Strides returns how far the chords of a ring lead.
+// Strides returns how many ranks ahead each chord leads in a ring of this size.
 func Strides(size int) (all []int) {
 	for stride := 2; stride < size; stride *= 2 {
 		all = append(all, stride)
@@ -359,9 +354,9 @@ func Strides(size int) (all []int) {
 	return all
 }
 
-// Chords returns the chords, none where Config.Chords was not set or the ring is
-// of less than three. Chord i leads to chord i of the peer that is Strides[i]
-// further on.
+// Chords returns the lanes across the ring: chord i leads to chord i of the peer Strides[i] ranks
+// ahead. A ring of fewer than three has none. Config.Mesh adds them, and so does Config.Chords
+// unless the transport is a Sharer.
 func (r *Ring) Chords() []*Lane { return slices.Clone(r.chords) }
 
 func (r *Ring) addChords() {
@@ -370,8 +365,8 @@ func (r *Ring) addChords() {
 	}
 }
 
-// Mesh returns a lane to each other peer: the i-th leads i+1 further on. Those that
-// Lanes and Chords have are among them. It returns nil where some are missing, which
+// Mesh returns a lane to each other peer: lane i leads to the peer i+1 ranks ahead. The
+// first lane and the chords are among them. It returns nil if some are missing, which
 // Config.Mesh prevents.
 func (r *Ring) Mesh() []*Lane {
 	size := len(r.peers)
@@ -390,8 +385,8 @@ func (r *Ring) Mesh() []*Lane {
 	return all
 }
 
-// addOthers adds what the mesh has beside chords. All have the same number: no two of
-// them are dialed by the same peer to the same one.
+// addMeshLanes adds the lanes that a mesh needs besides the chords. They can all have the
+// same number, because each leads to a different peer.
 func (r *Ring) addOthers() {
 	for stride := 3; stride < len(r.peers); stride++ {
 		if stride&(stride-1) != 0 {

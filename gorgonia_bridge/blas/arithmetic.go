@@ -9,10 +9,11 @@ import (
 	"gorgonia.org/tensor"
 )
 
-// This file has the compute functions (see loops) for arithmetic: elementwise operators, matrix products,
-// sums and softmax.
+// Fast versions of Gorgonia's arithmetic ops: elementwise operators, matrix products, sums and softmax.
+// Each method of loops returns a compute function, which Refit installs in a tape machine in place of
+// the op. A compute function returns nil for operands that it cannot handle, and Gorgonia's op runs.
 
-// Operators of two operands, as Gorgonia numbers them.
+// Binary operators, as Gorgonia numbers them.
 const (
 	plus uint64 = iota
 	minus
@@ -25,8 +26,8 @@ const (
 	atLeast
 )
 
-// pairs computes an operator for each pair of elements, or for each element and a
-// scalar.
+// binaryOp applies an operator to two tensors, or to a tensor and a scalar. same is Gorgonia's
+// retSame: a comparison yields ones and zeros of the operands' type, not bools.
 func (l loops[T]) pairs(operator uint64, same bool) compute {
 	var f func(dst, x, y []T)
 	switch operator {
@@ -54,7 +55,7 @@ func (l loops[T]) pairs(operator uint64, same bool) compute {
 			}
 		}
 		if operator > power && !same {
-			return nil // of another type
+			return nil // the result is a tensor of bools
 		}
 		v, err := s.Op.(gorgonia.UsePreallocDoer).UsePreallocDo(s.output(), in...)
 		if err != nil || !s.fits(v.(*tensor.Dense)) {
@@ -88,7 +89,7 @@ func atLeast64(dst, src []float64, bound float64) {
 	}
 }
 
-// usedSgemm and usedDgemm multiply with the BLAS that Gorgonia was told to use.
+// usedSgemm and usedDgemm multiply with the BLAS that was passed to gorgonia.Use.
 func usedSgemm(tA, tB blas.Transpose, m, n, k int, alpha float32, a []float32, lda int, b []float32, ldb int, beta float32, c []float32, ldc int) {
 	gorgonia.WhichBLAS().Sgemm(tA, tB, m, n, k, alpha, a, lda, b, ldb, beta, c, ldc)
 }
@@ -118,7 +119,7 @@ func (l loops[T]) product(transA, transB bool) compute {
 	}
 }
 
-// sum adds up along axes that follow each other.
+// sum reduces along the given axes. It returns nil unless they are consecutive.
 func (l loops[T]) sum(axes reflect.Value) compute {
 	if axes.Len() == 0 {
 		return nil
@@ -157,7 +158,7 @@ func (l loops[T]) sum(axes reflect.Value) compute {
 	}
 }
 
-// total adds up x. It has several partial sums, so that additions need not wait for each other.
+// total sums x, with eight accumulators so that the additions can overlap.
 func total[T float](x []T) T {
 	var s0, s1, s2, s3, s4, s5, s6, s7 T
 	for ; len(x) >= 8; x = x[8:] {
@@ -189,7 +190,7 @@ func lastAxis(axis int, shape tensor.Shape) bool {
 	return last > 0 && shape[last] > 1 && (axis == -1 || axis == last)
 }
 
-// exponents is how many exponentials are computed at a time, in separate memory: the result may
+// exponents is how many exponentials are computed at a time, in a separate buffer: the result may
 // overwrite the operand.
 const exponents = 64
 
@@ -240,7 +241,7 @@ func (l loops[T]) softMaxRow(y, x, room []T, log bool) {
 	}
 }
 
-// dot adds up the products of x and y, as total does.
+// dot returns the dot product of x and y, with several accumulators as in total.
 func dot[T float](x, y []T) T {
 	var a, b, c, d T
 	for ; len(x) >= 4 && len(y) >= 4; x, y = x[4:], y[4:] {
@@ -288,7 +289,7 @@ func (l loops[T]) softMaxRowGradient(dx, y, dy, room []T, log bool) {
 	}
 }
 
-// plainExp sets dst to e to the power of src - less, none of which is above 0.
+// plainExp sets dst[i] to exp(src[i] - less). No exponent may be positive.
 func plainExp(dst, src []float32, less float32) {
 	for i, x := range src {
 		dst[i] = exp32(x - less)
@@ -301,15 +302,15 @@ func exp64(dst, src []float64, less float64) {
 	}
 }
 
-// exp32 returns eˣ to within two units of the last place, for x up to 0: 2ⁿ·eʳ, where
-// r is at most half of ln 2. What is too small for a normal number is 0. Products are
-// rounded before they are added, as in exp8.
+// exp32 returns eˣ for x ≤ 0 to within 2 ulp, as 2ⁿ·eʳ with |r| ≤ ln(2)/2. Subnormal results
+// are flushed to 0. Products are rounded before they are added (no FMA), to match the assembly
+// of exp8.
 func exp32(x float32) float32 {
 	const (
 		perLn2  = 1 / math.Ln2
 		ln2High = 0.693359375 // few bits, so that times n it is exact
 		ln2Low  = math.Ln2 - ln2High
-		whole   = 3 << 22 // a float32 of this size has no fraction
+		whole   = 3 << 22 // adding this rounds a float32 to an integer
 	)
 	switch {
 	case x < -87.33654:
@@ -333,6 +334,7 @@ func computeBroadcast(b broadcast, dt tensor.Dtype) compute {
 	return loops64.broadcast(b)
 }
 
+// broadcast adds or multiplies by the smaller operand without expanding it to the full size.
 func (l loops[T]) broadcast(b broadcast) compute {
 	f := map[uint64]func(dst, x, y []T){plus: l.add, times: l.mul}[b.operator]
 	var same [256]T

@@ -10,9 +10,12 @@ import (
 	"gorgonia.org/tensor"
 )
 
-// loops are the inner loops for one type of elements: for float32 those of the best kernel, for float64
-// plain Go. Its methods, here and in arithmetic.go, make the compute functions of the fastOps that Refit
-// puts in the place of Gorgonia's ops; computeFor chooses among them.
+// The dispatch from Gorgonia's ops to their fast versions, and the versions that only move data (reshape,
+// repeat, transpose, embedding, dropout); arithmetic.go has the rest. Refit calls computeFor once for each
+// op of a tape machine, and runs the returned compute function in a fastOp in every pass.
+
+// loops are the inner loops for one element type: for float32 those of the best kernel, for float64
+// plain Go. Its methods return compute functions.
 type loops[T float] struct {
 	add, mul    func(dst, x, y []T)
 	atLeast     func(dst, src []T, bound T)
@@ -24,7 +27,7 @@ type loops[T float] struct {
 	scratch     *scratch[T]
 
 	gemm     gemm[T] // for convolutions
-	usedGemm gemm[T] // of the BLAS that Gorgonia was told to use
+	usedGemm gemm[T] // of the BLAS that was passed to gorgonia.Use
 }
 
 type float interface{ float32 | float64 }
@@ -95,7 +98,7 @@ func computeOf[T float](op gorgonia.Op, n *gorgonia.Node, l loops[T]) compute {
 		return l.dropout(fields)
 	case "dropoutDiffOp", "batchnormDiffOp":
 		return preallocated
-	case "BatchNormOp": // finds a copy of the operand where it writes
+	case "BatchNormOp": // expects a copy of the operand in its output
 		return overCopy
 	case "softmaxOp":
 		return l.softMax(int(fields.FieldByName("axis").Int()), fields.FieldByName("isLog").Bool())
@@ -112,7 +115,7 @@ func flat(d *tensor.Dense) bool {
 	return !d.IsScalar() && !d.RequiresIterator() && inOrder(d.Shape(), d.Strides()) && d.DataSize() == d.Shape().TotalSize()
 }
 
-// elements returns those of a flat tensor, or nil.
+// elements returns the data of a flat tensor, or nil for any other value.
 func elements[T float](v gorgonia.Value) []T {
 	d, ok := v.(*tensor.Dense)
 	if !ok || plain(d) == nil || !flat(d) {
@@ -139,12 +142,12 @@ func data[T float](d *tensor.Dense) []T {
 	return nil
 }
 
-// preallocated lets an op write to the memory of the fastOp.
+// preallocated runs the op itself, but into the reused output of the fastOp.
 func preallocated(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 	return orNil(s.Op.(gorgonia.UsePreallocDoer).UsePreallocDo(s.output(), in...))
 }
 
-// unary lets Gorgonia compute a function of each element in place, on a copy.
+// unary copies the operand to the output, and has Gorgonia's elementwise op work on it in place.
 func unary(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 	to := s.copyOf(in[0])
 	if to == nil {
@@ -162,7 +165,7 @@ func overCopy(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 	return orNil(s.Op.(gorgonia.UsePreallocDoer).UsePreallocDo(to, in...))
 }
 
-// copyOf returns the tensor for the result with the elements of v in it, or nil.
+// copyOf copies v to the output tensor and returns that, or nil if v does not fit.
 func (s *fastOp) copyOf(v gorgonia.Value) *tensor.Dense {
 	x, ok := v.(*tensor.Dense)
 	if !ok || !s.fits(x) {
@@ -205,8 +208,7 @@ func (v *view) reshape(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 	return v.view
 }
 
-// repeat writes each part of a tensor along an axis several times, as often as fits
-// the shape of the result.
+// repeat repeats each slice of a tensor along an axis; the shape of the result gives the count.
 func (l loops[T]) repeat(axis int) compute {
 	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 		to := s.output()
@@ -245,7 +247,7 @@ func fill[T float](dst []T, x T) {
 	}
 }
 
-// transpose writes the axes in another order.
+// transpose permutes the axes of a tensor.
 func (l loops[T]) transpose(order reflect.Value) compute {
 	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 		x := elements[T](in[0])
@@ -314,8 +316,8 @@ func rowIndices[T float](v gorgonia.Value, table []T, shape tensor.Shape, axis i
 	return numbers, len(table) / shape[0], true
 }
 
-// dropout zeroes elements at random, by the op's own generator, and scales the others up. Whether
-// it trains may change at any time.
+// dropout zeroes elements at random, using the op's own generator, and scales the others up. It
+// reads the op's training flag in every pass, since that may change.
 func (loops[T]) dropout(op reflect.Value) compute {
 	keep := 1 - op.FieldByName("probability").Float()
 	training := open(op.FieldByName("isTraining")).Addr().Interface().(*bool)

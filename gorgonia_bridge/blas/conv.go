@@ -12,9 +12,12 @@ import (
 	"gorgonia.org/tensor"
 )
 
-// Conv2d is gorgonia.Conv2d in less time and memory, for images of batch×channels×height×width and
-// filters of filters×channels×rows×columns. For each image it multiplies the filters by the result
-// of im2col, which needs no transpose. It is for the tape machine.
+// Convolution as a Gorgonia op with its two gradients, and at the end the helpers that all ops of this
+// package share. For each image, the filters are multiplied by the im2col matrix (window.go), which
+// has a column for each output position. The product is already in the layout of the result.
+
+// Conv2d is a faster gorgonia.Conv2d that needs less memory, for images of batch×channels×height×width
+// and filters of filters×channels×rows×columns. It works with the tape machine only.
 func Conv2d(im, filter *gorgonia.Node, kernel tensor.Shape, pad, stride, dilation []int) (*gorgonia.Node, error) {
 	w, err := newWindow(kernel, pad, stride, dilation)
 	if err != nil {
@@ -32,7 +35,7 @@ func Conv2d(im, filter *gorgonia.Node, kernel tensor.Shape, pad, stride, dilatio
 	return gorgonia.ApplyOp(convOp{what: convForward, window: w, images: [4]int(is), filters: [4]int(fs)}, im, filter)
 }
 
-// What a convOp computes, from what.
+// The kinds of convOp, each with its operands.
 const (
 	convForward = "conv"          // images, filters
 	convImages  = "conv images'"  // filters, gradient of the result
@@ -105,8 +108,8 @@ func (op convOp) UsePreallocDo(prealloc gorgonia.Value, inputs ...gorgonia.Value
 	return to, nil
 }
 
-// multiply computes a convolution or one of its gradients. The gradient of the filters is summed
-// image by image, on one thread, so the number of threads changes no bit.
+// convolve computes a convolution or one of its gradients. The gradient of the filters is summed
+// image by image in order, so that the result does not depend on the number of threads.
 func multiply[T float](op convOp, c *loops[T], to, a, b []T) {
 	m := op.image()
 	places, filters := m.places(), op.filters[0]
@@ -139,7 +142,7 @@ func multiply[T float](op convOp, c *loops[T], to, a, b []T) {
 	}
 }
 
-// An op is one of ours: a convolution, max pooling or AddRectify, or a gradient of one.
+// An op is a Gorgonia op of this package: a convolution, max pooling or AddRectify, or a gradient of one.
 type op interface {
 	gorgonia.SDOp
 	gorgonia.UsePreallocDoer
@@ -155,7 +158,7 @@ func (pureOp) ReturnsPtr() bool     { return false }
 func (pureOp) CallsExtern() bool    { return false }
 func (pureOp) OverwritesInput() int { return -1 }
 
-// typeOf returns the type of an op whose inputs and result are all tensors of so many dimensions.
+// typeOf returns the type of an op whose inputs and result are all tensors with dims dimensions.
 func typeOf(dims, arity int) hm.Type {
 	t := gorgonia.TensorType{Dims: dims, Of: hm.TypeVariable('a')}
 	return hm.NewFnType(slices.Repeat([]hm.Type{t}, arity+1)...)

@@ -4,21 +4,19 @@
 //	gorgonia.Use(blas.Implementation{})                                // matrix products
 //	gorgonia.NewTapeMachine(g, gorgonia.WithEngine(blas.Engine{}), …)  // transposes, comparisons, sums
 //
-// Conv2d and MaxPool2D stand in for Gorgonia's in convolutional nets, AddRectify for
-// BroadcastAdd and Rectify.
+// Conv2d and MaxPool2D replace Gorgonia's functions of these names, and AddRectify
+// replaces BroadcastAdd followed by Rectify.
 //
-// The product is blocked as in Goto and van de Geijn, "Anatomy of
-// High-Performance Matrix Multiplication" (2008): strips of both operands are
-// packed, transposed and scaled on the way, and assembly multiplies a strip by a
-// strip into a tile of C. The kernels, for AVX2 and for AVX-512, add up in the
-// same order, as do any number of threads, so the result is the same bit for
-// bit. Elsewhere, and with the build tag noasm, plain Go does the work; without
-// fused multiplication its last bits differ.
+// The matrix product is blocked as in Goto and van de Geijn, "Anatomy of
+// High-Performance Matrix Multiplication" (2008); see product.go. The kernels for
+// AVX2 and AVX-512 sum in the same order, for any number of threads, so the result
+// is the same bit for bit. On other processors, and with the build tag noasm, plain
+// Go is used; without fused multiply-add its last bits differ.
 //
 // # Inside
 //
-//	engine.go   Engine
-//	product.go  Sgemm; threads.go shares it among threads
+//	engine.go   Engine, and the permutation of axes
+//	product.go  Sgemm; threads.go divides it among threads
 //	kernel.go   the innermost loops, in Go and (kernel_amd64.go) in assembly, which gen writes
 //	conv.go     Conv2d; pool.go and rectify.go have the other ops
 //	tape.go     Refit, which replaces ops in the program of a tape machine by fast ones (fastop.go);
@@ -33,16 +31,15 @@ import (
 	"gorgonia.org/tensor"
 )
 
-// Engine is Gorgonia's standard engine, except that transposing contiguous
-// tensors and comparing them with a scalar by ≥, which is half of Rectify, take
-// loops instead of an iterator and a branch for each element, and that adding and
-// multiplying them element by element take vectors. All results are the standard
-// engine's, bit for bit. Give it to a machine with gorgonia.WithEngine, or embed
-// it where a gorgonia.StandardEngine would be.
+// Engine is Gorgonia's standard engine with faster loops for four operations on
+// contiguous tensors: transpose, ≥ with a scalar (half of Rectify), and elementwise
+// addition and multiplication. All results are the standard engine's, bit for bit.
+// Pass it to a machine with gorgonia.WithEngine, or embed it in place of a
+// gorgonia.StandardEngine.
 type Engine struct{ gorgonia.StandardEngine }
 
-// Transpose moves the elements of a, of which shape and strides are those after
-// the transpose already, into their new order.
+// Transpose moves the elements of a into their new order. The shape and strides of a
+// already describe the transposed tensor.
 func (e Engine) Transpose(a tensor.Tensor, expStrides []int) error {
 	if d := plain(a); d != nil && permutes(d.Shape(), d.Strides(), d.DataSize()) {
 		switch d.Dtype() {
@@ -57,8 +54,7 @@ func (e Engine) Transpose(a tensor.Tensor, expStrides []int) error {
 	return e.StandardEngine.Transpose(a, expStrides)
 }
 
-// plain returns a as a tensor in row-major order with no mask, in memory that we
-// can reach; or nil.
+// plain returns a if it is a dense, row-major, unmasked tensor in host memory, and otherwise nil.
 func plain(a tensor.Tensor) *tensor.Dense {
 	d, ok := a.(*tensor.Dense)
 	if !ok || !d.IsNativelyAccessible() || d.IsMasked() || d.DataOrder().IsColMajor() {
@@ -67,8 +63,8 @@ func plain(a tensor.Tensor) *tensor.Dense {
 	return d
 }
 
-// permutes tells whether the strides reach each of n elements once: whether,
-// put in order, they are those of a row-major tensor.
+// isPermutation reports whether the strides reach each of n elements once, that is,
+// whether they are a permutation of those of a row-major tensor.
 func permutes(shape, strides []int, n int) bool {
 	if len(shape) < 2 || len(shape) != len(strides) {
 		return false // a vector may have fewer strides than dimensions
@@ -95,7 +91,7 @@ func permutes(shape, strides []int, n int) bool {
 // A scratch is a pool of temporary slices.
 type scratch[T float] struct{ pool sync.Pool } // of *[]T
 
-// get returns at least n elements, which must be given back.
+// get returns at least n elements. The caller puts them back into s.pool.
 func (s *scratch[T]) get(n int) *[]T {
 	r, _ := s.pool.Get().(*[]T)
 	if r == nil {
@@ -155,8 +151,8 @@ func (e Engine) Mul(a, b tensor.Tensor, opts ...tensor.FuncOpt) (tensor.Tensor, 
 	return e.StandardEngine.Mul(a, b, opts...)
 }
 
-// elementwise writes f of the elements of a and b to where the options want it.
-// It returns nil, and does nothing, when the standard engine should.
+// elementwise applies f to a and b, into the destination that the options select. It does
+// nothing and returns nil in cases that it leaves to the standard engine.
 func elementwise(a, b tensor.Tensor, f func(dst, x, y []float32), opts []tensor.FuncOpt) tensor.Tensor {
 	x, y := plain(a), plain(b)
 	if x == nil || y == nil || !contiguous32(x) || !contiguous32(y) || !x.Shape().Eq(y.Shape()) {
@@ -206,8 +202,8 @@ func inOrder(shape tensor.Shape, strides []int) bool {
 	return true
 }
 
-// contiguous returns the elements of a value in row-major order. It does not ask
-// the tensor whether they lie so: that only knows about gaps.
+// contiguous returns the elements of v in row-major order, copying them if necessary. It checks
+// the strides itself, because the tensor's own check only detects gaps.
 func contiguous[T float](v *tensor.Dense) []T {
 	data, shape, strides := v.Data().([]T), v.Shape(), v.Strides()
 	if inOrder(shape, strides) {
@@ -218,16 +214,15 @@ func contiguous[T float](v *tensor.Dense) []T {
 	return ordered
 }
 
-// permute writes all of src into dst in the order of the indices (i, j, …), of
-// which the element is at src[i*strides[0] + j*strides[1] + …].
+// permute copies a strided tensor to dst in row-major order. Element (i, j, …) is at
+// src[i*strides[0] + j*strides[1] + …].
 func permute[T float](dst, src []T, shape, strides []int, transpose2D func(dst, src []T, rows, cols, ld int)) {
 	var room [2][8]int
 	shape, strides = merged(shape, strides, room[0][:0], room[1][:0])
 	walk(dst, src, shape, strides, transpose2D)
 }
 
-// merged leaves out dimensions of one element, and makes one of two that are
-// walked as one.
+// mergeDims drops dimensions of size 1, and merges neighbours that are contiguous in memory.
 func merged(shape, strides, newShape, newStrides []int) ([]int, []int) {
 	for i, n := range shape {
 		last := len(newShape) - 1
@@ -243,7 +238,7 @@ func merged(shape, strides, newShape, newStrides []int) ([]int, []int) {
 	return newShape, newStrides
 }
 
-// walk goes down to the last two dimensions, of which it does a matrix at once.
+// walk is the recursion of permute. It ends in a strided copy or a matrix transpose.
 func walk[T float](dst, src []T, shape, strides []int, transpose2D func(dst, src []T, rows, cols, ld int)) {
 	switch {
 	case len(shape) == 1:

@@ -13,18 +13,18 @@ import (
 // A fastOp replaces an op of Gorgonia in the program of one tape machine; Refit puts it there. It computes
 // with the loops of this package, and writes its result to the same memory in every pass.
 type fastOp struct {
-	gorgonia.Op // the replaced op, for operands that compute does not take
+	gorgonia.Op // the replaced op, the fallback if compute returns nil
 	compute     compute
 	shape       tensor.Shape // of the result
 	dtype       tensor.Dtype
 	node        *gorgonia.Node
-	home        func() *tensor.Dense // if not nil, says where to write the result: see Refit
+	home        func() *tensor.Dense // if not nil, returns the caller's tensor for the result: see Refit
 	over        int                  // the index of an operand that the result may overwrite, or -1
 
 	operand *tensor.Dense      // that operand, in this pass
 	kept    *tensor.Dense      // the memory that is reused
-	held    bool               // the program keeps results for longer than a pass: nothing is reused
-	old     weak.Pointer[byte] // the result of the first pass
+	held    bool               // the user's code keeps results for longer than a pass: do not reuse kept
+	old     weak.Pointer[byte] // the result of the first pass; see reuseCheck
 	reuse   *reuseCheck
 }
 
@@ -32,7 +32,7 @@ type fastOp struct {
 // for operands that it does not handle.
 type compute func(s *fastOp, in []gorgonia.Value) gorgonia.Value
 
-// Do is what the machine calls.
+// Do implements gorgonia.Op: it runs compute, or else the replaced op.
 func (s *fastOp) Do(in ...gorgonia.Value) (v gorgonia.Value, err error) {
 	if s.over >= 0 {
 		s.operand, _ = in[s.over].(*tensor.Dense)
@@ -48,7 +48,8 @@ func (s *fastOp) Do(in ...gorgonia.Value) (v gorgonia.Value, err error) {
 	return v, nil
 }
 
-// output returns the tensor for the result. All of it must be overwritten.
+// output returns the tensor for the result, which the caller must overwrite entirely: the
+// operand if it may be overwritten, else the home, else the op's own tensor.
 func (s *fastOp) output() *tensor.Dense {
 	if s.operand != nil && s.fits(s.operand) {
 		return s.operand
@@ -69,16 +70,16 @@ func (s *fastOp) fits(d *tensor.Dense) bool {
 	return d.Dtype() == s.dtype && slices.Equal(d.Shape(), s.shape) && plain(d) != nil && flat(d)
 }
 
-// A reuseCheck finds the results that the program keeps for longer than a pass, whose memory must
+// A reuseCheck finds the results that the user's code keeps for longer than a pass, whose memory must
 // not be reused. In the first passes every result gets new memory, as in Gorgonia. Then a garbage
 // collection shows which results of the first pass are still in use.
 type reuseCheck struct {
 	passes int
-	last   *fastOp // of a pass
+	last   *fastOp // the last fastOp of a pass
 	ops    []*fastOp
 }
 
-// checkedPasses is the number of those passes.
+// checkedPasses is the number of passes before memory is reused.
 const checkedPasses = 2
 
 func (w *reuseCheck) add(s *fastOp) {
@@ -93,7 +94,7 @@ func (w *reuseCheck) end(last *fastOp, v gorgonia.Value) {
 	if w.passes++; w.passes < checkedPasses {
 		return
 	}
-	_ = gorgonia.UnsafeLet(last.node, v) // as the machine will do; else the node has the old one
+	_ = gorgonia.UnsafeLet(last.node, v) // the machine does this later; until then the node holds the old result
 	runtime.GC()
 	for _, s := range w.ops {
 		s.held = s.old.Value() != nil

@@ -2,16 +2,16 @@ package blas
 
 import "math"
 
-// A kernel is the set of innermost float32 loops for one kind of processor; best is the one for
-// this machine. This file has the kernel in plain Go, which also does the elements that assembly
-// leaves over.
+// A kernel is the set of innermost float32 loops for one kind of processor, for the matrix product
+// (product.go) and for elementwise ops. The variable best holds the one for this machine. This file has
+// the kernel in plain Go, whose loops also handle the tails that the assembly leaves.
 type kernel struct {
 	name        string
-	tiles       []tile // by rows; all are right.width columns wide
-	left, right packer
+	tiles       []tile                       // indexed by the number of rows; all are right.width columns wide
+	left, right packer                       // copy A and B into strips: the layout that tiles read
 	dot         func(x, y []float32) float32 // of equal length
-	unpacked    int                          // with so many rows or fewer, B need not be packed
-	latency     int                          // fewer rows are not faster
+	unpacked    int                          // if A has at most this many rows, B is not packed
+	latency     int                          // a tile of fewer rows takes as long as one of this many
 
 	// For the engine.
 	transpose2D func(dst, src []float32, rows, cols, ld int) // see the function
@@ -24,20 +24,20 @@ type kernel struct {
 	rectifyDiff func(dst, x, bias, dy []float32)
 }
 
-// A tile multiplies k columns of a packed strip of A by k rows of a strip of B,
-// which are step elements apart, and stores the result in C, of which the rows
-// are ldc elements apart, or adds it there.
+// A tile computes one block of C that fits in registers. It multiplies k columns of a packed strip
+// of A by k rows of a strip of B, which are step elements apart. It stores the result in C, whose
+// rows are ldc elements apart, or adds it there.
 type tile func(k int, a, b []float32, step int, c []float32, ldc int, add bool)
 
-// cost is how many multiplications a product of m×n elements of C takes, by
-// element of its depth.
+// cost estimates the multiplications for m×n elements of C, per unit of k, including the
+// waste of partial tiles.
 func (kern *kernel) cost(m, n int) int {
 	wide := kern.right.width
 	return max(m, kern.latency) * ((n + wide - 1) / wide * wide)
 }
 
-// height returns how many rows of C the tiles have that divide m evenly: a low one
-// in the end would wait for its sums.
+// height returns the tile height that splits m rows most evenly. A short last tile would be
+// limited by the latency of its additions.
 func (kern *kernel) height(m int) int {
 	tiles := (m + kern.left.width - 1) / kern.left.width
 	return (m + tiles - 1) / tiles
@@ -50,7 +50,7 @@ var generic = &kernel{
 	left:        plainPacker(plainRows),
 	right:       plainPacker(plainCols),
 	dot:         plainDot,
-	unpacked:    0, // plainSums counts on it
+	unpacked:    0, // plainSums requires a packed B
 	latency:     1,
 	transpose2D: transpose2D[float32],
 	atLeast:     plainAtLeast,
@@ -62,7 +62,7 @@ var generic = &kernel{
 	rectifyDiff: plainRectifyDiff[float32],
 }
 
-// More sums than these would not fit the registers of every processor.
+// The size of the generic tile: more accumulators would not fit the registers of every processor.
 const plainRows, plainCols = 4, 2
 
 func plainTile(rows int) tile {
@@ -98,7 +98,7 @@ func plainSums(a, b []float32) [plainRows][plainCols]float32 {
 	return [plainRows][plainCols]float32{{s00, s01}, {s10, s11}, {s20, s21}, {s30, s31}}
 }
 
-// plainDot has several sums, so that one need not wait for the other.
+// plainDot uses four accumulators, so that the additions can overlap.
 func plainDot(x, y []float32) float32 {
 	y = y[:len(x)]
 	var s0, s1, s2, s3 float32
@@ -150,7 +150,7 @@ func plainMul[T float](dst, x, y []T) {
 	}
 }
 
-// plainAtLeast has no branch, because a processor could not foresee it.
+// plainAtLeast is branch-free, because the branch would be unpredictable.
 func plainAtLeast(dst, src []float32, bound float32) {
 	dst = dst[:len(src)]
 	for i, v := range src {

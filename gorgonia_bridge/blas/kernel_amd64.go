@@ -6,8 +6,11 @@ import "golang.org/x/sys/cpu"
 
 //go:generate go run gen/main.go
 
-// avx2 is the kernel for processors with AVX2 and FMA. Its assembly, which gen writes, does whole
-// vectors; the functions below leave the rest to the loops in Go.
+// The assembly kernels for amd64 (see kernel.go), and the choice of the best one for this processor.
+// The assembly, most of which gen/main.go writes, handles whole vectors; the wrappers below leave
+// the tail of a slice to the loops in Go.
+
+// avx2 is the kernel for processors with AVX2 and FMA.
 var avx2 = &kernel{
 	name:        "avx2",
 	tiles:       tilesAVX2,
@@ -47,7 +50,7 @@ func choose() *kernel {
 	return avx2
 }
 
-// interleaving composes the interleave of a packer from pieces of 6 or 8 columns.
+// interleaving returns a packer's interleave function that works in pieces of 6 or 8 columns.
 func interleaving(pieces ...int) func(k, cols int, src []float32, ld int, dst []float32, scale float32) {
 	width := 0
 	for _, w := range pieces {
@@ -165,7 +168,7 @@ func rectifyDiffAVX2(dst, x, bias, dy []float32) {
 	plainRectifyDiff(dst[whole:], x[whole:], rest(bias, whole), dy[whole:])
 }
 
-// rest returns the biases of what follows n elements.
+// biasTail returns the biases for the elements from n on.
 func rest(bias []float32, n int) []float32 {
 	if len(bias) == 1 {
 		return bias

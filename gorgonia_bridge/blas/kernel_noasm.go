@@ -2,4 +2,5 @@
 
 package blas
 
+// best is the kernel for this machine: without assembly, the one in Go.
 var best = generic

@@ -7,12 +7,13 @@ import (
 	"gorgonia.org/tensor"
 )
 
-// This file finds, for Refit, the groups of Gorgonia's ops that one op of ours can replace: convolutions,
-// max pooling, and sums and products with a broadcast.
+// Pattern matching on Gorgonia's graph, for Refit: it finds groups of nodes that one op of this package
+// can replace (convolutions, max pooling, sums and products with a broadcast). A pattern is matched
+// backwards from its last node. The helpers accept and return nil for "no match", so calls can be nested.
 
-// convolution recognises the last of the seven ops that Gorgonia's Conv2d is made of (im2col, a
-// matrix product, reshapes and a transpose), or of one of its gradients. It returns our op for the
-// whole, with the registers of its operands; or nil.
+// convolution matches the last of the seven ops that Gorgonia's Conv2d is made of (im2col, a
+// matrix product, reshapes and a transpose), or of one of its gradients. It returns the op that replaces
+// them and the registers of its operands, which are nil if there is no match.
 func (t *tape) convolution(n *gorgonia.Node) (op convOp, operands []int) {
 	var im, filter, grad *gorgonia.Node
 	switch typeName(n.Op()) {
@@ -51,8 +52,8 @@ func (t *tape) convolution(n *gorgonia.Node) (op convOp, operands []int) {
 	return op, operands
 }
 
-// behind returns the only operand of n, if the op of n has this name and, for a transpose, this
-// order of axes; or nil.
+// inputOf returns the first operand of n if the op of n has this name and, for a transpose, this
+// order of axes; otherwise nil.
 func behind(n *gorgonia.Node, name string, order ...int) *gorgonia.Node {
 	if n == nil || typeName(n.Op()) != name {
 		return nil
@@ -80,13 +81,13 @@ func factor(product *gorgonia.Node, i int, transA, transB bool) *gorgonia.Node {
 	return operandsOf(product)[i]
 }
 
-// patches returns the images from which im2col has made n.
+// im2colInput returns the images if n is their im2col matrix.
 func patches(n *gorgonia.Node) *gorgonia.Node {
 	return behind(behind(n, "reshapeOp"), "im2colOp")
 }
 
-// rows returns the gradient of a convolution's result, of which n is a matrix with one row for each
-// position of the window.
+// outputGradient returns the gradient of a convolution's result if n is that gradient as a matrix,
+// with one row for each position of the window.
 func rows(n *gorgonia.Node) *gorgonia.Node {
 	return behind(behind(n, "reshapeOp"), "transposeOp", 0, 2, 3, 1)
 }
@@ -95,7 +96,7 @@ func operandsOf(n *gorgonia.Node) gorgonia.Nodes {
 	return open(reflect.ValueOf(n).Elem().FieldByName("children")).Interface().(gorgonia.Nodes)
 }
 
-// windowOf returns that of the im2col or col2im behind or at n.
+// windowOf returns the window of the im2col or col2im that is n or among its inputs.
 func windowOf(n *gorgonia.Node, op convOp) (window, bool) {
 	for depth := 0; n != nil && depth < 5; depth++ {
 		if name := typeName(n.Op()); name == "im2colOp" || name == "col2imOp" {
@@ -127,7 +128,7 @@ func (t *tape) markInner(last *gorgonia.Node, what string) {
 	}
 }
 
-// pooling returns our op for one of gorgonia.MaxPool2D.
+// pooling returns the replacement for an op of gorgonia.MaxPool2D or of its gradient.
 func pooling(theirs gorgonia.Op) (poolOp, bool) {
 	name := typeName(theirs)
 	if name != "maxPoolOp" && name != "maxPoolDiffOp" {
@@ -143,14 +144,14 @@ func pooling(theirs gorgonia.Op) (poolOp, bool) {
 
 // A broadcast is an elementwise sum or product of a tensor with a smaller one, such as a bias for
 // each column or channel. Gorgonia first repeats the smaller one to the full size; we do not. The
-// larger one is seen as again × each × together elements, and the smaller one has each.
+// larger one is viewed as outer × size × inner elements, and the smaller one has size elements.
 type broadcast struct {
 	operator              uint64
 	again, each, together int
 }
 
-// broadcast returns that of an instruction, with the registers of its operands, the smaller
-// one last; or nil.
+// broadcast matches an instruction that is a broadcast. It returns the registers of the operands, the
+// smaller one last, or nil if there is no match.
 func (t *tape) broadcast(in *instruction) (b broadcast, operands []int) {
 	if dt := in.node.Dtype(); typeName(in.op) != "elemBinOp" || in.node.Shape().Dims() == 0 || dt != tensor.Float32 && dt != tensor.Float64 {
 		return b, nil

@@ -9,8 +9,12 @@ import (
 	"gorgonia.org/tensor"
 )
 
-// MaxPool2D is gorgonia.MaxPool2D in less time, with the same padding on opposite
-// sides; a window with NaN in it yields NaN. It is for the tape machine.
+// Max pooling as a Gorgonia op, with its gradient, parallel over the channels. The gradient needs no
+// stored indices: it searches each window for the pixel that equals the result. A place is one position
+// of the window, and so one element of the result.
+
+// MaxPool2D is a faster gorgonia.MaxPool2D, with the same padding on opposite sides.
+// A window that contains NaN yields NaN. It works with the tape machine only.
 func MaxPool2D(x *gorgonia.Node, kernel tensor.Shape, pad, stride []int) (*gorgonia.Node, error) {
 	w, err := newWindow(kernel, pad, stride, nil)
 	if err != nil {
@@ -28,7 +32,7 @@ func MaxPool2D(x *gorgonia.Node, kernel tensor.Shape, pad, stride []int) (*gorgo
 	return gorgonia.ApplyOp(poolOp{window: w, images: [4]int(s)}, x)
 }
 
-// A poolOp is max pooling or, with diff, its gradient. The inputs of that are the images, the
+// A poolOp is max pooling or, with diff, its gradient. The inputs of the gradient are the images, the
 // result, and the gradient of the result.
 type poolOp struct {
 	pureOp
@@ -96,7 +100,7 @@ func (op poolOp) UsePreallocDo(prealloc gorgonia.Value, inputs ...gorgonia.Value
 	return to, nil
 }
 
-// pool computes what op says, channel by channel.
+// pool computes max pooling or its gradient, channel by channel.
 func pool[T float](op poolOp, to []T, in [3]*tensor.Dense) {
 	w, m := op.window, op.window.image(op.images[:])
 	pixels, places := m.h*m.w, m.places()
@@ -115,18 +119,18 @@ func pool[T float](op poolOp, to []T, in [3]*tensor.Dense) {
 	})
 }
 
-// cells returns the pixels that the window covers at a place, along an axis of n.
+// cells returns the range of pixels that the window covers at a place, along an axis of n pixels.
 func (w window) cells(axis, place, n int) (lo, hi int) {
 	at := place*w.stride[axis] - w.pad[axis]
 	return max(at, 0), min(at+w.kernel[axis], n)
 }
 
-// halves reports whether the window is the usual 2×2 one, which covers each pixel once.
+// is2x2 reports whether the window is the usual 2×2 one, which covers each pixel once.
 func (w window) halves() bool {
 	return w.kernel == [2]int{2, 2} && w.stride == [2]int{2, 2} && w.pad == [2]int{}
 }
 
-// largest writes the largest pixel at each place of a channel.
+// maxPool writes the largest pixel at each place of a channel.
 func largest[T float](w window, m image, y, x []T) {
 	for py := range m.oh {
 		top, bottom := w.cells(0, py, m.h)
@@ -169,7 +173,7 @@ func poolGradient[T float](w window, m image, dx, x, y, dy []T) {
 	}
 }
 
-// halvesGradient is poolGradient for two rows of pixels and a 2×2 window.
+// poolGradient2x2 is poolGradient for two rows of pixels and a 2×2 window.
 func halvesGradient[T float](da, db, a, b, y, dy []T) {
 	for i, v := range y {
 		switch {

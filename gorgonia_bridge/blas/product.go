@@ -7,17 +7,19 @@ import (
 	"gonum.org/v1/gonum/blas/gonum"
 )
 
-// Implementation is gonum's BLAS with a faster Sgemm, for gorgonia.Use. Sgemm describes its work as
-// a product, which is computed block by block: packers copy blocks of A and B into strips, and
-// tiles multiply these.
+// The float32 matrix product C = A·B, blocked for the caches. Blocks of A and B are packed: copied into
+// strips, which are a few rows of A or columns of B laid out in the order in which they are read. A tile
+// function of the kernel (kernel.go) then multiplies one strip of each into a register-sized block of C.
+
+// Implementation is gonum's BLAS with a faster Sgemm, for gorgonia.Use.
 type Implementation struct{ gonum.Implementation }
 
 var _ blas.Float32 = Implementation{}
 
 // Sgemm computes C = alpha·op(A)·op(B) + beta·C, where op transposes or not. It
-// takes, and refuses, the same arguments as gonum's. If beta is 0, what C held
-// does not matter, and if alpha is 0, A and B do not; otherwise NaN and infinity
-// in A and B always reach C, whereas gonum leaves out products with 0.
+// accepts and rejects the same arguments as gonum's. If beta is 0, the old C is
+// ignored, and if alpha is 0, A and B are. Otherwise NaN and infinity in A and B
+// always reach C, whereas gonum skips products with 0.
 func (Implementation) Sgemm(tA, tB blas.Transpose, m, n, k int, alpha float32, a []float32, lda int, b []float32, ldb int, beta float32, c []float32, ldc int) {
 	best.sgemm(tA, tB, m, n, k, alpha, a, lda, b, ldb, beta, c, ldc)
 }
@@ -39,7 +41,7 @@ func (kern *kernel) sgemm(tA, tB blas.Transpose, m, n, k int, alpha float32, a [
 	}
 }
 
-// check panics as gonum does, in the same words and order.
+// check validates the arguments, and panics with gonum's messages, in gonum's order.
 func check(tA, tB blas.Transpose, m, n, k int, a []float32, lda int, b []float32, ldb int, c []float32, ldc int) {
 	rowsA, colsA := stored(tA, m, k)
 	rowsB, colsB := stored(tB, k, n)
@@ -66,8 +68,8 @@ func check(tA, tB blas.Transpose, m, n, k int, a []float32, lda int, b []float32
 	}
 }
 
-// short reports whether x has less than the (rows-1)·ld+cols elements of a matrix.
-// That may be more than an int can hold.
+// short reports whether x has fewer than the (rows-1)·ld+cols elements of a matrix,
+// without overflowing an int.
 func short(x []float32, rows, cols, ld int) bool {
 	return rows > 0 && (len(x) < cols || (len(x)-cols)/ld < rows-1)
 }
@@ -98,7 +100,7 @@ func operand(data []float32, ld int, t blas.Transpose) matrix {
 
 func (x matrix) transposed() matrix { return matrix{x.data, x.col, x.row} }
 
-// from returns what is right of and below element (i, j).
+// from returns the submatrix that begins at element (i, j).
 func (x matrix) from(i, j int) matrix {
 	return matrix{x.data[i*x.row+j*x.col:], x.row, x.col}
 }
@@ -110,28 +112,26 @@ type product struct {
 	a, b, c        matrix
 	scaleA, scaleB float32
 	beta           float32
-	dots           bool // one row times columns that lie in one piece each
+	dots           bool // a is one row and the columns of b are contiguous: use dot products
 }
 
-// A block of A, of down×depth elements, is packed to stay in the second level of
-// cache; a block of B, of depth×across, in the second or third. The depth decides
-// how a sum is split, so it is the same for all kernels.
+// A packed block of A, blockM×blockK, stays in the L2 cache; one of B, blockK×blockN, in
+// L2 or L3. blockK determines the order of summation, so it is the same for all kernels.
 const (
 	depth  = 256
 	across = 1024
 	down   = 168 // a multiple of every kernel's rows
 )
 
-// orient turns the product around, into Cᵀ = Bᵀ·Aᵀ, if that suits the kernel
-// better: its tiles are wide, and fewer rows cost less, while fewer columns do
-// not. What is decided here must not depend on the number of threads, and changes
-// no bit of the result, except for dots, which do not depend on the kernel either.
+// orient transposes the product into Cᵀ = Bᵀ·Aᵀ if that is cheaper: tiles have a fixed width, so
+// few rows save work while few columns do not. The choice must not depend on the number of threads.
+// It changes no bit of the result, except for dots, whose choice does not depend on the kernel.
 func (p *product) orient() {
 	if p.dots = p.m == 1 && p.b.row == 1; p.dots {
 		return
 	}
 	kept, turned := p.kern.cost(p.m, p.n), p.kern.cost(p.n, p.m)
-	const transposing = 64 // an element of C, in multiplications
+	const transposing = 64 // the cost of transposing an element of C, in multiplications
 	dots := p.n == 1 && p.a.col == 1
 	if dots || (kept-turned)*p.k > transposing*p.m*p.n {
 		p.m, p.n = p.n, p.m
@@ -158,7 +158,7 @@ func (p *product) scaleC() {
 	}
 }
 
-// compute does the work on one thread.
+// compute is the blocked loop nest, on one thread.
 func (p *product) compute(w *workspace) {
 	if p.dots {
 		p.computeDots(w)
@@ -182,15 +182,15 @@ func (p *product) compute(w *workspace) {
 	}
 }
 
-// even returns the size of blocks, at most most, that divides n evenly: by eight,
-// as packing does.
+// evenBlock returns the block size that splits n most evenly into blocks of at most most. It is a
+// multiple of eight, the unit of packing.
 func even(n, most int) int {
 	blocks := (n + most - 1) / most
 	return (n + 8*blocks - 1) / (8 * blocks) * 8
 }
 
-// A panel is a block of B as tiles read it: packed, or, if few of them do, where
-// it lies, except for its last columns, which are fewer than a tile's.
+// A panel is a block of B as tiles read it. It is packed, or, if A has few rows, read in place;
+// then only the last columns, which do not fill a tile, are packed.
 type panel struct {
 	direct matrix // if not nil
 	packed []float32
@@ -239,7 +239,7 @@ func (p *product) block(w *workspace, b panel, i, j, m, n, k int, add bool) {
 	}
 }
 
-// put stores a tile, of which the rows have so much space, or adds it.
+// put stores or adds rows×cols elements of a tile whose rows are space elements apart.
 func (x matrix) put(tile []float32, space, rows, cols int, add bool) {
 	for i := range rows {
 		from := tile[i*space:][:cols]
@@ -276,8 +276,8 @@ func (p *product) computeDots(w *workspace) {
 	}
 }
 
-// A packer lays a block out in strips, in the order in which tiles read them: of
-// each of k lines in turn, width elements.
+// A packer copies a block into strips, in the order in which tiles read them. A strip holds
+// width elements of each of k lines.
 //
 //	            strip 0         strip 1
 //	line 0   | 0  1  2  3 |  4  5  6  7 | 8 …
@@ -288,15 +288,15 @@ func (p *product) computeDots(w *workspace) {
 // For the right operand, a line is a row of B, and for the left one a column of A.
 type packer struct {
 	width int
-	// copy takes k lines, ld elements apart, of which the elements lie together.
+	// copy packs k contiguous lines that are ld elements apart.
 	copy func(k int, src []float32, ld int, dst []float32, scale float32)
-	// interleave takes up to width columns, ld elements apart, of k elements that
-	// lie together.
+	// interleave packs a transposed source: up to width columns, ld elements apart, of k
+	// contiguous elements each.
 	interleave func(k, cols int, src []float32, ld int, dst []float32, scale float32)
 }
 
 // pack packs k lines of n elements, scaled, in strips that begin step elements
-// apart. What the last strip lacks is left as it was: nobody stores what comes of it.
+// apart. The unused part of the last strip keeps old data, whose products are never stored.
 func (p *packer) pack(dst []float32, src matrix, k, n, step int, scale float32) {
 	for j := 0; j < n; j += step {
 		to, from, cols := dst[:p.width*k], src.from(0, j), min(p.width, n-j)

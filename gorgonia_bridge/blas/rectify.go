@@ -10,9 +10,12 @@ import (
 	"gorgonia.org/tensor"
 )
 
-// AddRectify is Rectify(BroadcastAdd(x, bias, …)) of Gorgonia in one node: rows×n
+// A fused bias addition and ReLU (Gorgonia calls it Rectify) as a Gorgonia op, with its two gradients.
+// Fusing saves the broadcast copy of the bias and the intermediate tensors.
+
+// AddRectify is Gorgonia's Rectify(BroadcastAdd(x, bias, …)) in one node. x is rows×n
 // with a bias of 1×n, or batch×channels×height×width with one of 1×channels×1×1.
-// Its gradients take one node each. It is for the tape machine.
+// Its gradients take one node each. It works with the tape machine only.
 func AddRectify(x, bias *gorgonia.Node) (*gorgonia.Node, error) {
 	xs, bs := x.Shape(), bias.Shape()
 	want := xs.Clone()
@@ -31,18 +34,18 @@ func AddRectify(x, bias *gorgonia.Node) (*gorgonia.Node, error) {
 	return gorgonia.ApplyOp(op, x, bias)
 }
 
-// What a rectifyOp computes, from what.
+// The kinds of rectifyOp, each with its operands.
 const (
 	rectified     = "rectify"       // x, bias
 	rectifiedX    = "rectify x'"    // x, bias, gradient of the result
 	rectifiedBias = "rectify bias'" // gradient of x
 )
 
-// A rectifyOp rectifies a sum, or computes a gradient of that.
+// A rectifyOp computes max(x + bias, 0), or one of its gradients.
 type rectifyOp struct {
 	pureOp
 	what                string
-	rows, width, places int // places: elements with the same bias beside each other
+	rows, width, places int // places: consecutive elements with the same bias
 	dims, height        int
 }
 
@@ -73,7 +76,7 @@ func (op rectifyOp) DiffWRT(n int) []bool {
 	return slices.Repeat([]bool{op.what == rectified}, n)
 }
 
-// SymDiff adds the gradients to the graph: that of the bias is the sum of the other.
+// SymDiff adds the gradients to the graph; that of the bias is a sum over that of x.
 func (op rectifyOp) SymDiff(inputs gorgonia.Nodes, _, grad *gorgonia.Node) (gorgonia.Nodes, error) {
 	if op.what != rectified {
 		return nil, fmt.Errorf("blas: %v has no second derivative", op)
@@ -105,7 +108,7 @@ func (op rectifyOp) UsePreallocDo(prealloc gorgonia.Value, inputs ...gorgonia.Va
 	return to, nil
 }
 
-// rectify computes what op says, piece by piece.
+// rectify computes the op by rows, or for images by channels.
 func rectify[T float](op rectifyOp, r *loops[T], to []T, in [3]*tensor.Dense) {
 	x := contiguous[T](in[0])
 	if op.what == rectifiedBias {
@@ -174,7 +177,7 @@ func plainRectifyDiff[T float](dst, x, bias, dy []T) {
 
 var allOnes = slices.Repeat([]float32{1}, 1024)
 
-// total adds up all elements.
+// total sums x as a dot product with ones, which uses the kernel's assembly.
 func (kern *kernel) total(x []float32) (sum float32) {
 	for len(x) > 0 {
 		n := min(len(x), len(allOnes))

@@ -9,23 +9,26 @@ import (
 	"gorgonia.org/tensor"
 )
 
+// Gorgonia compiles a graph into a program, a list of instructions over registers, which its tape machine
+// runs in every pass. Refit parses that program by reflection (read), substitutes fastOps (replace),
+// removes dead instructions (prune), chooses where results go (assignOutputs), and installs it (write).
+
 // Refit rewrites the program of a tape machine, before its first pass, to make it faster. The machine
 // then reuses the memory of its results in every pass, and computes with the loops of this package
-// where there is one for an op. It also leaves out what nobody reads: gradients without a name, such
-// as that of the first layer's input, and the parts of Gorgonia's convolutions and broadcasts. Their
-// nodes have no value.
+// where there is one for an op. It also skips unused results: gradients without a name, such as that
+// of the first layer's input, and the intermediate nodes of Gorgonia's convolutions and broadcasts.
+// These nodes have no value.
 //
-// Tensors that a node had after a pass are written again by the next one, unless
-// the program was seen to keep them for longer in the first passes. What
-// gorgonia.Read has filled in is a copy, as ever.
+// The next pass overwrites a node's tensor, unless the caller was seen to keep that node's
+// tensors for longer during the first passes. gorgonia.Read still yields a copy.
 //
 // home, if not nil, is called once for each gradient node that no other op reads. It may return a
-// function that says in each pass to which tensor that gradient is written, or nil for any.
+// function that returns, in each pass, the tensor to write that gradient to, or nil for the default.
 //
-// Gorgonia does not export its programs, so they are read through reflection. If that finds
-// anything but what gorgonia v0.9.18 has, the error says so, and the machine works as before.
+// Gorgonia does not export its programs, so they are read through reflection. If their layout
+// differs from that of gorgonia v0.9.18, Refit returns an error and the machine works as before.
 func Refit(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense) (err error) {
-	defer func() { // what we expect is not there
+	defer func() { // reflection panics on an unexpected layout
 		if r := recover(); r != nil {
 			err = fmt.Errorf("blas: refit %T: %v", m, r)
 		}
@@ -52,7 +55,7 @@ func Refit(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense) (err e
 	return nil
 }
 
-// open returns a field that is not exported as one that can be read and set.
+// expose makes an unexported field readable and settable.
 func open(f reflect.Value) reflect.Value {
 	return reflect.NewAt(f.Type(), unsafe.Pointer(f.UnsafeAddr())).Elem()
 }
@@ -61,10 +64,10 @@ func open(f reflect.Value) reflect.Value {
 type tape struct {
 	program   []instruction
 	registers int
-	makers    map[*gorgonia.Node]*instruction
+	makers    map[*gorgonia.Node]*instruction // the instruction that computes or loads each node
 	graph     *gorgonia.ExprGraph
 	inner     map[*gorgonia.Node]bool // nodes that are not computed, because one op of ours replaces several
-	batches   bool                    // whether the BLAS puts off its work until it is flushed
+	batches   bool                    // whether the BLAS defers its work until it is flushed
 	reuse     *reuseCheck
 }
 
@@ -90,12 +93,12 @@ func (t *tape) replace() {
 		}
 		in.fast = &fastOp{Op: op, compute: f, shape: in.node.Shape().Clone(), dtype: in.node.Dtype(), node: in.node, reuse: t.reuse, over: -1}
 		if typeName(in.op) == "repeatOp" {
-			in.reads = in.reads[:1] // the other says how often, which the shape does, too
+			in.reads = in.reads[:1] // the other operand is the count, which the shape implies
 		}
 	}
 }
 
-// prune leaves out what does nothing, and results that nobody can ask for.
+// prune removes no-ops, and instructions whose results are neither read nor visible to the user.
 func (t *tape) prune() {
 	wanted := make(map[int]bool) // registers
 	for i := len(t.program) - 1; i >= 0; i-- {
@@ -122,7 +125,7 @@ func (t *tape) prune() {
 	}
 }
 
-// private reports whether a program could get at the result of an op only by searching the graph.
+// private reports whether the user could get at the result of an op only by searching the graph.
 // That holds for inner nodes, for gradients without a name, and for the size of an axis that is
 // repeated.
 func (t *tape) private(in *instruction) bool {
@@ -186,8 +189,8 @@ func typeName(op gorgonia.Op) string {
 // each result a register of its own; in Gorgonia's program a result that overwrites an operand has
 // the register of that operand.
 type instruction struct {
-	is      reflect.Value
-	kind    string // the name of its type
+	is      reflect.Value // Gorgonia's instruction
+	kind    string        // the name of its type
 	reads   []int
 	write   int
 	over    int            // the index of the operand that it overwrites, or -1
@@ -223,7 +226,7 @@ func (t *tape) read(fragment reflect.Value) {
 				in.reads[k] = n
 			}
 		}
-		if in.write < 0 || in.kind == "letInstr" { // that does nothing
+		if in.write < 0 || in.kind == "letInstr" { // a letInstr does nothing
 			continue
 		}
 		r := in.write
@@ -251,6 +254,7 @@ func (t *tape) findNode(in *instruction) {
 	}
 }
 
+// parse extracts the kind and the registers of one of Gorgonia's instructions.
 func parse(is reflect.Value) instruction {
 	fields := reflect.Indirect(is.Elem())
 	in := instruction{is: is, kind: fields.Type().Name(), write: -1, over: -1}
@@ -276,7 +280,7 @@ func register(f reflect.Value) int {
 	return int(f.FieldByName("id").Int())
 }
 
-// write returns the program as the machine has it.
+// write converts the program back to Gorgonia's type.
 func (t *tape) write(fragment reflect.Type) reflect.Value {
 	all := reflect.MakeSlice(fragment, 0, len(t.program))
 	for _, in := range t.program {

@@ -6,9 +6,10 @@ import (
 	"sync/atomic"
 )
 
-// computeParallel computes the product on as many threads as it is worth; Sgemm calls it. Each
-// thread computes its own rows and columns of C, so the result is the same for any number of
-// threads.
+// Multithreading of the matrix product. C is cut into a grid of parts, and each thread computes one part
+// completely, so the result is the same for any number of threads.
+
+// computeParallel computes the product on as many threads as its size justifies; Sgemm calls it.
 func (p *product) computeParallel() {
 	helpers := 0
 	if more := p.m * p.n * p.k / worthwhile; more > 0 {
@@ -60,7 +61,7 @@ type team struct {
 
 type part struct {
 	product
-	start func() // run, as a value made once
+	start func() // p.run, bound once to avoid an allocation
 	team  *team
 }
 
@@ -71,8 +72,7 @@ func (p *part) run() {
 	p.computeHere()
 }
 
-// cut divides the product among so many threads or fewer, along tiles, and so
-// that they pack as little as possible. It returns the number of parts.
+// cut divides the product into at most threads parts, at tile boundaries. It returns their number.
 func (t *team) cut(p *product, threads int) int {
 	down, across := p.grid(threads)
 	n := 0
@@ -98,7 +98,7 @@ func (t *team) cut(p *product, threads int) int {
 	return n
 }
 
-// grid chooses how many parts lie below, and how many beside each other.
+// grid returns the rows and columns of the grid of parts that minimizes packing.
 func (p *product) grid(threads int) (int, int) {
 	down, least := 1, p.m+p.n/threads
 	for i := 2; i <= threads; i++ {
@@ -115,7 +115,7 @@ func share(n, unit, parts, i int) (lo, hi int) {
 	return min(units*i/parts*unit, n), min(units*(i+1)/parts*unit, n)
 }
 
-// release forgets the matrices, so that the pool does not keep them.
+// release clears the references to the matrices, and returns the team to the pool.
 func (t *team) release(n int) {
 	for _, part := range t.parts[:n] {
 		part.product = product{}
@@ -123,7 +123,7 @@ func (t *team) release(n int) {
 	teams.Put(t)
 }
 
-// each calls f for 0 to n-1, on as many threads as there are.
+// parallelFor calls f for 0 to n-1, on up to GOMAXPROCS threads.
 func each(n int, f func(i int)) {
 	threads := min(n, runtime.GOMAXPROCS(0))
 	if threads == 1 {

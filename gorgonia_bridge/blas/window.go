@@ -7,9 +7,10 @@ import (
 	"gorgonia.org/tensor"
 )
 
-// A window is the kernel of a convolution or a pooling, with the way it slides over an image; index
-// 0 is for rows, 1 for columns. Each of its positions is a place of the result. This file has
-// im2col and col2im, with which convolutions become matrix products.
+// The geometry of convolution and pooling, and im2col and col2im, which turn a convolution into a matrix
+// product. A place is one position of the window on the image, and so one element of a result channel.
+
+// A window is the size, padding, stride and dilation of a kernel; index 0 is for rows, 1 for columns.
 type window struct {
 	kernel, pad, stride, dilation [2]int
 }
@@ -33,8 +34,8 @@ func newWindow(kernel tensor.Shape, pad, stride, dilation []int) (window, error)
 	return window{[2]int(kernel), [2]int(pad), [2]int(stride), [2]int(dilation)}, nil
 }
 
-// over returns how many places the window has along axis 0 or 1 of n pixels; if
-// it does not fit, less than 1.
+// outputSize returns the number of places along axis 0 or 1 of n pixels, or 0 if the window
+// does not fit.
 func (w window) over(axis, n int) int {
 	free := n + 2*w.pad[axis] - w.dilation[axis]*(w.kernel[axis]-1) - 1
 	if free < 0 {
@@ -43,8 +44,8 @@ func (w window) over(axis, n int) int {
 	return free/w.stride[axis] + 1
 }
 
-// inside returns the places lo to hi of all, at which offset k of the window lies
-// within n pixels along an axis, and the pixel at place lo.
+// inside returns the range of places, out of all, at which offset k of the window falls on one
+// of the n pixels of an axis and not on padding, and the pixel at place lo.
 func (w window) inside(axis, k, n, all int) (lo, hi, first int) {
 	at := k*w.dilation[axis] - w.pad[axis] // of place 0
 	if at < 0 {
@@ -57,7 +58,7 @@ func (w window) inside(axis, k, n, all int) (lo, hi, first int) {
 	return lo, max(lo, hi), at + lo*w.stride[axis]
 }
 
-// An image is channels of h×w pixels, and the places of a window over them.
+// An image is the size of an input, channels×h×w, and of a channel of the output, oh×ow.
 type image struct {
 	channels, h, w int
 	oh, ow         int
@@ -139,14 +140,14 @@ func col2im[T float](w window, m image, pixels, cols []T, add func(dst, x, y []T
 	}, func(int, int, int) {})
 }
 
-// keeps reports whether the result has the size of the image. A row of im2col is then a shifted
+// sameSize reports whether the result has the size of the image. A row of im2col is then a shifted
 // copy of a channel, except at the edges.
 func (w window) keeps(m image) bool {
 	return w.stride == [2]int{1, 1} && m.oh == m.h && m.ow == m.w
 }
 
-// shifts calls f for every row k of im2col; its channel begins at that index. Places lo to hi come
-// from the pixels that are shift further on, if their column is left to right.
+// shifts calls f for every row k of im2col; channel is the index of the first pixel of its channel.
+// Each place p in [lo, hi) whose column is in [left, right) comes from pixel p+shift of the channel.
 func (w window) shifts(m image, f func(k, channel, shift, lo, hi, left, right int)) {
 	k, places := 0, m.places()
 	for c := range m.channels {
@@ -157,7 +158,7 @@ func (w window) shifts(m image, f func(k, channel, shift, lo, hi, left, right in
 				hi := max(lo, min(places, places-shift))
 				left, right, _ := w.inside(1, kx, m.w, m.ow)
 				if lo == hi {
-					shift = 0 // it covers nothing, wherever that is
+					shift = 0 // the range is empty; keep the index in bounds
 				}
 				f(k, c*places, shift, lo, hi, left, right)
 				k++

@@ -6,13 +6,14 @@ import (
 	"unsafe"
 )
 
-// A Fence is memory with none before and behind it that may be touched.
+// A Fence is memory between two inaccessible guard pages. Tests place slices at its ends, so that
+// assembly or unsafe code that reads or writes out of bounds faults.
 type Fence []byte
 
-// fencePage is a multiple of the pages of every system.
+// fencePage is a multiple of the page size of every system.
 const fencePage = 64 << 10
 
-// NewFence returns a fence of so many pages of 64 KiB.
+// NewFence maps a Fence of the given number of 64 KiB pages, until the test ends.
 func NewFence(t testing.TB, pages int) Fence {
 	t.Helper()
 	all, err := syscall.Mmap(-1, 0, (pages+2)*fencePage, syscall.PROT_READ|syscall.PROT_WRITE, syscall.MAP_ANON|syscall.MAP_PRIVATE)
@@ -33,8 +34,7 @@ func NewFence(t testing.TB, pages int) Fence {
 	return all[fencePage:end:end]
 }
 
-// Within returns n elements at the beginning or the end of a fence, which must hold
-// them.
+// Within returns n elements at the start of f, or at its end if last is set. They must fit.
 func Within[T any](f Fence, n int, last bool) []T {
 	var element T
 	bytes := n * int(unsafe.Sizeof(element))

@@ -16,6 +16,9 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
+// Helpers for the transport suite and for other packages' tests: a goroutine leak check, child
+// processes, opening links and exchanging frames on them, and the benchmarks of a link.
+
 // CheckLeaks fails the test if goroutines that run code of this module and were
 // started after this call are still there when the test and its later cleanups
 // have ended.
@@ -35,7 +38,7 @@ func CheckLeaks(t testing.TB) {
 			if len(left) == 0 {
 				return
 			}
-			<-time.After(time.Millisecond) // one that has ended is gone a moment later
+			<-time.After(time.Millisecond) // a goroutine that is returning needs a moment to disappear
 		}
 		t.Errorf("%d goroutines still run:\n\n%s", len(left), strings.Join(left, "\n\n"))
 	})
@@ -60,9 +63,8 @@ func goroutines() map[string]string {
 	return found
 }
 
-// StartChild starts the program of this test once more, for its TestChild alone and
-// with more variables in its environment, and returns its standard input and
-// output. It is killed with the test.
+// StartChild runs the test binary again, for its TestChild only and with env added to the
+// environment, and returns its standard input and output. It is killed when the test ends.
 func StartChild(t testing.TB, env ...string) (child *exec.Cmd, in io.Writer, out io.Reader) {
 	t.Helper()
 	child = exec.Command(os.Args[0], "-test.run=^TestChild$")
@@ -94,7 +96,7 @@ func Connect(t testing.TB, from, to ring.Transport, e ring.Edge) (dialed, accept
 	return take(t, "Dial", d), take(t, "Accept", a)
 }
 
-// Receive reads so many frames of a link to their ends; buf has room for each.
+// Receive reads the given number of whole frames from a link; each body must fit buf.
 func Receive(l ring.Link, frames int, buf []byte) error {
 	for range frames {
 		h, err := l.Next()
@@ -111,7 +113,7 @@ func Receive(l ring.Link, frames int, buf []byte) error {
 	return nil
 }
 
-// patience is how long the suite waits for what should take milliseconds.
+// patience is the timeout for operations that should take milliseconds.
 const patience = 30 * time.Second
 
 func name(i int) string { return fmt.Sprintf("p%d", i) }
@@ -163,7 +165,7 @@ func connect(t testing.TB, ts []ring.Transport, i, j int, epoch uint64, lane int
 	return Connect(t, ts[i], ts[j], dial)
 }
 
-// exchange sends a frame each way. It may run beside the test's goroutine.
+// exchange sends a frame in each direction. Any goroutine may call it.
 func exchange(t testing.TB, a, b ring.Link) {
 	t.Helper()
 	for i, way := range [][2]ring.Link{{a, b}, {b, a}} {
@@ -195,7 +197,7 @@ func expect(l ring.Link, want ring.Header, body []byte) error {
 	return nil
 }
 
-// repeat calls f n times beside the test's goroutine, until it fails.
+// repeat calls f n times in a new goroutine, and stops at the first error.
 func repeat(n int, f func(i int) error) <-chan error {
 	return background(func() error {
 		for i := range n {
@@ -224,7 +226,7 @@ func data(seq int, body []byte) ring.Header {
 	return ring.Header{Kind: ring.Data, Epoch: 1, Seq: uint32(seq), Length: uint32(len(body))}
 }
 
-// pattern returns n bytes that differ for every i, and shift when bytes are lost.
+// pattern returns n bytes that depend on i and on their position, so that lost bytes are noticed.
 func pattern(i, n int) []byte {
 	b := make([]byte, n)
 	for k := range b {
@@ -255,7 +257,7 @@ func BenchLink(b *testing.B, open func(t testing.TB) (from, to ring.Link)) {
 	}
 }
 
-// BenchPingPong sends one frame to and fro.
+// BenchPingPong measures the round trip of one frame.
 func BenchPingPong(b *testing.B, open func(t testing.TB) (from, to ring.Link)) {
 	for _, size := range []int{4, 64 << 10} {
 		b.Run(fmt.Sprintf("frame=%d", size), func(b *testing.B) {

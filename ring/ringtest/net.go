@@ -19,7 +19,7 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// Net is an in-memory network between peers, with faults on demand.
+// Net is an in-memory network between peers, into which a test can inject faults.
 type Net struct {
 	opts Options
 
@@ -36,8 +36,8 @@ type Options struct {
 	Lanes      int           // default 1
 	Window     int           // bytes that a link holds before Send blocks; default 4 frames
 	Delay      time.Duration // from Send to the other end; default none
-	// Pollable makes links that can be polled, and a short lane. Who polls spins,
-	// so that the time in a testing/synctest bubble would stand still.
+	// Pollable makes links that can be polled, and a short lane. A polling goroutine spins,
+	// which stops the clock of a testing/synctest bubble.
 	Pollable bool
 }
 
@@ -68,8 +68,7 @@ func (n *Net) Cut(a, b string) {
 	})
 }
 
-// Kill breaks all links of a peer, as the end of its process does. Nobody
-// reaches it any more.
+// Kill breaks all links of a peer, as the death of its process does, and refuses new ones.
 func (n *Net) Kill(peer string) {
 	n.mu.Lock()
 	n.killed[peer] = true
@@ -77,11 +76,11 @@ func (n *Net) Kill(peer string) {
 	n.breakLinks(func(l *link) bool { return l.edge.Self == peer || l.edge.Peer == peer })
 }
 
-// Stall stops a peer as SIGSTOP would: what it sends, even that it closes a
-// link, is held back, and it receives nothing. Resume lets it go on.
+// Stall suspends a peer as SIGSTOP would, until Resume: it receives nothing, and neither
+// its frames nor the closing of its links reach the others.
 func (n *Net) Stall(peer string) { n.setStalled(peer, true) }
 
-// Resume ends what Stall began.
+// Resume undoes Stall.
 func (n *Net) Resume(peer string) { n.setStalled(peer, false) }
 
 // Links returns the number of link ends that are not closed.
@@ -118,7 +117,7 @@ type call struct {
 	lane     int
 }
 
-// A meeting is an end that waits for the other one.
+// A meeting is a Dial or an Accept that waits for its counterpart.
 type meeting struct {
 	dials bool
 	link  chan *link // capacity 1: the end that comes second does not wait
@@ -187,7 +186,7 @@ func (n *Net) opened(l *link) ring.Link {
 	return l
 }
 
-// arrive joins the end that waits already, or waits for it.
+// arrive returns a link if the other end is waiting already, and otherwise a meeting to wait on.
 func (n *Net) arrive(e ring.Edge, c call, dials bool) (*meeting, *link, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -207,8 +206,7 @@ func (n *Net) arrive(e ring.Edge, c call, dials bool) (*meeting, *link, error) {
 	return m, nil, nil
 }
 
-// withdraw ends the wait for the other end. If that has come meanwhile it finds
-// a link that is closed.
+// withdraw cancels the wait for the other end. If that end has arrived meanwhile, its link is closed.
 func (n *Net) withdraw(c call, m *meeting) {
 	n.mu.Lock()
 	if n.waiting[c] == m {
@@ -224,16 +222,16 @@ func (n *Net) withdraw(c call, m *meeting) {
 
 var errReset = errors.New("connection reset by peer")
 
-// A link is one end of a pair.
+// A link is one end of a pair of pipes.
 type link struct {
 	net     *Net
 	edge    ring.Edge
 	in, out *pipe
-	body    []byte // what is left of the frame that Next announced
+	body    []byte // the unread part of the current frame
 	closed  bool
 }
 
-// A pipe is one direction. The lock of the net guards it.
+// A pipe is one direction of a link. Net.mu guards it.
 type pipe struct {
 	changed  *sync.Cond
 	from, to string
@@ -268,7 +266,7 @@ func (l *link) Send(h ring.Header, body []byte) error {
 	if int(h.Length) != len(body) {
 		panic(fmt.Sprintf("ringtest: header says %d bytes, body has %d", h.Length, len(body)))
 	}
-	h, err := ring.ParseHeader(h.AppendTo(nil)) // what the wire would make of it
+	h, err := ring.ParseHeader(h.AppendTo(nil)) // validate it as a real transport would
 	if err != nil {
 		return err
 	}
@@ -296,7 +294,7 @@ func (l *link) Send(h ring.Header, body []byte) error {
 }
 
 // arrived wakes the reader of a frame that was delayed. The lock is needed: without
-// it, a reader that has just looked at the clock and is about to wait is missed.
+// it, a reader that has just read the clock and is about to wait would miss the wakeup.
 func (p *pipe) arrived() {
 	p.changed.L.Lock()
 	defer p.changed.L.Unlock()
@@ -309,7 +307,7 @@ func (l *link) full(body int) bool {
 	return !l.closed && !p.broken && !p.unread && p.bytes > 0 && p.bytes+body > l.net.opts.Window
 }
 
-// wake makes all who wait at this end or the other look again.
+// wake wakes all goroutines that wait at either end.
 func (l *link) wake() {
 	l.in.changed.Broadcast()
 	l.out.changed.Broadcast()
@@ -326,7 +324,7 @@ func (l *link) Next() (ring.Header, error) {
 	}
 }
 
-// take returns the header of the next frame, if it is here.
+// take returns the header of the next frame, if that has arrived.
 func (l *link) take() (ring.Header, bool, error) {
 	l.body = nil
 	ok, err := l.here()
@@ -416,7 +414,7 @@ func (l *pollable) Await() error {
 			return err
 		}
 		if ok || err != nil {
-			return nil // Poll says which
+			return nil // Poll returns the frame or the error
 		}
 		l.in.changed.Wait()
 	}

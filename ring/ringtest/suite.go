@@ -17,9 +17,12 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
+// The conformance suite for implementations of ring.Transport. Each case checks one promise of
+// ring.Transport or ring.Link; suite_ring.go has the cases for whole rings and for polling.
+
 // TestTransport is the suite that every transport must pass. open returns the
-// transports of n peers named p0, p1, …, which reach each other; it closes them
-// with the test.
+// transports of n peers named p0, p1, …, which can reach each other, and closes them
+// when the test ends.
 func TestTransport(t *testing.T, open func(t testing.TB, n int) []ring.Transport) {
 	suite(t, open, func(t *testing.T, f func(t *testing.T)) { f(t) })
 }
@@ -33,7 +36,7 @@ func TestInMemory(t *testing.T, open func(t testing.TB, n int) []ring.Transport)
 // An opener is the argument of TestTransport.
 type opener = func(t testing.TB, n int) []ring.Transport
 
-// pause is how long the suite waits for what must not happen.
+// pause is how long the suite waits to see that something does not happen.
 const pause = 100 * time.Millisecond
 
 func suite(t *testing.T, open opener, in func(t *testing.T, f func(t *testing.T))) {
@@ -73,8 +76,7 @@ func testLimits(t *testing.T, open opener) {
 	}
 }
 
-// testOrder sends frames of random sizes; the receiver reads of each as much as
-// it likes.
+// testOrder sends frames of random sizes; the receiver reads a random prefix of each.
 func testOrder(t *testing.T, open opener) {
 	ts := open(t, 2)
 	a, b := connect(t, ts, 0, 1, 1, 0)
@@ -164,8 +166,8 @@ func testAcceptWaits(t *testing.T, open opener) {
 	exchange(t, take(t, "Dial", d), take(t, "Accept", a))
 }
 
-// testContextEnds cancels a Dial and an Accept that nobody answers. The next
-// view must not suffer.
+// testContextEnds cancels a Dial and an Accept that nobody answers. The links of the next
+// view must still open.
 func testContextEnds(t *testing.T, open opener) {
 	ts := open(t, 2)
 	dial, accept := edges(0, 1, 1, 0)
@@ -187,7 +189,7 @@ func testContextEnds(t *testing.T, open opener) {
 	exchange(t, a, b)
 }
 
-// testWrongEdge: a link of one view or lane is never that of another.
+// testWrongEdge checks that a Dial never meets an Accept of another epoch or lane.
 func testWrongEdge(t *testing.T, open opener) {
 	ts := open(t, 2)
 	_, accept := edges(0, 1, 5, 0)
@@ -212,8 +214,7 @@ func testWrongEdge(t *testing.T, open opener) {
 	exchange(t, from, to)
 }
 
-// testStranger: another peer than the expected one gets no link, and does not
-// keep the expected one from getting it.
+// testStranger checks that an unexpected peer gets no link, and does not block the expected one.
 func testStranger(t *testing.T, open opener) {
 	ts := open(t, 3)
 	dial, accept := edges(0, 1, 1, 0)
@@ -294,7 +295,7 @@ func testCloseUnblocks(t *testing.T, open opener) {
 	}
 	begin := time.Now()
 	a.Close()
-	a.Close() // once more does no harm
+	a.Close() // Close is idempotent
 	for _, c := range []<-chan error{sender, receiver} {
 		if err := wait(t, "call on a closed link", c); !errors.Is(err, net.ErrClosed) {
 			t.Errorf("got %v, want net.ErrClosed", err)
@@ -321,7 +322,7 @@ func testCloseDelivers(t *testing.T, open opener) {
 	a, b := connect(t, ts, 0, 1, 1, 0)
 	const frames = 20
 	body := pattern(7, min(ts[0].Limits().FrameBytes, 16<<10))
-	for i := range frames { // not read by a: to throw that away must not harm
+	for i := range frames { // a never reads these; discarding them must not lose its own frames
 		if err := b.Send(data(i, nil), nil); err != nil {
 			t.Fatal(err)
 		}
@@ -350,7 +351,7 @@ func testCloseIsSeen(t *testing.T, open opener) {
 	b.Close()
 }
 
-// testTransportClose: pending calls end, later ones fail, links live on.
+// testTransportClose checks that Close ends pending calls, fails later ones, and leaves links open.
 func testTransportClose(t *testing.T, open opener) {
 	ts := open(t, 2)
 	a, b := connect(t, ts, 0, 1, 1, 0)

@@ -13,8 +13,10 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// testRing is the part of the suite that opens whole rings: frames go round, a failure reaches all
-// peers, and the next view works again. The cases for links that can be polled follow.
+// The cases of the transport suite (suite.go) that open whole rings, and those for ring.Pollable links.
+
+// testRing checks that frames reach the next peer, that a failure reaches all peers, and that the
+// ring of the next view works again.
 func testRing(t *testing.T, open opener) {
 	ts := open(t, 3)
 	for epoch := uint64(1); epoch <= 2; epoch++ {
@@ -86,8 +88,8 @@ func openRings(t *testing.T, ts []ring.Transport, epoch uint64) []*ring.Ring {
 	return rings
 }
 
-// testPolling works a link in both directions from one goroutine, which never
-// waits but in Await, against a peer that uses Send, Next and Read.
+// testPolling drives both directions of a link from one goroutine, which blocks only
+// in Await, against a peer that uses Send, Next and Read.
 func testPolling(t *testing.T, open opener) {
 	ts := open(t, 2)
 	dialed, b := connect(t, ts, 0, 1, 1, 0)
@@ -106,7 +108,7 @@ func testPolling(t *testing.T, open opener) {
 	finish(t, "echo", peer)
 }
 
-// echo sends back the next frame. What comes meanwhile has to wait.
+// echo reads the next frame and sends it back.
 func echo(l ring.Link) error {
 	h, err := l.Next()
 	if err != nil {
@@ -135,7 +137,7 @@ func pollEchoes(t *testing.T, l ring.Pollable, frames int, size func(int) int) e
 				return err
 			}
 			if done {
-				clear(body) // it is not kept any more
+				clear(body) // the link no longer retains it
 				sent, begun = sent+1, false
 			}
 		}

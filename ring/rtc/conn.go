@@ -19,21 +19,23 @@ import (
 	"go.uber.org/zap"
 )
 
-// A conn is a PeerConnection of pion with one data channel: what Dial and Accept open, and what a
-// link then uses.
+// The wrapper around pion, the WebRTC library: its settings, the creation of offers and answers, and
+// adapters for its sockets and logs. ICE finds a pair of addresses, DTLS encrypts, SCTP carries the data.
+
+// A conn is a pion PeerConnection with one data channel. Dial and Accept open it, and a link uses it.
 type conn struct {
 	pc          *webrtc.PeerConnection
 	data        *webrtc.DataChannel
-	gather      time.Duration
-	slowServers func()           // called when servers take longer than that
+	gather      time.Duration    // how long to wait for addresses from STUN and TURN servers
+	slowServers func()           // called when the servers take longer than gather
 	key         *ecdh.PrivateKey // see seal
 	opened      chan channel     // capacity 1
-	failed      chan struct{}    // closed when ICE found no way, or lost it, or DTLS refused
+	failed      chan struct{}    // closed when ICE has found no route or lost it, or DTLS has failed
 }
 
-// newAPI returns pion set up for what a ring needs.
+// newAPI returns a pion API with the settings for ring links.
 func newAPI(cfg Config) (*webrtc.API, error) {
-	n, err := stdnet.NewNet() // of the interfaces that there are now
+	n, err := stdnet.NewNet() // lists the current network interfaces
 	if err != nil {
 		return nil, fmt.Errorf("rtc: network: %w", err)
 	}
@@ -45,7 +47,7 @@ func newAPI(cfg Config) (*webrtc.API, error) {
 	s.SetICEMulticastDNSMode(ice.MulticastDNSModeDisabled)
 	s.SetNetworkTypes([]webrtc.NetworkType{webrtc.NetworkTypeUDP4, webrtc.NetworkTypeUDP6})
 	s.DisableActiveTCP(true)
-	// How long to hope for a better pair of addresses; by default it is up to 2 s.
+	// How long to wait for a better pair of addresses; by default it is up to 2 s.
 	s.SetSrflxAcceptanceMinWait(100 * time.Millisecond)
 	s.SetPrflxAcceptanceMinWait(200 * time.Millisecond)
 	s.SetRelayAcceptanceMinWait(500 * time.Millisecond)
@@ -55,13 +57,13 @@ func newAPI(cfg Config) (*webrtc.API, error) {
 	s.SetDTLSInsecureSkipHelloVerify(true)
 	// See window.go.
 	s.SetSCTPMaxReceiveBufferSize(2 * creditBytes)
-	// DTLS protects every packet; there is no need to sum it again.
+	// DTLS authenticates every packet, so SCTP needs no checksum.
 	s.EnableSCTPZeroChecksum(true)
 	return webrtc.NewAPI(webrtc.WithSettingEngine(s)), nil
 }
 
-// channel is what a detached data channel does for us. Text is control, the
-// rest is frames.
+// channel is the part of a detached data channel that a link uses. Text messages are control
+// messages; binary ones carry frames.
 type channel interface {
 	ReadDataChannel(p []byte) (n int, text bool, err error)
 	WriteDataChannel(p []byte, text bool) (int, error)
@@ -77,12 +79,12 @@ func (t *Transport) newConn() (*conn, error) {
 		return nil, err
 	}
 	servers, gather := t.servers()
-	// pion makes a new certificate for each connection, as we do a key.
+	// pion generates a certificate for each connection, and newKey a key.
 	pc, err := api.NewPeerConnection(webrtc.Configuration{ICEServers: servers, ICETransportPolicy: policy})
 	if err != nil {
 		return nil, fmt.Errorf("rtc: new connection: %w", err)
 	}
-	// Both sides know the channel beforehand, which saves asking for it.
+	// The channel is pre-negotiated, which saves a round trip.
 	data, err := pc.CreateDataChannel("ring", &webrtc.DataChannelInit{Negotiated: new(true), Ordered: new(true), ID: new(uint16(0))})
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("rtc: new data channel: %w", err), pc.GracefulClose())
@@ -100,7 +102,7 @@ func (t *Transport) newConn() (*conn, error) {
 	return c, nil
 }
 
-// path says between which addresses the connection runs.
+// path describes the pair of addresses that the connection uses.
 func (c *conn) path() string {
 	pair, err := c.pc.SCTP().Transport().ICETransport().GetSelectedCandidatePair()
 	if err != nil || pair == nil {
@@ -152,10 +154,10 @@ func (c *conn) answer(ctx context.Context, offer description) (string, error) {
 	return c.describe(ctx, d)
 }
 
-// describe makes d ours and adds the addresses at which we can be reached. Our
-// own are known at once; c.gather bounds the wait for those that servers know.
+// describe sets d as the local description and returns it with our candidate addresses. Local
+// addresses are known at once; c.gather bounds the wait for those from servers.
 func (c *conn) describe(ctx context.Context, d webrtc.SessionDescription) (string, error) {
-	found := make(chan struct{}) // the first address
+	found := make(chan struct{}) // closed at the first address
 	first := sync.OnceFunc(func() { close(found) })
 	c.pc.OnICECandidate(func(address *webrtc.ICECandidate) {
 		if address != nil {
@@ -189,8 +191,7 @@ func (c *conn) describe(ctx context.Context, d webrtc.SessionDescription) (strin
 	return sdp, nil
 }
 
-// certificate returns the SHA-256 of the certificate that the other side
-// showed, if it did.
+// certificate returns the SHA-256 of the certificate that the other side presented, if any.
 func (c *conn) certificate() (sum [32]byte, shown bool) {
 	der := c.pc.SCTP().Transport().GetRemoteCertificate()
 	return sha256.Sum256(der), len(der) > 0
@@ -206,7 +207,7 @@ func (c *conn) roundTrip() time.Duration {
 	return 0
 }
 
-// failure says why the connection failed, given the fingerprint that the
+// failure returns why the connection failed, given the fingerprint that the
 // other side announced.
 func (c *conn) failure(announced [32]byte) error {
 	if sum, shown := c.certificate(); shown && sum != announced {
@@ -215,13 +216,13 @@ func (c *conn) failure(announced [32]byte) error {
 	return fmt.Errorf("rtc: connection failed (ICE %s, DTLS %s)", c.pc.ICEConnectionState(), c.pc.SCTP().Transport().State())
 }
 
-// errCertificate reports that DTLS met somebody else than the signals announced.
+// errCertificate reports that the DTLS certificate does not match the signalled fingerprint.
 var errCertificate = errors.New("rtc: not the certificate that was announced")
 
 // close ends the connection and waits for pion's goroutines.
 func (c *conn) close() (err error) {
-	// If ICE connects during the call, ICETransport.stop of pion v3.3.6 can see a mux without a lock
-	// and close nil in its place. The sockets are closed by then, and the peer must not die of it.
+	// If ICE connects during the call, ICETransport.stop of pion v3.3.6 can read its mux without a lock
+	// and panic on nil. The sockets are closed by then, so it is safe to recover.
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("rtc: close: %v", p)
@@ -230,10 +231,10 @@ func (c *conn) close() (err error) {
 	return c.pc.GracefulClose()
 }
 
-// socketBytes is the receive buffer that we ask the system for; it may give
-// less. The usual one holds about a hundred packets. A sender on this machine
-// sends more than that in one go, and then it takes SCTP a second, its shortest
-// timeout, to see that the last of them were lost.
+// socketBytes is the receive buffer that we request; the system may grant less. The
+// default holds about a hundred packets. A sender on the same machine sends larger
+// bursts, and SCTP then needs a second, its shortest timeout, to notice that the
+// tail was lost.
 const socketBytes = 4 << 20
 
 // sockets opens pion's sockets, with larger buffers.
@@ -242,7 +243,7 @@ type sockets struct{ *stdnet.Net }
 func (s sockets) ListenUDP(network string, addr *net.UDPAddr) (transport.UDPConn, error) {
 	c, err := s.Net.ListenUDP(network, addr)
 	if err == nil {
-		_ = c.SetReadBuffer(socketBytes) // works with less
+		_ = c.SetReadBuffer(socketBytes) // a smaller buffer works too
 	}
 	return c, err
 }
@@ -256,8 +257,8 @@ func (s sockets) ListenPacket(network, addr string) (net.PacketConn, error) {
 	return c, err
 }
 
-// logs gives pion's logs to zap. pion warns of much that is ordinary when
-// connections come and go, so all of it is for debugging.
+// logs forwards pion's logs to zap, all at debug level: pion warns of many events that
+// are normal when connections open and close.
 type logs struct{ *zap.Logger }
 
 func (l logs) NewLogger(scope string) logging.LeveledLogger {
@@ -266,7 +267,7 @@ func (l logs) NewLogger(scope string) logging.LeveledLogger {
 
 type logger struct{ to *zap.SugaredLogger }
 
-// What pion traces and debugs is about single packets, and is dropped.
+// pion's trace and debug messages concern single packets, and are dropped.
 
 func (l logger) Trace(string)          {}
 func (l logger) Tracef(string, ...any) {}

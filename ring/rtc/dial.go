@@ -10,9 +10,12 @@ import (
 	"go.uber.org/zap"
 )
 
-// Dial implements ring.Transport: it sends an offer through the Signaler, and waits for the answer and
-// then for the connection. It fails at once if e.Peer cannot be
-// signalled, or has left e.Epoch behind.
+// Opening a link: the dialer sends an offer through the Signaler, the acceptor answers, and both wait
+// for the data channel. An edge names the link (two peers, epoch, lane); a session is one attempt to open
+// it. The signalInbox routes incoming messages to the Dial or Accept that waits for them.
+
+// Dial implements ring.Transport: it sends an offer, and waits for the answer and then for the
+// connection. It fails at once if e.Peer cannot be signalled, or is in a later epoch than e.Epoch.
 func (t *Transport) Dial(ctx context.Context, e ring.Edge) (ring.Link, error) {
 	ctx, end, err := t.begin(ctx, e)
 	if err != nil {
@@ -24,7 +27,7 @@ func (t *Transport) Dial(ctx context.Context, e ring.Edge) (ring.Link, error) {
 	l, err := t.dial(ctx, e, m)
 	if err != nil {
 		if ctx.Err() != nil {
-			err = context.Cause(ctx) // the Signaler does not know more than that it has ended
+			err = context.Cause(ctx) // more specific than the Signaler's error
 		}
 		return nil, fmt.Errorf("rtc: dial %s: %w", m.edge, err)
 	}
@@ -67,8 +70,8 @@ func awaitAnswer(ctx context.Context, inbox <-chan message) (description, error)
 	}
 }
 
-// Accept implements ring.Transport. A dialer that fails does not end it, for
-// the next may do better; but its error says why the last one failed.
+// Accept implements ring.Transport. After a failed offer it waits for the next one; if ctx
+// ends first, the error includes the last failure.
 func (t *Transport) Accept(ctx context.Context, e ring.Edge) (ring.Link, error) {
 	ctx, end, err := t.begin(ctx, e)
 	if err != nil {
@@ -111,8 +114,8 @@ func (t *Transport) accept(ctx context.Context, e ring.Edge, name edge) (ring.Li
 	}
 }
 
-// answerOffer answers offer m, and gives up when a newer one comes: its dialer has
-// forgotten this one.
+// answerOffer answers offer m, and gives up when a newer offer arrives: the dialer has
+// abandoned m then.
 func (t *Transport) answerOffer(ctx context.Context, e ring.Edge, m message, newer <-chan message) (ring.Link, error) {
 	d, err := parseDescription(m)
 	if err != nil {
@@ -153,11 +156,11 @@ func (t *Transport) attempt(e ring.Edge, m message, open func(*conn) (ring.Link,
 	return l, nil
 }
 
-// await waits until the connection is open, or is known not to come.
+// await waits until the data channel is open, or the attempt has failed.
 func (t *Transport) await(ctx context.Context, c *conn, e ring.Edge, d description, inbox <-chan message, newer <-chan message) (ring.Link, error) {
 	select {
 	case ch := <-c.opened:
-		// DTLS has compared them; but on this everything depends.
+		// DTLS has compared the fingerprints already; check again, since all security rests on it.
 		if sum, _ := c.certificate(); sum != d.fingerprint {
 			return nil, c.failure(d.fingerprint)
 		}
@@ -185,7 +188,7 @@ var (
 
 func refused(m message) error { return fmt.Errorf("%w: %s", errRefused, m.Reason) }
 
-// enterView refuses the offers of views that are over.
+// enterView records the current epoch and refuses the stored offers of earlier ones.
 func (t *Transport) enterView(epoch uint64) {
 	for _, m := range t.inbox.enterView(epoch) {
 		t.endSession(m.From, m, "epoch is over here")
@@ -206,8 +209,8 @@ const maxEarly = 4 * maxLanes
 // offers that come before their Accept.
 type signalInbox struct {
 	mu       sync.Mutex
-	newest   uint64                   // view that this peer has reached
-	early    map[edge]message         // offers that nobody accepts yet
+	newest   uint64                   // the latest epoch of this peer
+	early    map[edge]message         // offers that came before their Accept
 	waiting  map[edge]chan message    // Accepts; capacity 1, the newest offer
 	sessions map[session]chan message // attempts that are under way; capacity 2: answer, end
 }
@@ -226,8 +229,7 @@ func newSignalInbox() *signalInbox {
 	}
 }
 
-// enterView tells that this peer works in a view now, and returns the offers of
-// older views, which nobody will accept.
+// enterView records the current epoch, and removes and returns the offers of earlier ones.
 func (b *signalInbox) enterView(epoch uint64) (old []message) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -242,7 +244,7 @@ func (b *signalInbox) enterView(epoch uint64) (old []message) {
 }
 
 // accept returns a channel that always holds the newest offer for e, or nil if
-// somebody accepts e already.
+// another Accept for e is pending.
 func (b *signalInbox) accept(e edge) <-chan message {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -281,7 +283,7 @@ func (b *signalInbox) unaccept(e edge) {
 	delete(b.waiting, e)
 }
 
-// open returns a channel for what the other side says in session s.
+// open returns a channel for the other side's messages in session s.
 func (b *signalInbox) open(s session) <-chan message {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -296,7 +298,7 @@ func (b *signalInbox) shut(s session) {
 	delete(b.sessions, s)
 }
 
-// put delivers m. If nobody wants it and its sender should know, put returns why.
+// put delivers m. If m is unwanted and its sender should be told, put returns the reason.
 func (b *signalInbox) put(m message) (refusal string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -306,7 +308,7 @@ func (b *signalInbox) put(m message) (refusal string) {
 	if c := b.sessions[session{m.edge, m.Session}]; c != nil {
 		select {
 		case c <- m:
-		default: // an honest peer says no more than fits
+		default: // a correct peer sends no more than the channel holds
 		}
 		return ""
 	}
@@ -321,7 +323,7 @@ func (b *signalInbox) put(m message) (refusal string) {
 
 func (b *signalInbox) putOffer(m message) (refusal string) {
 	if b.sessions[session{m.edge, m.Session}] != nil {
-		return "" // the offer that is being answered, once more
+		return "" // a duplicate of the offer that is being answered
 	}
 	if c := b.waiting[m.edge]; c != nil {
 		select {

@@ -15,9 +15,11 @@ import (
 	"go.uber.org/zap"
 )
 
-// link is a ring.Link over one data channel. A binary message is a frame, header and
-// body, or if it is too long, the beginning of one; what is left of the body is in the
-// binary messages that follow. A text message is control:
+// link is a ring.Link over one data channel, with credit-based flow control (window.go). One
+// goroutine, readLoop, moves incoming messages into a queue, from which Next and Read take them.
+//
+// A frame is one binary message with header and body; a body longer than frameBytes continues in
+// the following binary messages. Text messages are control messages:
 //
 //	 0             1                               5
 //	+-------------+-------------------------------+
@@ -31,9 +33,9 @@ type link struct {
 	ch    channel
 	in    *queue
 	out   *window
-	frame []byte // Send's, reused
-	body  []byte // of the message at hand, what Read has not returned yet
-	rest  int    // of the body of the frame, what is in messages to come
+	frame []byte // buffer of Send
+	body  []byte // the unread part of the current message
+	rest  int    // bytes of the current body that are in later messages
 	shut  func() // closes conn, in the background
 	once  sync.Once
 
@@ -45,7 +47,7 @@ type link struct {
 	wg     sync.WaitGroup
 }
 
-// linger bounds how long a closed link tries to deliver what it had taken.
+// linger bounds how long a closed link tries to deliver the frames that Send has accepted.
 const linger = 2 * time.Second
 
 const (
@@ -83,7 +85,7 @@ func (t *Transport) newLink(c *conn, ch channel, e ring.Edge) *link {
 	return l
 }
 
-// Path says between which addresses the link runs.
+// Path describes the pair of addresses that the link uses.
 func (l *link) Path() string { return l.conn.path() }
 
 // RTT implements [ring.Distant].
@@ -112,14 +114,14 @@ func (l *link) write(msg []byte) error {
 	}
 	if _, err := l.ch.WriteDataChannel(msg, false); err != nil {
 		l.end(fmt.Errorf("send: %w", err))
-		return l.out.ended() // which is why
+		return l.out.ended() // the first error of the link
 	}
 	return nil
 }
 
 // Next implements ring.Link.
 func (l *link) Next() (ring.Header, error) {
-	for l.rest > 0 { // of the frame before
+	for l.rest > 0 { // skip the rest of the previous body
 		if err := l.more(); err != nil {
 			return ring.Header{}, err
 		}
@@ -141,17 +143,17 @@ func (l *link) Next() (ring.Header, error) {
 	return h, nil
 }
 
-// take waits for the next binary message, and returns credit if it is time to.
+// take waits for the next binary message, and sends credit back when enough has accumulated.
 func (l *link) take() ([]byte, error) {
 	msg, credit, err := l.in.take()
 	if err == nil && credit > 0 {
-		// If it cannot be sent, readLoop learns why.
+		// If the write fails, readLoop sees the error too.
 		_, _ = l.ch.WriteDataChannel(binary.LittleEndian.AppendUint32([]byte{controlCredit}, uint32(credit)), true)
 	}
 	return msg, err
 }
 
-// more waits for the next part of a body.
+// nextPart waits for the next message of the current body.
 func (l *link) more() error {
 	msg, err := l.take()
 	if err == nil && len(msg) != min(l.rest, frameBytes) {
@@ -194,8 +196,8 @@ func (l *link) Close() error {
 	return nil
 }
 
-// finish says fin and waits until it and everything before it has arrived, the
-// other side has gone, or patience ends.
+// sendFin sends fin and waits until all messages are acknowledged, the other side
+// has gone, or l.linger has elapsed.
 func (l *link) finish() {
 	arrived := make(chan struct{}, 1)
 	l.conn.data.SetBufferedAmountLowThreshold(0)
@@ -221,10 +223,10 @@ func (l *link) finish() {
 	}
 }
 
-// readLoop reads the channel until it ends, so that control gets through and the
-// end is seen while nobody reads frames.
+// readLoop reads the channel until it ends, so that control messages and the end of the
+// link are noticed even while nobody reads frames.
 func (l *link) readLoop() {
-	buf := make([]byte, messageBytes+1) // one more, to see what is too long
+	buf := make([]byte, messageBytes+1) // one more, to detect an oversized message
 	for {
 		n, text, err := l.ch.ReadDataChannel(buf)
 		if errors.Is(err, io.EOF) {
@@ -260,7 +262,7 @@ func (l *link) control(msg []byte) error {
 	return fmt.Errorf("control message %.20q", msg)
 }
 
-// watch ends the link when ICE gives it up, or the peer is dead.
+// watch ends the link when ICE fails or the peer is declared dead.
 func (l *link) watch(peer context.Context) {
 	select {
 	case <-l.conn.failed:
@@ -271,8 +273,8 @@ func (l *link) watch(peer context.Context) {
 	}
 }
 
-// end lets the frames that have come be read, then err; sending ends at once,
-// and first: whoever has read the end can send no more.
+// end fails the link with err. Queued frames can still be read. Sending fails first, so
+// that no Send succeeds after a reader has seen the error.
 func (l *link) end(err error) {
 	err = l.wrap(err)
 	l.out.end(err)
@@ -316,7 +318,7 @@ func (q *queue) put(msg []byte) bool {
 	return true
 }
 
-// take waits for a message. If credit is not 0, it is to be returned.
+// take waits for a message. The caller must send a nonzero credit to the peer.
 func (q *queue) take() (msg []byte, credit int, err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -339,7 +341,7 @@ func (q *queue) take() (msg []byte, credit int, err error) {
 	return msg, credit, nil
 }
 
-// end lets take return err when the messages have been taken.
+// end makes take return err once the queue is empty.
 func (q *queue) end(err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -349,7 +351,7 @@ func (q *queue) end(err error) {
 	q.cond.Broadcast()
 }
 
-// close lets take return err at once.
+// close discards the queue and makes take return err at once.
 func (q *queue) close(err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -15,20 +15,22 @@ import (
 	"go.uber.org/zap"
 )
 
-// A message is what two peers say through the Signaler to open a link, as JSON. The transport's
-// loops at the end of this file receive and send them.
+// Signalling: the JSON messages that two peers exchange through the Signaler to open a link, their
+// validation, and the two goroutines of the transport that receive messages and send refusals.
+
+// A message is an offer, an answer, or the end of a session.
 type message struct {
 	Version int    `json:"v"`
 	Kind    string `json:"kind"`
-	Session string `json:"session"` // one attempt of the dialer, random
+	Session string `json:"session"` // random ID of one attempt to dial
 	edge
 	SDP    string `json:"sdp,omitempty"`    // of an offer or answer
 	Key    []byte `json:"key,omitempty"`    // likewise; see seal
 	Reason string `json:"reason,omitempty"` // of an end
 }
 
-// The kinds of message. A dialer offers, the acceptor answers; either says end
-// when it gives the session up, or does not know it.
+// The kinds of message. The dialer offers and the acceptor answers; either sends an end
+// when it abandons the session or does not know it.
 const (
 	kindOffer  = "offer"
 	kindAnswer = "answer"
@@ -47,7 +49,7 @@ const (
 	keyBytes      = 32
 )
 
-// edge names a link alike on both sides.
+// edge names a link in the same way on both sides.
 type edge struct {
 	From  string `json:"from"` // the dialer
 	To    string `json:"to"`   // the acceptor
@@ -78,7 +80,7 @@ func (m message) encode() []byte {
 	return b
 }
 
-// parseMessage decodes what came through the Signaler. Its errors wrap errMessage.
+// parseMessage decodes and validates a signal. Its errors wrap errMessage.
 func parseMessage(b []byte) (message, error) {
 	if len(b) > maxSignal {
 		return message{}, fmt.Errorf("%w: %d bytes, at most %d", errMessage, len(b), maxSignal)
@@ -131,7 +133,7 @@ func (m message) check() error {
 	return nil
 }
 
-// description is a peer's SDP, and what we rely on in it.
+// description is a peer's SDP, with the fingerprint and the key that secure the link.
 type description struct {
 	webrtc.SessionDescription
 	fingerprint [32]byte // SHA-256 of the certificate that DTLS must show
@@ -181,17 +183,17 @@ func parseFingerprint(s string) (sum [32]byte, err error) {
 	return [32]byte(b), nil
 }
 
-// noteTimeout bounds how long a note may take; the next one waits behind it.
+// noteTimeout bounds the sending of one note, which delays the next.
 const noteTimeout = 2 * time.Second
 
-// note is a message that is sent when there is time, and may get lost.
+// note is a message that is sent in the background, and may get lost.
 type note struct {
 	to string
 	message
 }
 
-// receive delivers what arrives through the Signaler until ctx ends. It never
-// waits for anything else, so that two peers cannot wait for each other.
+// receive passes signals to the inbox until ctx ends. It blocks on nothing else, so that
+// two peers cannot deadlock.
 func (t *Transport) receive(ctx context.Context) {
 	for {
 		from, data, err := t.cfg.Signal.Receive(ctx)
@@ -214,7 +216,7 @@ func (t *Transport) receive(ctx context.Context) {
 }
 
 // checkSender checks that m names its sender and us as the two ends of the
-// edge, and that it is for its sender to say.
+// edge, with an offer coming from the dialer and an answer from the acceptor.
 func (t *Transport) checkSender(from string, m message) error {
 	dials := from == m.From && t.cfg.ID == m.To
 	accepts := from == m.To && t.cfg.ID == m.From
@@ -230,8 +232,8 @@ func (t *Transport) checkSender(from string, m message) error {
 	return nil
 }
 
-// endSession tells peer that the session of m is over. The note may get lost; then
-// the peer learns it when its context ends.
+// endSession tells peer that the session of m has ended. If the note is lost, the peer
+// waits until its context ends.
 func (t *Transport) endSession(peer string, m message, reason string) {
 	n := note{peer, message{Kind: kindEnd, Session: m.Session, edge: m.edge, Reason: reason}}
 	select {

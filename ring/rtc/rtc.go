@@ -7,14 +7,14 @@
 //
 // Offers and answers travel through a Signaler, which must be authentic: the
 // descriptions hold the fingerprints of the certificates, and a link opens only
-// if DTLS shows the very certificate that the description announced. What links
-// carry is encrypted once more.
+// if DTLS presents the certificate that the description announced. The data on a
+// link is encrypted a second time, inside DTLS.
 //
 //	dial.go     Dial and Accept: offers and answers
-//	message.go  these as they travel through the Signaler
-//	conn.go     a PeerConnection of pion
-//	link.go     frames over its data channel
-//	window.go   how fast they may be sent
+//	message.go  their format, and the goroutines that send and receive them
+//	conn.go     the wrapper around pion, the WebRTC library
+//	link.go     frames over a data channel
+//	window.go   flow and congestion control
 //	seal.go     the second encryption
 //	servers.go  STUN and TURN servers
 package rtc
@@ -37,40 +37,40 @@ import (
 type Transport struct {
 	cfg     Config
 	inbox   *signalInbox
-	notes   chan note          // what receive and Dial have to say without waiting
+	notes   chan note          // messages for sendNotes, from callers that must not block
 	cancel  context.CancelFunc // ends the loops
 	loops   sync.WaitGroup     // receive, sendNotes and watchServer
 	calls   sync.WaitGroup     // Dial and Accept
 	linger  time.Duration
-	clients []*turnClient // one for each of cfg.Servers
+	clients []*turnClient // one for each URL in cfg.Servers
 
 	mu      sync.Mutex
 	open    lifetime                   // ends with Close, or when the Signaler fails
 	peers   map[string]lifetime        // each ends with Bury
-	closing map[chan struct{}]struct{} // connections that are being closed; a channel closes when one is
+	closing map[chan struct{}]struct{} // one channel for each connection that is being closed; closed when done
 }
 
 // A Signaler carries small messages between peers before there is a link.
 type Signaler interface {
 	// Send delivers data to a peer. It may lose data only if it returns an error.
 	Send(ctx context.Context, to string, data []byte) error
-	// Receive waits for the next message to this peer. Nobody can forge from.
+	// Receive waits for the next message to this peer. from must be authenticated.
 	Receive(ctx context.Context) (from string, data []byte, err error)
 }
 
 // Config configures a Transport.
 type Config struct {
 	ID     string   // this peer; required
-	Signal Signaler // the transport receives all that arrives there; required
+	Signal Signaler // the transport consumes all its messages; required
 
 	// Servers are the STUN and TURN servers to ask. Without any, peers must
 	// reach each other's own addresses. Logger warns of each that does not work.
 	Servers []Server
-	// Find returns the addresses of further STUN servers, as they are when a connection
-	// is made. Default: there are none.
+	// Find returns the addresses of further STUN servers. It is called for each new
+	// connection. Default: there are none.
 	Find func() []string
 	// Gather is how long to wait for the answers of the servers before an
-	// offer or answer leaves without them. Default: 1 s.
+	// offer or answer is sent without them. Default: 1 s.
 	Gather time.Duration
 	// Loopback offers loopback addresses too, for peers on one machine.
 	Loopback bool
@@ -82,8 +82,8 @@ type Config struct {
 }
 
 const (
-	// messageBytes is the longest message that any implementation of data
-	// channels must take, without its seal: one more would be 64 KiB.
+	// messageBytes is the longest message before encryption. With its seal it is one byte
+	// short of 64 KiB, which every implementation of data channels must accept.
 	messageBytes = 64<<10 - 1 - sealBytes
 	// frameBytes is the largest body, a multiple of every element size.
 	frameBytes = (messageBytes - ring.HeaderBytes) &^ 7
@@ -140,7 +140,7 @@ func New(cfg Config) (*Transport, error) {
 	t.loops.Go(func() { t.receive(ctx) })
 	t.loops.Go(func() { t.sendNotes(ctx) })
 	for _, s := range cfg.Servers {
-		for _, url := range s.URLs { // each works or not by itself
+		for _, url := range s.URLs { // each URL is probed separately
 			h := &turnClient{Server: s, recheck: make(chan struct{}, 1)}
 			h.URLs = []string{url}
 			t.clients = append(t.clients, h)
@@ -213,8 +213,7 @@ func (t *Transport) begin(ctx context.Context, e ring.Edge) (_ context.Context, 
 	}, nil
 }
 
-// closeLater runs shut, which closes a connection, without making the caller wait
-// for it. Close waits for it.
+// closeLater runs shut, which closes a connection, in the background. Close waits for it.
 func (t *Transport) closeLater(shut func()) {
 	done := make(chan struct{})
 	t.mu.Lock()
@@ -232,10 +231,9 @@ func (t *Transport) closeLater(shut func()) {
 // errDead is why a link ends after Bury.
 var errDead = errors.New("the peer is dead")
 
-// Bury says that a peer is dead, and no peer of its ID will ever live: links with
-// it end at once, and calls for it. Where a process is killed, nobody resets a
-// connection over UDP as the system does one of TCP; without being told, a link
-// would only grow silent.
+// Bury declares a peer dead for good: its links and the pending calls for it end at once,
+// and its ID cannot be used again. When a process is killed, the system resets its TCP
+// connections but not those over UDP, so without Bury a link would only fall silent.
 func (t *Transport) Bury(peer string) { t.peer(peer).end(errDead) }
 
 // peer returns the lifetime of another peer.

@@ -13,29 +13,29 @@ import (
 	"sync"
 )
 
-// A sealed channel encrypts messages before DTLS does. The DTLS that WebRTC brings
-// along draws the nonces of AES-GCM at random, 64 bits for each packet: a link that
-// is fast and lives for days uses one twice, and then packets can be forged. Here
-// they are counted, which also shows what is left out, repeated or moved.
+// A sealed channel is a data channel with a second layer of AES-GCM, inside DTLS. The DTLS
+// of pion draws a random 64-bit nonce for each packet: a fast link that lives for days
+// repeats one, and then packets can be forged. Here the nonce is a counter, which also
+// exposes dropped, replayed and reordered messages.
 //
-// The key of each direction is made for this link alone, by X25519 with keys that
+// Each direction of each link has its own key, derived by X25519 from public keys that
 // travel in the offer and in the answer, as the fingerprints do.
 type sealed struct {
 	channel
 	in, out cipher.AEAD
 
-	read uint64 // messages; it belongs to the reader, as buf does
+	read uint64 // count of messages; only the reader uses it and buf
 	buf  []byte
 
-	mu   sync.Mutex // guards the fields below: the reader of frames writes, too: credit
+	mu   sync.Mutex // guards the fields below: the reader of frames also writes, to return credit
 	sent uint64
 	msg  []byte
 }
 
-// sealBytes is what a seal adds to a message.
+// sealBytes is the size of the authentication tag of a message.
 const sealBytes = 16
 
-// errSeal reports a message that the other end has not sent, or not now.
+// errSeal reports a message that is forged, replayed or out of order.
 var errSeal = errors.New("rtc: somebody between the two has changed what was sent")
 
 func newKey() *ecdh.PrivateKey {
@@ -46,7 +46,7 @@ func newKey() *ecdh.PrivateKey {
 	return k
 }
 
-// seal returns ch under keys that only the owners of the two keys can know.
+// seal wraps ch, with keys derived from our private key and the other end's public key.
 func seal(ch channel, own *ecdh.PrivateKey, other []byte) (*sealed, error) {
 	theirs, err := ecdh.X25519().NewPublicKey(other)
 	if err != nil {
@@ -56,7 +56,7 @@ func seal(ch channel, own *ecdh.PrivateKey, other []byte) (*sealed, error) {
 	if err != nil {
 		return nil, fmt.Errorf("rtc: key of the peer: %w", err)
 	}
-	s := &sealed{channel: ch, buf: make([]byte, messageBytes+sealBytes+1)} // one more, to see what is too long
+	s := &sealed{channel: ch, buf: make([]byte, messageBytes+sealBytes+1)} // one more, to detect an oversized message
 	if s.out, err = cipherFrom(secret, own.PublicKey().Bytes(), other); err != nil {
 		return nil, err
 	}
@@ -77,9 +77,10 @@ func cipherFrom(secret, from, to []byte) (cipher.AEAD, error) {
 	return cipher.NewGCM(block)
 }
 
-// nonce is the number of a message, and label what is not encrypted of it.
+// nonce returns the nonce of message number n.
 func nonce(n uint64) []byte { return binary.BigEndian.AppendUint64(make([]byte, 4, 12), n) }
 
+// label returns the associated data of a message, which authenticates its type.
 func label(text bool) []byte {
 	if text {
 		return []byte{1}
@@ -87,7 +88,7 @@ func label(text bool) []byte {
 	return []byte{0}
 }
 
-// WriteDataChannel numbers messages in the order in which they travel.
+// WriteDataChannel encrypts and writes under one lock, so that nonces are in wire order.
 func (s *sealed) WriteDataChannel(p []byte, text bool) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

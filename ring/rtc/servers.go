@@ -17,15 +17,18 @@ import (
 	"go.uber.org/zap"
 )
 
-// A turnClient checks whether one of Config.Servers, for STUN or TURN, works. One that does not is
-// named to the user and left out: it would hold up every link that opens.
+// STUN and TURN servers: a goroutine per server probes whether it works, and the functions at the end
+// parse server addresses. A server that fails is logged and left out of new connections, because it
+// would delay each of them.
+
+// A serverProbe is one URL of Config.Servers, with the result of its last probe.
 type turnClient struct {
 	Server
-	recheck chan struct{} // asks for another check; capacity 1: once is enough
+	recheck chan struct{} // requests another probe; capacity 1
 
 	mu   sync.Mutex    // guards the fields below
-	err  error         // why it does not work; nil: it does, or that is not known yet
-	took time.Duration // to answer
+	err  error         // of the last probe; nil also before the first
+	took time.Duration // duration of the last probe
 }
 
 const (
@@ -33,10 +36,10 @@ const (
 	firstRetry    = time.Second     // doubles
 	maxRetry      = 30 * time.Second
 	bindRetry     = 500 * time.Millisecond
-	mostGather    = 3 * time.Second // for servers that are far away
+	mostGather    = 3 * time.Second // the longest that a slow server extends Config.Gather to
 )
 
-// watchServer finds out whether a server works, at once and whenever that is in doubt.
+// watchServer probes a server at once, on request, and with backoff while it fails.
 func (t *Transport) watchServer(ctx context.Context, h *turnClient) {
 	for pause := firstRetry; ; {
 		begun := time.Now()
@@ -69,7 +72,7 @@ func (t *Transport) watchServer(ctx context.Context, h *turnClient) {
 	}
 }
 
-// ask makes the request that links will make.
+// probe makes the request that a connection would make: a STUN binding or a TURN allocation.
 func (h *turnClient) ask(ctx context.Context, log *zap.Logger) error {
 	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()
@@ -99,11 +102,11 @@ func dialServer(ctx context.Context, u *stun.URI) (net.Conn, error) {
 	var d net.Dialer
 	switch {
 	case u.Scheme == stun.SchemeTypeSTUN:
-		if c, err := d.DialContext(ctx, "udp4", addr); err == nil { // pion asks by both
+		if c, err := d.DialContext(ctx, "udp4", addr); err == nil { // pion uses both IPv4 and IPv6
 			return c, nil
 		}
 		return d.DialContext(ctx, "udp6", addr)
-	case u.Proto == stun.ProtoTypeUDP: // pion knows TURN by IPv4 only
+	case u.Proto == stun.ProtoTypeUDP: // pion supports TURN over IPv4 only
 		return d.DialContext(ctx, "udp4", addr)
 	case u.Scheme == stun.SchemeTypeTURNS:
 		return (&tls.Dialer{Config: &tls.Config{ServerName: u.Host}}).DialContext(ctx, "tcp4", addr)
@@ -111,7 +114,7 @@ func dialServer(ctx context.Context, u *stun.URI) (net.Conn, error) {
 	return d.DialContext(ctx, "tcp4", addr)
 }
 
-// bind asks a STUN server where the question has come from, until conn is closed.
+// bind repeats a STUN binding request until an answer arrives or conn fails.
 func bind(conn net.Conn) error {
 	question := stun.MustBuild(stun.TransactionID, stun.BindingRequest)
 	answer := make([]byte, 1500)
@@ -119,7 +122,7 @@ func bind(conn net.Conn) error {
 		if _, err := conn.Write(question.Raw); err != nil {
 			return err
 		}
-		_ = conn.SetReadDeadline(time.Now().Add(bindRetry)) // if conn is closed Read says so
+		_ = conn.SetReadDeadline(time.Now().Add(bindRetry)) // if conn is closed, Read reports it
 		if _, err := conn.Read(answer); !errors.Is(err, os.ErrDeadlineExceeded) {
 			return err
 		}
@@ -141,7 +144,7 @@ func (h *turnClient) allocate(ctx context.Context, conn net.Conn, log *zap.Logge
 	}
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() {
-		conn.Close() // first, lest another request begins
+		conn.Close() // first, so that no further request starts
 		c.Close()
 	})()
 	if err := c.Listen(); err != nil {
@@ -157,7 +160,7 @@ func (h *turnClient) allocate(ctx context.Context, conn net.Conn, log *zap.Logge
 	return fmt.Errorf("does not answer as a TURN server: %w", err)
 }
 
-// A connected socket hears when nobody is at the other end, and speaks to nobody else.
+// connected makes a net.PacketConn of a connected UDP socket, which reports ICMP errors.
 type connected struct{ net.Conn }
 
 func (c connected) ReadFrom(b []byte) (int, net.Addr, error) {
@@ -167,7 +170,7 @@ func (c connected) ReadFrom(b []byte) (int, net.Addr, error) {
 
 func (c connected) WriteTo(b []byte, _ net.Addr) (int, error) { return c.Write(b) }
 
-// servers returns those to ask now, and how long that may take.
+// servers returns the servers for a new connection, and how long to wait for their answers.
 func (t *Transport) servers() (all []Server, gather time.Duration) {
 	gather = t.cfg.Gather
 	for _, h := range t.clients {
@@ -188,7 +191,7 @@ func (t *Transport) servers() (all []Server, gather time.Duration) {
 	return all, gather
 }
 
-// recheckServers lets all servers be asked again, since some did not answer.
+// recheckServers has all servers probed again, after a connection timed out waiting for them.
 func (t *Transport) recheckServers() {
 	for _, h := range t.clients {
 		select {
@@ -198,8 +201,8 @@ func (t *Transport) recheckServers() {
 	}
 }
 
-// A Server is one that tells peers how others see them (STUN), or carries what they
-// cannot send to each other directly (TURN).
+// A Server tells peers their public address (STUN), or relays traffic between peers that
+// cannot reach each other directly (TURN).
 type Server = webrtc.ICEServer
 
 // The ports of STUN and TURN, and of TURN over TLS.
@@ -229,7 +232,7 @@ func TURN(text string) (Server, error) {
 	}
 	addr, err := hostPort(addr, port)
 	switch {
-	case err != nil && at < 0: // the text may be a password, which no message shows
+	case err != nil && at < 0: // the text may be a password, so the error must not quote it
 		return Server{}, errors.New("has no @ before a server: write user:password@host:port")
 	case err != nil:
 		return Server{}, err
@@ -248,7 +251,7 @@ func TURN(text string) (Server, error) {
 	return Server{URLs: []string{scheme + addr + "?transport=" + transport}, Username: user, Credential: password}, nil
 }
 
-// login cuts user:password. A user that expires is named 1798761600:user.
+// login splits user:password. The name of a time-limited user has a colon itself: 1798761600:user.
 func login(who string) (user, password string) {
 	user, password, _ = strings.Cut(who, ":")
 	if name, rest, more := strings.Cut(password, ":"); more && len(user) >= 10 && strings.Trim(user, "0123456789") == "" {

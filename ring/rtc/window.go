@@ -6,35 +6,34 @@ import (
 	"time"
 )
 
-// A window is the flow control of a link. Two things stop a sender: its rttWindow, and its credit,
-// which bounds what the reader at the other end has still to take.
+// A window is the flow control of a link: link.write calls take before each message. A sender needs
+// credit, which bounds the bytes that the other end has not read yet, and room in the
+// congestionWindow, which bounds the bytes in flight.
 //
-// Credit is needed because the window of SCTP is better never closed: pion
-// sends no update when a reader makes room, so the sender finds out by a probe a
-// second later at best (the time doubles with each probe), and a message of
-// which the last fragment found no room keeps it closed for ever. So frames
-// are sent against credit, which the reader returns as it takes them, and the
-// receive buffer of SCTP is larger than all the credit there is.
+// Credit exists to keep SCTP's own receive window from closing. pion sends no update when a reader
+// makes room, so the sender finds out by a probe after a second at best (the time doubles with each
+// probe), and a message whose last fragment found no room keeps the window closed for ever. So the
+// reader returns credit as it consumes messages, and SCTP's receive buffer is larger than all credit.
 type window struct {
 	buffer buffer
 
 	mu        sync.Mutex // guards the fields below
 	cond      sync.Cond
 	rttWindow rttWindow
-	sent      uint64 // bytes that were taken
+	sent      uint64 // total bytes granted by take
 	credit    int
 	err       error // the link has ended
 }
 
 const (
 	creditBytes = 4 << 20
-	returnBytes = creditBytes / 16 // what a reader takes before it returns the credit
+	returnBytes = creditBytes / 16 // a reader returns credit in batches of at least this size
 )
 
-// A buffer is what SCTP has and was not acknowledged.
+// A buffer is SCTP's queue of unacknowledged bytes.
 type buffer interface {
 	BufferedAmount() uint64
-	// SetBufferedAmountLowThreshold says at how much wake is called, when it falls.
+	// SetBufferedAmountLowThreshold sets the level at which a draining buffer calls wake.
 	SetBufferedAmountLowThreshold(uint64)
 }
 
@@ -45,7 +44,7 @@ func newWindow(rtt time.Duration, b buffer) *window {
 	return w
 }
 
-// take waits until n bytes may be sent, n being a message's at most.
+// take waits until n bytes, at most one message, may be sent.
 func (w *window) take(n int) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -61,8 +60,8 @@ func (w *window) take(n int) error {
 	return nil
 }
 
-// fits reports whether n bytes may be sent now. If they do not fit the rttWindow, that is
-// above what watch has set, so wake will be called, as it will if it is too early.
+// fits reports whether n bytes may be sent now. If not, a wakeup is certain: by the threshold of
+// setThreshold if too much is in flight, by a timer if pacing delays the message, or by give.
 func (w *window) fits(n int) bool {
 	now, inFlight := time.Now(), w.buffer.BufferedAmount()
 	early := w.rttWindow.due(now)
@@ -82,7 +81,7 @@ func (w *window) fits(n int) bool {
 	return early <= 0
 }
 
-// watch lets wake be called as soon as any message fits the rttWindow.
+// setThreshold arranges for wake to be called as soon as a message of any size fits the limit.
 func (w *window) watch() {
 	w.buffer.SetBufferedAmountLowThreshold(uint64(w.rttWindow.limit - messageBytes - sealBytes))
 }
@@ -122,40 +121,38 @@ func (w *window) ended() error {
 	return w.err
 }
 
-// An rttWindow is how much of a link may be on its way at a time, what its sender has given to
-// SCTP and was not acknowledged, and how fast it follows.
+// A congestionWindow limits the bytes that SCTP has accepted but not had acknowledged, and paces
+// the messages.
 //
-// Between near peers nothing else stops a sender that is faster than its receiver. All of
-// it must fit the receiver's socket, or the tail is lost, and SCTP needs a second, its
-// shortest timeout, to notice. Linux gives a socket 208 KiB by default.
+// Between near peers the limit is fixed. A burst must fit the receiver's socket buffer (208 KiB by
+// default on Linux), or its tail is lost, and SCTP needs a second, its shortest timeout, to notice.
 //
-// Between far peers packets come one by one, but SCTP doubles what it sends until much is
-// lost, and then stands still for seconds. So the window grows with what arrives: it is
-// what the line carried in the best of the last round trips, and half as much again, which
-// waits in front of the line and shows whether it carries more; what comes in hostTime,
-// because peers are busy; and a message, because those fill it. Messages leave a little
-// faster than the line carries them, and not all at once when a late acknowledgement makes room.
+// Between far peers SCTP doubles its rate until many packets are lost, and then stalls for seconds.
+// So the limit follows the best recently measured rate. It is the sum of 1.5 times the bandwidth-delay
+// product (the extra half queues, and probes for more bandwidth), the bytes that arrive in hostTime
+// (peers are busy), and one message (the window fills in whole messages). Messages are paced slightly
+// above the measured rate, so that a late acknowledgement does not cause a burst.
 type rttWindow struct {
-	rtt   time.Duration // of the empty line; less than farRTT: near
+	rtt   time.Duration // without queueing; less than farRTT: near
 	limit int
-	rate  float64   // bytes a second; 0: any
-	next  time.Time // for a message
+	rate  float64   // pacing, in bytes a second; 0: none
+	next  time.Time // earliest time for the next message
 
-	began time.Time // of the time that is measured; zero: none is
-	acked uint64    // bytes until then
-	rates []float64 // bytes a second of the last times
+	began time.Time // start of the current measurement; zero: none
+	acked uint64    // bytes acknowledged at that time
+	rates []float64 // the last measured rates, in bytes a second
 }
 
 const (
 	nearLimit  = 192 << 10
-	firstLimit = 2 * messageBytes // of a far link, and the least
+	firstLimit = 2 * messageBytes // initial and minimum limit of a far link
 	farLimit   = 4 << 20
 	farRTT     = 5 * time.Millisecond
 
-	spare    = 1.5
+	spare    = 1.5 // factor on the bandwidth-delay product
 	hostTime = 30 * time.Millisecond
-	pace     = 0.8                   // of the limit in a round trip
-	behind   = 20 * time.Millisecond // is what a late sender may catch up with
+	pace     = 0.8                   // share of the limit that is sent per round trip
+	behind   = 20 * time.Millisecond // how far a late sender may catch up
 	longSpan = 160 * time.Millisecond
 	times    = 8
 )
@@ -174,8 +171,8 @@ func (f *rttWindow) set(limit int) {
 	f.limit, f.rate = min(limit, farLimit), pace*float64(limit)/f.rtt.Seconds()
 }
 
-// observe records that so many bytes were acknowledged since the link opened, while the sender
-// waits for it or does not. What is acknowledged while nobody waits says nothing.
+// observe updates the limit, given the total bytes acknowledged and whether the sender is held up
+// by this window. A measurement starts only if it is: the rate of an idle link means nothing.
 func (f *rttWindow) observe(now time.Time, acked uint64, waits bool) {
 	if f.rtt < farRTT {
 		return
@@ -184,7 +181,7 @@ func (f *rttWindow) observe(now time.Time, acked uint64, waits bool) {
 	case f.began.IsZero():
 	case took < f.span():
 		return
-	case took < 4*f.span(): // or there was a pause
+	case took < 4*f.span(): // a longer interval included a pause
 		f.rates = append(f.rates, float64(acked-f.acked)/took.Seconds())
 		f.rates = f.rates[max(0, len(f.rates)-times):]
 		f.set(messageBytes + int(slices.Max(f.rates)*(spare*f.rtt.Seconds()+hostTime.Seconds())))
@@ -199,10 +196,10 @@ func (f *rttWindow) observe(now time.Time, acked uint64, waits bool) {
 // once.
 func (f *rttWindow) span() time.Duration { return max(f.rtt, min(2*f.rtt, longSpan)) }
 
-// due returns how long the next message has to wait, though there is room for it.
+// due returns how long pacing delays the next message.
 func (f *rttWindow) due(now time.Time) time.Duration { return f.next.Sub(now) }
 
-// sent notes that a message of n bytes leaves.
+// sent advances the pacing clock by a message of n bytes.
 func (f *rttWindow) sent(now time.Time, n int) {
 	if f.rate == 0 {
 		return

@@ -11,22 +11,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// An Arena is memory for vectors that all peers of the host may read, so that
-// they are reduced where they lie. Only address space is reserved; pages are
-// taken when they are touched, and kept until the arena ends.
+// An Arena is a first-fit allocator of memory that all peers of the host can read, so that
+// vectors in it are reduced without being copied first. It reserves only address space; pages
+// are allocated when they are touched, and kept until the arena is unmapped.
 //
-// It may serve several transports, one after the other. It ends when it is
-// closed, no ring uses it and all that was allocated is free again.
+// It may serve several transports, one after the other. It is unmapped when it is
+// closed, no ring uses it and every allocation has been freed.
 type Arena struct {
 	mem []byte
 
 	mu     sync.Mutex
 	fd     int         // -1 when closed
-	users  int         // boards
+	users  int         // open boards that use it
 	used   map[int]int // sizes by offset
-	free   []span      // in order, with something used between any two
-	top    int         // where nothing has been used yet
-	zeroed int         // from there on memory has never been used
+	free   []span      // sorted by offset, never adjacent
+	top    int         // everything from this offset on is free
+	zeroed int         // memory from this offset on has never been used, and is still zero
 }
 
 type span struct{ at, size int }
@@ -53,8 +53,8 @@ func NewArena() (*Arena, error) {
 	return nil, lastErr
 }
 
-// arenaSize respects the limits of this process: of files, and of the address
-// space, in which the arenas of others must have room, too.
+// arenaSize returns the size of the host's memory, capped by this process's limits on file size
+// and on address space, which must also hold the arenas of the other peers.
 func arenaSize() int {
 	size := uint64(minArena)
 	var info unix.Sysinfo_t
@@ -72,8 +72,8 @@ func arenaSize() int {
 	return max(minArena, int(size)&^(pageBytes-1))
 }
 
-// Alloc returns zeros, aligned to 128 bytes, or to a page, small or huge, if they
-// fill one. The error wraps ErrArena if there is no room.
+// Alloc returns zeroed memory, aligned to 128 bytes, or to a page or huge page if it is at
+// least that large. The error wraps ErrArena if there is no room.
 func (a *Arena) Alloc(bytes int) ([]byte, error) {
 	if bytes < 0 || bytes > maxArena {
 		return nil, fmt.Errorf("%w: %d bytes", ErrArena, bytes)
@@ -104,7 +104,7 @@ func (a *Arena) Alloc(bytes int) ([]byte, error) {
 	return a.mem[at : at+bytes : at+bytes], nil
 }
 
-// find takes the first place that is large enough.
+// find removes the first range that fits from the free space, and returns its offset.
 func (a *Arena) find(size, align int) (at int, ok bool) {
 	for i, s := range a.free {
 		at := roundUp(s.at, align)
@@ -127,7 +127,7 @@ func (a *Arena) find(size, align int) (at int, ok bool) {
 	return at, true
 }
 
-// Free takes back what Alloc has returned, and ignores other memory.
+// Free releases memory that Alloc has returned, and ignores other memory.
 func (a *Arena) Free(b []byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -148,7 +148,7 @@ func (a *Arena) Free(b []byte) {
 	a.end()
 }
 
-// join makes one span of i and the next one if nothing lies between them.
+// join merges free span i with the next one if they are adjacent.
 func (a *Arena) join(i int) {
 	if i < 0 || i+1 >= len(a.free) || a.free[i].at+a.free[i].size != a.free[i+1].at {
 		return
@@ -157,13 +157,13 @@ func (a *Arena) join(i int) {
 	a.free = slices.Delete(a.free, i+1, i+2)
 }
 
-// place returns where in the arena b begins.
+// offsetOf returns the offset of b, and whether b is in the arena.
 func (a *Arena) place(b []byte) (at int, ok bool) {
 	p, begin := uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(unsafe.Pointer(unsafe.SliceData(a.mem)))
 	return int(p - begin), p >= begin && p < begin+uintptr(len(a.mem))
 }
 
-// Close ends the arena as soon as nobody uses it any more.
+// Close closes the arena. It is unmapped once it is no longer in use.
 func (a *Arena) Close() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -197,8 +197,7 @@ func (a *Arena) release() {
 	a.end()
 }
 
-// end unmaps the arena if nobody can touch it any more. It is called with a.mu
-// held.
+// unmapIfUnused unmaps a closed arena that has no users or allocations. a.mu must be held.
 func (a *Arena) end() {
 	if a.fd < 0 && a.users == 0 && len(a.used) == 0 && a.mem != nil {
 		unmap(a.mem)

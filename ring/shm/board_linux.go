@@ -14,24 +14,28 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A board is the ring.Board that Share returns. A peer that waits for a word spins, then yields, then
-// dozes: it sleeps for a short time, or until the owner wakes it. Before each sheet lies a page of ours:
+// The board: shared memory through which the peers of one host run collectives without sending frames.
+// Each peer writes its own sheet (a small region) and arena (its vectors), and reads those of the others.
+// Peers synchronize on 64-bit counters in the sheets, called words: the owner calls Post, others Await.
+
+// A board is the ring.Board that Share returns. Await spins, then yields, then dozes: it sleeps for a
+// short time, or until the owner of the word wakes it. A header page precedes each sheet:
 //
-//	   0  sleepWord  not 0 while the owner dozes: a number that differs every time,
-//	                 and the rank and place of the word that it waits for
+//	   0  sleepWord  not 0 while the owner dozes: a sequence number in the upper half,
+//	                 and the rank and offset of the awaited word in the lower
 //	4096  sheet
 type board struct {
 	rank     int
-	mem      [][]byte // the sheets by rank, each with our page before it
+	mem      [][]byte // the sheets by rank, each with its header page
 	arenas   [][]byte // likewise, or nil: see Arena
 	unmapped []files  // arenas that are not mapped yet
 	arena    *Arena   // ours
 	spinBudget
 	spins          int     // how often Await spins before it reads the clock
-	shared         bool    // peers outnumber processors: spinning holds others up
-	oversubscribed bool    // by far: a waiter sleeps at once
-	toAll          *wakeup // by which rank 0 wakes the others; nil where there are few peers
-	toFirst        *wakeup // and by which they wake it
+	shared         bool    // peers outnumber processors, so spinning delays others
+	oversubscribed bool    // they do so by far: a waiter sleeps at once
+	toAll          *wakeup // rank 0 wakes the others with it; nil up to fewPeers
+	toFirst        *wakeup // the others wake rank 0 with it
 	wakeupWait     *wakeupWaiter
 	held           bool   // see Hold
 	sleepCount     uint64 // how often we have dozed
@@ -39,33 +43,32 @@ type board struct {
 
 const (
 	sheetBytes = 3 << 20
-	busyBytes  = 1 << 20 // of a sheet, used everywhere; of the rest pages are taken when they are touched
+	busyBytes  = 1 << 20 // the start of a sheet, which is always used; other pages are allocated on demand
 
 	// manySpins take some hundred nanoseconds; fewSpins are for hosts with few processors.
 	manySpins = 64
 	fewSpins  = 4
-	// goschedEvery is after how many yields to other processes our own goroutines get one. That may
-	// start a thread, for which there is no processor.
+	// goschedEvery is the number of yields to other processes for each yield to our own goroutines.
+	// The latter may start a thread, for which there is no free processor.
 	goschedEvery = 32
-	// napTime doubles with every doze of one wait, up to longNap: whoever waits
-	// for a peer that computes should not take its processor.
+	// napTime is the first doze of a wait. It doubles up to longNap, so that a waiter
+	// does not take processor time from a peer that is still computing.
 	napTime = 50 * time.Microsecond
-	// longYield is for how long a waiter yields where processors are too few.
+	// longYield is how long a waiter yields if peers outnumber processors.
 	longYield = 300 * time.Microsecond
 	longNap   = 2 * time.Millisecond
-	// With more than peersPerProcessor a waiter sleeps at once (see wakeup), and looks now and then
-	// whether there is still something to wait for.
+	// Above peersPerProcessor a waiter sleeps at once (see wakeup), and wakes periodically
+	// to call quit.
 	peersPerProcessor     = 8
 	oversubscribedNap     = longHold
 	longOversubscribedNap = 8 * oversubscribedNap
-	// longHold is the longest nap in which our other goroutines do not run, if they
-	// have nothing to do with the wait. Go's scheduler takes much more than the nap
-	// itself to find out that a thread sleeps and that it has woken.
+	// longHold is the longest doze that bypasses Go's scheduler after Hold. The scheduler needs
+	// much longer than such a doze to notice that a thread sleeps and that it has woken.
 	longHold = 8 * time.Millisecond
 )
 
-// opened counts the boards of this process. Where there are several, one may wait
-// for what a goroutine has to do on another.
+// openBoards counts the boards of this process. With several, Hold has no effect: a wait on one
+// may depend on a goroutine that works on another.
 var opened atomic.Int32
 
 func newBoard(rank int, mem [][]byte, arena *Arena) *board {
@@ -100,8 +103,8 @@ func (b *board) openWakeups(f *files) (err error) {
 // Sheet implements ring.Board.
 func (b *board) Sheet(rank int) []byte { return b.mem[rank][pageBytes:] }
 
-// Arena implements ring.Board. That of another peer is mapped when it is asked for:
-// small vectors are not there. It is empty if there is no room for it.
+// Arena implements ring.Board. Another peer's arena is mapped on first use, since small
+// vectors do not need it. The result is empty if the mapping fails.
 func (b *board) Arena(rank int) []byte {
 	if f := &b.unmapped[rank]; f.arena >= 0 {
 		b.arenas[rank], _ = mapMemory(f.arena, f.arenaBytes, unix.PROT_READ, unix.MAP_NORESERVE)
@@ -119,14 +122,14 @@ func (b *board) sleepWord(rank int) *atomic.Uint64 {
 	return (*atomic.Uint64)(unsafe.Pointer(&b.mem[rank][0]))
 }
 
-// awaited is how a sleepWord names the word that its owner waits for.
+// awaited encodes the rank and offset of a word for a sleepWord.
 func awaited(rank, at int) uint64 { return uint64(rank)<<16 | uint64(at>>3) }
 
 const awaitedBits = 32
 
-// Post implements ring.Board. The store is a barrier: a peer that dozes either has seen the new
-// value, or we see that it dozes. Where peers far outnumber processors we do not check which do: to
-// read all their sleep words takes longer than the system call.
+// Post implements ring.Board. The store is a barrier: either a dozing peer has seen the new value,
+// or we see that it dozes. If peers far outnumber processors Post always wakes, because reading all
+// their sleep words takes longer than the system call.
 func (b *board) Post(at int, value uint64) {
 	sending()
 	w := b.word(b.rank, at)
@@ -182,7 +185,7 @@ func (b *board) awaitSlowly(rank, at int, value uint64, quit func() error) (uint
 		offers, nap, longest = 0, oversubscribedNap, longOversubscribedNap
 	}
 	for i := 1; ; i++ {
-		err := quit() // before the look: what was posted before still counts
+		err := quit() // before the load, so that a value posted before the failure still counts
 		if v := w.Load(); v >= value {
 			received()
 			b.learn(time.Since(begin))
@@ -205,8 +208,8 @@ func (b *board) awaitSlowly(rank, at int, value uint64, quit func() error) (uint
 	}
 }
 
-// doze lets the owner of a word know that we wait for it, looks once more, and
-// sleeps until it wakes us, or for a while.
+// doze announces the wait in our sleepWord, checks the word once more, and sleeps until
+// its owner wakes us or d has elapsed.
 func (b *board) doze(rank, at int, value uint64, d time.Duration) {
 	b.sleepCount++
 	b.sleepWord(b.rank).Store(b.sleepCount<<awaitedBits | awaited(rank, at))
@@ -252,18 +255,17 @@ func unmap(mem []byte) {
 	}
 }
 
-// A wakeup wakes goroutines of other processes. Where peers far outnumber processors a thread that
-// waits in the kernel for the next turn costs more than the turn: Go's scheduler looks after it all
-// the time. A goroutine that waits for a wakeup leaves the whole process asleep.
+// A wakeup is an eventfd that wakes goroutines of other processes. If peers far outnumber processors, a
+// thread blocked on a futex is expensive, because Go's scheduler keeps monitoring it. A goroutine that
+// waits for an eventfd in the netpoller lets the whole process sleep.
 //
-// There are two, made by rank 0: one by which it wakes all others, and one by which they
-// wake it. Nobody reads from them: each write wakes all who wait.
+// Rank 0 creates two: toAll and toFirst. They are never read: each write wakes all waiters.
 type wakeup struct {
 	file *os.File
 	conn syscall.RawConn
 }
 
-// newWakeups returns the descriptors of the two, in the place of those of a sheet and an arena.
+// newWakeups creates the two eventfds. They travel in the fields for a sheet and an arena.
 func newWakeups() (f files, err error) {
 	f = noFiles
 	if f.sheet, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK); err == nil {
@@ -276,7 +278,7 @@ func newWakeups() (f files, err error) {
 	return f, nil
 }
 
-// checkWakeups looks at what was received: to wake must not block.
+// checkWakeups validates received wakeups: writing to them must not block.
 func (f *files) checkWakeups() error {
 	for _, fd := range []int{f.sheet, f.arena} {
 		if flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0); err != nil || flags&unix.O_NONBLOCK == 0 {
@@ -299,12 +301,11 @@ func openWakeup(fd int) (*wakeup, error) {
 
 var one uint64 = 1
 
-// signal does not tell Go's scheduler that it calls the kernel: it does not wait there.
+// signal writes to an eventfd. The call does not block, so it bypasses Go's scheduler.
 func signal(fd uintptr) {
 	unix.RawSyscall(unix.SYS_WRITE, fd, uintptr(unsafe.Pointer(&one)), unsafe.Sizeof(one))
 }
 
-// wake wakes all who wait.
 func (b *wakeup) wake() {
 	b.conn.Control(signal)
 }
@@ -322,10 +323,9 @@ func newWakeupWaiter() *wakeupWaiter {
 	return l
 }
 
-// wait returns when the word has reached the value, which is followed by a wake, or
-// after a while.
+// wait returns when a wake finds that the word has reached value, or after d.
 func (l *wakeupWaiter) wait(b *wakeup, word *atomic.Uint64, value uint64, d time.Duration) {
 	l.word, l.value = word, value
 	b.file.SetReadDeadline(time.Now().Add(d))
-	b.conn.Read(l.there) // its error says that the time is over
+	b.conn.Read(l.there) // an error only means that d has elapsed
 }

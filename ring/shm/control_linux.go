@@ -18,21 +18,23 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A controlConn connects a peer to its parent or a child in the tree along which Share passes
-// descriptors. After the handshake, and a welcome and a going without descriptors, it carries
-// messages like those of package accept:
+// The socket protocol of Share (share_linux.go), which sets up a ring's shared memory by passing file
+// descriptors along a tree of the peers. This file sends and receives them, and spreads errors.
+
+// A controlConn connects a peer to its parent or a child in that tree. After the handshake, Welcome
+// and Going of package accept, it carries these messages:
 //
-//	memory   no payload; with it go descriptors, of two for each peer, up to fdsPerMessage
-//	waiting  no payload: the sender's time is over, and it is not the one that is missing
-//	failed   why there will be no board, in at most maxReason bytes; nothing follows
+//	memory   no payload; carries descriptors, two for each peer, up to fdsPerMessage
+//	waiting  no payload: the sender's deadline has passed while it waits for another peer
+//	failed   the error, in at most maxReason bytes; nothing follows
 //
-// So all learn who is missing, whoever notices.
+// Thus all peers learn which one is missing, whoever notices it.
 type controlConn struct {
 	rank    int // at the other end
 	conn    *net.UnixConn
 	grace   time.Duration // see reasonTime
 	writing sync.Mutex
-	heard   atomic.Bool // the other end has said that it waits
+	heard   atomic.Bool // the other end has sent waiting
 }
 
 const (
@@ -43,15 +45,14 @@ const (
 	fdsPerMessage = 64 // the kernel takes 253
 	maxReason     = 512
 
-	// reasonTime is how long, after the time for the board is over, others may take to
-	// say who is missing. A neighbour that has said that it waits as well gets twice
-	// as long.
+	// reasonTime is how long after the deadline of Share a neighbour may take to report which
+	// peer is missing. A neighbour that has sent waiting gets twice as long.
 	reasonTime = 250 * time.Millisecond
-	// lossTime is how long the ring may take to say why a neighbour has gone.
+	// lossTime is how long to wait for the ring to report why a neighbour has gone.
 	lossTime = 50 * time.Millisecond
 )
 
-// meet connects to the peer above us, which dials, or to one below us.
+// connect dials a child, or accepts the connection of the parent.
 func (s *fdExchange) meet(ctx context.Context, rank int) (l *controlConn, err error) {
 	e, open, dials := s.at, s.t.listener.Accept, rank > s.rank
 	if dials {
@@ -73,13 +74,13 @@ func (s *fdExchange) meet(ctx context.Context, rank int) (l *controlConn, err er
 	return l, err
 }
 
-// remoteError is what another peer has said about why there will be no board.
+// remoteError is the error in another peer's failed message.
 type remoteError string
 
 func (h remoteError) Error() string { return string(h) }
 
-// fail notes what has gone wrong with a neighbour, if anything has. The first time it
-// tells all others, and ends the calls that wait.
+// fail records err, if not nil, from the neighbour of this rank. The first error is sent to
+// all neighbours, and cancels the pending calls.
 func (s *fdExchange) fail(rank int, err error) {
 	if err == nil {
 		return
@@ -106,16 +107,15 @@ func (s *fdExchange) fail(rank int, err error) {
 
 var past = time.Unix(1, 0)
 
-// failure returns why there will be no board, if that is so.
+// failure returns the first error of the exchange, or nil.
 func (s *fdExchange) failure() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.err
 }
 
-// setDeadlines ends the calls on all connections when ctx has ended. If that is for its deadline
-// they get a little longer: all peers then say that they wait, and one that hears nothing from a
-// neighbour knows who is missing.
+// setDeadlines ends the I/O on all connections once ctx has ended. After a timeout it allows a grace
+// period and sends waiting: a neighbour that stays silent in that period is the missing peer.
 func (s *fdExchange) setDeadlines(ctx context.Context) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -155,7 +155,7 @@ func (s *fdExchange) sendFiles(ctx context.Context, l *controlConn, ranks []int)
 			fds = append(fds, s.files[rank].sheet, s.files[rank].arena)
 		}
 		err := l.write(memory, nil, fds...)
-		for errors.Is(err, unix.ETOOMANYREFS) && ctx.Err() == nil { // until others have taken theirs
+		for errors.Is(err, unix.ETOOMANYREFS) && ctx.Err() == nil { // too many descriptors in flight: retry
 			select {
 			case <-ctx.Done():
 			case <-time.After(reasonTime / 50):
@@ -192,7 +192,7 @@ func (s *fdExchange) receiveFiles(ctx context.Context, l *controlConn, ranks []i
 	return nil
 }
 
-// check looks at what was received before anybody maps it.
+// check validates received descriptors before they are mapped or forwarded.
 func (f *files) check() error {
 	if _, err := inspect(f.sheet, func(size int64) bool { return size == pageBytes+sheetBytes }); err != nil {
 		return err
@@ -202,7 +202,7 @@ func (f *files) check() error {
 	return err
 }
 
-// receive waits for a message with so many descriptors.
+// receive waits for a memory message with want descriptors.
 func (l *controlConn) receive(ctx context.Context, want int) ([]int, error) {
 	for {
 		head, fds, err := receiveHead(l.conn, want)
@@ -229,7 +229,7 @@ func (l *controlConn) receive(ctx context.Context, want int) ([]int, error) {
 	}
 }
 
-// explain waits for a better reason where a neighbour has gone: the ring may know it.
+// explain waits briefly for the ring's error if the neighbour has gone, since that is more specific.
 func (l *controlConn) explain(ctx context.Context, err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, unix.ECONNRESET) || errors.Is(err, io.ErrUnexpectedEOF) {
 		select {

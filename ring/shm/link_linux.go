@@ -12,49 +12,51 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A link is a ring.Link over two segments: it writes frames into the ring of its own, and reads
-// them from that of the other end. It makes no system call unless one of the ends sleeps.
+// A link is a ring.Link over two segments, which are circular buffers in shared memory
+// (segment_linux.go). It writes frames into its own and reads them from the other end's. Each end
+// publishes how many bytes it has written and consumed, so no system call is needed unless an end
+// has to wait.
 type link struct {
-	conn      *net.UnixConn // tells that the other end lives, and wakes a sleeping end
+	conn      *net.UnixConn // wakes a sleeping end, and closes when the other end dies
 	peer      string
 	out       *segment // ours
 	in        *segment // theirs, read-only
-	step      int      // how much is copied before the other end is told
+	step      int      // bytes copied between two updates of the published counters
 	linkState linkState
 
 	once   sync.Once
 	closed atomic.Bool
 
-	sending       sync.Mutex // held while somebody sends: Close must not unmap beneath it
-	sent          uint64     // bytes put into our ring
-	sentPublished uint64     // those that the other end knows of
+	sending       sync.Mutex // held during Send, so that Close does not unmap the memory under it
+	sent          uint64     // total bytes written to our buffer
+	sentPublished uint64     // the value of sent that the other end can see
 	slot          []byte     // the encoded header
-	space         waiter     // for the other end to take something
-	data          waker      // of the other end's waiter for data
+	space         waiter     // waits for the other end to consume
+	data          waker      // wakes the other end's arrival
 
 	reading        sync.Mutex
-	taken          uint64 // bytes taken from their ring
-	takenPublished uint64 // those that the other end knows of
-	head           []byte // a copy of the header: the other end could change the original while we look
+	taken          uint64 // total bytes consumed from their buffer
+	takenPublished uint64 // the value of taken that the other end can see
+	head           []byte // a copy of the header: the other end could change the original during parsing
 	rest           int    // bytes of the body not yet read
-	pad            int    // bytes behind it
-	arrival        waiter // for the other end to send something
-	room           waker  // of the other end's waiter for space
+	pad            int    // bytes of padding after the body
+	arrival        waiter // waits for the other end to send
+	room           waker  // wakes the other end's space
 }
 
-// In the ring of a segment every frame begins at a multiple of slotBytes:
+// In the buffer of a segment every frame begins at a multiple of slotBytes:
 //
 //	| header | 0 … | body              | 0 … |
 //	0        48    64                        next frame
 //
-// so that bodies are copied line by line, and a header never wraps.
+// so that bodies are copied in whole cache lines, and a header never wraps.
 const (
 	slotBytes = 64
-	// maxStride is how much is copied before the other end is told.
+	// maxStride is the upper bound of link.step.
 	maxStride = 64 << 10
 )
 
-// What wakes the other end: one byte on the socket each.
+// The bytes on the socket that wake the other end.
 var (
 	wakeForData = []byte{'d'} // there is something to read
 	wakeForRoom = []byte{'r'} // something was read
@@ -73,8 +75,8 @@ func newLink(conn *net.UnixConn, e ring.Edge, out, in *segment) *link {
 	return l
 }
 
-// watch reads what wakes us, and ends when either end is gone: the kernel closes the
-// socket of a process that dies.
+// watch turns bytes on the socket into wakeups, and ends the link when the socket closes. The
+// kernel closes the socket of a process that dies.
 func (l *link) watch() {
 	defer close(l.linkState.over)
 	defer l.linkState.ended.Store(true)
@@ -123,7 +125,7 @@ var zeros [slotBytes]byte
 
 func padding(n int) int { return -n & (slotBytes - 1) }
 
-// put copies bytes into our ring, as there is space.
+// put copies p into our buffer, and waits for space as needed.
 func (l *link) put(p []byte) error {
 	size := uint64(len(l.out.ring))
 	for len(p) > 0 {
@@ -153,13 +155,13 @@ func (l *link) makeRoom(n uint64) error {
 	return l.space.until(target, l.sentPublished)
 }
 
-// publishSent tells the other end what is in our ring.
+// publishSent makes the written bytes visible to the other end, and wakes it.
 func (l *link) publishSent() {
 	sending()
 	l.out.word(wordSent).Store(l.sent)
 	l.sentPublished = l.sent
 	if l.data.wake() {
-		l.conn.Write(wakeForData) // its error is that the link has ended, which the watcher sees
+		l.conn.Write(wakeForData) // an error means that the link has ended, which watch notices
 	}
 }
 
@@ -218,8 +220,8 @@ func (l *link) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// have waits until n bytes can be taken. Before it waits it tells the other end
-// what was taken, or both could wait for each other.
+// waitForData waits until n bytes are available. It first publishes what it has consumed, or
+// the two ends could deadlock.
 func (l *link) have(n uint64) error {
 	target := l.taken + n
 	if l.arrival.seen >= target {
@@ -233,7 +235,7 @@ func (l *link) have(n uint64) error {
 	return l.arrival.until(target, limit)
 }
 
-// publishTaken tells the other end what we have taken.
+// publishTaken releases the consumed bytes to the other end, and wakes it.
 func (l *link) publishTaken() {
 	if l.takenPublished == l.taken {
 		return
@@ -245,12 +247,11 @@ func (l *link) publishTaken() {
 	}
 }
 
-// Close implements ring.Link. What was sent before stays in the memory that the
-// other end has mapped.
+// Close implements ring.Link. Frames sent before stay readable in the other end's mapping.
 func (l *link) Close() error {
 	l.once.Do(func() {
 		l.closed.Store(true)
-		l.conn.Close() // ends the watcher, which wakes the others
+		l.conn.Close() // ends watch, which wakes all waiters
 		<-l.linkState.over
 		l.sending.Lock()
 		defer l.sending.Unlock()
@@ -262,8 +263,8 @@ func (l *link) Close() error {
 	return nil
 }
 
-// explain names the other end. The end of a link is net.ErrClosed if Close is
-// the reason, and otherwise gone.
+// explain adds the peer's name to err. Any error becomes net.ErrClosed after Close; otherwise
+// errEnded becomes gone.
 func (l *link) explain(err, gone error) error {
 	if l.closed.Load() {
 		err = net.ErrClosed

@@ -7,8 +7,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// newMemory makes a sealed memory file, as segments, sheets and arenas are, and maps it. This
-// process can write to it; those to whom it gives the descriptor can only read.
+// Shared memory files, which underlie the buffers of links, the sheets of a board, and arenas. Each is a
+// memfd, sealed so that only its creator can write to it and nobody can resize it. Other peers get the
+// descriptor over a socket, validate it, and map it read-only.
+
+// newMemory creates a memfd, maps it for writing and seals it.
 func newMemory(size, flags int) (mem []byte, fd int, err error) {
 	fd, err = unix.MemfdCreate("ringrun", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
@@ -38,9 +41,8 @@ func newMemory(size, flags int) (mem []byte, fd int, err error) {
 // mapping is older than the seals.
 const seals = unix.F_SEAL_SHRINK | unix.F_SEAL_GROW | unix.F_SEAL_FUTURE_WRITE | unix.F_SEAL_SEAL
 
-// inspect returns the size of memory that another process has made, if it may be
-// mapped for reading: nothing that could change its size, and nothing but ordinary
-// memory.
+// inspect validates a descriptor from another process and returns its size. It must be ordinary
+// shared memory, sealed against resizing, and of a size that fits accepts.
 func inspect(fd int, fits func(size int64) bool) (size int, err error) {
 	const must = unix.F_SEAL_SHRINK | unix.F_SEAL_GROW
 	if got, err := unix.FcntlInt(uintptr(fd), unix.F_GET_SEALS, 0); err != nil || got&must != must {
@@ -60,11 +62,10 @@ func inspect(fd int, fits func(size int64) bool) (size int, err error) {
 	return int(st.Size), nil
 }
 
-// hugeBytes is the size of a huge page: of one, the processor must know only one
-// address instead of 512.
+// hugeBytes is the size of a huge page, which takes one TLB entry instead of 512.
 const hugeBytes = 2 << 20
 
-// mapMemory maps at a multiple of hugeBytes, if it maps so much.
+// mapMemory maps fd, at a multiple of hugeBytes if size is at least that.
 func mapMemory(fd, size, prot, flags int) ([]byte, error) {
 	var at unsafe.Pointer
 	if size >= hugeBytes {
@@ -103,14 +104,14 @@ func alignedRoom(size int) unsafe.Pointer {
 	return at
 }
 
-// hugePages asks for huge pages behind new memory that begins and ends at
-// multiples of hugeBytes. Without them it works as well.
+// hugePages requests huge pages for new memory that begins and ends at multiples of
+// hugeBytes. Failure only costs speed.
 func hugePages(mem []byte) {
 	if unix.Madvise(mem, unix.MADV_HUGEPAGE) == nil && unix.Madvise(mem, unix.MADV_POPULATE_WRITE) == nil {
 		_ = unix.Madvise(mem, unix.MADV_COLLAPSE)
 	}
 }
 
-// populate maps all pages now, so that nobody has to wait for them later. Kernels
-// before 5.14 map each when it is touched.
+// populate faults in all pages now, to avoid page faults later. It has no effect on
+// kernels before 5.14.
 func populate(mem []byte, advice int) { _ = unix.Madvise(mem, advice) }

@@ -2,5 +2,7 @@
 
 package shm
 
+// Without the race detector these do nothing; see race.go.
+
 func sending()  {}
 func received() {}

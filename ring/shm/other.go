@@ -9,7 +9,8 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// errUnsupported is what this package returns on other systems than Linux.
+// Stubs for systems other than Linux, where this transport is not available.
+
 var errUnsupported = errors.New("shm: shared memory needs Linux")
 
 // An Arena would be memory that all peers of the host may read.

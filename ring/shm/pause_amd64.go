@@ -4,13 +4,13 @@ package shm
 
 import "sync/atomic"
 
-// pause tells the processor, at least once, that we only wait.
+// pause executes the PAUSE instruction, the hint for spin loops, n times and at least once.
 //
 //go:noescape
 func pause(n int)
 
-// spin looks at a word until it has reached a value, at most n times and at
-// least once, and returns it. Between two looks the processor pauses.
+// spin loads word until it is at least value, at most n times and at least once, and returns
+// the last value. It pauses between loads.
 //
 //go:noescape
 func spin(word *atomic.Uint64, value uint64, n int) uint64

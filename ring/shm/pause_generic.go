@@ -4,7 +4,7 @@ package shm
 
 import "sync/atomic"
 
-// pause does nothing for a moment.
+// pause is a short busy wait, for spin loops.
 //
 //go:noinline
 func pause(n int) {
@@ -12,8 +12,8 @@ func pause(n int) {
 	}
 }
 
-// spin looks at a word until it has reached a value, at most n times and at
-// least once, and returns it.
+// spin loads word until it is at least value, at most n times and at least once, and returns
+// the last value.
 func spin(word *atomic.Uint64, value uint64, n int) uint64 {
 	for {
 		v := word.Load()

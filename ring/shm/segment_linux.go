@@ -12,14 +12,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A segment is memory that one end of a link writes and the other reads: a page
-// of words, and a ring of bytes.
+// A segment is the shared memory of one direction of a link: a page of control words and a circular
+// buffer. Only its owner writes to it. When a link opens, each end creates one and passes the
+// descriptor to the other over a Unix socket (sendSegment, receiveSegment).
 //
-//	   0  sent     bytes that the owner has put into the ring, ever
-//	 128  taken    bytes that the owner has taken out of the other end's ring, ever
+//	   0  sent     total bytes that the owner has written to the buffer
+//	 128  taken    total bytes that the owner has consumed from the other end's buffer
 //	 256  empty    not 0 while the owner sleeps until the other end sends
-//	 384  full     not 0 while the owner sleeps until the other end takes
-//	4096  ring
+//	 384  full     not 0 while the owner sleeps until the other end consumes
+//	4096  buffer
 //
 // The words are 64 bits, in the byte order of the host. Each has two cache lines
 // of its own, because processors fetch lines in pairs.
@@ -39,7 +40,7 @@ const (
 )
 
 // newSegment makes a segment. Its memory lives as long as it is mapped anywhere;
-// the descriptor is for the other end, and the caller closes it. Pages are taken when
+// the descriptor is for the other end, and the caller closes it. Pages are allocated when
 // they are touched: many links carry little but heartbeats.
 func newSegment(ringBytes int) (_ *segment, fd int, err error) {
 	mem, fd, err := newMemory(pageBytes+ringBytes, 0)
@@ -51,7 +52,7 @@ func newSegment(ringBytes int) (_ *segment, fd int, err error) {
 
 var errSegment = errors.New("shm: not a segment")
 
-// adopt maps the segment of the other end, and closes the descriptor.
+// mapSegment validates and maps the segment of the other end, and closes the descriptor.
 func adopt(fd int) (*segment, error) {
 	defer unix.Close(fd)
 	size, err := inspect(fd, func(size int64) bool {
@@ -77,7 +78,7 @@ func (s *segment) word(i int) *atomic.Uint64 {
 	return (*atomic.Uint64)(unsafe.Pointer(&s.mem[i*wordBytes]))
 }
 
-// from returns the part of the ring from position at on, up to where it wraps.
+// from returns the buffer from stream position at up to where it wraps.
 func (s *segment) from(at uint64) []byte { return s.ring[at&uint64(len(s.ring)-1):] }
 
 // sendSegment makes a segment and sends it with a message.
@@ -111,15 +112,14 @@ func receiveSegment(conn *net.UnixConn, kind byte) (*segment, error) {
 	return adopt(fds[0])
 }
 
-// receiveHead reads the head of a message, and the file descriptors that come with it,
-// which are as many as are wanted or fewer.
+// receiveHead reads the head of a message, and up to want file descriptors that come with it.
 func receiveHead(conn *net.UnixConn, want int) (head [accept.HeadBytes]byte, fds []int, err error) {
-	oob := make([]byte, unix.CmsgSpace(4*want)) // of more descriptors the kernel closes the rest
+	oob := make([]byte, unix.CmsgSpace(4*want)) // the kernel closes descriptors that do not fit
 	n, m, flags, _, err := conn.ReadMsgUnix(head[:], oob)
 	fds = descriptors(oob[:m])
 	switch {
 	case err != nil:
-	case flags&unix.MSG_CTRUNC != 0 && len(fds) < want: // there was no room for all of them
+	case flags&unix.MSG_CTRUNC != 0 && len(fds) < want: // this process is out of descriptors
 		err = unix.EMFILE
 	case n == 0:
 		err = io.EOF

@@ -10,11 +10,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Share implements ring.Sharer. Each peer has two descriptors to give, of its sheet
-// and of its arena. They travel along a tree, in which a peer knows the one above it
-// and at most branches below: up to rank 0, and from there down to all. A peer checks
-// descriptors before it passes them on, so what is wrong is the fault of whoever sent it.
-// Then the connections are closed: the links tell who dies.
+// Setting up the board, the memory that all peers of a ring share (board_linux.go). Each peer has two
+// memory files, its sheet and its arena, and needs the descriptors of all others. These travel over Unix
+// sockets along a tree with fan-out branches: up to rank 0, and from there down to all.
+
+// Share implements ring.Sharer. A peer validates descriptors before it forwards them, so an
+// invalid one is the fault of its sender. The connections are closed afterwards: the ring's links
+// detect a peer's death.
 func (t *Transport) Share(ctx context.Context, peers []string, at ring.Edge) (ring.Board, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -45,12 +47,12 @@ type fdExchange struct {
 	at     ring.Edge
 	rank   int
 	cancel func()
-	files  []files  // by rank; each written by one goroutine
+	files  []files  // by rank, then the wakeups if any; each written by one goroutine
 	mem    [][]byte // the sheets, by rank
 
 	mu    sync.Mutex
 	conns []*controlConn // to other peers
-	err   error          // why there will be no board
+	err   error          // the first error
 }
 
 // files are descriptors of one peer's memory, -1 if we have none.
@@ -63,10 +65,10 @@ var noFiles = files{sheet: -1, arena: -1}
 
 const branches = 4
 
-// parent returns the rank above another one that is not 0.
+// parent returns the parent in the tree of a rank other than 0.
 func parent(rank int) int { return (rank - 1) / branches }
 
-// below returns the ranks of a peer and of all that are below it.
+// subtree returns rank and all its descendants, in ascending order.
 func (s *fdExchange) below(rank int) (all []int) {
 	for lo, hi := rank, rank+1; lo < len(s.peers); lo, hi = lo*branches+1, hi*branches+1 {
 		for r := lo; r < min(hi, len(s.peers)); r++ {
@@ -76,7 +78,7 @@ func (s *fdExchange) below(rank int) (all []int) {
 	return all
 }
 
-// notBelow returns all other ranks, and the place of the wakeups in files if there are any.
+// outsideSubtree returns all other ranks, and the index of the wakeups in files if there are any.
 func (s *fdExchange) notBelow(rank int) (all []int) {
 	below := s.below(rank)
 	for r := range s.files {
@@ -87,8 +89,8 @@ func (s *fdExchange) notBelow(rank int) (all []int) {
 	return all
 }
 
-// Up to fewPeers map the pages that all of them use at once. With more peers that
-// takes more memory and time than it saves.
+// Up to fewPeers, the hot pages of all sheets are faulted in at once. With more peers that
+// costs more memory and time than it saves.
 const fewPeers = 8
 
 func (t *Transport) newExchange(peers []string, at ring.Edge) (*fdExchange, error) {
@@ -121,8 +123,8 @@ func (t *Transport) newExchange(peers []string, at ring.Edge) (*fdExchange, erro
 	return s, nil
 }
 
-// collect receives what all others have: from those below, whom it dials, and from the
-// one above, which gets what is here first.
+// collect gets the descriptors of all other peers. It receives those of its subtree from its
+// children, sends them to its parent, and receives the rest from the parent.
 func (s *fdExchange) collect(ctx context.Context) {
 	var above, below sync.WaitGroup
 	for child := s.rank*branches + 1; child <= s.rank*branches+branches && child < len(s.peers); child++ {
@@ -154,7 +156,7 @@ func (s *fdExchange) collect(ctx context.Context) {
 	above.Wait()
 }
 
-// spread gives those below what they have not.
+// spread sends each child the descriptors from outside the child's subtree.
 func (s *fdExchange) spread(ctx context.Context) {
 	if s.failure() != nil {
 		return
@@ -208,10 +210,10 @@ func (f files) close() {
 	}
 }
 
-// Alloc returns zeros in memory that the peers of this host may read. A ring
+// Alloc returns zeroed memory that the peers of this host can read. A ring
 // reduces vectors there without copying them first. The memory remains until
-// Free, whatever becomes of the transport.
+// Free, even if the transport is closed.
 func (t *Transport) Alloc(bytes int) ([]byte, error) { return t.arena.Alloc(bytes) }
 
-// Free takes back what Alloc has returned, and ignores other memory.
+// Free releases memory that Alloc has returned, and ignores other memory.
 func (t *Transport) Free(b []byte) { t.arena.Free(b) }

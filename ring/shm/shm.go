@@ -1,17 +1,17 @@
 // Package shm opens the links of a ring between processes of one host over
 // shared memory.
 //
-// Each end of a link keeps what it sends in a segment of its own, which the
-// other end can read and cannot write. A socket between them carries the
-// handshake and the segments, wakes a sleeping end, and tells at once when the
-// process at the other end dies. Nothing has a name in the file system, so no
-// death leaves anything behind.
+// Each end of a link writes its frames to a segment, a circular buffer that the other
+// end maps read-only. A Unix socket between them carries the handshake and the
+// descriptors of the segments, wakes a sleeping end, and closes at once when the
+// other process dies. Nothing has a name in the file system, so a crash leaves
+// nothing behind.
 //
 //	transport_linux.go  opens links
 //	link_linux.go       a link, over two segments (segment_linux.go)
 //	wait_linux.go       how its ends wait for each other
 //	share_linux.go      opens the board of a ring, over the sockets of control_linux.go
-//	board_linux.go      the board
+//	board_linux.go      the board: shared memory on which collectives run without links
 //	arena_linux.go      memory for vectors that all peers of the host can read
 //	memory_linux.go     sealed memory files
 //
@@ -33,9 +33,9 @@ type Config struct {
 	Secret     []byte                            // shared by the peers of the run, at least 16 bytes
 	Resolve    func(peer string) (string, error) // a peer's Addr
 	FrameBytes int                               // default 1 MiB
-	RingBytes  int                               // memory for what is under way in one direction, a power of two; default 1 MiB
+	RingBytes  int                               // size of the buffer for one direction of a link, a power of two; default 1 MiB
 	Lanes      int                               // default 1
-	Refused    func(line string)                 // gets a line about strangers who were refused, at most one a minute; default: nobody
+	Refused    func(line string)                 // gets a log line about refused connections, at most one a minute; optional
 	Arena      *Arena                            // of this peer; it may outlive the transport; default: one of the transport's own
 }
 
@@ -57,7 +57,7 @@ func (c *Config) accept() accept.Config {
 	return accept.Config{Transport: "shm", Magic: "ringshm", ID: c.ID, Run: c.Run, Secret: c.Secret, Refused: c.Refused}
 }
 
-// A RefusedError says why the peer at the other end wants no link.
+// A RefusedError reports why the peer at the other end refused a link.
 type RefusedError = accept.RefusedError
 
 const (

@@ -17,8 +17,9 @@ import (
 
 // Transport opens links over shared memory. It is a ring.Sharer, too.
 //
-// The handshake is that of package accept. With the welcome and the going go file
-// descriptors: nobody takes one from a stranger.
+// To open a link, the two ends connect over a Unix socket and authenticate (package accept). Only
+// then do they exchange file descriptors: each end sends that of its segment, the buffer that it
+// will write frames to, with its Welcome or Going message.
 type Transport struct {
 	cfg      Config
 	arena    *Arena
@@ -26,8 +27,8 @@ type Transport struct {
 	listener *accept.Listener
 }
 
-// Listen takes a socket in the abstract name space, which has no file, and
-// starts to answer. Close ends that.
+// Listen binds a Unix socket in the abstract namespace, which has no file, and accepts
+// connections on it until Close.
 func Listen(cfg Config) (*Transport, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
@@ -60,7 +61,7 @@ func (t *Transport) Limits() ring.Limits {
 	return ring.Limits{FrameBytes: t.cfg.FrameBytes, Lanes: t.cfg.Lanes}
 }
 
-// Close gives back the socket and ends all pending calls.
+// Close closes the socket and ends all pending calls.
 func (t *Transport) Close() error {
 	err := t.listener.Close()
 	if t.cfg.Arena == nil {
@@ -90,7 +91,7 @@ func (t *Transport) Dial(ctx context.Context, e ring.Edge) (ring.Link, error) {
 	})
 }
 
-// open makes a link where the two meet and swap segments, or gives up all of it.
+// open makes a link: meet dials or accepts a connection, and swap exchanges the segments on it.
 func (t *Transport) open(ctx context.Context, e ring.Edge, meet func(context.Context, ring.Edge, func(context.Context, *accept.Conn) error) error,
 	swap func(*net.UnixConn) (out, in *segment, err error)) (l ring.Link, err error) {
 	err = meet(ctx, e, func(ctx context.Context, c *accept.Conn) error {
@@ -115,8 +116,8 @@ func (t *Transport) open(ctx context.Context, e ring.Edge, meet func(context.Con
 	return l, err
 }
 
-// dial connects to the peer of an edge and proves who we are, again and again
-// until meet succeeds with the connection, which then belongs to it.
+// dial connects to the peer of an edge and authenticates, and retries until meet succeeds.
+// meet owns the connection.
 func (t *Transport) dial(ctx context.Context, e ring.Edge, meet func(context.Context, *accept.Conn) error) error {
 	return t.listener.Dial(ctx, e, func(ctx context.Context) error {
 		addr, err := t.cfg.Resolve(e.Peer)
@@ -139,10 +140,10 @@ func (t *Transport) dial(ctx context.Context, e ring.Edge, meet func(context.Con
 	})
 }
 
-// Identity names what two peers must have in common to share memory: the same
-// run of the same kernel, and the same namespaces of network (the sockets live
-// there) and IPC (who separates those wants memory to be separate). It is empty
-// if this host offers no shared memory, or will not say what it is.
+// Identity returns a string that is equal for peers that can share memory: it names the
+// boot of the kernel, the network namespace (the sockets live there) and the IPC namespace
+// (separate ones ask for separate memory). It is empty if this host offers no shared memory,
+// or these cannot be read.
 func Identity() string { return identity() }
 
 var identity = sync.OnceValue(func() string {
@@ -164,7 +165,7 @@ var identity = sync.OnceValue(func() string {
 	return strings.Join(parts, " ")
 })
 
-// probe finds out whether this kernel has what segments need.
+// probe checks that this kernel can create, seal and map a segment.
 func probe() error {
 	s, fd, err := newSegment(minRing)
 	if err != nil {

@@ -13,17 +13,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A waiter is how one end of a link waits until a word of the other end has reached a number. It
-// spins for a while, because what is on its way arrives within microseconds; then yields, because
-// the other process may need this processor; then dozes on a futex, from which the other end wakes
-// it fastest; then sleeps in a Go channel, which takes neither a thread nor a processor from other
-// goroutines, until the other end writes to the socket.
+// Waiting between processes. One end of a link waits for a word, a 64-bit counter in the other end's
+// shared memory, to reach a target, and backs off in four stages. It spins, because data in flight arrives
+// within microseconds. It yields, because the other process may need this processor. It dozes: a short
+// futex wait, the fastest to wake from. Finally it sleeps on a Go channel, which occupies no thread,
+// until the other end writes to the socket.
+
+// A waiter waits for one word of the other end; see waker for its counterpart.
 type waiter struct {
 	linkState  *linkState
 	word       *atomic.Uint64 // theirs
 	asleep     *atomic.Uint64 // ours: not 0 while we doze or sleep, and different every time
 	woken      chan struct{}  // capacity 1: the other end has written to the socket
-	seen       uint64         // what word was last
+	seen       uint64         // the last value of word
 	sleepCount uint64         // how often we have dozed or slept
 	doze       time.Duration  // how long to doze before we sleep
 	spinBudget
@@ -37,8 +39,7 @@ func newWaiter(l *linkState, word, asleep *atomic.Uint64) waiter {
 	return w
 }
 
-// linkState is what the ends of a link know of each other's existence. The link's
-// watcher changes it once.
+// linkState records that a link has ended. link.watch sets it, once.
 type linkState struct {
 	ended atomic.Bool
 	over  chan struct{} // closed after ended is set
@@ -50,13 +51,13 @@ var errEnded = errors.New("the link has ended")
 // errCursor reports an impossible position in the segment of the other end.
 var errCursor = errors.New("shm: the peer's cursor is out of bounds")
 
-// spinBudget is how long spinning has paid so far.
+// spinBudget adapts the time that a wait spins to the length of recent waits.
 type spinBudget struct {
 	spin  time.Duration
-	skips int // so many of the next waits do not spin
+	skips int // the number of upcoming waits that do not spin
 }
 
-// begin returns how long to look before the processor is offered to others.
+// begin returns how long the next wait should spin before it yields.
 func (t *spinBudget) begin() time.Duration {
 	if t.skips > 0 {
 		t.skips--
@@ -67,7 +68,7 @@ func (t *spinBudget) begin() time.Duration {
 
 // learn records how long a wait has lasted.
 func (t *spinBudget) learn(waited time.Duration) {
-	if waited <= maxSpin { // looking would have been enough
+	if waited <= maxSpin { // spinning would have been enough
 		t.spin = min(2*t.spin, maxSpin)
 	} else {
 		t.spin = max(t.spin/2, minSpin)
@@ -77,9 +78,9 @@ func (t *spinBudget) learn(waited time.Duration) {
 const (
 	maxSpin = 20 * time.Microsecond
 	minSpin = 500 * time.Nanosecond
-	// yieldTime is how long a processor is offered to others before we sleep.
+	// yieldTime is how long a wait yields before it dozes.
 	yieldTime = 2 * maxSpin
-	// dozeTime is so short that the end of a link need not wake a dozing end.
+	// dozeTime is so short that a dozing waiter needs no wakeup when the link closes.
 	dozeTime = 200 * time.Microsecond
 	// yieldTaken is how long a yield takes at least if another process runs meanwhile.
 	yieldTaken = 5 * time.Microsecond
@@ -87,8 +88,8 @@ const (
 	skipsAfterYield = 64
 )
 
-// look reports whether the word has reached target. It may not be beyond limit,
-// nor go back.
+// poll reports whether the word has reached target. A word that exceeds limit or has
+// decreased is an error.
 func (w *waiter) look(target, limit uint64) (bool, error) {
 	v := w.word.Load()
 	if v < w.seen || v > limit {
@@ -102,8 +103,7 @@ func (w *waiter) look(target, limit uint64) (bool, error) {
 	return true, nil
 }
 
-// until waits until the word has reached target. What the other end has done
-// before the link ended still counts.
+// until waits until the word has reached target. It succeeds if that happened before the link ended.
 func (w *waiter) until(target, limit uint64) error {
 	begin := time.Now()
 	err := w.attempt(target, limit, begin)
@@ -114,7 +114,7 @@ func (w *waiter) until(target, limit uint64) error {
 func (w *waiter) attempt(target, limit uint64, begin time.Time) error {
 	spin := w.spinBudget.begin()
 	for {
-		ended := w.linkState.ended.Load() // before the look: see until
+		ended := w.linkState.ended.Load() // before the poll, so that a last update is not missed
 		if ok, err := w.look(target, limit); ok || err != nil {
 			return err
 		}
@@ -134,8 +134,7 @@ func (w *waiter) attempt(target, limit uint64, begin time.Time) error {
 	}
 }
 
-// pauses is how many times a processor pauses between two looks: some hundred
-// nanoseconds.
+// pauses is the argument of pause between two polls: some hundred nanoseconds.
 const pauses = 8
 
 // yield offers the processor to our own goroutines and to other processes.
@@ -148,15 +147,15 @@ func (t *spinBudget) yield() {
 	}
 }
 
-// How we wait, in the lowest bit of asleep: the other end wakes us accordingly.
+// The kind of wait, in the lowest bit of asleep. It tells the other end how to wake us.
 const (
 	sleeps = 0
 	dozes  = 1
 )
 
-// sleep says that we doze or sleep, looks once more, and does so. The other end
-// moves the word and then looks whether we sleep; so one of the two sees the
-// other.
+// sleep sets asleep, checks the word once more, and blocks in down. The other end stores
+// the word and then loads asleep, so at least one end sees the other's store, and no
+// wakeup is lost.
 func (w *waiter) sleep(target, how uint64, down func(seen uint64)) {
 	w.sleepCount++
 	w.asleep.Store(w.sleepCount<<1 | how)
@@ -182,10 +181,10 @@ func (w *waiter) sleepOnFutex(seen uint64) { futexSleep(w.word, seen, dozeTime) 
 type waker struct {
 	word   *atomic.Uint64 // ours, for which it waits
 	asleep *atomic.Uint64 // theirs
-	woken  uint64         // the number of the sleep from which we have woken it last
+	woken  uint64         // the value of asleep that we last woke it from
 }
 
-// wake wakes the other end from a doze. If it sleeps, it reports that somebody
+// wake wakes the other end if it dozes. If it sleeps, wake reports that the caller
 // must write to the socket. Either happens once for each sleep.
 func (r *waker) wake() (write bool) {
 	n := r.asleep.Load()
@@ -205,8 +204,8 @@ const (
 	futexWake = 1
 )
 
-// futexOf returns the address of the half of the word that changes with every
-// byte. The memory is none of Go's, so it does not move.
+// futexOf returns the address of the low 32 bits of word. The memory is not on Go's
+// heap or stack, so it does not move.
 func futexOf(word *atomic.Uint64) uintptr {
 	p := unsafe.Pointer(word)
 	if binary.NativeEndian.Uint16([]byte{0, 1}) == 1 { // big-endian
@@ -215,15 +214,14 @@ func futexOf(word *atomic.Uint64) uintptr {
 	return uintptr(p)
 }
 
-// futexSleep returns when somebody wakes the word, it is not what was seen any
-// more, or a time has passed.
+// futexSleep blocks until the word is woken or differs from seen, or d has elapsed.
 func futexSleep(word *atomic.Uint64, seen uint64, d time.Duration) {
 	t := unix.NsecToTimespec(int64(d))
 	unix.Syscall6(unix.SYS_FUTEX, futexOf(word), futexWait, uintptr(uint32(seen)), uintptr(unsafe.Pointer(&t)), 0, 0)
 }
 
-// futexHold is futexSleep for a short time, of which Go does not know: our other
-// goroutines do not get this processor meanwhile.
+// futexHold is a short futexSleep that bypasses Go's scheduler: our other goroutines
+// do not get this processor meanwhile.
 func futexHold(word *atomic.Uint64, seen uint64, d time.Duration) {
 	t := unix.NsecToTimespec(int64(d))
 	unix.RawSyscall6(unix.SYS_FUTEX, futexOf(word), futexWait, uintptr(uint32(seen)), uintptr(unsafe.Pointer(&t)), 0, 0)

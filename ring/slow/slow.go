@@ -1,5 +1,6 @@
-// Package slow makes links as slow as those between homes and sites, to see on one
-// machine how a run would go there.
+// Package slow wraps a transport to emulate a wide-area line, with its latency, bandwidth and packet
+// loss, so that one machine can show how a run would behave between homes or sites. Send copies each
+// frame into a queue, and a goroutine per link passes it to the real link when it is due.
 package slow
 
 import (
@@ -25,10 +26,10 @@ type transport struct {
 	ring.Transport
 	line     Line
 	up, down meter
-	closing  sync.WaitGroup // links that are closed, and have frames on their way
+	closing  sync.WaitGroup // closed links that still have frames in flight
 }
 
-// Close waits until what links had taken before they were closed has arrived, or cannot.
+// Close waits until the closed links have delivered their frames, or have timed out.
 func (t *transport) Close() error {
 	t.closing.Wait()
 	return t.Transport.Close()
@@ -62,15 +63,15 @@ func (t *transport) link(l ring.Link) ring.Link {
 	return s
 }
 
-// A meter is one direction of a line.
+// A meter limits the rate of one direction of a line.
 type meter struct {
 	rate float64
 
 	mu   sync.Mutex
-	free time.Time // when what it has taken is through
+	free time.Time // when the frames accepted so far will have been transmitted
 }
 
-// pass returns when a frame is through that begins to come at a time.
+// reserve books the line for a frame that is ready at from, and returns when its transmission ends.
 func (m *meter) pass(bytes int, from time.Time) time.Time {
 	if m.rate == 0 {
 		return from
@@ -91,32 +92,32 @@ func (m *meter) takes(bytes int) time.Duration {
 	return time.Duration(float64(bytes) / m.rate * float64(time.Second))
 }
 
-// ahead is for how long a sender may fill the line in advance.
+// ahead is the send buffer: Send returns this long before the transmission ends.
 const ahead = 20 * time.Millisecond
 
-// closeTime is how long a neighbour has for the last frames of a link.
+// closeTime is how long a neighbour has to read the last frames of a closed link.
 const closeTime = time.Second
 
 type link struct {
 	ring.Link
 	t      *transport
-	frames chan frame // on their way
+	frames chan frame // in flight
 	closed chan struct{}
 
 	mu   sync.Mutex  // guards what follows
-	err  error       // of the last frame that the link did not take
+	err  error       // the last error of the underlying Send
 	last *time.Timer // ends the link if the neighbour takes too long for its last frames
 }
 
 type frame struct {
 	ring.Header
 	body []byte
-	due  time.Time // at the other end
+	due  time.Time // when it arrives at the other end
 }
 
-// Send returns when the line has taken the frame, before it arrives. What was lost is sent
-// again a round trip later, and those behind it wait. That the sender of a real connection
-// may also slow down is not in this.
+// Send returns when the line has taken the frame, before it arrives. Lost packets are resent a
+// round trip later, and delay the frames behind them. Congestion control, which would also slow
+// a real sender, is not emulated.
 func (l *link) Send(h ring.Header, body []byte) error {
 	size := ring.HeaderBytes + len(body)
 	again, times := l.t.line.resent(size)
@@ -136,8 +137,8 @@ func (l *link) Send(h ring.Header, body []byte) error {
 	return l.until(out.Add(-ahead))
 }
 
-// Next waits for the line as well as for the frame, which has been coming for as long as
-// the line takes for it.
+// Next receives a header and then applies the rate limit of the incoming direction. The frame is
+// taken to have begun arriving one transmission time ago.
 func (l *link) Next() (ring.Header, error) {
 	h, err := l.Link.Next()
 	if err != nil {
@@ -149,7 +150,7 @@ func (l *link) Next() (ring.Header, error) {
 
 var errClosed = fmt.Errorf("slow: %w", net.ErrClosed)
 
-// until waits for a time, or the end of the link.
+// until sleeps until at, or until the link is closed.
 func (l *link) until(at time.Time) error {
 	select {
 	case <-l.closed:
@@ -164,7 +165,7 @@ func (l *link) until(at time.Time) error {
 	}
 }
 
-// carry delivers frames when they are due, and closes the link below after the last one.
+// carry delivers frames when they are due, and closes the underlying link after the last one.
 func (l *link) carry() {
 	defer l.end()
 	for {
@@ -206,7 +207,7 @@ func (l *link) RTT() time.Duration {
 	return rtt
 }
 
-// Close lets what Send has taken arrive.
+// Close returns at once; frames that Send has accepted are still delivered.
 func (l *link) Close() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -218,10 +219,10 @@ func (l *link) Close() error {
 	return nil
 }
 
-// A Line is what a peer reaches all others by. All its links share it.
+// A Line is a peer's connection to the network. All links of the peer share it.
 type Line struct {
 	RTT  time.Duration // to another peer and back
-	Rate float64       // bytes a second, each way; 0: any number
+	Rate float64       // bytes a second, each way; 0: unlimited
 	Loss float64       // the share of packets that is lost on the way to another peer
 }
 
@@ -253,14 +254,14 @@ func Parse(text string) (l Line, err error) {
 	return l, nil
 }
 
-// mostLoss is more than any connection stands.
+// mostLoss is the highest loss that Parse accepts; no real connection survives it.
 const mostLoss = 0.5
 
-// packet is how much of a frame travels together.
+// packet is the payload of one TCP packet, in bytes.
 const packet = 1448
 
-// resent returns how many bytes of a frame are sent again, because they were lost, and how
-// often the sender had to find that out.
+// resent draws packet losses for a frame. It returns the bytes that are retransmitted, and the
+// number of rounds of retransmission.
 func (l Line) resent(size int) (bytes, times int) {
 	if l.Loss <= 0 {
 		return 0, 0

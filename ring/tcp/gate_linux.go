@@ -12,24 +12,25 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A pollGate is where one goroutine at a time sleeps until a descriptor is ready for
-// one direction. It is an epoll instance of its own, which Go's netpoller knows
-// instead of the descriptor, and it is armed only while somebody sleeps.
+// A pollGate lets one goroutine at a time sleep until a socket is readable, or writable; a rawLink
+// has one for each direction. It is a private epoll instance that is registered with Go's netpoller
+// in place of the socket. It is armed (EPOLLONESHOT) only while a goroutine sleeps, so packets wake
+// no thread while the link is being polled.
 type pollGate struct {
-	mu        sync.Mutex // held while somebody sleeps
+	mu        sync.Mutex // held while a goroutine sleeps
 	fd        int
 	ready     uint32 // the events that it waits for
 	file      *os.File
 	raw       syscall.RawConn
 	armed     bool
-	stale     bool // it is armed from before, and may have fired since
+	stale     bool // it is still armed from an earlier sleep, and may have fired since
 	woken     [2]syscall.EpollEvent
 	checkFunc func(ep uintptr) bool
-	err       error // of the system call that arms
+	err       error // of the epoll_ctl that arms it
 	shut      bool  // only the caller of takeOver may wait; guarded by mu
 
-	ahead      *atomic.Bool // there is something to read without the descriptor; nil: never
-	waits      atomic.Bool  // somebody sleeps, or is about to
+	ahead      *atomic.Bool // the link may have buffered data to read; nil: never
+	waits      atomic.Bool  // a goroutine sleeps, or is about to
 	wakeCalled atomic.Bool  // see wake
 }
 
@@ -60,10 +61,10 @@ func newPollGate(fd int, ready uint32) (*pollGate, error) {
 
 const oneShot = 1 << 30 // syscall.EPOLLONESHOT
 
-// alwaysReady returns a descriptor that can be read at any time.
+// alwaysReady returns a descriptor that is always readable. Arming it makes a gate fire.
 var alwaysReady = sync.OnceValues(func() (int, error) { return unix.Eventfd(1, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK) })
 
-// enableWake lets wake work, for a descriptor from which somebody may read ahead.
+// enableWake prepares wake, for a socket whose reader buffers data.
 func (g *pollGate) enableWake(ahead *atomic.Bool) error {
 	g.ahead = ahead
 	fd, err := alwaysReady()
@@ -73,12 +74,12 @@ func (g *pollGate) enableWake(ahead *atomic.Bool) error {
 	return g.call(syscall.EPOLL_CTL_ADD, fd, 0)
 }
 
-// wake ends a wait: another has read ahead, and the descriptor may have nothing more.
+// wake ends a wait because another goroutine has buffered data, which the socket no longer signals.
 func (g *pollGate) wake() {
 	if g.waits.Load() {
 		g.wakeCalled.Store(true)
 		fd, _ := alwaysReady()
-		_ = g.call(syscall.EPOLL_CTL_MOD, fd, syscall.EPOLLIN) // the same call has worked in heed
+		_ = g.call(syscall.EPOLL_CTL_MOD, fd, syscall.EPOLLIN) // a like call has succeeded in enableWake
 	}
 }
 
@@ -92,8 +93,8 @@ func (g *pollGate) call(how, fd int, events uint32) (err error) {
 	return err
 }
 
-// wait sleeps until the descriptor is ready, or in error. It may return too
-// early, and fails after interrupt.
+// wait sleeps until the descriptor is ready, or in error. It may return spuriously, and
+// fails after interrupt.
 func (g *pollGate) wait() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -115,10 +116,10 @@ func (g *pollGate) sleep() error {
 	return g.err
 }
 
-// check arms the gate the first time. The second time the gate has fired, and
-// what it says must be taken out, or it would not fire again. It is armed already
-// when it is new, and when the last sleeper was interrupted or woken for nothing: what it
-// has said since woke nobody, and is taken out first.
+// check is the callback of RawConn.Read, and reports whether the sleep is over. The first call arms
+// the gate. The second follows when it has fired, and drains the event, or it would not fire again.
+// A gate that is new, or whose last sleep was interrupted or spurious, may hold an old event,
+// which the first call drains before arming.
 func (g *pollGate) check(ep uintptr) bool {
 	if !g.armed {
 		g.armed = true
@@ -127,14 +128,14 @@ func (g *pollGate) check(ep uintptr) bool {
 		}
 		e := syscall.EpollEvent{Events: g.ready | oneShot, Fd: int32(g.fd)}
 		g.err = syscall.EpollCtl(int(ep), syscall.EPOLL_CTL_MOD, g.fd, &e)
-		g.stale = g.ahead != nil && g.ahead.Load() // since before wake could know of us
+		g.stale = g.ahead != nil && g.ahead.Load() // data was buffered before wake could see this sleeper
 		return g.stale || g.err != nil
 	}
 	g.stale = !g.take(ep)
 	return true
 }
 
-// take takes out what the gate says, if it has fired.
+// drain removes the pending events, and reports whether there were any.
 func (g *pollGate) take(ep uintptr) bool {
 	n, _ := syscall.EpollWait(int(ep), g.woken[:], 0)
 	return n > 0
@@ -143,9 +144,9 @@ func (g *pollGate) take(ep uintptr) bool {
 // interrupt sets the time from which on wait fails.
 func (g *pollGate) interrupt(at time.Time) { g.file.SetDeadline(at) }
 
-// takeOver takes the gate from all other goroutines, which were interrupted, until a time at which
-// sleep fails. A later deadline undoes the interrupt, so those that have not woken yet, or were
-// about to wait, must have left before it is set.
+// takeOver reserves the gate for the caller, whose sleep fails from until on. It must follow
+// interrupt. The new deadline undoes the interrupt, so takeOver first waits for the interrupted
+// sleeper to leave, and locks out later ones.
 func (g *pollGate) takeOver(until time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -12,18 +12,19 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// A link is a ring.Link over any net.Conn. On Linux a TCP connection becomes a rawLink instead,
-// which can be polled.
+// A link is the portable ring.Link, over any net.Conn: each frame is its header followed by its
+// body, read and written with blocking calls. Relayed connections and systems other than Linux use
+// it; on Linux a direct TCP connection becomes a rawLink (raw_linux.go), which can be polled.
 type link struct {
 	linkBase
 	conn net.Conn // perhaps TLS
-	wire net.Conn // what is beneath
+	wire net.Conn // the connection under TLS, or conn itself
 
 	head []byte      // of Send: the encoded header
 	both [2][]byte   // header and body
 	vec  net.Buffers // over both
 
-	reading sync.Mutex // held while somebody reads: Close must read what is left
+	reading sync.Mutex // held during a read, and by linger while it drains the connection
 	in      *bufio.Reader
 	rest    int // bytes of the body not yet read
 }
@@ -40,7 +41,7 @@ type linkBase struct {
 
 const (
 	// readBytes is the size of the read buffer: enough for headers and small
-	// frames, little enough that most of a large body goes past it.
+	// frames, and small enough that most of a large body bypasses it.
 	readBytes = 4 << 10
 	// lingerTime is how long a closed link waits for the other end to close.
 	lingerTime = time.Second
@@ -65,8 +66,8 @@ func (t *Transport) newLink(conn net.Conn, s *tlsSealer, e ring.Edge, p Path) ri
 	return l
 }
 
-// newPlain makes a link of any connection. What it runs in the background must
-// end within a second or so.
+// newPlain makes a link of any connection. background starts the link's linger, which ends
+// within a second or so.
 func newPlain(conn net.Conn, e ring.Edge, background func(func()) bool) *link {
 	return &link{linkBase: linkBase{peer: e.Peer, addr: conn.RemoteAddr(), background: background}, conn: conn, wire: conn, in: bufio.NewReaderSize(conn, readBytes)}
 }
@@ -119,8 +120,8 @@ func (l *link) Read(p []byte) (int, error) {
 	return n, l.explain(err)
 }
 
-// explain names the other end, and net.ErrClosed where Close is the reason. The
-// connection's own end is never a clean io.EOF: a peer says Bye first.
+// explain adds the peer and its address to err. After Close any error becomes net.ErrClosed.
+// io.EOF becomes io.ErrUnexpectedEOF, because a peer that leaves in order sends Bye first.
 func (e *linkBase) explain(err error) error {
 	if err == nil {
 		return nil
@@ -133,10 +134,9 @@ func (e *linkBase) explain(err error) error {
 	return fmt.Errorf("tcp: %s at %v: %w", e.peer, e.addr, err)
 }
 
-// Close ends the sending half in order, so that everything sent before arrives.
-// A connection closed with something left to read would be reset instead, and
-// the peer could lose our last frames; so that is read in the background, until
-// the peer closes its end too.
+// Close shuts down the sending half, so that everything sent before arrives. Closing a
+// socket with unread data would reset it, and the peer could lose our last frames; so
+// linger discards incoming data in the background, until the peer closes its end too.
 func (l *link) Close() error {
 	l.once.Do(func() {
 		l.closed.Store(true)

@@ -2,5 +2,7 @@
 
 package tcp
 
+// Without the race detector these do nothing; see race.go.
+
 func sending()  {}
 func received() {}

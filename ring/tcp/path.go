@@ -11,48 +11,49 @@ import (
 	"github.com/ringrun/ringrun/ring/internal/accept"
 )
 
-// A Path is how a link came about: by a dial to one of the peer's addresses, by a dial of the
-// accepting end, or by a detour through a relay. This file tries these ways.
+// Finding a connection to a peer. Dial races up to three routes and takes the first that authenticates:
+// a direct dial to all of the peer's addresses; a detour, which is a connection relayed by another
+// member and starts after a delay; and a callback, in which a peer behind a NAT dials us.
+
+// A Path describes the route by which a link was opened.
 type Path struct {
 	Addr   string // of the other end
-	Detour bool   // its addresses did not lead to it
+	Detour bool   // the peer's own addresses were not used
 	Via    string // the member through which a detour goes, if this end knows it
-	Back   bool   // the end that accepts the link has dialed, since nobody gets in there
+	Back   bool   // the accepting end has dialed, because it cannot be dialed
 
 	rtt time.Duration
 }
 
-// Path returns how a link came about.
+// Path returns the route by which the link was opened.
 func (e *linkBase) Path() Path { return e.path }
 
 // RTT implements [ring.Distant].
 func (e *linkBase) RTT() time.Duration { return e.path.rtt }
 
-// An arrival is a connection at whose other end is the peer.
+// A peerConn is an authenticated connection to the peer, and its route.
 type arrival struct {
 	*accept.Conn
 	dialed bool // by this end
 	path   Path
 }
 
-// headStart is how long the addresses of a peer, or the peer itself, may take before a
-// detour is tried as well: three round trips of the longest lines there are on land.
+// headStart is how long a direct dial or a callback may take before a detour is tried as
+// well: three round trips of the longest terrestrial lines.
 const headStart = 600 * time.Millisecond
 
-// neighbourStart is that of two peers of which nobody can dial either: only if they are
-// behind the same NAT do they reach each other.
+// neighbourStart replaces headStart if neither peer can be dialed: they reach each other
+// directly only if they are behind the same NAT.
 const neighbourStart = 100 * time.Millisecond
 
 var errNoWay = errors.New("the peer has no address, and has not called")
 
-// A way leads to a peer, or does not.
+// A route is one attempt to connect to a peer.
 type way = func(context.Context) (arrival, error)
 
-// reach returns the first connection at whose other end is the peer: one to any of its
-// addresses, a detour if they take long or fail, or one that the peer has opened because
-// nobody gets in there.
+// reach races the direct dial, the detour and the callback, and returns the first connection.
 func (t *Transport) reach(ctx context.Context, addrs []string, e ring.Edge) (arrival, error) {
-	others, ended := context.WithCancel(ctx) // all ways but that of a peer that calls back
+	others, ended := context.WithCancel(ctx) // ends the wait for a callback once our own attempts are over
 	tried := make(chan struct{})
 	outward := []way{func(ctx context.Context) (arrival, error) {
 		defer close(tried)
@@ -88,8 +89,8 @@ func (t *Transport) connect(ctx context.Context, addrs []string, e ring.Edge, ba
 	return firstOf(ctx, all...)
 }
 
-// firstOf tries all ways at once. When none leads to the peer, a refusal says more than any
-// other error, and that there was no answer says least.
+// firstOf tries all routes at once. If all fail, it returns the most informative error: a
+// refusal before any other, and a timeout last.
 func firstOf(ctx context.Context, ways ...way) (arrival, error) {
 	race := first.Race[arrival]{Drop: func(a arrival) { a.Close() }}
 	a, errs := race.Run(ctx, ways...)
@@ -105,8 +106,8 @@ func firstOf(ctx context.Context, ways ...way) (arrival, error) {
 	return arrival{}, why
 }
 
-// waitForOthers returns when it is time for a detour. tried is closed when no address has
-// answered.
+// waitBeforeDetour gives the other routes their head start. tried is closed when the direct dial
+// has ended.
 func (t *Transport) waitForOthers(ctx context.Context, peer string, tried <-chan struct{}) {
 	most := headStart
 	switch {
@@ -123,9 +124,10 @@ func (t *Transport) waitForOthers(ctx context.Context, peer string, tried <-chan
 	}
 }
 
+// outwards reports whether a peer can only dial out, as behind a NAT.
 func (t *Transport) outwards(peer string) bool { return t.cfg.Outwards != nil && t.cfg.Outwards(peer) }
 
-// detour dials the peer through others.
+// detour connects to the peer through Config.Detour, and authenticates.
 func (t *Transport) detour(ctx context.Context, e ring.Edge) (arrival, error) {
 	if ctx.Err() != nil {
 		return arrival{}, context.Cause(ctx)
@@ -146,7 +148,7 @@ func (t *Transport) detour(ctx context.Context, e ring.Edge) (arrival, error) {
 	return arrival{v, true, Path{Addr: addr, Detour: true, Via: via, Back: back}}, err
 }
 
-// relayedLinks accepts connections of which this end does not know where they come from.
+// relayedLinks is a listener that marks its connections as detoured.
 type relayedLinks struct{ net.Listener }
 
 func (d relayedLinks) Accept() (net.Conn, error) {
@@ -157,8 +159,8 @@ func (d relayedLinks) Accept() (net.Conn, error) {
 	return detoured{c}, nil
 }
 
-// A detoured connection is none between two hosts: whatever its address says, others may
-// carry it.
+// A detoured connection may pass through other hosts, so it never counts as local, whatever its
+// address is.
 type detoured struct{ net.Conn }
 
 // CloseWrite ends the sending half in order, if the connection can.
@@ -169,8 +171,8 @@ func (d detoured) CloseWrite() error {
 	return errors.ErrUnsupported
 }
 
-// A dialRoute is a connection that knows how it has come about: through a member, or dialed by the
-// end that was wanted.
+// A dialRoute is a connection that reports its route: the member that relays it, and whether
+// it is a callback.
 type dialRoute interface {
 	Way() (via string, back bool)
 }

@@ -4,9 +4,9 @@ package tcp
 
 import "sync/atomic"
 
-// The race detector learns from every read and write system call that what was
-// written may have caused what is read, wherever it went in between. It does
-// not learn it from writev, nor from our own system calls; so we tell it.
+// For the race detector, a write system call happens before any later read system call. It does not
+// know this of writev or of raw system calls, which links use. Atomic operations on wire give it that
+// happens-before edge: links call sending before a write and received after a read. The value is unused.
 var wire atomic.Uint32
 
 func sending()  { wire.Add(1) }

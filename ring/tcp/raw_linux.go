@@ -18,35 +18,35 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// A rawLink is the TCP link on Linux, a ring.Pollable. It works on a descriptor that Go's netpoller
-// does not know: for a connection that the netpoller knows, every packet wakes one of its threads,
-// which disturbs a goroutine that polls. To wait, it sleeps at a pollGate.
+// A rawLink is the TCP link on Linux, a ring.Pollable. It makes non-blocking system calls on a duplicate
+// of the socket that is not registered with Go's netpoller: for a registered one, every packet wakes a
+// thread, which disturbs a polling goroutine. To block, it sleeps at a pollGate (gate_linux.go).
 type rawLink struct {
 	linkBase
 	fd         int
 	lingerTime time.Duration // see linger
 
-	writing   sync.Mutex // held while a goroutine sends: Close must not give back the descriptor
+	writing   sync.Mutex // held during Push, so that Close does not close the descriptor under it
 	head      [ring.HeaderBytes + copyBytes]byte
-	left      [2][]byte // of the frame that was begun
+	left      [2][]byte // the unsent part of the current frame: header and body
 	vec       vector
 	tlsSealer *tlsSealer // nil: nothing is encrypted
 	writable  *pollGate
 
 	reading  sync.Mutex // likewise
-	buf      []byte     // what was read ahead
+	buf      []byte     // bytes read ahead, a part of room
 	rest     int        // bytes of the body not yet read
 	room     [readBytes]byte
-	ahead    atomic.Bool // there may be more than what the descriptor has
+	ahead    atomic.Bool // buf or TLS may hold data that the socket no longer signals
 	readable *pollGate
 }
 
 const (
-	// copyBytes is the largest body that is copied behind its header: less work
-	// than to tell the kernel of two places.
+	// copyBytes is the largest body that is copied behind its header, which is cheaper
+	// than a vectored write.
 	copyBytes = 2 << 10
-	// strideBytes is the most that is moved by one system call: a goroutine that works
-	// both directions must get back to the other one.
+	// strideBytes is the most that one system call moves, so that a goroutine that drives
+	// both directions returns to the other one in time.
 	strideBytes = 512 << 10
 )
 
@@ -131,8 +131,8 @@ func (l *rawLink) Push(wait bool) (done bool, err error) {
 	}
 }
 
-// transmit sends what the window takes, at most a stride, and reports whether
-// that was the rest of the frame.
+// transmit sends as much as the socket takes, at most strideBytes, and reports whether the
+// frame is complete.
 func (l *rawLink) transmit() (done bool, err error) {
 	if l.tlsSealer != nil {
 		return l.tlsSealer.transmit(l.fd, &l.left)
@@ -145,7 +145,7 @@ func (l *rawLink) transmit() (done bool, err error) {
 	return advance(&l.left, n), nil
 }
 
-// advance takes n bytes off what is left, and reports whether that was all.
+// advance drops n sent bytes from left, and reports whether nothing remains.
 func advance(left *[2][]byte, n int) bool {
 	for i := range left {
 		k := min(n, len(left[i]))
@@ -233,7 +233,7 @@ func (l *rawLink) TryRead(p []byte) (n int, err error) {
 	return n, err
 }
 
-// noteReadAhead notes whether there may be more than what the descriptor has, and wakes a goroutine in Await.
+// noteReadAhead records whether data may be buffered, and if so wakes a goroutine in Await.
 func (l *rawLink) noteReadAhead(ahead bool) {
 	l.ahead.Store(ahead)
 	if ahead && (len(l.buf) > l.rest || l.tlsSealer != nil) { // something of the next frame
@@ -241,7 +241,7 @@ func (l *rawLink) noteReadAhead(ahead bool) {
 	}
 }
 
-// receive reads what is here, perhaps nothing, into p.
+// receive reads the available bytes, possibly none, into p, through TLS if the link has it.
 func (l *rawLink) receive(p []byte) (int, error) {
 	if l.closed.Load() {
 		return 0, l.explain(net.ErrClosed)
@@ -254,7 +254,7 @@ func (l *rawLink) receive(p []byte) (int, error) {
 	return n, l.explain(err)
 }
 
-// readSocket reads what the descriptor has.
+// readSocket is a non-blocking read; it returns 0 and no error if no data is available.
 func (l *rawLink) readSocket(p []byte) (int, error) {
 	for {
 		if l.closed.Load() {
@@ -305,6 +305,7 @@ func (l *rawLink) lockBoth() {
 	l.reading.Lock()
 }
 
+// linger discards incoming data until the peer closes its end or lingerTime has elapsed.
 func (l *rawLink) linger() {
 	l.lockBoth()
 	defer l.release()
@@ -331,8 +332,8 @@ func (l *rawLink) release() {
 	l.writing.Unlock()
 }
 
-// transmit sends what was encrypted, and when all of that is sent, the next part
-// of what is left. It reports whether that was the rest of the frame.
+// transmit sends pending ciphertext; if there is none, it first encrypts the next part of left.
+// It reports whether the frame is complete.
 func (s *tlsSealer) transmit(fd int, left *[2][]byte) (done bool, err error) {
 	if s.pipe.empty() {
 		room := sealBytes
@@ -360,7 +361,7 @@ func (p *tlsPipe) empty() bool {
 	return len(p.out) == 0
 }
 
-// flush sends what the window takes of what is collected.
+// flush sends as much of the buffered ciphertext as the socket takes.
 func (p *tlsPipe) flush(fd int) syscall.Errno {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -375,7 +376,7 @@ func (p *tlsPipe) flush(fd int) syscall.Errno {
 	return 0
 }
 
-// readPlain reads what is here, perhaps nothing.
+// readPlain is a non-blocking read of decrypted bytes.
 func (s *tlsSealer) readPlain(p []byte) (int, error) {
 	n, err := s.Read(p)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
@@ -384,8 +385,8 @@ func (s *tlsSealer) readPlain(p []byte) (int, error) {
 	return n, err
 }
 
-// A vector is what one call of sendmsg is told. It is part of a link, because
-// what the kernel reads must not be on a stack that may move.
+// A vector holds the arguments of sendmsg. It is a field of the link, because memory that the
+// kernel reads must not be on a stack, which may move.
 type vector struct {
 	parts [2]syscall.Iovec
 	msg   syscall.Msghdr
@@ -393,8 +394,7 @@ type vector struct {
 
 const sendFlags = syscall.MSG_DONTWAIT | syscall.MSG_NOSIGNAL
 
-// send sends what the window takes of two buffers, at most strideBytes, without
-// waiting.
+// send sends as much of two buffers as the socket takes, at most strideBytes, without blocking.
 func (v *vector) send(fd int, left *[2][]byte) (int, syscall.Errno) {
 	total := min(len(left[0])+len(left[1]), strideBytes)
 	if len(left[1]) == 0 {
@@ -417,16 +417,14 @@ func recv(fd int, p []byte) (int, syscall.Errno) {
 	return transfer(syscall.SYS_RECVFROM, fd, p, syscall.MSG_DONTWAIT)
 }
 
-// transfer does not tell the scheduler that it is in a system call: it never
-// waits in one, and a scheduler that is told may give our processor to another
-// thread while the kernel copies.
+// transfer calls sendto or recvfrom and bypasses Go's scheduler. The call never blocks, and
+// the scheduler might otherwise give our processor to another thread while the kernel copies.
 func transfer(trap uintptr, fd int, p []byte, flags uintptr) (int, syscall.Errno) {
 	n, _, no := syscall.RawSyscall6(trap, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(p))), uintptr(len(p)), flags, 0, 0)
 	return int(n), no
 }
 
-// duplicate returns another descriptor of the same file, which is not passed on
-// to children.
+// duplicate is dup with close-on-exec.
 func duplicate(fd int) (int, error) {
 	n, _, no := syscall.Syscall(syscall.SYS_FCNTL, uintptr(fd), syscall.F_DUPFD_CLOEXEC, 0)
 	if no != 0 {

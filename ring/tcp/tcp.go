@@ -24,12 +24,12 @@ import (
 // Transport opens links over TCP.
 type Transport struct {
 	cfg      Config
-	plain    bool          // leave connections to the netpoller
-	linger   time.Duration // how long a link that polls waits for the other end to close
+	plain    bool          // use the portable link even where a rawLink is possible
+	linger   time.Duration // how long a closed rawLink waits for the other end to close
 	listener *accept.Listener
 }
 
-// Listen binds the port and starts to answer. Close ends that.
+// Listen binds the port and accepts connections on it until Close.
 func Listen(cfg Config) (*Transport, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
@@ -50,15 +50,15 @@ type Config struct {
 	Resolve    func(peer string) ([]string, error) // the addresses of a peer; all are tried at once
 	FrameBytes int                                 // default 512 KiB
 	Lanes      int                                 // default 1
-	// Detour opens a connection to a peer to which none of its addresses leads, and says
-	// through whom it goes. What answers it at the other end is given to Serve. Default: none.
+	// Detour connects to a peer that cannot be dialed directly, and returns the member that relays
+	// the connection. The other end passes its listener for these to Serve. Default: none.
 	Detour func(ctx context.Context, peer string) (conn net.Conn, via string, err error)
-	// Outwards reports whether nobody can dial a peer, which may be this one. Such a peer
-	// also dials those whose links it accepts. Default: all can be dialed.
+	// Outwards reports whether a peer, possibly this one, can only dial out, as behind a NAT. Such
+	// a peer also dials the peers whose links it accepts. Default: all can be dialed.
 	Outwards func(peer string) bool
 	TLS      *tls.Config       // for both ends, with certificates that both check; default: nothing is encrypted
 	Privacy  Privacy           // with TLS: which links are encrypted
-	Refused  func(line string) // gets a line about strangers who were refused, at most one a minute; default: nobody
+	Refused  func(line string) // gets a log line about refused connections, at most one a minute; optional
 }
 
 func (c *Config) validate() error {
@@ -79,14 +79,13 @@ func (c *Config) accept() accept.Config {
 	return accept.Config{Transport: "tcp", Magic: "ringrun", ID: c.ID, Run: c.Run, Secret: c.Secret, Privacy: c.privacy, Refused: c.Refused}
 }
 
-// A RefusedError says why the peer at the other end wants no link.
+// A RefusedError reports why the peer at the other end refused a link.
 type RefusedError = accept.RefusedError
 
 // Addr returns the bound address.
 func (t *Transport) Addr() string { return t.listener.Addr() }
 
-// Serve answers the relayed links that lead here, as they come from a listener. The
-// transport takes it over.
+// Serve takes over a listener of relayed connections, and accepts links on it; see Config.Detour.
 func (t *Transport) Serve(ln net.Listener) { t.listener.Serve(relayedLinks{ln}) }
 
 // Limits implements ring.Transport.
@@ -94,15 +93,15 @@ func (t *Transport) Limits() ring.Limits {
 	return ring.Limits{FrameBytes: t.cfg.FrameBytes, Lanes: t.cfg.Lanes, Short: true}
 }
 
-// Close gives back the port and ends all pending calls. Links that were closed
-// before get up to a second to deliver what they have taken.
+// Close releases the port and ends all pending calls. Links that were closed
+// before get up to a second to deliver their last frames.
 func (t *Transport) Close() error { return t.listener.Close() }
 
 var past = time.Unix(1, 0)
 
 // Accept implements ring.Transport.
 func (t *Transport) Accept(ctx context.Context, e ring.Edge) (link ring.Link, err error) {
-	if t.outwards(t.cfg.ID) { // both ways are offered, and the other end chooses
+	if t.outwards(t.cfg.ID) { // accept and call back at once; the other end chooses
 		return ring.FirstOf(ctx, e, t.acceptInward, t.callBack)
 	}
 	return t.acceptInward(ctx, e)
@@ -130,8 +129,7 @@ func (t *Transport) Dial(ctx context.Context, e ring.Edge) (link ring.Link, err 
 	return t.dial(ctx, e, t.reach)
 }
 
-// dial lets reach try the addresses of the peer, again and again, and makes a link of the first
-// connection on which the peer answers as it should.
+// dial calls reach with the peer's addresses, and retries until a connection becomes a link.
 func (t *Transport) dial(ctx context.Context, e ring.Edge, reach func(context.Context, []string, ring.Edge) (arrival, error)) (link ring.Link, err error) {
 	err = t.listener.Dial(ctx, e, func(ctx context.Context) error {
 		addrs, err := t.cfg.Resolve(e.Peer)
@@ -152,8 +150,8 @@ func (t *Transport) dial(ctx context.Context, e ring.Edge, reach func(context.Co
 	return link, err
 }
 
-// complete makes a link of a connection when both ends have said that they are
-// there.
+// complete makes a link of an authenticated connection: the ends confirm that they still want it,
+// and start TLS if they have agreed to.
 func (t *Transport) complete(ctx context.Context, a arrival, e ring.Edge) (ring.Link, error) {
 	var s *tlsSealer
 	v := a.Conn
@@ -168,7 +166,7 @@ func (t *Transport) complete(ctx context.Context, a arrival, e ring.Edge) (ring.
 		v.Close()
 		return nil, err
 	}
-	if !isLocal(v.Conn) { // there the handshake may take long, and the way does not
+	if !isLocal(v.Conn) { // a slow handshake on one host reflects load, not distance
 		a.path.rtt = v.RTT
 	}
 	return t.newLink(v.Conn, s, e, a.path), nil

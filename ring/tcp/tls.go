@@ -13,20 +13,23 @@ import (
 	"github.com/ringrun/ringrun/ring/internal/accept"
 )
 
-// A tlsSealer is the TLS of a link. During its handshake it reads and writes the connection, and
-// may wait. A rawLink then attaches itself to the pipe: from then on what TLS writes is collected
-// for the link to send, and what it reads comes from the link, which need not wait.
+// TLS for links: which connections are encrypted, and an adapter that lets the non-blocking rawLink
+// use crypto/tls, which expects a blocking connection.
+
+// A tlsSealer is the TLS session of a link. Its handshake uses the connection directly, and may
+// block. A rawLink then attaches to the pipe: from then on the pipe buffers ciphertext for the link
+// to send, and reads through the link without blocking.
 type tlsSealer struct {
 	*tls.Conn
 	pipe *tlsPipe
 }
 
-// Privacy says which links are encrypted. The two ends of a link need not say
-// the same: what one of them must have the other one accepts.
+// Privacy selects which links are encrypted. The two ends may differ: a link is encrypted if
+// either end requires it.
 type Privacy int
 
 const (
-	// BetweenHosts encrypts what leaves this host.
+	// BetweenHosts encrypts the links that leave this host.
 	BetweenHosts Privacy = iota
 	// Always encrypts all links.
 	Always
@@ -34,7 +37,7 @@ const (
 	Never
 )
 
-// privacy is what this end wants of a connection.
+// privacy returns this end's setting for a connection.
 func (c *Config) privacy(conn net.Conn) accept.Privacy {
 	switch {
 	case c.TLS == nil || c.Privacy == Never:
@@ -57,17 +60,17 @@ func onThisHost(ip net.IP) bool {
 	if ip.IsLoopback() {
 		return true
 	}
-	own, _ := net.InterfaceAddrs() // without them it is only slower
+	own, _ := net.InterfaceAddrs() // on error the address counts as remote, which only costs speed
 	return slices.ContainsFunc(own, func(a net.Addr) bool {
 		n, ok := a.(*net.IPNet)
 		return ok && n.IP.Equal(ip)
 	})
 }
 
-// errUnbound reports that somebody between the two has joined the ends of two connections.
+// errUnbound reports that an attacker in between has spliced two connections.
 var errUnbound = errors.New("the TLS at the other end is that of another connection")
 
-// newTLSSealer does the handshake of TLS, which ctx must bound.
+// newTLSSealer runs the TLS handshake, which ctx must bound. ALPN binds it to the link's own handshake.
 func newTLSSealer(ctx context.Context, v *accept.Conn, cfg *tls.Config, dialed bool) (*tlsSealer, error) {
 	cfg = cfg.Clone()
 	cfg.MinVersion = tls.VersionTLS13
@@ -89,28 +92,27 @@ func newTLSSealer(ctx context.Context, v *accept.Conn, cfg *tls.Config, dialed b
 	return s, nil
 }
 
-// A tlsPipe is what TLS takes for the network.
+// A tlsPipe is the net.Conn under a tlsSealer.
 type tlsPipe struct {
 	net.Conn                             // until attach
-	recv     func(p []byte) (int, error) // after that: 0 and no error if nothing is here
+	recv     func(p []byte) (int, error) // after attach; returns 0 and no error if no data is available
 
 	mu   sync.Mutex // guards out and sent: a reader may have to write an alert
-	out  []byte     // collected since it was empty
-	sent int        // bytes of it
+	out  []byte     // buffered ciphertext
+	sent int        // bytes of out that have been sent
 }
 
 // sealBytes is how much of a frame is encrypted at a time: enough that a system
 // call is worth it, little enough to stay in the caches.
 const sealBytes = 64 << 10
 
-// attach lets a link send and receive from now on.
+// attach switches the pipe to non-blocking use by a rawLink.
 func (p *tlsPipe) attach(recv func(p []byte) (int, error)) {
 	p.recv = recv
 	p.out = make([]byte, 0, sealBytes+sealBytes/64+512)
 }
 
-// Read returns what is here. That there is nothing is for TLS a deadline that has
-// passed, after which one may read again.
+// Read reports a lack of data as a timeout, the one error after which crypto/tls can read again.
 func (p *tlsPipe) Read(b []byte) (int, error) {
 	if p.recv == nil {
 		return p.Conn.Read(b)

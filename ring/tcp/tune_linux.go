@@ -5,9 +5,9 @@ import (
 	"syscall"
 )
 
-// tune chooses a congestion control for a connection that stays on this host:
-// there is nothing to be congested, and BBR, the default of some systems, paces
-// and so costs a third of the bandwidth. Without permission it stays as it is.
+// tune selects cubic or reno as the congestion control of a connection within this host. BBR, the
+// default of some systems, paces packets, which costs a third of the bandwidth there. If the system
+// permits neither, the default stays.
 func tune(c *net.TCPConn) {
 	if !isLocal(c) {
 		return

@@ -1,5 +1,9 @@
-// Command gen writes tile_amd64.s and tile_amd64.go: the loops of the matrix
-// product that are worth assembly. Run it by go generate in the folder above.
+// Command gen writes the amd64 assembly of package blas, tile_amd64.s, and its declarations,
+// tile_amd64.go: the inner loops of the matrix product, and elementwise add, multiply, ≥ and ReLU.
+// Run it with go generate in the parent directory.
+//
+// A strip is a few rows of A or columns of B, packed in the order in which the product reads them.
+// A tile is the block of C that one strip of each yields; it is accumulated in vector registers.
 package main
 
 import (
@@ -10,12 +14,12 @@ import (
 	"os"
 )
 
-// A family is the kernels for one kind of processor.
+// A family describes the tiles for one instruction set.
 type family struct {
 	name    string // suffix of its functions
 	reg     string // name of its vector registers
 	lanes   int    // float32 in a register
-	rows    int    // in the highest tile
+	rows    int    // of the tallest tile
 	vectors int    // in the width of a tile
 }
 
@@ -45,13 +49,13 @@ func main() {
 	s.elements("add", "VADDPS")
 	s.elements("mul", "VMULPS")
 	for _, each := range []bool{false, true} {
-		s.rectify(each)
-		s.rectifyDiff(each)
+		s.biasReLU(each)
+		s.biasReLUDiff(each)
 	}
 	s.write("tile_amd64")
 }
 
-// widths are those of the packed strips, of either operand.
+// widths returns the widths of the packed strips, of either operand.
 func widths() []int {
 	var w []int
 	for _, f := range families {
@@ -93,7 +97,7 @@ func (s *source) tables() {
 
 func (f family) tileName(rows int) string { return fmt.Sprintf("%dx%d", rows, f.width()) }
 
-// begin opens a function, of which the arguments and results take so many bytes.
+// begin starts a function; bytes is the size of its arguments and results.
 func (s *source) begin(name, signature string, bytes int) {
 	fmt.Fprintf(&s.decl, "\n//go:noescape\nfunc %s%s\n", name, signature)
 	fmt.Fprintf(&s.asm, "\n// func %s%s\nTEXT ·%s(SB), NOSPLIT, $0-%d\n", name, signature, name, bytes)
@@ -107,7 +111,7 @@ func (s *source) end() {
 	s.op("RET")
 }
 
-// tile multiplies a strip of A by a strip of B. Registers 0 and up hold a row of
+// tile emits the product of a strip of A and a strip of B. Registers 0 and 1 hold a row of
 // B, 2 and 3 the elements of A that multiply it, 4 and up the tile of C.
 func (s *source) tile(f family, rows int) {
 	s.begin("tile"+f.tileName(rows), "(k int, a, b []float32, step int, c []float32, ldc int, add bool)", 97)
@@ -135,7 +139,7 @@ func (s *source) tile(f family, rows int) {
 			s.op("VXORPS %s, %[1]s, %[1]s", acc(i, v))
 		}
 	})
-	// What is far away is asked for early: C, and of B sixteen rows ahead.
+	// Prefetch C now, and in the loop B 16 rows ahead.
 	s.op("MOVQ DX, AX")
 	for i := range rows {
 		for at := 0; at < bytes*f.vectors; at += 64 {
@@ -187,7 +191,7 @@ func (s *source) tile(f family, rows int) {
 	s.end()
 }
 
-// copyStrip copies k rows of width elements, scaled, and lays them end to end.
+// copyStrip emits the packing of k rows of width elements: scaled, and laid end to end.
 func (s *source) copyStrip(width int) {
 	s.begin(fmt.Sprintf("copy%d", width), "(k int, src []float32, ld int, dst []float32, scale float32)", 68)
 	s.op("MOVQ k+0(FP), CX")
@@ -225,7 +229,7 @@ func (s *source) copyStrip(width int) {
 	s.end()
 }
 
-// interleave transposes 8*n columns of 6 or 8 rows, scaled, in squares of eight.
+// interleave emits the transpose of 8*n columns of 6 or 8 rows, scaled, in 8×8 blocks.
 func (s *source) interleave(rows int) {
 	s.begin(fmt.Sprintf("interleave%d", rows), "(n int, src []float32, ld int, dst []float32, step int, scale float32)", 76)
 	s.op("MOVQ n+0(FP), CX")
@@ -240,7 +244,7 @@ func (s *source) interleave(rows int) {
 	s.op("LEAQ (R9)(R9*2), R11")
 	s.label("loop")
 	s.op("LEAQ (SI)(R8*4), AX")
-	s.op("LEAQ (SI)(R8*8), R12") // the columns that come next
+	s.op("LEAQ (SI)(R8*8), R12") // the next 8 rows, to prefetch
 	s.op("LEAQ (AX)(R8*8), R13")
 	for i := range 8 {
 		s.op("PREFETCHT0 %s", row("R12", "R13", "R8", "R10", i))
@@ -271,16 +275,16 @@ func (s *source) interleave(rows int) {
 	s.end()
 }
 
-// row addresses row i, of which base is row 0, four is row 4, ld the distance
-// and three thrice the distance.
-func row(base, four, ld, three string, i int) string {
+// row returns the memory operand for row i of 8. The registers row0 and row4 point to these rows;
+// ld holds the distance between rows, and ld3 three times that.
+func row(row0, row4, ld, ld3 string, i int) string {
 	if i >= 4 {
-		base = four
+		row0 = row4
 	}
-	return [...]string{"(" + base + ")", "(" + base + ")(" + ld + "*1)", "(" + base + ")(" + ld + "*2)", "(" + base + ")(" + three + "*1)"}[i%4]
+	return [...]string{"(" + row0 + ")", "(" + row0 + ")(" + ld + "*1)", "(" + row0 + ")(" + ld + "*2)", "(" + row0 + ")(" + ld3 + "*1)"}[i%4]
 }
 
-// transpose turns the square in Y0 to Y7, by way of Y8 to Y14 and back.
+// transpose emits the transpose of the 8×8 block in Y0 to Y7, with Y8 to Y11 as scratch.
 func (s *source) transpose() {
 	// Pairs of rows: a0 b0 a1 b1 | a4 b4 a5 b5, and a2 b2 a3 b3 | a6 b6 a7 b7.
 	for i := 0; i < 8; i += 2 {
@@ -306,7 +310,7 @@ func (s *source) transpose() {
 	}
 }
 
-// dot adds up 32*n products, in 32 sums.
+// dot emits the dot product of 32*n elements, with 32 partial sums.
 func (s *source) dot() {
 	s.begin("dot32", "(n int, x, y []float32) (sum float32)", 60)
 	s.op("MOVQ n+0(FP), CX")
@@ -337,7 +341,7 @@ func (s *source) dot() {
 	s.end()
 }
 
-// atLeast stores, for 32*n elements, 1 where they reach the bound, else 0.
+// atLeast emits, for 32*n elements, dst = 1 where src ≥ bound, else 0.
 func (s *source) atLeast() {
 	s.begin("atLeast32", "(n int, src, dst []float32, bound float32)", 60)
 	s.op("MOVQ n+0(FP), CX")
@@ -361,7 +365,7 @@ func (s *source) atLeast() {
 	s.end()
 }
 
-// elements does one operation on 32·n elements of x and y; dst may be either.
+// elements emits an elementwise operation on 32·n elements of x and y; dst may be either.
 func (s *source) elements(name, instruction string) {
 	s.begin(name+"32", "(n int, dst, x, y []float32)", 80)
 	s.op("MOVQ n+0(FP), CX")
@@ -386,21 +390,20 @@ func (s *source) elements(name, instruction string) {
 	s.end()
 }
 
-// rectify computes max(x + bias, 0) of 32·n elements, with a bias for each or one
-// for all.
-func (s *source) rectify(each bool) {
+// biasReLU emits max(x + bias, 0) for 32·n elements, with a bias for each or one for all.
+func (s *source) biasReLU(each bool) {
 	name := map[bool]string{false: "rectifyOne32", true: "rectifyEach32"}[each]
 	s.begin(name, "(n int, dst, x, bias []float32)", 80)
 	s.op("MOVQ n+0(FP), CX")
 	s.op("MOVQ dst_base+8(FP), DI")
 	s.op("MOVQ x_base+32(FP), SI")
 	s.addBias(each, 56, func(v int) {
-		s.op("VMAXPS Y%d, Y14, Y%[1]d", v) // NaN stays
+		s.op("VMAXPS Y%d, Y14, Y%[1]d", v) // propagates NaN
 	})
 }
 
-// rectifyDiff computes dy where x + bias is at least 0, else 0.
-func (s *source) rectifyDiff(each bool) {
+// biasReLUDiff emits the gradient of biasReLU: dy where x + bias is at least 0, else 0.
+func (s *source) biasReLUDiff(each bool) {
 	name := map[bool]string{false: "rectifyDiffOne32", true: "rectifyDiffEach32"}[each]
 	s.begin(name, "(n int, dst, x, bias, dy []float32)", 104)
 	s.op("MOVQ n+0(FP), CX")
@@ -414,8 +417,8 @@ func (s *source) rectifyDiff(each bool) {
 	})
 }
 
-// addBias loops over x, and lets f change what it has added up, four registers at
-// a time; Y14 is zero.
+// addBias emits a loop that computes x + bias in registers Y0 to Y3, applies the code that f emits
+// to each, and stores them. Y14 is zero; bias is the frame offset of that argument.
 func (s *source) addBias(each bool, bias int, f func(v int)) {
 	s.op("MOVQ bias_base+%d(FP), DX", bias)
 	s.op("VXORPS Y14, Y14, Y14")

@@ -8,6 +8,9 @@ import "C"
 
 import "gonum.org/v1/gonum/blas"
 
+// The cgo calls of OpenBLAS. C code checks no bounds, so arguments that are invalid or trivial go to the
+// Go implementation instead.
+
 // Sgemm computes C = alpha·op(A)·op(B) + beta·C.
 func (i Implementation) Sgemm(tA, tB blas.Transpose, m, n, k int, alpha float32, a []float32, lda int, b []float32, ldb int, beta float32, c []float32, ldc int) {
 	if alpha == 0 || !fits(tA, tB, m, n, k, len(a), lda, len(b), ldb, len(c), ldc) {
@@ -30,7 +33,7 @@ func (i Implementation) Dgemm(tA, tB blas.Transpose, m, n, k int, alpha float64,
 		C.double(beta), (*C.double)(&c[0]), C.blasint(ldc))
 }
 
-// fits reports whether C may be given these: that there are elements, and enough.
+// fits reports whether the arguments are safe for OpenBLAS: no matrix is empty, and no slice too short.
 func fits(tA, tB blas.Transpose, m, n, k, a, lda, b, ldb, c, ldc int) bool {
 	return min(m, n, k) > 0 && holds(tA, m, k, a, lda) && holds(tB, k, n, b, ldb) && holds(blas.NoTrans, m, n, c, ldc)
 }

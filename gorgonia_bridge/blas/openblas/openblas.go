@@ -1,12 +1,11 @@
-// Package openblas multiplies matrices by OpenBLAS, through cgo, for those who
-// have it and train in float64 or on processors that package blas has no assembly
-// for. It takes part in a build with cgo and the tag openblas, which needs the
-// library (Debian: libopenblas-dev):
+// Package openblas multiplies matrices with OpenBLAS, through cgo. It is useful for
+// float64, and on processors that package blas has no assembly for. It needs cgo,
+// the build tag openblas, and the library (Debian: libopenblas-dev):
 //
 //	CGO_ENABLED=1 go build -tags openblas
 //
-// In any other build Implementation is that of package blas, so a program need
-// not know. OPENBLAS_NUM_THREADS sets the threads. The last bits of a product
+// In any other build Implementation behaves as that of package blas, so a program can
+// use it unconditionally. OPENBLAS_NUM_THREADS sets the threads. The last bits of a product
 // depend on their number and on the processor; peers still end with the same
 // bits, because they apply the same averages.
 package openblas

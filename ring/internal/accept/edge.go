@@ -10,9 +10,13 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// Accept waits for dialers of an edge that have proved who they are, until meet succeeds with one:
-// a dialer that has given up meanwhile does not answer. The connection belongs to meet, whose context
-// ends after StrangerTime.
+// Matching dialers with acceptors. An edge (ring.Edge) names a link by its two peers, epoch and lane. An
+// authenticated connection waits in the slot of its edge until this peer calls Accept for that edge,
+// or is refused once this peer has moved on to a newer epoch. Dial retries with backoff.
+
+// Accept passes authenticated connections for edge e to meet until meet succeeds; it fails, for
+// example, if the dialer has given up meanwhile. meet owns the connection, and its context ends
+// after HandshakeTime.
 func (l *Listener) Accept(ctx context.Context, e ring.Edge, meet func(context.Context, *Conn) error) error {
 	ctx, end, err := l.begin(ctx, e, "accepts a link")
 	if err != nil {
@@ -38,18 +42,18 @@ func (l *Listener) Accept(ctx context.Context, e ring.Edge, meet func(context.Co
 }
 
 const (
-	// StrangerTime is how long a dialer may take to prove itself, and after it has waited, to say that
-	// it is still there. It is long, for a host on which hundreds of peers start: a dialer that is cut
-	// short begins anew, and makes more work.
+	// HandshakeTime is how long a dialer may take to authenticate, and later to answer the welcome.
+	// It is long because hundreds of peers may start on one host, and a dialer that times out
+	// retries, which adds to the load.
 	StrangerTime = 10 * time.Second
-	// ConnectTime is how long an address may take to connect and prove itself.
+	// ConnectTime limits the connect and the handshake of one attempt to dial.
 	ConnectTime = 15 * time.Second
 
 	firstWait = 10 * time.Millisecond // before the next attempt to dial; doubles
 	longWait  = 250 * time.Millisecond
 )
 
-// Dial makes attempts at an edge until one succeeds or ctx ends. Only a refusal
+// Dial calls attempt until it succeeds or ctx ends. Only a refusal
 // is final, and errors.As finds it as a *RefusedError.
 func (l *Listener) Dial(ctx context.Context, e ring.Edge, attempt func(context.Context) error) error {
 	ctx, end, err := l.begin(ctx, e, "dials")
@@ -63,7 +67,7 @@ func (l *Listener) Dial(ctx context.Context, e ring.Edge, attempt func(context.C
 		if _, refused := errors.AsType[*RefusedError](err); err == nil || refused {
 			return err
 		}
-		if last == nil || ctx.Err() == nil && !TimedOut(err) { // else it may only say that ctx ended
+		if last == nil || ctx.Err() == nil && !TimedOut(err) { // keep an earlier error rather than a mere timeout or cancellation
 			last = err
 		}
 		select {
@@ -77,7 +81,7 @@ func (l *Listener) Dial(ctx context.Context, e ring.Edge, attempt func(context.C
 	return fmt.Errorf("%s: dial %s: %w; last attempt: %w", l.cfg.Transport, e.Peer, context.Cause(ctx), last)
 }
 
-// TimedOut reports whether there was no answer in time.
+// TimedOut reports whether err is a network timeout.
 func TimedOut(err error) bool {
 	e, ok := errors.AsType[net.Error](err)
 	return ok && e.Timeout()
@@ -110,8 +114,8 @@ func (l *Listener) begin(ctx context.Context, e ring.Edge, does string) (_ conte
 	return ctx, func() { cancel(nil) }, nil
 }
 
-// Connect connects to an address and goes through the handshake. With back set, this end is the one
-// that accepts the edge: see Returning. The caller sees to it that ctx ends after ConnectTime.
+// Connect connects to an address and runs the handshake. With back set, this end accepts the edge
+// and is calling back; see AwaitCallback. ctx must end after ConnectTime.
 func (l *Listener) Connect(ctx context.Context, network, addr string, e ring.Edge, back bool) (*Conn, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
 	if err != nil {
@@ -141,8 +145,8 @@ func (l *Listener) Explain(err error, addr string) error {
 	return fmt.Errorf("%s: handshake with %s: %w", l.cfg.Transport, addr, err)
 }
 
-// Returning waits for the peer that accepts an edge of ours to call back. Its connection then belongs
-// to the caller. If ctx has ended, it still returns a peer that is there already.
+// AwaitCallback waits for the acceptor of an edge that we dial to connect to us instead. The caller owns
+// the connection. A connection that is already waiting is returned even if ctx has ended.
 func (l *Listener) Returning(ctx context.Context, e ring.Edge) (c *Conn, err error) {
 	s, leave := l.slotOf(slotKey{e, true})
 	defer leave()
@@ -171,7 +175,7 @@ type slotKey struct {
 	back bool
 }
 
-// slotOf returns a slot, which exists until all its users have called leave.
+// slotOf returns the slot for key, which exists until all its users have called leave.
 func (l *Listener) slotOf(key slotKey) (s *slot, leave func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -189,8 +193,8 @@ func (l *Listener) slotOf(key slotKey) (s *slot, leave func()) {
 	}
 }
 
-// wait lets a dialer wait until its edge is accepted. It returns false when
-// that will not happen any more.
+// waitForAccept blocks until Accept or AwaitCallback takes c. It returns false if the epoch of the
+// edge has passed or the listener is closed.
 func (l *Listener) wait(key slotKey, c *Conn) bool {
 	s, leave := l.slotOf(key)
 	defer leave()

@@ -15,9 +15,13 @@ import (
 	"github.com/ringrun/ringrun/ring/internal/lobby"
 )
 
-// A hello is what the dialer of a link adds to the handshake (package membership/handshake): to
-// whom it wants to talk, on which edge, and whether under TLS. The acceptor answers with one byte, its
-// own Privacy. The proofs cover both, so nobody between the two can talk them out of TLS.
+// The protocol that opens a link: the handshake of package membership/handshake, in which both ends
+// prove that they know the run's secret, and then two short messages, Welcome and Going, by which
+// they confirm that both still want the link.
+
+// A hello is the dialer's payload in the handshake: the peer that it wants, the edge, and its wish
+// for TLS. The acceptor answers with one byte, its own Privacy. The authentication covers both, so
+// an attacker in between cannot turn TLS off.
 //
 //	dialer                                    acceptor
 //	  | handshake <----------------------------> |
@@ -25,10 +29,10 @@ import (
 //	  | <-------------------- welcome, or refusal|
 //	  | going ---------------------------------> |
 //	  | TLS, if that was agreed <--------------> |
-//	  | what the transport has to say            |
+//	  | the transport's own data                 |
 //
-// Welcome and going are the transport's to send. Where the end that accepts an edge cannot be dialed,
-// that end connects, and says so in the hello: it calls back.
+// The transport sends Welcome and Going. If the acceptor of an edge cannot be dialed, it calls back:
+// it opens the connection itself, and sets back in the hello.
 type hello struct {
 	to      string
 	epoch   uint64
@@ -37,7 +41,7 @@ type hello struct {
 	back    bool // the sender accepts this edge, and the receiver dials it
 }
 
-// MaxName is the longest that the ID of a peer or the name of a run may be.
+// MaxName is the maximum length of a peer's ID or a run's name.
 const MaxName = 255
 
 // encode returns the fields in their order; integers are big-endian.
@@ -60,15 +64,15 @@ func parseHello(b []byte) (hello, error) {
 	return hello{to, binary.BigEndian.Uint64(b), binary.BigEndian.Uint16(b[8:]), Privacy(b[10]), b[11] == 1}, nil
 }
 
-// Conn is a connection to a peer that has proved itself.
+// Conn is a connection to an authenticated peer.
 type Conn struct {
 	net.Conn
-	// Encrypted reports that the two have agreed to speak TLS after the going.
+	// Encrypted reports that both ends have agreed to start TLS after Going.
 	Encrypted bool
-	// Name is that of this handshake, which no other has: TLS must be bound to
-	// it, or somebody between the two could join the ends of two connections.
+	// Name uniquely identifies this handshake. TLS must be bound to it, or an
+	// attacker in between could splice two connections.
 	Name string
-	// RTT is about how long it takes from here to the peer and back.
+	// RTT is the approximate round-trip time to the peer.
 	RTT time.Duration
 }
 
@@ -80,7 +84,7 @@ func (c *Config) party() handshake.Party {
 	return handshake.Party{Format: handshake.Link(c.Transport, c.Magic), Run: c.Run, ID: c.ID, Key: c.Secret}
 }
 
-// introduce is the dialer's part of the handshake.
+// dialHandshake is the dialer's part of the handshake.
 func (c *Config) introduce(conn net.Conn, e ring.Edge, back bool) (*Conn, error) {
 	h := hello{e.Peer, e.Epoch, uint16(e.Lane), c.privacy(conn), back}
 	s, err := c.party().Dial(conn, handshake.Hello{Extra: h.encode()})
@@ -93,13 +97,13 @@ func (c *Config) introduce(conn net.Conn, e ring.Edge, back bool) (*Conn, error)
 		return nil, ErrStranger
 	}
 	encrypted, ok := agree(h.privacy, Privacy(s.Answer[0]))
-	if !ok { // it would have refused
+	if !ok { // a real peer would have refused
 		return nil, ErrStranger
 	}
 	return newConn(conn, s, encrypted), nil
 }
 
-// greet is the acceptor's part. It returns for which edge the dialer has come.
+// acceptHandshake is the acceptor's part. It returns the edge that the dialer wants.
 func (c *Config) greet(conn net.Conn) (slotKey, *Conn, error) {
 	conn.SetDeadline(time.Now().Add(StrangerTime))
 	var key slotKey
@@ -109,7 +113,7 @@ func (c *Config) greet(conn net.Conn) (slotKey, *Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		if h.to != c.ID { // one of ours with an old address: not worth a report
+		if h.to != c.ID { // a peer of this run that used a stale address: not worth a report
 			return nil, &handshake.Rejection{Reason: fmt.Sprintf("you look for peer %q, this is peer %q", h.to, c.ID)}
 		}
 		own := c.privacy(conn)
@@ -126,7 +130,7 @@ func (c *Config) greet(conn net.Conn) (slotKey, *Conn, error) {
 	return key, newConn(conn, s, encrypted), nil
 }
 
-// Privacy is what one end wants of a connection.
+// Privacy is one end's setting for the encryption of a connection.
 type Privacy uint8
 
 const (
@@ -135,13 +139,13 @@ const (
 	Never                 // in the clear, or there is no link
 )
 
-// agree returns what becomes of a connection whose ends want a and b.
+// agree reports whether ends with the settings a and b use encryption, and whether they are compatible.
 func agree(a, b Privacy) (encrypted, ok bool) {
 	encrypted = a == Always || b == Always
 	return encrypted, !encrypted || a != Never && b != Never
 }
 
-// disagreement tells a dialer that wants some Privacy why it cannot have that.
+// disagreement returns the refusal for a dialer whose Privacy conflicts with ours.
 func disagreement(dialer Privacy) string {
 	if dialer == Always {
 		return "you want links encrypted, this peer wants them in the clear: use one setting of TLS everywhere"
@@ -151,8 +155,8 @@ func disagreement(dialer Privacy) string {
 
 // The kinds of the two messages after the handshake. They have no body.
 const (
-	Welcome byte = 4 // of the acceptor: the link is wanted now
-	Going   byte = 5 // of the dialer: it is still there
+	Welcome byte = 4 // from the acceptor: the link is wanted now
+	Going   byte = 5 // from the dialer: it is still waiting
 
 	// HeadBytes is the size of such a message: its kind, and the size of the body in two bytes.
 	HeadBytes = 3
@@ -161,7 +165,7 @@ const (
 // messages is their format, which is the same for all transports.
 var messages = handshake.Link("", "")
 
-// Agree exchanges welcome and going.
+// Agree exchanges Welcome and Going.
 func Agree(ctx context.Context, conn net.Conn, dialed bool) error {
 	return Within(ctx, conn, func() error {
 		if dialed {
@@ -177,7 +181,7 @@ func Agree(ctx context.Context, conn net.Conn, dialed bool) error {
 	})
 }
 
-// Expect reads a welcome or a going, and not a byte more. A refusal is a *RefusedError.
+// Expect reads a Welcome or a Going, and not a byte more. A refusal is a *RefusedError.
 func Expect(r io.Reader, kind byte) error {
 	body, err := messages.Read(r, kind)
 	if len(body) > 0 {
@@ -189,7 +193,7 @@ func Expect(r io.Reader, kind byte) error {
 // ErrStranger reports bytes that no peer would have sent.
 var ErrStranger = handshake.ErrStranger
 
-// A RefusedError says why the peer at the other end wants no link.
+// A RefusedError reports why the peer at the other end refused a link.
 type RefusedError = lobby.RefusedError
 
 // refused turns a refusal into a *RefusedError, and leaves other errors as they are.

@@ -1,9 +1,10 @@
-// Package accept is what the transports tcp and shm have in common: a listener at which dialers
-// prove that they are peers of the run, say which link they want, and wait until this peer accepts
-// that link. What follows is the transport's own.
+// Package accept is the connection setup that the transports tcp and shm share. A dialer connects to
+// a Listener, proves that it knows the run's secret, names an edge, and waits until this peer accepts
+// that edge. An edge is only the name of a link (two peers, epoch, lane); the transport makes the link
+// itself from the connection.
 //
-//	listener.go  the Listener, and its connections until they are links
-//	hello.go     what the two ends say to each other
+//	listener.go  the Listener, which owns connections until they become links
+//	hello.go     the handshake
 //	edge.go      Dial and Accept of an edge
 package accept
 
@@ -21,33 +22,33 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// A Listener answers those who connect to a transport.
+// A Listener accepts and authenticates the incoming connections of a transport.
 type Listener struct {
 	cfg     Config
 	ln      net.Listener
-	crowd   *strangers.Crowd
+	crowd   *strangers.Crowd // limits the connections that have not authenticated yet
 	running sync.WaitGroup
 	ctx     context.Context // ends with Close
 	cancel  context.CancelCauseFunc
 
-	mu    sync.Mutex         // guards the fields below, and is held while ctx is ended
+	mu    sync.Mutex         // guards the fields below; Close holds it while it cancels ctx
 	open  map[io.Closer]bool // further listeners, and connections that are not links yet
 	slots map[slotKey]*slot  // where dialers and acceptors meet
 	epoch uint64             // number of the newest view that this peer has opened links in
 	newer chan struct{}      // closed and replaced when epoch grows
 }
 
-// Config says for which peer a Listener is.
+// Config identifies the peer and the transport that a Listener serves.
 type Config struct {
-	Transport string // its name, in errors and in proofs
-	Magic     string // how the handshake begins, seven bytes
+	Transport string // its name, used in errors and in the authentication
+	Magic     string // the first seven bytes of the handshake
 	ID        string // this peer
 	Run       string // name of the run; peers of another run are refused
 	Secret    []byte // shared by the peers of the run, at least 16 bytes
 
-	// Privacy says whether a connection should be encrypted; default: none is.
+	// Privacy returns this end's setting for a connection; default: Never.
 	Privacy func(net.Conn) Privacy
-	// Refused, if set, gets a line about who was refused, at most one a minute. It
+	// Refused, if set, gets a log line about refused connections, at most one a minute. It
 	// must not block.
 	Refused func(line string)
 }
@@ -76,11 +77,11 @@ func (c *Config) Validate(frameBytes, lanes int) error {
 	return nil
 }
 
-// crowded bounds the connections that have not authenticated yet. There is room for all peers of a
-// host, which come from one address, and for as many others.
+// pendingLimits bounds the connections that have not authenticated yet. There is room for all peers
+// of a host, which come from one address, and for as many others.
 var crowded = strangers.Limits{Total: 1024, Source: 512}
 
-// Listen starts to answer at a listener, which it takes over. Close ends that.
+// Listen takes over ln and accepts connections on it until Close.
 func Listen(cfg Config, ln net.Listener) *Listener {
 	l := &Listener{
 		cfg:   cfg,
@@ -95,7 +96,7 @@ func Listen(cfg Config, ln net.Listener) *Listener {
 	return l
 }
 
-// Serve answers at another listener as well, and takes it over.
+// Serve takes over another listener and accepts connections on it as well.
 func (l *Listener) Serve(ln net.Listener) {
 	if l.track(ln) {
 		l.Background(func() { l.listen(ln) })
@@ -125,14 +126,14 @@ func (l *Listener) Close() error {
 	return err
 }
 
-// listen answers everybody who connects.
+// listen is the accept loop. Each connection authenticates in a goroutine of its own.
 func (l *Listener) listen(ln net.Listener) {
 	for {
 		conn, err := ln.Accept()
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
-		if err != nil { // too many open files, say: it may pass
+		if err != nil { // possibly temporary, such as too many open files
 			select {
 			case <-time.After(100 * time.Millisecond):
 			case <-l.ctx.Done():
@@ -143,10 +144,10 @@ func (l *Listener) listen(ln net.Listener) {
 		if !l.track(conn) {
 			return
 		}
-		stranger := l.crowd.Enter(conn)
+		admission := l.crowd.Enter(conn)
 		l.running.Go(func() {
 			key, c, err := l.cfg.greet(conn)
-			stranger.Leave(handshake.Blame(err))
+			admission.Leave(handshake.Blame(err))
 			if err != nil || !l.wait(key, c) {
 				l.untrack(conn)
 				conn.Close()
@@ -155,8 +156,8 @@ func (l *Listener) listen(ln net.Listener) {
 	}
 }
 
-// track makes Close close a connection or a listener, until untrack is called. After Close it
-// closes that itself, and returns false.
+// track registers a connection or a listener for Close to close, until untrack is called. If the
+// Listener is closed already, track closes conn and returns false.
 func (l *Listener) track(conn io.Closer) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -186,7 +187,7 @@ func (l *Listener) Background(f func()) bool {
 	return true
 }
 
-// Within lets talk use conn, whose I/O fails when ctx ends.
+// Within runs talk, and makes its I/O on conn fail when ctx ends.
 func Within(ctx context.Context, conn net.Conn, talk func() error) error {
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 	err := talk()

@@ -5,7 +5,7 @@ package lobby
 
 import "fmt"
 
-// A RefusedError says why the peer at the other end wants no link.
+// A RefusedError reports why the peer at the other end refused a link.
 type RefusedError struct {
 	Transport string
 	Addr      string

@@ -1,10 +1,10 @@
-// Package seeds repeats simulations. What happens in one follows from a number, its
-// seed, and all simulations of this module have the same two flags:
+// Package seeds runs randomized simulations reproducibly. A seed determines all that happens in
+// one, and all simulations of this module take the same two flags:
 //
-//	go test ./elastic -run TestChaos -seeds 200    play so many
-//	go test ./elastic -run TestChaos -seed 17 -v   play this one, and tell its story
+//	go test ./elastic -run TestChaos -seeds 200    run 200 seeds
+//	go test ./elastic -run TestChaos -seed 17 -v   run only seed 17, and log its events
 //
-// One that fails says the command that repeats it. With -short a quarter of the usual seeds is played.
+// A failing seed logs the command that repeats it. With -short a quarter of the usual seeds run.
 package seeds
 
 import (
@@ -16,7 +16,7 @@ import (
 	"testing"
 )
 
-// Each plays a simulation as subtests, one for each seed.
+// Each runs play as a subtest for each seed; usual is the default number of seeds.
 func Each(t *testing.T, usual int, play func(t *testing.T, seed uint64)) {
 	t.Helper()
 	for _, seed := range All(usual) {
@@ -32,7 +32,7 @@ var (
 	many = flag.Int("seeds", 0, "how many seeds a simulation plays; default: as many as is usual for it")
 )
 
-// All returns the seeds to play, for a test that does not want them one after the other.
+// All returns the seeds to run, for a test that schedules them itself.
 func All(usual int) []uint64 {
 	if *one != 0 {
 		return []uint64{*one}
@@ -49,10 +49,10 @@ func All(usual int) []uint64 {
 	return all
 }
 
-// Told reports whether one seed is played, and everything worth a line.
+// Told reports whether -seed has selected one seed, so that the simulation should log every event.
 func Told() bool { return *one != 0 }
 
-// Note says how to repeat a seed if the test fails.
+// Note logs the command that repeats a seed if the test fails.
 func Note(t testing.TB, seed uint64) {
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -66,7 +66,7 @@ func command(test string, seed uint64) string {
 	return fmt.Sprintf("go test %s -run '^%s$' -v -seed %d", folder(), test, seed)
 }
 
-// folder returns the folder of the package under test, seen from that of go.mod.
+// folder returns the directory of the package under test, relative to that of go.mod.
 func folder() string {
 	here, err := os.Getwd()
 	if err != nil {
