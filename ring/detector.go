@@ -42,7 +42,7 @@ func (r *Ring) watch() {
 // heartbeat is late.
 func (r *Ring) measureLoad(late time.Duration, ends []*endpoint) {
 	load := 0.0
-	if late > punctual || slices.ContainsFunc(ends, func(e *endpoint) bool { return e.detector.owed > 1 }) {
+	if late > punctual || slices.ContainsFunc(ends, func(e *endpoint) bool { return e.detector.overdue > 1 }) {
 		load = r.load()
 	}
 	r.loadDelay.measureLoad(late, load)
@@ -58,7 +58,7 @@ func (r *Ring) checkLink(e *endpoint) {
 	does := noAction
 	if !e.dialed || e.detector.beats { // on other links only the end that waits for data pings
 		here, there := r.loadDelay.delay(), time.Duration(e.peerDelay.Load())
-		does = e.detector.look(e.progress.Load(), int(here/r.tick()), int(there/r.tick()))
+		does = e.detector.onTick(e.progress.Load(), int(here/r.tick()), int(there/r.tick()))
 	}
 	switch {
 	case does == giveUp:
@@ -70,7 +70,7 @@ func (r *Ring) checkLink(e *endpoint) {
 		// the window. So Send does not block, and needs no goroutine.
 		if h, ok := e.heartbeat(0); ok {
 			e.link.Send(h, nil)
-			<-e.turn
+			<-e.sendLock
 		}
 	case e.beats:
 		e.sendHeartbeat(0)
@@ -87,7 +87,7 @@ func (e *endpoint) sendHeartbeat(op uint8) {
 	if h, ok := e.heartbeat(op); ok {
 		e.ring.running.Go(func() {
 			e.link.Send(h, nil)
-			<-e.turn
+			<-e.sendLock
 		})
 	}
 }
@@ -95,7 +95,7 @@ func (e *endpoint) sendHeartbeat(op uint8) {
 // heartbeat takes the send lock if it is free, and returns the frame to send. The caller unlocks.
 func (e *endpoint) heartbeat(op uint8) (Header, bool) {
 	select {
-	case e.turn <- struct{}{}:
+	case e.sendLock <- struct{}{}:
 	default:
 		return Header{}, false
 	}
@@ -105,7 +105,7 @@ func (e *endpoint) heartbeat(op uint8) (Header, bool) {
 
 // onHeartbeat records the pulse and the load delay of the peer, and answers a ping.
 func (e *endpoint) onHeartbeat(h Header) {
-	e.hear(h.Count)
+	e.recordPulse(h.Count)
 	e.peerDelay.Store(int64(min(h.Offset, uint64(time.Hour))))
 	if h.Op == opAnswer {
 		e.sendHeartbeat(0)
@@ -133,14 +133,14 @@ const (
 // The grace period is the largest of: twice the longest recent delay of a sign of life on this
 // link, twice its round trip, and the delay that the load of either host makes likely.
 type failureDetector struct {
-	beats bool // the peer sends a heartbeat every tick; otherwise it is pinged
-	far   int  // ticks allowed for a ping and its answer to travel
+	beats    bool // the peer sends a heartbeat every tick; otherwise it is pinged
+	rttTicks int  // ticks allowed for a ping and its answer to travel
 
 	progress uint32 // endpoint.progress at the last tick
-	still    int    // ticks waited without progress
+	idle     int    // ticks waited without progress
 	wait     int    // ticks without progress before the peer is pinged
 	asked    bool   // a ping is unanswered
-	owed     int    // ticks for which a sign of life has been due
+	overdue  int    // ticks for which a sign of life has been due
 	late     int    // the longest recent delay, in ticks, of a sign of life that did arrive
 	age      int    // ticks since late was set
 	grace    int    // ticks
@@ -157,7 +157,7 @@ const (
 
 // onTick advances the detector by one tick. It gets the link's progress counter, and the ticks of
 // delay that the load of this host and of the peer's explains.
-func (s *failureDetector) look(progress uint32, here, there int) verdict {
+func (s *failureDetector) onTick(progress uint32, here, there int) verdict {
 	if s.age++; s.age >= delayMemory {
 		s.late, s.age = s.late/2, 0
 	}
@@ -166,20 +166,20 @@ func (s *failureDetector) look(progress uint32, here, there int) verdict {
 		s.progress = progress
 		return noAction
 	}
-	s.still++
+	s.idle++
 	switch {
 	case s.beats || s.asked:
-		s.owed++
-	case s.still < s.wait:
+		s.overdue++
+	case s.idle < s.wait:
 		return noAction
 	}
 	s.asked = !s.beats
 	s.allowGrace(2*s.late, "earlier delays explain")
-	s.allowGrace(s.far, "the length of the line explains")
+	s.allowGrace(s.rttTicks, "the length of the line explains")
 	s.allowGrace(there, "the load of its machine explains")
 	s.allowGrace(here, "the load of this machine explains")
 	switch {
-	case s.owed >= ticksPerSilence+s.grace:
+	case s.overdue >= ticksPerSilence+s.grace:
 		return giveUp
 	case s.asked: // ping again: the last one may have been skipped because the link was busy
 		return ask
@@ -189,7 +189,7 @@ func (s *failureDetector) look(progress uint32, here, there int) verdict {
 
 // clear resets the detector after a sign of life, or when no goroutine waits for the peer.
 func (s *failureDetector) clear(waiting bool) {
-	if late := s.owed - 1; waiting && late > s.late {
+	if late := s.overdue - 1; waiting && late > s.late {
 		s.late, s.age = late, 0
 	}
 	if s.asked && waiting {
@@ -197,7 +197,7 @@ func (s *failureDetector) clear(waiting bool) {
 	} else {
 		s.wait = ticksPerSilence
 	}
-	s.still, s.asked, s.owed, s.grace, s.why = 0, false, 0, 0, ""
+	s.idle, s.asked, s.overdue, s.grace, s.why = 0, false, 0, 0, ""
 }
 
 func (s *failureDetector) allowGrace(ticks int, why string) {
@@ -289,12 +289,12 @@ func startTimer(d time.Duration, then func()) *runningTimer {
 	s := &runningTimer{over: make(chan struct{}), left: timerTicks, tick: d / timerTicks, then: then}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.timer = time.AfterFunc(s.tick, s.pass)
+	s.timer = time.AfterFunc(s.tick, s.onTick)
 	return s
 }
 
 // onTick counts a tick, and fires the timer after the last one.
-func (s *runningTimer) pass() {
+func (s *runningTimer) onTick() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.left == 0 {
@@ -333,9 +333,9 @@ func (p Pulse) say() uint64 {
 }
 
 // recordPulse keeps the newest status that the peer has sent.
-func (e *endpoint) hear(word uint64) {
-	if word > e.heard.Load() {
-		e.heard.Store(word)
+func (e *endpoint) recordPulse(word uint64) {
+	if word > e.lastPulse.Load() {
+		e.lastPulse.Store(word)
 	}
 }
 
@@ -358,7 +358,7 @@ func (r *Ring) Heard() map[string]uint64 {
 	defer r.mu.Unlock()
 	all := make(map[string]uint64)
 	for _, e := range r.endpoints {
-		if word := e.heard.Load(); word > all[e.peer] {
+		if word := e.lastPulse.Load(); word > all[e.peer] {
 			all[e.peer] = word
 		}
 	}

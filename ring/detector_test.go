@@ -44,7 +44,7 @@ func TestSuspicion(t *testing.T) {
 			case '.':
 				pulse += pulse % 2
 			}
-			switch s.look(pulse, tt.here, tt.there) {
+			switch s.onTick(pulse, tt.here, tt.there) {
 			case ask:
 				if asks < 0 {
 					asks = i
@@ -66,7 +66,7 @@ func TestFewQuestions(t *testing.T) {
 	var s failureDetector
 	pulse, questions := uint32(1), 0
 	for range 1000 * ticksPerSilence {
-		if s.look(pulse, 0, 0) == ask {
+		if s.onTick(pulse, 0, 0) == ask {
 			questions++
 			pulse += 2
 		}
@@ -136,14 +136,14 @@ func TestNobodyIsAccused(t *testing.T) {
 				}
 				felt.measureLoad(time.Duration(delay(tasks)*float64(time.Millisecond)), seen)
 				grace := int(felt.delay().Milliseconds()) / tick
-				if s.look(pulse, grace, 0) != giveUp {
+				if s.onTick(pulse, grace, 0) != giveUp {
 					if now > stops+ticksPerSilence+mostGrace+20 {
 						t.Fatalf("%s, seed %d: a peer that has stopped is never found", w.name, seed)
 					}
 					continue
 				}
 				if now < stops {
-					t.Fatalf("%s, seed %d: accused at tick %d, and it lives; owed for %d, grace %d", w.name, seed, now, s.owed, s.grace)
+					t.Fatalf("%s, seed %d: accused at tick %d, and it lives; owed for %d, grace %d", w.name, seed, now, s.overdue, s.grace)
 				}
 				longest = max(longest, now-stops)
 				break

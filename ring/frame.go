@@ -156,7 +156,7 @@ const (
 func (r *Ring) Fail(code uint8, text string) {
 	r.abort(&AbortError{Peer: r.peers[r.rank], Code: code, Text: text})
 	r.running.Wait()
-	r.forget()
+	r.closeGroups()
 }
 
 // fail breaks the ring because of an error that this peer observed itself.
@@ -180,7 +180,7 @@ func abortFrame(rank, about int, why *AbortError) (Header, []byte) {
 }
 
 // onAbort handles an Abort frame: it breaks the ring, which forwards the frame.
-func (e *endpoint) aborted(h Header) error {
+func (e *endpoint) onAbort(h Header) error {
 	r := e.ring
 	if int64(h.Root) >= int64(len(r.peers)) || h.Length > maxText {
 		r.fail(fmt.Errorf("lane %d: %s says that rank %d of %d broke the ring, in %d bytes",
@@ -211,7 +211,7 @@ func (r *Ring) rankOf(peer string) int {
 // every link and closes the link. It does not wait.
 func (r *Ring) shut(why error, last Header, body []byte) {
 	if r.finish(why, last, body) {
-		r.shutOthers(why, last)
+		r.shutRelated(why, last)
 		r.running.Done()
 	}
 }
@@ -240,7 +240,7 @@ func (e *endpoint) sendLast(last Header, body []byte) {
 	defer e.link.Close()
 	patience := startTimer(lastFrameTime, nil)
 	defer patience.stop()
-	if !e.takeTurn(patience.over) {
+	if !e.lockSend(patience.over) {
 		return
 	}
 	stuck := startTimer(lastFrameTime, func() { e.link.Close() })
@@ -250,14 +250,14 @@ func (e *endpoint) sendLast(last Header, body []byte) {
 
 // lockSend takes the send lock, and reports whether it succeeded before over was closed. A lock
 // that is free is always taken.
-func (e *endpoint) takeTurn(over <-chan struct{}) bool {
+func (e *endpoint) lockSend(over <-chan struct{}) bool {
 	select {
-	case e.turn <- struct{}{}:
+	case e.sendLock <- struct{}{}:
 		return true
 	case <-over:
 	}
 	select {
-	case e.turn <- struct{}{}:
+	case e.sendLock <- struct{}{}:
 		return true
 	default:
 		return false

@@ -26,7 +26,7 @@ func (r *Ring) Group(ctx context.Context, ranks []int, number int) (*Ring, error
 // uses the numbers below lanesPerRing; group g adds g·lanesPerRing to them.
 const (
 	shortLane     = firstChord + 15 // a ring of 2^16 has 15 chords
-	otherLane     = shortLane       // the extra lanes of a mesh; only a ring of two has a short lane, and it has none of these
+	otherLane     = shortLane       // the extra lanes of a mesh; no ring has both these and a short lane
 	boardLane     = shortLane + 1
 	lanesPerRing  = boardLane + 1
 	maxLaneNumber = 1 << 16
@@ -95,7 +95,7 @@ func (r *Ring) adopt(g *Ring) error {
 }
 
 // closeGroups closes all groups of r and waits for them, and removes r from its parent.
-func (r *Ring) forget() {
+func (r *Ring) closeGroups() {
 	r.mu.Lock()
 	all := slices.Collect(maps.Keys(r.groups))
 	r.mu.Unlock()
@@ -110,7 +110,7 @@ func (r *Ring) forget() {
 }
 
 // shutRelated ends the groups of r and, after a failure, its parent. Their peers get the same reason.
-func (r *Ring) shutOthers(why error, last Header) {
+func (r *Ring) shutRelated(why error, last Header) {
 	r.mu.Lock()
 	all := slices.Collect(maps.Keys(r.groups))
 	r.mu.Unlock()

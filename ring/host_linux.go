@@ -25,11 +25,11 @@ func Load() float64 {
 	defer syscall.Close(fd)
 	var b [128]byte
 	n, _ := syscall.Read(fd, b[:])
-	return float64(running(b[:max(n, 0)])) / float64(processors())
+	return float64(runnableTasks(b[:max(n, 0)])) / float64(processors())
 }
 
 // runnableTasks parses the fourth number of /proc/loadavg: 1 in "0.20 0.18 0.12 1/80 11206".
-func running(b []byte) int {
+func runnableTasks(b []byte) int {
 	fields := bytes.Fields(b)
 	if len(fields) < 4 {
 		return 0

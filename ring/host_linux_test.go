@@ -6,7 +6,7 @@ func TestRunning(t *testing.T) {
 	for text, want := range map[string]int{
 		"0.20 0.18 0.12 1/80 11206\n": 1, "38.86 29.66 25.37 102/154 6558\n": 102, "0.20 0.18 0.12": 0, "": 0, "a b c d e": 0,
 	} {
-		if got := running([]byte(text)); got != want {
+		if got := runnableTasks([]byte(text)); got != want {
 			t.Errorf("%q: %d, want %d", text, got, want)
 		}
 	}

@@ -68,20 +68,20 @@ type endpoint struct {
 	beats  bool // this peer sends heartbeats
 
 	// sendLock serializes senders. It is a channel so that a wait for it can end with the ring.
-	turn chan struct{}
-	left chan struct{} // closed when the peer has sent Bye
-	dead atomic.Bool   // reading has failed
+	sendLock chan struct{}
+	left     chan struct{} // closed when the peer has sent Bye
+	dead     atomic.Bool   // reading has failed
 
 	// progress is odd while a goroutine waits for the peer in Next or Read, and
 	// advances with every sign of life from the peer.
 	progress  atomic.Uint32
 	detector  failureDetector // belongs to ring.watch
-	heard     atomic.Uint64   // the peer's last status; see Pulse
+	lastPulse atomic.Uint64   // the peer's last status; see Pulse
 	peerDelay atomic.Int64    // the loadDelay that the peer has reported, in ns
 }
 
 func newEndpoint(r *Ring, peer string, lane int) *endpoint {
-	return &endpoint{ring: r, peer: peer, lane: lane, turn: make(chan struct{}, 1), left: make(chan struct{})}
+	return &endpoint{ring: r, peer: peer, lane: lane, sendLock: make(chan struct{}, 1), left: make(chan struct{})}
 }
 
 // open dials or accepts the link with f. Heartbeats begin at once: the peer may
@@ -102,7 +102,7 @@ func (e *endpoint) open(ctx context.Context, verb string, f func(context.Context
 	e.link = link
 	e.poll, _ = link.(Pollable)
 	if far, ok := link.(Distant); ok {
-		e.detector.far = int(2 * far.RTT() / r.tick())
+		e.detector.rttTicks = int(2 * far.RTT() / r.tick())
 	}
 	r.endpoints = append(r.endpoints, e)
 	if e.dialed {
@@ -112,10 +112,10 @@ func (e *endpoint) open(ctx context.Context, verb string, f func(context.Context
 
 func (e *endpoint) send(h Header, body []byte) error {
 	select {
-	case e.turn <- struct{}{}:
+	case e.sendLock <- struct{}{}:
 	default:
 		select {
-		case e.turn <- struct{}{}:
+		case e.sendLock <- struct{}{}:
 		case <-e.left:
 			return e.leftError()
 		case <-e.ring.done:
@@ -123,7 +123,7 @@ func (e *endpoint) send(h Header, body []byte) error {
 		}
 	}
 	err := e.link.Send(h, body)
-	<-e.turn
+	<-e.sendLock
 	if err != nil {
 		return e.sendFailed(err)
 	}
@@ -162,7 +162,7 @@ func (e *endpoint) handle(h Header) error {
 	case Alive:
 		e.onHeartbeat(h)
 	case Abort:
-		return e.aborted(h)
+		return e.onAbort(h)
 	case Bye: // the peer no longer reads what we send
 		if !e.hasLeft() { // a faulty peer may send it twice
 			close(e.left)
@@ -300,7 +300,7 @@ func (l *Lane) Await() error {
 // complete, and must not modify body until then.
 func (l *Lane) Begin(h Header, body []byte) bool {
 	select {
-	case l.next.turn <- struct{}{}:
+	case l.next.sendLock <- struct{}{}:
 	default:
 		return false
 	}
@@ -316,7 +316,7 @@ func (l *Lane) Push(wait bool) (done bool, err error) {
 	if !done && err == nil {
 		return false, nil
 	}
-	<-e.turn
+	<-e.sendLock
 	if err != nil {
 		return true, e.sendFailed(err)
 	}

@@ -63,7 +63,7 @@ type Ring struct {
 	frameBytes int
 	lanes      []*Lane
 	chords     []*Lane
-	others     []*Lane // the lanes that a mesh needs besides lanes and chords
+	meshLanes  []*Lane // the lanes that a mesh needs besides lanes and chords
 	transport  Transport
 	firstLane  int           // number of the first lane of the ring's links
 	parent     *Ring         // nil unless this ring is a group
@@ -154,7 +154,7 @@ func (r *Ring) open(ctx context.Context) error {
 		}
 	})
 	var links sync.WaitGroup
-	for _, l := range slices.Concat(r.lanes, r.chords, r.others) {
+	for _, l := range slices.Concat(r.lanes, r.chords, r.meshLanes) {
 		links.Go(func() { l.next.open(ctx, "dial", r.transport.Dial) })
 		links.Go(func() { l.prev.open(ctx, "accept", r.transport.Accept) })
 	}
@@ -204,7 +204,7 @@ func newRing(cfg Config) *Ring {
 		r.addChords()
 	}
 	if cfg.Mesh {
-		r.addOthers()
+		r.addMeshLanes()
 	}
 	if size == 2 && limits.Short {
 		e := newEndpoint(r, r.peers[1-r.rank], shortLane)
@@ -267,7 +267,7 @@ func (r *Ring) Err() error {
 func (r *Ring) Close() error {
 	r.shut(fmt.Errorf("%w: closed", ErrBroken), Header{Kind: Bye}, nil)
 	r.running.Wait()
-	r.forget()
+	r.closeGroups()
 	if b := r.TakeBoard(); b != nil {
 		return b.Close()
 	}
@@ -370,10 +370,10 @@ func (r *Ring) addChords() {
 // Config.Mesh prevents.
 func (r *Ring) Mesh() []*Lane {
 	size := len(r.peers)
-	if size == 1 || 1+len(r.chords)+len(r.others) < size-1 {
+	if size == 1 || 1+len(r.chords)+len(r.meshLanes) < size-1 {
 		return nil
 	}
-	all, chords, others := []*Lane{r.lanes[0]}, r.chords, r.others
+	all, chords, others := []*Lane{r.lanes[0]}, r.chords, r.meshLanes
 	for stride := 2; stride < size; stride++ {
 		from := &others
 		if stride&(stride-1) == 0 {
@@ -387,10 +387,10 @@ func (r *Ring) Mesh() []*Lane {
 
 // addMeshLanes adds the lanes that a mesh needs besides the chords. They can all have the
 // same number, because each leads to a different peer.
-func (r *Ring) addOthers() {
+func (r *Ring) addMeshLanes() {
 	for stride := 3; stride < len(r.peers); stride++ {
 		if stride&(stride-1) != 0 {
-			r.others = append(r.others, r.lane(stride, otherLane))
+			r.meshLanes = append(r.meshLanes, r.lane(stride, otherLane))
 		}
 	}
 }

@@ -54,13 +54,13 @@ func TestSpellOfStopped(t *testing.T) {
 // late that is.
 func TestTurnBeforeClock(t *testing.T) {
 	for range 100 {
-		e := &endpoint{turn: make(chan struct{}, 1)}
+		e := &endpoint{sendLock: make(chan struct{}, 1)}
 		over := make(chan struct{})
 		close(over)
-		if !e.takeTurn(over) {
+		if !e.lockSend(over) {
 			t.Fatal("nobody has the turn, and it was not taken")
 		}
-		if e.takeTurn(over) {
+		if e.lockSend(over) {
 			t.Fatal("the turn was taken twice")
 		}
 	}

@@ -18,17 +18,17 @@ const (
 	plus uint64 = iota
 	minus
 	times
-	over
+	divide
 	power
 	less
-	more
+	greater
 	atMost
 	atLeast
 )
 
 // binaryOp applies an operator to two tensors, or to a tensor and a scalar. same is Gorgonia's
 // retSame: a comparison yields ones and zeros of the operands' type, not bools.
-func (l loops[T]) pairs(operator uint64, same bool) compute {
+func (l loops[T]) binaryOp(operator uint64, same bool) compute {
 	var f func(dst, x, y []T)
 	switch operator {
 	case plus:
@@ -37,7 +37,7 @@ func (l loops[T]) pairs(operator uint64, same bool) compute {
 		f = plainSub[T]
 	case times:
 		f = l.mul
-	case over:
+	case divide:
 		f = plainDiv[T]
 	}
 	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
@@ -342,15 +342,15 @@ func (l loops[T]) broadcast(b broadcast) compute {
 		x, y := contiguous[T](in[0].(*tensor.Dense)), contiguous[T](in[1].(*tensor.Dense))
 		to := s.output()
 		dst := data[T](to)
-		for range b.again {
-			if b.together == 1 {
-				f(dst[:b.each], x[:b.each], y)
-				dst, x = dst[b.each:], x[b.each:]
+		for range b.outer {
+			if b.inner == 1 {
+				f(dst[:b.size], x[:b.size], y)
+				dst, x = dst[b.size:], x[b.size:]
 				continue
 			}
 			for _, v := range y {
-				fill(same[:min(b.together, len(same))], v)
-				for left := b.together; left > 0; {
+				fill(same[:min(b.inner, len(same))], v)
+				for left := b.inner; left > 0; {
 					n := min(left, len(same))
 					f(dst[:n], x[:n], same[:n])
 					dst, x, left = dst[n:], x[n:], left-n

@@ -84,7 +84,7 @@ func computeOf[T float](op gorgonia.Op, n *gorgonia.Node, l loops[T]) compute {
 		}
 	case "elemBinOp":
 		if kind := fields.Field(0).Elem(); kind.Type().Name() == "tBinOp" {
-			return l.pairs(kind.Field(0).Uint(), fields.FieldByName("retSame").Bool())
+			return l.binaryOp(kind.Field(0).Uint(), fields.FieldByName("retSame").Bool())
 		}
 	case "elemUnaryOp":
 		return unary
@@ -320,9 +320,9 @@ func rowIndices[T float](v gorgonia.Value, table []T, shape tensor.Shape, axis i
 // reads the op's training flag in every pass, since that may change.
 func (loops[T]) dropout(op reflect.Value) compute {
 	keep := 1 - op.FieldByName("probability").Float()
-	training := open(op.FieldByName("isTraining")).Addr().Interface().(*bool)
+	training := expose(op.FieldByName("isTraining")).Addr().Interface().(*bool)
 	random := op.FieldByName("rndGen")
-	next := open(random).Convert(reflect.TypeFor[func() float64]()).Interface().(func() float64)
+	next := expose(random).Convert(reflect.TypeFor[func() float64]()).Interface().(func() float64)
 	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 		x := elements[T](in[0])
 		if x == nil {

@@ -29,7 +29,7 @@ func Conv2d(im, filter *gorgonia.Node, kernel tensor.Shape, pad, stride, dilatio
 		return nil, fmt.Errorf("blas: convolution of images %v by filters %v: want 4 dimensions each", is, fs)
 	case fs[1] != is[1] || fs[2] != kernel[0] || fs[3] != kernel[1]:
 		return nil, fmt.Errorf("blas: convolution of images %v by filters %v with a kernel %v", is, fs, kernel)
-	case w.over(0, is[2]) < 1 || w.over(1, is[3]) < 1:
+	case w.outputSize(0, is[2]) < 1 || w.outputSize(1, is[3]) < 1:
 		return nil, fmt.Errorf("blas: convolution of images %v: a kernel of %v does not fit", is, kernel)
 	}
 	return gorgonia.ApplyOp(convOp{what: convForward, window: w, images: [4]int(is), filters: [4]int(fs)}, im, filter)
@@ -101,16 +101,16 @@ func (op convOp) UsePreallocDo(prealloc gorgonia.Value, inputs ...gorgonia.Value
 	case err != nil:
 		return nil, err
 	case to.Dtype() == tensor.Float32:
-		multiply(op, &loops32, to.Float32s(), contiguous[float32](in[0]), contiguous[float32](in[1]))
+		computeConv(op, &loops32, to.Float32s(), contiguous[float32](in[0]), contiguous[float32](in[1]))
 	default:
-		multiply(op, &loops64, to.Float64s(), contiguous[float64](in[0]), contiguous[float64](in[1]))
+		computeConv(op, &loops64, to.Float64s(), contiguous[float64](in[0]), contiguous[float64](in[1]))
 	}
 	return to, nil
 }
 
-// convolve computes a convolution or one of its gradients. The gradient of the filters is summed
+// computeConv computes a convolution or one of its gradients. The gradient of the filters is summed
 // image by image in order, so that the result does not depend on the number of threads.
-func multiply[T float](op convOp, c *loops[T], to, a, b []T) {
+func computeConv[T float](op convOp, c *loops[T], to, a, b []T) {
 	m := op.image()
 	places, filters := m.places(), op.filters[0]
 	depth := m.channels * op.window.kernel[0] * op.window.kernel[1]
@@ -134,7 +134,7 @@ func multiply[T float](op convOp, c *loops[T], to, a, b []T) {
 		}
 	}
 	if op.what != convFilters {
-		each(op.images[0], one)
+		parallelFor(op.images[0], one)
 		return
 	}
 	for i := range op.images[0] {

@@ -41,7 +41,7 @@ type Engine struct{ gorgonia.StandardEngine }
 // Transpose moves the elements of a into their new order. The shape and strides of a
 // already describe the transposed tensor.
 func (e Engine) Transpose(a tensor.Tensor, expStrides []int) error {
-	if d := plain(a); d != nil && permutes(d.Shape(), d.Strides(), d.DataSize()) {
+	if d := plain(a); d != nil && isPermutation(d.Shape(), d.Strides(), d.DataSize()) {
 		switch d.Dtype() {
 		case tensor.Float32:
 			permuteInPlace(d.Float32s(), d.Shape(), d.Strides(), &loops32)
@@ -65,7 +65,7 @@ func plain(a tensor.Tensor) *tensor.Dense {
 
 // isPermutation reports whether the strides reach each of n elements once, that is,
 // whether they are a permutation of those of a row-major tensor.
-func permutes(shape, strides []int, n int) bool {
+func isPermutation(shape, strides []int, n int) bool {
 	if len(shape) < 2 || len(shape) != len(strides) {
 		return false // a vector may have fewer strides than dimensions
 	}
@@ -218,12 +218,12 @@ func contiguous[T float](v *tensor.Dense) []T {
 // src[i*strides[0] + j*strides[1] + …].
 func permute[T float](dst, src []T, shape, strides []int, transpose2D func(dst, src []T, rows, cols, ld int)) {
 	var room [2][8]int
-	shape, strides = merged(shape, strides, room[0][:0], room[1][:0])
+	shape, strides = mergeDims(shape, strides, room[0][:0], room[1][:0])
 	walk(dst, src, shape, strides, transpose2D)
 }
 
 // mergeDims drops dimensions of size 1, and merges neighbours that are contiguous in memory.
-func merged(shape, strides, newShape, newStrides []int) ([]int, []int) {
+func mergeDims(shape, strides, newShape, newStrides []int) ([]int, []int) {
 	for i, n := range shape {
 		last := len(newShape) - 1
 		switch {

@@ -126,7 +126,7 @@ func TestPermutes(t *testing.T) {
 		{[]int{6}, []int{1}, 6, false},
 		{[]int{6, 1}, []int{1}, 6, false},
 	} {
-		if got := permutes(tt.shape, tt.strides, tt.n); got != tt.want {
+		if got := isPermutation(tt.shape, tt.strides, tt.n); got != tt.want {
 			t.Errorf("permutes(%v, %v, %d) = %v, want %v", tt.shape, tt.strides, tt.n, got, tt.want)
 		}
 	}

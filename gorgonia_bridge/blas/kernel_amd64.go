@@ -153,7 +153,7 @@ func rectifyAVX2(dst, x, bias []float32) {
 	default:
 		rectifyEach32(whole/32, dst, x, bias)
 	}
-	plainRectify(dst[whole:], x[whole:], rest(bias, whole))
+	plainRectify(dst[whole:], x[whole:], biasTail(bias, whole))
 }
 
 func rectifyDiffAVX2(dst, x, bias, dy []float32) {
@@ -165,11 +165,11 @@ func rectifyDiffAVX2(dst, x, bias, dy []float32) {
 	default:
 		rectifyDiffEach32(whole/32, dst, x, bias, dy)
 	}
-	plainRectifyDiff(dst[whole:], x[whole:], rest(bias, whole), dy[whole:])
+	plainRectifyDiff(dst[whole:], x[whole:], biasTail(bias, whole), dy[whole:])
 }
 
 // biasTail returns the biases for the elements from n on.
-func rest(bias []float32, n int) []float32 {
+func biasTail(bias []float32, n int) []float32 {
 	if len(bias) == 1 {
 		return bias
 	}

@@ -18,17 +18,17 @@ func (t *tape) convolution(n *gorgonia.Node) (op convOp, operands []int) {
 	var im, filter, grad *gorgonia.Node
 	switch typeName(n.Op()) {
 	case "transposeOp": // of the result
-		product := behind(behind(n, "transposeOp", 0, 3, 1, 2), "reshapeOp")
-		im, filter = patches(factor(product, 0, false, true)), behind(factor(product, 1, false, true), "reshapeOp")
+		product := inputOf(inputOf(n, "transposeOp", 0, 3, 1, 2), "reshapeOp")
+		im, filter = im2colInput(factor(product, 0, false, true)), inputOf(factor(product, 1, false, true), "reshapeOp")
 		op.what = convForward
 	case "col2imOp":
-		product := behind(behind(n, "col2imOp"), "reshapeOp")
-		grad, filter = rows(factor(product, 0, false, false)), behind(factor(product, 1, false, false), "reshapeOp")
+		product := inputOf(inputOf(n, "col2imOp"), "reshapeOp")
+		grad, filter = outputGradient(factor(product, 0, false, false)), inputOf(factor(product, 1, false, false), "reshapeOp")
 		im = n
 		op.what = convImages
 	case "reshapeOp": // of the filters' gradient
-		product := behind(n, "reshapeOp")
-		grad, im = rows(factor(product, 0, true, false)), patches(factor(product, 1, true, false))
+		product := inputOf(n, "reshapeOp")
+		grad, im = outputGradient(factor(product, 0, true, false)), im2colInput(factor(product, 1, true, false))
 		filter = n
 		op.what = convFilters
 	}
@@ -42,7 +42,7 @@ func (t *tape) convolution(n *gorgonia.Node) (op convOp, operands []int) {
 	}
 	op.window = window
 	for _, of := range map[string]gorgonia.Nodes{convForward: {im, filter}, convImages: {filter, grad}, convFilters: {im, grad}}[op.what] {
-		maker := t.makers[of]
+		maker := t.producers[of]
 		if maker == nil {
 			return op, nil
 		}
@@ -54,7 +54,7 @@ func (t *tape) convolution(n *gorgonia.Node) (op convOp, operands []int) {
 
 // inputOf returns the first operand of n if the op of n has this name and, for a transpose, this
 // order of axes; otherwise nil.
-func behind(n *gorgonia.Node, name string, order ...int) *gorgonia.Node {
+func inputOf(n *gorgonia.Node, name string, order ...int) *gorgonia.Node {
 	if n == nil || typeName(n.Op()) != name {
 		return nil
 	}
@@ -82,18 +82,18 @@ func factor(product *gorgonia.Node, i int, transA, transB bool) *gorgonia.Node {
 }
 
 // im2colInput returns the images if n is their im2col matrix.
-func patches(n *gorgonia.Node) *gorgonia.Node {
-	return behind(behind(n, "reshapeOp"), "im2colOp")
+func im2colInput(n *gorgonia.Node) *gorgonia.Node {
+	return inputOf(inputOf(n, "reshapeOp"), "im2colOp")
 }
 
 // outputGradient returns the gradient of a convolution's result if n is that gradient as a matrix,
 // with one row for each position of the window.
-func rows(n *gorgonia.Node) *gorgonia.Node {
-	return behind(behind(n, "reshapeOp"), "transposeOp", 0, 2, 3, 1)
+func outputGradient(n *gorgonia.Node) *gorgonia.Node {
+	return inputOf(inputOf(n, "reshapeOp"), "transposeOp", 0, 2, 3, 1)
 }
 
 func operandsOf(n *gorgonia.Node) gorgonia.Nodes {
-	return open(reflect.ValueOf(n).Elem().FieldByName("children")).Interface().(gorgonia.Nodes)
+	return expose(reflect.ValueOf(n).Elem().FieldByName("children")).Interface().(gorgonia.Nodes)
 }
 
 // windowOf returns the window of the im2col or col2im that is n or among its inputs.
@@ -146,8 +146,8 @@ func pooling(theirs gorgonia.Op) (poolOp, bool) {
 // each column or channel. Gorgonia first repeats the smaller one to the full size; we do not. The
 // larger one is viewed as outer × size × inner elements, and the smaller one has size elements.
 type broadcast struct {
-	operator              uint64
-	again, each, together int
+	operator           uint64
+	outer, size, inner int
 }
 
 // broadcast matches an instruction that is a broadcast. It returns the registers of the operands, the
@@ -167,7 +167,7 @@ func (t *tape) broadcast(in *instruction) (b broadcast, operands []int) {
 		for typeName(from.Op()) == "repeatOp" {
 			hidden, from = append(hidden, from), operandsOf(from)[0]
 		}
-		if hidden == nil || t.makers[from] == nil || t.makers[larger] == nil || !larger.Shape().Eq(in.node.Shape()) || !b.fits(from.Shape(), larger.Shape()) {
+		if hidden == nil || t.producers[from] == nil || t.producers[larger] == nil || !larger.Shape().Eq(in.node.Shape()) || !b.fits(from.Shape(), larger.Shape()) {
 			continue
 		}
 		for _, n := range hidden {
@@ -178,7 +178,7 @@ func (t *tape) broadcast(in *instruction) (b broadcast, operands []int) {
 		} else {
 			in.over = -1
 		}
-		return b, []int{t.makers[larger].write, t.makers[from].write}
+		return b, []int{t.producers[larger].write, t.producers[from].write}
 	}
 	return b, nil
 }
@@ -188,18 +188,18 @@ func (b *broadcast) fits(small, large tensor.Shape) bool {
 	if len(small) != len(large) {
 		return false
 	}
-	b.again, b.each, b.together = 1, 1, 1
+	b.outer, b.size, b.inner = 1, 1, 1
 	for i, n := range large {
 		switch {
-		case small[i] == n && n > 1 && b.together == 1:
-			b.each *= n
+		case small[i] == n && n > 1 && b.inner == 1:
+			b.size *= n
 		case small[i] != 1:
 			return false
-		case b.each == 1:
-			b.again *= n
+		case b.size == 1:
+			b.outer *= n
 		default:
-			b.together *= n
+			b.inner *= n
 		}
 	}
-	return b.each > 1
+	return b.size > 1
 }

@@ -24,7 +24,7 @@ func MaxPool2D(x *gorgonia.Node, kernel tensor.Shape, pad, stride []int) (*gorgo
 	switch {
 	case s.Dims() != 4:
 		return nil, fmt.Errorf("blas: pooling of %v: want 4 dimensions", s)
-	case w.over(0, s[2]) < 1 || w.over(1, s[3]) < 1:
+	case w.outputSize(0, s[2]) < 1 || w.outputSize(1, s[3]) < 1:
 		return nil, fmt.Errorf("blas: pooling of %v: a kernel of %v does not fit", s, kernel)
 	case w.pad[0] >= w.kernel[0] || w.pad[1] >= w.kernel[1]:
 		return nil, fmt.Errorf("blas: pooling of %v: with a padding of %v a kernel of %v would find nothing", s, pad, kernel)
@@ -106,13 +106,13 @@ func pool[T float](op poolOp, to []T, in [3]*tensor.Dense) {
 	pixels, places := m.h*m.w, m.places()
 	x := contiguous[T](in[0])
 	if !op.diff {
-		each(op.images[0]*m.channels, func(i int) {
-			largest(w, m, to[i*places:][:places], x[i*pixels:][:pixels])
+		parallelFor(op.images[0]*m.channels, func(i int) {
+			maxPool(w, m, to[i*places:][:places], x[i*pixels:][:pixels])
 		})
 		return
 	}
 	y, dy := contiguous[T](in[1]), contiguous[T](in[2])
-	each(op.images[0]*m.channels, func(i int) {
+	parallelFor(op.images[0]*m.channels, func(i int) {
 		dx := to[i*pixels:][:pixels]
 		clear(dx)
 		poolGradient(w, m, dx, x[i*pixels:][:pixels], y[i*places:][:places], dy[i*places:][:places])
@@ -126,16 +126,16 @@ func (w window) cells(axis, place, n int) (lo, hi int) {
 }
 
 // is2x2 reports whether the window is the usual 2×2 one, which covers each pixel once.
-func (w window) halves() bool {
+func (w window) is2x2() bool {
 	return w.kernel == [2]int{2, 2} && w.stride == [2]int{2, 2} && w.pad == [2]int{}
 }
 
 // maxPool writes the largest pixel at each place of a channel.
-func largest[T float](w window, m image, y, x []T) {
+func maxPool[T float](w window, m image, y, x []T) {
 	for py := range m.oh {
 		top, bottom := w.cells(0, py, m.h)
 		row := y[py*m.ow:][:m.ow]
-		if w.halves() {
+		if w.is2x2() {
 			a, b := x[top*m.w:][:2*m.ow], x[(top+1)*m.w:][:2*m.ow]
 			for px := range row {
 				row[px] = max(max(a[2*px], a[2*px+1]), max(b[2*px], b[2*px+1]))
@@ -159,9 +159,9 @@ func largest[T float](w window, m image, y, x []T) {
 func poolGradient[T float](w window, m image, dx, x, y, dy []T) {
 	for py := range m.oh {
 		top, bottom := w.cells(0, py, m.h)
-		if w.halves() {
+		if w.is2x2() {
 			at, n := top*m.w, 2*m.ow
-			halvesGradient(dx[at:][:n], dx[at+m.w:][:n], x[at:][:n], x[at+m.w:][:n], y[py*m.ow:][:m.ow], dy[py*m.ow:][:m.ow])
+			poolGradient2x2(dx[at:][:n], dx[at+m.w:][:n], x[at:][:n], x[at+m.w:][:n], y[py*m.ow:][:m.ow], dy[py*m.ow:][:m.ow])
 			continue
 		}
 		for px := range m.ow {
@@ -174,7 +174,7 @@ func poolGradient[T float](w window, m image, dx, x, y, dy []T) {
 }
 
 // poolGradient2x2 is poolGradient for two rows of pixels and a 2×2 window.
-func halvesGradient[T float](da, db, a, b, y, dy []T) {
+func poolGradient2x2[T float](da, db, a, b, y, dy []T) {
 	for i, v := range y {
 		switch {
 		case a[2*i] == v:

@@ -118,9 +118,9 @@ type product struct {
 // A packed block of A, blockM×blockK, stays in the L2 cache; one of B, blockK×blockN, in
 // L2 or L3. blockK determines the order of summation, so it is the same for all kernels.
 const (
-	depth  = 256
-	across = 1024
-	down   = 168 // a multiple of every kernel's rows
+	blockK = 256
+	blockN = 1024
+	blockM = 168 // a multiple of every kernel's rows
 )
 
 // orient transposes the product into Cᵀ = Bᵀ·Aᵀ if that is cheaper: tiles have a fixed width, so
@@ -167,14 +167,14 @@ func (p *product) compute(w *workspace) {
 	if p.beta != 0 {
 		p.scaleC()
 	}
-	deep := even(p.k, depth)
-	for j := 0; j < p.n; j += across {
-		n := min(across, p.n-j)
+	deep := evenBlock(p.k, blockK)
+	for j := 0; j < p.n; j += blockN {
+		n := min(blockN, p.n-j)
 		for l := 0; l < p.k; l += deep {
 			k := min(deep, p.k-l)
 			b := p.panel(w, l, j, k, n)
-			for i := 0; i < p.m; i += down {
-				m := min(down, p.m-i)
+			for i := 0; i < p.m; i += blockM {
+				m := min(blockM, p.m-i)
 				p.kern.left.pack(w.a[:], p.a.from(i, l).transposed(), k, m, p.kern.height(m), p.scaleA)
 				p.block(w, b, i, j, m, n, k, l > 0 || p.beta != 0)
 			}
@@ -184,7 +184,7 @@ func (p *product) compute(w *workspace) {
 
 // evenBlock returns the block size that splits n most evenly into blocks of at most most. It is a
 // multiple of eight, the unit of packing.
-func even(n, most int) int {
+func evenBlock(n, most int) int {
 	blocks := (n + most - 1) / most
 	return (n + 8*blocks - 1) / (8 * blocks) * 8
 }
@@ -319,8 +319,8 @@ func (p *packer) pack(dst []float32, src matrix, k, n, step int, scale float32) 
 
 // A workspace is the memory that one thread computes in.
 type workspace struct {
-	a    [down * depth]float32
-	b    [across * depth]float32
+	a    [blockM * blockK]float32
+	b    [blockN * blockK]float32
 	tile [14 * 32]float32 // the largest tile
 }
 

@@ -217,7 +217,7 @@ func TestOrient(t *testing.T) {
 func TestLongRow(t *testing.T) {
 	r := rand.New(rand.NewPCG(16, 17))
 	for range 10 {
-		x := draw(r, 1, 3, 2*down*depth+r.IntN(40))
+		x := draw(r, 1, 3, 2*blockM*blockK+r.IntN(40))
 		if x.tB == blas.NoTrans {
 			continue
 		}

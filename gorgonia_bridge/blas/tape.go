@@ -39,8 +39,8 @@ func Refit(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense) (err e
 	}
 	at := machine.FieldByName("p")
 	old := at.Elem()
-	instructions := open(old.FieldByName("instructions"))
-	t := &tape{graph: open(old.FieldByName("g")).Interface().(*gorgonia.ExprGraph), reuse: new(reuseCheck), inner: make(map[*gorgonia.Node]bool)}
+	instructions := expose(old.FieldByName("instructions"))
+	t := &tape{graph: expose(old.FieldByName("g")).Interface().(*gorgonia.ExprGraph), reuse: new(reuseCheck), inner: make(map[*gorgonia.Node]bool)}
 	t.batches = !machine.FieldByName("ExternMetadata").FieldByName("b").IsNil()
 	t.read(instructions)
 	t.replace()
@@ -48,15 +48,15 @@ func Refit(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense) (err e
 	t.assignOutputs(home)
 
 	program := reflect.New(old.Type())
-	program.Elem().Set(open(at).Elem())
-	open(program.Elem().FieldByName("instructions")).Set(t.write(instructions.Type()))
-	open(at).Set(program)
-	open(machine.FieldByName("cpumem")).Set(reflect.ValueOf(make([]gorgonia.Value, t.registers)))
+	program.Elem().Set(expose(at).Elem())
+	expose(program.Elem().FieldByName("instructions")).Set(t.write(instructions.Type()))
+	expose(at).Set(program)
+	expose(machine.FieldByName("cpumem")).Set(reflect.ValueOf(make([]gorgonia.Value, t.registers)))
 	return nil
 }
 
 // expose makes an unexported field readable and settable.
-func open(f reflect.Value) reflect.Value {
+func expose(f reflect.Value) reflect.Value {
 	return reflect.NewAt(f.Type(), unsafe.Pointer(f.UnsafeAddr())).Elem()
 }
 
@@ -64,7 +64,7 @@ func open(f reflect.Value) reflect.Value {
 type tape struct {
 	program   []instruction
 	registers int
-	makers    map[*gorgonia.Node]*instruction // the instruction that computes or loads each node
+	producers map[*gorgonia.Node]*instruction // the instruction that computes or loads each node
 	graph     *gorgonia.ExprGraph
 	inner     map[*gorgonia.Node]bool // nodes that are not computed, because one op of ours replaces several
 	batches   bool                    // whether the BLAS defers its work until it is flushed
@@ -189,22 +189,22 @@ func typeName(op gorgonia.Op) string {
 // each result a register of its own; in Gorgonia's program a result that overwrites an operand has
 // the register of that operand.
 type instruction struct {
-	is      reflect.Value // Gorgonia's instruction
-	kind    string        // the name of its type
-	reads   []int
-	write   int
-	over    int            // the index of the operand that it overwrites, or -1
-	node    *gorgonia.Node // of an op
-	op      gorgonia.Op
-	of      *instruction // for an alloc: the instruction that gets the tensor
-	fast    *fastOp      // replaces op
-	removed bool
+	original reflect.Value // Gorgonia's instruction
+	kind     string        // the name of its type
+	reads    []int
+	write    int
+	over     int            // the index of the operand that it overwrites, or -1
+	node     *gorgonia.Node // of an op
+	op       gorgonia.Op
+	of       *instruction // for an alloc: the instruction that gets the tensor
+	fast     *fastOp      // replaces op
+	removed  bool
 }
 
 // read parses a program, and renumbers its registers.
 func (t *tape) read(fragment reflect.Value) {
 	t.program = make([]instruction, fragment.Len())
-	t.makers = make(map[*gorgonia.Node]*instruction)
+	t.producers = make(map[*gorgonia.Node]*instruction)
 	for i := range t.program {
 		t.program[i] = parse(fragment.Index(i))
 		for _, r := range append(t.program[i].reads, t.program[i].write) {
@@ -243,21 +243,21 @@ func (t *tape) read(fragment reflect.Value) {
 
 // findNode finds the node that an instruction computes or loads.
 func (t *tape) findNode(in *instruction) {
-	fields := reflect.Indirect(in.is.Elem())
+	fields := reflect.Indirect(in.original.Elem())
 	switch in.kind {
 	case "execOp":
-		in.op = open(fields.FieldByName("op")).Interface().(gorgonia.Op)
+		in.op = expose(fields.FieldByName("op")).Interface().(gorgonia.Op)
 		in.node = t.graph.Node(fields.FieldByName("id").Int()).(*gorgonia.Node)
-		t.makers[in.node] = in
+		t.producers[in.node] = in
 	case "loadArg":
-		t.makers[t.graph.Node(fields.FieldByName("index").Int()).(*gorgonia.Node)] = in
+		t.producers[t.graph.Node(fields.FieldByName("index").Int()).(*gorgonia.Node)] = in
 	}
 }
 
 // parse extracts the kind and the registers of one of Gorgonia's instructions.
 func parse(is reflect.Value) instruction {
 	fields := reflect.Indirect(is.Elem())
-	in := instruction{is: is, kind: fields.Type().Name(), write: -1, over: -1}
+	in := instruction{original: is, kind: fields.Type().Name(), write: -1, over: -1}
 	for k := range fields.NumField() {
 		switch f := fields.Field(k); {
 		case fields.Type().Field(k).Name == "writeTo":
@@ -294,33 +294,33 @@ func (t *tape) write(fragment reflect.Type) reflect.Value {
 // written returns a copy of Gorgonia's instruction with our registers, and with the fastOp if it
 // has one.
 func (in instruction) written() reflect.Value {
-	old := reflect.Indirect(in.is.Elem())
+	old := reflect.Indirect(in.original.Elem())
 	own := reflect.New(old.Type())
 	own.Elem().Set(old)
 	fields, reads := own.Elem(), in.reads
 	for k := range fields.NumField() {
-		switch f := open(fields.Field(k)); {
+		switch f := expose(fields.Field(k)); {
 		case fields.Type().Field(k).Name == "writeTo":
-			open(f.FieldByName("id")).SetInt(int64(in.write))
+			expose(f.FieldByName("id")).SetInt(int64(in.write))
 		case f.Type().Name() == "register" && len(reads) > 0:
-			open(f.FieldByName("id")).SetInt(int64(reads[0]))
+			expose(f.FieldByName("id")).SetInt(int64(reads[0]))
 			reads = reads[1:]
 		case f.Kind() == reflect.Slice && f.Type().Elem().Name() == "register":
 			f.Set(reflect.MakeSlice(f.Type(), len(reads), len(reads)))
 			for j, r := range reads {
-				open(f.Index(j).FieldByName("id")).SetInt(int64(r))
+				expose(f.Index(j).FieldByName("id")).SetInt(int64(r))
 			}
 			reads = nil
 		}
 	}
 	if in.op != nil {
-		open(fields.FieldByName("useUnsafe")).SetBool(false) // the operand may be needed
+		expose(fields.FieldByName("useUnsafe")).SetBool(false) // the operand may be needed
 	}
 	if in.fast != nil {
-		open(fields.FieldByName("op")).Set(reflect.ValueOf(in.fast))
-		open(fields.FieldByName("preAllocated")).SetBool(false)
+		expose(fields.FieldByName("op")).Set(reflect.ValueOf(in.fast))
+		expose(fields.FieldByName("preAllocated")).SetBool(false)
 	}
-	if in.is.Elem().Kind() != reflect.Pointer {
+	if in.original.Elem().Kind() != reflect.Pointer {
 		return fields
 	}
 	return own

@@ -232,10 +232,10 @@ func TestRefit(t *testing.T) {
 // ops returns how many ops of each type a machine's program has, fastOps by the op that they replace.
 func (r *trial) ops() map[string]int {
 	all := make(map[string]int)
-	program := open(reflect.ValueOf(r.vm).Elem().FieldByName("p").Elem().FieldByName("instructions"))
+	program := expose(reflect.ValueOf(r.vm).Elem().FieldByName("p").Elem().FieldByName("instructions"))
 	for i := range program.Len() {
 		if in := reflect.Indirect(program.Index(i).Elem()); in.Type().Name() == "execOp" {
-			op := open(in.FieldByName("op")).Interface().(gorgonia.Op)
+			op := expose(in.FieldByName("op")).Interface().(gorgonia.Op)
 			if s, ok := op.(*fastOp); ok {
 				op = s.Op
 			}

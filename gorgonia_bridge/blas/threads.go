@@ -124,7 +124,7 @@ func (t *team) release(n int) {
 }
 
 // parallelFor calls f for 0 to n-1, on up to GOMAXPROCS threads.
-func each(n int, f func(i int)) {
+func parallelFor(n int, f func(i int)) {
 	threads := min(n, runtime.GOMAXPROCS(0))
 	if threads == 1 {
 		for i := range n {

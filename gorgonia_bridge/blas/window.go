@@ -36,7 +36,7 @@ func newWindow(kernel tensor.Shape, pad, stride, dilation []int) (window, error)
 
 // outputSize returns the number of places along axis 0 or 1 of n pixels, or 0 if the window
 // does not fit.
-func (w window) over(axis, n int) int {
+func (w window) outputSize(axis, n int) int {
 	free := n + 2*w.pad[axis] - w.dilation[axis]*(w.kernel[axis]-1) - 1
 	if free < 0 {
 		return 0
@@ -65,7 +65,7 @@ type image struct {
 }
 
 func (w window) image(s tensor.Shape) image {
-	return image{s[1], s[2], s[3], w.over(0, s[2]), w.over(1, s[3])}
+	return image{s[1], s[2], s[3], w.outputSize(0, s[2]), w.outputSize(1, s[3])}
 }
 
 func (m image) pixels() int { return m.channels * m.h * m.w }
@@ -101,7 +101,7 @@ func (w window) rows(m image, f func(pixel, k, place, n int), zero func(k, place
 // each place.
 func im2col[T float](w window, m image, cols, pixels []T) {
 	places, step := m.places(), w.stride[1]
-	if w.keeps(m) {
+	if w.sameSize(m) {
 		w.shifts(m, func(k, channel, shift, lo, hi, left, right int) {
 			to := cols[k*places:][:places]
 			clear(to[:lo])
@@ -123,7 +123,7 @@ func im2col[T float](w window, m image, cols, pixels []T) {
 // may overwrite the elements of cols that came from the padding.
 func col2im[T float](w window, m image, pixels, cols []T, add func(dst, x, y []T)) {
 	places, step := m.places(), w.stride[1]
-	if w.keeps(m) {
+	if w.sameSize(m) {
 		w.shifts(m, func(k, channel, shift, lo, hi, left, right int) {
 			from := cols[k*places:][:places]
 			clearEdges(from, m.ow, left, right)
@@ -142,7 +142,7 @@ func col2im[T float](w window, m image, pixels, cols []T, add func(dst, x, y []T
 
 // sameSize reports whether the result has the size of the image. A row of im2col is then a shifted
 // copy of a channel, except at the edges.
-func (w window) keeps(m image) bool {
+func (w window) sameSize(m image) bool {
 	return w.stride == [2]int{1, 1} && m.oh == m.h && m.ow == m.w
 }
 

@@ -70,7 +70,7 @@ func (t *Transport) newLink(c *conn, ch channel, e ring.Edge) *link {
 	}
 	l.shut = func() {
 		t.closeLater(func() {
-			l.finish()
+			l.sendFin()
 			t.shut(c, e)
 			l.wg.Wait()
 		})
@@ -122,7 +122,7 @@ func (l *link) write(msg []byte) error {
 // Next implements ring.Link.
 func (l *link) Next() (ring.Header, error) {
 	for l.rest > 0 { // skip the rest of the previous body
-		if err := l.more(); err != nil {
+		if err := l.nextPart(); err != nil {
 			return ring.Header{}, err
 		}
 	}
@@ -154,7 +154,7 @@ func (l *link) take() ([]byte, error) {
 }
 
 // nextPart waits for the next message of the current body.
-func (l *link) more() error {
+func (l *link) nextPart() error {
 	msg, err := l.take()
 	if err == nil && len(msg) != min(l.rest, frameBytes) {
 		err = l.wrap(fmt.Errorf("%w: %d bytes of a body that lacks %d", ring.ErrFrame, len(msg), l.rest))
@@ -176,7 +176,7 @@ func (l *link) Read(p []byte) (int, error) {
 		return 0, io.EOF
 	}
 	if len(l.body) == 0 {
-		if err := l.more(); err != nil {
+		if err := l.nextPart(); err != nil {
 			return 0, err
 		}
 	}
@@ -198,7 +198,7 @@ func (l *link) Close() error {
 
 // sendFin sends fin and waits until all messages are acknowledged, the other side
 // has gone, or l.linger has elapsed.
-func (l *link) finish() {
+func (l *link) sendFin() {
 	arrived := make(chan struct{}, 1)
 	l.conn.data.SetBufferedAmountLowThreshold(0)
 	l.conn.data.OnBufferedAmountLow(func() {

@@ -35,14 +35,14 @@ import (
 
 // A Transport opens links over data channels. It implements ring.Transport.
 type Transport struct {
-	cfg     Config
-	inbox   *signalInbox
-	notes   chan note          // messages for sendNotes, from callers that must not block
-	cancel  context.CancelFunc // ends the loops
-	loops   sync.WaitGroup     // receive, sendNotes and watchServer
-	calls   sync.WaitGroup     // Dial and Accept
-	linger  time.Duration
-	clients []*turnClient // one for each URL in cfg.Servers
+	cfg    Config
+	inbox  *signalInbox
+	notes  chan note          // messages for sendNotes, from callers that must not block
+	cancel context.CancelFunc // ends the loops
+	loops  sync.WaitGroup     // receive, sendNotes and watchServer
+	calls  sync.WaitGroup     // Dial and Accept
+	linger time.Duration
+	probes []*serverProbe // one for each URL in cfg.Servers
 
 	mu      sync.Mutex
 	open    lifetime                   // ends with Close, or when the Signaler fails
@@ -141,9 +141,9 @@ func New(cfg Config) (*Transport, error) {
 	t.loops.Go(func() { t.sendNotes(ctx) })
 	for _, s := range cfg.Servers {
 		for _, url := range s.URLs { // each URL is probed separately
-			h := &turnClient{Server: s, recheck: make(chan struct{}, 1)}
+			h := &serverProbe{Server: s, recheck: make(chan struct{}, 1)}
 			h.URLs = []string{url}
-			t.clients = append(t.clients, h)
+			t.probes = append(t.probes, h)
 			t.loops.Go(func() { t.watchServer(ctx, h) })
 		}
 	}

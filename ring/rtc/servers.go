@@ -22,7 +22,7 @@ import (
 // would delay each of them.
 
 // A serverProbe is one URL of Config.Servers, with the result of its last probe.
-type turnClient struct {
+type serverProbe struct {
 	Server
 	recheck chan struct{} // requests another probe; capacity 1
 
@@ -40,10 +40,10 @@ const (
 )
 
 // watchServer probes a server at once, on request, and with backoff while it fails.
-func (t *Transport) watchServer(ctx context.Context, h *turnClient) {
+func (t *Transport) watchServer(ctx context.Context, h *serverProbe) {
 	for pause := firstRetry; ; {
 		begun := time.Now()
-		err := h.ask(ctx, t.cfg.Logger)
+		err := h.probe(ctx, t.cfg.Logger)
 		if ctx.Err() != nil {
 			return
 		}
@@ -73,7 +73,7 @@ func (t *Transport) watchServer(ctx context.Context, h *turnClient) {
 }
 
 // probe makes the request that a connection would make: a STUN binding or a TURN allocation.
-func (h *turnClient) ask(ctx context.Context, log *zap.Logger) error {
+func (h *serverProbe) probe(ctx context.Context, log *zap.Logger) error {
 	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()
 	u, err := stun.ParseURI(h.URLs[0])
@@ -130,7 +130,7 @@ func bind(conn net.Conn) error {
 }
 
 // allocate gets an address from a TURN server, and gives it back.
-func (h *turnClient) allocate(ctx context.Context, conn net.Conn, log *zap.Logger) error {
+func (h *serverProbe) allocate(ctx context.Context, conn net.Conn, log *zap.Logger) error {
 	var packets net.PacketConn = connected{conn}
 	if _, ok := conn.(*net.UDPConn); !ok {
 		packets = turn.NewSTUNConn(conn)
@@ -173,7 +173,7 @@ func (c connected) WriteTo(b []byte, _ net.Addr) (int, error) { return c.Write(b
 // servers returns the servers for a new connection, and how long to wait for their answers.
 func (t *Transport) servers() (all []Server, gather time.Duration) {
 	gather = t.cfg.Gather
-	for _, h := range t.clients {
+	for _, h := range t.probes {
 		h.mu.Lock()
 		if h.err == nil {
 			all = append(all, h.Server)
@@ -193,7 +193,7 @@ func (t *Transport) servers() (all []Server, gather time.Duration) {
 
 // recheckServers has all servers probed again, after a connection timed out waiting for them.
 func (t *Transport) recheckServers() {
-	for _, h := range t.clients {
+	for _, h := range t.probes {
 		select {
 		case h.recheck <- struct{}{}:
 		default:

@@ -142,7 +142,7 @@ func TestUselessServers(t *testing.T) {
 	wrong := good
 	wrong.Credential = "guessed"
 	for _, s := range []Server{good, {URLs: []string{"stun" + strings.TrimPrefix(strings.TrimSuffix(good.URLs[0], "?transport=udp"), "turn")}}} {
-		if err := (&turnClient{Server: s}).ask(t.Context(), zap.NewNop()); err != nil {
+		if err := (&serverProbe{Server: s}).probe(t.Context(), zap.NewNop()); err != nil {
 			t.Errorf("%v %v", s.URLs, err)
 		}
 	}

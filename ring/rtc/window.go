@@ -17,12 +17,12 @@ import (
 type window struct {
 	buffer buffer
 
-	mu        sync.Mutex // guards the fields below
-	cond      sync.Cond
-	rttWindow rttWindow
-	sent      uint64 // total bytes granted by take
-	credit    int
-	err       error // the link has ended
+	mu         sync.Mutex // guards the fields below
+	cond       sync.Cond
+	congestion congestionWindow
+	sent       uint64 // total bytes granted by take
+	credit     int
+	err        error // the link has ended
 }
 
 const (
@@ -38,9 +38,9 @@ type buffer interface {
 }
 
 func newWindow(rtt time.Duration, b buffer) *window {
-	w := &window{rttWindow: newRTTWindow(rtt), buffer: b, credit: creditBytes}
+	w := &window{congestion: newCongestionWindow(rtt), buffer: b, credit: creditBytes}
 	w.cond.L = &w.mu
-	w.watch()
+	w.setThreshold()
 	return w
 }
 
@@ -54,7 +54,7 @@ func (w *window) take(n int) error {
 	if w.err != nil {
 		return w.err
 	}
-	w.rttWindow.sent(time.Now(), n)
+	w.congestion.sent(time.Now(), n)
 	w.credit -= n
 	w.sent += uint64(n)
 	return nil
@@ -64,13 +64,13 @@ func (w *window) take(n int) error {
 // setThreshold if too much is in flight, by a timer if pacing delays the message, or by give.
 func (w *window) fits(n int) bool {
 	now, inFlight := time.Now(), w.buffer.BufferedAmount()
-	early := w.rttWindow.due(now)
-	full := int(inFlight)+n > w.rttWindow.limit
-	was := w.rttWindow.limit
-	w.rttWindow.observe(now, w.sent-min(inFlight, w.sent), full || early > 0)
-	if w.rttWindow.limit != was {
-		w.watch()
-		full = int(w.buffer.BufferedAmount())+n > w.rttWindow.limit
+	early := w.congestion.due(now)
+	full := int(inFlight)+n > w.congestion.limit
+	was := w.congestion.limit
+	w.congestion.observe(now, w.sent-min(inFlight, w.sent), full || early > 0)
+	if w.congestion.limit != was {
+		w.setThreshold()
+		full = int(w.buffer.BufferedAmount())+n > w.congestion.limit
 	}
 	if w.credit < n || full {
 		return false
@@ -82,8 +82,8 @@ func (w *window) fits(n int) bool {
 }
 
 // setThreshold arranges for wake to be called as soon as a message of any size fits the limit.
-func (w *window) watch() {
-	w.buffer.SetBufferedAmountLowThreshold(uint64(w.rttWindow.limit - messageBytes - sealBytes))
+func (w *window) setThreshold() {
+	w.buffer.SetBufferedAmountLowThreshold(uint64(w.congestion.limit - messageBytes - sealBytes))
 }
 
 // wake wakes take.
@@ -132,7 +132,7 @@ func (w *window) ended() error {
 // product (the extra half queues, and probes for more bandwidth), the bytes that arrive in hostTime
 // (peers are busy), and one message (the window fills in whole messages). Messages are paced slightly
 // above the measured rate, so that a late acknowledgement does not cause a burst.
-type rttWindow struct {
+type congestionWindow struct {
 	rtt   time.Duration // without queueing; less than farRTT: near
 	limit int
 	rate  float64   // pacing, in bytes a second; 0: none
@@ -149,31 +149,31 @@ const (
 	farLimit   = 4 << 20
 	farRTT     = 5 * time.Millisecond
 
-	spare    = 1.5 // factor on the bandwidth-delay product
-	hostTime = 30 * time.Millisecond
-	pace     = 0.8                   // share of the limit that is sent per round trip
-	behind   = 20 * time.Millisecond // how far a late sender may catch up
-	longSpan = 160 * time.Millisecond
-	times    = 8
+	headroom    = 1.5 // factor on the bandwidth-delay product
+	hostTime    = 30 * time.Millisecond
+	pace        = 0.8                   // share of the limit that is sent per round trip
+	maxCatchUp  = 20 * time.Millisecond // how far a late sender may catch up
+	longSpan    = 160 * time.Millisecond
+	rateSamples = 8
 )
 
-func newRTTWindow(rtt time.Duration) rttWindow {
+func newCongestionWindow(rtt time.Duration) congestionWindow {
 	if rtt < farRTT {
-		return rttWindow{rtt: rtt, limit: nearLimit}
+		return congestionWindow{rtt: rtt, limit: nearLimit}
 	}
-	f := rttWindow{rtt: rtt}
+	f := congestionWindow{rtt: rtt}
 	f.set(firstLimit)
 	return f
 }
 
-func (f *rttWindow) set(limit int) {
+func (f *congestionWindow) set(limit int) {
 	limit = max(firstLimit, limit)
 	f.limit, f.rate = min(limit, farLimit), pace*float64(limit)/f.rtt.Seconds()
 }
 
 // observe updates the limit, given the total bytes acknowledged and whether the sender is held up
 // by this window. A measurement starts only if it is: the rate of an idle link means nothing.
-func (f *rttWindow) observe(now time.Time, acked uint64, waits bool) {
+func (f *congestionWindow) observe(now time.Time, acked uint64, waits bool) {
 	if f.rtt < farRTT {
 		return
 	}
@@ -183,8 +183,8 @@ func (f *rttWindow) observe(now time.Time, acked uint64, waits bool) {
 		return
 	case took < 4*f.span(): // a longer interval included a pause
 		f.rates = append(f.rates, float64(acked-f.acked)/took.Seconds())
-		f.rates = f.rates[max(0, len(f.rates)-times):]
-		f.set(messageBytes + int(slices.Max(f.rates)*(spare*f.rtt.Seconds()+hostTime.Seconds())))
+		f.rates = f.rates[max(0, len(f.rates)-rateSamples):]
+		f.set(messageBytes + int(slices.Max(f.rates)*(headroom*f.rtt.Seconds()+hostTime.Seconds())))
 	}
 	f.began, f.acked = time.Time{}, acked
 	if waits {
@@ -194,17 +194,17 @@ func (f *rttWindow) observe(now time.Time, acked uint64, waits bool) {
 
 // span is the time over which a rate is measured: a busy peer acknowledges late, and then all at
 // once.
-func (f *rttWindow) span() time.Duration { return max(f.rtt, min(2*f.rtt, longSpan)) }
+func (f *congestionWindow) span() time.Duration { return max(f.rtt, min(2*f.rtt, longSpan)) }
 
 // due returns how long pacing delays the next message.
-func (f *rttWindow) due(now time.Time) time.Duration { return f.next.Sub(now) }
+func (f *congestionWindow) due(now time.Time) time.Duration { return f.next.Sub(now) }
 
 // sent advances the pacing clock by a message of n bytes.
-func (f *rttWindow) sent(now time.Time, n int) {
+func (f *congestionWindow) sent(now time.Time, n int) {
 	if f.rate == 0 {
 		return
 	}
-	if late := now.Add(-behind); f.next.Before(late) {
+	if late := now.Add(-maxCatchUp); f.next.Before(late) {
 		f.next = late
 	}
 	f.next = f.next.Add(time.Duration(float64(n) / f.rate * float64(time.Second)))

@@ -55,7 +55,7 @@ func TestFlight(t *testing.T) {
 				rtt := rtt * time.Millisecond
 				p := &line{rate: mbit * 1e6 / 8, rtt: rtt, now: time.Unix(0, 0)}
 				p.room = rtt*3/4 + hostTime + time.Duration(firstLimit/p.rate*float64(time.Second))
-				f := newRTTWindow(rtt)
+				f := newCongestionWindow(rtt)
 				before := uint64(0)
 				for ms := range 6000 {
 					for {
@@ -86,7 +86,7 @@ func TestFlight(t *testing.T) {
 
 // TestFlightAtRest: a sender that has little to say does not make the line look slow.
 func TestFlightAtRest(t *testing.T) {
-	f := newRTTWindow(80 * time.Millisecond)
+	f := newCongestionWindow(80 * time.Millisecond)
 	f.rates = []float64{10e6}
 	f.limit = 1 << 20
 	now := time.Unix(0, 0)

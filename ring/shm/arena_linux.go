@@ -131,7 +131,7 @@ func (a *Arena) find(size, align int) (at int, ok bool) {
 func (a *Arena) Free(b []byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	at, ok := a.place(b)
+	at, ok := a.offsetOf(b)
 	size := a.used[at]
 	if !ok || size == 0 || cap(b) == 0 {
 		return
@@ -145,7 +145,7 @@ func (a *Arena) Free(b []byte) {
 		a.top = a.free[n-1].at
 		a.free = a.free[:n-1]
 	}
-	a.end()
+	a.unmapIfUnused()
 }
 
 // join merges free span i with the next one if they are adjacent.
@@ -158,7 +158,7 @@ func (a *Arena) join(i int) {
 }
 
 // offsetOf returns the offset of b, and whether b is in the arena.
-func (a *Arena) place(b []byte) (at int, ok bool) {
+func (a *Arena) offsetOf(b []byte) (at int, ok bool) {
 	p, begin := uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(unsafe.Pointer(unsafe.SliceData(a.mem)))
 	return int(p - begin), p >= begin && p < begin+uintptr(len(a.mem))
 }
@@ -171,7 +171,7 @@ func (a *Arena) Close() error {
 		unix.Close(a.fd)
 		a.fd = -1
 	}
-	a.end()
+	a.unmapIfUnused()
 	return nil
 }
 
@@ -194,11 +194,11 @@ func (a *Arena) release() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.users--
-	a.end()
+	a.unmapIfUnused()
 }
 
 // unmapIfUnused unmaps a closed arena that has no users or allocations. a.mu must be held.
-func (a *Arena) end() {
+func (a *Arena) unmapIfUnused() {
 	if a.fd < 0 && a.users == 0 && len(a.used) == 0 && a.mem != nil {
 		unmap(a.mem)
 		a.mem, a.free, a.top = nil, nil, 0

@@ -43,7 +43,7 @@ func TestArena(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if at, ok := a.place(b); len(b) != size || cap(b) != size || size > 0 && !ok || at%lineBytes != 0 && ok || size >= pageBytes && at%pageBytes != 0 {
+		if at, ok := a.offsetOf(b); len(b) != size || cap(b) != size || size > 0 && !ok || at%lineBytes != 0 && ok || size >= pageBytes && at%pageBytes != 0 {
 			t.Fatalf("%d bytes at %d, %v; want %d", len(b), at, ok, size)
 		}
 		for i := range b {

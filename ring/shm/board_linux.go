@@ -43,7 +43,7 @@ type board struct {
 
 const (
 	sheetBytes = 3 << 20
-	busyBytes  = 1 << 20 // the start of a sheet, which is always used; other pages are allocated on demand
+	hotBytes   = 1 << 20 // the start of a sheet, which is always used; other pages are allocated on demand
 
 	// manySpins take some hundred nanoseconds; fewSpins are for hosts with few processors.
 	manySpins = 64
@@ -69,7 +69,7 @@ const (
 
 // openBoards counts the boards of this process. With several, Hold has no effect: a wait on one
 // may depend on a goroutine that works on another.
-var opened atomic.Int32
+var openBoards atomic.Int32
 
 func newBoard(rank int, mem [][]byte, arena *Arena) *board {
 	b := &board{rank: rank, mem: mem, arenas: make([][]byte, len(mem)), unmapped: slices.Repeat([]files{noFiles}, len(mem)), arena: arena, spinBudget: spinBudget{spin: maxSpin}, spins: manySpins}
@@ -78,13 +78,13 @@ func newBoard(rank int, mem [][]byte, arena *Arena) *board {
 	}
 	b.arenas[rank] = arena.mem
 	b.oversubscribed = len(mem) > peersPerProcessor*ring.Processors()
-	opened.Add(1)
+	openBoards.Add(1)
 	return b
 }
 
 // Hold implements ring.Holder.
 func (b *board) Hold(nothingElse bool) {
-	b.held = nothingElse && b.oversubscribed && opened.Load() == 1
+	b.held = nothingElse && b.oversubscribed && openBoards.Load() == 1
 }
 
 // openWakeups takes over the descriptors of the two wakeups.
@@ -238,7 +238,7 @@ func (b *board) Close() error {
 		}
 		b.unmapped[rank].close()
 	}
-	opened.Add(-1)
+	openBoards.Add(-1)
 	for _, w := range []*wakeup{b.toAll, b.toFirst} {
 		if w != nil {
 			w.file.Close()

@@ -53,7 +53,7 @@ const (
 )
 
 // connect dials a child, or accepts the connection of the parent.
-func (s *fdExchange) meet(ctx context.Context, rank int) (l *controlConn, err error) {
+func (s *fdExchange) connect(ctx context.Context, rank int) (l *controlConn, err error) {
 	e, open, dials := s.at, s.t.listener.Accept, rank > s.rank
 	if dials {
 		open = s.t.dial

@@ -21,16 +21,16 @@ func FuzzLink(f *testing.F) {
 	f.Add(frame, ^uint64(0), ^uint64(0), uint8(1))
 	f.Fuzz(func(t *testing.T, mem []byte, sent, taken uint64, step uint8) {
 		l, s, other := half(t)
-		copy(s.ring, mem)
+		copy(s.buffer, mem)
 		s.word(wordSent).Store(sent)
 		s.word(wordTaken).Store(taken)
 		other.Close() // what is there is all there is
-		rest := s.ring[:min(sent, uint64(len(s.ring)))]
+		rest := s.buffer[:min(sent, uint64(len(s.buffer)))]
 		for {
 			h, err := l.Next()
-			if sent > uint64(len(s.ring)) {
+			if sent > uint64(len(s.buffer)) {
 				if !errors.Is(err, errCursor) {
-					t.Fatalf("%d bytes in a ring of %d: %v", sent, len(s.ring), err)
+					t.Fatalf("%d bytes in a ring of %d: %v", sent, len(s.buffer), err)
 				}
 				break
 			}

@@ -65,7 +65,7 @@ var (
 // newLink makes a link of a connection and two segments, which it owns.
 func newLink(conn *net.UnixConn, e ring.Edge, out, in *segment) *link {
 	l := &link{conn: conn, peer: e.Peer, out: out, in: in, slot: make([]byte, slotBytes), head: make([]byte, ring.HeaderBytes)}
-	l.step = min(maxStride, len(out.ring)/4, len(in.ring)/4)
+	l.step = min(maxStride, len(out.buffer)/4, len(in.buffer)/4)
 	l.linkState.over = make(chan struct{})
 	l.space = newWaiter(&l.linkState, in.word(wordTaken), out.word(wordFull))
 	l.arrival = newWaiter(&l.linkState, in.word(wordSent), out.word(wordEmpty))
@@ -127,7 +127,7 @@ func padding(n int) int { return -n & (slotBytes - 1) }
 
 // put copies p into our buffer, and waits for space as needed.
 func (l *link) put(p []byte) error {
-	size := uint64(len(l.out.ring))
+	size := uint64(len(l.out.buffer))
 	for len(p) > 0 {
 		step := min(len(p), l.step)
 		if l.space.seen+size-l.sent < uint64(step) {
@@ -147,8 +147,8 @@ func (l *link) put(p []byte) error {
 
 // makeRoom waits for space for n bytes.
 func (l *link) makeRoom(n uint64) error {
-	target := l.sent + n - uint64(len(l.out.ring))
-	if ok, err := l.space.look(target, l.sentPublished); ok || err != nil {
+	target := l.sent + n - uint64(len(l.out.buffer))
+	if ok, err := l.space.poll(target, l.sentPublished); ok || err != nil {
 		return err
 	}
 	l.publishSent()
@@ -173,7 +173,7 @@ func (l *link) Next() (ring.Header, error) {
 		return ring.Header{}, l.explain(errEnded, nil)
 	}
 	for skip := l.rest + l.pad; skip > 0; {
-		if err := l.have(1); err != nil {
+		if err := l.waitForData(1); err != nil {
 			return ring.Header{}, l.explain(err, io.ErrUnexpectedEOF)
 		}
 		n := min(skip, int(l.arrival.seen-l.taken))
@@ -181,7 +181,7 @@ func (l *link) Next() (ring.Header, error) {
 		skip -= n
 	}
 	l.rest, l.pad = 0, 0
-	if err := l.have(slotBytes); err != nil {
+	if err := l.waitForData(slotBytes); err != nil {
 		return ring.Header{}, l.explain(err, io.ErrUnexpectedEOF)
 	}
 	copy(l.head, l.in.from(l.taken))
@@ -207,7 +207,7 @@ func (l *link) Read(p []byte) (int, error) {
 	if len(p) == 0 {
 		return 0, nil
 	}
-	if err := l.have(1); err != nil {
+	if err := l.waitForData(1); err != nil {
 		return 0, l.explain(err, io.ErrUnexpectedEOF)
 	}
 	n := min(len(p), l.rest, int(l.arrival.seen-l.taken))
@@ -222,13 +222,13 @@ func (l *link) Read(p []byte) (int, error) {
 
 // waitForData waits until n bytes are available. It first publishes what it has consumed, or
 // the two ends could deadlock.
-func (l *link) have(n uint64) error {
+func (l *link) waitForData(n uint64) error {
 	target := l.taken + n
 	if l.arrival.seen >= target {
 		return nil
 	}
-	limit := l.taken + uint64(len(l.in.ring))
-	if ok, err := l.arrival.look(target, limit); ok || err != nil {
+	limit := l.taken + uint64(len(l.in.buffer))
+	if ok, err := l.arrival.poll(target, limit); ok || err != nil {
 		return err
 	}
 	l.publishTaken()

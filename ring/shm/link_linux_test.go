@@ -28,7 +28,7 @@ func half(t testing.TB) (*link, *segment, *net.UnixConn) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	in, err := adopt(fd)
+	in, err := mapSegment(fd)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -80,7 +80,7 @@ func TestBroken(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			l, s, _ := half(t)
-			copy(s.ring, ring.Header{Kind: ring.Alive}.AppendTo(nil))
+			copy(s.buffer, ring.Header{Kind: ring.Alive}.AppendTo(nil))
 			var err error
 			for _, v := range tt.then {
 				if s.word(tt.word).Store(v); tt.word == wordSent {
@@ -173,7 +173,7 @@ func TestAdopt(t *testing.T) {
 		{"pipe", p[0], false},
 		{"device", null, false},
 	} {
-		s, err := adopt(tt.fd)
+		s, err := mapSegment(tt.fd)
 		if (err == nil) != tt.ok || err != nil && !errors.Is(err, errSegment) {
 			t.Errorf("%s: %v", tt.name, err)
 		}

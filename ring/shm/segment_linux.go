@@ -25,8 +25,8 @@ import (
 // The words are 64 bits, in the byte order of the host. Each has two cache lines
 // of its own, because processors fetch lines in pairs.
 type segment struct {
-	mem  []byte
-	ring []byte
+	mem    []byte
+	buffer []byte
 }
 
 const (
@@ -47,13 +47,13 @@ func newSegment(ringBytes int) (_ *segment, fd int, err error) {
 	if err != nil {
 		return nil, -1, err
 	}
-	return &segment{mem: mem, ring: mem[pageBytes:]}, fd, nil
+	return &segment{mem: mem, buffer: mem[pageBytes:]}, fd, nil
 }
 
 var errSegment = errors.New("shm: not a segment")
 
 // mapSegment validates and maps the segment of the other end, and closes the descriptor.
-func adopt(fd int) (*segment, error) {
+func mapSegment(fd int) (*segment, error) {
 	defer unix.Close(fd)
 	size, err := inspect(fd, func(size int64) bool {
 		return size <= pageBytes+maxRing && validRing(int(size)-pageBytes)
@@ -65,12 +65,12 @@ func adopt(fd int) (*segment, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &segment{mem: mem, ring: mem[pageBytes:]}, nil
+	return &segment{mem: mem, buffer: mem[pageBytes:]}, nil
 }
 
 func (s *segment) unmap() {
 	unmap(s.mem)
-	s.mem, s.ring = nil, nil
+	s.mem, s.buffer = nil, nil
 }
 
 // word returns one of the words. Only the owner may write to it.
@@ -79,7 +79,7 @@ func (s *segment) word(i int) *atomic.Uint64 {
 }
 
 // from returns the buffer from stream position at up to where it wraps.
-func (s *segment) from(at uint64) []byte { return s.ring[at&uint64(len(s.ring)-1):] }
+func (s *segment) from(at uint64) []byte { return s.buffer[at&uint64(len(s.buffer)-1):] }
 
 // sendSegment makes a segment and sends it with a message.
 func sendSegment(conn *net.UnixConn, kind byte, ringBytes int) (*segment, error) {
@@ -109,7 +109,7 @@ func receiveSegment(conn *net.UnixConn, kind byte) (*segment, error) {
 		closeAll(fds)
 		return nil, err
 	}
-	return adopt(fds[0])
+	return mapSegment(fds[0])
 }
 
 // receiveHead reads the head of a message, and up to want file descriptors that come with it.

@@ -69,7 +69,7 @@ const branches = 4
 func parent(rank int) int { return (rank - 1) / branches }
 
 // subtree returns rank and all its descendants, in ascending order.
-func (s *fdExchange) below(rank int) (all []int) {
+func (s *fdExchange) subtree(rank int) (all []int) {
 	for lo, hi := rank, rank+1; lo < len(s.peers); lo, hi = lo*branches+1, hi*branches+1 {
 		for r := lo; r < min(hi, len(s.peers)); r++ {
 			all = append(all, r)
@@ -79,8 +79,8 @@ func (s *fdExchange) below(rank int) (all []int) {
 }
 
 // outsideSubtree returns all other ranks, and the index of the wakeups in files if there are any.
-func (s *fdExchange) notBelow(rank int) (all []int) {
-	below := s.below(rank)
+func (s *fdExchange) outsideSubtree(rank int) (all []int) {
+	below := s.subtree(rank)
 	for r := range s.files {
 		if _, found := slices.BinarySearch(below, r); !found {
 			all = append(all, r)
@@ -118,7 +118,7 @@ func (t *Transport) newExchange(peers []string, at ring.Edge) (*fdExchange, erro
 		return nil, err
 	}
 	if len(peers) <= fewPeers {
-		populate(s.mem[s.rank][:pageBytes+busyBytes], unix.MADV_POPULATE_WRITE)
+		populate(s.mem[s.rank][:pageBytes+hotBytes], unix.MADV_POPULATE_WRITE)
 	}
 	return s, nil
 }
@@ -129,9 +129,9 @@ func (s *fdExchange) collect(ctx context.Context) {
 	var above, below sync.WaitGroup
 	for child := s.rank*branches + 1; child <= s.rank*branches+branches && child < len(s.peers); child++ {
 		below.Go(func() {
-			l, err := s.meet(ctx, child)
+			l, err := s.connect(ctx, child)
 			if err == nil {
-				err = s.receiveFiles(ctx, l, s.below(child))
+				err = s.receiveFiles(ctx, l, s.subtree(child))
 			}
 			s.fail(child, err)
 		})
@@ -139,15 +139,15 @@ func (s *fdExchange) collect(ctx context.Context) {
 	if s.rank > 0 {
 		up := parent(s.rank)
 		above.Go(func() {
-			l, err := s.meet(ctx, up)
+			l, err := s.connect(ctx, up)
 			if err == nil {
 				above.Go(func() {
 					below.Wait()
 					if s.failure() == nil {
-						s.fail(up, s.sendFiles(ctx, l, s.below(s.rank)))
+						s.fail(up, s.sendFiles(ctx, l, s.subtree(s.rank)))
 					}
 				})
-				err = s.receiveFiles(ctx, l, s.notBelow(s.rank))
+				err = s.receiveFiles(ctx, l, s.outsideSubtree(s.rank))
 			}
 			s.fail(up, err)
 		})
@@ -164,7 +164,7 @@ func (s *fdExchange) spread(ctx context.Context) {
 	var wait sync.WaitGroup
 	for _, l := range s.conns {
 		if l.rank > s.rank {
-			wait.Go(func() { s.fail(l.rank, s.sendFiles(ctx, l, s.notBelow(l.rank))) })
+			wait.Go(func() { s.fail(l.rank, s.sendFiles(ctx, l, s.outsideSubtree(l.rank))) })
 		}
 	}
 	wait.Wait()
@@ -182,7 +182,7 @@ func (s *fdExchange) mapAll(b *board) error {
 			return fmt.Errorf("memory of %s: %w", s.peers[rank], err)
 		}
 		if s.mem[rank] = mem; len(s.peers) <= fewPeers {
-			populate(mem[:pageBytes+busyBytes], unix.MADV_POPULATE_READ)
+			populate(mem[:pageBytes+hotBytes], unix.MADV_POPULATE_READ)
 		}
 		b.unmapped[rank], f.arena = files{sheet: -1, arena: f.arena, arenaBytes: f.arenaBytes}, -1
 	}

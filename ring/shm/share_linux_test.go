@@ -59,7 +59,7 @@ func TestShare(t *testing.T) {
 			}
 			defer ts[i].Free(vector)
 			vector[0] = byte(10*epoch) + byte(i)
-			at, _ := ts[i].arena.place(vector)
+			at, _ := ts[i].arena.offsetOf(vector)
 			b.Post(8, uint64(at)+1)
 		}
 		for i, b := range all {
@@ -194,18 +194,18 @@ func TestShareCulprit(t *testing.T) {
 	}{
 		{"never comes", nil},
 		{"dies", func(s *fdExchange, ctx context.Context) {
-			l, err := s.meet(ctx, parent(culprit))
+			l, err := s.connect(ctx, parent(culprit))
 			if err == nil {
 				l.conn.Close()
 			}
 		}},
 		{"hangs", func(s *fdExchange, ctx context.Context) {
-			s.meet(ctx, parent(culprit))
+			s.connect(ctx, parent(culprit))
 			<-ctx.Done()
 			time.Sleep(3 * s.t.grace) // it does not even end
 		}},
 		{"lies", func(s *fdExchange, ctx context.Context) {
-			l, err := s.meet(ctx, parent(culprit))
+			l, err := s.connect(ctx, parent(culprit))
 			if err != nil {
 				return
 			}
@@ -214,10 +214,10 @@ func TestShareCulprit(t *testing.T) {
 				panic(err)
 			}
 			defer null.Close()
-			for _, rank := range s.below(culprit) {
+			for _, rank := range s.subtree(culprit) {
 				s.files[rank] = files{sheet: int(null.Fd()), arena: int(null.Fd())}
 			}
-			s.sendFiles(ctx, l, s.below(culprit))
+			s.sendFiles(ctx, l, s.subtree(culprit))
 			s.files = nil
 			<-ctx.Done()
 		}},

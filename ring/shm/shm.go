@@ -33,7 +33,7 @@ type Config struct {
 	Secret     []byte                            // shared by the peers of the run, at least 16 bytes
 	Resolve    func(peer string) (string, error) // a peer's Addr
 	FrameBytes int                               // default 1 MiB
-	RingBytes  int                               // size of the buffer for one direction of a link, a power of two; default 1 MiB
+	RingBytes  int                               // buffer for one direction of a link, a power of two; default 1 MiB
 	Lanes      int                               // default 1
 	Refused    func(line string)                 // gets a log line about refused connections, at most one a minute; optional
 	Arena      *Arena                            // of this peer; it may outlive the transport; default: one of the transport's own

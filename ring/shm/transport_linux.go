@@ -172,7 +172,7 @@ func probe() error {
 		return err
 	}
 	defer s.unmap()
-	t, err := adopt(fd)
+	t, err := mapSegment(fd)
 	if err != nil {
 		return err
 	}

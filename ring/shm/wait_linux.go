@@ -90,7 +90,7 @@ const (
 
 // poll reports whether the word has reached target. A word that exceeds limit or has
 // decreased is an error.
-func (w *waiter) look(target, limit uint64) (bool, error) {
+func (w *waiter) poll(target, limit uint64) (bool, error) {
 	v := w.word.Load()
 	if v < w.seen || v > limit {
 		return false, fmt.Errorf("%w: %d, want %d to %d", errCursor, v, w.seen, limit)
@@ -115,7 +115,7 @@ func (w *waiter) attempt(target, limit uint64, begin time.Time) error {
 	spin := w.spinBudget.begin()
 	for {
 		ended := w.linkState.ended.Load() // before the poll, so that a last update is not missed
-		if ok, err := w.look(target, limit); ok || err != nil {
+		if ok, err := w.poll(target, limit); ok || err != nil {
 			return err
 		}
 		if ended {

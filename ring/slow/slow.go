@@ -72,7 +72,7 @@ type meter struct {
 }
 
 // reserve books the line for a frame that is ready at from, and returns when its transmission ends.
-func (m *meter) pass(bytes int, from time.Time) time.Time {
+func (m *meter) reserve(bytes int, from time.Time) time.Time {
 	if m.rate == 0 {
 		return from
 	}
@@ -121,7 +121,7 @@ type frame struct {
 func (l *link) Send(h ring.Header, body []byte) error {
 	size := ring.HeaderBytes + len(body)
 	again, times := l.t.line.resent(size)
-	out := l.t.up.pass(size+again, time.Now())
+	out := l.t.up.reserve(size+again, time.Now())
 	f := frame{h, append([]byte(nil), body...), out.Add(l.t.line.RTT/2 + time.Duration(times)*l.t.line.RTT)}
 	l.mu.Lock()
 	err := l.err
@@ -145,7 +145,7 @@ func (l *link) Next() (ring.Header, error) {
 		return h, err
 	}
 	size := ring.HeaderBytes + int(h.Length)
-	return h, l.until(l.t.down.pass(size, time.Now().Add(-l.t.down.takes(size))))
+	return h, l.until(l.t.down.reserve(size, time.Now().Add(-l.t.down.takes(size))))
 }
 
 var errClosed = fmt.Errorf("slow: %w", net.ErrClosed)

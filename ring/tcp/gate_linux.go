@@ -71,7 +71,7 @@ func (g *pollGate) enableWake(ahead *atomic.Bool) error {
 	if err != nil {
 		return err
 	}
-	return g.call(syscall.EPOLL_CTL_ADD, fd, 0)
+	return g.epollCtl(syscall.EPOLL_CTL_ADD, fd, 0)
 }
 
 // wake ends a wait because another goroutine has buffered data, which the socket no longer signals.
@@ -79,11 +79,11 @@ func (g *pollGate) wake() {
 	if g.waits.Load() {
 		g.wakeCalled.Store(true)
 		fd, _ := alwaysReady()
-		_ = g.call(syscall.EPOLL_CTL_MOD, fd, syscall.EPOLLIN) // a like call has succeeded in enableWake
+		_ = g.epollCtl(syscall.EPOLL_CTL_MOD, fd, syscall.EPOLLIN) // a like call has succeeded in enableWake
 	}
 }
 
-func (g *pollGate) call(how, fd int, events uint32) (err error) {
+func (g *pollGate) epollCtl(how, fd int, events uint32) (err error) {
 	refused := g.raw.Control(func(ep uintptr) {
 		err = syscall.EpollCtl(int(ep), how, fd, &syscall.EpollEvent{Events: events | oneShot, Fd: int32(fd)})
 	})
@@ -124,19 +124,19 @@ func (g *pollGate) check(ep uintptr) bool {
 	if !g.armed {
 		g.armed = true
 		if g.wakeCalled.Swap(false) || g.stale {
-			g.take(ep)
+			g.drain(ep)
 		}
 		e := syscall.EpollEvent{Events: g.ready | oneShot, Fd: int32(g.fd)}
 		g.err = syscall.EpollCtl(int(ep), syscall.EPOLL_CTL_MOD, g.fd, &e)
 		g.stale = g.ahead != nil && g.ahead.Load() // data was buffered before wake could see this sleeper
 		return g.stale || g.err != nil
 	}
-	g.stale = !g.take(ep)
+	g.stale = !g.drain(ep)
 	return true
 }
 
 // drain removes the pending events, and reports whether there were any.
-func (g *pollGate) take(ep uintptr) bool {
+func (g *pollGate) drain(ep uintptr) bool {
 	n, _ := syscall.EpollWait(int(ep), g.woken[:], 0)
 	return n > 0
 }

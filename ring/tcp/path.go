@@ -32,7 +32,7 @@ func (e *linkBase) Path() Path { return e.path }
 func (e *linkBase) RTT() time.Duration { return e.path.rtt }
 
 // A peerConn is an authenticated connection to the peer, and its route.
-type arrival struct {
+type peerConn struct {
 	*accept.Conn
 	dialed bool // by this end
 	path   Path
@@ -49,41 +49,41 @@ const neighbourStart = 100 * time.Millisecond
 var errNoWay = errors.New("the peer has no address, and has not called")
 
 // A route is one attempt to connect to a peer.
-type way = func(context.Context) (arrival, error)
+type route = func(context.Context) (peerConn, error)
 
 // reach races the direct dial, the detour and the callback, and returns the first connection.
-func (t *Transport) reach(ctx context.Context, addrs []string, e ring.Edge) (arrival, error) {
+func (t *Transport) reach(ctx context.Context, addrs []string, e ring.Edge) (peerConn, error) {
 	others, ended := context.WithCancel(ctx) // ends the wait for a callback once our own attempts are over
 	tried := make(chan struct{})
-	outward := []way{func(ctx context.Context) (arrival, error) {
+	outward := []route{func(ctx context.Context) (peerConn, error) {
 		defer close(tried)
 		return t.connect(ctx, addrs, e, false)
 	}}
 	if t.cfg.Detour != nil {
-		outward = append(outward, func(ctx context.Context) (arrival, error) {
-			t.waitForOthers(ctx, e.Peer, tried)
+		outward = append(outward, func(ctx context.Context) (peerConn, error) {
+			t.waitBeforeDetour(ctx, e.Peer, tried)
 			return t.detour(ctx, e)
 		})
 	}
-	return firstOf(ctx, func(ctx context.Context) (arrival, error) {
+	return firstOf(ctx, func(ctx context.Context) (peerConn, error) {
 		defer ended()
 		return firstOf(ctx, outward...)
-	}, func(context.Context) (arrival, error) {
-		v, err := t.listener.Returning(others, e)
+	}, func(context.Context) (peerConn, error) {
+		v, err := t.listener.AwaitCallback(others, e)
 		if err != nil {
-			return arrival{}, errNoWay
+			return peerConn{}, errNoWay
 		}
-		return arrival{v, false, Path{Addr: v.RemoteAddr().String(), Back: true}}, nil
+		return peerConn{v, false, Path{Addr: v.RemoteAddr().String(), Back: true}}, nil
 	})
 }
 
 // connect dials all addresses of the peer at once.
-func (t *Transport) connect(ctx context.Context, addrs []string, e ring.Edge, back bool) (arrival, error) {
-	var all []way
+func (t *Transport) connect(ctx context.Context, addrs []string, e ring.Edge, back bool) (peerConn, error) {
+	var all []route
 	for _, addr := range addrs {
-		all = append(all, func(ctx context.Context) (arrival, error) {
+		all = append(all, func(ctx context.Context) (peerConn, error) {
 			c, err := t.listener.Connect(ctx, "tcp", addr, e, back)
-			return arrival{c, true, Path{Addr: addr, Back: back}}, err
+			return peerConn{c, true, Path{Addr: addr, Back: back}}, err
 		})
 	}
 	return firstOf(ctx, all...)
@@ -91,8 +91,8 @@ func (t *Transport) connect(ctx context.Context, addrs []string, e ring.Edge, ba
 
 // firstOf tries all routes at once. If all fail, it returns the most informative error: a
 // refusal before any other, and a timeout last.
-func firstOf(ctx context.Context, ways ...way) (arrival, error) {
-	race := first.Race[arrival]{Drop: func(a arrival) { a.Close() }}
+func firstOf(ctx context.Context, ways ...route) (peerConn, error) {
+	race := first.Race[peerConn]{Drop: func(a peerConn) { a.Close() }}
 	a, errs := race.Run(ctx, ways...)
 	if errs == nil {
 		return a, nil
@@ -103,12 +103,12 @@ func firstOf(ctx context.Context, ways ...way) (arrival, error) {
 			why = err
 		}
 	}
-	return arrival{}, why
+	return peerConn{}, why
 }
 
 // waitBeforeDetour gives the other routes their head start. tried is closed when the direct dial
 // has ended.
-func (t *Transport) waitForOthers(ctx context.Context, peer string, tried <-chan struct{}) {
+func (t *Transport) waitBeforeDetour(ctx context.Context, peer string, tried <-chan struct{}) {
 	most := headStart
 	switch {
 	case !t.outwards(peer):
@@ -128,13 +128,13 @@ func (t *Transport) waitForOthers(ctx context.Context, peer string, tried <-chan
 func (t *Transport) outwards(peer string) bool { return t.cfg.Outwards != nil && t.cfg.Outwards(peer) }
 
 // detour connects to the peer through Config.Detour, and authenticates.
-func (t *Transport) detour(ctx context.Context, e ring.Edge) (arrival, error) {
+func (t *Transport) detour(ctx context.Context, e ring.Edge) (peerConn, error) {
 	if ctx.Err() != nil {
-		return arrival{}, context.Cause(ctx)
+		return peerConn{}, context.Cause(ctx)
 	}
 	conn, via, err := t.cfg.Detour(ctx, e.Peer)
 	if err != nil {
-		return arrival{}, err
+		return peerConn{}, err
 	}
 	back := false
 	if w, ok := conn.(dialRoute); ok {
@@ -145,7 +145,7 @@ func (t *Transport) detour(ctx context.Context, e ring.Edge) (arrival, error) {
 	}
 	addr := conn.RemoteAddr().String()
 	v, err := t.listener.Introduce(ctx, conn, addr, e, false)
-	return arrival{v, true, Path{Addr: addr, Detour: true, Via: via, Back: back}}, err
+	return peerConn{v, true, Path{Addr: addr, Detour: true, Via: via, Back: back}}, err
 }
 
 // relayedLinks is a listener that marks its connections as detoured.

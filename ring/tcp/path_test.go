@@ -134,7 +134,7 @@ func TestHeadStart(t *testing.T) {
 				close(tried)
 			}
 			began := time.Now()
-			tr.waitForOthers(t.Context(), "p1", tried)
+			tr.waitBeforeDetour(t.Context(), "p1", tried)
 			if d := time.Since(began); d != tt.want {
 				t.Errorf("%s: a detour after %v, want %v", tt.name, d, tt.want)
 			}

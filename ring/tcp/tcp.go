@@ -110,7 +110,7 @@ func (t *Transport) Accept(ctx context.Context, e ring.Edge) (link ring.Link, er
 // acceptInward waits for the peer to dial.
 func (t *Transport) acceptInward(ctx context.Context, e ring.Edge) (link ring.Link, err error) {
 	err = t.listener.Accept(ctx, e, func(ctx context.Context, c *accept.Conn) (err error) {
-		link, err = t.complete(ctx, arrival{Conn: c, path: pathOf(c.Conn)}, e)
+		link, err = t.complete(ctx, peerConn{Conn: c, path: pathOf(c.Conn)}, e)
 		return err
 	})
 	return link, err
@@ -118,7 +118,7 @@ func (t *Transport) acceptInward(ctx context.Context, e ring.Edge) (link ring.Li
 
 // callBack dials the peer whose link this end accepts.
 func (t *Transport) callBack(ctx context.Context, e ring.Edge) (ring.Link, error) {
-	return t.dial(ctx, e, func(ctx context.Context, addrs []string, e ring.Edge) (arrival, error) {
+	return t.dial(ctx, e, func(ctx context.Context, addrs []string, e ring.Edge) (peerConn, error) {
 		return t.connect(ctx, addrs, e, true)
 	})
 }
@@ -130,7 +130,7 @@ func (t *Transport) Dial(ctx context.Context, e ring.Edge) (link ring.Link, err 
 }
 
 // dial calls reach with the peer's addresses, and retries until a connection becomes a link.
-func (t *Transport) dial(ctx context.Context, e ring.Edge, reach func(context.Context, []string, ring.Edge) (arrival, error)) (link ring.Link, err error) {
+func (t *Transport) dial(ctx context.Context, e ring.Edge, reach func(context.Context, []string, ring.Edge) (peerConn, error)) (link ring.Link, err error) {
 	err = t.listener.Dial(ctx, e, func(ctx context.Context) error {
 		addrs, err := t.cfg.Resolve(e.Peer)
 		if err != nil {
@@ -152,7 +152,7 @@ func (t *Transport) dial(ctx context.Context, e ring.Edge, reach func(context.Co
 
 // complete makes a link of an authenticated connection: the ends confirm that they still want it,
 // and start TLS if they have agreed to.
-func (t *Transport) complete(ctx context.Context, a arrival, e ring.Edge) (ring.Link, error) {
+func (t *Transport) complete(ctx context.Context, a peerConn, e ring.Edge) (ring.Link, error) {
 	var s *tlsSealer
 	v := a.Conn
 	err := accept.Agree(ctx, v, a.dialed)

@@ -28,7 +28,7 @@ func (l *Listener) Accept(ctx context.Context, e ring.Edge, meet func(context.Co
 	for ctx.Err() == nil {
 		select {
 		case c := <-s.arrived:
-			short, cancel := context.WithTimeout(ctx, StrangerTime)
+			short, cancel := context.WithTimeout(ctx, HandshakeTime)
 			err := meet(short, c)
 			cancel()
 			l.untrack(c.Conn)
@@ -45,7 +45,7 @@ const (
 	// HandshakeTime is how long a dialer may take to authenticate, and later to answer the welcome.
 	// It is long because hundreds of peers may start on one host, and a dialer that times out
 	// retries, which adds to the load.
-	StrangerTime = 10 * time.Second
+	HandshakeTime = 10 * time.Second
 	// ConnectTime limits the connect and the handshake of one attempt to dial.
 	ConnectTime = 15 * time.Second
 
@@ -67,7 +67,7 @@ func (l *Listener) Dial(ctx context.Context, e ring.Edge, attempt func(context.C
 		if _, refused := errors.AsType[*RefusedError](err); err == nil || refused {
 			return err
 		}
-		if last == nil || ctx.Err() == nil && !TimedOut(err) { // keep an earlier error rather than a mere timeout or cancellation
+		if last == nil || ctx.Err() == nil && !TimedOut(err) { // a timeout does not replace an earlier error
 			last = err
 		}
 		select {
@@ -127,7 +127,7 @@ func (l *Listener) Connect(ctx context.Context, network, addr string, e ring.Edg
 // Introduce is Connect on a connection that is open already.
 func (l *Listener) Introduce(ctx context.Context, conn net.Conn, addr string, e ring.Edge, back bool) (c *Conn, err error) {
 	err = Within(ctx, conn, func() (err error) {
-		c, err = l.cfg.introduce(conn, e, back)
+		c, err = l.cfg.dialHandshake(conn, e, back)
 		return err
 	})
 	if err != nil {
@@ -147,7 +147,7 @@ func (l *Listener) Explain(err error, addr string) error {
 
 // AwaitCallback waits for the acceptor of an edge that we dial to connect to us instead. The caller owns
 // the connection. A connection that is already waiting is returned even if ctx has ended.
-func (l *Listener) Returning(ctx context.Context, e ring.Edge) (c *Conn, err error) {
+func (l *Listener) AwaitCallback(ctx context.Context, e ring.Edge) (c *Conn, err error) {
 	s, leave := l.slotOf(slotKey{e, true})
 	defer leave()
 	select {
@@ -195,7 +195,7 @@ func (l *Listener) slotOf(key slotKey) (s *slot, leave func()) {
 
 // waitForAccept blocks until Accept or AwaitCallback takes c. It returns false if the epoch of the
 // edge has passed or the listener is closed.
-func (l *Listener) wait(key slotKey, c *Conn) bool {
+func (l *Listener) waitForAccept(key slotKey, c *Conn) bool {
 	s, leave := l.slotOf(key)
 	defer leave()
 	for {
@@ -203,7 +203,7 @@ func (l *Listener) wait(key slotKey, c *Conn) bool {
 		now, newer := l.epoch, l.newer
 		l.mu.Unlock()
 		if key.Epoch < now {
-			c.SetDeadline(time.Now().Add(StrangerTime))
+			c.SetDeadline(time.Now().Add(HandshakeTime))
 			l.cfg.party().Refuse(c, fmt.Sprintf("epoch %d is over, this is epoch %d", key.Epoch, now))
 			return false
 		}

@@ -33,7 +33,7 @@ func FuzzStranger(f *testing.F) {
 			there.Close()
 		}()
 		go io.Copy(io.Discard, there)
-		if e, _, err := cfg.greet(here); err == nil {
+		if e, _, err := cfg.acceptHandshake(here); err == nil {
 			t.Errorf("%x became a peer: %+v", b, e)
 		}
 		here.Close()
@@ -52,7 +52,7 @@ func FuzzReply(f *testing.F) {
 			there.Write(b)
 			there.Close()
 		}()
-		_, err := cfg.introduce(here, ring.Edge{Self: "p0", Peer: "p1", Epoch: 1}, false)
+		_, err := cfg.dialHandshake(here, ring.Edge{Self: "p0", Peer: "p1", Epoch: 1}, false)
 		here.Close()
 		if err == nil {
 			t.Errorf("%x was believed", b)

@@ -72,7 +72,7 @@ func TestWire(t *testing.T) {
 		io.Copy(io.Discard, there)
 	}()
 	cfg := &Config{Transport: "tcp", Magic: testMagic, ID: "p1", Run: "test", Secret: []byte("sixteen bytes or more")}
-	key, c, err := cfg.greet(here)
+	key, c, err := cfg.acceptHandshake(here)
 	if want := (slotKey{ring.Edge{Self: "p1", Peer: "p0", Epoch: 7, Lane: 2}, true}); err != nil || key != want || c.Name != <-name {
 		t.Errorf("%+v, %+v, %v; want %+v, and another name", key, c, err, want)
 	}
@@ -276,7 +276,7 @@ func TestMeddler(t *testing.T) {
 func TestStrangers(t *testing.T) {
 	ringtest.CheckLeaks(t)
 	ts := group(t, 2, nil)
-	silent(t, ts[1], crowded.Source+100)
+	silent(t, ts[1], pendingLimits.Source+100)
 	for _, garbage := range []string{"GET / HTTP/1.1\r\nHost: p1\r\n\r\n", "ringrun\x02\xff\xff", "ringrun\x04\x00\x01x"} {
 		conn := stranger(t, ts[1])
 		io.WriteString(conn, garbage)
@@ -290,11 +290,11 @@ func TestStrangers(t *testing.T) {
 		begin := time.Now()
 		connect(t, ts[0], ts[1], epoch+1)
 		fastest = min(fastest, time.Since(begin))
-		if n := ts[1].crowd.Len(); n > crowded.Source {
+		if n := ts[1].pending.Len(); n > pendingLimits.Source {
 			t.Errorf("%d strangers are in", n)
 		}
 	}
-	if fastest > StrangerTime/2 {
+	if fastest > HandshakeTime/2 {
 		t.Errorf("a peer had to wait for %v at least", fastest)
 	}
 }
@@ -314,13 +314,13 @@ func TestSlowStrangerIsDropped(t *testing.T) {
 			defer here.Close()
 			go func() {
 				defer here.Close()
-				(&Config{Magic: testMagic, ID: "p1"}).greet(here)
+				(&Config{Magic: testMagic, ID: "p1"}).acceptHandshake(here)
 			}()
 			begin := time.Now()
 			io.WriteString(there, says)
 			io.Copy(io.Discard, there)
-			if d := time.Since(begin); d != StrangerTime {
-				t.Errorf("after %q it was dropped after %v, want %v", says, d, StrangerTime)
+			if d := time.Since(begin); d != HandshakeTime {
+				t.Errorf("after %q it was dropped after %v, want %v", says, d, HandshakeTime)
 			}
 		})
 	}
@@ -351,7 +351,7 @@ func TestReports(t *testing.T) {
 				}
 				io.Copy(io.Discard, there)
 			}()
-			_, _, err := cfg.greet(here)
+			_, _, err := cfg.acceptHandshake(here)
 			here.Close()
 			there.Close()
 			if err == nil || handshake.Blame(err) != tt.want {
@@ -378,7 +378,7 @@ func TestBlame(t *testing.T) {
 			here, there := net.Pipe()
 			done := make(chan error)
 			go func() {
-				_, _, err := cfg.greet(here)
+				_, _, err := cfg.acceptHandshake(here)
 				done <- err
 			}()
 			go func() {
@@ -401,7 +401,7 @@ func TestEndBlamesNobody(t *testing.T) {
 	for range 10 {
 		stranger(t, p1)
 	}
-	for p1.crowd.Len() < 10 {
+	for p1.pending.Len() < 10 {
 		runtime.Gosched()
 	}
 	p1.Close()

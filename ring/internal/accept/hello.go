@@ -85,7 +85,7 @@ func (c *Config) party() handshake.Party {
 }
 
 // dialHandshake is the dialer's part of the handshake.
-func (c *Config) introduce(conn net.Conn, e ring.Edge, back bool) (*Conn, error) {
+func (c *Config) dialHandshake(conn net.Conn, e ring.Edge, back bool) (*Conn, error) {
 	h := hello{e.Peer, e.Epoch, uint16(e.Lane), c.privacy(conn), back}
 	s, err := c.party().Dial(conn, handshake.Hello{Extra: h.encode()})
 	switch {
@@ -104,8 +104,8 @@ func (c *Config) introduce(conn net.Conn, e ring.Edge, back bool) (*Conn, error)
 }
 
 // acceptHandshake is the acceptor's part. It returns the edge that the dialer wants.
-func (c *Config) greet(conn net.Conn) (slotKey, *Conn, error) {
-	conn.SetDeadline(time.Now().Add(StrangerTime))
+func (c *Config) acceptHandshake(conn net.Conn) (slotKey, *Conn, error) {
+	conn.SetDeadline(time.Now().Add(HandshakeTime))
 	var key slotKey
 	var encrypted, ok bool
 	s, err := c.party().Accept(conn, func(from handshake.Hello) ([]byte, error) {

@@ -26,7 +26,7 @@ import (
 type Listener struct {
 	cfg     Config
 	ln      net.Listener
-	crowd   *strangers.Crowd // limits the connections that have not authenticated yet
+	pending *strangers.Crowd // limits the connections that have not authenticated yet
 	running sync.WaitGroup
 	ctx     context.Context // ends with Close
 	cancel  context.CancelCauseFunc
@@ -79,17 +79,17 @@ func (c *Config) Validate(frameBytes, lanes int) error {
 
 // pendingLimits bounds the connections that have not authenticated yet. There is room for all peers
 // of a host, which come from one address, and for as many others.
-var crowded = strangers.Limits{Total: 1024, Source: 512}
+var pendingLimits = strangers.Limits{Total: 1024, Source: 512}
 
 // Listen takes over ln and accepts connections on it until Close.
 func Listen(cfg Config, ln net.Listener) *Listener {
 	l := &Listener{
-		cfg:   cfg,
-		ln:    ln,
-		crowd: strangers.New(crowded, cfg.Refused),
-		open:  map[io.Closer]bool{},
-		slots: map[slotKey]*slot{},
-		newer: make(chan struct{}),
+		cfg:     cfg,
+		ln:      ln,
+		pending: strangers.New(pendingLimits, cfg.Refused),
+		open:    map[io.Closer]bool{},
+		slots:   map[slotKey]*slot{},
+		newer:   make(chan struct{}),
 	}
 	l.ctx, l.cancel = context.WithCancelCause(context.Background())
 	l.running.Go(func() { l.listen(ln) })
@@ -119,7 +119,7 @@ func (l *Listener) Close() error {
 	l.mu.Unlock()
 	err := l.ln.Close()
 	l.running.Wait()
-	l.crowd.Close()
+	l.pending.Close()
 	if !first {
 		return nil
 	}
@@ -144,11 +144,11 @@ func (l *Listener) listen(ln net.Listener) {
 		if !l.track(conn) {
 			return
 		}
-		admission := l.crowd.Enter(conn)
+		admission := l.pending.Enter(conn)
 		l.running.Go(func() {
-			key, c, err := l.cfg.greet(conn)
+			key, c, err := l.cfg.acceptHandshake(conn)
 			admission.Leave(handshake.Blame(err))
-			if err != nil || !l.wait(key, c) {
+			if err != nil || !l.waitForAccept(key, c) {
 				l.untrack(conn)
 				conn.Close()
 			}
