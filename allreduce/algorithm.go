@@ -9,34 +9,34 @@ import (
 	"github.com/ringrun/ringrun/allreduce/internal/cut"
 )
 
-// This file names the algorithms of an all-reduce and chooses one for each call: see selector.auto.
+// The choice of an all-reduce algorithm. Unless the caller names one, selector.auto chooses by the
+// vector's size, the codec, the links that the ring has, and the costs measured by Tune.
 // Ring is in ringflow.go, Shared in board.go, and the others are in the files algorithm_….
 
-// Algorithm is a way to all-reduce. All but TwoLevel make the same bits, unless a codec
-// loses something.
+// Algorithm identifies an all-reduce algorithm. All except TwoLevel give bitwise equal
+// results, unless the codec is lossy.
 type Algorithm uint8
 
 const (
-	// Auto is what promises to be the fastest; see Comm.Tune.
+	// Auto selects the algorithm that is expected to be fastest; see Comm.Tune.
 	Auto Algorithm = iota
 	// Ring cuts the vector into one chunk for each peer; see ringflow.go.
 	Ring
-	// Exchange passes all vectors round whole; see algorithm_exchange.go.
+	// Exchange passes the whole vector of every peer round the ring; see algorithm_exchange.go.
 	Exchange
-	// Dissemination passes all vectors whole over the chords of the ring; see
-	// algorithm_exchange.go. It needs ring.Config.Chords, and three peers.
+	// Dissemination is Exchange over chords, the links to the peers 2, 4, 8, … ranks ahead;
+	// see algorithm_exchange.go. It needs ring.Config.Chords and at least three peers.
 	Dissemination
-	// Shared reads what others have from their memory; see board.go. It needs peers
-	// that share that of one host, and then it is what Auto takes for all vectors
-	// without a codec.
+	// Shared reads the other peers' vectors from shared memory; see board.go. It needs all
+	// peers on one host. Auto then selects it for every vector without a codec.
 	Shared
 	// TwoLevel reduces within each host first; see algorithm_hierarchy.go. It needs
-	// Comm.ByHosts, and is the only one whose bits differ from the ring's.
+	// Comm.ByHosts, and is the only algorithm whose result may differ from Ring's.
 	TwoLevel
-	// Direct sends each part straight to the peer that sums it up; see algorithm_direct.go. It
-	// needs three peers and links between all of them, as ring.Config.Mesh gives, and
-	// then it is what Auto takes where a codec loses something: that rounds each part
-	// once and the sum once, while in a Ring every peer rounds the sum so far.
+	// Direct sends each chunk straight to the peer that sums it; see algorithm_direct.go. It
+	// needs at least three peers and links between all of them (ring.Config.Mesh). Auto then
+	// selects it for lossy codecs: it rounds each contribution once and the sum once, while
+	// in Ring every peer rounds the partial sum.
 	Direct
 )
 
@@ -61,10 +61,10 @@ func ParseAlgorithm(name string) (Algorithm, error) {
 // ErrAlgorithm reports an algorithm that the ring, or the codec, does not allow.
 var ErrAlgorithm = errors.New("allreduce: no such algorithm here")
 
-// An algorithm is how an all-reduce uses the lanes of a ring. Each is a row of algorithms.
+// An algorithm implements an Algorithm over the lanes of a ring. Each is a row of algorithms.
 type algorithm interface {
-	steps(n int) float64   // among n peers
-	vectors(n int) float64 // that a peer sends
+	steps(n int) float64   // number of steps among n peers
+	vectors(n int) float64 // traffic of one peer, as a multiple of the vector's size
 	uses(a *allReduce, l *lane) bool
 	flow(a *allReduce, l *lane) flow // on a lane that it uses; called with the engine's lock held
 }
@@ -73,7 +73,7 @@ var algorithms = [...]algorithm{
 	Ring: byRing{}, Exchange: byExchange{}, Dissemination: byChords{}, Shared: byRing{}, TwoLevel: byHosts{}, Direct: byOwners{},
 }
 
-// by sets the algorithm that the caller wants, which is then part of what peers must agree on.
+// setAlgorithm forces an algorithm, and puts it into the header so that peers must agree on it.
 func (a *allReduce) by(how Algorithm) error {
 	if err := a.e.allows(how, a.codec); err != nil {
 		return err
@@ -100,11 +100,11 @@ func (byRing) vectors(n int) float64           { return 2 * float64(n-1) / float
 func (byRing) uses(a *allReduce, l *lane) bool { return a.ringBased.uses(l) }
 func (byRing) flow(a *allReduce, l *lane) flow { return a.ringBased.flow(l) }
 
-// whole reports whether vectors travel whole, and every peer combines them.
+// sendsWhole reports whether peers send whole vectors, which every peer then reduces itself.
 func (a Algorithm) whole() bool { return a == Exchange || a == Dissemination }
 
-// AllReduceBy is AllReduce by an algorithm of the caller's choice, which must be
-// alike on all peers.
+// AllReduceBy is AllReduce with an algorithm of the caller's choice, which must be
+// the same on all peers.
 func (c *Comm) AllReduceBy(ctx context.Context, a Algorithm, x Vector, op Op) error {
 	if err := checkOp("all-reduce", x, op); err != nil {
 		return err
@@ -118,7 +118,7 @@ func (c *Comm) AllReduceBy(ctx context.Context, a Algorithm, x Vector, op Op) er
 	return c.run(ctx, w)
 }
 
-// Choice returns the algorithm that AllReduce takes for x.
+// Choice returns the algorithm that AllReduce would use for x.
 func (c *Comm) Choice(x Vector) Algorithm {
 	if c.size == 1 {
 		return Auto
@@ -128,8 +128,8 @@ func (c *Comm) Choice(x Vector) Algorithm {
 	return c.auto(len(x.Bytes()), c.codecFor(x.typ))
 }
 
-// Packs reports whether Config.Pack writes vectors of so many bytes, on their way between hosts
-// or sites, that AllReduce takes without a codec.
+// Packs reports whether AllReduce compresses a vector of this size with Config.Pack between
+// hosts or sites, given that the vector has no codec.
 func (c *Comm) Packs(bytes int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -140,7 +140,7 @@ func (c *Comm) Packs(bytes int) bool {
 type selector struct {
 	engine    *engine
 	small     int        // Config.SmallBytes, -1 if that is 0
-	costs     *Costs     // by which it chooses; nil: by size alone; guarded by the engine's lock, with what follows
+	costs     *Costs     // nil: choose by size alone; guarded by the engine's lock, as is hierarchy
 	hierarchy *hierarchy // for TwoLevel; nil unless ByHosts or BySites has made one
 }
 
@@ -151,9 +151,9 @@ func newSelector(e *engine, small int) selector {
 	return selector{engine: e, small: small}
 }
 
-// Algorithms returns those that the ring allows, Ring first; none in a ring of
-// one. With a codec there are only Ring, TwoLevel and Direct, for the types that the
-// codec takes, and Exchange between two peers if it loses nothing.
+// Algorithms returns the algorithms that the ring allows, Ring first; none in a ring of
+// one. A vector that a codec encodes can use only Ring, TwoLevel and Direct, and Exchange
+// if there are two peers and the codec is lossless.
 func (c *selector) Algorithms() []Algorithm {
 	e := c.engine
 	if e.size == 1 {
@@ -185,7 +185,7 @@ func (c *selector) overLinks() []Algorithm {
 	return all
 }
 
-// allows returns an error if an algorithm cannot be taken here.
+// allows returns an error if the ring or the codec rules out an algorithm.
 func (c *selector) allows(a Algorithm, codec Codec) error {
 	if !slices.Contains(c.Algorithms(), a) {
 		return fmt.Errorf("%w: %v among %d peers with %d chords", ErrAlgorithm, a, c.engine.size, len(c.engine.ring.Chords()))
@@ -197,15 +197,14 @@ func (c *selector) allows(a Algorithm, codec Codec) error {
 	return nil
 }
 
-// exchangePair is the largest vector that two peers exchange, in bytes, when
-// nothing was measured. They send no more than round a ring, and only give up that
-// the sum of one half overlaps with the sending of the other. Among more peers
-// Config.SmallBytes says.
+// exchangePair is the largest vector, in bytes, for which two peers use Exchange before
+// Tune has run. They send no more than with Ring, and only lose the overlap of summing
+// one half with sending the other. For more peers the limit is Config.SmallBytes.
 const exchangePair = 32 << 10
 
-// auto chooses the algorithm of an all-reduce. All peers must choose the same, so it uses only
-// what is alike on all: the costs too are set between the same two collectives
-// everywhere. It is called with the engine's lock held.
+// auto chooses the algorithm of an all-reduce. All peers must make the same choice, so it uses
+// only inputs that are equal on all; Tune sets the costs between the same two collectives on
+// every peer. It is called with the engine's lock held.
 func (c *selector) auto(bytes int, codec Codec) Algorithm {
 	e, small, encoded := c.engine, c.small, codec != nil
 	if e.size == 2 {
@@ -215,7 +214,7 @@ func (c *selector) auto(bytes int, codec Codec) Algorithm {
 	case e.sharesMemory(codec):
 		return Shared
 	case e.size == 2 && bytes <= shortBytes && !encoded:
-		return Exchange // no more bytes, and one step less: whatever was measured
+		return Exchange // same bytes and one step fewer, whatever Tune has measured
 	case c.hierarchy != nil && c.hierarchy.far && !encoded:
 		return TwoLevel // the fewest bytes and steps between sites
 	case c.costs != nil && !encoded:

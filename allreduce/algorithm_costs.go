@@ -6,60 +6,58 @@ import (
 	"time"
 )
 
-// This file has the model that predicts the time of each algorithm (Costs), and Tune, which
-// measures its constants when a Comm has been opened. selector.auto chooses by it.
+// The cost model of the all-reduce algorithms. Tune measures its constants by timing all-reduces after a
+// Comm has been opened, and selector.auto then chooses the algorithm with the shortest predicted time.
 
-// Costs are the constants of the model by which a Comm chooses an algorithm. To
-// all-reduce S bytes among n peers takes
+// Costs holds the constants of the model by which a Comm chooses an algorithm. An
+// all-reduce of S bytes among n peers takes
 //
-//	steps(n)·Step + bytes(n)·(what S bytes take on a link)
+//	steps(n)·Step + vectors(n)·(time to transfer S bytes)
 //
-// where Ring has 2(n-1) steps, Direct 2, Exchange n-1 and Dissemination log2(n), and a
-// peer sends 2(n-1)/n vectors in a Ring or Direct, and n-1 in the others; with TwoLevel, where
-// it depends on the hosts, both count as one. What bytes take
-// contains the time to combine them, of which each algorithm has its share. It
-// is less where many lie in a cache, so it is measured at several sizes, and taken
-// to be straight between them.
+// Ring has 2(n-1) steps, Direct 2, Exchange n-1 and Dissemination log2(n). A peer sends
+// 2(n-1)/n vectors with Ring or Direct, and n-1 with the other two. For TwoLevel both numbers
+// depend on the hosts, and count as one. The transfer time includes the time to reduce the
+// bytes, which differs between algorithms. It also depends on the caches, so it is measured
+// at several sizes and interpolated linearly.
 //
-// The constants are per step and byte, so that those of one number of peers
-// serve for another.
+// The constants are per step and per vector, so they remain valid for another number of peers.
 type Costs [costed]Cost // of Ring, Exchange, …
 
 // costed is how many algorithms have a Cost: all but Auto and Direct.
 const costed = int(TwoLevel)
 
-// Costs returns what Tune has found, nil if it has not.
+// Costs returns the result of Tune, or nil before Tune has run.
 func (c *selector) Costs() *Costs {
 	c.engine.mu.Lock()
 	defer c.engine.mu.Unlock()
 	return c.costs
 }
 
-// Cost is that of one algorithm, in nanoseconds. It is unknown if Step is 0.
+// Cost holds the constants of one algorithm, in nanoseconds. It is unknown if Step is 0.
 type Cost struct {
 	Step  float64
-	Bytes [len(probes)]float64 // what probes[i] bytes take on a link, beyond what the first probe takes
+	Bytes [len(probes)]float64 // transfer time of probes[i] bytes, minus that of the first probe
 }
 
 // probes are the sizes at which Tune measures.
 var probes = [...]int{8, 16 << 10, 256 << 10}
 
-// slowLoad is the time in nanoseconds for the bytes of whole vectors from which on a link counts as slow.
+// slowLoad is the total transfer time of whole vectors, in nanoseconds, above which a link counts as slow.
 const slowLoad = 10e6
 
-// wholeBytes bounds the vectors that travel whole: every peer holds them all.
+// wholeBytes limits the total size of vectors that are sent whole, because every peer stores all of them.
 const wholeBytes = 16 << 20
 
-// Time predicts how long an all-reduce of so many bytes takes among n peers. All
-// must predict the same, so each product is rounded by itself: some processors
-// would multiply and add with one rounding.
+// Time predicts the duration of an all-reduce of this size among n peers. The prediction
+// must be equal on all peers, so explicit conversions round each product: some processors
+// would otherwise use a fused multiply-add.
 func (k *Costs) Time(a Algorithm, n, bytes int) time.Duration {
 	cost := k.of(a)
 	return time.Duration(float64(algorithms[a].steps(n)*cost.Step) + float64(algorithms[a].vectors(n)*k.link(a, bytes)))
 }
 
-// of returns the cost of an algorithm. Where that was not measured, among two
-// peers say, a whole vector costs what it does in the other algorithm of the kind.
+// of returns the cost of an algorithm. If Exchange or Dissemination was not measured,
+// among two peers for example, it gets the cost of the other one.
 func (k *Costs) of(a Algorithm) Cost {
 	if a == Direct { // the same bytes
 		a = Ring
@@ -71,8 +69,8 @@ func (k *Costs) of(a Algorithm) Cost {
 	return cost
 }
 
-// link returns what so many bytes on a link take. Beyond the largest probe a
-// byte is not cheaper than it is to the Ring: it is the same link.
+// transferTime interpolates the time to send so many bytes. Beyond the largest probe a
+// byte never costs less than with Ring, because the link is the same.
 func (k *Costs) link(a Algorithm, bytes int) float64 {
 	cost := k.of(a)
 	i := 1
@@ -93,7 +91,7 @@ func (c Cost) slope(i int) float64 {
 	return (c.Bytes[i] - c.Bytes[i-1]) / float64(probes[i]-probes[i-1])
 }
 
-// cheapest returns the algorithm that takes the least time, the last of equals.
+// cheapest returns the algorithm with the shortest predicted time; of several, the last.
 func (k *Costs) cheapest(among []Algorithm, n, bytes int) Algorithm {
 	best := Ring
 	for _, a := range among {
@@ -107,9 +105,9 @@ func (k *Costs) cheapest(among []Algorithm, n, bytes int) Algorithm {
 	return best
 }
 
-// penalized is Time with penalties for algorithms that send vectors whole. Beyond the largest probe
-// nothing overlaps there, and the bytes leave the caches sooner. And on slow links several buckets
-// are in flight together, which wait for each other's bytes, but not for each other's steps.
+// penalized is Time plus penalties for algorithms that send vectors whole. Beyond the largest probe
+// they lack pipelining, and overflow the caches sooner. And on slow links several all-reduces are in
+// flight together, whose transfer times add up while their step latencies overlap.
 func (k *Costs) penalized(a Algorithm, n, bytes int) time.Duration {
 	t := k.Time(a, n, bytes)
 	if load := float64(algorithms[a].vectors(n) * k.link(a, bytes)); a.whole() && load > slowLoad {
@@ -121,12 +119,11 @@ func (k *Costs) penalized(a Algorithm, n, bytes int) time.Duration {
 	return t
 }
 
-// Tune makes AllReduce and Start choose the algorithm by what things cost here,
-// and returns that. If rank 0 gives costs, which it knows from an earlier Comm, all
-// take those; if not, they measure, for tens of milliseconds if links are fast: every
-// algorithm among few peers, and among many what measureMany says.
-// Every peer must call it, between the same collectives. What the others give is
-// not looked at.
+// Tune sets the costs by which AllReduce and Start choose an algorithm, and returns them.
+// If rank 0 passes known costs, from an earlier Comm, all peers adopt those; known is ignored
+// on other ranks. Otherwise the peers measure, which takes tens of milliseconds on fast links.
+// Up to eight peers time every algorithm; more peers time only some (see measureMany).
+// Every peer must call Tune, between the same two collectives.
 func (c *Comm) Tune(ctx context.Context, known *Costs) (*Costs, error) {
 	if all := c.Algorithms(); all == nil || slices.Contains(all, Shared) { // there is nothing to choose
 		return known, nil
@@ -155,8 +152,8 @@ func (c *Comm) Tune(ctx context.Context, known *Costs) (*Costs, error) {
 	return c.costs, nil
 }
 
-// Link returns what a step of the Ring takes besides its bytes, and how many bytes a
-// second its links carry of large vectors.
+// Link returns the latency of one step of Ring, and the bandwidth of its links for
+// large vectors, in bytes per second.
 func (k *Costs) Link() (step time.Duration, bandwidth float64) {
 	last := len(probes) - 1
 	return time.Duration(k[0].Step), 1e9 / max(k[0].slope(last), 1e-6)
@@ -188,11 +185,11 @@ func (c *tuner) broadcastCosts(ctx context.Context) error {
 const (
 	// tuneTime is how long peers time one size by all algorithms, or by one if there are many peers.
 	tuneTime = 30 * time.Millisecond
-	tuneMost = 15          // operations of one size by one algorithm
-	tuneSlow = time.Second // the largest size is left out if one of each algorithm would take longer
+	tuneMost = 15          // maximum runs per size and algorithm
+	tuneSlow = time.Second // the largest size is skipped if one run of each algorithm would take longer
 
-	// timedPeers is how many peers time every algorithm. A ring takes 2(n-1) steps, so more
-	// would measure for long.
+	// timedPeers is the largest ring in which every algorithm is timed. Ring takes 2(n-1)
+	// steps, so in larger rings that would take too long.
 	timedPeers = 8
 	manyBytes  = 256 << 10              // what a peer sends in one measurement, among more than timedPeers
 	manyTime   = 100 * time.Millisecond // there Ring is not timed if one all-reduce would take longer
@@ -217,8 +214,8 @@ func (c *tuner) measure(ctx context.Context) (err error) {
 	return nil
 }
 
-// measureMany times the algorithm of the fewest steps, and Ring only if that would not take too long;
-// else Ring's steps and bytes are taken to cost the same.
+// measureMany times the algorithm with the fewest steps, and Ring only if that is quick enough;
+// otherwise Ring gets the same constants. It also times TwoLevel, if available.
 func (c *tuner) measureMany(ctx context.Context, all []Algorithm) error {
 	k := &c.found
 	whole := Exchange
@@ -229,7 +226,7 @@ func (c *tuner) measureMany(ctx context.Context, all []Algorithm) error {
 	if err != nil {
 		return err
 	}
-	k[whole-Ring] = cost // and the other one of the kind costs as much, see Costs.of
+	k[whole-Ring] = cost // stands for both Exchange and Dissemination, see Costs.of
 	short, err := c.decide(ctx, cost.Step*algorithms[Ring].steps(c.size) < float64(manyTime))
 	if short && err == nil {
 		cost, err = c.costOfMany(ctx, Ring)
@@ -240,8 +237,8 @@ func (c *tuner) measureMany(ctx context.Context, all []Algorithm) error {
 	return err
 }
 
-// measureLine times TwoLevel between so many sites, where no other algorithm is taken. The cost of
-// one line between sites follows from that, and stands for the others.
+// measureLine times TwoLevel between distant sites, where no other algorithm is used. From the result
+// it derives the cost of one link between sites, and gives that to the other algorithms.
 func (c *tuner) measureLine(ctx context.Context, sites int) error {
 	cost, err := c.costOfMany(ctx, TwoLevel)
 	line, g := cost, float64(sites)
@@ -265,7 +262,7 @@ func (c *tuner) costOfMany(ctx context.Context, a Algorithm) (Cost, error) {
 }
 
 // cost times an algorithm with growing sizes, and interpolates linearly between and beyond them.
-// It shares tuneTime with so many algorithms.
+// sharing is the number of algorithms among which tuneTime is divided.
 func (c *tuner) cost(ctx context.Context, a Algorithm, sizes []int, sharing int) (cost Cost, err error) {
 	var took []float64
 	for i, bytes := range sizes {
@@ -301,7 +298,7 @@ func (c *tuner) cost(ctx context.Context, a Algorithm, sizes []int, sharing int)
 	return cost, nil
 }
 
-// decide returns the yes of rank 0 on all peers.
+// broadcastDecision returns rank 0's value of yes on all peers.
 func (c *tuner) decide(ctx context.Context, yes bool) (bool, error) {
 	said := []int32{0}
 	if yes {
@@ -311,9 +308,9 @@ func (c *tuner) decide(ctx context.Context, yes bool) (bool, error) {
 	return said[0] > 0, err
 }
 
-// medianTime returns the median nanoseconds of all-reduces of so many bytes, repeated for a while. The first
-// half is not counted: a peer may be late, and links take time to become fast. Rank 0 decides when to
-// stop, by the first element of the vector.
+// medianTime repeats an all-reduce of this size for a while, and returns the median in nanoseconds. The
+// first half of the runs is warm-up: a peer may be late, and links take time to become fast. Rank 0
+// signals the last run through the first element of the vector.
 func (c *tuner) medianTime(ctx context.Context, a Algorithm, bytes int, while time.Duration) (float64, error) {
 	var times []time.Duration
 	x := make([]float32, bytes/4)

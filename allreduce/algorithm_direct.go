@@ -8,21 +8,21 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// byOwners is the algorithm Direct, which is for lossy codecs. Round a ring every peer rounds the
-// sum so far, so that the error grows with their number. Where there are lanes to all
-// others, parts go straight to the peer that owns their chunk:
+// byOwners is the all-reduce algorithm Direct, for lossy codecs. In the ring algorithm every peer rounds
+// the partial sum, so the error grows with the number of peers. Direct needs a lane (a pair of links)
+// to every other peer, and sends each chunk straight to its owner, the peer that sums it:
 //
-//	step 0   every peer sends its part of each chunk to the owner of that
-//	step 1   the owner adds them up, and sends the sum to all
+//	step 0   every peer sends its part of each chunk to the chunk's owner
+//	step 1   the owner adds the parts, and sends the sum to all peers
 //
-// So each part is rounded once, and the sum once, by the owner, which keeps its own part
-// as it is, and adopts what the others will decode. The bytes are those of a ring, and
-// chunks and the order of additions too.
+// So each part is rounded once, and the sum once. The owner does not round its own part, and replaces
+// the sum by the value that the others will decode. Traffic, chunks and the order of additions
+// are those of the ring algorithm.
 //
-// Chunks travel in pieces, in rounds. In each round all peers send a piece the same distance,
-// so that no peer receives more than it sends. A peer may be only so many rounds ahead of the
-// pieces that it has received, so that no link falls behind. The sum of a piece is sent as soon
-// as it is complete.
+// Chunks are cut into pieces, and sent in rounds. In one round all peers send a piece to the peer at
+// the same distance, so no peer receives more than it sends. A window limits how many rounds a peer
+// may be ahead of the pieces that it has received, so no link falls behind. The sum of a piece is sent
+// as soon as it is complete.
 type byOwners struct{}
 
 func (byOwners) steps(int) float64               { return 2 }
@@ -45,35 +45,35 @@ type direct struct {
 	owned []ownedPiece
 
 	// Guarded by the engine's lock.
-	lanes []*lane // by how far they lead
-	ahead int     // how many rounds may have begun by now
+	lanes []*lane // indexed by stride
+	ahead int     // the window: rounds below this number may begin
 	round int     // to begin next
 }
 
 // An ownedPiece is a piece of the chunk that this peer sums up.
 type ownedPiece struct {
-	parts [][]byte // of the others, encoded, by how far away they are
-	here  int      // how many of them
+	parts [][]byte // encoded, indexed by the distance of the sender
+	here  int      // number of parts received
 	sum   []byte   // encoded, for all
 }
 
 const (
-	// directMost is the most elements in a piece: some of them should stay in cache.
+	// directMost is the maximum number of elements in a piece: several pieces should fit in the cache.
 	directMost = 64 << 10
-	// directLeast is the fewest, unless a chunk has fewer: a slow link is to have sums to carry
-	// soon, so a piece should not take longer than directSeconds.
+	// directLeast is the minimum, unless the chunk is smaller. A piece should take at most
+	// directSeconds on a link, so that slow links start to carry sums early.
 	directLeast   = 4 << 10
 	directSeconds = 0.01
-	// directPolled is the largest vector for which whoever waits works on all lanes. Of
-	// longer ones several processors encode and decode.
+	// directPolled is the largest vector for which the waiting caller polls all lanes. Longer
+	// ones are left to the lanes' goroutines, which encode and decode in parallel.
 	directPolled = 1 << 20
-	// directAhead is how many bytes may be on their way, unless a link holds more: with
-	// more, some links get ahead of others, and those are waited for in the end.
+	// directAhead is the window in bytes, unless twice the bandwidth-delay product is larger. With
+	// a larger window some links get ahead of others, and the last ones delay the result.
 	directAhead = 256 << 10
-	directFar   = 16 << 20 // the most, whatever a link holds
+	directFar   = 16 << 20 // upper limit of the window
 )
 
-// newDirect is called with the engine's lock held, when the work has its frame.
+// newDirect is called with the engine's lock held, after Work.frame is set.
 func newDirect(a *allReduce) *direct {
 	w := &a.Work
 	d := &direct{w: w, chunk: a.parts.Of}
@@ -86,7 +86,7 @@ func newDirect(a *allReduce) *direct {
 	if k := cmp.Or(w.costs, w.e.costs); k != nil {
 		delay, rate := k.Link()
 		ahead = min(max(ahead, 2*delay.Seconds()*rate), directFar)
-		if !w.codec.Lossy() { // else the bits depend on where pieces begin
+		if !w.codec.Lossy() { // with a lossy codec the result depends on the piece boundaries
 			most = min(most, max(directLeast, int(rate*directSeconds)/w.x.typ.Size()))
 		}
 	}
@@ -108,7 +108,7 @@ func (d *direct) piece(rank, i int) (lo, hi int) {
 	return at + lo, at + hi
 }
 
-// advance begins as many rounds as it may. It is called with the engine's lock held.
+// advance begins all rounds that the window allows. It is called with the engine's lock held.
 func (d *direct) advance() {
 	e := d.w.e
 	others := e.size - 1
@@ -119,11 +119,11 @@ func (d *direct) advance() {
 	}
 }
 
-// directLane is the flow on one lane: to one other peer, and from another one.
+// directLane is the flow of Direct on one lane, which sends to one peer and receives from another.
 type directLane struct {
 	*direct
 	l    *lane
-	here [2]int // pieces that have come, by step
+	here [2]int // pieces received, by step
 }
 
 func (f *directLane) open() segment {
@@ -200,7 +200,7 @@ func (f *directLane) add(i int, enc []byte) error {
 	return nil
 }
 
-// combine adds this peer's part to those of the others, that of the next peer first.
+// combine decodes and adds the others' parts, the next peer's first, and then adds x.
 func (d *direct) combine(x Vector, parts [][]byte) error {
 	e := d.w.e
 	bytes := len(x.Bytes())
@@ -221,12 +221,12 @@ func (d *direct) combine(x Vector, parts [][]byte) error {
 	return nil
 }
 
-// meshPeers is the most peers that Meshes wants a mesh for: each has 126 sockets then.
-// Round a ring of so many int8 is off by four times as much.
+// meshPeers is the largest ring for which Meshes recommends a mesh: each peer then has 126 sockets.
+// At that size the error of int8 is four times as large with Ring.
 const meshPeers = 64
 
-// Meshes reports whether a ring of so many peers should have a ring.Config.Mesh, for a
-// Comm with this codec: it loses something, and they are not too many.
+// Meshes reports whether a ring of this size should set ring.Config.Mesh for a Comm
+// with this codec: the codec is lossy, and there are 3 to 64 peers.
 func Meshes(codec Codec, peers int) bool {
 	return codec != nil && codec.Lossy() && peers > 2 && peers <= meshPeers
 }

@@ -8,19 +8,18 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// byExchange is the algorithm Exchange, for small vectors. Every peer gets all vectors whole and
-// combines them itself, each chunk in the order of the ring algorithm, so the bits are the same.
-// Dissemination, at the end of this file, differs only in how the vectors travel.
+// byExchange is the all-reduce algorithm Exchange, for small vectors. Every peer receives the whole
+// vector of every other peer and reduces them itself, each chunk in the order of the ring algorithm,
+// so the result is the same. Dissemination, at the end of this file, differs only in the route.
 //
-// Here they go round the ring, in size-1 steps instead of 2(size-1). A peer sends size-1 times
-// the vector: with two peers no more than by the ring algorithm, with more peers up to size/2
-// times as much.
+// Exchange passes the vectors round the ring, in size-1 steps instead of 2(size-1). A peer sends
+// size-1 vectors, which is size/2 times the traffic of the ring algorithm.
 type byExchange struct{}
 
 func (byExchange) steps(n int) float64   { return float64(n - 1) }
 func (byExchange) vectors(n int) float64 { return float64(n - 1) }
 
-// shortBytes is the largest vector for which the short lane of two peers is faster.
+// shortBytes is the largest vector for which two peers use their low-latency lane; see ring.Ring.Short.
 const shortBytes = 8 << 10
 
 func (byExchange) uses(a *allReduce, l *lane) bool {
@@ -60,7 +59,7 @@ func (f *exchange) open() segment {
 	mine := e.buffers.Get(len(x))
 	copy(mine, x)
 	s := segment{work: f.w, body: mine, last: e.size == 2}
-	s.pooled = len(mine) <= f.w.frame*f.unit // else its pieces are not sent in one
+	s.pooled = len(mine) <= f.w.frame*f.unit // otherwise it is split, and no single frame can free it
 	return cutBody(s, f.unit, f.l.out.push)
 }
 
@@ -70,18 +69,18 @@ func (f *exchange) take(h ring.Header, b body) (bool, error) {
 		return false, err
 	}
 	reduce.CombineWhole(&f.w.reduction, f.w.x.Bytes(), func(rank int) []byte { return f.parts[rank] })
-	if f.w.e.size == 2 { // else some may still be on their way to the next peer
+	if f.w.e.size == 2 { // otherwise some may still be queued for the next peer
 		f.w.e.buffers.Put(f.theirs)
 	}
 	return true, nil
 }
 
-// codedExchange is the flow of two peers with a lossless codec. Each combines
-// the vectors when it has the other's, and its own has been sent.
+// codedExchange is the flow of two peers with a lossless codec. Each peer reduces the
+// two vectors when it has received the other's and sent its own.
 type codedExchange struct {
 	w      *Work
 	theirs Vector
-	done   int // elements of it that are here
+	done   int // elements of theirs received so far
 }
 
 func newCodedExchange(w *Work) *codedExchange {
@@ -127,8 +126,8 @@ func (f *codedExchange) of(rank int) []byte {
 	return f.theirs.Bytes()
 }
 
-// byChords is the algorithm Dissemination: the vectors travel over the chords of the ring, in
-// log2(size) steps; see bruck.
+// byChords is the algorithm Dissemination: the vectors travel over chords, the links to the peers
+// 2, 4, 8, … ranks ahead, in log2(size) steps; see bruck.
 type byChords struct{}
 
 func (byChords) steps(n int) float64             { return math.Ceil(math.Log2(float64(n))) }

@@ -11,32 +11,30 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// byHosts is the algorithm TwoLevel, which sends as little as possible between hosts.
-// Comm.ByHosts and BySites set it up. The vector is cut into pieces, which follow each
-// other through three stages:
+// byHosts is the all-reduce algorithm TwoLevel, which minimizes the traffic between hosts.
+// Comm.ByHosts and BySites set it up. The vector is cut into pieces, which are pipelined
+// through three stages:
 //
-//	down    the peers of one host combine a piece: a reduce-scatter
-//	across  peers of all hosts combine what they have of it: an all-reduce
-//	up      the peers of one host give each other the result: an all-gather
+//	down    reduce-scatter among the peers of one host
+//	across  all-reduce between hosts
+//	up      all-gather among the peers of one host
 //
-// Where all hosts have as many peers, the k-th of each host reduce the k-th part
-// of a piece across; where not, the first of each host does so for the whole, and
-// what goes down is a reduce and up a broadcast. Either way a host with g-1 others
-// sends 2(g-1)/g vectors, whatever the number of its peers; in a ring of n it is
-// 2(n-1)/n.
+// If all hosts have the same number of peers, the k-th peers of the hosts all-reduce the
+// k-th part of a piece. Otherwise the first peer of each host, its leader, all-reduces the
+// whole piece; down is then a reduce, and up a broadcast. Either way each of g hosts sends
+// 2(g-1)/g vectors, whatever its number of peers; in a ring of n peers it sends 2(n-1)/n.
 //
-// An element is combined within each host in the order of the down stage, and
-// then over the hosts in that of the across stage; in the order of a ring's chunk
-// both times. So all peers end with equal bits, but not with those of a ring.
+// An element is reduced first within each host and then over the hosts, both times in ring
+// order. So all peers get bitwise equal results, but these may differ from those of Ring.
 //
-// Each stage has links of its own, so the order of collectives on each does not
-// depend on how fast the others are.
+// Each stage runs on a group of its own, so the order of its collectives does not
+// depend on the speed of the other stages.
 //
-// Sites are far from each other. There all vectors go on two levels, as that takes the fewest
-// bytes and steps between them. Where each peer has a site of its own there is only the way
-// across, for the vector as a whole, and the bits are those of a ring.
+// Sites are like hosts, but far apart. Between sites every vector without a codec uses TwoLevel,
+// which takes the fewest bytes and steps. If each peer is alone at its site only the across
+// stage runs, on the whole vector, and the result equals that of Ring.
 //
-// Where links are slow Config.Pack compresses what goes across.
+// On slow links Config.Pack compresses the across stage.
 type byHosts struct{}
 
 func (byHosts) steps(int) float64               { return 1 } // depends on the hosts
@@ -49,41 +47,41 @@ func (byHosts) flow(a *allReduce, _ *lane) flow {
 	return greeting{&a.Work}
 }
 
-// A hierarchy is the groups of peers and the pipeline of stages that TwoLevel needs.
+// A hierarchy holds the groups of peers and the pipeline of stages that TwoLevel needs.
 type hierarchy struct {
 	c         *Comm
-	down, up  *Comm // of the peers of this host; nil: each has its own
-	across    *Comm // nil if another peer does it for the host
-	byLeaders bool  // only the first peer of each host works across
-	places    int   // hosts or sites
+	down, up  *Comm // the peers of this host; nil if every peer is alone on its host
+	across    *Comm // nil if another peer is the host's leader
+	byLeaders bool  // only the first peer of each host takes part in the across stage
+	places    int   // number of hosts or sites
 	far       bool  // the places are sites, few enough for links between all
 
 	queue  []piece    // whole vectors; guarded by c.mu
-	filled *sync.Cond // queue is not empty, or c.over
+	filled *sync.Cond // queue is not empty, or c.stopped
 }
 
 const (
 	pieceBytes  = 512 << 10
-	piecesAhead = 8 // between two stages
-	levelsBytes = 64 << 10
+	piecesAhead = 8        // channel capacity between two stages
+	levelsBytes = 64 << 10 // smallest vector for Config.Pack, and for TwoLevel unless costs decide
 
 	meshHosts    = 8       // up to so many hosts have links to all others
 	latencyBytes = 1 << 20 // the largest vector that is latencyBound while nothing is measured
 
-	// packNanos is what a byte of a vector must take on two levels to be worth packing: that saves
-	// a sixth of the bytes of gradients, and takes a processor 2 to 5 ns for each.
+	// packNanos is the time per byte of TwoLevel above which Config.Pack pays: compression saves
+	// a sixth of the bytes of gradients, and costs 2 to 5 ns per byte.
 	packNanos = 40
 )
 
-// A piece of a vector on its way through the stages.
+// A piece is a slice of a vector that passes through the stages.
 type piece struct {
 	w            *Work
-	codec        Codec  // on the way across; nil: raw
-	latencyBound bool   // the steps across count more than the bytes
-	costs        *Costs // what was known when the work was launched, alike on all peers
+	codec        Codec  // of the across stage; nil: raw
+	latencyBound bool   // see hierarchy.latencyBound
+	costs        *Costs // as of the launch of the work; the same on all peers
 	x            Vector
 	rest         Vector // see Work
-	step         *Work  // in the stage that it is in; nil: nothing to wait for
+	step         *Work  // the collective of its current stage; nil: nothing to wait for
 	last         bool   // of the vector
 }
 
@@ -119,8 +117,8 @@ func (l *hierarchy) push(w *Work) {
 	l.filled.Signal()
 }
 
-// latencyBound reports whether the steps across take as long as the bytes of a vector, so that
-// Direct pays; else one connection fills a line better than one to each of the others. It is
+// latencyBound reports whether the latency between hosts matters as much as the transfer time of a
+// vector, so that Direct pays; otherwise Ring's single connection uses the bandwidth better. It is
 // called with c.mu held.
 func (l *hierarchy) latencyBound(bytes int) bool {
 	if !l.far || l.c.costs == nil {
@@ -130,8 +128,8 @@ func (l *hierarchy) latencyBound(bytes int) bool {
 	return float64(cost.slope(len(probes)-1)*float64(bytes)) <= 4*cost.Step
 }
 
-// codec returns the codec for the way across, given the one that the caller wants. It is
-// called with c.mu held, and alike on all peers, as what Tune has found is.
+// codec returns the codec of the across stage: the caller's, or Config.Pack if that pays. It is
+// called with c.mu held. The result depends on Tune's costs, so it is the same on all peers.
 func (l *hierarchy) codec(wanted Codec, bytes int) Codec {
 	pack, k := l.c.config.Pack, l.c.costs
 	if wanted != nil || pack == nil || k == nil || bytes < levelsBytes {
@@ -162,7 +160,7 @@ func (l *hierarchy) pop() piece {
 func (l *hierarchy) descend(all piece, out chan<- piece) bool {
 	w, n := all.w, max(1, (all.w.bytes+pieceBytes-1)/pieceBytes)
 	if l.down == nil && l.places > 2 {
-		n = 1 // of two the order does not matter
+		n = 1 // pieces would change the order of additions, which matters for more than two
 	}
 	for i := range n {
 		lo, hi := ring.Chunk(w.x.len, n, i)
@@ -194,7 +192,7 @@ func undivided(w *Work) Op {
 	return Op(w.reduction.Op)
 }
 
-// stage waits for what the stage before has begun, piece by piece, and begins the next.
+// stage runs one pipeline stage: for each piece it waits for the previous stage, and calls begin.
 func (l *hierarchy) stage(in <-chan piece, out chan<- piece, begin func(piece) *Work) {
 	defer close(out)
 	for p := range in {
@@ -217,8 +215,8 @@ func (l *hierarchy) pass(p piece, out chan<- piece) bool {
 	}
 }
 
-// wait waits for the end of a piece's stage. A stage that fails has broken the
-// ring of its group, and so this one.
+// wait waits until the current stage of a piece has ended. If the stage failed, it breaks
+// the main ring too and returns false.
 func (l *hierarchy) wait(p piece) bool {
 	if p.step == nil {
 		return true
@@ -230,7 +228,7 @@ func (l *hierarchy) wait(p piece) bool {
 	return p.step.err == nil
 }
 
-// ownPart returns what this peer has of a piece between down and up.
+// ownPart returns the part of a piece that this peer all-reduces in the across stage.
 func (l *hierarchy) ownPart(x Vector) Vector {
 	if l.byLeaders || l.down == nil {
 		return x
@@ -249,9 +247,9 @@ func (l *hierarchy) cross(p piece) *Work {
 	switch {
 	case p.w.codec != nil:
 	case l.far && l.places == 2:
-		w.algorithm = Exchange // the same bytes and bits as in a ring, and one step
+		w.algorithm = Exchange // the traffic and result of Ring, in one step
 	case l.across.meshed && p.latencyBound:
-		w.algorithm = Direct // likewise, and two steps
+		w.algorithm = Direct // likewise, in two steps
 	case l.far:
 		w.algorithm = Ring
 	}
@@ -271,7 +269,7 @@ func (l *hierarchy) ascend(p piece) *Work {
 	return l.up.StartAllGather(p.x, nil)
 }
 
-// end waits until nothing touches vectors any more: groups end when their ring does.
+// end waits until no group can touch a vector any more. Groups end when the main ring does.
 func (l *hierarchy) end() {
 	<-l.c.ring.Done()
 	for _, g := range []*Comm{l.down, l.across, l.up} {
@@ -291,17 +289,16 @@ func (f greeting) take(h ring.Header, _ body) (bool, error) {
 	return true, checkGreeting(h)
 }
 
-// ByHosts tells the Comm on which host each peer is, by rank, so that all-reduces
-// of large vectors can be done on two levels: first among the peers of a host,
-// then between hosts. It is alike on all peers, which call it at the same place among
-// the collectives, at most once. Where there is one host, or each peer has its own, nothing
-// changes. It takes as long as it takes to make three groups.
+// ByHosts enables TwoLevel, which reduces large vectors first among the peers of a host and
+// then between hosts. hosts names the host of each rank. All peers must pass the same list, at
+// the same point in their sequence of collectives, and at most once. If there is only one host, or
+// one peer per host, ByHosts does nothing. Otherwise it creates three groups.
 func (c *Comm) ByHosts(ctx context.Context, hosts []string) error {
 	return c.byPlaces(ctx, hosts, false)
 }
 
-// BySites is ByHosts for sites that are far from each other, and serves up to eight peers that
-// have a site each as well. All-reduces of all vectors without a codec are then done so.
+// BySites is ByHosts for sites that are far apart. With up to eight sites, even of one
+// peer each, every all-reduce without a codec then uses TwoLevel, except tiny ones of two peers.
 func (c *Comm) BySites(ctx context.Context, sites []string) error {
 	return c.byPlaces(ctx, sites, true)
 }
@@ -346,7 +343,7 @@ func (c *Comm) byPlaces(ctx context.Context, places []string, sites bool) error 
 	return nil
 }
 
-// byHost returns the ranks of each host, in the order of the first of each.
+// byHost groups the ranks by host, in the order of the hosts' first ranks.
 func byHost(hosts []string) (locals [][]int) {
 	at := map[string]int{}
 	for rank, host := range hosts {
@@ -361,8 +358,8 @@ func byHost(hosts []string) (locals [][]int) {
 	return locals
 }
 
-// acrossOf returns the ranks with which the k-th peer of a host works across, and
-// whether that is for the first ones only.
+// acrossOf returns the ranks of the across group for the k-th peer of a host, and
+// whether only leaders take part.
 func acrossOf(locals [][]int, k int) (ranks []int, byLeaders bool) {
 	for _, ranks := range locals {
 		byLeaders = byLeaders || len(ranks) != len(locals[0])

@@ -7,23 +7,24 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// This file has AllToAll, and its flow, pairwise.
+// All-to-all over a ring. Peers have a link only to their neighbours, so each block is relayed hop by
+// hop to its destination. The flow pairwise does that: open sends this peer's blocks, and take stores
+// or forwards each incoming frame.
 
-// AllToAll sends src[d] to rank d and fills dst[s] with what rank s sends here,
-// for all ranks; dst[rank] gets a copy of src[rank]. All vectors are of one
-// type. Lengths may differ, but dst[s] must be as long as what s sends: if not,
-// all peers get ErrMismatch. No dst may share memory with a src.
+// AllToAll sends src[d] to rank d and fills dst[s] with the block that rank s sends
+// here, for all ranks; dst[rank] gets a copy of src[rank]. All vectors must have the
+// same type. Lengths may differ, but dst[s] must be as long as the block that s sends,
+// or all peers get ErrMismatch. No dst may share memory with a src.
 //
-// Blocks are passed on from peer to peer, the furthest first: size-1 steps, and
-// with equal blocks a peer sends (size-1)/2 times what it gives away, since a
-// block has size/2 hops to go on average. Blocks on their way are buffered. They
-// are never encoded.
+// Blocks are relayed from peer to peer, the furthest first, in size-1 steps. A block
+// travels size/2 hops on average, so with equal blocks a peer sends (size-1)/2 times the
+// size of src. Relayed blocks are buffered. No codec is used.
 func (c *Comm) AllToAll(ctx context.Context, dst, src []Vector) error {
 	w, err := newAllToAll(c, dst, src)
 	return c.runIf(ctx, w, err)
 }
 
-// StartAllToAll begins what AllToAll does, as Start does for AllReduce. Both
+// StartAllToAll is the non-blocking form of AllToAll; see Start. Both
 // dst and src belong to the Work until it is done.
 func (c *Comm) StartAllToAll(dst, src []Vector) *Work {
 	return c.startIf(newAllToAll(c, dst, src))
@@ -63,19 +64,19 @@ func (*allToAll) names() (trace, wants string) { return "all-to-all", "an all-to
 
 func (w *allToAll) flow(l *lane) flow { return &pairwise{w: w, l: l} }
 
-// pairwise is an all-to-all, on lane 0. A block comes from a peer that is away hops
-// behind, and has left hops to go when it is sent to us. First come the blocks
-// of the previous peer, the furthest first, then those that it passes on, as
-// they came to it. The number of a block in that order is its step.
+// pairwise is the flow of an all-to-all, on lane 0. An incoming block is identified by away,
+// the distance back to its origin, and left, its remaining hops including the one to this peer.
+// The previous peer sends its own blocks first, the furthest first, and then relays others in
+// the order of their arrival. A block's index in that order is its step.
 type pairwise struct {
 	w          *allToAll
 	l          *lane
-	away, left int // of the block that arrives; 0: none has yet
-	done       int // bytes of it that are here
+	away, left int // of the incoming block
+	done       int // bytes of it received so far
 	disputed   bool
 }
 
-// number returns the place of a block among those that arrive.
+// number returns the step of a block.
 func (f *pairwise) number(away, left int) int {
 	n := f.w.e.size
 	return (away-1)*n - away*(away-1)/2 + n - away - left
@@ -125,7 +126,7 @@ func (f *pairwise) take(h ring.Header, b body) (bool, error) {
 	return f.away == size, nil
 }
 
-// pass sends a frame on.
+// pass forwards a frame to the next peer.
 func (f *pairwise) pass(h ring.Header, b body, last bool) error {
 	p := f.w.e.buffers.Get(int(h.Length))
 	if err := b.fill(p); err != nil {
@@ -137,7 +138,7 @@ func (f *pairwise) pass(h ring.Header, b body, last bool) error {
 	return nil
 }
 
-// keep takes in a frame that is for this peer, or opens a dispute about it.
+// keep stores a frame that is meant for this peer, or reports a mismatch if the length is wrong.
 func (f *pairwise) keep(h ring.Header, b body) error {
 	e := f.w.e
 	from := mod(e.rank-f.away, e.size)

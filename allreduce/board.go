@@ -11,13 +11,14 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// A boardQueue runs collectives in shared memory, where all peers are on one host and no frames
-// are sent; package internal/board has the algorithms. Collectives take turns, in the order of their
-// numbers. A blocking call with nothing before it runs inline, in the caller's goroutine; all others
-// are queued for serve. When the ring breaks, the current turn fails.
+// A boardQueue schedules collectives on the board: the memory that peers share if all are on one host.
+// No frames are sent; package internal/board has the algorithms. Collectives run one at a time, in the
+// order of their sequence numbers, and each run is called a turn. A blocking call runs inline, in the
+// caller's goroutine, if the board is free; all others are queued for the goroutine serve. When the
+// ring breaks, the current turn fails.
 type boardQueue struct {
 	e      *engine
-	board  *board.Board // belongs to the goroutine that has the turn, as task and failed do
+	board  *board.Board // owned by the goroutine that runs the turn, as are task and failed
 	task   board.Task   // of the current turn
 	failed bool         // a turn has failed: no other follows
 
@@ -36,7 +37,7 @@ func newBoardQueue(e *engine, mem ring.Board) *boardQueue {
 }
 
 // allReduce does an all-reduce in the caller's goroutine, without allocating. It returns false if
-// other collectives are before it.
+// it cannot begin at once.
 func (t *boardQueue) allReduce(ctx context.Context, x Vector, op Op) (ok bool, err error) {
 	t.e.mu.Lock()
 	if !t.isFree(len(x.Bytes())) {
@@ -50,7 +51,7 @@ func (t *boardQueue) allReduce(ctx context.Context, x Vector, op Op) (ok bool, e
 	return true, t.runInline(ctx, &t.spare.Work)
 }
 
-// run is allReduce for any work that the board takes.
+// run is like allReduce, for any collective that can run on the board.
 func (t *boardQueue) run(ctx context.Context, of collective) (ok bool, err error) {
 	w := of.work()
 	t.e.mu.Lock()
@@ -82,7 +83,7 @@ func (t *boardQueue) isFree(bytes int) bool {
 	return true
 }
 
-// enter numbers an inline work and takes the turn. It is called with e.mu held.
+// enter numbers an inline work and marks the board busy. It is called with e.mu held.
 func (t *boardQueue) enter(w *Work) {
 	t.e.number(w)
 	t.e.traceBegin(w)
@@ -91,7 +92,7 @@ func (t *boardQueue) enter(w *Work) {
 	t.busy, t.inline = true, w
 }
 
-// runInline does an inline work and gives back the turn.
+// runInline runs a work after enter, and frees the board.
 func (t *boardQueue) runInline(ctx context.Context, w *Work) error {
 	e := t.e
 	err := t.do(ctx, w, true)
@@ -111,7 +112,7 @@ func (t *boardQueue) runInline(ctx context.Context, w *Work) error {
 	return e.Err()
 }
 
-// leave gives back the turn. It is called with e.mu held.
+// leave frees the board. It is called with e.mu held.
 func (t *boardQueue) leave() {
 	t.busy = false
 	if len(t.queue) > 0 || t.e.over {
@@ -119,21 +120,21 @@ func (t *boardQueue) leave() {
 	}
 }
 
-// awaitInline waits until the inline work has ended. It is called with e.mu held, when e.over is set.
+// awaitInline waits until the inline work has ended. It is called with e.mu held, after e.stopped is set.
 func (t *boardQueue) awaitInline() {
 	for t != nil && t.inline != nil {
 		t.filled.Wait()
 	}
 }
 
-// close gives back the board, when nobody uses it any more.
+// close releases the shared memory, after its last use.
 func (t *boardQueue) close() {
 	if t != nil {
 		t.board.Close()
 	}
 }
 
-// narrow reports whether a peer has a single processor.
+// singleProcessor reports whether any peer has only one processor.
 func (t *boardQueue) narrow() bool { return t != nil && t.board.Narrow() }
 
 // launch queues a work for serve. It is called with e.mu held.
@@ -170,8 +171,7 @@ func (t *boardQueue) serve() {
 	}
 }
 
-// find returns a copy of the inline work of a number. It is called with e.mu
-// held.
+// find returns a copy of the inline work if it has this sequence number. It is called with e.mu held.
 func (t *boardQueue) find(seq uint32) *Work {
 	if t == nil || t.inline == nil || t.inline.head.Seq != seq {
 		return nil
@@ -179,8 +179,8 @@ func (t *boardQueue) find(seq uint32) *Work {
 	return &Work{e: t.e, head: t.inline.head}
 }
 
-// do runs a work in the next turn; waits is set if the work is inline. If it fails, the ring is
-// broken, and no turn follows: others may still read what was posted in this one.
+// do runs a work in the next turn; waits is set if the work is inline. After a failure the ring is
+// broken and no turn may follow, because other peers may still be reading this turn's data.
 func (t *boardQueue) do(ctx context.Context, w *Work, waits bool) error {
 	if t.failed {
 		return board.ErrEnded

@@ -7,22 +7,23 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// This file has Broadcast. It runs down the ring as a ringFlow, or for small vectors down a
-// tree of chords: see treeLane.
+// Broadcast, by three routes. Normally the vector is relayed along the ring by a ringFlow. A small one
+// travels down a binomial tree of chords, the links to the peers 2, 4, 8, … ranks ahead: see treeLane.
+// If all peers share memory they copy it from the root (onBoard).
 
 // Broadcast replaces x by the x of the peer of rank root. It may return before
 // the others have it.
 //
-// The vector runs down the ring in frames: size-1 steps, and every peer but the
-// last sends it once. Among more than four peers one of at most 4 KiB goes over
-// chords, where there are any, in log2(size) steps. Where peers share
-// memory they copy it from the root's. It is never encoded.
+// The vector is relayed along the ring in size-1 steps, and every peer but the last
+// sends it once. If the ring has chords and more than four peers, a vector of at most
+// 4 KiB takes log2(size) steps. Peers that share memory copy it from the root's.
+// No codec is used.
 func (c *Comm) Broadcast(ctx context.Context, x Vector, root int) error {
 	w, err := newBroadcast(c, x, root)
 	return c.runIf(ctx, w, err)
 }
 
-// StartBroadcast begins what Broadcast does, as Start does for AllReduce.
+// StartBroadcast is the non-blocking form of Broadcast; see Start.
 func (c *Comm) StartBroadcast(x Vector, root int) *Work {
 	return c.startIf(newBroadcast(c, x, root))
 }
@@ -43,7 +44,7 @@ func (*broadcast) names() (trace, wants string) {
 	return "broadcast", "a broadcast of $what from rank $root"
 }
 
-// Part returns all of the vector for the root.
+// Part implements board.Parts: the root owns the whole vector.
 func (w *broadcast) Part(rank int) (lo, hi int) {
 	if rank == w.root {
 		return 0, w.bytes
@@ -64,8 +65,8 @@ func (w *broadcast) schedule() schedule {
 	return schedule{all: 1, onward: 1, arrival: arrival}
 }
 
-// treeBytes is the largest vector that is broadcast over chords. Of larger ones the root
-// would send too much.
+// treeBytes is the largest vector that is broadcast over chords, where the root sends
+// it log2(size) times.
 const treeBytes = 4 << 10
 
 func (w *broadcast) uses(l *lane) bool {
@@ -92,22 +93,21 @@ func (w *broadcast) flow(l *lane) flow {
 }
 
 // A treeLane is the flow of one lane in the broadcast of a small vector over chords. The
-// peer that is d further on than the root gets it from the one at d without its lowest
-// bit, and passes it on over all lanes that are shorter, the longest first:
+// peer at distance d from the root receives it from the peer at d with its lowest set bit
+// cleared, and forwards it over all lanes of a shorter stride, the longest first:
 //
 //	0 ─┬─▶ 4 ─┬─▶ 6 ──▶ 7
 //	   │      └─▶ 5
 //	   ├─▶ 2 ──▶ 3
 //	   └─▶ 1
 //
-// So it has gone at most log2(size) hops, rounded up, and the root sends it as often.
-// Besides, each peer greets the next one with an empty frame, so that those who disagree
-// notice.
+// So the vector travels at most ceil(log2(size)) hops. Each peer also sends a greeting, an
+// empty frame, to the next one, so that a mismatch is detected.
 type treeLane struct {
 	w      *broadcast
 	l      *lane
 	greets bool // an empty frame comes first
-	done   int  // elements that are here
+	done   int  // elements received so far
 }
 
 // parentStride returns the stride of the lane over which the vector arrives; at the root, the
@@ -119,7 +119,7 @@ func (w *broadcast) parentStride() int {
 	return w.e.size
 }
 
-// childLanes returns the lanes over which the vector goes on.
+// childLanes returns the lanes over which this peer forwards the vector.
 func (w *broadcast) childLanes() (all []*lane) {
 	e, d, parent := w.e, w.distance(), w.parentStride()
 	for i := len(e.lanes) - 1; i >= 0; i-- {
@@ -142,7 +142,7 @@ func (f *treeLane) open() segment {
 	return segment{}
 }
 
-// sendDown passes elements on. It is called with the engine's lock held.
+// sendDown queues elements lo to hi for the children. It is called with the engine's lock held.
 func (w *broadcast) sendDown(lo, hi int) {
 	for _, l := range w.childLanes() {
 		l.out.push(segment{work: &w.Work, step: 1, lo: lo, hi: hi, last: hi == w.x.len})

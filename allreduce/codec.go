@@ -5,36 +5,36 @@ import (
 	"fmt"
 )
 
-// This file has the interface of codecs, which package codec implements, and the functions by which
-// flows encode and decode the body of a frame: a count of elements, then the codec's bytes.
+// The Codec interface, which package codec implements, and the functions by which collectives encode
+// and decode the body of a frame: a 4-byte count of elements, followed by the codec's bytes.
 
-// A Codec writes elements into frames and reads them back. It is used by
-// several goroutines at once.
+// A Codec encodes elements for the wire and decodes them. It must be safe for
+// concurrent use.
 //
-// Decoders meet bytes from the network: they check every size before they take
-// memory, and whatever they are given they return, with an error if need be.
+// Decode gets untrusted bytes from the network. It must check every size before it
+// allocates, and return an error for bad input rather than panic or hang.
 type Codec interface {
 	// ID identifies the codec on the wire: 0 is Raw, those of package codec follow;
-	// codecs of others begin at 128.
+	// third-party codecs begin at 128.
 	ID() uint8
-	// Name is what a user calls it.
+	// Name is the name by which users select the codec.
 	Name() string
 	// Supports reports whether the codec takes elements of this type. Vectors
-	// of other types go raw.
+	// of other types are sent raw.
 	Supports(t Type) bool
-	// Lossy reports whether Decode may return something else than was encoded.
-	// Encoding again what was decoded must give the same elements.
+	// Lossy reports whether Decode may return other values than were encoded.
+	// Encoding and decoding those values again must not change them.
 	Lossy() bool
 	// Bound returns the largest size of n encoded elements. It grows with n.
 	Bound(t Type, n int) int
 	// AppendTo appends the encoded elements of x to b.
 	AppendTo(b []byte, x Vector) []byte
-	// Decode reads exactly as many elements as x has into x. The whole of b
-	// belongs to them. After an error the elements of x are undefined.
+	// Decode decodes exactly x.Len() elements into x, and must consume all of b.
+	// After an error the elements of x are undefined.
 	Decode(x Vector, b []byte) error
 }
 
-// Raw sends elements as they lie in memory.
+// Raw sends elements unencoded, in their memory layout.
 var Raw Codec = raw{}
 
 type raw struct{}
@@ -55,11 +55,11 @@ func (raw) Decode(x Vector, b []byte) error {
 	return nil
 }
 
-// codecNames are those of the codecs that ErrMismatch can name, by ID.
+// codecNames maps IDs to names, for the text of ErrMismatch.
 var codecNames = map[uint8]string{Raw.ID(): Raw.Name()}
 
-// RegisterCodec lets ErrMismatch call a codec by its name. It is called from init
-// functions.
+// RegisterCodec makes ErrMismatch print the codec's name instead of its ID. Call it
+// from an init function.
 func RegisterCodec(c Codec) { codecNames[c.ID()] = c.Name() }
 
 func codecName(id uint8) string {
@@ -69,10 +69,10 @@ func codecName(id uint8) string {
 	return fmt.Sprintf("codec %d", id)
 }
 
-// countBytes is the size of the number of elements before encoded ones.
+// countBytes is the size of the element count that precedes encoded elements.
 const countBytes = 4
 
-// takeEncoded is takeRaw of encoded elements. It returns how they go on as well.
+// takeEncoded is takeRaw for encoded elements. It also returns the segment that forwards them.
 func (f *ringFlow) takeEncoded(g hop, x Vector, length int, b body) (segment, int, error) {
 	n, err := f.w.count(x, length, b)
 	if err != nil {
@@ -98,7 +98,7 @@ func (f *ringFlow) takeEncoded(g hop, x Vector, length int, b body) (segment, in
 	return segment{encode: true, adopt: g.final && codec.Lossy()}, n, err
 }
 
-// count reads how many elements are encoded, and checks that they can be.
+// readCount reads the element count of an encoded frame, and validates it against x and length.
 func (w *Work) count(x Vector, length int, b body) (int, error) {
 	if most := w.e.ring.FrameBytes(); length < countBytes || length > most {
 		return 0, fmt.Errorf("%d bytes of encoded elements, want %d to %d", length, countBytes, most)
@@ -117,7 +117,8 @@ func (w *Work) count(x Vector, length int, b body) (int, error) {
 	return int(n), nil
 }
 
-// write returns what is sent as the body of a segment of the vector.
+// frameBody returns the bytes to send for a segment of the vector. It scales and encodes them
+// as the segment asks, and stores the codec's residual in w.rest.
 func (w *Work) write(s *segment) []byte {
 	x := w.x.Slice(s.lo, s.hi)
 	if s.fresh {
@@ -141,7 +142,7 @@ func (w *Work) write(s *segment) []byte {
 	return b
 }
 
-// readBack decodes what this peer has encoded, behind the number of its elements.
+// readBack decodes into x a body that this peer has encoded.
 func (w *Work) readBack(x Vector, b []byte) {
 	if err := w.codec.Decode(x, b[countBytes:]); err != nil {
 		panic(fmt.Sprintf("allreduce: codec %s cannot read what it wrote: %v", w.codec.Name(), err))

@@ -11,19 +11,20 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// A collective is an operation that all peers call together, as the engine sees it. Each
-// kind is a type that embeds Work, which has the default methods at the end of this file,
-// and has a row in collectives.
+// A collective is the engine's interface to an operation that all peers call together. To add one,
+// define a type that embeds Work, override the default methods at the end of this file, and add a
+// kind constant and a row in collectives. A collective runs either as one flow (state machine) per
+// lane that it uses, or on the board, the memory that the peers of one host share.
 type collective interface {
 	work() *Work
-	names() (trace, wants string)            // for a Trace, and a template for ErrMismatch: see describe
-	onBoard(*board.Board, *board.Task) error // runs it in memory that all peers share, see Work.settleRoute
+	names() (trace, wants string)            // its name for a Trace, and its template for describe
+	onBoard(*board.Board, *board.Task) error // runs it in shared memory; see Work.chooseRoute
 
 	// The following are called with the engine's lock held.
 
-	choose()              // settles the algorithm when the work has its number
+	choose()              // chooses the algorithm, after the work is numbered
 	uses(l *lane) bool    // reports whether it has a flow on the lane
-	flow(l *lane) flow    // returns that flow, and corrects Work.pending if the flow has not two events
+	flow(l *lane) flow    // returns that flow; adjusts Work.pending unless the flow has two events
 	expects(l *lane) bool // reports whether it cannot end before something arrives on the lane
 	leave()               // removes it from the engine when it is done
 	title() string        // names it in errors; called without the lock
@@ -64,17 +65,17 @@ var collectives = map[uint8]collective{
 }
 
 // anyCount is the Header.Count of a collective whose length may differ between peers.
-// In its frames Count is the length of a blob.
+// In the frames of such a collective, Count is the length of a blob.
 const anyCount = math.MaxUint64
 
-// same reports whether a frame belongs to the collective of a peer. Each peer checks the
-// one before it: if all agree, all want the same.
+// sameCollective reports whether the header h of a frame matches this peer's collective. Each peer
+// checks only its predecessor: if all checks pass, all peers agree.
 func same(mine *ring.Header, h *ring.Header) bool {
 	return h.Op == mine.Op && h.Type == mine.Type && h.Codec == mine.Codec && h.Root == mine.Root &&
 		(h.Count == mine.Count || mine.Count == anyCount)
 }
 
-// describe says in words what the header of a collective means.
+// describe formats the header of a collective for ErrMismatch.
 func describe(h ring.Header) string {
 	kind, op := h.Op, Op(0)
 	if kind < kindBroadcast || kind >= kindReduceScatter {
@@ -86,7 +87,7 @@ func describe(h ring.Header) string {
 	}
 	what := fmt.Sprintf("%d %v", h.Count, Type(h.Type))
 	if form := h.Root >> 16; form != 0 {
-		what += fmt.Sprintf(" in form %04x", form) // of parts, say
+		what += fmt.Sprintf(" in form %04x", form) // a checksum of further arguments, see cut.Form
 	}
 	_, wants := c.names()
 	return strings.NewReplacer("$op", op.String(), "$what", what, "$type", Type(h.Type).String(), "$codec", codecName(h.Codec),
@@ -95,7 +96,7 @@ func describe(h ring.Header) string {
 
 // The methods below are the defaults that collectives inherit from Work.
 
-// fit returns how many elements fit a frame.
+// elementsPerFrame returns how many elements fit in one frame.
 func (w *Work) fit() int {
 	room := w.e.ring.FrameBytes()
 	switch {
@@ -108,7 +109,7 @@ func (w *Work) fit() int {
 	return max(1, n)
 }
 
-// header describes a segment of the work.
+// header returns the frame header for a segment of the work.
 func (w *Work) header(s segment) ring.Header {
 	h := w.head
 	h.Step, h.Offset = uint16(s.step), uint64(s.lo)
@@ -122,8 +123,8 @@ func (w *Work) work() *Work { return w }
 
 func (w *Work) title() string { return fmt.Sprintf("collective %d", w.head.Seq) }
 
-// settleRoute sends a collective to the board if all peers share memory, and else over the
-// chords if it wants them and the ring has some.
+// chooseRoute selects the board if all peers share memory, and otherwise the chords
+// if wantsChords is set and the ring has any.
 func (w *Work) settleRoute(wantsChords bool) {
 	switch {
 	case w.e.sharesMemory(w.codec):
@@ -160,7 +161,7 @@ func (w *Work) leave() {
 	}
 }
 
-// beforeDone adds f to what is called when the work has succeeded, before those added earlier.
+// beforeDone registers f to run when the work has succeeded. As with defer, the last one runs first.
 func (w *Work) beforeDone(f func()) {
 	if later := w.after; later != nil {
 		w.after = func() { f(); later() }
@@ -184,7 +185,7 @@ func (e *engine) startIf(of collective, err error) *Work {
 	return e.start(of)
 }
 
-// refuse returns a Work that has ended with an error.
+// refuse returns a Work that has already failed with err.
 func (e *engine) refuse(err error) *Work {
 	w := &Work{e: e, done: make(chan struct{})}
 	w.end(err)

@@ -1,25 +1,24 @@
-// Package allreduce combines the vectors of all peers of a ring, and moves
-// bytes between them.
+// Package allreduce implements collectives (all-reduce, broadcast, gather, …) and
+// point-to-point messages among the peers of a ring.
 //
 //	c := allreduce.New(r, allreduce.Config{})
 //	defer c.Close()
 //	err := c.AllReduce(ctx, allreduce.Of(gradients), allreduce.Mean)
 //
-// Every peer must call the same collectives in the same order; where they do
-// not, all of them get ErrMismatch, which says who wanted what. Several
-// collectives may be in progress:
+// Every peer must call the same collectives in the same order. Otherwise all peers
+// get ErrMismatch, which names the calls that differ. Several collectives may be
+// in progress at once:
 //
 //	w1 := c.Start(allreduce.Of(x), allreduce.Sum)
 //	w2 := c.Start(allreduce.Of(y), allreduce.Sum)
 //	err := errors.Join(w1.Wait(ctx), w2.Wait(ctx))
 //
-// Where all peers end with the same vector they hold equal bits, whatever the
-// transport, the number of lanes and the size of the frames; with a lossy codec
-// too.
+// When a collective gives all peers the same vector, their results are bitwise equal,
+// whatever the transport, the number of lanes and the frame size, even with a lossy codec.
 //
-// Lanes lead to the next peer, so everything is passed on from peer to peer;
-// where the ring has chords, small vectors take those. For a vector of S bytes,
-// or parts or blocks of S bytes together, and n peers:
+// Data travels in frames over lanes: a lane is a link to the next peer and a link from
+// the previous one. If the ring has chords, lanes to the peers 2, 4, 8, … ranks ahead,
+// small vectors use those. For n peers and S bytes (of the vector, or of all its parts):
 //
 //	                            steps     bytes that a peer sends
 //	AllReduce, Ring             2(n-1)    2(n-1)/n S
@@ -28,36 +27,36 @@
 //	AllReduce, TwoLevel                   2(g-1)/g S from each of g hosts
 //	AllReduce, Direct           2         2(n-1)/n S
 //	ReduceScatter, AllGather    n-1       (n-1)/n S
-//	Broadcast, Reduce           n-1       S, but for the last one
+//	Broadcast, Reduce           n-1       S, except for the last peer
 //	Scatter, GatherTo           n-1       (n-1)/n S next to the root, less further on
 //	AllToAll                    n-1       (n-1)/2 S
 //	Gather                      n-1       all blobs but the next peer's
-//	Send, Recv                  n         S, if it is between them
+//	Send, Recv                  n         S, if it lies between sender and receiver
 //	Barrier                     n-1       empty frames; with chords log2 n
 //
-// Where peers share the memory of a host AllReduce, ReduceScatter, AllGather,
+// If all peers share the memory of one host, AllReduce, ReduceScatter, AllGather,
 // Broadcast, Gather and Barrier send nothing, unless there is a codec.
 //
-// Steps overlap: a frame goes on the moment it is merged, so a long vector takes
-// the time of its bytes, and the steps only that of their frames.
+// Steps are pipelined: a frame is forwarded as soon as it is merged, so each step adds
+// the latency of one frame, not of a whole chunk.
 //
 // # How it works
 //
 // The usual path is that of a gradient between hosts, in five files:
 //
-//	comm.go      Start makes an allReduce, which is a Work; Wait returns when it has ended
-//	engine.go    begin gives the work its number, and launch starts it on the lanes
+//	comm.go      Start creates an allReduce, which is a Work; Wait returns when it has ended
+//	engine.go    begin gives the work its sequence number, and launch starts it on the lanes
 //	ringflow.go  the ring algorithm; takeRaw adds a chunk that arrives to this peer's own
 //	queue.go     sends a lane's frames to the next peer
-//	lane.go      receives frames, and gives each to the work that it belongs to
+//	lane.go      receives frames, and dispatches each to its work
 //
 // The addition itself is Reduction.Merge in internal/reduce, over the loops of internal/simd.
 //
-// All other files are beside that path. collective.go says what a new collective needs; parts.go,
-// broadcast.go, gather.go, alltoall.go and message.go have those that are no all-reduce, and scaled.go and
-// many.go its variants. The files algorithm_… have other ways to all-reduce, among which algorithm.go chooses.
-// Where peers share memory board.go takes the place of the lanes, and where links can be polled poll.go that of
-// their goroutines. group.go has groups of peers, and mismatch.go what happens when peers disagree.
+// collective.go defines the interface of a collective. parts.go, broadcast.go, gather.go, alltoall.go and
+// message.go implement the other operations; scaled.go and many.go implement variants of all-reduce.
+// algorithm.go chooses between the ring algorithm and those in the files algorithm_….
+// board.go replaces the lanes when peers share memory, and poll.go replaces the lanes' goroutines when links
+// can be polled. group.go creates subgroups of peers, and mismatch.go reports ErrMismatch.
 package allreduce
 
 import (
@@ -70,31 +69,30 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// Config holds the options of a Comm. It must be alike on all peers.
+// Config holds the options of a Comm. It must be the same on all peers.
 type Config struct {
-	// Codec encodes the vectors of collectives that reduce, and if it is lossless those
-	// of AllGather; nil is Raw. Everything else is sent as it is.
+	// Codec encodes the vectors of reducing collectives and, if it is lossless, those
+	// of AllGather; nil means Raw. All other data is sent unencoded.
 	Codec Codec
 	// Pack compresses raw vectors between hosts or sites (see TwoLevel) where Tune has found
 	// the links to be slower than compression. It must be lossless. Default: none.
 	Pack Codec
-	// InFlightBytes bounds the vectors on which collectives work at the same
-	// time; further ones wait. One alone may be larger. It also bounds what is
-	// buffered for collectives that a faster peer has started and this one has
-	// not. Default 64 MiB.
+	// InFlightBytes limits the total size of the collectives that run at the same
+	// time; further ones wait. A single collective may exceed it. It also limits the
+	// frames buffered for collectives that a faster peer has started and this peer
+	// has not. Default 64 MiB.
 	InFlightBytes int
-	// SmallBytes is the largest vector that more than two peers all-reduce by
-	// sending all vectors whole, as long as Tune has not measured when that pays:
-	// it saves steps, and sends (n-1)(1-2/n) times the vector more, which pays
-	// while the vector takes less time on a link than a step does: 6 KB at 1 Gbit/s
-	// and 50 µs. Default 0: every peer sends 2(n-1)/n of the vector. The bits are
-	// the same.
+	// SmallBytes is the largest vector that more than two peers all-reduce by sending
+	// whole vectors (Exchange, Dissemination), until Tune has measured the threshold.
+	// That saves steps but sends (n-1)(1-2/n) more vectors, so it pays while a vector's
+	// transfer time is below the latency of a step: 6 KB at 1 Gbit/s and 50 µs.
+	// Default 0: every peer sends 2(n-1)/n of the vector. The result is the same.
 	SmallBytes int
-	// Trace is told of this peer's collectives; it may differ between peers. Default: none.
+	// Trace receives this peer's collectives; it may differ between peers. Default: none.
 	Trace *Trace
 }
 
-// Comm runs collectives over one ring, and dies with it.
+// Comm is a communicator: it runs collectives over one ring, and fails for good when that ring breaks.
 type Comm struct {
 	*engine
 	*groups
@@ -102,7 +100,7 @@ type Comm struct {
 	codec  Codec
 }
 
-// New returns a Comm over r, which it owns from now on: Close closes it.
+// New returns a Comm over r. The Comm owns r, and Close closes it.
 func New(r *ring.Ring, cfg Config) *Comm {
 	c := &Comm{engine: new(engine), config: cfg, codec: cfg.Codec}
 	c.groups = &groups{comm: c, root: c, grouping: make(chan struct{}, 1)}
@@ -113,9 +111,9 @@ func New(r *ring.Ring, cfg Config) *Comm {
 	return c
 }
 
-// With returns the same Comm, but with another codec for the collectives started on it;
-// nil is Raw. It costs next to nothing, and need not be closed. All peers use the same
-// codec for the same collective, or get ErrMismatch. Groups have that of Config.
+// With returns a handle to the same Comm whose collectives use another codec; nil means Raw.
+// It is cheap, and need not be closed. All peers must use the same codec for the same
+// collective, or they get ErrMismatch. Groups use Config.Codec.
 func (c *Comm) With(codec Codec) *Comm {
 	if codec == nil {
 		codec = Raw
@@ -131,11 +129,11 @@ func (c *Comm) codecFor(t Type) Codec {
 	return c.codec
 }
 
-// Close says goodbye to the neighbours and ends everything that is in progress,
-// here and in groups, with an error. A collective that has ended here is not disturbed elsewhere.
+// Close shuts the ring down in an orderly way and fails all works in progress, in this Comm
+// and its groups. Other peers can still finish a collective that has already ended on this peer.
 func (c *Comm) Close() error {
 	c.note(fmt.Errorf("%w: closed", ring.ErrBroken))
-	if c.making.Load() > 0 { // others wait for links to this peer: a goodbye would not end that
+	if c.making.Load() > 0 { // others wait for a link to this peer; an orderly close would not wake them
 		c.ring.Fail(codeFault, "closed while a group was made")
 	}
 	err := c.ring.Close()
@@ -144,11 +142,11 @@ func (c *Comm) Close() error {
 	return err
 }
 
-// AllReduce replaces x by the combination of the x of all peers. When ctx ends
-// early the ring is broken, because no peer can withdraw from a collective alone.
+// AllReduce replaces x by the reduction, with op, of the x of all peers. If ctx ends
+// first the ring breaks, because a single peer cannot withdraw from a collective.
 //
-// Chunk i of the vector, see ring.Chunk, is combined in the order i+1, i+2, …, i
-// by whatever algorithm but TwoLevel, for whose order see algorithm_hierarchy.go.
+// Chunk i of the vector (see ring.Chunk) is reduced in the rank order i+1, i+2, …, i
+// by every algorithm except TwoLevel; see algorithm_hierarchy.go for its order.
 func (c *Comm) AllReduce(ctx context.Context, x Vector, op Op) error {
 	if err := checkOp("all-reduce", x, op); err != nil {
 		return err
@@ -161,8 +159,8 @@ func (c *Comm) AllReduce(ctx context.Context, x Vector, op Op) error {
 	return c.run(ctx, c.allReduce(x, op))
 }
 
-// Start begins an all-reduce of x, which belongs to the Work until it is done.
-// It does not wait for anything. Works are numbered in the order of the calls,
+// Start begins an all-reduce of x and returns without blocking. The caller must not
+// touch x until the Work is done. Works are numbered in the order of the calls,
 // which must be the same on all peers.
 func (c *Comm) Start(x Vector, op Op) *Work {
 	if err := checkOp("all-reduce", x, op); err != nil {
@@ -174,30 +172,30 @@ func (c *Comm) Start(x Vector, op Op) *Work {
 // Work is a collective in progress.
 type Work struct {
 	e         *engine
-	of        collective
+	of        collective  // the collective that embeds this Work
 	head      ring.Header // what all peers must agree on; every frame carries it
 	x         Vector
 	codec     Codec            // nil: raw
 	costs     *Costs           // of its links; nil: those of e
-	rest      Vector           // gets what the codec leaves out; empty: nobody wants it
+	rest      Vector           // receives the residual of a lossy codec; empty: not wanted
 	reduction reduce.Reduction // only of collectives that reduce
-	algorithm Algorithm        // Shared: in memory that all peers share; Auto until the work has its number, and for what has no choice
-	bytes     int              // what it counts for in Config.InFlightBytes
+	algorithm Algorithm        // Auto until the work is numbered, and for collectives without a choice
+	bytes     int              // counted against Config.InFlightBytes
 	frame     int              // how many elements fit a frame
 	after     func()           // called on success, before the work is done
 	traced    traced           // see Trace
 	poller    poller           // used by the goroutine that waits for it, see poll.go
 
-	pending int // events until it is done: two for each flow, its last frame sent and its last received; guarded by e.mu
+	pending int // events left until it is done: per flow, last frame sent and last received; guarded by e.mu
 	done    chan struct{}
 	err     error     // set before done is closed
 	ended   time.Time // likewise
 }
 
-// Done returns a channel that is closed when the work has ended, well or not.
+// Done returns a channel that is closed when the work has succeeded or failed.
 func (w *Work) Done() <-chan struct{} { return w.done }
 
-// Wait waits for the end of the work. When ctx ends before, the ring is broken:
+// Wait blocks until the work has ended. If ctx ends first the ring breaks:
 // all works in progress and all later calls fail, on all peers.
 func (w *Work) Wait(ctx context.Context) error {
 	if w.isDone() {
@@ -213,7 +211,7 @@ func (w *Work) Wait(ctx context.Context) error {
 	case <-w.done:
 	case <-ctx.Done():
 		w.giveUp(ctx)
-		<-w.done // now soon: a broken ring wakes everybody
+		<-w.done // does not take long: a broken ring ends all works
 	}
 	return w.err
 }
@@ -231,7 +229,7 @@ func (w *Work) giveUp(ctx context.Context) {
 	w.e.fail(codeCanceled, fmt.Errorf("%s given up: %w", w.of.title(), context.Cause(ctx)))
 }
 
-// Ended returns when the work ended. It is only known when Done is closed.
+// Ended returns the time at which the work ended. It is valid only after Done is closed.
 func (w *Work) Ended() time.Time { return w.ended }
 
 func (w *Work) end(err error) {
@@ -241,7 +239,7 @@ func (w *Work) end(err error) {
 	close(w.done)
 }
 
-// complete ends a work that went well.
+// complete ends a work successfully.
 func (w *Work) complete() {
 	if w.after != nil {
 		w.after()
@@ -249,7 +247,7 @@ func (w *Work) complete() {
 	w.end(nil)
 }
 
-// alone completes a work in a ring of one peer, where only scaling is left to do.
+// completeAlone completes a work in a ring of one peer, where only scaling is left to do.
 func (w *Work) alone() {
 	if w.reduction.Scaled {
 		w.reduction.Enter(w.x.Bytes())
@@ -258,21 +256,21 @@ func (w *Work) alone() {
 	w.complete()
 }
 
-// A Trace is told of the collectives of a Comm, but not of those of its groups, nor
-// of messages. Its functions are called from several goroutines, and may be called
-// while the Comm holds its lock: they must not wait, and must not call the Comm.
+// A Trace holds callbacks for the collectives of a Comm; groups and messages are not
+// traced. The callbacks are called from several goroutines, possibly while the Comm
+// holds its lock: they must not block, and must not call the Comm.
 type Trace struct {
-	// Begins is called when a collective has its number. Done is called if it
-	// returns a tag other than 0, with that tag.
+	// Begins is called when a collective gets its sequence number. If it returns
+	// a nonzero tag, Done is later called with that tag.
 	Begins func(kind string) (tag uint64)
-	// Done is called when the collective has ended, well or not. Called for many
-	// of them it need not be in order.
+	// Done is called when the collective has succeeded or failed, not necessarily
+	// in the order of the calls to Begins.
 	Done func(tag uint64, e Event)
 }
 
 // An Event is a collective that has ended.
 type Event struct {
-	Seq          uint32 // alike on all peers
+	Seq          uint32 // sequence number, the same on all peers
 	Kind         string // such as "all-reduce"
 	Bytes        int    // of this peer's vector
 	Algorithm    Algorithm
@@ -280,13 +278,13 @@ type Event struct {
 	Err          error
 }
 
-// traced is what a Work that is traced remembers.
+// traced is the tracing state of a Work.
 type traced struct {
 	tag   uint64
 	began time.Time
 }
 
-// traceBegin tells the Trace of a work that has its number.
+// traceBegin calls Trace.Begins for a work that has been numbered.
 func (e *engine) traceBegin(w *Work) {
 	w.traced = traced{}
 	if e.trace == nil {
@@ -298,7 +296,7 @@ func (e *engine) traceBegin(w *Work) {
 	}
 }
 
-// traceEnd tells the Trace that the work has ended.
+// traceEnd calls Trace.Done if the work is traced.
 func (e *engine) traceEnd(w *Work, ended time.Time, err error) {
 	if w.traced.tag == 0 {
 		return
@@ -312,7 +310,7 @@ func (e *engine) traceEnd(w *Work, ended time.Time, err error) {
 	})
 }
 
-// Stats counts what went over the wire.
+// Stats counts the traffic of a Comm.
 type Stats struct {
 	Sent, Received             uint64 // bytes, headers included
 	SentBodies, ReceivedBodies uint64 // bytes without headers
@@ -322,10 +320,10 @@ type Stats struct {
 type counters struct {
 	sent, received             atomic.Uint64 // bytes of bodies
 	sentFrames, receivedFrames atomic.Uint64
-	shared                     atomic.Uint64 // bytes in memory that others share, both ways
+	shared                     atomic.Uint64 // bytes moved through shared memory; count as both sent and received
 }
 
-// Stats returns the counts since New. Heartbeats are not in them.
+// Stats returns the counts since New, excluding heartbeats.
 func (e *engine) Stats() Stats {
 	shared := e.stats.shared.Load()
 	sent, received := e.stats.sent.Load()+shared, e.stats.received.Load()+shared

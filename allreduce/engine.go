@@ -12,18 +12,18 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// An engine runs the works of a Comm. It numbers them in the order of the calls (begin), starts
-// as many as Config.InFlightBytes allows on the lanes of the ring or on the board (launch), and
-// ends each when its last frame is through (finished). When the ring breaks it fails all of them
-// (supervise).
+// An engine schedules the works (collectives in progress) of a Comm. It numbers them in the order of
+// the calls (begin), starts as many as Config.InFlightBytes allows (launch), and ends each after its
+// last frame (finished). When the ring breaks it fails all of them (supervise). A work runs on the
+// lanes, the ring's pairs of links, or on the board, the memory that the peers of one host share.
 type engine struct {
 	ring       *ring.Ring
 	rank       int
 	size       int
 	peers      []string
 	lanes      []*lane     // the ring's lanes; then its chords, the rest of its mesh, or its short lane
-	width      int         // how many of the first kind
-	chords     int         // how many chords
+	width      int         // number of the ring's own lanes, which lead to the next peer
+	chords     int         // number of chords: lanes to the peers 2, 4, 8, … ranks ahead
 	meshed     bool        // there is a lane to each other peer, and three peers or more
 	boardQueue *boardQueue // nil where peers do not share memory
 	buffers    pool.Buffers
@@ -33,10 +33,10 @@ type engine struct {
 	running sync.WaitGroup // all goroutines that touch vectors
 	ended   chan struct{}  // closed when all of them have ended and all works are done
 
-	mu    sync.Mutex // guards what follows
-	err   error      // why the Comm has ended
-	over  bool       // no goroutine may be started any more
-	conds []*sync.Cond
+	mu    sync.Mutex   // guards what follows
+	err   error        // why the Comm has ended
+	over  bool         // no goroutine may be started any more
+	conds []*sync.Cond // broadcast when the engine ends
 	inFlight
 	selector
 	mismatches
@@ -85,7 +85,7 @@ func (e *engine) addLane(link *ring.Lane, stride int) {
 func (e *engine) hasChords() bool { return e.chords > 0 }
 
 // sharesMemory reports whether a collective with this codec can run on the board: all peers
-// share memory, and nothing is to be encoded.
+// share memory, and there is no codec.
 func (e *engine) sharesMemory(codec Codec) bool { return e.boardQueue != nil && codec == nil }
 
 // newCond returns a condition on e.mu that is also broadcast when the engine ends.
@@ -95,7 +95,7 @@ func (e *engine) newCond() *sync.Cond {
 	return c
 }
 
-// Rank returns this peer's place in the ring.
+// Rank returns this peer's index in the ring.
 func (e *engine) Rank() int { return e.rank }
 
 // Size returns the number of peers.
@@ -112,7 +112,7 @@ func (e *engine) Heard() map[string]uint64 { return e.ring.Heard() }
 // all works have ended.
 func (e *engine) Done() <-chan struct{} { return e.ended }
 
-// Err returns nil while the Comm works, then why it does not: ErrMismatch, or
+// Err returns nil while the Comm is usable, and afterwards the reason: ErrMismatch, or
 // an error that wraps ring.ErrBroken.
 func (e *engine) Err() error {
 	e.mu.Lock()
@@ -122,12 +122,12 @@ func (e *engine) Err() error {
 
 // The codes that an engine gives to ring.Fail.
 const (
-	codeFault    = 1 + iota // a peer broke the rules of the wire, or went away
+	codeFault    = 1 + iota // a peer violated the protocol, or disappeared
 	codeMismatch            // the text is that of ErrMismatch
 	codeCanceled            // the context of a call has ended
 )
 
-// note records why the Comm ends. The first reason counts.
+// setErr records why the Comm ends. Only the first error is kept.
 func (e *engine) note(err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -136,10 +136,10 @@ func (e *engine) note(err error) {
 	}
 }
 
-// fail breaks the ring, here with an error that wraps ring.ErrBroken and why.
+// fail breaks the ring. This peer's error wraps ring.ErrBroken and why.
 func (e *engine) fail(code uint8, why error) {
 	text := why.Error()
-	if errors.Is(why, ring.ErrBroken) { // the ring's own; peers get the prefix from theirs
+	if errors.Is(why, ring.ErrBroken) { // strip the prefix: the ring of each other peer adds it again
 		text = strings.TrimPrefix(text, fmt.Sprintf("%v: epoch %d: ", ring.ErrBroken, e.Epoch()))
 	} else {
 		why = fmt.Errorf("%w: epoch %d: %w", ring.ErrBroken, e.Epoch(), why)
@@ -157,7 +157,7 @@ func explain(err error) error {
 	return err
 }
 
-// supervise waits for the end of the ring and clears up. A Work fails only when
+// supervise waits for the end of the ring and cleans up. A Work fails only when
 // no goroutine can touch its vector any more.
 func (e *engine) supervise() {
 	defer close(e.ended)
@@ -183,8 +183,8 @@ func (e *engine) supervise() {
 	e.messages.end(e.err)
 }
 
-// run starts a work and waits for it. For small vectors it takes longer to wake another goroutine
-// than to do its job: so the caller polls the links if it can, and else sends the first frame
+// run starts a work and waits for it. For small vectors, waking another goroutine costs more than
+// the I/O itself. So the caller polls the links if it can, and otherwise sends the first frame
 // itself if the lane is idle.
 func (e *engine) run(ctx context.Context, of collective) error {
 	w := of.work()
@@ -194,7 +194,7 @@ func (e *engine) run(ctx context.Context, of collective) error {
 		}
 	}
 	help, polls := e.begin(ctx, of, true)
-	if help { // first: a poller may sleep until the others have that frame
+	if help { // before polling: the poller may sleep until other peers have this frame
 		stop := context.AfterFunc(ctx, func() { w.giveUp(ctx) })
 		e.lanes[0].out.help()
 		stop()
@@ -215,8 +215,9 @@ func (e *engine) start(of collective) *Work {
 // sends the first frame itself.
 const helpBytes = exchangePair
 
-// begin numbers a work and launches it if there is room. A caller that waits for the work is told
-// what to do first: help to send on the first lane, whose goroutine has not been woken, or poll.
+// begin numbers a work and launches it if there is room. If the caller waits for the work, the
+// results give it jobs: help means call sendInline on lane 0, whose goroutine was not woken;
+// poll means call w.poller.poll.
 func (e *engine) begin(ctx context.Context, of collective, waits bool) (help, poll bool) {
 	w := of.work()
 	w.e, w.of, w.done = e, of, make(chan struct{})
@@ -249,7 +250,7 @@ func (e *engine) begin(ctx context.Context, of collective, waits bool) (help, po
 		first.out.filled.Signal()
 		help = false
 	default:
-		e.running.Add(1) // until help returns: what it sends may be of any work
+		e.running.Add(1) // until sendInline returns: the segment it sends may be of any work
 	}
 	return help, poll
 }
@@ -290,8 +291,8 @@ func (e *engine) remove(w *Work) bool {
 	return true
 }
 
-// inFlight are the collectives that are not done: those that are in progress, and those that
-// wait until there is room. The engine's lock guards them.
+// inFlight tracks the unfinished collectives: those that run, and those that wait
+// for room under the limit. The engine's lock guards it.
 type inFlight struct {
 	limit    int              // Config.InFlightBytes
 	bytes    int              // of works
@@ -308,22 +309,22 @@ func newInFlight(limit int) inFlight {
 	return inFlight{limit: limit, works: make(map[uint32]*Work)}
 }
 
-// number gives a collective its number.
+// number assigns the next sequence number to w.
 func (f *inFlight) number(w *Work) {
 	w.head.Seq = f.next
 	f.next++
 }
 
-// fits reports whether there is room. One alone may be larger than the limit.
+// fits reports whether a work of this size may be launched. A single work may exceed the limit.
 func (f *inFlight) fits(bytes int) bool { return f.bytes == 0 || f.bytes+bytes <= f.limit }
 
-// launch returns the next work, if there is one and room for it.
+// launch moves the first waiting work to works and returns it, or nil if none waits or fits.
 func (f *inFlight) launch() *Work {
 	if len(f.waiting) == 0 || !f.fits(f.waiting[0].bytes) {
 		return nil
 	}
 	w := f.waiting[0]
-	f.waiting = slices.Delete(f.waiting, 0, 1) // and no memory is taken for the next
+	f.waiting = slices.Delete(f.waiting, 0, 1) // keeps the capacity, so the next append does not allocate
 	f.launched++
 	f.works[w.head.Seq] = w
 	f.bytes += w.bytes
@@ -336,7 +337,7 @@ func (f *inFlight) release(w *Work) {
 	f.bytes -= w.bytes
 }
 
-// end ends all with an error.
+// end fails all works with err.
 func (f *inFlight) end(err error) {
 	for _, w := range f.works {
 		w.end(err)

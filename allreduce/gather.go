@@ -12,14 +12,16 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// This file has Gather and Barrier, and the two flows that give every peer what all have:
-// ringGather and bruck. Small all-reduces use them too, see algorithm_exchange.go.
+// Gather and Barrier, by two all-gather algorithms that small all-reduces use too (algorithm_exchange.go).
+// ringGather passes each peer's part round the ring. bruck needs only log2(size) steps, over chords: links
+// to the peers 2, 4, 8, … ranks ahead. Both are flows, the state machine of a collective on one lane (a pair
+// of links): open returns the first segment to send, and take handles each incoming frame. If all peers
+// share memory, the collectives run there instead (onBoard).
 
-// Gather returns, on every rank, the bytes that the peers have given, in rank
-// order. The lengths may differ and need not be known. Over chords more than four
-// peers take log2(size) steps, and else it is size-1. Either way a peer
-// sends size-1 blobs.
-// AllGather does so for vectors of known lengths, GatherTo for one rank.
+// Gather returns, on every peer, the byte slices (blobs) of all peers in rank order.
+// The lengths may differ and need not be known. It takes log2(size) steps if the ring
+// has chords and more than four peers, and otherwise size-1. A peer sends size-1 blobs.
+// For vectors of known lengths see AllGather, and GatherTo for a single receiver.
 func (c *Comm) Gather(ctx context.Context, mine []byte) ([][]byte, error) {
 	w := newGather(c, mine)
 	if err := c.run(ctx, w); err != nil {
@@ -28,16 +30,15 @@ func (c *Comm) Gather(ctx context.Context, mine []byte) ([][]byte, error) {
 	return w.blobs, nil
 }
 
-// StartGather begins what Gather does. It does not wait for anything. The blobs
-// are those of Gather when the Work is done and all went well; mine belongs to
-// the Work until then.
+// StartGather is the non-blocking form of Gather. The blobs are valid after the Work
+// has succeeded; the caller must not change mine until the Work is done.
 func (c *Comm) StartGather(mine []byte) (w *Work, blobs [][]byte) {
 	g := newGather(c, mine)
 	return c.start(g), g.blobs
 }
 
-// fewPeers is the most peers that gather and broadcast round the ring although it has chords: to
-// poll one link for some steps takes no longer than to poll several for fewer.
+// fewPeers is the largest ring in which Gather and Broadcast ignore the chords: up to this size,
+// polling one link for size-1 steps is as fast as polling several links for fewer steps.
 const fewPeers = 4
 
 func newGather(c *Comm, mine []byte) *gather {
@@ -55,7 +56,7 @@ func newGather(c *Comm, mine []byte) *gather {
 
 type gather struct {
 	Work
-	blobs [][]byte // mine, and room for the others
+	blobs [][]byte // by rank; only this peer's is set at first
 	bruck *bruck   // over chords
 }
 
@@ -99,14 +100,14 @@ func (w *barrier) flow(l *lane) flow {
 
 func (w *barrier) onBoard(b *board.Board, t *board.Task) error { return b.Barrier(t) }
 
-// ringGather gives every peer what all have, round the ring and on one lane: at step s each sends on
-// what came at step s-1, and first its own.
+// ringGather is an all-gather round the ring, on one lane. At step 0 each peer sends its own part,
+// and at step s it forwards the part that it received at step s-1.
 type ringGather struct {
 	w     *Work
 	l     *lane
-	unit  int      // bytes that the Offset of a frame counts
-	parts [][]byte // by rank: mine, and what has come of the others'
-	step  int      // of the frame to come
+	unit  int      // unit of a frame's Offset, in bytes
+	parts [][]byte // by rank: our part, and the bytes received of the others
+	step  int      // of the next incoming frame
 }
 
 func (f *ringGather) open() segment {
@@ -114,8 +115,8 @@ func (f *ringGather) open() segment {
 	return cutBody(segment{work: f.w, body: mine, count: len(mine), last: f.w.e.size == 2}, f.unit, f.l.out.push)
 }
 
-// cutBody cuts a body of elements of size bytes into frames, gives all but the last
-// to push, and returns that.
+// splitBody splits s.body, whose elements have size bytes, into frames. It passes all but the
+// last to push, and returns the last.
 func cutBody(s segment, size int, push func(segment)) segment {
 	for frame := s.work.frame; len(s.body) > frame*size; {
 		t := s
@@ -126,6 +127,7 @@ func cutBody(s segment, size int, push func(segment)) segment {
 	return s
 }
 
+// take appends a frame to the part that is arriving, and forwards it unless the next peer owns that part.
 func (f *ringGather) take(h ring.Header, b body) (bool, error) {
 	size := f.w.e.size
 	part := &f.parts[mod(f.w.e.rank-1-f.step, size)]
@@ -145,8 +147,8 @@ func (f *ringGather) take(h ring.Header, b body) (bool, error) {
 	return f.step == size-1, nil
 }
 
-// grow appends the body of a frame to a part, which is to have length bytes in the end.
-// Memory is taken for what has arrived, not for what a peer announces.
+// appendFrame validates a frame and appends its body to part, whose final size is length. It
+// allocates only for bytes that have arrived, not for the length that a peer announces.
 func grow(part *[]byte, length uint64, unit, step int, h ring.Header, b body) (piece []byte, err error) {
 	at, n := len(*part), int(h.Length)
 	if int(h.Step) != step || h.Offset != uint64(at/unit) || n%unit != 0 || uint64(at+n) > length || n == 0 && length > 0 {
@@ -157,30 +159,28 @@ func grow(part *[]byte, length uint64, unit, step int, h ring.Header, b body) (p
 	return piece, b.fill(piece)
 }
 
-// A bruck gives every peer what all have, over chords: at step k each
-// sends all that it has, its own first, to the peer that is 2^k further
-// on. After the steps 0, 1, 2, …, of which there are log2(size), rounded up, all
-// have everything; the last one may be sent before those that it needs nothing
-// of (Bruck, Ho, Kipnis, Upfal and Weathersby, "Efficient
-// algorithms for all-to-all communications in multiport message-passing
-// systems", 1997). A peer sends size-1 parts, as many as round the ring.
+// A bruck is an all-gather over chords (Bruck, Ho, Kipnis, Upfal and Weathersby, "Efficient
+// algorithms for all-to-all communications in multiport message-passing systems", 1997).
+// In step k, of ceil(log2(size)), each peer sends the first min(2^k, size-2^k) parts that
+// it has, its own first, to the peer 2^k ranks ahead. A step is sent as soon as the parts
+// that it carries have arrived. A peer sends size-1 parts in all, as with ringGather.
 //
-// Vectors have all the same length, and blobs have their own before them. The body of a step is
-// one stretch of bytes, cut into frames:
+// The parts are vectors of equal length, or blobs with a length prefix. The body of a step is
+// one byte sequence, cut into frames:
 //
 //	+---------+------+---------+------+---
 //	| uvarint | blob | uvarint | blob | …     Count is the length of all of it
 //	+---------+------+---------+------+---
 type bruck struct {
 	w      *Work
-	unit   int           // bytes that the Offset of a frame counts
+	unit   int           // unit of a frame's Offset, in bytes
 	all    []byte        // the parts, ordered by the distance of their peers; ours first
-	blobs  [][]byte      // by rank; nil: these are vectors, and all has room for them
-	ends   []int         // of blobs, in all
+	blobs  [][]byte      // by rank; nil if the parts are vectors, for which all is preallocated
+	ends   []int         // end offset of each blob in all
 	rounds []*bruckRound // by step
 
 	// Guarded by the engine's lock.
-	have    int  // peers whose parts are here without a gap, from ours on
+	have    int  // number of parts in all that have arrived without a gap
 	missing int  // rounds that have not arrived
 	adding  bool // a goroutine appends blobs, and owns all and ends meanwhile
 }
@@ -191,13 +191,13 @@ type bruckRound struct {
 	l          *lane
 	step       int
 	peers      int    // how many parts are sent in the step, and received
-	came       []byte // what has arrived so far
-	ends       []int  // of the blobs in it
-	sent, here bool   // in full; guarded by the engine's lock
+	came       []byte // bytes received so far
+	ends       []int  // end offset of each blob in received
+	sent, here bool   // completely; guarded by the engine's lock
 }
 
-// newBruck returns the bruck of an all-reduce or a barrier. It copies our vector, to which
-// results are written before all is sent.
+// newBruck returns the bruck of an all-reduce or a barrier. It copies our vector, because the
+// result may overwrite the vector before all steps are sent.
 func newBruck(w *Work) *bruck {
 	d := &bruck{w: w, unit: 1, all: w.e.buffers.Get(w.e.size * w.bytes), have: 1}
 	if copy(d.all, w.x.Bytes()); w.x.typ != 0 {
@@ -207,7 +207,7 @@ func newBruck(w *Work) *bruck {
 	return d
 }
 
-// round returns the flow of a lane. Lanes ask in the order of their steps.
+// round returns the flow of a lane. It must be called for the lanes in the order of their steps.
 func (d *bruck) round(l *lane) *bruckRound {
 	f := &bruckRound{bruck: d, l: l, step: len(d.rounds), peers: min(l.stride, l.e.size-l.stride)}
 	if d.blobs == nil {
@@ -219,6 +219,7 @@ func (d *bruck) round(l *lane) *bruckRound {
 	return f
 }
 
+// open sends the step at once if it carries only our own part.
 func (f *bruckRound) open() segment {
 	if f.peers > 1 {
 		return segment{}
@@ -237,6 +238,7 @@ func (f *bruckRound) send() segment {
 	return cutBody(segment{work: f.w, step: f.step, body: f.all[:end], count: end, last: true}, f.unit, f.l.out.push)
 }
 
+// take stores a frame of the step. In an all-reduce, the step that completes last also reduces the vectors.
 func (f *bruckRound) take(h ring.Header, b body) (bool, error) {
 	length := h.Count
 	if f.blobs == nil {
@@ -263,7 +265,7 @@ func (f *bruckRound) take(h ring.Header, b body) (bool, error) {
 
 var errBlobs = errors.New("lengths that are not those of the blobs")
 
-// splitBlobs returns n blobs, and where each ends in b, which has nothing else.
+// splitBlobs parses b as exactly n length-prefixed blobs, and returns them with their end offsets.
 func splitBlobs(b []byte, n int) (blobs [][]byte, ends []int, err error) {
 	at := 0
 	for i := range n {
@@ -281,8 +283,8 @@ func splitBlobs(b []byte, n int) (blobs [][]byte, ends []int, err error) {
 	return blobs, ends, nil
 }
 
-// add takes in a round that is here, and those beyond it that came before, sends what can then be
-// sent, and reports whether it was the last round to come.
+// add records that round f has arrived, extends the gapless parts as far as possible, and sends the
+// rounds whose parts are now present. It reports whether f was the last round to arrive.
 func (d *bruck) add(f *bruckRound) (last bool) {
 	e := d.w.e
 	e.mu.Lock()
@@ -296,7 +298,7 @@ func (d *bruck) add(f *bruckRound) (last bool) {
 	d.adding = true
 	for f := d.next(); f != nil; f = d.next() {
 		if d.blobs != nil {
-			e.mu.Unlock() // it may be long
+			e.mu.Unlock() // the copy may take long
 			base := len(d.all)
 			d.all = append(d.all, f.came...)
 			for _, end := range f.ends {
@@ -316,7 +318,7 @@ func (d *bruck) add(f *bruckRound) (last bool) {
 }
 
 // next returns the round that has arrived and continues the parts without a gap. The parts of
-// the last round are never sent on, so it does not count.
+// the last round are never forwarded, so it is skipped.
 func (d *bruck) next() *bruckRound {
 	for _, f := range d.rounds[:len(d.rounds)-1] {
 		if f.here && f.l.stride == d.have {

@@ -15,41 +15,38 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// groups is the part of a Comm that makes Comms for subsets of its peers (Group, Split), and
-// knows its parent and the groups made of it. Ways, at the end of this file, measures links by a
-// group for each pair of peers.
+// groups is the part of a Comm that creates Comms for subsets of its peers (Group, Split). The peers
+// gather each other's requests, agree on a group number, and open a new ring for each group. Ways, at
+// the end of this file, measures the link of each pair of peers through a group of two.
 type groups struct {
 	comm      *Comm
-	parent    *Comm          // of which this is a group, or nil
-	root      *Comm          // the parent's parent, and so on
-	grouping  chan struct{}  // capacity 1: of the root, held while a group is made
+	parent    *Comm          // the Comm of which this one is a group, or nil
+	root      *Comm          // the topmost ancestor
+	grouping  chan struct{}  // a mutex (capacity 1); the root's is held while a group is created
 	lastGroup int            // of the root: number of the last group; guarded by grouping
-	making    atomic.Int32   // 1 while this peer makes a group, of this Comm or of a group of it
+	making    atomic.Int32   // 1 while this peer creates a group of this Comm or of a descendant
 	members   map[*Comm]bool // groups that are not closed; guarded by the engine's lock
 }
 
 var (
-	// ErrGroup reports that peers disagree about who is in a group. All peers
-	// get it alike, and the Comm works on.
+	// ErrGroup reports that peers disagree about the members of a group. All peers
+	// get it, and the Comm remains usable.
 	ErrGroup = errors.New("allreduce: peers disagree about a group")
 	// ErrNotMember reports that this peer is in none of the groups that were made.
 	ErrNotMember = errors.New("allreduce: not in the group")
 )
 
-// Group returns a Comm for some of the peers, given by their ranks here, in the
-// order of their ranks there. Every peer of c must call it at the same place among
-// the collectives, whether it will be in a group or not: those who are give the
-// same ranks, so that several groups can be made at once, with no peer in two; those
-// who are not give what they like and get ErrNotMember.
+// Group returns a Comm for a subset of the peers: ranks[i] of c becomes rank i of the
+// group. Every peer of c must call Group at the same point in its sequence of collectives,
+// member or not. The members of a group pass the same ranks, and one call can create
+// several disjoint groups. A peer that is not in the ranks it passes gets ErrNotMember.
 //
-// The group has links and numbers of its own, so its collectives do not mix with
-// those of c, and may run at the same time. It dies with c, and c with it: whatever
-// breaks one breaks the other, on all peers. Closing c closes it; closing the group
-// leaves c as it is. A peer that makes groups of several Comms must make them one
-// after the other, in the same order as all who share both.
+// The group has its own links and sequence numbers, so its collectives may run concurrently
+// with those of c. A failure of either Comm breaks the other, on all peers. Closing c closes
+// the group; closing the group does not affect c. A peer that creates groups of several Comms
+// must do so one at a time, in the same order as all other peers that share those Comms.
 //
-// It takes a Gather and the time to open links. When ctx ends early the ring is
-// broken.
+// It costs a Gather and the time to open links. If ctx ends first the ring breaks.
 func (f *groups) Group(ctx context.Context, ranks []int) (*Comm, error) {
 	return f.group(ctx, ranks, (*ring.Ring).Group)
 }
@@ -72,9 +69,9 @@ func (f *groups) group(ctx context.Context, ranks []int, open opener) (*Comm, er
 	})
 }
 
-// Split is Group for peers that know only their own colour: peers of the
-// same colour are a group, in the order of their keys, and of their ranks where
-// keys are equal. A peer that gives a negative colour gets ErrNotMember.
+// Split is Group for peers that know only their own colour, like MPI_Comm_split: peers
+// of the same colour form a group, ordered by key and then by rank. A peer that passes
+// a negative colour gets ErrNotMember.
 func (f *groups) Split(ctx context.Context, color, key int) (*Comm, error) {
 	c := f.comm
 	return f.grouped(ctx, []int{color, key}, (*ring.Ring).Group, func(all [][]int) ([]int, error) {
@@ -92,15 +89,15 @@ func (f *groups) Split(ctx context.Context, color, key int) (*Comm, error) {
 	})
 }
 
-// grouped gathers what all peers have asked for, calls members to find the ranks of this peer's
-// group in that, and opens its ring.
+// makeGroup gathers the requests of all peers, calls members to derive the ranks of this peer's
+// group from them, and opens its ring.
 func (f *groups) grouped(ctx context.Context, mine []int, open opener, members func(all [][]int) ([]int, error)) (*Comm, error) {
 	c := f.comm
 	select {
 	case f.root.grouping <- struct{}{}:
 		defer func() { <-f.root.grouping }()
 	case <-ctx.Done():
-		c.fail(codeCanceled, fmt.Errorf("a group given up: %w", context.Cause(ctx))) // others wait for what we want
+		c.fail(codeCanceled, fmt.Errorf("a group given up: %w", context.Cause(ctx))) // the others wait for our request
 		return nil, c.Err()
 	}
 	f.countMaking(1)
@@ -132,9 +129,8 @@ func (f *groups) countMaking(n int32) {
 	}
 }
 
-// agreeGroup gathers what all want, and a number that none of them has used for
-// a group: groups of the same peers must differ in it, whichever Comm they are
-// made of.
+// agreeGroup gathers the requests of all peers, and a group number that none of them has
+// used. Two groups of the same peers must have different numbers, whatever their parents.
 func (f *groups) agreeGroup(ctx context.Context, mine []int) (number int, all [][]int, err error) {
 	c := f.comm
 	blob := binary.LittleEndian.AppendUint64(nil, uint64(f.root.lastGroup+1))
@@ -160,7 +156,7 @@ func (f *groups) agreeGroup(ctx context.Context, mine []int) (number int, all []
 	return number, all, nil
 }
 
-// checkGroups finds members of a group that want another one.
+// checkGroups returns an error if the members of a group have asked for different ranks.
 func (f *groups) checkGroups(all [][]int) error {
 	c := f.comm
 	for rank, ranks := range all {
@@ -207,19 +203,18 @@ func (f *groups) closeGroups() {
 	}
 }
 
-// Ways measures what the links between some of the peers carry, given by their
-// ranks, and returns it alike on all peers; for ring.Order, say. Every peer calls
-// it with the same ranks, at the same place among the collectives. Pairs take turns,
-// each for some tens of milliseconds over a link of its own, so that it is known
-// what a link could carry that the ring does not have; rates are those of both
-// directions at once, as a ring uses them.
+// Ways measures the bandwidth and latency between each pair of the given ranks, for
+// example as input to ring.Order. All peers get the same result. Every peer must call it
+// with the same ranks, at the same point in its sequence of collectives. Each pair in turn
+// opens a link of its own for some tens of milliseconds, so links that the ring lacks are
+// measured too. Rates are measured with traffic in both directions at once, as in a ring.
 func (c *Comm) Ways(ctx context.Context, among []int) ([][]ring.Way, error) {
 	n := len(among)
 	ways := make([][]ring.Way, n)
 	for i := range ways {
 		ways[i] = make([]ring.Way, n)
 	}
-	var mine []byte // of the pairs whose first this peer is
+	var mine []byte // results of the pairs in which this peer is the first
 	for i := range n {
 		for j := i + 1; j < n; j++ {
 			way, err := measureWay(ctx, c, among[i], among[j])
@@ -266,13 +261,13 @@ func measureWay(ctx context.Context, c *Comm, a, b int) (ring.Way, error) {
 }
 
 const (
-	firstWay = 64 << 10 // bytes that go each way at first
+	firstWay = 64 << 10 // bytes per direction of the first measurement
 	mostWay  = 8 << 20
 	wayTime  = 30 * time.Millisecond
 )
 
-// measurePair measures the link between two peers. The longer it would take, the
-// less is sent.
+// measurePair measures the link between two peers. A first measurement sizes the
+// second, so that a transfer takes about wayTime.
 func measurePair(ctx context.Context, c *Comm) (way ring.Way, err error) {
 	tiny, err := swapTime(ctx, c, 4, 9)
 	if err != nil {
@@ -301,7 +296,7 @@ func swapTime(ctx context.Context, c *Comm, bytes, times int) (time.Duration, er
 		begin := time.Now()
 		w, err := newAllGather(c, x, nil)
 		if err == nil {
-			w.algorithm = Auto // over the link
+			w.algorithm = Auto // use the link even if the peers share memory
 		}
 		if err := c.runIf(ctx, w, err); err != nil {
 			return 0, err
@@ -311,8 +306,8 @@ func swapTime(ctx context.Context, c *Comm, bytes, times int) (time.Duration, er
 	return max(typical(all[1:]), 1), nil // the first includes the wait for the other peer
 }
 
-// typical returns the typical one of consecutive times: the median of the means of neighbours. A peer
-// that is out of step with the other measures too short and too long in turns.
+// typical returns the median of the means of consecutive pairs of times. Pairs are averaged because
+// a peer that is out of step with the other alternately measures too short and too long.
 func typical(all []time.Duration) time.Duration {
 	var means []time.Duration
 	for i := range all[1:] {

@@ -11,35 +11,36 @@ import (
 )
 
 // A lane is the engine's end of a ring.Lane: a link from one peer and a link to another. This file
-// has the receiving half. accept gives each frame to the flow of its work, or buffers it if that work
-// has not been launched here yet. The sending half is the sendQueue.
+// implements receiving; sendQueue implements sending. accept dispatches each incoming frame to a
+// flow, the state machine of one collective on this lane. A frame whose collective this peer has not
+// launched yet is "early": it is buffered, and drained after the launch.
 type lane struct {
 	mover
 	e      *engine
 	index  int
-	stride int // by how many ranks the lane leads ahead
+	stride int // how many ranks ahead the receiving peer is
 	link   *ring.Lane
 	out    sendQueue
-	body   stream // of the frame that is received
+	body   stream // of the frame being received
 
 	// Guarded by e.mu.
-	entries map[uint32]*entry // collectives of which frames came or are expected
+	entries map[uint32]*entry // by sequence number: collectives whose frames have arrived or are expected
 	held    int               // bytes in early frames
-	room    *sync.Cond        // see hold
+	room    *sync.Cond        // wakes hold
 	gone    error             // why nothing more will arrive
 }
 
-// A mover receives the frames of a lane and sends those that are queued. There are two: goroutines,
-// and for links that can be polled, polled in poll.go.
+// A mover does the I/O of a lane. It has two implementations: goroutines, and, for links
+// that can be polled, polled in poll.go.
 type mover interface {
 	receive()                   // accepts frames until the link ends; runs in a goroutine of its own
-	Read(b []byte) (int, error) // reads from the body of the frame that is received
-	polling() bool              // a poller is receiving, and must not block
+	Read(b []byte) (int, error) // reads from the body of the frame being received
+	polling() bool              // reports whether a poller is receiving, which must not block
 
 	// The following are called with the engine's lock held.
 
-	queued()              // there is something to send
-	launched(late *entry) // a work has begun; late, if not nil, is its entry, with early frames to drain
+	queued()              // called when a segment has been queued
+	launched(late *entry) // called when a work begins; late, if not nil, has early frames to drain
 }
 
 // An entry is the state of one collective on one lane.
@@ -47,17 +48,17 @@ type entry struct {
 	work     *Work // nil: not launched here
 	flow     flow
 	early    []earlyFrame // frames that came before the launch, in order
-	draining bool         // a goroutine works on them; more may be added meanwhile
-	over     bool         // the last frame has been taken; belongs to the goroutine that takes frames
+	draining bool         // a goroutine is processing the early frames; more may be added
+	over     bool         // the last frame has been processed; owned by the goroutine that calls take
 }
 
 // A flow is the part of one collective that runs over one lane.
 type flow interface {
-	// open returns what can be sent before anything has arrived, or nothing. It is
-	// called with the engine's lock held.
+	// open returns a segment to send before anything has arrived, or the zero segment.
+	// It may queue others itself. It is called with the engine's lock held.
 	open() segment
-	// take works on a frame, and reports whether it was the last one. It is
-	// not called by two goroutines at the same time.
+	// take processes an incoming frame, and reports whether it was the last one.
+	// It is never called concurrently.
 	take(h ring.Header, b body) (last bool, err error)
 }
 
@@ -81,7 +82,7 @@ func newLane(e *engine, index, stride int, link *ring.Lane) *lane {
 // chord reports whether the lane is a chord of the ring.
 func (l *lane) chord() bool { return l.index >= l.e.width && l.index < l.e.width+l.e.chords }
 
-// previous returns the rank of the peer that sends to this one here.
+// previous returns the rank of the peer from which this lane receives.
 func (l *lane) previous() int { return mod(l.e.rank-l.stride, l.e.size) }
 
 // scratchBytes is how much is merged at a time; it should stay in cache.
@@ -104,7 +105,7 @@ func (l *lane) launch(w *Work) {
 	case e == nil:
 		l.launched(nil)
 		return
-	default: // frames came where none belong
+	default: // frames arrived on a lane that the work does not use
 		e.flow = unexpected{}
 	}
 	e.work = w
@@ -154,11 +155,11 @@ func (m goroutines) launched(late *entry) {
 	}
 }
 
-// accept gives a frame to its flow, or keeps it until there is one. An error breaks the ring.
+// accept passes a frame to its flow, or buffers it until the flow exists. An error breaks the ring.
 func (l *lane) accept(h ring.Header) error {
 	l.e.stats.received.Add(uint64(h.Length))
 	l.e.stats.receivedFrames.Add(1)
-	if most := l.e.ring.FrameBytes(); int(h.Length) > most { // it may have to be passed on
+	if most := l.e.ring.FrameBytes(); int(h.Length) > most { // it may have to be forwarded
 		return fmt.Errorf("frame of %d bytes, want at most %d", h.Length, most)
 	}
 	switch h.Op {
@@ -185,8 +186,8 @@ func (l *lane) accept(h ring.Header) error {
 }
 
 // find returns the entry of the frame's collective, and whether its flow can
-// take the frame now. There is no entry while peers disagree: what still
-// arrives then is dropped.
+// take the frame now. After a mismatch it returns no entry, so that further
+// frames are dropped.
 func (l *lane) find(h ring.Header) (e *entry, live bool, err error) {
 	g := l.e
 	g.mu.Lock()
@@ -215,11 +216,11 @@ func (l *lane) find(h ring.Header) (e *entry, live bool, err error) {
 // errLate reports a frame that no collective waits for.
 var errLate = errors.New("frame of a collective that has ended")
 
-// take checks that both peers mean the same collective and lets the flow work
-// on the frame.
+// take checks that the sender runs the same collective as this peer, and passes
+// the frame to the flow.
 func (l *lane) take(e *entry, h ring.Header, b body) error {
 	w := e.work
-	if e.over { // a buffered frame behind the last one
+	if e.over { // a buffered frame after the last one
 		return errLate
 	}
 	if !same(&w.head, &h) {
@@ -237,7 +238,7 @@ func (l *lane) take(e *entry, h ring.Header, b body) error {
 		l.e.mu.Unlock()
 		l.e.finished(w)
 		if w.algorithm.whole() && !l.polling() {
-			runtime.Gosched() // to whoever waits for it, rather than wake a thread
+			runtime.Gosched() // run the waiting goroutine here rather than wake a thread
 		}
 	}
 	return nil
@@ -258,8 +259,8 @@ func (l *lane) end(err error) {
 	}
 }
 
-// fault breaks the ring because of a bad frame. If the ring is broken already, that explains
-// the error, and nothing is added.
+// fault breaks the ring because of a bad frame. If the ring is already broken it does nothing,
+// because the bad frame is then only a consequence.
 func (l *lane) fault(h ring.Header, err error) {
 	if why := l.e.ring.Err(); why != nil {
 		return
@@ -272,8 +273,7 @@ func (l *lane) fault(h ring.Header, err error) {
 type body interface {
 	// fill reads len(p) bytes into p.
 	fill(p []byte) error
-	// next returns the next n bytes, or as many of them as it has room for;
-	// they are valid until the next call.
+	// next returns up to n further bytes, which are valid until the next call.
 	next(n int) ([]byte, error)
 }
 
@@ -296,7 +296,7 @@ func (s *stream) next(n int) ([]byte, error) {
 	return p, s.fill(p)
 }
 
-// buffered is a body that came before it could be used.
+// buffered is the body of an early frame.
 type buffered []byte
 
 func (k *buffered) fill(p []byte) error {
@@ -320,10 +320,10 @@ type earlyFrame struct {
 	body   []byte
 }
 
-// hold buffers an early frame and returns true, or false if its flow can take it after all.
-// When InFlightBytes are buffered it blocks, but never while a collective or a message is in
-// progress, whose frames may be behind this one. A poller never blocks here: its work may end
-// meanwhile.
+// hold buffers an early frame and returns true, or returns false if the flow has become ready for it.
+// For backpressure it blocks while more than InFlightBytes are buffered, but never while a collective
+// or message is in progress, whose frames may follow this one on the link. A poller never blocks
+// here, because its work may end meanwhile.
 func (l *lane) hold(e *entry, f earlyFrame) bool {
 	g := l.e
 	g.mu.Lock()
@@ -339,7 +339,7 @@ func (l *lane) hold(e *entry, f earlyFrame) bool {
 	return true
 }
 
-// drain works on the frames that came before their collective was launched.
+// drain processes the frames that arrived before their collective was launched.
 func (l *lane) drain(e *entry) {
 	for {
 		l.e.mu.Lock()

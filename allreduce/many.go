@@ -10,23 +10,22 @@ import (
 	"github.com/ringrun/ringrun/allreduce/internal/cut"
 )
 
-// This file all-reduces many small vectors as one, by copying them together: AllReduceAll, and the
-// deprecated Plan.
+// Tensor fusion: many small vectors are copied into one buffer, all-reduced together, and copied back.
+// AllReduceAll does that in one call; the deprecated Plan leaves the steps to its caller.
 
-// AllReduceAll is AllReduce of many vectors of one type as if they were one. For
-// small ones that is much faster: they cost the steps of one collective. They
-// are copied together and back. Number and lengths must be alike on all peers.
+// AllReduceAll all-reduces many vectors of one type as if they were one, by copying
+// them together and back. For small vectors that is much faster, because it takes the
+// steps of one collective. Their number and lengths must be the same on all peers.
 //
-// The chunks are those of the joint vector. The order in which an element is
-// summed depends on its chunk, so that the bits may differ from those of an
-// all-reduce of each vector alone; they are equal on all peers.
+// The order in which an element is summed depends on its chunk of the joint vector, so
+// rounding may differ from that of separate all-reduces. All peers get the same result.
 func (c *Comm) AllReduceAll(ctx context.Context, xs []Vector, op Op) error {
 	w, err := newFused(c, xs, op)
 	return c.runIf(ctx, w, err)
 }
 
-// StartAll begins what AllReduceAll does, as Start does for AllReduce. The
-// vectors are written to before the Work is done.
+// StartAll is the non-blocking form of AllReduceAll; see Start. The vectors hold the
+// results when the Work is done.
 func (c *Comm) StartAll(xs []Vector, op Op) *Work {
 	return c.startIf(newFused(c, xs, op))
 }
@@ -78,8 +77,8 @@ type Spec struct {
 	Len  int
 }
 
-// Plan says which tensors travel together. It is a function of its arguments,
-// so that all peers make the same one.
+// Plan assigns tensors to buckets. It depends only on the arguments of NewPlan,
+// so all peers compute the same plan.
 //
 // Deprecated: AllReduceAll reduces many vectors as if they were one.
 type Plan struct {
@@ -87,7 +86,7 @@ type Plan struct {
 	hash    uint64
 }
 
-// NewPlan puts tensors that follow each other into buckets: of one type, and of
+// NewPlan puts consecutive tensors into buckets, each of one type and of
 // at most bucketBytes unless one tensor alone is larger. The first bucket has at
 // most firstBytes.
 //
@@ -142,7 +141,7 @@ func (p *Plan) Hash() uint64 { return p.hash }
 // Buckets returns the buckets in the order of their tensors.
 func (p *Plan) Buckets() []*Bucket { return p.buckets }
 
-// Bucket is one vector in which tensors travel together.
+// Bucket is one vector that holds several tensors.
 //
 // Deprecated: see Plan.
 type Bucket struct {
@@ -150,14 +149,14 @@ type Bucket struct {
 	vector         Vector
 }
 
-// Specs returns which of the plan's specs are in the bucket.
+// Specs returns the indices of the plan's specs that are in the bucket.
 func (b *Bucket) Specs() []int { return b.specs }
 
 // Vector returns the memory of the bucket, the same at every call.
 func (b *Bucket) Vector() Vector { return b.vector }
 
-// Pack copies the tensors into the bucket. It asks at for each by the index of
-// its spec, and panics if that vector is not what the spec said.
+// Pack copies the tensors into the bucket. It calls at with the index of each tensor's
+// spec, and panics if the returned vector does not match the spec.
 func (b *Bucket) Pack(at func(i int) Vector) { pack(b.vector.Bytes(), b.tensors(at)) }
 
 // Unpack copies the bucket's content back into the tensors.

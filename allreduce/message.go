@@ -8,17 +8,17 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// messages is the part of the engine behind Send and Recv. A message goes
-// from one peer to any other, down the ring. It is no collective: only the two
-// take part, and the peers between pass frames on without a call of their own.
-// The k-th Send to a peer meets the k-th Recv from this one there.
+// messages is the part of the engine that implements Send and Recv. A message travels
+// along the ring from one peer to any other. It is not a collective: only these two call,
+// and the peers in between forward its frames automatically. The k-th Send from a to b
+// matches b's k-th Recv from a.
 //
-// Nothing is sent that is not awaited. The receiver grants bytes, and its grant
-// runs down the rest of the ring to the sender; so a peer between the two
-// never holds more than windowBytes of a message.
+// Flow control is by credit. The receiver sends a grant, which allows a number of bytes
+// and travels along the rest of the ring to the sender. So a peer in between never
+// buffers more than windowBytes of a message. The frame headers are:
 //
 //	Op       Root                 Seq      Count, Type   Offset
-//	grant    from | to<<16        number   as awaited    bytes that may be sent, from the first
+//	grant    from | to<<16        number   as expected   total bytes that may be sent
 //	message  from | to<<16        number   as sent       of the body, in bytes
 //
 // "from" and "to" are those of the message, in its grants as well.
@@ -27,7 +27,7 @@ type messages struct {
 
 	// Guarded by the engine's lock.
 	moving   map[messageKey]*message
-	granted  map[messageKey]ring.Header // for messages that are not sent here yet
+	granted  map[messageKey]ring.Header // grants that arrived before their Send was called
 	sent     []uint32                   // number of the next message, by the rank that it goes to
 	expected []uint32                   // likewise, by the rank that it comes from
 }
@@ -42,11 +42,11 @@ type message struct {
 	Work
 	key     messageKey
 	sends   bool
-	moved   int // bytes that are queued or here
-	allowed int // bytes that are granted; -1: none yet, not even the first frame
+	moved   int // bytes queued or received so far
+	allowed int // bytes granted; -1 before the first grant
 }
 
-// windowBytes is how much more of a message is granted than has arrived.
+// windowBytes is how far a grant may exceed the bytes received.
 const windowBytes = 1 << 20
 
 func newMessages(e *engine) messages {
@@ -57,21 +57,19 @@ func newMessages(e *engine) messages {
 }
 
 // Send sends x to the peer of rank to, which must call Recv with a vector of the
-// same type and length. The peers between must not have closed. That the other one
-// has, without its part of the message, only the peer behind it learns by itself:
-// ctx should have a deadline.
+// same type and length. The peers in between must not have closed their Comm. If the other
+// end closes without its call, only its successor in the ring notices, so ctx should have
+// a deadline.
 //
-// It takes one round of the ring: a grant from the receiver to here and the
-// frames from here to the receiver, size steps together. Each peer on the way
-// sends x once. Of what is longer than 1 MiB the rest follows as it is granted,
-// so a long ring with slow links carries at most 1 MiB per round. It returns when
-// the last frame is on its way. It is never encoded.
+// It takes one round trip, of size steps: a grant from the receiver to this peer, and the
+// frames back. Each peer on the path sends x once. Grants allow 1 MiB at a time, so at most
+// 1 MiB travels per round trip. Send returns when the last frame is written to the link.
+// No codec is used.
 func (m *messages) Send(ctx context.Context, x Vector, to int) error {
 	return m.StartSend(x, to).Wait(ctx)
 }
 
-// StartSend begins what Send does. It does not wait for anything; x belongs to
-// the Work until that is done.
+// StartSend is the non-blocking form of Send; x belongs to the Work until it is done.
 func (m *messages) StartSend(x Vector, to int) *Work {
 	return m.begin("send to", x, messageKey{from: m.engine.rank, to: to}, to)
 }
@@ -81,13 +79,12 @@ func (m *messages) Recv(ctx context.Context, x Vector, from int) error {
 	return m.StartRecv(x, from).Wait(ctx)
 }
 
-// StartRecv begins what Recv does. It does not wait for anything; x belongs to
-// the Work until that is done.
+// StartRecv is the non-blocking form of Recv; x belongs to the Work until it is done.
 func (m *messages) StartRecv(x Vector, from int) *Work {
 	return m.begin("receive from", x, messageKey{from: from, to: m.engine.rank}, from)
 }
 
-// begin numbers a message.
+// begin validates, numbers and starts a Send or a Recv.
 func (m *messages) begin(call string, x Vector, k messageKey, peer int) *Work {
 	e := m.engine
 	err := e.checkRank(call, peer)
@@ -123,17 +120,17 @@ func (m *messages) begin(call string, x Vector, k messageKey, peer int) *Work {
 	}
 	l := e.lanes[0]
 	l.launched(nil)
-	l.room.Broadcast() // frames that are held back may be before this message's
+	l.room.Broadcast() // a frame blocked in hold may precede this message's
 	if gone := l.gone; gone != nil && n.expects(l) && !e.over {
 		e.running.Go(func() { e.fail(codeFault, gone) })
 	}
 	return &n.Work
 }
 
-// idle reports whether no message is on its way.
+// idle reports whether no Send or Recv is in progress.
 func (m *messages) idle() bool { return len(m.moving) == 0 }
 
-// missed reports whether a message would be stuck if nothing more arrived.
+// awaitsFrame reports whether a message would be stuck if nothing more arrived.
 func (m *messages) missed() bool {
 	for _, n := range m.moving {
 		if n.expects(nil) {
@@ -150,7 +147,7 @@ func (m *messages) end(err error) {
 	m.moving = nil
 }
 
-// expects reports whether something must arrive for the message to get on.
+// expects reports whether the message needs an incoming frame to make progress.
 func (n *message) expects(*lane) bool { return !n.isDone() && (!n.sends || n.allowed < n.bytes) }
 
 func (n *message) leave() { delete(n.e.moving, n.key) }
@@ -171,7 +168,7 @@ func (n *message) headerFor(kind uint8, offset int) *ring.Header {
 	}
 }
 
-// grant allows the sender to send more, when half of what was granted is here.
+// grant sends the first grant, or a further one when at most half the window is outstanding.
 // It is called with the engine's lock held.
 func (n *message) grant() {
 	if n.allowed >= 0 && (n.allowed == n.bytes || n.allowed-n.moved > windowBytes/2) {
@@ -189,7 +186,7 @@ func (n *message) useGrant(h ring.Header) {
 			e.peers[n.key.from], n.x.len, n.x.typ, e.peers[n.key.to], h.Count, Type(h.Type)))
 		return
 	}
-	empty := n.allowed < 0 && n.bytes == 0 // one frame says so, whatever is granted after that
+	empty := n.allowed < 0 && n.bytes == 0 // an empty message is exactly one empty frame
 	n.allowed = max(n.allowed, int(min(h.Offset, uint64(n.bytes))))
 	for ; n.moved < n.allowed || empty; empty = false {
 		body := n.x.Bytes()[n.moved:min(n.allowed, n.moved+e.ring.FrameBytes())]
@@ -200,7 +197,7 @@ func (n *message) useGrant(h ring.Header) {
 	}
 }
 
-// receiveMessage deals with a frame of a message: it takes it in, or passes it on.
+// receiveMessage handles a message or grant frame: it consumes it, or forwards it.
 func (m *messages) receiveMessage(l *lane, h ring.Header) error {
 	e := m.engine
 	k := messageKey{from: int(h.Root & 0xffff), to: int(h.Root >> 16), seq: h.Seq}
@@ -221,7 +218,7 @@ func (m *messages) receiveMessage(l *lane, h ring.Header) error {
 	return m.take(l, k, h)
 }
 
-// passOn sends a frame on.
+// passOn forwards a frame to the next peer.
 func (l *lane) passOn(h ring.Header) error {
 	s := segment{header: &h}
 	if h.Length > 0 {
@@ -234,8 +231,8 @@ func (l *lane) passOn(h ring.Header) error {
 	return nil
 }
 
-// receiveGrant notes a grant, or keeps it until the message is sent here. What is
-// kept is no more than the others have asked for.
+// receiveGrant applies a grant, or stores it until Send is called. It stores one header
+// per Recv that other peers have started.
 func (m *messages) receiveGrant(k messageKey, h ring.Header) error {
 	m.engine.mu.Lock()
 	defer m.engine.mu.Unlock()
@@ -252,7 +249,7 @@ func (m *messages) receiveGrant(k messageKey, h ring.Header) error {
 	return nil
 }
 
-// take takes in a frame of a message to this peer.
+// take stores a frame of a message to this peer.
 func (m *messages) take(l *lane, k messageKey, h ring.Header) error {
 	e := m.engine
 	e.mu.Lock()

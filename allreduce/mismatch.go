@@ -11,22 +11,21 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// mismatches is the part of the engine that reports ErrMismatch. Lanes and the board call
-// dispute when another peer means a different collective than this one.
+// mismatches is the part of the engine that reports ErrMismatch. A lane or the board calls
+// dispute when another peer runs a different collective than this one.
 //
-// Several peers may find that they disagree, each with another neighbour. To
-// have all report the same, each sends what it found round the ring. A peer
-// passes on only what comes from a lower rank than all that it has seen. So the
-// notice of the lowest rank, and no other, comes back to where it began, and
-// that peer breaks the ring with it (Chang and Roberts, "An improved algorithm
-// for decentralized extrema-finding", 1979). Should it not come back in time,
-// a peer that has sent one breaks the ring with its own.
+// Several peers may detect a mismatch, each with a different neighbour, but all must report the
+// same error. So each sends a notice, a frame with its error text, round the ring, and a peer
+// forwards only a notice whose rank is the lowest that it has seen. Only the notice of the
+// lowest rank returns to its sender, which then breaks the ring with that text (Chang and
+// Roberts, "An improved algorithm for decentralized extrema-finding", 1979). If the ring is
+// not broken within disputeTime, each sender breaks it with its own text.
 type mismatches struct {
 	engine   *engine
 	disputed chan struct{}          // closed when this peer has found a mismatch
-	lowest   int                    // lowest rank known to have found one, or size; guarded by engine.mu, with what follows
-	found    string                 // what this peer found
-	past     [pastWorks]ring.Header // of the collectives that were last done
+	lowest   int                    // lowest rank known to have found one, or size; engine.mu guards this and the rest
+	found    string                 // the text of this peer's notice
+	past     [pastWorks]ring.Header // headers of the most recently ended collectives
 }
 
 // ErrMismatch reports that peers disagree about a collective: its kind, length,
@@ -45,11 +44,11 @@ func newMismatches(e *engine) mismatches {
 // inDispute reports whether this peer knows of a mismatch.
 func (d *mismatches) inDispute() bool { return d.lowest < d.engine.size }
 
-// disputeTime is how long a notice may be on its way.
+// disputeTime is the timeout for a notice to travel round the ring.
 const disputeTime = time.Second
 
-// dispute is called when a frame of the peer of rank from does not belong to
-// the collective that this peer means.
+// dispute is called when the header h, sent by rank from, does not match own, the
+// header of this peer's collective.
 func (d *mismatches) dispute(own *ring.Header, h ring.Header, from int) {
 	d.engine.mu.Lock()
 	defer d.engine.mu.Unlock()
@@ -71,18 +70,18 @@ func (d *mismatches) disagree(own *ring.Header, h ring.Header, from int) {
 }
 
 // pastWorks is how many ended collectives are remembered. A broadcast can end here before
-// the frames of a peer that means something else arrive over a chord.
+// the frames of a disagreeing peer arrive over a chord.
 const pastWorks = 64
 
-// remember notes what a collective meant that ends here. Those that end on the board are
-// not among them. It is called with the engine's lock held, as late is.
+// remember records the header of a collective that has ended, unless it ran on the board.
+// It is called with the engine's lock held, as is checkLateFrame.
 func (d *mismatches) remember(w *Work) {
 	if w.algorithm != Shared {
 		d.past[w.head.Seq%pastWorks] = w.head
 	}
 }
 
-// late deals with a frame of a collective that has ended.
+// checkLateFrame handles a frame of a collective that has ended: it is a mismatch, or else errLate.
 func (d *mismatches) late(h ring.Header, from int) error {
 	own := &d.past[h.Seq%pastWorks]
 	if own.Seq != h.Seq || same(own, &h) {
@@ -92,7 +91,7 @@ func (d *mismatches) late(h ring.Header, from int) error {
 	return nil
 }
 
-// openDispute sends this peer's notice, unless it has passed on one of a lower rank.
+// openDispute sends this peer's notice, unless it has already sent one of the same or a lower rank.
 // It is called with the engine's lock held.
 func (d *mismatches) openDispute(text string) {
 	e := d.engine
@@ -113,7 +112,7 @@ func (d *mismatches) sendNotice(rank int, text string) {
 	}
 }
 
-// receiveNotice takes in a notice of another peer, or our own that has been all round.
+// receiveNotice handles the notice of another peer, or this peer's own when it returns.
 func (d *mismatches) receiveNotice(h ring.Header, r io.Reader) error {
 	e := d.engine
 	if int64(h.Root) >= int64(e.size) || int(h.Length) > min(maxNotice, e.ring.FrameBytes()) {

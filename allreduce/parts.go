@@ -9,15 +9,15 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// This file has the collectives that move parts of a vector, or end at one rank: ReduceScatter,
-// AllGather, Reduce, Scatter and GatherTo. Each is a schedule, which ringflow.go carries out.
+// The collectives that move parts of a vector, or end at one rank: ReduceScatter, AllGather, Reduce,
+// Scatter and GatherTo. Each only defines a schedule, the ranges (hops) that a peer sends and receives;
+// ringflow.go executes it. The first two run in shared memory instead if they can (onBoard).
 
-// ReduceScatter combines the x of all peers and leaves every rank with its part
-// of the result, at its place in x. The rest of x then holds partial results.
-// The lengths of the parts are by rank, alike on all peers; nil is the even cut
-// of Part. With that, ReduceScatter and AllGather together make the bits of an
-// AllReduce, but for lossy codecs: the part is not rounded to what its codec
-// would make of it.
+// ReduceScatter reduces the x of all peers and leaves each rank with its part of
+// the result, in place in x. The rest of x then holds partial results. parts gives the
+// length of each rank's part and must be the same on all peers; nil means the even split
+// of Part. With that split, ReduceScatter followed by AllGather equals AllReduce bit for
+// bit, except with a lossy codec, which does not round the final part here.
 //
 // It takes size-1 steps; a peer sends all parts but one. That is half of an
 // all-reduce.
@@ -26,7 +26,7 @@ func (c *Comm) ReduceScatter(ctx context.Context, x Vector, op Op, parts []int) 
 	return c.runIf(ctx, w, err)
 }
 
-// StartReduceScatter begins what ReduceScatter does, as Start does for AllReduce.
+// StartReduceScatter is the non-blocking form of ReduceScatter; see Start.
 func (c *Comm) StartReduceScatter(x Vector, op Op, parts []int) *Work {
 	return c.startIf(newReduceScatter(c, x, op, parts))
 }
@@ -40,7 +40,7 @@ func newReduceScatter(c *Comm, x Vector, op Op, parts []int) (*reduceScatter, er
 	return w, w.cutInto(parts)
 }
 
-// cutInto gives ranks parts of these lengths.
+// cutInto sets the lengths of the ranks' parts.
 func (r *ringBased) cutInto(lengths []int) (err error) {
 	if r.parts, err = cut.NewParts(r.x.len, r.e.size, lengths); err != nil {
 		return fmt.Errorf("%w: %w", ErrParts, err)
@@ -49,8 +49,8 @@ func (r *ringBased) cutInto(lengths []int) (err error) {
 	return nil
 }
 
-// Part returns the bounds of this rank's part of a vector of n elements where
-// no parts are named: all are of n/size elements, the first n%size of one more.
+// Part returns the bounds of this rank's part when n elements are split evenly:
+// each part has n/size elements, and the first n%size parts have one more.
 func (c *Comm) Part(n int) (lo, hi int) { return ring.Chunk(n, c.size, c.rank) }
 
 type reduceScatter struct{ ringBased }
@@ -74,18 +74,18 @@ func (r *reduceScatter) schedule() schedule {
 	}
 }
 
-// AllGather fills x with the parts of all ranks, each of which gives its own at
-// its place in x. The lengths of the parts are by rank, alike on all peers; nil
-// is the even cut of Part. Gather does so for bytes of unknown lengths.
+// AllGather fills x with the parts of all ranks; each rank supplies its own part in
+// place in x. parts gives their lengths and must be the same on all peers; nil means
+// the even split of Part. For bytes of unknown lengths see Gather.
 //
-// It takes size-1 steps; a peer sends all parts but one, the next peer's. A
-// codec is used only if it loses nothing.
+// It takes size-1 steps; a peer sends all parts but the next peer's. A codec is
+// used only if it is lossless.
 func (c *Comm) AllGather(ctx context.Context, x Vector, parts []int) error {
 	w, err := newAllGather(c, x, parts)
 	return c.runIf(ctx, w, err)
 }
 
-// StartAllGather begins what AllGather does, as Start does for AllReduce.
+// StartAllGather is the non-blocking form of AllGather; see Start.
 func (c *Comm) StartAllGather(x Vector, parts []int) *Work {
 	return c.startIf(newAllGather(c, x, parts))
 }
@@ -119,19 +119,19 @@ func (g *allGather) schedule() schedule {
 	}
 }
 
-// Reduce replaces the x of rank root by the combination of the x of all peers,
+// Reduce replaces the x of rank root by the reduction of the x of all peers,
 // in the order root+1, root+2, …, root. The x of the others then holds partial
 // results. It may return before the root has the result.
 //
 // Partial results run down the ring in frames: size-1 steps, and every peer but
 // the root sends x once, which is less than the 2(size-1)/size of an AllReduce
-// when size is above 2. With a codec every peer on the way rounds.
+// when size is above 2. With a lossy codec every sender rounds the partial result.
 func (c *Comm) Reduce(ctx context.Context, x Vector, op Op, root int) error {
 	w, err := newReduceTo(c, x, op, root)
 	return c.runIf(ctx, w, err)
 }
 
-// StartReduce begins what Reduce does, as Start does for AllReduce.
+// StartReduce is the non-blocking form of Reduce; see Start.
 func (c *Comm) StartReduce(x Vector, op Op, root int) *Work {
 	return c.startIf(newReduceTo(c, x, op, root))
 }
@@ -145,7 +145,6 @@ func newReduceTo(c *Comm, x Vector, op Op, root int) (*reduceTo, error) {
 	return w, w.setRoot("reduce to", root)
 }
 
-// setRoot gives a work its root.
 func (r *ringBased) setRoot(call string, root int) error {
 	r.rooted, r.root, r.algorithm = true, root, Auto
 	r.head.Root |= uint32(root)
@@ -171,10 +170,10 @@ func (r *reduceTo) schedule() schedule {
 	return schedule{all: 1, onward: 1, arrival: arrival}
 }
 
-// Scatter gives every rank its part of the x of rank root, at its place in x. A
-// peer's x must have room for the whole: what passes through is kept in it, so
-// the parts of ranks that are further from the root are overwritten, too. The
-// lengths of the parts are by rank; nil is the even cut of Part.
+// Scatter gives every rank its part of the x of rank root, in place in x. Every peer's
+// x must have the full length, and is used to relay: the parts of ranks further from the
+// root are overwritten too. parts gives the length of each rank's part; nil means the
+// even split of Part.
 //
 // It takes size-1 steps. The root sends all parts but its own, the furthest
 // first; the k-th peer after it sends size-1-k of them. They are never encoded.
@@ -183,7 +182,7 @@ func (c *Comm) Scatter(ctx context.Context, x Vector, parts []int, root int) err
 	return c.runIf(ctx, w, w.initRooted(c.engine, "scatter from", kindScatter, x, parts, root))
 }
 
-// StartScatter begins what Scatter does, as Start does for AllReduce.
+// StartScatter is the non-blocking form of Scatter; see Start.
 func (c *Comm) StartScatter(x Vector, parts []int, root int) *Work {
 	w := new(scatter)
 	return c.startIf(w, w.initRooted(c.engine, "scatter from", kindScatter, x, parts, root))
@@ -205,7 +204,7 @@ type scatter struct{ ringBased }
 
 func (*scatter) names() (trace, wants string) { return "scatter", "a scatter of $what from rank $root" }
 
-// schedule passes the parts on, the longest way first.
+// schedule forwards the parts, that of the furthest rank first.
 func (s *scatter) schedule() schedule {
 	n := s.e.size
 	arrival := func(i int) hop {
@@ -224,8 +223,8 @@ func (s *scatter) schedule() schedule {
 }
 
 // GatherTo is the inverse of Scatter: it fills the x of rank root with the parts
-// of all ranks. The parts of a peer's x that are on its way from others to the
-// root are overwritten, too. It may return before the root has everything.
+// of all ranks. On other peers, the parts of x that they relay to the root are
+// overwritten too. It may return before the root has everything.
 //
 // It takes size-1 steps; the k-th peer after the root sends k parts. They are
 // never encoded.
@@ -234,7 +233,7 @@ func (c *Comm) GatherTo(ctx context.Context, x Vector, parts []int, root int) er
 	return c.runIf(ctx, w, w.initRooted(c.engine, "gather to", kindGatherTo, x, parts, root))
 }
 
-// StartGatherTo begins what GatherTo does, as Start does for AllReduce.
+// StartGatherTo is the non-blocking form of GatherTo; see Start.
 func (c *Comm) StartGatherTo(x Vector, parts []int, root int) *Work {
 	w := new(gatherTo)
 	return c.startIf(w, w.initRooted(c.engine, "gather to", kindGatherTo, x, parts, root))
@@ -244,7 +243,7 @@ type gatherTo struct{ ringBased }
 
 func (*gatherTo) names() (trace, wants string) { return "gather", "a gather of $what to rank $root" }
 
-// schedule passes the nearest part on first, then those that the peer before has passed on.
+// schedule sends this peer's part first, and then forwards those of the peers before it.
 func (g *gatherTo) schedule() schedule {
 	n, me := g.e.size, g.e.rank
 	arrival := func(i int) hop { return g.hop(1+i, me-1-i) }

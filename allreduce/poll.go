@@ -9,31 +9,30 @@ import (
 	"github.com/ringrun/ringrun/allreduce/internal/spin"
 )
 
-// A poller lets the goroutine that waits for a work send and receive frames itself, in a loop that
-// never blocks on one while there is something to do for the other. Work.Wait and engine.run use it.
-// When frames follow each other within microseconds that saves waking the lanes' goroutines, which
-// costs more than a small frame does. It needs links that can be polled; see ring.Pollable.
+// A poller lets the goroutine that waits for a work (in Work.Wait or engine.run) do the I/O itself,
+// in a non-blocking loop that alternates between sending and receiving. Normally each lane has a
+// sending and a receiving goroutine, but waking them costs more than a small frame does. Polling
+// needs links that support it; see ring.Pollable.
 //
 // Only the holder of polled.receiving may receive from a lane. A poller holds it until its work is
-// done, or it can do nothing more for it. A frame that does not fit the window is handed to the
-// sending goroutine when the poller leaves or sleeps, so pollers whose windows are all full do not
-// deadlock.
+// done, or it can make no more progress. When the poller leaves or sleeps, it hands a partly sent
+// frame to the sending goroutine, so pollers whose link buffers are all full do not deadlock.
 //
-// Meanwhile the receiving goroutine stays off the link, where every frame would wake it. It returns
-// when nobody has polled for idleTime, or when a poller leaves unfinished works behind.
+// Meanwhile the receiving goroutine does not wait on the link, where every frame would wake it. It
+// resumes when nobody has polled for idleTime, or when a poller leaves while works are unfinished.
 type poller struct {
 	w     *Work
 	ctx   context.Context // ends with the call that polls
-	lanes []*polled       // that it holds; nil: it does not poll
+	lanes []*polled       // the lanes that it holds; nil: it is not polling
 	room  [2]*polled      // backs lanes, to save an allocation
 }
 
-// polled is the mover of a lane whose link can be polled.
+// polled is the mover (the I/O implementation) of a lane whose link can be polled.
 type polled struct {
 	goroutines // move the frames while nobody polls
 
 	receiving sync.Mutex // held by the poller or goroutine that receives
-	poller    *poller    // nil: a goroutine receives, or nobody; belongs to the holder, with what follows
+	poller    *poller    // nil unless a poller holds receiving, which guards this and the next three fields
 	idle      spin.Spin
 	unsent    *outgoing // the frame that the poller is sending: nil or &frame
 	frame     outgoing
@@ -42,7 +41,7 @@ type polled struct {
 	behind  atomic.Bool   // backlog is not empty
 	asleep  atomic.Bool   // the poller or the goroutine waits on the link
 	changes atomic.Uint32 // counts arrivals and departures of pollers; odd while there is one
-	seen    uint32        // changes when awaitIdle looked last
+	seen    uint32        // value of changes at the last check by awaitIdle
 	woken   chan struct{} // capacity 1: ends awaitIdle
 
 	// Guarded by the engine's lock.
@@ -54,9 +53,9 @@ func newPolled(l *lane) *polled {
 	return &polled{goroutines: goroutines{l}, woken: make(chan struct{}, 1)}
 }
 
-// tryPoll takes the lanes that the work uses, as far as they are free. Of several that share a long
-// vector it takes only the first, and leaves the others to their goroutines. If it returns true,
-// poll must be called. It is called with the engine's lock held.
+// tryPoll acquires those lanes of the work that are free. Of parallel lanes that share a long vector
+// it takes only the first, and leaves the others to their goroutines. If it returns true, the
+// caller must call poll. It is called with the engine's lock held.
 func (d *poller) tryPoll(ctx context.Context, w *Work) bool {
 	e := w.e
 	if e.size == 1 || e.over || d.lanes != nil || w.algorithm == Direct && w.bytes > directPolled {
@@ -80,8 +79,8 @@ func (d *poller) tryPoll(ctx context.Context, w *Work) bool {
 	return true
 }
 
-// poll moves the frames of the lanes that tryPoll has taken until the work is done, or there
-// is nothing more to do for it.
+// poll sends and receives on the lanes that tryPoll has acquired, until the work is done or
+// polling can make no more progress.
 func (d *poller) poll(ctx context.Context) {
 	defer d.leave()
 	idle := &d.lanes[0].idle
@@ -106,8 +105,8 @@ func (d *poller) poll(ctx context.Context) {
 	}
 }
 
-// sleep waits on the link, if there is only one and the work cannot be done
-// before something arrives there.
+// sleep blocks on the link, provided that the poller holds only one lane and the work
+// needs a frame from it. It reports whether it has slept.
 func (d *poller) sleep() bool {
 	if len(d.lanes) != 1 {
 		return false
@@ -119,7 +118,7 @@ func (d *poller) sleep() bool {
 	return expects && p.sleep()
 }
 
-// toSender leaves what is to be sent to the sending goroutines for a while.
+// toSender temporarily hands sending back to the lanes' sending goroutines.
 func (d *poller) toSender() {
 	for _, p := range d.lanes {
 		p.toSender()
@@ -160,8 +159,8 @@ func (d *poller) leave() {
 	e.running.Done()
 }
 
-// step sends and receives what it can, at most a frame each. It returns whether
-// it has received one, and false in ok when the lane is of no more use.
+// step sends and receives at most one frame each. got reports that a frame was
+// received; ok is false if polling must stop.
 func (p *polled) step() (got, ok bool) {
 	if p.behind.Load() {
 		p.catchUp()
@@ -188,7 +187,7 @@ func (p *polled) step() (got, ok bool) {
 	return true, p.poller != nil // Read ends it when sending fails, even if the frame is complete
 }
 
-// pump sends what it can. It returns false when the link is broken.
+// pump calls send, and on an error breaks the ring and returns false.
 func (p *polled) pump() bool {
 	err := p.send()
 	if err != nil {
@@ -198,7 +197,7 @@ func (p *polled) pump() bool {
 	return err == nil
 }
 
-// send sends what the window takes of a frame.
+// send writes as much of the next frame as the link accepts without blocking.
 func (p *polled) send() error {
 	if p.unsent == nil && (!p.due.Load() || !p.nextFrame()) {
 		return nil
@@ -229,7 +228,7 @@ func (p *polled) nextFrame() bool {
 	e, q := p.l.e, &p.l.out
 	e.mu.Lock()
 	if q.sending || e.over || q.empty() {
-		p.due.Store(false) // the current sender goes on with the queue
+		p.due.Store(false) // whoever is sending continues with the queue
 		e.mu.Unlock()
 		return false
 	}
@@ -241,8 +240,8 @@ func (p *polled) nextFrame() bool {
 	return true
 }
 
-// catchUp works on frames that came before their collectives were launched, which
-// otherwise goroutines of their own do.
+// catchUp drains the frames that arrived before their collectives were launched. Without
+// a poller, separate goroutines do that.
 func (p *polled) catchUp() {
 	p.l.e.mu.Lock()
 	all := p.backlog
@@ -287,14 +286,14 @@ func (p *polled) sleep() bool {
 	p.toSender()
 	d := p.poller
 	stop := context.AfterFunc(d.ctx, func() { d.w.giveUp(d.ctx) })
-	p.l.link.Await() // an error comes again
+	p.l.link.Await() // the next read returns the error again
 	stop()
 	p.asleep.Store(false)
 	p.toPoller()
 	return true
 }
 
-// Read implements mover.
+// Read implements mover. In a poller it keeps sending while it waits for the body.
 func (p *polled) Read(b []byte) (int, error) {
 	d, idle, link := p.poller, &p.idle, p.l.link
 	if d == nil {
@@ -315,7 +314,7 @@ func (p *polled) Read(b []byte) (int, error) {
 		case idle.Again():
 		case len(d.lanes) == 1 && p.sleep():
 			idle.Reset()
-		default: // the receiving goroutine waits on the link, or there are several
+		default: // the receiving goroutine waits on the link, or there are several lanes
 			d.toSender()
 			defer d.toPoller()
 			return link.Read(b)
@@ -323,10 +322,8 @@ func (p *polled) Read(b []byte) (int, error) {
 	}
 }
 
-// polling implements mover.
 func (p *polled) polling() bool { return p.changes.Load()%2 == 1 }
 
-// queued implements mover.
 func (p *polled) queued() {
 	if p.sends {
 		p.due.Store(true)
@@ -335,7 +332,7 @@ func (p *polled) queued() {
 	}
 }
 
-// launched implements mover. Without a poller the receiving goroutine must return to the link.
+// launched implements mover. Without a poller the receiving goroutine must resume.
 func (p *polled) launched(late *entry) {
 	switch {
 	case !p.sends:
@@ -347,7 +344,7 @@ func (p *polled) launched(late *entry) {
 	}
 }
 
-// receive implements mover: it takes what arrives while nobody polls.
+// receive implements mover: it receives while nobody polls.
 func (p *polled) receive() {
 	for {
 		p.awaitIdle(p.l.e.ring.Done())
@@ -373,7 +370,7 @@ func (p *polled) receive() {
 	}
 }
 
-// serve takes what has arrived. It returns false when nothing more will.
+// serve accepts the frames that have arrived. It returns false if the lane has ended.
 func (p *polled) serve() bool {
 	for {
 		h, ok, err := p.l.link.Poll()
@@ -391,8 +388,8 @@ func (p *polled) serve() bool {
 	}
 }
 
-// idleTime is how long nobody must have polled for the receiving goroutine to
-// return to the link. For so long an idle peer may not see that the ring breaks.
+// idleTime is how long after the last poll the receiving goroutine resumes. An idle
+// peer may notice a broken ring that much later.
 const idleTime = 4 * time.Millisecond
 
 // awaitIdle waits until nobody has polled for a while, or wake is called.
@@ -416,7 +413,7 @@ func (p *polled) awaitIdle(done <-chan struct{}) {
 	}
 }
 
-// wake sends the receiving goroutine back to the link.
+// wake makes the receiving goroutine resume.
 func (p *polled) wake() {
 	select {
 	case p.woken <- struct{}{}:

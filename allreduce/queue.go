@@ -7,42 +7,43 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// A sendQueue holds the segments that flows want sent over a lane, and cuts them into frames. Its
-// goroutine, send, writes them to the link, unless a caller that waits does so: see help and poll.go.
+// A sendQueue is the sending half of a lane. Collectives push segments (ranges of a vector) to it, and
+// its goroutine, send, cuts them into frames and writes these to the link. A caller that waits for a
+// collective may write them instead: see sendInline and poll.go.
 //
-// It has no bound, so that receiving never waits for sending, and a ring whose windows are all full
-// cannot deadlock. It does not grow beyond what is received, which is at most the vectors in flight.
+// The queue is unbounded, so receiving never waits for sending, and a ring whose link buffers are all
+// full cannot deadlock. It grows only by received data, which is at most the vectors in flight.
 type sendQueue struct {
 	lane *lane
 
 	// Guarded by the engine's lock.
-	queue   []segment  // by collective, then as pushed
+	queue   []segment  // ordered by collective, then by time of push
 	urgent  []segment  // to be sent before the queue
 	filled  *sync.Cond // wakes the goroutine of send
 	sending bool       // a frame is being sent
-	handed  *outgoing  // a frame that a poller has left to the goroutine
-	helped  bool       // the caller of launch will call help: do not wake the goroutine
+	handed  *outgoing  // a frame that a poller has handed to the goroutine
+	helped  bool       // the caller of launch will call sendInline: do not wake the goroutine
 }
 
-// A segment is something to be sent: elements lo to hi of the work's vector, or body.
+// A segment is data to be sent: elements lo to hi of the work's vector, or body.
 type segment struct {
 	work   *Work
 	step   int
 	piece  int // of the step
 	lo, hi int
-	body   []byte       // if it is not part of the vector as it lies in memory
-	count  int          // of blobs: bytes in the whole of one
-	last   bool         // of this work on this lane
-	encode bool         // by the work's codec
-	fresh  bool         // this peer's own elements, not yet merged: Reduction.Enter is due
-	adopt  bool         // a result: this peer keeps what the others will decode
-	pooled bool         // body goes back to the engine's buffers
+	body   []byte       // if not nil, is sent instead of the vector's memory
+	count  int          // for blobs: the total length in bytes
+	last   bool         // the last segment of this work on this lane
+	encode bool         // must be encoded by the work's codec
+	fresh  bool         // this peer's own unmerged elements: Reduction.Enter must scale them
+	adopt  bool         // a lossy result: replace our elements by what the others will decode
+	pooled bool         // body returns to the engine's buffer pool when sent
 	header *ring.Header // of a message, which may belong to no work of this peer
 }
 
-// push adds a segment to the queue: behind those of its own collective and of
-// earlier ones, so that what was started first ends first. A segment that
-// continues the one before is joined to it. It is called with e.mu held.
+// push inserts a segment after those of its own and of earlier collectives, so that
+// collectives finish in the order of their start. A segment that continues its
+// predecessor is joined to it. It is called with e.mu held.
 func (q *sendQueue) push(s segment) {
 	i := len(q.queue)
 	for s.header == nil && i > 0 && q.queue[i-1].after(s) {
@@ -71,6 +72,7 @@ func (s *segment) after(t segment) bool {
 	return s.header == nil && int32(s.work.head.Seq-t.work.head.Seq) > 0
 }
 
+// join extends s by t if t directly continues it, and reports whether it did.
 func (s *segment) join(t segment) bool {
 	if s.work != t.work || s.step != t.step || s.piece != t.piece || s.hi != t.lo || s.body != nil || t.body != nil || t.lo == t.hi ||
 		s.header != nil || t.header != nil {
@@ -80,7 +82,7 @@ func (s *segment) join(t segment) bool {
 	return true
 }
 
-// forward queues a segment.
+// forward is push for callers that do not hold e.mu.
 func (q *sendQueue) forward(s segment) {
 	q.lane.e.mu.Lock()
 	defer q.lane.e.mu.Unlock()
@@ -97,8 +99,8 @@ func (q *sendQueue) send() {
 	}
 }
 
-// help sends one segment in place of the goroutine of send, if that has nothing
-// to do, and leaves it the rest.
+// sendInline sends one frame in the caller's goroutine if the lane is idle, and wakes the
+// sending goroutine for the rest of the queue.
 func (q *sendQueue) help() {
 	e := q.lane.e
 	defer e.running.Done()
@@ -125,10 +127,10 @@ type outgoing struct {
 	segment
 	head  ring.Header
 	bytes []byte
-	begun bool // the link has a part of it
+	begun bool // a poller has written part of it to the link
 }
 
-// prepare makes a frame of a segment.
+// prepare builds the frame for a segment, encoding its elements if necessary.
 func prepare(s segment) outgoing {
 	if s.header != nil {
 		return outgoing{segment: s, head: *s.header, bytes: s.body}
@@ -156,7 +158,7 @@ func (q *sendQueue) transmit(o outgoing) bool {
 	return true
 }
 
-// sent counts a frame that has been sent, frees its buffer, and tells its work if it was the last.
+// sent counts a sent frame, frees its buffer, and notifies its work if the frame was the last.
 func (q *sendQueue) sent(o *outgoing) {
 	e := q.lane.e
 	e.stats.sent.Add(uint64(len(o.bytes)))
@@ -195,7 +197,7 @@ func (q *sendQueue) pop(sent bool) (outgoing, bool) {
 	return prepare(s), true
 }
 
-// first takes what is to be sent next, no more than fits a frame. It is called
+// dequeue removes and returns the next segment, cut to at most one frame. It is called
 // with e.mu held.
 func (q *sendQueue) first() segment {
 	if len(q.urgent) > 0 {
@@ -214,7 +216,7 @@ func (q *sendQueue) first() segment {
 	return s
 }
 
-// takeOver gives the goroutine a frame that a poller has taken, and perhaps begun to send. It is
+// takeOver hands the goroutine a frame that a poller has dequeued, and perhaps begun to send. It is
 // called with the engine's lock held.
 func (q *sendQueue) takeOver(o outgoing) {
 	q.handed = &o

@@ -9,33 +9,32 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// ringFlow is the ring algorithm on one lane. It sends this peer's first chunk (open); then
-// the lane calls take for each segment that arrives, which adds it to this peer's elements or
-// copies it (takeRaw), and passes it on. For an all-reduce that makes 2(size-1) steps, in each of
-// which a peer sends 1/size of the vector; see ring.Steps. Other collectives have other schedules.
+// ringFlow runs the ring algorithm on one lane (a link from the previous peer and one to the next).
+// open sends this peer's first chunk. The lane then calls take for each incoming frame, which adds it
+// to this peer's elements or copies it (takeRaw), and forwards the result. An all-reduce takes
+// 2(size-1) steps, in each of which a peer sends 1/size of the vector; see ring.Steps. Other
+// collectives use ringFlow with another schedule, the list of ranges (hops) to send and receive.
 //
-// Lanes share every hop between them, and the chunks are those of the whole
-// vector, so the order of the additions does not depend on lanes or frames.
+// The vector is cut into chunks first, and only then is each hop divided among the lanes,
+// so the order of the additions does not depend on the number of lanes or the frame size.
 //
-// Segments are sent from the vector itself. That is safe: an element is
-// overwritten only by a value that was made, somewhere on the ring, of the one
-// that we have sent from that place.
+// Segments are sent from the vector without a copy. That is safe: an element is overwritten
+// only by a value computed, somewhere on the ring, from the value that was sent.
 //
-// With a codec each peer decodes the partial result, merges its own elements
-// and encodes the sum. In an all-reduce the owner of a chunk encodes the result
-// and adopts what its codec made of it; the others decode and pass on the very
-// same bytes.
+// With a codec each peer decodes the partial result, merges its own elements and encodes
+// the sum. In an all-reduce the owner of a chunk encodes the result and replaces its own
+// copy by the decoded value; the other peers decode and forward exactly these bytes.
 type ringFlow struct {
 	schedule
 	w      *Work
 	l      *lane
-	lanes  int  // that share the vector
+	lanes  int  // number of lanes that share the vector
 	greets bool // a greeting comes first, see checkGreeting
 	waves  cut.Waves
 	done   int // elements of the current piece that have arrived
 }
 
-// narrow cuts a hop down to this lane's share of it, and that to one of its pieces.
+// subrange restricts a hop to this lane's share, and that share to one piece.
 func (f *ringFlow) narrow(g hop, piece int) hop {
 	a, b := ring.Chunk(g.hi-g.lo, f.lanes, f.l.index)
 	c, d := ring.Chunk(b-a, f.waves.Pieces, piece)
@@ -61,14 +60,14 @@ func (f *ringFlow) open() segment {
 	return all[last]
 }
 
-// first returns a piece of what is sent before anything has arrived.
+// first returns the segment for one piece of an opening hop.
 func (f *ringFlow) first(g hop, piece int) segment {
 	g = f.narrow(g, piece)
 	return segment{work: f.w, step: g.step, piece: piece, lo: g.lo, hi: g.hi, encode: f.w.codec != nil, fresh: true}
 }
 
-// sendNextPiece queues the next piece of the opening, when the first hop of an earlier
-// one has arrived.
+// sendNextPiece queues the next piece of the opening hop, when a piece of the first
+// incoming hop is complete.
 func (f *ringFlow) sendNextPiece() {
 	piece := f.waves.Piece + cut.Ahead
 	if f.waves.Hop > 0 || piece >= f.waves.Pieces {
@@ -112,7 +111,7 @@ func (f *ringFlow) take(h ring.Header, b body) (bool, error) {
 	return !f.waves.Next(), nil
 }
 
-// checkGreeting checks a greeting: an empty frame whose header shows that the peers mean the same collective.
+// checkGreeting validates a greeting: an empty frame that is sent only so that peers compare headers.
 func checkGreeting(h ring.Header) error {
 	if h.Step != 0 || h.Length != 0 {
 		return fmt.Errorf("%d bytes, want an empty frame of step 0 first", h.Length)
@@ -120,8 +119,8 @@ func checkGreeting(h ring.Header) error {
 	return nil
 }
 
-// takeBody takes in the elements of one frame, and returns how many there are and
-// how they go on: as they lie in the vector, as they came, or encoded anew.
+// takeBody reads the elements of one frame. It returns their number, and a segment that
+// forwards them: from the vector, as the received bytes, or encoded again.
 func (f *ringFlow) takeBody(g hop, length int, b body) (s segment, n int, err error) {
 	x := f.w.x.Slice(g.lo+f.done, g.hi)
 	if f.w.codec == nil {
@@ -152,7 +151,7 @@ func (f *ringFlow) takeRaw(g hop, x Vector, length int, b body) (int, error) {
 	return length / size, nil
 }
 
-// An allReduce is the collective of that name. Its schedule is that of Ring; algorithm.go
+// An allReduce is the all-reduce collective. Its schedule is that of Ring; algorithm.go
 // may choose another algorithm.
 type allReduce struct {
 	ringBased
@@ -191,13 +190,12 @@ func (a *allReduce) schedule() schedule {
 	}
 }
 
-// A schedule says, for a collective and one peer, what is sent first,
-// and for everything that then arrives what is done with it and whether it goes
-// on. It is arithmetic: ringFlow does the work.
+// A schedule lists, for one collective and one peer, the hops that the peer sends first and those
+// that it receives. It only computes ranges; ringFlow does the I/O.
 type schedule struct {
-	opening     []hop           // what is sent before anything has arrived
-	all, onward int             // how many hops arrive, of which the first so many go on
-	arrival     func(i int) hop // the i-th of them
+	opening     []hop           // hops sent before anything has arrived
+	all, onward int             // number of incoming hops; the first forwards of them are forwarded
+	arrival     func(i int) hop // returns the i-th incoming hop
 }
 
 // A hop is a range of elements on its way from one peer to the next.
@@ -206,16 +204,15 @@ type hop struct {
 	lo, hi int
 	merge  bool // with this peer's elements; else it is copied
 	final  bool // after this merge the elements are the result
-	next   int  // step at which it goes on, if it does
+	next   int  // step number under which it is forwarded
 }
 
 // ringBased is embedded by the collectives that have a schedule, and run as a ringFlow.
 type ringBased struct {
 	Work
 	parts cut.Parts // of x
-	// Where a collective has a root the peer at distance k is the k-th after it.
-	// There the peers send an empty frame at step 0 first, so that those who
-	// disagree notice even if they have nothing else to say to each other.
+	// In a collective with a root, each peer first sends a greeting at step 0, so that
+	// a mismatch is detected even between peers that exchange no data.
 	rooted bool
 	root   int
 }
@@ -238,25 +235,25 @@ func (r *ringBased) init(e *engine, op uint8, x Vector, codec Codec) {
 	}
 }
 
-// distance returns how many hops the root is away, against the ring.
+// distance returns the number of hops from the root to this peer.
 func (r *ringBased) distance() int { return mod(r.e.rank-r.root, r.e.size) }
 
-// hop returns the part of a rank, on its way at a step.
+// hop returns the hop that carries a rank's part at a step.
 func (r *ringBased) hop(step, rank int) hop {
 	lo, hi := r.parts.Of(mod(rank, r.e.size))
 	return hop{step: step, lo: lo, hi: hi, next: step + 1}
 }
 
-// whole returns all elements, on their way to or from the root.
+// whole returns the hop that carries the whole vector to or from the root.
 func (r *ringBased) whole() hop { return hop{step: 1, hi: r.x.len, next: 1} }
 
-// Part returns the bytes of a rank's part.
+// Part returns the byte range of a rank's part.
 func (r *ringBased) Part(rank int) (lo, hi int) {
 	lo, hi = r.parts.Of(rank)
 	return lo * r.x.typ.Size(), hi * r.x.typ.Size()
 }
 
-// laneBytes is how much of a chunk a lane must get to be worth its frames.
+// laneBytes is the number of bytes per chunk that justifies one more lane.
 const laneBytes = 16 << 10
 
 // lanes returns how many lanes share the vector: the same on all peers.

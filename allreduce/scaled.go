@@ -10,45 +10,44 @@ import (
 	"github.com/ringrun/ringrun/allreduce/internal/reduce"
 )
 
-// This file has the variants of an all-reduce that training uses: with factors, from one vector
-// into another, with the residual of a lossy codec, and of several vectors at once.
+// The variants of all-reduce that training uses: with scale factors, out of place, with the residual
+// of a lossy codec (for error feedback), and of several vectors at once. All are built on the allReduce
+// work; only SumEach has a path of its own, for the board (memory that all peers share).
 
-// Scale says by what the elements of a vector are multiplied, each time with
-// one more rounding: the peer's own before they are combined with those of the
-// others, and the result, where it is complete, after. After must be alike on
-// all peers, Before need not be.
+// Scale holds the factors of a scaled all-reduce. Before multiplies this peer's
+// elements before the reduction, and After multiplies the result; each adds one
+// rounding. After must be the same on all peers; Before may differ.
 type Scale struct {
 	Before, After float64
 }
 
-// AllReduceScaled is AllReduce of floats with factors; it costs what AllReduce
-// does.
+// AllReduceScaled is AllReduce of floats with scale factors, at no extra cost.
 func (c *Comm) AllReduceScaled(ctx context.Context, x Vector, op Op, by Scale) error {
 	w, err := newScaled(c, x, op, by)
 	return c.runIf(ctx, w, err)
 }
 
-// StartScaled begins what AllReduceScaled does, as Start does for AllReduce.
+// StartScaled is the non-blocking form of AllReduceScaled; see Start.
 func (c *Comm) StartScaled(x Vector, op Op, by Scale) *Work {
 	return c.startIf(newScaled(c, x, op, by))
 }
 
-// StartInto begins an all-reduce of from, of floats, that leaves from as it is and
-// puts the result, times by, into x. They are of one type and length, and are the
-// same vector or do not overlap; both belong to the Work until it is done. With
-// by == 1 the bits are those of an all-reduce of a copy, elsewhere it is one of
-// Scale.After, but through a lossy codec one of Scale.Before.
+// StartInto begins an out-of-place all-reduce of floats: x receives the reduction of
+// from, times by, and from is unchanged. The two must have the same type and length, and
+// be identical or disjoint; both belong to the Work until it is done. With by == 1 the
+// result equals that of an all-reduce of a copy. Otherwise by acts as Scale.After, or
+// with a lossy codec as Scale.Before.
 //
-// Where peers share memory, and both vectors are in it, that costs less than a
-// copy and an all-reduce.
+// If both vectors lie in memory that all peers share, this is cheaper than a copy and
+// an all-reduce.
 func (c *Comm) StartInto(x, from Vector, op Op, by float64) *Work {
 	return c.startIf(newInto(c, Into{To: x, From: from, By: by}, op))
 }
 
-// WeightedMean replaces x by the mean of the x of all peers, each counted with
-// its weight: the sum of weight·x over the sum of the weights. Weights must not
-// be negative; where their sum is 0 or not finite all peers get ErrWeight and x
-// is as before. It costs an all-reduce of 8 bytes and one of x.
+// WeightedMean replaces x by the weighted mean of the x of all peers: the sum of
+// weight·x divided by the sum of the weights. If a weight is negative, or the sum
+// is 0 or not finite, all peers get ErrWeight and x is unchanged. It costs an
+// all-reduce of 8 bytes and one of x.
 func (c *Comm) WeightedMean(ctx context.Context, x Vector, weight float64) error {
 	if err := checkType("mean of", x); err != nil {
 		return err
@@ -57,7 +56,7 @@ func (c *Comm) WeightedMean(ctx context.Context, x Vector, weight float64) error
 		return fmt.Errorf("%w: weighted mean of %v", ErrType, x.typ)
 	}
 	if weight < 0 {
-		weight = math.NaN() // all must learn of it
+		weight = math.NaN() // so that all peers fail
 	}
 	total := []float64{weight}
 	if err := c.run(ctx, newAllReduce(c.engine, Of(total), Sum, nil)); err != nil { // without a codec: exact
@@ -109,31 +108,31 @@ func newInto(c *Comm, s Into, op Op) (*allReduce, error) {
 	return w, nil
 }
 
-// An Into is one of the sums of SumEach: that of the From of all peers, times By,
-// goes to To. They are of one type of floats and of one length, and are the same
-// vector or do not overlap.
+// An Into describes one sum for SumEach or StartSum: To receives the sum of the From
+// of all peers, times By. To and From must have the same float type and length, and be
+// identical or disjoint.
 type Into struct {
 	To, From Vector
 	By       float64
-	// Rest, if it is not empty, gets what a lossy codec has left out, for the caller to
-	// add to what comes next. It is like To, and overlaps with neither of the others.
+	// Rest, if not empty, receives the residual of a lossy codec, for the caller to add to
+	// its next input. It has the type and length of To, and overlaps neither To nor From.
 	//
-	// To and the Rests of all peers are together what the Froms are, times By, but for
-	// how floats are rounded when they are added. A peer's Rest is what it wanted to send
-	// less what others made of that: with Direct, and among two peers, of its own part,
-	// and in the chunk that it sums up of the sum; with Ring also of partial sums. Where
-	// that is not a finite number, and where nothing is lost, it is 0.
+	// To plus the Rests of all peers equals the sum of the Froms times By, up to rounding in
+	// the additions. A peer's Rest is what it encoded minus what the others decoded. With
+	// Direct, and among two peers, that concerns its own elements, and the sum in the chunk
+	// that it owns; with Ring also partial sums. Rest is 0 where the difference is not
+	// finite, and where nothing is lost.
 	Rest Vector
 }
 
-// StartSum begins one of the sums of SumEach, as Start does for AllReduce.
+// StartSum begins one sum like those of SumEach, without blocking; see Start.
 func (c *Comm) StartSum(s Into) *Work {
 	return c.startIf(newInto(c, s, Sum))
 }
 
-// SumEach does for each of the sums what StartInto does, to the same bits, and
-// waits for all. Where peers share memory they wait for each other only once, if
-// together the vectors are small.
+// SumEach computes each sum as StartInto would, with the same result, and waits for
+// all of them. If the peers share memory and the vectors are small in total, the peers
+// synchronize only once.
 func (c *Comm) SumEach(ctx context.Context, sums []Into) error {
 	if c.size > 1 && fitOneTurn(c, sums) {
 		for _, s := range sums {
@@ -150,10 +149,10 @@ func (c *Comm) SumEach(ctx context.Context, sums []Into) error {
 	return nil
 }
 
-// AtOnce reports whether peers had better sum up vectors by SumEach, when all are
-// there, than begin with each as it is ready: they share memory, and one of them
-// has a single processor, which the sums would take from what makes the vectors.
-// All peers get the same answer after the same collectives.
+// AtOnce reports whether it is faster to call SumEach when all vectors are ready than to
+// start each sum early. That is so if the peers share memory and one has a single processor,
+// which early sums would take away from computing the vectors. After the same collectives
+// all peers get the same answer.
 func (c *Comm) AtOnce() bool { return c.boardQueue.narrow() }
 
 // maxExtraRead is how many more bytes a peer may read in SumEach than if each peer summed up
@@ -175,7 +174,7 @@ func fitOneTurn(c *Comm, sums []Into) bool {
 	return bytes <= board.BoxBytes && (c.size-2)*bytes <= maxExtraRead
 }
 
-// sumEach is an all-reduce of several vectors on the board, of which x is the first.
+// sumEach is an all-reduce of several vectors on the board; Work.x is the first.
 type sumEach struct {
 	allReduce
 	sums []board.Sum

@@ -10,8 +10,8 @@ import (
 	"github.com/ringrun/ringrun/allreduce/internal/simd"
 )
 
-// This file has what collectives are called with: a Vector of elements of a Type, and an Op.
-// The arithmetic is in internal/reduce, which numbers types and operations in the same way.
+// The arguments of collectives: a Vector (a slice whose element Type is known at run time), an Op, and
+// the errors for invalid calls. The arithmetic is in internal/reduce, whose constants have the same values.
 
 // Type is the type of the elements of a Vector.
 type Type uint8
@@ -61,21 +61,20 @@ func (t Type) Size() int {
 	return reduce.Type(t).Size()
 }
 
-// Number is an element type with arithmetic in Go.
+// Number is the constraint for element types on which Go has arithmetic.
 type Number interface {
 	float32 | float64 | int32 | int64 | int16 | int8 | uint8 | uint16 | uint32 | uint64
 }
 
-// Element is an element type in Go.
+// Element is the constraint for all element types.
 type Element interface {
 	Number | F16 | BF16
 }
 
 // F16 is a number in IEEE 754 binary16: eleven bits of precision, up to 65504.
-// Each addition is made in float32 and rounded to F16: a sum over many peers
-// loses bits at every one of them, and a vector in float32 with the codec half
-// sends as little. A mean is divided before it is summed, so that it does not
-// overflow where its result would not.
+// Each addition is made in float32 and rounded to F16, so a sum loses precision at
+// every peer; a float32 vector with the codec half sends as few bytes. For a mean each
+// peer divides before the sum, so that the sum does not overflow.
 type F16 uint16
 
 // BF16 is the upper half of a float32: its range, and eight bits of precision.
@@ -85,10 +84,10 @@ type BF16 uint16
 // NewF16 rounds to nearest, ties to even.
 func NewF16(f float32) F16 { return F16(simd.Half(f)) }
 
-// Float32 returns the same number.
+// Float32 converts h exactly.
 func (h F16) Float32() float32 { return simd.FromHalf(uint16(h)) }
 
-// NewBF16 rounds to nearest, ties to even. A NaN stays one, made quiet.
+// NewBF16 rounds to nearest, ties to even. A NaN becomes a quiet NaN.
 func NewBF16(f float32) BF16 {
 	u := math.Float32bits(f)
 	if f != f {
@@ -97,12 +96,12 @@ func NewBF16(f float32) BF16 {
 	return BF16((u + 0x7fff + u>>16&1) >> 16)
 }
 
-// Float32 returns the same number.
+// Float32 converts b exactly.
 func (b BF16) Float32() float32 { return math.Float32frombits(uint32(b) << 16) }
 
 // Vector is a slice of numbers whose type is known at run time only. It shares
-// the memory of the slice that it was made of. Elements travel as they lie in
-// memory, so all peers must have the same byte order.
+// the memory of the slice that it was made from. Elements are sent in their memory
+// layout, so all peers must have the same byte order.
 type Vector struct {
 	at  unsafe.Pointer
 	len int
@@ -144,8 +143,8 @@ func typeOf[T Element]() Type {
 	panic("unreachable")
 }
 
-// Over returns b as a Vector of elements of a type, in the same memory: for
-// memory that was not made as a slice of numbers. Elements returns the numbers.
+// Over reinterprets b as a Vector of type t, without copying. It is for memory
+// that was not allocated as a slice of numbers; Elements returns such a slice.
 // It panics if b does not hold whole elements or is not aligned for them.
 func Over(b []byte, t Type) Vector {
 	size := t.Size()
@@ -163,7 +162,7 @@ func over(b []byte, t Type, n int) Vector {
 	return Vector{unsafe.Pointer(unsafe.SliceData(b)), n, t}
 }
 
-// newVector returns n zeros in memory of their own.
+// newVector allocates a vector of n zeros.
 func newVector(t Type, n int) Vector {
 	words := make([]int64, (n*t.Size()+7)/8) // aligned for every type
 	return over(Of(words).Bytes(), t, n)
@@ -183,8 +182,8 @@ func (x Vector) Bytes() []byte {
 	return unsafe.Slice((*byte)(x.at), x.len*x.typ.Size())
 }
 
-// Hash returns the XXH3 of the vector's memory: equal bits have equal hashes. It is
-// good against accidents, not against people.
+// Hash returns the XXH3 of the vector's memory. It detects accidental differences,
+// but is not cryptographic.
 func (x Vector) Hash() uint64 { return simd.Hash(x.Bytes()) }
 
 // Slice returns elements lo to hi, in the same memory.
@@ -206,8 +205,8 @@ func Elements[T Element](x Vector) []T {
 	return unsafe.Slice((*T)(x.at), x.len)
 }
 
-// combineBytes is how much is combined without a pause in which the garbage
-// collector can stop the goroutine.
+// combineBytes is how much Combine processes per kernel call. The garbage collector
+// can preempt the goroutine only between calls.
 const combineBytes = 1 << 20
 
 // Combine stores the sum of xs, in their order, times by, in each of dsts, in
@@ -247,7 +246,7 @@ func combine[T float32 | float64](k *simd.Kernels[T], dsts, xs [][]T, by T) {
 	}
 }
 
-// Op says what a collective does with the vectors of all peers.
+// Op is the operation by which a collective reduces the vectors of all peers.
 type Op uint8
 
 // The operations of an all-reduce. Their numbers are part of the wire format.
@@ -274,25 +273,22 @@ func (op Op) String() string {
 	return fmt.Sprintf("op %d", uint8(op))
 }
 
-// Errors of calls that make no sense, whatever the other peers do. Nothing has
-// been sent and no number been taken for such a call: where all peers make it
-// the Comm works on, where only one does the others wait for it, or disagree
-// with what it does next.
+// Errors for invalid arguments. Such a call sends nothing and takes no sequence
+// number. If all peers make it, the Comm remains usable. If only one does, the
+// others wait for that peer, or get ErrMismatch from its next collective.
 var (
-	// ErrRank reports a rank that is not in the ring, or one's own where
-	// another is wanted.
+	// ErrRank reports a rank that is not in the ring, or the caller's own rank
+	// where another is required.
 	ErrRank = errors.New("allreduce: no such rank")
 	// ErrParts reports parts that do not make up the vector.
 	ErrParts = errors.New("allreduce: parts do not fit")
 	// ErrType reports vectors of several types, an operation that the type does
 	// not have, or a vector that was not made by Of.
 	ErrType = errors.New("allreduce: wrong type")
-	// ErrWeight reports weights whose sum is no positive number. All peers get
-	// it alike.
+	// ErrWeight reports weights whose sum is not a positive number. All peers get it.
 	ErrWeight = errors.New("allreduce: weights do not add up")
 )
 
-// checkRank checks the rank of a peer.
 func (e *engine) checkRank(call string, rank int) error {
 	if rank < 0 || rank >= e.size {
 		return fmt.Errorf("%w: %s rank %d of %d", ErrRank, call, rank, e.size)

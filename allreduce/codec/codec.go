@@ -1,5 +1,6 @@
-// Package codec has ways to make an all-reduce send fewer bytes: Zstd, which is lossless, and
-// the types in lossy.go, which round. ByName returns one for allreduce.Config.Codec.
+// Package codec implements codecs that make an all-reduce send fewer bytes: Zstd, which is lossless, and
+// the types in lossy.go, which round. ByName returns one for allreduce.Config.Codec. This file also
+// has the code that the lossy codecs share: block layout, and conversion to float32 and to 16 bits.
 package codec
 
 import (
@@ -41,7 +42,7 @@ func Names() (names []string) {
 	return names
 }
 
-// ByName returns a new codec of one of Names.
+// ByName returns a new codec with one of the names in Names.
 func ByName(name string) (allreduce.Codec, error) {
 	for _, c := range codecs {
 		if c := c(); c.Name() == name {
@@ -51,15 +52,15 @@ func ByName(name string) (allreduce.Codec, error) {
 	return nil, fmt.Errorf("codec: no codec %q, there are %s", name, strings.Join(Names(), ", "))
 }
 
-// A Loss says how far an element may be, once it is encoded and decoded, from what it
-// was. In an all-reduce each part is encoded once, and the sum once more; round a ring
-// the sum so far is encoded by each peer.
+// A Loss bounds the error of an element after one encoding and decoding; the bound is the
+// sum of both terms. An all-reduce with Direct encodes each contribution once, and the sum
+// once more; with Ring every peer encodes the partial sum.
 type Loss struct {
-	Own   float64 // a share of the element itself
-	Block float64 // and a share of the greatest magnitude that is encoded along with it
+	Own   float64 // as a fraction of the element's magnitude
+	Block float64 // as a fraction of the greatest magnitude in its block
 }
 
-// LossOf returns the Loss of a codec that has a method to say it, or none.
+// LossOf returns the result of the codec's Loss method, or the zero Loss if it has none.
 func LossOf(c allreduce.Codec) Loss {
 	if c, ok := c.(interface{ Loss() Loss }); ok {
 		return c.Loss()
@@ -74,17 +75,17 @@ func LossOf(c allreduce.Codec) Loss {
 //	| heads float32… | elements …       |   little-endian
 //	+----------------+------------------+
 type layout struct {
-	block int // elements
-	head  int // numbers for each block
-	bits  int // of an element
+	block int // elements per block
+	head  int // float32 values (scales or means) per block
+	bits  int // bits per element
 }
 
-// size returns the bytes of n elements.
+// size returns the encoded size of n elements, in bytes.
 func (l layout) size(n int) int { return l.heads(n) + (n*l.bits+7)/8 }
 
 func (l layout) heads(n int) int { return 4 * l.head * ((n + l.block - 1) / l.block) }
 
-// scratch is memory for so many elements as are converted at a time.
+// scratch holds one batch of elements during conversion.
 type scratch struct {
 	floats [4096]float32
 	heads  [64]float32
@@ -92,8 +93,8 @@ type scratch struct {
 
 var scratches = sync.Pool{New: func() any { return new(scratch) }}
 
-// encode appends x as f writes it, some blocks at a time: the elements, and the
-// numbers of the blocks.
+// encode appends the encoding of x to b. It calls f for one batch of blocks at a time, to fill
+// in their elements and heads.
 func (l layout) encode(b []byte, x allreduce.Vector, f func(elements []byte, heads, x []float32)) []byte {
 	at, n := len(b), l.size(x.Len())
 	b = slices.Grow(b, n)[:at+n]
@@ -108,8 +109,8 @@ func (l layout) encode(b []byte, x allreduce.Vector, f func(elements []byte, hea
 	return b
 }
 
-// decode is the inverse. It fails where f reports bytes that no encoder writes: encoding
-// again what was decoded might give something else then.
+// decode is the inverse of encode. It fails if f returns false, for bytes that no encoder writes:
+// such values might change when they are encoded again.
 func (l layout) decode(name string, x allreduce.Vector, b []byte, f func(x []float32, elements []byte, heads []float32) bool) error {
 	if len(b) != l.size(x.Len()) {
 		return fmt.Errorf("codec: %s: %d bytes for %d elements", name, len(b), x.Len())
@@ -128,7 +129,7 @@ func (l layout) decode(name string, x allreduce.Vector, b []byte, f func(x []flo
 	})
 }
 
-// each calls f for some blocks of x at a time, with their place in what is encoded.
+// each calls f for one batch of x at a time, with the batch's heads and elements in b.
 func (l layout) each(x allreduce.Vector, b []byte, f func(s *scratch, x allreduce.Vector, heads, elements []byte) error) error {
 	s := scratches.Get().(*scratch)
 	defer scratches.Put(s)
@@ -145,7 +146,7 @@ func (l layout) each(x allreduce.Vector, b []byte, f func(s *scratch, x allreduc
 // floats is embedded by the codecs that round.
 type floats struct{}
 
-// Supports reports whether t is a type of floats. Integers go raw.
+// Supports reports whether t is Float32 or Float64. Other types are sent raw.
 func (floats) Supports(t allreduce.Type) bool {
 	return t == allreduce.Float32 || t == allreduce.Float64
 }
@@ -153,7 +154,7 @@ func (floats) Supports(t allreduce.Type) bool {
 // Lossy returns true.
 func (floats) Lossy() bool { return true }
 
-// load returns the elements of x as float32, in scratch unless they are.
+// load returns the elements of x as float32; float64 elements are converted into scratch.
 func load(x allreduce.Vector, scratch []float32) []float32 {
 	if x.Type() == allreduce.Float32 {
 		return allreduce.Elements[float32](x)
@@ -165,8 +166,7 @@ func load(x allreduce.Vector, scratch []float32) []float32 {
 	return f
 }
 
-// store lets put write float32 and makes them the elements of x, by way of scratch
-// unless they are.
+// store calls put to fill x with float32 values; for float64 elements it converts through scratch.
 func store(x allreduce.Vector, scratch []float32, put func(f []float32)) {
 	if x.Type() == allreduce.Float32 {
 		put(allreduce.Elements[float32](x))
@@ -190,7 +190,7 @@ type halfScratch struct {
 
 var halfPool = sync.Pool{New: func() any { return new(halfScratch) }}
 
-// narrow appends the elements of x, of which convert makes numbers of 16 bits.
+// narrow appends the elements of x to b, converted to 16 bits each by convert.
 func narrow(b []byte, x allreduce.Vector, convert func(dst []uint16, src []float32)) []byte {
 	n := len(b)
 	b = slices.Grow(b, 2*x.Len())[:n+2*x.Len()]
@@ -233,11 +233,10 @@ func widen(name string, x allreduce.Vector, b []byte, convert func(dst []float32
 	return nil
 }
 
-// littleEndian says whether this machine has numbers in memory as frames do.
+// littleEndian reports whether this machine has the byte order of encoded frames.
 var littleEndian = binary.NativeEndian.Uint16([]byte{1, 0}) == 1
 
-// halves returns the same memory as numbers of 16 bits, if they lie in it as
-// this machine would have them.
+// halves reinterprets b as 16-bit numbers, if its byte order and alignment allow that.
 func halves(b []byte) (h []uint16, ok bool) {
 	p := unsafe.Pointer(unsafe.SliceData(b))
 	if !littleEndian || uintptr(p)%unsafe.Alignof(uint16(0)) != 0 {

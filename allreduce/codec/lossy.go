@@ -7,12 +7,13 @@ import (
 	"github.com/ringrun/ringrun/allreduce/internal/simd"
 )
 
-// This file has the codecs that round floats, from 16 bits an element down to one. Their loops are
-// in internal/simd; codec.go cuts vectors into blocks for them.
+// The lossy codecs, which round floats to between 16 bits and one bit per element. Each type defines a
+// wire format; the loops are in internal/simd, and codec.go cuts vectors into blocks for them. All
+// convert float64 elements to float32 first.
 
-// Half sends floats as IEEE 754 binary16: two bytes, eleven bits of precision,
-// nothing above 65504 (that becomes an infinity) and steps of 2^-24 below 2^-14.
-// Integers go raw.
+// Half sends floats as IEEE 754 binary16: two bytes, eleven bits of precision.
+// Values above 65504 overflow to infinity, and below 2^-14 the spacing is 2^-24.
+// Integers are sent raw.
 type Half struct{ floats }
 
 // ID returns 1.
@@ -27,7 +28,7 @@ func (Half) Loss() Loss { return Loss{Own: 0x1p-11} }
 // Bound returns two bytes for each element.
 func (Half) Bound(_ allreduce.Type, n int) int { return 2 * n }
 
-// AppendTo rounds the elements of x, those of a float64 by way of float32.
+// AppendTo appends the rounded elements of x to b.
 func (Half) AppendTo(b []byte, x allreduce.Vector) []byte {
 	return narrow(b, x, simd.HalfFromFloat32)
 }
@@ -38,7 +39,7 @@ func (Half) Decode(x allreduce.Vector, b []byte) error {
 }
 
 // BF16 sends floats as bfloat16, the upper half of a float32: two bytes, the whole range
-// of float32, eight bits of precision. It suits numbers that Half has no place for.
+// of float32, eight bits of precision. It suits values outside the range of Half.
 // Elements are rounded to nearest even.
 type BF16 struct{ floats }
 
@@ -54,7 +55,7 @@ func (BF16) Loss() Loss { return Loss{Own: 0x1p-8} }
 // Bound returns two bytes for each element.
 func (BF16) Bound(_ allreduce.Type, n int) int { return 2 * n }
 
-// AppendTo rounds the elements of x, those of a float64 by way of float32.
+// AppendTo appends the rounded elements of x to b.
 func (BF16) AppendTo(b []byte, x allreduce.Vector) []byte {
 	return narrow(b, x, simd.BFloat16FromFloat32)
 }
@@ -64,16 +65,16 @@ func (BF16) Decode(x allreduce.Vector, b []byte) error {
 	return widen("bf16", x, b, simd.Float32FromBFloat16)
 }
 
-// Int8 sends floats as integers of eight bits, in units of a scale that up to 256 of
-// them share: a 127th of the greatest magnitude among them. That is a quarter of the
-// bytes of float32, and a 64th more for the scales.
+// Int8 sends floats as 8-bit integers times a scale. Each block of 256 elements has its own
+// scale, 1/127 of the block's greatest magnitude. That takes a quarter of the bytes of
+// float32, plus 1/64 of that for the scales.
 //
 //	+----------------------+-----------------------+
 //	| scales float32 …     | elements int8 …       |   little-endian
 //	+----------------------+-----------------------+
 //
-// An element is rounded by at most half a scale. Where one is an infinity or NaN all
-// of its block become NaN, so that an overflow is seen. Integers go raw.
+// The error of an element is at most half a scale. An infinity or NaN turns its whole
+// block into NaN, so that an overflow is noticed. Integers are sent raw.
 type Int8 struct{ floats }
 
 // ID returns 3.
@@ -82,7 +83,7 @@ func (Int8) ID() uint8 { return 3 }
 // Name returns "int8".
 func (Int8) Name() string { return "int8" }
 
-// Loss returns half a scale, and a little for what is rounded on the way to it.
+// Loss returns half a scale, plus a margin for intermediate rounding.
 func (Int8) Loss() Loss { return Loss{Block: 0.5 / 127 * (1 + 0x1p-14)} }
 
 var bytes8 = layout{block: simd.BlockLen, head: 1, bits: 8}
@@ -90,7 +91,7 @@ var bytes8 = layout{block: simd.BlockLen, head: 1, bits: 8}
 // Bound returns a byte for each element and four for each block.
 func (Int8) Bound(_ allreduce.Type, n int) int { return bytes8.size(n) }
 
-// AppendTo rounds the elements of x, those of a float64 by way of float32.
+// AppendTo appends the rounded elements of x to b.
 func (Int8) AppendTo(b []byte, x allreduce.Vector) []byte {
 	return bytes8.encode(b, x, func(q []byte, scales, x []float32) { simd.Quantise(signed(q), scales, x) })
 }
@@ -111,13 +112,12 @@ func signed(b []byte) []int8 {
 // seventh of the greatest magnitude in a block. With the scales that is a seventh of the
 // bytes of float32.
 //
-// A block has 64 elements. The fewer there are, the less often a great one makes the
-// steps of small ones coarse, but each block costs another scale. From 256 to 64 the
-// error of normally distributed numbers falls by a seventh, from 64 to 32 by a tenth,
-// and that would cost half a bit for each element.
+// A block has 64 elements. In smaller blocks an outlier coarsens fewer elements, but each
+// block costs a scale. From 256 to 64 the error of normally distributed values falls by a
+// seventh; from 64 to 32 it would fall by a tenth, for half a bit more per element.
 //
-// An element is rounded, to nearest, by at most half a scale. Where one is an infinity or
-// NaN all of its block become NaN, so that an overflow is seen.
+// Elements are rounded to nearest, by at most half a scale. An infinity or NaN turns its
+// whole block into NaN, so that an overflow is noticed.
 type Int4 struct{ floats }
 
 // ID returns 5.
@@ -126,7 +126,7 @@ func (Int4) ID() uint8 { return 5 }
 // Name returns "int4".
 func (Int4) Name() string { return "int4" }
 
-// Loss returns half a scale, and a little for what is rounded on the way to it.
+// Loss returns half a scale, plus a margin for intermediate rounding.
 func (Int4) Loss() Loss { return Loss{Block: 0.5 / 7 * (1 + 0x1p-14)} }
 
 var nibbles = layout{block: simd.NibbleLen, head: 1, bits: 4}
@@ -134,7 +134,7 @@ var nibbles = layout{block: simd.NibbleLen, head: 1, bits: 4}
 // Bound returns half a byte for each element and four for each block.
 func (Int4) Bound(_ allreduce.Type, n int) int { return nibbles.size(n) }
 
-// AppendTo rounds the elements of x, those of a float64 by way of float32.
+// AppendTo appends the rounded elements of x to b.
 func (Int4) AppendTo(b []byte, x allreduce.Vector) []byte {
 	return nibbles.encode(b, x, func(q []byte, scales, x []float32) { simd.Nibbles(q, scales, x, false) })
 }
@@ -149,13 +149,13 @@ func fromNibbles(x []float32, q []byte, scales []float32) bool {
 	return simd.AreNibbles(x, q, scales)
 }
 
-// Natural sends of each float its sign and an exponent: one of the two powers of two
-// beside it, by chance, so that on average it is what it was. That is the natural
-// compression of Horváth et al. (2019), who send nine bits. Here it is a byte: nothing is
-// less than 2^-94 but 0, and what would be more than 2^31 becomes NaN, as does an
-// infinity. Small elements beside great ones lose no more than those.
+// Natural sends only the sign and an exponent of each float. It rounds stochastically, and
+// without bias, to one of the two adjacent powers of two. That is the natural compression of
+// Horváth et al. (2019), with eight bits instead of their nine: results below 2^-94 become 0,
+// and results above 2^31 and infinities become NaN. The relative error of an element does not
+// depend on the size of its neighbours.
 //
-// The chance follows from the numbers alone: equal vectors are encoded alike.
+// The random numbers are derived from the data, so equal vectors have equal encodings.
 type Natural struct{ floats }
 
 // ID returns 6.
@@ -164,7 +164,7 @@ func (Natural) ID() uint8 { return 6 }
 // Name returns "natural".
 func (Natural) Name() string { return "natural" }
 
-// Loss returns the element itself: just above a power of two it may be doubled.
+// Loss returns a relative error of 1: a value just above a power of two may be doubled.
 func (Natural) Loss() Loss { return Loss{Own: 1} }
 
 var powers = layout{block: simd.BlockLen, bits: 8}
@@ -172,7 +172,7 @@ var powers = layout{block: simd.BlockLen, bits: 8}
 // Bound returns a byte for each element.
 func (Natural) Bound(_ allreduce.Type, n int) int { return powers.size(n) }
 
-// AppendTo rounds the elements of x, those of a float64 by way of float32.
+// AppendTo appends the rounded elements of x to b.
 func (Natural) AppendTo(b []byte, x allreduce.Vector) []byte {
 	return powers.encode(b, x, func(q []byte, _, x []float32) { simd.Powers(q, x) })
 }
@@ -185,13 +185,13 @@ func (Natural) Decode(x allreduce.Vector, b []byte) error {
 	})
 }
 
-// OneBit sends the sign of each float, and for each block of 256 two means: of the
-// elements without a minus, and of those with one. That is a 25th of the bytes of float32.
-// It is how Seide et al., 1-Bit SGD (2014), compress the columns of a matrix; they add what
-// is lost to the next gradient, and without that a model does not learn well.
+// OneBit sends the sign of each float, and two means per block of 256: of the positive and of
+// the negative elements. That is a 25th of the bytes of float32. Seide et al., 1-Bit SGD (2014),
+// compress the columns of a matrix this way. A model learns well with it only with error
+// feedback, which package compress adds.
 //
-// Where an element is an infinity or NaN, or a mean above 2^119, all of the block become
-// NaN, so that an overflow is seen.
+// An infinity, a NaN or a mean above 2^119 turns the whole block into NaN, so that an
+// overflow is noticed.
 type OneBit struct{ floats }
 
 // ID returns 7.
@@ -200,7 +200,7 @@ func (OneBit) ID() uint8 { return 7 }
 // Name returns "onebit".
 func (OneBit) Name() string { return "onebit" }
 
-// Loss returns the greatest magnitude of the block, and what a mean is rounded by.
+// Loss returns the greatest magnitude of the block, plus the rounding of a mean.
 func (OneBit) Loss() Loss { return Loss{Block: 1 + 0x1p-16} }
 
 var signs = layout{block: simd.BlockLen, head: 2, bits: 1}
@@ -208,7 +208,7 @@ var signs = layout{block: simd.BlockLen, head: 2, bits: 1}
 // Bound returns a bit for each element and eight bytes for each block.
 func (OneBit) Bound(_ allreduce.Type, n int) int { return signs.size(n) }
 
-// AppendTo finds the signs and means of x, those of a float64 by way of float32.
+// AppendTo appends the means and signs of x to b.
 func (OneBit) AppendTo(b []byte, x allreduce.Vector) []byte {
 	return signs.encode(b, x, simd.Signs)
 }
@@ -221,13 +221,11 @@ func (OneBit) Decode(x allreduce.Vector, b []byte) error {
 	})
 }
 
-// QSGD sends floats as Int4 does, but rounds each up or down by chance, so that on average
-// it is what it was: what is lost of many gradients in the same direction does not add up.
-// Each single one is further off than with Int4.
+// QSGD has the format of Int4, but rounds stochastically and without bias, so the errors of
+// many similar gradients cancel. The error of a single element is larger than with Int4.
 //
-// The method is that of Alistarh et al., QSGD (2017), with seven levels and the greatest
-// magnitude for the norm. The chance follows from the numbers alone: equal vectors are
-// encoded alike.
+// The method is that of Alistarh et al., QSGD (2017), with seven levels and the maximum norm.
+// The random numbers are derived from the data, so equal vectors have equal encodings.
 type QSGD struct{ floats }
 
 // ID returns 8.
@@ -236,13 +234,13 @@ func (QSGD) ID() uint8 { return 8 }
 // Name returns "qsgd".
 func (QSGD) Name() string { return "qsgd" }
 
-// Loss returns a scale, and a little for what is rounded on the way to it.
+// Loss returns one scale, plus a margin for intermediate rounding.
 func (QSGD) Loss() Loss { return Loss{Block: 1. / 7 * (1 + 0x1p-14)} }
 
 // Bound returns half a byte for each element and four for each block.
 func (QSGD) Bound(_ allreduce.Type, n int) int { return nibbles.size(n) }
 
-// AppendTo rounds the elements of x, those of a float64 by way of float32.
+// AppendTo appends the rounded elements of x to b.
 func (QSGD) AppendTo(b []byte, x allreduce.Vector) []byte {
 	return nibbles.encode(b, x, func(q []byte, scales, x []float32) { simd.Nibbles(q, scales, x, true) })
 }

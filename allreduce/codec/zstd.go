@@ -12,20 +12,19 @@ import (
 	"github.com/ringrun/ringrun/allreduce"
 )
 
-// Zstd sends elements without loss, the first bytes of all of them, then the
-// second bytes, and so on. Those of floats are rotated by a bit first, so that the sign
-// stands behind the mantissa and the exponent alone in front. The planes of the exponents
-// compress well, those of the low bits of gradients not at all; a plane that does not goes
-// as it is. It takes every type. The zero value is ready; use it by pointer.
+// Zstd is a lossless codec for every type. It splits the elements into byte planes (the first
+// bytes of all elements, then the second bytes, and so on), and compresses each plane separately.
+// Floats are first rotated left by one bit, so that the top byte begins with the exponent. Exponent
+// planes compress well; the low bits of gradients do not, and such planes are sent unchanged.
+// The zero value is ready to use, through a pointer.
 //
 //	+---------------+-----------------+---------------+-----------------+-- –
 //	| length uint32 | bytes 0 of all  | length uint32 | bytes 1 of all  |   …
 //	+---------------+-----------------+---------------+-----------------+-- –
 //
-// Lengths are little-endian. A plane as long as there are elements is not
-// compressed; a shorter one is a zstd frame of just so many bytes, or if the highest bit
-// of the length is set only what huff0 makes of it: exponents repeat without a pattern, for
-// which zstd would look in vain.
+// Lengths are little-endian. A plane with one byte per element is uncompressed. A shorter
+// one is a zstd frame or, if the highest bit of the length is set, only Huffman-coded by huff0:
+// exponents have few distinct values, but no repeated sequences for zstd to find.
 type Zstd struct {
 	once    sync.Once
 	encoder *zstd.Encoder
@@ -36,7 +35,7 @@ type Zstd struct {
 
 const (
 	lengthBytes = 4
-	huffman     = 1 << 31 // in the length
+	huffman     = 1 << 31 // flag in the length
 	maxPlane    = 4 << 20 // no frame of a ring is larger
 )
 
@@ -52,7 +51,7 @@ func (*Zstd) Supports(allreduce.Type) bool { return true }
 // Lossy returns false.
 func (*Zstd) Lossy() bool { return false }
 
-// Bound returns the size of n elements none of whose planes can be compressed.
+// Bound returns the size of n elements if no plane can be compressed.
 func (*Zstd) Bound(t allreduce.Type, n int) int { return t.Size() * (lengthBytes + n) }
 
 func (z *Zstd) init() {
@@ -86,8 +85,8 @@ func (z *Zstd) AppendTo(b []byte, x allreduce.Vector) []byte {
 	return b
 }
 
-// pack appends a plane in the way that promises most, if that makes it shorter, and returns
-// the flag for its length: huffman or 0.
+// pack appends a plane, compressed by the method that suits its statistics if that makes it
+// shorter. It returns the flag for the plane's length: huffman or 0.
 func (z *Zstd) pack(b, plane []byte) (packed []byte, how uint32) {
 	pairs := collisionRate(plane)
 	if pairs > 0.005 && pairs < 0.25 {
@@ -105,7 +104,7 @@ func (z *Zstd) pack(b, plane []byte) (packed []byte, how uint32) {
 	return append(b, plane...), 0
 }
 
-// Decode puts the planes together again.
+// Decode decompresses the planes and interleaves them into x.
 func (z *Zstd) Decode(x allreduce.Vector, b []byte) error {
 	z.init()
 	n, size := x.Len(), x.Type().Size()
@@ -134,7 +133,7 @@ func (z *Zstd) Decode(x allreduce.Vector, b []byte) error {
 	return nil
 }
 
-// unpack fills a plane with what pack has made of it.
+// unpack is the inverse of pack: it decodes b into plane.
 func (z *Zstd) unpack(plane, b []byte, how uint64) (err error) {
 	n := len(plane)
 	got := b
@@ -180,7 +179,7 @@ func (z *Zstd) memory(n int) []byte {
 	return make([]byte, n)
 }
 
-// collisionRate estimates from a sample how likely two bytes of a plane are equal:
+// collisionRate estimates from a sample the probability that two bytes of a plane are equal:
 // 1/256 if all values are equally frequent, so that it cannot be compressed.
 func collisionRate(plane []byte) float64 {
 	const some = 4096
@@ -197,7 +196,7 @@ func collisionRate(plane []byte) float64 {
 	return float64(pairs) / float64(max(1, n*(n-1)))
 }
 
-// split writes the planes of x, one behind the other.
+// split writes the planes of x consecutively.
 func split(planes []byte, x allreduce.Vector) {
 	b, n := x.Bytes(), x.Len()
 	if x.Type() == allreduce.Float32 { // as below, and faster

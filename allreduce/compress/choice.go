@@ -13,20 +13,20 @@ import (
 // Auto is the name of the Choice that finds the fastest codec or method by trying them.
 const Auto = "auto"
 
-// A Choice says by which codec or method the gradients of each step travel, alike on all peers: the
-// one that the user has named, or for Auto the one that makes the shortest steps. Where that loses too
-// much of the gradients, the Choice falls back to one that loses less.
+// A Choice selects the route of each step's gradients: a codec, or a compression Method. It is the
+// route that the user has named, or for Auto the one that makes steps fastest. If that route loses too
+// much of the gradients, the Choice falls back to a more exact one. All peers make the same choice.
 //
-// Each peer has one, and calls its methods at the same places among the collectives. Package
-// elastic does so in each step: On, the sums, Look if it is Due, Summed, Keep.
+// Each peer has a Choice, and calls its methods at the same points among the collectives. In each
+// step package elastic calls On, sums the gradients, and calls Look if Due, then Summed and Keep.
 type Choice struct {
 	auto   bool
-	routes []route // each loses more than those before it
-	usual  int     // the route with which each view begins
+	routes []route // ordered from exact to lossiest
+	usual  int     // the route with which each new communicator begins
 	most   int     // the last route that does not lose too much
 	say    func(string)
 
-	comm, by   *allreduce.Comm // of the view, as it is and with the codec of the step
+	comm, by   *allreduce.Comm // the communicator of the view, and the same with this step's codec
 	now        int             // the route of the step
 	next       int             // the route of the next step
 	steps      int             // on this communicator
@@ -39,7 +39,7 @@ type Choice struct {
 type route struct {
 	name   string
 	codec  allreduce.Codec
-	method Method // nil: vectors travel by the codec alone
+	method Method // nil: an all-reduce with the codec
 }
 
 func (r route) lossy() bool { return r.method != nil || r.codec.Lossy() }
@@ -47,8 +47,8 @@ func (r route) lossy() bool { return r.method != nil || r.codec.Lossy() }
 // fallbacks are the codecs to fall back to, each lossier than the one before.
 var fallbacks = []allreduce.Codec{allreduce.Raw, codec.Half{}, codec.Int8{}}
 
-// boldest is the method that Auto tries where even the last of fallbacks does not help enough: of all it
-// raises the loss of a model the least, under solvers like Adam, too (docs/performance.md).
+// autoMethod is the method that Auto tries if even the last of fallbacks is too slow. Of all methods it
+// raises a model's loss the least, also with solvers like Adam (docs/performance.md).
 const boldest = "int4"
 
 // NewChoice returns the Choice for a name: Auto, or one that Choose knows. When it changes the
@@ -69,7 +69,7 @@ func NewChoice(name string, say func(text string)) (*Choice, error) {
 		if err != nil {
 			return nil, err
 		}
-		loses := func(r route) bool { // no less than what is wanted
+		loses := func(r route) bool { // at least as lossy as the named route
 			return m == nil && (!c.Lossy() || least(r.codec) >= least(c))
 		}
 		ch.routes = append(slices.DeleteFunc(ch.routes, loses), route{name, c, m})
@@ -80,32 +80,32 @@ func NewChoice(name string, say func(text string)) (*Choice, error) {
 	return ch, nil
 }
 
-// least returns how much a codec may lose of the greatest element of a block.
+// maxLoss returns a codec's error bound, relative to the greatest element of a block.
 func least(c allreduce.Codec) float64 {
 	l := codec.LossOf(c)
 	return l.Own + l.Block
 }
 
-// Method returns the method of this step, nil if its gradients travel as any vector.
+// Method returns the method of this step, or nil if the gradients are summed by a plain all-reduce.
 func (ch *Choice) Method() Method { return ch.routes[ch.now].method }
 
 // Codec returns the codec with which the communicator of each view is to be opened.
 func (ch *Choice) Codec() allreduce.Codec { return ch.routes[ch.usual].codec }
 
-// Carries reports whether a method may leave something out; then whole steps are needed.
+// Carries reports whether any route carries residuals between steps, and so needs Step.Whole.
 func (ch *Choice) Carries() bool {
 	return slices.ContainsFunc(ch.routes, func(r route) bool { return r.method != nil })
 }
 
-// Exact reports whether gradients travel without loss, and always by the same route. Then steps that go
-// on without a peer leave nothing behind that the others would have to know.
+// Exact reports whether there is only one route, and it is lossless. Then a peer that misses steps
+// misses no state of the Choice.
 func (ch *Choice) Exact() bool { return len(ch.routes) == 1 && !ch.routes[0].lossy() }
 
-// Name returns what a user calls the route of this step.
+// Name returns the name of this step's route.
 func (ch *Choice) Name() string { return ch.routes[ch.now].name }
 
-// On returns the communicator for the gradients of this step: the same one until Keep. A new view
-// begins with the same route on all peers, newcomers included.
+// On returns c with the codec for this step's gradients, the same one until Keep. With a new c (a new
+// view of the peers) all peers, including new ones, restart from the same route.
 func (ch *Choice) On(c *allreduce.Comm) *allreduce.Comm {
 	if ch.comm != c {
 		ch.comm, ch.by, ch.steps = c, nil, 0
@@ -126,12 +126,12 @@ func (ch *Choice) Due() bool {
 	return ch.watches() && r.method == nil && r.lossy()
 }
 
-// watches reports whether the guard looks in this step.
+// guardDue reports whether the errorGuard checks this step.
 func (ch *Choice) watches() bool {
 	return ch.comm != nil && ch.comm.Size() > 1 && ch.steps >= ch.errorGuard.next && !ch.codecTrial.running()
 }
 
-// Look compares some of the sums of a step with what they are without a codec.
+// Look compares a sample of the step's sums with the exact sums, and falls back after repeated large errors.
 func (ch *Choice) Look(ctx context.Context, s Step, tensors []Tensor) error {
 	bad, err := ch.errorGuard.look(ctx, ch.comm, s, tensors)
 	if bad {
@@ -140,7 +140,7 @@ func (ch *Choice) Look(ctx context.Context, s Step, tensors []Tensor) error {
 	return err
 }
 
-// fallBack falls back from the current route, which loses too much.
+// fallBack rules out the current route, and schedules the next more exact one.
 func (ch *Choice) fallBack() {
 	ch.most = ch.now - 1
 	ch.next = ch.most
@@ -154,8 +154,8 @@ func (ch *Choice) tell(format string, args ...any) {
 	}
 }
 
-// Summed ends the sums of a step, for which this peer has waited so long with nothing else to do. All
-// peers then tell each other what they need to know for the next step.
+// Summed is called after the sums of a step; waited is how long this peer was blocked on them. It may
+// run collectives in which the peers decide the route of the next step.
 func (ch *Choice) Summed(ctx context.Context, waited time.Duration) error {
 	now := time.Now()
 	took := now.Sub(ch.began)
@@ -182,11 +182,11 @@ func (ch *Choice) Summed(ctx context.Context, waited time.Duration) error {
 	return ch.try(ctx, took, waited)
 }
 
-// agree tells peers that have joined which routes have lost too much, and begins the trial of Auto.
+// agree tells peers that have joined which routes are ruled out, and begins the trial of Auto.
 func (ch *Choice) agree(ctx context.Context) error {
 	if ch.auto {
-		// What was left out is too old when a method is tried again. Until the first step has been
-		// summed here, a sum in the background may still use it, on the last ring.
+		// Residuals are stale when a method is tried again. They cannot be dropped before the first step
+		// has been summed: a background sum on the previous ring may still be using them.
 		ch.Forget()
 	}
 	least := []int64{int64(-ch.most)}
@@ -195,14 +195,14 @@ func (ch *Choice) agree(ctx context.Context) error {
 	}
 	ch.most = min(max(int(-least[0]), 0), len(ch.routes)-1)
 	ch.next = min(ch.now, ch.most)
-	if ch.auto && ch.comm.Choice(allreduce.Of(make([]float32, 1<<20))) != allreduce.Shared { // nothing is sent there
+	if ch.auto && ch.comm.Choice(allreduce.Of(make([]float32, 1<<20))) != allreduce.Shared { // shared memory needs no codec
 		ch.codecTrial.begin(len(ch.routes))
 	}
 	return nil
 }
 
-// Keep ends the step, and lets the next one go by another route if that is better. It returns true
-// if a step must be whole for that: a method has left something out.
+// Keep commits the step, and switches to the next route if one is scheduled. It returns true if the
+// switch must wait for a step with Step.Whole, which flushes the method's residuals.
 func (ch *Choice) Keep(whole bool) (ask bool) {
 	if m := ch.Method(); m != nil {
 		m.Keep()
@@ -216,14 +216,14 @@ func (ch *Choice) Keep(whole bool) (ask bool) {
 	return false
 }
 
-// Missed ends a step that others have ended, see Method.
+// Missed commits a step that only the other peers have completed; see Method.
 func (ch *Choice) Missed() {
 	if m := ch.Method(); m != nil {
 		m.Missed()
 	}
 }
 
-// Forget drops what was left out, for a peer that gets the state of the others.
+// Forget drops the residuals, for a peer that receives the state of the others.
 func (ch *Choice) Forget() {
 	for _, r := range ch.routes {
 		if r.method != nil {
@@ -262,8 +262,8 @@ func seconds(s float64) time.Duration {
 	}
 }
 
-// A codecTrial finds the route with the shortest steps, by trying each for a turn of some steps.
-// It reads no clock, and decides only by times that all peers have alike.
+// A codecTrial finds the route with the fastest steps, by running each for a turn of several steps.
+// It reads no clock, and decides only on times that are equal on all peers.
 type codecTrial struct {
 	stage   stage
 	turns   []int // the routes that are to be tried, the one in use first
@@ -278,22 +278,22 @@ type codecTrial struct {
 type stage int
 
 const (
-	none    stage = iota // there is nothing to find out
-	plain                // gradients travel as they are: are they worth a trial?
-	codecs               // all but the last route
-	bold                 // the last one
-	settled              // the best one is in use
+	none    stage = iota // no trial
+	plain                // timing raw gradients, to see whether a trial pays
+	codecs               // timing the codecs
+	bold                 // timing the method, which is the last route
+	settled              // the best route is in use
 )
 
-type sample struct{ took, waited float64 } // seconds: of a step, and for its sums alone
+type sample struct{ took, waited float64 } // seconds: of the whole step, and blocked on its sums
 
 const (
-	trialShare  = 0.05           // a trial begins if peers wait for sums this share of a step
+	trialShare  = 0.05           // a trial begins if peers wait for sums this fraction of a step
 	methodShare = 1 - methodGain // the method is tried if with the last codec they still wait this share
 	codecGain   = 0.98           // a lossier codec must take less than this share of the time of a step
-	methodGain  = 0.8            // and the method less than this: it does not overlap with the pass
+	methodGain  = 0.8            // and the method less than this: it does not overlap with the backward pass
 
-	turnSteps = 4                      // steps of a turn; the first does not count, it began by another route
+	turnSteps = 4                      // steps of a turn; the first is not timed, since it began on another route
 	turnTime  = 200 * time.Millisecond // a turn has more steps, up to turnMost, if it would be shorter
 	turnMost  = 20
 
@@ -320,7 +320,7 @@ func (t *codecTrial) route() int {
 
 // add records a step. It returns true when the peers have to compare their times.
 func (t *codecTrial) add(route int, took, waited time.Duration) bool {
-	if t.stage == none || route != t.route() { // a method has something left that it must send first
+	if t.stage == none || route != t.route() { // a method must flush its residuals before the switch
 		return false
 	}
 	if t.made++; t.made > 1 {
@@ -359,7 +359,7 @@ func (t *codecTrial) times() []float64 {
 	return times
 }
 
-// judge moves to the next stage, given the times of all peers and the last route that is allowed.
+// judge moves to the next stage, given the maximum times over all peers and the last allowed route.
 // It returns true when the best route is known.
 func (t *codecTrial) judge(times []float64, last int) bool {
 	share := func(route int) float64 { return times[2*route+1] / times[2*route] }
@@ -372,7 +372,7 @@ func (t *codecTrial) judge(times []float64, last int) bool {
 			break
 		}
 		t.stage, t.turns = codecs, nil
-		if share(0) > methodShare { // what is sent is all that counts, and steps are slow
+		if share(0) > methodShare { // communication dominates: try only the lossiest codec
 			t.turns = []int{coded, coded}
 			return false
 		}

@@ -1,5 +1,5 @@
-// Package compress sums gradients approximately, with far fewer bytes than they have. What
-// a method leaves out of one step, the residual, it adds to the next.
+// Package compress sums gradients approximately, sending far fewer bytes than their size. It uses
+// error feedback: the residual, the part that one step leaves out, is added to the next step.
 //
 //	m, err := compress.ByName("topk:0.001")
 //	err = m.Sum(ctx, comm, compress.Step{Number: steps, By: 1 / total}, gradients)
@@ -24,39 +24,39 @@ import (
 	"github.com/ringrun/ringrun/allreduce/codec"
 )
 
-// A Tensor is a gradient, or another difference that all peers sum.
+// A Tensor is a gradient, or another update that all peers sum.
 type Tensor struct {
 	Name  string
 	Shape []int
-	To    []float32 // gets the sum of all peers, the same bits on each
-	From  []float32 // this peer's part, which stays as it is; it may be To
+	To    []float32 // receives the sum, bitwise equal on all peers
+	From  []float32 // this peer's input; it is not changed, unless it is To
 }
 
-// A Step says how tensors are summed.
+// A Step holds the parameters of one call of Method.Sum.
 type Step struct {
-	Number uint64  // steps that all peers have made before this one
-	By     float64 // From counts so many times: for a mean, one over how much all peers have learned
-	Whole  bool    // nothing is left out, and what was left out before comes, too
+	Number uint64  // steps completed before this one; the same on all peers
+	By     float64 // factor for From; for a mean, one over the total weight of all peers
+	Whole  bool    // send everything uncompressed, including the residuals
 }
 
-// A Method belongs to one peer, and remembers what it has left out. All peers use the
-// same one, with the same tensors in the same order.
+// A Method is a compression method, with the residuals of one peer. All peers must use the
+// same method, with the same tensors in the same order.
 //
-// Where a number of any peer is not finite, so are numbers of the sum on all peers. Such a
-// step leaves out nothing new: what was left out before stays for the next one.
+// If any peer's input has an infinity or NaN, so has the sum on all peers. Such a step
+// leaves the residuals as they were before it.
 type Method interface {
-	// Name is what a user calls it, with its parameter: "topk:0.001".
+	// Name returns the method's name with its parameters, such as "topk:0.001".
 	Name() string
-	// Sum sums tensors. When it fails because a peer is lost it is called again for
-	// the same step, with the next communicator, and begins anew.
+	// Sum sums the tensors over all peers. If it fails because a peer is lost, call it
+	// again for the same step with the next communicator; it starts over.
 	Sum(ctx context.Context, c *allreduce.Comm, s Step, tensors []Tensor) error
-	// Keep ends the step: what the last Sum has left out is added to the next one.
-	// After a Whole step there is nothing, and all peers' methods are alike.
+	// Keep commits the step: the residuals of the last Sum will be added to the next one.
+	// After a Whole step they are zero, and the methods of all peers have the same state.
 	Keep()
-	// Missed is Keep for a peer whose Sum has failed because another was lost, when the rest had
-	// the sum already and have ended the step: what this peer gave is in it.
+	// Missed is Keep for a peer whose Sum has failed although the other peers got the sum,
+	// which includes this peer's contribution, and have completed the step.
 	Missed()
-	// Forget drops what was left out, for a peer that gets the state of the others.
+	// Forget drops the residuals, for a peer that receives the state of the others.
 	Forget()
 }
 
@@ -83,8 +83,8 @@ func Names() (names []string) {
 	return names
 }
 
-// ByName returns a new method: one of Names, maybe with another parameter, and others after
-// commas, as in "topk:0.01,momentum=0.9".
+// ByName returns a new method for one of Names. The name may have a different first parameter,
+// and further ones after commas, as in "topk:0.01,momentum=0.9".
 func ByName(name string) (Method, error) {
 	method, given, _ := strings.Cut(name, ":")
 	for _, m := range methods {
@@ -103,8 +103,8 @@ func ByName(name string) (Method, error) {
 
 var errName = errors.New("compress: no method")
 
-// Choose returns how gradients are summed, for one of Choices: with which codec a communicator
-// is opened, and by which method, nil if it is an all-reduce.
+// Choose resolves one of Choices, except Auto. It returns the codec with which to open the
+// communicator, and the method, which is nil if a plain all-reduce sums the gradients.
 func Choose(name string) (allreduce.Codec, Method, error) {
 	if c, err := codec.ByName(name); err == nil && !slices.Contains(coarse, name) {
 		return c, nil, nil
@@ -127,8 +127,8 @@ func Choices() []string {
 	return append(all, Auto)
 }
 
-// Read returns the canonical form of a choice that a user has written, which peers can compare. The
-// text of an error is meant to follow the name of the setting.
+// Read validates a choice that a user has written, and returns its canonical form, which peers can
+// compare. The text of an error is meant to follow the name of the setting.
 func Read(text string) (string, error) {
 	name := strings.ToLower(strings.TrimSpace(text))
 	if name == Auto {
@@ -146,18 +146,18 @@ func Read(text string) (string, error) {
 	return name, nil
 }
 
-// parameters are what follows the name of a method: the first without a name, others as
-// name=value.
+// parameters parses the list after a method's name: the first may be a bare value, the others
+// are name=value.
 type parameters struct {
 	method string
 	given  []string
-	known  []string // what the method has asked for
+	known  []string // names that the method has asked for
 	used   []string // the first, and those that differ from their defaults, as a user writes them
 	err    error
 }
 
-// number returns a parameter, usual if it is not given. The first call is for the one without a
-// name.
+// number returns the value of a parameter, between least and most, or usual if it is not given.
+// The first call reads the parameter that may be given without a name.
 func (p *parameters) number(name string, usual, least, most float64) float64 {
 	first := len(p.known) == 0
 	p.known = append(p.known, name)
@@ -186,7 +186,7 @@ func (p *parameters) number(name string, usual, least, most float64) float64 {
 	return value
 }
 
-// whole is number for one without a fraction.
+// integer is number for a parameter without a fraction.
 func (p *parameters) whole(name string, usual, least, most int) int {
 	v := p.number(name, float64(usual), float64(least), float64(most))
 	if v != math.Trunc(v) {
@@ -195,7 +195,7 @@ func (p *parameters) whole(name string, usual, least, most int) int {
 	return int(v)
 }
 
-// name returns what a user calls the method.
+// name returns the canonical name of the method, with its parameters.
 func (p *parameters) name() string {
 	if len(p.used) == 0 {
 		return p.method

@@ -9,12 +9,12 @@ import (
 	"github.com/ringrun/ringrun/allreduce/codec"
 )
 
-// feedback makes a Method of a compressor. What the compressor leaves out of a step, the residual, is
-// added to this peer's gradient in the next one. That is the error feedback of Seide et al., "1-Bit
-// Stochastic Gradient Descent and its Application to Data-Parallel Distributed Training of Speech
-// DNNs" (2014), and of Karimireddy et al., "Error Feedback Fixes SignSGD and other Gradient
-// Compression Schemes" (2019). The residuals of earlier steps are not written to before Keep, so a
-// step can be repeated.
+// feedback implements Method on top of a compressor, with error feedback: the residual, the part of a
+// step that the compressor leaves out, is added to this peer's gradient in the next step. Sum does not
+// change the committed residuals; only Keep does, so a failed step can be repeated. See Seide et al.,
+// "1-Bit Stochastic Gradient Descent and its Application to Data-Parallel Distributed Training of Speech
+// DNNs" (2014), and Karimireddy et al., "Error Feedback Fixes SignSGD and other Gradient Compression
+// Schemes" (2019).
 type feedback struct {
 	compressor
 	name      string
@@ -22,21 +22,21 @@ type feedback struct {
 	parts     []part     // of the last step
 	by        float64    // its Step.By
 	given     bool       // this peer has begun to send its part of the last step
-	summed    bool       // the last step has succeeded, so Keep takes next
+	summed    bool       // the last Sum has succeeded, so Keep commits its residuals
 
 	comm *allreduce.Comm // of the last step
 }
 
-// A compressor sums tensors with few bytes, and leaves something out.
+// A compressor sums tensors approximately, with few bytes.
 type compressor interface {
-	// takes reports whether a tensor gets smaller. The others go as they are.
+	// compresses reports whether compression pays for a tensor. Others are summed exactly.
 	takes(t Tensor) bool
 	// sum writes the approximate sum of all peers' rest to the To of each part, and leaves the
-	// residual in rest. It does so even when it fails, if another peer may have the sum.
-	// Elements that are not finite are never left out.
+	// residual in rest. It sets the residual even when it fails, if another peer may have the
+	// sum. Elements that are not finite are never left out.
 	sum(ctx context.Context, c *allreduce.Comm, step uint64, parts []part) error
-	// renew drops what it has from earlier sums, which all peers hold in common. It is
-	// called with every new communicator, so that newcomers need nothing.
+	// reset drops the state from earlier sums that all peers share. It is called for
+	// every new communicator, so that joining peers need no such state.
 	renew()
 }
 
@@ -47,17 +47,17 @@ type part struct {
 	rest  []float32
 }
 
-// A residual is what has been left out of a tensor: left after the last Keep, next after the last
-// Sum. Both are nil for a tensor that is sent as it is.
+// A residual holds the part of a tensor that has been left out: left as of the last Keep, next as of
+// the last Sum. Both are nil for a tensor that is not compressed.
 type residual struct {
 	length     int
 	left, next []float32
 }
 
-// Name returns what a user calls the method.
+// Name implements Method.
 func (f *feedback) Name() string { return f.name }
 
-// Sum sums tensors by the compressor, or as they are: small ones in one vector.
+// Sum compresses the tensors for which that pays, and sums the others exactly, fused into one vector.
 func (f *feedback) Sum(ctx context.Context, c *allreduce.Comm, s Step, tensors []Tensor) error {
 	f.summed, f.given, f.by = false, false, s.By
 	if err := f.remember(tensors); err != nil {
@@ -107,7 +107,7 @@ func (f *feedback) Sum(ctx context.Context, c *allreduce.Comm, s Step, tensors [
 	return nil
 }
 
-// wait waits for all works, whatever becomes of each: until then their memory belongs to the
+// wait waits for all works, even after an error: until a work ends, its memory belongs to the
 // communicator.
 func wait(ctx context.Context, works []*allreduce.Work) (err error) {
 	for _, w := range works {
@@ -118,7 +118,7 @@ func wait(ctx context.Context, works []*allreduce.Work) (err error) {
 	return err
 }
 
-// remember allocates the residuals in the first step, and later checks that the tensors are the same.
+// initResiduals allocates the residuals in the first step, and later checks that the tensors are the same.
 func (f *feedback) remember(tensors []Tensor) error {
 	if f.residuals == nil {
 		for _, t := range tensors {
@@ -140,7 +140,7 @@ func (f *feedback) remember(tensors []Tensor) error {
 	return nil
 }
 
-// Keep ends the step.
+// Keep commits the residuals of the last Sum, if it has succeeded.
 func (f *feedback) Keep() {
 	for i := range f.residuals {
 		if m := &f.residuals[i]; f.summed {
@@ -150,14 +150,14 @@ func (f *feedback) Keep() {
 	f.summed, f.given = false, false
 }
 
-// Missed ends a step that others have ended.
+// Missed implements Method.
 func (f *feedback) Missed() {
 	f.summed = f.gave()
 	f.Keep()
 }
 
-// gave reports whether next is the residual of the last step, given that other peers have its sum
-// and so all that this one has sent.
+// nextIsValid reports whether next is the residual of the last step, assuming that other peers
+// got that step's sum, and so everything that this peer has sent.
 func (f *feedback) gave() bool {
 	for _, p := range f.parts {
 		if !finite([]Tensor{{To: p.rest}}) {
@@ -167,7 +167,7 @@ func (f *feedback) gave() bool {
 	return f.given
 }
 
-// Forget drops what was left out. What all peers hold in common stays.
+// Forget drops the residuals, but keeps the state that all peers share.
 func (f *feedback) Forget() {
 	f.summed = false
 	for _, m := range f.residuals {
@@ -184,7 +184,7 @@ func put(x, from []float32, by float64, left []float32) {
 	}
 }
 
-// finite reports whether all sums are numbers.
+// finite reports whether no To has an infinity or NaN.
 func finite(tensors []Tensor) bool {
 	over := uint32(0) // its highest bit is set if an exponent was all ones
 	for _, t := range tensors {
@@ -195,7 +195,7 @@ func finite(tensors []Tensor) bool {
 	return over>>31 == 0
 }
 
-// flat reports whether a tensor is a vector, or so small that there is little to gain.
+// flat reports whether a tensor is not worth compressing: it is one-dimensional, or small.
 func flat(t Tensor) bool {
 	wide := 0
 	for _, n := range t.Shape {
@@ -206,12 +206,12 @@ func flat(t Tensor) bool {
 	return wide < 2 || len(t.To) < 1024
 }
 
-// blocks is the compressor that sums through a lossy codec; the residual is what that rounds off.
+// codecCompressor is the compressor that sums through a lossy codec; the residual is its rounding error.
 type blocks struct {
 	codec allreduce.Codec
-	// columns says that a block is to hold weights of one output, as Seide et al. have it: their
-	// gradients are alike, and with one bit all have the same magnitude. In the weights of a
-	// dense layer that is a column; those of a convolution have outputs first.
+	// columns makes each block hold the weights of one output, as in Seide et al.: their gradients
+	// are similar, which matters because one bit gives them all the same magnitude. In a dense
+	// layer these are a column, so it is transposed; a convolution already has outputs first.
 	columns bool
 
 	transposed map[int][]float32 // such tensors, transposed, each followed by its residual
@@ -251,7 +251,7 @@ func (b *blocks) sum(ctx context.Context, c *allreduce.Comm, _ uint64, parts []p
 		works = append(works, c.StartSum(allreduce.Into{To: x, From: x, By: 1, Rest: allreduce.Of(rest)}))
 	}
 	err := wait(ctx, works)
-	if ctx.Err() != nil { // they may not have ended
+	if ctx.Err() != nil { // the works may still be running
 		return err
 	}
 	for _, p := range parts {
@@ -267,7 +267,7 @@ func (b *blocks) transposes(p part) bool { return b.columns && len(p.Shape) == 2
 
 // transpose transposes a matrix of so many rows.
 func transpose(to, from []float32, rows int) {
-	const lines = 16 // of the cache, that are read side by side
+	const lines = 16 // rows (cache lines) that are read together
 	cols := len(from) / rows
 	for i := 0; i < rows; i += lines {
 		for j := range cols {

@@ -8,35 +8,35 @@ import (
 	"github.com/ringrun/ringrun/allreduce"
 )
 
-// An errorGuard notices when a codec or a method loses more than training can bear; a Choice then
-// falls back to one that loses less. For a codec it now and then sums a part of one tensor again,
-// raw, and compares (look). For a method it watches the size of the residual (weigh). All peers see
-// the same numbers, and so decide alike.
+// An errorGuard detects when a codec or a method loses too much for training; a Choice then falls
+// back to a more exact one. For a codec it periodically sums a slice of one tensor again without the
+// codec, and compares (checkCodec). For a method it checks the norm of the residual, the error that is
+// carried from step to step (checkResidual). All peers see the same numbers, and so decide alike.
 type errorGuard struct {
-	looks  int // good ones so far; after each the next tensor has its turn
-	bad    int // bad ones in a row
-	next   int // the step of the next look
+	looks  int // checks passed so far; selects the next tensor
+	bad    int // consecutive failed checks
+	next   int // the step of the next check
 	memory []float32
 }
 
 const (
-	lookEvery = 50 // steps
-	lookAgain = 10 // after a bad look
-	looksBad  = 3  // in a row, until it is believed: one gradient may be odd
+	lookEvery = 50 // steps between checks
+	lookAgain = 10 // steps after a failed check
+	looksBad  = 3  // consecutive failures before a fallback: one gradient may be an outlier
 
-	// A look sums at most so many elements, and of all only this part: that is 1 % of the bytes
-	// that int8 sends in lookEvery steps, and 0.5 % of those of half.
+	// A check sums at most checkMost elements, and at most 1/checkPart of all elements: that is 1 %
+	// of the bytes that int8 sends in checkEvery steps, and 0.5 % of those of half.
 	lookMost = 16 << 10
 	lookPart = 8
 
-	// mostLost is the share of a sum, see lost, that may be lost. int8, which loses at most a 254th of
-	// the greatest of 256 elements (codec.Loss), loses 0.02 in most steps of TestGuardBounds, and up to
-	// 0.05. What rounds off towards zero so coarsely that it loses 0.5 raises the loss of the model
-	// there by 1 %, and one that loses 0.8 by 3 %.
+	// mostLost is the largest acceptable relativeError. In TestGuardBounds int8, whose error is at most
+	// 1/254 of a block's greatest element (codec.Loss), has 0.02 in most steps, and up to 0.05. A codec
+	// that truncates so coarsely that it has 0.5 raises the model's loss there by 1 %, and one with
+	// 0.8 by 3 %.
 	mostLost = 0.5
 )
 
-// look compares a part of one tensor. It returns true when what travels loses too much.
+// checkCodec compares a random slice of one sum with the exact sum. It returns true to ask for a fallback.
 func (g *errorGuard) look(ctx context.Context, c *allreduce.Comm, s Step, tensors []Tensor) (bool, error) {
 	all := 0
 	for _, t := range tensors {
@@ -60,7 +60,7 @@ func (g *errorGuard) look(ctx context.Context, c *allreduce.Comm, s Step, tensor
 	return g.found(lost(exact, t.To[at:at+n]) > mostLost), nil
 }
 
-// found records the result of a look, and returns true after looksBad bad ones in a row.
+// record schedules the next check, and returns true after maxFailures consecutive failures.
 func (g *errorGuard) found(bad bool) bool {
 	if !bad {
 		g.looks++
@@ -73,7 +73,7 @@ func (g *errorGuard) found(bad bool) bool {
 	return g.bad >= looksBad
 }
 
-// lost returns the relative error of a sum that went through a codec. The largest 2 % of the elements
+// relativeError returns the relative error of a sum that went through a codec. The largest 2 % of the elements
 // do not count: a codec with one scale for many elements gets those right, even where it rounds all
 // others to zero. An exact sum that is not finite counts as no error.
 func lost(exact, coded []float32) float64 {
@@ -102,17 +102,17 @@ func lost(exact, coded []float32) float64 {
 	return math.Sqrt(off / all)
 }
 
-// withResidual is a method with error feedback. For such a one it does not matter how much a step
-// leaves out, as long as the residual stays bounded.
+// withResidual is a method with error feedback. It may leave out any amount in one step, as long as
+// the residual stays bounded.
 type withResidual interface {
-	// kept returns the squared norms of the residual and of this peer's last gradient, and the
+	// residualNorms returns the squared norms of the residual and of this peer's last gradient, and the
 	// largest ratio of these norms that is healthy.
 	kept() (left, given, most float64)
 }
 
-// kept has the bound of Karimireddy et al., lemma 3: what is left out stays below 2/δ times the norm
-// of a gradient, if a step sends the share δ of its square at least. TestTraining comes near half of
-// that with onebit, and a tenth with others.
+// residualNorms uses the bound of Karimireddy et al., lemma 3: if each step sends at least the fraction δ
+// of the squared norm, the residual stays below 2/δ times the norm of a gradient. TestTraining reaches
+// almost half of that with onebit, and a tenth with other methods.
 func (f *feedback) kept() (left, given, most float64) {
 	share := 1.0
 	for _, p := range f.parts {
@@ -132,7 +132,7 @@ func square(x []float32) (sum float64) {
 	return sum
 }
 
-// least returns which share of the square of a tensor the method sends at least.
+// minShare returns δ, the fraction of a tensor's squared norm that the method sends at least.
 func (k *topK) least(Tensor) float64 { return k.share }
 
 func (w *powerSGD) least(t Tensor) float64 {
@@ -140,10 +140,10 @@ func (w *powerSGD) least(t Tensor) float64 {
 	return float64(m.rank) / float64(min(m.rows, m.cols))
 }
 
-// least is the share that onebit sends of a gradient with few large elements; other codecs send more.
+// minShare is the fraction that onebit sends of a gradient with few large elements; other codecs send more.
 func (*blocks) least(Tensor) float64 { return 0.25 }
 
-// weigh does for a method what look does for a codec. It costs the bytes of two numbers.
+// checkResidual is checkCodec for a method. It costs an all-reduce of two numbers.
 func (g *errorGuard) weigh(ctx context.Context, c *allreduce.Comm, k withResidual) (bool, error) {
 	left, given, most := k.kept()
 	both := []float64{left, given}

@@ -11,21 +11,21 @@ import (
 )
 
 // powerSGD is the compressor that sums a low-rank approximation of each matrix M: Vogels et al., "PowerSGD:
-// Practical Low-Rank Gradient Compression for Distributed Optimization" (2019). A tensor is a
-// matrix whose rows are its first dimension. In each step
+// Practical Low-Rank Gradient Compression for Distributed Optimization" (2019). A tensor is viewed as a
+// matrix whose rows are its first dimension. Each step computes
 //
-//	P = M Q    summed, then made orthogonal
-//	Q = Mᵀ P   summed
-//	P Qᵀ       is the sum of all M, but for the residuals
+//	P = M Q    all-reduced, then orthonormalised
+//	Q = Mᵀ P   all-reduced
+//	P Qᵀ       the sum of all peers' M, minus the residuals
 //
-// and the next one begins with that Q. P and Q can be all-reduced, because a product
-// with a sum is the sum of the products. Everything that is made of P and Q after they were
-// summed has the same bits on all processors: no fused operations, and sums in a fixed order.
+// and the next step starts from that Q. P and Q can be all-reduced because they are linear in M.
+// Everything computed from the summed P and Q must be bitwise equal on all processors, so the
+// code avoids fused multiply-adds, and adds in a fixed order.
 type powerSGD struct {
 	rank int
 
 	left, right, mine []float32 // P, Q, and this peer's part of Q, of all matrices
-	row               []float32
+	row               []float32 // scratch for one row
 }
 
 func newPowerSGD(p *parameters) Method {
@@ -33,7 +33,7 @@ func newPowerSGD(p *parameters) Method {
 	return &feedback{compressor: w, name: p.name()}
 }
 
-// A matrix is the shape of a tensor and its low-rank factors. Columns of its factors lie one after the other.
+// A matrix is the shape of a tensor and its low-rank factors, which are stored column by column.
 type matrix struct {
 	rows, cols, rank  int
 	left, right, mine []float32
@@ -93,7 +93,7 @@ func (w *powerSGD) sum(ctx context.Context, c *allreduce.Comm, step uint64, part
 	return nil
 }
 
-// matrices gives each part its place in the factors.
+// matrices allocates the factors if necessary, and returns each part's slices of them.
 func (w *powerSGD) matrices(parts []part) (all []matrix) {
 	left, right, cols := 0, 0, 0
 	for _, p := range parts {
@@ -155,7 +155,7 @@ func orthogonalise(columns []float32, n int) {
 			x[i] = float64(v)
 		}
 		before := length(x)
-		for range 2 { // what the first time leaves over may be nothing but its errors
+		for range 2 { // twice: the remainder of the first pass may be only rounding error
 			for other := 0; other < at; other += n {
 				y, d := columns[other:other+n], 0.0
 				for i, v := range x {
@@ -184,7 +184,7 @@ func length(x []float64) float64 {
 	return math.Sqrt(sum)
 }
 
-// fill replaces the columns of n elements that are all 0 by random ones.
+// fill replaces each all-zero column of n elements by a random one.
 func fill(columns []float32, n int, r *rand.Rand) {
 	for at := 0; at < len(columns); at += n {
 		column := columns[at : at+n]

@@ -13,21 +13,19 @@ import (
 	"github.com/ringrun/ringrun/allreduce"
 )
 
-// topK is the compressor that sends only the elements of the greatest magnitude in each tensor: Lin et al., "Deep
-// Gradient Compression: Reducing the Communication Bandwidth for Distributed Training" (2018).
-// momentum, below, is the rest of that paper. Every peer gets what all have chosen, and adds it in the order
-// of ranks.
+// topK is the compressor that sends only the elements of the greatest magnitude in each tensor: Lin et
+// al., "Deep Gradient Compression: Reducing the Communication Bandwidth for Distributed Training" (2018).
+// momentum, below, is the rest of that paper. Every peer gathers the elements that all have chosen, and
+// adds them in rank order.
 //
-// What a peer sends is for each tensor
+// For each tensor a peer sends this, or only the count if that is 0:
 //
 //	+----------------+-------------------+-----------+-------------------+
 //	| count uvarint  | elements float32… | bits byte | gaps, Rice code … |   little-endian
 //	+----------------+-------------------+-----------+-------------------+
-//
-// and where the count is 0 nothing else.
 type topK struct {
-	share  float64
-	warmUp int // steps in which more is sent
+	share  float64 // fraction of the elements that is sent
+	warmUp int     // steps in which more is sent
 
 	blob   []byte
 	chosen []uint32 // indexes
@@ -81,11 +79,11 @@ func (k *topK) sum(ctx context.Context, c *allreduce.Comm, step uint64, parts []
 	return nil
 }
 
-// magnitude orders floats by their magnitude; what is no number comes last.
+// magnitude returns a key that orders floats by absolute value, with NaN greatest.
 func magnitude(v float32) uint32 { return math.Float32bits(v) &^ (1 << 31) }
 
-// choose finds the n elements of the greatest magnitude, of equal ones the first. Zeros are not
-// chosen. A sample tells where about the limit is, so that few elements need be compared.
+// choose sets k.chosen to the n elements of the greatest magnitude; ties go to the lower index, and zeros
+// are never chosen. It estimates the threshold from a sample, so that few elements need to be ranked.
 func (k *topK) choose(x []float32, n int, r *rand.Rand) {
 	limit := k.sampled(x, n, r)
 	for _, limit := range []uint32{limit, max(limit, 1<<23+1) - 1<<23, 1} { // as sampled, half of it, all
@@ -119,10 +117,10 @@ func (k *topK) choose(x []float32, n int, r *rand.Rand) {
 	}
 }
 
-// sampled returns a magnitude that most likely n elements have, and few more.
+// sampleThreshold estimates a magnitude that at least n elements reach, and not many more.
 func (k *topK) sampled(x []float32, n int, r *rand.Rand) uint32 {
 	const few = 8                 // elements above the limit, in the sample
-	stride := min(n/few, 100) | 1 // odd, so that it meets all columns of most matrices
+	stride := min(n/few, 100) | 1 // odd, so that it visits all columns of most matrices
 	k.keys = k.keys[:0]
 	for i := r.IntN(stride); i < len(x); i += stride {
 		k.keys = append(k.keys, magnitude(x[i]))
@@ -135,7 +133,7 @@ func (k *topK) sampled(x []float32, n int, r *rand.Rand) uint32 {
 	return max(1, limit)
 }
 
-// greatest returns the nth greatest of some keys, and how many of the first n are equal to it.
+// nthGreatest returns the nth greatest key, and how many of the n greatest equal it, by radix selection.
 func greatest(keys []uint32, n int) (nth uint32, equal int) {
 	for shift, known := 24, uint32(0); shift >= 0; shift -= 8 {
 		var counts [256]int
@@ -154,7 +152,7 @@ func greatest(keys []uint32, n int) (nth uint32, equal int) {
 	return nth, n
 }
 
-// appendChosen encodes some elements of x, and makes them 0.
+// appendChosen encodes the chosen elements of x, and sets them to 0 in x.
 func appendChosen(b []byte, x []float32, chosen []uint32) []byte {
 	b = binary.AppendUvarint(b, uint64(len(chosen)))
 	if len(chosen) == 0 {
@@ -185,10 +183,10 @@ func addChosen(x []float32, b []byte) ([]byte, error) {
 	})
 }
 
-// appendGaps writes how many elements lie between chosen ones of n, which are in order, in the code
-// of Rice, "Some Practical Universal Noiseless Coding Techniques" (1979): the low bits as they
-// are, their number first, and the others as so many zeros before a one. At a share of 0.1 % an
-// element takes 11.5 bits, where 11.4 is the least possible.
+// appendGaps encodes the gaps between the ascending indexes chosen, out of n, in the code of Rice,
+// "Some Practical Universal Noiseless Coding Techniques" (1979). The first byte is the number of low
+// bits. Each gap is its high bits in unary (zeros, then a one), followed by its low bits. At a share
+// of 0.1 % an index takes 11.5 bits; the entropy is 11.4.
 func appendGaps(b []byte, chosen []uint32, n int) []byte {
 	low := lowBits(len(chosen), n)
 	b = append(b, byte(low))
@@ -223,21 +221,21 @@ func flush(b []byte, word uint64, have int) ([]byte, uint64, int) {
 	return b, word, have
 }
 
-// lowBits returns how many bits of a gap are best written as they are.
+// lowBits returns the Rice parameter: how many low bits of a gap are written in binary.
 func lowBits(count, n int) int {
 	mean := float64(n-count) / float64(count)
 	return max(0, int(math.Log2(max(1, mean*math.Ln2))))
 }
 
-// eachGap calls f for each of count elements with its index below n, and returns what follows the
-// gaps in b.
+// eachGap decodes count gaps, and calls f with the ordinal k and the index i < n of each element. It
+// returns the rest of b.
 func eachGap(b []byte, count, n int, f func(k, i int)) ([]byte, error) {
 	if len(b) == 0 || b[0] > 31 {
 		return nil, fmt.Errorf("%w: no gaps", errChosen)
 	}
 	low := int(b[0])
 	b = b[1:]
-	at, next := 0, 0 // in bits; the least index
+	at, next := 0, 0 // position in b, in bits; the lowest possible next index
 	for k := range count {
 		zeros := 0
 		for {
@@ -266,7 +264,7 @@ func eachGap(b []byte, count, n int, f func(k, i int)) ([]byte, error) {
 	return b[(at+7)/8:], nil
 }
 
-// window returns 56 bits or more from a bit on; after the end of b there are zeros.
+// window returns at least 56 bits of b from bit position at, padded with zeros.
 func window(b []byte, at int) uint64 {
 	from := min(at/8, len(b))
 	if len(b)-from >= 8 {
@@ -277,19 +275,19 @@ func window(b []byte, at int) uint64 {
 	return binary.LittleEndian.Uint64(rest[:]) >> (at % 8)
 }
 
-// momentum is the rest of Deep Gradient Compression. Each peer accumulates its own velocity, and the
-// solver has no momentum: so an element that is sent late has gained as much as if it had been sent
-// at once. When an element is sent its velocity is set to zero, because it would be stale; in
-// tensors that are sent as they are it stays.
+// momentum adds the momentum correction, masking and clipping of Deep Gradient Compression. Each peer
+// accumulates its own velocity, and the solver must have no momentum: so an element that is sent late
+// has the same effect as if it had been sent at once. The velocity of a sent element is set to zero,
+// because it would be stale; that is not done in uncompressed tensors.
 type momentum struct {
 	feedback
-	by       float64 // what stays of a velocity in each step
-	clip     float64 // the norm to which the gradients of all peers together are held, 0: none
+	by       float64 // the momentum coefficient
+	clip     float64 // limit on the norm of the gradient of all peers together; 0: none
 	unmasked bool    // velocities are never set to zero
 
 	speeds, next [][]float32
 	own          []Tensor // the tensors, with velocities
-	whole        bool     // the last step was whole
+	whole        bool     // the last step had Step.Whole
 }
 
 // Sum sums the velocities of all peers.
@@ -331,8 +329,8 @@ func (m *momentum) mask() {
 	}
 }
 
-// clipped returns the factor that makes the norm of this peer's gradient, times by, at most its share
-// of the limit: gradients of peers that have nothing to do with each other then add up to that.
+// clipFactor returns the factor that limits the norm of this peer's gradient, times by, to
+// clip/√peers. Uncorrelated gradients of all peers then add up to a norm of clip.
 func (m *momentum) clipped(by float64, peers int, tensors []Tensor) float64 {
 	if m.clip == 0 {
 		return 1
@@ -354,7 +352,7 @@ func addTimes(x, y []float32, by float32) {
 	}
 }
 
-// Keep ends the step.
+// Keep commits the velocities and the residuals.
 func (m *momentum) Keep() {
 	if m.summed {
 		m.mask()
@@ -363,13 +361,13 @@ func (m *momentum) Keep() {
 	m.feedback.Keep()
 }
 
-// Missed ends a step that others have ended.
+// Missed implements Method.
 func (m *momentum) Missed() {
 	m.summed = m.gave()
 	m.Keep()
 }
 
-// Forget drops what was left out, and the velocities.
+// Forget drops the residuals and the velocities.
 func (m *momentum) Forget() {
 	for _, s := range m.speeds {
 		clear(s)

@@ -1,5 +1,5 @@
-// Package kernels shows the inner loops of allreduce to programs that measure
-// them. It is not needed to use them.
+// Package kernels exposes the inner loops of allreduce (package internal/simd) to benchmark
+// programs. Programs that only use allreduce do not need it.
 package kernels
 
 import (
@@ -9,19 +9,19 @@ import (
 	"github.com/ringrun/ringrun/allreduce/internal/simd"
 )
 
-// A Kernel is one form of a loop, with memory to work on.
+// A Kernel is one implementation of a loop, bound to its operands.
 type Kernel struct {
 	Name    string
-	Level   string  // "go", "avx2", "avx512", or "library": that chooses itself
+	Level   string  // "go", "avx2", "avx512", or "library" if a library selects the level
 	Traffic float64 // bytes read and written for each byte of the vector
 	Run     func()  // once over the vector
 }
 
-// Copy is the name of the kernel to compare the others with: Go's own copy.
+// Copy is the name of the baseline kernel: Go's own copy.
 const Copy = "copy"
 
-// Memory is what kernels work on: the largest vectors that they may have. They
-// share it, so only one can run at a time.
+// Memory holds the operands of kernels. All kernels share it, so only one can
+// run at a time.
 type Memory struct{ vectors [5][]uint64 }
 
 // NewMemory returns memory for vectors of up to size bytes.
@@ -30,17 +30,17 @@ func NewMemory(size int) *Memory {
 	for i := range m.vectors {
 		m.vectors[i] = make([]uint64, (size+7)/8)
 		for j := range m.vectors[i] {
-			m.vectors[i][j] = ones // also makes the pages exist
+			m.vectors[i][j] = ones // also faults the pages in
 		}
 	}
 	return m
 }
 
-// ones are two numbers 1 as float32, and something harmless as all other types:
-// nothing that processors are slow with.
+// ones is two float32 values of 1. Read as any other type it is also an ordinary
+// number, not a subnormal or NaN that would slow the processor down.
 const ones = 0x3f800000_3f800000
 
-// Kernels returns all loops in all forms that this processor can run, for
+// Kernels returns every implementation of every loop that this processor can run, for
 // vectors of size bytes, which must be a multiple of 1024.
 func (m *Memory) Kernels(size int) []Kernel {
 	var all []Kernel
@@ -50,7 +50,7 @@ func (m *Memory) Kernels(size int) []Kernel {
 	dst, src := vector[byte](m, 0, size), vector[byte](m, 1, size)
 	add(Copy, "go", 2, func() { copy(dst, src) })
 	for _, s := range simd.Sets() {
-		if s.Level != "go" { // where it is copy
+		if s.Level != "go" { // in Go, Stream is just copy
 			add("copy past the caches", s.Level, 2, func() { s.Stream(dst, src) })
 		}
 	}

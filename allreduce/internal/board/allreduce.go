@@ -9,11 +9,12 @@ import (
 	"github.com/ringrun/ringrun/allreduce/internal/simd"
 )
 
-// This file has AllReduce and ReduceScatter on the board. Small vectors are copied to a post or a
-// slot, where every peer combines them; large ones in the arenas are read in place (direct). The
-// all-reduce of other large vectors is staged, in collectives.go.
+// AllReduce and ReduceScatter in shared memory. Each peer writes only its own sheet (control words and
+// buffers) and arena (the program's vectors). A small vector is copied to the sheet, into the post or a
+// slot, and every peer reduces all of them. Large vectors in the arenas are read in place (direct).
+// Other large vectors are copied through the sheet's staging buffers: see staged in collectives.go.
 
-// AllReduce replaces X by the combination of what all contribute.
+// AllReduce replaces X by the reduction of the inputs of all peers.
 func (b *Board) AllReduce(t *Task) error {
 	if t.Reduction.Enters() {
 		t.inPlace()
@@ -47,7 +48,7 @@ func (b *Board) AllReduce(t *Task) error {
 	return nil
 }
 
-// combineSmall combines the small vectors of all.
+// combineSmall reduces the small vectors of all peers into X.
 func (b *Board) combineSmall(t *Task) {
 	for rank := range b.size {
 		b.terms.Vectors[rank] = b.small(rank, len(t.X))
@@ -56,8 +57,7 @@ func (b *Board) combineSmall(t *Task) {
 	b.terms.CombineAll(t.Reduction, t.X)
 }
 
-// small returns where a small vector of a rank is in this turn: in the post or in a
-// slot.
+// small returns the memory for a rank's small vector in this turn: in its post or its slot.
 func (b *Board) small(rank, bytes int) []byte {
 	if bytes > inlineBytes {
 		return b.slot(rank)[:bytes]
@@ -70,7 +70,7 @@ func (b *Board) slot(rank int) []byte {
 	return b.mem.Sheet(rank)[at : at+slotBytes]
 }
 
-// setResult and result access the place of the result, which the post of a large vector has too.
+// setResult and result access the arena offset of the result, which the post of a large vector holds.
 func (p *post) setResult(place uint64) { binary.LittleEndian.PutUint64(p.words[:8], place) }
 
 func (p *post) result() uint64 { return binary.LittleEndian.Uint64(p.words[:8]) }
@@ -107,7 +107,7 @@ func (b *Board) large(t *Task) error {
 	return b.reduceDirect(t)
 }
 
-// place returns where in our arena a vector is.
+// place returns the offset of x in our arena, or notInArena.
 func (b *Board) place(x []byte) uint64 {
 	arena := b.mem.Arena(b.me)
 	p, begin := uintptr(unsafe.Pointer(unsafe.SliceData(x))), uintptr(unsafe.Pointer(unsafe.SliceData(arena)))
@@ -117,7 +117,7 @@ func (b *Board) place(x []byte) uint64 {
 	return uint64(p - begin)
 }
 
-// at returns the vector at a place in the arena of a rank. It has the length and type of the task's.
+// at validates an offset in a rank's arena, and returns the vector there, of the task's length and type.
 func (b *Board) at(rank int, place uint64, t *Task) ([]byte, error) {
 	arena := b.mem.Arena(rank)
 	size := uint64(len(t.X))
@@ -127,21 +127,21 @@ func (b *Board) at(rank int, place uint64, t *Task) ([]byte, error) {
 	return arena[place : place+size], nil
 }
 
-// direct is an all-reduce of vectors that all lie in the arenas, as do the results:
-// in the same place, or elsewhere. Each peer combines its chunk, block by block, from the
-// memory of all, and copies the other chunks from their owners as their blocks are
-// complete. A block of ours is overwritten only when its owner has combined it, and nobody
-// else reads it.
-// In the end all wait for each other: what is done with the vector then, others
-// must not see. Where peers outnumber processors that wait costs more than some
-// bytes, and a chunk that fits is written to the stage of its owner as well, and
-// copied from there, which needs no wait: a peer in the next turn has copied it.
+// direct is the state of an all-reduce whose inputs and results all lie in the arenas. Each peer
+// reduces its chunk, block by block, from the memory of all peers, and copies the blocks of the
+// other chunks from their owners as they are completed. A block of our vector is overwritten only
+// after its owner has reduced it, and no other peer reads it.
 //
-// What a peer copies is still in the caches of the owner, and what it overwrites
-// has just been read by it.
-type direct struct { // by rank
-	copied       []int    // blocks
-	results      [][]byte // or their chunks, in the stages
+// At the end all peers wait for each other, because the caller may then change its vector. If peers
+// outnumber processors, that wait costs more than a copy. The owner then also writes its chunk to
+// its stage, if it fits, and the others copy it from there. That needs no wait: a peer that has
+// begun the next turn has finished copying.
+//
+// A block that a peer copies is still in the owner's cache, and the owner has just read the
+// block that it overwrites.
+type direct struct {
+	copied       []int    // by rank: number of blocks copied
+	results      [][]byte // by rank: the result vector, or with viaStages only the rank's chunk
 	borrowed     bool     // results are in the stages
 	resultCopier copier   // of results, from their owners
 }
@@ -150,6 +150,7 @@ func newDirect(size int) direct {
 	return direct{copied: make([]int, size), results: make([][]byte, size), resultCopier: copier{special: simd.Overwrite, share: 1}}
 }
 
+// reduceDirect runs the all-reduce that direct describes.
 func (b *Board) reduceDirect(t *Task) error {
 	d := &b.direct
 	block := blockBytes(t, b.size)
@@ -209,8 +210,7 @@ func (b *Board) reduceDirect(t *Task) error {
 // borrowBytes is the largest vector that goes through the stages to save a wait.
 const borrowBytes = 512 << 10
 
-// borrow settles whether results go through the stages, where each peer has its
-// chunk.
+// locateResults decides whether results go through the stages, and if so points results there.
 func (b *Board) borrow(t *Task) {
 	b.direct.borrowed = b.crowded && len(t.X) <= borrowBytes
 	if !b.direct.borrowed {
@@ -226,14 +226,14 @@ func (b *Board) borrow(t *Task) {
 func (b *Board) fetch(t *Task, rank, block int, progress uint64) error {
 	d := &b.direct
 	if progress < b.progress+uint64(d.copied[rank])+1 {
-		return nil // what another turn has left there counts as nothing
+		return nil // no new block; a value left by an earlier turn is smaller
 	}
 	if limit := b.progress + uint64(blocks(t, b.size, rank, block)); progress > limit {
 		return b.beyond(rank, wordReduced, progress, limit)
 	}
 	ready := int(progress - b.progress)
 	lo, hi := t.chunk(b.size, rank)
-	base := 0 // of the results
+	base := 0 // offset in the vector at which results[rank] begins
 	if d.borrowed {
 		base = lo
 	}
@@ -253,19 +253,19 @@ func (b *Board) fetch(t *Task, rank, block int, progress uint64) error {
 	return nil
 }
 
-// streamBytes is the size of vectors from which on copies bypass the caches, which
-// hardly keep so much.
+// streamBytes is the smallest vector that is copied with non-temporal stores, because it
+// would not stay in the caches anyway.
 const streamBytes = 8 << 20
 
 const (
-	maxBlock   = 64 << 10 // of what is copied at a time
+	maxBlock   = 64 << 10 // bytes copied at a time
 	minBlock   = 16 << 10
-	roundBytes = 1 << 20 // of the blocks of all peers that are combined at a time
+	roundBytes = 1 << 20 // total of the blocks of all peers that are reduced at a time
 )
 
-// blockBytes returns how much of a chunk is combined at a time: the same on
-// all peers. Half a chunk, so that others copy while we combine; but no more than
-// the caches of one processor hold, with what is added to it.
+// blockBytes returns how many bytes of a chunk are reduced at a time, the same on all peers.
+// That is half a chunk, so that others can copy while we reduce, but no more than lets
+// the blocks of all peers fit in one processor's cache.
 func blockBytes(t *Task, size int) int {
 	return max(min(len(t.X)/size/2, roundBytes/size), minBlock) &^ (lineBytes - 1)
 }
@@ -276,8 +276,8 @@ func blocks(t *Task, size, rank, block int) int {
 	return (hi - lo + block - 1) / block
 }
 
-// ReduceScatter makes the result of this peer's part in one turn: it combines that from
-// slots, from the vectors in the arenas, or from the stages. It writes nowhere else.
+// ReduceScatter reduces this peer's part in one turn, reading the others' data from their
+// slots, arenas or stages. Apart from scaling the input, it changes only that part of X.
 func (b *Board) ReduceScatter(t *Task, parts Parts) error {
 	t.Reduction.Enter(t.X)
 	lo, hi := parts.Part(b.me)
@@ -306,16 +306,16 @@ func (b *Board) ReduceScatter(t *Task, parts Parts) error {
 	return b.finishReads()
 }
 
-// combinePart combines our part, block by block.
+// combinePart reduces our part, block by block.
 func (b *Board) combinePart(t *Task, lo, hi int) {
 	for at := lo; at < hi; at += maxBlock {
 		b.terms.Combine(t.Reduction, t.X, b.me, at, min(at+maxBlock, hi), nil)
 	}
 }
 
-// reduceScatterStaged passes what others own to them through the stage, in so many
-// steps that a step's parts for all fit one half of it. It fills the next half
-// before it combines from this one, and again when all have combined from it.
+// reduceScatterStaged passes the other peers' parts to them through our stage, in steps whose
+// data fits one half of the stage. It fills the next half before it reduces from the current
+// one, and refills a half when all peers have reduced from it.
 func (b *Board) reduceScatterStaged(t *Task, parts Parts) error {
 	longest := 0
 	for rank := range b.size {

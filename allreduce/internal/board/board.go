@@ -1,25 +1,25 @@
-// Package board does collectives where the peers of a ring share memory. Nothing is
-// sent: each peer reads what it needs from the memory of the others, and writes to its
-// own only. Package allreduce calls it, from its board.go.
+// Package board runs collectives in the memory that the peers of one host share (the board).
+// Nothing is sent: each peer reads from the memory of the others, and writes only to its own.
+// Package allreduce calls it, from its board.go.
 //
-// Each peer has an arena, in which a program may allocate vectors, and a sheet for
-// everything else: control words (see pages), slots for small vectors, and stages
-// through which large vectors are copied that are not in an arena.
+// Each peer has an arena, in which the program may allocate vectors, and a sheet for the rest:
+// control words (see pages), slots for small vectors, and stages, the staging buffers for large
+// vectors that are not in an arena.
 //
-// Collectives take turns on the board, in the order of their numbers. A turn
-// begins with a post: each peer writes which collective it means, and where its
-// vector is. When it has seen the posts of all, it knows that the turn before is
-// over everywhere. How an all-reduce goes on depends on the vector:
+// Collectives run one at a time, in the order of their sequence numbers; each run is a turn. A
+// turn begins with a post: each peer writes which collective it runs, and where its vector is.
+// A peer that has seen all posts knows that the previous turn has ended everywhere. An all-reduce
+// then depends on the vector:
 //
 //	up to inlineBytes    it is in the post
-//	up to slotBytes      it is copied to a slot, and every peer combines all
+//	up to slotBytes      it is copied to a slot, and every peer reduces all slots
 //	in the arenas        see reduceDirect
 //	elsewhere            see staged
 //
 // SumEach is several all-reduces in one turn. See also ReduceScatter, Spread for an
 // all-gather and a broadcast, and Gather. A barrier is a turn without a vector.
 //
-// Vectors are bytes, as they lie in memory.
+// Vectors are passed as the bytes of their memory.
 package board
 
 import (
@@ -33,30 +33,29 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// A Board is one peer's view of the memory. Its methods are called by one goroutine at
-// a time, a collective between Begin and End. If it fails no other may follow: others
-// may still read what was posted.
+// A Board is one peer's handle to the shared memory. Its methods must not be called concurrently,
+// and each collective between Begin and End. After a failed collective no other may follow,
+// because other peers may still be reading its data.
 type Board struct {
 	pages
 	holder      ring.Holder    // the memory, if its waits can spin; else nil
 	held        bool           // Hold(true) is in force
-	moved       *atomic.Uint64 // bytes that others have read from us, and we from them
+	moved       *atomic.Uint64 // counts the traffic, for statistics
 	terms       reduce.Terms
 	direct      direct
 	stageCopier copier // of vectors, to the stage
 	slotCopier  copier // of vectors, to the box or a slot
 }
 
-// A Task is a collective, as this peer wants it.
+// A Task holds this peer's arguments for one collective.
 type Task struct {
-	Header    *ring.Header      // what all peers must agree on; Count is that of the elements
+	Header    *ring.Header      // must be equal on all peers; Count is the number of elements
 	X         []byte            // the vector, where the result goes
-	From      []byte            // what this peer contributes, if that is not in X
+	From      []byte            // this peer's input, if that is not X
 	Reduction *reduce.Reduction // only of collectives that reduce
 }
 
-// New returns a Board over memory that it owns from now on. Ended is closed when the ring
-// is broken.
+// New returns a Board that owns mem. The caller closes ended when the ring is broken.
 func New(mem ring.Board, rank int, peers []string, ended <-chan struct{}, moved *atomic.Uint64) *Board {
 	b := &Board{moved: moved, terms: reduce.NewTerms(len(peers)), direct: newDirect(len(peers))}
 	b.open(mem, rank, peers, ended)
@@ -66,8 +65,8 @@ func New(mem ring.Board, rank int, peers []string, ended <-chan struct{}, moved 
 	return b
 }
 
-// Begin begins the next turn, which fails when the context ends. Alone says that this process
-// has nothing else to do until End, so that its waits may spin.
+// Begin begins the next turn, which fails if ctx ends. alone means that this process has
+// nothing else to do until End, so that waits may spin.
 func (b *Board) Begin(ctx context.Context, alone bool) {
 	b.turn++
 	b.ctx, b.held = ctx, alone && b.leader.oversubscribed && b.holder != nil
@@ -76,7 +75,7 @@ func (b *Board) Begin(ctx context.Context, alone bool) {
 	}
 }
 
-// End ends what Begin began.
+// End ends the turn.
 func (b *Board) End() {
 	if b.held {
 		b.holder.Hold(false)
@@ -84,36 +83,36 @@ func (b *Board) End() {
 	b.ctx = nil
 }
 
-// Fail is called once after a turn that failed, when the ring has ended.
+// Fail tells the other peers that the last turn has failed. Call it once, after the ring has ended.
 func (b *Board) Fail() {
 	b.turn--
 	b.depart()
 }
 
-// Close is called when no turn will follow.
+// Close leaves the board and unmaps the memory.
 func (b *Board) Close() {
 	b.depart()
 	b.mem.Close()
 }
 
-// Narrow reports whether one of the peers has a single processor. It is known, alike on
-// all peers, after the first turn.
+// Narrow reports whether any peer has only one processor. After the first turn the answer
+// is the same on all peers.
 func (b *Board) Narrow() bool { return b.narrow.Load() }
 
-// Oversubscribed makes peers wait for rank 0 from the next turn on, however many processors
-// there are. All call it after the same turn.
+// Oversubscribed makes rank 0 the leader (see leader) from the next turn on, whatever the
+// number of processors. All peers must call it after the same turn.
 func (b *Board) Oversubscribed() { b.leader.oversubscribed = true }
 
-// count counts bytes that others have read from this peer, and this peer from them.
+// count adds to the traffic statistics.
 func (b *Board) count(bytes int) { b.moved.Add(uint64(bytes)) }
 
-// Barrier is a turn in which nothing moves.
+// Barrier is a turn without data.
 func (b *Board) Barrier(t *Task) error {
 	b.post(t.Header, nowhere)
 	return b.meet(t.Header)
 }
 
-// source returns what this peer contributes.
+// source returns this peer's input.
 func (t *Task) source() []byte {
 	if len(t.From) > 0 {
 		return t.From
@@ -121,7 +120,7 @@ func (t *Task) source() []byte {
 	return t.X
 }
 
-// inPlace makes the vector where the result goes the one that is reduced.
+// inPlace copies the input to X, so that X can be reduced in place.
 func (t *Task) inPlace() {
 	if len(t.From) > 0 {
 		copy(t.X, t.From)
@@ -136,11 +135,11 @@ func (t *Task) chunk(size, rank int) (lo, hi int) {
 	return lo * element, hi * element
 }
 
-// A copier chooses, by timing both, between Go's copy and a special one. Where the processors
-// of the peers share a cache Go's is faster. Where they do not the special one is, because
-// cache lines that another processor has used are slow to get. That may change while a virtual
-// machine runs, so now and then, in the same turn on all peers, the copier tries the one that it
-// has not chosen. The choice changes no bit of any result.
+// A copier chooses between Go's copy and a special one from package simd, by timing both. Go's is
+// faster if the peers' processors share a cache. Otherwise the special one is, because it does not
+// fetch cache lines that another processor holds. A virtual machine may move between processors, so
+// the copier periodically retries the other copy, in the same turn on all peers. The choice does
+// not affect any result.
 type copier struct {
 	special      func(to, from []byte) // the special copy
 	specialLarge func(to, from []byte) // the special copy for large vectors; nil: the same
@@ -148,18 +147,18 @@ type copier struct {
 	large        bool                  // the vector of this turn has streamLeast bytes or more
 	useSpecial   bool                  // this turn uses the special copy
 	timed        bool                  // this turn is timed
-	class        int
+	class        int                   // size class: the bit length of the vector's size
 	began        time.Time
 	nanos        [2][64]float64 // moving average of nanoseconds, by kind of copy and size class
 }
 
 const (
-	tryEvery    = 256     // turns
-	tryFor      = 4       // turns; only the last shows what they take when they follow each other
-	timeFor     = 16      // turns of ours that are timed: the clock costs something, too
-	streamLeast = 1 << 19 // bytes from which on it may pay to write to the stage past the caches
+	tryEvery    = 256     // turns between two trials of the other copy
+	tryFor      = 4       // turns of a trial; only the last is timed, in the steady state
+	timeFor     = 16      // turns of the chosen copy that are timed; reading the clock has a cost
+	streamLeast = 1 << 19 // smallest vector for which non-temporal stores to the stage may pay
 	faster      = 0.75    // weight of a new time in the average, if it is shorter
-	slower      = 0.25    // and if it is longer: others may have had the processor
+	slower      = 0.25    // and if it is longer: the process may have been preempted
 	worst       = 4       // a new time counts as at most so many times the average
 )
 
@@ -170,7 +169,7 @@ func kindOf(other bool) int {
 	return 0
 }
 
-// begin chooses for a turn on a vector of so many bytes.
+// begin chooses the copy for a turn with a vector of this size.
 func (k *copier) begin(turn uint64, bytes int) {
 	k.large, k.class = bytes >= streamLeast, bits.Len(uint(bytes))
 	plain, other := k.nanos[0][k.class], k.nanos[1][k.class]
@@ -188,7 +187,7 @@ func (k *copier) begin(turn uint64, bytes int) {
 	}
 }
 
-// end notes how long the turn took.
+// end adds the time since begin to the average, if the turn is timed.
 func (k *copier) end() {
 	if !k.timed {
 		return
@@ -205,7 +204,7 @@ func (k *copier) end() {
 	*mean += weight * (min(took, worst**mean) - *mean)
 }
 
-// copy copies as much as to holds.
+// copy copies len(to) bytes.
 func (k *copier) copy(to, from []byte) {
 	switch {
 	case !k.useSpecial:

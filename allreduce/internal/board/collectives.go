@@ -8,13 +8,14 @@ import (
 	"github.com/ringrun/ringrun/allreduce/internal/simd"
 )
 
-// This file has Gather and Spread (all-gather, broadcast) on the board, and the two all-reduces
-// that copy whole vectors to the sheets first: staged and SumEach.
+// Gather, Spread (all-gather, broadcast), and the all-reduces staged and SumEach, in shared memory. They
+// copy their data to the sheet, the region that one peer writes and all read: small data to a slot or a
+// box, and large data piecewise through a stage, a double buffer. Only Spread can also read vectors in
+// place. A turn is one collective; its post announces it to the other peers.
 
-// Gather fills blobs, which has that of this peer, with those of all. It takes one turn
-// if they fit slots: a peer that has seen the posts of all knows how long they are, and copies
-// them. Where there is a leader it puts them into its stage, one after the other behind
-// their lengths. Longer ones follow through the stages.
+// Gather fills blobs with the blobs of all peers; blobs[rank] is this peer's input. The posts carry
+// the lengths. Blobs that fit a slot are copied from there; if there is a leader, it first collects
+// the lengths and then the blobs in its stage. Longer blobs follow through the stages.
 func (b *Board) Gather(t *Task, blobs [][]byte) error {
 	mine := blobs[b.me]
 	if len(mine) <= slotBytes {
@@ -55,10 +56,10 @@ func (b *Board) Gather(t *Task, blobs [][]byte) error {
 	return nil
 }
 
-// maxBlob is longer than anything that fits a host.
+// maxBlob is a sanity limit on the length that a peer announces.
 const maxBlob = 1 << 40
 
-// measure reads how long the blobs are.
+// readLengths fills lengths with the validated lengths of the blobs.
 func (b *Board) measure(lengths []int, of func(rank int) uint64) error {
 	for rank := range lengths {
 		n := of(rank)
@@ -70,8 +71,8 @@ func (b *Board) measure(lengths []int, of func(rank int) uint64) error {
 	return nil
 }
 
-// collected lets the leader copy the blobs to its stage, and fills lengths. It returns a function
-// that returns one blob after the other, in rank order, or nil if they do not fit the stage.
+// collectAtLeader lets the leader copy the blobs to its stage, and fills lengths. It returns a function
+// that yields the blobs in rank order, or nil if they do not fit the stage.
 func (b *Board) collected(t *Task, lengths []int) (from func(rank, bytes int) []byte, err error) {
 	stage := b.mem.Sheet(leaderRank)[stagesAt:boxesAt]
 	head := 8 * len(lengths)
@@ -109,8 +110,8 @@ func (b *Board) collected(t *Task, lengths []int) (from func(rank, bytes int) []
 	}, nil
 }
 
-// gatherStaged passes blobs through the stages. Memory is taken part by part, and not
-// for what is said to come.
+// gatherStaged passes blobs through the stages. It allocates part by part, not for the
+// length that a peer announces.
 func (b *Board) gatherStaged(blobs [][]byte, lengths []int, most int) error {
 	return b.pass((most+halfStage-1)/halfStage, true, func(rank, j int) []byte {
 		at := min(j*halfStage, lengths[rank])
@@ -122,13 +123,12 @@ func (b *Board) gatherStaged(blobs [][]byte, lengths []int, most int) error {
 	})
 }
 
-// Parts say which bytes of a vector belong to a rank: where it gives them to others, or
-// gets their result.
+// Parts gives the byte range of a vector that each rank owns: its input in Spread, and
+// its result in ReduceScatter.
 type Parts interface{ Part(rank int) (lo, hi int) }
 
-// Spread is an all-gather or a broadcast in one turn: parts of the vector have
-// owners, from whom all others copy them. They are in slots, in the arenas, or go
-// through the stages.
+// Spread is an all-gather or a broadcast in one turn: every peer copies each part of the
+// vector from its owner, through a slot, from the owner's arena, or through the stages.
 func (b *Board) Spread(t *Task, parts Parts) error {
 	most, owners := 0, 0
 	for rank := range b.size {
@@ -168,8 +168,8 @@ func (b *Board) Spread(t *Task, parts Parts) error {
 	return b.finishReads()
 }
 
-// located posts where our vector is, and waits for the others. It reports whether all
-// vectors are in the arenas; then they are in b.terms.Vectors.
+// locateVectors posts the offset of our vector, and waits for the other posts. It reports whether
+// all vectors are in the arenas; if so, it has stored them in b.terms.Vectors.
 func (b *Board) located(t *Task) (all bool, err error) {
 	b.post(t.Header, b.place(t.X))
 	if err := b.meet(t.Header); err != nil {
@@ -188,7 +188,7 @@ func (b *Board) located(t *Task) (all bool, err error) {
 	return true, nil
 }
 
-// copyFrom copies in parts that do not keep a collection of garbage waiting.
+// copyFrom copies in blocks, so that the garbage collector can preempt it; past bypasses the caches.
 func copyFrom(to, from []byte, past bool) {
 	for at := 0; at < len(to); at += maxBlock {
 		end := min(at+maxBlock, len(to))
@@ -204,10 +204,10 @@ func copyFrom(to, from []byte, past bool) {
 // where peers share processors.
 const leastPart = 64 << 10
 
-// halfStage is what a stage holds of one part.
+// halfStage is the capacity of a stage for one part, rounded down to cache lines.
 const halfStage = stageBytes &^ (lineBytes - 1)
 
-// spreadStaged sends what each owns through its stage.
+// spreadStaged passes each peer's part through its stage.
 func (b *Board) spreadStaged(t *Task, parts Parts, most int, all bool) error {
 	step := min(max(most/4, leastPart)&^(lineBytes-1), halfStage)
 	return b.pass((most+step-1)/step, all, func(rank, j int) []byte {
@@ -217,10 +217,10 @@ func (b *Board) spreadStaged(t *Task, parts Parts, most int, all bool) error {
 	})
 }
 
-// pass copies bytes to all other peers through the stages; all says that every peer has some.
-// It goes in parts, as staged does: a peer fills the next part before it
-// copies this one. A stage is filled again two parts later, when all have copied what
-// was there. part returns the source or destination of part j of a rank, and is called once for each.
+// passStaged copies bytes to all other peers through the stages; all means that several peers send.
+// Like staged it works in parts: a peer fills the next part before it copies the current one, and
+// refills a buffer two parts later, when all peers have copied it. part returns the source or
+// destination of a rank's part j, and is called once for each.
 func (b *Board) pass(parts int, all bool, part func(rank, j int) []byte) error {
 	stage := func(rank, j int) []byte { return b.mem.Sheet(rank)[stagesAt+j&1*halfStage:][:halfStage] }
 	for j := range parts + 1 {
@@ -234,7 +234,7 @@ func (b *Board) pass(parts int, all bool, part func(rank, j int) []byte) error {
 		if j == 0 {
 			continue
 		}
-		if all { // else the others wait only for the peers that have something
+		if all { // otherwise each peer waits only for the one that sends
 			if err := b.gatherAtLeader(); err != nil {
 				return err
 			}
@@ -256,18 +256,17 @@ func (b *Board) pass(parts int, all bool, part func(rank, j int) []byte) error {
 	return nil
 }
 
-// staged is an all-reduce of vectors that others cannot read. It goes through
-// the stages in parts, each of which has a block of every chunk. For each part a
-// peer
+// staged is an all-reduce of vectors that other peers cannot read. It passes them through
+// the stages in parts, each of which has one block of every chunk. For each part a peer
 //
 //	fills    its stage with the blocks that others own,
 //	reduces  the block that it owns, from the stages of all, into the vector and
 //	         into the place of that block in its own stage,
 //	copies   the other blocks from the stages of their owners.
 //
-// It fills the next part before it reduces this one, so what it waits for has
-// mostly come. A stage is filled again two parts later: a peer that has filled the next
-// part has copied all it needs from the one before.
+// It fills the next part before it reduces the current one, so it rarely has to wait.
+// A buffer is refilled two parts later: a peer that has filled the next part has copied
+// all that it needs from the previous one.
 func (b *Board) staged(t *Task) error {
 	s := b.newStaging(t)
 	b.stageCopier.begin(b.turn, len(t.X))
@@ -298,7 +297,7 @@ type staging struct {
 	parts int
 }
 
-// stageBytes is what a stage has for one part.
+// stageBytes is the capacity of a stage for one part.
 const stageBytes = (boxesAt - stagesAt) / 2
 
 func (b *Board) newStaging(t *Task) staging {
@@ -306,7 +305,7 @@ func (b *Board) newStaging(t *Task) staging {
 	return staging{b, t, block, blocks(t, b.size, 0, block)}
 }
 
-// minStaged is the least that is worth a part of its own.
+// minStaged is the smallest block that justifies a part of its own.
 const minStaged = 8 << 10
 
 // cut returns the bounds of block j of a rank's chunk.
@@ -316,8 +315,7 @@ func (s *staging) cut(j, rank int) (lo, hi int) {
 	return lo, min(lo+s.block, hi)
 }
 
-// place returns n bytes in the stage of a peer, where the block of the
-// owner's chunk is.
+// place returns the n bytes in the stage of rank that hold block j of the owner's chunk.
 func (s *staging) place(rank, j, owner, n int) []byte {
 	return s.mem.Sheet(rank)[stagesAt+j&1*stageBytes+owner*s.block:][:n]
 }
@@ -343,7 +341,7 @@ func (s *staging) reduce(j int) error {
 		mine := s.t.X[lo:hi]
 		s.terms.Order[s.size-1] = mine
 		place := s.place(s.me, j, s.me, hi-lo)
-		if s.stageCopier.useSpecial { // others have read these lines: to add into them is slow
+		if s.stageCopier.useSpecial { // other peers have read these cache lines, so storing sums there is slow
 			s.terms.Reduce(s.t.Reduction, mine, nil)
 			s.stageCopier.copy(place, mine)
 		} else {
@@ -370,8 +368,8 @@ func (s *staging) copy(j int) error {
 	return nil
 }
 
-// BoxBytes is what a box holds for SumEach, each vector in RoomOf bytes. It is where two
-// peers begin to be as fast if each sums up a half.
+// BoxBytes is the capacity of a box, the buffer of SumEach; each vector takes RoomOf bytes. At
+// this size it becomes as fast for two peers to sum one half each.
 const BoxBytes = 640 << 10
 
 // A Sum is one of the vectors of SumEach.
@@ -383,8 +381,8 @@ type Sum struct {
 // RoomOf returns how many bytes a vector takes in a box.
 func RoomOf(bytes int) int { return (bytes + lineBytes - 1) &^ (lineBytes - 1) }
 
-// SumEach is an all-reduce of each of several small vectors in one turn. Each peer fills
-// its box, and each reads the boxes of all. A peer in the next turn has read them.
+// SumEach all-reduces several small vectors in one turn. Each peer fills its box, and reads the
+// boxes of all. Boxes alternate between turns: a peer that has begun the next turn has read them.
 func (b *Board) SumEach(t *Task, sums []Sum) error {
 	bytes := 0
 	for _, s := range sums {
@@ -425,7 +423,7 @@ func (b *Board) eachIn(sums []Sum, rank int, f func(s *Sum, box []byte)) {
 	}
 }
 
-// sumBoxes makes all sums from the boxes of all.
+// sumBoxes computes all sums from the boxes of all peers.
 func (b *Board) sumBoxes(sums []Sum) {
 	at := 0
 	for i := range sums {

@@ -13,20 +13,21 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// pages is how peers synchronize on the board; all collectives of this package wait through it.
-// The first 4 KB of each peer's sheet hold words that only that peer writes, and that say how far
-// it has come. Words that others wait for have cache lines of their own. By offset:
+// pages synchronizes the peers in shared memory; all collectives of this package wait through it.
+// Each peer has a sheet, a region that only it writes. The first 4 KB hold counters of its progress, on
+// which the others wait; each counter has its own cache line. A turn is one collective, and a post
+// announces it. The layout of a sheet, by offset:
 //
 //	  0  post of even turns
 //	128  post of odd turns
 //	256  staged:  parts of the vector that are in the stage
 //	384  reduced: blocks of our chunk that are complete
-//	512  done:    turns in which we have read all that we need
-//	640  gone:    one more than the turns we have completed, when there will be no more
-//	768  cores:   how many processors we may use, and above them those of the host
+//	512  done:    the last turn in which we have finished reading
+//	640  gone:    when we leave, one more than the turns we have completed
+//	768  cores:   how many processors we may use; in the upper half, those of the host
 //	896  narrow:  1 if we have a single processor
-//	1024 here:    how many meeting points we have reached, see leader
-//	1152 all:     of the leader: how many meeting points all have reached
+//	1024 here:    how many sync points we have reached, see leader
+//	1152 all:     of the leader: how many sync points all peers have reached
 //	4096 slots of even and odd turns, then stages of even and odd parts
 //	1 MB boxes of even and odd turns, see SumEach
 type pages struct {
@@ -35,15 +36,15 @@ type pages struct {
 	mem      ring.Board
 	posts    [][2]*post // by rank
 	ended    <-chan struct{}
-	quit     func() error // p.look
+	quit     func() error // p.checkAbort, bound once
 
 	turn     uint64          // number of the turn
 	progress uint64          // the value of the words staged and reduced when this turn began
-	ctx      context.Context // of a caller that waits for the turn; it does not outlive the call
+	ctx      context.Context // of the current turn; nil between turns
 	awaited  int             // the rank that we wait for
-	fence    atomic.Uint32   // see complete
+	fence    atomic.Uint32   // see validateReads
 	crowded  bool            // peers outnumber the processors of one of them
-	narrow   atomic.Bool     // one of them has a single processor for itself
+	narrow   atomic.Bool     // some peer has GOMAXPROCS 1
 	leader   leader
 }
 
@@ -63,22 +64,22 @@ const (
 	boxesAt     = 1 << 20
 
 	inlineBytes = postBytes - 40
-	// lineBytes is the size of a line of the caches.
+	// lineBytes is the size of a cache line.
 	lineBytes = 64
 )
 
-// A post is what a peer writes when a turn begins. Others wait for its field turn, which is
-// written last.
+// A post is the record that a peer writes when a turn begins. Other peers wait on its field turn,
+// which is written last.
 type post struct {
 	turn  uint64
 	what  uint64 // operation and type
 	count uint64
 	name  uint64 // sequence number and root
-	place uint64 // offset in the arena, or nowhere; of a gather the length
+	place uint64 // offset in the arena, or notInArena; in a gather, the length
 	words [inlineBytes]byte
 }
 
-// nowhere is the place of a vector that is not in the arena.
+// notInArena is the place of a vector that is not in the arena.
 const nowhere = ^uint64(0)
 
 func what(h *ring.Header) uint64 { return uint64(h.Op) | uint64(h.Type)<<8 }
@@ -88,8 +89,8 @@ func (p *post) header() ring.Header {
 	return ring.Header{Op: uint8(p.what), Type: uint8(p.what >> 8), Count: p.count, Root: uint32(p.name >> 32), Seq: uint32(p.name)}
 }
 
-// coresBits is how many bits of wordCores say how many processors a peer may use; those
-// above say how many its host has for all.
+// coresBits is the width of the lower field of wordCores, the processors that a peer may use. The
+// upper field holds those of its host.
 const coresBits = 32
 
 func (p *pages) open(mem ring.Board, rank int, peers []string, ended <-chan struct{}) {
@@ -107,20 +108,20 @@ func (p *pages) open(mem ring.Board, rank int, peers []string, ended <-chan stru
 // posted returns what a rank has posted in this turn.
 func (p *pages) posted(rank int) *post { return p.posts[rank][p.turn&1] }
 
-// post begins the turn.
+// post publishes this peer's post for the turn.
 func (p *pages) post(h *ring.Header, place uint64) {
 	mine := p.posted(p.me)
 	mine.what, mine.count, mine.name, mine.place = what(h), h.Count, name(h), place
 	p.mem.Post(int(p.turn&1)*postBytes, p.turn)
 }
 
-// meet waits for the posts of all others, who must mean the same.
+// awaitPosts waits for the posts of all other peers, and checks that they run the same collective.
 func (p *pages) meet(h *ring.Header) error {
 	if p.leader.oversubscribed {
 		return p.meetAtLeader(h)
 	}
 	for d := 1; d < p.size; d++ {
-		rank := p.me - d // first the one before us, as everywhere
+		rank := p.me - d // the previous rank first, as on the ring
 		if rank < 0 {
 			rank += p.size
 		}
@@ -137,8 +138,8 @@ func (p *pages) meet(h *ring.Header) error {
 	return nil
 }
 
-// countProcessors finds out, after the first turn has begun everywhere, whether there are
-// processors for all: the same on all peers.
+// countProcessors decides whether the peers outnumber the processors. It is called after the
+// posts of the first turn, and gives the same result on all peers.
 func (p *pages) countProcessors() {
 	fewest, here := uint64(p.size), uint64(p.size)
 	for rank := range p.size {
@@ -152,15 +153,15 @@ func (p *pages) countProcessors() {
 	p.leader.oversubscribed = uint64(p.size) > crowdedPeers*here
 }
 
-// A Mismatch reports a peer that means another collective.
+// A Mismatch reports a peer that runs a different collective.
 type Mismatch struct {
 	Rank   int
-	Header ring.Header // of what it means
+	Header ring.Header // of that peer's collective
 }
 
 func (m *Mismatch) Error() string { return fmt.Sprintf("rank %d means another collective", m.Rank) }
 
-// agree compares what a peer has posted with what we mean.
+// checkPost compares a peer's post with our header.
 func (p *pages) agree(h *ring.Header, rank int) error {
 	t := p.posted(rank)
 	if t.what == what(h) && t.count == h.Count && t.name == name(h) {
@@ -169,8 +170,8 @@ func (p *pages) agree(h *ring.Header, rank int) error {
 	return &Mismatch{rank, t.header()}
 }
 
-// prepare prefetches for writing, while we wait in this turn, the cache lines that we shall write
-// first in the next one. Others have read them in the turn before this one.
+// prefetchNext prefetches for writing the cache lines that we write first in the next turn, while
+// we wait in this one. Other peers have read them in the previous turn.
 func (p *pages) prepare(bytes int) {
 	mine, next := p.mem.Sheet(p.me), int(p.turn+1)&1
 	simd.Claim(mine[next*postBytes : (next+1)*postBytes])
@@ -180,11 +181,11 @@ func (p *pages) prepare(bytes int) {
 	}
 }
 
-// prepareBytes is the most that prepare prefetches of a slot.
+// prepareBytes is the most that prefetchNext prefetches of a slot.
 const prepareBytes = 2 << 10
 
-// depart tells the others that we take part in no further turn. From then on our
-// vectors may change, so that nothing that others read there after it counts.
+// depart announces that we take part in no further turn. Our vectors may change from
+// then on, so other peers must discard what they read there afterwards.
 func (p *pages) depart() { p.mem.Post(wordGone, p.turn+1) }
 
 // gone reports whether a peer has left without completing this turn.
@@ -196,8 +197,8 @@ func (p *pages) gone(rank int) bool {
 // ErrEnded reports a turn that failed because the ring has ended.
 var ErrEnded = errors.New("board: the ring has ended")
 
-// look is called now and then during a wait. It returns an error when there
-// is nothing to wait for any more.
+// checkAbort is called periodically during a wait. It returns an error if the ring or the
+// context has ended, or the awaited peer has left.
 func (p *pages) look() error {
 	select {
 	case <-p.ended:
@@ -213,13 +214,14 @@ func (p *pages) look() error {
 	return nil
 }
 
-// reasonTime is how long we wait for the ring to break, with a better reason, when a peer has left.
-// It is counted in ticks, of which a process that was stopped finds one on waking.
+// When a peer has left, we wait reasonTime for the ring to break with a more specific error.
+// The time is counted in ticks, so that a suspension of this process counts as only one tick.
 const (
 	reasonTime  = 50 * time.Millisecond
 	reasonTicks = 5
 )
 
+// peerLeft returns the error for a peer that has left.
 func (p *pages) missed(rank int) error {
 	t := time.NewTicker(reasonTime / reasonTicks)
 	defer t.Stop()
@@ -233,7 +235,7 @@ func (p *pages) missed(rank int) error {
 	return fmt.Errorf("%s has left", p.peers[rank])
 }
 
-// await waits for a word of a peer, which may not be beyond limit.
+// await waits until a word of a peer has reached value, and fails if it exceeds limit.
 func (p *pages) await(rank, at int, value, limit uint64) (uint64, error) {
 	p.awaited = rank
 	v, err := p.mem.Await(rank, at, value, p.quit)
@@ -247,7 +249,7 @@ func (p *pages) beyond(rank, at int, v, limit uint64) error {
 	return fmt.Errorf("%s has %d in word %d, want at most %d", p.peers[rank], v, at, limit)
 }
 
-// awaitPart waits until a word of a peer says that it has done so many of the parts of this turn.
+// awaitPart waits until a peer's progress word shows done of this turn's parts.
 func (p *pages) awaitPart(rank, word, done, parts int) error {
 	_, err := p.await(rank, word, p.progress+uint64(done), p.progress+uint64(parts))
 	return err
@@ -269,9 +271,9 @@ func (p *pages) awaitAll(word, done, parts int) error {
 	return nil
 }
 
-// complete returns an error if what was read so far is not valid: a peer that has left
-// may have changed it. A processor like those of arm64 may read what comes before
-// an atomic load after it, but not after an atomic addition.
+// validateReads returns an error if the data read so far may be invalid, because a peer that has
+// left may have changed it. The atomic addition is a memory fence: on arm64, earlier loads may be
+// reordered after an atomic load, but not after an atomic addition.
 func (p *pages) complete() error {
 	p.fence.Add(1)
 	for rank := range p.size {
@@ -302,20 +304,20 @@ func (p *pages) finishReads() error {
 	return nil
 }
 
-// leader is the state of waiting through rank 0. Where peers far outnumber processors, to wait for
-// each of them would put a peer to sleep as often as there are others. So all wait for one,
-// the leader, and it for them:
+// leader is the state of synchronizing through rank 0. If peers far outnumber processors, waiting for
+// each other peer in turn would put a peer to sleep once per peer. So all wait only for the
+// leader, and the leader waits for all:
 //
 //	others  post ─────────────── sleep ─────────────▶ read ▶
 //	leader       sleep, until all have posted ▶ sum ▶ wake all, with one call
 //
-// The leader also combines small vectors for all: one peer reads those of n, and n read
-// the result. The leader is trusted no more than other peers are: it may wake us
-// too early or never, or sum up wrongly, as any owner of a chunk may.
+// The leader also reduces small vectors for all: one peer reads n vectors, and n peers read
+// one result. That needs no extra trust: the leader could wake us too early or never, or
+// compute a wrong sum, but so could the owner of any chunk.
 type leader struct {
 	oversubscribed bool   // peers outnumber processors by far: there is a leader
-	places         uint64 // how many meeting points there have been
-	late           int    // the rank that it had to wait for last
+	places         uint64 // number of sync points so far
+	late           int    // the rank that the leader last had to wait for
 }
 
 const (
@@ -325,9 +327,8 @@ const (
 	crowdedPeers = 8
 )
 
-// barrier waits, as the leader, for the posts of all, who must mean the same. It begins
-// with the peer that was late in the last turn: that one is mostly late again, and
-// then all are there when we wake.
+// barrier is awaitPosts for the leader. It begins with the peer that was late in the last
+// turn: that peer is usually late again, so all others have posted when the leader wakes.
 func (p *pages) barrier(h *ring.Header) error {
 	first := p.leader.late
 	for d := range p.size {
@@ -349,7 +350,7 @@ func (p *pages) barrier(h *ring.Header) error {
 	return nil
 }
 
-// meetAtLeader is meet where there is a leader.
+// meetAtLeader is awaitPosts when there is a leader.
 func (p *pages) meetAtLeader(h *ring.Header) error {
 	if p.me == leaderRank {
 		err := p.barrier(h)
@@ -364,21 +365,21 @@ func (p *pages) meetAtLeader(h *ring.Header) error {
 	return p.agree(h, leaderRank)
 }
 
-// release lets the others go on, as the leader.
+// release is called by the leader to wake the other peers.
 func (p *pages) release() {
 	p.leader.places++
 	p.mem.Post(wordAll, p.leader.places)
 }
 
-// awaitLeader waits until the leader lets us go on.
+// awaitLeader waits until the leader calls release.
 func (p *pages) awaitLeader() error {
 	p.leader.places++
 	_, err := p.await(leaderRank, wordAll, p.leader.places, p.leader.places)
 	return err
 }
 
-// gatherAtLeader returns, where there is a leader, when all have come to the same place in the turn. What
-// each has posted before is then there without a wait.
+// syncAtLeader is a barrier if there is a leader, and otherwise does nothing. After it, every word
+// that a peer has posted earlier can be read without waiting.
 func (p *pages) gatherAtLeader() error {
 	next := p.leader.places + 1
 	switch {
@@ -400,8 +401,8 @@ func (p *pages) gatherAtLeader() error {
 	return nil
 }
 
-// viaLeader is the rest of a turn after the post: the leader makes the result of what
-// all have in their sheets, and the others take it from its own.
+// viaLeader finishes a turn after the post. The leader calls combine to compute the result from all
+// sheets, and publish to write it to its own; the other peers call take to copy it from there.
 func (p *pages) viaLeader(h *ring.Header, combine, publish, take func()) error {
 	if p.me != leaderRank {
 		err := p.meet(h)

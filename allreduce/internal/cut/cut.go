@@ -11,16 +11,16 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// Parts say where the parts of a vector begin and end, one for each rank.
+// Parts holds the bounds of the parts of a vector, one part for each rank.
 type Parts struct {
 	n, size int
 	bounds  []int // nil: even, see ring.Chunk
 }
 
-// Even returns the parts of n elements that are as long as each other, but for one element.
+// Even splits n elements into size parts whose lengths differ by at most one.
 func Even(n, size int) Parts { return Parts{n: n, size: size} }
 
-// NewParts checks the lengths of parts, by rank; nil means the even ones.
+// NewParts validates the lengths of the parts, by rank; nil means an even split.
 func NewParts(n, size int, lengths []int) (Parts, error) {
 	p := Even(n, size)
 	if lengths == nil {
@@ -56,7 +56,7 @@ func (p *Parts) Of(rank int) (lo, hi int) {
 	return p.bounds[rank], p.bounds[rank+1]
 }
 
-// Form returns 0 for even parts, else what Form makes of the bounds.
+// Form returns 0 for an even split, and otherwise the checksum of the bounds.
 func (p *Parts) Form() uint32 {
 	if p.bounds == nil {
 		return 0
@@ -76,26 +76,25 @@ func Form(numbers ...int) uint32 {
 	return (h%math.MaxUint16 + 1) << 16
 }
 
-// Waves are the order in which the pieces of long hops travel: not hop after hop, but
-// the first pieces of the first hop, then the second hop's first piece as soon as it is
-// there, and so on, always so many pieces behind the hop before:
+// Waves iterates over the pieces of long hops in pipelined order. A hop is the chunk that one
+// step of the ring algorithm sends. Hops are interleaved: the first piece of a hop follows as
+// soon as it has arrived, and each hop stays Ahead pieces behind the previous one:
 //
-//	hop 0   0 1 2 3 4 5 …           of 2 pieces ahead, in columns from the
+//	hop 0   0 1 2 3 4 5 …           With Ahead = 2; read each column from the
 //	hop 1       0 1 2 3 4 …         bottom up: 0.0 0.1 1.0 0.2 1.1 0.3 2.0 1.2
 //	hop 2           0 1 2 …         0.4 …
 //
-// So what was merged is sent while it is in the cache, and what has been sent is
-// replaced while it is there too: a vector that is larger than the cache passes
-// through it once, not once in every step. All peers have the same order on every
-// link; and every piece is sent after one that it depends on has been received
-// from a smaller column, so none waits for another in a circle.
+// So a merged piece is sent, and a sent piece overwritten, while it is still in the cache:
+// a vector larger than the cache passes through it once, not once per step. The order is
+// the same on every link, and a piece depends only on a piece from an earlier column, so
+// there is no circular wait.
 type Waves struct {
 	Pieces, Hops int // how many there are
 	Hop, Piece   int // the next to arrive
 }
 
 const (
-	// waveBytes is the size of a piece, but it has no more than waveFrames.
+	// waveBytes is the target size of a piece, unless waveFrames frames are smaller.
 	waveBytes  = 512 << 10
 	waveFrames = 16
 	// Ahead is how many pieces of one hop are sent before the next hop begins.
@@ -107,7 +106,7 @@ func Pieces(bytes, frameBytes int) int {
 	return max(1, bytes/min(waveBytes, waveFrames*frameBytes))
 }
 
-// Next goes on to the piece after, and returns false at the end.
+// Next advances to the next piece, and returns false at the end.
 func (v *Waves) Next() bool {
 	column := v.Hop*Ahead + v.Piece
 	for hop := v.Hop - 1; ; hop-- {
@@ -120,7 +119,7 @@ func (v *Waves) Next() bool {
 			v.Hop, v.Piece = hop, piece
 			return true
 		}
-		if hop == v.Hops-1 { // and the hops below are further on
+		if hop == v.Hops-1 { // and the earlier hops have ended before it
 			return false
 		}
 	}

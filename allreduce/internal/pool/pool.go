@@ -1,4 +1,4 @@
-// Package pool keeps memory for the bodies of frames.
+// Package pool recycles the buffers for frame bodies.
 package pool
 
 import (
@@ -6,17 +6,17 @@ import (
 	"sync"
 )
 
-// Buffers are kept by powers of two. Large new memory is slow:
-// the kernel clears every page of it.
+// Buffers is a pool of byte slices, in size classes that are powers of two. Allocating
+// large buffers is slow, because the kernel clears every page.
 type Buffers struct {
 	pools [32]sync.Pool
 }
 
-// minPooled is where keeping a buffer begins to cost less than making one. It
-// also makes the allocator align buffers for every type of elements.
+// minPooled is the smallest size for which pooling is cheaper than allocating. Buffers
+// of that size are also aligned for every element type.
 const minPooled = 4 << 10
 
-// Get returns n bytes of any content, aligned for every type of elements.
+// Get returns n bytes of undefined content, aligned for every element type.
 func (b *Buffers) Get(n int) []byte {
 	if n < minPooled {
 		return make([]byte, n, max(n, 8))
@@ -28,10 +28,10 @@ func (b *Buffers) Get(n int) []byte {
 	return make([]byte, n, 1<<class)
 }
 
-// Put takes back what Get has returned.
+// Put recycles a buffer that Get has returned.
 func (b *Buffers) Put(p []byte) {
 	if c := cap(p); c >= minPooled && c&(c-1) == 0 {
-		q := p // only this is moved to the heap
+		q := p // so that p does not escape to the heap on the other path
 		b.pools[bits.Len(uint(c-1))].Put(&q)
 	}
 }

@@ -1,6 +1,6 @@
-// Package reduce has the arithmetic of allreduce. It makes one vector of those of all
-// peers, two at a time as they arrive (Reduction.Merge), or all at once where all are
-// there (Terms). Vectors are bytes, as they lie in memory, aligned for their type.
+// Package reduce implements the arithmetic of package allreduce. It reduces the vectors of all
+// peers either pairwise, as they arrive (Reduction.Merge), or in one pass when all are present
+// (Terms). Vectors are passed as the bytes of their memory, aligned for their type.
 package reduce
 
 import (
@@ -10,21 +10,21 @@ import (
 	"github.com/ringrun/ringrun/allreduce/internal/simd"
 )
 
-// A Reduction says how the vectors of all peers become one. Its method Merge is the function that
-// sums two chunks. With the zero value Enter and Leave do nothing.
+// A Reduction describes how the vectors of all peers are combined. Its method Merge is the function
+// that sums two chunks. With the zero value Enter and Leave do nothing.
 type Reduction struct {
 	Type  Type
 	Op    Op
 	Size  int  // of the ring, by which a mean is divided
 	Early bool // for a mean each peer divides its own elements first; else the sum is divided
 
-	// Factors, for what this peer contributes and for the result, if Scaled.
+	// If Scaled, Before multiplies this peer's input, and After the result.
 	Scaled        bool
 	Before, After float64
 }
 
-// Merge combines what came from the previous peer with our elements. The last
-// peer to do so, where the result is complete, also divides a mean.
+// Merge combines came, the previous peer's partial result, into our elements. With final set
+// the result is complete, and Merge also applies Leave.
 func (r *Reduction) Merge(mine, came []byte, final bool) {
 	r.Enter(mine)
 	r.Combine(mine, came)
@@ -33,7 +33,7 @@ func (r *Reduction) Merge(mine, came []byte, final bool) {
 	}
 }
 
-// Combine only applies the operation, with src as the left operand, into dst.
+// Combine sets dst to src op dst, without scaling.
 func (r *Reduction) Combine(dst, src []byte) { merge(r.Op, r.Type, dst, src) }
 
 // Enters reports whether Enter changes anything.
@@ -74,8 +74,7 @@ func (r *Reduction) Rest(y, x []byte) {
 // factor reports whether results are multiplied.
 func (r *Reduction) factor() bool { return r.Scaled && r.After != 1 }
 
-// merge combines src, which came from the previous peer, with dst, which is
-// ours, into dst.
+// merge sets dst to src op dst, with the kernel for the type.
 func merge(op Op, t Type, dst, src []byte) {
 	if op == And || op == Or {
 		mergeBits(op, dst, src)
@@ -125,7 +124,7 @@ type plain interface {
 	int8 | uint8 | int16 | uint16 | uint32 | uint64
 }
 
-// mergeUnsigned adds as if there were signs: the bits are the same.
+// mergeUnsigned sums with the kernel of the signed type, which gives the same bits.
 func mergeUnsigned[T plain](op Op, signed Type, dst, src []byte) {
 	if op == Sum || op == Mean {
 		merge(Sum, signed, dst, src)
@@ -157,7 +156,7 @@ func mergePlain[T plain](op Op, dst, src []byte) {
 	}
 }
 
-// mergeBits combines bits, whatever integers they are.
+// mergeBits applies And or Or, eight bytes at a time if the slices are aligned.
 func mergeBits(op Op, dst, src []byte) {
 	n := len(dst) &^ 7
 	if n > 0 && uintptr(unsafe.Pointer(&dst[0]))%8 == 0 && uintptr(unsafe.Pointer(&src[0]))%8 == 0 {
@@ -187,8 +186,8 @@ type wideScratch struct{ dst, src [wideBlock]float32 }
 
 var widePool = sync.Pool{New: func() any { return new(wideScratch) }}
 
-// inFloat32 lets f change the 16-bit floats of dst as float32, some at a time. It gets the
-// same elements of src as well, unless that is nil.
+// inFloat32 converts the 16-bit floats of dst to float32 in blocks, lets f change them, and
+// converts them back. f also gets the corresponding elements of src, unless src is nil.
 func inFloat32(t Type, dst, src []byte, f func(dst, src []float32)) {
 	s := widePool.Get().(*wideScratch)
 	defer widePool.Put(s)
@@ -233,8 +232,8 @@ func residual[T float32 | float64](y, x []T) {
 	}
 }
 
-// average divides x by the number of peers. Floats are multiplied by the
-// rounded 1/size: cheaper, and the owner of a chunk is the only one to do it.
+// average divides x by the number of peers. Floats are multiplied by the rounded 1/size,
+// which is cheaper.
 func average(t Type, x []byte, size int) {
 	switch t {
 	case Int32:
@@ -332,7 +331,7 @@ func (t Type) Size() int { return types[t].size }
 // Integral reports whether the elements are integers.
 func (t Type) Integral() bool { return t.Valid() && types[t].integral }
 
-// Op says what becomes of the elements of all peers, by its number on the wire.
+// Op is a reduction operation, by its number on the wire.
 type Op uint8
 
 // The operations.
@@ -349,7 +348,7 @@ const (
 // Suits reports whether the operation can be applied to elements of the type.
 func (op Op) Suits(t Type) bool { return op <= Product || op <= Or && t.Integral() }
 
-// elements returns the same memory as numbers.
+// elements reinterprets b as a slice of T.
 func elements[T any](b []byte) []T {
 	var element T
 	return unsafe.Slice((*T)(unsafe.Pointer(unsafe.SliceData(b))), len(b)/int(unsafe.Sizeof(element)))

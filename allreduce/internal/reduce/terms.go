@@ -8,8 +8,10 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// Terms combine the vectors of all peers in one pass, in the order of the ring algorithm, so that the
-// bits are those of Reduction.Merge. The board uses them, and the algorithms that send vectors whole.
+// Terms reduces the vectors of all peers in one pass. It uses the order of the ring algorithm, so the
+// result is bitwise equal to that of Reduction.Merge. The collectives in shared memory use it, and so do
+// the algorithms that send whole vectors. The caller sets Vectors and calls a Combine method, or sets
+// Order and calls Reduce.
 type Terms struct {
 	Vectors [][]byte // by rank
 	Order   [][]byte // the same range of each, in the order in which they are combined
@@ -29,15 +31,14 @@ func NewTerms(size int) Terms {
 	return Terms{Vectors: make([][]byte, size), Order: make([][]byte, size)}
 }
 
-// Combine makes the result of bytes lo to hi, which belong to chunk i: in the
-// order i+1, i+2, …, i. It goes to x, which may be one of the vectors, and, if also
-// is not empty, to that as well.
+// Combine reduces bytes lo to hi, which belong to chunk i, in the rank order i+1, i+2, …, i.
+// It stores the result in x[lo:hi], and in also unless that is empty. x may be one of the vectors.
 func (t *Terms) Combine(r *Reduction, x []byte, i, lo, hi int, also []byte) {
 	t.arrange(i, lo, hi)
 	t.Reduce(r, x[lo:hi], also)
 }
 
-// CombineAll makes the result of whole vectors, each chunk in its order.
+// CombineAll reduces the whole vectors into x, each chunk in its own order.
 func (t *Terms) CombineAll(r *Reduction, x []byte) {
 	size := r.Type.Size()
 	n := len(x) / size
@@ -76,8 +77,8 @@ func (t *Terms) arrange(i, lo, hi int) {
 	}
 }
 
-// CombineAside is Combine into private memory, from where the result is copied. Between cores that
-// share no cache that is faster: only a copy writes quickly to lines that another core has read.
+// CombineAside is Combine through a private buffer, from which the result is copied. That is faster
+// between cores that share no cache: only simd.Overwrite writes quickly to lines that another core has read.
 func (t *Terms) CombineAside(r *Reduction, x []byte, i, lo, hi int, also []byte) {
 	if t.aside == nil {
 		t.aside = aligned()
@@ -94,7 +95,7 @@ func (t *Terms) CombineAside(r *Reduction, x []byte, i, lo, hi int, also []byte)
 	}
 }
 
-// Reduce combines what is in Order into dst, and copies it to also.
+// Reduce combines the slices in Order into dst, and copies the result to also.
 func (t *Terms) Reduce(r *Reduction, dst, also []byte) {
 	if r.Op != Sum && r.Op != Mean || !t.sum(r, dst, also) {
 		t.chain(r, dst)
@@ -108,8 +109,8 @@ func (t *Terms) Reduce(r *Reduction, dst, also []byte) {
 	}
 }
 
-// sum adds up all in one pass, if there is a kernel for the type. Floats it also
-// multiplies, unless there are two factors, each with a rounding: see Reduce.
+// sum adds Order in one pass, and returns false if the type has no kernel for that. It also scales
+// floats, unless both the mean and After apply: these round separately, in Reduce.
 func (t *Terms) sum(r *Reduction, dst, also []byte) bool {
 	by := 1.0
 	switch {
@@ -164,7 +165,7 @@ func aligned() []byte {
 	return unsafe.Slice((*byte)(unsafe.Pointer(new([termBytes / 8]int64))), termBytes)
 }
 
-// chain combines one after the other, the result so far as the left operand.
+// chain is the fallback of Reduce: it combines Order pairwise, with the partial result as the left operand.
 func (t *Terms) chain(r *Reduction, dst []byte) {
 	if t.scratch[0] == nil {
 		t.scratch = [2][]byte{aligned(), aligned()}
@@ -174,7 +175,7 @@ func (t *Terms) chain(r *Reduction, dst []byte) {
 		d, acc := dst[lo:hi], t.Order[0][lo:hi]
 		for k, v := range t.Order[1:] {
 			next := d
-			if v = v[lo:hi]; &v[0] != &d[0] || k < len(t.Order)-2 { // others can still read from us, or write
+			if v = v[lo:hi]; &v[0] != &d[0] || k < len(t.Order)-2 { // only the last operand, if it is dst, may be overwritten
 				next = t.scratch[k&1][:copy(t.scratch[k&1], v)]
 			}
 			merge(r.Op, r.Type, next, acc)

@@ -9,7 +9,8 @@ import (
 )
 
 // assembly returns the kernels for AVX2 and AVX-512, as far as the processor and the operating
-// system support them. This file makes them of the generated loops in kernels_amd64.s.
+// system support them. This file wraps the generated loops of kernels_amd64.s into these kernels.
+// Here "vector" means a SIMD register, and lanes is its number of elements.
 func assembly() []Set {
 	x := cpu.X86
 	var sets []Set
@@ -23,7 +24,7 @@ func assembly() []Set {
 }
 
 func avx2() Set {
-	// Vectors of 32 bytes. There is no product of int64.
+	// Vectors have 32 bytes. AVX2 cannot multiply int64.
 	i64 := plain[int64]()
 	i64.Add = pairs(4, addInt64AVX2, i64.Add)
 	i64.Min = pairs(4, minInt64AVX2, i64.Min)
@@ -92,11 +93,11 @@ func avx512() Set {
 	}
 }
 
-// The loops in assembly take whole vectors, or whole blocks. The functions below
-// make kernels of them: they check the lengths, as the plain forms do, and leave
-// the rest of a slice to those.
+// The assembly loops process only whole vectors, or whole blocks. Each function below wraps
+// such a loop (whole) into a kernel: it checks the lengths, as the Go versions do, and passes
+// the tail of the slice to the Go version.
 
-// loops are those for one type, and how many elements a vector has.
+// loops holds the assembly loops for one element type.
 type loops[T Number] struct {
 	lanes              int
 	add, min, max, mul func(dst, src *T, n int)
@@ -159,7 +160,7 @@ func sums[T Number](lanes int, whole func(dsts *[]T, ndsts int, srcs *[]T, nsrcs
 	}
 }
 
-// common returns the length of the first of dsts, which all others must have.
+// common returns len(dsts[0]), and panics if any other slice is shorter.
 func common[T any](dsts, srcs [][]T) int {
 	n := len(dsts[0])
 	_ = srcs[0]
@@ -257,11 +258,11 @@ func filling(whole func(dst *float32, signs *uint8, means *float32, blocks, n in
 	}
 }
 
-// lineBytes is the size of a line of the caches, and of the largest vector.
+// lineBytes is the size of a cache line, and of the largest vector.
 const lineBytes = 64
 
-// streaming begins and ends with an ordinary copy: the stores past the caches
-// need whole lines.
+// streaming copies the unaligned head and tail with an ordinary copy, because
+// non-temporal stores need whole cache lines.
 func streaming(whole func(dst, src *byte, n int)) func(dst, src []byte) {
 	return func(dst, src []byte) {
 		src = src[:len(dst)]
@@ -276,8 +277,8 @@ func streaming(whole func(dst, src *byte, n int)) func(dst, src []byte) {
 	}
 }
 
-// Claim says that b is about to be written, so that the processor takes its cache
-// lines back from others while it does something else. It changes nothing.
+// Claim prefetches b for writing: the processor takes the cache lines back from other
+// cores in the background. It does not change b.
 func Claim(b []byte) {
 	if len(b) > 0 {
 		claim(&b[0], len(b))
@@ -287,9 +288,9 @@ func Claim(b []byte) {
 //go:noescape
 func claim(p *byte, n int)
 
-// Overwrite is copy, of len(dst) bytes, by an instruction that takes lines which
-// another core has read without reading them first. Where the cores are far from
-// each other that is faster, in the caches of one it is not.
+// Overwrite copies len(dst) bytes with an instruction that does not first fetch the
+// destination's cache lines from another core. That is faster than copy between cores
+// that share no cache, and no faster within one core's caches.
 func Overwrite(dst, src []byte) {
 	if len(dst) > 0 {
 		overwrite(&dst[0], &src[:len(dst)][0], len(dst))

@@ -2,10 +2,10 @@
 
 package simd
 
-// assembly has nothing here: the plain forms are all there are.
+// assembly returns nil: this build has only the kernels in Go.
 func assembly() []Set { return nil }
 
-// Claim says that b is about to be written. It changes nothing.
+// Claim is a hint that b is about to be written. In this build it does nothing.
 func Claim([]byte) {}
 
 // Overwrite is copy, of len(dst) bytes.

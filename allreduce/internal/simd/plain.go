@@ -5,14 +5,14 @@ import (
 	"sync"
 )
 
-// This file has the arithmetic and the conversions to 16 bits in plain Go. They are the kernels
-// where there is no assembly, and elsewhere do the last elements, which fill no vector.
+// The arithmetic kernels and the conversions to 16 bits, in plain Go. They are used where there is no
+// assembly, and otherwise for the last elements of a slice, which do not fill a SIMD register.
 //
 // The loops are written so that the compiler drops the bounds checks. They then
-// store one element a cycle; blocks of four or eight are no faster.
+// store one element per cycle; unrolling by four or eight is no faster.
 //
-// Where a product is added to something, it is converted to its own type first:
-// without that a compiler may fuse the two, as it does for arm64, and then
+// A product that is added to something is first converted explicitly to its own type.
+// Otherwise the compiler may emit a fused multiply-add, as it does for arm64, which
 // rounds only once.
 
 func add[T Number](dst, src []T) {
@@ -29,7 +29,7 @@ func mul[T Number](dst, src []T) {
 	}
 }
 
-// minimum and maximum pass NaN on, as the builtins do.
+// minimum and maximum propagate NaN, as the builtins do.
 
 func minimum[T Number](dst, src []T) {
 	src = src[:len(dst)]
@@ -58,15 +58,15 @@ func addScale[T Number](dst, src []T, by T) {
 	}
 }
 
-// sumLen is how many elements of a sum are made at a time: they stay in the
-// first cache. Up to sumFew are made one by one, without memory that would have to
-// be cleared first: what is left by an assembly loop, and small vectors.
+// Sums are computed sumLen elements at a time, in a buffer that stays in the L1 cache.
+// Up to sumFew elements (small vectors, and the tail of an assembly loop) are summed
+// one by one, to avoid zeroing that buffer.
 const (
 	sumLen = 512
 	sumFew = 32
 )
 
-// sum adds up the elements from lo on.
+// sum is Kernels.Sum for the elements from index lo on.
 func sum[T Number](dsts, srcs [][]T, lo int) {
 	if len(dsts[0])-lo > sumFew {
 		sumMany(dsts, srcs, lo)
@@ -80,7 +80,7 @@ func sum[T Number](dsts, srcs [][]T, lo int) {
 	}
 }
 
-// sumScale is sum, and then times by.
+// sumScale is sum followed by a multiplication.
 func sumScale[T Number](dsts, srcs [][]T, by T, lo int) {
 	if len(dsts[0])-lo > sumFew {
 		sumScaleMany(dsts, srcs, by, lo)
@@ -122,7 +122,7 @@ func sumScaleMany[T Number](dsts, srcs [][]T, by T, lo int) {
 	}
 }
 
-// sumPart returns the sum of elements lo to hi, made in part.
+// sumPart sums elements lo to hi of srcs into part, and returns it.
 func sumPart[T Number](part []T, srcs [][]T, lo, hi int) []T {
 	copy(part, srcs[0][lo:hi])
 	for _, s := range srcs[1:] {
@@ -140,8 +140,8 @@ func store[T Number](dsts [][]T, part []T, lo, hi int) {
 	}
 }
 
-// bfloat16s adds just under half of the last place, one more if that is odd, and
-// cuts: this rounds to nearest even, and carries into the exponent.
+// bfloat16s adds just under half a unit in the last place, plus one if that bit is odd, and
+// truncates. This rounds to nearest even, and carries into the exponent.
 func bfloat16s(dst []uint16, src []float32) {
 	dst = dst[:len(src)]
 	for i, f := range src {
@@ -176,7 +176,7 @@ const (
 	units    = (127 - 1) << 23  // 2^-1, whose last place is 2^-24, that of the subnormal halves
 )
 
-// halves treats normal numbers in line: that is twice as fast.
+// halves converts to binary16. It handles normal numbers inline, which is twice as fast.
 func halves(dst []uint16, src []float32) {
 	dst = dst[:len(src)]
 	for i, f := range src {
@@ -192,7 +192,7 @@ func halves(dst []uint16, src []float32) {
 	}
 }
 
-// oddHalf converts the magnitude of what is not a normal half.
+// specialHalf converts a magnitude whose binary16 form is zero, subnormal, infinite or NaN.
 func oddHalf(a uint32) uint16 {
 	switch {
 	case a < smallest: // the addition does the rounding
@@ -204,8 +204,7 @@ func oddHalf(a uint32) uint16 {
 	return 0x7c00
 }
 
-// floats looks halves up: there are not many, and computing takes three times
-// as long.
+// floats converts from binary16 through a lookup table, which is three times as fast as computing.
 func floats(dst []float32, src []uint16) {
 	table := floatTable()
 	dst = dst[:len(src)]

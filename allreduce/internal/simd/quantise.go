@@ -9,8 +9,9 @@ import (
 	"unsafe"
 )
 
-// This file has the kernels behind the lossy codecs of package codec: floats to integers of eight
-// or four bits, to powers of two, and to signs. simd.go says what each computes.
+// The kernels behind the lossy codecs of package codec: floats to integers of eight or four bits, to
+// powers of two, and to signs. simd.go documents what each computes. A kernel works on blocks of
+// elements that share a scale, and calls inner loops that have a Go version here and one in assembly.
 
 // BlockLen is how many elements share a scale.
 const BlockLen = 256
@@ -18,22 +19,22 @@ const BlockLen = 256
 // Blocks returns how many blocks n elements make.
 func Blocks(n int) int { return (n + BlockLen - 1) / BlockLen }
 
-// A quantiser is made of a few loops, each over blocks of n elements; the numbers between
-// them, one for each block, are computed in Go.
+// A quantiser holds the inner loops of the quantising kernels, each over blocks of n elements. Its
+// methods compute the per-block values between these loops, in Go.
 type quantiser struct {
 	maxima     func(dst, x []float32, n int)                         // dst = MaxAbs of every block of x
 	round      func(q []int8, x, by []float32, n int)                // q = x * by, with a factor for every block
 	sums       func(dst []uint32, x []float32, n int)                // dst = the sum of the bits of every block
-	dither     func(q []int8, x, by []float32, from []uint32, n int) // round, up or down by chance
+	dither     func(q []int8, x, by []float32, from []uint32, n int) // like round, but stochastic
 	dequantise func(dst []float32, q []int8, scales []float32, n int)
 	power      func(dst []uint8, x []float32, from []uint32, n int) // see Powers
 }
 
-// quantum is how many elements are in work at a time: few enough to be in the first
-// cache still when they are read again.
+// batchLen is how many elements are processed at a time: few enough to be still in the
+// L1 cache when they are read again.
 const quantum = 4096
 
-// A scratch holds the numbers between the loops. It is pooled, because it would escape to
+// A scratch holds the values passed between the loops. It is pooled, because it would escape to
 // the heap through the calls of function values.
 type scratch struct {
 	by   [quantum / NibbleLen]float32
@@ -44,7 +45,7 @@ type scratch struct {
 
 var scratches = sync.Pool{New: func() any { return new(scratch) }}
 
-// Quantise is the kernel of that name.
+// Quantise implements simd.Quantise.
 func (k quantiser) Quantise(q []int8, scales, x []float32) {
 	w := scratches.Get().(*scratch)
 	defer scratches.Put(w)
@@ -57,7 +58,7 @@ func (k quantiser) Quantise(q []int8, scales, x []float32) {
 	}
 }
 
-// Dequantise is the kernel of that name.
+// Dequantise implements simd.Dequantise.
 func (k quantiser) Dequantise(dst []float32, q []int8, scales []float32) {
 	k.dequantise(dst, q, scales, BlockLen)
 }
@@ -65,8 +66,8 @@ func (k quantiser) Dequantise(dst []float32, q []int8, scales []float32) {
 // A width describes quantisation to integers of so many bits.
 type width struct {
 	block, bytes int     // elements that share a scale, and the bytes that they take
-	most         uint32  // the greatest number, and a mask of as many bits
-	scale        float32 // the greatest of which most are still finite
+	most         uint32  // the greatest integer; also the mask of a scale's zero bits
+	scale        float32 // the greatest scale for which most*scale is finite
 }
 
 var (
@@ -78,7 +79,7 @@ func newWidth(block, bytes int, most uint32) width {
 	return width{block, bytes, most, math.Float32frombits(math.Float32bits(math.MaxFloat32/float32(most)) &^ most)}
 }
 
-// part quantises a quantum, by chance if at, its place in the vector, is not negative.
+// quantiseBatch quantises one batch. If at, its index in the vector, is not negative, it rounds stochastically.
 func (k quantiser) part(w *scratch, q []int8, scales, x []float32, as width, at int) {
 	by := w.by[:len(scales)]
 	k.maxima(scales, x, as.block)
@@ -97,9 +98,8 @@ func (k quantiser) part(w *scratch, q []int8, scales, x []float32, as width, at 
 	}
 }
 
-// units returns the scale of a block, its greatest magnitude divided by the greatest
-// number and rounded up, and by what its elements are multiplied. As many low bits of a
-// scale are zero as the numbers have: their products are exact then.
+// units returns the scale of a block, which is maxAbs/most rounded up, and its reciprocal.
+// The scale has as many low zero bits as the integers have bits, so their products are exact.
 func (as width) units(maxAbs float32) (scale, by float32) {
 	switch {
 	case !(maxAbs <= math.MaxFloat32):
@@ -111,13 +111,13 @@ func (as width) units(maxAbs float32) (scale, by float32) {
 	return scale, 1 / scale
 }
 
-// has reports whether scale can be that of numbers that are not all zero.
+// validScale reports whether units can return scale for a finite block that is not all zero.
 func (as width) has(scale float32) bool {
 	return math.Float32bits(scale)&as.most == 0 && scale >= 0x1p-126 && scale <= as.scale
 }
 
-// AreQuantised reports whether q and scales are what Quantise makes of some vector, where
-// x is what Dequantise has made of them: if so, Quantise makes them again of x.
+// AreQuantised reports whether Quantise could have written q and scales; x must be their
+// dequantised form. If so, quantising x gives q and scales again.
 func (k quantiser) AreQuantised(x []float32, q []int8, scales []float32) bool {
 	return k.valid(x, asBytes(q), scales, bytes8)
 }
@@ -150,8 +150,8 @@ func asBytes(q []int8) []byte {
 	return unsafe.Slice((*byte)(unsafe.Pointer(unsafe.SliceData(q))), len(q))
 }
 
-// maxAbs compares integers: without their signs floats are ordered as their bits
-// are, and NaN above all. Four at a time do not wait for each other.
+// maxAbs compares bits as integers: without the sign they have the order of the floats, with
+// NaN greatest. Four accumulators avoid a dependency chain.
 func maxAbs(x []float32) float32 {
 	var a, b, c, d uint32
 	for ; len(x) >= 4; x = x[4:] {
@@ -172,8 +172,8 @@ func maxima(dst, x []float32, n int) {
 	}
 }
 
-// round adds a number so large that its last place is 1, which rounds, and cuts
-// the sum.
+// round rounds to nearest even by adding large, whose unit in the last place is 1. The low
+// bits of the sum are then the integer.
 func round(q []int8, x, by []float32, n int) {
 	for i, f := range by {
 		x, q := block(x, i, n), block(q, i, n)
@@ -202,15 +202,14 @@ func block[T any](x []T, i, n int) []T {
 	return x[i*n : min((i+1)*n, len(x))]
 }
 
-// Where numbers are rounded up or down by chance, the chance follows from the numbers, so
-// that a run can be played again. Element i of a vector draws (h + i*stride) mod 2^23,
-// where h is a hash of its block. Over many blocks that is any number as often as any
-// other; within one the draws are spread evenly, since stride is 2^23 times the golden
-// ratio's fraction, and errors of neighbours cancel sooner than if they were independent.
+// Stochastic rounding derives its random numbers (draws) from the data, so that a run is
+// reproducible. Element i of a vector draws (h + i*stride) mod 2^23, where h is a hash of
+// its block. Over many blocks the draws are uniform. Within a block they are evenly spread,
+// since stride is 2^23 times the fraction of the golden ratio, so the errors of neighbours
+// cancel faster than with independent draws.
 const stride = 5184445
 
-// draws writes the number with which each block of x begins, the first of them at an
-// element of the vector.
+// draws stores the first draw of each block of x in from; at is the index of x[0] in the vector.
 func (k quantiser) draws(from []uint32, x []float32, n, at int) []uint32 {
 	k.sums(from, x, n)
 	for i, h := range from {
@@ -219,7 +218,7 @@ func (k quantiser) draws(from []uint32, x []float32, n, at int) []uint32 {
 	return from
 }
 
-// mix lets every bit of h change half of the others: it ends MurmurHash3.
+// mix is the finalizer of MurmurHash3.
 func mix(h uint32) uint32 {
 	h = (h ^ h>>16) * 0x85ebca6b
 	h = (h ^ h>>13) * 0xc2b2ae35
@@ -235,8 +234,8 @@ func sumBits(dst []uint32, x []float32, n int) {
 	}
 }
 
-// dither adds between -1/2 and 1/2 before it rounds, in steps of 2^-15. It stays so far
-// from both ends that what is a whole number but for its last bits stays that number.
+// dither adds noise between -1/2 and 1/2, in steps of 2^-15, before it rounds. The noise keeps
+// enough distance from ±1/2 that an integer with a tiny rounding error stays that integer.
 func dither(q []int8, x, by []float32, from []uint32, n int) {
 	for i, f := range by {
 		x, q, r := block(x, i, n), block(q, i, n), from[i]
@@ -250,11 +249,11 @@ func dither(q []int8, x, by []float32, from []uint32, n int) {
 }
 
 const (
-	leastPower = 32  // the exponent, as float32 has it, that is written as 0
-	noPower    = 127 // stands for what is no number, or too large
+	leastPower = 32  // the biased float32 exponent that is encoded as 0
+	noPower    = 127 // encodes NaN and overflow
 )
 
-// Powers is the kernel of that name.
+// Powers implements simd.Powers.
 func (k quantiser) Powers(dst []uint8, x []float32) {
 	w := scratches.Get().(*scratch)
 	defer scratches.Put(w)
@@ -266,7 +265,7 @@ func (k quantiser) Powers(dst []uint8, x []float32) {
 	}
 }
 
-// powers adds the draw to the fraction: what carries into the exponent is rounded up.
+// powers adds the draw to the mantissa: a carry into the exponent rounds the element up.
 func powers(dst []uint8, x []float32, from []uint32, n int) {
 	for i, r := range from {
 		x, dst := block(x, i, n), block(dst, i, n)
@@ -302,10 +301,10 @@ var powerTable = func() (t [256]float32) {
 	return t
 }()
 
-// A signer is made of two loops over blocks of BlockLen elements.
+// A signer holds the two inner loops of the one-bit codec, over blocks of BlockLen elements.
 type signer struct {
-	// sum writes the sign bits of x and, for each block, the sums of the elements without
-	// the bit by their place modulo 16, then of those with it. So all forms add in one order.
+	// sum writes the sign bits of x, and per block 16 sums of the positive elements, by index modulo
+	// 16, then 16 of the negative ones. So all implementations add in the same order.
 	sum func(signs []byte, sums, x []float32)
 	// FromSigns is dst = the first or the second of the two means of its block.
 	FromSigns func(dst []float32, signs []byte, means []float32)
@@ -315,14 +314,14 @@ type signer struct {
 const signSums = 32
 
 const (
-	// mostMean is so small that BlockLen of it are finite.
+	// mostMean is the largest mean of which BlockLen copies have a finite sum.
 	mostMean = 0x1p119
-	// spareMean are the low bits of a mean that are zero: the sum of BlockLen or fewer
-	// equal ones is exact then, in any order.
+	// spareMean masks the low bits of a mean, which are zero so that the sum of up to
+	// BlockLen equal means is exact in any order.
 	spareMean = BlockLen - 1
 )
 
-// Signs is the kernel of that name.
+// Signs implements simd.Signs.
 func (k signer) Signs(signs []byte, means, x []float32) {
 	w := scratches.Get().(*scratch)
 	defer scratches.Put(w)
@@ -340,7 +339,7 @@ func (k signer) Signs(signs []byte, means, x []float32) {
 				m[0], m[1] = math.Float32frombits(noMean), math.Float32frombits(noMean)
 				clear(b)
 			}
-			m[1] = math.Float32frombits(math.Float32bits(m[1]) | signBit) // also of 0, so that the sign stays
+			m[1] = math.Float32frombits(math.Float32bits(m[1]) | signBit) // also for 0, so that decoding keeps the sign
 		}
 		x, signs, means = x[n:], signs[n/8:], means[2*Blocks(n):]
 	}
@@ -348,7 +347,7 @@ func (k signer) Signs(signs []byte, means, x []float32) {
 
 const noMean = infinity | quiet
 
-// mean rounds the mean of n elements with these sums.
+// mean returns the rounded mean of n elements, given their partial sums.
 func mean(sums []float32, n int) (m float32) {
 	for _, s := range sums {
 		m += s
@@ -366,8 +365,8 @@ func count(b []byte) (n int) {
 	return n
 }
 
-// AreSigns reports whether signs and means are what Signs makes of some vector: if so, it
-// makes them again of what FromSigns makes of them.
+// AreSigns reports whether Signs could have written signs and means. If so, decoding and
+// encoding them gives the same again.
 func AreSigns(signs []byte, means []float32) bool {
 	for i := 0; i < len(means); i += 2 {
 		plus, minus := math.Float32bits(means[i]), math.Float32bits(means[i+1])
@@ -405,10 +404,10 @@ const NibbleLen = 64
 // NibbleBlocks returns how many such blocks n elements make.
 func NibbleBlocks(n int) int { return (n + NibbleLen - 1) / NibbleLen }
 
-// Bytes hold two elements: of a block of n those from 0 in the low halves, those from
-// (n+1)/2 in the high ones. So eight bytes are made of eight and eight at a time.
+// A byte holds two elements. In a block of n, the low nibbles hold the elements from 0, and the high
+// nibbles those from (n+1)/2. So join and split can work on 64-bit words.
 
-// Nibbles is the kernel of that name.
+// Nibbles implements simd.Nibbles.
 func (k quantiser) Nibbles(dst []byte, scales, x []float32, chance bool) {
 	w := scratches.Get().(*scratch)
 	defer scratches.Put(w)
@@ -423,7 +422,7 @@ func (k quantiser) Nibbles(dst []byte, scales, x []float32, chance bool) {
 	}
 }
 
-// FromNibbles is the kernel of that name.
+// FromNibbles implements simd.FromNibbles.
 func (k quantiser) FromNibbles(dst []float32, src []byte, scales []float32) {
 	w := scratches.Get().(*scratch)
 	defer scratches.Put(w)
@@ -474,14 +473,12 @@ func split(q []int8, src []byte) {
 	}
 }
 
-// extend gives each byte the sign that its lower half has: bit 3 is set where there is
-// one, and taking 8 from that carries it up.
+// extend sign-extends the low nibble of each byte of u.
 func extend(u uint64) uint64 {
 	return (u ^ 8*each | 0x80*each) - 8*each ^ 0x80*each
 }
 
-// AreNibbles reports whether src and scales are what Nibbles makes of some vector, where x
-// is what FromNibbles has made of them: if so, Nibbles makes them again of x.
+// AreNibbles is AreQuantised for the output of Nibbles.
 func (k quantiser) AreNibbles(x []float32, src []byte, scales []float32) bool {
 	return k.valid(x, src, scales, nibbles)
 }

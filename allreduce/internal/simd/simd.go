@@ -1,18 +1,17 @@
-// Package simd holds the loops that all data goes through: reductions,
-// conversions, quantisation, copies, a hash. Every loop is written plainly in
-// Go; for amd64 also in assembly, for AVX2 and for AVX-512, and the best form
-// that the processor can run is chosen at start. The build tag noasm leaves the
-// plain forms only, GODEBUG=cpu.avx512f=off or cpu.avx2=off turns a level off.
+// Package simd holds the inner loops (kernels) of allreduce: reductions, conversions,
+// quantisation, copies and a hash. Each is written in plain Go, and for amd64 also in
+// assembly for AVX2 and AVX-512. The best implementation that the processor supports is
+// selected at start-up. The build tag noasm keeps only the Go versions, and
+// GODEBUG=cpu.avx512f=off or cpu.avx2=off disables a level.
 //
-// All forms give the same bits, so peers with different processors agree. Only
-// where both operands are NaN, Go does not say which payload the result has; and a
-// NaN made of numbers, as ∞-∞ is, has a sign on amd64, on arm64 it has none.
+// All implementations give bitwise equal results, so peers with different processors
+// agree. NaNs are the exception: if both operands are NaN, Go does not specify the payload
+// of the result; and a new NaN, such as ∞-∞, has its sign bit set on amd64 but not on arm64.
 //
-// Libraries were measured first (ringbench kernels has today's figures).
-// github.com/viterin/vek adds float32 as fast as this package, but it knows
-// only floats and AVX2, its min and max lose NaN, it neither converts nor
-// quantises, and noasm does not turn it off. For the hash github.com/zeebo/xxh3
-// is as fast as memory, and it is used.
+// github.com/viterin/vek adds float32 as fast as this package (see ringbench kernels),
+// but it supports only floats and AVX2, its min and max drop NaN, it neither converts nor
+// quantises, and noasm does not disable it. The hash is that of github.com/zeebo/xxh3,
+// which runs at memory speed.
 //
 // The assembly is generated: see the folder gen, a module of its own.
 package simd
@@ -33,8 +32,8 @@ type Number interface {
 // with it. In all of them src is the left operand, dst the right one, and the
 // result goes to dst. Min and Max are NaN if an operand is, as the builtins.
 //
-// A call cannot be preempted, as copy cannot: callers go through long vectors in
-// parts of a few MB, or a collection of garbage waits for them.
+// Like copy, a call cannot be preempted. Callers must process long vectors in parts
+// of a few MB, or they delay the garbage collector.
 type Kernels[T Number] struct {
 	Add, Min, Max, Mul func(dst, src []T)
 	Scale              func(dst []T, by T)      // dst * by
@@ -48,7 +47,7 @@ type Kernels[T Number] struct {
 	SumScale func(dsts, srcs [][]T, by T)
 }
 
-// A Set is one form of all kernels.
+// A Set holds all kernels in one implementation: Go, AVX2 or AVX-512.
 type Set struct {
 	Level string // "go", "avx2" or "avx512"
 
@@ -67,7 +66,7 @@ type Set struct {
 	Stream func(dst, src []byte)
 }
 
-// Sets returns the forms that this processor can run, the best one last.
+// Sets returns the implementations that this processor can run, the best one last.
 func Sets() []Set { return append([]Set{plainSet()}, assembly()...) }
 
 var best = func() Set { s := Sets(); return s[len(s)-1] }()
@@ -82,7 +81,7 @@ var (
 
 var (
 	// HalfFromFloat32 rounds float32 to IEEE 754 binary16, to nearest, ties to
-	// even. What is too large becomes an infinity; a NaN stays one, made quiet.
+	// even. Overflow gives an infinity, and a NaN becomes a quiet NaN.
 	// dst and src have the same length.
 	HalfFromFloat32 = best.HalfFromFloat32
 
@@ -96,12 +95,11 @@ var (
 	// Float32FromHalf.
 	Float32FromBFloat16 = best.Float32FromBFloat16
 
-	// Quantise writes x as integers from -127 to 127 in units of a scale,
-	// rounded to nearest even. Each block of BlockLen elements, of which the
-	// last may be shorter, has a scale of its own: its greatest magnitude / 127,
-	// rounded up to 17 bits. What is lost is at most half a scale. A block with an infinity or a NaN has the scale NaN,
-	// so nothing that is decoded from it can pass for a number; one that is zero
-	// but for magnitudes below 2^-119 has the scale 0.
+	// Quantise writes x as integers from -127 to 127 in units of a scale, rounded to
+	// nearest even. Each block of BlockLen elements (the last may be shorter) has its own
+	// scale: its greatest magnitude / 127, rounded up to 17 bits. The error is at most half
+	// a scale. A block with an infinity or a NaN gets the scale NaN, so that it decodes to
+	// NaNs; a block whose magnitudes are all below 2^-119 gets the scale 0.
 	// q must have len(x) elements, scales Blocks(len(x)).
 	Quantise = best.Quantise
 
@@ -109,21 +107,21 @@ var (
 	// same integers and scales.
 	Dequantise = best.Dequantise
 
-	// AreQuantised and AreNibbles tell what has been encoded from what never was.
+	// AreQuantised and AreNibbles validate input: they report whether an encoder could have written it.
 	AreQuantised = best.AreQuantised
 	AreNibbles   = best.AreNibbles
 
-	// Nibbles quantises as Quantise does, with integers from -7 to 7 and blocks of NibbleLen, packed by two:
-	// dst has half a byte for each element of x, scales NibbleBlocks(len(x)). With chance it rounds up
-	// or down so that the mean over many blocks is x; see draws.
+	// Nibbles is Quantise with integers from -7 to 7, two per byte, in blocks of NibbleLen. dst has
+	// half a byte for each element of x, scales NibbleBlocks(len(x)) elements. With chance set it
+	// rounds stochastically, without bias; see stride.
 	Nibbles = best.Nibbles
 
 	// FromNibbles is the inverse, which is exact.
 	FromNibbles = best.FromNibbles
 
-	// Powers writes each element as its sign and the exponent of one of the two powers of
-	// two beside it, so that the mean over many blocks is x: in a byte, from 2^-94 to 2^31.
-	// What would be less is 0, what would be more, and NaN, is NaN.
+	// Powers rounds each element stochastically, without bias, to an adjacent power of two,
+	// and writes its sign and exponent in one byte. Results below 2^-94 become 0; results
+	// above 2^31, and NaN, become NaN.
 	Powers = best.Powers
 
 	// FromPowers is the inverse, which is exact.
@@ -131,16 +129,16 @@ var (
 
 	// Signs writes the sign bits of x, eight in a byte, and for each block of BlockLen two
 	// means, of the elements without the bit and of those with it, rounded to 16 bits.
-	// Where there is an infinity, a NaN or a mean above 2^119 both are NaN, and no bit is set.
+	// With an infinity, a NaN or a mean above 2^119 both means are NaN, and no bit is set.
 	Signs = best.Signs
 
 	// FromSigns replaces each sign by its mean.
 	FromSigns = best.FromSigns
 
-	// Stream copies len(dst) bytes past the caches. It pays for destinations
-	// that this core will not read soon, if they are larger than its caches:
-	// an ordinary store reads the memory first that it is going to overwrite.
-	// In the caches copy is faster.
+	// Stream copies len(dst) bytes with non-temporal stores, which bypass the caches.
+	// That pays for a destination that is larger than the caches and not read soon by this
+	// core, because an ordinary store first reads the line that it overwrites. For data
+	// that fits in the caches, copy is faster.
 	Stream = best.Stream
 )
 
@@ -181,6 +179,6 @@ func plain[T Number]() Kernels[T] {
 	}
 }
 
-// Hash returns the 64 bits of XXH3: good against accidents, not against people.
-// Its value is the same everywhere, always.
+// Hash returns the 64-bit XXH3 of b, which is not cryptographic. Its value is the same
+// on all platforms and in all versions.
 func Hash(b []byte) uint64 { return xxh3.Hash(b) }

@@ -10,9 +10,9 @@ import (
 // arrives within microseconds. Then it yields the processor between polls, because the peer that
 // is waited for may need it. Then it tells the loop to sleep.
 type Spin struct {
-	looks  int
-	since  time.Time
-	crowd  int // so many of the next waits yield at once
+	looks  int       // polls in this wait
+	since  time.Time // start of this wait
+	crowd  int       // so many of the next waits yield at once
 	offers int
 	slow   int // so many of the next waits do not spin at all
 }
@@ -24,28 +24,28 @@ const (
 	spinTime = 400 * time.Microsecond
 	// switchTime is how long a yield takes at least if another thread has run.
 	switchTime = 5 * time.Microsecond
-	// crowded is how many waits yield at once after that.
+	// crowded is how many waits yield at once after a yield that ran another thread.
 	crowded = 64
-	// goroutineOffers is how often other processes are let run for each time that
-	// our own goroutines are: they have other processors, and to let them run may
-	// wake a thread to look for some.
+	// yieldsPerGosched is how many yields to other processes there are per runtime.Gosched.
+	// Our own goroutines have other processors, and Gosched may wake a thread that
+	// then looks for work.
 	goroutineOffers = 32
-	// slowBytes is how many bytes a link that is not slow brings in a microsecond.
+	// slowBytes is the rate, in bytes per microsecond, below which a link counts as slow.
 	slowBytes = 256
-	// slowWaits is how many waits sleep at once before the link is looked at again.
+	// slowWaits is how many waits sleep at once before the link's rate is checked again.
 	slowWaits = 16
-	// LongBytes is the size from which on a body counts as long, see Arrived.
+	// LongBytes is the smallest frame body that counts as long, see Arrived.
 	LongBytes = 16 << 10
-	// looksPerTime is how many polls there are between two readings of the clock.
+	// pollsPerClock is the number of polls between two readings of the clock.
 	looksPerTime = 4
 )
 
 // Reset begins a new wait.
 func (s *Spin) Reset() { s.looks = 0 }
 
-// Arrived is Reset when n bytes of a long body have arrived. Where that is little
-// for the time that it took, a slow link carries them, and looking for every
-// packet would keep a processor busy for as long as the body takes.
+// Arrived is Reset after n bytes of a long body have arrived. If they came at a low rate
+// the link is slow, and the next waits sleep at once: polling for every packet would
+// keep a processor busy for the whole transfer.
 func (s *Spin) Arrived(n int) {
 	if s.looks > 0 && n < LongBytes && n < slowBytes*int(time.Since(s.since)/time.Microsecond) {
 		s.slow = slowWaits
@@ -81,7 +81,7 @@ func (s *Spin) Again() bool {
 	return false
 }
 
-// offer lets our own goroutines and other processes run.
+// letOthersRun yields to other processes, and occasionally to our own goroutines.
 func (s *Spin) offer() {
 	if s.offers++; s.offers%goroutineOffers == 0 {
 		runtime.Gosched()

@@ -8,13 +8,13 @@ import (
 	. "github.com/mmcloughlin/avo/reg"
 )
 
-// This file emits the loops of simd.Kernels for each type of elements: add, min, max, multiply,
-// scale and sum. Their plain forms are in ../plain.go.
+// Generators for the assembly of simd.Kernels, for each element type: add, min, max, multiply,
+// scale and sum. Each function emits instructions through avo. The Go versions are in ../plain.go.
 
 // An instruction has the form (b, a, dst): dst = a op b.
 type instruction func(ops ...Op)
 
-// An element is a type of numbers and what processors can do with it.
+// An element describes an element type and its instructions.
 type element struct {
 	name      string
 	size      int
@@ -22,7 +22,7 @@ type element struct {
 	add, mul  instruction
 	min, max  instruction
 	broadcast instruction
-	// Only AVX-512 has the instructions to multiply, and for min and max.
+	// Set if only AVX-512 has the instruction to multiply, or those for min and max.
 	wideMul, wideMin bool
 }
 
@@ -67,7 +67,7 @@ func arithmetic(l level, e element) {
 	sum(l, e, false)
 }
 
-// binary is dst = src op dst. What prepare emits comes before the loop.
+// binary emits dst = src op dst. prepare emits the code before the loop, and returns op.
 func binary(l level, e element, name string, prepare func() instruction) {
 	function(name, e, l, "func(dst, src *T, n int)")
 	dst, src, n := pointer("dst"), pointer("src"), pointer("n")
@@ -87,10 +87,9 @@ func binary(l level, e element, name string, prepare func() instruction) {
 	done()
 }
 
-// minimum does what the compiler makes of the builtin min, so that all bits are
-// the same: the instruction returns b if either is NaN or both are zeros; when
-// asked again the other way round, it returns a; the one bit or the other says
-// NaN, or minus.
+// minimum emits the same sequence as the compiler does for the builtin min, so that the bits
+// are equal. The instruction returns b if either operand is NaN or both are zero, and with
+// swapped operands it returns a. The OR of both results keeps a NaN, and a negative zero.
 func minimum(l level, e element) instruction {
 	return func(ops ...Op) {
 		b, a, dst := l.vector(), ops[1], ops[2]
@@ -173,8 +172,8 @@ func addScale(l level, e element) {
 // headerBytes is the size of a slice's header, which begins with the pointer.
 const headerBytes = 24
 
-// sum is dst = src + src + …, in order, for every dst; scaled by a factor, if
-// so asked.
+// sum emits the kernel that adds all srcs in order, multiplies by a factor if scaled, and
+// stores the result in every dst.
 func sum(l level, e element, scaled bool) {
 	name, signature := "sum", "func(dsts *[]T, ndsts int, srcs *[]T, nsrcs int, n int)"
 	if scaled {
@@ -214,7 +213,7 @@ func sum(l level, e element, scaled bool) {
 	done()
 }
 
-// end returns the address behind an array of slices.
+// end returns the address just past an array of slices.
 func end(p Register, count string) Register {
 	e := pointer(count)
 	IMUL3Q(Imm(headerBytes), e, e)

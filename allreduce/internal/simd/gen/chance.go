@@ -6,13 +6,13 @@ import (
 	. "github.com/mmcloughlin/avo/reg"
 )
 
-// This file emits the loops that round up or down at random. Their plain forms are in
-// ../quantise.go, see stride there.
+// Generators for the assembly of stochastic rounding: the random numbers (draws), and the codec that
+// rounds to powers of two. The Go versions are in ../quantise.go; stride there explains the draws.
 
 // stride is simd.stride.
 const stride = 5184445
 
-// draws are the random numbers of a vector, of which the low 23 bits count.
+// draws holds the random numbers for one vector of elements; only the low 23 bits are used.
 type draws struct {
 	l                  level
 	now, lanes, onward VecVirtual
@@ -28,7 +28,7 @@ func newDraws(l level) draws {
 	return d
 }
 
-// start begins a block with the number at from.
+// start emits the first draws of a block, from the seed at from.
 func (d draws) start(from Mem) {
 	VPBROADCASTD(from, d.now)
 	VPADDD(d.lanes, d.now, d.now)
@@ -36,8 +36,8 @@ func (d draws) start(from Mem) {
 
 func (d draws) next() { VPADDD(d.onward, d.now, d.now) }
 
-// powers writes a sign and an exponent of seven bits for each element, after a number
-// below the unit of the exponent was added: what carries is rounded up.
+// powers emits the kernel that writes a sign and a 7-bit exponent for each element. It first adds
+// a draw to the mantissa: a carry into the exponent rounds the element up.
 func powers(l level) {
 	TEXT("powers"+l.name, NOSPLIT, "func(dst *uint8, x *float32, from *uint32, blocks, n int)")
 	Pragma("noescape")
@@ -67,7 +67,7 @@ func powers(l level) {
 	done()
 }
 
-// fromPowers is the inverse.
+// fromPowers emits the inverse of powers.
 func fromPowers(l level) {
 	TEXT("fromPowers"+l.name, NOSPLIT, "func(dst *float32, src *uint8, n int)")
 	Pragma("noescape")

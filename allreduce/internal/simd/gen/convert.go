@@ -6,8 +6,9 @@ import (
 	. "github.com/mmcloughlin/avo/reg"
 )
 
-// conversions emits the loops between float32 and the formats of 16 bits. A vector
-// here is one of float32, or the half as many bytes of the others.
+// conversions emits, through avo, the assembly that converts between float32 and the 16-bit formats,
+// binary16 and bfloat16. One vector register of float32 corresponds to half as many bytes of these.
+// The Go versions are in ../plain.go.
 func conversions(l level) {
 	narrow(l, "halfFromFloat32", func() converter {
 		return func(v VecVirtual, dst Op) { VCVTPS2PH(Imm(0), v, dst) } // 0: to nearest even
@@ -19,7 +20,7 @@ func conversions(l level) {
 	widen(l, "float32FromBfloat16", func() loader { return fromBfloat16(l) })
 }
 
-// A converter stores a vector in another format, and may use it up.
+// A converter emits the store of a vector in a 16-bit format, and may clobber v.
 type converter func(v VecVirtual, dst Op)
 
 func narrow(l level, name string, prepare func() converter) {
@@ -39,7 +40,7 @@ func narrow(l level, name string, prepare func() converter) {
 	done()
 }
 
-// A loader is the inverse.
+// A loader emits the load of 16-bit values into a vector of float32.
 type loader func(src Op, v VecVirtual)
 
 func widen(l level, name string, prepare func() loader) {
@@ -59,9 +60,9 @@ func widen(l level, name string, prepare func() loader) {
 	done()
 }
 
-// bfloat16 rounds in integers: add just under half of the last place, one more
-// if it is odd, and cut. The instruction made for it takes subnormals for zero.
-// A NaN is cut and made quiet instead.
+// bfloat16 rounds with integer arithmetic: add just under half a unit in the last place, plus one
+// if that bit is odd, and truncate. The dedicated instruction would flush subnormals to zero.
+// A NaN is truncated and made quiet instead.
 func bfloat16(l level) converter {
 	half, one, quiet := l.constant(0x7fff), l.constant(1), l.constant(0x400000)
 	return func(v VecVirtual, dst Op) {

@@ -1,9 +1,10 @@
-// Gen writes the kernels for amd64: every one for AVX2 and for AVX-512.
+// Gen generates ../kernels_amd64.s with avo: the kernels of package simd, each for AVX2 and
+// for AVX-512. go generate runs it. This file has the helpers for registers and loops; a
+// "vector" here is a SIMD register.
 //
-// All have a count n of elements that is a multiple of one vector (of blocks,
-// where they are told so); package simd does the rest of a slice in Go. They
-// first take several vectors at a time, which keeps more loads under way, then
-// single ones. No product is fused with a sum: the forms in Go round both.
+// Every kernel takes a count n of elements that is a multiple of one vector (or whole blocks);
+// package simd processes the tail of a slice in Go. The loops are unrolled, to keep several
+// loads in flight. No fused multiply-add is used, because the Go versions round twice.
 package main
 
 import (
@@ -12,7 +13,7 @@ import (
 	. "github.com/mmcloughlin/avo/reg"
 )
 
-// A level is a width of vectors in bytes: 32 with AVX2, 64 with AVX-512.
+// A level is an instruction set, with its vector width in bytes: 32 for AVX2, 64 for AVX-512.
 type level struct {
 	name  string
 	width int
@@ -86,7 +87,7 @@ func (l level) or(a, b, dst Op) {
 	}
 }
 
-// constant returns a vector whose elements of 32 bits are all c.
+// constant returns a vector whose 32-bit elements are all c.
 func (l level) constant(c uint32) VecVirtual {
 	v, x, g := l.vector(), XMM(), GP32()
 	MOVL(U32(c), g)
@@ -97,7 +98,7 @@ func (l level) constant(c uint32) VecVirtual {
 
 var tables = make(map[string]Mem)
 
-// table returns the address of a constant of several elements of 32 bits.
+// table returns the address of a read-only array of 32-bit elements.
 func table(name string, elements ...uint32) Mem {
 	m, ok := tables[name]
 	if !ok {
@@ -121,17 +122,17 @@ func parameter(name string) Op {
 
 func pointer(name string) Register { return Load(Param(name), GP64()) }
 
-// at returns the address of vector k, counted from element i of p; each takes
-// width bytes of elements of size bytes.
+// at returns the address of the k-th vector after element i of p. An element has size
+// bytes, and a vector takes width bytes in memory.
 func at(p, i Register, size, k, width int) Mem {
 	return Mem{Base: p, Index: i, Scale: uint8(size), Disp: k * width}
 }
 
-// labels makes the names of the loops of a function different.
+// labels counts the labels, to make their names unique.
 var labels int
 
-// loop emits body for many vectors at a time, then for one, with i counting
-// the elements up to n; each vector has lanes of them.
+// loop emits a loop over n elements that is unrolled to many vectors, and then one over single
+// vectors for the rest. A vector has lanes elements, and i is the element index.
 func loop(n Register, lanes, many int, body func(i Register, vectors int)) {
 	i, end := GP64(), GP64()
 	XORQ(i, i)
@@ -143,7 +144,7 @@ func loop(n Register, lanes, many int, body func(i Register, vectors int)) {
 	stretch(i, n, lanes, func() { body(i, 1) })
 }
 
-// stretch emits a loop from i to end.
+// forRange emits a loop that runs body while i < end, adding step to i.
 func stretch(i, end Register, step int, body func()) {
 	top, done := label("loop"), label("done")
 	CMPQ(i, end)

@@ -6,8 +6,8 @@ import (
 	. "github.com/mmcloughlin/avo/reg"
 )
 
-// This file emits the loops of the quantising codecs, and of the one that sends signs. Their
-// plain forms are in ../quantise.go.
+// Generators for the assembly of the quantising codecs and the one-bit codec, and of the non-temporal
+// copy. Each function emits instructions through avo. The Go versions are in ../quantise.go.
 
 func quantisation(l level) {
 	fold(l, "maxAbs", "float32", VPMAXUD, func() VecVirtual { return l.constant(0x7fffffff) })
@@ -17,9 +17,8 @@ func quantisation(l level) {
 	dequantise(l)
 }
 
-// blocks emits body for every block of n elements, four vectors at a time, with i
-// counting the elements of all, and before for what differs between blocks. After ends a
-// block.
+// blocks emits a loop over blocks of n elements. For each block it emits before, then body for
+// four vectors at a time, and then after. i is the element index over all blocks.
 func blocks(l level, i Register, before func(block Register), body func(), after ...func(block Register)) {
 	all, n, b := pointer("blocks"), pointer("n"), GP64()
 	XORQ(b, b)
@@ -35,9 +34,9 @@ func blocks(l level, i Register, before func(block Register), body func(), after
 	})
 }
 
-// fold is dst = x op x … over the bits of each of the parts of n elements that x has,
-// behind a mask if there is one. MaxAbs hides the signs: without them floats are ordered
-// as integers are, and NaN above all.
+// fold emits a kernel that reduces each block of n elements by op, treating the floats as integers,
+// after an AND with mask if there is one. maxAbs masks the sign: the remaining bits have the order
+// of the magnitudes, with NaN greatest.
 func fold(l level, name, result string, op func(ops ...Op), mask func() VecVirtual) {
 	TEXT(name+l.name, NOSPLIT, "func(dst *"+result+", x *float32, parts, n int)")
 	Pragma("noescape")
@@ -71,7 +70,7 @@ func fold(l level, name, result string, op func(ops ...Op), mask func() VecVirtu
 	done()
 }
 
-// across folds the elements of v.
+// across emits a horizontal reduction of the elements of v.
 func across(l level, v VecVirtual, op func(ops ...Op)) Register {
 	y, x, t := v.AsY(), v.AsX(), XMM()
 	if l.wide() {
@@ -88,8 +87,8 @@ func across(l level, v VecVirtual, op func(ops ...Op)) Register {
 	return x
 }
 
-// quantise is q = round(x * by), to nearest even, with one factor for a block; or up or
-// down by chance, which is drawn from a number for each block.
+// quantise emits q = round(x * by), with one factor per block. It rounds to nearest even, or with
+// chance set stochastically, from one seed per block.
 func quantise(l level, chance bool) {
 	if chance {
 		TEXT("dither"+l.name, NOSPLIT, "func(q *int8, x, by *float32, from *uint32, blocks, n int)")
@@ -129,8 +128,8 @@ func quantise(l level, chance bool) {
 	done()
 }
 
-// packer returns what stores four vectors of numbers that fit a byte, with a sign or
-// without one.
+// packer returns a function that emits the store of four vectors of 32-bit integers as
+// signed or unsigned bytes.
 func packer(l level) func(v []VecVirtual, dst Mem, unsigned bool) {
 	if l.wide() {
 		return func(v []VecVirtual, dst Mem, _ bool) {
@@ -139,7 +138,7 @@ func packer(l level) func(v []VecVirtual, dst Mem, unsigned bool) {
 			}
 		}
 	}
-	order := l.vector() // undoes that in which packing two lanes at a time leaves the parts
+	order := l.vector() // undoes the interleaving of AVX2's packing, which works per 128-bit lane
 	VMOVDQU(table("packed", 0, 4, 1, 5, 2, 6, 3, 7), order)
 	return func(v []VecVirtual, dst Mem, unsigned bool) {
 		VPACKSSDW(v[1], v[0], v[0])
@@ -175,7 +174,7 @@ func dequantise(l level) {
 	done()
 }
 
-// stream is dst = src past the caches; dst is aligned to a vector.
+// stream emits a copy with non-temporal stores; dst is aligned to a vector.
 func stream(l level) {
 	TEXT("stream"+l.name, NOSPLIT, "func(dst, src *byte, n int)")
 	Pragma("noescape")
@@ -193,8 +192,8 @@ func stream(l level) {
 	done()
 }
 
-// signs writes the sign bits of x, and for every block 32 sums: of the elements without
-// the sign by their place modulo 16, then of those with it.
+// signs emits the kernel that writes the sign bits of x, and per block 32 sums: 16 of the positive
+// elements, by index modulo 16, then 16 of the negative ones.
 func signs(l level) {
 	TEXT("signs"+l.name, NOSPLIT, "func(bits *uint8, sums, x *float32, blocks, n int)")
 	Pragma("noescape")
@@ -240,8 +239,8 @@ func signs(l level) {
 	done()
 }
 
-// fromSigns is dst = the second of two means of its block where there is a sign bit, the
-// first where there is none.
+// fromSigns emits the kernel that replaces each sign bit by a mean of its block: the second
+// if the bit is set, and otherwise the first.
 func fromSigns(l level) {
 	TEXT("fromSigns"+l.name, NOSPLIT, "func(dst *float32, bits *uint8, means *float32, blocks, n int)")
 	Pragma("noescape")
