@@ -74,7 +74,7 @@ var algorithms = [...]algorithm{
 }
 
 // setAlgorithm forces an algorithm, and puts it into the header so that peers must agree on it.
-func (a *allReduce) by(how Algorithm) error {
+func (a *allReduce) setAlgorithm(how Algorithm) error {
 	if err := a.e.allows(how, a.codec); err != nil {
 		return err
 	}
@@ -101,7 +101,7 @@ func (byRing) uses(a *allReduce, l *lane) bool { return a.ringBased.uses(l) }
 func (byRing) flow(a *allReduce, l *lane) flow { return a.ringBased.flow(l) }
 
 // sendsWhole reports whether peers send whole vectors, which every peer then reduces itself.
-func (a Algorithm) whole() bool { return a == Exchange || a == Dissemination }
+func (a Algorithm) sendsWhole() bool { return a == Exchange || a == Dissemination }
 
 // AllReduceBy is AllReduce with an algorithm of the caller's choice, which must be
 // the same on all peers.
@@ -111,7 +111,7 @@ func (c *Comm) AllReduceBy(ctx context.Context, a Algorithm, x Vector, op Op) er
 	}
 	w := c.allReduce(x, op)
 	if a != Auto && c.size > 1 {
-		if err := w.by(a); err != nil {
+		if err := w.setAlgorithm(a); err != nil {
 			return err
 		}
 	}

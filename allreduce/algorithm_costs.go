@@ -53,7 +53,7 @@ const wholeBytes = 16 << 20
 // would otherwise use a fused multiply-add.
 func (k *Costs) Time(a Algorithm, n, bytes int) time.Duration {
 	cost := k.of(a)
-	return time.Duration(float64(algorithms[a].steps(n)*cost.Step) + float64(algorithms[a].vectors(n)*k.link(a, bytes)))
+	return time.Duration(float64(algorithms[a].steps(n)*cost.Step) + float64(algorithms[a].vectors(n)*k.transferTime(a, bytes)))
 }
 
 // of returns the cost of an algorithm. If Exchange or Dissemination was not measured,
@@ -63,7 +63,7 @@ func (k *Costs) of(a Algorithm) Cost {
 		a = Ring
 	}
 	cost := k[a-Ring]
-	if cost.Step == 0 && a.whole() {
+	if cost.Step == 0 && a.sendsWhole() {
 		cost = k[(Exchange+Dissemination-a)-Ring]
 	}
 	return cost
@@ -71,7 +71,7 @@ func (k *Costs) of(a Algorithm) Cost {
 
 // transferTime interpolates the time to send so many bytes. Beyond the largest probe a
 // byte never costs less than with Ring, because the link is the same.
-func (k *Costs) link(a Algorithm, bytes int) float64 {
+func (k *Costs) transferTime(a Algorithm, bytes int) float64 {
 	cost := k.of(a)
 	i := 1
 	for i < len(probes)-1 && bytes > probes[i] {
@@ -79,7 +79,7 @@ func (k *Costs) link(a Algorithm, bytes int) float64 {
 	}
 	slope := cost.slope(i)
 	if bytes > probes[i] {
-		if a.whole() {
+		if a.sendsWhole() {
 			slope = max(slope, k[0].slope(i))
 		}
 		return cost.Bytes[i] + float64(slope*float64(bytes-probes[i]))
@@ -95,7 +95,7 @@ func (c Cost) slope(i int) float64 {
 func (k *Costs) cheapest(among []Algorithm, n, bytes int) Algorithm {
 	best := Ring
 	for _, a := range among {
-		if a.whole() && n*bytes > wholeBytes || k.of(a).Step == 0 {
+		if a.sendsWhole() && n*bytes > wholeBytes || k.of(a).Step == 0 {
 			continue
 		}
 		if k.penalized(a, n, bytes) <= k.penalized(best, n, bytes) {
@@ -110,10 +110,10 @@ func (k *Costs) cheapest(among []Algorithm, n, bytes int) Algorithm {
 // flight together, whose transfer times add up while their step latencies overlap.
 func (k *Costs) penalized(a Algorithm, n, bytes int) time.Duration {
 	t := k.Time(a, n, bytes)
-	if load := float64(algorithms[a].vectors(n) * k.link(a, bytes)); a.whole() && load > slowLoad {
+	if load := float64(algorithms[a].vectors(n) * k.transferTime(a, bytes)); a.sendsWhole() && load > slowLoad {
 		t += time.Duration(load / 2)
 	}
-	if last := probes[len(probes)-1]; a.whole() && bytes > last {
+	if last := probes[len(probes)-1]; a.sendsWhole() && bytes > last {
 		t += (t - k.Time(a, n, last)) / 4
 	}
 	return t
@@ -227,7 +227,7 @@ func (c *tuner) measureMany(ctx context.Context, all []Algorithm) error {
 		return err
 	}
 	k[whole-Ring] = cost // stands for both Exchange and Dissemination, see Costs.of
-	short, err := c.decide(ctx, cost.Step*algorithms[Ring].steps(c.size) < float64(manyTime))
+	short, err := c.broadcastDecision(ctx, cost.Step*algorithms[Ring].steps(c.size) < float64(manyTime))
 	if short && err == nil {
 		cost, err = c.costOfMany(ctx, Ring)
 	}
@@ -268,7 +268,7 @@ func (c *tuner) cost(ctx context.Context, a Algorithm, sizes []int, sharing int)
 	for i, bytes := range sizes {
 		if i > 1 {
 			most := took[i-1] + (took[i-1]-took[i-2])*float64(bytes/sizes[i-1])
-			more, err := c.decide(ctx, most*float64(sharing) < float64(tuneSlow))
+			more, err := c.broadcastDecision(ctx, most*float64(sharing) < float64(tuneSlow))
 			if err != nil {
 				return cost, err
 			}
@@ -299,7 +299,7 @@ func (c *tuner) cost(ctx context.Context, a Algorithm, sizes []int, sharing int)
 }
 
 // broadcastDecision returns rank 0's value of yes on all peers.
-func (c *tuner) decide(ctx context.Context, yes bool) (bool, error) {
+func (c *tuner) broadcastDecision(ctx context.Context, yes bool) (bool, error) {
 	said := []int32{0}
 	if yes {
 		said[0] = 1
@@ -321,7 +321,7 @@ func (c *tuner) medianTime(ctx context.Context, a Algorithm, bytes int, while ti
 			x[0] = 1
 		}
 		w := newAllReduce(c.engine, Of(x), Sum, nil) // without a codec there is a choice
-		if err := w.by(a); err != nil {
+		if err := w.setAlgorithm(a); err != nil {
 			return 0, err
 		}
 		begin := time.Now()

@@ -79,7 +79,7 @@ func newDirect(a *allReduce) *direct {
 	d := &direct{w: w, chunk: a.parts.Of}
 	if w.codec == nil {
 		w.codec = Raw
-		w.frame = w.fit()
+		w.frame = w.elementsPerFrame()
 	}
 	longest := (w.x.len + w.e.size - 1) / w.e.size
 	most, ahead := min(w.frame, directMost), float64(directAhead)
@@ -148,7 +148,7 @@ func (f *directLane) take(h ring.Header, b body) (bool, error) {
 		return false, fmt.Errorf("segment at %d, want one at %d", h.Offset, lo)
 	}
 	x := f.w.x.Slice(lo, hi)
-	n, err := f.w.count(x, int(h.Length), b)
+	n, err := f.w.readCount(x, int(h.Length), b)
 	if err != nil {
 		return false, err
 	}
@@ -191,7 +191,7 @@ func (f *directLane) add(i int, enc []byte) error {
 		return err
 	}
 	p.parts = nil
-	p.sum = f.w.write(&segment{work: f.w, lo: lo, hi: hi, encode: true, adopt: f.w.codec.Lossy()})
+	p.sum = f.w.frameBody(&segment{work: f.w, lo: lo, hi: hi, encode: true, adopt: f.w.codec.Lossy()})
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for _, l := range f.lanes[1:] {

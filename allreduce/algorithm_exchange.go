@@ -60,7 +60,7 @@ func (f *exchange) open() segment {
 	copy(mine, x)
 	s := segment{work: f.w, body: mine, last: e.size == 2}
 	s.pooled = len(mine) <= f.w.frame*f.unit // otherwise it is split, and no single frame can free it
-	return cutBody(s, f.unit, f.l.out.push)
+	return splitBody(s, f.unit, f.l.out.push)
 }
 
 func (f *exchange) take(h ring.Header, b body) (bool, error) {
@@ -102,7 +102,7 @@ func (f *codedExchange) take(h ring.Header, b body) (bool, error) {
 		return false, fmt.Errorf("segment at %d, want step 0 at %d", h.Offset, f.done)
 	}
 	rest := f.theirs.Slice(f.done, f.theirs.len)
-	n, err := f.w.count(rest, int(h.Length), b)
+	n, err := f.w.readCount(rest, int(h.Length), b)
 	if err != nil {
 		return false, err
 	}

@@ -145,10 +145,10 @@ func (l *hierarchy) codec(wanted Codec, bytes int) Codec {
 func (l *hierarchy) pop() piece {
 	l.c.mu.Lock()
 	defer l.c.mu.Unlock()
-	for len(l.queue) == 0 && !l.c.over {
+	for len(l.queue) == 0 && !l.c.stopped {
 		l.filled.Wait()
 	}
-	if l.c.over {
+	if l.c.stopped {
 		return piece{}
 	}
 	p := l.queue[0]
@@ -335,7 +335,7 @@ func (c *Comm) byPlaces(ctx context.Context, places []string, sites bool) error 
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.over {
+	if c.stopped {
 		return c.err
 	}
 	c.hierarchy = l

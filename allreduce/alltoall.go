@@ -88,7 +88,7 @@ func (f *pairwise) open() segment {
 	for left := e.size - 1; ; left-- {
 		b := f.w.src[mod(e.rank+left, e.size)].Bytes()
 		s := segment{work: &f.w.Work, step: f.number(1, left), body: b, count: len(b), last: e.size == 2}
-		s = cutBody(s, 1, f.l.out.push)
+		s = splitBody(s, 1, f.l.out.push)
 		if left == 1 {
 			return s
 		}

@@ -72,7 +72,7 @@ func (t *boardQueue) run(ctx context.Context, of collective) (ok bool, err error
 // isFree reports whether a collective can begin now. It is called with e.mu held.
 func (t *boardQueue) isFree(bytes int) bool {
 	e := t.e
-	if t.busy || e.over || e.err != nil || len(t.queue) > 0 || len(e.waiting) > 0 || !e.fits(bytes) {
+	if t.busy || e.stopped || e.err != nil || len(t.queue) > 0 || len(e.waiting) > 0 || !e.fits(bytes) {
 		return false
 	}
 	for _, l := range e.lanes {
@@ -115,7 +115,7 @@ func (t *boardQueue) runInline(ctx context.Context, w *Work) error {
 // leave frees the board. It is called with e.mu held.
 func (t *boardQueue) leave() {
 	t.busy = false
-	if len(t.queue) > 0 || t.e.over {
+	if len(t.queue) > 0 || t.e.stopped {
 		t.filled.Broadcast()
 	}
 }
@@ -135,7 +135,7 @@ func (t *boardQueue) close() {
 }
 
 // singleProcessor reports whether any peer has only one processor.
-func (t *boardQueue) narrow() bool { return t != nil && t.board.Narrow() }
+func (t *boardQueue) singleProcessor() bool { return t != nil && t.board.Narrow() }
 
 // launch queues a work for serve. It is called with e.mu held.
 func (t *boardQueue) launch(w *Work) {
@@ -149,10 +149,10 @@ func (t *boardQueue) serve() {
 	e := t.e
 	for {
 		e.mu.Lock()
-		for (t.busy || len(t.queue) == 0) && !e.over {
+		for (t.busy || len(t.queue) == 0) && !e.stopped {
 			t.filled.Wait()
 		}
-		if e.over {
+		if e.stopped {
 			e.mu.Unlock()
 			return
 		}

@@ -34,7 +34,7 @@ func newBroadcast(c *Comm, x Vector, root int) (*broadcast, error) {
 	if err != nil {
 		return nil, err
 	}
-	w.settleRoute(w.bytes <= treeBytes && c.size > fewPeers)
+	w.chooseRoute(w.bytes <= treeBytes && c.size > fewPeers)
 	return w, nil
 }
 
@@ -60,9 +60,9 @@ func (w *broadcast) schedule() schedule {
 	case 0:
 		return schedule{opening: []hop{w.whole()}}
 	case w.e.size - 1:
-		return schedule{all: 1, arrival: arrival}
+		return schedule{arrivals: 1, arrival: arrival}
 	}
-	return schedule{all: 1, onward: 1, arrival: arrival}
+	return schedule{arrivals: 1, forwards: 1, arrival: arrival}
 }
 
 // treeBytes is the largest vector that is broadcast over chords, where the root sends
@@ -157,7 +157,7 @@ func (f *treeLane) take(h ring.Header, b body) (bool, error) {
 	}
 	size := w.x.typ.Size()
 	here := w.x.Bytes()[:f.done*size]
-	piece, err := grow(&here, uint64(w.bytes), size, 1, h, b)
+	piece, err := appendFrame(&here, uint64(w.bytes), size, 1, h, b)
 	if err != nil {
 		return false, err
 	}

@@ -74,7 +74,7 @@ const countBytes = 4
 
 // takeEncoded is takeRaw for encoded elements. It also returns the segment that forwards them.
 func (f *ringFlow) takeEncoded(g hop, x Vector, length int, b body) (segment, int, error) {
-	n, err := f.w.count(x, length, b)
+	n, err := f.w.readCount(x, length, b)
 	if err != nil {
 		return segment{}, 0, err
 	}
@@ -99,7 +99,7 @@ func (f *ringFlow) takeEncoded(g hop, x Vector, length int, b body) (segment, in
 }
 
 // readCount reads the element count of an encoded frame, and validates it against x and length.
-func (w *Work) count(x Vector, length int, b body) (int, error) {
+func (w *Work) readCount(x Vector, length int, b body) (int, error) {
 	if most := w.e.ring.FrameBytes(); length < countBytes || length > most {
 		return 0, fmt.Errorf("%d bytes of encoded elements, want %d to %d", length, countBytes, most)
 	}
@@ -119,7 +119,7 @@ func (w *Work) count(x Vector, length int, b body) (int, error) {
 
 // frameBody returns the bytes to send for a segment of the vector. It scales and encodes them
 // as the segment asks, and stores the codec's residual in w.rest.
-func (w *Work) write(s *segment) []byte {
+func (w *Work) frameBody(s *segment) []byte {
 	x := w.x.Slice(s.lo, s.hi)
 	if s.fresh {
 		w.reduction.Enter(x.Bytes())

@@ -70,7 +70,7 @@ const anyCount = math.MaxUint64
 
 // sameCollective reports whether the header h of a frame matches this peer's collective. Each peer
 // checks only its predecessor: if all checks pass, all peers agree.
-func same(mine *ring.Header, h *ring.Header) bool {
+func sameCollective(mine *ring.Header, h *ring.Header) bool {
 	return h.Op == mine.Op && h.Type == mine.Type && h.Codec == mine.Codec && h.Root == mine.Root &&
 		(h.Count == mine.Count || mine.Count == anyCount)
 }
@@ -97,7 +97,7 @@ func describe(h ring.Header) string {
 // The methods below are the defaults that collectives inherit from Work.
 
 // elementsPerFrame returns how many elements fit in one frame.
-func (w *Work) fit() int {
+func (w *Work) elementsPerFrame() int {
 	room := w.e.ring.FrameBytes()
 	switch {
 	case w.head.Count == anyCount || w.x.typ == 0: // of bytes
@@ -125,7 +125,7 @@ func (w *Work) title() string { return fmt.Sprintf("collective %d", w.head.Seq) 
 
 // chooseRoute selects the board if all peers share memory, and otherwise the chords
 // if wantsChords is set and the ring has any.
-func (w *Work) settleRoute(wantsChords bool) {
+func (w *Work) chooseRoute(wantsChords bool) {
 	switch {
 	case w.e.sharesMemory(w.codec):
 		w.algorithm = Shared

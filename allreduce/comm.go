@@ -132,7 +132,7 @@ func (c *Comm) codecFor(t Type) Codec {
 // Close shuts the ring down in an orderly way and fails all works in progress, in this Comm
 // and its groups. Other peers can still finish a collective that has already ended on this peer.
 func (c *Comm) Close() error {
-	c.note(fmt.Errorf("%w: closed", ring.ErrBroken))
+	c.setErr(fmt.Errorf("%w: closed", ring.ErrBroken))
 	if c.making.Load() > 0 { // others wait for a link to this peer; an orderly close would not wake them
 		c.ring.Fail(codeFault, "closed while a group was made")
 	}
@@ -248,7 +248,7 @@ func (w *Work) complete() {
 }
 
 // completeAlone completes a work in a ring of one peer, where only scaling is left to do.
-func (w *Work) alone() {
+func (w *Work) completeAlone() {
 	if w.reduction.Scaled {
 		w.reduction.Enter(w.x.Bytes())
 		w.reduction.Leave(w.x.Bytes())

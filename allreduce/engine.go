@@ -33,10 +33,10 @@ type engine struct {
 	running sync.WaitGroup // all goroutines that touch vectors
 	ended   chan struct{}  // closed when all of them have ended and all works are done
 
-	mu    sync.Mutex   // guards what follows
-	err   error        // why the Comm has ended
-	over  bool         // no goroutine may be started any more
-	conds []*sync.Cond // broadcast when the engine ends
+	mu      sync.Mutex   // guards what follows
+	err     error        // why the Comm has ended
+	stopped bool         // no goroutine may be started any more
+	conds   []*sync.Cond // broadcast when the engine ends
 	inFlight
 	selector
 	mismatches
@@ -128,7 +128,7 @@ const (
 )
 
 // setErr records why the Comm ends. Only the first error is kept.
-func (e *engine) note(err error) {
+func (e *engine) setErr(err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.err == nil {
@@ -144,7 +144,7 @@ func (e *engine) fail(code uint8, why error) {
 	} else {
 		why = fmt.Errorf("%w: epoch %d: %w", ring.ErrBroken, e.Epoch(), why)
 	}
-	e.note(explain(why))
+	e.setErr(explain(why))
 	e.ring.Fail(code, text)
 }
 
@@ -166,9 +166,9 @@ func (e *engine) supervise() {
 	case <-e.disputed:
 		e.awaitNotice()
 	}
-	e.note(explain(e.ring.Err()))
+	e.setErr(explain(e.ring.Err()))
 	e.mu.Lock()
-	e.over = true
+	e.stopped = true
 	for _, c := range e.conds {
 		c.Broadcast()
 	}
@@ -196,7 +196,7 @@ func (e *engine) run(ctx context.Context, of collective) error {
 	help, polls := e.begin(ctx, of, true)
 	if help { // before polling: the poller may sleep until other peers have this frame
 		stop := context.AfterFunc(ctx, func() { w.giveUp(ctx) })
-		e.lanes[0].out.help()
+		e.lanes[0].out.sendInline()
 		stop()
 	}
 	if polls {
@@ -233,7 +233,7 @@ func (e *engine) begin(ctx context.Context, of collective, waits bool) (help, po
 		return false, false
 	}
 	if e.size == 1 {
-		w.alone()
+		w.completeAlone()
 		return false, false
 	}
 	first := e.lanes[0]
@@ -241,12 +241,12 @@ func (e *engine) begin(ctx context.Context, of collective, waits bool) (help, po
 	_, wakes := first.mover.(goroutines)
 	help = waits && wakes && w.bytes <= helpBytes
 	e.waiting = append(e.waiting, w)
-	first.out.helped = help
+	first.out.callerSends = help
 	e.launch()
-	first.out.helped = false
+	first.out.callerSends = false
 	switch {
 	case !help:
-	case len(e.waiting) > 0 || e.over:
+	case len(e.waiting) > 0 || e.stopped:
 		first.out.filled.Signal()
 		help = false
 	default:
@@ -257,7 +257,7 @@ func (e *engine) begin(ctx context.Context, of collective, waits bool) (help, po
 
 // launch begins the works for which there is room. It is called with mu held.
 func (e *engine) launch() {
-	for !e.over {
+	for !e.stopped {
 		w := e.inFlight.launch()
 		if w == nil {
 			return
@@ -265,7 +265,7 @@ func (e *engine) launch() {
 		if w.algorithm == Shared {
 			e.boardQueue.launch(w)
 		} else {
-			w.frame = w.fit()
+			w.frame = w.elementsPerFrame()
 		}
 		for _, l := range e.lanes {
 			l.launch(w)

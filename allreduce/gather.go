@@ -46,7 +46,7 @@ func newGather(c *Comm, mine []byte) *gather {
 	w.blobs[c.rank] = mine
 	w.e, w.bytes = c.engine, c.size*len(mine)
 	w.head = ring.Header{Op: kindGather, Count: anyCount}
-	if w.settleRoute(c.size > fewPeers); w.algorithm == Dissemination {
+	if w.chooseRoute(c.size > fewPeers); w.algorithm == Dissemination {
 		all := binary.AppendUvarint(make([]byte, 0, binary.MaxVarintLen64+len(mine)), uint64(len(mine)))
 		all = append(all, mine...)
 		w.bruck = &bruck{w: &w.Work, unit: 1, all: all, blobs: w.blobs, ends: []int{len(all)}, have: 1}
@@ -76,7 +76,7 @@ func (g *gather) onBoard(b *board.Board, t *board.Task) error { return b.Gather(
 func (c *Comm) Barrier(ctx context.Context) error {
 	w := new(barrier)
 	w.e, w.head.Op = c.engine, kindBarrier
-	w.settleRoute(true)
+	w.chooseRoute(true)
 	return c.run(ctx, w)
 }
 
@@ -112,12 +112,12 @@ type ringGather struct {
 
 func (f *ringGather) open() segment {
 	mine := f.parts[f.w.e.rank]
-	return cutBody(segment{work: f.w, body: mine, count: len(mine), last: f.w.e.size == 2}, f.unit, f.l.out.push)
+	return splitBody(segment{work: f.w, body: mine, count: len(mine), last: f.w.e.size == 2}, f.unit, f.l.out.push)
 }
 
 // splitBody splits s.body, whose elements have size bytes, into frames. It passes all but the
 // last to push, and returns the last.
-func cutBody(s segment, size int, push func(segment)) segment {
+func splitBody(s segment, size int, push func(segment)) segment {
 	for frame := s.work.frame; len(s.body) > frame*size; {
 		t := s
 		t.body, t.last = s.body[:frame*size], false
@@ -132,7 +132,7 @@ func (f *ringGather) take(h ring.Header, b body) (bool, error) {
 	size := f.w.e.size
 	part := &f.parts[mod(f.w.e.rank-1-f.step, size)]
 	at, length := len(*part), h.Count*uint64(f.unit)
-	piece, err := grow(part, length, f.unit, f.step, h, b)
+	piece, err := appendFrame(part, length, f.unit, f.step, h, b)
 	if err != nil {
 		return false, err
 	}
@@ -149,7 +149,7 @@ func (f *ringGather) take(h ring.Header, b body) (bool, error) {
 
 // appendFrame validates a frame and appends its body to part, whose final size is length. It
 // allocates only for bytes that have arrived, not for the length that a peer announces.
-func grow(part *[]byte, length uint64, unit, step int, h ring.Header, b body) (piece []byte, err error) {
+func appendFrame(part *[]byte, length uint64, unit, step int, h ring.Header, b body) (piece []byte, err error) {
 	at, n := len(*part), int(h.Length)
 	if int(h.Step) != step || h.Offset != uint64(at/unit) || n%unit != 0 || uint64(at+n) > length || n == 0 && length > 0 {
 		return nil, fmt.Errorf("%d of %d bytes at %d, want step %d at %d", n, length, h.Offset, step, at/unit)
@@ -191,7 +191,7 @@ type bruckRound struct {
 	l          *lane
 	step       int
 	peers      int    // how many parts are sent in the step, and received
-	came       []byte // bytes received so far
+	received   []byte // bytes received so far
 	ends       []int  // end offset of each blob in received
 	sent, here bool   // completely; guarded by the engine's lock
 }
@@ -212,7 +212,7 @@ func (d *bruck) round(l *lane) *bruckRound {
 	f := &bruckRound{bruck: d, l: l, step: len(d.rounds), peers: min(l.stride, l.e.size-l.stride)}
 	if d.blobs == nil {
 		at := l.stride * d.w.bytes
-		f.came = d.all[at : at : at+f.peers*d.w.bytes]
+		f.received = d.all[at : at : at+f.peers*d.w.bytes]
 	}
 	d.rounds = append(d.rounds, f)
 	d.missing++
@@ -235,7 +235,7 @@ func (f *bruckRound) send() segment {
 	if f.blobs != nil {
 		end = f.bruck.ends[f.peers-1]
 	}
-	return cutBody(segment{work: f.w, step: f.step, body: f.all[:end], count: end, last: true}, f.unit, f.l.out.push)
+	return splitBody(segment{work: f.w, step: f.step, body: f.all[:end], count: end, last: true}, f.unit, f.l.out.push)
 }
 
 // take stores a frame of the step. In an all-reduce, the step that completes last also reduces the vectors.
@@ -244,11 +244,11 @@ func (f *bruckRound) take(h ring.Header, b body) (bool, error) {
 	if f.blobs == nil {
 		length = uint64(f.peers * f.w.bytes)
 	}
-	if _, err := grow(&f.came, length, f.unit, f.step, h, b); err != nil || uint64(len(f.came)) < length {
+	if _, err := appendFrame(&f.received, length, f.unit, f.step, h, b); err != nil || uint64(len(f.received)) < length {
 		return false, err
 	}
 	if f.blobs != nil {
-		blobs, ends, err := splitBlobs(f.came, f.peers)
+		blobs, ends, err := splitBlobs(f.received, f.peers)
 		if err != nil {
 			return false, err
 		}
@@ -300,7 +300,7 @@ func (d *bruck) add(f *bruckRound) (last bool) {
 		if d.blobs != nil {
 			e.mu.Unlock() // the copy may take long
 			base := len(d.all)
-			d.all = append(d.all, f.came...)
+			d.all = append(d.all, f.received...)
 			for _, end := range f.ends {
 				d.ends = append(d.ends, base+end)
 			}

@@ -64,7 +64,7 @@ func (f *groups) group(ctx context.Context, ranks []int, open opener) (*Comm, er
 			return nil, fmt.Errorf("%w: rank %d is twice in the group %v", ErrRank, rank, ranks)
 		}
 	}
-	return f.grouped(ctx, ranks, open, func(all [][]int) ([]int, error) {
+	return f.makeGroup(ctx, ranks, open, func(all [][]int) ([]int, error) {
 		return ranks, f.checkGroups(all)
 	})
 }
@@ -74,7 +74,7 @@ func (f *groups) group(ctx context.Context, ranks []int, open opener) (*Comm, er
 // a negative colour gets ErrNotMember.
 func (f *groups) Split(ctx context.Context, color, key int) (*Comm, error) {
 	c := f.comm
-	return f.grouped(ctx, []int{color, key}, (*ring.Ring).Group, func(all [][]int) ([]int, error) {
+	return f.makeGroup(ctx, []int{color, key}, (*ring.Ring).Group, func(all [][]int) ([]int, error) {
 		var ranks []int
 		for rank, of := range all {
 			if len(of) != 2 {
@@ -91,7 +91,7 @@ func (f *groups) Split(ctx context.Context, color, key int) (*Comm, error) {
 
 // makeGroup gathers the requests of all peers, calls members to derive the ranks of this peer's
 // group from them, and opens its ring.
-func (f *groups) grouped(ctx context.Context, mine []int, open opener, members func(all [][]int) ([]int, error)) (*Comm, error) {
+func (f *groups) makeGroup(ctx context.Context, mine []int, open opener, members func(all [][]int) ([]int, error)) (*Comm, error) {
 	c := f.comm
 	select {
 	case f.root.grouping <- struct{}{}:

@@ -27,7 +27,7 @@ type lane struct {
 	entries map[uint32]*entry // by sequence number: collectives whose frames have arrived or are expected
 	held    int               // bytes in early frames
 	room    *sync.Cond        // wakes hold
-	gone    error             // why nothing more will arrive
+	recvErr error             // why nothing more will arrive
 }
 
 // A mover does the I/O of a lane. It has two implementations: goroutines, and, for links
@@ -49,7 +49,7 @@ type entry struct {
 	flow     flow
 	early    []earlyFrame // frames that came before the launch, in order
 	draining bool         // a goroutine is processing the early frames; more may be added
-	over     bool         // the last frame has been processed; owned by the goroutine that calls take
+	complete bool         // the last frame has been processed; owned by the goroutine that calls take
 }
 
 // A flow is the part of one collective that runs over one lane.
@@ -109,7 +109,7 @@ func (l *lane) launch(w *Work) {
 		e.flow = unexpected{}
 	}
 	e.work = w
-	if e.draining = len(e.early) > 0 || l.gone != nil; e.draining {
+	if e.draining = len(e.early) > 0 || l.recvErr != nil; e.draining {
 		l.launched(e)
 	} else {
 		l.launched(nil)
@@ -204,7 +204,7 @@ func (l *lane) find(h ring.Header) (e *entry, live bool, err error) {
 		if w != nil {
 			return &entry{work: w, flow: unexpected{}}, true, nil
 		}
-		return nil, false, g.late(h, l.previous())
+		return nil, false, g.checkLateFrame(h, l.previous())
 	}
 	if e == nil {
 		e = &entry{}
@@ -220,10 +220,10 @@ var errLate = errors.New("frame of a collective that has ended")
 // the frame to the flow.
 func (l *lane) take(e *entry, h ring.Header, b body) error {
 	w := e.work
-	if e.over { // a buffered frame after the last one
+	if e.complete { // a buffered frame after the last one
 		return errLate
 	}
-	if !same(&w.head, &h) {
+	if !sameCollective(&w.head, &h) {
 		l.e.dispute(&w.head, h, l.previous())
 		return nil
 	}
@@ -232,12 +232,12 @@ func (l *lane) take(e *entry, h ring.Header, b body) error {
 		return err
 	}
 	if last {
-		e.over = true
+		e.complete = true
 		l.e.mu.Lock()
 		delete(l.entries, w.head.Seq)
 		l.e.mu.Unlock()
 		l.e.finished(w)
-		if w.algorithm.whole() && !l.polling() {
+		if w.algorithm.sendsWhole() && !l.polling() {
 			runtime.Gosched() // run the waiting goroutine here rather than wake a thread
 		}
 	}
@@ -248,8 +248,8 @@ func (l *lane) take(e *entry, h ring.Header, b body) error {
 // a frame: a peer that leaves has sent everything for the works that it has finished.
 func (l *lane) end(err error) {
 	l.e.mu.Lock()
-	l.gone = err
-	missed := l.e.messages.missed()
+	l.recvErr = err
+	missed := l.e.messages.awaitsFrame()
 	for _, e := range l.entries {
 		missed = missed || e.work != nil && !e.draining
 	}
@@ -328,7 +328,7 @@ func (l *lane) hold(e *entry, f earlyFrame) bool {
 	g := l.e
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	for e.work == nil && !l.polling() && l.held > g.limit && len(g.works) == 0 && g.messages.idle() && !g.over && !g.inDispute() {
+	for e.work == nil && !l.polling() && l.held > g.limit && len(g.works) == 0 && g.messages.idle() && !g.stopped && !g.inDispute() {
 		l.room.Wait()
 	}
 	if e.work != nil && !e.draining {
@@ -350,7 +350,7 @@ func (l *lane) drain(e *entry) {
 		}
 		if len(batch) == 0 {
 			e.draining = false
-			gone := l.gone
+			gone := l.recvErr
 			if l.entries[e.work.head.Seq] != e {
 				gone = nil // it is complete
 			}

@@ -26,7 +26,7 @@ type messages struct {
 	engine *engine
 
 	// Guarded by the engine's lock.
-	moving   map[messageKey]*message
+	active   map[messageKey]*message
 	granted  map[messageKey]ring.Header // grants that arrived before their Send was called
 	sent     []uint32                   // number of the next message, by the rank that it goes to
 	expected []uint32                   // likewise, by the rank that it comes from
@@ -51,7 +51,7 @@ const windowBytes = 1 << 20
 
 func newMessages(e *engine) messages {
 	return messages{
-		engine: e, moving: make(map[messageKey]*message), granted: make(map[messageKey]ring.Header),
+		engine: e, active: make(map[messageKey]*message), granted: make(map[messageKey]ring.Header),
 		sent: make([]uint32, e.size), expected: make([]uint32, e.size),
 	}
 }
@@ -111,7 +111,7 @@ func (m *messages) begin(call string, x Vector, k messageKey, peer int) *Work {
 	}
 	n.key.seq = *count
 	*count++
-	m.moving[n.key] = n
+	m.active[n.key] = n
 	if !n.sends {
 		n.grant()
 	} else if h, ok := m.granted[n.key]; ok {
@@ -121,18 +121,18 @@ func (m *messages) begin(call string, x Vector, k messageKey, peer int) *Work {
 	l := e.lanes[0]
 	l.launched(nil)
 	l.room.Broadcast() // a frame blocked in hold may precede this message's
-	if gone := l.gone; gone != nil && n.expects(l) && !e.over {
+	if gone := l.recvErr; gone != nil && n.expects(l) && !e.stopped {
 		e.running.Go(func() { e.fail(codeFault, gone) })
 	}
 	return &n.Work
 }
 
 // idle reports whether no Send or Recv is in progress.
-func (m *messages) idle() bool { return len(m.moving) == 0 }
+func (m *messages) idle() bool { return len(m.active) == 0 }
 
 // awaitsFrame reports whether a message would be stuck if nothing more arrived.
-func (m *messages) missed() bool {
-	for _, n := range m.moving {
+func (m *messages) awaitsFrame() bool {
+	for _, n := range m.active {
 		if n.expects(nil) {
 			return true
 		}
@@ -141,16 +141,16 @@ func (m *messages) missed() bool {
 }
 
 func (m *messages) end(err error) {
-	for _, n := range m.moving {
+	for _, n := range m.active {
 		n.end(err)
 	}
-	m.moving = nil
+	m.active = nil
 }
 
 // expects reports whether the message needs an incoming frame to make progress.
 func (n *message) expects(*lane) bool { return !n.isDone() && (!n.sends || n.allowed < n.bytes) }
 
-func (n *message) leave() { delete(n.e.moving, n.key) }
+func (n *message) leave() { delete(n.e.active, n.key) }
 
 func (n *message) title() string {
 	return fmt.Sprintf("message %d from %s to %s", n.key.seq, n.e.peers[n.key.from], n.e.peers[n.key.to])
@@ -239,7 +239,7 @@ func (m *messages) receiveGrant(k messageKey, h ring.Header) error {
 	if m.engine.inDispute() {
 		return nil
 	}
-	if n := m.moving[k]; n != nil {
+	if n := m.active[k]; n != nil {
 		n.useGrant(h)
 	} else if int32(k.seq-m.sent[k.to]) < 0 {
 		return fmt.Errorf("grant for a message to rank %d that has been sent", k.to)
@@ -253,7 +253,7 @@ func (m *messages) receiveGrant(k messageKey, h ring.Header) error {
 func (m *messages) take(l *lane, k messageKey, h ring.Header) error {
 	e := m.engine
 	e.mu.Lock()
-	n, disputed := m.moving[k], e.inDispute()
+	n, disputed := m.active[k], e.inDispute()
 	var at, allowed int
 	if n != nil {
 		at, allowed = n.moved, n.allowed

@@ -82,9 +82,9 @@ func (d *mismatches) remember(w *Work) {
 }
 
 // checkLateFrame handles a frame of a collective that has ended: it is a mismatch, or else errLate.
-func (d *mismatches) late(h ring.Header, from int) error {
+func (d *mismatches) checkLateFrame(h ring.Header, from int) error {
 	own := &d.past[h.Seq%pastWorks]
-	if own.Seq != h.Seq || same(own, &h) {
+	if own.Seq != h.Seq || sameCollective(own, &h) {
 		return errLate
 	}
 	d.disagree(own, h, from)
@@ -140,7 +140,7 @@ const maxNotice = 4096
 
 // endByMismatch breaks the ring because of a mismatch.
 func (d *mismatches) endByMismatch(text string) {
-	d.engine.note(fmt.Errorf("%w: %s", ErrMismatch, text))
+	d.engine.setErr(fmt.Errorf("%w: %s", ErrMismatch, text))
 	d.engine.ring.Fail(codeMismatch, text)
 }
 

@@ -64,8 +64,8 @@ func (r *reduceScatter) onBoard(b *board.Board, t *board.Task) error { return b.
 func (r *reduceScatter) schedule() schedule {
 	n, me := r.e.size, r.e.rank
 	return schedule{
-		opening: []hop{r.hop(0, ring.SendChunk(me, n, 0))},
-		all:     n - 1, onward: n - 2,
+		opening:  []hop{r.hop(0, ring.SendChunk(me, n, 0))},
+		arrivals: n - 1, forwards: n - 2,
 		arrival: func(i int) hop {
 			g := r.hop(i, ring.RecvChunk(me, n, i))
 			g.merge, g.final = true, i == n-2
@@ -113,8 +113,8 @@ func (g *allGather) onBoard(b *board.Board, t *board.Task) error { return b.Spre
 func (g *allGather) schedule() schedule {
 	n, me := g.e.size, g.e.rank
 	return schedule{
-		opening: []hop{g.hop(0, me)},
-		all:     n - 1, onward: n - 2,
+		opening:  []hop{g.hop(0, me)},
+		arrivals: n - 1, forwards: n - 2,
 		arrival: func(i int) hop { return g.hop(i, me-1-i) },
 	}
 }
@@ -163,11 +163,11 @@ func (r *reduceTo) schedule() schedule {
 	arrival := func(int) hop { return g }
 	switch r.distance() {
 	case 0:
-		return schedule{all: 1, arrival: arrival}
+		return schedule{arrivals: 1, arrival: arrival}
 	case 1:
 		return schedule{opening: []hop{r.whole()}}
 	}
-	return schedule{all: 1, onward: 1, arrival: arrival}
+	return schedule{arrivals: 1, forwards: 1, arrival: arrival}
 }
 
 // Scatter gives every rank its part of the x of rank root, in place in x. Every peer's
@@ -213,7 +213,7 @@ func (s *scatter) schedule() schedule {
 		return g
 	}
 	if k := s.distance(); k > 0 {
-		return schedule{all: n - k, onward: n - k - 1, arrival: arrival}
+		return schedule{arrivals: n - k, forwards: n - k - 1, arrival: arrival}
 	}
 	var all []hop
 	for i := range n - 1 {
@@ -248,7 +248,7 @@ func (g *gatherTo) schedule() schedule {
 	n, me := g.e.size, g.e.rank
 	arrival := func(i int) hop { return g.hop(1+i, me-1-i) }
 	if k := g.distance(); k > 0 {
-		return schedule{opening: []hop{g.hop(1, me)}, all: k - 1, onward: k - 1, arrival: arrival}
+		return schedule{opening: []hop{g.hop(1, me)}, arrivals: k - 1, forwards: k - 1, arrival: arrival}
 	}
-	return schedule{all: n - 1, arrival: arrival}
+	return schedule{arrivals: n - 1, arrival: arrival}
 }

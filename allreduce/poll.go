@@ -37,12 +37,12 @@ type polled struct {
 	unsent    *outgoing // the frame that the poller is sending: nil or &frame
 	frame     outgoing
 
-	due     atomic.Bool   // there may be something to send for the poller
-	behind  atomic.Bool   // backlog is not empty
-	asleep  atomic.Bool   // the poller or the goroutine waits on the link
-	changes atomic.Uint32 // counts arrivals and departures of pollers; odd while there is one
-	seen    uint32        // value of changes at the last check by awaitIdle
-	woken   chan struct{} // capacity 1: ends awaitIdle
+	sendDue    atomic.Bool   // there may be something to send for the poller
+	hasBacklog atomic.Bool   // backlog is not empty
+	asleep     atomic.Bool   // the poller or the goroutine waits on the link
+	changes    atomic.Uint32 // counts arrivals and departures of pollers; odd while there is one
+	seen       uint32        // value of changes at the last check by awaitIdle
+	woken      chan struct{} // capacity 1: ends awaitIdle
 
 	// Guarded by the engine's lock.
 	sends   bool     // the poller sends what is queued
@@ -58,13 +58,13 @@ func newPolled(l *lane) *polled {
 // caller must call poll. It is called with the engine's lock held.
 func (d *poller) tryPoll(ctx context.Context, w *Work) bool {
 	e := w.e
-	if e.size == 1 || e.over || d.lanes != nil || w.algorithm == Direct && w.bytes > directPolled {
+	if e.size == 1 || e.stopped || d.lanes != nil || w.algorithm == Direct && w.bytes > directPolled {
 		return false
 	}
 	mine := d.room[:0]
 	for _, l := range e.lanes {
 		p, ok := l.mover.(*polled)
-		if ok && (l.index == 0 || l.index >= e.width) && w.of.uses(l) && l.gone == nil && p.receiving.TryLock() {
+		if ok && (l.index == 0 || l.index >= e.width) && w.of.uses(l) && l.recvErr == nil && p.receiving.TryLock() {
 			p.poller = d
 			p.changes.Add(1)
 			p.sends = true
@@ -162,7 +162,7 @@ func (d *poller) leave() {
 // step sends and receives at most one frame each. got reports that a frame was
 // received; ok is false if polling must stop.
 func (p *polled) step() (got, ok bool) {
-	if p.behind.Load() {
+	if p.hasBacklog.Load() {
 		p.catchUp()
 	}
 	if !p.pump() {
@@ -199,7 +199,7 @@ func (p *polled) pump() bool {
 
 // send writes as much of the next frame as the link accepts without blocking.
 func (p *polled) send() error {
-	if p.unsent == nil && (!p.due.Load() || !p.nextFrame()) {
+	if p.unsent == nil && (!p.sendDue.Load() || !p.nextFrame()) {
 		return nil
 	}
 	o, link := p.unsent, p.l.link
@@ -227,13 +227,13 @@ func (p *polled) send() error {
 func (p *polled) nextFrame() bool {
 	e, q := p.l.e, &p.l.out
 	e.mu.Lock()
-	if q.sending || e.over || q.empty() {
-		p.due.Store(false) // whoever is sending continues with the queue
+	if q.sending || e.stopped || q.empty() {
+		p.sendDue.Store(false) // whoever is sending continues with the queue
 		e.mu.Unlock()
 		return false
 	}
 	q.sending = true
-	s := q.first()
+	s := q.dequeue()
 	e.mu.Unlock()
 	p.frame = prepare(s)
 	p.unsent = &p.frame
@@ -246,7 +246,7 @@ func (p *polled) catchUp() {
 	p.l.e.mu.Lock()
 	all := p.backlog
 	p.backlog = nil
-	p.behind.Store(false)
+	p.hasBacklog.Store(false)
 	p.l.e.mu.Unlock()
 	for _, e := range all {
 		p.l.drain(e)
@@ -260,13 +260,13 @@ func (p *polled) toSender() {
 		p.goroutines.launched(e)
 	}
 	p.backlog = nil
-	p.behind.Store(false)
+	p.hasBacklog.Store(false)
 	p.sends = false
 	if p.unsent != nil {
 		p.l.out.takeOver(*p.unsent)
 		p.unsent = nil
 	}
-	if !p.l.out.empty() || p.l.e.over {
+	if !p.l.out.empty() || p.l.e.stopped {
 		p.l.out.filled.Signal()
 	}
 }
@@ -326,7 +326,7 @@ func (p *polled) polling() bool { return p.changes.Load()%2 == 1 }
 
 func (p *polled) queued() {
 	if p.sends {
-		p.due.Store(true)
+		p.sendDue.Store(true)
 	} else {
 		p.goroutines.queued()
 	}
@@ -340,7 +340,7 @@ func (p *polled) launched(late *entry) {
 		p.goroutines.launched(late)
 	case late != nil:
 		p.backlog = append(p.backlog, late)
-		p.behind.Store(true)
+		p.hasBacklog.Store(true)
 	}
 }
 

@@ -17,12 +17,12 @@ type sendQueue struct {
 	lane *lane
 
 	// Guarded by the engine's lock.
-	queue   []segment  // ordered by collective, then by time of push
-	urgent  []segment  // to be sent before the queue
-	filled  *sync.Cond // wakes the goroutine of send
-	sending bool       // a frame is being sent
-	handed  *outgoing  // a frame that a poller has handed to the goroutine
-	helped  bool       // the caller of launch will call sendInline: do not wake the goroutine
+	queue       []segment  // ordered by collective, then by time of push
+	urgent      []segment  // to be sent before the queue
+	filled      *sync.Cond // wakes the goroutine of send
+	sending     bool       // a frame is being sent
+	handed      *outgoing  // a frame that a poller has handed to the goroutine
+	callerSends bool       // the caller of launch will call sendInline: do not wake the goroutine
 }
 
 // A segment is data to be sent: elements lo to hi of the work's vector, or body.
@@ -52,7 +52,7 @@ func (q *sendQueue) push(s segment) {
 	if i == 0 || !q.queue[i-1].join(s) {
 		q.queue = slices.Insert(q.queue, i, s)
 	}
-	if !q.helped {
+	if !q.callerSends {
 		q.lane.queued()
 	}
 }
@@ -101,22 +101,22 @@ func (q *sendQueue) send() {
 
 // sendInline sends one frame in the caller's goroutine if the lane is idle, and wakes the
 // sending goroutine for the rest of the queue.
-func (q *sendQueue) help() {
+func (q *sendQueue) sendInline() {
 	e := q.lane.e
 	defer e.running.Done()
 	e.mu.Lock()
-	if q.sending || e.over || len(q.queue) == 0 || len(q.urgent) > 0 {
+	if q.sending || e.stopped || len(q.queue) == 0 || len(q.urgent) > 0 {
 		q.filled.Signal()
 		e.mu.Unlock()
 		return
 	}
 	q.sending = true
-	s := q.first()
+	s := q.dequeue()
 	e.mu.Unlock()
 	q.transmit(prepare(s))
 	e.mu.Lock()
 	q.sending = false
-	if !q.empty() || e.over {
+	if !q.empty() || e.stopped {
 		q.filled.Signal()
 	}
 	e.mu.Unlock()
@@ -137,7 +137,7 @@ func prepare(s segment) outgoing {
 	}
 	body := s.body
 	if body == nil {
-		body = s.work.write(&s)
+		body = s.work.frameBody(&s)
 	}
 	return outgoing{segment: s, head: s.work.header(s), bytes: body}
 }
@@ -179,10 +179,10 @@ func (q *sendQueue) pop(sent bool) (outgoing, bool) {
 	if sent {
 		q.sending = false
 	}
-	for q.handed == nil && (q.sending || q.empty()) && !e.over {
+	for q.handed == nil && (q.sending || q.empty()) && !e.stopped {
 		q.filled.Wait()
 	}
-	if e.over {
+	if e.stopped {
 		e.mu.Unlock()
 		return outgoing{}, false
 	}
@@ -192,14 +192,14 @@ func (q *sendQueue) pop(sent bool) (outgoing, bool) {
 		e.mu.Unlock()
 		return *o, true
 	}
-	s := q.first()
+	s := q.dequeue()
 	e.mu.Unlock()
 	return prepare(s), true
 }
 
 // dequeue removes and returns the next segment, cut to at most one frame. It is called
 // with e.mu held.
-func (q *sendQueue) first() segment {
+func (q *sendQueue) dequeue() segment {
 	if len(q.urgent) > 0 {
 		s := q.urgent[0]
 		q.urgent = q.urgent[1:]

@@ -35,7 +35,7 @@ type ringFlow struct {
 }
 
 // subrange restricts a hop to this lane's share, and that share to one piece.
-func (f *ringFlow) narrow(g hop, piece int) hop {
+func (f *ringFlow) subrange(g hop, piece int) hop {
 	a, b := ring.Chunk(g.hi-g.lo, f.lanes, f.l.index)
 	c, d := ring.Chunk(b-a, f.waves.Pieces, piece)
 	g.lo, g.hi = g.lo+a+c, g.lo+a+d
@@ -56,13 +56,13 @@ func (f *ringFlow) open() segment {
 	for _, s := range all[:last] {
 		f.l.out.push(s)
 	}
-	all[last].last = f.onward == 0 && f.waves.Pieces <= cut.Ahead
+	all[last].last = f.forwards == 0 && f.waves.Pieces <= cut.Ahead
 	return all[last]
 }
 
 // first returns the segment for one piece of an opening hop.
 func (f *ringFlow) first(g hop, piece int) segment {
-	g = f.narrow(g, piece)
+	g = f.subrange(g, piece)
 	return segment{work: f.w, step: g.step, piece: piece, lo: g.lo, hi: g.hi, encode: f.w.codec != nil, fresh: true}
 }
 
@@ -74,16 +74,16 @@ func (f *ringFlow) sendNextPiece() {
 		return
 	}
 	s := f.first(f.opening[0], piece)
-	s.last = f.onward == 0 && piece == f.waves.Pieces-1
+	s.last = f.forwards == 0 && piece == f.waves.Pieces-1
 	f.l.out.forward(s)
 }
 
 func (f *ringFlow) take(h ring.Header, b body) (bool, error) {
 	if f.greets {
 		f.greets = false
-		return f.all == 0, checkGreeting(h)
+		return f.arrivals == 0, checkGreeting(h)
 	}
-	g := f.narrow(f.arrival(f.waves.Hop), f.waves.Piece)
+	g := f.subrange(f.arrival(f.waves.Hop), f.waves.Piece)
 	if int(h.Step) != g.step || h.Offset != uint64(g.lo+f.done) {
 		return false, fmt.Errorf("segment at %d, want step %d at %d", h.Offset, g.step, g.lo+f.done)
 	}
@@ -97,8 +97,8 @@ func (f *ringFlow) take(h ring.Header, b body) (bool, error) {
 	s.work, s.step, s.piece, s.lo, s.hi = f.w, g.next, f.waves.Piece, g.lo+f.done, g.lo+f.done+n
 	f.done += n
 	whole := g.lo+f.done == g.hi
-	if f.waves.Hop < f.onward {
-		s.last = whole && f.waves.Hop == f.onward-1 && f.waves.Piece == f.waves.Pieces-1
+	if f.waves.Hop < f.forwards {
+		s.last = whole && f.waves.Hop == f.forwards-1 && f.waves.Piece == f.waves.Pieces-1
 		f.l.out.forward(s)
 	} else if s.pooled {
 		f.w.e.buffers.Put(s.body)
@@ -180,8 +180,8 @@ func (a *allReduce) onBoard(b *board.Board, t *board.Task) error {
 func (a *allReduce) schedule() schedule {
 	n, me := a.e.size, a.e.rank
 	return schedule{
-		opening: []hop{a.hop(0, ring.SendChunk(me, n, 0))},
-		all:     ring.Steps(n), onward: ring.Steps(n) - 1,
+		opening:  []hop{a.hop(0, ring.SendChunk(me, n, 0))},
+		arrivals: ring.Steps(n), forwards: ring.Steps(n) - 1,
 		arrival: func(i int) hop {
 			g := a.hop(i, ring.RecvChunk(me, n, i))
 			g.merge, g.final = ring.Reduces(n, i), i == n-2
@@ -193,9 +193,9 @@ func (a *allReduce) schedule() schedule {
 // A schedule lists, for one collective and one peer, the hops that the peer sends first and those
 // that it receives. It only computes ranges; ringFlow does the I/O.
 type schedule struct {
-	opening     []hop           // hops sent before anything has arrived
-	all, onward int             // number of incoming hops; the first forwards of them are forwarded
-	arrival     func(i int) hop // returns the i-th incoming hop
+	opening            []hop           // hops sent before anything has arrived
+	arrivals, forwards int             // number of incoming hops; the first forwards of them are forwarded
+	arrival            func(i int) hop // returns the i-th incoming hop
 }
 
 // A hop is a range of elements on its way from one peer to the next.
@@ -227,7 +227,7 @@ func (r *ringBased) initReduce(e *engine, kind uint8, x Vector, op Op, codec Cod
 // init initializes a work that sends x or parts of it.
 func (r *ringBased) init(e *engine, op uint8, x Vector, codec Codec) {
 	r.e, r.x, r.codec, r.bytes = e, x, codec, len(x.Bytes())
-	r.settleRoute(false)
+	r.chooseRoute(false)
 	r.parts = cut.Even(x.len, e.size)
 	r.head = ring.Header{Op: op, Type: uint8(x.typ), Count: uint64(x.len)}
 	if codec != nil {
@@ -263,7 +263,7 @@ func (r *ringBased) uses(l *lane) bool { return l.index < r.lanes() }
 
 func (r *ringBased) flow(l *lane) flow {
 	f := &ringFlow{w: &r.Work, l: l, schedule: r.of.(interface{ schedule() schedule }).schedule(), lanes: r.lanes(), greets: r.rooted, waves: cut.Waves{Pieces: 1}}
-	f.waves.Hops = f.all
+	f.waves.Hops = f.arrivals
 	if !r.rooted {
 		f.waves.Pieces = cut.Pieces(r.bytes/r.e.size/f.lanes, r.e.ring.FrameBytes())
 	}

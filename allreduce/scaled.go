@@ -153,7 +153,7 @@ func (c *Comm) SumEach(ctx context.Context, sums []Into) error {
 // start each sum early. That is so if the peers share memory and one has a single processor,
 // which early sums would take away from computing the vectors. After the same collectives
 // all peers get the same answer.
-func (c *Comm) AtOnce() bool { return c.boardQueue.narrow() }
+func (c *Comm) AtOnce() bool { return c.boardQueue.singleProcessor() }
 
 // maxExtraRead is how many more bytes a peer may read in SumEach than if each peer summed up
 // only its chunk.

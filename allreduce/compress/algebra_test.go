@@ -19,7 +19,7 @@ func TestVelocity(t *testing.T) {
 			draw(r, parts)
 			for i := range speeds {
 				keeps := by
-				if !memoryOf(g.methods[0]).takes(parts[0][i]) {
+				if !memoryOf(g.methods[0]).compresses(parts[0][i]) {
 					keeps = 0.9
 				}
 				for j := range speeds[i] {

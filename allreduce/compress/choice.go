@@ -49,7 +49,7 @@ var fallbacks = []allreduce.Codec{allreduce.Raw, codec.Half{}, codec.Int8{}}
 
 // autoMethod is the method that Auto tries if even the last of fallbacks is too slow. Of all methods it
 // raises a model's loss the least, also with solvers like Adam (docs/performance.md).
-const boldest = "int4"
+const autoMethod = "int4"
 
 // NewChoice returns the Choice for a name: Auto, or one that Choose knows. When it changes the
 // codec by itself, it calls say on rank 0.
@@ -59,18 +59,18 @@ func NewChoice(name string, say func(text string)) (*Choice, error) {
 		ch.routes = append(ch.routes, route{name: c.Name(), codec: c})
 	}
 	if ch.auto {
-		m, err := ByName(boldest)
+		m, err := ByName(autoMethod)
 		if err != nil {
 			return nil, err
 		}
-		ch.routes = append(ch.routes, route{boldest, allreduce.Raw, m})
+		ch.routes = append(ch.routes, route{autoMethod, allreduce.Raw, m})
 	} else {
 		c, m, err := Choose(name)
 		if err != nil {
 			return nil, err
 		}
 		loses := func(r route) bool { // at least as lossy as the named route
-			return m == nil && (!c.Lossy() || least(r.codec) >= least(c))
+			return m == nil && (!c.Lossy() || maxLoss(r.codec) >= maxLoss(c))
 		}
 		ch.routes = append(slices.DeleteFunc(ch.routes, loses), route{name, c, m})
 		ch.usual = len(ch.routes) - 1
@@ -81,7 +81,7 @@ func NewChoice(name string, say func(text string)) (*Choice, error) {
 }
 
 // maxLoss returns a codec's error bound, relative to the greatest element of a block.
-func least(c allreduce.Codec) float64 {
+func maxLoss(c allreduce.Codec) float64 {
 	l := codec.LossOf(c)
 	return l.Own + l.Block
 }
@@ -110,7 +110,7 @@ func (ch *Choice) On(c *allreduce.Comm) *allreduce.Comm {
 	if ch.comm != c {
 		ch.comm, ch.by, ch.steps = c, nil, 0
 		ch.now, ch.next = ch.usual, ch.usual
-		ch.codecTrial, ch.errorGuard = codecTrial{}, errorGuard{next: lookAgain}
+		ch.codecTrial, ch.errorGuard = codecTrial{}, errorGuard{next: checkAgain}
 	}
 	if ch.by == nil && ch.now == ch.usual {
 		ch.by = c
@@ -123,17 +123,17 @@ func (ch *Choice) On(c *allreduce.Comm) *allreduce.Comm {
 // Due reports whether Look has to be called after the sums of this step.
 func (ch *Choice) Due() bool {
 	r := ch.routes[ch.now]
-	return ch.watches() && r.method == nil && r.lossy()
+	return ch.guardDue() && r.method == nil && r.lossy()
 }
 
 // guardDue reports whether the errorGuard checks this step.
-func (ch *Choice) watches() bool {
+func (ch *Choice) guardDue() bool {
 	return ch.comm != nil && ch.comm.Size() > 1 && ch.steps >= ch.errorGuard.next && !ch.codecTrial.running()
 }
 
 // Look compares a sample of the step's sums with the exact sums, and falls back after repeated large errors.
 func (ch *Choice) Look(ctx context.Context, s Step, tensors []Tensor) error {
-	bad, err := ch.errorGuard.look(ctx, ch.comm, s, tensors)
+	bad, err := ch.errorGuard.checkCodec(ctx, ch.comm, s, tensors)
 	if bad {
 		ch.fallBack()
 	}
@@ -144,11 +144,11 @@ func (ch *Choice) Look(ctx context.Context, s Step, tensors []Tensor) error {
 func (ch *Choice) fallBack() {
 	ch.most = ch.now - 1
 	ch.next = ch.most
-	ch.errorGuard = errorGuard{next: ch.steps + lookAgain}
-	ch.tell("%s loses too much of these gradients: from now on they travel by %s", ch.routes[ch.now].name, ch.routes[ch.next].name)
+	ch.errorGuard = errorGuard{next: ch.steps + checkAgain}
+	ch.report("%s loses too much of these gradients: from now on they travel by %s", ch.routes[ch.now].name, ch.routes[ch.next].name)
 }
 
-func (ch *Choice) tell(format string, args ...any) {
+func (ch *Choice) report(format string, args ...any) {
 	if ch.say != nil && ch.comm.Rank() == 0 {
 		ch.say(fmt.Sprintf(format, args...))
 	}
@@ -167,8 +167,8 @@ func (ch *Choice) Summed(ctx context.Context, waited time.Duration) error {
 	if ch.steps == 1 {
 		return ch.agree(ctx)
 	}
-	if k, ok := ch.Method().(withResidual); ok && ch.watches() {
-		bad, err := ch.errorGuard.weigh(ctx, ch.comm, k)
+	if k, ok := ch.Method().(withResidual); ok && ch.guardDue() {
+		bad, err := ch.errorGuard.checkResidual(ctx, ch.comm, k)
 		if err != nil {
 			return err
 		}
@@ -241,9 +241,9 @@ func (ch *Choice) try(ctx context.Context, took, waited time.Duration) error {
 			return err
 		}
 		if tried := t.running(); t.judge(times, ch.most) && tried {
-			ch.errorGuard = errorGuard{next: ch.steps + lookAgain}
+			ch.errorGuard = errorGuard{next: ch.steps + checkAgain}
 			if best := t.best; best > 0 {
-				ch.tell("gradients travel by %s: a step takes %v, and %v by %s", ch.routes[best].name,
+				ch.report("gradients travel by %s: a step takes %v, and %v by %s", ch.routes[best].name,
 					seconds(times[2*best]), seconds(times[0]), ch.routes[0].name)
 			}
 		}
@@ -297,9 +297,9 @@ const (
 	turnTime  = 200 * time.Millisecond // a turn has more steps, up to turnMost, if it would be shorter
 	turnMost  = 20
 
-	paceSteps = 100 // after the trial, times are compared every so many steps
-	slower    = 1.5 // steps count as slow if they take so many times as long as usual
-	slowLooks = 2   // after so many slow comparisons in a row another trial begins
+	paceSteps  = 100 // after the trial, times are compared every so many steps
+	slower     = 1.5 // steps count as slow if they take so many times as long as usual
+	slowChecks = 2   // after so many slow comparisons in a row another trial begins
 )
 
 // begin starts a trial, with raw gradients.
@@ -392,7 +392,7 @@ func (t *codecTrial) judge(times []float64, last int) bool {
 		if t.slow++; times[2*t.best] < slower*t.usual {
 			t.slow = 0
 		}
-		if t.slow == slowLooks {
+		if t.slow == slowChecks {
 			t.begin(len(t.samples))
 			return false
 		}

@@ -187,7 +187,7 @@ func (p *parameters) number(name string, usual, least, most float64) float64 {
 }
 
 // integer is number for a parameter without a fraction.
-func (p *parameters) whole(name string, usual, least, most int) int {
+func (p *parameters) integer(name string, usual, least, most int) int {
 	v := p.number(name, float64(usual), float64(least), float64(most))
 	if v != math.Trunc(v) {
 		p.fail("%s is %v, want a whole number", name, v)

@@ -204,7 +204,7 @@ func TestNotFinite(t *testing.T) {
 						}
 						g.keep()
 						for _, m := range twin.methods {
-							memoryOf(m).renew() // as all peers do then
+							memoryOf(m).reset() // as all peers do then
 						}
 						continue
 					}

@@ -30,14 +30,14 @@ type feedback struct {
 // A compressor sums tensors approximately, with few bytes.
 type compressor interface {
 	// compresses reports whether compression pays for a tensor. Others are summed exactly.
-	takes(t Tensor) bool
+	compresses(t Tensor) bool
 	// sum writes the approximate sum of all peers' rest to the To of each part, and leaves the
 	// residual in rest. It sets the residual even when it fails, if another peer may have the
 	// sum. Elements that are not finite are never left out.
 	sum(ctx context.Context, c *allreduce.Comm, step uint64, parts []part) error
 	// reset drops the state from earlier sums that all peers share. It is called for
 	// every new communicator, so that joining peers need no such state.
-	renew()
+	reset()
 }
 
 // A part is a tensor that is compressed; rest is this peer's gradient plus its residual.
@@ -60,12 +60,12 @@ func (f *feedback) Name() string { return f.name }
 // Sum compresses the tensors for which that pays, and sums the others exactly, fused into one vector.
 func (f *feedback) Sum(ctx context.Context, c *allreduce.Comm, s Step, tensors []Tensor) error {
 	f.summed, f.given, f.by = false, false, s.By
-	if err := f.remember(tensors); err != nil {
+	if err := f.initResiduals(tensors); err != nil {
 		return err
 	}
 	if f.comm != c {
 		f.comm = c
-		f.renew()
+		f.reset()
 	}
 	c = c.With(nil)
 	f.parts = f.parts[:0]
@@ -102,7 +102,7 @@ func (f *feedback) Sum(ctx context.Context, c *allreduce.Comm, s Step, tensors [
 	}
 	f.summed = s.Whole || finite(tensors)
 	if s.Whole || !f.summed {
-		f.renew()
+		f.reset()
 	}
 	return nil
 }
@@ -119,11 +119,11 @@ func wait(ctx context.Context, works []*allreduce.Work) (err error) {
 }
 
 // initResiduals allocates the residuals in the first step, and later checks that the tensors are the same.
-func (f *feedback) remember(tensors []Tensor) error {
+func (f *feedback) initResiduals(tensors []Tensor) error {
 	if f.residuals == nil {
 		for _, t := range tensors {
 			m := residual{length: len(t.To)}
-			if f.takes(t) {
+			if f.compresses(t) {
 				m.left, m.next = make([]float32, m.length), make([]float32, m.length)
 			}
 			f.residuals = append(f.residuals, m)
@@ -152,13 +152,13 @@ func (f *feedback) Keep() {
 
 // Missed implements Method.
 func (f *feedback) Missed() {
-	f.summed = f.gave()
+	f.summed = f.nextIsValid()
 	f.Keep()
 }
 
 // nextIsValid reports whether next is the residual of the last step, assuming that other peers
 // got that step's sum, and so everything that this peer has sent.
-func (f *feedback) gave() bool {
+func (f *feedback) nextIsValid() bool {
 	for _, p := range f.parts {
 		if !finite([]Tensor{{To: p.rest}}) {
 			return false
@@ -207,7 +207,7 @@ func flat(t Tensor) bool {
 }
 
 // codecCompressor is the compressor that sums through a lossy codec; the residual is its rounding error.
-type blocks struct {
+type codecCompressor struct {
 	codec allreduce.Codec
 	// columns makes each block hold the weights of one output, as in Seide et al.: their gradients
 	// are similar, which matters because one bit gives them all the same magnitude. In a dense
@@ -222,18 +222,18 @@ func throughCodecs() (all []method) {
 	for _, name := range codec.Names() {
 		if c, err := codec.ByName(name); err == nil && c.Lossy() {
 			all = append(all, method{name, func(p *parameters) Method {
-				return &feedback{compressor: &blocks{codec: c, columns: name == "onebit", transposed: map[int][]float32{}}, name: p.name()}
+				return &feedback{compressor: &codecCompressor{codec: c, columns: name == "onebit", transposed: map[int][]float32{}}, name: p.name()}
 			}})
 		}
 	}
 	return all
 }
 
-func (*blocks) takes(t Tensor) bool { return !flat(t) }
+func (*codecCompressor) compresses(t Tensor) bool { return !flat(t) }
 
-func (*blocks) renew() {}
+func (*codecCompressor) reset() {}
 
-func (b *blocks) sum(ctx context.Context, c *allreduce.Comm, _ uint64, parts []part) error {
+func (b *codecCompressor) sum(ctx context.Context, c *allreduce.Comm, _ uint64, parts []part) error {
 	c = c.With(b.codec)
 	var works []*allreduce.Work
 	for _, p := range parts {
@@ -263,7 +263,7 @@ func (b *blocks) sum(ctx context.Context, c *allreduce.Comm, _ uint64, parts []p
 	return err
 }
 
-func (b *blocks) transposes(p part) bool { return b.columns && len(p.Shape) == 2 }
+func (b *codecCompressor) transposes(p part) bool { return b.columns && len(p.Shape) == 2 }
 
 // transpose transposes a matrix of so many rows.
 func transpose(to, from []float32, rows int) {

@@ -69,7 +69,7 @@ func (g *guarded) Sum(ctx context.Context, c *allreduce.Comm, s Step, tensors []
 			if err := c.StartSum(allreduce.Into{To: allreduce.Of(exact), From: allreduce.Of(t.From), By: s.By}).Wait(ctx); err != nil {
 				return err
 			}
-			g.worst = max(g.worst, lost(exact, t.To))
+			g.worst = max(g.worst, relativeError(exact, t.To))
 		}
 	}
 	if g.Due() && !g.blind {
@@ -137,7 +137,7 @@ func TestGuard(t *testing.T) {
 			for i := range table {
 				table[i] = float32(tt.draw(r, i))
 			}
-			for step := range lookAgain + 3*lookEvery + 1 { // each tensor is checked, and the first one again
+			for step := range checkAgain + 3*checkEvery + 1 { // each tensor is checked, and the first one again
 				for _, p := range parts {
 					for i := range p {
 						p[i].From = table[1000*r.IntN(80):][:len(p[i].To)]
@@ -198,8 +198,8 @@ func TestGuardBounds(t *testing.T) {
 // stuck is a way that sends nothing.
 type stuck struct{}
 
-func (stuck) takes(Tensor) bool { return true }
-func (stuck) renew()            {}
+func (stuck) compresses(Tensor) bool { return true }
+func (stuck) reset()                 {}
 func (stuck) sum(_ context.Context, _ *allreduce.Comm, _ uint64, parts []part) error {
 	for _, p := range parts {
 		clear(p.To)

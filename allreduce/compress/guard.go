@@ -13,21 +13,21 @@ import (
 // codec, and compares (checkCodec). For a method it checks the norm of the residual, the error that is
 // carried from step to step (checkResidual). All peers see the same numbers, and so decide alike.
 type errorGuard struct {
-	looks  int // checks passed so far; selects the next tensor
+	passed int // checks passed so far; selects the next tensor
 	bad    int // consecutive failed checks
 	next   int // the step of the next check
 	memory []float32
 }
 
 const (
-	lookEvery = 50 // steps between checks
-	lookAgain = 10 // steps after a failed check
-	looksBad  = 3  // consecutive failures before a fallback: one gradient may be an outlier
+	checkEvery  = 50 // steps between checks
+	checkAgain  = 10 // steps after a failed check
+	maxFailures = 3  // consecutive failures before a fallback: one gradient may be an outlier
 
 	// A check sums at most checkMost elements, and at most 1/checkPart of all elements: that is 1 %
 	// of the bytes that int8 sends in checkEvery steps, and 0.5 % of those of half.
-	lookMost = 16 << 10
-	lookPart = 8
+	checkMost = 16 << 10
+	checkPart = 8
 
 	// mostLost is the largest acceptable relativeError. In TestGuardBounds int8, whose error is at most
 	// 1/254 of a block's greatest element (codec.Loss), has 0.02 in most steps, and up to 0.05. A codec
@@ -37,7 +37,7 @@ const (
 )
 
 // checkCodec compares a random slice of one sum with the exact sum. It returns true to ask for a fallback.
-func (g *errorGuard) look(ctx context.Context, c *allreduce.Comm, s Step, tensors []Tensor) (bool, error) {
+func (g *errorGuard) checkCodec(ctx context.Context, c *allreduce.Comm, s Step, tensors []Tensor) (bool, error) {
 	all := 0
 	for _, t := range tensors {
 		all += len(t.To)
@@ -46,8 +46,8 @@ func (g *errorGuard) look(ctx context.Context, c *allreduce.Comm, s Step, tensor
 		return false, nil
 	}
 	r := rand.New(rand.NewPCG(s.Number, uint64(all)))
-	t := tensors[g.looks%len(tensors)]
-	n := min(len(t.To), lookMost, max(all/lookPart, 1))
+	t := tensors[g.passed%len(tensors)]
+	n := min(len(t.To), checkMost, max(all/checkPart, 1))
 	at := r.IntN(len(t.To) - n + 1)
 	if len(g.memory) < n {
 		g.memory = make([]float32, n)
@@ -57,26 +57,26 @@ func (g *errorGuard) look(ctx context.Context, c *allreduce.Comm, s Step, tensor
 	if err := c.With(allreduce.Raw).StartSum(into).Wait(ctx); err != nil {
 		return false, err
 	}
-	return g.found(lost(exact, t.To[at:at+n]) > mostLost), nil
+	return g.record(relativeError(exact, t.To[at:at+n]) > mostLost), nil
 }
 
 // record schedules the next check, and returns true after maxFailures consecutive failures.
-func (g *errorGuard) found(bad bool) bool {
+func (g *errorGuard) record(bad bool) bool {
 	if !bad {
-		g.looks++
+		g.passed++
 		g.bad = 0
-		g.next += lookEvery
+		g.next += checkEvery
 		return false
 	}
 	g.bad++
-	g.next += lookAgain
-	return g.bad >= looksBad
+	g.next += checkAgain
+	return g.bad >= maxFailures
 }
 
 // relativeError returns the relative error of a sum that went through a codec. The largest 2 % of the elements
 // do not count: a codec with one scale for many elements gets those right, even where it rounds all
 // others to zero. An exact sum that is not finite counts as no error.
-func lost(exact, coded []float32) float64 {
+func relativeError(exact, coded []float32) float64 {
 	keys := make([]uint32, len(exact))
 	for i, v := range exact {
 		keys[i] = magnitude(v)
@@ -87,7 +87,7 @@ func lost(exact, coded []float32) float64 {
 	if !finite([]Tensor{{To: coded}}) {
 		return math.Inf(1)
 	}
-	most, _ := greatest(keys, 1+len(keys)/50)
+	most, _ := nthGreatest(keys, 1+len(keys)/50)
 	off, all := 0.0, 0.0
 	for i, v := range exact {
 		if keys[i] <= most {
@@ -107,17 +107,17 @@ func lost(exact, coded []float32) float64 {
 type withResidual interface {
 	// residualNorms returns the squared norms of the residual and of this peer's last gradient, and the
 	// largest ratio of these norms that is healthy.
-	kept() (left, given, most float64)
+	residualNorms() (left, given, most float64)
 }
 
 // residualNorms uses the bound of Karimireddy et al., lemma 3: if each step sends at least the fraction δ
 // of the squared norm, the residual stays below 2/δ times the norm of a gradient. TestTraining reaches
 // almost half of that with onebit, and a tenth with other methods.
-func (f *feedback) kept() (left, given, most float64) {
+func (f *feedback) residualNorms() (left, given, most float64) {
 	share := 1.0
 	for _, p := range f.parts {
-		if w, ok := f.compressor.(interface{ least(t Tensor) float64 }); ok {
-			share = min(share, w.least(p.Tensor))
+		if w, ok := f.compressor.(interface{ minShare(t Tensor) float64 }); ok {
+			share = min(share, w.minShare(p.Tensor))
 		}
 		left += square(p.rest)
 		given += f.by * f.by * square(p.From)
@@ -133,25 +133,25 @@ func square(x []float32) (sum float64) {
 }
 
 // minShare returns δ, the fraction of a tensor's squared norm that the method sends at least.
-func (k *topK) least(Tensor) float64 { return k.share }
+func (k *topK) minShare(Tensor) float64 { return k.share }
 
-func (w *powerSGD) least(t Tensor) float64 {
+func (w *powerSGD) minShare(t Tensor) float64 {
 	m := w.matrix(t)
 	return float64(m.rank) / float64(min(m.rows, m.cols))
 }
 
 // minShare is the fraction that onebit sends of a gradient with few large elements; other codecs send more.
-func (*blocks) least(Tensor) float64 { return 0.25 }
+func (*codecCompressor) minShare(Tensor) float64 { return 0.25 }
 
 // checkResidual is checkCodec for a method. It costs an all-reduce of two numbers.
-func (g *errorGuard) weigh(ctx context.Context, c *allreduce.Comm, k withResidual) (bool, error) {
-	left, given, most := k.kept()
+func (g *errorGuard) checkResidual(ctx context.Context, c *allreduce.Comm, k withResidual) (bool, error) {
+	left, given, most := k.residualNorms()
 	both := []float64{left, given}
 	if err := c.With(allreduce.Raw).AllReduce(ctx, allreduce.Of(both), allreduce.Sum); err != nil {
 		return false, err
 	}
 	if math.IsNaN(both[1]) || math.IsInf(both[1], 0) || both[1] == 0 {
-		return g.found(false), nil
+		return g.record(false), nil
 	}
-	return g.found(!(math.Sqrt(both[0]/both[1]) <= most)), nil
+	return g.record(!(math.Sqrt(both[0]/both[1]) <= most)), nil
 }

@@ -29,7 +29,7 @@ type powerSGD struct {
 }
 
 func newPowerSGD(p *parameters) Method {
-	w := &powerSGD{rank: p.whole("rank", 4, 1, 1024)}
+	w := &powerSGD{rank: p.integer("rank", 4, 1, 1024)}
 	return &feedback{compressor: w, name: p.name()}
 }
 
@@ -45,7 +45,7 @@ func (w *powerSGD) matrix(t Tensor) matrix {
 	return matrix{rows: rows, cols: cols, rank: min(w.rank, rows, cols)}
 }
 
-func (w *powerSGD) takes(t Tensor) bool {
+func (w *powerSGD) compresses(t Tensor) bool {
 	if flat(t) {
 		return false
 	}
@@ -53,7 +53,7 @@ func (w *powerSGD) takes(t Tensor) bool {
 	return len(t.To) > 2*m.rank*(m.rows+m.cols)
 }
 
-func (w *powerSGD) renew() { clear(w.right) }
+func (w *powerSGD) reset() { clear(w.right) }
 
 func (w *powerSGD) sum(ctx context.Context, c *allreduce.Comm, step uint64, parts []part) error {
 	all := w.matrices(parts)

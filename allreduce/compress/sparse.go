@@ -33,8 +33,8 @@ type topK struct {
 }
 
 func newTopK(p *parameters) Method {
-	k := &topK{share: p.number("share", 0.001, 1e-6, 1), warmUp: p.whole("warmup", 1000, 0, 1<<30)}
-	m := momentum{by: p.number("momentum", 0, 0, 1), clip: p.number("clip", 0, 0, math.MaxFloat32), unmasked: p.whole("mask", 1, 0, 1) == 0}
+	k := &topK{share: p.number("share", 0.001, 1e-6, 1), warmUp: p.integer("warmup", 1000, 0, 1<<30)}
+	m := momentum{by: p.number("momentum", 0, 0, 1), clip: p.number("clip", 0, 0, math.MaxFloat32), unmasked: p.integer("mask", 1, 0, 1) == 0}
 	f := feedback{compressor: k, name: p.name()}
 	if m.by == 0 && m.clip == 0 {
 		return &f
@@ -43,9 +43,9 @@ func newTopK(p *parameters) Method {
 	return &m
 }
 
-func (*topK) takes(t Tensor) bool { return !flat(t) }
+func (*topK) compresses(t Tensor) bool { return !flat(t) }
 
-func (*topK) renew() {}
+func (*topK) reset() {}
 
 // shareAt returns the share of elements that a step sends: a quarter at first, then a quarter of
 // that, and so on, in four equal parts of the warm-up.
@@ -85,7 +85,7 @@ func magnitude(v float32) uint32 { return math.Float32bits(v) &^ (1 << 31) }
 // choose sets k.chosen to the n elements of the greatest magnitude; ties go to the lower index, and zeros
 // are never chosen. It estimates the threshold from a sample, so that few elements need to be ranked.
 func (k *topK) choose(x []float32, n int, r *rand.Rand) {
-	limit := k.sampled(x, n, r)
+	limit := k.sampleThreshold(x, n, r)
 	for _, limit := range []uint32{limit, max(limit, 1<<23+1) - 1<<23, 1} { // as sampled, half of it, all
 		k.chosen = k.chosen[:0]
 		for i, v := range x {
@@ -104,7 +104,7 @@ func (k *topK) choose(x []float32, n int, r *rand.Rand) {
 	for _, i := range k.chosen {
 		k.keys = append(k.keys, magnitude(x[i]))
 	}
-	least, equal := greatest(k.keys, n)
+	least, equal := nthGreatest(k.keys, n)
 	all := k.chosen
 	k.chosen = all[:0]
 	for j, i := range all {
@@ -118,7 +118,7 @@ func (k *topK) choose(x []float32, n int, r *rand.Rand) {
 }
 
 // sampleThreshold estimates a magnitude that at least n elements reach, and not many more.
-func (k *topK) sampled(x []float32, n int, r *rand.Rand) uint32 {
+func (k *topK) sampleThreshold(x []float32, n int, r *rand.Rand) uint32 {
 	const few = 8                 // elements above the limit, in the sample
 	stride := min(n/few, 100) | 1 // odd, so that it visits all columns of most matrices
 	k.keys = k.keys[:0]
@@ -129,12 +129,12 @@ func (k *topK) sampled(x []float32, n int, r *rand.Rand) uint32 {
 	if stride > 1 {
 		want += 2 * math.Sqrt(want)
 	}
-	limit, _ := greatest(k.keys, min(len(k.keys), int(math.Ceil(want))))
+	limit, _ := nthGreatest(k.keys, min(len(k.keys), int(math.Ceil(want))))
 	return max(1, limit)
 }
 
 // nthGreatest returns the nth greatest key, and how many of the n greatest equal it, by radix selection.
-func greatest(keys []uint32, n int) (nth uint32, equal int) {
+func nthGreatest(keys []uint32, n int) (nth uint32, equal int) {
 	for shift, known := 24, uint32(0); shift >= 0; shift -= 8 {
 		var counts [256]int
 		for _, v := range keys {
@@ -285,26 +285,26 @@ type momentum struct {
 	clip     float64 // limit on the norm of the gradient of all peers together; 0: none
 	unmasked bool    // velocities are never set to zero
 
-	speeds, next [][]float32
-	own          []Tensor // the tensors, with velocities
-	whole        bool     // the last step had Step.Whole
+	velocities, next [][]float32
+	own              []Tensor // the tensors, with velocities
+	whole            bool     // the last step had Step.Whole
 }
 
 // Sum sums the velocities of all peers.
 func (m *momentum) Sum(ctx context.Context, c *allreduce.Comm, s Step, tensors []Tensor) error {
-	if err := m.remember(tensors); err != nil {
+	if err := m.initResiduals(tensors); err != nil {
 		return err
 	}
-	if m.speeds == nil {
+	if m.velocities == nil {
 		for _, t := range tensors {
-			m.speeds = append(m.speeds, make([]float32, len(t.From)))
+			m.velocities = append(m.velocities, make([]float32, len(t.From)))
 			m.next = append(m.next, make([]float32, len(t.From)))
 		}
 	}
 	m.own = append(m.own[:0], tensors...)
-	by := s.By * m.clipped(s.By*float64(c.Size()), c.Size(), tensors)
+	by := s.By * m.clipFactor(s.By*float64(c.Size()), c.Size(), tensors)
 	for i, t := range tensors {
-		put(m.next[i], m.speeds[i], m.by, nil)
+		put(m.next[i], m.velocities[i], m.by, nil)
 		addTimes(m.next[i], t.From, float32(by))
 		m.own[i].From = m.next[i]
 	}
@@ -331,7 +331,7 @@ func (m *momentum) mask() {
 
 // clipFactor returns the factor that limits the norm of this peer's gradient, times by, to
 // clip/√peers. Uncorrelated gradients of all peers then add up to a norm of clip.
-func (m *momentum) clipped(by float64, peers int, tensors []Tensor) float64 {
+func (m *momentum) clipFactor(by float64, peers int, tensors []Tensor) float64 {
 	if m.clip == 0 {
 		return 1
 	}
@@ -356,20 +356,20 @@ func addTimes(x, y []float32, by float32) {
 func (m *momentum) Keep() {
 	if m.summed {
 		m.mask()
-		m.speeds, m.next = m.next, m.speeds
+		m.velocities, m.next = m.next, m.velocities
 	}
 	m.feedback.Keep()
 }
 
 // Missed implements Method.
 func (m *momentum) Missed() {
-	m.summed = m.gave()
+	m.summed = m.nextIsValid()
 	m.Keep()
 }
 
 // Forget drops the residuals and the velocities.
 func (m *momentum) Forget() {
-	for _, s := range m.speeds {
+	for _, s := range m.velocities {
 		clear(s)
 	}
 	m.feedback.Forget()

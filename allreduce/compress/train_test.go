@@ -243,7 +243,7 @@ func TestTraining(t *testing.T) {
 		if more > tt.most {
 			t.Errorf("%s: the loss is %.1f %% higher, want at most %.1f", tt.name, 100*more, 100*tt.most)
 		}
-		if left, given, most := methods[0].(withResidual).kept(); math.Sqrt(left/given) > most/2 {
+		if left, given, most := methods[0].(withResidual).residualNorms(); math.Sqrt(left/given) > most/2 {
 			t.Errorf("%s: what is left out is %.1f gradients, where the guard allows %.1f", tt.name, math.Sqrt(left/given), most)
 		}
 		if tt.without == 0 {

@@ -32,7 +32,7 @@ func (b *Board) AllReduce(t *Task) error {
 	} else {
 		copy(slot, mine)
 	}
-	b.post(t.Header, nowhere)
+	b.post(t.Header, notInArena)
 	b.count((b.size - 1) * len(mine))
 	if b.leader.oversubscribed {
 		return b.viaLeader(t.Header,
@@ -40,8 +40,8 @@ func (b *Board) AllReduce(t *Task) error {
 			func() { copy(slot, t.X) },
 			func() { copy(t.X, b.small(leaderRank, len(mine))) })
 	}
-	b.prepare(len(mine))
-	if err := b.meet(t.Header); err != nil {
+	b.prefetchNext(len(mine))
+	if err := b.awaitPosts(t.Header); err != nil {
 		return err
 	}
 	b.combineSmall(t)
@@ -78,12 +78,12 @@ func (p *post) result() uint64 { return binary.LittleEndian.Uint64(p.words[:8]) 
 // large is an all-reduce of a vector that does not fit a slot.
 func (b *Board) large(t *Task) error {
 	result := b.place(t.X)
-	if result == nowhere {
+	if result == notInArena {
 		t.inPlace()
 	}
 	b.posted(b.me).setResult(result)
 	b.post(t.Header, b.place(t.source()))
-	if err := b.meet(t.Header); err != nil {
+	if err := b.awaitPosts(t.Header); err != nil {
 		return err
 	}
 	lo, hi := t.chunk(b.size, b.me)
@@ -91,7 +91,7 @@ func (b *Board) large(t *Task) error {
 	for rank := range b.size {
 		p := b.posted(rank)
 		place, result := p.place, p.result()
-		if place == nowhere || result == nowhere {
+		if place == notInArena || result == notInArena {
 			t.inPlace()
 			return b.staged(t)
 		}
@@ -112,7 +112,7 @@ func (b *Board) place(x []byte) uint64 {
 	arena := b.mem.Arena(b.me)
 	p, begin := uintptr(unsafe.Pointer(unsafe.SliceData(x))), uintptr(unsafe.Pointer(unsafe.SliceData(arena)))
 	if p < begin || p-begin > uintptr(len(arena)) || uintptr(len(x)) > uintptr(len(arena))-(p-begin) {
-		return nowhere
+		return notInArena
 	}
 	return uint64(p - begin)
 }
@@ -142,7 +142,7 @@ func (b *Board) at(rank int, place uint64, t *Task) ([]byte, error) {
 type direct struct {
 	copied       []int    // by rank: number of blocks copied
 	results      [][]byte // by rank: the result vector, or with viaStages only the rank's chunk
-	borrowed     bool     // results are in the stages
+	viaStages    bool     // results are in the stages
 	resultCopier copier   // of results, from their owners
 }
 
@@ -155,7 +155,7 @@ func (b *Board) reduceDirect(t *Task) error {
 	d := &b.direct
 	block := blockBytes(t, b.size)
 	lo, hi := t.chunk(b.size, b.me)
-	b.borrow(t)
+	b.locateResults(t)
 	clear(d.copied)
 	d.resultCopier.begin(b.turn, len(t.X))
 	defer d.resultCopier.end()
@@ -163,7 +163,7 @@ func (b *Board) reduceDirect(t *Task) error {
 		at := lo + k*block
 		end := min(at+block, hi)
 		var also []byte
-		if d.borrowed {
+		if d.viaStages {
 			also = d.results[b.me][at-lo : end-lo]
 		}
 		if d.resultCopier.useSpecial {
@@ -172,8 +172,8 @@ func (b *Board) reduceDirect(t *Task) error {
 			simd.Claim(t.X[at:end])
 			b.terms.Combine(t.Reduction, t.X, b.me, at, end, also)
 		}
-		if d.borrowed {
-			if err := b.complete(); err != nil {
+		if d.viaStages {
+			if err := b.validateReads(); err != nil {
 				return err
 			}
 		}
@@ -185,7 +185,7 @@ func (b *Board) reduceDirect(t *Task) error {
 			}
 		}
 	}
-	if err := b.gatherAtLeader(); err != nil {
+	if err := b.syncAtLeader(); err != nil {
 		return err
 	}
 	for i := 1; i < b.size; i++ {
@@ -201,7 +201,7 @@ func (b *Board) reduceDirect(t *Task) error {
 		}
 	}
 	b.progress += uint64(blocks(t, b.size, 0, block))
-	if d.borrowed {
+	if d.viaStages {
 		return nil
 	}
 	return b.finishReads()
@@ -211,9 +211,9 @@ func (b *Board) reduceDirect(t *Task) error {
 const borrowBytes = 512 << 10
 
 // locateResults decides whether results go through the stages, and if so points results there.
-func (b *Board) borrow(t *Task) {
-	b.direct.borrowed = b.crowded && len(t.X) <= borrowBytes
-	if !b.direct.borrowed {
+func (b *Board) locateResults(t *Task) {
+	b.direct.viaStages = b.crowded && len(t.X) <= borrowBytes
+	if !b.direct.viaStages {
 		return
 	}
 	for rank := range b.direct.results {
@@ -229,12 +229,12 @@ func (b *Board) fetch(t *Task, rank, block int, progress uint64) error {
 		return nil // no new block; a value left by an earlier turn is smaller
 	}
 	if limit := b.progress + uint64(blocks(t, b.size, rank, block)); progress > limit {
-		return b.beyond(rank, wordReduced, progress, limit)
+		return b.limitError(rank, wordReduced, progress, limit)
 	}
 	ready := int(progress - b.progress)
 	lo, hi := t.chunk(b.size, rank)
 	base := 0 // offset in the vector at which results[rank] begins
-	if d.borrowed {
+	if d.viaStages {
 		base = lo
 	}
 	for at, last := lo+d.copied[rank]*block, min(lo+ready*block, hi); at < last; at += block {
@@ -284,8 +284,8 @@ func (b *Board) ReduceScatter(t *Task, parts Parts) error {
 	b.count(len(t.X) + (b.size-2)*(hi-lo))
 	if len(t.X) <= slotBytes {
 		copy(b.slot(b.me), t.X)
-		b.post(t.Header, nowhere)
-		if err := b.meet(t.Header); err != nil {
+		b.post(t.Header, notInArena)
+		if err := b.awaitPosts(t.Header); err != nil {
 			return err
 		}
 		for rank := range b.size {
@@ -295,7 +295,7 @@ func (b *Board) ReduceScatter(t *Task, parts Parts) error {
 		b.combinePart(t, lo, hi)
 		return nil
 	}
-	all, err := b.located(t)
+	all, err := b.locateVectors(t)
 	switch {
 	case err != nil:
 		return err

@@ -108,8 +108,8 @@ func (b *Board) count(bytes int) { b.moved.Add(uint64(bytes)) }
 
 // Barrier is a turn without data.
 func (b *Board) Barrier(t *Task) error {
-	b.post(t.Header, nowhere)
-	return b.meet(t.Header)
+	b.post(t.Header, notInArena)
+	return b.awaitPosts(t.Header)
 }
 
 // source returns this peer's input.

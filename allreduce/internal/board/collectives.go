@@ -25,9 +25,9 @@ func (b *Board) Gather(t *Task, blobs [][]byte) error {
 	lengths, from := make([]int, b.size), b.small
 	var err error
 	if b.leader.oversubscribed {
-		from, err = b.collected(t, lengths)
-	} else if err = b.meet(t.Header); err == nil {
-		err = b.measure(lengths, func(rank int) uint64 { return b.posted(rank).place })
+		from, err = b.collectAtLeader(t, lengths)
+	} else if err = b.awaitPosts(t.Header); err == nil {
+		err = b.readLengths(lengths, func(rank int) uint64 { return b.posted(rank).place })
 	}
 	if err != nil {
 		return err
@@ -38,7 +38,7 @@ func (b *Board) Gather(t *Task, blobs [][]byte) error {
 	}
 	b.count(total - len(mine))
 	if from == nil || most > slotBytes {
-		if err := b.gatherAtLeader(); err != nil { // all have read the lengths in the stage of the leader
+		if err := b.syncAtLeader(); err != nil { // all have read the lengths in the stage of the leader
 			return err
 		}
 		return b.gatherStaged(blobs, lengths, most)
@@ -60,7 +60,7 @@ func (b *Board) Gather(t *Task, blobs [][]byte) error {
 const maxBlob = 1 << 40
 
 // readLengths fills lengths with the validated lengths of the blobs.
-func (b *Board) measure(lengths []int, of func(rank int) uint64) error {
+func (b *Board) readLengths(lengths []int, of func(rank int) uint64) error {
 	for rank := range lengths {
 		n := of(rank)
 		if n > maxBlob {
@@ -73,7 +73,7 @@ func (b *Board) measure(lengths []int, of func(rank int) uint64) error {
 
 // collectAtLeader lets the leader copy the blobs to its stage, and fills lengths. It returns a function
 // that yields the blobs in rank order, or nil if they do not fit the stage.
-func (b *Board) collected(t *Task, lengths []int) (from func(rank, bytes int) []byte, err error) {
+func (b *Board) collectAtLeader(t *Task, lengths []int) (from func(rank, bytes int) []byte, err error) {
 	stage := b.mem.Sheet(leaderRank)[stagesAt:boxesAt]
 	head := 8 * len(lengths)
 	if b.me == leaderRank {
@@ -89,10 +89,10 @@ func (b *Board) collected(t *Task, lengths []int) (from func(rank, bytes int) []
 			}
 		}
 		b.release()
-	} else if err := b.meet(t.Header); err != nil {
+	} else if err := b.awaitPosts(t.Header); err != nil {
 		return nil, err
 	}
-	if err := b.measure(lengths, func(rank int) uint64 { return binary.NativeEndian.Uint64(stage[8*rank:]) }); err != nil {
+	if err := b.readLengths(lengths, func(rank int) uint64 { return binary.NativeEndian.Uint64(stage[8*rank:]) }); err != nil {
 		return nil, err
 	}
 	rest := stage[head:]
@@ -113,7 +113,7 @@ func (b *Board) collected(t *Task, lengths []int) (from func(rank, bytes int) []
 // gatherStaged passes blobs through the stages. It allocates part by part, not for the
 // length that a peer announces.
 func (b *Board) gatherStaged(blobs [][]byte, lengths []int, most int) error {
-	return b.pass((most+halfStage-1)/halfStage, true, func(rank, j int) []byte {
+	return b.passStaged((most+halfStage-1)/halfStage, true, func(rank, j int) []byte {
 		at := min(j*halfStage, lengths[rank])
 		n := min(halfStage, lengths[rank]-at)
 		if rank != b.me {
@@ -142,8 +142,8 @@ func (b *Board) Spread(t *Task, parts Parts) error {
 	b.count(len(t.X) - (hi - lo))
 	if most <= slotBytes {
 		copy(b.slot(b.me), t.X[lo:hi])
-		b.post(t.Header, nowhere)
-		if err := b.meet(t.Header); err != nil {
+		b.post(t.Header, notInArena)
+		if err := b.awaitPosts(t.Header); err != nil {
 			return err
 		}
 		for rank := range b.size {
@@ -153,7 +153,7 @@ func (b *Board) Spread(t *Task, parts Parts) error {
 		}
 		return nil
 	}
-	all, err := b.located(t)
+	all, err := b.locateVectors(t)
 	switch {
 	case err != nil:
 		return err
@@ -170,14 +170,14 @@ func (b *Board) Spread(t *Task, parts Parts) error {
 
 // locateVectors posts the offset of our vector, and waits for the other posts. It reports whether
 // all vectors are in the arenas; if so, it has stored them in b.terms.Vectors.
-func (b *Board) located(t *Task) (all bool, err error) {
+func (b *Board) locateVectors(t *Task) (all bool, err error) {
 	b.post(t.Header, b.place(t.X))
-	if err := b.meet(t.Header); err != nil {
+	if err := b.awaitPosts(t.Header); err != nil {
 		return false, err
 	}
 	for rank := range b.size {
 		place := b.posted(rank).place
-		if place == nowhere {
+		if place == notInArena {
 			return false, nil
 		}
 		if b.terms.Vectors[rank], err = b.at(rank, place, t); err != nil {
@@ -210,7 +210,7 @@ const halfStage = stageBytes &^ (lineBytes - 1)
 // spreadStaged passes each peer's part through its stage.
 func (b *Board) spreadStaged(t *Task, parts Parts, most int, all bool) error {
 	step := min(max(most/4, leastPart)&^(lineBytes-1), halfStage)
-	return b.pass((most+step-1)/step, all, func(rank, j int) []byte {
+	return b.passStaged((most+step-1)/step, all, func(rank, j int) []byte {
 		lo, hi := parts.Part(rank)
 		lo = min(lo+j*step, hi)
 		return t.X[lo:min(lo+step, hi)]
@@ -221,7 +221,7 @@ func (b *Board) spreadStaged(t *Task, parts Parts, most int, all bool) error {
 // Like staged it works in parts: a peer fills the next part before it copies the current one, and
 // refills a buffer two parts later, when all peers have copied it. part returns the source or
 // destination of a rank's part j, and is called once for each.
-func (b *Board) pass(parts int, all bool, part func(rank, j int) []byte) error {
+func (b *Board) passStaged(parts int, all bool, part func(rank, j int) []byte) error {
 	stage := func(rank, j int) []byte { return b.mem.Sheet(rank)[stagesAt+j&1*halfStage:][:halfStage] }
 	for j := range parts + 1 {
 		if j < parts {
@@ -235,7 +235,7 @@ func (b *Board) pass(parts int, all bool, part func(rank, j int) []byte) error {
 			continue
 		}
 		if all { // otherwise each peer waits only for the one that sends
-			if err := b.gatherAtLeader(); err != nil {
+			if err := b.syncAtLeader(); err != nil {
 				return err
 			}
 		}
@@ -353,7 +353,7 @@ func (s *staging) reduce(j int) error {
 }
 
 func (s *staging) copy(j int) error {
-	if err := s.gatherAtLeader(); err != nil {
+	if err := s.syncAtLeader(); err != nil {
 		return err
 	}
 	for d := 1; d < s.size; d++ {
@@ -391,7 +391,7 @@ func (b *Board) SumEach(t *Task, sums []Sum) error {
 	b.slotCopier.begin(b.turn, bytes)
 	b.eachIn(sums, b.me, func(s *Sum, box []byte) { b.slotCopier.copy(box, s.From) })
 	b.slotCopier.end()
-	b.post(t.Header, nowhere)
+	b.post(t.Header, notInArena)
 	b.count((b.size - 1) * bytes)
 	if b.leader.oversubscribed {
 		return b.viaLeader(t.Header, func() { b.sumBoxes(sums) }, func() {
@@ -400,8 +400,8 @@ func (b *Board) SumEach(t *Task, sums []Sum) error {
 			b.eachIn(sums, leaderRank, func(s *Sum, box []byte) { copy(s.To, box) })
 		})
 	}
-	b.prepare(0)
-	if err := b.meet(t.Header); err != nil {
+	b.prefetchNext(0)
+	if err := b.awaitPosts(t.Header); err != nil {
 		return err
 	}
 	b.sumBoxes(sums)

@@ -80,7 +80,7 @@ type post struct {
 }
 
 // notInArena is the place of a vector that is not in the arena.
-const nowhere = ^uint64(0)
+const notInArena = ^uint64(0)
 
 func what(h *ring.Header) uint64 { return uint64(h.Op) | uint64(h.Type)<<8 }
 func name(h *ring.Header) uint64 { return uint64(h.Seq) | uint64(h.Root)<<32 }
@@ -98,7 +98,7 @@ func (p *pages) open(mem ring.Board, rank int, peers []string, ended <-chan stru
 	if runtime.GOMAXPROCS(0) == 1 {
 		mem.Post(wordNarrow, 1)
 	}
-	p.me, p.size, p.peers, p.mem, p.ended, p.quit = rank, len(peers), peers, mem, ended, p.look
+	p.me, p.size, p.peers, p.mem, p.ended, p.quit = rank, len(peers), peers, mem, ended, p.checkAbort
 	for rank := range peers {
 		s := mem.Sheet(rank)
 		p.posts = append(p.posts, [2]*post{(*post)(unsafe.Pointer(&s[0])), (*post)(unsafe.Pointer(&s[postBytes]))})
@@ -116,7 +116,7 @@ func (p *pages) post(h *ring.Header, place uint64) {
 }
 
 // awaitPosts waits for the posts of all other peers, and checks that they run the same collective.
-func (p *pages) meet(h *ring.Header) error {
+func (p *pages) awaitPosts(h *ring.Header) error {
 	if p.leader.oversubscribed {
 		return p.meetAtLeader(h)
 	}
@@ -128,7 +128,7 @@ func (p *pages) meet(h *ring.Header) error {
 		if _, err := p.await(rank, int(p.turn&1)*postBytes, p.turn, p.turn); err != nil {
 			return err
 		}
-		if err := p.agree(h, rank); err != nil {
+		if err := p.checkPost(h, rank); err != nil {
 			return err
 		}
 	}
@@ -162,7 +162,7 @@ type Mismatch struct {
 func (m *Mismatch) Error() string { return fmt.Sprintf("rank %d means another collective", m.Rank) }
 
 // checkPost compares a peer's post with our header.
-func (p *pages) agree(h *ring.Header, rank int) error {
+func (p *pages) checkPost(h *ring.Header, rank int) error {
 	t := p.posted(rank)
 	if t.what == what(h) && t.count == h.Count && t.name == name(h) {
 		return nil
@@ -172,7 +172,7 @@ func (p *pages) agree(h *ring.Header, rank int) error {
 
 // prefetchNext prefetches for writing the cache lines that we write first in the next turn, while
 // we wait in this one. Other peers have read them in the previous turn.
-func (p *pages) prepare(bytes int) {
+func (p *pages) prefetchNext(bytes int) {
 	mine, next := p.mem.Sheet(p.me), int(p.turn+1)&1
 	simd.Claim(mine[next*postBytes : (next+1)*postBytes])
 	if bytes > inlineBytes {
@@ -199,7 +199,7 @@ var ErrEnded = errors.New("board: the ring has ended")
 
 // checkAbort is called periodically during a wait. It returns an error if the ring or the
 // context has ended, or the awaited peer has left.
-func (p *pages) look() error {
+func (p *pages) checkAbort() error {
 	select {
 	case <-p.ended:
 		return ErrEnded
@@ -209,7 +209,7 @@ func (p *pages) look() error {
 		return err
 	}
 	if p.gone(p.awaited) {
-		return p.missed(p.awaited)
+		return p.peerLeft(p.awaited)
 	}
 	return nil
 }
@@ -222,7 +222,7 @@ const (
 )
 
 // peerLeft returns the error for a peer that has left.
-func (p *pages) missed(rank int) error {
+func (p *pages) peerLeft(rank int) error {
 	t := time.NewTicker(reasonTime / reasonTicks)
 	defer t.Stop()
 	for range reasonTicks {
@@ -240,12 +240,12 @@ func (p *pages) await(rank, at int, value, limit uint64) (uint64, error) {
 	p.awaited = rank
 	v, err := p.mem.Await(rank, at, value, p.quit)
 	if err == nil && v > limit {
-		err = p.beyond(rank, at, v, limit)
+		err = p.limitError(rank, at, v, limit)
 	}
 	return v, err
 }
 
-func (p *pages) beyond(rank, at int, v, limit uint64) error {
+func (p *pages) limitError(rank, at int, v, limit uint64) error {
 	return fmt.Errorf("%s has %d in word %d, want at most %d", p.peers[rank], v, at, limit)
 }
 
@@ -260,7 +260,7 @@ func (p *pages) awaitAll(word, done, parts int) error {
 	if done <= 0 {
 		return nil
 	}
-	if err := p.gatherAtLeader(); err != nil {
+	if err := p.syncAtLeader(); err != nil {
 		return err
 	}
 	for d := 1; d < p.size; d++ {
@@ -274,11 +274,11 @@ func (p *pages) awaitAll(word, done, parts int) error {
 // validateReads returns an error if the data read so far may be invalid, because a peer that has
 // left may have changed it. The atomic addition is a memory fence: on arm64, earlier loads may be
 // reordered after an atomic load, but not after an atomic addition.
-func (p *pages) complete() error {
+func (p *pages) validateReads() error {
 	p.fence.Add(1)
 	for rank := range p.size {
 		if rank != p.me && p.gone(rank) {
-			return p.missed(rank)
+			return p.peerLeft(rank)
 		}
 	}
 	return nil
@@ -286,11 +286,11 @@ func (p *pages) complete() error {
 
 // finishReads ends a turn in which peers read each other's vectors: it waits until all have read.
 func (p *pages) finishReads() error {
-	if err := p.complete(); err != nil {
+	if err := p.validateReads(); err != nil {
 		return err
 	}
 	p.mem.Post(wordDone, p.turn)
-	if err := p.gatherAtLeader(); err != nil {
+	if err := p.syncAtLeader(); err != nil {
 		return err
 	}
 	for rank := range p.size {
@@ -316,7 +316,7 @@ func (p *pages) finishReads() error {
 // compute a wrong sum, but so could the owner of any chunk.
 type leader struct {
 	oversubscribed bool   // peers outnumber processors by far: there is a leader
-	places         uint64 // number of sync points so far
+	syncPoints     uint64 // number of sync points so far
 	late           int    // the rank that the leader last had to wait for
 }
 
@@ -343,7 +343,7 @@ func (p *pages) barrier(h *ring.Header) error {
 				return err
 			}
 		}
-		if err := p.agree(h, rank); err != nil {
+		if err := p.checkPost(h, rank); err != nil {
 			return err
 		}
 	}
@@ -362,26 +362,26 @@ func (p *pages) meetAtLeader(h *ring.Header) error {
 	if err := p.awaitLeader(); err != nil {
 		return err
 	}
-	return p.agree(h, leaderRank)
+	return p.checkPost(h, leaderRank)
 }
 
 // release is called by the leader to wake the other peers.
 func (p *pages) release() {
-	p.leader.places++
-	p.mem.Post(wordAll, p.leader.places)
+	p.leader.syncPoints++
+	p.mem.Post(wordAll, p.leader.syncPoints)
 }
 
 // awaitLeader waits until the leader calls release.
 func (p *pages) awaitLeader() error {
-	p.leader.places++
-	_, err := p.await(leaderRank, wordAll, p.leader.places, p.leader.places)
+	p.leader.syncPoints++
+	_, err := p.await(leaderRank, wordAll, p.leader.syncPoints, p.leader.syncPoints)
 	return err
 }
 
 // syncAtLeader is a barrier if there is a leader, and otherwise does nothing. After it, every word
 // that a peer has posted earlier can be read without waiting.
-func (p *pages) gatherAtLeader() error {
-	next := p.leader.places + 1
+func (p *pages) syncAtLeader() error {
+	next := p.leader.syncPoints + 1
 	switch {
 	case !p.leader.oversubscribed:
 		return nil
@@ -405,7 +405,7 @@ func (p *pages) gatherAtLeader() error {
 // sheets, and publish to write it to its own; the other peers call take to copy it from there.
 func (p *pages) viaLeader(h *ring.Header, combine, publish, take func()) error {
 	if p.me != leaderRank {
-		err := p.meet(h)
+		err := p.awaitPosts(h)
 		if err == nil {
 			take()
 		}

@@ -187,13 +187,13 @@ func halves(dst []uint16, src []float32) {
 			a += 0xfff + a>>13&1
 			dst[i] = uint16(u>>16&0x8000) | uint16((a-rebias)>>13)
 		} else {
-			dst[i] = uint16(u>>16&0x8000) | oddHalf(a)
+			dst[i] = uint16(u>>16&0x8000) | specialHalf(a)
 		}
 	}
 }
 
 // specialHalf converts a magnitude whose binary16 form is zero, subnormal, infinite or NaN.
-func oddHalf(a uint32) uint16 {
+func specialHalf(a uint32) uint16 {
 	switch {
 	case a < smallest: // the addition does the rounding
 		f := math.Float32frombits(a) + math.Float32frombits(units)

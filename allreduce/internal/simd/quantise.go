@@ -32,15 +32,15 @@ type quantiser struct {
 
 // batchLen is how many elements are processed at a time: few enough to be still in the
 // L1 cache when they are read again.
-const quantum = 4096
+const batchLen = 4096
 
 // A scratch holds the values passed between the loops. It is pooled, because it would escape to
 // the heap through the calls of function values.
 type scratch struct {
-	by   [quantum / NibbleLen]float32
-	from [quantum / NibbleLen]uint32
-	q    [quantum]int8
-	sums [quantum / BlockLen * signSums]float32
+	by   [batchLen / NibbleLen]float32
+	from [batchLen / NibbleLen]uint32
+	q    [batchLen]int8
+	sums [batchLen / BlockLen * signSums]float32
 }
 
 var scratches = sync.Pool{New: func() any { return new(scratch) }}
@@ -51,9 +51,9 @@ func (k quantiser) Quantise(q []int8, scales, x []float32) {
 	defer scratches.Put(w)
 	q, scales = q[:len(x)], scales[:Blocks(len(x))]
 	for len(x) > 0 {
-		n := min(quantum, len(x))
+		n := min(batchLen, len(x))
 		s := scales[:Blocks(n)]
-		k.part(w, q[:n], s, x[:n], bytes8, -1)
+		k.quantiseBatch(w, q[:n], s, x[:n], bytes8, -1)
 		q, scales, x = q[n:], scales[len(s):], x[n:]
 	}
 }
@@ -80,7 +80,7 @@ func newWidth(block, bytes int, most uint32) width {
 }
 
 // quantiseBatch quantises one batch. If at, its index in the vector, is not negative, it rounds stochastically.
-func (k quantiser) part(w *scratch, q []int8, scales, x []float32, as width, at int) {
+func (k quantiser) quantiseBatch(w *scratch, q []int8, scales, x []float32, as width, at int) {
 	by := w.by[:len(scales)]
 	k.maxima(scales, x, as.block)
 	for i, m := range scales {
@@ -112,7 +112,7 @@ func (as width) units(maxAbs float32) (scale, by float32) {
 }
 
 // validScale reports whether units can return scale for a finite block that is not all zero.
-func (as width) has(scale float32) bool {
+func (as width) validScale(scale float32) bool {
 	return math.Float32bits(scale)&as.most == 0 && scale >= 0x1p-126 && scale <= as.scale
 }
 
@@ -137,7 +137,7 @@ func (k quantiser) valid(x []float32, q []byte, scales []float32, as width) bool
 					return false
 				}
 			default:
-				if !as.has(s) || m != float32(as.most)*s {
+				if !as.validScale(s) || m != float32(as.most)*s {
 					return false
 				}
 			}
@@ -258,8 +258,8 @@ func (k quantiser) Powers(dst []uint8, x []float32) {
 	w := scratches.Get().(*scratch)
 	defer scratches.Put(w)
 	dst = dst[:len(x)]
-	for at := 0; at < len(x); at += quantum {
-		hi := min(at+quantum, len(x))
+	for at := 0; at < len(x); at += batchLen {
+		hi := min(at+batchLen, len(x))
 		from := k.draws(w.from[:Blocks(hi-at)], x[at:hi], BlockLen, at)
 		k.power(dst[at:hi], x[at:hi], from, BlockLen)
 	}
@@ -326,7 +326,7 @@ func (k signer) Signs(signs []byte, means, x []float32) {
 	w := scratches.Get().(*scratch)
 	defer scratches.Put(w)
 	for len(x) > 0 {
-		n := min(quantum, len(x))
+		n := min(batchLen, len(x))
 		sums := w.sums[:signSums*Blocks(n)]
 		k.sum(signs, sums, x[:n])
 		for i := range Blocks(n) {
@@ -411,13 +411,13 @@ func NibbleBlocks(n int) int { return (n + NibbleLen - 1) / NibbleLen }
 func (k quantiser) Nibbles(dst []byte, scales, x []float32, chance bool) {
 	w := scratches.Get().(*scratch)
 	defer scratches.Put(w)
-	for at := 0; at < len(x); at += quantum {
-		x, scales := x[at:min(at+quantum, len(x))], scales[at/NibbleLen:]
+	for at := 0; at < len(x); at += batchLen {
+		x, scales := x[at:min(at+batchLen, len(x))], scales[at/NibbleLen:]
 		place := -1
 		if chance {
 			place = at
 		}
-		k.part(w, w.q[:len(x)], scales[:NibbleBlocks(len(x))], x, nibbles, place)
+		k.quantiseBatch(w, w.q[:len(x)], scales[:NibbleBlocks(len(x))], x, nibbles, place)
 		join(dst[at/2:], w.q[:len(x)])
 	}
 }
@@ -426,8 +426,8 @@ func (k quantiser) Nibbles(dst []byte, scales, x []float32, chance bool) {
 func (k quantiser) FromNibbles(dst []float32, src []byte, scales []float32) {
 	w := scratches.Get().(*scratch)
 	defer scratches.Put(w)
-	for at := 0; at < len(dst); at += quantum {
-		dst := dst[at:min(at+quantum, len(dst))]
+	for at := 0; at < len(dst); at += batchLen {
+		dst := dst[at:min(at+batchLen, len(dst))]
 		split(w.q[:len(dst)], src[at/2:])
 		k.dequantise(dst, w.q[:len(dst)], scales[at/NibbleLen:], NibbleLen)
 	}

@@ -10,10 +10,10 @@ import (
 // arrives within microseconds. Then it yields the processor between polls, because the peer that
 // is waited for may need it. Then it tells the loop to sleep.
 type Spin struct {
-	looks  int       // polls in this wait
+	polls  int       // polls in this wait
 	since  time.Time // start of this wait
 	crowd  int       // so many of the next waits yield at once
-	offers int
+	yields int
 	slow   int // so many of the next waits do not spin at all
 }
 
@@ -29,7 +29,7 @@ const (
 	// yieldsPerGosched is how many yields to other processes there are per runtime.Gosched.
 	// Our own goroutines have other processors, and Gosched may wake a thread that
 	// then looks for work.
-	goroutineOffers = 32
+	yieldsPerGosched = 32
 	// slowBytes is the rate, in bytes per microsecond, below which a link counts as slow.
 	slowBytes = 256
 	// slowWaits is how many waits sleep at once before the link's rate is checked again.
@@ -37,17 +37,17 @@ const (
 	// LongBytes is the smallest frame body that counts as long, see Arrived.
 	LongBytes = 16 << 10
 	// pollsPerClock is the number of polls between two readings of the clock.
-	looksPerTime = 4
+	pollsPerClock = 4
 )
 
 // Reset begins a new wait.
-func (s *Spin) Reset() { s.looks = 0 }
+func (s *Spin) Reset() { s.polls = 0 }
 
 // Arrived is Reset after n bytes of a long body have arrived. If they came at a low rate
 // the link is slow, and the next waits sleep at once: polling for every packet would
 // keep a processor busy for the whole transfer.
 func (s *Spin) Arrived(n int) {
-	if s.looks > 0 && n < LongBytes && n < slowBytes*int(time.Since(s.since)/time.Microsecond) {
+	if s.polls > 0 && n < LongBytes && n < slowBytes*int(time.Since(s.since)/time.Microsecond) {
 		s.slow = slowWaits
 	}
 	s.Reset()
@@ -55,35 +55,35 @@ func (s *Spin) Arrived(n int) {
 
 // Again returns true if the caller should poll again, and false if it should sleep.
 func (s *Spin) Again() bool {
-	s.looks++
-	if s.looks == 1 {
+	s.polls++
+	if s.polls == 1 {
 		s.since = time.Now()
 		if s.crowd == 0 {
 			return true
 		}
 		s.crowd--
-		s.looks += crowded
+		s.polls += crowded
 	}
-	if s.slow > 0 && s.looks == 2 {
+	if s.slow > 0 && s.polls == 2 {
 		s.slow--
 		return false
 	}
-	if s.looks%looksPerTime != 0 && s.looks < crowded {
+	if s.polls%pollsPerClock != 0 && s.polls < crowded {
 		return true
 	}
 	switch waited := time.Since(s.since); {
-	case waited < busyTime && s.looks < crowded:
+	case waited < busyTime && s.polls < crowded:
 		return true
 	case waited < spinTime:
-		s.offer()
+		s.letOthersRun()
 		return true
 	}
 	return false
 }
 
 // letOthersRun yields to other processes, and occasionally to our own goroutines.
-func (s *Spin) offer() {
-	if s.offers++; s.offers%goroutineOffers == 0 {
+func (s *Spin) letOthersRun() {
+	if s.yields++; s.yields%yieldsPerGosched == 0 {
 		runtime.Gosched()
 	}
 	begin := time.Now()

@@ -193,7 +193,7 @@ func sum(l level, e element, scaled bool) {
 			VMOVUPS(at(p, i, e.size, k, l.width), v[k])
 		}
 		LEAQ(Mem{Base: srcs, Disp: headerBytes}, j)
-		stretch(j, srcsEnd, headerBytes, func() {
+		forRange(j, srcsEnd, headerBytes, func() {
 			MOVQ(Mem{Base: j}, p)
 			for k := range vectors {
 				e.add(at(p, i, e.size, k, l.width), v[k], v[k])
@@ -203,7 +203,7 @@ func sum(l level, e element, scaled bool) {
 			e.mul(by, v[k], v[k])
 		}
 		MOVQ(dsts, j)
-		stretch(j, dstsEnd, headerBytes, func() {
+		forRange(j, dstsEnd, headerBytes, func() {
 			MOVQ(Mem{Base: j}, p)
 			for k := range vectors {
 				VMOVUPS(v[k], at(p, i, e.size, k, l.width))

@@ -139,13 +139,13 @@ func loop(n Register, lanes, many int, body func(i Register, vectors int)) {
 	if many > 1 {
 		MOVQ(n, end)
 		ANDQ(I32(-lanes*many), end)
-		stretch(i, end, lanes*many, func() { body(i, many) })
+		forRange(i, end, lanes*many, func() { body(i, many) })
 	}
-	stretch(i, n, lanes, func() { body(i, 1) })
+	forRange(i, n, lanes, func() { body(i, 1) })
 }
 
 // forRange emits a loop that runs body while i < end, adding step to i.
-func stretch(i, end Register, step int, body func()) {
+func forRange(i, end Register, step int, body func()) {
 	top, done := label("loop"), label("done")
 	CMPQ(i, end)
 	JGE(LabelRef(done))

@@ -23,11 +23,11 @@ func blocks(l level, i Register, before func(block Register), body func(), after
 	all, n, b := pointer("blocks"), pointer("n"), GP64()
 	XORQ(b, b)
 	XORQ(i, i)
-	stretch(b, all, 1, func() {
+	forRange(b, all, 1, func() {
 		before(b)
 		last := GP64()
 		LEAQ(Mem{Base: i, Index: n, Scale: 1}, last)
-		stretch(i, last, l.width/4*4, body)
+		forRange(i, last, l.width/4*4, body)
 		for _, f := range after {
 			f(b)
 		}
@@ -47,7 +47,7 @@ func fold(l level, name, result string, op func(ops ...Op), mask func() VecVirtu
 	}
 	acc, v, p := l.vectors(4), l.vectors(4), GP64()
 	XORQ(p, p)
-	stretch(p, parts, 1, func() {
+	forRange(p, parts, 1, func() {
 		for _, a := range acc {
 			l.xor(a, a, a)
 		}
