@@ -18,15 +18,18 @@ import (
 	"go.uber.org/zap"
 )
 
-// A joinCheck is a member's part in letting a newcomer in: before the agreement hears of a request
-// to join, the member dials the newcomer. A packet is authentic, but may be a recording that is
-// replayed when its sender is long dead; a handshake cannot be. The newcomer's part follows below.
+// Admission of a newcomer, a peer that is in no view yet, as the node's loop sees it. A member
+// verifies each join request before the agreement gets it (joinCheck). The newcomer waits, and
+// gives up if it times out or the group has ended (newcomer).
+
+// A joinCheck verifies that a newcomer is alive by dialing it. A join packet is authenticated, but
+// could be replayed long after its sender has died; a handshake cannot be replayed.
 type joinCheck struct {
-	// passed says when a newcomer has answered last, by ID. It ends with the view: the
-	// newcomer may have been let in by the next one, and died.
+	// passed holds when each newcomer last answered, by ID. It is cleared at each new view, which
+	// may have admitted the newcomer; that may then die.
 	passed map[string]time.Time
-	asked  int       // how many are being asked
-	told   time.Time // when the last line was written about one that does not answer
+	asked  int       // number of checks in progress
+	told   time.Time // time of the last warning about an unreachable newcomer
 }
 
 const (
@@ -34,13 +37,13 @@ const (
 	checkTime = 3 * time.Second
 	// checkTimeout bounds that dial, two round trips.
 	checkTimeout = 1500 * time.Millisecond
-	// tellAgain is the least time between two log lines about newcomers that do not answer.
+	// warnInterval is the minimum time between two warnings about unreachable newcomers.
 	tellAgain = 10 * time.Second
 	// maxChecks is how many newcomers are asked at a time.
 	maxChecks = 64
 )
 
-// admit handles a request to join.
+// admit passes a join request to the agreement, after a successful check if one is due.
 func (l *loop) admit(m consensus.Message) {
 	check := &l.joinCheck
 	if l.agreement.Status().View.Epoch == 0 || l.agreement.Has(m.From) || time.Since(check.passed[m.From]) < checkTime {
@@ -49,7 +52,7 @@ func (l *loop) admit(m consensus.Message) {
 	}
 	about := "join " + m.From
 	if l.probes.busy[about] || check.asked == maxChecks {
-		return // it asks again
+		return // the newcomer will retry
 	}
 	check.asked++
 	l.probes.ask(about, func(ctx context.Context) func() {
@@ -71,27 +74,27 @@ func (l *loop) admit(m consensus.Message) {
 }
 
 const (
-	lookAgain    = 500 * time.Millisecond // from one look at the others to the next
-	goneAfter    = 3                      // looks that find nobody until there is nobody
-	askFew       = 4                      // whom the first look asks
-	recheckAfter = 2 * time.Second        // without an answer: perhaps nobody reaches this peer
+	lookAgain    = 500 * time.Millisecond // between two searches for a member
+	goneAfter    = 3                      // failed searches in a row after which the group counts as ended
+	askFew       = 4                      // number of contacts that the first search asks
+	recheckAfter = 2 * time.Second        // time without an answer after which this peer rechecks that it is reachable
 )
 
 // newcomer is the state of this peer until it is in a view. It checks whether a member is left who
 // could let it in, and gives up when there is none, or after Config.JoinTimeout.
 type newcomer struct {
-	began     time.Time // of JoinTimeout
-	looked    time.Time // for a member, last
-	misses    int       // looks in a row that have found none
-	rechecked time.Time // when members were last asked whether they reach this peer
-	why       string    // they do not
+	began     time.Time // start of JoinTimeout
+	looked    time.Time // time of the last search for a member
+	misses    int       // failed searches in a row
+	rechecked time.Time // time of the last reachability check
+	why       string    // why members cannot reach this peer
 	full      bool      // it has been logged that the group has no room
 
-	listed []string // see joinAddrs
+	listed []string // cache of joinAddrs
 	readAt time.Time
 }
 
-// awaitAdmission is called at each tick, and does nothing once this peer is in a view.
+// awaitAdmission runs the newcomer's timeout and checks. The loop calls it at each tick.
 func (l *loop) awaitAdmission() {
 	s, e := l.agreement.Status(), &l.newcomer
 	if s.View.Epoch > 0 {
@@ -105,7 +108,7 @@ func (l *loop) awaitAdmission() {
 	contacts := l.contacts()
 	l.gossip.port.grouped.Store(s.Heard || s.Unbegun) // others find the group through this peer, too
 	if s.Heard && s.FullAt == 0 || s.Unbegun {
-		e.began = time.Now() // those who know of this peer let it in as soon as they can
+		e.began = time.Now() // a member knows this peer, and will admit it as soon as it can
 	}
 	if time.Since(e.began) > l.cfg.JoinTimeout {
 		why := ""
@@ -139,7 +142,7 @@ func (l *loop) awaitAdmission() {
 	})
 }
 
-// joinAddrs returns the addresses at which to ask. The file is read again after a while.
+// joinAddrs returns Config.joinAddrs, cached for searchInterval.
 func (e *newcomer) joinAddrs(cfg Config) []string {
 	if time.Since(e.readAt) > lookAgain {
 		e.listed, e.readAt = cfg.joinAddrs(), time.Now()
@@ -147,7 +150,7 @@ func (e *newcomer) joinAddrs(cfg Config) []string {
 	return slices.Clone(e.listed)
 }
 
-// noteSearch records whether a look has found a member.
+// noteSearch records whether a search found a member, and fails the node after goneAfter misses.
 func (l *loop) noteSearch(somebody bool) {
 	if somebody || l.agreement.Status().Unbegun {
 		l.newcomer.misses = 0
@@ -158,8 +161,8 @@ func (l *loop) noteSearch(somebody bool) {
 	}
 }
 
-// anyMember reports whether one of these addresses may belong to a member of the
-// group: to one that does not answer, too, but not to another newcomer.
+// anyMember reports whether one of the addresses may belong to a member of the group. An address
+// that does not answer counts; one that refuses, or belongs to another newcomer, does not.
 func (g *gossip) anyMember(ctx context.Context, addrs []string) bool {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()

@@ -22,16 +22,17 @@ import (
 	"go.uber.org/zap"
 )
 
-// A Config says who this peer is and which group it belongs to. Zero fields
-// mean the defaults given here.
+// The configuration of a peer: Config, its flags and environment variables, and FromEnv, which also
+// understands the variables of other launchers (torchrun, MPI, Slurm, Kubernetes).
+
+// A Config identifies this peer and the group that it founds or joins. Zero fields mean the
+// defaults given here.
 type Config struct {
-	// ID names this peer, and no other start of a process ever. Default: random.
+	// ID names this peer. It must never be reused, not even after a restart. Default: random.
 	ID string
-	// Run names the run; peers of another run are refused by name. Default:
-	// "ringrun".
+	// Run names the run; peers with another name are refused. Default: "ringrun".
 	Run string
-	// Secret is what the peers of a run share and nobody else knows, at least
-	// 16 bytes. It has no default.
+	// Secret authenticates the peers of a run to each other. At least 16 bytes; required.
 	Secret []byte
 
 	// Bind is the host:port, for TCP and UDP, that this peer listens on;
@@ -42,83 +43,81 @@ type Config struct {
 	// unspecified.
 	Advertise string
 
-	// Found makes this peer found a group of one, unless somebody in Join
-	// answers that the group lives. Otherwise it joins through Join.
+	// Found makes this peer found a group of one, unless a peer in Join is already in a group.
+	// Without Found it joins through Join.
 	Found bool
 	// Join lists addresses of members.
 	Join []string
-	// JoinFile names a file with further ones, one a line, which somebody keeps up to
-	// date: it is read at each attempt to join. It may be missing.
+	// JoinFile names a file with further addresses, one per line. It is read again at each
+	// attempt to join, so a launcher can update it. It may be missing.
 	JoinFile string
 
-	// Expect is with how many peers, itself included, the group is to begin. All of them
-	// should know it: if the founder dies before, another one takes its place.
+	// Expect is the number of peers, this one included, that the group starts with. Set it on
+	// all of them, so that another can replace a founder that dies before the start.
 	Expect int
-	// ExpectTimeout is how long nobody new has come when a founder begins without those who
-	// are missing (default 30 s), if at least so many as Least are there, and never alone.
+	// ExpectTimeout is the time without a new arrival after which a founder starts with fewer
+	// peers (default 30 s), provided that there are at least Least, and at least two.
 	ExpectTimeout time.Duration
 	Least         int
-	// StartTimeout is how long a founder waits for that before Next fails (default 10 min).
+	// StartTimeout is the time without a new arrival after which Next fails on a founder that
+	// has too few peers (default 10 min).
 	StartTimeout time.Duration
 
-	// Held keeps this peer out of a group that has begun until Node.Enter: the others need
-	// not wait while it gets ready.
+	// Held keeps this peer out of a running group until Node.Enter, so that the others need
+	// not wait while it initializes.
 	Held bool
 
-	// Party is how many newcomers this peer is one of that join together: those in the
-	// group wait for all of them, at most 10 s, and let them in with one view.
+	// Party is the number of newcomers, this one included, that join together. The group waits
+	// up to 10 s for all of them, and admits them with one view change.
 	Party int
-	// Rings says that the layer above opens a ring for each view, and calls
-	// Node.Confirm when it stands: until then, for 30 s at most, nobody is let in who
-	// would only keep the others from coming together.
+	// Rings promises that the caller opens a ring for each view and calls Node.Confirm when it
+	// works. Until then, for 30 s at most, no newcomer is admitted, since that would interrupt it.
 	Rings bool
 
-	// Limit is the most peers that a founder's group ever lets in; 0: any number.
+	// Limit is the maximum number of peers in the group; the founder's value applies. 0: no limit.
 	// Newcomers beyond it wait, until JoinTimeout, for one of the others to leave.
 	Limit int
 
 	// Meta is what the others need to open links to this peer, at most 1 KiB.
 	Meta []byte
 
-	// Near names what a peer is near to, by its Meta: peers of one name stand next
-	// to each other in rank order. It must be the same function on all peers, and
-	// depend on nothing else. Default: newcomers stand behind the others.
+	// Near maps a peer's Meta to a location, such as its host; peers with the same location get
+	// adjacent ranks. It must be the same pure function on all peers. Default: newcomers get the
+	// last ranks.
 	Near func(meta []byte) string
 
-	// Control answers those who know the secret but are no peers, see
-	// ControlClient. Default: they are turned away.
+	// Control serves HTTP requests from tools that know the secret but are not peers; see
+	// ControlClient. Default: such requests are rejected.
 	Control http.Handler
 
-	// OnPartition says what happens when so many peers are silent, and not proven
-	// dead, that the others may not go on: "pause" (default: they wait),
-	// "stop" (they end with ErrPartitioned) or "prefer=ID" (of two halves, the one
-	// with that peer goes on; an ID may be given without its last dash and what
-	// follows). The founder's preference is that of the group.
+	// OnPartition selects what happens when so many peers are silent, but not proven dead, that
+	// the others have no quorum: "pause" (default: they wait), "stop" (they fail with
+	// ErrPartitioned) or "prefer=ID" (of two halves, the one with that peer continues; the ID's
+	// last dash and suffix may be omitted). The founder's preference applies to the whole group.
 	OnPartition string
 	// Witness makes this peer vote and do nothing else; see [Witness].
 	Witness bool
 
-	// Notice hears what leads to each view, in order, from one goroutine; it must
-	// not block. Default: nobody does.
+	// Notice, if set, is called with the events that lead to each view, in order, from one
+	// goroutine. It must not block.
 	Notice func(Notice)
 
-	// Reach, if it is set, is asked before anything is sent to an address: false
-	// loses it, as a cut cable would. It is for tests, and must not block.
+	// Reach, if set, is called before anything is sent to an address; false drops the data, as
+	// a cut cable would. It is for tests, and must not block.
 	Reach func(addr string) bool
 
-	// JoinTimeout bounds joining (default 30 s), but for the time in which a member says
-	// that it has heard this peer. That nobody answers is reported within 10 s all the same.
+	// JoinTimeout bounds joining (default 30 s), not counting the time in which a member
+	// acknowledges this peer's requests. If nobody answers at all, Start fails within 10 s.
 	JoinTimeout time.Duration
-	// JoinWait is how long a joiner tries again where nobody answers, and waits for
-	// names that do not exist, if that is more than those 10 s: the group may be
-	// founded later, by a scheduler. Default: 0.
+	// JoinWait, if longer than those 10 s, is how long Start retries addresses that do not answer
+	// or do not resolve: a scheduler may start the founder later. Default: 0.
 	JoinWait time.Duration
 
-	// Logger hears what happens. Default: silence.
+	// Logger receives the log. Default: no logging.
 	Logger *zap.Logger
 
-	// RelayRate is how many bytes a second of streams this peer passes on at most, in all,
-	// between members that cannot reach each other. Default: 2.5 MB, which are 20 Mbit.
+	// RelayRate limits the total bytes per second of the streams that this peer relays between
+	// members that cannot reach each other. Default: 2.5 MB/s (20 Mbit/s).
 	RelayRate int
 
 	peers []string // further addresses to join at, under another launcher
@@ -131,7 +130,7 @@ const (
 	maxNameBytes = 128
 )
 
-// Settings are those fields of c that can be set from outside.
+// Settings returns the table that binds fields of c to flags and environment variables.
 func (c *Config) Settings() settings.Table {
 	most := strconv.Itoa(MaxPeers)
 	return append(settings.About("Finding the others", settings.Table{
@@ -215,7 +214,7 @@ func (c Config) validate() error {
 	return nil
 }
 
-// checkName wants a name that fits into messages and does no harm in a log.
+// checkName returns an error unless s fits into messages and is safe to log.
 func checkName(s string) error {
 	if s == "" || len(s) > maxNameBytes {
 		return fmt.Errorf("has %d bytes, want 1 to %d", len(s), maxNameBytes)
@@ -246,12 +245,11 @@ func splitAdvertise(s, defaultPort string) (host, port string) {
 	return strings.Trim(s, "[]"), defaultPort
 }
 
-// FromEnv returns the Config that the environment describes, by the variables of
-// Config.Settings. If neither RINGRUN_FOUND nor RINGRUN_JOIN is set, another launcher may
-// have said which process this is: RANK and WORLD_SIZE (or their equivalents in MPI, Slurm
-// and Kubernetes), with MASTER_ADDR and MASTER_PORT. Processes that are started anew
-// in their old places, the first among them, need RINGRUN_PEERS as well. With nothing
-// set, this process is to found a group of one that nobody can join.
+// FromEnv returns the Config given by the environment variables of Config.Settings. If neither
+// RINGRUN_FOUND nor RINGRUN_JOIN is set, it uses another launcher's RANK and WORLD_SIZE (or their
+// equivalents in MPI, Slurm and Kubernetes), with MASTER_ADDR and MASTER_PORT. If that launcher
+// restarts processes under their old ranks, rank 0 included, they also need RINGRUN_PEERS. With
+// nothing set, the Config founds a group of one that nobody can join.
 func FromEnv() (Config, error) {
 	var c Config
 	set, err := c.Settings().ReadEnv(os.Getenv)
@@ -284,7 +282,7 @@ func readPolicy(s string) (string, error) {
 	return s, nil
 }
 
-// A secret is written in hexadecimal. Errors do not repeat what could not be read.
+// A secret is a flag.Value in hexadecimal. Its errors never quote the input.
 type secret []byte
 
 func (s secret) String() string { return hex.EncodeToString(s) }
@@ -301,7 +299,7 @@ func (s *secret) Set(text string) error {
 	return nil
 }
 
-// A rate is in bytes a second, and written in Mbit.
+// A rate is a flag.Value in bytes per second, printed in Mbit.
 type rate int
 
 func (r rate) String() string {
@@ -323,7 +321,7 @@ func (r *rate) Set(text string) error {
 	return nil
 }
 
-// addresses are written with commas between them.
+// addresses is a flag.Value for a comma-separated list of host:port.
 type addresses []string
 
 func (a addresses) String() string { return strings.Join(a, ",") }
@@ -343,12 +341,11 @@ func (a *addresses) Set(text string) error {
 	return nil
 }
 
-// rankVars are the variables by which another launcher tells a process its place: torchrun and its
-// kin, Open MPI, MPICH and Intel MPI, Slurm, an indexed job of Kubernetes.
+// rankVars names the variables in which a launcher passes a process its rank and the world size.
 type rankVars struct{ rank, size string }
 
-// launchers are in the order in which they are believed: mpirun may itself have been
-// started by Slurm.
+// launchers lists torchrun and compatibles, Open MPI, MPICH and Intel MPI, Slurm, and indexed
+// Kubernetes jobs, in order of precedence: mpirun may itself have been started by Slurm.
 var launchers = []rankVars{
 	{"RANK", "WORLD_SIZE"},
 	{"OMPI_COMM_WORLD_RANK", "OMPI_COMM_WORLD_SIZE"},
@@ -359,10 +356,9 @@ var launchers = []rankVars{
 
 const slurmRank = "SLURM_PROCID"
 
-// SlurmStep returns the number of the Slurm step of which this process is a task, and
-// "" if it is none. The script of sbatch and the shell of salloc have a rank and a
-// number of tasks, too, and may have the number of a step: -5 and -6, also without the
-// sign.
+// SlurmStep returns the ID of the Slurm step of which this process is a task, or "". An sbatch
+// script and a salloc shell are not tasks, although they have a rank and a task count, and may have
+// the step ID -5 or -6, signed or unsigned.
 func SlurmStep(getenv func(string) string) string {
 	id := getenv("SLURM_STEP_ID")
 	switch id {
@@ -372,11 +368,9 @@ func SlurmStep(getenv func(string) string) string {
 	return id
 }
 
-// fromLauncher fills in the place of a process that another launcher has started:
-// rank 0 founds the group at MASTER_ADDR:MASTER_PORT, and the others join there.
-// If it may be started anew, it asks the peers first whether the group lives, and
-// the others join there, too. It changes nothing if no other launcher has started
-// more than one.
+// fromLauncher configures a process that another launcher has started: rank 0 founds the group at
+// MASTER_ADDR:MASTER_PORT, and the others join there. All also try the addresses in peers, so that a
+// restarted rank 0 rejoins its group. It does nothing unless the world size is at least 2.
 func (c *Config) fromLauncher(getenv func(string) string, peers []string) error {
 	d, rank, size, err := findLauncher(getenv)
 	if err != nil || size < 2 {
@@ -414,8 +408,8 @@ func (c *Config) fromLauncher(getenv func(string) string, peers []string) error 
 	return err
 }
 
-// beyondLoopback binds all addresses of this host if its own name means loopback
-// here, as /etc/hosts often says, but not to the others.
+// bindAllIfLoopback binds all interfaces if the master's name resolves only to loopback here, as
+// /etc/hosts often makes it, since other hosts resolve it to another address.
 func (c *Config) beyondLoopback(host, port string) error {
 	if ip := net.ParseIP(host); ip != nil || strings.EqualFold(host, "localhost") {
 		return nil // as the user wants
@@ -434,7 +428,7 @@ func (c *Config) beyondLoopback(host, port string) error {
 	return nil
 }
 
-// findLauncher returns size 0 if there is none.
+// findLauncher returns the first launcher whose variables are set, or size 0 if there is none.
 func findLauncher(getenv func(string) string) (d rankVars, rank, size int, err error) {
 	for _, d := range launchers {
 		rank, size := getenv(d.rank), getenv(d.size)
@@ -451,10 +445,9 @@ func findLauncher(getenv func(string) string) (d rankVars, rank, size int, err e
 	return rankVars{}, 0, 0, nil
 }
 
-// addressToward returns the address, with any port, from which this host sends
-// to another. Nothing is sent.
+// addressToward returns the local IP address, with port 0, that routes to other. Nothing is sent.
 func addressToward(other string) (string, error) {
-	c, err := net.DialTimeout("udp", other, 5*time.Second) // for the name's sake
+	c, err := net.DialTimeout("udp", other, 5*time.Second) // the timeout is for name resolution
 	if err != nil {
 		return "", fmt.Errorf("membership: no way to MASTER_ADDR: %w", err)
 	}

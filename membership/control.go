@@ -18,10 +18,12 @@ import (
 	"go.uber.org/zap"
 )
 
-// ControlClient returns the client with which launchers and tools talk to the Config.Control of the
-// peers of a run: HTTP over TLS at the gossip port, after the handshake.
-// URLs have the form http://HOST:PORT/…, with the address of a peer. Errors name
-// what is wrong with who answers there.
+// The control endpoint, through which launchers and tools talk to a running peer: HTTP over TLS on
+// the peer's gossip port. The TLS configuration is derived from the secret of the run.
+
+// ControlClient returns an HTTP client for the Config.Control handlers of a run's peers. URLs have
+// the form http://HOST:PORT/…, with a peer's address; the connection uses TLS all the same.
+// Errors explain why the process at that address is not a peer of the run.
 func ControlClient(secret []byte, run string) (*http.Client, error) {
 	const id = "control"
 	t, err := TLS(secret, run, id)
@@ -30,7 +32,7 @@ func ControlClient(secret []byte, run string) (*http.Client, error) {
 	}
 	c := relay.NewClient(hello.New(run, id, secret))
 	dial := func(ctx context.Context, _, addr string) (net.Conn, error) {
-		ctx, cancel := context.WithTimeout(ctx, helloTimeout) // http dials on when the request has been given up
+		ctx, cancel := context.WithTimeout(ctx, helloTimeout) // net/http keeps dialing after a request is cancelled
 		defer cancel()
 		conn, err := c.Dial(ctx, addr, hello.Control)
 		if err != nil {
@@ -45,7 +47,7 @@ const (
 	// control is the name of the service behind Config.Control. Node.Listen refuses it.
 	control = ""
 
-	controlTimeout = 10 * time.Second // for the head of a request, and between two
+	controlTimeout = 10 * time.Second // for reading a request's header, and for idle connections
 )
 
 // serveControl serves Config.Control until the port is shut down.
@@ -60,7 +62,7 @@ func (p *port) serveControl(cfg Config) error {
 	}
 	l := p.listenTo(control)
 	p.wg.Go(func() {
-		server.Serve(tls.NewListener(l, t)) // until this peer ends
+		server.Serve(tls.NewListener(l, t)) // returns when the port shuts down
 		server.Close()
 	})
 	return nil
@@ -69,14 +71,13 @@ func (p *port) serveControl(cfg Config) error {
 // certName is the name in every certificate of a run: addresses prove nothing.
 const certName = "ringrun"
 
-// certTime is when certificates are made, checked and gone.
+// certTime is the fixed time at which certificates start, expire and are verified.
 var certTime = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// TLS returns what both ends of a TLS connection between peers of a run need.
-// The secret makes the key of an authority that signs a fresh certificate for
-// each process, so whoever knows the secret of the run is let in, from either
-// side, and nobody else. Certificates are good at one moment, which is always now:
-// the secret ends with the run, and clocks may be wrong.
+// TLS returns the configuration for either end of a mutual TLS connection within a run. The key of
+// a certificate authority is derived from the secret and signs a fresh certificate, so exactly those
+// who know the secret are accepted. Verification uses a fixed time instead of the clock, which may
+// be wrong; expiry is not needed, since the secret ends with the run.
 func TLS(secret []byte, run, id string) (*tls.Config, error) {
 	if len(secret) < minSecret {
 		return nil, fmt.Errorf("membership: secret of %d bytes, at least %d are needed", len(secret), minSecret)
@@ -107,7 +108,7 @@ func TLS(secret []byte, run, id string) (*tls.Config, error) {
 	}, nil
 }
 
-// certificate signs a public key; without a parent it is that of the authority.
+// certificate signs a public key. With a nil parent it returns the authority's own certificate.
 func certificate(name string, parent *x509.Certificate, public any, authority ed25519.PrivateKey) (*x509.Certificate, error) {
 	c := &x509.Certificate{
 		SerialNumber:          new(big.Int).SetBytes(randomBytes(16)),

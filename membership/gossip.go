@@ -16,18 +16,19 @@ import (
 	"go.uber.org/zap"
 )
 
-// A gossip is the memberlist of a Node. It learns the addresses of the other peers, and carries the
-// messages of the agreement and signals to them. What it says about who lives is only a hint.
+// A gossip wraps hashicorp/memberlist for a Node. It discovers the addresses of the other peers,
+// and carries consensus messages and signals to them: small ones as UDP packets, large ones over
+// TCP streams. memberlist's opinion of who is alive is only a hint; package consensus decides.
 type gossip struct {
 	port    *port
 	list    *memberlist.Memberlist
-	open    func() error // makes list, when it is known how the others reach this peer
+	open    func() error // creates list, once this peer's address is known
 	deliver func(b []byte)
 	out     *sendQueue
 	log     *zap.Logger
 	founded bool // this peer has founded the group, not joined it
 
-	life sync.Mutex // held by leave and close: memberlist panics if they meet
+	life sync.Mutex // held by leave and close: memberlist panics if they overlap
 
 	mu      sync.Mutex
 	closed  bool
@@ -35,10 +36,9 @@ type gossip struct {
 	running sync.WaitGroup    // calls that close waits for
 }
 
-// maxPacket is the largest message sent as a packet only; what memberlist adds to
-// it stays below the usual MTU. Up to maxPieces it is sent as one as well as over
-// a stream: it may get through in pieces long before a stream does, if the way was
-// cut until now.
+// Messages up to maxPacket are sent only as a packet, which with memberlist's overhead fits the
+// usual MTU. Those up to maxFragmented are sent both over a stream and as a packet: after a
+// partition heals, a fragmented packet may arrive long before a stream does.
 const (
 	maxPacket = consensus.MaxPacket
 	maxPieces = 8 << 10
@@ -63,7 +63,7 @@ func startGossip(ctx context.Context, cfg Config, deliver func(b []byte)) (*goss
 		p.relay.Begin(g)
 		return nil
 	})
-	stop := context.AfterFunc(ctx, func() { p.Shutdown() }) // memberlist's join knows no context
+	stop := context.AfterFunc(ctx, func() { p.Shutdown() }) // memberlist's Join takes no context
 	if g.founded, err = g.join(ctx, cfg); err == nil {
 		err = g.open()
 	}
@@ -74,12 +74,12 @@ func startGossip(ctx context.Context, cfg Config, deliver func(b []byte)) (*goss
 		g.close()
 		return nil, err
 	}
-	p.grouped.Store(g.founded) // others when they are in a view
+	p.grouped.Store(g.founded) // a joiner sets it later, in the loop
 	return g, nil
 }
 
-// config makes memberlist quiet: the agreement spreads what matters, and each wake-up of a process
-// takes time from training. What a broadcast misses, the periodic exchange of state brings.
+// config tunes memberlist for little traffic: the agreement spreads what matters, and each wake-up
+// takes time from training. The periodic push/pull makes up for lost broadcasts.
 func (g *gossip) config(cfg Config) *memberlist.Config {
 	c := memberlist.DefaultLANConfig()
 	c.Name = cfg.ID
@@ -111,7 +111,7 @@ func (g *gossip) members() []string {
 	return slices.Compact(slices.Sorted(maps.Values(g.known)))
 }
 
-// some returns the addresses of up to n of those, other ones each time.
+// sample returns the addresses of up to n random peers thought alive.
 func (g *gossip) some(n int) []string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -147,8 +147,8 @@ func (g *gossip) Tell(addr string, b []byte) {
 	}
 }
 
-// sendReliable sends a message and returns nil when it is in the hands of the
-// peer's host. When ctx ends first, it may arrive nevertheless.
+// sendReliable sends a message over a stream, and returns nil once it is written. If ctx ends
+// first, the message may still arrive.
 func (g *gossip) sendReliable(ctx context.Context, addr string, b []byte) error {
 	if err := ctx.Err(); err != nil {
 		return fmt.Errorf("membership: send to %s: %w", addr, err)
@@ -176,7 +176,7 @@ func (g *gossip) Announce() {
 		return
 	}
 	defer g.running.Done()
-	_ = g.list.UpdateNode(time.Millisecond) // the broadcast goes on after this timeout
+	_ = g.list.UpdateNode(time.Millisecond) // the broadcast continues after this timeout
 }
 
 // transmit sends a message over a stream, within 2·streamTimeout.
@@ -203,8 +203,7 @@ func (g *gossip) begin() bool {
 	return true
 }
 
-// leave tells the others that we go, and waits until one of them was told, or
-// for timeout.
+// leave broadcasts that this peer leaves, and waits until that is sent or timeout has passed.
 func (g *gossip) leave(timeout time.Duration) {
 	g.life.Lock()
 	defer g.life.Unlock()
@@ -220,9 +219,8 @@ func (g *gossip) leave(timeout time.Duration) {
 // close frees the port. When it returns, deliver is not called any more. It may
 // be called more than once.
 //
-// What memberlist has started itself ends at once too, except for a probe of its
-// own that is under way: that waits for its timeout, 2 s at most, touching
-// nothing of ours.
+// memberlist's goroutines end at once too, except for a probe in progress: that waits for its
+// timeout, 2 s at most, and touches none of our state.
 func (g *gossip) close() error {
 	g.life.Lock()
 	defer g.life.Unlock()
@@ -253,16 +251,15 @@ func (d delegate) NotifyMsg(b []byte) {
 	}
 }
 
-// NodeMeta tells how this peer is reached.
+// NodeMeta returns the routing information that gossip spreads about this peer.
 func (d delegate) NodeMeta(int) []byte { return d.g.port.relay.Meta() }
 
 func (delegate) GetBroadcasts(int, int) [][]byte { return nil }
 func (delegate) LocalState(bool) []byte          { return nil }
 func (delegate) MergeRemoteState([]byte, bool)   {}
 
-// events keep our own list of the others. They are called under memberlist's
-// lock, so they must not call it; and the list that it hands out has pointers
-// into its state, which must not be read without that lock.
+// events maintains gossip.known. Its methods run under memberlist's lock, so they must not call
+// memberlist. Memberlist.Members is no substitute: it returns pointers into state that this lock guards.
 type events struct{ g *gossip }
 
 func (e events) NotifyJoin(n *memberlist.Node) {
@@ -298,8 +295,8 @@ const (
 	maxQueued = 16 // messages waiting for one of them
 )
 
-// A sendQueue sends messages over streams, which may block: each address has a goroutine while
-// there is something to send to it. What does not fit is dropped.
+// A sendQueue makes stream sends asynchronous: each address has a goroutine while messages for it
+// are queued. Messages beyond the limits are dropped.
 type sendQueue struct {
 	send func(addr string, b []byte) error
 	log  *zap.Logger
@@ -345,7 +342,7 @@ func (o *sendQueue) take(addr string) []byte {
 	return q[0]
 }
 
-// close waits for the goroutines; what they have not sent is lost.
+// close waits for the goroutines; unsent messages are dropped.
 func (o *sendQueue) close() {
 	o.mu.Lock()
 	o.closed = true

@@ -20,17 +20,19 @@ import (
 	"go.uber.org/zap"
 )
 
-// join finds a member of the group at the addresses of the Config and enters its gossip, or reports
-// that this peer founds the group. Start calls it. It tries again as long as that may help, and
-// then says what was wrong at each address.
+// Finding the group at startup. Start dials the join addresses of the Config concurrently, with
+// retries and backoff, and enters the gossip through the first peer that is in a group. If none is,
+// the error explains what happened at each address. Getting into a view comes later (admission.go).
+
+// join enters the gossip of an existing group, or reports that this peer founds the group.
 func (g *gossip) join(ctx context.Context, cfg Config) (founded bool, err error) {
 	if cfg.Found {
 		return g.foundOrJoin(ctx, cfg)
 	}
 	ctx, cancel := context.WithTimeout(ctx, max(cfg.JoinTimeout, cfg.JoinWait))
 	defer cancel()
-	var asked []string // the addresses that were asked to the end
-	var last []error   // what they said
+	var asked []string // the addresses of the last complete attempt
+	var last []error   // their errors
 	start, pause := time.Now(), firstPause
 	for {
 		left := max(retryTime, cfg.JoinWait) - time.Since(start)
@@ -50,16 +52,14 @@ func (g *gossip) join(ctx context.Context, cfg Config) (founded bool, err error)
 }
 
 const (
-	// retryTime is how long a joiner tries again where nobody answers: the founder
-	// may have been started a little later. With foundTimeout it stays below the
-	// 10 s within which the user is to know.
+	// retryTime is how long a joiner retries an address that does not answer: the founder may
+	// start a little later. Plus foundTimeout, it stays below the promised 10 s.
 	retryTime = 8 * time.Second
-	// hangTime is the same where somebody hangs up.
+	// hangTime is the same for an address that closes the connection.
 	hangTime = 2 * time.Second
-	// askTimeout bounds one question to one address.
+	// askTimeout bounds one attempt.
 	askTimeout = 3 * time.Second
-	// foundTimeout bounds a founder's question whether its group lives, and the
-	// last question of a joiner.
+	// foundTimeout bounds a founder's check for an existing group, and a joiner's last attempt.
 	foundTimeout = 1500 * time.Millisecond
 
 	firstPause = 100 * time.Millisecond
@@ -68,9 +68,9 @@ const (
 
 var errAlone = errors.New("it is up but is in no group itself yet: was one founded?")
 
-// foundOrJoin founds a group unless somebody of the join list is in one. Other
-// runs may have the old ports by now, but our own run with another secret is a
-// mistake that must not split it.
+// foundOrJoin founds a group unless a peer of the join list is in one. Peers of other runs are
+// ignored, since they may have taken over the old ports. A peer of this run with another secret is
+// an error: founding would split the run.
 func (g *gossip) foundOrJoin(ctx context.Context, cfg Config) (founded bool, err error) {
 	addrs := cfg.joinAddrs()
 	if len(addrs) == 0 {
@@ -89,9 +89,9 @@ func (g *gossip) foundOrJoin(ctx context.Context, cfg Config) (founded bool, err
 	return true, nil
 }
 
-// giveUp reports whether to try no more, given the last error of each address and how long the wait
-// would be at the next attempt. With a Config.JoinWait, hosts may not exist yet: then neither an
-// unknown name nor silence is final.
+// giveUp reports whether to stop retrying, given the last error of each address and the total time
+// waited by the next attempt. With a Config.JoinWait (wait), hosts may not exist yet, so an unknown
+// name is retried too.
 func giveUp(errs []error, waited, wait time.Duration) bool {
 	for _, err := range errs {
 		limit := retryTime
@@ -106,19 +106,18 @@ func giveUp(errs []error, waited, wait time.Duration) bool {
 	return true
 }
 
-// memberIsSlow reports whether a member takes connections but does not get round to answering, as
-// where many peers start on one host. That is believed only with a launcher's JoinFile: else it may
-// be another program.
+// memberIsSlow reports whether an address accepts connections but does not answer, as when many
+// peers start on one host. It requires a launcher's JoinFile: else that may be another program.
 func (c Config) memberIsSlow(errs []error) bool {
 	return c.JoinFile != "" && slices.ContainsFunc(errs, func(err error) bool { return errors.Is(err, hello.ErrMute) })
 }
 
-// final reports whether an error will be the same the next time.
+// permanent reports whether a retry would give the same error.
 func final(err error) bool {
 	return errors.Is(err, handshake.ErrStranger) || errors.As(err, new(*hello.MismatchError)) || unknownName(err)
 }
 
-// unknownName reports whether there is no such name.
+// unknownName reports whether err is a DNS "no such host" error.
 func unknownName(err error) bool {
 	dns, ok := errors.AsType[*net.DNSError](err)
 	return ok && dns.IsNotFound
@@ -174,8 +173,8 @@ func (g *gossip) tryAll(joining context.Context, addrs []string, timeout time.Du
 	return errs
 }
 
-// joinAt exchanges what is known with the member at an IP address. memberlist
-// returns a list of errors, here of one.
+// joinAt joins memberlist through the member at an IP address. It unwraps memberlist's list of
+// errors, which has one entry here.
 func (g *gossip) joinAt(ctx context.Context, at string) error {
 	if g.list == nil {
 		if err := g.port.relay.Locate(ctx, at); err != nil {
@@ -192,8 +191,7 @@ func (g *gossip) joinAt(ctx context.Context, at string) error {
 	return err
 }
 
-// locate finds the IP address at which a member of our group answers under
-// addr, whose host may be a name.
+// locate resolves addr, and returns the first IP address at which a member of our group answers.
 func (g *gossip) locate(ctx context.Context, addr string) (string, error) {
 	host, port, err := net.SplitHostPort(addr)
 	if err != nil {
@@ -212,7 +210,7 @@ func (g *gossip) locate(ctx context.Context, addr string) (string, error) {
 	return "", err
 }
 
-// isMember returns nil if a member of our group answers, whom we can join.
+// isMember returns nil if the peer at the address is in our group and can be joined.
 func (g *gossip) isMember(ctx context.Context, at string) error {
 	w, sameHost, err := g.port.relay.Ask(ctx, at)
 	self := g.port.self
@@ -233,7 +231,7 @@ func (g *gossip) isMember(ctx context.Context, at string) error {
 	return nil
 }
 
-// joinError says what each address of the join list has answered.
+// joinError builds one error from the errors of all join addresses.
 func joinError(run string, addrs []string, errs []error) error {
 	lines := make([]string, len(errs))
 	nobody := true
@@ -257,7 +255,7 @@ type joinFailure struct {
 func (e *joinFailure) Error() string   { return e.text }
 func (e *joinFailure) Unwrap() []error { return e.errs }
 
-// explain puts the usual errors of the network into words that say what to do.
+// explain turns common network errors into advice for the user.
 func explain(err error) string {
 	var dns *net.DNSError
 	switch {
@@ -290,14 +288,14 @@ func sleep(ctx context.Context, d time.Duration) bool {
 // maxListed bounds what is taken from Config.JoinFile: one living member is enough.
 const maxListed = 64
 
-// joinAddrs returns the addresses at which members may be: those of Config.Join, then those that
-// its file has by now. Lines that are no addresses, half written ones say, are passed over.
+// joinAddrs returns Config.Join followed by the current contents of JoinFile. It skips invalid
+// lines, such as half-written ones.
 func (c Config) joinAddrs() []string {
 	all := slices.Clone(c.Join)
 	if c.JoinFile == "" {
 		return all
 	}
-	text, _ := os.ReadFile(c.JoinFile) // it may come later
+	text, _ := os.ReadFile(c.JoinFile) // the file may not exist yet
 	for line := range strings.Lines(string(text)) {
 		if addr := strings.TrimSpace(line); len(all) < len(c.Join)+maxListed && checkHostPort(addr) == nil && !slices.Contains(all, addr) {
 			all = append(all, addr)

@@ -12,9 +12,10 @@ import (
 	"go.uber.org/zap"
 )
 
-// A loop is the goroutine of a Node. It owns the consensus.Agreement, which does no I/O itself: the
-// loop feeds it ticks, messages and the verdicts of probes, sends its messages, and publishes its
-// views.
+// A loop is the event loop of a Node: one goroutine, started by Start. It owns the
+// consensus.Agreement, a state machine without I/O that chooses views (numbered lists of peers).
+// The loop feeds it ticks, messages and the results of liveness probes, sends its messages, and
+// publishes its views to Node.Next.
 type loop struct {
 	*Node
 	relay        *relay.Network
@@ -26,12 +27,12 @@ type loop struct {
 	newcomer     newcomer
 	pause        pause
 
-	ticked time.Time // up to when the agreement has counted the time
-	calm   bool      // ticks are as long as consensus.CalmTime
+	ticked time.Time // time up to which the agreement's clock has been advanced
+	calm   bool      // the agreement is idle, so the ticker runs at consensus.CalmTime
 	cutOff bool      // a pause without a quorum has been logged
 }
 
-// run lives until Close.
+// run handles events until Close.
 func (l *loop) run() {
 	a := l.agreement
 	tick := time.NewTicker(tickTime)
@@ -79,10 +80,10 @@ func (l *loop) run() {
 const (
 	tickTime   = consensus.TickTime
 	maxTickGap = 250 * time.Millisecond // after so long without a tick the others may have left this peer out
-	someKnown  = 12                     // how many of the peers that gossip knows are contacts at a time
+	someKnown  = 12                     // number of peers from gossip that contacts adds
 )
 
-// catchUp tells the agreement of the time for which no tick has come: while ticks were long, or
+// catchUp advances the agreement's clock by the ticks that were skipped while idle, or missed
 // while this process did not run.
 func (l *loop) catchUp() {
 	d, usual := elapsed(l.ticked), time.Duration(0)
@@ -102,15 +103,15 @@ func (l *loop) catchUp() {
 	l.ticked = l.ticked.Add(time.Duration(ticks) * tickTime)
 }
 
-// elapsed returns the time since t, also if the machine has slept meanwhile.
+// elapsed returns the time since t, including system sleep, which the monotonic clock may miss.
 func elapsed(t time.Time) time.Duration {
 	return max(time.Since(t), time.Now().Round(0).Sub(t.Round(0)))
 }
 
-// flush does all the I/O that the agreement asks for.
+// flush sends the agreement's messages, and publishes its new view or the error that ends the node.
 func (l *loop) flush() {
 	a := l.agreement
-	l.notices.update(a) // what leads to a view goes with it
+	l.notices.update(a) // report the causes of a view before Ready clears them
 	out, v, decided := a.Ready()
 	l.notices.update(a)
 	for _, m := range out {
@@ -154,11 +155,10 @@ func (l *loop) flush() {
 	}
 }
 
-// leftOut reports whether this peer has to start anew.
+// leftOut reports whether this peer is excluded, and has read the messages queued during a stop.
 func (l *loop) leftOut() bool { return l.agreement.Status().LeftOut && elapsed(l.ticked) <= maxTickGap }
 
-// contacts returns whom to ask while we are not in a view, or have lost most of
-// it.
+// contacts returns the addresses to ask for a view, while this peer has none or has lost its quorum.
 func (l *loop) contacts() []string {
 	if s := l.agreement.Status(); s.View.Epoch > 0 && !s.LostQuorum {
 		return nil
@@ -181,7 +181,7 @@ func (l *loop) checkStranded() {
 	}
 }
 
-// probe looks for proof of the death of those for whom the agreement waits.
+// probe starts a liveness probe of each peer that the agreement is waiting for.
 func (l *loop) probe() {
 	for _, p := range l.agreement.Suspects() {
 		l.probeOne(p)
@@ -206,7 +206,7 @@ func (l *loop) Missed(id string) {
 // Awake implements [relay.Agreement]: the loop catches up before any call.
 func (l *loop) Awake() bool { return l.call(func(*loop) {}) }
 
-// act returns what the node's goroutine does about a verdict; nil: nothing.
+// applyVerdict returns a function that passes a probe's verdict to the agreement, or nil.
 func (l *loop) act(id string, v relay.Verdict) func() {
 	do := map[relay.Verdict]func(string){
 		relay.Alive: l.agreement.Runs, relay.Dead: l.agreement.MarkDead, relay.DeadInTime: l.agreement.MarkDeadInTime, relay.GivenUp: l.agreement.GiveUp,
@@ -217,7 +217,7 @@ func (l *loop) act(id string, v relay.Verdict) func() {
 	return func() { do(id) }
 }
 
-// watch watches the next member of the view. The members thus watch each other in a ring.
+// watch monitors the next member of the view, so that each member is monitored by one other.
 func (l *loop) watch() {
 	if l.stopWatching != nil {
 		l.stopWatching()
@@ -234,17 +234,16 @@ func (l *loop) watch() {
 	})
 }
 
-// probes runs questions to other peers, each in a goroutine of its own, and hands the answers to
-// the loop.
+// probes runs blocking network requests, each in its own goroutine, and hands the results to the loop.
 type probes struct {
-	ctx     context.Context // ends all
+	ctx     context.Context // cancels all requests
 	running *sync.WaitGroup
-	busy    map[string]bool // the questions under way
+	busy    map[string]bool // keys of the requests in progress
 	answers chan func()     // for the loop to run
 }
 
-// ask starts a question, unless one about the same thing is under way. The loop runs what that
-// returns, if it is not nil. Only the loop may call ask.
+// ask runs question in a goroutine, unless one with the key about is in progress. The loop then
+// calls the function that question returns, if not nil. Only the loop may call ask.
 func (q *probes) ask(about string, question func(context.Context) (then func())) {
 	if q.busy[about] {
 		return

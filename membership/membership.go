@@ -1,6 +1,6 @@
-// Package membership tells who trains: it finds the other peers by gossip and
-// agrees with them on views, numbered lists of peers that all members see
-// alike.
+// Package membership determines which peers take part in a run. It discovers peers by gossip, and
+// agrees with them by Paxos on a sequence of views: numbered lists of peers, identical on all
+// members. The members of a view are its peers and its witnesses, which vote but do not train.
 //
 // [Start] makes this process a peer, [Node.Next] waits for a view that it
 // belongs to:
@@ -9,9 +9,9 @@
 //	…
 //	view, err := node.Next(ctx, 0)
 //
-// Gossip only finds peers and carries messages; it decides nothing. Where to find what:
+// Gossip only finds peers and carries messages; it decides nothing. The files:
 //
-//	node.go             the Node, as the layer above sees it
+//	node.go             the API of a Node
 //	loop.go             its goroutine, which drives the consensus
 //	internal/consensus  who is in a view: the members of the view before agree on it
 //	internal/relay      how a peer is reached, also behind a NAT, and whether it is dead
@@ -40,14 +40,14 @@ import (
 	"github.com/ringrun/ringrun/membership/internal/relay"
 )
 
-// A Peer is one process of the run. Its ID is new at every start and never used
-// again, so what was promised under an old ID needs no disk.
+// A Peer is one process of the run. Its ID is new at every start and never reused, so its Paxos
+// promises need not be stored on disk.
 type Peer struct {
 	ID   string
 	Addr string // host:port of its gossip, TCP and UDP
 	Meta []byte // opaque here: what the others need to open links to it
 
-	// Witness says that it has no model: it votes and does nothing else.
+	// Witness marks a member that has no model and only votes.
 	Witness bool `json:",omitempty"`
 }
 
@@ -59,36 +59,34 @@ func (p Peer) Outwards() bool { return OnlyDialsOut(p.Addr) }
 // take part in it, in rank order.
 type View struct {
 	Epoch uint64 // its number
-	Group string // ID of the peer that founded the group, and its last stands
+	Group string // ID of the founder, plus a suffix for each last stand (a view decided without a quorum)
 	Peers []Peer
 
 	// Witnesses vote on the next view like the peers, and have no rank.
 	Witnesses []Peer `json:",omitempty"`
-	// Prefer names the peer whose half goes on when a group is cut in two: an ID,
-	// or the part before the last dash of one. All views of a group have the same.
+	// Prefer names the peer whose half continues when the group is cut in two: an ID, or the part
+	// of one before its last dash. It is the same in all views of a group.
 	Prefer string `json:",omitempty"`
-	// Limit is the most peers that a view may have by letting newcomers in; 0: any
-	// number. All views of a group have the same.
+	// Limit is the maximum number of peers; 0: no limit. It is the same in all views of a group.
 	Limit int `json:",omitempty"`
-	// Quarantine is how many ticks nobody is let in after this view, because it
-	// leaves out somebody who may live, or one before it did, unless these are
-	// proven dead meanwhile: see docs/protocol.md.
+	// Quarantine is the number of ticks after this view in which no newcomer is admitted, because
+	// it or an earlier view left out the peers in LeftOut, which may be alive. It ends early if
+	// they are proven dead; see docs/protocol.md.
 	Quarantine int    `json:",omitempty"`
 	LeftOut    []Peer `json:",omitempty"`
 }
 
-// Rank returns the place of a peer in the view, and -1 if it is not in it or is
-// a witness.
+// Rank returns a peer's index in Peers, or -1 if it is not in the view or is a witness.
 func (v View) Rank(id string) int {
 	return slices.IndexFunc(v.Peers, func(p Peer) bool { return p.ID == id })
 }
 
 var (
-	// ErrExcluded reports that the group went on without this peer. It may
-	// start anew, under another ID.
+	// ErrExcluded reports that the group has decided a view without this peer. The process may
+	// join again under another ID.
 	ErrExcluded = errors.New("membership: the group went on without this peer")
-	// ErrStranded reports that most of the others are dead, and that nobody was
-	// left who could say whether they had gone on without this peer before.
+	// ErrStranded reports that most members are dead, and that no peer could tell whether they
+	// had excluded this one before they died.
 	ErrStranded = errors.New("membership: stranded")
 	// ErrClosed reports that the node was closed.
 	ErrClosed = relay.ErrClosed
@@ -102,8 +100,8 @@ func randomBytes(n int) []byte {
 
 const module = "github.com/ringrun/ringrun"
 
-// Version returns which version of this module is in the running program: a tag, or
-// date and commit, with +dirty if there were changes; "(devel)" where nobody has noted it.
+// Version returns the version of this module in the running program: a tag, or date and commit,
+// with +dirty for uncommitted changes; or "(devel)" if the build did not record one.
 func Version() string { return version() }
 
 var version = sync.OnceValue(func() string {
@@ -135,18 +133,18 @@ func peersOf(all []consensus.Peer) (out []Peer) {
 	return out
 }
 
-// OnlyDialsOut reports whether an address stands for a peer that others cannot dial. Members
-// reach it, and so does a ControlClient that has asked one of them before.
+// OnlyDialsOut reports whether addr is the virtual address of a peer that cannot be dialed, as behind
+// a NAT. Members can reach it, and so can a ControlClient that has contacted a member before.
 func OnlyDialsOut(addr string) bool { return relay.OnlyDialsOut(addr) }
 
 // MaxPeers is how many members a view can have.
 const MaxPeers = consensus.MaxPeers
 
-// An End says how a run has ended.
+// An End describes how a run has ended.
 type End struct {
 	Group string
-	Epoch uint64 // of the view whose members had done everything
-	Steps uint64 // as the layer above counts them
+	Epoch uint64 // the view whose members finished
+	Steps uint64 // as counted by the caller of Node.Finish
 }
 
 // An EndedError reports that the run has ended. Next returns it.
@@ -157,27 +155,26 @@ func (e *EndedError) Error() string {
 }
 
 type (
-	// A Rehearsal lets many peers agree without a machine for each.
+	// A Rehearsal holds the parameters of a simulation of many peers in one process.
 	Rehearsal = consensus.Rehearsal
-	// A Rehearsed group can go on after each change.
+	// A Rehearsed is a running simulation, to which Kill and Join apply further changes.
 	Rehearsed = consensus.Rehearsed
-	// A Cost is what a change of view takes.
+	// A Cost is the time and traffic of a simulated view change.
 	Cost = consensus.Cost
 )
 
-// Rehearse lets the peers start: the first founds the group, and all others ask it
-// to be let in at about the same time.
+// Rehearse starts a simulation: the first peer founds the group, and all others join at about the
+// same time. It returns when they agree on a view.
 func Rehearse(ctx context.Context, r Rehearsal) (*Rehearsed, Cost, error) {
 	return consensus.Rehearse(ctx, r)
 }
 
-// A Notice is something that a node has noticed about its group; see
-// Config.Notice.
+// A Notice is a membership event; see Config.Notice.
 type Notice struct {
 	What  What
-	Peer  string // whom it is about
+	Peer  string // ID of the peer concerned
 	Addr  string // of that peer
-	Epoch uint64 // of the view that it is about
+	Epoch uint64 // of the view concerned
 	Text  string
 }
 
@@ -192,7 +189,7 @@ const (
 	Proposed  What = "proposed"  // Peer proposes the successor of view Epoch
 	Decided   What = "decided"   // view Epoch is decided
 	LeftOut   What = "left out"  // view Epoch is without this peer
-	Paused    What = "paused"    // this peer may not go on; Text says why
+	Paused    What = "paused"    // this peer is waiting for a quorum; Text says why
 	Resumed   What = "resumed"   // the pause is over
 )
 
@@ -205,14 +202,14 @@ type notices struct {
 	excluded bool
 	paused   bool
 	voted    consensus.Ballot
-	told     map[Notice]bool // about the peers of this view
+	told     map[Notice]bool // notices about peers already sent in this view
 }
 
 func newNotices(tell func(Notice)) *notices {
 	return &notices{tell: tell, told: map[Notice]bool{}}
 }
 
-// update tells what is new.
+// update emits a Notice for each change since the last call.
 func (n *notices) update(a *consensus.Agreement) {
 	if n.tell == nil {
 		return
@@ -236,7 +233,7 @@ func (n *notices) update(a *consensus.Agreement) {
 	}
 }
 
-// changes tells what happens on the way to the next view.
+// changes emits the notices that precede the next view.
 func (n *notices) changes(a *consensus.Agreement, s consensus.Status) {
 	if s.Wanted && !n.wanted {
 		n.tell(Notice{What: Wanted, Epoch: n.epoch, Text: a.Reason()})
@@ -270,7 +267,7 @@ func (n *notices) changes(a *consensus.Agreement, s consensus.Status) {
 	n.voted = s.Voted
 }
 
-// pause tells that the group may not go on, as this peer sees it, or that it may.
+// pause emits Paused or Resumed.
 func (n *notices) pause(begins bool, why string) {
 	what := Resumed
 	if begins {

@@ -11,8 +11,10 @@ import (
 	"go.uber.org/zap"
 )
 
-// A Node is this peer in the group: it learns views, and carries signals and streams to other
-// members. One goroutine (loop.go) owns the agreement; most methods pass a call to it.
+// A Node is this process's handle on its group. It delivers views, the numbered lists of peers that
+// the members agree on (Next), requests view changes (Renew, Leave), and carries small messages
+// (Signal) and streams (Dial) to other members. One goroutine (loop.go) owns the consensus state;
+// most methods run a function on it.
 type Node struct {
 	cfg    Config
 	gossip *gossip
@@ -29,15 +31,15 @@ type Node struct {
 
 	mu      sync.Mutex // guards the fields below
 	view    consensus.View
-	newest  consensus.View // the same, or one without this peer
-	err     error          // no view will follow
+	newest  consensus.View // like view, but may exclude this peer
+	err     error          // terminal error: no view will follow
 	changed chan struct{}
 }
 
 const (
-	maxMessages  = 4096 // messages that wait for the node; more are lost, as on the way
+	maxMessages  = 4096 // queued for the loop; more are dropped, like lost packets
 	maxSignals   = 256
-	leaveTimeout = 50 * time.Millisecond // to tell one of the others, by gossip
+	leaveTimeout = 50 * time.Millisecond // for gossiping that this peer leaves
 )
 
 // Start joins the gossip group, or founds one, and returns when gossip is up.
@@ -47,7 +49,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
-	policy, _ := parsePolicy(cfg.OnPartition) // validate has read it, too
+	policy, _ := parsePolicy(cfg.OnPartition) // validate has checked it
 	n := &Node{
 		cfg: cfg, policy: policy, log: cfg.Logger.With(zap.String("peer", cfg.ID)),
 		messages: make(chan consensus.Message, maxMessages),
@@ -91,7 +93,7 @@ func (n *Node) Run() string { return n.cfg.Run }
 // they put into Config.Join.
 func (n *Node) Addr() string { return n.gossip.addr() }
 
-// deliver takes a message from the network; gossip calls it and cannot wait.
+// deliver decodes and queues a message from the network. gossip calls it, so it must not block.
 func (n *Node) deliver(b []byte) {
 	m, err := consensus.Decode(b)
 	if err != nil {
@@ -124,10 +126,8 @@ func (n *Node) publish(v consensus.View, err error) {
 	n.changed = make(chan struct{})
 }
 
-// Others returns the addresses of all who are likely to be in the group, or to
-// know it: the peers of the newest view that this peer has heard of, with it or
-// without; those that gossip thinks alive; and those through which it joined.
-// A peer that was excluded joins again through them.
+// Others returns the addresses through which an excluded peer can rejoin: the members of the newest
+// view known, even if it excludes this peer; the peers that gossip thinks alive; and the join addresses.
 func (n *Node) Others() []string {
 	n.mu.Lock()
 	v := n.newest
@@ -142,10 +142,9 @@ func (n *Node) Others() []string {
 	return slices.DeleteFunc(addrs, func(a string) bool { return a == n.Addr() })
 }
 
-// Next waits for a view that has this peer in it and a number above after, and
-// returns the newest. It fails with ErrExcluded when the group went on without
-// this peer, with ErrClosed after Close, or when the group did not let it in
-// within Config.JoinTimeout.
+// Next waits for a view that contains this peer and has an epoch above after, and returns the
+// newest. It fails with ErrExcluded if the group has excluded this peer, with ErrClosed after Close,
+// and with another error if the peer was not admitted within Config.JoinTimeout.
 func (n *Node) Next(ctx context.Context, after uint64) (View, error) {
 	for {
 		n.mu.Lock()
@@ -165,18 +164,18 @@ func (n *Node) Next(ctx context.Context, after uint64) (View, error) {
 	}
 }
 
-// Renew says that a view is of no more use: the members choose the next one.
+// Renew asks the members to replace the given view, for example because its ring has failed.
 // It is idempotent, and does nothing if there is a later view already.
 func (n *Node) Renew(epoch uint64) { n.call(func(l *loop) { l.agreement.Renew(epoch) }) }
 
 // Expect changes how many peers a founder waits for; see Config.
 func (n *Node) Expect(peers int) { n.call(func(l *loop) { l.agreement.Expect(peers) }) }
 
-// Enter asks to be let in, if Config.Held has kept this peer from that.
+// Enter lifts Config.Held, so that this peer may join a running group.
 func (n *Node) Enter() { n.call(func(l *loop) { l.agreement.Enter() }) }
 
-// Outside waits until a member has heard of this peer, and reports whether Config.Held keeps it
-// out of a group that has begun.
+// Outside waits until a member has acknowledged this peer, and reports whether Config.Held is
+// keeping it out of a running group.
 func (n *Node) Outside(ctx context.Context) bool {
 	for {
 		var s consensus.Status
@@ -192,34 +191,34 @@ func (n *Node) Outside(ctx context.Context) bool {
 	}
 }
 
-// BeginsAlone reports whether this peer founds the group, and no others are to come first.
+// BeginsAlone reports whether this peer has founded the group and waits for no other peer.
 func (n *Node) BeginsAlone() (alone bool) {
 	n.call(func(l *loop) { alone = l.agreement.BeginsAlone() })
 	return alone
 }
 
-// Prefer says in which order peers should stand in the views to come, by ID; those
-// that are not in it follow, and Config.Near still holds. All members should give
-// the same order, because any of them may propose the next view.
+// Prefer sets the rank order of future views, by ID; unlisted peers follow, and Config.Near
+// still applies. All members should give the same order, because any of them may propose
+// the next view.
 func (n *Node) Prefer(order []string) {
 	order = slices.Clone(order)
 	n.call(func(l *loop) { l.agreement.Prefer(order) })
 }
 
-// Confirm says that a view works: its ring has just carried a collective of all
-// members, so they have not gone on without this peer.
+// Confirm records that a view works: its ring has just completed a collective of all its peers,
+// so they have not excluded this one.
 func (n *Node) Confirm(epoch uint64) { n.call(func(l *loop) { l.agreement.Confirm(epoch) }) }
 
-// Finish says that all members of a view have done everything. From now on this
-// node tells everybody who may not know it.
+// Finish records that all members of a view have finished the run. From then on this node
+// notifies every peer that may not know it.
 func (n *Node) Finish(e End) { n.call(func(l *loop) { l.agreement.Finish(consensus.End(e)) }) }
 
-// Tell passes on what a launcher knows: that the run has ended so. Unless this node
+// Tell records that the run has ended, as reported by a launcher. Unless this node
 // has finished itself, Next returns an EndedError.
 func (n *Node) Tell(e End) { n.call(func(l *loop) { l.agreement.HearEnd("", consensus.End(e)) }) }
 
-// Missing returns who may yet come: newcomers that wait to be let in, and who was left
-// out of a view and is not proven dead. A call makes the node probe the latter.
+// Missing returns the peers that may still join: waiting newcomers, and peers that were left out of
+// a view but are not proven dead. Each call makes the node probe the latter for a while.
 func (n *Node) Missing() (all []Peer) {
 	n.call(func(l *loop) { all = peersOf(l.agreement.Missing()) })
 	return all
@@ -238,14 +237,13 @@ func (n *Node) call(f func(*loop)) bool {
 	}
 }
 
-// Retire asks the members to go on without this peer, as Leave does, but neither
-// waits nor closes the node: it still takes part until Next reports ErrExcluded.
-// When all members retire there is no such view. A peer that is in no view yet
-// asks nobody.
+// Retire requests a view without this peer, like Leave, but neither waits nor closes the node: the
+// peer takes part until Next returns ErrExcluded. If all members retire, there is no such view.
+// Retire does nothing if the peer is in no view yet.
 func (n *Node) Retire() { n.call(func(l *loop) { l.agreement.Leave() }) }
 
-// Leave tells the members to go on without this peer, waits until they have
-// agreed to, all leave as well, or ctx ends, and closes the node.
+// Leave requests a view without this peer, waits until that is decided, all peers are leaving, or
+// ctx ends, and closes the node.
 func (n *Node) Leave(ctx context.Context) error {
 	defer n.Close()
 	n.Retire()

@@ -13,12 +13,14 @@ import (
 	"go.uber.org/zap"
 )
 
-// A policy is Config.OnPartition, parsed: what a peer does when so many others are silent that
-// those it hears are no quorum. This file has that, and the witness, which helps one half to a
-// quorum.
+// Network partitions: what a peer does when so many members are silent that the rest is no quorum
+// and cannot decide a new view. It pauses, and under the policy "stop" fails after a while. A
+// witness, a member that votes but does not train, can give one half the majority.
+
+// A policy is Config.OnPartition, parsed.
 type policy struct {
-	stop   bool   // end, with ErrPartitioned; else wait
-	prefer string // whose half goes on
+	stop   bool   // fail with ErrPartitioned instead of waiting
+	prefer string // ID of the peer whose half continues
 }
 
 // ErrPartitioned reports that too many peers were silent, that nobody could prove
@@ -46,8 +48,8 @@ func parsePolicy(s string) (policy, error) {
 
 // A pause is the time in which a change of view waits for silent members.
 type pause struct {
-	began time.Time // zero: there is none
-	alone time.Time // since then somebody was missing at every look
+	began time.Time // zero if not paused
+	alone time.Time // since when members have been missing without interruption
 	epoch uint64    // of the view that waits for its successor
 }
 
@@ -76,7 +78,7 @@ func (p *pause) update(l *loop) {
 	}
 }
 
-// describeMissing says who is missing, and since when.
+// describeMissing formats which members are silent, and since when.
 func describeMissing(v consensus.View, missing []consensus.Peer, silence time.Duration) string {
 	var names []string
 	for _, p := range missing[:min(len(missing), maxNamed)] {
@@ -89,7 +91,7 @@ func describeMissing(v consensus.View, missing []consensus.Peer, silence time.Du
 		time.Now().Add(-silence).Format(time.TimeOnly), strings.Join(names, ", "), len(missing), len(v.Members()), v.Epoch)
 }
 
-// consequence says what happens next.
+// consequence describes for the log what the policy does next.
 func (p policy) consequence() string {
 	if p.stop {
 		return fmt.Sprintf("the run ends in %v unless they answer", stopAfter)
@@ -101,10 +103,9 @@ func (p policy) consequence() string {
 // errEnded tells a witness that nobody trains any more.
 var errEnded = errors.New("membership: all peers have left")
 
-// Witness takes part in the votes of a group, without a model, until its peers
-// have left or ctx ends, and then returns nil. With a witness on a third host,
-// one of two hosts goes on when the other is cut off. It joins through cfg.Join;
-// if the group goes on without it, it joins again under another ID.
+// Witness runs a member that votes but has no model, until the group's peers have left or ctx ends,
+// and then returns nil. With a witness on a third host, one of two hosts continues when the other
+// is cut off. It joins through cfg.Join, and rejoins under a new ID if it is excluded.
 func Witness(ctx context.Context, cfg Config) error {
 	cfg.Witness = true
 	cfg = cfg.withDefaults()
@@ -131,7 +132,7 @@ func Witness(ctx context.Context, cfg Config) error {
 	}
 }
 
-// followViews follows the views until there are no more.
+// followViews logs each view until Next fails.
 func (n *Node) followViews(ctx context.Context) error {
 	for epoch := uint64(0); ; {
 		v, err := n.Next(ctx, epoch)
@@ -143,7 +144,7 @@ func (n *Node) followViews(ctx context.Context) error {
 	}
 }
 
-// checkPolicy returns an error if a view prefers another peer than this one was told to.
+// checkPolicy returns an error if the view's preferred peer differs from the configured one.
 func (n *Node) checkPolicy(v consensus.View) error {
 	if p := n.policy.prefer; p != "" && p != v.Prefer {
 		return fmt.Errorf("membership: this peer was told -on-partition prefer=%s, but its group prefers %s: all peers of a group have to prefer the same one",

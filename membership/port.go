@@ -22,13 +22,12 @@ import (
 	"go.uber.org/zap"
 )
 
-// A port is the one port of a peer, a TCP listener and a UDP socket, and memberlist's transport.
-// Each stream begins with a handshake, whose hello says whom the stream is for: memberlist, a
-// service, or the relay. Whatever is sent goes through the relay.Network, which knows how each
-// address is reached.
+// A port is a peer's only network endpoint, a TCP listener and a UDP socket with the same port
+// number, and implements memberlist's transport. Each stream begins with a handshake (the hello)
+// that names its consumer: memberlist, a service, or the relay. All outgoing traffic goes through
+// the relay.Network, which knows the route to each address.
 //
-// The port is held from the start of the peer to its end: that it refuses connections is the proof
-// of the peer's death.
+// A peer holds its port for its whole life, so a refused connection proves that the peer is dead.
 type port struct {
 	host
 	self     *hello.Identity
@@ -38,23 +37,22 @@ type port struct {
 	relay    *relay.Network
 	services sync.Map // serviceListeners by name
 	crowd    *strangers.Crowd
-	slots    chan struct{} // one for each stream
+	slots    chan struct{} // semaphore for maxStreams
 	grouped  atomic.Bool   // we are in a view, founded the group, or are known to it
 
 	packets   chan *memberlist.Packet // unbuffered: the kernel has a buffer
 	listReady atomic.Bool             // memberlist takes packets
 	streams   chan net.Conn           // unbuffered: memberlist only starts a goroutine
-	ctx       context.Context         // ends with Shutdown, and all streams with it
+	ctx       context.Context         // cancelled by Shutdown, which ends all streams
 	end       context.CancelFunc
 	wg        sync.WaitGroup
 }
 
 const (
-	// helloTimeout is how long an acceptor waits for a stranger to say hello.
+	// helloTimeout bounds the handshake of an accepted connection.
 	helloTimeout = 5 * time.Second
-	// maxStreams bounds the accepted streams of those who have said hello; further
-	// ones are closed at once. A strangers.Crowd bounds the others. A relayed stream may
-	// count as two.
+	// maxStreams bounds the accepted streams that have passed the handshake; further ones are
+	// closed. A strangers.Crowd bounds those that have not. A relayed stream may count as two.
 	maxStreams = 512 + 2*relay.MaxRelayed
 	// streamTimeout bounds writing to a stream that memberlist has dialed, for
 	// which it sets no deadline itself when it sends a message.
@@ -64,7 +62,7 @@ const (
 	udpBufferBytes = 1 << 20
 )
 
-// A host gives a peer its sockets: this machine does, or in tests one in memory.
+// A host provides a peer's sockets: those of this machine, or in-memory ones in tests.
 type host interface {
 	// Listen listens by TCP and UDP, at one port.
 	Listen(addr string) (net.Listener, net.PacketConn, error)
@@ -127,8 +125,7 @@ func (p *port) accept() {
 // Serve implements [relay.Port].
 func (p *port) Serve(c net.Conn) { p.serve(c, p.crowd.Enter(c)) }
 
-// serve answers a hello and hands the stream to whom it is for. It returns when the
-// stream is closed.
+// serve runs the handshake and dispatches the stream by its kind. It returns when the stream is closed.
 func (p *port) serve(c net.Conn, stranger *strangers.Stranger) {
 	s := p.relay.NewStream(c)
 	defer s.Close()
@@ -148,7 +145,7 @@ func (p *port) serve(c net.Conn, stranger *strangers.Stranger) {
 	switch kind {
 	case hello.Hold:
 		c.SetDeadline(time.Time{})
-		io.Copy(io.Discard, s) // until either end goes
+		io.Copy(io.Discard, s) // until either end closes
 	case hello.Control:
 		if l := p.listenerOf(control); l != nil {
 			l.take(s)
@@ -246,8 +243,8 @@ func (p *port) DialTimeout(addr string, timeout time.Duration) (net.Conn, error)
 	return p.DialAddressTimeout(memberlist.Address{Addr: addr}, timeout)
 }
 
-// DialAddressTimeout implements [memberlist.NodeAwareTransport]. Who answers must
-// have the name wanted, if there is one.
+// DialAddressTimeout implements [memberlist.NodeAwareTransport]. If a.Name is set, the peer that
+// answers must have that ID.
 func (p *port) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
@@ -271,8 +268,7 @@ func (machine) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return hello.DialTCP(ctx, addr)
 }
 
-// Listen implements host. With port 0 the free TCP port may be taken for UDP,
-// so it tries some.
+// Listen implements host. With port 0 it retries, since the free TCP port may be taken for UDP.
 func (machine) Listen(addr string) (net.Listener, net.PacketConn, error) {
 	tcp, err := net.ResolveTCPAddr("tcp", addr)
 	if err != nil {
@@ -289,7 +285,7 @@ func (machine) Listen(addr string) (net.Listener, net.PacketConn, error) {
 			s.SetReadBuffer(udpBufferBytes) // best effort; gossip tolerates loss
 			return l, s, nil
 		}
-		defer l.Close() // only now, lest we get the same port again
+		defer l.Close() // deferred, so that a retry gets another port
 		if tcp.Port != 0 {
 			break
 		}

@@ -14,10 +14,12 @@ import (
 	"github.com/ringrun/ringrun/membership/internal/relay"
 )
 
-// Dial opens a stream to a service of another member, which is a name that it listens to (see
-// Listen): directly if that can be, else through a relay. via is "" or the ID of the relay. Both
-// ends have proved that they know the secret, and the other end is the peer that was asked
-// for; what travels is not encrypted, see [TLS].
+// Services: named byte streams between members, multiplexed on the gossip port. One member calls
+// Listen with a name, and others Dial it by peer ID and name, even if it is behind a NAT.
+
+// Dial opens a stream to a service of another member: directly if possible, else through a relay,
+// whose ID is returned as via. Both ends have proved that they know the secret, and the other end
+// has the requested ID. The stream is not encrypted; see [TLS].
 func (n *Node) Dial(ctx context.Context, peer, service string) (c net.Conn, via string, err error) {
 	if service == "" || len(service) > maxService {
 		return nil, "", fmt.Errorf("membership: a service with a name of %d bytes, want 1 to %d", len(service), maxService)
@@ -42,10 +44,10 @@ func (n *Node) Dial(ctx context.Context, peer, service string) (c net.Conn, via 
 	return s, s.Via, nil
 }
 
-// Listen takes the streams that others open to a service of this peer. A dialer waits
-// until its stream is accepted. A service has one listener at a time. As at the other end, a
-// stream has the method Way() (via string, back bool): the ID of the member that it goes
-// through, or else whether the end that was wanted has dialed, since nobody gets in there.
+// Listen accepts the streams that other members open to the named service. A dialer waits until its
+// stream is accepted. A service has one listener at a time. Streams at both ends have the method
+// Way() (via string, back bool): via is the ID of the relay, if any, and back reports that the
+// listening peer dialed back because it cannot be dialed.
 func (n *Node) Listen(service string) (net.Listener, error) {
 	if service == "" || len(service) > maxService {
 		return nil, fmt.Errorf("membership: a service with a name of %d bytes, want 1 to %d", len(service), maxService)
@@ -63,7 +65,7 @@ const maxService = 64
 // ErrNoService reports that a member does not listen to a service; it may later.
 var ErrNoService = errors.New("membership: nobody listens to that service there")
 
-// addrOf returns where a peer is reached, as the newest view has it, or gossip.
+// addrOf returns a peer's address from the newest view, or else from gossip.
 func (n *Node) addrOf(peer string) (string, bool) {
 	n.mu.Lock()
 	v := n.newest
@@ -79,8 +81,8 @@ func (n *Node) addrOf(peer string) (string, bool) {
 	return addr, ok
 }
 
-// Observed returns the address at which other hosts see this peer's packets, and whether
-// they reach it there.
+// Observed returns the source address that other hosts see on this peer's packets, and whether
+// they can reach the peer.
 func (n *Node) Observed() (addr netip.AddrPort, reachable bool) {
 	return n.gossip.port.relay.Observed()
 }
@@ -88,8 +90,8 @@ func (n *Node) Observed() (addr netip.AddrPort, reachable bool) {
 // STUN returns the addresses of members that answer STUN on their gossip port.
 func (n *Node) STUN() []string { return n.gossip.port.relay.STUN() }
 
-// A stream to a service begins with its name, and the ID of the member through which it goes,
-// each after its length. The answer is one byte: whether somebody listens.
+// A service stream begins with the service's name and the relay's ID, each prefixed with a length
+// byte. The answer is one of these bytes.
 const (
 	serviceHere = 1
 	noService   = 0
@@ -131,7 +133,7 @@ func (p *port) serveService(conn *relay.Stream) {
 	}
 }
 
-// readName reads a name after its length.
+// readName reads a length-prefixed string.
 func readName(r io.Reader) (string, error) {
 	size := make([]byte, 1)
 	if _, err := io.ReadFull(r, size); err != nil {
@@ -146,12 +148,12 @@ func readName(r io.Reader) (string, error) {
 type serviceListener struct {
 	port    *port
 	name    string
-	streams chan *relay.Stream // unbuffered: a stream belongs to somebody at any time
+	streams chan *relay.Stream // unbuffered, so that a stream always has an owner
 	ctx     context.Context    // ends with Close, or with the peer
 	end     context.CancelFunc
 }
 
-// listenTo returns nil if somebody listens to the service already.
+// listenTo registers a listener, or returns nil if the service already has one.
 func (p *port) listenTo(service string) *serviceListener {
 	ctx, cancel := context.WithCancel(p.ctx)
 	l := &serviceListener{p, service, make(chan *relay.Stream), ctx, cancel}
@@ -189,7 +191,7 @@ func (l *serviceListener) Accept() (net.Conn, error) {
 	}
 }
 
-// Close implements [net.Listener]. Streams that were taken go on.
+// Close implements [net.Listener]. Accepted streams stay open.
 func (l *serviceListener) Close() error {
 	l.port.services.CompareAndDelete(l.name, l)
 	l.end()

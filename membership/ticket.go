@@ -17,18 +17,19 @@ import (
 	"github.com/ringrun/ringrun/membership/internal/hello"
 )
 
-// A Ticket lets somebody join a run until it expires: it is worth the secret of
-// the run as long as the peers' clocks say so, and nothing afterwards.
+// A Ticket is an expiring invitation to a run, which a user can paste as one word (String,
+// ParseTicket). It holds addresses of peers and a key derived from the run's secret, but not the
+// secret itself. Redeem exchanges the key for the secret, until the ticket expires by the peer's clock.
 type Ticket struct {
 	Run     string    `json:"r"`
 	Addrs   []string  `json:"a"` // of peers
 	Expires time.Time `json:"-"`
 	Until   int64     `json:"t"` // Expires, in seconds since 1970
 	Key     []byte    `json:"k"`
-	Version string    `json:"v,omitempty"` // of who made it
+	Version string    `json:"v,omitempty"` // of the program that issued it
 
-	// Alike is what the peers of the run have in common and a newcomer must be told, as
-	// NAME=value of the environment.
+	// Alike lists the settings that all peers of the run must share, as NAME=value
+	// environment entries.
 	Alike []string `json:"s,omitempty"`
 }
 
@@ -40,7 +41,7 @@ const (
 	redeemPause = 250 * time.Millisecond // until the next peer is asked
 )
 
-// ErrTicket reports what is no ticket, or only a part of one.
+// ErrTicket reports text that is not a ticket, or is a truncated one.
 var ErrTicket = errors.New("membership: not a whole ticket: copy all of it, in quotes if it has several lines")
 
 // NewTicket makes a ticket for a run.
@@ -61,8 +62,8 @@ func (t Ticket) String() string {
 	return TicketPrefix + base64.RawURLEncoding.EncodeToString(append(b, sum[:ticketSum]...))
 }
 
-// ParseTicket reads what String has written, also where a mail has broken it into lines, with
-// quotes around it or a sign before each line.
+// ParseTicket parses the output of String. It tolerates the line breaks, quotes and line prefixes
+// that mail programs add.
 func ParseTicket(s string) (Ticket, error) {
 	_, word, ok := strings.Cut(s, TicketPrefix)
 	word = strings.Map(func(r rune) rune {
@@ -117,7 +118,7 @@ func (t Ticket) Redeem(ctx context.Context) (secret []byte, addr string, err err
 	return nil, "", fmt.Errorf("membership: nobody takes the ticket: %w", errors.Join(t.addAdvice(errs)...))
 }
 
-// A ticketError says what has come of a ticket at one address.
+// A ticketError is the failure to redeem a ticket at one address.
 type ticketError struct {
 	addr string
 	why  error
@@ -132,8 +133,8 @@ func (e *ticketError) Error() string {
 	return e.addr + ": " + explain(e.why)
 }
 
-// addAdvice adds to the errors of all addresses what they mean together: that the peers have left,
-// or that private addresses may mean other hosts here than where the ticket was made.
+// addAdvice appends a diagnosis to the errors of all addresses: that the peers have left, or that
+// their private addresses belong to another network.
 func (t Ticket) addAdvice(errs []error) []error {
 	gone, near := len(t.Addrs) > 0, true
 	for _, err := range errs {

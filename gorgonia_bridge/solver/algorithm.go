@@ -2,14 +2,16 @@ package solver
 
 import "math"
 
-// An algorithm is an update rule, such as Adam. Each constructor below describes one, and
-// Solver.Step calls its update function for every parameter. These functions compute coefficients;
-// the loops are in kernel.go.
+// The optimizers: SGD, Momentum, RMSProp, Adam, AdamW, LARS and LAMB. Each constructor describes its
+// algorithm, and Solver.Step calls the algorithm's update function for every parameter. Those
+// functions only compute coefficients; the loops over the elements are in kernel.go.
+
+// An algorithm describes an update rule, such as Adam.
 type algorithm struct {
 	name     string
-	keeps    []string // the names of its state, each an array as long as the parameter
-	takes    []string // its options besides the common ones
-	scratch  bool     // whether it needs memory for a direction
+	keeps    []string // names of its state arrays, each as long as the parameter
+	takes    []string // options that it accepts besides the common ones
+	scratch  bool     // whether it needs a scratch buffer
 	defaults hyper
 	update32 func(*hyper, *kernels[float32], part[float32])
 	update64 func(*hyper, *kernels[float64], part[float64])
@@ -17,16 +19,16 @@ type algorithm struct {
 
 // A part is the input of one update: a parameter, or a range of its elements.
 type part[T float] struct {
-	w, g     []T
-	kept     [2][]T // as in algorithm.keeps
+	w, g     []T    // weights and gradient
+	kept     [2][]T // optimizer state, as in algorithm.keeps
 	scratch  []T    // as long as w, for LARS and LAMB
-	steps    int    // this one included, that the parameter has had
+	steps    int    // number of steps of this parameter, including this one
 	rate     float64
 	scale    float64 // of the gradient
 	excluded bool
 }
 
-// NewSGD makes a solver that follows the gradient: w -= rate·g.
+// NewSGD returns a solver for plain gradient descent: w -= rate·g.
 // By default the rate is 0.001.
 func NewSGD(opts ...Option) *Solver {
 	return newSolver(algorithm{
@@ -37,7 +39,7 @@ func NewSGD(opts ...Option) *Solver {
 	}, opts)
 }
 
-// NewMomentum makes a solver that follows a velocity: v = mu·v + g, w -= rate·v,
+// NewMomentum returns a solver for SGD with momentum: v = mu·v + g, w -= rate·v,
 // or with Nesterov w -= rate·(g + mu·v). The velocity does not contain the rate,
 // so it stays right when that changes. By default the rate is 0.001 and mu 0.9.
 func NewMomentum(opts ...Option) *Solver {
@@ -50,8 +52,7 @@ func NewMomentum(opts ...Option) *Solver {
 	}, opts)
 }
 
-// NewRMSProp makes a solver that divides by the root of the mean square of past
-// gradients: v = rho·v + (1-rho)·g², w -= rate·g/√(v+eps).
+// NewRMSProp returns an RMSProp solver: v = rho·v + (1-rho)·g², w -= rate·g/√(v+eps).
 // By default the rate is 0.001, rho 0.999 and eps 1e-8, as in Gorgonia.
 func NewRMSProp(opts ...Option) *Solver {
 	return newSolver(algorithm{
@@ -63,16 +64,15 @@ func NewRMSProp(opts ...Option) *Solver {
 	}, opts)
 }
 
-// NewAdam makes the solver of Kingma and Ba (2015): with the mean m and the mean
-// square v of past gradients, both without the bias of having begun at zero,
-// w -= rate·m/(√v+eps).
+// NewAdam returns an Adam solver (Kingma and Ba, 2015): w -= rate·m/(√v+eps), where m and v are
+// the bias-corrected moving averages of the gradient and its square.
 // By default the rate is 0.001, beta1 0.9, beta2 0.999 and eps 1e-8.
 func NewAdam(opts ...Option) *Solver {
 	return newSolver(adamAlgorithm("Adam", hyper{}, "WithL2Reg"), opts)
 }
 
-// NewAdamW makes Adam with weight decay as Loshchilov and Hutter (2019) have it:
-// w -= rate·decay·w besides. By default the decay is 0.01, the rest as in Adam.
+// NewAdamW returns Adam with decoupled weight decay (Loshchilov and Hutter, 2019), which adds
+// w -= rate·decay·w. By default the decay is 0.01, the rest as in Adam.
 func NewAdamW(opts ...Option) *Solver {
 	return newSolver(adamAlgorithm("AdamW", hyper{decay: 0.01}), opts)
 }
@@ -88,12 +88,11 @@ func adamAlgorithm(name string, defaults hyper, takes ...string) algorithm {
 	}
 }
 
-// NewLARS makes the solver of You et al. (2017) for large batches: momentum, in
-// which every parameter moves in proportion to its own norm:
+// NewLARS returns a LARS solver (You et al., 2017) for large batches: momentum in
+// which each parameter moves in proportion to its own norm:
 // local = trust·|w|/(|g| + decay·|w|), v = mu·v + local·(g + decay·w), w -= rate·v.
-// Excluded parameters, by default Vectors, have local 1 and no decay; so has a
-// zero norm local 1. By default the rate is 1, trust 0.001, mu 0.9 and the decay
-// 0.0005.
+// Excluded parameters, by default Vectors, have local = 1 and no decay. local is also 1 if a norm
+// is zero. By default the rate is 1, trust 0.001, mu 0.9 and the decay 0.0005.
 func NewLARS(opts ...Option) *Solver {
 	return newSolver(algorithm{
 		name:     "LARS",
@@ -105,11 +104,10 @@ func NewLARS(opts ...Option) *Solver {
 	}, opts)
 }
 
-// NewLAMB makes the solver of You et al. (2020) for large batches: with Adam's
-// direction u = m/(√v+eps) + decay·w, w -= rate·u·|w|/|u|. Excluded parameters,
-// by default Vectors, follow u as it is, without decay; so do those where a norm
-// is zero. By default the rate is 0.001, beta1 0.9, beta2 0.999, eps 1e-6 and the
-// decay 0.01.
+// NewLAMB returns a LAMB solver (You et al., 2020) for large batches: with Adam's direction
+// u = m/(√v+eps) + decay·w, w -= rate·u·|w|/|u|. Excluded parameters, by default Vectors, have no
+// decay and no factor |w|/|u|; the factor is also omitted if a norm is zero. By default the rate is
+// 0.001, beta1 0.9, beta2 0.999, eps 1e-6 and the decay 0.01.
 func NewLAMB(opts ...Option) *Solver {
 	return newSolver(algorithm{
 		name:     "LAMB",
@@ -179,7 +177,7 @@ func updateLAMB[T float](h *hyper, k *kernels[T], p part[T]) {
 	k.sgd(p.w, p.scratch, coef[T]{scale: 1, clip: T(math.Inf(1)), rate: finite[T](rate), keep: 1})
 }
 
-// newCoef sets what all algorithms have in common.
+// newCoef returns the coefficients that all algorithms share.
 func newCoef[T float](h *hyper, p part[T]) coef[T] {
 	c := coef[T]{scale: T(p.scale), clip: T(math.Inf(1)), rate: T(p.rate), keep: 1}
 	if h.clip > 0 {
@@ -191,8 +189,8 @@ func newCoef[T float](h *hyper, p part[T]) coef[T] {
 	return c
 }
 
-// setMeans sets the part of Adam. Both means began at zero and are too small by
-// 1-betaⁿ after n steps; that is made up for in rate and eps:
+// setAdam sets Adam's coefficients. The bias corrections b = 1-betaⁿ after n steps are folded into
+// rate and eps:
 //
 //	rate·(m/b1)/(√(v/b2)+eps) = (rate·√b2/b1)·m/(√v+eps·√b2)
 func (c *coef[T]) setMeans(h *hyper, steps int, rate float64) {

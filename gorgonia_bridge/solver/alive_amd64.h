@@ -1,4 +1,4 @@
-// X = X, but 0 if it is next to that, as alive does. Uses T.
+// Flushes a tiny X to 0, as flushTiny in kernel.go does. Uses T.
 #define ALIVE(X, T) \
 	VANDPS ·unsigned(SB), X, T; \
 	VCMPPS $5, ·leasts(SB), T, T; \
@@ -9,7 +9,7 @@
 	VCMPPS $5, ·leasts(SB), X, T; \
 	VANDPS T, X, X
 
-// T = X, but 0 if X² is next to that, as rooted does.
+// T = X, or 0 if X² is tiny, as flushTinyRoot does.
 #define ROOTED(X, T) \
 	VANDPS ·unsigned(SB), X, T; \
 	VCMPPS $5, ·leastRoots(SB), T, T; \

@@ -9,11 +9,12 @@ import (
 
 type float interface{ float32 | float64 }
 
-// kernels are the inner loops of the solvers, each one pass over the elements of a parameter. Those
-// here are in Go; for float32, kernel_amd64.go has assembly that gives the same bits.
+// kernels are the inner loops of the optimizers: each is one pass over a parameter's weights w,
+// gradient g and state m, v. This file has them in Go, together with the gradient checks and norms;
+// for float32, kernel_amd64.go has AVX2 versions with bit-identical results.
 //
-// Every product is converted before it is added. Without that the compiler may fuse product and sum
-// where the processor can (GOAMD64=v3, arm64), and peers on different processors would drift apart.
+// Every product is wrapped in a conversion T(…). That forbids the compiler to emit a fused
+// multiply-add (GOAMD64=v3, arm64), with which peers on different processors would drift apart.
 type kernels[T float] struct {
 	sgd                         func(w, g []T, c coef[T])
 	momentum, nesterov, rmsprop func(w, g, v []T, c coef[T])
@@ -30,13 +31,13 @@ func plain[T float]() kernels[T] {
 	return kernels[T]{sgd[T], momentum[T], nesterov[T], rmsprop[T], adam[T], lamb[T], usable[T], peak[T], laneSquares[T]}
 }
 
-// A coef is what the elements of one parameter have in common in one step.
+// A coef holds the coefficients for one parameter in one step. The assembly relies on the field order.
 type coef[T float] struct {
-	scale, clip T // of the gradient: multiplied by scale, then within ±clip
-	l2          T // times the weight, is added to it
+	scale, clip T // the gradient is multiplied by scale, then clamped to ±clip
+	l2          T // l2·weight is added to the gradient
 	rate, keep  T // the weight becomes keep·weight - rate·direction
 	beta1, new1 T // a mean becomes beta1·mean + new1·gradient
-	beta2, new2 T // the same of squares
+	beta2, new2 T // the same for the mean square
 	eps         T
 }
 
@@ -93,7 +94,7 @@ func adam[T float](w, g, m, v []T, c coef[T]) {
 	}
 }
 
-// lamb writes Adam's direction to u, and keep·w added to it; w stays.
+// lamb writes Adam's direction plus keep·w to u, and does not change w.
 func lamb[T float](u, w, g, m, v []T, c coef[T]) {
 	u, g, m, v = u[:len(w)], g[:len(w)], m[:len(w)], v[:len(w)]
 	for i, x := range g {
@@ -104,7 +105,7 @@ func lamb[T float](u, w, g, m, v []T, c coef[T]) {
 	}
 }
 
-// prepare writes the gradient as a step uses it to x.
+// scaleAndClip writes the scaled and clamped gradient to x.
 func prepare[T float](x, g []T, c coef[T]) {
 	x = x[:len(g)]
 	for i, y := range g {
@@ -122,9 +123,8 @@ func clamp[T float](x, limit T) T {
 	return x
 }
 
-// alive flushes tiny numbers to 0. A value that decays in every step, as the mean of a gradient
-// that has become 0, would otherwise become denormal and stay so, and processors are many times
-// slower with those.
+// flushTiny flushes tiny numbers to 0. A value that decays in every step, such as the mean of a
+// gradient that has become 0, would otherwise turn denormal, which is many times slower.
 func alive[T float](x T) T {
 	if x < least && x > -least {
 		return 0
@@ -132,7 +132,7 @@ func alive[T float](x T) T {
 	return x
 }
 
-// aliveSquare is alive for x ≥ 0.
+// flushTinySquare is flushTiny for x ≥ 0.
 func aliveSquare[T float](x T) T {
 	if x < least {
 		return 0
@@ -140,7 +140,7 @@ func aliveSquare[T float](x T) T {
 	return x
 }
 
-// rooted flushes x to 0 if alive would flush its square.
+// flushTinyRoot flushes x to 0 if flushTiny would flush its square.
 func rooted[T float](x T) T {
 	if x < leastRoot && x > -leastRoot {
 		return 0
@@ -148,19 +148,19 @@ func rooted[T float](x T) T {
 	return x
 }
 
-// least is so small that no weight moves by it, and so large that its products with
-// rates are ordinary float32 numbers.
+// least is too small to move a weight, yet large enough that its products with learning rates are
+// normal float32 numbers.
 const (
 	least     = 0x1p-110
 	leastRoot = 0x1p-55
 )
 
-// root is exact in both types: IEEE 754 wants it so, and a float32 that goes
-// through float64 is rounded to the same.
+// root is the correctly rounded square root in both types: IEEE 754 requires that, and computing a
+// float32 root in float64 rounds to the same result.
 func root[T float](x T) T { return T(math.Sqrt(float64(x))) }
 
-// Where gradients are too large, as bits: 2^64, whose square is no float32, and
-// 2^480, so that no sum of squares overflows.
+// The bit patterns from which a gradient is too large: 2^64, whose square overflows float32, and
+// 2^480, so that no float64 sum of squares overflows.
 const (
 	tooLarge32 = 0x5f800000
 	tooLarge64 = 0x5df0000000000000
@@ -168,9 +168,9 @@ const (
 
 func sound(a array.Array) bool { return kernels32.usable(a.F32) && kernels64.usable(a.F64) }
 
-// usable reports whether every element is a number and not too large.
+// usable reports whether no element is NaN or too large.
 func usable[T float](x []T) bool {
-	var bad uint64 // its highest bit
+	var bad uint64 // only the highest bit matters
 	for _, v := range x {
 		bad |= tooLargeBits(v)
 	}
@@ -185,7 +185,7 @@ func tooLargeBits[T float](x T) uint64 {
 	return tooLarge64 - 1 - math.Float64bits(float64(x))&math.MaxInt64
 }
 
-// Elements are those of one parameter, in the order of memory. One of both is nil.
+// Elements holds the elements of one parameter, in memory order. One of the two slices is nil.
 type Elements struct {
 	F32 []float32
 	F64 []float64
@@ -200,7 +200,7 @@ func (e Elements) Largest() int {
 }
 
 func (k *kernels[T]) largest(x []T) int {
-	const block = 1024 // is read twice where the largest is
+	const block = 1024 // the block with the largest element is read twice
 	var best uint64
 	from := 0
 	for lo := 0; lo < len(x); lo += block {
@@ -225,8 +225,7 @@ func peak[T float](x []T) uint64 {
 	return p
 }
 
-// magnitude returns the bits without the sign, which are in the order of the
-// numbers.
+// magnitude returns the bits of x without the sign, which compare like the absolute values.
 func magnitude[T float](x T) uint64 {
 	if unsafe.Sizeof(x) == 4 {
 		return uint64(math.Float32bits(float32(x)) & math.MaxInt32)
@@ -242,9 +241,8 @@ const (
 	block = 4096 // a multiple of lanes
 )
 
-// squares adds in an order that depends on nothing but the length: blocks one
-// after another; in a block element i goes to lane i mod 8, and the lanes are
-// added as a tree.
+// squares returns the sum of squares, in an order that depends only on the length: blocks one after
+// another; within a block element i goes to accumulator ("lane") i mod 8; the lanes as a tree.
 func (k *kernels[T]) squares(x []T) float64 {
 	var total float64
 	for len(x) > 0 {
@@ -260,7 +258,7 @@ func (k *kernels[T]) squares(x []T) float64 {
 	return total
 }
 
-// laneSquares returns the sums of the lanes of a multiple of 8 elements.
+// laneSquares returns the sums of squares of the 8 lanes. len(x) is a multiple of 8.
 func laneSquares[T float](x []T) [lanes]float64 {
 	var a0, a1, a2, a3, a4, a5, a6, a7 float64
 	for len(x) >= lanes {

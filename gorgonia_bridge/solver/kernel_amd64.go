@@ -10,6 +10,10 @@ import (
 	"golang.org/x/sys/cpu"
 )
 
+// AVX2 versions of the float32 optimizer loops of kernel.go, chosen at startup if the CPU has AVX2.
+// The assembly handles the leading multiple of 8 elements, and the Go kernel the rest. Both do the
+// same operations in the same order, so their results are bit-identical.
+
 var kernels32 = fastest32()
 
 func fastest32() kernels[float32] {
@@ -18,9 +22,6 @@ func fastest32() kernels[float32] {
 	}
 	return kernels[float32]{sgd32, momentum32, nesterov32, rmsprop32, adam32, lamb32, usable32, peak32, lanes32}
 }
-
-// The assembly does the multiple of 8 elements at the beginning, in the order of
-// operations of the plain kernel, which does the rest.
 
 func sgd32(w, g []float32, c coef[float32]) {
 	n, g := len(w)&^7, g[:len(w)]

@@ -11,11 +11,14 @@ import (
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/native"
 )
 
-// StepperOf returns a fast way to make the steps of s, or nil if there is none. A solver of this
-// package is returned as it is. For Gorgonia's Vanilla, Momentum, RMSProp, Adam and AdaGrad it is
-// an adapter, many times as fast. It moves parameters as they do, to rounding, by the
-// options that s has in each step, and their state stays where they keep it: s itself
-// may go on at any time.
+// Fast steps for Gorgonia's own ("native") solvers. An adapter reads such a solver's options and
+// state through package native, and applies the same update with single-pass loops. It reproduces
+// Gorgonia's quirks, such as different rules for scalars and tensors.
+
+// StepperOf returns a fast implementation of s.Step, or nil if there is none. A solver of this
+// package is returned as it is. For Gorgonia's Vanilla, Momentum, RMSProp, Adam and AdaGrad it
+// returns an adapter that is many times faster and gives the same result up to rounding. The adapter
+// reads the options of s in each step and keeps the state in s, so s itself can be used at any time.
 func StepperOf(s gorgonia.Solver) Stepper {
 	switch s := s.(type) {
 	case Stepper:
@@ -34,19 +37,19 @@ type adapter struct {
 	theirs gorgonia.Solver
 	native *native.Solver
 	work   []item
-	now    [2]program // of the step: for tensors, and for scalars
+	now    [2]program // the current step's rules: for tensors, and for scalars
 }
 
-// A program is an update rule with its numbers in both types.
+// A typedRule is an update rule with its coefficients in float32 and float64.
 type program struct {
 	updateRule
 	c32 nativeCoef[float32]
 	c64 nativeCoef[float64]
 }
 
-// Step calls Gorgonia's own Step if a parameter is wrong, or lies in memory in a way that the
-// kernels cannot use. Each gradient is zeroed before the next parameter moves, which may have the
-// same one.
+// Step updates the parameters and zeroes their gradients. It falls back to Gorgonia's Step if a
+// parameter is invalid or has a layout that the kernels cannot use. Each gradient is zeroed before
+// the next parameter, which may share it, is updated.
 func (s *adapter) Step(model []gorgonia.ValueGrad) error {
 	defer func() { clear(s.work) }()
 	if err := s.open(model); err != nil {
@@ -64,7 +67,7 @@ func (s *adapter) Step(model []gorgonia.ValueGrad) error {
 	return nil
 }
 
-// open looks up the parameters, and the options that the solver has now.
+// open looks up the parameters' memory and the solver's current options.
 func (s *adapter) open(model []gorgonia.ValueGrad) error {
 	s.work = s.work[:0]
 	for i, n := range model {
@@ -83,7 +86,7 @@ func (s *adapter) open(model []gorgonia.ValueGrad) error {
 
 var errOrder = errors.New("has its elements in another order than its gradient, or what is kept of it")
 
-// item checks parameter i of so many, and looks up its memory.
+// item validates parameter i of a model with of parameters, and looks up its memory.
 func (s *adapter) item(i int, n gorgonia.ValueGrad, of int) (item, error) {
 	value := n.Value()
 	w, err := memoryOf(value)
@@ -114,7 +117,7 @@ func (s *adapter) item(i int, n gorgonia.ValueGrad, of int) (item, error) {
 	return it, nil
 }
 
-// like returns the memory of v, which must have the type and layout of the parameter.
+// memoryLike returns the memory of v, which must have the type and layout of the parameter.
 func like(value gorgonia.Value, w array.Array, v gorgonia.Value) (array.Array, error) {
 	a, err := memoryOf(v)
 	if err == nil && (a.Size() != w.Size() || a.Len() != w.Len() || isScalar(v) != isScalar(value) || colMajor(v) != colMajor(value)) {
@@ -128,7 +131,7 @@ func isScalar(v gorgonia.Value) bool {
 	return ok
 }
 
-// keptOf returns Gorgonia's state for parameter i. In the first step it makes that, as zeros.
+// stateOf returns Gorgonia's state for parameter i, and allocates it as zeros in the first step.
 func keptOf(pairs *[]*[2]gorgonia.Value, i, of int, value, grad gorgonia.Value) (*[2]gorgonia.Value, error) {
 	if *pairs == nil {
 		*pairs = make([]*[2]gorgonia.Value, of)
@@ -165,8 +168,7 @@ func (s *adapter) update(it *item, lo, hi int) {
 	}
 }
 
-// updateScalar moves a parameter without dimensions. For those Gorgonia takes the sign of
-// zero to be one.
+// updateScalar updates a scalar parameter. For those Gorgonia takes sign(0) to be 1.
 func updateScalar[T float](k *nativeKernels[T], now *program, w, g []T, kept [2][]T, c *nativeCoef[T]) {
 	if w[0] == 0 {
 		g[0] += c.l1
@@ -185,13 +187,13 @@ func updateScalar[T float](k *nativeKernels[T], now *program, w, g []T, kept [2]
 // a little differently from tensors, so there is a rule for each.
 type updateRule struct {
 	rule         rule
-	l1, l2       float64 // times the sign of the weight and times the weight, is added to the gradient
-	batch, clip  float64 // then divides it; then limits it
+	l1, l2       float64 // l1·sign(weight) + l2·weight is added to the gradient
+	batch, clip  float64 // then it is divided by batch, and clamped to ±clip
 	eta, eps     float64
 	beta1, beta2 float64
-	new2         float64    // of squares; 0: 1 - beta2, computed in the type of the parameter
-	bias         [2]float64 // of the means, which began at zero
-	forgets      bool       // the state is not updated, as AdaGrad has it for scalars
+	new2         float64    // RMSProp's factor for the new square; Adam computes 1 - beta2 in the parameter's type
+	bias         [2]float64 // Adam's bias corrections
+	forgets      bool       // the state is not updated, as in Gorgonia's AdaGrad for scalars
 }
 
 func (s *adapter) updateRule(scalar bool) updateRule {
@@ -228,7 +230,7 @@ func (s *adapter) updateRule(scalar bool) updateRule {
 	return r
 }
 
-// A rule is how a solver of Gorgonia moves a weight.
+// A rule selects one of the nativeKernels.
 type rule uint8
 
 const (
@@ -238,9 +240,9 @@ const (
 	ruleAdam
 )
 
-// nativeKernels do the operations of Gorgonia's solvers in the same order, but in one pass. Where
-// the compiler does not fuse Gorgonia's products and sums they give its bits, except for tiny
-// numbers (see alive). They give the same bits on all processors.
+// nativeKernels do the operations of Gorgonia's solvers in the same order, but in one pass. Results
+// are the same on all processors, and bit-identical to Gorgonia's unless the compiler fuses its
+// multiply-adds or values are tiny (see flushTiny).
 type nativeKernels[T float] struct {
 	sgd               func(w, g []T, c *nativeCoef[T])
 	momentum, rmsprop func(w, g, v []T, c *nativeCoef[T])
@@ -266,15 +268,15 @@ func (k *nativeKernels[T]) apply(r rule, w, g []T, kept [2][]T, c *nativeCoef[T]
 	}
 }
 
-// A nativeCoef is an update rule for elements of one type.
+// A nativeCoef holds an updateRule's coefficients in one type. The assembly relies on the field order.
 type nativeCoef[T float] struct {
 	l1, l2, share, clip T
 	rate                T // negative
 	beta1, new1         T
 	beta2, new2         T
-	fix1, fix2, eps     T // the first two make up for the bias of means
+	fix1, fix2, eps     T // fix1 and fix2 are the reciprocal bias corrections
 	one                 T
-	regular             uint32 // 0: the first four do nothing
+	regular             uint32 // 0: l1, l2, share and clip have no effect
 }
 
 func newNativeCoef[T float](r *updateRule) nativeCoef[T] {
@@ -291,7 +293,7 @@ func newNativeCoef[T float](r *updateRule) nativeCoef[T] {
 	return c
 }
 
-// regularised returns a gradient as most solvers use it: x is the weight.
+// regularised applies L1 and L2 for the weight x, the batch size and clipping to the gradient g.
 func (c *nativeCoef[T]) regularised(g, x T) T {
 	if c.regular == 0 {
 		return g
@@ -318,7 +320,7 @@ func nativeSGD[T float](w, g []T, c *nativeCoef[T]) {
 	}
 }
 
-// nativeMomentum regularises by the velocity, not the weight.
+// nativeMomentum regularises by the velocity, not the weight, as Gorgonia does.
 func nativeMomentum[T float](w, g, v []T, c *nativeCoef[T]) {
 	g, v = g[:len(w)], v[:len(w)]
 	for i, x := range g {
@@ -328,8 +330,8 @@ func nativeMomentum[T float](w, g, v []T, c *nativeCoef[T]) {
 	}
 }
 
-// nativeRMSProp limits the gradient, but not in the mean square, and l2 is not
-// scaled by the rate.
+// nativeRMSProp, like Gorgonia, clips the gradient only after it has entered the mean square, and
+// does not scale l2 by the rate.
 func nativeRMSProp[T float](w, g, v []T, c *nativeCoef[T]) {
 	g, v = g[:len(w)], v[:len(w)]
 	for i, x := range g {

@@ -4,6 +4,9 @@ package solver
 
 import "golang.org/x/sys/cpu"
 
+// AVX2 versions of the float32 loops of native.go, which speed up Gorgonia's own solvers. The
+// assembly handles the leading multiple of 8 elements, and the Go kernel the rest.
+
 var native32 = fastestNative32()
 
 func fastestNative32() nativeKernels[float32] {

@@ -12,8 +12,8 @@ import (
 	"gorgonia.org/tensor"
 )
 
-// An Option changes a hyperparameter of a solver. One that the solver does not
-// have, or a value that makes no sense, is an error of every Step.
+// An Option sets a hyperparameter; pass it to a constructor such as NewAdam. If the algorithm does
+// not have that option, or the value is out of range, every Step returns an error.
 type Option struct {
 	name string
 	set  func(*hyper) error
@@ -24,7 +24,7 @@ type hyper struct {
 	rate, momentum, beta1, beta2, rho, eps, trust float64
 
 	l2, decay  float64 // coupled and decoupled weight decay
-	clip, norm float64 // of elements and of the whole gradient; 0: none
+	clip, norm float64 // limits on each element and on the whole gradient's norm; 0: none
 	batch      float64
 	nesterov   bool
 	maxSkipped int
@@ -34,6 +34,7 @@ type hyper struct {
 	exclude    func(name string, shape tensor.Shape) bool
 }
 
+// number returns an option that stores x in the field at, if in(x); want describes the valid range.
 func number(name string, x float64, in func(x float64) bool, want string, at func(*hyper) *float64) Option {
 	return Option{name, func(h *hyper) error {
 		if !in(x) { // also if it is NaN
@@ -56,8 +57,7 @@ func WithLearnRate(rate float64) Option {
 	})
 }
 
-// WithSchedule sets a learning rate that changes. Steps that are skipped do not
-// count.
+// WithSchedule sets a learning rate schedule. Skipped steps do not advance it.
 func WithSchedule(s Schedule) Option {
 	return Option{"WithSchedule", func(h *hyper) error {
 		if h.schedule = s; s == nil {
@@ -67,11 +67,10 @@ func WithSchedule(s Schedule) Option {
 	}}
 }
 
-// WithBatchScale multiplies the rate by what times returns in each step: how many
-// times the batch is as large as the one that the rate is for, say. In the first
-// warmup steps the factor grows from 1 to that, as in LinearScaling. times must
-// return the same on all peers, as elastic's Group.LearningRateScale does, which
-// follows the peers that come and go where the batch does.
+// WithBatchScale multiplies the learning rate in each step by times(), for example the ratio of the
+// current batch size to the one that the rate was tuned for. During the first warmup steps the
+// factor grows linearly from 1, as in LinearScaling. times must return the same on all peers, as
+// elastic's Group.LearningRateScale does, which tracks the batch size as peers join and leave.
 func WithBatchScale(times func() float64, warmup int) Option {
 	return Option{"WithBatchScale", func(h *hyper) error {
 		if h.times, h.warmup = times, warmup; times == nil || warmup < 0 {
@@ -81,58 +80,55 @@ func WithBatchScale(times func() float64, warmup int) Option {
 	}}
 }
 
-// WithMomentum sets which part of its velocity is left after a step.
+// WithMomentum sets the momentum: the decay factor of the velocity.
 func WithMomentum(mu float64) Option {
 	return number("WithMomentum", mu, decayFactor, "0 ≤ x < 1", func(h *hyper) *float64 { return &h.momentum })
 }
 
-// WithNesterov looks one step of the velocity ahead.
+// WithNesterov enables Nesterov momentum.
 func WithNesterov() Option {
 	return Option{"WithNesterov", func(h *hyper) error { h.nesterov = true; return nil }}
 }
 
-// WithBeta1 sets which part of the mean of gradients is left after a step.
+// WithBeta1 sets the decay factor of the moving average of the gradient.
 func WithBeta1(beta float64) Option {
 	return number("WithBeta1", beta, decayFactor, "0 ≤ x < 1", func(h *hyper) *float64 { return &h.beta1 })
 }
 
-// WithBeta2 sets which part of the mean square of gradients is left after a step.
+// WithBeta2 sets the decay factor of the moving average of the squared gradient.
 func WithBeta2(beta float64) Option {
 	return number("WithBeta2", beta, decayFactor, "0 ≤ x < 1", func(h *hyper) *float64 { return &h.beta2 })
 }
 
-// WithRho sets which part of the mean square of gradients is left after a step.
+// WithRho sets RMSProp's decay factor of the moving average of the squared gradient.
 func WithRho(rho float64) Option {
 	return number("WithRho", rho, decayFactor, "0 ≤ x < 1", func(h *hyper) *float64 { return &h.rho })
 }
 
-// WithEps sets what keeps divisors away from zero.
+// WithEps sets the epsilon that is added to divisors.
 func WithEps(eps float64) Option {
 	return number("WithEps", eps, positive, "a number above 0", func(h *hyper) *float64 { return &h.eps })
 }
 
-// WithTrust sets how far, compared with its norm, a parameter moves in a step of
-// rate 1.
+// WithTrust sets LARS's trust coefficient: the size of a step at rate 1, relative to the parameter's norm.
 func WithTrust(eta float64) Option {
 	return number("WithTrust", eta, positive, "a number above 0", func(h *hyper) *float64 { return &h.trust })
 }
 
-// WithL2Reg adds a multiple of the weight to the gradient, after clipping and
-// whatever the batch size. Adaptive solvers then scale it as they do gradients;
-// that is what WithWeightDecay avoids.
+// WithL2Reg adds l2·weight to the gradient, after clipping and regardless of the batch size.
+// Adaptive solvers then scale it like the gradient, which WithWeightDecay avoids.
 func WithL2Reg(l2 float64) Option {
 	return number("WithL2Reg", l2, notNegative, "a number from 0", func(h *hyper) *float64 { return &h.l2 })
 }
 
-// WithWeightDecay shrinks the weights in each step by this part times the
-// learning rate, apart from what the gradient does. LARS and LAMB make it a part
-// of the direction, before that is scaled to the norm of the weights.
+// WithWeightDecay sets decoupled weight decay: each step subtracts rate·decay·weight. LARS and LAMB
+// instead add it to the direction, before that is scaled to the norm of the weights.
 func WithWeightDecay(decay float64) Option {
 	return number("WithWeightDecay", decay, notNegative, "a number from 0", func(h *hyper) *float64 { return &h.decay })
 }
 
-// WithExclude sets which parameters have no weight decay of either kind, and no
-// rate of their own in LARS and LAMB. The predicate is asked once for each.
+// WithExclude selects parameters that get neither weight decay nor L2, and no layer-wise rate in
+// LARS and LAMB. The predicate is called once per parameter.
 func WithExclude(excluded func(name string, shape tensor.Shape) bool) Option {
 	return Option{"WithExclude", func(h *hyper) error {
 		if h.exclude = excluded; excluded == nil {
@@ -142,8 +138,8 @@ func WithExclude(excluded func(name string, shape tensor.Shape) bool) Option {
 	}}
 }
 
-// Vectors is a predicate for WithExclude: scalars, and what has one dimension
-// larger than 1 at most. That is biases and the parameters of normalisation.
+// Vectors is a predicate for WithExclude. It matches shapes with at most one dimension larger
+// than 1, which are typically biases and normalisation parameters.
 func Vectors(_ string, shape tensor.Shape) bool {
 	wide := 0
 	for _, n := range shape {
@@ -188,7 +184,7 @@ func WithMaxSkipped(steps int) Option {
 // common are the options that all solvers have.
 var common = []string{"WithLearnRate", "WithSchedule", "WithBatchScale", "WithExclude", "WithClip", "WithClipNorm", "WithBatchSize", "WithMaxSkipped"}
 
-// with applies the options of a solver of this name.
+// apply applies opts. takes lists the options that the named solver accepts besides the common ones.
 func (h *hyper) with(solver string, takes []string, opts []Option) error {
 	for _, o := range opts {
 		if o.set == nil {
@@ -226,8 +222,8 @@ func (h *hyper) rateAt(step int) (float64, error) {
 	return rate * times, nil
 }
 
-// String lists what differs from zero. A schedule shows as its first rate and a
-// checksum of what it gives for steps 0, 1, 2, 4, …
+// String lists the non-zero hyperparameters. A schedule is shown as its first rate and a checksum
+// of its rates at steps 0, 1, 2, 4, …
 func (h *hyper) String() string {
 	var parts []string
 	for _, f := range []struct {

@@ -2,24 +2,27 @@ package solver
 
 import "gorgonia.org/gorgonia"
 
-// A Stepper is a solver with a fast Step; see StepperOf. It can also make a step in parts, which
-// is the subject of this file. Nothing in this module does that.
+// A deprecated API that splits Step into phases, so that a caller can shard the update: Open, Look
+// (check the gradients), Decide (skip or clip), Update (ranges of elements), End. Nothing in this
+// module uses the phases.
+
+// A Stepper is a solver with a fast Step; see StepperOf.
 type Stepper interface {
 	gorgonia.Solver
 
-	// Begin begins a step with complete gradients. Nothing has moved yet.
+	// Begin is Open, Look and Decide for complete gradients. It changes no parameter.
 	//
 	// Deprecated: Use Step.
 	Begin(model []gorgonia.ValueGrad) (*Pending, error)
 
-	// Open begins a step that peers share, each of which has a part of the gradients: before
-	// Update each calls Look for its part, they add up what they have Seen, and call Decide.
+	// Open starts a step that is sharded among peers. Before Update, each peer calls Look on its
+	// shard, the peers combine the results with Seen.And, and each calls Decide.
 	//
 	// Deprecated: Use Step.
 	Open(model []gorgonia.ValueGrad) (*Pending, error)
 }
 
-// Begin begins a Step that is made in parts.
+// Begin implements [Stepper].
 //
 // Deprecated: Use Step.
 func (s *Solver) Begin(model []gorgonia.ValueGrad) (*Pending, error) {
@@ -34,7 +37,7 @@ func (s *Solver) Begin(model []gorgonia.ValueGrad) (*Pending, error) {
 	return p, nil
 }
 
-// Open begins a Step of which the caller decides what it does; see Stepper.
+// Open implements [Stepper].
 //
 // Deprecated: Use Step.
 func (s *Solver) Open(model []gorgonia.ValueGrad) (*Pending, error) {
@@ -59,11 +62,11 @@ func (s *adapter) Open(model []gorgonia.ValueGrad) (*Pending, error) {
 	return &Pending{adapter: s, work: s.work}, nil
 }
 
-// A Pending is a step in progress. After Decide, Update moves any ranges of elements, in any order,
-// and End ends the step. However it is cut into ranges, it ends with the same bits.
+// A Pending is a step in progress. After Decide, Update changes ranges of elements in any order, and
+// End completes the step. The result is bit-identical however the ranges are cut.
 //
-// A solver makes one step at a time. Parameters are counted as in the model, elements in the order
-// of memory. Different ranges may be updated at the same time, but not if Whole.
+// A solver runs one step at a time. Parameters are indexed as in the model, elements in memory
+// order. Distinct ranges may be updated concurrently, unless Whole.
 //
 // Deprecated: Use Step.
 type Pending struct {
@@ -101,7 +104,7 @@ func (p *Pending) Look(i, lo, hi int) Seen {
 	return Seen{}
 }
 
-// And returns what has been seen of two parts. All peers must add them in the same order.
+// And combines the results for two shards. All peers must combine them in the same order.
 func (s Seen) And(t Seen) Seen {
 	if s.Unsound == 0 || t.Unsound != 0 && t.Unsound < s.Unsound {
 		s.Unsound = t.Unsound
@@ -110,8 +113,8 @@ func (s Seen) And(t Seen) Seen {
 	return s
 }
 
-// Decide settles what the step does, by what has been seen of all gradients. It fails if too many
-// steps were skipped.
+// Decide determines from the combined Seen of all gradients whether the step is skipped, and how it
+// is clipped. It fails if too many steps were skipped.
 func (p *Pending) Decide(seen Seen) error {
 	p.decided, p.skipped = true, seen.Unsound > 0
 	if p.solver == nil {
@@ -120,10 +123,10 @@ func (p *Pending) Decide(seen Seen) error {
 	return p.solver.decide(seen)
 }
 
-// Skipped reports whether it was decided that nothing moves. Update then does nothing.
+// Skipped reports whether Decide has skipped the step. Update then does nothing.
 func (p *Pending) Skipped() bool { return p.skipped }
 
-// Update moves elements lo to hi of a parameter, each once in a step.
+// Update updates elements lo to hi of parameter i. Each element must be updated once per step.
 func (p *Pending) Update(i, lo, hi int) {
 	switch it := &p.work[i]; {
 	case !p.decided:
@@ -138,7 +141,7 @@ func (p *Pending) Update(i, lo, hi int) {
 	}
 }
 
-// End counts the step and zeroes the gradients. It is called when all parameters have moved.
+// End counts the step and zeroes the gradients. Call it after all updates.
 func (p *Pending) End() {
 	switch {
 	case !p.decided:
@@ -153,7 +156,7 @@ func (p *Pending) End() {
 	p.Drop()
 }
 
-// Drop abandons the step: it is not counted, and gradients stay. What was updated remains so.
+// Drop abandons the step: it is not counted, gradients are kept, and updates are not undone.
 func (p *Pending) Drop() {
 	clear(p.work)
 	p.work, p.decided, p.skipped = nil, false, false

@@ -4,21 +4,20 @@ import (
 	"math"
 )
 
-// A Schedule gives the learning rate of a step; the first one is step 0. It must
-// give the same on all peers, so it depends on nothing else that changes, and
-// avoids math.Exp, math.Pow and the like, whose last bit differs between
-// processors. Those of this package are exact in that sense.
+// A Schedule returns the learning rate of a step, counted from 0; see WithSchedule. Its result must
+// be bit-identical on all peers, so it may depend only on the step, and must avoid math.Exp,
+// math.Pow and the like, whose last bit differs between processors. That is why the schedules in
+// this file use their own cosine and power.
 type Schedule func(step int) float64
 
-// Constant is the same rate for ever.
+// Constant returns a constant schedule.
 func Constant(rate float64) Schedule {
 	return func(int) float64 { return rate }
 }
 
-// LinearScaling is what Goyal et al. (2017) do for a batch that is k times as
-// large: k times the rate of the base, reached from the base itself in equal
-// increments at each of the first warmup steps. They warm up for 5 epochs. The
-// base knows the steps of the large batch, of which an epoch has fewer.
+// LinearScaling is the rule of Goyal et al. (2017) for a batch k times as large: k times the base
+// rate, reached linearly from the base rate over the first warmup steps (they use 5 epochs). base is
+// called with the step numbers of the large batch, of which an epoch has fewer.
 func LinearScaling(base Schedule, k float64, warmup int) Schedule {
 	return func(step int) float64 {
 		if step >= warmup {
@@ -28,8 +27,7 @@ func LinearScaling(base Schedule, k float64, warmup int) Schedule {
 	}
 }
 
-// WarmUp grows from near nothing to the rate of the base, in equal increments at
-// each of the first steps: step i has (i+1)/steps of it.
+// WarmUp ramps the base rate up linearly over the first steps: step i gets (i+1)/steps of it.
 func WarmUp(base Schedule, steps int) Schedule {
 	return func(step int) float64 {
 		if step >= steps {
@@ -52,8 +50,7 @@ func StepDecay(rate, factor float64, at ...int) Schedule {
 	}
 }
 
-// Cosine falls from one rate to another along half a wave that ends at the given
-// step.
+// Cosine is cosine annealing between two rates, and reaches to at the given step.
 func Cosine(from, to float64, steps int) Schedule {
 	return func(step int) float64 {
 		left := (1 + cosPi(progress(step, steps))) / 2
@@ -61,8 +58,8 @@ func Cosine(from, to float64, steps int) Schedule {
 	}
 }
 
-// Polynomial falls from one rate to another, that it reaches at the given step,
-// like a power of what is left of the way: 1 for a straight line, 2 as for LARS.
+// Polynomial is polynomial decay: to + (from-to)·(1-step/steps)^exponent, and to after that.
+// The exponent 1 is linear; LARS uses 2.
 func Polynomial(from, to float64, steps, exponent int) Schedule {
 	return func(step int) float64 {
 		left := power(1-progress(step, steps), exponent)
@@ -77,7 +74,7 @@ func progress(step, steps int) float64 {
 	return float64(step) / float64(steps)
 }
 
-// cosPi returns the cosine of πt, 0 ≤ t ≤ 1, alike on all processors.
+// cosPi returns cos(πt) for 0 ≤ t ≤ 1, bit-identical on all processors.
 func cosPi(t float64) float64 {
 	switch {
 	case t > 0.5:
@@ -90,7 +87,7 @@ func cosPi(t float64) float64 {
 	return series(x*x, 0, 9)
 }
 
-// series returns Σ (-1)^i sq^i / (first+2i)! for i < terms.
+// series returns the Taylor sum Σ (-1)^i sq^i / (first+2i)! for i < terms.
 func series(sq float64, first, terms int) float64 {
 	y := 1.0
 	for i := terms - 1; i > 0; i-- {
@@ -100,7 +97,7 @@ func series(sq float64, first, terms int) float64 {
 	return y
 }
 
-// power returns x to the n by multiplications alone, alike on all processors.
+// power returns xⁿ by repeated squaring, bit-identical on all processors.
 func power(x float64, n int) float64 {
 	y := 1.0
 	for ; n > 0; n >>= 1 {

@@ -1,21 +1,20 @@
-// Package solver has solvers for Gorgonia that update in place, in one pass over
-// the memory and without garbage:
+// Package solver provides optimizers ("solvers") for Gorgonia that update in place, in one pass
+// over memory and without allocating:
 //
 //	s := solver.NewAdam(solver.WithLearnRate(0.001))
 //	…
 //	s.Step(gorgonia.NodesToValueGrads(params))
 //
-// Their state, such as moments, is kept by the names of the parameters: their
-// order does not matter, nor does the graph, which may be built anew. Save and
-// Load move it to another process, and so the bridge does; options stay what the
-// program says.
+// Their state, such as moments, is keyed by parameter name, so the parameters may be reordered and
+// the graph rebuilt. Save and Load transfer the state to another process, which is how package
+// gorgonia_bridge uses them; options are not transferred.
 //
-// A step with a gradient that is not finite is skipped. When it is an average
-// over peers, as under the bridge, then all of them skip it.
+// A step with a non-finite gradient is skipped. If the gradient is an average over peers, as with
+// gorgonia_bridge, all peers skip it.
 //
-// Peers that begin with the same bits and step with the same gradients end with
-// the same bits, on whatever processors: sums have a fixed order, products are
-// rounded before they are added, and no step uses math.Exp, math.Pow or the like.
+// Updates are deterministic: the same weights and gradients give bit-identical results on any
+// processor. Sums have a fixed order, products are rounded before they are added, and no step uses
+// math.Exp, math.Pow or the like.
 //
 // # Inside
 //
@@ -45,7 +44,7 @@ import (
 var ErrNonFinite = errors.New("solver: gradients are not finite")
 
 // A Solver is an optimizer with its state. The constructors, such as NewAdam, choose its algorithm,
-// and the training loop calls Step. It is for one goroutine.
+// and the training loop calls Step. It is not safe for concurrent use.
 type Solver struct {
 	algorithm algorithm
 	hyper     hyper
@@ -56,13 +55,35 @@ type Solver struct {
 	inARow  int // steps skipped since the last one that was taken
 	slots   map[string]*slot
 
-	calls   uint64 // of open
+	calls   uint64 // number of calls of open
 	scratch array.Array
 
 	// The step in progress.
 	work        []item
 	order       []item  // the same, sorted by name
 	rate, scale float64 // the learning rate, and what gradients are multiplied by first
+}
+
+// Step updates the parameters and zeroes their gradients. Each parameter needs a unique name and
+// contiguous memory. If a gradient element is not finite, or has a magnitude of at least 2^64
+// (float32) or 2^480 (float64), the update is skipped.
+func (s *Solver) Step(model []gorgonia.ValueGrad) error {
+	defer func() { clear(s.work) }()
+	if err := s.open(model); err != nil {
+		return err
+	}
+	seen := s.look()
+	err := s.decide(seen)
+	if seen.Unsound == 0 {
+		for i := range s.work {
+			s.update(&s.work[i], 0, s.work[i].w.Len())
+		}
+	}
+	s.count(seen.Unsound > 0)
+	for _, it := range s.work { // only after all updates: two parameters may share a gradient
+		it.g.Zero()
+	}
+	return err
 }
 
 // An item is one parameter in a step: its weights, its gradient, and the solver's state for it.
@@ -77,16 +98,16 @@ func (it *item) part(lo, hi int) (w, g, a, b array.Array) {
 	return it.w.Part(lo, hi), it.g.Part(lo, hi), it.kept[0].Part(lo, hi), it.kept[1].Part(lo, hi)
 }
 
-// A slot is the state of a solver for one parameter.
+// A slot is the optimizer state of one parameter.
 type slot struct {
 	name     string
-	steps    int // that the parameter was in
+	steps    int // steps that have updated the parameter
 	size     int // bytes in an element
 	len      int
 	kept     []array.Array // as in algorithm.keeps
 	excluded bool
 	asked    bool   // whether excluded is known
-	call     uint64 // the last of Solver.calls that had the parameter
+	call     uint64 // Solver.calls when the parameter was last seen; detects duplicate names
 }
 
 func newSolver(a algorithm, opts []Option) *Solver {
@@ -99,8 +120,8 @@ func newSolver(a algorithm, opts []Option) *Solver {
 	return s
 }
 
-// String returns the algorithm and its options. Solvers with equal strings act alike, but for
-// WithExclude.
+// String returns the algorithm and its options. Solvers with equal strings behave the same, except
+// for WithExclude.
 func (s *Solver) String() string {
 	if s.err != nil {
 		return s.algorithm.name + "(" + s.err.Error() + ")"
@@ -111,7 +132,7 @@ func (s *Solver) String() string {
 // Steps returns how many steps were taken; those that were skipped do not count.
 func (s *Solver) Steps() int { return s.steps }
 
-// SetSteps lets schedules go on as if so many steps had been taken.
+// SetSteps sets the step count, from which schedules continue.
 func (s *Solver) SetSteps(n int) { s.steps = n }
 
 // Skipped returns how many steps were skipped.
@@ -121,28 +142,6 @@ func (s *Solver) Skipped() int { return s.skipped }
 func (s *Solver) Rate() float64 {
 	rate, _ := s.hyper.rateAt(s.steps)
 	return rate
-}
-
-// Step moves the parameters and zeroes their gradients. Each needs a name of its
-// own and contiguous memory. If an element of a gradient is not finite, or as
-// large as 2^64 (float32) or 2^480 (float64), nothing moves.
-func (s *Solver) Step(model []gorgonia.ValueGrad) error {
-	defer func() { clear(s.work) }()
-	if err := s.open(model); err != nil {
-		return err
-	}
-	seen := s.look()
-	err := s.decide(seen)
-	if seen.Unsound == 0 {
-		for i := range s.work {
-			s.update(&s.work[i], 0, s.work[i].w.Len())
-		}
-	}
-	s.count(seen.Unsound > 0)
-	for _, it := range s.work { // not before all have moved: two may have one gradient
-		it.g.Zero()
-	}
-	return err
 }
 
 // open looks up the learning rate, the parameters, their gradients and their slots. No parameter
@@ -166,14 +165,14 @@ func (s *Solver) open(model []gorgonia.ValueGrad) (err error) {
 	return nil
 }
 
-// Seen is what a step must know of all gradients before anything moves.
+// Seen summarizes the gradients, as a step needs before it updates any parameter.
 type Seen struct {
 	Unsound int     // the first parameter, counted from 1, whose gradient makes the solver skip the step; 0: none
-	Squares float64 // the sum of the squares of the gradients, if the solver asks for it
+	Squares float64 // the sum of the squared gradients, if WithClipNorm needs it
 }
 
-// look examines all gradients. Their squares are added in the order of the names, so that the order
-// of the parameters changes no bit.
+// checkGradients examines all gradients. It adds their squares in name order, so that the result does
+// not depend on the order of the parameters.
 func (s *Solver) look() Seen {
 	seen := Seen{Unsound: 1 + slices.IndexFunc(s.work, func(it item) bool { return !sound(it.g) })}
 	if seen.Unsound > 0 || s.hyper.norm == 0 {
@@ -214,7 +213,7 @@ func (s *Solver) count(skipped bool) {
 	s.inARow = 0
 }
 
-// update moves elements lo to hi of one parameter.
+// update updates elements lo to hi of one parameter.
 func (s *Solver) update(it *item, lo, hi int) {
 	w, g, a, b := it.part(lo, hi)
 	if w.F64 != nil {
@@ -292,8 +291,7 @@ func (s *Solver) slot(name string, v gorgonia.Value, w array.Array) (*slot, erro
 	return sl, nil
 }
 
-// memoryOf returns the memory of v: of a tensor, its elements by rows, or by columns
-// where it says so.
+// memoryOf returns the elements of v, which must be contiguous and not empty.
 func memoryOf(v gorgonia.Value) (array.Array, error) {
 	a, err := array.Of(v)
 	if err != nil {
@@ -308,9 +306,8 @@ func memoryOf(v gorgonia.Value) (array.Array, error) {
 	return a, nil
 }
 
-// inOrder reports whether the elements lie by rows, or by columns where the tensor
-// says so. Those of a slice of a transposed one do not, though it may need no
-// iterator.
+// contiguous reports whether the strides are those of a dense row-major or column-major layout. A
+// slice of a transposed tensor fails this, even if package tensor needs no iterator for it.
 func inOrder(d *tensor.Dense) bool {
 	shape, strides := d.Shape(), d.Strides()
 	if len(strides) < len(shape) { // as a vector may have, or a single element
@@ -330,7 +327,7 @@ func inOrder(d *tensor.Dense) bool {
 	return true
 }
 
-// colMajor reports whether the memory goes down the columns.
+// colMajor reports whether v is a column-major tensor.
 func colMajor(v gorgonia.Value) bool {
 	d, ok := v.(*tensor.Dense)
 	return ok && d.Dims() > 1 && d.DataOrder().IsColMajor()

@@ -11,8 +11,8 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/state"
 )
 
-// Save writes the state of the solver, for newcomers and checkpoints. After the same steps it
-// writes the same bytes on all peers. Options are not in it.
+// Save serializes the optimizer state, without the options, for checkpoints and for peers that join
+// a run. After the same steps it writes the same bytes on all peers:
 //
 //	+--------+---------+-----------+-------+---------+--------+-------+
 //	| "RRSO" | version | algorithm | steps | skipped | in row | count |
@@ -53,9 +53,8 @@ func (s *Solver) Save(w io.Writer) error {
 	return nil
 }
 
-// Load takes over what Save wrote, in this process or another, in place of the
-// current state. Whether lengths are those of the model shows in the next Step. Errors
-// about what it reads wrap ErrState; then nothing changes.
+// Load replaces the state by one that Save wrote, in this process or another. Only the next Step
+// checks the sizes against the model. Errors about the content wrap ErrState, and change nothing.
 func (s *Solver) Load(r io.Reader) error {
 	if s.err != nil {
 		return s.err
@@ -84,7 +83,7 @@ var ErrState = errors.New("solver: not a state of this solver")
 
 // A Record is the state of a solver for one parameter.
 type Record struct {
-	Steps  int                  // that the parameter was in
+	Steps  int                  // steps that have updated the parameter
 	Values map[string][]float64 // "velocity"; or "mean", "square"; in the order of memory
 }
 
@@ -105,7 +104,7 @@ func (s *Solver) State() map[string]Record {
 	return out
 }
 
-// readSlots reads parameters of which each has so many arrays.
+// readSlots reads the slots, each with that many state arrays.
 func readSlots(d *state.Decoder, arrays int) map[string]*slot {
 	slots := make(map[string]*slot)
 	last := ""

@@ -1,4 +1,4 @@
-// Package first tries several ways at once, and takes the first that succeeds.
+// Package first races several attempts with staggered starts, and takes the first that succeeds.
 package first
 
 import (
@@ -6,16 +6,16 @@ import (
 	"time"
 )
 
-// A Race tries several ways to get a T: routes to a peer, addresses of a group, transports of a
-// link. Its zero value lets all ways begin at once.
+// A Race runs alternative ways to get a T concurrently: routes to a peer, addresses of a group,
+// transports of a link. Its zero value starts all of them at once.
 type Race[T any] struct {
-	Pause time.Duration    // until the next way begins, unless the one before has failed
+	Pause time.Duration    // delay before the next way starts; a failure starts it at once
 	Drop  func(T)          // releases the results of ways that succeed too late; may be nil
-	Ends  func(error) bool // whether no other way is worth trying after this error; may be nil
+	Ends  func(error) bool // reports whether an error ends the whole race; may be nil
 }
 
-// Run returns what the first way gives that succeeds, or why each has failed: nil for one that was
-// not begun. The other ways are cancelled then, and Run returns when all have ended.
+// Run returns the result of the first way that succeeds, and cancels the others. If none does, it
+// returns each way's error, nil for one that never started. It waits for all started ways to return.
 func (r Race[T]) Run(ctx context.Context, ways ...func(context.Context) (T, error)) (first T, errs []error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -1,6 +1,6 @@
-// Package handshake is how every connection between two peers begins, at the gossip port and at the
-// ports of links: each end proves that it knows the secret of the run, and a dialer that is refused
-// learns why.
+// Package handshake implements the mutual authentication that begins every connection between two
+// peers, at the gossip port and on the links of a ring. Each end proves that it knows the secret of
+// the run, and a dialer that is refused learns why.
 //
 //	dialer                                    acceptor
 //	  | hello ---------------------------------> |  version, run, ID, extra, nonce
@@ -8,7 +8,7 @@
 //	  |                                          |  a probe ends here
 //	  | proof ---------------------------------> |
 //
-// A proof is an HMAC-SHA256 over everything said before, both nonces included. The two users of the
+// A proof is an HMAC-SHA256 over the transcript so far, both nonces included. The two users of the
 // package differ in the extra and the answer: see membership/internal/hello and ring/internal/accept.
 // It is exported only so that both can import it.
 package handshake
@@ -86,9 +86,9 @@ func (p Party) Dial(rw io.ReadWriter, h Hello) (*Session, error) {
 	return s, p.Write(rw, p.proof, s.Sum("dialer"))
 }
 
-// Accept is the acceptor's part. It calls answer with a hello of its own version and run, which is
-// not authentic yet; to refuse that, answer returns a [*Rejection]. After a hello of kind Probe the
-// dialer has proved nothing.
+// Accept is the acceptor's part. If version and run match, it calls answer with the hello, which is
+// not authenticated yet; answer may refuse it by returning a [*Rejection]. After a hello of kind
+// Probe the dialer has proved nothing.
 func (p Party) Accept(rw io.ReadWriter, answer func(Hello) ([]byte, error)) (*Session, error) {
 	s, err := p.accept(rw, answer)
 	if r, ok := errors.AsType[*Rejection](err); ok && r.Reason != "" {
@@ -153,8 +153,8 @@ func (s *Session) addChallenge(open []byte) (proof []byte) {
 	return proof
 }
 
-// Sum returns 32 bytes for some purpose that only the two ends know, and that no other handshake
-// has: a key, say. The proofs are those for "acceptor" and "dialer".
+// Sum derives 32 bytes for a purpose, such as a key, that only the two ends know and that are unique
+// to this handshake. The proofs use the purposes "acceptor" and "dialer".
 func (s *Session) Sum(purpose string) []byte {
 	m := hmac.New(sha256.New, s.key)
 	io.WriteString(m, s.format.label+purpose+"\x00")
@@ -168,7 +168,7 @@ func newNonce() []byte {
 	return n
 }
 
-// A Rejection is why an acceptor has turned a dialer away.
+// A Rejection is the error of an acceptor that refuses a dialer.
 type Rejection struct {
 	Reason string // for the dialer; "": no refusal is sent
 	Report string // for the acceptor's log; "": not worth a line
@@ -176,7 +176,7 @@ type Rejection struct {
 
 func (r *Rejection) Error() string { return "refused " + cmp.Or(r.Report, "a peer: "+r.Reason) }
 
-// Refuse sends a refusal. An error is of no interest: the connection is closed next.
+// Refuse sends a refusal. It ignores write errors, since the connection is closed next.
 func (p Party) Refuse(w io.Writer, reason string) {
 	if !p.link {
 		reason = p.Run
@@ -186,8 +186,8 @@ func (p Party) Refuse(w io.Writer, reason string) {
 
 var errNoHello = errors.New("no hello")
 
-// Blame returns what an acceptor logs about an error of Accept: nothing if the dialer may be a peer
-// that has changed its mind, or if this end has closed the connection.
+// Blame returns the text that an acceptor logs for an error of Accept. It returns "" if the dialer
+// may be a peer that cancelled its dial, or if this end closed the connection.
 func Blame(err error) string {
 	if r, ok := errors.AsType[*Rejection](err); ok {
 		return r.Report

@@ -10,29 +10,29 @@ import (
 	"unicode"
 )
 
-// A Format says how the messages of the handshake are written. Each is a head and a body of at most
-// 1 KiB. The head is one of these, with a magic of seven bytes and a big-endian size of two:
+// A Format is the wire format of the handshake, which differs between the gossip port and the links
+// of a ring. A message is a head and a body of at most 1 KiB. The head is one of these, with a
+// 7-byte magic and a 2-byte big-endian size:
 //
 //	at the gossip port   | magic | version | kind | size |
 //	the hello of a link  | magic | version | size |
 //	later on a link      | kind | size |
 //
-// Heads and refusals are the same in every version, so that peers of different versions can name
-// each other. The body of a refusal is the refuser's run at the gossip port, and a text on a link.
+// Heads and refusals are the same in every version, so that a version mismatch can be reported.
+// The body of a refusal is the name of the refuser's run at the gossip port, and a text on a link.
 type Format struct {
-	// Version is raised by whatever makes peers of two builds unable to work together, be it in this
-	// package or above: a peer that is refused here disturbs nobody.
+	// Version must be raised by any change, in this package or above, that makes two builds
+	// incompatible: a peer that is refused here cannot disturb the run.
 	Version byte
 
 	magic string
-	label string // begins what a proof covers
+	label string // prefix of the data that a proof covers
 	link  bool
 
 	challenge, refusal, proof byte // kinds of messages
 }
 
-// Gossip is the Format at the gossip port. Its version covers all that peers say to each other in
-// order to train together.
+// Gossip is the Format at the gossip port. Its version covers all protocols that peers use to train.
 var Gossip = Format{Version: 5, magic: "RINGRUN", challenge: 3, refusal: 4, proof: 5}
 
 // For returns the Format of a handshake that begins with a hello of this kind. Control requests and tickets
@@ -69,11 +69,11 @@ var ErrStranger = errors.New("it is not a ringrun peer")
 
 func stranger(said []byte) error { return fmt.Errorf("%w: it said %.16q", ErrStranger, said) }
 
-// A Refusal is what the other end has sent in place of the message that was expected.
+// A Refusal is the error of a dialer that received a refusal instead of the expected message.
 type Refusal struct {
-	Version byte   // at the gossip port it may be another one
-	Expired bool   // a ticket is of no more use
-	Text    string // the body, made safe for a terminal: its sender has proved nothing
+	Version byte   // the refuser's; it may differ from ours only at the gossip port
+	Expired bool   // the ticket has expired
+	Text    string // the body, made safe for a terminal, since it is unauthenticated
 }
 
 func (r *Refusal) Error() string { return "refused: " + r.Text }
@@ -95,8 +95,7 @@ func (f Format) head(kind byte, size int) (b []byte) {
 	return binary.BigEndian.AppendUint16(b, uint16(size))
 }
 
-// Read returns the body of a message of the given kind, and reads not a byte more. If another
-// message comes, the error is a [*Refusal] or [ErrStranger].
+// Read returns the body of a message of the given kind, and never reads past it. If another
 func (f Format) Read(r io.Reader, kind byte) ([]byte, error) {
 	m, err := f.read(r, false)
 	expired := !f.link && m.kind == Expired
@@ -111,14 +110,14 @@ func (f Format) Read(r io.Reader, kind byte) ([]byte, error) {
 	return m.body, nil
 }
 
-// A message is one as it was read.
+// A message is a received message.
 type message struct {
 	version, kind byte
 	head, body    []byte
 }
 
-// read reads one message. It stops at the first byte that is not the magic's: another protocol may be
-// waiting for this end to go on.
+// read reads one message. It fails at the first byte that differs from the magic, since a speaker
+// of another protocol may send no more until it gets a reply.
 func (f Format) read(r io.Reader, hello bool) (m message, err error) {
 	hasMagic, hasKind := !f.link || hello, !f.link || !hello
 	m.version, m.head = f.Version, f.head(1, 0)

@@ -8,7 +8,9 @@ import (
 	"time"
 )
 
-// Duration reads a time: 90s, 1.5h, 2 min, 1h30m, 1 hour 30 minutes, 2d, 01:30:00.
+// Duration parses a duration as users type it. Besides the syntax of time.ParseDuration it accepts
+// spaces, spelled-out units, days and h:mm:ss: 90s, 1.5h, 2 min, 1 hour 30 minutes, 2d, 01:30:00.
+// It rejects ambiguous input, such as 90 or 1:30, with an error that suggests what to write.
 func Duration(s string) (time.Duration, error) {
 	text := Trim(s)
 	if d, err := time.ParseDuration(text); err == nil {

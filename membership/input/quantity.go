@@ -8,7 +8,10 @@ import (
 	"strings"
 )
 
-// Size reads a number of bytes: 4, 64K, 1.5 MB, 1GiB. K is 1024 in all of them.
+// Parsers for the numbers with units that users type in flags and files. They reject ambiguous
+// input, such as a comma or an unclear b for bits or bytes, with an error that suggests what to write.
+
+// Size parses a number of bytes: 4, 64K, 1.5 MB, 1GiB. K is 1024 in all of them.
 func Size(s string) (int, error) {
 	const want = "a size in bytes, such as 4, 64K, 1.5MB or 1GiB"
 	x, u, err := quantity(s, want)
@@ -38,9 +41,8 @@ const (
 	MaxRate = 1e15
 )
 
-// Rate reads how much a link carries, and returns bytes a second: 10Gbit, 10Gb/s
-// and 10Gbps are ten gigabits; 10GB, 10GB/s and 10GBps are gigabytes. K is 1000, and
-// Ki 1024. It also reports whether s is in bits, as rates of a line are.
+// Rate parses a bandwidth, and returns bytes per second: 10Gbit, 10Gb/s and 10Gbps are ten gigabits;
+// 10GB, 10GB/s and 10GBps are gigabytes. K is 1000, and Ki 1024. It also reports whether s is in bits.
 func Rate(s string) (bytes float64, bits bool, err error) {
 	const want = "a bandwidth such as 100Mbit, 1Gbit or 118MB"
 	x, u, err := quantity(s, want)
@@ -65,7 +67,7 @@ func Rate(s string) (bytes float64, bits bool, err error) {
 	return x, u.bits(), nil
 }
 
-// Count reads a number of things, such as 25M or 7B parameters; K is 1000.
+// Count parses a count, such as 25M or 7B parameters; K is 1000.
 func Count(s string) (int, error) {
 	const want = "a number such as 25M"
 	x, name, err := number(s, want)
@@ -79,7 +81,7 @@ func Count(s string) (int, error) {
 	return int(math.Round(x)), nil
 }
 
-// Int reads a whole number in decimal digits, also where zeros lead.
+// Int parses a decimal integer; leading zeros do not make it octal.
 func Int(s string) (int, error) {
 	n, err := strconv.Atoi(Trim(s))
 	if err != nil {
@@ -88,7 +90,7 @@ func Int(s string) (int, error) {
 	return n, nil
 }
 
-// Share reads a part of one, or a factor: 0.08, or 8%.
+// Share parses a fraction or factor: 0.08, or 8%.
 func Share(s string) (float64, error) {
 	const want = "a number such as 0.08 or 8%"
 	x, unit, err := number(s, want)
@@ -105,7 +107,7 @@ func Share(s string) (float64, error) {
 
 var numberForm = regexp.MustCompile(`^\+?((?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)([^0-9.]*)$`)
 
-// number cuts 1.5 GB into its number and its unit.
+// number splits "1.5 GB" into its number and its unit. want describes valid input, for the error.
 func number(s, want string) (float64, string, error) {
 	if strings.Contains(s, ",") {
 		return 0, "", fmt.Errorf("%q has a comma, which can mean two things: write 1.5 for one and a half, and 1500 for fifteen hundred", s)
@@ -118,12 +120,12 @@ func number(s, want string) (float64, string, error) {
 	return 0, "", fmt.Errorf("%q is not %s", s, want)
 }
 
-// A unit is the parts of one, as they were written: G, i, B, /s.
+// A unit is a unit of data, split into its parts as they were written: G, i, B, /s.
 type unit struct{ prefix, binary, noun, perSecond string }
 
 var unitForm = regexp.MustCompile(`^((?i:kilo|mega|giga|tera|[kmgt])?)([iI]?)((?i:bits?|bytes?|b)?)((?i: ?/ ?s(?:ec(?:ond)?)?|ps| per second)?)$`)
 
-// quantity reads a number and a unit of data.
+// quantity parses a number and a unit of data.
 func quantity(s, want string) (float64, unit, error) {
 	x, name, err := number(s, want)
 	if err != nil {
@@ -136,7 +138,7 @@ func quantity(s, want string) (float64, unit, error) {
 	return x, unit{m[1], m[2], m[3], m[4]}, nil
 }
 
-// power is the one of 1000, or 1024, that the prefix stands for.
+// power returns the exponent of 1000, or 1024, that the prefix stands for.
 func (u unit) power() float64 {
 	if u.prefix == "" {
 		return 0
@@ -148,12 +150,12 @@ func (u unit) bits() bool {
 	return u.noun == "b" || strings.HasPrefix(strings.ToLower(u.noun), "bit")
 }
 
-// small reports whether it is written as mb, by somebody who does not tell b from B.
+// lowerCase reports whether the unit is written like "mb", where b may mean bits or bytes.
 func (u unit) small() bool {
 	return u.noun == "b" && u.prefix == strings.ToLower(u.prefix)
 }
 
-// as writes so much of a unit with another noun.
+// format formats x with the unit's prefix and another noun, for a suggestion in an error.
 func (u unit) as(x float64, noun string) string {
 	prefix := u.prefix
 	if prefix != "" {

@@ -1,7 +1,6 @@
-// Package input reads what people write: text files, however an editor has saved
-// them ([Reader], [ReadFile], [Lines]), and sizes, rates, counts and times, however
-// they are typed ([Size], [Rate], [Count], [Duration]). What can be meant in two
-// ways is refused, and the error says how to write either.
+// Package input parses what people write: text files in any common encoding ([Reader], [ReadFile],
+// [Lines]), and sizes, rates, counts and durations in their usual spellings ([Size], [Rate], [Count],
+// [Duration]). Ambiguous input is rejected with an error that shows how to write each meaning.
 package input
 
 import (
@@ -18,20 +17,19 @@ import (
 	"golang.org/x/text/transform"
 )
 
-// Reader returns the text of r in UTF-8, without a byte-order mark and with \n at
-// the end of each line. The text is UTF-8 or UTF-16 of either order; its lines end
-// as on Unix, Windows or old Macs.
+// Reader converts r to UTF-8 without a byte-order mark and with \n line endings. The input is UTF-8
+// or UTF-16 of either byte order, with \n, \r\n or \r line endings.
 func Reader(r io.Reader) io.Reader {
 	b := bufio.NewReader(r)
 	head, _ := b.Peek(4) // an error comes again with the first Read
 	return transform.NewReader(b, transform.Chain(decoder(head), newlines{}))
 }
 
-// MaxFile is how many bytes a file may have that ReadFile reads: a hundred times
-// what a hostfile for ten thousand hosts takes.
+// MaxFile is the largest text that ReadFile accepts, in bytes: a hundred times the size of a
+// hostfile for ten thousand hosts.
 const MaxFile = 16 << 20
 
-// decoder finds the encoding of a text that begins so.
+// decoder detects the encoding from the first bytes of a text.
 func decoder(head []byte) transform.Transformer {
 	switch {
 	case bytes.HasPrefix(head, []byte("\xef\xbb\xbf")):
@@ -46,7 +44,7 @@ func decoder(head []byte) transform.Transformer {
 	return transform.Nop
 }
 
-// newlines makes \n of \r\n and of a single \r.
+// newlines converts \r\n and a single \r to \n.
 type newlines struct{ transform.NopResetter }
 
 func (newlines) Transform(dst, src []byte, atEOF bool) (nDst, nSrc int, err error) {
@@ -75,8 +73,8 @@ func (newlines) Transform(dst, src []byte, atEOF bool) (nDst, nSrc int, err erro
 	return nDst, nSrc, nil
 }
 
-// ReadFile returns the text of a file that somebody has written, as [Reader] gives
-// it. Bytes of another encoding become U+FFFD: see [CheckEncoding].
+// ReadFile returns the text of a file, converted by [Reader]. Bytes of an unsupported encoding
+// become U+FFFD; see [CheckEncoding].
 func ReadFile(name string) (string, error) {
 	f, err := os.Open(name)
 	if err != nil {
@@ -86,7 +84,7 @@ func ReadFile(name string) (string, error) {
 	return ReadText(f)
 }
 
-// ReadText is ReadFile for what is open already.
+// ReadText is ReadFile for an io.Reader.
 func ReadText(r io.Reader) (string, error) {
 	text, err := io.ReadAll(io.LimitReader(Reader(r), MaxFile+1))
 	switch {
@@ -101,8 +99,8 @@ func ReadText(r io.Reader) (string, error) {
 	return strings.ToValidUTF8(string(text), string(unicode.ReplacementChar)), nil
 }
 
-// CheckEncoding returns an error if s, a part of what ReadFile has returned, was
-// written in an encoding that is not known: in a comment that does no harm.
+// CheckEncoding returns an error if s, a part of ReadFile's result, was in an unsupported encoding.
+// The check is separate so that callers can tolerate such bytes in comments.
 func CheckEncoding(s string) error {
 	if strings.ContainsRune(s, unicode.ReplacementChar) {
 		return fmt.Errorf("%q is in an unknown encoding: save the file as UTF-8", s)
@@ -125,11 +123,10 @@ func Lines(text string) iter.Seq2[int, []string] {
 	}
 }
 
-// Words returns what stands between the spaces of s.
+// Words splits s at spaces, including invisible ones.
 func Words(s string) []string { return strings.FieldsFunc(s, isSpace) }
 
-// List returns the entries of a list with commas between them, without the spaces
-// around them.
+// List splits a comma-separated list, and trims each entry.
 func List(s string) []string {
 	entries := strings.Split(s, ",")
 	for i, e := range entries {
@@ -138,8 +135,7 @@ func List(s string) []string {
 	return entries
 }
 
-// Word removes all spaces and line ends, for what was one word until a mail or a
-// chat broke it.
+// Word removes all spaces and line breaks, to restore a word that a mail or chat program wrapped.
 func Word(s string) string {
 	return strings.Map(func(r rune) rune {
 		if isSpace(r) {
@@ -149,11 +145,11 @@ func Word(s string) string {
 	}, s)
 }
 
-// Trim removes the spaces around s, those that nobody sees among them.
+// Trim removes leading and trailing spaces, including invisible ones.
 func Trim(s string) string { return strings.TrimFunc(s, isSpace) }
 
-// isSpace also knows what web pages and chats leave between words: spaces without
-// width, and byte-order marks where files were joined.
+// isSpace also matches zero-width spaces, as pasted from web pages and chats, and the byte-order
+// marks in concatenated files.
 func isSpace(r rune) bool {
 	return unicode.IsSpace(r) || r == '\u200b' || r == '\u2060' || r == '\ufeff'
 }

@@ -1,6 +1,6 @@
-// Package settings is for tables of what users can set. A row is bound to the field
-// that it sets, and says how flags and environment variables call it, what it is by
-// default, within which limits, and what it is good for; all else follows from the rows.
+// Package settings describes a program's options as a [Table]. Each row, a [Setting], ties a flag
+// and an environment variable to a Go variable, and gives its default, limits and help text.
+// Parsing, validation and help are all derived from the rows.
 package settings
 
 import (
@@ -16,28 +16,26 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 )
 
-// A Setting is a row of a table.
+// A Setting is one option.
 type Setting struct {
-	// At is what is set: a *string, *bool, *int, *uint64, *float64 or *time.Duration, or a
-	// *[]string to which each value is added, or a flag.Value, whose String is "" where
-	// nothing is set.
+	// At points to the variable: a *string, *bool, *int, *uint64, *float64 or *time.Duration; a
+	// *[]string, to which each value is appended; or a flag.Value whose String is "" when unset.
 	At   any    `json:"-"`
-	Flag string // its name on a command line and in config files, and others that it goes by; "": it has none
-	Env  string // its environment variable; "": it has none
+	Flag string // its name as a flag and in config files, then aliases, separated by spaces; may be ""
+	Env  string // its environment variable; may be ""
 
 	Default  string                       // as a user would write it; "": the zero value
 	Min, Max string                       // limits, likewise
-	Words    []string                     // what it can be, and nothing else
-	Read     func(string) (string, error) `json:"-"` // for strings: returns what is stored, or says what is wanted
+	Words    []string                     // the allowed values, if not nil
+	Read     func(string) (string, error) `json:"-"` // for strings: validates and normalizes a value
 
-	Help     string // a line; what is in `backquotes` stands for the value, and `WORDS` for Words
+	Help     string // one line; a word in `backquotes` names the value, and `WORDS` expands to Words
 	Topic    string
-	Internal bool // for programs that start others, not for people
+	Internal bool // set by launchers, not by users
 }
 
-// Set reads a value that somebody has written. An error is the rest of a sentence about
-// the value: "want at least 10ms", "is not hexadecimal", or with the value as its subject,
-// `"90" has no unit`.
+// Set parses and validates text, and stores the value. An error is a sentence fragment for the
+// caller to complete: "want at least 10ms", "is not hexadecimal", or `"90" has no unit`.
 func (s Setting) Set(text string) error {
 	switch p := s.At.(type) {
 	case flag.Value:
@@ -81,7 +79,7 @@ func (s Setting) setString(p *string, text string) (err error) {
 	return nil
 }
 
-// Trim is the Read of a string that is no path: spaces around it do not count.
+// Trim is a Read function that removes surrounding spaces. Do not use it for paths.
 func Trim(s string) (string, error) { return input.Trim(s), nil }
 
 func setWithin[T cmp.Ordered](s Setting, p *T, text string, read func(string) (T, error)) error {
@@ -98,12 +96,12 @@ func setWithin[T cmp.Ordered](s Setting, p *T, text string, read func(string) (T
 	return nil
 }
 
-// Usage is Help with all words in it.
+// Usage returns Help with `WORDS` expanded.
 func (s Setting) Usage() string {
 	return strings.ReplaceAll(s.Help, "`WORDS`", "`"+strings.Join(s.Words, "|")+"`")
 }
 
-// Limits says within which a number or a time must be; "": any.
+// Limits describes the allowed range, or returns "" if there is none.
 func (s Setting) Limits() string {
 	switch {
 	case s.Min != "" && s.Max != "":
@@ -126,7 +124,7 @@ func readUint(s string) (uint64, error) {
 	return n, nil
 }
 
-// String is the value as Set reads it; "" for zero, and for a list.
+// String formats the value so that Set can parse it. It returns "" for a zero value or a *[]string.
 func (s Setting) String() string {
 	switch p := s.At.(type) {
 	case flag.Value:

@@ -11,10 +11,12 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 )
 
-// A Table is some settings, in the order in which they are told.
+// A Table lists a program's options in the order of its help text. Each ties a flag and an
+// environment variable to a Go variable. Its methods fill these variables from the environment
+// (ReadEnv), apply defaults (Defaults), validate them (Check), and export them (Environ).
 type Table []Setting
 
-// About returns a table of which all rows have that topic.
+// About sets the Topic of all rows of t, and returns t.
 func About(topic string, t Table) Table {
 	for i := range t {
 		t[i].Topic = topic
@@ -22,7 +24,7 @@ func About(topic string, t Table) Table {
 	return t
 }
 
-// ByTopic returns the table with all settings of a topic together.
+// ByTopic returns the table grouped by topic, in order of first appearance.
 func (t Table) ByTopic() (sorted Table) {
 	for i, s := range t {
 		if !slices.ContainsFunc(t[:i], func(before Setting) bool { return before.Topic == s.Topic }) {
@@ -32,7 +34,7 @@ func (t Table) ByTopic() (sorted Table) {
 	return sorted
 }
 
-// Defaults sets what is zero and has a default.
+// Defaults assigns its Default to each variable that is zero. It panics on an invalid default.
 func (t Table) Defaults() {
 	for _, s := range t {
 		if s.Default == "" || s.String() != "" {
@@ -44,7 +46,7 @@ func (t Table) Defaults() {
 	}
 }
 
-// Check wants all that is set to be within its limits.
+// Check validates the non-zero variables, and returns an error for the first invalid one.
 func (t Table) Check() error {
 	for _, s := range t {
 		if text := s.String(); text != "" {
@@ -56,7 +58,7 @@ func (t Table) Check() error {
 	return nil
 }
 
-// ReadEnv sets what the environment says, and reports whether it says anything.
+// ReadEnv sets the variables from the environment, and reports whether any was present.
 func (t Table) ReadEnv(getenv func(string) string) (any bool, err error) {
 	for _, s := range t {
 		text := getenv(s.Env)
@@ -71,14 +73,14 @@ func (t Table) ReadEnv(getenv func(string) string) (any bool, err error) {
 	return any, nil
 }
 
-// isDefault reports whether a time is given as zero, which stands for the default.
+// isDefault reports whether text is a zero duration, which stands for the default.
 func (s Setting) isDefault(text string) bool {
 	_, isTime := s.At.(*time.Duration)
 	d, err := input.Duration(text)
 	return isTime && err == nil && d == 0 && s.Default != ""
 }
 
-// Environ is what ReadEnv reads, as NAME=value.
+// Environ returns the non-zero settings as NAME=value entries, the inverse of ReadEnv.
 func (t Table) Environ() (env []string) {
 	for _, s := range t {
 		if text := s.String(); s.Env != "" && text != "" {
@@ -88,13 +90,14 @@ func (t Table) Environ() (env []string) {
 	return env
 }
 
-// Only returns the settings with these flags.
+// Only returns the settings with these flag names.
 func (t Table) Only(flags ...string) Table {
 	return slices.DeleteFunc(slices.Clone(t), func(s Setting) bool { return !slices.Contains(flags, s.name()) })
 }
 
-// With returns the table with what changes say, where it is not zero, of the settings
-// with the same flags: a program may have other defaults and limits than another one.
+// With returns a copy of the table with overrides, for a program that needs other defaults or limits.
+// The non-zero Default, Min, Max, Help and Read of each change replace those of the setting with
+// the same name. It panics if there is no such setting.
 func (t Table) With(changes ...Setting) Table {
 	t = slices.Clone(t)
 	for _, c := range changes {
@@ -108,7 +111,7 @@ func (t Table) With(changes ...Setting) Table {
 	return t
 }
 
-// name is what a user calls a setting.
+// name returns the setting's first flag name, or else its environment variable.
 func (s Setting) name() string {
 	name, _, _ := strings.Cut(s.Flag, " ")
 	if name == "" {
@@ -117,7 +120,7 @@ func (s Setting) name() string {
 	return name
 }
 
-// mistake says what is wrong with a value; see Set.
+// valueError completes an error of Set to a sentence that names the setting.
 func mistake(name, text string, err error) error {
 	is := fmt.Sprintf("%s is %q", name, text)
 	if rest, ok := strings.CutPrefix(err.Error(), strconv.Quote(text)+" "); ok {

@@ -7,22 +7,22 @@ import (
 	"time"
 )
 
-// reports turns the refusals of a Crowd into lines for a log: the first at once, and those that
-// follow within a minute as one line when that is over.
+// reports is a rate-limited log of the connections that a listener has refused. The first refusal
+// is logged at once; later ones are counted by source address, and summarized once a minute.
 type reports struct {
 	report func(line string)
 
 	mu     sync.Mutex // guards the fields below
 	closed bool
-	timer  *time.Timer // runs while a line would come too early; nil: it would not
+	timer  *time.Timer // runs until the next line is allowed; nil: it is allowed now
 	counts map[netip.Prefix]*count
-	others int // refusals of sources for which there was no room
+	others int // refusals from sources beyond maxSources
 }
 
 const (
-	// reportTime is the least time from one line to the next.
+	// reportTime is the minimum time between two lines.
 	reportTime = time.Minute
-	// maxSources bounds those whose refusals are counted one by one.
+	// maxSources bounds the sources that are counted separately.
 	maxSources = 64
 )
 
@@ -58,7 +58,7 @@ func (r *reports) add(from netip.Prefix, why string) {
 	}
 }
 
-// lapse says what has come together, or ends the wait.
+// onTimer logs the refusals of the last interval, or ends the rate limiting if there were none.
 func (r *reports) lapse() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -72,7 +72,7 @@ func (r *reports) lapse() {
 	}
 }
 
-// say reports all that was counted. It is called with r.mu held.
+// flush logs and resets the counts. It is called with r.mu held.
 func (r *reports) say() {
 	if len(r.counts) == 0 {
 		return

@@ -1,5 +1,5 @@
-// Package strangers bounds what connections that have not authenticated yet can take of a peer that
-// listens: file descriptors, and lines in its log.
+// Package strangers protects a listener from connections that have not authenticated yet
+// ("strangers"): it bounds the file descriptors and the log lines that they can consume.
 package strangers
 
 import (
@@ -10,28 +10,27 @@ import (
 	"sync"
 )
 
-// A Crowd is the connections to one listener that have yet to prove who they are.
-// Everybody is let in; when there are too many, somebody else has to go: the one
-// that has been there longest, of the source that has most. A peer needs a round
-// trip to prove itself, so it gets through though thousands say nothing, unless
-// as many as a Crowd holds come within its round trip. Then it tries again.
+// A Crowd is the set of a listener's unauthenticated connections. It admits every new connection,
+// and when over a limit evicts the oldest one of the source address that has the most. A real peer
+// authenticates within a round trip, so it gets through despite thousands of idle connections,
+// unless a Crowd's worth of them arrive within that round trip. Then it retries.
 type Crowd struct {
 	limits  Limits
 	reports *reports
 
 	mu      sync.Mutex // guards the fields below
 	total   int
-	sources map[netip.Prefix][]*Stranger // those who came first stand first
+	sources map[netip.Prefix][]*Stranger // oldest first
 }
 
-// Limits says how many connections may be without proof at a time.
+// Limits bounds the number of unauthenticated connections.
 type Limits struct {
 	Total  int // default 256
 	Source int // from one address, or one /64 of IPv6; default 128
 }
 
-// New returns an empty Crowd. Report, if it is not nil, gets a line about those
-// who were refused, at most one a minute; it must not block.
+// New returns an empty Crowd. report, if not nil, gets a log line about refused connections, at
+// most one per minute; it must not block.
 func New(limits Limits, report func(line string)) *Crowd {
 	limits.Total = cmp.Or(limits.Total, 256)
 	limits.Source = cmp.Or(limits.Source, 128)
@@ -48,8 +47,8 @@ type Stranger struct {
 	source netip.Prefix
 }
 
-// Enter lets a connection in, and perhaps closes another one. Leave must be
-// called when the stranger is none any more, or is gone.
+// Enter adds a connection, and may close another one to make room. The caller must call Leave when
+// the handshake has succeeded or failed.
 func (c *Crowd) Enter(conn net.Conn) *Stranger {
 	s := &Stranger{conn: conn, crowd: c, source: sourceOf(conn.RemoteAddr())}
 	c.mu.Lock()
@@ -58,13 +57,13 @@ func (c *Crowd) Enter(conn net.Conn) *Stranger {
 	out := c.surplus(s.source)
 	c.mu.Unlock()
 	if out != nil {
-		out.conn.Close() // whoever talks to it finds out, and calls Leave
+		out.conn.Close() // its handshake fails, and its owner calls Leave
 		c.reports.add(out.source, NoHello)
 	}
 	return s
 }
 
-// surplus takes somebody out if there are too many. It is called with c.mu held.
+// evict removes and returns a connection if a limit is exceeded. It is called with c.mu held.
 func (c *Crowd) surplus(newest netip.Prefix) *Stranger {
 	from := newest
 	switch {
@@ -83,7 +82,7 @@ func (c *Crowd) surplus(newest netip.Prefix) *Stranger {
 	return s
 }
 
-// remove takes somebody out, if it is still in. It is called with c.mu held.
+// remove removes s if it is present. It is called with c.mu held.
 func (c *Crowd) remove(s *Stranger) {
 	all := c.sources[s.source]
 	i := slices.Index(all, s)
@@ -97,9 +96,8 @@ func (c *Crowd) remove(s *Stranger) {
 	}
 }
 
-// Leave takes the stranger out. If it was refused, why is a few printable words for the log. It is
-// empty for one that has proved itself, or has just gone: a peer that has changed its mind,
-// perhaps.
+// Leave removes the connection from its Crowd. If it was refused, why is a short printable reason
+// for the log. why is empty if it authenticated or just closed, as a peer that cancels a dial does.
 func (s *Stranger) Leave(why string) {
 	s.crowd.mu.Lock()
 	s.crowd.remove(s)
@@ -109,18 +107,18 @@ func (s *Stranger) Leave(why string) {
 	}
 }
 
-// Len returns how many are in.
+// Len returns the number of connections in the Crowd.
 func (c *Crowd) Len() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.total
 }
 
-// Close ends the reports. What was not reported is.
+// Close logs the pending refusals, and stops logging.
 func (c *Crowd) Close() { c.reports.close() }
 
-// sourceOf returns what connections have in common that probably come from one
-// place. Those that have no IP address come from this host.
+// sourceOf returns the source that the limits apply to: the IPv4 address or the IPv6 /64. It is
+// zero for a connection without an IP address, which comes from this host.
 func sourceOf(a net.Addr) netip.Prefix {
 	t, ok := a.(*net.TCPAddr)
 	if !ok {

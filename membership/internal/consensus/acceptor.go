@@ -5,30 +5,33 @@ import (
 	"maps"
 )
 
-// An acceptor is this peer's vote on the next view: the part of that name in Paxos. Below it is
-// Agreement.Step, which hands each message to the part that it is for.
+// The receiving side of Paxos: the acceptor, which holds this peer's promise and vote on the next
+// view, and Agreement.Step, which dispatches each incoming message. A view is a numbered list of
+// peers, its epoch is that number, and a seat is an index into its members.
+
+// An acceptor is the Paxos acceptor state for the choice of the next view.
 type acceptor struct {
 	*member
-	promised   Ballot // we accept nothing below it
+	promised   Ballot // lower ballots are refused
 	accepted   Ballot
-	value      *View // that we have accepted; nil: none
-	acceptedAt int   // tick at which we did
-	inquired   int   // how often we have asked since whether it was decided
+	value      *View // the accepted view, or nil
+	acceptedAt int   // tick at which it was accepted
+	inquired   int   // number of inquiries sent since then
 }
 
-// message returns a message without content about the view to be chosen.
+// message returns a message without payload about the next view.
 func (v *acceptor) message(k kind) Message {
 	return Message{Kind: k, Epoch: v.view.Epoch + 1, Ballot: v.promised}
 }
 
-// tell sends a message without content to all members that are not dead.
+// broadcast sends a message without payload to all other members that are not proven dead.
 func (v *acceptor) tell(k kind) {
 	for _, p := range v.others(func(string) bool { return true }) {
 		v.send(p, v.message(k))
 	}
 }
 
-// accept handles a proposed view. It must not be below what we have promised.
+// accept records a vote for a proposed view. b must not be below the promised ballot.
 func (v *acceptor) accept(b Ballot, next *View) {
 	if v.accepted != b {
 		v.acceptedAt, v.inquired = v.now, 0
@@ -36,8 +39,8 @@ func (v *acceptor) accept(b Ballot, next *View) {
 	v.accepted, v.value = b, next
 }
 
-// inquire asks whether what we have accepted was decided: the proposer, who may have
-// died, and then others, each twice as far away as the one before.
+// inquire asks whether the accepted view was decided. It asks the proposer first and then, since
+// that may have died, the members 1, 2, 4, … seats after this one.
 func (v *acceptor) inquire() {
 	if v.value == nil || v.now-v.acceptedAt < undecided*(v.inquired+1) {
 		return
@@ -53,24 +56,24 @@ func (v *acceptor) inquire() {
 	}
 }
 
-// othersTry reports whether we have promised a proposer who is not dead.
+// hasLiveProposer reports whether the promised ballot belongs to a member that is not proven dead.
 func (v *acceptor) othersTry() bool {
 	r := v.promised.Rank
 	return v.promised != (Ballot{}) && r >= 0 && !v.dead[v.view.Members()[r].ID]
 }
 
-// begin forgets all of the view before.
+// reset clears the state for a new view.
 func (v *acceptor) begin() {
 	v.promised, v.accepted, v.value = Ballot{}, Ballot{}, nil
 }
 
-// Step handles one message.
+// Step handles one incoming message.
 func (a *Agreement) Step(m Message) {
 	m, err := a.unpack(m)
 	if err != nil {
 		switch {
 		case !errors.Is(err, errBase) || a.view.Epoch == 0 || a.excluded:
-		case m.Epoch <= a.view.Epoch && (m.Group == a.view.Group || descends(a.view.Group, m.Group)): // it is behind
+		case m.Epoch <= a.view.Epoch && (m.Group == a.view.Group || descends(a.view.Group, m.Group)): // the sender is behind
 			a.answer(m)
 		default: // we may be behind
 			a.reply(m, a.vote.message(kindAsk))
@@ -116,7 +119,7 @@ func (a *Agreement) Step(m Message) {
 	case a.view.Epoch == 0 && m.Kind == kindNoted:
 		a.joining.noted(m)
 	case a.view.Epoch == 0:
-		return // we are not in, and what we hear is for another
+		return // not a member yet: the message is for another peer
 	case m.Epoch < next:
 		a.answer(m)
 	case m.Epoch > next:
@@ -126,8 +129,8 @@ func (a *Agreement) Step(m Message) {
 	}
 }
 
-// fromOtherGroup handles a message from another group. Those who made a last stand
-// have left the old group: whoever is still in that one is told, or asks.
+// fromOtherGroup handles a message from another group. If one group succeeded the other by a last
+// stand (failures.go), the peer that is still in the old group is sent the new view, or asks for it.
 func (a *Agreement) fromOtherGroup(m Message) {
 	switch {
 	case descends(m.Group, a.view.Group):
@@ -139,7 +142,7 @@ func (a *Agreement) fromOtherGroup(m Message) {
 	}
 }
 
-// fromMember handles what another member says about the next view.
+// fromMember handles another member's message about the next view.
 func (a *Agreement) fromMember(m Message) {
 	switch m.Kind {
 	case kindRenew:
@@ -177,7 +180,7 @@ func (a *Agreement) mayPropose(m Message) bool {
 	return a.many() || m.Ballot.Rank == a.view.seat(m.From)
 }
 
-// answerProposer answers a proposer, who prepares a ballot or wants a view accepted.
+// answerProposer answers a prepare or accept request.
 func (a *Agreement) answerProposer(m Message) {
 	if m.Ballot.less(a.vote.promised) {
 		a.send(a.view.Members()[m.Ballot.Rank], a.vote.message(kindRefuse))
@@ -200,7 +203,7 @@ func (a *Agreement) passView(m Message) {
 	a.passOn(Message{Kind: kindDecided, Epoch: m.Epoch, Ballot: m.Ballot, View: m.View}, m.Subtree)
 }
 
-// handleJoin notes a newcomer, or tells it that it is in.
+// handleJoin records a join request, or sends the view if the sender is already a member.
 func (a *Agreement) handleJoin(m Message) {
 	switch {
 	case a.view.Epoch == 0 || a.ending.end != nil:
@@ -224,8 +227,7 @@ func (a *Agreement) handleJoin(m Message) {
 	}
 }
 
-// answer tells a peer that is behind the newest view. The ballot is the one it
-// asked with.
+// sendView sends the newest view to the sender of m, if that is behind. The reply echoes m's ballot.
 func (a *Agreement) answer(m Message) {
 	if a.view.Epoch > 0 && m.Epoch <= a.view.Epoch {
 		v := a.view
@@ -234,9 +236,8 @@ func (a *Agreement) answer(m Message) {
 	}
 }
 
-// learn handles a decision. After the promise of a last stand, one of the old
-// group is believed only as an answer to that ballot: else it may be a late
-// message of peers who are dead.
+// learn handles a decided view. Once this peer has promised a last-stand ballot, it ignores
+// decisions of the old group with a lower ballot: they may be delayed messages from dead peers.
 func (a *Agreement) learn(v View, b Ballot) {
 	switch {
 	case a.view.Epoch > 0 && v.Group != a.view.Group && !descends(v.Group, a.view.Group):
@@ -250,7 +251,7 @@ func (a *Agreement) learn(v View, b Ballot) {
 	}
 }
 
-// adopt makes a decided view ours, or finds that we are not in it.
+// adopt installs a decided view, or marks this peer as excluded if it is not a member.
 func (a *Agreement) adopt(v View, b Ballot) {
 	a.chosen, a.resend = b, 0
 	v = v.indexed()

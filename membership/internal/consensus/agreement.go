@@ -1,18 +1,19 @@
-// Package consensus lets peers agree on views, one after the other. It has no clock, no socket and
-// no goroutine: an [Agreement] is given ticks and messages, and returns the messages to send. The
-// members of a view are its peers and its witnesses, and a seat is an index into them.
+// Package consensus lets peers agree on a sequence of views, by Paxos. A view is a numbered list of
+// peers; its epoch is that number. Its members are the peers and the witnesses, which only vote,
+// and a seat is an index into the members. The package has no clock, socket or goroutine: package
+// membership feeds an [Agreement] ticks and messages, and sends the messages that it returns.
 //
-//	view.go       what a view is, and whose votes suffice for the next one (quorum)
-//	agreement.go  the Agreement: what the layer above calls, and what a tick does
-//	acceptor.go   Paxos: what this peer has promised and accepted; Step handles messages
-//	proposer.go   Paxos: whose turn it is to propose, and what
+//	view.go       views, and the quorum rule
+//	agreement.go  the Agreement: its API, and the work of a tick
+//	acceptor.go   the Paxos acceptor; Step, which dispatches messages
+//	proposer.go   the Paxos proposer: when to propose, and which view
 //	member.go     the state that all parts share, and sending
 //	fanout.go     large views: requests go down a tree, and answers come back up
-//	join.go       how a newcomer asks, and when it is let in; a founder that dies early
-//	failures.go   whom to probe; the last stand; members that cannot be dialed
+//	join.go       admitting newcomers; replacing a founder that dies early
+//	failures.go   whom to probe; the last stand (a view without a quorum); members behind a NAT
 //	end.go        the end of a run
-//	message.go    the messages, and a view written as the change of the one before
-//	rehearse.go   thousands of simulated peers in one process
+//	message.go    the wire format, and delta encoding of views
+//	rehearse.go   a simulator for thousands of peers
 package consensus
 
 import (
@@ -22,10 +23,9 @@ import (
 	"time"
 )
 
-// An Agreement chooses views, one after the other. The members of view e choose
-// view e+1 by single-decree Paxos (Lamport, "Paxos made simple", 2001). They are
-// the acceptors; each may propose, the first ranks first. Time comes in through Tick,
-// messages through Step, and go out through Ready.
+// An Agreement is one peer's consensus state machine. The members of view e choose view e+1 by
+// single-decree Paxos (Lamport, "Paxos made simple", 2001). All are acceptors, and each may
+// propose, low ranks first. Tick advances time, Step takes messages, and Ready returns the output.
 type Agreement struct {
 	*member
 	joining       *joining
@@ -39,48 +39,48 @@ type Agreement struct {
 	ending        *ending
 
 	decided bool   // a view was adopted since the last Ready
-	chosen  Ballot // with which the newest view was decided
-	resend  int    // times that we still announce it
-	foreign string // a group other than ours that talked to us
+	chosen  Ballot // the ballot that decided the newest view
+	resend  int    // remaining retransmissions of that decision
+	foreign string // another group that has sent us a message
 	wokeAt  int    // tick of the last Expire
 }
 
-// TickTime is how long a tick lasts, and CalmTime from one to the next while nothing is to
-// be done. All other times here are in ticks.
+// TickTime is the length of a tick, and CalmTime the interval between calls of Tick while the
+// Agreement is Settled. All other durations in this package are in ticks.
 const (
 	TickTime = 25 * time.Millisecond
 	CalmTime = 20 * TickTime
 )
 
 const (
-	repeat        = 4  // between two sendings of what was not answered
-	rebroadcast   = 3  // times that a decision is sent again
-	inquire       = 40 // between two questions of a witness whether there is a later view
-	undecided     = 8  // from what was accepted to the question whether it was decided, and between two
-	answerTime    = 2  // that members have to answer before they are suspects
-	maxSuspects   = 64 // that are probed at a time
-	watchingSeats = 3  // times maxDirect: so many of the first seats probe those before them
-	// wakeTime is how long a peer that was stopped, and learns that it was left out, reads
-	// on: the message that the run is over may be among its packets, too.
+	repeat        = 4  // between retransmissions of an unanswered message
+	rebroadcast   = 3  // number of retransmissions of a decision
+	inquire       = 40 // between a witness's requests for a later view
+	undecided     = 8  // from accepting a view to asking whether it was decided, and between such inquiries
+	answerTime    = 2  // until a member that has not answered becomes a suspect
+	maxSuspects   = 64 // number of members probed at a time
+	watchingSeats = 3  // the first watchingSeats*maxDirect members probe those before them
+	// wakeTime is how long a peer that resumes after a stop keeps reading before it reports its
+	// exclusion: its queued packets may also hold the message that the run has ended.
 	wakeTime = 2
 )
 
-// A Config says who takes part in an Agreement, and how.
+// A Config configures an Agreement.
 type Config struct {
 	Self   Peer
-	Found  bool   // begin with a group of one…
-	Prefer string // …in which this peer is preferred, see View…
-	Limit  int    // …and which has this limit
-	Start  Start  // for whom a founder waits
-	Party  int    // how many newcomers this peer is one of
-	Held   bool   // as a newcomer: come into a group that has begun only after Enter
-	Rings  bool   // Confirm says when a view works
+	Found  bool   // found a group of one
+	Prefer string // View.Prefer of that group
+	Limit  int    // View.Limit of that group
+	Start  Start  // when a founder admits its first newcomers
+	Party  int    // number of newcomers that join together, this peer included
+	Held   bool   // join a running group only after Enter
+	Rings  bool   // the caller opens a ring for each view, and calls Confirm when it works
 	Near   func(meta []byte) string
-	// Outwards reports whether a peer can only dial outwards; nil: nobody is such.
+	// Outwards reports whether a peer can only dial outwards (behind a NAT); nil means none is.
 	Outwards func(Peer) bool
 }
 
-// New begins without a view, or with a group of one.
+// New returns an Agreement without a view or, if c.Found, with a group of one.
 func New(c Config) *Agreement {
 	m := &member{self: c.Self, few: maxDirect, dead: ids{}, leaving: ids{}, outwards: outwards{only: c.Outwards}}
 	m.outwards.begin()
@@ -108,7 +108,7 @@ func New(c Config) *Agreement {
 	return a
 }
 
-// Ready returns what is to be sent, and the newest view if it is new.
+// Ready returns the messages to send, the newest view, and whether that is new since the last call.
 func (a *Agreement) Ready() (out []Message, v View, decided bool) {
 	a.advance()
 	out, decided = a.out, a.decided
@@ -116,7 +116,7 @@ func (a *Agreement) Ready() (out []Message, v View, decided bool) {
 	return out, a.view, decided
 }
 
-// advance proposes when it is our turn, unless the run is over: no view will follow from us.
+// advance runs the proposer and adopts what it decides, unless the run has ended.
 func (a *Agreement) advance() {
 	if a.excluded || a.view.Epoch == 0 || a.ending.end != nil {
 		return
@@ -130,8 +130,8 @@ func (a *Agreement) advance() {
 	}
 }
 
-// announce sends the newest view to those whom it concerns. Of those who are not in
-// it a few are told; the others ask.
+// announce sends the newest view to its members and to those it removed. In a large view only a few
+// of the removed are notified; the others ask.
 func (a *Agreement) announce() {
 	v := a.view
 	m := Message{Kind: kindDecided, Epoch: v.Epoch, Ballot: a.chosen, View: &v}
@@ -155,14 +155,14 @@ func (a *Agreement) announce() {
 	}
 }
 
-// Tick lets one tick pass.
+// Tick advances time by one tick, and runs timeouts and retransmissions.
 func (a *Agreement) Tick() {
 	a.now++
 	a.loss.watch(a.wanted())
 	a.joins.tick()
 	switch {
 	case a.excluded:
-		if a.resend > 0 { // we decided that ourselves, and nobody else may know
+		if a.resend > 0 { // we decided our own exclusion, and may be the only one who knows
 			a.resend--
 			a.announce()
 		}
@@ -177,11 +177,11 @@ func (a *Agreement) Tick() {
 	}
 }
 
-// Pass lets ticks pass in which nothing was to be done.
+// Pass advances time by ticks that were skipped while the Agreement was Settled.
 func (a *Agreement) Pass(ticks int) { a.now += ticks }
 
-// Expire says that time has passed without ticks: this process was stopped, had no
-// processor, or its machine slept.
+// Expire advances time by ticks that were missed because this process was stopped, got no CPU, or
+// its machine slept.
 func (a *Agreement) Expire(ticks int) {
 	a.now += ticks
 	a.wokeAt = a.now
@@ -190,24 +190,24 @@ func (a *Agreement) Expire(ticks int) {
 	a.proposer.expire(ticks)
 }
 
-// Settled reports whether the next ticks will do nothing unless a message comes.
+// Settled reports whether the Agreement is idle: ticks do nothing until a message arrives.
 func (a *Agreement) Settled() bool {
 	if a.view.Epoch == 0 {
-		return a.joining.heard(askAgain) // we are waited for, or wait
+		return a.joining.heard(askAgain) // a member has acknowledged our join request
 	}
 	quiet := a.proposer.proposal == nil && a.fanout.forwarded == nil && a.vote.value == nil && a.resend == 0 && a.loss.lostQuorum < 0 && a.ending.end == nil
 	return quiet && !a.excluded && !a.self.Witness && a.now >= a.ending.seekTill && a.now >= a.joins.quarantineEnd &&
 		len(a.joins.newcomers) == 0 && !a.wanted()
 }
 
-// resendLost sends again what may have been lost.
+// resendLost retransmits messages that may have been lost.
 func (a *Agreement) resendLost() {
 	if a.resend > 0 {
 		a.resend--
 		a.announce()
 	}
 	if a.self.Witness && a.now%inquire == 0 {
-		a.vote.tell(kindAsk) // no ring tells it that the others have gone on
+		a.vote.tell(kindAsk) // a witness has no ring whose failure would signal a new view
 	}
 	if a.many() {
 		a.dissemination.tick()
@@ -225,7 +225,7 @@ func (a *Agreement) resendLost() {
 	if a.leaving[a.self.ID] && !a.many() {
 		a.vote.tell(kindLeave)
 	}
-	if a.loss.lostQuorum >= 0 { // ask everybody we can think of for a later view
+	if a.loss.lostQuorum >= 0 { // ask all contacts for a later view
 		for _, addr := range a.joining.contacts {
 			a.send(Peer{Addr: addr}, a.vote.message(kindAsk))
 		}
@@ -240,7 +240,7 @@ func (a *Agreement) wanted() bool {
 	return a.view.Epoch > 0 && (a.unwanted || len(a.leaving) > 0 || len(a.dead)+len(a.gaveUp) > 0 || a.joins.admits())
 }
 
-// spread tells the others what has changed: that a change is wanted, or who leaves.
+// spread sends a renew or leave request: to all members, or in a large view up the tree.
 func (a *Agreement) spread(k kind) {
 	if a.many() {
 		a.dissemination.tell()
@@ -249,11 +249,11 @@ func (a *Agreement) spread(k kind) {
 	}
 }
 
-// SetContacts says whom a newcomer asks to be let in, and who else may know of
-// later views.
+// SetContacts sets the addresses that a newcomer asks to join, and that a member without a quorum
+// asks for later views.
 func (a *Agreement) SetContacts(addrs []string) { a.joining.contacts = addrs }
 
-// Enter lets a newcomer come into a group that has begun.
+// Enter lifts Config.Held, so that a newcomer may join a running group.
 func (a *Agreement) Enter() {
 	if a.joining.outside() {
 		a.joining.tries, a.joining.notedAt = 0, 0 // it asks at once
@@ -267,10 +267,10 @@ func (a *Agreement) Expect(peers int) { a.joins.start.Expect = peers }
 // BeginsAlone reports whether this peer is in the first view, and waits for nobody.
 func (a *Agreement) BeginsAlone() bool { return a.view.Epoch == 1 && !a.joins.gathers() }
 
-// Prefer says in which order peers should stand in the next views.
+// Prefer sets the rank order, by ID, of the views that this peer proposes.
 func (a *Agreement) Prefer(order []string) { a.proposer.order = order }
 
-// Renew says that a view is of no more use.
+// Renew requests a successor of the given view, unless it already has one.
 func (a *Agreement) Renew(epoch uint64) {
 	if epoch == a.view.Epoch && epoch > 0 && !a.unwanted && !a.excluded {
 		a.unwanted = true
@@ -278,7 +278,7 @@ func (a *Agreement) Renew(epoch uint64) {
 	}
 }
 
-// Confirm records that all members of a view are with us.
+// Confirm records that the view's ring works, so all its members are alive and still in it.
 func (a *Agreement) Confirm(epoch uint64) {
 	if epoch == a.view.Epoch {
 		a.heard.all, a.joins.confirmed = a.now, epoch
@@ -286,7 +286,7 @@ func (a *Agreement) Confirm(epoch uint64) {
 	}
 }
 
-// Leave asks the others to go on without us.
+// Leave requests a view without this peer.
 func (a *Agreement) Leave() {
 	if a.view.Epoch > 0 && !a.leaving[a.self.ID] && !a.excluded {
 		a.leaving[a.self.ID] = true
@@ -309,33 +309,33 @@ func (a *Agreement) MarkDead(id string) {
 	a.ending.died(id)
 }
 
-// Runs records that a peer has answered a probe: it runs, and is only slow.
+// MarkAlive records that a member has answered a probe: it is slow, not dead.
 func (a *Agreement) Runs(id string) {
 	if a.view.has(id) {
 		a.heard.probedAt[id] = a.now
 	}
 }
 
-// A Status is what a node may have to act on, beside messages and views.
+// A Status is the state that the caller may have to act on, besides messages and views.
 type Status struct {
 	View       View   // the newest
-	Wanted     bool   // another one is wanted; Reason says why
-	Voted      Ballot // the highest ballot promised in the choice of the next
-	Excluded   bool   // it is without this peer…
-	LeftOut    bool   // …which has read its mail since it last woke
+	Wanted     bool   // a view change is wanted; see Reason
+	Voted      Ballot // the highest ballot promised for the next view
+	Excluded   bool   // View does not contain this peer
+	LeftOut    bool   // Excluded, and more than wakeTime ticks have passed since the last Expire
 	Told       bool   // this peer has no decision left to announce
-	LostQuorum bool   // too few are left to decide: others may know of a later view
-	Paused     bool   // and this peer must not call a last stand
-	Abandoned  bool   // we want to leave, and nobody is left who could decide on a view without us
-	End        *End   // the run is over, as others say
-	Heard      bool   // a member knows that we want in
-	Outside    bool   // and lets us in only when we want to Enter
-	Unbegun    bool   // the group has not begun: if the founder dies, a newcomer takes its place
-	Alone      bool   // we have founded a group, and waited in vain for those with whom it was to begin
-	FullAt     int    // how many peers the group has, which cannot let us in; 0: not so
+	LostQuorum bool   // too few members are left to decide; others may know of a later view
+	Paused     bool   // LostQuorum, and this peer must not start a last stand
+	Abandoned  bool   // LostQuorum, and all remaining peers are leaving, this one included
+	End        *End   // set if another peer or a launcher has reported the end of the run
+	Heard      bool   // a member has acknowledged this peer's join request
+	Outside    bool   // the group is running, and admits this peer only after Enter
+	Unbegun    bool   // the group has not started: if the founder dies, a newcomer takes its place
+	Alone      bool   // this peer is a founder and has timed out waiting for enough newcomers
+	FullAt     int    // the peer limit of a group that is too full to admit this peer; else 0
 }
 
-// Status returns how things are.
+// Status returns the current status.
 func (a *Agreement) Status() Status {
 	s := Status{
 		View: a.view, Wanted: !a.excluded && a.wanted(), Voted: a.vote.promised, Excluded: a.excluded, LeftOut: a.excluded && a.now-a.wokeAt > wakeTime, Told: a.resend == 0,
@@ -349,21 +349,21 @@ func (a *Agreement) Status() Status {
 	return s
 }
 
-// Stranded reports whether this peer may call no last stand, and has asked around
-// for so many ticks in vain, and listened for a while since it woke last.
+// Stranded reports whether this peer has been paused without a quorum for more than ticks, and has
+// listened for more than listenTime since it last resumed from a stop.
 func (a *Agreement) Stranded(ticks int) bool {
 	listened := a.now-a.loss.lostQuorum > listenTime
 	return a.loss.pauses() && !a.excluded && a.now-a.loss.fewSince > ticks && listened
 }
 
-// Foreign returns a group other than ours that has talked to us since the last call.
+// Foreign returns the name of another group that has sent a message since the last call, or "".
 func (a *Agreement) Foreign() string {
 	group := a.foreign
 	a.foreign = ""
 	return group
 }
 
-// Reason says why a change of view is wanted.
+// Reason describes why a view change is wanted.
 func (a *Agreement) Reason() string {
 	var all []string
 	if a.unwanted {

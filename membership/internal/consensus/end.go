@@ -5,47 +5,47 @@ import (
 	"slices"
 )
 
-// An ending is what this peer knows of the end of the run, and who may not know of it.
-//
-// When all members of a view have done all that was to be done, the run is over for everybody: no
-// later view could do more. A peer that has finished sends "over" to whoever asks, wants in, or was
-// left out, until it leaves. One that was stopped meanwhile finds that among its packets when it
-// goes on; one that nobody could reach may hear it from its launcher. Unlike in other messages,
+// The end of a run, and notifying peers that have missed it. Once all members of a view have
+// finished their work, the run has ended for everybody: no later view could do more. Until it
+// leaves, a finished peer sends an "over" message to each peer that asks for a view, wants to join,
+// or was left out of a view. A peer that was stopped finds the message among its packets when it
+// resumes; an unreachable one may learn it from its launcher. In this message, unlike in others,
 // Epoch is the number of the last view.
+
+// An ending holds the end of the run, once known, and the peers that may not know of it.
 type ending struct {
 	*member
-	end      *End                   // the run is over
-	finished bool                   // and we have seen to that ourselves
-	missing  map[string]missingPeer // who was left out of a view
+	end      *End                   // nil until the run has ended
+	finished bool                   // this peer has called Finish
+	missing  map[string]missingPeer // peers that were left out of a view
 	seekTill int                    // tick until which they are probed
 }
 
-// An End says how a run has ended.
+// An End describes how a run has ended.
 type End struct {
 	Group string
-	Epoch uint64 // of the view whose members had done everything
-	Steps uint64 // as the layer above counts them
+	Epoch uint64 // the view whose members finished
+	Steps uint64 // as counted by the caller
 }
 
 const (
-	// seekTime is for how many ticks after Missing those who were left out are probed.
+	// seekTime is for how many ticks after a call of Missing the left-out peers are probed.
 	seekTime = 40
-	// returnTime is for how many ticks a peer that was left out is missed after it is
-	// proven that it has gone: it may be the same process under another ID that proves
-	// that, and asks to be let in next.
+	// returnTime is for how many ticks a left-out peer stays missing after proof of its death:
+	// the proof may come from the same process under a new ID, which is about to rejoin.
 	returnTime = 40
 )
 
 // A missingPeer was left out of a view.
 type missingPeer struct {
 	peer Peer
-	till int // the tick until which it is missed; 0: as long as it is not proven dead
+	till int // tick at which the entry expires; 0 until the peer is proven dead
 }
 
-// begin records who is left out of a new view.
+// begin records the peers that a new view leaves out.
 func (o *ending) begin() {
 	for _, p := range o.view.LeftOut {
-		if !p.Witness { // which has no use for the result
+		if !p.Witness { // a witness has no use for the result
 			o.missing[p.ID] = missingPeer{peer: p}
 		}
 	}
@@ -60,7 +60,7 @@ func (o *ending) died(id string) {
 	}
 }
 
-// absent returns who was left out of this view or one before it, and may live.
+// absent returns the peers that this view or an earlier one left out and that may be alive.
 func (o *ending) absent() []Peer {
 	maps.DeleteFunc(o.missing, func(_ string, m missingPeer) bool { return m.till > 0 && o.now > m.till })
 	var out []Peer
@@ -87,7 +87,7 @@ func (o *ending) tell(to Peer) {
 	})
 }
 
-// remind says it again to those who may not have heard it.
+// remind sends "over" again to the peers that may have missed it.
 func (o *ending) remind() {
 	for _, p := range slices.Concat(o.view.Members(), o.absent()) {
 		if p.ID != o.self.ID && o.stays(p.ID) {
@@ -105,18 +105,18 @@ func (k kind) expectsView() bool {
 	return false
 }
 
-// Finish says that all members of the view have done everything. From now on we tell
-// everybody who may not know it.
+// Finish records that all members of the view have finished. From then on this peer notifies
+// every peer that may not know it.
 func (a *Agreement) Finish(e End) { a.ending.finish(e) }
 
-// Missing returns who may yet come: newcomers that wait to be let in, and who was left
-// out of a view and is not proven dead. For a while the latter are suspects.
+// Missing returns the peers that may still join: waiting newcomers, and left-out peers that are not
+// proven dead. For the next seekTime ticks Suspects returns the latter.
 func (a *Agreement) Missing() []Peer {
 	a.ending.seekTill = a.now + seekTime
 	return slices.Concat(a.ending.absent(), a.joins.awaited())
 }
 
-// HearEnd records that the run is over, as a peer says, or with from == "" a launcher.
+// HearEnd records the end of the run as reported by peer from, or by a launcher if from is "".
 func (a *Agreement) HearEnd(from string, e End) {
 	switch {
 	case a.view.Group != "" && e.Group != a.view.Group && !descends(e.Group, a.view.Group) && !descends(a.view.Group, e.Group):

@@ -6,9 +6,12 @@ import (
 	"strings"
 )
 
-// Suspects returns the members whose death, if it were proven, would let a change of view go on;
-// the layer above probes them. This file has all that follows from silence and death: whom to
-// probe, when to report a pause, the last stand, and the rule for members that cannot be dialed.
+// Handling of silent and dead members: whom to probe, when to report that a view change is stalled,
+// the last stand (a view decided without a quorum, after most members died), and the rule for
+// members behind a NAT. Silence proves nothing: a peer is proven dead only when a probe by the
+// caller finds that it no longer holds its port.
+
+// Suspects returns the peers whose proven death would unblock a view change. The caller probes them.
 func (a *Agreement) Suspects() []Peer {
 	var out []Peer
 	if a.excluded {
@@ -28,7 +31,7 @@ func (a *Agreement) Suspects() []Peer {
 	if a.many() {
 		return append(out, a.suspectsOfMany()...)
 	}
-	if a.late() { // it waits for others to decide, who may have died after their vote
+	if a.late() { // this peer must wait for others to decide, who may have died after their vote
 		return append(out, a.others(func(string) bool { return true })...)
 	}
 	return append(out, a.proposer.unanswered()...)
@@ -39,8 +42,9 @@ const (
 	pauseAfter = 40 // from a wanted change until a pause is reported
 )
 
-// suspectsOfMany is Suspects in a large view, where not all probe all: a proposer and an inner node
-// probe those that do not answer, and the next proposers in turn those before them.
+// suspectsInLargeView is Suspects for a large view, where not everybody probes everybody: the
+// proposer and inner tree nodes probe members that do not answer, and the members that are next in
+// line to propose probe those before them.
 func (a *Agreement) suspectsOfMany() (out []Peer) {
 	if our := a.proposer.proposal; our != nil {
 		if a.now-our.staged < answerTime {
@@ -65,9 +69,8 @@ func (a *Agreement) suspectsOfMany() (out []Peer) {
 	return out
 }
 
-// Stalled returns the members for whom the change of the view waits, and for how
-// many ticks none of them has been heard of. None are missing while a change may
-// yet come about.
+// Stalled returns the silent members that block the view change, and the ticks since any of them
+// was last heard. It returns none while the change may still succeed without them.
 func (a *Agreement) Stalled() (missing []Peer, ticks int) {
 	wantedAt := a.loss.wantedAt
 	if a.view.Epoch == 0 || a.excluded || wantedAt < 0 || a.now-wantedAt < a.stallTicks() || a.many() && a.proposer.proposal == nil {
@@ -101,11 +104,11 @@ func (a *Agreement) stallTicks() int {
 	return pauseAfter * a.slack()
 }
 
-// lastHeard is who was heard of, and when.
+// lastHeard records when each member was last known to be alive.
 type lastHeard struct {
-	all      int            // tick at which all members were heard of
-	since    map[string]int // tick at which a member was, if that is later
-	probedAt map[string]int // tick at which a probe has found that a member runs
+	all      int            // tick of the last sign of life from all members at once
+	since    map[string]int // tick of each member's last message
+	probedAt map[string]int // tick at which a member last answered a probe
 }
 
 func (h *lastHeard) begin(now int) {
@@ -117,42 +120,38 @@ func (h *lastHeard) begin(now int) {
 // last returns the tick at which a member was last heard of.
 func (h *lastHeard) last(id string) int { return max(h.since[id], h.all) }
 
-// runs reports whether a probe has found that a member runs, since a tick.
+// aliveSince reports whether a member has answered a probe after the given tick.
 func (h *lastHeard) runs(id string, since int) bool {
 	at, runs := h.probedAt[id]
 	return runs && at > since
 }
 
-// When more than half of a view are proven dead before it has a successor, no
-// quorum is left, and there never will be one. Then all of the others together
-// may make a last stand: the same protocol with ballots above all that a quorum
-// can have used, in which all that are not proven dead decide. What it decides
-// is a group of a new name, so that no view of the old one is contradicted, and
-// whoever still follows the old one is told apart.
+// The last stand. When more than half of a view are proven dead before it has a successor, no
+// quorum can ever form. The survivors may then decide unanimously, by the same protocol, with
+// ballots above any that a quorum can have used. The decided view starts a group with a new name,
+// so it contradicts no view of the old group, and peers that still follow the old one are recognized.
 //
-// That nobody still follows it is the one thing here that rests on time.
-// The dead may have let in a newcomer, and nobody else knows. So we ask around
-// and listen for a while; a newcomer whose ring is broken asks us as well. They
-// may have gone on without us, too, if we were silent. But a view that leaves out
-// a peer not proven dead lets nobody in for a while, the quarantine: so when we
-// prove the death of most within that time from our last contact with them, nobody
-// follows a view of theirs. Else, because we were stopped, or waited long for
-// proofs, we call no last stand, and pause until somebody answers. (The quarantine
-// ends early when those who were left out are proven dead: a peer that starts anew,
-// having learned it, need not wait.)
+// That no peer still follows the old group is the only assumption here that depends on timing.
+// The dead may have admitted a newcomer that no survivor knows. So survivors ask their contacts and
+// wait for listenTime; a newcomer whose ring is broken asks them as well. The dead may also have
+// formed a view without us while we were silent. But a view that leaves out a peer not proven dead
+// admits nobody for a while (the quarantine). So if we prove the deaths within that time of our last
+// contact, no live peer follows a view of theirs. Otherwise (we were stopped, or the proofs took
+// long) we start no last stand, and pause until a peer answers. The quarantine ends early when the
+// left-out peers are proven dead, so one that restarts after its exclusion need not wait.
 //
 //	our last contact       we are left out                 somebody may be let in
 //	     |---- at least grace ----|------- quarantine ------------|
 //	     |-------- maxProofAge, at most --------|  proof: they are dead
 //
-// What remains: newcomers whom the dead let in together with us within moments
-// of their end, and who cannot reach us.
+// The remaining risk: newcomers that the dead admitted, in a view with us, moments before they
+// died, and that cannot reach us.
 const (
 	lastRound     = 1 << 32 // ballots of last stands are of this round or a later one
 	listenTime    = 20      // ticks from the proof to the last stand
 	maxProofDelay = 48      // ticks from a wanted change to the proof, at most
 	maxProofAge   = 80      // ticks from our last contact with the others to the proof, at most
-	quarantine    = 100     // ticks from a view without somebody who may live to the next newcomer
+	quarantine    = 100     // ticks without admissions after a view leaves out a peer that may be alive
 )
 
 func (b Ballot) last() bool { return b.Round >= lastRound }
@@ -160,26 +159,26 @@ func (b Ballot) last() bool { return b.Round >= lastRound }
 // refound returns the name of the group that begins with v after a last stand.
 func refound(v View) string { return fmt.Sprintf("%s+%d", v.Group, v.Epoch) }
 
-// descends reports whether group g came out of the group old by last stands.
+// descends reports whether group g derives from group old by one or more last stands.
 func descends(g, old string) bool { return strings.HasPrefix(g, old+"+") }
 
-// A quorumLoss knows whether so many members are dead that it takes a last stand, and whether this
-// peer may call one.
+// A quorumLoss tracks whether so many members are dead that a last stand is needed, and whether
+// this peer may start one.
 type quorumLoss struct {
 	*member
 	wantedAt    int  // tick since which a change is wanted; -1: not wanted
-	lostQuorum  int  // tick at which those not proven dead were too few for a quorum, or since then at which we woke; -1: not yet
-	fewSince    int  // tick at which they were too few first
-	unsureSince int  // tick since which the others may have gone on without us; -1: they have not
-	cutOff      bool // when the quorum was lost they may have let newcomers in as well
+	lostQuorum  int  // tick at which the quorum was lost, or of the last resume since; -1: not lost
+	fewSince    int  // tick at which the quorum was first lost
+	unsureSince int  // tick since which the others may have excluded us; -1: they have not
+	cutOff      bool // the proofs came too late: the dead may also have admitted newcomers
 }
 
-// begin forgets all of the view before.
+// reset clears the state for a new view.
 func (m *quorumLoss) begin() {
 	m.wantedAt, m.lostQuorum, m.unsureSince, m.cutOff = -1, -1, -1, false
 }
 
-// watch notes since when a change is wanted.
+// watch records since when a view change has been wanted.
 func (m *quorumLoss) watch(wanted bool) {
 	switch {
 	case !wanted:
@@ -189,8 +188,7 @@ func (m *quorumLoss) watch(wanted bool) {
 	}
 }
 
-// countDead notes when so many of the view are proven dead that the others are no
-// quorum.
+// countDead updates lostQuorum and cutOff after a proof of death.
 func (m *quorumLoss) countDead() {
 	all := m.view.Members()
 	if 2*len(m.dead) < len(all) {
@@ -201,7 +199,7 @@ func (m *quorumLoss) countDead() {
 		living[p.ID] = !m.dead[p.ID]
 	}
 	if quorum(m.view, m.lost(living, living), living) {
-		m.lostQuorum = -1 // it was not so while a proof was not in time
+		m.lostQuorum = -1 // a proof in time may restore a quorum that a late proof did not give
 		return
 	}
 	if m.lostQuorum >= 0 {
@@ -211,58 +209,57 @@ func (m *quorumLoss) countDead() {
 	m.cutOff = m.unsureSince >= 0 && m.now-m.unsureSince > maxProofAge || m.wantedAt >= 0 && m.now-m.wantedAt > maxProofDelay
 }
 
-// expire says that time has passed without ticks; see Agreement.Expire.
+// expire accounts for missed ticks; see Agreement.Expire.
 func (m *quorumLoss) expire(ticks int) {
 	switch {
 	case m.lostQuorum >= 0:
-		m.lostQuorum = m.now // what was said meanwhile is still to be read
+		m.lostQuorum = m.now // restart listenTime: queued messages are still unread
 	case m.unsureSince < 0:
 		m.unsureSince = m.now - ticks
 	}
 }
 
-// confirmAlive records that the others have not gone on without us.
+// confirmAlive records that the others have not excluded us.
 func (m *quorumLoss) confirmAlive() {
 	if m.lostQuorum < 0 {
 		m.unsureSince = -1
 	}
 }
 
-// mayStand reports whether this peer may call the others to a last stand.
+// mayStand reports whether this peer may start a last stand.
 func (m *quorumLoss) mayStand() bool {
 	return m.lostQuorum >= 0 && !m.pauses() && m.now-m.lostQuorum >= listenTime
 }
 
-// pauses reports whether this peer may not, and waits for word from others.
+// pauses reports whether the quorum is lost and this peer must wait instead of starting a last stand.
 func (m *quorumLoss) pauses() bool { return m.lostQuorum >= 0 && (m.cutOff || m.late()) }
 
-// Some members can only dial outwards (behind a NAT, say). Nobody is refused at the port of
-// one that has died, so its death has no proof. Proof matters where exactly half of a view is
-// to go on, and there a rule takes its place:
+// outwards is the state for members that can only dial outwards (behind a NAT, say). They have no
+// port that could refuse a probe, so their death cannot be proven. Proof matters when exactly half
+// of a view is to continue, and there two rules replace it:
 //
-//   - A member that can be dialed gives up one that cannot, when no member of the view has
-//     heard of it for silence ticks. From then on it does not count on it in this view.
-//   - One that can only dial outwards decides for a half only if it has proof of the deaths of
-//     all others, each in time: within maxProofAge ticks of a moment at which the dead one still
-//     counted on the member that has the proof.
+//   - A dialable member gives up an outwards-only one that no member of the view has heard for
+//     silence ticks. From then on it does not count on that member in this view.
+//   - An outwards-only member decides for a half only if it has proof that all others are dead,
+//     each in time: within maxProofAge ticks of a moment at which the dead one still counted on it.
 //
-// So no two halves go on. Say d decides for one, and t for the other. If each had proof of the
-// other's death, each would have decided before the other (see quorum). Else one, d, can be
-// dialed and has given up t, which cannot. It did so at least silence ticks after it last counted
-// on t, and lived then; so t's proof of d's death comes too late. That t has the vote of somebody
-// who can be dialed does not help: that one may have died since. Time need only run at about the
-// same rate for both.
+// So two halves never both continue. Say d decides for one and t for the other. If each had proof
+// of the other's death, each would have decided before the other (see quorum). Otherwise one, d, is
+// dialable and has given up t, which is not. d was still alive then, at least silence ticks after it
+// last counted on t; so t's proof of d's death comes too late. The vote of a dialable member does
+// not help t, since that member may have died since. The clocks of d and t need only run at about
+// the same rate.
 //
-// Whom a view leaves out without proof may live, as ever: newcomers wait for the quarantine,
-// and last stands need proofs.
+// A peer that a view leaves out without proof may still be alive, so the usual rules apply:
+// newcomers wait for the quarantine, and last stands need proofs.
 type outwards struct {
-	only   func(Peer) bool // whether a peer can only dial outwards; nil: nobody is such
-	gaveUp ids             // whom we have given up
-	inTime ids             // of whose death we had proof in time
+	only   func(Peer) bool // Config.Outwards; may be nil
+	gaveUp ids             // members that we have given up
+	inTime ids             // members proven dead in time
 }
 
-// silence is the ticks from the last message of a member that can only dial outwards until it may be given
-// up. It is more than maxProofAge.
+// silence is the number of ticks without a message after which an outwards-only member may be given
+// up. It exceeds maxProofAge.
 const silence = quarantine
 
 const (
@@ -275,22 +272,21 @@ const (
 
 func (o *outwards) begin() { o.gaveUp, o.inTime = ids{}, ids{} }
 
-// GiveUp records that no member has heard for silence ticks of one that can only dial
-// outwards.
+// GiveUp records that no member has heard an outwards-only member for silence ticks.
 func (a *Agreement) GiveUp(id string) {
 	if a.view.has(id) && id != a.self.ID {
 		a.gaveUp[id] = true
 	}
 }
 
-// MarkDeadInTime is MarkDead for a proof that has come soon after the dead peer counted on us.
+// MarkDeadInTime is MarkDead for a proof that came within InTime of the dead peer counting on us.
 func (a *Agreement) MarkDeadInTime(id string) {
 	a.inTime[id] = true
 	a.MarkDead(id)
 }
 
-// lost returns the members that need not be asked if those in have, exactly half of the view,
-// are to go on, and one of those in by decides it.
+// lost returns the members whose votes are not needed when the members in have, exactly half of
+// the view, are to continue and one of the members in by decides.
 func (m *member) lost(have, by ids) ids {
 	if m.only == nil {
 		return m.dead
@@ -307,8 +303,8 @@ func (m *member) lost(have, by ids) ids {
 	return lost
 }
 
-// late reports whether this member can only dial outwards, and lacks a proof in time of one
-// of the deaths that it knows of: the others may have gone on without it before they died.
+// hasLateProof reports whether this member is outwards-only and a death that it knows of was not
+// proven in time: the others may have excluded it before they died.
 func (m *member) late() bool {
 	if m.only == nil || !m.only(m.self) {
 		return false

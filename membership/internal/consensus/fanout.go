@@ -5,31 +5,33 @@ import (
 	"slices"
 )
 
-// A fanout is an inner node of the tree by which a proposer reaches a large view. It passes a
-// request on to its subtree, gathers the answers, and returns them as one:
+// Tree communication, which keeps a view change cheap when the view has many members: fanout
+// carries Paxos requests and their answers, dissemination carries the reasons for a change.
+
+// A fanout is an inner node of the tree by which a proposer reaches a large view. It forwards a
+// request to its subtree, and merges the answers into one:
 //
 //	proposer ── prepare (subtree: 2-9) ──▶ member 1 ── prepare ──▶ 2, 3, 4 …
 //	proposer ◀─ promise (also: 2-9) ────── member 1 ◀─ promise ─── 2, 3, 4 …
 //
-// The subtree of a member that is dead or silent is not heard until the proposer asks again,
-// through other members, all that have not answered.
+// The subtree of a silent member is not reached until the proposer retransmits, through other
+// members, to all that have not answered.
 type fanout struct {
 	*member
-	forwarded *forwarded // the one of the highest ballot; nil: none
+	forwarded *forwarded // the request with the highest ballot, or nil
 }
 
-// forwarded is a request of a proposer that this peer has passed on, and what its subtree has
-// answered.
+// forwarded is a proposer's request that this peer has forwarded, with the answers so far.
 type forwarded struct {
-	request    Message          // as it has come
-	parent     Peer             // from whom; it gets the answers
-	told       map[string][]int // to whom we have passed it, with the subtree of each
+	request    Message          // as received
+	parent     Peer             // its sender, which gets the answers
+	told       map[string][]int // the seats in each child's subtree, by the child's ID
 	began      int              // tick
-	answer     Message          // of all who have answered, put together; its kind and ballot are theirs
-	who        ids              // have answered, with us
-	wait       ids              // have not
-	unreported bool             // the parent does not have all answers
-	sent       int              // tick at which it got some
+	answer     Message          // all answers so far, merged
+	who        ids              // members that have answered, including this one
+	wait       ids              // members that have not
+	unreported bool             // some answers have not been sent to the parent yet
+	sent       int              // tick of the last report to the parent
 }
 
 // respond answers a proposer, at once or when our subtree has answered.
@@ -77,7 +79,7 @@ func (d *fanout) gather(m Message) {
 	d.finish()
 }
 
-// died records that a member is dead: its subtree gets the request from others.
+// died forwards the request to a dead child's subtree through other members.
 func (d *fanout) died(id string) {
 	e := d.forwarded
 	if e == nil || !e.wait[id] {
@@ -89,21 +91,21 @@ func (d *fanout) died(id string) {
 	d.finish()
 }
 
-// tick gives back what is there when the others take their time.
+// tick reports partial answers while the rest is outstanding.
 func (d *fanout) tick() {
 	if e := d.forwarded; e != nil && e.unreported && d.now-e.sent >= repeat {
 		d.report()
 	}
 }
 
-// finish gives back the answers when all are there.
+// finish reports the answers if they are complete.
 func (d *fanout) finish() {
 	if e := d.forwarded; e != nil && e.unreported && len(e.wait) == 0 {
 		d.report()
 	}
 }
 
-// report gives back the answers that are there.
+// report sends the merged answers to the parent.
 func (d *fanout) report() {
 	e := d.forwarded
 	e.unreported, e.sent = false, d.now
@@ -119,7 +121,7 @@ func (d *fanout) report() {
 	d.send(e.parent, m)
 }
 
-// silent returns those whom we have told, and who have not answered.
+// silent returns the children that have not answered.
 func (e *forwarded) silent(all []Peer) (out []Peer) {
 	for _, p := range all {
 		if _, told := e.told[p.ID]; told && !e.who[p.ID] {
@@ -129,8 +131,7 @@ func (e *forwarded) silent(all []Peer) (out []Peer) {
 	return out
 }
 
-// with puts another answer to the same ballot to this one: of what was accepted the
-// highest counts.
+// merge combines two answers to the same ballot, keeping the accepted view with the highest ballot.
 func (m Message) with(o Message) Message {
 	if o.View != nil && (m.View == nil || m.Accepted.less(o.Accepted)) {
 		m.Accepted, m.View = o.Accepted, o.View
@@ -151,26 +152,24 @@ func union(a, b []string) []string {
 	return slices.Compact(all)
 }
 
-// A dissemination brings a member's reasons for a next view to the proposer. In a small view each
-// member tells all others. In a large one it tells its parent in a fixed tree, which tells its own:
-// so the first member, which proposes, hears of everything from a few.
+// A dissemination carries a member's reasons for a view change (renew, leave, join) to the proposer.
+// In a small view each member sends them to all others. In a large one they travel up a fixed tree,
+// so the first member, which proposes, receives everything from a few children.
 //
 //	seat 0 ◀── 1 … 8 ◀── 9 … 72 ◀── …
 //
-// A parent that is dead is skipped, and so is one more each time that the news has to be told
-// again.
+// Dead ancestors are skipped, and each retransmission of a renew or leave skips one more.
 type dissemination struct {
 	*member
 	joins  *joins
-	toldAt int // tick
-	retold int // how often it had to be told again
+	toldAt int // tick of the last message
+	retold int // number of such retransmissions
 }
 
-// retell is after how many ticks news is told again.
+// retell is the number of ticks between retransmissions of news.
 const retell = 20
 
-// parent returns who hears news from us first, after so many were passed over. The
-// first member has none.
+// parent returns the nearest live ancestor after skipping passOver of them. The root has none.
 func (n *dissemination) parent(passOver int) (Peer, bool) {
 	all := n.view.Members()
 	for seat := n.view.seat(n.self.ID); seat > 0; {
@@ -186,7 +185,7 @@ func (n *dissemination) parent(passOver int) (Peer, bool) {
 	return Peer{}, false
 }
 
-// tell sends the parent what it may not know.
+// sendUp sends the pending reasons for a view change to the parent.
 func (n *dissemination) tell() {
 	m := Message{
 		Kind: kindNews, Epoch: n.view.Epoch + 1, Unwanted: n.unwanted, Party: n.joins.party,
@@ -201,7 +200,7 @@ func (n *dissemination) tell() {
 	n.toldAt = n.now
 }
 
-// hear handles what a child says, and passes on what is new.
+// receive merges a child's news, and forwards it if anything was new.
 func (n *dissemination) hear(m Message) {
 	fresh := m.Unwanted && !n.unwanted
 	n.unwanted = n.unwanted || m.Unwanted
@@ -220,8 +219,7 @@ func (n *dissemination) hear(m Message) {
 	}
 }
 
-// tick tells it again while it has not led to another view, each time to somebody
-// further up.
+// tick retransmits news that has not led to a new view yet.
 func (n *dissemination) tick() {
 	if n.now-n.toldAt < retell || !n.unwanted && len(n.leaving) == 0 && len(n.joins.newcomers) == 0 {
 		return

@@ -5,48 +5,52 @@ import (
 	"slices"
 )
 
-// joins is a member's side of joining: the newcomers that it knows of, and when they may come in.
-// The newcomer's side, joining, follows below.
+// Joining a group. A newcomer, a peer that is in no view yet, repeats a join request until it
+// receives a view that contains it (type joining). Members collect these requests and decide when
+// they justify a view change (type joinQueue). The founder is the peer that created the group; a party
+// is a set of newcomers that want to be admitted by a single view change.
+
+// A joinQueue holds the newcomers that a member knows of, and decides when to admit them.
 type joins struct {
 	*member
 	newcomers     map[string]newcomer
-	party         int    // so many come together
-	joined        int    // tick at which the first of them came
-	arrivals      int    // how many have come so far
-	latest        int    // tick at which one came of whom we had not heard
-	start         Start  // of our own group, if we have founded one
-	rings         bool   // the layer above opens a ring for each view…
-	confirmed     uint64 // …and this is the number of the last that stands
-	adopted       int    // tick at which the view became ours
-	quarantineEnd int    // tick until which nobody is let in, see failures.go…
-	leftOut       []Peer // …because of these, who may live, and are not in the view
+	party         int    // size of the largest party announced
+	joined        int    // tick at which the first waiting newcomer arrived
+	arrivals      int    // number of newcomers seen so far
+	latest        int    // tick of the latest arrival
+	start         Start  // applies if this peer is the founder
+	rings         bool   // Config.Rings
+	confirmed     uint64 // epoch of the last view whose ring was confirmed
+	adopted       int    // tick at which the current view was adopted
+	quarantineEnd int    // tick until which nobody is admitted; see failures.go
+	leftOut       []Peer // the peers that caused the quarantine: left out, but possibly alive
 }
 
 const (
-	settle    = 3    // from the first newcomer to the change that lets it in
-	forget    = 80   // after this a newcomer that no longer asks is forgotten
-	partyTime = 400  // for the others of a party, from its first on, at most
-	formTime  = 1200 // for the ring of a view to stand, before newcomers may disturb it
+	settle    = 3    // ticks from the first newcomer to the change that admits it
+	forget    = 80   // ticks without a request after which a newcomer is forgotten
+	partyTime = 400  // longest wait for the rest of a party
+	formTime  = 1200 // longest wait for a view's ring to open before newcomers may interrupt it
 )
 
 type newcomer struct {
 	peer   Peer
-	starts bool // it is one of those with whom the group is to begin
-	turn   int  // how many had come when it did
-	heard  int
-	told   int // tick at which our parent was told; 0: not yet
+	starts bool // it is one of the peers that the group is to start with
+	turn   int  // position in the order of arrival
+	heard  int  // tick of its last request
+	told   int  // tick at which it was reported to our parent in the tree; 0: not yet
 }
 
-// A Start says for whom a founder waits, alone in its first view. Newcomers are let in when
-// all have come, or when nobody new comes any more.
+// A Start sets how long a founder waits, alone in its first view, before it admits newcomers: until
+// all expected peers have arrived, or arrivals have stopped.
 type Start struct {
-	Expect int // so many peers are to begin, the founder among them…
-	Least  int // …and with fewer than so many it does not…
-	Quiet  int // …when nobody new has come for so many ticks
-	Alone  int // after so many with fewer it gives up; 0: never
+	Expect int // number of peers to start with, including the founder
+	Least  int // minimum number to start with
+	Quiet  int // ticks without an arrival after which Least peers suffice
+	Alone  int // ticks without an arrival after which a founder with too few gives up; 0: never
 }
 
-// add notes a newcomer, one of a party. It reports whether our parent should hear of it.
+// add records a newcomer's request. It reports whether the parent in the tree should be notified.
 func (c *joins) add(p Peer, party int) (fresh bool) {
 	if len(c.newcomers) == 0 {
 		c.joined, c.party = c.now, 0
@@ -66,7 +70,7 @@ func (c *joins) tick() {
 	maps.DeleteFunc(c.newcomers, func(_ string, n newcomer) bool { return c.now-n.heard > forget })
 }
 
-// died records that somebody is dead, who may be why nobody is let in.
+// died forgets a dead peer, and ends the quarantine if no left-out peer remains.
 func (c *joins) died(id string) {
 	c.leftOut = slices.DeleteFunc(c.leftOut, func(p Peer) bool { return p.ID == id })
 	if len(c.leftOut) == 0 {
@@ -113,13 +117,13 @@ func (c *joins) admits() bool {
 	return waited >= settle
 }
 
-// gathers reports whether we are a founder that waits for those with whom it is to begin.
+// awaitsStart reports whether this peer is a founder that is waiting for the initial peers.
 func (c *joins) gathers() bool { return c.view.Epoch == 1 && c.start.Expect > 1 }
 
-// enough is with how many peers a founder begins although others are missing: not alone.
+// enough returns the minimum number of peers that a founder starts with, which is at least 2.
 func (c *joins) enough() int { return max(c.start.Least, 2) }
 
-// waitedInVain reports whether a founder has waited for the others in vain.
+// waitedInVain reports whether a founder has timed out with too few peers.
 func (c *joins) waitedInVain() bool {
 	return c.gathers() && c.start.Alone > 0 && 1+c.trainers() < c.enough() && c.now-c.latest >= c.start.Alone
 }
@@ -135,7 +139,7 @@ func (c *joins) trainers() int {
 	return n
 }
 
-// peers returns the newcomers in order.
+// peers returns the newcomers, sorted by ID.
 func (c *joins) peers() (all []Peer) {
 	for _, id := range slices.Sorted(maps.Keys(c.newcomers)) {
 		all = append(all, c.newcomers[id].peer)
@@ -143,7 +147,7 @@ func (c *joins) peers() (all []Peer) {
 	return all
 }
 
-// awaited returns those for whom there is room.
+// awaited returns the newcomers that are not witnesses, or none if the view is full.
 func (c *joins) awaited() []Peer {
 	if c.view.full() {
 		return nil
@@ -151,8 +155,7 @@ func (c *joins) awaited() []Peer {
 	return slices.DeleteFunc(c.peers(), func(p Peer) bool { return p.Witness })
 }
 
-// untold returns the newcomers of which our parent has not been told lately, and marks them as
-// told.
+// untold returns the newcomers not recently reported to the parent, and marks them as reported.
 func (c *joins) untold() (all []Peer) {
 	for _, p := range c.peers() {
 		n := c.newcomers[p.ID]
@@ -166,30 +169,29 @@ func (c *joins) untold() (all []Peer) {
 }
 
 const (
-	askFew   = 4  // whom a newcomer asks at a time
-	askAgain = 20 // between two requests of a newcomer that somebody has heard
+	askFew   = 4  // number of contacts that a newcomer asks at a time
+	askAgain = 20 // ticks between requests once a member has acknowledged one
 )
 
-// A joining peer is a newcomer until it is let in.
+// joining is this peer's state while it is a newcomer.
 type joining struct {
 	*member
 	contacts []string
-	held     bool // we are not ready for a group that has begun
-	party    int  // how many newcomers we are part of
+	held     bool // Config.Held, until Enter
+	party    int  // Config.Party
 	founding
-	asked   int // how many contacts we have asked
-	askedAt int // when we did last
-	tries   int // and how often
-	notedAt int // tick at which a member has said that it has heard us
-	fullAt  int // how many peers the group has that cannot let us in; 0: not so
+	asked   int // round-robin position in contacts
+	askedAt int // tick of the last request
+	tries   int // number of attempts
+	notedAt int // tick of the last acknowledgement by a member
+	fullAt  int // see Status.FullAt
 }
 
-// heard reports whether a member has said so in the last ticks.
+// heard reports whether a member has acknowledged a request within the last ticks.
 func (n *joining) heard(ticks int) bool { return n.notedAt > 0 && n.now-n.notedAt < ticks }
 
-// ask asks the first of the contacts to let us in, who is the likeliest to be a
-// member, and if that does not help more of them, other ones each time. A member that
-// has heard us says so.
+// ask sends join requests, with exponential backoff: to the first contact, which is most likely a
+// member, and on retries also to a rotating few of the others.
 func (n *joining) ask() {
 	every := min(repeat<<min(n.tries, 8), askAgain)
 	if n.heard(2 * askAgain) {
@@ -216,31 +218,31 @@ func (n *joining) ask() {
 	}
 }
 
-// A founder lets nobody in until all have come with whom the group is to begin, or most. If it
-// dies before, there is no view in which others could go on. Nothing has been learned by then,
-// so one of those who wait founds the group anew: the one that came first of those who live.
-// All know who came before them, because the founder has told each when it noted it:
+// Replacing a founder. A founder admits nobody until all or most of the initial peers have arrived.
+// If it dies before that, there is no view that others could continue. No training has happened
+// yet, so the earliest newcomer that is still alive founds the group again. The founder's
+// acknowledgement, the "noted" message, gives each newcomer the order of arrival:
 //
 //	founder ──▶ c   noted, c a b     c founds when the founder is proven dead,
 //	        ──▶ a   noted, c a b     a when c is dead as well, and so on
 //
-// A note begins with the founder itself. A newcomer that waits for a successor passes
-// its note on to that one.
+// The list begins with the founder itself. A newcomer that waits for a successor forwards the list
+// to that successor.
 
 const (
 	maxSuccessors = 8   // newcomers that the founder names
-	refoundDelay  = 60  // from the founder's death on: it may have let somebody in just before
-	staleAfter    = 400 // without ticks, after which others may have begun, and even ended
+	refoundDelay  = 60  // ticks to wait after the founder's death: it may have just admitted somebody
+	staleAfter    = 400 // ticks of a stop after which the others may have started, or even ended
 )
 
-// startsWith notes that the group is to begin with a newcomer.
+// startsWith marks a newcomer as one of the initial peers.
 func (c *joins) startsWith(id string) {
 	n := c.newcomers[id]
 	n.starts = true
 	c.newcomers[id] = n
 }
 
-// note is what a newcomer hears. A founder names those who may take its place.
+// ack returns the acknowledgement of a join request. A waiting founder lists its successors in it.
 func (c *joins) note() Message {
 	m := Message{Kind: kindNoted}
 	if !c.gathers() {
@@ -249,25 +251,25 @@ func (c *joins) note() Message {
 	line := slices.SortedFunc(maps.Values(c.newcomers), func(a, b newcomer) int { return a.turn - b.turn })
 	m.Expect, m.Newcomers = c.start.Expect, []Peer{{ID: c.self.ID, Addr: c.self.Addr}}
 	for _, n := range line {
-		if n.starts && len(m.Newcomers) <= maxSuccessors && (c.only == nil || !c.only(n.peer)) { // nobody could prove its death
+		if n.starts && len(m.Newcomers) <= maxSuccessors && (c.only == nil || !c.only(n.peer)) { // an outwards-only peer cannot be proven dead
 			m.Newcomers = append(m.Newcomers, Peer{ID: n.peer.ID, Addr: n.peer.Addr})
 		}
 	}
 	return m
 }
 
-// founding is what a newcomer knows of a group that has not begun.
+// founding is what a newcomer knows about a group that has not started.
 type founding struct {
-	first      View   // ours, if we found the group
-	start      Start  // of ours
-	founder    Peer   // who has noted us; none: the group has begun, or nothing is known
-	successors []Peer // who may take its place, in this order
-	expect     int    // with so many the group was to begin
-	gone       ids    // of these, who are proven dead
-	goneAt     int    // tick at which the founder was
+	first      View   // the first view, should this peer found the group
+	start      Start  // Config.Start
+	founder    Peer   // zero if the group has started, or nothing is known
+	successors []Peer // the peers that may replace the founder, in order
+	expect     int    // the founder's Start.Expect
+	gone       ids    // those of the founder and its successors that are proven dead
+	goneAt     int    // tick at which the founder was proven dead
 }
 
-// noted records that a member has heard us, or what another newcomer knows of the founder.
+// noted handles an acknowledgement, sent by a member or forwarded by another newcomer.
 func (n *joining) noted(m Message) {
 	passedOn := len(m.Newcomers) > 0 && m.Newcomers[0].ID != m.From
 	switch {
@@ -286,10 +288,10 @@ func (n *joining) noted(m Message) {
 	n.founder, n.successors, n.expect = m.Newcomers[0], m.Newcomers[1:], m.Expect
 }
 
-// outside reports whether a group that has begun knows that we are not ready.
+// outside reports whether a running group has acknowledged this peer, which is held until Enter.
 func (n *joining) outside() bool { return n.held && n.notedAt > 0 && n.founder.ID == "" }
 
-// notifySuccessor tells another newcomer that it is the first of those who live.
+// notifySuccessor returns the message that forwards the founder's list to its successor p.
 func (n *joining) notifySuccessor(p Peer) Message {
 	return Message{
 		Kind: kindNoted, From: n.self.ID, Addr: n.self.Addr, To: p.ID, Dest: p.Addr,
@@ -297,7 +299,7 @@ func (n *joining) notifySuccessor(p Peer) Message {
 	}
 }
 
-// suspects returns of whose death a proof would help, when the founder does not answer.
+// suspects returns the peer to probe while the founder is silent: the founder, then its successor.
 func (n *joining) suspects() (all []Peer) {
 	if len(n.successors) == 0 || n.heard(2*askAgain) {
 		return nil
@@ -329,7 +331,7 @@ func (n *joining) expire(ticks int) {
 	}
 }
 
-// next returns who is to take the place of the founder, if that is dead and there is somebody.
+// next returns the first successor not proven dead, if the founder is dead.
 func (n *joining) next() (p Peer, ok bool) {
 	if !n.gone[n.founder.ID] {
 		return p, false
@@ -341,19 +343,18 @@ func (n *joining) next() (p Peer, ok bool) {
 	return n.successors[i], true
 }
 
-// waits reports whether somebody is left who may begin, though the founder is dead.
+// hasSuccessor reports whether a peer is left that could replace the founder.
 func (n *joining) waits() bool {
 	return slices.ContainsFunc(n.successors, func(p Peer) bool { return !n.gone[p.ID] })
 }
 
-// isSuccessor reports whether this peer is to take the founder's place, and has waited for news of
-// another view for long enough.
+// isSuccessor reports whether this peer is to replace the founder, and refoundDelay has passed.
 func (n *joining) isSuccessor() bool {
 	p, ok := n.next()
 	return ok && p.ID == n.self.ID && n.now-n.goneAt >= refoundDelay
 }
 
-// refound founds the group anew. It does not wait for the dead.
+// refound founds the group again, and no longer expects the peers that are proven dead.
 func (a *Agreement) refound() {
 	a.joins.start.Expect = a.joining.expect - len(a.joining.gone)
 	a.view, a.decided = a.joining.first, true

@@ -5,22 +5,23 @@ import (
 	"slices"
 )
 
-// A member is the state that all parts of an Agreement share: who this peer is, the time, the
-// newest view, the reasons for another one, and the messages to send.
+// A member is the state that all parts of an Agreement embed: this peer's identity, the clock, the
+// newest view (the numbered list of peers), the reasons to change it, and the outgoing messages.
+// A seat is an index into the members of a view.
 //
-// In a large view nobody talks to all. A message for all goes to a few, each with a subtree of the
-// others, to which that one passes it on in the same way; fanout.go gathers the answers. So a
-// change costs each member a few messages, however many they are.
+// In a large view a broadcast goes to a few members, each with a subtree of the others to which it
+// forwards the message in the same way; fanout.go merges the answers. So a view change costs each
+// member a few messages, whatever the size of the view.
 type member struct {
 	self Peer
 	now  int // ticks
 	few  int // maxDirect, except in tests
 
-	view     View // the newest; number 0: none yet
+	view     View // the newest; epoch 0: none yet
 	before   View // the one before it
-	excluded bool // the view is without us
+	excluded bool // view does not contain this peer
 
-	unwanted bool // the view is of no more use
+	unwanted bool // a member has requested a new view (Renew)
 	dead     ids  // members proven dead
 	leaving  ids
 	outwards
@@ -28,13 +29,13 @@ type member struct {
 	out []Message
 }
 
-// maxDirect is to how many members a peer sends a message itself.
+// maxDirect is the fan-out of the tree: the number of members that a peer sends a broadcast to.
 const maxDirect = 8
 
-// many reports whether the members are too many to speak with all.
+// largeView reports whether the view has so many members that messages travel through the tree.
 func (a *member) many() bool { return len(a.view.Peers)+len(a.view.Witnesses) > a.few+1 }
 
-// slack is how many times longer everything may take than in a small view: the depth of the tree.
+// treeDepth returns the depth of the tree, by which timeouts are multiplied.
 func (a *member) slack() int {
 	levels := 1
 	for reach := a.few; reach < len(a.view.Peers)+len(a.view.Witnesses); reach *= a.few {
@@ -43,7 +44,7 @@ func (a *member) slack() int {
 	return levels
 }
 
-// Goes reports whether a member is proven dead, or given up, or has asked to leave.
+// Departure reports whether a member is proven dead or given up, and whether it has asked to leave.
 func (a *member) Goes(id string) (dead, leaving bool) {
 	return a.dead[id] || a.gaveUp[id], a.leaving[id]
 }
@@ -60,7 +61,7 @@ func (a *member) Next() (next Peer, ok bool) {
 	return all[(a.view.seat(a.self.ID)+1)%len(all)], len(all) > 1
 }
 
-// AllLeave reports whether nobody is left who would train in another view.
+// AllLeave reports whether every peer of the view, witnesses aside, is dead or leaving.
 func (a *member) AllLeave() bool {
 	return !slices.ContainsFunc(a.view.Peers, func(p Peer) bool { return a.stays(p.ID) })
 }
@@ -75,7 +76,7 @@ func (a *member) others(want func(id string) bool) (out []Peer) {
 	return out
 }
 
-// send puts a message to a peer among those that are ready.
+// send queues a message for the next Ready.
 func (a *member) send(to Peer, m Message) {
 	m.Group, m.From, m.Addr, m.To, m.Dest = a.view.Group, a.self.ID, a.self.Addr, to.ID, to.Addr
 	a.out = append(a.out, m)
@@ -83,8 +84,8 @@ func (a *member) send(to Peer, m Message) {
 
 func (a *member) reply(to, m Message) { a.send(Peer{ID: to.From, Addr: to.Addr}, m) }
 
-// pass sends a message to the peers at some seats: directly to a few, who pass it on to the others.
-// It returns the subtree of each of these few, by ID.
+// multicast sends a message to the members at some seats: directly to a few, which forward it to
+// the others. It returns the subtree of each of these few, by ID.
 func (a *member) pass(m Message, all []Peer, seats []int) map[string][]int {
 	parts := min(a.few, len(seats))
 	subtrees := make(map[string][]int, parts)
@@ -98,7 +99,7 @@ func (a *member) pass(m Message, all []Peer, seats []int) map[string][]int {
 	return subtrees
 }
 
-// passOn is pass for all other members at some spans of seats.
+// multicastSpans is multicast to the members in some spans of seats, except this one.
 func (a *member) passOn(m Message, at []span) {
 	var seats []int
 	all := a.view.Members()
@@ -110,7 +111,7 @@ func (a *member) passOn(m Message, at []span) {
 	a.pass(m, all, seats)
 }
 
-// passAgain passes a message to the subtree of a member that is dead.
+// reroute sends a message to the subtree of a dead member, and adds the new children to told.
 func (a *member) passAgain(m Message, told map[string][]int, dead string) {
 	all := a.view.Members()
 	subtree := slices.DeleteFunc(slices.Clone(told[dead]), func(seat int) bool { return a.dead[all[seat].ID] })

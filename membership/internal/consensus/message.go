@@ -11,8 +11,11 @@ import (
 	"github.com/klauspost/compress/s2"
 )
 
-// A Message is what one member says to another about views. It travels as JSON, compressed if it is
-// large; Decode checks all that comes from the network.
+// The wire format of the agreement: JSON, compressed with S2 if it exceeds a packet. Pack replaces
+// a view (a numbered list of peers) by its difference from the previous one, and Decode validates
+// everything that comes from the network.
+
+// A Message is one message of the protocol; Kind determines which fields are set.
 type Message struct {
 	Kind      kind     `json:"kind"`
 	Group     string   `json:"group,omitempty"` // of the sender's view; none if it has none yet
@@ -27,13 +30,13 @@ type Message struct {
 	Newcomers []Peer   `json:"newcomers,omitempty"`
 	Leaving   []string `json:"leaving,omitempty"`
 	Limit     int      `json:"limit,omitempty"`    // of the sender's view, when it is full
-	Party     int      `json:"party,omitempty"`    // so many newcomers come together
-	Expect    int      `json:"expect,omitempty"`   // with so many the group begins; in join: the sender is one of them
+	Party     int      `json:"party,omitempty"`    // number of newcomers that join together
+	Expect    int      `json:"expect,omitempty"`   // number of initial peers; in join: the sender is one of them
 	Held      bool     `json:"held,omitempty"`     // in join: let the sender in only if the group has not begun
-	Unwanted  bool     `json:"unwanted,omitempty"` // the view before is of no more use
-	Subtree   []span   `json:"charge,omitempty"`   // seats of those to whom the receiver passes this on
+	Unwanted  bool     `json:"unwanted,omitempty"` // the sender wants a new view
+	Subtree   []span   `json:"charge,omitempty"`   // seats to which the receiver forwards this message
 	Dead      []string `json:"dead,omitempty"`     // members of whose death the sender has proof
-	Also      []span   `json:"also,omitempty"`     // seats of those for whom the sender answers as well
+	Also      []span   `json:"also,omitempty"`     // seats of the members whose answers are merged into this one
 	Steps     uint64   `json:"steps,omitempty"`    // in over
 	Data      []byte   `json:"data,omitempty"`
 
@@ -53,11 +56,11 @@ type Message struct {
 //	accepted  member → proposer        I have
 //	refuse    member → proposer        I have promised a higher Ballot
 //	decided   any → any                view e is this
-//	ask       any → any                I seem to be behind: what is the newest view?
+//	ask       any → any                I may be behind: what is the newest view?
 //	signal    any → any                a small message of the layer above
 //	full      member → newcomer        there are as many peers as there may be
-//	noted     member → newcomer        you are heard: do not ask so often
-//	news      member → member          among many: what leave, renew and join say to a few
+//	noted     member → newcomer        join acknowledged: ask less often
+//	news      member → member          leave, renew and join combined, in a large view
 //	over      any → any                the run has ended: see end.go
 type kind string
 
@@ -95,7 +98,7 @@ const MaxPeers = 1 << 14
 const (
 	// MaxPacket is the largest message that fits a packet.
 	MaxPacket = 1200
-	// MaxMeta is how much a peer may tell about itself.
+	// MaxMeta is the largest size of Peer.Meta.
 	MaxMeta = 1 << 10
 
 	maxMessage = MaxPeers * (maxName + 2*MaxMeta)
@@ -105,11 +108,11 @@ const (
 
 var errMessage = errors.New("membership: not a message")
 
-// packed begins a message that is compressed, as those with the records of many peers
-// are, which differ in little. Any other begins with a brace.
+// packed is the first byte of a compressed message; an uncompressed one begins with '{'. Large
+// messages list many similar peers, and compress well.
 const packed = 's'
 
-// Encode returns the message as it travels.
+// Encode returns the message in wire format.
 func (m Message) Encode() []byte {
 	b, err := json.Marshal(m)
 	if err != nil {
@@ -121,7 +124,7 @@ func (m Message) Encode() []byte {
 	return b
 }
 
-// unwrap returns the text of a message.
+// decompress returns the JSON of an encoded message.
 func unwrap(b []byte) ([]byte, error) {
 	if len(b) > 0 && b[0] == packed {
 		size, err := s2.DecodedLen(b[1:])
@@ -138,7 +141,7 @@ func unwrap(b []byte) ([]byte, error) {
 	return b, nil
 }
 
-// Decode parses and checks what came from the network.
+// Decode parses and validates a message from the network.
 func Decode(b []byte) (Message, error) {
 	var m Message
 	b, err := unwrap(b)
@@ -217,9 +220,8 @@ func checkPeers(peers []Peer) error {
 	return nil
 }
 
-// A change is a view as it is sent to a peer that knows the one before: a member that stays
-// is named by its seat, and only newcomers are there with all that they say about
-// themselves. Seats beyond those of the view before are places among Others.
+// A change is a view, delta-encoded against the previous one. Members of that view are referenced
+// by seat (index), and only other peers are sent in full: seats past its end index Others.
 type change struct {
 	Base       string // the group of the view before
 	Group      string `json:",omitempty"` // if it is another one
@@ -230,7 +232,7 @@ type change struct {
 	Others     []Peer `json:",omitempty"`
 }
 
-// changeOf returns what has changed from one view to the next.
+// changeOf encodes next as a delta against base.
 func changeOf(base, next View) *change {
 	c := &change{Base: base.Group, Quarantine: next.Quarantine}
 	if next.Group != base.Group {
@@ -276,8 +278,7 @@ func (c *change) apply(base View) (View, error) {
 	return next, err
 }
 
-// Pack makes a message that carries a view shorter, if its receiver knows the one
-// before.
+// Pack delta-encodes the view in a message, if the receiver knows the previous view.
 func (a *member) Pack(m Message) Message {
 	if m.View == nil || m.View.Epoch < 2 || m.whole {
 		return m
@@ -296,10 +297,10 @@ func (a *member) Pack(m Message) Message {
 	return m
 }
 
-// errBase reports a change of a view that this peer does not have.
+// errBase reports a delta against a view that this peer does not have.
 var errBase = errors.New("membership: a change of another view")
 
-// unpack is the inverse of Pack. It fails with errBase if we do not know that view.
+// unpack is the inverse of Pack. It fails with errBase if the base view is unknown.
 func (a *member) unpack(m Message) (Message, error) {
 	if m.Change == nil {
 		return m, nil

@@ -2,8 +2,10 @@ package consensus
 
 import "slices"
 
-// A proposer has the next view chosen when it is this peer's turn: the part of that name in Paxos.
-// Agreement.Ready drives it by advance.
+// A proposer is the Paxos proposer for the next view, the numbered list of peers. When a change is
+// wanted, members propose one after another, in the order of the view and after staggered delays.
+// The proposer collects promises from a quorum, builds the next view from the members that
+// answered and the waiting newcomers, and has a quorum accept it. Agreement.Ready calls advance.
 type proposer struct {
 	*member
 	vote  *acceptor
@@ -11,7 +13,7 @@ type proposer struct {
 	heard *lastHeard
 	loss  *quorumLoss
 
-	proposal  *proposal // while it has a chance
+	proposal  *proposal // the attempt in progress, or nil
 	attempts  int
 	since     int // tick at which a change became wanted, or was last attempted; -1: not wanted
 	yieldedAt int // tick of our last promise to another proposer
@@ -19,22 +21,23 @@ type proposer struct {
 	rules
 }
 
+// Durations are in ticks.
 const (
-	grace       = 12  // from a quorum's answer until those who did not answer are left out
-	mostGrace   = 200 // for those who run and do not answer
-	graceShare  = 4   // how many times longer the last may take than a quorum
-	stagger     = 3   // from the turn of one rank to propose to that of the next
-	lateTurn    = 60  // that all others leave those who have more than a few before them
-	patience    = 10  // how long somebody else may propose unheard, times our attempts…
-	mostPatient = 4   // …up to so many
-	holdOff     = 60  // how long a proposer that we hear may keep us from proposing
+	grace       = 12  // from a quorum's answer until silent members are left out
+	mostGrace   = 200 // the same at most, even for members that answer probes
+	graceShare  = 4   // the grace is at least this multiple of the time that the quorum took
+	stagger     = 3   // between the turns of consecutive members to propose
+	lateTurn    = 60  // extra delay for a member with more than maxDirect others before it
+	patience    = 10  // backoff per attempt, and while another member proposes
+	mostPatient = 4   // limit on the number of attempts that count for the backoff
+	holdOff     = 60  // longest time for which another proposer's retransmissions postpone our turn
 )
 
-// rules are those by which the next view is made.
+// rules are the parameters for building the next view.
 type rules struct {
 	grace  int
 	quorum func(v View, dead, have ids) bool
-	near   func(meta []byte) string // see together; may be nil
+	near   func(meta []byte) string // see groupNear; may be nil
 	order  []string                 // see prefer
 }
 
@@ -42,11 +45,11 @@ type rules struct {
 type proposal struct {
 	ballot   Ballot
 	began    int                // tick
-	staged   int                // tick since which it is prepared, or to be accepted
-	promises map[string]Message // by sender, with those for whom it answers
+	staged   int                // tick at which the current phase, prepare or accept, began
+	promises map[string]Message // by sender; each may be merged from a subtree
 	have     ids                // all who have promised
 	quorumAt int                // tick at which enough had promised; -1 before
-	view     *View
+	view     *View              // the proposed view; nil in the prepare phase
 	accepts  ids
 	sent     int // tick of the last sending
 	rounds   int // how often it was sent
@@ -54,11 +57,11 @@ type proposal struct {
 	told     map[string][]int // as in forwarded
 }
 
-// begin forgets all of the view before.
+// reset clears the state for a new view.
 func (p *proposer) begin() { p.since, p.attempts, p.proposal = -1, 0, nil }
 
-// advance proposes when it is our turn, and carries our proposal on. It returns what
-// was decided, if something was.
+// advance starts a proposal when it is this peer's turn, and drives the one in progress. It returns
+// the proposal once that is decided.
 func (p *proposer) advance(wanted bool) (decided *proposal) {
 	switch {
 	case p.proposal != nil:
@@ -79,7 +82,7 @@ func (p *proposer) advance(wanted bool) (decided *proposal) {
 	return p.drive()
 }
 
-// expire gives those who are to answer our proposal the time in which we did not read.
+// expire extends the proposal's timeouts by ticks in which this process did not run.
 func (p *proposer) expire(ticks int) {
 	if our := p.proposal; our != nil {
 		our.began += ticks
@@ -90,7 +93,7 @@ func (p *proposer) expire(ticks int) {
 	}
 }
 
-// turn returns how long this rank leaves the others the first move.
+// proposeDelay returns how many ticks this member waits before it proposes.
 func (p *proposer) turn() int {
 	before := 0
 	all := p.view.Members()
@@ -103,12 +106,12 @@ func (p *proposer) turn() int {
 		before = len(all)
 	}
 	wait := min(before, p.few) * stagger * p.slack()
-	if before > p.few { // so many before us are not silent by chance
+	if before > p.few { // it is unlikely that so many earlier members are all silent
 		wait += lateTurn + before - p.few
 	}
 	if p.attempts > 0 || p.vote.othersTry() {
-		// More with each attempt: two who cannot hear each other would else
-		// interrupt each other for ever.
+		// Back off more with each attempt, or two proposers that cannot hear each other would
+		// preempt each other forever.
 		wait += patience * min(max(p.attempts, 1), mostPatient) * p.slack()
 	}
 	return wait
@@ -143,9 +146,8 @@ func (p *proposer) promise(b Ballot) Message {
 	}
 }
 
-// backOff promises a ballot of another proposer, and gives it time: more while it
-// is heard, for it may be waiting for others, but not for ever, for it may not
-// hear us.
+// backOff promises another proposer's ballot and postpones our turn. Its retransmissions postpone
+// it further, since it may be waiting for others, but only up to holdOff, since it may not hear us.
 func (p *proposer) backOff(b Ballot) {
 	if p.vote.promised.less(b) {
 		p.vote.promised = b
@@ -156,8 +158,8 @@ func (p *proposer) backOff(b Ballot) {
 	}
 }
 
-// refused drops our proposal, which cannot win, so that the next one starts above what
-// beat it. It promises nothing.
+// refused drops our proposal after a refusal with the higher ballot b, and makes the next one start
+// above b. It promises nothing to b's proposer.
 func (p *proposer) refused(b Ballot) {
 	if p.proposal == nil || !p.proposal.ballot.less(b) {
 		return
@@ -169,7 +171,7 @@ func (p *proposer) refused(b Ballot) {
 	}
 }
 
-// drive does the next thing for our proposal: send again, choose, or decide.
+// drive advances the proposal: it chooses the view, detects the decision, or (re)sends the request.
 func (p *proposer) drive() (decided *proposal) {
 	our := p.proposal
 	if our.view == nil {
@@ -202,12 +204,12 @@ func (p *proposer) drive() (decided *proposal) {
 	return nil
 }
 
-// unanswered returns those who have not answered our proposal as it stands.
+// unanswered returns the members that have not answered the current phase of our proposal.
 func (p *proposer) unanswered() []Peer {
 	return p.others(func(id string) bool { return !p.answered(id) })
 }
 
-// answered reports whether a member has answered it.
+// answered reports whether a member has answered the current phase.
 func (p *proposer) answered(id string) bool {
 	switch our := p.proposal; {
 	case our == nil:
@@ -228,7 +230,7 @@ func (p *proposer) enough(have ids) bool {
 	return p.proposal.ballot.last() && survivors > 0 && missing == 0
 }
 
-// gather handles an answer to our proposal, and those that came with it.
+// gather records an answer to our proposal, including the answers merged into it.
 func (p *proposer) gather(m Message) {
 	our := p.proposal
 	if (m.Kind == kindPromise) != (our.view == nil) {
@@ -245,15 +247,15 @@ func (p *proposer) gather(m Message) {
 	each(m.Also, p.view.Members(), func(_ int, other Peer) { have[other.ID] = true })
 }
 
-// died records that a member is dead: its subtree gets the request from others.
+// died resends the request to a dead member's subtree through other members.
 func (p *proposer) died(id string) {
 	if our := p.proposal; our != nil && !p.answered(id) {
 		p.passAgain(our.request, our.told, id)
 	}
 }
 
-// choose settles what we propose, once a quorum has promised and everybody else has
-// answered, is dead, or had time enough.
+// choose fixes the view to propose and starts the accept phase, once a quorum has promised and
+// every other member has answered, died or timed out.
 func (p *proposer) choose() {
 	our := p.proposal
 	if !p.enough(our.have) {
@@ -275,8 +277,8 @@ func (p *proposer) choose() {
 	our.accepts[p.self.ID] = true
 }
 
-// worthWaiting reports whether a member may yet answer: any may for a while, and for longer one
-// that a probe has found running.
+// worthWaiting reports whether to wait for more promises: during the grace period, and up to
+// mostGrace for a member that answers probes.
 func (p *proposer) worthWaiting() bool {
 	our := p.proposal
 	waited := p.now - our.quorumAt
@@ -295,9 +297,9 @@ func (p *proposer) awaited(have ids) []Peer {
 	return p.others(func(id string) bool { return !have[id] && p.remains(id) })
 }
 
-// allDrain reports whether all that live are to leave, and the view is of no more use: then
-// they go on together until they have done what they have in hand. They call no last stand:
-// others may have let newcomers in without them, since nobody waits for who leaves.
+// allDrain reports whether all live peers are leaving and the view has failed. They then stay for
+// another view, to finish their current work. They start no last stand: nobody waits for a leaving
+// peer, so others may have admitted newcomers without them.
 func (p *proposer) allDrain() bool { return p.unwanted && p.loss.lostQuorum < 0 && p.AllLeave() }
 
 // remains reports whether a member is to be in the next view.
@@ -305,10 +307,9 @@ func (p *proposer) remains(id string) bool {
 	return p.stays(id) || !p.dead[id] && p.allDrain()
 }
 
-// candidate returns the view that a member of the quorum may already have
-// accepted, the one of the highest Ballot, or else the successor as the quorum
-// sees it. A last stand takes up only what was accepted in one: it contradicts
-// nothing in the old group, whose name it does not bear.
+// candidate returns the view to propose: as Paxos requires, the accepted view with the highest
+// ballot among the promises, or else a new successor. A last stand (failures.go) adopts only views
+// accepted in a last stand: its group has a new name, so it cannot contradict the old group.
 func (p *proposer) candidate() View {
 	our := p.proposal
 	var highest Ballot
@@ -334,10 +335,10 @@ func (p *proposer) candidate() View {
 	}
 	shut, leftOut := max(p.joins.quarantineEnd-p.now, 0), []Peer(nil)
 	if shut > 0 {
-		// One who asked late may have been let in under its old ID.
+		// A left-out peer that asked late may have been readmitted under its old ID.
 		leftOut = slices.DeleteFunc(slices.Clone(p.joins.leftOut), func(m Peer) bool { return p.view.has(m.ID) })
 	}
-	if out := p.awaited(stay); len(out) > 0 { // who may live
+	if out := p.awaited(stay); len(out) > 0 { // left out, but possibly alive
 		shut, leftOut = quarantine, append(leftOut, out...)
 	}
 	if shut > 0 {

@@ -10,52 +10,54 @@ import (
 	"time"
 )
 
-// A Rehearsal is a simulation of many peers that agree on views, for benchmarks. The Agreement is
-// the real one; the network and the clock are simulated.
+// A discrete-event simulator that measures the cost of view changes among thousands of peers, for
+// benchmarks. Each peer runs the real Agreement; the network and the clock are simulated.
+
+// A Rehearsal holds the parameters of a simulation.
 type Rehearsal struct {
-	Peers   int           // in the first view, or that come together for it
-	Latency time.Duration // of a message; up to half as much is added by chance
-	Rate    float64       // bytes per second that a peer sends; 0: any number
-	Meta    []byte        // of each peer; see Config
+	Peers   int           // number of peers that start together
+	Latency time.Duration // of a message; a random jitter of up to half of it is added
+	Rate    float64       // bytes per second that a peer can send; 0: unlimited
+	Meta    []byte        // Peer.Meta of each peer
 	Seed    uint64
 }
 
-// A Cost is what a change of view takes.
+// A Cost is the time and traffic of a view change.
 type Cost struct {
 	Took     time.Duration // until all have adopted the view
-	Views    int           // that it took
-	Messages float64       // that a peer sends, on average
-	Most     int           // that one peer sends
-	Calls    float64       // connections that a peer opens, on average: probes, and messages beyond a packet
-	Bytes    float64       // that a peer sends, on average
+	Views    int           // number of views decided
+	Messages float64       // messages sent per peer, on average
+	Most     int           // messages sent by the busiest peer
+	Calls    float64       // connections opened per peer, on average: for probes, and messages larger than a packet
+	Bytes    float64       // bytes sent per peer, on average
 }
 
-// A Rehearsed group can go on after each change.
+// A Rehearsed is a running simulation, to which Kill and Join apply further changes.
 type Rehearsed struct {
 	r      Rehearsal
 	rng    *rand.Rand
 	now    time.Duration
 	events eventQueue
 	peers  []*simPeer
-	at     map[string]*simPeer
-	epoch  uint64      // the newest view that somebody has
-	sizes  map[any]int // of views on the wire
+	at     map[string]*simPeer // by address
+	epoch  uint64              // the newest view that any peer has
+	sizes  map[any]int         // cache of the encoded sizes of views
 }
 
 // A simPeer is a peer of a rehearsal.
 type simPeer struct {
 	a        *Agreement
 	dead     bool
-	ticked   time.Duration
-	nextTick int // number of the tick that is due
-	free     time.Duration
+	ticked   time.Duration // time of its last tick
+	nextTick int           // sequence number of the scheduled tick; earlier ones are cancelled
+	free     time.Duration // time at which its link is idle again
 	probes   ids
 
 	messages, calls int
 	bytes           int
 }
 
-// An event is something that happens at a time.
+// An event is a function scheduled for a simulated time; no breaks ties.
 type event struct {
 	at time.Duration
 	no int
@@ -79,11 +81,11 @@ func (g *eventQueue) Pop() any {
 
 func (i event) before(j event) bool { return i.at < j.at || i.at == j.at && i.no < j.no }
 
-// ErrRehearsal reports that a view did not come about in the time it may take.
+// ErrRehearsal reports that the simulated peers did not agree on a view in time.
 var ErrRehearsal = errors.New("membership: no view within")
 
-// Rehearse lets the peers start: the first founds the group, and all others ask it
-// to be let in at about the same time.
+// Rehearse starts a simulation: the first peer founds the group, and all others join at about the
+// same time. It returns when they agree on a view.
 func Rehearse(ctx context.Context, r Rehearsal) (*Rehearsed, Cost, error) {
 	g := &Rehearsed{
 		r: r, rng: rand.New(rand.NewPCG(r.Seed, 13)), at: make(map[string]*simPeer), sizes: make(map[any]int),
@@ -93,7 +95,7 @@ func Rehearse(ctx context.Context, r Rehearsal) (*Rehearsed, Cost, error) {
 	return g, cost, err
 }
 
-// Kill ends so many peers at once. The rings of the others break.
+// Kill kills that many random peers at once, and runs until the survivors agree on a view.
 func (g *Rehearsed) Kill(ctx context.Context, peers int) (Cost, error) {
 	living := g.living()
 	if peers >= len(living) {
@@ -104,7 +106,7 @@ func (g *Rehearsed) Kill(ctx context.Context, peers int) (Cost, error) {
 		p.dead = true
 	}
 	epoch := g.epoch
-	for _, p := range living[peers:] { // the news goes from link to link
+	for _, p := range living[peers:] { // the ring's failure spreads from link to link
 		g.after(g.delay()+time.Duration(g.rng.Int64N(int64(10*g.r.Latency+1))), func() {
 			g.run(p, func() { p.a.Renew(epoch) })
 		})
@@ -112,13 +114,13 @@ func (g *Rehearsed) Kill(ctx context.Context, peers int) (Cost, error) {
 	return g.settle(ctx)
 }
 
-// Join lets so many peers come at once.
+// Join adds that many peers at once, and runs until all agree on a view.
 func (g *Rehearsed) Join(ctx context.Context, peers int) (Cost, error) {
 	g.add(peers, 0)
 	return g.settle(ctx)
 }
 
-// Peers returns the IDs of those who live, in the order of the view that they agree on.
+// Peers returns the IDs of the live peers, in rank order.
 func (g *Rehearsed) Peers() []string {
 	var ids []string
 	for _, p := range g.living()[0].a.view.Peers {
@@ -170,7 +172,7 @@ func (g *Rehearsed) delay() time.Duration {
 	return g.r.Latency + time.Duration(g.rng.Int64N(int64(g.r.Latency)/2+1))
 }
 
-// run lets a peer do something, sends its messages and schedules its next tick, as a node does.
+// run calls do for a peer, sends its messages and schedules its next tick, like membership's loop.
 func (g *Rehearsed) run(p *simPeer, do func()) {
 	if p.dead {
 		return
@@ -220,7 +222,7 @@ func (g *Rehearsed) post(from *simPeer, m Message) {
 	g.after(max(from.free-g.now, 0)+g.delay(), func() {
 		g.run(to, func() {
 			if m.Kind == KindJoin && to.a.view.Epoch > 0 {
-				to.calls++ // it asks back, see the join check of a node
+				to.calls++ // the member dials the newcomer; see membership's joinCheck
 			}
 			to.a.Step(m)
 		})
@@ -246,8 +248,8 @@ func (g *Rehearsed) probe(p *simPeer, s Peer) {
 	})
 }
 
-// size returns how many bytes a message takes. Views are large and many: that of each
-// is measured once as a whole, and once as a change for those who know the one before.
+// size returns the encoded size of a message. Encoding a view is expensive, so its size is cached,
+// in full and delta-encoded.
 func (g *Rehearsed) size(from *simPeer, m Message) int {
 	extra := 0
 	if v := m.View; v != nil {
@@ -269,7 +271,7 @@ func (g *Rehearsed) size(from *simPeer, m Message) int {
 	}
 	b, err := json.Marshal(m)
 	if err != nil {
-		panic(err) // it is ours
+		panic(err) // a Message always encodes
 	}
 	return len(b) + extra
 }
@@ -277,7 +279,7 @@ func (g *Rehearsed) size(from *simPeer, m Message) int {
 // rehearsalTime is the longest that a view may take.
 const rehearsalTime = 2 * time.Minute
 
-// settle plays until all who live have adopted one view of all of them.
+// settle runs events until all live peers have adopted one view that contains them all.
 func (g *Rehearsed) settle(ctx context.Context) (Cost, error) {
 	began, epoch := g.now, g.epoch
 	for _, p := range g.peers {
@@ -289,7 +291,7 @@ func (g *Rehearsed) settle(ctx context.Context) (Cost, error) {
 		i := heap.Pop(&g.events).(event)
 		g.now = i.at
 		i.do()
-		if g.now >= next { // to look costs something
+		if g.now >= next { // the check is expensive
 			next = g.now + time.Millisecond
 			if ctx.Err() != nil {
 				return Cost{}, context.Cause(ctx)

@@ -6,8 +6,11 @@ import (
 	"strings"
 )
 
-// A View is one generation of the group; membership.View explains the fields. This file has what
-// follows from a view alone: its successor, and whose votes suffice to decide that (quorum).
+// Views, and the pure functions on them: building the next view (successor), and deciding whose
+// votes suffice to choose it (quorum). The members of a view are its peers and its witnesses, which
+// only vote; a seat is an index into the members.
+
+// A View is a numbered list of peers in rank order; membership.View documents the fields.
 type View struct {
 	Epoch      uint64 // its number
 	Group      string
@@ -29,8 +32,7 @@ type Peer struct {
 	Witness bool `json:",omitempty"`
 }
 
-// Rank returns the place of a peer in the view, and -1 if it is not in it or is
-// a witness.
+// Rank returns a peer's index in Peers, or -1 if it is not in the view or is a witness.
 func (v View) Rank(id string) int {
 	return slices.IndexFunc(v.Peers, func(p Peer) bool { return p.ID == id })
 }
@@ -43,7 +45,7 @@ func (v View) Members() []Peer {
 	return slices.Concat(v.Peers, v.Witnesses)
 }
 
-// seat returns the place of a member among all of them, and -1 if it is none.
+// seat returns a member's index in Members, or -1.
 func (v View) seat(id string) int {
 	if v.seats != nil {
 		if seat, ok := v.seats[id]; ok {
@@ -54,7 +56,7 @@ func (v View) seat(id string) int {
 	return slices.IndexFunc(v.Members(), func(p Peer) bool { return p.ID == id })
 }
 
-// indexed returns the view, in which members are found at once.
+// indexed returns v with an index that makes seat O(1).
 func (v View) indexed() View {
 	if v.seats == nil {
 		all := v.Members()
@@ -68,8 +70,8 @@ func (v View) indexed() View {
 
 func (v View) has(id string) bool { return v.seat(id) >= 0 }
 
-// preferred returns the ID of the member that decides between two halves; none
-// if nobody is preferred, or the one who was is not in the view.
+// preferred returns the ID of the member that breaks a tie between two halves, or "" if the view
+// has none.
 func (v View) preferred() string {
 	if v.Prefer == "" {
 		return ""
@@ -111,7 +113,7 @@ func distinct(all []Peer) []Peer {
 	return slices.CompactFunc(all, func(a, b Peer) bool { return a.ID == b.ID })
 }
 
-// full reports whether no newcomer may be let in that trains.
+// full reports whether the view has reached its limit of peers. Witnesses do not count.
 func (v View) full() bool { return v.Limit > 0 && len(v.Peers) >= v.Limit }
 
 // keeps reports whether a peer of v is in next: only those have the group's
@@ -120,23 +122,20 @@ func (v View) keeps(next View) bool {
 	return slices.ContainsFunc(v.Peers, func(p Peer) bool { return next.Rank(p.ID) >= 0 })
 }
 
-// quorum reports whether the members in have may decide what follows v, given
-// those proven dead: a strict majority of v may, and so may all of v that are
-// not proven dead, if they are at least half of it. If a member of v is
-// preferred, only that half may that has it, and needs no proof: its vote counts
-// for a little more than one, so that no two halves are alike, and all quorums
-// are majorities of votes.
+// quorum reports whether the members in have may decide the successor of v, given those proven
+// dead. A strict majority of v may. Exactly half may if all the others are proven dead. If v has a
+// preferred member, only the half that contains it may, and needs no proof: its vote counts a
+// little more than one, so that there are no ties and every quorum is a majority of votes.
 //
-// Two decisions by different quorums must be impossible, so any two must share a
-// member (Paxos). Two majorities do, and a majority and a half do. Two halves
-// that share none would each have to prove all of the other dead; but somebody
-// of each lives when it decides, so each would have decided before the other.
+// Paxos requires that any two quorums share a member. Two majorities do, and so do a majority and a
+// half. Two disjoint halves would each have to prove the whole other half dead; but a member of
+// each is alive when it decides, so each would have decided before the other.
 //
-// Two rules that allow more would not do. A majority of those not proven dead:
-// of five, {a,b,c} go on without d and e, whom they cannot reach; b and c die;
-// {d,e} are a majority of {a,d,e} and go on without a. All that are not proven
-// dead, however few: {a,b,c} go on, let f in, and die; {d,e} come back, find
-// a, b and c dead, and go on, while f is alive. For that see failures.go.
+// Two more permissive rules would be unsafe. A majority of those not proven dead: of five, {a,b,c}
+// continue without d and e, whom they cannot reach; b and c die; {d,e} are a majority of {a,d,e}
+// and continue without a. All that are not proven dead, however few: {a,b,c} continue, admit f, and
+// die; {d,e} come back, find a, b and c dead, and continue while f is alive. The last stand in
+// failures.go allows this under timing conditions.
 func quorum(v View, dead, have ids) bool {
 	members, survivors, missing := count(v, dead, have)
 	size := len(v.Members())
@@ -167,11 +166,10 @@ func count(v View, dead, have ids) (members, survivors, missing int) {
 	return members, survivors, missing
 }
 
-// A span is some seats that follow each other: from the first number up to, but not
-// including, the second.
+// A span is a half-open range [from, to) of seats.
 type span [2]int
 
-// spansOf returns seats in their order as spans.
+// spansOf run-length encodes seats, keeping their order.
 func spansOf(seats []int) []span {
 	var out []span
 	for _, s := range seats {
@@ -184,7 +182,7 @@ func spansOf(seats []int) []span {
 	return out
 }
 
-// each calls f with the peers at some seats. Seats that are not there are left out.
+// each calls f for the peers in the spans, and ignores seats that are out of range.
 func each(at []span, all []Peer, f func(seat int, p Peer)) {
 	for _, s := range at {
 		for seat := max(s[0], 0); seat < min(s[1], len(all)); seat++ {
@@ -193,9 +191,8 @@ func each(at []span, all []Peer, f func(seat int, p Peer)) {
 	}
 }
 
-// together puts peers that are near each other, by a name that is not empty, next
-// to each other in rank order: each behind the last of those before it that is
-// near it. Who is first stays first. A ring then leaves every host once.
+// groupNear makes peers with the same non-empty near name (their host, say) adjacent, so that a
+// ring leaves each host only once. Groups, and the peers within each, keep their original order.
 func together(all []Peer, near func(meta []byte) string) []Peer {
 	if near == nil {
 		return all
@@ -214,8 +211,7 @@ func together(all []Peer, near func(meta []byte) string) []Peer {
 	return slices.Concat(groups...)
 }
 
-// prefer puts peers into the order of a list, as far as they are in it; the others
-// follow.
+// prefer sorts peers into the given order of IDs; unlisted peers follow.
 func prefer(all []Peer, order []string) []Peer {
 	places := make(map[string]int, len(order)) // those of the others are 0
 	for i, id := range order {

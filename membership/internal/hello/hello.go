@@ -1,6 +1,7 @@
-// Package hello is the handshake as it is used at the gossip port. The hello says which kind of stream
-// the dialer wants, and both ends tell which start of which peer they are. A dialer with a ticket gets
-// the secret of the run. Package membership/handshake has the exchange itself.
+// Package hello applies package membership/handshake to a peer's gossip port. The dialer's first
+// message, the hello, names the kind of stream that it wants, and both ends send their ID and a
+// random value that identifies this start of the process. A dialer with a ticket (an expiring
+// invitation) receives the secret of the run.
 package hello
 
 import (
@@ -21,12 +22,12 @@ import (
 	"github.com/ringrun/ringrun/membership/handshake"
 )
 
-// An Identity is this peer as it dials and accepts at gossip ports.
+// An Identity holds this peer's ID and keys for handshakes.
 type Identity struct {
 	ID     string
 	party  handshake.Party
 	start  [startBytes]byte // random
-	secret []byte           // for those who come with a ticket
+	secret []byte           // sent to dialers that have a valid ticket
 }
 
 // The kinds of messages. They share their numbers with those of handshake.Gossip.
@@ -36,14 +37,14 @@ const (
 	Hold    = 6                 // nothing follows: the dialer waits for the stream to end
 	Control = handshake.Control // TLS and HTTP follow
 	ticket  = handshake.Ticket  // the acceptor sends the secret, see Redeem
-	secret  = 9                 // no hello, but that message
+	secret  = 9                 // not a hello: the message that carries the secret
 	Service = 11                // the name of a service follows
 	Keep    = 12                // TLS follows, and the frames of a connection that package relay keeps
 	Relay   = 13                // a question of package relay about an address follows
 	Answer  = 14                // a token follows, and then the stream that the acceptor has asked for with it
 )
 
-// startBytes is the size of what tells one start of a process from all others.
+// startBytes is the size of the random value that identifies one start of a process.
 const startBytes = 16
 
 // New returns the Identity of a process that has just started.
@@ -63,14 +64,14 @@ func DeriveKey(secret []byte, purpose, run string) []byte {
 	return m.Sum(nil)
 }
 
-// A Welcome is an acceptor's answer. It travels as a byte for Grouped, the ID, and the start.
+// A Welcome is an acceptor's answer. On the wire it is a byte for Grouped, the ID, and start.
 type Welcome struct {
 	Grouped bool // the acceptor belongs to a group that was founded
 	ID      string
 	start   [startBytes]byte
 }
 
-// Is reports whether it was this peer itself that has answered.
+// Is reports whether w came from this peer itself.
 func (d *Identity) Is(w Welcome) bool { return w.start == d.start }
 
 // Dial is the dialer's part. The welcome that it returns is authentic.
@@ -86,17 +87,16 @@ func (d *Identity) Dial(rw io.ReadWriter, kind byte) (Welcome, error) {
 	return Welcome{Grouped: s.Answer[0] == 1, ID: id, start: [startBytes]byte(start)}, nil
 }
 
-// A MismatchError says in which way the peer at an address is not one of ours.
-// Trying again does not help.
+// A MismatchError explains why the peer at an address is incompatible. A retry does not help.
 type MismatchError struct {
 	Text   string
-	Ours   bool // it claims to be of our run all the same
+	Ours   bool // it has our run's name nevertheless
 	Theirs bool // it is of another run
 }
 
 func (e *MismatchError) Error() string { return e.Text }
 
-// explain turns the error of a dialer in some run into one that says what to do.
+// explain turns a dialer's handshake error into one with advice for the user.
 func explain(err error, run string, kind byte) error {
 	version := handshake.Gossip.For(kind).Version
 	r, refused := errors.AsType[*handshake.Refusal](err)
@@ -118,8 +118,8 @@ func explain(err error, run string, kind byte) error {
 	return &MismatchError{Text: "it refuses this peer without saying why"}
 }
 
-// Accept is the acceptor's part. It returns the kind of the dialer's hello, and the ID in it, which
-// is authentic unless the kind is Probe. handshake.Blame knows its errors.
+// Accept is the acceptor's part. It returns the kind of the dialer's hello and its ID, which is
+// authenticated unless the kind is Probe. handshake.Blame turns its errors into log text.
 func (d *Identity) Accept(rw io.ReadWriter, grouped bool) (kind byte, id string, err error) {
 	s, err := d.party.Accept(rw, func(h handshake.Hello) ([]byte, error) {
 		if len(h.Extra) != startBytes || !slices.Contains([]byte{Stream, Probe, Hold, Control, Service, Keep, Relay, Answer, ticket}, h.Kind) {
@@ -144,7 +144,7 @@ func (d *Identity) Accept(rw io.ReadWriter, grouped bool) (kind byte, id string,
 	return s.Kind, s.ID, err
 }
 
-// TicketKey returns what stands for the secret in a ticket that is good until a time.
+// TicketKey derives the key of a ticket that expires at the Unix time until.
 func TicketKey(secret []byte, run string, until int64) []byte {
 	return DeriveKey(DeriveKey(secret, "ticket", run), fmt.Sprint(until), run)
 }
@@ -166,15 +166,15 @@ func Redeem(rw io.ReadWriter, run string, key []byte, until int64) ([]byte, erro
 	return ticketCipher(s).Open(nil, make([]byte, 12), sealed, nil)
 }
 
-// ticketCipher encrypts the secret for the other end of a handshake. Its key is used once, because
-// it follows from both nonces.
+// ticketCipher returns the cipher that encrypts the secret. Its key derives from both nonces and is
+// used once, so a fixed GCM nonce is safe.
 func ticketCipher(s *handshake.Session) cipher.AEAD {
-	block, _ := aes.NewCipher(s.Sum("secret")) // fails for no key of 32 bytes
-	a, _ := cipher.NewGCM(block)               // nor for any AES
+	block, _ := aes.NewCipher(s.Sum("secret")) // cannot fail with a 32-byte key
+	a, _ := cipher.NewGCM(block)               // cannot fail with AES
 	return a
 }
 
-// DialTCP opens a connection to a port at which somebody listens.
+// DialTCP dials addr, and treats a TCP self-connection as refused.
 func DialTCP(ctx context.Context, addr string) (net.Conn, error) {
 	c, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
 	if err == nil && c.LocalAddr().String() == c.RemoteAddr().String() {
@@ -186,10 +186,10 @@ func DialTCP(ctx context.Context, addr string) (net.Conn, error) {
 	return c, err
 }
 
-// ErrMute reports that there was a connection, and no time left for an answer.
+// ErrMute reports that a peer accepted the connection but did not answer in time.
 var ErrMute = errors.New("it takes the connection and says nothing")
 
-// Within lets talk use a connection until ctx ends, which closes it.
+// Within calls talk, and interrupts it by closing c if ctx ends first; the error then wraps ErrMute.
 func Within(ctx context.Context, c io.Closer, talk func() error) error {
 	closed := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {

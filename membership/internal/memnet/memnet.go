@@ -1,5 +1,6 @@
-// Package memnet is a network in memory, for tests in virtual time: hosts with public addresses,
-// and homes behind routers that hide them. Nothing is lost, and nothing takes time.
+// Package memnet is an in-memory TCP and UDP network for tests in virtual time. It has hosts with
+// public addresses, and private networks behind NAT routers. It has no latency, and drops a packet
+// only at a NAT or a full queue.
 package memnet
 
 import (
@@ -16,21 +17,21 @@ import (
 	"time"
 )
 
-// A Net has hosts that reach each other. Its zero value has none.
+// A Net is a set of hosts. The zero value is an empty network.
 type Net struct {
 	mu    sync.Mutex // guards the fields below
 	ports map[place]*port
-	sent  map[[2]netip.AddrPort]bool // from where packets of hidden hosts went where
-	last  uint16                     // port that was handed out
+	sent  map[[2]netip.AddrPort]bool // NAT state: the (source, destination) pairs of outgoing packets
+	last  uint16                     // the last ephemeral port allocated
 }
 
-// A place is an address as one home has it, or as all have it.
+// A place is an address qualified by its network, since private addresses repeat.
 type place struct {
-	router netip.Addr // of the home; none: it is a public address
+	router netip.Addr // of the private network; zero for a public address
 	at     netip.AddrPort
 }
 
-// A Host has an address, and perhaps a router before it that lets nobody in.
+// A Host has an address, and optionally a NAT router that blocks incoming connections.
 type Host struct {
 	net    *Net
 	addr   netip.Addr
@@ -48,13 +49,13 @@ func (n *Net) Host(addr, router string) *Host {
 	return h
 }
 
-// free returns a port that nobody has.
+// ephemeral allocates an unused port.
 func (n *Net) free(at netip.Addr) netip.AddrPort {
 	n.last++
 	return netip.AddrPortFrom(at, 1<<15+n.last)
 }
 
-// place returns what a host means by an address.
+// place resolves an address as seen from this host.
 func (h *Host) place(at netip.AddrPort) place {
 	if at.Addr().IsPrivate() {
 		return place{h.router, at}
@@ -115,7 +116,7 @@ func (h *Host) Dial(_ context.Context, addr string) (net.Conn, error) {
 	return c, nil
 }
 
-// Forward lets the router forward what comes to the ports at which the host is going to listen.
+// Forward enables port forwarding for the ports at which the host listens from now on.
 func (h *Host) Forward() *Host {
 	h.open = true
 	return h
@@ -144,7 +145,7 @@ func (h *Host) Move(addr, router string) {
 type port struct {
 	host    *Host
 	at      netip.AddrPort
-	outside netip.AddrPort // from where its packets come for those who are not in its home
+	outside netip.AddrPort // its source address outside of its private network
 	conns   chan net.Conn
 	packets chan packet
 	once    sync.Once
@@ -199,7 +200,7 @@ func (s socket) ReadFrom(b []byte) (int, net.Addr, error) {
 	}
 }
 
-// WriteTo sends a packet. A router lets in only answers to what went out.
+// WriteTo sends a packet. A NAT admits only packets from addresses that the port has sent to.
 func (s socket) WriteTo(b []byte, addr net.Addr) (int, error) {
 	to, n := addr.(*net.UDPAddr).AddrPort(), s.host.net
 	to = netip.AddrPortFrom(to.Addr().Unmap(), to.Port())
@@ -222,7 +223,7 @@ func (s socket) WriteTo(b []byte, addr net.Addr) (int, error) {
 	return len(b), nil
 }
 
-// A conn is one end of a connection. There is always room for what is written.
+// A conn is one end of a connection. Its buffer is unbounded, so writes never block.
 type conn struct {
 	in, out       *pipe
 	local, remote net.Addr
@@ -289,7 +290,7 @@ func (p *pipe) read(b []byte) (int, error) {
 	}
 }
 
-// take reads what is there, or returns what to wait for.
+// take reads buffered data, or returns the channels to wait on.
 func (p *pipe) take(b []byte) (n int, changed <-chan struct{}, late <-chan time.Time, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -12,13 +12,15 @@ import (
 	"go.uber.org/zap"
 )
 
-// Locate finds out by which address the others reach this peer; a newcomer calls it before gossip
-// begins. It asks the member at an address, and some at other sites, to reach back by TCP and UDP.
-// If one of them cannot, this peer takes a virtual address and keeps connections to relays. After
-// an error nothing is decided: the address of a peer is for its whole life.
+// Reachability check: a joining peer finds out whether others can dial it. It asks a member, and a
+// few at other sites (subnets), to connect back by TCP and UDP. If one of them cannot, the peer
+// takes a virtual address, derived from its ID, and keeps connections to members that relay for it.
+
+// Locate runs the check against the member at an address, and sets this peer's address. A newcomer
+// calls it before gossip starts. After an error nothing is set, since an address is for life.
 func (n *Network) Locate(ctx context.Context, at string) error {
 	to, _ := netip.ParseAddrPort(at)                            // a name gives no address
-	if n.local() || Virtual(to.Addr()) && n.connTo(to) != nil { // that member has dialed this peer, so it is reached
+	if n.local() || Virtual(to.Addr()) && n.connTo(to) != nil { // that member has dialed us, so we are reachable
 		return nil
 	}
 	asked, err := n.askMember(ctx, at)
@@ -44,8 +46,8 @@ func (n *Network) Locate(ctx context.Context, at string) error {
 	return nil
 }
 
-// Recheck asks members, as Locate did, whether they reach this peer, when it is not let in. It
-// returns why not.
+// Recheck repeats the check for a peer that is not being admitted. If a member cannot reach it,
+// Recheck switches to relays and returns the reason.
 func (n *Network) Recheck(ctx context.Context, members []string) (why string) {
 	if n.outwards.Load() || n.local() {
 		return ""
@@ -62,29 +64,29 @@ func (n *Network) Recheck(ctx context.Context, members []string) (why string) {
 }
 
 const (
-	backTime = 2 * time.Second        // for a member to reach back by TCP, and again by UDP: both may be busy
-	hideTime = 500 * time.Millisecond // the same where the newcomer is behind a router, which is not likely to let anybody in
-	askTime  = 6 * time.Second        // for a newcomer to hear what came of all that
+	backTime = 2 * time.Second        // for a member to connect back by TCP, and again by UDP: both ends may be busy
+	hideTime = 500 * time.Millisecond // the same by TCP for a newcomer behind a NAT, which probably lets nobody in
+	askTime  = 6 * time.Second        // for the newcomer's whole request
 	maxFar   = 3                      // members at other sites that are asked
 )
 
-// A reachQuestion is what a newcomer asks a member, as JSON over a kept connection.
+// A reachQuestion requests the check. It is sent as JSON over a kept connection (conn.go).
 type reachQuestion struct {
-	At netip.AddrPort `json:"at"` // where it listens, as it believes
+	At netip.AddrPort `json:"at"` // the address that the newcomer advertises
 }
 
-// A reachAnswer is what a member has found.
+// A reachAnswer is a member's result of the check.
 type reachAnswer struct {
-	Self    netip.AddrPort   `json:"self"`             // by which the others know this member
+	Self    netip.AddrPort   `json:"self"`             // the member's own advertised address
 	Reached netip.AddrPort   `json:"reached,omitzero"` // where the newcomer has answered; zero: nowhere
-	Why     string           `json:"why,omitempty"`    // if nowhere
-	Far     []netip.AddrPort `json:"far,omitempty"`    // of members at other sites
+	Why     string           `json:"why,omitempty"`    // why it was not reached
+	Far     []netip.AddrPort `json:"far,omitempty"`    // other members to ask; see routes.otherSites
 
 	id     string // of the member
-	natted bool   // it does not answer by UDP at Self: from here it has another address
+	natted bool   // it does not answer by UDP at Self: the newcomer reaches it at another address
 }
 
-// checkBack answers a newcomer that asks, from some address, whether it is reached.
+// checkBack is the member's side of the check. from is the source address of the question.
 func (n *Network) checkBack(ctx context.Context, id string, from netip.AddrPort, question []byte) []byte {
 	var q reachQuestion
 	a := reachAnswer{Self: n.Addr()}
@@ -99,12 +101,12 @@ func (n *Network) checkBack(ctx context.Context, id string, from netip.AddrPort,
 	}
 	b, err := json.Marshal(a)
 	if err != nil {
-		panic(err) // addresses and a text
+		panic(err) // addresses and strings always encode
 	}
 	return b
 }
 
-// reachBack tries to reach a newcomer where it listens, and where it comes from.
+// reachBack tries to reach a newcomer at its advertised address and at its source address.
 func (n *Network) reachBack(ctx context.Context, id string, listens, comes netip.AddrPort) (reached netip.AddrPort, why string) {
 	patience := backTime
 	if comes.Addr() != listens.Addr() {
@@ -136,9 +138,9 @@ func (n *Network) reachBack(ctx context.Context, id string, listens, comes netip
 	return at, ""
 }
 
-// far returns whom else a newcomer should ask: first the members behind a NAT that forwards their
-// port, which it would not find by the addresses in gossip; then one member of each site other than
-// this peer's and the newcomer's.
+// otherSites returns the further members that a newcomer should ask: first those behind a NAT with
+// a forwarded port, which it would not find by their gossip addresses; then one member of each site
+// other than this peer's and the newcomer's.
 func (r *routes) far(self, newcomer netip.AddrPort) (all []netip.AddrPort) {
 	hidden := r.behindNAT()
 	for _, at := range hidden {
@@ -170,7 +172,7 @@ func siteOf(a netip.Addr) netip.Prefix {
 	return p
 }
 
-// local reports whether only peers of this host are to reach this one.
+// local reports whether this peer listens on loopback, and so needs no check.
 func (n *Network) local() bool { return n.Listens.Addr().IsLoopback() && n.Reach == nil }
 
 // conclude returns the address at which all members reach this peer, or why it needs relays.
@@ -190,7 +192,7 @@ func conclude(answers []reachAnswer) (reached netip.AddrPort, why string) {
 	return reached, why
 }
 
-// askMember asks one member.
+// askMember runs the check with one member, and tests whether that member is itself behind a NAT.
 func (n *Network) askMember(ctx context.Context, at string) (a reachAnswer, err error) {
 	ctx, cancel := context.WithTimeout(ctx, askTime)
 	defer cancel()
@@ -218,7 +220,7 @@ func (n *Network) askMember(ctx context.Context, at string) (a reachAnswer, err 
 	return a, nil
 }
 
-// askMembers asks several members, and returns what those say that answer.
+// askMembers asks several members concurrently, and returns the answers that arrive.
 func (n *Network) askMembers(ctx context.Context, members []netip.AddrPort) (all []reachAnswer) {
 	var wg sync.WaitGroup
 	var mu sync.Mutex // guards all
@@ -235,8 +237,7 @@ func (n *Network) askMembers(ctx context.Context, members []netip.AddrPort) (all
 	return all
 }
 
-// switchToRelay lets this peer keep connections to relays from now on, because others cannot dial
-// it.
+// switchToRelay marks this peer as not dialable, and starts keeping connections to relays.
 func (n *Network) switchToRelay(why string) {
 	if n.outwards.Swap(true) {
 		return
@@ -246,9 +247,8 @@ func (n *Network) switchToRelay(why string) {
 	n.pool.start()
 }
 
-// keepNattedOnly is for a peer that can be dialed. It closes the connections over which it has
-// asked, except those to members that do not answer at the address by which the others know them: a
-// cloud machine, say, whose address outside is not its own.
+// keepNattedOnly closes a dialable peer's connections after the check, except those to members that
+// do not answer at their advertised address, such as a cloud machine behind a 1:1 NAT.
 func (n *Network) keepNattedOnly(asked []reachAnswer) {
 	for _, a := range asked {
 		if a.natted {

@@ -12,24 +12,26 @@ import (
 	"github.com/ringrun/ringrun/membership/internal/hello"
 )
 
-// A Client dials peers for a process that is no peer itself, such as a launcher: see
-// membership.ControlClient.
+// A Client dials peers for a process that is not a peer itself, such as a launcher; see
+// membership.ControlClient. A peer behind a NAT has only a virtual address, and is reached through a
+// member that relays for it. A Client has no gossip to tell it of such members, so it remembers
+// those that it has dialed before.
 type Client struct {
 	self *hello.Identity
 	dial func(ctx context.Context, addr string) (net.Conn, error)
 
 	mu      sync.Mutex // guards members
-	members []string   // that have answered, the last first
+	members []string   // addresses that have answered, most recent first
 }
 
-// NewClient returns a Client that says hello as self.
+// NewClient returns a Client that authenticates as self.
 func NewClient(self *hello.Identity) *Client { return &Client{self: self, dial: hello.DialTCP} }
 
-// maxMembers is how many members a Client asks for a peer that it cannot dial.
+// maxMembers is how many members a Client remembers as possible relays.
 const maxMembers = 3
 
-// Dial opens a stream of some kind. A peer that can only dial outwards it reaches on its own host,
-// or through members that have answered before.
+// Dial opens an authenticated stream; kind is one of package hello's. For a peer behind a NAT it
+// tries the peer's port on this machine, then asks the remembered members to relay.
 func (c *Client) Dial(ctx context.Context, addr string, kind byte) (net.Conn, error) {
 	routes, standsFor := []route{c.direct(addr, true)}, netip.Addr{}
 	if OnlyDialsOut(addr) {
@@ -55,8 +57,8 @@ func (c *Client) Dial(ctx context.Context, addr string, kind byte) (net.Conn, er
 	return m.Conn, nil
 }
 
-// direct returns the route that dials an address. Without proof it is one of several guesses, and
-// gets less time.
+// direct returns a route that dials addr. proof means that a refused connection proves the peer
+// dead; without it the address is a guess, and gets a short timeout.
 func (c *Client) direct(addr string, proof bool) route {
 	return route{proof: proof, open: func(ctx context.Context) (net.Conn, error) {
 		if !proof {
@@ -68,7 +70,7 @@ func (c *Client) direct(addr string, proof bool) route {
 	}}
 }
 
-// know remembers a member that has answered, as a relay for later.
+// rememberRelay moves a member that has answered to the front of members.
 func (c *Client) know(addr string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -76,7 +78,7 @@ func (c *Client) know(addr string) {
 	c.members = append([]string{addr}, others[:min(len(others), maxMembers-1)]...)
 }
 
-// routes returns how a peer may be reached that can only dial outwards.
+// routes returns the routes to a virtual address: this machine's addresses, then the relays.
 func (c *Client) routes(to netip.AddrPort) (all []route) {
 	for _, host := range ownAddrs() {
 		all = append(all, c.direct(netip.AddrPortFrom(host, to.Port()).String(), false))

@@ -12,8 +12,10 @@ import (
 	"time"
 )
 
-// A conn is a kept connection between a peer that cannot be dialed and one of its relays. It
-// carries gossip packets, requests to dial back, and pings. The pool owns it.
+// A conn is a kept connection: a long-lived TLS connection between a peer that cannot be dialed and
+// a member that relays for it. It carries frames (format below): gossip packets, requests to dial
+// back, and pings, which detect a dead connection. The pool owns it. A peer "counts on" another
+// while that is in its view and has not been given up as dead; each pong reports this.
 type conn struct {
 	id      string // of the other end
 	ours    bool   // this peer has opened it
@@ -26,27 +28,27 @@ type conn struct {
 	wg      sync.WaitGroup
 
 	mu      sync.Mutex // guards the fields below
-	heard   time.Time  // when the last frame came
-	counted time.Time  // when the last ping left that the other end answered while it counted on this peer
+	heard   time.Time  // arrival of the last frame
+	counted time.Time  // send time of the last ping whose pong said that the other end counts on us
 	rtt     time.Duration
-	cut     bool            // the other end, or a router, has ended the connection
-	pings   uint64          // how many were sent
-	asked   map[uint64]ping // pings without an answer
+	cut     bool            // the other end, or a router, has closed or reset the connection
+	pings   uint64          // sequence number of the last ping
+	asked   map[uint64]ping // unanswered pings, by sequence number
 }
 
 const (
-	// pingInterval is how often each end asks whether the other is there.
+	// pingInterval is how often each end sends a ping.
 	pingInterval = 500 * time.Millisecond
-	// leastPatience and mostPatience are how long the end that has opened a connection waits for a
-	// frame, eight round trips within these limits, before it looks for another relay.
+	// The end that opened a connection drops it, and looks for another relay, when a frame is
+	// overdue by roundTrips round trips, clamped to minReadTimeout..maxReadTimeout.
 	leastPatience = time.Second
 	mostPatience  = 5 * time.Second
 	roundTrips    = 8
-	// holdPatience is how long the other end waits.
+	// acceptorTimeout is the read timeout of the other end.
 	holdPatience = mostPatience + 2*pingInterval
 
-	maxQueued = 256 // frames that wait to be sent; more packets are lost, as on the way
-	maxPings  = 16  // pings that may yet be answered
+	maxQueued = 256 // frames queued for sending; more are dropped
+	maxPings  = 16  // unanswered pings that are remembered
 )
 
 // newConn returns a conn over a connection on which both ends have authenticated. The caller calls
@@ -76,13 +78,13 @@ func (c *conn) close() {
 	})
 }
 
-// from returns the address of the other end.
+// remoteAddr returns the address of the other end.
 func (c *conn) from() net.Addr { return c.link.RemoteAddr() }
 
 // sendPacket sends a packet. It is lost if the connection is full or has ended.
 func (c *conn) sendPacket(p packet) { c.put(framePacket, p.appendTo(nil)) }
 
-// ask asks a question and waits for the answer. There may be one at a time.
+// ask sends a reachQuestion and waits for the answer. Only one call may be in progress.
 func (c *conn) ask(ctx context.Context, question []byte) ([]byte, error) {
 	if !c.put(frameAsk, question) {
 		return nil, net.ErrClosed
@@ -112,7 +114,7 @@ func (c *conn) put(kind byte, body []byte) bool {
 	}
 }
 
-// silence returns what the connection tells about the life of the other end.
+// silence returns when the other end was last heard, and related state for the detector.
 func (c *conn) silence() silence {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -150,13 +152,13 @@ func (c *conn) write() {
 	}
 }
 
-// A ping is a question whether the other end is there.
+// A ping is a ping that awaits its pong.
 type ping struct {
 	at       time.Time
-	answered chan struct{} // closed when it is
+	answered chan struct{} // closed by the pong
 }
 
-// ping asks whether the other end is there. The channel is closed when it answers.
+// ping sends a ping, and returns a channel that is closed when the pong arrives.
 func (c *conn) ping() (answered <-chan struct{}) {
 	p := ping{time.Now(), make(chan struct{})}
 	c.mu.Lock()
@@ -169,7 +171,7 @@ func (c *conn) ping() (answered <-chan struct{}) {
 	return p.answered
 }
 
-// read handles frames until the other end goes, or is silent for too long.
+// read handles frames until the connection fails or times out.
 func (c *conn) read(ctx context.Context) {
 	r := bufio.NewReader(c.link)
 	for {
@@ -188,8 +190,8 @@ func (c *conn) read(ctx context.Context) {
 	}
 }
 
-// lost notes whether the other end has ended the connection. The writer may learn that before the
-// reader.
+// noteError records whether err means that the other end closed the connection. The writer may see
+// that before the reader.
 func (c *conn) lost(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -198,7 +200,7 @@ func (c *conn) lost(err error) {
 	}
 }
 
-// take handles a frame. It reports false for one that is malformed.
+// handleFrame handles a frame, and reports false if the connection must be closed.
 func (c *conn) take(ctx context.Context, kind byte, body []byte) bool {
 	switch kind {
 	case framePacket:
@@ -250,7 +252,7 @@ func (c *conn) pong(body []byte) bool {
 	return true
 }
 
-// Over a kept connection go frames:
+// The frames of a kept connection:
 //
 //	 0      1        5
 //	+------+--------+--------+
@@ -259,8 +261,8 @@ func (c *conn) pong(body []byte) bool {
 const (
 	framePacket   = 'p' // a packet
 	frameDialBack = 'c' // a token, to be sent over a new connection
-	framePing     = 'i' // anything of 8 bytes
-	framePong     = 'o' // the same, and 1 if the sender counts on the receiver
+	framePing     = 'i' // a sequence number of 8 bytes
+	framePong     = 'o' // the same, and a byte that is 1 if the sender counts on the receiver
 	frameAsk      = 'a' // a reachQuestion
 	frameAnswer   = 't' // the reachAnswer
 
@@ -276,7 +278,7 @@ func appendFrame(b []byte, kind byte, body []byte) []byte {
 	return append(b, body...)
 }
 
-// readFrame reads one frame. The body is the caller's.
+// readFrame reads one frame into a new buffer.
 func readFrame(r io.Reader) (kind byte, body []byte, err error) {
 	var head [frameHead]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {

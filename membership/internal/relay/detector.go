@@ -16,29 +16,30 @@ import (
 	"github.com/ringrun/ringrun/membership/internal/hello"
 )
 
-// A detector is the part of a Network that says whether a member is dead.
+// The failure detector. A timeout proves nothing here: a dialable peer is dead only on proof (see
+// Probe). A peer behind a NAT, for which no proof exists, is instead "given up" when no member has
+// heard it for long. A peer "counts on" another while that is in its view and not given up.
+
+// A detector is the part of a Network that decides whether a member is dead.
 type detector struct {
 	net       *Network
 	agreement atomic.Pointer[Agreement] // nil: there is none yet
 }
 
-// Report tells the detector to whom it reports missing members.
+// Report sets the Agreement that is notified of missing members.
 func (d *detector) Report(a Agreement) { d.agreement.Store(&a) }
 
-// Probe finds out whether a member is dead; the loop of a node calls it for those that keep a
-// change of view waiting. A peer holds its port for its whole life, and an ID belongs to one start
-// of a process, so a peer is dead when
+// Probe checks whether a member is dead; the node's loop calls it for members that block a view
+// change. A peer holds its port for its whole life, and an ID is never reused, so a peer is dead when
 //
 //   - its own host refuses connections to the port, or
 //   - another peer answers there, and proves that it knows the secret.
 //
-// All else proves nothing: silence (it may be stopped, or cut off), a network that is unreachable,
-// an answer that anybody could give. The assumption is that no firewall answers in the host's name
-// with a reset.
+// Nothing else is proof: not silence (it may be stopped, or cut off), an unreachable network, or an
+// unauthenticated answer. This assumes that no firewall sends a reset in the host's name.
 //
-// A peer that can only dial outwards has no port at which a connection could be refused. In place
-// of a proof it may be given up, when no member has heard of it for long: consensus/failures.go
-// says why that is safe.
+// A peer that can only dial outwards has no port that could refuse. It may be given up instead;
+// consensus/failures.go explains why that is safe.
 func (d *detector) Probe(ctx context.Context, id, addr string) Verdict {
 	patience, hidden := probeTimeout, OnlyDialsOut(addr)
 	if hidden {
@@ -67,12 +68,11 @@ const (
 	probeTimeout = time.Second
 	longProbe    = 3 * time.Second // for a peer that can only dial outwards: it takes four round trips
 
-	// A peer that has lost the connection to another waits so long before it tries
-	// again, twice as long each time: a process that dies closes its connections one
-	// by one, so the port may seem open for another moment.
+	// Watch backs off exponentially between these pauses before it reconnects. A dying process
+	// closes its sockets one by one, so its port may seem open for another moment.
 	firstHoldPause = 10 * time.Millisecond
 	lastHoldPause  = time.Second
-	outHoldPause   = 50 * time.Millisecond // at most, for one that can only dial outwards: it is given up by the clock, and to look costs nothing
+	outHoldPause   = 50 * time.Millisecond // limit for a peer behind a NAT: it is given up by the clock, and checks are cheap
 )
 
 // Answers reports whether a peer answers in time; one that can only dial outwards may take longer.
@@ -85,16 +85,16 @@ func (d *detector) Answers(ctx context.Context, id, addr string, patience time.D
 	return d.check(ctx, id, addr) == Alive
 }
 
-// check pings a peer over its kept connection, or else says hello at its address.
+// check pings a peer over its kept connection, or else runs a handshake at its address.
 func (d *detector) check(ctx context.Context, id, addr string) Verdict {
 	to, err := netip.ParseAddrPort(addr)
 	if err != nil {
 		return Unknown
 	}
 	if to.Addr().IsLoopback() && !d.net.Listens.Addr().IsLoopback() {
-		return Unknown // the loopback of which host?
+		return Unknown // it may be another host's loopback
 	}
-	if c := d.net.connTo(to); c != nil && c.id == id { // it has proved who it is, and one round trip is enough
+	if c := d.net.connTo(to); c != nil && c.id == id { // already authenticated, so one round trip is enough
 		select {
 		case <-c.ping():
 			return Alive
@@ -135,8 +135,8 @@ func (d *detector) Watch(ctx context.Context, id, addr string) Verdict {
 	}
 }
 
-// holdStream keeps a stream to a peer open and returns when it is lost, or ctx ends. It returns false,
-// at once, if there is no getting through, or somebody else answers there.
+// holdStream keeps a stream to a peer open until it is lost or ctx ends. It returns false at once
+// if the dial fails or another peer answers.
 func (d *detector) holdStream(ctx context.Context, id, addr string) bool {
 	s, w, err := d.net.Dial(ctx, addr, hello.Hold)
 	if err != nil {
@@ -152,27 +152,26 @@ func (d *detector) holdStream(ctx context.Context, id, addr string) bool {
 }
 
 const (
-	// cutSilence is how long a peer that can only dial outwards must have been silent for all
-	// members after its host, or something before it, has ended its connections.
+	// cutSilence is how long a peer behind a NAT must be silent for all members to be given up,
+	// if its host or a router has closed its connections.
 	cutSilence = consensus.SilenceTime
-	// quietSilence is the same where nobody has ended them: a suspended laptop, a cable.
+	// quietSilence is the same if they only went quiet: a suspended laptop, a pulled cable.
 	quietSilence = 10 * time.Second
-	// mostAsked is the largest view in which all members are asked. In larger ones half of them
-	// are not lost at once.
+	// mostAsked is the largest view in which peers are given up, which takes asking all members.
+	// Larger views do not lose half of their members at once.
 	mostAsked = 9
-	// minSleep is how long this process may have had no processor, and still know how long the
-	// others were silent.
+	// minSleep is the shortest stop of this process that restarts the measured silences.
 	minSleep = time.Second
 )
 
-// A silence is what is known about a peer that is not heard.
+// A silence records since when a peer has not been heard.
 type silence struct {
 	heard   time.Time
-	cut     bool      // its own host, or something before it, has ended the connection
-	counted time.Time // when it still counted on this peer; zero: never, or that is not known
+	cut     bool      // its host or a router has closed the connection
+	counted time.Time // when it last counted on this peer; zero: never, or unknown
 }
 
-// patience returns how long the silence has to last.
+// required returns how long the silence must last before the peer is given up.
 func (s silence) patience() time.Duration {
 	if s.cut {
 		return cutSilence
@@ -180,7 +179,7 @@ func (s silence) patience() time.Duration {
 	return quietSilence
 }
 
-// encode returns the silence as it travels: since when, in ms, and whether the connection was cut.
+// encode returns the wire format: 8 bytes of age in ms, and a byte for cut.
 func (s silence) encode() []byte {
 	b := binary.BigEndian.AppendUint64(nil, uint64(time.Since(s.heard).Milliseconds()))
 	if s.cut {
@@ -196,18 +195,18 @@ func decodeSilence(b []byte) silence {
 	return silence{heard: time.Now().Add(-time.Duration(ago) * time.Millisecond), cut: b[8] == 1}
 }
 
-// longEnough reports whether a peer was silent for long enough, as all members say.
+// longEnough reports whether all members' records of a peer's silence allow giving it up.
 func longEnough(all []silence) bool {
 	patience := cutSilence
 	for _, s := range all {
 		patience = max(patience, s.patience())
 	}
-	// By the monotonic clock: a machine that sleeps hears nobody.
+	// Use the monotonic clock: time in which this machine slept is not silence.
 	return !slices.ContainsFunc(all, func(s silence) bool { return time.Since(s.heard) < patience })
 }
 
-// giveUp reports whether a peer that can only dial outwards is given up: no member has heard
-// of it for long. From then on this peer does not count on it.
+// giveUp gives up a peer behind a NAT if no dialable member has heard it for long enough, and
+// reports whether it did. From then on this peer does not count on it.
 func (d *detector) giveUp(ctx context.Context, id, addr string) bool {
 	at, err := netip.ParseAddrPort(addr)
 	members := d.net.pool.view()
@@ -216,7 +215,7 @@ func (d *detector) giveUp(ctx context.Context, id, addr string) bool {
 	}
 	heard := []silence{d.net.pool.silenceOf(id)}
 	if !longEnough(heard) {
-		return false // lest all are asked at each tick
+		return false // avoid asking all members at each tick
 	}
 	for other, addr := range members {
 		if other == id || other == d.net.Self.ID || Virtual(addr.Addr()) {
@@ -233,7 +232,7 @@ func (d *detector) giveUp(ctx context.Context, id, addr string) bool {
 	return d.net.pool.giveUp(id, heard)
 }
 
-// askSilence asks a member how long a peer was silent. A member may be dead itself.
+// askSilence asks a member how long a peer has been silent. dead reports that the member is dead.
 func (d *detector) askSilence(ctx context.Context, member string, at, about netip.AddrPort) (s silence, dead bool, err error) {
 	c, w, err := d.net.dialFirst(ctx, d.net.directRoutes(member, at), hello.Relay)
 	if errors.Is(err, syscall.ECONNREFUSED) {
@@ -253,8 +252,7 @@ func (d *detector) askSilence(ctx context.Context, member string, at, about neti
 	return decodeSilence(answer), false, nil
 }
 
-// silenceAt returns how long the peer with an address was silent. This peer may not know that
-// address yet.
+// silenceAt returns the silence of the peer with an address; none if the address is unknown.
 func (d *detector) silenceAt(to netip.AddrPort) silence {
 	if id := d.net.idOf(to); id != "" {
 		return d.net.pool.silenceOf(id)
@@ -262,8 +260,8 @@ func (d *detector) silenceAt(to netip.AddrPort) silence {
 	return silence{heard: time.Now()}
 }
 
-// reportMissing tells the agreement of a member whose connection has ended, when its silence is
-// long enough to give it up, and again until it is back or out of the view.
+// reportMissing calls Agreement.Missed for a member whose connection has ended, once its silence is
+// long enough, and repeats that until the member reconnects or leaves the view.
 func (d *detector) reportMissing(id string, since silence) {
 	a := d.agreement.Load()
 	if a == nil || d.net.outwards.Load() {
@@ -277,8 +275,8 @@ func (d *detector) reportMissing(id string, since silence) {
 	})
 }
 
-// Slept records that this process did not run for some time. What others have sent meanwhile is
-// still to be read, so their silence counts from now.
+// Slept records that this process did not run for t. Packets sent meanwhile are still unread, so
+// all silences restart now.
 func (d *detector) Slept(t time.Duration) {
 	if t < minSleep {
 		return
@@ -288,9 +286,8 @@ func (d *detector) Slept(t time.Duration) {
 	d.net.pool.woke = time.Now()
 }
 
-// silenceOf returns how long this peer has not heard of one that can only dial outwards. If that
-// had no connection here, the silence begins with the first question about it: it may have lost its
-// relay, and come here next.
+// silenceOf returns the silence of a peer behind a NAT. If it never had a connection here, the
+// silence starts at the first call: it may have lost its relay, and be about to connect here.
 func (k *pool) silenceOf(id string) silence {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -307,7 +304,7 @@ func (k *pool) silenceOf(id string) silence {
 	return s
 }
 
-// giveUp gives up a peer that was silent for long enough, as all say, unless it is back.
+// giveUp marks a peer as given up if all the silences are long enough and it has not reconnected.
 func (k *pool) giveUp(id string, heard []silence) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -318,23 +315,21 @@ func (k *pool) giveUp(id string, heard []silence) bool {
 	return true
 }
 
-// stillMissing reports whether a member that can only dial outwards has not come back since its
-// connection has ended.
+// stillMissing reports whether a member behind a NAT has not reconnected since the given silence.
 func (k *pool) stillMissing(id string, since silence) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return Virtual(k.members[id].Addr()) && k.gone[id] == since
 }
 
-// countsOn reports whether this peer counts on another: it has not given it up, and its view is
-// not without it.
+// countsOn reports whether a peer is not given up, and is in our view if we have one.
 func (k *pool) countsOn(id string) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return !k.givenUp[id] && (k.members[id].IsValid() || len(k.members) == 0)
 }
 
-// countedOn reports whether a member has counted on this peer until a moment ago.
+// countedOn reports whether a member counted on this peer within the last consensus.InTime.
 func (k *pool) countedOn(id string) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -15,9 +15,12 @@ import (
 	"github.com/ringrun/ringrun/membership/internal/hello"
 )
 
-// Dial opens an authenticated stream of some kind to the peer at an address, by the first route
-// that works: directly, by asking the peer to dial back, or through a relay. If nobody listens at
-// the port, the error wraps syscall.ECONNREFUSED.
+// Opening streams to peers. A route is one way to connect: directly, by asking a peer behind a NAT
+// to dial back, or through a member that relays. routesTo (routes.go) lists the routes, and they are
+// raced with staggered starts, as in Happy Eyeballs, until one completes the handshake.
+
+// Dial opens an authenticated stream to the peer at an address; kind is one of package hello's.
+// If nobody listens at the peer's port, the error wraps syscall.ECONNREFUSED.
 func (n *Network) Dial(ctx context.Context, addr string, kind byte) (s *Stream, w hello.Welcome, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -40,8 +43,8 @@ func (n *Network) Dial(ctx context.Context, addr string, kind byte) (s *Stream, 
 }
 
 const (
-	// connectTimeout bounds the wait for a host, not for the peer there: a request
-	// that was lost is repeated later and later, so it is better to begin anew.
+	// connectTimeout bounds the TCP connect, not the handshake: the kernel retransmits a lost SYN
+	// at growing intervals, so a fresh attempt is faster.
 	connectTimeout = time.Second
 	// headStart is how long one route to a peer is tried before the next.
 	headStart = 250 * time.Millisecond
@@ -54,7 +57,7 @@ var (
 	ErrNoRoute = errors.New("no member has a connection to it")
 )
 
-// Ask learns who listens at an address, and whether that is on this host.
+// Ask returns who listens at an address, and whether that is on this host.
 func (n *Network) Ask(ctx context.Context, addr string) (w hello.Welcome, sameHost bool, err error) {
 	s, w, err := n.Dial(ctx, addr, hello.Probe)
 	if err != nil {
@@ -103,18 +106,19 @@ func (n *Network) direct(ctx context.Context, addr string) (net.Conn, error) {
 type route struct {
 	at    string                                      // the address that is dialed; "": see open
 	open  func(ctx context.Context) (net.Conn, error) // nil: at is dialed
-	via   string                                      // the ID of the member that passes on the stream; "": none does
+	via   string                                      // ID of the relay, or ""
 	proof bool                                        // a refusal, or the answer of another peer, proves that the peer is dead
 	want  string                                      // without proof: the ID that must answer, since a private address may be another host's
 }
 
-// greeted is a peer that has answered, and the connection to it.
+// An authConn is a connection after the handshake, with the peer's answer.
 type greeted struct {
 	net.Conn
 	hello.Welcome
 }
 
-// greet opens the connection of a route, and goes through the handshake.
+// connect opens the route's connection and runs the handshake. On a route without proof, the error
+// never wraps ECONNREFUSED.
 func (by route) greet(ctx context.Context, self *hello.Identity, kind byte) (m greeted, err error) {
 	if m.Conn, err = by.open(ctx); err == nil {
 		err = hello.Within(ctx, m.Conn, func() (err error) {
@@ -141,8 +145,8 @@ func errIfOther(want, is string) error {
 	return nil
 }
 
-// tryRoutes takes the first route that leads to a peer, or proves that it is dead. Each has a head
-// start before the next; if one fails the next has its turn.
+// tryRoutes races the routes until one succeeds or proves the peer dead. Each starts headStart
+// after the previous one, or as soon as that fails.
 func tryRoutes(ctx context.Context, routes []route, take func(context.Context, route) (greeted, error)) (greeted, error) {
 	if len(routes) == 0 {
 		return greeted{}, ErrNoRoute
@@ -154,7 +158,7 @@ func tryRoutes(ctx context.Context, routes []route, take func(context.Context, r
 	refused := func(err error) bool { return errors.Is(err, syscall.ECONNREFUSED) } // only routes with proof return that
 	m, errs := first.Race[greeted]{Pause: headStart, Drop: func(m greeted) { m.Close() }, Ends: refused}.Run(ctx, ways...)
 	if i := slices.IndexFunc(errs, refused); i >= 0 {
-		return m, errs[i] // what the other routes say means nothing then
+		return m, errs[i] // the other errors are irrelevant then
 	}
 	if len(errs) == 1 {
 		return m, errs[0]
@@ -162,10 +166,10 @@ func tryRoutes(ctx context.Context, routes []route, take func(context.Context, r
 	return m, errors.Join(errs...)
 }
 
-// A Stream is a connection to a peer, directly or through a member. It ends when this peer does.
+// A Stream is a connection to a peer, direct or relayed. It is closed when the Network ends.
 type Stream struct {
 	net.Conn
-	Via    string // the ID of the member that passes it on; "": none does
+	Via    string // ID of the relay, or ""
 	forget func() bool
 	once   sync.Once
 	done   chan struct{} // closed by Close
@@ -178,8 +182,7 @@ func (n *Network) NewStream(c net.Conn) *Stream {
 	return s
 }
 
-// Way returns the ID of the relay through which the stream goes, or else whether the peer that was
-// dialed has dialed back.
+// Way returns the ID of the stream's relay, or else whether the dialed peer has dialed back.
 func (s *Stream) Way() (via string, back bool) {
 	_, called := s.Conn.(*Stream) // the stream below is one of kind Answer
 	return s.Via, called && s.Via == ""
@@ -188,7 +191,7 @@ func (s *Stream) Way() (via string, back bool) {
 // NetConn returns the connection below, as [tls.Conn] does; close the stream, not that.
 func (s *Stream) NetConn() net.Conn { return s.Conn }
 
-// CloseWrite ends the sending half in order, if the connection can.
+// CloseWrite half-closes the stream, if the connection supports that.
 func (s *Stream) CloseWrite() error {
 	if c, ok := s.Conn.(interface{ CloseWrite() error }); ok {
 		return c.CloseWrite()

@@ -7,8 +7,12 @@ import (
 	"net/netip"
 )
 
-// Send sends a packet of gossip to an address: over a kept connection if there is one, through
-// relays if either end cannot be dialed, and else by UDP. It may be lost.
+// Routing of gossip packets. Between dialable peers they are plain UDP. To or from a peer behind a
+// NAT they get a routing header (type packet) and are forwarded by relays, the members to which that
+// peer keeps connections.
+
+// Send sends a gossip packet: over a kept connection if there is one, through relays if either end
+// cannot be dialed, and else by UDP. It may be lost.
 func (n *Network) Send(b []byte, to netip.AddrPort) error {
 	if Virtual(to.Addr()) && !n.reaches(to.String()) {
 		return nil
@@ -16,7 +20,7 @@ func (n *Network) Send(b []byte, to netip.AddrPort) error {
 	self := n.Addr()
 	p := packet{hops: maxHops, to: to, from: self, via: self, data: b}
 	if c := n.connTo(to); c != nil {
-		c.sendPacket(p) // or it is lost, as on the way
+		c.sendPacket(p)
 		return nil
 	}
 	if n.outwards.Load() || n.routes.relayed(to) {
@@ -26,7 +30,7 @@ func (n *Network) Send(b []byte, to netip.AddrPort) error {
 	return n.transmit(b, to)
 }
 
-// transmit sends a packet without the help of others.
+// transmit sends a packet directly, by UDP.
 func (n *Network) transmit(b []byte, to netip.AddrPort) error {
 	if !n.reaches(to.String()) {
 		return nil
@@ -34,8 +38,7 @@ func (n *Network) transmit(b []byte, to netip.AddrPort) error {
 	return n.port.Send(b, to)
 }
 
-// Forward passes on the packet in a message of gossip that asks for that. It reports false for any
-// other message.
+// Forward handles a gossip message that wraps a packet to relay. It reports false for any other.
 func (n *Network) Forward(message []byte) (taken bool) {
 	if len(message) == 0 || message[0] != forwarded {
 		return false
@@ -46,7 +49,7 @@ func (n *Network) Forward(message []byte) (taken bool) {
 	return true
 }
 
-// relayPacket delivers a packet that another member has passed on, or passes it on in turn.
+// relayPacket delivers a relayed packet that is for this peer, and forwards any other.
 func (n *Network) relayPacket(p packet) {
 	if p.via != p.from {
 		n.routes.hint(p.from, p.via)
@@ -66,8 +69,8 @@ func (n *Network) relayPacket(p packet) {
 	}
 }
 
-// forward lets other members pass on a packet: over connections that are kept, if this peer can
-// only dial outwards, else by gossip.
+// forward hands a packet to relays: over kept connections if this peer cannot be dialed, else
+// wrapped in a gossip message.
 func (n *Network) forward(p packet) {
 	gossip := n.gossip.Load()
 	if gossip == nil {
@@ -101,19 +104,19 @@ func (n *Network) forward(p packet) {
 }
 
 const (
-	maxHops       = 3 // members that pass on one packet
-	forwardCopies = 2 // members that are asked to, if there are so many: one may just have lost the connection
+	maxHops       = 3 // limit on the relays of one packet
+	forwardCopies = 2 // relays that get a copy: one may just have lost its connection
 
-	// forwarded begins a message of gossip that asks its receiver to pass on a packet.
+	// forwarded is the first byte of a gossip message that wraps a packet to relay.
 	forwarded = 'f'
 )
 
-// A packet is one of gossip with the addresses that relays need.
+// A packet is a gossip packet with a routing header.
 type packet struct {
-	hops uint8          // how many more may pass it on
-	to   netip.AddrPort // whom it is for
-	from netip.AddrPort // who has sent it
-	via  netip.AddrPort // who has passed it on last; the way back leads there
+	hops uint8 // remaining hop limit
+	to   netip.AddrPort
+	from netip.AddrPort
+	via  netip.AddrPort // the last relay, which is the route back to from
 	data []byte
 }
 
@@ -124,7 +127,7 @@ const (
 
 var errPacket = errors.New("membership: what was passed on is no packet")
 
-// appendTo appends the packet as it travels.
+// appendTo appends the packet in wire format.
 func (p packet) appendTo(b []byte) []byte {
 	b = append(b, p.hops)
 	for _, a := range []netip.AddrPort{p.to, p.from, p.via} {
@@ -133,7 +136,7 @@ func (p packet) appendTo(b []byte) []byte {
 	return append(b, p.data...)
 }
 
-// parsePacket reads what appendTo has written. The data is a part of b.
+// parsePacket is the inverse of appendTo. The data aliases b.
 func parsePacket(b []byte) (packet, error) {
 	if len(b) < packetHead {
 		return packet{}, errPacket

@@ -15,9 +15,10 @@ import (
 	"go.uber.org/zap"
 )
 
-// A pool has the kept connections of a Network: those that this peer has opened to its relays, and
-// those of peers whose relay it is. It opens new ones as its selector says, and remembers since
-// when a peer that has lost its connection is silent.
+// A pool holds the kept connections of a Network: long-lived connections between a peer behind a NAT
+// and its relays, the members that forward its traffic. It has those that this peer opened, as its
+// selector directs, and those for which this peer is the relay. For the failure detector it records
+// since when a disconnected peer is silent. A neighbour is a peer behind the same NAT.
 type pool struct {
 	net     *Network
 	began   time.Time
@@ -27,10 +28,10 @@ type pool struct {
 	mu       sync.Mutex // guards the fields below
 	selector *selector
 	conns    map[string]*conn          // by the ID of the other end
-	members  map[string]netip.AddrPort // of the newest view; it is replaced, never changed
-	gone     map[string]silence        // of those whose connection has ended
-	woke     time.Time                 // when this process last went on after it had been stopped
-	givenUp  map[string]bool           // members on which this peer does not count in this view
+	members  map[string]netip.AddrPort // of the newest view; replaced, never modified
+	gone     map[string]silence        // peers whose connection has ended
+	woke     time.Time                 // when this process last resumed from a stop
+	givenUp  map[string]bool           // members given up as dead in this view
 }
 
 func newPool(n *Network) *pool {
@@ -40,8 +41,8 @@ func newPool(n *Network) *pool {
 	}
 }
 
-// connect opens and keeps a connection to a member by one of some routes; id is "" if it is not
-// known. Another peer of the run that has taken the address of that member is as good.
+// connect opens and keeps a connection to a member by one of the routes; id is "" if unknown.
+// It also accepts another peer of the run at that address, unless that is already connected.
 func (k *pool) connect(ctx context.Context, id string, routes []route) (*conn, error) {
 	s, w, err := k.net.dialFirst(ctx, routes, hello.Keep)
 	if err != nil {
@@ -61,7 +62,7 @@ func (k *pool) connect(ctx context.Context, id string, routes []route) (*conn, e
 	return c, nil
 }
 
-// secure encrypts a stream, and keeps it.
+// secure runs the TLS handshake on a stream, and adds the connection to the pool.
 func (k *pool) secure(ctx context.Context, s *Stream, id string, ours bool) (*conn, error) {
 	cfg, err := k.net.TLS()
 	if err != nil {
@@ -82,15 +83,15 @@ func (k *pool) secure(ctx context.Context, s *Stream, id string, ours bool) (*co
 
 var errCrossed = errors.New("the other end has opened a connection as well")
 
-// keep adds a connection to the pool, in place of an older one with the same peer; ours says that
-// this end has opened it. Any connection will do on which both ends have authenticated. If the
-// other end cannot dial its remote address, it carries packets but cannot be used to dial back.
+// keep adds an authenticated connection to the pool, replacing an older one with the same peer; ours
+// means that this end opened it. If the other end cannot dial the connection's remote address, the
+// connection carries packets but cannot be used to dial back.
 func (k *pool) keep(id string, ours bool, over net.Conn) (*conn, error) {
 	c := newConn(k.net, id, ours, over)
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if old := k.conns[id]; old != nil {
-		// Two neighbours may have opened one each: both keep that of the first by ID.
+		// Two neighbours may have dialed each other: both keep the connection that the lower ID opened.
 		if old.ours != ours && ours != (k.net.Self.ID < id) {
 			return nil, errCrossed
 		}
@@ -102,7 +103,7 @@ func (k *pool) keep(id string, ours bool, over net.Conn) (*conn, error) {
 	return c, nil
 }
 
-// run lives as long as a connection.
+// run serves a connection until it ends, and then removes it.
 func (k *pool) run(c *conn) {
 	defer context.AfterFunc(k.net.ctx, c.close)()
 	k.changed()
@@ -120,8 +121,8 @@ func (k *pool) run(c *conn) {
 	k.changed()
 }
 
-// ended notes since when a peer is silent. If this peer has lost the last connection that it had
-// opened, and no host has ended that, it may be in another network.
+// ended removes a connection and records the peer's silence. If none that this peer opened is left,
+// and this one was not closed by the other end, this peer may have moved to another network.
 func (k *pool) ended(c *conn) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -153,9 +154,9 @@ func (k *pool) changed() {
 }
 
 const (
-	lookIdle    = time.Second // between two looks at the connections, unless something happens to one
-	lookAlone   = 100 * time.Millisecond
-	connectTime = 5 * time.Second // for a connection to be kept
+	lookIdle    = time.Second            // between two rounds of maintain, unless a connection changes
+	lookAlone   = 100 * time.Millisecond // the same while there is no connection
+	connectTime = 5 * time.Second        // timeout for opening a kept connection
 )
 
 // start begins to keep connections to relays, if this peer does not do so yet.
@@ -185,8 +186,7 @@ func (k *pool) maintain() {
 	}
 }
 
-// announce has gossip spread the Meta of this peer, unless that is what the others know. It returns
-// what they know then.
+// announce gossips this peer's Meta if it differs from known, and returns the Meta last announced.
 func (k *pool) announce(known string) string {
 	g, now := k.net.gossip.Load(), string(k.net.Meta())
 	if g == nil || now == known {
@@ -196,8 +196,7 @@ func (k *pool) announce(known string) string {
 	return now
 }
 
-// next returns to whom connections are to be opened now, which are to be closed, and when to look
-// again.
+// next returns the connections to open and to close, and the time until the next round.
 func (k *pool) next() (dial, drop []string, pause time.Duration) {
 	hosts := k.hosts()
 	k.mu.Lock()
@@ -210,7 +209,7 @@ func (k *pool) next() (dial, drop []string, pause time.Duration) {
 	k.selector.setCandidates(hosts)
 	for id, c := range k.conns {
 		if c.ours {
-			k.selector.opened(id) // perhaps while this peer asked whether it is reached
+			k.selector.opened(id) // it may have been opened by the reachability check
 		}
 	}
 	dial, drop = k.selector.next(time.Since(k.began))
@@ -220,9 +219,8 @@ func (k *pool) next() (dial, drop []string, pause time.Duration) {
 	return dial, drop, lookIdle
 }
 
-// hosts returns the candidates for the selector, as hosts by ID: the members that can be dialed,
-// or, if this peer can be dialed itself, those that do not answer at the address by which the
-// others know them.
+// hosts returns the selector's candidates, as a map from ID to host: the dialable members or, if
+// this peer is dialable itself, the members that do not answer at their advertised address.
 func (k *pool) hosts() map[string]string {
 	hosts := make(map[string]string)
 	if !k.net.outwards.Load() {
@@ -269,8 +267,8 @@ func (k *pool) open(id string) {
 	}
 }
 
-// probeNeighbour dials a neighbour that has opened a connection: a refusal will prove its death only
-// where it has answered before.
+// probeNeighbour dials a neighbour that has connected to us: a later refusal proves its death only
+// at an address where it has answered before.
 func (k *pool) probeNeighbour(c *conn) {
 	ctx, cancel := context.WithTimeout(k.net.ctx, connectTime)
 	defer cancel()
@@ -299,7 +297,7 @@ func (k *pool) view() map[string]netip.AddrPort {
 	return k.members
 }
 
-// to returns the connection with a peer; nil: there is none.
+// get returns the connection to a peer, or nil.
 func (k *pool) to(id string) *conn {
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -52,15 +52,15 @@ type Network struct {
 	streams *streams
 	turn    atomic.Uint32 // which of several relays gets the next packet
 
-	address  atomic.Pointer[netip.AddrPort] // by which the others know this peer: where it listens, or its virtual address
+	address  atomic.Pointer[netip.AddrPort] // advertised: where this peer listens, or its virtual address
 	outwards atomic.Bool                    // this peer can only dial outwards
 	gossip   atomic.Pointer[Gossip]         // nil: there is none yet
 
-	seen     atomic.Pointer[netip.AddrPort] // from where the packets of this peer come, as a member has said
+	seen     atomic.Pointer[netip.AddrPort] // this peer's public address, by STUN
 	seenOnce sync.Once                      // closes observed
-	observed chan struct{}                  // closed when a member has said that
+	observed chan struct{}                  // closed when seen is first set
 
-	ctx     context.Context // ends all that goes on here
+	ctx     context.Context // ends all goroutines and streams
 	running sync.WaitGroup
 }
 
@@ -68,16 +68,16 @@ type Network struct {
 type Port interface {
 	// Dial opens a connection. If nobody listens there, the error wraps syscall.ECONNREFUSED.
 	Dial(ctx context.Context, addr string) (net.Conn, error)
-	// Serve does what the other end asks for, as if that had dialed, until the connection ends.
+	// Serve handles a connection as if it had been accepted, until it ends.
 	Serve(c net.Conn)
 	// Send sends a packet, which may be lost.
 	Send(b []byte, to netip.AddrPort) error
-	// Deliver hands gossip a packet that others have passed on.
+	// Deliver hands a relayed packet to gossip.
 	Deliver(b []byte, from netip.AddrPort)
 }
 
-// Gossip is what a Network needs of the layer above: members that pass on packets are asked
-// by gossip, and all hear by gossip how this peer is reached.
+// Gossip is what a Network needs from the gossip layer: to send packets to relays, and to spread
+// how this peer is reached.
 type Gossip interface {
 	// Tell sends a message to a member, whose Network gets it by Forward.
 	Tell(member string, message []byte)
@@ -87,21 +87,21 @@ type Gossip interface {
 
 // An Agreement is the layer above that acts on verdicts: the loop of a node.
 type Agreement interface {
-	// Missed says that a member has lost its connections for so long that it may have to be
+	// Missed reports that a member has been disconnected for so long that it may have to be
 	// given up: the Agreement should Probe it.
 	Missed(id string)
-	// Awake returns when Slept was called for all the time that this process was stopped until
-	// now. It reports false if this peer has ended.
+	// Awake returns once Slept has been called for any stop of this process up to now. It
+	// reports false if this peer has ended.
 	Awake() bool
 }
 
 // A Config describes the peer of a Network.
 type Config struct {
 	Self    *hello.Identity
-	Listens netip.AddrPort              // where, as this peer believes, the others reach it
-	TLS     func() (*tls.Config, error) // for the connections that are kept
-	Rate    int                         // bytes a second of streams that are passed on at most, in all; 0: any number
-	Reach   func(addr string) bool      // what is sent to other addresses is lost; nil: all are reached
+	Listens netip.AddrPort              // the address that this peer advertises, unless it turns out unreachable
+	TLS     func() (*tls.Config, error) // for kept connections
+	Rate    int                         // limit on all relayed streams together, in bytes per second; 0: none
+	Reach   func(addr string) bool      // for tests: false drops what is sent to addr; may be nil
 	Logger  *zap.Logger
 }
 
@@ -145,7 +145,7 @@ func (n *Network) Serve(kind byte, s *Stream, id string) {
 	}
 }
 
-// Learn records what gossip tells of a peer: its address, and its Meta.
+// Learn records a peer's address and Meta, as received by gossip.
 func (n *Network) Learn(id string, addr netip.AddrPort, b []byte) {
 	n.routes.learn(id, knownPeer{addr, parseMeta(b)})
 }
@@ -157,7 +157,7 @@ func (n *Network) Forget(id string) {
 	}
 }
 
-// Follow records a new view. Nobody in it is given up any more.
+// Follow records a new view, and clears the set of given-up members.
 func (n *Network) Follow(v consensus.View) {
 	members := make(map[string]netip.AddrPort)
 	for _, p := range v.Members() {
@@ -168,7 +168,7 @@ func (n *Network) Follow(v consensus.View) {
 	n.pool.follow(members)
 }
 
-// Meta is what the others should know about how this peer is reached, beside its address.
+// Meta returns the routing information that gossip spreads about this peer; nil if it is dialable.
 func (n *Network) Meta() []byte {
 	if !n.outwards.Load() {
 		return nil
@@ -201,7 +201,7 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// elapsed returns the time since t, also if the machine has slept meanwhile.
+// elapsed returns the time since t, including system sleep, which the monotonic clock may miss.
 func elapsed(t time.Time) time.Duration {
 	return max(time.Since(t), time.Now().Round(0).Sub(t.Round(0)))
 }

@@ -12,24 +12,27 @@ import (
 	"time"
 )
 
-// routes is what a Network knows about where the others are: their addresses and relays as gossip
-// has told them, and where they have answered. routesTo makes the routes for a dial of that.
+// The routing table, and the choice of routes to a peer (routesTo). A peer behind a NAT has a
+// virtual address, derived from its ID, and gossips its relays: the members that forward its
+// traffic. A route "has proof" if a refused connection on it proves that the peer is dead.
+
+// routes holds the addresses and relays learned by gossip, and where peers have actually answered.
 type routes struct {
 	mu     sync.Mutex // guards the fields below
 	peers  map[string]knownPeer
 	byAddr map[netip.AddrPort]string // their IDs
 	hints  map[netip.AddrPort]hint
 	proven map[string]netip.AddrPort // where a peer has answered this one, by ID
-	natted map[string]bool           // members that do not answer at the address by which the others know them
+	natted map[string]bool           // members that do not answer at their advertised address
 }
 
-// A knownPeer is one of which gossip has told.
+// A knownPeer is a peer's entry from gossip.
 type knownPeer struct {
 	addr netip.AddrPort
 	meta meta
 }
 
-// A hint says through which relay a packet of some peer has come, and when.
+// A hint records through which relay a peer's last packet came, and when.
 type hint struct {
 	via netip.AddrPort
 	at  time.Time
@@ -42,12 +45,11 @@ func newRoutes() *routes {
 	}
 }
 
-// prefix begins every virtual address: a private network of IPv6 that is nowhere.
+// prefix begins every virtual address. It is an IPv6 unique local prefix that is never routed.
 var prefix = [6]byte{0xfd, 'r', 'i', 'n', 'g', 'r'}
 
-// VirtualAddr returns the address that stands for a peer which can only dial outwards. It follows
-// from the peer's ID, so whoever answers can be held to it, and it stays when the peer moves
-// to another network.
+// VirtualAddr returns the address that stands for a peer that can only dial outwards. It is a hash
+// of the ID, so a dialer can verify who answers, and it survives a move to another network.
 func VirtualAddr(id string) netip.Addr {
 	sum := sha256.Sum256([]byte("ringrun tether\x00" + id))
 	var a [16]byte
@@ -56,32 +58,32 @@ func VirtualAddr(id string) netip.Addr {
 	return netip.AddrFrom16(a)
 }
 
-// Virtual reports whether an address stands for such a peer.
+// Virtual reports whether a is a virtual address.
 func Virtual(a netip.Addr) bool {
 	b := a.As16()
 	return a.Is6() && [6]byte(b[:6]) == prefix
 }
 
-// OnlyDialsOut reports whether host:port stands for such a peer.
+// OnlyDialsOut reports whether host:port has a virtual address.
 func OnlyDialsOut(addr string) bool {
 	a, err := netip.ParseAddrPort(addr)
 	return err == nil && Virtual(a.Addr())
 }
 
-// A meta is what a peer tells everybody about how it is reached, beside its address.
+// A meta is the routing information that a peer gossips besides its address.
 type meta struct {
 	// Through are the IDs of its relays.
 	Through []string `json:"l,omitempty"`
-	// Near is where it listens in its own network, and Site from where that network's packets
-	// come, as others see them: whoever shares the site may reach it there.
+	// Near is its address in its own network, and Site that network's public address. Peers with
+	// the same Site may reach it at Near.
 	Near netip.AddrPort `json:"n,omitzero"`
 	Site netip.Addr     `json:"s,omitzero"`
 }
 
-// maxMeta bounds a meta as it travels, as memberlist does.
+// maxMeta is memberlist's limit on the size of an encoded meta.
 const maxMeta = 512
 
-// encode returns the meta as it travels, with as many members as there is room for.
+// encode returns the meta as JSON, with as many relays as fit into maxMeta.
 func (m meta) encode() []byte {
 	b, err := json.Marshal(m)
 	switch {
@@ -96,7 +98,7 @@ func (m meta) encode() []byte {
 	return b
 }
 
-// parseMeta reads what encode has written. What cannot be read says nothing.
+// parseMeta is the inverse of encode. Invalid input gives the zero meta.
 func parseMeta(b []byte) (m meta) {
 	if len(b) > maxMeta || json.Unmarshal(b, &m) != nil {
 		return meta{}
@@ -105,7 +107,7 @@ func parseMeta(b []byte) (m meta) {
 }
 
 const (
-	hintTime = 10 * time.Second // how long it counts that a packet has come through a member
+	hintTime = 10 * time.Second // lifetime of a hint
 	maxHints = 1 << 12
 )
 
@@ -144,14 +146,14 @@ func (r *routes) about(id string) (p knownPeer, proven netip.AddrPort, natted bo
 	return r.peers[id], r.proven[id], r.natted[id]
 }
 
-// all returns the addresses of all who are known, and what each says about how it is reached.
+// all returns a copy of peers.
 func (r *routes) all() map[string]knownPeer {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return maps.Clone(r.peers)
 }
 
-// behindNAT returns the members that do not answer where the others know them, and where they do.
+// behindNAT returns the members that do not answer at their advertised address, and where they do.
 func (r *routes) behindNAT() map[string]netip.AddrPort {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -178,8 +180,8 @@ func (r *routes) hint(from, via netip.AddrPort) {
 	r.hints[from] = hint{via, time.Now()}
 }
 
-// through returns the addresses of the relays of a peer, the likeliest first: the one through which
-// its last packet has come, then those that it has announced.
+// through returns the addresses of a peer's relays: first the one through which its last packet
+// came, then those that it has announced.
 func (r *routes) through(to netip.AddrPort) (via []netip.AddrPort) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -194,8 +196,8 @@ func (r *routes) through(to netip.AddrPort) (via []netip.AddrPort) {
 	return via
 }
 
-// confirm notes where a peer has answered, which may not be where it says that it listens: a
-// host may have another address outside. Only a peer that can be dialed needs no such note.
+// confirm records where a peer has answered, which behind a NAT differs from its advertised address.
+// Once gossip runs, a dialable peer records this only for members marked as natted.
 func (n *Network) confirm(id string, at netip.AddrPort) {
 	all := n.outwards.Load() || n.gossip.Load() == nil
 	n.routes.mu.Lock()
@@ -205,7 +207,7 @@ func (n *Network) confirm(id string, at netip.AddrPort) {
 	}
 }
 
-// markNatted records that a member does not answer at the address by which the others know it.
+// markNatted records that a member does not answer at its advertised address.
 func (r *routes) markNatted(id string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -291,13 +293,13 @@ func (n *Network) directRoutes(id string, at netip.AddrPort) (all []route) {
 	if proven.IsValid() && proven != at {
 		all = append(all, route{at: proven.String(), proof: true})
 	}
-	moved := len(p.meta.Through) > 0 // it was reached there once, and who is there now may refuse us
+	moved := len(p.meta.Through) > 0 // it was dialable once; its old address may now be another host's
 	elsewhere := n.outwards.Load() || natted
 	return append(all, route{at: at.String(), want: id, proof: !moved && (!elsewhere || proven == at)})
 }
 
-// near returns where a peer behind a NAT listens, if it is behind the same NAT as a peer whose
-// packets come from seen; elsewhere reports that it is known not to be.
+// near returns the private address of a peer behind a NAT, if seen is the public address of the same
+// NAT. elsewhere reports that it is known to be another NAT.
 func (m meta) near(seen netip.AddrPort) (at netip.AddrPort, elsewhere bool) {
 	if !m.Site.IsValid() || !seen.IsValid() {
 		return at, false // it is not known yet

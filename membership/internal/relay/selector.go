@@ -8,22 +8,21 @@ import (
 	"time"
 )
 
-// A selector decides for the pool which members are the relays of this peer: up to three, on
-// different hosts if possible, and with a backoff for those that could not be reached. It has no
-// clock and no socket: it is told the time since some beginning, and what became of each
-// connection.
+// A selector chooses the relays of a peer behind a NAT: the members to which it keeps connections,
+// and which forward its traffic. It picks up to three, on different hosts if possible, and backs off
+// from unreachable ones. It does no I/O: the pool (pool.go), which owns the connections, calls next
+// with the elapsed time, and reports the outcomes with opened and lost.
 type selector struct {
 	self    string
 	members map[string]*candidate
 }
 
 const (
-	// wantedConns is to how many members a peer keeps connections, if there are so many: the loss of
-	// one costs nothing then.
+	// wantedConns is the number of relays to keep, so that losing one causes no interruption.
 	wantedConns = 3
-	maxDials    = 8 // whom it tries at a time while it has no connection
+	maxDials    = 8 // concurrent dials while there is no connection
 
-	firstBackoff  = 250 * time.Millisecond // after a member could not be reached, twice as long each time
+	firstBackoff  = 250 * time.Millisecond // after a failed dial; doubles each time
 	urgentBackoff = time.Second            // at most, while there is no connection
 	maxBackoff    = 30 * time.Second       // at most
 )
@@ -34,9 +33,9 @@ type candidate struct {
 	order    uint64 // breaks ties, differently for each peer
 	known    bool   // it was among the last candidates
 	state    state
-	misses   int           // failures since it was reached last
-	lostAt   time.Duration // when it was given up last…
-	backoff  time.Duration // …and for how long
+	misses   int           // failed dials in a row
+	lostAt   time.Duration // time of the last failure or disconnect
+	backoff  time.Duration // delay from then until the next attempt
 }
 
 // A state is that of the connection to a candidate.
@@ -53,8 +52,8 @@ func newSelector(self string) *selector {
 	return &selector{self: self, members: make(map[string]*candidate)}
 }
 
-// setCandidates says which members can be dialed, as hosts by ID. Any other is not tried again when
-// its connection ends.
+// setCandidates sets the dialable members, as a map from ID to host. Any other member is forgotten
+// when its connection ends.
 func (s *selector) setCandidates(hosts map[string]string) {
 	for id, m := range s.members {
 		if m.known = hosts[id] != ""; !m.known && m.state == none {
@@ -73,7 +72,7 @@ func (s *selector) setCandidates(hosts map[string]string) {
 	}
 }
 
-// next returns to whom connections are to be opened now, and whose are to be closed.
+// next returns the IDs of the members to dial now, and of those to disconnect.
 func (s *selector) next(now time.Duration) (dial, drop []string) {
 	hosts := make(map[string]int) // connections to each
 	all, steady := 0, 0
@@ -88,10 +87,11 @@ func (s *selector) next(now time.Duration) (dial, drop []string) {
 	}
 	for _, m := range s.idle(now, steady) {
 		fresh := hosts[m.host] == 0
+		// Dial m in any of these three cases.
 		switch {
-		case steady == 0 && all < maxDials: // the first to answer is the best
-		case all < wantedConns && (fresh || !s.elsewhere(now, steady, hosts)):
-		case all == wantedConns && fresh && len(hosts) < wantedConns: // members of one host die together
+		case steady == 0 && all < maxDials: // no relay yet: race several, and keep the first to answer
+		case all < wantedConns && (fresh || !s.elsewhere(now, steady, hosts)): // too few: prefer a new host
+		case all == wantedConns && fresh && len(hosts) < wantedConns: // one more to spread over hosts, since members of one host die together
 		default:
 			continue
 		}
@@ -109,7 +109,7 @@ func (s *selector) next(now time.Duration) (dial, drop []string) {
 	return dial, drop
 }
 
-// idle returns the members without a connection that may be tried, the likeliest first.
+// idle returns the unconnected members whose backoff has passed, those with the fewest failures first.
 func (s *selector) idle(now time.Duration, steady int) (all []*candidate) {
 	for _, m := range s.members {
 		if m.known && m.state == none && now >= m.due(steady) {
@@ -128,12 +128,12 @@ func (m *candidate) due(steady int) time.Duration {
 	return m.lostAt + m.backoff
 }
 
-// elsewhere reports whether a member of a host without a connection may be tried.
+// otherHostIdle reports whether an idle member is on a host to which there is no connection.
 func (s *selector) elsewhere(now time.Duration, steady int, hosts map[string]int) bool {
 	return slices.ContainsFunc(s.idle(now, steady), func(m *candidate) bool { return hosts[m.host] == 0 })
 }
 
-// surplus returns the member whose connection is missed least: of the host that has most.
+// surplus returns the connection to close first: one to the host that has the most.
 func (s *selector) surplus(hosts map[string]int) (least *candidate) {
 	for _, m := range s.members {
 		if m.state != open {
@@ -146,14 +146,14 @@ func (s *selector) surplus(hosts map[string]int) (least *candidate) {
 	return least
 }
 
-// opened says that there is a connection. It may be said more than once.
+// opened records that a connection is open. It is idempotent.
 func (s *selector) opened(id string) {
 	if m := s.members[id]; m != nil && m.state != closing {
 		m.state, m.misses, m.backoff = open, 0, 0
 	}
 }
 
-// lost says that a connection has ended, or that there was no getting through.
+// lost records that a connection has ended, or that a dial has failed.
 func (s *selector) lost(id string, now time.Duration) {
 	m := s.members[id]
 	if m == nil {

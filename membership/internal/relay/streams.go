@@ -16,7 +16,9 @@ import (
 	"go.uber.org/zap"
 )
 
-// streams is the state of a relay for streams to peers that cannot be dialed:
+// Relayed streams. To reach a peer behind a NAT, a dialer asks a relay, a member to which that peer
+// keeps a connection. The relay has the peer dial back, and then copies bytes between the two
+// connections under a rate limit:
 //
 //	dialer                relay                   peer that can only dial outwards
 //	   | -- the address --> |  dial back, a token -----> |  over the kept connection
@@ -24,8 +26,10 @@ import (
 //	   | <-- hello, proof … --- passed on as they are --> |
 //
 // The dialer may be the relay itself.
+
+// streams is a relay's state for these streams.
 type streams struct {
-	slots chan struct{} // one for each that is passed on
+	slots chan struct{} // semaphore for MaxRelayed
 	limit *limiter
 
 	mu      sync.Mutex              // guards pending
@@ -36,20 +40,20 @@ func newStreams(rate int) *streams {
 	return &streams{slots: make(chan struct{}, MaxRelayed), limit: &limiter{rate: float64(rate)}, pending: make(map[string]chan *Stream)}
 }
 
-// What a dialer asks a relay, and what the relay answers.
+// The request bytes that a dialer sends to a relay, and the relay's answers.
 const (
 	askStream  = 'r'
 	askSilence = 's' // how long has it been silent? See detector.go
 
-	relayed      = 0 // what follows is the peer's
+	relayed      = 0 // success: the following bytes come from the peer
 	relayRefused = 1 // its host refuses connections to the port
-	relayNone    = 2 // no way is known, or it does not answer
+	relayNone    = 2 // no route is known, or the peer does not answer
 	relayFull    = 3
 
 	tokenBytes   = 16
 	helloTimeout = 5 * time.Second
 
-	// MaxRelayed is how many streams a member passes on at a time. Each is up to two of its own.
+	// MaxRelayed is how many streams a member relays at a time. Each takes up to two accepted streams.
 	MaxRelayed = 256
 )
 
@@ -57,7 +61,7 @@ const (
 func (n *Network) dialThrough(ctx context.Context, member string, to netip.AddrPort, hops byte) (net.Conn, error) {
 	s, w, err := n.dialFirst(ctx, n.directRoutes(member, n.addrOf(member)), hello.Relay)
 	if err != nil {
-		return nil, fmt.Errorf("through %s: %v", member, err) // its refusal is not that of the other
+		return nil, fmt.Errorf("through %s: %v", member, err) // %v: a refusal by the relay must not prove the target dead
 	}
 	if err = errIfOther(member, w.ID); err == nil {
 		err = askRelay(ctx, s, to, hops)
@@ -69,7 +73,7 @@ func (n *Network) dialThrough(ctx context.Context, member string, to netip.AddrP
 	return s, nil
 }
 
-// askRelay asks the member at the other end of a connection to pass it on.
+// askRelay asks the member at the other end of c to relay c to an address.
 func askRelay(ctx context.Context, c net.Conn, to netip.AddrPort, hops byte) error {
 	answer, err := query(ctx, c, askStream, hops, to, 1)
 	switch {
@@ -85,7 +89,7 @@ func askRelay(ctx context.Context, c net.Conn, to netip.AddrPort, hops byte) err
 	return nil
 }
 
-// query asks a member something about an address, and returns its answer of so many bytes.
+// query sends a relay a request about an address, and reads an answer of size bytes.
 func query(ctx context.Context, c net.Conn, what, hops byte, about netip.AddrPort, size int) ([]byte, error) {
 	answer := make([]byte, size)
 	return answer, hello.Within(ctx, c, func() error {
@@ -97,7 +101,7 @@ func query(ctx context.Context, c net.Conn, what, hops byte, about netip.AddrPor
 	})
 }
 
-// serveRelay is the other end of query.
+// serveRelay answers a query; for a stream request it relays until the stream ends.
 func (n *Network) serveRelay(s *Stream) {
 	ask := make([]byte, 2+addrBytes)
 	if _, err := io.ReadFull(s, ask); err != nil {
@@ -133,7 +137,7 @@ func (n *Network) serveRelay(s *Stream) {
 	}
 }
 
-// dialOnward opens the second half of a stream that this peer passes on.
+// dialOnward opens the connection from this relay to the target.
 func (n *Network) dialOnward(ctx context.Context, to netip.AddrPort, hops byte) (net.Conn, error) {
 	if c := n.connTo(to); c != nil && !c.ours {
 		return n.streams.requestDialBack(ctx, c)
@@ -147,8 +151,8 @@ func (n *Network) dialOnward(ctx context.Context, to netip.AddrPort, hops byte) 
 	return nil, ErrNoRoute
 }
 
-// dialMember connects to a member that can be dialed. Where its address may be that of another host
-// as well, it is asked first who it is.
+// dialMember connects to a dialable member. If its address could belong to another host, a probe
+// first verifies who answers there.
 func (n *Network) dialMember(ctx context.Context, id string, at netip.AddrPort) (net.Conn, error) {
 	if _, _, natted := n.routes.about(id); natted || n.outwards.Load() {
 		s, _, err := n.dialFirst(ctx, n.directRoutes(id, at), hello.Probe)
@@ -223,7 +227,7 @@ func (r *streams) acceptBack(s *Stream) {
 	answer := r.pending[string(token)]
 	delete(r.pending, string(token))
 	if answer != nil {
-		answer <- s // there is room for the one that there can be
+		answer <- s // never blocks: the channel has room for one
 	}
 	r.mu.Unlock()
 	if answer != nil {
@@ -231,18 +235,18 @@ func (r *streams) acceptBack(s *Stream) {
 	}
 }
 
-// A limiter bounds how many bytes go by in a second, however many streams share it.
+// A limiter is a rate limit that several streams share.
 type limiter struct {
-	rate float64 // bytes a second; 0: as many as there are
+	rate float64 // bytes per second; 0: unlimited
 
 	mu   sync.Mutex
-	free time.Time // when all that was let through has gone by at that rate
+	free time.Time // when all bytes reserved so far will have passed at that rate
 }
 
 // burst is for how long unused bandwidth is saved up.
 const burst = 100 * time.Millisecond
 
-// due takes room for n bytes, and returns how long they have to wait.
+// reserve accounts for n bytes, and returns how long to wait before sending them.
 func (l *limiter) due(n int, now time.Time) time.Duration {
 	if l.rate <= 0 {
 		return 0
@@ -256,11 +260,11 @@ func (l *limiter) due(n int, now time.Time) time.Duration {
 	return max(l.free.Sub(now), 0)
 }
 
-// halfCloseTime is how long one end may go on when the other has ended its half in order: links
-// wait for a second for what the other end has still to say.
+// halfCloseTime is how long one direction may continue after the other was half-closed. It exceeds
+// the second for which a ring link waits for the other end's last data.
 const halfCloseTime = 2 * time.Second
 
-// join copies between two streams, both ways, until they end, and closes both.
+// splice copies between two streams in both directions until they end, and closes both.
 func (l *limiter) join(ctx context.Context, a, b io.ReadWriteCloser) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
@@ -281,7 +285,7 @@ func (l *limiter) join(ctx context.Context, a, b io.ReadWriteCloser) {
 	wg.Wait()
 }
 
-// copy copies one direction. It returns nil if that has ended in order, and the end was passed on.
+// copy copies one direction. It returns nil after an EOF that it has forwarded as a half-close.
 func (l *limiter) copy(ctx context.Context, to io.Writer, from io.Reader) error {
 	buf := make([]byte, 32<<10)
 	for {

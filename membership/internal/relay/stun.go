@@ -13,20 +13,20 @@ import (
 	"github.com/pion/stun"
 )
 
-// A stunEndpoint speaks STUN (RFC 8489) on the gossip socket. It tells others from which address
-// their packets come, and asks them the same: so a peer behind a NAT learns its public address, for
-// its neighbours and for WebRTC.
+// A stunEndpoint is a STUN (RFC 8489) server and client on the gossip socket. Through it a peer
+// behind a NAT learns its public address from other members, which it needs for WebRTC and to
+// recognize peers behind the same NAT.
 type stunEndpoint struct {
 	send    func(b []byte, to netip.AddrPort)
-	answers func(from netip.AddrPort, size int) bool // whether a question of so many bytes is answered
+	answers func(from netip.AddrPort, size int) bool // whether to answer a request of size bytes
 
 	asking sync.Mutex // guards asked
 	asked  map[[stun.TransactionIDSize]byte]chan netip.AddrPort
 }
 
 const (
-	// longestAnswer is the size of the longest answer. Shorter questions of strangers are not
-	// answered, so that nobody can amplify traffic with a forged sender.
+	// longestAnswer is the size of the longest response. Shorter requests from unknown hosts are
+	// ignored, so that nobody can amplify traffic with a forged sender.
 	longestAnswer = headerBytes + 24 // an IPv6 address
 
 	headerBytes = 20
@@ -75,7 +75,7 @@ func (e *stunEndpoint) answered(id [stun.TransactionIDSize]byte, seen netip.Addr
 	}
 }
 
-// askSTUN asks at an address from where our packets come, again and again until ctx ends.
+// askSTUN returns our address as the server at at sees it. It retransmits until ctx ends.
 func (e *stunEndpoint) askSTUN(ctx context.Context, at netip.AddrPort) (seen netip.AddrPort, err error) {
 	m, err := stun.Build(stun.TransactionID, stun.BindingRequest, stun.RawAttribute{
 		Type: attrPadding, Value: make([]byte, longestAnswer-headerBytes-attrHead),
@@ -122,7 +122,7 @@ func (n *Network) mayAnswer(from netip.AddrPort, size int) bool {
 	return known || size >= longestAnswer && (needed || n.gossip.Load() == nil)
 }
 
-// observe asks a member from where our packets come.
+// observe asks a member for this peer's public address, and stores it.
 func (n *Network) observe(at netip.AddrPort) {
 	ctx, cancel := context.WithTimeout(n.ctx, stunTimeout)
 	defer cancel()
@@ -133,7 +133,7 @@ func (n *Network) observe(at netip.AddrPort) {
 	}
 }
 
-// seenAt returns from where the packets of this peer come, as a member has said.
+// seenAt returns this peer's public address, or the zero address if it is not known yet.
 func (n *Network) seenAt() netip.AddrPort { return *n.seen.Load() }
 
 // Observed returns the address at which the others see this peer's packets, and whether they

@@ -1,4 +1,4 @@
-// Package mob plays, for tests, the strangers that connect to an open port: scanners, programs that
+// Package mob simulates, for tests, the unwanted clients of an open port: scanners, programs that
 // have the wrong address, and attackers.
 package mob
 
@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// Pester sends all kinds of strangers to an address, over TCP and UDP, until the
-// test ends or stop is called. Magic is how peers begin there.
+// Pester sends junk traffic of many kinds to an address, over TCP and UDP, until the test ends or
+// stop is called. magic is the prefix of a real peer's handshake there.
 func Pester(t testing.TB, addr, magic string) (stop func()) {
 	t.Helper()
 	quit := make(chan struct{})
@@ -38,7 +38,7 @@ func Pester(t testing.TB, addr, magic string) (stop func()) {
 	return stop
 }
 
-// pause is how long each stranger rests between two visits.
+// pause is the delay between two connections of each client.
 const pause = 2 * time.Millisecond
 
 func visit(addr string, say func(net.Conn), quit <-chan struct{}) {
@@ -53,7 +53,7 @@ func visit(addr string, say func(net.Conn), quit <-chan struct{}) {
 	}
 }
 
-// dribble says what a peer would say, a byte at a time, so slowly that it never ends.
+// dribble sends magic over and over, one byte at a time, as in a Slowloris attack.
 func dribble(c net.Conn, magic string, quit <-chan struct{}) {
 	for i := 0; again(quit, 50*time.Millisecond); i++ {
 		if _, err := c.Write([]byte{magic[i%len(magic)]}); err != nil {
@@ -62,7 +62,7 @@ func dribble(c net.Conn, magic string, quit <-chan struct{}) {
 	}
 }
 
-// spray sends packets of any bytes.
+// spray sends random UDP packets.
 func spray(t testing.TB, addr string, quit <-chan struct{}) {
 	c, err := net.Dial("udp", addr)
 	if err != nil {
@@ -87,8 +87,7 @@ func again(quit <-chan struct{}, after time.Duration) bool {
 	}
 }
 
-// HalfOpen opens connections to an address and says nothing. They stay open until
-// the test ends, as far as it is up to this side.
+// HalfOpen opens n connections to an address and sends nothing. It closes them when the test ends.
 func HalfOpen(t testing.TB, addr string, n int) {
 	t.Helper()
 	const hands = 16
