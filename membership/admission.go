@@ -38,7 +38,7 @@ const (
 	// checkTimeout bounds that dial, two round trips.
 	checkTimeout = 1500 * time.Millisecond
 	// warnInterval is the minimum time between two warnings about unreachable newcomers.
-	tellAgain = 10 * time.Second
+	warnInterval = 10 * time.Second
 	// maxChecks is how many newcomers are asked at a time.
 	maxChecks = 64
 )
@@ -64,7 +64,7 @@ func (l *loop) admit(m consensus.Message) {
 			case lives:
 				check.passed[m.From] = time.Now()
 				l.agreement.Step(m)
-			case time.Since(check.told) > tellAgain:
+			case time.Since(check.told) > warnInterval:
 				check.told = time.Now()
 				l.log.Warn("somebody wants to be let in whom this peer does not reach: is the port there open, and not hidden by a router?",
 					zap.String("peer", m.From), zap.String("addr", m.Newcomers[0].Addr))
@@ -74,10 +74,10 @@ func (l *loop) admit(m consensus.Message) {
 }
 
 const (
-	lookAgain    = 500 * time.Millisecond // between two searches for a member
-	goneAfter    = 3                      // failed searches in a row after which the group counts as ended
-	askFew       = 4                      // number of contacts that the first search asks
-	recheckAfter = 2 * time.Second        // time without an answer after which this peer rechecks that it is reachable
+	searchInterval = 500 * time.Millisecond // between two searches for a member
+	goneAfter      = 3                      // failed searches in a row after which the group counts as ended
+	askFew         = 4                      // number of contacts that the first search asks
+	recheckAfter   = 2 * time.Second        // time without an answer after which this peer rechecks that it is reachable
 )
 
 // newcomer is the state of this peer until it is in a view. It checks whether a member is left who
@@ -129,7 +129,7 @@ func (l *loop) awaitAdmission() {
 			return func() { e.why = cmp.Or(why, e.why) }
 		})
 	}
-	if s.Heard || l.probes.busy["group"] || time.Since(e.looked) < lookAgain {
+	if s.Heard || l.probes.busy["group"] || time.Since(e.looked) < searchInterval {
 		return
 	}
 	e.looked = time.Now()
@@ -144,7 +144,7 @@ func (l *loop) awaitAdmission() {
 
 // joinAddrs returns Config.joinAddrs, cached for searchInterval.
 func (e *newcomer) joinAddrs(cfg Config) []string {
-	if time.Since(e.readAt) > lookAgain {
+	if time.Since(e.readAt) > searchInterval {
 		e.listed, e.readAt = cfg.joinAddrs(), time.Now()
 	}
 	return slices.Clone(e.listed)

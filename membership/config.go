@@ -397,7 +397,7 @@ func (c *Config) fromLauncher(getenv func(string) string, peers []string) error 
 		c.Found, c.Expect = true, size
 		if c.Bind == "" {
 			c.Bind = master
-			err = c.beyondLoopback(host, port)
+			err = c.bindAllIfLoopback(host, port)
 		}
 		return err
 	}
@@ -410,7 +410,7 @@ func (c *Config) fromLauncher(getenv func(string) string, peers []string) error 
 
 // bindAllIfLoopback binds all interfaces if the master's name resolves only to loopback here, as
 // /etc/hosts often makes it, since other hosts resolve it to another address.
-func (c *Config) beyondLoopback(host, port string) error {
+func (c *Config) bindAllIfLoopback(host, port string) error {
 	if ip := net.ParseIP(host); ip != nil || strings.EqualFold(host, "localhost") {
 		return nil // as the user wants
 	}

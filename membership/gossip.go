@@ -40,8 +40,8 @@ type gossip struct {
 // usual MTU. Those up to maxFragmented are sent both over a stream and as a packet: after a
 // partition heals, a fragmented packet may arrive long before a stream does.
 const (
-	maxPacket = consensus.MaxPacket
-	maxPieces = 8 << 10
+	maxPacket     = consensus.MaxPacket
+	maxFragmented = 8 << 10
 )
 
 // startGossip binds the port, then founds the group or joins it. deliver gets
@@ -112,7 +112,7 @@ func (g *gossip) members() []string {
 }
 
 // sample returns the addresses of up to n random peers thought alive.
-func (g *gossip) some(n int) []string {
+func (g *gossip) sample(n int) []string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	addrs := make([]string, 0, min(n, len(g.known)))
@@ -131,7 +131,7 @@ func (g *gossip) send(addr string, b []byte) {
 	if len(b) > maxPacket {
 		g.out.put(addr, bytes.Clone(b))
 	}
-	if len(b) <= maxPieces {
+	if len(b) <= maxFragmented {
 		g.Tell(addr, b)
 	}
 }

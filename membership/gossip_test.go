@@ -120,7 +120,7 @@ func TestGossipMessages(t *testing.T) {
 			a.send(b.addr(), buf)
 			clear(buf) // send does not keep it
 			b.hears(w, msg)
-			if n > maxPacket && n <= maxPieces {
+			if n > maxPacket && n <= maxFragmented {
 				b.hears(w, msg) // in pieces, and over a stream
 			}
 			buf = []byte(msg)
@@ -326,7 +326,7 @@ func TestGossipCloseLeaksNothing(t *testing.T) {
 			w.Fatal(err)
 		}
 		defer silent.Close()
-		big := make([]byte, 2*maxPieces) // only a stream carries it
+		big := make([]byte, 2*maxFragmented) // only a stream carries it
 		for range 2 * maxQueued {
 			a.send(mute, big)
 			b.send(a.addr(), big)

@@ -99,7 +99,7 @@ func giveUp(errs []error, waited, wait time.Duration) bool {
 			limit = hangTime
 		}
 		unknown := wait > 0 && unknownName(err)
-		if errors.Is(err, errAlone) || (!final(err) || unknown) && waited < max(limit, wait) {
+		if errors.Is(err, errAlone) || (!permanent(err) || unknown) && waited < max(limit, wait) {
 			return false
 		}
 	}
@@ -113,7 +113,7 @@ func (c Config) memberIsSlow(errs []error) bool {
 }
 
 // permanent reports whether a retry would give the same error.
-func final(err error) bool {
+func permanent(err error) bool {
 	return errors.Is(err, handshake.ErrStranger) || errors.As(err, new(*hello.MismatchError)) || unknownName(err)
 }
 
@@ -125,7 +125,7 @@ func unknownName(err error) bool {
 
 // silent reports whether an error means that nobody was there.
 func silent(err error) bool {
-	return !final(err) && !errors.Is(err, errAlone) && !hungUp(err)
+	return !permanent(err) && !errors.Is(err, errAlone) && !hungUp(err)
 }
 
 func hungUp(err error) bool {

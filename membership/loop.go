@@ -164,7 +164,7 @@ func (l *loop) contacts() []string {
 		return nil
 	}
 	addrs := l.newcomer.joinAddrs(l.cfg)
-	for _, at := range l.gossip.some(someKnown) {
+	for _, at := range l.gossip.sample(someKnown) {
 		if !slices.Contains(addrs, at) {
 			addrs = append(addrs, at)
 		}
@@ -189,7 +189,7 @@ func (l *loop) probe() {
 }
 
 func (l *loop) probeOne(p consensus.Peer) {
-	l.probes.ask("probe "+p.ID, func(ctx context.Context) func() { return l.act(p.ID, l.relay.Probe(ctx, p.ID, p.Addr)) })
+	l.probes.ask("probe "+p.ID, func(ctx context.Context) func() { return l.applyVerdict(p.ID, l.relay.Probe(ctx, p.ID, p.Addr)) })
 }
 
 // Missed implements [relay.Agreement].
@@ -207,9 +207,9 @@ func (l *loop) Missed(id string) {
 func (l *loop) Awake() bool { return l.call(func(*loop) {}) }
 
 // applyVerdict returns a function that passes a probe's verdict to the agreement, or nil.
-func (l *loop) act(id string, v relay.Verdict) func() {
+func (l *loop) applyVerdict(id string, v relay.Verdict) func() {
 	do := map[relay.Verdict]func(string){
-		relay.Alive: l.agreement.Runs, relay.Dead: l.agreement.MarkDead, relay.DeadInTime: l.agreement.MarkDeadInTime, relay.GivenUp: l.agreement.GiveUp,
+		relay.Alive: l.agreement.MarkAlive, relay.Dead: l.agreement.MarkDead, relay.DeadInTime: l.agreement.MarkDeadInTime, relay.GivenUp: l.agreement.GiveUp,
 	}[v]
 	if do == nil {
 		return nil
@@ -230,7 +230,7 @@ func (l *loop) watch() {
 	ctx, cancel := context.WithCancel(l.probes.ctx)
 	l.stopWatching = cancel
 	l.probes.ask(fmt.Sprintf("watch in view %d", l.agreement.Status().View.Epoch), func(context.Context) func() {
-		return l.act(next.ID, l.relay.Watch(ctx, next.ID, next.Addr))
+		return l.applyVerdict(next.ID, l.relay.Watch(ctx, next.ID, next.Addr))
 	})
 }
 

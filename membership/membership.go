@@ -248,7 +248,7 @@ func (n *notices) changes(a *consensus.Agreement, s consensus.Status) {
 	}
 	all := s.View.Members()
 	for _, p := range all {
-		dead, leaving := a.Goes(p.ID)
+		dead, leaving := a.Departure(p.ID)
 		if dead {
 			about(Proven, p)
 		}

@@ -271,8 +271,8 @@ func (n *Node) Close() error {
 	return n.gossip.close()
 }
 
-// Signal sends a small message to a peer of the current view, reliably: it
-// arrives, or Signal returns an error.
+// Signal sends a small message to a peer of the current view over a TCP stream, or returns an error.
+// The receiver drops it if 256 signals are already waiting for Receive.
 func (n *Node) Signal(ctx context.Context, to string, data []byte) error {
 	n.mu.Lock()
 	v := n.view

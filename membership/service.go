@@ -44,8 +44,8 @@ func (n *Node) Dial(ctx context.Context, peer, service string) (c net.Conn, via 
 	return s, s.Via, nil
 }
 
-// Listen accepts the streams that other members open to the named service. A dialer waits until its
-// stream is accepted. A service has one listener at a time. Streams at both ends have the method
+// Listen accepts the streams that other members open to the named service. Dial may return before
+// its stream is accepted. A service has one listener at a time. Streams at both ends have the method
 // Way() (via string, back bool): via is the ID of the relay, if any, and back reports that the
 // listening peer dialed back because it cannot be dialed.
 func (n *Node) Listen(service string) (net.Listener, error) {

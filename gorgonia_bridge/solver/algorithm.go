@@ -140,7 +140,7 @@ func updateRMSProp[T float](h *hyper, k *kernels[T], p part[T]) {
 
 func updateAdam[T float](h *hyper, k *kernels[T], p part[T]) {
 	c := newCoef(h, p)
-	c.setMeans(h, p.steps, p.rate)
+	c.setAdam(h, p.steps, p.rate)
 	k.adam(p.w, p.g, p.kept[0], p.kept[1], c)
 }
 
@@ -149,7 +149,7 @@ func updateLARS[T float](h *hyper, k *kernels[T], p part[T]) {
 	c.l2, c.keep = 0, 1
 	if !p.excluded {
 		if h.clip > 0 { // the norm is that of clipped elements
-			prepare(p.scratch, p.g, c)
+			scaleAndClip(p.scratch, p.g, c)
 			p.g, p.scale = p.scratch, 1
 		}
 		local := 1.0
@@ -164,7 +164,7 @@ func updateLARS[T float](h *hyper, k *kernels[T], p part[T]) {
 
 func updateLAMB[T float](h *hyper, k *kernels[T], p part[T]) {
 	c := newCoef(h, p)
-	c.setMeans(h, p.steps, 1)
+	c.setAdam(h, p.steps, 1)
 	c.keep = T(h.decay)
 	if p.excluded {
 		c.keep = 0
@@ -193,7 +193,7 @@ func newCoef[T float](h *hyper, p part[T]) coef[T] {
 // rate and eps:
 //
 //	rate·(m/b1)/(√(v/b2)+eps) = (rate·√b2/b1)·m/(√v+eps·√b2)
-func (c *coef[T]) setMeans(h *hyper, steps int, rate float64) {
+func (c *coef[T]) setAdam(h *hyper, steps int, rate float64) {
 	b1, b2 := 1-power(h.beta1, steps), math.Sqrt(1-power(h.beta2, steps))
 	c.rate, c.eps = T(rate*b2/b1), above0[T](h.eps*b2)
 	c.beta1, c.new1 = T(h.beta1), T(1-h.beta1)

@@ -55,7 +55,7 @@ func momentum[T float](w, g, v []T, c coef[T]) {
 	g, v = g[:len(w)], v[:len(w)]
 	for i, x := range g {
 		x = clamp(T(x*c.scale), c.clip) + T(c.l2*w[i])
-		v[i] = alive(T(c.beta1*v[i]) + x)
+		v[i] = flushTiny(T(c.beta1*v[i]) + x)
 		w[i] = T(c.keep*w[i]) - T(c.rate*v[i])
 	}
 }
@@ -65,7 +65,7 @@ func nesterov[T float](w, g, v []T, c coef[T]) {
 	g, v = g[:len(w)], v[:len(w)]
 	for i, x := range g {
 		x = clamp(T(x*c.scale), c.clip) + T(c.l2*w[i])
-		v[i] = alive(T(c.beta1*v[i]) + x)
+		v[i] = flushTiny(T(c.beta1*v[i]) + x)
 		w[i] = T(c.keep*w[i]) - T(c.rate*(x+T(c.beta1*v[i])))
 	}
 }
@@ -75,7 +75,7 @@ func rmsprop[T float](w, g, v []T, c coef[T]) {
 	g, v = g[:len(w)], v[:len(w)]
 	for i, x := range g {
 		x = clamp(T(x*c.scale), c.clip) + T(c.l2*w[i])
-		v[i] = aliveSquare(T(c.beta2*v[i]) + T(T(c.new2*rooted(x))*rooted(x)))
+		v[i] = flushTinySquare(T(c.beta2*v[i]) + T(T(c.new2*flushTinyRoot(x))*flushTinyRoot(x)))
 		w[i] = T(c.keep*w[i]) - T(T(c.rate*x)/root(v[i]+c.eps))
 	}
 }
@@ -87,8 +87,8 @@ func adam[T float](w, g, m, v []T, c coef[T]) {
 	beta1, new1, beta2, new2, eps := c.beta1, c.new1, c.beta2, c.new2, c.eps
 	for i, x := range g {
 		x = clamp(T(x*scale), clip) + T(l2*w[i])
-		mean := alive(T(beta1*m[i]) + T(new1*x))
-		sq := aliveSquare(T(beta2*v[i]) + T(T(new2*rooted(x))*rooted(x)))
+		mean := flushTiny(T(beta1*m[i]) + T(new1*x))
+		sq := flushTinySquare(T(beta2*v[i]) + T(T(new2*flushTinyRoot(x))*flushTinyRoot(x)))
 		m[i], v[i] = mean, sq
 		w[i] = T(keep*w[i]) - T(T(rate*mean)/(root(sq)+eps))
 	}
@@ -99,14 +99,14 @@ func lamb[T float](u, w, g, m, v []T, c coef[T]) {
 	u, g, m, v = u[:len(w)], g[:len(w)], m[:len(w)], v[:len(w)]
 	for i, x := range g {
 		x = clamp(T(x*c.scale), c.clip) + T(c.l2*w[i])
-		m[i] = alive(T(c.beta1*m[i]) + T(c.new1*x))
-		v[i] = aliveSquare(T(c.beta2*v[i]) + T(T(c.new2*rooted(x))*rooted(x)))
+		m[i] = flushTiny(T(c.beta1*m[i]) + T(c.new1*x))
+		v[i] = flushTinySquare(T(c.beta2*v[i]) + T(T(c.new2*flushTinyRoot(x))*flushTinyRoot(x)))
 		u[i] = T(T(c.rate*m[i])/(root(v[i])+c.eps)) + T(c.keep*w[i])
 	}
 }
 
 // scaleAndClip writes the scaled and clamped gradient to x.
-func prepare[T float](x, g []T, c coef[T]) {
+func scaleAndClip[T float](x, g []T, c coef[T]) {
 	x = x[:len(g)]
 	for i, y := range g {
 		x[i] = clamp(T(y*c.scale), c.clip)
@@ -125,7 +125,7 @@ func clamp[T float](x, limit T) T {
 
 // flushTiny flushes tiny numbers to 0. A value that decays in every step, such as the mean of a
 // gradient that has become 0, would otherwise turn denormal, which is many times slower.
-func alive[T float](x T) T {
+func flushTiny[T float](x T) T {
 	if x < least && x > -least {
 		return 0
 	}
@@ -133,7 +133,7 @@ func alive[T float](x T) T {
 }
 
 // flushTinySquare is flushTiny for x ≥ 0.
-func aliveSquare[T float](x T) T {
+func flushTinySquare[T float](x T) T {
 	if x < least {
 		return 0
 	}
@@ -141,7 +141,7 @@ func aliveSquare[T float](x T) T {
 }
 
 // flushTinyRoot flushes x to 0 if flushTiny would flush its square.
-func rooted[T float](x T) T {
+func flushTinyRoot[T float](x T) T {
 	if x < leastRoot && x > -leastRoot {
 		return 0
 	}
@@ -166,7 +166,7 @@ const (
 	tooLarge64 = 0x5df0000000000000
 )
 
-func sound(a array.Array) bool { return kernels32.usable(a.F32) && kernels64.usable(a.F64) }
+func usableArray(a array.Array) bool { return kernels32.usable(a.F32) && kernels64.usable(a.F64) }
 
 // usable reports whether no element is NaN or too large.
 func usable[T float](x []T) bool {

@@ -108,10 +108,10 @@ func TestUsable(t *testing.T) {
 			} {
 				x, y := make([]float32, n), make([]float64, n)
 				x[at], y[at] = float32(tt.x), tt.x
-				if got := sound(array.Array{F32: x}); got != tt.ok32 {
+				if got := usableArray(array.Array{F32: x}); got != tt.ok32 {
 					t.Fatalf("float32 %v at %d of %d: usable is %t", tt.x, at, n, got)
 				}
-				if got := sound(array.Array{F64: y}); got != tt.ok {
+				if got := usableArray(array.Array{F64: y}); got != tt.ok {
 					t.Fatalf("float64 %v at %d of %d: usable is %t", tt.x, at, n, got)
 				}
 			}

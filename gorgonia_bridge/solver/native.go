@@ -37,11 +37,11 @@ type adapter struct {
 	theirs gorgonia.Solver
 	native *native.Solver
 	work   []item
-	now    [2]program // the current step's rules: for tensors, and for scalars
+	now    [2]typedRule // the current step's rules: for tensors, and for scalars
 }
 
 // A typedRule is an update rule with its coefficients in float32 and float64.
-type program struct {
+type typedRule struct {
 	updateRule
 	c32 nativeCoef[float32]
 	c64 nativeCoef[float64]
@@ -79,7 +79,7 @@ func (s *adapter) open(model []gorgonia.ValueGrad) error {
 	}
 	for i := range s.now {
 		r := s.updateRule(i == 1)
-		s.now[i] = program{r, newNativeCoef[float32](&r), newNativeCoef[float64](&r)}
+		s.now[i] = typedRule{r, newNativeCoef[float32](&r), newNativeCoef[float64](&r)}
 	}
 	return nil
 }
@@ -98,10 +98,10 @@ func (s *adapter) item(i int, n gorgonia.ValueGrad, of int) (item, error) {
 		return item{}, fmt.Errorf("has no gradient: %w", err)
 	}
 	it := item{w: w, scalar: isScalar(value)}
-	if it.g, err = like(value, w, grad); err != nil || s.native.Pairs == nil {
+	if it.g, err = memoryLike(value, w, grad); err != nil || s.native.Pairs == nil {
 		return it, err
 	}
-	kept, err := keptOf(s.native.Pairs, i, of, value, grad)
+	kept, err := stateOf(s.native.Pairs, i, of, value, grad)
 	if err != nil {
 		return item{}, err
 	}
@@ -110,7 +110,7 @@ func (s *adapter) item(i int, n gorgonia.ValueGrad, of int) (item, error) {
 		used = kept[:]
 	}
 	for k, v := range used {
-		if it.kept[k], err = like(value, w, v); err != nil {
+		if it.kept[k], err = memoryLike(value, w, v); err != nil {
 			return item{}, err
 		}
 	}
@@ -118,7 +118,7 @@ func (s *adapter) item(i int, n gorgonia.ValueGrad, of int) (item, error) {
 }
 
 // memoryLike returns the memory of v, which must have the type and layout of the parameter.
-func like(value gorgonia.Value, w array.Array, v gorgonia.Value) (array.Array, error) {
+func memoryLike(value gorgonia.Value, w array.Array, v gorgonia.Value) (array.Array, error) {
 	a, err := memoryOf(v)
 	if err == nil && (a.Size() != w.Size() || a.Len() != w.Len() || isScalar(v) != isScalar(value) || colMajor(v) != colMajor(value)) {
 		err = errOrder
@@ -132,7 +132,7 @@ func isScalar(v gorgonia.Value) bool {
 }
 
 // stateOf returns Gorgonia's state for parameter i, and allocates it as zeros in the first step.
-func keptOf(pairs *[]*[2]gorgonia.Value, i, of int, value, grad gorgonia.Value) (*[2]gorgonia.Value, error) {
+func stateOf(pairs *[]*[2]gorgonia.Value, i, of int, value, grad gorgonia.Value) (*[2]gorgonia.Value, error) {
 	if *pairs == nil {
 		*pairs = make([]*[2]gorgonia.Value, of)
 	}
@@ -169,7 +169,7 @@ func (s *adapter) update(it *item, lo, hi int) {
 }
 
 // updateScalar updates a scalar parameter. For those Gorgonia takes sign(0) to be 1.
-func updateScalar[T float](k *nativeKernels[T], now *program, w, g []T, kept [2][]T, c *nativeCoef[T]) {
+func updateScalar[T float](k *nativeKernels[T], now *typedRule, w, g []T, kept [2][]T, c *nativeCoef[T]) {
 	if w[0] == 0 {
 		g[0] += c.l1
 	}
@@ -325,7 +325,7 @@ func nativeMomentum[T float](w, g, v []T, c *nativeCoef[T]) {
 	g, v = g[:len(w)], v[:len(w)]
 	for i, x := range g {
 		x = T(c.regularised(x, v[i]) * c.rate)
-		v[i] = alive(T(v[i]*c.beta1) + x)
+		v[i] = flushTiny(T(v[i]*c.beta1) + x)
 		w[i] += v[i]
 	}
 }
@@ -335,7 +335,7 @@ func nativeMomentum[T float](w, g, v []T, c *nativeCoef[T]) {
 func nativeRMSProp[T float](w, g, v []T, c *nativeCoef[T]) {
 	g, v = g[:len(w)], v[:len(w)]
 	for i, x := range g {
-		v[i] = aliveSquare(T(v[i]*c.beta2) + T(T(rooted(x)*rooted(x))*c.new2))
+		v[i] = flushTinySquare(T(v[i]*c.beta2) + T(T(flushTinyRoot(x)*flushTinyRoot(x))*c.new2))
 		var decay T
 		if c.regular != 0 {
 			x, decay = clamp(x, c.clip), T(w[i]*c.l2)
@@ -348,8 +348,8 @@ func nativeAdam[T float](w, g, m, v []T, c *nativeCoef[T]) {
 	g, m, v = g[:len(w)], m[:len(w)], v[:len(w)]
 	for i, x := range g {
 		x = c.regularised(x, w[i])
-		m[i] = alive(T(m[i]*c.beta1) + T(x*c.new1))
-		v[i] = aliveSquare(T(v[i]*c.beta2) + T(T(rooted(x)*rooted(x))*c.new2))
+		m[i] = flushTiny(T(m[i]*c.beta1) + T(x*c.new1))
+		v[i] = flushTinySquare(T(v[i]*c.beta2) + T(T(flushTinyRoot(x)*flushTinyRoot(x))*c.new2))
 		w[i] += T(T(m[i]*c.fix1)*c.rate) / (root(T(v[i]*c.fix2)) + c.eps)
 	}
 }

@@ -185,7 +185,7 @@ func WithMaxSkipped(steps int) Option {
 var common = []string{"WithLearnRate", "WithSchedule", "WithBatchScale", "WithExclude", "WithClip", "WithClipNorm", "WithBatchSize", "WithMaxSkipped"}
 
 // apply applies opts. takes lists the options that the named solver accepts besides the common ones.
-func (h *hyper) with(solver string, takes []string, opts []Option) error {
+func (h *hyper) apply(solver string, takes []string, opts []Option) error {
 	for _, o := range opts {
 		if o.set == nil {
 			return fmt.Errorf("solver: an empty option for %s", solver)

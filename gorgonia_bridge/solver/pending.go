@@ -30,7 +30,7 @@ func (s *Solver) Begin(model []gorgonia.ValueGrad) (*Pending, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := p.Decide(s.look()); err != nil {
+	if err := p.Decide(s.checkGradients()); err != nil {
 		p.End()
 		return nil, err
 	}
@@ -96,7 +96,7 @@ func (p *Pending) Whole() bool { return p.solver != nil && p.solver.algorithm.sc
 func (p *Pending) Look(i, lo, hi int) Seen {
 	switch g := p.work[i].g.Part(lo, hi); {
 	case p.solver == nil: // Gorgonia's solvers take any gradient
-	case !sound(g):
+	case !usableArray(g):
 		return Seen{Unsound: i + 1}
 	case p.solver.hyper.norm > 0:
 		return Seen{Squares: sumOfSquares(g)}

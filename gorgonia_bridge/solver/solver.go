@@ -72,7 +72,7 @@ func (s *Solver) Step(model []gorgonia.ValueGrad) error {
 	if err := s.open(model); err != nil {
 		return err
 	}
-	seen := s.look()
+	seen := s.checkGradients()
 	err := s.decide(seen)
 	if seen.Unsound == 0 {
 		for i := range s.work {
@@ -116,7 +116,7 @@ func newSolver(a algorithm, opts []Option) *Solver {
 	if s.hyper.exclude == nil {
 		s.hyper.exclude = none
 	}
-	s.err = s.hyper.with(a.name, a.takes, opts)
+	s.err = s.hyper.apply(a.name, a.takes, opts)
 	return s
 }
 
@@ -173,8 +173,8 @@ type Seen struct {
 
 // checkGradients examines all gradients. It adds their squares in name order, so that the result does
 // not depend on the order of the parameters.
-func (s *Solver) look() Seen {
-	seen := Seen{Unsound: 1 + slices.IndexFunc(s.work, func(it item) bool { return !sound(it.g) })}
+func (s *Solver) checkGradients() Seen {
+	seen := Seen{Unsound: 1 + slices.IndexFunc(s.work, func(it item) bool { return !usableArray(it.g) })}
 	if seen.Unsound > 0 || s.hyper.norm == 0 {
 		return seen
 	}
@@ -297,7 +297,7 @@ func memoryOf(v gorgonia.Value) (array.Array, error) {
 	if err != nil {
 		return array.Array{}, err
 	}
-	if d, ok := v.(*tensor.Dense); ok && !inOrder(d) {
+	if d, ok := v.(*tensor.Dense); ok && !contiguous(d) {
 		return array.Array{}, fmt.Errorf("is a view %v of %d elements, not contiguous; clone it first", d.Shape(), a.Len())
 	}
 	if a.Len() == 0 {
@@ -308,7 +308,7 @@ func memoryOf(v gorgonia.Value) (array.Array, error) {
 
 // contiguous reports whether the strides are those of a dense row-major or column-major layout. A
 // slice of a transposed tensor fails this, even if package tensor needs no iterator for it.
-func inOrder(d *tensor.Dense) bool {
+func contiguous(d *tensor.Dense) bool {
 	shape, strides := d.Shape(), d.Strides()
 	if len(strides) < len(shape) { // as a vector may have, or a single element
 		return shape.TotalSize() == 1 || len(strides) == 1 && strides[0] == 1

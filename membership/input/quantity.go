@@ -18,8 +18,8 @@ func Size(s string) (int, error) {
 	switch {
 	case err != nil:
 		return 0, err
-	case u.bits() && !u.small():
-		return 0, fmt.Errorf("%q is a number of bits: %s are bytes", s, u.as(x, "B"))
+	case u.bits() && !u.lowerCase():
+		return 0, fmt.Errorf("%q is a number of bits: %s are bytes", s, u.format(x, "B"))
 	case u.perSecond != "":
 		return 0, fmt.Errorf("%q is a rate, want %s", s, want)
 	}
@@ -51,8 +51,8 @@ func Rate(s string) (bytes float64, bits bool, err error) {
 	}
 	loud := strings.HasPrefix(u.perSecond, "P") // as in GBPS
 	switch {
-	case u.noun == "", u.noun == "b" && u.small() && !strings.EqualFold(u.perSecond, "ps"), u.noun == "B" && loud:
-		return 0, false, fmt.Errorf("%q: bits or bytes? Write %s or %s", s, u.as(x, "bit"), u.as(x, "B"))
+	case u.noun == "", u.noun == "b" && u.lowerCase() && !strings.EqualFold(u.perSecond, "ps"), u.noun == "B" && loud:
+		return 0, false, fmt.Errorf("%q: bits or bytes? Write %s or %s", s, u.format(x, "bit"), u.format(x, "B"))
 	case u.binary != "":
 		x *= math.Pow(1024, u.power())
 	default:
@@ -151,12 +151,12 @@ func (u unit) bits() bool {
 }
 
 // lowerCase reports whether the unit is written like "mb", where b may mean bits or bytes.
-func (u unit) small() bool {
+func (u unit) lowerCase() bool {
 	return u.noun == "b" && u.prefix == strings.ToLower(u.prefix)
 }
 
 // format formats x with the unit's prefix and another noun, for a suggestion in an error.
-func (u unit) as(x float64, noun string) string {
+func (u unit) format(x float64, noun string) string {
 	prefix := u.prefix
 	if prefix != "" {
 		prefix = strings.ToUpper(prefix[:1])

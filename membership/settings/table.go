@@ -51,7 +51,7 @@ func (t Table) Check() error {
 	for _, s := range t {
 		if text := s.String(); text != "" {
 			if err := s.Set(text); err != nil {
-				return mistake(s.name(), text, err)
+				return valueError(s.name(), text, err)
 			}
 		}
 	}
@@ -66,7 +66,7 @@ func (t Table) ReadEnv(getenv func(string) string) (any bool, err error) {
 			continue
 		}
 		if err := s.Set(text); err != nil && !s.isDefault(text) {
-			return true, mistake(s.Env, text, err)
+			return true, valueError(s.Env, text, err)
 		}
 		any = true
 	}
@@ -121,7 +121,7 @@ func (s Setting) name() string {
 }
 
 // valueError completes an error of Set to a sentence that names the setting.
-func mistake(name, text string, err error) error {
+func valueError(name, text string, err error) error {
 	is := fmt.Sprintf("%s is %q", name, text)
 	if rest, ok := strings.CutPrefix(err.Error(), strconv.Quote(text)+" "); ok {
 		return fmt.Errorf("%s, which %s", is, rest)

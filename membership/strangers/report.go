@@ -53,13 +53,13 @@ func (r *reports) add(from netip.Prefix, why string) {
 		r.others++
 	}
 	if r.timer == nil {
-		r.say()
-		r.timer = time.AfterFunc(reportTime, r.lapse)
+		r.flush()
+		r.timer = time.AfterFunc(reportTime, r.onTimer)
 	}
 }
 
 // onTimer logs the refusals of the last interval, or ends the rate limiting if there were none.
-func (r *reports) lapse() {
+func (r *reports) onTimer() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
@@ -67,13 +67,13 @@ func (r *reports) lapse() {
 	case len(r.counts) == 0:
 		r.timer = nil
 	default:
-		r.say()
+		r.flush()
 		r.timer.Reset(reportTime)
 	}
 }
 
 // flush logs and resets the counts. It is called with r.mu held.
-func (r *reports) say() {
+func (r *reports) flush() {
 	if len(r.counts) == 0 {
 		return
 	}
@@ -120,7 +120,7 @@ func (r *reports) close() {
 		r.timer.Stop()
 	}
 	if !r.closed {
-		r.say()
+		r.flush()
 	}
 	r.closed = true
 }

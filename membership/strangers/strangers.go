@@ -54,7 +54,7 @@ func (c *Crowd) Enter(conn net.Conn) *Stranger {
 	c.mu.Lock()
 	c.sources[s.source] = append(c.sources[s.source], s)
 	c.total++
-	out := c.surplus(s.source)
+	out := c.evict(s.source)
 	c.mu.Unlock()
 	if out != nil {
 		out.conn.Close() // its handshake fails, and its owner calls Leave
@@ -64,7 +64,7 @@ func (c *Crowd) Enter(conn net.Conn) *Stranger {
 }
 
 // evict removes and returns a connection if a limit is exceeded. It is called with c.mu held.
-func (c *Crowd) surplus(newest netip.Prefix) *Stranger {
+func (c *Crowd) evict(newest netip.Prefix) *Stranger {
 	from := newest
 	switch {
 	case len(c.sources[newest]) > c.limits.Source:

@@ -25,7 +25,7 @@ func (v *acceptor) message(k kind) Message {
 }
 
 // broadcast sends a message without payload to all other members that are not proven dead.
-func (v *acceptor) tell(k kind) {
+func (v *acceptor) broadcast(k kind) {
 	for _, p := range v.others(func(string) bool { return true }) {
 		v.send(p, v.message(k))
 	}
@@ -57,13 +57,13 @@ func (v *acceptor) inquire() {
 }
 
 // hasLiveProposer reports whether the promised ballot belongs to a member that is not proven dead.
-func (v *acceptor) othersTry() bool {
+func (v *acceptor) hasLiveProposer() bool {
 	r := v.promised.Rank
 	return v.promised != (Ballot{}) && r >= 0 && !v.dead[v.view.Members()[r].ID]
 }
 
 // reset clears the state for a new view.
-func (v *acceptor) begin() {
+func (v *acceptor) reset() {
 	v.promised, v.accepted, v.value = Ballot{}, Ballot{}, nil
 }
 
@@ -74,7 +74,7 @@ func (a *Agreement) Step(m Message) {
 		switch {
 		case !errors.Is(err, errBase) || a.view.Epoch == 0 || a.excluded:
 		case m.Epoch <= a.view.Epoch && (m.Group == a.view.Group || descends(a.view.Group, m.Group)): // the sender is behind
-			a.answer(m)
+			a.sendView(m)
 		default: // we may be behind
 			a.reply(m, a.vote.message(kindAsk))
 		}
@@ -110,7 +110,7 @@ func (a *Agreement) Step(m Message) {
 		a.handleJoin(m)
 		return
 	case kindAsk:
-		a.answer(m)
+		a.sendView(m)
 		return
 	}
 	switch next := a.view.Epoch + 1; {
@@ -121,7 +121,7 @@ func (a *Agreement) Step(m Message) {
 	case a.view.Epoch == 0:
 		return // not a member yet: the message is for another peer
 	case m.Epoch < next:
-		a.answer(m)
+		a.sendView(m)
 	case m.Epoch > next:
 		a.reply(m, a.vote.message(kindAsk))
 	case a.view.has(m.From):
@@ -136,7 +136,7 @@ func (a *Agreement) fromOtherGroup(m Message) {
 	case descends(m.Group, a.view.Group):
 		a.reply(m, a.vote.message(kindAsk))
 	case descends(a.view.Group, m.Group):
-		a.answer(m)
+		a.sendView(m)
 	default:
 		a.foreign = m.Group
 	}
@@ -150,7 +150,7 @@ func (a *Agreement) fromMember(m Message) {
 	case kindLeave:
 		a.leaving[m.From] = true
 	case kindNews:
-		a.dissemination.hear(m)
+		a.dissemination.receive(m)
 	case kindPrepare, kindAccept:
 		if a.mayPropose(m) {
 			a.answerProposer(m)
@@ -177,7 +177,7 @@ func (a *Agreement) mayPropose(m Message) bool {
 	if r := m.Ballot.Rank; r < 0 || r >= len(all) || all[r].ID == a.self.ID {
 		return false
 	}
-	return a.many() || m.Ballot.Rank == a.view.seat(m.From)
+	return a.largeView() || m.Ballot.Rank == a.view.seat(m.From)
 }
 
 // answerProposer answers a prepare or accept request.
@@ -200,7 +200,7 @@ func (a *Agreement) passView(m Message) {
 	if len(m.Subtree) == 0 || a.excluded || a.view.Epoch != m.View.Epoch || a.view.Group != m.View.Group {
 		return
 	}
-	a.passOn(Message{Kind: kindDecided, Epoch: m.Epoch, Ballot: m.Ballot, View: m.View}, m.Subtree)
+	a.multicastSpans(Message{Kind: kindDecided, Epoch: m.Epoch, Ballot: m.Ballot, View: m.View}, m.Subtree)
 }
 
 // handleJoin records a join request, or sends the view if the sender is already a member.
@@ -208,9 +208,9 @@ func (a *Agreement) handleJoin(m Message) {
 	switch {
 	case a.view.Epoch == 0 || a.ending.end != nil:
 	case a.view.has(m.From):
-		a.answer(m)
-	case m.Held && !a.joins.gathers():
-		a.reply(m, a.joins.note())
+		a.sendView(m)
+	case m.Held && !a.joins.awaitsStart():
+		a.reply(m, a.joins.ack())
 	default:
 		fresh := a.joins.add(m.Newcomers[0], m.Party)
 		if m.Expect > 1 {
@@ -219,16 +219,16 @@ func (a *Agreement) handleJoin(m Message) {
 		if a.view.full() && !m.Newcomers[0].Witness {
 			a.reply(m, Message{Kind: kindFull, Limit: a.view.Limit})
 		} else {
-			a.reply(m, a.joins.note())
+			a.reply(m, a.joins.ack())
 		}
-		if fresh && a.many() {
-			a.dissemination.tell()
+		if fresh && a.largeView() {
+			a.dissemination.sendUp()
 		}
 	}
 }
 
 // sendView sends the newest view to the sender of m, if that is behind. The reply echoes m's ballot.
-func (a *Agreement) answer(m Message) {
+func (a *Agreement) sendView(m Message) {
 	if a.view.Epoch > 0 && m.Epoch <= a.view.Epoch {
 		v := a.view
 		behind := m.Kind == KindJoin || m.Epoch != v.Epoch || m.Group != a.before.Group
@@ -270,9 +270,9 @@ func (a *Agreement) adopt(v View, b Ballot) {
 	maps.DeleteFunc(a.leaving, func(id string, _ bool) bool { return !v.has(id) })
 	a.ending.begin()
 	a.heard.begin(a.now)
-	a.loss.begin()
-	a.vote.begin()
-	a.proposer.begin()
+	a.loss.reset()
+	a.vote.reset()
+	a.proposer.reset()
 	a.joins.begin()
 	a.fanout.forwarded = nil
 	a.dissemination.toldAt, a.dissemination.retold = 0, 0

@@ -29,7 +29,7 @@ import (
 type Agreement struct {
 	*member
 	joining       *joining
-	joins         *joins
+	joins         *joinQueue
 	heard         *lastHeard
 	loss          *quorumLoss
 	vote          *acceptor
@@ -87,7 +87,7 @@ func New(c Config) *Agreement {
 	a := &Agreement{
 		member: m, wokeAt: -wakeTime - 1,
 		joining: &joining{member: m, held: c.Held, party: c.Party, founding: founding{start: c.Start}},
-		joins:   &joins{member: m, newcomers: make(map[string]newcomer), start: c.Start, rings: c.Rings},
+		joins:   &joinQueue{member: m, newcomers: make(map[string]newcomer), start: c.Start, rings: c.Rings},
 		heard:   &lastHeard{since: make(map[string]int), probedAt: make(map[string]int)},
 		loss:    &quorumLoss{member: m},
 		vote:    &acceptor{member: m},
@@ -99,8 +99,8 @@ func New(c Config) *Agreement {
 		member: m, vote: a.vote, joins: a.joins, heard: a.heard, loss: a.loss,
 		rules: rules{quorum: quorum, grace: grace, near: c.Near},
 	}
-	a.loss.begin()
-	a.proposer.begin()
+	a.loss.reset()
+	a.proposer.reset()
 	a.joining.first = View{Epoch: 1, Group: c.Self.ID, Peers: []Peer{c.Self}, Prefer: c.Prefer, Limit: c.Limit}.indexed()
 	if c.Found {
 		a.view, a.decided = a.joining.first, true
@@ -123,7 +123,7 @@ func (a *Agreement) advance() {
 	}
 	if p := a.proposer.advance(a.wanted()); p != nil {
 		a.adopt(*p.view, p.ballot)
-		if a.resend = rebroadcast; a.many() && !a.excluded {
+		if a.resend = rebroadcast; a.largeView() && !a.excluded {
 			a.resend = 0 // a member that misses it asks
 		}
 		a.announce()
@@ -135,8 +135,8 @@ func (a *Agreement) advance() {
 func (a *Agreement) announce() {
 	v := a.view
 	m := Message{Kind: kindDecided, Epoch: v.Epoch, Ballot: a.chosen, View: &v}
-	if len(a.before.Members()) > a.few+1 || a.many() {
-		a.passOn(m, []span{{0, len(v.Members())}})
+	if len(a.before.Members()) > a.few+1 || a.largeView() {
+		a.multicastSpans(m, []span{{0, len(v.Members())}})
 		told := 0
 		for _, p := range a.before.Members() {
 			if told < a.few && !v.has(p.ID) && !a.dead[p.ID] && p.ID != a.self.ID {
@@ -207,9 +207,9 @@ func (a *Agreement) resendLost() {
 		a.announce()
 	}
 	if a.self.Witness && a.now%inquire == 0 {
-		a.vote.tell(kindAsk) // a witness has no ring whose failure would signal a new view
+		a.vote.broadcast(kindAsk) // a witness has no ring whose failure would signal a new view
 	}
-	if a.many() {
+	if a.largeView() {
 		a.dissemination.tick()
 		if a.proposer.proposal == nil {
 			a.vote.inquire()
@@ -219,11 +219,11 @@ func (a *Agreement) resendLost() {
 	if a.now%repeat != 0 {
 		return
 	}
-	if a.unwanted && !a.many() {
-		a.vote.tell(kindRenew)
+	if a.unwanted && !a.largeView() {
+		a.vote.broadcast(kindRenew)
 	}
-	if a.leaving[a.self.ID] && !a.many() {
-		a.vote.tell(kindLeave)
+	if a.leaving[a.self.ID] && !a.largeView() {
+		a.vote.broadcast(kindLeave)
 	}
 	if a.loss.lostQuorum >= 0 { // ask all contacts for a later view
 		for _, addr := range a.joining.contacts {
@@ -242,10 +242,10 @@ func (a *Agreement) wanted() bool {
 
 // spread sends a renew or leave request: to all members, or in a large view up the tree.
 func (a *Agreement) spread(k kind) {
-	if a.many() {
-		a.dissemination.tell()
+	if a.largeView() {
+		a.dissemination.sendUp()
 	} else {
-		a.vote.tell(k)
+		a.vote.broadcast(k)
 	}
 }
 
@@ -265,7 +265,7 @@ func (a *Agreement) Enter() {
 func (a *Agreement) Expect(peers int) { a.joins.start.Expect = peers }
 
 // BeginsAlone reports whether this peer is in the first view, and waits for nobody.
-func (a *Agreement) BeginsAlone() bool { return a.view.Epoch == 1 && !a.joins.gathers() }
+func (a *Agreement) BeginsAlone() bool { return a.view.Epoch == 1 && !a.joins.awaitsStart() }
 
 // Prefer sets the rank order, by ID, of the views that this peer proposes.
 func (a *Agreement) Prefer(order []string) { a.proposer.order = order }
@@ -310,7 +310,7 @@ func (a *Agreement) MarkDead(id string) {
 }
 
 // MarkAlive records that a member has answered a probe: it is slow, not dead.
-func (a *Agreement) Runs(id string) {
+func (a *Agreement) MarkAlive(id string) {
 	if a.view.has(id) {
 		a.heard.probedAt[id] = a.now
 	}
@@ -340,7 +340,7 @@ func (a *Agreement) Status() Status {
 	s := Status{
 		View: a.view, Wanted: !a.excluded && a.wanted(), Voted: a.vote.promised, Excluded: a.excluded, LeftOut: a.excluded && a.now-a.wokeAt > wakeTime, Told: a.resend == 0,
 		LostQuorum: a.loss.lostQuorum >= 0, Paused: a.loss.pauses(), Heard: a.joining.heard(2 * askAgain), FullAt: a.joining.fullAt,
-		Outside: a.view.Epoch == 0 && a.joining.outside(), Unbegun: a.joining.waits(), Alone: a.joins.waitedInVain(),
+		Outside: a.view.Epoch == 0 && a.joining.outside(), Unbegun: a.joining.hasSuccessor(), Alone: a.joins.waitedInVain(),
 		Abandoned: a.loss.lostQuorum >= 0 && a.leaving[a.self.ID] && a.AllLeave(),
 	}
 	if !a.ending.finished {

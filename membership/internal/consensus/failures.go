@@ -28,10 +28,10 @@ func (a *Agreement) Suspects() []Peer {
 	if !a.wanted() {
 		return out
 	}
-	if a.many() {
-		return append(out, a.suspectsOfMany()...)
+	if a.largeView() {
+		return append(out, a.suspectsInLargeView()...)
 	}
-	if a.late() { // this peer must wait for others to decide, who may have died after their vote
+	if a.hasLateProof() { // this peer must wait for others to decide, who may have died after their vote
 		return append(out, a.others(func(string) bool { return true })...)
 	}
 	return append(out, a.proposer.unanswered()...)
@@ -45,7 +45,7 @@ const (
 // suspectsInLargeView is Suspects for a large view, where not everybody probes everybody: the
 // proposer and inner tree nodes probe members that do not answer, and the members that are next in
 // line to propose probe those before them.
-func (a *Agreement) suspectsOfMany() (out []Peer) {
+func (a *Agreement) suspectsInLargeView() (out []Peer) {
 	if our := a.proposer.proposal; our != nil {
 		if a.now-our.staged < answerTime {
 			return nil
@@ -73,7 +73,7 @@ func (a *Agreement) suspectsOfMany() (out []Peer) {
 // was last heard. It returns none while the change may still succeed without them.
 func (a *Agreement) Stalled() (missing []Peer, ticks int) {
 	wantedAt := a.loss.wantedAt
-	if a.view.Epoch == 0 || a.excluded || wantedAt < 0 || a.now-wantedAt < a.stallTicks() || a.many() && a.proposer.proposal == nil {
+	if a.view.Epoch == 0 || a.excluded || wantedAt < 0 || a.now-wantedAt < a.stallTicks() || a.largeView() && a.proposer.proposal == nil {
 		return nil, 0
 	}
 	have := ids{a.self.ID: true}
@@ -81,7 +81,7 @@ func (a *Agreement) Stalled() (missing []Peer, ticks int) {
 	for _, p := range a.view.Members() {
 		switch heard := a.heard.last(p.ID); {
 		case p.ID == a.self.ID || a.dead[p.ID]:
-		case a.now-heard <= unheard || a.many() && a.proposer.answered(p.ID): // in a large view most answer through others
+		case a.now-heard <= unheard || a.largeView() && a.proposer.answered(p.ID): // in a large view most answer through others
 			have[p.ID] = true
 		default:
 			missing, last = append(missing, p), max(last, heard)
@@ -98,10 +98,10 @@ func (a *Agreement) Stalled() (missing []Peer, ticks int) {
 func (a *Agreement) stallTicks() int {
 	for _, p := range a.view.Members() {
 		if a.only != nil && a.only(p) {
-			return pauseAfter*a.slack() + silence
+			return pauseAfter*a.treeDepth() + silence
 		}
 	}
-	return pauseAfter * a.slack()
+	return pauseAfter * a.treeDepth()
 }
 
 // lastHeard records when each member was last known to be alive.
@@ -121,7 +121,7 @@ func (h *lastHeard) begin(now int) {
 func (h *lastHeard) last(id string) int { return max(h.since[id], h.all) }
 
 // aliveSince reports whether a member has answered a probe after the given tick.
-func (h *lastHeard) runs(id string, since int) bool {
+func (h *lastHeard) aliveSince(id string, since int) bool {
 	at, runs := h.probedAt[id]
 	return runs && at > since
 }
@@ -174,7 +174,7 @@ type quorumLoss struct {
 }
 
 // reset clears the state for a new view.
-func (m *quorumLoss) begin() {
+func (m *quorumLoss) reset() {
 	m.wantedAt, m.lostQuorum, m.unsureSince, m.cutOff = -1, -1, -1, false
 }
 
@@ -232,7 +232,7 @@ func (m *quorumLoss) mayStand() bool {
 }
 
 // pauses reports whether the quorum is lost and this peer must wait instead of starting a last stand.
-func (m *quorumLoss) pauses() bool { return m.lostQuorum >= 0 && (m.cutOff || m.late()) }
+func (m *quorumLoss) pauses() bool { return m.lostQuorum >= 0 && (m.cutOff || m.hasLateProof()) }
 
 // outwards is the state for members that can only dial outwards (behind a NAT, say). They have no
 // port that could refuse a probe, so their death cannot be proven. Proof matters when exactly half
@@ -305,7 +305,7 @@ func (m *member) lost(have, by ids) ids {
 
 // hasLateProof reports whether this member is outwards-only and a death that it knows of was not
 // proven in time: the others may have excluded it before they died.
-func (m *member) late() bool {
+func (m *member) hasLateProof() bool {
 	if m.only == nil || !m.only(m.self) {
 		return false
 	}

@@ -54,7 +54,7 @@ func (d *fanout) respond(m, answer Message) {
 			ask = append(ask, seat)
 		}
 	})
-	e.told = d.pass(m, all, ask)
+	e.told = d.multicast(m, all, ask)
 	d.finish()
 }
 
@@ -64,7 +64,7 @@ func (d *fanout) gather(m Message) {
 	if e == nil || e.answer.Kind != m.Kind || e.answer.Ballot != m.Ballot {
 		return
 	}
-	e.answer = e.answer.with(m)
+	e.answer = e.answer.merge(m)
 	for _, id := range m.Dead {
 		delete(e.wait, id)
 	}
@@ -87,7 +87,7 @@ func (d *fanout) died(id string) {
 	}
 	delete(e.wait, id)
 	e.answer.Dead, e.unreported = append(slices.Clone(e.answer.Dead), id), true
-	d.passAgain(e.request, e.told, id)
+	d.reroute(e.request, e.told, id)
 	d.finish()
 }
 
@@ -132,7 +132,7 @@ func (e *forwarded) silent(all []Peer) (out []Peer) {
 }
 
 // merge combines two answers to the same ballot, keeping the accepted view with the highest ballot.
-func (m Message) with(o Message) Message {
+func (m Message) merge(o Message) Message {
 	if o.View != nil && (m.View == nil || m.Accepted.less(o.Accepted)) {
 		m.Accepted, m.View = o.Accepted, o.View
 	}
@@ -161,7 +161,7 @@ func union(a, b []string) []string {
 // Dead ancestors are skipped, and each retransmission of a renew or leave skips one more.
 type dissemination struct {
 	*member
-	joins  *joins
+	joins  *joinQueue
 	toldAt int // tick of the last message
 	retold int // number of such retransmissions
 }
@@ -186,7 +186,7 @@ func (n *dissemination) parent(passOver int) (Peer, bool) {
 }
 
 // sendUp sends the pending reasons for a view change to the parent.
-func (n *dissemination) tell() {
+func (n *dissemination) sendUp() {
 	m := Message{
 		Kind: kindNews, Epoch: n.view.Epoch + 1, Unwanted: n.unwanted, Party: n.joins.party,
 		Leaving: slices.Sorted(maps.Keys(n.leaving)), Newcomers: n.joins.untold(),
@@ -201,7 +201,7 @@ func (n *dissemination) tell() {
 }
 
 // receive merges a child's news, and forwards it if anything was new.
-func (n *dissemination) hear(m Message) {
+func (n *dissemination) receive(m Message) {
 	fresh := m.Unwanted && !n.unwanted
 	n.unwanted = n.unwanted || m.Unwanted
 	for _, id := range m.Leaving {
@@ -215,7 +215,7 @@ func (n *dissemination) hear(m Message) {
 		}
 	}
 	if fresh {
-		n.tell()
+		n.sendUp()
 	}
 }
 
@@ -227,5 +227,5 @@ func (n *dissemination) tick() {
 	if n.unwanted || len(n.leaving) > 0 {
 		n.retold++
 	}
-	n.tell()
+	n.sendUp()
 }

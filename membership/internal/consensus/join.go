@@ -11,7 +11,7 @@ import (
 // is a set of newcomers that want to be admitted by a single view change.
 
 // A joinQueue holds the newcomers that a member knows of, and decides when to admit them.
-type joins struct {
+type joinQueue struct {
 	*member
 	newcomers     map[string]newcomer
 	party         int    // size of the largest party announced
@@ -51,7 +51,7 @@ type Start struct {
 }
 
 // add records a newcomer's request. It reports whether the parent in the tree should be notified.
-func (c *joins) add(p Peer, party int) (fresh bool) {
+func (c *joinQueue) add(p Peer, party int) (fresh bool) {
 	if len(c.newcomers) == 0 {
 		c.joined, c.party = c.now, 0
 	}
@@ -66,12 +66,12 @@ func (c *joins) add(p Peer, party int) (fresh bool) {
 }
 
 // tick forgets newcomers that do not ask any more.
-func (c *joins) tick() {
+func (c *joinQueue) tick() {
 	maps.DeleteFunc(c.newcomers, func(_ string, n newcomer) bool { return c.now-n.heard > forget })
 }
 
 // died forgets a dead peer, and ends the quarantine if no left-out peer remains.
-func (c *joins) died(id string) {
+func (c *joinQueue) died(id string) {
 	c.leftOut = slices.DeleteFunc(c.leftOut, func(p Peer) bool { return p.ID == id })
 	if len(c.leftOut) == 0 {
 		c.quarantineEnd = 0
@@ -80,7 +80,7 @@ func (c *joins) died(id string) {
 }
 
 // begin handles a new view.
-func (c *joins) begin() {
+func (c *joinQueue) begin() {
 	v := c.view
 	if v.Quarantine > 0 {
 		c.quarantineEnd, c.leftOut = c.now+v.Quarantine, slices.Clone(v.LeftOut)
@@ -97,7 +97,7 @@ func (c *joins) begin() {
 }
 
 // admits reports whether newcomers are waiting and have waited long enough.
-func (c *joins) admits() bool {
+func (c *joinQueue) admits() bool {
 	if len(c.newcomers) == 0 || c.now < c.quarantineEnd {
 		return false
 	}
@@ -106,7 +106,7 @@ func (c *joins) admits() bool {
 	}
 	waited := c.now - c.joined
 	switch {
-	case c.gathers():
+	case c.awaitsStart():
 		here := 1 + c.trainers()
 		return here >= c.start.Expect || here >= c.enough() && c.now-c.latest >= c.start.Quiet
 	case c.rings && c.view.Epoch > 1 && c.confirmed < c.view.Epoch && c.now-c.adopted < formTime:
@@ -118,18 +118,18 @@ func (c *joins) admits() bool {
 }
 
 // awaitsStart reports whether this peer is a founder that is waiting for the initial peers.
-func (c *joins) gathers() bool { return c.view.Epoch == 1 && c.start.Expect > 1 }
+func (c *joinQueue) awaitsStart() bool { return c.view.Epoch == 1 && c.start.Expect > 1 }
 
 // enough returns the minimum number of peers that a founder starts with, which is at least 2.
-func (c *joins) enough() int { return max(c.start.Least, 2) }
+func (c *joinQueue) enough() int { return max(c.start.Least, 2) }
 
 // waitedInVain reports whether a founder has timed out with too few peers.
-func (c *joins) waitedInVain() bool {
-	return c.gathers() && c.start.Alone > 0 && 1+c.trainers() < c.enough() && c.now-c.latest >= c.start.Alone
+func (c *joinQueue) waitedInVain() bool {
+	return c.awaitsStart() && c.start.Alone > 0 && 1+c.trainers() < c.enough() && c.now-c.latest >= c.start.Alone
 }
 
 // trainers counts the newcomers that are not witnesses.
-func (c *joins) trainers() int {
+func (c *joinQueue) trainers() int {
 	n := 0
 	for _, c := range c.newcomers {
 		if !c.peer.Witness {
@@ -140,7 +140,7 @@ func (c *joins) trainers() int {
 }
 
 // peers returns the newcomers, sorted by ID.
-func (c *joins) peers() (all []Peer) {
+func (c *joinQueue) peers() (all []Peer) {
 	for _, id := range slices.Sorted(maps.Keys(c.newcomers)) {
 		all = append(all, c.newcomers[id].peer)
 	}
@@ -148,7 +148,7 @@ func (c *joins) peers() (all []Peer) {
 }
 
 // awaited returns the newcomers that are not witnesses, or none if the view is full.
-func (c *joins) awaited() []Peer {
+func (c *joinQueue) awaited() []Peer {
 	if c.view.full() {
 		return nil
 	}
@@ -156,7 +156,7 @@ func (c *joins) awaited() []Peer {
 }
 
 // untold returns the newcomers not recently reported to the parent, and marks them as reported.
-func (c *joins) untold() (all []Peer) {
+func (c *joinQueue) untold() (all []Peer) {
 	for _, p := range c.peers() {
 		n := c.newcomers[p.ID]
 		if n.told == 0 || n.heard-n.told >= retell {
@@ -236,22 +236,22 @@ const (
 )
 
 // startsWith marks a newcomer as one of the initial peers.
-func (c *joins) startsWith(id string) {
+func (c *joinQueue) startsWith(id string) {
 	n := c.newcomers[id]
 	n.starts = true
 	c.newcomers[id] = n
 }
 
 // ack returns the acknowledgement of a join request. A waiting founder lists its successors in it.
-func (c *joins) note() Message {
+func (c *joinQueue) ack() Message {
 	m := Message{Kind: kindNoted}
-	if !c.gathers() {
+	if !c.awaitsStart() {
 		return m
 	}
 	line := slices.SortedFunc(maps.Values(c.newcomers), func(a, b newcomer) int { return a.turn - b.turn })
 	m.Expect, m.Newcomers = c.start.Expect, []Peer{{ID: c.self.ID, Addr: c.self.Addr}}
 	for _, n := range line {
-		if n.starts && len(m.Newcomers) <= maxSuccessors && (c.only == nil || !c.only(n.peer)) { // an outwards-only peer cannot be proven dead
+		if n.starts && len(m.Newcomers) <= maxSuccessors && (c.only == nil || !c.only(n.peer)) { // else its death has no proof
 			m.Newcomers = append(m.Newcomers, Peer{ID: n.peer.ID, Addr: n.peer.Addr})
 		}
 	}
@@ -344,7 +344,7 @@ func (n *joining) next() (p Peer, ok bool) {
 }
 
 // hasSuccessor reports whether a peer is left that could replace the founder.
-func (n *joining) waits() bool {
+func (n *joining) hasSuccessor() bool {
 	return slices.ContainsFunc(n.successors, func(p Peer) bool { return !n.gone[p.ID] })
 }
 

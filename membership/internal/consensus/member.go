@@ -33,10 +33,10 @@ type member struct {
 const maxDirect = 8
 
 // largeView reports whether the view has so many members that messages travel through the tree.
-func (a *member) many() bool { return len(a.view.Peers)+len(a.view.Witnesses) > a.few+1 }
+func (a *member) largeView() bool { return len(a.view.Peers)+len(a.view.Witnesses) > a.few+1 }
 
 // treeDepth returns the depth of the tree, by which timeouts are multiplied.
-func (a *member) slack() int {
+func (a *member) treeDepth() int {
 	levels := 1
 	for reach := a.few; reach < len(a.view.Peers)+len(a.view.Witnesses); reach *= a.few {
 		levels++
@@ -45,7 +45,7 @@ func (a *member) slack() int {
 }
 
 // Departure reports whether a member is proven dead or given up, and whether it has asked to leave.
-func (a *member) Goes(id string) (dead, leaving bool) {
+func (a *member) Departure(id string) (dead, leaving bool) {
 	return a.dead[id] || a.gaveUp[id], a.leaving[id]
 }
 
@@ -86,7 +86,7 @@ func (a *member) reply(to, m Message) { a.send(Peer{ID: to.From, Addr: to.Addr},
 
 // multicast sends a message to the members at some seats: directly to a few, which forward it to
 // the others. It returns the subtree of each of these few, by ID.
-func (a *member) pass(m Message, all []Peer, seats []int) map[string][]int {
+func (a *member) multicast(m Message, all []Peer, seats []int) map[string][]int {
 	parts := min(a.few, len(seats))
 	subtrees := make(map[string][]int, parts)
 	for i := range parts {
@@ -100,7 +100,7 @@ func (a *member) pass(m Message, all []Peer, seats []int) map[string][]int {
 }
 
 // multicastSpans is multicast to the members in some spans of seats, except this one.
-func (a *member) passOn(m Message, at []span) {
+func (a *member) multicastSpans(m Message, at []span) {
 	var seats []int
 	all := a.view.Members()
 	each(at, all, func(seat int, p Peer) {
@@ -108,12 +108,12 @@ func (a *member) passOn(m Message, at []span) {
 			seats = append(seats, seat)
 		}
 	})
-	a.pass(m, all, seats)
+	a.multicast(m, all, seats)
 }
 
 // reroute sends a message to the subtree of a dead member, and adds the new children to told.
-func (a *member) passAgain(m Message, told map[string][]int, dead string) {
+func (a *member) reroute(m Message, told map[string][]int, dead string) {
 	all := a.view.Members()
 	subtree := slices.DeleteFunc(slices.Clone(told[dead]), func(seat int) bool { return a.dead[all[seat].ID] })
-	maps.Copy(told, a.pass(m, all, subtree))
+	maps.Copy(told, a.multicast(m, all, subtree))
 }

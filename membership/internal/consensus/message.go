@@ -125,7 +125,7 @@ func (m Message) Encode() []byte {
 }
 
 // decompress returns the JSON of an encoded message.
-func unwrap(b []byte) ([]byte, error) {
+func decompress(b []byte) ([]byte, error) {
 	if len(b) > 0 && b[0] == packed {
 		size, err := s2.DecodedLen(b[1:])
 		if err != nil || size > maxMessage {
@@ -144,7 +144,7 @@ func unwrap(b []byte) ([]byte, error) {
 // Decode parses and validates a message from the network.
 func Decode(b []byte) (Message, error) {
 	var m Message
-	b, err := unwrap(b)
+	b, err := decompress(b)
 	if err != nil {
 		return m, err
 	}

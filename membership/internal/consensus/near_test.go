@@ -26,11 +26,11 @@ func TestTogether(t *testing.T) {
 		{"b1 a1 b2 a2 b3 c1", "b1 b2 b3 a1 a2 c1"},
 		{"-1 a1 -2 a2", "-1 a1 a2 -2"},
 	} {
-		if got := (View{Peers: together(on(tt.all), host)}); show(got) != show(View{Peers: peers(tt.want)}) {
+		if got := (View{Peers: groupNear(on(tt.all), host)}); show(got) != show(View{Peers: peers(tt.want)}) {
 			t.Errorf("together(%s) = %v, want %s", tt.all, show(got), tt.want)
 		}
 	}
-	if got := (View{Peers: together(on("a1 b1 a2"), nil)}); show(got) != show(View{Peers: peers("a1 b1 a2")}) {
+	if got := (View{Peers: groupNear(on("a1 b1 a2"), nil)}); show(got) != show(View{Peers: peers("a1 b1 a2")}) {
 		t.Errorf("without names: %v", show(got))
 	}
 }
@@ -45,7 +45,7 @@ func TestTogetherKeeps(t *testing.T) {
 			names = append(names, string("abc-"[r.IntN(4)])+string(rune('a'+i)))
 		}
 		all := on(strings.Join(names, " "))
-		got := together(all, host)
+		got := groupNear(all, host)
 		left := map[string]bool{}
 		last := map[string]string{}
 		before := ""
@@ -62,7 +62,7 @@ func TestTogetherKeeps(t *testing.T) {
 			}
 			left[before], last[h], before = before != "", p.ID, h
 		}
-		again := together(got, host)
+		again := groupNear(got, host)
 		if len(got) != len(all) || show(View{Peers: again}) != show(View{Peers: got}) {
 			t.Fatalf("%d of %d peers; again: %v, once: %v", len(got), len(all), show(View{Peers: again}), show(View{Peers: got}))
 		}

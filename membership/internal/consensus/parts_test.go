@@ -23,16 +23,16 @@ func (a *member) said() (all []string) {
 func TestArrivals(t *testing.T) {
 	for _, tt := range []struct {
 		name string
-		set  func(c *joins)
+		set  func(c *joinQueue)
 		when int // tick from which the newcomer may come in
 	}{
-		{"at once, but for others who come now", func(*joins) {}, settle},
-		{"after a quarantine", func(c *joins) { c.quarantineEnd = 50 }, 50},
-		{"with its party", func(c *joins) { c.party = 2 }, partyTime},
-		{"when the ring stands", func(c *joins) { c.rings = true }, formTime},
-		{"never, where there is no room", func(c *joins) { c.view.Limit = 2 }, -1},
+		{"at once, but for others who come now", func(*joinQueue) {}, settle},
+		{"after a quarantine", func(c *joinQueue) { c.quarantineEnd = 50 }, 50},
+		{"with its party", func(c *joinQueue) { c.party = 2 }, partyTime},
+		{"when the ring stands", func(c *joinQueue) { c.rings = true }, formTime},
+		{"never, where there is no room", func(c *joinQueue) { c.view.Limit = 2 }, -1},
 	} {
-		c := &joins{member: seated("a b", 0), newcomers: map[string]newcomer{}}
+		c := &joinQueue{member: seated("a b", 0), newcomers: map[string]newcomer{}}
 		c.add(Peer{ID: "c"}, 1)
 		tt.set(c)
 		got := -1
@@ -65,7 +65,7 @@ func TestAcceptorInquires(t *testing.T) {
 func TestMourner(t *testing.T) {
 	for _, stopped := range []bool{false, true} {
 		m := &quorumLoss{member: seated("a b c", 2)}
-		m.begin()
+		m.reset()
 		if stopped {
 			m.now += maxProofAge + 1
 			m.expire(maxProofAge + 1)

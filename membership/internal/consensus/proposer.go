@@ -9,7 +9,7 @@ import "slices"
 type proposer struct {
 	*member
 	vote  *acceptor
-	joins *joins
+	joins *joinQueue
 	heard *lastHeard
 	loss  *quorumLoss
 
@@ -58,7 +58,7 @@ type proposal struct {
 }
 
 // reset clears the state for a new view.
-func (p *proposer) begin() { p.since, p.attempts, p.proposal = -1, 0, nil }
+func (p *proposer) reset() { p.since, p.attempts, p.proposal = -1, 0, nil }
 
 // advance starts a proposal when it is this peer's turn, and drives the one in progress. It returns
 // the proposal once that is decided.
@@ -75,7 +75,7 @@ func (p *proposer) advance(wanted bool) (decided *proposal) {
 	case p.since < 0:
 		p.since = p.now
 	}
-	if p.now-p.since < p.turn() {
+	if p.now-p.since < p.proposeDelay() {
 		return nil
 	}
 	p.propose()
@@ -94,7 +94,7 @@ func (p *proposer) expire(ticks int) {
 }
 
 // proposeDelay returns how many ticks this member waits before it proposes.
-func (p *proposer) turn() int {
+func (p *proposer) proposeDelay() int {
 	before := 0
 	all := p.view.Members()
 	for _, m := range all[:p.view.seat(p.self.ID)] {
@@ -105,14 +105,14 @@ func (p *proposer) turn() int {
 	if !p.remains(p.self.ID) {
 		before = len(all)
 	}
-	wait := min(before, p.few) * stagger * p.slack()
+	wait := min(before, p.few) * stagger * p.treeDepth()
 	if before > p.few { // it is unlikely that so many earlier members are all silent
 		wait += lateTurn + before - p.few
 	}
-	if p.attempts > 0 || p.vote.othersTry() {
+	if p.attempts > 0 || p.vote.hasLiveProposer() {
 		// Back off more with each attempt, or two proposers that cannot hear each other would
 		// preempt each other forever.
-		wait += patience * min(max(p.attempts, 1), mostPatient) * p.slack()
+		wait += patience * min(max(p.attempts, 1), mostPatient) * p.treeDepth()
 	}
 	return wait
 }
@@ -132,7 +132,7 @@ func (p *proposer) propose() {
 		have:     ids{p.self.ID: true},
 		quorumAt: -1,
 		accepts:  ids{},
-		sent:     p.now - repeat*p.slack(),
+		sent:     p.now - repeat*p.treeDepth(),
 	}
 	p.vote.promised = p.proposal.ballot
 	p.proposal.promises[p.self.ID] = p.promise(p.vote.promised)
@@ -153,7 +153,7 @@ func (p *proposer) backOff(b Ballot) {
 		p.vote.promised = b
 		p.proposal = nil
 		p.since, p.yieldedAt = p.now, p.now
-	} else if p.now-p.yieldedAt < holdOff*p.slack() {
+	} else if p.now-p.yieldedAt < holdOff*p.treeDepth() {
 		p.since = p.now
 	}
 }
@@ -180,7 +180,7 @@ func (p *proposer) drive() (decided *proposal) {
 	if our.view != nil && p.enough(our.accepts) {
 		return our
 	}
-	if p.now-our.sent < repeat*p.slack() {
+	if p.now-our.sent < repeat*p.treeDepth() {
 		return nil
 	}
 	our.sent = p.now
@@ -191,7 +191,7 @@ func (p *proposer) drive() (decided *proposal) {
 	all := p.view.Members()
 	var ask []int
 	for seat, to := range all {
-		if to.ID != p.self.ID && !p.dead[to.ID] && !(p.many() && p.answered(to.ID)) {
+		if to.ID != p.self.ID && !p.dead[to.ID] && !(p.largeView() && p.answered(to.ID)) {
 			ask = append(ask, seat)
 		}
 	}
@@ -200,7 +200,7 @@ func (p *proposer) drive() (decided *proposal) {
 		ask = slices.Concat(ask[turn:], ask[:turn])
 	}
 	our.rounds++
-	our.request, our.told = m, p.pass(m, all, ask)
+	our.request, our.told = m, p.multicast(m, all, ask)
 	return nil
 }
 
@@ -239,7 +239,7 @@ func (p *proposer) gather(m Message) {
 	have := our.accepts
 	if m.Kind == kindPromise {
 		if old, ok := our.promises[m.From]; ok {
-			m = m.with(old)
+			m = m.merge(old)
 		}
 		our.promises[m.From], have = m, our.have
 	}
@@ -250,7 +250,7 @@ func (p *proposer) gather(m Message) {
 // died resends the request to a dead member's subtree through other members.
 func (p *proposer) died(id string) {
 	if our := p.proposal; our != nil && !p.answered(id) {
-		p.passAgain(our.request, our.told, id)
+		p.reroute(our.request, our.told, id)
 	}
 }
 
@@ -272,7 +272,7 @@ func (p *proposer) choose() {
 		return // nobody would be left who has the group's state
 	}
 	our.view, our.staged = &v, p.now
-	our.sent, our.rounds = p.now-repeat*p.slack(), 0
+	our.sent, our.rounds = p.now-repeat*p.treeDepth(), 0
 	p.vote.accept(our.ballot, our.view)
 	our.accepts[p.self.ID] = true
 }
@@ -289,7 +289,7 @@ func (p *proposer) worthWaiting() bool {
 	case waited < max(p.grace, graceShare*(our.quorumAt-our.began)):
 		return true
 	}
-	return slices.ContainsFunc(missing, func(m Peer) bool { return p.heard.runs(m.ID, p.now-p.grace) })
+	return slices.ContainsFunc(missing, func(m Peer) bool { return p.heard.aliveSince(m.ID, p.now-p.grace) })
 }
 
 // awaited returns the members that stay and have yet to answer.
@@ -345,7 +345,7 @@ func (p *proposer) candidate() View {
 		come = nil
 	}
 	next := successor(p.view, stay, come)
-	next.Peers = together(prefer(next.Peers, p.order), p.near)
+	next.Peers = groupNear(prefer(next.Peers, p.order), p.near)
 	next.Quarantine, next.LeftOut = shut, leftOut
 	if our.ballot.last() {
 		next.Group = refound(next)

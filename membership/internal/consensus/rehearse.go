@@ -242,7 +242,7 @@ func (g *Rehearsed) probe(p *simPeer, s Peer) {
 			if to.dead {
 				p.a.MarkDead(s.ID)
 			} else {
-				p.a.Runs(s.ID)
+				p.a.MarkAlive(s.ID)
 			}
 		})
 	})

@@ -63,7 +63,7 @@ func TestBegins(t *testing.T) {
 		}
 		in, newest := w.members()
 		for _, p := range w.awake() {
-			if len(in) == 0 && p.a.joining.waits() {
+			if len(in) == 0 && p.a.joining.hasSuccessor() {
 				w.fail("%s still waits for others to begin", p.name)
 			}
 		}

@@ -193,7 +193,7 @@ func each(at []span, all []Peer, f func(seat int, p Peer)) {
 
 // groupNear makes peers with the same non-empty near name (their host, say) adjacent, so that a
 // ring leaves each host only once. Groups, and the peers within each, keep their original order.
-func together(all []Peer, near func(meta []byte) string) []Peer {
+func groupNear(all []Peer, near func(meta []byte) string) []Peer {
 	if near == nil {
 		return all
 	}

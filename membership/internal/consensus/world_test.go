@@ -363,7 +363,7 @@ func (w *world) live(p *process) {
 		p.a.Leave() // it may not have been in a view before
 	}
 	late := p.until > 0 && w.now >= p.until
-	if late && p.leaving && !p.out && !p.a.many() && w.healthy(w.now-leaveTicks*3/4) {
+	if late && p.leaving && !p.out && !p.a.largeView() && w.healthy(w.now-leaveTicks*3/4) {
 		w.fail("%s could not leave within %d ticks", p.name, leaveTicks)
 	}
 	if late || p.leaving && w.mayGo(p) {
@@ -421,7 +421,7 @@ func (w *world) probe(p *process) {
 			}
 			w.flush(p)
 		} else if !q.dead && !q.stopped && w.reach(p.name, name) && !w.hold[way{p.name, name}] && !w.hold[way{name, p.name}] {
-			p.a.Runs(name)
+			p.a.MarkAlive(name)
 		}
 	}
 }

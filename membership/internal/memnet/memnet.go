@@ -50,7 +50,7 @@ func (n *Net) Host(addr, router string) *Host {
 }
 
 // ephemeral allocates an unused port.
-func (n *Net) free(at netip.Addr) netip.AddrPort {
+func (n *Net) ephemeral(at netip.Addr) netip.AddrPort {
 	n.last++
 	return netip.AddrPortFrom(at, 1<<15+n.last)
 }
@@ -76,7 +76,7 @@ func (h *Host) Listen(addr string) (net.Listener, net.PacketConn, error) {
 		n.ports, n.sent = make(map[place]*port), make(map[[2]netip.AddrPort]bool)
 	}
 	if at.Port() == 0 {
-		at = n.free(h.addr)
+		at = n.ephemeral(h.addr)
 	}
 	if n.ports[h.place(at)] != nil {
 		return nil, nil, fmt.Errorf("listen at %s: %w", at, syscall.EADDRINUSE)
@@ -84,7 +84,7 @@ func (h *Host) Listen(addr string) (net.Listener, net.PacketConn, error) {
 	p := &port{host: h, at: at, outside: at, conns: make(chan net.Conn, 1<<7), packets: make(chan packet, 1<<10), done: make(chan struct{})}
 	n.ports[h.place(at)] = p
 	if h.router.IsValid() {
-		if p.outside = n.free(h.router); h.open {
+		if p.outside = n.ephemeral(h.router); h.open {
 			p.outside = netip.AddrPortFrom(h.router, at.Port())
 		}
 		n.ports[place{at: p.outside}] = p
@@ -104,7 +104,7 @@ func (h *Host) Dial(_ context.Context, addr string) (net.Conn, error) {
 	if p == nil || p.at != to && !p.host.open || len(p.conns) == cap(p.conns) {
 		return nil, fmt.Errorf("dial %s: %w", addr, syscall.ECONNREFUSED)
 	}
-	from := h.net.free(h.addr)
+	from := h.net.ephemeral(h.addr)
 	seen := from
 	if h.router.IsValid() && h.router != p.host.router {
 		seen = netip.AddrPortFrom(h.router, from.Port())

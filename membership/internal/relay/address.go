@@ -94,7 +94,7 @@ func (n *Network) checkBack(ctx context.Context, id string, from netip.AddrPort,
 		a.Why = "it does not say where it listens"
 	} else {
 		a.Reached, a.Why = n.reachBack(ctx, id, q.At, netip.AddrPortFrom(from.Addr(), q.At.Port()))
-		a.Far = n.routes.far(a.Self, q.At)
+		a.Far = n.routes.otherSites(a.Self, q.At)
 	}
 	if a.Why != "" {
 		n.Logger.Info("gossip: a peer can only dial outwards, members pass on what is for it", zap.String("peer", id), zap.String("because", a.Why))
@@ -141,7 +141,7 @@ func (n *Network) reachBack(ctx context.Context, id string, listens, comes netip
 // otherSites returns the further members that a newcomer should ask: first those behind a NAT with
 // a forwarded port, which it would not find by their gossip addresses; then one member of each site
 // other than this peer's and the newcomer's.
-func (r *routes) far(self, newcomer netip.AddrPort) (all []netip.AddrPort) {
+func (r *routes) otherSites(self, newcomer netip.AddrPort) (all []netip.AddrPort) {
 	hidden := r.behindNAT()
 	for _, at := range hidden {
 		if at.IsValid() {

@@ -47,7 +47,7 @@ func TestFar(t *testing.T) {
 	r.learn("other", knownPeer{addr: other})
 	r.learn("home", knownPeer{addr: netip.AddrPortFrom(VirtualAddr("home"), 1)})
 	r.natted["cloud"], r.proven["cloud"] = true, outside
-	got := r.far(netip.MustParseAddrPort("203.0.113.1:1"), netip.MustParseAddrPort("203.0.114.1:1"))
+	got := r.otherSites(netip.MustParseAddrPort("203.0.113.1:1"), netip.MustParseAddrPort("203.0.114.1:1"))
 	if want := []netip.AddrPort{outside, other}; !slices.Equal(got, want) {
 		t.Errorf("%v, want %v", got, want)
 	}
@@ -154,7 +154,7 @@ func TestClientWithoutMembers(t *testing.T) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}
-		c.know("203.0.113.1:7946")
+		c.rememberRelay("203.0.113.1:7946")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 		if _, err := c.Dial(ctx, netip.AddrPortFrom(VirtualAddr("b"), 7946).String(), hello.Control); err == nil || ctx.Err() != nil {
@@ -180,9 +180,9 @@ func TestRouteErrors(t *testing.T) {
 		for i := range routes {
 			routes[i].at = strconv.Itoa(i)
 		}
-		_, err := tryRoutes(t.Context(), routes, func(_ context.Context, by route) (greeted, error) {
+		_, err := tryRoutes(t.Context(), routes, func(_ context.Context, by route) (authConn, error) {
 			i, _ := strconv.Atoi(by.at)
-			return greeted{}, tt.routes[i]
+			return authConn{}, tt.routes[i]
 		})
 		if tt.want != nil && err != tt.want || tt.want == nil && !(errors.Is(err, ErrNoRoute) && errors.Is(err, late)) {
 			t.Errorf("%v: %v, want %v", tt.routes, err, tt.want)
@@ -200,8 +200,8 @@ func TestReachedNoMore(t *testing.T) {
 		if why := c.Recheck(g.Context(), []string{a.Addr().String()}); !strings.Contains(why, "nobody answers") {
 			g.Errorf("c is not reached because %q", why)
 		}
-		time.Sleep(2 * lookIdle)
-		b.pool.to("c").close()
+		time.Sleep(2 * maintainInterval)
+		b.pool.get("c").close()
 		for _, from := range []*peer{a, b} {
 			s, w, err := from.Dial(g.Context(), c.Addr().String(), hello.Stream)
 			if err != nil || w.ID != "c" {

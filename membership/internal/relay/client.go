@@ -33,26 +33,26 @@ const maxMembers = 3
 // Dial opens an authenticated stream; kind is one of package hello's. For a peer behind a NAT it
 // tries the peer's port on this machine, then asks the remembered members to relay.
 func (c *Client) Dial(ctx context.Context, addr string, kind byte) (net.Conn, error) {
-	routes, standsFor := []route{c.direct(addr, true)}, netip.Addr{}
+	routes, virtualAddr := []route{c.direct(addr, true)}, netip.Addr{}
 	if OnlyDialsOut(addr) {
 		to := netip.MustParseAddrPort(addr)
-		routes, standsFor = c.routes(to), to.Addr()
+		routes, virtualAddr = c.routes(to), to.Addr()
 	}
-	m, err := tryRoutes(ctx, routes, func(ctx context.Context, by route) (greeted, error) {
-		m, err := by.greet(ctx, c.self, kind)
-		if err == nil && standsFor.IsValid() && VirtualAddr(m.ID) != standsFor {
+	m, err := tryRoutes(ctx, routes, func(ctx context.Context, by route) (authConn, error) {
+		m, err := by.connect(ctx, c.self, kind)
+		if err == nil && virtualAddr.IsValid() && VirtualAddr(m.ID) != virtualAddr {
 			m.Close()
 			err = fmt.Errorf("it is %q that answers", m.ID)
 		}
 		return m, err
 	})
 	switch {
-	case standsFor.IsValid() && errors.Is(err, ErrNoRoute):
-		return nil, fmt.Errorf("the peer that %s stands for has ended, or lost its way to the others: %w", standsFor, ErrNoRoute)
+	case virtualAddr.IsValid() && errors.Is(err, ErrNoRoute):
+		return nil, fmt.Errorf("the peer that %s stands for has ended, or lost its way to the others: %w", virtualAddr, ErrNoRoute)
 	case err != nil:
 		return nil, err
-	case !standsFor.IsValid():
-		c.know(addr)
+	case !virtualAddr.IsValid():
+		c.rememberRelay(addr)
 	}
 	return m.Conn, nil
 }
@@ -71,7 +71,7 @@ func (c *Client) direct(addr string, proof bool) route {
 }
 
 // rememberRelay moves a member that has answered to the front of members.
-func (c *Client) know(addr string) {
+func (c *Client) rememberRelay(addr string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	others := slices.DeleteFunc(slices.Clone(c.members), func(a string) bool { return a == addr })
@@ -87,7 +87,7 @@ func (c *Client) routes(to netip.AddrPort) (all []route) {
 	defer c.mu.Unlock()
 	for _, member := range c.members {
 		all = append(all, route{proof: true, open: func(ctx context.Context) (net.Conn, error) {
-			m, err := c.direct(member, false).greet(ctx, c.self, hello.Relay)
+			m, err := c.direct(member, false).connect(ctx, c.self, hello.Relay)
 			if err != nil {
 				return nil, err
 			}

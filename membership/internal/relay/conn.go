@@ -41,11 +41,11 @@ const (
 	pingInterval = 500 * time.Millisecond
 	// The end that opened a connection drops it, and looks for another relay, when a frame is
 	// overdue by roundTrips round trips, clamped to minReadTimeout..maxReadTimeout.
-	leastPatience = time.Second
-	mostPatience  = 5 * time.Second
-	roundTrips    = 8
+	minReadTimeout = time.Second
+	maxReadTimeout = 5 * time.Second
+	roundTrips     = 8
 	// acceptorTimeout is the read timeout of the other end.
-	holdPatience = mostPatience + 2*pingInterval
+	acceptorTimeout = maxReadTimeout + 2*pingInterval
 
 	maxQueued = 256 // frames queued for sending; more are dropped
 	maxPings  = 16  // unanswered pings that are remembered
@@ -79,7 +79,7 @@ func (c *conn) close() {
 }
 
 // remoteAddr returns the address of the other end.
-func (c *conn) from() net.Addr { return c.link.RemoteAddr() }
+func (c *conn) remoteAddr() net.Addr { return c.link.RemoteAddr() }
 
 // sendPacket sends a packet. It is lost if the connection is full or has ended.
 func (c *conn) sendPacket(p packet) { c.put(framePacket, p.appendTo(nil)) }
@@ -121,13 +121,13 @@ func (c *conn) silence() silence {
 	return silence{c.heard, c.cut, c.counted}
 }
 
-func (c *conn) patience() time.Duration {
+func (c *conn) readTimeout() time.Duration {
 	if !c.ours {
-		return holdPatience
+		return acceptorTimeout
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return pingInterval + min(max(roundTrips*c.rtt, leastPatience), mostPatience)
+	return pingInterval + min(max(roundTrips*c.rtt, minReadTimeout), maxReadTimeout)
 }
 
 // write sends what is queued, and a ping at each pingInterval.
@@ -139,9 +139,9 @@ func (c *conn) write() {
 	for {
 		select {
 		case b := <-c.out:
-			c.link.SetWriteDeadline(time.Now().Add(mostPatience))
+			c.link.SetWriteDeadline(time.Now().Add(maxReadTimeout))
 			if _, err := c.link.Write(b); err != nil {
-				c.lost(err)
+				c.noteError(err)
 				return
 			}
 		case <-tick.C:
@@ -175,16 +175,16 @@ func (c *conn) ping() (answered <-chan struct{}) {
 func (c *conn) read(ctx context.Context) {
 	r := bufio.NewReader(c.link)
 	for {
-		c.link.SetReadDeadline(time.Now().Add(c.patience()))
+		c.link.SetReadDeadline(time.Now().Add(c.readTimeout()))
 		kind, body, err := readFrame(r)
 		if err != nil {
-			c.lost(err)
+			c.noteError(err)
 			return
 		}
 		c.mu.Lock()
 		c.heard = time.Now()
 		c.mu.Unlock()
-		if !c.take(ctx, kind, body) {
+		if !c.handleFrame(ctx, kind, body) {
 			return
 		}
 	}
@@ -192,7 +192,7 @@ func (c *conn) read(ctx context.Context) {
 
 // noteError records whether err means that the other end closed the connection. The writer may see
 // that before the reader.
-func (c *conn) lost(err error) {
+func (c *conn) noteError(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, theirs := range []error{io.EOF, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.EPIPE} {
@@ -201,7 +201,7 @@ func (c *conn) lost(err error) {
 }
 
 // handleFrame handles a frame, and reports false if the connection must be closed.
-func (c *conn) take(ctx context.Context, kind byte, body []byte) bool {
+func (c *conn) handleFrame(ctx context.Context, kind byte, body []byte) bool {
 	switch kind {
 	case framePacket:
 		p, err := parsePacket(body)
@@ -210,7 +210,7 @@ func (c *conn) take(ctx context.Context, kind byte, body []byte) bool {
 		}
 		c.net.relayPacket(p)
 	case frameDialBack:
-		c.net.dialBack(c.from(), body)
+		c.net.dialBack(c.remoteAddr(), body)
 	case framePing:
 		counts := byte(0)
 		if c.net.pool.countsOn(c.id) {
@@ -220,7 +220,7 @@ func (c *conn) take(ctx context.Context, kind byte, body []byte) bool {
 	case framePong:
 		return c.pong(body)
 	case frameAsk:
-		c.wg.Go(func() { c.put(frameAnswer, c.net.checkBack(ctx, c.id, AddrPort(c.from()), body)) })
+		c.wg.Go(func() { c.put(frameAnswer, c.net.checkBack(ctx, c.id, AddrPort(c.remoteAddr()), body)) })
 	case frameAnswer:
 		select {
 		case c.answers <- body:

@@ -172,7 +172,7 @@ type silence struct {
 }
 
 // required returns how long the silence must last before the peer is given up.
-func (s silence) patience() time.Duration {
+func (s silence) required() time.Duration {
 	if s.cut {
 		return cutSilence
 	}
@@ -199,7 +199,7 @@ func decodeSilence(b []byte) silence {
 func longEnough(all []silence) bool {
 	patience := cutSilence
 	for _, s := range all {
-		patience = max(patience, s.patience())
+		patience = max(patience, s.required())
 	}
 	// Use the monotonic clock: time in which this machine slept is not silence.
 	return !slices.ContainsFunc(all, func(s silence) bool { return time.Since(s.heard) < patience })
@@ -268,8 +268,8 @@ func (d *detector) reportMissing(id string, since silence) {
 		return
 	}
 	d.net.running.Go(func() {
-		wait := since.patience() - time.Since(since.heard)
-		for ; sleep(d.net.ctx, wait) && d.net.pool.stillMissing(id, since); wait = since.patience() {
+		wait := since.required() - time.Since(since.heard)
+		for ; sleep(d.net.ctx, wait) && d.net.pool.stillMissing(id, since); wait = since.required() {
 			(*a).Missed(id)
 		}
 	})

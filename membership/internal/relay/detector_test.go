@@ -251,11 +251,11 @@ func TestWakes(t *testing.T) {
 func TestHeardByAnother(t *testing.T) {
 	inMemory(t, func(g *group) {
 		a, b, c := g.join("a", "203.0.113.1", ""), g.join("b", "203.0.113.2", ""), g.join("c", "192.168.1.2", "203.0.113.11")
-		if a.pool.to("c") == nil || b.pool.to("c") == nil {
+		if a.pool.get("c") == nil || b.pool.get("c") == nil {
 			g.Fatal("c has no connection to both")
 		}
 		g.cut.Store("c to "+a.Addr().String(), true)
-		a.pool.to("c").close()
+		a.pool.get("c").close()
 		time.Sleep(time.Minute)
 		if !longEnough([]silence{a.pool.silenceOf("c")}) {
 			g.Error("a still hears c: this tests nothing")
@@ -265,7 +265,7 @@ func TestHeardByAnother(t *testing.T) {
 		}
 		g.cut.Clear()
 		time.Sleep(time.Minute)
-		if a.pool.to("c") == nil {
+		if a.pool.get("c") == nil {
 			g.Error("c has no connection to a again")
 		}
 	})

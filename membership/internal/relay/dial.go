@@ -69,17 +69,17 @@ func (n *Network) Ask(ctx context.Context, addr string) (w hello.Welcome, sameHo
 
 // dialFirst opens a stream by the first route that leads to a peer.
 func (n *Network) dialFirst(ctx context.Context, routes []route, kind byte) (*Stream, hello.Welcome, error) {
-	m, err := tryRoutes(ctx, routes, func(ctx context.Context, by route) (greeted, error) {
+	m, err := tryRoutes(ctx, routes, func(ctx context.Context, by route) (authConn, error) {
 		if by.at != "" && !n.reaches(by.at) {
 			<-ctx.Done()
-			return greeted{}, context.Cause(ctx)
+			return authConn{}, context.Cause(ctx)
 		}
 		if by.open == nil {
 			by.open = func(ctx context.Context) (net.Conn, error) { return n.direct(ctx, by.at) }
 		}
-		m, err := by.greet(ctx, n.Self, kind)
+		m, err := by.connect(ctx, n.Self, kind)
 		if err != nil {
-			return greeted{}, err
+			return authConn{}, err
 		}
 		if by.at != "" { // a peer that dials back does so from any port, and does not listen there
 			n.confirm(m.ID, AddrPort(m.RemoteAddr()))
@@ -112,14 +112,14 @@ type route struct {
 }
 
 // An authConn is a connection after the handshake, with the peer's answer.
-type greeted struct {
+type authConn struct {
 	net.Conn
 	hello.Welcome
 }
 
 // connect opens the route's connection and runs the handshake. On a route without proof, the error
 // never wraps ECONNREFUSED.
-func (by route) greet(ctx context.Context, self *hello.Identity, kind byte) (m greeted, err error) {
+func (by route) connect(ctx context.Context, self *hello.Identity, kind byte) (m authConn, err error) {
 	if m.Conn, err = by.open(ctx); err == nil {
 		err = hello.Within(ctx, m.Conn, func() (err error) {
 			m.Welcome, err = self.Dial(m.Conn, kind)
@@ -147,16 +147,16 @@ func errIfOther(want, is string) error {
 
 // tryRoutes races the routes until one succeeds or proves the peer dead. Each starts headStart
 // after the previous one, or as soon as that fails.
-func tryRoutes(ctx context.Context, routes []route, take func(context.Context, route) (greeted, error)) (greeted, error) {
+func tryRoutes(ctx context.Context, routes []route, take func(context.Context, route) (authConn, error)) (authConn, error) {
 	if len(routes) == 0 {
-		return greeted{}, ErrNoRoute
+		return authConn{}, ErrNoRoute
 	}
-	ways := make([]func(context.Context) (greeted, error), len(routes))
+	ways := make([]func(context.Context) (authConn, error), len(routes))
 	for i, by := range routes {
-		ways[i] = func(ctx context.Context) (greeted, error) { return take(ctx, by) }
+		ways[i] = func(ctx context.Context) (authConn, error) { return take(ctx, by) }
 	}
 	refused := func(err error) bool { return errors.Is(err, syscall.ECONNREFUSED) } // only routes with proof return that
-	m, errs := first.Race[greeted]{Pause: headStart, Drop: func(m greeted) { m.Close() }, Ends: refused}.Run(ctx, ways...)
+	m, errs := first.Race[authConn]{Pause: headStart, Drop: func(m authConn) { m.Close() }, Ends: refused}.Run(ctx, ways...)
 	if i := slices.IndexFunc(errs, refused); i >= 0 {
 		return m, errs[i] // the other errors are irrelevant then
 	}

@@ -15,18 +15,18 @@ func TestLimiter(t *testing.T) {
 	p := &limiter{rate: 1000}
 	begin := time.Unix(1000, 0)
 	now := begin
-	if wait := p.due(100, now); wait != 0 {
+	if wait := p.reserve(100, now); wait != 0 {
 		t.Errorf("the first 100 bytes wait for %v", wait)
 	}
 	sent := 100
 	for _, n := range []int{1, 700, 50, 3000, 20} {
-		now = now.Add(p.due(n, now))
+		now = now.Add(p.reserve(n, now))
 		sent += n
 	}
 	if got, want := now.Sub(begin), time.Duration(sent-100)*time.Millisecond; got != want {
 		t.Errorf("%d bytes took %v, want %v", sent, got, want)
 	}
-	if wait := new(limiter).due(1<<30, now); wait != 0 {
+	if wait := new(limiter).reserve(1<<30, now); wait != 0 {
 		t.Errorf("without a limit it waits for %v", wait)
 	}
 }
@@ -40,7 +40,7 @@ func TestJoinLastWords(t *testing.T) {
 		joined := make(chan struct{})
 		go func() {
 			defer close(joined)
-			new(limiter).join(t.Context(), left, right)
+			new(limiter).splice(t.Context(), left, right)
 		}()
 		say := func(from, to net.Conn, words string) {
 			t.Helper()
@@ -87,7 +87,7 @@ func TestJoinEnds(t *testing.T) {
 			b.Close()
 		}()
 		began := time.Now()
-		(&limiter{rate: 1}).join(t.Context(), left, right)
+		(&limiter{rate: 1}).splice(t.Context(), left, right)
 		if took := time.Since(began); took > halfCloseTime {
 			t.Errorf("it took %v", took)
 		}

@@ -48,7 +48,7 @@ func (k *pool) connect(ctx context.Context, id string, routes []route) (*conn, e
 	if err != nil {
 		return nil, err
 	}
-	if id != "" && k.to(w.ID) != nil {
+	if id != "" && k.get(w.ID) != nil {
 		err = errIfOther(id, w.ID)
 	}
 	var c *conn
@@ -109,7 +109,7 @@ func (k *pool) run(c *conn) {
 	k.changed()
 	if k.net.outwards.Load() {
 		if !Virtual(k.net.addrOf(c.id).Addr()) {
-			k.net.running.Go(func() { k.net.observe(AddrPort(c.from())) }) // this peer may be in another network now
+			k.net.running.Go(func() { k.net.observe(AddrPort(c.remoteAddr())) }) // this peer may be in another network now
 		} else if !c.ours {
 			k.net.running.Go(func() { k.probeNeighbour(c) })
 		}
@@ -154,9 +154,9 @@ func (k *pool) changed() {
 }
 
 const (
-	lookIdle    = time.Second            // between two rounds of maintain, unless a connection changes
-	lookAlone   = 100 * time.Millisecond // the same while there is no connection
-	connectTime = 5 * time.Second        // timeout for opening a kept connection
+	maintainInterval = time.Second            // between two rounds of maintain, unless a connection changes
+	urgentInterval   = 100 * time.Millisecond // the same while there is no connection
+	connectTime      = 5 * time.Second        // timeout for opening a kept connection
 )
 
 // start begins to keep connections to relays, if this peer does not do so yet.
@@ -172,7 +172,7 @@ func (k *pool) maintain() {
 			k.net.running.Go(func() { k.open(id) })
 		}
 		for _, id := range drop {
-			if c := k.to(id); c != nil {
+			if c := k.get(id); c != nil {
 				c.close()
 			}
 		}
@@ -214,9 +214,9 @@ func (k *pool) next() (dial, drop []string, pause time.Duration) {
 	}
 	dial, drop = k.selector.next(time.Since(k.began))
 	if len(k.conns) == 0 {
-		return dial, drop, lookAlone
+		return dial, drop, urgentInterval
 	}
-	return dial, drop, lookIdle
+	return dial, drop, maintainInterval
 }
 
 // hosts returns the selector's candidates, as a map from ID to host: the dialable members or, if
@@ -272,7 +272,7 @@ func (k *pool) open(id string) {
 func (k *pool) probeNeighbour(c *conn) {
 	ctx, cancel := context.WithTimeout(k.net.ctx, connectTime)
 	defer cancel()
-	at := netip.AddrPortFrom(AddrPort(c.from()).Addr(), k.net.addrOf(c.id).Port())
+	at := netip.AddrPortFrom(AddrPort(c.remoteAddr()).Addr(), k.net.addrOf(c.id).Port())
 	if s, _, err := k.net.dialFirst(ctx, []route{{at: at.String()}}, hello.Probe); err == nil {
 		s.Close()
 	}
@@ -298,7 +298,7 @@ func (k *pool) view() map[string]netip.AddrPort {
 }
 
 // get returns the connection to a peer, or nil.
-func (k *pool) to(id string) *conn {
+func (k *pool) get(id string) *conn {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.conns[id]

@@ -128,7 +128,7 @@ func (g *group) join(id, addr, router string) *peer {
 	for _, other := range g.peers {
 		other.Follow(v)
 	}
-	time.Sleep(2 * lookIdle) // connections are kept now
+	time.Sleep(2 * maintainInterval) // connections are kept now
 	return p
 }
 
@@ -230,9 +230,9 @@ func TestKeepsWhatWorks(t *testing.T) {
 	inMemory(t, func(g *group) {
 		g.join("a", "203.0.113.1", "")
 		b := g.join("b", "192.168.1.2", "203.0.113.11")
-		c := b.pool.to("a")
-		if time.Sleep(time.Hour); c == nil || b.pool.to("a") != c {
-			g.Errorf("b had connection %p, and has %p", c, b.pool.to("a"))
+		c := b.pool.get("a")
+		if time.Sleep(time.Hour); c == nil || b.pool.get("a") != c {
+			g.Errorf("b had connection %p, and has %p", c, b.pool.get("a"))
 		}
 	})
 }

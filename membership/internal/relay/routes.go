@@ -243,7 +243,7 @@ func (n *Network) idOf(addr netip.AddrPort) string {
 }
 
 // connTo returns the kept connection with the peer that has an address; nil: there is none.
-func (n *Network) connTo(to netip.AddrPort) *conn { return n.pool.to(n.idOf(to)) }
+func (n *Network) connTo(to netip.AddrPort) *conn { return n.pool.get(n.idOf(to)) }
 
 // routesTo returns how an address may be reached, the best route first.
 func (n *Network) routesTo(addr string) []route {

@@ -90,8 +90,8 @@ func (s *selector) next(now time.Duration) (dial, drop []string) {
 		// Dial m in any of these three cases.
 		switch {
 		case steady == 0 && all < maxDials: // no relay yet: race several, and keep the first to answer
-		case all < wantedConns && (fresh || !s.elsewhere(now, steady, hosts)): // too few: prefer a new host
-		case all == wantedConns && fresh && len(hosts) < wantedConns: // one more to spread over hosts, since members of one host die together
+		case all < wantedConns && (fresh || !s.otherHostIdle(now, steady, hosts)): // too few: prefer a new host
+		case all == wantedConns && fresh && len(hosts) < wantedConns: // add a host: members of one die together
 		default:
 			continue
 		}
@@ -129,7 +129,7 @@ func (m *candidate) due(steady int) time.Duration {
 }
 
 // otherHostIdle reports whether an idle member is on a host to which there is no connection.
-func (s *selector) elsewhere(now time.Duration, steady int, hosts map[string]int) bool {
+func (s *selector) otherHostIdle(now time.Duration, steady int, hosts map[string]int) bool {
 	return slices.ContainsFunc(s.idle(now, steady), func(m *candidate) bool { return hosts[m.host] == 0 })
 }
 

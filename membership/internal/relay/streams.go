@@ -133,7 +133,7 @@ func (n *Network) serveRelay(s *Stream) {
 	defer out.Close()
 	if _, err := s.Write([]byte{relayed}); err == nil {
 		s.SetDeadline(time.Time{})
-		n.streams.limit.join(n.ctx, s, out)
+		n.streams.limit.splice(n.ctx, s, out)
 	}
 }
 
@@ -247,7 +247,7 @@ type limiter struct {
 const burst = 100 * time.Millisecond
 
 // reserve accounts for n bytes, and returns how long to wait before sending them.
-func (l *limiter) due(n int, now time.Time) time.Duration {
+func (l *limiter) reserve(n int, now time.Time) time.Duration {
 	if l.rate <= 0 {
 		return 0
 	}
@@ -265,7 +265,7 @@ func (l *limiter) due(n int, now time.Time) time.Duration {
 const halfCloseTime = 2 * time.Second
 
 // splice copies between two streams in both directions until they end, and closes both.
-func (l *limiter) join(ctx context.Context, a, b io.ReadWriteCloser) {
+func (l *limiter) splice(ctx context.Context, a, b io.ReadWriteCloser) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	ended := make(chan bool, 2)
@@ -291,7 +291,7 @@ func (l *limiter) copy(ctx context.Context, to io.Writer, from io.Reader) error 
 	for {
 		n, err := from.Read(buf)
 		if n > 0 {
-			if d := l.due(n, time.Now()); d > 0 && !sleep(ctx, d) {
+			if d := l.reserve(n, time.Now()); d > 0 && !sleep(ctx, d) {
 				return context.Cause(ctx)
 			}
 			if _, err := to.Write(buf[:n]); err != nil {

@@ -116,7 +116,7 @@ func (e *stunEndpoint) askSTUN(ctx context.Context, at netip.AddrPort) (seen net
 func (n *Network) mayAnswer(from netip.AddrPort, size int) bool {
 	known, needed := false, false
 	for _, c := range n.pool.list() {
-		known = known || AddrPort(c.from()).Addr() == from.Addr()
+		known = known || AddrPort(c.remoteAddr()).Addr() == from.Addr()
 		needed = needed || !c.ours
 	}
 	return known || size >= longestAnswer && (needed || n.gossip.Load() == nil)
