@@ -1,20 +1,20 @@
 // Ringrun starts the peers of a training run: here, on other hosts over ssh, or
 // as newcomers to a run that is under way.
 //
-// It is a tree of processes, each of which ends when the one above it is gone:
+// It is a tree of processes, each of which exits when its parent is gone:
 //
-//	ringrun              decides: what to start, when to stop, how it went
+//	ringrun              the launcher: decides what to start, when to stop, and the exit status
 //	  |   JSON lines on stdin and stdout, through ssh for another host
-//	  agent              one per host: starts workers, reads what they say
+//	  agent              one per host: starts workers, forwards their output
 //	  |  \
 //	  |   guard          kills what is left when the agent was killed
 //	  |
 //	  workers            the peers: PROG, each in a process group of its own
 //
-// The agent and the guard are this same program, with a hidden first argument. Peers find each other by gossip, and any of
-// them may die.
+// The agent and the guard are this same program, with a hidden first argument. Peers find each other by
+// gossip, and any of them may die.
 //
-// This package has the names of the commands and their help. What they do is in packages under internal:
+// This package has the list of commands, the help and the manual page. The commands are in packages under internal:
 //
 //	launcher     runs a job, from start to exit status
 //	agent        is ringrun on each host, and the launcher's connection to it
@@ -50,9 +50,8 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// The main goroutine keeps the main thread. The kernel kills a worker when the
-// thread that started it ends, not when the process does, and an exec keeps that
-// promise only on the main thread.
+// init locks the main goroutine to the main thread. The kernel sends a worker its parent-death signal when
+// the thread that started it exits, not the process; and the signal survives an exec only on the main thread.
 func init() { runtime.LockOSThread() }
 
 func main() {
@@ -177,7 +176,7 @@ func help(ctx context.Context, c *cli.Command) error {
 	return cli.ShowRootCommandHelp(c.Root())
 }
 
-// helpFlags lists the flags by their topics, as they are written here: with one dash.
+// helpFlags formats the flags for -h: grouped by topic, with one dash, wrapped at 80 columns.
 func helpFlags(flags []cli.Flag) string {
 	const column, width = 22, 80
 	var b strings.Builder
@@ -201,7 +200,7 @@ func helpFlags(flags []cli.Flag) string {
 	return b.String()
 }
 
-// flagHelp returns what stands for the value of a flag, and what it is good for.
+// flagHelp returns a flag's placeholder (the word in backquotes) and its usage text with the default.
 func flagHelp(f cli.Flag) (value, usage string) {
 	doc := f.(cli.DocGenerationFlag)
 	usage = doc.GetUsage()
@@ -226,8 +225,7 @@ func manual() *cli.Command {
 	}
 }
 
-// manualText is what -h prints, in Markdown, with the options of all commands and what
-// else a manual page tells.
+// manualText returns the manual page in Markdown: the text of -h, the options of all commands, and manualTail.
 func manualText(all *cli.Command) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%% RINGRUN 1\n\n# NAME\n\nringrun - start peers that train together\n\n# SYNOPSIS\n\n"+

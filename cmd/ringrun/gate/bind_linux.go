@@ -5,9 +5,10 @@ import (
 	"unsafe"
 )
 
-// bindTo does without package unix, which is initialized late.
+// bindTo sets the CPU affinity of the calling thread, for bindToCPUs. It uses a raw system call because
+// importing package unix would make this package initialize late (see the package comment).
 func bindTo(cpus []int) {
-	var set [16]uint64 // as many processors as the kernel takes from others
+	var set [16]uint64 // a cpu_set_t: one bit for each of 1024 processors
 	for _, c := range cpus {
 		if c >= 0 && c < 64*len(set) {
 			set[c/64] |= 1 << (c % 64)

@@ -2,4 +2,5 @@
 
 package gate
 
+// bindTo does nothing: workers are pinned to processors only on Linux.
 func bindTo([]int) {}

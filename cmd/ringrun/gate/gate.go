@@ -1,9 +1,10 @@
-// Package gate has the two helper processes of proc.Guard: the guard itself, and the gate, at which a
-// process waits until its guard knows of it before it becomes the program that it was started for.
+// Package gate implements the two helper processes of proc.Guard, which keep workers from outliving ringrun.
+// The guard kills the registered process groups when its parent dies. The gate holds a new child process
+// until the guard has registered it, and then execs the real program.
 //
-// Both run while the packages of ringrun are initialized, whose turn comes by dependencies and then by
-// import path (see the Go specification). This one imports little, so it is done before most of the others
-// have begun, which would double the cost of each helper.
+// Both helpers are the ringrun binary, and run inside this package's init. Go initializes packages by
+// dependencies and then by import path. This package imports little, so it runs before most others, whose
+// initialization would double the cost of each helper.
 package gate
 
 import (
@@ -17,12 +18,12 @@ import (
 	"syscall"
 )
 
-// Command is the first argument of a process that is to wait at the gate; proc.Guard.Start gives it. The
-// others are two file descriptors (a byte on the first opens the gate; the second takes the error if the
-// program cannot be run), the signals to ignore, the word exec, and the program with its arguments.
+// Command is the first argument of a gate process; proc.Guard.Start passes it. The other arguments are two
+// file descriptors (a byte on the first opens the gate; the second receives the error if the program cannot
+// be run), the signals to ignore, the word exec, and the program with its arguments.
 const Command = "_gate"
 
-// CPUsEnv names the variable that tells which processors are the program's.
+// CPUsEnv names the variable that lists, with commas, the processors to which the program is pinned.
 const CPUsEnv = "RINGRUN_CPUS"
 
 func init() {
@@ -38,7 +39,7 @@ func init() {
 	}
 }
 
-// run waits for the gate to open, and executes the program. It returns if the parent has died before.
+// run waits for the gate to open, and execs the program. It returns if the parent dies first or exec fails.
 func run(args []string) error {
 	var numbers []int
 	for len(args) > 0 && args[0] != "exec" {
@@ -67,8 +68,8 @@ func run(args []string) error {
 	return nil // the parent prints the error
 }
 
-// bindToCPUs binds this process, and with it the program that it becomes, to the processors in CPUsEnv.
-// Where that fails the program runs on all.
+// bindToCPUs pins this process, and so the program that it execs, to the processors in CPUsEnv.
+// If that fails, the program runs on all processors.
 func bindToCPUs() {
 	list, ok := os.LookupEnv(CPUsEnv)
 	if !ok {
@@ -81,7 +82,7 @@ func bindToCPUs() {
 			cpus = append(cpus, n)
 		}
 	}
-	runtime.LockOSThread() // the thread that calls exec is the program's first
+	runtime.LockOSThread() // the thread that calls exec becomes the program's main thread
 	bindTo(cpus)
 }
 

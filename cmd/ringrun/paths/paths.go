@@ -1,14 +1,13 @@
-// Package paths finds by which of its addresses each host is reached by the others.
+// Package paths chooses, for each host of a run, the address at which the other hosts reach it.
 //
-// Names of interfaces and of hosts say nothing about that: /etc/hosts may call a
-// host 127.0.1.1, bridges of containers have the same address everywhere, and a
-// network may be dead. So every host listens, every other tries all of its
-// addresses, and [Choose] takes the ones that work:
+// Names of interfaces and hosts are no guide: /etc/hosts may map a host to 127.0.1.1, container bridges have
+// the same address everywhere, and a network may be down. So every host listens, every other host dials all
+// of its addresses, and [Choose] picks among those that work:
 //
 //	launcher          host a                    host b
-//	  Listen  ──────▶ listens, tells addresses
+//	  Listen  ──────▶ listens, lists addresses
 //	  Listen  ──────────────────────────────────▶ the same
-//	  Try b   ──────▶ dials all addresses of b ─▶ says its name
+//	  Try b   ──────▶ dials all addresses of b ─▶ replies with its name
 //	  Try a   ──────────────────────────────────▶ dials all addresses of a
 //	  Close   ──────▶                           ▶
 package paths
@@ -26,16 +25,16 @@ import (
 // A Token is the secret that the hosts of a run share, or the random name of one of them.
 type Token [16]byte
 
-// An Address is one that a host has, or that it is known by.
+// An Address is an IP address of a host, or of a router that forwards to it.
 type Address struct {
 	IP    netip.Addr `json:"ip"`
-	Bits  int        `json:"bits,omitempty"`  // of its network
-	Iface string     `json:"iface,omitempty"` // none: a router translates it
-	Mbits int        `json:"mbits,omitempty"` // of the interface, as its driver says; 0 is unknown
-	SSH   bool       `json:"ssh,omitempty"`   // ssh came this way
+	Bits  int        `json:"bits,omitempty"`  // the prefix length of its network
+	Iface string     `json:"iface,omitempty"` // "": the address is a router's
+	Mbits int        `json:"mbits,omitempty"` // the interface's speed; 0 is unknown
+	SSH   bool       `json:"ssh,omitempty"`   // the ssh connection uses this address
 }
 
-// String is the address and the interface.
+// String returns the address and the interface.
 func (a Address) String() string {
 	if a.Iface == "" {
 		return a.IP.String()
@@ -51,13 +50,13 @@ func (a Address) network() netip.Prefix {
 	return p
 }
 
-// A Host is one that others are to reach, with the results of their tries.
+// A Host has the addresses of a host, and the results of the other hosts' attempts to dial them.
 type Host struct {
 	Addresses []Address
-	Tries     [][]Result // by the host that tried, and by address; empty: it tried nothing
+	Tries     [][]Result // by dialing host, then by address; empty: that host dialed none
 }
 
-// by counts the hosts that have reached an address.
+// reachedBy counts the hosts that have reached an address.
 func (h Host) by(address int) (n int) {
 	for _, results := range h.Tries {
 		if address < len(results) && results[address].Reached {
@@ -67,20 +66,19 @@ func (h Host) by(address int) (n int) {
 	return n
 }
 
-// unknownMbits is what is taken for interfaces whose driver does not say: virtual
-// ones mostly.
+// unknownMbits is the speed assumed for interfaces that report none, mostly virtual ones.
 const unknownMbits = 1000
 
-// A network is judged by all hosts together, so that they choose the same.
+// A network is the score of a subnet over all hosts, so that they all prefer the same one.
 type network struct {
-	hosts int // have an address in it that all others reach
-	ssh   int // are reached by ssh in it
-	mbits int // of the slowest
+	hosts int // hosts with an address in it that all others reach
+	ssh   int // those of them that ssh reaches in it
+	mbits int // the speed of the slowest of them
 }
 
-// Choose returns for each host the index of the address that the others shall use:
-// one that most of them reach; among those, in the network that serves most hosts,
-// the fastest, the one that ssh uses. It is -1 for a host that nobody reaches.
+// Choose returns for each host the index of the address that the others should use, or -1 if none reaches it.
+// It prefers, in this order: the address that most hosts reach; the subnet that serves most hosts; the fastest
+// subnet; the subnet and address that ssh uses; IPv4.
 func Choose(hosts []Host) []int {
 	networks := judge(hosts)
 	choice := make([]int, len(hosts))
@@ -149,8 +147,7 @@ func judge(hosts []Host) map[netip.Prefix]network {
 // maxOwn is how many addresses of a host are tried.
 const maxOwn = 16
 
-// Own are the addresses of this host that may be of use to others; loopback if
-// there is no other.
+// Own returns the addresses of this host that others may be able to reach; loopback if there are none.
 func Own() ([]Address, error) {
 	own, err := reach.Own()
 	if err != nil {
@@ -168,14 +165,13 @@ func Own() ([]Address, error) {
 	return all, nil
 }
 
-// A Filter is what the user said about networks: some of them, by their addresses
-// or by the names of interfaces. Without any it lets all through.
+// A Filter is the value of -network: the subnets and interfaces that a run may use. An empty Filter allows all.
 type Filter struct {
 	Prefixes []netip.Prefix `json:"prefixes,omitempty"`
 	Ifaces   []string       `json:"ifaces,omitempty"`
 }
 
-// Set reads "10.1.0.0/16,eth1": networks, addresses and interfaces.
+// Set parses a list of subnets, addresses and interfaces, such as "10.1.0.0/16,eth1".
 func (f *Filter) Set(list string) error {
 	*f = Filter{}
 	for s := range strings.SplitSeq(list, ",") {
@@ -195,7 +191,7 @@ func (f *Filter) Set(list string) error {
 
 func (f *Filter) String() string { return "" }
 
-// ParseFilter returns what Set reads.
+// ParseFilter parses a list as Set does.
 //
 // Deprecated: use Filter.Set.
 func ParseFilter(list string) (f Filter, err error) {
@@ -203,10 +199,10 @@ func ParseFilter(list string) (f Filter, err error) {
 	return f, err
 }
 
-// Empty reports whether it lets everything through.
+// Empty reports whether the filter allows every address.
 func (f Filter) Empty() bool { return len(f.Prefixes)+len(f.Ifaces) == 0 }
 
-// Lets reports whether the user wants to use an address.
+// Lets reports whether the filter allows an address.
 func (f Filter) Lets(a Address) bool {
 	return f.Empty() || slices.Contains(f.Ifaces, a.Iface) ||
 		slices.ContainsFunc(f.Prefixes, func(p netip.Prefix) bool { return p.Contains(a.IP) })

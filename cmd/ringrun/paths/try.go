@@ -9,9 +9,11 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/reach"
 )
 
-// Try dials all addresses of all targets at once. It takes 2.5 s at most, and a quarter of a second when
-// every target has answered at one address. The agent of each host calls it, through a Servant, when the
-// launcher sends a Request.
+// The connectivity test whose results Choose uses. The launcher sends Requests to the Servant in each host's
+// agent: first to open a Door (a test listener), then to Try the doors of all other hosts at all their addresses.
+
+// Try dials all addresses of all targets concurrently, and returns the results by target and address. It waits
+// up to 2.5 s for a target, but only 250 ms more once one of its addresses has answered.
 func Try(ctx context.Context, token Token, targets []Target) [][]Result {
 	all := make([][]Result, len(targets))
 	var trying sync.WaitGroup
@@ -23,19 +25,19 @@ func Try(ctx context.Context, token Token, targets []Target) [][]Result {
 }
 
 const (
-	tryTime  = 2500 * time.Millisecond // a lost packet is sent again after one second
+	tryTime  = 2500 * time.Millisecond // allows for retransmitting a lost SYN after one second
 	lateTime = 250 * time.Millisecond  // for the other addresses when one has answered
 )
 
-// A Result is what became of the try to reach an address.
+// A Result is the outcome of dialing one address.
 type Result struct {
 	Reached bool   `json:"reached,omitempty"`
 	Why     string `json:"why,omitempty"` // if it was not reached
 }
 
-// A Target is a host to be tried.
+// A Target is the Door of a host, with the addresses at which to dial it.
 type Target struct {
-	Name      Token        `json:"name"` // which it says if it is the right one
+	Name      Token        `json:"name"` // the reply that identifies the right host
 	Port      int          `json:"port"`
 	Addresses []netip.Addr `json:"addresses"`
 }
@@ -46,7 +48,7 @@ type Door struct {
 	listener *reach.Listener
 }
 
-// Open listens at any port of all addresses.
+// Open opens a Door on a free port, on all addresses of this host.
 func Open(token, name Token) (*Door, error) {
 	l, err := reach.Listen("", 0, reach.Token(token), string(name[:]), nil)
 	if err != nil {
@@ -55,7 +57,7 @@ func Open(token, name Token) (*Door, error) {
 	return &Door{Port: l.Addr().Port, listener: l}, nil
 }
 
-// Close does nothing for a nil door.
+// Close closes the door. It does nothing for a nil door.
 func (d *Door) Close() {
 	if d != nil {
 		d.listener.Close()
@@ -83,7 +85,7 @@ func (t Target) try(ctx context.Context, token Token) []Result {
 	return results
 }
 
-// why is in words for users.
+// why describes a dial error for the user.
 func why(err error) string {
 	switch reach.Judge(err) {
 	case reach.Refused:
@@ -125,10 +127,10 @@ type Reply struct {
 	Error     string     `json:"error,omitempty"`
 }
 
-// A Servant is the server on each host: it answers requests, one after the other.
+// A Servant serves the requests on one host. It is not safe for concurrent use.
 type Servant struct{ door *Door }
 
-// Serve answers one; not a request to close.
+// Serve answers a Listen or Try request. For a Close request, call Close instead.
 func (s *Servant) Serve(ctx context.Context, r Request) (reply Reply) {
 	var err error
 	switch {

@@ -1,5 +1,5 @@
-// Package xdg finds the folders of this user, by the XDG Base Directory Specification.
-// A variable with a relative path counts as not set, as it wants.
+// Package xdg finds the user's folders for state, cache and runtime files, by the XDG Base Directory
+// Specification. As that requires, a variable with a relative path is ignored.
 package xdg
 
 import (
@@ -8,11 +8,11 @@ import (
 	"syscall"
 )
 
-// State is for what outlives a restart and is of no use elsewhere: logs, black boxes,
-// the secrets of runs that go on without their launcher.
+// State returns the folder for local data that must survive a reboot: logs, black boxes (the workers' flight
+// recorder files), and the secrets of detached runs.
 func State() (string, error) { return folder("XDG_STATE_HOME", ".local/state") }
 
-// Cache is for what can be made again.
+// Cache returns the folder for files that can be recreated.
 func Cache() (string, error) {
 	if dir, err := os.UserCacheDir(); err == nil {
 		return dir, nil
@@ -20,7 +20,7 @@ func Cache() (string, error) {
 	return folder("XDG_CACHE_HOME", ".cache")
 }
 
-// Runtime is emptied when the user has logged out; "" if there is none.
+// Runtime returns the folder that is emptied when the user logs out; "" if there is none.
 func Runtime() string { return absolute("XDG_RUNTIME_DIR") }
 
 func folder(name, usual string) (string, error) {
@@ -38,9 +38,9 @@ func absolute(name string) string {
 	return ""
 }
 
-// Make makes a folder that only this user can read, and those above it that are missing. Folders that root
-// makes get the owner of the folder around them: after sudo, which may keep HOME, the user can still write
-// there.
+// Make creates a folder and its missing parents, readable only by this user. If root calls it, the new folders
+// get the owner of their nearest existing parent, so that after sudo, which may keep HOME, the user can still
+// write there.
 func Make(dir string) error {
 	var made []string
 	around := dir
@@ -59,7 +59,7 @@ func Make(dir string) error {
 	}
 	if owner, ok := st.Sys().(*syscall.Stat_t); ok {
 		for _, m := range made {
-			_ = os.Lchown(m, int(owner.Uid), int(owner.Gid)) // it is root's then
+			_ = os.Lchown(m, int(owner.Uid), int(owner.Gid)) // on failure root keeps it
 		}
 	}
 	return nil

@@ -1,5 +1,6 @@
-// Package agent is ringrun on each host of a run: it starts the workers there and reports what they do.
-// The launcher's end of the connection, Conn, is here as well, with the messages between the two.
+// Package agent implements the process that runs on each host of a run, starts the workers there, and
+// forwards their output and exits to the launcher (the ringrun process that the user started). It also has
+// the launcher's end of the connection, Conn, and the JSON messages between the two.
 package agent
 
 import (
@@ -26,14 +27,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// An agent runs the workers of one host for a launcher, which may be on another. It is the hidden command
-// _agent; Dial starts it.
+// An agent is the state of the hidden command "ringrun _agent", which Dial starts. Run is its event loop.
 type agent struct {
 	guard *proc.Guard
 	run   string        // name of the run, from the first Start
 	dir   string        // where workers start, once known
-	grace time.Duration // for workers to end
-	left  bool          // leave has given them that time
+	grace time.Duration // how long workers have to exit after SIGTERM
+	left  bool          // leave has already waited for the grace period
 
 	outMu sync.Mutex
 	out   *json.Encoder
@@ -52,12 +52,12 @@ type agent struct {
 	joinFile joinFile
 }
 
-// Run serves the launcher on stdin and stdout until stdin ends. It must run in the main goroutine, see
-// init in package main.
+// Run serves the launcher's requests from stdin, and writes events to stdout, until stdin ends, the lease
+// expires or SIGTERM arrives. It must run in the main goroutine; see init in package main.
 func Run() error {
-	// These signals are caught, not ignored, because workers would inherit that. The launcher decides
-	// what a Ctrl-C means, and its death shows at stdin. Slurm may announce the end of a job by SIGUSR1
-	// or another signal of the user's choice.
+	// These signals are caught and dropped; if they were ignored, workers would inherit that. The launcher
+	// handles Ctrl-C, and its death closes stdin. Slurm may announce the end of a job by SIGUSR1 or another
+	// signal of the user's choice.
 	unheard := make(chan os.Signal, 1)
 	signal.Notify(unheard, syscall.SIGINT, syscall.SIGHUP, syscall.SIGPIPE, syscall.SIGUSR1, syscall.SIGUSR2)
 	terminate := make(chan os.Signal, 1)
@@ -77,7 +77,7 @@ func Run() error {
 	requests, broken := readRequests(heartbeatReader{os.Stdin, a.heartbeat.heard}, a.alive())
 	beat := time.NewTicker(time.Hour)
 	defer beat.Stop()
-	var idle <-chan struct{} // of a detached agent
+	var idle <-chan struct{} // once detached: closed when the last worker has exited
 	for {
 		select {
 		case <-idle:
@@ -128,13 +128,13 @@ func (a *agent) alive() func() {
 	return func() {
 		select {
 		case asked <- struct{}{}:
-		default: // an answer is on its way
+		default: // an answer is already pending
 		}
 	}
 }
 
-// readRequests sends the requests that it reads, and in the end the error, if any. It calls alive for each
-// renewal of the lease, and passes on only the first of them.
+// readRequests decodes r into a channel of requests; the second channel gets the final error, nil at EOF.
+// It calls alive for each heartbeat (a request with a Lease), but forwards only those that change the lease.
 func readRequests(r io.Reader, alive func()) (<-chan Request, <-chan error) {
 	requests, broken := make(chan Request), make(chan error, 1)
 	go func() {
@@ -161,7 +161,7 @@ func readRequests(r io.Reader, alive func()) (<-chan Request, <-chan error) {
 	return requests, broken
 }
 
-// idle is closed when no worker is left.
+// idle returns a channel that is closed when no worker is left.
 func (a *agent) idle() <-chan struct{} {
 	gone := make(chan struct{})
 	go func() {
@@ -171,6 +171,7 @@ func (a *agent) idle() <-chan struct{} {
 	return gone
 }
 
+// serve handles one request of the launcher.
 func (a *agent) serve(r Request) {
 	if r.Detach {
 		a.detach()
@@ -187,7 +188,7 @@ func (a *agent) serve(r Request) {
 	if r.Paths != nil && r.Paths.Close {
 		a.paths.Close()
 	} else if r.Paths != nil {
-		reply := a.paths.Serve(context.Background(), *r.Paths) // which has deadlines
+		reply := a.paths.Serve(context.Background(), *r.Paths) // Serve sets its own deadlines
 		a.send(Event{Kind: evPaths, Paths: &reply})
 	}
 	if r.JoinAddrs != nil {
@@ -216,7 +217,8 @@ func (a *agent) send(e Event) {
 	_ = a.out.Encode(e)
 }
 
-// signal sends s to the process groups of all workers, or only of some. why is for the autopsy.
+// signal sends s to the process groups of the workers in only, or of all if it is nil. why is recorded
+// for ringrun autopsy.
 func (a *agent) signal(s syscall.Signal, only []int, why string) {
 	a.liveMu.Lock()
 	defer a.liveMu.Unlock()
@@ -228,7 +230,7 @@ func (a *agent) signal(s syscall.Signal, only []int, why string) {
 	}
 }
 
-// asked says how and why a worker was asked to end, "" if it was not.
+// asked returns the last signal that the agent sent to a worker, with the reason; "" if it sent none.
 func (a *agent) asked(w *worker) string {
 	a.liveMu.Lock()
 	defer a.liveMu.Unlock()
@@ -241,8 +243,8 @@ func (a *agent) add(w *worker) {
 	a.live[w.pid] = w
 }
 
-// remove is called before the worker is reaped, where the system allows: its process ID may be reused
-// afterwards.
+// remove forgets a worker. Where the system allows, it is called before the worker is reaped, after which
+// its process ID may be reused.
 func (a *agent) remove(w *worker) {
 	a.liveMu.Lock()
 	delete(a.live, w.pid)
@@ -250,8 +252,8 @@ func (a *agent) remove(w *worker) {
 	a.guard.Release(w.pid)
 }
 
-// end leaves no worker behind. When a host shuts down, the connection to the launcher may end a moment
-// before the agent gets SIGTERM: then the workers still get their full grace.
+// end stops the remaining workers: SIGTERM, then SIGKILL. When a host shuts down, the connection to the
+// launcher may close just before the agent gets SIGTERM; the workers then still get their full grace period.
 func (a *agent) end(terminate <-chan os.Signal) {
 	gone := a.idle()
 	for _, s := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
@@ -271,7 +273,7 @@ func (a *agent) end(terminate <-chan os.Signal) {
 	}
 }
 
-// startIn returns where workers start: in the launcher's folder if this host has it, else at home.
+// startIn returns the working directory of workers: dir if it is usable on this host, else the home directory.
 func (a *agent) startIn(dir string) string {
 	if a.dir != "" {
 		return a.dir
@@ -303,17 +305,17 @@ func (a *agent) outputDir(s Start) string {
 }
 
 // When a host shuts down or Slurm ends a job, SIGTERM goes to all processes (systemd, which
-// also sends SIGHUP) or to some (Slurm: the script and the agents, not the workers). Each
-// passes it on, so that the workers leave between two steps and write the last checkpoint,
-// and lives until they have:
+// also sends SIGHUP) or to some (Slurm: the script and the agents, not the workers). Each process
+// forwards it, so that the workers leave between two steps and write the last checkpoint,
+// and stays alive until they have:
 //
-//	launcher    asks all agents to pass it on; after -grace it kills
-//	agent       passes it on and tells the launcher; after -grace it kills
+//	launcher    asks all agents to forward it; after -grace it kills the workers
+//	agent       forwards it and notifies the launcher; after -grace it kills the workers
 //	ssh, guard  ignore it
-//	worker      takes what comes within echoTime for one notice (elastic.FromEnv)
+//	worker      counts all signals within echoTime as one (elastic.FromEnv)
 
-// leave drains the workers because the agent has got SIGTERM. It returns when they have left or the grace
-// is over, whether or not the launcher is still there.
+// leave drains the workers after the agent has received SIGTERM. It returns when they have exited or the
+// grace period has passed, whether or not the launcher is still connected.
 func (a *agent) leave(requests <-chan Request) {
 	a.left = true
 	a.send(Event{Kind: EvLeaving})

@@ -35,30 +35,30 @@ const (
 type Conn struct {
 	Host  hosts.Host
 	Prog  string      // the program's path on that host
-	guard *proc.Guard // of ssh
+	guard *proc.Guard // kills ssh if the launcher dies
 	cmd   *exec.Cmd
 	in    *sendQueue
 	lines *bufio.Reader // of stdout
 	errs  io.Closer
 	notes sync.WaitGroup // reads errs
 
-	// Addresses, for the choice of those that workers bind.
+	// The two ends of the ssh connection, from which the workers' bind address is chosen.
 	Server string // of the host, as ssh reached it
 	client string // of this host, as the host saw it
 
-	Env      []string        // names of the variables that are set there
-	Capacity doctor.Capacity // before any worker ran there
-	Leaving  bool            // the agent has got SIGTERM; belongs to the job's event loop
+	Env      []string        // names of the environment variables on that host
+	Capacity doctor.Capacity // measured before any worker started there
+	Leaving  bool            // the agent has received SIGTERM; only the job's event loop uses this field
 
 	heartbeat heartbeat
-	reading   atomic.Bool   // Read waits for the agent, and not for its callback
-	unread    chan struct{} // closed when Read has ended
+	reading   atomic.Bool   // Read is blocked on the agent, not in its callback
+	unread    chan struct{} // closed when Read has returned
 
-	At  paths.Address // by which other hosts reach it; invalid if none was chosen
-	Own string        // an address that the host has itself
+	At  paths.Address // the address at which other hosts reach this one; invalid if none was chosen
+	Own string        // an address of one of the host's interfaces, to bind if At is a router's
 
 	stderrMu sync.Mutex
-	stderr   string // last line
+	stderr   string // the last line that the agent or ssh wrote to stderr
 }
 
 // Dial installs ringrun and the program on a host, starts an agent there, and waits until that is ready.
@@ -145,8 +145,8 @@ func (c *Conn) awaitReady(ctx context.Context) error {
 	return nil
 }
 
-// await reads events until one is of the kind. It is for an agent that runs no workers, and kills it when
-// ctx ends. If the agent ends by itself, the error is its last line on stderr.
+// await discards events until one of the given kind arrives. The agent must be running no workers, since
+// await kills it when ctx ends. If the agent exits by itself, the error is its last line on stderr.
 func (c *Conn) await(ctx context.Context, kind string) (Event, error) {
 	defer context.AfterFunc(ctx, c.Kill)()
 	for {
@@ -162,7 +162,7 @@ func (c *Conn) await(ctx context.Context, kind string) (Event, error) {
 	}
 }
 
-// AskPaths sends a request about networks, before any worker is started, and waits for the answer.
+// AskPaths sends a request of package paths and waits for the reply. Call it before any worker is started.
 func (c *Conn) AskPaths(ctx context.Context, r paths.Request) (paths.Reply, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, pathWait, fmt.Errorf("no answer within %v", pathWait))
 	defer cancel()
@@ -219,7 +219,7 @@ func (c *Conn) lastStderr(err error) string {
 	return err.Error()
 }
 
-// Read passes on events until the agent is gone; the last is EvLost.
+// Read calls f for each event until the agent is gone; the last event is EvLost.
 func (c *Conn) Read(f func(Event)) {
 	defer close(c.unread)
 	for {
@@ -236,16 +236,16 @@ func (c *Conn) Read(f func(Event)) {
 	}
 }
 
-// Send does not wait, and ignores errors: when the agent is gone, Read says so.
+// Send queues a request without blocking. Write errors are ignored: Read reports a lost agent.
 func (c *Conn) Send(r Request) {
 	line, err := json.Marshal(r)
 	if err != nil {
-		panic(err) // strings and numbers
+		panic(err) // impossible: a Request holds only strings and numbers
 	}
 	c.in.put(append(line, '\n'))
 }
 
-// Close lets the agent end, with whatever it still runs, and waits for that.
+// Close closes the agent's stdin, which stops its workers, and waits for it to exit; a late agent is killed.
 func (c *Conn) Close() {
 	c.in.close()
 	late := time.AfterFunc(c.closeTime(), c.Kill)
@@ -270,7 +270,7 @@ func (c *Conn) wait() {
 	}
 }
 
-// Reached are the addresses at which other hosts reach this one.
+// Reached returns the addresses at which other hosts are known to reach c's host.
 func (c *Conn) Reached(all []*Conn) []string {
 	if !c.Host.Local {
 		return []string{c.Server}
@@ -302,13 +302,13 @@ func (c *Conn) Toward(all []*Conn) []string {
 	return addrs
 }
 
-// Leave closes the connection to an agent that has been told to detach.
+// Leave closes the connection to an agent that has been sent Detach, and leaves the agent running.
 func (c *Conn) Leave() {
 	sent := c.in.close()
 	if c.Host.Local {
 		select {
 		case <-sent:
-		case <-time.After(proc.KillWait): // it does not read: the end of its stdin ends it
+		case <-time.After(proc.KillWait): // the agent is not reading; it will exit at the end of its stdin
 		}
 		_ = c.cmd.Process.Release()
 		return
@@ -318,13 +318,13 @@ func (c *Conn) Leave() {
 	c.wait()
 }
 
-// Bind returns the address at which workers on the host listen, and the one that they tell others if that
-// is another. Both are empty if none was chosen.
+// Bind returns the address at which workers on the host listen, and the one that they advertise if it
+// differs. Both are empty if none was chosen.
 func (c *Conn) Bind() (bind, advertise string) {
 	switch {
 	case !c.At.IP.IsValid():
 		return "", ""
-	case c.At.Iface == "": // a router's
+	case c.At.Iface == "": // At is the address of a router in front of the host
 		return c.Own, c.At.IP.String()
 	}
 	return c.At.IP.String(), ""

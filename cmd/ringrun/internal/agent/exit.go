@@ -17,17 +17,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// An exitRecorder notes, for ringrun autopsy, what only the agent knows of a worker: how it ended, its
-// last line on stderr, and whether the kernel killed it for want of memory.
+// An exitRecorder collects, for ringrun autopsy, what a worker cannot record itself: its exit status, its
+// last line on stderr, and whether the kernel's OOM killer ended it. The agent has one for each worker, and
+// writes the record next to the worker's black box (the file in which a worker logs its last minutes).
 type exitRecorder struct {
-	dir  string // of the black boxes; "": nothing is kept
+	dir  string // the folder of the black boxes; "": nothing is written
 	end  blackbox.End
 	ooms *oomWatcher
 
 	mu    sync.Mutex // guards the fields below
-	crash string
-	last  string
-	at    time.Time // when it was gone
+	crash string     // the last line that starts with one of crashes
+	last  string     // the last line on stderr
+	at    time.Time  // when the process exited
 }
 
 // newExitRecorder returns the recorder for a worker that will be started with env.
@@ -49,16 +50,16 @@ func value(env []string, name string) string {
 	return ""
 }
 
-// begins records that the worker runs.
+// started records the worker's process ID and memory limit.
 func (c *exitRecorder) begins(pid int) {
 	c.end.PID, c.end.Limit = pid, blackbox.Limit(pid)
 	c.ooms.watch(pid)
 }
 
-// crashes are the beginnings of the lines with which a Go program crashes.
+// crashes are the prefixes of the lines that the Go runtime prints when a program crashes.
 var crashes = [][]byte{[]byte("panic: "), []byte("fatal error: "), []byte("runtime: out of memory"), []byte("unexpected fault address")}
 
-// hear records one line of stderr.
+// recordStderr records one line of stderr.
 func (c *exitRecorder) hear(line []byte) {
 	line = bytes.TrimRight(line, " \t\r\n")
 	if len(line) == 0 {
@@ -75,17 +76,17 @@ func (c *exitRecorder) hear(line []byte) {
 	}
 }
 
-// gone records the time at which the process has ended; its output may still come.
+// exited records the time of the exit; more output may still arrive.
 func (c *exitRecorder) gone() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.at = time.Now()
 }
 
-// goCrash is the status with which the Go run-time system ends a program.
+// goCrash is the exit status of a Go program that panics.
 const goCrash = 2
 
-// ends writes down how the worker has ended, and returns that.
+// finish completes the record from the exit event, writes it to the folder, and returns it.
 func (c *exitRecorder) ends(e Event, state *os.ProcessState, asked string) *blackbox.End {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -105,7 +106,7 @@ func (c *exitRecorder) ends(e Event, state *os.ProcessState, asked string) *blac
 	if e.Signal == syscall.SIGKILL {
 		end.OOM = c.ooms.grew()
 	}
-	if end.OOM { // a script may have put it into a group with less memory after it was started
+	if end.OOM { // a wrapper script may have moved it to a cgroup with a lower limit
 		boxes, _, _, _ := blackbox.ReadFolder(c.dir)
 		for _, r := range boxes {
 			if r.Header.ID == end.ID {
@@ -119,8 +120,8 @@ func (c *exitRecorder) ends(e Event, state *os.ProcessState, asked string) *blac
 	return &end
 }
 
-// An oomWatcher knows when the kernel has killed processes for want of memory: on the host, or in the
-// control groups of the workers. It looks once a second, so that an old kill does not count.
+// An oomWatcher detects recent OOM kills, on the host or in the workers' cgroups. It polls the kernel's
+// counters once a second, so that an old kill is not blamed for a new exit.
 type oomWatcher struct {
 	mu     sync.Mutex // guards the fields below
 	files  []string
@@ -130,8 +131,7 @@ type oomWatcher struct {
 
 const oomTime = time.Second
 
-// watch begins to look at the groups of a process. The goroutine is the agent's,
-// and ends with it.
+// watch adds the cgroup of a process. The first call starts a poller that runs until the agent exits.
 func (h *oomWatcher) watch(pid int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -139,7 +139,7 @@ func (h *oomWatcher) watch(pid int) {
 		go h.run()
 	}
 	files := []string{"/proc/vmstat"}
-	if groups := blackbox.Groups(pid); len(groups) > 0 { // counts in a group are also of those within
+	if groups := blackbox.Groups(pid); len(groups) > 0 { // a cgroup's counters include its descendants
 		files = append(files, groups[0]+"/memory.events", groups[0]+"/memory.oom_control")
 	}
 	for _, name := range files {
@@ -166,8 +166,7 @@ func (h *oomWatcher) grew() bool {
 	return oomKills(h.files) > h.before
 }
 
-// oomKills adds up what the files count. A kill may be in several: only that the sum
-// grows matters.
+// oomKills sums the oom_kill counters in the files. A kill may count twice; only growth of the sum matters.
 func oomKills(files []string) (n uint64) {
 	for _, name := range files {
 		b, err := os.ReadFile(name)

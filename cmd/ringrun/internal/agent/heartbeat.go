@@ -11,29 +11,28 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 )
 
-// The launcher and the agents on other hosts exchange heartbeats, so that each
-// notices when the other is gone without closing the connection: its host has lost
-// power, or the network between them is cut.
+// Heartbeats between the launcher and the agents on other hosts. They let each side notice that the other
+// is gone although the connection was not closed, as after a power loss or a network cut. The lease is the
+// longest silence that either side tolerates; a beat is the interval between two heartbeats.
 //
 //	          launcher                         agent
 //	every beat: lease ────────────────────────▶
 //	            ◀───────────────────────── alive
-//	silent for a third of the lease: says so
-//	silent for the lease: gives the          silent for the lease: ends its
-//	host up, its workers are lost            workers, and itself
+//	silent for a third of the lease: warns
+//	silent for the lease: drops the host,    silent for the lease: stops its
+//	and counts its workers as lost           workers, and exits
 //
-// Both count beats, not time: one that was stopped, or had no processor, has
-// not been waiting meanwhile.
+// Both sides count beats, not wall time, so a process that was suspended or starved of CPU does not blame
+// the other for the silence.
 const (
 	DefaultLease = 15 * time.Second
 	longestBeat  = time.Second
-	leaseBeats   = 8 // at least, in a lease
+	leaseBeats   = 8 // the minimum number of beats in a lease
 )
 
 func beatOf(lease time.Duration) time.Duration { return min(longestBeat, lease/leaseBeats) }
 
-// A heartbeat counts the beats since something was heard. heard may be called from
-// any goroutine.
+// A heartbeat counts the beats since data last arrived. Any goroutine may call heard.
 type heartbeat struct {
 	lease  time.Duration
 	fresh  atomic.Bool
@@ -42,7 +41,7 @@ type heartbeat struct {
 
 func (p *heartbeat) heard() { p.fresh.Store(true) }
 
-// beat counts one more and reports how long it has been silent.
+// beat is called once per beat, and returns how long the other side has been silent.
 func (p *heartbeat) beat() time.Duration {
 	p.silent++
 	if p.fresh.Swap(false) {
@@ -100,8 +99,8 @@ func (c *Conn) Beat(lease time.Duration, note func(string, ...any)) {
 	}
 }
 
-// outlasting changes the options of ssh so that it waits longer than the lease, which then decides. It
-// also keeps ssh from becoming the master of later connections, which would stay and ignore SIGTERM.
+// outlastLease adds ssh options that make its keep-alive timeout longer than the lease, so that the lease
+// expires first. They also keep ssh from becoming a ControlMaster, which would linger and ignore SIGTERM.
 func outlasting(args []string, lease time.Duration) []string {
 	at := slices.Index(args, "-T")
 	if at < 0 {
@@ -111,19 +110,19 @@ func outlasting(args []string, lease time.Duration) []string {
 }
 
 // A sendQueue writes lines to an agent in order, in the background, so that the sender never waits.
-// An agent reads nothing while it starts a worker, and that may block until the launcher takes its
-// events: the two would wait for each other.
+// An agent reads nothing while it starts a worker, which may block until the launcher reads the agent's
+// events; a blocking send could therefore deadlock.
 type sendQueue struct {
 	to io.WriteCloser
 
 	mu   sync.Mutex
-	last chan struct{} // closed when all that is queued is done; nil: nothing was
+	last chan struct{} // closed when the last queued function has run; nil before the first
 }
 
 // put queues a line, and keeps the slice. It is dropped after close, or if the agent is gone.
 func (q *sendQueue) put(line []byte) { q.do(func() { _, _ = q.to.Write(line) }) }
 
-// close queues the end of the agent's stdin.
+// close queues the closing of the agent's stdin.
 func (q *sendQueue) close() (done <-chan struct{}) { return q.do(func() { q.to.Close() }) }
 
 // do calls f after the functions of all earlier calls.

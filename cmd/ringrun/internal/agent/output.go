@@ -19,9 +19,9 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// A logWriter writes the output of a worker to its files, for -output and -detach. What does not fit, as
-// on a full disk, is lost: training does not wait for room. The user is told when that begins and how much
-// it was in the end, the file says where it is missing, and the worker is told, for ringrun status.
+// A logWriter writes the output of a worker to its log file, for -output and -detach. Output that cannot be
+// written, as on a full disk, is dropped: training never waits for space. A loss is reported to the user
+// (at its start, and its total at the end), marked in the file, and sent to the worker for ringrun status.
 type logWriter struct {
 	to     io.WriteCloser
 	name   string
@@ -31,10 +31,10 @@ type logWriter struct {
 	mu   sync.Mutex // guards the fields below
 	addr string     // of the worker; "": it does not listen yet
 	lost elastic.Unkept
-	gap  int64 // bytes of lost since the last line that was kept
-	torn bool  // the last line in the file has no end
+	gap  int64 // bytes dropped since the last successful write
+	torn bool  // the file ends in a partial line
 
-	drawn time.Time // when draw last put a line, or was called first
+	drawn time.Time // when draw last wrote a line, or was first called
 }
 
 func (k *logWriter) write(line []byte) {
@@ -43,8 +43,8 @@ func (k *logWriter) write(line []byte) {
 	k.put(line)
 }
 
-// draw writes the current text of a progress bar now and then: it may take hours to end, and a user may
-// follow the file.
+// draw writes the current text of a progress bar, once per console.BarInterval: the bar may take hours to
+// finish, and a user may be following the file.
 func (k *logWriter) draw(line []byte) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -69,7 +69,7 @@ func (k *logWriter) put(line []byte) {
 	first := k.lost.Bytes == 0
 	k.lost.File, k.lost.Error = k.name, err.Error()
 	if p := new(fs.PathError); errors.As(err, &p) {
-		k.lost.Error = p.Err.Error() // the file is named beside it
+		k.lost.Error = p.Err.Error() // without the path, which is printed separately
 	}
 	if first {
 		k.tell(fmt.Sprintf("%s: %s: what worker %d prints is not kept until it can be; training goes on", k.name, k.lost.Error, k.worker))
@@ -82,7 +82,7 @@ func (k *logWriter) lose(n int64) {
 	k.lost.Bytes += n
 }
 
-// mark notes in the file that something is missing there, and reports whether there was room for that.
+// markGap notes in the file how many bytes are missing at this point, and reports whether it could.
 func (k *logWriter) mark() bool {
 	text := fmt.Sprintf("ringrun: %s are missing here: %s\n", console.Size(k.gap), k.lost.Error)
 	if k.torn {
@@ -97,12 +97,12 @@ func (k *logWriter) mark() bool {
 	return true
 }
 
-// close says how much was lost in all.
+// close reports the total loss, if any, and closes the file.
 func (k *logWriter) close() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.gap > 0 {
-		k.mark() // there may be room
+		k.mark() // there may be space again
 	}
 	if k.lost.Bytes > 0 {
 		k.tell(fmt.Sprintf("%s that worker %d printed are missing in %s: %s", console.Size(k.lost.Bytes), k.worker, k.name, k.lost.Error))
@@ -110,7 +110,7 @@ func (k *logWriter) close() {
 	k.to.Close()
 }
 
-// hear looks for the worker's address in one of its reports.
+// learnAddr takes the worker's address from its Listening report; other reports are ignored.
 func (k *logWriter) hear(report []byte) {
 	var e event.Event
 	if bytes.Contains(report, []byte(event.Listening)) && json.Unmarshal(report, &e) == nil && e.Kind == event.Listening {
@@ -120,8 +120,8 @@ func (k *logWriter) hear(report []byte) {
 	}
 }
 
-// pushLoss tells the worker how much of its output is lost, whenever that has changed, until ctx ends.
-// So ringrun status learns it from the worker, even when the launcher has gone.
+// pushLoss sends the worker the amount of its lost output whenever that changes, until ctx ends.
+// ringrun status can then get it from the worker, even after the launcher has exited.
 func (k *logWriter) pushLoss(ctx context.Context, hexSecret string) {
 	secret, _ := hex.DecodeString(hexSecret) // the launcher has encoded it
 	client := runs.ClientOf(runs.Credential{Secret: secret}).HTTP

@@ -25,20 +25,22 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 )
 
-// A worker is one running PROG, as its agent sees it. This file starts it, passes on its output and
-// reports, and tells the launcher how it has ended.
+// A worker is one process of the user's training program, as its agent sees it. The agent starts it with
+// three pipes: stdout, stderr, and descriptor 3 for reports (JSON events about the training). It forwards
+// all three to the launcher line by line, and then the exit status.
 type worker struct {
 	index          int
 	pid            int // of the process and of its group
 	cmd            *exec.Cmd
 	stdout, stderr *os.File
 	report         *os.File
-	kept           *logWriter    // of its output; nil without -output
-	grace          time.Duration // from SIGTERM to its end
+	kept           *logWriter    // the log file; nil without -output
+	grace          time.Duration // how long it has to exit after SIGTERM
 	exit           *exitRecorder
-	asked          string // how and why it was asked to end; guarded by the liveMu of its agent
+	asked          string // the last signal from the agent, with the reason; guarded by agent.liveMu
 }
 
+// startWorker starts the process that s describes. The caller must then call run.
 func startWorker(a *agent, s Start) (*worker, error) {
 	if err := enoughFiles(s.Env); err != nil {
 		return nil, err
@@ -87,7 +89,7 @@ func startWorker(a *agent, s Start) (*worker, error) {
 			f.Close()
 		}
 	}()
-	if err := a.guard.Start(w.cmd, syscall.SIGHUP); err != nil { // at shutdown it comes with SIGTERM
+	if err := a.guard.Start(w.cmd, syscall.SIGHUP); err != nil { // ignore SIGHUP, which a shutdown sends with SIGTERM
 		for _, f := range w.pipes() {
 			f.Close()
 		}
@@ -99,7 +101,7 @@ func startWorker(a *agent, s Start) (*worker, error) {
 	return w, nil
 }
 
-// plumb makes the pipes for the worker's stdout, stderr and reports, and returns the worker's ends.
+// openPipes creates the pipes for the worker's stdout, stderr and reports, and returns the worker's ends.
 func (w *worker) plumb() (theirs []*os.File, err error) {
 	for _, ours := range []**os.File{&w.stdout, &w.stderr, &w.report} {
 		r, end, err := os.Pipe()
@@ -117,7 +119,7 @@ func (w *worker) plumb() (theirs []*os.File, err error) {
 
 func (w *worker) pipes() []*os.File { return []*os.File{w.stdout, w.stderr, w.report} }
 
-// run passes on what the worker says until it and its group are gone.
+// run forwards the worker's output and reports until it exits, kills its process group, and sends EvExited.
 func (w *worker) run(a *agent) {
 	var readers sync.WaitGroup
 	readers.Go(func() {
@@ -147,7 +149,7 @@ func (w *worker) run(a *agent) {
 		}
 		w.exit.gone()
 		asked = a.asked(w)
-		_ = syscall.Kill(-w.pid, syscall.SIGKILL) // what it started ends with it
+		_ = syscall.Kill(-w.pid, syscall.SIGKILL) // kill the children that it leaves behind
 		a.remove(w)
 	})
 	for _, f := range w.pipes() { // a process that left the group may hold them open
@@ -166,8 +168,8 @@ func (w *worker) run(a *agent) {
 	a.send(e)
 }
 
-// awaitPeer waits while the worker's reports are still open, though its process has ended. That process
-// was a script that SIGTERM has killed, and the program that it started is still leaving the group.
+// awaitPeer waits, up to the grace period, for the report pipe to close. SIGTERM may have killed only a
+// wrapper script, while the training program that it started is still leaving the run.
 func (w *worker) awaitPeer(silent <-chan struct{}) {
 	_ = syscall.Kill(-w.pid, syscall.SIGTERM) // in case only the script has got it
 	select {
@@ -176,7 +178,7 @@ func (w *worker) awaitPeer(silent <-chan struct{}) {
 	}
 }
 
-// write passes on one line of output.
+// write forwards one line of output to the launcher and the log file.
 func (w *worker) write(a *agent, line []byte, stderr bool) {
 	if stderr {
 		w.exit.hear(line)
@@ -187,7 +189,7 @@ func (w *worker) write(a *agent, line []byte, stderr bool) {
 	}
 }
 
-// draw passes on the current text of a progress bar.
+// draw forwards the current text of a progress bar.
 func (w *worker) draw(a *agent, line []byte, stderr bool) {
 	a.send(Event{Kind: EvOutput, Worker: w.index, Stderr: stderr, Line: line, Live: true})
 	if w.kept != nil {
@@ -215,7 +217,7 @@ func (w *worker) exited(err error) Event {
 // gone by then; membership reads the file at each attempt.
 type joinFile struct {
 	name string // "": there is none
-	told string
+	told string // the current contents
 }
 
 // write replaces the addresses. If that fails, a worker has only those that it was started with.
@@ -239,7 +241,7 @@ func (f *joinFile) remove() {
 	}
 }
 
-// isFree reports whether a peer could listen at a port.
+// isFree reports whether a port can be bound for both TCP and UDP.
 func isFree(host string, port int) bool {
 	at := net.JoinHostPort(host, strconv.Itoa(port))
 	l, err := net.Listen("tcp", at)
@@ -272,8 +274,8 @@ func whyNoStart(err error) error {
 	return err
 }
 
-// enoughFiles makes sure that a worker with this environment is not stopped by
-// its limit of open files in the middle of a run.
+// enoughFiles returns an error if the limit on open files is too low for the number of peers in env, so
+// that the worker fails at its start and not in the middle of the run.
 func enoughFiles(env []string) error {
 	peers, _ := strconv.Atoi(cmp.Or(value(env, "RINGRUN_EXPECT"), "1"))
 	limit, need := doctor.FileLimit(), doctor.FilesFor(peers)

@@ -1,5 +1,6 @@
-// Package chaos is the command ringrun chaos: it lets faults happen to a run, and checks
-// what ringrun promises about them.
+// Package chaos implements the command ringrun chaos. It starts the user's program as workers on this host,
+// injects faults (kills, pauses, joins, network cuts) from a script or a random seed, and checks that the run
+// keeps the guarantees listed in chaosHelp.
 package chaos
 
 import (
@@ -26,7 +27,7 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// Command is ringrun chaos. It runs a scenario on a cluster (cluster.go, faults.go), and ends with a
+// Command returns ringrun chaos. It runs a scenario on a cluster (cluster.go, faults.go), and ends with a
 // verdict (verdict.go).
 func Command() *cli.Command {
 	progIsFirst, t := 1, new(scenario)
@@ -49,20 +50,20 @@ it says: at step N, after TIME. A misfit is a newcomer with another -codec, whic
 be refused. To cut, every worker gets a network namespace of its own, which needs
 Linux, and root or user namespaces.`
 
-// A scenario is what the command line wants to happen.
+// A scenario holds the options of the command.
 type scenario struct {
-	worker  elastic.Config // what all workers are told
+	worker  elastic.Config // the settings passed to all workers
 	n       int
-	faults  []chaos.Fault // of a script; none: they are invented
+	faults  []chaos.Fault // from -script; if there are none, random generates them
 	random  *chaos.Random
 	most    int // workers at a time
 	pause   time.Duration
-	loading time.Duration // the longest that a worker takes before it begins
-	count   int           // of faults to invent
+	loading time.Duration // the longest delay before a worker starts its program
+	count   int           // of random faults
 	seed    uint64
-	apart   bool
-	gates   []lab.Gate // before the workers, in turn
-	line    slow.Line  // of each
+	apart   bool       // each worker has its own network namespace
+	gates   []lab.Gate // NATs and firewalls, assigned to the workers round-robin
+	line    slow.Line  // the delay, rate and loss of each worker's link
 	hang    time.Duration
 	timeout time.Duration
 	prog    string
@@ -146,7 +147,7 @@ func (s *scenario) parse(c *cli.Command) error {
 	return s.invent(c)
 }
 
-// invent prepares faults from a seed.
+// prepareRandom sets up the generator of random faults.
 func (s *scenario) invent(c *cli.Command) error {
 	if s.seed == 0 {
 		s.seed = rand.Uint64N(1 << 32)
@@ -172,7 +173,7 @@ func (s *scenario) invent(c *cli.Command) error {
 	return nil
 }
 
-// play starts the workers, lets the faults happen, and waits for the end.
+// play starts the workers, injects the faults, and waits for the run to end.
 func (s *scenario) play(ctx context.Context, cl *cluster) error {
 	if err := cl.begin(ctx); err != nil {
 		return err

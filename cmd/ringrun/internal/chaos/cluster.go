@@ -20,26 +20,27 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// A cluster is the workers to which the faults happen. It is the launcher.Driver of their job: the
-// launcher starts them as in any run, and calls the cluster to tell what becomes of them.
+// A cluster is the set of workers under test in ringrun chaos. It implements launcher.Driver: the launcher
+// starts the workers as in any run, and calls back when one starts, reports or exits. The cluster records
+// these events for the faults (faults.go) to wait on, and for the final checks (verdict.go).
 type cluster struct {
 	want     *scenario
 	out      *console.Printer
-	networks *networks // nil: all share the network of this host
-	shm      map[string]bool
-	sizes    chan int      // tells the launcher for how many workers there are slots
-	done     chan struct{} // closed when the launcher has returned
+	networks *networks       // nil: all share the network of this host
+	shm      map[string]bool // the files in /dev/shm before the run
+	sizes    chan int        // sends the launcher the new number of slots
+	done     chan struct{}   // closed when the launcher has returned
 
 	mu      sync.Mutex // guards all below, and the fields of its workers
 	workers []*worker
 	slots   int
-	coming  chaos.Fault // the fault that brings the next workers
+	coming  chaos.Fault // the Join or Misfit fault that adds the next workers
 	ended   bool        // the launcher has returned
 	err     error       // of the launcher
 	audit   chaos.Audit
-	epoch   uint64
-	view    []int
-	cuts    int
+	epoch   uint64 // the number of the newest view
+	view    []int  // the workers in that view
+	cuts    int    // network cuts now in effect
 	faults  map[chaos.Kind]int
 	stall   stall
 	changed chan struct{} // closed and replaced at each change
@@ -56,7 +57,7 @@ func newCluster(s *scenario, out *console.Printer) *cluster {
 	return cl
 }
 
-// begin starts the launcher, and waits until all first workers run. Its error is why none does.
+// begin starts the launcher and waits until the initial workers run. It fails if none could be started.
 func (cl *cluster) begin(ctx context.Context) error {
 	w := cl.want.worker
 	w.ReportSteps = true
@@ -80,12 +81,12 @@ func (cl *cluster) begin(ctx context.Context) error {
 	return nil
 }
 
-// started reports whether so many workers have been started, or no more will be; mu is held.
+// started reports whether the first n workers have started, or the launcher has returned; mu is held.
 func (cl *cluster) started(n int) bool {
 	return cl.ended || len(cl.workers) >= n && !slices.ContainsFunc(cl.workers[:n], func(a *worker) bool { return a.process.PID == 0 })
 }
 
-// join makes slots for more workers, and waits until those run.
+// join adds slots for more workers, and waits until those run.
 func (cl *cluster) join(f chaos.Fault) error {
 	cl.mu.Lock()
 	cl.slots, cl.coming = cl.slots+f.Count, f
@@ -99,7 +100,7 @@ func (cl *cluster) join(f chaos.Fault) error {
 	}
 }
 
-// Starts prepares a worker: its delay, its options, and a network of its own if there are any.
+// Starts adjusts a worker before it is started: its delay, its options and its network namespace.
 func (cl *cluster) Starts(s *agent.Start) error {
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
@@ -119,7 +120,7 @@ func (cl *cluster) Starts(s *agent.Start) error {
 	return nil
 }
 
-// delayAndMisfit lets a worker load for a while, and gives a misfit another codec than the run.
+// delayAndMisfit delays a worker's start to simulate loading, and gives a misfit a codec other than the run's.
 func (cl *cluster) delayAndMisfit(s *agent.Start) {
 	loads := cl.coming.Loads
 	if s.Worker < cl.want.n && cl.want.loading > 0 {
@@ -209,7 +210,7 @@ func numbers(ids []string) []int {
 	return out
 }
 
-// await waits until so, which is called with mu held, returns true.
+// await waits until the condition, which is called with mu held, returns true.
 func (cl *cluster) await(ctx context.Context, so func() bool) error {
 	for {
 		cl.mu.Lock()
@@ -249,7 +250,7 @@ func (cl *cluster) watch(ctx context.Context) {
 	}
 }
 
-// close ends what still runs.
+// close kills the remaining workers and removes their networks.
 func (cl *cluster) close() {
 	cl.end()
 	if cl.networks != nil {
@@ -270,23 +271,23 @@ func (cl *cluster) end() {
 // A worker is one process of a cluster. Its fields and methods need the cluster's mu.
 type worker struct {
 	number  int
-	process proc.Process // and its group; zero: it does not run yet
+	process proc.Process // leads its own process group; zero: not started yet
 	steps   uint64
 	sum     string
 	done    bool
-	late    bool // it came back when the run had ended, and knows that
-	seen    bool // it was in a view
-	misfit  bool // its options are not those of the run
-	why     string
-	struck  chaos.Kind // killed or drained by us
+	late    bool       // it rejoined after the run had ended, and reported that
+	seen    bool       // it was in a view
+	misfit  bool       // it has incompatible options, and the run must refuse it
+	why     string     // the error that it reported
+	struck  chaos.Kind // Kill or Drain, if such a fault hit it
 	ended   bool
-	status  string // how
-	rss     []int  // KiB, at each look
-	frozen  int    // how many faults stop it
+	status  string // how it exited
+	rss     []int  // resident memory in KiB, one value per sampleInterval
+	frozen  int    // the number of faults that now hold it stopped
 }
 
-// leaves reports whether a process of the worker's group outlives it. Those that were killed with it may
-// take a moment to be gone.
+// leftProcesses reports whether a process of the worker's group outlives it. It waits a moment for processes
+// that were killed together with the worker.
 func (w *worker) leaves() bool {
 	for late := time.Now().Add(proc.KillWait); w.process.PID > 0 && syscall.Kill(-w.process.PID, 0) == nil; time.Sleep(lookTime / 10) {
 		if time.Now().After(late) {
@@ -296,7 +297,7 @@ func (w *worker) leaves() bool {
 	return false
 }
 
-// signal reaches the worker and what it has started, unless it has ended.
+// signal sends s to the worker's process group, unless the worker has exited.
 func (w *worker) signal(s syscall.Signal) error {
 	if w.ended || w.process.PID == 0 {
 		return errGone
@@ -304,7 +305,7 @@ func (w *worker) signal(s syscall.Signal) error {
 	return syscall.Kill(-w.process.PID, s)
 }
 
-// weigh notes the memory that the worker has.
+// sampleMemory appends the worker's resident memory to rss.
 func (w *worker) weigh() {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", w.process.PID))
 	if err != nil {

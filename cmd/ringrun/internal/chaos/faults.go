@@ -17,8 +17,10 @@ import (
 	"github.com/ringrun/ringrun/ring/slow"
 )
 
-// Do lets a fault begin. With Await it makes the cluster a chaos.Stage, on which a chaos.Player plays
-// faults: signals to workers, newcomers, and cuts between the workers' networks.
+// Fault injection for ringrun chaos. Do and Await implement chaos.Stage, which a chaos.Player drives.
+// Kills, drains and pauses are signals; cuts and NATs use the network namespaces of package lab.
+
+// Do injects a fault. For a fault that lasts, it returns the function that ends it.
 func (cl *cluster) Do(f chaos.Fault) (undo func() error, err error) {
 	cl.mu.Lock()
 	cl.faults[f.Kind]++
@@ -47,7 +49,7 @@ func (cl *cluster) Do(f chaos.Fault) (undo func() error, err error) {
 	return nil, fmt.Errorf("%s is not for workers", f.Kind)
 }
 
-// Await waits for a step, or for the end of all workers.
+// Await waits until the given step is committed. It fails if the run ends first.
 func (cl *cluster) Await(ctx context.Context, step uint64) error {
 	err := cl.await(ctx, func() bool { return cl.audit.Steps() >= step || cl.over() })
 	cl.mu.Lock()
@@ -58,8 +60,7 @@ func (cl *cluster) Await(ctx context.Context, step uint64) error {
 	return err
 }
 
-// present returns the peers of the view that were not struck, and how many workers
-// run.
+// present returns the view's workers that were not killed or drained, and the number of running workers.
 func (cl *cluster) present() (view []int, living int) {
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
@@ -103,15 +104,15 @@ func (cl *cluster) cut(f chaos.Fault) (undo func() error, err error) {
 	}, nil
 }
 
-// maxApart is for how many workers there are networks.
+// maxApart is the most workers that can have their own network namespaces.
 const maxApart = 200
 
 // Networks are the network namespaces of package lab, one for each worker, which can be cut off from each
 // other or lie behind NATs.
 type networks struct {
 	world *lab.Net
-	site  *lab.Site  // of all; nil: each has its own
-	gates []lab.Gate // of the workers in turn, if each has its own site
+	site  *lab.Site  // shared by all workers; nil: each has its own
+	gates []lab.Gate // assigned round-robin, if each worker has its own site
 	line  slow.Line
 
 	mu    sync.Mutex
@@ -126,7 +127,7 @@ func newNetworks(gates []lab.Gate, line slow.Line) *networks {
 	return n
 }
 
-// siteOf returns where the host of a worker is to be.
+// siteOf returns the site (a LAN behind a gateway) for a worker's host.
 func (n *networks) siteOf(worker int) *lab.Site {
 	switch {
 	case n.site != nil:
@@ -161,8 +162,8 @@ func (s *scenario) readLine(text string) (string, error) {
 	return text, err
 }
 
-// spare returns the workers of a view to which faults may happen: not the last one that others can dial,
-// without which those behind NATs could not find each other.
+// targets returns the workers of a view that a fault may hit. It excludes the last one that others can dial,
+// without which the workers behind NATs could not find each other.
 func (s *scenario) spare(view []int) []int {
 	if s.gates == nil {
 		return view
@@ -175,8 +176,8 @@ func (s *scenario) spare(view []int) []int {
 	return slices.Delete(slices.Clone(view), last, last+1)
 }
 
-// needNetworks gives the workers networks of their own if an option or a cut needs that, or tells why they
-// cannot have any. For a user who is not root it runs this program again in a user namespace, and exits
+// needNetworks turns on network namespaces if an option or a cut needs them, and fails if the system does
+// not allow them. For a user who is not root it runs this program again in a user namespace, and exits
 // with its status.
 func (s *scenario) needNetworks(cuts bool) error {
 	what := ""
@@ -204,7 +205,7 @@ func (s *scenario) needNetworks(cuts bool) error {
 	return nil
 }
 
-// freeze stops a worker for n = 1, and undoes that for n = -1. It runs while no fault stops it.
+// freeze adds n, 1 or -1, to the worker's count of pauses. The worker is stopped while the count is positive.
 func (cl *cluster) freeze(w *worker, n int) error {
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
@@ -250,8 +251,7 @@ func (n *networks) host(worker int) (*lab.Host, error) {
 	return h, err
 }
 
-// cut lets nothing pass between two sides until heal is called: what one sends to the other
-// is dropped silently, as behind a cut cable.
+// cut silently drops all packets between two sets of workers until heal is called.
 func (n *networks) cut(left, right []int) (heal func(), err error) {
 	if n == nil {
 		return nil, errors.New("the workers have no networks of their own")

@@ -11,8 +11,9 @@ import (
 	"github.com/ringrun/ringrun/elastic/chaos"
 )
 
-// verdict prints, at the end of ringrun chaos, how the run went, and reports whether it kept all promises.
-// played is the error of playing the faults.
+// verdict runs the final checks of ringrun chaos: all survivors finished with the same state, the audit of
+// the steps holds, the run never hung, and nothing is left behind. It prints a summary and each violation,
+// and reports whether there was none. played is the error from injecting the faults.
 func (cl *cluster) verdict(played error) bool {
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
@@ -46,13 +47,13 @@ func (cl *cluster) verdict(played error) bool {
 }
 
 const (
-	lookTime   = 100 * time.Millisecond // between two looks at the workers
-	growth     = 64 << 10               // KiB by which the memory of a worker may grow after its start
-	settleTime = 50                     // looks after which a worker has all that it needs
+	lookTime   = 100 * time.Millisecond // between two samples of the workers' memory and progress
+	growth     = 64 << 10               // KiB by which a worker's memory may grow in the second half of its life
+	settleTime = 50                     // samples after which a worker's memory should be stable
 )
 
-// A stall measures how long no step is committed, leaving out the time in which a cut or stopped workers
-// explain that.
+// A stall measures the longest time without a committed step. Time during a cut, or while at least half
+// of the workers are stopped, does not count.
 type stall struct {
 	began, ended  bool
 	looked        time.Time
@@ -70,7 +71,7 @@ func (s *stall) look(now time.Time, excused bool) {
 	s.looked = now
 }
 
-// segments lists the shared memory that has names.
+// segments returns the names of the shared memory segments in /dev/shm.
 func segments() map[string]bool {
 	have := map[string]bool{}
 	entries, _ := os.ReadDir("/dev/shm") // none: nothing can be left there
@@ -97,8 +98,8 @@ func (cl *cluster) summary() string {
 		cl.stall.longest.Round(lookTime), rss>>10)
 }
 
-// checkEnds checks how each worker has ended: those that were not killed or drained must have finished
-// alike, unless the run was over when they came. It returns the hash of their final state.
+// checkEnds checks how each worker exited: all that were not killed or drained must have finished with the
+// same state, unless they joined after the run's end. It returns the hash of that state.
 func (cl *cluster) checkEnds(add func(format string, args ...any)) string {
 	var first *worker
 	for _, a := range cl.workers {

@@ -1,4 +1,5 @@
-// Package checks is what the tests of several packages of ringrun have in common.
+// Package checks has test helpers that several packages of the ringrun command share: temporary files, and
+// parsers that validate JSON logs and trace files.
 package checks
 
 import (
@@ -14,10 +15,11 @@ import (
 	"time"
 )
 
+// TempFile writes text to a new file with the given mode, and returns its path.
 func TempFile(t *testing.T, text string, mode os.FileMode) string {
 	t.Helper()
 	name := filepath.Join(t.TempDir(), "file")
-	syscall.ForkLock.RLock() // a child that is forked meanwhile would hold it open, and it could not be executed
+	syscall.ForkLock.RLock() // a concurrent fork would inherit the open file, and exec would fail with ETXTBSY
 	defer syscall.ForkLock.RUnlock()
 	if err := os.WriteFile(name, []byte(text), mode); err != nil {
 		t.Fatal(err)
@@ -25,7 +27,7 @@ func TempFile(t *testing.T, text string, mode os.FileMode) string {
 	return name
 }
 
-// DecodeLines reads objects, and takes away and checks what all of them have.
+// DecodeLines parses a JSON log, one object a line. It checks and removes the fields ts and logger.
 func DecodeLines(t *testing.T, text string) []map[string]any {
 	t.Helper()
 	var all []map[string]any
@@ -45,7 +47,7 @@ func DecodeLines(t *testing.T, text string) []map[string]any {
 	return all
 }
 
-// A TraceEvent is one of "Trace Event Format"; times are in microseconds.
+// A TraceEvent is an event in Chrome's Trace Event Format; times are in microseconds.
 type TraceEvent struct {
 	Name string         `json:"name"`
 	Cat  string         `json:"cat"`
@@ -59,8 +61,8 @@ type TraceEvent struct {
 
 func (e TraceEvent) End() float64 { return *e.Ts + *e.Dur }
 
-// ReadTrace reads a file and checks it by the rules of the format: what each kind
-// of event must have, and that spans of a thread nest.
+// ReadTrace parses a trace file, and checks that each event has the fields that its kind requires, and
+// that the spans of a thread nest.
 func ReadTrace(t testing.TB, file string) []TraceEvent {
 	t.Helper()
 	b, err := os.ReadFile(file)

@@ -8,10 +8,10 @@ import (
 	"time"
 )
 
-// EachDrawn reads a stream of a worker, for its agent, and treats it as a terminal would: after a carriage
-// return, as in a progress bar, new text replaces the line. f gets each line that has ended, as it stands
-// then; live gets the current text of one that is being redrawn. They are not called at the same time, and
-// must not keep the slice. The last line may have no end; one longer than MaxLine comes in pieces.
+// EachDrawn splits a worker's stdout or stderr into lines, for its agent, as a terminal would: after a carriage
+// return, as in a progress bar, new text replaces the line. f gets the final text of each line; live gets
+// the current text of a line that is being redrawn. They are never called concurrently, and must not keep
+// the slice. The last line may lack a newline; a line longer than MaxLine is delivered in pieces.
 func EachDrawn(r io.Reader, f, live func(line []byte)) {
 	d := &liveLine{f: f, live: live}
 	buf := make([]byte, 64<<10)
@@ -32,19 +32,19 @@ func EachDrawn(r io.Reader, f, live func(line []byte)) {
 	}
 }
 
-// drawEvery is how often a line that a worker draws anew is passed on.
+// drawEvery is the shortest interval between two calls of live.
 const drawEvery = 100 * time.Millisecond
 
 // A liveLine is the state of EachDrawn.
 type liveLine struct {
 	f, live func(line []byte)
 
-	now   []byte // since the last carriage return
-	was   []byte // before it, if now is still empty
-	drawn bool   // there was one in this line
+	now   []byte // the text since the last carriage return
+	was   []byte // the text before it, shown while now is empty
+	drawn bool   // this line contains a carriage return
 
-	mu    sync.Mutex // guards the fields below, and calls
-	news  []byte     // for live
+	mu    sync.Mutex // guards the fields below, and serializes the calls of f and live
+	news  []byte     // the text for the next call of live
 	timer *time.Timer
 }
 
@@ -67,7 +67,7 @@ func (d *liveLine) take(b []byte) {
 	}
 }
 
-// add takes a part of a line.
+// add appends text that contains no newline.
 func (d *liveLine) add(part []byte) {
 	for {
 		i := bytes.IndexByte(part, '\r')
@@ -95,7 +95,7 @@ func (d *liveLine) text() []byte {
 	return d.was
 }
 
-// end passes on the line as it stands, and begins the next.
+// end calls f with the line's current text, and begins the next line.
 func (d *liveLine) end() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -104,7 +104,7 @@ func (d *liveLine) end() {
 	d.now, d.was, d.drawn = d.now[:0], d.was[:0], false
 }
 
-// draw passes a text on soon, unless there is a newer one by then.
+// draw schedules a call of live with text; a newer text replaces it until then.
 func (d *liveLine) draw(text []byte) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -123,9 +123,8 @@ func (d *liveLine) show() {
 	}
 }
 
-// EachLine calls f with every line, without its end, until reading ends. The
-// last line may have no end; one longer than MaxLine comes in pieces. f must not
-// keep the slice.
+// EachLine calls f with every line of r, without its newline, until a read fails. The last line may lack a
+// newline; a line longer than MaxLine is delivered in pieces. f must not keep the slice.
 func EachLine(r io.Reader, f func(line []byte)) {
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, MaxLine)
@@ -143,5 +142,5 @@ func EachLine(r io.Reader, f func(line []byte)) {
 	}
 }
 
-// MaxLine is where a line of output that does not end is broken.
+// MaxLine is the length in bytes at which a line of output is split.
 const MaxLine = 1 << 20

@@ -1,5 +1,5 @@
-// Package console prints what ringrun and its workers say: lines and their origin, progress,
-// objects for machines, and the error and exit status at the end.
+// Package console prints the output of ringrun and its workers: lines prefixed with their origin, progress
+// bars, JSON logs, and the final error. It merges a message that many workers print at once into one line.
 package console
 
 import (
@@ -29,15 +29,15 @@ type Printer struct {
 	mu       sync.Mutex
 	out, err stream
 	live     bool   // err is a terminal
-	last     string // status line
+	last     string // the status line at the bottom of the terminal
 	bars     bars
-	sink     *sink // behind out; may be nil
+	sink     *sink // the writer behind out; may be nil
 
 	people   bool                   // both streams are terminals
 	outcome  atomic.Pointer[string] // the text of the workers' last summary; see package outcome
 	progress progress
 	Merger   logMerger
-	Objects  *objects // nil: lines are for people
+	Objects  *objects // nil unless the output is JSON
 }
 
 // palette has the ANSI colours of workers: cyan, green, yellow, magenta and blue, then their bright forms.
@@ -60,7 +60,7 @@ func NewPrinter(out, err *os.File) *Printer {
 	}
 }
 
-// WantsColour reports whether f is a terminal on which colours are welcome.
+// WantsColour reports whether f is a terminal, and neither NO_COLOR nor TERM forbids colours.
 func WantsColour(f *os.File) bool {
 	return os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb" && term.IsTerminal(int(f.Fd()))
 }
@@ -78,7 +78,7 @@ func (p *Printer) Line(worker int, stderr bool, text []byte) {
 		return
 	}
 	if !stderr && p.ForPeople() {
-		if said, ok := outcome.Text(text); ok { // all workers say the same: it is printed once, at the end
+		if said, ok := outcome.Text(text); ok { // all workers print the same summary; show it once, at the end
 			p.outcome.Store(&said)
 			return
 		}
@@ -131,8 +131,8 @@ func (s stream) print(origin string, attr int, text []byte) {
 	_, _ = s.w.Write(append(line, '\n'))
 }
 
-// A sink is standard output, which may lead to a full disk. What it cannot write is counted, and training
-// goes on.
+// A sink wraps standard output, which may be a file on a full disk. It counts the bytes that it cannot
+// write and drops them, so that training continues.
 type sink struct {
 	to io.Writer
 
@@ -142,7 +142,7 @@ type sink struct {
 	told bool
 }
 
-// Write implements [io.Writer]. It never fails; news reports what was lost.
+// Write implements [io.Writer]. It never fails; lossMessage reports what was dropped.
 func (s *sink) Write(p []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -154,8 +154,7 @@ func (s *sink) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// news returns what to tell the user: once that something is lost, and in the end
-// how much; else "".
+// lossMessage returns a warning once after the first loss, the total if end is set, and otherwise "".
 func (s *sink) news(end bool) string {
 	if s == nil {
 		return ""
@@ -172,22 +171,21 @@ func (s *sink) news(end bool) string {
 	return fmt.Sprintf("what workers print is lost until it can be written: %v; training goes on", s.err)
 }
 
-// TellLost tells the user if output is lost: once when that begins, and at the end how much.
+// ReportLost warns once that output is being lost; with end set, it prints the total.
 func (p *Printer) TellLost(end bool) {
 	if text := p.sink.news(end); text != "" {
 		p.Note("%s", text)
 	}
 }
 
-// How long a line of one worker waits for the same line of others: at first, and at most when
-// it comes again and again.
+// How long a worker's message is held back to collect duplicates: at first, and at most if it keeps recurring.
 const (
 	mergeHold   = 500 * time.Millisecond
 	longestHold = 8 * time.Second
 )
 
-// A logMerger prints one line for many workers that say the same at about the same time. Unless Many is
-// set, nothing waits.
+// A logMerger prints one line for a message that many workers send at about the same time. Unless Many is
+// set, it prints each message at once.
 type logMerger struct {
 	mu       sync.Mutex // guards the fields below
 	Many     bool
@@ -195,17 +193,17 @@ type logMerger struct {
 	timer    *time.Timer
 }
 
-// A message is what several workers may say alike.
+// A message is one text, identified by key, with the workers that have sent it.
 type message struct {
 	key     string
-	workers []int           // since it was printed last
-	due     time.Time       // when it is printed, if there are any
-	hold    time.Duration   // from the first worker until then
+	workers []int           // that sent it since it was last printed
+	due     time.Time       // when it is printed, or forgotten if workers is empty
+	hold    time.Duration   // the delay from the first worker until due
 	alone   func()          // prints it if there is one worker
-	all     func(all []int) // if there are more
+	all     func(all []int) // prints it if there are several
 }
 
-// Say prints a worker's message: by alone, or by all if other workers have one with the same key.
+// Say queues a worker's message. It is printed by alone, or by all if other workers send the same key in time.
 func (c *logMerger) Say(worker int, key string, alone func(), all func(all []int)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -228,7 +226,7 @@ func (c *logMerger) Say(worker int, key string, alone func(), all func(all []int
 	}
 }
 
-// resetTimer sets the timer to the next message.
+// resetTimer sets the timer to the earliest due time.
 func (c *logMerger) resetTimer() {
 	if c.timer != nil {
 		c.timer.Stop()
@@ -239,7 +237,7 @@ func (c *logMerger) resetTimer() {
 	}
 }
 
-// Flush prints all that waits.
+// Flush prints all messages that are held back.
 func (c *logMerger) Flush() { c.print(time.Now().Add(2 * longestHold)) }
 
 // print prints the messages that are due. One that has not come again during its hold is forgotten.
@@ -277,13 +275,12 @@ func (p *Printer) Of(worker int, one, many string) {
 // warning matches the beginning of a warning or error in a worker's log.
 var warning = regexp.MustCompile(`^\d\d:\d\d:\d\d\.\d+\t(WARN|ERROR)\t`)
 
-// wordsOf is what a line says, without the numbers, names and addresses that differ from one
-// worker to the next.
+// mergeKey returns a line without the words that contain digits: times, IDs and addresses differ between workers.
 func wordsOf(line string) string {
 	return strings.Join(slices.DeleteFunc(strings.Fields(line), func(w string) bool { return strings.ContainsAny(w, "0123456789") }), " ")
 }
 
-const longWarning = 240 // what many say alike is cut here
+const longWarning = 240 // a merged warning is cut to this many characters
 
 // warn prints a warning of a worker's log.
 func (p *Printer) warn(worker int, line string, alone func()) {
@@ -296,7 +293,7 @@ func (p *Printer) warn(worker int, line string, alone func()) {
 // ForPeople reports whether all that is printed is read on a terminal, and not by programs.
 func (p *Printer) ForPeople() bool { return p.people && p.Objects == nil }
 
-// Environ tells workers whether people read what they print.
+// Environ returns the environment variable that tells workers that their output goes to a terminal, if it does.
 func (p *Printer) Environ() []string {
 	if !p.ForPeople() {
 		return nil
@@ -318,7 +315,7 @@ type objects struct {
 	out, err *zap.Logger
 }
 
-// UseJSON makes the printer write objects.
+// UseJSON switches the printer to JSON, one object a line.
 func (p *Printer) UseJSON() { p.Objects, p.live = newObjects(p.sink, p.err.w), false }
 
 func newObjects(out, err io.Writer) *objects {
@@ -331,7 +328,7 @@ func newObjects(out, err io.Writer) *objects {
 	return &objects{to(out), to(err)}
 }
 
-// line prints a line of a worker. If that is an object, it stays one, so that its fields can be searched.
+// line prints a line of a worker. A line that is a JSON object is embedded as one, so its fields can be searched.
 func (o *objects) line(worker int, stderr bool, text []byte) {
 	to, stream := o.out, "stdout"
 	if stderr {
@@ -352,8 +349,8 @@ func (p *Printer) Raw() io.Writer {
 	return os.Stderr
 }
 
-// Ends prints the error that ends ringrun, if lines are objects; else that is left
-// to ExitCode.
+// Ends logs ringrun's final error if the output is JSON, and returns an ExitStatus in its place.
+// Otherwise it returns err for ExitCode to print.
 func (p *Printer) Ends(err error) error {
 	if err == nil || p.Objects == nil || errors.As(err, new(ExitStatus)) {
 		return err

@@ -15,8 +15,10 @@ import (
 	"golang.org/x/term"
 )
 
-// A progress shows the copies to other hosts that are under way, in one line at the bottom of a terminal.
-// This file draws that line and the progress bars of workers.
+// The live area at the bottom of a terminal: the workers' progress bars, and one status line for files that
+// are being copied to other hosts. The Printer erases this area before it prints a line, and then redraws it.
+
+// A progress is the set of copies in the status line.
 type progress struct {
 	mu      sync.Mutex
 	now     []*Copying
@@ -26,12 +28,12 @@ type progress struct {
 
 const (
 	progressAfter = time.Second            // a copy that takes longer is shown
-	progressEvery = 200 * time.Millisecond // at most so often
-	copyNews      = 3 * time.Second        // what took longer is told when it is over
+	progressEvery = 200 * time.Millisecond // the shortest interval between two updates
+	copyNews      = 3 * time.Second        // a copy that took longer gets a message when it completes
 	maxStatus     = 79                     // columns of any terminal
 )
 
-// A Copying is one file on its way to one host.
+// A Copying tracks the progress of copying one file to one host.
 type Copying struct {
 	out   *Printer
 	name  string
@@ -39,7 +41,7 @@ type Copying struct {
 	to    string
 	alive func()
 
-	// Under the lock of the progress:
+	// Guarded by progress.mu:
 	begun      time.Time
 	from, done int64
 }
@@ -49,7 +51,7 @@ func (p *Printer) Begin(name string, size int64, to string, alive func()) *Copyi
 	return &Copying{out: p, name: name, size: size, to: to, alive: alive}
 }
 
-// Start announces the copy; from bytes are there already.
+// Start announces the copy, which resumes at byte offset from.
 func (c *Copying) Start(from int64) {
 	rest := ""
 	if from > 0 {
@@ -63,7 +65,7 @@ func (c *Copying) Start(from int64) {
 	p.now = append(p.now, c)
 }
 
-// Write counts what is sent.
+// Write counts b as sent, and updates the status line.
 func (c *Copying) Write(b []byte) (int, error) {
 	c.alive()
 	p := &c.out.progress
@@ -77,7 +79,7 @@ func (c *Copying) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// End removes the copy from the line.
+// End removes the copy from the status line.
 func (c *Copying) End() {
 	p := &c.out.progress
 	p.mu.Lock()
@@ -96,7 +98,7 @@ func (c *Copying) rate(took time.Duration) int64 {
 	return int64(float64(c.done-c.from) / max(took.Seconds(), 1e-3))
 }
 
-// line names a few copies, the slowest first, and how long they may take.
+// line formats the status line: up to three copies, the slowest first, and the estimated time left.
 func (p *progress) line(now time.Time) string {
 	const most = 3
 	left := func(c *Copying) float64 {
@@ -113,8 +115,7 @@ func (p *progress) line(now time.Time) string {
 	return fmt.Sprintf("copying %s; %.0f s to go", strings.Join(parts, ", "), left(p.now[0]))
 }
 
-// status shows a line under all others until it is shown another; "" removes it.
-// Where there is no terminal it shows nothing.
+// status sets the status line; "" removes it. It does nothing if stderr is not a terminal.
 func (p *Printer) status(line string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -125,11 +126,10 @@ func (p *Printer) status(line string) {
 	p.last = line
 }
 
-// BarNews is how often a progress bar is printed as a line where it cannot be drawn: in a file or a pipe,
-// which a user may follow.
+// BarInterval is how often a progress bar is printed as a plain line to a file or pipe, where it cannot be redrawn.
 const BarNews = time.Minute
 
-// A bar is a line that a worker draws again and again.
+// A bar is a line that a worker keeps redrawing.
 type bar struct {
 	source
 	text []byte
@@ -141,15 +141,15 @@ type source struct {
 	stderr bool
 }
 
-// Bars stand under all other lines of a terminal, each with its worker in front.
+// bars holds the workers' progress bars.
 type bars struct {
 	all   []bar
-	drawn int // lines of the screen that are theirs, and the status line's
+	drawn int // screen lines that the bars and the status line now occupy
 	size  func() (width, height int)
-	told  map[source]time.Time // where they cannot be drawn
+	told  map[source]time.Time // without a terminal: when each bar was last printed
 }
 
-// controls are all escape sequences but those of colours.
+// controls matches control characters, and all escape sequences except colours.
 var controls = regexp.MustCompile(`\x1b(\[[0-9;?]*[@-ln-~]|[^\[])|[\x00-\x08\x0b-\x1a\x1c-\x1f]`)
 
 // Draw shows the current text of a worker's progress bar.
@@ -185,7 +185,7 @@ func (b *bars) drop(worker int, stderr bool) {
 	b.all = slices.DeleteFunc(b.all, func(o bar) bool { return o.source == source{worker, stderr} })
 }
 
-// due reports whether a line was not printed for a while.
+// due reports whether BarInterval has passed since a bar was last printed or first seen.
 func (b *bars) due(worker int, stderr bool) bool {
 	if b.told == nil {
 		b.told = map[source]time.Time{}
@@ -196,10 +196,10 @@ func (b *bars) due(worker int, stderr bool) bool {
 		return false
 	}
 	b.told[from] = time.Now()
-	return known // else it may be short, and end soon
+	return known // do not print a new bar: it may finish soon
 }
 
-// underStatus erases the lines at the bottom; restore draws them again.
+// underStatus erases the live area; restore redraws it.
 func (p *Printer) underStatus() (restore func()) {
 	if p.bars.drawn > 0 {
 		_, _ = io.WriteString(p.err.w, "\r\x1b[K"+strings.Repeat("\x1b[A\x1b[K", p.bars.drawn-1))
@@ -213,8 +213,8 @@ func (p *Printer) underStatus() (restore func()) {
 	}
 }
 
-// bottom returns the lines under all others. They take at most half of the screen, and none is wider than
-// it, or it could not be erased.
+// bottom returns the lines of the live area. The bars take at most half of the screen, and no line is wider
+// than the screen, since a wrapped line could not be erased.
 func (p *Printer) bottom() (lines []string) {
 	width, height := maxStatus+1, 24
 	if p.bars.size != nil {
@@ -236,7 +236,7 @@ func (p *Printer) bottom() (lines []string) {
 	return lines
 }
 
-// screenSize is that of the terminal that f is.
+// screenSize returns a function that returns the current size of the terminal f, or 80×24.
 func screenSize(f *os.File) func() (width, height int) {
 	return func() (int, int) {
 		w, h, err := term.GetSize(int(f.Fd()))

@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-// This file has the helpers with which all commands word their messages, and their errors.
+// Helpers that all commands share: formatting of lists, counts, sizes and durations for messages, and the
+// error types that decide ringrun's exit status.
 
 const (
 	MostNamed = 8 // names or ranges that a line has room for
@@ -55,15 +56,14 @@ func Few(names []string) string {
 	return strings.Join(said, ", ")
 }
 
-// numbered splits a name such as p12. One with more in it than a number at its end,
-// as p12-07 has, has none.
+// numbered splits a name such as p12 into prefix and number. It fails if the prefix has digits, as in p12-07.
 func numbered(name string) (head string, number int, ok bool) {
 	head = strings.TrimRight(name, "0123456789")
 	number, err := strconv.Atoi(name[len(head):])
 	return head, number, err == nil && !strings.ContainsAny(head, "0123456789")
 }
 
-// Workers is "worker 3", or "workers 3, 5-9".
+// Workers returns "worker 3", or "workers 3, 5-9".
 func Workers(all []int) string {
 	if len(all) == 1 {
 		return "worker " + strconv.Itoa(all[0])
@@ -75,10 +75,10 @@ func Workers(all []int) string {
 	return "workers " + Few(names)
 }
 
-// Count is "1 peer" or "3 peers".
+// Count returns "1 peer" or "3 peers".
 func Count(n int, noun string) string { return fmt.Sprintf("%d %s%s", n, noun, Either(n, "", "s")) }
 
-// Either is a word for one thing, or that for none or several.
+// Either returns one if n is 1, and otherwise more.
 func Either(n int, one, more string) string {
 	if n == 1 {
 		return one
@@ -86,7 +86,7 @@ func Either(n int, one, more string) string {
 	return more
 }
 
-// Cut shortens a text to so many characters.
+// Cut shortens text to at most most characters, ending it with "…".
 func Cut(text string, most int) string {
 	if r := []rune(text); len(r) > most {
 		return string(r[:most-1]) + "…"
@@ -94,10 +94,10 @@ func Cut(text string, most int) string {
 	return text
 }
 
-// Megabytes is a size for people.
+// Megabytes formats a number of bytes as "1.5 MB".
 func Megabytes(n int64) string { return fmt.Sprintf("%.1f MB", float64(n)/1e6) }
 
-// Size is a number of bytes for people.
+// Size formats a number of bytes; from 100 kB on, in MB.
 func Size(n int64) string {
 	if n < 1e5 {
 		return fmt.Sprintf("%d bytes", n)
@@ -105,7 +105,7 @@ func Size(n int64) string {
 	return Megabytes(n)
 }
 
-// Round rounds a duration for people.
+// Round rounds a duration for display: to 0.1 s, or from 10 s on to 1 s.
 func Round(d time.Duration) time.Duration {
 	if d >= 10*time.Second {
 		return d.Round(time.Second)
@@ -123,7 +123,7 @@ func (e UsageError) Unwrap() error { return e.err }
 // Usagef formats a UsageError.
 func Usagef(format string, args ...any) error { return UsageError{fmt.Errorf(format, args...)} }
 
-// An ExitStatus ends ringrun with that status and says nothing more.
+// An ExitStatus is an error that makes ringrun exit with that status, without a message.
 type ExitStatus int
 
 func (s ExitStatus) Error() string { return fmt.Sprintf("exit status %d", int(s)) }
@@ -139,7 +139,7 @@ func ExitCode(err error) int {
 	return status
 }
 
-// explain says what goes wrong, and what the exit status is then.
+// explain returns the message and the exit status for an error: 2 for a UsageError, else 1.
 func explain(err error) (text string, status int) {
 	if errors.As(err, new(UsageError)) {
 		return fmt.Sprintf("%v (ringrun -h explains)", err), 2

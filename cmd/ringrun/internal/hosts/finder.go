@@ -14,14 +14,15 @@ import (
 )
 
 const (
-	findEvery = 2 * time.Second  // from one answer of the script to the next question
-	FindWait  = 10 * time.Second // for an answer
-	maxAnswer = 1 << 20          // bytes of it
+	findEvery = 2 * time.Second  // the pause between two runs of the script
+	FindWait  = 10 * time.Second // the timeout of one run
+	maxAnswer = 1 << 20          // the most bytes that it may print
 )
 
-// A Finder runs the script of -hosts-from again and again, and tells the launcher which hosts there are.
+// A Finder discovers hosts for the launcher by polling the user's script (-hosts-from), which prints the
+// available hosts in the format of a host file. Find, below, reads the fixed lists of -H, -hostfile and Slurm.
 type Finder struct {
-	Script string // for a shell
+	Script string // a shell command
 	Guard  *proc.Guard
 	Note   func(string, ...any)
 
@@ -44,7 +45,7 @@ func (f *Finder) ask(ctx context.Context) ([]Host, error) {
 	return parseHostLines(string(stdout))
 }
 
-// limited is a buffer that keeps one byte more than an answer may have.
+// limited is a buffer that keeps at most maxAnswer+1 bytes, enough to detect an overflow.
 type limited []byte
 
 func (l *limited) Write(p []byte) (int, error) {
@@ -52,8 +53,8 @@ func (l *limited) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Next returns the next list that is not the one before. While the script fails or
-// hangs there is none; that is said once.
+// Next polls the script until its list differs from last. If the script fails or hangs, Next warns once
+// and keeps polling.
 func (f *Finder) Next(ctx context.Context, last []Host) ([]Host, error) {
 	for {
 		hosts, err := f.ask(ctx)
@@ -94,7 +95,7 @@ func (f *Finder) Watch(ctx context.Context, last []Host, lists chan<- []Host) {
 	}
 }
 
-// First returns the first list that has room for so many workers.
+// First polls the script until its list has at least need slots, or patience has passed.
 func (f *Finder) First(ctx context.Context, need int, patience time.Duration) ([]Host, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, patience, fmt.Errorf("no %d slots within -elastic-timeout %v", need, patience))
 	defer cancel()
@@ -109,7 +110,7 @@ func (f *Finder) First(ctx context.Context, need int, patience time.Duration) ([
 	return hosts, nil
 }
 
-// Settings are the options that Find reads; help says what -H is good for.
+// Settings returns the options that Find reads; help is the help text of -H.
 func Settings(help string) settings.Table {
 	return settings.Table{
 		{At: new(string), Flag: "H host hosts", Help: help},

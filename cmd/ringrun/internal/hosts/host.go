@@ -1,5 +1,5 @@
-// Package hosts finds the hosts of a run, how many workers each takes, and by which address
-// it is reached: from -H, host files, Slurm, or a script that tells them.
+// Package hosts finds the hosts of a run (from -H, a host file, Slurm or a script), their slots (how many
+// workers each may run), and the address that the workers on a host bind.
 package hosts
 
 import (
@@ -36,21 +36,20 @@ const (
 	ViaSlurm        // srun, in the allocation of a Slurm job
 )
 
-// Address is how other hosts may know it: the name without a user.
+// Address returns the name without "user@".
 func (h Host) Address() string { return h.Name[strings.LastIndex(h.Name, "@")+1:] }
 
-// Loopback reports whether its name means the same host wherever it is used.
+// Loopback reports whether the name is localhost or a loopback address.
 func (h Host) Loopback() bool {
 	ip := net.ParseIP(h.Address())
 	return strings.EqualFold(h.Address(), "localhost") || ip != nil && ip.IsLoopback()
 }
 
-// MaxWorkers is how many a run can have, and so the slots of a host.
+// MaxWorkers is the most workers in a run, and so the most slots of a host.
 const MaxWorkers = membership.MaxPeers
 
-// parseHosts reads "a:2, me@b, [fe80::1]:4"; one slot is the default, and a host
-// that is named again has so many more. It takes Slurm's "n[01-04]:2" and LSF's
-// "a 2 b 4", too.
+// parseHosts parses "a:2, me@b, [fe80::1]:4". A host has one slot by default, and the slots of repeated
+// entries add up. It also accepts Slurm's "n[01-04]:2" and LSF's "a 2 b 4".
 func parseHosts(list string) ([]Host, error) {
 	var r slotList
 	if err := r.addList(list); err != nil {
@@ -85,7 +84,7 @@ type slotList struct {
 	at    map[string]int // by name
 }
 
-// addList takes entries with commas, or only spaces, between them.
+// addList adds entries that are separated by commas or spaces.
 func (r *slotList) addList(list string) error {
 	for _, part := range splitHosts(list) {
 		words := input.Words(part)
@@ -110,10 +109,10 @@ func (r *slotList) addList(list string) error {
 	return nil
 }
 
-// hostList is an entry with one of Slurm's lists: n[01-04,07]:2.
+// hostList matches an entry with a Slurm range: n[01-04,07]:2.
 var hostList = regexp.MustCompile(`^([^\[\]:]*[^\[\]:@]\[[0-9,-]+\][^:]*)(:[^:]*)?$`)
 
-// add takes an entry such as a:2, or several hosts in one.
+// add adds an entry such as a:2 or n[01-04]:2.
 func (r *slotList) add(entry string) error {
 	m := hostList.FindStringSubmatch(entry)
 	if m == nil {
@@ -247,7 +246,7 @@ func (h Host) Patience(d time.Duration) time.Duration {
 	return d
 }
 
-// ByHand is the command with which the user logs in there.
+// LoginCommand returns the command with which the user can log in to the host, for messages.
 func (h Host) ByHand() string {
 	if h.Via == ViaSlurm {
 		return "srun --overlap -w " + h.Name
@@ -256,14 +255,14 @@ func (h Host) ByHand() string {
 }
 
 const (
-	// SrunWait is for a node to run anything at all: it may still boot, or do what
-	// its site wants before a job. If it cannot, Slurm says so earlier.
+	// SrunWait is the timeout of the first command on a Slurm node, which may still be booting or running
+	// its site's prolog. If the node fails, Slurm reports that earlier.
 	SrunWait = 30 * time.Minute
-	// stepWait is for Slurm to begin one more step where others ran.
+	// stepWait is the timeout for Slurm to start a further job step on a node.
 	stepWait = 2 * time.Minute
 )
 
-// DoctorCall returns the command that examines these hosts; "" if they are only this one.
+// DoctorCall returns the ringrun doctor command line that checks these hosts; "" if all are local.
 func DoctorCall(hosts []Host) string {
 	var names []string
 	others := false
@@ -294,8 +293,7 @@ func isOwnAddress(ip net.IP) bool {
 }
 
 // BindAddress chooses the address of this host at which the peers on other
-// hosts reach its workers. Names of interfaces say nothing about that, routes
-// do. In this order:
+// hosts reach its workers. It goes by routes, not by interface names, and prefers in this order:
 //   - an address by which others have reached this host already;
 //   - the address from which this host sends to one of them;
 //   - any address that is valid beyond this host.
@@ -329,10 +327,10 @@ func BindAddress(reached, toward []string) string {
 	return "127.0.0.1"
 }
 
-// sourceAddress is the address from which this host would send to the other;
-// nothing is sent. It is nil if there is no way.
+// sourceAddress returns the local address from which this host would send to other, or nil if there is
+// no route. It sends nothing to other.
 func sourceAddress(other string) net.IP {
-	d := net.Dialer{Timeout: 2 * time.Second} // for the name's sake
+	d := net.Dialer{Timeout: 2 * time.Second} // limits the DNS lookup
 	c, err := d.Dial("udp", net.JoinHostPort(other, "9"))
 	if err != nil {
 		return nil
@@ -368,8 +366,7 @@ func Of(addrs []string) []string {
 	return hosts
 }
 
-// ParseListen reads where to listen: a port stands for one that only this
-// host reaches.
+// ParseListen parses a listen address. A port without a host means 127.0.0.1.
 func ParseListen(s string) (string, error) {
 	if s == "" {
 		return "", nil

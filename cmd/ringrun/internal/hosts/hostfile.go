@@ -12,8 +12,9 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 )
 
-// readHostFile reads the file of -hostfile: hosts, one a line, as -H takes them or as other
-// launchers write them. The second half of this file reads the hosts of a Slurm job.
+// Parsers for host lists that other tools write: host files, and the node list of a Slurm job.
+
+// readHostFile reads the file of -hostfile: one host a line, in the syntax of -H or of another launcher.
 //
 //	a slots=4 max_slots=8   # Open MPI, Horovod; all that follows a # is a comment
 //	me@b:4                  # MPICH
@@ -27,7 +28,7 @@ func readHostFile(name string) ([]Host, error) {
 	return parseHostLines(text)
 }
 
-// parseHostLines reads the lines of such a file.
+// parseHostLines parses the text of a host file.
 func parseHostLines(text string) ([]Host, error) {
 	var r slotList
 	for n, words := range input.Lines(text) {
@@ -42,7 +43,7 @@ func parseHostLines(text string) ([]Host, error) {
 }
 
 func (r *slotList) addLine(words []string) error {
-	if len(splitHosts(words[0])) > 1 { // a list as of -H
+	if len(splitHosts(words[0])) > 1 { // a comma-separated list, as in -H
 		return r.addList(strings.Join(words, " "))
 	}
 	entry, err := hostLine(words)
@@ -52,14 +53,14 @@ func (r *slotList) addLine(words []string) error {
 	return r.add(entry)
 }
 
-// Words of Open MPI, with _ for -.
+// The keys of Open MPI's host files, with "-" written as "_".
 var (
 	slotWords = []string{"slots", "count", "cpu"}
 	mostWords = []string{"max_slots", "slots_max", "max_count", "count_max", "max_cpu", "cpu_max"}
 	userWords = []string{"user", "username", "user_name"}
 )
 
-// hostLine returns the words of a line as one entry of -H.
+// hostLine converts the words of a line to one entry in the syntax of -H.
 func hostLine(words []string) (string, error) {
 	entry, most := words[0], ""
 	words = strings.Fields(strings.NewReplacer(" = ", "=", " =", "=", "= ", "=").Replace(strings.Join(words[1:], " ")))
@@ -70,7 +71,7 @@ func hostLine(words []string) (string, error) {
 		switch {
 		case i == 0 && isNumber(w):
 			entry, err = withSlots(entry, w)
-		case i > 0 && len(words) == 3 && isNumber(words[0]): // queue and processors
+		case i > 0 && len(words) == 3 && isNumber(words[0]): // Grid Engine's queue and processor columns
 		case slices.Contains(slotWords, key):
 			entry, err = withSlots(entry, value)
 		case slices.Contains(mostWords, key):
@@ -95,7 +96,7 @@ func withSlots(entry, slots string) (string, error) {
 	return entry + ":" + slots, nil
 }
 
-// checkMost wants no more slots than max_slots allows.
+// checkMaxSlots returns an error if entry has more slots than most, the value of max_slots.
 func checkMost(entry, most string) error {
 	if most == "" {
 		return nil
@@ -141,7 +142,7 @@ func Slurm(getenv func(string) string) ([]Host, error) {
 
 var errNodes = errors.New("not a list of nodes")
 
-// MaxNodes is more than any cluster has; lists that say so are broken.
+// MaxNodes limits the expansion of a node list; no real cluster has more.
 const MaxNodes = 1 << 17
 
 // ExpandNodes reads Slurm's hostlists: "n[1-3,07],login" is n1 n2 n3 n07 login.
@@ -215,7 +216,7 @@ func expandRange(s string) ([]string, error) {
 	return all, nil
 }
 
-// expandCounts reads "4(x2),1": 4 4 1.
+// expandCounts expands Slurm's "4(x2),1" to 4 4 1.
 func expandCounts(s string) ([]int, error) {
 	var all []int
 	for part := range strings.SplitSeq(s, ",") {

@@ -1,5 +1,5 @@
-// Package kubernetes is the command ringrun kubernetes: it prints a manifest with a pod for
-// each peer.
+// Package kubernetes implements the command ringrun kubernetes, which prints a manifest for kubectl: an
+// indexed Job with one pod per peer, its Service and its Secret. It does not contact a cluster.
 package kubernetes
 
 import (
@@ -25,8 +25,7 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// Command is ringrun kubernetes. It fills the template kubernetes.yaml with a manifest made of its
-// options.
+// Command returns ringrun kubernetes. It parses its options into a manifest, and renders kubernetes.yaml with it.
 func Command() *cli.Command {
 	progIsFirst, m := 1, new(manifest)
 	return &cli.Command{
@@ -46,15 +45,15 @@ func Command() *cli.Command {
 //go:embed kubernetes.yaml
 var manifestText string
 
-// A manifest is what the template knows.
+// A manifest is the data for the template.
 type manifest struct {
 	Name, Namespace    string
 	N, Port            int
 	Image, CPU, Memory string
 	Command            []string
-	Env, Own           []pair // what the user wants, and what peers read
+	Env, Own           []pair // environment variables: those of -env, and ringrun's own
 	User               int
-	Claim, Dir         string // a volume
+	Claim, Dir         string // a volume claim, and where it is mounted
 	Secret             string
 	GraceSeconds       int64
 	Retries            int
@@ -87,7 +86,7 @@ type pair struct{ Name, Value string }
 // leaveTime is for what a program does after its last step, such as saving a model.
 const leaveTime = time.Minute
 
-// mostPeers are the pods that a newcomer asks for the group: one of them is there.
+// mostPeers limits the pods that a new peer contacts to find the group; one of them is assumed to be running.
 const mostPeers = 16
 
 func (m *manifest) parse(c *cli.Command) error {
@@ -113,9 +112,9 @@ func (m *manifest) parse(c *cli.Command) error {
 	m.Secret, m.Retries, m.Forgotten = hex.EncodeToString(cred.Secret), 20*m.N, 24*time.Hour
 	m.GraceSeconds = int64((m.peer.Grace + leaveTime).Seconds())
 	m.peer.Grace -= m.peer.Grace / 10
-	m.peer.DrainFails = true // or that pod would count as done
+	m.peer.DrainFails = true // otherwise Kubernetes would count a drained pod as completed
 	m.peer.Membership.Run = cred.Run()
-	m.peer.Membership.JoinWait = 10 * time.Minute // for images, and for the first pod
+	m.peer.Membership.JoinWait = 10 * time.Minute // time to pull images, and for the first pod to start
 	m.Env, m.Own = pairs(env), pairs(m.peer.Environ())
 	var peers []string
 	for i := range min(m.N, mostPeers) {
@@ -134,11 +133,11 @@ func pairs(env []string) (all []pair) {
 }
 
 var (
-	label    = regexp.MustCompile(`^[a-z]([-a-z0-9]{0,51}[a-z0-9])?$`) // with -1234567 behind it, at most 63
+	label    = regexp.MustCompile(`^[a-z]([-a-z0-9]{0,51}[a-z0-9])?$`) // 53 characters, so that a pod's suffix fits within 63
 	quantity = regexp.MustCompile(`^[0-9]+(\.[0-9]+)?([EPTGMk]|[EPTGMK]i|m)?$`)
 )
 
-// quantityOf reads a quantity as Kubernetes writes it.
+// quantityOf returns a validator for Kubernetes quantities; such is an example for its error message.
 func quantityOf(such string) func(string) (string, error) {
 	return func(s string) (string, error) {
 		if !quantity.MatchString(s) {
@@ -148,7 +147,7 @@ func quantityOf(such string) func(string) (string, error) {
 	}
 }
 
-// labelOf makes a name for Kubernetes of a program's.
+// labelOf derives a Kubernetes name from a program's path.
 func labelOf(prog string) string {
 	name := strings.ToLower(prog[strings.LastIndex(prog, "/")+1:])
 	name = strings.TrimSuffix(name, ".sh")
@@ -175,11 +174,10 @@ func (m *manifest) validate(c *cli.Command) error {
 	return nil
 }
 
-// yamlText is a string that Kubernetes leaves as it is: $(NAME) in a command or in a
-// variable would stand for another one.
+// yamlText is yamlString with "$" escaped: Kubernetes would expand $(NAME) in a command or a variable.
 func yamlText(s string) (string, error) { return yamlString(strings.ReplaceAll(s, "$", "$$")) }
 
-// yamlString is a string of YAML: those of JSON are.
+// yamlString quotes s for YAML; every JSON string is a valid YAML string.
 func yamlString(s any) (string, error) {
 	b, err := json.Marshal(fmt.Sprint(s))
 	return string(b), err

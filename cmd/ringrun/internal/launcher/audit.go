@@ -13,12 +13,12 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// An auditFile is the file of -audit, to which the job appends the records that workers report; see
-// elastic.Record. The zero value keeps nothing.
+// An auditFile is the file of -audit, a log of which samples each step consumed. The job appends the records
+// that workers report (elastic.Record), and ringrun audit checks them later. The zero value discards them.
 type auditFile struct {
-	name string // tells workers to report; see elastic.Config.Audit
+	name string // a random ID that makes workers report; see elastic.Config.Audit
 	file *os.File
-	bad  bool // writing has failed, and that was said
+	bad  bool // a write has failed, and the error was returned
 }
 
 func openAudit(path string) (auditFile, error) {
@@ -32,7 +32,7 @@ func openAudit(path string) (auditFile, error) {
 	return auditFile{name: runs.RandomHex(4), file: f}, nil
 }
 
-// write adds a record. It returns an error only once.
+// write appends a record. After the first error it does nothing.
 func (a *auditFile) write(record []byte) error {
 	if a.file == nil || a.bad {
 		return nil
@@ -42,7 +42,7 @@ func (a *auditFile) write(record []byte) error {
 	return err
 }
 
-// AuditCommand is ringrun audit, which checks such files.
+// AuditCommand returns ringrun audit, which checks in audit files that every sample was used exactly once.
 func AuditCommand() *cli.Command {
 	return &cli.Command{
 		Name: "audit", Usage: "check that a run has used every sample exactly once", ArgsUsage: "FILE…",
@@ -57,11 +57,11 @@ func AuditCommand() *cli.Command {
 	}
 }
 
-// dealtShares reads how the steps of an earlier run were dealt.
+// dealtShares reads from an audit file how each step's samples were divided among the peers, for -replay.
 func dealtShares(path string) (string, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return "", errors.Unwrap(err) // the path is named already
+		return "", errors.Unwrap(err) // the caller names the path
 	}
 	defer f.Close()
 	return elastic.DealtShares(f)

@@ -17,8 +17,8 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// A configFile is the YAML file of -config. It holds options by their names, and the program with its
-// arguments:
+// A configFile is the YAML file of -config. options.parse reads it first, and applies each entry as if it
+// were a flag. The keys are the names of the flags, and program and args:
 //
 //	n: 4
 //	silence: 2s
@@ -31,8 +31,8 @@ type configFile struct {
 	Program string
 	Args    []string
 
-	given []string       // on the command line
-	lines map[string]int // of the names that the file has
+	given []string       // the options set on the command line
+	lines map[string]int // the line of each key in the file, to detect duplicates
 }
 
 // insteadOf lists, for an option on the command line, the other options of a file that it overrides.
@@ -71,7 +71,7 @@ func readConfig(c *cli.Command) (configFile, error) {
 	return f, nil
 }
 
-// readYAML returns the keys and values of a file in turns.
+// readYAML returns the top-level mapping of a file as key, value, key, value, ….
 func readYAML(name string) ([]*yaml.Node, error) {
 	text, err := input.ReadFile(name)
 	if err != nil {
@@ -113,7 +113,7 @@ func plainSpaces(text string) string {
 	}, text)
 }
 
-// take applies one entry of the file.
+// applyEntry applies one entry of the file.
 func (f *configFile) take(c *cli.Command, key, value *yaml.Node) error {
 	name := strings.ReplaceAll(strings.TrimLeft(key.Value, "-"), "_", "-")
 	option := slices.IndexFunc(c.Flags, func(g cli.Flag) bool { return slices.Contains(g.Names(), name) })
@@ -142,7 +142,7 @@ func (f *configFile) take(c *cli.Command, key, value *yaml.Node) error {
 	case f.overruled(name):
 		return nil
 	}
-	if name != "env" { // whose values may have commas
+	if name != "env" { // -env is set once per item, since its values may contain commas
 		words = []string{strings.Join(words, ",")}
 	}
 	for _, w := range words {
@@ -153,7 +153,7 @@ func (f *configFile) take(c *cli.Command, key, value *yaml.Node) error {
 	return nil
 }
 
-// overruled reports whether the command line overrides an option of the file.
+// overridden reports whether the command line overrides an option of the file.
 func (f *configFile) overruled(name string) bool {
 	return slices.ContainsFunc(f.given, func(given string) bool {
 		return given == name || slices.Contains(insteadOf[given], name)
@@ -171,7 +171,7 @@ func unknownOption(c *cli.Command, name string) error {
 	return fmt.Errorf("there is no option %q", name)
 }
 
-// wordsOf returns a value, or those of a list, as they are written.
+// scalarValues returns the text of a scalar, or of each scalar in a list.
 func wordsOf(value *yaml.Node) ([]string, error) {
 	all := []*yaml.Node{value}
 	if value.Kind == yaml.SequenceNode {
@@ -196,11 +196,11 @@ func wordsOf(value *yaml.Node) ([]string, error) {
 	return words, nil
 }
 
-// remedies say what to write instead of options of mpirun and torchrun that have no counterpart here.
+// remedies maps options of mpirun and torchrun that ringrun lacks to a hint for the error message.
 var remedies = func() map[string]string {
 	all := map[string]string{}
 	for _, r := range []struct{ names, remedy string }{
-		{"np", "-n N is how many"}, // these three are for commands that have fewer names for them
+		{"np", "-n N is how many"}, // these three are for subcommands that lack these aliases
 		{"host hosts", "-H names the hosts"},
 		{"machinefile", "-hostfile FILE names the hosts"},
 		{"nnodes nodes", "the hosts are those of -H or -hostfile, all of them"},
@@ -219,7 +219,7 @@ var remedies = func() map[string]string {
 	return all
 }()
 
-// checkMistyped returns an error if there is no such program, and a command has a similar name.
+// checkMistyped returns an error if prog does not exist and looks like a misspelled subcommand.
 func checkMistyped(c *cli.Command, prog string) error {
 	if strings.Contains(prog, "/") {
 		return nil

@@ -18,17 +18,18 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// A dialer brings the program to hosts and starts an agent on each. runJob calls connect, so that all
-// hosts are ready before the first worker starts; the job calls lateHost.
+// A dialer copies the program to the hosts and starts an agent (the process that starts a host's workers) on
+// each. runJob calls connect, so that all hosts are ready before the first worker starts; the job calls
+// lateHost for a host that is added later or has lost its agent.
 type dialer struct {
 	opts      *options
 	out       *console.Printer
 	installer *remote.Installer
-	conns     []*agent.Conn // by host, as they were at the start
+	conns     []*agent.Conn // one for each of the initial hosts
 }
 
-// connect builds the program and starts an agent on every host. It tries the
-// hosts first, so that one out of reach is named at once.
+// connect builds the program and starts an agent on every host. It contacts all hosts before it builds,
+// so that an unreachable one is reported at once.
 func (x *dialer) connect(ctx context.Context) error {
 	remotes, err := forAll(ctx, x.opts.hosts, func(ctx context.Context, _ int, h hosts.Host) (*remote.Remote, error) {
 		return x.installer.Reach(ctx, h)
@@ -62,7 +63,7 @@ func (x *dialer) connect(ctx context.Context) error {
 	return err
 }
 
-// forAll calls f for all items at once, and returns the results. The first error cancels the other calls.
+// forAll calls f for all items concurrently, and returns the results. The first error cancels the other calls.
 func forAll[T, R any](ctx context.Context, items []T, f func(context.Context, int, T) (R, error)) ([]R, error) {
 	results := make([]R, len(items))
 	calls, ctx := errgroup.WithContext(ctx)
@@ -92,8 +93,8 @@ func (x *dialer) lateHost(ctx context.Context, h hosts.Host) (*agent.Conn, error
 	return c, nil
 }
 
-// fits returns an error if a host has no room for its workers, and warns once if they far outnumber its
-// processors.
+// checkCapacity returns an error if a host lacks the resources for its workers, and warns if they far
+// outnumber its processors.
 func (x *dialer) fits() error {
 	peers := x.opts.n
 	if x.opts.step != nil {
@@ -119,7 +120,7 @@ func (x *dialer) fits() error {
 	return nil
 }
 
-// hintEnv says which variables workers on other hosts may miss.
+// hintEnv warns about variables that are set here and that the program seems to read, but other hosts lack.
 func (x *dialer) hintEnv(progs []string) {
 	var names, hosts []string
 	for i, c := range x.conns {
@@ -142,8 +143,8 @@ func (x *dialer) hintEnv(progs []string) {
 		strings.Join(names, ", "), are, strings.Join(hosts, ", "), filepath.Base(x.opts.prog), them, strings.Join(names, ","), them)
 }
 
-// missingEnv returns the variables of own that the program mentions, and that are neither given by -env
-// nor among the names that a host has.
+// missingEnv returns the variables of the local environment, own, that the program mentions and that are
+// neither given by -env nor among names, the variables of the other host.
 func missingEnv(own []string, given, names []string, prog string) (missing []string) {
 	var text []byte
 	session := regexp.MustCompile(ofSession)
@@ -166,18 +167,17 @@ func missingEnv(own []string, given, names []string, prog string) (missing []str
 	return missing
 }
 
-// mentions reports whether a program has the name of a variable in it. In a script it must be a whole
+// mentions reports whether a program file contains the name of a variable. In a script it must be a whole
 // word. In an executable strings have no boundaries, so short names, which occur by chance, do not count.
 func mentions(text []byte, name string) bool {
 	if !bytes.HasPrefix(text, []byte("#!")) {
 		return len(name) > 3 && bytes.Contains(text, []byte(name))
 	}
-	found, _ := regexp.Match(`\b`+name+`\b`, text) // of letters, digits and _: a pattern always
+	found, _ := regexp.Match(`\b`+name+`\b`, text) // name has only letters, digits and _, so the pattern is valid
 	return found
 }
 
-// ofSession matches variables that belong to a host, a login or a tool. They are not missed on other
-// hosts, though a program may mention them.
+// ofSession matches variables that belong to a host, a login or a tool; missingEnv never reports them.
 const ofSession = `^(_|HOME|PWD|OLDPWD|SHLVL|SHELL|USER|LOGNAME|HOSTNAME|HOSTTYPE|OSTYPE|MACHTYPE|PATH|MANPATH|INFOPATH|LANG|LANGUAGE|LC_.*|` +
 	`TZ|TERM|TERM_.*|COLORTERM|NO_COLOR|COLUMNS|LINES|MAIL|TMPDIR|TEMP|TMP|DISPLAY|WAYLAND_DISPLAY|EDITOR|VISUAL|PAGER|LESS.*|LS_.*|HIST.*|PS[0-9]|` +
 	`SSH_.*|XDG_.*|DBUS_.*|SUDO_.*|GPG_.*|SYSTEMD_.*|INVOCATION_ID|JOURNAL_STREAM|WINDOWID|TMUX.*|STY|DEBUG|VERSION|GITHUB_.*|` +

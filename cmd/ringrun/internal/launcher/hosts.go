@@ -13,26 +13,28 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 )
 
-// A hostSlots is a host while the job uses it. This file keeps the slots of all hosts filled: a host may
-// be added by -hosts-from, taken from the list so that its workers leave, or lose its agent, which is then
-// started again.
+// The job's hosts and their slots (a slot is room for one worker). The event loop calls fill to start workers
+// in vacant slots. The hosts change while the job runs: -hosts-from may add one, or remove one, whose workers
+// are then drained; and a host may lose its agent, which is then restarted with backoff.
+
+// A hostSlots is a host, with its agent and its slots.
 type hostSlots struct {
 	hosts.Host
-	conn     *agent.Conn // nil: there is no agent now
-	dialing  bool
+	conn     *agent.Conn  // nil: there is no agent now
+	dialing  bool         // an agent is being started, or a retry is scheduled
 	failures failureScore // of its agents, and of attempts to start one
 	slots    []*slot
-	gone     bool   // no longer listed
-	trouble  string // why it is not reached, as the user was last told
-	metrics  string // where its first worker serves them, as the user was last told
+	gone     bool   // removed from the list of -hosts-from
+	trouble  string // the last connection error that was printed
+	metrics  string // the last metrics address that was printed
 }
 
 // A slot is room on a host for one worker at a time. A replacement inherits the slot.
 type slot struct {
 	host     *hostSlots
-	local    int  // its number on the host
+	local    int  // its index on the host: LOCAL_RANK
 	port     int  // where its worker listens, so that a replacement has the same address; 0: any
-	taken    bool // by a worker that runs or is due; or it is left empty after many failures
+	taken    bool // by a running or scheduled worker, or held empty after many failures
 	failures failureScore
 }
 
@@ -82,8 +84,7 @@ func (p *pool) find(name string) *hostSlots {
 	return nil
 }
 
-// resize gives a host the slots that it is listed with, and returns those that it
-// has no more.
+// resize sets a host's slots to the listed number, adding the host if it is new. It returns the removed slots.
 func (p *pool) resize(listed hosts.Host) (lost []*slot) {
 	h := p.find(listed.Name)
 	if h == nil {
@@ -99,8 +100,8 @@ func (p *pool) resize(listed hosts.Host) (lost []*slot) {
 	return lost
 }
 
-// freeNumber returns the smallest local number that no slot of a host has, nor a
-// worker there whose slot was taken away and that has not ended yet.
+// freeNumber returns the smallest local index that is used neither by a slot of the host nor by a worker
+// that still runs in a removed slot.
 func (p *pool) freeNumber(h *hostSlots) int {
 	used := map[int]bool{}
 	for _, s := range h.slots {
@@ -118,7 +119,7 @@ func (p *pool) freeNumber(h *hostSlots) int {
 	return n
 }
 
-// listed applies a new list of hosts: new slots are filled, and workers in slots that are gone leave.
+// updateHosts applies a new list of hosts: new slots are filled, and workers in removed slots are drained.
 func (j *job) listed(all []hosts.Host) {
 	if j.stopping() || j.over {
 		return
@@ -139,7 +140,7 @@ func (j *job) listed(all []hosts.Host) {
 	j.fill()
 }
 
-// empty drains the workers of some slots, and kills those that have not left within the grace.
+// drainSlots sends SIGTERM to the workers in the slots, and SIGKILL after the grace period.
 func (j *job) empty(from []*slot, why string) {
 	var leave []int
 	for i, w := range j.workers {
@@ -160,7 +161,7 @@ func (j *job) empty(from []*slot, why string) {
 	j.timers.after(j.opts.worker.Grace, func() { j.signal(syscall.SIGKILL, leave...) })
 }
 
-// dismiss ends the agent of a host that is gone, when its last worker has ended.
+// dismiss closes the agent of a removed host, once its last worker has exited.
 func (p *pool) dismiss(h *hostSlots) {
 	if h.gone && h.conn != nil && !slices.ContainsFunc(p.workers, func(w *worker) bool { return w.conn == h.conn && w.state == running }) {
 		p.forget(h.conn)
@@ -168,7 +169,7 @@ func (p *pool) dismiss(h *hostSlots) {
 	}
 }
 
-// forget ends an agent that is no longer needed, or lost.
+// dropAgent closes an agent that is lost or no longer needed.
 func (p *pool) forget(c *agent.Conn) {
 	p.conns = slices.DeleteFunc(p.conns, func(other *agent.Conn) bool { return other == c })
 	p.background.Go(c.Close)
@@ -241,7 +242,7 @@ func (j *job) dial(h *hostSlots) {
 	})
 }
 
-// arrived adds a new agent to the job, or tries again later. No host is given up for ever.
+// agentArrived adds a newly started agent to the job, or schedules a retry. A listed host is retried for ever.
 func (j *job) arrived(a newHost) {
 	h := a.hostSlots
 	h.dialing = false
@@ -263,7 +264,7 @@ func (j *job) arrived(a newHost) {
 	j.fill()
 }
 
-// dialLater counts a failure of a host and tries it again after a pause, which it returns.
+// dialLater counts a failure of a host and schedules a retry. It returns the delay.
 func (j *job) dialLater(h *hostSlots) time.Duration {
 	now := time.Now()
 	h.failures.add(now)

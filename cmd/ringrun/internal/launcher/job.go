@@ -17,10 +17,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A job is one run of ringrun, from agents that are ready to the exit status. It decides which
-// workers are started, and which are to end.
+// A job is the launcher's event loop: it lasts from the moment all agents are ready to the exit status, and
+// decides which workers to start and to stop. Worker 0, the founder, starts first and creates the run; the
+// others join it. With -join all workers join the run of another launcher instead.
 //
-// The goroutine of run, the event loop, owns all of it. Each agent's connection has another
+// The goroutine that calls run owns all fields. Each agent's connection has another
 // goroutine, which prints the output of workers and sends all other events to the loop.
 type job struct {
 	*pool
@@ -32,31 +33,31 @@ type job struct {
 	audit   auditFile
 	trace   *runs.Recorder // nil: none
 
-	// Hosts that come and go; see hosts.go.
+	// Changes of hosts; see hosts.go.
 	lists      chan []hosts.Host
 	arrivals   chan newHost
 	startAgent func(context.Context, hosts.Host) (*agent.Conn, error)
 
 	// Replacements; see restart.go.
 	batch     *joinBatch // the next ones to start
-	undecided int        // dead workers for which it is still open whether they are replaced
+	undecided int        // dead workers whose replacement is not decided yet
 	lastCame  time.Time  // when the latest worker began to listen
 
-	// A run that others have founded; see join.go.
+	// The run of another launcher, with -join; see join.go.
 	others     *runs.Client // nil: this launcher founds the run
-	asking     bool         // it is being asked, or will be soon
+	asking     bool         // a poll of its status is under way or scheduled
 	answers    chan answer
-	awaited    map[string]bool // peers that were asked to report its end
-	othersOver bool            // it has ended, or none of its peers is left
-	othersDone bool            // all of its steps were done
+	awaited    map[string]bool // peers that hold a request of awaitEnd
+	othersOver bool            // that run has ended, or none of its peers is left
+	othersDone bool            // that run has completed all its steps
 
-	// The end; see stop.go.
-	deadline  *time.Timer    // of the stage
-	sig       syscall.Signal // that ended ringrun
+	// Shutdown; see stop.go.
+	deadline  *time.Timer    // of the current stage
+	sig       syscall.Signal // the first signal that ringrun received
 	sigAt     time.Time      // when it came
-	broken    bool           // the job failed as a whole, and said why
-	untrained bool           // the founder has ended well, and had no run to found
-	announced bool           // workers that still run are being told that the run has ended
+	broken    bool           // the job has failed, and the reason was printed
+	untrained bool           // the founder exited with 0 without calling elastic.Run
+	announced bool           // announceEnd has started
 }
 
 type connEvent struct {
@@ -105,7 +106,7 @@ func (j *job) run(signals <-chan syscall.Signal) error {
 		}
 		j.ask()
 	} else {
-		j.start(0, nil) // the others join it; see found
+		j.start(0, nil) // the others start when it listens; see founderListens
 	}
 	j.writeList(proc.Identify(os.Getpid()))
 	for (j.left() > 0 || j.reviving()) && !j.detached {
@@ -210,7 +211,7 @@ func (j *job) handle(e connEvent) {
 	}
 }
 
-// exited records how a worker has ended, tells the user, and starts what follows from that.
+// exited records a worker's exit, prints it, and schedules a replacement if one is needed.
 func (j *job) exited(i int, e agent.Event) {
 	w := j.workers[i]
 	j.driver.Ended(i, e)
@@ -257,7 +258,7 @@ func (j *job) exited(i int, e agent.Event) {
 // stateAfter returns the state of a worker that has ended.
 func (p *pool) stateAfter(w *worker, e agent.Event) state {
 	switch {
-	case e.Signal == syscall.SIGTERM && w.part == drained: // a script around it did not wait for it
+	case e.Signal == syscall.SIGTERM && w.part == drained: // SIGTERM killed its wrapper script
 		return finished
 	case e.Signal != 0:
 		return killed
@@ -308,7 +309,8 @@ func (j *job) lost(c *agent.Conn, why string) {
 	j.vacate(c)
 }
 
-// end closes the agents, unless the job is detached, and removes the records of the run.
+// end stops the background goroutines and, unless the job is detached, closes the agents and removes the
+// files through which other commands find the run.
 func (j *job) end() {
 	close(j.quit)
 	j.cancel()
@@ -327,7 +329,7 @@ func (j *job) end() {
 	}
 }
 
-// Timers hold functions that the event loop is to call later. The loop calls due whenever timer fires.
+// timers holds functions that the event loop must call later. The loop calls due whenever timer fires.
 type timers struct {
 	timer *time.Timer
 	tasks []task // by time
@@ -350,8 +352,8 @@ func (t *timers) after(d time.Duration, do func()) {
 	t.reset()
 }
 
-// afterBeats is after, in n waits of one beat each. If this host is suspended, only one of them passes, so
-// events from that time are handled before do is called.
+// afterBeats calls do after n consecutive waits of one beat. A suspension of this host uses up only one of
+// them, so the events that piled up meanwhile are handled before do is called.
 func (t *timers) afterBeats(n int, beat time.Duration, do func()) {
 	if n == 0 {
 		do()

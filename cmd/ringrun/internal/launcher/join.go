@@ -16,9 +16,12 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 )
 
-// credential finds the secret of the run. For -join it also asks the run which options its peers have; a
-// task of a Slurm step that is not the first learns whom to join. The second half of this file keeps in
-// touch with such a run while no worker of this launcher is in it.
+// Joining the run of another launcher (-join). Before workers start, the launcher gets the run's secret, from
+// the user or by a ticket (a token from ringrun ticket), and adopts the options that all peers must share.
+// Later, while none of its own workers is in the run, it polls the run for its peers and for its end.
+
+// credential returns the secret of the run. With -join it also adopts the run's options. In a Slurm step,
+// each task but the first gets the secret and the address to join from the first.
 func (o *options) credential(ctx context.Context, recs runs.Records, note func(string, ...any)) (runs.Credential, error) {
 	if o.ticket != nil {
 		return o.redeem(ctx)
@@ -42,7 +45,7 @@ func (o *options) credential(ctx context.Context, recs runs.Records, note func(s
 }
 
 // redeem exchanges the ticket for the secret and the address of a peer. The ticket also has the options
-// that all peers share, in case the run does not answer meet.
+// that all peers share, in case the run does not answer fetchOptions.
 func (o *options) redeem(ctx context.Context) (runs.Credential, error) {
 	secret, addr, err := o.ticket.Redeem(ctx)
 	if err != nil {
@@ -56,12 +59,12 @@ func (o *options) redeem(ctx context.Context) (runs.Credential, error) {
 	return cred, o.meet(ctx, cred)
 }
 
-// meetTime is how long meet waits. Without an answer, workers start with the options given here, and the
-// run refuses them if those do not fit.
+// fetchTimeout is how long fetchOptions waits. Without an answer, workers start with the local options, and
+// the run refuses them if those differ.
 const meetTime = 1500 * time.Millisecond
 
-// meet asks the run for the options that all its peers share. So the user need not type them, and a wrong
-// one is refused before a worker starts.
+// fetchOptions asks the run for the options that all its peers share, so that the user need not type them
+// and a wrong one is refused before a worker starts.
 func (o *options) meet(ctx context.Context, cred runs.Credential) error {
 	a := runs.ClientOf(cred)
 	a.Know(o.join)
@@ -77,8 +80,8 @@ func (o *options) meet(ctx context.Context, cred runs.Credential) error {
 	return o.follow(there.Alike)
 }
 
-// follow sets the options that all peers share; alike lists those that differ from the default. It is an
-// error if the user has given another value.
+// adoptOptions sets the options that all peers share; alike lists, as NAME=VALUE, those that differ from the
+// default. It fails if the user has given another value.
 func (o *options) follow(alike []string) error {
 	for _, s := range elastic.Alike(&o.worker) {
 		value := s.Default
@@ -101,7 +104,7 @@ func (o *options) follow(alike []string) error {
 // mostJoinAddrs is how many addresses a newcomer is given.
 const mostJoinAddrs = 4
 
-// few picks some join addresses at random, so that newcomers neither ask all peers nor all the same one.
+// sampleAddrs picks at most mostJoinAddrs addresses at random, to spread newcomers over the peers.
 func few(addrs []string) []string {
 	if len(addrs) > mostJoinAddrs {
 		addrs = slices.Clone(addrs)
@@ -111,18 +114,18 @@ func few(addrs []string) []string {
 	return addrs
 }
 
-// An answer is what the run of another launcher says of its peers, or that it has ended well.
+// An answer is the status of the joined run, an error, or the news that the run has completed.
 type answer struct {
 	status elastic.Status
 	err    error
 	ended  bool
 }
 
-// askEvery is how often such a run is asked who its peers are.
+// pollInterval is the pause between two polls of the joined run.
 const askEvery = time.Second
 
-// ask polls the run that this job joins for its peers, as long as no worker of ours is in it to report
-// them. It also finds out when that run has ended.
+// pollRun asks the joined run for its peers, unless a worker of this launcher is in it and reports them.
+// It also detects the end of that run.
 func (j *job) ask() {
 	if j.others == nil || j.asking || j.othersOver || j.stopping() || j.over || j.takesPart() {
 		return
@@ -142,13 +145,13 @@ func (j *job) answer(a answer) {
 	}
 }
 
-// takesPart reports whether a worker of ours is in the group.
+// takesPart reports whether a running worker of this launcher has joined the run.
 func (p *pool) takesPart() bool {
 	return slices.ContainsFunc(p.workers, func(w *worker) bool { return w.state == running && w.joined })
 }
 
-// answered acts on an answer. A run that is silent may answer later; one that refuses connections at all
-// its addresses is over.
+// answered handles the result of a poll, and schedules the next. A run that does not answer may do so later;
+// one that refuses connections at all its addresses has ended.
 func (j *job) answered(a answer) {
 	lost := slices.ContainsFunc(j.workers, func(w *worker) bool { return w.joined })
 	switch {
@@ -179,8 +182,8 @@ func (j *job) answered(a answer) {
 	})
 }
 
-// awaitEnd keeps a request open at some peers, which they answer when the run ends: afterwards none is
-// left to ask.
+// awaitEnd sends some peers a long-polling request that they answer when the run ends; afterwards no peer
+// would be left to ask.
 func (j *job) awaitEnd(peers []elastic.StatusPeer) {
 	for _, p := range peers[:min(len(peers), mostJoinAddrs)] {
 		if j.awaited[p.ID] {
@@ -195,13 +198,13 @@ func (j *job) awaitEnd(peers []elastic.StatusPeer) {
 	}
 }
 
-// endOthers ends the workers here because there is no run to join any more.
+// endOthers stops this launcher's workers because the joined run no longer exists.
 func (j *job) endOthers(why string) {
 	j.othersOver, j.over = true, true
 	j.out.Note("%s", why)
 	j.dropUnstarted()
 	for i, w := range j.workers {
-		if w.state == running { // it would look for the others for a while
+		if w.state == running { // it would otherwise keep searching for peers
 			w.ask(asked)
 			j.signal(syscall.SIGTERM, i)
 		}

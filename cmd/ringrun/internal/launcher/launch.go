@@ -1,5 +1,6 @@
-// Package launcher runs one job from its start to the exit status: it places workers on hosts,
-// starts, replaces and ends them, and tells what becomes of their group.
+// Package launcher implements "ringrun PROG", the counterpart of torchrun: it places workers on hosts, has an
+// agent on each host start them, replaces those that die, prints how the group changes, and returns the exit
+// status. It takes no part in the training or in the peers' agreement on views.
 //
 //	options.go, config.go   the command line, and the file of -config
 //	launch.go               from the options to a job that runs
@@ -7,9 +8,9 @@
 //	job.go                  the event loop: every event of a run passes job.handle
 //	pool.go, worker.go      the workers: their IDs, environment and state
 //	startup.go, join.go     the start of a new run, and joining that of another launcher
-//	report.go               what workers report of their group
-//	notices.go, views.go, repeats.go   what of that the user is told
-//	hosts.go, restart.go    hosts that come and go, and replacements for workers that die
+//	report.go               the events that workers report
+//	notices.go, views.go, repeats.go   the messages about them for the user
+//	hosts.go, restart.go    hosts that are added or removed, and replacements for workers that die
 //	stop.go                 signals, -detach, and the exit status
 package launcher
 
@@ -123,7 +124,7 @@ func endTrace(r *runs.Recorder, out *console.Printer) {
 	}
 }
 
-// pointToDoctor adds to an error of a start on other hosts which command tells more.
+// pointToDoctor appends the ringrun doctor command line to an error from starting on other hosts.
 func pointToDoctor(err error, all []hosts.Host) error {
 	if how := hosts.DoctorCall(all); how != "" && !errors.As(err, new(proc.Interrupted)) {
 		return fmt.Errorf("%w (%s tells more)", err, how)
@@ -131,8 +132,8 @@ func pointToDoctor(err error, all []hosts.Host) error {
 	return err
 }
 
-// A Driver is another command that runs a job on this host and watches it, as ringrun chaos does. The job
-// calls it from its event loop, and waits for it.
+// A Driver lets another command, such as ringrun chaos, observe a job on this host. The job calls its methods
+// synchronously from the event loop.
 type Driver interface {
 	Starts(s *agent.Start) error // may change how a worker starts
 	Started(worker int, p proc.Process)
@@ -140,8 +141,8 @@ type Driver interface {
 	Ended(worker int, e agent.Event)
 }
 
-// Drive runs a job of n workers on this host, and returns when the last one has ended. A number from sizes
-// is how many slots there are from then on: new ones are filled.
+// Drive runs a job of n workers on this host, without restarts, and returns when the last one has exited.
+// Each number received from sizes is the new number of slots; workers start in the added ones.
 func Drive(ctx context.Context, out *console.Printer, w elastic.Config, n int, command []string, d Driver, sizes <-chan int) error {
 	o := options{
 		worker: w, n: n, hosts: []hosts.Host{{Name: "localhost", Slots: n, Local: true}}, place: make([]int, n),

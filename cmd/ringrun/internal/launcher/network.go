@@ -16,14 +16,17 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 )
 
-// findPaths chooses for each host the address by which the others reach it, with package paths. connect
-// calls it before the first worker starts. A single host needs none, unless the user has named a -network.
+// The choice of the addresses and ports at which workers listen. A host may have several addresses, not all
+// reachable. So, before any worker starts, each agent opens a test listener and dials the addresses of all
+// other hosts, and package paths picks the best address of each host from the results.
+
+// findPaths runs that test for dialer.connect. A single host needs none, unless the user has named a -network.
 func (x *dialer) findPaths(ctx context.Context) error {
 	if len(x.conns) < 2 && x.opts.network.Empty() {
 		return nil
 	}
 	var token paths.Token
-	rand.Read(token[:]) // never fails: see its documentation
+	rand.Read(token[:]) // never fails
 	hosts := make([]paths.Host, len(x.conns))
 	targets, err := forAll(ctx, x.conns, func(ctx context.Context, i int, c *agent.Conn) (t paths.Target, err error) {
 		hosts[i].Addresses, t, err = x.listen(ctx, c, x.conns, token)
@@ -52,8 +55,8 @@ func (x *dialer) findPaths(ctx context.Context) error {
 	return nil
 }
 
-// settle chooses the address of a host that is added later, if the user has named a -network.
-// Otherwise its agent takes the one that routes to the other hosts.
+// chooseLateAddress chooses the address of a host that is added later, if the user has named a -network.
+// Otherwise its agent uses the one that routes to the other hosts.
 func (x *dialer) settle(ctx context.Context, c *agent.Conn) error {
 	if x.opts.network.Empty() {
 		return nil
@@ -68,7 +71,7 @@ func (x *dialer) settle(ctx context.Context, c *agent.Conn) error {
 	return err
 }
 
-// listen lets a host listen for the others, and returns its usable addresses.
+// listen opens the test listener on a host, and returns the host's usable addresses.
 func (x *dialer) listen(ctx context.Context, c *agent.Conn, all []*agent.Conn, token paths.Token) (good []paths.Address, t paths.Target, err error) {
 	rand.Read(t.Name[:])
 	reply, err := c.AskPaths(ctx, paths.Request{Listen: &paths.Listen{Token: token, Name: t.Name}})
@@ -115,7 +118,7 @@ func (x *dialer) usable(c *agent.Conn, all []*agent.Conn, own []paths.Address) (
 	return good, nil
 }
 
-// tryAll lets each host try the addresses of all others, and fills in the Tries of hosts.
+// tryAll has each host dial the addresses of all others, and stores the results in the Tries of hosts.
 func (x *dialer) tryAll(ctx context.Context, token paths.Token, hosts []paths.Host, targets []paths.Target) error {
 	byHost, err := forAll(ctx, x.conns, func(ctx context.Context, i int, c *agent.Conn) ([][]paths.Result, error) {
 		others := slices.Clone(targets)
@@ -145,7 +148,7 @@ func (x *dialer) unreached(host, at int, h paths.Host) string {
 	return strings.Join(names, ", ")
 }
 
-// outcome says why the tries to reach a host have failed.
+// outcome lists why the attempts to reach a host have failed.
 func outcome(h paths.Host) string {
 	var parts []string
 	for i, a := range h.Addresses {
@@ -190,7 +193,7 @@ func list(all []paths.Address) string {
 	return strings.Join(parts, ", ")
 }
 
-// ownIP is an address that the host has itself.
+// ownIP returns the first address that is on an interface of the host (not a router's), or 0.0.0.0.
 func ownIP(all []paths.Address) string {
 	for _, a := range all {
 		if a.Iface != "" {
@@ -206,11 +209,10 @@ func ownIP(all []paths.Address) string {
 type ownAddress struct {
 	bind      string // a host
 	advertise string // a host
-	outside   int    // its port; 0: the one that is bound
+	outside   int    // the advertised port; 0: the one that is bound
 }
 
-// readAddress reads the two variables, unless this ringrun was started by a worker: then they are that
-// worker's.
+// readAddress parses the two variables, unless a worker has started this ringrun: then they belong to that worker.
 func (o *options) readAddress(getenv func(string) string) error {
 	if getenv("RINGRUN_ID") != "" {
 		return nil
@@ -242,8 +244,8 @@ func (o *options) readAddress(getenv func(string) string) error {
 	return nil
 }
 
-// portOf is where a worker of a host is to listen: the first one at -port, and each of the
-// others at the next. 0 is any.
+// portOf returns the port for the worker with a local index: -port plus the index. It returns 0, any port,
+// without -port, or if a later worker's port would collide with -ui or -metrics.
 func (o *options) portOf(local int) int {
 	port := o.port + local
 	if o.port == 0 || port >= 1<<16 || local > 0 && (within(port, o.worker.UI, 1) || within(port, o.worker.Metrics, o.n)) {
@@ -252,14 +254,14 @@ func (o *options) portOf(local int) int {
 	return port
 }
 
-// within reports whether a port is one of n from that of an address on.
+// within reports whether port is among the n ports that start at the port of addr.
 func within(port int, addr string, n int) bool {
 	_, text, _ := net.SplitHostPort(addr)
 	first, err := strconv.Atoi(text)
 	return err == nil && port >= first && port < first+n
 }
 
-// address sets where a worker listens, and which address it tells others.
+// address sets the addresses that a worker binds and advertises.
 func (o *options) address(w *worker, s *agent.Start) {
 	s.Bind, s.Advertise = w.conn.Bind()
 	if !w.conn.Host.Local {

@@ -18,19 +18,20 @@ import (
 	"github.com/ringrun/ringrun/membership"
 )
 
-// Notices are the lines in which ringrun tells the user about the group. All peers report the same events,
-// and each is printed once. The job calls report for every event that it does not need itself.
+// notices prints the launcher's messages about the run: changes of the view, stalls, exits of workers,
+// checkpoints, and the last line. All peers report the same events, so it remembers what it has printed and
+// prints each once. The job's event loop calls report for every event that does not change the job's state.
 type notices struct {
 	*pool
-	said    map[string]bool // keys of once
+	said    map[string]bool // the keys that once has printed
 	stalls  stallLog
 	reasons reasons
 	reason  string      // the last reason for a failure that a worker reported
-	hold    *time.Timer // fires when views are printed whether or not all is known; see viewHold
+	hold    *time.Timer // fires when held views must be printed; see viewHold
 	lastFew uint64      // the last view that had too few peers
-	contact int         // the worker whose address was told for joining
-	moves   bool        // another address is about to be told
-	page    string      // where browsers see the run
+	contact int         // the worker whose address was printed for -join
+	moves   bool        // a new address for -join is about to be printed
+	page    string      // the address of the page of -ui
 	saved   uint64      // steps in the newest checkpoint
 	end     lastNotice
 }
@@ -66,15 +67,15 @@ func (n *notices) report(i int, r event.Event) {
 	case event.Diverged:
 		n.once(r.Error, "%s", r.Error)
 	case event.Behind:
-		n.once(fmt.Sprint(r.Kind, r.Steps), "%s", r.For) // all peers say so after the same step
+		n.once(fmt.Sprint(r.Kind, r.Steps), "%s", r.For) // all peers report it after the same step
 	case event.Stalled:
 		if !n.stopping() && n.stalls.isNews(r.Steps, r.Peers, r.For) {
 			n.out.Note("step %d waits for %s", r.Steps, n.named(r.For))
 		}
 	case event.Silent:
-		if len(r.Peers) == 1 && r.Peers[0] != r.ID && !n.stopping() { // of itself a peer knows better
+		if len(r.Peers) == 1 && r.Peers[0] != r.ID && !n.stopping() { // ignore a peer's report about itself
 			why := r.Error
-			if _, text, ok := strings.Cut(why, ": "); ok { // the lane is of no use to the user
+			if _, text, ok := strings.Cut(why, ": "); ok { // drop the prefix that names the lane
 				why = text
 			}
 			n.once("silent "+r.Peers[0], "%s", n.named(why))
@@ -82,7 +83,7 @@ func (n *notices) report(i int, r event.Event) {
 	case event.Slow, event.Recovered:
 		n.slow(r.Slow, r.Kind == event.Slow)
 	case event.Page:
-		if n.page != r.Addr { // after the worker that served it is gone, another serves it at the same place
+		if n.page != r.Addr { // a worker that takes over the page uses the same address
 			n.page = r.Addr
 			n.out.Note("see %s%s", r.Addr, w.tunnelHint(r.Addr))
 		}
@@ -108,7 +109,7 @@ func (n *notices) named(text string) string {
 	return text
 }
 
-// few says once that a view has too few peers.
+// few prints, once per view, that the view has fewer peers than -min-n.
 func (n *notices) few(epoch uint64, have, want int) {
 	if epoch <= n.lastFew || n.stopping() {
 		return
@@ -118,8 +119,7 @@ func (n *notices) few(epoch uint64, have, want int) {
 	n.out.Note("%s in view %d, and -min-n is %d: nobody trains until there are more, for at most %v", console.Count(have, "peer"), epoch, want, n.opts.worker.MinWait)
 }
 
-// taken says that the port of -metrics or -ui is another program's, unless one of our workers serves the
-// page there.
+// taken prints that the port of -metrics or -ui is in use, unless one of our workers serves the page there.
 func (n *notices) taken(i int, what, at string) {
 	_, port, _ := net.SplitHostPort(at)
 	host, who := n.workers[i].conn.Host.Name, ""
@@ -135,7 +135,7 @@ func (n *notices) taken(i int, what, at string) {
 	}
 }
 
-// listens records the port of a worker in its slot, and says so if it is not the one of -port.
+// listens records a worker's port in its slot, and warns if it is not the one that -port asked for.
 func (n *notices) listens(w *worker) {
 	_, text, err := net.SplitHostPort(w.addr)
 	port, err2 := strconv.Atoi(text)
@@ -168,7 +168,7 @@ func (n *notices) learnAddrs(epoch uint64, addrs []string) {
 // peers cannot tell whether it was lost or has finished.
 const viewHold = 500 * time.Millisecond
 
-// newView records that a new view has so many peers.
+// newView starts the hold for a new view, and the run's clock once the first peers have joined.
 func (n *notices) newView(peers int) {
 	n.hold.Reset(viewHold)
 	if n.end.began.IsZero() && len(n.opts.join) == 0 && peers >= min(n.opts.n, 2) {
@@ -176,7 +176,7 @@ func (n *notices) newView(peers int) {
 	}
 }
 
-// tellViews prints the views that are ready, or all.
+// tellViews prints the held views whose changes can be explained, or all of them.
 func (n *notices) tellViews(all bool) {
 	for _, line := range n.views.lines(all, func(i int) bool { return n.workers[i].state == running }) {
 		if !n.stopping() {
@@ -186,8 +186,8 @@ func (n *notices) tellViews(all bool) {
 	n.tellNewJoin()
 }
 
-// tellNewJoin prints another command for joining when the worker at the last address told has ended. It
-// waits a moment, in case the others are about to end as well.
+// tellNewJoin prints a new -join command when the worker in the last one has exited. It waits a moment,
+// in case the others are about to exit as well.
 func (n *notices) tellNewJoin() {
 	if n.nextContact() >= 0 && !n.moves {
 		n.moves = true
@@ -201,8 +201,7 @@ func (n *notices) tellNewJoin() {
 	}
 }
 
-// nextContact returns a worker to join instead of the one that was told and has ended; -1: there is no
-// need, or none.
+// nextContact returns a worker to replace n.contact if that has exited; -1 if there is no need, or no candidate.
 func (n *notices) nextContact() int {
 	if !n.founded || n.stopping() || n.workers[n.contact].state == running {
 		return -1
@@ -221,8 +220,8 @@ func (n *notices) tellJoin(addr, prefix string) {
 	n.out.Note("%sone more peer: %s%s", prefix, n.opts.joining(addr), how)
 }
 
-// joining returns the command that starts one more peer of this run: with the options that all peers
-// share, and those of checkpoints and audit, which must go on when the workers here have left.
+// joinCommand returns the command line that adds a peer to this run. It has the options that all peers share,
+// and those for checkpoints and audit, which must continue after the workers here have left.
 func (o *options) joining(addr string) string {
 	words := []string{"ringrun", "-join", addr}
 	for _, s := range append(elastic.Alike(&o.worker), o.worker.Settings().Only("checkpoint", "checkpoint-every", "checkpoint-keep")...) {
@@ -239,7 +238,7 @@ func (o *options) joining(addr string) string {
 	return strings.Join(words, " ")
 }
 
-// exited says how a worker has ended.
+// exited prints how a worker has exited.
 func (n *notices) exited(i int, e agent.Event, how string) {
 	switch w := n.workers[i]; {
 	case w.state == killed && e.Signal == 0 && w.exitReason == late:
@@ -271,7 +270,7 @@ func (n *notices) exited(i int, e agent.Event, how string) {
 	}
 }
 
-// whatIsKept says what becomes of the training when all workers are to end.
+// whatIsKept describes what happens to the training state when all workers are stopped.
 func (n *notices) whatIsKept() string {
 	dir := n.opts.worker.Checkpoint.Dir
 	switch {
@@ -285,7 +284,8 @@ func (n *notices) whatIsKept() string {
 	return "the workers finish their step and end; without -checkpoint only what the program itself saves is kept"
 }
 
-// whatIsLost says how many steps are in no checkpoint, as far as the black boxes on this host tell.
+// whatIsLost describes how many steps are in no checkpoint, judging by the workers' black boxes (flight
+// recorder files) on this host.
 func (n *notices) whatIsLost() string {
 	lost := runs.StepsOf(n.cred.Run())
 	if lost -= min(n.saved, lost); lost == 0 || n.views.others() {
@@ -298,10 +298,10 @@ func (n *notices) whatIsLost() string {
 	return fmt.Sprintf(": %s%s %s lost", console.Count(int(lost), "step"), since, console.Either(int(lost), "is", "are"))
 }
 
-// A lastNotice collects the one sentence that ends a run on a terminal.
+// A lastNotice collects the data for the final "done:" line.
 type lastNotice struct {
 	began time.Time // when the first peers had joined; zero: this launcher came later
-	from  uint64    // steps that the newest checkpoint had
+	from  uint64    // the step at which the run resumed from a checkpoint
 	file  string    // that checkpoint
 	steps uint64    // in all
 	peers int
@@ -309,7 +309,7 @@ type lastNotice struct {
 	some  string // how many workers finished, if not all did
 }
 
-// restored records that a worker has found a checkpoint. The run goes on from the newest.
+// restored records that a worker has found a checkpoint. The run resumes from the newest.
 func (n *notices) restored(r event.Event) {
 	if n.end.file == "" {
 		n.timers.after(viewHold, n.tellRestored)
@@ -329,7 +329,7 @@ func (n *notices) tellRestored() {
 	}
 }
 
-// done records that the run has ended with so many peers and steps.
+// done records the final numbers of peers and steps; only the first call counts.
 func (l *lastNotice) done(peers int, steps uint64) {
 	if l.peers > 0 {
 		return
@@ -340,7 +340,7 @@ func (l *lastNotice) done(peers int, steps uint64) {
 	}
 }
 
-// conclude prints the last line of a job that has ended well, and returns err.
+// conclude prints the last line if err is nil, and returns err.
 func (n *notices) conclude(err error) error {
 	n.tellRestored()
 	switch {
@@ -352,7 +352,7 @@ func (n *notices) conclude(err error) error {
 	return err
 }
 
-// sentence is "97.6 % of the test digits right, 4 peers, 630 steps in 12s".
+// sentence returns, for example, "97.6 % of the test digits right, 4 peers, 630 steps in 12s".
 func (l *lastNotice) sentence(said string) string {
 	var parts []string
 	if said != "" {

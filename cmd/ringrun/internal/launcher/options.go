@@ -25,7 +25,10 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// Command is ringrun without its sub-commands: it starts a run. This file defines and checks its options.
+// The command line of "ringrun PROG". settings lists the flags, each bound to a field of options or of the
+// workers' elastic.Config; parse then adds the file of -config, finds the hosts, and validates the whole.
+
+// Command returns the root command, without subcommands. Its action starts a run.
 func Command() *cli.Command { return command(new(options), run) }
 
 func command(o *options, action func(context.Context, *cli.Command, *options) error) *cli.Command {
@@ -37,7 +40,7 @@ func command(o *options, action func(context.Context, *cli.Command, *options) er
 		Flags:                     cmdline.Flags(o.settings()),
 		StopOnNthArg:              &progIsFirst,
 		DisableSliceFlagSeparator: true, // a value of -env may have commas
-		HideHelpCommand:           true, // it would be ringrun h, too
+		HideHelpCommand:           true, // its alias h would become a subcommand as well
 		EnableShellCompletion:     true,
 		OnUsageError: func(_ context.Context, c *cli.Command, err error, _ bool) error {
 			return console.Usagef("%w", cmdline.Mistake(c, err, remedies, "-%s %s: %s"))
@@ -47,22 +50,22 @@ func command(o *options, action func(context.Context, *cli.Command, *options) er
 	}
 }
 
-// options is the command line, checked.
+// options is the parsed and validated command line.
 type options struct {
-	worker     elastic.Config // what all workers are told
+	worker     elastic.Config // the settings passed to all workers
 	n          int
 	hosts      []hosts.Host // where workers run; each has at least one
-	hostsFrom  string       // a script that tells the hosts; "": they do not change
-	found      []hosts.Host // all hosts that it has told first
-	place      []int        // for each first worker, the index of its host
+	hostsFrom  string       // a script that prints the hosts; "": they do not change
+	found      []hosts.Host // the script's first list, including hosts without workers
+	place      []int        // for each initial worker, the index of its host
 	join       []string
-	startWait  time.Duration // for a worker to call elastic.Run; 0: any
-	restart    int           // how often the worker of a slot is replaced in a short while
+	startWait  time.Duration // for a worker to call elastic.Run; 0: no limit
+	restart    int           // how many recent failures of a slot are answered by a restart
 	port       int           // of the first worker of each host; 0: any
 	own        ownAddress    // of workers on this host
 	lease      time.Duration
-	audit      string // file
-	replay     string // likewise, of an earlier run
+	audit      string // the file of -audit
+	replay     string // the audit file of an earlier run
 	output     string
 	trace      runs.TraceOptions
 	detach     bool
@@ -72,8 +75,8 @@ type options struct {
 	there      []string           // names of the peers of the run that is joined
 	network    paths.Filter
 	cache      string          // folder for copies on other hosts
-	env        []string        // of workers, beside what their hosts have
-	step       *runs.SlurmStep // of which this launcher is one task; nil: none
+	env        []string        // extra environment variables of workers
+	step       *runs.SlurmStep // the Slurm step of which this launcher is one task; nil: none
 	prog       string
 	args       []string
 	misplaced  string // one of args that may be meant for ringrun
@@ -82,10 +85,10 @@ type options struct {
 	sizes  <-chan int // see Drive
 }
 
-// Settings are all options of ringrun itself.
+// Settings returns all options of the root command.
 func Settings() settings.Table { return new(options).settings() }
 
-// settings are all options of ringrun. Those without a variable are the launcher's own.
+// settings binds the options to o. Those without an environment variable are not passed to workers.
 func (o *options) settings() settings.Table {
 	w := &o.worker
 	all := slices.Concat(settings.About("Workers and hosts", slices.Concat(settings.Table{
@@ -156,7 +159,7 @@ func (o *options) parse(c *cli.Command, raw []string) error {
 		return err
 	}
 	if !c.IsSet("grace") {
-		o.worker.Grace += proc.Crowding(o.n) // they leave one after another
+		o.worker.Grace += proc.Crowding(o.n) // workers that share processors take longer to exit
 	}
 	if o.replay != "" {
 		if o.worker.Shares, err = dealtShares(o.replay); err != nil {
@@ -182,13 +185,13 @@ func (o *options) parse(c *cli.Command, raw []string) error {
 	return checkMistyped(c, o.prog)
 }
 
-// parseTicket reads the ticket that -join has instead of an address, if there is one.
+// parseTicket parses the value of -join as a ticket, if it is one and not an address.
 func (o *options) parseTicket(c *cli.Command) error {
 	text := c.String("join")
 	switch {
 	case text == runs.TicketEnv:
 		text = os.Getenv(text)
-	case !strings.Contains(text, membership.TicketPrefix): // else it is from a file of settings
+	case !strings.Contains(text, membership.TicketPrefix): // not HasPrefix: a ticket pasted from a settings file may have text before it
 		if len(text) > longestHost && !strings.ContainsAny(text, ":,") {
 			return fmt.Errorf("-join: %w; it begins with %s", membership.ErrTicket, membership.TicketPrefix)
 		}
@@ -203,8 +206,8 @@ func (o *options) parseTicket(c *cli.Command) error {
 	return nil
 }
 
-// longestHost is the longest part of a host name. A longer word that is no address is a damaged ticket,
-// which an error must not print.
+// longestHost is the maximum length of a DNS label. A longer word that is no address is taken for a damaged
+// ticket, which is secret and must not appear in an error.
 const longestHost = 63
 
 // parseHosts finds the hosts and the number of workers on each.
@@ -261,7 +264,7 @@ func (o *options) assign(all []hosts.Host, n int) (err error) {
 	return err
 }
 
-// validate checks what options say together.
+// validate rejects combinations of options that conflict.
 func (o *options) validate(c *cli.Command) error {
 	total := o.n
 	if o.step != nil {
@@ -306,7 +309,7 @@ func (o *options) validate(c *cli.Command) error {
 	return nil
 }
 
-// sharers returns for how many peers a value of -shares is; 0 if it does not list single peers.
+// sharers returns the number of peers that a value of -shares lists; 0 if it does not list single peers.
 func sharers(shares string) int {
 	first, _, _ := strings.Cut(shares, " ")
 	if _, list, scheduled := strings.Cut(first, ":"); scheduled {
@@ -351,8 +354,7 @@ func (o *options) metricsFit() bool {
 	return err == nil && n+o.n-1 <= 1<<16-1
 }
 
-// programArgs are the arguments from PROG on. The parser swallows a "--" that
-// follows PROG, but it is PROG's.
+// programArgs returns the arguments from PROG on. It restores a "--" after PROG, which the flag parser drops.
 func programArgs(parsed, raw []string) []string {
 	if tail := len(raw) - len(parsed) - 1; len(parsed) > 0 && tail >= 0 &&
 		raw[tail] == parsed[0] && raw[tail+1] == "--" && slices.Equal(raw[tail+2:], parsed[1:]) {

@@ -22,8 +22,9 @@ import (
 	"github.com/ringrun/ringrun/elastic/blackbox"
 )
 
-// A pool is the workers of a job and their hosts: their IDs, their environment, and the addresses at which
-// newcomers can join them. It decides nothing. The job does, and its event loop owns the pool.
+// A pool is the job's bookkeeping of workers and hosts. It derives the workers' IDs and environment, tracks the
+// addresses at which newcomers (workers that start later) can join, and writes the files through which
+// ringrun status, logs and stop find the run. The job makes all decisions, and its event loop owns the pool.
 type pool struct {
 	opts       options
 	cred       runs.Credential
@@ -35,17 +36,17 @@ type pool struct {
 
 	hosts     []*hostSlots
 	conns     []*agent.Conn // of hosts that have an agent
-	workers   []*worker     // also those that have ended; it grows with workersMu held
+	workers   []*worker     // including those that have exited; append only with workersMu held
 	workersMu sync.Mutex
 	views     viewLog
 
-	founded  bool  // others can join
+	founded  bool  // the run exists, so workers can join it
 	over     bool  // the run has ended
-	detached bool  // the job goes on without this launcher
-	stage    stage // of the end
+	detached bool  // the workers keep running without this launcher
+	stage    stage // of the shutdown
 
 	addrs     []string      // of the peers in the newest view, or those to join
-	addrsOf   uint64        // its number
+	addrsOf   uint64        // the number of that view
 	toldAddrs []string      // the join addresses that were last sent to the agents
 	firstTook time.Duration // from the start of the first worker until it listened
 
@@ -58,7 +59,7 @@ type pool struct {
 // stopping reports whether the workers have been asked to end.
 func (p *pool) stopping() bool { return p.stage >= terminating }
 
-// add adds a worker for a slot, which is still to be started.
+// add creates a worker for a slot, without starting it, and returns its number.
 func (p *pool) add(s *slot) int {
 	i := len(p.workers)
 	s.taken = true
@@ -111,8 +112,8 @@ func (p *pool) dropUnstarted() (n int) {
 	return n
 }
 
-// newID names the peer of a worker. It begins with the number of the worker, so that the IDs of one
-// run sort by it. Those of newcomers are longer: the group may have a peer of that number already.
+// newID returns the peer ID for a worker: its number, so that IDs sort by it, and a random suffix. Newcomers
+// get a longer suffix, since the group may have a peer of that number already.
 func (p *pool) newID(i int, h hosts.Host) string {
 	n, unique := p.opts.n, 2
 	switch s := p.opts.step; {
@@ -126,8 +127,8 @@ func (p *pool) newID(i int, h hosts.Host) string {
 	return fmt.Sprintf("p%0*d-%s", len(strconv.Itoa(n-1)), i, runs.RandomHex(unique))
 }
 
-// hostID names a worker that joins the run of another launcher after its host, because each launcher
-// counts its workers from 0. Further workers of that host also get a number.
+// hostID returns a name based on the host, for a worker that joins another launcher's run: numbers would
+// collide, since each launcher counts from 0. Further workers of that host get a numeric suffix.
 func (p *pool) hostID(h hosts.Host) string {
 	name := h.Address()
 	if h.Local {
@@ -150,9 +151,9 @@ func (p *pool) hostID(h hosts.Host) string {
 	return unique
 }
 
-// env is what a worker reads with elastic.FromEnv, but for the address to bind, which its agent
-// chooses. Workers on this host have the environment of ringrun as well; those on others have that
-// of a login there, and what -env names.
+// env returns the variables that a worker reads with elastic.FromEnv, except the bind address, which its agent
+// adds. Workers on this host also inherit ringrun's environment; those on other hosts inherit that
+// of a login there. All get the variables of -env.
 func (p *pool) env(w *worker) []string {
 	o := &p.opts
 	c := o.worker
@@ -180,9 +181,9 @@ func (p *pool) env(w *worker) []string {
 		m.JoinWait = late // the founder is slowed down as much
 	}
 	if m.StartTimeout = 10000 * time.Hour; o.startWait > 0 {
-		m.StartTimeout = o.startWait + late + time.Minute // the launcher acts first
+		m.StartTimeout = o.startWait + late + time.Minute // so that the launcher's timeout fires first
 	}
-	c.Grace -= c.Grace / 10 // before we kill
+	c.Grace -= c.Grace / 10 // so that the worker gives up before it is killed
 	c.UI, c.Metrics = p.pages(w.slot)
 	env := slices.Concat(o.env, ranks, c.Environ())
 	if !o.detach {
@@ -191,7 +192,7 @@ func (p *pool) env(w *worker) []string {
 	return env
 }
 
-// pageServers is how many workers are ready to serve the page when another is gone.
+// pageServers is how many workers stand by to serve the page of -ui.
 const pageServers = 8
 
 // pages returns the addresses at which the worker of a slot serves the page of -ui and its metrics. The
@@ -210,12 +211,12 @@ func (p *pool) pages(s *slot) (ui, metrics string) {
 	return ui, metrics
 }
 
-// slowest limits how much of the first worker's start counts as work. It may have spent the rest waiting,
-// which all workers do at the same time.
+// slowest caps how much of the first worker's startup counts as CPU time. The rest may have been waiting,
+// which workers do in parallel.
 const slowest = 2 * time.Second
 
-// lateness is how much longer a worker may take to start because it shares the processors of its host with
-// the others there, each of which needs as long as the first one did.
+// startupDelay estimates how much longer a worker takes to start because it shares its host's processors
+// with other workers, each of which needs as long as the first one did.
 func (p *pool) lateness(c *agent.Conn) time.Duration {
 	if c == nil {
 		return 0
@@ -230,7 +231,7 @@ func (p *pool) lateness(c *agent.Conn) time.Duration {
 	return time.Duration(float64(late) * max(1, min(p.firstTook, slowest).Seconds()/proc.PerWorker.Seconds()))
 }
 
-// maxLateness is the greatest lateness of any host.
+// maxStartupDelay returns the greatest startupDelay of any host.
 func (p *pool) maxLateness() (late time.Duration) {
 	for _, c := range p.conns {
 		late = max(late, p.lateness(c))
@@ -274,7 +275,7 @@ func (p *pool) bestJoinAddrs() []string {
 }
 
 // sendJoinAddrs sends the join addresses, if they have changed, to the agents of workers that have not
-// joined yet: peers come and go while a program loads its data.
+// joined yet: the peers may change while a program loads its data.
 func (p *pool) sendJoinAddrs() {
 	addrs := p.bestJoinAddrs()
 	if len(addrs) == 0 || slices.Equal(addrs, p.toldAddrs) {
@@ -288,7 +289,7 @@ func (p *pool) sendJoinAddrs() {
 	}
 }
 
-// listEvery is how often the list of workers is written at most, while many start.
+// listEvery is the shortest interval between two writes of the list of workers.
 const listEvery = 200 * time.Millisecond
 
 // listWorkers schedules writeList, from which other commands learn of the workers, and sendJoinAddrs.
@@ -304,7 +305,7 @@ func (p *pool) listWorkers() {
 	})
 }
 
-// writeList writes the file with the workers that run. Other commands do without it if that fails.
+// writeList writes the file that lists the running workers. Errors are ignored: other commands can do without it.
 func (p *pool) writeList(launcher proc.Process) {
 	if p.detached || len(p.recs.Dirs) == 0 {
 		return
@@ -329,7 +330,7 @@ func (p *pool) writeList(launcher proc.Process) {
 	_ = list.Write(p.listFile)
 }
 
-// record lets other commands of this user find the run at the address of a worker.
+// record stores the run's secret under a worker's address, so that this user's other commands can connect.
 func (p *pool) record(w *worker) {
 	remove, err := p.recs.Put(w.addr, p.cred.Secret)
 	if err != nil {
@@ -339,7 +340,7 @@ func (p *pool) record(w *worker) {
 		return
 	}
 	if w.forget != nil {
-		w.forget() // it has started anew, elsewhere
+		w.forget() // it has rejoined at another address
 	}
 	w.forget = sync.OnceFunc(remove)
 	p.unrecord = append(p.unrecord, w.forget)

@@ -10,28 +10,31 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// A stallLog remembers what the user was told of peers that keep others waiting, so that notices print it
-// once though all peers report it. Further down, reasons do the same for failures.
+// Filters against repeated messages. Every peer reports the same stall, slow peer or failure, often many
+// times. notices asks a stallLog whether a stall or a slow peer is worth a line, and job.forward asks reasons
+// whether a line on stderr only repeats another worker's error.
+
+// A stallLog counts, for each peer, how often it has kept the others waiting or become slow.
 type stallLog struct {
 	stalls map[string]stalls
-	slow   map[string]pace // by the IDs of peers, which are never used again
+	slow   map[string]pace // by peer ID; IDs are never reused
 }
 
-// A pace is what was reported and printed of a peer's speed.
+// A pace is the reported and the printed state of a peer's speed.
 type pace struct {
 	slow  bool // as reported
 	times int  // how often it has become slow
 	told  bool // the last line about it said that it is slow
 }
 
-// Stalls are the waits for one peer. One wait may go on over many steps.
+// stalls counts the waits for one peer. A wait over consecutive steps counts once.
 type stalls struct {
-	last  uint64 // step that waited
+	last  uint64 // the last step that waited
 	times int
 }
 
-// isNews reports whether a wait is worth a line. One that comes again and again, as
-// when a peer alone tests the model after each epoch, is told more and more seldom.
+// isNews reports whether a wait should be printed: the first four for a peer, then the 8th, 16th, and so on.
+// Waits recur, for example, when one peer evaluates the model after each epoch.
 func (l *stallLog) isNews(step uint64, who []string, what string) (news bool) {
 	if l.stalls == nil {
 		l.stalls = map[string]stalls{}
@@ -51,7 +54,7 @@ func (l *stallLog) isNews(step uint64, who []string, what string) (news bool) {
 	return news
 }
 
-// slow names a peer that computes slower than the others, or no longer does.
+// slow prints that a peer computes slower than the others, or has recovered.
 func (n *notices) slow(s *event.SlowPeer, is bool) {
 	if s == nil || n.stopping() || !n.stalls.paceIsNews(s.ID, is) {
 		return
@@ -66,9 +69,8 @@ func (n *notices) slow(s *event.SlowPeer, is bool) {
 	n.out.Note("%s", n.named(text))
 }
 
-// paceIsNews reports whether it is worth a line that a peer has become slow, or is no longer.
-// What comes and goes, as on a busy host, is told the first time, the fourth, and then more
-// and more seldom.
+// paceIsNews reports whether a change of a peer's speed should be printed. For a peer that keeps changing, as
+// on a busy host, only the 1st, 4th, 8th, … slowdown is printed, each with its recovery.
 func (l *stallLog) paceIsNews(id string, slow bool) bool {
 	p := l.slow[id]
 	if p.slow == slow {
@@ -88,14 +90,14 @@ func (l *stallLog) paceIsNews(id string, slow bool) bool {
 	return p.told || was
 }
 
-// Reasons are the errors with which workers have reported failure. Most programs also print theirs, and
+// reasons holds the errors with which workers have reported failure. Most programs also print theirs, and
 // many workers fail alike, so only the first worker's line is shown.
 type reasons struct {
 	mu    sync.Mutex
 	first map[string]int // the worker that has printed it; -1: none yet
 }
 
-// hear records the reason in a report, before its worker prints it.
+// record notes the error in a Failed report, which arrives before the worker prints that error.
 func (r *reasons) hear(report []byte) {
 	if !bytes.Contains(report, []byte(event.Failed)) {
 		return
@@ -114,7 +116,7 @@ func (r *reasons) hear(report []byte) {
 	}
 }
 
-// repeats reports whether a line that a worker prints is a reason that another one has printed.
+// repeats reports whether a worker's line ends with an error that another worker has already printed.
 func (r *reasons) repeats(worker int, line []byte) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

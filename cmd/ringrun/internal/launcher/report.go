@@ -13,8 +13,10 @@ import (
 	"github.com/ringrun/ringrun/membership"
 )
 
-// report handles one line that worker i has written to RINGRUN_REPORT, an [event.Event]. Events that
-// change the state of the job are handled here; those that only concern the user go to notices.report.
+// Workers report what happens in the run (listening, a new view, done, failed) as JSON events, on the file
+// descriptor named by RINGRUN_REPORT. Their agents forward the lines, and the job's event loop handles them here.
+
+// report handles one [event.Event] of worker i. Events that do not change the job's state go to notices.report.
 func (j *job) report(i int, line []byte) {
 	var r event.Event
 	if err := json.Unmarshal(line, &r); err != nil {
@@ -23,7 +25,7 @@ func (j *job) report(i int, line []byte) {
 	}
 	j.driver.Heard(i, r)
 	w := j.workers[i]
-	if r.ID != "" { // a peer that starts anew has a new one
+	if r.ID != "" { // a peer that rejoins has a new ID
 		w.id = r.ID
 		j.views.index[r.ID] = i
 	}
@@ -43,7 +45,7 @@ func (j *job) report(i int, line []byte) {
 			j.found(r.Addr)
 		}
 	case event.View:
-		for _, id := range r.Peers { // one that ends now may not have told of it itself
+		for _, id := range r.Peers { // a worker that is about to exit may not have reported this view itself
 			if i, ours := j.views.index[id]; ours {
 				j.workers[i].joined = true
 			}
@@ -100,11 +102,11 @@ func (j *job) finishes(i int, r event.Event) {
 	j.notices.tellViews(false)
 }
 
-// announceEvery is how often workers that still run are told that the run has ended.
+// announceEvery is the interval between the requests of announceEnd.
 const announceEvery = time.Second
 
-// announceEnd tells the workers that still run, again and again, that the run has ended. A worker that was
-// stopped or cut off during the last step would otherwise find no peer to learn it from.
+// announceEnd repeatedly notifies the remaining workers that the run has ended. A worker that was paused or
+// cut off during the last step would otherwise find no peer to learn it from.
 func (j *job) announceEnd(e membership.End) {
 	if j.announced || e.Epoch == 0 {
 		return
@@ -119,7 +121,7 @@ func (j *job) announceEnd(e membership.End) {
 				addr := w.addr
 				j.background.Go(func() {
 					defer w.beingTold.Store(false)
-					_ = a.Post(j.ctx, addr, path) // if it does not hear it, it is told again
+					_ = a.Post(j.ctx, addr, path) // a failure is retried in the next round
 				})
 			}
 		}
@@ -128,7 +130,7 @@ func (j *job) announceEnd(e membership.End) {
 	j.timers.after(announceEvery, again)
 }
 
-// found starts the other workers once the founder listens.
+// founderListens starts the other workers once worker 0, which creates the run, listens at addr.
 func (j *job) found(addr string) {
 	j.founded = true
 	j.notices.tellJoin(addr, "listening; ")

@@ -14,8 +14,11 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 )
 
-// release begins what -restart is for: the job calls it when a worker has died, and after a moment a
-// replacement is started in its slot, unless the slot has failed too often.
+// Replacement of dead workers (-restart). A new worker takes the dead one's slot after an exponential backoff
+// and joins the run like any newcomer. Each slot has a failure score that decays with time; when it exceeds
+// -restart, the slot stays empty until the score has decayed.
+
+// scheduleRestart counts the death of worker i, and decides after RestartHold whether to replace it.
 func (j *job) release(i int, how string) {
 	w := j.workers[i]
 	w.slot.failures.add(time.Now())
@@ -78,8 +81,8 @@ type joinBatch struct {
 	workers []int
 }
 
-// enterLater starts worker i after about wait, together with others that are due then. It returns the
-// actual wait.
+// startLater starts worker i after about wait, in the pending batch if that is due at a similar time.
+// It returns the actual wait.
 func (j *job) enterLater(i int, wait time.Duration) time.Duration {
 	if j.batch != nil {
 		if rest := time.Until(j.batch.at); rest > wait/2 && rest < 2*wait {
@@ -105,7 +108,7 @@ func (j *job) enterLater(i int, wait time.Duration) time.Duration {
 	return wait
 }
 
-// enter starts a worker that is due, if there is still a run to join.
+// startReplacement starts a scheduled worker, if there is still a run to join.
 func (j *job) enter(i int) {
 	w, addrs, most := j.workers[i], j.joinAddrs(), j.opts.worker.Membership.Limit
 	switch {
@@ -131,7 +134,7 @@ func (p *pool) refounds() bool {
 	return p.opts.n > 1 && len(p.opts.join) == 0 && p.opts.step == nil && p.addrsOf <= 1 && len(p.absent(0)) > 0
 }
 
-// reviving reports whether a replacement is still to be started.
+// restartPending reports whether a replacement is still to be started.
 func (j *job) reviving() bool {
 	if j.over || j.stopping() || len(j.joinAddrs()) == 0 {
 		return false
@@ -159,18 +162,18 @@ func (r *restarts) Set(text string) error {
 }
 
 const (
-	scoreHalf   = 10 * time.Minute // in which half of a score is forgotten
-	FirstPause  = time.Second      // before the first new start
-	longestRest = time.Minute      // between two attempts to reach a host
-	rested      = 0.5              // a slot with a lower score is as good as new
+	scoreHalf   = 10 * time.Minute // the half-life of a failureScore
+	FirstPause  = time.Second      // the backoff after the first failure
+	longestRest = time.Minute      // the longest backoff
+	rested      = 0.5              // a lower score counts as no failures
 )
 
 // A failureScore counts the failures of a slot or host, and forgets them with time: it halves every
 // scoreHalf.
 type failureScore struct {
 	score float64
-	at    time.Time // when score was that
-	first time.Time // of the failures that are not forgotten
+	at    time.Time // when score was last updated
+	first time.Time // the first failure since the score was last below rested
 }
 
 func (f *failureScore) add(now time.Time) {
@@ -187,10 +190,10 @@ func (f failureScore) value(now time.Time) float64 {
 	return f.score * math.Exp2(-now.Sub(f.at).Hours()/scoreHalf.Hours())
 }
 
-// count is how many failures the value stands for.
+// count returns the score, rounded to a number of failures.
 func (f failureScore) count(now time.Time) int { return int(math.Round(f.value(now))) }
 
-// rest returns how long it takes until the slot is as good as new.
+// rest returns how long the score takes to decay to rested.
 func (f failureScore) rest(now time.Time) time.Duration {
 	v := f.value(now)
 	if v <= rested {
@@ -199,8 +202,8 @@ func (f failureScore) rest(now time.Time) time.Duration {
 	return time.Duration(math.Log2(v/rested) * float64(scoreHalf))
 }
 
-// pause returns how long to wait after so many failures. It doubles with each, and varies by a quarter
-// with chance, from 0 to 1, so that workers that fail together do not all come back together.
+// pause returns the backoff after a number of failures. It doubles with each, and has ±25 % of jitter from
+// chance, in [0, 1), so that workers that fail together do not all restart together.
 func pause(failures int, chance float64) time.Duration {
 	d := FirstPause << min(max(failures-1, 0), 10)
 	return time.Duration(float64(min(d, longestRest)) * (0.75 + chance/2))

@@ -15,8 +15,10 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 )
 
-// start asks the agent of its host to start worker i, which joins the run at some of joinAddrs, or founds
-// it if there are none. The rest of this file watches that workers then call elastic.Run in time.
+// Starting a worker, and watching that its program calls elastic.Run in time. A worker that runs but has not
+// called it is "absent": the launcher warns after absentAfter, and gives up after -start-timeout.
+
+// start asks the agent to start worker i, which joins the run at some of addrs, or creates it if there are none.
 func (j *job) start(i int, addrs []string) {
 	w := j.workers[i]
 	w.conn, w.state = w.slot.host.conn, running
@@ -52,13 +54,13 @@ func (j *job) start(i int, addrs []string) {
 }
 
 const (
-	absentAfter      = 10 * time.Second // a worker that has not called elastic.Run by then is named
-	defaultStartWait = "10m"            // until it is given up
+	absentAfter      = 10 * time.Second // until the warning
+	defaultStartWait = "10m"            // the default of -start-timeout
 )
 
-// expect sets the timers for a worker that has just been started: one names it if it has not called
-// elastic.Run, one gives it up. The first is put off while other workers still arrive, because on a
-// crowded host they do so one after the other.
+// watchStartup sets two timers for a worker that has just been started: one warns if it is absent, one gives
+// it up. The warning is postponed while other workers still begin to listen, because on a crowded host they
+// start one after the other.
 func (j *job) expect(w *worker) {
 	w.began = time.Now()
 	late := j.lateness(w.conn)
@@ -88,7 +90,7 @@ func (p *pool) absent(since time.Duration) (all []int) {
 	return all
 }
 
-// tellAbsent names each absent worker once.
+// tellAbsent warns once about each absent worker.
 func (n *notices) tellAbsent(all []int, since time.Duration) {
 	all = slices.DeleteFunc(slices.Clone(all), func(i int) bool { return n.workers[i].toldAbsent })
 	if len(all) == 0 || n.stopping() {
@@ -137,8 +139,8 @@ func (j *job) giveUp(w *worker) {
 // missingPause is the time between two attempts to reach the founder.
 const missingPause = 100 * time.Millisecond
 
-// lowerExpected is called when a worker has ended. The founder waits for all first workers; if one of them
-// has ended before it joined, the founder is told to expect fewer.
+// lowerExpected is called when a worker has exited. The founder (worker 0) waits for all initial workers; if
+// one of them has exited before it joined, the founder is told to expect fewer.
 func (j *job) lowerExpected() {
 	if !j.founded || j.stopping() || j.over || len(j.opts.join) > 0 || j.opts.step != nil || j.addrsOf > 1 {
 		return

@@ -13,16 +13,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A stage is how far the job has come in ending early, on a signal, a failure or -detach: all workers are
-// asked to end, and killed when the grace is over. Each stage but the first has a deadline.
+// How a job ends. On a signal or a failure the launcher sends all workers SIGTERM, then SIGKILL after the grace
+// period, and at last kills their agents. With -detach it exits once the workers have formed a group.
+// verdict derives the exit status from the workers' final states.
+
+// A stage is the progress of the shutdown. Each stage between the first and the last has a deadline.
 type stage int
 
 const (
-	going       stage = iota
-	gathering         // with -detach: all workers listen, and are to come together
-	terminating       // they are asked to end
-	killing           // they are killed
-	givenUp           // and so are their agents; the job waits no longer
+	going       stage = iota // normal operation
+	gathering                // with -detach: all workers listen, but are not yet in one view
+	terminating              // the workers were sent SIGTERM
+	killing                  // the workers were sent SIGKILL
+	givenUp                  // their agents were killed; the job waits no longer
 )
 
 // fail ends the job as a whole.
@@ -37,8 +40,7 @@ func (j *job) fail(format string, args ...any) {
 // echoTime is for how long another SIGTERM or SIGHUP counts as the same signal: a shutdown sends several.
 const echoTime = 3 * time.Second
 
-// interrupt lets the workers leave between two steps, whichever signal it is; a second one
-// kills them.
+// interrupt handles a signal. The first, of any kind, drains the workers between two steps; a second kills them.
 func (j *job) interrupt(s syscall.Signal) {
 	switch {
 	case j.sig == 0:
@@ -57,7 +59,7 @@ func (j *job) interrupt(s syscall.Signal) {
 	j.stop()
 }
 
-// stop asks all workers to end and starts the grace.
+// stop sends all workers SIGTERM and starts the grace period.
 func (j *job) stop() {
 	j.dropUnstarted()
 	j.sendAll(agent.Request{Signal: syscall.SIGTERM})
@@ -67,7 +69,7 @@ func (j *job) stop() {
 	}
 }
 
-// deadlinePassed goes on to the next stage.
+// deadlinePassed advances to the next stage.
 func (j *job) deadlinePassed() {
 	switch {
 	case j.stopping():
@@ -128,7 +130,7 @@ func (j *job) verdict() error {
 	return nil
 }
 
-// hostLeaves handles an agent that has got SIGTERM and drains its workers. Under Slurm that is the end of
+// hostLeaves handles an agent that has received SIGTERM and is draining its workers. Under Slurm that ends
 // the whole job.
 func (j *job) hostLeaves(c *agent.Conn) {
 	c.Leaving = true
@@ -146,8 +148,7 @@ func (j *job) hostLeaves(c *agent.Conn) {
 	}
 }
 
-// detachWait is how long a group may take to come together, once all its workers
-// listen, before the launcher leaves it alone.
+// detachWait is how long -detach waits for the workers to form one view, once all listen; then the job fails.
 const detachWait = 30 * time.Second
 
 // tryDetach detaches when all workers that were started are in one view. The deadline begins only when all
@@ -164,7 +165,7 @@ func (j *job) tryDetach() {
 	}
 }
 
-// detach lets the job go on without this launcher.
+// detach leaves the agents and workers running without this launcher.
 func (j *job) detach() {
 	j.removeRecords() // their locks would end with this process
 	for _, w := range j.workers {

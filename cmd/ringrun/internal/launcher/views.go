@@ -9,18 +9,19 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 )
 
-// A viewLog turns the views that all workers report into one line each, such as "view 3: 2 peers (p1 was
-// lost)". Notices print these lines.
+// A viewLog turns the views (numbered lists of the peers in the group) that all workers report into one line
+// each, such as "view 3: 2 peers (p1 was lost)", for notices to print. A view that lacks a peer is held back
+// until it is known whether that peer finished, left or was lost.
 type viewLog struct {
 	founding bool           // this launcher founds a run of several: view 1, the founder alone, is not printed
-	index    map[string]int // peers that are workers of this launcher
+	index    map[string]int // the worker number for each peer ID of this launcher
 	finished map[string]bool
 	left     map[string]bool // peers that have asked to leave, or were asked to
-	single   bool            // this launcher has one slot: other lines tell what its worker does
+	single   bool            // this launcher has one slot; its worker is left out of the changes
 
-	epoch uint64 // of the last view told
+	epoch uint64 // the number of the last view printed
 	peers []string
-	held  []heldView // later ones, in order
+	held  []heldView // later views, in order
 }
 
 type heldView struct {
@@ -28,7 +29,7 @@ type heldView struct {
 	peers []string
 }
 
-// add takes a report and says whether it is new.
+// add queues a view, and reports whether it is newer than all before.
 func (l *viewLog) add(epoch uint64, peers []string) bool {
 	last := l.epoch
 	if n := len(l.held); n > 0 {
@@ -67,8 +68,8 @@ func (l *viewLog) others() bool {
 	return slices.ContainsFunc(l.newest(), func(id string) bool { _, ours := l.index[id]; return !ours })
 }
 
-// lines describes the views held, until one lacks a peer of whose end nothing
-// is known. With all set it describes that one as well: the peer is lost.
+// lines formats the held views, and stops at one that lacks a peer for an unknown reason. With all set it
+// formats every view, and calls such a peer lost.
 func (l *viewLog) lines(all bool, running func(worker int) bool) []string {
 	var lines []string
 	for len(l.held) > 0 && (all || !l.unsure(l.held[0].peers, running)) {
@@ -88,7 +89,7 @@ func (l *viewLog) unsure(peers []string, running func(worker int) bool) bool {
 	})
 }
 
-// line describes the next view, unless it says nothing new.
+// line formats the next view. It returns false for the founder's first view, and if peers have only finished.
 func (l *viewLog) line(epoch uint64, peers []string) (string, bool) {
 	var joined, lost, done, left, back []string
 	for _, id := range peers {
@@ -143,7 +144,7 @@ func (l *viewLog) returned(id string, peers []string) bool {
 	return mine && slices.ContainsFunc(peers, func(is string) bool { v, ok := l.index[is]; return ok && v == w })
 }
 
-// names returns what peers are called in a line.
+// names returns the display names of peers.
 func (l *viewLog) names(ids []string) []string {
 	names := make([]string, len(ids))
 	for i, id := range ids {
@@ -166,7 +167,7 @@ func (l *viewLog) say(ids []string, one, many string) string {
 	return console.Few(names) + " " + many
 }
 
-// ownName is what a worker of this launcher is called in a line.
+// ownName returns the display name of a worker of this launcher.
 func ownName(id string, worker int) string {
 	name := runs.ShortName(id)
 	if strings.Trim(strings.TrimPrefix(name, "p"), "0123456789") == "" {

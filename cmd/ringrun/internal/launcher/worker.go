@@ -13,8 +13,9 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// A worker is a process that runs the program, as the launcher sees it. When it dies, a replacement may
-// get its slot: a new worker, which joins the run.
+// A worker is the launcher's record of one process of the user's program. job.exited derives its final state
+// from the exit status, from what it last reported (part), and from whether it was expected to exit
+// (exitReason). A replacement for a dead worker is a new worker in the same slot.
 type worker struct {
 	id      string // of its peer
 	addr    string // where it listens; "": it does not yet
@@ -25,7 +26,7 @@ type worker struct {
 
 	called   bool    // its program has called elastic.Run
 	joined   bool    // it was in a view
-	newcomer bool    // it was started when others had begun
+	newcomer bool    // it was not among the initial workers
 	batch    int     // newcomers that start together with it
 	after    *worker // the worker that it replaces; nil: none
 	replaced bool    // another worker has its slot
@@ -34,7 +35,7 @@ type worker struct {
 	part       part
 	exitReason exitReason
 	why        string                 // its own report of a failure
-	lastStderr atomic.Pointer[string] // its last line
+	lastStderr atomic.Pointer[string] // its last line on stderr
 	forget     func()                 // removes the record of its address; nil: there is none
 
 	toldWaits  bool        // the user was told that it waits for room in the run
@@ -42,40 +43,40 @@ type worker struct {
 	beingTold  atomic.Bool // a request of announceEnd is under way
 }
 
-// A state is what has become of a worker.
+// A state is a worker's place in its life cycle; all from finished on are final.
 type state int
 
 const (
-	waiting  state = iota // for the founder
-	due                   // a replacement that is to be started
-	running               // as far as we know: the agent has been asked to
-	finished              // with status 0
-	failed                // with another status
+	waiting  state = iota // not started: it waits for worker 0 to create the run
+	due                   // not started: a scheduled replacement
+	running               // the agent was asked to start it, and has reported no exit
+	finished              // exited with status 0
+	failed                // exited with another status
 	killed                // by a signal, or with its host; or it failed and is not needed
-	dropped               // never started: the job ended before; or came when it was over
-	missed                // it came when the run had ended, and knows that: status 0
-	deserted              // with status 0, while the run went on
+	dropped               // never started, or failed to join a run that had ended
+	missed                // exited with status 0 after it found that the run had ended
+	deserted              // exited with status 0 in the middle of the run
 )
 
-// A part is what a worker has last reported of its part in the run.
+// A part is the progress in the run that a worker last reported.
 type part int
 
 const (
 	training part = iota
-	complete      // it has all steps
-	drained       // it has left between two steps, as it was asked to
-	outlived      // it was left out, or late, and the run has ended without it
+	complete      // it has completed all steps
+	drained       // it has left between two steps, on request
+	outlived      // the run has ended without it
 )
 
-// An exitReason is why a worker that ends is not replaced.
+// An exitReason is why a worker that exits is not replaced.
 type exitReason int
 
 const (
 	none    exitReason = iota
-	final              // the next one would fail likewise
-	late               // it was left out, and came back when the run was over
-	asked              // it was asked to end
-	removed            // likewise: its host or its slot is taken away
+	final              // a replacement would fail in the same way
+	late               // it was excluded from the group, and returned after the run had ended
+	asked              // it was asked to exit
+	removed            // it was asked to exit because its host or slot was removed
 )
 
 // silent reports whether a worker has yet to report where it listens.

@@ -1,5 +1,5 @@
-// Package model is the command ringrun model: it tells what a safetensors file holds, or in
-// what several differ.
+// Package model implements the command ringrun model. It lists the tensors of a safetensors file with their
+// types, shapes and value ranges, or compares several files with the first, element by element.
 package model
 
 import (
@@ -19,7 +19,7 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// Command is ringrun model. This file makes a Report of each file and compares them; print.go reads the
+// Command returns ringrun model. This file builds a Report for each file and compares them; print.go reads the
 // elements and prints the reports.
 func Command() *cli.Command {
 	var all, asJSON bool
@@ -54,24 +54,24 @@ func Command() *cli.Command {
 	}
 }
 
-// quick is how many bytes of elements are read without being asked for: about a second's.
+// quick is the largest file whose ranges are computed without -range; reading it takes about a second.
 const quick = 256 << 20
 
-// A Report is what is told of a file.
+// A Report describes one file.
 type Report struct {
 	File       string            `json:"file"`
 	Parameters int64             `json:"parameters"`
-	Left       int64             `json:"left"`  // those that were not pruned
-	Types      []string          `json:"types"` // of the parameters, that of most first
+	Left       int64             `json:"left"`  // parameters that were not pruned
+	Types      []string          `json:"types"` // of the parameters, the most frequent first
 	Bytes      int64             `json:"bytes"`
 	Metadata   map[string]string `json:"metadata,omitempty"`
 	Tensors    []Tensor          `json:"tensors"`
 	Differs    []Difference      `json:"differs,omitempty"` // from the first file
 
-	unread bool // the elements, which are many
+	unread bool // the ranges were not computed
 }
 
-// A Tensor is one of a file, or a weight that is written in several.
+// A Tensor describes one tensor, or one weight that is stored in several tensors.
 type Tensor struct {
 	Name  string `json:"name"`
 	Type  string `json:"type"`
@@ -136,16 +136,16 @@ func typeOf(w weights.Weight) string {
 	return w.Form.String()
 }
 
-// A Difference is what a tensor has in the first file, and in another one.
+// A Difference describes a tensor that differs between the first file and another.
 type Difference struct {
 	Name     string  `json:"name"`
-	First    string  `json:"first,omitempty"` // type and shape; "": it is not there
+	First    string  `json:"first,omitempty"` // type and shape in the first file; "": missing
 	Here     string  `json:"here,omitempty"`
-	Elements int     `json:"elements,omitempty"` // that are not equal, if the shapes are
-	Largest  float64 `json:"largest,omitempty"`  // difference of two of them, as far as they are finite
+	Elements int     `json:"elements,omitempty"` // how many differ, if the shapes are equal
+	Largest  float64 `json:"largest,omitempty"`  // the largest finite absolute difference
 }
 
-// compare returns what differs, in the order of the first file.
+// compare returns the tensors that differ, in the order of the first file.
 func compare(first, here *safetensors.File) (all []Difference, err error) {
 	others := make(map[string]weights.Weight)
 	for _, b := range weights.List(here) {
@@ -177,7 +177,7 @@ func compare(first, here *safetensors.File) (all []Difference, err error) {
 	return all, nil
 }
 
-// find looks for a weight, which has no ".weight" at the end of its name if it was pruned.
+// find looks up a weight with or without the suffix ".weight", which pruned weights lack.
 func find(all map[string]weights.Weight, name string) (w weights.Weight, there bool) {
 	for _, name := range []string{name, name + ".weight", strings.TrimSuffix(name, ".weight")} {
 		if w, there = all[name]; there {
@@ -187,7 +187,7 @@ func find(all map[string]weights.Weight, name string) (w weights.Weight, there b
 	return w, there
 }
 
-// measure compares the elements. Those of types that are unknown here count as equal.
+// measure compares the elements. Two NaNs count as equal, as do tensors of a type that reader does not know.
 func (d *Difference) measure(first, here *safetensors.File, a, b weights.Weight) error {
 	readA, err := reader(first, a)
 	if err != nil {

@@ -18,8 +18,10 @@ import (
 	"github.com/ringrun/ringrun/elastic/safetensors/weights"
 )
 
-// printAll prints the reports of ringrun model: all about one file; of several, in what the others differ
-// from the first.
+// The text output of ringrun model, and the reading of tensors: reader streams the elements of any known type
+// as float64, in chunks, for the ranges here and for the comparison in model.go.
+
+// printAll prints the tensors of a single file or, of several files, how the others differ from the first.
 func printAll(w io.Writer, reports []Report) error {
 	for _, r := range reports {
 		r.printHead(w)
@@ -48,7 +50,7 @@ func (r Report) printHead(w io.Writer) {
 	for _, key := range slices.Sorted(maps.Keys(r.Metadata)) {
 		fmt.Fprintf(t, "  %s\t%s\n", printable(key), short(r.Metadata[key]))
 	}
-	t.Flush() // an error comes again
+	t.Flush() // a write error will recur, and is returned then
 }
 
 func (r Report) printTensors(w io.Writer) error {
@@ -67,7 +69,7 @@ func (r Report) printTensors(w io.Writer) error {
 	return nil
 }
 
-// String fills the last columns of a tensor.
+// String formats the last columns of a tensor's row.
 func (r *Range) String() string {
 	if r == nil {
 		return "\t\t"
@@ -113,7 +115,7 @@ func equal(n int) string {
 	return fmt.Sprintf("%s %s equal in both", console.Count(n, "tensor"), console.Either(n, "is", "are"))
 }
 
-// inWords is type and shape.
+// typeAndShape formats the type and shape of a weight.
 func inWords(w weights.Weight) string { return fmt.Sprint(typeOf(w), " ", w.Shape) }
 
 // grouped writes a number as 1,234,567.
@@ -133,23 +135,23 @@ func printable(s string) string {
 	return s
 }
 
-// short is the beginning of a text: in metadata there may be pages of it.
+// short truncates a metadata value, which may be pages long.
 func short(s string) string {
-	const most = 64 // as a hash has
+	const most = 64 // the length of a SHA-256 hash in hex
 	if r := []rune(s); len(r) > most {
 		return printable(string(r[:most])) + "…"
 	}
 	return printable(s)
 }
 
-// A Range is from the least to the greatest element of a tensor, as far as they are finite.
+// A Range has the least and the greatest finite element of a tensor.
 type Range struct {
 	Least    float64 `json:"least"`
 	Greatest float64 `json:"greatest"`
 	Broken   int     `json:"not_finite,omitempty"` // elements that are infinite or NaN
 }
 
-// rangeOf returns nothing for a tensor that has no elements, or such as are not read.
+// rangeOf returns the range of a tensor; nil if it is empty or of an unknown type.
 func rangeOf(f *safetensors.File, w weights.Weight) (*Range, error) {
 	read, err := reader(f, w)
 	if read == nil || err != nil || w.Len() == 0 {
@@ -173,7 +175,7 @@ func rangeOf(f *safetensors.File, w weights.Weight) (*Range, error) {
 	return r, err
 }
 
-// pieces calls do with parts of n until it is complete.
+// inChunks calls do with chunk sizes that add up to n.
 func pieces(n int, do func(n int) error) error {
 	const most = 64 << 10
 	for ; n > 0; n -= min(n, most) {
@@ -184,7 +186,7 @@ func pieces(n int, do func(n int) error) error {
 	return nil
 }
 
-// A kind is how elements of a type that package weights does not read lie in a file.
+// A kind has the size and the decoder of an element type that package weights does not read.
 type kind struct {
 	bytes int
 	value func(b []byte) float64
@@ -204,11 +206,10 @@ var kinds = map[safetensors.Type]kind{
 	"F8_E5M2":        {1, func(b []byte) float64 { return float8(b[0], 2) }},
 }
 
-// float8 returns a float of eight bits, of which so many are its mantissa. That with three
-// has no infinities, and only one NaN.
+// float8 decodes an 8-bit float with 3 (E4M3) or 2 (E5M2) mantissa bits. E4M3 has no infinities, and only one NaN.
 func float8(b byte, mantissa int) float64 {
 	exponent, fraction := int(b&0x7f)>>mantissa, int(b)&(1<<mantissa-1)
-	least := 2 - 1<<(6-mantissa) - mantissa // of a unit in the last place
+	least := 2 - 1<<(6-mantissa) - mantissa // the exponent of the smallest subnormal
 	x := math.Ldexp(float64(fraction), least)
 	switch {
 	case b&0x7f == 0x7f || mantissa == 2 && b&0x7f > 0x7c:

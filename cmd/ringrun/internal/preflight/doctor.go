@@ -1,5 +1,5 @@
-// Package preflight has the commands for before a run: ringrun doctor, which finds what would keep it from
-// working, and ringrun plan, which predicts how long a step takes.
+// Package preflight implements two commands for use before a run: ringrun doctor, which checks the hosts and
+// the network for problems, and ringrun plan, which predicts how long a step takes.
 package preflight
 
 import (
@@ -32,8 +32,8 @@ import (
 	"golang.org/x/term"
 )
 
-// DoctorCommand is ringrun doctor. It starts an agent on each host, has them examine their hosts and the
-// network between them, and lets package doctor judge what they find.
+// DoctorCommand returns ringrun doctor. It starts an agent on each host, collects each host's facts (limits,
+// clock, addresses), and probes the network between all pairs. Package doctor turns the results into findings.
 func DoctorCommand() *cli.Command {
 	x, asJSON := new(checkup), new(bool)
 	return &cli.Command{
@@ -64,7 +64,7 @@ func DoctorCommand() *cli.Command {
 	}
 }
 
-// A checkup is one examination of some hosts.
+// A checkup is one execution of ringrun doctor; run lists its stages.
 type checkup struct {
 	port    int
 	dirs    []string
@@ -77,7 +77,7 @@ type checkup struct {
 	hosts []*host
 }
 
-// A host is one that is examined. Its fields are filled in one stage after the other; the goroutines
+// A host holds the results for one host. Each stage fills in more fields; the goroutines
 // of a stage work on different hosts or pairs.
 type host struct {
 	hosts.Host
@@ -85,17 +85,17 @@ type host struct {
 	facts  doctor.Facts
 	port   int                    // at which it answers probes
 	use    string                 // the address that peers on it bind
-	wanted func(addr string) bool // nil: any
-	ahead  time.Duration
-	unsure time.Duration
-	ways   map[int][]doctor.Way // to the others, by their index
+	wanted func(addr string) bool // the filter of -network; nil: any address
+	ahead  time.Duration          // how far its clock is ahead of ours
+	unsure time.Duration          // the uncertainty of ahead
+	ways   map[int][]doctor.Way   // the probes of each other host's addresses, by that host's index
 
 	findings []doctor.Finding
 }
 
 func (x *checkup) begin(all []hosts.Host, out *console.Printer) {
 	x.out, x.dirs = out, slices.DeleteFunc(x.dirs, func(dir string) bool { return dir == "" })
-	rand.Read(x.token[:]) // never fails: see its documentation
+	rand.Read(x.token[:]) // never fails
 	for _, h := range all {
 		x.hosts = append(x.hosts, &host{Host: h, ways: map[int][]doctor.Way{}})
 	}
@@ -111,7 +111,7 @@ func (x *checkup) report(ctx context.Context, w io.Writer, asJSON bool) error {
 	} else {
 		width := 0
 		if term.IsTerminal(int(os.Stdout.Fd())) {
-			width, _, _ = term.GetSize(int(os.Stdout.Fd())) // 0: as wide as it comes
+			width, _, _ = term.GetSize(int(os.Stdout.Fd())) // 0: no wrapping
 		}
 		err = doctor.Print(w, findings, width, console.WantsColour(os.Stdout))
 	}
@@ -137,7 +137,7 @@ func (x *checkup) run(ctx context.Context) ([]doctor.Finding, error) {
 	return append(x.judge(), x.advise()...), nil
 }
 
-// each does something with all hosts that can be used, at once.
+// each calls f concurrently for all hosts that have an agent, and records errors as findings.
 func (x *checkup) each(f func(h *host) error) {
 	var all sync.WaitGroup
 	for _, h := range x.hosts {
@@ -162,7 +162,7 @@ func (h *host) ask(ctx context.Context, r doctor.Request) (doctor.Reply, error) 
 	return reply, err
 }
 
-// fail notes an error as a finding.
+// fail records an error as a finding.
 func (h *host) fail(check string, err error) {
 	f := doctor.Finding{Status: doctor.Fail, Host: h.Name, Check: check, Found: err.Error(),
 		Cause: "the agent there does not do what it should", Remedy: h.ByHand() + " by hand; what it said is above"}
@@ -172,7 +172,6 @@ func (h *host) fail(check string, err error) {
 	h.findings = append(h.findings, f)
 }
 
-// startAgents starts an agent on every host.
 func (x *checkup) startAgents(ctx context.Context, in *remote.Installer) {
 	var all sync.WaitGroup
 	for _, h := range x.hosts {
@@ -210,7 +209,6 @@ func dial(ctx context.Context, in *remote.Installer, h hosts.Host) (*agent.Conn,
 	return agent.Dial(ctx, in, r, agent.DefaultLease)
 }
 
-// endAgents ends the agents.
 func (x *checkup) endAgents() {
 	x.each(func(h *host) error {
 		h.agent.Close()
@@ -238,7 +236,7 @@ func (x *checkup) printJSON(w io.Writer, findings []doctor.Finding) error {
 	return console.PrintJSON(w, out)
 }
 
-// A pair is what one host has found out about its ways to another.
+// A pair holds the results of one host's probes of another.
 type pair struct {
 	From string       `json:"from"`
 	To   string       `json:"to"`
@@ -256,15 +254,14 @@ func (x *checkup) pairs() (all []pair) {
 }
 
 const (
-	factsWait = 15 * time.Second // for all that a host knows of itself
-	probeWait = 8 * time.Second  // for all ways from one host to another
-	clockAsks = 9
+	factsWait = 15 * time.Second // for a host's facts
+	probeWait = 8 * time.Second  // for the probes of all addresses of one host
+	clockAsks = 9                // round trips to measure a clock
 )
 
 var errSlowAgent = errors.New("the agent there does not answer in time")
 
-// askFacts asks each host for the time, and for what it knows of itself, and lets
-// it answer the probes of the others.
+// askFacts reads each host's clock, opens its listener for probes, and collects its facts.
 func (x *checkup) askFacts(ctx context.Context) {
 	var conns []*agent.Conn
 	for _, h := range x.hosts {
@@ -301,7 +298,7 @@ func (x *checkup) askFacts(ctx context.Context) {
 	})
 }
 
-// limit leaves only the addresses that the user wants a run to use.
+// limit restricts the host to the addresses that -network allows.
 func (h *host) limit(network paths.Filter) {
 	if network.Empty() {
 		return
@@ -327,8 +324,8 @@ func (h *host) limit(network paths.Filter) {
 		Remedy: "another -network, or an address of that network for the host"})
 }
 
-// readClock takes the answer that came fastest: its uncertainty is half of the
-// time it took.
+// readClock estimates the host's clock offset from the fastest of several round trips, as NTP does. The
+// uncertainty is half of that round trip.
 func (h *host) readClock(ctx context.Context) error {
 	for range clockAsks {
 		sent := time.Now()
@@ -338,14 +335,13 @@ func (h *host) readClock(ctx context.Context) error {
 		}
 		half := time.Since(sent) / 2
 		if h.unsure == 0 || half < h.unsure {
-			h.unsure, h.ahead = half, reply.Now.Sub(sent.Round(0).Add(half)) // Round: by the clock on the wall
+			h.unsure, h.ahead = half, reply.Now.Sub(sent.Round(0).Add(half)) // Round(0) drops the monotonic reading
 		}
 	}
 	return nil
 }
 
-// open lets a host answer probes: the first at the port that the founder is to
-// have, or at any if that one is taken.
+// open starts a host's listener for probes. The first host tries -port, and falls back to any port if it is taken.
 func (x *checkup) open(ctx context.Context, h *host, conns []*agent.Conn) error {
 	o := doctor.Open{Name: h.Name, Token: x.token, Reached: h.agent.Reached(conns), Toward: h.agent.Toward(conns)}
 	if h == x.hosts[0] {
@@ -364,8 +360,7 @@ func (x *checkup) open(ctx context.Context, h *host, conns []*agent.Conn) error 
 	return err
 }
 
-// compare probes the ways between all pairs of hosts, in rounds in which no host
-// has more than one other to do with.
+// probeAll probes all pairs of hosts in both directions, in rounds in which each host has at most one partner.
 func (x *checkup) compare(ctx context.Context) {
 	for _, round := range doctor.Rounds(len(x.hosts)) {
 		var pairs sync.WaitGroup
@@ -397,7 +392,7 @@ func (x *checkup) probe(ctx context.Context, from, to int) {
 // maxWays is how many addresses of a host are tried.
 const maxWays = 8
 
-// addrs are all that the host has; the first is the one that peers would use.
+// addrs returns the host's addresses to probe; the first is the one that peers would use.
 func (h *host) addrs() []string {
 	addrs := []string{h.use}
 	seen := map[string]bool{h.use: true}
@@ -409,7 +404,7 @@ func (h *host) addrs() []string {
 	return addrs
 }
 
-// judge says what all of that means, host by host and then pair by pair.
+// judge turns the results into findings, host by host and then pair by pair.
 func (x *checkup) judge() []doctor.Finding {
 	peers := 0
 	for _, h := range x.hosts {
@@ -444,7 +439,7 @@ func (x *checkup) judge() []doctor.Finding {
 	return all
 }
 
-// A model is what is to be trained.
+// A model describes the model to be trained: -params and -compute.
 type model struct {
 	params  int
 	compute time.Duration // of one peer, for a step
@@ -453,8 +448,8 @@ type model struct {
 // wellUsed is the efficiency below which the doctor recommends options.
 const wellUsed = 0.8
 
-// advise says what steps would take over the slowest link, which all peers of a ring wait for, and
-// by how much options would help.
+// advise predicts the step time over the slowest link, which limits the whole ring, and the speed-up of
+// options that would help.
 func (x *checkup) advise() []doctor.Finding {
 	s := plan.Setup{Params: x.model.params, Compute: x.model.compute}
 	if s.Params == 0 || s.Compute == 0 {
@@ -470,7 +465,7 @@ func (x *checkup) advise() []doctor.Finding {
 	}
 	now, err := s.Predict()
 	if err != nil {
-		return nil // a link that nothing was learned of
+		return nil // too little is known about the link
 	}
 	advice, _ := s.Advice()
 	f.Found = fmt.Sprintf("a step of %d peers takes %v, of which they wait %v for gradients", s.Peers, event.Short(now.Step), event.Short(now.Exposed))

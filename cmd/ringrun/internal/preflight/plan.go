@@ -20,8 +20,9 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// PlanCommand is ringrun plan. It turns its options and measurements into a setup for package bench/plan,
-// and prints the prediction as a table, as JSON or as a chart.
+// PlanCommand returns ringrun plan, which predicts how the step time scales with the number of peers. The cost
+// model is in package bench/plan. This file builds its input from flags and measurements (plan_measure.go),
+// and prints the prediction as a table, as JSON or as an SVG chart.
 func PlanCommand() *cli.Command {
 	w := new(planOptions)
 	return &cli.Command{
@@ -52,9 +53,9 @@ func PlanCommand() *cli.Command {
 }
 
 const (
-	defaultHop = 50 * time.Microsecond
-	hopWork    = 20 * time.Microsecond // of the processors, for a message
-	payload    = 0.94                  // of the line rate, as measured
+	defaultHop = 50 * time.Microsecond // the latency between hosts, if it is neither given nor measured
+	hopWork    = 20 * time.Microsecond // CPU time per message, added to a measured latency
+	payload    = 0.94                  // the share of the line rate that carries payload, as measured
 )
 
 // planOptions are the options of ringrun plan.
@@ -104,7 +105,7 @@ func parseSpeeds(text string) (all []float64, err error) {
 	return all, nil
 }
 
-// A Forecast is what plan prints.
+// A Forecast is the input and the result of the prediction; -json prints it.
 type Forecast struct {
 	Setup  plan.Setup        `json:"setup"`
 	Table  []plan.Prediction `json:"table"`
@@ -112,7 +113,8 @@ type Forecast struct {
 	Run    *observed         `json:"run,omitempty"` // the run that was measured
 }
 
-// forecast begins with what was measured; what the command line says counts more.
+// newForecast returns a Forecast with its Setup filled in. Flags override the measurements of -links and -from,
+// except that the larger of the two update times is used.
 func (w *planOptions) forecast(ctx context.Context, c *cli.Command) (*Forecast, error) {
 	if w.plot != "" && !strings.HasSuffix(w.plot, ".svg") {
 		return nil, console.Usagef("-plot %s: want an .svg", w.plot)
@@ -149,6 +151,7 @@ func (w *planOptions) forecast(ctx context.Context, c *cli.Command) (*Forecast, 
 	return p, nil
 }
 
+// predict computes Table and Advice from Setup.
 func (p *Forecast) predict() (err error) {
 	if p.Table, err = p.Setup.Table(); err == nil {
 		p.Advice, err = p.Setup.Advice()
@@ -198,7 +201,7 @@ func (p *Forecast) print(w io.Writer) error {
 	return nil
 }
 
-// samples is how many all peers consume in a second.
+// samples formats the samples per second of all peers together.
 func (p *Forecast) samples(r plan.Prediction) string {
 	if p.Setup.Batch == 0 {
 		return "-"
@@ -225,7 +228,7 @@ func (p *Forecast) printAdvice(w io.Writer, now plan.Prediction) {
 	}
 }
 
-// short3 writes a number with three digits and a unit.
+// formatSI formats a number with three significant digits and an SI prefix.
 func short3(x float64) string {
 	for _, u := range []struct {
 		of   float64
@@ -248,9 +251,8 @@ func milli(d time.Duration) string {
 	return d.Round(10 * time.Microsecond).String()
 }
 
-// svg draws the efficiency over the number of peers, which doubles from mark to
-// mark. It is written by hand: a library for plots would double what has to be
-// copied to every host.
+// svg plots the efficiency against the number of peers, which doubles from tick to tick. It uses no plotting
+// library, which would double the size of the binary that is copied to every host.
 func (p *Forecast) svg() []byte {
 	const left, top, width, height = 60.0, 30.0, 560.0, 300.0
 	var b strings.Builder

@@ -18,8 +18,10 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// Observed is what ringrun plan -from has measured of a run, and what the model predicts for it. This file
-// has the two sources of measurements: such a run, and the file of -links.
+// Measured inputs for ringrun plan. -from takes two snapshots of the counters of a live run, and derives the
+// compute time and the model size from their differences. -links reads the output of ringrun doctor -json.
+
+// observed is the measured step time of a live run, beside the prediction for it.
 type observed struct {
 	Peers     int           `json:"peers"`
 	Steps     uint64        `json:"steps"`
@@ -35,8 +37,7 @@ func (o *observed) print(w io.Writer) {
 		console.Count(o.Peers, "peer"), milli(o.Step), o.Steps, milli(o.Predicted), 100*(o.Predicted.Seconds()/o.Step.Seconds()-1))
 }
 
-// observe fills in what a run that goes on tells: what a step takes one peer, what
-// it sends, and what its links carry.
+// observe fills in the Setup from the live run at addr: the compute time, the model size, and the link.
 func (p *Forecast) observe(ctx context.Context, c *cli.Command, addr string) error {
 	a, err := runs.NewClient(c, addr)
 	if err != nil {
@@ -56,7 +57,7 @@ func (p *Forecast) observe(ctx context.Context, c *cli.Command, addr string) err
 	return p.compare(before, after, observeTime)
 }
 
-// compare takes the differences of two looks at the same peers.
+// compare fills in the Setup from two snapshots of the same peers, taken took apart.
 func (p *Forecast) compare(before, after []runs.Answer, took time.Duration) error {
 	if len(before) != len(after) {
 		return fmt.Errorf("-from: peers have come or gone meanwhile: %d, then %d", len(before), len(after))
@@ -64,20 +65,21 @@ func (p *Forecast) compare(before, after []runs.Answer, took time.Duration) erro
 	n := len(after)
 	var compute, update, sent []float64
 	var steps uint64
-	for i, b := range after {
-		a := before[i]
-		if a.Err != nil || b.Err != nil || a.ID != b.ID || a.Epoch != b.Epoch || b.Steps <= a.Steps {
-			return fmt.Errorf("-from: %s made no step in %v, or the view has changed: try again", b.Peer.ID, took)
+	for i, last := range after {
+		first := before[i]
+		if first.Err != nil || last.Err != nil || first.ID != last.ID || first.Epoch != last.Epoch || last.Steps <= first.Steps {
+			return fmt.Errorf("-from: %s made no step in %v, or the view has changed: try again", last.Peer.ID, took)
 		}
-		steps = b.Steps - a.Steps
-		per := func(of elastic.Phase) float64 { return (b.Spent[of] - a.Spent[of]) / float64(steps) }
+		steps = last.Steps - first.Steps
+		per := func(of elastic.Phase) float64 { return (last.Spent[of] - first.Spent[of]) / float64(steps) }
 		compute, update = append(compute, per(elastic.Computing)), append(update, per(elastic.Applying))
-		sent = append(sent, float64(b.Sent-a.Sent)/float64(steps))
+		sent = append(sent, float64(last.Sent-first.Sent)/float64(steps))
 	}
 	s := &p.Setup
 	s.Peers, s.Codec = n, after[0].Codec
 	s.Compute, s.Update = ofSeconds(slices.Max(compute)), ofSeconds(slices.Max(update))
 	if n > 1 {
+		// In a ring all-reduce each peer sends 2(n-1)/n of the encoded bytes; share is the codec's compression.
 		share := cmp.Or(plan.Share(s.Codec), 1)
 		s.Params = int(slices.Max(sent) * float64(n) / (2 * float64(n-1)) / float64(s.Width) / share)
 	}
@@ -88,7 +90,7 @@ func (p *Forecast) compare(before, after []runs.Answer, took time.Duration) erro
 		s.Slots = max(s.Slots, n) // they share memory
 	}
 	now := *s
-	now.Jitter = 0 // it is in what was measured
+	now.Jitter = 0 // the measured times include it
 	if r, err := now.Predict(); err == nil {
 		p.Run.Predicted = r.Step
 	}
@@ -97,8 +99,7 @@ func (p *Forecast) compare(before, after []runs.Answer, took time.Duration) erro
 
 func ofSeconds(x float64) time.Duration { return time.Duration(x * float64(time.Second)) }
 
-// parseBandwidth returns bytes of payload a second: 1Gbit is a line rate, 118MB is
-// what arrives.
+// parseBandwidth returns the payload in bytes per second: a rate in bits is a line rate, one in bytes is payload.
 func parseBandwidth(s string) (float64, error) {
 	x, bits, err := input.Rate(s)
 	if bits {

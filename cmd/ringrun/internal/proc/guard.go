@@ -15,15 +15,14 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/gate"
 )
 
-// A Guard is a process that outlives its parent for a moment. It is told which
-// process groups its parent has started, and when the pipe between them closes,
-// whatever the reason, it kills those that are left. So a parent that is killed
-// leaves nothing behind, not even grandchildren, which no parent-death signal
-// reaches.
+// A Guard is a helper process that kills this process's children when this process dies. The launcher and
+// each agent have one. It reads the children's process groups from a pipe, and kills those that are still
+// registered when the pipe closes, for whatever reason. Unlike a parent-death signal, this also reaches
+// grandchildren.
 //
-// It has a session and a name of its own: "killall -9 ringrun" shall not hit it.
+// It has its own session and process name, so that "killall -9 ringrun" does not kill it.
 type Guard struct {
-	self string // the program that runs now
+	self string // the path of this executable
 	cmd  *exec.Cmd
 
 	mu sync.Mutex
@@ -52,9 +51,9 @@ func StartGuard() (*Guard, error) {
 	return g, nil
 }
 
-// Start is cmd.Start for a cmd that has a process group of its own, and that begins with some signals
-// ignored. Nothing of the program runs before the guard knows of it: the process starts as ringrun, waits
-// in package gate until it is told to go on, and then executes the program.
+// Start starts cmd, which must have its own process group, with the given signals ignored. The program does
+// not run before the guard has registered it: the child starts as ringrun, waits in package gate for a byte
+// on a pipe, and then execs the program.
 func (g *Guard) Start(cmd *exec.Cmd, ignored ...syscall.Signal) error {
 	closed, open, err := os.Pipe()
 	if err != nil {
@@ -81,8 +80,8 @@ func (g *Guard) Start(cmd *exec.Cmd, ignored ...syscall.Signal) error {
 		return err
 	}
 	g.watch(cmd.Process.Pid)
-	_, _ = open.Write([]byte{1}) // if it is gone, Wait says so
-	text, err := io.ReadAll(why) // until the program runs
+	_, _ = open.Write([]byte{1}) // if the child has died, Wait reports it
+	text, err := io.ReadAll(why) // a successful exec closes the pipe
 	if len(text) > 0 {
 		err = errors.New(string(text))
 	}
@@ -95,10 +94,10 @@ func (g *Guard) Start(cmd *exec.Cmd, ignored ...syscall.Signal) error {
 
 func (g *Guard) watch(pgid int) { g.tell("+%d\n", pgid) }
 
-// Release forgets a group that is gone.
+// Release unregisters a process group that has exited.
 func (g *Guard) Release(pgid int) { g.tell("-%d\n", pgid) }
 
-// tell ignores errors: if the guard was killed, the run goes on without it.
+// send writes a line to the guard. It ignores errors: if the guard was killed, the run continues without it.
 func (g *Guard) tell(format string, pgid int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -120,13 +119,13 @@ func Threads(place, workers int) []string {
 	if _, said := os.LookupEnv("GOMAXPROCS"); said || workers < 2 {
 		return nil
 	}
-	all := processors() // siblings side by side
+	all := processors() // threads of one core are adjacent
 	if len(all) != runtime.GOMAXPROCS(0) {
-		all = nil // there is a quota: nothing says on which of them
+		all = nil // a CPU quota limits time, not particular processors: do not pin
 	}
 	share := max(1, runtime.GOMAXPROCS(0)/workers)
 	env := []string{"GOMAXPROCS=" + strconv.Itoa(share)}
-	if _, said := os.LookupEnv("OMP_NUM_THREADS"); !said { // for OpenBLAS and its like
+	if _, said := os.LookupEnv("OMP_NUM_THREADS"); !said { // for OpenBLAS and similar libraries
 		env = append(env, "OMP_NUM_THREADS="+strconv.Itoa(share))
 	}
 	if own := portion(all, place, workers); own != nil {
@@ -135,8 +134,8 @@ func Threads(place, workers int) []string {
 	return env
 }
 
-// portion returns a worker's processors: an equal part of all, or one that it shares with as many workers
-// as the others do. It returns nil if neither is possible; then the kernel does better.
+// portion returns the processors to pin a worker to: an equal part of all, or one processor if the workers
+// divide evenly among them. Otherwise it returns nil, and the kernel schedules freely.
 func portion(all []int, place, workers int) []int {
 	switch {
 	case len(all) >= workers && place < workers:

@@ -1,6 +1,6 @@
-// Package proc starts processes that end when their parent does, gives them their processors, and reads
-// how they end. It also has the small helpers for signals, waiting and shell quoting that all of ringrun
-// uses.
+// Package proc starts child processes that die with their parent (guard.go), pins them to processors, and
+// identifies processes despite reused IDs. It also has the small helpers for signals, waiting and shell
+// quoting that all of ringrun uses.
 package proc
 
 import (
@@ -31,11 +31,11 @@ type Process struct {
 
 // Identify returns the process that has this ID now.
 func Identify(pid int) Process {
-	start, _, _ := blackbox.StartOf(pid) // 0 where the system does not tell: there it never Lives
+	start, _, _ := blackbox.StartOf(pid) // if the system has no start times, Lives is always false
 	return Process{pid, start}
 }
 
-// Lives reports whether the process is there and has not ended.
+// Lives reports whether the process exists and is not a zombie.
 func (p Process) Lives() bool {
 	start, state, ok := blackbox.StartOf(p.PID)
 	return p.PID > 0 && ok && start == p.Start && state != "Z" && state != "X"
@@ -48,8 +48,7 @@ func (p Process) Signal(s syscall.Signal) {
 	}
 }
 
-// RunGuarded runs a helper in a group of its own, which ends as a whole when ctx
-// does or when this process is killed.
+// RunGuarded runs cmd in its own process group, which is killed when cmd's context ends or this process dies.
 func RunGuarded(cmd *exec.Cmd, g *Guard) error {
 	InGroup(cmd)
 	if err := g.Start(cmd); err != nil {
@@ -59,8 +58,8 @@ func RunGuarded(cmd *exec.Cmd, g *Guard) error {
 	return cmd.Wait()
 }
 
-// SaidLast returns the error for a helper that has failed: the cause of ctx, else its last line on stderr,
-// else err.
+// FailureCause returns the error for a command that has failed: the cause of ctx, else the command's last line
+// on stderr, else err.
 func SaidLast(ctx context.Context, err error, stderr []byte) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -77,8 +76,8 @@ const (
 	KillGrace   = 2 * time.Second        // from SIGKILL until agents are killed too
 )
 
-// ParseEnv reads the values of -env: NAME=VALUE, or names that are set here, with commas
-// between.
+// ParseEnv turns the values of -env into NAME=VALUE pairs. A value is such a pair, or a comma-separated list of
+// names to look up.
 func ParseEnv(list []string, lookup func(string) (string, bool)) (env []string, err error) {
 	for _, s := range list {
 		name, _, given := strings.Cut(s, "=")
@@ -111,8 +110,8 @@ func LastLine(b []byte) string {
 	return strings.TrimSpace(string(b[bytes.LastIndexByte(b, '\n')+1:]))
 }
 
-// InGroup starts a helper in a process group of its own, away from the
-// terminal's Ctrl-C; when its context ends the whole group is killed.
+// InGroup makes cmd start in its own process group, which the terminal's Ctrl-C does not reach. When cmd's
+// context ends, the whole group is killed.
 func InGroup(cmd *exec.Cmd) {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.WaitDelay = KillWait
@@ -144,14 +143,14 @@ func Signals(ctx context.Context) (context.Context, <-chan syscall.Signal) {
 			cancel(Interrupted(s.(syscall.Signal)))
 			select {
 			case signals <- s.(syscall.Signal):
-			default: // four are waiting: one more says nothing new
+			default: // four signals are queued already
 			}
 		}
 	}()
 	return ctx, signals
 }
 
-// Sleep returns when a time has passed, or with the reason why ctx has ended before.
+// Sleep waits for d. If ctx ends first, it returns the cause.
 func Sleep(ctx context.Context, d time.Duration) error {
 	select {
 	case <-time.After(d):
@@ -179,12 +178,11 @@ func Ticks(ctx context.Context, every time.Duration) iter.Seq[time.Time] {
 	}
 }
 
-// PerWorker is how long a processor may be busy with one worker that starts, or ends,
-// beside other work.
+// PerWorker is the processor time that is allowed for one worker to start or exit on a busy host.
 const PerWorker = 250 * time.Millisecond
 
-// Crowding is how much longer so many workers on this host may take to start or end than one alone.
-// Deadlines are extended by it, so that a crowded worker is not taken for one that hangs.
+// Crowding returns how much longer so many workers on this host may take to start or exit than one alone.
+// Timeouts are extended by it, so that a worker that waits for a processor is not mistaken for one that hangs.
 func Crowding(workers int) time.Duration { return CrowdingOn(runtime.GOMAXPROCS(0), workers) }
 
 // CrowdingOn is Crowding for a host with so many processors.
@@ -193,10 +191,10 @@ func CrowdingOn(processors, workers int) time.Duration {
 	return time.Duration(max(workers-processors, 0)) * PerWorker / time.Duration(processors)
 }
 
-// Quote makes one word of s for a shell.
+// Quote quotes s as one word for a POSIX shell.
 func Quote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
 
-// ShellWord quotes what a shell would not take as it is.
+// ShellWord is Quote, but leaves s as it is if it needs no quotes.
 func ShellWord(s string) string {
 	plain := strings.Map(func(r rune) rune {
 		if strings.ContainsRune("/:=,+@%", r) {

@@ -7,12 +7,14 @@ import (
 	"syscall"
 )
 
+// The counterparts of process_linux.go for other systems, without a parent-death signal or CPU pinning.
+
 // WorkerAttr puts a worker into a process group of its own, out of reach of the
 // terminal's Ctrl-C. The guard kills it when the agent ends.
 func WorkerAttr() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
 
-// Reap waits for the child and calls ended, with the signal that has killed it or 0. Here
-// a child cannot be awaited without giving up its number; the moment between is short.
+// Reap waits for the child and calls ended, with the signal that killed it or 0. Unlike on Linux, the child's
+// ID is already free for reuse then; the window is short.
 func Reap(cmd *exec.Cmd, ended func(by syscall.Signal)) error {
 	err := cmd.Wait()
 	by := syscall.Signal(0)
@@ -23,8 +25,8 @@ func Reap(cmd *exec.Cmd, ended func(by syscall.Signal)) error {
 	return err
 }
 
-// Peak is the most memory that a process had, in bytes.
+// Peak returns the peak resident memory of a process, in bytes.
 func Peak(ru *syscall.Rusage) uint64 { return uint64(ru.Maxrss) }
 
-// processors returns nil: here no worker is bound to any.
+// processors returns nil: workers are not pinned.
 func processors() []int { return nil }

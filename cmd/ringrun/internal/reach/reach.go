@@ -1,11 +1,11 @@
-// Package reach tells whether hosts reach each other, for packages paths and doctor. Each host lists its
-// [Own] addresses and has a [Listener], which answers with the host's name; the others [Dial] all of these
-// addresses, and [Judge] the errors.
+// Package reach tests whether hosts can connect to each other, for packages paths and doctor. Each host lists
+// its [Own] addresses and runs a [Listener], which answers with the host's name; the others [Dial] all of these
+// addresses, check the name, and classify the errors with [Judge].
 //
 //	dialer                                 listener
 //	  | token, kind ------------------------> |   16 bytes, 1 byte
 //	  | <------------------ size, host's name |
-//	  |                 …                     |   as the kind says
+//	  |                 …                     |   depends on the kind
 //
 // A dialer that does not know the token gets no answer.
 package reach
@@ -26,16 +26,16 @@ import (
 	"time"
 )
 
-// An Address is one of this host.
+// An Address is an IP address of this host, with its interface.
 type Address struct {
 	netip.Prefix
 	Iface  string
-	Mbits  int  // of the interface, as Linux says; 0 is unknown
-	Linked bool // the interface is up, and leads to a network
+	Mbits  int  // the interface's speed from sysfs; 0 is unknown
+	Linked bool // the interface is up, and is not loopback
 }
 
-// Own returns the addresses of this host, but for loopback and link-local ones. An ordinary address on the
-// loopback interface is among them: it hides the same address of another host.
+// Own returns the addresses of this host, except loopback and link-local ones. It includes an ordinary address
+// on the loopback interface, because that shadows the same address of another host.
 func Own() ([]Address, error) {
 	interfaces, err := net.Interfaces()
 	if err != nil {
@@ -77,10 +77,10 @@ const Ping = 'p'
 
 const (
 	greetTime = 2 * time.Second
-	maxVisits = 256 // bounds what strangers can take
+	maxVisits = 256 // bounds the resources that unauthenticated dialers can use
 )
 
-// A Listener says the name of its host to those who know the token.
+// A Listener replies with its host's name to dialers that send the token.
 type Listener struct {
 	tcp    net.Listener
 	token  Token
@@ -103,10 +103,10 @@ func Listen(host string, port int, token Token, name string, serve func(kind byt
 	return l, nil
 }
 
-// Addr is where it listens.
+// Addr returns the listener's address.
 func (l *Listener) Addr() *net.TCPAddr { return l.tcp.Addr().(*net.TCPAddr) }
 
-// Close ends all visits and waits for that.
+// Close closes the listener and all its connections, and waits for their goroutines.
 func (l *Listener) Close() {
 	l.tcp.Close()
 	l.mu.Lock()
@@ -125,7 +125,7 @@ func (l *Listener) accept() {
 		case errors.Is(err, net.ErrClosed):
 			return
 		case err != nil:
-			time.Sleep(10 * time.Millisecond) // no file descriptors, say: nothing tells when there are
+			time.Sleep(10 * time.Millisecond) // for example, out of file descriptors: retry
 		case l.enter(c):
 			l.visits.Go(func() {
 				defer l.leave(c)
@@ -172,8 +172,8 @@ type Target struct {
 	Token Token
 }
 
-// A Stranger is the error that another host than the target answers at its address.
-type Stranger struct{ Name string } // of another host; "": it does not know the token
+// A Stranger is the error when a host other than the target answers at the target's address.
+type Stranger struct{ Name string } // the other host's name; "": it does not know the token
 
 func (s *Stranger) Error() string {
 	if s.Name == "" {
@@ -184,7 +184,7 @@ func (s *Stranger) Error() string {
 
 var errSilent = errors.New("the connection is accepted, and no answer comes")
 
-// Dial connects to a target at one of its addresses, and checks that it is that.
+// Dial connects to a target at one of its addresses, and verifies the name in the reply.
 func Dial(ctx context.Context, addr string, t Target, kind byte) (*net.TCPConn, error) {
 	c, err := new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort(addr, strconv.Itoa(t.Port)))
 	if err != nil {
@@ -220,20 +220,20 @@ func ask(c net.Conn, token Token, kind byte) (name string, err error) {
 	return string(text), err
 }
 
-// An Outcome says what became of a connection or a packet.
+// An Outcome classifies the result of a connection attempt or a packet.
 type Outcome string
 
 const (
 	Reached     Outcome = "reached"
 	Refused     Outcome = "refused"     // the connection was rejected
 	Silent      Outcome = "silent"      // no answer came
-	Unreachable Outcome = "unreachable" // a router, or this host, knows no way
+	Unreachable Outcome = "unreachable" // a router, or this host, has no route
 	Prohibited  Outcome = "prohibited"  // by a firewall on this host, or on a router
 	Answered    Outcome = "stranger"    // by another host
 	Unknown     Outcome = "unknown"
 )
 
-// Judge sorts errors. That a firewall says no is told in several ways.
+// Judge classifies an error of Dial. A firewall's rejection may appear as Refused, Prohibited or Unreachable.
 func Judge(err error) Outcome {
 	var timeout net.Error
 	switch {
@@ -246,7 +246,7 @@ func Judge(err error) Outcome {
 	case errors.Is(err, syscall.EACCES), errors.Is(err, syscall.EPERM):
 		return Prohibited
 	case errors.Is(err, syscall.EHOSTUNREACH), errors.Is(err, syscall.ENETUNREACH), errors.Is(err, syscall.EHOSTDOWN),
-		errors.Is(err, syscall.EINVAL), errors.Is(err, syscall.EADDRNOTAVAIL): // a blackhole of ours, no such family
+		errors.Is(err, syscall.EINVAL), errors.Is(err, syscall.EADDRNOTAVAIL): // a local blackhole route, or no address of that family
 		return Unreachable
 	case errors.Is(err, errSilent), errors.Is(err, context.Canceled), errors.As(err, &timeout) && timeout.Timeout():
 		return Silent

@@ -26,15 +26,17 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
 )
 
-// A Program is what the workers run: an executable, or Go code that is built first, for each platform. The
-// launcher finds it with FindProgram and gives it to an Installer.
+// Building the user's program, and ringrun itself, for the platform of each host. Installer.Build calls
+// buildProgram and buildRingrun, which run go build, cross-compiling if needed, into the user's cache folder.
+
+// A Program is what the workers run: an executable, or Go source that is built for each platform.
 type Program struct {
 	path   string // absolute
 	source bool   // a folder or a .go file
 	shown  string // as the user wrote it
 }
 
-// FindProgram looks in PATH, as a shell does, and then takes name as a path.
+// FindProgram resolves name as a shell does, in PATH, or else as a path, and checks that it can be run or built.
 func FindProgram(name string) (Program, error) {
 	found := name
 	if !strings.Contains(name, "/") {
@@ -92,8 +94,8 @@ func checkFile(path, name string) error {
 	return nil
 }
 
-// buildProgram returns the path of the program's executable for a platform. What it builds stays in
-// a cache, so that nothing is linked again if nothing has changed.
+// buildProgram returns the path of the program's executable for a platform. The result is cached, so that an
+// unchanged program is not linked again.
 func (in *Installer) buildProgram(ctx context.Context, platform string) (string, error) {
 	p := in.Prog
 	if !p.source {
@@ -145,16 +147,16 @@ func lockFolder(ctx context.Context, dir string) (unlock func(), err error) {
 		}
 		return func() { f.Close() }, nil
 	case <-ctx.Done():
-		return nil, context.Cause(ctx) // the process is about to end, and f with it
+		return nil, context.Cause(ctx) // the process is about to exit, which closes f
 	}
 }
 
-// ThisPlatform is where this program runs.
+// ThisPlatform is the GOOS/GOARCH of this process.
 const ThisPlatform = runtime.GOOS + "/" + runtime.GOARCH
 
 // A goBuild describes one call of go build.
 type goBuild struct {
-	what     string // for the user
+	what     string // the name in messages
 	dir      string
 	args     []string // flags and package
 	key      string   // with the platform, chooses the folder in the cache
@@ -162,7 +164,7 @@ type goBuild struct {
 	name     string // of the executable
 }
 
-// A noPlace says why nothing can be built, whatever the code is like.
+// A cacheError reports that the build cache cannot be used; the code is not at fault.
 type noPlace struct{ error }
 
 func (e noPlace) Error() string {
@@ -214,8 +216,8 @@ func crossEnv(platform string) []string {
 
 const ourModule = "github.com/ringrun/ringrun"
 
-// buildRingrun returns the path of ringrun for a platform: this program, one that lies beside it, or
-// one that is built from its source.
+// buildRingrun returns the path of ringrun for a platform: this executable, a ringrun-GOOS-GOARCH in the same
+// folder, or one that it builds from source.
 func (in *Installer) buildRingrun(ctx context.Context, on string) (string, error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -245,7 +247,7 @@ func (in *Installer) buildRingrun(ctx context.Context, on string) (string, error
 	return exe, err
 }
 
-// sameVersion refuses another program, and another version of this one.
+// sameVersion returns an error unless file is for the platform and has the module version of this ringrun.
 func sameVersion(file, on string) error {
 	is, err := PlatformsOf(file)
 	if err != nil || !fits(is, on) {
@@ -261,8 +263,8 @@ func sameVersion(file, on string) error {
 	return nil
 }
 
-// ourSource is the folder with the source of this program: where it was built, or
-// the module of that version that the program uses, or the module cache.
+// ourSource returns the folder with ringrun's source: the checkout it was built in, else the copy that the
+// user's module depends on if the version fits, else a download into the module cache.
 func (in *Installer) ourSource(ctx context.Context) (string, error) {
 	if dir := builtFrom(); dir != "" {
 		return dir, nil
@@ -300,7 +302,7 @@ func (in *Installer) askGo(ctx context.Context, dir string, args ...string) (m m
 	return m, err
 }
 
-// builtFrom is the checkout that this program was built in, if it is still there.
+// builtFrom returns the checkout in which this ringrun was built; "" if it no longer exists.
 func builtFrom() string {
 	_, file, _, ok := runtime.Caller(0)
 	if !ok || !filepath.IsAbs(file) {
@@ -317,7 +319,7 @@ func builtFrom() string {
 	return dir
 }
 
-// folder is where the program's code is.
+// folder returns the program's folder.
 func (p Program) folder() string {
 	if st, err := os.Stat(p.path); err == nil && st.IsDir() {
 		return p.path

@@ -13,15 +13,18 @@ import (
 	"time"
 )
 
-// UseCached keeps the cache of copies small. The agent calls it when it starts: it protects the folders of
-// files until release is called, and prunes the rest of their cache in the background.
+// Eviction from the cache of executables that ship.go copies to a host. Each file has a folder named by its
+// hash; the least recently used folders are removed, except those that a running agent has locked.
+
+// UseCached locks the folders of files until release is called, and prunes the rest of the cache in the
+// background. The agent calls it when it starts.
 func UseCached(files []string) (release func()) {
 	held := holdCached(files)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		if len(held) > 0 {
-			_ = PruneCache(filepath.Dir(filepath.Dir(held[0].Name())), time.Now(), cacheDays, cacheBytes) // next time, then
+			_ = PruneCache(filepath.Dir(filepath.Dir(held[0].Name())), time.Now(), cacheDays, cacheBytes) // the next agent retries
 		}
 	}()
 	return func() {
@@ -33,13 +36,12 @@ func UseCached(files []string) (release func()) {
 }
 
 const (
-	cacheDays  = 14 * 24 * time.Hour // what was not used for so long is removed
-	cacheBytes = 2 << 30             // then the oldest, until so much is left
-	freshTime  = time.Hour           // never what is newer: a launcher may be about to start it
+	cacheDays  = 14 * 24 * time.Hour // entries unused for this long are removed
+	cacheBytes = 2 << 30             // then the oldest, down to this size
+	freshTime  = time.Hour           // newer entries always stay: a launcher may be about to start them
 )
 
-// Folders of a cache are named by a hash. A process that uses one holds a lock on this
-// file in it; that file's time is that of the last use.
+// A process that uses a folder holds a shared lock on its file lockName, whose mtime is the time of the last use.
 const (
 	lockName   = ".used"
 	goneSuffix = ".gone" // of a folder that is being removed
@@ -57,7 +59,7 @@ func holdCached(files []string) (held []*os.File) {
 		if err != nil {
 			continue // a cache that cannot be written is not pruned either
 		}
-		_ = syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB) // without it: at worst pruned in two weeks
+		_ = syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB) // best effort: the new mtime also protects it
 		now := time.Now()
 		_ = os.Chtimes(f.Name(), now, now)
 		held = append(held, f)
@@ -71,8 +73,8 @@ type cached struct {
 	size int64
 }
 
-// PruneCache removes what has not been used for a time, and then the oldest until
-// a number of bytes are left; never what is in use, or was a moment ago.
+// PruneCache removes the entries unused for longer than keep, and then the oldest until at most limit bytes
+// are left. It spares entries that are locked or were used within freshTime.
 func PruneCache(dir string, now time.Time, keep time.Duration, limit int64) error {
 	all, err := readCache(dir)
 	if err != nil {
@@ -124,7 +126,7 @@ func readCache(dir string) ([]cached, error) {
 	return all, err
 }
 
-// remove does nothing to what is in use.
+// remove deletes the folder, unless it is locked.
 func (c cached) remove() (gone bool, err error) {
 	f, err := os.OpenFile(filepath.Join(c.dir, lockName), os.O_CREATE|os.O_RDWR, 0o600)
 	if errors.Is(err, fs.ErrNotExist) { // another process was faster

@@ -11,8 +11,10 @@ import (
 	"strings"
 )
 
-// platform translates the output of uname -sm into GOOS/GOARCH. With PlatformsOf and fits it lets the
-// Installer refuse an executable that a host cannot run.
+// Platform detection, so that the Installer can refuse an executable that a host cannot run. A host's platform
+// comes from uname, an executable's from its ELF, Mach-O or PE header; both are written as GOOS/GOARCH.
+
+// platform translates the output of uname -sm into GOOS/GOARCH.
 func platform(uname string) string {
 	system, machine, _ := strings.Cut(strings.ToLower(uname), " ")
 	switch {
@@ -41,8 +43,7 @@ var elfSystems = map[elf.OSABI]string{
 
 var machoMachines = map[macho.Cpu]string{macho.CpuAmd64: "amd64", macho.CpuArm64: "arm64", macho.Cpu386: "386", macho.CpuArm: "arm"}
 
-// PlatformsOf tells for which platforms an executable is, by its first bytes; none
-// if they do not say: a script, for example, may run anywhere.
+// PlatformsOf returns the platforms that an executable's header names; none for other files, such as scripts.
 func PlatformsOf(file string) ([]string, error) {
 	f, err := os.Open(file)
 	if err != nil {
@@ -109,8 +110,8 @@ func pePlatform(f io.ReaderAt) []string {
 	return []string{"windows/amd64"}
 }
 
-// fits reports whether an executable for some platforms runs on one. All that is
-// known of a host is its kernel, which may run 32-bit programs as well.
+// fits reports whether an executable for platforms runs on the platform on. An empty list fits everywhere, and
+// a linux/amd64 kernel is assumed to run 32-bit programs.
 func fits(platforms []string, on string) bool {
 	return len(platforms) == 0 || slices.Contains(platforms, on) ||
 		on == "linux/amd64" && slices.Contains(platforms, "linux/386")

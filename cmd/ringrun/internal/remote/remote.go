@@ -1,5 +1,6 @@
-// Package remote reaches other hosts by ssh or srun, and brings ringrun and the program there:
-// built for them, copied once, and kept in a cache.
+// Package remote installs ringrun and the user's program on other hosts. It runs shell scripts there through
+// ssh or srun (this file), builds for each host's platform (build.go), and copies the executables (ship.go)
+// into a cache on the host (cache.go).
 package remote
 
 import (
@@ -34,21 +35,21 @@ type Installer struct {
 	hashed map[string]File     // by path
 }
 
-// A Remote is a host that has answered. Unless it is this host, it has a POSIX shell that ssh or srun
-// reaches, and a folder for copies, in which each file lies under its hash.
+// A Remote is a host that Reach has contacted. Unless it is this host, it has a POSIX shell that ssh or srun
+// reaches, and a cache folder in which each file is stored under its hash.
 type Remote struct {
 	Host     hosts.Host
 	Dir      string // absolute
-	platform string // as Go calls it: linux/arm64
+	platform string // GOOS/GOARCH, such as linux/arm64
 	guard    *proc.Guard
 }
 
 const reachWait = 9 * time.Second // for a host to answer at all
 
-// Marker begins the lines of our scripts; a login shell may say more.
+// Marker prefixes the output lines of our scripts, to tell them from what a login script prints.
 const Marker = "ringrun-says "
 
-// ParseCache reads the folder of -cache.
+// ParseCache validates the value of -cache.
 func ParseCache(dir string) (string, error) {
 	if dir != "" && !path.IsAbs(dir) {
 		return "", errors.New("want a path that begins with /")
@@ -56,8 +57,8 @@ func ParseCache(dir string) (string, error) {
 	return dir, nil
 }
 
-// Reach makes sure that a host answers, and that it has a folder for copies. A node of Slurm may
-// take long, which the user is told.
+// Reach contacts a host, creates its cache folder, and detects its platform. If a Slurm node is slow to
+// answer, it prints a note and keeps waiting.
 func (in *Installer) Reach(ctx context.Context, h hosts.Host) (*Remote, error) {
 	r := &Remote{Host: h, platform: ThisPlatform, guard: in.Guard}
 	if h.Local {
@@ -127,8 +128,8 @@ func (in *Installer) Build(ctx context.Context, r *Remote) ([]string, error) {
 	return in.built[r.platform], nil
 }
 
-// Install makes sure that a host has what Build returns, and returns the paths there. Files are
-// hashed only for other hosts: that takes longer than the rest of a start on this one.
+// Install copies the results of Build to a host that lacks them, and returns their paths there. For this host
+// it skips even the hashing, which would take longer than the rest of the start.
 func (in *Installer) Install(ctx context.Context, r *Remote) ([]string, error) {
 	paths, err := in.Build(ctx, r)
 	if err != nil || r.Host.Local {
@@ -170,11 +171,11 @@ func (r *Remote) script(ctx context.Context, text string) (map[string]string, er
 	return said.all, nil
 }
 
-// Answers collects the lines with the marker from all that a script prints.
+// answers is an io.Writer that parses the lines "Marker key value" in a script's output.
 type answers struct {
 	all  map[string]string
-	hear func(key, value string) // at once; may be nil
-	line []byte                  // that has no end yet
+	hear func(key, value string) // called for each line as it arrives; may be nil
+	line []byte                  // the incomplete last line
 }
 
 func (s *answers) Write(b []byte) (int, error) {
@@ -185,7 +186,7 @@ func (s *answers) Write(b []byte) (int, error) {
 			break
 		}
 		s.line = rest
-		_, words, ok := strings.Cut(strings.TrimSpace(string(line)), Marker) // behind a title, say
+		_, words, ok := strings.Cut(strings.TrimSpace(string(line)), Marker) // other output, such as a terminal title, may precede it
 		if !ok {
 			continue
 		}
@@ -204,8 +205,7 @@ func (s *answers) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// ShellOn runs a script on the host. It never asks for a password, nor whether a
-// host key is the right one.
+// ShellOn returns a command that runs a script on the host. It never prompts for a password or about a host key.
 func ShellOn(ctx context.Context, h hosts.Host, script string) *exec.Cmd {
 	if h.Via == hosts.ViaSlurm {
 		return srun(ctx, h.Name, script)
@@ -258,9 +258,8 @@ func noAnswer(h hosts.Host, waited time.Duration) error {
 	}
 }
 
-// srun runs a script in a step of its own on a node of the allocation, beside other
-// steps, with all processors and all memory that the job has there. The step stays
-// when another node fails.
+// srun returns a command that runs a script as a job step on one node of the allocation. The step overlaps
+// other steps, may use all of the job's processors and memory there, and survives the failure of another node.
 func srun(ctx context.Context, node, script string) *exec.Cmd {
 	env, taken := withoutTaskOptions(os.Environ())
 	cmd := exec.CommandContext(ctx, "srun", "--overlap", "--nodes=1", "--ntasks=1", "--nodelist="+node,

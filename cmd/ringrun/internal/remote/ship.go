@@ -23,8 +23,11 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 )
 
-// A File is an executable that Install copies to other hosts, through their shell alone. There its folder
-// is named by its hash.
+// Copying executables to a host that offers only a POSIX shell, for Installer.Install. A script on the host
+// (shipScript) reports how much of the file it has; the rest is streamed, compressed, to the script's stdin;
+// the script verifies the size and SHA-256, and renames the file into place. An interrupted copy is resumed.
+
+// A File is an executable to be copied. On the host its folder is named by its hash.
 type File struct {
 	Path string
 	hash string
@@ -52,9 +55,9 @@ func (p File) name() string { return filepath.Base(p.Path) }
 func (p File) In(dir string) string { return path.Join(dir, p.hash, proc.ShellSafe(p.name())) }
 
 const (
-	stockWait = 30 * time.Second // to look for what a host has already
+	stockWait = 30 * time.Second // for the check of which files a host has
 	stallWait = 30 * time.Second // a copy that makes no progress for so long has failed
-	shipTries = 4                // a further try goes on where the one before was cut off
+	shipTries = 4                // each retry resumes the copy
 	shipPause = time.Second      // between them
 )
 
@@ -85,13 +88,13 @@ func (r *Remote) supply(ctx context.Context, out *console.Printer, files []File)
 	return at, nil
 }
 
-// stock tells which files the host has, undamaged.
+// hasFiles reports which files the host already has, intact.
 func (r *Remote) stock(ctx context.Context, files []File) ([]bool, error) {
 	wait := r.Host.Patience(stockWait)
 	ctx, cancel := context.WithTimeoutCause(ctx, wait, fmt.Errorf("no answer within %v", wait))
 	defer cancel()
 	script := sumFunc
-	for i, p := range files { // what is used is not pruned
+	for i, p := range files { // touching .used keeps a file from being pruned
 		to := proc.Quote(p.In(r.Dir))
 		script += fmt.Sprintf(`[ -x %s ] && touch %s/.used && echo "%shas%d $(size %s) $(sum %s)"
 `, to, proc.Quote(path.Dir(p.In(r.Dir))), Marker, i, to, to)
@@ -178,7 +181,7 @@ func (r *Remote) ship(ctx context.Context, p File, unpack string, out *console.P
 	return shipped(ctx, p, said.all, <-fed, ran, stderr.Bytes())
 }
 
-// feed sends what the host does not have yet, packed as it said.
+// feed sends the missing part of the file, compressed in the format that the script asked for.
 func feed(f io.ReadSeeker, p File, said map[string]string, dir string, to io.Writer, c *console.Copying) error {
 	defer c.End()
 	from, err := strconv.ParseInt(said["from"], 10, 64)
@@ -205,7 +208,7 @@ func feed(f io.ReadSeeker, p File, said map[string]string, dir string, to io.Wri
 	return nil
 }
 
-// shipped returns the result of a copy, from the answers of the script and the errors of feed and of ssh.
+// shipResult returns the result of a copy, from the answers of the script and the errors of feed and of ssh.
 func shipped(ctx context.Context, p File, said map[string]string, fed, ran error, stderr []byte) error {
 	last := proc.LastLine(stderr)
 	if last == "" && ran != nil {
@@ -230,13 +233,13 @@ func shipped(ctx context.Context, p File, said map[string]string, fed, ran error
 	return errCutOff
 }
 
-// shipScript takes a file at its standard input. It says:
+// shipScript returns the script that receives a file on its standard input. The script prints:
 //
 //	free …       the last line of df for the folder
-//	from N       that many bytes are there from a copy that was cut off
-//	unpack WORD  how what it reads now is packed
-//	done HASH    all is there
-//	damaged N S  or all is there, but is N bytes long and has another hash
+//	from N       it has N bytes from an interrupted copy
+//	unpack WORD  the compression that it expects
+//	done HASH    the file is complete
+//	damaged N S  or: the file has the wrong length N or hash S
 //
 // The name of an unfinished copy has the host and the process that writes it. So a
 // copy is resumed only if its writer has ended, even where hosts share the folder.
@@ -317,11 +320,11 @@ func RunUnpack() error {
 // spareBytes is what a disk must have left after a copy.
 const spareBytes = 1 << 20
 
-// A diskFullError says that a file does not fit.
+// A diskFullError reports that a file does not fit on the host's disk.
 type diskFullError struct {
 	dir        string
 	free, want int64  // free is -1 if it is not known
-	why        string // then
+	why        string // the host's message, if free is -1
 }
 
 func (e *diskFullError) Error() string {
@@ -331,13 +334,13 @@ func (e *diskFullError) Error() string {
 	return fmt.Sprintf("the disk with %s has %s left, and %s are needed", e.dir, console.Megabytes(e.free), console.Megabytes(e.want))
 }
 
-// diskFull reports whether a program says that it has no room.
+// diskFull reports whether an error message means a full disk or an exceeded quota.
 func diskFull(text string) bool {
 	text = strings.ToLower(text)
 	return strings.Contains(text, "no space left") || strings.Contains(text, "quota exceeded")
 }
 
-// freeOf reads the last line of df -Pk: device, blocks, used, available, …
+// freeOf returns the available bytes in the last line of df -Pk: device, blocks, used, available, …
 func freeOf(line string) (free int64, ok bool) {
 	f := strings.Fields(line)
 	for i, w := range f { // the name of a device may have spaces
@@ -349,7 +352,7 @@ func freeOf(line string) (free int64, ok bool) {
 	return 0, false
 }
 
-// withRemedy adds advice to the error of a host that cannot take copies, unless it has some.
+// withRemedy adds advice to an error from copying, unless the error has some already.
 func withRemedy(host string, err error) error {
 	var full *diskFullError
 	switch {

@@ -135,7 +135,7 @@ func braked(step uint64) bool {
 	return err == nil
 }
 
-// compute takes its time.
+// compute simulates the computation of a step.
 func compute(ctx context.Context) error {
 	select {
 	case <-time.After(*pause):
@@ -145,7 +145,7 @@ func compute(ctx context.Context) error {
 	}
 }
 
-// stick does not return before ctx ends.
+// stick simulates a step that hangs.
 func stick(ctx context.Context) error {
 	fmt.Println("stuck", os.Getpid())
 	switch {
@@ -181,7 +181,7 @@ func (r *reduction) start(c *allreduce.Comm, n int) {
 }
 
 func (r *reduction) finish(ctx context.Context, c *allreduce.Comm) error {
-	if r.comm != nil && r.comm != c { // works there touch x until they have ended
+	if r.comm != nil && r.comm != c { // all-reduces on the old communicator use x until they end
 		for _, w := range r.works {
 			_ = w.Wait(ctx)
 		}
@@ -199,7 +199,7 @@ func (r *reduction) finish(ctx context.Context, c *allreduce.Comm) error {
 	return first
 }
 
-// sameModel is what the bridge does for real models.
+// sameModel checks that all peers have the same model, as the adapters do for real ones.
 func sameModel(ids []string, all [][]byte) error {
 	for i := range all {
 		if string(all[i]) != string(all[0]) {

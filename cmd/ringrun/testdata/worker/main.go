@@ -115,7 +115,7 @@ func act() {
 // await waits for a signal.
 func await() {
 	signals := make(chan os.Signal, 1)
-	signal.Notify(signals, syscall.SIGUSR2) // which nobody sends: or Go takes this for a deadlock
+	signal.Notify(signals, syscall.SIGUSR2) // never sent; it keeps Go from reporting a deadlock
 	if *stubborn || *polite {
 		signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 	}
@@ -131,8 +131,8 @@ func await() {
 	}
 }
 
-// join makes the smallest group there can be: the founder counts, and tells all
-// when nobody is missing, or has gone.
+// join simulates a minimal group: the founder counts the workers, and notifies all of them
+// when the group is complete or one has gone.
 func join() {
 	l, err := net.Listen("tcp", os.Getenv("RINGRUN_BIND"))
 	check(err)
