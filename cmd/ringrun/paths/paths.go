@@ -57,7 +57,7 @@ type Host struct {
 }
 
 // reachedBy counts the hosts that have reached an address.
-func (h Host) by(address int) (n int) {
+func (h Host) reachedBy(address int) (n int) {
 	for _, results := range h.Tries {
 		if address < len(results) && results[address].Reached {
 			n++
@@ -80,7 +80,7 @@ type network struct {
 // It prefers, in this order: the address that most hosts reach; the subnet that serves most hosts; the fastest
 // subnet; the subnet and address that ssh uses; IPv4.
 func Choose(hosts []Host) []int {
-	networks := judge(hosts)
+	networks := scoreNetworks(hosts)
 	choice := make([]int, len(hosts))
 	for i, h := range hosts {
 		order := make([]int, len(h.Addresses))
@@ -91,7 +91,7 @@ func Choose(hosts []Host) []int {
 			a, b := h.Addresses[x], h.Addresses[y]
 			m, n := networks[a.network()], networks[b.network()]
 			return cmp.Or(
-				cmp.Compare(h.by(y), h.by(x)),
+				cmp.Compare(h.reachedBy(y), h.reachedBy(x)),
 				cmp.Compare(n.hosts, m.hosts),
 				cmp.Compare(n.mbits, m.mbits),
 				cmp.Compare(n.ssh, m.ssh),
@@ -100,7 +100,7 @@ func Choose(hosts []Host) []int {
 			)
 		})
 		choice[i] = -1
-		if len(order) > 0 && (len(hosts) == 1 || h.by(order[0]) > 0) {
+		if len(order) > 0 && (len(hosts) == 1 || h.reachedBy(order[0]) > 0) {
 			choice[i] = order[0]
 		}
 	}
@@ -117,13 +117,13 @@ func prefer(x, y bool) int {
 	return 1
 }
 
-func judge(hosts []Host) map[netip.Prefix]network {
+func scoreNetworks(hosts []Host) map[netip.Prefix]network {
 	networks := map[netip.Prefix]network{}
 	for _, h := range hosts {
 		best := map[netip.Prefix]network{} // a host counts once, however many addresses it has
 		for a, addr := range h.Addresses {
 			p := addr.network()
-			if !p.IsValid() || h.by(a) < len(hosts)-1 {
+			if !p.IsValid() || h.reachedBy(a) < len(hosts)-1 {
 				continue
 			}
 			n := network{hosts: 1, mbits: cmp.Or(addr.Mbits, unknownMbits)}

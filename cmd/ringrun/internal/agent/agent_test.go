@@ -90,10 +90,10 @@ func TestExitRecorder(t *testing.T) {
 	} {
 		c := &exitRecorder{dir: t.TempDir(), end: blackbox.End{ID: "p0"}, ooms: &oomWatcher{}}
 		for line := range strings.Lines(lines) {
-			c.hear([]byte(line))
+			c.recordStderr([]byte(line))
 		}
-		c.gone()
-		end := c.ends(tt.e, nil, "")
+		c.exited()
+		end := c.finish(tt.e, nil, "")
 		if end.Crash != tt.crash || end.Last != "exit status 2" || end.Number != int(tt.e.Signal) {
 			t.Errorf("%+v: %+v", tt.e, end)
 		}
@@ -124,7 +124,7 @@ func TestOOMKills(t *testing.T) {
 func TestLogOnFullDisk(t *testing.T) {
 	disk := &smallDisk{room: 10}
 	var told []string
-	k := &logWriter{to: disk, name: "/out/worker-3.log", worker: 3, tell: func(s string) { told = append(told, s) }}
+	k := &logWriter{to: disk, name: "/out/worker-3.log", worker: 3, notify: func(s string) { told = append(told, s) }}
 	for _, line := range []string{"first", "second", "third"} { // the last letters of the second do not fit
 		k.write([]byte(line))
 	}

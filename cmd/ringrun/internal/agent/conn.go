@@ -52,7 +52,7 @@ type Conn struct {
 
 	heartbeat heartbeat
 	reading   atomic.Bool   // Read is blocked on the agent, not in its callback
-	unread    chan struct{} // closed when Read has returned
+	readDone  chan struct{} // closed when Read has returned
 
 	At  paths.Address // the address at which other hosts reach this one; invalid if none was chosen
 	Own string        // an address of one of the host's interfaces, to bind if At is a router's
@@ -71,10 +71,10 @@ func Dial(ctx context.Context, in *remote.Installer, r *remote.Remote, lease tim
 	if len(paths) > 1 {
 		prog = paths[1]
 	}
-	c := &Conn{Host: h, guard: in.Guard, unread: make(chan struct{}), cmd: exec.Command(self, "_agent", prog), Prog: prog}
+	c := &Conn{Host: h, guard: in.Guard, readDone: make(chan struct{}), cmd: exec.Command(self, "_agent", prog), Prog: prog}
 	if !h.Local {
 		c.cmd = remote.ShellOn(context.WithoutCancel(ctx), h, "exec "+proc.Quote(self)+" _agent "+proc.Quote(self)+" "+proc.Quote(prog))
-		c.cmd.Args = outlasting(c.cmd.Args, lease)
+		c.cmd.Args = outlastLease(c.cmd.Args, lease)
 	}
 	proc.InGroup(c.cmd)
 	if err := c.start(in.Out.Note); err != nil {
@@ -221,7 +221,7 @@ func (c *Conn) lastStderr(err error) string {
 
 // Read calls f for each event until the agent is gone; the last event is EvLost.
 func (c *Conn) Read(f func(Event)) {
-	defer close(c.unread)
+	defer close(c.readDone)
 	for {
 		c.reading.Store(true)
 		e, err := c.next()

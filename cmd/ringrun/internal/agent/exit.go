@@ -51,7 +51,7 @@ func value(env []string, name string) string {
 }
 
 // started records the worker's process ID and memory limit.
-func (c *exitRecorder) begins(pid int) {
+func (c *exitRecorder) started(pid int) {
 	c.end.PID, c.end.Limit = pid, blackbox.Limit(pid)
 	c.ooms.watch(pid)
 }
@@ -60,7 +60,7 @@ func (c *exitRecorder) begins(pid int) {
 var crashes = [][]byte{[]byte("panic: "), []byte("fatal error: "), []byte("runtime: out of memory"), []byte("unexpected fault address")}
 
 // recordStderr records one line of stderr.
-func (c *exitRecorder) hear(line []byte) {
+func (c *exitRecorder) recordStderr(line []byte) {
 	line = bytes.TrimRight(line, " \t\r\n")
 	if len(line) == 0 {
 		return
@@ -77,7 +77,7 @@ func (c *exitRecorder) hear(line []byte) {
 }
 
 // exited records the time of the exit; more output may still arrive.
-func (c *exitRecorder) gone() {
+func (c *exitRecorder) exited() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.at = time.Now()
@@ -87,7 +87,7 @@ func (c *exitRecorder) gone() {
 const goCrash = 2
 
 // finish completes the record from the exit event, writes it to the folder, and returns it.
-func (c *exitRecorder) ends(e Event, state *os.ProcessState, asked string) *blackbox.End {
+func (c *exitRecorder) finish(e Event, state *os.ProcessState, asked string) *blackbox.End {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	end := c.end

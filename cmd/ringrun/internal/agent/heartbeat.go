@@ -76,7 +76,7 @@ func (c *Conn) Beat(lease time.Duration, note func(string, ...any)) {
 		c.Send(Request{Lease: lease})
 		select {
 		case <-tick.C:
-		case <-c.unread:
+		case <-c.readDone:
 			return
 		}
 		if !c.reading.Load() {
@@ -101,7 +101,7 @@ func (c *Conn) Beat(lease time.Duration, note func(string, ...any)) {
 
 // outlastLease adds ssh options that make its keep-alive timeout longer than the lease, so that the lease
 // expires first. They also keep ssh from becoming a ControlMaster, which would linger and ignore SIGTERM.
-func outlasting(args []string, lease time.Duration) []string {
+func outlastLease(args []string, lease time.Duration) []string {
 	at := slices.Index(args, "-T")
 	if at < 0 {
 		return args

@@ -26,7 +26,7 @@ type logWriter struct {
 	to     io.WriteCloser
 	name   string
 	worker int
-	tell   func(text string)
+	notify func(text string)
 
 	mu   sync.Mutex // guards the fields below
 	addr string     // of the worker; "": it does not listen yet
@@ -50,14 +50,14 @@ func (k *logWriter) draw(line []byte) {
 	defer k.mu.Unlock()
 	if now := time.Now(); k.drawn.IsZero() {
 		k.drawn = now
-	} else if now.Sub(k.drawn) > console.BarNews {
+	} else if now.Sub(k.drawn) > console.BarInterval {
 		k.drawn = now
 		k.put(line)
 	}
 }
 
 func (k *logWriter) put(line []byte) {
-	if k.gap > 0 && !k.mark() {
+	if k.gap > 0 && !k.markGap() {
 		k.lose(int64(len(line)) + 1)
 		return
 	}
@@ -72,7 +72,7 @@ func (k *logWriter) put(line []byte) {
 		k.lost.Error = p.Err.Error() // without the path, which is printed separately
 	}
 	if first {
-		k.tell(fmt.Sprintf("%s: %s: what worker %d prints is not kept until it can be; training goes on", k.name, k.lost.Error, k.worker))
+		k.notify(fmt.Sprintf("%s: %s: what worker %d prints is not kept until it can be; training goes on", k.name, k.lost.Error, k.worker))
 	}
 	k.lose(int64(len(line) + 1 - n))
 }
@@ -83,7 +83,7 @@ func (k *logWriter) lose(n int64) {
 }
 
 // markGap notes in the file how many bytes are missing at this point, and reports whether it could.
-func (k *logWriter) mark() bool {
+func (k *logWriter) markGap() bool {
 	text := fmt.Sprintf("ringrun: %s are missing here: %s\n", console.Size(k.gap), k.lost.Error)
 	if k.torn {
 		text = "\n" + text
@@ -102,16 +102,16 @@ func (k *logWriter) close() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.gap > 0 {
-		k.mark() // there may be space again
+		k.markGap() // there may be space again
 	}
 	if k.lost.Bytes > 0 {
-		k.tell(fmt.Sprintf("%s that worker %d printed are missing in %s: %s", console.Size(k.lost.Bytes), k.worker, k.name, k.lost.Error))
+		k.notify(fmt.Sprintf("%s that worker %d printed are missing in %s: %s", console.Size(k.lost.Bytes), k.worker, k.name, k.lost.Error))
 	}
 	k.to.Close()
 }
 
 // learnAddr takes the worker's address from its Listening report; other reports are ignored.
-func (k *logWriter) hear(report []byte) {
+func (k *logWriter) learnAddr(report []byte) {
 	var e event.Event
 	if bytes.Contains(report, []byte(event.Listening)) && json.Unmarshal(report, &e) == nil && e.Kind == event.Listening {
 		k.mu.Lock()

@@ -34,7 +34,7 @@ type worker struct {
 	cmd            *exec.Cmd
 	stdout, stderr *os.File
 	report         *os.File
-	kept           *logWriter    // the log file; nil without -output
+	log            *logWriter    // the log file; nil without -output
 	grace          time.Duration // how long it has to exit after SIGTERM
 	exit           *exitRecorder
 	asked          string // the last signal from the agent, with the reason; guarded by agent.liveMu
@@ -73,14 +73,14 @@ func startWorker(a *agent, s Start) (*worker, error) {
 		if err != nil {
 			return nil, err
 		}
-		w.kept = &logWriter{
+		w.log = &logWriter{
 			to: log, name: name, worker: s.Worker,
-			tell: func(text string) { a.send(Event{Kind: EvNote, Text: text}) },
+			notify: func(text string) { a.send(Event{Kind: EvNote, Text: text}) },
 		}
 		w.cmd.Env = append(w.cmd.Env, "RINGRUN_OUTPUT="+name)
 	}
 
-	theirs, err := w.plumb()
+	theirs, err := w.openPipes()
 	if err != nil {
 		return nil, err
 	}
@@ -96,13 +96,13 @@ func startWorker(a *agent, s Start) (*worker, error) {
 		return nil, whyNoStart(err)
 	}
 	w.pid = w.cmd.Process.Pid
-	w.exit.begins(w.pid)
+	w.exit.started(w.pid)
 	a.add(w)
 	return w, nil
 }
 
 // openPipes creates the pipes for the worker's stdout, stderr and reports, and returns the worker's ends.
-func (w *worker) plumb() (theirs []*os.File, err error) {
+func (w *worker) openPipes() (theirs []*os.File, err error) {
 	for _, ours := range []**os.File{&w.stdout, &w.stderr, &w.report} {
 		r, end, err := os.Pipe()
 		if err != nil {
@@ -132,22 +132,22 @@ func (w *worker) run(a *agent) {
 	readers.Go(func() {
 		defer close(silent)
 		console.EachLine(w.report, func(line []byte) {
-			if w.kept != nil {
-				w.kept.hear(line)
+			if w.log != nil {
+				w.log.learnAddr(line)
 			}
 			a.send(Event{Kind: EvReport, Worker: w.index, Line: line})
 		})
 	})
 	ctx, stopPushing := context.WithCancel(context.Background())
-	if w.kept != nil {
-		readers.Go(func() { w.kept.pushLoss(ctx, value(w.cmd.Env, "RINGRUN_SECRET")) })
+	if w.log != nil {
+		readers.Go(func() { w.log.pushLoss(ctx, value(w.cmd.Env, "RINGRUN_SECRET")) })
 	}
 	asked := ""
 	err := proc.Reap(w.cmd, func(by syscall.Signal) {
 		if by == syscall.SIGTERM {
 			w.awaitPeer(silent)
 		}
-		w.exit.gone()
+		w.exit.exited()
 		asked = a.asked(w)
 		_ = syscall.Kill(-w.pid, syscall.SIGKILL) // kill the children that it leaves behind
 		a.remove(w)
@@ -160,11 +160,11 @@ func (w *worker) run(a *agent) {
 	for _, f := range w.pipes() {
 		f.Close()
 	}
-	if w.kept != nil {
-		w.kept.close()
+	if w.log != nil {
+		w.log.close()
 	}
 	e := w.exited(err)
-	e.End = w.exit.ends(e, w.cmd.ProcessState, asked)
+	e.End = w.exit.finish(e, w.cmd.ProcessState, asked)
 	a.send(e)
 }
 
@@ -181,19 +181,19 @@ func (w *worker) awaitPeer(silent <-chan struct{}) {
 // write forwards one line of output to the launcher and the log file.
 func (w *worker) write(a *agent, line []byte, stderr bool) {
 	if stderr {
-		w.exit.hear(line)
+		w.exit.recordStderr(line)
 	}
 	a.send(Event{Kind: EvOutput, Worker: w.index, Stderr: stderr, Line: line})
-	if w.kept != nil {
-		w.kept.write(line)
+	if w.log != nil {
+		w.log.write(line)
 	}
 }
 
 // draw forwards the current text of a progress bar.
 func (w *worker) draw(a *agent, line []byte, stderr bool) {
 	a.send(Event{Kind: EvOutput, Worker: w.index, Stderr: stderr, Line: line, Live: true})
-	if w.kept != nil {
-		w.kept.draw(line)
+	if w.log != nil {
+		w.log.draw(line)
 	}
 }
 
@@ -217,13 +217,13 @@ func (w *worker) exited(err error) Event {
 // gone by then; membership reads the file at each attempt.
 type joinFile struct {
 	name string // "": there is none
-	told string // the current contents
+	text string // the current contents
 }
 
 // write replaces the addresses. If that fails, a worker has only those that it was started with.
 func (f *joinFile) write(run string, addrs []string) {
 	text := strings.Join(addrs, "\n") + "\n"
-	if text == f.told {
+	if text == f.text {
 		return
 	}
 	name := f.name
@@ -231,7 +231,7 @@ func (f *joinFile) write(run string, addrs []string) {
 		name = filepath.Join(cmp.Or(runs.BoxesFor(run), os.TempDir()), "join-"+runs.RandomHex(8))
 	}
 	if runs.WriteFile(name, []byte(text)) == nil {
-		f.name, f.told = name, text
+		f.name, f.text = name, text
 	}
 }
 

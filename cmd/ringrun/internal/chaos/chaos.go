@@ -144,11 +144,11 @@ func (s *scenario) parse(c *cli.Command) error {
 		}
 		return nil
 	}
-	return s.invent(c)
+	return s.prepareRandom(c)
 }
 
 // prepareRandom sets up the generator of random faults.
-func (s *scenario) invent(c *cli.Command) error {
+func (s *scenario) prepareRandom(c *cli.Command) error {
 	if s.seed == 0 {
 		s.seed = rand.Uint64N(1 << 32)
 	}
@@ -208,7 +208,7 @@ func (s *scenario) playRandom(ctx context.Context, p *chaos.Player, cl *cluster)
 	}
 	for done := 0; done < s.count; {
 		view, living := cl.present()
-		f := s.random.Next(s.spare(view), living, time.Now())
+		f := s.random.Next(s.targets(view), living, time.Now())
 		if err := p.One(ctx, f); err != nil {
 			return err
 		}

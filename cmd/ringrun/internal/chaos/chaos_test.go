@@ -21,7 +21,7 @@ func TestSpare(t *testing.T) {
 		{&behind, []int{1, 2}, []int{1, 2}},
 		{new(scenario), []int{0, 1}, []int{0, 1}},
 	} {
-		if got := tt.t.spare(tt.view); !slices.Equal(got, tt.want) {
+		if got := tt.t.targets(tt.view); !slices.Equal(got, tt.want) {
 			t.Errorf("of %v there may be faults to %v, want %v", tt.view, got, tt.want)
 		}
 	}
@@ -46,7 +46,7 @@ func TestStall(t *testing.T) {
 			s.step()
 		}
 		now = now.Add(time.Second)
-		s.look(now, tt.excused)
+		s.sample(now, tt.excused)
 		if s.idle != tt.idle*time.Second || s.longest != tt.longest*time.Second {
 			t.Errorf("second %d: %v, at most %v; want %d s and %d s", i+1, s.idle, s.longest, tt.idle, tt.longest)
 		}

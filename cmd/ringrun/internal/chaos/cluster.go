@@ -24,7 +24,7 @@ import (
 // starts the workers as in any run, and calls back when one starts, reports or exits. The cluster records
 // these events for the faults (faults.go) to wait on, and for the final checks (verdict.go).
 type cluster struct {
-	want     *scenario
+	scenario *scenario
 	out      *console.Printer
 	networks *networks       // nil: all share the network of this host
 	shm      map[string]bool // the files in /dev/shm before the run
@@ -48,7 +48,7 @@ type cluster struct {
 
 func newCluster(s *scenario, out *console.Printer) *cluster {
 	cl := &cluster{
-		want: s, out: out, shm: segments(), sizes: make(chan int), slots: s.n,
+		scenario: s, out: out, shm: segments(), sizes: make(chan int), slots: s.n,
 		faults: map[chaos.Kind]int{}, changed: make(chan struct{}), done: make(chan struct{}),
 	}
 	if s.apart {
@@ -59,18 +59,18 @@ func newCluster(s *scenario, out *console.Printer) *cluster {
 
 // begin starts the launcher and waits until the initial workers run. It fails if none could be started.
 func (cl *cluster) begin(ctx context.Context) error {
-	w := cl.want.worker
+	w := cl.scenario.worker
 	w.ReportSteps = true
 	go func() {
 		defer close(cl.done)
-		err := launcher.Drive(ctx, cl.out, w, cl.want.n, append([]string{cl.want.prog}, cl.want.args...), cl, cl.sizes)
+		err := launcher.Drive(ctx, cl.out, w, cl.scenario.n, append([]string{cl.scenario.prog}, cl.scenario.args...), cl, cl.sizes)
 		cl.mu.Lock()
 		defer cl.mu.Unlock()
 		cl.ended, cl.err = true, err
 		cl.broadcast()
 	}()
 	go cl.watch(ctx)
-	if err := cl.await(ctx, func() bool { return cl.started(cl.want.n) }); err != nil {
+	if err := cl.await(ctx, func() bool { return cl.started(cl.scenario.n) }); err != nil {
 		return err
 	}
 	cl.mu.Lock()
@@ -123,15 +123,15 @@ func (cl *cluster) Starts(s *agent.Start) error {
 // delayAndMisfit delays a worker's start to simulate loading, and gives a misfit a codec other than the run's.
 func (cl *cluster) delayAndMisfit(s *agent.Start) {
 	loads := cl.coming.Loads
-	if s.Worker < cl.want.n && cl.want.loading > 0 {
-		loads = time.Duration(rand.New(rand.NewPCG(cl.want.seed, uint64(s.Worker))).Int64N(int64(cl.want.loading)))
+	if s.Worker < cl.scenario.n && cl.scenario.loading > 0 {
+		loads = time.Duration(rand.New(rand.NewPCG(cl.scenario.seed, uint64(s.Worker))).Int64N(int64(cl.scenario.loading)))
 	}
 	if loads > 0 {
 		s.Path, s.Args = "/bin/sh", append([]string{"-c", `sleep "$0" && exec "$@"`, fmt.Sprint(loads.Seconds()), s.Path}, s.Args...)
 	}
 	if cl.workers[s.Worker].misfit {
 		other := "half"
-		if cl.want.worker.Codec == other {
+		if cl.scenario.worker.Codec == other {
 			other = "raw"
 		}
 		s.Env = append(s.Env, "RINGRUN_CODEC="+other)
@@ -232,7 +232,7 @@ func (cl *cluster) over() bool { return cl.ended }
 
 // watch samples the workers' memory, and the time without a step, until ctx ends.
 func (cl *cluster) watch(ctx context.Context) {
-	for now := range proc.Ticks(ctx, lookTime) {
+	for now := range proc.Ticks(ctx, sampleInterval) {
 		cl.mu.Lock()
 		living, frozen := 0, 0
 		for _, a := range cl.workers {
@@ -243,9 +243,9 @@ func (cl *cluster) watch(ctx context.Context) {
 			if a.frozen > 0 {
 				frozen++
 			}
-			a.weigh()
+			a.sampleMemory()
 		}
-		cl.stall.look(now, cl.cuts > 0 || 2*frozen >= living)
+		cl.stall.sample(now, cl.cuts > 0 || 2*frozen >= living)
 		cl.mu.Unlock()
 	}
 }
@@ -288,8 +288,8 @@ type worker struct {
 
 // leftProcesses reports whether a process of the worker's group outlives it. It waits a moment for processes
 // that were killed together with the worker.
-func (w *worker) leaves() bool {
-	for late := time.Now().Add(proc.KillWait); w.process.PID > 0 && syscall.Kill(-w.process.PID, 0) == nil; time.Sleep(lookTime / 10) {
+func (w *worker) leftProcesses() bool {
+	for late := time.Now().Add(proc.KillWait); w.process.PID > 0 && syscall.Kill(-w.process.PID, 0) == nil; time.Sleep(sampleInterval / 10) {
 		if time.Now().After(late) {
 			return true
 		}
@@ -306,7 +306,7 @@ func (w *worker) signal(s syscall.Signal) error {
 }
 
 // sampleMemory appends the worker's resident memory to rss.
-func (w *worker) weigh() {
+func (w *worker) sampleMemory() {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", w.process.PID))
 	if err != nil {
 		return // gone, or not Linux

@@ -164,7 +164,7 @@ func (s *scenario) readLine(text string) (string, error) {
 
 // targets returns the workers of a view that a fault may hit. It excludes the last one that others can dial,
 // without which the workers behind NATs could not find each other.
-func (s *scenario) spare(view []int) []int {
+func (s *scenario) targets(view []int) []int {
 	if s.gates == nil {
 		return view
 	}

@@ -29,8 +29,8 @@ func (cl *cluster) verdict(played error) bool {
 	} else if lost > 0 {
 		cl.out.Note("%s made again, which only lost peers had committed", console.Count(lost, "step"))
 	}
-	if cl.stall.longest > cl.want.hang {
-		add("no step for %v, though most workers ran and could reach each other", cl.stall.longest.Round(lookTime))
+	if cl.stall.longest > cl.scenario.hang {
+		add("no step for %v, though most workers ran and could reach each other", cl.stall.longest.Round(sampleInterval))
 	}
 	for name := range segments() {
 		if !cl.shm[name] && strings.Contains(name, "ringrun") {
@@ -41,34 +41,34 @@ func (cl *cluster) verdict(played error) bool {
 		cl.out.Note("BROKEN: %s", b)
 	}
 	if len(broken) == 0 {
-		cl.out.Note("all promises kept: completed, every sample once, equal bits after each step, one group, no hang over %v, nothing left", cl.want.hang)
+		cl.out.Note("all promises kept: completed, every sample once, equal bits after each step, one group, no hang over %v, nothing left", cl.scenario.hang)
 	}
 	return len(broken) == 0
 }
 
 const (
-	lookTime   = 100 * time.Millisecond // between two samples of the workers' memory and progress
-	growth     = 64 << 10               // KiB by which a worker's memory may grow in the second half of its life
-	settleTime = 50                     // samples after which a worker's memory should be stable
+	sampleInterval = 100 * time.Millisecond // between two samples of the workers' memory and progress
+	growth         = 64 << 10               // KiB by which a worker's memory may grow in the second half of its life
+	settleSamples  = 50                     // samples after which a worker's memory should be stable
 )
 
 // A stall measures the longest time without a committed step. Time during a cut, or while at least half
 // of the workers are stopped, does not count.
 type stall struct {
 	began, ended  bool
-	looked        time.Time
+	sampled       time.Time
 	idle, longest time.Duration
 }
 
 func (s *stall) step() { s.began, s.idle = true, 0 }
 func (s *stall) end()  { s.ended = true }
 
-func (s *stall) look(now time.Time, excused bool) {
-	if s.began && !s.ended && !excused && !s.looked.IsZero() {
-		s.idle += now.Sub(s.looked)
+func (s *stall) sample(now time.Time, excused bool) {
+	if s.began && !s.ended && !excused && !s.sampled.IsZero() {
+		s.idle += now.Sub(s.sampled)
 		s.longest = max(s.longest, s.idle)
 	}
-	s.looked = now
+	s.sampled = now
 }
 
 // segments returns the names of the shared memory segments in /dev/shm.
@@ -95,7 +95,7 @@ func (cl *cluster) summary() string {
 	}
 	return fmt.Sprintf("%s (%s), %s, %d steps, %d views, longest time without a step %v, most memory %d MiB",
 		console.Count(total, "fault"), strings.Join(kinds, ", "), console.Count(len(cl.workers), "worker"), cl.audit.Steps(), cl.epoch,
-		cl.stall.longest.Round(lookTime), rss>>10)
+		cl.stall.longest.Round(sampleInterval), rss>>10)
 }
 
 // checkEnds checks how each worker exited: all that were not killed or drained must have finished with the
@@ -104,7 +104,7 @@ func (cl *cluster) checkEnds(add func(format string, args ...any)) string {
 	var first *worker
 	for _, a := range cl.workers {
 		switch {
-		case a.leaves():
+		case a.leftProcesses():
 			add("worker %d left processes behind", a.number)
 		case a.misfit && a.seen:
 			add("worker %d, whose options differ, was let in", a.number)
@@ -122,7 +122,7 @@ func (cl *cluster) checkEnds(add func(format string, args ...any)) string {
 		default:
 			add("worker %d ended with %s: %s", a.number, a.status, a.why)
 		}
-		if n := len(a.rss); n > 2*settleTime && a.struck != chaos.Kill {
+		if n := len(a.rss); n > 2*settleSamples && a.struck != chaos.Kill {
 			if grown := a.rss[n-1] - slices.Max(a.rss[:n/2]); grown > growth {
 				add("worker %d has grown by %d MiB since half of its time", a.number, grown>>10)
 			}

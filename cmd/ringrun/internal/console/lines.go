@@ -43,9 +43,9 @@ type liveLine struct {
 	was   []byte // the text before it, shown while now is empty
 	drawn bool   // this line contains a carriage return
 
-	mu    sync.Mutex // guards the fields below, and serializes the calls of f and live
-	news  []byte     // the text for the next call of live
-	timer *time.Timer
+	mu      sync.Mutex // guards the fields below, and serializes the calls of f and live
+	pending []byte     // the text for the next call of live
+	timer   *time.Timer
 }
 
 func (d *liveLine) take(b []byte) {
@@ -99,7 +99,7 @@ func (d *liveLine) text() []byte {
 func (d *liveLine) end() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.news = nil
+	d.pending = nil
 	d.f(d.text())
 	d.now, d.was, d.drawn = d.now[:0], d.was[:0], false
 }
@@ -108,7 +108,7 @@ func (d *liveLine) end() {
 func (d *liveLine) draw(text []byte) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.news = append(d.news[:0], text...)
+	d.pending = append(d.pending[:0], text...)
 	if d.timer == nil {
 		d.timer = time.AfterFunc(drawEvery, d.show)
 	}
@@ -118,8 +118,8 @@ func (d *liveLine) show() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.timer = nil
-	if len(d.news) > 0 {
-		d.live(d.news)
+	if len(d.pending) > 0 {
+		d.live(d.pending)
 	}
 }
 

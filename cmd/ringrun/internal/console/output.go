@@ -26,12 +26,12 @@ import (
 // A Printer is the stdout and stderr of ringrun. It writes whole lines, each with its origin in front: the
 // number of a worker, or "ringrun:". It may be used by many goroutines.
 type Printer struct {
-	mu       sync.Mutex
-	out, err stream
-	live     bool   // err is a terminal
-	last     string // the status line at the bottom of the terminal
-	bars     bars
-	sink     *sink // the writer behind out; may be nil
+	mu         sync.Mutex
+	out, err   stream
+	live       bool   // err is a terminal
+	statusLine string // the status line at the bottom of the terminal
+	bars       bars
+	sink       *sink // the writer behind out; may be nil
 
 	people   bool                   // both streams are terminals
 	outcome  atomic.Pointer[string] // the text of the workers' last summary; see package outcome
@@ -67,7 +67,7 @@ func WantsColour(f *os.File) bool {
 
 // Line prints one line of a worker.
 func (p *Printer) Line(worker int, stderr bool, text []byte) {
-	defer p.TellLost(false)
+	defer p.ReportLost(false)
 	if p.Objects != nil {
 		p.Objects.line(worker, stderr, text)
 		return
@@ -155,7 +155,7 @@ func (s *sink) Write(p []byte) (int, error) {
 }
 
 // lossMessage returns a warning once after the first loss, the total if end is set, and otherwise "".
-func (s *sink) news(end bool) string {
+func (s *sink) lossMessage(end bool) string {
 	if s == nil {
 		return ""
 	}
@@ -172,8 +172,8 @@ func (s *sink) news(end bool) string {
 }
 
 // ReportLost warns once that output is being lost; with end set, it prints the total.
-func (p *Printer) TellLost(end bool) {
-	if text := p.sink.news(end); text != "" {
+func (p *Printer) ReportLost(end bool) {
+	if text := p.sink.lossMessage(end); text != "" {
 		p.Note("%s", text)
 	}
 }
@@ -276,7 +276,7 @@ func (p *Printer) Of(worker int, one, many string) {
 var warning = regexp.MustCompile(`^\d\d:\d\d:\d\d\.\d+\t(WARN|ERROR)\t`)
 
 // mergeKey returns a line without the words that contain digits: times, IDs and addresses differ between workers.
-func wordsOf(line string) string {
+func mergeKey(line string) string {
 	return strings.Join(slices.DeleteFunc(strings.Fields(line), func(w string) bool { return strings.ContainsAny(w, "0123456789") }), " ")
 }
 
@@ -284,7 +284,7 @@ const longWarning = 240 // a merged warning is cut to this many characters
 
 // warn prints a warning of a worker's log.
 func (p *Printer) warn(worker int, line string, alone func()) {
-	p.Merger.Say(worker, wordsOf(line), alone, func(all []int) {
+	p.Merger.Say(worker, mergeKey(line), alone, func(all []int) {
 		_, text, _ := strings.Cut(line, "\t")
 		p.Note("%s: %s", Count(len(all), "worker"), strings.ReplaceAll(Cut(text, longWarning), "\t", " "))
 	})

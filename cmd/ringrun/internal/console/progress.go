@@ -29,7 +29,7 @@ type progress struct {
 const (
 	progressAfter = time.Second            // a copy that takes longer is shown
 	progressEvery = 200 * time.Millisecond // the shortest interval between two updates
-	copyNews      = 3 * time.Second        // a copy that took longer gets a message when it completes
+	slowCopy      = 3 * time.Second        // a copy that took longer gets a message when it completes
 	maxStatus     = 79                     // columns of any terminal
 )
 
@@ -89,7 +89,7 @@ func (c *Copying) End() {
 		p.visible = false
 		c.out.status("")
 	}
-	if took := time.Since(c.begun); c.done == c.size && !c.begun.IsZero() && took > copyNews {
+	if took := time.Since(c.begun); c.done == c.size && !c.begun.IsZero() && took > slowCopy {
 		c.out.Note("copied %s to %s in %.0f s (%s a second)", c.name, c.to, took.Seconds(), Megabytes(c.rate(took)))
 	}
 }
@@ -123,11 +123,11 @@ func (p *Printer) status(line string) {
 		return
 	}
 	defer p.underStatus()()
-	p.last = line
+	p.statusLine = line
 }
 
 // BarInterval is how often a progress bar is printed as a plain line to a file or pipe, where it cannot be redrawn.
-const BarNews = time.Minute
+const BarInterval = time.Minute
 
 // A bar is a line that a worker keeps redrawing.
 type bar struct {
@@ -192,7 +192,7 @@ func (b *bars) due(worker int, stderr bool) bool {
 	}
 	from := source{worker, stderr}
 	last, known := b.told[from]
-	if known && time.Since(last) < BarNews {
+	if known && time.Since(last) < BarInterval {
 		return false
 	}
 	b.told[from] = time.Now()
@@ -230,8 +230,8 @@ func (p *Printer) bottom() (lines []string) {
 		lines = append(lines, fit.Render(p.err.origin(fmt.Sprintf("[%d]", b.worker), palette[b.worker%len(palette)])+" "+
 			controls.ReplaceAllString(string(b.text), "")))
 	}
-	if p.last != "" {
-		lines = append(lines, fit.Render(p.last))
+	if p.statusLine != "" {
+		lines = append(lines, fit.Render(p.statusLine))
 	}
 	return lines
 }

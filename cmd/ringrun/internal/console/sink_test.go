@@ -22,7 +22,7 @@ func TestOutputToFullDisk(t *testing.T) {
 	for range 3 {
 		p.Line(1, false, []byte("lost"))
 	}
-	p.TellLost(true)
+	p.ReportLost(true)
 	got, err := os.ReadFile(said.Name())
 	const why = "write /dev/full: no space left on device"
 	want := "ringrun: what workers print is lost until it can be written: " + why + "; training goes on\nringrun: 27 bytes of the output are missing: " + why + "\n"

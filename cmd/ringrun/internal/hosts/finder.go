@@ -37,7 +37,7 @@ func (f *Finder) ask(ctx context.Context) ([]Host, error) {
 	var stdout, stderr limited
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	if err := proc.RunGuarded(cmd, f.Guard); err != nil {
-		return nil, proc.SaidLast(ctx, err, stderr)
+		return nil, proc.FailureCause(ctx, err, stderr)
 	}
 	if len(stdout) > maxAnswer {
 		return nil, fmt.Errorf("more than %d bytes", maxAnswer)

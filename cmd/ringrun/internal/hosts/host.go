@@ -247,7 +247,7 @@ func (h Host) Patience(d time.Duration) time.Duration {
 }
 
 // LoginCommand returns the command with which the user can log in to the host, for messages.
-func (h Host) ByHand() string {
+func (h Host) LoginCommand() string {
 	if h.Via == ViaSlurm {
 		return "srun --overlap -w " + h.Name
 	}

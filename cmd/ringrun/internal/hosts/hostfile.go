@@ -85,7 +85,7 @@ func hostLine(words []string) (string, error) {
 			return "", err
 		}
 	}
-	return entry, checkMost(entry, most)
+	return entry, checkMaxSlots(entry, most)
 }
 
 // withSlots adds a number of slots to an entry that has none.
@@ -97,7 +97,7 @@ func withSlots(entry, slots string) (string, error) {
 }
 
 // checkMaxSlots returns an error if entry has more slots than most, the value of max_slots.
-func checkMost(entry, most string) error {
+func checkMaxSlots(entry, most string) error {
 	if most == "" {
 		return nil
 	}

@@ -133,7 +133,7 @@ func pairs(env []string) (all []pair) {
 }
 
 var (
-	label    = regexp.MustCompile(`^[a-z]([-a-z0-9]{0,51}[a-z0-9])?$`) // 53 characters, so that a pod's suffix fits within 63
+	label    = regexp.MustCompile(`^[a-z]([-a-z0-9]{0,51}[a-z0-9])?$`) // at most 63 with a pod suffix
 	quantity = regexp.MustCompile(`^[0-9]+(\.[0-9]+)?([EPTGMk]|[EPTGMK]i|m)?$`)
 )
 

@@ -64,7 +64,7 @@ func readConfig(c *cli.Command) (configFile, error) {
 	}
 	for i := 0; i+1 < len(top); i += 2 {
 		key, value := top[i], top[i+1]
-		if err := f.take(c, key, value); err != nil {
+		if err := f.applyEntry(c, key, value); err != nil {
 			return f, console.Usagef("-config %s, line %d: %w", name, key.Line, err)
 		}
 	}
@@ -114,7 +114,7 @@ func plainSpaces(text string) string {
 }
 
 // applyEntry applies one entry of the file.
-func (f *configFile) take(c *cli.Command, key, value *yaml.Node) error {
+func (f *configFile) applyEntry(c *cli.Command, key, value *yaml.Node) error {
 	name := strings.ReplaceAll(strings.TrimLeft(key.Value, "-"), "_", "-")
 	option := slices.IndexFunc(c.Flags, func(g cli.Flag) bool { return slices.Contains(g.Names(), name) })
 	if option >= 0 {
@@ -124,7 +124,7 @@ func (f *configFile) take(c *cli.Command, key, value *yaml.Node) error {
 		return fmt.Errorf("%s stands in line %d already: which of the two?", name, line)
 	}
 	f.lines[name] = key.Line
-	words, err := wordsOf(value)
+	words, err := scalarValues(value)
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
@@ -139,7 +139,7 @@ func (f *configFile) take(c *cli.Command, key, value *yaml.Node) error {
 		return fmt.Errorf("want program: NAME, and args: [-epochs, 3]")
 	case option < 0 || name == "config" || name == "help" || name == "version":
 		return unknownOption(c, key.Value)
-	case f.overruled(name):
+	case f.overridden(name):
 		return nil
 	}
 	if name != "env" { // -env is set once per item, since its values may contain commas
@@ -154,7 +154,7 @@ func (f *configFile) take(c *cli.Command, key, value *yaml.Node) error {
 }
 
 // overridden reports whether the command line overrides an option of the file.
-func (f *configFile) overruled(name string) bool {
+func (f *configFile) overridden(name string) bool {
 	return slices.ContainsFunc(f.given, func(given string) bool {
 		return given == name || slices.Contains(insteadOf[given], name)
 	})
@@ -172,7 +172,7 @@ func unknownOption(c *cli.Command, name string) error {
 }
 
 // scalarValues returns the text of a scalar, or of each scalar in a list.
-func wordsOf(value *yaml.Node) ([]string, error) {
+func scalarValues(value *yaml.Node) ([]string, error) {
 	all := []*yaml.Node{value}
 	if value.Kind == yaml.SequenceNode {
 		all = value.Content

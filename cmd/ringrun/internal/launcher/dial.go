@@ -49,7 +49,7 @@ func (x *dialer) connect(ctx context.Context) error {
 		return agent.Dial(ctx, x.installer, r, x.opts.lease)
 	})
 	if err == nil {
-		err = x.fits()
+		err = x.checkCapacity()
 	}
 	if err == nil {
 		x.hintEnv(progs)
@@ -86,7 +86,7 @@ func (x *dialer) lateHost(ctx context.Context, h hosts.Host) (*agent.Conn, error
 	if err != nil {
 		return nil, err
 	}
-	if err := x.settle(ctx, c); err != nil {
+	if err := x.chooseLateAddress(ctx, c); err != nil {
 		c.Close()
 		return nil, err
 	}
@@ -95,7 +95,7 @@ func (x *dialer) lateHost(ctx context.Context, h hosts.Host) (*agent.Conn, error
 
 // checkCapacity returns an error if a host lacks the resources for its workers, and warns if they far
 // outnumber its processors.
-func (x *dialer) fits() error {
+func (x *dialer) checkCapacity() error {
 	peers := x.opts.n
 	if x.opts.step != nil {
 		peers = x.opts.step.Size

@@ -38,7 +38,7 @@ func TestFits(t *testing.T) {
 		}
 		x := &dialer{opts: &o, out: console.NewPrinter(out, out)}
 		x.conns = []*agent.Conn{{Host: hosts.Host{Name: "a"}, Capacity: room}, {Host: hosts.Host{Name: "b"}, Capacity: room}}
-		err = x.fits()
+		err = x.checkCapacity()
 		if (err == nil) != (tt.err == "") || err != nil && !regexp.MustCompile(tt.err).MatchString(err.Error()) {
 			t.Errorf("%v: %v, want %q", tt.slots, err, tt.err)
 		}

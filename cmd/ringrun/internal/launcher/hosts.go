@@ -120,14 +120,14 @@ func (p *pool) freeNumber(h *hostSlots) int {
 }
 
 // updateHosts applies a new list of hosts: new slots are filled, and workers in removed slots are drained.
-func (j *job) listed(all []hosts.Host) {
+func (j *job) updateHosts(all []hosts.Host) {
 	if j.stopping() || j.over {
 		return
 	}
 	for _, h := range j.hosts {
 		if !h.gone && !slices.ContainsFunc(all, func(l hosts.Host) bool { return l.Name == h.Name }) {
 			h.gone = true
-			j.empty(h.slots, "host "+h.Name+" is no longer listed")
+			j.drainSlots(h.slots, "host "+h.Name+" is no longer listed")
 			j.dismiss(h)
 		}
 	}
@@ -135,13 +135,13 @@ func (j *job) listed(all []hosts.Host) {
 		if j.find(h.Name) == nil {
 			j.out.Note("host %s is listed, with %s", h.Name, console.Count(h.Slots, "slot"))
 		}
-		j.empty(j.resize(h), "host "+h.Name+" has fewer slots")
+		j.drainSlots(j.resize(h), "host "+h.Name+" has fewer slots")
 	}
 	j.fill()
 }
 
 // drainSlots sends SIGTERM to the workers in the slots, and SIGKILL after the grace period.
-func (j *job) empty(from []*slot, why string) {
+func (j *job) drainSlots(from []*slot, why string) {
 	var leave []int
 	for i, w := range j.workers {
 		switch {
@@ -164,13 +164,13 @@ func (j *job) empty(from []*slot, why string) {
 // dismiss closes the agent of a removed host, once its last worker has exited.
 func (p *pool) dismiss(h *hostSlots) {
 	if h.gone && h.conn != nil && !slices.ContainsFunc(p.workers, func(w *worker) bool { return w.conn == h.conn && w.state == running }) {
-		p.forget(h.conn)
+		p.dropAgent(h.conn)
 		h.conn = nil
 	}
 }
 
 // dropAgent closes an agent that is lost or no longer needed.
-func (p *pool) forget(c *agent.Conn) {
+func (p *pool) dropAgent(c *agent.Conn) {
 	p.conns = slices.DeleteFunc(p.conns, func(other *agent.Conn) bool { return other == c })
 	p.background.Go(c.Close)
 }
@@ -243,7 +243,7 @@ func (j *job) dial(h *hostSlots) {
 }
 
 // agentArrived adds a newly started agent to the job, or schedules a retry. A listed host is retried for ever.
-func (j *job) arrived(a newHost) {
+func (j *job) agentArrived(a newHost) {
 	h := a.hostSlots
 	h.dialing = false
 	if a.err != nil {
@@ -279,7 +279,7 @@ func (j *job) dialLater(h *hostSlots) time.Duration {
 
 // vacate removes an agent that is lost, and starts another later if its host is still needed.
 func (j *job) vacate(c *agent.Conn) {
-	j.forget(c)
+	j.dropAgent(c)
 	for _, h := range j.hosts {
 		if h.conn != c {
 			continue

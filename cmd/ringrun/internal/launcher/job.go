@@ -45,7 +45,7 @@ type job struct {
 
 	// The run of another launcher, with -join; see join.go.
 	others     *runs.Client // nil: this launcher founds the run
-	asking     bool         // a poll of its status is under way or scheduled
+	polling    bool         // a poll of its status is under way or scheduled
 	answers    chan answer
 	awaited    map[string]bool // peers that hold a request of awaitEnd
 	othersOver bool            // that run has ended, or none of its peers is left
@@ -104,12 +104,12 @@ func (j *job) run(signals <-chan syscall.Signal) error {
 			w.batch = len(j.workers)
 			j.start(i, j.opts.join)
 		}
-		j.ask()
+		j.pollRun()
 	} else {
 		j.start(0, nil) // the others start when it listens; see founderListens
 	}
 	j.writeList(proc.Identify(os.Getpid()))
-	for (j.left() > 0 || j.reviving()) && !j.detached {
+	for (j.remaining() > 0 || j.restartPending()) && !j.detached {
 		select {
 		case e := <-j.events:
 			j.handle(e)
@@ -125,13 +125,13 @@ func (j *job) run(signals <-chan syscall.Signal) error {
 		case <-j.timers.timer.C:
 			j.timers.due()
 		case a := <-j.arrivals:
-			j.arrived(a)
+			j.agentArrived(a)
 		case all := <-j.lists:
-			j.listed(all)
+			j.updateHosts(all)
 		case a := <-j.answers:
 			j.answered(a)
 		case n := <-j.opts.sizes:
-			j.listed([]hosts.Host{{Name: "localhost", Slots: n, Local: true}})
+			j.updateHosts([]hosts.Host{{Name: "localhost", Slots: n, Local: true}})
 		}
 	}
 	j.out.Merger.Flush()
@@ -174,7 +174,7 @@ func (j *job) forward(c *agent.Conn, e agent.Event) {
 			}
 		}
 	case e.Kind == agent.EvReport:
-		j.notices.reasons.hear(e.Line)
+		j.notices.reasons.record(e.Line)
 	}
 	select {
 	case j.events <- connEvent{c, e}:
@@ -196,7 +196,7 @@ func (j *job) handle(e connEvent) {
 		why := fmt.Sprintf("worker %d does not start on host %s: %s", e.Worker, e.conn.Host.Name, e.Text)
 		if w.state = failed; w.newcomer {
 			j.out.Note("%s", why)
-			j.release(e.Worker, "not started")
+			j.scheduleRestart(e.Worker, "not started")
 			return
 		}
 		j.fail("%s", why)
@@ -244,10 +244,10 @@ func (j *job) exited(i int, e agent.Event) {
 		j.fail("the founder, worker 0, ended before it could be joined (%s)%s", how, w.lastError())
 	}
 	if j.opts.restart > 0 && j.founded && !j.stopping() && !j.over && w.replaceable(e.Signal) {
-		j.release(i, how)
+		j.scheduleRestart(i, how)
 	}
 	j.lowerExpected()
-	j.ask()
+	j.pollRun()
 	j.dismiss(w.slot.host)
 	if w.exitReason == removed {
 		j.fill() // there is room for another

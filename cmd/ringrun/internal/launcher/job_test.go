@@ -57,7 +57,7 @@ func TestJoiningCommand(t *testing.T) {
 		"ringrun -join 127.0.0.1:7 ./cmd/mnist -epochs 200": plain,
 		`ringrun -join 127.0.0.1:7 -transport tcp -tls always -codec half -batch-policy scale -checkpoint 'a b' -checkpoint-every 1m0s -audit steps './a b/mnist' -data '' '-text=it'\''s' x,y/z:1`: special,
 	} {
-		if got := o.joining("127.0.0.1:7"); got != want {
+		if got := o.joinCommand("127.0.0.1:7"); got != want {
 			t.Errorf("%s\nwant\n%s", got, want)
 		}
 	}

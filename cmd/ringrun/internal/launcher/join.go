@@ -35,7 +35,7 @@ func (o *options) credential(ctx context.Context, recs runs.Records, note func(s
 			}
 		}
 		if err == nil && len(o.join) > 0 {
-			err = o.meet(ctx, cred)
+			err = o.fetchOptions(ctx, cred)
 		}
 		return cred, err
 	}
@@ -53,22 +53,22 @@ func (o *options) redeem(ctx context.Context) (runs.Credential, error) {
 	}
 	o.join = []string{addr}
 	cred := runs.Credential{Secret: secret}
-	if err := o.follow(o.ticket.Alike); err != nil {
+	if err := o.adoptOptions(o.ticket.Alike); err != nil {
 		return cred, err
 	}
-	return cred, o.meet(ctx, cred)
+	return cred, o.fetchOptions(ctx, cred)
 }
 
 // fetchTimeout is how long fetchOptions waits. Without an answer, workers start with the local options, and
 // the run refuses them if those differ.
-const meetTime = 1500 * time.Millisecond
+const fetchTimeout = 1500 * time.Millisecond
 
 // fetchOptions asks the run for the options that all its peers share, so that the user need not type them
 // and a wrong one is refused before a worker starts.
-func (o *options) meet(ctx context.Context, cred runs.Credential) error {
+func (o *options) fetchOptions(ctx context.Context, cred runs.Credential) error {
 	a := runs.ClientOf(cred)
 	a.Know(o.join)
-	ctx, cancel := context.WithTimeout(ctx, meetTime)
+	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	there, err := a.First(ctx)
 	if err != nil || there.Epoch == 0 {
@@ -77,12 +77,12 @@ func (o *options) meet(ctx context.Context, cred runs.Credential) error {
 	for _, p := range there.Peers {
 		o.there = append(o.there, runs.ShortName(p.ID))
 	}
-	return o.follow(there.Alike)
+	return o.adoptOptions(there.Alike)
 }
 
 // adoptOptions sets the options that all peers share; alike lists, as NAME=VALUE, those that differ from the
 // default. It fails if the user has given another value.
-func (o *options) follow(alike []string) error {
+func (o *options) adoptOptions(alike []string) error {
 	for _, s := range elastic.Alike(&o.worker) {
 		value := s.Default
 		for _, pair := range alike {
@@ -105,7 +105,7 @@ func (o *options) follow(alike []string) error {
 const mostJoinAddrs = 4
 
 // sampleAddrs picks at most mostJoinAddrs addresses at random, to spread newcomers over the peers.
-func few(addrs []string) []string {
+func sampleAddrs(addrs []string) []string {
 	if len(addrs) > mostJoinAddrs {
 		addrs = slices.Clone(addrs)
 		rand.Shuffle(len(addrs), func(a, b int) { addrs[a], addrs[b] = addrs[b], addrs[a] })
@@ -122,15 +122,15 @@ type answer struct {
 }
 
 // pollInterval is the pause between two polls of the joined run.
-const askEvery = time.Second
+const pollInterval = time.Second
 
 // pollRun asks the joined run for its peers, unless a worker of this launcher is in it and reports them.
 // It also detects the end of that run.
-func (j *job) ask() {
-	if j.others == nil || j.asking || j.othersOver || j.stopping() || j.over || j.takesPart() {
+func (j *job) pollRun() {
+	if j.others == nil || j.polling || j.othersOver || j.stopping() || j.over || j.takesPart() {
 		return
 	}
-	j.asking = true
+	j.polling = true
 	j.others.Know(j.joinAddrs())
 	j.background.Go(func() {
 		s, err := j.others.First(j.ctx)
@@ -156,14 +156,14 @@ func (j *job) answered(a answer) {
 	lost := slices.ContainsFunc(j.workers, func(w *worker) bool { return w.joined })
 	switch {
 	case j.othersOver || j.stopping() || lost && j.takesPart():
-		j.asking = false
+		j.polling = false
 		return
 	case a.ended && lost:
 		j.othersDone = true
 		j.endOthers("the run has ended well, without the worker that was lost here")
 		return
 	case errors.Is(a.err, syscall.ECONNREFUSED) && lost:
-		j.endOthers("no peer of the run is left at " + strings.Join(few(j.joinAddrs()), ", ") + ": it has ended, and it is not known how")
+		j.endOthers("no peer of the run is left at " + strings.Join(sampleAddrs(j.joinAddrs()), ", ") + ": it has ended, and it is not known how")
 		return
 	case a.err == nil && !a.ended:
 		var addrs []string
@@ -176,9 +176,9 @@ func (j *job) answered(a answer) {
 			j.awaitEnd(a.status.Peers)
 		}
 	}
-	j.timers.after(askEvery, func() {
-		j.asking = false
-		j.ask()
+	j.timers.after(pollInterval, func() {
+		j.polling = false
+		j.pollRun()
 	})
 }
 

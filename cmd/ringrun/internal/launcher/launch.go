@@ -42,7 +42,7 @@ func run(ctx context.Context, c *cli.Command, o *options) error {
 	}
 	err := runJob(ctx, *o, out)
 	out.Merger.Flush()
-	out.TellLost(true)
+	out.ReportLost(true)
 	if sig, ok := errors.AsType[proc.Interrupted](err); ok {
 		return console.ExitStatus(128 + int(sig))
 	}

@@ -57,7 +57,7 @@ func (x *dialer) findPaths(ctx context.Context) error {
 
 // chooseLateAddress chooses the address of a host that is added later, if the user has named a -network.
 // Otherwise its agent uses the one that routes to the other hosts.
-func (x *dialer) settle(ctx context.Context, c *agent.Conn) error {
+func (x *dialer) chooseLateAddress(ctx context.Context, c *agent.Conn) error {
 	if x.opts.network.Empty() {
 		return nil
 	}

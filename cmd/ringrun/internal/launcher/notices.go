@@ -217,12 +217,12 @@ func (n *notices) tellJoin(addr, prefix string) {
 	if n.cred.Given {
 		how = " (elsewhere with the same secret)"
 	}
-	n.out.Note("%sone more peer: %s%s", prefix, n.opts.joining(addr), how)
+	n.out.Note("%sone more peer: %s%s", prefix, n.opts.joinCommand(addr), how)
 }
 
 // joinCommand returns the command line that adds a peer to this run. It has the options that all peers share,
 // and those for checkpoints and audit, which must continue after the workers here have left.
-func (o *options) joining(addr string) string {
+func (o *options) joinCommand(addr string) string {
 	words := []string{"ringrun", "-join", addr}
 	for _, s := range append(elastic.Alike(&o.worker), o.worker.Settings().Only("checkpoint", "checkpoint-every", "checkpoint-keep")...) {
 		if v := s.String(); v != s.Default && v != "" && v != "0" {

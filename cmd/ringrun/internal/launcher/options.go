@@ -191,7 +191,7 @@ func (o *options) parseTicket(c *cli.Command) error {
 	switch {
 	case text == runs.TicketEnv:
 		text = os.Getenv(text)
-	case !strings.Contains(text, membership.TicketPrefix): // not HasPrefix: a ticket pasted from a settings file may have text before it
+	case !strings.Contains(text, membership.TicketPrefix): // a pasted ticket may have text before it
 		if len(text) > longestHost && !strings.ContainsAny(text, ":,") {
 			return fmt.Errorf("-join: %w; it begins with %s", membership.ErrTicket, membership.TicketPrefix)
 		}

@@ -83,7 +83,7 @@ func (p *pool) count(states ...state) (n int) {
 	return n
 }
 
-func (p *pool) left() int { return p.count(waiting, running) }
+func (p *pool) remaining() int { return p.count(waiting, running) }
 
 // signal sends a signal to those of the given workers that still run.
 func (p *pool) signal(s syscall.Signal, workers ...int) {
@@ -176,7 +176,7 @@ func (p *pool) env(w *worker) []string {
 	if w.batch > 1 {
 		m.Party = w.batch
 	}
-	late := p.lateness(w.conn)
+	late := p.startupDelay(w.conn)
 	if late > time.Second && len(o.join) == 0 {
 		m.JoinWait = late // the founder is slowed down as much
 	}
@@ -217,7 +217,7 @@ const slowest = 2 * time.Second
 
 // startupDelay estimates how much longer a worker takes to start because it shares its host's processors
 // with other workers, each of which needs as long as the first one did.
-func (p *pool) lateness(c *agent.Conn) time.Duration {
+func (p *pool) startupDelay(c *agent.Conn) time.Duration {
 	if c == nil {
 		return 0
 	}
@@ -232,9 +232,9 @@ func (p *pool) lateness(c *agent.Conn) time.Duration {
 }
 
 // maxStartupDelay returns the greatest startupDelay of any host.
-func (p *pool) maxLateness() (late time.Duration) {
+func (p *pool) maxStartupDelay() (late time.Duration) {
 	for _, c := range p.conns {
-		late = max(late, p.lateness(c))
+		late = max(late, p.startupDelay(c))
 	}
 	return late
 }
@@ -284,7 +284,7 @@ func (p *pool) sendJoinAddrs() {
 	p.toldAddrs = addrs
 	for _, c := range p.conns {
 		if slices.ContainsFunc(p.workers, func(w *worker) bool { return w.conn == c && w.state == running && !w.joined }) {
-			c.Send(agent.Request{JoinAddrs: few(addrs)})
+			c.Send(agent.Request{JoinAddrs: sampleAddrs(addrs)})
 		}
 	}
 }

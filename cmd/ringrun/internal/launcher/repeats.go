@@ -98,7 +98,7 @@ type reasons struct {
 }
 
 // record notes the error in a Failed report, which arrives before the worker prints that error.
-func (r *reasons) hear(report []byte) {
+func (r *reasons) record(report []byte) {
 	if !bytes.Contains(report, []byte(event.Failed)) {
 		return
 	}

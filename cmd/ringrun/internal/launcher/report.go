@@ -42,7 +42,7 @@ func (j *job) report(i int, line []byte) {
 		j.listWorkers()
 		j.trace.Add(elastic.StatusPeer{ID: r.ID, Addr: r.Addr})
 		if i == 0 && !j.founded && !j.stopping() {
-			j.found(r.Addr)
+			j.founderListens(r.Addr)
 		}
 	case event.View:
 		for _, id := range r.Peers { // a worker that is about to exit may not have reported this view itself
@@ -131,7 +131,7 @@ func (j *job) announceEnd(e membership.End) {
 }
 
 // founderListens starts the other workers once worker 0, which creates the run, listens at addr.
-func (j *job) found(addr string) {
+func (j *job) founderListens(addr string) {
 	j.founded = true
 	j.notices.tellJoin(addr, "listening; ")
 	if s := j.opts.step; s != nil {

@@ -123,9 +123,9 @@ func TestReasonsAreShownOnce(t *testing.T) {
 	if r.repeats(0, line) || r.shown("the data has no labels") {
 		t.Error("a line of a worker that has not failed is taken away")
 	}
-	r.hear(failed)
+	r.record(failed)
 	for worker, want := range []bool{false, true, true} {
-		r.hear(failed)
+		r.record(failed)
 		if got := r.repeats(worker, line); got != want {
 			t.Errorf("worker %d repeats it: %v, want %v", worker, got, want)
 		}

@@ -19,7 +19,7 @@ import (
 // -restart, the slot stays empty until the score has decayed.
 
 // scheduleRestart counts the death of worker i, and decides after RestartHold whether to replace it.
-func (j *job) release(i int, how string) {
+func (j *job) scheduleRestart(i int, how string) {
 	w := j.workers[i]
 	w.slot.failures.add(time.Now())
 	j.undecided++
@@ -49,14 +49,14 @@ func (j *job) replace(i int, how string) {
 		j.timers.after(rest, func() {
 			if !j.stopping() && !j.over && !s.host.gone {
 				j.out.Note("the slot of worker %d on host %s is tried again, by worker %d", i, s.host.Name, len(j.workers))
-				j.enter(j.takeOver(i))
+				j.startReplacement(j.addReplacement(i))
 			}
 		})
 		j.fill() // there may be a spare slot
 		return
 	}
-	next := j.takeOver(i)
-	wait := j.enterLater(next, randomPause(n))
+	next := j.addReplacement(i)
+	wait := j.startLater(next, randomPause(n))
 	again := fmt.Sprintf("(%s): starts again in %v", how, console.Round(wait))
 	j.out.Merger.Say(i, how+" again",
 		func() { j.out.Note("worker %d %s as worker %d, %d of %d", i, again, next, n, j.opts.restart) },
@@ -65,8 +65,8 @@ func (j *job) replace(i int, how string) {
 		})
 }
 
-// takeOver adds a replacement for worker i, and returns its number.
-func (p *pool) takeOver(i int) (next int) {
+// addReplacement adds a replacement for worker i, and returns its number.
+func (p *pool) addReplacement(i int) (next int) {
 	last := p.workers[i]
 	next = p.add(last.slot)
 	w := p.workers[next]
@@ -83,7 +83,7 @@ type joinBatch struct {
 
 // startLater starts worker i after about wait, in the pending batch if that is due at a similar time.
 // It returns the actual wait.
-func (j *job) enterLater(i int, wait time.Duration) time.Duration {
+func (j *job) startLater(i int, wait time.Duration) time.Duration {
 	if j.batch != nil {
 		if rest := time.Until(j.batch.at); rest > wait/2 && rest < 2*wait {
 			j.batch.workers = append(j.batch.workers, i)
@@ -102,14 +102,14 @@ func (j *job) enterLater(i int, wait time.Duration) time.Duration {
 		}
 		for _, i := range b.workers {
 			j.workers[i].batch = together
-			j.enter(i)
+			j.startReplacement(i)
 		}
 	})
 	return wait
 }
 
 // startReplacement starts a scheduled worker, if there is still a run to join.
-func (j *job) enter(i int) {
+func (j *job) startReplacement(i int) {
 	w, addrs, most := j.workers[i], j.joinAddrs(), j.opts.worker.Membership.Limit
 	switch {
 	case w.state != due:
@@ -118,7 +118,7 @@ func (j *job) enter(i int) {
 			j.out.Note("worker %d waits: the run has the %d peers of -max-n", i, most)
 		}
 		w.toldWaits = true
-		j.timers.after(FirstPause, func() { j.enter(i) })
+		j.timers.after(FirstPause, func() { j.startReplacement(i) })
 	case j.over || len(addrs) == 0 && !j.refounds():
 		w.state = dropped
 	case w.slot.host.conn == nil: // it is filled when there is an agent again
@@ -135,7 +135,7 @@ func (p *pool) refounds() bool {
 }
 
 // restartPending reports whether a replacement is still to be started.
-func (j *job) reviving() bool {
+func (j *job) restartPending() bool {
 	if j.over || j.stopping() || len(j.joinAddrs()) == 0 {
 		return false
 	}

@@ -33,7 +33,7 @@ func (j *job) start(i int, addrs []string) {
 		Port: w.slot.port, Yields: j.founded, // a founder keeps its port: others may know it already
 	}
 	if len(addrs) > 0 {
-		s.JoinAddrs = few(addrs)
+		s.JoinAddrs = sampleAddrs(addrs)
 		s.Toward = hosts.Of(s.JoinAddrs)
 		s.Env = append(s.Env, "RINGRUN_JOIN="+strings.Join(s.JoinAddrs, ","))
 	} else {
@@ -50,7 +50,7 @@ func (j *job) start(i int, addrs []string) {
 		return
 	}
 	w.conn.Send(agent.Request{Start: &s})
-	j.expect(w)
+	j.watchStartup(w)
 }
 
 const (
@@ -61,9 +61,9 @@ const (
 // watchStartup sets two timers for a worker that has just been started: one warns if it is absent, one gives
 // it up. The warning is postponed while other workers still begin to listen, because on a crowded host they
 // start one after the other.
-func (j *job) expect(w *worker) {
+func (j *job) watchStartup(w *worker) {
 	w.began = time.Now()
-	late := j.lateness(w.conn)
+	late := j.startupDelay(w.conn)
 	var look func()
 	look = func() {
 		since := time.Since(w.began)

@@ -75,7 +75,7 @@ func (j *job) deadlinePassed() {
 	case j.stopping():
 		j.kill()
 	case j.stage == gathering:
-		j.fail("the workers have not come together within %v", console.Round(detachWait+j.maxLateness()))
+		j.fail("the workers have not come together within %v", console.Round(detachWait+j.maxStartupDelay()))
 	}
 }
 
@@ -83,9 +83,9 @@ func (j *job) deadlinePassed() {
 func (j *job) kill() {
 	if j.stage < killing {
 		j.stage = killing
-		j.out.Note("killing %s%s", console.Count(j.left(), "worker"), j.notices.whatIsLost())
+		j.out.Note("killing %s%s", console.Count(j.remaining(), "worker"), j.notices.whatIsLost())
 		j.sendAll(agent.Request{Signal: syscall.SIGKILL})
-		j.deadline.Reset(proc.KillGrace + j.maxLateness())
+		j.deadline.Reset(proc.KillGrace + j.maxStartupDelay())
 		return
 	}
 	j.stage = givenUp
@@ -161,7 +161,7 @@ func (j *job) tryDetach() {
 		j.detach()
 	case j.stage == going && !slices.ContainsFunc(j.workers, (*worker).silent):
 		j.stage = gathering
-		j.deadline.Reset(detachWait + j.maxLateness())
+		j.deadline.Reset(detachWait + j.maxStartupDelay())
 	}
 }
 
@@ -178,7 +178,7 @@ func (j *job) detach() {
 	j.writeList(proc.Process{})
 	j.sendAll(agent.Request{Detach: true})
 	j.out.Note("%s %s on without this launcher; see ringrun status %s, and logs, top, stop",
-		console.Count(j.left(), "worker"), console.Either(j.left(), "goes", "go"), j.workers[j.notices.contact].addr)
+		console.Count(j.remaining(), "worker"), console.Either(j.remaining(), "goes", "go"), j.workers[j.notices.contact].addr)
 	for _, c := range j.conns {
 		c.Leave()
 	}

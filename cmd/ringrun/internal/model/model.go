@@ -154,11 +154,11 @@ func compare(first, here *safetensors.File) (all []Difference, err error) {
 	for _, a := range weights.List(first) {
 		b, there := find(others, a.Name)
 		if !there {
-			all = append(all, Difference{Name: a.Name, First: inWords(a)})
+			all = append(all, Difference{Name: a.Name, First: typeAndShape(a)})
 			continue
 		}
 		delete(others, b.Name)
-		d := Difference{Name: a.Name, First: inWords(a), Here: inWords(b)}
+		d := Difference{Name: a.Name, First: typeAndShape(a), Here: typeAndShape(b)}
 		if slices.Equal(a.Shape, b.Shape) {
 			if err := d.measure(first, here, a, b); err != nil {
 				return nil, err
@@ -171,7 +171,7 @@ func compare(first, here *safetensors.File) (all []Difference, err error) {
 	}
 	for _, b := range weights.List(here) {
 		if _, left := others[b.Name]; left {
-			all = append(all, Difference{Name: b.Name, Here: inWords(b)})
+			all = append(all, Difference{Name: b.Name, Here: typeAndShape(b)})
 		}
 	}
 	return all, nil
@@ -197,7 +197,7 @@ func (d *Difference) measure(first, here *safetensors.File, a, b weights.Weight)
 	if err != nil || readA == nil || readB == nil {
 		return err
 	}
-	return pieces(a.Len(), func(n int) error {
+	return inChunks(a.Len(), func(n int) error {
 		x, err := readA(n)
 		if err != nil {
 			return err

@@ -116,7 +116,7 @@ func equal(n int) string {
 }
 
 // typeAndShape formats the type and shape of a weight.
-func inWords(w weights.Weight) string { return fmt.Sprint(typeOf(w), " ", w.Shape) }
+func typeAndShape(w weights.Weight) string { return fmt.Sprint(typeOf(w), " ", w.Shape) }
 
 // grouped writes a number as 1,234,567.
 func grouped(n int64) string {
@@ -158,7 +158,7 @@ func rangeOf(f *safetensors.File, w weights.Weight) (*Range, error) {
 		return nil, err
 	}
 	r := &Range{Least: math.Inf(1), Greatest: math.Inf(-1)}
-	err = pieces(w.Len(), func(n int) error {
+	err = inChunks(w.Len(), func(n int) error {
 		x, err := read(n)
 		for _, v := range x {
 			if v-v != 0 {
@@ -176,7 +176,7 @@ func rangeOf(f *safetensors.File, w weights.Weight) (*Range, error) {
 }
 
 // inChunks calls do with chunk sizes that add up to n.
-func pieces(n int, do func(n int) error) error {
+func inChunks(n int, do func(n int) error) error {
 	const most = 64 << 10
 	for ; n > 0; n -= min(n, most) {
 		if err := do(min(n, most)); err != nil {

@@ -81,14 +81,14 @@ type checkup struct {
 // of a stage work on different hosts or pairs.
 type host struct {
 	hosts.Host
-	agent  *agent.Conn // nil if the host cannot be used
-	facts  doctor.Facts
-	port   int                    // at which it answers probes
-	use    string                 // the address that peers on it bind
-	wanted func(addr string) bool // the filter of -network; nil: any address
-	ahead  time.Duration          // how far its clock is ahead of ours
-	unsure time.Duration          // the uncertainty of ahead
-	ways   map[int][]doctor.Way   // the probes of each other host's addresses, by that host's index
+	agent      *agent.Conn // nil if the host cannot be used
+	facts      doctor.Facts
+	port       int                    // at which it answers probes
+	use        string                 // the address that peers on it bind
+	wanted     func(addr string) bool // the filter of -network; nil: any address
+	ahead      time.Duration          // how far its clock is ahead of ours
+	clockError time.Duration          // the uncertainty of ahead
+	ways       map[int][]doctor.Way   // the probes of each other host's addresses, by that host's index
 
 	findings []doctor.Finding
 }
@@ -130,7 +130,7 @@ func (x *checkup) run(ctx context.Context) ([]doctor.Finding, error) {
 	defer x.endAgents()
 	x.startAgents(ctx, &remote.Installer{Cache: x.cache, Guard: g, Out: x.out})
 	x.askFacts(ctx)
-	x.compare(ctx)
+	x.probeAll(ctx)
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
@@ -165,7 +165,7 @@ func (h *host) ask(ctx context.Context, r doctor.Request) (doctor.Reply, error) 
 // fail records an error as a finding.
 func (h *host) fail(check string, err error) {
 	f := doctor.Finding{Status: doctor.Fail, Host: h.Name, Check: check, Found: err.Error(),
-		Cause: "the agent there does not do what it should", Remedy: h.ByHand() + " by hand; what it said is above"}
+		Cause: "the agent there does not do what it should", Remedy: h.LoginCommand() + " by hand; what it said is above"}
 	if t, ok := errors.AsType[*doctor.Trouble](err); ok {
 		f.Found, f.Cause, f.Remedy = t.Said, t.Cause, t.Remedy
 	}
@@ -231,7 +231,7 @@ func (x *checkup) printJSON(w io.Writer, findings []doctor.Finding) error {
 		Pairs    []pair           `json:"pairs,omitempty"`
 	}{OK: !doctor.Sick(findings), Findings: findings, Pairs: x.pairs()}
 	for _, h := range x.hosts {
-		out.Hosts = append(out.Hosts, hostFacts{h.Name, h.use, h.ahead, h.unsure, h.facts})
+		out.Hosts = append(out.Hosts, hostFacts{h.Name, h.use, h.ahead, h.clockError, h.facts})
 	}
 	return console.PrintJSON(w, out)
 }
@@ -334,8 +334,8 @@ func (h *host) readClock(ctx context.Context) error {
 			return err
 		}
 		half := time.Since(sent) / 2
-		if h.unsure == 0 || half < h.unsure {
-			h.unsure, h.ahead = half, reply.Now.Sub(sent.Round(0).Add(half)) // Round(0) drops the monotonic reading
+		if h.clockError == 0 || half < h.clockError {
+			h.clockError, h.ahead = half, reply.Now.Sub(sent.Round(0).Add(half)) // Round(0) drops the monotonic reading
 		}
 	}
 	return nil
@@ -361,7 +361,7 @@ func (x *checkup) open(ctx context.Context, h *host, conns []*agent.Conn) error 
 }
 
 // probeAll probes all pairs of hosts in both directions, in rounds in which each host has at most one partner.
-func (x *checkup) compare(ctx context.Context) {
+func (x *checkup) probeAll(ctx context.Context) {
 	for _, round := range doctor.Rounds(len(x.hosts)) {
 		var pairs sync.WaitGroup
 		for _, pair := range round {
@@ -417,7 +417,7 @@ func (x *checkup) judge() []doctor.Finding {
 		}
 		all = append(all, doctor.JudgeHost(h.Name, h.facts, doctor.Plan{Slots: h.Slots, Peers: peers, Hosts: len(x.hosts)})...)
 		if !h.Local {
-			all = append(all, doctor.JudgeClock(h.Name, h.ahead, h.unsure))
+			all = append(all, doctor.JudgeClock(h.Name, h.ahead, h.clockError))
 		}
 	}
 	for i, h := range x.hosts {

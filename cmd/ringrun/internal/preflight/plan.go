@@ -32,7 +32,7 @@ func PlanCommand() *cli.Command {
 			"  ringrun plan -n 64 -params 25M -batch 32 -compute 180ms -bandwidth 1Gbit -latency 100us",
 		Flags: runs.AskFlags(w.settings()),
 		Action: func(ctx context.Context, c *cli.Command) error {
-			p, err := w.forecast(ctx, c)
+			p, err := w.newForecast(ctx, c)
 			if err != nil {
 				return err
 			}
@@ -115,7 +115,7 @@ type Forecast struct {
 
 // newForecast returns a Forecast with its Setup filled in. Flags override the measurements of -links and -from,
 // except that the larger of the two update times is used.
-func (w *planOptions) forecast(ctx context.Context, c *cli.Command) (*Forecast, error) {
+func (w *planOptions) newForecast(ctx context.Context, c *cli.Command) (*Forecast, error) {
 	if w.plot != "" && !strings.HasSuffix(w.plot, ".svg") {
 		return nil, console.Usagef("-plot %s: want an .svg", w.plot)
 	}
@@ -165,7 +165,7 @@ func (p *Forecast) predict() (err error) {
 func (p *Forecast) print(w io.Writer) error {
 	s, last := p.Setup, p.Table[len(p.Table)-1]
 	fmt.Fprintf(w, "%d peers, %d on each host; %s parameters of %d bytes, codec %s; %v of computation in a step", s.Peers, s.Slots,
-		short3(float64(s.Params)), s.Width, cmp.Or(s.Codec, "raw"), s.Compute)
+		formatSI(float64(s.Params)), s.Width, cmp.Or(s.Codec, "raw"), s.Compute)
 	if s.Batch > 0 {
 		fmt.Fprintf(w, " of %d samples", s.Batch)
 	}
@@ -173,7 +173,7 @@ func (p *Forecast) print(w io.Writer) error {
 		fmt.Fprintf(w, ", %d of them alone", s.Alone)
 	}
 	if s.Peers > s.Slots {
-		fmt.Fprintf(w, "; links of %sB/s and %v", short3(s.Link.Bandwidth), s.Link.Latency)
+		fmt.Fprintf(w, "; links of %sB/s and %v", formatSI(s.Link.Bandwidth), s.Link.Latency)
 	}
 	fmt.Fprintln(w)
 	if p.Run != nil {
@@ -183,7 +183,7 @@ func (p *Forecast) print(w io.Writer) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(t, "PEERS\tSTEP\tCOMMUNICATION\tHIDDEN\tLEFT\tEFFICIENCY\t \tSPEED-UP\tSAMPLES/S\t")
 	for _, r := range p.Table {
-		fmt.Fprintf(t, "%d\t%v\t%v\t%v\t%v\t%.2f\t%-10s\t%.1f\t%s\t\n", r.Peers, milli(r.Step), milli(r.Comm), milli(r.Hidden), milli(r.Exposed),
+		fmt.Fprintf(t, "%d\t%v\t%v\t%v\t%v\t%.2f\t%-10s\t%.1f\t%s\t\n", r.Peers, formatDuration(r.Step), formatDuration(r.Comm), formatDuration(r.Hidden), formatDuration(r.Exposed),
 			r.Efficiency, strings.Repeat("█", int(10*r.Efficiency+0.5)), r.Speedup, p.samples(r))
 	}
 	if err := t.Flush(); err != nil {
@@ -195,7 +195,7 @@ func (p *Forecast) print(w io.Writer) error {
 	}
 	fmt.Fprintln(w)
 	if last.Even > 0 {
-		fmt.Fprintf(w, "faster peers get more samples; with even shares a step would take %v\n", milli(last.Even))
+		fmt.Fprintf(w, "faster peers get more samples; with even shares a step would take %v\n", formatDuration(last.Even))
 	}
 	p.printAdvice(w, last)
 	return nil
@@ -210,7 +210,7 @@ func (p *Forecast) samples(r plan.Prediction) string {
 	if p.Setup.Constant {
 		n = float64(p.Setup.Batch)
 	}
-	return short3(n / r.Step.Seconds())
+	return formatSI(n / r.Step.Seconds())
 }
 
 func (p *Forecast) printAdvice(w io.Writer, now plan.Prediction) {
@@ -220,7 +220,7 @@ func (p *Forecast) printAdvice(w io.Writer, now plan.Prediction) {
 	}
 	fmt.Fprintln(w, "what would help:")
 	for _, a := range p.Advice {
-		fmt.Fprintf(w, "  %-32s %.2f → %.2f, %s times as fast", a.What, now.Efficiency, a.Then.Efficiency, strings.TrimSpace(short3(a.Times)))
+		fmt.Fprintf(w, "  %-32s %.2f → %.2f, %s times as fast", a.What, now.Efficiency, a.Then.Efficiency, strings.TrimSpace(formatSI(a.Times)))
 		if a.Needs != "" {
 			fmt.Fprintf(w, "  (%s)", a.Needs)
 		}
@@ -229,7 +229,7 @@ func (p *Forecast) printAdvice(w io.Writer, now plan.Prediction) {
 }
 
 // formatSI formats a number with three significant digits and an SI prefix.
-func short3(x float64) string {
+func formatSI(x float64) string {
 	for _, u := range []struct {
 		of   float64
 		name string
@@ -241,7 +241,7 @@ func short3(x float64) string {
 	return fmt.Sprintf("%.3g ", x)
 }
 
-func milli(d time.Duration) string {
+func formatDuration(d time.Duration) string {
 	switch {
 	case d >= 10*time.Second:
 		return d.Round(100 * time.Millisecond).String()

@@ -34,7 +34,7 @@ const observeTime = 3 * time.Second
 
 func (o *observed) print(w io.Writer) {
 	fmt.Fprintf(w, "the run of %s takes %v a step (%d steps seen); the model says %v for it, %+.0f %%\n",
-		console.Count(o.Peers, "peer"), milli(o.Step), o.Steps, milli(o.Predicted), 100*(o.Predicted.Seconds()/o.Step.Seconds()-1))
+		console.Count(o.Peers, "peer"), formatDuration(o.Step), o.Steps, formatDuration(o.Predicted), 100*(o.Predicted.Seconds()/o.Step.Seconds()-1))
 }
 
 // observe fills in the Setup from the live run at addr: the compute time, the model size, and the link.

@@ -92,13 +92,13 @@ func (g *Guard) Start(cmd *exec.Cmd, ignored ...syscall.Signal) error {
 	return err
 }
 
-func (g *Guard) watch(pgid int) { g.tell("+%d\n", pgid) }
+func (g *Guard) watch(pgid int) { g.send("+%d\n", pgid) }
 
 // Release unregisters a process group that has exited.
-func (g *Guard) Release(pgid int) { g.tell("-%d\n", pgid) }
+func (g *Guard) Release(pgid int) { g.send("-%d\n", pgid) }
 
 // send writes a line to the guard. It ignores errors: if the guard was killed, the run continues without it.
-func (g *Guard) tell(format string, pgid int) {
+func (g *Guard) send(format string, pgid int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	_, _ = fmt.Fprintf(g.in, format, pgid)

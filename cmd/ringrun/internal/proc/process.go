@@ -60,7 +60,7 @@ func RunGuarded(cmd *exec.Cmd, g *Guard) error {
 
 // FailureCause returns the error for a command that has failed: the cause of ctx, else the command's last line
 // on stderr, else err.
-func SaidLast(ctx context.Context, err error, stderr []byte) error {
+func FailureCause(ctx context.Context, err error, stderr []byte) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}

@@ -77,16 +77,16 @@ const Ping = 'p'
 
 const (
 	greetTime = 2 * time.Second
-	maxVisits = 256 // bounds the resources that unauthenticated dialers can use
+	maxConns  = 256 // bounds the resources that unauthenticated dialers can use
 )
 
 // A Listener replies with its host's name to dialers that send the token.
 type Listener struct {
-	tcp    net.Listener
-	token  Token
-	name   string
-	serve  func(kind byte, c net.Conn) // after the greeting; nil: nothing follows
-	visits sync.WaitGroup
+	tcp      net.Listener
+	token    Token
+	name     string
+	serve    func(kind byte, c net.Conn) // after the greeting; nil: nothing follows
+	handlers sync.WaitGroup
 
 	mu   sync.Mutex
 	open map[net.Conn]bool // nil when closed
@@ -99,7 +99,7 @@ func Listen(host string, port int, token Token, name string, serve func(kind byt
 		return nil, err
 	}
 	l := &Listener{tcp: tcp, token: token, name: name[:min(len(name), 255)], serve: serve, open: map[net.Conn]bool{}}
-	l.visits.Go(l.accept)
+	l.handlers.Go(l.accept)
 	return l, nil
 }
 
@@ -115,7 +115,7 @@ func (l *Listener) Close() {
 	}
 	l.open = nil
 	l.mu.Unlock()
-	l.visits.Wait()
+	l.handlers.Wait()
 }
 
 func (l *Listener) accept() {
@@ -126,9 +126,9 @@ func (l *Listener) accept() {
 			return
 		case err != nil:
 			time.Sleep(10 * time.Millisecond) // for example, out of file descriptors: retry
-		case l.enter(c):
-			l.visits.Go(func() {
-				defer l.leave(c)
+		case l.track(c):
+			l.handlers.Go(func() {
+				defer l.untrack(c)
 				l.greet(c)
 			})
 		default:
@@ -137,17 +137,17 @@ func (l *Listener) accept() {
 	}
 }
 
-func (l *Listener) enter(c net.Conn) bool {
+func (l *Listener) track(c net.Conn) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.open == nil || len(l.open) >= maxVisits {
+	if l.open == nil || len(l.open) >= maxConns {
 		return false
 	}
 	l.open[c] = true
 	return true
 }
 
-func (l *Listener) leave(c net.Conn) {
+func (l *Listener) untrack(c net.Conn) {
 	c.Close()
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -246,7 +246,7 @@ func Judge(err error) Outcome {
 	case errors.Is(err, syscall.EACCES), errors.Is(err, syscall.EPERM):
 		return Prohibited
 	case errors.Is(err, syscall.EHOSTUNREACH), errors.Is(err, syscall.ENETUNREACH), errors.Is(err, syscall.EHOSTDOWN),
-		errors.Is(err, syscall.EINVAL), errors.Is(err, syscall.EADDRNOTAVAIL): // a local blackhole route, or no address of that family
+		errors.Is(err, syscall.EINVAL), errors.Is(err, syscall.EADDRNOTAVAIL): // blackhole route, or no such family
 		return Unreachable
 	case errors.Is(err, errSilent), errors.Is(err, context.Canceled), errors.As(err, &timeout) && timeout.Timeout():
 		return Silent

@@ -116,7 +116,7 @@ func (in *Installer) buildProgram(ctx context.Context, platform string) (string,
 		what: p.shown + target, dir: dir, args: []string{pkg}, key: p.path, platform: platform,
 		name: strings.TrimSuffix(filepath.Base(p.path), ".go"),
 	})
-	if errors.As(err, new(noPlace)) {
+	if errors.As(err, new(cacheError)) {
 		return "", fmt.Errorf("%s is Go code, and %w", p.shown, err)
 	}
 	if err != nil && ctx.Err() == nil {
@@ -165,9 +165,9 @@ type goBuild struct {
 }
 
 // A cacheError reports that the build cache cannot be used; the code is not at fault.
-type noPlace struct{ error }
+type cacheError struct{ error }
 
-func (e noPlace) Error() string {
+func (e cacheError) Error() string {
 	return fmt.Sprintf("there is no place to build: %v: set HOME, or XDG_CACHE_HOME, to a folder that can be written", e.error)
 }
 
@@ -175,7 +175,7 @@ func (e noPlace) Error() string {
 func (in *Installer) goBuild(ctx context.Context, b goBuild) (string, error) {
 	cache, err := xdg.Cache()
 	if err != nil {
-		return "", noPlace{err}
+		return "", cacheError{err}
 	}
 	key := b.key
 	if b.platform != ThisPlatform {
@@ -185,7 +185,7 @@ func (in *Installer) goBuild(ctx context.Context, b goBuild) (string, error) {
 	out := filepath.Join(cache, "ringrun", "build", hex.EncodeToString(sum[:8]))
 	unlock, err := lockFolder(ctx, out)
 	if err != nil && ctx.Err() == nil {
-		return "", noPlace{err}
+		return "", cacheError{err}
 	} else if err != nil {
 		return "", err
 	}
@@ -296,7 +296,7 @@ func (in *Installer) askGo(ctx context.Context, dir string, args ...string) (m m
 	var stdout, stderr bytes.Buffer
 	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, &stdout, &stderr
 	if err := proc.RunGuarded(cmd, in.Guard); err != nil {
-		return m, proc.SaidLast(ctx, err, stderr.Bytes())
+		return m, proc.FailureCause(ctx, err, stderr.Bytes())
 	}
 	err = json.Unmarshal(stdout.Bytes(), &m)
 	return m, err

@@ -24,7 +24,7 @@ func UseCached(files []string) (release func()) {
 	go func() {
 		defer close(done)
 		if len(held) > 0 {
-			_ = PruneCache(filepath.Dir(filepath.Dir(held[0].Name())), time.Now(), cacheDays, cacheBytes) // the next agent retries
+			_ = PruneCache(filepath.Dir(filepath.Dir(held[0].Name())), time.Now(), cacheDays, cacheBytes) // best effort
 		}
 	}()
 	return func() {

@@ -89,7 +89,7 @@ echo "`+Marker+`dir $(pwd)"`)
 		return nil, fmt.Errorf("host %s: %w", h.Name, err)
 	}
 	if r.Dir = said["dir"]; !path.IsAbs(r.Dir) {
-		return nil, fmt.Errorf("host %s: its shell does not answer as a POSIX shell does: %s sh -c true must work; does a login script end it, or start another?", h.Name, h.ByHand())
+		return nil, fmt.Errorf("host %s: its shell does not answer as a POSIX shell does: %s sh -c true must work; does a login script end it, or start another?", h.Name, h.LoginCommand())
 	}
 	r.platform = platform(said["os"])
 	return r, nil
@@ -173,9 +173,9 @@ func (r *Remote) script(ctx context.Context, text string) (map[string]string, er
 
 // answers is an io.Writer that parses the lines "Marker key value" in a script's output.
 type answers struct {
-	all  map[string]string
-	hear func(key, value string) // called for each line as it arrives; may be nil
-	line []byte                  // the incomplete last line
+	all    map[string]string
+	onLine func(key, value string) // called for each line as it arrives; may be nil
+	line   []byte                  // the incomplete last line
 }
 
 func (s *answers) Write(b []byte) (int, error) {
@@ -186,7 +186,7 @@ func (s *answers) Write(b []byte) (int, error) {
 			break
 		}
 		s.line = rest
-		_, words, ok := strings.Cut(strings.TrimSpace(string(line)), Marker) // other output, such as a terminal title, may precede it
+		_, words, ok := strings.Cut(strings.TrimSpace(string(line)), Marker) // a terminal title may precede it
 		if !ok {
 			continue
 		}
@@ -195,8 +195,8 @@ func (s *answers) Write(b []byte) (int, error) {
 		}
 		key, value, _ := strings.Cut(words, " ")
 		s.all[key] = value
-		if s.hear != nil {
-			s.hear(key, value)
+		if s.onLine != nil {
+			s.onLine(key, value)
 		}
 	}
 	if len(s.line) > console.MaxLine { // not one of ours
@@ -238,7 +238,7 @@ func ShellError(ctx context.Context, host string, err error, stderr []byte) erro
 			return t
 		}
 	}
-	return proc.SaidLast(ctx, err, stderr)
+	return proc.FailureCause(ctx, err, stderr)
 }
 
 // noAnswer is the error for a host that does not answer in time.

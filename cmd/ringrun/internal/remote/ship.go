@@ -55,7 +55,7 @@ func (p File) name() string { return filepath.Base(p.Path) }
 func (p File) In(dir string) string { return path.Join(dir, p.hash, proc.ShellSafe(p.name())) }
 
 const (
-	stockWait = 30 * time.Second // for the check of which files a host has
+	checkWait = 30 * time.Second // for the check of which files a host has
 	stallWait = 30 * time.Second // a copy that makes no progress for so long has failed
 	shipTries = 4                // each retry resumes the copy
 	shipPause = time.Second      // between them
@@ -71,7 +71,7 @@ size() { wc -c < "$1" | tr -d " "; }
 // supply copies the files that the host lacks, and returns the paths of all there. The first file
 // is ringrun.
 func (r *Remote) supply(ctx context.Context, out *console.Printer, files []File) (at []string, err error) {
-	has, err := r.stock(ctx, files)
+	has, err := r.hasFiles(ctx, files)
 	if err != nil {
 		return nil, fmt.Errorf("host %s: %w", r.Host.Name, withRemedy(r.Host.Name, err))
 	}
@@ -89,8 +89,8 @@ func (r *Remote) supply(ctx context.Context, out *console.Printer, files []File)
 }
 
 // hasFiles reports which files the host already has, intact.
-func (r *Remote) stock(ctx context.Context, files []File) ([]bool, error) {
-	wait := r.Host.Patience(stockWait)
+func (r *Remote) hasFiles(ctx context.Context, files []File) ([]bool, error) {
+	wait := r.Host.Patience(checkWait)
 	ctx, cancel := context.WithTimeoutCause(ctx, wait, fmt.Errorf("no answer within %v", wait))
 	defer cancel()
 	script := sumFunc
@@ -159,7 +159,7 @@ func (r *Remote) ship(ctx context.Context, p File, unpack string, out *console.P
 	}
 	ready, ended := make(chan map[string]string, 1), make(chan struct{})
 	var said answers
-	said.hear = func(key, _ string) {
+	said.onLine = func(key, _ string) {
 		if key == "from" && len(ready) == 0 {
 			ready <- maps.Clone(said.all)
 		}
@@ -178,7 +178,7 @@ func (r *Remote) ship(ctx context.Context, p File, unpack string, out *console.P
 	}()
 	ran := proc.RunGuarded(cmd, r.guard)
 	close(ended)
-	return shipped(ctx, p, said.all, <-fed, ran, stderr.Bytes())
+	return shipResult(ctx, p, said.all, <-fed, ran, stderr.Bytes())
 }
 
 // feed sends the missing part of the file, compressed in the format that the script asked for.
@@ -195,7 +195,7 @@ func feed(f io.ReadSeeker, p File, said map[string]string, dir string, to io.Wri
 		return err
 	}
 	c.Start(from)
-	packed, err := packer(said["unpack"], to)
+	packed, err := compressor(said["unpack"], to)
 	if err != nil {
 		return err
 	}
@@ -209,7 +209,7 @@ func feed(f io.ReadSeeker, p File, said map[string]string, dir string, to io.Wri
 }
 
 // shipResult returns the result of a copy, from the answers of the script and the errors of feed and of ssh.
-func shipped(ctx context.Context, p File, said map[string]string, fed, ran error, stderr []byte) error {
+func shipResult(ctx context.Context, p File, said map[string]string, fed, ran error, stderr []byte) error {
 	last := proc.LastLine(stderr)
 	if last == "" && ran != nil {
 		last = ran.Error()
@@ -287,9 +287,9 @@ fi
 exit 0`, proc.Quote(to), p.size, p.hash, proc.Quote(path.Dir(to)), proc.Quote(path.Dir(to)), how, Marker, proc.Quote(unpack))
 }
 
-// packer returns a writer that compresses at the fastest level: on a network of some gigabits per second
+// compressor returns a writer that compresses at the fastest level: on a network of some gigabits per second
 // that costs nothing, and on a slower one it halves the time.
-func packer(how string, w io.Writer) (io.WriteCloser, error) {
+func compressor(how string, w io.Writer) (io.WriteCloser, error) {
 	switch how {
 	case "zstd":
 		return zstd.NewWriter(w, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1))

@@ -48,7 +48,7 @@ func TestShipped(t *testing.T) {
 		if tt.ctx == nil {
 			tt.ctx = t.Context()
 		}
-		err := shipped(tt.ctx, p, tt.said, tt.fed, tt.ran, []byte(tt.stderr))
+		err := shipResult(tt.ctx, p, tt.said, tt.fed, tt.ran, []byte(tt.stderr))
 		if err != nil {
 			err = withRemedy("a", err)
 		}
