@@ -17,10 +17,10 @@ import (
 // before it asks to be admitted, so no peer waits while it loads its data, and the view does not change for
 // a peer that would fail.
 //
-//	newcomer ── Held ─────────▶ group    connects, and stays outside the view
+//	newcomer ── Held ─────────▶ group    connects, but stays outside the view (the list of training peers)
 //	   |  Shards, Commit or Sync: the program is ready to train
-//	   | ────── GET /common ──▶ a peer   what must I have in common with you?
-//	   | ────── Enter ────────▶ group    admit me; if anything differs, Run fails instead
+//	   | ────── GET /common ──▶ a peer   fetches the group's options and digests
+//	   | ────── Enter ────────▶ group    asks to be admitted; if anything differs, Run fails instead
 //
 // The peers that start a run are all admitted, and checkFit compares them afterwards.
 
@@ -33,11 +33,11 @@ type common struct {
 }
 
 const (
-	commonTime = 5 * time.Second // for a newcomer to get that answer
-	commonEach = 2 * time.Second // from one peer
+	commonTime = 5 * time.Second // timeout for a newcomer to get that answer
+	commonEach = 2 * time.Second // timeout for each peer that it asks
 )
 
-// serveCommon answers GET /common. It has nothing to say until this peer has begun to train.
+// serveCommon answers GET /common. The status is 204 until this peer has begun to train.
 func serveCommon(g *Group, w http.ResponseWriter, _ *http.Request) {
 	held := g.common.Load()
 	if held == nil {
@@ -88,7 +88,8 @@ func askCommon(ctx context.Context, node *membership.Node, secret []byte) *commo
 	return nil
 }
 
-// differs names what a newcomer has otherwise than the group: an option, the model or the samples.
+// differs returns an error that names how the newcomer m differs from the group: an option, the model or
+// the samples.
 func (c *common) differs(m *member) error {
 	if err := c.otherOption(m, "transport", "tls", "codec", "order"); err != nil {
 		return err
@@ -101,7 +102,7 @@ func (c *common) differs(m *member) error {
 	return err
 }
 
-// otherOption names the first of these options in which the newcomer differs from the group.
+// otherOption returns an error for the first of these options in which the newcomer differs from the group.
 func (c *common) otherOption(m *member, flags ...string) error {
 	for _, row := range m.cfg.Settings().Only(flags...) {
 		want := row.Default
@@ -124,7 +125,7 @@ func matchOf(m *member) mustMatch {
 	return c
 }
 
-// alikeEnv returns the options that all peers of a run must have, as NAME=value, without defaults.
+// alikeEnv returns the options that all peers must have in common, as NAME=value. It omits default values.
 func (c *Config) alikeEnv() (all []string) {
 	for _, row := range Alike(c) {
 		if v := row.String(); v != "" && v != row.Default {
@@ -156,8 +157,8 @@ func checkFit(all []status, rank int, compare func([]status) error) error {
 	return incompatible{err}
 }
 
-// reference returns the peer with which all are compared: one of those that have trained together, and split
-// if these differ. Before the first step it is one of the largest set of equal peers, or else the founder.
+// reference returns the peer with which all are compared. If some peers have trained together it is one of
+// them, and split is set if they differ. Otherwise it is the first of the largest set of equal initial peers.
 func reference(all []status, compare func([]status) error) (model status, split error) {
 	var old []status
 	for _, s := range all {
@@ -168,7 +169,7 @@ func reference(all []status, compare func([]status) error) (model status, split 
 	if len(old) > 0 {
 		return old[0], checkAlike(old, compare)
 	}
-	var kinds []status // the first of each
+	var kinds []status // the first peer of each set of equal peers
 	var count []int
 	for _, s := range all {
 		if !s.HasState {
@@ -184,7 +185,7 @@ func reference(all []status, compare func([]status) error) (model status, split 
 		count[i]++
 	}
 	if len(kinds) == 0 {
-		return all[0], nil // decide says that nobody is left
+		return all[0], nil // decide will report that no peer has the state
 	}
 	return kinds[slices.Index(count, slices.Max(count))], nil
 }
@@ -201,7 +202,7 @@ func checkAlike(all []status, compare func([]status) error) error {
 	return checkSamples(all)
 }
 
-// checkSamples checks that all peers walk through the same data in the same way.
+// checkSamples checks that all peers have the same Samples.
 func checkSamples(all []status) error {
 	for _, s := range all {
 		if a := all[0]; s.Samples != a.Samples {
@@ -212,7 +213,7 @@ func checkSamples(all []status) error {
 	return nil
 }
 
-// unlike names what of s differs from t.
+// unlike formats the fields of s that differ from those of t.
 func (s Samples) unlike(t Samples) string {
 	var all []string
 	for _, f := range []struct {

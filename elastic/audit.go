@@ -20,19 +20,20 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 )
 
-// This feature records which samples each step used (auditing), and checks such records afterwards
-// (CheckAudit).
+// This feature (see features.go) records which samples each step used (type auditing), and checks such records
+// afterwards (CheckAudit). In records, an epoch is the number of a view, the agreed list of peers; one time
+// through the data set is a walk; and a position is an index into the shuffled order of a walk.
 
-// A Record is one line of an audit: what a run has done, in JSON, so that anybody
-// can check it (CheckAudit). A step is recorded once, or several times alike.
+// A Record is one JSON line of an audit, the log of a run that CheckAudit verifies. A step may be recorded
+// several times, with equal records. There are three kinds:
 //
-//	view   a view began: Epoch, Peers, and Step, the steps committed before it
-//	step   a step was committed: Step counts it, Epoch is that of the view, Walk
-//	       the walk through the data from 0 on, Took what each peer contributed
-//	state  the state after a step was compared: Sums has the hash of each peer
+//	view   a view began: Epoch is its number, Peers its peers, Step the steps committed before it
+//	step   a step was committed: Step is its number, Epoch that of the view, Walk counts the walks
+//	       through the data from 0 on, and Took is what each peer contributed
+//	state  the states after a step were compared: Sums has the hash of each peer
 //
-// A step that only peers have committed who died before the others did is done
-// again by those: the record of the highest epoch counts.
+// If all peers that committed a step die before the others commit it, the others repeat the step. Then the
+// record with the highest Epoch counts.
 type Record struct {
 	Kind    string            `json:"kind"`
 	Run     string            `json:"run"` // ID of the peer that founded the group
@@ -42,13 +43,13 @@ type Record struct {
 	Samples *Samples          `json:"samples,omitempty"` // of a view, if the program calls Shards
 	Peers   []string          `json:"peers,omitempty"`   // of a view, in rank order
 	Took    []Share           `json:"took,omitempty"`
-	Shares  []int             `json:"shares,omitempty"` // by which a step was divided, by rank; none: even ones
+	Shares  []int             `json:"shares,omitempty"` // the weights by which a step was divided, by rank; none: even
 	Sums    map[string]string `json:"sums,omitempty"`
-	Version string            `json:"version,omitempty"` // of a view: that of the peer that writes
+	Version string            `json:"version,omitempty"` // of a view: the ringrun version of the writing peer
 }
 
-// A Share is what one peer contributed to a step: positions in the order of the
-// walk, in ranges from the first to the last of each.
+// A Share is what one peer contributed to a step: positions in the shuffled order of the walk, as ranges
+// that include both ends.
 type Share struct {
 	Peer      string   `json:"peer"`
 	Positions [][2]int `json:"positions,omitempty"`
@@ -168,23 +169,22 @@ func (r Record) in(gen *generation) Record {
 // An AuditReport is what CheckAudit has found.
 type AuditReport struct {
 	Run        string
-	First      uint64   // step that is recorded, and
-	Last       uint64   // the last one
-	Views      int      // epochs
-	Walks      int      // through the data that are recorded from the first step to the last, and complete
-	Again      int      // steps that only dead peers had committed, done again
+	First      uint64   // the first recorded step
+	Last       uint64   // the last recorded step
+	Views      int      // distinct view numbers
+	Walks      int      // complete walks through the data that are recorded from beginning to end
+	Again      int      // steps that were repeated because only dead peers had committed them
 	Compared   int      // steps after which the states were compared
 	Problems   []string // what is wrong; at most maxProblems of them
-	Unrecorded int      // further problems
+	Unrecorded int      // problems beyond those
 }
 
 const maxProblems = 20
 
-// CheckAudit reads the records of one run, from one file or several, in any order.
-// It reports whether every sample of every walk was consumed exactly once, and
-// whether the peers' states were equal whenever they were compared. What a run
-// that was started again from a checkpoint has done before, after that step,
-// does not count.
+// CheckAudit reads the records of one run, from one file or several, in any order. It reports whether every
+// sample was consumed exactly once in every walk, and whether the peers' states were equal whenever they were
+// compared. If the run was restarted from a checkpoint, the earlier records of steps after that checkpoint
+// are ignored.
 func CheckAudit(files ...io.Reader) (AuditReport, error) {
 	a, err := readAudit(files)
 	if err != nil {
@@ -194,8 +194,8 @@ func CheckAudit(files ...io.Reader) (AuditReport, error) {
 	return a.AuditReport, nil
 }
 
-// DealtShares returns how the steps of a run were divided, as a value of Config.Shares with which another run
-// comes to the same bits, from the start or from a checkpoint. It reads the same records as CheckAudit.
+// DealtShares returns how the steps of a run were divided, as a value for Config.Shares. With it another run
+// has the same result bit for bit, from the start or from a checkpoint. It reads the same records as CheckAudit.
 func DealtShares(files ...io.Reader) (string, error) {
 	a, err := readAudit(files)
 	if err != nil {
@@ -213,7 +213,7 @@ func DealtShares(files ...io.Reader) (string, error) {
 		}
 		weights := r.Shares
 		if weights == nil {
-			weights = shares.Even(peers) // which says, too, how many there were
+			weights = shares.Even(peers) // explicit weights also record the number of peers
 		}
 		now := strings.ReplaceAll(strings.Trim(fmt.Sprint(weights), "[]"), " ", ",")
 		if now != last {
@@ -281,6 +281,7 @@ func readAudit(files []io.Reader) (*audit, error) {
 	return a, nil
 }
 
+// An audit collects the records that CheckAudit reads, and checks them.
 type audit struct {
 	AuditReport
 	samples *Samples
@@ -319,8 +320,8 @@ func (a *audit) take(r Record) {
 	}
 }
 
-// restart begins a run, maybe from a checkpoint of the one before: what that has
-// done later does not count.
+// restart handles the first record of a run, which may have resumed from a checkpoint of the previous run. It
+// drops the previous run's records after that step.
 func (a *audit) restart(r Record) {
 	if a.Run != "" && r.Kind != "view" {
 		a.problem("step %d is of run %s, those before are of %s", r.Step, r.Run, a.Run)
@@ -377,7 +378,7 @@ func (a *audit) state(step uint64) {
 	}
 }
 
-// walks follows the samples through the steps.
+// walks checks that the steps of each walk consumed every position exactly once.
 func (a *audit) walks(order []uint64) {
 	if a.samples == nil {
 		return // the program chooses its samples itself
@@ -417,7 +418,7 @@ type stepRange struct {
 	step     uint64
 }
 
-// within returns the part of a span that the data set has.
+// within clips a range to the data set, and reports positions outside it as a problem.
 func (a *audit) within(step uint64, span [2]int) (stepRange, bool) {
 	from, to, count := span[0], span[1], a.samples.Count
 	switch {
@@ -432,9 +433,8 @@ func (a *audit) within(step uint64, span [2]int) (stepRange, bool) {
 	return stepRange{from, to, step}, from <= to
 }
 
-// covered looks for positions of a walk that were consumed twice, and returns how
-// many were not consumed, and the first of those. Its time follows the ranges, not
-// what is in them.
+// covered reports the positions of a walk that were consumed twice. It returns how many were not consumed, and
+// the first of those. Its cost depends on the number of ranges, not on their length.
 func (a *audit) covered(walk int, took []stepRange) (missing, first int) {
 	slices.SortFunc(took, func(x, y stepRange) int { return cmp.Or(cmp.Compare(x.from, y.from), cmp.Compare(x.step, y.step)) })
 	last := stepRange{to: -1} // of those so far, the one that reaches furthest

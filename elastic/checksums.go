@@ -14,44 +14,43 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// This feature detects peers whose bits differ. Each peer hashes what it reduces and, now and then, its state;
-// the hashes travel in the reports between steps. If they differ, the peers share their state again, and
+// This feature (see features.go) detects peers that have diverged: whose gradients or state are not equal bit
+// for bit. Each peer hashes the result of every all-reduce and, now and then, its state. The hashes are sent in
+// the reports between steps (reports.go). If they differ, the peers exchange statuses again (member.share), and
 // diverged finds the step, the part and the likely cause.
 
-// A Sum is the hash of a part of what all peers hold alike.
+// A Sum is the hash of one part, such as a tensor, of the data that must be equal on all peers.
 type Sum struct {
-	Part string // its name, as a message shall give it
+	Part string // its name, for messages
 	Hash uint64
 }
 
-// A Check gives hashes of what all peers must hold alike; the order of the parts
-// is the same on all peers. Both functions are called by Commit, in the goroutine
-// that trains.
+// A Check returns hashes of the data that must be equal on all peers, with the parts in the same order on every
+// peer. Commit calls both functions on the training goroutine.
 type Check struct {
-	// Reduced is called between reduce and apply, for what reduce has left.
+	// Reduced is called between reduce and apply, and hashes the result of reduce.
 	Reduced func() []Sum
-	// State is called after apply, every Config.VerifyEvery steps, for what apply
-	// has changed. Default: the whole State, as it is saved.
+	// State is called after apply, every Config.VerifyEvery steps, and hashes what apply has changed.
+	// Default: one hash of the saved State.
 	State func() []Sum
 }
 
-// SetCheck lets the peers compare what they hold after each step. The hashes ride
-// in the reports that follow a step anyway. Peers that differ are named, and what
-// then happens Config.OnDivergence says. It is called before the first Shards or
-// Commit; without it only the State is compared.
+// SetCheck makes the peers compare hashes after each step. This needs no extra messages. Peers that differ are
+// reported, and Config.OnDivergence decides what happens then. Call it before the first Shards or Commit.
+// Without it only the State, and the result of Mean, are compared.
 func (g *Group) SetCheck(c Check) { g.checksums.check = c }
 
 // maxHistory bounds the steps that are remembered: those between two reports, and those until these are read.
 const maxHistory = 2*maxInterval + 2
 
-// checksums keep the hashes of the steps that the peers have not compared yet.
+// checksums keeps the hashes of the steps that the peers have not compared yet.
 type checksums struct {
 	noHooks
 	m     *member
 	check Check
 	every uint64 // steps from one hash of the state to the next; 0: never
 
-	chain     uint64 // over what was reduced since the last report
+	chain     uint64 // hash of all reduced results since the last report
 	stateStep uint64 // the last step since then after which the state was hashed
 	state     uint64
 	history   []stepHashes
@@ -71,7 +70,8 @@ func (c *checksums) fillStatus(_ *generation, s *status) {
 	s.Hashes, s.seniority = c.history, c.seniority
 }
 
-// readStatuses finds peers that have made the same steps together and hold different bits.
+// readStatuses reports peers that have made the same steps together and have diverged. It fails if they cannot
+// be healed by giving them the state of the others.
 func (c *checksums) readStatuses(gen *generation, all []status, p plan) error {
 	m, mine := c.m, all[gen.rank]
 	c.eldest = gen.rank == eldest(all, p)
@@ -99,7 +99,7 @@ func (c *checksums) afterShare(_ context.Context, gen *generation, all []status,
 	mine, steps := all[gen.rank], c.m.sampler.Steps
 	c.reset()
 	switch {
-	case !mine.WasShared, needed && mine.Steps < steps: // it has missed some, too
+	case !mine.WasShared, needed && mine.Steps < steps: // it is new, or has missed steps
 		c.seniority = seniority{Joined: steps}
 		c.resumed = mine.HasState && mine.Steps > 0
 	case needed && mine.Steps == steps:
@@ -201,20 +201,20 @@ func hashesAndNames(sums []Sum) (hashes []uint64, parts []string) {
 	return hashes, parts
 }
 
-// ErrDiverged reports that peers held different bits where all must hold the same.
+// ErrDiverged reports that data which must be equal on all peers differed.
 var ErrDiverged = errors.New("elastic: peers have diverged")
 
-// A DivergedError says what differed. It wraps ErrDiverged.
+// A DivergedError describes where peers differed. It wraps ErrDiverged.
 type DivergedError struct {
 	Step  uint64   // the first step after which a difference was seen
-	Part  string   // of what was reduced in it or of the state after it; see Check
-	Peers []string // who differs: from those who are right, or from each other
-	Most  bool     // most of the peers agree, and so are right
-	Elder bool     // the others were in the run before those who differ, and so are right
-	Why   string   // what is known of the cause, and what to do about it
+	Part  string   // the part of the reduced result or of the state that differed; see Check
+	Peers []string // the peers that differ from the trusted ones, or from each other
+	Most  bool     // a majority agrees, and is trusted
+	Elder bool     // there is no majority, and the peers with seniority are trusted
+	Why   string   // the likely cause, and a remedy
 
-	right string // one of those who are right; "": nobody knows
-	heals bool   // the others get its state, and the run goes on
+	right string // a trusted peer; "": there is none
+	heals bool   // the others get its state, and the run continues
 }
 
 func (e *DivergedError) Error() string {
@@ -253,11 +253,11 @@ func eldest(all []status, p plan) int {
 	return first
 }
 
-// Eldest is for adapters. It is true on exactly one peer, the senior one: what its program sets in each step,
-// such as a learning rate, counts for all peers.
+// Eldest is for adapters. It is true on exactly one peer, the senior one. Values that its program sets in each
+// step, such as a learning rate, apply to all peers.
 func Eldest(g *Group) bool { return g.checksums.eldest }
 
-// Resumed is for adapters: it reports whether this peer has begun with a checkpoint.
+// Resumed is for adapters. It reports whether this peer started from a checkpoint.
 func Resumed(g *Group) bool { return g.checksums.resumed }
 
 // diverged compares the peers that have made the same steps with the source of the state. It returns nil if
@@ -299,7 +299,7 @@ func diverged(all []status, source int, mine []stepHashes) *DivergedError {
 	return e
 }
 
-// cause guesses why the odd peers differ from the right one. reduced says that the results of their
+// cause guesses why the odd peers differ from the right one. reduced is true if the results of their
 // all-reduce differed already.
 func cause(right status, odd []status, reduced bool) string {
 	if reduced {
@@ -330,8 +330,7 @@ func cause(right status, odd []status, reduced bool) string {
 	return "All had the same gradients, so they were used in another way: with a learning rate that follows the loss or the clock of each peer, or with random numbers of its own: " + write + other
 }
 
-// worthReporting is true the first, tenth, hundredth … time that a peer differs, and whenever the run ends by
-// it.
+// worthReporting is true the 1st, 10th, 100th … time that a peer differs, and whenever that ends the run.
 func (e *DivergedError) worthReporting(all []status) bool {
 	if !e.heals {
 		return true
@@ -351,8 +350,8 @@ func hyperparameters(told []string) []string {
 	return slices.DeleteFunc(slices.Clone(told), func(s string) bool { return !hyperparameter.MatchString(s) })
 }
 
-// otherRate returns a warning when this peer, which is new, was started with another learning rate
-// than the one whose state all get.
+// otherRate returns a warning if this peer is a newcomer and was started with other hyperparameters than the
+// source of the state.
 func otherRate(mine, source status) string {
 	if here, there := difference(hyperparameters(mine.Told), hyperparameters(source.Told)); !mine.WasShared && here != "" && there != "" {
 		return fmt.Sprintf("this peer was started with %s, %s with %s: all should change the weights alike", here, source.ID, there)
@@ -360,8 +359,8 @@ func otherRate(mine, source status) string {
 	return ""
 }
 
-// firstDifference looks for the first part in which the step hashes of peers
-// differ, and says whether that is one of what they had reduced. mine gives the parts their names.
+// firstDifference finds the first step and part in which the hashes of the peers differ. reduced is true if it
+// is a part of a reduced result, not of the state. The names of the parts come from mine.
 func firstDifference(all []status, mine []stepHashes) (e *DivergedError, reduced bool) {
 	if len(all) == 0 {
 		return nil, false

@@ -28,51 +28,50 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// Config says which group to join, and how its peers talk. Where a field is zero it has
-// the default of Settings, which docs/reference.md lists, or that which is named here.
+// Config specifies which group to join and how its peers communicate. A zero field takes the default named
+// here, or else that of Config.Settings, which docs/reference.md lists.
 type Config struct {
 	Membership membership.Config
-	Host       string        // the host that this peer is on
+	Host       string        // name of this peer's host
 	Size       int           // peers to wait for before the first step; default 1
-	MinSize    int           // with fewer peers than this training stops
-	MinWait    time.Duration // and when that has lasted so long, Run ends
-	Silence    time.Duration // a neighbour that is silent so long is lost
+	MinSize    int           // training pauses while there are fewer peers
+	MinWait    time.Duration // Run fails when that pause has lasted this long
+	Silence    time.Duration // a neighbour that is silent this long breaks the ring
 
-	// These are the same on all peers.
-	Transport string // by what gradients travel
+	// These must be the same on all peers.
+	Transport string // the transport for gradients; see Transports
 	TLS       string // which TCP links are encrypted
-	Codec     string // how gradients are written
-	Batch     string // whether Samples.Batch is that of all peers together, or of each
-	// Order is that of the peers in the ring: "hosts", those of a host together, or
-	// "measured": the hosts, too, by what the links between them carry, which is
-	// measured when a generation begins with hosts that it was not measured for.
+	Codec     string // how gradients are encoded
+	Batch     string // whether Samples.Batch is for all peers together ("constant") or for each ("scale")
+	// Order is the order of the peers in the ring. "hosts" keeps the peers of a host together. "measured"
+	// also orders the hosts by the speed of the links between them, which is measured when a generation
+	// begins with a new set of hosts.
 	Order string
 
-	VerifyEvery  int    // steps from one comparison of the peers' states to the next; default 64, less than 0: compare nothing
-	OnDivergence string // what happens to a peer whose state differs from that of most others
+	VerifyEvery  int    // steps between two comparisons of the peers' states; default 64; negative: compare nothing
+	OnDivergence string // "heal" or "stop", when a peer's state differs from that of the majority
 
 	Checkpoint Checkpoint // default: none
 
-	Drain <-chan struct{} // when it is closed, this peer leaves as by Group.Drain; default: never
-	Grace time.Duration   // how long that may take
-	// DrainFails makes Run return ErrDrained when this peer was drained, for schedulers
-	// to which a process that ends well has done its part, and is not started again.
+	Drain <-chan struct{} // closing it has the effect of Group.Drain; default: none
+	Grace time.Duration   // time limit for draining
+	// DrainFails makes Run return ErrDrained when this peer was drained. It is for schedulers that
+	// do not restart a process that has exited successfully.
 	DrainFails bool
 
 	Logger    *zap.Logger // default: none
 	Log       string      // the lowest level that the Logger of FromEnv writes
-	LogFormat string      // and in which form
-	Metrics   string      // address at which Prometheus may ask, without a secret; default: none
-	UI        string      // address at which browsers see the run, see package web; default: none
-	Trace     bool        // keep what is traced from the first step on, for a client that asks within half a minute
-	Report    io.Writer   // one JSON object a line on every change, for a launcher; default: none
-	// ReportSteps writes every committed step to Report as well, with a hash of
-	// the state: it is for tests of what a run does, and costs time.
+	LogFormat string      // and its format
+	Metrics   string      // address that serves Prometheus metrics, without authentication; default: none
+	UI        string      // address that serves the web page of the run, see package web; default: none
+	Trace     bool        // buffer the trace from the first step on, for a client that connects within half a minute
+	Report    io.Writer   // receives events as JSON lines, for a launcher; default: none
+	// ReportSteps also writes every committed step to Report, with a hash of the state. It is slow,
+	// and meant for tests.
 	ReportSteps bool
 
-	// Audit lets this peer report what each committed step consumed, see Record.
-	// Of the peers with the same name here one does, and the others when it dies.
-	// Default: none.
+	// Audit makes this peer report which samples each committed step used; see Record. Of the peers with
+	// the same value one reports, and another takes over when it dies. Default: none.
 	Audit string
 
 	// BlackBox is the folder in which this peer keeps a record of its last minutes,
@@ -85,20 +84,20 @@ type Config struct {
 	hooks
 }
 
-// Between is what lies between the peers.
+// Between describes the network between the peers.
 type Between struct {
-	Link string // how slow links are made, "rate=20mbit,rtt=80ms": to see how a run would go there; default: not at all
-	STUN string // servers that tell peers behind a NAT how others see them, beside the peers that do: host:port,…
-	TURN string // servers that carry what such peers cannot send to each other: user:password@host:port,…
+	Link string // emulates slow links, such as "rate=20mbit,rtt=80ms"; default: none
+	STUN string // STUN servers for peers behind a NAT, besides the peers that act as such: host:port,…
+	TURN string // TURN servers, which relay between such peers: user:password@host:port,…
 }
 
-// Dealing says how the samples of a step are divided. It is the same on all peers.
+// Dealing specifies how the samples of a step are divided among the peers. It must be the same on all peers.
 type Dealing struct {
-	// Shares is auto: faster peers get more; even; or a number for each rank, "2,2,1". With the result of
-	// DealtShares a run divides its steps as another one did.
+	// Shares is "auto" (faster peers get more samples), "even", or a weight for each rank, such as "2,2,1".
+	// With the result of DealtShares a run divides its steps as an earlier run did.
 	Shares string
-	// Local is how many steps each peer takes in one of the group, see Samples.Local; a
-	// program that takes none fails.
+	// Local is the number of local steps that each peer takes in one step of the group; see Samples.Local.
+	// If it is set, a program that does not support local steps fails.
 	Local int
 }
 
@@ -116,8 +115,7 @@ type hooks struct {
 	measure func(ctx context.Context, comm *allreduce.Comm, leaders []int) ([][]ring.Way, error) // Comm.Ways
 }
 
-// Settings are those fields of c that can be set from outside, by flags of ringrun and
-// other programs, or by the environment.
+// Settings returns the table of the fields of c that can be set by flags or environment variables.
 func (c *Config) Settings() settings.Table {
 	return slices.Concat(c.Membership.Settings(), c.settings())
 }
@@ -183,7 +181,7 @@ func (c Config) withDefaults() Config {
 	}
 	if c.processors == nil {
 		c.processors = func() int { return 0 }
-		if c.launched && !c.ReportSteps { // else several peers may be one process, or each tells of each step
+		if c.launched && !c.ReportSteps { // otherwise several peers may share a process, or each must report every step
 			c.processors = ring.Processors
 		}
 	}
@@ -214,7 +212,7 @@ func (c Config) validate() error {
 func Transports() []string { return session.Transports() }
 
 func (c Config) session() session.Config {
-	line, _ := slow.Parse(c.Link) // checked before
+	line, _ := slow.Parse(c.Link) // validated by Run
 	servers, _ := session.ParseServers(c.STUN, c.TURN)
 	return session.Config{
 		Membership: c.Membership, Transport: c.Transport, Codec: c.Codec, TLS: c.TLS, Order: c.Order, Host: c.Host,
@@ -222,10 +220,10 @@ func (c Config) session() session.Config {
 	}
 }
 
-// FromEnv returns the Config that the launcher describes in the environment, by the
-// variables of Config.Settings. Without a launcher it is that of a group of one. With one,
-// or with checkpoints, SIGTERM and SIGINT drain this peer from now on, as soon as it runs; another
-// Ctrl-C ends it as ever, as does a SIGTERM more than 3 s later.
+// FromEnv returns the Config that a launcher has put into the environment variables of Config.Settings.
+// Without a launcher it describes a group of one peer. With a launcher, or with checkpoints, FromEnv also
+// installs a signal handler: once Run has started, SIGTERM and SIGINT drain this peer. A second Ctrl-C ends
+// the process as usual, as does a second SIGTERM more than 3 s later.
 func FromEnv() (Config, error) {
 	m, err := membership.FromEnv()
 	if err != nil {
@@ -243,7 +241,7 @@ func FromEnv() (Config, error) {
 	return c, c.withDefaults().validate()
 }
 
-// Environ describes c to a process that calls FromEnv, as NAME=value.
+// Environ returns c as NAME=value pairs, for a process that calls FromEnv.
 func (c Config) Environ() []string { return c.Settings().Environ() }
 
 func readAddress(s string) (string, error) {
@@ -271,7 +269,7 @@ func readLevel(s string) (string, error) {
 	return l.String(), nil
 }
 
-// A reporter sets Config.Report to a file that the launcher has opened for us.
+// A reporter is the flag value that sets Config.Report to a file descriptor inherited from the launcher.
 type reporter Config
 
 func (r *reporter) String() string { return "" }
@@ -299,7 +297,7 @@ func readTURN(s string) (string, error) {
 	return input.Trim(s), err
 }
 
-// localSteps is Config.Local as users write it.
+// localSteps is the flag value for Config.Local: a number, or "auto".
 type localSteps int
 
 func (n *localSteps) Set(text string) error {

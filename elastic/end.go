@@ -18,45 +18,41 @@ import (
 	"go.uber.org/zap"
 )
 
-// This file is how a peer's part in a run ends: together with all others after the last step (finish, end,
-// Save), or earlier because it is drained, by a call or a signal. Package ending has the states.
+// This file ends a peer's part in a run: together with all other peers after the last step (finish, end,
+// Save), or earlier because the peer is drained, that is, asked by a call or a signal to leave between two
+// steps. Package ending has the state machine.
 
 var (
 	// ErrDrained reports that this peer has left the group between two steps, as
 	// it was asked to. Run returns it only if Config.DrainFails is set.
 	ErrDrained = errors.New("elastic: drained")
-	// ErrGrace reports that a peer was to leave between two steps, and that none
-	// ended within Config.Grace.
+	// ErrGrace reports that this peer was drained, but no step ended within Config.Grace.
 	ErrGrace = errors.New("elastic: not drained in time")
-	// ErrLeftOut reports that the others went on without this peer, which had
-	// trained with them, and that they were gone when it came back.
+	// ErrLeftOut reports that the other peers excluded this one from the run, and were gone when it tried
+	// to rejoin.
 	ErrLeftOut = errors.New("elastic: left out")
-	// ErrOver reports that the run has ended without this peer, whose state is not the
-	// one that the run ended with. Run does not return it.
+	// ErrOver reports that the run has ended without this peer, which does not have the final state. Run
+	// does not return it.
 	ErrOver = errors.New("elastic: the run has ended without this peer")
 )
 
-// Drain lets this peer leave the group between two steps: it finishes the step
-// that it is in, the others go on from the next one without it, and nobody does
-// anything twice. Shards ends, and Run returns nil. When all peers drain, they
-// leave together and the run ends there. It returns at once, may be called from
-// any goroutine, and again.
+// Drain makes this peer leave the group between two steps: it finishes the current step, the other peers
+// continue without it, and no work is repeated. Shards ends, and Run returns nil. If all peers drain, they
+// leave together and the run ends there. Drain returns at once, and may be called repeatedly and from any
+// goroutine.
 func (g *Group) Drain() { g.drain() }
 
-// Drained reports whether this peer has left the group before the run has ended, or
-// come back to it only then: its state is not the one that the run ended with. It is
-// for the goroutine that trains, when Shards has ended.
+// Drained reports whether this peer left the group before the end of the run, or rejoined only after it, and
+// so does not have the final state. Call it from the training goroutine, after Shards has ended.
 func (g *Group) Drained() bool { return g.ending.Left() }
 
-// Complete reports whether the run has ended with this peer: it holds what all others
-// do at the end. It is false while the run goes on, when this peer was drained or its
-// loop ended early, and after an error. Ask it before the result is used or saved. It
-// is for the goroutine that trains, when Shards has ended, and for any other when Run
-// has; without Shards the run ends only there.
+// Complete reports whether the run has ended with this peer, so that it has the final state. It is false
+// during the run, when this peer was drained or its loop ended early, and after an error. Check it before
+// using or saving the result: on the training goroutine after Shards has ended, or on any goroutine after Run
+// has returned. In a loop without Shards the run ends only in Run.
 func (g *Group) Complete() bool { return g.ending.Phase() == ending.Complete }
 
-// Retries returns how many steps this peer had to reduce again, because a ring
-// broke. It is for the goroutine that trains.
+// Retries returns how many steps this peer had to reduce again because a ring broke.
 func (g *Group) Retries() uint64 { return g.retries }
 
 // finish waits until every peer has committed the last step. Until then another peer may need this one's
@@ -78,7 +74,7 @@ func (m *member) finish(ctx context.Context) error {
 		if errors.Is(err, errAlone) {
 			m.ending.Leave(ending.Alone)
 			m.drain()
-			m.node().Retire() // while this peer writes its last checkpoint the others go on
+			m.node().Retire() // the others continue while this peer writes its last checkpoint
 			return nil
 		}
 		if err != nil {
@@ -90,7 +86,7 @@ func (m *member) finish(ctx context.Context) error {
 	}
 }
 
-// reportIdle says that there was nothing to do, if the checkpoint was of the end already.
+// reportIdle reports that there was nothing to do, if the run resumed from a checkpoint of its last step.
 func (m *member) reportIdle() {
 	l := &m.sampler
 	if m.disk.resumed == 0 || l.Steps != m.disk.resumed || !l.Done() {
@@ -98,13 +94,13 @@ func (m *member) reportIdle() {
 	}
 	end := l.State.Samples.End()
 	m.emit(event.Event{Kind: event.Idle, Steps: l.Steps, For: end})
-	if m.cfg.Report == io.Discard { // there is no launcher to say it
+	if m.cfg.Report == io.Discard { // there is no launcher to print the event
 		m.cfg.Logger.Warn("nothing is left to do: the checkpoint is of the end; ask for more, or begin anew", zap.Uint64("steps", l.Steps), zap.String("asked for", end))
 	}
 }
 
 // end tries to end the run together with all peers of a generation. It returns false without an error if the
-// generation ends first, a peer has just joined, or the bits of the peers differ.
+// generation ends first, a peer has just joined, or the states of the peers differ.
 func (m *member) end(ctx context.Context, gen *generation) (bool, error) {
 	if gen.participants.loopEnded(ctx) != nil {
 		return false, nil
@@ -120,7 +116,7 @@ func (m *member) end(ctx context.Context, gen *generation) (bool, error) {
 }
 
 // exchangeLastReports gathers every peer's report after the last step, and returns true if all agree. It
-// returns false without an error if another generation or a share must come first.
+// returns false without an error if another generation or member.share must come first.
 func (m *member) exchangeLastReports(ctx context.Context, gen *generation) (bool, error) {
 	mine := m.newReport(gen)
 	for _, f := range m.features {
@@ -147,18 +143,17 @@ func (m *member) exchangeLastReports(ctx context.Context, gen *generation) (bool
 		gen.retire()
 		return false, nil
 	}
-	mine.StateStep = 0 // an audit has the states that are compared between steps
+	mine.StateStep = 0 // the audit records only comparisons between steps
 	return !m.compareReports(gen, mine, all), nil
 }
 
-// Save lets one peer write the result when all steps are done. All peers call it after
-// their loop: that of rank 0 calls write, and the others wait until it has. If it dies
-// before, or cannot write, the next one does. So there is a result as long as anybody lives.
+// Save lets one peer write the result when all steps are done. All peers call it after their loop: rank 0
+// calls write, and the others wait for that. If rank 0 dies first or cannot write, the next peer writes, so
+// the result is saved as long as any peer lives.
 //
-// All peers hold the same, and now and then two of them write it, if they lose each other
-// just then: a file is best written under another name and renamed, as safetensors.Replace
-// does. On a peer whose run is not Complete, as it was drained, Save writes nothing; if all
-// peers were, one of them says so.
+// If peers lose contact at that moment, two of them may write the same result. So write should create a
+// temporary file and rename it, as safetensors.Replace does. On a peer that is not Complete, such as a
+// drained one, Save writes nothing; if all peers were drained, one of them logs a warning.
 func (g *Group) Save(ctx context.Context, write func() error) error {
 	saves := &g.ending.Saves
 	if !saves.Writing && !g.ending.Over() {
@@ -183,20 +178,20 @@ func (g *Group) Save(ctx context.Context, write func() error) error {
 	saves.Ask()
 	g.ending.Saving(true)
 	defer g.ending.Saving(false)
-	if gen := g.current(); gen.comm.Err() != nil { // after the end no broken ring was replaced
+	if gen := g.current(); gen.comm.Err() != nil { // the rendezvous replaces no broken ring after the end
 		g.node().Renew(gen.view.Epoch)
 	}
 	return g.save(ctx, write)
 }
 
-// save returns when the result is written. If this peer wrote it, the others know by then.
+// save returns when the result is written and, if this peer wrote it, the others have been told.
 func (m *member) save(ctx context.Context, write func() error) error {
 	together, cancel := context.WithCancel(ctx)
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer cancel()
 	watching.Go(func() { m.cancelWithoutRing(together, 2*m.cfg.linger, cancel) })
-	defer m.setPhase(m.setPhase(Waiting)) // so that a long wait names the writer
+	defer m.setPhase(m.setPhase(Waiting)) // so that a long wait is reported as a stall of the writer
 	saves := &m.ending.Saves
 	put := write
 	write = func() error {
@@ -205,7 +200,7 @@ func (m *member) save(ctx context.Context, write func() error) error {
 	}
 	for !saves.Over() {
 		gen, err := m.sync(together)
-		if err == nil && m.sampler.Calls < m.sampler.Call { // the others have heard that it is written, and are in the next loop
+		if err == nil && m.sampler.Calls < m.sampler.Call { // the others know that it is written, and are in the next call of Shards
 			m.views.setLast(nil)
 			m.ending.Again()
 			return nil
@@ -229,20 +224,20 @@ func (m *member) save(ctx context.Context, write func() error) error {
 			return context.Cause(ctx)
 		case errors.Is(err, ErrGrace):
 			return err
-		default: // no ring will follow in which it would hear whether others have written
+		default: // no ring will follow, so this peer cannot learn whether another has written
 			return saves.Write(write)
 		}
 	}
 	return nil
 }
 
-// errFinal tells a peer that waits for the end that the run has ended with it: another peer saw all peers of
-// a view commit the last step.
+// errFinal tells a peer that waits for the end that it has the final state: another peer saw all peers of a
+// view commit the last step.
 var errFinal = errors.New("elastic: all peers have committed the last step")
 
 const (
-	// lingerTime is how long the peers wait, when all steps are done, for those
-	// that were left out and may live: until then somebody has the state for them.
+	// lingerTime is how long the peers wait after the last step for excluded peers that may be alive, so that
+	// these can still get the final state.
 	lingerTime  = 5 * time.Second
 	lingerCheck = 50 * time.Millisecond
 )
@@ -279,7 +274,7 @@ func (m *member) linger(ctx context.Context, gen *generation) {
 func (m *member) noMoreViews(err error) error {
 	var over *membership.EndedError
 	switch {
-	case m.ending.Phase() == ending.Complete: // the program asks after the end
+	case m.ending.Phase() == ending.Complete: // the program has called again after the end
 	case errors.Is(err, ErrDrained):
 		m.ending.Leave(ending.Drained)
 	case !errors.As(err, &over):
@@ -293,14 +288,14 @@ func (m *member) noMoreViews(err error) error {
 	return err
 }
 
-// hasFinalState reports whether this peer has the state that the run ended with: it shared with the others in
-// the last view, or a later one.
+// hasFinalState reports whether this peer has the state that the run ended with: it has committed as many
+// steps, and made its state equal to the others' in the last view or a later one.
 func (m *member) hasFinalState(e membership.End) bool {
 	return m.ending.Phase() != ending.Training && m.sampler.Steps == e.Steps && m.sharedIn.Group == e.Group && m.sharedIn.Epoch >= e.Epoch
 }
 
-// leave tells the others that this peer goes. At the end of the run it waits a little longer, for a peer that
-// was cut off just then and must still learn of the end.
+// leave announces that this peer leaves, and closes the session. At the end of the run it waits a little
+// longer, for a peer that was cut off just then and must still learn of the end.
 func (m *member) leave() {
 	patience := leaveTimeout
 	m.ending.Gone = true
@@ -316,9 +311,9 @@ func (m *member) leave() {
 	m.session.Close()
 }
 
-// writesFinalCheckpoint reports whether this peer writes a checkpoint of the last committed step: when Run ends
-// well, or was cancelled between two steps. A drained peer whose ring broke writes one even if that is not its
-// turn, since the peers that were to go on may be dead.
+// writesFinalCheckpoint reports whether this peer writes a checkpoint of the last committed step: when Run
+// succeeds, or was cancelled outside apply. A drained peer whose ring broke writes one even if it is not its
+// host's writer, since the peers that were to continue may be dead.
 func writesFinalCheckpoint(m *member, err error) bool {
 	cancelled := errors.Is(err, context.Canceled) || errors.Is(err, ErrGrace)
 	whole := err == nil || errors.Is(err, ErrDrained) || cancelled && !m.replica.applying
@@ -326,7 +321,7 @@ func writesFinalCheckpoint(m *member, err error) bool {
 	return whole && gen != nil && (gen.writesCheckpoints || m.ending.Phase() == ending.Drained && !gen.retired.Load())
 }
 
-// goesOnAt returns the address of a peer that goes on when this one has left; "": none does.
+// goesOnAt returns the address of a peer on another host that continues after this one has left, or "".
 func goesOnAt(m *member) string {
 	gen, p := m.current(), m.ending.Phase()
 	if gen == nil || p != ending.Drained && p != ending.Alone {
@@ -407,15 +402,15 @@ func (m *member) reportDone() error {
 	return nil
 }
 
-// OnSignal returns a channel for Config.Drain that is closed when one of the
-// signals comes. stop ends that; a second signal then does what it always did.
+// OnSignal returns a channel for Config.Drain that is closed when one of the signals arrives. After that
+// signal, or after stop, the signals have their default behaviour again.
 func OnSignal(signals ...os.Signal) (drain <-chan struct{}, stop func()) {
 	ctx, stop := signal.NotifyContext(context.Background(), signals...)
 	context.AfterFunc(ctx, stop)
 	return ctx.Done(), stop
 }
 
-// echoTime is how long a second SIGTERM counts as a copy of the first.
+// echoTime is how long a second SIGTERM counts as a duplicate of the first.
 const echoTime = 3 * time.Second
 
 // A signalDrain drains this process's peer on SIGTERM or SIGINT. When a whole host or job ends, a worker gets
@@ -424,8 +419,8 @@ const echoTime = 3 * time.Second
 // ends the process.
 type signalDrain struct {
 	drain chan struct{}          // closed at the first signal
-	peer  atomic.Pointer[member] // of this process, while Run holds it; nil: there is none
-	began atomic.Bool            // there was one
+	peer  atomic.Pointer[member] // the peer of this process while Run runs; else nil
+	began atomic.Bool            // peer has been set at some time
 }
 
 func drainOnSignal(echo time.Duration) *signalDrain {
@@ -470,7 +465,7 @@ func (n *signalDrain) hold(m *member) (release func()) {
 	return func() { n.peer.Store(nil) }
 }
 
-// watchDrain passes on Config.Drain, and ends a drain that takes too long.
+// watchDrain drains this peer when Config.Drain is closed, and cancels the run if draining exceeds Config.Grace.
 func (m *member) watchDrain(ctx context.Context, cancel context.CancelCauseFunc) {
 	select {
 	case <-m.cfg.Drain:

@@ -9,16 +9,18 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// sideFeatures are what a group can do beside taking plain steps. Each has a file of its own, and the core
-// calls it only through the interfaces below. To take one away, delete its file, its field here and its
-// entry in switchOn.
+// This file lists the optional features of training and defines the hooks through which the core (commit.go,
+// member.go, reports.go, end.go) calls them. Each feature has a file of its own. To remove one, delete its
+// file, its field in sideFeatures and its entry in switchOn.
+
+// sideFeatures holds the state of each feature. member embeds it.
 type sideFeatures struct {
 	flush     flush       // flush.go: steps that send what a codec has held back
 	local     localRounds // local.go: several local steps between two all-reduces
 	speeds    speeds      // speeds.go: faster peers get more samples; straggler and reserve read its measurements
 	straggler stragglers  // straggler.go: steps without a peer that is late
 	audit     auditing    // audit.go: a record of which step used which samples
-	checksums checksums   // checksums.go: peers compare their bits
+	checksums checksums   // checksums.go: peers compare hashes of gradients and state
 	reserve   reserve     // reserve.go: some peers idle where a host has too few processors
 	passes    passes      // passes.go: collectives inside a pass
 
@@ -26,8 +28,8 @@ type sideFeatures struct {
 }
 
 // switchOn attaches the features. The core calls them in this order, which matters: local times a round and
-// audit records a step before checksums take their time; reserve clears what checksums put into a report;
-// and passes, whose links may fail to open, comes after all others have seen the new generation.
+// audit records a step before checksums spends time on hashing; reserve clears what checksums put into a
+// report; and passes, whose links may fail to open, comes after all others have seen the new generation.
 func (m *member) switchOn() {
 	m.features = []feature{
 		&m.subgroups,
@@ -42,20 +44,20 @@ func (m *member) switchOn() {
 	}
 }
 
-// A feature is a set of hooks, which the training goroutine calls in the order in which they stand here.
+// A feature is a set of hooks, which the training goroutine calls in the order in which they are listed.
 // A feature embeds noHooks and defines only those that it needs.
 type feature interface {
-	// When the peers share their state (member.share).
+	// When the peers make their states equal (member.share).
 	fillStatus(gen *generation, s *status)                                            // adds what the other peers must know
-	readStatuses(gen *generation, all []status, p plan) error                         // sees all statuses, before the state travels
+	readStatuses(gen *generation, all []status, p plan) error                         // sees all statuses, before the state is transferred
 	afterShare(ctx context.Context, gen *generation, all []status, loaded bool) error // loaded: this peer got the state of another
-	afterCatchUp(gen *generation)                                                     // all hold the same state again, without a share
+	afterCatchUp(gen *generation)                                                     // a skipped peer gets the state, without a share
 
 	// In a step (commit.go).
 	beforePass(gen *generation)
 	mayStartEarly(gen *generation) bool                              // whether collectives may begin before Commit
 	afterPasses(ctx context.Context) error                           // the loop asks for the next step, or ends, without a Commit
-	checkProgram() error                                             // at each Commit: why this program cannot train as configured
+	checkProgram() error                                             // at each Commit: fails if the program cannot train as configured
 	beforeReduce(ctx context.Context, gen *generation) (bool, error) // false: share the state first, and try again
 	afterReduce(began time.Time)
 	afterApply(gen *generation, e *event.Event, localSteps int) error
@@ -63,7 +65,7 @@ type feature interface {
 
 	// Between steps (reports.go). All peers get the maximum of each word that the features append.
 	fillReport(gen *generation, r *report, words []uint64) []uint64
-	afterCompare(gen *generation, mine report, all reports)                             // all is nil if the peers hold the same bits
+	afterCompare(gen *generation, mine report, all reports)                             // all is nil if the hashes of all peers are equal
 	readReports(ctx context.Context, gen *generation, words []uint64) ([]uint64, error) // takes its words off the front
 
 	// At the end (end.go).
@@ -94,13 +96,13 @@ func (noHooks) readReports(_ context.Context, _ *generation, words []uint64) ([]
 	return words, nil
 }
 
-// participants decide which peers are in the steps of a generation. Usually that is everybody; a feature
-// that leaves peers out puts its own value into generation.participants.
+// participants decides which peers take part in the steps of a generation. Usually that is everybody; a
+// feature that leaves peers out puts its own implementation into generation.participants.
 type participants interface {
 	complete() bool                                        // whether all peers are in every step
 	stepComm(ctx context.Context) (*allreduce.Comm, error) // where to reduce this step; nil: share the state first
 	stepDone(ctx context.Context) (all bool, err error)    // all: every peer was in the step, so reports can follow
-	shareDone(missedSteps uint64, took time.Duration)      // member.share has ended, well or not
+	shareDone(missedSteps uint64, took time.Duration)      // member.share has returned, with or without an error
 	loopEnded(ctx context.Context) error                   // the training loop of this peer has ended
 }
 
@@ -112,8 +114,8 @@ func (everybody) stepDone(context.Context) (bool, error)              { return t
 func (everybody) shareDone(uint64, time.Duration)                     {}
 func (everybody) loopEnded(context.Context) error                     { return nil }
 
-// subgroups open communicators for the features that leave peers out of steps. Once one has not opened in
-// time on any peer, all peers stop trying.
+// subgroups opens communicators for the features that leave peers out of steps. Once opening one has timed
+// out on any peer, all peers stop trying.
 type subgroups struct {
 	noHooks
 	failed bool

@@ -17,7 +17,8 @@ func (f *flush) attach(m *member) feature {
 	return f
 }
 
-// fillReport appends the step that this peer wants to be whole, inverted so that the earliest wins; 0: none.
+// fillReport appends the number of the step that this peer wants to be whole, or 0. The number is inverted,
+// so that the maximum over all peers is the earliest step.
 func (f *flush) fillReport(gen *generation, _ *report, words []uint64) []uint64 {
 	if n := f.wants(gen); n > 0 {
 		return append(words, ^n)
@@ -25,7 +26,7 @@ func (f *flush) fillReport(gen *generation, _ *report, words []uint64) []uint64 
 	return append(words, 0)
 }
 
-// wants returns that step. Reports are read after the next step, so it is at least the one after that.
+// wants returns the number of that step. Reports are read one step later, so it is at least Steps+2.
 func (f *flush) wants(gen *generation) uint64 {
 	s, disk := &f.m.sampler, &f.m.disk
 	if !s.Flush.Carries {
@@ -33,8 +34,8 @@ func (f *flush) wants(gen *generation) uint64 {
 	}
 	known, soon := s.Steps, s.Steps+2
 	if s.Flush.Next == s.Steps+1 {
-		known++ // what is due by then has its whole step
-	} else if s.Flush.Asked || gen.writesCheckpoints && disk.Overdue() { // not where the disk was busy: bits would depend on that
+		known++ // the next step is whole already, and serves a checkpoint that is due by then
+	} else if s.Flush.Asked || gen.writesCheckpoints && disk.Overdue() { // not for a checkpoint that a busy disk delayed: results would depend on timing
 		return soon
 	}
 	if next := disk.Next(known); gen.writesCheckpoints && next > 0 {
@@ -50,9 +51,9 @@ func (f *flush) readReports(_ context.Context, _ *generation, words []uint64) ([
 	return words[1:], nil
 }
 
-// Carries is called once by all peers, before the first step, in programs that carry something from step to
-// step which is not in the State and differs between peers: the residuals of a codec, or updates that were
-// not sent yet.
+// Carries declares that the program carries something from step to step that is not in the State and differs
+// between peers: the residuals of a codec, or updates that were not sent yet. All peers call it once, before
+// the first step.
 //
 // From then on Weights.Whole tells all peers in the same step to send everything: in the last step before a
 // change of the view, before a checkpoint, at the end of each call of Shards, and after AskWhole. So a join,
@@ -60,8 +61,8 @@ func (f *flush) readReports(_ context.Context, _ *generation, words []uint64) ([
 // loop ends before those of the others.
 func (g *Group) Carries() { g.sampler.Flush.Carries = true }
 
-// AskWhole lets one of the next steps be whole on all peers, if one of them asks: within
-// a step or two, or twenty where they take less than 5 ms. It is for the goroutine that
-// trains, in programs that call Carries. Without Shards only the program knows which step
-// is its last, and asks in time.
+// AskWhole requests a whole step (see Weights.Whole) on all peers; one peer's request suffices. The step
+// comes within one or two steps, or twenty if steps take less than 5 ms. It is for programs that call
+// Carries, on the training goroutine. Without Shards only the program knows which step is its last, so it
+// must ask early enough.
 func (g *Group) AskWhole() { g.sampler.AskWhole() }

@@ -18,8 +18,11 @@ import (
 	"go.uber.org/zap"
 )
 
-// A generation is the life of one view: its peers, their open ring, and the steps made on it. The rendezvous
-// creates it and the training goroutine uses it; views, below, is where the two meet.
+// This file is the hand-over between two goroutines. The rendezvous (rendezvous.go) opens a ring for each
+// view, the agreed list of peers, and publishes it as a generation. The training goroutine (member.go) waits
+// for generations and uses them. The type views holds what the two share.
+
+// A generation is the life of one view: its peers, their open ring, and the steps made on it.
 type generation struct {
 	view   membership.View
 	rank   int
@@ -27,12 +30,12 @@ type generation struct {
 	links  ring.Transport // carries the ring, and direct links for the state
 	logger *zap.Logger
 
-	writesCheckpoints bool          // this peer is the first of its host
+	writesCheckpoints bool          // this peer has the lowest rank on its host
 	urgent            bool          // training is stopped until this ring opens; see rendezvous.urgent
 	extraTime         time.Duration // added to the time to open the ring, because the host was busy
 
-	// founding is set on the peers that the group began with: before the first step the state
-	// of each is as good as the founder's, should the founder die.
+	// founding is set on the initial peers of the group. If the founder dies before the first step,
+	// the state of any of them can replace the founder's.
 	founding bool
 
 	// These belong to the training goroutine.
@@ -47,7 +50,7 @@ type generation struct {
 
 // founder returns the ID of the peer that founded the group.
 func (gen *generation) founder() string {
-	id, _, _ := strings.Cut(gen.view.Group, "+") // a last stand appends to it
+	id, _, _ := strings.Cut(gen.view.Group, "+") // a last stand (a view without a quorum) appends a suffix
 	return id
 }
 
@@ -66,14 +69,14 @@ func (gen *generation) log(what string, fields ...zap.Field) {
 	gen.logger.Debug(what, fields...)
 }
 
-// giveUp ends a generation in the middle of a step. The next one finishes it.
+// giveUp closes the ring in the middle of a step. The next generation finishes the step.
 func (gen *generation) giveUp(why string) error {
 	gen.comm.Close()
 	return fmt.Errorf("%w: %s", ring.ErrBroken, why)
 }
 
-// views hold the generation in use and what is known about the next one. The rendezvous writes them, the
-// training goroutine waits for them, and any goroutine may read them.
+// views holds the generation in use and what is known about the next one. The rendezvous writes it, the
+// training goroutine waits for changes, and any goroutine may read it.
 type views struct {
 	mu         sync.Mutex       // guards the fields up to the next blank line
 	changed    chan struct{}    // closed and replaced by notify
@@ -85,11 +88,11 @@ type views struct {
 	nextReady  uint64           // number of the next view if its ring is open, else 0
 	notInNext  bool             // the next view is without this peer
 	leavers    []string         // peers that are not in the next view because they asked to leave
-	nobodyCame bool             // all other workers of the start ended before they joined
+	nobodyCame bool             // all other initial workers exited before they joined
 
-	drained  context.Context // ends when this peer is to leave
+	drained  context.Context // cancelled when this peer is asked to leave
 	drain    context.CancelFunc
-	ended    context.Context // ends with a membership.EndedError when a launcher says that the run is over
+	ended    context.Context // cancelled with a membership.EndedError when a launcher reports the end of the run
 	setEnded context.CancelCauseFunc
 	common   atomic.Pointer[common] // what a newcomer must match; nil until this peer has trained
 	mismatch atomic.Pointer[error]  // why the last ring broke, if peers called different collectives
@@ -116,8 +119,8 @@ func (v *views) current() *generation {
 
 var noGeneration = generation{rank: -1} // before the first view
 
-// enteredGeneration is lastOrCurrent for Group.Rank and its like. A program that asks for its rank before the
-// first view may be waiting for one, so this peer asks to be admitted.
+// enteredGeneration is lastOrCurrent for Group.Rank, Size and View. A program that calls these before the
+// first view may be polling for one, so this peer asks to be admitted.
 func (v *views) enteredGeneration() *generation {
 	gen := v.lastOrCurrent()
 	if gen == &noGeneration {
@@ -133,14 +136,13 @@ func (v *views) lastOrCurrent() *generation {
 	return cmp.Or(v.last, v.now, &noGeneration)
 }
 
-// setLast keeps this peer's rank as it is at the end of the run; nil: the run goes on.
+// setLast freezes Group.Rank, Size and View at the end of the run; nil unfreezes them.
 func (v *views) setLast(gen *generation) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.last = gen
 }
 
-// newestView returns the newest view.
 func (v *views) newestView() membership.View {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -175,7 +177,7 @@ func (v *views) await(ctx context.Context) (*generation, error) {
 	}
 }
 
-// cancelWithoutRing calls cancel when no ring has been open for so long.
+// cancelWithoutRing calls cancel once no ring has been open for the time patience.
 func (v *views) cancelWithoutRing(ctx context.Context, patience time.Duration, cancel func()) {
 	tick := time.NewTicker(lingerCheck)
 	defer tick.Stop()
@@ -228,8 +230,8 @@ func (v *views) publish(gen *generation, err error) {
 	v.notify()
 }
 
-// noteLeavers records the peers of gen that the next view lacks. The generation ends between two steps, so
-// they are not lost.
+// noteLeavers records the peers of gen that the next view lacks. gen ends between two steps, so they are
+// reported as having left, not as lost.
 func (v *views) noteLeavers(gen *generation) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

@@ -30,11 +30,10 @@ import (
 	"github.com/ringrun/ringrun/membership/settings"
 )
 
-// This file is the HTTP interface of a peer, which the ringrun command, the page and other peers ask. The
-// comment of inspector lists the routes.
+// This file is the HTTP interface of a peer. Its clients are the ringrun command, the web page, the launcher and
+// other peers. Run installs an inspector, whose comment lists the routes, on the membership node's control port.
 
-// Status is what a peer tells whoever asks how the run goes. Times are in
-// seconds.
+// Status is the answer to GET /status: a snapshot of one peer. Times are in seconds.
 type Status struct {
 	ID        string            `json:"id"`
 	Host      string            `json:"host"`
@@ -42,57 +41,56 @@ type Status struct {
 	Epoch     uint64            `json:"epoch"` // of the view; 0: there is none yet
 	Rank      int               `json:"rank"`
 	Peers     []StatusPeer      `json:"peers"`            // of the view, in rank order
-	Others    []string          `json:"others,omitempty"` // addresses at which there may be more of the run
+	Others    []string          `json:"others,omitempty"` // known addresses outside the view, which may have more peers of the run
 	Transport string            `json:"transport"`
 	Codec     string            `json:"codec"`
-	Alike     []string          `json:"alike,omitempty"` // what a newcomer has to be told, since all peers have it: NAME=value, but for defaults
+	Alike     []string          `json:"alike,omitempty"` // options that a newcomer must have too, as NAME=value; defaults are omitted
 	Steps     uint64            `json:"steps"`           // committed
 	StepTime  float64           `json:"step_time"`
 	Phase     Phase             `json:"phase"`
 	InPhase   float64           `json:"in_phase"`
-	Bucket    int               `json:"bucket"`  // all-reduces begun in this step
-	Buckets   int               `json:"buckets"` // in the step before
+	Bucket    int               `json:"bucket"`  // all-reduces started in this step
+	Buckets   int               `json:"buckets"` // all-reduces in the previous step
 	Spent     map[Phase]float64 `json:"spent"`
 	Sent      uint64            `json:"sent"` // bytes, in this view
 	Received  uint64            `json:"received"`
 	Uptime    float64           `json:"uptime"`
-	Memory    uint64            `json:"memory"` // bytes that Go has from the system
+	Memory    uint64            `json:"memory"` // bytes that the Go runtime has mapped
 
-	Pass     float64           `json:"pass"`            // what a pass computes
+	Pass     float64           `json:"pass"`            // compute time of a pass
 	Why      string            `json:"why,omitempty"`   // what may slow this peer down
-	Slow     []Slow            `json:"slow,omitempty"`  // the peers of the view that are
-	Heard    map[string]uint64 `json:"heard,omitempty"` // what neighbours have told last; see LastHeard
+	Slow     []Slow            `json:"slow,omitempty"`  // the slow peers of the view
+	Heard    map[string]uint64 `json:"heard,omitempty"` // the last heartbeat of each neighbour; see LastHeard
 	Retries  uint64            `json:"retries"`
 	Observed map[string]Number `json:"observed,omitempty"` // see Group.Observe
 	Link     *StatusLink       `json:"link,omitempty"`
-	Unkept   *Unkept           `json:"unkept,omitempty"` // nil: all that it printed is kept, or nothing is to be
+	Unkept   *Unkept           `json:"unkept,omitempty"` // output that the launcher could not log; nil: none
 	StatusPart
 }
 
 // StatusPart is this peer's part in the steps, and in the ring.
 type StatusPart struct {
-	Share  float64            `json:"share,omitempty"`  // of the last step that it was in
-	Shares map[string]float64 `json:"shares,omitempty"` // of all peers, in one and the same step
+	Share  float64            `json:"share,omitempty"`  // its fraction of the last step that it was in
+	Shares map[string]float64 `json:"shares,omitempty"` // the fractions of all peers, in the same step
 	Gain   float64            `json:"gain,omitempty"`   // how many times as long the slowest peer would compute with even shares
 	Missed uint64             `json:"missed,omitempty"` // steps that the others made without this peer, which was late
-	Routes []StatusRoute      `json:"routes,omitempty"` // of the links to the next peer, and from the one before
-	Lapsed bool               `json:"lapsed,omitempty"` // the run has written checkpoints, and nobody does any more
+	Routes []StatusRoute      `json:"routes,omitempty"` // of the links to the next peer and from the previous one
+	Lapsed bool               `json:"lapsed,omitempty"` // the run wrote checkpoints, but no peer does any more
 }
 
-// StatusLink is what a link of the ring does, as rank 0 has measured it to choose
-// algorithms: what a message takes, and how many bytes of a large vector it carries
-// in a second. There is none where peers share memory.
+// StatusLink is the speed of a link of the ring, as rank 0 has measured it to choose algorithms: the latency of
+// a message, and bytes per second for a large vector. There is none if the peers share memory.
 type StatusLink struct {
 	Latency   float64 `json:"latency"`
 	Bandwidth float64 `json:"bandwidth"`
-	Packed    bool    `json:"packed,omitempty"` // gradients without a codec are compressed there, without loss
+	Packed    bool    `json:"packed,omitempty"` // gradients without a codec are compressed losslessly on it
 }
 
-// StatusRoute is the way that a link takes: in shared memory (shm), by TCP (tcp), by WebRTC
-// (rtc), or through another peer (member).
+// StatusRoute is the route of a link: shared memory (shm), TCP (tcp), WebRTC (rtc), or relayed by another
+// peer (member).
 type StatusRoute session.Route
 
-// LastHeard says what a word in Status.Heard means.
+// LastHeard formats a value of Status.Heard.
 func LastHeard(word uint64) string { return stats.ParseActivity(word).String() }
 
 // StatusPeer is one peer of the view.
@@ -101,27 +99,27 @@ type StatusPeer struct {
 	Addr string `json:"addr"`
 }
 
-// Boxes is what a peer has of black boxes: GET /blackbox.
+// Boxes is the answer to GET /blackbox: a peer's black box, and its copies of those of other peers.
 type Boxes recorder.Boxes
 
-// An inspector answers questions about this peer; see membership.ControlClient.
+// An inspector is the HTTP handler of this peer. Clients connect with membership.ControlClient.
 //
 //	GET /status          a Status, as JSON
 //	GET /glance          a Glance, as JSON
-//	GET /last            the last one, when this peer has ended
-//	GET /metrics         what Prometheus wants
-//	POST /drain          lets this peer leave between two steps
-//	GET /stacks          what every goroutine does, as text
-//	GET /output          what it has printed lately; ?follow=1: and what comes
-//	POST /output         tells it how much of that the launcher has lost: an Unkept, as JSON
-//	GET /trace           every Span that ends; see SpanReader
-//	GET /clock           what time it is here
-//	POST /end            asks it to end, by SIGTERM; ?kill=1: kills it
-//	POST /over           tells it that the run has ended: ?group=…&epoch=…&steps=…
-//	POST /expect         tells a founder how many peers it is to wait for: ?peers=…
-//	GET /common          what a newcomer must have as well, see admission.go
-//	GET /blackbox        its black box, and those of which it has copies, see Boxes
-//	POST /blackbox       what is new in a neighbour's black box
+//	GET /last            the final Glance; blocks until this peer ends
+//	GET /metrics         Prometheus metrics
+//	POST /drain          makes this peer leave between two steps
+//	GET /stacks          the stacks of all goroutines, as text
+//	GET /output          the recent output of the process; ?follow=1 streams new output too
+//	POST /output         reports how much output the launcher could not log: an Unkept, as JSON
+//	GET /trace           streams every Span that ends; see SpanReader
+//	GET /clock           this peer's time
+//	POST /end            sends SIGTERM to this process; ?kill=1: SIGKILL
+//	POST /over           reports that the run has ended: ?group=…&epoch=…&steps=…
+//	POST /expect         sets how many peers a founder waits for: ?peers=…
+//	GET /common          the options and digests that a newcomer must match; see admission.go
+//	GET /blackbox        its black box, and its copies of others; see Boxes
+//	POST /blackbox       updates the copy of a neighbour's black box
 //	GET /debug/pprof/…   Go's profiles
 type inspector struct {
 	monitor *monitor
@@ -250,6 +248,7 @@ func Alike(c *Config) settings.Table {
 	return c.Settings().Only("transport", "tls", "codec", "local", "batch-policy", "order")
 }
 
+// inspect returns this peer's Status, without Uptime and Unkept.
 func (g *Group) inspect() Status {
 	r := g.monitor.Read()
 	s := Status{
@@ -297,7 +296,7 @@ func (g *Group) inspect() Status {
 	return s
 }
 
-// usualBytes is the size of most vectors in which gradients travel.
+// usualBytes is the typical size of a gradient bucket.
 const usualBytes = 256 << 10
 
 func statusPeers(v membership.View) []StatusPeer {
@@ -322,7 +321,7 @@ func (in *inspector) end(w http.ResponseWriter, r *http.Request) {
 	raise(signal)
 }
 
-// reading returns what Prometheus is told, as soon as there is a group.
+// reading returns the Prometheus metrics, or false while this peer is joining.
 func (in *inspector) reading() (metrics.Reading, bool) {
 	g := in.group.Load()
 	if g == nil {
@@ -333,7 +332,7 @@ func (in *inspector) reading() (metrics.Reading, bool) {
 	return r, true
 }
 
-// counted is what this peer has done so far.
+// counted returns this peer's counters, with the traffic of the current generation.
 func (m *member) counted() metrics.Reading {
 	r := m.monitor.Counted()
 	if gen := m.current(); gen != nil {
@@ -343,10 +342,10 @@ func (m *member) counted() metrics.Reading {
 	return r
 }
 
-// Warn logs what the user of a program should know.
+// Warn logs a warning for the user of the program.
 func (g *Group) Warn(text string) { g.cfg.Logger.Warn(text) }
 
-// Sent returns how many bytes others have got from this peer, by links or shared memory.
+// Sent returns how many bytes this peer has sent to others, over links or through shared memory.
 func (g *Group) Sent() uint64 { return g.counted().Sent }
 
 // servePages serves Config.UI and Config.Metrics.
@@ -364,7 +363,7 @@ func (in *inspector) expect(g *Group, w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "peers: want a number from 1 on", http.StatusBadRequest)
 		return
 	}
-	if peers == 1 { // before the node knows, or this peer would begin alone
+	if peers == 1 { // set before Node.Expect, or this peer would begin alone
 		g.mu.Lock()
 		g.nobodyCame = true
 		g.notify()
@@ -393,8 +392,7 @@ type Unkept struct {
 	Error string `json:"error"`
 }
 
-// TellUnkept tells the peer at addr, so that its Status says it; see
-// membership.ControlClient.
+// TellUnkept sends u to the peer at addr, which shows it in its Status; see membership.ControlClient.
 func TellUnkept(ctx context.Context, client *http.Client, addr string, u Unkept) error {
 	return ask(ctx, client, http.MethodPost, addr, "/output", u, nil)
 }
@@ -409,8 +407,8 @@ func (in *inspector) setUnkept(w http.ResponseWriter, r *http.Request) {
 	w.WriteHeader(http.StatusNoContent)
 }
 
-// Routes says which ways the links of a peer take: the one to the next peer of the ring, and the one from the peer
-// before. It may be called at any time.
+// Routes returns the routes of this peer's links to the next peer of the ring and from the previous one. It may
+// be called at any time.
 func Routes(g *Group) (all []StatusRoute) {
 	g.mu.Lock()
 	s, gen := g.session, g.now

@@ -10,15 +10,15 @@ import (
 	"github.com/ringrun/ringrun/elastic/internal/sampler"
 )
 
-// localRounds is the feature of local steps (local SGD, DiLoCo): each peer takes several steps on its own in
-// one step of the group, a round. The sampler cuts rounds; package local has the outer optimizer. This file
-// ends a round early, and chooses its length with AutoLocal.
+// localRounds is the feature (see features.go) of local steps, as in local SGD and DiLoCo: each peer takes
+// several steps on its own in one step of the group, a round. The sampler divides the samples into rounds, and
+// package local has the outer optimizer. This file ends a round early, and chooses its length with AutoLocal.
 //
-// A peer that is to leave, or learns of a new view, cuts the round short after its next local step. Before a
+// A peer that is drained, or learns of a new view, cuts the round short after its next local step. Before a
 // round is reduced, a one-word all-reduce tells all peers whether any has done so. If so they exchange
-// statuses, the unused samples go to a later round, and the step is whole, so that the view can change after
-// it. A peer starts that all-reduce shortly before it is done, to hide the latency, and then no longer cuts
-// the round.
+// statuses, the unused samples go to a later round, and the step is whole (see flush.go), so that the view can
+// change after it. A peer starts that all-reduce shortly before the end of its round, to hide the latency, and
+// then no longer cuts the round.
 type localRounds struct {
 	noHooks
 	m     *member
@@ -26,21 +26,21 @@ type localRounds struct {
 
 	end                 time.Time     // of the last round
 	steps, reported     int           // local steps in that round, and in the round before the last reports
-	computing, reducing time.Duration // what the last round took this peer
+	computing, reducing time.Duration // this peer's times in the last round
 }
 
 // A round is the state of the round in progress.
 type round struct {
 	gen   *generation
-	step  uint64   // committed before it
+	step  uint64   // steps committed before it
 	short bool     // all peers know that it was cut short
 	word  []uint64 // 1: a peer has cut it short
 	work  *allreduce.Work
 }
 
 const (
-	askTime      = 200 * time.Millisecond // before the end of a round a peer starts to ask
-	maxRoundTime = 10 * time.Second       // with AutoLocal: a death costs one peer's part of a round
+	askTime      = 200 * time.Millisecond // that all-reduce starts this long before the end of a round
+	maxRoundTime = 10 * time.Second       // with AutoLocal; bounds the work that is lost when a peer dies
 )
 
 func (l *localRounds) attach(m *member) feature { l.m = m; return l }
@@ -174,9 +174,9 @@ func roundsOf(steps int, alone, together uint64) int {
 	return n
 }
 
-// Local returns how many steps of its own each peer takes in a step of the group; 0 or
-// 1: none. Before Shards it is what Config.Local says, and in a loop without Shards,
-// which counts them itself. See Samples.Local.
+// Local returns how many local steps each peer takes in one step of the group; 0 or 1 means no local steps.
+// Before Shards, and in a loop without Shards, which counts the steps itself, it follows Config.Local. See
+// Samples.Local.
 func (g *Group) Local() int {
 	g.sampler.Rule.Local = true
 	if l := g.sampler.State; l != nil {
@@ -188,20 +188,20 @@ func (g *Group) Local() int {
 	return g.cfg.Local
 }
 
-// OwnStep reports whether the last pass that Shards gave ends a step of this peer's own:
-// then the loop changes its parameters by what it has found since the one before, and
-// tells nobody. After the last pass of the round it does so before Commit. Without
-// Samples.Local there are no such steps, nor for a peer that has no samples.
+// OwnStep reports whether the last pass that Shards yielded ends a local step. If so, the loop updates its
+// parameters with the gradient accumulated since the previous local step, without communication. After the
+// last pass of the round it does so before Commit. OwnStep is always false without Samples.Local, and on a
+// peer that has no samples.
 //
-// The State is still what all peers had in common when the round began: another one may
-// get it at any time. If Commit returns false, the loop goes back to it.
+// The State must remain what all peers had in common when the round began, since another peer may receive it
+// at any time. If Commit returns false, the loop resets its parameters to that State.
 func (g *Group) OwnStep() bool {
 	g.sampler.Rule.Local = true
 	return g.sampler.Own() > 0
 }
 
-// OwnWeight returns how much is in the step of this peer's own that ends with the last pass,
-// as Weights count it; 0: none ends, see OwnStep. Without Shards only the program knows: -1.
+// OwnWeight returns the size of the local step that ends with the last pass, in the unit of Weights, or 0 if
+// none ends; see OwnStep. In a loop without Shards it returns -1.
 func (g *Group) OwnWeight() float64 {
 	g.sampler.Rule.Local = true
 	if g.sampler.State == nil {
@@ -210,8 +210,8 @@ func (g *Group) OwnWeight() float64 {
 	return g.sampler.Own()
 }
 
-// SetLocal is for programs that know how many local steps are good for them. It is called
-// before Shards, by all peers; what Samples or the launcher say counts more.
+// SetLocal sets the program's default number of local steps. All peers call it before Shards. Samples.Local
+// and the launcher's option take precedence.
 func (g *Group) SetLocal(steps int) {
 	if g.sampler.Rule.Local = true; !g.cfg.rounds() {
 		g.cfg.Local = steps

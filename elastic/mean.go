@@ -12,10 +12,10 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// Mean is for loops whose gradient is a slice. They call it after each pass, in which they
-// have added to the gradient what each sample says. When the pass was the last of the step,
-// it calls update with the mean over the samples of all peers, the same on each of them,
-// and clears the gradient. Without Shards it is the mean over all peers.
+// Mean is Commit for loops whose gradient is a slice. The loop adds the gradient of each sample to gradient,
+// and calls Mean after each pass. After the last pass of a step Mean all-reduces the gradient, calls update
+// with the mean over the samples of all peers, which is the same on every peer, and clears gradient. In a
+// loop without Shards it is the mean over the peers.
 func Mean[T float32 | float64](ctx context.Context, g *Group, gradient []T, update func(mean []T) error) error {
 	if g.Accumulating() {
 		return nil
@@ -25,7 +25,7 @@ func Mean[T float32 | float64](ctx context.Context, g *Group, gradient []T, upda
 		mean = make([]T, len(gradient))
 		g.mean, g.meanHash = mean, func() uint64 { return allreduce.Of(mean).Hash() }
 	}
-	spoiled := "" // whose gradient was not finite
+	spoiled := "" // a message, if the mean has a NaN or an infinity
 	_, err := g.Commit(ctx, func(c *allreduce.Comm, w Weights) error {
 		n := w.Total
 		if st := g.sampler.State; st != nil {
@@ -57,8 +57,8 @@ func Mean[T float32 | float64](ctx context.Context, g *Group, gradient []T, upda
 	return err
 }
 
-// matrixOf presents slices as a nearly square matrix and a rest, since compression methods leave vectors
-// alone.
+// matrixOf presents slices as a nearly square matrix and a remainder, since compression methods do not
+// compress vectors.
 func matrixOf(to, from []float32) []compress.Tensor {
 	rows := max(1, int(math.Sqrt(float64(len(to)))))
 	cols := len(to) / rows
@@ -69,9 +69,10 @@ func matrixOf(to, from []float32) []compress.Tensor {
 	}
 }
 
-// NotFinite is for adapters that find a reduced sum which is not finite. All peers call it inside the reduce
-// function of Commit; own names what was not finite on this peer, or is empty. It returns a sentence that
-// names the peers and the tensor. With a nil communicator it considers this peer alone.
+// NotFinite finds the peers that caused a NaN or an infinity in a reduced sum. It is for adapters, the
+// packages that connect a framework to a Group. All peers call it inside the reduce function of Commit; own
+// names the tensor that was not finite on this peer, or is empty. It returns a sentence that names the peers
+// and the tensor. With a nil communicator it considers this peer alone.
 func NotFinite(ctx context.Context, g *Group, c *allreduce.Comm, own string) (string, error) {
 	mine := ""
 	if own != "" {
@@ -87,7 +88,7 @@ func NotFinite(ctx context.Context, g *Group, c *allreduce.Comm, own string) (st
 	part, who := "", []string{}
 	for _, b := range all {
 		if id, named, ok := strings.Cut(string(b), "\n"); ok {
-			part = cmp.Or(part, named) // that of the first says enough
+			part = cmp.Or(part, named) // the first peer's tensor suffices
 			who = append(who, id)
 		}
 	}
@@ -113,7 +114,7 @@ func whoseNotFinite[T float32 | float64](ctx context.Context, g *Group, c *allre
 }
 
 func finite[T float32 | float64](x []T) bool {
-	var a, b, c, d T // what is not finite, less itself, is no number, and stays none
+	var a, b, c, d T // x-x is 0 for a finite x and NaN otherwise, and NaN propagates
 	for ; len(x) >= 4; x = x[4:] {
 		a, b, c, d = a+(x[0]-x[0]), b+(x[1]-x[1]), c+(x[2]-x[2]), d+(x[3]-x[3])
 	}
@@ -123,11 +124,11 @@ func finite[T float32 | float64](x []T) bool {
 	return a+b+c+d == 0
 }
 
-// maxUndone is how many steps in a row may change nothing.
+// maxUndone is how many steps in a row may be undone before training fails.
 const maxUndone = 10
 
-// Spoiled is for adapters. They call it in apply to report a step whose gradients were not finite: why comes
-// from NotFinite, and undone is how many steps in a row were undone for that. Too many are an error.
+// Spoiled reports a step whose gradients were not finite. Adapters call it in apply: why comes from NotFinite,
+// and undone is how many steps in a row were undone for that reason. It returns an error after more than 10.
 func Spoiled(g *Group, why string, undone int) error {
 	g.spoiled++
 	text := fmt.Sprintf("step %d: %s", g.sampler.Steps+1, why)

@@ -17,8 +17,11 @@ import (
 	"go.uber.org/zap"
 )
 
-// A member is this peer as the training goroutine sees it. This file is what happens when a peer comes,
-// leaves or dies: sync waits for the next generation, and share makes the states of its peers equal.
+// This file is what the training goroutine does when a peer joins, leaves or dies. Each such change starts a
+// new generation: a view (the agreed list of peers) with its open ring. sync waits for that generation, and
+// share makes the training states of its peers equal. Shards and Commit call sync before they use the ring.
+
+// A member is this peer as the training goroutine sees it. Group embeds it.
 type member struct {
 	cfg     Config
 	monitor *monitor
@@ -36,7 +39,7 @@ type member struct {
 	sharedAs    string          // the ID under which this peer last had the group's state
 	sharedIn    membership.View // the last view whose peers made their states equal
 	tooFewSince time.Time       // since when there are fewer peers than Config.MinSize, else zero
-	confirmedAt time.Time       // when the node was last told that the generation works
+	confirmedAt time.Time       // time of the last Node.Confirm, which reports that the ring works
 	retries     uint64          // steps that were reduced again
 	meanHash    func() uint64   // hashes what Mean has reduced; nil if the program does not call Mean
 	askedToJoin bool            // see askToJoin
@@ -92,32 +95,32 @@ func (m *member) sync(ctx context.Context) (*generation, error) {
 	}
 }
 
-// Sync waits until the first peers have joined and all have the same State. It is for loops without Shards
-// that take a fixed number of steps. Without it the first Commit does this, and a peer that receives the
-// State there finds that its first gradient does not count.
+// Sync waits until the initial peers have joined and all have the same State. It is for loops without Shards
+// that take a fixed number of steps. Otherwise the first Commit does this, and a peer that receives the State
+// there loses its first gradient.
 func (g *Group) Sync(ctx context.Context) error {
 	_, err := g.sync(ctx)
 	return err
 }
 
-// restore loads a checkpoint, if this peer is one of those that the group begins with.
+// restore loads a checkpoint, once, if this peer is one of the initial peers of the group.
 func (m *member) restore() error {
 	if m.disk.restored || m.disk.Dir == "" || !m.cfg.Membership.Found && m.cfg.Size == 1 {
 		return nil
 	}
-	defer m.setPhase(m.setPhase(Computing)) // so that peers which wait name this one
+	defer m.setPhase(m.setPhase(Computing)) // so that waiting peers report this one as the cause
 	path, err := m.disk.restore(&m.replica, m.id())
 	if err != nil || path == "" {
 		return err
 	}
-	m.sampler.Next = sampler.Step{} // a gradient that was computed before counts no more
+	m.sampler.Next = sampler.Step{} // discard a gradient that was computed before
 	m.monitor.SetSteps(m.sampler.Steps)
 	m.emit(event.Event{Kind: event.Restored, File: path, Steps: m.sampler.Steps, For: m.disk.changed})
 	return nil
 }
 
-// awaitFirstPeers waits while this peer is a founder whose group has not begun. The node decides when the
-// group begins; this only detects that no other peer will come any more.
+// awaitFirstPeers waits while this peer is the founder (the first peer) of a group that has not begun. The
+// membership node decides when the group begins; this function only detects that no other peer will come.
 func (m *member) awaitFirstPeers(ctx context.Context) error {
 	if m.sharedAs != "" || m.cfg.Size == 1 {
 		return nil
@@ -149,7 +152,7 @@ func (m *member) awaitFirstPeers(ctx context.Context) error {
 	}
 }
 
-// errNobodyCame ends a founder whose launcher says that no other worker is left to wait for.
+// errNobodyCame is the error of a founder whose launcher reports that no other worker is left to wait for.
 var errNobodyCame = errors.New("elastic: all others that were to start have ended before they joined")
 
 // processBegan is about when this process started.
@@ -162,7 +165,7 @@ func quietTime(startup, joinWait time.Duration) time.Duration {
 	return expectTimeout + min(max(startup, 0), longestStartup) + min(joinWait, longestCrowding)
 }
 
-// errTooFew ends a run that has lost too many peers, and not got them back.
+// errTooFew is the error of a run that has had fewer than Config.MinSize peers for Config.MinWait.
 var errTooFew = errors.New("elastic: too few peers left")
 
 // tooFew reports whether a generation has too few peers to train. At the end of the run any number will do.
@@ -207,15 +210,15 @@ func (m *member) awaitMore(ctx context.Context, gen *generation) error {
 	}
 }
 
-// share makes the states of a generation's peers equal. Each peer sends its status to all, all compute the
-// same plan, and a peer that is behind receives the state. Then the samples of the next step are assigned:
-// gradients that survivors still hold are kept.
+// share makes the states of a generation's peers equal. The peers all-gather their statuses, each computes
+// the same plan from them, and peers that are behind receive the state. Then the samples of the next step
+// are reassigned; surviving peers keep the gradients that they hold.
 func (m *member) share(ctx context.Context, gen *generation) error {
 	began, waited := time.Now(), time.Duration(0)
 	in, again, steps := gen.participants, !gen.participants.complete(), m.sampler.Steps
 	defer func() { in.shareDone(m.sampler.Steps-steps, time.Since(began)-waited) }()
 	if m.sampler.Rule.Restart {
-		m.sampler.Next = sampler.Step{} // its collectives ran on another ring
+		m.sampler.Next = sampler.Step{} // the collectives of the step ran on the previous ring
 	}
 	m.disk.lock(ctx, &m.replica, m.cfg.Membership.Run+" ("+gen.founder()+")", m.cfg.lockTimeout)
 	mine, err := m.status(gen)
@@ -260,7 +263,7 @@ func (m *member) share(ctx context.Context, gen *generation) error {
 	return nil
 }
 
-// status returns what this peer tells the others in share.
+// status returns the status that this peer sends to the others in share.
 func (m *member) status(gen *generation) (status, error) {
 	id, l, d := gen.view.Peers[gen.rank].ID, &m.sampler, &m.disk
 	s := status{
@@ -287,7 +290,7 @@ func (m *member) status(gen *generation) (status, error) {
 	for _, f := range m.features {
 		f.fillStatus(gen, &s)
 	}
-	defer m.setPhase(m.setPhase(Computing)) // so that peers which wait name this one
+	defer m.setPhase(m.setPhase(Computing)) // so that waiting peers report this one as the cause
 	var err error
 	s.Sum, s.Bytes, s.ViaRing, err = m.mover.Describe()
 	return s, err
@@ -337,5 +340,5 @@ func (m *member) transfer(ctx context.Context, gen *generation, p plan) error {
 func lastBarrier(ctx context.Context, c *allreduce.Comm) {
 	ctx, cancel := context.WithTimeout(ctx, partTimeout)
 	defer cancel()
-	_ = c.Barrier(ctx) // fails if a peer has gone already, which is as good
+	_ = c.Barrier(ctx) // an error means that a peer has exited already, so waiting is pointless
 }

@@ -23,18 +23,19 @@ import (
 	"github.com/ringrun/ringrun/membership"
 )
 
-// This file is what a peer tells the outside about itself: its phases, events, spans and black box. The
-// monitor at its end passes them on; inspect.go serves them over HTTP.
+// This file is the telemetry of a peer: the public types for its phases, events and trace spans, and the
+// monitor, which passes them to the launcher, the log and the black box (a record of the peer's last minutes
+// that can outlive it). The rest of the package calls emit and setPhase; inspect.go serves the data over HTTP.
 
-// A Phase is what a peer does at the moment.
+// A Phase is a peer's current activity.
 type Phase string
 
 const (
 	Computing = Phase(stats.Computing) // in the program's loop: forward and backward passes
-	Waiting   = Phase(stats.Waiting)   // for the group to agree, or for state
-	Reducing  = Phase(stats.Reducing)  // gradients travel
+	Waiting   = Phase(stats.Waiting)   // for the next view, or for the state
+	Reducing  = Phase(stats.Reducing)  // in the all-reduce of the gradients
 	Applying  = Phase(stats.Applying)  // the solver changes the parameters
-	Reserve   = Phase(stats.Reserve)   // others have all processors, and this peer takes over when one is lost
+	Reserve   = Phase(stats.Reserve)   // idle, because its host has more peers than processors
 )
 
 // OutputEnv names the variable that says in which file a launcher keeps what this
@@ -51,31 +52,31 @@ const (
 	EventView       = "view"       // Epoch, Peers, Joined, Lost, Left: the peers form a ring
 	EventBroken     = "broken"     // Epoch, Text: a ring broke
 	EventRetry      = "retry"      // Step: it is reduced again
-	EventStalled    = "stalled"    // Step, Peers, Text: for whom it waits
-	EventSilent     = "silent"     // Peers, Text: who was given up, since nothing was heard of it
-	EventFew        = "few"        // Epoch, Peers, Text: the run waits for more
+	EventStalled    = "stalled"    // Step, Peers, Text: the peers that the step waits for
+	EventSilent     = "silent"     // Peers, Text: a peer whose silence broke the ring
+	EventFew        = "few"        // Epoch, Peers, Text: the run waits for more peers
 	EventSlow       = "slow"       // Step, Peers, Text: a peer computes slower than the others
-	EventRecovered  = "recovered"  // Step, Peers: and no longer does
+	EventRecovered  = "recovered"  // Step, Peers: a slow peer has recovered
 	EventBehind     = "behind"     // Step, Text: the peers are slower together than the fastest would be alone
 	EventCheckpoint = "checkpoint" // Step, Text: the file
 	EventRestored   = "restored"   // Step, Text: the file
-	EventDiverged   = "diverged"   // Step, Peers, Text: who held other bits
+	EventDiverged   = "diverged"   // Step, Peers, Text: peers whose hashes differed
 	EventDrained    = "drained"    // Step: this peer has left between two steps
 )
 
 // An Event is one change of the group, as a peer saw it.
 type Event event.Note
 
-// A Point is how a run went for about a second, or for a step that took longer.
+// A Point is a sample of the run's throughput over about a second, or over one step if that took longer.
 type Point struct {
 	Time     int64             `json:"time"` // of its end: milliseconds since 1970, by the peer's clock
 	Step     uint64            `json:"step"`
-	Steps    float64           `json:"steps"`   // by the second
-	Samples  float64           `json:"samples"` // likewise, of all peers
+	Steps    float64           `json:"steps"`   // per second
+	Samples  float64           `json:"samples"` // per second, over all peers
 	Observed map[string]Number `json:"observed,omitempty"`
 }
 
-// A Number may be one that JSON does not know; it is null then.
+// A Number is a float64 that JSON encodes as null if it is NaN or infinite.
 type Number float64
 
 // MarshalJSON implements [json.Marshaler].
@@ -95,15 +96,13 @@ func (n *Number) UnmarshalJSON(b []byte) error {
 	return json.Unmarshal(b, (*float64)(n))
 }
 
-// Observe tells those who watch the run the newest value of something that the
-// program knows, such as its loss: ringrun ui draws it, and Prometheus gets it as
-// ringrun_observed. It costs next to nothing, so it may be called after each step.
-// Of more than 16 names the later ones are dropped. It may be called from any
-// goroutine.
+// Observe publishes the latest value of a metric of the program, such as its loss: ringrun ui plots it, and
+// Prometheus gets it as ringrun_observed. It is cheap enough to call after each step. Only the first 16 names
+// are kept. It may be called from any goroutine.
 func (g *Group) Observe(name string, value float64) { g.monitor.Observe(name, value) }
 
-// A Glance is what a peer tells those who watch it: how it is, and what happened
-// since they looked last.
+// A Glance is the answer to GET /glance: a peer's status, and the events and points since the client's last
+// request.
 type Glance struct {
 	Now    int64   `json:"now"` // milliseconds since 1970, by the peer's clock
 	Status Status  `json:"status"`
@@ -128,49 +127,48 @@ func (in *inspector) glance(g *Group, w http.ResponseWriter, r *http.Request) {
 	answerJSON(w, out)
 }
 
-// A Track says beside which other spans of a peer a span stands.
+// A Track is the row of a peer's trace in which a span is drawn.
 type Track uint8
 
 const (
-	// Phases follow each other without a gap, and what stands Inside one is
-	// within it.
+	// Phases follow each other without a gap. Spans on the track Inside are nested in a phase.
 	Phases = Track(trace.Phases)
 	Inside = Track(trace.Inside)
 	// Views are changes of the group; they do not overlap.
 	Views = Track(trace.Views)
 	// Collectives may overlap each other.
 	Collectives = Track(trace.Collectives)
-	// Counts have no length: what was sent and received with a step.
+	// Counts have no duration: they are the bytes sent and received in a step.
 	Counts = Track(trace.Counts)
 )
 
-// A Span is a time that a peer has spent on something.
+// A Span is an interval in the trace of a peer.
 type Span struct {
 	Track Track
-	Name  string // of the phase, of what stands inside, of the bucket
+	Name  string // of the phase, the nested activity or the bucket
 	Begin int64  // nanoseconds since 1970, by the peer's clock
 	End   int64
-	Step  uint64 // committed before
+	Step  uint64 // steps committed before it
 	Epoch uint64 // of the view
-	Lost  uint64 // spans before this one that came too fast
+	Lost  uint64 // spans before this one that were dropped because they came too fast
 
 	// Of a collective.
-	Seq       uint64 // alike on all peers of the epoch
+	Seq       uint64 // sequence number, equal on all peers of the view
 	Bytes     uint64
 	Algorithm string
 	Failed    bool
 
-	// Of a count, since the one before.
+	// Of a count: bytes since the previous count.
 	Sent, Received uint64
 }
 
-// SpanType is the type of the content of GET /trace.
+// SpanType is the content type of GET /trace.
 const SpanType = trace.Type
 
-// ErrSpan reports bytes that are no spans.
+// ErrSpan reports bytes that are not an encoded span.
 var ErrSpan = trace.ErrSpan
 
-// AppendTo appends the span as it travels.
+// AppendTo appends the wire encoding of the span to b.
 func (s Span) AppendTo(b []byte) []byte {
 	return trace.Span{
 		Track: trace.Track(s.Track), Name: s.Name, Begin: s.Begin, End: s.End, Step: s.Step, Epoch: s.Epoch, Lost: s.Lost,
@@ -193,26 +191,26 @@ func (r *SpanReader) Next() (Span, error) {
 	}, err
 }
 
-// WaitedForData notes that the loop has waited for samples since began: ringrun trace draws
-// it within the time that the pass took.
+// WaitedForData records that the loop has waited for samples since began. ringrun trace draws the wait inside
+// the pass.
 func WaitedForData(g *Group, began time.Time) { g.monitor.Inside("wait for data", began) }
 
 // A monitor passes what happens in this peer to the launcher, the pages, the log and the black box.
 type monitor struct {
 	*stats.Stats
 	box        *recorder.Recorder
-	client     func() (*http.Client, error) // asks other peers; made on first use, since that costs time at the start
+	client     func() (*http.Client, error) // for requests to other peers; created on first use, to start faster
 	assignment atomic.Pointer[assignment]   // of the last step
 }
 
-// An assignment is how the steps of a view are divided; all of its peers know it alike.
+// An assignment is how the steps of a view are divided. It is the same on all peers.
 type assignment struct {
 	view  membership.View
-	parts []int // of a whole step, by rank; nil: even ones
+	parts []int // samples of a full step, by rank; nil: even
 	late  int   // the rank of a peer that the others do not wait for; -1: none
 }
 
-// shares says which part of a step each peer has. One that is late has none and is left out.
+// shares returns each peer's fraction of a step, by ID. It omits a peer that is being skipped.
 func (d *assignment) shares() map[string]float64 {
 	if d == nil {
 		return nil
@@ -255,7 +253,7 @@ func newMonitor(cfg *Config) *monitor {
 	return &monitor{Stats: w, box: box, client: client}
 }
 
-// codecChanged says that gradients travel by another codec from now on, and why.
+// codecChanged reports that the codec has changed, and why.
 func (w *monitor) codecChanged(how string) {
 	w.Emit(event.Event{Kind: event.Travels, For: how})
 	w.Warn(how)
@@ -263,7 +261,7 @@ func (w *monitor) codecChanged(how string) {
 
 func (m *member) emit(e event.Event) { m.monitor.Emit(e) }
 
-// setPhase says what this peer does from now on, and returns the phase before.
+// setPhase sets this peer's phase, and returns the previous one.
 func (m *member) setPhase(p Phase) Phase { return Phase(m.monitor.Enter(stats.Phase(p))) }
 
 // emitStep emits and returns the event of a committed step: its epoch, the positions that it used and, with
@@ -304,7 +302,7 @@ func (m *member) hashState() error {
 	return err
 }
 
-// record keeps the black box of a peer up to date until it is told to stop.
+// record keeps the black box of a peer up to date until stop is called.
 func record(ctx context.Context, m *member) (stop func()) {
 	recorded := m.monitor.box.Record(ctx, recorder.Peer{
 		Meter: m.monitor.Meter, Client: m.monitor.client, Logger: m.cfg.Logger, Leaves: m.emit,

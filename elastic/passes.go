@@ -9,9 +9,9 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// passes is the feature for programs that need the other peers inside a pass: batch norm over all peers
-// (BindPasses), or several models that step in turns (TakeTurns). If the ring breaks, all begin the step
-// anew.
+// passes is the feature (see features.go) for programs that run collectives before Commit: batch norm over
+// all peers inside a forward and backward pass (BindPasses), or several models that are updated one after
+// another in a step (TakeTurns). If the ring breaks, all peers restart the step.
 type passes struct {
 	noHooks
 	m     *member
@@ -22,7 +22,7 @@ type passes struct {
 
 func (p *passes) attach(m *member) feature { p.m = m; return p }
 
-// afterPasses commits the step of a program that takes turns.
+// afterPasses commits the step of a program that has called TakeTurns.
 func (p *passes) afterPasses(ctx context.Context) error {
 	if p.turns == nil {
 		return nil
@@ -46,7 +46,7 @@ func (p *passes) afterShare(ctx context.Context, gen *generation, _ []status, _ 
 	return err
 }
 
-// afterStep waits for the next generation in a loop without Shards, which would otherwise do that.
+// afterStep waits for the next generation in a loop without Shards. In other loops Shards does that.
 func (p *passes) afterStep(ctx context.Context, _ *generation) error {
 	if !p.m.sampler.Rule.EqualPasses || p.m.sampler.State != nil {
 		return nil
@@ -80,10 +80,10 @@ func (g *Group) BindPasses() {
 	g.sampler.Parts.EqualPasses()
 }
 
-// TakeTurns is for adapters of programs that change several models one after another in a step, with
-// collectives on what Early returns. commit is called when the loop asks for the samples of the next
-// step, or has ended, and calls Commit. If the ring breaks before, the adapter calls Again with the error, and
-// all begin the step anew.
+// TakeTurns is for adapters of programs that update several models one after another in a step, with
+// collectives on the communicator from Early. commit is called when the loop asks for the samples of the next
+// step or ends, and must call Commit. If the ring breaks before that, the adapter calls Again with the error,
+// and all peers restart the step.
 func TakeTurns(g *Group, commit func(context.Context) error) error {
 	if g.sampler.State != nil || g.sharedAs != "" {
 		return errors.New("elastic: a program attaches all of its models before the first step; after bridge.Join, before the first Solver")
@@ -93,10 +93,10 @@ func TakeTurns(g *Group, commit func(context.Context) error) error {
 }
 
 // CutPasses is for adapters that test whether gradients grow with the number of samples, as the sum in Commit
-// requires. It is called before Shards. If Samples has no Shard, so that a peer would make one pass a step,
-// it makes two: three quarters of its part, then the rest. That happens in the first 64 steps of the run
-// only, so a run that resumes from a checkpoint has the same bits. is reports whether the step in progress is
-// cut.
+// requires. Call it before Shards. If Samples has no Shard, so that a peer would make one pass per step, it
+// makes two: three quarters of its part, then the rest. This happens only in the first 64 steps of the run, so
+// a run that resumes from a checkpoint has the same result. The returned function reports whether the current
+// step is cut.
 func CutPasses(g *Group) (is func() bool) {
 	g.sampler.Rule.Probe = true
 	return g.sampler.Next.Probes
@@ -105,14 +105,13 @@ func CutPasses(g *Group) (is func() bool) {
 // errNoPass reports that there is no ring for a pass yet.
 var errNoPass = errors.New("elastic: no ring for a pass")
 
-// ErrNoTurn is for Again if Early returns nothing where all samples of a step are there.
+// ErrNoTurn is the error to pass to Again if Early returns nothing although the step has no passes left.
 var ErrNoTurn = errors.Join(errNoPass, ring.ErrBroken)
 
-// Pass returns the communicator for collectives inside the pass that is being
-// computed, which do not mix with those of Commit, and how many samples of this
-// peer are in the pass: -1 without Shards, when only the program knows. Its errors,
-// and those of the communicator, are for Again. Like Early it does not block, and
-// may be called by another goroutine than the one that trains.
+// Pass returns the communicator for collectives inside the current pass, which is separate from that of
+// Commit, and the number of this peer's samples in the pass, or -1 in a loop without Shards. Give its errors,
+// and those of the communicator, to Again. Like Early it does not block, and may be called from another
+// goroutine than the training one.
 func (g *Group) Pass() (c *allreduce.Comm, samples int, err error) {
 	gen := g.current()
 	switch {
@@ -126,11 +125,10 @@ func (g *Group) Pass() (c *allreduce.Comm, samples int, err error) {
 	return g.passes.comm, g.sampler.Next.InPass(), nil
 }
 
-// Again reports whether a pass that failed with err, which Pass or a collective
-// inside it returned, is to be run again: a peer was lost, and all others do the
-// same. Then it has dropped this peer's part of the step. Shards goes on with the
-// first pass that is assigned to it anew; without Shards all peers have the same
-// State, and the loop may take the same samples again.
+// Again reports whether to repeat a pass that failed with err, an error from Pass or from a collective inside
+// the pass. It is true if a peer was lost; then all peers restart the step, and Again has discarded this
+// peer's part of it. Shards continues with the first pass of the reassigned step. In a loop without Shards
+// all peers have the same State when Again returns, and the loop may use the same samples again.
 func (g *Group) Again(ctx context.Context, err error) bool {
 	if gen := g.current(); !g.sampler.Rule.Restart || !retry(ctx, err) || gen != nil && !g.passes.awaitBroken(ctx, gen) {
 		return false
@@ -145,13 +143,11 @@ func (g *Group) Again(ctx context.Context, err error) bool {
 	return true
 }
 
-// LearningRateScale returns how many times Samples.Batch a step has, a local one, too,
-// for a solver that shall learn that much faster (the linear rule of Goyal et al.,
-// "Accurate, large minibatch SGD", 2017). With a constant batch it is 1; with
-// Samples.Scale it is the number of peers among which the step was divided, the same on
-// all of them, also when one is lost before the step is committed. The short last
-// step of an epoch counts as a whole one. It is for the function that Commit calls
-// to apply the step, and for Shards' loop.
+// LearningRateScale returns the size of a step, or of a local step, as a multiple of Samples.Batch, for a
+// solver that scales its learning rate by it (the linear rule of Goyal et al., "Accurate, large minibatch
+// SGD", 2017). With a constant batch it is 1. With Samples.Scale it is the number of peers among which the
+// step was divided: the same on all peers, even if one is lost before the step is committed. The short last
+// step of an epoch counts as a full one. Call it in the apply function of Commit, or in the loop over Shards.
 //
 // Without Shards the program chooses its samples itself: then it is 1, or the number
 // of peers if Config.Batch is "scale".
@@ -166,6 +162,5 @@ func (g *Group) LearningRateScale() float64 {
 	return float64(max(l.State.AssignedTo(), 1))
 }
 
-// Dealt returns the shard itself. A type that embeds a Shard inherits this method, by which the shard is
-// found.
+// Dealt returns the shard itself. It lets other code get the Shard from any type that embeds one.
 func (s Shard) Dealt() Shard { return s }

@@ -17,10 +17,10 @@ import (
 	"go.uber.org/zap"
 )
 
-// A rendezvous is the goroutine that turns views into generations: it follows the views that membership
-// agrees on, opens a ring for each, and publishes it. The next ring opens while the present one is still in
-// use, and the peers change between two steps (member.moveOn). If the present ring breaks, they change at
-// once.
+// A rendezvous is the goroutine, started by Run, that turns views into generations. A view is a list of peers
+// that package membership has agreed on; a generation is a view with its open ring. The rendezvous opens a
+// ring for each view and publishes it to the training goroutine. The next ring opens while the current one is
+// in use, and the peers switch between two steps (member.moveOn), or at once if the current ring breaks.
 //
 //	view e+1 ──▶ its ring opens ──▶ is open ──────┐
 //	                                              ▼
@@ -35,8 +35,8 @@ type rendezvous struct {
 	over    func() bool // whether the run has ended, so that a broken ring need not be replaced
 
 	following   <-chan nextView // delivers the next view; nil while none is awaited
-	now         *generation     // the one published last, while its ring works; else nil
-	next        *pending        // the one after it; nil: none yet
+	now         *generation     // the generation published last, while its ring works; else nil
+	next        *pending        // the generation after it; nil: none yet
 	excluded    bool            // the group goes on without this peer
 	admitted    bool            // this peer has been in a view under its present ID
 	failedOpens int             // rings in a row that did not open
@@ -45,30 +45,15 @@ type rendezvous struct {
 
 	extraTime time.Duration // the sum of generation.extraTime since noRingSince
 
-	founding bool   // this peer is one of those that the group began with
+	founding bool   // this peer is one of the initial peers of the group
 	tuning   tuning // of the last ring that was measured
-	measured string // names the hosts between which links were measured
-}
-
-// beginChange and endChange enclose a change of the view, for the trace.
-func (m *rendezvous) beginChange() {
-	if m.changeBegan.IsZero() {
-		m.changeBegan = time.Now()
-	}
-}
-
-func (m *rendezvous) endChange() {
-	v := m.now.view
-	m.monitor.Trace.Tell(trace.Span{
-		Track: trace.Views, Name: fmt.Sprintf("view %d of %d", v.Epoch, len(v.Peers)), Step: m.monitor.Committed(), Epoch: v.Epoch,
-	}, m.changeBegan, time.Now())
-	m.changeBegan = time.Time{}
+	measured string // identifies the set of hosts whose links were measured
 }
 
 // A pending generation is one whose ring is opening, or is open and not yet published.
 type pending struct {
 	gen    *generation
-	opened chan error // one is sent, and read once
+	opened chan error // receives the result of opening, once
 	cancel context.CancelFunc
 	isOpen bool
 }
@@ -79,7 +64,7 @@ type nextView struct {
 	err  error
 }
 
-// manage runs until ctx ends or no view can follow.
+// manage is the body of the goroutine. It runs until ctx ends or no view can follow, and publishes the reason.
 func (m *rendezvous) manage(ctx context.Context) {
 	m.follow(ctx, 0)
 	err := m.run(ctx)
@@ -90,6 +75,7 @@ func (m *rendezvous) manage(ctx context.Context) {
 	m.views.publish(nil, err)
 }
 
+// run is the event loop. It handles one event at a time, and calls advance after each.
 func (m *rendezvous) run(ctx context.Context) error {
 	drained, told := m.views.drained.Done(), m.views.ended.Done()
 	for {
@@ -128,7 +114,7 @@ func (m *rendezvous) run(ctx context.Context) error {
 
 // follow asks the node for the first view after the one with this number.
 func (m *rendezvous) follow(ctx context.Context, after uint64) {
-	ch := make(chan nextView, 1) // so that the goroutine ends although nobody listens
+	ch := make(chan nextView, 1) // buffered, so that the goroutine ends even if nobody receives
 	m.following = ch
 	node := m.views.session.Node
 	go func() {
@@ -171,13 +157,13 @@ func (m *rendezvous) takeView(ctx context.Context, t nextView) error {
 	m.admitted = true
 	m.next = m.startOpening(ctx, t.view)
 	if m.views.drained.Err() != nil {
-		m.retire() // it may not have been in a view when it was asked
+		m.retire() // it may not have been in a view when it was drained
 	}
 	return nil
 }
 
-// retire asks the others to go on without this peer. It waits until newcomers have the state, since no other
-// peer may have it; member.sync asks again then.
+// retire asks the group for a view without this peer. It does nothing while newcomers lack the state, since
+// this peer may be the only one that has it; member.sync asks again after the transfer.
 func (m *rendezvous) retire() {
 	switch now := m.now; {
 	case now == nil:
@@ -187,6 +173,7 @@ func (m *rendezvous) retire() {
 	m.views.session.Node.Retire()
 }
 
+// startOpening creates the generation of a view, and opens its ring in the background.
 func (m *rendezvous) startOpening(ctx context.Context, v membership.View) *pending {
 	gen := &generation{view: v, rank: v.Rank(m.views.session.Node.ID()), links: m.views.session.Links, founding: m.founding, logger: m.cfg.Logger}
 	gen.writesCheckpoints = firstOfHost(v, gen.rank)
@@ -197,6 +184,7 @@ func (m *rendezvous) startOpening(ctx context.Context, v membership.View) *pendi
 	return p
 }
 
+// opening and the two done methods return nil, which blocks in a select, when there is nothing to wait for.
 func (p *pending) opening() <-chan error {
 	if p == nil || p.isOpen {
 		return nil
@@ -262,7 +250,7 @@ func (m *rendezvous) opened(ctx context.Context, err error) error {
 	return nil
 }
 
-// pauseAfter returns the backoff before the next view, after so many rings in a row did not open.
+// pauseAfter returns the backoff before the next view, given how many rings in a row have failed to open.
 func pauseAfter(rings int) time.Duration {
 	if rings == 0 {
 		return 0
@@ -348,6 +336,21 @@ func (m *rendezvous) publish() {
 	m.views.publish(gen, nil)
 }
 
+// beginChange and endChange enclose a change of the view, for the trace.
+func (m *rendezvous) beginChange() {
+	if m.changeBegan.IsZero() {
+		m.changeBegan = time.Now()
+	}
+}
+
+func (m *rendezvous) endChange() {
+	v := m.now.view
+	m.monitor.Trace.Tell(trace.Span{
+		Track: trace.Views, Name: fmt.Sprintf("view %d of %d", v.Epoch, len(v.Peers)), Step: m.monitor.Committed(), Epoch: v.Epoch,
+	}, m.changeBegan, time.Now())
+	m.changeBegan = time.Time{}
+}
+
 // rejoin joins the group again under a fresh ID, after this peer was excluded.
 func (m *rendezvous) rejoin(ctx context.Context) error {
 	cfg := m.cfg
@@ -364,7 +367,7 @@ func (m *rendezvous) rejoin(ctx context.Context) error {
 	defer cancel()
 	defer context.AfterFunc(m.views.ended, cancel)()
 	s, err := session.Join(ctx, cfg.session(), m.arena)
-	if errors.Is(err, syscall.EADDRINUSE) { // somebody has taken the port already
+	if errors.Is(err, syscall.EADDRINUSE) { // another process has taken the old port
 		cfg.Membership.Bind = m.cfg.Membership.Bind
 		s, err = session.Join(ctx, cfg.session(), m.arena)
 	}

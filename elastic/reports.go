@@ -14,9 +14,13 @@ import (
 	"go.uber.org/zap"
 )
 
-// A reportExchange is the small all-reduce that follows a step, at most every few milliseconds. By it the
-// peers learn that their bits are equal and that the next view is ready, all after the same step. It starts
-// after one step and is read after the next, so usually no peer waits for it.
+// This file is the control traffic between steps. After a step, at most every few milliseconds, each peer
+// writes a report, and one small all-reduce takes the maximum of each of its words. So all peers learn after
+// the same step whether their hashes are equal, and whether to switch to the next view (list of peers).
+// member.commit calls exchangeReports.
+
+// A reportExchange is the state of that all-reduce in one generation. It starts after one step and is read
+// after the next, so usually no peer waits for it.
 type reportExchange struct {
 	steps    int           // since the last exchange started
 	interval int           // steps from one exchange to the next
@@ -56,7 +60,7 @@ func (m *member) exchangeReports(ctx context.Context, gen *generation) error {
 			}
 		}
 	}
-	if t.steps < t.interval && !m.sampler.WasWhole() { // reports follow a flush at once: only then may the view change
+	if t.steps < t.interval && !m.sampler.WasWhole() { // always report after a whole step (flush.go): only then may the view change
 		return nil
 	}
 	m.startReports(gen)
@@ -98,7 +102,7 @@ func (m *member) awaitReports(ctx context.Context, gen *generation) (bool, error
 	return t.arrived, err
 }
 
-// gatherReports gathers the whole report of each peer, after the summary has shown that their bits differ.
+// gatherReports gathers the full report of each peer, after the summary has shown that their hashes differ.
 func (m *member) gatherReports(ctx context.Context, gen *generation) error {
 	blobs, err := gen.comm.Gather(ctx, gen.reports.mine.encode())
 	if retry(ctx, err) || mismatched(ctx, gen, err) {
@@ -115,8 +119,8 @@ func (m *member) gatherReports(ctx context.Context, gen *generation) error {
 	return nil
 }
 
-// compareReports reports whether the bits of the peers differ. If so, they share their state before the next
-// step, which shows the peers that are wrong.
+// compareReports reports whether the hashes of the peers differ. If so, member.share runs before the next
+// step, and identifies the peers that have diverged.
 func (m *member) compareReports(gen *generation, mine report, all reports) (differ bool) {
 	differ = all.differ()
 	if !differ {
@@ -132,7 +136,7 @@ func (m *member) compareReports(gen *generation, mine report, all reports) (diff
 	return differ
 }
 
-// newReport returns what this peer says, before the features add to it.
+// newReport returns this peer's report, before the features add to it.
 func (m *member) newReport(gen *generation) report {
 	m.mu.Lock()
 	r := report{Ready: m.nextReady, Out: m.notInNext, KnowsLater: m.newest.Epoch > gen.view.Epoch}
@@ -142,8 +146,8 @@ func (m *member) newReport(gen *generation) report {
 	return r
 }
 
-// moveOn ends the generation if all peers are ready for the next one. If a peer holds something that the
-// state lacks, a whole step comes first.
+// moveOn ends the generation if all peers are ready for the next one, or all leave. If peers hold data outside
+// the state, such as residuals, it first schedules a whole step, which sends these.
 func (m *member) moveOn(gen *generation) {
 	mine, all := gen.reports.mine, gen.reports.words
 	switch {
@@ -172,7 +176,7 @@ func retry(ctx context.Context, err error) bool {
 	return ctx.Err() == nil && errors.Is(err, ring.ErrBroken) && !errors.Is(err, allreduce.ErrMismatch)
 }
 
-// mismatched reports whether err says that the peers called different collectives. The next generation finds
+// mismatched reports whether err means that the peers called different collectives. The next generation finds
 // out why; see settleMismatch.
 func mismatched(ctx context.Context, gen *generation, err error) bool {
 	return ctx.Err() == nil && errors.Is(err, allreduce.ErrMismatch) && errors.Is(gen.comm.Err(), allreduce.ErrMismatch)
@@ -187,8 +191,8 @@ func done(w *allreduce.Work) bool {
 	}
 }
 
-// A report is what a peer tells all others after a step. Usually the reports are reduced to their summary. If
-// they differ, and at the end of the run, each travels whole:
+// A report is what a peer sends to all others after a step. Usually only the summary of the reports is reduced.
+// If the hashes differ, and at the end of the run, the reports are all-gathered in this format:
 //
 //	+-------+-------+---------+------------+-------+-------+
 //	| flags | steps | reduced | state step | state | saved |
@@ -199,10 +203,10 @@ type report struct {
 	Leaving    bool          // it was asked to leave
 	KnowsLater bool          // it knows of a later view that it is in
 	Ready      uint64        // number of the next view if its ring is open here, else 0
-	StepTime   time.Duration // of the last steps
+	StepTime   time.Duration // of recent steps
 	MinPause   time.Duration // see minPauseFor
 	Steps      uint64        // committed
-	Reduced    uint64        // hash of what was reduced since the report before
+	Reduced    uint64        // hash of the all-reduce results since the previous report
 	StateStep  uint64        // after this step…
 	State      uint64        // …the state had this hash; both 0: it was not hashed
 	Saved      uint64        // how often the result was saved, see Group.Save
@@ -240,8 +244,7 @@ func parseReport(b []byte) (report, error) {
 // urgent reports whether the sender waits for the other reports at once, because the view is to change.
 func (r report) urgent() bool { return r.Out || r.Leaving || r.Ready > 0 }
 
-// reports are those of all peers of a generation after the same step, by rank. So
-// what follows from them is the same on all peers.
+// reports are the reports of all peers after the same step, by rank. All peers draw the same conclusions.
 type reports []report
 
 func parseReports(blobs [][]byte) (reports, error) {
@@ -260,7 +263,7 @@ func (all reports) knowsLater() bool {
 	return slices.ContainsFunc(all, func(r report) bool { return r.KnowsLater || r.Out })
 }
 
-// differ reports whether the peers hold different bits.
+// differ reports whether the steps or hashes of the peers differ.
 func (all reports) differ() bool {
 	return slices.ContainsFunc(all, func(r report) bool { return !slices.Equal(r.mustEqual(), all[0].mustEqual()) })
 }
@@ -312,7 +315,7 @@ func (s summary) allLeave() bool { return s[wordStays] == 0 }
 // knowsLater reports whether a peer knows of a later view.
 func (s summary) knowsLater() bool { return s[wordKnowsLater] > 0 }
 
-// differ reports whether the peers hold different bits.
+// differ reports whether the steps or hashes of the peers differ.
 func (s summary) differ() bool { return s[wordHash] != ^s[wordHashInverted] }
 
 // Reports are exchanged about every reportTime, or less often where many peers share a processor; but at
@@ -336,8 +339,8 @@ func (s summary) interval() int {
 	return int(min(max((rest+pace-1)/pace, 1), maxInterval))
 }
 
-// minPauseFor returns how far apart reports should be on this peer's host: an exchange gives every peer there
-// a turn on a processor.
+// minPauseFor returns the least time between reports for this peer's host. It grows with the number of peers
+// per processor, since an exchange must schedule every one of them.
 func minPauseFor(hosts []string, rank int) time.Duration {
 	here := 0
 	for _, h := range hosts {

@@ -11,10 +11,10 @@ import (
 	"go.uber.org/zap"
 )
 
-// reserve is the feature for hosts with more peers than processors. The surplus peers keep the state and
-// sleep, so that the others are not slowed down. These make steps among themselves for about a second; then
-// all peers share the state, make two steps together, and the period repeats. If a peer dies meanwhile, the
-// next generation recovers as always.
+// reserve is the feature (see features.go) for hosts with more peers than processors. The surplus peers are in
+// reserve: they keep the state and sleep, so that the others are not slowed down. The others take steps among
+// themselves for a period of about a second. Then all peers make their states equal (member.share), take two
+// steps together, and the next period begins. If a peer dies meanwhile, the next generation recovers as usual.
 //
 //	in reserve  ── 2 steps ── sleeps ────────────────── gets the state ── 2 steps ── sleeps ──
 //	the others  ── 2 steps ── steps among themselves ── send the state ── 2 steps ── steps …
@@ -31,15 +31,15 @@ type reserve struct {
 	began       time.Time       // when it began
 	from        uint64          // and after which step
 	until       uint64          // its last step
-	stepTime    int64           // ns that one of its steps took this peer
+	stepTime    int64           // this peer's ns per step in it
 	slowestStep time.Duration   // the maximum of that over all peers
 	lastSteps   uint64          // at the last readReports
 }
 
 const (
-	reserveTime  = 800 * time.Millisecond // of a period; below stallTime, so that no stall is reported
-	reserveSteps = 16                     // a shorter period does not pay
-	reserveFrom  = 1000                   // steps before the first period: it depends on the clock, and short runs should repeat bit for bit
+	reserveTime  = 800 * time.Millisecond // length of a period; below stallTime, so that no stall is reported
+	reserveSteps = 16                     // least steps in a period: a shorter one does not pay
+	reserveFrom  = 1000                   // steps before the first period: periods depend on the clock, and short runs should be reproducible
 )
 
 func (r *reserve) attach(m *member) feature { r.m = m; return r }
@@ -47,7 +47,7 @@ func (r *reserve) attach(m *member) feature { r.m = m; return r }
 // isIdle reports whether this peer is in reserve now.
 func (r *reserve) isIdle() bool { return r.active && r.out[r.gen.rank] }
 
-// fillStatus says how many processors this peer's host has, and how long steps took without the reserve.
+// fillStatus adds the processors of this peer's host, and the step time of the last period.
 func (r *reserve) fillStatus(gen *generation, s *status) {
 	if r.gen != gen {
 		*r = reserve{m: r.m, gen: gen}
@@ -81,8 +81,8 @@ func (r *reserve) afterShare(_ context.Context, gen *generation, all []status, _
 	return nil
 }
 
-// fillReport withholds the hash of the state. A peer in reserve may count steps itself and differ, and soon
-// receives the state anyway.
+// fillReport withholds the hash of the state. A program that counts steps itself may differ on a peer that was
+// in reserve, which soon receives the state anyway.
 func (r *reserve) fillReport(_ *generation, mine *report, words []uint64) []uint64 {
 	if r.m.sampler.Parts.Idle != nil {
 		mine.StateStep, mine.State = 0, 0

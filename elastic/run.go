@@ -9,7 +9,7 @@
 //			if err != nil {
 //				return err
 //			}
-//			… add to a gradient what shard.Samples say …
+//			… add the gradients of shard.Samples to gradient …
 //			if err := elastic.Mean(ctx, g, gradient, update); err != nil {
 //				return err
 //			}
@@ -17,14 +17,14 @@
 //		return nil
 //	})
 //
-// Mean calls Group.Commit, which lets a program reduce in its own way, as
+// Mean calls Group.Commit, which a program can also call with its own reduce function, as
 // gorgonia_bridge does. Package loop needs no callbacks.
 //
-// A generation is the life of one view: view, ring, shared state, steps. When a
-// link breaks or the view changes, the generation ends and the next one begins;
-// why it ended never matters. All of that happens inside Shards and Commit, so
-// the loop does not notice. A step that was interrupted is finished by those who
-// are left, with the gradients they still hold.
+// A view is the numbered list of peers that the group has agreed on. A generation is the life of one view:
+// the peers open a ring, make their states equal, and take steps. When a link breaks or the view changes,
+// the generation ends and the next one begins, in the same way whatever the cause. This happens inside
+// Shards and Commit, so the loop does not notice. The surviving peers finish an interrupted step with the
+// gradients that they still hold.
 //
 // To read the code, begin with the core:
 //
@@ -63,9 +63,9 @@ import (
 	"github.com/ringrun/ringrun/ring/shm"
 )
 
-// State is what all peers must hold in common and a newcomer lacks: parameters,
-// solver state, and so on. Equal states must save to equal bytes. Load takes over
-// all that it reads, or fails and changes nothing.
+// State is the training state that all peers must hold in common and that a newcomer receives: parameters,
+// solver state, and so on. Equal states must save to equal bytes. Load either loads everything that it
+// reads, or fails and changes nothing.
 type State interface {
 	Save(w io.Writer) error
 	Load(r io.Reader) error
@@ -77,17 +77,15 @@ var hasRun atomic.Bool
 var errTwice = errors.New("elastic: Run is called a second time in this process, but its launcher has started one run, and the peers find each other only once. " +
 	"For several trainings, as for folds or rates, start a run for each: for r in 0.1 0.01; do ringrun -n 4 ./prog -lr $r; done")
 
-// Run joins the group, calls train, and leaves. It returns the error of train,
-// or why the group could not be joined. When train returns nil, Run first waits
-// until all peers have committed the last step, and some seconds for one that was
-// left out and may come back for it.
+// Run joins the group, calls train, and leaves. It returns the error of train, or the error of joining.
+// When train returns nil, Run first waits until all peers have committed the last step. It also waits a
+// few seconds for any excluded peer, which may come back for the final state.
 //
-// Run returns nil, too, when this peer was drained, or came when the run had ended
-// already: then its state is not that of the end, and Group.Drained is true. See
-// Config.DrainFails.
+// Run also returns nil when this peer was drained (see Group.Drain), or arrived after the run had ended.
+// Then it does not have the final state, and Group.Drained is true. See Config.DrainFails.
 //
-// A peer that the others have given up, because it did not answer in time,
-// joins them again under a new ID; train does not notice more than a pause.
+// A peer that the others have excluded because it did not answer in time joins them again under a new ID;
+// train notices only a pause.
 func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Group) error) error {
 	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {
@@ -114,7 +112,7 @@ func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Gro
 	w.Emit(event.Event{Kind: event.Joining, ID: cfg.Membership.ID})
 	s, err := session.Join(ctx, cfg.session(), arena)
 	if err != nil {
-		if cfg.launched { // it may try again
+		if cfg.launched { // the program may call Run again
 			hasRun.Store(false)
 		}
 		w.Emit(failure(err))
@@ -143,7 +141,7 @@ func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Gro
 		err = g.finish(ctx)
 	}
 	if cause := context.Cause(ctx); cause != nil && (errors.Is(cause, ErrGrace) || errors.Is(err, ring.ErrBroken)) && err != nil {
-		err = cause // the ring has only been closed for that
+		err = cause // the ring was closed only because ctx was cancelled
 	}
 	cancel(nil)
 	running.Wait()
@@ -156,7 +154,7 @@ func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Gro
 	return err
 }
 
-// freshID returns a new ID for a peer that starts anew.
+// freshID returns a new ID for a peer that rejoins: the old one with another random suffix.
 func freshID(old string) string {
 	if i := strings.LastIndexByte(old, '-'); i >= 0 {
 		old = old[:i]
@@ -165,25 +163,25 @@ func freshID(old string) string {
 }
 
 const (
-	openTimeout     = 5 * time.Second  // for a ring of peers that are all alive; see openTime
-	openEach        = openTimeout / 50 // more for each of them
+	openTimeout     = 5 * time.Second  // to open a ring of peers that are all alive; see openTime
+	openEach        = openTimeout / 50 // added for each peer
 	measureTimeout  = 30 * time.Second // for the measurements on a new ring
-	expectTimeout   = 20 * time.Second // from one of the first peers to the next; see quietTime
-	openAttempts    = 4                // times openTime, for a peer that never had one
+	expectTimeout   = 20 * time.Second // between the arrivals of two initial peers; see quietTime
+	openAttempts    = 4                // a peer that never had a ring gives up after this many times openTime
 	longestStartup  = 10 * time.Minute // see quietTime
 	longestCrowding = time.Minute
 	leaveTimeout    = 2 * time.Second
-	partTimeout     = time.Second
-	confirmTime     = 100 * time.Millisecond
+	partTimeout     = time.Second            // see lastBarrier
+	confirmTime     = 100 * time.Millisecond // least time between two calls of Node.Confirm by steps
 
 	smallBytes = 4 << 10 // see allreduce.Config
 )
 
-// openTime is how long the ring of so many peers may take to open on a machine that is not busy.
+// openTime returns the timeout for opening a ring of this many peers on a machine that is not busy.
 func openTime(peers int) time.Duration { return openTimeout + time.Duration(peers)*openEach }
 
-// A Group is this peer's place among the others while it trains. Its methods
-// are for the goroutine that trains, except where they say otherwise.
+// A Group is this peer's handle on the group while it trains. Its methods must be called from the
+// training goroutine, unless their documentation says otherwise.
 type Group struct {
 	member
 	arena *shm.Arena // nil where there is no shared memory
@@ -194,7 +192,7 @@ type Group struct {
 
 func newGroup(cfg Config, w *monitor, s *session.Session, arena *shm.Arena, choice *compress.Choice) *Group {
 	g := &Group{arena: arena, member: member{cfg: cfg, monitor: w, ending: ending.State{Logger: cfg.Logger}, disk: newDisk(cfg, w.Emit)}}
-	_ = g.sampler.Parts.SetSpec(cfg.Shares) // checked before
+	_ = g.sampler.Parts.SetSpec(cfg.Shares) // validated by Run
 	g.views.init(s)
 	g.replica = replica{sampler: &g.sampler, logger: cfg.Logger, choice: choice}
 	g.switchOn()
@@ -202,23 +200,22 @@ func newGroup(cfg Config, w *monitor, s *session.Session, arena *shm.Arena, choi
 	return g
 }
 
-// SetState says what the peers hold in common. It is called once, before the
-// first Shards or Commit.
+// SetState registers the state that all peers hold in common. Call it once, before the first Shards or Commit.
 func (g *Group) SetState(st State) { g.replica.state = st }
 
-// State returns what SetState was given, or nil.
+// State returns the value passed to SetState, or nil.
 func (g *Group) State() State { return g.replica.state }
 
-// SetDigest gives bytes that describe this peer's model, and a function that
-// compares those of all peers, in rank order. It runs whenever the group has
-// changed, before any state is loaded; its error ends training on all peers.
+// SetDigest sets bytes that describe this peer's model, and a function that compares the digests of all
+// peers, in rank order. check runs whenever the group has changed, before any state is loaded; if it returns
+// an error, training ends on all peers.
 func (g *Group) SetDigest(mine []byte, check func(ids []string, all [][]byte) error) {
 	g.replica.model = fingerprint{mine, check}
 }
 
-// SetDataDigest is Group.SetDigest for the samples. A newcomer with other samples is not admitted, and a
-// checkpoint of other samples is refused; check then gets "the checkpoint" and "this peer" as IDs. Package
-// data calls it for its sets, and has a Digest for data that a program reads itself.
+// SetDataDigest is Group.SetDigest for the data set. A newcomer with other data is not admitted, and a
+// checkpoint made with other data is refused; check then gets "the checkpoint" and "this peer" as IDs.
+// Package data calls it for its data sets, and has a Digest for data that a program reads itself.
 func SetDataDigest(g *Group, mine []byte, check func(ids []string, all [][]byte) error) {
 	g.replica.data = fingerprint{mine, check}
 }
@@ -228,20 +225,18 @@ func SetDataDigest(g *Group, mine []byte, check func(ids []string, all [][]byte)
 // the residuals.
 func (g *Group) Method() compress.Method { return g.replica.choice.Method() }
 
-// Choice returns how the gradients of this step travel. A reduce function that uses no Method calls Look on
-// the sums when that is due, so that no codec loses too much for long.
+// Choice returns the choice of codec for this step. A reduce function that uses no Method calls Look on the
+// sums whenever Due is true, so that a codec that loses too much precision is soon replaced.
 func (g *Group) Choice() *compress.Choice { return g.replica.choice }
 
-// Rank returns this peer's place in the current view, and -1 before the first. When
-// the run has ended, it stays what it was then, though others leave. It may be
-// called from any goroutine, as may Size and View.
+// Rank returns this peer's index in the current view, or -1 before the first view. After the end of the run
+// it keeps its last value, even when other peers leave. Rank, Size and View may be called from any goroutine.
 func (g *Group) Rank() int { return g.enteredGeneration().rank }
 
 // Size returns the number of peers in the current view.
 func (g *Group) Size() int { return len(g.enteredGeneration().view.Peers) }
 
-// View returns the number of the current view. Each view has a greater one than those
-// before it.
+// View returns the number of the current view. View numbers only increase.
 func (g *Group) View() uint64 { return g.enteredGeneration().view.Epoch }
 
 // Epoch returns the number of the current view.
@@ -252,8 +247,8 @@ func (g *Group) Epoch() uint64 { return g.View() }
 // Steps returns the number of steps committed since the run began.
 func (g *Group) Steps() uint64 { return g.sampler.Steps }
 
-// OwnSteps returns how many steps each peer has taken since the run began, in those that the
-// group has committed; without local steps it is Steps.
+// OwnSteps returns the number of local steps per peer in all committed rounds since the run began.
+// Without local steps it equals Steps.
 func (g *Group) OwnSteps() uint64 {
 	if l := g.sampler.State; l != nil {
 		return g.sampler.Steps + l.Own
@@ -261,11 +256,10 @@ func (g *Group) OwnSteps() uint64 {
 	return g.sampler.Steps * uint64(max(g.cfg.Local, 1))
 }
 
-// Alloc returns zeros, aligned to 64 bytes at least, for vectors that are
-// reduced often: gradients, say. Where all peers share one host's memory, a
-// vector in it is reduced where it lies, two to four times as fast as elsewhere.
-// It is ordinary memory where there is no shared memory, or no more. It outlives
-// generations, and the Group. Alloc and Free may be called from any goroutine.
+// Alloc returns zeroed memory, aligned to at least 64 bytes, for vectors that are reduced often, such as
+// gradients. If all peers share one host's memory, such a vector is reduced in place, two to four times as
+// fast as others. If shared memory is unavailable or exhausted, Alloc returns ordinary memory. The memory
+// outlives generations and the Group. Alloc and Free may be called from any goroutine.
 func (g *Group) Alloc(bytes int) []byte {
 	if g.arena != nil {
 		if b, err := g.arena.Alloc(bytes); err == nil {
@@ -278,9 +272,9 @@ func (g *Group) Alloc(bytes int) []byte {
 	return b[at : int(at)+bytes : int(at)+bytes]
 }
 
-// Free takes back what Alloc has returned; memory that is not freed is kept to
-// the end of the process. No collective may work on it. Nothing may use it
-// afterwards: unlike other memory it may be given to somebody else at once.
+// Free releases memory that Alloc has returned; otherwise it is kept until the process ends. No collective
+// may be running on b, and b must not be used afterwards: unlike garbage-collected memory it may be reused
+// at once.
 func (g *Group) Free(b []byte) {
 	if g.arena != nil {
 		g.arena.Free(b)

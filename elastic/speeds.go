@@ -14,14 +14,14 @@ import (
 	"go.uber.org/zap"
 )
 
-// speeds is the feature by which faster peers get more samples. About twice a second the peers add their
-// speed to the reports, and the sampler divides steps by it. It also names slow peers, and warns when the run
-// is slower than its fastest peer alone would be.
+// speeds is the feature (see features.go) that gives faster peers more samples. About twice a second the peers
+// add their speed to the reports between steps (reports.go), and the sampler divides steps by these speeds.
+// The feature also reports slow peers, and warns when the run is slower than its fastest peer alone would be.
 type speeds struct {
 	noHooks
 	m         *member
 	sinceLast time.Duration // about how long ago speeds were exchanged
-	own       int64         // ns that a shard takes this peer, as all know it
+	own       int64         // this peer's ns per shard, as all peers estimate it
 	last      []stats.Speed // by rank; nil if the last reports had none
 
 	alone       shares.Alone
@@ -32,7 +32,7 @@ const speedTime = 400 * time.Millisecond // from one exchange of speeds to the n
 
 func (s *speeds) attach(m *member) feature { s.m = m; return s }
 
-// fillStatus says how long a shard takes this peer.
+// fillStatus adds this peer's time per shard.
 func (s *speeds) fillStatus(gen *generation, st *status) {
 	if s.m.sampler.State == nil {
 		return
@@ -66,7 +66,7 @@ func (s *speeds) afterShare(_ context.Context, gen *generation, _ []status, _ bo
 
 func (s *speeds) afterCatchUp(*generation) { s.sinceLast = speedTime }
 
-// fillReport appends one word for each rank if speeds are due, with this peer's speed in its own.
+// fillReport appends one word per rank if speeds are due: this peer's speed at its rank, and zeros elsewhere.
 func (s *speeds) fillReport(gen *generation, _ *report, words []uint64) []uint64 {
 	if s.sinceLast < speedTime {
 		return words
@@ -79,6 +79,7 @@ func (s *speeds) fillReport(gen *generation, _ *report, words []uint64) []uint64
 	return append(words, all...)
 }
 
+// readReports passes the speeds of all peers to the sampler, which may change the shares.
 func (s *speeds) readReports(_ context.Context, gen *generation, words []uint64) ([]uint64, error) {
 	pace := gen.reports.words.stepTime()
 	s.sinceLast += time.Duration(gen.reports.interval) * pace
@@ -103,7 +104,7 @@ func (s *speeds) readReports(_ context.Context, gen *generation, words []uint64)
 	return words[n:], nil
 }
 
-// compareAlone warns when the peers together are slower than the fastest of them alone, and says what helps.
+// compareAlone warns when the peers together are slower than the fastest of them alone, and suggests a remedy.
 func (s *speeds) compareAlone(gen *generation) {
 	m, l := s.m, &s.m.sampler
 	known, pace := l.Parts.ShardTimes(), l.Parts.StepTime
@@ -139,12 +140,12 @@ func (s *speeds) compareAlone(gen *generation) {
 	}
 }
 
-// A behind is a run that is slower than its fastest peer alone.
+// A behind is the data for the warning of compareAlone.
 type behind struct {
 	peer        string        // the fastest
-	step, alone time.Duration // what a step takes, and would there
-	slowest     string        // peer in a step…
-	last        time.Duration // …and what it computes
+	step, alone time.Duration // time of a step now, and on that peer alone
+	slowest     string        // the peer that computes longest in a step…
+	last        time.Duration // …and for how long
 	bytes       uint64        // that a peer sends in a step
 	latency     time.Duration // of a link
 	bandwidth   float64       // bytes a second; 0: peers share memory

@@ -13,20 +13,22 @@ import (
 	"go.uber.org/zap"
 )
 
-// This file finds out for which peers a step waits, and says so: "step 17 waits for p2 (computing)".
+// This file reports stalls, as in "step 17 waits for p2 (computing)". Run starts watchStalls in a goroutine.
+// When this peer has waited too long, it fetches the Status of the other peers over HTTP (inspect.go), and
+// names those that are not waiting themselves.
 
 const (
-	stallTime  = time.Second // of waiting for others, from which on they are named
+	stallTime  = time.Second // a wait this long is a stall
 	stallCheck = stallTime / 5
-	stallAsk   = 2 * stallTime / 5 // for a peer to say what it does
-	silentTime = 2 * stallTime     // of waiting, from which on peers that do not answer are named
-	usualTimes = 1.5               // a wait counts from this multiple of the usual time of an all-reduce
+	stallAsk   = 2 * stallTime / 5 // timeout for a peer's Status
+	silentTime = 2 * stallTime     // after this wait, peers that do not answer are named too
+	usualTimes = 1.5               // a stall also lasts at least this multiple of the usual time of an all-reduce
 
-	fewAsk = 8 // in a view of at most so many peers, each asks all others
-	scouts = 3 // in a larger view only so many do, each a while after the one before
+	fewAsk = 8 // in a view of at most this many peers, each asks all others
+	scouts = 3 // in a larger view only this many ranks ask, after staggered delays
 )
 
-// A blocker keeps others waiting.
+// A blocker is a peer that keeps others waiting.
 type blocker struct {
 	id, what string
 	silent   bool // it does not answer
@@ -57,7 +59,7 @@ func (g *Group) watchStalls(ctx context.Context) {
 			continue
 		}
 		all := lasting(g.blockers(ctx), time.Since(r.Since))
-		if g.monitor.Read().Since != r.Since { // it has gone on meanwhile
+		if g.monitor.Read().Since != r.Since { // the wait has ended meanwhile
 			all = nil
 		}
 		same := slices.EqualFunc(all, told, func(a, b blocker) bool { return a.id == b.id && a.silent == b.silent })
@@ -88,13 +90,13 @@ func (g *Group) stallPatience(usual float64) (patience time.Duration, asks bool)
 	if gen == nil || len(gen.view.Peers) <= fewAsk {
 		return patience, true
 	}
-	if gen.comm.Err() != nil { // they agree on the next view
+	if gen.comm.Err() != nil { // the peers are agreeing on the next view
 		return patience, false
 	}
 	return patience * time.Duration((1+gen.rank)*(1+len(gen.view.Peers)/fewAsk)), gen.rank < scouts
 }
 
-// stalls returns how much longer this peer must wait, at least, until it counts as stalled; 0: it is.
+// stalls returns how much longer this peer must wait, at least, until it counts as stalled; 0: it is stalled.
 func stalls(r stats.Reading, patience time.Duration) time.Duration {
 	if r.Phase != stats.Reducing && r.Phase != stats.Waiting {
 		return patience
@@ -102,13 +104,13 @@ func stalls(r stats.Reading, patience time.Duration) time.Duration {
 	return max(patience-time.Since(r.Since), 0)
 }
 
-// A stallSeries is a wait that comes again in each step.
+// A stallSeries detects a stall that repeats in consecutive steps.
 type stallSeries struct {
 	step uint64
 	who  string
 }
 
-// goesOn reports whether the step before has waited for the same peers.
+// goesOn records a stall, and reports whether the previous step waited for the same peers.
 func (s *stallSeries) goesOn(step uint64, all []blocker) bool {
 	who := ""
 	for _, b := range all {
@@ -136,8 +138,7 @@ func (m *member) sayStalled(r stats.Reading, all []blocker, again bool) {
 	m.emit(event.Event{Kind: event.Stalled, Steps: r.Step, Peers: who, For: what})
 }
 
-// blockers asks all other peers of the view what they do, and describes those who keep
-// this one waiting.
+// blockers fetches the Status of all other peers of the view, and returns those that keep this peer waiting.
 func (g *Group) blockers(ctx context.Context) []blocker {
 	gen := g.current()
 	if gen == nil {
@@ -178,8 +179,7 @@ func (g *Group) blockers(ctx context.Context) []blocker {
 	return all
 }
 
-// blocks describes a peer that keeps others waiting, and is "" for one that
-// waits as well.
+// blocks describes a peer that keeps others waiting. It returns "" for a peer that is waiting too.
 func blocks(s Status, err error, heard uint64) string {
 	switch {
 	case err != nil && heard != 0:
@@ -193,7 +193,7 @@ func blocks(s Status, err error, heard uint64) string {
 	}
 }
 
-// Doing says what the peer does: "computing, 2.1s, last bucket 3 of 7".
+// Doing describes the peer's current activity: "computing, 2.1s, last bucket 3 of 7".
 func (s Status) Doing() string {
 	in := time.Duration(s.InPhase * float64(time.Second))
 	unit := 100 * time.Millisecond

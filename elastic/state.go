@@ -27,21 +27,18 @@ import (
 	"go.uber.org/zap"
 )
 
-// This file is the training state: how it is saved and loaded (replica), and its checkpoints (disk). Package
-// checkpoint has the files.
+// This file serializes the training state (type replica), for other peers and for checkpoints, and manages
+// this peer's checkpoint folder (type disk). Package checkpoint reads and writes the files.
 
-// A Resumer is a State that goes on from a checkpoint in another way than from a
-// peer: what the program was told when it was started today counts, and need not be
-// what the one was told that wrote the file.
+// A Resumer is a State that loads a checkpoint differently from the state of a peer: the options with which
+// the program was started now take precedence over those of the program that wrote the file.
 type Resumer interface {
 	State
 
-	// Resumable returns why it cannot go on from what was saved by a program with
-	// this digest; see SetDigest.
+	// Resumable returns an error if the program cannot resume from a checkpoint with this digest; see SetDigest.
 	Resumable(digest []byte) error
 
-	// Resume is Load of a checkpoint. changed says what the program was told
-	// otherwise then, for the log.
+	// Resume is Load for a checkpoint. changed describes, for the log, which options differ from the saved ones.
 	Resume(r io.Reader, digest []byte) (changed string, err error)
 }
 
@@ -53,10 +50,10 @@ type replica struct {
 	state State       // nil: the program has none
 	model fingerprint // see Group.SetDigest
 	data  fingerprint // see SetDataDigest
-	sum   uint64      // hash of the state, if the launcher hears of each step
+	sum   uint64      // hash of the state, kept only with Config.ReportSteps
 
 	applying bool             // a step is being applied, or that has failed: the state is not consistent
-	choice   *compress.Choice // how gradients travel; nil: none do
+	choice   *compress.Choice // the choice of codec; may be nil
 }
 
 // A fingerprint is a digest that must be alike on all peers, and the program's function that compares
@@ -88,7 +85,7 @@ func (l fingerprint) fits() func(digest []byte) error {
 	}
 }
 
-// compare names what differs between peers. It checks the data first, since the model may depend on them.
+// compare checks the digests of all peers: first of the data, since the model may depend on them.
 func (r *replica) compare(all []status) error {
 	if err := r.data.compare(all, func(s status) []byte { return s.Data }); err != nil {
 		if steps := slices.MaxFunc(all, func(a, b status) int { return cmp.Compare(a.Steps, b.Steps) }).Steps; steps > 0 {
@@ -99,14 +96,14 @@ func (r *replica) compare(all []status) error {
 	return r.model.compare(all, func(s status) []byte { return s.Digest })
 }
 
-// What is saved is
+// A progress is the header of a saved state, which has this format:
 //
 //	+----------------+----------------------------+-------------+
 //	| length, uint32 | progress, JSON and spaces  | the State   |
 //	+----------------+----------------------------+-------------+
 //
-// The spaces let the State begin at a multiple of alignBytes, so that the parts
-// of it that do not change are in equal pieces after every step.
+// The spaces align the State to alignBytes, so that its unchanged parts fall into the same pieces after every
+// step, and need not be transferred again (see package transfer).
 type progress struct {
 	Steps  uint64
 	Ledger *sampler.State
@@ -114,7 +111,7 @@ type progress struct {
 
 const (
 	alignBytes  = 4 << 10
-	maxProgress = 64 << 20 // a ledger is some numbers and the positions that were left over
+	maxProgress = 64 << 20 // a Ledger is a few numbers and the positions that were left over
 )
 
 func (r *replica) save(w io.Writer) error {
@@ -136,7 +133,7 @@ func (r *replica) save(w io.Writer) error {
 	return nil
 }
 
-// load takes over what another peer has saved.
+// load loads a state that another peer has saved.
 func (r *replica) load(from io.Reader) error {
 	p, err := readProgress(from)
 	if err != nil {
@@ -151,7 +148,7 @@ func (r *replica) load(from io.Reader) error {
 			return fmt.Errorf("elastic: load state: %w", err)
 		}
 	}
-	missed := p.Steps == l.Steps+1 // the others had the sum of the step in which the ring broke
+	missed := p.Steps == l.Steps+1 // the other peers completed the step in which the ring broke
 	l.Steps, l.State = p.Steps, p.Ledger
 	// The collectives of the codec have ended: Load waits for them.
 	if r.choice != nil && missed {
@@ -212,7 +209,7 @@ func readProgress(r io.Reader) (progress, error) {
 		return progress{}, fmt.Errorf("elastic: progress of %d bytes in a saved state, at most %d", n, maxProgress)
 	}
 	var p progress
-	b, err := io.ReadAll(io.LimitReader(r, n)) // memory grows with what is there
+	b, err := io.ReadAll(io.LimitReader(r, n)) // allocates only for bytes that exist, whatever n claims
 	if err == nil && int64(len(b)) < n {
 		err = io.ErrUnexpectedEOF
 	}
@@ -230,22 +227,22 @@ func readProgress(r io.Reader) (progress, error) {
 	return p, nil
 }
 
-// A Checkpoint says where and how often the state is written to disk, so that a run can go on after all peers
-// have died.
+// A Checkpoint specifies where and how often the state is written to disk, so that a run can resume after all
+// peers have died.
 //
-// On every host the peer of the lowest rank writes. When it is gone the next one does, even if it has no Dir:
-// it takes that of the other peers on its host. The writer copies its state between two steps, and training
-// goes on while the copy is written. A new group begins at the most advanced checkpoint that any of its first
-// peers finds, of the training that was begun anew last. If there are checkpoints and none can be used, Run
-// fails and names the difference.
+// On every host the peer with the lowest rank writes. When it is gone the next one takes over; if that peer
+// has no Dir, it uses the Dir of the other peers on its host. The writer copies its state between two steps,
+// and training continues while the copy is written. A new group resumes from the most advanced checkpoint
+// that any of its initial peers finds; after a start with Anew, only checkpoints since the latest such start
+// count. If there are checkpoints and none can be used, Run fails and names the difference.
 //
 // A Dir is for one run at a time: a second run with as many samples and the same seed fails.
 type Checkpoint struct {
-	Dir      string        // made if need be; "": no checkpoints
-	Every    uint64        // steps between two; default 100, or none if Interval is set
-	Interval time.Duration // between two; default: see Every
+	Dir      string        // created if necessary; "": no checkpoints
+	Every    uint64        // steps between two checkpoints; default 100, or none if Interval is set
+	Interval time.Duration // time between two checkpoints; default: see Every
 	Keep     int           // how many are kept; default 3
-	Anew     bool          // begin from scratch, whatever is in Dir; that stays as it is
+	Anew     bool          // start from scratch; checkpoints in Dir are ignored and kept
 }
 
 func (c *Checkpoint) settings() settings.Table {
@@ -258,7 +255,7 @@ func (c *Checkpoint) settings() settings.Table {
 	})
 }
 
-// every is how often a checkpoint is written, as ParseEvery reads it.
+// every is the flag value for Checkpoint.Every and Interval; see ParseEvery.
 type every Checkpoint
 
 func (e *every) Set(text string) (err error) {
@@ -276,8 +273,7 @@ func (e *every) String() string {
 	return ""
 }
 
-// ParseEvery reads how often something happens: "100" is every 100 steps, "30s"
-// every 30 seconds.
+// ParseEvery parses a period: "100" is every 100 steps, "30s" every 30 seconds.
 func ParseEvery(s string) (steps uint64, interval time.Duration, err error) {
 	if steps, err = strconv.ParseUint(input.Trim(s), 10, 64); err == nil && steps > 0 {
 		return steps, 0, nil
@@ -288,7 +284,7 @@ func ParseEvery(s string) (steps uint64, interval time.Duration, err error) {
 	return 0, 0, fmt.Errorf("%q is neither a number of steps nor a duration such as 30s", s)
 }
 
-// lockTimeout is how long a run waits for the checkpoint folder of one that was just killed.
+// lockTimeout is how long a run waits for the lock on its checkpoint folder, which a dying run may still hold.
 const lockTimeout = 3 * time.Second
 
 // ErrCheckpoint reports a file that is no checkpoint, is damaged, or belongs to
@@ -313,7 +309,7 @@ type disk struct {
 	lapsed atomic.Bool // the run wrote checkpoints, and no peer does any more
 }
 
-// checkpointDirs say where a run writes checkpoints. They travel in the statuses, so that a peer which was
+// checkpointDirs records where a run writes checkpoints. It is sent in the statuses, so that a peer that was
 // started without a folder can take over from the others on its host.
 type checkpointDirs struct {
 	Every    uint64            `json:",omitempty"` // see Checkpoint
@@ -330,7 +326,7 @@ func (d *disk) describe(v membership.View, rank int) checkpointDirs {
 	return d.dirs
 }
 
-// learn adds what another peer knows.
+// learn adds the folders that another peer knows of.
 func (k *checkpointDirs) learn(other checkpointDirs) {
 	if len(other.Dirs) == 0 {
 		return
@@ -345,7 +341,7 @@ func (k *checkpointDirs) learn(other checkpointDirs) {
 	}
 }
 
-// among reports whether one of these peers writes checkpoints, if the run does.
+// among reports whether a peer of v can write checkpoints, or the run writes none anyway.
 func (k *checkpointDirs) among(v membership.View) bool {
 	return len(k.Dirs) == 0 || slices.ContainsFunc(v.Peers, func(p membership.Peer) bool { return k.Dirs[hostOf(p)] != "" })
 }
@@ -392,7 +388,7 @@ func newDisk(cfg Config, emit func(event.Event)) disk {
 	return disk{Writer: k}
 }
 
-// lineage says what a replica is trained on.
+// lineage returns the identity of the training that r belongs to: model, data set and seed.
 func (d *disk) lineage(r *replica) checkpoint.Lineage {
 	l := checkpoint.Lineage{Digest: r.model.digest, Data: r.data.digest, Begun: d.begun, Name: d.named}
 	if r.sampler.State != nil {
@@ -401,7 +397,8 @@ func (d *disk) lineage(r *replica) checkpoint.Lineage {
 	return l
 }
 
-// lock keeps other runs out of the folder. It needs the name of the run, and so the first view.
+// lock locks the folder against other runs with as many samples and the same seed. It needs the name of the
+// run, and so the first view.
 func (d *disk) lock(ctx context.Context, r *replica, run string, patience time.Duration) {
 	if d.Dir == "" || d.locked {
 		return
@@ -441,10 +438,10 @@ func (d *disk) restore(r *replica, id string) (path string, err error) {
 	return path, err
 }
 
-// save begins a checkpoint.
+// save copies the state, and starts to write it in the background.
 func (d *disk) save(r *replica) error { return d.Begin(r.sampler.Steps, d.lineage(r), r.save) }
 
-// close waits for the last write and releases the folder. With well it first writes a checkpoint of the end.
+// close waits for the last write and releases the folder. If well is set, it first writes a final checkpoint.
 func (d *disk) close(m *member, well bool) {
 	r := &m.replica
 	defer func() { d.folder.Release(goesOnAt(m)) }()
@@ -482,7 +479,7 @@ func firstOfHost(v membership.View, rank int) bool {
 	return !slices.ContainsFunc(v.Peers[:rank], func(p membership.Peer) bool { return hostOf(p) == own })
 }
 
-// hostOf returns the host of a peer: the name that it tells, or else its address.
+// hostOf returns the host of a peer: the name in its metadata, or else its address.
 func hostOf(p membership.Peer) string {
 	if place := session.Near(p.Meta); place != "" {
 		return place

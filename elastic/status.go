@@ -22,26 +22,28 @@ import (
 	"github.com/zeebo/xxh3"
 )
 
-// A status is what a peer tells all others when they share their state. This file has its encoding, and the
-// plan that every peer derives from all statuses.
+// This file is the status exchange of member.share, at the start of each generation: every peer sends a status
+// to all others (exchangeStatuses), and derives from them the same plan of who gets whose state (decide).
+
+// A status describes one peer's progress and state.
 type status struct {
 	ID           string // from the view
 	Steps        uint64 // steps it has committed
-	Sum          uint64 // of its state after them
+	Sum          uint64 // hash of its state after them
 	Bytes        int64  // size of that state
 	ViaRing      bool   // a direct link for the state has failed here
-	HasState     bool   // its state is one of this group: it has shared before, or is among the first peers
+	HasState     bool   // its state belongs to this group: it has shared before, or is an initial peer
 	HasGradient  bool   // has a gradient for the next step, or is computing it
 	WasShared    bool   // it has shared the state with this group before
 	Stopped      bool   // its loop has ended before the run
 	NeverSkips   bool   // see subgroups
 	SplitsShards bool   // its part of a step need not be whole shards
 	AssignedTo   int    // among how many peers the next step was divided
-	Call         int    // of Shards, see sampler.Sampler
-	ShardTime    int64  // ns that a shard has taken it lately; 0: unknown
-	Processors   int    // that its host has for peers; 0: it is never in reserve
-	StepTime     int64  // ns that a step has taken it while others were in reserve
-	Positions    []int  // of the samples in its gradient
+	Call         int    // see Sampler.Call
+	ShardTime    int64  // recent ns per shard; 0: unknown
+	Processors   int    // on its host; 0: it is never in reserve
+	StepTime     int64  // its ns per step while others were in reserve
+	Positions    []int  // of the samples in its gradient, in the epoch's order
 
 	mustMatch
 	resumeInfo
@@ -49,9 +51,68 @@ type status struct {
 	Hashes []stepHashes // of the last steps
 }
 
+// exchangeStatuses all-gathers the statuses: first the headers, then one copy of each section that not all
+// peers have.
+func exchangeStatuses(ctx context.Context, c *allreduce.Comm, ids []string, mine status) ([]status, error) {
+	h, own, err := mine.split()
+	if err != nil {
+		return nil, err
+	}
+	blobs, err := c.Gather(ctx, h.encode())
+	if err != nil {
+		return nil, err
+	}
+	headers, err := parseHeaders(ids, blobs)
+	if err != nil {
+		return nil, err
+	}
+	senders := sendersOf(headers)
+	if len(senders) > 0 {
+		if blobs, err = c.Gather(ctx, sectionsToSend(senders, c.Rank(), own)); err != nil {
+			return nil, err
+		}
+	}
+	return assemble(headers, c.Rank(), own, senders, blobs)
+}
+
+// A plan specifies who receives whose state. Every peer computes the same plan from the statuses.
+type plan struct {
+	transfer.Plan
+	KeepsGradient []bool // ranks whose gradient counts
+}
+
+// decide chooses the peer whose state is the group's. Among the peers that have a state, it is that with the
+// most steps; then the one that most peers have; then that of the senior peer; then that of the lowest rank.
+func decide(all []status) (plan, error) {
+	source := -1
+	votes := votes(all)
+	for r, s := range all {
+		if !s.HasState {
+			continue
+		}
+		if source < 0 || s.Steps > all[source].Steps ||
+			s.Steps == all[source].Steps && votes[s.Sum] > votes[all[source].Sum] ||
+			s.Steps == all[source].Steps && votes[s.Sum] == votes[all[source].Sum] && s.Sum != all[source].Sum && s.outranks(&all[source].seniority) {
+			source = r
+		}
+	}
+	if source < 0 {
+		return plan{}, fmt.Errorf("elastic: nobody is left that has the state of this run (%s all joined later)", names(all))
+	}
+	p := plan{Plan: transfer.Plan{
+		Source: source, Needs: make([]bool, len(all)), Sum: all[source].Sum, Bytes: all[source].Bytes,
+	}, KeepsGradient: make([]bool, len(all))}
+	for r, s := range all {
+		p.ViaRing = p.ViaRing || s.ViaRing
+		p.Needs[r] = s.Steps != all[source].Steps || s.Sum != all[source].Sum
+		p.KeepsGradient[r] = s.HasGradient && s.HasState && !p.Needs[r]
+	}
+	return p, nil
+}
+
 // mustMatch is what a peer must have in common with the others.
 type mustMatch struct {
-	Digest  []byte // what the program wants to be equal, or checks itself
+	Digest  []byte // of the model; see Group.SetDigest
 	Data    []byte `json:",omitempty"` // of the samples; see SetDataDigest
 	Samples Samples
 	Shares  string `json:",omitempty"` // Config.Shares; a newcomer takes those of the group
@@ -62,7 +123,7 @@ type resumeInfo struct {
 	Begun   string         `json:",omitempty"` // checkpoint.Lineage.Begun
 	Named   string         `json:",omitempty"` // checkpoint.Lineage.Name
 	Taken   string         `json:",omitempty"` // which other run uses this peer's checkpoint folder
-	Refused string         `json:",omitempty"` // why this peer could not go on from its checkpoints
+	Refused string         `json:",omitempty"` // why this peer could not resume from its checkpoints
 	Clash   string         `json:",omitempty"` // see settleMismatch
 	Kept    checkpointDirs // where the run writes checkpoints
 	Audit   string         `json:",omitempty"` // Config.Audit
@@ -87,7 +148,7 @@ type stepHashes struct {
 	reducedParts, stateParts []string
 }
 
-// A statusHeader is the part of a status that always travels. The long sections are replaced by their hashes,
+// A statusHeader is the part of a status that is always sent. The long sections are replaced by their hashes,
 // since usually all peers have the same ones.
 //
 //	+-------+-----+---------------------+------------------------------------------+--------------------+
@@ -114,7 +175,7 @@ func (s *status) flags() []*bool {
 	return []*bool{&s.ViaRing, &s.HasState, &s.HasGradient, &s.WasShared, &s.Stopped, &s.SplitsShards, &s.NeverSkips, &s.Verified}
 }
 
-// ranges packs ascending positions.
+// ranges packs ascending positions into ranges, both ends included.
 func ranges(positions []int) [][2]int {
 	var out [][2]int
 	for _, p := range positions {
@@ -191,31 +252,7 @@ func parseHeader(b []byte) (h statusHeader, err error) {
 	return h, err
 }
 
-// exchangeStatuses gives every peer the statuses of all: first the headers, then each section that not all
-// peers have alike, once.
-func exchangeStatuses(ctx context.Context, c *allreduce.Comm, ids []string, mine status) ([]status, error) {
-	h, own, err := mine.split()
-	if err != nil {
-		return nil, err
-	}
-	blobs, err := c.Gather(ctx, h.encode())
-	if err != nil {
-		return nil, err
-	}
-	headers, err := parseHeaders(ids, blobs)
-	if err != nil {
-		return nil, err
-	}
-	senders := sendersOf(headers)
-	if len(senders) > 0 {
-		if blobs, err = c.Gather(ctx, sectionsToSend(senders, c.Rank(), own)); err != nil {
-			return nil, err
-		}
-	}
-	return assemble(headers, c.Rank(), own, senders, blobs)
-}
-
-// split returns the header of a status, and its sections as they travel.
+// split returns the header of a status, and its sections as JSON.
 func (s status) split() (h statusHeader, own [sections][]byte, err error) {
 	h.status = s
 	for i := range own {
@@ -309,18 +346,11 @@ func assemble(headers []statusHeader, rank int, own [sections][]byte, senders []
 	return all, nil
 }
 
-// A plan is what follows from the statuses of all peers; each computes it alone
-// and all get the same.
-type plan struct {
-	transfer.Plan
-	KeepsGradient []bool // ranks whose gradient counts
-}
-
-// anyNeeds reports whether the state has to travel.
+// anyNeeds reports whether any peer needs the state.
 func (p plan) anyNeeds() bool { return slices.Contains(p.Needs, true) }
 
-// ofLatestTraining returns the statuses as if only the training that was begun anew last had made steps.
-// Peers that resume from folders of their own may have an earlier training, which got further.
+// ofLatestTraining returns the statuses with 0 steps for all peers but those of the latest Checkpoint.Anew.
+// A peer that resumes from its own folder may have an older training, with more steps.
 func ofLatestTraining(all []status) []status {
 	last := ""
 	for _, s := range all {
@@ -350,38 +380,9 @@ func votes(all []status) map[uint64]int {
 	return n
 }
 
-// outranks reports whether this peer is believed rather than another one.
+// outranks reports whether s is trusted more than t: it is verified, or else joined earlier.
 func (s *seniority) outranks(t *seniority) bool {
 	return s.Verified && !t.Verified || s.Verified == t.Verified && s.Joined < t.Joined
-}
-
-// decide chooses the peer whose state is the group's. Among the peers that have a state, it is that with the
-// most steps; then the one that most peers have; then that of the senior peer; then that of the lowest rank.
-func decide(all []status) (plan, error) {
-	source := -1
-	votes := votes(all)
-	for r, s := range all {
-		if !s.HasState {
-			continue
-		}
-		if source < 0 || s.Steps > all[source].Steps ||
-			s.Steps == all[source].Steps && votes[s.Sum] > votes[all[source].Sum] ||
-			s.Steps == all[source].Steps && votes[s.Sum] == votes[all[source].Sum] && s.Sum != all[source].Sum && s.outranks(&all[source].seniority) {
-			source = r
-		}
-	}
-	if source < 0 {
-		return plan{}, fmt.Errorf("elastic: nobody is left that has the state of this run (%s all joined later)", names(all))
-	}
-	p := plan{Plan: transfer.Plan{
-		Source: source, Needs: make([]bool, len(all)), Sum: all[source].Sum, Bytes: all[source].Bytes,
-	}, KeepsGradient: make([]bool, len(all))}
-	for r, s := range all {
-		p.ViaRing = p.ViaRing || s.ViaRing
-		p.Needs[r] = s.Steps != all[source].Steps || s.Sum != all[source].Sum
-		p.KeepsGradient[r] = s.HasGradient && s.HasState && !p.Needs[r]
-	}
-	return p, nil
 }
 
 // samplerPeers returns what the sampler must know of each peer.
@@ -393,7 +394,7 @@ func (p plan) samplerPeers(all []status) []sampler.Peer {
 	return peers
 }
 
-// A loop may end before those of the other peers, because it has seen enough or has fewer batches. Then that
+// A peer's loop may end before the others, by early stopping or because it has fewer batches. Then that
 // peer wants to end the run while the others want to reduce, and the communicator breaks with a mismatch. In
 // the next generation the statuses show whose loop has ended. These peers leave, and the others finish the
 // step. If no loop has ended the programs differ, and all fail with the error of the communicator.
@@ -401,8 +402,8 @@ func (p plan) samplerPeers(all []status) []sampler.Peer {
 // errAlone reports that this peer's loop has ended, and the others go on.
 var errAlone = errors.New("elastic: the loop of this peer has ended before those of the others")
 
-// settleMismatch returns what follows from a mismatch in the generation before. own is the error of this
-// peer's communicator, which it clears.
+// settleMismatch returns this peer's error after a mismatch in the previous generation, or nil. own is the
+// error of this peer's communicator; it is cleared.
 func settleMismatch(all []status, rank int, own *atomic.Pointer[error]) error {
 	mismatch, stopped, calls := "", 0, false
 	for _, s := range all {
@@ -417,7 +418,7 @@ func settleMismatch(all []status, rank int, own *atomic.Pointer[error]) error {
 	}
 	why := own.Swap(nil)
 	switch {
-	case stopped == len(all), stopped == 0 && calls: // or some have begun another loop, and all will
+	case stopped == len(all), stopped == 0 && calls: // or some have begun the next call of Shards, and the rest will follow
 		return nil
 	case stopped == 0 && why != nil:
 		return *why
@@ -473,7 +474,7 @@ func startedWith(args []string) (told []string) {
 	return told
 }
 
-// difference returns what is only in a, and what is only in b.
+// difference returns the strings that are only in a, and those that are only in b.
 func difference(a, b []string) (inA, inB string) {
 	less := func(a, b []string) string {
 		return strings.Join(slices.DeleteFunc(slices.Clone(a), func(s string) bool { return slices.Contains(b, s) }), ", ")

@@ -12,9 +12,11 @@ import (
 	"go.uber.org/zap"
 )
 
-// stragglers is the feature that leaves a late peer out of a step. It is for a peer that stalls again and
-// again, for its disk, its garbage collector or its host. readReports finds that peer by the measurements of
-// speeds.go, and then makes a straggler (below) the participants of the generation.
+// This feature (see features.go) leaves a late peer out of a step. It is for a straggler: a peer that stalls
+// again and again, because of its disk, its garbage collector or its host. A stragglerWatch finds that peer from
+// the measurements of speeds.go, and installs a skipper, which decides step by step whether to wait for it.
+
+// A stragglerWatch holds the hooks of the feature, and its state during one generation.
 type stragglers struct {
 	noHooks
 	m *member
@@ -22,7 +24,7 @@ type stragglers struct {
 	gen         *generation // to which the fields below belong
 	detector    shares.Detector
 	arrivals    map[int]*arrival           // by the rank of the late peer
-	subgroups   map[int][2]*allreduce.Comm // straggler.others and straggler.pair, likewise
+	subgroups   map[int][2]*allreduce.Comm // skipper.others and skipper.pair, likewise
 	skipped     bool                       // a peer was skipped since the last reports
 	catchUpTime time.Duration              // what it takes to bring a skipped peer back
 }
@@ -60,10 +62,10 @@ func (s *stragglers) readReports(ctx context.Context, gen *generation, words []u
 	return words, s.goOnWithout(ctx, gen, late)
 }
 
-// A straggler is the participants of a generation in which one peer may be late. Before each all-reduce the
-// leader, the first of the other peers, waits briefly for the late peer and tells all whether it is in the
-// step. If it is skipped, its samples go to a later step, as those of a dead peer do, and it receives the
-// state when it is back.
+// A skipper implements participants while one peer is suspected. Before each all-reduce the leader, the
+// lowest of the other ranks, waits briefly for the late peer and broadcasts whether it is in the step. If it
+// is skipped, its samples go to a later step, as those of a dead peer do, and it receives the state when it
+// is back.
 //
 //	late peer                 leader                      the others
 //	  "here, at step 7" ───▶  waits for it briefly
@@ -80,8 +82,8 @@ type straggler struct {
 	outSince     time.Time       // since when the late peer is skipped, else zero
 	arrival      *arrival        // on the leader only, as are the fields below
 	timeout      shares.Timeout  // how long to wait for the late peer
-	worked       time.Duration   // on the first step that the late peer missed
-	large        bool            // the state is too large to send while steps go on
+	worked       time.Duration   // the leader's compute time in the first step that the late peer missed
+	large        bool            // the state is too large to copy while steps continue
 	stateCopy    *allreduce.Work // the last such copy; nil: none yet
 	slow         bool            // that copy took longer than a step
 	sharedAt     time.Time       // when all peers last shared their state
@@ -106,13 +108,13 @@ type arrival struct {
 }
 
 const (
-	maxOut       = 30 * time.Second // the others wait for a peer that was skipped for longer
-	maxUnshared  = time.Second      // until all peers share again, and so learn each other's speed
-	maxCopyBytes = 16 << 20         // see straggler.large
+	maxOut       = 30 * time.Second // after skipping a peer this long, the others wait for it
+	maxUnshared  = time.Second      // then a catch-up is a share, by which the peers learn each other's speed
+	maxCopyBytes = 16 << 20         // see skipper.large
 	maxSubgroups = 16               // in a generation; each has links of its own
 )
 
-// goOnWithout lets the others skip a peer from now on, whenever it is late.
+// goOnWithout opens the communicators for skipping the rank late, and installs a skipper for it.
 func (s *stragglers) goOnWithout(ctx context.Context, gen *generation, late int) error {
 	r := &straggler{stragglers: s.forGeneration(gen), late: late, sharedAt: time.Now()}
 	var others []int
@@ -150,7 +152,7 @@ func (s *stragglers) goOnWithout(ctx context.Context, gen *generation, late int)
 	return nil
 }
 
-// listen returns the pending arrival of the late peer. It outlives the straggler.
+// listen returns the pending receive from the late peer, and starts one if necessary. It outlives the skipper.
 func (r *straggler) listen() *arrival {
 	a := r.arrivals[r.late]
 	if a == nil {
@@ -161,8 +163,7 @@ func (r *straggler) listen() *arrival {
 	return a
 }
 
-// decide gives every peer the leader's verdict on this step. With wait the leader waits however long it
-// takes.
+// decide gives every peer the leader's verdict on this step. If wait is set, the leader waits without a timeout.
 func (r *straggler) decide(ctx context.Context, wait bool) (verdict, error) {
 	word := make([]uint64, 1)
 	var err error
@@ -185,7 +186,7 @@ func (r *straggler) decide(ctx context.Context, wait bool) (verdict, error) {
 	return r.verdict, err
 }
 
-// leaderDecides waits for the late peer as long as that pays, and returns the verdict.
+// leaderDecides waits for the late peer until the timeout, and returns the verdict.
 func (r *straggler) leaderDecides(ctx context.Context, wait bool) (uint64, error) {
 	worked := r.m.sampler.Next.Spent()
 	if came, err := r.awaitLate(ctx, wait); err != nil {
@@ -228,7 +229,7 @@ func (r *straggler) howToCatchUp(wait bool) verdict {
 	return skippedThenCopy
 }
 
-// noMoreSteps is the arrival of a late peer whose loop has ended.
+// noMoreSteps is the step count that a late peer sends when its loop has ended.
 const noMoreSteps = ^uint64(0)
 
 // awaitLate reports whether the late peer arrives in time. While it is being skipped the leader does not
@@ -299,7 +300,7 @@ func (r *straggler) stepDone(ctx context.Context) (all bool, err error) {
 	if r.verdict == included {
 		return true, nil
 	}
-	for r.verdict == skipped && r.m.sampler.Done() { // the last step is done, so wait for it
+	for r.verdict == skipped && r.m.sampler.Done() { // after the last step, wait for the late peer
 		if _, err := r.decide(ctx, true); err != nil {
 			if retry(ctx, err) {
 				return false, nil
@@ -332,7 +333,7 @@ func (r *straggler) loopEnded(ctx context.Context) error {
 	return r.gen.giveUp("the loop of this peer has ended")
 }
 
-// shareDone notes how many steps this peer has missed, and what it took to catch up.
+// shareDone records how many steps this peer has missed, and how long it took to catch up.
 func (r *straggler) shareDone(missed uint64, took time.Duration) {
 	r.m.monitor.Missed(missed)
 	r.catchUpTime = (r.catchUpTime + took) / 2
@@ -357,7 +358,7 @@ func (r *straggler) send() error {
 	return nil
 }
 
-// receive loads that copy.
+// receive loads the state that the leader sends.
 func (r *straggler) receive(ctx context.Context) error {
 	n := make([]uint64, 1)
 	if err := r.pair.Recv(ctx, allreduce.Of(n), 0); err != nil {

@@ -18,10 +18,11 @@ import (
 	"go.uber.org/zap"
 )
 
-// This file opens the ring of a generation and tunes it: the order of the hosts, the two levels of the
-// all-reduce, and the measured costs by which collectives choose their algorithm.
+// This file opens the ring of a new view and tunes it, for the rendezvous (rendezvous.go) and before training
+// uses it. It orders the hosts, groups the peers by host or site for the two-level all-reduce, and measures
+// the costs by which collectives choose their algorithm.
 
-// open opens the ring of a generation, and settles how its peers reduce on it.
+// open opens and tunes the ring of a generation, and sets gen.comm.
 func (m *rendezvous) open(ctx context.Context, gen *generation) error {
 	opening, stop := ring.WithPatience(ctx, openTime(len(gen.view.Peers)), m.cfg.load)
 	r, err := ring.Open(opening, ring.Config{
@@ -60,7 +61,7 @@ func (m *rendezvous) open(ctx context.Context, gen *generation) error {
 	return err
 }
 
-// Where a link costs more than a socket, a full mesh is opened only up to so many peers.
+// The maximum number of peers for a full mesh, on transports whose links cost more than a socket.
 const (
 	meshShared = 8 // in shared memory, where a link takes 2 MiB
 	meshSlow   = 4 // ring.Limits.SlowToOpen
@@ -75,9 +76,9 @@ func (m *rendezvous) meshes(gen *generation) bool {
 	if gen.links.Limits().SlowToOpen {
 		most = meshSlow
 	}
-	name := m.cfg.Codec // also of a method that sums through one
+	name := m.cfg.Codec // a compression method may have the name of the codec that it uses
 	if name == compress.Auto {
-		name = codec.Int8{}.Name() // which it may come to
+		name = codec.Int8{}.Name() // auto may choose it later
 	}
 	coder, err := codec.ByName(name)
 	return err == nil && peers <= most && allreduce.Meshes(coder, peers)
@@ -91,7 +92,7 @@ type tuning struct {
 	costs  *allreduce.Costs
 }
 
-// tune settles by which algorithms the peers of a generation reduce.
+// tune gives the communicator the costs by which it chooses algorithms: cached, guessed, or measured now.
 func (m *rendezvous) tune(ctx context.Context, gen *generation) error {
 	ways := m.views.session.RouteKey(gen.view)
 	known := m.tuning.costs
@@ -109,13 +110,13 @@ func (m *rendezvous) tune(ctx context.Context, gen *generation) error {
 	return err
 }
 
-// errReorder ends a generation before it begins.
+// errReorder rejects a ring that has just opened, so that the next view has a better order.
 var errReorder = errors.New("elastic: another order of the ring is faster")
 
 // reorder implements Config.Order "measured". With three hosts or more their order matters, since a ring is
-// as fast as its slowest link. For a set of hosts that is new, the first peers of all hosts measure the links
-// between them. If another order is better, all peers prefer it and return errReorder, and the next view has
-// that order.
+// as fast as its slowest link. For a new set of hosts, the first peers of all hosts measure the links between
+// them. If another order is better, all peers pass it to Node.Prefer and return errReorder, and the next view
+// has that order.
 func (m *rendezvous) reorder(ctx context.Context, gen *generation) error {
 	if !m.views.session.Measures(gen.view) {
 		return nil
@@ -143,7 +144,7 @@ func (m *rendezvous) reorder(ctx context.Context, gen *generation) error {
 		return nil
 	}
 	m.views.session.Node.Prefer(preferred(gen.view, hosts, leaders, order))
-	if err := gen.comm.Barrier(ctx); err != nil { // nobody proposes before all prefer
+	if err := gen.comm.Barrier(ctx); err != nil { // no peer may propose a view before all have called Prefer
 		return err
 	}
 	return errReorder
@@ -163,7 +164,7 @@ func firstRanks(hosts []string) (leaders []int, key string) {
 	return leaders, fmt.Sprintf("%q", names)
 }
 
-// preferred returns the peers of a view, host by host.
+// preferred returns the IDs of a view's peers, host by host in the given order.
 func preferred(v membership.View, hosts []string, leaders, order []int) (ids []string) {
 	on := map[string][]string{}
 	for rank, h := range hosts {
@@ -211,7 +212,8 @@ func (m *rendezvous) groupPeers(ctx context.Context, gen *generation) error {
 	return gen.comm.ByHosts(ctx, m.views.session.Hosts(gen.view))
 }
 
-// urgent reports whether training waits for the ring of a view with peers behind NATs.
+// urgent reports whether v has peers behind NATs and training is stopped until its ring opens. Such a ring
+// skips slow measurements.
 func (m *rendezvous) urgent(v membership.View) bool {
 	if now := m.views.current(); m.monitor.Committed() > 0 && now != nil && now.comm.Err() == nil {
 		return false

@@ -1,7 +1,7 @@
-// Package local has local steps (local SGD and DiLoCo): each peer takes many steps alone, and after
-// such a round all average what they have learned. It is for links on which an all-reduce takes
-// longer than a step. A round is one step of the group, see elastic.Samples.Local.
-// A loop whose weights are slices needs two lines:
+// Package local implements local steps (local SGD and DiLoCo): each peer takes many steps alone, and after
+// such a round all peers average their updates. It is for links on which an all-reduce takes longer than a
+// step. A round is one step of the group; see elastic.Samples.Local. A loop whose weights are slices needs
+// two more lines:
 //
 //	model, err := local.New(g, [][]float32{weights})           // new
 //	for shard, err := range g.Shards(ctx, samples) {
@@ -9,25 +9,25 @@
 //		err = model.Step(ctx)                              // new
 //	}
 //
-// For Gorgonia's loops package bridge does it.
+// For Gorgonia's loops package bridge does this.
 //
 // # What a round does
 //
-// All peers begin with the same weights, the global ones. At the end each has moved away from them,
-// and the mean of all differences, by samples, is taken for a gradient with which the global weights
-// make a step: that of DiLoCo (Douillard et al., 2023) with Nesterov's momentum, or with
-// Average just the mean of all weights, which is local SGD. Then all go on from there.
+// All peers begin with the same weights, the global ones. At the end of the round each peer computes the
+// difference between the global weights and its own. The mean of these differences, weighted by samples, is
+// the gradient for one step of the outer optimizer on the global weights: by default SGD with Nesterov
+// momentum, as in DiLoCo (Douillard et al., 2023); with Average the plain mean of all weights, which is local
+// SGD. All peers continue from the new global weights.
 //
-// With Delay the difference is on its way while the last steps of the round are computed.
-// What these teach stays with the peer and goes into the next round: what was sent and what
-// is held back are together what was learned.
+// With Delay the differences are sent while the last steps of the round are computed. The updates of these
+// steps stay in the peer's weights and are sent in the next round, so none is lost.
 //
-// What all peers have alike, and newcomers and checkpoints get, are the global weights and their
-// velocity. When a peer is lost, the others sum again what they have.
+// The state that all peers have in common, and that newcomers and checkpoints get, is the global weights and
+// their velocity. When a peer is lost, the others reduce their differences again.
 //
 // # Inside
 //
-//	outer.go  the outer optimizer, which does all that for any tensors
+//	outer.go  the outer optimizer, for any tensors
 //	local.go  a Model connects it to a group, for weights in slices
 package local
 
@@ -49,8 +49,8 @@ type Model struct {
 	own   int // local steps of this peer in the round
 }
 
-// New joins weights to a group, before the first Shards: all peers begin with those of one of
-// them. The loop goes on changing them where they are.
+// New registers weights as the State of a group. Call it before the first Shards; all peers then start with the
+// weights of one of them. The loop keeps updating the slices in place.
 func New(g *elastic.Group, weights [][]float32, opts ...Option) (*Model, error) {
 	var tensors []Tensor
 	add := func(name string, w []float32, shape ...int) {
@@ -116,7 +116,7 @@ func (m *Model) Save(w io.Writer) error {
 	return err
 }
 
-// Load takes over what Save wrote.
+// Load loads what Save wrote.
 func (m *Model) Load(r io.Reader) error {
 	return m.outer.Load(r, func() error {
 		var all []byte // so that nothing changes if r ends early
@@ -136,7 +136,7 @@ func (m *Model) Load(r io.Reader) error {
 // An Option changes how rounds end. All peers must use the same ones.
 type Option func(*rule)
 
-// A rule is what the options say.
+// A rule holds the options of the outer optimizer.
 type rule struct {
 	rate, momentum float32
 	usual          bool // rate and momentum are the defaults
@@ -168,7 +168,7 @@ func (r rule) String() string {
 	return s
 }
 
-// Describe returns what options say, for peers to compare.
+// Describe formats options, so that peers can compare them.
 func Describe(opts ...Option) string {
 	r, err := newRule(opts)
 	if err != nil {
@@ -177,8 +177,7 @@ func Describe(opts ...Option) string {
 	return r.String()
 }
 
-// Nesterov sets how the global weights follow the mean of all differences: the part of it that they take
-// at once, and the momentum. Default: 0.7 and 0.9, as DiLoCo has them.
+// Nesterov sets the learning rate and the momentum of the outer optimizer. Default: 0.7 and 0.9, as in DiLoCo.
 func Nesterov(rate, momentum float64) Option {
 	return func(r *rule) { r.rate, r.momentum, r.usual = float32(rate), float32(momentum), false }
 }
@@ -186,19 +185,19 @@ func Nesterov(rate, momentum float64) Option {
 // Average lets each round end with the mean of all weights: Nesterov(1, 0), local SGD.
 func Average() Option { return Nesterov(1, 0) }
 
-// Delay sends differences while the last steps of a round are computed, so many of them, one
-// part of the model after the other. Where peers share memory it changes nothing: nothing
-// travels there.
+// Delay overlaps communication with computation: the differences are sent during the last steps of a round, one
+// part of the model after the other. It has no effect if the peers share memory.
 func Delay(steps int) Option { return func(r *rule) { r.delay = steps } }
 
-// globalWeights are those of one tensor, of float32 or float64. They round alike on all processors.
+// globalWeights are the global weights of one tensor, of float32 or float64. Their arithmetic rounds in the same
+// way on all processors.
 type globalWeights interface {
 	vector() allreduce.Vector
 	// difference sets sum to share·(global - weights) for elements lo to hi, and sent, unless it is
 	// nil, to global - weights.
 	difference(weights allreduce.Vector, lo, hi int, share float32, sum, sent []float32)
-	// step moves the global weights by sum, the mean difference. This peer's weights become the same,
-	// plus what they have learned since sent was taken.
+	// step moves the global weights by sum, the mean difference. This peer's weights become the new global
+	// ones, plus their own updates since sent was computed.
 	step(r *rule, weights allreduce.Vector, lo, hi int, velocity, sum, sent []float32)
 }
 

@@ -13,10 +13,10 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 )
 
-// An Outer is the outer optimizer of DiLoCo. It holds the global weights, from which a round
-// begins, and their velocity. At the end of a round Reduce averages how far each peer has moved
-// from them, and Apply moves them by that. Model and package adapter call it, on the goroutine that
-// trains.
+// An Outer is the outer optimizer of DiLoCo. It holds the global weights, from which every peer begins a round
+// of local steps, and their velocity. At the end of a round Reduce averages the differences between the global
+// weights and each peer's own, and Apply updates the global weights with that mean. Model and package adapter
+// call it, on the training goroutine.
 //
 // Differences are sent as float32, also those of weights in float64.
 type Outer struct {
@@ -47,7 +47,7 @@ type Tensor struct {
 	Name  string
 	Shape []int
 
-	// Weights returns the memory where they are now, of float32 or float64: always as many.
+	// Weights returns the current memory of the tensor's weights: float32 or float64, always the same length.
 	Weights func() allreduce.Vector
 }
 
@@ -59,7 +59,7 @@ type Carrier interface {
 	Method() compress.Method
 }
 
-// NewOuter begins with the weights as they are.
+// NewOuter returns an optimizer whose global weights are a copy of the tensors' current weights.
 func NewOuter(c Carrier, tensors []Tensor, opts ...Option) (*Outer, error) {
 	r, err := newRule(opts)
 	if err != nil {
@@ -107,7 +107,7 @@ func (o *Outer) Advance(left int, early func() (*allreduce.Comm, elastic.Weights
 }
 
 // Reduce averages the differences of all peers. Group.Commit calls it, and again if the ring
-// breaks; differences that were sent early are then taken anew.
+// breaks; differences that were sent early are then computed again.
 func (o *Outer) Reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weights) error {
 	if c != o.inFlight.comm {
 		o.begin(c, w)
@@ -121,15 +121,15 @@ func (o *Outer) Reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weights
 	return err
 }
 
-// Took returns how long the sums of the last round took, waiting for slower peers included,
-// and how much of that was after the last step.
+// Took returns how long the all-reduces of the last round took, including the wait for slower peers, and how
+// much of that time came after the last local step.
 func (o *Outer) Took() (all, exposed time.Duration) { return o.took[0], o.took[1] }
 
 // begin prepares to send on c. All-reduces on an earlier communicator have ended or soon will, and
 // are discarded.
 func (o *Outer) begin(c *allreduce.Comm, w elastic.Weights) {
 	_ = o.inFlight.wait(context.Background())
-	parts := o.rule.cut(o.length, o.carrier.Method() != nil) // which may have changed
+	parts := o.rule.cut(o.length, o.carrier.Method() != nil) // the method may have changed
 	o.inFlight = inFlight{parts: parts, works: o.inFlight.works[:0], comm: c, whole: w.Whole, idle: w.Mine == 0}
 	o.began = time.Now()
 	if w.Mine > 0 {
@@ -160,7 +160,7 @@ func (o *Outer) launch(k int) {
 	f.works = append(f.works, sumBy(m, f.comm, compress.Step{Number: o.rounds, By: 1, Whole: f.whole}, o.named()))
 }
 
-// named returns the sum as a method takes it.
+// named returns o.sum as the tensors that a compression method takes.
 func (o *Outer) named() []compress.Tensor {
 	all := make([]compress.Tensor, len(o.tensors))
 	for i, t := range o.tensors {
@@ -182,10 +182,9 @@ func (o *Outer) each(lo, hi int, f func(t *tensor, from, to int)) {
 	}
 }
 
-// Apply ends the round: it moves the global weights by what Reduce has summed, and this peer goes on
-// from there.
+// Apply ends the round: it updates the global weights with the result of Reduce, and this peer's weights to match.
 func (o *Outer) Apply() {
-	late := 0 // the elements before it were sent early, and have changed since
+	late := 0 // elements below this offset were sent early, and have changed since
 	if o.inFlight.early > 0 {
 		late = o.inFlight.parts[o.inFlight.early-1].hi
 	}
@@ -199,7 +198,7 @@ func (o *Outer) Apply() {
 	o.inFlight.end()
 }
 
-// Reset drops what this peer has learned since the last round, and goes on from the global weights.
+// Reset discards this peer's updates since the last round: it sets its weights to the global ones.
 func (o *Outer) Reset() {
 	_ = o.inFlight.wait(context.Background())
 	o.inFlight.end()
@@ -225,7 +224,7 @@ func (o *Outer) Reduced() []elastic.Sum {
 	return []elastic.Sum{{Part: "what was learned in the round", Hash: allreduce.Of(o.sum).Hash()}}
 }
 
-// leastPart is how many elements of the differences are worth a sum of their own.
+// leastPart is the least number of elements that is worth an all-reduce of its own.
 const leastPart = 16 << 10
 
 // inFlight holds the all-reduces of one round on one communicator.
@@ -234,13 +233,13 @@ type inFlight struct {
 	comm  *allreduce.Comm
 	works []func(context.Context) error // each waits for a part that was started
 	early int                           // parts that were started before the end of the round
-	whole bool                          // nothing is held back
+	whole bool                          // a compression method must send its residuals too
 	idle  bool                          // this peer had no samples
 }
 
 type part struct{ lo, hi int }
 
-// cut returns the parts of so many elements. A method has to see all of them at once.
+// cut divides length elements into the parts that are reduced separately. A compression method needs one part.
 func (r rule) cut(length int, method bool) []part {
 	n := max(1, min(r.delay, length/leastPart))
 	if method {
@@ -272,7 +271,7 @@ func sumBy(m compress.Method, c *allreduce.Comm, s compress.Step, tensors []comp
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		err = m.Sum(context.Background(), c, s, tensors) // which ends with the communicator
+		err = m.Sum(context.Background(), c, s, tensors) // returns when the communicator is closed, at the latest
 	}()
 	return func(ctx context.Context) error {
 		select {
@@ -292,7 +291,7 @@ const (
 	stateVersion = 1
 )
 
-// A head comes before the velocity. Numbers are little-endian, and float32 as in memory.
+// A head precedes the velocity in a saved state. Integers are little-endian, float32 values as in memory.
 type head struct {
 	Magic    [4]byte
 	Version  uint16
@@ -312,9 +311,8 @@ func (o *Outer) Save(w io.Writer) error {
 	return err
 }
 
-// Load reads what Save wrote. If that fits, it calls weights, which loads the peer's weights; they
-// become the global ones. If r is empty, as after a run without local steps, the velocity begins at
-// zero.
+// Load reads what Save wrote. If that is valid, it calls weights, which loads the peer's weights; they become
+// the global ones. If r is empty, as after a run without local steps, the velocity starts at zero.
 func (o *Outer) Load(r io.Reader, weights func() error) error {
 	velocity, rounds, err := o.read(r)
 	if err == nil {

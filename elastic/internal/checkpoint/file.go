@@ -1,7 +1,20 @@
 // Package checkpoint keeps the state of a run on disk, for when all of its peers die.
 //
-// A [Writer] writes checkpoints to a folder and finds the one to go on from. A [Lock]
-// keeps other runs out of that folder.
+// A [Writer] writes checkpoints to a folder and finds the one to resume from. A [Lineage] identifies the training
+// that a file belongs to, and a [Lock] keeps other runs of the same lineage out of the folder.
+//
+// A checkpoint file has this format, with little-endian integers:
+//
+//	+--------+-----------------+----------------+-----------------+
+//	| "RRCK" | version, uint32 | length, uint32 | Header, JSON    |
+//	+--------+-----------------+----------------+-----------------+
+//	| the saved state, as it is sent between peers (see transfer) |
+//	+-------------------------------------------------------------+
+//	| SHA-256 of all the above                                    |
+//	+-------------------------------------------------------------+
+//
+// Its name is the ID of its lineage and its number of steps: "1b2c3d4e-000000000300.ckpt". It is renamed to that
+// once it is completely on disk; until then its name begins with a dot and ends in ".tmp".
 package checkpoint
 
 import (
@@ -25,19 +38,7 @@ import (
 // another model or another data set.
 var ErrUnusable = errors.New("elastic: not a usable checkpoint")
 
-// A checkpoint is a file
-//
-//	+--------+-----------------+----------------+----------------+
-//	| "RRCK" | version, uint32 | length, uint32 | header, JSON   |
-//	+--------+-----------------+----------------+----------------+
-//	| the saved state, as it travels between peers (see transfer) |
-//	+-------------------------------------------------------------+
-//	| SHA-256 of all the above                                    |
-//	+-------------------------------------------------------------+
-//
-// with integers little-endian. Its name is that of its lineage and the steps in
-// it: "1b2c3d4e-000000000300.ckpt". It appears under this name when it is on disk
-// as a whole; before, it has a name that begins with a dot and ends in ".tmp".
+// A Header is the JSON header of a checkpoint file.
 type Header struct {
 	Steps uint64
 	Bytes int64 // in the saved state
@@ -49,20 +50,20 @@ type Header struct {
 	head int64 // bytes before the state, in a file that was read
 }
 
-// A Lineage says of what training a checkpoint is. The number of peers and how
-// they share the work may change, as may when training ends.
+// A Lineage identifies the training that a checkpoint belongs to. It does not include the number of peers, their
+// shares, or when training ends, so these may change.
 type Lineage struct {
 	Count  int    // samples in the data set
 	Seed   uint64 // of their order
-	Digest []byte // of the model: as the program gives it
+	Digest []byte // of the model, from the program
 	Data   []byte `json:",omitempty"` // digest of the samples; older files lack it, and it is not part of ID
 
-	// Begun names a training that was told to begin anew, by when and where it did:
-	// its files are apart from those that were there, and of two the later is greater.
+	// Begun is the time and the peer at which a training was started with Anew. It keeps the files apart from
+	// earlier ones, and sorts by time.
 	Begun string `json:",omitempty"`
 
-	// Name is what ID returned for the first file of the training, if it has gone on
-	// from one since: with other options of the solver, say, which are in the Digest.
+	// Name is the ID of the checkpoint from which the training has resumed, if it has. It keeps the file names
+	// the same when the Digest changes, as with other options of the solver.
 	Name string `json:",omitempty"`
 }
 
@@ -78,7 +79,7 @@ var lineageName = regexp.MustCompile(`^[0-9a-f]{8}$`)
 
 var fileName = regexp.MustCompile(`^([0-9a-f]{8})-([0-9]{12,20})\.ckpt$`)
 
-// ID names the training in the names of its files.
+// ID returns the prefix of the lineage's file names.
 func (l Lineage) ID() string {
 	if l.Name != "" {
 		return l.Name
@@ -94,8 +95,8 @@ func (l Lineage) ID() string {
 
 func (h Header) name() string { return fmt.Sprintf("%s-%012d.ckpt", h.Lineage.ID(), h.Steps) }
 
-// encode returns what stands before the state. Spaces at its end make the files of a
-// training equally long, whatever their steps.
+// encode returns the bytes that precede the state. They are padded with spaces, so that the files of a training
+// are equally long, whatever their steps.
 func (h Header) encode() []byte {
 	b, err := json.Marshal(h)
 	if err != nil {
@@ -129,7 +130,7 @@ func readHeader(r io.Reader) (Header, error) {
 	if n > maxHeader {
 		return Header{}, Unusable("a header of %d bytes, at most %d", n, maxHeader)
 	}
-	b, err := io.ReadAll(io.LimitReader(r, n)) // memory grows with what is there
+	b, err := io.ReadAll(io.LimitReader(r, n)) // allocates only for bytes that exist, whatever n claims
 	if err != nil {
 		return Header{}, err
 	}
@@ -150,7 +151,7 @@ func readHeader(r io.Reader) (Header, error) {
 	return h, nil
 }
 
-// verify reads a whole checkpoint of so many bytes and checks its sum.
+// verify reads a whole checkpoint of size bytes and checks its SHA-256.
 func verify(r io.Reader, size int64) (Header, error) {
 	sum := sha256.New()
 	in := io.TeeReader(r, sum)
@@ -174,8 +175,8 @@ func verify(r io.Reader, size int64) (Header, error) {
 	return h, nil
 }
 
-// A Lock keeps other runs out of a checkpoint folder. It is a file that names the run, on which each of the
-// run's peers holds a shared lock. The system releases that when a peer dies.
+// A Lock keeps other runs of the same lineage out of a checkpoint folder. It is a file that names the run, on
+// which each of the run's peers holds a shared flock. The system releases that when a peer dies.
 type Lock struct {
 	file      *os.File
 	elsewhere string
@@ -192,7 +193,7 @@ func (c *Lock) Elsewhere() string {
 // ErrTaken reports that another run has the folder.
 var ErrTaken = errors.New("elastic: the folder for checkpoints is in use")
 
-// claimPause is how long a run waits before it asks again.
+// claimPause is the time between two attempts to get the lock.
 const claimPause = 150 * time.Millisecond
 
 // Hold locks a folder against other runs of the same lineage. It waits while one of them has the lock, and
@@ -211,6 +212,7 @@ func Hold(ctx context.Context, dir string, l Lineage, run string) (*Lock, error)
 	}
 }
 
+// hold is one attempt of Hold.
 func hold(dir, lineage, run string) (*Lock, error) {
 	path := filepath.Join(dir, "."+lineage+".run")
 	for {
@@ -235,13 +237,13 @@ func hold(dir, lineage, run string) (*Lock, error) {
 	}
 }
 
-// settle takes a shared lock on the file and returns its contents. If no run had the lock, it first writes
-// this run's name, and returns where the previous run went on.
+// settle takes a shared lock on the file and returns its contents: the run's name and start time, one per line.
+// If no run had the lock, it first writes these for this run, and returns the address that Release left.
 func settle(f *os.File, run string) (who, elsewhere string, err error) {
 	if alone, err := lockAlone(f); err != nil {
 		return "", "", err
 	} else if alone {
-		was, _ := io.ReadAll(io.NewSectionReader(f, 0, 1<<10)) // what cannot be read says nothing
+		was, _ := io.ReadAll(io.NewSectionReader(f, 0, 1<<10)) // an unreadable file counts as empty
 		if lines := strings.Split(string(was), "\n"); len(lines) > 2 && lines[0] != run {
 			elsewhere = lines[2]
 		}
@@ -258,6 +260,7 @@ func settle(f *os.File, run string) (who, elsewhere string, err error) {
 	return string(b), elsewhere, err
 }
 
+// isStill reports whether path still names the open file f.
 func isStill(f *os.File, path string) bool {
 	a, err := f.Stat()
 	b, err2 := os.Stat(path)
@@ -274,7 +277,7 @@ func (c *Lock) Release(elsewhere string) {
 		os.Remove(c.file.Name())
 	} else if err == nil && last {
 		if st, err := c.file.Stat(); err == nil {
-			_, _ = c.file.WriteAt([]byte(elsewhere+"\n"), st.Size()) // else nobody is warned
+			_, _ = c.file.WriteAt([]byte(elsewhere+"\n"), st.Size()) // if this fails, the next run only misses a warning
 		}
 	}
 	c.file.Close()

@@ -7,5 +7,7 @@ import (
 	"os"
 )
 
+// These systems have no flock, so checkpoint folders are not locked.
+
 func lockAlone(*os.File) (bool, error) { return false, errors.ErrUnsupported }
 func lockTogether(*os.File) error      { return errors.ErrUnsupported }

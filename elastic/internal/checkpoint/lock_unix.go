@@ -8,7 +8,7 @@ import (
 	"syscall"
 )
 
-// lockAlone locks a file unless somebody else has.
+// lockAlone tries to take an exclusive lock on f, without blocking, and reports whether it has.
 func lockAlone(f *os.File) (bool, error) {
 	err := flock(f, syscall.LOCK_EX|syscall.LOCK_NB)
 	if errors.Is(err, syscall.EWOULDBLOCK) {
@@ -17,7 +17,7 @@ func lockAlone(f *os.File) (bool, error) {
 	return err == nil, err
 }
 
-// lockTogether locks a file with others who do so, when nobody has it alone.
+// lockTogether takes a shared lock on f. It blocks while another process has an exclusive one.
 func lockTogether(f *os.File) error { return flock(f, syscall.LOCK_SH) }
 
 func flock(f *os.File, how int) error {

@@ -11,22 +11,26 @@ import (
 	"go.uber.org/zap"
 )
 
-// A Program says what can go on from a checkpoint.
+// This file resumes a run from a checkpoint folder, before the first step. Restore filters the files by their
+// headers, and loads the one with the most steps whose SHA-256 is right. A lineage identifies a training: its
+// model, data set and seed.
+
+// A Program is the running program, as Restore needs to know it.
 type Program struct {
 	Lineage
 
-	// Fits returns why it cannot go on from what was saved with a digest; nil: the
-	// digests are equal.
+	// Fits returns an error if the program cannot resume from a checkpoint with this model digest. If it is
+	// nil, the digests must be equal.
 	Fits func(digest []byte) error
-	// FitsData is the same for that of the samples; nil: they have none.
+	// FitsData is Fits for the digest of the data set. If it is nil, that digest is not checked.
 	FitsData func(digest []byte) error
-	// Resume takes over a saved state, or fails and changes nothing.
+	// Resume loads a saved state, or fails and changes nothing.
 	Resume func(digest []byte, saved io.Reader) error
 }
 
-// Restore lets a program go on from the most advanced checkpoint that it can use, and
-// returns its header and file: only of the training that was begun anew last, if one was.
-// If there are checkpoints and none can be used, refused says why.
+// Restore loads the most advanced checkpoint that the program can use, and returns its header and path. If a
+// training was started with Anew, only the files of the latest such training count. If there are checkpoints
+// and none can be used, refused is the reason.
 func (k *Writer) Restore(p Program) (h Header, path, refused string, err error) {
 	all, err := list(k.Dir)
 	if err != nil {
@@ -42,7 +46,7 @@ func (k *Writer) Restore(p Program) (h Header, path, refused string, err error) 
 	for i, s := range mine {
 		h, err := p.restore(s.path)
 		if err != nil {
-			bad = slices.Insert(bad, i, refusal{s.path, err}) // it says more than what was refused before
+			bad = slices.Insert(bad, i, refusal{s.path, err}) // this reason is more relevant than a header that does not match
 			continue
 		}
 		for _, r := range bad {
@@ -59,7 +63,7 @@ func (k *Writer) Restore(p Program) (h Header, path, refused string, err error) 
 	return Header{}, "", refused, nil
 }
 
-// A refusal is why a file is of no use.
+// A refusal is a file that cannot be used, and the reason.
 type refusal struct {
 	file string
 	why  error
@@ -69,8 +73,8 @@ func (r refusal) String() string {
 	return r.file + ": " + strings.TrimPrefix(r.why.Error(), ErrUnusable.Error()+": ")
 }
 
-// choose returns the checkpoints of this model and data, the most advanced first: only
-// those of the training that was begun anew last, if one was. The others it refuses.
+// choose returns the checkpoints of this model and data set that have the latest Begun, the most advanced first.
+// It refuses the files of other models and data sets.
 func (p Program) choose(all []stored) (mine []stored, refused []refusal) {
 	last := ""
 	for _, s := range all {
@@ -85,7 +89,7 @@ func (p Program) choose(all []stored) (mine []stored, refused []refusal) {
 	return slices.DeleteFunc(mine, func(s stored) bool { return s.begun != last }), refused
 }
 
-// same reads the header of a file and checks that it is of what this program trains.
+// same reads the header of a file and checks that it matches the program's model and data set.
 func (p Program) same(path string) (Header, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -114,8 +118,7 @@ func (p Program) same(path string) (Header, error) {
 	return h, nil
 }
 
-// restore loads one file: it is read twice, so that nothing changes before all
-// of it is known to be good.
+// restore loads one file. It reads the file twice, so that nothing changes before all of it is verified.
 func (p Program) restore(path string) (Header, error) {
 	f, err := os.Open(path)
 	if err != nil {

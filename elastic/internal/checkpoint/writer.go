@@ -16,12 +16,16 @@ import (
 	"go.uber.org/zap"
 )
 
+// This file writes checkpoints. Between two steps the training goroutine calls Writer.Begin, which copies the
+// state into memory (Copy). Another goroutine writes the copy to a temporary file, syncs and renames it, and
+// removes old checkpoints of the same lineage (training), while training continues.
+
 // endTimeout is how long the end of a run waits for a checkpoint to be written.
 const endTimeout = 30 * time.Second
 
 var errDiskSlow = errors.New("elastic: the disk is still writing")
 
-// A Config is the elastic.Checkpoint of the same fields, none of which is missing.
+// A Config is elastic.Checkpoint, with the defaults filled in.
 type Config struct {
 	Dir      string
 	Every    uint64
@@ -30,34 +34,32 @@ type Config struct {
 	Anew     bool
 }
 
-// A Writer writes a peer's checkpoints, and finds those that are there. Between two
-// steps it copies the state, and training goes on while the copy is written. Its methods
-// are for the goroutine that trains; what is written belongs to another one until busy
-// is closed.
+// A Writer writes a peer's checkpoints, and restores from them. Its methods are for the training goroutine. The
+// copy belongs to the writing goroutine until busy is closed.
 type Writer struct {
 	Config
 	Told   []string // see Header
 	Logger *zap.Logger
-	Wrote  func(steps uint64, path string, err error)         // is called after each write
-	Write  func(c *Copy, dir string) (path string, err error) // Copy.Save, but in tests
+	Wrote  func(steps uint64, path string, err error)         // called after each write
+	Write  func(c *Copy, dir string) (path string, err error) // Copy.Save; tests replace it
 
 	wrote atomic.Uint64 // steps in the newest checkpoint that is on disk
-	last  uint64        // steps in the checkpoint written last, or begun, or restored
-	at    time.Time     // of that
+	last  uint64        // steps in the checkpoint that was last begun or restored
+	at    time.Time     // when the last checkpoint was begun
 	busy  chan struct{} // closed when the write under way has ended
-	spare [][]byte      // memory of the last copy; not while busy
+	spare [][]byte      // buffers of the last copy, for reuse; not valid during a write
 }
 
-// NewWriter returns a Writer that tells wrote of each write that has ended.
+// NewWriter returns a Writer that calls wrote after each write, whether it succeeded or not.
 func NewWriter(c Config, l *zap.Logger, wrote func(steps uint64, path string, err error)) *Writer {
 	k := &Writer{Config: c, Logger: l, Wrote: wrote, Write: (*Copy).Save, at: time.Now(), busy: make(chan struct{})}
 	close(k.busy)
 	return k
 }
 
-// Join lets a Writer that had no folder write into that of other peers on its host.
+// Join gives a Writer without a folder the Config of other peers on its host.
 func (k *Writer) Join(c Config) error {
-	if _, err := os.Stat(c.Dir); err != nil { // it may be another machine to this process
+	if _, err := os.Stat(c.Dir); err != nil { // this process may see another file system
 		return err
 	}
 	if err := writable(c.Dir); err != nil {
@@ -67,8 +69,8 @@ func (k *Writer) Join(c Config) error {
 	return nil
 }
 
-// Due reports whether a checkpoint after so many steps should be written. If the disk is
-// still busy with the one before, it is due again after the next step.
+// Due reports whether to write a checkpoint after this many steps. While the previous write is under way it is
+// false; the checkpoint is then due after a later step.
 func (k *Writer) Due(steps uint64) bool {
 	if k.Dir == "" {
 		return false
@@ -76,13 +78,12 @@ func (k *Writer) Due(steps uint64) bool {
 	return k.Every > 0 && steps/k.Every > k.last/k.Every && !k.Writing() || k.Overdue()
 }
 
-// Overdue reports whether one is due by the time that has passed.
+// Overdue reports whether a checkpoint is due by Interval.
 func (k *Writer) Overdue() bool {
 	return k.Dir != "" && k.Interval > 0 && time.Since(k.at) >= k.Interval && !k.Writing()
 }
 
-// Next returns the first step after some others that a checkpoint is due after, whatever
-// the time; 0: there is none.
+// Next returns the first step number above steps at which a checkpoint is due by Every; 0: there is none.
 func (k *Writer) Next(steps uint64) uint64 {
 	if k.Dir == "" || k.Every == 0 {
 		return 0
@@ -108,7 +109,7 @@ func (k *Writer) Writing() bool {
 	}
 }
 
-// Begin copies the state after so many steps of a training, and lets the copy be written.
+// Begin copies the state by calling save, and starts to write the copy in the background.
 func (k *Writer) Begin(steps uint64, l Lineage, save func(w io.Writer) error) error {
 	began := time.Now()
 	k.last, k.at = steps, began
@@ -145,8 +146,7 @@ func (k *Writer) Wait() error {
 	}
 }
 
-// save writes a checkpoint, and removes those that are too old. Where the disk has
-// room for fewer than are kept, the newest takes the place of the oldest.
+// save writes a checkpoint and removes old ones. If the disk is full, it makes room and tries again.
 func (k *Writer) save(c *Copy) (path string, err error) {
 	if path, err = k.Write(c, k.Dir); full(err) {
 		path, err = k.makeRoom(c, err)
@@ -159,9 +159,8 @@ func (k *Writer) save(c *Copy) (path string, err error) {
 
 func full(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }
 
-// makeRoom deletes older checkpoints of this training. The last of them goes
-// only when the new one fits where it is: for that moment the peers alone have the
-// state.
+// makeRoom deletes older checkpoints of this training, the oldest first, until the new one can be written. It
+// overwrites the last of them only if the new one is no larger; meanwhile only the peers have the state.
 func (k *Writer) makeRoom(c *Copy, why error) (path string, err error) {
 	own, err := list(k.Dir)
 	if err != nil {
@@ -189,7 +188,7 @@ func (k *Writer) makeRoom(c *Copy, why error) (path string, err error) {
 	return c.overwrite(own[0].path, k.Dir)
 }
 
-// stored is a checkpoint in a folder, by its name.
+// stored is a checkpoint in a folder, as its file name describes it.
 type stored struct {
 	path    string
 	lineage string
@@ -197,7 +196,7 @@ type stored struct {
 	begun   string // Lineage.Begun, once the header was read
 }
 
-// writable makes a folder if need be, and says why nothing can be written there.
+// writable creates a folder if necessary, and returns an error if no file can be created in it.
 func writable(dir string) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
@@ -230,9 +229,8 @@ func list(dir string) ([]stored, error) {
 	return all, err
 }
 
-// prune removes what is older than the newest keep checkpoints up to h, and what
-// writers that died have left. Files of other lineages, and those that are more
-// advanced than h, which no peer could use, are not touched.
+// prune removes all but the newest keep checkpoints up to h, and the temporary files of writers that died. It
+// does not touch files of other lineages, or files that are more advanced than h, which no peer could use.
 func prune(dir string, h Header, keep int) error {
 	all, err := list(dir)
 	if err != nil {
@@ -260,7 +258,7 @@ func prune(dir string, h Header, keep int) error {
 type Copy struct {
 	header Header
 	pieces [][]byte
-	spare  [][]byte // memory to use first
+	spare  [][]byte // buffers to reuse
 }
 
 const pieceBytes = 1 << 20
@@ -291,11 +289,10 @@ func (c *Copy) memory() []byte {
 	return make([]byte, 0, pieceBytes)
 }
 
-// size is that of the file.
+// size returns the size of the file.
 func (c *Copy) size() int64 { return int64(len(c.header.encode())) + c.header.Bytes + sha256.Size }
 
-// Save lets the file appear in a folder as a whole, and stay there when the power
-// fails a moment later.
+// Save writes the checkpoint into dir atomically and durably.
 func (c *Copy) Save(dir string) (path string, err error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return "", err
@@ -307,8 +304,8 @@ func (c *Copy) Save(dir string) (path string, err error) {
 	return c.fill(f, dir)
 }
 
-// overwrite is Save where the disk has no room for one more file: it takes that of
-// an old checkpoint. Until it is done there is neither.
+// overwrite is Save for a disk without room for another file: it reuses the file old. Until it is done, neither
+// checkpoint exists.
 func (c *Copy) overwrite(old, dir string) (path string, err error) {
 	temporary := filepath.Join(dir, "."+c.header.name()+".over.tmp")
 	if err := os.Rename(old, temporary); err != nil {
@@ -321,8 +318,7 @@ func (c *Copy) overwrite(old, dir string) (path string, err error) {
 	return c.fill(f, dir)
 }
 
-// fill writes to a temporary file, and gives it its name. If that fails there is no
-// file.
+// fill writes the checkpoint to the temporary file f, syncs it and renames it. On an error it removes f.
 func (c *Copy) fill(f *os.File, dir string) (path string, err error) {
 	defer func() {
 		if err != nil {

@@ -1,4 +1,6 @@
-// Package ending is how a run ends for one of its peers, as a state machine.
+// Package ending is the state machine for the end of a run, as one peer sees it. A State records whether the
+// peer is still training, has the final state, or has left early; Saves records whether the result is written.
+// The package does no I/O: elastic/end.go talks to the other peers and makes the transitions.
 package ending
 
 import (
@@ -10,7 +12,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// A Phase is how far a peer's part in the run has come to its end.
+// A Phase is a state of that machine.
 //
 //	               ┌──────────── the program begins another loop ────────────┐
 //	               ▼                                                         │
@@ -26,12 +28,12 @@ import (
 type Phase int
 
 const (
-	Training  Phase = iota // steps are taken
+	Training  Phase = iota // the peer takes steps
 	Finished               // this peer has committed all steps; others may not have
 	Stopped                // its loop has ended before all steps were done
-	Complete               // the run has ended, and this peer holds what all others do
+	Complete               // the run has ended, and this peer has the final state
 	Drained                // it has left between two steps, as it was asked to
-	Disbanded              // and so have all others: the run ends there
+	Disbanded              // all peers have left in that way, so the run ends there
 	Alone                  // its loop has ended, and the others go on
 	Late                   // the run has ended without it
 )
@@ -40,7 +42,7 @@ func (p Phase) String() string {
 	return [...]string{"training", "finished", "stopped", "complete", "drained", "disbanded", "alone", "late"}[p]
 }
 
-// next says which phases may follow one. None follows those that are missing.
+// next lists the allowed transitions. A phase without an entry is final.
 var next = map[Phase][]Phase{
 	Training: {Finished, Stopped, Drained, Disbanded, Late},
 	Finished: {Training, Stopped, Complete, Drained, Late},
@@ -48,8 +50,8 @@ var next = map[Phase][]Phase{
 	Complete: {Training},
 }
 
-// A State is the phase of one peer, and what belongs to it. The goroutine that trains
-// changes it; others may call Over.
+// A State is the phase of one peer, and the data that belongs to it. Only the training goroutine changes it;
+// other goroutines may call Over.
 type State struct {
 	Logger *zap.Logger
 
@@ -57,14 +59,14 @@ type State struct {
 	Late         *membership.EndedError // how it has ended, when this peer is Late
 	LingersSince time.Time              // since when it waits for excluded peers, else zero
 	Saves        Saves                  // of the result, since the run has ended
-	Gone         bool                   // this peer has left the others for good
+	Gone         bool                   // this peer has left the group for good
 
-	mu     sync.Mutex // guards the fields below; the goroutine that trains reads phase without
+	mu     sync.Mutex // guards the fields below; the training goroutine may read phase without it
 	phase  Phase
-	saving bool // this peer needs the others although it is Complete
+	saving bool // this peer needs the ring although it is Complete
 }
 
-// become changes the phase: that happens nowhere else.
+// become makes a transition. It is the only place that changes the phase.
 func (s *State) become(p Phase) {
 	if !slices.Contains(next[s.phase], p) {
 		s.Logger.DPanic("elastic: an end that cannot be", zap.Stringer("was", s.phase), zap.Stringer("is", p))
@@ -75,11 +77,10 @@ func (s *State) become(p Phase) {
 	s.phase = p
 }
 
-// Phase returns the present one. It is for the goroutine that trains.
+// Phase returns the current phase. Call it only from the training goroutine.
 func (s *State) Phase() Phase { return s.phase }
 
-// Finish says that this peer takes no further step: all are done, or its loop has ended
-// before that.
+// Finish records that this peer takes no further step: it is Finished if all steps are done, else Stopped.
 func (s *State) Finish(all bool) {
 	p := Stopped
 	if all {
@@ -90,30 +91,29 @@ func (s *State) Finish(all bool) {
 	}
 }
 
-// Resume says that there is another step.
+// Resume returns to Training, because there is another step.
 func (s *State) Resume() {
 	if s.phase != Training {
 		s.become(Training)
 	}
 }
 
-// Again says that the program begins another loop.
+// Again returns to Training and forgets the previous end, because the program begins another loop.
 func (s *State) Again() {
 	s.Resume()
 	s.Run, s.LingersSince, s.Saves = nil, time.Time{}, Saves{}
 }
 
-// Complete says how the run has ended, with this peer.
+// Complete records that the run has ended with this peer.
 func (s *State) Complete(run membership.End) {
 	s.become(Complete)
 	s.Run = &run
 }
 
-// Leave says that this peer leaves the others before the run has ended: it is Drained,
-// Disbanded or Alone.
+// Leave records that this peer leaves before the end of the run. how is Drained, Disbanded or Alone.
 func (s *State) Leave(how Phase) { s.become(how) }
 
-// Miss says that the run has ended without this peer.
+// Miss records that the run has ended without this peer.
 func (s *State) Miss(run *membership.EndedError) {
 	s.become(Late)
 	s.Late = run
@@ -122,7 +122,7 @@ func (s *State) Miss(run *membership.EndedError) {
 // Left reports whether this peer has left before the end, or missed it.
 func (s *State) Left() bool { return s.phase > Complete }
 
-// Saving says whether this peer is inside Group.Save, and so still needs the ring.
+// Saving records whether this peer is inside Group.Save, and so still needs the ring.
 func (s *State) Saving(on bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -137,29 +137,29 @@ func (s *State) Over() bool {
 	return s.phase == Complete && !s.saving || s.phase == Disbanded
 }
 
-// Saves track whether the result of the run is written. All peers call Group.Save after the end, maybe
-// several times for several files. A peer that has no view any more, and does not know that the result is
-// written, writes it: all hold the same.
+// Saves tracks whether the result of the run is written. All peers call Group.Save after the end, maybe
+// several times for several files. A peer that gets no further view, and does not know that the result is
+// written, writes it too, since all peers have the same state.
 //
 //	first of the view     the others
 //	writes                wait
 //	says so ────────────▶ are done
 //	dies before that ───▶ the next view: its first one writes
 type Saves struct {
-	asked uint64 // by this peer's program
-	done  uint64 // by any peer, as far as this one knows
-	owes  bool   // it has written, and the others may not know
+	asked uint64 // calls of Group.Save on this peer
+	done  uint64 // writes by any peer, as far as this one knows
+	owes  bool   // this peer has written, and the others may not know yet
 
 	Writing bool // this peer is inside Write
 }
 
-// Ask says that the program wants the result to be saved once more.
+// Ask counts a call of Group.Save.
 func (s *Saves) Ask() { s.asked++ }
 
 // Mine reports whether the peer of this rank is to write.
 func (s *Saves) Mine(rank int) bool { return rank == 0 && !s.Written() }
 
-// Write lets this peer write what its program has asked for.
+// Write calls write and, if it succeeds, marks all requested saves as done.
 func (s *Saves) Write(write func() error) error {
 	s.Writing = true
 	defer func() { s.Writing = false }()
@@ -170,14 +170,14 @@ func (s *Saves) Write(write func() error) error {
 	return err
 }
 
-// Done returns how often the result was saved, for the others.
+// Done returns how often the result was saved, for this peer's report to the others.
 func (s *Saves) Done() uint64 { return s.done }
 
-// Heard takes another peer's Done from the last reports, which also carried this peer's.
+// Heard records another peer's Done. The same exchange has carried this peer's Done to the others.
 func (s *Saves) Heard(done uint64) { s.done, s.owes = max(s.done, done), false }
 
-// Written reports whether all is written that the program has asked for.
+// Written reports whether all requested saves are done.
 func (s *Saves) Written() bool { return s.done >= s.asked }
 
-// Over reports whether the program may go on.
+// Over reports whether Group.Save may return: the result is written, and the other peers know it.
 func (s *Saves) Over() bool { return s.Written() && !s.owes }

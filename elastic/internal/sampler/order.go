@@ -2,9 +2,8 @@ package sampler
 
 import "math/bits"
 
-// An order is the random order in which one epoch visits the samples: a
-// permutation of 0…n-1 that costs no memory and depends on nothing but its key,
-// so that every peer sees the same one whatever the size of the group.
+// An order is the shuffled order in which one epoch visits the samples: a permutation of 0…n-1 that needs no
+// memory and depends only on its key, so that every peer has the same one whatever the size of the group.
 //
 // It is a Feistel network over the smallest even number of bits that covers n;
 // values outside are walked through it again until they fall inside (Black and

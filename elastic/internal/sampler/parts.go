@@ -12,8 +12,9 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 )
 
-// Parts decides how many samples of a step each peer gets, so that all need about the same time. All peers
-// know the speed of each, and change their parts after the same step.
+// Parts decides how many samples of a step each peer gets: by measured speed, so that all peers compute for
+// about the same time, or by the weights in Config.Shares. Every peer feeds it the same speeds, so all change
+// their parts after the same step. The Sampler calls it; package shares has the arithmetic.
 type Parts struct {
 	shares.Balance
 	Spec     string        // Config.Shares of the group
@@ -23,11 +24,11 @@ type Parts struct {
 
 	schedule     schedule // Spec, parsed
 	splitsShards bool     // parts need not be whole shards
-	equal        bool     // all peers take equally many passes, which uneven parts would make more
-	shardTimes   []int64  // ns that a shard takes each peer, by rank
+	equal        bool     // all peers take equally many passes, so uneven parts would only add passes
+	shardTimes   []int64  // ns per shard of each peer, by rank
 }
 
-// SetSpec says how to divide steps: auto, even, or by weights, as Config.Shares says.
+// SetSpec parses and sets a value of Config.Shares: auto, even, or weights.
 func (p *Parts) SetSpec(how string) error {
 	rule, err := readSchedule(how)
 	if err == nil {
@@ -42,10 +43,10 @@ func (p *Parts) FollowSpeed() bool { return p.schedule == nil && !p.equal }
 // Fixed reports whether Spec keeps parts from following the speed of peers.
 func (p *Parts) Fixed() bool { return p.schedule != nil && !p.equal }
 
-// EqualPasses lets parts stay even, as all peers take equally many passes.
+// EqualPasses stops parts from following speed, because all peers take equally many passes.
 func (p *Parts) EqualPasses() { p.equal = true }
 
-// Weights returns the weight of each of so many peers; an idle peer has 0.
+// Weights returns the weight of each peer; an idle peer has 0.
 func (p *Parts) Weights(peers int) []int {
 	w := p.Balance.Weights(peers)
 	if len(p.Idle) != peers {
@@ -71,7 +72,7 @@ func (p *Parts) Uneven() []int {
 // ShardTimes returns how many ns a shard takes each peer, by rank.
 func (p *Parts) ShardTimes() []int64 { return p.shardTimes }
 
-// unit returns how many samples stay together.
+// unit returns the granularity of parts, in samples: a shard, or 1.
 func (p *Parts) unit(shard int) int {
 	if p.splitsShards {
 		return 1
@@ -99,7 +100,7 @@ func assign(positions []int, unit int, weights []int) [][]int {
 	return parts
 }
 
-// Cut returns how many of so many samples each peer gets, in multiples of unit; the last may get fewer.
+// Cut divides samples by the weights, in multiples of unit. The sum is samples rounded up to such a multiple.
 func Cut(samples, unit int, weights []int) []int {
 	all := shares.Cut(roundUp(samples, unit)/unit, weights)
 	for i := range all {
@@ -108,7 +109,7 @@ func Cut(samples, unit int, weights []int) []int {
 	return all
 }
 
-// fineUnits is in how many parts a step is cut at least when shares are weighed.
+// fineUnits bounds the work of computing weights: a larger batch is divided into about this many units.
 const fineUnits = 4096
 
 // weigh returns into how many units a batch is cut to compute weights, and how many units a shard has.
@@ -138,8 +139,8 @@ func (p *Parts) begin(all []Peer, st *State) {
 	p.Gain = p.Balance.Gain(units)
 }
 
-// again takes the speeds from the statuses when peers share within a generation. A peer that is late in every
-// step is slow, and no report would show that.
+// again updates the speeds from the statuses, when the peers exchange these within a generation. A peer that is
+// skipped in every step is slow, but no report would show that.
 func (p *Parts) again(all []Peer, st *State) {
 	if p.Idle == nil { // else those who compute keep their parts
 		p.Observe(st, tookOf(all), p.StepTime)
@@ -154,7 +155,7 @@ func tookOf(all []Peer) []int64 {
 	return took
 }
 
-// Observe takes the ns that a shard has taken each peer, and the time of a step, and may change the parts.
+// Observe records each peer's ns per shard and the time of a step, and may change the parts.
 func (p *Parts) Observe(st *State, took []int64, step time.Duration) {
 	units, n := len(took), int64(1)
 	if st != nil {
@@ -187,16 +188,15 @@ func (p *Parts) follow(st *State, peers int) {
 	p.Set(w)
 }
 
-// A schedule is what Config.Shares says: nil is auto, and a weight for each rank from some
-// steps on.
+// A schedule is a parsed Config.Shares: weights by rank, each list valid from some step on. nil means auto.
 type schedule []change
 
 type change struct {
-	step    uint64 // committed before
+	step    uint64 // steps committed before the change
 	weights []int  // nil: even
 }
 
-// at returns the weights after so many steps.
+// at returns the weights after this many steps.
 func (s schedule) at(steps uint64) (w []int) {
 	for _, c := range s {
 		if c.step <= steps {
@@ -206,19 +206,19 @@ func (s schedule) at(steps uint64) (w []int) {
 	return w
 }
 
-// Most that a weight may be, in Config.Shares and from other peers.
+// maxWeight is the largest valid weight, in Config.Shares and from other peers.
 const maxWeight = 1_000_000
 
 var errShares = errors.New("want auto, even, or a number for each peer, such as 2,2,1")
 
-// Check says what is wrong with a Config.Shares.
+// Check validates a value of Config.Shares.
 func Check(shares string) error {
 	_, err := readSchedule(shares)
 	return err
 }
 
-// readSchedule reads auto, even, "2,2,1", or "0:2,2,1 500:even", which is what a launcher makes
-// of an audit that is to be repeated.
+// readSchedule parses "auto", "even", "2,2,1", or a list of step:weights such as "0:2,2,1 500:even", which
+// elastic.DealtShares produces to repeat a run.
 func readSchedule(text string) (schedule, error) {
 	text = strings.ToLower(input.Trim(text))
 	if text == "" || text == "auto" {
@@ -244,7 +244,7 @@ func readSchedule(text string) (schedule, error) {
 	return s, nil
 }
 
-// ValidWeights checks weights that came from elsewhere.
+// ValidWeights validates weights from a user, a file or another peer.
 func ValidWeights(all []int) error {
 	for _, w := range all {
 		if w < 0 || w > maxWeight {

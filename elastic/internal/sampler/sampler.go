@@ -1,5 +1,9 @@
-// Package sampler says which samples a step has, which of them each peer computes, and in which
-// passes. It does no I/O: peers that give it the same input get the same result.
+// Package sampler decides which samples a step has, which of them each peer computes, and in which passes.
+// It does no I/O: peers that give it the same input get the same result. Package elastic calls Take at the
+// start of a step, Pass for each pass, Commit at the end, and Reassign when the peers have changed.
+//
+// A position is an index into the shuffled order of an epoch. A part is the positions of one peer in a step.
+// A shard is Samples.Shard samples. A round is a step of the group in which each peer takes several local steps.
 //
 //	state.go    which samples the committed steps have used
 //	sampler.go  the step in progress: the part of each peer, and the passes of this one
@@ -22,7 +26,7 @@ type Sampler struct {
 	Steps uint64 // committed since the run began
 	State *State // which samples they have used; nil when the program chooses its samples itself
 	Parts Parts  // how the next steps are divided
-	Next  Step   // the one that is not committed yet
+	Next  Step   // the step that is not committed yet
 	Flush Flush
 	Rule  Rule
 
@@ -33,14 +37,14 @@ type Sampler struct {
 	absent int // rank + 1 of a peer that gets no samples; 0: none
 }
 
-// A Rule is what a program has asked for, for all of its steps.
+// A Rule holds the options that a program has set for all of its steps.
 type Rule struct {
 	NoShards    bool // parts of a step need not be whole shards: the program has set no Shard
 	EqualPasses bool // all peers take equally many passes
-	Restart     bool // all peers begin an interrupted step anew
+	Restart     bool // all peers restart an interrupted step
 	Local       bool // the program can take local steps
-	Probe       bool // in the first steps the first pass is smaller than it could be
-	LocalSteps  int  // for the next rounds, as the peers agreed; 0: as before
+	Probe       bool // split the single pass of the first steps in two; see elastic.CutPasses
+	LocalSteps  int  // length of the next rounds, as the peers agreed; 0: unchanged
 }
 
 // Flush tracks whole steps: those in which the peers send everything that they carry, such as residuals.
@@ -51,24 +55,24 @@ type Flush struct {
 	Next    uint64 // the number of the next whole step, as the peers agreed
 }
 
-// Settled reports whether no peer holds anything that the state lacks.
+// Settled reports whether no peer carries anything outside the state, such as residuals.
 func (s *Sampler) Settled() bool { return s.Flush.Done || !s.Flush.Carries }
 
-// AskWhole asks the other peers for a step that leaves nothing out.
+// AskWhole requests a whole step in this peer's next report.
 func (s *Sampler) AskWhole() { s.Flush.Asked = true }
 
-// WasWhole reports whether the last step left nothing out, in a program whose other steps do.
+// WasWhole reports whether the last step was whole. It is always false unless Flush.Carries is set.
 func (s *Sampler) WasWhole() bool { return s.Flush.Done }
 
-// Settle lets the next step leave nothing out. All peers do that alike.
+// Settle makes the next step whole. All peers must call it for the same step.
 func (s *Sampler) Settle() { s.Flush.Next = s.Steps + 1 }
 
-// A Step is this peer's part in what all peers do together.
+// A Step is the division of one step among the peers, and this peer's progress in it.
 type Step struct {
 	Assigned bool      // the fields below are valid
 	Taken    bool      // this peer computes its part, or has the gradient
-	Begun    time.Time // when it began to; zero if that was before the view changed
-	Short    bool      // this peer has cut it short, and the others do not know
+	Begun    time.Time // when it started computing; zero if that was before the view changed
+	Short    bool      // this peer has cut the round short, and the others do not know yet
 	Parts    [][]int   // positions that each peer contributes, by rank
 	Mine     []int     // this peer's part
 	All      []int     // all parts, one after the other
@@ -76,8 +80,8 @@ type Step struct {
 
 	passes []pass // in which this peer computes its part
 	made   int    // how many of them have begun
-	probes bool   // the first one is smaller than it could be
-	rows   int    // positions that this peer would have of a whole step
+	probes bool   // the first pass was shortened by Rule.Probe
+	rows   int    // positions that this peer would have in a full batch
 }
 
 // A pass is a range of Step.Mine that is computed at once.
@@ -86,13 +90,13 @@ type pass struct {
 	own    int // samples in the local step that ends with this pass; 0: none ends
 }
 
-// Weights says how much goes into a step, as elastic.Weights does.
+// Weights is elastic.Weights, which describes the fields.
 type Weights struct {
 	Mine, Total float64
 	Whole       bool
 }
 
-// A Shard is what one pass works on, as elastic.Shard says.
+// A Shard is elastic.Shard, which describes the fields.
 type Shard struct {
 	Epoch   int
 	Step    uint64
@@ -114,14 +118,14 @@ func (s *Sampler) Begin(what Samples) error {
 	return nil
 }
 
-// Done reports whether the call of Shards that the group is in has all its steps. Without Shards
-// only the program knows.
+// Done reports whether the group has committed all steps of its current call of Shards. It is always false
+// in a loop without Shards.
 func (s *Sampler) Done() bool { return s.State != nil && s.State.done(s.Steps, s.Call) }
 
 // Take begins this peer's part of the next step.
 func (s *Sampler) Take(rank, peers int) {
 	if s.Next.Assigned {
-		s.Next = s.step(s.Next.Parts, rank) // Begin may have set other passes since
+		s.Next = s.step(s.Next.Parts, rank) // Begin may have changed the size of passes since
 	} else {
 		s.State.peers, s.State.steps = peers, s.Steps
 		s.Parts.follow(s.State, peers)
@@ -158,7 +162,7 @@ func interleave(parts [][]int, unit int) [][]int {
 	return out
 }
 
-// step returns one to which each rank contributes one of the parts.
+// step returns the Step in which each rank contributes parts[rank], with the passes of this peer.
 func (s *Sampler) step(parts [][]int, rank int) Step {
 	n := Step{Assigned: true, Mine: parts[rank], Parts: parts}
 	for _, part := range parts {
@@ -179,8 +183,8 @@ func (s *Sampler) step(parts [][]int, rank int) Step {
 	return n
 }
 
-// passes cuts a part of size samples into own local steps, as even as units allow, and these into passes.
-// probes is set if the first pass is smaller than it could be.
+// passes divides a part of size samples into own local steps, as evenly as units allow, and these into passes.
+// probes is set if Rule.Probe has shortened the first pass.
 func (s *Sampler) passes(size, own int) (all []pass, probes bool) {
 	unit, most := s.unit(), s.maxPass()
 	units := roundUp(size, unit) / unit
@@ -218,7 +222,7 @@ func maxPasses(parts [][]int, shard int) int {
 	return most
 }
 
-// unit returns how many samples stay together.
+// unit returns the granularity of parts, in samples: a shard, or 1.
 func (s *Sampler) unit() int { return s.Parts.unit(s.State.Samples.Shard) }
 
 // maxPass returns the number of samples in the largest pass.
@@ -240,7 +244,7 @@ func (s *Sampler) Accumulating() bool {
 	return s.State != nil && s.Next.Taken && s.Next.made < len(s.Next.passes)
 }
 
-// Pass returns the next pass of the step. A peer that has no samples makes one, too.
+// Pass begins the next pass of the step and returns its samples. A peer without samples gets one empty pass.
 func (s *Sampler) Pass() Shard {
 	n, shard, most := &s.Next, s.State.Samples.Shard, s.maxPass()
 	n.made++
@@ -256,7 +260,7 @@ func (s *Sampler) Pass() Shard {
 	return out
 }
 
-// pass returns the one that has begun last.
+// pass returns the current pass: the one that has begun last.
 func (n *Step) pass() pass {
 	if n.made == 0 || n.made > len(n.passes) {
 		return pass{}
@@ -264,10 +268,10 @@ func (n *Step) pass() pass {
 	return n.passes[n.made-1]
 }
 
-// InPass returns how many samples the pass has that has begun last.
+// InPass returns the number of samples in the current pass.
 func (n *Step) InPass() int { p := n.pass(); return p.hi - p.lo }
 
-// Probes reports whether the first pass is smaller than it could be.
+// Probes reports whether the step has begun and Rule.Probe has shortened its first pass.
 func (n *Step) Probes() bool { return n.probes && n.made > 0 }
 
 // Spent returns how long this peer has worked on the step; 0: unknown.
@@ -287,7 +291,7 @@ func (n *Step) Left() (left time.Duration, ok bool) {
 	return n.Spent() / time.Duration(made) * time.Duration(len(n.Mine)-made), true
 }
 
-// CutShort lets the step end with the local step that the next pass belongs to.
+// CutShort drops the passes after the local step that the next pass belongs to.
 func (n *Step) CutShort() {
 	for i := n.made; i < len(n.passes)-1; i++ {
 		if n.passes[i].own > 0 {
@@ -321,12 +325,12 @@ func (s *Sampler) Weights(peers int) (w Weights, ok bool) {
 	return n.Weights, n.Taken || s.State == nil
 }
 
-// Whole reports whether the next step leaves nothing out: all peers know that alike.
+// Whole reports whether the next step is whole; see Flush. All peers get the same answer.
 func (s *Sampler) Whole() bool {
 	return s.Flush.Carries && (s.Flush.Next == s.Steps+1 || s.State != nil && s.State.last(len(s.Next.All), s.Call))
 }
 
-// Even returns a step without Samples, to which all peers contribute alike.
+// Even returns the Step of a loop without Shards, in which every peer has weight 1.
 func Even(peers int) Step {
 	return Step{Assigned: true, Taken: true, Weights: Weights{Mine: 1, Total: float64(peers)}}
 }
@@ -349,20 +353,20 @@ func (n *Step) keepProgress(was Step) {
 // Absent returns the rank that Without removed, or -1.
 func (s *Sampler) Absent() int { return s.absent - 1 }
 
-// IncludeAll lets all peers be in the next steps.
+// IncludeAll undoes Without for the next steps.
 func (s *Sampler) IncludeAll() { s.absent = 0 }
 
-// A Peer is what Reassign needs to know of each peer.
+// A Peer is what Reassign needs to know about one peer.
 type Peer struct {
 	HasGradient  bool  // its gradient counts
 	Positions    []int // of the samples in that gradient
 	AssignedTo   int   // among how many peers that step was divided
 	SplitsShards bool  // see Sampler.SplitsShards
-	ShardTime    int64 // ns that a shard of samples has taken it lately; 0: not known
+	ShardTime    int64 // its recent ns per shard; 0: unknown
 }
 
-// Reassign divides the next step after the peers have shared their state. again says that the view is the
-// same.
+// Reassign divides the next step after the peers have made their states equal. again is true if the view
+// has not changed.
 func (s *Sampler) Reassign(all []Peer, rank int, again bool) {
 	s.Flush.Next, s.Rule.LocalSteps = 0, 0 // newcomers do not know these
 	if s.State == nil {
@@ -378,7 +382,7 @@ func (s *Sampler) Reassign(all []Peer, rank int, again bool) {
 	}
 	batch := s.State.batch()
 	if s.State.RoundLength() > 1 && anyGradient(all) {
-		batch = nil // or the peers that are done would wait a whole round for the others
+		batch = nil // assign nothing new, or the peers that are done would wait a whole round for the others
 	}
 	parts, restart := reassign(all, batch, s.unit(), s.Parts.Weights(len(all)))
 	if restart {
@@ -435,7 +439,7 @@ func assignedTo(all []Peer) int {
 // AssignedTo returns among how many peers the next step was divided.
 func (st *State) AssignedTo() int { return st.peers }
 
-// Commit counts the step as done. It returns the step, its epoch, and how many local steps it came to.
+// Commit counts the step as done. It returns the step, its epoch (walk), and its number of local steps (own).
 func (s *Sampler) Commit() (done Step, walk, own int) {
 	s.Flush.Done = s.Whole()
 	s.Flush.Asked = s.Flush.Asked && !s.Flush.Done
@@ -455,7 +459,7 @@ func (s *Sampler) Commit() (done Step, walk, own int) {
 
 // Upcoming predicts the samples of this peer's next passes, at least n of them.
 func (s *Sampler) Upcoming(rank, peers, n int) (next []int) {
-	c, state := *s, *s.State // the steps are played on copies
+	c, state := *s, *s.State // simulate the steps on copies
 	c.State = &state
 	for idle := 0; idle < 2; idle++ { // steps without a part for this peer: the last of an epoch may be one
 		for c.Accumulating() {

@@ -6,6 +6,10 @@ import (
 	"strings"
 )
 
+// This file is the sampler's saved state: which samples of the epoch the committed steps have used, and so
+// which the next step gets. It counts positions, which are indices into the epoch's shuffled order. With local
+// steps, one step of the group is a round of several batches.
+
 // Samples is elastic.Samples, which describes the fields.
 type Samples struct {
 	Count, Batch, Shard, Epochs int
@@ -15,18 +19,18 @@ type Samples struct {
 	Rows                        int `json:"-"`
 }
 
-// AutoLocal is the Samples.Local of peers that choose it together, from one round to the next.
+// AutoLocal, as Samples.Local, lets the peers choose the number of local steps from round to round.
 const AutoLocal = -1
 
 const (
-	MinLocal = 10 // so many steps AutoLocal chooses at least, and at most
+	MinLocal = 10 // MinLocal and MaxLocal bound the choice of AutoLocal
 	MaxLocal = 500
 
-	minRounds    = 80       // in a run: the outer momentum needs that many
+	minRounds    = 80       // least rounds in a run: the outer momentum needs that many
 	blockSamples = 16 << 10 // see interleave
 )
 
-// Validate says what is wrong with them.
+// Validate returns an error for the first field that is out of range.
 func (s Samples) Validate() error {
 	switch {
 	case s.Count < 1:
@@ -45,7 +49,7 @@ func (s Samples) Validate() error {
 	return nil
 }
 
-// End says when the run ends.
+// End formats the limits at which the run ends, for messages.
 func (s Samples) End() string {
 	var ends []string
 	if s.Epochs > 0 {
@@ -57,9 +61,8 @@ func (s Samples) End() string {
 	return strings.Join(ends, ", ")
 }
 
-// A State records which samples the committed steps have used; it is saved with the model. It counts
-// positions in the order of the epoch, not samples, and depends only on its history, so peers that committed
-// the same steps hold equal States.
+// A State is saved with the model. It depends only on its history, so peers that have committed the same steps
+// hold equal States.
 type State struct {
 	Samples Samples
 	Epoch   int   // complete epochs before this step
@@ -68,12 +71,12 @@ type State struct {
 
 	Own  uint64 `json:",omitempty"` // local steps so far minus steps of the group, modulo 2⁶⁴
 	Part int    `json:",omitempty"` // samples of a local step that was incomplete when its round ended
-	Long int    `json:",omitempty"` // with AutoLocal: what the peers have chosen
+	Long int    `json:",omitempty"` // with AutoLocal: the round length that the peers have chosen
 
 	Shares []int `json:",omitempty"` // of the last step, by rank: see Parts; nil: even
 
 	peers int    // among which the step in progress was divided; for Samples.Scale
-	steps uint64 // of the group before it; for Samples.Local
+	steps uint64 // steps of the group before the step in progress; for Samples.Local
 }
 
 // Validate checks a State that came from another peer.
@@ -142,9 +145,9 @@ func (st *State) Local() int {
 	return max(roundUp(st.Part+st.Size(), st.BatchSize())/st.BatchSize(), 1)
 }
 
-// count returns how many local steps a round comes to that used so many samples, and the samples left over
-// for the next local step: a round may be cut short, or a peer may die with its part. The rest at the end of
-// an epoch counts as a full step.
+// count returns the number of complete local steps in a round that consumed this many samples, and the samples
+// that count towards the next local step: a round may be cut short, or a peer may die with its part. The
+// remainder at the end of an epoch counts as a full step.
 func (st *State) count(consumed int) (steps uint64, part int) {
 	if st.RoundLength() <= 1 {
 		return 1, 0
@@ -167,8 +170,8 @@ func (st *State) batch() []int {
 	return b
 }
 
-// commit records that the next step is done and has consumed some of its batch.
-// The rest is the first that the step after it gets.
+// commit records that the next step has consumed these positions of its batch. The others go into Back, from
+// which the following step takes first.
 func (st *State) commit(consumed []int) {
 	batch := st.batch()
 	steps, part := st.count(len(consumed))
@@ -176,32 +179,30 @@ func (st *State) commit(consumed []int) {
 	old := min(len(batch), len(st.Back))
 	st.Cursor += len(batch) - old
 	var missed []int
-	if !slices.Equal(batch, consumed) { // hardly ever
+	if !slices.Equal(batch, consumed) { // rare
 		missed = without(batch, [][]int{consumed})
 	}
 	st.Back = append(missed, st.Back[old:]...)
 	slices.Sort(st.Back)
-	for len(st.Back) > 0 && st.Back[len(st.Back)-1] == st.Cursor-1 { // as if it had not been assigned: a long round may have been cut short
+	for len(st.Back) > 0 && st.Back[len(st.Back)-1] == st.Cursor-1 { // move the cursor back instead: a long round may have been cut short
 		st.Back, st.Cursor = st.Back[:len(st.Back)-1], st.Cursor-1
 	}
 	if len(st.Back) > 0 {
 		return
 	}
-	st.Back = nil // equal ones are saved to equal bytes
+	st.Back = nil // nil and empty must save to the same bytes
 	if st.Cursor == st.Samples.Count {
 		st.Epoch, st.Cursor = st.Epoch+1, 0
 	}
 }
 
-// done reports whether a call of Shards ends here, the first, second, …: each goes on
-// for as long as Samples says.
+// done reports whether call number call of Shards has ended. Each call lasts for Samples.Epochs or Steps.
 func (st *State) done(steps uint64, call int) bool {
 	return st.Samples.Epochs > 0 && st.Epoch >= st.Samples.Epochs*call ||
 		st.Samples.Steps > 0 && steps+st.Own >= st.Samples.Steps*uint64(call)
 }
 
-// last reports whether a call of Shards ends with the step in progress, if that consumes
-// so many samples.
+// last reports whether a call of Shards ends with the step in progress, if that consumes this many samples.
 func (st *State) last(consumed, call int) bool {
 	s := st.Samples
 	steps, _ := st.count(consumed)

@@ -18,10 +18,10 @@ import (
 	"go.uber.org/zap"
 )
 
-// A linkRouter is the transport "auto": it opens each link by the best route between its ends. Both ends know
-// from the view whether they share memory. Between hosts the dialing end chooses, and the other accepts
-// whatever comes: TCP, dialed by either end or relayed by a third peer; or WebRTC, once improve has found
-// that it works.
+// A linkRouter is the transport "auto": it opens each link of a ring by the best route between the two peers.
+// Both know from the view (the list of peers, with their metadata) whether they share memory. Between hosts
+// the dialing peer chooses, and the other accepts any route: TCP, dialed by either peer or relayed by a third;
+// or WebRTC, once improve (routes.go) has found that it works.
 type linkRouter struct {
 	self         string
 	shm          *shm.Transport // nil where there is no shared memory
@@ -33,16 +33,16 @@ type linkRouter struct {
 	logger       *zap.Logger
 }
 
-// A network is what a node offers for links, beside views.
+// A network is the part of membership.Node that connects to a peer through the node's own connections.
 type network interface {
 	Dial(ctx context.Context, peer, service string) (c net.Conn, via string, err error)
 	Listen(service string) (net.Listener, error)
 }
 
-// service is what the detours of links ask for at a peer.
+// service is the name under which a node accepts the connections of detour.
 const service = "links"
 
-// detour opens a connection to a peer that cannot be dialed.
+// detour opens a connection through the membership node, to a peer that cannot be dialed directly.
 func (t *linkRouter) detour(ctx context.Context, peer string) (net.Conn, string, error) {
 	if t.node == nil {
 		return nil, "", errors.New("elastic: there is no node yet")
@@ -56,7 +56,7 @@ func (t *linkRouter) outwards(peer string) bool {
 	return err == nil && m.outwards
 }
 
-// attach lets links go beyond what TCP can do alone.
+// attach adds the routes that need the membership node: detours and WebRTC.
 func (t *linkRouter) attach(n network, rtc ring.Transport) error {
 	ln, err := n.Listen(service)
 	if err != nil {
@@ -125,8 +125,8 @@ func (t *linkRouter) Bury(peer string) {
 	}
 }
 
-// Limits are those of TCP, so that all peers of a ring have the same, whatever
-// their links are. Shared memory takes frames of any size.
+// Limits returns the limits of TCP, so that all peers of a ring have the same, whatever their routes. Shared
+// memory accepts frames of any size.
 func (t *linkRouter) Limits() ring.Limits { return t.tcp.Limits() }
 
 func (t *linkRouter) Close() error {
@@ -140,13 +140,13 @@ func (t *linkRouter) Close() error {
 	return errors.Join(err, t.tcp.Close())
 }
 
-// An addressBook knows where the peers of the newest view are.
+// An addressBook holds the metadata of the peers of the newest view.
 type addressBook struct {
 	mu    sync.Mutex // guards peers
 	peers map[string]meta
 }
 
-// replace takes the peers of another view, and returns those before.
+// replace sets the peers of a new view, and returns the previous ones.
 func (b *addressBook) replace(peers map[string]meta) (was map[string]meta) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -186,7 +186,7 @@ func (m meta) sharesWith(n meta) bool {
 	return m.SHM != "" && n.SHM != "" && m.Host != "" && m.Host == n.Host && m.Place == n.Place
 }
 
-// between names the way between two peers.
+// between returns the name of the transport between two peers, as far as their metadata determines it.
 func (m meta) between(n meta) string {
 	switch {
 	case m.Transport != "auto":
@@ -198,7 +198,7 @@ func (m meta) between(n meta) string {
 	}
 }
 
-// Routes says how this peer reaches the next one in a view, and the one before reaches it.
+// Routes returns the routes of this peer's links to the next peer of a view and from the previous one.
 func (s *Session) Routes(v membership.View) []Route {
 	size, rank := len(v.Peers), v.Rank(s.Node.ID())
 	if size < 2 || rank < 0 {
@@ -241,7 +241,7 @@ func (s *Session) logLinks(v membership.View) {
 // the kernel says, so that one machine can act as several hosts.
 func (c Config) place() string {
 	name, _ := os.Hostname()
-	return cmp.Or(c.Host, shm.Identity(), name, c.Membership.ID) // the last is a host of its own
+	return cmp.Or(c.Host, shm.Identity(), name, c.Membership.ID) // with the ID, the peer counts as a host of its own
 }
 
 // Near returns the host in a peer's Meta. Views keep the peers of a host together, so that a ring leaves each
@@ -264,8 +264,8 @@ func (s *Session) Hosts(v membership.View) []string {
 	return hosts
 }
 
-// RouteKey changes when the costs of collectives may have: with the kinds of links in the ring, the number of
-// hosts, or a better route.
+// RouteKey returns the cache key for the measured costs of collectives. It changes with the kinds of links in
+// the ring, with the number of hosts, and when a route may have improved.
 func (s *Session) RouteKey(v membership.View) string {
 	var all []string
 	for i, p := range v.Peers {

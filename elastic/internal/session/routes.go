@@ -18,6 +18,11 @@ import (
 	"go.uber.org/zap"
 )
 
+// This file records the route of each link of the transport "auto" (links.go), and improves it. Between two
+// peers behind NATs a link is at first relayed by a third peer. While the ring is in use, improve tries WebRTC
+// for such links; if that works, it asks for a new view, whose ring takes the direct route. Routes also
+// explain themselves, for ringrun status and for error messages.
+
 // The routes that a link can take, the best first.
 const (
 	bySHM    = "shm"    // both ends share memory
@@ -28,13 +33,35 @@ const (
 
 const noDialing = "neither end can dial the other by TCP; "
 
-// A Route says how one link of this peer travels, and why.
+// A Route describes which route one link of this peer takes, and why.
 type Route struct {
 	Peer string `json:"peer"`
-	From bool   `json:"from,omitempty"` // it leads from there to here
+	From bool   `json:"from,omitempty"` // the link leads from Peer to this peer
 	By   string `json:"by"`             // shm, tcp, rtc or member
 	Via  string `json:"via,omitempty"`  // the peer that relays it, if this end knows
 	Why  string `json:"why"`
+}
+
+// improve tries WebRTC for the relayed links of a view, until ctx ends or one works. Then it calls renew, and
+// the ring of the next view takes the better route. A relayed link is slow and loads the relay; it is there
+// so that training can begin at once.
+func (t *linkRouter) improve(ctx context.Context, epoch uint64, renew func()) {
+	var answering sync.WaitGroup
+	defer answering.Wait()
+	for _, peer := range t.routeHistory.relayed(true) {
+		answering.Go(func() { t.trial(ctx, peer, epoch, t.rtc.Accept) })
+	}
+	for pause := firstRetry; ctx.Err() == nil; pause *= 2 {
+		if t.tryAll(ctx, epoch) {
+			renew()
+			return
+		}
+		t.warnOnce()
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+		}
+	}
 }
 
 // routeOf describes a link that this peer has dialed or accepted. tried is the outcome of WebRTC between its ends.
@@ -69,8 +96,8 @@ type linkAttempt struct {
 	works  bool
 	err    error     // why it does not; nil: it was not tried, or works
 	losses int       // how often it had worked, and then no link opened
-	next   time.Time // not to be tried before
-	told   bool      // the user knows that it does not work
+	next   time.Time // earliest time of the next attempt
+	told   bool      // the user was warned that it does not work
 }
 
 func (a linkAttempt) String() string {
@@ -83,7 +110,7 @@ func (a linkAttempt) String() string {
 	return "is being tried"
 }
 
-// A routeHistory is the route of each link of this peer, and the outcomes of WebRTC.
+// A routeHistory records the route of each link of this peer, and the outcomes of WebRTC attempts.
 type routeHistory struct {
 	mu     sync.Mutex        // guards the fields below
 	routes map[linkKey]Route // of the newest links
@@ -105,7 +132,7 @@ func (w *routeHistory) keep(peers map[string]meta) {
 	maps.DeleteFunc(w.tried, func(id string, _ linkAttempt) bool { _, ok := peers[id]; return !ok })
 }
 
-// note remembers how a link has opened.
+// note records the route of a link that has opened.
 func (w *routeHistory) note(e ring.Edge, dialed bool, l ring.Link) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -152,7 +179,7 @@ func (w *routeHistory) warnOnce(peer string) bool {
 	return true
 }
 
-// longest returns how long it takes to the farthest neighbour and back.
+// longest returns the round-trip time to the farthest neighbour.
 func (w *routeHistory) longest() time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -201,10 +228,9 @@ func (w *routeHistory) attempt(peer string) linkAttempt {
 func (w *routeHistory) works(peer string) bool { return w.attempt(peer).works }
 
 const (
-	trialLane = 1<<16 - 1 // no ring has so many lanes
+	trialLane = 1<<16 - 1 // the lane (link number) of trials; no ring has so many lanes
 	trialTime = 10 * time.Second
-	// openTime is how long a way that has worked before may take to open, before the
-	// next one is tried.
+	// openTime is the timeout for a WebRTC link that has worked before. Then Dial falls back to TCP.
 	openTime   = 4 * time.Second
 	firstRetry = time.Minute // doubles
 )
@@ -232,7 +258,8 @@ func (s *routeSearch) end() {
 	s.running.Wait()
 }
 
-// follow counts a view that has the same peers as the one before, some of them behind NATs.
+// follow counts a new view if it has the same peers as the previous one and some are behind NATs: such a view
+// is usually the result of improve.
 func (s *routeSearch) follow(was, is map[string]meta) {
 	hidden := false
 	for id, m := range is {
@@ -243,28 +270,6 @@ func (s *routeSearch) follow(was, is map[string]meta) {
 	}
 	if hidden && len(was) == len(is) {
 		s.views++
-	}
-}
-
-// improve tries WebRTC for the relayed links of a view, until ctx ends or one works. Then it calls renew, and
-// the ring of the next view takes the better route. A relayed link is slow and loads the relay; it is there
-// so that training can begin at once.
-func (t *linkRouter) improve(ctx context.Context, epoch uint64, renew func()) {
-	var answering sync.WaitGroup
-	defer answering.Wait()
-	for _, peer := range t.routeHistory.relayed(true) {
-		answering.Go(func() { t.trial(ctx, peer, epoch, t.rtc.Accept) })
-	}
-	for pause := firstRetry; ctx.Err() == nil; pause *= 2 {
-		if t.tryAll(ctx, epoch) {
-			renew()
-			return
-		}
-		t.warnOnce()
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-		}
 	}
 }
 
@@ -314,7 +319,7 @@ func (t *linkRouter) trial(ctx context.Context, peer string, epoch uint64, open 
 // explained adds a remedy to the error of a link that has not opened in time.
 func (t *linkRouter) explained(e ring.Edge, dialed bool, err error) error {
 	if !errors.Is(err, context.DeadlineExceeded) {
-		return err // the ring is not wanted any more, or a refusal says it all
+		return err // the ring was cancelled, or the error explains itself
 	}
 	from, _ := t.book.find(e.Self)
 	to, _ := t.book.find(e.Peer)
@@ -326,7 +331,7 @@ func (t *linkRouter) explained(e ring.Edge, dialed bool, err error) error {
 
 const openPort = "open a port at one of them, and forward it (RINGRUN_BIND, RINGRUN_ADVERTISE)"
 
-// remedyFor says what a link between two peers lacks.
+// remedyFor returns advice for a link between two peers that does not open.
 func remedyFor(from, to meta) string {
 	at := strings.Join(to.TCP, " or ")
 	switch {
@@ -338,14 +343,13 @@ func remedyFor(from, to meta) string {
 	return fmt.Sprintf("%s does not get through to %s: let TCP to %s pass", from.id, to.id, at)
 }
 
-// relayWarning says that a link is relayed, and what helps.
+// relayWarning returns the warning that a link is relayed, with a remedy.
 func relayWarning(self string, r Route) string {
 	return fmt.Sprintf("what is between %s and %s goes through %s, which is slower: nobody can dial either of the two, and %s. To make it faster %s, or name a TURN server (-turn)",
 		self, r.Peer, cmp.Or(r.Via, "another peer"), strings.TrimPrefix(r.Why, noDialing), openPort)
 }
 
-// ParseServers reads which servers of the user's help WebRTC: STUN servers as
-// host:port,…, and TURN servers as user:password@host:port,….
+// ParseServers parses the lists of STUN servers (host:port,…) and TURN servers (user:password@host:port,…).
 func ParseServers(stun, turn string) (all []rtc.Server, err error) {
 	for _, kind := range []struct {
 		list string
@@ -353,7 +357,7 @@ func ParseServers(stun, turn string) (all []rtc.Server, err error) {
 	}{{stun, rtc.STUN}, {turn, rtc.TURN}} {
 		for _, part := range input.List(kind.list) {
 			if part == "" {
-				continue // there are none
+				continue // an empty list
 			}
 			s, err := kind.read(part)
 			if err != nil {

@@ -1,5 +1,6 @@
-// Package session is a peer under one ID: its node in the gossip group, and its end of all
-// links. It is the one place that knows which transports there are.
+// Package session connects a peer to its group. A Session is the peer under one ID: its membership node, which
+// agrees on views (lists of peers) by gossip, and the transport that carries its ring links. Package elastic
+// calls Join once per ID, and Learn and RingOpened for each view. No other package chooses among transports.
 package session
 
 import (
@@ -22,8 +23,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// A Config says how a peer joins. But for Logger and Wrap the fields are those of
-// elastic.Config.
+// A Config specifies how a peer joins. Most fields are those of elastic.Config.
 type Config struct {
 	Membership membership.Config
 	Transport  string
@@ -32,9 +32,9 @@ type Config struct {
 	Order      string
 	Host       string
 	Logger     *zap.Logger
-	Servers    []rtc.Server                                           // that help WebRTC; see ParseServers
-	Line       slow.Line                                              // what links are like; zero: as they are
-	Wrap       func(self string, links ring.Transport) ring.Transport // what lies between peers; may be nil
+	Servers    []rtc.Server                                           // STUN and TURN servers; see ParseServers
+	Line       slow.Line                                              // emulated slow link; zero: none
+	Wrap       func(self string, links ring.Transport) ring.Transport // wraps the transport, for tests; may be nil
 }
 
 // A Session is this peer under one ID. A peer that was excluded starts a new one.
@@ -53,7 +53,7 @@ type Session struct {
 	search routeSearch
 }
 
-// meta is what a peer tells the others about itself in the view.
+// meta is the metadata that a peer publishes in the view: its addresses and options.
 type meta struct {
 	Transport string   `json:"transport"`
 	Codec     string   `json:"codec"`
@@ -66,11 +66,11 @@ type meta struct {
 
 	// From the view.
 	id       string
-	outwards bool // nobody can dial it
+	outwards bool // it can only dial outwards, as behind a NAT
 }
 
 // Join starts a session. Sockets listen before the node starts, because their
-// addresses travel with the node's request to join.
+// addresses are sent in the node's request to join.
 func Join(ctx context.Context, cfg Config, arena *shm.Arena) (*Session, error) {
 	s := &Session{host: cfg.Host, order: cfg.Order, book: &addressBook{}, logger: cfg.Logger, line: cfg.Line, wrap: cfg.Wrap}
 	m := meta{Transport: cfg.Transport, Codec: cfg.Codec, Order: cfg.Order, TLS: cfg.TLS, Place: cfg.place()}
@@ -152,9 +152,9 @@ func (s *Session) Learn(v membership.View) error {
 	return nil
 }
 
-// RingOpened is called when the ring of the last learned view is open. While that works, this peer tries
-// WebRTC for its relayed links, and asks for the next view if it succeeds. With again it asks in any case,
-// after all peers had time to try.
+// RingOpened is called when the ring of the last learned view is open. In the background this peer then tries
+// WebRTC for its relayed links, and asks for the next view if that succeeds. If again is set, it asks for the
+// next view in any case, after all peers have had time to try.
 func (s *Session) RingOpened(v membership.View, again bool) {
 	s.logLinks(v)
 	if order := bySite(v); order != nil && !s.Measures(v) {
@@ -239,11 +239,10 @@ func (s *Session) Left(was, is membership.View) (ids []string) {
 // The peers of a site, a home or an office, share one uplink, so they reduce among themselves first. A peer's
 // site follows from the address at which others see it.
 
-// farAway is the round-trip time from which sites count as far apart.
+// farAway is the round-trip time above which sites count as far apart.
 const farAway = 10 * time.Millisecond
 
-// Spread reports whether the peers of a view may be at several sites. All peers of it say the
-// same.
+// Spread reports whether the peers of a view may be at several sites. All peers get the same answer.
 func Spread(v membership.View) bool {
 	sites := map[string]bool{}
 	for _, p := range v.Peers {
@@ -263,7 +262,7 @@ func (s *Session) Measures(v membership.View) bool {
 	return s.order == "measured" && !s.Transport.Limits().SlowToOpen && len(hosts) > 2
 }
 
-// Site returns this peer's site and whether a neighbour is far away, as Sites reads it.
+// Site encodes this peer's site, and whether a neighbour is far away, for Sites.
 func (s *Session) Site() []byte {
 	t, ok := s.Transport.(*linkRouter)
 	seen, _ := s.Node.Observed()
@@ -278,8 +277,8 @@ func (s *Session) Site() []byte {
 	return append([]byte{far}, site...)
 }
 
-// Sites returns the site of each peer, given what all have told, and nil where there is one,
-// or several near each other, or one is unknown.
+// Sites decodes the results of Site from all peers. It returns nil if there is only one site, if the sites are
+// near each other, or if one is unknown.
 func Sites(told [][]byte) (sites []string) {
 	far := false
 	for _, b := range told {
@@ -295,8 +294,8 @@ func Sites(told [][]byte) (sites []string) {
 	return sites
 }
 
-// bySite returns the peers of a view with those of a site next to each other, so that a ring
-// leaves each site once; nil if they are.
+// bySite returns the peers of a view ordered by site, so that a ring leaves each site once, or nil if they are
+// in such an order already.
 func bySite(v membership.View) (ids []string) {
 	var at []string // the site of each group of peers
 	var groups [][]string
@@ -322,7 +321,7 @@ func bySite(v membership.View) (ids []string) {
 	return slices.Concat(groups...)
 }
 
-// siteOf returns what the addresses of a site have in common; "": unknown.
+// siteOf returns the /24 or /48 prefix of an address, which identifies its site; "": unknown.
 func siteOf(a netip.Addr) string {
 	bits := 24
 	if a = a.Unmap(); a.Is6() {

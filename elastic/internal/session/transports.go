@@ -17,7 +17,10 @@ import (
 	"go.uber.org/zap"
 )
 
-// A transportKind is a transport under the name that Config.Transport has for it.
+// This file is the table of transports (auto, shm, tcp, rtc) and the code that opens each. Join opens a transport
+// in two stages: sockets listen before the membership node starts, and what needs the node follows afterwards.
+
+// A transportKind is one value of Config.Transport.
 type transportKind struct {
 	name string
 
@@ -30,8 +33,7 @@ type transportKind struct {
 	oneHost bool // it reaches no other host
 }
 
-// transportKinds are all transports. A new one is its package (package ring says what that
-// needs) and its entry here.
+// transportKinds lists all transports. To add one, write its package (see package ring) and an entry here.
 var transportKinds = []transportKind{
 	{name: "auto", listen: listenAuto, connect: connectAuto, arena: true},
 	{name: "shm", arena: true, oneHost: true, listen: func(cfg Config, book *addressBook, m *meta, arena *shm.Arena) (ring.Transport, error) {
@@ -53,7 +55,7 @@ func Transports() (names []string) {
 	return names
 }
 
-// kindOf returns the transport of a name, and one that does nothing if there is none.
+// kindOf returns the transport with this name, or the zero transportKind.
 func kindOf(name string) transportKind {
 	if i := slices.IndexFunc(transportKinds, func(c transportKind) bool { return c.name == name }); i >= 0 {
 		return transportKinds[i]
@@ -61,8 +63,8 @@ func kindOf(name string) transportKind {
 	return transportKind{}
 }
 
-// NewArena returns the memory that the peers of this host share, as long as this
-// peer lives under whatever ID, and nil where there is none.
+// NewArena returns the memory that this peer shares with others on its host, or nil if there is none. It
+// outlives sessions.
 func NewArena(transport string, l *zap.Logger) *shm.Arena {
 	if !kindOf(transport).arena || shm.Identity() == "" {
 		return nil
@@ -95,7 +97,7 @@ func listenAuto(cfg Config, book *addressBook, m *meta, arena *shm.Arena) (ring.
 // privacies are the values of Config.TLS.
 var privacies = map[string]tcp.Privacy{"auto": tcp.BetweenHosts, "always": tcp.Always, "never": tcp.Never}
 
-// connectAuto adds WebRTC, and what the node does for peers that cannot be dialed.
+// connectAuto adds WebRTC, and relaying by the node for peers that cannot be dialed.
 func connectAuto(cfg Config, n *membership.Node, t ring.Transport) (ring.Transport, error) {
 	far, err := connectRTC(cfg, n)
 	if err == nil {
@@ -107,7 +109,7 @@ func connectAuto(cfg Config, n *membership.Node, t ring.Transport) (ring.Transpo
 	return t, nil
 }
 
-// listenTCP opens TCP. With around it can also dial back and relay.
+// listenTCP opens the TCP transport. If around is not nil, links can also be dialed in reverse or relayed.
 func listenTCP(cfg Config, book *addressBook, m *meta, around *linkRouter) (*tcp.Transport, error) {
 	host, _, err := net.SplitHostPort(cfg.Membership.Bind)
 	if err != nil || host == "" {
@@ -157,11 +159,11 @@ func listenSHM(cfg Config, book *addressBook, m *meta, arena *shm.Arena) (*shm.T
 	return t, nil
 }
 
-// mostAddresses is how many a peer tells of a host that has more.
+// mostAddresses is the maximum number of addresses that a peer publishes.
 const mostAddresses = 4
 
-// addresses returns where others may reach a listener: all of them are tried. One that listens
-// at any address of the host is reached at each, by IPv4 and IPv6.
+// addresses returns the addresses at which other peers try to reach a listener. For a listener on the wildcard
+// address these are the host's global unicast addresses, IPv4 and IPv6.
 func addresses(m membership.Config, bound string) (all []string) {
 	at, err := netip.ParseAddrPort(bound)
 	if m.Advertise != "" || err != nil || !at.Addr().IsUnspecified() {
@@ -180,8 +182,7 @@ func addresses(m membership.Config, bound string) (all []string) {
 	return all
 }
 
-// advertised returns the address at which others reach a listener: the port is
-// the listener's, the host that of the gossip.
+// advertised returns the listener's address, with its host replaced by that of m.Advertise if that is set.
 func advertised(m membership.Config, bound string) string {
 	if m.Advertise == "" {
 		return bound
@@ -202,14 +203,14 @@ func connectRTC(cfg Config, n *membership.Node) (*rtc.Transport, error) {
 	})
 }
 
-// signals lets the WebRTC transport talk through the gossip group.
+// signals carries the signalling of WebRTC over the membership node.
 type signals struct{ *membership.Node }
 
 func (s signals) Send(ctx context.Context, to string, data []byte) error {
 	return s.Signal(ctx, to, data)
 }
 
-// notOurs explains why an address cannot be bound, if it is another host's.
+// notOurs adds advice to the error of binding an address that this host does not have.
 func notOurs(host string, err error) error {
 	if errors.Is(err, syscall.EADDRNOTAVAIL) {
 		return fmt.Errorf("elastic: %s is no address of this host: bind one that it has (ip addr lists them): %w", host, err)

@@ -1,6 +1,7 @@
-// Package shares decides how much of a step each peer gets: by its speed (Balance), nothing while it is late
-// (Detector, Timeout), or nothing while its host lacks processors (Reserve). It has no clock, so peers that feed it
-// the same measurements come to the same result.
+// Package shares decides how much of a step each peer gets: a share by its speed (Balance), nothing while it is
+// late (Detector, Timeout), or nothing while its host lacks processors (Reserve). It reads no clock, so peers that
+// feed it the same measurements get the same result. Work is counted in units, the groups of samples that are
+// not split between peers, and times are in ns.
 package shares
 
 import (
@@ -10,18 +11,18 @@ import (
 )
 
 // A peer's time for its part does not depend on the samples alone. On a busy host it waits for a processor,
-// as long for one sample as for a hundred; then any share seems right, and noise would make shares drift. So
+// equally long for one sample and for a hundred; then any share seems right, and noise would make shares drift. So
 // Balance ignores differences that may be noise (speed.near); now and then it tries shares nearer to even,
 // and goes back only if the slow peers show again that they are slow; and it gives no peer less than half of
 // an even share until such trials have confirmed it.
 const (
-	minGainPart = 8  // shares change for a gain of an eighth of the longest part: graphs are rebuilt for new shares
-	minStepPart = 10 // and leave even shares for a gain of a tenth of the whole step
+	minGainPart = 8  // shares change only to save 1/8 of the longest part: graphs are rebuilt for new shares
+	minStepPart = 10 // even shares are given up only to save 1/10 of the step
 
 	trial    = 16  // updates until uneven shares are tried nearer to even; four times as many after each confirmation
-	maxTrial = 128 // at most
+	maxTrial = 128 // upper limit for that
 
-	fullWeight = 100 // weight of the fastest
+	fullWeight = 100 // weight of the fastest peer
 )
 
 // A Balance gives each peer work for about the same time. The zero Balance has even shares.
@@ -30,12 +31,12 @@ type Balance struct {
 	speeds  []speed // by rank
 	looks   int     // updates since the shares changed
 	next    int     // updates until the next trial
-	trust   int     // the same for shares that bound did not limit
+	trust   int     // the value for next when bound has not limited the shares
 	tried   bool    // the last change was a trial
 	proved  int     // trials in a row that confirmed the shares before them
 }
 
-// Weights returns those of so many peers, for Cut.
+// Weights returns the weight of each peer, for Cut.
 func (b *Balance) Weights(peers int) []int {
 	if len(b.weights) != peers {
 		return Even(peers)
@@ -46,7 +47,7 @@ func (b *Balance) Weights(peers int) []int {
 // Uneven returns the weights, nil if they are even.
 func (b *Balance) Uneven() []int { return b.weights }
 
-// Set takes weights that were recorded, or given; nil: even ones.
+// Set sets weights that were saved or configured; nil means even.
 func (b *Balance) Set(weights []int) { b.weights = slices.Clone(weights) }
 
 // Begin starts with the time of a unit on each peer, 0 where unknown. If none is known, as after a restart,
@@ -96,7 +97,7 @@ func (b *Balance) Update(units int, took []int64, step int64) bool {
 	if gain <= least || b.weights == nil && gain <= step/minStepPart {
 		return b.weights != nil && b.faster(known) && b.try(units)
 	}
-	if b.tried && b.looks <= 2*minSamples { // the shares before were right
+	if b.tried && b.looks <= 2*minSamples { // the trial has confirmed the previous shares
 		b.trust = min(4*max(b.trust, trial), maxTrial)
 		b.proved++
 	} else {
@@ -138,7 +139,7 @@ func (b *Balance) faster(known []int64) bool {
 	return false
 }
 
-// try gives peers that have less than an even share clearly more.
+// try starts a trial: it gives clearly more to the peers that have less than an even share.
 func (b *Balance) try(units int) bool {
 	even, w := 0, slices.Clone(b.weights)
 	for _, x := range w {
@@ -154,7 +155,7 @@ func (b *Balance) try(units int) bool {
 	return b.change(units, w, true)
 }
 
-// change takes weights, or even ones where these are nearly as good.
+// change sets the weights to w, or to even ones if these are nearly as good, and restarts the measurements.
 func (b *Balance) change(units int, w []int, trial bool) bool {
 	was, known := b.weights, b.UnitTimes()
 	even, best := longest(units, Even(len(w)), known), longest(units, w, known)
@@ -168,7 +169,7 @@ func (b *Balance) change(units int, w []int, trial bool) bool {
 	return !slices.Equal(was, b.weights)
 }
 
-// UnitTimes returns what a unit takes each peer, as far as that is certain.
+// UnitTimes returns each peer's time per unit. Differences from the median that may be noise are removed.
 func (b *Balance) UnitTimes() []int64 {
 	all := make([]int64, len(b.speeds))
 	for i := range all {
@@ -207,7 +208,7 @@ func typical(took []int64) int64 {
 	return known[len(known)/2]
 }
 
-// weigh returns weights for peers that take so long for a unit.
+// weigh returns weights that are inversely proportional to the times per unit.
 func weigh(took []int64) []int {
 	fastest, w := slices.Min(took), make([]int, len(took))
 	for i, t := range took {
@@ -216,7 +217,7 @@ func weigh(took []int64) []int {
 	return w
 }
 
-// longest returns what the last peer takes for its part of a step.
+// longest returns the time that the slowest peer needs for its part of a step.
 func longest(units int, weights []int, took []int64) (t int64) {
 	for i, n := range Cut(units, weights) {
 		t = max(t, int64(n)*took[i])
@@ -233,7 +234,7 @@ func (b *Balance) Gain(units int) float64 {
 	return float64(longest(units, Even(len(known)), known)) / float64(max(longest(units, b.weights, known), 1))
 }
 
-// A speed is the measured time of a unit on one peer.
+// A speed holds the measured times per unit of one peer.
 type speed struct {
 	last []int64 // since the shares changed, the newest first
 	was  int64   // the estimate before that; 0: none
@@ -244,8 +245,8 @@ const (
 	maxSamples = 8 * minSamples
 )
 
-// chance is by how many percent of their mean deviation the mean of the last 5, 10, 20 and 40 samples may be
-// off.
+// chance is the noise margin for the mean of the last 5, 10, 20 and 40 measurements, in percent of their mean
+// absolute deviation.
 var chance = [...]int64{170, 120, 85, 60}
 
 func (p *speed) see(took int64) {
@@ -272,8 +273,8 @@ func spread(all []int64) (mean, deviation int64) {
 	return mean, deviation / int64(len(all))
 }
 
-// near returns the time nearest to usual that the samples allow: usual itself, unless the mean of the last
-// few or many differs from it by more than chance.
+// near returns the time nearest to usual that the measurements allow: usual itself, unless the mean of the last
+// 5, 10, 20 or 40 differs from it by more than the noise margin.
 func (p *speed) near(usual int64) int64 {
 	if len(p.last) < minSamples {
 		return cmp.Or(p.was, usual)
@@ -334,13 +335,13 @@ func Even(peers int) []int {
 }
 
 const (
-	behindTime = 20 * time.Second // for which the run must be slower, until that is said
-	behindPart = 4                // by a quarter at least
+	behindTime = 20 * time.Second // the run must be slower for this long before that is reported
+	behindPart = 4                // and slower by at least 1/4
 )
 
-// An Alone finds out whether peers together are slower than the fastest of them would be alone.
+// An Alone detects that the peers together are slower than the fastest of them would be alone.
 type Alone struct {
-	lasts time.Duration // for which the steps have contradicted slow
+	lasts time.Duration // for how long the measurements have contradicted the field slow
 	slow  bool          // the last result
 }
 

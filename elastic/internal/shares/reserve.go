@@ -4,18 +4,19 @@ import "time"
 
 const (
 	sureOf     = 1                // measurements of steps with all peers, before fewer are tried
-	pays       = 10               // fewer peers must save a tenth of the time
-	periods    = 60               // with fewer peers, until steps with all are measured again
-	firstPause = 20 * time.Second // until the next trial after one that did not pay; it doubles
+	pays       = 10               // fewer peers must save 1/pays of the time
+	periods    = 60               // periods with fewer peers, until steps with all are measured again
+	firstPause = 20 * time.Second // until the next trial after one that saved too little; it doubles
 	mostPause  = 10 * time.Minute
 )
 
-// A Reserve decides whether steps are faster if the surplus peers of a host with too few processors stay
-// idle.
+// A Reserve decides, by trial, whether steps are faster if the surplus peers of a host with too few processors
+// stay idle. elastic/reserve.go reports the step time with all peers (WithAll) and after each period of about
+// a second with fewer peers (WithFew), and the Reserve answers whether the next period is to begin.
 type Reserve struct {
-	all   time.Duration // what a step of all peers takes
+	all   time.Duration // the shortest step time with all peers
 	looks int           // measurements of that
-	few   time.Duration // what a step took in the first period with fewer peers; 0: there was none
+	few   time.Duration // the step time in the first period with fewer peers; 0: there was none
 	made  int           // such periods
 	pause time.Duration // until the next trial
 	last  time.Duration // the length of the last pause
@@ -38,7 +39,7 @@ func (r *Reserve) WithFew(step time.Duration) bool {
 	case step > r.all-r.all/pays:
 		r.last = min(max(2*r.last, firstPause), mostPause)
 		*r = Reserve{pause: r.last, last: r.last}
-	case r.few > 0 && step > r.few+r.few/4, r.made%periods == 0: // something has changed, maybe
+	case r.few > 0 && step > r.few+r.few/4, r.made%periods == 0: // conditions may have changed: measure again
 		*r = Reserve{last: r.last}
 	default:
 		if r.few == 0 {
@@ -49,8 +50,8 @@ func (r *Reserve) WithFew(step time.Duration) bool {
 	return false
 }
 
-// Idle returns the ranks that would be in reserve, the highest of each host with too few processors; nil:
-// none.
+// Idle marks the ranks that would be in reserve: the highest ranks of each host with too few processors. It
+// returns nil if there are none.
 func Idle(hosts []string, processors []int) []bool {
 	out, here, some := make([]bool, len(hosts)), map[string]int{}, false
 	for r, h := range hosts {

@@ -6,8 +6,12 @@ import (
 	"time"
 )
 
-// A peer is suspected of being a straggler when its late steps cost a good part of the time, and much more
-// than those of any other peer. The counts are calls of Detector.Update.
+// This file is the policy for a straggler, a peer that is late again and again. A Detector finds it, and a
+// Timeout computes how long the others wait before they skip it in a step; elastic/straggler.go calls both.
+//
+// A peer is suspected when its late steps cost a good part of the time, and much more than those of any other
+// peer. The counts below are calls of Detector.Update.
+
 const (
 	lateLoss  = 150 // per mille of the time, on average over lateMean updates
 	lateMean  = 4
@@ -26,7 +30,7 @@ type Detector struct {
 	rest  int       // updates until a peer may be suspected again
 }
 
-// An average is the time that a peer has lost lately.
+// An average is the moving average of the time that a peer has lost.
 type average struct {
 	perMille int
 	looks    int // updates with a loss since the average was last small
@@ -86,7 +90,7 @@ func (s *Detector) stay(lost int, skipped bool) {
 	}
 }
 
-// A Timeout says how long to wait for a straggler, by how late it has been before.
+// A Timeout chooses how long to wait for a straggler, from its recent delays.
 type Timeout struct{ late []time.Duration }
 
 const lateKept = 64 // steps
@@ -99,8 +103,8 @@ func (p *Timeout) Record(late time.Duration) {
 	p.late = append(p.late, late)
 }
 
-// Wait returns the timeout that would have given the most steps so far. It takes the number of peers, the
-// time of a step, and the time to bring a skipped peer back.
+// Wait returns the timeout that would have given the most steps per second with the recorded delays. It takes
+// the number of peers, the time of a step, and the time to bring a skipped peer back.
 func (p *Timeout) Wait(peers int, step, back time.Duration) time.Duration {
 	c := costModel{float64(peers), step.Seconds(), back.Seconds()}
 	// The first candidate is the time after which waiting has cost as much as skipping would have.
@@ -121,7 +125,7 @@ type costModel struct{ peers, step, back float64 }
 // alone returns the time of a step without the straggler.
 func (c costModel) alone() float64 { return c.step * c.peers / max(c.peers-1, 1) }
 
-// rate returns the steps per second with this timeout, if the straggler is late by these times in turn. When
+// rate returns the steps per second with this timeout, if the straggler has these delays in successive steps. When
 // it is skipped its part of that step is lost, and the others do its part until it is back.
 func (c costModel) rate(late []time.Duration, wait time.Duration) float64 {
 	steps, time := 0.0, 0.0

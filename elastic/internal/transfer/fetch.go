@@ -13,30 +13,32 @@ import (
 	"go.uber.org/zap"
 )
 
+// This file is the transfer over direct links, beside the ring. A peer that needs the state (a needer) requests
+// its missing pieces from a few peers that have it (donors) in parallel: see fetch. Each donor answers in
+// order: see serve. Mover.direct calls both.
+
 const (
-	AsksAhead   = 2               // pieces that a donor is asked for at a time
-	fetchOpen   = 4 * time.Second // for a direct link
-	fetchSilent = 3 * time.Second // a donor that sends nothing for so long is no use
+	AsksAhead   = 2               // outstanding requests per donor
+	fetchOpen   = 4 * time.Second // timeout for opening a direct link
+	fetchSilent = 3 * time.Second // a donor that sends nothing for this long is dropped
 )
 
-// errNoDonor reports that the state came from nobody: the next generation sends
-// it round the ring.
+// errNoDonor reports that no donor delivered the state. The next generation broadcasts it round the ring.
 var errNoDonor = errors.New("elastic: no donor could be reached directly")
 
-// A fetch is one generation's attempt to complete a partial state. Each donor is
-// asked for the lowest pieces that nobody else was asked for; at the end those
-// that are still on their way are asked for twice, so that one slow donor does
-// not hold up the rest.
+// A fetch is one generation's attempt to complete a partial state. Each donor is asked for the lowest pieces
+// that no other donor was asked for. At the end, outstanding pieces are requested from a second donor, so that
+// one slow donor does not delay the transfer.
 type fetch struct {
 	g    Group
 	mu   sync.Mutex // guards the fields below
 	have *partial
 	low  int           // no piece below is missing
-	asks []int         // donors that were asked for each piece
-	got  chan struct{} // closed when all is here
+	asks []int         // for each piece, how many donors were asked for it
+	got  chan struct{} // closed when no piece is missing
 }
 
-// fetch gets what is missing from a few donors at once.
+// fetch gets the missing pieces from a few donors in parallel.
 func (m *Mover) fetch(ctx context.Context, g Group, p Plan) error {
 	f := &fetch{g: g, have: m.partial, asks: make([]int, len(m.partial.pieces)), got: make(chan struct{})}
 	began, lacked := time.Now(), f.have.missing
@@ -62,7 +64,7 @@ func (m *Mover) fetch(ctx context.Context, g Group, p Plan) error {
 				}
 				m.Logger.Warn("state does not come from a peer", zap.String("peer", peer), zap.Error(err))
 				if time.Since(began) >= fetchOpen && f.lacks() == lacked {
-					return // it is not the donors
+					return // nothing came from any donor, so the spares would fail too
 				}
 			}
 		})
@@ -145,8 +147,8 @@ func (f *fetch) from(ctx context.Context, donor string) error {
 	}
 }
 
-// choose returns the missing piece that the fewest donors were asked for, but
-// none that this one was asked for.
+// choose returns the missing piece that the fewest donors were asked for, at most one. It skips those in mine,
+// this donor's outstanding requests.
 func (f *fetch) choose(mine []int) (int, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -172,8 +174,7 @@ func (f *fetch) choose(mine []int) (int, bool) {
 	return best, true
 }
 
-// receive takes in one piece. Memory for it is of the size that the manifest
-// says, whatever the donor does.
+// receive reads and verifies one piece. The size of the buffer comes from the manifest, not from the donor.
 func (f *fetch) receive(l ring.Link, i int, alive *time.Timer) error {
 	body := make([]byte, f.have.size(i))
 	for at := 0; at < len(body); {
@@ -211,11 +212,10 @@ func (f *fetch) receive(l ring.Link, i int, alive *time.Timer) error {
 	return nil
 }
 
-// Lane is that of direct links between a peer that needs the state and one that has
-// it. No ring has so many.
+// Lane is the lane number of direct links, which tells them from the links of a ring: no ring has so many lanes.
 const Lane = 99
 
-// What travels on a direct link, in frames of the ring:
+// The messages on a direct link, in the frame format of package ring:
 //
 //	Op      Seq     Offset          Count             body
 //	ask     piece   –               –                 –
@@ -238,7 +238,7 @@ func serve(ctx context.Context, g Group, p Plan, s *pieceStore) (stop func()) {
 		running.Go(func() {
 			link, err := g.Links.Accept(ctx, g.edge(peer))
 			if err != nil {
-				return // the needer says what went wrong
+				return // the needer reports the error
 			}
 			defer link.Close()
 			defer context.AfterFunc(ctx, func() { link.Close() })()
@@ -257,7 +257,7 @@ func (g Group) edge(peer string) ring.Edge {
 	return ring.Edge{Self: g.Peers[g.Comm.Rank()], Peer: peer, Epoch: g.View, Lane: Lane}
 }
 
-// answer serves one question.
+// answer serves one request.
 func answer(ctx context.Context, l ring.Link, g Group, s *pieceStore) error {
 	h, err := l.Next()
 	if err != nil {
@@ -299,7 +299,7 @@ func newPieceStore(pieces int) *pieceStore {
 	return &pieceStore{asked: make(chan struct{}), pieces: make([][]byte, pieces), more: make(chan struct{})}
 }
 
-// put adds a piece. One that does not belong here is not kept.
+// put adds a piece. It returns false if the index is out of range.
 func (s *pieceStore) put(i int, _ uint64, b []byte) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -9,16 +9,17 @@ import (
 	"github.com/zeebo/xxh3"
 )
 
-// A saved state is cut into pieces, so that it can come from several peers at a
-// time, each piece be checked when it arrives, and what is here be kept when
-// whoever sent it dies.
+// This file cuts a saved state into hashed pieces (cutter, manifest) and reassembles it (partial). With pieces
+// a state can come from several peers at once, each piece is verified on arrival, and the receiver keeps what
+// it has when a sender dies.
+
+// PieceBytes is the size of every piece but the last.
 const PieceBytes = 1 << 20
 
 // maxPieces bounds the memory that a manifest takes: states up to 1 TiB.
 const maxPieces = 1 << 20
 
-// A manifest says what a saved state consists of. Two states are the same if
-// their manifests have the same sum.
+// A manifest is the size of a saved state and the hashes of its pieces. Equal sums mean equal states.
 type manifest struct {
 	bytes  int64
 	hashes []uint64 // xxHash3 of each piece
@@ -38,7 +39,7 @@ func (m manifest) size(piece int) int {
 	return int(min(m.bytes-int64(piece)*PieceBytes, PieceBytes))
 }
 
-// encode returns the hashes as they travel.
+// encode returns the hashes in wire format.
 func (m manifest) encode() []byte {
 	b := make([]byte, 0, 8*len(m.hashes)+8)
 	for _, h := range m.hashes {
@@ -47,12 +48,12 @@ func (m manifest) encode() []byte {
 	return b
 }
 
-// sum names the state.
+// sum returns the hash that identifies the state.
 func (m manifest) sum() uint64 {
 	return xxh3.Hash(binary.LittleEndian.AppendUint64(m.encode(), uint64(m.bytes)))
 }
 
-// parseManifest is the inverse of encode, for a state of so many bytes.
+// parseManifest is the inverse of encode. It checks the result against the state's size and sum.
 func parseManifest(b []byte, bytes int64, sum uint64) (manifest, error) {
 	m := manifest{bytes: bytes}
 	for ; len(b) >= 8; b = b[8:] {
@@ -113,8 +114,7 @@ func (c *cutter) close() manifest {
 	return c.m
 }
 
-// A partial is a state of which some pieces are here. It outlives generations:
-// what has arrived need not arrive again.
+// A partial is a state of which some pieces have arrived. It outlives generations, so no piece is sent twice.
 type partial struct {
 	manifest
 	pieces  [][]byte // nil: missing
@@ -125,7 +125,7 @@ func newPartial(m manifest) *partial {
 	return &partial{manifest: m, pieces: make([][]byte, len(m.hashes)), missing: len(m.hashes)}
 }
 
-// accept takes a piece if it is the right one, and keeps it.
+// accept verifies a piece and keeps it.
 func (p *partial) accept(i int, b []byte) error {
 	if len(b) != p.size(i) || xxh3.Hash(b) != p.hashes[i] {
 		return fmt.Errorf("elastic: piece %d of %d, of %d bytes, is damaged", i, len(p.pieces), len(b))
@@ -146,7 +146,7 @@ func (p *partial) keep(i int, b []byte) {
 	}
 }
 
-// reuse keeps a piece of another state that is the same, and reports whether it does.
+// reuse keeps a piece of another state if it equals the missing piece i, and reports whether it does.
 func (p *partial) reuse(i int, hash uint64, b []byte) bool {
 	same := b != nil && p.wants(i, hash) && len(b) == p.size(i)
 	if same {
@@ -166,7 +166,7 @@ func (p *partial) lacks() []byte {
 	return b
 }
 
-// reader reads a complete state, and lets go of each piece that has been read.
+// reader returns a reader of the complete state. Each piece can be garbage-collected once it is read.
 func (p *partial) reader() io.Reader {
 	rs := make([]io.Reader, len(p.pieces))
 	for i, b := range p.pieces {

@@ -1,7 +1,7 @@
-// Package transfer brings the state of a group to those of its peers that lack it.
+// Package transfer sends the training state from the peers that have it (donors) to those that lack it (needers).
 //
-// Each peer has a [Mover]. It describes the state that is here, the peers agree on a
-// [Plan], and all call Move, which ends when all have the same.
+// Each peer has a [Mover]. At the start of a generation it describes its own state, the peers agree on a [Plan],
+// and all call Move. The state is sent in pieces of 1 MiB, checked against a manifest: the list of their hashes.
 package transfer
 
 import (
@@ -24,20 +24,19 @@ type Group struct {
 	View  uint64         // its number
 }
 
-// A Plan says who has the state, and who needs it. It is the same on all peers.
+// A Plan specifies who has the state and who needs it. It is the same on all peers.
 type Plan struct {
 	Source  int    // rank whose state is the group's
 	Needs   []bool // ranks whose state is not that one
-	Sum     uint64 // of the source's state, as it describes it
-	Bytes   int64  // likewise
+	Sum     uint64 // hash of the source's state, from Describe
+	Bytes   int64  // its size
 	ViaRing bool   // a direct link has failed somewhere
 }
 
-// A Mover is one peer's part in transfers. What has arrived of a state it keeps from
-// one attempt to the next.
+// A Mover is one peer's side of transfers. It keeps received pieces from one attempt to the next.
 type Mover struct {
-	Save   func(w io.Writer) error // writes this peer's state: equal ones as equal bytes
-	Load   func(r io.Reader) error // takes over all that it reads, or fails and changes nothing
+	Save   func(w io.Writer) error // writes this peer's state; equal states must give equal bytes
+	Load   func(r io.Reader) error // loads all that it reads, or fails and changes nothing
 	Logger *zap.Logger
 
 	own     manifest // of this peer's state, when it was described
@@ -45,8 +44,8 @@ type Mover struct {
 	noLinks bool     // a direct link has failed
 }
 
-// Describe returns the size of this peer's state, and a hash that names it. viaRing is
-// true if this peer could not get a state over direct links.
+// Describe returns the hash and the size of this peer's state. viaRing is true if this peer has failed to get a
+// state over direct links.
 func (m *Mover) Describe() (sum uint64, bytes int64, viaRing bool, err error) {
 	m.own, err = m.scan(nil)
 	return m.own.sum(), m.own.bytes, m.noLinks, err
@@ -61,17 +60,16 @@ func (m *Mover) scan(take receiver) (manifest, error) {
 	return c.close(), nil
 }
 
-// Move gives the state to those who need it (needers), from those who have it (donors),
-// in one of two ways, which follows from the plan. A small state, or one that many lack,
-// goes round the ring, once for all. Else each needer fetches it from a few donors, over
-// direct links beside the ring, and others stand in for those that fail; if none of them
-// can be reached, the ring has it in the next generation.
+// Move sends the state from the donors to the needers, in one of two ways, depending on the plan. A small state,
+// or one that many peers lack, is broadcast round the ring. Otherwise each needer fetches it from a few donors
+// over direct links, with spare donors for those that fail. If no donor can be reached, the next generation
+// broadcasts the state.
 //
 //	donors   serve: save when the first piece is asked for ………… barrier
 //	needers  reuse what is here ─ fetch from a few at once ─ barrier ─ load
 //
-// Nobody's state changes before everybody has everything, and a peer that loses
-// the ring meanwhile keeps the pieces that it has checked.
+// No peer's state changes before all peers have all pieces. If the ring breaks meanwhile, a needer keeps the
+// pieces that it has verified.
 func (m *Mover) Move(ctx context.Context, g Group, p Plan) error {
 	want, err := m.broadcastManifest(ctx, g, p)
 	if err != nil {
@@ -99,10 +97,10 @@ func (m *Mover) Move(ctx context.Context, g Group, p Plan) error {
 }
 
 const (
-	smallState   = 4 // pieces: to open links would take longer than to pass them all round
+	smallState   = 4 // pieces; up to this size a broadcast is faster than opening links
 	manyNeedPart = 3 // if more than a third of the peers need it, the ring carries less than direct links would
-	Donors       = 4 // from which a needer fetches at a time
-	spareDonors  = 4 // others that it may turn to
+	Donors       = 4 // how many donors a needer fetches from at a time
+	spareDonors  = 4 // further donors that replace those that fail
 )
 
 // viaRing reports whether the state goes round the ring.
@@ -111,7 +109,7 @@ func (p Plan) viaRing() bool {
 	return p.ViaRing || piecesIn(p.Bytes) <= smallState || manyNeedPart*len(needers) > len(p.Needs)
 }
 
-// sides returns the ranks of those who need the state, and of those who have it.
+// sides returns the ranks that need the state, and the ranks that have it.
 func (p Plan) sides() (needers, donors []int) {
 	for r, needs := range p.Needs {
 		if needs {
@@ -123,9 +121,8 @@ func (p Plan) sides() (needers, donors []int) {
 	return needers, donors
 }
 
-// donors returns the ranks from which a needer fetches the state, and then those that
-// stand in for them. The needers take the donors in turns, so that all of these have as
-// many to serve, or one more.
+// donors returns the ranks from which a needer fetches the state, followed by their spares. Donors are assigned
+// round-robin, so that their loads differ by at most one needer.
 func (p Plan) donors(needer int) []int {
 	needers, all := p.sides()
 	first := Donors * slices.Index(needers, needer)
@@ -136,7 +133,7 @@ func (p Plan) donors(needer int) []int {
 	return some
 }
 
-// servedBy returns the plan as if only those needed the state who have a donor among theirs.
+// servedBy returns a copy of the plan whose Needs has only the needers that may fetch from this donor.
 func (p Plan) servedBy(donor int) Plan {
 	needers, all := p.sides()
 	at := slices.Index(all, donor)
@@ -164,9 +161,8 @@ func (m *Mover) broadcastManifest(ctx context.Context, g Group, p Plan) (manifes
 	return parseManifest(b, p.Bytes, p.Sum)
 }
 
-// resumePartial begins a partial state with what is here already: pieces that arrived
-// in an earlier generation, and parts of the own state that do not differ, such
-// as parameters that are not trained.
+// resumePartial fills m.partial with the pieces that are here already: those that arrived in an earlier
+// generation, and those of this peer's own state that do not differ, such as frozen parameters.
 func (m *Mover) resumePartial(want manifest) error {
 	old := m.partial
 	if old != nil && old.sum() == want.sum() {
@@ -190,7 +186,7 @@ func (m *Mover) resumePartial(want manifest) error {
 	return err
 }
 
-// direct moves the state over links of its own.
+// direct moves the state over direct links. A donor saves its state only when a needer first asks for a piece.
 func (m *Mover) direct(ctx context.Context, g Group, p Plan, want manifest) error {
 	if p.Needs[g.Comm.Rank()] {
 		if err := m.fetch(ctx, g, p); err != nil {
@@ -220,9 +216,9 @@ func (m *Mover) direct(ctx context.Context, g Group, p Plan, want manifest) erro
 // inFlight is how many pieces go round the ring at a time.
 const inFlight = 4
 
-// circulate sends the pieces that anybody lacks round the ring.
+// circulate broadcasts the pieces that any peer lacks round the ring.
 func (m *Mover) circulate(ctx context.Context, g Group, p Plan, want manifest) error {
-	lacks := newPartial(want).lacks() // by anybody: all, if it is not worth asking
+	lacks := newPartial(want).lacks() // bitmap of pieces to send; all of them for a small state
 	if len(want.hashes) > smallState {
 		var mine []byte
 		if p.Needs[g.Comm.Rank()] {
@@ -257,7 +253,7 @@ func (m *Mover) circulate(ctx context.Context, g Group, p Plan, want manifest) e
 	return c.drain(ctx)
 }
 
-// A ringTransfer is the pieces that are going round the ring.
+// A ringTransfer is a pipeline of broadcasts, one for each piece.
 type ringTransfer struct {
 	m          *Mover
 	g          Group
@@ -265,7 +261,7 @@ type ringTransfer struct {
 	want       manifest
 	pieceStore *pieceStore // of the source
 	going      []piece
-	spare      [][]byte // memory of pieces that this peer has
+	spare      [][]byte // buffers to reuse, on a peer that only forwards
 }
 
 type piece struct {
@@ -274,7 +270,7 @@ type piece struct {
 	work  *allreduce.Work
 }
 
-// send starts a piece when there is room for it.
+// send starts the broadcast of piece i. If the pipeline is full, it first waits for the oldest piece.
 func (c *ringTransfer) send(ctx context.Context, i int) error {
 	if len(c.going) == inFlight {
 		if err := c.receive(ctx); err != nil {
@@ -289,7 +285,7 @@ func (c *ringTransfer) send(ctx context.Context, i int) error {
 	return nil
 }
 
-// memory returns that of a piece, with the piece in it on the source.
+// memory returns the buffer for piece i. On the source it holds the piece.
 func (c *ringTransfer) memory(i int) []byte {
 	if c.g.Comm.Rank() == c.p.Source {
 		return c.pieceStore.pieces[i]
@@ -297,7 +293,7 @@ func (c *ringTransfer) memory(i int) []byte {
 	if n := len(c.spare); n > 0 {
 		b := c.spare[n-1]
 		c.spare = c.spare[:n-1]
-		return b[:c.want.size(i)] // the pieces before are no shorter
+		return b[:c.want.size(i)] // earlier pieces are never shorter
 	}
 	return make([]byte, c.want.size(i))
 }
