@@ -33,8 +33,8 @@ type common struct {
 }
 
 const (
-	commonTime = 5 * time.Second // timeout for a newcomer to get that answer
-	commonEach = 2 * time.Second // timeout for each peer that it asks
+	commonTimeout     = 5 * time.Second // timeout for a newcomer to get that answer
+	commonPeerTimeout = 2 * time.Second // timeout for each peer that it asks
 )
 
 // serveCommon answers GET /common. The status is 204 until this peer has begun to train.
@@ -75,10 +75,10 @@ func askCommon(ctx context.Context, node *membership.Node, secret []byte) *commo
 		return nil
 	}
 	defer client.CloseIdleConnections()
-	ctx, cancel := context.WithTimeout(ctx, commonTime)
+	ctx, cancel := context.WithTimeout(ctx, commonTimeout)
 	defer cancel()
 	for _, addr := range node.Others() {
-		ctx, cancel := context.WithTimeout(ctx, commonEach)
+		ctx, cancel := context.WithTimeout(ctx, commonPeerTimeout)
 		var c common
 		err := ask(ctx, client, http.MethodGet, addr, "/common", nil, &c)
 		if cancel(); err == nil {
@@ -206,15 +206,15 @@ func checkAlike(all []status, compare func([]status) error) error {
 func checkSamples(all []status) error {
 	for _, s := range all {
 		if a := all[0]; s.Samples != a.Samples {
-			theirs, ours := a.Samples.unlike(s.Samples), s.Samples.unlike(a.Samples)
+			theirs, ours := a.Samples.diff(s.Samples), s.Samples.diff(a.Samples)
 			return fmt.Errorf("elastic: peers disagree about the samples: %s has %s, %s has %s: start all with the same data set, batch and seed", a.ID, theirs, s.ID, ours)
 		}
 	}
 	return nil
 }
 
-// unlike formats the fields of s that differ from those of t.
-func (s Samples) unlike(t Samples) string {
+// diff formats the fields of s that differ from those of t.
+func (s Samples) diff(t Samples) string {
 	var all []string
 	for _, f := range []struct {
 		name         string

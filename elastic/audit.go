@@ -256,8 +256,8 @@ func (r Record) followsShares(shard int) bool {
 	return matches(1) || matches(shard)
 }
 
-func readAudit(files []io.Reader) (*audit, error) {
-	a := &audit{epochs: map[uint64]bool{}, steps: map[uint64]Record{}, states: map[uint64]map[string]string{}}
+func readAudit(files []io.Reader) (*auditChecker, error) {
+	a := &auditChecker{epochs: map[uint64]bool{}, steps: map[uint64]Record{}, states: map[uint64]map[string]string{}}
 	for _, f := range files {
 		lines := bufio.NewScanner(input.Reader(f))
 		lines.Buffer(nil, 64<<20)
@@ -281,8 +281,8 @@ func readAudit(files []io.Reader) (*audit, error) {
 	return a, nil
 }
 
-// An audit collects the records that CheckAudit reads, and checks them.
-type audit struct {
+// An auditChecker collects the records that CheckAudit reads, and checks them.
+type auditChecker struct {
 	AuditReport
 	samples *Samples
 	epochs  map[uint64]bool
@@ -290,7 +290,7 @@ type audit struct {
 	states  map[uint64]map[string]string
 }
 
-func (a *audit) problem(format string, args ...any) {
+func (a *auditChecker) problem(format string, args ...any) {
 	if len(a.Problems) == maxProblems {
 		a.Unrecorded++
 		return
@@ -298,7 +298,7 @@ func (a *audit) problem(format string, args ...any) {
 	a.Problems = append(a.Problems, fmt.Sprintf(format, args...))
 }
 
-func (a *audit) take(r Record) {
+func (a *auditChecker) take(r Record) {
 	if a.Run != r.Run {
 		a.restart(r)
 	}
@@ -322,7 +322,7 @@ func (a *audit) take(r Record) {
 
 // restart handles the first record of a run, which may have resumed from a checkpoint of the previous run. It
 // drops the previous run's records after that step.
-func (a *audit) restart(r Record) {
+func (a *auditChecker) restart(r Record) {
 	if a.Run != "" && r.Kind != "view" {
 		a.problem("step %d is of run %s, those before are of %s", r.Step, r.Run, a.Run)
 		return
@@ -333,7 +333,7 @@ func (a *audit) restart(r Record) {
 	maps.DeleteFunc(a.states, func(step uint64, _ map[string]string) bool { return step > r.Step })
 }
 
-func (a *audit) step(r Record) {
+func (a *auditChecker) step(r Record) {
 	old, seen := a.steps[r.Step]
 	switch {
 	case !seen || old.Run != r.Run:
@@ -348,7 +348,7 @@ func (a *audit) step(r Record) {
 	a.steps[r.Step] = r
 }
 
-func (a *audit) check() {
+func (a *auditChecker) check() {
 	order := slices.Sorted(maps.Keys(a.steps))
 	a.First, a.Last, a.Views = order[0], order[len(order)-1], len(a.epochs)
 	for i, s := range order[1:] {
@@ -363,7 +363,7 @@ func (a *audit) check() {
 	}
 }
 
-func (a *audit) state(step uint64) {
+func (a *auditChecker) state(step uint64) {
 	who := map[string][]string{}
 	for _, id := range slices.Sorted(maps.Keys(a.states[step])) {
 		sum := a.states[step][id]
@@ -379,7 +379,7 @@ func (a *audit) state(step uint64) {
 }
 
 // walks checks that the steps of each walk consumed every position exactly once.
-func (a *audit) walks(order []uint64) {
+func (a *auditChecker) walks(order []uint64) {
 	if a.samples == nil {
 		return // the program chooses its samples itself
 	}
@@ -419,7 +419,7 @@ type stepRange struct {
 }
 
 // within clips a range to the data set, and reports positions outside it as a problem.
-func (a *audit) within(step uint64, span [2]int) (stepRange, bool) {
+func (a *auditChecker) within(step uint64, span [2]int) (stepRange, bool) {
 	from, to, count := span[0], span[1], a.samples.Count
 	switch {
 	case from > to:
@@ -435,7 +435,7 @@ func (a *audit) within(step uint64, span [2]int) (stepRange, bool) {
 
 // covered reports the positions of a walk that were consumed twice. It returns how many were not consumed, and
 // the first of those. Its cost depends on the number of ranges, not on their length.
-func (a *audit) covered(walk int, took []stepRange) (missing, first int) {
+func (a *auditChecker) covered(walk int, took []stepRange) (missing, first int) {
 	slices.SortFunc(took, func(x, y stepRange) int { return cmp.Or(cmp.Compare(x.from, y.from), cmp.Compare(x.step, y.step)) })
 	last := stepRange{to: -1} // of those so far, the one that reaches furthest
 	miss := func(from, to int) {

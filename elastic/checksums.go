@@ -76,7 +76,7 @@ func (c *checksums) readStatuses(gen *generation, all []status, p plan) error {
 	m, mine := c.m, all[gen.rank]
 	c.eldest = gen.rank == eldest(all, p)
 	c.newcomer = slices.ContainsFunc(all, func(s status) bool { return !s.WasShared })
-	if text := otherRate(mine, all[p.Source]); text != "" {
+	if text := hyperparameterWarning(mine, all[p.Source]); text != "" {
 		m.cfg.Logger.Warn(text)
 	}
 	e := diverged(all, p.Source, c.history)
@@ -350,9 +350,9 @@ func hyperparameters(told []string) []string {
 	return slices.DeleteFunc(slices.Clone(told), func(s string) bool { return !hyperparameter.MatchString(s) })
 }
 
-// otherRate returns a warning if this peer is a newcomer and was started with other hyperparameters than the
+// hyperparameterWarning returns a warning if this peer is new and was started with other hyperparameters than the
 // source of the state.
-func otherRate(mine, source status) string {
+func hyperparameterWarning(mine, source status) string {
 	if here, there := difference(hyperparameters(mine.Told), hyperparameters(source.Told)); !mine.WasShared && here != "" && there != "" {
 		return fmt.Sprintf("this peer was started with %s, %s with %s: all should change the weights alike", here, source.ID, there)
 	}

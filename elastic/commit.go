@@ -27,7 +27,7 @@ import (
 // once for each epoch.
 func (g *Group) Shards(ctx context.Context, s Samples) iter.Seq2[Shard, error] {
 	return func(yield func(Shard, error) bool) {
-		nothing, err := g.begin(s)
+		nothing, err := g.beginShards(s)
 		if err != nil {
 			yield(Shard{}, err)
 		}
@@ -35,7 +35,7 @@ func (g *Group) Shards(ctx context.Context, s Samples) iter.Seq2[Shard, error] {
 			return
 		}
 		for {
-			shard, more, err := g.shard(ctx)
+			shard, more, err := g.nextPass(ctx)
 			if errors.Is(err, ErrDrained) || errors.Is(err, ErrOver) {
 				return
 			}
@@ -98,7 +98,7 @@ func (g *Group) Commit(ctx context.Context, reduce func(c *allreduce.Comm, w Wei
 		if err == nil || mismatched(ctx, gen, err) {
 			continue
 		}
-		if !retry(ctx, err) {
+		if !retryable(ctx, err) {
 			return false, err
 		}
 		g.retries++
@@ -205,7 +205,7 @@ type Samples struct {
 }
 
 // AutoLocal, as Samples.Local, lets the peers choose the number of local steps from round to round: the
-// smallest for which reducing takes at most a twentieth of the time spent computing.
+// smallest for which reducing takes about a twentieth of the time spent computing.
 const AutoLocal = sampler.AutoLocal
 
 // Weights are the contributions to a step, in full passes: samples divided by Samples.Shard. In a loop
@@ -232,13 +232,13 @@ type Shard struct {
 	Rows int
 }
 
-// begin starts a call of Shards. nothing is true if that call has nothing to yield.
+// beginShards starts a call of Shards. nothing is true if that call has nothing to yield.
 //
 // A program may call Shards once for each epoch. Sampler.Calls counts this program's calls; Sampler.Call is
 // the call that the group is in, agreed in member.share. A peer that joined or resumed later is behind in its
 // count: its first call lasts until the group's current call ends, and the calls that the group has finished
 // begin no new loop.
-func (g *Group) begin(s Samples) (nothing bool, err error) {
+func (g *Group) beginShards(s Samples) (nothing bool, err error) {
 	sm := &g.sampler
 	if sm.Rule.NoShards = s.Shard == 0; sm.Rule.NoShards {
 		s.Shard = s.Batch
@@ -272,21 +272,21 @@ func (g *Group) begin(s Samples) (nothing bool, err error) {
 
 var errUncommitted = errors.New("elastic: the loop asks for samples of the next step but has not committed the last one (Step, or Commit, after the last pass)")
 
-// shard returns the next pass. more is false at the end of the run, when all
+// nextPass returns the next pass. more is false at the end of the run, when all
 // peers have committed the last step.
-func (g *Group) shard(ctx context.Context) (s Shard, more bool, err error) {
+func (g *Group) nextPass(ctx context.Context) (s Shard, more bool, err error) {
 	defer g.setPhase(Computing)
 	switch {
 	case !g.sampler.Next.Taken:
 		g.setPhase(Waiting)
-		if more, err := g.take(ctx); !more {
+		if more, err := g.takeStep(ctx); !more {
 			return Shard{}, false, err
 		}
 	case !g.sampler.Accumulating():
 		if err := g.endPasses(ctx); err != nil || g.sampler.Next.Taken {
 			return Shard{}, false, cmp.Or(err, errUncommitted)
 		}
-		return g.shard(ctx)
+		return g.nextPass(ctx)
 	}
 	gen := g.current()
 	for _, f := range g.features {
@@ -305,10 +305,10 @@ func (m *member) endPasses(ctx context.Context) error {
 	return nil
 }
 
-// take begins this peer's part of the next step. It returns false at the end of the run. It loops because a
+// takeStep begins this peer's part of the next step. It returns false at the end of the run. It loops because a
 // peer that was excluded just when it committed the last step may get the state of the others, and find that
 // steps are left.
-func (g *Group) take(ctx context.Context) (more bool, err error) {
+func (g *Group) takeStep(ctx context.Context) (more bool, err error) {
 	for {
 		gen, err := g.sync(ctx)
 		if errors.Is(err, errFinal) {

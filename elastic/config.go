@@ -234,7 +234,7 @@ func FromEnv() (Config, error) {
 		return Config{}, fmt.Errorf("elastic: %w", err)
 	}
 	if c.Grace > 0 || c.Checkpoint.Dir != "" {
-		c.signals = drainOnSignal(echoTime)
+		c.signals = drainOnSignal(duplicateTime)
 		c.Drain = c.signals.drain
 	}
 	c.Logger = stats.Logger(c.Log, c.LogFormat, zapcore.Lock(os.Stderr))

@@ -127,7 +127,7 @@ func (m *member) exchangeLastReports(ctx context.Context, gen *generation) (bool
 	mine.Saved = m.ending.Saves.Done()
 	b, err := gen.comm.Gather(ctx, mine.encode())
 	switch {
-	case retry(ctx, err), mismatched(ctx, gen, err):
+	case retryable(ctx, err), mismatched(ctx, gen, err):
 		return false, nil
 	case err != nil:
 		return false, err
@@ -321,8 +321,8 @@ func writesFinalCheckpoint(m *member, err error) bool {
 	return whole && gen != nil && (gen.writesCheckpoints || m.ending.Phase() == ending.Drained && !gen.retired.Load())
 }
 
-// goesOnAt returns the address of a peer on another host that continues after this one has left, or "".
-func goesOnAt(m *member) string {
+// survivorAddr returns the address of a peer on another host that continues after this one has left, or "".
+func survivorAddr(m *member) string {
 	gen, p := m.current(), m.ending.Phase()
 	if gen == nil || p != ending.Drained && p != ending.Alone {
 		return ""
@@ -410,12 +410,12 @@ func OnSignal(signals ...os.Signal) (drain <-chan struct{}, stop func()) {
 	return ctx.Done(), stop
 }
 
-// echoTime is how long a second SIGTERM counts as a duplicate of the first.
-const echoTime = 3 * time.Second
+// duplicateTime is how long a second SIGTERM counts as a duplicate of the first.
+const duplicateTime = 3 * time.Second
 
 // A signalDrain drains this process's peer on SIGTERM or SIGINT. When a whole host or job ends, a worker gets
 // SIGTERM from the system and again from its launcher, so a second SIGTERM ends the process only after
-// echoTime. A second Ctrl-C ends it almost at once. Before Run there is nothing to save, and the first signal
+// duplicateTime. A second Ctrl-C ends it almost at once. Before Run there is nothing to save, and the first signal
 // ends the process.
 type signalDrain struct {
 	drain chan struct{}          // closed at the first signal

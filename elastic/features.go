@@ -15,14 +15,14 @@ import (
 
 // sideFeatures holds the state of each feature. member embeds it.
 type sideFeatures struct {
-	flush     flush       // flush.go: steps that send what a codec has held back
-	local     localRounds // local.go: several local steps between two all-reduces
-	speeds    speeds      // speeds.go: faster peers get more samples; straggler and reserve read its measurements
-	straggler stragglers  // straggler.go: steps without a peer that is late
-	audit     auditing    // audit.go: a record of which step used which samples
-	checksums checksums   // checksums.go: peers compare hashes of gradients and state
-	reserve   reserve     // reserve.go: some peers idle where a host has too few processors
-	passes    passes      // passes.go: collectives inside a pass
+	flush     flush          // flush.go: steps that send what a codec has held back
+	local     localRounds    // local.go: several local steps between two all-reduces
+	speeds    speeds         // speeds.go: faster peers get more samples; straggler and reserve read its measurements
+	straggler stragglerWatch // straggler.go: steps without a peer that is late
+	audit     auditing       // audit.go: a record of which step used which samples
+	checksums checksums      // checksums.go: peers compare hashes of gradients and state
+	reserve   reserve        // reserve.go: some peers idle where a host has too few processors
+	passes    passes         // passes.go: collectives inside a pass
 
 	subgroups subgroups
 }
@@ -137,7 +137,7 @@ func (s *subgroups) open(ctx context.Context, gen *generation, ranks []int) (c *
 	defer cancel()
 	c, err = gen.comm.Group(opening, ranks)
 	switch {
-	case retry(ctx, err):
+	case retryable(ctx, err):
 		s.failed = s.failed || opening.Err() != nil
 		return nil, false, nil
 	case err != nil && !errors.Is(err, allreduce.ErrNotMember):

@@ -69,8 +69,8 @@ func (gen *generation) log(what string, fields ...zap.Field) {
 	gen.logger.Debug(what, fields...)
 }
 
-// giveUp closes the ring in the middle of a step. The next generation finishes the step.
-func (gen *generation) giveUp(why string) error {
+// abort closes the ring in the middle of a step. The next generation finishes the step.
+func (gen *generation) abort(why string) error {
 	gen.comm.Close()
 	return fmt.Errorf("%w: %s", ring.ErrBroken, why)
 }

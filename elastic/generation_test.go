@@ -37,7 +37,7 @@ func TestMeshes(t *testing.T) {
 		m := &rendezvous{cfg: Config{Codec: tt.codec}}
 		for n := 1; n < 100; n++ {
 			gen := &generation{view: membership.View{Peers: make([]membership.Peer, n)}, links: tt.links}
-			if got, want := m.meshes(gen), n > 2 && n <= tt.most; got != want {
+			if got, want := m.useMesh(gen), n > 2 && n <= tt.most; got != want {
 				t.Errorf("%s among %d over %T: %v, want %v", tt.codec, n, tt.links, got, want)
 			}
 		}

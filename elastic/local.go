@@ -156,13 +156,13 @@ func (l *localRounds) fillReport(_ *generation, _ *report, words []uint64) []uin
 }
 
 func (l *localRounds) readReports(_ context.Context, _ *generation, words []uint64) ([]uint64, error) {
-	l.m.sampler.Rule.LocalSteps = roundsOf(l.reported, words[0], ^words[1])
+	l.m.sampler.Rule.LocalSteps = nextRoundLength(l.reported, words[0], ^words[1])
 	return words[2:], nil
 }
 
-// roundsOf returns the number of local steps for the next rounds, given the µs that a round of so many steps
+// nextRoundLength returns the number of local steps for the next rounds, given the µs that a round of so many steps
 // took to compute (alone) and to reduce (together). It returns 0 if the change would be small.
-func roundsOf(steps int, alone, together uint64) int {
+func nextRoundLength(steps int, alone, together uint64) int {
 	if alone == 0 || steps == 0 {
 		return 0
 	}

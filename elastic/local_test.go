@@ -34,7 +34,7 @@ func TestAutoLocal(t *testing.T) {
 				together = b
 			}
 		}
-		if got := roundsOf(tt.steps, alone, together); got != tt.want {
+		if got := nextRoundLength(tt.steps, alone, together); got != tt.want {
 			t.Errorf("%d steps took %v, and their sum %v: %d from now on, want %d", tt.steps, tt.alone, tt.together, got, tt.want)
 		}
 	}

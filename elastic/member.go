@@ -73,7 +73,7 @@ func (m *member) sync(ctx context.Context) (*generation, error) {
 			return gen, nil
 		}
 		if m.tooFew(gen) {
-			if err := m.awaitMore(ctx, gen); err != nil {
+			if err := m.awaitMorePeers(ctx, gen); err != nil {
 				return nil, m.noMoreViews(err)
 			}
 			continue
@@ -89,7 +89,7 @@ func (m *member) sync(ctx context.Context) (*generation, error) {
 			}
 			m.monitor.Trace.Step(false)
 			return gen, nil
-		case !retry(ctx, err):
+		case !retryable(ctx, err):
 			return nil, err
 		}
 	}
@@ -162,7 +162,7 @@ var processBegan = time.Now()
 // They are started when the founder listens, and each may need as long to load as the founder did. On a busy
 // host, or under a scheduler, arrivals are further apart.
 func quietTime(startup, joinWait time.Duration) time.Duration {
-	return expectTimeout + min(max(startup, 0), longestStartup) + min(joinWait, longestCrowding)
+	return expectTimeout + min(max(startup, 0), longestStartup) + min(joinWait, longestJoinWait)
 }
 
 // errTooFew is the error of a run that has had fewer than Config.MinSize peers for Config.MinWait.
@@ -177,9 +177,9 @@ func (m *member) tooFew(gen *generation) bool {
 	return true
 }
 
-// awaitMore returns when there is another generation, and fails when there were too few peers for
+// awaitMorePeers returns when there is another generation, and fails when there were too few peers for
 // Config.MinWait. gen is not marked as used, so the next one need not wait for a step to end.
-func (m *member) awaitMore(ctx context.Context, gen *generation) error {
+func (m *member) awaitMorePeers(ctx context.Context, gen *generation) error {
 	if m.tooFewSince.IsZero() {
 		m.tooFewSince = time.Now()
 	}
@@ -338,7 +338,7 @@ func (m *member) transfer(ctx context.Context, gen *generation, p plan) error {
 
 // lastBarrier lets the other peers reach the same error before this peer's exit breaks the ring.
 func lastBarrier(ctx context.Context, c *allreduce.Comm) {
-	ctx, cancel := context.WithTimeout(ctx, partTimeout)
+	ctx, cancel := context.WithTimeout(ctx, lastBarrierTimeout)
 	defer cancel()
 	_ = c.Barrier(ctx) // an error means that a peer has exited already, so waiting is pointless
 }

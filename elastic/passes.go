@@ -130,7 +130,7 @@ func (g *Group) Pass() (c *allreduce.Comm, samples int, err error) {
 // peer's part of it. Shards continues with the first pass of the reassigned step. In a loop without Shards
 // all peers have the same State when Again returns, and the loop may use the same samples again.
 func (g *Group) Again(ctx context.Context, err error) bool {
-	if gen := g.current(); !g.sampler.Rule.Restart || !retry(ctx, err) || gen != nil && !g.passes.awaitBroken(ctx, gen) {
+	if gen := g.current(); !g.sampler.Rule.Restart || !retryable(ctx, err) || gen != nil && !g.passes.awaitBroken(ctx, gen) {
 		return false
 	}
 	g.sampler.Next = sampler.Step{}

@@ -20,7 +20,7 @@ import (
 // A rendezvous is the goroutine, started by Run, that turns views into generations. A view is a list of peers
 // that package membership has agreed on; a generation is a view with its open ring. The rendezvous opens a
 // ring for each view and publishes it to the training goroutine. The next ring opens while the current one is
-// in use, and the peers switch between two steps (member.moveOn), or at once if the current ring breaks.
+// in use, and the peers switch between two steps (member.switchView), or at once if the current ring breaks.
 //
 //	view e+1 ──▶ its ring opens ──▶ is open ──────┐
 //	                                              ▼

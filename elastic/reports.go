@@ -70,7 +70,7 @@ func (m *member) exchangeReports(ctx context.Context, gen *generation) error {
 	if heard, err := m.awaitReports(ctx, gen); !heard {
 		return err
 	}
-	m.moveOn(gen)
+	m.switchView(gen)
 	return nil
 }
 
@@ -95,7 +95,7 @@ func (m *member) awaitReports(ctx context.Context, gen *generation) (bool, error
 		return true, nil
 	}
 	err := m.monitor.Await(ctx, t.work)
-	if retry(ctx, err) || mismatched(ctx, gen, err) {
+	if retryable(ctx, err) || mismatched(ctx, gen, err) {
 		return false, nil
 	}
 	t.arrived = err == nil
@@ -105,7 +105,7 @@ func (m *member) awaitReports(ctx context.Context, gen *generation) (bool, error
 // gatherReports gathers the full report of each peer, after the summary has shown that their hashes differ.
 func (m *member) gatherReports(ctx context.Context, gen *generation) error {
 	blobs, err := gen.comm.Gather(ctx, gen.reports.mine.encode())
-	if retry(ctx, err) || mismatched(ctx, gen, err) {
+	if retryable(ctx, err) || mismatched(ctx, gen, err) {
 		return nil
 	}
 	if err != nil {
@@ -146,9 +146,9 @@ func (m *member) newReport(gen *generation) report {
 	return r
 }
 
-// moveOn ends the generation if all peers are ready for the next one, or all leave. If peers hold data outside
+// switchView ends the generation if all peers are ready for the next one, or all leave. If peers hold data outside
 // the state, such as residuals, it first schedules a whole step, which sends these.
-func (m *member) moveOn(gen *generation) {
+func (m *member) switchView(gen *generation) {
 	mine, all := gen.reports.mine, gen.reports.words
 	switch {
 	case (all.allLeave() || all.allReady()) && !m.sampler.Settled():
@@ -171,8 +171,8 @@ func (m *member) moveOn(gen *generation) {
 	gen.retire()
 }
 
-// retry reports whether a failed collective may succeed in the next generation.
-func retry(ctx context.Context, err error) bool {
+// retryable reports whether a failed collective may succeed in the next generation.
+func retryable(ctx context.Context, err error) bool {
 	return ctx.Err() == nil && errors.Is(err, ring.ErrBroken) && !errors.Is(err, allreduce.ErrMismatch)
 }
 

@@ -168,5 +168,5 @@ func (r *reserve) shareDone(uint64, time.Duration) {
 
 // loopEnded breaks the ring, since the other loops go on.
 func (r *reserve) loopEnded(context.Context) error {
-	return r.gen.giveUp("the loop of this peer has ended")
+	return r.gen.abort("the loop of this peer has ended")
 }

@@ -163,16 +163,16 @@ func freshID(old string) string {
 }
 
 const (
-	openTimeout     = 5 * time.Second  // to open a ring of peers that are all alive; see openTime
-	openEach        = openTimeout / 50 // added for each peer
-	measureTimeout  = 30 * time.Second // for the measurements on a new ring
-	expectTimeout   = 20 * time.Second // between the arrivals of two initial peers; see quietTime
-	openAttempts    = 4                // a peer that never had a ring gives up after this many times openTime
-	longestStartup  = 10 * time.Minute // see quietTime
-	longestCrowding = time.Minute
-	leaveTimeout    = 2 * time.Second
-	partTimeout     = time.Second            // see lastBarrier
-	confirmTime     = 100 * time.Millisecond // least time between two calls of Node.Confirm by steps
+	openTimeout        = 5 * time.Second  // to open a ring of peers that are all alive; see openTime
+	openEach           = openTimeout / 50 // added for each peer
+	measureTimeout     = 30 * time.Second // for the measurements on a new ring
+	expectTimeout      = 20 * time.Second // between the arrivals of two initial peers; see quietTime
+	openAttempts       = 4                // a peer that never had a ring gives up after this many times openTime
+	longestStartup     = 10 * time.Minute // see quietTime
+	longestJoinWait    = time.Minute
+	leaveTimeout       = 2 * time.Second
+	lastBarrierTimeout = time.Second            // see lastBarrier
+	confirmTime        = 100 * time.Millisecond // least time between two calls of Node.Confirm by steps
 
 	smallBytes = 4 << 10 // see allreduce.Config
 )

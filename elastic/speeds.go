@@ -122,7 +122,7 @@ func (s *speeds) compareAlone(gen *generation) {
 	if steps > maxInterval || len(known) == 1 || !s.alone.Update(time.Duration(steps)*pace, pace, one) {
 		return
 	}
-	b := behind{peer: gen.view.Peers[fastest].ID, step: pace, alone: one, bytes: bytes, raw: m.cfg.Codec == allreduce.Raw.Name(),
+	b := slowdown{peer: gen.view.Peers[fastest].ID, step: pace, alone: one, bytes: bytes, raw: m.cfg.Codec == allreduce.Raw.Name(),
 		local: l.Rule.Local && !l.Flush.Carries && l.State.Samples.Local != AutoLocal, even: l.Parts.Fixed()}
 	for r, n := range l.Parts.Of(l.State, len(known)) {
 		took := time.Duration(float64(n*l.State.Local()) / shard * float64(known[r]))
@@ -140,8 +140,8 @@ func (s *speeds) compareAlone(gen *generation) {
 	}
 }
 
-// A behind is the data for the warning of compareAlone.
-type behind struct {
+// A slowdown is the data for the warning of compareAlone.
+type slowdown struct {
 	peer        string        // the fastest
 	step, alone time.Duration // time of a step now, and on that peer alone
 	slowest     string        // the peer that computes longest in a step…
@@ -154,7 +154,7 @@ type behind struct {
 	even        bool          // shares do not follow the speed of peers, though they could
 }
 
-func (b behind) String() string {
+func (b slowdown) String() string {
 	s := fmt.Sprintf("together the peers are %.1f times slower than %s alone would be: a step takes %v", float64(b.step)/float64(b.alone), b.peer, event.Short(b.step))
 	if 2*b.last > b.step {
 		s += fmt.Sprintf(", and for %v of that all wait for %s to compute", event.Short(b.last), b.slowest)

@@ -18,14 +18,14 @@ import (
 // names those that are not waiting themselves.
 
 const (
-	stallTime  = time.Second // a wait this long is a stall
-	stallCheck = stallTime / 5
-	stallAsk   = 2 * stallTime / 5 // timeout for a peer's Status
-	silentTime = 2 * stallTime     // after this wait, peers that do not answer are named too
-	usualTimes = 1.5               // a stall also lasts at least this multiple of the usual time of an all-reduce
+	stallTime     = time.Second // a wait this long is a stall
+	stallCheck    = stallTime / 5
+	statusTimeout = 2 * stallTime / 5 // timeout for a peer's Status
+	silentTime    = 2 * stallTime     // after this wait, peers that do not answer are named too
+	stallFactor   = 1.5               // a stall also lasts at least this multiple of the usual time of an all-reduce
 
-	fewAsk = 8 // in a view of at most this many peers, each asks all others
-	scouts = 3 // in a larger view only this many ranks ask, after staggered delays
+	smallView = 8 // in a view of at most this many peers, each asks all others
+	maxAskers = 3 // in a larger view only this many ranks ask, after staggered delays
 )
 
 // A blocker is a peer that keeps others waiting.
@@ -50,32 +50,32 @@ func (g *Group) watchStalls(ctx context.Context) {
 		r := g.monitor.Read()
 		patience, asks := g.stallPatience(r.ReduceTime)
 		if !asks {
-			late.Reset(fewAsk * patience)
+			late.Reset(smallView * patience)
 			continue
 		}
-		if left := stalls(r, patience); left > 0 {
+		if left := untilStalled(r, patience); left > 0 {
 			told = nil
 			late.Reset(left)
 			continue
 		}
-		all := lasting(g.blockers(ctx), time.Since(r.Since))
+		all := dropBriefSilence(g.blockers(ctx), time.Since(r.Since))
 		if g.monitor.Read().Since != r.Since { // the wait has ended meanwhile
 			all = nil
 		}
 		same := slices.EqualFunc(all, told, func(a, b blocker) bool { return a.id == b.id && a.silent == b.silent })
 		if len(all) > 0 && !same && ctx.Err() == nil {
 			told = all
-			g.sayStalled(r, all, series.goesOn(r.Step, all))
+			g.reportStall(r, all, series.repeats(r.Step, all))
 		}
 		late.Reset(stallCheck)
-		if size := g.Size(); size > fewAsk {
+		if size := g.Size(); size > smallView {
 			late.Reset(stallCheck * time.Duration(size))
 		}
 	}
 }
 
-// lasting drops the peers that do not answer, unless the wait is long: after a death the others soon go on.
-func lasting(all []blocker, waited time.Duration) []blocker {
+// dropBriefSilence drops the peers that do not answer, unless the wait is long: after a death the others soon go on.
+func dropBriefSilence(all []blocker, waited time.Duration) []blocker {
 	if waited >= silentTime {
 		return all
 	}
@@ -85,19 +85,19 @@ func lasting(all []blocker, waited time.Duration) []blocker {
 // stallPatience returns how long this peer waits before it asks the others, and whether it is one that asks.
 // Asking many peers takes processor time, which may be just what they lack.
 func (g *Group) stallPatience(usual float64) (patience time.Duration, asks bool) {
-	patience = max(stallTime, time.Duration(usualTimes*usual*float64(time.Second)))
+	patience = max(stallTime, time.Duration(stallFactor*usual*float64(time.Second)))
 	gen := g.current()
-	if gen == nil || len(gen.view.Peers) <= fewAsk {
+	if gen == nil || len(gen.view.Peers) <= smallView {
 		return patience, true
 	}
 	if gen.comm.Err() != nil { // the peers are agreeing on the next view
 		return patience, false
 	}
-	return patience * time.Duration((1+gen.rank)*(1+len(gen.view.Peers)/fewAsk)), gen.rank < scouts
+	return patience * time.Duration((1+gen.rank)*(1+len(gen.view.Peers)/smallView)), gen.rank < maxAskers
 }
 
-// stalls returns how much longer this peer must wait, at least, until it counts as stalled; 0: it is stalled.
-func stalls(r stats.Reading, patience time.Duration) time.Duration {
+// untilStalled returns how much longer this peer must wait, at least, until it counts as stalled; 0: it is stalled.
+func untilStalled(r stats.Reading, patience time.Duration) time.Duration {
 	if r.Phase != stats.Reducing && r.Phase != stats.Waiting {
 		return patience
 	}
@@ -110,8 +110,8 @@ type stallSeries struct {
 	who  string
 }
 
-// goesOn records a stall, and reports whether the previous step waited for the same peers.
-func (s *stallSeries) goesOn(step uint64, all []blocker) bool {
+// repeats records a stall, and reports whether the previous step waited for the same peers.
+func (s *stallSeries) repeats(step uint64, all []blocker) bool {
 	who := ""
 	for _, b := range all {
 		who += fmt.Sprint(b.id, b.silent, " ")
@@ -121,14 +121,14 @@ func (s *stallSeries) goesOn(step uint64, all []blocker) bool {
 	return was.who == who && step == was.step+1
 }
 
-// sayStalled emits every stalled step, and logs the first of a series.
-func (m *member) sayStalled(r stats.Reading, all []blocker, again bool) {
+// reportStall emits every stalled step, and logs the first of a series.
+func (m *member) reportStall(r stats.Reading, all []blocker, again bool) {
 	var who, whats []string
 	for _, b := range all {
 		who, whats = append(who, b.id), append(whats, fmt.Sprintf("%s (%s)", b.id, b.what))
 	}
-	if more := len(whats) - fewAsk; more > 0 {
-		whats = append(whats[:fewAsk], fmt.Sprintf("%d others", more))
+	if more := len(whats) - smallView; more > 0 {
+		whats = append(whats[:smallView], fmt.Sprintf("%d others", more))
 	}
 	what := strings.Join(whats, ", ")
 	if !again {
@@ -158,7 +158,7 @@ func (g *Group) blockers(ctx context.Context) []blocker {
 			continue
 		}
 		asking.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, stallAsk)
+			ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 			defer cancel()
 			said[i], errs[i] = AskStatus(ctx, client, p.Addr)
 		})
@@ -172,15 +172,15 @@ func (g *Group) blockers(ctx context.Context) []blocker {
 	}
 	var all []blocker
 	for i, p := range gen.view.Peers {
-		if what := blocks(said[i], errs[i], heard[p.ID]); what != "" && i != gen.rank {
+		if what := describeBlocker(said[i], errs[i], heard[p.ID]); what != "" && i != gen.rank {
 			all = append(all, blocker{p.ID, what, errs[i] != nil})
 		}
 	}
 	return all
 }
 
-// blocks describes a peer that keeps others waiting. It returns "" for a peer that is waiting too.
-func blocks(s Status, err error, heard uint64) string {
+// describeBlocker describes a peer that keeps others waiting. It returns "" for a peer that is waiting too.
+func describeBlocker(s Status, err error, heard uint64) string {
 	switch {
 	case err != nil && heard != 0:
 		return "does not answer; last heard " + LastHeard(heard)

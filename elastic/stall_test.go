@@ -15,7 +15,7 @@ import (
 // many, by one of the first.
 func TestStall(t *testing.T) {
 	t.Parallel()
-	for _, n := range []int{3, fewAsk + 2} {
+	for _, n := range []int{3, smallView + 2} {
 		t.Run(fmt.Sprintf("peers=%d", n), func(t *testing.T) { testStall(t, n) })
 	}
 }
@@ -40,7 +40,7 @@ func testStall(t *testing.T, n int) {
 	}
 	begin := time.Now()
 	got, want := map[string]string{}, n-1
-	if n > fewAsk {
+	if n > smallView {
 		want = 1
 	}
 	for len(got) < want {
@@ -87,7 +87,7 @@ func TestStallGoesOn(t *testing.T) {
 		all  []blocker
 		want bool
 	}{{0, a, false}, {1, a, true}, {2, a, true}, {3, b, false}, {4, b, true}, {4, a, false}, {7, a, false}, {8, []blocker{{id: "a", silent: true}}, false}} {
-		if got := s.goesOn(tt.step, tt.all); got != tt.want {
+		if got := s.repeats(tt.step, tt.all); got != tt.want {
 			t.Errorf("step %d waits for %v: goes on %v, want %v", tt.step, tt.all, got, tt.want)
 		}
 	}
@@ -100,7 +100,7 @@ func TestStallLasts(t *testing.T) {
 		waited time.Duration
 		want   int
 	}{{stallTime, 1}, {silentTime, 2}} {
-		if got := lasting([]blocker{{id: "a"}, {id: "b", silent: true}}, tt.waited); len(got) != tt.want {
+		if got := dropBriefSilence([]blocker{{id: "a"}, {id: "b", silent: true}}, tt.waited); len(got) != tt.want {
 			t.Errorf("after %v it waits for %v, want %d of them", tt.waited, got, tt.want)
 		}
 	}
@@ -111,15 +111,15 @@ func TestBehind(t *testing.T) {
 	const ms = time.Millisecond
 	for _, tt := range []struct {
 		name       string
-		b          behind
+		b          slowdown
 		want, wont string
 	}{
-		{"slow lines", behind{step: 1400 * ms, alone: 20 * ms, last: 5 * ms, bytes: 500e3, latency: 40 * ms, bandwidth: 2.5e6, raw: true, local: true}, "70.0 times slower.*1.4s.*500 kB.*20 Mbit/s and 40ms.*-local auto.*-codec auto", "batch"},
-		{"a program without local steps", behind{step: 1400 * ms, alone: 20 * ms, bytes: 500e3, bandwidth: 2.5e6, raw: true}, "-codec auto", "-local"},
-		{"long lines, few bytes", behind{step: 400 * ms, alone: 20 * ms, bytes: 1e3, bandwidth: 2.5e6, raw: true, local: true}, "-local auto", "-codec"},
-		{"nothing is left to choose", behind{step: 400 * ms, alone: 20 * ms, bytes: 1e3, bandwidth: 2.5e6}, "a larger batch", "-local|-codec"},
-		{"one host", behind{step: 40 * ms, alone: 20 * ms, local: true, raw: true}, "Fewer peers help", "-local|-codec"},
-		{"a slow peer with an even share", behind{step: 100 * ms, alone: 20 * ms, last: 90 * ms, slowest: "p3", even: true}, "wait for p3 .*-shares auto", "-local|-codec"},
+		{"slow lines", slowdown{step: 1400 * ms, alone: 20 * ms, last: 5 * ms, bytes: 500e3, latency: 40 * ms, bandwidth: 2.5e6, raw: true, local: true}, "70.0 times slower.*1.4s.*500 kB.*20 Mbit/s and 40ms.*-local auto.*-codec auto", "batch"},
+		{"a program without local steps", slowdown{step: 1400 * ms, alone: 20 * ms, bytes: 500e3, bandwidth: 2.5e6, raw: true}, "-codec auto", "-local"},
+		{"long lines, few bytes", slowdown{step: 400 * ms, alone: 20 * ms, bytes: 1e3, bandwidth: 2.5e6, raw: true, local: true}, "-local auto", "-codec"},
+		{"nothing is left to choose", slowdown{step: 400 * ms, alone: 20 * ms, bytes: 1e3, bandwidth: 2.5e6}, "a larger batch", "-local|-codec"},
+		{"one host", slowdown{step: 40 * ms, alone: 20 * ms, local: true, raw: true}, "Fewer peers help", "-local|-codec"},
+		{"a slow peer with an even share", slowdown{step: 100 * ms, alone: 20 * ms, last: 90 * ms, slowest: "p3", even: true}, "wait for p3 .*-shares auto", "-local|-codec"},
 	} {
 		if got := tt.b.String(); !regexp.MustCompile(tt.want).MatchString(got) || regexp.MustCompile(tt.wont).MatchString(got) {
 			t.Errorf("%s: %q, want %q without %q", tt.name, got, tt.want, tt.wont)

@@ -20,7 +20,7 @@ func TestQuietTime(t *testing.T) {
 		{time.Minute, 0, expectTimeout + time.Minute},
 		{24 * time.Hour, 0, expectTimeout + longestStartup}, // it has done other things before
 		{time.Second, 5 * time.Second, expectTimeout + 6*time.Second},
-		{0, 10 * time.Minute, expectTimeout + longestCrowding},
+		{0, 10 * time.Minute, expectTimeout + longestJoinWait},
 	} {
 		if got := quietTime(tt.startup, tt.joinWait); got != tt.want {
 			t.Errorf("quietTime(%v, %v) = %v, want %v", tt.startup, tt.joinWait, got, tt.want)

@@ -341,8 +341,8 @@ func (k *checkpointDirs) learn(other checkpointDirs) {
 	}
 }
 
-// among reports whether a peer of v can write checkpoints, or the run writes none anyway.
-func (k *checkpointDirs) among(v membership.View) bool {
+// hasWriter reports whether a peer of v can write checkpoints, or the run writes none anyway.
+func (k *checkpointDirs) hasWriter(v membership.View) bool {
 	return len(k.Dirs) == 0 || slices.ContainsFunc(v.Peers, func(p membership.Peer) bool { return k.Dirs[hostOf(p)] != "" })
 }
 
@@ -358,7 +358,7 @@ func (d *disk) learn(all []status, gen *generation) {
 		}
 		d.restored = true
 	}
-	if lapsed := !d.dirs.among(gen.view); lapsed != d.lapsed.Swap(lapsed) && lapsed && gen.rank == 0 {
+	if lapsed := !d.dirs.hasWriter(gen.view); lapsed != d.lapsed.Swap(lapsed) && lapsed && gen.rank == 0 {
 		d.Logger.Warn(nobodyWrites)
 	}
 }
@@ -369,7 +369,7 @@ func (d *disk) warnLastWriter(gen *generation) {
 		return
 	}
 	others := membership.View{Peers: slices.Delete(slices.Clone(gen.view.Peers), gen.rank, gen.rank+1)}
-	if !d.dirs.among(others) {
+	if !d.dirs.hasWriter(others) {
 		d.Logger.Warn(nobodyWrites)
 	}
 }
@@ -444,7 +444,7 @@ func (d *disk) save(r *replica) error { return d.Begin(r.sampler.Steps, d.lineag
 // close waits for the last write and releases the folder. If well is set, it first writes a final checkpoint.
 func (d *disk) close(m *member, well bool) {
 	r := &m.replica
-	defer func() { d.folder.Release(goesOnAt(m)) }()
+	defer func() { d.folder.Release(survivorAddr(m)) }()
 	if d.Dir == "" {
 		return
 	}

@@ -45,7 +45,7 @@ func TestLateStorm(t *testing.T) {
 			if shard.Step >= comes {
 				come.Do(func() { c.start(0) })
 			}
-			if r, late := p.g.current().participants.(*straggler); late && r.late == p.g.Rank() && mix(seed, shard.Step)%2 == 0 {
+			if r, late := p.g.current().participants.(*skipper); late && r.late == p.g.Rank() && mix(seed, shard.Step)%2 == 0 {
 				missed.Add(1)
 				time.Sleep(time.Duration(mix(shard.Step, seed)%40) * time.Millisecond)
 			}
@@ -59,7 +59,7 @@ func TestLateStorm(t *testing.T) {
 		c.applied = func(p *peer, step uint64) { // all that are in the step come here
 			gen := p.g.current()
 			if gen.shared && gen.participants.complete() && mix(seed, step)%3 == 0 && p.g.canSkip(gen) {
-				_ = p.g.straggler.goOnWithout(c.ctx, gen, int(mix(step, seed)%uint64(len(gen.view.Peers)))) // or the ring has broken
+				_ = p.g.straggler.startSkipping(c.ctx, gen, int(mix(step, seed)%uint64(len(gen.view.Peers)))) // or the ring has broken
 			}
 		}
 		for range size {

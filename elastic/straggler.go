@@ -17,7 +17,7 @@ import (
 // the measurements of speeds.go, and installs a skipper, which decides step by step whether to wait for it.
 
 // A stragglerWatch holds the hooks of the feature, and its state during one generation.
-type stragglers struct {
+type stragglerWatch struct {
 	noHooks
 	m *member
 
@@ -29,18 +29,18 @@ type stragglers struct {
 	catchUpTime time.Duration              // what it takes to bring a skipped peer back
 }
 
-func (s *stragglers) attach(m *member) feature { s.m = m; return s }
+func (s *stragglerWatch) attach(m *member) feature { s.m = m; return s }
 
 // forGeneration resets the fields when the generation has changed.
-func (s *stragglers) forGeneration(gen *generation) *stragglers {
+func (s *stragglerWatch) forGeneration(gen *generation) *stragglerWatch {
 	if s.gen != gen {
-		*s = stragglers{m: s.m, gen: gen, arrivals: map[int]*arrival{}, subgroups: map[int][2]*allreduce.Comm{}}
+		*s = stragglerWatch{m: s.m, gen: gen, arrivals: map[int]*arrival{}, subgroups: map[int][2]*allreduce.Comm{}}
 	}
 	return s
 }
 
 // readReports begins or ends skipping, by how much time each peer has lost. All peers decide alike.
-func (s *stragglers) readReports(ctx context.Context, gen *generation, words []uint64) ([]uint64, error) {
+func (s *stragglerWatch) readReports(ctx context.Context, gen *generation, words []uint64) ([]uint64, error) {
 	speeds := s.m.speeds.last
 	if speeds == nil || s.m.sampler.Parts.Idle != nil || !s.m.canSkip(gen) {
 		return words, nil
@@ -52,14 +52,14 @@ func (s *stragglers) readReports(ctx context.Context, gen *generation, words []u
 	s.forGeneration(gen)
 	late := s.detector.Update(lost, s.skipped)
 	s.skipped = false
-	r, skipping := gen.participants.(*straggler)
+	r, skipping := gen.participants.(*skipper)
 	if skipping && r.late != late {
 		gen.participants, skipping = everybody{gen.comm}, false
 	}
 	if late < 0 || skipping {
 		return words, nil
 	}
-	return words, s.goOnWithout(ctx, gen, late)
+	return words, s.startSkipping(ctx, gen, late)
 }
 
 // A skipper implements participants while one peer is suspected. Before each all-reduce the leader, the
@@ -72,8 +72,8 @@ func (s *stragglers) readReports(ctx context.Context, gen *generation, words []u
 //	                          included or skipped ──────▶ reduce with it or without
 //	  ◀──────── verdict ───── once it has arrived
 //	  ◀──────── state ─────── after a step without it
-type straggler struct {
-	*stragglers
+type skipper struct {
+	*stragglerWatch
 
 	late, leader int             // ranks
 	others       *allreduce.Comm // all but the late peer; nil on that peer
@@ -114,9 +114,9 @@ const (
 	maxSubgroups = 16               // in a generation; each has links of its own
 )
 
-// goOnWithout opens the communicators for skipping the rank late, and installs a skipper for it.
-func (s *stragglers) goOnWithout(ctx context.Context, gen *generation, late int) error {
-	r := &straggler{stragglers: s.forGeneration(gen), late: late, sharedAt: time.Now()}
+// startSkipping opens the communicators for skipping the rank late, and installs a skipper for it.
+func (s *stragglerWatch) startSkipping(ctx context.Context, gen *generation, late int) error {
+	r := &skipper{stragglerWatch: s.forGeneration(gen), late: late, sharedAt: time.Now()}
 	var others []int
 	for rank := range gen.view.Peers {
 		if rank != late {
@@ -153,7 +153,7 @@ func (s *stragglers) goOnWithout(ctx context.Context, gen *generation, late int)
 }
 
 // listen returns the pending receive from the late peer, and starts one if necessary. It outlives the skipper.
-func (r *straggler) listen() *arrival {
+func (r *skipper) listen() *arrival {
 	a := r.arrivals[r.late]
 	if a == nil {
 		a = &arrival{word: make([]uint64, 2)}
@@ -164,7 +164,7 @@ func (r *straggler) listen() *arrival {
 }
 
 // decide gives every peer the leader's verdict on this step. If wait is set, the leader waits without a timeout.
-func (r *straggler) decide(ctx context.Context, wait bool) (verdict, error) {
+func (r *skipper) decide(ctx context.Context, wait bool) (verdict, error) {
 	word := make([]uint64, 1)
 	var err error
 	switch {
@@ -187,7 +187,7 @@ func (r *straggler) decide(ctx context.Context, wait bool) (verdict, error) {
 }
 
 // leaderDecides waits for the late peer until the timeout, and returns the verdict.
-func (r *straggler) leaderDecides(ctx context.Context, wait bool) (uint64, error) {
+func (r *skipper) leaderDecides(ctx context.Context, wait bool) (uint64, error) {
 	worked := r.m.sampler.Next.Spent()
 	if came, err := r.awaitLate(ctx, wait); err != nil {
 		return 0, err
@@ -211,7 +211,7 @@ func (r *straggler) leaderDecides(ctx context.Context, wait bool) (uint64, error
 	r.arrival, r.outSince = r.listen(), time.Time{}
 	switch step {
 	case noMoreSteps:
-		return 0, r.gen.giveUp("the loop of the late peer has ended")
+		return 0, r.gen.abort("the loop of the late peer has ended")
 	case r.m.sampler.Steps:
 	default:
 		v = r.howToCatchUp(wait)
@@ -221,7 +221,7 @@ func (r *straggler) leaderDecides(ctx context.Context, wait bool) (uint64, error
 
 // howToCatchUp chooses how a skipped peer gets the state. A copy from the leader is cheapest; a share is
 // needed if the state is large, the last copy was slow, or the speeds are due.
-func (r *straggler) howToCatchUp(wait bool) verdict {
+func (r *skipper) howToCatchUp(wait bool) verdict {
 	if wait || r.large || r.slow || r.mustWait() || time.Since(r.sharedAt) > maxUnshared {
 		r.sharedAt, r.slow = time.Now(), false
 		return skippedThenShare
@@ -234,7 +234,7 @@ const noMoreSteps = ^uint64(0)
 
 // awaitLate reports whether the late peer arrives in time. While it is being skipped the leader does not
 // wait.
-func (r *straggler) awaitLate(ctx context.Context, wait bool) (bool, error) {
+func (r *skipper) awaitLate(ctx context.Context, wait bool) (bool, error) {
 	if done(r.arrival.work) { // it may have arrived while it was being skipped
 		return true, r.arrival.work.Wait(ctx)
 	}
@@ -251,7 +251,7 @@ func (r *straggler) awaitLate(ctx context.Context, wait bool) (bool, error) {
 		gone, changed := r.m.nextReady > 0 && r.m.newest.Rank(r.gen.view.Peers[r.late].ID) < 0, r.m.changed
 		r.m.mu.Unlock()
 		if gone && !r.outSince.IsZero() { // else it is in this step, after which the view changes
-			return false, r.gen.giveUp("the late peer has left")
+			return false, r.gen.abort("the late peer has left")
 		}
 		select {
 		case <-r.arrival.work.Done():
@@ -266,17 +266,17 @@ func (r *straggler) awaitLate(ctx context.Context, wait bool) (bool, error) {
 }
 
 // mustWait reports whether the others have to wait for the late peer.
-func (r *straggler) mustWait() bool {
+func (r *skipper) mustWait() bool {
 	next := r.m.sampler.Next
 	return len(next.All) == len(next.Parts[r.late]) || // no other peer has samples
 		r.m.newReport(r.gen).urgent() || !r.outSince.IsZero() && time.Since(r.outSince) > maxOut
 }
 
-func (r *straggler) complete() bool { return false }
+func (r *skipper) complete() bool { return false }
 
 // stepComm returns the communicator of the peers that are in this step. It returns nil on a skipped peer,
 // which receives the state or shares it first.
-func (r *straggler) stepComm(ctx context.Context) (*allreduce.Comm, error) {
+func (r *skipper) stepComm(ctx context.Context) (*allreduce.Comm, error) {
 	v, err := r.decide(ctx, false)
 	switch {
 	case err != nil:
@@ -296,13 +296,13 @@ func (r *straggler) stepComm(ctx context.Context) (*allreduce.Comm, error) {
 }
 
 // stepDone brings a skipped peer back if it has arrived. Reports follow only steps that it was in.
-func (r *straggler) stepDone(ctx context.Context) (all bool, err error) {
+func (r *skipper) stepDone(ctx context.Context) (all bool, err error) {
 	if r.verdict == included {
 		return true, nil
 	}
 	for r.verdict == skipped && r.m.sampler.Done() { // after the last step, wait for the late peer
 		if _, err := r.decide(ctx, true); err != nil {
-			if retry(ctx, err) {
+			if retryable(ctx, err) {
 				return false, nil
 			}
 			return false, err
@@ -323,18 +323,18 @@ func (r *straggler) stepDone(ctx context.Context) (all bool, err error) {
 }
 
 // loopEnded breaks the ring if the other loops go on, so that they learn of it in the next generation.
-func (r *straggler) loopEnded(ctx context.Context) error {
+func (r *skipper) loopEnded(ctx context.Context) error {
 	if r.gen.participants = (everybody{r.gen.comm}); r.m.sampler.Done() {
 		return nil
 	}
 	if r.gen.rank == r.late {
 		_ = r.pair.Send(ctx, allreduce.Of([]uint64{noMoreSteps, 0}), 0) // fails only if the ring has broken, which has the same effect
 	}
-	return r.gen.giveUp("the loop of this peer has ended")
+	return r.gen.abort("the loop of this peer has ended")
 }
 
 // shareDone records how many steps this peer has missed, and how long it took to catch up.
-func (r *straggler) shareDone(missed uint64, took time.Duration) {
+func (r *skipper) shareDone(missed uint64, took time.Duration) {
 	r.m.monitor.Missed(missed)
 	r.catchUpTime = (r.catchUpTime + took) / 2
 }
@@ -348,7 +348,7 @@ func (n *byteCounter) Write(b []byte) (int, error) {
 }
 
 // send starts to copy the leader's state to the late peer.
-func (r *straggler) send() error {
+func (r *skipper) send() error {
 	var b bytes.Buffer
 	if err := r.m.replica.save(&b); err != nil {
 		return err
@@ -359,13 +359,13 @@ func (r *straggler) send() error {
 }
 
 // receive loads the state that the leader sends.
-func (r *straggler) receive(ctx context.Context) error {
+func (r *skipper) receive(ctx context.Context) error {
 	n := make([]uint64, 1)
 	if err := r.pair.Recv(ctx, allreduce.Of(n), 0); err != nil {
 		return err
 	}
 	if n[0] > 2*maxCopyBytes { // it was below maxCopyBytes when skipping began
-		return r.gen.giveUp(fmt.Sprintf("a state of %d bytes for a late peer", n[0]))
+		return r.gen.abort(fmt.Sprintf("a state of %d bytes for a late peer", n[0]))
 	}
 	b := make([]byte, n[0])
 	if err := r.pair.Recv(ctx, allreduce.Of(b), 0); err != nil {
@@ -384,7 +384,7 @@ func (r *straggler) receive(ctx context.Context) error {
 }
 
 // rejoined is called on all peers when the late peer is to be in the next step again.
-func (r *straggler) rejoined() {
+func (r *skipper) rejoined() {
 	r.m.sampler.IncludeAll()
 	for _, f := range r.m.features {
 		f.afterCatchUp(r.gen)

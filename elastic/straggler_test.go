@@ -170,7 +170,7 @@ func lateAgain(ctx context.Context, net *ringtest.Net, v membership.View, rank, 
 	m.replica.sampler = &m.sampler
 	m.switchOn()
 	for i := range times {
-		if err := m.straggler.goOnWithout(ctx, gen, 1+i%2); err != nil {
+		if err := m.straggler.startSkipping(ctx, gen, 1+i%2); err != nil {
 			return err
 		}
 		if gen.participants.complete() {
@@ -188,9 +188,9 @@ func TestLateInTurns(t *testing.T) {
 	c.shares = "auto"
 	c.applied = func(p *peer, step uint64) {
 		gen := p.g.current()
-		if r, late := gen.participants.(*straggler); !late || r.verdict == included { // then all are here
+		if r, late := gen.participants.(*skipper); !late || r.verdict == included { // then all are here
 			gen.participants = everybody{gen.comm}
-			if err := p.g.straggler.goOnWithout(c.ctx, gen, int(step%2)); err != nil {
+			if err := p.g.straggler.startSkipping(c.ctx, gen, int(step%2)); err != nil {
 				t.Error(err)
 			}
 		}

@@ -37,7 +37,7 @@ func (m *rendezvous) open(ctx context.Context, gen *generation) error {
 			Read: func(word uint64) string { return stats.ParseActivity(word).String() },
 		},
 		Chords: !gen.links.Limits().SlowToOpen,
-		Mesh:   m.meshes(gen),
+		Mesh:   m.useMesh(gen),
 	})
 	if gen.extraTime = stop(); err != nil {
 		return err
@@ -67,8 +67,8 @@ const (
 	meshSlow   = 4 // ring.Limits.SlowToOpen
 )
 
-// meshes reports whether the peers of a generation have links to all others.
-func (m *rendezvous) meshes(gen *generation) bool {
+// useMesh reports whether the peers of a generation have links to all others.
+func (m *rendezvous) useMesh(gen *generation) bool {
 	most, peers := math.MaxInt, len(gen.view.Peers)
 	if _, shares := gen.links.(ring.Sharer); shares {
 		most = meshShared

@@ -193,35 +193,35 @@ func (c *Lock) Elsewhere() string {
 // ErrTaken reports that another run has the folder.
 var ErrTaken = errors.New("elastic: the folder for checkpoints is in use")
 
-// claimPause is the time between two attempts to get the lock.
-const claimPause = 150 * time.Millisecond
+// retryPause is the time between two attempts to get the lock.
+const retryPause = 150 * time.Millisecond
 
 // Hold locks a folder against other runs of the same lineage. It waits while one of them has the lock, and
 // fails with [ErrTaken] when ctx ends. Where files cannot be locked, no run is kept out.
 func Hold(ctx context.Context, dir string, l Lineage, run string) (*Lock, error) {
 	for {
-		c, err := hold(dir, l.ID(), run)
+		c, err := tryHold(dir, l.ID(), run)
 		if !errors.Is(err, ErrTaken) {
 			return c, err
 		}
 		select {
-		case <-time.After(claimPause):
+		case <-time.After(retryPause):
 		case <-ctx.Done():
 			return nil, err
 		}
 	}
 }
 
-// hold is one attempt of Hold.
-func hold(dir, lineage, run string) (*Lock, error) {
+// tryHold is one attempt of Hold.
+func tryHold(dir, lineage, run string) (*Lock, error) {
 	path := filepath.Join(dir, "."+lineage+".run")
 	for {
 		f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o644)
 		if err != nil {
 			return nil, err
 		}
-		who, elsewhere, err := settle(f, run)
-		if err == nil && !isStill(f, path) {
+		who, elsewhere, err := lockAndRead(f, run)
+		if err == nil && !isSameFile(f, path) {
 			f.Close() // its last holder has removed it meanwhile
 			continue
 		}
@@ -237,9 +237,9 @@ func hold(dir, lineage, run string) (*Lock, error) {
 	}
 }
 
-// settle takes a shared lock on the file and returns its contents: the run's name and start time, one per line.
+// lockAndRead takes a shared lock on the file and returns its contents: the run's name and start time, one per line.
 // If no run had the lock, it first writes these for this run, and returns the address that Release left.
-func settle(f *os.File, run string) (who, elsewhere string, err error) {
+func lockAndRead(f *os.File, run string) (who, elsewhere string, err error) {
 	if alone, err := lockAlone(f); err != nil {
 		return "", "", err
 	} else if alone {
@@ -260,8 +260,8 @@ func settle(f *os.File, run string) (who, elsewhere string, err error) {
 	return string(b), elsewhere, err
 }
 
-// isStill reports whether path still names the open file f.
-func isStill(f *os.File, path string) bool {
+// isSameFile reports whether path still names the open file f.
+func isSameFile(f *os.File, path string) bool {
 	a, err := f.Stat()
 	b, err2 := os.Stat(path)
 	return err == nil && err2 == nil && os.SameFile(a, b)

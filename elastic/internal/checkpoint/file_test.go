@@ -179,7 +179,7 @@ func TestOtherData(t *testing.T) {
 		if err := os.WriteFile(path, fileOf(c), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		_, err := p.same(path)
+		_, err := p.checkHeader(path)
 		if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("data %q: %v, want %q", tt.data, err, tt.want)
 		}

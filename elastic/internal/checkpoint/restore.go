@@ -78,7 +78,7 @@ func (r refusal) String() string {
 func (p Program) choose(all []stored) (mine []stored, refused []refusal) {
 	last := ""
 	for _, s := range all {
-		h, err := p.same(s.path)
+		h, err := p.checkHeader(s.path)
 		if err != nil {
 			refused = append(refused, refusal{s.path, err})
 			continue
@@ -89,8 +89,8 @@ func (p Program) choose(all []stored) (mine []stored, refused []refusal) {
 	return slices.DeleteFunc(mine, func(s stored) bool { return s.begun != last }), refused
 }
 
-// same reads the header of a file and checks that it matches the program's model and data set.
-func (p Program) same(path string) (Header, error) {
+// checkHeader reads the header of a file and checks that it matches the program's model and data set.
+func (p Program) checkHeader(path string) (Header, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return Header{}, err

@@ -301,7 +301,7 @@ func (c *Copy) Save(dir string) (path string, err error) {
 	if err != nil {
 		return "", err
 	}
-	return c.fill(f, dir)
+	return c.writeAndRename(f, dir)
 }
 
 // overwrite is Save for a disk without room for another file: it reuses the file old. Until it is done, neither
@@ -315,11 +315,11 @@ func (c *Copy) overwrite(old, dir string) (path string, err error) {
 	if err != nil {
 		return "", err
 	}
-	return c.fill(f, dir)
+	return c.writeAndRename(f, dir)
 }
 
-// fill writes the checkpoint to the temporary file f, syncs it and renames it. On an error it removes f.
-func (c *Copy) fill(f *os.File, dir string) (path string, err error) {
+// writeAndRename writes the checkpoint to the temporary file f, syncs it and renames it. On an error it removes f.
+func (c *Copy) writeAndRename(f *os.File, dir string) (path string, err error) {
 	defer func() {
 		if err != nil {
 			f.Close()

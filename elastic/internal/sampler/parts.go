@@ -112,8 +112,8 @@ func Cut(samples, unit int, weights []int) []int {
 // fineUnits bounds the work of computing weights: a larger batch is divided into about this many units.
 const fineUnits = 4096
 
-// weigh returns into how many units a batch is cut to compute weights, and how many units a shard has.
-func (p *Parts) weigh(samples, shard int) (units int, perShard int64) {
+// unitsOf returns into how many units a batch is cut to compute weights, and how many units a shard has.
+func (p *Parts) unitsOf(samples, shard int) (units int, perShard int64) {
 	unit := max(p.unit(shard), samples/fineUnits)
 	return roundUp(samples, unit) / unit, int64(max(shard/unit, 1))
 }
@@ -127,11 +127,11 @@ func (p *Parts) begin(all []Peer, st *State) {
 	}
 	p.Balance, p.Idle = shares.Balance{}, nil
 	if p.Set(st.Shares); !p.FollowSpeed() {
-		p.follow(st, len(all))
+		p.applySchedule(st, len(all))
 		return
 	}
-	units, n := p.weigh(st.BatchSize(), st.Samples.Shard)
-	took := tookOf(all)
+	units, n := p.unitsOf(st.BatchSize(), st.Samples.Shard)
+	took := shardTimesOf(all)
 	for r := range took {
 		took[r] /= n
 	}
@@ -139,15 +139,15 @@ func (p *Parts) begin(all []Peer, st *State) {
 	p.Gain = p.Balance.Gain(units)
 }
 
-// again updates the speeds from the statuses, when the peers exchange these within a generation. A peer that is
+// refresh updates the speeds from the statuses, when the peers exchange these within a generation. A peer that is
 // skipped in every step is slow, but no report would show that.
-func (p *Parts) again(all []Peer, st *State) {
+func (p *Parts) refresh(all []Peer, st *State) {
 	if p.Idle == nil { // else those who compute keep their parts
-		p.Observe(st, tookOf(all), p.StepTime)
+		p.Observe(st, shardTimesOf(all), p.StepTime)
 	}
 }
 
-func tookOf(all []Peer) []int64 {
+func shardTimesOf(all []Peer) []int64 {
 	took := make([]int64, len(all))
 	for r, one := range all {
 		took[r] = one.ShardTime
@@ -159,7 +159,7 @@ func tookOf(all []Peer) []int64 {
 func (p *Parts) Observe(st *State, took []int64, step time.Duration) {
 	units, n := len(took), int64(1)
 	if st != nil {
-		units, n = p.weigh(st.BatchSize(), st.Samples.Shard)
+		units, n = p.unitsOf(st.BatchSize(), st.Samples.Shard)
 	}
 	for r := range took {
 		took[r] /= n
@@ -176,8 +176,8 @@ func (p *Parts) Observe(st *State, took []int64, step time.Duration) {
 	}
 }
 
-// follow sets the weights that Spec prescribes for the next step.
-func (p *Parts) follow(st *State, peers int) {
+// applySchedule sets the weights that Spec prescribes for the next step.
+func (p *Parts) applySchedule(st *State, peers int) {
 	if p.FollowSpeed() {
 		return
 	}

@@ -128,7 +128,7 @@ func (s *Sampler) Take(rank, peers int) {
 		s.Next = s.step(s.Next.Parts, rank) // Begin may have changed the size of passes since
 	} else {
 		s.State.peers, s.State.steps = peers, s.Steps
-		s.Parts.follow(s.State, peers)
+		s.Parts.applySchedule(s.State, peers)
 		weights := s.Parts.Weights(peers)
 		if s.absent > 0 {
 			weights = slices.Clone(weights)
@@ -376,7 +376,7 @@ func (s *Sampler) Reassign(all []Peer, rank int, again bool) {
 	}
 	s.State.peers, s.State.steps = assignedTo(all), s.Steps
 	if s.absent = 0; again {
-		s.Parts.again(all, s.State)
+		s.Parts.refresh(all, s.State)
 	} else {
 		s.Parts.begin(all, s.State)
 	}

@@ -186,8 +186,8 @@ func (m meta) sharesWith(n meta) bool {
 	return m.SHM != "" && n.SHM != "" && m.Host != "" && m.Host == n.Host && m.Place == n.Place
 }
 
-// between returns the name of the transport between two peers, as far as their metadata determines it.
-func (m meta) between(n meta) string {
+// transportTo returns the name of the transport between two peers, as far as their metadata determines it.
+func (m meta) transportTo(n meta) string {
 	switch {
 	case m.Transport != "auto":
 		return m.Transport
@@ -218,7 +218,7 @@ func (s *Session) route(peer string, from bool) Route {
 	}
 	own, _ := s.book.find(s.Node.ID())
 	other, _ := s.book.find(peer)
-	r := Route{Peer: peer, From: from, By: own.between(other), Why: "as -transport says"}
+	r := Route{Peer: peer, From: from, By: own.transportTo(other), Why: "as -transport says"}
 	if own.Transport == "auto" {
 		r.Why = "on one host"
 	}
@@ -272,7 +272,7 @@ func (s *Session) RouteKey(v membership.View) string {
 		m, err := s.book.find(p.ID)
 		n, err2 := s.book.find(v.Peers[(i+1)%len(v.Peers)].ID)
 		if err == nil && err2 == nil {
-			all = append(all, m.between(n))
+			all = append(all, m.transportTo(n))
 		}
 	}
 	slices.Sort(all)

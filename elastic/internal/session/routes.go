@@ -179,8 +179,8 @@ func (w *routeHistory) warnOnce(peer string) bool {
 	return true
 }
 
-// longest returns the round-trip time to the farthest neighbour.
-func (w *routeHistory) longest() time.Duration {
+// longestRTT returns the round-trip time to the farthest neighbour.
+func (w *routeHistory) longestRTT() time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.far
@@ -258,9 +258,9 @@ func (s *routeSearch) end() {
 	s.running.Wait()
 }
 
-// follow counts a new view if it has the same peers as the previous one and some are behind NATs: such a view
+// countView counts a new view if it has the same peers as the previous one and some are behind NATs: such a view
 // is usually the result of improve.
-func (s *routeSearch) follow(was, is map[string]meta) {
+func (s *routeSearch) countView(was, is map[string]meta) {
 	hidden := false
 	for id, m := range is {
 		if _, ok := was[id]; !ok {

@@ -137,7 +137,7 @@ func (s *Session) Learn(v membership.View) error {
 		return fmt.Errorf("elastic: %s is on %q, but this peer (%s) on %q: transport %s does not reach so far, auto does", first, group.Host, s.Node.ID(), own.Host, own.Transport)
 	}
 	s.search.end()
-	s.search.follow(s.book.replace(peers), peers)
+	s.search.countView(s.book.replace(peers), peers)
 	s.Links = s.Transport
 	if t, ok := s.Transport.(*linkRouter); ok {
 		t.routeHistory.keep(peers)
@@ -271,7 +271,7 @@ func (s *Session) Site() []byte {
 		return nil
 	}
 	far := byte('n')
-	if t.routeHistory.longest() > farAway {
+	if t.routeHistory.longestRTT() > farAway {
 		far = 'f'
 	}
 	return append([]byte{far}, site...)

@@ -136,7 +136,7 @@ func listenTCP(cfg Config, book *addressBook, m *meta, around *linkRouter) (*tcp
 	if err == nil {
 		m.TCP = addresses(cfg.Membership, t.Addr())
 	}
-	return t, notOurs(host, err)
+	return t, explainBindError(host, err)
 }
 
 func listenSHM(cfg Config, book *addressBook, m *meta, arena *shm.Arena) (*shm.Transport, error) {
@@ -159,8 +159,8 @@ func listenSHM(cfg Config, book *addressBook, m *meta, arena *shm.Arena) (*shm.T
 	return t, nil
 }
 
-// mostAddresses is the maximum number of addresses that a peer publishes.
-const mostAddresses = 4
+// maxAddresses is the maximum number of addresses that a peer publishes.
+const maxAddresses = 4
 
 // addresses returns the addresses at which other peers try to reach a listener. For a listener on the wildcard
 // address these are the host's global unicast addresses, IPv4 and IPv6.
@@ -172,7 +172,7 @@ func addresses(m membership.Config, bound string) (all []string) {
 	own, _ := net.InterfaceAddrs()
 	for _, a := range own {
 		p, err := netip.ParsePrefix(a.String())
-		if err == nil && p.Addr().IsGlobalUnicast() && len(all) < mostAddresses {
+		if err == nil && p.Addr().IsGlobalUnicast() && len(all) < maxAddresses {
 			all = append(all, netip.AddrPortFrom(p.Addr(), at.Port()).String())
 		}
 	}
@@ -210,8 +210,8 @@ func (s signals) Send(ctx context.Context, to string, data []byte) error {
 	return s.Signal(ctx, to, data)
 }
 
-// notOurs adds advice to the error of binding an address that this host does not have.
-func notOurs(host string, err error) error {
+// explainBindError adds advice to the error of binding an address that this host does not have.
+func explainBindError(host string, err error) error {
 	if errors.Is(err, syscall.EADDRNOTAVAIL) {
 		return fmt.Errorf("elastic: %s is no address of this host: bind one that it has (ip addr lists them): %w", host, err)
 	}

@@ -21,7 +21,7 @@ func TestAddresses(t *testing.T) {
 			t.Errorf("bound to all addresses, it is reached at %q", s)
 		}
 	}
-	if len(got) == 0 || len(got) > mostAddresses {
+	if len(got) == 0 || len(got) > maxAddresses {
 		t.Errorf("bound to all addresses, it is reached at %q", got)
 	}
 }

@@ -29,7 +29,7 @@ const (
 type Balance struct {
 	weights []int   // nil: even
 	speeds  []speed // by rank
-	looks   int     // updates since the shares changed
+	updates int     // updates since the shares changed
 	next    int     // updates until the next trial
 	trust   int     // the value for next when bound has not limited the shares
 	tried   bool    // the last change was a trial
@@ -78,13 +78,13 @@ func (b *Balance) Begin(units int, took []int64) {
 // Update takes the units in a step, the recent time of a unit on each peer (0 if it had none), and the time
 // of a whole step. It reports whether the weights have changed.
 func (b *Balance) Update(units int, took []int64, step int64) bool {
-	b.looks++
+	b.updates++
 	if !b.Learn(units, took) {
 		return false
 	}
 	known := b.UnitTimes()
-	if b.weights != nil && b.looks >= b.next {
-		return b.try(units)
+	if b.weights != nil && b.updates >= b.next {
+		return b.startTrial(units)
 	}
 	now := longest(units, b.Weights(len(took)), known)
 	if even := Even(len(took)); b.weights != nil && longest(units, even, known) <= now+now/(2*minGainPart) {
@@ -95,9 +95,9 @@ func (b *Balance) Update(units int, took []int64, step int64) bool {
 		least /= 2
 	}
 	if gain <= least || b.weights == nil && gain <= step/minStepPart {
-		return b.weights != nil && b.faster(known) && b.try(units)
+		return b.weights != nil && b.faster(known) && b.startTrial(units)
 	}
-	if b.tried && b.looks <= 2*minSamples { // the trial has confirmed the previous shares
+	if b.tried && b.updates <= 2*minSamples { // the trial has confirmed the previous shares
 		b.trust = min(4*max(b.trust, trial), maxTrial)
 		b.proved++
 	} else {
@@ -139,8 +139,8 @@ func (b *Balance) faster(known []int64) bool {
 	return false
 }
 
-// try starts a trial: it gives clearly more to the peers that have less than an even share.
-func (b *Balance) try(units int) bool {
+// startTrial starts a trial: it gives clearly more to the peers that have less than an even share.
+func (b *Balance) startTrial(units int) bool {
 	even, w := 0, slices.Clone(b.weights)
 	for _, x := range w {
 		even += x
@@ -162,7 +162,7 @@ func (b *Balance) change(units int, w []int, trial bool) bool {
 	if b.weights = w; even-best <= even/(2*minGainPart) {
 		b.weights = nil
 	}
-	b.looks, b.tried = 0, trial
+	b.updates, b.tried = 0, trial
 	for i := range b.speeds {
 		b.speeds[i] = speed{was: known[i]}
 	}
@@ -191,7 +191,7 @@ func (b *Balance) Learn(units int, took []int64) (known bool) {
 	known = true
 	for i, has := range Cut(units, b.Weights(len(took))) {
 		if took[i] > 0 {
-			b.speeds[i].see(took[i])
+			b.speeds[i].add(took[i])
 		}
 		known = known && (has == 0 || len(b.speeds[i].last) >= minSamples)
 	}
@@ -245,11 +245,11 @@ const (
 	maxSamples = 8 * minSamples
 )
 
-// chance is the noise margin for the mean of the last 5, 10, 20 and 40 measurements, in percent of their mean
+// noiseMargin is the uncertainty of the mean of the last 5, 10, 20 and 40 measurements, in percent of their mean
 // absolute deviation.
-var chance = [...]int64{170, 120, 85, 60}
+var noiseMargin = [...]int64{170, 120, 85, 60}
 
-func (p *speed) see(took int64) {
+func (p *speed) add(took int64) {
 	p.last = append([]int64{took}, p.last[:min(len(p.last), maxSamples-1)]...)
 }
 
@@ -281,7 +281,7 @@ func (p *speed) near(usual int64) int64 {
 	}
 	for i, n := 0, minSamples; n <= len(p.last); i, n = i+1, 2*n {
 		m, d := spread(p.last[:n])
-		switch off := d * chance[i] / 100; {
+		switch off := d * noiseMargin[i] / 100; {
 		case m-off > usual:
 			return m - off
 		case m+off < usual:

@@ -3,33 +3,33 @@ package shares
 import "time"
 
 const (
-	sureOf     = 1                // measurements of steps with all peers, before fewer are tried
-	pays       = 10               // fewer peers must save 1/pays of the time
-	periods    = 60               // periods with fewer peers, until steps with all are measured again
-	firstPause = 20 * time.Second // until the next trial after one that saved too little; it doubles
-	mostPause  = 10 * time.Minute
+	minMeasurements = 1                // measurements of steps with all peers, before fewer are tried
+	pays            = 10               // fewer peers must save 1/pays of the time
+	periods         = 60               // periods with fewer peers, until steps with all are measured again
+	firstPause      = 20 * time.Second // until the next trial after one that saved too little; it doubles
+	mostPause       = 10 * time.Minute
 )
 
 // A Reserve decides, by trial, whether steps are faster if the surplus peers of a host with too few processors
 // stay idle. elastic/reserve.go reports the step time with all peers (WithAll) and after each period of about
 // a second with fewer peers (WithFew), and the Reserve answers whether the next period is to begin.
 type Reserve struct {
-	all   time.Duration // the shortest step time with all peers
-	looks int           // measurements of that
-	few   time.Duration // the step time in the first period with fewer peers; 0: there was none
-	made  int           // such periods
-	pause time.Duration // until the next trial
-	last  time.Duration // the length of the last pause
+	all     time.Duration // the shortest step time with all peers
+	samples int           // measurements of that
+	few     time.Duration // the step time in the first period with fewer peers; 0: there was none
+	made    int           // such periods
+	pause   time.Duration // until the next trial
+	last    time.Duration // the length of the last pause
 }
 
 // WithAll takes the time of a step with all peers, and the time since the last call. It reports whether to
 // begin a period with fewer peers.
 func (r *Reserve) WithAll(step, passed time.Duration) bool {
-	if r.pause = max(r.pause-passed, 0); r.looks == 0 || step < r.all {
+	if r.pause = max(r.pause-passed, 0); r.samples == 0 || step < r.all {
 		r.all = step
 	}
-	r.looks++
-	return r.looks >= sureOf && r.pause == 0
+	r.samples++
+	return r.samples >= minMeasurements && r.pause == 0
 }
 
 // WithFew takes the time of a step in such a period. It reports whether to begin another.

@@ -276,9 +276,9 @@ func TestSuspicion(t *testing.T) {
 		{"late once, for long", append([][]int{{0, 0, 1000}}, repeat(calm, 10)...), false, -1},
 		{"late again and again", [][]int{late, late}, false, 2},
 		{"late in every third look, as steps are long", slices.Repeat([][]int{late, calm, calm}, 5), false, 2},
-		{"and then no more", append(repeat(late, 2), repeat(calm, calmLooks)...), false, -1},
-		{"but others go on without it", append(repeat(late, 2), repeat(calm, calmLooks)...), true, 2},
-		{"they cannot: nothing is gained", repeat(late, 2+sureLooks+restLooks/2), false, -1},
+		{"and then no more", append(repeat(late, 2), repeat(calm, calmUpdates)...), false, -1},
+		{"but others go on without it", append(repeat(late, 2), repeat(calm, calmUpdates)...), true, 2},
+		{"they cannot: nothing is gained", repeat(late, 2+vainUpdates+restUpdates/2), false, -1},
 		{"all are late together", repeat(all, 100), false, -1},
 	} {
 		var s Detector

@@ -13,32 +13,32 @@ import (
 // peer. The counts below are calls of Detector.Update.
 
 const (
-	lateLoss  = 150 // per mille of the time, on average over lateMean updates
-	lateMean  = 4
-	lateLooks = 2   // updates with a late step until a peer is suspected
-	calmLooks = 25  // updates without one until it no longer is
-	sureLooks = 5   // updates that still lose time, until skipping is given up
-	restLooks = 150 // updates for which no peer is suspected then
+	lateLoss    = 150 // per mille of the time, on average over lateMean updates
+	lateMean    = 4
+	lateUpdates = 2   // updates with a late step until a peer is suspected
+	calmUpdates = 25  // updates without one until it no longer is
+	vainUpdates = 5   // updates that still lose time, until skipping is given up
+	restUpdates = 150 // updates for which no peer is suspected then
 )
 
 // A Detector finds the straggler of a group, if there is one.
 type Detector struct {
-	whom  int       // the suspect's rank + 1; 0: none
-	lost  []average // by each peer
-	looks int       // updates in a row without a late step of the suspect
-	vain  int       // updates that lost time although the suspect could be skipped
-	rest  int       // updates until a peer may be suspected again
+	suspect int       // the suspect's rank + 1; 0: none
+	lost    []average // by each peer
+	calm    int       // updates in a row without a late step of the suspect
+	vain    int       // updates that lost time although the suspect could be skipped
+	rest    int       // updates until a peer may be suspected again
 }
 
 // An average is the moving average of the time that a peer has lost.
 type average struct {
 	perMille int
-	looks    int // updates with a loss since the average was last small
+	losses   int // updates with a loss since the average was last small
 }
 
-func (a *average) see(lost int) {
+func (a *average) add(lost int) {
 	if lost > 0 {
-		a.looks++
+		a.losses++
 	}
 	if a.perMille += (lost - a.perMille) / lateMean; a.perMille < lateLoss/lateMean {
 		*a = average{perMille: a.perMille}
@@ -49,16 +49,16 @@ func (a *average) see(lost int) {
 // step. It returns the rank of the suspect from now on, or -1.
 func (s *Detector) Update(lost []int, skipped bool) int {
 	s.rest = max(s.rest-1, 0)
-	if s.whom > 0 {
-		s.stay(lost[s.whom-1], skipped)
-		return s.whom - 1
+	if s.suspect > 0 {
+		s.reviewSuspect(lost[s.suspect-1], skipped)
+		return s.suspect - 1
 	}
 	if len(s.lost) != len(lost) {
 		s.lost = make([]average, len(lost))
 	}
 	worst, second := 0, 0
 	for i := range lost {
-		s.lost[i].see(lost[i])
+		s.lost[i].add(lost[i])
 		if l := s.lost[i].perMille; l > s.lost[worst].perMille {
 			worst, second = i, s.lost[worst].perMille
 		} else if i != worst {
@@ -66,26 +66,26 @@ func (s *Detector) Update(lost []int, skipped bool) int {
 		}
 	}
 	// If all peers lose about as much, none is a straggler.
-	if w := s.lost[worst]; w.perMille >= lateLoss && w.perMille >= 2*second && w.looks >= lateLooks && s.rest == 0 {
-		*s = Detector{whom: worst + 1}
+	if w := s.lost[worst]; w.perMille >= lateLoss && w.perMille >= 2*second && w.losses >= lateUpdates && s.rest == 0 {
+		*s = Detector{suspect: worst + 1}
 	}
-	return s.whom - 1
+	return s.suspect - 1
 }
 
-// stay decides whether the suspect remains one.
-func (s *Detector) stay(lost int, skipped bool) {
+// reviewSuspect decides whether the suspect remains one.
+func (s *Detector) reviewSuspect(lost int, skipped bool) {
 	switch {
 	case skipped:
-		s.looks, s.vain = 0, 0
+		s.calm, s.vain = 0, 0
 	case lost >= lateLoss:
-		s.looks = 0
+		s.calm = 0
 		s.vain++
 	default:
-		s.looks++
+		s.calm++
 	}
-	if s.vain >= sureLooks {
-		*s = Detector{rest: restLooks}
-	} else if s.looks >= calmLooks {
+	if s.vain >= vainUpdates {
+		*s = Detector{rest: restUpdates}
+	} else if s.calm >= calmUpdates {
 		*s = Detector{}
 	}
 }

@@ -15,7 +15,7 @@ import (
 
 // This file is the transfer over direct links, beside the ring. A peer that needs the state (a needer) requests
 // its missing pieces from a few peers that have it (donors) in parallel: see fetch. Each donor answers in
-// order: see serve. Mover.direct calls both.
+// order: see serve. Mover.moveDirect calls both.
 
 const (
 	AsksAhead   = 2               // outstanding requests per donor
@@ -82,7 +82,7 @@ func (m *Mover) fetch(ctx context.Context, g Group, p Plan) error {
 	cancel()
 	<-gone
 	m.Logger.Debug("fetched", zap.Int("pieces", lacked-f.have.missing), zap.Int("missing", f.have.missing), zap.Duration("took", time.Since(began)))
-	return m.fetched(g, f.have)
+	return m.fetchResult(g, f.have)
 }
 
 // lacks returns how many pieces are missing.
@@ -92,9 +92,9 @@ func (f *fetch) lacks() int {
 	return f.have.missing
 }
 
-// fetched returns the result of a fetch. If no donor was reached, it breaks the ring so that the next
+// fetchResult returns the result of a fetch. If no donor was reached, it breaks the ring so that the next
 // generation sends the state round it.
-func (m *Mover) fetched(g Group, have *partial) error {
+func (m *Mover) fetchResult(g Group, have *partial) error {
 	if have.missing == 0 {
 		return nil
 	}

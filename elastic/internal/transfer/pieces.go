@@ -155,8 +155,8 @@ func (p *partial) reuse(i int, hash uint64, b []byte) bool {
 	return same
 }
 
-// lacks returns one bit for each piece that is missing.
-func (p *partial) lacks() []byte {
+// missingBitmap returns one bit for each piece that is missing.
+func (p *partial) missingBitmap() []byte {
 	b := make([]byte, (len(p.pieces)+7)/8)
 	for i, piece := range p.pieces {
 		if piece == nil {

@@ -81,9 +81,9 @@ func (m *Mover) Move(ctx context.Context, g Group, p Plan) error {
 			return err
 		}
 	}
-	move := m.direct
+	move := m.moveDirect
 	if p.viaRing() {
-		move = m.circulate
+		move = m.broadcastPieces
 	}
 	if err := move(ctx, g, p, want); err != nil {
 		return err
@@ -186,8 +186,8 @@ func (m *Mover) resumePartial(want manifest) error {
 	return err
 }
 
-// direct moves the state over direct links. A donor saves its state only when a needer first asks for a piece.
-func (m *Mover) direct(ctx context.Context, g Group, p Plan, want manifest) error {
+// moveDirect moves the state over direct links. A donor saves its state only when a needer first asks for a piece.
+func (m *Mover) moveDirect(ctx context.Context, g Group, p Plan, want manifest) error {
 	if p.Needs[g.Comm.Rank()] {
 		if err := m.fetch(ctx, g, p); err != nil {
 			return err
@@ -216,13 +216,13 @@ func (m *Mover) direct(ctx context.Context, g Group, p Plan, want manifest) erro
 // inFlight is how many pieces go round the ring at a time.
 const inFlight = 4
 
-// circulate broadcasts the pieces that any peer lacks round the ring.
-func (m *Mover) circulate(ctx context.Context, g Group, p Plan, want manifest) error {
-	lacks := newPartial(want).lacks() // bitmap of pieces to send; all of them for a small state
+// broadcastPieces broadcasts the pieces that any peer lacks round the ring.
+func (m *Mover) broadcastPieces(ctx context.Context, g Group, p Plan, want manifest) error {
+	lacks := newPartial(want).missingBitmap() // bitmap of pieces to send; all of them for a small state
 	if len(want.hashes) > smallState {
 		var mine []byte
 		if p.Needs[g.Comm.Rank()] {
-			mine = m.partial.lacks()
+			mine = m.partial.missingBitmap()
 		}
 		maps, err := g.Comm.Gather(ctx, mine)
 		if err != nil {
@@ -260,7 +260,7 @@ type ringTransfer struct {
 	p          Plan
 	want       manifest
 	pieceStore *pieceStore // of the source
-	going      []piece
+	pending    []piece
 	spare      [][]byte // buffers to reuse, on a peer that only forwards
 }
 
@@ -272,21 +272,21 @@ type piece struct {
 
 // send starts the broadcast of piece i. If the pipeline is full, it first waits for the oldest piece.
 func (c *ringTransfer) send(ctx context.Context, i int) error {
-	if len(c.going) == inFlight {
+	if len(c.pending) == inFlight {
 		if err := c.receive(ctx); err != nil {
 			return err
 		}
 	}
-	body := c.memory(i)
+	body := c.buffer(i)
 	if len(body) != c.want.size(i) {
 		return fmt.Errorf("elastic: piece %d of the state has %d bytes, and had %d when it was described: it changes while it is saved", i, len(body), c.want.size(i))
 	}
-	c.going = append(c.going, piece{i, body, c.g.Comm.StartBroadcast(allreduce.Of(body), c.p.Source)})
+	c.pending = append(c.pending, piece{i, body, c.g.Comm.StartBroadcast(allreduce.Of(body), c.p.Source)})
 	return nil
 }
 
-// memory returns the buffer for piece i. On the source it holds the piece.
-func (c *ringTransfer) memory(i int) []byte {
+// buffer returns the buffer for piece i. On the source it holds the piece.
+func (c *ringTransfer) buffer(i int) []byte {
 	if c.g.Comm.Rank() == c.p.Source {
 		return c.pieceStore.pieces[i]
 	}
@@ -300,8 +300,8 @@ func (c *ringTransfer) memory(i int) []byte {
 
 // receive waits for the oldest piece.
 func (c *ringTransfer) receive(ctx context.Context) error {
-	p := c.going[0]
-	c.going = c.going[1:]
+	p := c.pending[0]
+	c.pending = c.pending[1:]
 	if err := p.work.Wait(ctx); err != nil {
 		return err
 	}
@@ -315,7 +315,7 @@ func (c *ringTransfer) receive(ctx context.Context) error {
 // drain waits for all pieces: until then their memory belongs to the Comm.
 func (c *ringTransfer) drain(ctx context.Context) error {
 	var first error
-	for len(c.going) > 0 {
+	for len(c.pending) > 0 {
 		if err := c.receive(ctx); err != nil && first == nil {
 			first = err
 		}

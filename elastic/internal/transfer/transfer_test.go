@@ -126,7 +126,7 @@ func TestSalvage(t *testing.T) {
 	if p.pieces[0] == nil || p.pieces[1] != nil || p.pieces[2] != nil || p.missing != 2 {
 		t.Errorf("%d pieces missing, the first %v; want only the first, for the last has another length", p.missing, p.pieces[0] != nil)
 	}
-	if lacks := p.lacks(); !slices.Equal(lacks, []byte{0b110}) {
+	if lacks := p.missingBitmap(); !slices.Equal(lacks, []byte{0b110}) {
 		t.Errorf("lacks %b, want 110", lacks)
 	}
 	if err := p.accept(1, make([]byte, PieceBytes)); err == nil {
