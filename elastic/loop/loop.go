@@ -1,35 +1,34 @@
-// Package loop lets any Go program train with others: weights and gradients are slices of its own,
-// and its loop keeps its shape. Started by ringrun it is one peer of several, which may come and
-// go; by itself it trains alone.
+// Package loop makes any Go training loop data-parallel. Weights and gradients stay in the program's own
+// slices, and its loop keeps its structure. Started by ringrun, the program is one of several peers, which
+// may join and leave; started directly, it trains alone.
 //
 //	t, err := loop.Join(ctx)                                          // with the peers that ringrun starts
 //	t.Param("w", w, dw)                                               // weights, and their gradients
 //	for shard := range t.Shards(elastic.Samples{Count: 60000, Batch: 256, Epochs: 5}) {
-//		backward(shard.Samples)                                   // adds to dw what these samples say
+//		backward(shard.Samples)                                   // adds these samples' gradients to dw
 //		if t.Step() {                                             // dw is the mean over all samples of the batch
 //			update()                                          // changes w: the same on all peers
 //		}
 //	}
 //	err = t.Close()
 //
-// The batch is that of all peers together, however many there are, so the learning rate stays as
-// it is. All peers end with the same bits. One that dies costs the others no step, and who comes
-// later gets the weights of the others, and with Keep what else the program has: moments, counters.
+// Batch is the global batch size, whatever the number of peers, so the learning rate need not change.
+// All peers end with bit-identical weights. When a peer dies, the others lose no step. A peer that joins
+// later receives the weights, and the values registered with Keep, such as moments and counters.
 //
 // # Which mean
 //
-// By default the gradient of a pass is the sum over its samples, as a loop over them makes it, and
-// Step leaves the mean over the samples of all peers. Frameworks have losses that are means over the
-// samples of a pass already: say so with the option MeanLoss.
+// By default the gradient of a pass must be the sum over its samples, and Step turns it into the mean
+// over the samples of all peers. If the loss is already the mean over the samples of a pass, as in most
+// frameworks, use the option MeanLoss.
 //
-// Gradients may be written or added to: Step has taken what was in them, and they are zero when
-// the next pass begins.
+// The program may overwrite gradients or add to them: they are zero when a pass begins.
 //
 // # Faster
 //
-// Ready, called in the backward pass as soon as a gradient is complete, sends it on its way
-// while others are computed. All else that elastic and ringrun offer is there, too: codecs, local
-// steps for slow links (ringrun -local 50), checkpoints, the audit.
+// Calling Ready in the backward pass, as soon as a gradient is complete, overlaps its all-reduce with the
+// computation of the others. The other features of elastic and ringrun work, too: codecs, local steps
+// for slow links (ringrun -local 50), checkpoints, the audit.
 //
 // # Inside
 //
@@ -64,14 +63,14 @@ type Trainer struct {
 	adapter *adapter.Adapter // nil before the first pass
 	scale   float64          // what the gradients of this pass are multiplied by
 	count   float64          // the weight of this pass, for what is attached by Weights
-	open    bool             // a pass has begun, and Step has not been called
+	inPass  bool             // a pass has begun, and Step has not been called
 	updates bool             // Step has returned true, and the step is not committed yet
 
-	take func() (updating, ok bool) // see passes; nil before the first
-	stop func()
+	resume func() (updating, ok bool) // resumes the coroutine passes; nil before the first Step
+	stop   func()
 }
 
-// A run is what the Trainers of one loop have in common.
+// A run is the state that the Trainers of one loop share.
 type run struct {
 	ctx   context.Context // of the loop, which ends with the run
 	group *elastic.Group
@@ -79,10 +78,10 @@ type run struct {
 	err   error      // the first error, which ends the loop
 	nets  []*Trainer // more than one: see Net
 
-	hinted bool // see hint
+	hinted bool // see warnIfResumed
 }
 
-// An Option changes how a Trainer works. All peers use the same ones, but for With.
+// An Option changes how a Trainer works. All peers must use the same options, except for With.
 type Option func(*options)
 
 type options struct {
@@ -92,22 +91,22 @@ type options struct {
 	rounds []local.Option
 }
 
-// With joins the group that cfg describes. Default: elastic.FromEnv, what the launcher says.
+// With joins the group that cfg describes. The default is elastic.FromEnv, which the launcher sets up.
 func With(cfg elastic.Config) Option { return func(o *options) { o.cfg = &cfg } }
 
-// MeanLoss is for gradients of a loss that is the mean over the samples of a pass, as frameworks
-// have it, not their sum. A pass with fewer samples than others counts for less.
+// MeanLoss declares that the loss is the mean over the samples of a pass, as in most frameworks, and not
+// their sum. Each pass is then weighted by its number of samples.
 func MeanLoss() Option { return func(o *options) { o.means = true } }
 
-// Local lets each peer take so many steps alone before all average their weights, for slow links:
-// see package local. ringrun -local and elastic.Samples override the number.
+// Local lets each peer take the given number of steps alone before all average their weights, for slow
+// links: see package local. ringrun -local and elastic.Samples override the number.
 func Local(every int, opts ...local.Option) Option {
 	return func(o *options) { o.every, o.rounds = every, opts }
 }
 
 // Join joins the group of peers that the launcher has started, or trains alone if there is none.
-// The program calls Close at its end; a peer that ends without it is taken for one that has
-// crashed, and the others go on.
+// The program must call Close at its end; a peer that exits without it counts as crashed, and the
+// others continue.
 func Join(ctx context.Context, opts ...Option) (*Trainer, error) {
 	var o options
 	for _, opt := range opts {
@@ -129,8 +128,8 @@ func Join(ctx context.Context, opts ...Option) (*Trainer, error) {
 	return t, nil
 }
 
-// Net returns a Trainer for another net that steps in turns with this one, as the two of a GAN. It has
-// Param, Keep, Average, Ready and Step of its own, within the passes that this one gets:
+// Net returns a Trainer for another model that is updated alternately with this one, as in a GAN. It has
+// its own Param, Keep, Average, Ready and Step, which are used within the passes of this Trainer:
 //
 //	for shard := range critic.Shards(samples) {
 //		judge(shard.Samples)
@@ -143,8 +142,8 @@ func Join(ctx context.Context, opts ...Option) (*Trainer, error) {
 //		}
 //	}
 //
-// What all nets do with the samples of a step is one step of the group. In some passes a net may rest, on all
-// peers alike.
+// The updates of all models with the samples of one step form one step of the group. A model may skip
+// some passes, if it skips them on all peers.
 func (t *Trainer) Net() *Trainer {
 	if t.adapter != nil {
 		t.fail(errors.New("loop: Net after the first pass: call it before Shards"))
@@ -157,10 +156,10 @@ func (t *Trainer) Net() *Trainer {
 // Group returns the group, for Rank, Size, LearningRateScale, Complete and more.
 func (t *Trainer) Group() *elastic.Group { return t.group }
 
-// Param attaches weights and their gradient, before the first pass: all peers begin with the
-// weights of one of them. The shape, rows first, is for codecs that find patterns in matrices; without
-// it they see the most even one. Names are the program's own, and the same on all peers; without one
-// it is the number of the parameter.
+// Param attaches weights and their gradient, before the first pass; all peers start with the weights
+// of one of them. The row-major shape is for codecs that compress matrices; the default is the shape
+// closest to a square. The name must be the same on all peers; if it is empty, the parameter is named
+// after its index.
 func (t *Trainer) Param(name string, weights, gradient []float32, shape ...int) {
 	t.attach(param{name, shape, array.Array{F32: weights}, array.Array{F32: gradient}})
 }
@@ -178,10 +177,10 @@ func (t *Trainer) attach(p param) {
 	t.fail(t.model.attach(p))
 }
 
-// Keep adds a value to the state that newcomers and checkpoints get: moments of the solver, a counter,
+// Keep adds a value to the state that joining peers and checkpoints get: moments of the solver, a counter,
 // a random generator. It must be equal on all peers after equal steps, and change only with the weights.
-// what is a []float32, []float64 or *int, a pointer to what encoding/binary can write, an
-// encoding.BinaryMarshaler that can also unmarshal, as *rand.PCG, or an elastic.State.
+// what is a []float32, []float64 or *int, a pointer to a value that encoding/binary can write, an
+// encoding.BinaryMarshaler that can also unmarshal, such as *rand.PCG, or an elastic.State.
 func (t *Trainer) Keep(name string, what any) {
 	s, err := stateOf(what)
 	switch {
@@ -194,9 +193,8 @@ func (t *Trainer) Keep(name string, what any) {
 	}
 }
 
-// Average treats a number, such as the loss, like a gradient: after each pass it is what this peer
-// has found, and when Step returns true it is the mean over all peers; when the next pass begins it is
-// zero again.
+// Average averages a number, such as the loss, like a gradient. The program sets or adds to *x in each
+// pass. When Step returns true, *x is the mean over all peers; when the next pass begins, it is zero.
 func (t *Trainer) Average(x *float64) {
 	if t.adapter != nil {
 		t.fail(errors.New("loop: Average after the first pass: call it before Shards"))
@@ -205,7 +203,7 @@ func (t *Trainer) Average(x *float64) {
 	t.fail(t.model.average(x))
 }
 
-// fail takes note of the first error.
+// fail records the first error.
 func (r *run) fail(err error) {
 	if r.err == nil {
 		r.err = err
@@ -214,15 +212,15 @@ func (r *run) fail(err error) {
 
 func (r *run) closed() bool { return r.leave == nil }
 
-// Close leaves the group, when all peers have finished the last step. It returns the first error
-// of this Trainer: one that has ended the loop, or a mistake in what it was given. A peer that was
-// drained returns nil; Group().Complete() says whether its weights are those of the end.
+// Close leaves the group, after all peers have finished the last step. It returns the Trainer's first
+// error: one that ended the loop, or an invalid call. On a peer that was drained (asked to leave early)
+// it returns nil; Group().Complete() reports whether the weights are the final ones.
 func (t *Trainer) Close() error {
-	t.finish()
+	t.finishCommit()
 	if leave := t.leave; leave != nil {
 		t.leave = nil
 		for _, o := range t.nets {
-			if o.open = false; o.stop != nil {
+			if o.inPass = false; o.stop != nil {
 				o.stop()
 			}
 		}
@@ -231,8 +229,8 @@ func (t *Trainer) Close() error {
 	return t.err
 }
 
-// Fail is Close for an error of the program's own, which it returns: this peer ends with it, and
-// the others go on.
+// Fail is like Close, for an error of the program, which it returns. This peer ends with that error, and
+// the others continue.
 func (t *Trainer) Fail(err error) error {
 	t.fail(err)
 	return t.Close()
@@ -263,7 +261,7 @@ type fixed struct{ at any }
 
 func (f fixed) Save(w io.Writer) error { return binary.Write(w, binary.LittleEndian, f.at) }
 
-// Load changes nothing if there are more bytes, or fewer.
+// Load changes nothing if the input has the wrong length.
 func (f fixed) Load(r io.Reader) error {
 	b, err := io.ReadAll(r)
 	if err != nil {
@@ -276,7 +274,7 @@ func (f fixed) Load(r io.Reader) error {
 	return err
 }
 
-// An integer is an int, which binary does not take as its size varies.
+// An integer is the State of an int, which encoding/binary rejects because its size is not fixed.
 type integer struct{ at *int }
 
 func (i integer) Save(w io.Writer) error { return binary.Write(w, binary.LittleEndian, int64(*i.at)) }

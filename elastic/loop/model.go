@@ -14,11 +14,12 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/state"
 )
 
-// ErrState reports bytes that are not the saved state of this program.
+// ErrState reports a saved state that is damaged or does not match this program.
 var ErrState = errors.New("loop: not a state of this program")
 
 // A model holds the slices that the program has attached to a Trainer, and is the adapter.Framework
-// through which the Adapter reads and writes them.
+// through which the Adapter reads and writes them. There are three kinds: weights with gradients (param),
+// numbers to average (average), and weights that the program's framework updates itself (learner).
 type model struct {
 	params []param
 	index  map[string]int
@@ -27,21 +28,21 @@ type model struct {
 
 	learners []learner
 	behind   bool // the learners' memory differs from the weights that all peers share
-	unused   unused
+	unused   unusedCheck
 }
 
 func newModel() model {
 	return model{index: make(map[string]int), items: adapter.NewItems("loop", ErrState, nil)}
 }
 
-// A param is weights and their gradient, in the program's memory.
+// A param is a weight tensor and its gradient, in the program's memory.
 type param struct {
 	name              string
 	shape             []int
 	weights, gradient array.Array
 }
 
-// check reports what is wrong with the slices or the shape.
+// check validates the name, the slices and the shape.
 func (p *param) check() error {
 	n, size := p.weights.Len(), 1
 	for _, d := range p.shape {
@@ -74,11 +75,11 @@ func overlap(a, b array.Array) bool {
 	return from < other+uintptr(b.Len()*b.Size()) && other < from+uintptr(a.Len()*a.Size())
 }
 
-// scale multiplies the gradient by what the pass counts.
+// scale multiplies the gradient by the weight of the pass.
 func (p *param) scale(by float64) {
 	switch by {
 	case 1:
-	case 0: // the mean of nothing may be no number
+	case 0: // the mean over no samples may be NaN
 		p.gradient.Zero()
 	default:
 		adapter.Scale(p.gradient, by)
@@ -108,8 +109,8 @@ func (m *model) attach(p param) error {
 	return nil
 }
 
-// shapeOf returns the most even matrix of so many elements: codecs that leave something out take
-// vectors for biases, and send them whole.
+// shapeOf returns the matrix shape closest to a square for a number of elements. The default is a matrix
+// because sparsifying and low-rank codecs treat vectors as biases, and send them whole.
 func shapeOf(elements int) []int {
 	for rows := int(math.Sqrt(float64(elements))); rows > 1; rows-- {
 		if elements%rows == 0 {
@@ -143,9 +144,9 @@ func (m *model) average(x *float64) error {
 	return nil
 }
 
-// tellMeans sets the averages to their means over all peers, for the update; zeroMeans clears them
+// setMeans sets the averages to their means over all peers, for the update; zeroMeans clears them
 // afterwards.
-func (m *model) tellMeans() {
+func (m *model) setMeans() {
 	for _, a := range m.means {
 		*a.x = a.Now()
 	}
@@ -165,13 +166,13 @@ func (m *model) scaleMeans(by float64) {
 	}
 }
 
-// flat is the warning that gradients are means where the loop has not said so.
-const flat = "loop: gradients do not grow with the samples of a pass, so they seem to be means over these. " +
+// meansWarning is the warning that gradients seem to be means although MeanLoss is not set.
+const meansWarning = "loop: gradients do not grow with the samples of a pass, so they seem to be means over these. " +
 	"What Step leaves is then far too small, and depends on the number of peers: use loop.Join(ctx, loop.MeanLoss()), or add up without dividing, and clip what Step leaves"
 
 // adapt makes the Adapter. of and cut are for adapter.Config.
 func (m *model) adapt(g adapter.Group, of *elastic.Group, cut func() bool) *adapter.Adapter {
-	c := adapter.Config{Who: "loop", Bad: ErrState, Changed: changed, Cut: cut, Flat: flat, Of: of}
+	c := adapter.Config{Who: "loop", Bad: ErrState, Changed: changed, Cut: cut, Flat: meansWarning, Of: of}
 	for _, p := range m.params {
 		c.Params = append(c.Params, adapter.Param{Name: p.name, Shape: slices.Clone(p.shape), Size: p.weights.Size()})
 	}
@@ -189,7 +190,7 @@ func changed(param string) string {
 // Weights returns the program's slice.
 func (m *model) Weights(i int) (array.Array, error) { return m.params[i].weights, nil }
 
-// Gradient returns the program's slice, which is never at home.
+// Gradient returns the program's slice, which is never at home (in the Adapter's own buffer).
 func (m *model) Gradient(i int) (a array.Array, home bool, err error) {
 	return m.params[i].gradient, false, nil
 }
@@ -197,10 +198,10 @@ func (m *model) Gradient(i int) (a array.Array, home bool, err error) {
 // Show is not called, as no gradient is at home.
 func (m *model) Show(int, int) {}
 
-// Keep writes what the program has given to Trainer.Keep.
+// Keep encodes the values that the program has given to Trainer.Keep.
 func (m *model) Keep(e *state.Encoder) error { return m.items.Write(e) }
 
-// Take reads it.
+// Take decodes them.
 func (m *model) Take(d *state.Decoder) (take func() error) {
 	items := m.items.Read(d)
 	return func() error {
@@ -209,7 +210,7 @@ func (m *model) Take(d *state.Decoder) (take func() error) {
 	}
 }
 
-// A digest is what must be equal on all peers before they can train together.
+// A digest describes the settings that must be equal on all peers before they can train together.
 type digest struct {
 	adapter.Digest
 	Kept     []string `json:",omitempty"`
@@ -239,17 +240,18 @@ func compare(ids []string, all [][]byte) error {
 // model has a copy of the weights that is the same on all peers. The difference between copy and
 // framework after a pass is treated as the gradient of the copy.
 type learner struct {
-	param int
-	open  func(use func([]float32))
+	param  int
+	access func(use func([]float32))
 }
 
-// Weights attaches weights that the program, or a framework with a solver of its own, changes in
-// each pass. Step then makes them, on all peers, the mean of what each has learned, by samples. With
-// SGD, also with momentum if that is attached, too, it is what one peer would learn from all samples;
-// with other solvers nearly. Programs that attach nothing else get no passes without samples.
+// Weights attaches weights that the program, or a framework with its own solver, updates in each pass.
+// Step then sets them, on all peers, to the mean of all peers' results, weighted by samples. With SGD,
+// including momentum if its buffer is attached too, this equals training on all samples in one process;
+// with other solvers it is an approximation. A program that attaches only such weights never gets a pass
+// without samples.
 //
-// access calls use with the memory of the weights as it is now, from which they are read and to
-// which they are written; it may be another each time, but has always as many elements.
+// access must call use with the current memory of the weights, which use reads and writes. The memory
+// may differ from call to call, but its length must not.
 func (t *Trainer) Weights(name string, access func(use func(weights []float32)), shape ...int) {
 	var common []float32
 	access(func(w []float32) { common = append(common, w...) })
@@ -260,15 +262,15 @@ func (t *Trainer) Weights(name string, access func(use func(weights []float32)),
 	}
 }
 
-// learned sets the gradient of each learner to its change in the last pass, times the weight of
-// that pass.
-func (m *model) learned(count float64) error {
+// diffLearners sets the gradient of each learner to the shared copy minus the framework's weights, times
+// the weight of the last pass.
+func (m *model) diffLearners(count float64) error {
 	m.behind = true
 	for _, l := range m.learners {
 		p := &m.params[l.param]
 		common, away := p.weights.F32, p.gradient.F32
 		err := fmt.Errorf("loop: parameter %q: access has not called use", p.name)
-		l.open(func(w []float32) {
+		l.access(func(w []float32) {
 			err = nil
 			if len(w) != len(common) {
 				err = fmt.Errorf("loop: parameter %q has %d weights, had %d", p.name, len(w), len(common))
@@ -299,7 +301,7 @@ func (m *model) applyLearned() {
 // publish writes the shared copies to the framework.
 func (m *model) publish() {
 	for _, l := range m.learners {
-		l.open(func(w []float32) { copy(w, m.params[l.param].weights.F32) })
+		l.access(func(w []float32) { copy(w, m.params[l.param].weights.F32) })
 	}
 	m.behind = false
 }
@@ -318,10 +320,10 @@ func (m *model) learns(param int) bool {
 // learnsAll reports whether the framework changes all parameters itself.
 func (m *model) learnsAll() bool { return len(m.learners) == len(m.params) }
 
-// unused watches the first passes for a loop that works on other slices than it gave to Param, as
-// after an append. Such a loop would run well, and learn nothing from the other peers. It only
-// warns: a game may have no reward for long, and a layer may be frozen.
-type unused struct {
+// An unusedCheck detects, in the first passes, a loop that uses other slices than it gave to Param, as
+// after an append. Such a loop would run without error, but learn nothing from the other peers. It only
+// warns: a game may have no reward for a long time, and a layer may be frozen.
+type unusedCheck struct {
 	passes int      // that had samples
 	filled []bool   // by parameter: its gradient has not always been zero
 	began  []uint64 // hashes of the weights before the first pass
@@ -329,8 +331,8 @@ type unused struct {
 
 const watchedPasses = 20
 
-// look is called after a pass, and returns a warning or "".
-func (u *unused) look(m *model) string {
+// observe is called after a pass, and returns a warning or "".
+func (u *unusedCheck) observe(m *model) string {
 	if u.passes++; u.passes > watchedPasses {
 		return ""
 	}

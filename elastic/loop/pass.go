@@ -12,24 +12,25 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
 )
 
-// This file has the training loop as a Trainer drives it. Shards and Steps give the program one pass after
-// another; in each it may call Ready, and must call Step, which hands the gradients to the Adapter.
+// The training loop of a Trainer. Shards and Steps yield one pass (forward and backward) after another. In
+// each pass the program may call Ready, and must call Step, which hands the gradients to the Adapter. A
+// step of the group is one or more passes on each peer, followed by one update.
 
-// Shards yields this peer's samples, pass by pass, until Samples says that the run ends, this
-// peer was asked to leave, or an error that Close returns. Every sample is in exactly one step of a
-// walk through the data, whoever comes and goes.
+// Shards yields this peer's samples, pass by pass, until s is exhausted, this peer is asked to leave,
+// or an error occurs, which Close returns. Every sample is in exactly one step of each epoch, even if
+// peers join and leave.
 //
-// Without Samples.Shard each peer has one pass in a step, with all of its part, which has another size
-// when peers come or go, or work at another speed. Some of the first steps have two, which tell whether
-// gradients are sums over their samples; if they are not, the log says what to do.
+// Without Samples.Shard each peer makes one pass per step, over its whole share, whose size changes with
+// the number and speed of the peers. Some of the first steps have two passes, to test whether gradients
+// are sums over their samples; if they are not, a warning in the log explains the fix.
 func (t *Trainer) Shards(s elastic.Samples) iter.Seq[elastic.Shard] {
 	return Over(t, func(ctx context.Context, g *elastic.Group, s elastic.Samples) iter.Seq2[elastic.Shard, error] {
 		return g.Shards(ctx, s)
 	}, s)
 }
 
-// Over is Trainer.Shards for what another package makes of the samples of a group: with package
-// data, which reads them from files, loop.Over(t, set.Shards, samples).
+// Over is like Trainer.Shards for another source of batches, such as package data, which reads the
+// samples from files: loop.Over(t, set.Shards, samples).
 func Over[B interface{ Dealt() elastic.Shard }](t *Trainer, deal func(context.Context, *elastic.Group, elastic.Samples) iter.Seq2[B, error], s elastic.Samples) iter.Seq[B] {
 	shard := cmp.Or(s.Shard, s.Batch)
 	return func(yield func(B) bool) {
@@ -48,26 +49,26 @@ func Over[B interface{ Dealt() elastic.Shard }](t *Trainer, deal func(context.Co
 			}
 			pass := func() bool { return yield(batch) }
 			if samples == 0 && learnsAll {
-				pass = func() bool { // a framework may not like an empty batch
+				pass = func() bool { // skip the loop body: a framework may reject an empty batch
 					for _, o := range t.nets {
 						o.Step()
 					}
 					return true
 				}
 			}
-			if !t.give(pass) {
+			if !t.runPass(pass) {
 				return
 			}
 		}
-		for _, o := range t.nets { // the last steps may have been made by others
+		for _, o := range t.nets { // other peers may have made the last steps
 			o.model.catchUp()
 		}
 	}
 }
 
-// Steps is for loops that choose their samples themselves: games, random batches, a stream. Each
-// peer takes its own, and its gradient counts as much as that of any other; the loop gets the
-// number of steps made, until there are n. A newcomer begins where the others are.
+// Steps is for loops that choose their own samples: games, random batches, a stream. The gradients of
+// all peers have equal weight. It yields the number of steps made so far, until there are n. A peer that
+// joins later starts at the current step.
 func (t *Trainer) Steps(n int) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		if !t.begin(1) {
@@ -76,19 +77,18 @@ func (t *Trainer) Steps(n int) iter.Seq[int] {
 		t.fail(t.group.Sync(t.ctx))
 		for t.err == nil {
 			step := int(t.group.OwnSteps()) + t.adapter.Own()
-			if step >= n && t.adapter.Own() == 0 { // a round of local steps is made to its end
+			if step >= n && t.adapter.Own() == 0 { // a round of local steps is always completed
 				return
 			}
 			t.scale, t.count = 1, 1
-			if !t.give(func() bool { return yield(step) }) {
+			if !t.runPass(func() bool { return yield(step) }) {
 				return
 			}
 		}
 	}
 }
 
-// begin connects the model to the group, before the first pass. It reports whether the loop may go
-// on.
+// begin connects the model to the group, before the first pass. It reports whether the loop may run.
 func (t *Trainer) begin(shard int) bool {
 	if t.closed() {
 		t.fail(errors.New("loop: a pass after Close"))
@@ -157,19 +157,19 @@ func (t *Trainer) weigh(samples, shard float64) {
 	}
 }
 
-// give runs the body of the loop for one pass, and reports whether the loop goes on.
-func (t *Trainer) give(yield func() bool) bool {
+// runPass runs the body of the loop for one pass, and reports whether the loop continues.
+func (t *Trainer) runPass(yield func() bool) bool {
 	for _, o := range t.nets {
 		o.model.catchUp()
-		o.open = true
+		o.inPass = true
 	}
-	t.hint()
+	t.warnIfResumed()
 	more := yield()
-	t.finish()
+	t.finishCommit()
 	stepped := false
 	for _, o := range t.nets {
-		stepped = stepped || !o.open
-		o.open = false
+		stepped = stepped || !o.inPass
+		o.inPass = false
 	}
 	if more && !stepped {
 		t.fail(errors.New("loop: a pass without Step: it is called once after each, also where gradients only add up"))
@@ -177,9 +177,9 @@ func (t *Trainer) give(yield func() bool) bool {
 	return more && t.err == nil && !t.closed()
 }
 
-// hint warns once, after a checkpoint, a program that has not called Keep: its own counters start
-// at 0 again.
-func (t *Trainer) hint() {
+// warnIfResumed warns once if training has resumed from a checkpoint and the program has not called
+// Keep, because the program's own counters then restart at 0.
+func (t *Trainer) warnIfResumed() {
 	if t.hinted {
 		return
 	}
@@ -190,13 +190,13 @@ func (t *Trainer) hint() {
 	}
 }
 
-// Ready says in the backward pass that the gradient of a parameter is complete. It is then on its
-// way to the other peers while others are computed, and not touched before Step. Parameters whose
-// gradients are complete first are attached last.
+// Ready marks a parameter's gradient as complete, during the backward pass, so that it can be sent while
+// other gradients are computed. The program must not touch it again before Step. For the best overlap,
+// attach last the parameters whose gradients are complete first.
 func (t *Trainer) Ready(name string) {
 	i, ok := t.model.index[name]
 	switch {
-	case !t.open:
+	case !t.inPass:
 		t.fail(errors.New("loop: Ready outside of a pass"))
 	case !ok:
 		t.fail(fmt.Errorf("loop: Ready(%q), but Param has no such name", name))
@@ -210,16 +210,16 @@ func (t *Trainer) Ready(name string) {
 	}
 }
 
-// Step is called after each pass. It returns true when the gradients are the means over all peers:
-// then the loop changes the weights, and what it has given to Keep, before it asks for the next pass. It
-// returns false where the gradients only add up, since this peer has more passes in the step, and when the
-// others have made the step without it, and it has their weights.
+// Step must be called after each pass. It returns true if the gradients are now the means over all peers;
+// the loop must then update the weights, and the values given to Keep, before the next pass. It returns
+// false if this peer has more passes in the step, so that the gradients only accumulate, or if the other
+// peers have made the step without this one, which now has their weights.
 func (t *Trainer) Step() bool {
-	t.finish() // the step of another net
-	if !t.open {
+	t.finishCommit() // the step of another net
+	if !t.inPass {
 		t.fail(errors.New("loop: Step without a pass: it is called once after each that Shards or Steps gives"))
 	}
-	if t.open = false; t.err != nil {
+	if t.inPass = false; t.err != nil {
 		return false
 	}
 	for i := range t.model.params {
@@ -228,45 +228,45 @@ func (t *Trainer) Step() bool {
 		}
 	}
 	t.model.scaleMeans(t.scale)
-	if t.fail(t.model.learned(t.count)); t.err != nil {
+	if t.fail(t.model.diffLearners(t.count)); t.err != nil {
 		return false
 	}
 	if t.count > 0 {
-		if text := t.model.unused.look(&t.model); text != "" {
+		if text := t.model.unused.observe(&t.model); text != "" {
 			t.group.Warn(text)
 		}
 	}
-	if t.take == nil {
-		t.take, t.stop = iter.Pull(t.passes)
+	if t.resume == nil {
+		t.resume, t.stop = iter.Pull(t.passes)
 	}
-	t.updates, _ = t.take()
+	t.updates, _ = t.resume()
 	return t.updates
 }
 
-// passes is a coroutine that calls Adapter.Pass once for each Step. Pass wants the update as a
-// function, but the program makes it after Step has returned. So that function yields true in the
-// middle of the commit, and finish resumes it when the program has made its update.
+// passes is a coroutine that calls Adapter.Pass once for each Step. Pass takes the update as a callback,
+// but the program updates after Step has returned. So the callback yields true in the middle of the
+// commit, and finishCommit resumes it when the program has made its update.
 func (t *Trainer) passes(yield func(updating bool) bool) {
 	for next := true; next; next = yield(false) {
 		t.fail(t.adapter.Pass(false, func() error {
 			t.model.applyLearned()
 			t.model.publish()
-			t.model.tellMeans()
+			t.model.setMeans()
 			yield(true)
 			t.model.zeroMeans()
 			return nil
 		}))
-		t.model.behind = t.model.behind || t.group.Local() > 1 // and a round may have ended
+		t.model.behind = t.model.behind || t.group.Local() > 1 // a round of local steps may have ended
 		t.model.catchUp()
 	}
 }
 
-// finish completes the commit of any net for which Step has returned true.
-func (r *run) finish() {
+// finishCommit completes the commit of any net for which Step has returned true.
+func (r *run) finishCommit() {
 	for _, t := range r.nets {
 		if t.updates {
 			t.updates = false
-			t.take()
+			t.resume()
 		}
 	}
 }
@@ -281,7 +281,7 @@ type bySamples struct {
 // A shardSize is the number of samples in a full pass.
 type shardSize float64
 
-func (n shardSize) count(w elastic.Weights) elastic.Weights {
+func (n shardSize) inSamples(w elastic.Weights) elastic.Weights {
 	w.Mine *= float64(n)
 	w.Total *= float64(n)
 	return w
@@ -291,16 +291,16 @@ func (g bySamples) OwnWeight() float64 { return g.Group.OwnWeight() * float64(g.
 
 func (g bySamples) Early() (*allreduce.Comm, elastic.Weights, bool) {
 	c, w, ok := g.Group.Early()
-	return c, g.shard.count(w), ok
+	return c, g.shard.inSamples(w), ok
 }
 
 func (g bySamples) EarlyRound() (*allreduce.Comm, elastic.Weights, bool) {
 	c, w, ok := g.Group.EarlyRound()
-	return c, g.shard.count(w), ok
+	return c, g.shard.inSamples(w), ok
 }
 
 func (g bySamples) Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic.Weights) error, apply func() error) (bool, error) {
-	return g.Group.Commit(ctx, func(c *allreduce.Comm, w elastic.Weights) error { return reduce(c, g.shard.count(w)) }, apply)
+	return g.Group.Commit(ctx, func(c *allreduce.Comm, w elastic.Weights) error { return reduce(c, g.shard.inSamples(w)) }, apply)
 }
 
 // netBySamples is bySamples for one of several nets.
@@ -311,9 +311,9 @@ type netBySamples struct {
 
 func (g netBySamples) Early() (*allreduce.Comm, elastic.Weights, bool) {
 	c, w, ok := g.Net.Early()
-	return c, g.shard.count(w), ok
+	return c, g.shard.inSamples(w), ok
 }
 
 func (g netBySamples) Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic.Weights) error, apply func() error) (bool, error) {
-	return g.Net.Commit(ctx, func(c *allreduce.Comm, w elastic.Weights) error { return reduce(c, g.shard.count(w)) }, apply)
+	return g.Net.Commit(ctx, func(c *allreduce.Comm, w elastic.Weights) error { return reduce(c, g.shard.inSamples(w)) }, apply)
 }

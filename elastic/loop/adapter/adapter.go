@@ -3,21 +3,21 @@
 // collects gradients in buckets, all-reduces them during the backward pass, and lets the program
 // apply the means. To connect another framework, implement Framework, and call Ready and Pass.
 //
-// A pass is one run forward and backward. A step has one or more passes on each peer, and one
-// update.
+// A pass is one forward and backward pass. A step has one or more passes on each peer, and one
+// update. A bucket is a run of gradients that are all-reduced as one vector.
 //
 // # Inside
 //
 //	adapter.go   Pass, which ends a pass; after the last of a step it calls elastic.Group.Commit
-//	gradient.go  where the gradients of a step add up
+//	gradient.go  the buffers in which the gradients of a step accumulate
 //	bucket.go    which gradients are all-reduced together
 //	reduce.go    the all-reduces
-//	trailer.go   the last one of a step: scalars, averages, the learning rate
-//	checks.go    mistakes of training loops
+//	trailer.go   the last all-reduce of a step: scalars, averages, the learning rate
+//	checks.go    detection of common mistakes in training loops
 //	rounds.go    local steps, in which peers average weights instead of gradients
-//	nets.go      several models that step in turns
-//	param.go     what peers compare before they train
-//	save.go      what newcomers and checkpoints get
+//	nets.go      several models that are updated alternately, as in a GAN
+//	param.go     the description of the model that peers compare before they train
+//	save.go      the saved state, for joining peers and checkpoints
 package adapter
 
 import (
@@ -48,7 +48,7 @@ type Adapter struct {
 	nonFinite nonFinite
 }
 
-// A Config describes a model, and the options of the user.
+// A Config describes a model and the user's options.
 type Config struct {
 	Who    string  // the prefix of errors: the package that the program calls
 	Bad    error   // wrapped by errors about a state that does not fit
@@ -57,43 +57,43 @@ type Config struct {
 	Means  []*Mean
 	Buckets
 
-	// Changed returns the warning that the gradient of a parameter was changed after it was sent.
+	// Changed returns the text of the warning that a parameter's gradient was modified after it was sent.
 	Changed func(param string) string
-	// Largest returns the index of the element that is farthest from zero. It makes the checks of
+	// Largest returns the index of the element with the largest magnitude. It makes the checks of
 	// gradients cheaper, and may be nil.
 	Largest func(array.Array) int
-	// Cut is what elastic.CutPasses returns, and Flat the warning that gradients do not grow with the
-	// samples of a pass. If Cut is nil, that is not checked.
+	// Cut is the result of elastic.CutPasses, and Flat the text of the warning that gradients do not
+	// grow with the number of samples in a pass. If Cut is nil, that check is skipped.
 	Cut  func() bool
 	Flat string
-	// Of is the group that is told of gradients that are not finite, and that chooses the peer whose
-	// numbers a Tuned framework gets. If it is nil, neither is done.
+	// Of is the group to which non-finite gradients are reported, and which chooses the peer whose
+	// hyperparameters a Tuned framework gets. If it is nil, neither is done.
 	Of *elastic.Group
-	// Apart says that the framework computes passes on another thread than the one that calls it.
+	// Apart is set if the framework computes passes on a thread other than its caller's.
 	Apart bool
 }
 
-// A Framework holds the parameters of a model, and computes their gradients. It may keep a gradient in
-// memory of its own, or "at home": in the memory that Adapter.Homes gives it, which saves two copies.
+// A Framework holds the parameters of a model and computes their gradients. It may keep a gradient in
+// its own memory, or "at home": in the buffers that Adapter.Homes returns, which saves two copies.
 type Framework interface {
 	// Weights returns the memory of parameter i.
 	Weights(i int) (array.Array, error)
 
 	// Gradient returns the memory in which the last pass has left the gradient of parameter i.
-	// home says that this is Adapter.Home(i).
+	// home reports whether that memory is Adapter.Home(i).
 	Gradient(i int) (a array.Array, home bool, err error)
 
 	// Show makes Adapter.Homes(i)[side] the gradient of parameter i. It is called only for gradients
 	// that are at home.
 	Show(i, side int)
 
-	// Keep writes the state of the optimizer, such as moments. Take reads it, and returns a function
-	// that puts it into effect.
+	// Keep encodes the state of the optimizer, such as moments. Take decodes it, and returns a function
+	// that installs it in the optimizer.
 	Keep(*state.Encoder) error
 	Take(*state.Decoder) (take func() error)
 }
 
-// A Group is what an Adapter needs of an elastic.Group. For local steps it must also be a
+// A Group is the part of elastic.Group that an Adapter uses. For local steps it must also be a
 // roundGroup, and for compression a compressor.
 type Group interface {
 	allocator
@@ -103,15 +103,15 @@ type Group interface {
 	Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic.Weights) error, apply func() error) (bool, error)
 }
 
-// A Rider is a vector that is reduced in every step beside the gradients, such as the statistics of
-// batch norm.
+// A Rider is an extra vector that is all-reduced in every step along with the gradients, such as the
+// running statistics of batch norm.
 type Rider interface {
 	Reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weights) error
 	Commit()  // adopts the result of Reduce
-	Restore() // goes back to the last Commit
+	Restore() // rolls back to the last Commit
 }
 
-// New returns an Adapter for a model. Gradients are taken to be ready in the opposite order of
+// New returns an Adapter for a model. It assumes that gradients become ready in the reverse order of
 // the parameters; see Arrange.
 func New(g Group, f Framework, c Config) *Adapter {
 	gs := &gradients{params: c.Params, each: make([]gradient, len(c.Params)), memory: g, framework: f}
@@ -128,7 +128,7 @@ func New(g Group, f Framework, c Config) *Adapter {
 		a.rounds.group.Local() // tells the group that this program can take local steps
 	}
 	r.early = a.early
-	a.Arrange(backwards(c.Params))
+	a.Arrange(reverseOrder(c.Params))
 	return a
 }
 
@@ -141,7 +141,7 @@ func (a *Adapter) Join(g Group) {
 // Ride sets the Rider.
 func (a *Adapter) Ride(r Rider) { a.rider = r }
 
-// Ready says that the gradient of parameter i is complete in this pass; the program must not touch
+// Ready marks the gradient of parameter i as complete for this pass; the program must not touch
 // it before the step. When all gradients of a bucket are ready in the last pass of a step, its
 // all-reduce starts.
 func (a *Adapter) Ready(i int) { a.reducer.ready(&a.gradients.each[i]) }
@@ -154,8 +154,8 @@ func (a *Adapter) Fresh(i int) bool {
 	return a.gradients.each[i].ready == 0 && a.gradients.passes == 0
 }
 
-// Arrange says in which order the gradients of tensors become ready, which must be the same on all
-// peers. It does nothing once their memory is allocated.
+// Arrange sets the order in which the gradients of tensors become ready, which must be the same on all
+// peers. It does nothing once their buffers are allocated.
 func (a *Adapter) Arrange(order []int) { a.reducer.arrange(order) }
 
 // Order returns the parameters in the order in which their gradients are laid out and sent.
@@ -168,7 +168,7 @@ func (a *Adapter) Order() []int {
 }
 
 // Homes returns two buffers for the gradient of parameter i, from which it is all-reduced without a
-// copy. From now on the framework adds the gradient to the one that Side names.
+// copy. From now on the framework must add the gradient to the buffer with index Side.
 func (a *Adapter) Homes(i int) [2]array.Array {
 	gs := a.gradients
 	gs.allocate()
@@ -180,7 +180,7 @@ func (a *Adapter) Homes(i int) [2]array.Array {
 // Home returns the buffer to which the current pass adds the gradient of parameter i.
 func (a *Adapter) Home(i int) array.Array { return a.gradients.own().at(a.gradients.each[i].slot) }
 
-// Side returns which of Homes is Home; it changes with steps.
+// Side returns the index of Home in Homes. It may change with every step.
 func (a *Adapter) Side() int { return a.gradients.local }
 
 // Leave undoes Homes for all gradients. If free is true, it also returns their memory to the group.
@@ -195,7 +195,7 @@ func (a *Adapter) Leave(free bool) {
 // committed.
 func (a *Adapter) Passes() float64 { return a.passes }
 
-// Stats returns what has been counted so far.
+// Stats returns the communication statistics so far.
 func (a *Adapter) Stats() Stats {
 	s := a.reducer.stats
 	s.Buckets = len(a.gradients.buckets)
@@ -206,7 +206,7 @@ func (a *Adapter) Stats() Stats {
 func (a *Adapter) NearPass(f func() error) error { return a.reducer.nearPass(f) }
 
 // Pass ends a pass. After the last one of a step it averages the gradients over all peers and calls
-// update, which changes the weights. zeroes says that update zeroes the gradients that are at home.
+// update, which changes the weights. zeroes is true if update zeroes the gradients that are at home.
 func (a *Adapter) Pass(zeroes bool, update func() error) error {
 	switch l, err := a.local(); {
 	case err != nil:
@@ -224,9 +224,9 @@ func (a *Adapter) Pass(zeroes bool, update func() error) error {
 // Sum runs a pass whose gradients are added to those of the following passes; nothing is sent.
 // Under elastic.Group.Shards it is not needed.
 func (a *Adapter) Sum(run func() error) error {
-	a.reducer.quiet = true
+	a.reducer.noSync = true
 	err := run()
-	a.reducer.quiet = false
+	a.reducer.noSync = false
 	if err == nil {
 		err = a.closePass(true)
 	}
@@ -242,11 +242,11 @@ func (a *Adapter) closePass(more bool) error {
 	if err := a.reducer.trailer.add(); err != nil {
 		return err
 	}
-	if a.Cut != nil && a.meanProbe.flat(a.gradients, a.Cut) {
+	if a.Cut != nil && a.meanProbe.detect(a.gradients, a.Cut) {
 		a.group.Warn(a.Flat)
 	}
 	if more {
-		a.gradients.makeRoom()
+		a.gradients.zeroForNextPass()
 		a.reducer.endPass()
 	}
 	return nil
@@ -280,7 +280,7 @@ func (a *Adapter) step(zeroes bool, update func() error) error {
 			}
 		}
 		r.deliver()
-		err := a.guard(update)
+		err := a.guardedUpdate(update)
 		if peers > 1 {
 			a.gradients.swap()
 		}
@@ -304,10 +304,10 @@ func (a *Adapter) step(zeroes bool, update func() error) error {
 	return err
 }
 
-// Between reports whether the current step has no passes yet.
+// Between reports whether the Adapter is between steps: no pass of the next step has ended yet.
 func (a *Adapter) Between() bool { return a.gradients.passes == 0 }
 
-// Forget drops the gradients of the passes since the last step.
+// Forget discards the gradients accumulated since the last step.
 func (a *Adapter) Forget() {
 	a.reducer.drop()
 	a.reducer.endPass()
@@ -322,7 +322,7 @@ func (a *Adapter) Abandon() {
 	a.reducer.inFlight.end()
 }
 
-// Reduced returns the hashes of what the last step has summed, for elastic.Check.
+// Reduced returns the hashes of the last step's all-reduce results, for elastic.Check.
 func (a *Adapter) Reduced() []elastic.Sum {
 	if l := &a.rounds; l.outer != nil {
 		return l.outer.Reduced()
@@ -338,9 +338,9 @@ func (a *Adapter) early() (*allreduce.Comm, elastic.Weights, bool) {
 	return a.group.Early()
 }
 
-// Join is elastic.Run for a program that has its loop in the calling function. The program calls
-// leave once, after its loop, with the error of the loop; leave returns the error of the run.
-// inside is the context for the loop.
+// Join wraps elastic.Run for a program that runs its loop in the calling function, not in a callback.
+// The program calls leave once, after its loop, with the loop's error; leave returns the error of the
+// run. inside is the context for the loop.
 func Join(ctx context.Context, cfg elastic.Config) (inside context.Context, g *elastic.Group, leave func(error) error, err error) {
 	joined := make(chan struct{})
 	loop := make(chan error, 1)  // the error of the loop
@@ -363,35 +363,33 @@ func Join(ctx context.Context, cfg elastic.Config) (inside context.Context, g *e
 	}, nil
 }
 
-// Stats says how well communication was hidden behind the computation, on this
-// peer, since it began.
+// Stats reports how well this peer has overlapped communication with computation since it started.
 type Stats struct {
 	Steps uint64 // committed
 
-	// Gradients of tensors in those steps. Early ones were sent during the backward pass. Held ones
-	// were ready then, but sent after it: there was no ring yet, the pass was run twice, or peers share
-	// memory and one has a single processor. Late ones were not known to be ready before the end of the
-	// pass, as with Gorgonia without the option VM. Gradients of scalars are sent with the averages,
-	// and do not count.
+	// Counts of tensor gradients in those steps. Early ones were sent during the backward pass. Held
+	// ones were ready during the pass, but sent after it: there was no ring yet, the pass was run twice,
+	// or peers share memory and one has a single processor. Late ones were not known to be ready before
+	// the end of the pass, as with Gorgonia without the option VM. Gradients of scalars are sent with
+	// the averages, and are not counted.
 	Early, Held, Late uint64
 	Redone            uint64 // steps that were reduced twice: a pass was run twice, or the loop has changed gradients
 
 	Bytes   uint64 // of gradients that were reduced over more than one peer
-	Buckets int    // in which they travel, now
+	Buckets int    // the current number of buckets
 
-	// Comm is for how long buckets were on their way, waiting for slower peers
-	// included; Exposed is how much of that was after the pass, when there was
-	// nothing else to do.
+	// Comm is the time for which all-reduces were in flight, including waits for slower peers.
+	// Exposed is the part of Comm after the end of the pass, which no computation overlapped.
 	Comm, Exposed time.Duration
 
-	// Hint is a line that would make the program faster, or empty.
+	// Hint is a line of code that would make the program faster, or empty.
 	Hint string
 }
 
-// Hidden returns for how long buckets were on their way during passes.
+// Hidden returns the communication time that overlapped with passes.
 func (s Stats) Hidden() time.Duration { return s.Comm - s.Exposed }
 
-// String returns one line.
+// String formats the statistics on one line.
 func (s Stats) String() string {
 	share := 0.0
 	if s.Comm > 0 {

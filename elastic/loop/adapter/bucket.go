@@ -8,17 +8,16 @@ import (
 	"github.com/ringrun/ringrun/allreduce"
 )
 
-// A bucket is a run of gradients that lie next to each other in an arena, and are all-reduced as
-// one vector, as in PyTorch's DistributedDataParallel. This file decides which gradients share a
-// bucket; the reducer sends them.
+// A bucket is a run of gradients that are adjacent in an arena (the buffer for all gradients) and
+// are all-reduced as one vector, as in PyTorch's DistributedDataParallel. This file decides which
+// gradients share a bucket, by fixed or measured sizes; the reducer sends the buckets.
 type bucket struct {
 	name  string // for messages
 	size  int    // bytes of an element
 	parts []slot
 }
 
-// span returns where the bucket begins and how many elements it has, padding
-// between its parts included.
+// span returns the bucket's byte offset and its number of elements, including padding between slots.
 func (b bucket) span() (off, n int) {
 	first, last := b.parts[0], b.parts[len(b.parts)-1]
 	return first.off, (last.off - first.off + last.bytes()) / b.size
@@ -46,7 +45,7 @@ func (p plan) cut(all []slot) []bucket {
 	return buckets
 }
 
-// nameBuckets names them by what is in them.
+// nameBuckets names each bucket after its first and last parameter.
 func nameBuckets(buckets []bucket, params []Param) {
 	for i, b := range buckets {
 		first, last := params[b.parts[0].param].Name, params[b.parts[len(b.parts)-1].param].Name
@@ -57,11 +56,11 @@ func nameBuckets(buckets []bucket, params []Param) {
 	}
 }
 
-// Buckets are the sizes of buckets, in bytes. They decide the order of additions, so by default
-// they do not depend on the links, although on fast links half would do as well.
+// Buckets sets the sizes of buckets, in bytes. The sizes determine the order of floating-point additions,
+// so by default they do not depend on link speed, although on fast links half the size would do as well.
 type Buckets struct {
 	First, Others int  // default: 64 KiB and 256 KiB
-	Measured      bool // choose them by the speed of the links, in every view: runs then differ in bits
+	Measured      bool // choose sizes by link speed in every view; runs are then not bit-reproducible
 }
 
 func (b Buckets) plan() plan {
@@ -74,23 +73,23 @@ func (b Buckets) plan() plan {
 // A planner chooses how large buckets are.
 type planner struct {
 	Buckets
-	now      plan // the one in use
-	next     plan // from the next step on, if not zero
-	measured *allreduce.Comm
+	now      plan            // the one in use
+	next     plan            // from the next step on, if not zero
+	measured *allreduce.Comm // the communicator of the last call of measure
 }
 
 const (
 	probes     = 3
 	probeBytes = 256 << 10
 
-	leastBucket = 4 << 10
-	mostBucket  = 8 << 20
-	firstShare  = 8 // the first bucket has this part of the others
+	minBucket  = 4 << 10
+	maxBucket  = 8 << 20
+	firstShare = 8 // the first bucket is 1/firstShare of the size of the others
 )
 
-// measure chooses the next plan by timing all-reduces, once for each communicator and alike on all
-// its peers. An all-reduce has a fixed cost and a cost per byte; a bucket should be so large that
-// the fixed cost is a tenth of the whole. Larger buckets would only start later. bytes is the size
+// measure chooses the next plan by timing all-reduces, once per communicator, with the same result on
+// all peers. An all-reduce has a fixed cost and a cost per byte; a bucket should be large enough that
+// the fixed cost is a tenth of the total. Larger buckets would only start later. bytes is the size
 // of all gradients.
 func (p *planner) measure(ctx context.Context, c *allreduce.Comm, bytes int) error {
 	if p.measured == c {
@@ -108,7 +107,7 @@ func (p *planner) measure(ctx context.Context, c *allreduce.Comm, bytes int) err
 				return err
 			}
 			took := time.Since(began).Seconds()
-			if k == 1 || k > 1 && took < times[i] { // the first waits for others to come
+			if k == 1 || k > 1 && took < times[i] { // skip the first run, which includes waiting for the other peers
 				times[i] = took
 			}
 		}
@@ -121,12 +120,12 @@ func (p *planner) measure(ctx context.Context, c *allreduce.Comm, bytes int) err
 }
 
 // planFor returns the plan for links on which the smallest all-reduce takes short seconds, and one
-// of so many bytes takes long.
+// of the given number of bytes takes long seconds.
 func planFor(short, long float64, bytes int) plan {
-	others := float64(mostBucket)
+	others := float64(maxBucket)
 	if long > short {
 		others = 9 * short / (long - short) * float64(bytes)
 	}
-	size := int(min(max(others, leastBucket), mostBucket))
+	size := int(min(max(others, minBucket), maxBucket))
 	return plan{first: size / firstShare, others: size}
 }

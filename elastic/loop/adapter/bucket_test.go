@@ -52,11 +52,11 @@ func TestPlanFor(t *testing.T) {
 		bytes       int
 		want        plan
 	}{
-		{1e-3, 2e-3, 100e3, plan{112500, 900000}},                        // 1 ms and 100 MB/s
-		{1e-3, 1e-3, 100e3, plan{mostBucket / firstShare, mostBucket}},   // bytes cost nothing
-		{1e-3, 0.5e-3, 100e3, plan{mostBucket / firstShare, mostBucket}}, // noise
-		{1e-6, 1, 1000, plan{leastBucket / firstShare, leastBucket}},     // nothing but bytes
-		{1, 1.0001, 256 << 10, plan{mostBucket / firstShare, mostBucket}},
+		{1e-3, 2e-3, 100e3, plan{112500, 900000}},                      // 1 ms and 100 MB/s
+		{1e-3, 1e-3, 100e3, plan{maxBucket / firstShare, maxBucket}},   // bytes cost nothing
+		{1e-3, 0.5e-3, 100e3, plan{maxBucket / firstShare, maxBucket}}, // noise
+		{1e-6, 1, 1000, plan{minBucket / firstShare, minBucket}},       // nothing but bytes
+		{1, 1.0001, 256 << 10, plan{maxBucket / firstShare, maxBucket}},
 	} {
 		got := planFor(tt.short, tt.long, tt.bytes)
 		if d := got.others - tt.want.others; d < -1 || d > 1 || got.first != got.others/firstShare {

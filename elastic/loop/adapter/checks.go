@@ -15,17 +15,17 @@ import (
 // gradients that are not finite (nonFinite), gradients that are changed after they were sent
 // (fingerprint), and gradients that are means where sums are expected (meanProbe).
 
-// nonFinite says whether the mean gradient of the current step has a NaN or an infinity, which would soon
-// spread to all weights of all peers. The program gets that mean as it is, because it may scale its loss
-// and look for overflows itself. If its update makes weights not finite, all peers undo the update.
+// nonFinite records whether the mean gradient of the current step has a NaN or an infinity, which would soon
+// spread to all weights of all peers. The program gets that mean unchanged, because it may use loss scaling
+// and detect overflows itself. If its update makes weights non-finite, all peers undo the update.
 type nonFinite struct {
 	is     bool
-	why    string // on which peer and in which parameter it began
+	why    string // the peer and the parameter in which it originated
 	undone int    // updates in a row that were undone
 }
 
-// checkMeans checks the means after the all-reduce. They are the same on all peers, so either all or none
-// go on to find out where a NaN began.
+// checkMeans checks the means after the all-reduce. They are the same on all peers, so either all peers or
+// none enter the collective that finds the origin of a NaN.
 func (a *Adapter) checkMeans(c *allreduce.Comm) (err error) {
 	a.nonFinite.is = a.Of != nil && !a.reducer.finite()
 	if a.nonFinite.is {
@@ -46,11 +46,11 @@ func (a *Adapter) checkOwn() (err error) {
 	return err
 }
 
-// ownNotFinite names the first of this peer's gradients that is not finite; "": there is none.
+// ownNotFinite names this peer's first non-finite gradient, or returns "" if there is none.
 func (a *Adapter) ownNotFinite() string {
 	gs := a.gradients
 	for i := range gs.each {
-		if !a.reducer.isFinite(gs.of(&gs.each[i])) {
+		if !a.reducer.isFinite(gs.sumOf(&gs.each[i])) {
 			return fmt.Sprintf("the gradient of %q", gs.params[i].Name)
 		}
 	}
@@ -76,9 +76,9 @@ func (r *reducer) isFinite(a array.Array) bool {
 	return a.Part(at, at+1).Finite()
 }
 
-// guard calls update. If the gradients are not finite and make the weights so, it restores the weights and
-// the state of the optimizer.
-func (a *Adapter) guard(update func() error) error {
+// guardedUpdate calls update. If non-finite gradients make the weights non-finite, it restores the weights
+// and the state of the optimizer.
+func (a *Adapter) guardedUpdate(update func() error) error {
 	if !a.nonFinite.is {
 		a.nonFinite.undone = 0
 		return update()
@@ -115,8 +115,8 @@ func (a *Adapter) guard(update func() error) error {
 	return elastic.Spoiled(a.Of, a.nonFinite.why, a.nonFinite.undone)
 }
 
-// A fingerprint shows whether the loop has changed a gradient after it was sent, as by clipping;
-// peers would then sum old values and new ones. It is a hash of a few elements, among them the
+// A fingerprint detects that the loop has modified a gradient after it was sent, for example by clipping;
+// peers would then sum a mix of old and new values. It is a hash of a few elements, among them the
 // largest, which any clipping or scaling changes. In the first steps it covers all elements, to
 // catch a loop that always zeroes some. If a fingerprint differs at the end of the step, all peers
 // reduce once more, and this peer sends nothing early from then on.
@@ -130,15 +130,15 @@ const (
 	thoroughSteps  = 20 // in which all elements are hashed
 )
 
-// watches reports whether fingerprints are taken although nothing is sent early. A change does no
-// harm to the sum then, but the user is still warned that it applies to one peer, not to the mean.
+// watches reports whether fingerprints are taken although nothing is sent early. A modification cannot
+// corrupt the sum then, but the user is still warned that it applies to one peer's gradient, not to the mean.
 func (r *reducer) watches() bool {
 	f := &r.inFlight
 	return f.comm != nil && f.atOnce && f.comm.Size() > 1 && r.stats.Steps < thoroughSteps
 }
 
-// mark takes the fingerprints of a bucket.
-func (r *reducer) mark(b bucket) {
+// takeFingerprints records the fingerprints of a bucket's gradients.
+func (r *reducer) takeFingerprints(b bucket) {
 	for _, p := range b.parts {
 		g := &r.gradients.each[p.param]
 		a, at := r.gradients.sent(g), 0
@@ -176,7 +176,7 @@ func bitsAt(a array.Array, i int) uint64 {
 	return uint64(math.Float32bits(a.F32[i]))
 }
 
-// recheck compares the gradients with their fingerprints.
+// recheck compares the gradients with their fingerprints, and on a mismatch warns and requests a redo.
 func (r *reducer) recheck() {
 	f, gs := &r.inFlight, r.gradients
 	if f.comm == nil || f.redo {
@@ -195,51 +195,50 @@ func (r *reducer) recheck() {
 	}
 }
 
-// A meanProbe finds out whether a loop gives means over the samples of a pass where it should give
-// sums. Alone that makes no difference, but four peers would take steps that are four times too
-// large. So each of the first steps is cut into two passes, the second with a quarter of the
-// samples (see elastic.CutPasses). With that pass a sum grows by a third at most, and the sum of
-// two means doubles.
+// A meanProbe detects a loop whose gradients are means over the samples of a pass where they should be
+// sums. With one peer that makes no difference, but four peers would take steps that are four times too
+// large. So each of the first steps is split into two passes, the second with a quarter of the samples
+// (see elastic.CutPasses). The second pass increases a sum by a third at most, but doubles a mean.
 type meanProbe struct {
 	first         float64 // the squared norm of the gradient after the first pass
 	n             float64 // steps that were measured
 	mean, squares float64 // of the logarithm of its growth, by Welford's method
-	known         bool
+	known         bool    // the verdict has been reached
 }
 
 const (
-	leastCuts = 8   // steps before there is a verdict
-	doubt     = 3.0 // standard errors that the mean must be away from halfway
+	minProbeSteps = 8   // steps before there is a verdict
+	minStdErrors  = 3.0 // standard errors that the mean must be away from halfway
 )
 
 // halfway lies between the logarithms of the two growths of the squared norm, (4/3)² and 2².
 var halfway = math.Log(16./9*4) / 2
 
-// flat measures the gradient after a pass. It returns true once, if the gradients have turned out
+// detect measures the gradient after a pass. It returns true once, when the gradients have turned out
 // to be means.
-func (g *meanProbe) flat(gs *gradients, cut func() bool) bool {
+func (g *meanProbe) detect(gs *gradients, cut func() bool) bool {
 	if g.known || !cut() {
 		return false
 	}
 	now := 0.0
 	for i := range gs.each {
-		now += square(gs.of(&gs.each[i]))
+		now += squaredNorm(gs.sumOf(&gs.each[i]))
 	}
 	was := g.first
 	if g.first = now; gs.passes != 1 || !(was > 0 && now >= 0) || math.IsInf(now, 0) {
 		return false
 	}
-	x := math.Log(min(max(now/was, 1./256), 16)) // sums that nearly cancel tell little
+	x := math.Log(min(max(now/was, 1./256), 16)) // clamped: gradients that nearly cancel give outliers
 	g.n++
 	d := x - g.mean
 	g.mean += d / g.n
 	g.squares += d * (x - g.mean)
 	away := g.mean - halfway
-	g.known = g.n >= leastCuts && math.Abs(away) > doubt*math.Sqrt(g.squares/(g.n-1)/g.n)
+	g.known = g.n >= minProbeSteps && math.Abs(away) > minStdErrors*math.Sqrt(g.squares/(g.n-1)/g.n)
 	return g.known && away > 0
 }
 
-func square(a array.Array) (sum float64) {
+func squaredNorm(a array.Array) (sum float64) {
 	for _, x := range a.F32 {
 		sum += float64(x) * float64(x)
 	}

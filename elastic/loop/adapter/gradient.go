@@ -7,9 +7,10 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/array"
 )
 
-// gradients holds what the passes of this peer have computed in the current step. The Adapter calls
-// collect after each pass, the reducer reads the sums with of, and deliver hands the means over all
-// peers back to the framework.
+// gradients holds this peer's gradients for the current step, in two arenas: flat buffers with one slot
+// per tensor. The Adapter calls collect after each pass, the reducer reads the accumulated sums with
+// sumOf, and deliver hands the means over all peers back to the framework. A gradient is "at home" if
+// the framework writes it directly to its slot.
 type gradients struct {
 	params    []Param
 	framework Framework
@@ -20,23 +21,23 @@ type gradients struct {
 	slots   []slot   // of the tensors' gradients, in the order in which they become ready
 	bytes   int      // of an arena
 	arenas  [2]arena // nil until they are needed
-	local   int      // which of them has this peer's own gradients
+	local   int      // index of the arena that holds this peer's own gradients
 	buckets []bucket
 }
 
-// An allocator has memory that communicators can read without a copy, such as shared memory.
+// An allocator provides memory that communicators can read without a copy, such as shared memory.
 type allocator interface {
 	Alloc(bytes int) []byte
 	Free([]byte)
 }
 
-// A gradient is that of one parameter in the current step.
+// A gradient is the state of one parameter's gradient in the current step.
 type gradient struct {
 	grad array.Array // the memory of the framework
 
 	// Unless grad is at home, the passes of the step are added up here.
 	sum    array.Array
-	passes int // that are in sum
+	passes int // number of passes in sum
 
 	// For tensors, not for scalars.
 	slot   slot
@@ -44,7 +45,7 @@ type gradient struct {
 	bound  bool        // Adapter.Homes has given the framework its slots
 	home   bool        // after the last pass grad was its slot in the local arena
 	ready  int         // calls of Adapter.Ready in this pass
-	early  bool        // it is ready, and not collected yet: grad is not in sum
+	early  bool        // ready but not collected yet, so grad is not in sum
 	sent   fingerprint // taken when it was sent early
 }
 
@@ -72,7 +73,7 @@ func (gs *gradients) allocate() {
 	}
 }
 
-// own is the arena in which the passes of this peer add up, means the other one.
+// own is the arena in which this peer's passes accumulate; means is the one that receives the results.
 func (gs *gradients) own() arena   { return gs.arenas[gs.local] }
 func (gs *gradients) means() arena { return gs.arenas[1-gs.local] }
 
@@ -86,7 +87,7 @@ func (gs *gradients) unbind() {
 	}
 }
 
-// release gives the memory back.
+// release frees the arenas.
 func (gs *gradients) release() {
 	for i, a := range gs.arenas {
 		if a != nil {
@@ -96,8 +97,8 @@ func (gs *gradients) release() {
 	}
 }
 
-// of returns the sum of this peer's passes for one gradient, after collect.
-func (gs *gradients) of(g *gradient) array.Array {
+// sumOf returns one gradient summed over this peer's passes. It is valid after collect.
+func (gs *gradients) sumOf(g *gradient) array.Array {
 	switch {
 	case g.placed():
 		return gs.own().at(g.slot)
@@ -107,9 +108,9 @@ func (gs *gradients) of(g *gradient) array.Array {
 	return g.grad
 }
 
-// put copies that sum to a buffer. It also works during a pass, for a gradient that is ready.
-func (gs *gradients) put(to array.Array, g *gradient) {
-	to.CopyFrom(gs.of(g))
+// copySum copies sumOf(g) to a buffer. It also works during a pass, for a gradient that is ready.
+func (gs *gradients) copySum(to array.Array, g *gradient) {
+	to.CopyFrom(gs.sumOf(g))
 	if g.early && g.passes > 0 {
 		Add(to, g.grad)
 	}
@@ -125,9 +126,9 @@ func (gs *gradients) placed(b bucket) bool {
 	return true
 }
 
-// collect looks up the gradients after a pass, and adds them up if the step has several passes.
-// Gradients at home add up by themselves. Elsewhere frameworks differ, some even from op to op, in
-// whether the next pass adds to a gradient or replaces it.
+// collect fetches the gradients after a pass, and accumulates them if the step has several passes.
+// The framework accumulates gradients at home itself. For other gradients, frameworks and even single
+// ops differ in whether the next pass adds to a gradient or overwrites it.
 func (gs *gradients) collect(more bool) error {
 	for i := range gs.each {
 		a, home, err := gs.framework.Gradient(i)
@@ -156,9 +157,9 @@ func (g *gradient) accumulate(a array.Array) {
 	g.passes++
 }
 
-// makeRoom zeroes the framework's gradients for the next pass of the step. It is not part of
-// collect, because two parameters may have one gradient.
-func (gs *gradients) makeRoom() {
+// zeroForNextPass zeroes the framework's gradients for the next pass of the step. It is not part of
+// collect, because two parameters may share one gradient.
+func (gs *gradients) zeroForNextPass() {
 	for i := range gs.each {
 		if g := &gs.each[i]; !g.home {
 			g.grad.Zero()
@@ -175,9 +176,9 @@ func (gs *gradients) deliver(alone bool, total float64) {
 		case !alone:
 		case !g.home:
 			gs.allocate()
-			scale(gs.means().at(p), gs.of(g), 1/total)
+			scale(gs.means().at(p), gs.sumOf(g), 1/total)
 		case total != 1:
-			scale(gs.of(g), gs.of(g), 1/total)
+			scale(gs.sumOf(g), gs.sumOf(g), 1/total)
 		}
 	}
 	for _, p := range gs.slots {
@@ -190,8 +191,8 @@ func (gs *gradients) deliver(alone bool, total float64) {
 	}
 }
 
-// finish zeroes all gradients at the end of a step, committed or not. zeroed says that the
-// optimizer has done so for those at home.
+// finish zeroes all gradients at the end of a step, committed or not. zeroed is true if the
+// optimizer has already zeroed those at home.
 func (gs *gradients) finish(zeroed bool) {
 	for i := range gs.each {
 		g := &gs.each[i]
@@ -206,7 +207,7 @@ func (gs *gradients) finish(zeroed bool) {
 	gs.passes = 0
 }
 
-// drop forgets the passes since the last step.
+// drop discards the gradients accumulated since the last step.
 func (gs *gradients) drop() {
 	for i := range gs.each {
 		g := &gs.each[i]
@@ -219,17 +220,17 @@ func (gs *gradients) drop() {
 	gs.passes = 0
 }
 
-// endPass makes ready for the next pass.
+// endPass resets the ready counts for the next pass.
 func (gs *gradients) endPass() {
 	for i := range gs.each {
 		gs.each[i].ready = 0
 	}
 }
 
-// An arena is memory for the gradients of all tensors. There are two. The passes of this peer add
-// up in the local one. All-reduces read that and write to the other one, so if the ring breaks,
-// they can be repeated. The optimizer reads the means where they are and zeroes them, and that
-// arena is the local one of the next step. So nothing is copied back, and nothing zeroed twice.
+// An arena is a buffer for the gradients of all tensors. There are two. This peer's passes accumulate
+// in the local one. All-reduces read that and write to the other one, so they can be repeated if the
+// ring breaks. The optimizer reads the means in place and zeroes them, and their arena becomes the
+// local one of the next step. So nothing is copied back, and nothing is zeroed twice.
 type arena []byte
 
 // A slot is the place of one gradient in an arena.
@@ -242,7 +243,7 @@ type slot struct {
 
 func (s slot) bytes() int { return s.len * s.size }
 
-// array returns elements of the arena, each of so many bytes.
+// array returns n elements of size bytes each, starting at byte offset off.
 func (a arena) array(size, off, n int) array.Array {
 	at := unsafe.Pointer(&a[off])
 	if size == 4 {
@@ -259,8 +260,7 @@ func (a arena) bucket(b bucket) array.Array {
 	return a.array(b.size, off, n)
 }
 
-// alignment is that of every slot. The padding between slots is zero, and is reduced along with
-// them.
+// Every slot is aligned to this many bytes. The padding between slots is zero, and is reduced with them.
 const alignment = 64
 
 // layOut gives each tensor a slot, in the given order, and returns the size of an arena.
@@ -274,9 +274,9 @@ func layOut(params []Param, order []int) ([]slot, int) {
 	return all, off
 }
 
-// backwards returns the default order in which gradients become ready: the last parameter first. It
-// leaves out scalars.
-func backwards(params []Param) []int {
+// reverseOrder returns the default order in which gradients become ready: the last parameter first. It
+// omits scalars.
+func reverseOrder(params []Param) []int {
 	var order []int
 	for i, p := range params {
 		if !p.scalar() {

@@ -13,40 +13,40 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/state"
 )
 
-// Nets lets a program train several models in turns, each with its own optimizer and Adapter, as
-// the two of a GAN. All updates with the samples of one step are a single step of the group:
+// Nets lets a program train several models (nets) alternately, each with its own optimizer and Adapter,
+// as in a GAN. All updates with the samples of one step form a single step of the group:
 //
 //	for shard := range Shards {
 //		…; critic.Step     all-reduce and update of the critic
 //		…; generator.Step  likewise, with the updated critic
 //	}                      the group commits both
 //
-// A net may step several times in it, or not at all, alike on all peers. If the ring breaks before
-// the end, all nets are rolled back and the samples are assigned again, so every net uses each
-// sample once.
+// Within that step a net may be updated several times or not at all, but equally often on all peers. If
+// the ring breaks before the end, all nets are rolled back and the samples are assigned again, so every
+// net uses each sample once.
 type Nets struct {
 	group *elastic.Group
 	who   string
 	bad   error
 	all   []*Net
-	sums  []elastic.Sum // of what was reduced in this step
+	sums  []elastic.Sum // hashes of the all-reduce results of this step
 }
 
 // A Net is the Group that the Adapter of one model sees.
 type Net struct {
 	nets    *Nets
-	number  int // from 1 on
+	number  int // starting at 1
 	state   elastic.State
 	check   elastic.Check
 	digest  []byte
 	compare func(ids []string, all [][]byte) error
 
-	stepped bool         // since the group's last step
-	before  bytes.Buffer // the state before that, to roll back to; empty for a peer that is alone
+	stepped  bool         // the net was updated since the group's last step
+	snapshot bytes.Buffer // the state before that, for rollback; empty if this peer is alone
 }
 
 // NewNets lets a group have several models. It is called before the first Shards. Errors begin with who,
-// and those about a state that does not fit wrap bad.
+// and errors about a saved state that does not match wrap bad.
 func NewNets(g *elastic.Group, who string, bad error) (*Nets, error) {
 	n := &Nets{group: g, who: who, bad: bad}
 	if err := elastic.TakeTurns(g, n.commit); err != nil {
@@ -63,7 +63,7 @@ func (n *Nets) Add() *Net {
 	return n.all[len(n.all)-1]
 }
 
-// Group returns the group that all nets have.
+// Group returns the group that all nets share.
 func (t *Net) Group() *elastic.Group { return t.nets.group }
 
 // Nets returns the Nets that t belongs to.
@@ -72,10 +72,10 @@ func (t *Net) Nets() *Nets { return t.nets }
 // SetState sets this net's part of the group's State.
 func (t *Net) SetState(s elastic.State) { t.state = s }
 
-// SetCheck says how peers compare what they have of this net.
+// SetCheck sets the hashes by which peers compare their copies of this net.
 func (t *Net) SetCheck(c elastic.Check) { t.check = c }
 
-// SetDigest is that of elastic.Group for this net.
+// SetDigest is like elastic.Group.SetDigest, for this net only.
 func (t *Net) SetDigest(mine []byte, compare func(ids []string, all [][]byte) error) {
 	t.digest, t.compare = mine, compare
 	var digests [][]byte
@@ -90,11 +90,11 @@ func (t *Net) Free(b []byte)          { t.nets.group.Free(b) }
 func (t *Net) Warn(text string)       { t.nets.group.Warn(text) }
 func (t *Net) Accumulating() bool     { return t.nets.group.Accumulating() }
 
-// Early is that of elastic.Group.
+// Early calls elastic.Group.Early.
 func (t *Net) Early() (*allreduce.Comm, elastic.Weights, bool) { return t.nets.group.Early() }
 
-// Commit makes a step of this net, within the step of the group. It returns false if the ring has
-// broken; so do all further calls until the next samples come.
+// Commit reduces and updates this net, within the step of the group. It returns false if the ring has
+// broken, and so do all further calls until Shards yields the next samples.
 func (t *Net) Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic.Weights) error, apply func() error) (bool, error) {
 	n := t.nets
 	switch {
@@ -113,9 +113,9 @@ func (t *Net) Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic.W
 	if t.check.Reduced != nil {
 		n.sums = append(n.sums, t.named(t.check.Reduced())...)
 	}
-	if !t.stepped && c.Size() > 1 { // one alone cannot lose the others
-		t.before.Reset()
-		if err := t.state.Save(&t.before); err != nil {
+	if !t.stepped && c.Size() > 1 { // a single peer has no ring that could break
+		t.snapshot.Reset()
+		if err := t.state.Save(&t.snapshot); err != nil {
 			return false, err
 		}
 	}
@@ -123,7 +123,7 @@ func (t *Net) Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic.W
 	return true, apply()
 }
 
-// abort rolls back the group's step after an error. It returns nil if training goes on, as after a
+// abort rolls back the group's step after an error. It returns nil if training can continue, as after a
 // broken ring.
 func (n *Nets) abort(ctx context.Context, err error) error {
 	if e := n.restore(); e != nil {
@@ -139,21 +139,21 @@ func (n *Nets) abort(ctx context.Context, err error) error {
 func (n *Nets) restore() error {
 	n.sums = n.sums[:0]
 	for _, t := range n.all {
-		if t.stepped && t.before.Len() > 0 {
-			if err := t.state.Load(&t.before); err != nil {
+		if t.stepped && t.snapshot.Len() > 0 {
+			if err := t.state.Load(&t.snapshot); err != nil {
 				return err
 			}
 		}
 	}
-	n.accept()
+	n.dropSnapshots()
 	return nil
 }
 
-// accept forgets the states to roll back to.
-func (n *Nets) accept() {
+// dropSnapshots discards the states that were saved for rollback.
+func (n *Nets) dropSnapshots() {
 	for _, t := range n.all {
 		t.stepped = false
-		t.before.Reset()
+		t.snapshot.Reset()
 	}
 }
 
@@ -163,8 +163,8 @@ func (n *Nets) commit(ctx context.Context) error {
 		return nil
 	}
 	counted, err := n.group.Commit(ctx, func(c *allreduce.Comm, _ elastic.Weights) error {
-		return c.Barrier(ctx) // after it a peer knows that all have made their updates
-	}, func() error { n.accept(); return nil })
+		return c.Barrier(ctx) // proves that all peers have made their updates
+	}, func() error { n.dropSnapshots(); return nil })
 	n.sums = n.sums[:0]
 	if err == nil && !counted {
 		err = n.restore()
@@ -217,15 +217,15 @@ const (
 	netsVersion = 1
 )
 
-// Save writes the states of all nets as they were after the last step of the group: each in pieces, as package
-// state has them, after "RRSN", a version and their number.
+// Save writes the states of all nets as of the group's last step. The format is "RRSN", a version, the
+// number of nets, and each net's state as state.Encoder.Pieces writes it.
 func (n *Nets) Save(w io.Writer) error {
 	e := state.NewEncoder(w, netsMagic, netsVersion)
 	e.Uint(4, uint64(len(n.all)))
 	for _, t := range n.all {
 		save := t.state.Save
-		if t.stepped && t.before.Len() > 0 {
-			save = func(w io.Writer) error { _, err := w.Write(t.before.Bytes()); return err }
+		if t.stepped && t.snapshot.Len() > 0 {
+			save = func(w io.Writer) error { _, err := w.Write(t.snapshot.Bytes()); return err }
 		}
 		if err := e.Pieces(save); err != nil {
 			return err
@@ -234,7 +234,7 @@ func (n *Nets) Save(w io.Writer) error {
 	return e.Close()
 }
 
-// Load takes over what Save wrote.
+// Load restores the state that Save wrote.
 func (n *Nets) Load(r io.Reader) error {
 	return n.load(r, func(t *Net, r io.Reader) error { return t.state.Load(r) })
 }
@@ -252,7 +252,7 @@ func (n *Nets) load(r io.Reader, load func(*Net, io.Reader) error) error {
 	if err := d.Close(); err != nil {
 		return err
 	}
-	n.accept()
+	n.dropSnapshots()
 	for i, t := range n.all {
 		if err := load(t, bytes.NewReader(saved[i])); err != nil {
 			return err
@@ -261,7 +261,7 @@ func (n *Nets) load(r io.Reader, load func(*Net, io.Reader) error) error {
 	return nil
 }
 
-// Resumable returns why training cannot go on from the state of a program with this digest.
+// Resumable returns an error if training cannot resume from the state of a program with digest was.
 func (n *Nets) Resumable(was []byte) error {
 	var then [][]byte
 	if err := json.Unmarshal(was, &then); err != nil || len(then) != len(n.all) {
@@ -281,7 +281,7 @@ func (n *Nets) Resumable(was []byte) error {
 	return nil
 }
 
-// Resume is Load with that of each net.
+// Resume is like Load, but calls Resume on each net that is an elastic.Resumer.
 func (n *Nets) Resume(r io.Reader, was []byte) (changed string, err error) {
 	var then [][]byte
 	if err := json.Unmarshal(was, &then); was != nil && (err != nil || len(then) != len(n.all)) {

@@ -17,12 +17,12 @@ import (
 // Digest of them before they train, and hashes of their values (Sums) while they do.
 type Param struct {
 	Name     string
-	Shape    []int // of a scalar it is empty
+	Shape    []int // empty for a scalar
 	Size     int   // bytes of an element: 4, a float32, or 8
-	ColMajor bool  // columns first
+	ColMajor bool  // column-major layout
 }
 
-// Len returns how many elements it has.
+// Len returns the number of elements.
 func (p Param) Len() int {
 	n := 1
 	for _, d := range p.Shape {
@@ -41,7 +41,7 @@ func (p Param) typeName() string {
 	return "float64"
 }
 
-// tensor describes a gradient by the order of its elements in memory.
+// tensor describes a gradient for a compression method, with its shape in memory order.
 func (p Param) tensor(to, from array.Array) compress.Tensor {
 	shape := slices.Clone(p.Shape)
 	if p.ColMajor {
@@ -50,10 +50,10 @@ func (p Param) tensor(to, from array.Array) compress.Tensor {
 	return compress.Tensor{Name: p.Name, Shape: shape, To: to.F32, From: from.F32}
 }
 
-// all returns the parameters, those that are not trained last.
+// all returns the trained parameters followed by the frozen ones.
 func (a *Adapter) all() []Param { return append(slices.Clone(a.Params), a.Frozen...) }
 
-// weights returns the memory of the first n of all parameters.
+// weights returns the memory of the first n parameters, in the order of all.
 func (a *Adapter) weights(n int) (all []array.Array, err error) {
 	all = make([]array.Array, n)
 	for i := range all {
@@ -79,7 +79,7 @@ func (a *Adapter) Sums() []elastic.Sum {
 	return sums
 }
 
-// vectorOf returns the elements as collectives take them.
+// vectorOf wraps an array as an allreduce.Vector, without copying.
 func vectorOf(a array.Array) allreduce.Vector {
 	if a.F64 != nil {
 		return allreduce.Of(a.F64)
@@ -92,7 +92,7 @@ func Add(a, b array.Array) {
 	allreduce.Combine([]allreduce.Vector{vectorOf(a)}, []allreduce.Vector{vectorOf(b), vectorOf(a)}, 1)
 }
 
-// scale makes a the elements of b, which has the same type and length, times by.
+// scale sets a to b times by. a and b have the same type and length.
 func scale(a, b array.Array, by float64) {
 	allreduce.Combine([]allreduce.Vector{vectorOf(a)}, []allreduce.Vector{vectorOf(b)}, by)
 }
@@ -100,12 +100,12 @@ func scale(a, b array.Array, by float64) {
 // Scale multiplies elements by a number.
 func Scale(a array.Array, by float64) { scale(a, a, by) }
 
-// A Digest is what must be equal on all peers before they can train together.
+// A Digest describes the settings that must be equal on all peers before they can train together.
 type Digest struct {
 	Params   []ParamDigest
 	Averages []string
 	Order    []string `json:",omitempty"` // of the gradients, as they become ready
-	Bucket   [2]int   // bytes, where they are not measured
+	Bucket   [2]int   // bucket sizes in bytes; zero if they are measured
 	Rounds   string   `json:",omitempty"` // options of local steps
 }
 
@@ -117,8 +117,7 @@ type ParamDigest struct {
 	ColMajor bool `json:",omitempty"`
 }
 
-// String returns the shape as Go programmers read it, the type, and the memory
-// order if it is the unusual one: "(784, 128) float32".
+// String returns the shape, the type, and the memory order if it is column-major: "(784, 128) float32".
 func (p ParamDigest) String() string {
 	s := dims(p.Shape) + " " + p.Type
 	if p.ColMajor {
@@ -127,7 +126,7 @@ func (p ParamDigest) String() string {
 	return s
 }
 
-// dims returns a shape as Go programmers read it.
+// dims formats a shape as "(784, 128)".
 func dims(shape []int) string {
 	each := make([]string, len(shape))
 	for i, d := range shape {
@@ -136,7 +135,7 @@ func dims(shape []int) string {
 	return "(" + strings.Join(each, ", ") + ")"
 }
 
-// Digest returns what this peer has to compare with others.
+// Digest returns this peer's Digest.
 func (a *Adapter) Digest() Digest {
 	d := Digest{Rounds: a.rounds.described}
 	for _, p := range a.all() {

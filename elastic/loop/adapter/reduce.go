@@ -11,10 +11,10 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/array"
 )
 
-// A reducer averages the gradients of a step over all peers. Adapter.Ready calls ready, which
-// starts the all-reduce of a bucket as soon as the backward pass has completed it. Group.Commit
-// calls reduce, which starts the rest and waits for all; then deliver hands the means to the
-// program.
+// A reducer averages the gradients of a step over all peers, one bucket (a run of adjacent gradients)
+// per all-reduce. Adapter.Ready calls ready, which starts a bucket as soon as the backward pass has
+// completed it. Group.Commit calls reduce, which starts the remaining buckets and the trailer (a small
+// vector of scalars and metrics) and waits for all; then deliver hands the means to the program.
 type reducer struct {
 	gradients *gradients
 	trailer   trailer
@@ -29,11 +29,11 @@ type reducer struct {
 	inputs   []allreduce.Into // see reduceAtOnce
 	sums     []elastic.Sum    // see reduced
 
-	asked  bool // early has been called in this pass
-	quiet  bool // in Adapter.Sum, which sends nothing
-	twice  bool // a gradient was ready twice in this step, or changed afterwards
-	serial bool // that has happened in an earlier step: start nothing early any more
-	near   bool // see nearPass
+	asked     bool // early has been called in this pass
+	noSync    bool // in Adapter.Sum, which sends nothing
+	twice     bool // a gradient was ready twice in this step, or changed afterwards
+	noOverlap bool // twice was set in an earlier step, so buckets are no longer started early
+	near      bool // see nearPass
 
 	stats   Stats
 	counted Stats // of this step
@@ -45,13 +45,13 @@ type inFlight struct {
 	weights elastic.Weights
 	works   []*allreduce.Work // of the first buckets, in order; then the trailer
 	began   []time.Time       // of each work
-	marked  int               // buckets that are ready and have fingerprints
+	marked  int               // number of buckets that are ready and have fingerprints
 	redo    bool              // gradients have changed since they were sent
 	atOnce  bool              // nothing starts before the end of the pass: see reduceAtOnce
 }
 
-// open reports whether buckets may be started.
-func (f *inFlight) open() bool { return f.comm != nil && !f.redo && !f.atOnce && f.comm.Size() > 1 }
+// mayStart reports whether buckets may be started.
+func (f *inFlight) mayStart() bool { return f.comm != nil && !f.redo && !f.atOnce && f.comm.Size() > 1 }
 
 // start starts an all-reduce that sets x to the sum of from over all peers, times by.
 func (f *inFlight) start(x, from allreduce.Vector, by float64) {
@@ -82,7 +82,7 @@ func (f *inFlight) done() bool {
 	return true
 }
 
-// end lets the next step begin anew.
+// end resets f for the next step.
 func (f *inFlight) end() { f.comm, f.redo = nil, false }
 
 // arrange lays the gradients out in the order in which they become ready, unless their memory is
@@ -101,7 +101,7 @@ func (r *reducer) cut(p plan) {
 	r.endPass()
 }
 
-// endPass makes ready for the next pass.
+// endPass resets the ready counts for the next pass.
 func (r *reducer) endPass() {
 	r.gradients.endPass()
 	r.asked = false
@@ -111,11 +111,11 @@ func (r *reducer) endPass() {
 	}
 }
 
-// ready notes that a gradient is complete, and starts the buckets that waited for it. If it was
-// ready before in this pass, as when a machine has run twice, the buckets that were sent are wrong.
-// The redo flag of the trailer tells the other peers.
+// ready marks a gradient as complete, and starts the buckets that waited for it. If it was already
+// ready in this pass, as when a Gorgonia machine has run twice, the buckets that were sent are stale.
+// The trailer's redo flag then makes all peers reduce them again.
 func (r *reducer) ready(g *gradient) {
-	if r.inFlight.comm == nil && !r.asked && !r.quiet && !r.serial && r.inFlight.done() {
+	if r.inFlight.comm == nil && !r.asked && !r.noSync && !r.noOverlap && r.inFlight.done() {
 		r.asked = true
 		if c, w, ok := r.early(); ok {
 			r.begin(c, w)
@@ -134,11 +134,11 @@ func (r *reducer) ready(g *gradient) {
 		g.grad, g.early = a, true
 	}
 	r.missing[g.bucket]--
-	for f := &r.inFlight; (f.open() || r.watches()) && f.marked < len(r.missing) && r.missing[f.marked] == 0; f.marked++ {
+	for f := &r.inFlight; (f.mayStart() || r.watches()) && f.marked < len(r.missing) && r.missing[f.marked] == 0; f.marked++ {
 		if !f.atOnce {
 			r.launch(f.marked)
 		}
-		r.mark(r.gradients.buckets[f.marked])
+		r.takeFingerprints(r.gradients.buckets[f.marked])
 	}
 }
 
@@ -167,13 +167,13 @@ func (r *reducer) launch(k int) {
 		from = gs.own().bucket(bucket)
 	default:
 		for _, p := range bucket.parts {
-			gs.put(gs.means().at(p), &gs.each[p.param])
+			gs.copySum(gs.means().at(p), &gs.each[p.param])
 		}
 	}
 	r.inFlight.start(vectorOf(to), vectorOf(from), 1/w.Total)
 }
 
-// reduce leaves the means over all peers in the other arena and in the trailer. It does not change
+// reduce writes the means over all peers to the means arena and the trailer. It does not change
 // this peer's gradients: if the ring breaks, it is called again with the next communicator.
 func (r *reducer) reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weights) error {
 	from := time.Now()
@@ -208,9 +208,9 @@ func (r *reducer) reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weigh
 	return r.planner.measure(ctx, c, r.gradients.bytes)
 }
 
-// complete starts the trailer and waits for everything. If any peer has set the redo flag, all
-// reduce the buckets once more. That peer may not have started every bucket; it does so first, with
-// any content, because the others wait for them.
+// complete starts the trailer and waits for all all-reduces. If any peer has set the redo flag, all
+// peers reduce the buckets once more. That peer may not have started every bucket; it first starts the
+// missing ones with arbitrary content, because the other peers wait for them.
 func (r *reducer) complete(ctx context.Context, from time.Time) error {
 	f, gs := &r.inFlight, r.gradients
 	for k := len(f.works); k < len(gs.buckets); k++ {
@@ -236,7 +236,7 @@ func (r *reducer) complete(ctx context.Context, from time.Time) error {
 }
 
 // reduceAtOnce reduces all buckets and the trailer in one collective. It is for peers that share memory
-// and few processors, where to start early would only hold up the pass.
+// and have few processors, where starting early would only slow down the pass.
 func (r *reducer) reduceAtOnce(ctx context.Context) error {
 	from, gs, w := time.Now(), r.gradients, r.inFlight.weights
 	r.inputs = r.inputs[:0]
@@ -248,7 +248,7 @@ func (r *reducer) reduceAtOnce(ctx context.Context) error {
 		case !gs.placed(bucket):
 			for _, p := range bucket.parts {
 				if g := &gs.each[p.param]; !g.placed() {
-					own.at(p).CopyFrom(gs.of(g))
+					own.at(p).CopyFrom(gs.sumOf(g))
 				}
 			}
 		}
@@ -276,11 +276,10 @@ func (r *reducer) reduceAtOnce(ctx context.Context) error {
 
 // nearPass runs f on the processor that has run the last pass. Gorgonia's RunAll locks its caller's
 // thread and runs the pass on another, which the system puts on an idle processor. Weights and
-// gradients are then in the caches of that processor, and to write to them from elsewhere is slow.
-// So f is started in the same way. It must not be code of the program, which may need its own
-// thread.
+// gradients are then in that processor's caches, and writing to them from another is slow. So f is
+// started in the same way. f must not be user code, which may depend on its own thread.
 func (r *reducer) nearPass(f func() error) (err error) {
-	if !r.near || r.inFlight.comm == nil || 2*r.inFlight.comm.Size() > runtime.NumCPU() { // the others may have all processors
+	if !r.near || r.inFlight.comm == nil || 2*r.inFlight.comm.Size() > runtime.NumCPU() { // peers may use all processors
 		return f()
 	}
 	runtime.LockOSThread()
@@ -322,16 +321,16 @@ func (r *reducer) reduced() []elastic.Sum {
 	return r.sums
 }
 
-// finish ends a step. zeroed says that the optimizer has zeroed the gradients at home.
+// finish ends a step. zeroed is true if the optimizer has zeroed the gradients at home.
 func (r *reducer) finish(zeroed bool) {
 	r.gradients.finish(zeroed)
 	r.trailer.clear()
-	r.serial, r.twice = r.serial || r.twice, false // such a loop does it in every step
+	r.noOverlap, r.twice = r.noOverlap || r.twice, false // a loop that modifies gradients once does so in every step
 	r.inFlight.end()
 }
 
-// drop forgets the passes since the last step. The other peers wait for the buckets that were
-// started, so these are reduced again later.
+// drop discards the gradients accumulated since the last step. Buckets that were started cannot be
+// cancelled, because the other peers wait for them, so they are marked to be reduced again.
 func (r *reducer) drop() {
 	r.gradients.drop()
 	r.trailer.clear()
@@ -355,7 +354,7 @@ func (r *reducer) method() compress.Method {
 }
 
 // compress sums the gradients by a compression method, after the pass: methods read whole tensors,
-// several times. Gradients of float64 and the trailer are sent as they are. A peer that is alone
+// several times. float64 gradients and the trailer are sent uncompressed. A peer that is alone
 // uses the method, too, because it may have a residual from earlier steps.
 func (r *reducer) compress(ctx context.Context, m compress.Method) error {
 	from, gs, c, w := time.Now(), r.gradients, r.inFlight.comm, r.inFlight.weights
@@ -376,8 +375,8 @@ func (r *reducer) compress(ctx context.Context, m compress.Method) error {
 	return err
 }
 
-// tensors returns this peer's gradients of float32, with the buffers for their means. For the
-// others it calls rest.
+// tensors returns this peer's float32 gradients, with the buffers for their means. For each float64
+// gradient it calls rest.
 func (r *reducer) tensors(rest func(to, own array.Array)) (all []compress.Tensor) {
 	gs := r.gradients
 	for _, p := range gs.slots {
@@ -385,7 +384,7 @@ func (r *reducer) tensors(rest func(to, own array.Array)) (all []compress.Tensor
 		if r.inFlight.weights.Mine == 0 {
 			own.Zero()
 		} else {
-			own = gs.of(&gs.each[p.param])
+			own = gs.sumOf(&gs.each[p.param])
 		}
 		if to.F32 == nil {
 			rest(to, own)
@@ -418,8 +417,8 @@ func stepOf(number uint64, w elastic.Weights) compress.Step {
 // addExposed adds the time of communication after the pass.
 func (s *Stats) addExposed(took time.Duration) { s.Comm, s.Exposed = s.Comm+took, s.Exposed+took }
 
-// addTimes adds the time for which all-reduces ran. What is after from, the end of the pass, is
-// exposed.
+// addTimes adds the time for which all-reduces ran, counting overlaps once. Time after from, the end
+// of the pass, counts as exposed.
 func (s *Stats) addTimes(f *inFlight, from time.Time) {
 	var until time.Time
 	for i, w := range f.works {
@@ -439,8 +438,7 @@ func (s *Stats) addTimes(f *inFlight, from time.Time) {
 	}
 }
 
-// countGradients counts the gradients of a step as early, held or late, before the rest of them
-// start.
+// countGradients counts the step's gradients as early, held or late, before the remaining buckets start.
 func (r *reducer) countGradients() {
 	r.counted = Stats{}
 	for _, p := range r.gradients.slots {

@@ -11,24 +11,25 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/array"
 )
 
-// rounds does the work of Adapter.Pass when peers take local steps. Each peer then updates its weights with
-// its own gradients, and after a round of such steps all average what they have changed: see package local.
-// A round is one step of the group.
+// rounds implements Adapter.Pass for local steps (local SGD). Each peer updates its weights with its own
+// gradients, and after a round of such steps all peers average their weight changes: see package local.
+// A round is one step of the group. In a whole round (elastic.Weights.Whole), as before a checkpoint or a
+// change of peers, all peers also adopt the optimizer state of rank 0.
 type rounds struct {
 	adapter   *Adapter
-	group     roundGroup // nil: it cannot take local steps
+	group     roundGroup // nil if the group does not support local steps
 	options   []local.Option
 	described string // the options as text, for the digest
 
-	outer *local.Outer // nil until the first local step
-	own   int          // local steps of this peer in this round
-	kept  []byte       // the optimizer state of rank 0 after the last whole round, for Save
-	next  []byte       // the same of the round that is being committed
-	sums  []float64    // of each metric, over the passes of this peer in this round
-	means []float64    // of each metric, over the passes of all peers
+	outer         *local.Outer // nil until the first local step
+	own           int          // local steps of this peer in this round
+	optimizer     []byte       // the optimizer state of rank 0 after the last whole round, for Save
+	nextOptimizer []byte       // the same for the round that is being committed
+	sums          []float64    // of each metric, over the passes of this peer in this round
+	means         []float64    // of each metric, over the passes of all peers
 }
 
-// roundGroup is what local steps need of an elastic.Group.
+// roundGroup is the part of elastic.Group that local steps use.
 type roundGroup interface {
 	Group
 	local.Carrier
@@ -40,7 +41,7 @@ type roundGroup interface {
 	Carries()
 }
 
-// SetLocal makes rounds of so many local steps: see package local. The launcher and elastic.Samples
+// SetLocal sets the number of local steps per round: see package local. The launcher and elastic.Samples
 // override the number.
 func (a *Adapter) SetLocal(every int, opts ...local.Option) error {
 	r := &a.rounds
@@ -54,13 +55,14 @@ func (a *Adapter) SetLocal(every int, opts ...local.Option) error {
 	return nil
 }
 
-// A scheduled framework has a learning rate that follows its steps.
+// A scheduled framework has a learning rate schedule that depends on its step count.
 type scheduled interface{ SetSteps(n int) }
 
 // Own returns how many local steps this peer has made in the current round.
 func (a *Adapter) Own() int { return a.rounds.own }
 
-// local returns nil if peers take no local steps. That is known from the first Shards on.
+// local returns the state of local steps, starting them on first use, or nil if peers take none. The
+// answer is final from the first Shards on.
 func (a *Adapter) local() (*rounds, error) {
 	l := &a.rounds
 	if l.outer != nil {
@@ -72,7 +74,7 @@ func (a *Adapter) local() (*rounds, error) {
 	return l, l.begin()
 }
 
-// begin takes the current weights and optimizer state as those that all peers share.
+// begin records the current weights and optimizer state as the starting point that all peers share.
 func (l *rounds) begin() error {
 	a := l.adapter
 	if _, err := a.weights(len(a.Params)); err != nil {
@@ -93,15 +95,15 @@ func (l *rounds) begin() error {
 	l.means = make([]float64, len(l.sums))
 	l.outer = outer
 	l.group.Carries()
-	return l.keep()
+	return l.snapshotOptimizer()
 }
 
-// Kept says that the optimizer state was changed from outside, alike on all peers.
-func (a *Adapter) Kept() error { return a.rounds.keep() }
+// Kept must be called after the optimizer state was changed outside a step, identically on all peers.
+func (a *Adapter) Kept() error { return a.rounds.snapshotOptimizer() }
 
-func (l *rounds) keep() (err error) {
+func (l *rounds) snapshotOptimizer() (err error) {
 	if l.outer != nil {
-		l.kept, err = l.adapter.saveOptimizer()
+		l.optimizer, err = l.adapter.saveOptimizer()
 	}
 	return err
 }
@@ -121,7 +123,7 @@ func (l *rounds) load(r io.Reader, set func() error) error {
 		if err := set(); err != nil {
 			return err
 		}
-		return l.keep()
+		return l.snapshotOptimizer()
 	})
 	if err == nil {
 		l.drop()
@@ -135,11 +137,11 @@ func (l *rounds) drop() {
 	clear(l.sums)
 }
 
-// pass ends a pass, and with it perhaps a local step, and a round.
+// pass ends a pass and, if they are complete, the local step and the round.
 func (l *rounds) pass(zeroes bool, update func() error) error {
 	a := l.adapter
 	weight, last := l.group.OwnWeight(), !l.group.Accumulating()
-	alone := weight < 0 // without Shards, where each pass is a step, and counted here
+	alone := weight < 0 // without Shards each pass is a local step, and this function counts them
 	if alone {
 		weight = 1
 	}
@@ -166,7 +168,7 @@ func (l *rounds) step(weight float64, zeroes bool, update func() error) (err err
 	a, used := l.adapter, false
 	gs, r := a.gradients, a.reducer
 	if weight > 0 {
-		if s, ok := a.framework.(scheduled); ok && l.own == 0 { // another peer may have taken more, or this one none
+		if s, ok := a.framework.(scheduled); ok && l.own == 0 { // another peer may have taken more steps, or this one none
 			s.SetSteps(int(l.group.OwnSteps()))
 		}
 		l.own++
@@ -178,7 +180,7 @@ func (l *rounds) step(weight float64, zeroes bool, update func() error) (err err
 		for i, m := range r.trailer.metrics {
 			l.sums[i] += m.sum
 		}
-		err = a.guard(update)
+		err = a.guardedUpdate(update)
 		used = err == nil
 	}
 	r.finish(used && zeroes)
@@ -219,6 +221,7 @@ func (l *rounds) commit() error {
 	return nil
 }
 
+// reduce averages the round's weight changes, metrics and Rider over all peers.
 func (l *rounds) reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weights) error {
 	a := l.adapter
 	if err := l.outer.Reduce(ctx, c, w); err != nil {
@@ -238,7 +241,7 @@ func (l *rounds) reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weight
 			return err
 		}
 	}
-	if l.next = nil; !w.Whole {
+	if l.nextOptimizer = nil; !w.Whole {
 		return nil
 	}
 	return l.shareOptimizer(ctx, c)
@@ -248,21 +251,21 @@ func (l *rounds) reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weight
 // bytes. That of any other peer would do as well.
 func (l *rounds) shareOptimizer(ctx context.Context, c *allreduce.Comm) (err error) {
 	if c.Rank() == 0 {
-		if l.next, err = l.adapter.saveOptimizer(); err != nil {
+		if l.nextOptimizer, err = l.adapter.saveOptimizer(); err != nil {
 			return err
 		}
 	}
-	length := []uint64{uint64(len(l.next))}
+	length := []uint64{uint64(len(l.nextOptimizer))}
 	if err := c.Broadcast(ctx, allreduce.Of(length), 0); err != nil {
 		return err
 	}
 	if c.Rank() > 0 {
-		l.next = make([]byte, length[0])
+		l.nextOptimizer = make([]byte, length[0])
 	}
-	return c.Broadcast(ctx, allreduce.Of(l.next), 0)
+	return c.Broadcast(ctx, allreduce.Of(l.nextOptimizer), 0)
 }
 
-// apply moves the weights by the result of the round.
+// apply updates the weights with the result of the round.
 func (l *rounds) apply() error {
 	a := l.adapter
 	l.outer.Apply()
@@ -272,9 +275,9 @@ func (l *rounds) apply() error {
 	if a.rider != nil {
 		a.rider.Commit()
 	}
-	if l.next == nil {
+	if l.nextOptimizer == nil {
 		return nil
 	}
-	l.kept = l.next
-	return a.loadOptimizer(l.kept)
+	l.optimizer = l.nextOptimizer
+	return a.loadOptimizer(l.optimizer)
 }

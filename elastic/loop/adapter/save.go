@@ -12,6 +12,10 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/state"
 )
 
+// Saving and loading of the training state, which a joining peer receives from the others and which
+// checkpoints store. Adapter.Save and Load cover the parameters and the optimizer; Items covers extra
+// values that the program has registered. Package state provides the encoding.
+
 const (
 	stateMagic   = "RRST"
 	stateVersion = 1
@@ -20,8 +24,8 @@ const (
 	MaxDims = 16
 )
 
-// Save writes the state that newcomers and checkpoints get: the parameters and the state of the
-// optimizer. After the same steps it writes the same bytes on all peers.
+// Save writes the parameters and the state of the optimizer. After the same steps it writes the same
+// bytes on all peers.
 //
 //	+--------+---------+-------+----------------------------------+
 //	| "RRST" | version | count | count × (name, value)            |  parameters
@@ -31,14 +35,13 @@ const (
 //	| CRC-32C of all the above     |
 //	+------------------------------+
 //
-// Behind it, if peers take local steps, is what local.Outer saves.
+// If peers take local steps, the output of local.Outer.Save follows.
 //
 //	name   uint16 length, bytes
 //	value  uint8 bytes in an element (4: float32, 8: float64), uint8 order
 //	       (1: columns first), uint8 dimensions, a uint64 for each, elements
 //
-// Integers are little-endian: version uint16, count uint32. Readers refuse any version
-// but their own.
+// Integers are little-endian: version uint16, count uint32. Load rejects other versions.
 func (a *Adapter) Save(w io.Writer) error {
 	l, err := a.local()
 	if err != nil {
@@ -59,7 +62,7 @@ func (a *Adapter) Save(w io.Writer) error {
 		WriteValue(e, p.Shape, p.ColMajor, values[i])
 	}
 	if l != nil {
-		e.Bytes(l.kept[keptHead : len(l.kept)-keptSum]...)
+		e.Bytes(l.optimizer[keptHead : len(l.optimizer)-keptSum]...)
 	} else if err := a.framework.Keep(e); err != nil {
 		return err
 	}
@@ -85,9 +88,8 @@ func WriteValue(e *state.Encoder, shape []int, colMajor bool, v array.Array) {
 	e.Array(v)
 }
 
-// Load takes over what Save wrote, on this peer or another. Either all of it
-// fits this model and program, or nothing changes. Errors about what it reads
-// wrap Config.Bad.
+// Load restores the state that Save wrote, on this peer or another. If it does not match this model and
+// program, nothing changes. Errors about the content wrap Config.Bad.
 func (a *Adapter) Load(r io.Reader) error {
 	l, err := a.local()
 	if err != nil {
@@ -101,7 +103,7 @@ func (a *Adapter) Load(r io.Reader) error {
 		return err
 	}
 	set := func() error {
-		if err := take(); err != nil { // first: it may refuse
+		if err := take(); err != nil { // first, because it may reject the state
 			return err
 		}
 		weights, err := a.weights(len(values))
@@ -138,8 +140,8 @@ func (a *Adapter) readParams(d *state.Decoder) []array.Array {
 	return values
 }
 
-// ReadShape reads what WriteValue writes before the elements. The value must have the type and
-// length of p; its shape may differ, as some optimizers have it.
+// ReadShape reads the header that WriteValue writes before the elements. The value must have the type
+// and length of p; its shape may differ, because some optimizers reshape their state.
 func (p Param) ReadShape(d *state.Decoder, what string) (shape []int, colMajor bool) {
 	size, order, axes := d.Uint(1), d.Uint(1), d.Uint(1)
 	if d.Err() == nil && (size != uint64(p.Size) || order > 1 || axes > MaxDims || (axes == 0) != p.scalar()) {
@@ -175,7 +177,7 @@ func (a *Adapter) saveOptimizer() ([]byte, error) {
 	return b.Bytes(), err
 }
 
-// The bytes of that version and checksum.
+// The sizes in bytes of that version and checksum.
 const keptHead, keptSum = 2, 4
 
 // loadOptimizer is the reverse of saveOptimizer.
@@ -212,7 +214,7 @@ type Items struct {
 }
 
 // NewItems returns an empty list. model is nil if the model saves the items itself, with Write.
-// Errors begin with who, and those about bytes that do not fit wrap bad.
+// Errors begin with who, and errors about a saved state that does not match wrap bad.
 func NewItems(who string, bad error, model elastic.Resumer) *Items {
 	return &Items{who: who, bad: bad, model: model}
 }
@@ -236,7 +238,7 @@ func (s *Items) Add(name string, it elastic.State) error {
 // Model returns the model given to NewItems.
 func (s *Items) Model() elastic.Resumer { return s.model }
 
-// Names returns those of the items, in their order.
+// Names returns the names of the items, in order.
 func (s *Items) Names() []string {
 	names := make([]string, len(s.all))
 	for i, it := range s.all {
@@ -265,7 +267,7 @@ func (s *Items) Save(w io.Writer) error {
 	return s.model.Save(w)
 }
 
-// Write writes the items alone.
+// Write writes only the items, without header and model.
 func (s *Items) Write(e *state.Encoder) error {
 	e.Uint(4, uint64(len(s.all)))
 	for _, it := range s.all {
@@ -277,14 +279,14 @@ func (s *Items) Write(e *state.Encoder) error {
 	return nil
 }
 
-// Load takes over what Save wrote. Unless an item refuses what it is given,
-// either all of it fits or nothing changes.
+// Load restores the state that Save wrote. If it does not match, nothing changes, unless the error
+// comes from an item's own Load.
 func (s *Items) Load(r io.Reader) error { return s.load(r, s.model.Load) }
 
-// Resumable is that of the model.
+// Resumable calls the model's Resumable.
 func (s *Items) Resumable(was []byte) error { return s.model.Resumable(was) }
 
-// Resume is Load with the Resume of the model.
+// Resume is like Load, but calls the model's Resume.
 func (s *Items) Resume(r io.Reader, was []byte) (changed string, err error) {
 	err = s.load(r, func(r io.Reader) (err error) {
 		changed, err = s.model.Resume(r, was)

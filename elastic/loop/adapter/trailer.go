@@ -7,14 +7,15 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 )
 
-// A trailer is the small vector that the reducer all-reduces last in every step. It is float64, and
-// has
+// A trailer is the small float64 vector that the reducer all-reduces last in every step, after the
+// gradients of tensors. Its layout is
 //
 //	gradients of scalars | averages (Mean) | hyperparameters (Tuned) | redo flag
 //
-// Scalars have no slot in an arena. The flag says that a peer wants all buckets reduced again.
+// Scalars travel here because they have no slot in a gradient buffer. A peer sets the redo flag if its
+// gradients changed after they were sent; all peers then reduce all gradients again.
 type trailer struct {
-	scalars []int // parameters
+	scalars []int // indices of the scalar parameters
 	metrics []*Mean
 	tuning  tuning
 	values  []float64 // the vector
@@ -27,7 +28,7 @@ type Mean struct {
 	read func() (float64, error)
 	sum  float64 // of this peer's passes in the current step
 	now  float64 // see Now
-	last float64 // of all peers', for the last step
+	last float64 // the mean over all peers in the last step
 }
 
 // NewMean returns the mean of a number, which read returns after each pass.
@@ -35,8 +36,7 @@ func NewMean(name string, read func() (float64, error)) *Mean {
 	return &Mean{Name: name, read: read, last: math.NaN()}
 }
 
-// Last returns the mean over the last step that was committed; before the first it is not a
-// number.
+// Last returns the mean over the last committed step, or NaN before the first.
 func (m *Mean) Last() float64 { return m.last }
 
 // Now returns the mean that belongs to the gradients of the current update: over all peers or, in a
@@ -54,7 +54,7 @@ func newTrailer(params []Param, means []*Mean) trailer {
 	return t
 }
 
-// add takes the metrics of one pass.
+// add reads the metrics of one pass and adds them to the step's sums.
 func (t *trailer) add() error {
 	for _, m := range t.metrics {
 		x, err := m.read()
@@ -73,7 +73,7 @@ func (t *trailer) clear() {
 	}
 }
 
-// pack fills in this peer's share.
+// pack fills the vector with this peer's contribution to the sum.
 func (t *trailer) pack(gs *gradients, w elastic.Weights, redo bool) {
 	if n := len(t.scalars) + len(t.metrics) + t.tuning.read(gs.framework) + 1; n != len(t.values) {
 		t.values = make([]float64, n)
@@ -82,7 +82,7 @@ func (t *trailer) pack(gs *gradients, w elastic.Weights, redo bool) {
 	t.tuning.put(t.shared())
 	if w.Mine > 0 {
 		for i, p := range t.scalars {
-			t.values[i] = gs.of(&gs.each[p]).At(0) / w.Total
+			t.values[i] = gs.sumOf(&gs.each[p]).At(0) / w.Total
 		}
 		for i, m := range t.metrics {
 			t.values[len(t.scalars)+i] = m.sum / w.Total
@@ -93,7 +93,7 @@ func (t *trailer) pack(gs *gradients, w elastic.Weights, redo bool) {
 	}
 }
 
-// shared returns the part of the vector that has the hyperparameters.
+// shared returns the part of the vector that holds the hyperparameters.
 func (t *trailer) shared() []float64 {
 	return t.values[len(t.scalars)+len(t.metrics) : len(t.values)-1]
 }
@@ -117,7 +117,7 @@ func (t *trailer) deliver(gs *gradients) {
 // the weight of these passes.
 func (t *trailer) deliverOwn(gs *gradients, total float64) {
 	for _, p := range t.scalars {
-		gs.each[p].grad.Set(0, gs.of(&gs.each[p]).At(0)/total)
+		gs.each[p].grad.Set(0, gs.sumOf(&gs.each[p]).At(0)/total)
 	}
 	for _, m := range t.metrics {
 		m.now = m.sum / total
@@ -125,12 +125,12 @@ func (t *trailer) deliverOwn(gs *gradients, total float64) {
 }
 
 // A Tuned framework has hyperparameters that the program may set before each step, such as the
-// learning rate. If the program computes them from a counter of its own, which starts at 0 in a
-// newcomer, peers would diverge. So all use those of one peer: see elastic.Eldest.
+// learning rate. If the program computes them from its own counter, which starts at 0 in a peer that
+// joins later, peers would diverge. So all peers use the values of one peer: see elastic.Eldest.
 type Tuned interface {
 	// Numbers returns the hyperparameters of this peer. All peers have equally many.
 	Numbers() []float64
-	// Use sets them for this step. mine says that they are those of this peer.
+	// Use sets the hyperparameters for this step. mine is true if they came from this peer.
 	Use(numbers []float64, mine bool)
 }
 
@@ -159,8 +159,8 @@ func (n *tuning) put(to []float64) {
 	}
 }
 
-// use gives the framework the hyperparameters of the eldest peer. If that is a straggler, and not
-// in this step, each peer keeps its own.
+// use gives the framework the hyperparameters of the eldest peer. If that peer was left out of this
+// step as a straggler, each peer keeps its own.
 func (n *tuning) use(f Framework, sum []float64) {
 	if last := len(sum) - 1; last >= 0 && sum[last] == 1 {
 		f.(Tuned).Use(slices.Clone(sum[:last]), n.eldest())

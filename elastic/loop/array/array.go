@@ -1,4 +1,4 @@
-// Package array has a slice of either float32 or float64, for code that handles weights and gradients
+// Package array provides a slice of either float32 or float64, for code that handles weights and gradients
 // of both types.
 package array
 
@@ -26,7 +26,7 @@ func New(size, n int) Array {
 // Len returns the number of elements.
 func (a Array) Len() int { return len(a.F32) + len(a.F64) }
 
-// Size returns the bytes in an element.
+// Size returns the size of an element in bytes.
 func (a Array) Size() int {
 	if a.F64 != nil {
 		return 8
@@ -34,7 +34,7 @@ func (a Array) Size() int {
 	return 4
 }
 
-// Part returns elements lo to hi, or the zero Array if a is that.
+// Part returns elements lo to hi-1, without copying. Any part of the zero Array is the zero Array.
 func (a Array) Part(lo, hi int) Array {
 	switch {
 	case a.F64 != nil:
@@ -76,7 +76,7 @@ func (a Array) Zero() {
 	clear(a.F64)
 }
 
-// CopyFrom takes the elements of b, which has the same type and length.
+// CopyFrom copies the elements of b, which has the same type and length.
 func (a Array) CopyFrom(b Array) {
 	copy(a.F32, b.F32)
 	copy(a.F64, b.F64)
@@ -124,7 +124,7 @@ func (a Array) Read(r io.Reader) error {
 	return nil
 }
 
-// Finite reports whether every element is a number, and none an infinity.
+// Finite reports whether no element is NaN or infinite.
 func (a Array) Finite() bool { return finite32(a.F32) && finite64(a.F64) }
 
 // NaN and infinity have an exponent of all ones. Adding one to that carries into the highest bit.
@@ -143,7 +143,7 @@ func finite64(x []float64) bool {
 	return over>>63 == 0
 }
 
-// finite32 checks eight elements at a time, as four 64-bit words, which is faster than memory.
+// finite32 checks eight elements at a time, as four 64-bit words, so that memory bandwidth is the limit.
 func finite32(x []float32) bool {
 	over := uint32(0)
 	for len(x) > 0 && (len(x) < 8 || uintptr(unsafe.Pointer(&x[0]))%8 != 0) {

@@ -1,10 +1,10 @@
-// Package state has the binary encoding in which models and solvers are saved for newcomers and
-// checkpoints. An Encoder writes numbers, names and arrays, followed by a checksum. A Decoder
+// Package state implements the binary encoding in which models and solvers are saved for joining peers
+// and checkpoints. An Encoder writes numbers, names and arrays, followed by a checksum. A Decoder
 // reads them, and is safe on damaged input.
 //
-// Integers are little-endian; a name is a uint16 length and its bytes, an array its
-// elements alone. Bytes of unknown length come in pieces, each behind a uint32 length,
-// and end with a length of 0. The checksum is CRC-32C.
+// Integers are little-endian. A name is a uint16 length and its bytes; an array is its elements,
+// without a length. Data of unknown length is written in pieces, each prefixed by a uint32 length,
+// and ends with a length of 0. The checksum is CRC-32C.
 package state
 
 import (
@@ -36,7 +36,7 @@ type Encoder struct {
 	err error
 }
 
-// NewEncoder begins a state with its magic letters and version.
+// NewEncoder returns an Encoder that has written the magic string and the version to w.
 func NewEncoder(w io.Writer, magic string, version uint64) *Encoder {
 	sum := crc32.New(castagnoli)
 	e := &Encoder{w: bufio.NewWriterSize(io.MultiWriter(w, sum), maxPiece), sum: sum}
@@ -70,7 +70,7 @@ func (e *Encoder) Array(a array.Array) {
 	}
 }
 
-// Pieces writes what save writes.
+// Pieces calls save and writes its output in length-prefixed pieces.
 func (e *Encoder) Pieces(save func(io.Writer) error) error {
 	if err := save(pieces{e}); err != nil {
 		return err
@@ -102,9 +102,8 @@ func (e *Encoder) Close() error {
 	return e.err
 }
 
-// A Decoder reads what an Encoder wrote. After an error it returns zeros. It takes no
-// more memory than a few times what its input has: a length that lies ends in an error
-// when the input does.
+// A Decoder reads what an Encoder wrote. After an error it returns zeros. It allocates at most a
+// few times the size of its input: a corrupt length causes an error at the end of the input.
 type Decoder struct {
 	r   io.Reader
 	sum hash.Hash32
@@ -119,7 +118,8 @@ func NewDecoder(r io.Reader, who string, bad error) *Decoder {
 	return &Decoder{r: io.TeeReader(r, sum), sum: sum, who: who, bad: bad}
 }
 
-// Begin reads magic letters and version, which must be these. hint is added to the error.
+// Begin reads the magic string and the version, and fails if they differ from the arguments. hint is
+// appended to the error about the magic string.
 func (d *Decoder) Begin(magic string, version uint64, hint string) {
 	got := make([]byte, len(magic))
 	d.Bytes(got)
@@ -145,15 +145,15 @@ func (d *Decoder) Err() error { return d.err }
 func (d *Decoder) Bytes(b []byte) {
 	if d.err == nil {
 		_, err := io.ReadFull(d.r, b)
-		d.ended(err)
+		d.setReadError(err)
 	}
 	if d.err != nil {
 		clear(b)
 	}
 }
 
-// ended records the error of a read.
-func (d *Decoder) ended(err error) {
+// setReadError records the error of a read.
+func (d *Decoder) setReadError(err error) {
 	switch {
 	case err == nil:
 	case errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF):
@@ -163,7 +163,7 @@ func (d *Decoder) ended(err error) {
 	}
 }
 
-// Uint reads n bytes.
+// Uint reads an unsigned integer of n bytes.
 func (d *Decoder) Uint(n int) uint64 {
 	var b [8]byte
 	d.Bytes(b[:n])
@@ -185,7 +185,7 @@ func (d *Decoder) Name() string {
 // Fill reads all elements of an array.
 func (d *Decoder) Fill(a array.Array) {
 	if d.err == nil {
-		d.ended(a.Read(d.r))
+		d.setReadError(a.Read(d.r))
 	}
 }
 
@@ -200,7 +200,7 @@ func (d *Decoder) Array(size, n int) array.Array {
 	return a
 }
 
-// Pieces reads what went through Pieces of the Encoder.
+// Pieces reads the data that Encoder.Pieces wrote.
 func (d *Decoder) Pieces() []byte {
 	var out []byte
 	for {
