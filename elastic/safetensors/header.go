@@ -14,23 +14,23 @@ import (
 	"unicode/utf8"
 )
 
-// A header is the JSON at the beginning of a file. Write calls encode, and Open calls parseHeader,
-// which trusts nothing in it.
+// A header is the JSON at the beginning of a file, which gives the type, shape and byte range of each
+// tensor. Write calls encode; Open calls parseHeader, which validates it as untrusted input.
 type header struct {
 	metadata map[string]string
 	entries  []entry // in the order of the data
 }
 
-// An entry is a tensor and its place in the data.
+// An entry is a tensor and its byte range in the data, the part of the file after the header.
 type entry struct {
 	Tensor
 	begin, end int64
 }
 
-// metadataKey is the key of the header that is not a tensor: it has the metadata.
+// metadataKey is the only key of the header that does not name a tensor.
 const metadataKey = "__metadata__"
 
-// encode returns the header and its length, with spaces up to a multiple of eight bytes.
+// encode returns the length prefix and the header, padded with spaces to a multiple of eight bytes.
 func (h header) encode() ([]byte, error) {
 	out := append(make([]byte, 8), '{')
 	if len(h.metadata) > 0 {
@@ -57,18 +57,18 @@ func (h header) encode() ([]byte, error) {
 	return out, nil
 }
 
-// appendJSON appends x as people would write it: with < and & as they are.
+// appendJSON appends x as JSON, without escaping < and &.
 func appendJSON(b []byte, x any) []byte {
 	w := bytes.NewBuffer(b)
 	e := json.NewEncoder(w)
 	e.SetEscapeHTML(false)
 	if err := e.Encode(x); err != nil {
-		panic(fmt.Sprintf("safetensors: %+v: %v", x, err)) // strings and numbers
+		panic(fmt.Sprintf("safetensors: %+v: %v", x, err)) // cannot happen: x has only strings and numbers
 	}
 	return bytes.TrimSuffix(w.Bytes(), []byte("\n"))
 }
 
-// parseHeader reads the JSON of a file that has so many bytes of data.
+// parseHeader parses and validates the header b of a file whose tensors take data bytes.
 func parseHeader(b []byte, data int64) (h header, err error) {
 	if !utf8.Valid(b) {
 		return h, errors.New("its header is not UTF-8")
@@ -93,11 +93,11 @@ func parseHeader(b []byte, data int64) (h header, err error) {
 		return h, err
 	}
 	slices.SortFunc(h.entries, func(a, b entry) int { return cmp.Or(cmp.Compare(a.begin, b.begin), cmp.Compare(a.end, b.end)) })
-	return h, h.fits(data)
+	return h, h.checkLayout(data)
 }
 
-// fits checks that the tensors fill the data without gaps or overlaps.
-func (h header) fits(data int64) error {
+// checkLayout checks that the tensors fill the data without gaps or overlaps.
+func (h header) checkLayout(data int64) error {
 	at, before := int64(0), "the header"
 	for _, e := range h.entries {
 		n, err := e.bytes()
@@ -124,8 +124,8 @@ func (h header) fits(data int64) error {
 	return nil
 }
 
-// A scanner reads JSON token by token: encoding/json itself lets names come twice, and
-// takes null for a number.
+// A scanner parses JSON token by token, because json.Unmarshal accepts duplicate keys, and
+// null in place of a number.
 type scanner struct{ *json.Decoder }
 
 func newScanner(b []byte) scanner {
@@ -134,7 +134,7 @@ func newScanner(b []byte) scanner {
 	return s
 }
 
-// object calls each for every name of an object, to read its value.
+// object reads an object. For every key it calls each, which must read the value.
 func (s scanner) object(what string, each func(name string) error) error {
 	if err := s.delimiter('{', what); err != nil {
 		return err
@@ -142,7 +142,7 @@ func (s scanner) object(what string, each func(name string) error) error {
 	return s.fields(what, each)
 }
 
-// fields is object after the opening brace.
+// fields is like object, after the opening brace has been read.
 func (s scanner) fields(what string, each func(name string) error) error {
 	seen := make(map[string]bool)
 	for s.More() {
@@ -150,7 +150,7 @@ func (s scanner) fields(what string, each func(name string) error) error {
 		if err != nil {
 			return jsonError(err)
 		}
-		name := t.(string) // or the decoder would have complained
+		name := t.(string) // the decoder accepts only strings as keys
 		if seen[name] {
 			return fmt.Errorf("%s has %q twice", what, name)
 		}
@@ -206,7 +206,7 @@ func (s scanner) text(what string) (string, error) {
 	return text, nil
 }
 
-// texts reads an object of strings, or null, which others write for none.
+// texts reads the metadata: an object of strings, or null, which other writers use for none.
 func (s scanner) texts() (map[string]string, error) {
 	switch t, err := s.Token(); {
 	case err != nil:
@@ -258,7 +258,7 @@ func (s scanner) entry(name string) (entry, error) {
 	return e, err
 }
 
-// numbers reads an array of integers from 0.
+// numbers reads an array of non-negative integers.
 func numbers[T int | int64](s scanner, what string) ([]T, error) {
 	if err := s.delimiter('[', what); err != nil {
 		return nil, err

@@ -15,19 +15,19 @@ import (
 	"strings"
 )
 
-// A File is a safetensors file that is open for reading, or all files of an index. Open reads only
-// the header; Reader and Elements read one tensor. Its methods may be called from any goroutine.
+// A File is an open safetensors file, or all files of a sharded model, which a JSON index lists. Open
+// reads only the headers; Reader and Elements read one tensor. A File is safe for concurrent use.
 type File struct {
 	name     string
 	size     int64
 	metadata map[string]string
 	tensors  []Tensor
-	places   map[string]place
+	places   map[string]location
 	closers  []io.Closer
 }
 
-// A place is where the elements of a tensor are.
-type place struct {
+// A location is the file and the byte range of a tensor's elements.
+type location struct {
 	Tensor
 	file  string
 	r     io.ReaderAt
@@ -35,8 +35,8 @@ type place struct {
 	bytes int64
 }
 
-// Open opens a file, or all of those that an index names: model.safetensors.index.json. Of a folder it
-// opens the index or, if there is none, the only file.
+// Open opens a file, or all files listed in an index such as model.safetensors.index.json. If path is a
+// directory, it opens the index in it or, if there is none, the only safetensors file.
 func Open(path string) (*File, error) {
 	if info, err := os.Stat(path); err == nil && info.IsDir() {
 		path = filepath.Join(path, fileIn(path))
@@ -74,7 +74,7 @@ func open(f *os.File, path string) (*File, error) {
 	return file, err
 }
 
-// fileIn returns the name of the only index in a folder, or of the only file with tensors, or nothing.
+// fileIn returns the name of the only index in a folder, or else of the only safetensors file, or "".
 func fileIn(folder string) string {
 	all, _ := os.ReadDir(folder) // Open reports the error
 	for _, end := range []string{".safetensors.index.json", ".safetensors"} {
@@ -91,7 +91,7 @@ func fileIn(folder string) string {
 	return ""
 }
 
-// New reads the header of a file that has so many bytes. Errors begin with name.
+// New reads the header of a file of the given size from r. Errors begin with name.
 func New(r io.ReaderAt, size int64, name string) (*File, error) {
 	f, err := parse(r, size, name)
 	if err != nil {
@@ -105,7 +105,7 @@ func parse(r io.ReaderAt, size int64, name string) (*File, error) {
 	if _, err := r.ReadAt(head, 0); err != nil && !errors.Is(err, io.EOF) {
 		return nil, err
 	}
-	if what := foreign(head); what != "" {
+	if what := otherFormat(head); what != "" {
 		return nil, errors.New(what)
 	}
 	if size < 8 {
@@ -127,16 +127,16 @@ func parse(r io.ReaderAt, size int64, name string) (*File, error) {
 	if err != nil {
 		return nil, err
 	}
-	f := &File{name: name, size: size, metadata: h.metadata, places: make(map[string]place, len(h.entries))}
+	f := &File{name: name, size: size, metadata: h.metadata, places: make(map[string]location, len(h.entries))}
 	for _, e := range h.entries {
-		f.add(place{e.Tensor, name, r, size - data + e.begin, e.end - e.begin})
+		f.add(location{e.Tensor, name, r, size - data + e.begin, e.end - e.begin})
 	}
 	return f, nil
 }
 
-// foreign returns a message if the file has another well-known format. The length of a header may
-// begin with the same bytes, but then a brace follows it.
-func foreign(head []byte) string {
+// otherFormat returns a message if the file has the magic bytes of another well-known format. A header
+// length may begin with the same bytes, but is followed by a brace.
+func otherFormat(head []byte) string {
 	if len(head) > 8 && head[8] == '{' {
 		return ""
 	}
@@ -159,7 +159,7 @@ func foreign(head []byte) string {
 	return ""
 }
 
-func (f *File) add(p place) {
+func (f *File) add(p location) {
 	f.places[p.Name] = p
 	f.tensors = append(f.tensors, p.Tensor)
 }
@@ -176,40 +176,39 @@ func (f *File) Close() error {
 // Name returns the path that was opened.
 func (f *File) Name() string { return f.name }
 
-// Size returns how many bytes the file has, or all those of an index.
+// Size returns the size of the file in bytes, or the total of all files of an index.
 func (f *File) Size() int64 { return f.size }
 
-// Metadata returns the text that the file has beside its tensors. It is not to be changed.
+// Metadata returns the metadata of the header. The caller must not modify the map.
 func (f *File) Metadata() map[string]string { return f.metadata }
 
-// Tensors returns all tensors, in the order in which they lie.
+// Tensors returns all tensors, in the order of their data; for an index, sorted by name.
 func (f *File) Tensors() []Tensor { return slices.Clone(f.tensors) }
 
-// Tensor returns what is known of one.
+// Tensor returns the description of the named tensor.
 func (f *File) Tensor(name string) (t Tensor, ok bool) {
 	p, ok := f.places[name]
 	return p.Tensor, ok
 }
 
-// Reader returns the elements of one tensor as they are in the file. Of the others
-// nothing is read.
+// Reader returns a reader of the raw bytes of one tensor. No other tensor is read.
 func (f *File) Reader(name string) (io.Reader, error) {
 	p, ok := f.places[name]
 	if !ok {
 		return nil, fmt.Errorf("%s has no tensor %q", f.name, name)
 	}
-	return &elements{section: io.NewSectionReader(p.r, p.begin, p.bytes), place: p}, nil
+	return &tensorReader{section: io.NewSectionReader(p.r, p.begin, p.bytes), place: p}, nil
 }
 
-// elements reads one tensor. If the file has been truncated since it was opened, the error names
+// A tensorReader reads one tensor. If the file has been truncated since it was opened, the error names
 // the tensor.
-type elements struct {
+type tensorReader struct {
 	section *io.SectionReader
-	place   place
+	place   location
 	read    int64
 }
 
-func (e *elements) Read(b []byte) (int, error) {
+func (e *tensorReader) Read(b []byte) (int, error) {
 	n, err := e.section.Read(b)
 	e.read += int64(n)
 	if errors.Is(err, io.EOF) && e.read < e.place.bytes {
@@ -221,7 +220,7 @@ func (e *elements) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// An Element is a type of Go that tensors can have. Halves are uint16, as their bits.
+// An Element is a Go type that tensors can have. F16 and BF16 are read as their bits, in uint16.
 type Element interface {
 	float64 | float32 | int64 | int32 | int16 | int8 | uint64 | uint32 | uint16 | uint8 | bool
 }
@@ -239,7 +238,7 @@ var elementTypes = map[reflect.Kind][]Type{
 // pieceLen is how many elements are converted at a time.
 const pieceLen = 8 << 10
 
-// Of returns a tensor to be written, with the elements row by row. Without a shape it is
+// Of returns a tensor to be written, with the elements in row-major order. Without a shape it is
 // a vector.
 func Of[T Element](name string, elements []T, shape ...int) Part {
 	if shape == nil {
@@ -261,7 +260,7 @@ func Of[T Element](name string, elements []T, shape ...int) Part {
 	}}
 }
 
-// Elements reads a tensor whose type is that of T, row by row.
+// Elements reads a whole tensor, in row-major order. Its type must match T.
 func Elements[T Element](f *File, name string) ([]T, error) {
 	r, err := f.Reader(name)
 	if err != nil {
@@ -286,7 +285,7 @@ func Elements[T Element](f *File, name string) ([]T, error) {
 	return out, nil
 }
 
-// openIndex opens all files that an index names, which lie beside it:
+// openIndex opens all files that an index names, relative to its directory:
 //
 //	{"metadata": {"total_size": 16}, "weight_map": {"w": "model-00001-of-00002.safetensors", …}}
 func openIndex(r io.ReadCloser, size int64, path string) (*File, error) {
@@ -302,16 +301,16 @@ func openIndex(r io.ReadCloser, size int64, path string) (*File, error) {
 	if err != nil {
 		return nil, err
 	}
-	all := &File{name: path, metadata: make(map[string]string), places: make(map[string]place, len(names))}
-	if err := all.gather(names); err != nil {
+	all := &File{name: path, metadata: make(map[string]string), places: make(map[string]location, len(names))}
+	if err := all.openShards(names); err != nil {
 		all.Close()
 		return nil, err
 	}
 	return all, nil
 }
 
-// gather opens the files that have these tensors.
-func (f *File) gather(files map[string]string) (err error) {
+// openShards opens the files of an index, given as a map from tensor name to file name.
+func (f *File) openShards(files map[string]string) (err error) {
 	parts := make(map[string]*File)
 	for _, name := range slices.Sorted(maps.Keys(files)) {
 		file := files[name]

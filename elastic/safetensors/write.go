@@ -14,9 +14,9 @@
 //
 //	{"__metadata__": {"any": "text"}, "w": {"dtype": "F32", "shape": [784, 128], "data_offsets": [0, 401408]}}
 //
-// where the offsets count from the end of the header, the elements of a tensor lie row by
-// row, and tensors neither leave gaps nor overlap. The spaces let the elements begin at a
-// multiple of eight bytes.
+// where the offsets count from the end of the header, the elements of a tensor are in
+// row-major order, and tensors neither leave gaps nor overlap. The spaces align the elements
+// to a multiple of eight bytes.
 //
 // Tensors are streamed: neither reading nor writing holds the file in memory.
 package safetensors
@@ -35,15 +35,15 @@ import (
 	"unicode/utf8"
 )
 
-// A Part is a tensor for Write. Its own Write is called once, and writes the elements,
-// little-endian and row by row.
+// A Part is a tensor to be written. Its Write function is called once, and must write the
+// elements little-endian, in row-major order.
 type Part struct {
 	Tensor
 	Write func(w io.Writer) error
 }
 
-// Write writes a file. Tensors with larger elements come first, so that all are aligned;
-// apart from that they stay in their order. metadata is any text; it may be nil.
+// Write writes a file to w. Tensors with larger elements come first, so that all are aligned;
+// otherwise they keep their order. metadata holds arbitrary strings, and may be nil.
 func Write(w io.Writer, metadata map[string]string, parts ...Part) error {
 	h, parts, err := arrange(metadata, parts)
 	if err != nil {
@@ -58,7 +58,7 @@ func Write(w io.Writer, metadata map[string]string, parts ...Part) error {
 	}
 	for i, p := range parts {
 		want := h.entries[i].end - h.entries[i].begin
-		to := &counter{w: w, left: want}
+		to := &limitedWriter{w: w, left: want}
 		if err := p.Write(to); err != nil {
 			return fmt.Errorf("safetensors: write tensor %q: %w", p.Name, err)
 		}
@@ -69,11 +69,11 @@ func Write(w io.Writer, metadata map[string]string, parts ...Part) error {
 	return nil
 }
 
-// arrange gives each tensor its place.
+// arrange validates and sorts the tensors, and assigns each its byte range.
 func arrange(metadata map[string]string, parts []Part) (header, []Part, error) {
 	h, at, seen := header{metadata: metadata}, int64(0), make(map[string]bool)
 	parts = slices.Clone(parts)
-	slices.SortStableFunc(parts, func(a, b Part) int { return cmp.Compare(sizes[b.Type], sizes[a.Type]) })
+	slices.SortStableFunc(parts, func(a, b Part) int { return cmp.Compare(typeBits[b.Type], typeBits[a.Type]) })
 	for _, p := range parts {
 		switch n, err := p.bytes(); {
 		case err != nil:
@@ -98,15 +98,15 @@ func arrange(metadata map[string]string, parts []Part) (header, []Part, error) {
 	return h, parts, nil
 }
 
-// A counter is a writer that refuses more bytes than a tensor has.
-type counter struct {
+// A limitedWriter returns an error for more bytes than a tensor has.
+type limitedWriter struct {
 	w    io.Writer
 	left int64
 }
 
 var errTooMany = errors.New("more bytes than its shape and type take")
 
-func (c *counter) Write(b []byte) (int, error) {
+func (c *limitedWriter) Write(b []byte) (int, error) {
 	if int64(len(b)) > c.left {
 		return 0, errTooMany
 	}
@@ -115,15 +115,15 @@ func (c *counter) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// WriteFile writes a file that appears whole or not at all, as Replace has it.
+// WriteFile writes a safetensors file atomically, with Replace.
 func WriteFile(path string, metadata map[string]string, parts ...Part) error {
 	return Replace(path, func(w io.Writer) error { return Write(w, metadata, parts...) })
 }
 
-// Replace writes a file that appears whole or not at all: until it is on disk it has another
-// name in the same folder, and what was there before stays. Several processes may write the
-// same one. If path is a link, what it leads to is written; a device or a pipe takes what
-// comes.
+// Replace writes a file atomically: it writes and syncs a temporary file in the same directory,
+// and renames that to path. Until then a previous file stays intact. Several processes may write
+// the same path. If path is a symbolic link, its target is replaced; a device or a pipe is written
+// to directly.
 func Replace(path string, write func(w io.Writer) error) error {
 	if to, err := filepath.EvalSymlinks(path); err == nil {
 		path = to
@@ -136,7 +136,7 @@ func Replace(path string, write func(w io.Writer) error) error {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
 	if d, err := os.Open(filepath.Dir(path)); err == nil { // a folder may be writable, but not readable
-		_ = d.Sync() // for the new name to outlive a power failure; not all file systems can
+		_ = d.Sync() // makes the rename durable; not all file systems support it
 		d.Close()
 	}
 	return nil
@@ -183,13 +183,13 @@ func replace(path string, old os.FileInfo, write func(w io.Writer) error) (err e
 	return os.Rename(f.Name(), path)
 }
 
-// MaxHeader is how many bytes a header may have, here as for others who read the format.
+// MaxHeader is the maximum size of a header in bytes, the same as in other readers of the format.
 const MaxHeader = 100_000_000
 
-// A Type is that of a tensor's elements, as the format names it.
+// A Type is the type of a tensor's elements, by its name in the format.
 type Type string
 
-// The types that Go has, and the two halves, which are uint16 here.
+// The types that Go has, and the 16-bit floats F16 and BF16, which this package handles as uint16.
 const (
 	F64  Type = "F64"
 	F32  Type = "F32"
@@ -206,9 +206,9 @@ const (
 	Bool Type = "BOOL"
 )
 
-// sizes has the bits of an element. The last types have none in Go: a file that has them
-// is read all the same, they themselves as bytes.
-var sizes = map[Type]uint64{
+// typeBits has the size of an element in bits. The last types have no Go equivalent: a file with
+// such tensors can be opened, but they can only be read as bytes.
+var typeBits = map[Type]uint64{
 	F64: 64, F32: 32, F16: 16, BF16: 16,
 	I64: 64, I32: 32, I16: 16, I8: 8,
 	U64: 64, U32: 32, U16: 16, U8: 8, Bool: 8,
@@ -220,7 +220,7 @@ var sizes = map[Type]uint64{
 type Tensor struct {
 	Name  string
 	Type  Type
-	Shape []int // empty: a single number
+	Shape []int // empty for a scalar
 }
 
 // String returns name, type and shape: "w" F32 [784 128].
@@ -235,9 +235,9 @@ func (t Tensor) Len() int {
 	return n
 }
 
-// bytes returns the size of the elements, or why there can be no such tensor.
+// bytes returns the size of the elements in bytes, or an error if the type or shape is invalid.
 func (t Tensor) bytes() (int64, error) {
-	n, known := sizes[t.Type]
+	n, known := typeBits[t.Type]
 	if !known {
 		return 0, fmt.Errorf("tensor %q has the type %q, which is none of the format", t.Name, t.Type)
 	}

@@ -15,20 +15,20 @@ import (
 	"github.com/ringrun/ringrun/elastic/safetensors"
 )
 
-// A Form says how Write stores weights: in full, as 16-bit floats, quantised to 8 bits, or pruned.
-// The zero Form keeps all bits.
+// A Form selects how Write stores weights: in full, as 16-bit floats, quantised to 8 bits, or pruned.
+// The zero Form is lossless.
 type Form struct {
-	// Type is that of the elements: F32, F16, BF16, or I8 with a scale for up to 256 of them.
+	// Type is the element type: F32, F16, BF16, or I8 with one scale per group of up to 256 elements.
 	Type safetensors.Type
-	// Keep is which part of each matrix is written, the largest magnitudes: 0.1 prunes nine
-	// tenths. 1 leaves out only what is zero. 0: all are written, also what is zero.
+	// Keep is the fraction of each matrix that is written, by largest magnitude: 0.1 prunes nine
+	// tenths, and 1 omits only zeros. 0 turns pruning off.
 	Keep float64
 }
 
-// formTypes are what Form.Type may be.
+// formTypes are the valid values of Form.Type.
 var formTypes = []safetensors.Type{safetensors.F32, safetensors.F16, safetensors.BF16, safetensors.I8}
 
-// ParseForm reads what String returns: f32, f16, bf16, i8, keep=0.1, or f16,keep=0.1.
+// ParseForm parses the output of String: f32, f16, bf16, i8, keep=0.1, or f16,keep=0.1.
 func ParseForm(s string) (f Form, err error) {
 	for _, word := range strings.Split(s, ",") {
 		word = strings.TrimSpace(word)
@@ -70,12 +70,12 @@ func (f Form) validate() error {
 	return nil
 }
 
-// parts returns the tensors of the file that t becomes.
+// parts returns the tensors that store t in this form.
 func (f Form) parts(t Tensor) []safetensors.Part {
 	switch {
 	case f.Keep > 0 && t.matrix():
 		return f.pruned(t)
-	case f.Type == safetensors.I8 && t.matrix() && t.most() < infinity:
+	case f.Type == safetensors.I8 && t.matrix() && t.maxMagnitude() < infinity:
 		return quantised(t)
 	}
 	info := t.info()
@@ -93,11 +93,11 @@ func (f Form) parts(t Tensor) []safetensors.Part {
 }
 
 // The magnitudes of infinity, and of the smallest number that F16 rounds to infinity.
-var infinity, tooMuch = math.Float32bits(float32(math.Inf(1))), math.Float32bits(65520)
+var infinity, f16Overflow = math.Float32bits(float32(math.Inf(1))), math.Float32bits(65520)
 
 // typeOf returns the floating-point type in which t is written.
 func (f Form) typeOf(t Tensor) safetensors.Type {
-	if f.Type == "" || f.Type == safetensors.I8 || f.Type == safetensors.F16 && t.most() >= tooMuch {
+	if f.Type == "" || f.Type == safetensors.I8 || f.Type == safetensors.F16 && t.maxMagnitude() >= f16Overflow {
 		return t.info().Type
 	}
 	return f.Type
@@ -116,14 +116,14 @@ func appendAs(b []byte, as safetensors.Type, x allreduce.Vector) []byte {
 		}
 		return b
 	}
-	for v := range singles(x) {
+	for v := range float32s(x) {
 		b = binary.LittleEndian.AppendUint32(b, math.Float32bits(v))
 	}
 	return b
 }
 
-// singles yields the elements as float32.
-func singles(x allreduce.Vector) iter.Seq[float32] {
+// float32s yields the elements as float32.
+func float32s(x allreduce.Vector) iter.Seq[float32] {
 	return func(yield func(float32) bool) {
 		if x.Type() == allreduce.Float32 {
 			for _, v := range allreduce.Elements[float32](x) {
@@ -143,11 +143,11 @@ func singles(x allreduce.Vector) iter.Seq[float32] {
 
 const (
 	scaleSuffix = "_scale"
-	groupLen    = 256 // elements of a row that share a scale, as codec.Int8 has it
+	groupLen    = 256 // elements of a row that share a scale, as in codec.Int8
 )
 
-// quantised returns the integers and scales of a matrix. Each is computed when it is
-// written: twice the work, and no memory.
+// quantised returns the scales and the integers of a matrix. Each of the two tensors encodes the matrix
+// as it is written, which doubles the work but needs no copy.
 func quantised(t Tensor) []safetensors.Part {
 	rows := t.Shape[0]
 	length := t.Len() / max(rows, 1)
@@ -174,18 +174,18 @@ func quantised(t Tensor) []safetensors.Part {
 
 func groups(length int) int { return (length + groupLen - 1) / groupLen }
 
-// scaled reads a quantised weight: its integers and their scales, side by side.
-type scaled struct {
+// An int8Reader reads a quantised weight, from its integers and their scales in parallel.
+type int8Reader struct {
 	integers      io.Reader
 	scales        *floats
-	length, group int // elements of a row, and of what shares a scale in it
+	length, group int // elements per row, and per scale
 	at            int // in the row
 	scale         [1]float64
 	b             []byte
 }
 
-// openScaled finds the scales of a tensor of integers.
-func openScaled(f *safetensors.File, t safetensors.Tensor) (*scaled, error) {
+// openQuantised finds and validates the scales of an I8 tensor, and returns a reader of the weight.
+func openQuantised(f *safetensors.File, t safetensors.Tensor) (*int8Reader, error) {
 	s, ok := f.Tensor(t.Name + scaleSuffix)
 	if !ok || t.Len() == 0 {
 		return nil, fmt.Errorf("%s: tensor %v has integers and no %q beside it", f.Name(), t, t.Name+scaleSuffix)
@@ -194,13 +194,13 @@ func openScaled(f *safetensors.File, t safetensors.Tensor) (*scaled, error) {
 		return nil, fmt.Errorf("%s: the integers of tensor %v count from those in %q; only such that count from 0 are read", f.Name(), t, zero.Name)
 	}
 	rows := append(t.Shape, 1)[0]
-	if s.Len() == 1 { // for all
+	if s.Len() == 1 { // one scale for the whole tensor
 		rows = 1
 	}
 	length, per := t.Len()/rows, s.Len()/rows
 	group := groupLen
 	if per > 0 && per != groups(length) {
-		group = length / per // another program's
+		group = length / per // another program's group size
 	}
 	if per == 0 || s.Len() != rows*per || group == 0 || (length+group-1)/group != per {
 		return nil, fmt.Errorf("%s: tensor %v does not have the scales of %v", f.Name(), s, t)
@@ -210,10 +210,10 @@ func openScaled(f *safetensors.File, t safetensors.Tensor) (*scaled, error) {
 		return nil, err
 	}
 	scales, err := openFloats(f, s.Name)
-	return &scaled{integers: integers, scales: scales, length: length, group: group}, err
+	return &int8Reader{integers: integers, scales: scales, length: length, group: group}, err
 }
 
-func (s *scaled) read(x []float64) error {
+func (s *int8Reader) read(x []float64) error {
 	s.b = slices.Grow(s.b[:0], len(x))[:len(x)]
 	if _, err := io.ReadFull(s.integers, s.b); err != nil {
 		return err

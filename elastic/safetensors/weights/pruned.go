@@ -12,11 +12,13 @@ import (
 	"github.com/ringrun/ringrun/elastic/safetensors"
 )
 
-// pruned returns the four tensors that Write makes of a matrix with Form.Keep: its largest
-// elements, and where they were. masked reads them back. Each tensor is computed from the weights
-// when it is written, so no copy is needed.
+// Magnitude pruning, for Form.Keep: a matrix is stored as its largest elements and a bitmask of their
+// positions. The package comment has the format. pruned writes it, and a prunedReader reads it.
+
+// pruned returns the four tensors that store t. The elements and the bitmask are computed from the
+// weights as they are written, so no copy is needed.
 func (f Form) pruned(t Tensor) []safetensors.Part {
-	least, as := f.least(t), f.typeOf(t)
+	least, as := f.threshold(t), f.typeOf(t)
 	length := t.Shape[len(t.Shape)-1]
 	offsets, total := t.offsets(length, least)
 	shape := make([]int64, len(t.Shape))
@@ -43,13 +45,13 @@ func prunedNames(name string) (compressed, bitmask, offsets, shape string) {
 	return name + ".compressed", name + ".bitmask", name + ".row_offsets", name + ".shape"
 }
 
-// offsets returns how many elements are kept before each row, and in all.
+// offsets returns the number of kept elements before each row, and in total.
 func (t Tensor) offsets(length int, least uint32) (before []int64, total int) {
 	for x, begins := range t.rows(length) {
 		if begins {
 			before = append(before, int64(total))
 		}
-		for v := range singles(x) {
+		for v := range float32s(x) {
 			if magnitude(v) >= least {
 				total++
 			}
@@ -58,25 +60,24 @@ func (t Tensor) offsets(length int, least uint32) (before []int64, total int) {
 	return before, total
 }
 
-// magnitude returns the bits of a float without its sign, which are in the order of the
-// magnitudes.
+// magnitude returns the bits of a float without its sign. They sort like the absolute values.
 func magnitude(x float32) uint32 { return math.Float32bits(x) &^ (1 << 31) }
 
-// least returns the magnitude of the smallest element that is kept. It finds the upper
-// half of its bits first and then the lower one, each by counting.
-func (f Form) least(t Tensor) uint32 {
+// threshold returns the magnitude of the smallest element that is kept. It is a radix select: one
+// histogram finds the upper 16 bits, and a second one the lower 16.
+func (f Form) threshold(t Tensor) uint32 {
 	keep := int(math.Ceil(f.Keep * float64(t.Len())))
 	upper, more := t.count(keep, func(m uint32) (uint32, bool) { return m >> 16, true })
 	lower, _ := t.count(keep-more, func(m uint32) (uint32, bool) { return m & 0xffff, m>>16 == upper })
 	return max(upper<<16|lower, 1) // zeros are never kept
 }
 
-// count makes a histogram of number over all magnitudes. It returns the greatest n for which at
-// least atLeast elements have n or more, and how many have more.
+// count makes a histogram of number(magnitude) over all elements. It returns the greatest n such that
+// at least atLeast elements have a number of n or more, and how many have more than n.
 func (t Tensor) count(atLeast int, number func(magnitude uint32) (n uint32, counts bool)) (n uint32, above int) {
 	counts := make([]int, 1<<16)
 	for x := range t.pieces() {
-		for v := range singles(x) {
+		for v := range float32s(x) {
 			if n, ok := number(magnitude(v)); ok {
 				counts[n]++
 			}
@@ -109,7 +110,7 @@ func (t Tensor) writeKept(w io.Writer, as safetensors.Type, least uint32) error 
 	return nil
 }
 
-// element returns one of either type.
+// element returns element i of x as float64.
 func element(x allreduce.Vector, i int) float64 {
 	if x.Type() == allreduce.Float64 {
 		return allreduce.Elements[float64](x)[i]
@@ -122,7 +123,7 @@ func (t Tensor) writeMask(w io.Writer, length int, least uint32) error {
 	for x := range t.rows(length) {
 		clear(b)
 		i := 0
-		for v := range singles(x) {
+		for v := range float32s(x) {
 			if magnitude(v) >= least {
 				b[i/8] |= 1 << (i % 8)
 			}
@@ -135,17 +136,17 @@ func (t Tensor) writeMask(w io.Writer, length int, least uint32) error {
 	return nil
 }
 
-// masked reads a pruned weight: the elements that were kept, and zeros between them.
-type masked struct {
+// A prunedReader reads a pruned weight: the elements that were kept, and zeros between them.
+type prunedReader struct {
 	values   *floats
 	mask     *bufio.Reader
 	length   int // of a row
-	at, left int // in the row, and in all of them
+	at, left int // position in the row; elements left in the tensor
 	bits     byte
 }
 
-// openMasked opens the tensors of a pruned weight.
-func openMasked(f *safetensors.File, name string) (_ *masked, shape []int, err error) {
+// openPruned opens the tensors of a pruned weight.
+func openPruned(f *safetensors.File, name string) (_ *prunedReader, shape []int, err error) {
 	compressed, bitmask, _, shapeName := prunedNames(name)
 	sizes, err := safetensors.Elements[int64](f, shapeName)
 	if err != nil {
@@ -168,10 +169,10 @@ func openMasked(f *safetensors.File, name string) (_ *masked, shape []int, err e
 		return nil, nil, err
 	}
 	mask, err := f.Reader(bitmask)
-	return &masked{values: values, mask: bufio.NewReader(mask), length: length, left: total}, shape, err
+	return &prunedReader{values: values, mask: bufio.NewReader(mask), length: length, left: total}, shape, err
 }
 
-func (m *masked) read(x []float64) (err error) {
+func (m *prunedReader) read(x []float64) (err error) {
 	clear(x)
 	for i := range x {
 		if m.at%8 == 0 {

@@ -15,7 +15,7 @@ import (
 )
 
 // Read fills the weights of a model from a file, or from an index of several files, in whatever
-// Form they were written. If names or shapes do not fit, nothing changes.
+// Form they were written. It checks all names and shapes first; if they do not match, nothing changes.
 func Read(path string, model []Tensor, opts ...Option) (Found, error) {
 	f, err := safetensors.Open(path)
 	if err != nil {
@@ -25,7 +25,7 @@ func Read(path string, model []Tensor, opts ...Option) (Found, error) {
 	return ReadFrom(f, model, opts...)
 }
 
-// ReadFrom is Read for a file that is open.
+// ReadFrom is like Read, for an open file.
 func ReadFrom(f *safetensors.File, model []Tensor, opts ...Option) (Found, error) {
 	o := newOptions(opts)
 	placed, err := o.place(model)
@@ -36,7 +36,7 @@ func ReadFrom(f *safetensors.File, model []Tensor, opts ...Option) (Found, error
 	wanted := slices.DeleteFunc(slices.Clone(model), func(t Tensor) bool { return slices.Contains(o.except, t.Name) })
 	nothing := len(wanted) > 0 && len(found.Missing) == len(wanted)
 	if !o.partly && len(found.Missing)+len(found.Unused) > 0 || nothing {
-		return found, found.refuse(f)
+		return found, found.mismatch(f)
 	}
 	sources := make([]*source, len(placed))
 	for i, p := range placed {
@@ -61,11 +61,11 @@ func ReadFrom(f *safetensors.File, model []Tensor, opts ...Option) (Found, error
 	return found, nil
 }
 
-// Found says what Read has found in a file.
+// Found describes how the file that Read has read differs from the model.
 type Found struct {
-	Missing  []string          // weights of the model that the file does not have: they are as before
-	Unused   []string          // tensors of the file that the model has no use for
-	Metadata map[string]string // the text beside the tensors
+	Missing  []string          // weights of the model that the file lacks; they are unchanged
+	Unused   []string          // tensors of the file that the model lacks
+	Metadata map[string]string // the file's metadata
 }
 
 // compare lists the weights that only the file has, and those that only the model has.
@@ -88,20 +88,20 @@ func compare(f *safetensors.File, placed []placed) Found {
 	return found
 }
 
-// refuse returns the error for a file that does not fit the model.
-func (f Found) refuse(file *safetensors.File) error {
+// mismatch returns the error for a file that does not match the model.
+func (f Found) mismatch(file *safetensors.File) error {
 	var why []string
 	if len(f.Missing) > 0 {
-		why = append(why, "it lacks "+some(f.Missing))
+		why = append(why, "it lacks "+quoteFirst(f.Missing))
 	}
 	if len(f.Unused) > 0 {
-		why = append(why, "the model lacks "+some(f.Unused))
+		why = append(why, "the model lacks "+quoteFirst(f.Unused))
 	}
 	return fmt.Errorf("%s does not fit the model: %s; if they have other names there, see Names, and Partly takes what both have", file.Name(), strings.Join(why, ", "))
 }
 
-// some quotes the first few names.
-func some(names []string) string {
+// quoteFirst quotes the first few names.
+func quoteFirst(names []string) string {
 	const most = 5
 	var quoted []string
 	for _, name := range names[:min(len(names), most)] {
@@ -119,7 +119,7 @@ type source struct {
 	reader
 }
 
-// A reader returns the next elements.
+// A reader fills x with the next elements of a weight.
 type reader interface{ read(x []float64) error }
 
 // tensorsOf returns the names of the tensors that a weight is made of, or nil.
@@ -137,15 +137,15 @@ func tensorsOf(f *safetensors.File, name string) []string {
 	return nil
 }
 
-// open begins to read a weight.
+// open returns a source for the named weight: pruned, quantised or plain floats.
 func open(f *safetensors.File, name string) (*source, error) {
 	t, whole := f.Tensor(name)
 	switch {
 	case !whole:
-		r, shape, err := openMasked(f, name)
+		r, shape, err := openPruned(f, name)
 		return &source{shape, r}, err
 	case t.Type == safetensors.I8:
-		r, err := openScaled(f, t)
+		r, err := openQuantised(f, t)
 		return &source{t.Shape, r}, err
 	}
 	r, err := openFloats(f, name)
@@ -167,7 +167,7 @@ func (p placed) fits(f *safetensors.File, s *source) error {
 
 // fill reads all elements into t.
 func (s *source) fill(t Tensor) error {
-	w, x := t.walk(), make([]float64, pieceLen)
+	w, x := t.cursor(), make([]float64, pieceLen)
 	for left := t.Len(); left > 0; left -= len(x) {
 		x = x[:min(left, pieceLen)]
 		if err := s.read(x); err != nil {
@@ -178,8 +178,8 @@ func (s *source) fill(t Tensor) error {
 	return nil
 }
 
-// Elements returns a function that reads the next elements of a weight, row by row, in whatever
-// form the file has it.
+// Elements returns a function that reads the next elements of a weight, in row-major order, and
+// decodes them from whatever Form the file has.
 func Elements(f *safetensors.File, name string) (read func(x []float64) error, err error) {
 	s, err := open(f, name)
 	if err != nil {
@@ -190,12 +190,12 @@ func Elements(f *safetensors.File, name string) (read func(x []float64) error, e
 
 // A Weight describes a weight in a file.
 type Weight struct {
-	safetensors.Tensor      // with the shape that it has for a program
-	Form               Form // the zero Form if these are no weights, but integers, say
+	safetensors.Tensor      // with the shape of the decoded weight
+	Form               Form // zero for a tensor that is not a weight, such as plain integers
 }
 
-// List returns the weights that a file has, in their order, each once, in whatever form it is.
-// One that was pruned has no ".weight" at its end, and is found with it as well.
+// List returns the weights of a file in order; one that is stored as several tensors is listed once.
+// A pruned weight is listed without the suffix ".weight", but can be read under either name.
 func List(f *safetensors.File) []Weight {
 	parts := make(map[string]bool) // tensors that belong to others
 	var all []Weight
@@ -218,13 +218,13 @@ func weightOf(f *safetensors.File, t safetensors.Tensor) Weight {
 		w.Form.Type = t.Type
 	}
 	if base, ok := strings.CutSuffix(t.Name, ".compressed"); ok {
-		if _, shape, err := openMasked(f, base); err == nil {
+		if _, shape, err := openPruned(f, base); err == nil {
 			w.Name, w.Shape = base, shape
 			w.Form.Keep = float64(t.Len()) / float64(w.Len())
 		}
 	}
 	if t.Type == safetensors.I8 {
-		if _, err := openScaled(f, t); err == nil {
+		if _, err := openQuantised(f, t); err == nil {
 			w.Form.Type = t.Type
 		}
 	}
@@ -238,7 +238,7 @@ type floats struct {
 	b  []byte
 }
 
-// floatSizes are the bytes that an element takes.
+// floatSizes has the size of an element in bytes.
 var floatSizes = map[safetensors.Type]int{safetensors.F64: 8, safetensors.F32: 4, safetensors.F16: 2, safetensors.BF16: 2}
 
 func openFloats(f *safetensors.File, name string) (*floats, error) {

@@ -1,32 +1,32 @@
-// Package weights keeps the weights of a model in a safetensors file, and takes them from
-// one, whatever program has made it:
+// Package weights saves the weights of a model to a safetensors file, and loads them from one,
+// whichever program wrote it:
 //
 //	model := []weights.Tensor{weights.Of("w", w, 784, 10), weights.Of("b", b, 10)}
 //	err := weights.Write("m.safetensors", model)
 //	…
 //	found, err := weights.Read("m.safetensors", model, weights.Partly())
 //
-// Options give them other names and PyTorch's layout (Names, Transposed, Vectors), leave some
-// out (Except, Partly), and let a file have fewer bytes (In).
+// Options rename weights and convert to PyTorch's layout (Names, Transposed, Vectors), omit some
+// (Except, Partly), and make the file smaller (In).
 //
 // # Smaller forms
 //
-// Halves, F16 and BF16, are types of the format. The others are tensors of their own, named as
-// in the library compressed-tensors. Only matrices have them, tensors of at least two
-// dimensions larger than 1; vectors stay floats. So does, in its own type, a tensor with numbers
-// that F16 or I8 has no place for: infinities, NaN, in F16 all from 65520 on. For a weight "w"
-// of shape s:
+// F16 and BF16 are types of the format. Quantised (I8) and pruned weights are stored as several
+// tensors, named as in the library compressed-tensors. Only matrices, tensors with at least two
+// dimensions larger than 1, are quantised or pruned; vectors stay floats. A tensor keeps its own type
+// if F16 or I8 cannot represent its values: infinities, NaN, and in F16 magnitudes from 65520 on.
+// For a weight "w" of shape s:
 //
-//	I8       "w"        I8 s; an element counts in units of its scale:
+//	I8       "w"        I8 s; each element is to be multiplied by its scale:
 //	         "w_scale"  F32 [rows, groups]: one for up to 256 elements of a row, where the first
-//	                    dimension counts the rows, and the others together are one
-//	kept     "w.compressed"   the elements that are not zero, in order
-//	         "w.bitmask"      U8, a bit for each element, lowest first: 1 if it is there; the last
-//	                          dimension begins with a new byte
-//	         "w.row_offsets"  I64, of each such row, where in compressed it begins
+//	                    dimension counts the rows, and the others are flattened
+//	pruned   "w.compressed"   the elements that are kept, in order
+//	         "w.bitmask"      U8, a bit for each element, lowest first: 1 if it is kept; each row of the
+//	                          last dimension begins with a new byte
+//	         "w.row_offsets"  I64, the index in compressed at which each such row begins
 //	         "w.shape"        I64, s
 //
-// If the name ends in ".weight", the last four do without that. In Python, with numpy:
+// A suffix ".weight" is dropped from the last four names. To decode both forms with numpy:
 //
 //	w = q.reshape(len(q), -1) * np.repeat(scale, 256, axis=1)[:, :q[0].size]  # then .reshape(q.shape)
 //
@@ -46,13 +46,13 @@ import (
 // A Tensor is a named parameter of a model. It refers to the program's memory, which Write reads
 // and Read fills.
 type Tensor struct {
-	Name   string
-	Shape  []int // empty: a single number
-	memory allreduce.Vector
-	steps  []int // the stride of each dimension; nil: row by row
+	Name    string
+	Shape   []int // empty for a scalar
+	memory  allreduce.Vector
+	strides []int // of each dimension, in elements; nil means row-major
 }
 
-// Of returns the tensor of this shape that lies row by row in memory.
+// Of returns a tensor of the given shape, backed by memory in row-major order.
 func Of[T float32 | float64](name string, memory []T, shape ...int) Tensor {
 	return Tensor{Name: name, Shape: shape, memory: allreduce.Of(memory)}
 }
@@ -70,16 +70,16 @@ func (t Tensor) Transposed() Tensor {
 		steps[i] = n
 		n *= t.Shape[i]
 	}
-	if t.steps != nil {
-		copy(steps, t.steps)
+	if t.strides != nil {
+		copy(steps, t.strides)
 	}
 	slices.Reverse(steps)
-	t.Shape, t.steps = slices.Clone(t.Shape), steps
+	t.Shape, t.strides = slices.Clone(t.Shape), steps
 	slices.Reverse(t.Shape)
 	return t
 }
 
-// info returns the tensor as a file has it.
+// info returns the tensor's description for a file header.
 func (t Tensor) info() safetensors.Tensor {
 	info := safetensors.Tensor{Name: t.Name, Type: safetensors.F32, Shape: t.Shape}
 	if t.memory.Type() == allreduce.Float64 {
@@ -91,10 +91,10 @@ func (t Tensor) info() safetensors.Tensor {
 // matrix reports whether t has two or more dimensions larger than 1, and any elements.
 func (t Tensor) matrix() bool { return len(squeezed(t.Shape)) > 1 && t.Len() > 0 }
 
-// most returns the greatest magnitude. Those of infinity and NaN are greater than all others.
-func (t Tensor) most() (bits uint32) {
+// maxMagnitude returns the largest absolute value, as float32 bits. Infinity and NaN exceed all others.
+func (t Tensor) maxMagnitude() (bits uint32) {
 	for x := range t.pieces() {
-		for v := range singles(x) {
+		for v := range float32s(x) {
 			bits = max(bits, magnitude(v))
 		}
 	}
@@ -114,8 +114,8 @@ func (t Tensor) check() error {
 	return nil
 }
 
-// Write writes a file that appears whole or not at all. Weights are float32 or float64 as
-// in memory, unless In says otherwise.
+// Write writes the model to a file, atomically. Weights are float32 or float64 as in memory,
+// unless the option In is given.
 func Write(path string, model []Tensor, opts ...Option) error {
 	o := newOptions(opts)
 	if err := o.form.validate(); err != nil {
@@ -134,7 +134,7 @@ func Write(path string, model []Tensor, opts ...Option) error {
 	return safetensors.WriteFile(path, o.notes, parts...)
 }
 
-// An Option changes how weights lie in a file. Options name them as the program does.
+// An Option changes how weights are stored in a file. Options refer to weights by the program's names.
 type Option func(*options)
 
 type options struct {
@@ -155,37 +155,36 @@ func newOptions(opts []Option) options {
 	return o
 }
 
-// Names says what weights are called in the file, by what the program calls them:
-// {"w0": "fc1.weight"}. Those that it leaves out have the same name there.
+// Names maps the program's names to the names in the file: {"w0": "fc1.weight"}. Weights that
+// are not in the map have the same name in both.
 func Names(names map[string]string) Option {
 	return func(o *options) { maps.Copy(o.names, names) }
 }
 
-// Transposed is for matrices that have their dimensions in the other order in the file:
-// where x·w wants [in, out], PyTorch's Linear has [out, in].
+// Transposed names matrices that are transposed in the file: x·w needs [in, out], while
+// PyTorch's Linear stores [out, in].
 func Transposed(names ...string) Option {
 	return func(o *options) { o.transposed = append(o.transposed, names...) }
 }
 
 // Vectors writes the single row of a tensor as a vector: a bias of [1, 10] as the [10] of
-// PyTorch, and one of [1, 8, 1, 1] as [8]. Read takes one for the other anyway.
+// PyTorch, and one of [1, 8, 1, 1] as [8]. Read ignores dimensions of 1 even without this option.
 func Vectors() Option { return func(o *options) { o.vectors = true } }
 
-// Except leaves weights alone: they are not written, or stay as they are when others are
-// read, whatever the file has under their names. It is for the last layer of a model that is
-// to learn something else.
+// Except names weights that Write omits and Read leaves unchanged, even if the file has them.
+// A typical use is the last layer of a model that is fine-tuned for another task.
 func Except(names ...string) Option {
 	return func(o *options) { o.except = append(o.except, names...) }
 }
 
-// Partly lets Read take what file and model have in common, if that is anything. Without it
-// each must have all that the other has.
+// Partly lets Read load only the weights that file and model have in common; there must be at
+// least one. Without it both must have the same set of weights.
 func Partly() Option { return func(o *options) { o.partly = true } }
 
-// In writes in a form that takes fewer bytes.
+// In makes Write store the weights in a smaller Form.
 func In(f Form) Option { return func(o *options) { o.form = f } }
 
-// Note writes a text beside the tensors, which Read finds as Metadata.
+// Note adds an entry to the file's metadata, which Read returns in Found.Metadata.
 func Note(key, text string) Option { return func(o *options) { o.notes[key] = text } }
 
 // A placed tensor is named and shaped as in the file.
@@ -197,7 +196,7 @@ type placed struct {
 
 // place applies the options to a model.
 func (o options) place(model []Tensor) ([]placed, error) {
-	if err := o.known(model); err != nil {
+	if err := o.checkNames(model); err != nil {
 		return nil, err
 	}
 	var all []placed
@@ -223,8 +222,8 @@ func (o options) place(model []Tensor) ([]placed, error) {
 	return all, nil
 }
 
-// known refuses options for weights that the model does not have.
-func (o options) known(model []Tensor) error {
+// checkNames rejects duplicate names, and options for weights that the model does not have.
+func (o options) checkNames(model []Tensor) error {
 	has := make(map[string]bool)
 	for _, t := range model {
 		if has[t.Name] {
