@@ -10,30 +10,30 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 )
 
-// A Batch is the data of one pass: a Shard, and its samples as numbers. [Set.Shards] and [Set.Batches]
-// yield batches.
+// A Batch is the data of one pass (one forward and backward pass on this peer): a Shard, which lists the
+// numbers of the samples, and their values. [Set.Shards] and [Set.Batches] yield batches.
 type Batch struct {
 	elastic.Shard
 
-	// X has a row of Set.Width numbers for each of the Samples, and zeros up to Shard.Rows
-	// rows. Y likewise has rows of Set.Outputs numbers. Both are written over by the next
-	// pass, in place for as long as Rows stays the same.
+	// X has a row of Set.Width numbers for each of the Samples, padded with zeros to Shard.Rows
+	// rows. Y likewise has rows of Set.Outputs numbers. The next pass overwrites both, and reuses
+	// their memory as long as Rows stays the same.
 	X, Y []float32
 }
 
 const (
 	aheadSamples = 1024     // samples to read ahead
 	aheadBytes   = 64 << 20 // fewer, if they would take more memory than this
-	aheadPasses  = 2        // but at least those of so many passes
+	aheadPasses  = 2        // but at least the samples of this many passes
 )
 
-// Shards is Group.Shards with the samples read: this peer's, pass by pass, most of them
-// before they are asked for. Samples.Count need not be given. The order depends on Seed and
-// on the data. Peers with different files notice it before the first step, also one that joins
-// later, and a checkpoint is not taken up with other data: see [Digest].
+// Shards is like Group.Shards, but also loads the samples: it yields this peer's batches, pass by pass,
+// and prefetches the next ones. Samples.Count may be 0. The order depends on Seed and on the data.
+// Peers with different files fail before their first step, even if they join later, and a checkpoint
+// of other data is rejected: see [Digest].
 //
-// Where training has to wait for samples, ringrun top, the page of ringrun ui and Prometheus
-// show how long: "data wait %", of the time of the last second or more.
+// ringrun top, ringrun ui and Prometheus show how long training waits for samples as "data wait %",
+// measured over the last second or more.
 func (s *Set) Shards(ctx context.Context, g *elastic.Group, samples elastic.Samples) iter.Seq2[Batch, error] {
 	return func(yield func(Batch, error) bool) {
 		if samples.Count == 0 {
@@ -69,8 +69,8 @@ func (s *Set) Shards(ctx context.Context, g *elastic.Group, samples elastic.Samp
 	}
 }
 
-// Batches gives all samples in the order of the data, so many at a time, on this peer alone:
-// to test what was learned. Rows of the last batch may be empty.
+// Batches yields all samples in their original order, rows at a time, on this peer alone, for
+// evaluation. The last batch may be padded with zeros.
 func (s *Set) Batches(ctx context.Context, rows int) iter.Seq2[Batch, error] {
 	return func(yield func(Batch, error) bool) {
 		if rows < 1 {
@@ -100,7 +100,7 @@ func count(from, to int) []int {
 	return out
 }
 
-// A batchReader fills batches from what was read ahead.
+// A batchReader fills batches from a prefetcher, and tells the prefetcher which samples come next.
 type batchReader struct {
 	set      *Set
 	ahead    *prefetcher
@@ -112,7 +112,7 @@ type batchReader struct {
 
 	waited   func(began time.Time)
 	observe  func(percent float64)
-	waitTime time.Duration // spent waiting for samples, from since on
+	waitTime time.Duration // spent waiting for samples since the time below
 	since    time.Time
 }
 
@@ -131,10 +131,10 @@ func (f *batchReader) end() {
 	f.ahead.close()
 }
 
-// fill reads the samples of a pass. It plans again when half of the plan is used up, or when the pass is
-// not the one that was planned.
+// fill loads the samples of a pass into f.batch. It renews the prefetch plan when half of it is used up,
+// or when the pass is not the one that was planned.
 func (f *batchReader) fill(ctx context.Context, shard elastic.Shard) error {
-	if ctx.Err() != nil { // even if all samples are there
+	if ctx.Err() != nil { // even if all samples are prefetched
 		f.batch = Batch{}
 		return context.Cause(ctx)
 	}
@@ -156,13 +156,13 @@ func (f *batchReader) fill(ctx context.Context, shard elastic.Shard) error {
 	return err
 }
 
-// window returns how many samples are read ahead of passes with so many rows.
+// window returns the number of samples to prefetch for passes of the given number of rows.
 func (s *Set) window(rows int) int {
 	fit := aheadBytes / (4 * (s.Width() + s.outputs))
 	return max(min(aheadSamples, fit), aheadPasses*rows)
 }
 
-// resized returns n numbers, in the memory of b if it has that length, and zeros from an index on.
+// resized returns a slice of length n, b itself if it has that length, zeroed from index from on.
 func resized(b []float32, n, from int) []float32 {
 	if len(b) != n {
 		b = make([]float32, n)

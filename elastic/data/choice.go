@@ -10,11 +10,11 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 )
 
-// A choice says which fields of a table are features, and which one is the label. choose makes it from
-// the Options and the first records, when a table is opened.
+// A choice records which fields of a table are features, and which one is the label. When a table is
+// opened, choose derives it from the Options, the header and the first records.
 type choice struct {
 	columns   []column
-	label     int // -1: none
+	label     int // index of the field, or -1
 	labelName string
 	numbers   bool // the label is a quantity
 	named     bool // Options.Texts has the label: it is a class, even if it is a number
@@ -28,9 +28,9 @@ func (c *choice) width() (n int) {
 	return n
 }
 
-// choose finds the columns that the options name, or those that they would.
+// choose selects the label and the features that the options name, or the defaults.
 func choose(names []string, rows [][]string, o Options) (c choice, err error) {
-	names = named(names, rows)
+	names = columnNames(names, rows)
 	if o.Like != nil {
 		return chooseLike(names, o.Like)
 	}
@@ -62,19 +62,19 @@ func choose(names []string, rows [][]string, o Options) (c choice, err error) {
 	return c, err
 }
 
-// chooseLike finds the columns of another set.
+// chooseLike selects the columns of another set, by name.
 func chooseLike(names []string, like *Set) (c choice, err error) {
 	if len(like.columns) == 0 {
 		return c, fmt.Errorf("%s is no table: Options.Like wants a set of the same kind", like.name)
 	}
 	c = choice{columns: slices.Clone(like.columns), label: -1, labelName: like.label, numbers: like.classes == nil}
-	if i, err := find(names, like.label); err == nil && like.label != "-" { // else it is to be found out
+	if i, err := find(names, like.label); err == nil && like.label != "-" { // absent in data to predict
 		c.label = i
 	}
 	for i, column := range c.columns {
 		at, err := find(names, column.name)
 		if err == nil && !strings.EqualFold(names[at], column.name) && slices.ContainsFunc(names, looksNumeric) {
-			err = fmt.Errorf("it has no column %q: it has %s", column.name, list(names)) // a name, and no place
+			err = fmt.Errorf("it has no column %q: it has %s", column.name, list(names)) // matched by position
 		}
 		if err != nil {
 			return c, fmt.Errorf("%w; %s has one", err, like.name)
@@ -84,10 +84,10 @@ func chooseLike(names []string, like *Set) (c choice, err error) {
 	return c, nil
 }
 
-// named gives columns their numbers as names if they have none, but for an index. Where each line
-// ends with a comma there is nothing to name. The second and third column a are a.1 and a.2.
-func named(names []string, rows [][]string) []string {
-	out, times := make([]string, usual(rows)), make(map[string]int)
+// columnNames returns a unique name for each column. An unnamed column is named by its number, unless it
+// is an index or empty, as after a trailing comma. Repeats of a name a become a.1, a.2 and so on.
+func columnNames(names []string, rows [][]string) []string {
+	out, times := make([]string, commonLen(rows)), make(map[string]int)
 	for i := range out {
 		name := ""
 		if i < len(names) {
@@ -96,7 +96,7 @@ func named(names []string, rows [][]string) []string {
 		if name == "" && (isEmpty(rows, i) || names != nil && isIndex("", rows, i)) {
 			continue
 		}
-		if name == "" || name == "-" { // which is none in Options.Label
+		if name == "" || name == "-" { // "-" means none in Options.Label
 			name = strconv.Itoa(i + 1)
 		}
 		for out[i] = name; times[out[i]] > 0; times[name]++ {
@@ -107,7 +107,7 @@ func named(names []string, rows [][]string) []string {
 	return out
 }
 
-// find returns the column of a name, or of a number.
+// find returns the index of the column with a given name, or with a given number starting at 1.
 func find(names []string, want string) (int, error) {
 	want = input.Trim(want)
 	for _, same := range []func(a, b string) bool{func(a, b string) bool { return a == b }, strings.EqualFold} {
@@ -121,7 +121,7 @@ func find(names []string, want string) (int, error) {
 	return 0, fmt.Errorf("it has no column %q: it has %s", want, list(names))
 }
 
-// list shows the names of columns, not hundreds.
+// list joins names for an error message, and abbreviates a long list.
 func list(names []string) string {
 	if len(names) > 12 {
 		names = append(slices.Clone(names[:10]), "…", names[len(names)-1])
@@ -129,7 +129,7 @@ func list(names []string) string {
 	return strings.Join(names, ", ")
 }
 
-// findAll returns the columns of some names. That of an array in JSON stands for all its numbers.
+// findAll returns the indices of the named columns. The name of a JSON array selects all its elements.
 func findAll(names, want []string, option string) (fields []int, err error) {
 	for _, name := range want {
 		n := len(fields)
@@ -156,6 +156,7 @@ func isLabel(name string) bool {
 	return slices.Contains(usualLabels, strings.ToLower(input.Trim(name)))
 }
 
+// findLabel returns the index of the label column, or -1 for none: see Options.Label.
 func findLabel(names []string, rows [][]string, want string, without []int) (int, error) {
 	if want == "-" {
 		return -1, nil
@@ -167,7 +168,7 @@ func findLabel(names []string, rows [][]string, want string, without []int) (int
 		}
 		return i, err
 	}
-	left := slices.DeleteFunc(usualColumns(names, rows), func(i int) bool { return slices.Contains(without, i) })
+	left := slices.DeleteFunc(defaultColumns(names, rows), func(i int) bool { return slices.Contains(without, i) })
 	for _, usual := range usualLabels {
 		for _, i := range left {
 			if strings.EqualFold(names[i], usual) {
@@ -184,7 +185,7 @@ func findLabel(names []string, rows [][]string, want string, without []int) (int
 
 func findColumns(names []string, rows [][]string, want []string, label int) (fields []int, err error) {
 	if want == nil {
-		return slices.DeleteFunc(usualColumns(names, rows), func(i int) bool { return i == label }), nil
+		return slices.DeleteFunc(defaultColumns(names, rows), func(i int) bool { return i == label }), nil
 	}
 	if fields, err = findAll(names, want, "Options.Columns"); err != nil {
 		return nil, err
@@ -198,8 +199,8 @@ func findColumns(names []string, rows [][]string, want []string, label int) (fie
 	return fields, nil
 }
 
-// usualColumns leaves out an index, and what stands behind a comma at the end of each line.
-func usualColumns(names []string, rows [][]string) (fields []int) {
+// defaultColumns returns all columns except an index, and the empty column after a trailing comma.
+func defaultColumns(names []string, rows [][]string) (fields []int) {
 	for i, name := range names {
 		if !isIndex(name, rows, i) && !(name == "" && isEmpty(rows, i)) {
 			fields = append(fields, i)
@@ -227,7 +228,7 @@ func isIndex(name string, rows [][]string, at int) bool {
 	return true
 }
 
-// isEmpty reports whether a column has nothing, as where each line ends with a comma.
+// isEmpty reports whether column i is blank in all rows, as after a trailing comma.
 func isEmpty(rows [][]string, i int) bool {
 	return !slices.ContainsFunc(rows, func(row []string) bool { return i < len(row) && input.Trim(row[i]) != "" })
 }

@@ -16,13 +16,16 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 )
 
-// A dialect is the grammar of a CSV file. sniffCSV guesses it, and the names of the columns, from the first
-// records. The second half of this file parses numbers as people and spreadsheets write them.
+// CSV parsing. When a table is opened, sniffCSV detects from the first records the separator, any title
+// lines, and whether there is a header. The second half of this file parses numbers as people and
+// spreadsheets write them: with decimal commas, thousands separators, or marks for missing values.
+
+// A dialect is the format of a CSV file.
 type dialect struct {
 	comma  rune
-	fields int  // in a record; 0: unknown
-	skip   int  // records before the first sample: titles, and the names of columns
-	spaced bool // quotes come behind spaces
+	fields int  // per record; 0 if unknown
+	skip   int  // records before the first sample: titles and the header
+	spaced bool // spaces precede opening quotes
 }
 
 func (d dialect) records(r io.Reader, _ bool) records {
@@ -50,22 +53,22 @@ func (c *csvRecords) next() (fields []string, from, to int64, err error) {
 	}
 }
 
-// comment reports whether a record is one. What has as many fields as a sample is none, but
-// the error of a spreadsheet, as #N/A, or the names of columns, as numpy writes them.
+// comment reports whether a record is a comment. A record with as many fields as a sample is not: it
+// begins with a spreadsheet error such as #N/A, or is a header as numpy writes it.
 func (c *csvRecords) comment(fields []string) bool {
 	return c.fields > 0 && len(fields) != c.fields && (strings.HasPrefix(fields[0], "#") || strings.HasPrefix(fields[0], "%"))
 }
 
-// hasText is false for all fields of an empty line, and of what spreadsheets write for one.
+// hasText reports whether a field is not blank. Spreadsheets write an empty row as blank fields.
 func hasText(field string) bool { return field != "" && input.Trim(field) != "" }
 
 const (
-	sniffed = 50    // records that tell the dialect,
-	known   = 1_000 // and the columns
+	dialectRecords = 50    // records from which the dialect is detected
+	columnRecords  = 1_000 // records from which the columns and their types are detected
 )
 
-// sniffCSV finds the dialect of a text from its beginning, and the names of its columns, if it
-// has any. rows are the first samples.
+// sniffCSV detects the dialect of a file from its first bytes, and the names of its columns if it has a
+// header. whole is true if head is the entire file. rows are the first samples.
 func sniffCSV(head []byte, whole bool, like *Set) (d dialect, names []string, rows [][]string, err error) {
 	head = bytes.TrimPrefix(head, bom)
 	if d, names, rows = sniffARFF(head, whole); names != nil {
@@ -75,18 +78,18 @@ func sniffCSV(head []byte, whole bool, like *Set) (d dialect, names []string, ro
 		return d, names, rows, err
 	}
 	best := -1.0
-	for _, comma := range commas(head) {
+	for _, comma := range separators(head) {
 		as := dialect{comma: comma, spaced: comma != '\t' && bytes.Contains(head, []byte(string(comma)+" \""))}
-		all := firstRecords(head, whole, as, sniffed)
-		if score := regular(all); score > best {
+		all := firstRecords(head, whole, as, dialectRecords)
+		if score := dialectScore(all); score > best {
 			best, d, rows = score, as, all
 		}
 	}
-	n := usual(rows)
+	n := commonLen(rows)
 	d.fields = n
-	rows = firstRecords(head, whole, d, known)
+	rows = firstRecords(head, whole, d, columnRecords)
 	for len(rows) > 1 && (len(rows[0]) != n || isTitle(rows[0])) {
-		if all := complete(rows, n); all != nil {
+		if all := completeHeader(rows, n); all != nil {
 			rows[0] = all
 			break
 		}
@@ -94,7 +97,7 @@ func sniffCSV(head []byte, whole bool, like *Set) (d dialect, names []string, ro
 	}
 	is, open := isHeader(rows)
 	if like != nil {
-		is, open = like.named(rows, is), false
+		is, open = like.matchesHeader(rows, is), false
 	}
 	if open {
 		return d, nil, nil, fmt.Errorf("line %d: are %s the names of columns, or a sample? Delete the line, or write names above it", d.skip+1, strings.Join(rows[0], ", "))
@@ -107,8 +110,8 @@ func sniffCSV(head []byte, whole bool, like *Set) (d dialect, names []string, ro
 	return d, names, rows, nil
 }
 
-// sniffARFF finds the names of columns where Weka or OpenML have written them: @attribute NAME TYPE, each
-// on a line, and @data above the samples.
+// sniffARFF parses an ARFF header, as Weka and OpenML write it: a line @attribute NAME TYPE per column,
+// and @data above the samples. names is nil if there is no such header.
 func sniffARFF(head []byte, whole bool) (d dialect, names []string, rows [][]string) {
 	if !relation.Match(head) {
 		return d, nil, nil
@@ -129,7 +132,7 @@ func sniffARFF(head []byte, whole bool) (d dialect, names []string, rows [][]str
 	if d.skip == 0 {
 		return dialect{}, nil, nil
 	}
-	return d, names, all[d.skip:min(d.skip+known, len(all))]
+	return d, names, all[d.skip:min(d.skip+columnRecords, len(all))]
 }
 
 var (
@@ -137,9 +140,10 @@ var (
 	attribute = regexp.MustCompile(`(?i)^\s*@attribute\s+(?:'([^']*)'|"([^"]*)"|(\S+))\s`)
 )
 
-// named reports whether the first row has names of columns of s. Where these have numbers for names
-// it is what it looks like, but for a single row.
-func (s *Set) named(rows [][]string, looks bool) bool {
+// matchesHeader reports whether the first row is a header, for a file that is opened Like s. It is if it
+// has a column name of s. Otherwise the guess looks stands, except that a single row is a sample if all
+// names in s are numbers.
+func (s *Set) matchesHeader(rows [][]string, looks bool) bool {
 	numbers := true
 	for _, c := range append([]column{{name: s.label}}, s.columns...) {
 		if c.name == "-" || looksNumeric(c.name) {
@@ -153,14 +157,14 @@ func (s *Set) named(rows [][]string, looks bool) bool {
 	return looks && !(numbers && len(rows) == 1)
 }
 
-// complete returns the names of n columns if the first row has all but one: R gives none to the names
-// of the rows, and others none to what stands behind the last comma. Else it returns nil.
-func complete(rows [][]string, n int) []string {
+// completeHeader returns n column names if the first row is a header with one name too few, or else nil.
+// R omits the name of the row-name column, and other programs that of the column after a trailing comma.
+func completeHeader(rows [][]string, n int) []string {
 	names := rows[0]
 	if n < 3 || len(names) != n-1 || len(rows[1]) != n || slices.ContainsFunc(names, looksNumeric) {
 		return nil
 	}
-	if is, _ := isHeader(rows[1:]); is { // below a title
+	if is, _ := isHeader(rows[1:]); is { // the first row is a title above the header
 		return nil
 	}
 	if isEmpty(rows[1:], n-1) {
@@ -169,24 +173,24 @@ func complete(rows [][]string, n int) []string {
 	return append([]string{""}, names...)
 }
 
-// isTitle reports whether only one of several fields has a text.
+// isTitle reports whether a row has several fields, of which only one is not blank.
 func isTitle(row []string) bool {
 	return len(row) > 1 && len(slices.DeleteFunc(slices.Clone(row), func(f string) bool { return !hasText(f) })) == 1
 }
 
-// commas returns what may stand between fields. Excel's first line may say it.
-func commas(head []byte) []rune {
+// separators returns the candidates for the field separator. Excel may name it in a first line "sep=;".
+func separators(head []byte) []rune {
 	if rest, ok := bytes.CutPrefix(head, []byte("sep=")); ok && len(rest) > 1 && (rest[1] == '\n' || rest[1] == '\r') {
 		return []rune{rune(rest[0])}
 	}
 	return []rune{',', ';', '\t', '|', ' '}
 }
 
-// firstRecords reads n or fewer from the beginning of a text.
+// firstRecords parses up to n records from the beginning of a file.
 func firstRecords(head []byte, whole bool, as grammar, n int) (all [][]string) {
 	for r := as.records(bytes.NewReader(bytes.TrimPrefix(head, bom)), true); len(all) < n; {
 		fields, _, end, err := r.next()
-		if err != nil || !whole && end >= int64(len(bytes.TrimPrefix(head, bom))) { // it may be cut off
+		if err != nil || !whole && end >= int64(len(bytes.TrimPrefix(head, bom))) { // the last record may be truncated
 			break
 		}
 		all = append(all, append([]string(nil), fields...))
@@ -194,9 +198,10 @@ func firstRecords(head []byte, whole bool, as grammar, n int) (all [][]string) {
 	return all
 }
 
-// regular says how much of the records is numbers, in rows of one length.
-func regular(all [][]string) float64 {
-	n, numbers, fields := usual(all), 0, 0
+// dialectScore rates a candidate separator by the records that it yields: first by whether there are
+// several columns, then by the share of numeric fields, then by the share of rows of equal length.
+func dialectScore(all [][]string) float64 {
+	n, numbers, fields := commonLen(all), 0, 0
 	for _, row := range all {
 		fields += max(len(row), 1)
 		for _, f := range row {
@@ -207,7 +212,7 @@ func regular(all [][]string) float64 {
 	}
 	score := float64(numbers) / float64(max(fields, 1))
 	if n > 1 {
-		score++ // a single column is one that was not cut
+		score++ // a single column suggests the wrong separator
 	}
 	same := 0
 	for _, row := range all {
@@ -225,8 +230,8 @@ func looksNumeric(f string) bool {
 	return err == nil || n != noCommas
 }
 
-// usual returns how many fields most records have.
-func usual(all [][]string) (n int) {
+// commonLen returns the most common number of fields per record.
+func commonLen(all [][]string) (n int) {
 	counts := make(map[int]int)
 	for _, row := range all {
 		counts[len(row)]++
@@ -237,16 +242,16 @@ func usual(all [][]string) (n int) {
 	return n
 }
 
-// isHeader reports whether the first row is names: none of them is a number, unless they count,
-// and one stands over numbers. open is true if it may as well be a sample.
+// isHeader guesses whether the first row is a header. Typically a header has text above a numeric column,
+// and no numbers except consecutive ones (0, 1, 2, …). open is true if the row may as well be a sample.
 func isHeader(rows [][]string) (is, open bool) {
 	if len(rows) == 0 {
 		return false, false
 	}
-	first, numbers := counting(rows[0])
+	first, numbers := consecutive(rows[0])
 	switch {
 	case numbers == 0 && len(rows) > 1 && !overNumbers(rows):
-		return overTexts(rows)
+		return isTextHeader(rows)
 	case numbers == 0 || len(rows) == 1:
 		return numbers == 0, false
 	}
@@ -256,15 +261,15 @@ func isHeader(rows [][]string) (is, open bool) {
 	if overNumbers(rows) {
 		return true, false
 	}
-	if next, _ := counting(rows[1]); first > 1 || next == first {
+	if next, _ := consecutive(rows[1]); first > 1 || next == first {
 		return false, false
 	}
-	once, all := comesOnce(rows), numbers == len(rows[0])
+	once, all := hasUniqueText(rows), numbers == len(rows[0])
 	return numbers > 9 || once, numbers == 2 && once || numbers > 2 && numbers < 10 && all
 }
 
-// comesOnce reports whether the first row has a text that no other has in its place.
-func comesOnce(rows [][]string) bool {
+// hasUniqueText reports whether the first row has a text that does not recur in its column.
+func hasUniqueText(rows [][]string) bool {
 	for i, name := range rows[0] {
 		if hasText(name) && !looksNumeric(name) && !slices.ContainsFunc(rows[1:], func(row []string) bool { return i < len(row) && row[i] == name }) {
 			return true
@@ -296,9 +301,9 @@ func overNumbers(rows [][]string) bool {
 	return false
 }
 
-// overTexts is isHeader for a table that may have no numbers: the names of columns come once, and
-// some text below them again.
-func overTexts(rows [][]string) (is, open bool) {
+// isTextHeader is isHeader for a table without numbers. The first row is a header if it has a usual label
+// name, or if none of its texts recurs in its column while some text below it does.
+func isTextHeader(rows [][]string) (is, open bool) {
 	if slices.ContainsFunc(rows, func(row []string) bool { return slices.ContainsFunc(row, looksNumeric) }) {
 		return false, false
 	}
@@ -321,9 +326,9 @@ func overTexts(rows [][]string) (is, open bool) {
 	return is, !is
 }
 
-// counting returns how many numbers a row has, and the first if each is one more than that
-// before it; else -1.
-func counting(row []string) (first float32, n int) {
+// consecutive returns the first number in a row, or -1 unless its numbers ascend in steps of 1, and how
+// many numbers the row has.
+func consecutive(row []string) (first float32, n int) {
 	last := float32(0)
 	for _, f := range row {
 		if !looksNumeric(f) {
@@ -341,13 +346,13 @@ func counting(row []string) (first float32, n int) {
 	return first, n
 }
 
-// A notation is what a comma means in the numbers of a file.
+// A notation is the meaning of a comma in the numbers of a file.
 type notation uint8
 
 const (
 	noCommas  notation = iota
-	decimal            // 0,5 is a half; 1.234,5 is more than a thousand, and 0.5 a half, too
-	thousands          // 1,234.5 is more than a thousand
+	decimal            // 0,5 and 0.5 are both a half; 1.234,5 is 1234.5
+	thousands          // 1,234.5 is 1234.5
 )
 
 var (
@@ -356,7 +361,7 @@ var (
 	errHuge    = errors.New("no number that a float32 can hold")
 )
 
-// number reads what people and programs write for a number.
+// number parses a number in notation n; true and false are 1 and 0.
 func (n notation) number(s string) (float32, error) {
 	if x, ok := digits(s); ok {
 		return x, nil
@@ -374,7 +379,7 @@ func (n notation) number(s string) (float32, error) {
 	case n == thousands:
 		s = strings.ReplaceAll(s, ",", "")
 	}
-	x, err := strconv.ParseFloat(strings.Replace(s, "\u2212", "-", 1), 32) // a minus as it is printed
+	x, err := strconv.ParseFloat(strings.Replace(s, "\u2212", "-", 1), 32) // the Unicode minus sign
 	switch {
 	case errors.Is(err, strconv.ErrRange), err == nil && math.IsInf(x, 0):
 		return 0, errHuge
@@ -405,7 +410,7 @@ func ungroup(s string) string {
 	}, s)
 }
 
-// digits reads short whole numbers, which most files are full of.
+// digits is the fast path for the most common fields: unsigned integers of up to 7 digits.
 func digits(s string) (float32, bool) {
 	if len(s) == 0 || len(s) > 7 {
 		return 0, false
@@ -421,8 +426,8 @@ func digits(s string) (float32, bool) {
 	return float32(n), true
 }
 
-// isText reports whether s names something. Dates, prices, shares and what JSON nests do not:
-// as names they would teach nothing, so somebody has to say what they are.
+// isText reports whether s can be a category. Dates, prices, percentages and nested JSON cannot: as
+// categories they would be useless, so the user has to decide how to treat them.
 func isText(s string) bool {
 	s = input.Trim(s)
 	if looksNumeric(strings.Trim(s, "$€£¥% ")) || date.MatchString(s) {
@@ -433,7 +438,7 @@ func isText(s string) bool {
 
 var date = regexp.MustCompile(`^([0-9]{4}[-/.][0-9]{1,2}[-/.][0-9]{1,2}|[0-9]{1,2}[-/.][0-9]{1,2}[-/.]([0-9]{2}|[0-9]{4}))\b`)
 
-// missing reports whether s is what programs write for a value that is not there.
+// missing reports whether s is a common mark for a missing value.
 func missing(s string) bool {
 	switch strings.ToLower(s) {
 	case "", "?", "-", "na", "n/a", "#n/a", "<na>", "nan", "nat", "null", "none", "nil", `\n`:
@@ -442,19 +447,19 @@ func missing(s string) bool {
 	return false
 }
 
-// noText is missing for a column of texts, of which none may be one.
-func noText(s string) bool {
+// missingText is like missing for a text column, in which "none" and "nil" are valid categories.
+func missingText(s string) bool {
 	return missing(s) && !strings.EqualFold(s, "none") && !strings.EqualFold(s, "nil")
 }
 
 var (
 	grouped  = regexp.MustCompile(`^[+-]?[0-9]{1,3}(,[0-9]{3}){2,}$|^[+-]?[0-9]{1,3}(,[0-9]{3})+\.[0-9]*$`)
 	fraction = regexp.MustCompile(`^[+-]?([0-9]{1,3}(\.[0-9]{3})+|[0-9]+),[0-9]+([eE][+-]?[0-9]+)?$|^[+-]?,[0-9]+$`)
-	dotted   = regexp.MustCompile(`^[+-]?[1-9][0-9]{0,2}(\.[0-9]{3})+$`) // beside decimal commas it may be a thousand
+	dotted   = regexp.MustCompile(`^[+-]?[1-9][0-9]{0,2}(\.[0-9]{3})+$`) // points that may separate thousands
 	either   = regexp.MustCompile(`^[+-]?[1-9][0-9]{0,2},[0-9]{3}$`)
 )
 
-// notationOf says what the comma in s means. open is true if it may mean either.
+// notationOf returns the meaning of the comma in s. open is true if it is ambiguous, as in 1,234.
 func notationOf(s string) (n notation, open bool) {
 	switch s = ungroup(s); {
 	case either.MatchString(s):

@@ -1,6 +1,6 @@
-// Package data is the data loader: it reads ahead the samples that a group assigns to this peer,
-// from common kinds of files. [Open] takes CSV, JSON Lines and folders of images, [IDX] the files of
-// MNIST, [Func] whatever a program can read itself. [Set.Shards] is the loop:
+// Package data is the data loader: it prefetches the samples that a group assigns to this peer, from
+// common kinds of files. [Open] reads CSV, JSON Lines and folders of images, [IDX] the files of
+// MNIST, and [Func] wraps the program's own reader. [Set.Shards] is the training loop:
 //
 //	set, err := data.Open("digits.csv", data.Options{})
 //	…
@@ -17,56 +17,56 @@ import (
 	"slices"
 )
 
-// Options say what a data set means. All peers give the same ones, but for Readers.
+// Options describe how to interpret a data set. X is the features of a sample, and Y its target. All
+// peers must use the same options, except for Readers.
 type Options struct {
-	// Label is the column of a table, or the key of JSON objects, with what is to be learned:
-	// its name, or its number from 1 on. "-" is none. Default: the column label, class, target
-	// or y; or else the only one with texts, if it is the first or the last.
+	// Label is the column of a table, or the key of JSON objects, that holds the target: its name, or
+	// its number starting at 1. "-" means none. Default: the column named label, class, target or y;
+	// or else the only text column, if it is the first or the last.
 	Label string
 
-	// Numbers says that the label is a quantity. Y then has it, in one column. Otherwise it
-	// is one of some classes, and Y has a column for each: 1 for that of the sample, and 0.
+	// Numbers makes the label a quantity, for regression; Y then has one column. Otherwise the label
+	// is a class, and Y is one-hot, with a column for each class.
 	Numbers bool
 
-	// Columns are those to learn from. Default: all others, but for an index: a column without
-	// a name, or whose name is index or ends with id, that counts the rows. X has a column for
-	// one with numbers. For one with texts it has a column for each of them, up to 200, with 1
-	// for that of the sample, and 0.
+	// Columns are the feature columns. Default: all except the label and an index, which is a column
+	// that counts the rows and has no name, the name index, or a name that ends in id. A numeric column
+	// becomes one column of X. A text column is one-hot encoded, and may have up to 200 different values.
 	Columns []string
 
-	// Without are columns to leave out, such as names, which hardly come again.
+	// Without are columns to leave out, such as names, whose values rarely repeat.
 	Without []string
 
-	// Texts are columns whose numbers are names, as postcodes are.
+	// Texts are numeric columns to treat as categories, such as postcodes.
 	Texts []string
 
-	// Fill lets values be missing: empty, NA, N/A, NaN, null, ? or -, or without a key in JSON.
-	// They become the mean of 10,000 lines that lie evenly in the table or, among texts, the most
-	// frequent one. Where none is more frequent, all columns of the texts are 0. The label cannot
+	// Fill allows missing values: empty, NA, N/A, NaN, null, ? or -, or an absent key in JSON. A
+	// missing number becomes the column's mean over 10,000 evenly spaced lines. A missing text becomes
+	// the most frequent one, or all zeros if missing values are more frequent still. The label cannot
 	// be missing.
 	Fill bool
 
 	Scale Scale // of X; default: Plain
 
-	// Width and Height are those of images in X; others are stretched. Default: those of the
-	// first image. Gray lets them have one channel, not red, green and blue.
+	// Width and Height are the size of images in X; images of other sizes are stretched. Default: the
+	// size of the first image. Gray gives them one channel instead of red, green and blue.
 	Width, Height int
 	Gray          bool
 
-	// Readers is how many samples are read at a time. Default: 4, and 1 for Func, whose
-	// function need not be ready for more.
+	// Readers is the number of samples that are read concurrently. Default: 4, and 1 for Func, whose
+	// function may not be safe for concurrent use.
 	Readers int
 
-	// Like gives this set the columns, classes, size of images and scale of another one, and what
-	// is filled in: to the file to test with, those of the file to train with. Of the options
-	// above only Readers counts then. A table may lack the label: then Y is zeros. A text that
-	// the other has not is 0 in all columns of the texts.
+	// Like gives this set the columns, classes, image size, scale and fill values of another one,
+	// typically a test set those of the training set. All other options except Readers are then
+	// ignored. A table may lack the label; Y is then zeros. A text that the other set does not have
+	// is encoded as all zeros.
 	Like *Set
 }
 
-// A Set is a data set of which single samples can be read. Any goroutine may use it.
+// A Set is a data set with random access to its samples. It is safe for concurrent use.
 type Set struct {
-	form
+	schema
 	source  source
 	name    string // for errors
 	options Options
@@ -74,17 +74,17 @@ type Set struct {
 	part    part
 }
 
-// A form is what the samples of a source look like.
-type form struct {
+// A schema describes the samples of a source.
+type schema struct {
 	count   int
 	shape   []int    // of X
 	outputs int      // columns of Y
-	classes []string // by column of Y; nil: the label is no class
-	columns []column // of a table: those that X is made of,
-	label   string   // and that of Y; "-": none
+	classes []string // by column of Y; nil if the label is not a class
+	columns []column // for a table: the columns that make up X
+	label   string   // for a table: the name of the label column, or "-"
 }
 
-func (f form) width() int {
+func (f schema) width() int {
 	n := 1
 	for _, d := range f.shape {
 		n *= d
@@ -97,24 +97,24 @@ func (f form) width() int {
 type source interface {
 	// read fills x, and y, which is all zeros.
 	read(sample int, x, y []float32) error
-	// sign writes a sample for the fingerprint, with the same bytes on every host.
+	// sign writes a sample for Set.fingerprint, with the same bytes on every host.
 	sign(w io.Writer, sample int) error
-	// digest hashes all samples, with so many goroutines. It returns nil if they may change.
+	// digest hashes all samples, on readers goroutines. It returns nil if the samples may change.
 	digest(readers int) (*Digest, error)
 	io.Closer
 }
 
-// Open opens a table or a folder. A table is text, packed with gzip or not:
+// Open opens a table or a folder. A table is a text file, optionally gzipped:
 //
-//   - CSV: with commas, semicolons, tabs, bars or spaces, with or without a line of names, or
-//     with those of ARFF above it
-//   - JSON: an object or array a line, or one array of them
+//   - CSV: separated by commas, semicolons, tabs, bars or spaces, with a header line, an ARFF
+//     header, or neither
+//   - JSON: one object or array per line, or one array of them
 //
-// A folder has a folder for each class, with images in PNG, JPEG, GIF, BMP or WebP. They
-// become channels of rows, from 0 to 1, as convolutions want them.
+// A folder has a subfolder for each class, with images in PNG, JPEG, GIF, BMP or WebP. An image
+// becomes values from 0 to 1 in the layout of convolutions: channels, rows, columns.
 //
-// Open looks at the whole file once, and says which line is wrong. It keeps 4 bytes of memory
-// for each; samples are read when they are needed. There may be 2 billion lines, of 8 MB each,
+// Open validates a whole table once, and its error names the line that is wrong. It keeps 4 bytes of
+// memory per line; samples are read when they are needed. The limits are 2 billion lines of 8 MB each,
 // and 10,000 classes.
 func Open(name string, o Options) (*Set, error) {
 	info, err := os.Stat(name)
@@ -125,22 +125,22 @@ func Open(name string, o Options) (*Set, error) {
 	if info.IsDir() {
 		open = openImages
 	}
-	return newSet(name, o, 4, func(o Options) (source, form, error) { return open(name, o) })
+	return newSet(name, o, 4, func(o Options) (source, schema, error) { return open(name, o) })
 }
 
-// IDX opens two files in the format of MNIST, packed with gzip or not: samples of any shape,
-// and their labels; "": none. Bytes become numbers from 0 to 1.
+// IDX opens two files in the format of MNIST, optionally gzipped: samples of any shape, and their
+// labels. labels may be "". Bytes become numbers from 0 to 1.
 func IDX(samples, labels string, o Options) (*Set, error) {
-	return newSet(samples, o, 4, func(o Options) (source, form, error) { return openIDX(samples, labels, o) })
+	return newSet(samples, o, 4, func(o Options) (source, schema, error) { return openIDX(samples, labels, o) })
 }
 
-// Func is for what a program reads itself: n samples, each what read returns for its number.
-// All have as many numbers as the first. The slices may be used again by the next call.
+// Func makes a Set of n samples that the program reads itself: read returns the sample with a given
+// number. All must have the lengths of the first. read may reuse its slices in the next call.
 func Func(n int, read func(sample int) (x, y []float32, err error), o Options) (*Set, error) {
-	return newSet("the function", o, 1, func(Options) (source, form, error) { return openFunc(n, read) })
+	return newSet("the function", o, 1, func(Options) (source, schema, error) { return openFunc(n, read) })
 }
 
-func newSet(name string, o Options, readers int, open func(Options) (source, form, error)) (*Set, error) {
+func newSet(name string, o Options, readers int, open func(Options) (source, schema, error)) (*Set, error) {
 	if o.Readers > 0 {
 		readers = o.Readers
 	}
@@ -154,7 +154,7 @@ func newSet(name string, o Options, readers int, open func(Options) (source, for
 	}
 	s.options.Readers = readers
 	var err error
-	if s.source, s.form, err = open(s.options); err != nil {
+	if s.source, s.schema, err = open(s.options); err != nil {
 		return nil, fmt.Errorf("data: %w", err)
 	}
 	if err = s.check(); err == nil {
@@ -168,8 +168,8 @@ func newSet(name string, o Options, readers int, open func(Options) (source, for
 
 func (o Options) validate() error {
 	switch {
-	case o.Readers < 0 || o.Readers > mostReaders:
-		return fmt.Errorf("data: Options.Readers is %d, want 1 to %d", o.Readers, mostReaders)
+	case o.Readers < 0 || o.Readers > maxReaders:
+		return fmt.Errorf("data: Options.Readers is %d, want 1 to %d", o.Readers, maxReaders)
 	case o.Width < 0 || o.Height < 0 || (o.Width == 0) != (o.Height == 0):
 		return fmt.Errorf("data: images of %d x %d: give both Options.Width and Options.Height, or neither", o.Width, o.Height)
 	case o.Scale > Standard:
@@ -179,11 +179,11 @@ func (o Options) validate() error {
 }
 
 const (
-	mostReaders = 1024
-	mostNumbers = 64 << 20 // in a sample
+	maxReaders = 1024
+	maxNumbers = 64 << 20 // in a sample
 )
 
-// check refuses a set that is empty, too wide, or not like Options.Like.
+// check rejects a set that is empty, is too wide, or differs in shape from Options.Like.
 func (s *Set) check() error {
 	like := s.options.Like
 	switch {
@@ -191,8 +191,8 @@ func (s *Set) check() error {
 		return errors.New("it has no samples")
 	case s.Width() == 0:
 		return errors.New("its samples have nothing to learn from, but for the label")
-	case s.Width() > mostNumbers || s.outputs > mostNumbers:
-		return fmt.Errorf("a sample has %d numbers, of at most %d", max(s.Width(), s.outputs), mostNumbers)
+	case s.Width() > maxNumbers || s.outputs > maxNumbers:
+		return fmt.Errorf("a sample has %d numbers, of at most %d", max(s.Width(), s.outputs), maxNumbers)
 	case like != nil && !slices.Equal(s.shape, like.shape):
 		return fmt.Errorf("its samples have the shape %v, and those of %s %v", s.shape, like.name, like.shape)
 	}
@@ -202,20 +202,20 @@ func (s *Set) check() error {
 // Len returns the number of samples.
 func (s *Set) Len() int { return s.part.size(s.count) }
 
-// Shape returns the shape of a sample: its columns, or channels, rows and columns. That is
-// the tensor around Batch.X, without the first dimension.
+// Shape returns the shape of a sample: columns for a table; channels, rows and columns for an image.
+// It is the shape of Batch.X as a tensor, without the batch dimension.
 func (s *Set) Shape() []int { return slices.Clone(s.shape) }
 
 // Width returns how many numbers X has for each sample.
-func (s *Set) Width() int { return s.form.width() }
+func (s *Set) Width() int { return s.schema.width() }
 
 // Outputs returns how many numbers Y has for each sample.
 func (s *Set) Outputs() int { return s.outputs }
 
-// Classes returns the names of the columns of Y, or nil if the label is no class.
+// Classes returns the names of the columns of Y, or nil if the label is not a class.
 func (s *Set) Classes() []string { return slices.Clone(s.classes) }
 
-// Columns returns the names of the columns of X, such as age and sex=female, or nil if the set is no table.
+// Columns returns the names of the columns of X, such as age and sex=female, or nil if s is not a table.
 func (s *Set) Columns() (names []string) {
 	for _, c := range s.columns {
 		if c.texts == nil {
@@ -243,12 +243,12 @@ func (s *Set) Read(sample int, x, y []float32) error {
 	return nil
 }
 
-// Close closes the files, also for the parts that Split has made. A program that ends need not
-// call it.
+// Close closes the files, also for the sets that Split has returned. A program that is about to exit
+// need not call it.
 func (s *Set) Close() error { return s.source.Close() }
 
-// Split cuts a set in two: every nth sample is to test with, the others are to train with.
-// They share their files.
+// Split divides a set in two: every nth sample goes to test, the others to train. Both share the
+// same files.
 func (s *Set) Split(n int) (train, test *Set) {
 	if n < 2 || s.part.every != 0 {
 		panic(fmt.Sprintf("data: Split(%d) of %s: want 2 or more, and once", n, s.name))
@@ -258,7 +258,7 @@ func (s *Set) Split(n int) (train, test *Set) {
 	return &a, &b
 }
 
-// A part is what this set has of a source; the zero part is all of it.
+// A part selects the samples of a source that belong to a set, after Split. The zero part selects all.
 type part struct {
 	every int // each nth sample is in the test part
 	test  bool
@@ -290,15 +290,15 @@ type function struct {
 	x, y int // numbers in a sample
 }
 
-func openFunc(n int, read func(int) (x, y []float32, err error)) (source, form, error) {
+func openFunc(n int, read func(int) (x, y []float32, err error)) (source, schema, error) {
 	if n < 1 {
-		return nil, form{}, fmt.Errorf("Func with %d samples", n)
+		return nil, schema{}, fmt.Errorf("Func with %d samples", n)
 	}
 	x, y, err := read(0)
 	if err != nil {
-		return nil, form{}, fmt.Errorf("sample 0: %w", err)
+		return nil, schema{}, fmt.Errorf("sample 0: %w", err)
 	}
-	return &function{read, len(x), len(y)}, form{count: n, shape: []int{len(x)}, outputs: len(y)}, nil
+	return &function{read, len(x), len(y)}, schema{count: n, shape: []int{len(x)}, outputs: len(y)}, nil
 }
 
 func (f *function) read(sample int, x, y []float32) error {

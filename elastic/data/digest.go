@@ -15,25 +15,25 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 )
 
-// A Digest lets peers find out before their first step whether all have the same samples, and
-// which is the first that differs. [Set.Shards] compares the file that it reads. A program that
-// reads its samples itself gives each to Add, and calls Compare before Group.Shards.
+// A Digest is a summary of a data set, by which peers check before their first step that all have the
+// same samples, and locate the first that differs. [Set.Shards] does this for the file that it reads. A
+// program that reads its samples itself passes each to Add, and calls Compare before Group.Shards.
 type Digest struct {
 	facts  []string // options that must be equal, in words
 	form   uint64   // the set's fingerprint
 	count  int      // of samples
-	level  uint     // a block has 1<<level of them
+	level  uint     // a block covers 1<<level samples
 	blocks []block
 
 	name  string                       // on this peer, for errors
 	where func(first, last int) string // names some samples, for errors
 }
 
-// A block has two sums over its samples: of their hashes, and of each hash times the sample's number,
-// from 1 on. If exactly one sample differs, the quotient of the two differences is its number.
+// A block summarizes consecutive samples by two sums: of their hashes, and of each hash times the sample's
+// number, from 1 on. If exactly one sample differs, the quotient of the two differences is its number.
 type block struct{ sum, placed uint64 }
 
-const mostBlocks = 512
+const maxBlocks = 512
 
 // NewDigest returns an empty digest. name and each are for errors: with "main.go" and "line", the third
 // sample is "line 3 of main.go".
@@ -52,7 +52,7 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 func (d *Digest) Add(sample []byte) { d.add(crc32.Checksum(sample, castagnoli)) }
 
 func (d *Digest) add(hash uint32) {
-	if d.count == mostBlocks<<d.level {
+	if d.count == maxBlocks<<d.level {
 		d.fold()
 	}
 	if d.count&(1<<d.level-1) == 0 {
@@ -64,7 +64,7 @@ func (d *Digest) add(hash uint32) {
 	b.placed += uint64(hash) * uint64(d.count)
 }
 
-// fold makes blocks twice as long.
+// fold merges pairs of blocks, which doubles the samples per block.
 func (d *Digest) fold() {
 	for i := range d.blocks {
 		if b := d.blocks[i]; i%2 == 0 {
@@ -77,25 +77,25 @@ func (d *Digest) fold() {
 	d.blocks, d.level = d.blocks[:(len(d.blocks)+1)/2], d.level+1
 }
 
-// Note adds something else that all peers must have alike, such as an option that changes the samples.
+// Note adds a text that must be equal on all peers, such as an option that changes the samples.
 func (d *Digest) Note(fact string) { d.facts = append(d.facts, fact) }
 
-// Compare lets the peers of a group compare their digests. Peers that join later do so, too, and a
-// checkpoint of other samples is refused. It does nothing if d is nil.
+// Compare makes the peers of a group compare their digests, including peers that join later; a
+// checkpoint of other samples is rejected. It does nothing if d is nil.
 func (d *Digest) Compare(g *elastic.Group) {
 	if d != nil {
 		elastic.SetDataDigest(g, d.encode(), d.compare)
 	}
 }
 
-// head returns what a digest has before its sums, to be written and read as JSON.
+// head returns pointers to the fields that precede the sums, for encoding and decoding as JSON.
 func (d *Digest) head() []any { return []any{&d.facts, &d.form, &d.count, &d.level} }
 
-// encode returns the head in a line, and the sums.
+// encode returns the head as one line of JSON, followed by the sums, little-endian.
 func (d *Digest) encode() []byte {
 	b, err := json.Marshal(d.head())
 	if err != nil {
-		panic(fmt.Sprintf("data: digest of %s: %v", d.name, err)) // it is texts and numbers
+		panic(fmt.Sprintf("data: digest of %s: %v", d.name, err)) // cannot happen: it has only strings and numbers
 	}
 	b = append(b, '\n')
 	for _, s := range d.blocks {
@@ -113,7 +113,7 @@ func parseDigest(b []byte) (*Digest, error) {
 	if err := json.Unmarshal(line, &head); err != nil {
 		return nil, fmt.Errorf("%w: %w", errDigest, err)
 	}
-	if d.level > 31 || d.count < 0 || len(sums) != 16*((d.count+1<<d.level-1)>>d.level) || len(sums) > 16*mostBlocks {
+	if d.level > 31 || d.count < 0 || len(sums) != 16*((d.count+1<<d.level-1)>>d.level) || len(sums) > 16*maxBlocks {
 		return nil, fmt.Errorf("%w: %d bytes for %d samples in blocks of 1<<%d", errDigest, len(sums), d.count, d.level)
 	}
 	for ; len(sums) > 0; sums = sums[16:] {
@@ -122,7 +122,7 @@ func parseDigest(b []byte) (*Digest, error) {
 	return d, nil
 }
 
-// compare returns an error that names the peer whose samples differ from those of most, and where.
+// compare returns an error that names a peer whose samples differ from the majority's, and where.
 func (d *Digest) compare(ids []string, all [][]byte) error {
 	odd, usual, more := minority(all)
 	if odd < 0 {
@@ -143,8 +143,8 @@ func (d *Digest) compare(ids []string, all [][]byte) error {
 	return errors.New(text + ". Give all peers the same data set and options")
 }
 
-// minority returns the first peer whose digest differs from the most common one (-1: none), the first
-// peer with that, and how many more differ. Peers without a digest are ignored.
+// minority returns the first peer whose digest differs from the most common one, or -1; the first peer
+// with the most common one; and how many more peers differ. Peers without a digest are ignored.
 func minority(all [][]byte) (odd, usual, more int) {
 	votes := make(map[string]int)
 	for _, b := range all {
@@ -169,7 +169,7 @@ func minority(all [][]byte) (odd, usual, more int) {
 	return odd, usual, more
 }
 
-// difference says in words how a, of the peer on, differs from b, of the peer than.
+// difference describes how a, the digest of peer on, differs from b, that of peer than.
 func (d *Digest) difference(a, b *Digest, on, than string) string {
 	if a.count == 0 && b.count > 0 {
 		return fmt.Sprintf("%s makes its samples itself, and %s reads %d from a file", on, than, b.count)
@@ -192,7 +192,7 @@ func (d *Digest) difference(a, b *Digest, on, than string) string {
 	return fmt.Sprintf("%s on %s differs from %s", d.where(first, last), on, than)
 }
 
-// differs returns the range of samples that has the first difference; -1: there is none.
+// differs returns the range of samples that contains the first difference, or -1, -1.
 func (d *Digest) differs(e *Digest) (first, last int) {
 	d, e = d.clone(), e.clone()
 	for d.level < e.level {
@@ -230,8 +230,8 @@ func (d *Digest) clone() *Digest {
 	return &c
 }
 
-// signed is how many samples go into the fingerprint.
-const signed = 8
+// fingerprintSamples is how many samples go into the fingerprint.
+const fingerprintSamples = 8
 
 // fingerprint is a quick hash of the data and the options. It seeds the order of samples, so checkpoints
 // from the middle of an epoch depend on it: do not change it. Peers compare the Digest, not this.
@@ -243,7 +243,7 @@ func (s *Set) fingerprint() (uint64, error) {
 			fmt.Fprintf(h, "%d ", c.texts.usual)
 		}
 	}
-	n := min(signed, s.count)
+	n := min(fingerprintSamples, s.count)
 	for i := range n {
 		if err := s.source.sign(h, i*((s.count-1)/max(n-1, 1))); err != nil {
 			return 0, fmt.Errorf("data: %w", err)
@@ -267,6 +267,7 @@ func (s *Set) Digest() (*Digest, error) {
 	return d, err
 }
 
+// describe returns the fingerprint of the set and its digest, which is nil for Func.
 func (s *Set) describe() (print uint64, d *Digest, err error) {
 	if print, err = s.fingerprint(); err != nil {
 		return 0, nil, err
@@ -283,7 +284,7 @@ func (s *Set) describe() (print uint64, d *Digest, err error) {
 	return print, &copied, nil
 }
 
-// facts returns the options that peers must have alike, in words for the error.
+// facts returns the options that must be equal on all peers, worded for an error message.
 func (s *Set) facts() []string {
 	facts := []string{fmt.Sprint("Options.Scale ", s.options.Scale), "all samples"}
 	if s.part.every > 0 {

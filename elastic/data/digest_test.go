@@ -82,7 +82,7 @@ func TestEverySampleCounts(t *testing.T) {
 		if err := os.WriteFile(path, []byte("a,b,c,label"+end+strings.Join(rows, end)+end), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		s, err := newSet(path, Options{}, 4, func(o Options) (source, form, error) { return readTable(path, o, part) })
+		s, err := newSet(path, Options{}, 4, func(o Options) (source, schema, error) { return readTable(path, o, part) })
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -14,16 +14,16 @@ import (
 )
 
 // A file is a table or an IDX file that several goroutines read at any offset. If it is gzipped, or text
-// in an encoding that the parsers do not read, they read a copy.
+// in an encoding that the parsers do not support, they read a converted temporary copy.
 type file struct {
 	name string // as the user knows it
 	io.ReaderAt
 	size int64
-	disk *os.File    // nil: a copy in memory
-	was  fs.FileInfo // of the original when it was opened; nil: this is a copy
+	disk *os.File    // nil for a copy in memory
+	was  fs.FileInfo // of the original when it was opened; nil for a copy
 }
 
-// openFile opens a file, and unpacks it if it is packed.
+// openFile opens a file, and decompresses it if it is gzipped.
 func openFile(name string) (*file, error) {
 	f, err := os.Open(name)
 	if err != nil {
@@ -40,7 +40,7 @@ func openFile(name string) (*file, error) {
 	out := &file{name: name, ReaderAt: f, size: info.Size(), disk: f, was: info}
 	head := out.head(4)
 	switch {
-	case bytes.HasPrefix(head, []byte("\x1f\x8b")): // whatever its name says
+	case bytes.HasPrefix(head, []byte("\x1f\x8b")): // gzip, whatever the extension
 		zip, err := gzip.NewReader(bufio.NewReaderSize(f, 1<<16))
 		if err != nil {
 			return nil, errors.Join(fmt.Errorf("%s: %w", name, err), f.Close())
@@ -52,33 +52,33 @@ func openFile(name string) (*file, error) {
 	return out, nil
 }
 
-// head returns the first bytes, n at most.
+// head returns up to n bytes from the start of the file.
 func (f *file) head(n int) []byte {
 	b := make([]byte, min(int64(n), f.size))
 	n, _ = f.ReadAt(b, 0) // the next read reports the error
 	return b[:n]
 }
 
-const mostInMemory = 256 << 20 // bytes of a copy
+const maxInMemory = 256 << 20 // the largest copy that is kept in memory, in bytes
 
-// replaceWith replaces the file by a copy of what r reads: a temporary file or, on a host without a
-// folder for those, memory. It closes f if that fails.
+// replaceWith makes f read a copy of the content of r: a temporary file or, if none can be created,
+// memory. It closes f if that fails.
 func (f *file) replaceWith(r io.Reader) error {
 	defer f.disk.Close()
 	to, err := os.CreateTemp("", "ringrun-data-*")
 	if err == nil {
-		_ = os.Remove(to.Name()) // it lives as long as it is open; Windows keeps it
+		_ = os.Remove(to.Name()) // the open file stays readable; on Windows this fails, and it is left behind
 		f.ReaderAt, f.disk, f.was = to, to, nil
 		if f.size, err = io.Copy(to, r); err != nil {
 			return errors.Join(fmt.Errorf("%s, read into %s: %w", f.name, os.TempDir(), err), to.Close())
 		}
 		return nil
 	}
-	b, e := io.ReadAll(io.LimitReader(r, mostInMemory))
+	b, e := io.ReadAll(io.LimitReader(r, maxInMemory))
 	switch {
 	case e != nil:
 		return fmt.Errorf("%s: %w", f.name, e)
-	case len(b) == mostInMemory:
+	case len(b) == maxInMemory:
 		return fmt.Errorf("%s needs a temporary file: %w", f.name, err)
 	}
 	f.ReaderAt, f.size, f.disk, f.was = bytes.NewReader(b), int64(len(b)), nil, nil
@@ -112,9 +112,9 @@ func (f *file) toText() error {
 	return nil
 }
 
-// at reads a part of the file, and fails if it was written to since it was opened. If it was replaced
-// by another file, the old one is still read.
-func (f *file) at(b []byte, from int64) error {
+// readUnchanged fills b from an offset, and fails if the file was modified since it was opened. If its
+// path now names another file, the old one is still read.
+func (f *file) readUnchanged(b []byte, from int64) error {
 	_, err := f.ReadAt(b, from)
 	if f.was == nil || err != nil && !errors.Is(err, io.EOF) {
 		return err
@@ -125,7 +125,7 @@ func (f *file) at(b []byte, from int64) error {
 	return nil
 }
 
-// line returns the number of the line that has an offset.
+// line returns the number of the line that contains the byte at an offset.
 func (f *file) line(at int64) int {
 	n, b := 1, make([]byte, 1<<16)
 	for r := io.NewSectionReader(f, 0, at); ; {
@@ -142,7 +142,7 @@ func (f *file) cuts(from int64, n int) []int64 {
 	cuts, b := []int64{from}, make([]byte, 1<<16)
 	for i := 1; i < n; i++ {
 		at := from + (f.size-from)/int64(n)*int64(i)
-		for r := io.NewSectionReader(f, at, mostRecord); ; {
+		for r := io.NewSectionReader(f, at, maxRecord); ; {
 			k, err := r.Read(b)
 			if end := bytes.IndexByte(b[:k], '\n'); end >= 0 {
 				at += int64(end) + 1

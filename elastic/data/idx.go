@@ -19,19 +19,19 @@ import (
 type idx struct {
 	*file
 	as    encoding
-	bytes [256]float32 // the value of each byte, if values have one
+	bytes [256]float32 // lookup table for one-byte types
 	shape []int        // of a sample
-	begin int64
+	begin int64        // offset of the values
 	count int
 }
 
-// An encoding is how a value is written.
+// An encoding is the size of a value in bytes, and the function that decodes it.
 type encoding struct {
 	size  int
 	value func(b []byte) float32
 }
 
-// encodings are those of IDX, by type. Bytes without a sign are pixels.
+// encodings maps IDX type codes to encodings. Unsigned bytes are pixels, and are scaled to 0 … 1.
 var encodings = map[byte]encoding{
 	0x08: {1, func(b []byte) float32 { return float32(b[0]) / 255 }},
 	0x09: {1, func(b []byte) float32 { return float32(int8(b[0])) }},
@@ -53,6 +53,7 @@ func readIDX(name string) (*idx, error) {
 	return x, nil
 }
 
+// header parses the header, and checks it against the size of the file.
 func (x *idx) header() error {
 	head := x.head(4 + 4*255)
 	if len(head) < 8 || head[0] != 0 || head[1] != 0 || encodings[head[2]].size == 0 || head[3] == 0 {
@@ -74,8 +75,8 @@ func (x *idx) header() error {
 	x.count = int(size)
 	for at := int64(8); at < x.begin; at += 4 {
 		d := int64(binary.BigEndian.Uint32(head[at:]))
-		if want *= d; d > mostNumbers || want > 8*mostNumbers {
-			return fmt.Errorf("its header says that a sample has more than %d values", mostNumbers)
+		if want *= d; d > maxNumbers || want > 8*maxNumbers {
+			return fmt.Errorf("its header says that a sample has more than %d values", maxNumbers)
 		}
 		x.shape = append(x.shape, int(d))
 	}
@@ -87,7 +88,7 @@ func (x *idx) header() error {
 
 func (x *idx) read(sample int, to []float32) error {
 	b := make([]byte, len(to)*x.as.size)
-	if err := x.at(b, x.begin+int64(sample)*int64(len(b))); err != nil {
+	if err := x.readUnchanged(b, x.begin+int64(sample)*int64(len(b))); err != nil {
 		return err
 	}
 	if x.as.size == 1 { // pixels: a table is several times as fast as a call
@@ -109,12 +110,12 @@ type idxPair struct {
 	classes bool
 }
 
-func openIDX(samples, labels string, o Options) (source, form, error) {
+func openIDX(samples, labels string, o Options) (source, schema, error) {
 	x, err := readIDX(samples)
 	if err != nil {
-		return nil, form{}, err
+		return nil, schema{}, err
 	}
-	f := form{count: x.count, shape: x.shape}
+	f := schema{count: x.count, shape: x.shape}
 	if len(f.shape) == 2 { // one channel
 		f.shape = []int{1, f.shape[0], f.shape[1]}
 	}
@@ -142,8 +143,8 @@ func openIDX(samples, labels string, o Options) (source, form, error) {
 	return p, f, nil
 }
 
-// IDXBytes reads two files as [IDX] does, but whole, and leaves the samples the bytes that they are: for
-// programs that keep pixels in memory. shape is that of a sample, and y is nil without labels.
+// IDXBytes reads two files like [IDX], but loads all samples at once, as unscaled bytes, for programs
+// that keep pixels in memory. shape is that of one sample, and y is nil without labels.
 func IDXBytes(samples, labels string) (shape []int, x []byte, y []float32, err error) {
 	src, f, err := openIDX(samples, labels, Options{Numbers: true})
 	if err != nil {
@@ -155,7 +156,7 @@ func IDXBytes(samples, labels string) (shape []int, x []byte, y []float32, err e
 		return nil, nil, nil, fmt.Errorf("%s: its values are of type %#02x, want bytes (0x08)", samples, kind)
 	}
 	x = make([]byte, p.samples.size-p.samples.begin)
-	return f.shape, x, p.labels, p.samples.at(x, p.samples.begin)
+	return f.shape, x, p.labels, p.samples.readUnchanged(x, p.samples.begin)
 }
 
 func (p *idxPair) readLabels(name string) error {
@@ -167,7 +168,7 @@ func (p *idxPair) readLabels(name string) error {
 	if len(y.shape) != 0 || y.count != p.samples.count {
 		return fmt.Errorf("%s has %d labels of the shape %v, and %s %d samples: want a number for each", name, y.count, y.shape, p.samples.name, p.samples.count)
 	}
-	for v := range y.bytes { // labels are no pixels
+	for v := range y.bytes { // labels are not scaled like pixels
 		y.bytes[v] = float32(v)
 	}
 	p.labels = make([]float32, y.count)
@@ -178,8 +179,8 @@ func (p *idxPair) readLabels(name string) error {
 func (p *idxPair) classNames(like *Set) ([]string, error) {
 	most := float32(0)
 	for i, l := range p.labels {
-		if l < 0 || l >= mostClasses || l != float32(int(l)) {
-			return nil, fmt.Errorf("label %d is %v, want a class from 0 to %d: for quantities set Options.Numbers", i, l, mostClasses-1)
+		if l < 0 || l >= maxClasses || l != float32(int(l)) {
+			return nil, fmt.Errorf("label %d is %v, want a class from 0 to %d: for quantities set Options.Numbers", i, l, maxClasses-1)
 		}
 		most = max(most, l)
 	}
@@ -209,7 +210,7 @@ func (p *idxPair) read(sample int, x, y []float32) error {
 }
 
 func (p *idxPair) sign(w io.Writer, sample int) error {
-	x := make([]float32, form{shape: p.samples.shape}.width())
+	x := make([]float32, schema{shape: p.samples.shape}.width())
 	if err := p.samples.read(sample, x); err != nil || p.labels == nil {
 		return errors.Join(err, writeValues(w, x, nil))
 	}
@@ -218,12 +219,12 @@ func (p *idxPair) sign(w io.Writer, sample int) error {
 
 func (p *idxPair) digest(int) (*Digest, error) {
 	x := p.samples
-	size := x.as.size * form{shape: x.shape}.width()
+	size := x.as.size * schema{shape: x.shape}.width()
 	d, some := NewDigest(x.name, "sample"), max(digestBytes/max(size, 1), 1)
 	b := make([]byte, min(some, x.count)*size)
 	for from := 0; from < x.count; from += some {
 		b = b[:min(some, x.count-from)*size]
-		if err := x.at(b, x.begin+int64(from)*int64(size)); err != nil {
+		if err := x.readUnchanged(b, x.begin+int64(from)*int64(size)); err != nil {
 			return nil, err
 		}
 		for i := range min(some, x.count-from) {

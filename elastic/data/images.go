@@ -28,27 +28,27 @@ import (
 	_ "golang.org/x/image/webp"
 )
 
-// An imageFolder is the source for a folder that has a folder of images for each class, like ImageFolder
-// in torchvision. Open lists and checks the files; read decodes and scales one.
+// An imageFolder is the source for a folder with one subfolder of images per class, like ImageFolder in
+// torchvision. Open lists the files and checks them for damage; read decodes and resizes one.
 type imageFolder struct {
 	folder  string
 	classes []string
-	names   [][]string // of the images, by folder
-	ends    []int      // number of the first image after those of a folder
-	columns []int      // of Y, by folder
+	names   [][]string // file names, by subfolder
+	ends    []int      // by subfolder: the sample number after its last image
+	columns []int      // by subfolder: its column of Y
 	size    image.Point
 	gray    bool
-	sums    []uint32 // of the images that were checked
+	sums    []uint32 // checksums of the images that were checked
 }
 
 func (g *imageFolder) count() int { return g.ends[len(g.ends)-1] }
 
-func openImages(folder string, o Options) (source, form, error) {
+func openImages(folder string, o Options) (source, schema, error) {
 	g := &imageFolder{folder: folder, size: image.Pt(o.Width, o.Height), gray: o.Gray}
 	if err := g.list(); err != nil {
-		return nil, form{}, err
+		return nil, schema{}, err
 	}
-	f := form{classes: g.classes, count: g.count()}
+	f := schema{classes: g.classes, count: g.count()}
 	if like := o.Like; like != nil {
 		if len(like.shape) != 3 {
 			return nil, f, fmt.Errorf("%s has no images: Options.Like wants a set of the same kind", like.name)
@@ -60,7 +60,7 @@ func openImages(folder string, o Options) (source, form, error) {
 	}
 	if g.size.X == 0 { // the first image decides
 		first, _ := g.image(0)
-		p, err := openPhoto(first)
+		p, err := openImageFile(first)
 		if err != nil {
 			return nil, f, err
 		}
@@ -82,7 +82,7 @@ func openImages(folder string, o Options) (source, form, error) {
 	return g, f, nil
 }
 
-// list finds the images. It refuses one outside the folders of the classes.
+// list finds the images. An image outside the class folders is an error.
 func (g *imageFolder) list() error {
 	all, err := os.ReadDir(g.folder)
 	if err != nil {
@@ -94,7 +94,7 @@ func (g *imageFolder) list() error {
 			continue
 		}
 		path := filepath.Join(g.folder, class.Name())
-		if info, err := os.Stat(path); err != nil || !info.IsDir() { // links count as what they lead to
+		if info, err := os.Stat(path); err != nil || !info.IsDir() { // follows symbolic links
 			if isImage(class.Name()) {
 				return fmt.Errorf("%s is in no folder of its class: want %s", path, filepath.Join(g.folder, "CLASS", class.Name()))
 			}
@@ -125,7 +125,7 @@ func imagesIn(folder string) (names []string, err error) {
 			return nil, fmt.Errorf("%s is a folder in that of a class: is %s what you want to open?", path, folder)
 		case isImage(e.Name()):
 			names = append(names, strings.Clone(e.Name()))
-		case !isNote(path):
+		case !isTextFile(path):
 			other = cmp.Or(other, path)
 		}
 	}
@@ -135,8 +135,8 @@ func imagesIn(folder string) (names []string, err error) {
 	return names, err
 }
 
-// isNote reports whether a file is text, such as a README beside the images.
-func isNote(path string) bool {
+// isTextFile reports whether a file is text, such as a README beside the images.
+func isTextFile(path string) bool {
 	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() { // to open a pipe would block
 		return false
 	}
@@ -162,7 +162,7 @@ func isLeftover(name string) bool {
 	return strings.HasPrefix(name, ".") || strings.HasPrefix(name, "__MACOSX") || slices.Contains([]string{"thumbs.db", "desktop.ini"}, strings.ToLower(name))
 }
 
-// image returns the path of an image, and its folder.
+// image returns the path of an image, and the index of its subfolder.
 func (g *imageFolder) image(sample int) (path string, folder int) {
 	folder = sort.SearchInts(g.ends, sample+1)
 	at := sample - g.ends[folder] + len(g.names[folder])
@@ -171,7 +171,7 @@ func (g *imageFolder) image(sample int) (path string, folder int) {
 
 func (g *imageFolder) read(sample int, x, y []float32) error {
 	path, folder := g.image(sample)
-	p, err := openPhoto(path)
+	p, err := openImageFile(path)
 	if err != nil {
 		return err
 	}
@@ -181,7 +181,7 @@ func (g *imageFolder) read(sample int, x, y []float32) error {
 		return fmt.Errorf("%s: %w", path, err)
 	}
 	to := image.NewRGBA(image.Rectangle{Max: p.posture.Turn(g.size)})
-	draw.Draw(to, to.Rect, image.White, image.Point{}, draw.Src) // behind what is transparent
+	draw.Draw(to, to.Rect, image.White, image.Point{}, draw.Src) // background for transparent pixels
 	if from := img.Bounds(); from.Size() == to.Rect.Size() {
 		draw.Draw(to, to.Rect, img, from.Min, draw.Over)
 	} else {
@@ -192,7 +192,7 @@ func (g *imageFolder) read(sample int, x, y []float32) error {
 	return nil
 }
 
-// channels writes the planes of red, green and blue one after the other, or one of gray.
+// channels writes the upright image to x: the planes of red, green and blue in turn, or one of gray.
 func (g *imageFolder) channels(from *image.RGBA, as exif.Posture, x []float32) {
 	n := g.size.X * g.size.Y
 	for i := range n {
@@ -205,8 +205,8 @@ func (g *imageFolder) channels(from *image.RGBA, as exif.Posture, x []float32) {
 	}
 }
 
-// sign writes the name of an image and how long it is: its pixels may differ in their last
-// bits between processors.
+// sign writes the name and file size of an image, not its pixels, whose last bits may differ
+// between processors.
 func (g *imageFolder) sign(w io.Writer, sample int) error {
 	path, _ := g.image(sample)
 	info, err := os.Stat(path)
@@ -221,33 +221,33 @@ func (g *imageFolder) sign(w io.Writer, sample int) error {
 func (g *imageFolder) Close() error { return nil }
 
 const (
-	mostPixels = 200_000_000 // of an image: more than any camera makes
-	firstBytes = 128 << 10   // of an image, for Exif and the digest
+	maxPixels  = 200_000_000 // of an image: more than any camera makes
+	firstBytes = 128 << 10   // read from the start of an image, for Exif and the digest
 )
 
-// A photo is the open file of an image.
-type photo struct {
+// An imageFile is an open image whose header has been read.
+type imageFile struct {
 	*os.File
 	bytes   int64
 	size    image.Point
 	posture exif.Posture
-	head    []byte // its first bytes: all, if they are few
+	head    []byte // up to firstBytes from the start of the file
 }
 
-// openPhoto opens an image that fits into memory. Its errors begin with the path.
-func openPhoto(path string) (*photo, error) {
+// openImageFile opens an image, and rejects one with too many pixels. Its errors begin with the path.
+func openImageFile(path string) (*imageFile, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, errors.Unwrap(err))
 	}
-	p := &photo{File: f}
+	p := &imageFile{File: f}
 	if err := p.readHead(); err != nil {
 		return nil, errors.Join(fmt.Errorf("%s: %w", path, err), f.Close())
 	}
 	return p, nil
 }
 
-func (p *photo) readHead() error {
+func (p *imageFile) readHead() error {
 	info, err := p.Stat()
 	if err != nil {
 		return err
@@ -256,8 +256,8 @@ func (p *photo) readHead() error {
 	if err != nil {
 		return err
 	}
-	if int64(c.Width)*int64(c.Height) > mostPixels {
-		return fmt.Errorf("it has %d x %d pixels, of at most %d million", c.Width, c.Height, mostPixels/1_000_000)
+	if int64(c.Width)*int64(c.Height) > maxPixels {
+		return fmt.Errorf("it has %d x %d pixels, of at most %d million", c.Width, c.Height, maxPixels/1_000_000)
 	}
 	p.bytes, p.size, p.head = info.Size(), image.Pt(c.Width, c.Height), make([]byte, min(info.Size(), firstBytes))
 	_, err = p.ReadAt(p.head, 0)
@@ -265,9 +265,9 @@ func (p *photo) readHead() error {
 	return err
 }
 
-// endsWell reports whether an image has the length or the end marker that its format asks for. Some
-// that do not can still be decoded.
-func (p *photo) endsWell(tail []byte) bool {
+// looksComplete reports whether an image has the length or the end marker that its format requires.
+// Some that do not can still be decoded.
+func (p *imageFile) looksComplete(tail []byte) bool {
 	var head [16]byte
 	copy(head[:], p.head)
 	size := func(at int) int64 { return int64(binary.LittleEndian.Uint32(head[at:])) }
@@ -285,19 +285,19 @@ func (p *photo) endsWell(tail []byte) bool {
 }
 
 const (
-	checked = 20_000 // images at most, spread evenly over the folder
-	listed  = 10     // broken images are named in the error
+	maxChecked = 20_000 // the most images to check, spread evenly over the folder
+	maxListed  = 10     // the most broken images to name in the error
 )
 
 // check looks for broken images now, rather than in the middle of training.
 func (g *imageFolder) check(readers int) error {
-	g.sums = make([]uint32, min(g.count(), checked))
-	errs := atOnce(readers, len(g.sums), func(i int) (err error) {
+	g.sums = make([]uint32, min(g.count(), maxChecked))
+	errs := parallel(readers, len(g.sums), func(i int) (err error) {
 		g.sums[i], err = g.checkOne(g.checked(i))
 		return err
 	})
-	if n := len(errs); n > listed {
-		errs = append(errs[:listed], fmt.Errorf("and %d more", n-listed))
+	if n := len(errs); n > maxListed {
+		errs = append(errs[:maxListed], fmt.Errorf("and %d more", n-maxListed))
 	}
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("broken images, to be repaired or moved away: %w", err)
@@ -305,13 +305,13 @@ func (g *imageFolder) check(readers int) error {
 	return nil
 }
 
-// checked returns the image that is the ith to be checked.
+// checked returns the sample number of the ith image to check.
 func (g *imageFolder) checked(i int) int {
 	return int(int64(i) * int64(g.count()) / int64(len(g.sums)))
 }
 
-// atOnce calls f for 0 to n-1 on so many goroutines, and returns the errors.
-func atOnce(readers, n int, f func(i int) error) []error {
+// parallel calls f for 0 to n-1 on up to readers goroutines, and returns the errors.
+func parallel(readers, n int, f func(i int) error) []error {
 	errs := make([]error, n)
 	var next atomic.Int64
 	var all sync.WaitGroup
@@ -330,7 +330,7 @@ func atOnce(readers, n int, f func(i int) error) []error {
 // a checksum of these two parts.
 func (g *imageFolder) checkOne(sample int) (sum uint32, err error) {
 	path, _ := g.image(sample)
-	p, err := openPhoto(path)
+	p, err := openImageFile(path)
 	if err != nil {
 		return 0, err
 	}
@@ -339,7 +339,7 @@ func (g *imageFolder) checkOne(sample int) (sum uint32, err error) {
 	if _, err = p.ReadAt(tail, max(p.bytes-16, 0)); errors.Is(err, io.EOF) {
 		err = nil
 	}
-	if err == nil && !p.endsWell(tail) {
+	if err == nil && !p.looksComplete(tail) {
 		_, _, err = image.Decode(p)
 	}
 	if err != nil {
@@ -351,10 +351,10 @@ func (g *imageFolder) checkOne(sample int) (sum uint32, err error) {
 const wholeBytes = 1 << 30 // all images are read for the digest if that takes no more than this
 
 // digest covers the names and sizes of all images, and the checksums of those that were checked. If the
-// images are small it has checksums of all: they then stay in the page cache for training.
+// images are small, it checksums all of them, which also loads them into the page cache for training.
 func (g *imageFolder) digest(readers int) (*Digest, error) {
 	sizes, sums := make([]int64, g.count()), make([]uint32, g.count())
-	errs := atOnce(readers, len(sizes), func(i int) error {
+	errs := parallel(readers, len(sizes), func(i int) error {
 		path, _ := g.image(i)
 		info, err := os.Stat(path)
 		if err == nil {
@@ -370,7 +370,7 @@ func (g *imageFolder) digest(readers int) (*Digest, error) {
 		sums[g.checked(i)] = sum
 	}
 	if len(g.sums) < len(sums) && all <= wholeBytes && len(errs) == 0 {
-		errs = atOnce(readers, len(sums), func(i int) (err error) {
+		errs = parallel(readers, len(sums), func(i int) (err error) {
 			if sums[i] == 0 {
 				sums[i], err = g.checkOne(i)
 			}
@@ -388,7 +388,7 @@ func (g *imageFolder) digest(readers int) (*Digest, error) {
 	return d, nil
 }
 
-// between names some images, for an error.
+// between names a range of images, for an error message.
 func (g *imageFolder) between(first, last int) string {
 	if first >= g.count() {
 		return "what follows the last image of " + g.folder

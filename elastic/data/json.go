@@ -9,17 +9,20 @@ import (
 	"strings"
 )
 
-// A layout is the grammar of a table in JSON: it flattens each object or array into fields, in the order
-// that the first records have. sniffJSON finds it.
+// Tables in JSON: one object or array per sample, either one per line or all in one array. Each is
+// flattened into a list of fields, so that the rest of the package can treat it like a CSV record. When a
+// table is opened, sniffJSON takes the keys and their order from the first records.
+
+// A layout is the format of a table in JSON.
 type layout struct {
-	listed bool  // all values stand in one array
-	keys   []key // of objects; none: values are arrays
+	listed bool  // all records are in one array
+	keys   []key // empty if the records are arrays
 }
 
-// A key has a field for each number of its value.
+// A key is a key of the objects. Its value becomes one field, or one per element if it is an array.
 type key struct {
 	name  string
-	size  int // 0: so far it had none
+	size  int // number of fields; 0 if no value has been seen yet
 	array bool
 }
 
@@ -42,12 +45,12 @@ func sniffJSON(head []byte) (l *layout, names []string, is bool, err error) {
 		return nil, nil, true, errFrame
 	}
 	places := make(map[string]int)
-	for n := 0; n < known && d.More(); n++ {
+	for n := 0; n < columnRecords && d.More(); n++ {
 		keys, err := keysOf(d)
 		if err != nil && n == 0 {
 			return nil, nil, true, fmt.Errorf("the first object: %w", explainNaN(err))
 		}
-		if err != nil { // wrong, or cut off here
+		if err != nil { // invalid, or truncated at the end of head
 			break
 		}
 		l.add(keys, places)
@@ -57,11 +60,11 @@ func sniffJSON(head []byte) (l *layout, names []string, is bool, err error) {
 
 var errFrame = errors.New(`all of it is one object: want one for each sample, a line each or in an array; pandas writes them with to_json(NAME, orient="records", lines=True)`)
 
-// isFrame reports whether a text is one object that has columns, and not a sample: all its values are
-// objects, or arrays of one length, or the only one has the samples.
+// isFrame reports whether a text is one object that holds the whole table, like a pandas DataFrame: its
+// values are all objects, or all arrays of one length, or one of them is an array of objects.
 func isFrame(text []byte) bool {
 	var all map[string]json.RawMessage
-	if json.Unmarshal(text, &all) != nil { // there are several, or it is cut off here
+	if json.Unmarshal(text, &all) != nil { // several objects, or a truncated one
 		return false
 	}
 	objects, lengths := 0, make(map[int]bool)
@@ -81,7 +84,7 @@ func isFrame(text []byte) bool {
 	return objects > 0 && objects == len(all) || len(all) > 1 && objects == 0 && len(lengths) == 1
 }
 
-// keysOf reads the next object.
+// keysOf reads the next object and returns its keys.
 func keysOf(d *json.Decoder) (keys []key, err error) {
 	if open, err := d.Token(); err != nil || open != json.Delim('{') {
 		return nil, errors.Join(err, errors.New("want an object"))
@@ -105,7 +108,7 @@ func keysOf(d *json.Decoder) (keys []key, err error) {
 	return keys, err
 }
 
-// add adds the keys of one more object to those in their places.
+// add merges the keys of one more object into the layout. places maps names to indices in l.keys.
 func (l *layout) add(keys []key, places map[string]int) {
 	for _, k := range keys {
 		i, seen := places[k.name]
@@ -133,12 +136,12 @@ func (l *layout) names() (names []string) {
 	return names
 }
 
-// fieldsOf appends the numbers of a value: one, or those of an array in arrays. A text is a
-// field, too.
+// fieldsOf appends the fields of a value: one for each element of a numeric array, which may be nested,
+// and one for any other value.
 func fieldsOf(fields []string, value json.RawMessage) []string {
 	switch text := string(value); {
 	case value[0] == '"':
-		_ = json.Unmarshal(value, &text) // it has been read as JSON
+		_ = json.Unmarshal(value, &text) // cannot fail: value is valid JSON
 		return append(fields, text)
 	case value[0] == '[' && !strings.ContainsAny(text, `"{`):
 		return append(fields, strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune("[], \t\r\n", r) })...)
@@ -154,8 +157,8 @@ func (l *layout) records(r io.Reader, whole bool) records {
 type jsonRecords struct {
 	*layout
 	*json.Decoder
-	open   bool // the bracket before the first value comes next
-	closes bool // one comes after the last
+	open   bool // the opening bracket of the array comes next
+	closes bool // a closing bracket follows the last record
 	fields []string
 }
 

@@ -13,26 +13,29 @@ import (
 	"golang.org/x/text/unicode/norm"
 )
 
-// labels count the classes in the label column of a table while a columnScan reads it. Further down,
-// valueCounts do the same for other columns with texts, which become categories.
-type labels struct {
+// Classes and categories of a table. While a columnScan reads the file, labelCounts counts the values of
+// the label column, and valueCounts those of each text column. The counts yield the one-hot columns of Y
+// and X, and reveal mistakes: typos, quantities taken for classes, columns of unique names.
+
+// labelCounts counts the classes in the label column.
+type labelCounts struct {
 	seen map[string]*class // by name
-	odd  int64             // end of the record that the error of check is about
+	odd  int64             // end offset of the record that the error of check refers to
 }
 
-const mostClasses = 10_000
+const maxClasses = 10_000
 
 type class struct {
 	count int
-	end   int64 // of the record that has it first
+	end   int64 // end offset of the first record of this class
 }
 
-// className is the class that a label means: 3 and 3.0 are the same.
+// className returns the canonical form of a label, so that 3 and 3.0 are the same class.
 func className(s string) string {
 	if _, ok := digits(s); ok && (s[0] != '0' || len(s) == 1) {
 		return s
 	}
-	s = norm.NFC.String(input.Trim(s)) // é may be one sign, or two
+	s = norm.NFC.String(input.Trim(s)) // é may be one code point or two
 	if x, err := strconv.ParseFloat(s, 64); err == nil && math.Abs(x) < 1<<53 && x == float64(int64(x)) {
 		return strconv.FormatInt(int64(x), 10)
 	}
@@ -40,7 +43,7 @@ func className(s string) string {
 }
 
 // add counts the label of the record that ends at an offset.
-func (l *labels) add(label string, end int64) error {
+func (l *labelCounts) add(label string, end int64) error {
 	if c := l.seen[label]; c != nil {
 		c.count++
 		return nil
@@ -52,11 +55,11 @@ func (l *labels) add(label string, end int64) error {
 	}
 	x, err := noCommas.number(name)
 	switch {
-	case noText(name) && name != "-": // beside +
+	case missingText(name) && name != "-": // "-" may be a class, as the opposite of "+"
 		return fmt.Errorf("has no value: fill it in, or delete the line")
 	case err == nil && x != float32(int64(x)):
 		return fmt.Errorf("is %s: to learn a quantity, and not a class, set Options.Numbers", name)
-	case len(l.seen) == mostClasses:
+	case len(l.seen) == maxClasses:
 		return errClasses
 	}
 	if err := input.CheckEncoding(name); err != nil {
@@ -67,11 +70,11 @@ func (l *labels) add(label string, end int64) error {
 }
 
 // join adds the counts of the next part of the file.
-func (l *labels) join(next labels) error {
+func (l *labelCounts) join(next labelCounts) error {
 	for name, c := range next.seen {
 		if mine := l.seen[name]; mine != nil {
 			mine.count += c.count
-		} else if len(l.seen) == mostClasses {
+		} else if len(l.seen) == maxClasses {
 			return errClasses
 		} else {
 			l.seen[name] = c
@@ -80,10 +83,10 @@ func (l *labels) join(next labels) error {
 	return nil
 }
 
-var errClasses = fmt.Errorf("has more than %d classes: to learn a quantity, set Options.Numbers", mostClasses)
+var errClasses = fmt.Errorf("has more than %d classes: to learn a quantity, set Options.Numbers", maxClasses)
 
 // isQuantity reports whether the classes are numbers that rarely repeat, such as prices.
-func (l *labels) isQuantity() bool {
+func (l *labelCounts) isQuantity() bool {
 	all := 0
 	for name, c := range l.seen {
 		if !looksNumeric(name) {
@@ -94,9 +97,9 @@ func (l *labels) isQuantity() bool {
 	return len(l.seen) > fewTexts && 3*len(l.seen) > all
 }
 
-// check looks for a typo: a class that occurs once and differs from another only in case or a final
-// point, or the only text among numbers.
-func (l *labels) check() error {
+// check looks for a typo: a class that occurs once, and either differs from another only in case or final
+// punctuation, or is the only text among numbers.
+func (l *labelCounts) check() error {
 	like, texts := make(map[string]string), 0
 	for name, c := range l.seen {
 		if other := l.seen[like[bare(name)]]; other == nil || c.count > other.count || c.count == other.count && c.end < other.end {
@@ -121,7 +124,7 @@ func (l *labels) check() error {
 	return nil
 }
 
-// alike returns the only class that equals name but for case or a final point, or -1.
+// alike returns the index of the only class that equals name except for case or final punctuation, or -1.
 func alike(classes []string, name string) int {
 	found := -1
 	for i, class := range classes {
@@ -136,14 +139,14 @@ func alike(classes []string, name string) int {
 	return found
 }
 
-// bare returns a name in lower case and compatibility form, without final punctuation.
+// bare returns a name in lower case and Unicode NFKC, without final punctuation.
 func bare(name string) string {
 	return strings.TrimRight(strings.ToLower(norm.NFKC.String(name)), ".,;: ")
 }
 
-func (l *labels) names() []string { return inOrder(l.seen) }
+func (l *labelCounts) names() []string { return inOrder(l.seen) }
 
-// inOrder returns the names of classes in order: numbers by their size, before texts.
+// inOrder returns the sorted keys: numbers in numeric order, then texts.
 func inOrder[V any](seen map[string]V) []string {
 	return slices.SortedFunc(maps.Keys(seen), func(a, b string) int {
 		x, errX := strconv.ParseFloat(a, 64)
@@ -160,11 +163,11 @@ func inOrder[V any](seen map[string]V) []string {
 	})
 }
 
-// A column of a table is learned from. X has one for its numbers, or one for each of its texts.
+// A column is a feature column of a table. It becomes one column of X if it is numeric, or one per category.
 type column struct {
 	name  string
-	field int         // of a record
-	texts *categories // nil: it has numbers
+	field int         // index in a record
+	texts *categories // nil for a numeric column
 }
 
 func (c column) width() int {
@@ -178,12 +181,12 @@ func (c column) width() int {
 type categories struct {
 	all   []string // in the order of their columns of X
 	place map[string]int
-	usual int // replaces a missing text; -1: nothing does
+	usual int // index of the category that replaces a missing text, or -1
 }
 
 const (
-	mostTexts = 200 // different ones in a column
-	fewTexts  = 10  // may all be different
+	maxTexts = 200 // distinct texts in a column
+	fewTexts = 10  // up to this many distinct values are fine even if none repeats
 )
 
 // write writes s one-hot into x. An unknown text is all zeros.
@@ -193,7 +196,7 @@ func (v *categories) write(s string, x []float32) {
 	if !ok {
 		i, ok = v.place[className(s)]
 	}
-	if !ok && noText(input.Trim(s)) {
+	if !ok && missingText(input.Trim(s)) {
 		i, ok = v.usual, v.usual >= 0
 	}
 	if ok {
@@ -201,17 +204,17 @@ func (v *categories) write(s string, x []float32) {
 	}
 }
 
-// valueCounts count the texts of a column, as far as it was read.
+// valueCounts counts the texts of a column.
 type valueCounts struct {
-	seen        map[string]int // nil from mostTexts on
-	given, none int
-	odd         string // an example for errors; not a number, if possible
+	seen        map[string]int // nil once there are more than maxTexts
+	given, none int            // number of values that are present, and missing
+	odd         string         // an example for errors; not a number, if possible
 }
 
-// add notes a text; it returns errMissing if s is none.
+// add counts a text. It returns errMissing if s marks a missing value.
 func (t *valueCounts) add(s string) error {
 	if _, ok := t.seen[s]; !ok {
-		if noText(input.Trim(s)) {
+		if missingText(input.Trim(s)) {
 			t.none++
 			return errMissing
 		}
@@ -236,7 +239,7 @@ func (t *valueCounts) count(s string, n int) {
 		return
 	}
 	if _, ok := t.seen[s]; !ok {
-		if len(t.seen) == mostTexts {
+		if len(t.seen) == maxTexts {
 			t.seen = nil
 			return
 		}
@@ -260,7 +263,7 @@ func (t *valueCounts) join(next *valueCounts) {
 	}
 }
 
-// tooMany is true for names, ticket numbers and the like: nothing can be learned from what occurs once.
+// tooMany reports whether the column has too many distinct texts to learn from, like names or ticket numbers.
 func (t *valueCounts) tooMany() bool {
 	return t.seen == nil || len(t.seen) > fewTexts && 2*len(t.seen) > t.given
 }

@@ -5,14 +5,14 @@ import (
 	"sync"
 )
 
-// A prefetcher reads samples on several goroutines before the loop needs them. A batchReader tells it with
-// plan which samples will come, and gets them with take.
+// A prefetcher reads samples on several goroutines before the loop needs them. A batchReader announces
+// the upcoming samples with plan, and gets them with take. Buffers (rows) are reused.
 type prefetcher struct {
 	read func(sample int, x, y []float32) error
 	x, y int // numbers in a sample
 
 	mu      sync.Mutex
-	rows    map[int]*row // by sample: those of the plan, and what is still being read
+	rows    map[int]*row // by sample number: the planned samples, and others still being read
 	queue   []*row       // not yet being read; the most urgent first
 	free    []*row
 	awaited *row // the loop waits for it
@@ -22,13 +22,13 @@ type prefetcher struct {
 	all     sync.WaitGroup
 }
 
-// A row is a sample in memory, or on its way there.
+// A row is the buffer of one sample.
 type row struct {
 	sample int
 	x, y   []float32
 	err    error
 	state  state
-	uses   int // how often the plan has it: a small data set repeats soon
+	uses   int // remaining occurrences in the plan; a small data set repeats soon
 }
 
 type state uint8
@@ -39,7 +39,7 @@ const (
 	ready
 )
 
-// newPrefetcher starts to read with so many goroutines, which end with close.
+// newPrefetcher starts readers goroutines, which run until close.
 func newPrefetcher(read func(int, []float32, []float32) error, x, y, readers int) *prefetcher {
 	a := &prefetcher{read: read, x: x, y: y, rows: make(map[int]*row)}
 	a.work.L, a.done.L = &a.mu, &a.mu
@@ -62,6 +62,7 @@ func (a *prefetcher) stop() {
 	a.done.Broadcast()
 }
 
+// serve is a reader goroutine: it reads queued rows until the prefetcher is closed.
 func (a *prefetcher) serve() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -87,8 +88,8 @@ func (a *prefetcher) serve() {
 	}
 }
 
-// plan says which samples will be asked for, in this order. What was read for the plan
-// before and is in this one stays.
+// plan sets the samples that take will be asked for, in order. Samples that were read for the
+// previous plan are kept if they are in the new one.
 func (a *prefetcher) plan(samples []int) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -135,7 +136,7 @@ func (a *prefetcher) drop(r *row) {
 func (a *prefetcher) take(ctx context.Context, samples []int, x, y []float32, waits func()) error {
 	for i, s := range samples {
 		r, err := a.await(ctx, s, waits)
-		if err == nil && r.err != nil { // a disk may have been away for a moment
+		if err == nil && r.err != nil { // retry once: the error may have been transient
 			r.err = a.read(s, r.x, r.y)
 			err = r.err
 		}
@@ -144,12 +145,12 @@ func (a *prefetcher) take(ctx context.Context, samples []int, x, y []float32, wa
 		}
 		copy(x[i*a.x:], r.x)
 		copy(y[i*a.y:], r.y)
-		a.used(r)
+		a.release(r)
 	}
 	return nil
 }
 
-// await returns the row of a sample once it is read. The row stays valid until used.
+// await returns the row of a sample once it is read. The row stays valid until release.
 func (a *prefetcher) await(ctx context.Context, sample int, waits func()) (*row, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -167,7 +168,7 @@ func (a *prefetcher) await(ctx context.Context, sample int, waits func()) (*row,
 	return r, nil
 }
 
-func (a *prefetcher) used(r *row) {
+func (a *prefetcher) release(r *row) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if r.uses--; r.uses == 0 {

@@ -4,14 +4,14 @@ import (
 	"math"
 )
 
-// A Scale says how the numbers of X are normalized; columns for texts stay 0 and 1. All peers compute
-// the same one, from samples that are spread evenly over the data.
+// A Scale selects how the numbers of X are normalized; one-hot columns stay 0 and 1. All peers compute
+// the same statistics when they open the set, from samples that are spread evenly over the data.
 type Scale uint8
 
 const (
-	Plain    Scale = iota // as they are in the file; those of images go from 0 to 1
-	Unit                  // 0 is the least, and 1 the greatest
-	Standard              // their mean is 0, and their deviation 1
+	Plain    Scale = iota // unchanged; pixels range from 0 to 1
+	Unit                  // the minimum becomes 0, and the maximum 1
+	Standard              // mean 0 and standard deviation 1
 )
 
 const (
@@ -19,9 +19,9 @@ const (
 	scaledOthers = 1_000  // samples of other data, which take longer to read
 )
 
-// A scaling is (x - shift) / width: for each column of X, or one for all numbers of an image.
+// A scaling maps x to (x - shift) / width, with one pair per column of X, or one for all pixels of an image.
 type scaling struct {
-	fill         []float32 // replaces missing values, by column of X; nil: none are missing
+	fill         []float32 // replaces missing values (NaN), by column of X; nil without Options.Fill
 	shift, width []float32
 }
 
@@ -124,7 +124,7 @@ func (s *moments) add(v float64) {
 	s.least, s.most = min(s.least, v), max(s.most, v)
 }
 
-// scale returns the numbers of a scaling. A constant column becomes 0.
+// scale returns the shift and width for a column. A constant column becomes 0.
 func (s *moments) scale(as Scale) (shift, width float32) {
 	from, wide := s.mean, math.Sqrt(s.squares/(s.n+s.none))
 	if as == Unit {

@@ -16,35 +16,36 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 )
 
-// A columnScan reads a whole table once, when it is opened. It builds the index of the records and their
-// digest, finds the classes and what commas in numbers mean, and reports the first line that is wrong.
+// A columnScan reads a whole table once, when it is opened. It builds the index of record offsets and the
+// Digest, collects classes and categories, determines whether commas in numbers are decimal or separate
+// thousands, and reports the first invalid line. A large CSV file is scanned in parallel parts.
 type columnScan struct {
 	file    *file
 	grammar grammar
 	choice
 	fields int  // in a record
 	fill   bool // missing values are allowed
-	like   *Set // whose columns these are; nil: its own
+	like   *Set // Options.Like, or nil
 
-	semicolons bool // separate the fields, so points may separate thousands
+	semicolons bool // semicolons separate the fields, so points may separate thousands
 
 	cut          bool // the last record may end within quotes
 	index        index
-	counts       []*valueCounts // by column; nil: it has numbers
-	labels       labels
-	sure, open   example // a number whose comma is unambiguous; one where it is not
+	counts       []*valueCounts // by column; nil for a numeric one
+	labels       labelCounts
+	sure, open   example // a number whose comma is unambiguous, and one whose comma is ambiguous
 	point        example // a number whose point may separate thousands
-	decimalPoint bool    // in some number it cannot
+	decimalPoint bool    // some number has a point that must be decimal
 
 	content []byte   // of the current record, in a canonical form, to be hashed
-	digest  *Digest  // nil in all parts but the first, which do not know the numbers of their records
+	digest  *Digest  // nil in all parts but the first, as they do not know their record numbers
 	hashes  []uint32 // of the records of such a part
 }
 
-// An example is the first number of a kind.
+// An example is the first number of a kind in the file, kept for error messages.
 type example struct {
 	text  string
-	end   int64 // of its record; 0: there is none yet
+	end   int64 // end offset of its record; 0 if there is no example yet
 	means notation
 }
 
@@ -61,12 +62,12 @@ func (c *columnScan) empty() *columnScan {
 	return e
 }
 
-const mostSamples = math.MaxInt32 // their index takes 8 GB
+const maxSamples = math.MaxInt32 // their index takes 8 GB
 
-const partBytes = 32 << 20 // the least part of a table that is worth a goroutine
+const partBytes = 32 << 20 // the smallest part of a table that is worth a goroutine
 
-// readAll reads the whole table. A long one is cut at line ends and read in parallel. A cut may fall into
-// a quoted text of several lines, so after any error the table is read again, in one piece.
+// readAll reads the whole table. A long one is split at line ends and read in parallel. A split may fall
+// inside a quoted field of several lines, so after any error the table is read again, in one piece.
 func (c *columnScan) readAll(skip int, part int64) (*columnScan, error) {
 	start := int64(0)
 	if bytes.Equal(c.file.head(len(bom)), bom) {
@@ -102,12 +103,12 @@ func (c *columnScan) readParallel(cuts []int64, skip int) (whole *columnScan, ok
 	return parts[0], true
 }
 
-// join adds what was found in the next part.
+// join merges the results of the next part of the file into c.
 func (c *columnScan) join(next *columnScan) error {
 	for _, hash := range next.hashes {
 		c.digest.add(hash)
 	}
-	next.hashes = nil // the index takes as much memory again
+	next.hashes = nil // free them before the index grows by as much
 	for i := range next.index.len() {
 		from, _ := next.index.at(i)
 		if err := c.index.add(from); err != nil {
@@ -126,7 +127,7 @@ func (c *columnScan) join(next *columnScan) error {
 		if r.end == 0 {
 			continue
 		}
-		if err := c.comma(r.example, r.open); err != nil {
+		if err := c.noteComma(r.example, r.open); err != nil {
 			return err
 		}
 	}
@@ -179,7 +180,7 @@ func (c *columnScan) checkRecord(fields []string, end int64) error {
 			err = c.counts[i].add(text)
 			c.hashText(text)
 		} else {
-			err = c.value(text, end)
+			err = c.checkNumber(text, end)
 		}
 		if err != nil && !(c.fill && errors.Is(err, errMissing)) {
 			return c.explain(err, column.name, text)
@@ -189,7 +190,7 @@ func (c *columnScan) checkRecord(fields []string, end int64) error {
 	case c.label < 0:
 		return nil
 	case c.numbers:
-		err := c.value(fields[c.label], end)
+		err := c.checkNumber(fields[c.label], end)
 		switch {
 		case errors.Is(err, errMissing):
 			return fmt.Errorf("the label, column %s, has no value: fill it in, or delete the line", c.labelName)
@@ -210,7 +211,7 @@ func (c *columnScan) hashText(text string) {
 	c.content = append(append(c.content, text...), 0)
 }
 
-// hashNumber adds a number, however it was written.
+// hashNumber adds a number to the content of the record, by value, so its notation does not matter.
 func (c *columnScan) hashNumber(x float32) {
 	c.content = binary.LittleEndian.AppendUint32(c.content, math.Float32bits(x))
 }
@@ -224,8 +225,8 @@ func (c *columnScan) endHash() {
 	c.hashes = append(c.hashes, crc32.Checksum(c.content, castagnoli))
 }
 
-// value checks a number, and notes what it tells of commas.
-func (c *columnScan) value(s string, end int64) error {
+// checkNumber parses and hashes a numeric field, and records how it uses commas and points.
+func (c *columnScan) checkNumber(s string, end int64) error {
 	if x, ok := digits(s); ok {
 		c.hashNumber(x)
 		return nil
@@ -236,7 +237,7 @@ func (c *columnScan) value(s string, end int64) error {
 		}
 		x, err := noCommas.number(s)
 		if err != nil {
-			x = none
+			x = missingNumber
 		}
 		c.hashNumber(x)
 		return err
@@ -251,10 +252,10 @@ func (c *columnScan) value(s string, end int64) error {
 		return err
 	}
 	c.hashNumber(x)
-	return c.comma(example{s, end, n}, open)
+	return c.noteComma(example{s, end, n}, open)
 }
 
-// notePoint notes whether a point may stand between thousands.
+// notePoint records whether the point in a number may separate thousands.
 func (c *columnScan) notePoint(s string, end int64) {
 	switch {
 	case strings.IndexByte(s, '.') < 0:
@@ -265,8 +266,8 @@ func (c *columnScan) notePoint(s string, end int64) {
 	}
 }
 
-// comma notes what the comma in a number means, and fails if an earlier one meant something else.
-func (c *columnScan) comma(r example, open bool) error {
+// noteComma records the meaning of the comma in a number, and fails if an earlier number contradicts it.
+func (c *columnScan) noteComma(r example, open bool) error {
 	seen := &c.sure
 	if open {
 		seen = &c.open
@@ -280,7 +281,7 @@ func (c *columnScan) comma(r example, open bool) error {
 	return nil
 }
 
-// explain adds to the error of a field what the user can do about it.
+// explain adds advice for the user to the error of a field.
 func (c *columnScan) explain(err error, column, text string) error {
 	switch {
 	case errors.Is(err, errMissing) && c.like != nil:
@@ -293,11 +294,11 @@ func (c *columnScan) explain(err error, column, text string) error {
 	return fmt.Errorf("column %s: %w", column, err)
 }
 
-// settle makes the checks that need the whole table, and returns what commas in numbers mean.
-func (c *columnScan) settle() (notation, error) {
+// finish makes the checks that need the whole table, and returns the meaning of commas in numbers.
+func (c *columnScan) finish() (notation, error) {
 	line := func(r example) int { return c.file.line(r.end - 1) }
-	if c.index.len() > mostSamples {
-		return 0, fmt.Errorf("it has more than %d samples", mostSamples)
+	if c.index.len() > maxSamples {
+		return 0, fmt.Errorf("it has more than %d samples", maxSamples)
 	}
 	if err := c.labels.check(); err != nil {
 		return 0, fmt.Errorf("line %d: the label, column %s, %w", c.file.line(c.labels.odd-1), c.labelName, err)
@@ -305,7 +306,7 @@ func (c *columnScan) settle() (notation, error) {
 	if c.like == nil && !c.named && c.labels.isQuantity() {
 		return 0, fmt.Errorf("the label, column %s, has %d different numbers: to learn a quantity, set Options.Numbers; if they are classes, name the column in Options.Texts", c.labelName, len(c.labels.seen))
 	}
-	if err := c.settleTexts(); err != nil {
+	if err := c.assignCategories(); err != nil {
 		return 0, err
 	}
 	switch {
@@ -320,7 +321,7 @@ func (c *columnScan) settle() (notation, error) {
 	return c.sure.means, nil
 }
 
-// A recordLimiter fails when a record gets longer than mostRecord.
+// A recordLimiter fails when a record gets longer than maxRecord.
 type recordLimiter struct {
 	r     io.Reader
 	begun int64 // offset of the current record
@@ -328,16 +329,16 @@ type recordLimiter struct {
 }
 
 func (b *recordLimiter) Read(p []byte) (int, error) {
-	if b.read-b.begun > mostRecord {
-		return 0, fmt.Errorf("a record of more than %d MB: is a quote or a bracket left open?", mostRecord>>20)
+	if b.read-b.begun > maxRecord {
+		return 0, fmt.Errorf("a record of more than %d MB: is a quote or a bracket left open?", maxRecord>>20)
 	}
 	n, err := b.r.Read(p)
 	b.read += int64(n)
 	return n, err
 }
 
-// settleTexts gives the columns their texts, or says which have too many.
-func (c *columnScan) settleTexts() error {
+// assignCategories sets the categories of the text columns, or returns an error if some have too many.
+func (c *columnScan) assignCategories() error {
 	if c.like != nil {
 		return nil
 	}
@@ -354,5 +355,5 @@ func (c *columnScan) settleTexts() error {
 	if len(many) == 0 {
 		return nil
 	}
-	return fmt.Errorf("too many different texts, more than %d or most of them once, to learn from: %s. Leave them out with Options.Without", mostTexts, list(many))
+	return fmt.Errorf("too many different texts, more than %d or most of them once, to learn from: %s. Leave them out with Options.Without", maxTexts, list(many))
 }

@@ -11,8 +11,8 @@ import (
 	"sync"
 )
 
-// A table is the source for CSV and JSON. Open guesses how it is written (csv.go, json.go), chooses the
-// columns (choice.go) and indexes the records (scan.go); after that, read parses one record at a time.
+// A table is the source for CSV and JSON files. Open detects the format (csv.go, json.go), chooses the
+// columns (choice.go) and indexes the records (scan.go); after that, read parses one record per sample.
 type table struct {
 	*file
 	grammar  grammar
@@ -24,15 +24,15 @@ type table struct {
 	parsers  sync.Pool // of *recordParser
 }
 
-// A grammar is how records are written: a dialect of CSV, or a layout of JSON.
+// A grammar is the format of a table's records: a dialect of CSV, or a layout of JSON.
 type grammar interface {
-	// records reads a whole text, or a part that begins with a record.
+	// records returns a parser of r, which is the whole file or a part that begins with a record.
 	records(r io.Reader, whole bool) records
 }
 
 type records interface {
-	// next returns the fields of the next record, valid until the one after it, and where it
-	// stands; io.EOF after the last.
+	// next returns the fields of the next record, valid until the next call, and its byte range.
+	// It returns io.EOF after the last record.
 	next() (fields []string, from, to int64, err error)
 }
 
@@ -41,10 +41,10 @@ type recordParser struct {
 	text   []byte
 	reader bytes.Reader
 	buffer *bufio.Reader
-	again  *csvRecords // can be used for the next record; JSON's decoder cannot
+	again  *csvRecords // reused for the next record; nil for JSON, whose decoder cannot be reused
 }
 
-// fields returns those of the record that the text begins with.
+// fields parses the first record in p.text.
 func (p *recordParser) fields(as grammar) ([]string, error) {
 	p.reader.Reset(p.text)
 	p.buffer.Reset(&p.reader)
@@ -58,15 +58,15 @@ func (p *recordParser) fields(as grammar) ([]string, error) {
 	return fields, err
 }
 
-func openTable(name string, o Options) (source, form, error) { return readTable(name, o, partBytes) }
+func openTable(name string, o Options) (source, schema, error) { return readTable(name, o, partBytes) }
 
-func readTable(name string, o Options, part int64) (source, form, error) {
+func readTable(name string, o Options, part int64) (source, schema, error) {
 	f, err := openFile(name)
 	if err != nil {
-		return nil, form{}, err
+		return nil, schema{}, err
 	}
 	if err := f.toText(); err != nil {
-		return nil, form{}, err
+		return nil, schema{}, err
 	}
 	t := &table{file: f}
 	t.parsers.New = func() any { return &recordParser{buffer: bufio.NewReader(nil)} }
@@ -77,51 +77,51 @@ func readTable(name string, o Options, part int64) (source, form, error) {
 	return t, form, nil
 }
 
-const headBytes = mostRecord // the beginning of a table from which its format is guessed
+const headBytes = maxRecord // bytes at the start of a table from which its format is detected
 
-// scan finds out how the table is written, and reads it once, in parts of at least so many bytes.
-func (t *table) scan(o Options, part int64) (form, error) {
+// scan detects the format and reads the table once, in parallel parts of at least part bytes.
+func (t *table) scan(o Options, part int64) (schema, error) {
 	head := t.head(headBytes)
 	whole := int64(len(head)) == t.size
 	skip := 0
 	layout, names, is, err := sniffJSON(head)
 	if err != nil {
-		return form{}, err
+		return schema{}, err
 	}
 	var rows [][]string
 	if is {
 		t.grammar = layout
-		rows = firstRecords(head, whole, layout, known)
+		rows = firstRecords(head, whole, layout, columnRecords)
 	} else {
 		var d dialect
 		if d, names, rows, err = sniffCSV(head, whole, o.Like); err != nil {
-			return form{}, err
+			return schema{}, err
 		}
 		t.grammar, skip = d, d.skip
 	}
 	if len(rows) == 0 {
-		return form{}, errors.New("it has no samples")
+		return schema{}, errors.New("it has no samples")
 	}
 	if t.chosen, err = choose(names, rows, o); err != nil {
-		return form{}, err
+		return schema{}, err
 	}
 	as, _ := t.grammar.(dialect)
-	c := &columnScan{file: t.file, grammar: t.grammar, fields: usual(rows), choice: t.chosen, fill: o.Fill, like: o.Like, semicolons: as.comma == ';'}
+	c := &columnScan{file: t.file, grammar: t.grammar, fields: commonLen(rows), choice: t.chosen, fill: o.Fill, like: o.Like, semicolons: as.comma == ';'}
 	if c, err = c.readAll(skip, part); err != nil {
-		return form{}, err
+		return schema{}, err
 	}
-	if t.notation, err = c.settle(); err != nil {
-		return form{}, err
+	if t.notation, err = c.finish(); err != nil {
+		return schema{}, err
 	}
 	t.index, t.chosen = c.index, c.choice
 	t.sums = c.digest
 	t.sums.name, t.sums.where = t.name, t.lines
-	f := form{count: t.index.len(), shape: []int{t.chosen.width()}, columns: t.chosen.columns, label: t.chosen.labelName}
+	f := schema{count: t.index.len(), shape: []int{t.chosen.width()}, columns: t.chosen.columns, label: t.chosen.labelName}
 	return t.outputs(f, c.labels.names(), o)
 }
 
-// outputs completes a form with the columns of Y.
-func (t *table) outputs(f form, labels []string, o Options) (form, error) {
+// outputs adds the columns of Y to a schema.
+func (t *table) outputs(f schema, labels []string, o Options) (schema, error) {
 	switch {
 	case t.chosen.labelName == "-":
 		return f, nil
@@ -155,7 +155,7 @@ func (t *table) read(sample int, x, y []float32) error {
 	p := t.parsers.Get().(*recordParser)
 	defer t.parsers.Put(p)
 	p.text = slices.Grow(p.text[:0], int(to-from))[:to-from]
-	if err := t.at(p.text, from); err != nil {
+	if err := t.readUnchanged(p.text, from); err != nil {
 		return err
 	}
 	fields, err := p.fields(t.grammar)
@@ -165,14 +165,14 @@ func (t *table) read(sample int, x, y []float32) error {
 	if err == nil && t.chosen.label >= 0 {
 		err = t.readLabel(fields[t.chosen.label], y)
 	}
-	if err != nil { // all records were read once
+	if err != nil { // unexpected: scan has validated all records
 		return fmt.Errorf("%s, line %d: %w", t.name, t.line(from), err)
 	}
 	return nil
 }
 
-// none stands for a missing number, until a scaling fills it in.
-var none = float32(math.NaN())
+// missingNumber marks a missing number, until scaling.apply fills it in.
+var missingNumber = float32(math.NaN())
 
 func (t *table) readColumns(fields []string, x []float32) (err error) {
 	at := 0
@@ -184,7 +184,7 @@ func (t *table) readColumns(fields []string, x []float32) (err error) {
 			continue
 		}
 		if x[at], err = t.notation.number(fields[c.field]); errors.Is(err, errMissing) {
-			x[at] = none
+			x[at] = missingNumber
 		} else if err != nil {
 			return err
 		}
@@ -235,8 +235,8 @@ func (t *table) sign(w io.Writer, sample int) error {
 	return writeValues(w, x, y)
 }
 
-// An index has the offset of each record of a file, in little more than 4 bytes: the distance from the
-// first record of its block.
+// An index stores the offset of each record of a file in little more than 4 bytes: a full offset for
+// each block of 256 records, and for each record its distance from that.
 type index struct {
 	blocks []int64
 	inside []uint32
@@ -245,7 +245,7 @@ type index struct {
 
 const (
 	blockRecords = 256
-	mostRecord   = 8 << 20 // bytes; a block of such has less than 4 GB
+	maxRecord    = 8 << 20 // bytes; keeps a block below 4 GB
 )
 
 // add appends a record that begins at an offset.

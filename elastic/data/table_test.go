@@ -134,7 +134,7 @@ func TestParts(t *testing.T) {
 				says = append(says, err.Error())
 				continue
 			}
-			set := &Set{source: s, form: f}
+			set := &Set{source: s, schema: f}
 			says = append(says, fmt.Sprint(say(set), s.(*table).index))
 			set.Close()
 		}
@@ -247,7 +247,7 @@ func TestWrongTables(t *testing.T) {
 		{`{"data":[{"x":1,"label":0},{"x":2,"label":1}]}`, Options{}, []string{"one object"}},
 		{"PK\x03\x04", Options{}, []string{"CSV"}},
 		{"\x7fELF\x02\x01\x00\x00\n", Options{}, []string{"no text"}},
-		{flowers + `7,1,"set` + strings.Repeat("osa\n", mostRecord/3), Options{}, []string{"8 MB", "quote"}},
+		{flowers + `7,1,"set` + strings.Repeat("osa\n", maxRecord/3), Options{}, []string{"8 MB", "quote"}},
 	} {
 		_, err := open(t, "table", tt.text, tt.o)
 		if err == nil {

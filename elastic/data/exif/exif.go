@@ -7,15 +7,15 @@ import (
 	"image"
 )
 
-// A Posture is the Exif orientation, how the camera was held: from 1, upright, to 8.
+// A Posture is the Exif orientation: 1 is upright, and 2 to 8 are rotated or mirrored.
 type Posture uint8
 
-// lying reports whether columns are to become rows.
-func (p Posture) lying() bool { return p >= 5 }
+// transposed reports whether columns must become rows.
+func (p Posture) transposed() bool { return p >= 5 }
 
 // Turn exchanges width and height if the image is on its side.
 func (p Posture) Turn(size image.Point) image.Point {
-	if p.lying() {
+	if p.transposed() {
 		return image.Pt(size.Y, size.X)
 	}
 	return size
@@ -29,7 +29,7 @@ func (p Posture) From(x, y int, size image.Point) (column, row int) {
 	if p == 3 || p == 4 || p == 7 || p == 8 {
 		y = size.Y - 1 - y
 	}
-	if p.lying() {
+	if p.transposed() {
 		return y, x
 	}
 	return x, y
@@ -45,7 +45,7 @@ func Of(jpeg []byte) Posture {
 	}
 	for b := jpeg[2:]; len(b) > 4 && b[0] == 0xff; {
 		n := 2 + int(binary.BigEndian.Uint16(b[2:]))
-		if n > len(b) || b[1] == 0xda { // the pixels
+		if n > len(b) || b[1] == 0xda { // 0xda starts the pixel data
 			break
 		}
 		if text, is := bytes.CutPrefix(b[4:max(n, 4)], []byte("Exif\x00\x00")); is && b[1] == 0xe1 {
