@@ -11,30 +11,28 @@
 //		vm.Reset()
 //	}
 //
-// Step adds up the gradients of all passes and all peers, divides by the passes
-// that went into them, and lets the inner solver apply the result. So a loss
-// that is the mean over the rows of one pass yields the mean over the global
-// batch, for any number of peers.
+// Step sums the gradients of all passes and all peers, divides by the number of passes,
+// and lets the inner (wrapped) solver apply the result. So a loss that is the mean over
+// the rows of one pass yields the mean over the global batch, for any number of peers.
 //
-// With the option VM gradients travel while the tape machine still computes
-// others. Without it, with or without BindDualValues, and with the Lisp machine,
-// they travel when the pass is over. Dropout masks and batch statistics stay
-// each peer's own.
+// With the option VM, gradients are all-reduced while the tape machine still computes
+// others. Without it, with or without BindDualValues, and with the Lisp machine, they
+// are all-reduced after the pass. Dropout masks and batch statistics are per peer.
 //
 // # Inside
 //
-// What does not depend on Gorgonia, such as buckets and their all-reduces, is in package
-// elastic/loop/adapter. The files here connect it with Gorgonia:
+// The parts that do not depend on Gorgonia, such as gradient buckets and their all-reduces, are in
+// package elastic/loop/adapter. The files here connect its Adapter with Gorgonia:
 //
 //	bridge.go    Attach, and its options
-//	hook.go      the tape machine tells the Adapter of each gradient that is complete
+//	hook.go      notifies the Adapter when the tape machine has completed a gradient
 //	gradient.go  the Adapter reads and writes Gorgonia's gradients
 //	step.go      solver.Step lets the Adapter commit the step, and the inner solver apply the means
 //	inner.go     that solver, and its learning rate
-//	state.go     what newcomers and checkpoints get
+//	state.go     the saved state, for joining peers and checkpoints
 //	norms.go     running statistics of batch norm
 //	syncnorm.go  batch norm over the rows of all peers
-//	turns.go     several nets that step in turns
+//	turns.go     several models that are updated alternately, as in a GAN
 package bridge
 
 import (
@@ -56,9 +54,9 @@ import (
 // DistributedDataParallel does in PyTorch. It is an elastic.State that saves the parameters and the
 // state of the solver. Its methods are for the goroutine that trains.
 type Bridge struct {
-	group    group
-	joined   *elastic.Group // by Join
-	together func() error   // after Join: waits until the first peers are there and have the same state
+	group        group
+	joined       *elastic.Group // set by Join
+	waitForPeers func() error   // after Join: waits until the first peers are there and have the same state
 
 	model     *model
 	gradients *gradients
@@ -72,7 +70,7 @@ type Bridge struct {
 	items   *adapter.Items // by Keep, or nil
 }
 
-// group is what a Bridge needs of an elastic.Group.
+// group is the part of elastic.Group that a Bridge uses.
 type group interface {
 	adapter.Group
 	SetState(elastic.State)
@@ -80,17 +78,16 @@ type group interface {
 	SetDigest(mine []byte, check func(ids []string, all [][]byte) error)
 }
 
-// Attach joins the parameters of a graph to a group: at the start of training
-// all peers get the parameters and the solver state of one of them, and so does
-// whoever comes later. It is called before the first Shards. Parameters need
-// values, names of their own, contiguous memory, and type float32 or float64;
-// the error names the one that does not fit. Two peers whose parameters differ
-// in name, shape or type cannot train together: elastic.Run fails on all of
-// them, with one error that names the parameter and both shapes.
+// Attach connects the parameters of a graph to a group. At the start of training all peers
+// receive the parameters and the solver state of one of them, and so does a peer that joins
+// later. It must be called before the first Shards. Parameters need values, unique names,
+// contiguous memory, and type float32 or float64; the error names the one that does not. Two
+// peers whose parameters differ in name, shape or type cannot train together: elastic.Run
+// fails on all of them, with one error that names the parameter and both shapes.
 //
-// A program with several graphs that it steps together gives the parameters of all of them to
-// one Bridge. Nets that step in turns, as those of a GAN, each with a solver of its own, have a Bridge
-// each: see turns.go.
+// A program that updates several graphs together gives the parameters of all of them to one
+// Bridge. Models that are updated alternately, each with its own solver, as in a GAN, have a
+// Bridge each: see turns.go.
 func Attach(g *elastic.Group, params gorgonia.Nodes, opts ...Option) (*Bridge, error) {
 	if g.State() != nil {
 		return attachNext(g, params, opts...)
@@ -122,7 +119,7 @@ func attach(g group, nodes gorgonia.Nodes, opts ...Option) (*Bridge, error) {
 		homes: make([][2]*tensor.Dense, len(m.params)), tensors: make(map[*tensor.Dense]int),
 	}
 	b.adapter = adapter.New(g, b.gradients, adapter.Config{
-		Who: "bridge", Bad: ErrState, Params: describe(m.params), Frozen: describe(m.frozen),
+		Who: "bridge", Bad: ErrState, Params: adapterParams(m.params), Frozen: adapterParams(m.frozen),
 		Means: o.means, Buckets: o.buckets, Changed: changed, Largest: largest, Apart: true, Of: coreOf(g),
 	})
 	b.gradients.adapter = b.adapter
@@ -132,13 +129,13 @@ func attach(g group, nodes gorgonia.Nodes, opts ...Option) (*Bridge, error) {
 	}
 	b.adapter.Arrange(readyOrder(m.params))
 	g.SetState(b)
-	g.SetCheck(b.compares())
-	b.describe()
+	g.SetCheck(b.hashCheck())
+	b.publishDigest()
 	return b, nil
 }
 
-// compares returns the hashes by which peers notice that they have diverged.
-func (b *Bridge) compares() elastic.Check {
+// hashCheck returns the hashes by which peers notice that they have diverged.
+func (b *Bridge) hashCheck() elastic.Check {
 	return elastic.Check{Reduced: b.adapter.Reduced, State: b.adapter.Sums}
 }
 
@@ -149,7 +146,7 @@ func changed(param string) string {
 		"to limit or scale the mean over all peers give the solver WithClip or WithClipNorm, or do it in the function that Bridge.Adjust takes", param)
 }
 
-// Keep adds a value of the program to the state that newcomers and stragglers get: a counter, a
+// Keep adds a value of the program to the state that joining peers and stragglers get: a counter, a
 // random generator, an average of the weights. It must be equal on all peers after equal steps, and
 // change only where all of them change it, as after a Step that was committed. Its name must be
 // unique in this Bridge, and the same on all peers. Keep is called before the first Shards or Step.
@@ -166,12 +163,12 @@ func (b *Bridge) Keep(name string, s elastic.State) error {
 	return nil
 }
 
-// Rebind goes on with another graph, in which the parameters have the same names,
-// shapes and types, in the same order, and values that are used from now on. It
-// is for loops that build a graph for every step, which all peers must do alike;
-// the graph before it is of no more use to this bridge.
+// Rebind switches to the parameters of another graph, whose values are used from now on. They
+// must have the same names, shapes and types, in the same order. It is for loops that build a
+// graph for every step, which all peers must do alike. The previous graph can no longer be
+// used with this Bridge.
 func (b *Bridge) Rebind(params gorgonia.Nodes) error {
-	all, err := b.model.again(params)
+	all, err := b.model.matching(params)
 	if err != nil {
 		return err
 	}
@@ -181,7 +178,7 @@ func (b *Bridge) Rebind(params gorgonia.Nodes) error {
 	return b.norms.connect(b.group, all)
 }
 
-// Close gives back the memory of the gradients, which are then Gorgonia's again.
+// Close frees the gradient buffers; Gorgonia then keeps the gradients in its own memory again.
 // A Bridge need not be closed when the process ends anyway.
 func (b *Bridge) Close() {
 	_ = b.adapter.Wait() // until no all-reduce uses the memory
@@ -198,29 +195,29 @@ type options struct {
 	buckets adapter.Buckets
 }
 
-// Frozen names parameters that are not trained: peers get them from each other
-// like the others, but they need no gradient, and Step is not given them.
+// Frozen names parameters that are not trained. Peers synchronize them like the
+// others, but they need no gradient, and are not passed to Step.
 func Frozen(params ...*gorgonia.Node) Option {
 	return func(o *options) { o.frozen = append(o.frozen, params...) }
 }
 
-// BucketBytes sets how many bytes of gradients wait for each other before they
-// travel together: for the first bucket, and for each of the others. It must be
-// the same on all peers. By default it is 64 KiB and 256 KiB.
+// BucketBytes sets the size of the first bucket and of each further one; a bucket is a
+// run of gradients that are all-reduced together. The sizes must be the same on all
+// peers. The defaults are 64 KiB and 256 KiB.
 func BucketBytes(first, others int) Option {
 	return func(o *options) { o.buckets = adapter.Buckets{First: max(first, 1), Others: max(others, 1)} }
 }
 
-// MeasuredBuckets chooses the sizes of buckets by what the links do, whenever the
-// group changes. On slow links that hides more of the communication. But which
-// vector a gradient travels in decides in which order it is added up: with more
-// than two peers, two runs do not end with the same bits.
+// MeasuredBuckets chooses the sizes of buckets from the measured speed of the links,
+// whenever the group changes. On slow links that hides more of the communication. But the
+// sizes determine the order of additions: with more than two peers, runs are not
+// bit-reproducible.
 func MeasuredBuckets() Option {
 	return func(o *options) { o.buckets.Measured = true }
 }
 
 // Average makes Metric(name) the mean of *v over all passes of all peers in each
-// step, weighted like the gradient. *v is what gorgonia.Read fills in: a scalar
+// step, weighted like the gradient. *v is the target of a gorgonia.Read: a scalar
 // of float32 or float64, such as the loss.
 func Average(name string, v *gorgonia.Value) Option {
 	return func(o *options) {
@@ -239,9 +236,8 @@ func scalarOf(name string, v gorgonia.Value) (float64, error) {
 	return a.At(0), nil
 }
 
-// Metric returns the mean of a value given to Average, over the last step that
-// was committed; before the first it is not a number. It panics when there is no
-// such value.
+// Metric returns the mean of a value given to Average, over the last committed step, or
+// NaN before the first. It panics if no value has that name.
 func (b *Bridge) Metric(name string) float64 {
 	for _, m := range b.adapter.Means {
 		if m.Name == name {
@@ -284,23 +280,23 @@ func join(ctx context.Context, cfg elastic.Config, params gorgonia.Nodes, opts .
 		}
 		return nil, nil, err
 	}
-	b.joined, b.together = g, func() error { return g.Sync(ctx) }
+	b.joined, b.waitForPeers = g, func() error { return g.Sync(ctx) }
 	return b, leave, nil
 }
 
 // Group returns the group of a Bridge that was made by Join, or nil.
 func (b *Bridge) Group() *elastic.Group { return b.joined }
 
-// A digest is what must be equal on all peers before they can train together.
+// A digest describes the settings that must be equal on all peers before they can train together.
 type digest struct {
 	adapter.Digest
 	Solver string
-	Told   []string `json:",omitempty"` // the first options of a solver of Gorgonia; not compared, but see Resume
+	Told   []string `json:",omitempty"` // a Gorgonia solver's initial options; not compared, but see Resume
 	Synced int      `json:",omitempty"` // nodes of SyncBatchNorm
 }
 
-// describe gives the group the digest, which it compares with those of the other peers.
-func (b *Bridge) describe() {
+// publishDigest gives the group the digest, which it compares with those of the other peers.
+func (b *Bridge) publishDigest() {
 	b.group.SetDigest(adapter.Encode(b.digest()), compareDigests)
 }
 

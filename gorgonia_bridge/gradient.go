@@ -14,7 +14,8 @@ import (
 
 // gradients is the adapter.Framework for Gorgonia: through it the Adapter reads and writes the
 // weights, the gradients and the state of the solver. Gorgonia keeps gradients in the dual values
-// of nodes. With the option VM these are tensors around the Adapter's own buffers, their homes.
+// of nodes. With the option VM each such gradient is a tensor backed by one of two buffers of the
+// Adapter, called its homes, so that it is all-reduced without a copy.
 type gradients struct {
 	*model
 	inner   *inner
@@ -22,11 +23,11 @@ type gradients struct {
 	warn    func(string)
 
 	homes   [][2]*tensor.Dense    // of each parameter; nil without VM
-	tensors map[*tensor.Dense]int // parameters, by their homes
-	engine  tensor.Engine         // the hook's
+	tensors map[*tensor.Dense]int // the parameter index of each home
+	engine  tensor.Engine         // the hook's engine
 }
 
-// Weights returns the elements of a parameter as it is now.
+// Weights returns the current memory of parameter i.
 func (gs *gradients) Weights(i int) (array.Array, error) {
 	if i < len(gs.params) {
 		return gs.params[i].value()
@@ -53,6 +54,7 @@ func (gs *gradients) Keep(e *state.Encoder) error { return gs.inner.write(e, gs.
 // Take reads the state of a solver like this one.
 func (gs *gradients) Take(d *state.Decoder) (take func() error) { return gs.inner.load(d, gs.params) }
 
+// SetSteps sets the step count of a solver that has a learning rate schedule.
 // SetSteps tells a solver whose learning rate follows its steps how many there were.
 func (gs *gradients) SetSteps(n int) {
 	if s, ok := gs.inner.solver.(interface{ SetSteps(n int) }); ok {
@@ -60,9 +62,8 @@ func (gs *gradients) SetSteps(n int) {
 	}
 }
 
-// bind makes the memory of the Adapter that of Gorgonia's gradients. Those of parameters
-// in column order stay where they are: a gradient may come in another order, and
-// is then better left to Gorgonia.
+// bind backs Gorgonia's gradients with the Adapter's buffers. It skips scalars, and column-major
+// parameters, whose gradients may arrive in another layout and are better left to Gorgonia.
 func (gs *gradients) bind() {
 	for i, p := range gs.params {
 		if p.scalar() || p.colMajor || gs.homes[i][0] != nil {
@@ -76,8 +77,8 @@ func (gs *gradients) bind() {
 	gs.rebind()
 }
 
-// rebind makes the current homes the gradients of the nodes, with our engine. A machine that was
-// made on the same graph since may have replaced either.
+// rebind makes the current homes the gradients of the nodes, with the hook's engine. A machine that
+// was created on the same graph in the meantime may have replaced the tensor or the engine.
 func (gs *gradients) rebind() {
 	for i, p := range gs.params {
 		d := gs.homes[i][gs.adapter.Side()]
@@ -103,9 +104,9 @@ func (gs *gradients) unbind() {
 // release returns the memory of the homes to the group. Nodes that refer to it get copies.
 func (gs *gradients) release() {
 	for i, p := range gs.params {
-		if n := p.node.Deriv(); n != nil && gs.has(i, n.Value()) {
+		if n := p.node.Deriv(); n != nil && gs.isHome(i, n.Value()) {
 			if own, err := gorgonia.CloneValue(n.Value()); err == nil {
-				_ = gorgonia.UnsafeLet(n, own) // it has the shape of what was there
+				_ = gorgonia.UnsafeLet(n, own) // cannot fail: the clone has the same shape
 			}
 		}
 		if gs.homes[i][0] != nil {
@@ -117,8 +118,8 @@ func (gs *gradients) release() {
 	gs.adapter.Leave(true)
 }
 
-// has reports whether v is one of the homes of gradient i.
-func (gs *gradients) has(i int, v gorgonia.Value) bool {
+// isHome reports whether v is one of the homes of gradient i.
+func (gs *gradients) isHome(i int, v gorgonia.Value) bool {
 	d, ok := v.(*tensor.Dense)
 	return ok && slices.Contains(gs.homes[i][:], d)
 }
@@ -136,7 +137,7 @@ func (gs *gradients) watched() bool {
 // errNotRun reports a Step without a pass before it.
 var errNotRun = fmt.Errorf("bridge: no parameter has a new gradient: did the machine run, and was it Reset after the last time?")
 
-// check reports a pass that has not run, or not to its end.
+// check returns an error if the pass has not run, or has stopped partway.
 func (gs *gradients) check() error {
 	first, times := -1, gs.adapter.Times
 	for _, i := range gs.adapter.Order() {
@@ -155,11 +156,10 @@ func (gs *gradients) check() error {
 	return nil
 }
 
-// readyOrder returns the tensors in the order in which their gradients become
-// ready. The tape machine runs a graph in the order in which its nodes were
-// made, so that is the order of the nodes that are the gradients. While these are
-// not known, later parameters are taken to be ready earlier. Scalars, which have
-// no home, are left out.
+// readyOrder returns the indices of the parameters in the order in which their gradients become
+// ready. The tape machine runs nodes in the order of their creation, so it sorts by the IDs of the
+// gradient nodes. Until these exist, it returns the reverse order of the parameters. Scalars, which
+// have no home, are omitted.
 func readyOrder(params []param) []int {
 	var order []int
 	known := true

@@ -15,7 +15,7 @@ import (
 	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
 )
 
-// A hook tells the Adapter when the tape machine has completed a gradient, like an autograd hook in
+// A hook notifies the Adapter when the tape machine has completed a gradient, like an autograd hook in
 // PyTorch. Gorgonia has no such hooks, but its machine adds each finished gradient to the parameter
 // through a tensor.Engine; the option VM installs an engine that calls the hook. Machines run on
 // goroutines of their own, and hold the lock while they touch gradients.
@@ -27,9 +27,9 @@ type hook struct {
 
 	modes    modes
 	err      error                       // why machines cannot be used
-	machines int                         // made with VM
-	unfitted atomic.Pointer[gorgonia.VM] // the machine that is still to be refitted, or nil
-	unfit    error                       // why that has failed
+	machines int                         // number of machines created with VM
+	unfitted atomic.Pointer[gorgonia.VM] // the machine that still needs blas.Refit, or nil
+	refitErr error                       // the error of blas.Refit
 	stepping bool                        // the inner solver is running
 }
 
@@ -40,18 +40,17 @@ func newHook(gs *gradients) *hook {
 	return h
 }
 
-// VM is an option for gorgonia.NewTapeMachine that hides communication behind
-// the backward pass: each gradient is on its way to the other peers while the
-// next ones are still being computed. It stands in for BindDualValues and
-// WithEngine; gorgonia.Grad must have been called. The machine computes with
-// blas.Engine, and is refitted, see blas.Refit.
+// VM is an option for gorgonia.NewTapeMachine that overlaps communication with the
+// backward pass: each gradient is all-reduced while the next ones are still being
+// computed. It replaces BindDualValues and WithEngine; gorgonia.Grad must have been
+// called. The machine computes with blas.Engine, and reuses its tensors: see blas.Refit.
 //
-// Without it, and with the Lisp machine, gradients are reduced when the pass is
-// over: the results are the same.
+// Without it, and with the Lisp machine, gradients are reduced after the pass, with
+// the same results.
 func (b *Bridge) VM() gorgonia.VMOpt {
 	return func(m gorgonia.VM) {
 		if fmt.Sprintf("%T", m) != "*gorgonia.tapeMachine" {
-			return // adds to a gradient more than once
+			return // the Lisp machine adds to a gradient more than once
 		}
 		if err := b.prepare(); err != nil {
 			b.hook.err = err
@@ -64,7 +63,7 @@ func (b *Bridge) VM() gorgonia.VMOpt {
 	}
 }
 
-// check reports why no pass of the machine can be used.
+// check returns an error if the machine's passes cannot be used for training.
 func (h *hook) check() error {
 	if h.err != nil {
 		return h.err
@@ -85,28 +84,27 @@ func (b *Bridge) prepare() (err error) {
 		}
 	}()
 	b.adapter.Arrange(readyOrder(b.model.params))
-	b.describe()
+	b.publishDigest()
 	b.gradients.bind()
 	b.hook.modes = modesOf(b.model.params)
 	return nil
 }
 
-// An engine is how the tape machine adds gradients. When one is complete, the
-// machine adds it to the parameter's dual value, once in every pass, by this
-// engine's Add.
+// An engine is the tensor.Engine that calls the hook. Once in every pass the tape machine
+// calls its Add to add each completed gradient to the parameter's dual value.
 type engine struct {
 	blas.Engine
 	hook *hook
 }
 
-// Add returns x + y. If x is the memory of a gradient, that is now complete.
+// Add returns x + y. If x is a parameter's gradient, Add also marks it as ready.
 func (e *engine) Add(x, y tensor.Tensor, opts ...tensor.FuncOpt) (tensor.Tensor, error) {
 	d, ok := x.(*tensor.Dense)
 	if !ok {
 		return e.Engine.Add(x, y, opts...)
 	}
 	if i, ok := e.hook.find(d); ok {
-		return e.hook.take(i, d, y, opts)
+		return e.hook.addGradient(i, d, y, opts)
 	}
 	return e.Engine.Add(x, y, opts...)
 }
@@ -124,9 +122,8 @@ func (e *engine) AddScalar(x tensor.Tensor, y interface{}, left bool, opts ...te
 	return r, err
 }
 
-// AllocAccessible says that the memory of tensors can be read. gorgonia.NewTapeMachine
-// asks for each that the graph has, when the program has been compiled: that is the
-// moment to refit it.
+// AllocAccessible reports that the memory of tensors can be read. It also triggers refit:
+// gorgonia.NewTapeMachine calls it for each tensor of the graph, after it has compiled the program.
 func (e *engine) AllocAccessible() bool {
 	e.hook.refit()
 	return e.Engine.AllocAccessible()
@@ -138,9 +135,9 @@ func (h *hook) find(d *tensor.Dense) (int, bool) {
 	return i, ok && !h.stepping && d == h.gradients.homes[i][h.adapter.Side()]
 }
 
-// take adds y to gradient i, which is d, and tells the Adapter. It never waits for other peers, and
-// does not panic: the machine runs it on a goroutine of its own, where a panic ends the process.
-func (h *hook) take(i int, d *tensor.Dense, y tensor.Tensor, opts []tensor.FuncOpt) (sum tensor.Tensor, err error) {
+// addGradient adds y to gradient i, which is d, and notifies the Adapter. It never waits for other peers,
+// and does not panic: the machine runs it on its own goroutine, where a panic would end the process.
+func (h *hook) addGradient(i int, d *tensor.Dense, y tensor.Tensor, opts []tensor.FuncOpt) (sum tensor.Tensor, err error) {
 	h.Lock() // several machines may run at once
 	defer h.Unlock()
 	gs := h.gradients
@@ -151,7 +148,7 @@ func (h *hook) take(i int, d *tensor.Dense, y tensor.Tensor, opts []tensor.FuncO
 	}()
 	own := h.adapter.Home(i)
 	switch v, ok := addend(y, gs.params[i]); {
-	case y == tensor.Tensor(d): // see placeOf
+	case y == tensor.Tensor(d): // already written in place: see placeOf
 	case !ok:
 		if _, err := h.engine.Engine.Add(d, y, opts...); err != nil {
 			return nil, err
@@ -179,24 +176,24 @@ func addend(y tensor.Tensor, p param) (array.Array, bool) {
 // tensor for nearly every result. After blas.Refit it reuses them, and writes gradients straight to
 // the Adapter's memory. A machine that cannot be refitted works as before.
 func (h *hook) refit() {
-	if h.unfitted.Load() == nil { // as nearly always: machines that run at once ask, too
+	if h.unfitted.Load() == nil { // the usual case; a cheap load, as concurrent machines call this, too
 		return
 	}
 	if m := h.unfitted.Swap(nil); m != nil && computesWith(*m, h.engine) {
-		h.unfit = blas.Refit(*m, h.placeOf)
+		h.refitErr = blas.Refit(*m, h.placeOf)
 	}
 }
 
-// computesWith reports whether a machine still has our engine. No other knows that to add a
-// gradient to itself means that it is in place already.
+// computesWith reports whether a machine still has our engine. Only that engine treats adding a
+// gradient to itself as "already in place".
 func computesWith(m gorgonia.VM, e *engine) bool {
 	f := reflect.ValueOf(m).Elem().FieldByName("Engine")
 	return f.IsValid() && f.Interface() == any(e)
 }
 
-// placeOf returns nil unless n is the gradient of a parameter. Then it returns a function that says
-// in each pass where the machine is to write n: to the gradient's home if that is still zero, or
-// else to nil, memory of its own. Several machines may run at once, so they always get nil.
+// placeOf returns nil unless n is the gradient of a parameter. Then it returns a function that picks, in
+// each pass, the tensor to which the machine writes n: the Adapter's buffer if that is still zero, or
+// else nil, for the machine's own memory. Several machines may run at once, so they always get nil.
 func (h *hook) placeOf(n *gorgonia.Node) func() *tensor.Dense {
 	gs := h.gradients
 	for i, p := range gs.params {
@@ -219,8 +216,8 @@ func (h *hook) placeOf(n *gorgonia.Node) func() *tensor.Dense {
 	return nil
 }
 
-// hint returns what would make the program faster: a line that it lacks, or why the machine could
-// not be refitted; or "".
+// hint returns Stats.Hint: a line of code that would make the program faster, the reason why the
+// machine could not be refitted, or "".
 func (h *hook) hint() string {
 	_, slow := gorgonia.WhichBLAS().(gonum.Implementation)
 	switch {
@@ -228,15 +225,14 @@ func (h *hook) hint() string {
 		return "gorgonia.NewTapeMachine(g, b.VM())"
 	case slow && h.gradients.params[0].dtype == tensor.Float32:
 		return "gorgonia.Use(blas.Implementation{})"
-	case h.unfit != nil:
-		return "a machine as gorgonia v0.9.18 has it: " + h.unfit.Error()
+	case h.refitErr != nil:
+		return "a machine as gorgonia v0.9.18 has it: " + h.refitErr.Error()
 	}
 	return ""
 }
 
-// modes are the flags of a graph's ops that act differently when the graph is
-// not trained, such as dropout and batch norm. Gorgonia keeps them in the ops,
-// which all machines on a graph share.
+// modes are the training flags of a graph's ops that behave differently in evaluation, such as
+// dropout and batch norm. Gorgonia keeps the flags in the ops, which all machines on a graph share.
 type modes []mode
 
 type mode struct {
@@ -271,10 +267,10 @@ func (m modes) check() error {
 	return nil
 }
 
-// Pruned is an option for gorgonia.NewTapeMachine that computes the gradients of
-// params, what gorgonia.Read asks for and the outputs, and leaves out the rest.
-// A machine without it computes all that is in the graph, except that the option VM
-// leaves out gradients that have no name. Reads are to be made before.
+// Pruned returns an option for gorgonia.NewTapeMachine that computes only the gradients of
+// params, the outputs, and the nodes given to gorgonia.Read, which must be called first.
+// Without it a machine computes the whole graph, except that the option VM omits gradients
+// that have no name.
 func Pruned(g *gorgonia.ExprGraph, params gorgonia.Nodes, outputs ...*gorgonia.Node) (gorgonia.VMOpt, error) {
 	var wanted gorgonia.Nodes
 	for _, p := range params {

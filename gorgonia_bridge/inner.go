@@ -13,15 +13,16 @@ import (
 	ours "github.com/ringrun/ringrun/gorgonia_bridge/solver"
 )
 
-// inner is the solver that the program has given to Bridge.Solver. It is either one of Gorgonia's, whose
-// options and state the bridge reaches through package native, or one that saves its state itself.
+// inner wraps the solver (optimizer) that the program has given to Bridge.Solver. It is either one of
+// Gorgonia's, whose unexported options and state the bridge reaches through package native, or one that
+// saves its own state. This file also keeps the solver's options equal on all peers: see tuning.
 type inner struct {
 	solver  gorgonia.Solver // nil before Bridge.Solver
-	stepper gorgonia.Solver // makes its steps: see solver.StepperOf
+	stepper gorgonia.Solver // computes its steps: see solver.StepperOf
 	err     error           // why it cannot be used
 	zeroes  bool            // it zeroes the gradients that it has used
 
-	// For one of Gorgonia's.
+	// Only for one of Gorgonia's solvers.
 	native  *native.Solver
 	options []string // its options when it was wrapped
 	tuning  tuning
@@ -64,10 +65,10 @@ func (in *inner) typeName() string {
 	return fmt.Sprintf("%T", in.solver)
 }
 
-// setOptions sets the options of one of Gorgonia's solvers after a checkpoint was loaded. then
-// lists those that the earlier program was started with. An option that this program was started
-// with, too, keeps its saved value, which a schedule in the loop may have set. Any other gets the
-// value in mine, from before the load.
+// setOptions sets the options of a Gorgonia solver after a checkpoint was loaded. then lists the
+// initial options of the program that wrote the checkpoint. An option with the same initial value in
+// this program keeps its saved value, which a schedule may have set. Any other option gets its value
+// in mine, from before the load.
 func (in *inner) setOptions(mine, saved []native.Number, then []string) {
 	numbers := slices.Clone(saved)
 	for _, option := range in.options {
@@ -84,7 +85,7 @@ func (in *inner) setOptions(mine, saved []native.Number, then []string) {
 func optionsOf(numbers []native.Number) []string {
 	out := []string{}
 	for _, n := range numbers {
-		if n.Name != "iter" { // counts its steps
+		if n.Name != "iter" { // the step counter
 			out = append(out, n.String())
 		}
 	}
@@ -92,13 +93,13 @@ func optionsOf(numbers []native.Number) []string {
 }
 
 // A tuning keeps the float options of one of Gorgonia's solvers equal on all peers. Many loops set
-// the learning rate in every step by a counter of their own, which starts at 0 in a newcomer. So
-// all peers use the options of one of them: see adapter.Tuned.
+// the learning rate in every step from their own counter, which starts at 0 in a peer that joins
+// later. So all peers use the options of one peer: see adapter.Tuned.
 type tuning struct {
 	names []string
-	at    []*float64 // in the solver
+	at    []*float64 // the solver's fields
 
-	follows bool    // other numbers than this peer's own were used in the last step
+	follows bool    // the last step used another peer's values, which differed from this peer's
 	warned  bool    // the user has been warned of that
 	resumed float64 // the rate at which a checkpoint was written, until the first step after it; 0: none
 }
@@ -128,7 +129,7 @@ func (gs *gradients) Numbers() []float64 {
 	return all
 }
 
-// Use sets them to those that all peers use in this step.
+// Use sets the float options to the values that all peers use in this step.
 func (gs *gradients) Use(numbers []float64, mine bool) {
 	if text := gs.inner.tuning.use(numbers, mine); text != "" {
 		gs.warn("bridge: " + text + ". If the program counts steps itself, as for a schedule, its counter began anew: take the number of steps from Group.Steps")

@@ -6,9 +6,11 @@ import (
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/array"
 )
 
+// The arithmetic of SyncBatchNorm, forward and backward, on plain slices. syncnorm.go calls it, and
+// exchanges the moments and sums between peers.
+
 // moments are the statistics of a batch: for each channel the mean, and the sum of squared
-// deviations from it. They are float64, whatever the type of the elements. This file has the
-// arithmetic of SyncBatchNorm, forward and backward.
+// deviations from it. They are float64, whatever the type of the elements.
 type moments struct {
 	count  float64
 	mean   []float64
@@ -24,7 +26,7 @@ type planes[T float] struct {
 	rows, channels, area int
 }
 
-// each calls f for the planes of the first rows, each from lo to hi.
+// each calls f with the channel and the index range of every plane in the first rows rows.
 func (p planes[T]) each(rows int, f func(channel, lo, hi int)) {
 	lo := 0
 	for range rows {
@@ -39,7 +41,7 @@ func newMoments(channels int) moments {
 	return moments{mean: make([]float64, channels), square: make([]float64, channels)}
 }
 
-// momentsOf returns those of the first rows.
+// momentsOf returns the moments of the first rows rows of x.
 func momentsOf[T float](x planes[T], rows int) moments {
 	m := newMoments(x.channels)
 	if m.count = float64(rows * x.area); rows == 0 {
@@ -76,8 +78,8 @@ func runningMoments(mean, variance array.Array) moments {
 	return m
 }
 
-// merge takes in the moments of other elements (Chan, Golub, LeVeque, 1979). It
-// rounds alike on all processors.
+// merge combines m with the moments of other elements (Chan, Golub, LeVeque, 1979). The
+// float64 conversions prevent fused multiply-adds, so it rounds alike on all processors.
 func (m *moments) merge(o moments) {
 	if o.count == 0 {
 		return
@@ -96,7 +98,7 @@ func (m moments) numbers() []float64 {
 	return append(append([]float64{m.count}, m.mean...), m.square...)
 }
 
-// momentsFrom is the opposite of numbers.
+// momentsFrom is the inverse of numbers.
 func momentsFrom(x []float64) moments {
 	n := (len(x) - 1) / 2
 	return moments{x[0], x[1 : 1+n : 1+n], x[1+n:]}
@@ -123,8 +125,8 @@ func normalised[T float](m moments, x planes[T], epsilon float64) []T {
 	return out
 }
 
-// follow updates a running mean and variance with these moments.
-func (m moments) follow(mean, variance array.Array, momentum float64) {
+// updateRunning updates a running mean and variance with these moments.
+func (m moments) updateRunning(mean, variance array.Array, momentum float64) {
 	for c := range m.mean {
 		mean.Set(c, float64(momentum*m.mean[c])+float64((1-momentum)*mean.At(c)))
 		variance.Set(c, float64(momentum*m.square[c]/max(m.count-1, 1))+float64((1-momentum)*variance.At(c)))
@@ -146,8 +148,8 @@ func products[T float](m moments, x, dy planes[T], rows int) []float64 {
 	return sums
 }
 
-// gradientOf returns the gradient of x, given the products of all peers. That of the rows after the
-// first ones is zero.
+// gradientOf returns the gradient of x, given the result of products summed over all peers. The
+// gradient is zero beyond the first rows rows.
 func gradientOf[T float](m moments, x, dy planes[T], sums []float64, rows int, epsilon float64) []T {
 	out, by := make([]T, len(x.all)), m.scales(epsilon)
 	x.each(rows, func(c, lo, hi int) {

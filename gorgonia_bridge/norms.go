@@ -15,16 +15,14 @@ import (
 	"gorgonia.org/tensor"
 )
 
-// KeepNorms keeps the running statistics of the BatchNorm nodes of a graph equal on all peers:
-// in each step they become the means over all peers, weighted like the gradient,
-// and newcomers get them. Without it each peer has its own, and a newcomer those
-// of an untrained model.
+// KeepNorms keeps the running statistics of the BatchNorm nodes of a graph equal on all peers: in
+// each step they become the means over all peers, weighted like the gradient, and joining peers
+// receive them. Without it each peer has its own, and a joining peer has those of an untrained model.
 //
-// It is called after gorgonia.NewTapeMachine, which resets them, and before the
-// first Shards or Step. While training, each pass is normalised by the statistics
-// of its own rows, as in most systems; rows that are empty count as zeros there.
-// The variance is the mean of the peers' variances. A step that makes a statistic
-// not finite leaves it as it was before.
+// It must be called after gorgonia.NewTapeMachine, which resets them, and before the first Shards
+// or Step. While training, each pass is normalised by the statistics of its own rows, as in most
+// systems; padding rows count as zeros there. The variance is the mean of the peers' variances. A
+// statistic that a step would make NaN or infinite keeps its previous value.
 func (b *Bridge) KeepNorms(g *gorgonia.ExprGraph) error {
 	n, err := newRunningNorms(g)
 	if err != nil {
@@ -59,7 +57,7 @@ func CopyNorms(to, from *gorgonia.ExprGraph) error {
 	return nil
 }
 
-// statistics is an op of batch norm.
+// statistics is a batch norm op, Gorgonia's or a SyncNormOp.
 type statistics interface {
 	Stats() (mean, variance tensor.Tensor)
 }
@@ -69,7 +67,7 @@ type statistics interface {
 type runningNorms struct {
 	ops     []statistics
 	kept    []float64 // after the last committed step: of each node the means, then the variances
-	reduced []float64 // the same of the step that is being committed
+	reduced []float64 // the same for the step that is being committed
 }
 
 func newRunningNorms(g *gorgonia.ExprGraph) (*runningNorms, error) {
@@ -122,7 +120,7 @@ func (n *runningNorms) Reduce(ctx context.Context, c *allreduce.Comm, w elastic.
 	return c.With(nil).AllReduce(ctx, allreduce.Of(n.reduced), allreduce.Sum) // codecs are for gradients
 }
 
-// Commit takes over what was reduced.
+// Commit adopts the finite results of Reduce.
 func (n *runningNorms) Commit() {
 	for i, x := range n.reduced {
 		if !math.IsNaN(x) && !math.IsInf(x, 0) {
@@ -147,7 +145,7 @@ func (n *runningNorms) Restore() {
 // Save writes the committed statistics, without what passes have added since.
 func (n *runningNorms) Save(w io.Writer) error { return array.Array{F64: n.kept}.Write(w) }
 
-// Load takes over what Save wrote for a graph like this one.
+// Load restores the statistics that Save wrote for a graph of the same structure.
 func (n *runningNorms) Load(r io.Reader) error {
 	b, err := io.ReadAll(r)
 	if err != nil {

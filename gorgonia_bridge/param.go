@@ -15,17 +15,17 @@ import (
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/array"
 )
 
-// A model is the list of a Bridge's parameters. This file checks that Gorgonia's nodes can be
-// trained with other peers, and finds the memory of their values and gradients.
+// A model is the list of a Bridge's parameters. This file validates Gorgonia's nodes as parameters,
+// and finds the memory of their values and gradients.
 type model struct {
 	params []param // trained
 	frozen []param
 }
 
-// all returns the parameters, those that are not trained last.
+// all returns the trained parameters followed by the frozen ones.
 func (m *model) all() []param { return append(slices.Clone(m.params), m.frozen...) }
 
-// check reports whether Step was given the parameters that are trained.
+// check returns an error unless Step was given exactly the trained parameters, in order.
 func (m *model) check(given []gorgonia.ValueGrad) error {
 	if len(given) != len(m.params) {
 		return fmt.Errorf("bridge: Step got %d parameters, %d are attached: %s", len(given), len(m.params), perNet)
@@ -38,8 +38,8 @@ func (m *model) check(given []gorgonia.ValueGrad) error {
 	return nil
 }
 
-// again checks that the nodes of a new graph match the trained parameters, and returns them.
-func (m *model) again(nodes gorgonia.Nodes) ([]param, error) {
+// matching checks that the nodes of a new graph match the trained parameters, and returns them.
+func (m *model) matching(nodes gorgonia.Nodes) ([]param, error) {
 	all, err := newParams(nodes)
 	if err != nil {
 		return nil, err
@@ -81,8 +81,8 @@ func (b *Bridge) ParamsHash() string {
 	return hex.EncodeToString(h.Sum(nil))
 }
 
-// A param is one parameter of the model and what is fixed about it. Its value
-// is asked of the node every time, because gorgonia.Let replaces it.
+// A param is one parameter of the model and its fixed properties. Its value is
+// fetched from the node on every use, because gorgonia.Let replaces it.
 type param struct {
 	node     *gorgonia.Node
 	name     string
@@ -92,8 +92,8 @@ type param struct {
 	len      int
 }
 
-// newParams checks that each node can be trained with others: it has a name of
-// its own and a value of float32 or float64 in contiguous memory.
+// newParams checks that each node has a unique name and a value of float32 or
+// float64 in contiguous memory.
 func newParams(nodes gorgonia.Nodes) ([]param, error) {
 	params := make([]param, len(nodes))
 	seen := make(map[string]int)
@@ -159,8 +159,8 @@ func elementsOf(v gorgonia.Value) (array.Array, error) {
 	return array.Of(v)
 }
 
-// describe returns the parameters as the Adapter takes them.
-func describe(params []param) []adapter.Param {
+// adapterParams converts the parameters for the Adapter.
+func adapterParams(params []param) []adapter.Param {
 	all := make([]adapter.Param, len(params))
 	for i, p := range params {
 		all[i] = adapter.Param{Name: p.name, Shape: slices.Clone([]int(p.shape)), Size: int(p.dtype.Size()), ColMajor: p.colMajor}
@@ -201,7 +201,7 @@ func (p param) grad() (gorgonia.Value, array.Array, error) {
 	return v, a, nil
 }
 
-// check returns the elements of v if they can be those of p or of its gradient.
+// check returns the elements of v, or an error if its type or length is not that of p.
 func (p param) check(v gorgonia.Value) (array.Array, error) {
 	a, err := elementsOf(v)
 	if err != nil {

@@ -17,10 +17,13 @@ import (
 	"github.com/ringrun/ringrun/membership"
 )
 
-// WriteSafetensors writes the parameters, and the statistics of KeepNorms, into a file that
-// PyTorch, JAX and others read. It has the names that they have in the graph, unless options
-// say otherwise, and beside them the steps made, the version of this module, and what Order
-// adds. The file appears whole or not at all.
+// Export and import of a Bridge's parameters as safetensors files. Package weights does the reading,
+// writing and renaming; this file lists the tensors and decides which peer writes.
+
+// WriteSafetensors writes the parameters, and the statistics of KeepNorms, to a file that PyTorch,
+// JAX and others can read. Tensors have their names in the graph, unless options rename them. The
+// metadata has the number of steps, the version of this module, and the hash that Order adds. The
+// file is written atomically.
 //
 // All peers may call it, after the same step, and rank 0 writes. At the end of the run the next
 // peer takes over if that one dies: see elastic.Group.Save. A peer that was drained does not write,
@@ -31,7 +34,7 @@ func (b *Bridge) WriteSafetensors(path string, opts ...weights.Option) error {
 	case g == nil:
 		return write()
 	case g.Complete() || g.Drained():
-		return g.Save(context.Background(), write) // it ends with the run
+		return g.Save(context.Background(), write) // returns when the run ends
 	case g.Rank() > 0:
 		return nil
 	}
@@ -50,25 +53,25 @@ func (b *Bridge) writeSafetensors(path string, opts []weights.Option) error {
 	return weights.Write(path, all, append(notes, opts...)...)
 }
 
-// Order lets WriteSafetensors note which samples were learned in which order: a hash that is
-// equal for runs that walk through as many samples with the same seed.
+// Order makes WriteSafetensors record the order of the samples: a hash that is equal for runs
+// with the same number of samples and the same seed.
 func Order(s elastic.Samples) weights.Option {
 	b, err := json.Marshal(elastic.Samples{Count: s.Count, Seed: s.Seed})
 	if err != nil {
-		panic(fmt.Sprintf("bridge: samples %+v: %v", s, err)) // numbers
+		panic(fmt.Sprintf("bridge: samples %+v: %v", s, err)) // cannot happen: it has only numbers
 	}
 	return weights.Note("order", fmt.Sprintf("%x", sha256.Sum256(b)))
 }
 
 var errReadLate = errors.New("bridge: ReadSafetensors after training has begun, when peers have their parameters from each other: call it right after Attach, KeepNorms or Join")
 
-// ReadSafetensors loads the parameters from a file, of this program or another, to go on training
-// or to fine-tune: package weights has the options. It is called before the first Shards, and after
-// Join before Solver. All peers read the file; a newcomer then gets what the others have learned
-// since.
+// ReadSafetensors loads the parameters from a file, of this program or another, to continue training
+// or to fine-tune; package weights has the options. It must be called before the first Shards and,
+// with Join, before Solver. All peers read the file; a peer that joins later then receives the current
+// weights from the others.
 func (b *Bridge) ReadSafetensors(path string, opts ...weights.Option) (weights.Found, error) {
 	g := coreOf(b.group)
-	if b.together != nil && b.inner.solver != nil || g != nil && g.Steps() > 0 {
+	if b.waitForPeers != nil && b.inner.solver != nil || g != nil && g.Steps() > 0 {
 		return weights.Found{}, errReadLate
 	}
 	all, err := b.weights()
@@ -79,11 +82,11 @@ func (b *Bridge) ReadSafetensors(path string, opts ...weights.Option) (weights.F
 	if err != nil || b.running == nil {
 		return found, err
 	}
-	var kept bytes.Buffer // the file has changed what is kept, which the nodes do not have yet
+	var kept bytes.Buffer // Read has changed running.kept; Save and Load copy that to the nodes
 	return found, errors.Join(b.running.Save(&kept), b.running.Load(&kept))
 }
 
-// weights returns the tensors of the file.
+// weights returns the tensors to write or read.
 func (b *Bridge) weights() ([]weights.Tensor, error) {
 	var all []weights.Tensor
 	for _, p := range b.model.all() {
@@ -99,7 +102,7 @@ func (b *Bridge) weights() ([]weights.Tensor, error) {
 	return all, nil
 }
 
-// Weights returns the values of nodes as package weights takes them, in their own memory:
+// Weights returns the values of nodes as tensors for package weights, sharing their memory. It is
 // for a program that only evaluates a model, and has no Bridge.
 func Weights(params gorgonia.Nodes) ([]weights.Tensor, error) {
 	all, err := newParams(params)

@@ -17,8 +17,11 @@ import (
 	"gorgonia.org/tensor"
 )
 
-// Save writes the state that newcomers and checkpoints get: the parameters and the state of the
-// solver. After the same steps it writes the same bytes on all peers.
+// Saving and loading of a Bridge, for joining peers and checkpoints. The Adapter encodes the parameters;
+// this file encodes the solver's state, and decides which of its options survive a resume.
+
+// Save writes the parameters and the state of the solver. After the same steps it writes the same
+// bytes on all peers.
 //
 //	+--------+---------+-------+----------------------------------+
 //	| "RRST" | version | count | count × (name, value)            |  parameters
@@ -32,14 +35,14 @@ import (
 //	| CRC-32C of all the above                       |
 //	+------------------------------------------------+
 //
-// Behind it, if peers take local steps, is what local.Outer saves.
+// If peers take local steps, the output of local.Outer.Save follows.
 //
 //	name   uint16 length, bytes
 //	value  uint8 bytes in an element (4: float32, 8: float64), uint8 order
 //	       (1: columns first), uint8 dimensions, a uint64 for each, elements
 //
 // Integers are little-endian: version uint16, counts and lengths uint32, bits
-// uint64, kind and values uint8. Readers refuse any version but their own.
+// uint64, kind and values uint8. Load rejects other versions.
 func (b *Bridge) Save(w io.Writer) error {
 	if err := b.checkState(); err != nil {
 		return err
@@ -47,9 +50,8 @@ func (b *Bridge) Save(w io.Writer) error {
 	return b.adapter.Save(w)
 }
 
-// Load takes over what Save wrote, on this peer or another. Either all of it
-// fits this model and solver, or nothing changes. Errors about what it reads
-// wrap ErrState.
+// Load restores the state that Save wrote, on this peer or another. If it does not match this
+// model and solver, nothing changes. Errors about the content wrap ErrState.
 func (b *Bridge) Load(r io.Reader) error {
 	if err := b.checkState(); err != nil {
 		return err
@@ -57,11 +59,11 @@ func (b *Bridge) Load(r io.Reader) error {
 	return b.adapter.Load(r)
 }
 
-// ErrState reports bytes that are not the saved state of this model.
+// ErrState reports a saved state that is damaged or does not match this model.
 var ErrState = errors.New("bridge: not a state of this model")
 
-// write writes the state of the solver: the numbers and values of one of Gorgonia's, or the bytes
-// that another one saves.
+// write encodes the state of the solver: the options and per-parameter values of a Gorgonia solver,
+// or the output of another solver's Save.
 func (in *inner) write(e *state.Encoder, params []param) error {
 	var numbers []native.Number
 	var kept [][]gorgonia.Value
@@ -97,7 +99,7 @@ func (in *inner) write(e *state.Encoder, params []param) error {
 	return nil
 }
 
-// checkState reports why there is no state to save or load.
+// checkState returns an error if the state cannot be saved or loaded.
 func (b *Bridge) checkState() error {
 	if b.inner.err != nil {
 		return b.inner.err
@@ -105,7 +107,7 @@ func (b *Bridge) checkState() error {
 	return b.checkLocal()
 }
 
-// load reads what write wrote; take puts it into the solver.
+// load decodes the output of write; take installs it in the solver.
 func (in *inner) load(d *state.Decoder, params []param) (take func() error) {
 	numbers, kept := in.read(d, params)
 	own := in.state()
@@ -130,7 +132,7 @@ func (in *inner) load(d *state.Decoder, params []param) (take func() error) {
 // read reads a value of the solver's state. It must have the type and length of p, so damaged input
 // cannot make it allocate more; its shape may differ.
 func (p param) read(d *state.Decoder, what string) gorgonia.Value {
-	shape, colMajor := describe([]param{p})[0].ReadShape(d, what)
+	shape, colMajor := adapterParams([]param{p})[0].ReadShape(d, what)
 	if d.Err() != nil {
 		return nil
 	}
@@ -178,6 +180,7 @@ func readNumbers(d *state.Decoder, like []native.Number) []native.Number {
 	return out
 }
 
+// readKept reads the solver's values for each parameter, which has either none or per of them.
 func readKept(d *state.Decoder, params []param, per int) [][]gorgonia.Value {
 	out := make([][]gorgonia.Value, len(params))
 	for i, p := range params {
@@ -197,8 +200,8 @@ func readKept(d *state.Decoder, params []param, per int) [][]gorgonia.Value {
 
 var _ elastic.Resumer = (*Bridge)(nil)
 
-// Resumable returns why training cannot go on from the state of a program with
-// this digest: other parameters, or another kind of solver.
+// Resumable returns an error if training cannot resume from the state of a program with
+// digest was, because the parameters or the kind of solver differ.
 func (b *Bridge) Resumable(was []byte) error {
 	then, err := parseDigest(was)
 	if err != nil {
@@ -216,7 +219,7 @@ func (b *Bridge) Resumable(was []byte) error {
 }
 
 // Resume is Load for a checkpoint: the solver keeps the options that this program has set, such as
-// a new learning rate. was is the digest of the program that saved the state, or nil; changed says
+// a new learning rate. was is the digest of the program that saved the state, or nil; changed lists
 // which options differ from it.
 func (b *Bridge) Resume(r io.Reader, was []byte) (changed string, err error) {
 	var then digest
@@ -225,7 +228,7 @@ func (b *Bridge) Resume(r io.Reader, was []byte) (changed string, err error) {
 			return "", err
 		}
 	}
-	if b.inner.native == nil { // Load leaves them alone
+	if b.inner.native == nil { // Load does not change the options of other solvers
 		if err := b.Load(r); err != nil || was == nil {
 			return "", err
 		}
@@ -259,7 +262,7 @@ func optionsIn(solver string) []string {
 	return strings.Split(options, ", ")
 }
 
-// difference returns what is only in one of two lists: "rate 0.1 → rate 0.01".
+// difference formats the options that are in only one of two lists: "rate 0.1 → rate 0.01".
 func difference(then, now []string) string {
 	less := func(a, b []string) string {
 		return strings.Join(slices.DeleteFunc(slices.Clone(a), func(s string) bool { return slices.Contains(b, s) }), ", ")

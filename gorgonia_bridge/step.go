@@ -11,17 +11,19 @@ import (
 	ours "github.com/ringrun/ringrun/gorgonia_bridge/solver"
 )
 
-// Solver wraps a solver of Gorgonia: Step on the last pass of a step averages
-// the gradients of all peers and then calls the inner Step; on the passes before
-// it only lets the gradients add up. Step must be given exactly the attached
-// parameters, in their order.
+// The training step of a Bridge. The wrapped solver's Step ends a pass: it checks that the machine has
+// run, and calls Adapter.Pass, which after the last pass of a step all-reduces and runs the inner solver.
+
+// Solver wraps a Gorgonia solver. On the last pass of a step, Step averages the gradients of all
+// peers and then calls the inner Step; on earlier passes it only accumulates them. Step must be
+// given exactly the attached parameters, in their order.
 //
-// Gorgonia's Vanilla, Momentum, RMSProp, Adam and AdaGrad solvers are computed by
-// package solver, in their place and to their results; see solver.StepperOf.
+// Package solver computes the steps of Gorgonia's Vanilla, Momentum, RMSProp, Adam and AdaGrad
+// solvers in their place, with the same results; see solver.StepperOf.
 //
-// Newcomers get the state of the inner solver. So it must be one of Gorgonia's own, or an
+// Joining peers get the state of the inner solver. So it must be one of Gorgonia's own, or an
 // elastic.State as those of package solver are; any other makes Step fail. If it is a fmt.Stringer,
-// peers can train together only if their strings are equal. To go on from a checkpoint only the
+// peers can train together only if their strings are equal. To resume from a checkpoint only the
 // part before the first parenthesis must be equal: the rest are options, which may change.
 //
 // After Join, Solver waits for the first peers, and all get the parameters of one of them; if that
@@ -31,10 +33,10 @@ func (b *Bridge) Solver(s gorgonia.Solver) gorgonia.Solver {
 		return &solver{b: b, err: errors.New("bridge: a second solver on the same parameters: " + perNet)}
 	}
 	b.inner = newInner(s)
-	b.describe()
+	b.publishDigest()
 	err := b.inner.err
-	if err == nil && b.together != nil {
-		err = b.together()
+	if err == nil && b.waitForPeers != nil {
+		err = b.waitForPeers()
 	}
 	return &solver{b: b, err: err}
 }
@@ -47,7 +49,7 @@ type solver struct {
 // Step ends a pass of this peer. After the last pass of a step it averages the gradients and
 // updates the parameters.
 //
-// Gorgonia's Solver has no context; the one given to elastic.Run ends it.
+// Gorgonia's Solver takes no context; the context given to elastic.Run cancels Step.
 func (s *solver) Step(model []gorgonia.ValueGrad) error {
 	if s.err != nil {
 		return s.err
@@ -69,20 +71,19 @@ func (s *solver) Step(model []gorgonia.ValueGrad) error {
 	})
 }
 
-// Adjust lets change see and change the gradients in every step, when that of each
-// parameter is the mean over all peers and the solver has not used it yet. It is
-// the place for what a loop does between RunAll and Step: limits, factors, norms to
-// look at. It must do the same on all peers.
+// Adjust registers a function that runs in every step, after the gradients have been averaged
+// over all peers and before the solver uses them. It is the place for work that a loop would do
+// between RunAll and Step: clipping, scaling, logging norms. It must do the same on all peers.
 func (b *Bridge) Adjust(change func() error) { b.adjust = change }
 
-// Step is for loops that update their parameters themselves: it is a wrapped
-// solver's Step with update in place of the inner one's. When update is called,
-// the gradient of every parameter is the mean over all peers; afterwards it is
-// zero. What update keeps between steps newcomers do not get.
+// Step is for loops that update their parameters themselves: it is like a wrapped solver's
+// Step, with update as the inner solver. When update is called, the gradient of every
+// parameter is the mean over all peers; afterwards it is zero. Joining peers do not get
+// the state that update keeps between steps.
 func (b *Bridge) Step(update func() error) error { return b.pass(false, update) }
 
 // pass ends a pass. After the last one of a step it calls update with the mean gradients. zeroes
-// says that update zeroes them.
+// is true if update zeroes them.
 func (b *Bridge) pass(zeroes bool, update func() error) error {
 	if err := b.checkLocal(); err != nil {
 		return err
@@ -103,7 +104,7 @@ func (b *Bridge) pass(zeroes bool, update func() error) error {
 	})
 }
 
-// check reports why the gradients of the last pass cannot be used.
+// check returns an error if the gradients of the last pass cannot be used.
 func (b *Bridge) check() error {
 	if err := b.hook.check(); err != nil {
 		return err
@@ -111,8 +112,8 @@ func (b *Bridge) check() error {
 	return b.gradients.check()
 }
 
-// NoSync runs a pass of which the gradients are added to those of the passes that
-// follow until Step; nothing is sent. Under Shards it is not needed.
+// NoSync runs a pass whose gradients accumulate with those of the following passes
+// until Step; nothing is sent. Under Shards it is not needed.
 func (b *Bridge) NoSync(run func() error) error {
 	if len(b.norms.ops) > 0 {
 		return ErrPasses
@@ -125,9 +126,9 @@ func (b *Bridge) NoSync(run func() error) error {
 	})
 }
 
-// Local is Solver with local steps: each peer takes so many steps with its own gradients and solver
-// state, and then all average what they have learned; see package local. ringrun -local and
-// elastic.Samples override every, and switch local steps on for Solver, too.
+// Local is like Solver, with local steps: each peer takes the given number of steps with its own
+// gradients and solver state, and then all average their weights; see package local. ringrun -local
+// and elastic.Samples override every, and enable local steps for Solver, too.
 func (b *Bridge) Local(s gorgonia.Solver, every int, opts ...local.Option) gorgonia.Solver {
 	if err := b.adapter.SetLocal(every, opts...); err != nil {
 		return &solver{b: b, err: err}
@@ -145,8 +146,8 @@ func (b *Bridge) checkLocal() error {
 	return nil
 }
 
-// Forget drops the gradients of the passes since the last Step. It is for loops
-// that go on after an error of RunAll; the machine must be Reset, too.
+// Forget discards the gradients accumulated since the last Step. It is for loops
+// that continue after an error of RunAll; the machine must be Reset, too.
 func (b *Bridge) Forget() {
 	b.hook.Lock()
 	defer b.hook.Unlock()
@@ -155,20 +156,19 @@ func (b *Bridge) Forget() {
 }
 
 // Passes returns how many full passes, over all peers, went into the steps that
-// this peer has committed. Times the rows of a pass it is the number of samples.
+// this peer has committed. Multiplied by the rows of a pass, it is the number of samples.
 func (b *Bridge) Passes() float64 { return b.adapter.Passes() }
 
-// Stats says how well communication was hidden behind the computation, on this
-// peer, since it began.
+// Stats reports how well this peer has overlapped communication with computation since it started.
 type Stats adapter.Stats
 
-// Hidden returns for how long buckets were on their way during passes.
+// Hidden returns the communication time that overlapped with passes.
 func (s Stats) Hidden() time.Duration { return adapter.Stats(s).Hidden() }
 
-// String returns one line.
+// String formats the statistics on one line.
 func (s Stats) String() string { return adapter.Stats(s).String() }
 
-// Stats returns what has been counted so far.
+// Stats returns the communication statistics so far.
 func (b *Bridge) Stats() Stats {
 	s := Stats(b.adapter.Stats())
 	s.Hint = b.hook.hint()

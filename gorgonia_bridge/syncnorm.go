@@ -14,17 +14,20 @@ import (
 	"gorgonia.org/tensor"
 )
 
+// Synchronized batch norm, as PyTorch's SyncBatchNorm: a Gorgonia op (SyncNormOp), its gradient
+// (syncNormDiff), and the all-reduces that both run in the middle of a pass (syncNorms). The arithmetic
+// is in moments.go.
+
 // SyncBatchNorm is gorgonia.BatchNorm, but normalises by the statistics of the
 // rows of all peers' passes together. x has shape (rows, channels) or (rows,
-// channels, height, width). scale and bias have one element for each channel,
-// (1, channels) or (1, channels, 1, 1), and are made, as ones and zeros, if they
-// are nil; they are parameters, to be trained like others. In a graph of which no
-// parameter is attached it is like gorgonia.BatchNorm.
+// channels, height, width). scale and bias are trainable parameters of shape
+// (1, channels) or (1, channels, 1, 1); if nil, they are created as ones and zeros.
+// In a graph without attached parameters it behaves like gorgonia.BatchNorm.
 //
-// All peers wait for each other in every such node, forward and backward. So they
-// run equally many passes in a step, one machine at a time, without NoSync; Shards
-// sees to that, with passes that have no samples. Rows that are empty, behind those
-// of shard.Samples, are left out; without Shards all rows count.
+// All peers wait for each other in every such node, forward and backward. So they must
+// run the same number of passes in a step, one machine at a time, without NoSync; Shards
+// ensures that by adding passes without samples. Padding rows, after those of
+// shard.Samples, are ignored; without Shards all rows count.
 //
 // When a peer is lost in the middle of a pass, RunAll returns an error for which
 // Again is true:
@@ -65,7 +68,7 @@ func SyncBatchNorm(x, scale, bias *gorgonia.Node, momentum, epsilon float64) (ou
 }
 
 // A SyncNormOp is the node of SyncBatchNorm that subtracts the mean and divides by
-// the deviation.
+// the standard deviation.
 type SyncNormOp struct {
 	momentum, epsilon float64
 	dims              int
@@ -74,7 +77,7 @@ type SyncNormOp struct {
 
 	peers *syncNorms // nil: alone
 	batch moments    // of the last pass
-	rows  int        // of this peer that were in it
+	rows  int        // this peer's rows in that batch
 	ran   bool       // in this pass
 }
 
@@ -129,7 +132,7 @@ func (op *SyncNormOp) InferShape(in ...gorgonia.DimSizer) (tensor.Shape, error) 
 
 // Do normalises.
 func (op *SyncNormOp) Do(in ...gorgonia.Value) (gorgonia.Value, error) {
-	x, a, err := op.open(in[0])
+	x, a, err := op.elements(in[0])
 	if err != nil {
 		return nil, err
 	}
@@ -139,8 +142,8 @@ func (op *SyncNormOp) Do(in ...gorgonia.Value) (gorgonia.Value, error) {
 	return forward(op, x, planesOf(x, a.F32))
 }
 
-// open returns the elements of a value.
-func (op *SyncNormOp) open(v gorgonia.Value) (*tensor.Dense, array.Array, error) {
+// elements checks the type and shape of an input, and returns its elements.
+func (op *SyncNormOp) elements(v gorgonia.Value) (*tensor.Dense, array.Array, error) {
 	d, ok := v.(*tensor.Dense)
 	if !ok || d.Dims() != op.dims || d.Shape()[1] != op.mean.Len() || d.Dtype() != op.mean.Dtype() {
 		return nil, array.Array{}, fmt.Errorf("bridge: SyncBatchNorm of a %T %v of %v", v, v.Shape(), v.Dtype())
@@ -176,7 +179,7 @@ func forward[T float](op *SyncNormOp, d *tensor.Dense, x planes[T]) (gorgonia.Va
 			return nil, err
 		}
 	}
-	op.batch.follow(mean, variance, op.momentum)
+	op.batch.updateRunning(mean, variance, op.momentum)
 	return like(d, normalised(op.batch, x, op.epsilon)), nil
 }
 
@@ -202,7 +205,7 @@ func (op *SyncNormOp) begin(rows int) (int, error) {
 	return op.peers.rows(rows)
 }
 
-// DiffWRT says that the input has a gradient.
+// DiffWRT reports that the input has a gradient.
 func (op *SyncNormOp) DiffWRT(int) []bool { return []bool{true} }
 
 // SymDiff returns the gradient of the input.
@@ -220,10 +223,10 @@ func (op *SyncNormOp) CallsExtern() bool { return false }
 // OverwritesInput is -1: it does not.
 func (op *SyncNormOp) OverwritesInput() int { return -1 }
 
-// WriteHash writes what makes the op different from others.
+// WriteHash writes the op's identity to h.
 func (op *SyncNormOp) WriteHash(h hash.Hash) { fmt.Fprint(h, op.String()) }
 
-// Hashcode returns a hash of that.
+// Hashcode returns a hash of the op's identity.
 func (op *SyncNormOp) Hashcode() uint32 { return hashOf(op.String()) }
 
 func (op *SyncNormOp) String() string {
@@ -250,11 +253,11 @@ func (op *syncNormDiff) Do(in ...gorgonia.Value) (gorgonia.Value, error) {
 	if !op.training {
 		return nil, errors.New("bridge: the gradient of SyncBatchNorm that is not training")
 	}
-	x, a, err := op.open(in[0])
+	x, a, err := op.elements(in[0])
 	if err != nil {
 		return nil, err
 	}
-	_, dy, err := op.open(in[1])
+	_, dy, err := op.elements(in[1])
 	if err != nil {
 		return nil, err
 	}
@@ -276,8 +279,8 @@ func (op *syncNormDiff) SymDiff(gorgonia.Nodes, *gorgonia.Node, *gorgonia.Node) 
 	return nil, errors.New("bridge: SyncBatchNorm has no second derivative")
 }
 
-// ErrPasses reports that peers cannot hold batch statistics over all of them,
-// because they do not run equally many passes in a step.
+// ErrPasses reports that batch statistics cannot be computed over all peers,
+// because the peers do not run the same number of passes in a step.
 var ErrPasses = errors.New("bridge: batch statistics over all peers need one pass at a time on each of them")
 
 // syncNorms holds the SyncBatchNorm nodes of a Bridge, and runs the all-reduces that they need in
@@ -288,14 +291,14 @@ type syncNorms struct {
 	err   error // of the last collective
 }
 
-// passGroup is what SyncBatchNorm needs of an elastic.Group.
+// passGroup is the part of elastic.Group that SyncBatchNorm uses.
 type passGroup interface {
 	BindPasses()
 	Pass() (c *allreduce.Comm, samples int, err error)
 	Again(ctx context.Context, err error) bool
 }
 
-// connect finds the nodes.
+// connect finds the SyncBatchNorm nodes in the parameters' graphs, and connects them to the group.
 func (s *syncNorms) connect(g group, params []param) error {
 	s.ops = opsOf[*SyncNormOp](params)
 	for _, op := range s.ops {
@@ -312,7 +315,7 @@ func (s *syncNorms) connect(g group, params []param) error {
 	return nil
 }
 
-// endPass makes ready for the next pass.
+// endPass resets the nodes for the next pass.
 func (s *syncNorms) endPass() {
 	for _, op := range s.ops {
 		op.ran = false
@@ -329,7 +332,7 @@ func (s *syncNorms) pass() (c *allreduce.Comm, samples int, err error) {
 	return c, samples, s.err
 }
 
-// rows returns how many of the rows of this pass are not empty.
+// rows returns how many rows of this pass hold samples, not padding.
 func (s *syncNorms) rows(rows int) (int, error) {
 	_, samples, err := s.pass()
 	if err != nil || samples < 0 {
@@ -338,9 +341,9 @@ func (s *syncNorms) rows(rows int) (int, error) {
 	return min(samples, rows), nil
 }
 
-// merge replaces this peer's moments by those of all peers. Each peer puts its own
-// where the others have zeros, and all merge them in rank order: that loses no digits,
-// and is the same everywhere.
+// merge replaces this peer's moments by those of all peers. It gathers them by an all-reduce in
+// which each peer fills only its own part of a zero vector, and merges them in rank order. That
+// loses no precision, and gives the same result on all peers.
 func (s *syncNorms) merge(m *moments) error {
 	c, _, err := s.pass()
 	if err != nil || c.Size() == 1 {
@@ -374,18 +377,17 @@ func (s *syncNorms) sum(c *allreduce.Comm, x []float64) error {
 	return s.err
 }
 
-// Again reports whether RunAll, which returned err, is to be called again because
-// a peer was lost in the middle of a pass with SyncBatchNorm. Then the gradients
-// of this step are forgotten, on all peers that are left; the loop resets the
-// machine and goes on with what Shards gives, or, without Shards, with the same
-// samples.
+// Again reports whether RunAll, which returned err, must be retried because a peer was
+// lost in the middle of a pass with SyncBatchNorm. All remaining peers then discard the
+// gradients of this step. The loop resets the machine and continues with the next shard
+// or, without Shards, with the same samples.
 func (b *Bridge) Again(err error) bool {
 	lost := b.norms.err
 	if err == nil || lost == nil {
 		return false
 	}
 	b.Forget()
-	b.adapter.Abandon() // the ring is broken: what was started on it has ended
+	b.adapter.Abandon() // the ring is broken, so its all-reduces have ended
 	b.norms.err = nil
 	if b.running != nil {
 		b.running.Restore()

@@ -10,8 +10,8 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
 )
 
-// This file lets Attach be called several times for one group, for nets that step in turns, as those
-// of a GAN. Each has a Bridge and a solver:
+// This file lets Attach be called several times for one group, for models (nets) that are updated
+// alternately, as in a GAN. Each has a Bridge and a solver:
 //
 //	critic, err := bridge.Attach(g, criticParams)
 //	generator, err := bridge.Attach(g, generatorParams)
@@ -25,9 +25,9 @@ import (
 //		generatorVM.Reset()
 //	}
 //
-// All that happens with the samples of a step is one step of the group: see adapter.Nets.
+// All updates with the samples of one step form one step of the group: see adapter.Nets.
 
-// perNet says how a program is written that has several solvers.
+// perNet is the advice in errors about using several solvers.
 const perNet = "nets that step in turns, as those of a GAN, have a Bridge each, so call Attach and Solver for each of them"
 
 var (
@@ -61,7 +61,7 @@ func attachNext(g *elastic.Group, params gorgonia.Nodes, opts ...Option) (*Bridg
 		return nil, err
 	}
 	nets.bridges = append(nets.bridges, b)
-	b.joined, b.together = nets.bridges[0].joined, nets.bridges[0].together
+	b.joined, b.waitForPeers = nets.bridges[0].joined, nets.bridges[0].waitForPeers
 	return b, nil
 }
 
@@ -89,10 +89,10 @@ func newNets(g *elastic.Group, first *Bridge) (*nets, error) {
 	if first.items != nil {
 		net.SetState(first.items)
 	}
-	net.SetCheck(first.compares())
-	first.describe()
-	if together := first.together; together != nil { // wait only when every net has its solver, whose state is shared, too
-		first.together = func() error {
+	net.SetCheck(first.hashCheck())
+	first.publishDigest()
+	if together := first.waitForPeers; together != nil { // wait only once all nets have solvers: their state is shared too
+		first.waitForPeers = func() error {
 			if slices.ContainsFunc(n.bridges, func(b *Bridge) bool { return b.inner.solver == nil }) {
 				return nil
 			}
@@ -114,7 +114,7 @@ func bridgeOf(s elastic.State) *Bridge {
 	return nil
 }
 
-// coreOf returns the group that a Bridge is in; nil: none, in tests.
+// coreOf returns the elastic.Group behind g, or nil for the fake groups of tests.
 func coreOf(g group) *elastic.Group {
 	switch g := g.(type) {
 	case *elastic.Group:

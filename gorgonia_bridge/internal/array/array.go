@@ -1,4 +1,4 @@
-// Package array gives the memory of Gorgonia's values as slices of float32 or float64.
+// Package array exposes the memory of Gorgonia's values as slices of float32 or float64.
 package array
 
 import (
@@ -11,14 +11,14 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/array"
 )
 
-// An Array is elements in the order of their memory.
+// An Array holds the elements of a value in memory order.
 type Array = array.Array
 
-// New returns n zeros of so many bytes each, 4 or 8.
+// New returns n zeros of size bytes each, 4 or 8.
 func New(size, n int) Array { return array.New(size, n) }
 
 // Of returns the memory of v, not a copy, even for a scalar. If v is not contiguous float32 or
-// float64, the error says what it is, without a subject.
+// float64, the error is a predicate, such as "has no value", to which the caller prepends a subject.
 func Of(v gorgonia.Value) (Array, error) {
 	switch v := v.(type) {
 	case *gorgonia.F32:
@@ -35,7 +35,7 @@ func Of(v gorgonia.Value) (Array, error) {
 
 func ofDense(d *tensor.Dense) (Array, error) {
 	var a Array
-	switch d.Dtype() { // Data would take memory
+	switch d.Dtype() { // Data would allocate
 	case tensor.Float32:
 		a.F32 = d.Float32s()
 	case tensor.Float64:

@@ -1,6 +1,6 @@
-// Package native opens the solvers of Gorgonia, which export neither their options nor
-// what they keep between steps. It knows them as gorgonia v0.9.18 has them, and refuses
-// those of any other version whose fields are not the same.
+// Package native accesses, by reflection, the options and the state of Gorgonia's solvers, which are
+// unexported. It expects the fields of gorgonia v0.9.18, and rejects solvers of a version in which
+// they differ.
 package native
 
 import (
@@ -24,7 +24,7 @@ type Solver struct {
 	// own cache, or prevDV, a []*dualValue. It is nil if the solver has neither.
 	Pairs *[]*[2]gorgonia.Value
 
-	// states is that of AdamW, a map[*Node]*adamwState; else nil.
+	// states points to AdamW's map[*Node]*adamwState. It is nil for other solvers.
 	states *map[*gorgonia.Node]*[3]tensor.Tensor
 }
 
@@ -34,7 +34,7 @@ type field struct {
 	reflect.Value
 }
 
-// Open returns access to the fields of s, or why they are not known.
+// Open returns access to the fields of s, or an error if its type or layout is unknown.
 func Open(s gorgonia.Solver) (*Solver, error) {
 	switch s.(type) {
 	case nil:
@@ -55,7 +55,7 @@ func open(p reflect.Value) (*Solver, error) {
 		f, at := v.Type().Field(i), unsafe.Pointer(v.Field(i).UnsafeAddr())
 		switch {
 		case kindOf(f.Type) != 0:
-			s.numbers = append(s.numbers, field{f.Name, reflect.NewAt(f.Type, at).Elem()}) // which can be set
+			s.numbers = append(s.numbers, field{f.Name, reflect.NewAt(f.Type, at).Elem()}) // settable, unlike v.Field(i)
 		case s.Values() > 0:
 			return nil, fmt.Errorf("%v keeps values in more than one place, gorgonia v0.9.18 in one", v.Type())
 		case f.Type.Kind() == reflect.Slice && isRecord[gorgonia.Value](f.Type.Elem(), "dualValue", "Value", "d"):
@@ -157,7 +157,7 @@ func (s *Solver) Floats() (names []string, at []*float64) {
 	return names, at
 }
 
-// Get returns a number, 1 for true, and 0 for one that the solver does not have.
+// Get returns the named number, with 1 for true. It returns 0 if the solver has no such field.
 func (s *Solver) Get(name string) float64 {
 	for _, f := range s.numbers {
 		switch {
@@ -173,7 +173,7 @@ func (s *Solver) Get(name string) float64 {
 	return 0
 }
 
-// Count counts one more step, if the solver counts them.
+// Count increments the solver's step counter, if it has one.
 func (s *Solver) Count() {
 	for _, f := range s.numbers {
 		if f.name == "iter" && f.CanInt() {
@@ -193,8 +193,8 @@ func (s *Solver) Values() int {
 	return 0
 }
 
-// Kept returns the values that the solver keeps for each parameter, not copies; nil: nothing
-// yet, as before the first step.
+// Kept returns the values that the solver keeps for each parameter, not copies, or nil if it has
+// none yet, as before the first step.
 func (s *Solver) Kept(params gorgonia.Nodes) ([][]gorgonia.Value, error) {
 	out, all, found := make([][]gorgonia.Value, len(params)), 0, 0
 	if s.Pairs != nil {
@@ -227,10 +227,10 @@ func (s *Solver) Kept(params gorgonia.Nodes) ([][]gorgonia.Value, error) {
 	return out, nil
 }
 
-// Keep is the reverse of Kept.
+// Keep sets the values that Kept returns.
 func (s *Solver) Keep(params gorgonia.Nodes, values [][]gorgonia.Value) {
 	if s.Pairs != nil {
-		*s.Pairs = nil // by which Gorgonia knows the first step
+		*s.Pairs = nil // Gorgonia takes nil to mean the first step
 		for _, v := range values {
 			var p *[2]gorgonia.Value
 			if v != nil {
