@@ -263,7 +263,7 @@ func (f *bruckRound) take(h ring.Header, b body) (bool, error) {
 	return true, nil
 }
 
-var errBlobs = errors.New("lengths that are not those of the blobs")
+var errBlobs = errors.New("blob lengths do not match the data")
 
 // splitBlobs parses b as exactly n length-prefixed blobs, and returns them with their end offsets.
 func splitBlobs(b []byte, n int) (blobs [][]byte, ends []int, err error) {

@@ -97,7 +97,7 @@ func (f *groups) makeGroup(ctx context.Context, mine []int, open opener, members
 	case f.root.grouping <- struct{}{}:
 		defer func() { <-f.root.grouping }()
 	case <-ctx.Done():
-		c.fail(codeCanceled, fmt.Errorf("a group given up: %w", context.Cause(ctx))) // the others wait for our request
+		c.fail(codeCanceled, fmt.Errorf("opening a group was canceled: %w", context.Cause(ctx))) // the others wait for our request
 		return nil, c.Err()
 	}
 	f.countMaking(1)

@@ -178,7 +178,7 @@ func (g *group) readEvents(r io.Reader) error {
 	for s.Scan() {
 		var n launchEvent
 		if json.Unmarshal(s.Bytes(), &n) != nil {
-			err = fmt.Errorf("said %q, which is no line of a peer", s.Text())
+			err = fmt.Errorf("printed %q, which is not a peer's message", s.Text())
 			continue
 		}
 		g.forward(n)

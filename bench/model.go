@@ -35,7 +35,7 @@ type Layer struct {
 
 const (
 	fromTF  = "64 images on one P100, TensorFlow benchmarks"
-	assumed = "assumed, of the order of the others"
+	assumed = "assumed, similar to the other models"
 )
 
 // images returns the time of a step of 64 images at a published rate.

@@ -209,7 +209,7 @@ func DealtShares(files ...io.Reader) (string, error) {
 			return "", fmt.Errorf("elastic: step %d was made by %d peers, those before by %d: such a run cannot be repeated", n, len(r.Took), peers)
 		}
 		if peers = len(r.Took); a.samples != nil && !r.followsShares(max(a.samples.Shard, 1)) {
-			return "", fmt.Errorf("elastic: step %d was dealt otherwise than by shares, as when a peer is late, comes or goes: such a run cannot be repeated", n)
+			return "", fmt.Errorf("elastic: step %d was not divided by shares, as when a peer is late, comes or goes: such a run cannot be repeated", n)
 		}
 		weights := r.Shares
 		if weights == nil {

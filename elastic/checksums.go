@@ -292,7 +292,7 @@ func diverged(all []status, source int, mine []stepHashes) *DivergedError {
 	}
 	for _, s := range odd {
 		if s.Healed > 0 {
-			e.Why += fmt.Sprintf(". This is the case for the %d. time, and in between %s learns with other weights, which helps the others less", s.Healed+1, s.ID)
+			e.Why += fmt.Sprintf(". This has happened %d times, and in between %s learns with other weights, which helps the others less", s.Healed+1, s.ID)
 			break
 		}
 	}
@@ -303,7 +303,7 @@ func diverged(all []status, source int, mine []stepHashes) *DivergedError {
 // all-reduce differed already.
 func cause(right status, odd []status, reduced bool) string {
 	if reduced {
-		return "All reduce the same, so it was changed there before the program used it: by memory that fails, or by a goroutine that still writes to gradients"
+		return "The all-reduce gives all peers the same result, so it was changed there before the program used it: by faulty memory, or by a goroutine that still writes to gradients"
 	}
 	for _, s := range odd {
 		if here, there := difference(hyperparameters(s.Told), hyperparameters(right.Told)); here+there != "" {

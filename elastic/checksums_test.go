@@ -39,7 +39,7 @@ func TestFlippedBit(t *testing.T) {
 		{"state", 4, false, "marks of p2-0 differs from that of the others after step 8"},
 		{"reduced", 3, true, "bucket 1 of p2-0 differs from that of the others after step 8"},
 		{"state", 3, true, "marks of p2-0 differs from that of the others after step 8"},
-		{"reduced", 2, false, "bucket 1 of p0-0, p1-0 differ after step 8, and no majority says which is right. All reduce the same, so"},
+		{"reduced", 2, false, "bucket 1 of p0-0, p1-0 differ after step 8, and no majority says which is right. The all-reduce gives all peers the same result, so"},
 		{"state", 2, false, "marks of p0-0, p1-0 differ after step 8, and no majority says which is right. All had the same gradients, so"},
 	} {
 		t.Run(fmt.Sprintf("%s/peers=%d/stop=%v", tt.where, tt.n, tt.stop), func(t *testing.T) {

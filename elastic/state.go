@@ -167,7 +167,7 @@ func (r *replica) resume(digest []byte, from io.Reader) error {
 	}
 	l := r.sampler
 	if (p.Ledger == nil) != (l.State == nil) {
-		return checkpoint.Unusable("one of the two runs deals with samples itself")
+		return checkpoint.Unusable("only one of the two runs takes its samples from Shards")
 	}
 	changed := ""
 	switch s := r.state.(type) {
@@ -181,7 +181,7 @@ func (r *replica) resume(digest []byte, from io.Reader) error {
 		return fmt.Errorf("%w: load state: %w", ErrCheckpoint, err)
 	}
 	if changed != "" {
-		r.logger.Info("options are others than when the checkpoint's training began", zap.String("changed", changed))
+		r.logger.Info("the options differ from those with which the checkpoint's training began", zap.String("changed", changed))
 	}
 	if l.Steps = p.Steps; l.State != nil {
 		p.Ledger.Samples = l.State.Samples
@@ -249,9 +249,9 @@ func (c *Checkpoint) settings() settings.Table {
 	return settings.About("Checkpoints", settings.Table{
 		{At: &c.Dir, Flag: "checkpoint", Env: "RINGRUN_CHECKPOINT_DIR", Help: "write checkpoints into this `FOLDER`, on every host; and when the run is founded, " +
 			"go on from the most advanced one that is there; where none of them fits, the run fails"},
-		{At: (*every)(c), Flag: "checkpoint-every", Env: "RINGRUN_CHECKPOINT_EVERY", Default: "100", Help: "write one every `K` steps, or after a time such as 30s"},
-		{At: &c.Keep, Flag: "checkpoint-keep", Env: "RINGRUN_CHECKPOINT_KEEP", Default: "3", Min: "1", Help: "keep `N` of them"},
-		{At: &c.Anew, Flag: "checkpoint-anew", Env: "RINGRUN_CHECKPOINT_ANEW", Help: "begin from scratch, whatever is in the folder; that stays there"},
+		{At: (*every)(c), Flag: "checkpoint-every", Env: "RINGRUN_CHECKPOINT_EVERY", Default: "100", Help: "write a checkpoint every `K` steps, or after a time such as 30s"},
+		{At: &c.Keep, Flag: "checkpoint-keep", Env: "RINGRUN_CHECKPOINT_KEEP", Default: "3", Min: "1", Help: "keep `N` checkpoints"},
+		{At: &c.Anew, Flag: "checkpoint-anew", Env: "RINGRUN_CHECKPOINT_ANEW", Help: "begin from scratch; the checkpoints that are in the folder stay there"},
 	})
 }
 
@@ -417,7 +417,7 @@ func (d *disk) lock(ctx context.Context, r *replica, run string, patience time.D
 	if errors.Is(err, checkpoint.ErrTaken) {
 		d.taken = err.Error()
 	} else if err != nil {
-		d.Logger.Debug("nobody else is kept out of the folder for checkpoints", zap.Error(err))
+		d.Logger.Debug("the folder for checkpoints cannot be locked against other runs", zap.Error(err))
 	}
 }
 

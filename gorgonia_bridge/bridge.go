@@ -142,7 +142,7 @@ func (b *Bridge) hashCheck() elastic.Check {
 func largest(a array.Array) int { return ours.Elements(a).Largest() }
 
 func changed(param string) string {
-	return fmt.Sprintf("gradients were changed between RunAll and Step, that of %q first. They count as they are, but each is what one peer has found alone: "+
+	return fmt.Sprintf("gradients were changed between RunAll and Step, that of %q first. They count as they are, but each is the gradient of one peer, not yet the mean: "+
 		"to limit or scale the mean over all peers give the solver WithClip or WithClipNorm, or do it in the function that Bridge.Adjust takes", param)
 }
 

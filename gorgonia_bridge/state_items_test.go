@@ -99,7 +99,7 @@ func TestKeepRefuses(t *testing.T) {
 		t.Fatal(err)
 	}
 	for want, err := range map[string]error{
-		"of nothing":            w.bridge.Keep("other", nil),
+		"of nil":                w.bridge.Keep("other", nil),
 		`"it") was called`:      w.bridge.Keep("it", &counter{}),
 		"a name of 0 bytes":     w.bridge.Keep("", &counter{}),
 		"has no BatchNorm node": w.bridge.KeepNorms(w.graph),

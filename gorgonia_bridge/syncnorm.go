@@ -150,7 +150,7 @@ func (op *SyncNormOp) elements(v gorgonia.Value) (*tensor.Dense, array.Array, er
 	}
 	a, err := elementsOf(d)
 	if err != nil {
-		return nil, array.Array{}, fmt.Errorf("bridge: what SyncBatchNorm gets %w", err)
+		return nil, array.Array{}, fmt.Errorf("bridge: the input of SyncBatchNorm %w", err)
 	}
 	return d, a, nil
 }

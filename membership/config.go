@@ -142,19 +142,19 @@ func (c *Config) Settings() settings.Table {
 		{At: &c.Found, Env: "RINGRUN_FOUND", Help: "found a group, unless a peer at RINGRUN_JOIN says that it lives"},
 		{At: (*addresses)(&c.Join), Env: "RINGRUN_JOIN", Help: "join the group that has peers at these `ADDRESSES`: host:port,…"},
 		{At: &c.JoinFile, Env: "RINGRUN_JOIN_FILE", Internal: true, Help: "a `FILE` with further addresses, one a line, which a launcher keeps up to date"},
-		{At: &c.JoinWait, Env: "RINGRUN_JOIN_WAIT", Min: "0", Help: "knock there for this `TIME`, if that is more than 10s: the group may be founded later"},
+		{At: &c.JoinWait, Env: "RINGRUN_JOIN_WAIT", Min: "0", Help: "keep trying to join for this `TIME`, if that is more than 10s: the group may be founded later"},
 		{At: (*addresses)(&c.peers), Env: "RINGRUN_PEERS", Help: "`ADDRESSES` at which peers may be, for processes that another launcher starts anew in their old places"},
 		{At: &c.Expect, Env: "RINGRUN_EXPECT", Min: "1", Max: most, Help: "the group begins with so many peers, or without those who are missing when nobody new has come for a while"},
 		{At: &c.StartTimeout, Env: "RINGRUN_START_TIMEOUT", Default: "10m", Min: "1s", Help: "a founder that too few join ends after this `TIME`"},
-		{At: &c.Party, Env: "RINGRUN_PARTY", Min: "1", Max: most, Help: "so many newcomers join together: those in the group wait for all, for 10s at most, and let them in at once"},
+		{At: &c.Party, Env: "RINGRUN_PARTY", Min: "1", Max: most, Help: "this many newcomers join together: the group waits for all of them, for 10s at most, and lets them in at once"},
 	}), settings.About("Peers that come and go", settings.Table{
 		{At: &c.Limit, Flag: "max-n", Env: "RINGRUN_MAX_N", Min: "0", Max: most,
-			Help: "the run never has more than `N` peers: who else would join is turned away (default: any number)"},
+			Help: "the run never has more than `N` peers: further ones are not let in (default: any number)"},
 		{At: &c.OnPartition, Flag: "on-partition", Env: "RINGRUN_ON_PARTITION", Default: "pause", Read: readPolicy,
 			Help: "when so many peers are silent, and not proven dead, that the others are no majority: " +
 				"`pause|stop|prefer=ID` (they wait; they end; of two halves, the one with that peer goes on)"},
 		{At: (*rate)(&c.RelayRate), Flag: "relay-rate", Env: "RINGRUN_RELAY_RATE", Default: "20Mbit",
-			Help: "each peer passes on so much at most, as a `RATE`, between peers that cannot reach each other"},
+			Help: "each peer relays at most this `RATE` between peers that cannot reach each other"},
 	})...)
 }
 

@@ -175,7 +175,7 @@ func (s *failureDetector) onTick(progress uint32, here, there int) verdict {
 	}
 	s.asked = !s.beats
 	s.allowGrace(2*s.late, "earlier delays explain")
-	s.allowGrace(s.rttTicks, "the length of the line explains")
+	s.allowGrace(s.rttTicks, "the round-trip time explains")
 	s.allowGrace(there, "the load of its machine explains")
 	s.allowGrace(here, "the load of this machine explains")
 	switch {

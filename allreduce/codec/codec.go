@@ -122,7 +122,7 @@ func (l layout) decode(name string, x allreduce.Vector, b []byte, f func(x []flo
 		}
 		store(x, s.floats[:], func(x []float32) {
 			if !f(x, elements, h) {
-				err = fmt.Errorf("codec: %s: blocks that nobody has encoded so", name)
+				err = fmt.Errorf("codec: %s: invalid blocks", name)
 			}
 		})
 		return err

@@ -166,7 +166,7 @@ func appendChosen(b []byte, x []float32, chosen []uint32) []byte {
 	return appendGaps(b, chosen, len(x))
 }
 
-var errChosen = errors.New("elements that do not fit")
+var errChosen = errors.New("invalid sparse elements")
 
 // addChosen adds the elements at the start of b to x, and returns what follows them.
 func addChosen(x []float32, b []byte) ([]byte, error) {

@@ -35,7 +35,7 @@ var codecs = map[string]codec{
 	"half": {share: 0.5, speed: 6e9, loses: "gradients are rounded to 16 bits"},
 	"bf16": {share: 0.5, speed: 6e9, loses: "gradients are rounded to the upper half of float32"},
 	"int8": {share: 65. / 256, speed: 6e9, loses: "gradients are rounded to 8 bits"},
-	"int4": {share: 9. / 64, speed: 4e9, late: true, loses: "to 4 bits, and the rest comes in the next step"},
+	"int4": {share: 9. / 64, speed: 4e9, late: true, loses: "gradients are rounded to 4 bits; the residual is sent in the next step"},
 }
 
 // Share returns the bytes that the named codec sends per byte of gradient, or 0 if this package does not know it.
@@ -226,7 +226,7 @@ func (s Setup) bottleneck(p Prediction, compute float64) string {
 		return fmt.Sprintf("bandwidth: %s leave each host in a step, which takes %v, and the backward pass hides at most %v of that",
 			size(p.Wire), round(p.Comm), round(seconds(backward)))
 	}
-	return fmt.Sprintf("the end: %v of communication are left when the backward pass has ended, because the last gradients are many", round(p.Exposed))
+	return fmt.Sprintf("the end: %v of communication are left when the backward pass has ended, because the last gradients are large", round(p.Exposed))
 }
 
 func size(bytes float64) string {
@@ -300,7 +300,7 @@ func (s Setup) Advice() ([]Advice, error) {
 		}
 	}
 	if n := s.localStepsNeeded(); n > s.Alone {
-		try(fmt.Sprintf("-local %d", n), "peers take so many steps alone: the model may learn less from each", func(t *Setup) { t.Alone = n })
+		try(fmt.Sprintf("-local %d", n), "this many local steps in a round: the model may learn less from each", func(t *Setup) { t.Alone = n })
 	}
 	if s.Late {
 		try("overlap with the backward pass", "Bridge.VM in Gorgonia; else Comm.Start for each bucket", func(t *Setup) { t.Late = false })

@@ -65,7 +65,7 @@ func TestModelWithoutNumbers(t *testing.T) {
 		t.Errorf("it needs %v bits", *s.TestBits)
 	}
 	err := run(t.Context(), []string{"-load", path, "-predict", text}, io.Discard, io.Discard)
-	if err == nil || !strings.Contains(err.Error(), "the model of -load computes no numbers") {
+	if err == nil || !strings.Contains(err.Error(), "the model of -load computes NaN or infinity") {
 		t.Errorf("error %v", err)
 	}
 }

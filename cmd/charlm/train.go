@@ -197,7 +197,7 @@ type summary struct {
 // String returns the summary as shown on a terminal.
 func (s summary) String() string {
 	if s.TestBits == nil {
-		return "the model computes no numbers: is -lr too large?"
+		return "the model computes NaN or infinity: is -lr too large?"
 	}
 	return fmt.Sprintf("%.3g bits for each character of the test text", *s.TestBits)
 }

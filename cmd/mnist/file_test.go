@@ -373,7 +373,7 @@ func TestFilesAreChecked(t *testing.T) {
 		"-load DIR/hollow.safetensors":         `hollow.safetensors: tensor "a.weight" F32 [0 784] is no weight`,
 		"-load DIR/orphan.safetensors":         `orphan.safetensors: the bias of "b" belongs to no weight`,
 		"-load DIR/flax.safetensors":           `flax.safetensors: filters "a.kernel" are [3 3 1 8], want [out in 3 3]`,
-		"-load DIR/nan.safetensors -predict DIR/light.csv":        "the model of -load computes no numbers",
+		"-load DIR/nan.safetensors -predict DIR/light.csv":        "the model of -load computes NaN or infinity",
 		"-load DIR/m.safetensors -predict DIR/photo.heic":         "photo.heic: is a HEIC picture",
 		"-data DIR/archive.zip":                                   "archive.zip: is a ZIP archive: unpack it",
 		"-load DIR/m.safetensors -model conv":                     "has no layer that fits -model and -hidden: its first one is [4 784], want [8 1 3 3]",

@@ -55,7 +55,7 @@ func readPicture(r io.ReadSeeker) ([]byte, error) {
 		default:
 			ink, n := c.mainInk()
 			if n > 1 {
-				return nil, fmt.Errorf("%d digits or more stand on it: cut out each for itself", n)
+				return nil, fmt.Errorf("%d digits or more stand on it: crop it to one", n)
 			}
 			return ink.cropped().scaled().centred().bytes(), nil
 		}

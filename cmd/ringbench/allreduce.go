@@ -39,7 +39,7 @@ func (p *program) sweepCommand(name string) *cli.Command {
 			"and broadcast, what it gives to reducescatter and alltoall.",
 		Flags: cmdline.Flags(append(s.settings(),
 			settings.Setting{At: new(string), Flag: "algorithm", Default: "auto", Read: cmdline.As(&s.Algorithm, algorithm),
-				Help: "of allreduce: auto, ring, exchange, dissemination, shared, two-level or direct, as far as the peers have it"},
+				Help: "algorithm of allreduce: auto, ring, exchange, dissemination, shared, two-level or direct, as far as the peers have it"},
 			s.plotFlag())),
 		Action: func(ctx context.Context, _ *cli.Command) error { return p.sweep(ctx, s) },
 	}
@@ -58,7 +58,7 @@ func (s *sweep) settings() settings.Table {
 		{At: &s.n, Flag: "n", Default: "2", Min: "1", Max: fmt.Sprint(maxPeers), Help: "number of peers"},
 		{At: new(string), Flag: "sizes", Default: "4,1K,64K,1M,16M,64M", Read: list(&s.Sizes, bench.ParseSize), Help: "bytes of the vectors"},
 		{At: new(string), Flag: "type", Default: "float32", Read: cmdline.As(&s.Type, oneOf(allreduce.Types()...)),
-			Help: "of the elements: float16 to float64, bfloat16, int8 to int64, uint8 to uint64"},
+			Help: "type of the elements: float16 to float64, bfloat16, int8 to int64, uint8 to uint64"},
 		{At: new(string), Flag: "op", Default: "sum", Help: "sum, mean, min, max or product; and or or of integers",
 			Read: cmdline.As(&s.Op, oneOf(allreduce.Sum, allreduce.Mean, allreduce.Min, allreduce.Max, allreduce.Product, allreduce.And, allreduce.Or))},
 		{At: &s.MinTime, Flag: "min-time", Default: "500ms", Min: "1us", Help: "length of a round"},
@@ -161,7 +161,7 @@ func (p *program) kernelsCommand() *cli.Command {
 			{At: new(string), Flag: "sizes", Default: "64K,64M", Read: sorted(&k.Sizes, parseKernelSize), Help: "bytes of the vectors"},
 			{At: new(string), Flag: "only", Read: cmdline.As(&k.Only, regexp.Compile), Help: "measure the kernels that match this `REGEXP`, and copy"},
 			f.roundsFlag("5"),
-			{At: &k.MinTime, Flag: "min-time", Default: "10ms", Min: "1us", Help: "of one loop in a round"},
+			{At: &k.MinTime, Flag: "min-time", Default: "10ms", Min: "1us", Help: "time for one kernel in a round"},
 			f.jsonFlag(),
 		}),
 		Action: func(ctx context.Context, _ *cli.Command) error {

@@ -42,7 +42,7 @@ const maxPeers = 256
 // linkFlags returns the flags that say how peers are connected, and -json.
 func (f *common) linkFlags() settings.Table {
 	return append(f.peer.Settings().Only("transport"), settings.Table{
-		{At: &f.hosts, Flag: "hosts", Min: "0", Max: fmt.Sprint(maxPeers), Help: "let the peers take it that they are on so many hosts"},
+		{At: &f.hosts, Flag: "hosts", Min: "0", Max: fmt.Sprint(maxPeers), Help: "treat the peers as if they were on this many hosts"},
 		{At: &f.link, Flag: "link", Read: f.parseLink, Help: "peers reach each other over a `LINE` such as rtt=80ms,rate=50mbit,loss=1%"},
 		{At: new(string), Flag: "netns", Read: f.parseNetns, Help: "namespaces of the network in which the peers are, in equal shares: `NAME=ADDRESS,…`"},
 		f.jsonFlag(),
@@ -139,7 +139,7 @@ func oneOf[T any](all ...T) func(string) (T, error) {
 	}
 }
 
-var errBothNets = errors.New("-link makes a network, and -netns is one that is there: choose")
+var errBothNets = errors.New("-link makes a network, and -netns uses one that exists: give only one of them")
 
 // parseNetns parses -netns, a list of NAME=ADDRESS.
 func (f *common) parseNetns(text string) (string, error) {

@@ -48,7 +48,7 @@ func (p *program) torchCommand() *cli.Command {
 				Help: strings.Join(bench.Solvers(), ", ") + "; several; PyTorch's rmsprop is another one"},
 			f.peersFlag("2", "numbers of peers in ddp"),
 			f.turnsFlag(),
-			{At: &f.time, Flag: "time", Default: "1s", Min: "1ms", Help: "of training in each turn"},
+			{At: &f.time, Flag: "time", Default: "1s", Min: "1ms", Help: "time of training in each turn"},
 			{At: &f.python, Flag: "python", Help: "the `program` that imports torch (default: python3)"},
 			f.jsonFlag(),
 		}...)),

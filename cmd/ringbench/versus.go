@@ -48,7 +48,7 @@ func (p *program) versus(ctx context.Context, s *sweep) error {
 		return errors.New("-type, -op, -codec: only the sum of raw float32 can be compared")
 	}
 	if s.link != "" {
-		return errors.New("-link: the others would not be behind it")
+		return errors.New("-link: it would slow down only ringrun, not the others")
 	}
 	dir, err := os.MkdirTemp("", "ringbench-versus-")
 	if err != nil {

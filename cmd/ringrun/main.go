@@ -149,7 +149,7 @@ func newCommand() *cli.Command {
 		chaos.Command(),
 		kubernetes.Command(),
 		manual(),
-		{Name: "help", Usage: "print this, or what is to know about a command", ArgsUsage: "[COMMAND]", Action: help},
+		{Name: "help", Usage: "print this help, or that of a command", ArgsUsage: "[COMMAND]", Action: help},
 		{Name: "_agent", Hidden: true, Action: func(_ context.Context, c *cli.Command) error {
 			defer remote.UseCached(c.Args().Slice())()
 			return agent.Run()

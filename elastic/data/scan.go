@@ -355,5 +355,5 @@ func (c *columnScan) assignCategories() error {
 	if len(many) == 0 {
 		return nil
 	}
-	return fmt.Errorf("too many different texts, more than %d or most of them once, to learn from: %s. Leave them out with Options.Without", maxTexts, list(many))
+	return fmt.Errorf("too many different texts (more than %d, or most of them unique) to learn from: %s. Leave them out with Options.Without", maxTexts, list(many))
 }

@@ -248,7 +248,7 @@ func stateOf(what any) (elastic.State, error) {
 	case []float32, []float64:
 		return fixed{x}, nil
 	case nil:
-		return nil, errors.New("of nothing")
+		return nil, errors.New("of nil")
 	}
 	if k := reflect.TypeOf(what).Kind(); binary.Size(what) <= 0 || k != reflect.Pointer && k != reflect.Slice {
 		return nil, fmt.Errorf("%T cannot be written and read again: want a []float32, []float64 or *int, a pointer to numbers or a struct of them, or something with Save and Load, or MarshalBinary and UnmarshalBinary", what)

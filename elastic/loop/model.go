@@ -128,7 +128,7 @@ type average struct {
 
 func (m *model) average(x *float64) error {
 	if x == nil {
-		return errors.New("loop: Average of nothing")
+		return errors.New("loop: Average of nil")
 	}
 	for _, a := range m.means {
 		if a.x == x {
@@ -183,7 +183,7 @@ func (m *model) adapt(g adapter.Group, of *elastic.Group, cut func() bool) *adap
 }
 
 func changed(param string) string {
-	return fmt.Sprintf("gradients were changed between Ready and Step, that of %q first. They count as they are, but each is what one peer has found alone: "+
+	return fmt.Sprintf("gradients were changed between Ready and Step, that of %q first. They count as they are, but each is the gradient of one peer, not yet the mean: "+
 		"to limit or scale the mean over all peers do it when Step has returned true", param)
 }
 

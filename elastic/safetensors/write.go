@@ -244,7 +244,7 @@ func (t Tensor) bytes() (int64, error) {
 	for _, d := range t.Shape {
 		high, low := bits.Mul64(n, uint64(d))
 		if d < 0 || high > 0 {
-			return 0, fmt.Errorf("tensor %q has the shape %v, which nothing can have", t.Name, t.Shape)
+			return 0, fmt.Errorf("tensor %q has the invalid shape %v", t.Name, t.Shape)
 		}
 		n = low
 	}

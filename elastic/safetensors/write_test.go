@@ -129,7 +129,7 @@ func TestMalformedFiles(t *testing.T) {
 		{`{"w":{"dtype":"F32","shape":[3],"data_offsets":[0,8]}}`, 8, `tensor "w" has bytes 0 to 8 of the data, but [3] of F32 takes 12`},
 		{`{"w":{"dtype":"F33","shape":[2],"data_offsets":[0,8]}}`, 8, `tensor "w" has the type "F33"`},
 		{`{"w":{"dtype":"F4","shape":[3],"data_offsets":[0,1]}}`, 1, `tensor "w", [3] of F4, does not end with a whole byte`},
-		{`{"w":{"dtype":"F32","shape":[4294967296,4294967296],"data_offsets":[0,0]}}`, 0, `tensor "w" has the shape`},
+		{`{"w":{"dtype":"F32","shape":[4294967296,4294967296],"data_offsets":[0,0]}}`, 0, `tensor "w" has the invalid shape`},
 		{`{"w":{"dtype":"F32","shape":null,"data_offsets":[0,4]}}`, 4, `the shape of tensor "w" is <nil>, want [`},
 		{`{"w":{"dtype":"F32","shape":[-1],"data_offsets":[0,4]}}`, 4, `the shape of tensor "w" has -1, want integers from 0`},
 		{`{"w":{"dtype":"F32","shape":[1.0],"data_offsets":[0,4]}}`, 4, `the shape of tensor "w" has 1.0`},
@@ -196,7 +196,7 @@ func TestWriteRefuses(t *testing.T) {
 		`tensor "w": got 8 bytes, want 12 for [3] of F32`:   {short},
 		`write tensor "w": more bytes than its shape`:       {Of("w", w, 1)},
 		`write tensor "w": multiple Read calls`:             {failing},
-		`tensor "w" has the shape [-2]`:                     {Of("w", w, -2)},
+		`tensor "w" has the invalid shape [-2]`:                     {Of("w", w, -2)},
 		`with tensor "h" the file would be longer than any`: endless,
 	} {
 		if err := Write(io.Discard, nil, parts...); err == nil || !strings.Contains(err.Error(), want) {

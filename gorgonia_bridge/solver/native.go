@@ -84,7 +84,7 @@ func (s *adapter) open(model []gorgonia.ValueGrad) error {
 	return nil
 }
 
-var errOrder = errors.New("has its elements in another order than its gradient, or what is kept of it")
+var errOrder = errors.New("has its elements in another order than its gradient, or than the solver's state of it")
 
 // item validates parameter i of a model with of parameters, and looks up its memory.
 func (s *adapter) item(i int, n gorgonia.ValueGrad, of int) (item, error) {

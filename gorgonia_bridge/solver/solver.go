@@ -282,7 +282,7 @@ func (s *Solver) slot(name string, v gorgonia.Value, w array.Array) (*slot, erro
 		return nil, fmt.Errorf("solver: two parameters are named %q", name)
 	}
 	if sl.size != w.Size() || sl.len != w.Len() {
-		return nil, fmt.Errorf("solver: parameter %q has %d elements of %d bytes, what is kept of it %d of %d bytes", name, w.Len(), w.Size(), sl.len, sl.size)
+		return nil, fmt.Errorf("solver: parameter %q has %d elements of %d bytes, the solver's state of it %d of %d bytes", name, w.Len(), w.Size(), sl.len, sl.size)
 	}
 	if !sl.asked {
 		sl.excluded, sl.asked = s.hyper.exclude(name, v.Shape()), true

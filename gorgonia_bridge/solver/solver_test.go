@@ -402,7 +402,7 @@ func TestStepRefuses(t *testing.T) {
 	}
 	newModel(tensor.Float32, 1).train(t, s, 0, 1)
 	for _, p := range []*param{newParam("w0", tensor.Float32, 5), newParam("w0", tensor.Float64, 7, 13)} {
-		if err := s.Step(model{p}.valueGrads()); err == nil || !strings.Contains(err.Error(), `what is kept of it 91 of 4 bytes`) {
+		if err := s.Step(model{p}.valueGrads()); err == nil || !strings.Contains(err.Error(), `the solver's state of it 91 of 4 bytes`) {
 			t.Errorf("a parameter that has become %v of %v: error %v", p.w.Shape(), p.w.Dtype(), err)
 		}
 	}

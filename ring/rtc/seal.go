@@ -36,7 +36,7 @@ type sealed struct {
 const sealBytes = 16
 
 // errSeal reports a message that is forged, replayed or out of order.
-var errSeal = errors.New("rtc: somebody between the two has changed what was sent")
+var errSeal = errors.New("rtc: a message was altered between the two peers")
 
 func newKey() *ecdh.PrivateKey {
 	k, err := ecdh.X25519().GenerateKey(rand.Reader)

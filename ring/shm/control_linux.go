@@ -185,7 +185,7 @@ func (s *fdExchange) receiveFiles(ctx context.Context, l *controlConn, ranks []i
 					return err
 				}
 			} else if err := s.files[rank].check(); err != nil {
-				return fmt.Errorf("what it gives as that of %s: %w", s.peers[rank], err)
+				return fmt.Errorf("the memory passed on for %s: %w", s.peers[rank], err)
 			}
 		}
 	}

@@ -97,7 +97,7 @@ func Finite(x float64) *float64 {
 }
 
 // ErrNotFinite is for -predict with a model whose outputs are NaN.
-var ErrNotFinite = errors.New("the model of -load computes no numbers: some of its weights are infinite, NaN or far too large")
+var ErrNotFinite = errors.New("the model of -load computes NaN or infinity: some of its weights are infinite, NaN or far too large")
 
 // CheckMemory returns an error if training a model with this many weights needs more memory than the
 // process may use. The message begins with flags, the options that set the model's size.

@@ -69,7 +69,7 @@ type State struct {
 // become makes a transition. It is the only place that changes the phase.
 func (s *State) become(p Phase) {
 	if !slices.Contains(next[s.phase], p) {
-		s.Logger.DPanic("elastic: an end that cannot be", zap.Stringer("was", s.phase), zap.Stringer("is", p))
+		s.Logger.DPanic("elastic: invalid transition between phases of the end", zap.Stringer("was", s.phase), zap.Stringer("is", p))
 	}
 	s.Logger.Debug("this peer's part in the run", zap.Stringer("was", s.phase), zap.Stringer("is", p))
 	s.mu.Lock()

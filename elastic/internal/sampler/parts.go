@@ -252,7 +252,7 @@ func ValidWeights(all []int) error {
 		}
 	}
 	if all != nil && !slices.ContainsFunc(all, func(w int) bool { return w > 0 }) {
-		return errors.New("somebody must have some")
+		return errors.New("at least one share must be above 0")
 	}
 	return nil
 }

@@ -223,7 +223,7 @@ func NewItems(who string, bad error, model elastic.Resumer) *Items {
 func (s *Items) Add(name string, it elastic.State) error {
 	switch {
 	case it == nil:
-		return fmt.Errorf("%s: Keep(%q) of nothing", s.who, name)
+		return fmt.Errorf("%s: Keep(%q) of nil", s.who, name)
 	case len(name) == 0 || len(name) > state.MaxName:
 		return fmt.Errorf("%s: Keep with a name of %d bytes, want 1 to %d", s.who, len(name), state.MaxName)
 	case len(s.all) == maxItems:

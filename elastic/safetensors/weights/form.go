@@ -191,7 +191,7 @@ func openQuantised(f *safetensors.File, t safetensors.Tensor) (*int8Reader, erro
 		return nil, fmt.Errorf("%s: tensor %v has integers and no %q beside it", f.Name(), t, t.Name+scaleSuffix)
 	}
 	if zero, there := f.Tensor(t.Name + "_zero_point"); there {
-		return nil, fmt.Errorf("%s: the integers of tensor %v count from those in %q; only such that count from 0 are read", f.Name(), t, zero.Name)
+		return nil, fmt.Errorf("%s: the integers of tensor %v count from those in %q; only a zero point of 0 is supported", f.Name(), t, zero.Name)
 	}
 	rows := append(t.Shape, 1)[0]
 	if s.Len() == 1 { // one scale for the whole tensor

@@ -97,7 +97,7 @@ func (n *Network) checkBack(ctx context.Context, id string, from netip.AddrPort,
 		a.Far = n.routes.otherSites(a.Self, q.At)
 	}
 	if a.Why != "" {
-		n.Logger.Info("gossip: a peer can only dial outwards, members pass on what is for it", zap.String("peer", id), zap.String("because", a.Why))
+		n.Logger.Info("gossip: a peer can only dial outwards, members relay for it", zap.String("peer", id), zap.String("because", a.Why))
 	}
 	b, err := json.Marshal(a)
 	if err != nil {
@@ -242,7 +242,7 @@ func (n *Network) switchToRelay(why string) {
 	if n.outwards.Swap(true) {
 		return
 	}
-	n.Logger.Info("this peer can only dial outwards: members pass on what is for it. To be reached directly, it needs a port (RINGRUN_BIND) that firewalls let in and its router forwards under the same number",
+	n.Logger.Info("this peer can only dial outwards: members relay for it. To be reached directly, it needs a port (RINGRUN_BIND) that firewalls let in and its router forwards under the same number",
 		zap.String("because", why))
 	n.pool.start()
 }

@@ -48,7 +48,7 @@ func (c *Client) Dial(ctx context.Context, addr string, kind byte) (net.Conn, er
 	})
 	switch {
 	case virtualAddr.IsValid() && errors.Is(err, ErrNoRoute):
-		return nil, fmt.Errorf("the peer that %s stands for has ended, or lost its way to the others: %w", virtualAddr, ErrNoRoute)
+		return nil, fmt.Errorf("the peer with the virtual address %s has ended, or has no connection to a relay: %w", virtualAddr, ErrNoRoute)
 	case err != nil:
 		return nil, err
 	case !virtualAddr.IsValid():

@@ -270,7 +270,7 @@ const (
 	maxBody   = 1<<16 + packetHead
 )
 
-var errFrame = errors.New("membership: a kept connection carries what is no frame")
+var errFrame = errors.New("membership: invalid frame on a relay connection")
 
 func appendFrame(b []byte, kind byte, body []byte) []byte {
 	b = append(b, kind)

@@ -125,7 +125,7 @@ const (
 	packetHead = 1 + 3*addrBytes
 )
 
-var errPacket = errors.New("membership: what was passed on is no packet")
+var errPacket = errors.New("membership: invalid relayed packet")
 
 // appendTo appends the packet in wire format.
 func (p packet) appendTo(b []byte) []byte {

@@ -114,10 +114,10 @@ func (k *pool) run(c *conn) {
 			k.net.running.Go(func() { k.probeNeighbour(c) })
 		}
 	}
-	k.net.Logger.Debug("gossip: a connection is kept", zap.String("with", c.id), zap.Bool("ours", c.ours))
+	k.net.Logger.Debug("gossip: a relay connection is open", zap.String("with", c.id), zap.Bool("ours", c.ours))
 	c.run()
 	k.ended(c)
-	k.net.Logger.Debug("gossip: a connection that was kept has ended", zap.String("with", c.id), zap.Bool("ours", c.ours))
+	k.net.Logger.Debug("gossip: a relay connection has ended", zap.String("with", c.id), zap.Bool("ours", c.ours))
 	k.changed()
 }
 

@@ -82,7 +82,7 @@ func askRelay(ctx context.Context, c net.Conn, to netip.AddrPort, hops byte) err
 	case answer[0] == relayRefused:
 		return syscall.ECONNREFUSED
 	case answer[0] == relayFull:
-		return errors.New("that member passes on as many streams as it may")
+		return errors.New("that member relays as many streams as it may")
 	case answer[0] != relayed:
 		return ErrNoRoute
 	}

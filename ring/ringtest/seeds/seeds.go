@@ -28,7 +28,7 @@ func Each(t *testing.T, usual int, play func(t *testing.T, seed uint64)) {
 }
 
 var (
-	one  = flag.Uint64("seed", 0, "the only seed that a simulation plays, telling its story")
+	one  = flag.Uint64("seed", 0, "the only seed that a simulation plays, logging each event")
 	many = flag.Int("seeds", 0, "how many seeds a simulation plays; default: as many as is usual for it")
 )
 

@@ -228,7 +228,7 @@ func (m topModel) text() string {
 		top = append(top, "asking "+m.ask.Addr+" …")
 	}
 	if len(m.answers) == 0 {
-		return strings.Join(append(top, topFaint.Render("q leaves")), "\n")
+		return strings.Join(append(top, topFaint.Render("q quits")), "\n")
 	}
 	top = append(top, m.wrap(lipgloss.NewStyle(), m.summary()))
 	if m.err == nil {
@@ -239,7 +239,7 @@ func (m topModel) text() string {
 	}
 	above := strings.Join(top, "\n")
 	table, omitted := m.table(lipgloss.Height(above) + 3) // a blank line, the header, the last line
-	last := "q leaves"
+	last := "q quits"
 	if omitted != "" {
 		last += "; not on this screen: " + omitted
 	}

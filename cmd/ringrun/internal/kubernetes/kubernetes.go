@@ -64,14 +64,14 @@ type manifest struct {
 
 func (m *manifest) settings() settings.Table {
 	return append(settings.Table{
-		{At: &m.N, Flag: "n", Help: "of `N` pods, a peer each"},
+		{At: &m.N, Flag: "n", Help: "the job has `N` pods, a peer each"},
 		{At: &m.Image, Flag: "image", Help: "this `IMAGE` has PROG, by a path in it"},
 		{At: &m.Name, Flag: "name", Help: "the job has this `NAME` (default: that of PROG)"},
 		{At: &m.Namespace, Flag: "namespace", Help: "in this `NAMESPACE` (default: that of kubectl)"},
 		{At: &m.CPU, Flag: "cpu", Default: "1", Read: quantityOf("4 or 500m"), Help: "each pod asks for so many processors, such as `4 or 500m`"},
-		{At: &m.Memory, Flag: "memory", Default: "1Gi", Read: quantityOf("8Gi"), Help: "and may have so much memory, such as `8Gi`"},
-		{At: new([]string), Flag: "env", Help: "it has this variable: `NAME`, as it is set here, or NAME=VALUE; may be given several times"},
-		{At: &m.User, Flag: "user", Default: "65532", Min: "0", Help: "it runs as this `UID`, and so does what it writes on the volume; 0 is root, which not every cluster allows"},
+		{At: &m.Memory, Flag: "memory", Default: "1Gi", Read: quantityOf("8Gi"), Help: "each pod may use this much memory, such as `8Gi`"},
+		{At: new([]string), Flag: "env", Help: "each pod has this variable: `NAME`, as it is set here, or NAME=VALUE; may be given several times"},
+		{At: &m.User, Flag: "user", Default: "65532", Min: "0", Help: "each pod runs as this `UID`, which also owns what it writes on the volume; 0 is root, which not every cluster allows"},
 		{At: new(string), Flag: "volume", Help: "all pods see a volume: `CLAIM:/DIR`, as with -checkpoint /DIR/saved"},
 		{At: &m.Port, Flag: "port", Default: "29400", Min: "1", Max: "65535", Help: "peers listen on this `PORT`"},
 		{At: new(string), Flag: "secret-file", Help: "the run's secret is in this `FILE` (default: RINGRUN_SECRET, in hex; else a fresh one)"},

@@ -121,7 +121,7 @@ func (f *configFile) applyEntry(c *cli.Command, key, value *yaml.Node) error {
 		name = c.Flags[option].Names()[0]
 	}
 	if line := f.lines[name]; line > 0 {
-		return fmt.Errorf("%s stands in line %d already: which of the two?", name, line)
+		return fmt.Errorf("%s is already set in line %d: which of the two?", name, line)
 	}
 	f.lines[name] = key.Line
 	words, err := scalarValues(value)

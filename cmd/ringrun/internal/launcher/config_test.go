@@ -64,8 +64,8 @@ func TestConfigAsWritten(t *testing.T) {
 
 func TestConfigNothingIsDropped(t *testing.T) {
 	for text, want := range map[string]string{
-		"n: 1\n\nn: 2\n":                    "line 3: n stands in line 1 already",
-		"n: 1\nnp: 2\n":                     "line 2: n stands in line 1 already",
+		"n: 1\n\nn: 2\n":                    "line 3: n is already set in line 1",
+		"n: 1\nnp: 2\n":                     "line 2: n is already set in line 1",
 		"codec:\n":                          `line 1: codec: "" stands for no value`,
 		"args: [-tag, null, -lr, 0.1]\n":    `line 1: args: "null" stands for no value`,
 		"args: -epochs 3\n":                 "line 1: want program: NAME, and args: [",

@@ -105,10 +105,10 @@ func (o *options) settings() settings.Table {
 			"each host by the address that all others reach)"},
 		{At: &o.startWait, Flag: "start-timeout", Default: defaultStartWait, Help: "a worker must have called elastic.Run in this `TIME`: what it does before counts (0: it may take for ever)"},
 		{At: (*restarts)(&o.restart), Flag: "restart", Default: "3", Help: "a worker that dies is started again, as a newcomer to the run, `N` times in a short while; or never"},
-		{At: &o.lease, Flag: "lease", Default: agent.DefaultLease.String(), Min: "2s", Help: "another host and this launcher that have not heard of each other for this `TIME`, " +
-			"because one is cut off or has lost power, give up: its workers end, or are counted as lost; not with -detach"},
+		{At: &o.lease, Flag: "lease", Default: agent.DefaultLease.String(), Min: "2s", Help: "when another host and this launcher have not heard from each other for this `TIME`, " +
+			"because one is cut off or has lost power, that host's workers end, or are counted as lost; not with -detach"},
 		{At: &o.detach, Flag: "detach", Help: "end ringrun when the group has come together; the workers go on"},
-		{At: new(string), Flag: "config", Help: "options and program are in this YAML `FILE`; the command line counts more"},
+		{At: new(string), Flag: "config", Help: "options and program are in this YAML `FILE`; the command line overrides it"},
 	})), settings.About("Finding the others", settings.Table{
 		{At: new(string), Flag: "join", Help: "join the run that has a peer at `ADDR` (host:port), or that a ticket is for, instead of founding one"},
 		{At: &o.port, Flag: "port", Min: "0", Max: "65535", Help: "the first worker of each host listens on this `PORT`, and the others on those that follow, where they are free (default: any)"},
@@ -117,13 +117,13 @@ func (o *options) settings() settings.Table {
 	}), w.Settings().With(
 		settings.Setting{Flag: "elastic-timeout", Default: "1m"},
 		settings.Setting{Flag: "grace", Default: "5s", Min: "100ms"},
-		settings.Setting{Flag: "log-format", Help: "how they write that, and ringrun its own lines: `WORDS`; json makes every line an object"},
+		settings.Setting{Flag: "log-format", Help: "format of the peers' logs and of ringrun's own lines: `WORDS`; json makes every line an object"},
 		settings.Setting{Flag: "ui", Read: hosts.ParseListen, Help: "a worker serves a page that shows the run at this `ADDR`: a port, for its own host alone, or host:port; see also ringrun ui"},
 		settings.Setting{Flag: "metrics", Read: hosts.ParseListen, Help: "the workers of each host serve /metrics for Prometheus at this `ADDR`, a port or host:port, and the ports after it, to whoever asks"},
 	), settings.About("Watching a run", slices.Concat(settings.Table{
 		{At: &o.output, Flag: "output", Help: "keep what each worker writes in files in this `DIR` on its host"},
 		{At: &o.audit, Flag: "audit", Help: "add to this `FILE` what each step consumed; ringrun audit FILE checks it"},
-		{At: &o.replay, Flag: "replay", Help: "deal each step as the run did that has written this `FILE` by -audit, to come to the same bits with as many peers"},
+		{At: &o.replay, Flag: "replay", Help: "divide each step among the peers as this `FILE` of -audit records, to reach the same bits with as many peers"},
 	}, o.trace.Settings())))
 	return all.ByTopic()
 }

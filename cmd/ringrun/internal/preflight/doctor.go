@@ -40,7 +40,7 @@ func DoctorCommand() *cli.Command {
 		Name: "doctor", Usage: "tell what would keep a run from working, on this host or between several",
 		UsageText: "ringrun doctor [-H HOSTS | -hostfile FILE] [options]",
 		Flags: cmdline.Flags(append(hosts.Settings("examine these `HOSTS`, and from each the ways to each other, as ringrun -H would use them"), settings.Table{
-			{At: &x.cache, Flag: "cache", Read: remote.ParseCache, Help: "they keep ringrun in this `DIR` (default: ~/.cache/ringrun there)"},
+			{At: &x.cache, Flag: "cache", Read: remote.ParseCache, Help: "the hosts keep ringrun in this `DIR` (default: ~/.cache/ringrun there)"},
 			{At: &x.network, Flag: "network", Help: "peers are to reach each other by these `NETWORKS` only: 10.1.0.0/16, or names of interfaces"},
 			{At: &x.port, Flag: "port", Min: "0", Max: "65535", Help: "the founder is to listen on this `PORT`"},
 			{At: &x.dirs, Flag: "output", Help: "workers are to write in this `DIR`"},

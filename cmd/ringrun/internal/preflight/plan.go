@@ -68,25 +68,25 @@ type planOptions struct {
 func (w *planOptions) settings() settings.Table {
 	return settings.Table{
 		{At: &w.Peers, Flag: "n", Min: "1", Help: "how many peers (default: 8, or those of -from)"},
-		{At: &w.Slots, Flag: "slots", Default: "1", Help: "how many of them on each host"},
+		{At: &w.Slots, Flag: "slots", Default: "1", Help: "how many peers on each host"},
 		{At: new(string), Flag: "params", Read: cmdline.As(&w.Params, input.Count), Help: "parameters of the model, such as 25M"},
 		{At: &w.Width, Flag: "width", Default: "4", Help: "bytes of a gradient's element"},
-		{At: &w.Codec, Flag: "codec", Help: "how they are written: raw, half, bf16, int8 or int4 (default: raw, or that of -from)"},
-		{At: &w.Alone, Flag: "local", Default: "1", Min: "1", Help: "steps that peers take alone before they tell each other what they have learned"},
+		{At: &w.Codec, Flag: "codec", Help: "codec of the gradients: raw, half, bf16, int8 or int4 (default: raw, or that of -from)"},
+		{At: &w.Alone, Flag: "local", Default: "1", Min: "1", Help: "local steps of each peer between two all-reduces"},
 		{At: &w.Compute, Flag: "compute", Help: "what a forward and backward pass takes one peer"},
 		{At: new(string), Flag: "speeds", Read: cmdline.As(&w.Speeds, parseSpeeds),
-			Help: "how fast the peers are, such as 1,1,1,0.5: 1 is the one of -compute; of more peers the first again (default: all alike)"},
+			Help: "how fast the peers are, such as 1,1,1,0.5: 1 is the speed of -compute; the list repeats for further peers (default: all alike)"},
 		{At: &w.shares, Flag: "shares", Default: "auto", Words: []string{"auto", "even"}, Help: "faster peers get more samples (auto), or all get as many (even)"},
 		{At: &w.Update, Flag: "update", Help: "what the update of the parameters takes"},
 		{At: &w.Batch, Flag: "batch", Help: "samples of one peer in a step"},
 		{At: &w.policy, Flag: "batch-policy", Default: "scale", Words: []string{"constant", "scale"},
 			Help: "with more peers: scale (the batch of each stays) or constant (that of all)"},
 		{At: new(string), Flag: "bandwidth", Read: cmdline.As(&w.Link.Bandwidth, parseBandwidth),
-			Help: "of the link of each host: 1Gbit, 100Mbit, 10Gbit (of which 94 % is payload), or 118MB of payload a second"},
-		{At: &w.Link.Latency, Flag: "latency", Help: "of a message between hosts, with what the processors do for it (default: 50us, or as it was measured)"},
-		{At: &w.links, Flag: "links", Help: "measured by ringrun doctor -json: `FILE`; the slowest counts"},
+			Help: "bandwidth of each host's link: 1Gbit, 100Mbit, 10Gbit (of which 94 % is payload), or 118MB of payload a second"},
+		{At: &w.Link.Latency, Flag: "latency", Help: "latency of a message between hosts, processor time included (default: 50us, or as it was measured)"},
+		{At: &w.links, Flag: "links", Help: "the links are in this `FILE` of ringrun doctor -json; the slowest counts"},
 		{At: &w.from, Flag: "from", Help: "measure the run that has a peer at `ADDR`"},
-		{At: &w.Late, Flag: "late", Help: "nothing travels during the backward pass"},
+		{At: &w.Late, Flag: "late", Help: "no overlap: the all-reduce begins after the backward pass"},
 		{At: new(string), Flag: "bucket", Default: "256K", Read: cmdline.As(&w.Bucket, input.Size), Help: "bytes of gradients that travel together"},
 		{At: &w.Jitter, Flag: "jitter", Default: "0.02", Help: "how much the computation varies from peer to peer, as a share of it"},
 		{At: &w.json, Flag: "json", Help: "print one JSON object"},
@@ -170,7 +170,7 @@ func (p *Forecast) print(w io.Writer) error {
 		fmt.Fprintf(w, " of %d samples", s.Batch)
 	}
 	if s.Alone > 1 {
-		fmt.Fprintf(w, ", %d of them alone", s.Alone)
+		fmt.Fprintf(w, ", %d local steps in a round", s.Alone)
 	}
 	if s.Peers > s.Slots {
 		fmt.Fprintf(w, "; links of %sB/s and %v", formatSI(s.Link.Bandwidth), s.Link.Latency)
@@ -215,7 +215,7 @@ func (p *Forecast) samples(r plan.Prediction) string {
 
 func (p *Forecast) printAdvice(w io.Writer, now plan.Prediction) {
 	if len(p.Advice) == 0 {
-		fmt.Fprintln(w, "nothing that is looked at here would help by more than 0.01")
+		fmt.Fprintln(w, "none of the changes tried would raise the efficiency by more than 0.01")
 		return
 	}
 	fmt.Fprintln(w, "what would help:")

@@ -186,7 +186,7 @@ func feed(f io.ReadSeeker, p File, said map[string]string, dir string, to io.Wri
 	defer c.End()
 	from, err := strconv.ParseInt(said["from"], 10, 64)
 	if err != nil || from < 0 || from > p.size {
-		return fmt.Errorf("it says to have %q of %d bytes", said["from"], p.size)
+		return fmt.Errorf("the host reports %q of %d bytes as received", said["from"], p.size)
 	}
 	if free, ok := freeOf(said["free"]); ok && free < p.size-from+spareBytes {
 		return &diskFullError{dir: dir, free: free, want: p.size - from + spareBytes}

@@ -254,8 +254,8 @@ type TraceOptions struct {
 func (o *TraceOptions) Settings() settings.Table {
 	return settings.Table{
 		{At: &o.File, Flag: "trace", Help: "record what all peers do, from the first step on, to this `FILE`: a timeline for chrome://tracing or ui.perfetto.dev"},
-		{At: &o.steps, Flag: "trace-steps", Help: "of the first `N` steps only"},
-		{At: &o.Megabytes, Flag: "trace-mb", Default: "256", Min: "1", Help: "when FILE has this many `MB` it becomes FILE.1, which replaces an older one"},
+		{At: &o.steps, Flag: "trace-steps", Help: "trace the first `N` steps only"},
+		{At: &o.Megabytes, Flag: "trace-mb", Default: "256", Min: "1", Help: "when FILE has this many `MB` it is renamed (trace.json to trace.1.json), which replaces an older one"},
 	}
 }
 
