@@ -11,6 +11,7 @@
 //
 // Gossip only finds peers and carries messages; it decides nothing. The files:
 //
+//	membership.go       what the package returns: Peer, View, End and the errors
 //	node.go             the API of a Node
 //	loop.go             its goroutine, which drives the consensus
 //	internal/consensus  who is in a view: the members of the view before agree on it
@@ -24,6 +25,7 @@
 //	service.go          streams between members, for the layer above
 //	control.go          HTTP for launchers and tools, and the TLS of a run
 //	ticket.go           joining without knowing the secret
+//	notice.go           events of a view change, for logs and tools
 //	config.go           settings, also those of other launchers
 package membership
 
@@ -40,8 +42,8 @@ import (
 	"github.com/ringrun/ringrun/membership/internal/relay"
 )
 
-// A Peer is one process of the run. Its ID is new at every start and never reused, so its Paxos
-// promises need not be stored on disk.
+// A Peer is a member of the run: a process that trains, or a witness. Its ID is new at every start and
+// never reused, so its Paxos promises need not be stored on disk.
 type Peer struct {
 	ID   string
 	Addr string // host:port of its gossip, TCP and UDP
@@ -55,11 +57,11 @@ type Peer struct {
 // a NAT or a firewall. Its Addr is virtual: only members know a route to it.
 func (p Peer) Outwards() bool { return OnlyDialsOut(p.Addr) }
 
-// A View is one generation of the group: its number, and the peers that
-// take part in it, in rank order.
+// A View is a numbered list of the peers that train together, in rank order. Every join, leave or
+// death leads to the next view.
 type View struct {
-	Epoch uint64 // its number
-	Group string // ID of the founder, plus a suffix for each last stand (a view decided without a quorum)
+	Epoch uint64 // the view's number; not an epoch of training
+	Group string // ID of the peer that began the run, plus a suffix for each view decided without a quorum
 	Peers []Peer
 
 	// Witnesses vote on the next view like the peers, and have no rank.
@@ -69,9 +71,9 @@ type View struct {
 	Prefer string `json:",omitempty"`
 	// Limit is the maximum number of peers; 0: no limit. It is the same in all views of a group.
 	Limit int `json:",omitempty"`
-	// Quarantine is the number of ticks after this view in which no newcomer is admitted, because
-	// it or an earlier view left out the peers in LeftOut, which may be alive. It ends early if
-	// they are proven dead; see docs/protocol.md.
+	// Quarantine is the number of ticks of the consensus, after this view, in which no newcomer is
+	// admitted, because this view or an earlier one excluded the peers in LeftOut, which may be alive.
+	// The quarantine ends early if they are proven dead; see docs/protocol.md.
 	Quarantine int    `json:",omitempty"`
 	LeftOut    []Peer `json:",omitempty"`
 }
@@ -117,8 +119,8 @@ var version = sync.OnceValue(func() string {
 	return "(devel)"
 })
 
-// publicView converts a view. Peer, View and End have the fields of those in package consensus, but
-// an alias of a type in another package would be an incompatible change of this one.
+// publicView converts a view. Peer, View and End copy the fields of the types in package consensus:
+// they were released as types of this package, and aliases would be an incompatible change.
 func publicView(v consensus.View) View {
 	return View{
 		Epoch: v.Epoch, Group: v.Group, Peers: peersOf(v.Peers), Witnesses: peersOf(v.Witnesses),
@@ -167,113 +169,4 @@ type (
 // same time. It returns when they agree on a view.
 func Rehearse(ctx context.Context, r Rehearsal) (*Rehearsed, Cost, error) {
 	return consensus.Rehearse(ctx, r)
-}
-
-// A Notice is a membership event; see Config.Notice.
-type Notice struct {
-	What  What
-	Peer  string // ID of the peer concerned
-	Addr  string // of that peer
-	Epoch uint64 // of the view concerned
-	Text  string
-}
-
-// What is the kind of a Notice.
-type What string
-
-const (
-	Wanted    What = "wanted"    // a successor of view Epoch is wanted; Text says why
-	Suspected What = "suspected" // Peer keeps the others waiting: it is probed
-	Proven    What = "proven"    // Peer is proven dead
-	Leaving   What = "leaving"   // Peer has asked to leave
-	Proposed  What = "proposed"  // Peer proposes the successor of view Epoch
-	Decided   What = "decided"   // view Epoch is decided
-	LeftOut   What = "left out"  // view Epoch is without this peer
-	Paused    What = "paused"    // this peer is waiting for a quorum; Text says why
-	Resumed   What = "resumed"   // the pause is over
-)
-
-// notices calls Config.Notice with what has changed in the agreement since the last update. It
-// belongs to the node's goroutine.
-type notices struct {
-	tell     func(Notice)
-	epoch    uint64
-	wanted   bool
-	excluded bool
-	paused   bool
-	voted    consensus.Ballot
-	told     map[Notice]bool // notices about peers already sent in this view
-}
-
-func newNotices(tell func(Notice)) *notices {
-	return &notices{tell: tell, told: map[Notice]bool{}}
-}
-
-// update emits a Notice for each change since the last call.
-func (n *notices) update(a *consensus.Agreement) {
-	if n.tell == nil {
-		return
-	}
-	s := a.Status()
-	n.changes(a, s)
-	if s.View.Epoch != n.epoch {
-		n.epoch, n.voted, n.wanted = s.View.Epoch, consensus.Ballot{}, false
-		clear(n.told)
-		if !s.Excluded {
-			n.tell(Notice{What: Decided, Epoch: n.epoch})
-		}
-	}
-	if s.Excluded && !n.excluded {
-		n.tell(Notice{What: LeftOut, Epoch: n.epoch})
-	}
-	n.excluded = s.Excluded
-	if s.Paused != n.paused {
-		n.paused = s.Paused
-		n.pause(s.Paused, "most of the view are dead, and the others may have gone on without this peer")
-	}
-}
-
-// changes emits the notices that precede the next view.
-func (n *notices) changes(a *consensus.Agreement, s consensus.Status) {
-	if s.Wanted && !n.wanted {
-		n.tell(Notice{What: Wanted, Epoch: n.epoch, Text: a.Reason()})
-	}
-	n.wanted = s.Wanted
-	about := func(what What, p consensus.Peer) {
-		notice := Notice{What: what, Peer: p.ID, Addr: p.Addr, Epoch: n.epoch}
-		if !n.told[notice] {
-			n.told[notice] = true
-			n.tell(notice)
-		}
-	}
-	all := s.View.Members()
-	for _, p := range all {
-		dead, leaving := a.Departure(p.ID)
-		if dead {
-			about(Proven, p)
-		}
-		if leaving && !s.Excluded {
-			about(Leaving, p)
-		}
-	}
-	if s.Wanted {
-		for _, p := range a.Suspects() {
-			about(Suspected, p)
-		}
-	}
-	if r := s.Voted.Rank; s.Voted != n.voted && r >= 0 && r < len(all) {
-		n.tell(Notice{What: Proposed, Peer: all[r].ID, Epoch: n.epoch})
-	}
-	n.voted = s.Voted
-}
-
-// pause emits Paused or Resumed.
-func (n *notices) pause(begins bool, why string) {
-	what := Resumed
-	if begins {
-		what = Paused
-	}
-	if n.tell != nil {
-		n.tell(Notice{What: what, Epoch: n.epoch, Text: why})
-	}
 }

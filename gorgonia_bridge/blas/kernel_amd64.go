@@ -6,19 +6,20 @@ import "golang.org/x/sys/cpu"
 
 //go:generate go run gen/main.go
 
-// The assembly kernels for amd64 (see kernel.go), and the choice of the best one for this processor.
-// The assembly, most of which gen/main.go writes, handles whole vectors; the wrappers below leave
-// the tail of a slice to the loops in Go.
+// The float32 inner loops of matrix multiplication, transposition, add, multiply, exp and ReLU, for AVX2 and
+// AVX-512, and the choice between them for this processor. A kernel (kernel.go) is a table of these loops.
+// The assembly, most of which gen/main.go writes, handles whole blocks (dot32: of 32 elements); the
+// wrappers below leave the tail of a slice to the loops in Go.
 
 // avx2 is the kernel for processors with AVX2 and FMA.
 var avx2 = &kernel{
 	name:        "avx2",
-	tiles:       tilesAVX2,
-	left:        packer{6, copy6, interleaving(6)},
-	right:       packer{16, copy16, interleaving(8, 8)},
+	tiles:       tilesAVX2,                              // blocks of C of up to 6×16, held in registers
+	left:        packer{6, copy6, interleaving(6)},      // packs A in strips of 6 rows
+	right:       packer{16, copy16, interleaving(8, 8)}, // packs B in strips of 16 columns
 	dot:         dotAVX2,
-	unpacked:    12 * 6,
-	latency:     4,
+	unpacked:    12 * 6, // B is not packed if A has at most this many rows
+	latency:     4,      // a tile of fewer rows is no faster
 	transpose2D: transposeAVX2,
 	atLeast:     atLeastAVX2,
 	add:         addAVX2,
@@ -50,7 +51,8 @@ func choose() *kernel {
 	return avx2
 }
 
-// interleaving returns a packer's interleave function that works in pieces of 6 or 8 columns.
+// interleaving returns a function that packs cols columns of k elements, which begin ld elements apart:
+// dst[i*width+j] = scale*src[j*ld+i]. The assembly takes pieces of 6 or 8 columns; width is their sum.
 func interleaving(pieces ...int) func(k, cols int, src []float32, ld int, dst []float32, scale float32) {
 	width := 0
 	for _, w := range pieces {

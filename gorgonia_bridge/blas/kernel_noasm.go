@@ -2,5 +2,5 @@
 
 package blas
 
-// best is the kernel for this machine: without assembly, the one in Go.
+// best is the set of inner loops (see kernel.go) that matrix products use: without assembly, those in Go.
 var best = generic

@@ -2,7 +2,8 @@
 
 package tcp
 
-// Without the race detector these do nothing; see race.go.
+// sending and received tell the race detector that a write to a socket happens before the read at the
+// other end (race.go). In a build without -race they do nothing.
 
 func sending()  {}
 func received() {}

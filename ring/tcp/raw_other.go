@@ -8,5 +8,6 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// newRawLink returns nil: here all links are left to the netpoller.
+// newRawLink returns nil: only on Linux does a link make its own system calls (raw_linux.go). Elsewhere all
+// links read and write through net.Conn.
 func (t *Transport) newRawLink(*net.TCPConn, *tlsSealer, ring.Edge, Path) ring.Link { return nil }

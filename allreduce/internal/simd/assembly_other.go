@@ -8,5 +8,5 @@ func assembly() []Set { return nil }
 // Claim is a hint that b is about to be written. In this build it does nothing.
 func Claim([]byte) {}
 
-// Overwrite is copy, of len(dst) bytes.
+// Overwrite copies len(dst) bytes. In this build it is Go's copy.
 func Overwrite(dst, src []byte) { copy(dst, src[:len(dst)]) }

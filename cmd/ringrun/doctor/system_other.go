@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Reduced versions of the queries in system_linux.go, for other systems.
+// What ringrun doctor can find out about a host that does not run Linux: less than system_linux.go does.
 
 func (f *Facts) system() {
 	var u unix.Utsname

@@ -1,6 +1,6 @@
 // Package gate implements the two helper processes of proc.Guard, which keep workers from outliving ringrun.
 // The guard kills the registered process groups when its parent dies. The gate holds a new child process
-// until the guard has registered it, and then execs the real program.
+// until the guard has registered it, then pins it to its CPUs and execs the real program.
 //
 // Both helpers are the ringrun binary, and run inside this package's init. Go initializes packages by
 // dependencies and then by import path. This package imports little, so it runs before most others, whose

@@ -13,9 +13,9 @@ import (
 	"go.uber.org/zap"
 )
 
-// This file is the transfer over direct links, beside the ring. A peer that needs the state (a needer) requests
-// its missing pieces from a few peers that have it (donors) in parallel: see fetch. Each donor answers in
-// order: see serve. Mover.moveDirect calls both.
+// Copying the training state, cut into pieces, over direct links beside the ring. A peer that needs the state
+// (a needer) requests its missing pieces from a few peers that have it (donors) in parallel: see fetch. Each
+// donor answers in order: see serve. Mover.moveDirect calls both.
 
 const (
 	AsksAhead   = 2               // outstanding requests per donor
@@ -23,7 +23,7 @@ const (
 	fetchSilent = 3 * time.Second // a donor that sends nothing for this long is dropped
 )
 
-// errNoDonor reports that no donor delivered the state. The next generation broadcasts it round the ring.
+// errNoDonor reports that the donors did not deliver all pieces. The next generation broadcasts the state round the ring.
 var errNoDonor = errors.New("elastic: no donor could be reached directly")
 
 // A fetch is one generation's attempt to complete a partial state. Each donor is asked for the lowest pieces
@@ -92,7 +92,7 @@ func (f *fetch) lacks() int {
 	return f.have.missing
 }
 
-// fetchResult returns the result of a fetch. If no donor was reached, it breaks the ring so that the next
+// fetchResult returns the result of a fetch. If pieces are still missing, it breaks the ring so that the next
 // generation sends the state round it.
 func (m *Mover) fetchResult(g Group, have *partial) error {
 	if have.missing == 0 {

@@ -10,14 +10,18 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// Matching dialers with acceptors. An edge (ring.Edge) names a link by its two peers, epoch and lane. An
-// authenticated connection waits in the slot of its edge until this peer calls Accept for that edge,
-// or is refused once this peer has moved on to a newer epoch. Dial retries with backoff.
+// Matching the two ends of a link. An edge (ring.Edge) names a link by its two peers, epoch (the view's number)
+// and lane. One end, the dialer, calls Dial, which retries Connect with backoff. At the other end, the acceptor,
+// the authenticated connection waits in the slot of its edge until Accept is called for that edge; it is
+// refused once the acceptor has moved on to a newer epoch.
+//
+// If the acceptor cannot be dialed, as behind a NAT, it calls back: the acceptor calls Connect with back set,
+// and the dialer waits in AwaitCallback.
 
-// Accept passes authenticated connections for edge e to meet until meet succeeds; it fails, for
-// example, if the dialer has given up meanwhile. meet owns the connection, and its context ends
-// after HandshakeTime.
-func (l *Listener) Accept(ctx context.Context, e ring.Edge, meet func(context.Context, *Conn) error) error {
+// Accept passes authenticated connections for edge e to finish, the transport's part of the handshake, until
+// one succeeds. One fails, for example, if its dialer has given up meanwhile. finish owns the connection,
+// and its context ends after HandshakeTime.
+func (l *Listener) Accept(ctx context.Context, e ring.Edge, finish func(context.Context, *Conn) error) error {
 	ctx, end, err := l.begin(ctx, e, "accepts a link")
 	if err != nil {
 		return err
@@ -29,7 +33,7 @@ func (l *Listener) Accept(ctx context.Context, e ring.Edge, meet func(context.Co
 		select {
 		case c := <-s.arrived:
 			short, cancel := context.WithTimeout(ctx, HandshakeTime)
-			err := meet(short, c)
+			err := finish(short, c)
 			cancel()
 			l.untrack(c.Conn)
 			if err == nil {
@@ -42,7 +46,7 @@ func (l *Listener) Accept(ctx context.Context, e ring.Edge, meet func(context.Co
 }
 
 const (
-	// HandshakeTime is how long a dialer may take to authenticate, and later to answer the welcome.
+	// HandshakeTime is how long a dialer may take to authenticate, and later to answer once it is accepted.
 	// It is long because hundreds of peers may start on one host, and a dialer that times out
 	// retries, which adds to the load.
 	HandshakeTime = 10 * time.Second
@@ -50,7 +54,7 @@ const (
 	ConnectTime = 15 * time.Second
 
 	firstWait = 10 * time.Millisecond // before the next attempt to dial; doubles
-	longWait  = 250 * time.Millisecond
+	maxWait   = 250 * time.Millisecond
 )
 
 // Dial calls attempt until it succeeds or ctx ends. Only a refusal
@@ -62,7 +66,7 @@ func (l *Listener) Dial(ctx context.Context, e ring.Edge, attempt func(context.C
 	}
 	defer end()
 	var last error
-	for wait := firstWait; ctx.Err() == nil; wait = min(2*wait, longWait) {
+	for wait := firstWait; ctx.Err() == nil; wait = min(2*wait, maxWait) {
 		err := attempt(ctx)
 		if _, refused := errors.AsType[*RefusedError](err); err == nil || refused {
 			return err
@@ -115,7 +119,7 @@ func (l *Listener) begin(ctx context.Context, e ring.Edge, does string) (_ conte
 }
 
 // Connect connects to an address and runs the handshake. With back set, this end accepts the edge
-// and is calling back; see AwaitCallback. ctx must end after ConnectTime.
+// and is calling back; see AwaitCallback. The caller must limit ctx to ConnectTime.
 func (l *Listener) Connect(ctx context.Context, network, addr string, e ring.Edge, back bool) (*Conn, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
 	if err != nil {
@@ -169,7 +173,7 @@ type slot struct {
 	users   int
 }
 
-// A slotKey is an edge as this peer sees it, and whether the dialer calls back.
+// A slotKey is an edge as this peer sees it, and whether the connection is a callback of the acceptor.
 type slotKey struct {
 	ring.Edge
 	back bool
