@@ -196,7 +196,7 @@ func TestWriteRefuses(t *testing.T) {
 		`tensor "w": got 8 bytes, want 12 for [3] of F32`:   {short},
 		`write tensor "w": more bytes than its shape`:       {Of("w", w, 1)},
 		`write tensor "w": multiple Read calls`:             {failing},
-		`tensor "w" has the invalid shape [-2]`:                     {Of("w", w, -2)},
+		`tensor "w" has the invalid shape [-2]`:             {Of("w", w, -2)},
 		`with tensor "h" the file would be longer than any`: endless,
 	} {
 		if err := Write(io.Discard, nil, parts...); err == nil || !strings.Contains(err.Error(), want) {

@@ -159,7 +159,9 @@ type Mismatch struct {
 	Header ring.Header // of that peer's collective
 }
 
-func (m *Mismatch) Error() string { return fmt.Sprintf("rank %d has started another collective", m.Rank) }
+func (m *Mismatch) Error() string {
+	return fmt.Sprintf("rank %d has started another collective", m.Rank)
+}
 
 // checkPost compares a peer's post with our header.
 func (p *pages) checkPost(h *ring.Header, rank int) error {
