@@ -196,7 +196,7 @@ func newGroup(cfg Config, w *monitor, s *session.Session, arena *shm.Arena, choi
 	g.views.init(s)
 	g.replica = replica{sampler: &g.sampler, logger: cfg.Logger, choice: choice}
 	g.switchOn()
-	g.mover = transfer.Mover{Save: g.replica.save, Load: g.replica.load, Logger: cfg.Logger}
+	g.mover = transfer.Mover{Save: g.replica.save, Load: g.replica.load, Logger: cfg.Logger, Silence: cfg.Silence}
 	return g
 }
 

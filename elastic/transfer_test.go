@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/elastic/internal/transfer"
@@ -190,6 +191,23 @@ func TestDonorDies(t *testing.T) {
 				t.Errorf("pieces given: %v, want at most %d: what was there need not come again", d.given, most)
 			}
 		})
+	}
+}
+
+// Donors that pause for less than Silence are waited for, also if that is longer than is usual for a donor.
+func TestDonorsPause(t *testing.T) {
+	t.Parallel()
+	d := newDepot(t)
+	d.tap.see = func(p *peer, e ring.Edge, h ring.Header, _ []byte) error {
+		if d.gave(p, e, h) == 1 && e.Lane == transfer.Lane && h.Op == transfer.OpGive && h.Offset == 0 {
+			time.Sleep(4 * time.Second)
+		}
+		return nil
+	}
+	d.runLate()
+	d.equal()
+	if d.total() < bulkPieces {
+		t.Errorf("pieces given: %v; want all %d by direct links", d.given, bulkPieces)
 	}
 }
 

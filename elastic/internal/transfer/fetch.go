@@ -19,8 +19,8 @@ import (
 
 const (
 	AsksAhead   = 2               // outstanding requests per donor
-	fetchOpen   = 4 * time.Second // timeout for opening a direct link
-	fetchSilent = 3 * time.Second // a donor that sends nothing for this long is dropped
+	fetchOpen   = 4 * time.Second // timeout for opening a direct link, unless Mover.Silence is longer
+	fetchSilent = 3 * time.Second // a donor that sends nothing for this long is dropped; likewise
 )
 
 // errNoDonor reports that the donors did not deliver all pieces. The next generation broadcasts the state round the ring.
@@ -30,7 +30,10 @@ var errNoDonor = errors.New("elastic: no donor could be reached directly")
 // that no other donor was asked for. At the end, outstanding pieces are requested from a second donor, so that
 // one slow donor does not delay the transfer.
 type fetch struct {
-	g    Group
+	g           Group
+	dialTimeout time.Duration
+	idleTimeout time.Duration
+
 	mu   sync.Mutex // guards the fields below
 	have *partial
 	low  int           // no piece below is missing
@@ -41,6 +44,7 @@ type fetch struct {
 // fetch gets the missing pieces from a few donors in parallel.
 func (m *Mover) fetch(ctx context.Context, g Group, p Plan) error {
 	f := &fetch{g: g, have: m.partial, asks: make([]int, len(m.partial.pieces)), got: make(chan struct{})}
+	f.dialTimeout, f.idleTimeout = max(fetchOpen, m.Silence), max(fetchSilent, m.Silence)
 	began, lacked := time.Now(), f.have.missing
 	if lacked == 0 {
 		return nil
@@ -63,7 +67,7 @@ func (m *Mover) fetch(ctx context.Context, g Group, p Plan) error {
 					return
 				}
 				m.Logger.Warn("state does not come from a peer", zap.String("peer", peer), zap.Error(err))
-				if time.Since(began) >= fetchOpen && f.lacks() == lacked {
+				if time.Since(began) >= f.dialTimeout && f.lacks() == lacked {
 					return // nothing came from any donor, so the spares would fail too
 				}
 			}
@@ -108,7 +112,7 @@ func (m *Mover) fetchResult(g Group, have *partial) error {
 
 // from gets pieces from one donor until none is missing.
 func (f *fetch) from(ctx context.Context, donor string) error {
-	dctx, cancel := context.WithTimeout(ctx, fetchOpen)
+	dctx, cancel := context.WithTimeout(ctx, f.dialTimeout)
 	link, err := f.g.Links.Dial(dctx, f.g.edge(donor))
 	cancel()
 	if err != nil {
@@ -116,7 +120,7 @@ func (f *fetch) from(ctx context.Context, donor string) error {
 	}
 	defer link.Close()
 	defer context.AfterFunc(ctx, func() { link.Close() })()
-	alive := time.AfterFunc(fetchSilent, func() { link.Close() })
+	alive := time.AfterFunc(f.idleTimeout, func() { link.Close() })
 	defer alive.Stop()
 	var asked []int
 	defer func() {
@@ -190,7 +194,7 @@ func (f *fetch) receive(l ring.Link, i int, alive *time.Timer) error {
 		part := body[at : at+int(h.Length)]
 		for len(part) > 0 {
 			n, err := l.Read(part)
-			alive.Reset(fetchSilent)
+			alive.Reset(f.idleTimeout)
 			if err != nil && (err != io.EOF || n < len(part)) {
 				return err
 			}

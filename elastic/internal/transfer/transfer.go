@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/ring"
@@ -38,6 +39,9 @@ type Mover struct {
 	Save   func(w io.Writer) error // writes this peer's state; equal states must give equal bytes
 	Load   func(r io.Reader) error // loads all that it reads, or fails and changes nothing
 	Logger *zap.Logger
+
+	// Silence is how long the run lets a peer be silent. A donor is waited for at least that long.
+	Silence time.Duration
 
 	own     manifest // of this peer's state, when it was described
 	partial *partial // the group's state, as far as it has arrived; may be nil
