@@ -148,7 +148,7 @@ func TestOftenLate(t *testing.T) {
 	var wait sync.WaitGroup
 	errs := make([]error, len(v.Peers))
 	for rank := range v.Peers {
-		wait.Go(func() { errs[rank] = lateAgain(t.Context(), net, v, rank, ring.MaxGroup+1) })
+		wait.Go(func() { errs[rank] = lateAgain(t, net, v, rank, ring.MaxGroup+1) })
 	}
 	wait.Wait()
 	for rank, err := range errs {
@@ -159,13 +159,20 @@ func TestOftenLate(t *testing.T) {
 }
 
 // lateAgain lets one of two peers be late in turns.
-func lateAgain(ctx context.Context, net *ringtest.Net, v membership.View, rank, times int) error {
+func lateAgain(t *testing.T, net *ringtest.Net, v membership.View, rank, times int) (err error) {
+	ctx := t.Context()
 	r, err := ring.Open(ctx, ring.Config{Self: v.Peers[rank].ID, Peers: ids(v), Epoch: v.Epoch, Transport: net.Transport(v.Peers[rank].ID)})
 	if err != nil {
 		return err
 	}
 	gen := &generation{view: v, rank: rank, comm: allreduce.New(r, allreduce.Config{}), logger: zap.NewNop()}
-	defer gen.comm.Close()
+	// A peer that is done keeps its ring until all are; one that fails closes it, so that nobody waits for it.
+	t.Cleanup(func() { gen.comm.Close() })
+	defer func() {
+		if err != nil {
+			gen.comm.Close()
+		}
+	}()
 	m := new(member)
 	m.replica.sampler = &m.sampler
 	m.switchOn()
@@ -178,7 +185,7 @@ func lateAgain(ctx context.Context, net *ringtest.Net, v membership.View, rank, 
 		}
 		gen.participants = everybody{gen.comm}
 	}
-	return gen.comm.Barrier(ctx) // nobody closes what others use
+	return gen.comm.Barrier(ctx)
 }
 
 // First one of two peers is late, which the other one waits for, and then that one.
