@@ -30,7 +30,7 @@ func fileSystem(dir string) (free int64, noExec, noInodes, ok bool) {
 // Measure returns the processor count and the open-file limit.
 func Measure() Capacity { return Capacity{Processors: runtime.GOMAXPROCS(0), Files: FileLimit()} }
 
-// neverFragment is not implemented here, so the MTU check is skipped.
+// neverFragment returns false: only on Linux is fragmentation forbidden, so here the MTU check is skipped.
 func neverFragment(*net.UDPConn, bool) bool { return false }
 
 func pathMTU(*net.UDPConn, bool) int { return 0 }
