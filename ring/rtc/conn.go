@@ -13,14 +13,12 @@ import (
 
 	"github.com/pion/ice/v2"
 	"github.com/pion/logging"
-	"github.com/pion/transport/v2"
-	"github.com/pion/transport/v2/stdnet"
 	"github.com/pion/webrtc/v3"
 	"go.uber.org/zap"
 )
 
 // The wrapper around pion, the WebRTC library: its settings, the creation of offers and answers, and
-// adapters for its sockets and logs. ICE finds a pair of addresses, DTLS encrypts, SCTP carries the data.
+// an adapter for its logs. ICE finds a pair of addresses, DTLS encrypts, SCTP carries the data.
 
 // A conn is a pion PeerConnection with one data channel. Dial and Accept open it, and a link uses it.
 type conn struct {
@@ -35,15 +33,15 @@ type conn struct {
 
 // newAPI returns a pion API with the settings for ring links.
 func newAPI(cfg Config) (*webrtc.API, error) {
-	n, err := stdnet.NewNet() // lists the current network interfaces
+	n, err := newSockets(cfg.Local)
 	if err != nil {
 		return nil, fmt.Errorf("rtc: network: %w", err)
 	}
 	var s webrtc.SettingEngine
-	s.SetNet(sockets{n})
+	s.SetNet(n)
 	s.LoggerFactory = logs{cfg.Logger}
 	s.DetachDataChannels()
-	s.SetIncludeLoopbackCandidate(cfg.Loopback)
+	s.SetIncludeLoopbackCandidate(cfg.Loopback || n.own != nil)
 	s.SetICEMulticastDNSMode(ice.MulticastDNSModeDisabled)
 	s.SetNetworkTypes([]webrtc.NetworkType{webrtc.NetworkTypeUDP4, webrtc.NetworkTypeUDP6})
 	s.DisableActiveTCP(true)
@@ -229,32 +227,6 @@ func (c *conn) close() (err error) {
 		}
 	}()
 	return c.pc.GracefulClose()
-}
-
-// socketBytes is the receive buffer that we request; the system may grant less. The
-// default holds about a hundred packets. A sender on the same machine sends larger
-// bursts, and SCTP then needs a second, its shortest timeout, to notice that the
-// tail was lost.
-const socketBytes = 4 << 20
-
-// sockets opens pion's sockets, with larger buffers.
-type sockets struct{ *stdnet.Net }
-
-func (s sockets) ListenUDP(network string, addr *net.UDPAddr) (transport.UDPConn, error) {
-	c, err := s.Net.ListenUDP(network, addr)
-	if err == nil {
-		_ = c.SetReadBuffer(socketBytes) // a smaller buffer works too
-	}
-	return c, err
-}
-
-// ListenPacket opens the sockets towards TURN servers.
-func (s sockets) ListenPacket(network, addr string) (net.PacketConn, error) {
-	c, err := s.Net.ListenPacket(network, addr)
-	if u, ok := c.(*net.UDPConn); ok {
-		_ = u.SetReadBuffer(socketBytes)
-	}
-	return c, err
 }
 
 // logs forwards pion's logs to zap, all at debug level: pion warns of many events that

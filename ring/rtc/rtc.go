@@ -13,6 +13,7 @@
 //	dial.go     Dial and Accept: offers and answers
 //	message.go  their format, and the goroutines that send and receive them
 //	conn.go     the wrapper around pion, the WebRTC library
+//	sockets.go  the addresses and sockets that pion gets
 //	link.go     frames over a data channel
 //	window.go   flow and congestion control
 //	seal.go     the second encryption
@@ -26,6 +27,7 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"net/netip"
 	"sync"
 	"time"
 
@@ -72,6 +74,11 @@ type Config struct {
 	// Gather is how long to wait for the answers of the servers before an
 	// offer or answer is sent without them. Default: 1 s.
 	Gather time.Duration
+	// Local returns the address of this host that the peer is bound to. It is called for each
+	// new connection, which then uses only that address and those of the other IP family on the
+	// same interface, also towards STUN and TURN servers. A loopback address means loopback only,
+	// whatever Loopback says. Default, and for an invalid or unspecified address: all addresses.
+	Local func() netip.Addr
 	// Loopback offers loopback addresses too, for peers on one machine.
 	Loopback bool
 	// RelayOnly offers nothing but addresses on TURN servers.
