@@ -18,6 +18,7 @@ import (
 
 	"github.com/ringrun/ringrun/membership/input"
 	"github.com/ringrun/ringrun/membership/internal/consensus"
+	"github.com/ringrun/ringrun/membership/internal/relay"
 	"github.com/ringrun/ringrun/membership/settings"
 	"go.uber.org/zap"
 )
@@ -120,8 +121,9 @@ type Config struct {
 	// members that cannot reach each other. Default: 2.5 MB/s (20 Mbit/s).
 	RelayRate int
 
-	peers []string // further addresses to join at, under another launcher
-	host  host     // nil: this machine
+	peers  []string     // further addresses to join at, under another launcher
+	host   host         // nil: this machine
+	deaths relay.Deaths // see Find
 }
 
 // Limits of what a Config may hold.

@@ -30,17 +30,36 @@ func ControlClient(secret []byte, run string) (*http.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := relay.NewClient(hello.New(run, id, secret))
+	return controlClient(t, relay.NewClient(hello.New(run, id, secret)).Dial), nil
+}
+
+// ControlClient is the function of that name for a peer of the run: its requests take the node's own routes,
+// tunnels and relays among them. All calls return the same client, whose connections end with the node.
+func (n *Node) ControlClient() (*http.Client, error) { return n.control() }
+
+func (n *Node) newControlClient() (*http.Client, error) {
+	network := n.gossip.port.relay
+	t, err := network.TLS()
+	if err != nil {
+		return nil, err
+	}
+	return controlClient(t, func(ctx context.Context, addr string, kind byte) (net.Conn, error) {
+		s, _, err := network.Dial(ctx, addr, kind)
+		return s, err
+	}), nil
+}
+
+func controlClient(t *tls.Config, open func(ctx context.Context, addr string, kind byte) (net.Conn, error)) *http.Client {
 	dial := func(ctx context.Context, _, addr string) (net.Conn, error) {
 		ctx, cancel := context.WithTimeout(ctx, helloTimeout) // net/http keeps dialing after a request is cancelled
 		defer cancel()
-		conn, err := c.Dial(ctx, addr, hello.Control)
+		conn, err := open(ctx, addr, hello.Control)
 		if err != nil {
 			return nil, err
 		}
 		return tls.Client(conn, t), nil
 	}
-	return &http.Client{Transport: &http.Transport{DialContext: dial, IdleConnTimeout: controlTimeout / 2, DisableCompression: true}}, nil
+	return &http.Client{Transport: &http.Transport{DialContext: dial, IdleConnTimeout: controlTimeout / 2, DisableCompression: true}}
 }
 
 const (

@@ -17,6 +17,7 @@ import (
 	"github.com/ringrun/ringrun/membership/first"
 	"github.com/ringrun/ringrun/membership/handshake"
 	"github.com/ringrun/ringrun/membership/internal/hello"
+	"github.com/ringrun/ringrun/membership/internal/relay"
 	"go.uber.org/zap"
 )
 
@@ -24,7 +25,49 @@ import (
 // retries and backoff, and enters the gossip through the first peer that is in a group. If none is,
 // the error explains what happened at each address. Getting into a view comes later (admission.go).
 
-// join enters the gossip of an existing group, or reports that this peer founds the group.
+// Find looks for a run that has gone on without this host, and returns the address of one of its members,
+// for Config.Join. It asks at the addresses of cfg.Join, which may be none, and listens at cfg.Bind
+// meanwhile: members that cannot be dialed keep calling where their last relay was. When ctx ends first,
+// Find returns "" and no error. The port is free again when it returns.
+//
+// dead, which may be empty, are the IDs of members that have ended on this host, and view is the number of
+// the last view that any of them has known. The caller must be sure of both. Members that wait in that view,
+// because the dead might have gone on without them, then go on.
+func Find(ctx context.Context, cfg Config, view uint64, dead []string) (addr string, err error) {
+	cfg = cfg.withDefaults()
+	cfg.Found, cfg.deaths = true, relay.Deaths{View: view, Dead: dead} // with Found, Join may be empty
+	if err := cfg.validate(); err != nil {
+		return "", err
+	}
+	p, err := listen(cfg)
+	if err != nil {
+		return "", err
+	}
+	defer p.Shutdown()
+	ways := []func(context.Context) (string, error){func(ctx context.Context) (string, error) {
+		for sleep(ctx, firstPause) {
+			if all := p.relay.Callers(); len(all) > 0 {
+				return all[0], nil
+			}
+		}
+		return "", ctx.Err()
+	}}
+	for _, addr := range cfg.Join {
+		ways = append(ways, func(ctx context.Context) (string, error) {
+			for {
+				at, err := (&gossip{port: p}).locate(ctx, addr)
+				if err == nil || !sleep(ctx, lastPause) {
+					return at, err
+				}
+			}
+		})
+	}
+	addr, _ = first.Race[string]{}.Run(ctx, ways...)
+	return addr, nil
+}
+
+// join enters the gossip of an existing group, or reports that this peer founds the group. It also tries
+// the members that call at this peer's port.
 func (g *gossip) join(ctx context.Context, cfg Config) (founded bool, err error) {
 	if cfg.Found {
 		return g.foundOrJoin(ctx, cfg)
@@ -37,6 +80,11 @@ func (g *gossip) join(ctx context.Context, cfg Config) (founded bool, err error)
 	for {
 		left := max(retryTime, cfg.JoinWait) - time.Since(start)
 		addrs := cfg.joinAddrs()
+		for _, at := range g.port.relay.Callers() {
+			if !slices.Contains(addrs, at) {
+				addrs = append(addrs, at)
+			}
+		}
 		errs := g.tryAll(ctx, addrs, min(askTimeout, max(left, foundTimeout)))
 		if errs == nil {
 			return false, nil

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -29,6 +30,7 @@ type loop struct {
 
 	ticked time.Time // time up to which the agreement's clock has been advanced
 	calm   bool      // the agreement is idle, so the ticker runs at consensus.CalmTime
+	waited time.Time // when this peer last waited for a relay to come back
 	cutOff bool      // a pause without a quorum has been logged
 }
 
@@ -134,7 +136,7 @@ func (l *loop) flush() {
 	}
 	s := a.Status()
 	if s.Paused && !l.cutOff {
-		l.log.Warn("most of the view are dead, and this peer was cut off for a while: the others may have gone on, so it waits for word from them",
+		l.log.Warn(strings.TrimSuffix("most of the view are dead, and this peer was cut off for a while: the others may have gone on, so it waits for word from them. "+l.relay.Advice(), ". "),
 			zap.Uint64("epoch", v.Epoch))
 	}
 	l.cutOff = s.Paused
@@ -173,9 +175,15 @@ func (l *loop) contacts() []string {
 }
 
 // checkStranded ends a peer that has lost its quorum, and has asked in vain for JoinTimeout whether
-// there is a later view.
+// there is a later view. The time does not count in which it waits for the host of its relay to say.
 func (l *loop) checkStranded() {
-	if l.agreement.Stranded(int(l.cfg.JoinTimeout / tickTime)) {
+	if !l.agreement.Status().Paused {
+		return
+	}
+	if l.relay.AwaitsRelay() {
+		l.waited = time.Now()
+	}
+	if l.agreement.Stranded(int(l.cfg.JoinTimeout/tickTime)) && time.Since(l.waited) > l.cfg.JoinTimeout {
 		l.publish(consensus.View{}, fmt.Errorf("%w: most of view %d are dead, and may have gone on without %s before: nobody has answered for %v",
 			ErrStranded, l.agreement.Status().View.Epoch, l.cfg.ID, l.cfg.JoinTimeout))
 	}
@@ -201,6 +209,11 @@ func (l *loop) Missed(id string) {
 			}
 		}
 	})
+}
+
+// Died implements [relay.Agreement].
+func (l *loop) Died(d relay.Deaths) {
+	l.call(func(l *loop) { l.agreement.MarkDeadInView(d.View, d.Dead) })
 }
 
 // Awake implements [relay.Agreement]: the loop catches up before any call.

@@ -2,7 +2,10 @@ package membership
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"net/http"
+	"net/netip"
 	"slices"
 	"sync"
 	"time"
@@ -16,9 +19,10 @@ import (
 // (Signal) and streams (Dial) to other members. One goroutine (loop.go) owns the consensus state;
 // most methods run a function on it.
 type Node struct {
-	cfg    Config
-	gossip *gossip
-	log    *zap.Logger
+	cfg     Config
+	gossip  *gossip
+	log     *zap.Logger
+	control func() (*http.Client, error) // makes the client on first use
 
 	policy   policy
 	messages chan consensus.Message
@@ -39,7 +43,8 @@ type Node struct {
 const (
 	maxMessages  = 4096 // queued for the loop; more are dropped, like lost packets
 	maxSignals   = 256
-	leaveTimeout = 50 * time.Millisecond // for gossiping that this peer leaves
+	leaveTimeout = 50 * time.Millisecond   // for gossiping that this peer leaves
+	relayLinger  = 1500 * time.Millisecond // see Leave
 )
 
 // Start joins the gossip group, or founds one, and returns when gossip is up.
@@ -58,6 +63,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 		quit:     make(chan struct{}),
 		changed:  make(chan struct{}),
 	}
+	n.control = sync.OnceValues(n.newControlClient)
 	var err error
 	if n.gossip, err = startGossip(ctx, cfg, n.deliver); err != nil {
 		return nil, err
@@ -80,6 +86,10 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	}
 	l.relay.Report(l)
 	n.running.Go(l.run)
+	p := n.gossip.port
+	p.wg.Go(func() {
+		p.own.watch(func(to netip.AddrPort) { n.call(func(l *loop) { l.notices.moved(cfg.ID, to.String()) }) })
+	})
 	return n, nil
 }
 
@@ -127,12 +137,18 @@ func (n *Node) publish(v consensus.View, err error) {
 }
 
 // Others returns the addresses through which an excluded peer can rejoin: the members of the newest
-// view known, even if it excludes this peer; the peers that gossip thinks alive; and the join addresses.
+// view known, even if it excludes this peer; the peers that gossip thinks alive; the join addresses;
+// and, once it is excluded, those at which it has reached its relays.
 func (n *Node) Others() []string {
 	n.mu.Lock()
-	v := n.newest
+	v, excluded := n.newest, errors.Is(n.err, ErrExcluded)
 	n.mu.Unlock()
 	var addrs []string
+	if excluded {
+		for _, at := range n.gossip.port.relay.Contacts() {
+			addrs = append(addrs, at.String())
+		}
+	}
 	for _, p := range v.Members() {
 		addrs = append(addrs, p.Addr)
 	}
@@ -243,14 +259,24 @@ func (n *Node) call(f func(*loop)) bool {
 func (n *Node) Retire() { n.call(func(l *loop) { l.agreement.Leave() }) }
 
 // Leave requests a view without this peer, waits until that is decided, all peers are leaving, or
-// ctx ends, and closes the node.
+// ctx ends, and closes the node. If no other relay stays, it first goes on relaying for a moment: the
+// others may be ending too, and need it for their last step.
 func (n *Node) Leave(ctx context.Context) error {
 	defer n.Close()
 	n.Retire()
 	for {
-		gone := true // if the node is closed
-		n.call(func(l *loop) { gone = l.leftOut() || l.agreement.Status().View.Epoch == 0 || l.agreement.AllLeave() })
+		gone, last := true, false // if the node is closed
+		n.call(func(l *loop) {
+			a := l.agreement
+			gone = l.leftOut() || a.Status().View.Epoch == 0 || a.AllLeave()
+			last = a.AllLeave() || !slices.ContainsFunc(a.Status().View.Members(), func(p consensus.Peer) bool { return !OnlyDialsOut(p.Addr) })
+		})
 		if gone {
+			for end := time.Now().Add(relayLinger); last && n.gossip.port.relay.Relaying() && time.Now().Before(end); {
+				if !sleep(ctx, tickTime) {
+					break
+				}
+			}
 			n.gossip.leave(leaveTimeout)
 			return nil
 		}

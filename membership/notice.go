@@ -27,6 +27,9 @@ const (
 	LeftOut   What = "left out"  // view Epoch is without this peer
 	Paused    What = "paused"    // this peer is waiting for a quorum; Text says why
 	Resumed   What = "resumed"   // the pause is over
+	// Moved says that this peer's address in the view is no longer its host's; it listens at Addr.
+	// Members relay for it, and it should Retire and join again under a new ID.
+	Moved What = "moved"
 )
 
 // notices calls Config.Notice with what has changed in the consensus since the last update. It
@@ -101,6 +104,13 @@ func (n *notices) changes(a *consensus.Agreement, s consensus.Status) {
 		n.tell(Notice{What: Proposed, Peer: all[r].ID, Epoch: n.epoch})
 	}
 	n.voted = s.Voted
+}
+
+// moved emits Moved.
+func (n *notices) moved(self, addr string) {
+	if n.tell != nil {
+		n.tell(Notice{What: Moved, Peer: self, Addr: addr, Epoch: n.epoch})
+	}
 }
 
 // pause emits Paused or Resumed.

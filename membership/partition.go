@@ -72,7 +72,7 @@ func (p *pause) update(l *loop) {
 	case p.began.IsZero():
 		p.began, p.epoch = time.Now(), v.Epoch
 		l.notices.pause(true, why())
-		l.log.Warn(why() + ": " + l.policy.consequence())
+		l.log.Warn(why() + ": " + l.policy.consequence(l.relay.Advice()))
 	case l.policy.stop && time.Since(p.alone) > stopAfter:
 		l.publish(consensus.View{}, fmt.Errorf("%w: %s", ErrPartitioned, why()))
 	}
@@ -91,13 +91,13 @@ func describeMissing(v consensus.View, missing []consensus.Peer, silence time.Du
 		time.Now().Add(-silence).Format(time.TimeOnly), strings.Join(names, ", "), len(missing), len(v.Members()), v.Epoch)
 }
 
-// consequence describes for the log what the policy does next.
-func (p policy) consequence() string {
+// consequence describes for the log what the policy does next. advice may be "".
+func (p policy) consequence(advice string) string {
 	if p.stop {
 		return fmt.Sprintf("the run ends in %v unless they answer", stopAfter)
 	}
-	return "this peer waits, and loses nothing. It goes on when they answer; " +
-		"if they will not, end their processes or start their hosts again, or end this run"
+	return "this peer waits, and loses nothing. " + cmp.Or(advice,
+		"It goes on when they answer; if they will not, end their processes or start their hosts again, or end this run")
 }
 
 // errEnded tells a witness that nobody trains any more.
@@ -126,7 +126,7 @@ func Witness(ctx context.Context, cfg Config) error {
 			n.Close()
 			return err
 		}
-		cfg.Join = n.Others()
+		cfg.Join, cfg.Bind = n.Others(), n.Bound(ctx).String()
 		n.log.Warn("the group went on without this witness; joining again")
 		n.Close()
 	}

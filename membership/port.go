@@ -32,8 +32,10 @@ type port struct {
 	host
 	self     *hello.Identity
 	log      *zap.Logger
-	listener net.Listener
-	socket   net.PacketConn
+	listener net.Listener                   // the first
+	socket   atomic.Pointer[net.PacketConn] // the newest, from which packets are sent
+	sockets  sync.Map                       // all by address, since the host may get one back
+	own      ownAddress
 	relay    *relay.Network
 	services sync.Map // serviceListeners by name
 	crowd    *strangers.Crowd
@@ -68,6 +70,10 @@ type host interface {
 	Listen(addr string) (net.Listener, net.PacketConn, error)
 	// Dial opens a connection. If nobody listens there, the error wraps syscall.ECONNREFUSED.
 	Dial(ctx context.Context, addr string) (net.Conn, error)
+	// Has reports whether an address is the host's.
+	Has(ip netip.Addr) bool
+	// Addrs returns the host's addresses, with the names of their network interfaces.
+	Addrs() map[netip.Addr]string
 }
 
 var _ memberlist.NodeAwareTransport = (*port)(nil)
@@ -82,14 +88,14 @@ func listen(cfg Config) (*port, error) {
 		return nil, err
 	}
 	p := &port{
-		host: cfg.host, self: hello.New(cfg.Run, cfg.ID, cfg.Secret), log: cfg.Logger, listener: l, socket: s,
+		host: cfg.host, self: hello.New(cfg.Run, cfg.ID, cfg.Secret), log: cfg.Logger, listener: l,
 		packets: make(chan *memberlist.Packet), streams: make(chan net.Conn), slots: make(chan struct{}, maxStreams),
 	}
 	p.ctx, p.end = context.WithCancel(context.Background())
 	p.crowd = strangers.New(strangers.Limits{}, func(line string) { p.log.Warn("gossip: " + line) })
 	at, err := advertised(cfg.Advertise, relay.AddrPort(l.Addr()))
 	p.relay = relay.New(p.ctx, relay.Config{
-		Self: p.self, Listens: at, Rate: cfg.RelayRate, Reach: cfg.Reach, Logger: cfg.Logger,
+		Self: p.self, Listens: at, Rate: cfg.RelayRate, Reach: cfg.Reach, Deaths: cfg.deaths, Logger: cfg.Logger,
 		TLS: func() (*tls.Config, error) { return TLS(cfg.Secret, cfg.Run, cfg.ID) },
 	}, p)
 	if err == nil && cfg.Control != nil {
@@ -101,15 +107,41 @@ func listen(cfg Config) (*port, error) {
 		s.Close()
 		return nil, err
 	}
-	p.wg.Go(p.accept)
-	p.wg.Go(p.receive)
+	p.own.init(p, relay.AddrPort(l.Addr()), at)
+	p.adopt(l, s)
 	return p, nil
 }
 
-// accept serves the listener until it is closed.
-func (p *port) accept() {
+// adopt serves a listener and a socket until Shutdown, and sends packets from that socket.
+func (p *port) adopt(l net.Listener, s net.PacketConn) {
+	p.socket.Store(&s)
+	p.sockets.Store(relay.AddrPort(l.Addr()), &s)
+	p.wg.Go(func() { p.accept(l) })
+	p.wg.Go(func() { p.receive(s) })
+	p.wg.Go(func() {
+		<-p.ctx.Done()
+		l.Close()
+		s.Close()
+	})
+}
+
+// listenAlso listens at a further address of the host, and sends packets from there.
+func (p *port) listenAlso(at netip.AddrPort) error {
+	if s, ok := p.sockets.Load(at); ok {
+		p.socket.Store(s.(*net.PacketConn))
+		return nil
+	}
+	l, s, err := p.Listen(at.String())
+	if err == nil {
+		p.adopt(l, s)
+	}
+	return err
+}
+
+// accept serves a listener until it is closed.
+func (p *port) accept(l net.Listener) {
 	for {
-		c, err := p.listener.Accept()
+		c, err := l.Accept()
 		if err != nil {
 			if !sleep(p.ctx, 50*time.Millisecond) {
 				return
@@ -163,11 +195,11 @@ func (p *port) serve(c net.Conn, stranger *strangers.Stranger) {
 	}
 }
 
-// receive reads packets until the socket is closed.
-func (p *port) receive() {
+// receive reads packets until a socket is closed.
+func (p *port) receive(s net.PacketConn) {
 	buf := make([]byte, udpBytes)
 	for {
-		n, addr, err := p.socket.ReadFrom(buf)
+		n, addr, err := s.ReadFrom(buf)
 		if err != nil {
 			if !sleep(p.ctx, time.Millisecond) {
 				return
@@ -195,7 +227,7 @@ func (p *port) Deliver(b []byte, from netip.AddrPort) {
 
 // Send implements [relay.Port].
 func (p *port) Send(b []byte, to netip.AddrPort) error {
-	_, err := p.socket.WriteTo(b, net.UDPAddrFromAddrPort(to))
+	_, err := (*p.socket.Load()).WriteTo(b, net.UDPAddrFromAddrPort(to))
 	return err
 }
 
@@ -203,8 +235,7 @@ func (p *port) Send(b []byte, to netip.AddrPort) error {
 // It may be called more than once.
 func (p *port) Shutdown() error {
 	p.end()
-	p.listener.Close()
-	p.socket.Close()
+	p.listener.Close() // at once: those whose streams have just ended ask whether this peer is dead
 	p.wg.Wait()
 	p.relay.Wait()
 	p.crowd.Close()
@@ -335,19 +366,19 @@ func hostAddr() netip.Addr {
 		return best
 	}
 	for _, a := range all {
-		p, err := netip.ParsePrefix(a.String())
-		if err != nil || !p.Addr().IsGlobalUnicast() {
+		ip := ipOf(a)
+		if !ip.IsGlobalUnicast() {
 			continue
 		}
 		score := 1
-		if p.Addr().IsPrivate() {
+		if ip.IsPrivate() {
 			score++
 		}
-		if p.Addr().Is4() {
+		if ip.Is4() {
 			score += 2
 		}
 		if score > bestScore {
-			best, bestScore = p.Addr(), score
+			best, bestScore = ip, score
 		}
 	}
 	return best

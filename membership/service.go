@@ -90,6 +90,20 @@ func (n *Node) Observed() (addr netip.AddrPort, reachable bool) {
 // STUN returns the addresses of members that answer STUN on their gossip port.
 func (n *Node) STUN() []string { return n.gossip.port.relay.STUN() }
 
+// UseTunnels lets a peer that can only dial outwards keep a tunnel to each other such peer, up to 16.
+// Gossip, votes and streams take the tunnel, and so need no relay. open returns a reliable byte stream
+// to a peer that is encrypted, and authenticated at both ends. It is called at both: with dial set at
+// one, while the other waits for that until ctx ends. Close must end a Read or Write that waits.
+func (n *Node) UseTunnels(open func(ctx context.Context, peer string, dial bool) (io.ReadWriteCloser, error)) {
+	n.gossip.port.relay.Tunnels.Use(open)
+}
+
+// Tunnel asks for a tunnel to any peer of the view, as that peer must too, and reports whether it works.
+// If it does not and is not expected to soon, the error says why.
+func (n *Node) Tunnel(peer string) (works bool, err error) {
+	return n.gossip.port.relay.Tunnels.Want(peer)
+}
+
 // A service stream begins with the service's name and the relay's ID, each prefixed with a length
 // byte. The answer is one of these bytes.
 const (

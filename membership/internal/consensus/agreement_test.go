@@ -20,6 +20,7 @@ var update = flag.Bool("update", false, "write the golden files anew")
 //	found a expect 3   founds a group that waits for three
 //	join d             asks to be let in
 //	kill a             dies; its port refuses
+//	report a           its host tells the others which view a has known last
 //	stop b, cont b     SIGSTOP, SIGCONT
 //	cut a b | c d      nothing passes between the sides; others reach both
 //	heal               all is connected, and nothing is held
@@ -78,6 +79,7 @@ func TestPlantedScripts(t *testing.T) {
 		}}},
 		{"half_silent", plant{name: "silence is proof of death", liar: true}},
 		{"outwards_given_up", plant{name: "who was given up still counts", counts: true}},
+		{"host_reports_later_view", plant{name: "reports count for any view", anyView: true}},
 		{"prefer_half", plant{name: "either half is enough", quorum: func(v View, dead, have ids) bool {
 			members, _, _ := count(v, dead, have)
 			return quorum(v, dead, have) || 2*members == len(v.Members())
@@ -216,6 +218,8 @@ func (w *world) about(name string, p *process) error {
 	switch name {
 	case "kill":
 		w.kill(p)
+	case "report":
+		w.report(p)
 	case "stop":
 		w.stop(p)
 	case "cont":

@@ -73,7 +73,7 @@ func (a *Agreement) suspectsInLargeView() (out []Peer) {
 // was last heard. It returns none while the change may still succeed without them.
 func (a *Agreement) Stalled() (missing []Peer, ticks int) {
 	wantedAt := a.loss.wantedAt
-	if a.view.Epoch == 0 || a.excluded || wantedAt < 0 || a.now-wantedAt < a.stallTicks() || a.largeView() && a.proposer.proposal == nil {
+	if a.view.Epoch == 0 || a.excluded || wantedAt < 0 || a.now-wantedAt < pauseAfter*a.treeDepth() || a.largeView() && a.proposer.proposal == nil {
 		return nil, 0
 	}
 	have := ids{a.self.ID: true}
@@ -87,21 +87,17 @@ func (a *Agreement) Stalled() (missing []Peer, ticks int) {
 			missing, last = append(missing, p), max(last, heard)
 		}
 	}
-	if len(missing) == 0 || quorum(a.view, a.lost(have, have), have) {
+	if len(missing) == 0 || quorum(a.view, a.lost(have, have), have) || a.mayGiveUp(have) && a.now-wantedAt < pauseAfter*a.treeDepth()+silence {
 		return nil, 0
 	}
 	return missing, a.now - last
 }
 
-// stallTicks is how long a change of view may wait before Stalled reports it. It is longer where
-// members that can only dial outwards may be given up first.
-func (a *Agreement) stallTicks() int {
-	for _, p := range a.view.Members() {
-		if a.only != nil && a.only(p) {
-			return pauseAfter*a.treeDepth() + silence
-		}
-	}
-	return pauseAfter * a.treeDepth()
+// mayGiveUp reports whether the view has a member that can only dial outwards, and one of the members
+// in have can be dialed, and so may yet give it up.
+func (a *Agreement) mayGiveUp(have ids) bool {
+	all := a.view.Members()
+	return a.only != nil && slices.ContainsFunc(all, a.only) && slices.ContainsFunc(all, func(p Peer) bool { return have[p.ID] && !a.only(p) })
 }
 
 // lastHeard records when each member was last known to be alive.
@@ -232,7 +228,9 @@ func (m *quorumLoss) mayStand() bool {
 }
 
 // pauses reports whether the quorum is lost and this peer must wait instead of starting a last stand.
-func (m *quorumLoss) pauses() bool { return m.lostQuorum >= 0 && (m.cutOff || m.hasLateProof()) }
+func (m *quorumLoss) pauses() bool {
+	return m.lostQuorum >= 0 && (m.cutOff && len(m.stayed) < len(m.dead) || m.hasLateProof())
+}
 
 // outwards is the state for members that can only dial outwards (behind a NAT, say). They have no
 // port that could refuse a probe, so their death cannot be proven. Proof matters when exactly half
@@ -256,6 +254,7 @@ type outwards struct {
 	only   func(Peer) bool // Config.Outwards; may be nil
 	gaveUp ids             // members that we have given up
 	inTime ids             // members proven dead in time
+	stayed ids             // dead members that have known no later view; see MarkDeadInView
 }
 
 // silence is the number of ticks without a message after which an outwards-only member may be given
@@ -270,7 +269,7 @@ const (
 	InTime = maxProofAge * TickTime
 )
 
-func (o *outwards) begin() { o.gaveUp, o.inTime = ids{}, ids{} }
+func (o *outwards) begin() { o.gaveUp, o.inTime, o.stayed = ids{}, ids{}, ids{} }
 
 // GiveUp records that no member has heard an outwards-only member for silence ticks.
 func (a *Agreement) GiveUp(id string) {
@@ -283,6 +282,19 @@ func (a *Agreement) GiveUp(id string) {
 func (a *Agreement) MarkDeadInTime(id string) {
 	a.inTime[id] = true
 	a.MarkDead(id)
+}
+
+// MarkDeadInView handles the report of a host that these members have ended there, and have known no view
+// after the one with this number. Proofs must come in time only because the dead may have gone on without
+// this peer; so for that view the report is as good as a proof in time, however late it is. The host writes
+// each view to its disk well within the quarantine, before any newcomer could follow one that it has missed.
+func (a *Agreement) MarkDeadInView(epoch uint64, dead []string) {
+	for _, id := range dead {
+		if epoch == a.view.Epoch && a.view.has(id) && id != a.self.ID {
+			a.stayed[id] = true
+			a.MarkDeadInTime(id)
+		}
+	}
 }
 
 // lost returns the members whose votes are not needed when the members in have, exactly half of

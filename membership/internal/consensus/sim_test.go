@@ -140,6 +140,7 @@ type scenario struct {
 	born     int
 	chance   float64 // of an event at each tick
 	outwards float64 // share of the peers that can only dial outwards
+	reports  bool    // the hosts of dead peers report them now and then
 	events   []func()
 }
 
@@ -165,7 +166,9 @@ func simulate(seed uint64, p plant, logf func(string, ...any)) (sum tally, err e
 			err = v.error
 		}
 	}()
-	newScenario(w).run()
+	s := newScenario(w)
+	s.reports = seed%4 == 2
+	s.run()
 	sum = tally{Views: len(w.views), Stands: w.stands, Forks: min(w.forks, 1), Stepped: w.stepped}
 	w.settled(&sum)
 	return sum, nil
@@ -224,6 +227,9 @@ func (s *scenario) run() {
 	for range troubleTicks {
 		if s.world.chance(s.chance) {
 			s.events[s.rng.IntN(len(s.events))]()
+		}
+		if s.reports && s.now%20 == 0 {
+			s.report(s.all[s.now/20%len(s.all)])
 		}
 		s.step()
 	}

@@ -58,6 +58,7 @@ type plant struct {
 	prefer  bool                           // it shows only where somebody is preferred
 	counts  bool                           // who was given up is told that it counts
 	anybody bool                           // also those give up others that can only dial outwards themselves
+	anyView bool                           // the report of a host counts, whichever view it names
 }
 
 // way is the direction from one peer to another.
@@ -387,6 +388,19 @@ func (w *world) healthy(since int) bool {
 }
 
 func (w *world) kill(p *process) { p.dead, p.stopped = true, false }
+
+// report lets the host of a dead peer tell all that it reaches which view that peer has known last.
+func (w *world) report(dead *process) {
+	for _, p := range w.awake() {
+		if epoch := dead.seen.Epoch; dead.dead && !onlyOut(Peer{ID: dead.name}) && w.reach(p.name, dead.name) {
+			if w.plant.anyView {
+				epoch = p.a.view.Epoch
+			}
+			p.a.MarkDeadInView(epoch, []string{dead.name})
+			w.flush(p)
+		}
+	}
+}
 
 // probe looks for proofs of death, which come late, but are true.
 func (w *world) probe(p *process) {

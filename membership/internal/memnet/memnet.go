@@ -65,13 +65,13 @@ func (h *Host) place(at netip.AddrPort) place {
 
 // Listen listens by TCP and UDP at one port. Both end when one is closed.
 func (h *Host) Listen(addr string) (net.Listener, net.PacketConn, error) {
+	n := h.net
+	n.mu.Lock()
+	defer n.mu.Unlock()
 	at, err := netip.ParseAddrPort(addr)
 	if err != nil || at.Addr() != h.addr {
 		return nil, nil, fmt.Errorf("listen at %s on a host with address %v: %w", addr, h.addr, err)
 	}
-	n := h.net
-	n.mu.Lock()
-	defer n.mu.Unlock()
 	if n.ports == nil {
 		n.ports, n.sent = make(map[place]*port), make(map[[2]netip.AddrPort]bool)
 	}
@@ -116,6 +116,16 @@ func (h *Host) Dial(_ context.Context, addr string) (net.Conn, error) {
 	return c, nil
 }
 
+// Has reports whether an address is that of the host.
+func (h *Host) Has(ip netip.Addr) bool { return h.Addrs()[ip] != "" }
+
+// Addrs returns the address of the host, with the name of its network interface.
+func (h *Host) Addrs() map[netip.Addr]string {
+	h.net.mu.Lock()
+	defer h.net.mu.Unlock()
+	return map[netip.Addr]string{h.addr: "eth0"}
+}
+
 // Forward enables port forwarding for the ports at which the host listens from now on.
 func (h *Host) Forward() *Host {
 	h.open = true
@@ -132,13 +142,14 @@ func (h *Host) Forget() {
 	h.conns = nil
 }
 
-// Move puts the host behind another router, where nobody reaches it at its old address.
+// Move gives the host another address and router, which may be "". Nobody reaches it at the old address.
 func (h *Host) Move(addr, router string) {
 	h.Forget()
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
 	maps.DeleteFunc(h.net.ports, func(_ place, p *port) bool { return p.host == h })
-	h.addr, h.router = netip.MustParseAddr(addr), netip.MustParseAddr(router)
+	h.addr = netip.MustParseAddr(addr)
+	h.router, _ = netip.ParseAddr(router)
 }
 
 // A port is where a host listens.

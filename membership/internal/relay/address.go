@@ -3,11 +3,14 @@ package relay
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"sync"
 	"time"
 
+	"github.com/ringrun/ringrun/membership/first"
 	"github.com/ringrun/ringrun/membership/internal/hello"
 	"go.uber.org/zap"
 )
@@ -15,6 +18,7 @@ import (
 // Reachability check: a joining peer finds out whether others can dial it. It asks a member, and a
 // few at other sites (subnets), to connect back by TCP and UDP. If one of them cannot, the peer
 // takes a virtual address, derived from its ID, and keeps connections to members that relay for it.
+// So it does if a firewall stands between it and a member of its own site.
 
 // Locate runs the check against the member at an address, and sets this peer's address. A newcomer
 // calls it before gossip starts. After an error nothing is set, since an address is for life.
@@ -32,6 +36,9 @@ func (n *Network) Locate(ctx context.Context, at string) error {
 		answers = append(answers, n.askMembers(ctx, asked.Far)...)
 	}
 	reached, why := conclude(answers)
+	if why == "" {
+		why = n.findFirewall(ctx, asked)
+	}
 	if why == "" {
 		n.address.Store(&reached)
 		n.keepNattedOnly(answers)
@@ -67,7 +74,7 @@ const (
 	backTime = 2 * time.Second        // for a member to connect back by TCP, and again by UDP: both ends may be busy
 	hideTime = 500 * time.Millisecond // the same by TCP for a newcomer behind a NAT, which probably lets nobody in
 	askTime  = 6 * time.Second        // for the newcomer's whole request
-	maxFar   = 3                      // members at other sites that are asked
+	maxFar   = 3                      // members at other sites that are asked, and of its own that are dialed
 )
 
 // A reachQuestion requests the check. It is sent as JSON over a kept connection (conn.go).
@@ -81,6 +88,7 @@ type reachAnswer struct {
 	Reached netip.AddrPort   `json:"reached,omitzero"` // where the newcomer has answered; zero: nowhere
 	Why     string           `json:"why,omitempty"`    // why it was not reached
 	Far     []netip.AddrPort `json:"far,omitempty"`    // other members to ask; see routes.otherSites
+	Near    []netip.AddrPort `json:"near,omitempty"`   // members to dial; see routes.sameSite
 
 	id     string // of the member
 	natted bool   // it does not answer by UDP at Self: the newcomer reaches it at another address
@@ -94,7 +102,7 @@ func (n *Network) checkBack(ctx context.Context, id string, from netip.AddrPort,
 		a.Why = "it does not say where it listens"
 	} else {
 		a.Reached, a.Why = n.reachBack(ctx, id, q.At, netip.AddrPortFrom(from.Addr(), q.At.Port()))
-		a.Far = n.routes.otherSites(a.Self, q.At)
+		a.Far, a.Near = n.routes.otherSites(a.Self, q.At), n.routes.sameSite(a.Self, q.At)
 	}
 	if a.Why != "" {
 		n.Logger.Info("gossip: a peer can only dial outwards, members relay for it", zap.String("peer", id), zap.String("because", a.Why))
@@ -157,6 +165,44 @@ func (r *routes) otherSites(self, newcomer netip.AddrPort) (all []netip.AddrPort
 		}
 	}
 	return all[:min(len(all), maxFar)]
+}
+
+// sameSite returns a few dialable members of the newcomer's site, on other hosts than it and this peer.
+func (r *routes) sameSite(self, newcomer netip.AddrPort) (all []netip.AddrPort) {
+	seen := map[netip.Addr]bool{self.Addr(): true, newcomer.Addr(): true}
+	for _, p := range r.all() {
+		if ip := p.addr.Addr(); len(all) < maxFar && !seen[ip] && siteOf(ip) == siteOf(newcomer.Addr()) && len(p.meta.Through) == 0 {
+			seen[ip] = true
+			all = append(all, p.addr)
+		}
+	}
+	return all
+}
+
+// findFirewall dials the members in a.Near. It names one that takes no connection from this peer, twice,
+// although it answers through the member that was asked; else it returns "".
+func (n *Network) findFirewall(ctx context.Context, a reachAnswer) (why string) {
+	ctx, cancel := context.WithTimeout(ctx, askTime)
+	defer cancel()
+	var ways []func(context.Context) (string, error)
+	for _, at := range a.Near {
+		direct := route{at: at.String()}
+		through := route{open: func(ctx context.Context) (net.Conn, error) { return n.dialThrough(ctx, a.id, at, 0) }}
+		ways = append(ways, func(ctx context.Context) (string, error) {
+			for _, by := range []route{direct, through, direct} {
+				s, _, err := n.dialFirst(ctx, []route{by}, hello.Probe)
+				if err == nil {
+					s.Close()
+				}
+				if connects := err == nil || errors.Is(err, hello.ErrMute); connects != (by.open != nil) || ctx.Err() != nil {
+					return "", ErrNoRoute // there is no firewall, or that member is dead
+				}
+			}
+			return fmt.Sprintf("it reaches the member at %v only through %s", at, a.id), nil
+		})
+	}
+	why, _ = first.Race[string]{}.Run(ctx, ways...)
+	return why
 }
 
 // siteOf returns the prefix that the addresses of one site are likely to have in common.

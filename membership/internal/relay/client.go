@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/ringrun/ringrun/membership/internal/hello"
 )
@@ -15,10 +16,12 @@ import (
 // A Client dials peers for a process that is not a peer itself, such as a launcher; see
 // membership.ControlClient. A peer behind a NAT has only a virtual address, and is reached through a
 // member that relays for it. A Client has no gossip to tell it of such members, so it remembers
-// those that it has dialed before.
+// those that it has dialed before. A peer on this machine will do, even if it is behind a NAT.
 type Client struct {
 	self *hello.Identity
 	dial func(ctx context.Context, addr string) (net.Conn, error)
+
+	hidden atomic.Bool // a peer behind a NAT has answered
 
 	mu      sync.Mutex // guards members
 	members []string   // addresses that have answered, most recent first
@@ -31,12 +34,17 @@ func NewClient(self *hello.Identity) *Client { return &Client{self: self, dial: 
 const maxMembers = 3
 
 // Dial opens an authenticated stream; kind is one of package hello's. For a peer behind a NAT it
-// tries the peer's port on this machine, then asks the remembered members to relay.
+// tries the peer's port on this machine, then asks the remembered members to relay. In a run with such
+// peers it asks them for any other as well, whose address may be private or behind a firewall.
 func (c *Client) Dial(ctx context.Context, addr string, kind byte) (net.Conn, error) {
 	routes, virtualAddr := []route{c.direct(addr, true)}, netip.Addr{}
-	if OnlyDialsOut(addr) {
-		to := netip.MustParseAddrPort(addr)
-		routes, virtualAddr = c.routes(to), to.Addr()
+	switch to, err := netip.ParseAddrPort(addr); {
+	case err != nil:
+	case Virtual(to.Addr()):
+		routes, virtualAddr = append(c.ownRoutes(to.Port()), c.relayRoutes(to)...), to.Addr()
+	case c.hidden.Load():
+		routes = append([]route{c.direct(addr, false)}, c.relayRoutes(to)...)
+		routes[0].proof = !to.Addr().IsPrivate()
 	}
 	m, err := tryRoutes(ctx, routes, func(ctx context.Context, by route) (authConn, error) {
 		m, err := by.connect(ctx, c.self, kind)
@@ -51,9 +59,10 @@ func (c *Client) Dial(ctx context.Context, addr string, kind byte) (net.Conn, er
 		return nil, fmt.Errorf("the peer with the virtual address %s has ended, or has no connection to a relay: %w", virtualAddr, ErrNoRoute)
 	case err != nil:
 		return nil, err
-	case !virtualAddr.IsValid():
-		c.rememberRelay(addr)
+	case virtualAddr.IsValid():
+		c.hidden.Store(true)
 	}
+	c.rememberRelay(m.RemoteAddr().String()) // that peer, or its relay
 	return m.Conn, nil
 }
 
@@ -78,14 +87,22 @@ func (c *Client) rememberRelay(addr string) {
 	c.members = append([]string{addr}, others[:min(len(others), maxMembers-1)]...)
 }
 
-// routes returns the routes to a virtual address: this machine's addresses, then the relays.
-func (c *Client) routes(to netip.AddrPort) (all []route) {
+// ownRoutes returns the routes to a port of this machine.
+func (c *Client) ownRoutes(port uint16) (all []route) {
 	for _, host := range ownAddrs() {
-		all = append(all, c.direct(netip.AddrPortFrom(host, to.Port()).String(), false))
+		all = append(all, c.direct(netip.AddrPortFrom(host, port).String(), false))
 	}
+	return all
+}
+
+// relayRoutes returns the routes to an address through the remembered members.
+func (c *Client) relayRoutes(to netip.AddrPort) (all []route) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, member := range c.members {
+		if member == to.String() {
+			continue
+		}
 		all = append(all, route{proof: true, open: func(ctx context.Context) (net.Conn, error) {
 			m, err := c.direct(member, false).connect(ctx, c.self, hello.Relay)
 			if err != nil {

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"net/netip"
 	"sync"
 	"syscall"
 	"time"
@@ -16,21 +17,27 @@ import (
 // a member that relays for it. It carries frames (format below): gossip packets, requests to dial
 // back, and pings, which detect a dead connection. The pool owns it. A peer "counts on" another
 // while that is in its view and has not been given up as dead; each pong reports this.
+//
+// A tunnel (tunnel.go) is a conn too. It carries streams as well, and has no timeouts.
 type conn struct {
-	id      string // of the other end
-	ours    bool   // this peer has opened it
-	link    net.Conn
+	id      string             // of the other end
+	ours    bool               // this peer has opened it
+	link    io.ReadWriteCloser // a net.Conn, unless this is a tunnel
+	remote  net.Addr
+	mux     *mux     // nil unless this is a tunnel
 	net     *Network // handles the frames
 	out     chan []byte
 	answers chan []byte // for ask
 	done    chan struct{}
 	once    sync.Once
 	wg      sync.WaitGroup
+	foreign bool // the other end is of another group; it belongs to the goroutine of run
 
 	mu      sync.Mutex // guards the fields below
 	heard   time.Time  // arrival of the last frame
 	counted time.Time  // send time of the last ping whose pong said that the other end counts on us
 	rtt     time.Duration
+	member  netip.AddrPort  // the advertised address of the other end, once that is in a group
 	cut     bool            // the other end, or a router, has closed or reset the connection
 	pings   uint64          // sequence number of the last ping
 	asked   map[uint64]ping // unanswered pings, by sequence number
@@ -53,9 +60,9 @@ const (
 
 // newConn returns a conn over a connection on which both ends have authenticated. The caller calls
 // run.
-func newConn(n *Network, id string, ours bool, over net.Conn) *conn {
+func newConn(n *Network, id string, ours bool, over io.ReadWriteCloser, remote net.Addr) *conn {
 	return &conn{
-		id: id, ours: ours, link: over, net: n, heard: time.Now(), asked: make(map[uint64]ping),
+		id: id, ours: ours, link: over, remote: remote, net: n, heard: time.Now(), asked: make(map[uint64]ping),
 		out: make(chan []byte, maxQueued), done: make(chan struct{}), answers: make(chan []byte, 1),
 	}
 }
@@ -77,9 +84,6 @@ func (c *conn) close() {
 		c.link.Close()
 	})
 }
-
-// remoteAddr returns the address of the other end.
-func (c *conn) remoteAddr() net.Addr { return c.link.RemoteAddr() }
 
 // sendPacket sends a packet. It is lost if the connection is full or has ended.
 func (c *conn) sendPacket(p packet) { c.put(framePacket, p.appendTo(nil)) }
@@ -121,8 +125,18 @@ func (c *conn) silence() silence {
 	return silence{c.heard, c.cut, c.counted}
 }
 
+// memberAddr returns the advertised address of the other end; it is invalid unless that is in a group.
+func (c *conn) memberAddr() netip.AddrPort {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.member
+}
+
+// live reports whether the other end was heard within the read timeout.
+func (c *conn) live() bool { return elapsed(c.silence().heard) < c.readTimeout() }
+
 func (c *conn) readTimeout() time.Duration {
-	if !c.ours {
+	if !c.ours && c.mux == nil {
 		return acceptorTimeout
 	}
 	c.mu.Lock()
@@ -130,23 +144,35 @@ func (c *conn) readTimeout() time.Duration {
 	return pingInterval + min(max(roundTrips*c.rtt, minReadTimeout), maxReadTimeout)
 }
 
-// write sends what is queued, and a ping at each pingInterval.
+// write sends what is queued, and a ping at each pingInterval. The frames of streams come last.
 func (c *conn) write() {
 	defer c.close()
 	tick := time.NewTicker(pingInterval)
 	defer tick.Stop()
+	c.tellDeaths()
 	c.ping()
 	for {
+		var streams <-chan []byte
+		if c.mux != nil && len(c.out) == 0 {
+			streams = c.mux.frames
+		}
+		var b []byte
 		select {
-		case b := <-c.out:
-			c.link.SetWriteDeadline(time.Now().Add(maxReadTimeout))
-			if _, err := c.link.Write(b); err != nil {
-				c.noteError(err)
-				return
-			}
+		case b = <-c.out:
+		case b = <-streams:
 		case <-tick.C:
 			c.ping()
+			continue
 		case <-c.done:
+		}
+		if b == nil {
+			return
+		}
+		if c.mux == nil {
+			c.link.(net.Conn).SetWriteDeadline(time.Now().Add(maxReadTimeout))
+		}
+		if _, err := c.link.Write(b); err != nil {
+			c.noteError(err)
 			return
 		}
 	}
@@ -175,7 +201,9 @@ func (c *conn) ping() (answered <-chan struct{}) {
 func (c *conn) read(ctx context.Context) {
 	r := bufio.NewReader(c.link)
 	for {
-		c.link.SetReadDeadline(time.Now().Add(c.readTimeout()))
+		if c.mux == nil {
+			c.link.(net.Conn).SetReadDeadline(time.Now().Add(c.readTimeout()))
+		}
 		kind, body, err := readFrame(r)
 		if err != nil {
 			c.noteError(err)
@@ -210,17 +238,24 @@ func (c *conn) handleFrame(ctx context.Context, kind byte, body []byte) bool {
 		}
 		c.net.relayPacket(p)
 	case frameDialBack:
-		c.net.dialBack(c.remoteAddr(), body)
+		c.net.dialBack(c.remote, body)
 	case framePing:
 		counts := byte(0)
 		if c.net.pool.countsOn(c.id) {
 			counts = 1
 		}
-		return len(body) == 8 && c.put(framePong, append(body, counts))
+		if len(body) != 8 {
+			return false
+		}
+		c.put(framePong, append(appendAddr(append(body, counts), c.net.Addr()), c.net.pool.origin()...))
+	case frameOpen, frameData, frameCredit, frameClose:
+		return c.mux != nil && c.mux.handle(kind, body)
 	case framePong:
 		return c.pong(body)
+	case frameDeaths:
+		return c.hearDeaths(body)
 	case frameAsk:
-		c.wg.Go(func() { c.put(frameAnswer, c.net.checkBack(ctx, c.id, AddrPort(c.remoteAddr()), body)) })
+		c.wg.Go(func() { c.put(frameAnswer, c.net.checkBack(ctx, c.id, AddrPort(c.remote), body)) })
 	case frameAnswer:
 		select {
 		case c.answers <- body:
@@ -233,12 +268,19 @@ func (c *conn) handleFrame(ctx context.Context, kind byte, body []byte) bool {
 }
 
 func (c *conn) pong(body []byte) bool {
-	if len(body) != 9 {
+	if len(body) < 9+addrBytes {
 		return false
 	}
 	number := binary.BigEndian.Uint64(body)
+	addr, origin := cutAddr(body[9:])
+	if c.foreign = !c.net.pool.sameOrigin(c, string(origin)); c.foreign {
+		return false
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if len(origin) > 0 {
+		c.member = addr
+	}
 	p, ok := c.asked[number]
 	if !ok {
 		return true // it is late
@@ -262,9 +304,16 @@ const (
 	framePacket   = 'p' // a packet
 	frameDialBack = 'c' // a token, to be sent over a new connection
 	framePing     = 'i' // a sequence number of 8 bytes
-	framePong     = 'o' // the same, and a byte that is 1 if the sender counts on the receiver
+	framePong     = 'o' // the same; a byte that is 1 if the sender counts on the receiver; the sender's address and pool.origin
 	frameAsk      = 'a' // a reachQuestion
 	frameAnswer   = 't' // the reachAnswer
+	frameDeaths   = 'e' // Deaths, as JSON
+
+	// These belong to the streams of a tunnel; see mux.
+	frameOpen   = 'n'
+	frameData   = 'd'
+	frameCredit = 'w'
+	frameClose  = 'x'
 
 	frameHead = 1 + 4
 	maxBody   = 1<<16 + packetHead

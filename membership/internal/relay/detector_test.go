@@ -296,7 +296,7 @@ func TestMovedNetwork(t *testing.T) {
 		p.routes.proven = map[string]netip.AddrPort{"attic": home, "tower": tower}
 		over, other := net.Pipe()
 		defer other.Close()
-		last, gone := newConn(p.Network, "tower", true, over), newConn(p.Network, "attic", true, over)
+		last, gone := newConn(p.Network, "tower", true, over, net.TCPAddrFromAddrPort(tower)), newConn(p.Network, "attic", true, over, net.TCPAddrFromAddrPort(home))
 		p.pool.conns = map[string]*conn{"tower": last, "attic": gone}
 		if p.pool.ended(gone); len(p.routes.proven) != 2 {
 			g.Errorf("with a connection it knows only %v", p.routes.proven)

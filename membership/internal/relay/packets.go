@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"net/netip"
+	"slices"
 )
 
 // Routing of gossip packets. Between dialable peers they are plain UDP. To or from a peer behind a
@@ -19,7 +20,7 @@ func (n *Network) Send(b []byte, to netip.AddrPort) error {
 	}
 	self := n.Addr()
 	p := packet{hops: maxHops, to: to, from: self, via: self, data: b}
-	if c := n.connTo(to); c != nil {
+	if c := n.nextHop(to); c != nil {
 		c.sendPacket(p)
 		return nil
 	}
@@ -28,6 +29,14 @@ func (n *Network) Send(b []byte, to netip.AddrPort) error {
 		return nil
 	}
 	return n.transmit(b, to)
+}
+
+// nextHop returns the kept connection or tunnel to the peer with an address; nil: there is none.
+func (n *Network) nextHop(to netip.AddrPort) *conn {
+	if c := n.connTo(to); c != nil {
+		return c
+	}
+	return n.Tunnels.to(to)
 }
 
 // transmit sends a packet directly, by UDP.
@@ -59,7 +68,7 @@ func (n *Network) relayPacket(p packet) {
 		return
 	}
 	p.via = n.Addr()
-	if c := n.connTo(p.to); c != nil {
+	if c := n.nextHop(p.to); c != nil {
 		c.sendPacket(p)
 		return
 	}
@@ -80,12 +89,12 @@ func (n *Network) forward(p packet) {
 	if n.outwards.Load() {
 		var all []*conn
 		for _, at := range through {
-			if c := n.connTo(at); c != nil {
+			if c := n.nextHop(at); c != nil && at != p.from {
 				all = append(all, c)
 			}
 		}
 		if len(all) == 0 {
-			all = n.pool.list()
+			all = append(n.pool.list(), n.Tunnels.list()...)
 		}
 		for _, c := range all[:min(len(all), forwardCopies)] {
 			c.sendPacket(p)
@@ -96,6 +105,9 @@ func (n *Network) forward(p packet) {
 	if !n.routes.relayed(p.to) {
 		(*gossip).Tell(p.to.String(), message)
 		return
+	}
+	if dialable := slices.IndexFunc(through, func(at netip.AddrPort) bool { return Virtual(at.Addr()) }); dialable > 0 {
+		through = through[:dialable] // the others are at the end of a home's line
 	}
 	turn := int(n.turn.Add(1) % (1 << 16))
 	for i := range min(forwardCopies, len(through)) {

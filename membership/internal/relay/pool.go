@@ -32,12 +32,16 @@ type pool struct {
 	gone     map[string]silence        // peers whose connection has ended
 	woke     time.Time                 // when this process last resumed from a stop
 	givenUp  map[string]bool           // members given up as dead in this view
+	former   []formerRelay             // most recent first
+	group    string                    // see origin
+	warned   map[string]bool           // warnings that were logged
 }
 
 func newPool(n *Network) *pool {
 	return &pool{
 		net: n, began: time.Now(), changes: make(chan struct{}, 1), selector: newSelector(n.Self.ID),
 		conns: make(map[string]*conn), gone: make(map[string]silence), givenUp: make(map[string]bool),
+		warned: make(map[string]bool),
 	}
 }
 
@@ -84,10 +88,9 @@ func (k *pool) secure(ctx context.Context, s *Stream, id string, ours bool) (*co
 var errCrossed = errors.New("the other end has opened a connection as well")
 
 // keep adds an authenticated connection to the pool, replacing an older one with the same peer; ours
-// means that this end opened it. If the other end cannot dial the connection's remote address, the
-// connection carries packets but cannot be used to dial back.
+// means that this end opened it.
 func (k *pool) keep(id string, ours bool, over net.Conn) (*conn, error) {
-	c := newConn(k.net, id, ours, over)
+	c := newConn(k.net, id, ours, over, over.RemoteAddr())
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if old := k.conns[id]; old != nil {
@@ -109,7 +112,8 @@ func (k *pool) run(c *conn) {
 	k.changed()
 	if k.net.outwards.Load() {
 		if !Virtual(k.net.addrOf(c.id).Addr()) {
-			k.net.running.Go(func() { k.net.observe(AddrPort(c.remoteAddr())) }) // this peer may be in another network now
+			k.net.running.Go(func() { k.net.observe(AddrPort(c.remote)) }) // this peer may be in another network now
+			k.net.Tunnels.retryAll()
 		} else if !c.ours {
 			k.net.running.Go(func() { k.probeNeighbour(c) })
 		}
@@ -124,6 +128,7 @@ func (k *pool) run(c *conn) {
 // ended removes a connection and records the peer's silence. If none that this peer opened is left,
 // and this one was not closed by the other end, this peer may have moved to another network.
 func (k *pool) ended(c *conn) {
+	relays := k.relays(c)
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.conns[c.id] != c {
@@ -136,6 +141,10 @@ func (k *pool) ended(c *conn) {
 	if c.ours {
 		k.selector.lost(c.id, time.Since(k.began))
 	}
+	if at := AddrPort(c.remote); relays {
+		others := slices.DeleteFunc(k.former, func(r formerRelay) bool { return r.at == at || r.id == c.id })
+		k.former = append([]formerRelay{{c.id, at, time.Now(), elapsed(s.heard) > quietSilence, c.foreign}}, others[:min(len(others), maxFormer-1)]...)
+	}
 	for _, other := range k.conns {
 		if other.ours {
 			return
@@ -146,16 +155,14 @@ func (k *pool) ended(c *conn) {
 	}
 }
 
-func (k *pool) changed() {
-	select {
-	case k.changes <- struct{}{}:
-	default:
-	}
-}
+// relays reports whether a connection leads from this peer to one that can be dialed from anywhere.
+func (k *pool) relays(c *conn) bool { return c.ours && !Virtual(k.net.addrOf(c.id).Addr()) }
+
+func (k *pool) changed() { signal(k.changes) }
 
 const (
 	maintainInterval = time.Second            // between two rounds of maintain, unless a connection changes
-	urgentInterval   = 100 * time.Millisecond // the same while there is no connection
+	urgentInterval   = 100 * time.Millisecond // the same while there is no relay
 	connectTime      = 5 * time.Second        // timeout for opening a kept connection
 )
 
@@ -198,7 +205,7 @@ func (k *pool) announce(known string) string {
 
 // next returns the connections to open and to close, and the time until the next round.
 func (k *pool) next() (dial, drop []string, pause time.Duration) {
-	hosts := k.hosts()
+	hosts, near := k.hosts()
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for id, c := range k.conns {
@@ -206,32 +213,38 @@ func (k *pool) next() (dial, drop []string, pause time.Duration) {
 			delete(hosts, id) // a neighbour has opened it
 		}
 	}
-	k.selector.setCandidates(hosts)
+	k.selector.setCandidates(hosts, near)
 	for id, c := range k.conns {
 		if c.ours {
 			k.selector.opened(id) // it may have been opened by the reachability check
 		}
 	}
 	dial, drop = k.selector.next(time.Since(k.began))
-	if len(k.conns) == 0 {
+	if k.selector.relays() == 0 {
 		return dial, drop, urgentInterval
 	}
 	return dial, drop, maintainInterval
 }
 
-// hosts returns the selector's candidates, as a map from ID to host: the dialable members or, if
-// this peer is dialable itself, the members that do not answer at their advertised address.
-func (k *pool) hosts() map[string]string {
-	hosts := make(map[string]string)
+// hosts returns the selector's candidates, as a map from ID to host, and which are neighbours. They
+// are the dialable members and the neighbours, and the former relays while there is no relay. If
+// this peer is dialable itself, they are the members that do not answer at their advertised address.
+func (k *pool) hosts() (hosts map[string]string, near map[string]bool) {
+	hosts, near = make(map[string]string), make(map[string]bool)
 	if !k.net.outwards.Load() {
 		for id, at := range k.net.routes.behindNAT() {
 			hosts[id] = at.Addr().String()
 		}
-		return hosts
+		return hosts, nil
 	}
 	add := func(id string, at netip.AddrPort) {
 		if id != k.net.Self.ID && at.IsValid() && !Virtual(at.Addr()) {
-			hosts[id] = at.Addr().String()
+			hosts[id], near[id] = at.Addr().String(), Virtual(k.net.addrOf(id).Addr())
+		}
+	}
+	for _, r := range k.lostRelays() {
+		if !r.foreign || time.Since(r.lost) > urgentBackoff { // the selector would call again at once
+			add(r.id, r.at)
 		}
 	}
 	for _, c := range k.list() {
@@ -247,19 +260,30 @@ func (k *pool) hosts() map[string]string {
 		at, _ := p.meta.near(seen)
 		add(id, at)
 	}
-	return hosts
+	return hosts, near
 }
 
 // open opens a connection that the selector wants.
 func (k *pool) open(id string) {
 	ctx, cancel := context.WithTimeout(k.net.ctx, connectTime)
 	defer cancel()
-	routes := k.net.directRoutes(id, k.net.addrOf(id))
+	var routes []route
+	if at := k.net.addrOf(id); at.IsValid() {
+		routes = k.net.directRoutes(id, at)
+	}
+	for _, r := range k.formerRelays() {
+		if r.id == id && !slices.ContainsFunc(routes, func(by route) bool { return by.at == r.at.String() }) {
+			routes = slices.Insert(routes, 0, route{at: r.at.String()})
+		}
+	}
 	for i := range routes {
 		routes[i].want = ""
 	}
 	if c, err := k.connect(ctx, id, routes); err != nil || c.id != id {
 		k.net.Logger.Debug("gossip: no connection", zap.String("to", id), zap.Error(err))
+		if m, ok := errors.AsType[*hello.MismatchError](err); ok && m.Theirs && len(k.lostRelays()) > 0 {
+			k.warnOtherRun(routes[0].at)
+		}
 		k.mu.Lock()
 		k.selector.lost(id, time.Since(k.began))
 		k.mu.Unlock()
@@ -272,17 +296,17 @@ func (k *pool) open(id string) {
 func (k *pool) probeNeighbour(c *conn) {
 	ctx, cancel := context.WithTimeout(k.net.ctx, connectTime)
 	defer cancel()
-	at := netip.AddrPortFrom(AddrPort(c.remoteAddr()).Addr(), k.net.addrOf(c.id).Port())
+	at := netip.AddrPortFrom(AddrPort(c.remote).Addr(), k.net.addrOf(c.id).Port())
 	if s, _, err := k.net.dialFirst(ctx, []route{{at: at.String()}}, hello.Probe); err == nil {
 		s.Close()
 	}
 }
 
-// follow records the members of a new view.
-func (k *pool) follow(members map[string]netip.AddrPort) {
+// follow records a new view: the origin of its group, and its members.
+func (k *pool) follow(origin string, members map[string]netip.AddrPort) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.members = members
+	k.group, k.members = origin, members
 	clear(k.givenUp)
 	for _, c := range k.conns {
 		c.ping() // the other end may count on us only now

@@ -20,9 +20,10 @@
 //	   |                            | <----- new connection -------------- |
 //	   | <========== the relay copies bytes between the two =============> |
 //
-// Peers behind the same NAT find that out by STUN (stun.go), and dial each other directly.
-// detector.go says whether a peer of either kind is dead, and client.go is dial.go for a launcher
-// or a tool.
+// Peers behind the same NAT find that out by STUN (stun.go), and dial each other directly. Between
+// two NATs they keep a tunnel where they can (tunnel.go, mux.go), and then need no relay.
+// seeker.go finds the others again after a change of address or the loss of all relays, detector.go
+// says whether a peer of either kind is dead, and client.go is dial.go for a launcher or a tool.
 package relay
 
 import (
@@ -31,6 +32,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -45,7 +47,9 @@ import (
 type Network struct {
 	Config
 	detector
-	stunEndpoint
+	publicAddress
+	seeker
+	Tunnels Tunnels
 	port    Port
 	routes  *routes
 	pool    *pool
@@ -55,10 +59,6 @@ type Network struct {
 	address  atomic.Pointer[netip.AddrPort] // advertised: where this peer listens, or its virtual address
 	outwards atomic.Bool                    // this peer can only dial outwards
 	gossip   atomic.Pointer[Gossip]         // nil: there is none yet
-
-	seen     atomic.Pointer[netip.AddrPort] // this peer's public address, by STUN
-	seenOnce sync.Once                      // closes observed
-	observed chan struct{}                  // closed when seen is first set
 
 	ctx     context.Context // ends all goroutines and streams
 	running sync.WaitGroup
@@ -90,6 +90,8 @@ type Agreement interface {
 	// Missed reports that a member has been disconnected for so long that it may have to be
 	// given up: the Agreement should Probe it.
 	Missed(id string)
+	// Died passes on the report of a host whose members have ended.
+	Died(Deaths)
 	// Awake returns once Slept has been called for any stop of this process up to now. It
 	// reports false if this peer has ended.
 	Awake() bool
@@ -102,16 +104,17 @@ type Config struct {
 	TLS     func() (*tls.Config, error) // for kept connections
 	Rate    int                         // limit on all relayed streams together, in bytes per second; 0: none
 	Reach   func(addr string) bool      // for tests: false drops what is sent to addr; may be nil
+	Deaths  Deaths                      // told to each peer that opens a kept connection
 	Logger  *zap.Logger
 }
 
 // New returns a Network that lives until ctx ends.
 func New(ctx context.Context, cfg Config, port Port) *Network {
-	n := &Network{Config: cfg, port: port, routes: newRoutes(), streams: newStreams(cfg.Rate), observed: make(chan struct{}), ctx: ctx}
+	n := &Network{Config: cfg, port: port, routes: newRoutes(), streams: newStreams(cfg.Rate), ctx: ctx}
 	n.TLS = sync.OnceValues(cfg.TLS)
-	n.pool, n.detector.net = newPool(n), n
-	n.stunEndpoint = stunEndpoint{answers: n.mayAnswer, send: func(b []byte, to netip.AddrPort) { n.transmit(b, to) }}
-	n.seen.Store(new(netip.AddrPort))
+	n.pool, n.detector.net, n.seeker.net = newPool(n), n, n
+	n.Tunnels = Tunnels{net: n, asked: make(map[string]bool), peers: make(map[string]*tunnel)}
+	n.publicAddress.init(n)
 	n.address.Store(&n.Listens)
 	return n
 }
@@ -165,7 +168,9 @@ func (n *Network) Follow(v consensus.View) {
 			members[p.ID] = at
 		}
 	}
-	n.pool.follow(members)
+	origin, _, _ := strings.Cut(v.Group, "+") // a last stand appends a suffix
+	n.pool.follow(origin, members)
+	n.Tunnels.follow(v)
 }
 
 // Meta returns the routing information that gossip spreads about this peer; nil if it is dialable.
@@ -173,11 +178,16 @@ func (n *Network) Meta() []byte {
 	if !n.outwards.Load() {
 		return nil
 	}
-	m := meta{Near: n.Listens, Site: n.seenAt().Addr()}
+	m := meta{Near: n.listening(), Site: n.seenAt().Addr()}
 	for _, c := range n.pool.list() {
 		m.Through = append(m.Through, c.id)
 	}
 	slices.Sort(m.Through)
+	for _, c := range n.Tunnels.list() {
+		if !slices.Contains(m.Through, c.id) {
+			m.Through = append(m.Through, c.id)
+		}
+	}
 	return m.encode()
 }
 
@@ -189,6 +199,14 @@ func AddrPort(a net.Addr) netip.AddrPort {
 	}
 	ap := at.AddrPort()
 	return netip.AddrPortFrom(ap.Addr().Unmap(), ap.Port())
+}
+
+// signal wakes the goroutine that waits on a channel of capacity 1, now or when it next does.
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
 }
 
 // sleep waits for d, and returns false if ctx ends first.

@@ -175,6 +175,7 @@ func (p gossip) Announce() {
 type agreement struct{ *peer }
 
 func (p agreement) Awake() bool { return true }
+func (p agreement) Died(Deaths) {}
 
 func (p agreement) Missed(id string) {
 	select {
@@ -233,31 +234,6 @@ func TestKeepsWhatWorks(t *testing.T) {
 		c := b.pool.get("a")
 		if time.Sleep(time.Hour); c == nil || b.pool.get("a") != c {
 			g.Errorf("b had connection %p, and has %p", c, b.pool.get("a"))
-		}
-	})
-}
-
-// Any connection will do on which both ends have proved who they are. Two peers that cannot dial
-// each other, and know nobody else, have one: packets go over it.
-func TestKeepsAnyConnection(t *testing.T) {
-	inMemory(t, func(g *group) {
-		a, b := g.start("a", "192.168.1.2", "203.0.113.11"), g.start("b", "192.168.1.3", "203.0.113.12")
-		here, there := net.Pipe()
-		for _, end := range []struct {
-			self, other *peer
-			over        net.Conn
-		}{{a, b, here}, {b, a, there}} {
-			end.self.Learn(end.other.id, end.other.Addr(), nil)
-			if _, err := end.self.pool.keep(end.other.id, end.self == a, end.over); err != nil {
-				g.Fatal(err)
-			}
-		}
-		a.Send([]byte("hello b"), b.Addr())
-		b.hears("hello b")
-		b.Send([]byte("hello a"), a.Addr())
-		a.hears("hello a")
-		if got := a.Probe(g.Context(), "b", b.Addr().String()); got != Alive {
-			g.Errorf("b is %v, want alive", got)
 		}
 	})
 }

@@ -72,7 +72,7 @@ func OnlyDialsOut(addr string) bool {
 
 // A meta is the routing information that a peer gossips besides its address.
 type meta struct {
-	// Through are the IDs of its relays.
+	// Through are the IDs of those to which it has kept connections, and then tunnels.
 	Through []string `json:"l,omitempty"`
 	// Near is its address in its own network, and Site that network's public address. Peers with
 	// the same Site may reach it at Near.
@@ -153,6 +153,15 @@ func (r *routes) all() map[string]knownPeer {
 	return maps.Clone(r.peers)
 }
 
+// firstDialable returns the IDs of a few dialable peers, those with the lowest addresses: of the ports of a
+// host the first is the most likely to be open.
+func (r *routes) firstDialable() []string {
+	all := r.all()
+	maps.DeleteFunc(all, func(_ string, p knownPeer) bool { return Virtual(p.addr.Addr()) })
+	ids := slices.SortedFunc(maps.Keys(all), func(a, b string) int { return all[a].addr.Compare(all[b].addr) })
+	return ids[:min(len(ids), forwardCopies)]
+}
+
 // behindNAT returns the members that do not answer at their advertised address, and where they do.
 func (r *routes) behindNAT() map[string]netip.AddrPort {
 	r.mu.Lock()
@@ -181,19 +190,21 @@ func (r *routes) hint(from, via netip.AddrPort) {
 }
 
 // through returns the addresses of a peer's relays: first the one through which its last packet
-// came, then those that it has announced.
+// came, then those that it has announced; but all that can be dialed before the others.
 func (r *routes) through(to netip.AddrPort) (via []netip.AddrPort) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if h, ok := r.hints[to]; ok && time.Since(h.at) < hintTime && h.via != to && !Virtual(h.via.Addr()) {
+	if h, ok := r.hints[to]; ok && time.Since(h.at) < hintTime && h.via != to {
 		via = append(via, h.via)
 	}
 	for _, id := range r.peers[r.byAddr[to]].meta.Through {
-		if p, ok := r.peers[id]; ok && !Virtual(p.addr.Addr()) && !slices.Contains(via, p.addr) {
+		if p, ok := r.peers[id]; ok && !slices.Contains(via, p.addr) {
 			via = append(via, p.addr)
 		}
 	}
-	return via
+	hidden := func(at netip.AddrPort) bool { return Virtual(at.Addr()) }
+	others := slices.DeleteFunc(slices.Clone(via), func(at netip.AddrPort) bool { return !hidden(at) })
+	return append(slices.DeleteFunc(via, hidden), others...)
 }
 
 // confirm records where a peer has answered, which behind a NAT differs from its advertised address.
@@ -251,8 +262,8 @@ func (n *Network) routesTo(addr string) []route {
 	if err != nil {
 		return []route{{at: addr, proof: true}}
 	}
-	id := n.routes.id(to)
-	c := n.connTo(to)
+	id := n.idOf(to)
+	c := n.pool.get(id)
 	if _, _, natted := n.routes.about(id); c == nil && !n.routes.relayed(to) && !n.outwards.Load() && !natted {
 		return []route{{at: addr, proof: true}}
 	}
@@ -260,12 +271,15 @@ func (n *Network) routesTo(addr string) []route {
 	if c != nil && !c.ours {
 		all = append(all, route{open: func(ctx context.Context) (net.Conn, error) { return n.streams.requestDialBack(ctx, c) }})
 	}
-	all = append(all, n.directRoutes(id, to)...)
+	all = slices.Concat(all, n.directRoutes(id, to), n.Tunnels.routes(to))
 	relays := n.relaysOf(to)
 	for _, own := range n.pool.list() { // this peer's own relays may know a way, too
 		if own.ours && own.id != id && !slices.Contains(relays, own.id) {
 			relays = append(relays, own.id)
 		}
+	}
+	if len(relays) == 0 && c == nil && Virtual(to.Addr()) { // gossip has not told this peer yet, but maybe others
+		relays = n.routes.firstDialable()
 	}
 	for _, member := range relays {
 		all = append(all, route{via: member, proof: true, open: func(ctx context.Context) (net.Conn, error) {
@@ -293,6 +307,11 @@ func (n *Network) directRoutes(id string, at netip.AddrPort) (all []route) {
 	if proven.IsValid() && proven != at {
 		all = append(all, route{at: proven.String(), proof: true})
 	}
+	if here := n.listening(); at.Addr() == n.Listens.Addr() && here.Addr() != at.Addr() { // it is on this host, which has moved
+		if there := netip.AddrPortFrom(here.Addr(), at.Port()); there != proven {
+			all = append(all, route{at: there.String(), want: id})
+		}
+	}
 	moved := len(p.meta.Through) > 0 // it was dialable once; its old address may now be another host's
 	elsewhere := n.outwards.Load() || natted
 	return append(all, route{at: at.String(), want: id, proof: !moved && (!elsewhere || proven == at)})
@@ -310,10 +329,16 @@ func (m meta) near(seen netip.AddrPort) (at netip.AddrPort, elsewhere bool) {
 	return m.Near, false
 }
 
-// relaysOf returns the IDs of the relays of a peer, other than this one.
+// relaysOf returns the IDs of the relays of a peer, other than this one. Of those that cannot be
+// dialed it takes a few to which this peer has a tunnel.
 func (n *Network) relaysOf(to netip.AddrPort) (ids []string) {
+	tunnels := 0
 	for _, at := range n.routes.through(to) {
-		if member := n.routes.id(at); member != "" && member != n.Self.ID {
+		if Virtual(at.Addr()) {
+			if c := n.Tunnels.to(at); c != nil && tunnels < forwardCopies {
+				ids, tunnels = append(ids, c.id), tunnels+1
+			}
+		} else if member := n.routes.id(at); member != "" && member != n.Self.ID {
 			ids = append(ids, member)
 		}
 	}

@@ -11,7 +11,8 @@ import (
 // A selector chooses the relays of a peer behind a NAT: the members to which it keeps connections,
 // and which forward its traffic. It picks up to three, on different hosts if possible, and backs off
 // from unreachable ones. It does no I/O: the pool (pool.go), which owns the connections, calls next
-// with the elapsed time, and reports the outcomes with opened and lost.
+// with the elapsed time, and reports the outcomes with opened and lost. A neighbour, a peer behind the
+// same NAT, may be one of the three; but it reaches no other site, so it is no substitute for a relay.
 type selector struct {
 	self    string
 	members map[string]*candidate
@@ -20,10 +21,10 @@ type selector struct {
 const (
 	// wantedConns is the number of relays to keep, so that losing one causes no interruption.
 	wantedConns = 3
-	maxDials    = 8 // concurrent dials while there is no connection
+	maxDials    = 8 // concurrent dials while there is no relay
 
 	firstBackoff  = 250 * time.Millisecond // after a failed dial; doubles each time
-	urgentBackoff = time.Second            // at most, while there is no connection
+	urgentBackoff = time.Second            // at most, while there is no relay
 	maxBackoff    = 30 * time.Second       // at most
 )
 
@@ -32,6 +33,7 @@ type candidate struct {
 	id, host string
 	order    uint64 // breaks ties, differently for each peer
 	known    bool   // it was among the last candidates
+	near     bool   // it is a neighbour
 	state    state
 	misses   int           // failed dials in a row
 	lostAt   time.Duration // time of the last failure or disconnect
@@ -52,9 +54,9 @@ func newSelector(self string) *selector {
 	return &selector{self: self, members: make(map[string]*candidate)}
 }
 
-// setCandidates sets the dialable members, as a map from ID to host. Any other member is forgotten
-// when its connection ends.
-func (s *selector) setCandidates(hosts map[string]string) {
+// setCandidates sets the dialable members, as a map from ID to host, and which are neighbours. Any
+// other member is forgotten when its connection ends.
+func (s *selector) setCandidates(hosts map[string]string, near map[string]bool) {
 	for id, m := range s.members {
 		if m.known = hosts[id] != ""; !m.known && m.state == none {
 			delete(s.members, id)
@@ -68,7 +70,7 @@ func (s *selector) setCandidates(hosts map[string]string) {
 			m = &candidate{id: id, order: h.Sum64()}
 			s.members[id] = m
 		}
-		m.host, m.known = host, true
+		m.host, m.near, m.known = host, near[id], true
 	}
 }
 
@@ -85,12 +87,13 @@ func (s *selector) next(now time.Duration) (dial, drop []string) {
 			steady++
 		}
 	}
-	for _, m := range s.idle(now, steady) {
+	relays := s.relays()
+	for _, m := range s.idle(now, relays) {
 		fresh := hosts[m.host] == 0
 		// Dial m in any of these three cases.
 		switch {
-		case steady == 0 && all < maxDials: // no relay yet: race several, and keep the first to answer
-		case all < wantedConns && (fresh || !s.otherHostIdle(now, steady, hosts)): // too few: prefer a new host
+		case relays == 0 && !m.near && all < maxDials: // no relay yet: race several, and keep the first to answer
+		case all < wantedConns && (fresh || !s.otherHostIdle(now, relays, hosts)): // too few: prefer a new host
 		case all == wantedConns && fresh && len(hosts) < wantedConns: // add a host: members of one die together
 		default:
 			continue
@@ -109,10 +112,20 @@ func (s *selector) next(now time.Duration) (dial, drop []string) {
 	return dial, drop
 }
 
-// idle returns the unconnected members whose backoff has passed, those with the fewest failures first.
-func (s *selector) idle(now time.Duration, steady int) (all []*candidate) {
+// relays counts the open connections to members that are not neighbours.
+func (s *selector) relays() (n int) {
 	for _, m := range s.members {
-		if m.known && m.state == none && now >= m.due(steady) {
+		if m.state == open && !m.near {
+			n++
+		}
+	}
+	return n
+}
+
+// idle returns the unconnected members whose backoff has passed, those with the fewest failures first.
+func (s *selector) idle(now time.Duration, relays int) (all []*candidate) {
+	for _, m := range s.members {
+		if m.known && m.state == none && now >= m.due(relays) {
 			all = append(all, m)
 		}
 	}
@@ -120,23 +133,24 @@ func (s *selector) idle(now time.Duration, steady int) (all []*candidate) {
 	return all
 }
 
-// due returns when a member may be tried again: soon, if there is no connection at all.
-func (m *candidate) due(steady int) time.Duration {
-	if steady == 0 {
+// due returns when a member may be tried again: soon, if it could be the only relay.
+func (m *candidate) due(relays int) time.Duration {
+	if relays == 0 && !m.near {
 		return m.lostAt + min(m.backoff, urgentBackoff)
 	}
 	return m.lostAt + m.backoff
 }
 
 // otherHostIdle reports whether an idle member is on a host to which there is no connection.
-func (s *selector) otherHostIdle(now time.Duration, steady int, hosts map[string]int) bool {
-	return slices.ContainsFunc(s.idle(now, steady), func(m *candidate) bool { return hosts[m.host] == 0 })
+func (s *selector) otherHostIdle(now time.Duration, relays int, hosts map[string]int) bool {
+	return slices.ContainsFunc(s.idle(now, relays), func(m *candidate) bool { return hosts[m.host] == 0 })
 }
 
-// surplus returns the connection to close first: one to the host that has the most.
+// surplus returns the connection to close first: one to the host that has the most, and never
+// that to the only relay.
 func (s *selector) surplus(hosts map[string]int) (least *candidate) {
 	for _, m := range s.members {
-		if m.state != open {
+		if m.state != open || !m.near && s.relays() == 1 {
 			continue
 		}
 		if least == nil || cmp.Or(hosts[m.host]-hosts[least.host], cmp.Compare(m.order, least.order)) > 0 {

@@ -35,6 +35,29 @@ func TestSelector(t *testing.T) {
 	})
 }
 
+// Neighbours are no substitute for a relay: however many it has, a peer calls at once where a relay may be,
+// and keeps that connection.
+func TestNeighboursAreNoRelays(t *testing.T) {
+	s := newSelector("x")
+	hosts, near := map[string]string{"a": "1", "b": "2", "c": "3"}, map[string]bool{"a": true, "b": true, "c": true}
+	s.setCandidates(hosts, near)
+	for id := range hosts {
+		s.opened(id)
+	}
+	hosts["cloud"] = "4"
+	s.setCandidates(hosts, near)
+	for now := time.Duration(0); now < time.Minute; now += urgentBackoff {
+		if dial, _ := s.next(now); !slices.Equal(dial, []string{"cloud"}) {
+			t.Fatalf("after %v it dials %v", now, dial)
+		}
+		s.lost("cloud", now)
+	}
+	s.opened("cloud")
+	if _, drop := s.next(time.Minute); len(drop) != 1 || drop[0] == "cloud" {
+		t.Errorf("it drops %v, want one neighbour", drop)
+	}
+}
+
 const tick = 100 * time.Millisecond
 
 // members are those to whom a peer keeps connections.
@@ -89,7 +112,7 @@ func (s *members) step() {
 			s.sel.lost(id, s.now)
 		}
 	}
-	s.sel.setCandidates(s.hosts)
+	s.sel.setCandidates(s.hosts, nil)
 	dial, drop := s.sel.next(s.now)
 	if n := len(dial) + len(s.conns) - len(drop); n > wantedConns+1 && len(s.conns) > 0 || n > maxDials {
 		s.t.Fatalf("%d connections, less %d, and %d more on their way", len(s.conns), len(drop), len(dial))

@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -59,7 +60,8 @@ const (
 
 // dialThrough asks a member for a stream to an address.
 func (n *Network) dialThrough(ctx context.Context, member string, to netip.AddrPort, hops byte) (net.Conn, error) {
-	s, w, err := n.dialFirst(ctx, n.directRoutes(member, n.addrOf(member)), hello.Relay)
+	at := n.addrOf(member)
+	s, w, err := n.dialFirst(ctx, append(n.directRoutes(member, at), n.Tunnels.routes(at)...), hello.Relay)
 	if err != nil {
 		return nil, fmt.Errorf("through %s: %v", member, err) // %v: a refusal by the relay must not prove the target dead
 	}
@@ -137,12 +139,24 @@ func (n *Network) serveRelay(s *Stream) {
 	}
 }
 
+// Relaying reports whether this peer relays any stream.
+func (n *Network) Relaying() bool { return len(n.streams.slots) > 0 }
+
 // dialOnward opens the connection from this relay to the target.
 func (n *Network) dialOnward(ctx context.Context, to netip.AddrPort, hops byte) (net.Conn, error) {
-	if c := n.connTo(to); c != nil && !c.ours {
+	switch c := n.nextHop(to); {
+	case c == nil:
+	case c.mux != nil:
+		return c.mux.open()
+	case c.ours:
+		return n.direct(ctx, c.remote.String())
+	default:
 		return n.streams.requestDialBack(ctx, c)
 	}
 	if id := n.routes.id(to); id != "" && !n.routes.relayed(to) {
+		if own := slices.DeleteFunc(n.pool.list(), func(c *conn) bool { return !n.pool.relays(c) }); n.outwards.Load() && hops > 0 && len(own) > 0 {
+			return n.dialThrough(ctx, own[0].id, to, hops-1) // a firewall may let in less from here than from there
+		}
 		return n.dialMember(ctx, id, to)
 	}
 	if relays := n.relaysOf(to); hops > 0 && len(relays) > 0 {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pion/stun"
@@ -109,64 +110,79 @@ func (e *stunEndpoint) askSTUN(ctx context.Context, at netip.AddrPort) (seen net
 	}
 }
 
+// A publicAddress is the part of a Network that knows how others see this peer.
+type publicAddress struct {
+	stunEndpoint
+	net      *Network
+	seen     atomic.Pointer[netip.AddrPort] // by STUN
+	seenOnce sync.Once                      // closes observed
+	observed chan struct{}                  // closed when seen is first set
+}
+
+func (a *publicAddress) init(n *Network) {
+	a.net, a.observed = n, make(chan struct{})
+	a.send, a.answers = func(b []byte, to netip.AddrPort) { n.transmit(b, to) }, a.mayAnswer
+	a.seen.Store(new(netip.AddrPort))
+}
+
 // mayAnswer reports whether a STUN request is answered. Hosts with a kept connection have
 // authenticated. Others are answered while this peer is a relay, or has not joined yet (members
 // then check whether they reach it, perhaps from another of their addresses); and only if the
 // answer is no longer than the request.
-func (n *Network) mayAnswer(from netip.AddrPort, size int) bool {
+func (a *publicAddress) mayAnswer(from netip.AddrPort, size int) bool {
 	known, needed := false, false
-	for _, c := range n.pool.list() {
-		known = known || AddrPort(c.remoteAddr()).Addr() == from.Addr()
+	for _, c := range a.net.pool.list() {
+		known = known || AddrPort(c.remote).Addr() == from.Addr()
 		needed = needed || !c.ours
 	}
-	return known || size >= longestAnswer && (needed || n.gossip.Load() == nil)
+	return known || size >= longestAnswer && (needed || a.net.gossip.Load() == nil)
 }
 
 // observe asks a member for this peer's public address, and stores it.
-func (n *Network) observe(at netip.AddrPort) {
-	ctx, cancel := context.WithTimeout(n.ctx, stunTimeout)
+func (a *publicAddress) observe(at netip.AddrPort) {
+	ctx, cancel := context.WithTimeout(a.net.ctx, stunTimeout)
 	defer cancel()
-	if seen, err := n.askSTUN(ctx, at); err == nil {
-		n.seen.Store(&seen)
-		n.seenOnce.Do(func() { close(n.observed) })
-		n.pool.changed()
+	if seen, err := a.askSTUN(ctx, at); err == nil {
+		a.seen.Store(&seen)
+		a.seenOnce.Do(func() { close(a.observed) })
+		a.net.pool.changed()
 	}
 }
 
 // seenAt returns this peer's public address, or the zero address if it is not known yet.
-func (n *Network) seenAt() netip.AddrPort { return *n.seen.Load() }
+func (a *publicAddress) seenAt() netip.AddrPort { return *a.seen.Load() }
 
 // Observed returns the address at which the others see this peer's packets, and whether they
 // reach it there.
-func (n *Network) Observed() (netip.AddrPort, bool) {
-	if !n.outwards.Load() {
-		return n.Addr(), true
+func (a *publicAddress) Observed() (netip.AddrPort, bool) {
+	if !a.net.outwards.Load() {
+		return a.net.Addr(), true
 	}
 	select {
-	case <-n.observed:
+	case <-a.observed:
 	case <-time.After(stunTimeout):
-	case <-n.ctx.Done():
+	case <-a.net.ctx.Done():
 	}
-	return n.seenAt(), false
+	return a.seenAt(), false
 }
 
 // STUN returns the addresses of members that answer STUN: those with which this peer has a
 // connection, and others that can be dialed.
-func (n *Network) STUN() (all []string) {
+func (a *publicAddress) STUN() (all []string) {
 	add := func(at netip.AddrPort) {
 		if at.IsValid() && !Virtual(at.Addr()) && len(all) < maxSTUNServers && !slices.Contains(all, at.String()) {
 			all = append(all, at.String())
 		}
 	}
-	kept := n.pool.list()
+	kept := a.net.pool.list()
 	slices.SortFunc(kept, func(a, b *conn) int { return strings.Compare(a.id, b.id) })
 	for _, c := range kept {
-		_, proven, _ := n.routes.about(c.id)
+		_, proven, _ := a.net.routes.about(c.id)
 		add(proven)
 	}
-	members := n.pool.view()
+	members := a.net.pool.view()
 	for _, id := range slices.Sorted(maps.Keys(members)) {
-		if _, proven, _ := n.routes.about(id); id != n.Self.ID && !proven.IsValid() {
+		if _, proven, _ := a.net.routes.about(id); id != a.net.Self.ID && !proven.IsValid() {
 			add(members[id])
 		}
 	}

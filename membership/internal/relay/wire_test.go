@@ -23,7 +23,7 @@ func (reset) Write([]byte) (int, error) { return 0, syscall.ECONNRESET }
 func TestCut(t *testing.T) {
 	conn, other := net.Pipe()
 	defer other.Close()
-	c := newConn(nil, "b", true, reset{conn})
+	c := newConn(new(Network), "b", true, reset{conn}, nil)
 	c.run()
 	if !c.silence().cut {
 		t.Error("a connection that was reset is said to be silent")
@@ -118,9 +118,11 @@ func TestWire(t *testing.T) {
 		{"packet", hex.EncodeToString(packet{3, c, a, b, []byte("x")}.appendTo([]byte{forwarded})),
 			"6603fd72696e6772f994f3ac3d872b604f9f000900000000000000000000ffffc0a801021f0a00000000000000000000ffffcb0071011f0a78"},
 		{"frame", hex.EncodeToString(appendFrame(nil, framePing, []byte("12345678"))), "69000000083132333435363738"},
+		{"deaths", text(Deaths{7, []string{"a"}}), `{"view":7,"dead":["a"]}`},
+		{"frame of a stream", hex.EncodeToString((&muxStream{id: 3}).frame(frameData, []byte("x"))), "64000000050000000378"},
 		{"silence", hex.EncodeToString(silence{heard: time.Now().Add(-time.Hour), cut: true}.encode()[:6]), "000000000036"},
 		{"stream", hex.EncodeToString(appendAddr([]byte{askStream, 3}, a)), "720300000000000000000000ffffc0a801021f0a"},
-		{"kinds", string([]byte{framePacket, frameDialBack, framePing, framePong, frameAsk, frameAnswer, askSilence}) + fmt.Sprint(relayed, relayRefused, relayNone, relayFull), "pcioats0 1 2 3"},
+		{"kinds", string([]byte{framePacket, frameDialBack, framePing, framePong, frameAsk, frameAnswer, frameDeaths, frameOpen, frameData, frameCredit, frameClose, askSilence}) + fmt.Sprint(relayed, relayRefused, relayNone, relayFull), "pcioatendwxs0 1 2 3"},
 	} {
 		if tt.got != tt.want {
 			t.Errorf("%s: %s, want %s", tt.what, tt.got, tt.want)
