@@ -56,7 +56,7 @@ func askToJoin(ctx context.Context, m *member) error {
 		return nil
 	}
 	if m.current() == nil && m.node().Outside(ctx) {
-		if theirs := askCommon(ctx, m.node(), m.cfg.Membership.Secret); theirs != nil {
+		if theirs := askCommon(ctx, m.node()); theirs != nil {
 			if err := theirs.differs(m); err != nil {
 				return incompatible{err}
 			}
@@ -69,12 +69,11 @@ func askToJoin(ctx context.Context, m *member) error {
 
 // askCommon returns the answer of the first peer that has one. If none has, it returns nil, and checkFit
 // decides later.
-func askCommon(ctx context.Context, node *membership.Node, secret []byte) *common {
-	client, err := membership.ControlClient(secret, node.Run())
+func askCommon(ctx context.Context, node *membership.Node) *common {
+	client, err := node.ControlClient()
 	if err != nil {
 		return nil
 	}
-	defer client.CloseIdleConnections()
 	ctx, cancel := context.WithTimeout(ctx, commonTimeout)
 	defer cancel()
 	for _, addr := range node.Others() {

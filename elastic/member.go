@@ -87,6 +87,7 @@ func (m *member) sync(ctx context.Context) (*generation, error) {
 			if gen.allHaveState.Store(true); m.drained.Err() != nil {
 				m.node().Retire() // rendezvous.retire may have waited for newcomers to get the state
 			}
+			m.session.RetireIfMoved(gen.view)
 			m.monitor.Trace.Step(false)
 			return gen, nil
 		case !retryable(ctx, err):

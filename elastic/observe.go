@@ -8,7 +8,6 @@ import (
 	"math"
 	"net/http"
 	"strconv"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -199,8 +198,7 @@ func WaitedForData(g *Group, began time.Time) { g.monitor.Inside("wait for data"
 type monitor struct {
 	*stats.Stats
 	box        *recorder.Recorder
-	client     func() (*http.Client, error) // for requests to other peers; created on first use, to start faster
-	assignment atomic.Pointer[assignment]   // of the last step
+	assignment atomic.Pointer[assignment] // of the last step
 }
 
 // An assignment is how the steps of a view are divided. It is the same on all peers.
@@ -249,8 +247,7 @@ func newMonitor(cfg *Config) *monitor {
 	if cfg.Trace {
 		w.Trace.Record()
 	}
-	client := sync.OnceValues(func() (*http.Client, error) { return membership.ControlClient(m.Secret, m.Run) })
-	return &monitor{Stats: w, box: box, client: client}
+	return &monitor{Stats: w, box: box}
 }
 
 // codecChanged reports that the codec has changed, and why.
@@ -304,8 +301,9 @@ func (m *member) hashState() error {
 
 // record keeps the black box of a peer up to date until stop is called.
 func record(ctx context.Context, m *member) (stop func()) {
-	recorded := m.monitor.box.Record(ctx, recorder.Peer{
-		Meter: m.monitor.Meter, Client: m.monitor.client, Logger: m.cfg.Logger, Leaves: m.emit,
+	return m.monitor.box.Record(ctx, recorder.Peer{
+		Meter: m.monitor.Meter, Logger: m.cfg.Logger, Leaves: m.emit,
+		Client: func() (*http.Client, error) { return m.node().ControlClient() },
 		Neighbour: func() (membership.Peer, bool) {
 			gen := m.current()
 			if gen == nil || len(gen.view.Peers) < 2 {
@@ -314,12 +312,6 @@ func record(ctx context.Context, m *member) (stop func()) {
 			return copyHolder(gen.view, gen.rank), true
 		},
 	}, m.drained.Done())
-	return func() {
-		recorded()
-		if c, err := m.monitor.client(); err == nil {
-			c.CloseIdleConnections()
-		}
-	}
 }
 
 // copyHolder returns the peer that keeps a copy of a rank's black box: the next one in the ring on another

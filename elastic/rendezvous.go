@@ -4,12 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"syscall"
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic/event"
-	"github.com/ringrun/ringrun/elastic/internal/session"
 	"github.com/ringrun/ringrun/elastic/internal/trace"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/ring"
@@ -95,6 +93,9 @@ func (m *rendezvous) run(ctx context.Context) error {
 			if m.retire(); !m.admitted {
 				err = ErrDrained
 			}
+		case addr := <-m.views.session.Moved():
+			m.monitor.Emit(event.Event{Kind: event.Listening, ID: m.views.session.Node.ID(), Addr: addr})
+			m.views.session.Node.Renew(m.views.newestView().Epoch)
 		case <-told:
 			told = nil
 			if over, ok := errors.AsType[*membership.EndedError](context.Cause(m.views.ended)); ok {
@@ -158,6 +159,9 @@ func (m *rendezvous) takeView(ctx context.Context, t nextView) error {
 	m.next = m.startOpening(ctx, t.view)
 	if m.views.drained.Err() != nil {
 		m.retire() // it may not have been in a view when it was drained
+	}
+	if gen := m.views.current(); gen != nil && gen.allHaveState.Load() && !hasNewcomer(t.view, gen.view) {
+		m.views.session.RetireIfMoved(t.view) // with its old address this ring may never open
 	}
 	return nil
 }
@@ -282,7 +286,8 @@ func (m *rendezvous) broke(ctx context.Context) {
 	gen.comm.Close()
 }
 
-// reportSilent names, on every peer, the peer whose silence has broken the ring.
+// reportSilent names, on every peer, the peer whose silence has broken the ring. If the next view has that peer
+// too, it does not wait for the next ring to time out.
 func (m *rendezvous) reportSilent(gen *generation) {
 	abort, ok := errors.AsType[*ring.AbortError](gen.comm.Err())
 	if !ok || abort.About == "" {
@@ -290,6 +295,9 @@ func (m *rendezvous) reportSilent(gen *generation) {
 	}
 	m.monitor.Warn("a peer is silent", zap.String("silent", abort.About), zap.Uint64("epoch", gen.view.Epoch), zap.String("why", abort.Text))
 	m.monitor.Emit(event.Event{Kind: event.Silent, Peers: []string{abort.About}, Error: abort.Text})
+	if p := m.next; p != nil && !p.isOpen && p.gen.view.Rank(abort.About) >= 0 {
+		m.views.session.Node.Renew(p.gen.view.Epoch)
+	}
 }
 
 // advance publishes the next generation, or rejoins the group, once the present one has ended. A generation
@@ -357,25 +365,21 @@ func (m *rendezvous) rejoin(ctx context.Context) error {
 	old := m.views.session
 	m.views.excluded.Store(true)
 	cfg.Membership.ID = freshID(old.Node.ID())
-	cfg.Membership.Found, cfg.Membership.Held = false, false
-	cfg.Membership.Join = old.Node.Others()
-	cfg.Membership.Bind = old.Bind(cfg.Membership.Bind)
 	m.cfg.Logger.Warn("the group went on without this peer; joining again",
 		zap.String("was", old.Node.ID()), zap.String("is", cfg.Membership.ID))
-	old.Close()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(m.views.ended, cancel)()
-	s, err := session.Join(ctx, cfg.session(), m.arena)
-	if errors.Is(err, syscall.EADDRINUSE) { // another process has taken the old port
-		cfg.Membership.Bind = m.cfg.Membership.Bind
-		s, err = session.Join(ctx, cfg.session(), m.arena)
-	}
+	defer context.AfterFunc(m.views.drained, cancel)()
+	s, err := old.Rejoin(ctx, cfg.session(), m.arena)
 	if over := context.Cause(m.views.ended); over != nil {
 		if err == nil {
 			s.Close()
 		}
 		return over
+	}
+	if err != nil && m.views.drained.Err() != nil {
+		return ErrDrained
 	}
 	if err != nil {
 		return fmt.Errorf("elastic: the group went on without %s, and it joins again as %s: %w", old.Node.ID(), cfg.Membership.ID, err)

@@ -144,7 +144,7 @@ func (g *Group) blockers(ctx context.Context) []blocker {
 	if gen == nil {
 		return nil
 	}
-	client, err := g.monitor.client()
+	client, err := g.node().ControlClient()
 	if err != nil {
 		g.cfg.Logger.Warn("cannot ask other peers what they do", zap.Error(err))
 		return nil

@@ -46,6 +46,9 @@ const headStart = 600 * time.Millisecond
 // directly only if they are behind the same NAT.
 const neighbourStart = 100 * time.Millisecond
 
+// detourPause is the time between two attempts at a detour.
+const detourPause = 250 * time.Millisecond
+
 var errNoWay = errors.New("the peer has no address, and has not called")
 
 // A route is one attempt to connect to a peer.
@@ -62,7 +65,17 @@ func (t *Transport) reach(ctx context.Context, addrs []string, e ring.Edge) (pee
 	if t.cfg.Detour != nil {
 		outward = append(outward, func(ctx context.Context) (peerConn, error) {
 			t.waitBeforeDetour(ctx, e.Peer, tried)
-			return t.detour(ctx, e)
+			for { // an address behind a firewall is silent for long, and a relay may be found meanwhile
+				c, err := t.detour(ctx, e)
+				if err == nil {
+					return c, nil
+				}
+				select {
+				case <-time.After(detourPause):
+				case <-tried:
+					return c, err
+				}
+			}
 		})
 	}
 	return firstOf(ctx, func(ctx context.Context) (peerConn, error) {

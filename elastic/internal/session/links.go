@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"slices"
@@ -20,13 +21,14 @@ import (
 
 // A linkRouter is the transport "auto": it opens each link of a ring by the best route between the two peers.
 // Both know from the view (the list of peers, with their metadata) whether they share memory. Between hosts
-// the dialing peer chooses, and the other accepts any route: TCP, dialed by either peer or relayed by a third;
-// or WebRTC, once improve (routes.go) has found that it works.
+// the dialing peer chooses, and the other accepts any route: TCP, dialed by either peer; or a stream of the
+// membership node, through a tunnel (tunnel.go) or relayed by a third peer.
 type linkRouter struct {
 	self         string
 	shm          *shm.Transport // nil where there is no shared memory
 	tcp          *tcp.Transport
-	rtc          ring.Transport // nil until there is a node
+	rtc          ring.Transport // opens tunnels; nil until there is a node
+	prefersRTC   bool           // the transport is "rtc"
 	node         network
 	book         *addressBook
 	routeHistory routeHistory
@@ -37,6 +39,8 @@ type linkRouter struct {
 type network interface {
 	Dial(ctx context.Context, peer, service string) (c net.Conn, via string, err error)
 	Listen(service string) (net.Listener, error)
+	UseTunnels(open func(ctx context.Context, peer string, dial bool) (io.ReadWriteCloser, error))
+	Tunnel(peer string) (works bool, err error)
 }
 
 // service is the name under which a node accepts the connections of detour.
@@ -56,7 +60,7 @@ func (t *linkRouter) outwards(peer string) bool {
 	return err == nil && m.outwards
 }
 
-// attach adds the routes that need the membership node: detours and WebRTC.
+// attach adds the routes that need the membership node: relays and tunnels.
 func (t *linkRouter) attach(n network, rtc ring.Transport) error {
 	ln, err := n.Listen(service)
 	if err != nil {
@@ -64,12 +68,17 @@ func (t *linkRouter) attach(n network, rtc ring.Transport) error {
 	}
 	t.node, t.rtc = n, rtc
 	t.tcp.Serve(ln)
+	n.UseTunnels(t.openTunnel)
 	return nil
 }
 
 // forPeers returns the transport for a ring of these peers. If all share memory it is shm alone, whose frames
-// are larger.
+// are larger. The transport "rtc" has a WebRTC connection for each link, unless no peer can be dialed: then
+// none may serve as a STUN server, and the tunnels are the only way.
 func (t *linkRouter) forPeers(peers map[string]meta, own meta) ring.Transport {
+	if t.prefersRTC && !t.book.allOutwards() {
+		return t.rtc
+	}
 	for _, m := range peers {
 		if !own.sharesWith(m) {
 			return t
@@ -85,26 +94,14 @@ func (t *linkRouter) Dial(ctx context.Context, e ring.Edge) (ring.Link, error) {
 	if t.shares(e) {
 		return t.noted(e, true)(t.shm.Dial(ctx, e))
 	}
-	if t.rtc != nil && t.routeHistory.works(e.Peer) {
-		quick, cancel := context.WithTimeout(ctx, openTime)
-		l, err := t.rtc.Dial(quick, e)
-		cancel()
-		if err == nil || ctx.Err() != nil {
-			return t.noted(e, true)(l, err)
-		}
-		t.routeHistory.lost(e.Peer, err)
-	}
 	return t.noted(e, true)(t.tcp.Dial(ctx, e))
 }
 
 func (t *linkRouter) Accept(ctx context.Context, e ring.Edge) (ring.Link, error) {
-	switch {
-	case t.shares(e):
+	if t.shares(e) {
 		return t.noted(e, false)(t.shm.Accept(ctx, e))
-	case t.rtc == nil:
-		return t.noted(e, false)(t.tcp.Accept(ctx, e))
 	}
-	return t.noted(e, false)(ring.FirstOf(ctx, e, t.tcp.Accept, t.rtc.Accept))
+	return t.noted(e, false)(t.tcp.Accept(ctx, e))
 }
 
 // noted returns a function that records the route of a link that has opened, or explains its error.
@@ -118,9 +115,10 @@ func (t *linkRouter) noted(e ring.Edge, dialed bool) func(ring.Link, error) (rin
 	}
 }
 
-// Bury implements deathListener.
+// Bury ends the WebRTC links to a dead peer. The kernel resets the TCP connections of a killed process, but
+// not these, so the ring would wait for Config.Silence.
 func (t *linkRouter) Bury(peer string) {
-	if u, ok := t.rtc.(deathListener); ok {
+	if u, ok := t.rtc.(interface{ Bury(peer string) }); ok {
 		u.Bury(peer)
 	}
 }
@@ -162,6 +160,18 @@ func (b *addressBook) find(peer string) (meta, error) {
 		return meta{}, fmt.Errorf("elastic: %s is not in the view", peer)
 	}
 	return m, nil
+}
+
+// allOutwards reports whether no peer can be dialed.
+func (b *addressBook) allOutwards() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, m := range b.peers {
+		if !m.outwards {
+			return false
+		}
+	}
+	return len(b.peers) > 0
 }
 
 func (b *addressBook) tcp(peer string) ([]string, error) {
@@ -211,7 +221,7 @@ func (s *Session) Routes(v membership.View) []Route {
 }
 
 func (s *Session) route(peer string, from bool) Route {
-	if t, ok := s.Transport.(*linkRouter); ok {
+	if t, ok := s.Transport.(*linkRouter); ok && (!t.prefersRTC || s.book.allOutwards()) {
 		if r, ok := t.routeHistory.find(peer, from); ok {
 			return r
 		}

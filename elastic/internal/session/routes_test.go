@@ -4,10 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"net"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/iotest"
 	"time"
 
 	"github.com/ringrun/ringrun/membership"
@@ -18,34 +21,37 @@ import (
 	"go.uber.org/zap"
 )
 
-// A linkWith is a link that tells its path, as those of TCP and WebRTC do.
-type linkWith[T any] struct {
+// A linkWith is a link that tells its path, as those of TCP do.
+type linkWith struct {
 	ring.Link
-	path T
+	path tcp.Path
 }
 
-func (l linkWith[T]) Path() T { return l.path }
+func (l linkWith) Path() tcp.Path { return l.path }
 
 func TestRoute(t *testing.T) {
 	e := ring.Edge{Self: "p0", Peer: "p1"}
 	refused := errors.New("no answer")
 	for name, tt := range map[string]struct {
-		link  ring.Link
-		tried linkAttempt
-		by    string // at the end that has dialed, and at the other
-		why   [2]string
+		link   ring.Link
+		tunnel tunnelState
+		by     string // at the end that has dialed, and at the other
+		why    [2]string
 	}{
 		"shared memory": {by: bySHM, why: [2]string{"one host", "one host"}},
-		"dialed":        {link: linkWith[tcp.Path]{path: tcp.Path{Addr: "10.0.0.1:7"}}, by: byTCP, why: [2]string{"dialed at 10.0.0.1:7", "dialed from 10.0.0.1:7"}},
-		"called back":   {link: linkWith[tcp.Path]{path: tcp.Path{Back: true}}, by: byTCP, why: [2]string{"opened from there", "opened from here"}},
+		"dialed":        {link: linkWith{path: tcp.Path{Addr: "10.0.0.1:7"}}, by: byTCP, why: [2]string{"dialed at 10.0.0.1:7", "dialed from 10.0.0.1:7"}},
+		"called back":   {link: linkWith{path: tcp.Path{Back: true}}, by: byTCP, why: [2]string{"opened from there", "opened from here"}},
 		"through a member": {
-			link: linkWith[tcp.Path]{path: tcp.Path{Detour: true, Via: "p2"}}, tried: linkAttempt{err: refused},
+			link: linkWith{path: tcp.Path{Detour: true, Via: "p2"}}, tunnel: tunnelState{err: refused},
 			by: byMember, why: [2]string{"no answer", "no answer"},
 		},
-		"WebRTC": {link: linkWith[string]{path: "a to b"}, by: byRTC, why: [2]string{"a to b", "a to b"}},
+		"tunnel": {
+			link: linkWith{path: tcp.Path{Addr: tunnelEnd.String()}}, tunnel: tunnelState{path: "a to b"},
+			by: byRTC, why: [2]string{"a to b", "a to b"},
+		},
 	} {
 		for i, dialed := range []bool{true, false} {
-			r := routeOf(tt.link, e, dialed, tt.tried)
+			r := routeOf(tt.link, e, dialed, tt.tunnel)
 			if r.By != tt.by || !strings.Contains(r.Why, tt.why[i]) || r.Peer != "p1" || r.From == dialed {
 				t.Errorf("%s, dialed here %v: %+v, want %s since %q", name, dialed, r, tt.by, tt.why[i])
 			}
@@ -74,7 +80,7 @@ func TestRemedies(t *testing.T) {
 
 // TestNoWay: both ends of a link that cannot open say who cannot be reached.
 func TestNoWay(t *testing.T) {
-	w := &world{doors: map[string]string{}, far: ringtest.NewNet(ringtest.Options{}), dials: [][]bool{{false, false}, {false, false}}, punches: [][]bool{{false, false}, {false, false}}}
+	w := &world{doors: map[string]string{}, dials: [][]bool{{false, false}, {false, false}}, punches: [][]bool{{false, false}, {false, false}}}
 	all := w.live(t)
 	clear(w.doors)
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
@@ -94,11 +100,11 @@ type world struct {
 	dials   [][]bool // [i][j]: i reaches the address of j
 	punches [][]bool // WebRTC gets through between the two
 	doors   map[string]string
-	far     *ringtest.Net
+	tunnels atomic.Bool // they are open where WebRTC gets through
 }
 
 func newWorld(r *rand.Rand, n int) *world {
-	w := &world{doors: map[string]string{}, far: ringtest.NewNet(ringtest.Options{FrameBytes: ring.MaxBody})}
+	w := &world{doors: map[string]string{}}
 	for range n {
 		w.dials, w.punches = append(w.dials, make([]bool, n)), append(w.punches, make([]bool, n))
 	}
@@ -139,7 +145,47 @@ func (p place) Dial(ctx context.Context, peer, _ string) (net.Conn, string, erro
 		return nil, "", context.Cause(ctx)
 	}
 	c, err := new(net.Dialer).DialContext(ctx, "tcp", p.doors[peer])
+	if err != nil {
+		return nil, "", err
+	}
+	if works, _ := p.Tunnel(peer); works {
+		_, err = c.Write([]byte{1})
+		return tunnelled{c}, "", err
+	}
+	_, err = c.Write([]byte{0})
 	return c, "p9", err
+}
+
+func (place) UseTunnels(func(context.Context, string, bool) (io.ReadWriteCloser, error)) {}
+
+func (p place) Tunnel(peer string) (bool, error) {
+	if !p.punches[p.self][numberOf(peer)] {
+		return false, errors.New("the NATs of the two do not go together")
+	}
+	return p.tunnels.Load(), nil
+}
+
+var tunnelEnd = &net.TCPAddr{IP: net.ParseIP("fd72:696e:6772::1")}
+
+// A tunnelled connection is a stream in a tunnel.
+type tunnelled struct{ net.Conn }
+
+func (tunnelled) RemoteAddr() net.Addr { return tunnelEnd }
+func (tunnelled) Way() (string, bool)  { return "", false }
+
+// A door accepts what a place dials, whose first byte says whether it has taken a tunnel.
+type door struct{ net.Listener }
+
+func (d door) Accept() (net.Conn, error) {
+	c, err := d.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	way := []byte{0}
+	if c.Read(way); way[0] == 1 { // after an error the handshake fails, too
+		return tunnelled{c}, nil
+	}
+	return c, nil
 }
 
 func (p place) Listen(string) (net.Listener, error) {
@@ -147,7 +193,7 @@ func (p place) Listen(string) (net.Listener, error) {
 	if err == nil {
 		p.doors[fmt.Sprintf("p%d", p.self)] = ln.Addr().String()
 	}
-	return ln, err
+	return door{ln}, err
 }
 
 // hides reports whether nobody can dial a peer.
@@ -159,32 +205,6 @@ func (w *world) hides(peer int) bool {
 	}
 	return true
 }
-
-// A punch is WebRTC in a world.
-type punch struct {
-	ring.Transport
-	place
-}
-
-var errNATs = errors.New("the NATs of the two do not go together")
-
-func (p punch) Dial(ctx context.Context, e ring.Edge) (ring.Link, error) {
-	if !p.punches[p.self][numberOf(e.Peer)] {
-		return nil, errNATs
-	}
-	l, err := p.Transport.Dial(ctx, e)
-	return punched{l}, err
-}
-
-func (p punch) Accept(ctx context.Context, e ring.Edge) (ring.Link, error) {
-	l, err := p.Transport.Accept(ctx, e)
-	return punched{l}, err
-}
-
-// A punched link says so.
-type punched struct{ ring.Link }
-
-func (punched) Path() string { return "one NAT to the other" }
 
 func numberOf(peer string) (n int) {
 	fmt.Sscanf(peer, "p%d", &n)
@@ -204,8 +224,7 @@ func (w *world) live(t testing.TB) (all []*linkRouter) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { tr.Close() })
-		at := place{w, i}
-		if err := tr.attach(at, punch{w.far.Transport(id), at}); err != nil {
+		if err := tr.attach(place{w, i}, nil); err != nil {
 			t.Fatal(err)
 		}
 		m.outwards = w.hides(i)
@@ -260,6 +279,7 @@ func TestWorlds(t *testing.T) {
 		w := newWorld(r, 2+r.IntN(3))
 		all := w.live(t)
 		w.open(t, all, 1)
+		w.tunnels.Store(true)
 		better := 0 // peers whose link to the next one can be better
 		for i := range all {
 			if w.best(i, (i+1)%len(all)) == byRTC {
@@ -271,7 +291,7 @@ func TestWorlds(t *testing.T) {
 		renewed, ended := make(chan struct{}, len(all)), make(chan struct{}, len(all))
 		for _, tr := range all {
 			go func() {
-				tr.improve(ctx, 1, func() { renewed <- struct{}{} })
+				tr.improve(ctx, func() { renewed <- struct{}{} })
 				ended <- struct{}{}
 			}()
 		}
@@ -299,4 +319,34 @@ func TestWorlds(t *testing.T) {
 			}
 		}
 	})
+}
+
+// A stream of frames reads as it was written, in pieces of any size.
+func TestLinkStream(t *testing.T) {
+	links := ringtest.NewNet(ringtest.Options{FrameBytes: ring.MaxBody})
+	ends := make(chan io.ReadWriteCloser, 2)
+	for self, peer := range map[string]string{"a": "b", "b": "a"} {
+		go func() {
+			end, err := (&linkRouter{self: self, rtc: links.Transport(self)}).openTunnel(t.Context(), peer, self == "a")
+			if err != nil {
+				t.Error(err)
+			}
+			ends <- end
+		}()
+	}
+	from, to := <-ends, <-ends
+	go func() {
+		for _, word := range []string{"one", "", " two", " three"} {
+			io.WriteString(from, word)
+		}
+	}()
+	got := make([]byte, len("one two three"))
+	if _, err := io.ReadFull(iotest.HalfReader(to), got); err != nil || string(got) != "one two three" {
+		t.Errorf("%q, %v", got, err)
+	}
+	from.Close()
+	if _, err := to.Read(got); err == nil {
+		t.Error("it reads after the other end has closed")
+	}
+	to.Close()
 }

@@ -8,7 +8,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"net"
 	"net/netip"
 	"slices"
 	"sync"
@@ -50,7 +49,8 @@ type Session struct {
 	wrap       func(string, ring.Transport) ring.Transport
 	departures departures
 
-	search routeSearch
+	search   routeSearch
+	previous *sync.WaitGroup // closes the session before this one; nil: there was none
 }
 
 // meta is the metadata that a peer publishes in the view: its addresses and options.
@@ -75,21 +75,17 @@ func Join(ctx context.Context, cfg Config, arena *shm.Arena) (*Session, error) {
 	s := &Session{host: cfg.Host, order: cfg.Order, book: &addressBook{}, logger: cfg.Logger, line: cfg.Line, wrap: cfg.Wrap}
 	m := meta{Transport: cfg.Transport, Codec: cfg.Codec, Order: cfg.Order, TLS: cfg.TLS, Place: cfg.place()}
 	var err error
-	if listen := kindOf(cfg.Transport).listen; listen != nil {
-		if s.Transport, err = listen(cfg, s.book, &m, arena); err != nil {
-			return nil, err
-		}
+	if s.Transport, err = kindOf(cfg.Transport).listen(cfg, s.book, &m, arena); err != nil {
+		return nil, err
 	}
 	if cfg.Membership.Meta, err = json.Marshal(m); err != nil {
 		return nil, err
 	}
 	cfg.Membership.Near, cfg.Membership.Rings = Near, true
-	s.departures.tell = cfg.Membership.Notice
+	s.departures.tell, s.departures.moved = cfg.Membership.Notice, make(chan string, 1)
 	cfg.Membership.Notice = s.departures.noticed
 	if s.Node, err = membership.Start(ctx, cfg.Membership); err != nil {
-		if s.Transport != nil {
-			s.Transport.Close()
-		}
+		s.Transport.Close()
 		return nil, err
 	}
 	if connect := kindOf(cfg.Transport).connect; connect != nil {
@@ -98,8 +94,8 @@ func Join(ctx context.Context, cfg Config, arena *shm.Arena) (*Session, error) {
 			return nil, err
 		}
 	}
-	if t, ok := s.Transport.(deathListener); ok {
-		s.departures.links.Store(&t)
+	if t, ok := s.Transport.(*linkRouter); ok {
+		s.departures.links.Store(t)
 	}
 	return s, nil
 }
@@ -107,8 +103,11 @@ func Join(ctx context.Context, cfg Config, arena *shm.Arena) (*Session, error) {
 // Close ends the node and all links.
 func (s *Session) Close() {
 	s.search.end()
+	s.Node.Close() // first, so that the transport delivers the last bytes of its tunnels
 	s.Transport.Close()
-	s.Node.Close()
+	if s.previous != nil {
+		s.previous.Wait()
+	}
 }
 
 // Learn reads the addresses and options of a view's peers. It fails if this peer cannot talk to rank 0, the
@@ -152,61 +151,44 @@ func (s *Session) Learn(v membership.View) error {
 	return nil
 }
 
-// RingOpened is called when the ring of the last learned view is open. In the background this peer then tries
-// WebRTC for its relayed links, and asks for the next view if that succeeds. If again is set, it asks for the
-// next view in any case, after all peers have had time to try.
+// RingOpened is called when the ring of the last learned view is open. In the background this peer then waits
+// for tunnels where its links are relayed, and asks for the next view when one works. If again is set, it asks
+// for the next view in any case, after all peers have had time for that.
 func (s *Session) RingOpened(v membership.View, again bool) {
 	s.logLinks(v)
 	if order := bySite(v); order != nil && !s.Measures(v) {
 		s.Node.Prefer(order)
 	}
 	t, ok := s.Transport.(*linkRouter)
-	looks := ok && t.rtc != nil && t.routeHistory.anyRelayed()
+	looks := ok && t.rtc != nil && len(t.routeHistory.relayed()) > 0
 	if !looks && !again {
 		return
 	}
 	s.search.begin(func(ctx context.Context) {
 		renew := func() { s.Node.Renew(v.Epoch) }
 		if again {
-			defer time.AfterFunc(trialTime/2, renew).Stop()
+			defer time.AfterFunc(measureAfter, renew).Stop()
 		}
 		if !looks {
 			<-ctx.Done()
 			return
 		}
-		t.improve(ctx, v.Epoch, renew)
+		t.improve(ctx, renew)
 	})
 }
 
-// Bind returns the address for the next session. It keeps this session's port, so that a known address of the
-// group stays good for joining.
-func (s *Session) Bind(was string) string {
-	host, port, err := net.SplitHostPort(was)
-	if was != "" && (err != nil || port != "0") {
-		return was
-	}
-	if host == "" {
-		host = "127.0.0.1"
-	}
-	if _, port, err = net.SplitHostPort(s.Node.Addr()); err != nil {
-		return was
-	}
-	return net.JoinHostPort(host, port)
-}
-
-// departures records which peers leave on request, and tells the transport which are dead.
+// departures records which peers leave on request and whether this one has moved, and tells the transport which are dead.
 type departures struct {
 	tell func(membership.Notice) // the configured Notice; may be nil
 
-	links atomic.Pointer[deathListener] // nil if the transport is no deathListener, or not open yet
+	links atomic.Pointer[linkRouter] // nil with another transport, or until it is open
+
+	moved   chan string   // see Session.Moved; it holds the newest
+	movedIn atomic.Uint64 // the view in which this peer has moved; 0: it has not
 
 	mu     sync.Mutex // guards leaves
 	leaves []string   // peers that have asked to leave
 }
-
-// A deathListener is a transport that must be told which peers are dead. The kernel resets the TCP
-// connections of a killed process, but not its WebRTC links, so the ring would wait for Config.Silence.
-type deathListener interface{ Bury(peer string) }
 
 func (p *departures) noticed(n membership.Notice) {
 	if p.tell != nil {
@@ -215,8 +197,15 @@ func (p *departures) noticed(n membership.Notice) {
 	switch n.What {
 	case membership.Proven:
 		if t := p.links.Load(); t != nil {
-			(*t).Bury(n.Peer)
+			t.Bury(n.Peer)
 		}
+	case membership.Moved:
+		p.movedIn.CompareAndSwap(0, max(n.Epoch, 1))
+		select {
+		case <-p.moved:
+		default:
+		}
+		p.moved <- n.Addr
 	case membership.Leaving:
 		p.mu.Lock()
 		defer p.mu.Unlock()
@@ -259,7 +248,7 @@ func Spread(v membership.View) bool {
 // peers answer alike.
 func (s *Session) Measures(v membership.View) bool {
 	hosts := slices.Compact(slices.Sorted(slices.Values(s.Hosts(v))))
-	return s.order == "measured" && !s.Transport.Limits().SlowToOpen && len(hosts) > 2
+	return s.order == "measured" && !s.Links.Limits().SlowToOpen && len(hosts) > 2
 }
 
 // Site encodes this peer's site, and whether a neighbour is far away, for Sites.

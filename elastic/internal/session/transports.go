@@ -25,7 +25,7 @@ type transportKind struct {
 	name string
 
 	// listen opens the transport before the node starts, and notes its address in m. connect opens what needs the
-	// node; its result replaces that of listen, which it closes if it fails. Either may be nil.
+	// node; its result replaces that of listen, which it closes if it fails. connect may be nil.
 	listen  func(cfg Config, book *addressBook, m *meta, arena *shm.Arena) (ring.Transport, error)
 	connect func(cfg Config, n *membership.Node, t ring.Transport) (ring.Transport, error)
 
@@ -42,9 +42,7 @@ var transportKinds = []transportKind{
 	{name: "tcp", listen: func(cfg Config, book *addressBook, m *meta, _ *shm.Arena) (ring.Transport, error) {
 		return listenTCP(cfg, book, m, nil)
 	}},
-	{name: "rtc", connect: func(cfg Config, n *membership.Node, _ ring.Transport) (ring.Transport, error) {
-		return connectRTC(cfg, n)
-	}},
+	{name: "rtc", listen: listenRTC, connect: connectAuto},
 }
 
 // Transports returns the names that Config.Transport may have.
@@ -89,6 +87,17 @@ func listenAuto(cfg Config, book *addressBook, m *meta, arena *shm.Arena) (ring.
 		if t.shm != nil {
 			t.shm.Close()
 		}
+		return nil, err
+	}
+	return t, nil
+}
+
+// listenRTC prepares for the links that go through tunnels; see linkRouter.forPeers. Those have the frames of
+// package tcp, whose own listener is not needed: it is on loopback, and its address is not published.
+func listenRTC(cfg Config, book *addressBook, _ *meta, _ *shm.Arena) (_ ring.Transport, err error) {
+	t := &linkRouter{self: cfg.Membership.ID, book: book, logger: cfg.Logger, prefersRTC: true}
+	cfg.Membership.Bind = ""
+	if t.tcp, err = listenTCP(cfg, book, new(meta), t); err != nil {
 		return nil, err
 	}
 	return t, nil
@@ -187,19 +196,14 @@ func advertised(m membership.Config, bound string) string {
 	if m.Advertise == "" {
 		return bound
 	}
-	host, _, err := net.SplitHostPort(m.Advertise)
-	if err != nil {
-		host = m.Advertise
-	}
 	_, port, _ := net.SplitHostPort(bound)
-	return net.JoinHostPort(host, port)
+	return net.JoinHostPort(hostOf(m.Advertise), port)
 }
 
 func connectRTC(cfg Config, n *membership.Node) (*rtc.Transport, error) {
-	at, err := netip.ParseAddrPort(n.Addr())
 	return rtc.New(rtc.Config{
-		ID: n.ID(), Signal: signals{n}, Loopback: err == nil && at.Addr().IsLoopback(), Logger: cfg.Logger,
-		Servers: cfg.Servers, Find: n.STUN,
+		ID: n.ID(), Signal: signals{n}, Logger: cfg.Logger, Servers: cfg.Servers, Find: n.STUN,
+		Local: func() netip.Addr { return n.Bound(context.Background()).Addr() },
 	})
 }
 
