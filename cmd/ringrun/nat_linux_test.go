@@ -69,9 +69,9 @@ func (p *place) ringrun(args ...string) *command {
 }
 
 // ticket is for the run on this host.
-func (p *place) ticket() string {
+func (p *place) ticket(options ...string) string {
 	p.t.Helper()
-	text := p.ringrun("ticket").ends(0, `^ringrun-ticket-`)
+	text := p.ringrun(append([]string{"ticket"}, options...)...).ends(0, `^ringrun-ticket-`)
 	ticket, _, _ := strings.Cut(text[strings.Index(text, "ringrun-ticket-"):], "\n")
 	return ticket
 }

@@ -120,7 +120,7 @@ func TestHostOutOfReach(t *testing.T) {
 	}
 }
 
-func TestHostIsLost(t *testing.T) {
+func TestHostIsForeign(t *testing.T) {
 	parallel(t)
 	s := newStage(t).withHosts()
 	l := s.ringrun("-restart", "never", "-H", "localhost:2,b:1", workerProg(t), "-stay", "p0,p1,p2")

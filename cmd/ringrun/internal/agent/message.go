@@ -53,6 +53,8 @@ type Start struct {
 	// worker announces to its peers, if it differs.
 	Bind      string `json:"bind,omitempty"`
 	Advertise string `json:"advertise,omitempty"`
+	// Follows lets the agent pick another address if the host has lost Bind since the launcher chose it.
+	Follows bool `json:"follows,omitempty"`
 
 	// Without Bind, the agent picks an address at which the host was Reached, or one that routes
 	// Toward the other hosts; see hosts.BindAddress.

@@ -46,6 +46,12 @@ func startWorker(a *agent, s Start) (*worker, error) {
 		return nil, err
 	}
 	w := &worker{index: s.Worker, grace: s.Grace, exit: newExitRecorder(&a.ooms, s.Worker, s.Env)}
+	if s.Follows && hosts.IsForeign(s.Bind) {
+		if host, _, _ := net.SplitHostPort(s.Advertise); host == s.Bind || s.Advertise == s.Bind {
+			s.Advertise = ""
+		}
+		s.Bind = ""
+	}
 	if s.Bind == "" {
 		s.Bind = hosts.BindAddress(s.Reached, s.Toward)
 	}

@@ -49,12 +49,17 @@ func stopRun(ctx context.Context, a *runs.Client, out *console.Printer, grace ti
 	if err != nil {
 		return err
 	}
+	defer a.ForgetRun() // with -detach no launcher is left to do that
 	out.Note("asking %s to end", console.Count(len(answers), "peer"))
 	if grace == defaultGrace {
 		grace += proc.Crowding(len(answers))
 	}
 	left := unfinished{client: a, peers: runs.Living(answers)}
+	left.relayed = slices.ContainsFunc(left.peers, func(p elastic.StatusPeer) bool { return membership.OnlyDialsOut(p.Addr) })
 	silent := slices.ContainsFunc(answers, func(an runs.Answer) bool { return an.Err != nil })
+	if missed := unreached(a, answers); len(missed) > 0 {
+		out.Note("%s not reached; if it runs, ringrun stop on its host ends it", console.Few(missed)+console.Either(len(missed), " is", " are"))
+	}
 	for _, round := range []struct {
 		path     string
 		worker   syscall.Signal
@@ -85,11 +90,33 @@ func stopRun(ctx context.Context, a *runs.Client, out *console.Printer, grace ti
 	return fmt.Errorf("%s cannot be killed, or cannot be reached: %s", console.Count(len(left.names()), "peer"), console.Few(left.names()))
 }
 
-// postAll posts path to all peers, and returns those for which that fails. Peers behind NATs come first,
-// because the others relay for them.
+// unreached returns the peers of the view that may live, but do not answer and have no launcher here.
+func unreached(a *runs.Client, answers []runs.Answer) (ids []string) {
+	view, workers := runs.NewestView(answers), a.Workers()
+	for _, an := range answers {
+		ours := slices.ContainsFunc(workers, func(w runs.Worker) bool { return w.Is(an.Peer) })
+		if an.Err != nil && !errors.Is(an.Err, syscall.ECONNREFUSED) && !ours && slices.Contains(view, an.Peer) {
+			ids = append(ids, an.Peer.ID)
+		}
+	}
+	return ids
+}
+
+// postAll posts path to all peers, and returns those for which that fails. Peers behind NATs on other hosts
+// come first, because the others relay for them, and those on this host last, because they may relay for all.
 func postAll(ctx context.Context, a *runs.Client, peers []elastic.StatusPeer, path string) (unaware []elastic.StatusPeer) {
-	for _, hidden := range []bool{true, false} {
-		now := slices.DeleteFunc(slices.Clone(peers), func(p elastic.StatusPeer) bool { return membership.OnlyDialsOut(p.Addr) != hidden })
+	workers := a.Workers()
+	turn := func(p elastic.StatusPeer) int {
+		switch here := slices.ContainsFunc(workers, func(w runs.Worker) bool { return w.Host == "" && w.Is(p) }); {
+		case !membership.OnlyDialsOut(p.Addr):
+			return 1
+		case here:
+			return 2
+		}
+		return 0
+	}
+	for next := range 3 {
+		now := slices.DeleteFunc(slices.Clone(peers), func(p elastic.StatusPeer) bool { return turn(p) != next })
 		unaware = append(unaware, filter(now, func(p elastic.StatusPeer) bool { return a.Post(ctx, p.Addr, path) != nil })...)
 	}
 	return unaware
@@ -101,6 +128,7 @@ type unfinished struct {
 	client    *runs.Client
 	peers     []elastic.StatusPeer
 	unaware   []elastic.StatusPeer // the peers that postAll did not reach
+	relayed   bool                 // the run has peers behind NATs, so any peer may be reached only through another
 	workers   []runs.Worker
 	launchers []proc.Process
 }
@@ -118,7 +146,7 @@ func (u *unfinished) await(ctx context.Context, grace time.Duration) (n int, err
 		u.workers = u.client.Workers()
 		u.peers = listening(ctx, u.client, slices.DeleteFunc(u.peers, func(p elastic.StatusPeer) bool {
 			return slices.ContainsFunc(u.workers, func(w runs.Worker) bool { return w.Is(p) }) // alive, no need to ask
-		}), u.unaware)
+		}), u.unaware, u.relayed)
 		if n := len(u.names()); n > 0 || !slices.ContainsFunc(u.launchers, proc.Process.Lives) {
 			return n
 		}
@@ -142,12 +170,12 @@ func filter(peers []elastic.StatusPeer, keep func(elastic.StatusPeer) bool) []el
 }
 
 // listening returns the peers whose address does not refuse connections. All peers except those in
-// unaware have agreed to leave. Such a peer behind a NAT also counts as gone when it is unreachable,
-// because its relay may have exited first.
-func listening(ctx context.Context, a *runs.Client, peers, unaware []elastic.StatusPeer) []elastic.StatusPeer {
+// unaware have agreed to leave. Such a peer also counts as gone when it is unreachable and behind
+// a NAT, or relayed is set, because its relay may have exited first.
+func listening(ctx context.Context, a *runs.Client, peers, unaware []elastic.StatusPeer, relayed bool) []elastic.StatusPeer {
 	return filter(peers, func(p elastic.StatusPeer) bool {
 		_, err := a.Status(ctx, p.Addr)
-		lost := err != nil && !errors.Is(err, runs.ErrMute) && membership.OnlyDialsOut(p.Addr) && !slices.Contains(unaware, p)
+		lost := err != nil && !errors.Is(err, runs.ErrMute) && (relayed || membership.OnlyDialsOut(p.Addr)) && !slices.Contains(unaware, p)
 		return !lost && !errors.Is(err, syscall.ECONNREFUSED)
 	})
 }
@@ -233,7 +261,7 @@ func drainPeers(ctx context.Context, a *runs.Client, out *console.Printer, peers
 	}
 	left := peers
 	_, err := poll(ctx, grace, func() int {
-		left = listening(ctx, a, left, nil)
+		left = listening(ctx, a, left, nil, false)
 		return len(left)
 	})
 	if err != nil {

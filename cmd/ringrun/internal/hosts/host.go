@@ -292,6 +292,12 @@ func isOwnAddress(ip net.IP) bool {
 	})
 }
 
+// IsForeign reports whether s is an IP address at which this host cannot listen.
+func IsForeign(s string) bool {
+	ip := net.ParseIP(s)
+	return ip != nil && !ip.IsUnspecified() && !ip.IsLoopback() && !isOwnAddress(ip)
+}
+
 // BindAddress chooses the address of this host at which the peers on other
 // hosts reach its workers. It goes by routes, not by interface names, and prefers in this order:
 //   - an address by which others have reached this host already;

@@ -51,6 +51,8 @@ type job struct {
 	othersOver bool            // that run has ended, or none of its peers is left
 	othersDone bool            // that run has completed all its steps
 
+	comeback comeback
+
 	// Shutdown; see stop.go.
 	deadline  *time.Timer    // of the current stage
 	sig       syscall.Signal // the first signal that ringrun received
@@ -135,6 +137,7 @@ func (j *job) run(signals <-chan syscall.Signal) error {
 		}
 	}
 	j.out.Merger.Flush()
+	j.comeback.jobEnds(j)
 	return j.notices.conclude(j.verdict())
 }
 

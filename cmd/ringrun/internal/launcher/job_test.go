@@ -93,6 +93,7 @@ func TestLastOpenPeer(t *testing.T) {
 	}
 	const home, lab, cloud = "[fd72:696e:6772::1]:7", "[fd72:696e:6772::2]:7", "198.51.100.7:7946"
 	j := newJob(options{}, runs.Credential{}, runs.Records{}, console.NewPrinter(write, write))
+	j.workers = []*worker{{state: running}}
 	for epoch, addrs := range [][]string{{cloud}, {cloud, home, lab}, {home, lab}, {lab}, {lab, cloud}} {
 		j.notices.learnAddrs(uint64(epoch+1), addrs)
 	}

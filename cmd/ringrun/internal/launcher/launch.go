@@ -8,6 +8,7 @@
 //	job.go                  the event loop: every event of a run passes job.handle
 //	pool.go, worker.go      the workers: their IDs, environment and state
 //	startup.go, join.go     the start of a new run, and joining that of another launcher
+//	comeback.go             finding the run again that has gone on without this host
 //	report.go               the events that workers report
 //	notices.go, views.go, repeats.go   the messages about them for the user
 //	hosts.go, restart.go    hosts that are added or removed, and replacements for workers that die
@@ -57,9 +58,10 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 	}
 	ctx, signals := proc.Signals(ctx)
 	recs := runs.OpenRecords()
-	cred, err := o.credential(ctx, recs, out.Note)
-	if err != nil {
-		return err
+	back := newComeback(&o, recs)
+	cred, noCred := o.credential(ctx, recs, out.Note)
+	if noCred != nil && !back.recorded() { // with a record, a ticket that has expired does no harm
+		return noCred
 	}
 	if o.step != nil && o.step.Rank == 0 {
 		withdraw, err := o.step.Tell("", cred.Secret)
@@ -80,10 +82,6 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 			return err
 		}
 	}
-	run := cred.Run()
-	if why := runs.NoBoxes(run); why != "" {
-		out.Note("there will be nothing for ringrun autopsy: %s; after a sudo ringrun that folder may belong to root: chown it", why)
-	}
 	out.Merger.Many = o.n > console.MostNamed
 	audit, err := openAudit(o.audit)
 	if err != nil {
@@ -95,8 +93,22 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 	if err := x.connect(ctx); err != nil {
 		return pointToDoctor(err, o.hosts)
 	}
+	found, err := back.find(ctx, &o, &cred, x.conns, out)
+	if err == nil && !found {
+		err = noCred
+	}
+	if err != nil {
+		for _, c := range x.conns {
+			c.Close()
+		}
+		return err
+	}
+	run := cred.Run()
+	if why := runs.NoBoxes(run); why != "" {
+		out.Note("there will be nothing for ringrun autopsy: %s; after a sudo ringrun that folder may belong to root: chown it", why)
+	}
 	j := newJob(o, cred, recs, out)
-	j.audit, j.conns, j.startAgent = audit, x.conns, x.lateHost
+	j.audit, j.conns, j.startAgent, j.comeback = audit, x.conns, x.lateHost, back
 	if script != nil {
 		j.background.Go(func() { script.Watch(j.ctx, o.found, j.lists) })
 	}

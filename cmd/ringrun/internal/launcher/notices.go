@@ -31,6 +31,7 @@ type notices struct {
 	lastFew uint64      // the last view that had too few peers
 	contact int         // the worker whose address was printed for -join
 	moves   bool        // a new address for -join is about to be printed
+	shut    bool        // it was said that no peer can be dialed
 	page    string      // the address of the page of -ui
 	saved   uint64      // steps in the newest checkpoint
 	end     lastNotice
@@ -148,18 +149,22 @@ func (n *notices) listens(w *worker) {
 	w.slot.port = port
 }
 
-// learnAddrs records the addresses of a view. It warns when the last peer that can be dialed has gone: the
-// others still reach each other, but cannot find a new route when one breaks.
+// learnAddrs records the addresses of a view. It says so when the last peer that can be dialed has gone, unless
+// the run is ending, and when there is one again.
 func (n *notices) learnAddrs(epoch uint64, addrs []string) {
 	if len(addrs) == 0 || epoch < n.addrsOf {
 		return
 	}
-	shut := func(all []string) bool {
-		return !slices.ContainsFunc(all, func(a string) bool { return !membership.OnlyDialsOut(a) })
-	}
-	if !shut(n.addrs) && shut(addrs) && epoch > n.addrsOf && !n.stopping() {
+	stays := slices.ContainsFunc(n.workers, func(w *worker) bool { return w.state == running && w.exitReason < asked })
+	switch was, is := slices.ContainsFunc(n.addrs, dialable), slices.ContainsFunc(addrs, dialable); {
+	case epoch == n.addrsOf || n.stopping() || n.over || !stays:
+	case was && !is:
+		n.shut = true
 		n.out.Note("the last peer that others could dial has gone: nobody can join this run any more, and the next death may stop it. " +
-			"ringrun stop ends it in good order; where a port is open (-port) it can begin again from its checkpoint")
+			"If its host had a -port, the same command there brings it back; ringrun stop ends the run in good order")
+	case is && n.shut:
+		n.shut = false
+		n.out.Note("a peer that others can dial is back: the run can be joined again")
 	}
 	n.addrs, n.addrsOf = addrs, epoch
 }
@@ -284,9 +289,9 @@ func (n *notices) whatIsKept() string {
 	return "the workers finish their step and end; without -checkpoint only what the program itself saves is kept"
 }
 
-// whatIsLost describes how many steps are in no checkpoint, judging by the workers' black boxes (flight
+// whatIsForeign describes how many steps are in no checkpoint, judging by the workers' black boxes (flight
 // recorder files) on this host.
-func (n *notices) whatIsLost() string {
+func (n *notices) whatIsForeign() string {
 	lost := runs.StepsOf(n.cred.Run())
 	if lost -= min(n.saved, lost); lost == 0 || n.views.others() {
 		return ""

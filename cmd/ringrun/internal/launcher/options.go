@@ -111,7 +111,7 @@ func (o *options) settings() settings.Table {
 		{At: new(string), Flag: "config", Help: "options and program are in this YAML `FILE`; the command line overrides it"},
 	})), settings.About("Finding the others", settings.Table{
 		{At: new(string), Flag: "join", Help: "join the run that has a peer at `ADDR` (host:port), or that a ticket is for, instead of founding one"},
-		{At: &o.port, Flag: "port", Min: "0", Max: "65535", Help: "the first worker of each host listens on this `PORT`, and the others on those that follow, where they are free (default: any)"},
+		{At: &o.port, Flag: "port", Min: "0", Max: "65535", Help: "the first worker of each host listens on this `PORT`, by TCP and UDP, and the others on those that follow, where they are free; the same command later joins the run again, if that has gone on (default: any)"},
 		{At: &o.secretFile, Flag: "secret-file", Help: "the run's secret is in this `FILE`, at least 16 bytes (default: RINGRUN_SECRET, " +
 			"in hex; else a fresh one, which later -join of the same user on this host find by themselves)"},
 	}), w.Settings().With(

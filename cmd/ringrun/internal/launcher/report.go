@@ -53,6 +53,7 @@ func (j *job) report(i int, line []byte) {
 		j.notices.learnAddrs(r.Epoch, r.Addrs)
 		j.views.leave(r.Left)
 		if j.views.add(r.Epoch, r.Peers) {
+			j.comeback.recordView(j, r)
 			j.listWorkers()
 			j.notices.newView(len(r.Peers))
 		}
@@ -65,6 +66,7 @@ func (j *job) report(i int, line []byte) {
 		j.views.leave([]string{r.ID})
 	case event.Ending:
 		w.ask(asked)
+		j.comeback.ended = true
 	case event.Failed:
 		w.fails(r)
 	case event.Done, event.Drained, event.Over:

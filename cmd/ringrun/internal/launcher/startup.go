@@ -30,7 +30,7 @@ func (j *job) start(i int, addrs []string) {
 		Worker: i, Path: w.conn.Prog, Args: j.opts.args, Dir: dir, Env: j.env(w),
 		Output: j.opts.output, Run: j.cred.Run(), Grace: j.opts.worker.Grace,
 		Beside: len(w.slot.host.slots), Place: w.slot.local,
-		Port: w.slot.port, Yields: j.founded, // a founder keeps its port: others may know it already
+		Follows: w.newcomer, Port: w.slot.port, Yields: j.founded, // a founder keeps its port: others may know it already
 	}
 	if len(addrs) > 0 {
 		s.JoinAddrs = sampleAddrs(addrs)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -34,6 +35,10 @@ func (an Answer) Why() string {
 // AskLimit is the overall timeout of All.
 const AskLimit = 4 * AskTimeout
 
+// mentionTimeout replaces AskTimeout when only addresses outside any view have yet to answer. Most are those of
+// peers that have gone with their host.
+const mentionTimeout = time.Second
+
 // All asks the known peers concurrently, then the peers that they name, and so on, so it finds all parts
 // of a group that has split. It gives up when no answer has arrived for AskTimeout, which allows for many
 // peers on few processors. Workers that cannot be asked are added from their launcher's list.
@@ -45,16 +50,18 @@ func (a *Client) All(ctx context.Context) ([]Answer, error) {
 	late := time.AfterFunc(AskTimeout, func() { giveUp(ErrMute) })
 	defer late.Stop()
 
-	asked, again, pending := map[string]bool{}, map[string]bool{}, 0
-	var hidden []elastic.StatusPeer // behind NATs: retried once a possible relay has answered
-	known := false                  // a possible relay has answered
+	// A peer behind a NAT that is not reached is asked again when a better relay is known: a peer of this
+	// host, and then one that can be dialed.
+	const local, dialable = 1, 2
+	relay, relayWas := 0, map[string]int{} // the best so far, and when each address was asked
+	var hidden []Answer
+	asked, pending := map[string]bool{}, map[string]bool{}
 	answers := make(chan Answer)
 	ask := func(p elastic.StatusPeer) {
 		if p.Addr == "" || asked[p.Addr] {
 			return
 		}
-		asked[p.Addr] = true
-		pending++
+		asked[p.Addr], pending[p.Addr], relayWas[p.Addr] = true, true, relay
 		go func() {
 			s, err := a.ask(ctx, p.Addr)
 			answers <- Answer{s, p, err}
@@ -68,13 +75,17 @@ func (a *Client) All(ctx context.Context) ([]Answer, error) {
 	}
 	mentioned := map[string]bool{} // addresses named outside any view: witnesses, or peers that never joined
 	var got []Answer
-	for ; pending > 0; pending-- {
+	for len(pending) > 0 {
 		an := <-answers
+		delete(pending, an.Peer.Addr)
 		if an.Err == nil {
 			late.Reset(AskTimeout)
-			known = known || !membership.OnlyDialsOut(an.Peer.Addr)
+			if relay = max(relay, local); !membership.OnlyDialsOut(an.Peer.Addr) {
+				relay = dialable
+			}
 			an.Peer.ID = an.ID
 			for _, p := range an.Peers {
+				delete(mentioned, p.Addr)
 				ask(p)
 			}
 			for _, addr := range an.Others {
@@ -84,21 +95,24 @@ func (a *Client) All(ctx context.Context) ([]Answer, error) {
 				ask(elastic.StatusPeer{Addr: addr})
 			}
 		}
-		if an.Err != nil && membership.OnlyDialsOut(an.Peer.Addr) && !again[an.Peer.Addr] {
-			again[an.Peer.Addr] = true
-			hidden = append(hidden, an.Peer)
+		if an.Err != nil && membership.OnlyDialsOut(an.Peer.Addr) {
+			hidden = append(hidden, an)
 		} else {
 			got = append(got, an)
 		}
-		if known || pending == 1 {
-			for _, p := range hidden {
-				delete(asked, p.Addr)
-				ask(p)
+		hidden = slices.DeleteFunc(hidden, func(an Answer) bool {
+			again := relayWas[an.Peer.Addr] < relay
+			if again {
+				delete(asked, an.Peer.Addr)
+				ask(an.Peer)
 			}
-			hidden = nil
+			return again
+		})
+		if !slices.ContainsFunc(slices.Collect(maps.Keys(pending)), func(addr string) bool { return !mentioned[addr] }) {
+			late.Reset(mentionTimeout)
 		}
 	}
-	return a.mergeWorkers(got, mentioned)
+	return a.mergeWorkers(append(got, hidden...), mentioned)
 }
 
 // ErrMute is the error of a peer that does not answer in time.
@@ -115,13 +129,20 @@ func (a *Client) mergeWorkers(got []Answer, mentioned map[string]bool) ([]Answer
 	lives := len(workers) > 0
 	var all []Answer
 	var err error
+	answered := map[string]bool{} // a peer behind a router may answer at two addresses
 	for _, an := range got {
+		if an.Err == nil && answered[an.ID] {
+			continue
+		}
+		answered[an.ID] = true // that of an error is ""
 		i := slices.IndexFunc(workers, an.isOf)
 		if an.Err != nil {
 			if err == nil || !errors.Is(an.Err, syscall.ECONNREFUSED) {
 				err = an.Err
 			}
-			if p, in := names[an.Peer.Addr]; in {
+			if p, in := names[an.Peer.Addr]; in && slices.ContainsFunc(got, func(other Answer) bool { return other.Err == nil && other.ID == p.ID }) {
+				continue
+			} else if in {
 				an.Peer = p
 			} else if errors.Is(an.Err, syscall.ECONNREFUSED) || mentioned[an.Peer.Addr] && i < 0 {
 				continue // it has gone, and is in no view

@@ -20,6 +20,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/reach"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/membership/first"
@@ -63,7 +64,34 @@ func NewClient(c *cli.Command, addr string) (*Client, error) {
 	a := ClientOf(cred)
 	a.recs = recs
 	a.Know(addrs)
+	a.dialWorkersHere()
 	return a, nil
+}
+
+// dialWorkersHere makes the client dial a worker of this host at the host's own addresses too, if it advertises
+// another: many routers do not forward a port for those behind them.
+func (a *Client) dialWorkersHere() {
+	t := a.HTTP.Transport.(*http.Transport)
+	dial := t.DialContext
+	t.DialContext = func(ctx context.Context, network, addr string) (net.Conn, error) {
+		host, port, _ := net.SplitHostPort(addr)
+		here := func(w Worker) bool { return w.Host == "" && w.Addr == addr }
+		if membership.OnlyDialsOut(addr) || !hosts.IsForeign(host) || !slices.ContainsFunc(a.Workers(), here) {
+			return dial(ctx, network, addr)
+		}
+		ways := []func(context.Context) (net.Conn, error){func(ctx context.Context) (net.Conn, error) { return dial(ctx, network, addr) }}
+		own, _ := reach.Own() // after an error there are none
+		for _, p := range own {
+			ways = append(ways, func(ctx context.Context) (net.Conn, error) {
+				return dial(ctx, network, net.JoinHostPort(p.Addr().String(), port))
+			})
+		}
+		c, errs := first.Race[net.Conn]{Drop: func(c net.Conn) { c.Close() }}.Run(ctx, ways...)
+		if errs != nil {
+			return nil, errs[0]
+		}
+		return c, nil
+	}
 }
 
 // ClientOf returns a client for the run with this secret. If the secret is invalid, every request fails.

@@ -158,12 +158,17 @@ func isFull(err error) bool {
 
 // WriteFile replaces a file atomically by one that only this user can read.
 func WriteFile(name string, text []byte) error {
+	return writeFile(name, text, func(*os.File) error { return nil })
+}
+
+// writeFile is WriteFile, and calls written before the new file takes the name.
+func writeFile(name string, text []byte, written func(*os.File) error) error {
 	f, err := os.CreateTemp(filepath.Dir(name), filepath.Base(name)+".new") // mode 0600
 	if err != nil {
 		return err
 	}
 	_, err = f.Write(text)
-	if err = errors.Join(err, f.Close()); err == nil {
+	if err = errors.Join(err, written(f), f.Close()); err == nil {
 		err = os.Rename(f.Name(), name)
 	}
 	if err != nil {

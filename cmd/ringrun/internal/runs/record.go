@@ -70,11 +70,13 @@ func (r Records) Keep(addr string, secret []byte) error {
 	return err
 }
 
+var errNoFolder = errors.New("there is neither a home folder nor XDG_RUNTIME_DIR")
+
 // write uses the first folder that works.
 func (r Records) write(rec record) (remove func(), err error) {
 	rec.Host, _ = os.Hostname()
 	rec.Boot = blackbox.Boot()
-	err = errors.New("there is neither a home folder nor XDG_RUNTIME_DIR")
+	err = errNoFolder
 	for _, d := range r.Dirs {
 		if err = privateFolder(d); err == nil {
 			if r.swept != nil {
