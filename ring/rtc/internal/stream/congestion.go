@@ -1,0 +1,284 @@
+package stream
+
+import (
+	"slices"
+	"time"
+)
+
+// Congestion control by a model of the path, in the manner of BBR. The model is the bandwidth, the
+// highest delivery rate of the last rounds, and the least round-trip time. Packets are paced at the
+// bandwidth times a gain, and twice the bandwidth-delay product may be in flight.
+//
+//	         growth ends, or congestion              after cruiseRounds, or at once
+//	startup ───────────────────────────▶ down ──▶ cruise ─────────────────────────▶ up
+//	                                      ▲          if the last up found more       │
+//	                                      └──────────────────────────────────────────┘
+//
+// Up sends faster to find more bandwidth, and down drains the queue that this has built.
+//
+// Loss alone does not lower the estimate: a line that loses packets at random delivers no more to a
+// slower sender. Loss together with a queue does, and so does very heavy loss. Rounds that the
+// application cut short can raise the estimate but do not age it, so a burst after a pause starts
+// at the full rate.
+
+// congestion decides when a sender may send.
+type congestion struct {
+	bandwidth float64              // in bytes a second: the maximum of samples
+	samples   [sampleCount]float64 // delivery rates, the latest first
+	rtt       minimum
+	delay     minimum       // one way, plus the offset between the clocks
+	queue     time.Duration // the queueing delay of the last round
+	loss      float64       // the share of about the last lossMemory packets that were lost
+	emptied   time.Duration // when a packet last met no queue
+
+	phase     phase
+	gain      float64
+	spent     time.Duration // how long the sender has been sending in this phase
+	drained   time.Duration // when the bottleneck will have passed what was sent since the last up, by the model
+	flat      int           // rounds in a row in which startup found little more
+	grew      bool          // a round found clearly more bandwidth since the last up
+	congested float64       // the delivery rate of the last round if that was congested, else 0
+
+	current *round        // nil during a pause of the application
+	rounds  []*round      // those that are not evaluated yet, the oldest first
+	next    time.Duration // when the next packet is due
+}
+
+type phase uint8
+
+const (
+	startup phase = iota
+	down
+	cruise
+	up
+)
+
+const (
+	startupGain = 2.5
+	upGain      = 1.25
+	downGain    = 0.75
+	drainGain   = 0.5 // of down after startup, and when the queue has not been empty for drainTime
+	yieldGain   = 0.7 // the least of cruise
+	drainTime   = minimumTime / 2
+
+	cruiseRounds = 6
+	sampleCount  = cruiseRounds + 4 // so that one is from up
+	roundPackets = 16               // the fewest in a full round
+	minRound     = 10 * time.Millisecond
+	minBandwidth = 8 * fullBytes
+
+	lossMemory = 100
+	queueLoss  = 0.03 // above this loss, a round that loses a packet and meets a queue is congested
+	heavyLoss  = 0.25 // a round that loses more is congested in any case
+
+	hostTime = 10 * time.Millisecond // what the window allows for hosts that answer late
+	quantum  = time.Millisecond      // packets that are due within it go together, to save wake-ups
+	catchUp  = 20 * time.Millisecond // the most that a sender which woke late makes up for
+)
+
+func newCongestion(rtt time.Duration) congestion {
+	c := congestion{gain: startupGain, rtt: minimum{current: rtt, previous: rtt}}
+	c.reset(roundPackets * fullBytes / c.roundTime().Seconds())
+	return c
+}
+
+func (c *congestion) minRTT() time.Duration { return c.rtt.value() }
+
+// roundTime returns the length of a full round at a high rate.
+func (c *congestion) roundTime() time.Duration { return max(c.minRTT(), minRound) }
+
+// transmission returns how long the bottleneck takes for so many full packets.
+func (c *congestion) transmission(packets int) time.Duration {
+	return duration(packets*fullBytes, c.bandwidth)
+}
+
+// duration returns how long so many bytes take at a rate.
+func duration(bytes int, rate float64) time.Duration {
+	return time.Duration(float64(bytes) / rate * float64(time.Second))
+}
+
+// rate returns the pacing rate, in bytes a second.
+func (c *congestion) rate() float64 { return c.gain * c.bandwidth }
+
+// window returns how many bytes may be in flight.
+func (c *congestion) window() int {
+	return int(min(c.bandwidth*(2*c.minRTT()+hostTime).Seconds(), 2*Window)) + 6*fullBytes
+}
+
+// packetsPerAck returns how often to ask for an ack: about 16 times in a round.
+func (c *congestion) packetsPerAck() int {
+	return int(min(max(c.bandwidth*c.roundTime().Seconds()/16/fullBytes, 2), 32))
+}
+
+// due returns when pacing wants the next packet.
+func (c *congestion) due() time.Duration { return c.next }
+
+// allows reports whether pacing lets a packet go now.
+func (c *congestion) allows(now time.Duration) bool { return c.next <= now+quantum }
+
+// onSent accounts for a packet, and returns its round.
+func (c *congestion) onSent(now time.Duration, size int) *round {
+	r := c.current
+	switch {
+	case r == nil:
+		c.next = max(c.next, now)
+		r = c.beginRound(now)
+	case now-r.began >= c.roundTime() && r.packets >= roundPackets:
+		r.full = true
+		c.spent += c.roundTime()
+		r = c.beginRound(now)
+	}
+	if c.phase == down && now >= c.drained {
+		c.enter(cruise, c.cruiseGain())
+	}
+	c.drained = max(c.drained, now) + duration(size, c.bandwidth)
+	r.packets++
+	r.last = now
+	c.next = max(c.next, now-min(c.roundTime()/4, catchUp))
+	c.next += duration(size, c.rate())
+	return r
+}
+
+// onPause ends the round because there is nothing more to send.
+func (c *congestion) onPause() {
+	c.spent += min(c.next-c.current.began, c.roundTime())
+	c.current = nil
+}
+
+// beginRound starts a round, in the next phase if this one has had its time.
+func (c *congestion) beginRound(now time.Duration) *round {
+	if len(c.rounds) == 0 { // nothing is in flight
+		c.emptied = now
+	}
+	switch {
+	case c.phase == up && c.spent >= c.roundTime() && now-c.emptied > drainTime: // to see the least delay again
+		c.drain(now)
+	case c.phase == up && c.spent >= c.roundTime():
+		c.enter(down, downGain)
+	case c.phase == cruise && (c.grew || c.spent >= cruiseRounds*c.roundTime()):
+		c.enter(up, upGain)
+		c.grew, c.drained = false, now
+	case c.phase == cruise:
+		c.gain = c.cruiseGain()
+	}
+	c.current = &round{base: c.bandwidth, began: now, delay: Never}
+	c.rounds = append(c.rounds, c.current)
+	return c.current
+}
+
+// cruiseGain returns 1, or less while a queue stands: then the estimate is too high, or those of
+// several senders are in sum.
+func (c *congestion) cruiseGain() float64 {
+	excess := c.queue - c.roundTime()/8 - c.transmission(1)
+	if excess <= 0 || len(c.rounds) == 0 { // or all has arrived, and the queue is gone
+		return 1
+	}
+	return max(1-excess.Seconds()/c.roundTime().Seconds()/2, yieldGain)
+}
+
+// drain enters down to drain a queue of unknown length.
+func (c *congestion) drain(now time.Duration) {
+	c.enter(down, drainGain)
+	c.drained = now + c.roundTime()/2
+}
+
+func (c *congestion) enter(p phase, gain float64) { c.phase, c.gain, c.spent = p, gain, 0 }
+
+// onAck takes the times of the latest packet that an ack reports.
+func (c *congestion) onAck(now time.Duration, p *packet, rtt, arrived time.Duration) {
+	c.rtt.add(now, rtt)
+	if p.round == nil || p.size() < fullBytes/2 { // on a slow line the delay of a short packet is not comparable
+		return
+	}
+	c.delay.add(now, arrived-p.sent)
+	if !c.queued(arrived - p.sent - c.delay.value()) {
+		c.emptied = now
+	}
+	p.round.mark(p.sent, arrived)
+	if c.phase == startup { // to wait for the end of the round would double the time that startup takes
+		c.raise(p.round.rate(c.roundTime() / 4))
+	}
+}
+
+// queued reports whether a queueing delay is more than the jitter of timers and packet sizes.
+func (c *congestion) queued(d time.Duration) bool { return d > 2*quantum+c.transmission(1)/2 }
+
+// update evaluates the rounds whose packets have all been acknowledged or lost.
+func (c *congestion) update(now time.Duration) {
+	for len(c.rounds) > 0 && c.rounds[0] != c.current && c.rounds[0].resolved() {
+		if r := c.rounds[0]; r.acked > 0 { // else it fell into an outage
+			c.evaluate(now, r)
+		}
+		c.rounds[0] = nil
+		c.rounds = c.rounds[1:]
+	}
+}
+
+func (c *congestion) evaluate(now time.Duration, r *round) {
+	c.queue = 0
+	if r.delay != Never {
+		c.queue = r.delay - c.delay.value()
+	}
+	c.loss += (float64(r.lost)/float64(r.packets) - c.loss) * min(float64(r.packets)/lossMemory, 1)
+	if r.lostMore(heavyLoss) || r.lost > 0 && c.loss > queueLoss && c.queued(c.queue) {
+		c.onCongestion(now, r)
+		return
+	}
+	rate := r.rate(c.roundTime() / 8)
+	if rate == 0 {
+		return
+	}
+	c.congested = 0
+	if r.full {
+		c.age()
+	}
+	c.grew = c.phase != startup && (c.grew || rate > c.bandwidth*(1+upGain)/2) && !c.queued(c.queue)
+	c.raise(rate)
+	if c.phase == startup {
+		c.flat++
+		if rate > 1.5*r.base {
+			c.flat = 0
+		}
+		if c.flat == 2 {
+			c.drain(now)
+		}
+	}
+}
+
+// onCongestion lowers the estimate to what the path has delivered. After startup that takes two
+// congested rounds in a row: a single one may be an up, or may have met a short outage.
+func (c *congestion) onCongestion(now time.Duration, r *round) {
+	rate := r.rate(quantum)
+	if rate == 0 {
+		rate = r.base * float64(r.acked) / float64(r.packets)
+	}
+	switch {
+	case c.phase == startup:
+		c.reset(rate)
+		c.drain(now)
+	case c.congested > 0:
+		c.reset(max(rate, c.congested))
+	case r.full:
+		c.age()
+		c.raise(rate)
+	}
+	c.congested, c.grew = rate, false
+}
+
+// age drops the oldest sample, and makes room for a new one. raise must follow.
+func (c *congestion) age() {
+	copy(c.samples[1:], c.samples[:])
+	c.samples[0] = 0
+}
+
+// raise takes a delivery rate into the latest sample.
+func (c *congestion) raise(rate float64) {
+	c.samples[0] = max(c.samples[0], rate)
+	c.bandwidth = max(slices.Max(c.samples[:]), minBandwidth)
+}
+
+// reset makes a delivery rate the only sample.
+func (c *congestion) reset(rate float64) {
+	clear(c.samples[:])
+	c.raise(rate)
+}
