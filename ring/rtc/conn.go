@@ -2,107 +2,118 @@ package rtc
 
 import (
 	"context"
-	"crypto/ecdh"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"net"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/pion/dtls/v2"
 	"github.com/pion/ice/v2"
 	"github.com/pion/logging"
+	"github.com/pion/stun"
 	"github.com/pion/webrtc/v3"
 	"go.uber.org/zap"
 )
 
 // The wrapper around pion, the WebRTC library: its settings, the creation of offers and answers, and
-// an adapter for its logs. ICE finds a pair of addresses, DTLS encrypts, SCTP carries the data.
+// an adapter for its logs. ICE finds a pair of addresses, DTLS agrees on keys, SRTP carries the packets.
 
-// A conn is a pion PeerConnection with one data channel. Dial and Accept open it, and a link uses it.
+// A conn is a pion PeerConnection with one track. Dial and Accept open it, and a link uses it.
 type conn struct {
 	pc          *webrtc.PeerConnection
-	data        *webrtc.DataChannel
-	gather      time.Duration    // how long to wait for addresses from STUN and TURN servers
-	slowServers func()           // called when the servers take longer than gather
-	key         *ecdh.PrivateKey // see seal
-	opened      chan channel     // capacity 1
-	failed      chan struct{}    // closed when ICE has found no route or lost it, or DTLS has failed
+	dtls        *webrtc.DTLSTransport
+	track       *track
+	sockets     *sockets
+	gather      time.Duration // how long to wait for addresses from STUN and TURN servers
+	slowServers func()        // called when the servers take longer than gather
+	failed      chan struct{} // closed when DTLS has failed
+	silent      atomic.Bool   // ICE has heard nothing for Transport.silence
+	changed     chan struct{} // signals that silent has; capacity 1
 }
 
-// newAPI returns a pion API with the settings for ring links.
-func newAPI(cfg Config) (*webrtc.API, error) {
-	n, err := newSockets(cfg.Local)
+const (
+	keepalive = 2 * time.Second // ICE sends one if it has sent or heard nothing for so long
+	silence   = 5 * time.Second // after which ICE reports that the path is silent
+	// iceFailure is the silence after which ICE closes its sockets. It must never come, and 0 would
+	// make ICE give up its search for a path after the first silence.
+	iceFailure = 100 * 365 * 24 * time.Hour
+	// replayPackets is how many packets may overtake one before SRTP drops it as a replay.
+	replayPackets = 1024
+)
+
+func (t *Transport) newConn() (*conn, error) {
+	n, err := newSockets(t.cfg.Local)
 	if err != nil {
 		return nil, fmt.Errorf("rtc: network: %w", err)
 	}
-	var s webrtc.SettingEngine
-	s.SetNet(n)
-	s.LoggerFactory = logs{cfg.Logger}
-	s.DetachDataChannels()
-	s.SetIncludeLoopbackCandidate(cfg.Loopback || n.own != nil)
-	s.SetICEMulticastDNSMode(ice.MulticastDNSModeDisabled)
-	s.SetNetworkTypes([]webrtc.NetworkType{webrtc.NetworkTypeUDP4, webrtc.NetworkTypeUDP6})
-	s.DisableActiveTCP(true)
-	// How long to wait for a better pair of addresses; by default it is up to 2 s.
-	s.SetSrflxAcceptanceMinWait(100 * time.Millisecond)
-	s.SetPrflxAcceptanceMinWait(200 * time.Millisecond)
-	s.SetRelayAcceptanceMinWait(500 * time.Millisecond)
-	// The first flight gets lost if the other side is not ready; the default
-	// then loses a second. ICE has seen that the address is real already.
-	s.SetDTLSRetransmissionInterval(100 * time.Millisecond)
-	s.SetDTLSInsecureSkipHelloVerify(true)
-	// See window.go.
-	s.SetSCTPMaxReceiveBufferSize(2 * creditBytes)
-	// DTLS authenticates every packet, so SCTP needs no checksum.
-	s.EnableSCTPZeroChecksum(true)
-	return webrtc.NewAPI(webrtc.WithSettingEngine(s)), nil
-}
-
-// channel is the part of a detached data channel that a link uses. Text messages are control
-// messages; binary ones carry frames.
-type channel interface {
-	ReadDataChannel(p []byte) (n int, text bool, err error)
-	WriteDataChannel(p []byte, text bool) (int, error)
-}
-
-func (t *Transport) newConn() (*conn, error) {
+	n.wrap = t.wrapSocket
+	servers, gather := t.servers()
+	c := &conn{
+		track:       newTrack(),
+		sockets:     n,
+		gather:      gather,
+		slowServers: t.recheckServers,
+		failed:      make(chan struct{}),
+		changed:     make(chan struct{}, 1),
+	}
+	var media webrtc.MediaEngine
+	if err := media.RegisterCodec(codec, c.track.Kind()); err != nil {
+		return nil, fmt.Errorf("rtc: codec: %w", err)
+	}
 	policy := webrtc.ICETransportPolicyAll
 	if t.cfg.RelayOnly {
 		policy = webrtc.ICETransportPolicyRelay
 	}
-	api, err := newAPI(t.cfg)
-	if err != nil {
-		return nil, err
-	}
-	servers, gather := t.servers()
-	// pion generates a certificate for each connection, and newKey a key.
-	pc, err := api.NewPeerConnection(webrtc.Configuration{ICEServers: servers, ICETransportPolicy: policy})
-	if err != nil {
+	api := webrtc.NewAPI(webrtc.WithSettingEngine(t.settings(c)), webrtc.WithMediaEngine(&media))
+	// pion generates a certificate for each connection.
+	if c.pc, err = api.NewPeerConnection(webrtc.Configuration{ICEServers: servers, ICETransportPolicy: policy}); err != nil {
 		return nil, fmt.Errorf("rtc: new connection: %w", err)
 	}
-	// The channel is pre-negotiated, which saves a round trip.
-	data, err := pc.CreateDataChannel("ring", &webrtc.DataChannelInit{Negotiated: new(true), Ordered: new(true), ID: new(uint16(0))})
+	sender, err := c.pc.AddTrack(c.track)
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("rtc: new data channel: %w", err), pc.GracefulClose())
+		return nil, errors.Join(fmt.Errorf("rtc: new track: %w", err), c.pc.GracefulClose())
 	}
-	c := &conn{
-		pc:          pc,
-		data:        data,
-		gather:      gather,
-		slowServers: t.recheckServers,
-		key:         newKey(),
-		opened:      make(chan channel, 1),
-		failed:      make(chan struct{}),
-	}
+	c.dtls = sender.Transport()
 	c.listen()
 	return c, nil
 }
 
+// settings returns pion's settings for c.
+func (t *Transport) settings(c *conn) (s webrtc.SettingEngine) {
+	s.SetNet(c.sockets)
+	s.LoggerFactory = logs{t.cfg.Logger}
+	s.SetIncludeLoopbackCandidate(t.cfg.Loopback || c.sockets.own != nil)
+	s.SetICEMulticastDNSMode(ice.MulticastDNSModeDisabled)
+	s.SetNetworkTypes([]webrtc.NetworkType{webrtc.NetworkTypeUDP4, webrtc.NetworkTypeUDP6})
+	s.DisableActiveTCP(true)
+	s.SetICETimeouts(t.silence, iceFailure, keepalive)
+	// After an outage a NAT may map the other end to another address. Its keepalives, which are
+	// authenticated, then come from there, and the connection follows them.
+	s.SetICEBindingRequestHandler(func(*stun.Message, ice.Candidate, ice.Candidate, *ice.CandidatePair) bool {
+		return c.silent.Load()
+	})
+	// How long to wait for a better pair of addresses; by default it is up to 2 s.
+	s.SetSrflxAcceptanceMinWait(100 * time.Millisecond)
+	s.SetPrflxAcceptanceMinWait(200 * time.Millisecond)
+	s.SetRelayAcceptanceMinWait(500 * time.Millisecond)
+	// The acceptor learns first that ICE has succeeded, so as the server it is ready for the first flight.
+	_ = s.SetAnsweringDTLSRole(webrtc.DTLSRoleServer) // fails only for other values
+	// By default a lost flight costs a second. ICE has seen that the address is real already.
+	s.SetDTLSRetransmissionInterval(100 * time.Millisecond)
+	s.SetDTLSInsecureSkipHelloVerify(true)
+	s.SetSRTPProtectionProfiles(dtls.SRTP_AEAD_AES_128_GCM)
+	s.SetSRTPReplayProtectionWindow(replayPackets)
+	s.BufferFactory = c.track.newSink
+	return s
+}
+
 // path describes the pair of addresses that the connection uses.
 func (c *conn) path() string {
-	pair, err := c.pc.SCTP().Transport().ICETransport().GetSelectedCandidatePair()
+	pair, err := c.dtls.ICETransport().GetSelectedCandidatePair()
 	if err != nil || pair == nil {
 		return "unknown addresses"
 	}
@@ -118,9 +129,12 @@ func (c *conn) path() string {
 
 // listen sets the callbacks. None of them blocks.
 func (c *conn) listen() {
-	c.data.OnOpen(func() {
-		if ch, err := c.data.Detach(); err == nil {
-			c.opened <- ch
+	c.pc.OnICEConnectionStateChange(func(s webrtc.ICEConnectionState) {
+		if silent := s == webrtc.ICEConnectionStateDisconnected; c.silent.Swap(silent) != silent {
+			select {
+			case c.changed <- struct{}{}:
+			default:
+			}
 		}
 	})
 	fail := sync.OnceFunc(func() { close(c.failed) })
@@ -191,7 +205,7 @@ func (c *conn) describe(ctx context.Context, d webrtc.SessionDescription) (strin
 
 // certificate returns the SHA-256 of the certificate that the other side presented, if any.
 func (c *conn) certificate() (sum [32]byte, shown bool) {
-	der := c.pc.SCTP().Transport().GetRemoteCertificate()
+	der := c.dtls.GetRemoteCertificate()
 	return sha256.Sum256(der), len(der) > 0
 }
 
@@ -211,7 +225,7 @@ func (c *conn) failure(announced [32]byte) error {
 	if sum, shown := c.certificate(); shown && sum != announced {
 		return fmt.Errorf("%w: SHA-256 %x, announced %x", errCertificate, sum[:8], announced[:8])
 	}
-	return fmt.Errorf("rtc: connection failed (ICE %s, DTLS %s)", c.pc.ICEConnectionState(), c.pc.SCTP().Transport().State())
+	return fmt.Errorf("rtc: connection failed (ICE %s, DTLS %s)", c.pc.ICEConnectionState(), c.dtls.State())
 }
 
 // errCertificate reports that the DTLS certificate does not match the signalled fingerprint.
@@ -226,7 +240,33 @@ func (c *conn) close() (err error) {
 			err = fmt.Errorf("rtc: close: %v", p)
 		}
 	}()
-	return c.pc.GracefulClose()
+	c.track.receive(nil)
+	return errors.Join(c.settle(), c.pc.GracefulClose())
+}
+
+// closeTime bounds each wait while a connection closes.
+const closeTime = time.Second
+
+// settle ends a DTLS handshake that is under way, and waits for its outcome. pion deadlocks if it
+// is closed after the handshake has succeeded and a packet has arrived, but before it accepts packets.
+func (c *conn) settle() (err error) {
+	select {
+	case <-c.track.started:
+		return nil
+	default:
+	}
+	if c.dtls.State() == webrtc.DTLSTransportStateNew {
+		return nil
+	}
+	err = c.dtls.ICETransport().GracefulStop()
+	patience := time.NewTimer(closeTime)
+	defer patience.Stop()
+	select {
+	case <-c.track.started:
+	case <-c.failed:
+	case <-patience.C:
+	}
+	return err
 }
 
 // logs forwards pion's logs to zap, all at debug level: pion warns of many events that

@@ -4,14 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"sync"
+	"time"
 
 	"github.com/ringrun/ringrun/ring"
 	"go.uber.org/zap"
 )
 
 // Opening a link: the dialer sends an offer through the Signaler, the acceptor answers, and both wait
-// for the data channel. An edge names the link (two peers, epoch, lane); a session is one attempt to open
+// for the connection. An edge names the link (two peers, epoch, lane); a session is one attempt to open
 // it. The signalInbox routes incoming messages to the Dial or Accept that waits for them.
 
 // Dial implements ring.Transport: it sends an offer, and waits for the answer and then for the
@@ -35,26 +37,22 @@ func (t *Transport) Dial(ctx context.Context, e ring.Edge) (ring.Link, error) {
 }
 
 func (t *Transport) dial(ctx context.Context, e ring.Edge, m message) (ring.Link, error) {
-	s := session{m.edge, m.Session}
-	inbox := t.inbox.open(s)
-	defer t.inbox.shut(s)
-	return t.attempt(e, m, func(c *conn) (ring.Link, error) {
+	return t.attempt(e, m, func(l *link, inbox <-chan message) error {
 		var err error
-		if m.SDP, err = c.offer(ctx); err != nil {
-			return nil, err
+		if m.SDP, err = l.conn.offer(ctx); err != nil {
+			return err
 		}
-		m.Key = c.key.PublicKey().Bytes()
 		if err := t.cfg.Signal.Send(ctx, e.Peer, m.encode()); err != nil {
-			return nil, err
+			return err
 		}
 		d, err := awaitAnswer(ctx, inbox)
 		if err != nil {
-			return nil, err
+			return err
 		}
-		if err := c.pc.SetRemoteDescription(d.SessionDescription); err != nil {
-			return nil, fmt.Errorf("rtc: answer received: %w", err)
+		if err := l.conn.pc.SetRemoteDescription(d.SessionDescription); err != nil {
+			return fmt.Errorf("rtc: answer received: %w", err)
 		}
-		return t.await(ctx, c, e, d, inbox, nil)
+		return t.await(ctx, l, d, inbox, nil)
 	})
 }
 
@@ -122,62 +120,71 @@ func (t *Transport) answerOffer(ctx context.Context, e ring.Edge, m message, new
 		t.endSession(e.Peer, m, err.Error())
 		return nil, err
 	}
-	s := session{m.edge, m.Session}
-	inbox := t.inbox.open(s)
-	defer t.inbox.shut(s)
-	return t.attempt(e, m, func(c *conn) (ring.Link, error) {
-		a := message{Kind: kindAnswer, Session: m.Session, edge: m.edge, Key: c.key.PublicKey().Bytes()}
-		if a.SDP, err = c.answer(ctx, d); err != nil {
-			return nil, err
+	return t.attempt(e, m, func(l *link, inbox <-chan message) error {
+		a := message{Kind: kindAnswer, Session: m.Session, edge: m.edge}
+		if a.SDP, err = l.conn.answer(ctx, d); err != nil {
+			return err
 		}
 		if err := t.cfg.Signal.Send(ctx, e.Peer, a.encode()); err != nil {
-			return nil, err
+			return err
 		}
-		return t.await(ctx, c, e, d, inbox, newer)
+		return t.await(ctx, l, d, inbox, newer)
 	})
 }
 
-// attempt runs open on a new connection. If open fails, the connection is
-// closed and the other side told.
-func (t *Transport) attempt(e ring.Edge, m message, open func(*conn) (ring.Link, error)) (ring.Link, error) {
+// attempt runs open on a new link, with the inbox of m's session. If open fails, the
+// connection is closed and the other side told. Else the session lasts as long as the link, since the
+// other side may still give up.
+func (t *Transport) attempt(e ring.Edge, m message, open func(*link, <-chan message) error) (ring.Link, error) {
+	s := session{m.edge, m.Session}
+	inbox := t.inbox.open(s)
 	c, err := t.newConn()
-	if err != nil {
-		t.endSession(e.Peer, m, err.Error())
-		return nil, err
-	}
-	l, err := open(c)
-	if err != nil {
-		t.closeLater(func() { t.shut(c, e) })
-		if !errors.Is(err, errRefused) {
-			t.endSession(e.Peer, m, err.Error())
+	if err == nil {
+		l := newLink(c, e)
+		if err = open(l, inbox); err == nil {
+			t.openLink(l, s, inbox)
+			return l, nil
 		}
-		return nil, err
+		t.closeLater(func() { t.shut(l) })
 	}
-	return l, nil
+	t.inbox.shut(s)
+	if !errors.Is(err, errRefused) {
+		t.endSession(e.Peer, m, err.Error())
+	}
+	return nil, err
 }
 
-// await waits until the data channel is open, or the attempt has failed.
-func (t *Transport) await(ctx context.Context, c *conn, e ring.Edge, d description, inbox <-chan message, newer <-chan message) (ring.Link, error) {
-	select {
-	case ch := <-c.opened:
-		// DTLS has compared the fingerprints already; check again, since all security rests on it.
-		if sum, _ := c.certificate(); sum != d.fingerprint {
-			return nil, c.failure(d.fingerprint)
+// connectTime bounds ICE's search for a path and the DTLS handshake.
+const connectTime = 30 * time.Second
+
+// await waits until a packet of the other side shows that both ends have a link, or the attempt has failed.
+func (t *Transport) await(ctx context.Context, l *link, d description, inbox <-chan message, newer <-chan message) error {
+	patience := time.NewTimer(connectTime)
+	defer patience.Stop()
+	c := l.conn
+	for started := c.track.started; ; {
+		select {
+		case <-started:
+			// DTLS has compared the fingerprints already; check again, since all security rests on it.
+			if sum, _ := c.certificate(); sum != d.fingerprint {
+				return c.failure(d.fingerprint)
+			}
+			l.start()
+			started = nil
+		case <-l.heard:
+			return nil
+		case <-c.failed:
+			return c.failure(d.fingerprint)
+		case <-patience.C:
+			return c.failure(d.fingerprint)
+		case m := <-inbox:
+			return refused(m)
+		case m := <-newer:
+			t.inbox.putBack(m)
+			return errNewer
+		case <-ctx.Done():
+			return context.Cause(ctx)
 		}
-		s, err := seal(ch, c.key, d.key)
-		if err != nil {
-			return nil, err
-		}
-		return t.newLink(c, s, e), nil
-	case <-c.failed:
-		return nil, c.failure(d.fingerprint)
-	case m := <-inbox:
-		return nil, refused(m)
-	case m := <-newer:
-		t.inbox.putBack(m)
-		return nil, errNewer
-	case <-ctx.Done():
-		return nil, context.Cause(ctx)
 	}
 }
 
@@ -195,11 +202,17 @@ func (t *Transport) enterView(epoch uint64) {
 	}
 }
 
-// shut closes c and waits for it.
-func (t *Transport) shut(c *conn, e ring.Edge) {
-	if err := c.close(); err != nil {
-		t.cfg.Logger.Debug("close connection", zap.String("peer", e.Peer), zap.Uint64("epoch", e.Epoch), zap.Int("lane", e.Lane), zap.Error(err))
+// shut closes the connection of l, and waits for the goroutines of both.
+func (t *Transport) shut(l *link) {
+	l.conn.sockets.expire(closeTime)
+	if l.stream != nil { // it was started
+		l.fail(net.ErrClosed)
+		<-l.done
 	}
+	if err := l.conn.close(); err != nil {
+		t.cfg.Logger.Debug("close connection", zap.Error(l.wrap(err)))
+	}
+	l.wg.Wait()
 }
 
 // maxEarly bounds the offers kept for an Accept that is still to come.
@@ -212,7 +225,7 @@ type signalInbox struct {
 	newest   uint64                   // the latest epoch of this peer
 	early    map[edge]message         // offers that came before their Accept
 	waiting  map[edge]chan message    // Accepts; capacity 1, the newest offer
-	sessions map[session]chan message // attempts that are under way; capacity 2: answer, end
+	sessions map[session]chan message // attempts under way, and open links; capacity 2: answer, end
 }
 
 // session names one attempt to open one link.

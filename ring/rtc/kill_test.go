@@ -85,7 +85,7 @@ func TestChild(t *testing.T) {
 	<-r.Done()
 }
 
-// A process is killed: no fin, no DTLS alert. The heartbeats of the ring tell. On a busy machine a
+// A process is killed: nothing tells the other end. The heartbeats of the ring do. On a busy machine a
 // short Silence may break the ring before that: then it is tried with a longer one.
 func TestKilled(t *testing.T) {
 	t.Parallel()

@@ -1,9 +1,8 @@
 package rtc
 
 import (
-	"bytes"
+	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -12,77 +11,91 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/ring"
+	"github.com/ringrun/ringrun/ring/rtc/internal/stream"
 	"go.uber.org/zap"
 )
 
-// link is a ring.Link over one data channel, with credit-based flow control (window.go). One
-// goroutine, readLoop, moves incoming messages into a queue, from which Next and Read take them.
-//
-// A frame is one binary message with header and body; a body longer than frameBytes continues in
-// the following binary messages. Text messages are control messages:
-//
-//	 0             1                               5
-//	+-------------+-------------------------------+
-//	| 'C': credit | bytes taken, little-endian    |
-//	+-------------+-------------------------------+
-//	| 'F': fin    |  no frame comes after this; the sender reads no more
-//	+-------------+
+// A link gives the state machine of internal/stream its clock, its packets and its goroutines. Send
+// writes frames into the stream, header after body after header, and Next and Read take them out.
+// pion's goroutine passes it the packets that arrive, and sendLoop sends those that it produces.
+
+// link is a ring.Link over one connection. Silence does not end it: only Close at either end, Bury,
+// or a peer that breaks the protocol.
 type link struct {
 	edge  ring.Edge
 	conn  *conn
-	ch    channel
-	in    *queue
-	out   *window
-	frame []byte // buffer of Send
-	body  []byte // the unread part of the current message
-	rest  int    // bytes of the current body that are in later messages
-	shut  func() // closes conn, in the background
-	once  sync.Once
+	rtt   time.Duration
+	begun time.Time // the zero of the stream's clock
+	shut  func()    // closes conn, in the background
 
-	linger time.Duration
-	rtt    time.Duration
+	sendHeader, nextHeader [ring.HeaderBytes]byte // buffers of Send and of Next
+	rest                   int                    // unread bytes of the current body
 
-	ended  chan struct{} // closed when the other side has closed, or is lost
-	ending sync.Once     // closes ended
-	wg     sync.WaitGroup
+	heard chan struct{} // closed when the first packet arrives
+	wake  chan struct{} // tells sendLoop that the deadline is earlier now; capacity 1
+	done  chan struct{} // closed when sendLoop has returned
+	wg    sync.WaitGroup
+
+	mu       sync.Mutex // guards the fields below
+	stream   *stream.Stream
+	readable sync.Cond
+	writable sync.Cond
+	deadline time.Duration // for which sendLoop waits; 0: it does not wait
+	closed   error         // this end has closed
+	failed   error         // nothing more is sent or arrives
 }
 
 // linger bounds how long a closed link tries to deliver the frames that Send has accepted.
 const linger = 2 * time.Second
 
-const (
-	controlCredit = 'C'
-	controlFin    = 'F'
-)
-
-func (t *Transport) newLink(c *conn, ch channel, e ring.Edge) *link {
-	rtt := c.roundTrip()
+// newLink returns a link over c, which is not connected yet. start and then openLink must follow.
+func newLink(c *conn, e ring.Edge) *link {
 	l := &link{
-		rtt:   rtt,
 		edge:  e,
 		conn:  c,
-		ch:    ch,
-		in:    newQueue(),
-		out:   newWindow(rtt, c.data),
-		ended: make(chan struct{}),
-
-		linger: t.linger,
+		begun: time.Now(),
+		heard: make(chan struct{}),
+		wake:  make(chan struct{}, 1),
+		done:  make(chan struct{}),
 	}
-	l.shut = func() {
-		t.closeLater(func() {
-			l.sendFin()
-			t.shut(c, e)
-			l.wg.Wait()
-		})
-	}
-	c.data.OnBufferedAmountLow(l.out.wake)
-	if pair, err := c.pc.SCTP().Transport().ICETransport().GetSelectedCandidatePair(); err == nil {
-		t.cfg.Logger.Debug("link open", zap.String("peer", e.Peer), zap.Uint64("epoch", e.Epoch), zap.Int("lane", e.Lane),
-			zap.Stringer("over", pair), zap.Duration("round trip", rtt))
-	}
-	l.wg.Go(l.readLoop)
-	l.wg.Go(func() { l.watch(t.peer(e.Peer)) })
+	l.readable.L, l.writable.L = &l.mu, &l.mu
 	return l
+}
+
+// start starts the stream when SRTP works. Its first packet is a probe, which tells the other end that
+// this one has accepted its certificate.
+func (l *link) start() {
+	l.rtt = l.conn.roundTrip()
+	l.stream = stream.New(l.rtt)
+	l.stream.Probe()
+	hear := sync.OnceFunc(func() { close(l.heard) })
+	l.conn.track.receive(func(packet []byte) {
+		hear()
+		l.receive(packet)
+	})
+	l.wg.Go(l.sendLoop)
+}
+
+// openLink makes l ready for its user. The link takes over session s, and its inbox.
+func (t *Transport) openLink(l *link, s session, inbox <-chan message) {
+	t.cfg.Logger.Debug("link open", zap.String("peer", l.edge.Peer), zap.Uint64("epoch", l.edge.Epoch), zap.Int("lane", l.edge.Lane),
+		zap.String("over", l.Path()), zap.Duration("round trip", l.rtt))
+	l.shut = sync.OnceFunc(func() { t.closeLater(func() { t.finish(l, s) }) })
+	l.wg.Go(func() { l.watch(t.peer(l.edge.Peer), inbox) })
+}
+
+// finish waits until a closed link has delivered its frames, and closes its connection. After
+// t.linger it gives up, and tells the other end through the Signaler, which may have another path.
+func (t *Transport) finish(l *link, s session) {
+	patience := time.NewTimer(t.linger)
+	defer patience.Stop()
+	select {
+	case <-l.done:
+	case <-patience.C:
+		t.endSession(l.edge.Peer, message{Session: s.id, edge: s.edge}, "the link is closed")
+	}
+	t.shut(l)
+	t.inbox.shut(s)
 }
 
 // Path describes the pair of addresses that the link uses.
@@ -91,280 +104,237 @@ func (l *link) Path() string { return l.conn.path() }
 // RTT implements [ring.Distant].
 func (l *link) RTT() time.Duration { return l.rtt }
 
-// Send implements ring.Link.
+// Send implements ring.Link. It blocks while more than the stream's backlog is unsent.
 func (l *link) Send(h ring.Header, body []byte) error {
 	if len(body) > ring.MaxBody {
 		return fmt.Errorf("rtc: body of %d bytes, at most %d", len(body), ring.MaxBody)
 	}
-	first := body[:min(len(body), frameBytes)]
-	l.frame = append(h.AppendTo(l.frame[:0]), first...)
-	err := l.write(l.frame)
-	for body = body[len(first):]; err == nil && len(body) > 0; {
-		part := body[:min(len(body), frameBytes)]
-		body = body[len(part):]
-		err = l.write(part)
-	}
-	return err
+	return l.write(h.AppendTo(l.sendHeader[:0]), body)
 }
 
-// write sends one binary message.
-func (l *link) write(msg []byte) error {
-	if err := l.out.take(len(msg)); err != nil {
-		return err
-	}
-	if _, err := l.ch.WriteDataChannel(msg, false); err != nil {
-		l.end(fmt.Errorf("send: %w", err))
-		return l.out.ended() // the first error of the link
+// write appends to the stream. Short parts share a packet.
+func (l *link) write(parts ...[]byte) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, p := range parts {
+		for len(p) > 0 {
+			if err := l.sendError(); err != nil {
+				return err
+			}
+			p = p[l.stream.Write(p):]
+			l.changed()
+			if len(p) > 0 {
+				l.writable.Wait()
+			}
+		}
 	}
 	return nil
 }
+
+func (l *link) sendError() error {
+	switch {
+	case l.closed != nil:
+		return l.closed
+	case l.stream.PeerClosed():
+		return l.wrap(errPeerClosed)
+	}
+	return l.failed
+}
+
+var (
+	errPeerClosed = fmt.Errorf("closed by the peer: %w", io.EOF)
+	errCutOff     = fmt.Errorf("closed by the peer within a frame: %w", io.ErrUnexpectedEOF)
+	errAbandoned  = fmt.Errorf("abandoned by the peer: %w", io.ErrUnexpectedEOF)
+)
 
 // Next implements ring.Link.
 func (l *link) Next() (ring.Header, error) {
-	for l.rest > 0 { // skip the rest of the previous body
-		if err := l.nextPart(); err != nil {
+	if l.rest > 0 {
+		if _, err := io.Copy(io.Discard, l); err != nil {
 			return ring.Header{}, err
 		}
 	}
-	l.body = nil
-	msg, err := l.take()
-	if err != nil {
-		return ring.Header{}, err
+	for got := 0; got < ring.HeaderBytes; {
+		n, err := l.read(l.nextHeader[got:], got > 0)
+		if err != nil {
+			return ring.Header{}, err
+		}
+		got += n
 	}
-	h, err := ring.ParseHeader(msg)
-	if err == nil && min(int(h.Length), frameBytes) != len(msg)-ring.HeaderBytes {
-		err = fmt.Errorf("%w: length %d in a message of %d bytes", ring.ErrFrame, h.Length, len(msg))
-	}
+	h, err := ring.ParseHeader(l.nextHeader[:])
 	if err != nil {
 		return ring.Header{}, l.wrap(err)
 	}
-	l.body = msg[ring.HeaderBytes:]
-	l.rest = int(h.Length) - len(l.body)
+	l.rest = int(h.Length)
 	return h, nil
-}
-
-// take waits for the next binary message, and sends credit back when enough has accumulated.
-func (l *link) take() ([]byte, error) {
-	msg, credit, err := l.in.take()
-	if err == nil && credit > 0 {
-		// If the write fails, readLoop sees the error too.
-		_, _ = l.ch.WriteDataChannel(binary.LittleEndian.AppendUint32([]byte{controlCredit}, uint32(credit)), true)
-	}
-	return msg, err
-}
-
-// nextPart waits for the next message of the current body.
-func (l *link) nextPart() error {
-	msg, err := l.take()
-	if err == nil && len(msg) != min(l.rest, frameBytes) {
-		err = l.wrap(fmt.Errorf("%w: %d bytes of a body that lacks %d", ring.ErrFrame, len(msg), l.rest))
-	}
-	if err != nil {
-		return err
-	}
-	l.body = msg
-	l.rest -= len(msg)
-	return nil
 }
 
 // Read implements ring.Link.
 func (l *link) Read(p []byte) (int, error) {
-	if err := l.in.isClosed(); err != nil {
-		return 0, err
+	if l.rest == 0 {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		return 0, cmp.Or(l.closed, io.EOF)
 	}
-	if len(l.body) == 0 && l.rest == 0 {
-		return 0, io.EOF
-	}
-	if len(l.body) == 0 {
-		if err := l.nextPart(); err != nil {
-			return 0, err
+	n, err := l.read(p[:min(len(p), l.rest)], true)
+	l.rest -= n
+	return n, err
+}
+
+// read waits for bytes of the stream. Those that arrived before the link failed can still be read.
+func (l *link) read(p []byte, inFrame bool) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for !l.stream.Readable() {
+		if l.failed != nil {
+			return 0, l.failed
 		}
+		l.readable.Wait()
 	}
-	n := copy(p, l.body)
-	l.body = l.body[n:]
+	n, err := l.stream.Read(p)
+	switch {
+	case l.closed != nil:
+		return 0, l.closed
+	case err != nil && inFrame:
+		return 0, l.wrap(errCutOff)
+	case err != nil:
+		return 0, l.wrap(errPeerClosed)
+	}
+	l.changed()
 	return n, nil
 }
 
 // Close implements ring.Link.
 func (l *link) Close() error {
-	l.once.Do(func() {
-		err := l.wrap(net.ErrClosed)
-		l.in.close(err)
-		l.out.end(err)
-		l.shut()
-	})
+	l.mu.Lock()
+	l.closed = l.wrap(net.ErrClosed)
+	l.stream.Close()
+	l.changed()
+	l.mu.Unlock()
+	l.shut()
 	return nil
 }
 
-// sendFin sends fin and waits until all messages are acknowledged, the other side
-// has gone, or l.linger has elapsed.
-func (l *link) sendFin() {
-	arrived := make(chan struct{}, 1)
-	l.conn.data.SetBufferedAmountLowThreshold(0)
-	l.conn.data.OnBufferedAmountLow(func() {
+// fail ends the link with err, unless it has failed before.
+func (l *link) fail(err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.failed = cmp.Or(l.failed, l.wrap(err))
+	l.changed()
+}
+
+// changed wakes the goroutines that can go on. The caller holds l.mu.
+func (l *link) changed() {
+	ended := l.closed != nil || l.failed != nil
+	if ended || l.stream.Readable() {
+		l.readable.Broadcast()
+	}
+	if ended || l.stream.Writable() || l.stream.PeerClosed() {
+		l.writable.Broadcast()
+	}
+	if l.deadline > 0 && (ended || l.stream.Deadline() < l.deadline) {
+		l.deadline = 0
 		select {
-		case arrived <- struct{}{}:
+		case l.wake <- struct{}{}:
 		default:
 		}
-	})
-	if _, err := l.ch.WriteDataChannel([]byte{controlFin}, true); err != nil {
-		return
-	}
-	patience := time.NewTimer(l.linger)
-	defer patience.Stop()
-	for l.conn.data.BufferedAmount() > 0 {
-		select {
-		case <-arrived:
-		case <-l.ended:
-			return
-		case <-patience.C:
-			return
-		}
 	}
 }
 
-// readLoop reads the channel until it ends, so that control messages and the end of the
-// link are noticed even while nobody reads frames.
-func (l *link) readLoop() {
-	buf := make([]byte, messageBytes+1) // one more, to detect an oversized message
-	for {
-		n, text, err := l.ch.ReadDataChannel(buf)
-		if errors.Is(err, io.EOF) {
-			err = fmt.Errorf("connection closed by the peer: %w", io.ErrUnexpectedEOF)
-		}
-		if err != nil {
-			l.end(err)
-			return
-		}
-		if text {
-			err = l.control(buf[:n])
-		} else if !l.in.put(bytes.Clone(buf[:n])) {
-			err = fmt.Errorf("%d bytes more than there was credit for", n)
-		}
-		if err != nil {
-			l.end(err)
-		}
-	}
-}
-
-// control acts on a control message. Its error ends the link.
-func (l *link) control(msg []byte) error {
+// receive passes a packet to the stream.
+func (l *link) receive(packet []byte) {
+	now := time.Since(l.begun)
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	switch {
-	case len(msg) == 5 && msg[0] == controlCredit:
-		n := binary.LittleEndian.Uint32(msg[1:])
-		if n > creditBytes || !l.out.give(int(n)) {
-			return fmt.Errorf("credit of %d bytes, more than was sent", n)
+	case l.failed != nil:
+	case len(packet) == 0:
+		l.failed = l.wrap(errAbandoned)
+	default:
+		if err := l.stream.Receive(now, packet); err != nil {
+			l.failed = l.wrap(err)
 		}
-		return nil
-	case len(msg) == 1 && msg[0] == controlFin:
-		return fmt.Errorf("closed by the peer: %w", io.EOF)
 	}
-	return fmt.Errorf("control message %.20q", msg)
+	l.changed()
 }
 
-// watch ends the link when ICE fails or the peer is declared dead.
-func (l *link) watch(peer context.Context) {
-	select {
-	case <-l.conn.failed:
-		l.end(errors.New("connection lost"))
-	case <-peer.Done():
-		l.end(errDead)
-	case <-l.ended:
+// sendLoop sends the packets of the stream until it is done or the link fails. An empty packet,
+// which the stream never sends, tells the other end of a failure.
+func (l *link) sendLoop() {
+	defer close(l.done)
+	buf := make([]byte, 0, stream.MaxPacket)
+	timer := time.NewTimer(stream.Never)
+	defer timer.Stop()
+	for {
+		packet, wait, err := l.poll(buf)
+		switch {
+		case err == errDelivered:
+			return
+		case err != nil:
+			_ = l.conn.track.send(nil) // if it is lost, the other end hears only silence
+			return
+		case len(packet) > 0:
+			if err := l.conn.track.send(packet); err != nil {
+				l.fail(fmt.Errorf("send: %w", err))
+			}
+		default:
+			timer.Reset(wait)
+			select {
+			case <-timer.C:
+			case <-l.wake:
+			}
+		}
 	}
 }
 
-// end fails the link with err. Queued frames can still be read. Sending fails first, so
-// that no Send succeeds after a reader has seen the error.
-func (l *link) end(err error) {
-	err = l.wrap(err)
-	l.out.end(err)
-	l.in.end(err)
-	l.ending.Do(func() { close(l.ended) })
+// errDelivered reports that a closed link has nothing left to send.
+var errDelivered = errors.New("all is delivered")
+
+// poll returns the next packet, or how long there is none, or why there will be no more.
+func (l *link) poll(buf []byte) (packet []byte, wait time.Duration, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.failed != nil {
+		return nil, 0, l.failed
+	}
+	now := time.Since(l.begun)
+	packet = l.stream.Poll(now, buf)
+	l.deadline = 0
+	l.changed()
+	if len(packet) > 0 {
+		return packet, 0, nil
+	}
+	if l.stream.Done() {
+		return nil, 0, errDelivered
+	}
+	l.deadline = l.stream.Deadline()
+	return nil, l.deadline - now, nil
+}
+
+// watch ends the link when the peer is declared dead or abandons the session. When ICE finds the
+// path silent, or working again, it has the stream probe: probes open the NATs on the way sooner
+// than ICE's keepalives, and after a long outage they have become rare.
+func (l *link) watch(peer context.Context, inbox <-chan message) {
+	for {
+		select {
+		case <-l.conn.changed:
+			l.mu.Lock()
+			l.stream.Probe()
+			l.changed()
+			l.mu.Unlock()
+		case m := <-inbox:
+			if m.Kind == kindEnd {
+				l.fail(fmt.Errorf("%w: %s", errAbandoned, m.Reason))
+			}
+		case <-peer.Done():
+			l.fail(errDead)
+			return
+		case <-l.done:
+			return
+		}
+	}
 }
 
 func (l *link) wrap(err error) error {
 	return fmt.Errorf("rtc: link of %s with %s, epoch %d, lane %d: %w", l.edge.Self, l.edge.Peer, l.edge.Epoch, l.edge.Lane, err)
-}
-
-// queue holds the messages that arrived and were not read yet.
-type queue struct {
-	mu     sync.Mutex
-	cond   sync.Cond
-	msgs   [][]byte
-	bytes  int   // in msgs
-	owed   int   // taken, and not returned as credit yet
-	closed error // this side has closed: nothing more is to be read
-	ended  error // the other side has closed: nothing comes after msgs
-}
-
-func newQueue() *queue {
-	q := new(queue)
-	q.cond.L = &q.mu
-	return q
-}
-
-// put appends msg. It reports false if its sender had no credit for it.
-func (q *queue) put(msg []byte) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.bytes+q.owed+len(msg) > creditBytes {
-		return false
-	}
-	if q.closed == nil && q.ended == nil {
-		q.msgs = append(q.msgs, msg)
-		q.bytes += len(msg)
-		q.cond.Signal()
-	}
-	return true
-}
-
-// take waits for a message. The caller must send a nonzero credit to the peer.
-func (q *queue) take() (msg []byte, credit int, err error) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	for q.closed == nil && len(q.msgs) == 0 && q.ended == nil {
-		q.cond.Wait()
-	}
-	switch {
-	case q.closed != nil:
-		return nil, 0, q.closed
-	case len(q.msgs) == 0:
-		return nil, 0, q.ended
-	}
-	msg, q.msgs[0] = q.msgs[0], nil
-	q.msgs = q.msgs[1:]
-	q.bytes -= len(msg)
-	q.owed += len(msg)
-	if q.owed >= returnBytes {
-		credit, q.owed = q.owed, 0
-	}
-	return msg, credit, nil
-}
-
-// end makes take return err once the queue is empty.
-func (q *queue) end(err error) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.ended == nil {
-		q.ended = err
-	}
-	q.cond.Broadcast()
-}
-
-// close discards the queue and makes take return err at once.
-func (q *queue) close(err error) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.closed == nil {
-		q.closed = err
-	}
-	q.msgs, q.bytes = nil, 0
-	q.cond.Broadcast()
-}
-
-// isClosed returns the error that close set.
-func (q *queue) isClosed() error {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return q.closed
 }

@@ -3,39 +3,47 @@ package rtc
 import (
 	"bytes"
 	"errors"
+	"io"
+	"math/rand/v2"
+	"net"
+	"sync"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
+	"github.com/pion/transport/v2"
 	"github.com/ringrun/ringrun/ring"
+	"github.com/ringrun/ringrun/ring/rtc/internal/stream"
 )
 
 // A peer that breaks the rules loses its link, and nothing worse happens.
 func TestRulesBroken(t *testing.T) {
 	header := ring.Header{Kind: ring.Data, Length: 10}.AppendTo(nil)
 	for name, tt := range map[string]struct {
-		msg  []byte
-		text bool
-		is   error
+		bytes, packet []byte
+		want          error
 	}{
-		"no frame":         {msg: []byte("hello"), is: ring.ErrFrame},
-		"empty":            {msg: nil, is: ring.ErrFrame},
-		"body too short":   {msg: append(header, 1, 2, 3), is: ring.ErrFrame},
-		"body too long":    {msg: append(header, make([]byte, 11)...), is: ring.ErrFrame},
-		"too long for all": {msg: make([]byte, messageBytes+1), is: ring.ErrFrame},
-		"unknown control":  {msg: []byte("X"), text: true},
-		"empty control":    {msg: nil, text: true},
-		"false credit":     {msg: []byte{controlCredit, 1, 0, 0, 0}, text: true},
-		"huge credit":      {msg: []byte{controlCredit, 255, 255, 255, 255}, text: true},
+		"no frame":         {bytes: make([]byte, ring.HeaderBytes), want: ring.ErrFrame},
+		"header too short": {bytes: header[:5], want: io.ErrUnexpectedEOF},
+		"body too short":   {bytes: append(header, 1, 2, 3), want: io.ErrUnexpectedEOF},
+		"no packet":        {packet: []byte("hello"), want: stream.ErrProtocol},
 	} {
 		t.Run(name, func(t *testing.T) {
-			leakCheck(t)
+			t.Parallel()
 			w := newWire()
 			a, b := pair(t, w.peer(t, "a"), w.peer(t, "b"), 1, 0)
-			if _, err := a.(*link).ch.WriteDataChannel(tt.msg, tt.text); err != nil {
+			if tt.packet != nil {
+				b.(*link).receive(tt.packet)
+			} else if err := errors.Join(a.(*link).write(tt.bytes), a.Close()); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := b.Next(); err == nil || tt.is != nil && !errors.Is(err, tt.is) {
-				t.Errorf("Next: %v, want %v", err, tt.is)
+			_, err := b.Next()
+			if err == nil {
+				_, err = io.ReadAll(b)
+			}
+			if !errors.Is(err, tt.want) {
+				t.Errorf("%v, want %v", err, tt.want)
 			}
 		})
 	}
@@ -52,7 +60,7 @@ func TestBodyTooLarge(t *testing.T) {
 	recv(t, b)
 }
 
-// A body that no message can hold travels in several, and may be skipped.
+// A body may be longer than Limits says, and may be skipped.
 func TestLongBody(t *testing.T) {
 	leakCheck(t)
 	w := newWire()
@@ -78,93 +86,112 @@ func TestLongBody(t *testing.T) {
 	}
 }
 
-// idle is a buffer with nothing in it.
-type idle struct{}
+// A network stands between transports and their UDP sockets.
+type network struct {
+	down   atomic.Bool  // sending fails
+	failed atomic.Int64 // how often it has
 
-func (idle) BufferedAmount() uint64               { return 0 }
-func (idle) SetBufferedAmountLowThreshold(uint64) {}
-
-// Whatever a control message says, there is never more credit than at first.
-func FuzzControl(f *testing.F) {
-	f.Add([]byte{controlFin})
-	f.Add([]byte{controlCredit, 1, 0, 0, 0})
-	f.Add([]byte{controlCredit, 0, 0, 1, 0})
-	f.Add([]byte{controlCredit, 255, 255, 255, 255})
-	f.Fuzz(func(t *testing.T, msg []byte) {
-		l := &link{out: newWindow(0, idle{})}
-		if err := l.out.take(100 << 10); err != nil {
-			t.Fatal(err)
-		}
-		before := l.out.credit
-		err := l.control(msg)
-		if l.out.credit > creditBytes || l.out.credit < before {
-			t.Errorf("%x: credit went from %d to %d", msg, before, l.out.credit)
-		}
-		if err != nil && l.out.credit != before {
-			t.Errorf("%x: %v, and credit of %d", msg, err, l.out.credit-before)
-		}
-	})
+	mu     sync.Mutex
+	meddle func(packet []byte) [][]byte // if set: returns what is sent in place of an SRTP packet
 }
 
-// A sender that ignores its credit cannot fill the memory of the other side.
-func TestCreditIgnored(t *testing.T) {
-	leakCheck(t)
+// peers returns two transports on the network.
+func (n *network) peers(t *testing.T) (a, b *Transport) {
 	w := newWire()
-	a, b := pair(t, w.peer(t, "a"), w.peer(t, "b"), 1, 0)
-	out := a.(*link).out
-	out.mu.Lock()
-	out.credit = 100 * creditBytes
-	out.mu.Unlock()
-	var body [frameBytes]byte
-	for range creditBytes/frameBytes + 1 {
-		send(t, a, 0, body[:])
+	a, b = w.peer(t, "a"), w.peer(t, "b")
+	a.wrapSocket = func(c transport.UDPConn) transport.UDPConn { return faultySocket{c, n} }
+	b.wrapSocket = a.wrapSocket
+	return a, b
+}
+
+type faultySocket struct {
+	transport.UDPConn
+	*network
+}
+
+func (s faultySocket) WriteTo(p []byte, to net.Addr) (int, error) {
+	if s.down.Load() {
+		s.failed.Add(1)
+		return 0, syscall.ENETUNREACH
 	}
-	select {
-	case <-b.(*link).ended:
-	case <-time.After(patience):
-		t.Fatal("the other side took more than it gave credit for")
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if srtp := p[0]>>6 == 2; !srtp || s.meddle == nil {
+		return s.UDPConn.WriteTo(p, to)
 	}
-	frames := 0
-	for ; ; frames++ {
-		if _, err := b.Next(); err != nil {
-			break
+	for _, q := range s.meddle(bytes.Clone(p)) {
+		if _, err := s.UDPConn.WriteTo(q, to); err != nil {
+			return 0, err
 		}
 	}
-	if want := creditBytes / (ring.HeaderBytes + frameBytes); frames != want {
-		t.Errorf("%d frames were taken, there was credit for %d", frames, want)
+	return len(p), nil
+}
+
+// Frames cannot be read on the way, and arrive intact though packets are lost, altered and repeated.
+func TestMeddling(t *testing.T) {
+	t.Parallel()
+	const word = "gradient"
+	random := rand.New(rand.NewPCG(1, 2))
+	n := network{meddle: func(p []byte) [][]byte {
+		if bytes.Contains(p, []byte(word)) {
+			t.Error("a packet is not encrypted")
+		}
+		switch random.IntN(30) {
+		case 0:
+			return nil
+		case 1:
+			p[random.IntN(len(p))] ^= 1
+		case 2:
+			return [][]byte{p, p}
+		}
+		return [][]byte{p}
+	}}
+	ta, tb := n.peers(t)
+	a, b := pair(t, ta, tb, 1, 0)
+	body := bytes.Repeat([]byte(word), frameBytes/len(word))
+	for range 8 {
+		send(t, a, 0, body)
+	}
+	for i := range 8 {
+		if _, got := recv(t, b); !bytes.Equal(got, body) {
+			t.Fatalf("frame %d is not what was sent", i)
+		}
 	}
 }
 
-// ICE gives a connection up when nothing came for long; so does the link.
-func TestConnectionLost(t *testing.T) {
-	leakCheck(t)
-	w := newWire()
-	_, b := pair(t, w.peer(t, "a"), w.peer(t, "b"), 1, 0)
-	close(b.(*link).conn.failed)
-	if _, err := b.Next(); err == nil {
-		t.Error("Next: no error")
-	}
-	if err := b.Send(ring.Header{Kind: ring.Data}, nil); err == nil {
-		t.Error("Send: no error")
-	}
+// A link outlasts an outage in which ICE finds the path silent, and sends all the while.
+func TestOutage(t *testing.T) {
+	t.Parallel()
+	var n network
+	ta, tb := n.peers(t)
+	ta.silence, tb.silence = 50*time.Millisecond, 50*time.Millisecond
+	a, b := pair(t, ta, tb, 1, 0)
+	n.down.Store(true)
+	waitFor(t, "silence", func() bool { return a.(*link).conn.silent.Load() && b.(*link).conn.silent.Load() })
+	before := n.failed.Load()
+	waitFor(t, "probes", func() bool { return n.failed.Load() > before+4 })
+	send(t, a, 1, []byte("there"))
+	send(t, b, 2, []byte("and back"))
+	n.down.Store(false)
+	recv(t, b)
+	recv(t, a)
 }
 
-// The connection of the other side goes without a word from its link.
-func TestConnectionClosed(t *testing.T) {
-	leakCheck(t)
-	w := newWire()
-	a, b := pair(t, w.peer(t, "a"), w.peer(t, "b"), 1, 0)
-	start := time.Now()
-	if err := a.(*link).conn.close(); err != nil {
-		t.Error(err)
+// Close does not hang in an outage, and the other end hears of it through the Signaler.
+func TestCloseInOutage(t *testing.T) {
+	t.Parallel()
+	var n network
+	ta, tb := n.peers(t)
+	ta.linger = time.Millisecond
+	a, b := pair(t, ta, tb, 1, 0)
+	n.down.Store(true)
+	send(t, a, 1, nil)
+	a.Close()
+	if _, err := b.Next(); !errors.Is(err, errAbandoned) {
+		t.Errorf("Next: %v, want errAbandoned", err)
 	}
-	if _, err := b.Next(); err == nil {
-		t.Error("Next: no error")
+	if err := b.Send(ring.Header{Kind: ring.Data}, nil); !errors.Is(err, errAbandoned) {
+		t.Errorf("Send: %v, want errAbandoned", err)
 	}
-	if d := time.Since(start); d > soon {
-		t.Errorf("it took %v to be seen", d)
-	}
-	if _, err := a.Next(); err == nil {
-		t.Error("Next on this side: no error")
-	}
+	ta.Close()
 }

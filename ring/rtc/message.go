@@ -2,6 +2,7 @@ package rtc
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -25,7 +26,6 @@ type message struct {
 	Session string `json:"session"` // random ID of one attempt to dial
 	edge
 	SDP    string `json:"sdp,omitempty"`    // of an offer or answer
-	Key    []byte `json:"key,omitempty"`    // likewise; see seal
 	Reason string `json:"reason,omitempty"` // of an end
 }
 
@@ -38,7 +38,7 @@ const (
 )
 
 const (
-	version       = 2
+	version       = 3
 	maxSignal     = 48 << 10 // bytes of a whole message
 	maxID         = 256
 	maxLanes      = 256     // of one ring
@@ -46,7 +46,6 @@ const (
 	maxReason     = 512
 	maxCandidates = 256 // a peer's addresses, twice each, as pion writes them
 	sessionBytes  = 16
-	keyBytes      = 32
 )
 
 // edge names a link in the same way on both sides.
@@ -71,7 +70,7 @@ func newSession() string {
 }
 
 func (m message) encode() []byte {
-	m.Version = version
+	m.Version = cmp.Or(m.Version, version)
 	m.Reason = strings.ToValidUTF8(m.Reason[:min(len(m.Reason), maxReason)], "")
 	b, err := json.Marshal(m)
 	if err != nil {
@@ -120,12 +119,12 @@ func (m message) check() error {
 	}
 	switch m.Kind {
 	case kindOffer, kindAnswer:
-		if m.SDP == "" || len(m.Key) != keyBytes || m.Reason != "" {
-			return fmt.Errorf("%s with a description of %d bytes, a key of %d and reason %q", m.Kind, len(m.SDP), len(m.Key), m.Reason)
+		if m.SDP == "" || m.Reason != "" {
+			return fmt.Errorf("%s with a description of %d bytes and reason %q", m.Kind, len(m.SDP), m.Reason)
 		}
 	case kindEnd:
-		if m.SDP != "" || m.Key != nil || len(m.Reason) > maxReason {
-			return fmt.Errorf("end with a description of %d bytes, a key of %d and a reason of %d", len(m.SDP), len(m.Key), len(m.Reason))
+		if m.SDP != "" || len(m.Reason) > maxReason {
+			return fmt.Errorf("end with a description of %d bytes and a reason of %d", len(m.SDP), len(m.Reason))
 		}
 	default:
 		return fmt.Errorf("kind %.40q", m.Kind)
@@ -133,23 +132,22 @@ func (m message) check() error {
 	return nil
 }
 
-// description is a peer's SDP, with the fingerprint and the key that secure the link.
+// description is a peer's SDP, with the fingerprint that secures the link.
 type description struct {
 	webrtc.SessionDescription
 	fingerprint [32]byte // SHA-256 of the certificate that DTLS must show
-	key         []byte
 }
 
-// parseDescription checks that m describes one data channel, secured by exactly
+// parseDescription checks that m describes one track, secured by exactly
 // one certificate whose SHA-256 is given.
 func parseDescription(m message) (description, error) {
-	d := description{SessionDescription: webrtc.SessionDescription{Type: webrtc.NewSDPType(m.Kind), SDP: m.SDP}, key: m.Key}
+	d := description{SessionDescription: webrtc.SessionDescription{Type: webrtc.NewSDPType(m.Kind), SDP: m.SDP}}
 	s, err := d.Unmarshal()
 	if err != nil {
 		return d, fmt.Errorf("rtc: description: %w", err)
 	}
-	if n := len(s.MediaDescriptions); n != 1 || s.MediaDescriptions[0].MediaName.Media != "application" {
-		return d, fmt.Errorf("rtc: description of %d media, want one data channel", n)
+	if n := len(s.MediaDescriptions); n != 1 || s.MediaDescriptions[0].MediaName.Media != "video" {
+		return d, fmt.Errorf("rtc: description of %d media, want one track", n)
 	}
 	var fingerprints []string
 	candidates := 0
@@ -207,11 +205,27 @@ func (t *Transport) receive(ctx context.Context) {
 		}
 		if err != nil {
 			t.cfg.Logger.Debug("signal ignored", zap.String("from", from), zap.Error(err))
+			t.refuseVersion(from, data)
 			continue
 		}
 		if refusal := t.inbox.put(m); refusal != "" {
 			t.endSession(from, m, refusal)
 		}
+	}
+}
+
+// refuseVersion answers an offer of another version with an end of that version, so that its
+// dialer fails at once and can say why. All versions agree on the fields of an end.
+func (t *Transport) refuseVersion(from string, data []byte) {
+	var m message
+	if len(data) > maxSignal || json.Unmarshal(data, &m) != nil || m.Version == version {
+		return
+	}
+	theirs := m.Version
+	m.Version = version
+	if m.Kind == kindOffer && m.check() == nil && t.checkSender(from, m) == nil {
+		m.Version = theirs
+		t.endSession(from, m, fmt.Sprintf("WebRTC links of version %d, but %s has version %d: all peers need the same build", theirs, t.cfg.ID, version))
 	}
 }
 
@@ -235,7 +249,7 @@ func (t *Transport) checkSender(from string, m message) error {
 // endSession tells peer that the session of m has ended. If the note is lost, the peer
 // waits until its context ends.
 func (t *Transport) endSession(peer string, m message, reason string) {
-	n := note{peer, message{Kind: kindEnd, Session: m.Session, edge: m.edge, Reason: reason}}
+	n := note{peer, message{Version: m.Version, Kind: kindEnd, Session: m.Session, edge: m.edge, Reason: reason}}
 	select {
 	case t.notes <- n:
 	default:

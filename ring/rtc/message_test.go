@@ -29,13 +29,11 @@ func sdp(t testing.TB) string {
 	return s
 }
 
-var testKey = newKey().PublicKey().Bytes()
-
 func TestMessage(t *testing.T) {
 	e := edge{From: "a", To: "b", Epoch: 1<<64 - 1, Lane: maxLane - 1}
 	for _, m := range []message{
-		{Kind: kindOffer, Session: newSession(), edge: e, SDP: "v=0", Key: testKey},
-		{Kind: kindAnswer, Session: newSession(), edge: e, SDP: "v=0\r\n\"\x00", Key: testKey},
+		{Kind: kindOffer, Session: newSession(), edge: e, SDP: "v=0"},
+		{Kind: kindAnswer, Session: newSession(), edge: e, SDP: "v=0\r\n\"\x00"},
 		{Kind: kindEnd, Session: newSession(), edge: e, Reason: "because"},
 	} {
 		got, err := parseMessage(m.encode())
@@ -56,7 +54,7 @@ func TestLongReason(t *testing.T) {
 }
 
 func TestMessageRefused(t *testing.T) {
-	good := message{Version: version, Kind: kindOffer, Session: newSession(), edge: edge{From: "a", To: "b", Epoch: 1}, SDP: "v=0", Key: testKey}
+	good := message{Version: version, Kind: kindOffer, Session: newSession(), edge: edge{From: "a", To: "b", Epoch: 1}, SDP: "v=0"}
 	if err := good.check(); err != nil {
 		t.Fatal(err)
 	}
@@ -71,12 +69,9 @@ func TestMessageRefused(t *testing.T) {
 		"lane":          func(m *message) { m.Lane = maxLane },
 		"lane below 0":  func(m *message) { m.Lane = -1 },
 		"no SDP":        func(m *message) { m.SDP = "" },
-		"no key":        func(m *message) { m.Key = nil },
-		"short key":     func(m *message) { m.Key = m.Key[1:] },
 		"reason":        func(m *message) { m.Reason = "none" },
-		"end with SDP":  func(m *message) { m.Kind, m.Key = kindEnd, nil },
-		"end with key":  func(m *message) { m.Kind, m.SDP = kindEnd, "" },
-		"long reason":   func(m *message) { m.Kind, m.SDP, m.Key, m.Reason = kindEnd, "", nil, strings.Repeat("r", maxReason+1) },
+		"end with SDP":  func(m *message) { m.Kind = kindEnd },
+		"long reason":   func(m *message) { m.Kind, m.SDP, m.Reason = kindEnd, "", strings.Repeat("r", maxReason+1) },
 	} {
 		m := good
 		spoil(&m)
@@ -102,12 +97,12 @@ func TestDescriptionRefused(t *testing.T) {
 		return good[i : i+strings.Index(good[i:], "\r\n")+2]
 	}
 	fingerprint, candidate := line("a=fingerprint:"), line("a=candidate:")
-	media := good[strings.Index(good, "m=application"):]
+	media := good[strings.Index(good, "m=video"):]
 	for name, bad := range map[string]string{
 		"not SDP":             "hello",
 		"no media":            strings.TrimSuffix(good, media),
 		"two media":           good + media,
-		"video":               strings.Replace(good, "m=application", "m=video", 1),
+		"data channel":        strings.Replace(good, "m=video", "m=application", 1),
 		"no fingerprint":      strings.ReplaceAll(good, fingerprint, ""),
 		"two fingerprints":    strings.Replace(good, fingerprint, fingerprint+fingerprint, 1),
 		"weak hash":           strings.Replace(good, "sha-256", "sha-1", 1),
@@ -138,8 +133,8 @@ func FuzzMessage(f *testing.F) {
 	s := sdp(f)
 	e := edge{From: "a", To: "b", Epoch: 7, Lane: 2}
 	for _, m := range []message{
-		{Kind: kindOffer, Session: newSession(), edge: e, SDP: s, Key: testKey},
-		{Kind: kindAnswer, Session: newSession(), edge: e, SDP: s, Key: testKey},
+		{Kind: kindOffer, Session: newSession(), edge: e, SDP: s},
+		{Kind: kindAnswer, Session: newSession(), edge: e, SDP: s},
 		{Kind: kindEnd, Session: newSession(), edge: e, Reason: "epoch is over here"},
 	} {
 		f.Add(m.encode())
@@ -317,12 +312,12 @@ func TestGarbage(t *testing.T) {
 		{"a", nil},
 		{"a", []byte("hello")},
 		{"a", make([]byte, 1<<20)},
-		{"c", message{Kind: kindOffer, Session: nobody, edge: e, SDP: "v=0", Key: testKey}.encode()},  // not the dialler
-		{"b", message{Kind: kindOffer, Session: nobody, edge: e, SDP: "v=0", Key: testKey}.encode()},  // not even another peer
-		{"a", message{Kind: kindAnswer, Session: nobody, edge: e, SDP: "v=0", Key: testKey}.encode()}, // answers itself
-		{"a", message{Kind: kindEnd, Session: nobody, edge: e}.encode()},                              // of no session
-		{"a", message{Kind: kindOffer, Session: nobody, edge: e, SDP: "v=0", Key: testKey}.encode()},  // no description
-		{"c", message{Kind: kindAnswer, Session: nobody, edge: edge{"b", "c", 1, 0}, SDP: "v=0", Key: testKey}.encode()},
+		{"c", message{Kind: kindOffer, Session: nobody, edge: e, SDP: "v=0"}.encode()},  // not the dialler
+		{"b", message{Kind: kindOffer, Session: nobody, edge: e, SDP: "v=0"}.encode()},  // not even another peer
+		{"a", message{Kind: kindAnswer, Session: nobody, edge: e, SDP: "v=0"}.encode()}, // answers itself
+		{"a", message{Kind: kindEnd, Session: nobody, edge: e}.encode()},                // of no session
+		{"a", message{Kind: kindOffer, Session: nobody, edge: e, SDP: "v=0"}.encode()},  // no description
+		{"c", message{Kind: kindAnswer, Session: nobody, edge: edge{"b", "c", 1, 0}, SDP: "v=0"}.encode()},
 	} {
 		select {
 		case w.box("b") <- s:
@@ -336,11 +331,29 @@ func TestGarbage(t *testing.T) {
 	recv(t, (<-accepted).must(t))
 }
 
+// A dialer of another version is told why it gets no link, in a message that it can read.
+func TestOtherVersion(t *testing.T) {
+	leakCheck(t)
+	w := newWire()
+	w.peer(t, "b")
+	old, ctx := post{w, "a"}, testContext(t, patience)
+	session := newSession()
+	offer := `{"v":2,"kind":"offer","session":"` + session + `","from":"a","to":"b","epoch":1,"lane":0,"sdp":"v=0","key":"AAAA"}`
+	if err := old.Send(ctx, "b", []byte(offer)); err != nil {
+		t.Fatal(err)
+	}
+	_, got, err := old.Receive(ctx)
+	want := `{"v":2,"kind":"end","session":"` + session + `","from":"a","to":"b","epoch":1,"lane":0,"reason":"WebRTC links of version 2, but b has`
+	if !strings.HasPrefix(string(got), want) {
+		t.Errorf("got %s, %v; want %s…", got, err, want)
+	}
+}
+
 // Offers that nobody accepts do not pile up.
 func TestFlood(t *testing.T) {
 	b := newSignalInbox()
 	for i := range 2 * maxEarly {
-		m := message{Kind: kindOffer, Session: newSession(), edge: edge{"a", "b", uint64(i + 1), 0}, SDP: "v=0", Key: testKey}
+		m := message{Kind: kindOffer, Session: newSession(), edge: edge{"a", "b", uint64(i + 1), 0}, SDP: "v=0"}
 		if refusal := b.put(m); (refusal != "") != (i >= maxEarly) {
 			t.Fatalf("offer %d: %q", i, refusal)
 		}

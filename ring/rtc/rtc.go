@@ -1,23 +1,27 @@
-// Package rtc carries the links of a ring over WebRTC data channels, for peers
+// Package rtc carries the links of a ring over WebRTC, for peers
 // that cannot reach each other by TCP: behind NATs, with STUN and TURN.
 //
 // New makes the transport of a peer. Every link is a PeerConnection of its own,
-// and so has an SCTP association and a congestion window of its own; several
-// lanes are several connections between the same two peers.
+// with its own congestion control; several lanes are several connections between
+// the same two peers. A link is a reliable stream of this module's over SRTP, and no
+// data channel: the SCTP of those halves its rate at every loss, and so cannot fill a
+// long line that loses packets.
+//
+// An open link does not fail because of silence, however long. It ends with Close at
+// either end, or with Bury.
 //
 // Offers and answers travel through a Signaler, which must be authentic: the
 // descriptions hold the fingerprints of the certificates, and a link opens only
-// if DTLS presents the certificate that the description announced. The data on a
-// link is encrypted a second time, inside DTLS.
+// if DTLS presents the certificate that the description announced.
 //
-//	dial.go     Dial and Accept: offers and answers
-//	message.go  their format, and the goroutines that send and receive them
-//	conn.go     the wrapper around pion, the WebRTC library
-//	sockets.go  the addresses and sockets that pion gets
-//	link.go     frames over a data channel
-//	window.go   flow and congestion control
-//	seal.go     the second encryption
-//	servers.go  STUN and TURN servers
+//	dial.go          Dial and Accept: offers and answers
+//	message.go       their format, and the goroutines that send and receive them
+//	conn.go          the wrapper around pion, the WebRTC library
+//	sockets.go       the addresses and sockets that pion gets
+//	servers.go       STUN and TURN servers
+//	track.go         packets over SRTP
+//	internal/stream  bytes over packets: retransmission, flow and congestion control
+//	link.go          frames over that stream
 package rtc
 
 import (
@@ -31,11 +35,12 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pion/transport/v2"
 	"github.com/ringrun/ringrun/ring"
 	"go.uber.org/zap"
 )
 
-// A Transport opens links over data channels. It implements ring.Transport.
+// A Transport opens links over WebRTC. It implements ring.Transport.
 type Transport struct {
 	cfg    Config
 	inbox  *signalInbox
@@ -43,8 +48,11 @@ type Transport struct {
 	cancel context.CancelFunc // ends the loops
 	loops  sync.WaitGroup     // receive, sendNotes and watchServer
 	calls  sync.WaitGroup     // Dial and Accept
-	linger time.Duration
-	probes []*serverProbe // one for each URL in cfg.Servers
+	probes []*serverProbe     // one for each URL in cfg.Servers
+
+	// Tests change these.
+	linger, silence time.Duration
+	wrapSocket      func(transport.UDPConn) transport.UDPConn // nil: sockets are used as they are
 
 	mu      sync.Mutex
 	open    lifetime                   // ends with Close, or when the Signaler fails
@@ -88,13 +96,9 @@ type Config struct {
 	Logger *zap.Logger // default: none
 }
 
-const (
-	// messageBytes is the longest message before encryption. With its seal it is one byte
-	// short of 64 KiB, which every implementation of data channels must accept.
-	messageBytes = 64<<10 - 1 - sealBytes
-	// frameBytes is the largest body, a multiple of every element size.
-	frameBytes = (messageBytes - ring.HeaderBytes) &^ 7
-)
+// frameBytes is the largest body worth sending. A peer passes a segment on only when it has all of it,
+// so on a slow line larger frames delay the ring.
+const frameBytes = 64 << 10
 
 func (c Config) validate() (Config, error) {
 	if c.ID == "" || len(c.ID) > maxID {
@@ -140,6 +144,7 @@ func New(cfg Config) (*Transport, error) {
 		notes:   make(chan note, 64), // a burst from all lanes of both neighbours
 		cancel:  cancel,
 		linger:  linger,
+		silence: silence,
 		open:    newLifetime(),
 		peers:   make(map[string]lifetime),
 		closing: make(map[chan struct{}]struct{}),

@@ -16,6 +16,7 @@ import (
 
 	"github.com/ringrun/ringrun/ring"
 	"github.com/ringrun/ringrun/ring/ringtest"
+	"github.com/ringrun/ringrun/ring/rtc/internal/stream"
 )
 
 // wire is a signalling network in memory.
@@ -230,31 +231,36 @@ func TestOpensQuickly(t *testing.T) {
 	}
 }
 
-// A reader that pauses stops the sender, which goes on without delay after it.
+// fill sends frames until the window of a reader that does not read is full, and then one more,
+// which blocks. It returns when that one has begun; sent gets its result.
+func fill(t *testing.T, l ring.Link) (frames int, sent <-chan error) {
+	t.Helper()
+	body := make([]byte, frameBytes)
+	for ; frames < stream.Window/(ring.HeaderBytes+frameBytes); frames++ {
+		send(t, l, uint32(frames), body)
+	}
+	result := make(chan error, 1)
+	go func() { result <- l.Send(ring.Header{Kind: ring.Data, Seq: uint32(frames), Length: frameBytes}, body) }()
+	waitFor(t, "a full window", func() bool {
+		l := l.(*link)
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		return !l.stream.Writable()
+	})
+	return frames + 1, result
+}
+
+// A reader that pauses stops the sender, which goes on after it.
 func TestPausedReader(t *testing.T) {
-	leakCheck(t)
+	t.Parallel()
 	w := newWire()
 	a, b := pair(t, w.peer(t, "a"), w.peer(t, "b"), 1, 0)
-	l := a.(*link)
-	const frames = creditBytes/frameBytes + 10
-	sent := make(chan error, 1)
-	go func() {
-		body := make([]byte, frameBytes)
-		for range frames {
-			if err := a.Send(ring.Header{Kind: ring.Data, Length: frameBytes}, body); err != nil {
-				sent <- err
-				return
-			}
-		}
-		sent <- nil
-	}()
-	waitFor(t, "the sender to have no credit", func() bool {
-		l.out.mu.Lock()
-		defer l.out.mu.Unlock()
-		return l.out.credit < ring.HeaderBytes+frameBytes
-	})
-	// That SCTP has acknowledged all of it shows that its own window is open.
-	waitFor(t, "all of it to arrive", func() bool { return l.conn.data.BufferedAmount() == 0 })
+	frames, sent := fill(t, a)
+	select {
+	case err := <-sent:
+		t.Fatalf("a frame beyond the window was taken: %v", err)
+	default:
+	}
 	for range frames {
 		recv(t, b)
 	}
@@ -284,8 +290,10 @@ func waitFor(t testing.TB, what string, ok func() bool) {
 func TestCloseDelivers(t *testing.T) {
 	leakCheck(t)
 	w := newWire()
-	a, b := pair(t, w.peer(t, "a"), w.peer(t, "b"), 1, 0)
-	const frames = creditBytes / (ring.HeaderBytes + frameBytes) // nobody reads yet
+	ta := w.peer(t, "a")
+	ta.linger = patience
+	a, b := pair(t, ta, w.peer(t, "b"), 1, 0)
+	const frames = 16 // nobody reads yet
 	for i := range frames {
 		send(t, a, uint32(i), make([]byte, frameBytes))
 	}
@@ -306,56 +314,23 @@ func TestCloseDelivers(t *testing.T) {
 	}
 }
 
-// Closing wakes whoever waits, on this side and on the other: a waits for
-// frames and for credit, b for credit.
+// Closing wakes whoever waits at the other end, for frames or for the window.
 func TestCloseWakes(t *testing.T) {
-	leakCheck(t)
+	t.Parallel()
 	w := newWire()
 	ta, tb := w.peer(t, "a"), w.peer(t, "b")
-	ta.linger, tb.linger = patience, patience
+	ta.linger = patience
 	a, b := pair(t, ta, tb, 1, 0)
-	type end struct {
-		who string
-		err error
-		at  time.Time
-	}
-	ends := make(chan end, 3)
-	for _, l := range []*link{a.(*link), b.(*link)} {
-		l.out.mu.Lock()
-		l.out.credit = nearLimit // so that it does not take long to use up
-		l.out.mu.Unlock()
-		go func() {
-			body := make([]byte, frameBytes)
-			for {
-				if err := l.Send(ring.Header{Kind: ring.Data, Length: frameBytes}, body); err != nil {
-					ends <- end{l.edge.Self, err, time.Now()}
-					return
-				}
-			}
-		}()
-		waitFor(t, "a full window", func() bool {
-			l.out.mu.Lock()
-			defer l.out.mu.Unlock()
-			return l.out.credit < frameBytes+ring.HeaderBytes
-		})
-	}
+	_, sent := fill(t, b)
+	next := make(chan error, 1)
 	go func() {
-		for {
-			if _, err := a.Next(); err != nil {
-				ends <- end{"a", err, time.Now()}
-				return
-			}
-		}
+		_, err := b.Next()
+		next <- err
 	}()
-	start := time.Now()
 	a.Close()
-	for range 3 {
-		e := <-ends
-		if e.who == "a" && !errors.Is(e.err, net.ErrClosed) {
-			t.Errorf("a: %v, want net.ErrClosed", e.err)
-		}
-		if d := e.at.Sub(start); d > soon { // long before the connection closes anyway
-			t.Errorf("%s woke after %v: %v", e.who, d, e.err)
+	for _, c := range []<-chan error{sent, next} {
+		if err := <-c; !errors.Is(err, io.EOF) {
+			t.Errorf("%v, want io.EOF", err)
 		}
 	}
 }

@@ -75,7 +75,7 @@ func TestRelay(t *testing.T) {
 	recv(t, to)
 	send(t, to, 2, []byte("and back"))
 	recv(t, from)
-	p, err := from.(*link).conn.pc.SCTP().Transport().ICETransport().GetSelectedCandidatePair()
+	p, err := from.(*link).conn.dtls.ICETransport().GetSelectedCandidatePair()
 	if err != nil || p.Local.Typ != webrtc.ICECandidateTypeRelay {
 		t.Errorf("the link runs over %v, %v; want a relay", p, err)
 	}

@@ -5,6 +5,8 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"sync"
+	"time"
 
 	"github.com/pion/transport/v2"
 	"github.com/pion/transport/v2/stdnet"
@@ -18,7 +20,14 @@ import (
 type sockets struct {
 	*stdnet.Net
 	own []netip.Addr // the only addresses to use, the preferred one first; nil: all
+
+	wrap func(transport.UDPConn) transport.UDPConn // see Transport.wrapSocket
+
+	mu   sync.Mutex
+	open []socket
 }
+
+type socket interface{ SetWriteDeadline(time.Time) error }
 
 // socketBytes is the receive buffer that we request; the system may grant less. The
 // default holds about a hundred packets, and a sender on the same machine sends larger bursts.
@@ -102,6 +111,10 @@ func (s *sockets) ListenUDP(network string, addr *net.UDPAddr) (transport.UDPCon
 		return nil, err
 	}
 	_ = c.SetReadBuffer(socketBytes) // a smaller buffer works too
+	s.keep(c)
+	if s.wrap != nil {
+		return s.wrap(c), nil
+	}
 	return c, nil
 }
 
@@ -120,7 +133,12 @@ func (s *sockets) DialTCP(network string, _, to *net.TCPAddr) (transport.TCPConn
 	if err != nil {
 		return nil, err
 	}
-	return s.Net.DialTCP(network, &net.TCPAddr{IP: ip}, to)
+	c, err := s.Net.DialTCP(network, &net.TCPAddr{IP: ip}, to)
+	if err != nil {
+		return nil, err
+	}
+	s.keep(c)
+	return c, nil
 }
 
 // DialUDP connects to a TURN server that speaks DTLS.
@@ -130,6 +148,23 @@ func (s *sockets) DialUDP(network string, _, to *net.UDPAddr) (transport.UDPConn
 		return nil, err
 	}
 	return s.Net.DialUDP(network, &net.UDPAddr{IP: ip}, to)
+}
+
+// keep notes a socket for expire.
+func (s *sockets) keep(c socket) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.open = append(s.open, c)
+}
+
+// expire makes writes fail after d. In an outage they may block, above all those to a TURN server
+// over TCP, and pion writes before it closes a socket.
+func (s *sockets) expire(d time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, c := range s.open {
+		_ = c.SetWriteDeadline(time.Now().Add(d)) // fails if c is closed already
+	}
 }
 
 // source returns the address for a socket towards a server, or nil if the system may choose.

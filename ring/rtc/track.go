@@ -1,0 +1,115 @@
+package rtc
+
+import (
+	"io"
+	"sync"
+
+	"github.com/pion/rtp"
+	"github.com/pion/transport/v2/packetio"
+	"github.com/pion/webrtc/v3"
+)
+
+// The packets of a link travel as the payload of SRTP, in one track each way with a private codec.
+// pion neither repeats nor paces them.
+//
+// SRTP encrypts and authenticates each packet with AES-GCM, under a key for each direction that the
+// DTLS handshake yields. Its nonce is the packet counter, so none repeats, and it drops replayed
+// packets. No data travels in DTLS records, whose nonces pion draws at random: a fast link that lives
+// for days would repeat one, and then packets could be forged.
+
+// codec is what the descriptions call the packets of a link.
+var codec = webrtc.RTPCodecParameters{
+	RTPCodecCapability: webrtc.RTPCodecCapability{MimeType: "video/x-ringrun", ClockRate: 90000},
+	PayloadType:        96,
+}
+
+// rtpHeaderBytes is the size of an RTP header without extensions, the only kind that a track sends.
+const rtpHeaderBytes = 12
+
+// A track sends and receives the packets of one connection. It implements webrtc.TrackLocal.
+type track struct {
+	out    webrtc.TrackLocalWriter // set by Bind, before started is closed
+	header rtp.Header              // of the next packet
+
+	started chan struct{} // closed when SRTP has its keys, and pion accepts packets
+	start   func()        // closes started, once
+
+	deliver  func(packet []byte) // nil: packets are dropped
+	attached chan struct{}       // closed when deliver is set
+	attach   sync.Once
+}
+
+func newTrack() *track {
+	t := &track{started: make(chan struct{}), attached: make(chan struct{})}
+	t.start = sync.OnceFunc(func() { close(t.started) })
+	return t
+}
+
+func (t *track) ID() string                            { return "link" }
+func (t *track) RID() string                           { return "" }
+func (t *track) StreamID() string                      { return "ring" }
+func (t *track) Kind() webrtc.RTPCodecType             { return webrtc.RTPCodecTypeVideo }
+func (t *track) Unbind(webrtc.TrackLocalContext) error { return nil }
+
+// Bind is called by pion when both descriptions are known.
+func (t *track) Bind(c webrtc.TrackLocalContext) (webrtc.RTPCodecParameters, error) {
+	t.out = c.WriteStream()
+	t.header = rtp.Header{Version: 2, PayloadType: uint8(codec.PayloadType), SSRC: uint32(c.SSRC())}
+	return codec, nil
+}
+
+// send sends a packet; one goroutine at a time may call it. It fails only if the connection is
+// closed: to pion an error of the socket is a lost packet.
+func (t *track) send(packet []byte) error {
+	_, err := t.out.WriteRTP(&t.header, packet)
+	t.header.SequenceNumber++
+	return err
+}
+
+// receive has deliver called with each packet that arrives, or none if it is nil. deliver must not
+// block or keep the packet. Only the first call counts; until then packets wait in pion.
+func (t *track) receive(deliver func(packet []byte)) {
+	t.attach.Do(func() {
+		t.deliver = deliver
+		close(t.attached)
+	})
+}
+
+// newSink is pion's BufferFactory. pion asks for a buffer for RTCP when it has begun to receive.
+func (t *track) newSink(kind packetio.BufferPacketType, _ uint32) io.ReadWriteCloser {
+	s := &sink{closed: make(chan struct{})}
+	if kind == packetio.RTPBufferPacket {
+		s.track = t
+	} else {
+		t.start()
+	}
+	return s
+}
+
+// A sink takes the place of the buffer into which pion writes decrypted packets. It delivers them at
+// once, which saves a copy and a change of goroutine for each.
+type sink struct {
+	track  *track // nil: packets are dropped
+	closed chan struct{}
+	close  sync.Once
+}
+
+func (s *sink) Write(p []byte) (int, error) {
+	if t := s.track; t != nil && len(p) >= rtpHeaderBytes {
+		if <-t.attached; t.deliver != nil {
+			t.deliver(p[rtpHeaderBytes:])
+		}
+	}
+	return len(p), nil
+}
+
+// Read waits for Close: there is never anything to read.
+func (s *sink) Read([]byte) (int, error) {
+	<-s.closed
+	return 0, io.EOF
+}
+
+func (s *sink) Close() error {
+	s.close.Do(func() { close(s.closed) })
+	return nil
+}
