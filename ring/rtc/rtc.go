@@ -3,8 +3,8 @@
 //
 // New makes the transport of a peer. Every link is a PeerConnection of its own,
 // with its own congestion control; several lanes are several connections between
-// the same two peers. A link is a reliable stream of this module's over SRTP, and no
-// data channel: the SCTP of those halves its rate at every loss, and so cannot fill a
+// the same two peers. A link runs its own reliable stream over SRTP. It uses no data
+// channel, because pion's SCTP halves its rate at every loss, and so cannot fill a
 // long line that loses packets.
 //
 // An open link does not fail because of silence, however long. It ends with Close at

@@ -232,22 +232,23 @@ func TestOpensQuickly(t *testing.T) {
 }
 
 // fill sends frames until the window of a reader that does not read is full, and then one more,
-// which blocks. It returns when that one has begun; sent gets its result.
+// which blocks. sent gets the result of that one.
 func fill(t *testing.T, l ring.Link) (frames int, sent <-chan error) {
 	t.Helper()
+	const fit = stream.Window / (ring.HeaderBytes + frameBytes)
 	body := make([]byte, frameBytes)
-	for ; frames < stream.Window/(ring.HeaderBytes+frameBytes); frames++ {
-		send(t, l, uint32(frames), body)
+	for range fit {
+		send(t, l, 0, body)
 	}
 	result := make(chan error, 1)
-	go func() { result <- l.Send(ring.Header{Kind: ring.Data, Seq: uint32(frames), Length: frameBytes}, body) }()
+	go func() { result <- l.Send(ring.Header{Kind: ring.Data, Length: frameBytes}, body) }()
 	waitFor(t, "a full window", func() bool {
 		l := l.(*link)
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		return !l.stream.Writable()
 	})
-	return frames + 1, result
+	return fit + 1, result
 }
 
 // A reader that pauses stops the sender, which goes on after it.

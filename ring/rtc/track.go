@@ -77,24 +77,18 @@ func (t *track) receive(deliver func(packet []byte)) {
 
 // newSink is pion's BufferFactory. pion asks for a buffer for RTCP when it has begun to receive.
 func (t *track) newSink(kind packetio.BufferPacketType, _ uint32) io.ReadWriteCloser {
-	s := &sink{closed: make(chan struct{})}
 	if kind == packetio.RTPBufferPacket {
-		s.track = t
-	} else {
-		t.start()
+		return sink{t}
 	}
-	return s
+	t.start()
+	return sink{}
 }
 
-// A sink takes the place of the buffer into which pion writes decrypted packets. It delivers them at
-// once, which saves a copy and a change of goroutine for each.
-type sink struct {
-	track  *track // nil: packets are dropped
-	closed chan struct{}
-	close  sync.Once
-}
+// A sink takes the place of the buffer into which pion writes decrypted packets. It delivers them to
+// its track at once, which saves a copy and a change of goroutine for each. Without a track it drops them.
+type sink struct{ track *track }
 
-func (s *sink) Write(p []byte) (int, error) {
+func (s sink) Write(p []byte) (int, error) {
 	if t := s.track; t != nil && len(p) >= rtpHeaderBytes {
 		if <-t.attached; t.deliver != nil {
 			t.deliver(p[rtpHeaderBytes:])
@@ -103,13 +97,5 @@ func (s *sink) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Read waits for Close: there is never anything to read.
-func (s *sink) Read([]byte) (int, error) {
-	<-s.closed
-	return 0, io.EOF
-}
-
-func (s *sink) Close() error {
-	s.close.Do(func() { close(s.closed) })
-	return nil
-}
+func (sink) Read([]byte) (int, error) { return 0, io.EOF }
+func (sink) Close() error             { return nil }

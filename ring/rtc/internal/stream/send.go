@@ -250,10 +250,7 @@ func (s *sender) probeTime() time.Duration {
 		if s.probes > 0 {
 			longest = max(longest, (s.lastSent-s.unanswered)/probeDivisor)
 		}
-		if s.probes > 8 {
-			return s.lastSent + longest
-		}
-		return s.lastSent + min(s.rtt.timeout(), longest>>s.probes)<<s.probes
+		return s.lastSent + min(min(s.rtt.timeout(), probeInterval)<<min(s.probes, 32), longest)
 	case s.written == s.limit && !s.closed:
 		return s.lastSent + probeInterval
 	}

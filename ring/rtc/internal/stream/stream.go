@@ -9,7 +9,6 @@
 //	packet.go      the two kinds of packet
 //	send.go        the sending half: acknowledgements, loss detection, probes
 //	congestion.go  the model of the path, which sets the pacing rate and the congestion window
-//	round.go       the measurements that feed the model
 //	buffer.go      bytes and ranges by their offset in the stream
 package stream
 
