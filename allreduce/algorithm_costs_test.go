@@ -240,3 +240,38 @@ func TestTuneMany(t *testing.T) {
 		})
 	}
 }
+
+// On a long line more pieces of a large vector are on their way at a time: it is summed sooner than on a
+// communicator that does not know its costs, and to the same.
+func TestTunedLongLine(t *testing.T) {
+	var took [2]time.Duration
+	for tuned := range took {
+		synctest.Test(t, func(t *testing.T) {
+			g := openChords(t, 3, ringtest.Options{Delay: 40 * time.Millisecond, FrameBytes: 1 << 10, Window: 64 << 20}, allreduce.Config{})
+			if tuned == 1 {
+				g.must(func(ctx context.Context, c *allreduce.Comm) error {
+					_, err := c.Tune(ctx, &allreduce.Costs{{Step: 40e6}})
+					return err
+				})
+			}
+			begin := time.Now()
+			g.must(func(ctx context.Context, c *allreduce.Comm) error {
+				x := make([]int32, 1<<18)
+				for i := range x {
+					x[i] = int32(i + c.Rank())
+				}
+				err := c.AllReduce(ctx, allreduce.Of(x), allreduce.Sum)
+				for i, sum := range x {
+					if err == nil && sum != int32(3*i+3) {
+						err = fmt.Errorf("element %d is %d", i, sum)
+					}
+				}
+				return err
+			})
+			took[tuned] = time.Since(begin)
+		})
+	}
+	if took[1] > took[0]/2 {
+		t.Errorf("%v with its costs, %v without", took[1], took[0])
+	}
+}

@@ -1,6 +1,7 @@
 package allreduce
 
 import (
+	"cmp"
 	"fmt"
 
 	"github.com/ringrun/ringrun/allreduce/internal/board"
@@ -48,7 +49,7 @@ func (f *ringFlow) open() segment {
 		all = append(all, segment{work: f.w})
 	}
 	for _, g := range f.opening {
-		for piece := range min(f.waves.Pieces, cut.Ahead) {
+		for piece := range min(f.waves.Pieces, f.waves.Ahead) {
 			all = append(all, f.first(g, piece))
 		}
 	}
@@ -56,7 +57,7 @@ func (f *ringFlow) open() segment {
 	for _, s := range all[:last] {
 		f.l.out.push(s)
 	}
-	all[last].last = f.forwards == 0 && f.waves.Pieces <= cut.Ahead
+	all[last].last = f.forwards == 0 && f.waves.Pieces <= f.waves.Ahead
 	return all[last]
 }
 
@@ -69,7 +70,7 @@ func (f *ringFlow) first(g hop, piece int) segment {
 // sendNextPiece queues the next piece of the opening hop, when a piece of the first
 // incoming hop is complete.
 func (f *ringFlow) sendNextPiece() {
-	piece := f.waves.Piece + cut.Ahead
+	piece := f.waves.Piece + f.waves.Ahead
 	if f.waves.Hop > 0 || piece >= f.waves.Pieces {
 		return
 	}
@@ -253,6 +254,9 @@ func (r *ringBased) Part(rank int) (lo, hi int) {
 	return lo * r.x.typ.Size(), hi * r.x.typ.Size()
 }
 
+// farStep is the time of a step, in nanoseconds, from which the delay of the links counts for more than caches.
+const farStep = 5e6
+
 // laneBytes is the number of bytes per chunk that justifies one more lane.
 const laneBytes = 16 << 10
 
@@ -262,10 +266,13 @@ func (r *ringBased) lanes() int { return min(r.e.width, 1+r.bytes/r.e.size/laneB
 func (r *ringBased) uses(l *lane) bool { return l.index < r.lanes() }
 
 func (r *ringBased) flow(l *lane) flow {
-	f := &ringFlow{w: &r.Work, l: l, schedule: r.of.(interface{ schedule() schedule }).schedule(), lanes: r.lanes(), greets: r.rooted, waves: cut.Waves{Pieces: 1}}
+	f := &ringFlow{w: &r.Work, l: l, schedule: r.of.(interface{ schedule() schedule }).schedule(), lanes: r.lanes(), greets: r.rooted, waves: cut.Waves{Pieces: 1, Ahead: cut.Near}}
 	f.waves.Hops = f.arrivals
 	if !r.rooted {
 		f.waves.Pieces = cut.Pieces(r.bytes/r.e.size/f.lanes, r.e.ring.FrameBytes())
+	}
+	if k := cmp.Or(r.costs, r.e.costs); k != nil && k[0].Step >= farStep { // the same on all peers
+		f.waves.Ahead = cut.Far
 	}
 	return f
 }

@@ -90,6 +90,7 @@ func Form(numbers ...int) uint32 {
 // there is no circular wait.
 type Waves struct {
 	Pieces, Hops int // how many there are
+	Ahead        int // how many pieces of one hop are sent before the next hop begins: Near or Far
 	Hop, Piece   int // the next to arrive
 }
 
@@ -97,8 +98,9 @@ const (
 	// waveBytes is the target size of a piece, unless waveFrames frames are smaller.
 	waveBytes  = 512 << 10
 	waveFrames = 16
-	// Ahead is how many pieces of one hop are sent before the next hop begins.
-	Ahead = 2
+
+	// Near keeps the pieces in the cache. Far keeps a long line busy, also while a lost packet is sent again.
+	Near, Far = 2, 8
 )
 
 // Pieces returns into how many pieces a hop is cut.
@@ -108,13 +110,13 @@ func Pieces(bytes, frameBytes int) int {
 
 // Next advances to the next piece, and returns false at the end.
 func (v *Waves) Next() bool {
-	column := v.Hop*Ahead + v.Piece
+	column := v.Hop*v.Ahead + v.Piece
 	for hop := v.Hop - 1; ; hop-- {
 		if hop < 0 {
 			column++
-			hop = min(v.Hops-1, column/Ahead)
+			hop = min(v.Hops-1, column/v.Ahead)
 		}
-		piece := column - hop*Ahead
+		piece := column - hop*v.Ahead
 		if piece < v.Pieces {
 			v.Hop, v.Piece = hop, piece
 			return true
