@@ -48,9 +48,10 @@ func parsePolicy(s string) (policy, error) {
 
 // A pause is the time in which a change of view waits for silent members.
 type pause struct {
-	began time.Time // zero if not paused
-	alone time.Time // since when members have been missing without interruption
-	epoch uint64    // of the view that waits for its successor
+	began  time.Time // zero if not paused
+	alone  time.Time // since when members have been missing without interruption
+	epoch  uint64    // of the view that waits for its successor
+	advice string    // that was logged for this pause
 }
 
 // update logs that a pause has begun or ended, and ends the run if that is the policy. The loop
@@ -72,9 +73,14 @@ func (p *pause) update(l *loop) {
 	case p.began.IsZero():
 		p.began, p.epoch = time.Now(), v.Epoch
 		l.notices.pause(true, why())
-		l.log.Warn(why() + ": " + l.policy.consequence(l.relay.Advice()))
+		p.advice = l.relay.Advice()
+		l.log.Warn(why() + ": " + l.policy.consequence(p.advice))
 	case l.policy.stop && time.Since(p.alone) > stopAfter:
 		l.publish(consensus.View{}, fmt.Errorf("%w: %s", ErrPartitioned, why()))
+	case p.advice == "" && !l.policy.stop: // on a slow line the loss of a relay is noticed later
+		if p.advice = l.relay.Advice(); p.advice != "" {
+			l.log.Warn(p.advice)
+		}
 	}
 }
 

@@ -106,8 +106,17 @@ func (n *Network) forward(p packet) {
 		(*gossip).Tell(p.to.String(), message)
 		return
 	}
-	if dialable := slices.IndexFunc(through, func(at netip.AddrPort) bool { return Virtual(at.Addr()) }); dialable > 0 {
-		through = through[:dialable] // the others are at the end of a home's line
+	// A message to a relay that needs relays itself would be wrapped again, perhaps without end.
+	if dialable := slices.DeleteFunc(slices.Clone(through), n.routes.relayed); len(dialable) > 0 {
+		through = dialable
+	} else {
+		for _, at := range through {
+			if c := n.nextHop(at); c != nil && at != p.from {
+				c.sendPacket(p)
+				break
+			}
+		}
+		return
 	}
 	turn := int(n.turn.Add(1) % (1 << 16))
 	for i := range min(forwardCopies, len(through)) {

@@ -226,6 +226,26 @@ func TestEachReachesEach(t *testing.T) {
 	})
 }
 
+// Two peers that cannot be dialed name each other as their only relays. A packet for one is dropped, not
+// passed from one to the other.
+func TestRelaysInACircle(t *testing.T) {
+	inMemory(t, func(g *group) {
+		a := g.join("a", "203.0.113.1", "")
+		b, c := netip.AddrPortFrom(VirtualAddr("b"), 1), netip.MustParseAddrPort("192.168.1.2:1")
+		a.Learn("b", b, meta{Through: []string{"c"}}.encode())
+		a.Learn("c", c, meta{Through: []string{"b"}}.encode())
+		a.Begin(noGossip{gossip{a}})
+		a.Send([]byte("hello"), b)
+		a.Send([]byte("hello"), c)
+	})
+}
+
+type noGossip struct{ gossip }
+
+func (p noGossip) Tell(member string, _ []byte) {
+	p.group.Errorf("%s is told, who needs a relay itself", member)
+}
+
 // A connection that works is kept, however long nobody needs it.
 func TestKeepsWhatWorks(t *testing.T) {
 	inMemory(t, func(g *group) {
