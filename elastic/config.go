@@ -123,7 +123,7 @@ func (c *Config) Settings() settings.Table {
 func (c *Config) settings() settings.Table {
 	return slices.Concat(settings.About("How gradients travel", settings.Table{
 		{At: &c.Transport, Flag: "transport", Env: "RINGRUN_TRANSPORT", Default: "auto", Words: Transports(),
-			Help: "links between peers are `WORDS` (auto: for each link the best that works: shared memory, TCP, WebRTC, or through another peer; rtc: WebRTC data channels)"},
+			Help: "links between peers are `WORDS` (auto: for each link the best that works: shared memory, TCP, WebRTC, or through another peer; rtc: WebRTC)"},
 		{At: &c.STUN, Flag: "stun", Env: "RINGRUN_STUN", Read: readSTUN,
 			Help: "`SERVERS` that tell peers behind a NAT how others see them, beside the peers that do: host:port,…"},
 		{At: &c.TURN, Flag: "turn", Env: "RINGRUN_TURN", Read: readTURN,

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
@@ -286,8 +287,8 @@ func (m *rendezvous) broke(ctx context.Context) {
 	gen.comm.Close()
 }
 
-// reportSilent names, on every peer, the peer whose silence has broken the ring. If the next view has that peer
-// too, it does not wait for the next ring to time out.
+// reportSilent names, on every peer, the peer whose silence has broken the ring. If the next view still has
+// all peers of this one, its ring will not open either, and reportSilent does not wait for that.
 func (m *rendezvous) reportSilent(gen *generation) {
 	abort, ok := errors.AsType[*ring.AbortError](gen.comm.Err())
 	if !ok || abort.About == "" {
@@ -295,7 +296,7 @@ func (m *rendezvous) reportSilent(gen *generation) {
 	}
 	m.monitor.Warn("a peer is silent", zap.String("silent", abort.About), zap.Uint64("epoch", gen.view.Epoch), zap.String("why", abort.Text))
 	m.monitor.Emit(event.Event{Kind: event.Silent, Peers: []string{abort.About}, Error: abort.Text})
-	if p := m.next; p != nil && !p.isOpen && p.gen.view.Rank(abort.About) >= 0 {
+	if p := m.next; p != nil && !p.isOpen && !slices.ContainsFunc(gen.view.Peers, func(q membership.Peer) bool { return p.gen.view.Rank(q.ID) < 0 }) {
 		m.views.session.Node.Renew(p.gen.view.Epoch)
 	}
 }

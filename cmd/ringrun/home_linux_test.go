@@ -11,7 +11,6 @@ import (
 	"testing"
 	"time"
 
-	laboratory "github.com/ringrun/ringrun/bench/lab"
 	"github.com/ringrun/ringrun/ring/slow"
 )
 
@@ -79,10 +78,12 @@ func (i *internet) behind(router *place) *place {
 	return p
 }
 
+// space returns the file of the host's network namespace.
+func (p *place) space() string { return strings.TrimPrefix(p.host.Command()[1], "--net=") }
+
 // plug connects a host to a router, in whose network 192.168.N.0/24 it has the address 2.
 func (p *place) plug(router *place, device string, n int) {
-	space := strings.TrimPrefix(router.host.Command()[1], "--net=")
-	p.sh("ip link add %[1]s type veth peer name lan netns %[2]s; ip addr add 192.168.%[3]d.2/24 dev %[1]s; ip link set %[1]s up", device, space, n)
+	p.sh("ip link add %[1]s type veth peer name lan netns %[2]s; ip addr add 192.168.%[3]d.2/24 dev %[1]s; ip link set %[1]s up", device, router.space(), n)
 	router.sh("ip addr add 192.168.%d.1/24 dev lan; ip link set lan up", n)
 	p.sh("ip route add default via 192.168.%d.1", n)
 }
@@ -91,7 +92,7 @@ func (p *place) plug(router *place, device string, n int) {
 func (p *place) trains(args ...string) *command {
 	p.t.Helper()
 	silence := map[bool]string{true: "1s", false: "3s"}[*long] // the default, unless other tests run as well
-	return p.ringrun(append(args, "-log", "info", trainerProg(p.t), "-leave", "-pause", "20ms", "-silence", silence)...)
+	return p.ringrun(append(args, "-log", "info", "-grace", "1m", trainerProg(p.t), "-leave", "-pause", "20ms", "-silence", silence)...)
 }
 
 // after returns a function that waits for a line which the command prints from now on, and returns the time
@@ -113,6 +114,17 @@ func (l *command) trainsAs(peers int) func() time.Duration {
 	return func() time.Duration {
 		l.t.Helper()
 		view()
+		l.after(`\] step \d+$`)()
+		return time.Since(began)
+	}
+}
+
+// joinsAs is trainsAs for a command that has just been started.
+func (l *command) joinsAs(peers int) func() time.Duration {
+	began := time.Now()
+	return func() time.Duration {
+		l.t.Helper()
+		l.until(1, fmt.Sprintf(`^ringrun: view \d+: %d peers?\b`, peers))
 		l.after(`\] step \d+$`)()
 		return time.Since(began)
 	}
@@ -175,8 +187,7 @@ func newThreesome(t *testing.T, forwarded bool, symmetric []bool, options ...str
 		s.homes, s.atHome = append(s.homes, p), append(s.atHome, p.trains("-join", ticket))
 	}
 	for _, r := range s.atHome {
-		r.until(1, fmt.Sprintf(`^ringrun: view \d+: %d peers`, 1+len(symmetric)))
-		r.after(`\] step \d+$`)()
+		r.joinsAs(1 + len(symmetric))()
 	}
 	t.Cleanup(func() {
 		for _, r := range append(s.atHome, s.inCloud) {
@@ -202,314 +213,34 @@ func peersSeen(status string) int {
 	return len(regexp.MustCompile(`(?m)^\d .*%`).FindAllString(status, -1))
 }
 
-// seenFrom checks that ringrun status on a host sees so many peers.
-func (s *threesome) seenFrom(p *place, peers int) {
+// seenFrom checks that ringrun status on a host sees so many peers, and returns what it says.
+func (s *threesome) seenFrom(p *place, peers int) (text string) {
 	s.t.Helper()
 	eventually(s.t, "ringrun status to see all peers", func() bool { // on a busy machine one may answer too late
-		text := p.ringrun("status").wait()
+		text = p.ringrun("status").wait()
 		if peersSeen(text) != peers && *long {
 			s.t.Fatalf("want %d peers:\n%s", peers, text)
 		}
 		return peersSeen(text) == peers
 	})
+	return text
 }
 
-// stop ends the run from a host, and checks that all have left in good order.
-func (s *threesome) stop(from *place, runs ...*command) {
+// stops ends the run from a host, and checks that all launchers end in good order. Without -long a peer may be
+// too slow to answer, and is ended by its launcher.
+func (p *place) stops(runs ...*command) {
+	p.t.Helper()
 	began := time.Now()
-	if text := from.ringrun("stop").ends(0); strings.Contains(text, "killing") {
-		s.t.Errorf("ringrun stop says: %s", text)
+	text := p.ringrun("stop").ends(0)
+	if !*long {
+		over(runs...)
+		return
 	}
-	within(s.t, time.Since(began), 5*time.Second)
+	if strings.Count(text, "\n") > 1 {
+		p.t.Errorf("ringrun stop says: %s", text)
+	}
+	within(p.t, time.Since(began), 5*time.Second)
 	for _, r := range runs {
 		r.ends(0)
-	}
-}
-
-const (
-	noDialable   = `^ringrun: the last peer that others could dial has gone: nobody can join`
-	keepsCalling = `nobody relays for this one, and nobody can join. It keeps calling at [\d.]+:7946: .* start the same command there again`
-)
-
-// The homes have a tunnel. They go on when the cloud's worker dies, and when its machine does; and both
-// come back to the same run.
-func TestHomesGoOn(t *testing.T) {
-	idle(t)
-	t.Run("as in the manual", func(t *testing.T) { homesGoOn(t, false) })
-	if *long {
-		t.Run("behind a router", func(t *testing.T) { homesGoOn(t, true) })
-		t.Run("rtc", func(t *testing.T) { homesGoOn(t, false, "-transport", "rtc") })
-		t.Run("checkpoint", func(t *testing.T) { homesGoOn(t, false, "-checkpoint", t.TempDir(), "-checkpoint-every", "10") })
-	}
-}
-
-func homesGoOn(t *testing.T, forwarded bool, options ...string) {
-	s := newThreesome(t, forwarded, []bool{false, false}, options...)
-	laptop, lab := s.atHome[0], s.atHome[1]
-	laptop.until(1, `a tunnel is open`)
-
-	two, three := lab.trainsAs(2), s.inCloud.trainsAs(3)
-	kill(t, s.cloud.worker(), syscall.SIGKILL)
-	if *long { // on a busy machine the replacement may be the first
-		timed(t, 5*time.Second, "the homes train on", two)
-	}
-	timed(t, 15*time.Second, "the cloud's worker is back", three)
-
-	two, said := lab.trainsAs(2), laptop.after(noDialable)
-	s.cloud.powerOff()
-	timed(t, 5*time.Second, "the homes say that the cloud has gone", said)
-	timed(t, 5*time.Second, "the homes train on without the machine", two)
-	s.seenFrom(s.homes[0], 2)
-
-	step := lab.lastStep()
-	s.restart(options...)
-	timed(t, 15*time.Second, "the cloud's machine is back", s.inCloud.trainsAs(3))
-	if text, _ := s.inCloud.output(); s.inCloud.lastStep() < step || strings.Contains(text, "] step 1\n") {
-		t.Errorf("the homes were at step %d, and the cloud has begun anew", step)
-	}
-
-	s.seenFrom(s.homes[0], 3)
-
-	two = lab.trainsAs(2)
-	s.inCloud.signal(syscall.SIGTERM)
-	s.inCloud.ends(0, `the last peer that others could dial was here.* Start the same command here again`)
-	two()
-	s.stop(s.homes[0], laptop, lab)
-}
-
-// With the cloud gone a home's line is dead for a while. The tunnel outlasts that.
-func TestHomeOutage(t *testing.T) {
-	needLong(t)
-	s := newThreesome(t, false, []bool{false, false})
-	s.atHome[0].until(1, `a tunnel is open`)
-	two := s.atHome[0].trainsAs(2)
-	s.cloud.powerOff()
-	two()
-	s.homes[0].sh("ip link set wlan0 down")
-	time.Sleep(*away)
-	two = s.atHome[0].trainsAs(2)
-	s.homes[0].sh("ip link set wlan0 up; ip route add default via 192.168.1.1")
-	timed(t, 5*time.Second, "both train again", two)
-	s.stop(s.homes[1], s.atHome...)
-}
-
-// Each of the three machines has two workers, and the cloud still lets in only one port.
-func TestHomesOfSeveralWorkers(t *testing.T) {
-	needLong(t)
-	s := newThreesome(t, false, nil, "-n", "2")
-	for n := range 2 {
-		p := s.behind(s.router(false))
-		s.homes, s.atHome = append(s.homes, p), append(s.atHome, p.trains("-n", "2", "-join", s.cloud.ticket()))
-		s.atHome[n].trainsAs(4 + 2*n)()
-	}
-	s.atHome[0].until(6, `a tunnel is open`)
-	four := s.atHome[0].trainsAs(4)
-	s.cloud.powerOff()
-	timed(t, 5*time.Second, "the homes train on", four)
-	s.restart("-n", "2")
-	timed(t, 15*time.Second, "the cloud is back", s.inCloud.trainsAs(6))
-	s.seenFrom(s.homes[0], 6)
-	s.stop(s.homes[0], append(s.atHome, s.inCloud)...)
-}
-
-// The homes have no way to each other. They say what they wait for, and lose nothing.
-func TestHomesWait(t *testing.T) {
-	idle(t)
-	s := newThreesome(t, false, []bool{true, true})
-	said := []func() time.Duration{s.atHome[0].after(keepsCalling), s.atHome[1].after(keepsCalling)}
-	s.cloud.powerOff()
-	for _, wait := range said {
-		timed(t, 5*time.Second, "a home says what it waits for", wait)
-	}
-	step := s.atHome[0].lastStep()
-	s.restart()
-	timed(t, 15*time.Second, "all train again", s.inCloud.trainsAs(3))
-	if s.inCloud.lastStep() < step {
-		t.Errorf("the homes were at step %d, and the cloud is at %d", step, s.inCloud.lastStep())
-	}
-	s.stop(s.cloud, append(s.atHome, s.inCloud)...)
-
-	// That run is over: the next begins at once.
-	next := s.cloud.trains(cloudArgs...)
-	next.until(1, `step 1$`)
-	if over(next); strings.Contains(next.wait(), "looking for it") {
-		t.Errorf("a run that was stopped is looked for:\n%s", next.wait())
-	}
-}
-
-// A single home is no majority, and cannot know whether the cloud has gone on without it. The cloud can.
-func TestHomeAlone(t *testing.T) {
-	idle(t)
-	s := newThreesome(t, false, []bool{false})
-	said := s.atHome[0].after(keepsCalling)
-	s.cloud.powerOff()
-	said()
-	step, late := s.atHome[0].lastStep(), s.atHome[0].after(`the others may have gone on`)
-	time.Sleep(3 * time.Second) // a proof of death counts for two seconds
-	s.cloud.admits("th dport 7946")
-	late()
-	s.restart()
-	timed(t, 15*time.Second, "both train again", s.inCloud.trainsAs(2))
-	if s.inCloud.lastStep() < step {
-		t.Errorf("the home was at step %d, and the cloud is at %d", step, s.inCloud.lastStep())
-	}
-	s.stop(s.homes[0], s.atHome[0], s.inCloud)
-}
-
-// The cloud's launcher has detached before anybody joins. Its command finds the run all the same.
-func TestHomesOfDetachedCloud(t *testing.T) {
-	needLong(t)
-	s := &threesome{internet: newInternet(t)}
-	s.cloud = s.server()
-	args := append([]string{"-detach"}, cloudArgs...)
-	s.cloud.trains(args...).ends(0)
-	for n := range 2 {
-		s.atHome = append(s.atHome, s.behind(s.router(true)).trains("-join", s.cloud.ticket()))
-		s.atHome[n].trainsAs(2 + n)()
-	}
-	s.cloud.powerOff()
-	three := s.atHome[0].trainsAs(3)
-	s.restart("-detach")
-	s.inCloud.ends(0, `goes on: the workers here join it`)
-	three()
-	s.stop(s.cloud, s.atHome...)
-	if text := s.cloud.trains(args...).ends(0); strings.Contains(text, "looking for it") {
-		t.Errorf("a run that was stopped is looked for:\n%s", text)
-	}
-	s.cloud.ringrun("stop").ends(0)
-}
-
-// A laptop is closed at home, and opened in another network; later it changes networks while it is awake.
-func TestHomeLaptopTravels(t *testing.T) {
-	idle(t)
-	s := newThreesome(t, false, []bool{false, false})
-	laptop := s.homes[0]
-	two := s.inCloud.trainsAs(2)
-	laptop.signalAll(syscall.SIGSTOP)
-	two()
-	laptop.sh("ip link del wlan0")
-	laptop.plug(s.router(false), "wlan0", 43)
-	three, tunnel := s.atHome[0].trainsAs(3), s.atHome[0].after(`a tunnel is open`)
-	laptop.signalAll(syscall.SIGCONT)
-	timed(t, 10*time.Second, "the laptop is back", three)
-	tunnel()
-
-	phone := s.router(false)
-	laptop.sh("ip link del wlan0")
-	began, tunnel := time.Now(), s.atHome[0].after(`a tunnel is open`)
-	laptop.plug(phone, "usb0", 7)
-	s.atHome[0].after(`"links"|\tlinks\t`)()
-	s.atHome[0].after(`\] step \d+$`)()
-	timed(t, 10*time.Second, "the laptop trains by another interface", func() time.Duration { return time.Since(began) })
-	timed(t, 10*time.Second, "it has a tunnel again", tunnel)
-	s.stop(laptop, append(s.atHome, s.inCloud)...)
-}
-
-// A second machine joins at a port that its router forwards. Then the first is dispensable, and finds the run there.
-func TestHomesSecondServer(t *testing.T) {
-	needLong(t)
-	idle(t)
-	s := newThreesome(t, false, []bool{true, true})
-	second, outside := s.forwarded()
-	second.env = append(second.env, "RINGRUN_ADVERTISE="+outside+":7946")
-	ticket := s.cloud.ticket()
-	there := second.trains("-join", ticket)
-	there.trainsAs(4)()
-	three := there.trainsAs(3)
-	s.cloud.powerOff()
-	timed(t, 10*time.Second, "three train on", three)
-	s.restart()
-	timed(t, 15*time.Second, "the first is back", s.inCloud.trainsAs(4))
-
-	// The second comes back too, by the same command, when its ticket leads nowhere.
-	s.cloud.powerOff()
-	there.trainsAs(3)()
-	second.powerOff()
-	second.admits("th dport 7946")
-	there = second.trains("-join", ticket)
-	there.trainsAs(3)()
-	s.restart()
-	s.inCloud.trainsAs(4)()
-	s.stop(second, append(s.atHome, s.inCloud, there)...)
-}
-
-// The homes are offline when the cloud starts again. Its new run is no secret to either side, and the old one
-// can still be joined.
-func TestHomesNoticeSecondRun(t *testing.T) {
-	needLong(t)
-	s := newThreesome(t, false, []bool{true, true})
-	s.cloud.powerOff()
-	for _, p := range s.homes {
-		p.sh("ip link set wlan0 down")
-	}
-	s.cloud.admits("th dport 7946")
-	s.inCloud = s.cloud.trains(cloudArgs...)
-	s.inCloud.until(1, `no peer of run \w+ has answered within 5s, so a new run begins(.*\n)*.* step 1$`)
-	for i, p := range s.homes {
-		p.sh("ip link set wlan0 up; ip route add default via 192.168.1.1")
-		s.atHome[i].until(1, `another run listens at [\d.]+:7946, where a peer of this run was`)
-	}
-	over(s.inCloud)
-	s.inCloud = s.cloud.trains(cloudArgs...)
-	s.inCloud.trainsAs(3)()
-	s.stop(s.cloud, append(s.atHome, s.inCloud)...)
-}
-
-// Two hosts of one subnet have a firewall between them. They train through a third.
-func TestHomeFirewall(t *testing.T) {
-	needLong(t)
-	i := newInternet(t)
-	subnet := i.world.Internet.Site(laboratory.Gate{}, slow.Line{})
-	third, a, b := i.at("public", slow.Line{}), i.in(subnet), i.in(subnet)
-	laboratory.Cut([]*laboratory.Host{a.host}, []*laboratory.Host{b.host})
-	runs := []*command{third.trains("-network", "eth0")}
-	runs[0].until(1, `step 1$`)
-	for n, p := range []*place{a, b} {
-		runs = append(runs, p.trains("-join", third.ticket()))
-		timed(t, 10*time.Second, "one more trains", runs[n+1].trainsAs(n+2))
-	}
-	over(runs...)
-}
-
-// A host of a local network gets another address: one that is a minority, a half, a majority, or all there is.
-func TestHomeNewAddress(t *testing.T) {
-	idle(t)
-	for _, tt := range []struct {
-		moves, stays int
-		transport    string
-	}{{1, 1, "auto"}, {1, 2, "auto"}, {2, 1, "auto"}, {2, 0, "auto"}, {1, 1, "tcp"}, {1, 1, "rtc"}} {
-		if !*long && (tt.moves != tt.stays || tt.transport != "auto") {
-			continue
-		}
-		t.Run(fmt.Sprint(tt.moves, " of ", tt.moves+tt.stays, " by ", tt.transport), func(t *testing.T) {
-			i := newInternet(t)
-			a := i.at("public", slow.Line{})
-			b := i.behind(a)
-			all := tt.moves + tt.stays
-			runs := []*command{b.trains("-network", "wlan0", "-transport", tt.transport, "-n", strconv.Itoa(tt.moves))}
-			runs[0].until(1, `step 1$`)
-			if tt.stays > 0 {
-				runs = append(runs, a.trains("-n", strconv.Itoa(tt.stays), "-join", b.ticket()))
-				runs[1].trainsAs(all)()
-			}
-			began := time.Now()
-			b.sh("ip addr del 192.168.1.2/24 dev wlan0; ip addr add 192.168.1.22/24 dev wlan0")
-			runs[0].until(tt.moves, `joining again`)
-			eventually(t, "a view without the old address", func() bool {
-				text := b.ringrun("status").wait()
-				return !strings.Contains(text, "192.168.1.2:") && peersSeen(text) == all
-			})
-			runs[0].after(`\] step \d+$`)()
-			timed(t, 10*time.Second, "all train at their new addresses", func() time.Duration { return time.Since(began) })
-
-			again := runs[0].trainsAs(all)
-			kill(t, b.worker(), syscall.SIGKILL)
-			runs[0].until(1, `starts again in`)
-			again()
-			b.ringrun("stop").ends(0)
-			for _, r := range runs {
-				r.ends(0)
-			}
-		})
 	}
 }

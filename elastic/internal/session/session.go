@@ -177,7 +177,8 @@ func (s *Session) RingOpened(v membership.View, again bool) {
 	})
 }
 
-// departures records which peers leave on request and whether this one has moved, and tells the transport which are dead.
+// departures records which peers leave on request and whether this one has moved, and tells the transport which
+// are dead.
 type departures struct {
 	tell func(membership.Notice) // the configured Notice; may be nil
 

@@ -252,6 +252,7 @@ func leaversOf(ctx context.Context, a *runs.Client, names []string, host string)
 
 // drainPeers asks peers to leave, and waits until they have.
 func drainPeers(ctx context.Context, a *runs.Client, out *console.Printer, peers []elastic.StatusPeer, grace time.Duration) error {
+	before, _ := a.First(ctx) // after an error there are no peers, and nothing is said of those that stay
 	asking, actx := errgroup.WithContext(ctx)
 	for _, p := range peers {
 		asking.Go(func() error { return a.Post(actx, p.Addr, "/drain") })
@@ -272,6 +273,10 @@ func drainPeers(ctx context.Context, a *runs.Client, out *console.Printer, peers
 		return console.ExitStatus(1)
 	}
 	out.Note("%s left", console.Count(len(peers), "peer"))
+	stay := slices.DeleteFunc(before.Peers, func(p elastic.StatusPeer) bool { return slices.Contains(runs.IDs(peers), p.ID) })
+	if len(stay) > 0 && !slices.ContainsFunc(stay, dialable) {
+		out.Note("%s", noneDialable)
+	}
 	return nil
 }
 

@@ -19,6 +19,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/event"
+	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/membership/settings"
 	"github.com/urfave/cli/v3"
 )
@@ -80,6 +81,11 @@ func printStatus(w io.Writer, answers []runs.Answer) error {
 	return nil
 }
 
+const noneDialable = "no peer can be dialed: nobody can join, and the next death may stop the run. " +
+	"If the last such peer had a -port, the same command on its host brings it back"
+
+func dialable(p elastic.StatusPeer) bool { return !membership.OnlyDialsOut(p.Addr) }
+
 // remarks returns a line for each thing that needs the user's attention, most serious first.
 func remarks(answers []runs.Answer) (all []string) {
 	for _, a := range answers {
@@ -92,6 +98,9 @@ func remarks(answers []runs.Answer) (all []string) {
 	}
 	if who := blocking(answers); who != "" {
 		all = append(all, "all wait for "+who)
+	}
+	if view := runs.NewestView(answers); len(view) > 0 && !slices.ContainsFunc(view, dialable) {
+		all = append(all, noneDialable)
 	}
 	for _, s := range slow(answers) {
 		all = append(all, s.String())

@@ -38,7 +38,7 @@ type comeback struct {
 const (
 	// findTime is how long a launcher waits for a member of a recorded run. Those that cannot be dialed call
 	// every second or two.
-	findTime = 5 * time.Second
+	findTime = 10 * time.Second
 	// guessTime is the same without a record, where the user has given the secret: the host may be a new one
 	// with the address of an old one. Every such start takes that much longer.
 	guessTime = 2500 * time.Millisecond

@@ -1,6 +1,7 @@
 package launcher
 
 import (
+	"fmt"
 	"io"
 	"os"
 	"slices"
@@ -83,6 +84,17 @@ func TestBestJoinAddrs(t *testing.T) {
 	check("a:1", "b:1")
 	j.workers[3].joined = true
 	check("a:1", "a:2", "b:1")
+}
+
+// A newcomer is always given the one address that can be dialed, among however many that cannot.
+func TestSampleAddrs(t *testing.T) {
+	addrs := []string{"198.51.100.7:7946"}
+	for i := range 50 {
+		addrs = append(addrs, fmt.Sprintf("[fd72:696e:6772::%x]:7", i))
+	}
+	if got := sampleAddrs(addrs); len(got) != mostJoinAddrs || got[0] != addrs[0] {
+		t.Errorf("%v", got)
+	}
 }
 
 // When the last peer has gone that others can dial, that is said, once.

@@ -14,6 +14,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/membership"
 )
 
 // Joining the run of another launcher (-join). Before workers start, the launcher gets the run's secret, from
@@ -104,12 +105,14 @@ func (o *options) adoptOptions(alike []string) error {
 // mostJoinAddrs is how many addresses a newcomer is given.
 const mostJoinAddrs = 4
 
-// sampleAddrs picks at most mostJoinAddrs addresses at random, to spread newcomers over the peers.
+// sampleAddrs picks at most mostJoinAddrs addresses at random, to spread newcomers over the peers. It prefers
+// those that can be dialed.
 func sampleAddrs(addrs []string) []string {
 	if len(addrs) > mostJoinAddrs {
 		addrs = slices.Clone(addrs)
 		rand.Shuffle(len(addrs), func(a, b int) { addrs[a], addrs[b] = addrs[b], addrs[a] })
-		addrs = addrs[:mostJoinAddrs]
+		hidden := slices.DeleteFunc(slices.Clone(addrs), dialable)
+		addrs = append(slices.DeleteFunc(addrs, membership.OnlyDialsOut), hidden...)[:mostJoinAddrs]
 	}
 	return addrs
 }

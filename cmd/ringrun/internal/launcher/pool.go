@@ -264,11 +264,11 @@ func (p *pool) joinAddrs() []string {
 	return slices.Sorted(maps.Keys(open))
 }
 
-// bestJoinAddrs returns those of joinAddrs whose peers are in a view, or all if none is.
+// bestJoinAddrs returns those of joinAddrs whose peers are in a view, or all if none of these can be dialed.
 func (p *pool) bestJoinAddrs() []string {
 	all, ours := p.joinAddrs(), p.byAddr()
 	in := slices.DeleteFunc(slices.Clone(all), func(addr string) bool { return ours[addr] != nil && !ours[addr].joined })
-	if len(in) == 0 {
+	if !slices.ContainsFunc(in, dialable) {
 		return all
 	}
 	return in
