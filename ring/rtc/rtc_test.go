@@ -336,12 +336,11 @@ func TestCloseWakes(t *testing.T) {
 	}
 }
 
-// Closing both ends at once leaves nothing behind, and does not wait long.
+// Closing both ends at once leaves nothing behind, and does not wait long: if the last ack is lost, for linger.
 func TestCloseBoth(t *testing.T) {
 	leakCheck(t)
 	w := newWire()
 	ta, tb := w.peer(t, "a"), w.peer(t, "b")
-	ta.linger, tb.linger = patience, patience
 	a, b := pair(t, ta, tb, 1, 0)
 	send(t, a, 1, make([]byte, frameBytes))
 	send(t, b, 1, make([]byte, frameBytes))

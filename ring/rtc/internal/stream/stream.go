@@ -64,8 +64,13 @@ func (s *Stream) Close() {
 	s.out.closed = true
 	s.in.closed = true
 	s.in.data.release(noEnd)
-	// If the other end has closed too, nothing but an ack tells it that it need not go on.
-	s.in.ackDue = s.in.ackDue || s.out.stopped && len(s.in.numbers) > 0
+	s.ackIfBothClosed()
+}
+
+// ackIfBothClosed makes an ack due if both ends have closed: nothing else tells the other end then that
+// it need not go on.
+func (s *Stream) ackIfBothClosed() {
+	s.in.ackDue = s.in.ackDue || s.in.closed && s.out.stopped && len(s.in.numbers) > 0
 }
 
 // PeerClosed reports that the other end has closed, and so reads no more.
@@ -85,7 +90,12 @@ func (s *Stream) Receive(now time.Duration, packet []byte) error {
 		if err := s.ack.parse(packet); err != nil {
 			return err
 		}
-		return s.out.onAck(now, &s.ack)
+		stopped := s.out.stopped
+		err := s.out.onAck(now, &s.ack)
+		if !stopped {
+			s.ackIfBothClosed()
+		}
+		return err
 	}
 	d, err := parseData(packet)
 	if err != nil {
