@@ -35,7 +35,11 @@ func StopCommand() *cli.Command {
 		Flags: runs.AskFlags(settings.Table{{At: new(time.Duration), Flag: "grace", Default: defaultGrace.String(), Help: "kill peers that are still there after this `TIME`"}}),
 		Action: runs.Asking(func(ctx context.Context, c *cli.Command, a *runs.Client) error {
 			ctx, _ = proc.Signals(ctx)
-			return stopRun(ctx, a, console.NewPrinter(os.Stdout, os.Stderr), c.Duration("grace"))
+			if err := stopRun(ctx, a, console.NewPrinter(os.Stdout, os.Stderr), c.Duration("grace")); err != nil {
+				return err
+			}
+			a.ForgetRun() // with -detach no launcher is left to do that
+			return nil
 		}),
 	}
 }
@@ -49,7 +53,6 @@ func stopRun(ctx context.Context, a *runs.Client, out *console.Printer, grace ti
 	if err != nil {
 		return err
 	}
-	defer a.ForgetRun() // with -detach no launcher is left to do that
 	out.Note("asking %s to end", console.Count(len(answers), "peer"))
 	if grace == defaultGrace {
 		grace += proc.Crowding(len(answers))

@@ -289,9 +289,9 @@ func (n *notices) whatIsKept() string {
 	return "the workers finish their step and end; without -checkpoint only what the program itself saves is kept"
 }
 
-// whatIsForeign describes how many steps are in no checkpoint, judging by the workers' black boxes (flight
+// whatIsLost describes how many steps are in no checkpoint, judging by the workers' black boxes (flight
 // recorder files) on this host.
-func (n *notices) whatIsForeign() string {
+func (n *notices) whatIsLost() string {
 	lost := runs.StepsOf(n.cred.Run())
 	if lost -= min(n.saved, lost); lost == 0 || n.views.others() {
 		return ""

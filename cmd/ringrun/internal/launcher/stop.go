@@ -83,7 +83,7 @@ func (j *job) deadlinePassed() {
 func (j *job) kill() {
 	if j.stage < killing {
 		j.stage = killing
-		j.out.Note("killing %s%s", console.Count(j.remaining(), "worker"), j.notices.whatIsForeign())
+		j.out.Note("killing %s%s", console.Count(j.remaining(), "worker"), j.notices.whatIsLost())
 		j.sendAll(agent.Request{Signal: syscall.SIGKILL})
 		j.deadline.Reset(proc.KillGrace + j.maxStartupDelay())
 		return

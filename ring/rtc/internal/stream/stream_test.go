@@ -83,6 +83,35 @@ func TestCloseBoth(t *testing.T) {
 	})
 }
 
+// An end that has closed answers the ack by which it learns that the other end has closed too. It may
+// leave right afterwards, and the other end would wait for it.
+func TestLastAck(t *testing.T) {
+	a, b := New(ms), New(ms)
+	now := time.Duration(0)
+	// pass delivers what from has to send, and reports whether an ack was among it.
+	pass := func(from, to *Stream) (acked bool) {
+		now += ms
+		for p := from.Poll(now, nil); len(p) > 0; p = from.Poll(now, nil) {
+			acked = acked || isAck(p)
+			if err := to.Receive(now, p); err != nil {
+				t.Fatal(err)
+			}
+		}
+		return acked
+	}
+	b.Write([]byte{1})
+	pass(b, a)
+	a.Close()
+	pass(a, b)
+	b.Close()
+	if err := a.Receive(now, b.in.appendAck(now, nil)); err != nil || !a.PeerClosed() {
+		t.Fatalf("the ack of an end that has closed: error %v, PeerClosed %v", err, a.PeerClosed())
+	}
+	if !pass(a, b) {
+		t.Error("no ack follows")
+	}
+}
+
 // After ten minutes without a path, bytes flow within a second, and at the rate of before.
 func TestOutage(t *testing.T) {
 	w := newWorld(t, 1)
