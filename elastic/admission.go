@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/ring"
 )
 
@@ -28,6 +27,7 @@ import (
 type common struct {
 	ID    string
 	Steps uint64
+	Call  int      // see CurrentCall
 	Alike []string // as in Status
 	mustMatch
 }
@@ -55,11 +55,9 @@ func askToJoin(ctx context.Context, m *member) error {
 	if m.askedToJoin {
 		return nil
 	}
-	if m.current() == nil && m.node().Outside(ctx) {
-		if theirs := askCommon(ctx, m.node()); theirs != nil {
-			if err := theirs.differs(m); err != nil {
-				return incompatible{err}
-			}
+	if theirs := askCommon(ctx, m); theirs != nil {
+		if err := theirs.differs(m); err != nil {
+			return incompatible{err}
 		}
 	}
 	m.askedToJoin = true
@@ -67,9 +65,32 @@ func askToJoin(ctx context.Context, m *member) error {
 	return nil
 }
 
-// askCommon returns the answer of the first peer that has one. If none has, it returns nil, and checkFit
-// decides later.
-func askCommon(ctx context.Context, node *membership.Node) *common {
+// CurrentCall is for adapters of programs that call Shards once for each epoch. It returns the number of the
+// call that the group is in, from 1 on, or 0 before the first. A newcomer that has not called Shards yet asks a
+// peer, so its program can get to that epoch while nobody waits for it.
+func CurrentCall(ctx context.Context, g *Group) int {
+	if theirs := askCommon(ctx, &g.member); theirs != nil {
+		return theirs.Call
+	}
+	return g.sampler.Call
+}
+
+// publishCall tells newcomers of a new call of Shards.
+func publishCall(m *member) {
+	if held := m.common.Load(); held != nil {
+		c := *held
+		c.Call = m.sampler.Call
+		m.common.Store(&c)
+	}
+}
+
+// askCommon returns the answer of the first peer that has one, if this peer is a newcomer that has not asked to
+// be admitted. If no peer has one, it returns nil, and checkFit decides later.
+func askCommon(ctx context.Context, m *member) *common {
+	node := m.node()
+	if m.askedToJoin || m.current() != nil || !node.Outside(ctx) {
+		return nil
+	}
 	client, err := node.ControlClient()
 	if err != nil {
 		return nil

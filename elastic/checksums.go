@@ -33,6 +33,9 @@ type Check struct {
 	// State is called after apply, every Config.VerifyEvery steps, and hashes what apply has changed.
 	// Default: one hash of the saved State.
 	State func() []Sum
+	// Inexact is for frameworks whose updates may round differently from peer to peer. It says so, and what else
+	// may make states differ. If it is set and there is no majority, all peers get the state of the first one.
+	Inexact string
 }
 
 // SetCheck makes the peers compare hashes after each step. This needs no extra messages. Peers that differ are
@@ -79,7 +82,7 @@ func (c *checksums) readStatuses(gen *generation, all []status, p plan) error {
 	if text := hyperparameterWarning(mine, all[p.Source]); text != "" {
 		m.cfg.Logger.Warn(text)
 	}
-	e := diverged(all, p.Source, c.history)
+	e := diverged(all, p.Source, c.history, c.check.Inexact)
 	if e == nil {
 		return nil
 	}
@@ -228,6 +231,8 @@ func (e *DivergedError) Error() string {
 		text += fmt.Sprintf("from that of the others after step %d", e.Step)
 	case e.Elder:
 		text += fmt.Sprintf("from that of %s, which was there before, after step %d", e.right, e.Step)
+	case e.right != "":
+		text += fmt.Sprintf("from that of %s after step %d", e.right, e.Step)
 	default:
 		text += fmt.Sprintf("after step %d, and no majority says which is right", e.Step)
 	}
@@ -261,8 +266,8 @@ func Eldest(g *Group) bool { return g.checksums.eldest }
 func Resumed(g *Group) bool { return g.checksums.resumed }
 
 // diverged compares the peers that have made the same steps with the source of the state. It returns nil if
-// all are equal.
-func diverged(all []status, source int, mine []stepHashes) *DivergedError {
+// all are equal. inexact is Check.Inexact.
+func diverged(all []status, source int, mine []stepHashes, inexact string) *DivergedError {
 	right := all[source]
 	equals := slices.DeleteFunc(slices.Clone(all), func(s status) bool {
 		return !s.WasShared || s.Steps != right.Steps
@@ -275,10 +280,13 @@ func diverged(all []status, source int, mine []stepHashes) *DivergedError {
 	if e == nil {
 		e = &DivergedError{Step: right.Steps, Part: "state"}
 	}
+	if reduced {
+		inexact = "" // that explains no difference before the update
+	}
 	if len(odd) > 0 { // the states as they are now decide which peers are right
 		e.Most = 2*len(odd) < len(equals)
 		e.Elder = !e.Most && !slices.ContainsFunc(odd, func(s status) bool { return !right.outranks(&s.seniority) })
-		if !e.Most && !e.Elder {
+		if !e.Most && !e.Elder && inexact == "" {
 			odd = equals
 		}
 		e.Peers = nil
@@ -286,8 +294,8 @@ func diverged(all []status, source int, mine []stepHashes) *DivergedError {
 			e.Peers = append(e.Peers, s.ID)
 		}
 	}
-	e.Why = cause(right, odd, reduced)
-	if e.Most || e.Elder {
+	e.Why = cause(right, odd, reduced, inexact)
+	if e.Most || e.Elder || inexact != "" {
 		e.right, e.heals = right.ID, true
 	}
 	for _, s := range odd {
@@ -301,7 +309,7 @@ func diverged(all []status, source int, mine []stepHashes) *DivergedError {
 
 // cause guesses why the odd peers differ from the right one. reduced is true if the results of their
 // all-reduce differed already.
-func cause(right status, odd []status, reduced bool) string {
+func cause(right status, odd []status, reduced bool, inexact string) string {
 	if reduced {
 		return "The all-reduce gives all peers the same result, so it was changed there before the program used it: by faulty memory, or by a goroutine that still writes to gradients"
 	}
@@ -309,6 +317,9 @@ func cause(right status, odd []status, reduced bool) string {
 		if here, there := difference(hyperparameters(s.Told), hyperparameters(right.Told)); here+there != "" {
 			return fmt.Sprintf("%s was started with %s, %s with %s: start all alike", s.ID, cmp.Or(here, "nothing of that kind"), right.ID, cmp.Or(there, "nothing of that kind"))
 		}
+	}
+	if inexact != "" {
+		return inexact
 	}
 	for _, s := range odd {
 		if s.Processor != right.Processor {

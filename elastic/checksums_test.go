@@ -190,7 +190,7 @@ func TestCause(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		e := diverged(tt.all, p.Source, nil)
+		e := diverged(tt.all, p.Source, nil, "")
 		if e == nil {
 			e = &DivergedError{Most: true}
 		}

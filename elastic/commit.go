@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"slices"
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
@@ -260,6 +261,7 @@ func (g *Group) beginShards(s Samples) (nothing bool, err error) {
 		return g.ending.Left() || g.ending.Over(), nil
 	}
 	sm.Call = sm.Calls
+	publishCall(&g.member)
 	was := g.ending.Over()
 	g.ending.Again()
 	g.views.setLast(nil)
@@ -372,7 +374,10 @@ func (g *Group) EarlyRound() (c *allreduce.Comm, w Weights, ok bool) {
 // Upcoming predicts the samples of this peer's next passes, at least n of them, assuming that no peer comes,
 // goes or slows down. There are fewer near the end of the run, and none before the first pass. It is a hint
 // for prefetching: only what Shards yields counts. Call it from the training goroutine.
-func Upcoming(g *Group, n int) []int {
+func Upcoming(g *Group, n int) []int { return slices.Concat(UpcomingPasses(g, n)...) }
+
+// UpcomingPasses is Upcoming, with the samples of each pass apart.
+func UpcomingPasses(g *Group, n int) [][]int {
 	if g.sampler.State == nil || g.Rank() < 0 {
 		return nil
 	}

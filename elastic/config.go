@@ -16,6 +16,7 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/allreduce/compress"
+	"github.com/ringrun/ringrun/elastic/blackbox"
 	"github.com/ringrun/ringrun/elastic/internal/sampler"
 	"github.com/ringrun/ringrun/elastic/internal/session"
 	"github.com/ringrun/ringrun/elastic/internal/stats"
@@ -23,6 +24,7 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 	"github.com/ringrun/ringrun/membership/settings"
 	"github.com/ringrun/ringrun/ring"
+	"github.com/ringrun/ringrun/ring/shm"
 	"github.com/ringrun/ringrun/ring/slow"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
@@ -109,6 +111,7 @@ type hooks struct {
 	lockTimeout  time.Duration  // lockTimeout
 	load         func() float64 // ring.Load
 	processors   func() int     // ring.Processors
+	partner      partner        // none; see ComputedBy
 	forceReserve bool           // put peers in reserve even where steps get no faster
 
 	wrap    func(self string, links ring.Transport) ring.Transport                               // none
@@ -175,7 +178,7 @@ func (c Config) withDefaults() Config {
 	m := &c.Membership
 	m.Logger, m.Expect = cmp.Or(m.Logger, c.Logger), cmp.Or(m.Expect, c.Size)
 	m.Least = cmp.Or(m.Least, c.MinSize)
-	m.ExpectTimeout = cmp.Or(m.ExpectTimeout, quietTime(time.Since(processBegan), m.JoinWait))
+	m.ExpectTimeout = cmp.Or(m.ExpectTimeout, quietTime(time.Since(processBegan)+c.partner.lead(), m.JoinWait))
 	if c.load == nil {
 		c.load = ring.Load
 	}
@@ -325,3 +328,43 @@ func (n *localSteps) String() string {
 
 // rounds reports whether peers are to take local steps.
 func (c Config) rounds() bool { return c.Local > 1 || c.Local == AutoLocal }
+
+// ComputedBy is for adapters of frameworks that compute in another process of this host, as Python's do. That
+// process then counts as the worker: its ID, its memory and the time that it took to start are this peer's. arena
+// is the memory in which both keep gradients, which Run closes; it may be nil.
+func ComputedBy(c *Config, pid int, arena *shm.Arena) { c.partner = partner{pid, arena} }
+
+// A partner is the process that computes for this peer. The zero value stands for none.
+type partner struct {
+	pid   int
+	arena *shm.Arena
+}
+
+// worker returns the process that the launcher has started.
+func (p partner) worker() int { return cmp.Or(p.pid, os.Getpid()) }
+
+// lead returns how much earlier than this process the partner has started.
+func (p partner) lead() time.Duration {
+	const tick = 10 * time.Millisecond // USER_HZ
+	theirs, _, ok := blackbox.StartOf(p.pid)
+	ours, _, _ := blackbox.StartOf(os.Getpid())
+	if !ok || theirs > ours {
+		return 0
+	}
+	return time.Duration(ours-theirs) * tick
+}
+
+// resident returns the memory of the partner, the arena included.
+func (p partner) resident() uint64 {
+	all, _ := blackbox.ResidentOf(p.pid)
+	return all
+}
+
+// withOwn returns the resident memory of both processes, with the arena counted once.
+func (p partner) withOwn() uint64 {
+	if p.pid == 0 {
+		return blackbox.Resident()
+	}
+	own, shared := blackbox.ResidentOf(os.Getpid())
+	return p.resident() + own - shared
+}

@@ -58,7 +58,7 @@ func FuzzStatuses(f *testing.F) {
 		if err != nil {
 			t.Fatalf("%x: %v, though a veteran is there", b, err)
 		}
-		diverged(all, p.Source, all[0].Hashes)
+		diverged(all, p.Source, all[0].Hashes, "")
 		checkSamples(all)
 		s := new(sampler.Sampler)
 		if err := s.Begin(sampler.Samples{Count: 8, Batch: 4, Shard: 2}); err != nil {

@@ -55,7 +55,7 @@ type Status struct {
 	Sent      uint64            `json:"sent"` // bytes, in this view
 	Received  uint64            `json:"received"`
 	Uptime    float64           `json:"uptime"`
-	Memory    uint64            `json:"memory"` // bytes that the Go runtime has mapped
+	Memory    uint64            `json:"memory"` // bytes that the Go runtime has mapped, and those of the process in ComputedBy
 
 	Pass     float64           `json:"pass"`            // compute time of a pass
 	Why      string            `json:"why,omitempty"`   // what may slow this peer down
@@ -252,7 +252,7 @@ func Alike(c *Config) settings.Table {
 func (g *Group) inspect() Status {
 	r := g.monitor.Read()
 	s := Status{
-		ID: g.id(), PID: os.Getpid(), Rank: -1,
+		ID: g.id(), PID: g.cfg.partner.worker(), Rank: -1,
 		Transport: g.cfg.Transport, Codec: g.cfg.Codec,
 		Steps: r.Step, StepTime: r.StepTime, StatusPart: StatusPart{Share: r.Part, Shares: g.monitor.assignment.Load().shares(), Gain: r.Gain, Lapsed: g.disk.lapsed.Load()},
 		Bucket: r.Bucket, Buckets: r.Buckets, Pass: g.monitor.PassTime().Seconds(), Why: g.monitor.Why(),
@@ -292,7 +292,7 @@ func (g *Group) inspect() Status {
 	s.Others = slices.DeleteFunc(g.node().Others(), func(addr string) bool { return in[addr] })
 	memory := []samples.Sample{{Name: "/memory/classes/total:bytes"}}
 	samples.Read(memory)
-	s.Memory = memory[0].Value.Uint64()
+	s.Memory = memory[0].Value.Uint64() + g.cfg.partner.resident()
 	return s
 }
 

@@ -251,7 +251,7 @@ func (m *member) share(ctx context.Context, gen *generation) error {
 	if err := m.hashState(); err != nil {
 		return err
 	}
-	m.common.Store(&common{ID: mine.ID, Steps: m.sampler.Steps, Alike: m.cfg.alikeEnv(), mustMatch: mine.mustMatch})
+	m.common.Store(&common{ID: mine.ID, Steps: m.sampler.Steps, Call: m.sampler.Call, Alike: m.cfg.alikeEnv(), mustMatch: mine.mustMatch})
 	m.excluded.Store(false)
 	m.sampler.Reassign(p.samplerPeers(all), gen.rank, again)
 	for _, f := range m.features {

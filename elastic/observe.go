@@ -235,7 +235,7 @@ func (d *assignment) shares() map[string]float64 {
 func newMonitor(cfg *Config) *monitor {
 	m, raw := &cfg.Membership, cfg.Logger
 	box := recorder.New(recorder.Config{
-		Run: m.Run, ID: m.ID, About: "transport " + cfg.Transport + ", codec " + cfg.Codec, Dir: cfg.BlackBox, Silence: cfg.Silence, Logger: raw,
+		PID: cfg.partner.worker(), Run: m.Run, ID: m.ID, About: "transport " + cfg.Transport + ", codec " + cfg.Codec, Dir: cfg.BlackBox, Silence: cfg.Silence, Logger: raw,
 	})
 	cfg.Logger = box.Logger(raw)
 	if m.Logger == raw {
@@ -302,7 +302,7 @@ func (m *member) hashState() error {
 // record keeps the black box of a peer up to date until stop is called.
 func record(ctx context.Context, m *member) (stop func()) {
 	return m.monitor.box.Record(ctx, recorder.Peer{
-		Meter: m.monitor.Meter, Logger: m.cfg.Logger, Leaves: m.emit,
+		Meter: m.monitor.Meter, Logger: m.cfg.Logger, Leaves: m.emit, Memory: m.cfg.partner.withOwn,
 		Client: func() (*http.Client, error) { return m.node().ControlClient() },
 		Neighbour: func() (membership.Peer, bool) {
 			gen := m.current()

@@ -101,7 +101,10 @@ func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Gro
 	}
 	in := newInspector(w)
 	cfg.Membership.Control, cfg.Membership.Held = in.mux, true
-	arena := session.NewArena(cfg.Transport, cfg.Logger)
+	arena := cfg.partner.arena
+	if arena == nil {
+		arena = session.NewArena(cfg.Transport, cfg.Logger)
+	}
 	if arena != nil {
 		defer arena.Close()
 	}

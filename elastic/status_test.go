@@ -126,7 +126,7 @@ func BenchmarkPlan(b *testing.B) {
 						b.Fatal(err)
 					}
 					p, err := decide(ofLatestTraining(all))
-					if err != nil || checkSamples(all) != nil || (diverged(all, p.Source, nil) != nil) != (differ > 0) {
+					if err != nil || checkSamples(all) != nil || (diverged(all, p.Source, nil, "") != nil) != (differ > 0) {
 						b.Fatal(err, differ)
 					}
 					p.samplerPeers(all)

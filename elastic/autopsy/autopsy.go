@@ -38,6 +38,9 @@ func Examine(c Case) Report {
 			Name: p.name, IDs: p.ids, Host: p.host, Fate: x.fate(p), Step: g.Step, Phase: g.Phase,
 			Seen: p.seen(), Memory: g.Memory, Copy: p.box.Header.Keeper,
 		})
+		if p.end != nil {
+			r.Peers[len(r.Peers)-1].Traceback = p.end.Traceback
+		}
 	}
 	r.Timeline = x.timeline(r)
 	return r
@@ -109,6 +112,8 @@ type Peer struct {
 	Seen   int64    `json:"seen"` // the last sign of life
 	Memory uint64   `json:"memory"`
 	Copy   string   `json:"copy,omitempty"` // if only a copy of the box is left, the peer that kept it
+
+	Traceback string `json:"traceback,omitempty"` // of a Python script that has failed
 }
 
 // An analysis is the working state of Examine.

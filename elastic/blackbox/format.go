@@ -202,6 +202,8 @@ type End struct {
 	Memory uint64 `json:"memory,omitempty"` // peak memory use in bytes
 	Limit  uint64 `json:"limit,omitempty"`  // memory limit of its cgroup or host
 	OOM    bool   `json:"oom,omitempty"`    // the OOM killer was active at that time
+
+	Traceback string `json:"traceback,omitempty"` // the last one that Python has printed, if the worker failed
 }
 
 // Write stores the End in a file in dir, atomically.

@@ -42,12 +42,25 @@ func StartOf(pid int) (ticks uint64, state string, ok bool) {
 func Resident() uint64 {
 	var b [128]byte
 	n, _ := statm().ReadAt(b[:], 0) // io.EOF is expected
-	fields := strings.Fields(string(b[:n]))
-	if len(fields) < 2 {
-		return 0
+	all, _ := parseStatm(b[:n])
+	return all
+}
+
+// ResidentOf returns the resident set size of a process in bytes, and the part of it that is mapped from files
+// or shared memory; or zeros.
+func ResidentOf(pid int) (all, shared uint64) {
+	b, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/statm") // a process that has ended has no memory
+	return parseStatm(b)
+}
+
+func parseStatm(b []byte) (all, shared uint64) {
+	fields := strings.Fields(string(b))
+	if len(fields) < 3 {
+		return 0, 0
 	}
-	pages, _ := strconv.ParseUint(fields[1], 10, 64)
-	return pages * uint64(os.Getpagesize())
+	all, _ = strconv.ParseUint(fields[1], 10, 64)
+	shared, _ = strconv.ParseUint(fields[2], 10, 64)
+	return all * uint64(os.Getpagesize()), shared * uint64(os.Getpagesize())
 }
 
 // statm stays open, since it is read every second.

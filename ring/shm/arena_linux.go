@@ -53,6 +53,19 @@ func NewArena() (*Arena, error) {
 	return nil, lastErr
 }
 
+// AdoptArena lets the peers of the host read mem, the caller's mapping of a whole memfd that allows sealing.
+// It seals the file, so only those who have mapped it already can write to it, and takes over fd. All of the
+// arena counts as allocated: the caller divides mem itself.
+func AdoptArena(fd int, mem []byte) (*Arena, error) {
+	if len(mem) == 0 || len(mem) > maxArena || len(mem)%pageBytes != 0 {
+		return nil, fmt.Errorf("shm: an arena of %d bytes, want whole pages, at most %d bytes", len(mem), maxArena)
+	}
+	if _, err := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, seals); err != nil {
+		return nil, fmt.Errorf("shm: seal an arena: %w", err)
+	}
+	return &Arena{mem: mem, fd: fd, used: map[int]int{0: len(mem)}, top: len(mem), zeroed: len(mem)}, nil
+}
+
 // arenaSize returns the size of the host's memory, capped by this process's limits on file size
 // and on address space, which must also hold the arenas of the other peers.
 func arenaSize() int {

@@ -5,6 +5,8 @@ import (
 	"math"
 	"math/rand/v2"
 	"testing"
+
+	"golang.org/x/sys/unix"
 )
 
 func newArena(t *testing.T) *Arena {
@@ -90,5 +92,36 @@ func TestArenaLimits(t *testing.T) {
 	a.Free(b)
 	if a.mem != nil {
 		t.Error("closed and free, but not unmapped")
+	}
+}
+
+// Memory that was mapped before its adoption stays writable, and no later mapping is.
+func TestAdoptArena(t *testing.T) {
+	fd, err := unix.MemfdCreate("test", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
+	if err == nil {
+		err = unix.Ftruncate(fd, pageBytes)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	writable := func() ([]byte, error) {
+		return unix.Mmap(fd, 0, pageBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	}
+	mem, err := writable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Munmap(mem)
+	a, err := AdoptArena(fd, mem)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer a.Close()
+	mem[0] = 1
+	if _, err := writable(); err == nil {
+		t.Error("another peer can write to the arena")
+	}
+	if _, err := a.Alloc(1); !errors.Is(err, ErrArena) {
+		t.Errorf("the caller's memory is allocated again: error %v", err)
 	}
 }

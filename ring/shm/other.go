@@ -22,6 +22,9 @@ var ErrArena = errors.New("shm: no room in the arena")
 // NewArena returns an error.
 func NewArena() (*Arena, error) { return nil, errUnsupported }
 
+// AdoptArena returns an error.
+func AdoptArena(int, []byte) (*Arena, error) { return nil, errUnsupported }
+
 // Alloc returns an error.
 func (*Arena) Alloc(int) ([]byte, error) { return nil, errUnsupported }
 

@@ -49,6 +49,7 @@ type Peer struct {
 	}
 	Neighbour func() (membership.Peer, bool) // the peer that keeps a copy of the box, if any
 	Client    func() (*http.Client, error)   // for requests to other peers
+	Memory    func() uint64                  // resident bytes
 	Logger    *zap.Logger
 	Leaves    func(event.Event) // is called when the peer is asked to drain
 }
@@ -100,7 +101,7 @@ func (w *sampler) sample(p Peer) {
 		w.steps = steps
 		w.r.Hear(&event.Event{Kind: event.Steps, Steps: steps, Epoch: w.r.epoch.Load()})
 	}
-	used := blackbox.Resident()
+	used := p.Memory()
 	w.r.memory.Store(used)
 	if grown := used > w.memory+w.memory/4; grown || now.Sub(w.memoryAt) >= memoryEvery && used != w.memory {
 		w.memory, w.memoryAt = used, now

@@ -4,6 +4,7 @@
 package recorder
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"sync"
@@ -19,6 +20,7 @@ import (
 
 // Config describes the peer of a Recorder.
 type Config struct {
+	PID     int // of the worker; default: this process
 	Run, ID string
 	About   string        // text of the first event
 	Dir     string        // of the files; "": boxes are in memory
@@ -44,7 +46,7 @@ type Recorder struct {
 // New creates the box of a peer: in a file if possible, otherwise in memory.
 func New(cfg Config) *Recorder {
 	h := blackbox.Header{
-		Run: cfg.Run, ID: cfg.ID, Boot: blackbox.Boot(), PID: os.Getpid(),
+		Run: cfg.Run, ID: cfg.ID, Boot: blackbox.Boot(), PID: cmp.Or(cfg.PID, os.Getpid()),
 		Began: time.Now().UnixNano(), Limit: blackbox.Limit(os.Getpid()), Silent: int64(cfg.Silence),
 	}
 	h.Host, _ = os.Hostname()

@@ -457,13 +457,14 @@ func (s *Sampler) Commit() (done Step, walk, own int) {
 	return done, walk, own
 }
 
-// Upcoming predicts the samples of this peer's next passes, at least n of them.
-func (s *Sampler) Upcoming(rank, peers, n int) (next []int) {
+// Upcoming predicts this peer's next passes, with at least n samples together.
+func (s *Sampler) Upcoming(rank, peers, n int) (next [][]int) {
 	c, state := *s, *s.State // simulate the steps on copies
 	c.State = &state
 	for idle := 0; idle < 2; idle++ { // steps without a part for this peer: the last of an epoch may be one
 		for c.Accumulating() {
-			if next = append(next, c.Pass().Samples...); len(next) >= n {
+			samples := c.Pass().Samples
+			if next, n = append(next, samples), n-len(samples); n <= 0 {
 				return next
 			}
 			idle = 0

@@ -58,6 +58,7 @@ type Config struct {
 	Buckets
 
 	// Changed returns the text of the warning that a parameter's gradient was modified after it was sent.
+	// It is nil if the program cannot modify gradients before Pass.
 	Changed func(param string) string
 	// Largest returns the index of the element with the largest magnitude. It makes the checks of
 	// gradients cheaper, and may be nil.

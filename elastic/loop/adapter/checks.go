@@ -70,10 +70,28 @@ func (r *reducer) finite() bool {
 
 func (r *reducer) isFinite(a array.Array) bool {
 	if r.largest == nil || a.Len() == 0 {
-		return a.Finite()
+		return sumIsFinite(a) || a.Finite()
 	}
 	at := r.largest(a)
 	return a.Part(at, at+1).Finite()
+}
+
+// sumIsFinite reports whether the sum of the blocks of a long array is finite; then so are all its elements.
+// The kernels that add are several times as fast as a loop that looks at each element.
+func sumIsFinite(a array.Array) bool {
+	const block, blocks = 2048, 32
+	if a.Len() < block*blocks {
+		return false
+	}
+	sum, at := array.New(a.Size(), block), 0
+	terms := slices.Repeat([]allreduce.Vector{vectorOf(sum)}, 1+blocks)
+	for at+block*blocks <= a.Len() {
+		for i := range blocks {
+			terms[1+i], at = vectorOf(a.Part(at, at+block)), at+block
+		}
+		allreduce.Combine(terms[:1], terms, 1)
+	}
+	return sum.Finite() && a.Part(at, a.Len()).Finite()
 }
 
 // guardedUpdate calls update. If non-finite gradients make the weights non-finite, it restores the weights
@@ -139,6 +157,9 @@ func (r *reducer) watches() bool {
 
 // takeFingerprints records the fingerprints of a bucket's gradients.
 func (r *reducer) takeFingerprints(b bucket) {
+	if r.changed == nil {
+		return
+	}
 	for _, p := range b.parts {
 		g := &r.gradients.each[p.param]
 		a, at := r.gradients.sent(g), 0
@@ -179,7 +200,7 @@ func bitsAt(a array.Array, i int) uint64 {
 // recheck compares the gradients with their fingerprints, and on a mismatch warns and requests a redo.
 func (r *reducer) recheck() {
 	f, gs := &r.inFlight, r.gradients
-	if f.comm == nil || f.redo {
+	if f.comm == nil || f.redo || r.changed == nil {
 		return
 	}
 	for _, b := range gs.buckets[:f.marked] {

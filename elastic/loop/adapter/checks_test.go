@@ -46,3 +46,24 @@ func TestSample(t *testing.T) {
 		}
 	}
 }
+
+// Long arrays are checked by their sum, which may overflow though all elements are finite.
+func TestIsFinite(t *testing.T) {
+	const n = 150_001
+	a, r := array.New(4, n), new(reducer)
+	for i := range n {
+		a.Set(i, math.MaxFloat32)
+	}
+	if !r.isFinite(a) {
+		t.Error("the largest numbers count as not finite")
+	}
+	a.Zero()
+	for at := 0; at < n; at += 1000 {
+		for _, x := range []float64{math.NaN(), math.Inf(-1)} {
+			if a.Set(at, x); r.isFinite(a) {
+				t.Fatalf("%v at %d is not found", x, at)
+			}
+		}
+		a.Set(at, 1)
+	}
+}

@@ -3,7 +3,9 @@ package adapter
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
+	"slices"
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic"
@@ -163,6 +165,60 @@ func (l *rounds) pass(zeroes bool, update func() error) error {
 	return nil
 }
 
+// Stepped is Pass for a local step of one pass under Shards, which the framework has taken by itself: the
+// Adapter does not touch its gradients. Weights that are not finite are found at the end of the round; this
+// peer's steps in that round are then undone.
+func (a *Adapter) Stepped() error {
+	l, t := &a.rounds, &a.reducer.trailer
+	if err := t.add(); err != nil {
+		return err
+	}
+	if l.group.OwnWeight() > 0 {
+		l.count()
+	}
+	if t.clear(); l.group.Accumulating() {
+		l.outer.Advance(l.group.Local()-l.own, l.group.EarlyRound)
+		return nil
+	}
+	if err := l.undoNotFinite(); err != nil {
+		return err
+	}
+	return l.commit()
+}
+
+// undoNotFinite returns to the global weights, and to the last optimizer state that all peers had, if a weight
+// is not finite.
+func (l *rounds) undoNotFinite() error {
+	a := l.adapter
+	weights, err := a.weights(len(a.Params))
+	if err != nil {
+		return err
+	}
+	i := slices.IndexFunc(weights, func(w array.Array) bool { return !w.Finite() })
+	if i < 0 {
+		a.nonFinite.undone = 0
+		return nil
+	}
+	why, err := elastic.NotFinite(context.Background(), a.Of, nil, fmt.Sprintf("parameter %q", a.Params[i].Name))
+	if err != nil {
+		return err
+	}
+	l.outer.Reset()
+	if err := a.loadOptimizer(l.optimizer); err != nil {
+		return err
+	}
+	a.nonFinite.undone++
+	return elastic.Spoiled(a.Of, why, a.nonFinite.undone)
+}
+
+// count adds a local step, and the metrics of its passes, to the round.
+func (l *rounds) count() {
+	l.own++
+	for i, m := range l.adapter.reducer.trailer.metrics {
+		l.sums[i] += m.sum
+	}
+}
+
 // step makes a local step, if this peer has had samples.
 func (l *rounds) step(weight float64, zeroes bool, update func() error) (err error) {
 	a, used := l.adapter, false
@@ -171,15 +227,12 @@ func (l *rounds) step(weight float64, zeroes bool, update func() error) (err err
 		if s, ok := a.framework.(scheduled); ok && l.own == 0 { // another peer may have taken more steps, or this one none
 			s.SetSteps(int(l.group.OwnSteps()))
 		}
-		l.own++
+		l.count()
 		if err := a.checkOwn(); err != nil {
 			return err
 		}
 		gs.deliver(true, weight)
 		r.trailer.deliverOwn(gs, weight)
-		for i, m := range r.trailer.metrics {
-			l.sums[i] += m.sum
-		}
 		err = a.guardedUpdate(update)
 		used = err == nil
 	}

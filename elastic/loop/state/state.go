@@ -201,8 +201,10 @@ func (d *Decoder) Array(size, n int) array.Array {
 }
 
 // Pieces reads the data that Encoder.Pieces wrote.
-func (d *Decoder) Pieces() []byte {
-	var out []byte
+func (d *Decoder) Pieces() []byte { return slices.Concat(d.EachPiece()...) }
+
+// EachPiece is Pieces without the copy that joins them.
+func (d *Decoder) EachPiece() (out [][]byte) {
 	for {
 		n := int(d.Uint(4))
 		if n > maxPiece {
@@ -211,8 +213,8 @@ func (d *Decoder) Pieces() []byte {
 		if n == 0 || d.err != nil {
 			return out
 		}
-		out = append(out, make([]byte, n)...)
-		d.Bytes(out[len(out)-n:])
+		out = append(out, make([]byte, n))
+		d.Bytes(out[len(out)-1])
 	}
 }
 
