@@ -23,6 +23,7 @@
 //	runs         the runs of this user on this host, a client for their peers; ticket, trace
 //	control      status, top, ui, logs, stacks, autopsy, stop, drain, witness
 //	preflight    doctor, plan
+//	python       the module that PyTorch scripts import, and the peer beside each script
 //	chaos, kubernetes, model    a command each
 //	console, proc, reach        output, processes, addresses
 package main
@@ -45,6 +46,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/launcher"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/model"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/preflight"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/python"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/urfave/cli/v3"
@@ -69,8 +71,9 @@ newcomers to a run that is under way.
 
   ringrun [options] PROG [arguments of PROG]
 
-PROG is a program, or Go code that is built first: a folder with a main package,
-or a .go file. Options stand before PROG; all that follows it belongs to PROG.
+PROG is a program, python3 and a script, or Go code that is built first: a folder
+with a main package, or a .go file. Options stand before PROG; all that follows it
+belongs to PROG.
 
 Words:
   peer    one of the group that trains the model, with a copy of it
@@ -82,6 +85,7 @@ Words:
 
 Examples:
   ringrun -n 4 ./cmd/mnist -epochs 3         four peers on this host
+  ringrun -n 4 python3 train.py              the same for a PyTorch script
   ringrun -H a:2,b:2 ./cmd/mnist             two peers each on the hosts a and b
   ringrun -join 127.0.0.1:41234 ./cmd/mnist  one more peer for the run that listens there
   ringrun -n 4 -codec half ./cmd/mnist       gradients travel as 16-bit floats
@@ -110,6 +114,7 @@ Others:
   ringrun chaos PROG           lets faults happen to a run, and checks its promises
   ringrun kubernetes -n N -image IMAGE PROG
                                prints a manifest for kubectl: a pod for each peer
+  ringrun module               prints ringrun.py, with which a script also runs alone
   ringrun man                  prints the manual page
   ringrun help COMMAND         tells more about one of these
   ringrun --version            prints the version
@@ -148,12 +153,14 @@ func newCommand() *cli.Command {
 		model.Command(),
 		chaos.Command(),
 		kubernetes.Command(),
+		python.ModuleCommand(),
 		manual(),
 		{Name: "help", Usage: "print this help, or that of a command", ArgsUsage: "[COMMAND]", Action: help},
 		{Name: "_agent", Hidden: true, Action: func(_ context.Context, c *cli.Command) error {
 			defer remote.UseCached(c.Args().Slice())()
 			return agent.Run()
 		}},
+		python.PeerCommand(),
 		{Name: "_unpack", Hidden: true, Action: func(context.Context, *cli.Command) error { return remote.RunUnpack() }},
 		{Name: "_prune", Hidden: true, Action: func(_ context.Context, c *cli.Command) error {
 			return remote.PruneCache(c.Args().First(), time.Now(), 0, 0)

@@ -32,6 +32,7 @@ type agent struct {
 	guard *proc.Guard
 	run   string        // name of the run, from the first Start
 	dir   string        // where workers start, once known
+	copy  string        // of the folder of a script, once it is unpacked
 	grace time.Duration // how long workers have to exit after SIGTERM
 	left  bool          // leave has already waited for the grace period
 

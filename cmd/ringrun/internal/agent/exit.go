@@ -28,7 +28,8 @@ type exitRecorder struct {
 	mu    sync.Mutex // guards the fields below
 	crash string     // the last line that starts with one of crashes
 	last  string     // the last line on stderr
-	at    time.Time  // when the process exited
+	trace traceback
+	at    time.Time // when the process exited
 }
 
 // newExitRecorder returns the recorder for a worker that will be started with env.
@@ -40,9 +41,9 @@ func newExitRecorder(h *oomWatcher, worker int, env []string) *exitRecorder {
 	return c
 }
 
-// value returns the value of a variable in env.
+// value returns the value of a variable in env; the last one counts, as for a process.
 func value(env []string, name string) string {
-	for _, v := range env {
+	for _, v := range slices.Backward(env) {
 		if s, ok := strings.CutPrefix(v, name+"="); ok {
 			return s
 		}
@@ -69,6 +70,7 @@ func (c *exitRecorder) recordStderr(line []byte) {
 	defer c.mu.Unlock()
 	const enough = 500
 	c.last = string(line[:min(len(line), enough)])
+	c.trace.add(c.last)
 	for _, p := range crashes {
 		if bytes.HasPrefix(line, p) {
 			c.crash = c.last
@@ -97,6 +99,9 @@ func (c *exitRecorder) finish(e Event, state *os.ProcessState, asked string) *bl
 	}
 	if e.Signal != 0 && e.Signal != syscall.SIGKILL || e.Status == goCrash {
 		end.Crash = c.crash
+	}
+	if e.Signal != syscall.SIGKILL && (e.Signal != 0 || e.Status != 0) {
+		end.Traceback = strings.Join(c.trace.lines, "\n")
 	}
 	if state != nil {
 		if ru, ok := state.SysUsage().(*syscall.Rusage); ok {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/ringrun/doctor"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/paths"
 	"github.com/ringrun/ringrun/elastic/blackbox"
 )
@@ -43,6 +44,10 @@ type Start struct {
 	// runs.DefaultOutput leaves the choice to the agent.
 	Output string `json:"output,omitempty"`
 	Run    string `json:"run,omitempty"` // the name of the run
+
+	// Script replaces Path and Args if the program is Python's. If Packed is set, Path is the tar file of its folder.
+	Script *remote.Script `json:"script,omitempty"`
+	Packed bool           `json:"packed,omitempty"`
 
 	Grace time.Duration `json:"grace"` // from SIGTERM to SIGKILL, if the agent itself receives SIGTERM
 

@@ -45,6 +45,9 @@ func startWorker(a *agent, s Start) (*worker, error) {
 	if err := enoughFiles(s.Env); err != nil {
 		return nil, err
 	}
+	if err := a.resolveScript(&s); err != nil {
+		return nil, err
+	}
 	w := &worker{index: s.Worker, grace: s.Grace, exit: newExitRecorder(&a.ooms, s.Worker, s.Env)}
 	if s.Follows && hosts.IsForeign(s.Bind) {
 		if host, _, _ := net.SplitHostPort(s.Advertise); host == s.Bind || s.Advertise == s.Bind {
@@ -64,6 +67,7 @@ func startWorker(a *agent, s Start) (*worker, error) {
 	w.cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "RINGRUN_") })
 	w.cmd.Env = append(append(w.cmd.Env, proc.Threads(s.Place, s.Beside)...), s.Env...)
 	w.cmd.Env = append(w.cmd.Env, "RINGRUN_BIND="+bind, "RINGRUN_REPORT=3", "PWD="+w.cmd.Dir, "RINGRUN_BLACKBOX="+w.exit.dir)
+	w.cmd.Env = append(w.cmd.Env, a.pythonEnv(s, w.cmd.Env)...)
 	if s.Advertise != "" {
 		w.cmd.Env = append(w.cmd.Env, "RINGRUN_ADVERTISE="+s.Advertise)
 	}

@@ -92,7 +92,7 @@ func (s *scenario) run(ctx context.Context, c *cli.Command) error {
 	if err := s.parse(c); err != nil {
 		return err
 	}
-	if _, err := remote.FindProgram(s.prog); err != nil {
+	if _, err := remote.FindProgram(s.prog, s.args); err != nil {
 		return err
 	}
 	ctx, _ = proc.Signals(ctx)

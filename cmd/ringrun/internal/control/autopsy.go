@@ -207,6 +207,7 @@ func (e *evidence) print(w io.Writer, r autopsy.Report, all bool) error {
 	if err := t.Flush(); err != nil {
 		return err
 	}
+	printTracebacks(w, r.Peers)
 	lines := r.Timeline
 	if !all {
 		lines = autopsy.Important(lines, r.Fault, shownLines)
@@ -221,6 +222,22 @@ func (e *evidence) print(w io.Writer, r autopsy.Report, all bool) error {
 	}
 	fmt.Fprintln(w)
 	return e.printFooter(w, r, len(r.Timeline)-len(lines))
+}
+
+// printTracebacks prints each different traceback once, after the peers that have it.
+func printTracebacks(w io.Writer, peers []autopsy.Peer) {
+	var texts []string
+	who := map[string][]string{}
+	for _, p := range peers {
+		if text := strings.ReplaceAll(p.Traceback, "\n", "\n  "); text != "" {
+			if who[text] = append(who[text], p.Name); len(who[text]) == 1 {
+				texts = append(texts, text)
+			}
+		}
+	}
+	for _, text := range texts {
+		fmt.Fprintf(w, "\n%s:\n  %s\n", strings.Join(who[text], ", "), text)
+	}
 }
 
 // printFooter prints the sources of the report and what it lacks. left counts the omitted timeline lines.

@@ -140,7 +140,7 @@ func (x *dialer) hintEnv(progs []string) {
 	names = slices.Compact(names)
 	are, them := console.Either(len(names), "is", "are"), console.Either(len(names), "it", "them")
 	x.out.Note("%s %s set here and not on host %s, and %s seems to read %s: -env %s passes %s on",
-		strings.Join(names, ", "), are, strings.Join(hosts, ", "), filepath.Base(x.opts.prog), them, strings.Join(names, ","), them)
+		strings.Join(names, ", "), are, strings.Join(hosts, ", "), filepath.Base(x.opts.progName()), them, strings.Join(names, ","), them)
 }
 
 // missingEnv returns the variables of the local environment, own, that the program mentions and that are

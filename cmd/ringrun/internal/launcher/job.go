@@ -284,7 +284,7 @@ func (p *pool) stateAfter(w *worker, e agent.Event) state {
 func (j *job) endUntrained() {
 	j.untrained = true
 	if others := j.dropUnstarted(); others > 0 {
-		j.out.Note("worker 0 has ended well without elastic.Run: there was nothing to train, and %s not started", console.Either(others, "worker 1 was", "the others were"))
+		j.out.Note("worker 0 has ended well without %s: there was nothing to train, and %s not started", j.opts.entry(), console.Either(others, "worker 1 was", "the others were"))
 	}
 }
 

@@ -20,6 +20,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
@@ -52,10 +53,11 @@ func run(ctx context.Context, c *cli.Command, o *options) error {
 
 // runJob finds the run's secret and hosts, starts an agent on each, and runs the job to its end.
 func runJob(ctx context.Context, o options, out *console.Printer) error {
-	prog, err := remote.FindProgram(o.prog)
+	prog, err := remote.FindProgram(o.prog, o.args)
 	if err != nil {
 		return err
 	}
+	o.script = prog.Script
 	ctx, signals := proc.Signals(ctx)
 	recs := runs.OpenRecords()
 	back := newComeback(&o, recs)
@@ -89,7 +91,7 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 	}
 	defer audit.file.Close() // harmless if there is none
 	o.worker.Audit, o.worker.Trace = audit.name, o.trace.File != ""
-	x := &dialer{opts: &o, out: out, installer: &remote.Installer{Prog: prog, Cache: o.cache, Guard: g, Out: out}}
+	x := &dialer{opts: &o, out: out, installer: &remote.Installer{Prog: prog, Cache: o.cache, Omit: o.ownFiles(), Guard: g, Out: out}}
 	if err := x.connect(ctx); err != nil {
 		return pointToDoctor(err, o.hosts)
 	}
@@ -127,6 +129,16 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 	return err
 }
 
+// ownFiles returns the absolute paths of what belongs to the run on this host, and not to the program.
+func (o *options) ownFiles() (all []string) {
+	for _, name := range []string{o.worker.Checkpoint.Dir, o.output, o.audit, o.trace.File, o.secretFile} {
+		if path, err := filepath.Abs(name); name != "" && err == nil {
+			all = append(all, path)
+		}
+	}
+	return all
+}
+
 func endTrace(r *runs.Recorder, out *console.Printer) {
 	ctx, cancel := context.WithTimeout(context.Background(), runs.RecordFarewell)
 	defer cancel()
@@ -158,7 +170,7 @@ type Driver interface {
 func Drive(ctx context.Context, out *console.Printer, w elastic.Config, n int, command []string, d Driver, sizes <-chan int) error {
 	o := options{
 		worker: w, n: n, hosts: []hosts.Host{{Name: "localhost", Slots: n, Local: true}}, place: make([]int, n),
-		prog: command[0], args: command[1:], driver: d, sizes: sizes,
+		program: program{prog: command[0], args: command[1:]}, driver: d, sizes: sizes,
 	}
 	o.settings().Defaults()
 	o.restart = 0

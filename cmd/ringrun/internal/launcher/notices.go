@@ -255,9 +255,9 @@ func (n *notices) exited(i int, e agent.Event, how string) {
 	case w.state == killed:
 		n.out.Of(i, "was "+how, "were "+how)
 	case w.state == deserted && w.joined:
-		n.out.Note("worker %d has ended with status 0 in the middle of the run: elastic.Run had not returned (os.Exit?)", i)
+		n.out.Note("worker %d has ended with status 0 in the middle of the run: %s", i, n.opts.unfinished())
 	case w.state == deserted:
-		n.out.Note("worker %d has ended with status 0 before it joined the others: it must call elastic.Run", i)
+		n.out.Note("worker %d has ended with status 0 before it joined the others: it must call %s", i, n.opts.entry())
 	case w.state == failed && w.why == "":
 		n.out.Of(i, "failed "+how, "failed "+how)
 	case w.state == failed && w.why == n.reason:

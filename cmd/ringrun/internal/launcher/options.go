@@ -77,12 +77,18 @@ type options struct {
 	cache      string          // folder for copies on other hosts
 	env        []string        // extra environment variables of workers
 	step       *runs.SlurmStep // the Slurm step of which this launcher is one task; nil: none
-	prog       string
-	args       []string
-	misplaced  string // one of args that may be meant for ringrun
+	program
 
 	driver Driver     // nil: none
 	sizes  <-chan int // see Drive
+}
+
+// A program is the part of the command line from PROG on.
+type program struct {
+	prog      string
+	args      []string
+	script    *remote.Script // nil unless the program is Python's
+	misplaced string         // one of args that may be meant for ringrun
 }
 
 // Settings returns all options of the root command.
@@ -103,7 +109,7 @@ func (o *options) settings() settings.Table {
 		{At: new([]string), Flag: "env x", Help: "workers on other hosts, too, have this variable: `NAME`, as it is set here, or NAME=VALUE; may be given several times"},
 		{At: &o.network, Flag: "network", Help: "peers reach each other by these `NETWORKS`: 10.1.0.0/16, or names of interfaces (default: " +
 			"each host by the address that all others reach)"},
-		{At: &o.startWait, Flag: "start-timeout", Default: defaultStartWait, Help: "a worker must have called elastic.Run in this `TIME`: what it does before counts (0: it may take for ever)"},
+		{At: &o.startWait, Flag: "start-timeout", Default: defaultStartWait, Help: "a worker must have called elastic.Run, or ringrun.join, in this `TIME`: what it does before counts (0: it may take for ever)"},
 		{At: (*restarts)(&o.restart), Flag: "restart", Default: "3", Help: "a worker that dies is started again, as a newcomer to the run, `N` times in a short while; or never"},
 		{At: &o.lease, Flag: "lease", Default: agent.DefaultLease.String(), Min: "2s", Help: "when another host and this launcher have not heard from each other for this `TIME`, " +
 			"because one is cut off or has lost power, that host's workers end, or are counted as lost; not with -detach"},

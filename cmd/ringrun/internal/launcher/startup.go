@@ -28,6 +28,7 @@ func (j *job) start(i int, addrs []string) {
 	}
 	s := agent.Start{
 		Worker: i, Path: w.conn.Prog, Args: j.opts.args, Dir: dir, Env: j.env(w),
+		Script: j.opts.script, Packed: j.opts.script != nil && !w.conn.Host.Local,
 		Output: j.opts.output, Run: j.cred.Run(), Grace: j.opts.worker.Grace,
 		Beside: len(w.slot.host.slots), Place: w.slot.local,
 		Follows: w.newcomer, Port: w.slot.port, Yields: j.founded, // a founder keeps its port: others may know it already
@@ -55,6 +56,7 @@ func (j *job) start(i int, addrs []string) {
 
 const (
 	absentAfter      = 10 * time.Second // until the warning
+	importTime       = 50 * time.Second // more for a script, which imports torch
 	defaultStartWait = "10m"            // the default of -start-timeout
 )
 
@@ -73,7 +75,11 @@ func (j *job) watchStartup(w *worker) {
 			j.notices.tellAbsent(all, since)
 		}
 	}
-	j.timers.after(absentAfter+late, look)
+	if j.opts.script != nil {
+		j.timers.after(absentAfter+importTime+late, look)
+	} else {
+		j.timers.after(absentAfter+late, look)
+	}
 	if j.opts.startWait > 0 {
 		j.timers.after(j.opts.startWait+late, func() { j.giveUp(w) })
 	}
@@ -110,12 +116,36 @@ func (n *notices) tellAbsent(all []int, since time.Duration) {
 	case n.opts.detach:
 		wait = ", and -detach waits for that"
 	}
-	n.out.Note("%s%s: does %s call it, and what does it do before? %s", notCome(all, console.Round(since)), wait, n.opts.prog, until)
+	n.out.Note("%s%s: does %s call it, and what does it do before? %s", n.opts.notCome(all, console.Round(since)), wait, n.opts.progName(), until)
 }
 
-func notCome(all []int, d time.Duration) string {
+func (o *options) notCome(all []int, d time.Duration) string {
 	verbs := console.Either(len(all), "runs but has", "run but have")
-	return fmt.Sprintf("%s %s not called elastic.Run within %v", console.Workers(all), verbs, d)
+	return fmt.Sprintf("%s %s not called %s within %v", console.Workers(all), verbs, o.entry(), d)
+}
+
+// entry names the function with which the program joins the run.
+func (o program) entry() string {
+	if o.script != nil {
+		return "ringrun.join"
+	}
+	return "elastic.Run"
+}
+
+// unfinished says how a program may have exited without leaving the run.
+func (o program) unfinished() string {
+	if o.script != nil {
+		return "Python did not end in the usual way (os._exit?)"
+	}
+	return "elastic.Run had not returned (os.Exit?)"
+}
+
+// progName names the program in messages: of a Python command line, the script.
+func (o program) progName() string {
+	if s := o.script; s != nil && s.At >= 0 {
+		return s.Args[s.At]
+	}
+	return o.prog
 }
 
 // giveUp acts on -start-timeout. It fails the job if the founder is absent, and kills other absent
@@ -125,7 +155,7 @@ func (j *job) giveUp(w *worker) {
 	if j.stopping() || !slices.Contains(all, j.number(w)) {
 		return
 	}
-	why := fmt.Sprintf("%s (-start-timeout): %s must call it, or what it does before takes longer", notCome(all, j.opts.startWait), j.opts.prog)
+	why := fmt.Sprintf("%s (-start-timeout): %s must call it, or what it does before takes longer", j.opts.notCome(all, j.opts.startWait), j.opts.progName())
 	if !j.founded {
 		j.fail("%s", why)
 		return

@@ -29,15 +29,17 @@ import (
 // Building the user's program, and ringrun itself, for the platform of each host. Installer.Build calls
 // buildProgram and buildRingrun, which run go build, cross-compiling if needed, into the user's cache folder.
 
-// A Program is what the workers run: an executable, or Go source that is built for each platform.
+// A Program is what the workers run: an executable, Go source that is built for each platform, or a script.
 type Program struct {
+	Script *Script // nil unless it is Python's
+
 	path   string // absolute
 	source bool   // a folder or a .go file
 	shown  string // as the user wrote it
 }
 
 // FindProgram resolves name as a shell does, in PATH, or else as a path, and checks that it can be run or built.
-func FindProgram(name string) (Program, error) {
+func FindProgram(name string, args []string) (Program, error) {
 	found := name
 	if !strings.Contains(name, "/") {
 		if p, err := exec.LookPath(name); err == nil || errors.Is(err, exec.ErrDot) {
@@ -63,10 +65,11 @@ func FindProgram(name string) (Program, error) {
 	case strings.HasSuffix(name, ".go"):
 		p.source = true
 		return p, checkFile(path, name)
-	case st.Mode()&0o111 == 0:
+	case st.Mode()&0o111 == 0 && !strings.HasSuffix(name, ".py"):
 		return p, fmt.Errorf("program %s is not executable: chmod +x %s, or name the folder of its Go code", name, name)
 	}
-	return p, nil
+	p.Script, err = findScript(p, args)
+	return p, err
 }
 
 func checkFolder(path, name string) error {

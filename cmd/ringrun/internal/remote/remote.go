@@ -1,6 +1,6 @@
 // Package remote installs ringrun and the user's program on other hosts. It runs shell scripts there through
 // ssh or srun (this file), builds for each host's platform (build.go), and copies the executables (ship.go)
-// into a cache on the host (cache.go).
+// into a cache on the host (cache.go). Of a Python program it copies the folder (script.go).
 package remote
 
 import (
@@ -25,8 +25,9 @@ import (
 // An Installer brings ringrun and the program to the hosts of a run. The launcher and ringrun doctor
 // call Reach for each host, and agent.Dial calls Install.
 type Installer struct {
-	Prog  Program // zero: only ringrun is installed
-	Cache string  // folder for copies on other hosts; "": the user's cache folder there
+	Prog  Program  // zero: only ringrun is installed
+	Cache string   // folder for copies on other hosts; "": the user's cache folder there
+	Omit  []string // absolute paths that do not come along with a script
 	Guard *proc.Guard
 	Out   *console.Printer
 
@@ -96,15 +97,25 @@ echo "`+Marker+`dir $(pwd)"`)
 }
 
 // Build finds or builds the executables for the platform of a host, and returns their paths on this
-// host: that of ringrun, and that of the program if there is one.
+// host: that of ringrun, and that of the program, or of a script's folder, if there is one.
 func (in *Installer) Build(ctx context.Context, r *Remote) ([]string, error) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if paths, ok := in.built[r.platform]; ok {
+	key, packs := r.platform, in.Prog.Script != nil && !r.Host.Local
+	if packs {
+		key += " with the folder"
+	}
+	if paths, ok := in.built[key]; ok {
 		return paths, nil
 	}
 	var paths []string
-	if in.Prog.path != "" {
+	if packs {
+		archive, err := in.pack(ctx)
+		if err != nil {
+			return nil, err
+		}
+		paths = []string{archive}
+	} else if in.Prog.path != "" {
 		exe, err := in.buildProgram(ctx, r.platform)
 		if err != nil {
 			return nil, err
@@ -124,8 +135,8 @@ func (in *Installer) Build(ctx context.Context, r *Remote) ([]string, error) {
 	if in.built == nil {
 		in.built, in.hashed = map[string][]string{}, map[string]File{}
 	}
-	in.built[r.platform] = append([]string{self}, paths...)
-	return in.built[r.platform], nil
+	in.built[key] = append([]string{self}, paths...)
+	return in.built[key], nil
 }
 
 // Install copies the results of Build to a host that lacks them, and returns their paths there. For this host

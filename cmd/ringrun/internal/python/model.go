@@ -1,0 +1,201 @@
+package python
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"runtime/debug"
+	"slices"
+	"unsafe"
+
+	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/elastic/loop/adapter"
+	"github.com/ringrun/ringrun/elastic/loop/array"
+	"github.com/ringrun/ringrun/elastic/loop/state"
+)
+
+// A layout says where the script keeps its tensors in the shared memory:
+//
+//	+---------+--------+-------------------+----------------+------------------------------------+
+//	| trained | frozen | buffers, averaged | buffers, own   | free: gradients and what else the  |
+//	| weights |        | over all peers    | of this peer   | Adapter allocates                  |
+//	+---------+--------+-------------------+----------------+------------------------------------+
+type layout struct {
+	Trained, Frozen []tensor
+	Buffers, Own    tensor // as one vector of float64; no shape if there are none
+	Free            int    // offset
+	Rounding        uint32 // equal on processors that round alike
+}
+
+// A tensor is a part of the shared memory. A frozen one may have any type; its bytes count as float32.
+type tensor struct {
+	Name  string
+	Shape []int
+	Size  int // bytes of an element
+	At    int
+}
+
+func (t tensor) param() adapter.Param {
+	return adapter.Param{Name: t.Name, Shape: t.Shape, Size: t.Size}
+}
+
+// A model is the adapter.Framework of a script.
+type model struct {
+	script  *script
+	adapter *adapter.Adapter
+	mem     []byte
+	free    int
+	weights []array.Array // trained, then frozen, then the averaged buffers
+	buffers *buffers      // nil if there are none
+
+	staged bool      // since its last request the script has put all weights into the shared memory
+	side   int       // the buffer that has the means
+	rates  []float64 // of the eldest peer; nil: those of this one
+	copied bool      // a state was saved or loaded, and its copies are garbage now
+}
+
+// newModel returns the model, and its description for the Adapter.
+func newModel(s *script, mem []byte, l *layout) (m *model, c adapter.Config, err error) {
+	m = &model{script: s, mem: mem, free: l.Free}
+	frozen := l.Frozen
+	if len(l.Buffers.Shape) > 0 {
+		frozen = append(slices.Clone(frozen), l.Buffers)
+	}
+	for i, t := range slices.Concat(l.Trained, frozen) {
+		if len(t.Name) > state.MaxName || len(t.Shape) > adapter.MaxDims {
+			return nil, c, fmt.Errorf("parameter %q: want a name of at most %d bytes, and at most %d dimensions", t.Name, state.MaxName, adapter.MaxDims)
+		}
+		if m.weights = append(m.weights, m.array(t)); i < len(l.Trained) {
+			c.Params = append(c.Params, t.param())
+		} else {
+			c.Frozen = append(c.Frozen, t.param())
+		}
+	}
+	if len(l.Buffers.Shape) > 0 {
+		own := m.array(l.Own).F64
+		m.buffers = &buffers{shared: m.array(l.Buffers).F64, own: own, change: make([]float64, len(own))}
+	}
+	return m, c, nil
+}
+
+func (m *model) array(t tensor) array.Array {
+	n := t.param().Len()
+	at := unsafe.Pointer(&m.mem[t.At : t.At+n*t.Size][0])
+	if t.Size == 8 {
+		return array.Array{F64: unsafe.Slice((*float64)(at), n)}
+	}
+	return array.Array{F32: unsafe.Slice((*float32)(at), n)}
+}
+
+// alloc takes memory from the free part, which the script has made large enough. Its pages exist once they are used.
+func (m *model) alloc(bytes int) []byte {
+	const align = 4096
+	at := (m.free + align - 1) / align * align
+	m.free = at + bytes
+	return m.mem[at:m.free:m.free]
+}
+
+// homes allocates the two buffers of each gradient, and returns their offsets.
+func (m *model) homes() [][2]int {
+	all := make([][2]int, len(m.adapter.Params))
+	for i := range all {
+		for side, home := range m.adapter.Homes(i) {
+			all[i][side] = int(uintptr(unsafe.Pointer(&vector(home).Bytes()[0])) - uintptr(unsafe.Pointer(&m.mem[0])))
+		}
+	}
+	return all
+}
+
+func vector(a array.Array) allreduce.Vector {
+	if a.F64 != nil {
+		return allreduce.Of(a.F64)
+	}
+	return allreduce.Of(a.F32)
+}
+
+// Weights returns the shared memory of a tensor. The script first copies those tensors there that it keeps
+// elsewhere, as on a GPU, and takes them back with its answer.
+func (m *model) Weights(i int) (array.Array, error) {
+	if !m.staged {
+		if _, err := m.script.order("stage"); err != nil {
+			return array.Array{}, err
+		}
+		m.staged = true
+	}
+	return m.weights[i], nil
+}
+
+// Gradient returns the buffer to which the script has written.
+func (m *model) Gradient(i int) (a array.Array, home bool, err error) {
+	return m.adapter.Home(i), true, nil
+}
+
+// Show notes where the means are.
+func (m *model) Show(_, side int) { m.side = side }
+
+// Keep encodes the state of the optimizers, and of what else the script keeps.
+func (m *model) Keep(e *state.Encoder) error {
+	m.copied = true
+	return e.Pieces(m.script.state)
+}
+
+// Take decodes it. The script holds it back until its loop is in the epoch of that state.
+func (m *model) Take(d *state.Decoder) (take func() error) {
+	kept := d.EachPiece()
+	return func() error {
+		m.copied = true
+		_, err := m.script.order("set", kept...)
+		return err
+	}
+}
+
+// dropGarbage returns the copies of a large state to the system. Steps allocate so little that the next
+// collection would be minutes away.
+func (m *model) dropGarbage() {
+	const large = 64 << 20 // of the shared memory, which has room for four times the model
+	if m.copied && len(m.mem) > large {
+		go debug.FreeOSMemory()
+	}
+	m.copied = false
+}
+
+// Numbers returns the learning rates of this peer.
+func (m *model) Numbers() []float64 { return m.script.request.Rates }
+
+// Use notes the learning rates that count in this step.
+func (m *model) Use(rates []float64, mine bool) {
+	if !mine {
+		m.rates = rates
+	}
+}
+
+// buffers is the adapter.Rider for what each pass changes besides gradients, such as the running statistics of
+// batch norm. All peers get the mean of the changes, so a constant keeps its bits.
+type buffers struct {
+	shared []float64 // equal on all peers
+	own    []float64 // after this peer's passes
+	change []float64
+}
+
+// Reduce averages the changes.
+func (b *buffers) Reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weights) error {
+	for i, x := range b.own {
+		change := (x - b.shared[i]) * w.Mine / w.Total
+		if math.IsNaN(change) || math.IsInf(change, 0) { // an infinite constant, or a bad sample
+			change = 0
+		}
+		b.change[i] = change
+	}
+	return c.With(nil).AllReduce(ctx, allreduce.Of(b.change), allreduce.Sum)
+}
+
+// Commit applies the mean.
+func (b *buffers) Commit() {
+	for i, x := range b.change {
+		b.shared[i] += x
+	}
+}
+
+// Restore does nothing: after each step the script takes the shared values.
+func (b *buffers) Restore() {}

@@ -1,0 +1,109 @@
+package remote
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+func TestScriptAt(t *testing.T) {
+	for _, tt := range []struct {
+		args   string
+		at     int
+		module bool
+	}{
+		{"train.py -m 3", 0, false},
+		{"-u -O train.py", 2, false},
+		{"-W ignore -Xdev -uX utf8 train.py", 5, false},
+		{"--check-hash-based-pycs never train.py", 2, false},
+		{"-u -m pkg.train", -1, true},
+		{"-umpkg.train", -1, true},
+		{"-c pass", -1, false},
+		{"- x", -1, false},
+		{"", -1, false},
+	} {
+		if at, module := scriptAt(strings.Fields(tt.args)); at != tt.at || module != tt.module {
+			t.Errorf("python %s: the script is at %d, -m %t; want %d, %t", tt.args, at, module, tt.at, tt.module)
+		}
+	}
+}
+
+// project returns a Script in a folder with these files.
+func project(t *testing.T, files ...string) *Script {
+	t.Helper()
+	dir := t.TempDir()
+	for _, name := range files {
+		name = filepath.Join(dir, name)
+		if err := os.MkdirAll(filepath.Dir(name), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(name, []byte("text"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	p, err := FindProgram(filepath.Join(dir, files[0]), []string{"--lr", "1"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return p.Script
+}
+
+func TestWhatComesAlong(t *testing.T) {
+	s := project(t, "train.py", "notes.txt", "pkg/net.py", "pkg/__pycache__/net.pyc", ".env", ".git/HEAD", "venv/pyvenv.cfg", "saved/1.ckpt", "data/big", "data/small")
+	if err := os.Truncate(filepath.Join(s.Folder, "data/big"), entryBytes+1); err != nil {
+		t.Fatal(err)
+	}
+	files, left, err := s.files([]string{filepath.Join(s.Folder, "saved")})
+	if err != nil || !slices.Equal(files, []string{"notes.txt", "pkg/net.py", "train.py"}) || !slices.Equal(left, []string{"data"}) {
+		t.Errorf("%v come along, %v are too large, error %v", files, left, err)
+	}
+	t.Setenv("HOME", s.Folder)
+	if files, _, err := s.files(nil); err != nil || !slices.Equal(files, []string{"train.py"}) {
+		t.Errorf("of a home folder %v come along, error %v", files, err)
+	}
+}
+
+// A host that lacks the folder runs the script in its copy, which keeps what an earlier run has written.
+func TestCopyOfFolder(t *testing.T) {
+	t.Setenv("XDG_CACHE_HOME", t.TempDir())
+	t.Setenv("XDG_STATE_HOME", t.TempDir())
+	s := project(t, "train.py", "pkg/net.py")
+	archive, err := (&Installer{Prog: Program{Script: s}}).pack(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	copied, err := s.Unpack(archive)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if dir := s.StartIn(s.Folder, copied); dir != "" {
+		t.Errorf("a host that has the script starts in %s", dir)
+	}
+	if err := os.RemoveAll(s.Folder); err != nil {
+		t.Fatal(err)
+	}
+	if dir := s.StartIn(s.Folder, copied); dir != copied {
+		t.Errorf("a host without the script starts in %q, want %s", dir, copied)
+	}
+	if err := os.WriteFile(filepath.Join(copied, "m.pt"), []byte("text"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if again, err := s.Unpack(archive); err != nil || again != copied {
+		t.Fatalf("the second copy is %s, error %v", again, err)
+	}
+	for _, name := range []string{"pkg/net.py", "m.pt"} {
+		if text, err := os.ReadFile(filepath.Join(copied, name)); string(text) != "text" {
+			t.Errorf("%s has %q, error %v", name, text, err)
+		}
+	}
+	s.Python = "sh"
+	if _, args, err := s.Command(copied); err != nil || !slices.Equal(args, []string{filepath.Join(copied, "train.py"), "--lr", "1"}) {
+		t.Errorf("the arguments are %q, error %v", args, err)
+	}
+	s.Python = "/nowhere/python3"
+	if _, _, err := s.Command(copied); err == nil || !strings.Contains(err.Error(), "each host needs its own Python") {
+		t.Errorf("without the interpreter: error %v", err)
+	}
+}

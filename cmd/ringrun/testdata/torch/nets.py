@@ -1,0 +1,35 @@
+"""Data and nets for train.py. It is a file of its own, so other hosts need the folder."""
+import torch
+from torch import nn
+
+
+class Points(torch.utils.data.Dataset):
+    def __init__(self, count):
+        random = torch.Generator().manual_seed(7)
+        self.x = torch.randn(count, 12, generator=random)
+        self.y = (self.x[:, :3] * self.x[:, 3:6]).argmax(1)
+
+    def __len__(self):
+        return len(self.x)
+
+    def __getitem__(self, i):
+        return self.x[i], self.y[i], i
+
+
+class Net(nn.Module):
+    """It has a frozen layer, one that no sample uses, and one that few use."""
+
+    def __init__(self, width, norm):
+        super().__init__()
+        self.frozen = nn.Linear(12, 12).requires_grad_(False)
+        self.hidden = nn.Sequential(nn.Linear(12, width), nn.BatchNorm1d(width) if norm else nn.Identity(), nn.Tanh(),
+                                    nn.Linear(width, width), nn.Tanh())
+        self.out, self.rare, self.unused = nn.Linear(width, 3), nn.Linear(12, 3), nn.Linear(2, 2)
+        self.scale = nn.Parameter(torch.tensor(1.0))
+        self.register_buffer("mask", torch.ones(12, 12).tril())
+        self.register_buffer("floor", torch.tensor([-float("inf")]))
+
+    def forward(self, x):
+        out = self.out(self.hidden(x + self.frozen(x @ self.mask))) * self.scale
+        rare = x[:, :1] > 2
+        return out + rare * self.rare(x) if rare.any() else out

@@ -1,0 +1,1 @@
+../../../cmd/ringrun/internal/python/ringrun.py
