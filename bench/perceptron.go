@@ -52,6 +52,7 @@ type TrainResult struct {
 	Peer     string  `json:"peer"`
 	Size     int     `json:"np"`
 	MedianMS float64 `json:"median_ms"`     // of a step
+	P90MS    float64 `json:"p90_ms"`        // its 90th percentile
 	PassMS   float64 `json:"pass_ms"`       // the median forward and backward pass
 	PassP90  float64 `json:"pass_p90_ms"`   // its 90th percentile
 	Rate     float64 `json:"samples_per_s"` // of all peers
@@ -97,7 +98,8 @@ func (p Perceptron) Run(g *elastic.Group, report func(Result)) error {
 func (p Perceptron) result(peers int, loss float64, t stepTimes) *TrainResult {
 	r := &TrainResult{
 		Peer: "ringrun", Size: peers, Loss: loss, Steps: len(t.steps),
-		MedianMS: millis(quantile(t.steps, 0.5)), PassMS: millis(quantile(t.passes, 0.5)), PassP90: millis(quantile(t.passes, 0.9)),
+		MedianMS: millis(quantile(t.steps, 0.5)), P90MS: millis(quantile(t.steps, 0.9)),
+		PassMS: millis(quantile(t.passes, 0.5)), PassP90: millis(quantile(t.passes, 0.9)),
 	}
 	if p.Gonum {
 		r.Peer = "ringrun-gonum"

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -92,12 +93,32 @@ func (t *Torch) Train(ctx context.Context, p Perceptron, peers int) (TrainResult
 	return r, nil
 }
 
-func (t *Torch) run(ctx context.Context, p Perceptron, rank, peers int, store string) ([]byte, error) {
+// TrainOnRing is Train for a script that the executable ringrun starts, with these options.
+func (t *Torch) TrainOnRing(ctx context.Context, ringrun string, p Perceptron, peers int, options ...string) (r TrainResult, err error) {
+	args := slices.Concat([]string{"-n", strconv.Itoa(peers), "-shares", "even"}, options, []string{t.Python}, t.args(p.WithDefaults(), peers), []string{"--ringrun"})
+	cmd := torchCommand(ctx, ringrun, args...)
+	var stderr bytes.Buffer
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		return r, fmt.Errorf("torch on ringrun: %w: %s", err, tail(&stderr))
+	}
+	if err := json.Unmarshal(bytes.TrimPrefix(out, []byte("[0] ")), &r); err != nil {
+		return r, fmt.Errorf("torch on ringrun: said %q: %w", out, err)
+	}
+	return r, nil
+}
+
+// args returns the script and its arguments.
+func (t *Torch) args(p Perceptron, peers int) []string {
 	number := func(x float64) string { return strconv.FormatFloat(x, 'g', -1, 64) }
-	cmd := torchCommand(ctx, t.Python, t.script, "--widths", joinInts(p.Widths), "--batch", strconv.Itoa(p.Batch),
+	return []string{t.script, "--widths", joinInts(p.Widths), "--batch", strconv.Itoa(p.Batch),
 		"--filters", joinInts(p.Filters), "--embedding", strconv.Itoa(p.Embedding), "--solver", p.Solver,
-		"--seconds", number(p.Time.Seconds()), "--warmup", strconv.Itoa(p.Warmup), "--rate", number(p.Rate),
-		"--rank", strconv.Itoa(rank), "--world", strconv.Itoa(peers), "--store", store)
+		"--seconds", number(p.Time.Seconds()), "--warmup", strconv.Itoa(p.Warmup), "--rate", number(p.Rate), "--world", strconv.Itoa(peers)}
+}
+
+func (t *Torch) run(ctx context.Context, p Perceptron, rank, peers int, store string) ([]byte, error) {
+	cmd := torchCommand(ctx, t.Python, append(t.args(p, peers), "--rank", strconv.Itoa(rank), "--store", store)...)
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	leave, err := func() {}, error(nil)

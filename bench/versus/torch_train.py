@@ -3,10 +3,12 @@
 The weights, the batch and the solver are those of bench/perceptron.go, so that
 the loss after the same steps says whether both have done the same work. With
 --world 2 or more it is DistributedDataParallel over gloo, one process each, and
-rank 0 prints. The result is one line of JSON.
+rank 0 prints. With --ringrun it is a script that ringrun has started. The result
+is one line of JSON.
 """
 import argparse
 import json
+import os
 import time
 
 import torch
@@ -89,17 +91,20 @@ def main():
     p.add_argument("--rank", type=int, default=0)
     p.add_argument("--world", type=int, default=1)
     p.add_argument("--store", default="")
+    p.add_argument("--ringrun", action="store_true")
     a = p.parse_args()
+    if a.ringrun:
+        a.rank = int(os.environ["RANK"])
 
     torch.set_num_threads(1)
     widths = numbers(a.widths)
     model = build(a, widths)
-    if a.world > 1:
+    if a.world > 1 and not a.ringrun:
         dist.init_process_group("gloo", init_method="file://" + a.store, rank=a.rank, world_size=a.world)
         model = torch.nn.parallel.DistributedDataParallel(model)
     optimizer = SOLVERS[a.solver](model.parameters(), a.rate)
     x, y = batch(a, widths)
-    passes = []
+    passes, ends = [], []
 
     def step():
         began = time.perf_counter()
@@ -108,8 +113,31 @@ def main():
         loss.backward()
         passes.append(time.perf_counter() - began)
         optimizer.step()
+        ends.append(time.perf_counter())
         return loss
 
+    loss, steps = on_ring(a, model, optimizer, step) if a.ringrun else by_itself(a, step)
+    times = sorted(now - last for last, now in zip(ends[-steps - 1:], ends[-steps:]))
+    passes = sorted(passes[-steps:])
+    if a.rank == 0:
+        print(json.dumps({
+            "peer": "torch",
+            "np": a.world,
+            "median_ms": 1e3 * times[steps // 2],
+            "p90_ms": 1e3 * times[steps * 9 // 10],
+            "pass_ms": 1e3 * passes[steps // 2],
+            "pass_p90_ms": 1e3 * passes[steps * 9 // 10],
+            "samples_per_s": steps * a.batch * a.world / sum(times),
+            "loss": loss,
+            "steps": steps,
+        }))
+    if dist.is_initialized():
+        dist.barrier()
+        dist.destroy_process_group()
+
+
+def by_itself(a, step):
+    """Returns the loss after the warm-up, and how many of the last steps count."""
     for _ in range(a.warmup):
         loss = step()
     mean = loss.detach().clone()
@@ -122,30 +150,21 @@ def main():
         dist.all_reduce(mean)
         mean /= a.world
         dist.broadcast(steps, 0)
-    times = []
-    passes.clear()
-    began = last = time.perf_counter()
-    for _ in range(int(steps)):
+    for _ in range(int(steps) + 1):
         step()
-        now = time.perf_counter()
-        times.append(now - last)
-        last = now
-    times.sort()
-    passes.sort()
-    if a.rank == 0:
-        print(json.dumps({
-            "peer": "torch",
-            "np": a.world,
-            "median_ms": 1e3 * times[len(times) // 2],
-            "pass_ms": 1e3 * passes[len(passes) // 2],
-            "pass_p90_ms": 1e3 * passes[len(passes) * 9 // 10],
-            "samples_per_s": len(times) * a.batch * a.world / (last - began),
-            "loss": float(mean),
-            "steps": len(times),
-        }))
-    if a.world > 1:
-        dist.barrier()
-        dist.destroy_process_group()
+    return float(mean), int(steps)
+
+
+def on_ring(a, model, optimizer, step):
+    """The same on ringrun, whose sampler needs the number of steps beforehand: 200 for each second."""
+    import ringrun
+    ring = ringrun.join(model, optimizer)
+    steps, batch = max(10, int(200 * a.seconds)), a.batch * a.world
+    for i, _ in enumerate(ring.sampler(batch * (a.warmup + steps), batch=batch)):
+        step()
+        if i + 1 == a.warmup:
+            loss = ring.loss
+    return loss, steps
 
 
 main()

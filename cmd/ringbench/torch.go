@@ -36,17 +36,19 @@ func (p *program) torchCommand() *cli.Command {
 			"  ddp       one peer and several, against DistributedDataParallel over gloo, and\n" +
 			"            as many of ours at once that do not talk: so much do processes lose by\n" +
 			"            sharing the machine\n" +
+			"  script    the same PyTorch script on ringrun, also with -local 50, against\n" +
+			"            DistributedDataParallel, one process, and as many that do not talk\n" +
 			"and the nets\n" + describeNets() +
 			"Times are medians over the turns; ratios are taken turn by turn, their median\n" +
-			"and range printed. A pass is forward and backward; beside its median stands what\n" +
-			"nine tenths of the passes take at most. Needs a Python with torch, as Debian's\n" +
+			"and range printed. A pass is forward and backward; beside each median stands\n" +
+			"what nine tenths take at most. Needs a Python with torch, as Debian's\n" +
 			"python3-torch.",
 		Flags: cmdline.Flags(append(f.peer.Settings().Only("transport"), settings.Table{
-			{At: new(string), Flag: "contest", Default: "step,gorgonia,ddp", Read: list(&f.contests, oneOf("step", "gorgonia", "ddp")), Help: "which of them"},
-			{At: new(string), Flag: "net", Read: list(&f.nets, oneOf(netNames()...)), Help: "which nets, or all (default: deep for step and gorgonia, mlp for ddp)"},
+			{At: new(string), Flag: "contest", Default: "step,gorgonia,ddp", Read: list(&f.contests, oneOf("step", "gorgonia", "ddp", "script")), Help: "which of them"},
+			{At: new(string), Flag: "net", Read: list(&f.nets, oneOf(netNames()...)), Help: "which nets, or all (default: deep for step and gorgonia, else mlp)"},
 			{At: new(string), Flag: "solver", Default: "sgd", Read: list(&f.solvers, oneOf(bench.Solvers()...)),
 				Help: strings.Join(bench.Solvers(), ", ") + "; several; PyTorch's rmsprop is another one"},
-			f.peersFlag("2", "numbers of peers in ddp"),
+			f.peersFlag("2", "numbers of peers in ddp and script"),
 			f.turnsFlag(),
 			{At: &f.time, Flag: "time", Default: "1s", Min: "1ms", Help: "time of training in each turn"},
 			{At: &f.python, Flag: "python", Help: "the `program` that imports torch (default: python3)"},
@@ -70,6 +72,13 @@ func (p *program) versusTorch(ctx context.Context, f *torchFlags) error {
 		p.line.show("looking for torch")
 		if torch, err = bench.FindTorch(ctx, dir, f.python); err != nil {
 			return err
+		}
+		if slices.Contains(f.contests, "script") {
+			programs, err := p.examplePrograms(ctx, dir, nil)
+			if err != nil {
+				return err
+			}
+			f.ringrun = programs["ringrun"]
 		}
 	}
 	for _, contest := range p.contests(*f, torch) {
@@ -120,6 +129,7 @@ type torchFlags struct {
 	contests, nets, solvers []string
 	time                    time.Duration
 	python                  string
+	ringrun                 string // the executable, for the contest script
 }
 
 func (f torchFlags) needTorch() bool {
@@ -131,7 +141,7 @@ func (f torchFlags) netsOf(contest string) (out []netSpec) {
 	names := f.nets
 	if len(names) == 0 || names[0] == "" {
 		names = []string{"deep"}
-		if contest == "ddp" {
+		if contest == "ddp" || contest == "script" {
 			names = []string{"mlp"}
 		}
 	}
@@ -157,7 +167,7 @@ func (p *program) contests(f torchFlags, torch *bench.Torch) (all []contest) {
 	return all
 }
 
-// fill adds the racers of the named contest to c. For "ddp" it returns one contest per number of peers.
+// fill adds the racers of the named contest to c. For "ddp" and "script" it returns one contest per number of peers.
 func (p *program) fill(c contest, name string, f torchFlags, torch *bench.Torch) (all []contest) {
 	ours := func(task bench.Perceptron) runner {
 		return func(ctx context.Context, peers int) (bench.TrainResult, error) {
@@ -173,8 +183,17 @@ func (p *program) fill(c contest, name string, f torchFlags, torch *bench.Torch)
 	case "gorgonia":
 		return []contest{c.gorgonia(ours)}
 	}
+	onRing := func(options ...string) runner {
+		return func(ctx context.Context, peers int) (bench.TrainResult, error) {
+			return torch.TrainOnRing(ctx, f.ringrun, c.task, peers, append(options, "-transport", f.peer.Transport)...)
+		}
+	}
 	for _, peers := range f.peers {
-		all = append(all, c.ddp(ours(c.task), theirs, p.apart(ours(c.task)), peers, f.peer.Transport))
+		if name == "script" {
+			all = append(all, c.script(onRing(), onRing("-local", "50"), theirs, p.apart(theirs), peers, f.peer.Transport))
+		} else {
+			all = append(all, c.ddp(ours(c.task), theirs, p.apart(ours(c.task)), peers, f.peer.Transport))
+		}
 	}
 	return all
 }
@@ -234,6 +253,18 @@ func (c contest) ddp(ours, theirs, apart runner, peers int, transport string) co
 	return c
 }
 
+// script compares a PyTorch script on ringrun with the same under DDP. With local steps the limit is as many
+// processes that do not talk, and until its first round ends each peer has the loss of one process.
+func (c contest) script(ours, local, theirs, apart runner, peers int, transport string) contest {
+	c.title += " in each process, " + transport
+	c.racers = []racer{
+		{"torch on ringrun", peers, false, ours}, {"torch DDP, gloo", peers, false, theirs},
+		{"torch on ringrun, -local 50", peers, true, local}, {"torch, no talk", peers, true, apart}, {"torch", 1, false, theirs},
+	}
+	c.ratios = [][2]int{{0, 1}, {3, 1}, {2, 3}, {2, 4}}
+	return c
+}
+
 // apart returns a runner that runs independent single-peer trainings concurrently, and sums their rates.
 func (p *program) apart(run runner) runner {
 	return func(ctx context.Context, peers int) (bench.TrainResult, error) {
@@ -246,7 +277,8 @@ func (p *program) apart(run runner) runner {
 		sum := results[0]
 		for _, r := range results[1:] {
 			sum.Rate += r.Rate
-			sum.MedianMS, sum.PassMS, sum.PassP90 = max(sum.MedianMS, r.MedianMS), max(sum.PassMS, r.PassMS), max(sum.PassP90, r.PassP90)
+			sum.MedianMS, sum.P90MS = max(sum.MedianMS, r.MedianMS), max(sum.P90MS, r.P90MS)
+			sum.PassMS, sum.PassP90 = max(sum.PassMS, r.PassMS), max(sum.PassP90, r.PassP90)
 		}
 		sum.Size = peers
 		return sum, errors.Join(errs...)
@@ -309,12 +341,13 @@ func (r raceResults) write(w io.Writer, asJSON bool, torch string) error {
 		return nil
 	}
 	fmt.Fprintf(w, "# %s; torch %s; medians of %d turns of %v\n", r.title, torch, len(r.turns[0]), r.task.Time)
-	fmt.Fprintf(w, "#%27s %6s %8s %8s %10s %12s %10s\n", "", "peers", "ms/pass", "of 90 %", "ms/step", "samples/s", "loss")
+	fmt.Fprintf(w, "#%27s %6s %8s %8s %10s %8s %12s %10s\n", "", "peers", "ms/pass", "of 90 %", "ms/step", "of 90 %", "samples/s", "loss")
 	for i, racer := range r.racers {
-		fmt.Fprintf(w, " %27s %6d %8.3f %8.3f %10.3f %12.0f %10.5f\n", racer.name, racer.peers,
+		fmt.Fprintf(w, " %27s %6d %8.3f %8.3f %10.3f %8.3f %12.0f %10.5f\n", racer.name, racer.peers,
 			r.median(i, func(t bench.TrainResult) float64 { return t.PassMS }),
 			r.median(i, func(t bench.TrainResult) float64 { return t.PassP90 }),
 			r.median(i, func(t bench.TrainResult) float64 { return t.MedianMS }),
+			r.median(i, func(t bench.TrainResult) float64 { return t.P90MS }),
 			r.median(i, func(t bench.TrainResult) float64 { return t.Rate }), r.turns[i][0].Loss)
 	}
 	for _, pair := range r.ratios {

@@ -49,7 +49,7 @@ func TestRace(t *testing.T) {
 	if err := r.write(&out, false, "9.9"); err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"torch 9.9; medians of 3 turns of 1s", "5.000          200    2.00000", "a with 1 over b with 1: 5.00 times the samples/s (5.00 to 10.00)"} {
+	for _, want := range []string{"torch 9.9; medians of 3 turns of 1s", "5.000    0.000          200    2.00000", "a with 1 over b with 1: 5.00 times the samples/s (5.00 to 10.00)"} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("the table lacks %q:\n%s", want, out.String())
 		}
