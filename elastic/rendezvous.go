@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
@@ -294,8 +295,13 @@ func (m *rendezvous) reportSilent(gen *generation) {
 	if !ok || abort.About == "" {
 		return
 	}
-	m.monitor.Warn("a peer is silent", zap.String("silent", abort.About), zap.Uint64("epoch", gen.view.Epoch), zap.String("why", abort.Text))
-	m.monitor.Emit(event.Event{Kind: event.Silent, Peers: []string{abort.About}, Error: abort.Text})
+	const lastHeard = "; last heard "
+	why := abort.Text
+	if word := gen.comm.Heard()[abort.About]; word != 0 && !strings.Contains(why, lastHeard) { // a neighbour that gets no heartbeats was first
+		why += lastHeard + LastHeard(word)
+	}
+	m.monitor.Warn("a peer is silent", zap.String("silent", abort.About), zap.Uint64("epoch", gen.view.Epoch), zap.String("why", why))
+	m.monitor.Emit(event.Event{Kind: event.Silent, Peers: []string{abort.About}, Error: why})
 	if p := m.next; p != nil && !p.isOpen && !slices.ContainsFunc(gen.view.Peers, func(q membership.Peer) bool { return p.gen.view.Rank(q.ID) < 0 }) {
 		m.views.session.Node.Renew(p.gen.view.Epoch)
 	}
