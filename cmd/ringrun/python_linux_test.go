@@ -30,8 +30,16 @@ var findTorch = sync.OnceValue(func() string {
 	return ""
 })
 
-// Each script takes seconds of a processor to import torch, so few tests do that at once.
-var torchTurns = make(chan struct{}, 2)
+// takeTorchTurns takes half of all turns: each script keeps a processor busy for seconds to import torch.
+func takeTorchTurns(t *testing.T) {
+	oneAtATime.Lock()
+	defer oneAtATime.Unlock()
+	for range cap(turns) / 2 {
+		takeTurn(t)
+	}
+}
+
+var oneAtATime sync.Mutex // else three tests might each hold a part of their turns, for ever
 
 // A torchStage runs the scripts in testdata/torch.
 type torchStage struct {
@@ -47,9 +55,7 @@ func newTorchStage(t *testing.T) torchStage {
 	}
 	if !*long {
 		t.Parallel()
-		torchTurns <- struct{}{}
-		t.Cleanup(func() { <-torchTurns })
-		takeTurn(t)
+		takeTorchTurns(t)
 	}
 	s := torchStage{stage: newStage(t), python: findTorch()}
 	s.env = append(s.env, "PYTHONDONTWRITEBYTECODE=1", "OMP_NUM_THREADS=1")

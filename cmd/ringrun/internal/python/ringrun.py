@@ -417,7 +417,8 @@ class _Loop:
             self.model.show([None] * len(self.model.params))
         elif not self.seeded and self.ring.rank + self.ring.steps > 0 and not self.alone:
             torch.manual_seed((torch.initial_seed() + (self.ring.rank << 32) + self.ring.steps) % 2**63)  # its own dropout and noise
-        self.seeded = self.seeded or plan is not None
+        if plan:
+            self.seeded, self.state.local = True, plan.local
         if plan and plan.homes:
             self.model.map_gradients(plan.homes)
         if plan and plan.mixed:
@@ -815,6 +816,12 @@ class _Model:
                     raise Error(f"{self.names.get(p, 'a parameter')} was frozen or not in the model at ringrun.join, and is trained now: "
                                 "join first, and then freeze what is to be unfrozen later")
 
+    def adopt(self, pending):
+        """Takes the accumulated gradients of the run."""
+        self.pending = {i: self.as_gradient(i, g) for i, g in pending.items()}
+        self.show([self.pending.get(i) for i in range(len(self.params))])
+        self.spent = [False] * len(self.params)
+
     def carry(self):
         """After a step: keeps the gradients that an optimizer has yet to use, outside of the buffers."""
         self.pending, optimized = {}, None
@@ -842,6 +849,7 @@ class _State:
         self.phase = _Phase()
         self.received = None      # (head, bytes) of a state that waits for the script to get there
         self.epoch = 0            # of the last one
+        self.local = False        # peers take local steps, so what they have accumulated is their own
         self.at_epoch_end = None  # a snapshot; who loads this state runs the script's code after the epoch again
         self.first_rates = None   # at the start of the pass, before the script may set its own
 
@@ -962,11 +970,9 @@ class _State:
             optimizer.load_state_dict(dict(optimizer.state_dict(), state=state))
             optimizer.param_groups[:] = groups
         self.roll_back((head["settings"], tensors))
-        model = self.model
-        model.pending = {i: model.as_gradient(i, g) for i, g in pending.items()}
-        model.show([model.pending.get(i) for i in range(len(model.params))])
-        model.spent = [False] * len(model.params)
-        model.take_buffers()
+        if not self.local:
+            self.model.adopt(pending)
+        self.model.take_buffers()
         return head["loss"]
 
 
