@@ -32,10 +32,8 @@ type common struct {
 	mustMatch
 }
 
-const (
-	commonTimeout     = 5 * time.Second // timeout for a newcomer to get that answer
-	commonPeerTimeout = 2 * time.Second // timeout for each peer that it asks
-)
+// commonTimeout is how long a newcomer waits for that answer from each peer. In all it waits 2.5 times as long.
+const commonTimeout = 2 * time.Second
 
 // serveCommon answers GET /common. The status is 204 until this peer has begun to train.
 func serveCommon(g *Group, w http.ResponseWriter, _ *http.Request) {
@@ -95,10 +93,10 @@ func askCommon(ctx context.Context, m *member) *common {
 	if err != nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, commonTimeout)
+	ctx, cancel := context.WithTimeout(ctx, m.cfg.askTimeout*5/2)
 	defer cancel()
 	for _, addr := range node.Others() {
-		ctx, cancel := context.WithTimeout(ctx, commonPeerTimeout)
+		ctx, cancel := context.WithTimeout(ctx, m.cfg.askTimeout)
 		var c common
 		err := ask(ctx, client, http.MethodGet, addr, "/common", nil, &c)
 		if cancel(); err == nil {

@@ -15,6 +15,7 @@ func TestWrongNewcomerIsNotNoticed(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, someSamples)
 	c.config = func(i int, cfg *Config) {
+		cfg.askTimeout = noSilence // a newcomer that gets no answer in time is admitted, and checked then
 		if i == 3 {
 			cfg.Codec = "int8"
 		}

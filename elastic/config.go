@@ -109,6 +109,7 @@ type hooks struct {
 	signals      *signalDrain   // nil: signals are not caught
 	linger       time.Duration  // lingerTime
 	lockTimeout  time.Duration  // lockTimeout
+	askTimeout   time.Duration  // commonTimeout
 	load         func() float64 // ring.Load
 	processors   func() int     // ring.Processors
 	partner      partner        // none; see ComputedBy
@@ -174,6 +175,7 @@ func (c Config) withDefaults() Config {
 	c.settings().Defaults()
 	c.Size, c.MinSize, c.VerifyEvery = max(c.Size, 1), max(c.MinSize, 1), cmp.Or(c.VerifyEvery, 64)
 	c.linger, c.lockTimeout = cmp.Or(c.linger, lingerTime), cmp.Or(c.lockTimeout, lockTimeout)
+	c.askTimeout = cmp.Or(c.askTimeout, commonTimeout)
 	c.Logger = cmp.Or(c.Logger, zap.NewNop())
 	m := &c.Membership
 	m.Logger, m.Expect = cmp.Or(m.Logger, c.Logger), cmp.Or(m.Expect, c.Size)
