@@ -283,7 +283,7 @@ func TestPythonSameBits(t *testing.T) {
 
 func TestPythonException(t *testing.T) {
 	s := newTorchStage(t)
-	sameWeights(t, s.train("-n 2 -restart never", "raise").ends(1, `^ringrun: worker \d failed with status 1`), 1)
+	sameWeights(t, s.train("-n 2 -restart never", "raise").ends(1, `^ringrun: worker \d failed with status 1`, `^\[\d\] ValueError: bad sample$`), 1)
 	s.ringrun("autopsy").ends(0, `^  Traceback \(most recent call last\):\n    File ".*train.py", line \d+, in <module>\n(.*\n)+  ValueError: bad sample$`)
 }
 

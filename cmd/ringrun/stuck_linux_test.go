@@ -97,15 +97,15 @@ func (s *stage) heard(pattern string) {
 func TestStoppedIsNamed(t *testing.T) {
 	group(t)
 	const last = `computing, step 5, last bucket 3 of 7`
-	const silent = ` has been silent for (3s|[\d.]+s, 3s and what [^;\n]+)`
+	const silent = ` has been silent for (3s|[\d.]+s, 3s and what [^;]+); last heard `
 	t.Run("and left out", func(t *testing.T) {
 		parallel(t)
 		s, l, pid := stuckRun(t, "-silence", "3s", trainerProg(t), "-silence", "0", "-steps", "100")
 		s.heard(last)
 		began := time.Now()
 		kill(t, pid, syscall.SIGSTOP)
-		l.named(began, 3*time.Second+namedTime, `INFO.*a peer is silent.*p1-\w+`+silent+`; last heard `+last)
-		l.until(1, `^ringrun: p1`+silent+`(; last heard `+last+`)?$`) // the launcher prints the first report, which may be of the other neighbour
+		l.named(began, 3*time.Second+namedTime, `INFO.*a peer is silent.*p1-\w+`+silent+last)
+		l.until(1, `^ringrun: p1`+silent+last+`$`)
 		l.until(1, `^ringrun: view 3: 2 peers`)
 		kill(t, pid, syscall.SIGKILL)
 		l.ends(0)

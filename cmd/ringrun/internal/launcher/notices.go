@@ -79,7 +79,11 @@ func (n *notices) report(i int, r event.Event) {
 			if _, text, ok := strings.Cut(why, ": "); ok { // drop the prefix that names the lane
 				why = text
 			}
-			n.once("silent "+r.Peers[0], "%s", n.named(why))
+			about := "silent " + r.Peers[0]
+			if strings.Contains(why, "; last heard ") { // one neighbour knows that, and the other may have reported first
+				n.said[about], about = true, about+", last heard"
+			}
+			n.once(about, "%s", n.named(why))
 		}
 	case event.Slow, event.Recovered:
 		n.slow(r.Slow, r.Kind == event.Slow)

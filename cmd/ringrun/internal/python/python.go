@@ -22,6 +22,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"sync"
 	"syscall"
 	"time"
 
@@ -32,6 +33,7 @@ import (
 	"github.com/ringrun/ringrun/elastic/blackbox"
 	"github.com/ringrun/ringrun/ring/shm"
 	"github.com/urfave/cli/v3"
+	"go.uber.org/zap"
 	"golang.org/x/sys/unix"
 )
 
@@ -138,7 +140,10 @@ func train(ctx context.Context, s *script, memory int) error {
 	if err != nil {
 		return fmt.Errorf("the memory of the script: %w", err)
 	}
-	arena, _ := shm.AdoptArena(memory, mem) // without one, gradients are copied on their way to the peers of this host
+	arena, err := shm.AdoptArena(memory, mem)
+	if err != nil {
+		cfg.Logger.Info("gradients are copied on their way to the peers of this host", zap.Error(err))
+	}
 	pid := os.Getppid()
 	elastic.ComputedBy(&cfg, pid, arena)
 	return elastic.Run(ctx, cfg, func(ctx context.Context, g *elastic.Group) error {
@@ -146,7 +151,11 @@ func train(ctx context.Context, s *script, memory int) error {
 		if err != nil {
 			return err
 		}
-		go p.watch(ctx, pid, max(cfg.Silence, time.Second))
+		serving, stop := context.WithCancel(ctx)
+		var watching sync.WaitGroup
+		defer watching.Wait()
+		defer stop()
+		watching.Go(func() { p.watch(serving, pid, max(cfg.Silence, time.Second)) })
 		if err = p.serve(ctx); errors.Is(err, errGone) {
 			os.Exit(1) // a worker that has died, for the others and for the launcher
 		}

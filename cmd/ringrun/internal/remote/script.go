@@ -31,7 +31,10 @@ type Script struct {
 	Folder string   // what other hosts get a copy of; "": nothing
 }
 
-var pythonName = regexp.MustCompile(`^(python|pypy)[0-9.]*t?$`)
+var (
+	pythonName     = regexp.MustCompile(`^(python|pypy)[0-9.]*t?$`)
+	importsRingrun = regexp.MustCompile(`(?m)^\s*(import|from)\b[^#\n]*\bringrun\b`)
+)
 
 // findScript returns the Script that a command line runs, or nil if it is not Python's. p is what its first word names.
 func findScript(p Program, args []string) (*Script, error) {
@@ -39,7 +42,9 @@ func findScript(p Program, args []string) (*Script, error) {
 	switch {
 	case strings.HasSuffix(p.path, ".py"):
 		s.Python, s.Args = "python3", append([]string{p.path}, args...)
-		if hasShebang(p.path) {
+		if text, runs := runsByItself(p.path); runs && !importsRingrun.MatchString(text) {
+			return nil, nil // a program like any other, such as the wrapper of one in Go
+		} else if runs {
 			s.Python = ""
 		}
 	case !pythonName.MatchString(filepath.Base(p.path)):
@@ -61,12 +66,12 @@ func findScript(p Program, args []string) (*Script, error) {
 	return s, err
 }
 
-// hasShebang reports whether a file can be executed, and names its interpreter.
-func hasShebang(file string) bool {
-	text, _ := os.ReadFile(file) // Python says what is wrong with it
+// runsByItself returns the text of a file, and reports whether it can be executed and names its interpreter.
+func runsByItself(file string) (text string, runs bool) {
+	b, _ := os.ReadFile(file) // Python says what is wrong with it
 	st, err := os.Stat(file)
-	line, _, _ := strings.Cut(string(text), "\n")
-	return err == nil && st.Mode()&0o111 != 0 && strings.HasPrefix(line, "#!") && !strings.HasSuffix(line, "\r")
+	line, _, _ := strings.Cut(string(b), "\n")
+	return string(b), err == nil && st.Mode()&0o111 != 0 && strings.HasPrefix(line, "#!") && !strings.HasSuffix(line, "\r")
 }
 
 // scriptAt returns the index of the script among Python's arguments, or -1, and whether -m stands in its place.

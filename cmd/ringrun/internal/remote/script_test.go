@@ -107,3 +107,16 @@ func TestCopyOfFolder(t *testing.T) {
 		t.Errorf("without the interpreter: error %v", err)
 	}
 }
+
+// An executable .py file is copied by itself, like any program, unless it imports ringrun.
+func TestExecutableScript(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "run.py")
+	for text, want := range map[string]bool{"import os # for ringrun's workers\n": false, "import os\n": false, "import torch, ringrun\n": true} {
+		if err := os.WriteFile(file, []byte("#!/usr/bin/python3\n"+text), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if p, err := FindProgram(file, nil); err != nil || (p.Script != nil) != want {
+			t.Errorf("%q: Script is %+v, error %v; want one: %t", text, p.Script, err, want)
+		}
+	}
+}
