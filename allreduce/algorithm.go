@@ -12,6 +12,24 @@ import (
 // The choice of an all-reduce algorithm. Unless the caller names one, selector.auto chooses by the
 // vector's size, the codec, the links that the ring has, and the costs measured by Tune.
 // Ring is in ringflow.go, Shared in board.go, and the others are in the files algorithm_….
+//
+// The first rule that applies decides. Without a codec:
+//
+//   - peers that all share memory use Shared;
+//   - two peers use Exchange for a vector of up to shortBytes;
+//   - sites that are far apart use TwoLevel;
+//   - after Tune, the algorithm with the shortest predicted time wins; before it, the size decides.
+//
+// With a codec:
+//
+//   - two peers use Exchange for a vector of up to exchangePair bytes, if the codec is lossless;
+//   - several hosts use TwoLevel from levelsBytes on;
+//   - a lossy codec uses Direct if the ring has a mesh;
+//   - everything else uses Ring.
+//
+// So the bits of a result depend on the inputs by rank, the number of peers and the codec, on whether TwoLevel is
+// chosen and, with a lossy codec, on the choice between Ring and Direct. They do not depend on timing, lanes, frame
+// size or transport. With a codec, all peers need builds whose encoders agree.
 
 // Algorithm identifies an all-reduce algorithm. All except TwoLevel give bitwise equal
 // results, unless the codec is lossy.

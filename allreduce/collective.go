@@ -32,6 +32,15 @@ type collective interface {
 
 // The values of Header.Op. Collectives that reduce add their Op to their kind, so an all-reduce
 // has the bare Op.
+//
+// The lower half of Header.Root is the rank of the root in a broadcast, scatter, gather-to or reduce. Its upper
+// half is the form (cut.Form), a checksum of the arguments that peers must agree on and that have no field of
+// their own: the lengths of uneven parts or of vectors that travel together, the factor of a scaled result, or an
+// algorithm that the caller chose. In a notice Root is the rank that found the mismatch, and the body is the text.
+// For messages and grants see the type messages.
+//
+// Header.Count is the number of elements, but the bytes of one blob in a gather, and of one block in an
+// all-to-all. For a gather over chords see the type bruck.
 const (
 	kindAllReduce     = 0
 	kindBroadcast     = 16

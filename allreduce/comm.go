@@ -197,6 +197,9 @@ func (w *Work) Done() <-chan struct{} { return w.done }
 
 // Wait blocks until the work has ended. If ctx ends first the ring breaks:
 // all works in progress and all later calls fail, on all peers.
+//
+// A dead or silent peer breaks the ring, which ends the wait. A peer that sends heartbeats and never starts the
+// collective does not, so ctx needs a deadline if that can happen.
 func (w *Work) Wait(ctx context.Context) error {
 	if w.isDone() {
 		return w.err

@@ -31,6 +31,9 @@ type mismatches struct {
 // ErrMismatch reports that peers disagree about a collective: its kind, length,
 // type, operation, codec or root, or the order of collectives. The error names
 // two peers and what each of them wanted, and is the same on all peers.
+//
+// Only a difference that shows in the frame header is found. Two different tensors of the same length and type look
+// alike; package elastic therefore compares a digest of the model whenever the group changes.
 var ErrMismatch = errors.New("allreduce: peers disagree")
 
 func newMismatches(e *engine) mismatches {

@@ -15,6 +15,11 @@ import (
 // Each peer sends heartbeats to its predecessor, over the link that the predecessor dialed for the first
 // lane and always reads. So each peer is watched by one other, whatever the size of the ring. Other
 // links carry heartbeats on request: a peer that has waited there for long pings the other end.
+//
+// A killed process is noticed at once, because its kernel closes its sockets. On idle hosts, a stopped process, a
+// host without power or a cut cable is noticed within Config.Silence and one tick. If only a link without regular
+// heartbeats is cut, that takes twice Silence, and longer if the reader has already waited for long. Under load the
+// timeout grows to at most ten times Silence.
 
 // watch checks all links once per tick, until the ring ends.
 func (r *Ring) watch() {

@@ -14,6 +14,10 @@ import (
 // The wire format of frames, and the shutdown of a ring. A ring ends by sending a last frame on each
 // link: Bye after Close, or Abort with the reason after a failure. A peer that receives an Abort breaks
 // its own ring and forwards the frame, so that all peers learn the reason.
+//
+// A ring breaks when a link ends without Bye, is silent for too long (detector.go), or carries an Abort, a frame
+// that does not parse, or a frame of another view. It then closes all its links, so every peer knows within a few
+// link delays.
 
 // Header describes one frame. The ring uses Kind, Epoch and Length; in a Data frame the other
 // fields belong to the layer above.
@@ -54,7 +58,8 @@ type Kind uint8
 const (
 	// Data carries a segment of a collective.
 	Data Kind = iota + 1
-	// Alive is a heartbeat. Count is the sender's status; see Pulse.
+	// Alive is a heartbeat. Count is the sender's status; see Pulse. Offset is the delay, in ns, that the load of
+	// the sender's host explains. Op is 1 if the receiver must answer, else 0.
 	Alive
 	// Abort carries the reason why the ring broke; every peer forwards it.
 	Abort

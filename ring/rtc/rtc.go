@@ -8,7 +8,8 @@
 // long line that loses packets.
 //
 // An open link does not fail because of silence, however long. It ends with Close at
-// either end, or with Bury.
+// either end, or with Bury. It probes until the path works again; through a TURN server that succeeds only while
+// the server keeps the allocation.
 //
 // Offers and answers travel through a Signaler, which must be authentic: the
 // descriptions hold the fingerprints of the certificates, and a link opens only

@@ -29,11 +29,13 @@ type tlsSealer struct {
 type Privacy int
 
 const (
-	// BetweenHosts encrypts the links that leave this host.
+	// BetweenHosts encrypts the links that leave this host. It judges by the address of the other end, so a
+	// forwarder on this host makes a remote peer look local. Use Always if such a forwarder does not encrypt.
 	BetweenHosts Privacy = iota
 	// Always encrypts all links.
 	Always
-	// Never encrypts nothing, and refuses peers that insist.
+	// Never encrypts nothing, and refuses peers that insist. Only the checksums of TCP then protect the bodies of
+	// frames.
 	Never
 )
 
@@ -70,7 +72,9 @@ func onThisHost(ip net.IP) bool {
 // errUnbound reports that an attacker in between has spliced two connections.
 var errUnbound = errors.New("the TLS at the other end is that of another connection")
 
-// newTLSSealer runs the TLS handshake, which ctx must bound. ALPN binds it to the link's own handshake.
+// newTLSSealer runs the TLS handshake, which ctx must bound. ALPN binds it to the link's own handshake. There are
+// no session tickets and no early data, so every link has fresh keys, and a recording stays unreadable if the
+// secret of the run leaks later.
 func newTLSSealer(ctx context.Context, v *accept.Conn, cfg *tls.Config, dialed bool) (*tlsSealer, error) {
 	cfg = cfg.Clone()
 	cfg.MinVersion = tls.VersionTLS13
