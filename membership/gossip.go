@@ -18,7 +18,8 @@ import (
 
 // A gossip wraps hashicorp/memberlist for a Node. It discovers the addresses of the other peers,
 // and carries consensus messages and signals to them: small ones as UDP packets, large ones over
-// TCP streams. memberlist's opinion of who is alive is only a hint; package consensus decides.
+// TCP streams. memberlist's opinion of who is alive is only a hint; package consensus decides. memberlist encrypts
+// packets and streams with AES-256-GCM, under a key that is derived from the secret of the run.
 type gossip struct {
 	port    *port
 	list    *memberlist.Memberlist

@@ -85,7 +85,8 @@ func (v View) Rank(id string) int {
 
 var (
 	// ErrExcluded reports that the group has decided a view without this peer. The process may
-	// join again under another ID.
+	// join again under another ID. A peer that missed the decision learns of it from the first member that it
+	// talks to.
 	ErrExcluded = errors.New("membership: the group went on without this peer")
 	// ErrStranded reports that most members are dead, and that no peer could tell whether they
 	// had excluded this one before they died.

@@ -19,6 +19,9 @@ import (
 // that can only dial outwards needs no more, since its address in the view follows from its ID. Any
 // other is in the view under an address that leads nowhere: members relay for it, so that it can
 // vote and hear of its exclusion, and the Notice Moved asks the program to join again under a new ID.
+//
+// A peer that can only dial outwards keeps its ID and its rank only if it reconnects before the members give it up,
+// which they may do after 10 s of silence.
 
 // An ownAddress is the address of its host at which a port listens, or which it advertises if it
 // listens at all of them.

@@ -11,6 +11,9 @@
 // A proof is an HMAC-SHA256 over the transcript so far, both nonces included. The two users of the
 // package differ in the extra and the answer: see membership/internal/hello and ring/internal/accept.
 // It is exported only so that both can import it.
+//
+// The messages are not encrypted: an observer learns the version, the name of the run, the IDs and, on a link, the
+// number of the view. Nothing beyond the hello and the proof is parsed before the dialer has authenticated.
 package handshake
 
 import (

@@ -26,6 +26,9 @@ import (
 // An Agreement is one peer's consensus state machine. The members of view e choose view e+1 by
 // single-decree Paxos (Lamport, "Paxos made simple", 2001). All are acceptors, and each may
 // propose, low ranks first. Tick advances time, Step takes messages, and Ready returns the output.
+//
+// Messages may be lost, duplicated and reordered; unanswered ones are retransmitted. If messages arrive within a
+// tick or two, a view is decided within a few ticks. Longer round trips only make that slower.
 type Agreement struct {
 	*member
 	joining       *joining

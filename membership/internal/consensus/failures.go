@@ -288,6 +288,8 @@ func (a *Agreement) MarkDeadInTime(id string) {
 // after the one with this number. Proofs must come in time only because the dead may have gone on without
 // this peer; so for that view the report is as good as a proof in time, however late it is. The host writes
 // each view to its disk well within the quarantine, before any newcomer could follow one that it has missed.
+// A report is unsound if that disk was reset to an older state, or if the launcher was stopped while its
+// workers went on.
 func (a *Agreement) MarkDeadInView(epoch uint64, dead []string) {
 	for _, id := range dead {
 		if epoch == a.view.Epoch && a.view.has(id) && id != a.self.ID {

@@ -36,7 +36,9 @@ func (d *detector) Report(a Agreement) { d.agreement.Store(&a) }
 //   - another peer answers there, and proves that it knows the secret.
 //
 // Nothing else is proof: not silence (it may be stopped, or cut off), an unreachable network, or an
-// unauthenticated answer. This assumes that no firewall sends a reset in the host's name.
+// unauthenticated answer. This assumes that no firewall sends a reset in the host's name. It also assumes that a
+// port forwarder in front of a peer does not end before that peer. A forwarder that outlives the peer only hides
+// the death.
 //
 // A peer that can only dial outwards has no port that could refuse. It may be given up instead;
 // consensus/failures.go explains why that is safe.

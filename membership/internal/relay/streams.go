@@ -26,7 +26,8 @@ import (
 //	   | <-- one byte ----- | <------------- the token   |  over a new connection
 //	   | <-- hello, proof … --- passed on as they are --> |
 //
-// The dialer may be the relay itself.
+// The dialer may be the relay itself. A relay serves only dialers that have proved that they know the secret, and
+// the two ends authenticate each other as on any stream.
 
 // streams is a relay's state for these streams.
 type streams struct {

@@ -21,6 +21,9 @@ import (
 // are in a view, and then serve without one. Others are opened on request. Since neither end can dial back, a tunnel carries
 // streams itself (mux.go).
 //
+// With tunnels, a majority continues when the last dialable member dies, unless it dies in the seconds before they
+// are open. Between symmetric NATs a tunnel needs a TURN server.
+//
 // Silence does not close a tunnel, because there may be no way to open another. A silent tunnel is
 // not used, and is replaced if a new one opens before it is heard again.
 
