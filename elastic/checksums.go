@@ -18,6 +18,13 @@ import (
 // for bit. Each peer hashes the result of every all-reduce and, now and then, its state. The hashes are sent in
 // the reports between steps (reports.go). If they differ, the peers exchange statuses again (member.share), and
 // diverged finds the step, the part and the likely cause.
+//
+// With Config.OnDivergence "heal", the peers that differ get the state of the majority; the samples of the steps in
+// between are not used again. Without a majority the senior peer is right. Peers that were never found equal to the
+// others have no vote, since newcomers may all be wrong in the same way. With "stop", or without a majority and a
+// senior peer, all peers end with a DivergedError; but see Check.Inexact.
+//
+// An error that a peer makes before the all-reduce is not found: it is in the sum of all peers alike.
 
 // A Sum is the hash of one part, such as a tensor, of the data that must be equal on all peers.
 type Sum struct {

@@ -21,6 +21,26 @@ import (
 // This file ends a peer's part in a run: together with all other peers after the last step (finish, end,
 // Save), or earlier because the peer is drained, that is, asked by a call or a signal to leave between two
 // steps. Package ending has the state machine.
+//
+// The end of a run has three stages, each for the peers that miss the one before:
+//
+//  1. After the last step the peers wait, for lingerTime in all, for newcomers and for excluded peers that may be
+//     alive. These join, get the state, and end with the others (linger).
+//  2. The peers gather their last reports. If one knows of a later view, all change to that first. A peer that has
+//     all reports knows that all have committed the last step, so the run is over (end).
+//  3. A peer that has ended tells that to any peer that asks, again for lingerTime at most (leave). If the asking
+//     peer has the final state, it is complete too. Otherwise Run returns nil there, and Group.Drained is true. A
+//     launcher tells the workers that no peer could reach. A peer that hears nothing fails with ErrLeftOut after
+//     the JoinTimeout of package membership.
+//
+// Save runs between the second stage and the third. After the write the peers gather reports again, which say how
+// often the result was written. A peer that has had no ring for twice lingerTime, or can get none, writes the
+// result itself unless it knows that it is written.
+//
+// A drain is an ordinary change of the view, so the peer trains until the next ring is open. If all peers drain,
+// they leave after the same step; if some die in that step, the others choose one more view to finish it. If most
+// of its view is dead, a draining peer leaves with the steps that it has committed. Config.Grace bounds all of this
+// (ErrGrace).
 
 var (
 	// ErrDrained reports that this peer has left the group between two steps, as

@@ -7,6 +7,17 @@ import (
 // flush is the feature that schedules whole steps. With error feedback or local steps a peer holds something
 // that the state lacks, such as residuals. A whole step sends all of it, so that a checkpoint or a change of
 // the view loses nothing. The peers agree on the number of the next whole step in their reports.
+//
+// All peers know in time which steps are whole, without a further message:
+//
+//   - The last step of each call of Shards follows from the samples.
+//   - When the reports show that the view could change, the peers take one more step, which is whole, and change
+//     after it (member.switchView).
+//   - For a checkpoint or after AskWhole, a peer puts the number of the step into its report, and the earliest
+//     number wins.
+//
+// A peer that dies announces nothing, so its residuals and unsent updates are lost. Its samples in committed steps
+// are not used again.
 type flush struct {
 	noHooks
 	m *member

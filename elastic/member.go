@@ -214,6 +214,15 @@ func (m *member) awaitMorePeers(ctx context.Context, gen *generation) error {
 // share makes the states of a generation's peers equal. The peers all-gather their statuses, each computes
 // the same plan from them, and peers that are behind receive the state. Then the samples of the next step
 // are reassigned; surviving peers keep the gradients that they hold.
+//
+// The State changes only after the whole all-reduce has returned, so a peer has applied a step or it has not, and
+// its status says which. The plan is:
+//
+//  1. The source is the peer with the most steps; see decide. A peer whose state differs gets that of the source,
+//     and discards its gradient.
+//  2. If any peer holds a gradient, the interrupted step is finished. The peers without one compute the rest of the
+//     batch, except in a round of local steps, and the sum is divided by the number of samples in it.
+//  3. Samples that no peer has computed, because their peer died, come first in the next step.
 func (m *member) share(ctx context.Context, gen *generation) error {
 	began, waited := time.Now(), time.Duration(0)
 	in, again, steps := gen.participants, !gen.participants.complete(), m.sampler.Steps

@@ -14,7 +14,8 @@ import (
 // reserve is the feature (see features.go) for hosts with more peers than processors. The surplus peers are in
 // reserve: they keep the state and sleep, so that the others are not slowed down. The others take steps among
 // themselves for a period of about a second. Then all peers make their states equal (member.share), take two
-// steps together, and the next period begins. If a peer dies meanwhile, the next generation recovers as usual.
+// steps together, and the next period begins. If a peer dies meanwhile, the next generation recovers as usual. If
+// all peers that compute die, the steps of that period are repeated.
 //
 //	in reserve  ── 2 steps ── sleeps ────────────────── gets the state ── 2 steps ── sleeps ──
 //	the others  ── 2 steps ── steps among themselves ── send the state ── 2 steps ── steps …

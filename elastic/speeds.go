@@ -17,6 +17,10 @@ import (
 // speeds is the feature (see features.go) that gives faster peers more samples. About twice a second the peers
 // add their speed to the reports between steps (reports.go), and the sampler divides steps by these speeds.
 // The feature also reports slow peers, and warns when the run is slower than its fastest peer alone would be.
+//
+// The statuses carry the speeds too, so that they are also known while a straggler is skipped. All peers get the
+// same numbers and change their shares after the same step. The shares of the last committed step are part of the
+// state, so newcomers and resumed runs begin with them.
 type speeds struct {
 	noHooks
 	m         *member

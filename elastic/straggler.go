@@ -15,6 +15,8 @@ import (
 // This feature (see features.go) leaves a late peer out of a step. It is for a straggler: a peer that stalls
 // again and again, because of its disk, its garbage collector or its host. A stragglerWatch finds that peer from
 // the measurements of speeds.go, and installs a skipper, which decides step by step whether to wait for it.
+//
+// The others wait for the straggler again after maxOut, when the view is to change, and at the end of the run.
 
 // A stragglerWatch holds the hooks of the feature, and its state during one generation.
 type stragglerWatch struct {

@@ -23,6 +23,10 @@ import (
 // Both know from the view (the list of peers, with their metadata) whether they share memory. Between hosts
 // the dialing peer chooses, and the other accepts any route: TCP, dialed by either peer; or a stream of the
 // membership node, through a tunnel (tunnel.go) or relayed by a third peer.
+//
+// A direct connection gets a head start over the node's stream (see ring/tcp/path.go), and the node prefers a
+// tunnel to a relay. A stream counts as leaving the host, so its TLS runs from end to end and a relay cannot read
+// it, unless Config.TLS is "never".
 type linkRouter struct {
 	self         string
 	shm          *shm.Transport // nil where there is no shared memory

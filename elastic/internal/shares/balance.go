@@ -14,7 +14,8 @@ import (
 // equally long for one sample and for a hundred; then any share seems right, and noise would make shares drift. So
 // Balance ignores differences that may be noise (speed.near); now and then it tries shares nearer to even,
 // and goes back only if the slow peers show again that they are slow; and it gives no peer less than half of
-// an even share until such trials have confirmed it.
+// an even share until such trials have confirmed it. Updates come every 0.4 s, so the first trial is after about
+// 6 s, and later ones are up to about 50 s apart.
 const (
 	minGainPart = 8  // shares change only to save 1/8 of the longest part: graphs are rebuilt for new shares
 	minStepPart = 10 // even shares are given up only to save 1/10 of the step

@@ -2,6 +2,12 @@
 //
 // Each peer has a [Mover]. At the start of a generation it describes its own state, the peers agree on a [Plan],
 // and all call Move. The state is sent in pieces of 1 MiB, checked against a manifest: the list of their hashes.
+//
+// Training waits for the transfer: every step changes every parameter, so a state that was fetched ahead would be
+// stale. Over direct links, n bytes take n / min(Σd, r) with donors of rates d and a needer of rate r.
+//
+// The hashes are xxHash3. They reveal a damaged piece, which is then fetched from another donor, but they are no
+// signatures: peers that know the secret are trusted.
 package transfer
 
 import (
