@@ -62,6 +62,8 @@ func TestAlgorithms(t *testing.T) {
 
 // TestSameBits gives all algorithms what rounds, overflows and is not a number:
 // whichever is taken, the ring's bits come out.
+//
+// Promise: equal sums.
 func TestSameBits(t *testing.T) {
 	odd := []float32{float32(math.NaN()), math.Float32frombits(0x7fc12345), math.Float32frombits(0xffc00001),
 		float32(math.Inf(1)), float32(math.Inf(-1)), 0, float32(math.Copysign(0, -1)), math.MaxFloat32, 1e-45}

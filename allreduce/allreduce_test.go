@@ -197,6 +197,8 @@ func checkPayload(t *testing.T, s allreduce.Stats, rank, n, length, small int) {
 }
 
 // TestLanesAndFrames holds the bits to be the same however they travel.
+//
+// Promise: equal sums.
 func TestLanesAndFrames(t *testing.T) {
 	const n, length = 3, 200001
 	r := rand.New(rand.NewPCG(2, 2))

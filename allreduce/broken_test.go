@@ -52,6 +52,8 @@ func breaking(t *testing.T, g *group, fault func(*group)) time.Duration {
 }
 
 // TestDeath cuts and kills in the middle of collectives.
+//
+// Promise: no silent mismatch.
 func TestDeath(t *testing.T) {
 	opts := ringtest.Options{FrameBytes: 1 << 10, Window: 2 << 10, Delay: time.Millisecond}
 	for _, n := range []int{2, 3, 5} {
@@ -147,6 +149,8 @@ func TestMemoryAfterFailure(t *testing.T) {
 
 // TestCancel gives up on a rank that does not come. The ring breaks, and the
 // others learn who gave up on what.
+//
+// Promise: no silent mismatch.
 func TestCancel(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := open(t, 3, ringtest.Options{Delay: time.Millisecond}, allreduce.Config{})

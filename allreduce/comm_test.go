@@ -39,6 +39,8 @@ func TestZstdIsExact(t *testing.T) {
 
 // TestLossOnTheRing holds all ranks to equal bits, and the result to be near
 // the exact one: each of the peers that a sum passes rounds it once.
+//
+// Promise: equal sums.
 func TestLossOnTheRing(t *testing.T) {
 	for _, k := range []allreduce.Codec{codec.Half{}, codec.Int8{}} {
 		for _, n := range []int{2, 3, 4, 8} {

@@ -18,6 +18,8 @@ import (
 
 // FuzzFrames lets a Comm meet a neighbour that sends any frames at all. Its
 // collectives must end, well or not, and whatever is in memory must stay there.
+//
+// Promise: hostile traffic.
 func FuzzFrames(f *testing.F) {
 	plain := func(op uint8) ring.Header { return ring.Header{Op: op, Type: uint8(allreduce.Float32), Count: 10} }
 	step := func(h ring.Header, seq uint32, step uint16, offset uint64) ring.Header {
@@ -60,6 +62,8 @@ func FuzzFrames(f *testing.F) {
 
 // FuzzChords lets a Comm gather, and take a broadcast, where others send it any frames
 // at all over the ring and over chords.
+//
+// Promise: hostile traffic.
 func FuzzChords(f *testing.F) {
 	blobs := func(step uint16, b ...byte) []byte {
 		return appendFrame(nil, ring.Header{Op: 17, Step: step, Count: uint64(len(b))}, b)
@@ -96,6 +100,8 @@ func FuzzChords(f *testing.F) {
 }
 
 // FuzzMesh lets a Comm sum through a lossy codec where two others send it any frames at all.
+//
+// Promise: hostile traffic.
 func FuzzMesh(f *testing.F) {
 	const length = 9
 	piece := func(lane, step uint16, offset int, x ...float32) []byte {

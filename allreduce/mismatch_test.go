@@ -157,6 +157,8 @@ var disagreements = []disagreement{
 
 // TestMismatch has one rank call something else than the others. All must get
 // the same error, and it must say what both sides wanted.
+//
+// Promise: no silent mismatch.
 func TestMismatch(t *testing.T) {
 	for _, tt := range disagreements {
 		for _, n := range []int{2, 3, 5} {

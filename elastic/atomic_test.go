@@ -126,6 +126,8 @@ func stride() int {
 // Each peer of three dies at each frame of step 3: in each bucket, at each step of
 // the schedule, and when its own part of the step is done and its neighbours' is
 // not. What is beyond the last frame of the step falls into the next one.
+//
+// Promise: atomic steps.
 func TestDeathAtEveryFrame(t *testing.T) {
 	t.Parallel()
 	for victim := range 3 {
@@ -151,6 +153,8 @@ func TestDeathAtEveryFrame(t *testing.T) {
 }
 
 // A peer dies between the reduction and the parameters, and right after them.
+//
+// Promise: atomic steps.
 func TestDeathAroundApply(t *testing.T) {
 	t.Parallel()
 	for victim := range 3 {
@@ -182,6 +186,8 @@ func TestDeathAroundApply(t *testing.T) {
 // While the others recover from one death, a second peer dies at each frame of the
 // recovery: while statuses are exchanged, while a peer that lacks the step gets the
 // state, and in the first reduction after it.
+//
+// Promise: atomic steps.
 func TestDeathDuringRecovery(t *testing.T) {
 	t.Parallel()
 	for _, second := range []int{0, 2, 3} {

@@ -49,6 +49,8 @@ func (l *auditLog) check(t *testing.T) AuditReport {
 // Whoever dies, the audit has every step once or several times alike: the peer that
 // writes it dies before it has written a step that all have committed, then the next
 // one; one comes, and one leaves.
+//
+// Promise: complete audit.
 func TestAudit(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, someSamples)
@@ -135,6 +137,8 @@ func TestAuditOfTheLastStepOfItsWriter(t *testing.T) {
 }
 
 // Each fault in an audit is found, and named.
+//
+// Promise: complete audit.
 func TestAuditFindsFaults(t *testing.T) {
 	view := `{"kind":"view","run":"r","epoch":2,"step":0,"samples":{"Count":4,"Batch":2,"Shard":1},"peers":["a","b"]}`
 	step := func(n, epoch, walk int, a, b string) string {

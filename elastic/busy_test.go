@@ -8,6 +8,10 @@ import (
 
 // Peers that compute on all processors, more of them than there are, for longer
 // than Silence, are slow and not dead: their links beat, and nobody is left out.
+//
+// This assumes that each process gets some processor time within each Silence.
+//
+// Promise: failure detection.
 func TestBusyPeersAreNotDead(t *testing.T) {
 	const silence, busy = 4 * time.Second, 5 * time.Second
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // four peers keep one processor busier than two

@@ -142,6 +142,9 @@ func (m moody) Load(r io.Reader) error {
 // pass, in a reduction, before they apply a step, while they share state, when a
 // ring opens. Whatever happens, those who are left end with equal bits, and every
 // sample was in exactly one step of each epoch.
+//
+// Promise: every sample once.
+// Promise: complete audit.
 func TestChaos(t *testing.T) {
 	t.Parallel()
 	seeds.Each(t, 12, runChaos)

@@ -27,6 +27,11 @@ func (p *peer) check() Check {
 // A bit of one of four peers flips: in what was reduced, or in a parameter. All
 // learn which, and that peer gets the state of the others; or the run stops. What
 // the others hold does not change.
+//
+// A flip in a sum is healed by the second exchange of reports after it, and one in a parameter within VerifyEvery
+// steps. The part is named only if the bridge or Group.SetCheck hashes the parts.
+//
+// Promise: divergence is found.
 func TestFlippedBit(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
@@ -89,6 +94,8 @@ func TestFlippedBit(t *testing.T) {
 }
 
 // What no Check looks at is compared as well, as it is saved.
+//
+// Promise: divergence is found.
 func TestFlippedBitWithoutCheck(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, someSamples)
@@ -115,6 +122,10 @@ func TestFlippedBitWithoutCheck(t *testing.T) {
 
 // A program counts steps itself, and its learning rate follows that. Who comes later begins anew, and
 // the run goes on by what the first peer does, whoever is in the majority. The cause is named, once.
+//
+// This assumes that newcomers differ at the first comparison after they have joined.
+//
+// Promise: divergence is found.
 func TestCounterOfItsOwn(t *testing.T) {
 	t.Parallel()
 	for _, late := range []int{1, 2} {
@@ -164,6 +175,8 @@ func TestCounterOfItsOwn(t *testing.T) {
 }
 
 // What is known of peers that differ is told.
+//
+// Promise: divergence is found.
 func TestCause(t *testing.T) {
 	s := func(id string, sum, joined uint64, proven bool, told ...string) status {
 		return status{ID: id, Steps: 128, Sum: sum, HasState: true, WasShared: true, seniority: seniority{Joined: joined, Verified: proven}, resumeInfo: resumeInfo{Told: told, Processor: "amd64"}}

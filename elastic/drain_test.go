@@ -15,6 +15,11 @@ import (
 
 // Some of four peers are asked to leave in the middle of a step. They finish it
 // and leave, the others go on, and nobody reduces anything twice.
+//
+// They leave after that very step if it takes 5 ms or more and the next ring opens within it; with shorter steps,
+// up to 16 steps later.
+//
+// Promise: planned changes.
 func TestDrain(t *testing.T) {
 	t.Parallel()
 	for _, leavers := range [][]int{{0}, {3}, {1, 2}, {0, 2, 3}} {
@@ -60,6 +65,8 @@ func TestDrain(t *testing.T) {
 
 // When all are asked to leave they leave together, after the same step. So does
 // one that is alone.
+//
+// Promise: planned changes.
 func TestDrainAll(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{1, 3} {
@@ -86,6 +93,8 @@ func TestDrainAll(t *testing.T) {
 
 // One peer is killed while another was asked to leave: in that very step, before
 // the others know.
+//
+// Promise: planned changes.
 func TestDrainDuringRecovery(t *testing.T) {
 	t.Parallel()
 	for _, leaver := range []int{0, 2} {
@@ -121,6 +130,8 @@ func TestDrainDuringRecovery(t *testing.T) {
 }
 
 // A newcomer takes part from the end of a step on: nobody reduces one twice.
+//
+// Promise: planned changes.
 func TestJoinRetriesNothing(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, someSamples)

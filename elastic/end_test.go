@@ -157,6 +157,11 @@ func (s *stage) committed(p int) uint64 {
 // training, while the result is saved, and during the farewell. Whoever is done holds what
 // all others hold who are, and that is saved; and all are if the fault is over soon. If it lasts until the others have gone,
 // a peer may learn from its launcher that the run has ended without it.
+//
+// A thorough run takes -seeds 200. A peer that is cut off or stopped, and reaches one of the others within 4 s,
+// ends with their state.
+//
+// Promise: one result.
 func TestEnd(t *testing.T) {
 	t.Parallel()
 	for _, seed := range seeds.All(12) {

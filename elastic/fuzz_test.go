@@ -8,6 +8,8 @@ import (
 )
 
 // FuzzReports: a report that is read is written as the same bytes.
+//
+// Promise: hostile traffic.
 func FuzzReports(f *testing.F) {
 	f.Add(report{Steps: 3, State: 1 << 63}.encode())
 	f.Add(report{Out: true, Leaving: true, KnowsLater: true}.encode())
@@ -27,6 +29,8 @@ func FuzzReports(f *testing.F) {
 
 // FuzzStatuses: whatever a peer says about itself, the others find a plan or an
 // error, and every position of the batch is dealt once.
+//
+// Promise: hostile traffic.
 func FuzzStatuses(f *testing.F) {
 	cut := func(s status) (statusHeader, [sections][]byte) {
 		h, long, err := s.split()

@@ -20,6 +20,11 @@ func encrypted(_ int, cfg *Config) { cfg.Transport, cfg.TLS = "tcp", "always" }
 // Peers train while every port of the first is full of connections that say
 // nothing, and all kinds of strangers come and go at the ports of all. There is
 // one view, no step is reduced twice, and at the end all is as it should be.
+//
+// A thorough run takes -halfopen 10000. Peers are kept out only while more new connections than the limit arrive
+// within each round trip.
+//
+// Promise: hostile traffic.
 func TestHostileNetwork(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, someSamples)

@@ -12,6 +12,10 @@ import (
 // Peers are asked to leave in the middle of a step, and all others die in it. Nobody goes on
 // with what they have in hand, so they finish the step, if they may decide that, and are
 // gone at once. The last checkpoint has all that they have done.
+//
+// This assumes that the deaths are proven.
+//
+// Promise: planned changes.
 func TestLeaveWhileOthersDie(t *testing.T) {
 	t.Parallel()
 	const when = 7

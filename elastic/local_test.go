@@ -124,6 +124,8 @@ func TestChangesInMidRound(t *testing.T) {
 // In the middle of a round that takes long one of three peers is to leave, or all are, or one comes: it
 // ends with the local step in hand, and what was learned is in it. What was not computed is in the rounds
 // that follow.
+//
+// Promise: planned changes.
 func TestLongRoundIsCutShort(t *testing.T) {
 	t.Parallel()
 	const when = 5 // passes

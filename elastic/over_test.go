@@ -17,6 +17,8 @@ var noLinger = flag.Bool("nolinger", false, "see TestLinger fail")
 // A peer is cut off until the others have ended and nobody is left to ask. Its
 // launcher knows that the run has ended, and says so: it ends well, without any
 // step of its own after the cut.
+//
+// Promise: one result.
 func TestWordOfLauncher(t *testing.T) {
 	t.Parallel()
 	s := newStage(t, 0, Samples{Count: 320, Batch: 32, Shard: 4, Epochs: 2, Seed: 1})
@@ -70,6 +72,8 @@ func TestWordOfLauncher(t *testing.T) {
 // them dead so soon after its last word with them that nobody could have gone on
 // without it, as far as it knows: it would do the last steps alone, and end well with
 // other bits.
+//
+// Promise: one result.
 func TestLinger(t *testing.T) {
 	t.Parallel()
 	s := newStage(t, 0, Samples{Count: 320, Batch: 32, Shard: 4, Epochs: 2, Seed: 1})

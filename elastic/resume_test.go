@@ -27,6 +27,8 @@ func (r *restart) with(change func(cfg *Config)) *restart {
 // A run that cannot go on from the checkpoints that are there fails on all peers, and
 // names the difference. Told to, it begins anew and leaves them; what goes on after
 // that is the training begun last, though the other got further.
+//
+// Promise: resumption.
 func TestResumeOrAnew(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -122,6 +124,10 @@ func TestNothingLeftToDo(t *testing.T) {
 
 // While a run goes on, no other of the same model and data gets its folder; one of
 // other data does.
+//
+// This needs a file system whose flock works across all hosts that use the folder.
+//
+// Promise: resumption.
 func TestFolderInUse(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

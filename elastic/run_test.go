@@ -418,6 +418,8 @@ func TestPeersTrainTogether(t *testing.T) {
 
 // Any peer dies, at a random moment of a random step: before it computes, before
 // it reduces, or after the reduction and before the step is applied.
+//
+// Promise: every sample once.
 func TestDeath(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{2, 3, 4} {

@@ -51,6 +51,10 @@ func TestSave(t *testing.T) {
 }
 
 // The first peer dies when it is to write, or has no room for that, and the second as well.
+//
+// The write function must replace its file, since it may be called more than once.
+//
+// Promise: one result.
 func TestSaveTakesOver(t *testing.T) {
 	t.Parallel()
 	full := errors.New("no room")

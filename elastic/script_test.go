@@ -243,6 +243,8 @@ join at step 100`
 // Whatever befalls a group, as long as somebody is left who has its state: the run
 // completes, every sample of every walk was consumed once, all who are left hold
 // equal bits after every step, and never were there two groups.
+//
+// Promise: every sample once.
 func TestRandomScripts(t *testing.T) {
 	t.Parallel()
 	seeds.Each(t, 4, func(t *testing.T, seed uint64) {

@@ -15,6 +15,8 @@ import (
 
 // Who gets more samples by Config.Shares computes more of each step, also of its own in rounds of
 // local steps. The audit says what was dealt, and DealtShares deals so again.
+//
+// Promise: balanced shares.
 func TestShares(t *testing.T) {
 	t.Parallel()
 	for _, local := range []int{0, 10} {
@@ -59,6 +61,8 @@ func TestShares(t *testing.T) {
 
 // Peers that were told otherwise deal as the one does from which they have their state: also one
 // that comes later.
+//
+// Promise: balanced shares.
 func TestSharesAreTheGroups(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, Samples{Count: 300, Batch: 10, Epochs: 2})
@@ -103,6 +107,8 @@ func TestSharesAreTheGroups(t *testing.T) {
 
 // A change of shares is heard by each peer alone, and the ring may break when some have heard it and
 // others not: before a step was dealt by them they are in nobody's state.
+//
+// Promise: balanced shares.
 func TestSharesHeardByOne(t *testing.T) {
 	state := func(l *sampler.Sampler) string {
 		var b bytes.Buffer
@@ -173,6 +179,8 @@ func TestDealtSharesOfChangingPeers(t *testing.T) {
 
 // Four peers have two processors: soon two of them make the steps, and the others hold the state. Whoever dies,
 // leaves or comes, no sample is lost or used twice, and all end alike.
+//
+// Promise: every sample once.
 func TestReserve(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {

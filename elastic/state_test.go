@@ -125,6 +125,7 @@ func TestShortState(t *testing.T) {
 	}
 }
 
+// Promise: hostile traffic.
 func FuzzReadProgress(f *testing.F) {
 	f.Add(saved(f))
 	f.Add([]byte{})
@@ -236,6 +237,9 @@ func stepsIn(t *testing.T, dir string) []string {
 
 // All peers are killed. Others, more or fewer, go on from the last checkpoint, and
 // every sample is still in exactly one step of each epoch.
+//
+// Promise: every sample once.
+// Promise: resumption.
 func TestRestart(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{1, 2, 4} {
@@ -258,6 +262,8 @@ func TestRestart(t *testing.T) {
 
 // Files that are damaged, of another data set or another model are named and left;
 // the one before is used.
+//
+// Promise: whole checkpoints.
 func TestRestartFromWhatIsGood(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -304,6 +310,10 @@ func TestRestartWithoutFolder(t *testing.T) {
 }
 
 // Peers have folders of their own: the most advanced wins, whoever has it.
+//
+// This holds for the peers that are there when the group begins.
+//
+// Promise: resumption.
 func TestRestartFromTheMostAdvanced(t *testing.T) {
 	t.Parallel()
 	root := t.TempDir()
@@ -319,6 +329,10 @@ func TestRestartFromTheMostAdvanced(t *testing.T) {
 }
 
 // The peer that writes dies; the next one writes.
+//
+// This needs another peer on the same host, or one that was given a folder.
+//
+// Promise: whole checkpoints.
 func TestWriterDies(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -352,6 +366,10 @@ func TestWriterDies(t *testing.T) {
 
 // Training does not wait for the disk, and the copy that is being written does not
 // change.
+//
+// A checkpoint costs the memory of one copy of the state.
+//
+// Promise: whole checkpoints.
 func TestSlowDisk(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -384,6 +402,8 @@ func TestSlowDisk(t *testing.T) {
 
 // Peers are replaced one by one by some that were told of no folder. On the same host they go on writing into
 // that of the others; on another one it is said that nobody does.
+//
+// Promise: whole checkpoints.
 func TestWriterIsReplaced(t *testing.T) {
 	t.Parallel()
 	for _, host := range []string{"a", "b"} {

@@ -13,6 +13,11 @@ import (
 
 // Peers are late at any step, also the last of a walk and where there are fewer samples than peers,
 // while others are killed, leave and come: every sample is in one step of each walk, and all end alike.
+//
+// A thorough run takes -seeds 200.
+//
+// Promise: every sample once.
+// Promise: balanced shares.
 func TestLateStorm(t *testing.T) {
 	t.Parallel()
 	seeds.Each(t, 4, func(t *testing.T, seed uint64) {

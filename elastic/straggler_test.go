@@ -23,6 +23,8 @@ const (
 
 // One of four peers is late in every third step. The others soon go on without it, whoever of
 // them is killed, leaves or comes meanwhile: no sample is lost or used twice, and all end alike.
+//
+// Promise: balanced shares.
 func TestLatePeer(t *testing.T) {
 	t.Parallel()
 	const late = 2
@@ -189,6 +191,8 @@ func lateAgain(t *testing.T, net *ringtest.Net, v membership.View, rank, times i
 }
 
 // First one of two peers is late, which the other one waits for, and then that one.
+//
+// Promise: balanced shares.
 func TestLateInTurns(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, Samples{Count: 60, Batch: 6, Epochs: 2})

@@ -149,6 +149,11 @@ func (d *depot) equal(killed ...*peer) {
 }
 
 // A newcomer gets its state from all peers at once, and hardly a piece twice.
+//
+// The state then arrives at the sum of their rates. This needs direct links; behind a firewall that forbids them
+// the ring carries it.
+//
+// Promise: state transfer.
 func TestStateFromAll(t *testing.T) {
 	t.Parallel()
 	d := newDepot(t)
@@ -165,6 +170,10 @@ func TestStateFromAll(t *testing.T) {
 
 // A donor dies in the middle of a piece. What the newcomer has it keeps, and gets
 // the rest from the others.
+//
+// A piece that has arrived is not sent again, unless the group commits another step in between.
+//
+// Promise: state transfer.
 func TestDonorDies(t *testing.T) {
 	t.Parallel()
 	for _, last := range []int{1, 3} {
@@ -212,6 +221,8 @@ func TestDonorsPause(t *testing.T) {
 }
 
 // The newcomer dies while it is given the state; the others go on.
+//
+// Promise: state transfer.
 func TestNewcomerDies(t *testing.T) {
 	t.Parallel()
 	d := newDepot(t)
@@ -226,6 +237,8 @@ func TestNewcomerDies(t *testing.T) {
 }
 
 // One donor's pieces arrive damaged: the others' are enough.
+//
+// Promise: state transfer.
 func TestDamagedPieces(t *testing.T) {
 	t.Parallel()
 	d := newDepot(t)
@@ -264,6 +277,8 @@ func TestStandIns(t *testing.T) {
 }
 
 // No direct link can be opened: the state goes round the ring.
+//
+// Promise: state transfer.
 func TestNoDirectLinks(t *testing.T) {
 	t.Parallel()
 	d := newDepot(t)
@@ -283,6 +298,8 @@ func TestNoDirectLinks(t *testing.T) {
 
 // Two of three newcomers lack a state that one peer has: it sends it once, round
 // the ring. That is also so at the start, if all begin differently.
+//
+// Promise: state transfer.
 func TestStateRoundTheRing(t *testing.T) {
 	t.Parallel()
 	d := newDepot(t)
@@ -305,6 +322,8 @@ func TestStateRoundTheRing(t *testing.T) {
 }
 
 // Parts of the state that the newcomer has already do not travel.
+//
+// Promise: state transfer.
 func TestEqualPartsStay(t *testing.T) {
 	t.Parallel()
 	d := newDepot(t)

@@ -133,6 +133,10 @@ func (h *hoard) verify(dir string) {
 // Peers that carry something join, leave, write checkpoints and ask, at any time, and in
 // some runs one is killed. All see the same steps as whole; and if nobody died, nothing
 // that anybody has found is missing in the end, or in a checkpoint.
+//
+// This assumes that all peers call Carries.
+//
+// Promise: planned changes.
 func TestWholeSteps(t *testing.T) {
 	t.Parallel()
 	seeds.Each(t, 8, func(t *testing.T, seed uint64) {

@@ -53,6 +53,10 @@ func (d *netPair) hash() string {
 
 // One peer and two come to the same, whichever machine computes, and if the second net steps more
 // rarely, too.
+//
+// Each sample is used once only if the samples come from Shards.
+//
+// Promise: every sample once.
 func TestNetsInTurns(t *testing.T) {
 	for _, tt := range []struct {
 		every       uint64
@@ -105,6 +109,8 @@ func TestNetsInTurns(t *testing.T) {
 
 // One of three peers fails between the steps of both nets, or before, and another comes later. All end
 // with the same nets, and each has stepped as often as the group.
+//
+// Promise: every sample once.
 func TestNetsInTurnsLoseAndGainPeers(t *testing.T) {
 	errLost := errors.New("lost")
 	for _, between := range []bool{false, true} {

@@ -63,6 +63,8 @@ func TestOthers(t *testing.T) {
 
 // A group of two may have no more. Who comes is told so, and let in if one of
 // the two leaves in time.
+//
+// Promise: one group.
 func TestLimit(t *testing.T) {
 	inMemory(t, func(w *world) {
 		first := w.start(Config{ID: "a", Expect: 2, Limit: 2})
@@ -166,6 +168,8 @@ func TestParsePolicy(t *testing.T) {
 }
 
 // Two against two: all wait and say why, and go on together when the cut heals.
+//
+// Promise: partitions.
 func TestHalvesPause(t *testing.T) {
 	inMemory(t, func(w *world) {
 		core, logs := observer.New(zap.WarnLevel)
@@ -198,6 +202,8 @@ func TestHalvesPause(t *testing.T) {
 }
 
 // Three against one, which stops by its policy; the others do not.
+//
+// Promise: partitions.
 func TestMinorityStops(t *testing.T) {
 	inMemory(t, func(w *world) {
 		c := new(cable)
@@ -214,6 +220,10 @@ func TestMinorityStops(t *testing.T) {
 }
 
 // One against one, and the preferred one goes on; the other comes back.
+//
+// This assumes that all peers have the preference of the founder.
+//
+// Promise: partitions.
 func TestPreferredGoesOn(t *testing.T) {
 	inMemory(t, func(w *world) {
 		c := new(cable)
@@ -235,6 +245,10 @@ func TestPreferredGoesOn(t *testing.T) {
 
 // With a witness one of two goes on, whoever is cut off. The witness ends when
 // the peers have left.
+//
+// One of the two hosts must reach the witness.
+//
+// Promise: partitions.
 func TestWitness(t *testing.T) {
 	inMemory(t, func(w *world) {
 		c := new(cable)

@@ -138,6 +138,8 @@ func (w *world) find(id string, view uint64, dead ...string) *Node {
 
 // Two homes go on by their tunnel when the cloud has gone, and through an outage of their own. They still call
 // at its address minutes later.
+//
+// Promise: reachability.
 func TestTunnelOutlivesRelay(t *testing.T) {
 	inMemory(t, func(w *world) {
 		w.ctx = w.Context()
@@ -165,6 +167,8 @@ func TestTunnelOutlivesRelay(t *testing.T) {
 }
 
 // Two homes have no tunnel to each other, but each has one to a third, which relays for them.
+//
+// Promise: reachability.
 func TestRelayByTunnels(t *testing.T) {
 	inMemory(t, func(w *world) {
 		cloud, homes := w.homes(3)
@@ -227,6 +231,8 @@ func TestLastRelayLingers(t *testing.T) {
 
 // A home is half of its view, and its proof of the cloud's death comes too late. It waits for as long as it
 // takes, and goes on when the cloud's host says that the dead has known no later view; not if it names another.
+//
+// Promise: one group.
 func TestFindReportsDeaths(t *testing.T) {
 	for _, later := range []uint64{0, 1} {
 		inMemory(t, func(w *world) {
@@ -284,6 +290,8 @@ func TestSecondGroupIsNoticed(t *testing.T) {
 
 // A host that could be dialed gets another address. It hears that it has moved, and takes part in the next
 // view, for which it is needed; then it leaves, and joins from where it is.
+//
+// Promise: reachability.
 func TestDialableMoves(t *testing.T) {
 	inMemory(t, func(w *world) {
 		a := w.public("a", "203.0.113.1")

@@ -101,6 +101,8 @@ func (w *world) duo(log *zap.Logger) (a, b *Node, v View) {
 
 // All that a peer has sent while it joined is sent again when it is dead, as it
 // was and with some bits changed. Nobody joins, and nobody cares.
+//
+// Promise: authentication.
 func TestReplayedJoin(t *testing.T) {
 	t.Parallel()
 	w := onMachine(t)
@@ -149,6 +151,11 @@ func (r *recorder) replay(t *testing.T, to string) {
 
 // While thousands of connections say nothing and all kinds of strangers come and
 // go, the view stays, a peer gets in, and memory, goroutines and files are bounded.
+//
+// A thorough run takes -halfopen 10000. Peers are kept out only while more new connections than the limit arrive
+// within each round trip.
+//
+// Promise: hostile traffic.
 func TestHostileNetwork(t *testing.T) {
 	t.Parallel()
 	w := onMachine(t)
@@ -192,6 +199,8 @@ func openFiles(t *testing.T) int {
 
 // Peers of other versions and runs, and those with another secret, are named in
 // the log of who refused them.
+//
+// Promise: authentication.
 func TestRefusalsAreNamed(t *testing.T) {
 	for _, tt := range []struct {
 		said string

@@ -331,6 +331,8 @@ func ask(client *http.Client, addr string) (string, error) {
 // One peer has a public address, two are in homes of their own whose private addresses are the
 // same. They form a group, and each reaches each. When one of the homes' peers is killed, the
 // others go on.
+//
+// Promise: reachability.
 func TestBehindRouters(t *testing.T) {
 	l := newLab(t)
 	l.house("tower", "203.0.113.1")
@@ -361,6 +363,8 @@ func TestBehindRouters(t *testing.T) {
 
 // A laptop goes from its home to a phone's network. It stays the peer that it is, in the same
 // view, and the others reach it there.
+//
+// Promise: reachability.
 func TestRoaming(t *testing.T) {
 	if testing.Short() {
 		t.Skip("TestBehindRouters has the most of it")
@@ -391,6 +395,8 @@ func TestRoaming(t *testing.T) {
 
 // Two peers share a home, and the third has a public address. When that one dies the others go
 // on, since they reach each other at home; and when one of them dies, so does the last.
+//
+// Promise: reachability.
 func TestNeighbours(t *testing.T) {
 	if testing.Short() {
 		t.Skip("TestBehindRouters has the most of it")

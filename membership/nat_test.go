@@ -33,6 +33,10 @@ func (w *world) reach(string) bool { return !w.apart.Load() }
 
 // Two peers that nobody can dial join through one that everybody can. They are members, and all
 // talk to all: by signals, and by streams, of which both ends know the way.
+//
+// The public peer must accept TCP; it needs no UDP.
+//
+// Promise: reachability.
 func TestHidden(t *testing.T) {
 	inMemory(t, func(w *world) {
 		a := w.public("a", "203.0.113.1")
@@ -139,6 +143,8 @@ func TestReplacementAtTheSameAddress(t *testing.T) {
 
 // One of two lives, and is cut off. The other gives it up and goes on; the first does not, and
 // hears that it is out when it is back.
+//
+// Promise: one group.
 func TestGivenUp(t *testing.T) {
 	for _, lives := range []bool{true, false} {
 		inMemory(t, func(w *world) {
@@ -213,6 +219,10 @@ func (w *world) all(direct [][2]*Node, nodes ...*Node) {
 
 // Two peers share a home, and the third has a public address. When that one dies the others go
 // on, since they reach each other at home; and when one of them dies, so does the last.
+//
+// The survivors must be a majority, and share a network or have tunnels.
+//
+// Promise: reachability.
 func TestAtHome(t *testing.T) {
 	inMemory(t, func(w *world) {
 		tower := w.public("tower", "203.0.113.1")
@@ -229,6 +239,10 @@ func TestAtHome(t *testing.T) {
 
 // A laptop goes from its home to a phone's network. It stays the peer that it is, in the same
 // view, and the others reach it there.
+//
+// It must open a connection from the new network within 10 s.
+//
+// Promise: reachability.
 func TestMoves(t *testing.T) {
 	inMemory(t, func(w *world) {
 		tower := w.public("tower", "203.0.113.1")
@@ -248,6 +262,8 @@ func TestMoves(t *testing.T) {
 // The founder is behind a router that forwards its port, as a cloud machine is whose public
 // address is not its own. It does not know that address, and the others come through it, or
 // through who has.
+//
+// Promise: reachability.
 func TestForwarded(t *testing.T) {
 	inMemory(t, func(w *world) {
 		cloud := w.start(Config{ID: "cloud", Bind: "192.168.1.2:7946", host: w.net.Host("192.168.1.2", "203.0.113.1").Forward(), Reach: w.reach})

@@ -106,6 +106,8 @@ func TestLongTextIsCut(t *testing.T) {
 
 // TestDeadPeer kills one of n peers. The others know within milliseconds, and
 // know which.
+//
+// Promise: failure detection.
 func TestDeadPeer(t *testing.T) {
 	for _, size := range []int{2, 3, 4, 7} {
 		for name, busy := range map[string]func([]*ring.Ring) func(){"readers": readAll, "stuck": sendAll} {
@@ -205,12 +207,15 @@ func TestStuckSendersLive(t *testing.T) {
 	})
 }
 
+// Promise: failure detection.
 func TestSilentPeerIsFound(t *testing.T) {
 	findsSilent(t, ring.Config{Epoch: 2, Silence: 2 * time.Second}, "p1 has been silent for 2s", 500*time.Millisecond)
 }
 
 // TestBusyMachineIsAllowedFor: a peer falls silent where twelve tasks want each
 // processor. It is given up later, and the error says for what reason.
+//
+// Promise: failure detection.
 func TestBusyMachineIsAllowedFor(t *testing.T) {
 	findsSilent(t, ring.Config{Load: func() float64 { return 12 }}, "p1 has been silent for 2s, 1s and what the load of this machine explains", 300*time.Millisecond)
 }

@@ -84,6 +84,7 @@ func TestHeaderBitFlips(t *testing.T) {
 	}
 }
 
+// Promise: hostile traffic.
 func FuzzParseHeader(f *testing.F) {
 	f.Add(full.AppendTo(nil))
 	f.Add(Header{Kind: Data, Length: MaxBody}.AppendTo(nil))

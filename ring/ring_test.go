@@ -61,6 +61,7 @@ func drain(l *ring.Lane) error {
 	}
 }
 
+// Promise: intact frames.
 func TestRingCarriesFrames(t *testing.T) {
 	for _, size := range []int{2, 3, 5} {
 		synctest.Test(t, func(t *testing.T) {

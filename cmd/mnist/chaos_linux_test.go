@@ -64,6 +64,9 @@ func (j *job) has(pattern string) {
 // Real processes in networks of their own are cut two against two: no half goes
 // on, all say why, and they go on together. chaos itself looks for a second group,
 // a lost or repeated sample, and different bits.
+//
+// Promise: one group.
+// Promise: partitions.
 func TestRealHalves(t *testing.T) {
 	parallel(t)
 	needNamespaces(t)
@@ -88,6 +91,8 @@ func TestRealHalves(t *testing.T) {
 }
 
 // One of four is cut off: the three go on, and it comes back to them.
+//
+// Promise: one group.
 func TestRealMinority(t *testing.T) {
 	needLong(t)
 	needNamespaces(t)

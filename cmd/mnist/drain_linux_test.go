@@ -78,6 +78,8 @@ func (j *job) audited(file string, steps uint64) {
 
 // A worker that gets SIGTERM, or that ringrun drain names, leaves between two
 // steps, whichever it is.
+//
+// Promise: planned changes.
 func TestRealDrain(t *testing.T) {
 	parallel(t)
 	for _, victims := range [][]int{{0}, {2}, {1, 3}} {
@@ -106,6 +108,8 @@ func TestRealDrain(t *testing.T) {
 
 // A launcher that gets SIGTERM drains its workers; nobody goes on, and that is no
 // failure.
+//
+// Promise: planned changes.
 func TestRealDrainOfAll(t *testing.T) {
 	parallel(t)
 	j := startJob(t, "-n", "3", "PROG", "-epochs", endless)
@@ -117,6 +121,8 @@ func TestRealDrainOfAll(t *testing.T) {
 }
 
 // The audit is right although the worker that writes it is killed in the middle.
+//
+// Promise: complete audit.
 func TestRealAudit(t *testing.T) {
 	parallel(t)
 	file := filepath.Join(t.TempDir(), "audit")

@@ -338,6 +338,9 @@ func needLong(t *testing.T) {
 }
 
 // Whoever is killed, the others go on within a second and end alike.
+//
+// Promise: survivors continue.
+// Promise: atomic steps.
 func TestRealKill(t *testing.T) {
 	parallel(t)
 	for _, tt := range []struct {
@@ -375,6 +378,8 @@ func TestRealKill(t *testing.T) {
 
 // A peer that is stopped is left out; when it goes on, it joins again, at the address where others may
 // look for it. A worker that starts later takes part and ends with the same parameters.
+//
+// Promise: failure detection.
 func TestRealStop(t *testing.T) {
 	parallel(t)
 	for _, victim := range []int{0, 2} {
@@ -405,6 +410,8 @@ func TestRealStop(t *testing.T) {
 
 // A peer that was left out goes on when the others have done all steps: they wait
 // for it, and it ends with what they have.
+//
+// Promise: one result.
 func TestRealBackInTime(t *testing.T) {
 	needLong(t)
 	j := startJob(t, "-n", "3", "-silence", "1s", "PROG", "-steps", "300")
@@ -418,6 +425,10 @@ func TestRealBackInTime(t *testing.T) {
 
 // One that goes on when the others have ended learns that the run is over: it ends
 // well, saves nothing, and says so.
+//
+// This holds for a peer that was stopped, or whose launcher has heard of the end from another worker.
+//
+// Promise: one result.
 func TestRealTooLate(t *testing.T) {
 	needLong(t)
 	file := filepath.Join(t.TempDir(), "params")
@@ -451,6 +462,8 @@ func hashOf(params []float32) string {
 }
 
 // A peer that gets no CPU for a moment stays where it is.
+//
+// Promise: failure detection.
 func TestRealPause(t *testing.T) {
 	parallel(t)
 	const silence = 5 * time.Second

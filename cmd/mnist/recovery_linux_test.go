@@ -18,7 +18,7 @@ import (
 )
 
 // How long recovery takes, from the signal to the next committed step; the bars of
-// a long run are those of docs/protocol.md. In a short one, on a machine that may be
+// a long run stand at TestRealRecovery. In a short one, on a machine that may be
 // busy with other tests, only what hangs fails, and what waits for silence.
 //
 //	go test ./cmd/mnist -run TestRealRecovery -v -recoveries 20
@@ -96,6 +96,12 @@ func recovery(t *testing.T, victim int, sig syscall.Signal, silence time.Duratio
 	return took
 }
 
+// After a SIGKILL of one of four peers the next step is committed within 0.3 s (median) and 1 s (worst); after a
+// SIGSTOP, within the silence and 0.5 s. This assumes that the host of the victim lives, and that the others get a
+// processor.
+//
+// Promise: failure detection.
+// Promise: survivors continue.
 func TestRealRecovery(t *testing.T) {
 	parallel(t)
 	for _, tt := range []struct {

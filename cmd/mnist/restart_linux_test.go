@@ -16,6 +16,10 @@ import (
 // Everything is killed: the launcher, its agents and all peers. The same command
 // goes on from the last checkpoint, and after 50 steps the parameters have the bits
 // that they have in a run that nobody disturbed and that wrote no checkpoints.
+//
+// Equal bits need the same binary, kind of CPU, rank order and shares (-shares even, or -replay).
+//
+// Promise: resumption.
 func TestRealRestart(t *testing.T) {
 	parallel(t)
 	for _, n := range []int{2, 3} {

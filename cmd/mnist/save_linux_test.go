@@ -11,6 +11,8 @@ import (
 
 // The first peer is killed while it writes the model, into a pipe that has taken the
 // beginning and no more. The next one writes all of it.
+//
+// Promise: one result.
 func TestRealKillWhileSaving(t *testing.T) {
 	parallel(t)
 	launcher(t)

@@ -45,6 +45,8 @@ func TestRestartTogether(t *testing.T) {
 
 // A run of two that needs two waits for another in the place of one that was killed. One more
 // has to wait until there is room.
+//
+// Promise: one group.
 func TestMinAndMax(t *testing.T) {
 	parallel(t)
 	s := newStage(t)

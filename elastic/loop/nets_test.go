@@ -41,6 +41,10 @@ func (p *pair) learn(t *Trainer, samples elastic.Samples, every uint64, before f
 
 // Two nets come to the same with one peer and with two; so they do if one of three peers fails
 // on the way.
+//
+// Each sample is used once only if the samples come from Shards.
+//
+// Promise: every sample once.
 func TestNetsInTurns(t *testing.T) {
 	errLost := errors.New("lost")
 	for _, every := range []uint64{1, 2} {

@@ -30,6 +30,8 @@ func TestHelloRoundTrip(t *testing.T) {
 }
 
 // FuzzHello: what is read as a hello is written as the same bytes, and not a byte more is read.
+//
+// Promise: hostile traffic.
 func FuzzHello(f *testing.F) {
 	for _, format := range formats {
 		f.Add(format.encodeHello(Hello{Run: "r", ID: "a", Extra: []byte("more")}, newNonce()))
@@ -48,6 +50,8 @@ func checkHello(t *testing.T, b []byte) {
 }
 
 // FuzzMessage: likewise for any message.
+//
+// Promise: hostile traffic.
 func FuzzMessage(f *testing.F) {
 	f.Add([]byte("\x01\x00\x03abc"))
 	f.Fuzz(func(t *testing.T, b []byte) {

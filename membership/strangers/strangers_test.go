@@ -86,6 +86,8 @@ func TestLeave(t *testing.T) {
 }
 
 // The first refusal is reported at once, and then at most one line a minute.
+//
+// Promise: hostile traffic.
 func TestReports(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var mu sync.Mutex // guards lines

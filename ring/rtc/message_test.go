@@ -129,6 +129,7 @@ func removeLines(s, prefix string) string {
 	return strings.Join(kept, "")
 }
 
+// Promise: hostile traffic.
 func FuzzMessage(f *testing.F) {
 	s := sdp(f)
 	e := edge{From: "a", To: "b", Epoch: 7, Lane: 2}
@@ -154,6 +155,7 @@ func FuzzMessage(f *testing.F) {
 	})
 }
 
+// Promise: hostile traffic.
 func FuzzDescription(f *testing.F) {
 	f.Add(sdp(f))
 	f.Fuzz(func(t *testing.T, sdp string) {

@@ -13,6 +13,8 @@ import (
 
 // FuzzLink: whatever the other end has in its memory, a link returns the frames
 // that are there, and an error after them.
+//
+// Promise: hostile traffic.
 func FuzzLink(f *testing.F) {
 	frame := ring.Header{Kind: ring.Data, Epoch: 1, Length: 3}.AppendTo(nil)
 	frame = append(append(append(frame, make([]byte, slotBytes-len(frame))...), "abc"...), make([]byte, slotBytes-3)...)

@@ -67,6 +67,8 @@ func openRing(t *testing.T, tr *Transport, silence time.Duration) (*ring.Ring, e
 // TestDeath: a process is killed, or stopped, while it sleeps or sends. Its
 // neighbour notices, without Silence or because of it, and nothing is left of the
 // dead one.
+//
+// Promise: failure detection.
 func TestDeath(t *testing.T) {
 	ringtest.CheckLeaks(t)
 	checkHoldings(t)

@@ -99,6 +99,10 @@ func TestBroken(t *testing.T) {
 }
 
 // TestReadOnly: who gets a segment can do nothing to it.
+//
+// This relies on the seals that Linux puts on shared memory.
+//
+// Promise: intact frames.
 func TestReadOnly(t *testing.T) {
 	s, fd, err := newSegment(minRing)
 	if err != nil {

@@ -43,6 +43,8 @@ func group(t testing.TB, n int, change func(i int, cfg *Config)) []*Transport {
 
 // TestTransport holds rings of three sizes to the suite. The suites mostly wait, so they run side by
 // side, however few processors there are.
+//
+// Promise: intact frames.
 func TestTransport(t *testing.T) {
 	ringtest.CheckLeaks(t)
 	checkHoldings(t)

@@ -11,6 +11,8 @@ import (
 )
 
 // FuzzLink: a link returns the frames that are in the bytes, and then fails.
+//
+// Promise: hostile traffic.
 func FuzzLink(f *testing.F) {
 	frame := ring.Header{Kind: ring.Data, Epoch: 1, Length: 3}.AppendTo(nil)
 	f.Add(append(append(frame, "abc"...), ring.Header{Kind: ring.Bye}.AppendTo(nil)...), uint8(2))

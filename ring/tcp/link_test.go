@@ -54,6 +54,8 @@ func newTLS() *tls.Config {
 func always(_ int, cfg *Config) { cfg.TLS, cfg.Privacy = testTLS(), Always }
 
 // TestPrivacy opens links between peers of different settings.
+//
+// Promise: encryption.
 func TestPrivacy(t *testing.T) {
 	ringtest.CheckLeaks(t)
 	never, between := Never, BetweenHosts
@@ -157,6 +159,8 @@ func (r *recorder) has(s string) bool {
 
 // TestForgedBytes: a byte that changes on the way breaks an encrypted link, and
 // none of what was forged is read.
+//
+// Promise: encryption.
 func TestForgedBytes(t *testing.T) {
 	ringtest.CheckLeaks(t)
 	for _, plain := range []bool{false, true} {
@@ -214,6 +218,8 @@ func (f *forger) Write(b []byte) (int, error) {
 
 // TestOtherAuthority: whoever knows the secret of the handshake but has other
 // certificates gets no link.
+//
+// Promise: encryption.
 func TestOtherAuthority(t *testing.T) {
 	ringtest.CheckLeaks(t)
 	ctx, cancel := context.WithCancel(t.Context())

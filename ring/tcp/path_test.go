@@ -154,6 +154,8 @@ func (s spy) Write(b []byte) (int, error) {
 }
 
 // TestDetourIsSealed: who carries a detour does not read it, though all are on one host.
+//
+// Promise: encryption.
 func TestDetourIsSealed(t *testing.T) {
 	ringtest.CheckLeaks(t)
 	var seen bytes.Buffer

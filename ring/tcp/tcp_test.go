@@ -40,6 +40,8 @@ func group(t testing.TB, n int, change func(i int, cfg *Config)) []*Transport {
 
 // TestTransport holds links of every kind to the suite. The suites mostly wait, so they run side by
 // side, however few processors there are.
+//
+// Promise: intact frames.
 func TestTransport(t *testing.T) {
 	ringtest.CheckLeaks(t)
 	var suites sync.WaitGroup

@@ -46,6 +46,10 @@ func fileOf(c *Copy) []byte {
 
 func check(b []byte) (Header, error) { return verify(bytes.NewReader(b), int64(len(b))) }
 
+// A file under its final name is whole if the disk keeps what it has synced. Otherwise its SHA-256 shows the
+// damage.
+//
+// Promise: whole checkpoints.
 func TestCheckpointFile(t *testing.T) {
 	good := fileOf(someCheckpoint())
 	h, err := check(good)
@@ -85,6 +89,7 @@ func TestVersion1(t *testing.T) {
 	}
 }
 
+// Promise: whole checkpoints.
 func FuzzCheckpoint(f *testing.F) {
 	good := fileOf(someCheckpoint())
 	f.Add(good)
@@ -102,6 +107,10 @@ func FuzzCheckpoint(f *testing.F) {
 }
 
 // What writers that died have left is removed, and what lies ahead is not.
+//
+// At most Keep files up to the newest remain, and files of other trainings are not touched.
+//
+// Promise: whole checkpoints.
 func TestPrune(t *testing.T) {
 	dir := t.TempDir()
 	c := someCheckpoint()
@@ -126,6 +135,10 @@ func TestPrune(t *testing.T) {
 }
 
 // A disk with room for fewer checkpoints than are kept has the newest all the same.
+//
+// This assumes that no other program takes the room that is freed.
+//
+// Promise: whole checkpoints.
 func TestFullDisk(t *testing.T) {
 	for room := 1; room <= 3; room++ {
 		dir := t.TempDir()

@@ -98,6 +98,8 @@ type saver struct {
 // Peers die wherever they are: before they write, in the middle of that, when some of the others
 // have heard of it. Who lives comes through, and then all files are there. Nobody goes on
 // before that, and no file is written again but for a death.
+//
+// Promise: one result.
 func TestSaves(t *testing.T) {
 	const files = 3
 	seeds.Each(t, 2000, func(t *testing.T, seed uint64) {

@@ -126,6 +126,8 @@ func TestRoundsHaveAllSamples(t *testing.T) {
 
 // Rounds are cut short, and peers die with what they had in hand: a run of so many steps learns from
 // as many samples as one in which nothing happens, and uses each once in a walk.
+//
+// Promise: every sample once.
 func TestLostPartsOfRoundsComeAgain(t *testing.T) {
 	seeds.Each(t, 500, func(t *testing.T, seed uint64) {
 		rng := rand.New(rand.NewPCG(seed, 0))

@@ -78,6 +78,8 @@ func part(share []float64, peer int) float64 { return share[peer] * float64(len(
 
 // However busy the host is, equal peers keep about equal shares: none has less than half of an even one
 // for long, and most never do.
+//
+// Promise: balanced shares.
 func TestEqualPeersOnABusyHost(t *testing.T) {
 	seeds.Each(t, 100, func(t *testing.T, seed uint64) {
 		rng := rand.New(rand.NewPCG(seed, 0))
@@ -103,6 +105,8 @@ func TestEqualPeersOnABusyHost(t *testing.T) {
 }
 
 // A peer that has half the speed for a while has half a share within 5 s, and its own back within 10.
+//
+// Promise: balanced shares.
 func TestHalfTheSpeed(t *testing.T) {
 	seeds.Each(t, 100, func(t *testing.T, seed uint64) {
 		rng := rand.New(rand.NewPCG(seed, 0))

@@ -88,6 +88,7 @@ func (h *hall) end(b *Balance, units int) float64 {
 	return last * speed / float64(units)
 }
 
+// Promise: balanced shares.
 func TestEqualPeersRest(t *testing.T) {
 	seeds.Each(t, 200, func(t *testing.T, seed uint64) {
 		rng := rand.New(rand.NewPCG(seed, 0))
@@ -105,6 +106,8 @@ func TestEqualPeersRest(t *testing.T) {
 }
 
 // Wherever the load goes, at any moment of a look, shares have followed after some, and hardly change then.
+//
+// Promise: balanced shares.
 func TestSharesFollow(t *testing.T) {
 	const patience = 40 // looks, of 0.4 s each
 	seeds.Each(t, 200, func(t *testing.T, seed uint64) {
@@ -148,6 +151,8 @@ func TestSharesFollow(t *testing.T) {
 
 // The more peers there are, the longer the slowest of them takes in each look, by noise alone. They keep
 // the shares that suit them.
+//
+// Promise: balanced shares.
 func TestManyPeersRest(t *testing.T) {
 	seeds.Each(t, 10, func(t *testing.T, seed uint64) {
 		rng := rand.New(rand.NewPCG(seed, 0))

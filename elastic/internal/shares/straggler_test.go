@@ -44,6 +44,10 @@ func (c troop) work(seed uint64, wait func(*Timeout) time.Duration) float64 {
 
 // Whatever a peer does, the others are nearly as fast as with the best time to wait for it that there
 // is, always and never included.
+//
+// The loss is at most a twentieth, if the peer goes on being late in the same way.
+//
+// Promise: balanced shares.
 func TestPatience(t *testing.T) {
 	seeds.Each(t, 50, func(t *testing.T, seed uint64) {
 		rng := rand.New(rand.NewPCG(seed, 1))

@@ -58,6 +58,8 @@ func TestWays(t *testing.T) {
 
 // The same state has the same manifest, however it is written, and every byte
 // counts.
+//
+// Promise: state transfer.
 func TestManifest(t *testing.T) {
 	b := make([]byte, 2*PieceBytes+77)
 	for i := range b {
@@ -94,6 +96,10 @@ func TestManifest(t *testing.T) {
 }
 
 // What others say about a state is checked before memory is taken for it.
+//
+// A manifest has at most 8 MiB.
+//
+// Promise: hostile traffic.
 func TestManifestsThatLie(t *testing.T) {
 	m := manifest{bytes: 3 * PieceBytes, hashes: []uint64{1, 2, 3}}
 	for name, tt := range map[string]struct {
@@ -135,6 +141,8 @@ func TestSalvage(t *testing.T) {
 }
 
 // FuzzManifest: what describes a state has as many pieces as the state.
+//
+// Promise: hostile traffic.
 func FuzzManifest(f *testing.F) {
 	m := manifest{bytes: PieceBytes + 5, hashes: []uint64{1, 2}}
 	f.Add(m.encode(), m.bytes, m.sum())

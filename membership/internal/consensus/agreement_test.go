@@ -35,6 +35,14 @@ var update = flag.Bool("update", false, "write the golden files anew")
 //
 // A peer that finds the ring of its view broken renews it by itself: at once when
 // somebody is dead, after a second when somebody is silent.
+//
+// A lone survivor continues if the hosts of the dead refuse connections, also if it had no processor for up to 2 s.
+// A draining peer does not wait for peers whose deaths are proven.
+//
+// Promise: one group.
+// Promise: survivors continue.
+// Promise: partitions.
+// Promise: planned changes.
 func TestScripts(t *testing.T) {
 	files, err := filepath.Glob("testdata/agreement/*.txt")
 	if err != nil || len(files) == 0 {

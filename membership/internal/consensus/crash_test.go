@@ -11,6 +11,8 @@ import (
 // TestCrashAtEveryMessage lets a peer die before it sends the first message of a
 // story, then the second, and so on, whoever sends it: proposers, acceptors,
 // newcomers, witnesses. The others must agree in the end, and never be two groups.
+//
+// Promise: one group.
 func TestCrashAtEveryMessage(t *testing.T) {
 	for _, story := range []string{
 		"group a b c d; kill b",
@@ -112,6 +114,8 @@ func (w *world) waits() bool {
 
 // However long a proposer waits for those who are silent, two who cannot hear each
 // other do not interrupt each other for ever.
+//
+// Promise: survivors continue.
 func TestPatienceGrows(t *testing.T) {
 	for _, grace := range []int{1, grace, 20, 30} {
 		w := newWorld(nil)
@@ -133,6 +137,8 @@ func TestPatienceGrows(t *testing.T) {
 
 // A proposer that is heard has time to wait for those who are silent, although
 // messages are slow: the next in rank does not interrupt it.
+//
+// Promise: survivors continue.
 func TestProposerIsLeftInPeace(t *testing.T) {
 	w := newWorld(rand.New(rand.NewPCG(1, 1)))
 	w.net.delay, w.rough = 5, true

@@ -121,6 +121,8 @@ func TestDecodeNotMessages(t *testing.T) {
 
 // FuzzDecode feeds the parser noise. What it takes must survive a round trip, and
 // must not harm an agreement, from whomever it comes.
+//
+// Promise: hostile traffic.
 func FuzzDecode(f *testing.F) {
 	for _, m := range sayings() {
 		f.Add(m.Encode())

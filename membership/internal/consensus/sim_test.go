@@ -20,6 +20,13 @@ const (
 // TestSimulation lets groups live through crashes, cuts, stops, joins, leaves and
 // false suspicion on a bad network, each seed another story. What must hold is
 // checked at each event (world.note), and at the end of a calm time (settled).
+//
+// A thorough run takes -seeds 20000. The promises assume that proofs of death are sound, and that clocks run at
+// about the same rate.
+//
+// Promise: one group.
+// Promise: survivors continue.
+// Promise: planned changes.
 func TestSimulation(t *testing.T) {
 	var sum tally
 	seeds.Each(t, 300, func(t *testing.T, seed uint64) {
@@ -36,6 +43,8 @@ func TestSimulation(t *testing.T) {
 }
 
 // TestPlantedFaults breaks the protocol on purpose, and sees the simulation find it.
+//
+// Promise: one group.
 func TestPlantedFaults(t *testing.T) {
 	const enough = 6000
 	tried := []uint64{1, 7, 166, 207, 223, 420, 596, 645, 968} // each has found some fault before

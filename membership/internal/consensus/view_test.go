@@ -62,6 +62,8 @@ func TestSuccessorWithWitnesses(t *testing.T) {
 }
 
 // A preferred member breaks ties, and needs no proof of death.
+//
+// Promise: partitions.
 func TestPreferred(t *testing.T) {
 	for _, tt := range []struct {
 		view, prefer, dead, have string
@@ -131,6 +133,8 @@ func TestQuorum(t *testing.T) {
 
 // TestQuorumsMeet compares all pairs of quorums of small views: two that share no
 // member must each need the death of all of the other, which cannot be.
+//
+// Promise: one group.
 func TestQuorumsMeet(t *testing.T) {
 	for n := 1; n <= 5; n++ {
 		all := peers(strings.Join(strings.Split("abcde"[:n], ""), " "))

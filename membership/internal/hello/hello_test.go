@@ -73,6 +73,8 @@ func TestHello(t *testing.T) {
 }
 
 // Whoever is not one of us is told apart by name.
+//
+// Promise: authentication.
 func TestHelloMismatch(t *testing.T) {
 	for _, tt := range []struct {
 		name         string
@@ -117,6 +119,8 @@ func TestHelloForgedProof(t *testing.T) {
 }
 
 // A proof heard in one handshake is of no use in the next.
+//
+// Promise: authentication.
 func TestHelloReplay(t *testing.T) {
 	a, b := identity("a", "run", testSecret), identity("b", "run", testSecret)
 	var said bytes.Buffer
@@ -151,6 +155,10 @@ func (t tee) Write(b []byte) (int, error) {
 
 // A peer of another version is named on both sides: one of version 4, and one whose bodies hold
 // anything.
+//
+// This assumes that all versions begin their hello in the same way.
+//
+// Promise: authentication.
 func TestHelloVersion(t *testing.T) {
 	ours := identity("a", "run", testSecret)
 	theirs := message(4, Stream, "\x03run\x01b"+strings.Repeat("?", startBytes+32))
@@ -192,6 +200,8 @@ func TestHelloStranger(t *testing.T) {
 }
 
 // Nobody gets past the handshake with bytes made up beforehand.
+//
+// Promise: hostile traffic.
 func FuzzHandshake(f *testing.F) {
 	d := identity("a", "run", testSecret)
 	f.Fuzz(func(t *testing.T, b []byte) {

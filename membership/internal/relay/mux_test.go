@@ -148,6 +148,8 @@ func TestMuxEnds(t *testing.T) {
 }
 
 // Whatever frames come, nothing panics or blocks, and no stream holds more than its window.
+//
+// Promise: hostile traffic.
 func FuzzMux(f *testing.F) {
 	s := &muxStream{id: 1}
 	f.Add(bytes.Join([][]byte{s.frame(frameOpen, nil), s.frame(frameData, []byte("x")), s.frame(frameClose, nil), s.frame(frameClose, nil)}, nil))

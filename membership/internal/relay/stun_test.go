@@ -43,6 +43,8 @@ func TestNoSTUN(t *testing.T) {
 }
 
 // No answer is longer than a fair question, whatever comes; other packets are left to others.
+//
+// Promise: hostile traffic.
 func FuzzTakeSTUN(f *testing.F) {
 	ask, err := stun.Build(stun.TransactionID, stun.BindingRequest)
 	if err != nil {

@@ -54,6 +54,7 @@ func TestVirtualAddr(t *testing.T) {
 	}
 }
 
+// Promise: hostile traffic.
 func FuzzParsePacket(f *testing.F) {
 	f.Add(packet{hops: 1, to: netip.MustParseAddrPort("10.0.0.1:1"), from: netip.AddrPortFrom(VirtualAddr("b"), 2), data: []byte("x")}.appendTo(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -67,6 +68,7 @@ func FuzzParsePacket(f *testing.F) {
 	})
 }
 
+// Promise: hostile traffic.
 func FuzzReadFrame(f *testing.F) {
 	f.Add(appendFrame(nil, frameDialBack, []byte("token")))
 	f.Add(appendFrame(nil, framePing, make([]byte, 1<<10)))
@@ -90,6 +92,7 @@ func TestMeta(t *testing.T) {
 	}
 }
 
+// Promise: hostile traffic.
 func FuzzParseMeta(f *testing.F) {
 	f.Add(meta{Through: []string{"a", "b"}, Near: netip.MustParseAddrPort("192.168.1.2:7"), Site: netip.MustParseAddr("203.0.113.1")}.encode())
 	f.Fuzz(func(t *testing.T, b []byte) {

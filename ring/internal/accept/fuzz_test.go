@@ -11,6 +11,8 @@ import (
 )
 
 // FuzzHello: what is read as a hello is written as the same bytes.
+//
+// Promise: hostile traffic.
 func FuzzHello(f *testing.F) {
 	f.Add(hello{to: "b", epoch: 3, lane: 1}.encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -21,6 +23,8 @@ func FuzzHello(f *testing.F) {
 }
 
 // FuzzStranger: no bytes make a stranger a peer.
+//
+// Promise: hostile traffic.
 func FuzzStranger(f *testing.F) {
 	h := spoken{4, "test", hello{to: "p1", epoch: 1}}.bytes()
 	f.Add(h)
@@ -41,6 +45,8 @@ func FuzzStranger(f *testing.F) {
 }
 
 // FuzzReply: a dialer survives whatever answers it, and never believes it.
+//
+// Promise: hostile traffic.
 func FuzzReply(f *testing.F) {
 	f.Add(append([]byte{challenge, 0, 65}, make([]byte, 65)...))
 	f.Add([]byte("\x02\x00\x05no\x1b[m"))

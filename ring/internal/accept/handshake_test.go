@@ -91,6 +91,8 @@ func dial(t *testing.T, from *guest, epoch uint64) error {
 }
 
 // TestRefusal dials p1 in ways that it must refuse, and reads why.
+//
+// Promise: authentication.
 func TestRefusal(t *testing.T) {
 	other := group(t, 1, func(_ int, g *guest) { g.cfg.ID = "p7" })[0]
 	for _, tt := range []struct {
@@ -217,6 +219,8 @@ func TestImpostor(t *testing.T) {
 }
 
 // TestReplay sends again what a peer once said.
+//
+// Promise: authentication.
 func TestReplay(t *testing.T) {
 	ringtest.CheckLeaks(t)
 	ts := group(t, 2, nil)
@@ -273,6 +277,8 @@ func TestMeddler(t *testing.T) {
 
 // TestStrangers: who cannot speak the protocol learns nothing, and does not
 // disturb those who can.
+//
+// Promise: hostile traffic.
 func TestStrangers(t *testing.T) {
 	ringtest.CheckLeaks(t)
 	ts := group(t, 2, nil)
@@ -328,6 +334,8 @@ func TestSlowStrangerIsDropped(t *testing.T) {
 
 // TestReports: what this peer says of those it has refused, and of whom it is
 // silent.
+//
+// Promise: authentication.
 func TestReports(t *testing.T) {
 	for _, tt := range []struct {
 		change func(h *spoken)

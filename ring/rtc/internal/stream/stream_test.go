@@ -177,6 +177,8 @@ func TestViolations(t *testing.T) {
 }
 
 // A packet that parses is the same after it was encoded and parsed again.
+//
+// Promise: hostile traffic.
 func FuzzPacket(f *testing.F) {
 	f.Add(data{number: 300, offset: 1 << 40, fin: true, ackNow: true, bytes: []byte("gradient")}.appendTo(nil))
 	f.Add((&ack{closed: true, limit: Window, arrived: time.Hour, held: ms, numbers: ranges{{0, 3}, {4, 5}, {200, 900}}}).appendTo(nil))
@@ -205,6 +207,8 @@ func FuzzPacket(f *testing.F) {
 
 // No sequence of packets makes a busy stream panic or spin. Each is preceded by its length, and
 // by the milliseconds that pass before it.
+//
+// Promise: hostile traffic.
 func FuzzReceive(f *testing.F) {
 	var script []byte
 	for _, p := range [][]byte{
