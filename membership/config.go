@@ -136,27 +136,26 @@ const (
 func (c *Config) Settings() settings.Table {
 	most := strconv.Itoa(MaxPeers)
 	return append(settings.About("Finding the others", settings.Table{
-		{At: &c.ID, Env: "RINGRUN_ID", Read: settings.Trim, Help: "name of this peer, another one at each start (default: random)"},
-		{At: &c.Run, Env: "RINGRUN_RUN", Default: "ringrun", Read: settings.Trim, Help: "name of the run; peers of another run are refused by it"},
-		{At: (*secret)(&c.Secret), Env: "RINGRUN_SECRET", Help: "what the peers of a run share and nobody else knows: 16 bytes or more, in hex"},
+		{At: &c.ID, Env: "RINGRUN_ID", Read: settings.Trim, Help: "name of this peer, new at each start (default: random)"},
+		{At: &c.Run, Env: "RINGRUN_RUN", Default: "ringrun", Read: settings.Trim, Help: "name of the run; peers of other runs are refused"},
+		{At: (*secret)(&c.Secret), Env: "RINGRUN_SECRET", Help: "the run's secret: 16 bytes or more, in hex"},
 		{At: &c.Bind, Env: "RINGRUN_BIND", Default: "127.0.0.1:0", Read: settings.Trim, Help: "listen at this `HOST:PORT`, by TCP and UDP; port 0 is any"},
-		{At: &c.Advertise, Env: "RINGRUN_ADVERTISE", Read: settings.Trim, Help: "the others reach this peer at this `HOST` or host:port (default: where it listens)"},
-		{At: &c.Found, Env: "RINGRUN_FOUND", Help: "found a group, unless a peer at RINGRUN_JOIN says that it lives"},
+		{At: &c.Advertise, Env: "RINGRUN_ADVERTISE", Read: settings.Trim, Help: "other peers reach this one at this `HOST` or host:port (default: where it listens)"},
+		{At: &c.Found, Env: "RINGRUN_FOUND", Help: "found a group, unless a peer at RINGRUN_JOIN answers"},
 		{At: (*addresses)(&c.Join), Env: "RINGRUN_JOIN", Help: "join the group that has peers at these `ADDRESSES`: host:port,…"},
 		{At: &c.JoinFile, Env: "RINGRUN_JOIN_FILE", Internal: true, Help: "a `FILE` with further addresses, one a line, which a launcher keeps up to date"},
-		{At: &c.JoinWait, Env: "RINGRUN_JOIN_WAIT", Min: "0", Help: "keep trying to join for this `TIME`, if that is more than 10s: the group may be founded later"},
-		{At: (*addresses)(&c.peers), Env: "RINGRUN_PEERS", Help: "`ADDRESSES` at which peers may be, for processes that another launcher starts anew in their old places"},
-		{At: &c.Expect, Env: "RINGRUN_EXPECT", Min: "1", Max: most, Help: "the group begins with so many peers, or without those who are missing when nobody new has come for a while"},
-		{At: &c.StartTimeout, Env: "RINGRUN_START_TIMEOUT", Default: "10m", Min: "1s", Help: "a founder that too few join ends after this `TIME`"},
-		{At: &c.Party, Env: "RINGRUN_PARTY", Min: "1", Max: most, Help: "this many newcomers join together: the group waits for all of them, for 10s at most, and lets them in at once"},
+		{At: &c.JoinWait, Env: "RINGRUN_JOIN_WAIT", Min: "0", Help: "keep trying to join for this `TIME`, if that is more than 10s"},
+		{At: (*addresses)(&c.peers), Env: "RINGRUN_PEERS", Help: "`ADDRESSES` at which peers may be, for workers that another launcher restarts at their old addresses"},
+		{At: &c.Expect, Env: "RINGRUN_EXPECT", Min: "1", Max: most, Help: "begin with this many peers, or with fewer when no new one has come for a while"},
+		{At: &c.StartTimeout, Env: "RINGRUN_START_TIMEOUT", Default: "10m", Min: "1s", Help: "a founder that too few peers join ends after this `TIME`"},
+		{At: &c.Party, Env: "RINGRUN_PARTY", Min: "1", Max: most, Help: "this many newcomers join together; the group waits 10s at most for them"},
 	}), settings.About("Peers that come and go", settings.Table{
 		{At: &c.Limit, Flag: "max-n", Env: "RINGRUN_MAX_N", Min: "0", Max: most,
-			Help: "the run never has more than `N` peers: further ones are not let in (default: any number)"},
+			Help: "never admit more than `N` peers (default: any number)"},
 		{At: &c.OnPartition, Flag: "on-partition", Env: "RINGRUN_ON_PARTITION", Default: "pause", Read: readPolicy,
-			Help: "when so many peers are silent, and not proven dead, that the others are no majority: " +
-				"`pause|stop|prefer=ID` (they wait; they end; of two halves, the one with that peer goes on)"},
+			Help: "`POLICY` of peers that cannot reach a majority: pause, stop, or prefer=ID, with which the half that has this peer goes on"},
 		{At: (*rate)(&c.RelayRate), Flag: "relay-rate", Env: "RINGRUN_RELAY_RATE", Default: "20Mbit",
-			Help: "each peer relays at most this `RATE` between peers that cannot reach each other"},
+			Help: "each peer relays at most this `RATE` for peers that cannot reach each other"},
 	})...)
 }
 

@@ -87,28 +87,42 @@ type settings struct {
 	average      bool
 }
 
+var usage = example.Usage{Summary: "train a language model that predicts the next character", Topics: [][2]string{
+	{"Training", "steps batch shard lr seed course"},
+	{"Local steps", "local delay average"},
+	{"Text and model", "text bytes context embedding hidden"},
+	{"Model files", "save form load predict sample"},
+}}
+
+// flags binds the options to s.
+func (s *settings) flags(stderr io.Writer) *flag.FlagSet {
+	f := usage.NewFlagSet("charlm")
+	f.SetOutput(stderr)
+	f.Uint64Var(&s.steps, "steps", 4000, "train for `N` steps")
+	f.IntVar(&s.batch, "batch", 128, "predict `N` characters in a step, over all peers")
+	f.IntVar(&s.shard, "shard", 0, "`N` characters in a pass (default: a quarter of the batch)")
+	f.Float64Var(&s.lr, "lr", 0.003, "the largest learning `RATE` of AdamW, with warm-up and cosine decay")
+	f.Uint64Var(&s.seed, "seed", 1, "seed of the weights and of the order of samples")
+	f.StringVar(&s.text, "text", "", "`PATH` of a file or folder to learn, in UTF-8, UTF-16 or Windows-1252; of a folder the Go files, else all texts (default: Go's standard library)")
+	f.IntVar(&s.bytes, "bytes", 1<<20, "learn at most `N` bytes; the text after them is the test")
+	f.IntVar(&s.sample, "sample", 0, "generate `N` characters at the end; with -predict, after each text")
+	f.StringVar(&s.Save, "save", "", "write the model to this safetensors `FILE`")
+	f.StringVar(&s.Load, "load", "", "begin with this `FILE` of -save")
+	f.BoolVar(&s.Predict, "predict", false, "print the bits per character that the model of -load needs for the files")
+	f.StringVar(&s.course, "course", "", "write the learning curve to this `FILE`, one JSON object a second")
+	f.IntVar(&s.local, "local", 0, "take `K` local steps between two all-reduces (default: ringrun's -local)")
+	f.IntVar(&s.delay, "delay", 0, "overlap the all-reduce with the last `N` steps of a round")
+	f.BoolVar(&s.average, "average", false, "end a round with the mean of the weights, without momentum")
+	f.IntVar(&s.shape.context, "context", 8, "predict from the last `N` characters")
+	f.IntVar(&s.shape.embedding, "embedding", 16, "`WIDTH` of a character's embedding")
+	f.IntVar(&s.shape.hidden, "hidden", 256, "`WIDTH` of the hidden layer")
+	s.AddForm(f)
+	return f
+}
+
 func parseSettings(args []string, stderr io.Writer) (settings, error) {
 	var s settings
-	f := flag.NewFlagSet("charlm", flag.ContinueOnError)
-	f.SetOutput(stderr)
-	f.Uint64Var(&s.steps, "steps", 4000, "training `steps`")
-	f.IntVar(&s.batch, "batch", 128, "characters to predict in a step, over all peers, however many there are")
-	f.IntVar(&s.shard, "shard", 0, "characters in one pass of one peer (default a quarter of the batch)")
-	f.Float64Var(&s.lr, "lr", 0.003, "largest learning rate of AdamW; it warms up, then falls along a cosine to 0")
-	f.Uint64Var(&s.seed, "seed", 1, "seed of the weights and of the order of samples")
-	f.StringVar(&s.text, "text", "", "`file or folder` to learn, in UTF-8, UTF-16 or Windows-1252; of a folder the Go files, or all texts if there are none (default: the source of Go's standard library)")
-	f.IntVar(&s.bytes, "bytes", 1<<20, "how much of the text to learn, at most; what follows it is for the test")
-	f.IntVar(&s.sample, "sample", 0, "at the end, let the model write so many characters; with -predict, continue each text by so many")
-	f.StringVar(&s.Save, "save", "", "write the model into this safetensors `file`")
-	f.StringVar(&s.Load, "load", "", "begin with the model in this safetensors `file`, which -save has written")
-	f.BoolVar(&s.Predict, "predict", false, "do not train: print the bits per character that the model of -load needs for the files that follow")
-	f.StringVar(&s.course, "course", "", "write the learning curve into this `file`: one JSON object a second")
-	f.IntVar(&s.local, "local", 0, "local `steps` of each peer between two all-reduces (default: that of ringrun -local)")
-	f.IntVar(&s.delay, "delay", 0, "with -local: the all-reduce overlaps with this many last `steps` of a round")
-	f.BoolVar(&s.average, "average", false, "with -local: rounds end with the mean of all weights, without momentum")
-	f.IntVar(&s.shape.context, "context", 8, "characters that a prediction looks back on")
-	f.IntVar(&s.shape.embedding, "embedding", 16, "width of a character's embedding")
-	f.IntVar(&s.shape.hidden, "hidden", 256, "width of the hidden layer")
+	f := s.flags(stderr)
 	err := s.Parse(f, args, "give those with text to read: charlm -load m.safetensors -predict main.go")
 	if err != nil {
 		return settings{}, err

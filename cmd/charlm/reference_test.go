@@ -1,14 +1,14 @@
 package main
 
 import (
-	"bytes"
+	"io"
 	"testing"
 
 	"github.com/ringrun/ringrun/cmd/internal/reference"
 )
 
 func TestReference(t *testing.T) {
-	var usage bytes.Buffer
-	_, _ = parseSettings([]string{"-h"}, &usage) // an error that there is no more to do
-	reference.Check(t, "charlm", reference.Options(reference.Example(usage.String())))
+	page := usage.Page(new(settings).flags(io.Discard))
+	reference.CheckWidth(t, page)
+	reference.Check(t, "reference.md", "charlm", reference.Options(page.Options))
 }

@@ -100,40 +100,53 @@ type settings struct {
 	loaded []layer // the layers in the file of -load
 }
 
+var usage = example.Usage{Summary: "train a net that reads digits", Topics: [][2]string{
+	{"Training", "epochs steps batch shard lr solver scale local seed stats"},
+	{"Data and model", "data label model hidden"},
+	{"Model files", "save form load predict"},
+}}
+
+// flags binds the options to s.
+func (s *settings) flags(stderr io.Writer) *flag.FlagSet {
+	f := usage.NewFlagSet("mnist")
+	f.SetOutput(stderr)
+	f.IntVar(&s.epochs, "epochs", 10, "train for `N` epochs; 0: until -steps")
+	f.Uint64Var(&s.steps, "steps", 0, "end after `N` steps")
+	f.IntVar(&s.batch, "batch", 128, "`N` samples in a step, over all peers")
+	f.IntVar(&s.shard, "shard", 0, "`N` samples in a pass (default: an eighth of the batch)")
+	f.Float64Var(&s.lr, "lr", 0.001, "the largest learning `RATE`")
+	f.StringVar(&s.solver, "solver", "adam", "adam, momentum, or for large batches lars or lamb")
+	f.Float64Var(&s.scale, "scale", 1, "multiply the rate of momentum by `K`, with warm-up, for a batch K times as large")
+	f.Uint64Var(&s.seed, "seed", 1, "seed of the weights, the order of samples, and generated digits")
+	f.StringVar(&s.data, "data", "", "`PATH` of a table with an image a line, or of a folder with IDX files or with images in folders 0 to 9 (default: generate digits)")
+	f.StringVar(&s.label, "label", "", "name or number, from 1, of the table's `COLUMN` with the digit (default: label or class, else the first or last)")
+	f.String("model", "mlp", "mlp, or conv: two layers of 3×3 filters before the hidden ones")
+	f.String("hidden", "128", "`WIDTHS` of the hidden layers, such as 512,512; none for a linear model")
+	f.StringVar(&s.Save, "save", "", "write the model to this `FILE`: with names and shapes if it ends in .safetensors, else bare little-endian numbers")
+	f.StringVar(&s.Load, "load", "", "begin with this safetensors `FILE`, also one of PyTorch; with -model or -hidden, with the layers that fit")
+	f.BoolVar(&s.Predict, "predict", false, "classify the files with the model of -load: PNG, JPEG, GIF, BMP, WebP, IDX, CSV, or folders")
+	f.IntVar(&s.local, "local", 0, "take `K` local steps between two all-reduces (default: ringrun's -local)")
+	f.BoolVar(&s.stats, "stats", false, "print how much communication overlapped with the passes")
+	s.AddForm(f)
+	return f
+}
+
 func parseSettings(args []string, stderr io.Writer) (settings, error) {
 	var s settings
-	f := flag.NewFlagSet("mnist", flag.ContinueOnError)
-	f.SetOutput(stderr)
-	f.IntVar(&s.epochs, "epochs", 10, "how often to go through the training data; 0: no end, but see -steps")
-	f.Uint64Var(&s.steps, "steps", 0, "end after so many `steps`; 0: see -epochs")
-	f.IntVar(&s.batch, "batch", 128, "samples in a step, over all peers, however many there are")
-	f.IntVar(&s.shard, "shard", 0, "samples in one pass of one peer (default an eighth of the batch)")
-	f.Float64Var(&s.lr, "lr", 0.001, "learning rate; the largest one, where it changes")
-	f.StringVar(&s.solver, "solver", "adam", "adam, momentum, or for large batches lars or lamb")
-	f.Float64Var(&s.scale, "scale", 1, "how many `times` the batch is as large as the one that -lr of momentum is for: scales it, with warm-up")
-	f.Uint64Var(&s.seed, "seed", 1, "seed of the weights, the order of samples, and generated digits")
-	f.StringVar(&s.data, "data", "", "`directory` with the IDX files of MNIST or with images in folders 0 to 9, or a table with an image a line (default: generate digits)")
-	f.StringVar(&s.label, "label", "", "`column` of a table that has the digit: its name, or its number from 1 on (default: label or class; without names the first or the last, whichever it can be)")
-	kind := f.String("model", "mlp", "mlp, or conv: two layers of 3×3 filters before the hidden ones")
-	hidden := f.String("hidden", "128", "`widths` of the hidden layers, such as 512,512; none for a linear model")
-	f.StringVar(&s.Save, "save", "", "`file` to write the parameters to: if its name ends in .safetensors, with names and shapes as PyTorch has them; else in order, little-endian")
-	f.StringVar(&s.Load, "load", "", "begin with the model in this safetensors `file`, of this program or of PyTorch; with -model or -hidden, with those of its layers that fit")
-	f.BoolVar(&s.Predict, "predict", false, "do not train: classify the files that follow with the model of -load: PNG, JPEG, GIF, BMP, WebP, IDX, CSV, a folder of such pictures, or one as -data has it")
-	f.IntVar(&s.local, "local", 0, "local `steps` of each peer between two all-reduces (default: that of ringrun -local)")
-	f.BoolVar(&s.stats, "stats", false, "say at the end how well communication was hidden behind the passes")
+	f := s.flags(stderr)
 	err := s.Parse(f, args, "give those with digits to read: mnist -load m.safetensors -predict photo.png")
 	if err != nil {
 		return settings{}, err
 	}
-	if s.shape.hidden, err = parseWidths(*hidden); err != nil {
+	if s.shape.hidden, err = parseWidths(f.Lookup("hidden").Value.String()); err != nil {
 		return settings{}, err
 	}
-	switch *kind {
+	switch kind := f.Lookup("model").Value.String(); kind {
 	case "mlp":
 	case "conv":
 		s.shape.channels = convChannels
 	default:
-		return settings{}, fmt.Errorf("-model %q, want mlp or conv", *kind)
+		return settings{}, fmt.Errorf("-model %q, want mlp or conv", kind)
 	}
 	shaped := false
 	f.Visit(func(f *flag.Flag) { shaped = shaped || f.Name == "model" || f.Name == "hidden" })

@@ -1,14 +1,14 @@
 package main
 
 import (
-	"bytes"
+	"io"
 	"testing"
 
 	pages "github.com/ringrun/ringrun/cmd/internal/reference"
 )
 
 func TestReference(t *testing.T) {
-	var usage bytes.Buffer
-	_, _ = parseSettings([]string{"-h"}, &usage) // an error that there is no more to do
-	pages.Check(t, "mnist", pages.Options(pages.Example(usage.String())))
+	page := usage.Page(new(settings).flags(io.Discard))
+	pages.CheckWidth(t, page)
+	pages.Check(t, "reference.md", "mnist", pages.Options(page.Options))
 }

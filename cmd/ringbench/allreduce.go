@@ -39,7 +39,7 @@ func (p *program) sweepCommand(name string) *cli.Command {
 			"and broadcast, what it gives to reducescatter and alltoall.",
 		Flags: cmdline.Flags(append(s.settings(),
 			settings.Setting{At: new(string), Flag: "algorithm", Default: "auto", Read: cmdline.As(&s.Algorithm, algorithm),
-				Help: "algorithm of allreduce: auto, ring, exchange, dissemination, shared, two-level or direct, as far as the peers have it"},
+				Help: "of allreduce: auto, ring, exchange, dissemination, shared, two-level or direct"},
 			s.plotFlag())),
 		Action: func(ctx context.Context, _ *cli.Command) error { return p.sweep(ctx, s) },
 	}
@@ -58,13 +58,13 @@ func (s *sweep) settings() settings.Table {
 		{At: &s.n, Flag: "n", Default: "2", Min: "1", Max: fmt.Sprint(maxPeers), Help: "number of peers"},
 		{At: new(string), Flag: "sizes", Default: "4,1K,64K,1M,16M,64M", Read: list(&s.Sizes, bench.ParseSize), Help: "bytes of the vectors"},
 		{At: new(string), Flag: "type", Default: "float32", Read: cmdline.As(&s.Type, oneOf(allreduce.Types()...)),
-			Help: "type of the elements: float16 to float64, bfloat16, int8 to int64, uint8 to uint64"},
-		{At: new(string), Flag: "op", Default: "sum", Help: "sum, mean, min, max or product; and or or of integers",
+			Help: "float16 to float64, bfloat16, int8 to int64, or uint8 to uint64"},
+		{At: new(string), Flag: "op", Default: "sum", Help: "sum, mean, min, max, product; for integers also and, or",
 			Read: cmdline.As(&s.Op, oneOf(allreduce.Sum, allreduce.Mean, allreduce.Min, allreduce.Max, allreduce.Product, allreduce.And, allreduce.Or))},
 		{At: &s.MinTime, Flag: "min-time", Default: "500ms", Min: "1us", Help: "length of a round"},
 		{At: &s.memory, Flag: "memory", Default: "heap", Words: []string{"heap", "arena"},
-			Help: "where vectors are: `WORDS`; arena is memory that peers of one host share, see elastic.Group.Alloc"},
-		{At: &s.MaxForeign, Flag: "max-foreign", Default: "0.08", Min: "0.000001", Help: "repeat a round in which others used more processors"},
+			Help: "where vectors are: `WORDS`; the second is the shared memory of Group.Alloc"},
+		{At: &s.MaxForeign, Flag: "max-foreign", Default: "0.08", Min: "0.000001", Help: "repeat a round in which other programs used more than `X` processors"},
 	}, s.measureFlags()...)
 }
 
@@ -113,7 +113,7 @@ func (p *program) selectCommand() *cli.Command {
 	f, t := new(common), new(bench.Contest)
 	return &cli.Command{
 		Name:  "select",
-		Usage: "time an all-reduce by every algorithm, and by the one that is chosen",
+		Usage: "time an all-reduce by every algorithm, and by the chosen one",
 		Description: "The algorithms take turns. Choice is what the peers choose by what they measured\n" +
 			"when they came together; ratio is its time over that of the best.",
 		Flags: cmdline.Flags(append(settings.Table{
@@ -206,7 +206,7 @@ func (p *program) matrixCommand() *cli.Command {
 		Usage: "measure the links between all pairs of peers",
 		Description: "Pairs take turns, each over a link of its own. At the end stands the order in\n" +
 			"which a ring of these peers would be fastest.",
-		Flags:  cmdline.Flags(append(settings.Table{f.peersFlag("4", "number of peers")}, f.linkFlags()...)),
+		Flags:  cmdline.Flags(append(settings.Table{f.peersFlag("4", "number of peers"), f.jsonFlag()}, f.linkFlags()...)),
 		Action: func(ctx context.Context, _ *cli.Command) error { return p.matrix(ctx, f) },
 	}
 }

@@ -39,19 +39,18 @@ type common struct {
 // maxPeers bounds -n, so that a typo does not overload the machine with processes.
 const maxPeers = 256
 
-// linkFlags returns the flags that say how peers are connected, and -json.
+// linkFlags returns the flags that say how peers are connected.
 func (f *common) linkFlags() settings.Table {
-	return append(f.peer.Settings().Only("transport"), settings.Table{
-		{At: &f.hosts, Flag: "hosts", Min: "0", Max: fmt.Sprint(maxPeers), Help: "treat the peers as if they were on this many hosts"},
-		{At: &f.link, Flag: "link", Read: f.parseLink, Help: "peers reach each other over a `LINE` such as rtt=80ms,rate=50mbit,loss=1%"},
-		{At: new(string), Flag: "netns", Read: f.parseNetns, Help: "namespaces of the network in which the peers are, in equal shares: `NAME=ADDRESS,…`"},
-		f.jsonFlag(),
-	}...)
+	return settings.About("Links", append(f.peer.Settings().Only("transport"), settings.Table{
+		{At: &f.hosts, Flag: "hosts", Min: "0", Max: fmt.Sprint(maxPeers), Help: "treat the peers as if they were on `N` hosts"},
+		{At: &f.link, Flag: "link", Read: f.parseLink, Help: "put each host behind a `LINE` such as rtt=80ms,rate=50mbit,loss=1%"},
+		{At: new(string), Flag: "netns", Read: f.parseNetns, Help: "spread the peers over these network namespaces: `NAME=ADDRESS,…`"},
+	}...))
 }
 
-// measureFlags returns linkFlags, -codec and -rounds.
+// measureFlags returns -rounds, linkFlags, -codec and -json.
 func (f *common) measureFlags() settings.Table {
-	return slices.Concat(f.linkFlags(), f.peer.Settings().Only("codec"), settings.Table{f.roundsFlag("3")})
+	return slices.Concat(settings.Table{f.roundsFlag("3")}, f.linkFlags(), settings.About("Links", f.peer.Settings().Only("codec")), settings.Table{f.jsonFlag()})
 }
 
 // checkCodec rejects compression methods such as topk, which need whole tensors and are not codecs.
@@ -71,7 +70,7 @@ func (f *common) turnsFlag() settings.Setting {
 }
 
 func (f *common) jsonFlag() settings.Setting {
-	return settings.Setting{At: &f.json, Flag: "json", Help: "print one JSON object a line instead of a table"}
+	return settings.Setting{At: &f.json, Flag: "json", Topic: "Output", Help: "print one JSON object a line"}
 }
 
 func (f *common) plotFlag() settings.Setting {
@@ -81,7 +80,7 @@ func (f *common) plotFlag() settings.Setting {
 		}
 		return file, chart.CheckFile(file)
 	}
-	return settings.Setting{At: &f.plot, Flag: "plot", Read: check, Help: "also draw `FILE`, an .svg or .png"}
+	return settings.Setting{At: &f.plot, Flag: "plot", Topic: "Output", Read: check, Help: "also draw `FILE`, an .svg or .png"}
 }
 
 // peersFlag returns the flag -n, a list of peer counts, with the default usual.

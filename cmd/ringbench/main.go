@@ -23,6 +23,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -85,12 +86,27 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	return 0
 }
 
+const labHelp = `Every result is checked before it is timed. ringbench COMMAND -h explains a command, and
+ringbench --version prints the version.
+
+With -link, and in nat, packets pass through ringbench itself and never leave it; a line holds 100 ms of packets,
+then drops. That needs Linux with /dev/net/tun, and root or user namespaces.`
+
+const exitStatus = "The exit status is 0, or 1 after any failure or wrong result."
+
 // command returns the root command, with all subcommands.
 func (p *program) command() *cli.Command {
 	cmd := &cli.Command{
-		Name:           "ringbench",
-		Usage:          "measure all-reduce and emulated training on peers of this machine",
-		Commands:       append(p.sweepCommands(), p.selectCommand(), p.matrixCommand(), p.scaleCommand(), p.versusCommand(), p.torchCommand(), p.codecsCommand(), p.kernelsCommand(), p.crowdCommand(), p.natCommand()),
+		Name:        "ringbench",
+		Usage:       "measure all-reduce and emulated training on peers of this machine",
+		ArgsUsage:   "COMMAND [options]",
+		Description: labHelp,
+		Commands: slices.Concat(
+			cmdline.Topic("Collectives", p.sweepCommands()...),
+			cmdline.Topic("Parts of an all-reduce", p.selectCommand(), p.matrixCommand(), p.kernelsCommand()),
+			cmdline.Topic("Training", p.scaleCommand(), p.codecsCommand()),
+			cmdline.Topic("Against others", p.versusCommand(), p.torchCommand()),
+			cmdline.Topic("Simulations", p.crowdCommand(), p.natCommand())),
 		Version:        cmdline.Version(),
 		Writer:         p.stdout,
 		ErrWriter:      p.stderr,
@@ -112,6 +128,7 @@ func (p *program) command() *cli.Command {
 		}
 	}
 	for _, c := range append(cmd.Commands, cmd) {
+		c.Metadata = map[string]any{cmdline.Notes: exitStatus}
 		c.OnUsageError = func(_ context.Context, c *cli.Command, err error, _ bool) error {
 			return cmdline.Mistake(c, err, nil, "-%s: %q, %s")
 		}

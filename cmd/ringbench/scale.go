@@ -24,7 +24,7 @@ func (p *program) scaleCommand() *cli.Command {
 	f, t, models := new(common), new(bench.Training), new(string)
 	return &cli.Command{
 		Name:  "scale",
-		Usage: "measure training by the number of peers: of known models, with compute that is slept, or of the example programs",
+		Usage: "measure training by the number of peers, emulated or real",
 		Description: "Every peer sleeps through the layers of the model, as long as an accelerator\n" +
 			"would compute, and all-reduces each bucket of gradients as soon as the backward\n" +
 			"pass has been through its layers. Exposed is the communication that is left when\n" +
@@ -34,11 +34,11 @@ func (p *program) scaleCommand() *cli.Command {
 		Flags: cmdline.Flags(append(settings.Table{
 			f.peersFlag("1,2,4", "numbers of peers"),
 			{At: models, Flag: "model", Default: "resnet50", Help: strings.Join(bench.Models(), ", ") + "; several, or all; or mnist, charlm, which train for real"},
-			{At: &t.Compute, Flag: "compute", Min: "1ms", Max: "1m", Help: "time of a forward and backward pass; default: as published for 64 images on a P100, else 450ms"},
+			{At: &t.Compute, Flag: "compute", Min: "1ms", Max: "1m", Help: "time of a pass (default: as published for 64 images on a P100, else 450ms)"},
 			{At: &t.Scale, Flag: "scale", Default: "1", Min: "0.000001", Max: "1", Help: "move only this share of the gradients"},
-			{At: &t.Steps, Flag: "steps", Default: "5", Min: "1", Max: "1000000", Help: "steps per round; of mnist and charlm 2000, unless it is given"},
-			{At: new(string), Flag: "first", Default: "1M", Read: cmdline.As(&t.FirstBytes, bucketSize), Help: "bytes of the first bucket"},
-			{At: new(string), Flag: "bucket", Default: "25M", Read: cmdline.As(&t.BucketBytes, bucketSize), Help: "bytes of the other buckets"},
+			{At: &t.Steps, Flag: "steps", Default: "5", Min: "1", Max: "1000000", Help: "steps in a round; 2000 for mnist and charlm"},
+			{At: new(string), Flag: "first", Default: "1M", Read: cmdline.As(&t.FirstBytes, bucketSize), Help: "`BYTES` of the first bucket"},
+			{At: new(string), Flag: "bucket", Default: "25M", Read: cmdline.As(&t.BucketBytes, bucketSize), Help: "`BYTES` of the other buckets"},
 			f.plotFlag(),
 		}, f.measureFlags()...)),
 		Action: func(ctx context.Context, c *cli.Command) error {
@@ -161,8 +161,8 @@ func withModels(t bench.Training, list string) ([]bench.Training, error) {
 }
 
 const exampleHelp = "With -model mnist or charlm the example program of that name trains for real, under\n" +
-	"ringrun: 1 peer and each number of -n, in turns, and as many processes at once that\n" +
-	"do not talk, which is what the machine gives. What follows -- goes to the program:\n" +
+	"ringrun: 1 peer and each number of -n, in turns, and as many independent processes,\n" +
+	"which show what the machine gives. What follows -- goes to the program:\n" +
 	"  ringbench scale -n 1,2,4 -model mnist -- -hidden 512,512 -batch 128\n" +
 	"In a clone of the repository the programs are built first; elsewhere ringrun and\n" +
 	"the example must be installed."
@@ -259,7 +259,7 @@ func (p *program) codecsCommand() *cli.Command {
 	link[0].Default = "rate=100mbit,rtt=10ms"
 	return &cli.Command{
 		Name:  "codecs",
-		Usage: "train a small language model over slow links, by each way to send less, and compare what it learns",
+		Usage: "compare what a small language model learns over slow links with each codec",
 		Description: "A way is a codec, or a codec, a plus sign and a number of local steps, which each\n" +
 			"peer takes by itself between two sums:\n" +
 			"  ringbench codecs -link rate=20mbit,rtt=80ms raw int8 topk:0.01 int8+50\n" +

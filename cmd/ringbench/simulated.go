@@ -37,7 +37,7 @@ func (p *program) crowdCommand() *cli.Command {
 	s := new(simulation)
 	return &cli.Command{
 		Name:  "crowd",
-		Usage: "simulate what it costs up to thousands of peers to start, to lose one, to let one in, and to do a step",
+		Usage: "simulate a start, a death, a join and a step among thousands of peers",
 		Description: "All peers are in this process and run the code of real ones: they agree on views, open\n" +
 			"rings and reduce. Links and time are simulated, so the times are those of machines that\n" +
 			"compute at once. A start ends when the first step can begin, a death when the step that\n" +
@@ -46,9 +46,9 @@ func (p *program) crowdCommand() *cli.Command {
 		Flags: cmdline.Flags(settings.Table{
 			{At: new(string), Flag: "n", Default: "8,64,512,4096,10000", Read: sorted(&s.peers, numberOf(crowd.Least, membership.MaxPeers-1)), Help: "numbers of peers"},
 			{At: &s.played, Flag: "played", Default: "512", Min: "0", Max: fmt.Sprint(membership.MaxPeers - 1),
-				Help: "simulate everything with up to so many peers; with more only the agreement, and count the rest by its schedules"},
+				Help: "simulate everything for up to `N` peers, and beyond that only the agreement"},
 			{At: &s.Latency, Flag: "latency", Default: "1ms", Min: "1us", Max: "1s", Help: "latency from one peer to another"},
-			{At: &s.rate, Flag: "rate", Default: "1Gbit", Read: cmdline.As(&s.Rate, parseRate), Help: "what a peer can send in a second, such as 10Gbit or 118MB"},
+			{At: &s.rate, Flag: "rate", Default: "1Gbit", Read: cmdline.As(&s.Rate, parseRate), Help: "the `RATE` at which a peer sends, such as 10Gbit or 118MB"},
 			{At: &s.parts, Flag: "parts", Help: "also print the phases of each event"},
 			s.jsonFlag(), s.plotFlag(),
 		}),
@@ -115,7 +115,7 @@ func (p *program) natCommand() *cli.Command {
 	}
 	return &cli.Command{
 		Name:  "nat",
-		Usage: "show by which way peers behind NATs and firewalls reach each other, and how fast",
+		Usage: "show how peers behind NATs and firewalls reach each other, and how fast",
 		Description: "For each pair of kinds, three peers come together on hosts that are made for it: one\n" +
 			"that all reach, and one behind each of the two. The kinds are\n" +
 			"  public      all get in\n" +
@@ -123,12 +123,12 @@ func (p *program) natCommand() *cli.Command {
 			"  cone        a NAT that lets anybody answer at a port that was used\n" +
 			"  restricted  the same, for hosts to which something was sent\n" +
 			"  port        the same, for the very ports: most homes\n" +
-			"  nohairpin   the same, but neighbours do not reach each other by their outer address\n" +
+			"  nohairpin   the same, but neighbours cannot use their outer address\n" +
 			"  symmetric   the same, with another port for every host outside: some offices\n" +
 			"  carrier     port behind port: mobile networks",
 		Flags: cmdline.Flags(settings.Table{
 			{At: new(string), Flag: "between", Default: "firewall,port,symmetric,carrier", Read: list(gates, lab.GateNamed), Help: "all pairs of these `KINDS`: " + strings.Join(names, ", ")},
-			{At: &f.link, Flag: "link", Read: f.parseLink, Help: "each site is at the end of a `LINE` such as rtt=80ms,rate=50mbit,loss=1%"},
+			{At: &f.link, Flag: "link", Read: f.parseLink, Help: "put each host behind a `LINE` such as rtt=80ms,rate=50mbit,loss=1%"},
 			{At: patience, Flag: "patience", Default: "15s", Min: "0", Help: "wait this `TIME` for a relayed link to become a direct one"},
 			f.jsonFlag(),
 		}),

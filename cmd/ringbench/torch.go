@@ -34,24 +34,24 @@ func (p *program) torchCommand() *cli.Command {
 			"  gorgonia  one process with our kernels, with gonum's product, and with\n" +
 			"            Gorgonia's own solver wrapped; needs no torch\n" +
 			"  ddp       one peer and several, against DistributedDataParallel over gloo, and\n" +
-			"            as many of ours at once that do not talk: so much do processes lose by\n" +
+			"            as many independent processes, which show what is lost by\n" +
 			"            sharing the machine\n" +
 			"  script    the same PyTorch script on ringrun, also with -local 50, against\n" +
-			"            DistributedDataParallel, one process, and as many that do not talk\n" +
+			"            DistributedDataParallel, one process, and independent processes\n" +
 			"and the nets\n" + describeNets() +
 			"Times are medians over the turns; ratios are taken turn by turn, their median\n" +
 			"and range printed. A pass is forward and backward; beside each median stands\n" +
 			"what nine tenths take at most. Needs a Python with torch, as Debian's\n" +
 			"python3-torch.",
 		Flags: cmdline.Flags(append(f.peer.Settings().Only("transport"), settings.Table{
-			{At: new(string), Flag: "contest", Default: "step,gorgonia,ddp", Read: list(&f.contests, oneOf("step", "gorgonia", "ddp", "script")), Help: "which of them"},
+			{At: new(string), Flag: "contest", Default: "step,gorgonia,ddp", Read: list(&f.contests, oneOf("step", "gorgonia", "ddp", "script")), Help: "which of step, gorgonia, ddp and script"},
 			{At: new(string), Flag: "net", Read: list(&f.nets, oneOf(netNames()...)), Help: "which nets, or all (default: deep for step and gorgonia, else mlp)"},
 			{At: new(string), Flag: "solver", Default: "sgd", Read: list(&f.solvers, oneOf(bench.Solvers()...)),
 				Help: strings.Join(bench.Solvers(), ", ") + "; several; PyTorch's rmsprop is another one"},
 			f.peersFlag("2", "numbers of peers in ddp and script"),
 			f.turnsFlag(),
 			{At: &f.time, Flag: "time", Default: "1s", Min: "1ms", Help: "time of training in each turn"},
-			{At: &f.python, Flag: "python", Help: "the `program` that imports torch (default: python3)"},
+			{At: &f.python, Flag: "python", Help: "the `PROGRAM` that imports torch (default: python3)"},
 			f.jsonFlag(),
 		}...)),
 		Action: func(ctx context.Context, _ *cli.Command) error { return p.versusTorch(ctx, f) },

@@ -33,11 +33,13 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/cpuguy83/go-md2man/v2/md2man"
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
+	"github.com/ringrun/ringrun/cmd/internal/help"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/chaos"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
@@ -49,6 +51,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/python"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
+	"github.com/ringrun/ringrun/membership/settings"
 	"github.com/urfave/cli/v3"
 )
 
@@ -66,20 +69,14 @@ func main() {
 	os.Exit(console.ExitCode(err))
 }
 
-const helpHead = `ringrun starts peers that train together: on this host, on other hosts, or as
-newcomers to a run that is under way.
-
-  ringrun [options] PROG [arguments of PROG]
-
-PROG is a program, python3 and a script, or Go code that is built first: a folder
-with a main package, or a .go file. Options stand before PROG; all that follows it
-belongs to PROG.
+const description = `PROG is a program, python3 and a script, or Go code that is built first: a folder with a main
+package, or a .go file. Options stand before PROG; all that follows it belongs to PROG.
 
 Words:
-  peer    one of the group that trains the model, with a copy of it
+  peer    a member of the group that trains the model, with a copy of it
   worker  the process of a peer: PROG, as ringrun has started it
-  host    a machine; it has slots, each for one worker
-  view    who the peers are; it has a number, which grows when one comes or goes
+  host    a machine; it has a slot for each worker
+  view    the list of peers; its number grows when one comes or goes
   step    one update of the model, from the gradients of all peers
   pass    one peer's forward and backward computation; a step has one or more
 
@@ -87,75 +84,49 @@ Examples:
   ringrun -n 4 ./cmd/mnist -epochs 3         four peers on this host
   ringrun -n 4 python3 train.py              the same for a PyTorch script
   ringrun -H a:2,b:2 ./cmd/mnist             two peers each on the hosts a and b
-  ringrun -join 127.0.0.1:41234 ./cmd/mnist  one more peer for the run that listens there
-  ringrun -n 4 -codec half ./cmd/mnist       gradients travel as 16-bit floats
-`
+  ringrun -join 127.0.0.1:41234 ./cmd/mnist  one more peer for that run
+  ringrun status                             how the run on this host goes`
 
-const helpTail = `
-Commands, for the run that has a peer at ADDR; without ADDR, the only one here:
-  ringrun status [ADDR]        tells how it goes: every peer, its steps, what it does
-  ringrun top [ADDR]           the same, live: the ring, rates, who waits for whom
-  ringrun ui [ADDR]            the same in the browser, with charts
-  ringrun stacks PEER [ADDR]   prints what every goroutine of a peer does
-  ringrun logs [-f] [ADDR]     prints what workers write, if -output or -detach keeps it
-  ringrun trace [ADDR]         records a timeline of all peers for chrome://tracing
-  ringrun ticket [ADDR]        prints one word with which others can join, from anywhere
-  ringrun stop [ADDR]          asks all peers to end, and kills those that do not
-  ringrun drain PEER… [-at ADDR]
-                               lets peers leave between two steps; the others go on
-  ringrun witness ADDR         votes in it, from a third host: see -on-partition
-Others:
-  ringrun autopsy [RUN|FOLDER|ADDR]
-                               tells why a run ended, or what happened to it
-  ringrun doctor [-H HOSTS]    tells what would keep a run from working, here or there
-  ringrun plan -n 64 …         predicts how long a step takes, and what would help
-  ringrun audit FILE…          says whether every sample was used exactly once
-  ringrun model FILE…          tells what is in a safetensors file
-  ringrun chaos PROG           lets faults happen to a run, and checks its promises
-  ringrun kubernetes -n N -image IMAGE PROG
-                               prints a manifest for kubectl: a pod for each peer
-  ringrun module               prints ringrun.py, with which a script also runs alone
-  ringrun man                  prints the manual page
-  ringrun help COMMAND         tells more about one of these
-  ringrun --version            prints the version
-  ringrun completion SHELL     prints what makes bash, zsh, fish or pwsh complete options
+const notes = `ringrun COMMAND -h explains a command, and ringrun --version prints the version.
 
-Each line of output begins with the number of its worker; lines of ringrun itself
-begin with "ringrun:". Ctrl-C lets the workers finish their step, and write a last
-checkpoint; a second one, or -grace, kills them. A worker that dies does not end the
-run: the others go on, and -restart says how often it is replaced.
+Each line of output begins with the number of its worker, or with "ringrun:". Ctrl-C lets the workers finish their
+step and write a last checkpoint; a second one, or the end of -grace, kills them. A worker that dies does not end
+the run: the others go on, and -restart says how often it is replaced.
 
-Exit status: 0 if every worker that was not killed returned 0, and at least -min-n
-of them did; 2 for a mistake on the command line; 128 and the signal's number if
-a signal ended ringrun, but 0 if that was SIGTERM and all workers have left between
-two steps; 1 otherwise.
-`
+` + launcher.ExitStatus
+
+// commandStatus is the exit status of all commands that start no run.
+const commandStatus = "The exit status is 0 on success, 2 for a mistake on the command line, and otherwise 1."
 
 func newCommand() *cli.Command {
 	all := launcher.Command()
-	all.Version = cmdline.Version()
-	all.CustomRootCommandHelpTemplate = helpHead + helpFlags(all.Flags) + helpTail
-	all.Commands = []*cli.Command{
-		control.StatusCommand(),
-		control.TopCommand(),
-		control.UICommand(),
-		control.StacksCommand(),
-		control.LogsCommand(),
-		runs.TraceCommand(),
-		runs.TicketCommand(),
-		control.StopCommand(),
-		control.DrainCommand(),
-		control.WitnessCommand(),
-		preflight.DoctorCommand(),
-		control.AutopsyCommand(),
-		preflight.PlanCommand(),
-		launcher.AuditCommand(),
-		model.Command(),
-		chaos.Command(),
-		kubernetes.Command(),
-		python.ModuleCommand(),
-		manual(),
-		{Name: "help", Usage: "print this help, or that of a command", ArgsUsage: "[COMMAND]", Action: help},
+	all.Version, all.Description = cmdline.Version(), description
+	all.Metadata = map[string]any{cmdline.Notes: notes}
+	const others = "Other commands"
+	all.Commands = slices.Concat(
+		cmdline.Topic("Commands for the run with a peer at ADDR, or else for the only one here",
+			control.StatusCommand(), control.TopCommand(), control.UICommand(), control.StacksCommand(), control.LogsCommand(),
+			runs.TraceCommand(), runs.TicketCommand(), control.StopCommand(), control.DrainCommand(), control.WitnessCommand()),
+		cmdline.Topic("Commands for before and after a run",
+			preflight.DoctorCommand(), preflight.PlanCommand(), chaos.Command(), kubernetes.Command(),
+			control.AutopsyCommand(), launcher.AuditCommand(), model.Command()),
+		cmdline.Topic(others, python.ModuleCommand(), manual(),
+			&cli.Command{Name: "help", Usage: "print the help of ringrun, or of a command", ArgsUsage: "[COMMAND]", Action: showHelp}),
+		hiddenCommands())
+	for _, c := range all.Commands {
+		c.OnUsageError, c.Metadata = all.OnUsageError, map[string]any{cmdline.Notes: commandStatus}
+	}
+	all.ConfigureShellCompletionCommand = func(c *cli.Command) {
+		c.Hidden, c.Category, c.ArgsUsage = false, others, "SHELL"
+		c.Usage = "print a script with which bash, zsh, fish or pwsh completes options"
+		c.Description = "Let the shell read it when it starts, for example in ~/.bashrc:\n\n  source <(ringrun completion bash)"
+	}
+	return all
+}
+
+// hiddenCommands returns the commands by which ringrun starts its own processes.
+func hiddenCommands() []*cli.Command {
+	return []*cli.Command{
 		{Name: "_agent", Hidden: true, Action: func(_ context.Context, c *cli.Command) error {
 			defer remote.UseCached(c.Args().Slice())()
 			return agent.Run()
@@ -166,14 +137,10 @@ func newCommand() *cli.Command {
 			return remote.PruneCache(c.Args().First(), time.Now(), 0, 0)
 		}},
 	}
-	for _, c := range all.Commands {
-		c.OnUsageError = all.OnUsageError
-	}
-	return all
 }
 
-// help does what -h does, for ringrun or the command that is named.
-func help(ctx context.Context, c *cli.Command) error {
+// showHelp does what -h does, for ringrun or the command that is named.
+func showHelp(ctx context.Context, c *cli.Command) error {
 	if name := c.Args().First(); name != "" {
 		if c.Root().Command(name) == nil {
 			return console.Usagef("there is no command %q", name)
@@ -183,82 +150,41 @@ func help(ctx context.Context, c *cli.Command) error {
 	return cli.ShowRootCommandHelp(c.Root())
 }
 
-// helpFlags formats the flags for -h: grouped by topic, with one dash, wrapped at 80 columns.
-func helpFlags(flags []cli.Flag) string {
-	const column, width = 22, 80
-	var b strings.Builder
-	topic := ""
-	for _, f := range flags {
-		if t, ok := f.(interface{ GetCategory() string }); ok && t.GetCategory() != topic {
-			topic = t.GetCategory()
-			fmt.Fprintf(&b, "\n%s:\n", topic)
-		}
-		value, usage := flagHelp(f)
-		line := fmt.Sprintf("  %-*s", column-2, "-"+f.Names()[0]+" "+value)
-		for _, word := range strings.Fields(usage) {
-			if len([]rune(line))+1+len([]rune(word)) > width {
-				b.WriteString(line + "\n")
-				line = strings.Repeat(" ", column)
-			}
-			line += " " + word
-		}
-		b.WriteString(line + "\n")
-	}
-	return b.String()
-}
-
-// flagHelp returns a flag's placeholder (the word in backquotes) and its usage text with the default.
-func flagHelp(f cli.Flag) (value, usage string) {
-	doc := f.(cli.DocGenerationFlag)
-	usage = doc.GetUsage()
-	_, value, _ = strings.Cut(usage, "`")
-	value, _, _ = strings.Cut(value, "`")
-	usage = strings.ReplaceAll(usage, "`", "")
-	if v := doc.GetValue(); v != "" && v != "0" && v != "false" {
-		usage += fmt.Sprintf(" (default: %s)", strings.Trim(v, `"`))
-	}
-	return value, usage
-}
-
 // manual prints the manual page, for man(1).
 func manual() *cli.Command {
 	return &cli.Command{
 		Name:  "man",
 		Usage: "print the manual page: ringrun man > ringrun.1",
-		Action: func(context.Context, *cli.Command) error {
-			_, err := os.Stdout.Write(md2man.Render([]byte(manualText(newCommand()))))
+		Action: func(_ context.Context, c *cli.Command) error {
+			_, err := os.Stdout.Write(md2man.Render([]byte(manualText(cmdline.Page(c.Root())))))
 			return err
 		},
 	}
 }
 
-// manualText returns the manual page in Markdown: the text of -h, the options of all commands, and manualTail.
-func manualText(all *cli.Command) string {
+// manualText returns the manual page in Markdown: the help of ringrun and of all commands, and manualTail.
+func manualText(p help.Page) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%% RINGRUN 1\n\n# NAME\n\nringrun - start peers that train together\n\n# SYNOPSIS\n\n"+
-		"**ringrun** [options] PROG [arguments of PROG]\n\n# DESCRIPTION\n\n")
-	b.WriteString(paragraphs(helpHead))
+	fmt.Fprintf(&b, "%% RINGRUN 1\n\n# NAME\n\nringrun - %s\n\n# SYNOPSIS\n\n%s\n\n# DESCRIPTION\n\n", p.Summary, p.Synopsis())
+	b.WriteString(paragraphs(p.Description + "\n\n" + strings.TrimSuffix(p.Notes, launcher.ExitStatus)))
 	b.WriteString("# OPTIONS\n\n")
-	writeFlags(&b, all.Flags)
-	commands, status, _ := strings.Cut(helpTail, "Exit status: ")
-	b.WriteString("# COMMANDS AND OUTPUT\n\n" + paragraphs(commands))
-	for _, c := range all.Commands {
-		if !c.Hidden && len(c.Flags) > 0 {
-			fmt.Fprintf(&b, "## ringrun %s\n\n", c.Name)
-			writeFlags(&b, c.Flags)
-		}
+	writeOptions(&b, p.Options)
+	b.WriteString("# COMMANDS\n\n" + commandStatus + "\n\n")
+	for _, c := range p.Commands {
+		fmt.Fprintf(&b, "## %s\n\n%s: %s\n\n%s", c.Name, c.Synopsis(), c.Summary, paragraphs(c.Description+"\n"))
+		writeOptions(&b, c.Options)
 	}
-	b.WriteString("# EXIT STATUS\n\n" + status + manualTail)
+	b.WriteString("# EXIT STATUS\n\n" + launcher.ExitStatus + "\n" + manualTail)
 	return b.String()
 }
 
-func writeFlags(b *strings.Builder, flags []cli.Flag) {
-	for _, f := range flags {
-		value, usage := flagHelp(f)
+func writeOptions(b *strings.Builder, t settings.Table) {
+	for _, s := range t {
+		name, value, _ := strings.Cut(help.Flag(s), " ")
 		if value != "" {
 			value = " *" + value + "*"
 		}
-		fmt.Fprintf(b, "**-%s**%s\n: %s\n\n", f.Names()[0], value, usage)
+		fmt.Fprintf(b, "**%s**%s\n: %s\n\n", name, value, help.Meaning(s, func(word string) string { return word }))
 	}
 }
 

@@ -14,6 +14,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/ringrun/ringrun/cmd/internal/cmdline"
+	"github.com/ringrun/ringrun/cmd/internal/help"
 	"github.com/ringrun/ringrun/cmd/internal/reference"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/launcher"
@@ -41,7 +43,7 @@ func TestCommandsHaveTheirOwnOptions(t *testing.T) {
 // command.
 func TestManualSections(t *testing.T) {
 	all := newCommand()
-	text := manualText(all)
+	text := manualText(cmdline.Page(all))
 	for _, section := range []string{"OPTIONS", "EXIT STATUS", "ENVIRONMENT", "FILES", "SEE ALSO"} {
 		if !strings.Contains(text, "\n# "+section+"\n") {
 			t.Errorf("no section %s", section)
@@ -106,9 +108,31 @@ func TestManual(t *testing.T) {
 }
 
 func TestReference(t *testing.T) {
-	reference.Check(t, "ringrun", topics(launcher.Settings()))
-	reference.Check(t, "ringrun commands", reference.Commands("ringrun", newCommand().Commands))
-	reference.Check(t, "internal", internal())
+	all := newCommand()
+	all.Writer = io.Discard
+	if err := all.Run(t.Context(), []string{"ringrun", "-h"}); err != nil { // adds the command completion
+		t.Fatal(err)
+	}
+	page := cmdline.Page(all)
+	reference.CheckWidth(t, page)
+	reference.Check(t, "reference.md", "ringrun", topics(launcher.Settings()))
+	reference.Check(t, "reference.md", "commands", "\n"+commandStatus+"\n"+reference.Commands(page.Commands, page.Options))
+	reference.Check(t, "reference.md", "internal", internal())
+	reference.Check(t, "running.md", "status", strings.ReplaceAll(help.Wrap("", "", launcher.ExitStatus), "-min-n", "`-min-n`"))
+}
+
+// Every command explains itself in the manner of ringrun, by each way to ask.
+func TestHelp(t *testing.T) {
+	parallel(t)
+	s := newStage(t)
+	for _, args := range []string{"chaos -h", "chaos --help", "help chaos"} {
+		s.ringrun(strings.Fields(args)...).ends(0, `^  ringrun chaos \[options\] PROG`, `^Faults:$`, `^  -script FILE +read the faults`, `^The exit status is 0 on success`)
+	}
+	for _, args := range []string{"-h", "man"} {
+		if text := s.ringrun(args).ends(0); !strings.Contains(strings.Join(strings.Fields(text), " "), launcher.ExitStatus) {
+			t.Errorf("ringrun %s does not explain the exit status:\n%s", args, text)
+		}
+	}
 }
 
 // topics lists settings by topic.
@@ -122,27 +146,27 @@ func topics(t settings.Table) string {
 		}
 		if s.Topic != topic {
 			topic = s.Topic
-			fmt.Fprintf(&b, "\n### %s\n\n| option | variable | `elastic.Config` | default | |\n|---|---|---|---|---|\n", topic)
+			fmt.Fprintf(&b, "\n### %s\n\n| option, variable, field | meaning |\n|---|---|\n", topic)
 		}
 		field := ""
 		if i := slices.IndexFunc(shared, func(c settings.Setting) bool { return c.Env == s.Env }); s.Env != "" && i >= 0 {
 			field = fieldAt(reflect.ValueOf(&config).Elem(), reflect.ValueOf(shared[i].At))
 		}
-		fmt.Fprintf(&b, "| %s | %s | %s | %s | %s |\n", reference.Option(s), reference.Code(s.Env), reference.Code(field), reference.Code(s.Default), reference.Help(s))
+		names := slices.DeleteFunc([]string{reference.Option(s), reference.Code(s.Env), reference.Code(field)}, func(name string) bool { return name == "" })
+		fmt.Fprintf(&b, "| %s | %s |\n", strings.Join(names, ", "), reference.Meaning(s))
 	}
 	return b.String()
 }
 
 // internal lists the variables that are for launchers.
 func internal() string {
-	var b strings.Builder
-	b.WriteString("| variable | |\n|---|---|\n")
+	var names []string
 	for _, s := range new(elastic.Config).Settings() {
 		if s.Internal {
-			fmt.Fprintf(&b, "| %s | %s |\n", reference.Code(s.Env), reference.Help(s))
+			names = append(names, reference.Code(s.Env))
 		}
 	}
-	return b.String()
+	return help.Wrap("", "", strings.Join(names, ", ")+".")
 }
 
 // fieldAt returns the name of the field to which at points.

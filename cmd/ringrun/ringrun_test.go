@@ -93,7 +93,7 @@ func TestUsage(t *testing.T) {
 		{"-H localhost:2 -n 3 " + prog, 2, `-n 3: the hosts have only 2 slots`},
 		{"-secret-file /nonexistent " + prog, 1, `-secret-file: open /nonexistent`},
 		{"--version", 0, `^ringrun version \S+ .*go1`},
-		{"help plan", 0, `ringrun plan - predict`},
+		{"help plan", 0, `ringrun plan: predict`},
 		{"no-such-program", 1, `no such program: no-such-program is neither in PATH`},
 		{"./no-such-program", 1, `no such program: \./no-such-program`},
 		{notExec, 1, `is not executable`},

@@ -1,12 +1,13 @@
 // Package cmdline builds the command-line options of ringrun and ringbench: it adapts a settings.Table to
-// urfave/cli flags, normalizes common variants of their spelling (-n4, -min_n, typographic dashes), and
-// rewords the parser's errors, with suggestions.
+// urfave/cli flags and commands to a help.Page, normalizes common variants of an option's spelling (-n4, -min_n,
+// typographic dashes), and rewords the parser's errors, with suggestions.
 package cmdline
 
 import (
 	"errors"
 	"flag"
 	"fmt"
+	"io"
 	"reflect"
 	"regexp"
 	"runtime"
@@ -16,6 +17,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/ringrun/ringrun/cmd/internal/help"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/membership/settings"
 	"github.com/urfave/cli/v3"
@@ -90,6 +92,41 @@ func (o *option) GetValue() string       { return o.initial }
 func (o *option) GetDefaultText() string { return "" }
 func (o *option) GetEnvVars() []string   { return nil }
 func (o *option) GetCategory() string    { return o.Topic }
+
+// All help is printed as a help.Page, instead of by the templates of package cli.
+func init() {
+	cli.HelpPrinter = func(w io.Writer, _ string, c any) { fmt.Fprint(w, Page(c.(*cli.Command))) }
+}
+
+// Notes is the key in a command's Metadata of the text with which its help ends.
+const Notes = "notes"
+
+// Topic sets the heading under which the help of their program lists commands, and returns them.
+func Topic(topic string, commands ...*cli.Command) []*cli.Command {
+	for _, c := range commands {
+		c.Category = topic
+	}
+	return commands
+}
+
+// Page returns the help of a command and of its visible subcommands.
+func Page(c *cli.Command) help.Page { return page(c, c.FullName()) }
+
+func page(c *cli.Command, name string) help.Page {
+	p := help.Page{Name: name, Args: c.ArgsUsage, Summary: c.Usage, Topic: c.Category, Description: c.Description}
+	p.Notes, _ = c.Metadata[Notes].(string)
+	for _, f := range c.Flags {
+		if o, ok := f.(*option); ok {
+			p.Options = append(p.Options, o.Setting)
+		}
+	}
+	for _, sub := range c.Commands {
+		if !sub.Hidden && !sub.HasName("h") { // that is the help command which package cli adds
+			p.Commands = append(p.Commands, page(sub, name+" "+sub.Name))
+		}
+	}
+	return p
+}
 
 const notDefined = "flag provided but not defined: -"
 

@@ -35,13 +35,17 @@ type Files struct {
 	Inputs     []string     // the positional arguments: files for -predict
 }
 
-// Parse adds -form to the flags and parses args, in which files may stand anywhere among the flags. If
-// -predict has no files, the error ends with hint.
-func (s *Files) Parse(f *flag.FlagSet, args []string, hint string) error {
-	f.Func("form", "write fewer bytes with -save: f16, bf16, i8, or keep=0.1 for the largest tenth of the weights", func(text string) (err error) {
+// AddForm adds -form to the flags.
+func (s *Files) AddForm(f *flag.FlagSet) {
+	f.Func("form", "save in this smaller `FORM`: f16, bf16, i8, or keep=0.1 for the largest tenth of the weights", func(text string) (err error) {
 		s.Form, err = weights.ParseForm(text)
 		return err
 	})
+}
+
+// Parse parses args, in which files may stand anywhere among the flags. If -predict has no files, the error ends
+// with hint.
+func (s *Files) Parse(f *flag.FlagSet, args []string, hint string) error {
 	for {
 		if err := f.Parse(args); err != nil {
 			return err

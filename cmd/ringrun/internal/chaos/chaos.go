@@ -32,23 +32,33 @@ import (
 func Command() *cli.Command {
 	progIsFirst, t := 1, new(scenario)
 	return &cli.Command{
-		Name: "chaos", Usage: "let faults happen to a run, and check that it keeps its promises",
+		Name: "chaos", Usage: "inject faults into a run, and check that it keeps its promises",
 		ArgsUsage: "PROG [arguments of PROG]", Description: chaosHelp, StopOnNthArg: &progIsFirst,
 		Flags: cmdline.Flags(t.settings()), Action: func(ctx context.Context, c *cli.Command) error { return t.run(ctx, c) },
 	}
 }
 
-const chaosHelp = `Starts PROG as workers on this host, lets faults happen to them, and says at the
-end whether the run kept its promises: it completed, every sample was consumed
-once, the survivors hold equal bits after every step, there never were two groups,
-nothing hung, and nothing is left behind. Exit status 1 if it did not.
+const chaosHelp = `Starts PROG as workers on this host, injects faults, and checks at the end that the run
+completed, every sample was used once, the survivors held equal bits after every step, there never were two groups,
+nothing hung, and no process is left. The command fails if a promise was broken. Killed and drained workers need
+not end well, and time in which peers are cut off or most are stopped is no hang.
 
-A script has one fault a line: kill p2 at step 7 · stop p1 for 3s · join 1 at step
-20 · join 2 loading 3s · misfit · drain p0 at step 30 · cut {p0 p1} {p2 p3} for 5s
-· slow p1 10ms for 5s · wait 2s. Each takes effect after the one before, or later if
-it says: at step N, after TIME. A misfit is a newcomer with another -codec, which must
-be refused. To cut, every worker gets a network namespace of its own, which needs
-Linux, and root or user namespaces.`
+A script has one fault a line. Each takes effect after the one before, or later if it says "at step N" or
+"after TIME"; a fault that lasts goes on meanwhile. Peers are numbered in the order of their starts.
+
+  kill p2 at step 7            # SIGKILL
+  stop p1 for 3s               # SIGSTOP, later SIGCONT
+  join 1 at step 20            # one more worker
+  join 2 loading 3s            # two that call elastic.Run after 3 s
+  misfit at step 25            # one with another -codec: it must be refused
+  drain p0 at step 30          # SIGTERM
+  cut {p0 p1} {p2 p3} for 5s   # no packet passes between the two sides
+  slow p1 10ms for 5s          # stopped for 10 ms out of every 20
+  wait 2s after 500ms
+
+Without a script, faults are generated: the same for the same seed, as far as the run takes the same course. Some
+peer with the state always survives. For cut, -apart, -behind and -link every worker gets a network namespace, and
+peers use TCP. That needs Linux with /dev/net/tun, and root or user namespaces.`
 
 // A scenario holds the options of the command.
 type scenario struct {
@@ -71,21 +81,23 @@ type scenario struct {
 }
 
 func (s *scenario) settings() settings.Table {
-	return append(settings.Table{
+	return slices.Concat(settings.About("Workers", settings.Table{
 		{At: &s.n, Flag: "n", Default: "4", Min: "1", Max: strconv.Itoa(maxApart), Help: "begin with `N` workers"},
-		{At: new(string), Flag: "script", Help: "the faults are in this `FILE`"},
+		{At: &s.loading, Flag: "loading", Min: "0", Help: "the first workers wait up to this `TIME` before they call elastic.Run"},
+		{At: &s.apart, Flag: "apart", Help: "give every worker a network namespace"},
+		{At: new(string), Flag: "behind", Read: s.readGates, Help: "put the workers behind these `KINDS` of NAT in turn; see ringbench nat -h"},
+		{At: new(string), Flag: "link", Read: s.readLine, Help: "put each worker behind a `LINE` such as rtt=80ms,rate=50mbit,loss=1%"},
+	}), settings.About("Faults", settings.Table{
+		{At: new(string), Flag: "script", Help: "read the faults from this `FILE`"},
 		{At: &s.seed, Flag: "seed", Help: "generate the faults from this `SEED` (default: a new one)"},
 		{At: &s.count, Flag: "faults", Default: "20", Help: "generate `N` faults"},
 		{At: new(string), Flag: "without", Help: "generate no faults of these `KINDS`, such as cut,drain"},
-		{At: &s.most, Flag: "most", Default: "6", Help: "at most `N` workers at a time, when faults are generated"},
+		{At: &s.most, Flag: "most", Default: "6", Help: "generated faults leave at most `N` workers at a time"},
 		{At: &s.pause, Flag: "pause", Default: "1s", Help: "the longest `TIME` between two generated faults"},
-		{At: &s.loading, Flag: "loading", Min: "0", Help: "each of the first workers loads for up to this `TIME` before it calls elastic.Run, by -seed"},
-		{At: &s.apart, Flag: "apart", Help: "give every worker a network namespace of its own, also if nothing is cut"},
-		{At: new(string), Flag: "behind", Read: s.readGates, Help: "the workers are behind these `KINDS` of NAT or firewall, in turn: public,port,symmetric, say; ringbench nat -h explains them"},
-		{At: new(string), Flag: "link", Read: s.readLine, Help: "each worker is at the end of a `LINE` such as rtt=80ms,rate=50mbit,loss=1%"},
-		{At: &s.hang, Flag: "hang", Default: "5s", Help: "the longest `TIME` without a step while nobody is cut off and most are not stopped"},
-		{At: &s.timeout, Flag: "timeout", Default: "10m", Help: "kill all after this `TIME`"},
-	}, s.worker.Settings().Only("transport", "codec", "silence", "on-partition", "min-n", "local", "log")...)
+	}), settings.About("Checks", settings.Table{
+		{At: &s.hang, Flag: "hang", Default: "5s", Help: "a `TIME` without a step that counts as a hang"},
+		{At: &s.timeout, Flag: "timeout", Default: "10m", Help: "kill all workers after this `TIME`"},
+	}), settings.About("As for ringrun", s.worker.Settings().Only("transport", "codec", "silence", "on-partition", "min-n", "local", "log")))
 }
 
 func (s *scenario) run(ctx context.Context, c *cli.Command) error {

@@ -20,18 +20,36 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
+const autopsyHelp = `RUN is the name of a run that had peers on this host; the default is the last one. A FOLDER has
+black boxes that were copied from their hosts; with -H they are fetched by ssh. If the run goes on, its peers are
+asked as well: those that are recorded here, or the one at ADDR. Times are those of this host's clock.
+
+Each finding has its source:
+
+  killed by a signal     the agent; "out of memory" if the kernel counted such
+                         a kill in the same second
+  crashed                the black box, or the panic on stderr
+  ended with a status    the agent; the last line on stderr follows
+  did not run            the box: the clock went on and the process did not, as
+                         after SIGSTOP, in a suspended host or without a CPU
+  was cut off            its box goes on after the others lost the peer
+  gone with its host     only the neighbour's copy of the box is left
+  kept others waiting    a stall that never ended
+  held other bits        the comparison after each step
+  wrote no checkpoint    the error; a full disk is named
+  was ended              ringrun stop, or an agent that lost its launcher`
+
 // AutopsyCommand returns "ringrun autopsy", which prints why a run ended. It gathers the run's black boxes
 // (files in which each peer records its last minutes) from this host, from other hosts and from live
 // peers, passes them to autopsy.Examine, and formats the report.
 func AutopsyCommand() *cli.Command {
 	return &cli.Command{
-		Name: "autopsy", Usage: "tell why a run ended, or what happened to it, from the black boxes of its peers",
-		ArgsUsage: "[RUN | FOLDER… | ADDR]",
-		Description: "RUN is the name of a run that had peers on this host; default: the last one. FOLDER has black boxes that\n" +
-			"were copied from their hosts; with -H they are copied by ssh. If the run goes on, its peers are asked as well: those that are recorded here, or at ADDR.",
+		Name: "autopsy", Usage: "tell why a run ended, or what happened to it",
+		ArgsUsage:   "[RUN | FOLDER… | ADDR]",
+		Description: autopsyHelp,
 		Flags: runs.AskFlags(append(hosts.Settings("the run was on these `HOSTS`: fetch what they have kept of it"), settings.Table{
-			{At: new(bool), Flag: "all", Help: "print the whole timeline, with every detail"},
-			{At: new(bool), Flag: "json", Help: "print one JSON object with everything"},
+			{At: new(bool), Flag: "all", Help: "print the whole timeline"},
+			{At: new(bool), Flag: "json", Help: "print one JSON object"},
 		}...)),
 		Action: func(ctx context.Context, c *cli.Command) error {
 			e, err := gather(ctx, c)

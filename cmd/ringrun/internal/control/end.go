@@ -196,11 +196,11 @@ func poll(ctx context.Context, grace time.Duration, left func() int) (n int, err
 // DrainCommand returns "ringrun drain".
 func DrainCommand() *cli.Command {
 	return &cli.Command{
-		Name: "drain", Usage: "let peers leave between two steps; the others go on without a step done twice", ArgsUsage: "PEER…",
+		Name: "drain", Usage: "let peers leave between two steps, while the others go on", ArgsUsage: "PEER…",
 		Flags: runs.AskFlags(settings.Table{
-			{At: new(string), Flag: "at", Help: "the run is the one that has a peer at this `ADDR` (default: the only one here)"},
-			{At: new(string), Flag: "all-on", Help: "all peers on this `HOST`, instead of PEER"},
-			{At: new(time.Duration), Flag: "grace", Default: "30s", Help: "how long to wait until they have left"},
+			{At: new(string), Flag: "at", Help: "the run has a peer at this `ADDR` (default: the only run here)"},
+			{At: new(string), Flag: "all-on", Help: "drain all peers on this `HOST`"},
+			{At: new(time.Duration), Flag: "grace", Default: "30s", Help: "wait this `TIME` for them to leave"},
 		}),
 		Action: func(ctx context.Context, c *cli.Command) error {
 			if (c.NArg() == 0) == !c.IsSet("all-on") {
@@ -286,7 +286,7 @@ func drainPeers(ctx context.Context, a *runs.Client, out *console.Printer, peers
 // WitnessCommand returns "ringrun witness".
 func WitnessCommand() *cli.Command {
 	return &cli.Command{
-		Name: "witness", Usage: "vote in a run, without a model: on a third host, so that one of two goes on when the other is cut off",
+		Name: "witness", Usage: "vote in a run from a third host, so that one of two hosts can go on alone",
 		ArgsUsage: "ADDR",
 		Flags: runs.AskFlags(settings.Table{
 			{At: new(int), Flag: "port", Help: "listen on this `PORT` (default: any)"},

@@ -28,9 +28,9 @@ import (
 // UICommand returns "ringrun ui".
 func UICommand() *cli.Command {
 	return &cli.Command{
-		Name: "ui", Usage: "show a run in the browser: the ring, how fast it goes, what happens", ArgsUsage: "[ADDR]",
+		Name: "ui", Usage: "show a run in the browser", ArgsUsage: "[ADDR]",
 		Flags: runs.AskFlags(settings.Table{{At: new(string), Flag: "listen", Read: hosts.ParseListen,
-			Help: "serve the page at this `ADDR`: a port, which is for this host alone, or host:port (default: port " + uiPort + ", or any other)"}}),
+			Help: "serve the page at this `ADDR`: host:port, or a port for this host only (default: port " + uiPort + ", or a free one)"}}),
 		Action: runs.Asking(func(ctx context.Context, c *cli.Command, a *runs.Client) error {
 			ctx, _ = proc.Signals(ctx)
 			return servePage(ctx, a, c.String("listen"), console.NewPrinter(os.Stdout, os.Stderr))
@@ -93,7 +93,7 @@ func listenForPage(listen string) (net.Listener, error) {
 func LogsCommand() *cli.Command {
 	return &cli.Command{
 		Name: "logs", Usage: "print what the workers write, if -output or -detach keeps it", ArgsUsage: "[ADDR]",
-		Flags: runs.AskFlags(settings.Table{{At: new(bool), Flag: "f", Help: "follow: print what comes, until Ctrl-C or the end of the run"}}),
+		Flags: runs.AskFlags(settings.Table{{At: new(bool), Flag: "f", Help: "follow the output until Ctrl-C or the end of the run"}}),
 		Action: runs.Asking(func(ctx context.Context, c *cli.Command, a *runs.Client) error {
 			ctx, _ = proc.Signals(ctx)
 			return showLogs(ctx, a, console.NewPrinter(os.Stdout, os.Stderr), c.Bool("f"))

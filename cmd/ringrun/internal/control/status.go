@@ -28,7 +28,7 @@ import (
 // a row for each, followed by remarks on anything unusual. "ringrun top" reuses the rows and remarks.
 func StatusCommand() *cli.Command {
 	return &cli.Command{
-		Name: "status", Usage: "tell how a run goes: every peer, its steps, and what it does",
+		Name: "status", Usage: "show each peer, its steps, and where its time goes",
 		ArgsUsage: "[ADDR]",
 		Flags:     runs.AskFlags(settings.Table{{At: new(bool), Flag: "json", Help: "print one JSON object for each peer"}}),
 		Action: runs.Asking(func(ctx context.Context, c *cli.Command, a *runs.Client) error {

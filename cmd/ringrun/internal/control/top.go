@@ -24,7 +24,7 @@ import (
 // shows the rows and remarks of "ringrun status", dropping the columns and peers that do not fit.
 func TopCommand() *cli.Command {
 	return &cli.Command{
-		Name: "top", Usage: "watch a run: the ring, rates, and who waits for whom", ArgsUsage: "[ADDR]",
+		Name: "top", Usage: "show the status live, with rates", ArgsUsage: "[ADDR]",
 		Flags: runs.AskFlags(nil),
 		Action: runs.Asking(func(ctx context.Context, c *cli.Command, a *runs.Client) error {
 			if !term.IsTerminal(int(os.Stdout.Fd())) {

@@ -114,7 +114,7 @@ func (f *Finder) First(ctx context.Context, need int, patience time.Duration) ([
 func Settings(help string) settings.Table {
 	return settings.Table{
 		{At: new(string), Flag: "H host hosts", Help: help},
-		{At: new(string), Flag: "hostfile machinefile f", Help: "the hosts are in this `FILE`, one a line: name:slots, or as mpirun and batch systems write them"},
+		{At: new(string), Flag: "hostfile machinefile f", Help: "read the hosts from this `FILE`, one a line"},
 	}
 }
 

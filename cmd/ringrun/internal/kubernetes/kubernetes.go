@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"text/template"
 	"time"
@@ -29,7 +30,7 @@ import (
 func Command() *cli.Command {
 	progIsFirst, m := 1, new(manifest)
 	return &cli.Command{
-		Name: "kubernetes", Usage: "print a manifest for kubectl: an indexed job, its service and its secret", ArgsUsage: "PROG [arguments of PROG]",
+		Name: "kubernetes", Usage: "print a manifest for kubectl, with a pod for each peer", ArgsUsage: "PROG [arguments of PROG]",
 		StopOnNthArg: &progIsFirst, DisableSliceFlagSeparator: true,
 		Flags: cmdline.Flags(m.settings()),
 		Action: func(_ context.Context, c *cli.Command) error {
@@ -63,22 +64,21 @@ type manifest struct {
 }
 
 func (m *manifest) settings() settings.Table {
-	return append(settings.Table{
-		{At: &m.N, Flag: "n", Help: "the job has `N` pods, a peer each"},
-		{At: &m.Image, Flag: "image", Help: "this `IMAGE` has PROG, by a path in it"},
-		{At: &m.Name, Flag: "name", Help: "the job has this `NAME` (default: that of PROG)"},
-		{At: &m.Namespace, Flag: "namespace", Help: "in this `NAMESPACE` (default: that of kubectl)"},
-		{At: &m.CPU, Flag: "cpu", Default: "1", Read: quantityOf("4 or 500m"), Help: "each pod asks for so many processors, such as `4 or 500m`"},
-		{At: &m.Memory, Flag: "memory", Default: "1Gi", Read: quantityOf("8Gi"), Help: "each pod may use this much memory, such as `8Gi`"},
-		{At: new([]string), Flag: "env", Help: "each pod has this variable: `NAME`, as it is set here, or NAME=VALUE; may be given several times"},
-		{At: &m.User, Flag: "user", Default: "65532", Min: "0", Help: "each pod runs as this `UID`, which also owns what it writes on the volume; 0 is root, which not every cluster allows"},
-		{At: new(string), Flag: "volume", Help: "all pods see a volume: `CLAIM:/DIR`, as with -checkpoint /DIR/saved"},
+	return slices.Concat(settings.About("The job", settings.Table{
+		{At: &m.N, Flag: "n", Help: "start `N` pods"},
+		{At: &m.Image, Flag: "image", Help: "the `IMAGE` that has PROG"},
+		{At: &m.Name, Flag: "name", Help: "the job's `NAME` (default: that of PROG)"},
+		{At: &m.Namespace, Flag: "namespace", Help: "the job's `NAMESPACE` (default: that of kubectl)"},
+		{At: &m.CPU, Flag: "cpu", Default: "1", Read: quantityOf("4 or 500m"), Help: "each pod requests `N` processors, such as 4 or 500m"},
+		{At: &m.Memory, Flag: "memory", Default: "1Gi", Read: quantityOf("8Gi"), Help: "each pod may use this `SIZE` of memory, such as 8Gi"},
+		{At: new([]string), Flag: "env", Help: "give each pod this variable: `NAME` or NAME=VALUE; may be repeated"},
+		{At: &m.User, Flag: "user", Default: "65532", Min: "0", Help: "run as this `UID`; not every cluster allows 0, root"},
+		{At: new(string), Flag: "volume", Help: "mount `CLAIM:/DIR` in all pods"},
 		{At: &m.Port, Flag: "port", Default: "29400", Min: "1", Max: "65535", Help: "peers listen on this `PORT`"},
-		{At: new(string), Flag: "secret-file", Help: "the run's secret is in this `FILE` (default: RINGRUN_SECRET, in hex; else a fresh one)"},
-	}, m.peer.Settings().Only("checkpoint", "codec", "min-n", "grace").With(
-		settings.Setting{Flag: "checkpoint", Help: "save the state in this `DIR`, and go on from there"},
-		settings.Setting{Flag: "grace", Min: "2s", Help: "a pod that is to go may take this `TIME` to finish a step, and a minute more to leave"},
-	)...)
+		{At: new(string), Flag: "secret-file", Help: "the run's secret is in this `FILE` (default: RINGRUN_SECRET, else a new one)"},
+	}), settings.About("The run", m.peer.Settings().Only("checkpoint", "codec", "min-n", "grace").With(
+		settings.Setting{Flag: "grace", Min: "2s", Help: "an evicted pod has this `TIME` to finish its step, and a minute more to end"},
+	)))
 }
 
 type pair struct{ Name, Value string }

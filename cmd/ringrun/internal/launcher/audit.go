@@ -46,8 +46,8 @@ func (a *auditFile) write(record []byte) error {
 func AuditCommand() *cli.Command {
 	return &cli.Command{
 		Name: "audit", Usage: "check that a run has used every sample exactly once", ArgsUsage: "FILE…",
-		Description: "The files are those that the launchers of one run have written with -audit.\n" +
-			"Exit status: 0 if all is well, 1 if not.",
+		Description: "The files are those that the launchers of one run have written with -audit. " +
+			"The command fails if a sample is missing or was used twice, and names each fault.",
 		Action: func(_ context.Context, c *cli.Command) error {
 			if c.NArg() == 0 {
 				return console.Usagef("no FILE: which audit?")

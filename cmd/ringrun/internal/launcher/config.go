@@ -206,7 +206,7 @@ var remedies = func() map[string]string {
 		{"nnodes nodes", "the hosts are those of -H or -hostfile, all of them"},
 		{"node-rank rdzv-backend rdzv-endpoint rdzv-id rdzv-conf standalone master-addr master-port launcher bootstrap mca",
 			"leave it out: peers find each other"},
-		{"oversubscribe bind-to map-by rank-by report-bindings", "leave it out: workers run on any core, and may outnumber the cores"},
+		{"oversubscribe bind-to map-by rank-by report-bindings", "leave it out: ringrun binds each worker to its share of the processors, and workers may outnumber them"},
 		{"allow-run-as-root", "leave it out: root may do it"},
 		{"max-restarts", "-restart N says how often a worker that dies is replaced"},
 		{"log-dir redirects tee output-filename", "-output DIR keeps what workers write"},

@@ -35,8 +35,8 @@ func command(o *options, action func(context.Context, *cli.Command, *options) er
 	progIsFirst := 1
 	return &cli.Command{
 		Name:                      "ringrun",
-		Usage:                     "start peers that train together",
-		UsageText:                 "ringrun [options] PROG [arguments of PROG]",
+		Usage:                     "start peers that train together, on this host or on others",
+		ArgsUsage:                 "PROG [arguments of PROG]",
 		Flags:                     cmdline.Flags(o.settings()),
 		StopOnNthArg:              &progIsFirst,
 		DisableSliceFlagSeparator: true, // a value of -env may have commas
@@ -99,37 +99,31 @@ func (o *options) settings() settings.Table {
 	w := &o.worker
 	all := slices.Concat(settings.About("Workers and hosts", slices.Concat(settings.Table{
 		{At: &o.n, Flag: "n np", Help: "start `N` workers (default: one, or one per slot of -H)"},
-		{At: new(int), Flag: "nproc-per-node ppn npernode", Min: "1", Max: strconv.Itoa(hosts.MaxWorkers), Help: "start `N` on each host, however many slots it has"},
-	}, hosts.Settings("start them on these `HOSTS`: name:slots,… by the system's ssh, without a password; "+
-		"[address]:slots for IPv6; localhost and this host's own name need no ssh (default: those of the Slurm job we are in, "+
-		"by srun; else this host)"), settings.Table{
-		{At: &o.hostsFrom, Flag: "hosts-from", Help: "the hosts are what this `SCRIPT`, for a shell, prints, as in a hostfile; it is asked every two seconds: " +
-			"workers start on hosts and slots that are added, up to -max-n, and leave those that are not"},
+		{At: new(int), Flag: "nproc-per-node ppn npernode", Min: "1", Max: strconv.Itoa(hosts.MaxWorkers), Help: "start `N` workers on each host, however many slots it has"},
+	}, hosts.Settings("start workers on these `HOSTS`, by ssh: name:slots,… or [IPv6]:slots (default: those of the Slurm job, else this host)"), settings.Table{
+		{At: &o.hostsFrom, Flag: "hosts-from", Help: "this shell `SCRIPT` prints the hosts, as in a hostfile, and is asked every two seconds"},
 		{At: &o.cache, Flag: "cache", Read: remote.ParseCache, Help: "other hosts keep ringrun and PROG in this `DIR` (default: ~/.cache/ringrun there)"},
-		{At: new([]string), Flag: "env x", Help: "workers on other hosts, too, have this variable: `NAME`, as it is set here, or NAME=VALUE; may be given several times"},
-		{At: &o.network, Flag: "network", Help: "peers reach each other by these `NETWORKS`: 10.1.0.0/16, or names of interfaces (default: " +
-			"each host by the address that all others reach)"},
-		{At: &o.startWait, Flag: "start-timeout", Default: defaultStartWait, Help: "a worker must have called elastic.Run, or ringrun.join, in this `TIME`: what it does before counts (0: it may take for ever)"},
-		{At: (*restarts)(&o.restart), Flag: "restart", Default: "3", Help: "a worker that dies is started again, as a newcomer to the run, `N` times in a short while; or never"},
-		{At: &o.lease, Flag: "lease", Default: agent.DefaultLease.String(), Min: "2s", Help: "when another host and this launcher have not heard from each other for this `TIME`, " +
-			"because one is cut off or has lost power, that host's workers end, or are counted as lost; not with -detach"},
+		{At: new([]string), Flag: "env x", Help: "give workers on other hosts this variable: `NAME` or NAME=VALUE; may be repeated"},
+		{At: &o.network, Flag: "network", Help: "use only these `NETWORKS`: 10.1.0.0/16, or names of interfaces (default: an address that all hosts reach)"},
+		{At: &o.startWait, Flag: "start-timeout", Default: defaultStartWait, Help: "a worker must call elastic.Run or ringrun.join within this `TIME`; 0: no limit"},
+		{At: (*restarts)(&o.restart), Flag: "restart", Default: "3", Help: "replace the worker of a slot up to `N` times in a short while, or never"},
+		{At: &o.lease, Flag: "lease", Default: agent.DefaultLease.String(), Min: "2s", Help: "workers end when their host has not heard from the launcher for this `TIME`; not with -detach"},
 		{At: &o.detach, Flag: "detach", Help: "end ringrun when the group has come together; the workers go on"},
-		{At: new(string), Flag: "config", Help: "options and program are in this YAML `FILE`; the command line overrides it"},
+		{At: new(string), Flag: "config", Help: "read options and the program from this YAML `FILE`"},
 	})), settings.About("Finding the others", settings.Table{
-		{At: new(string), Flag: "join", Help: "join the run that has a peer at `ADDR` (host:port), or that a ticket is for, instead of founding one"},
-		{At: &o.port, Flag: "port", Min: "0", Max: "65535", Help: "the first worker of each host listens on this `PORT`, by TCP and UDP, and the others on those that follow, where they are free; the same command later joins the run again, if that has gone on (default: any)"},
-		{At: &o.secretFile, Flag: "secret-file", Help: "the run's secret is in this `FILE`, at least 16 bytes (default: RINGRUN_SECRET, " +
-			"in hex; else a fresh one, which later -join of the same user on this host find by themselves)"},
+		{At: new(string), Flag: "join", Help: "join the run that has a peer at `ADDR` (host:port), or that a ticket is for"},
+		{At: &o.port, Flag: "port", Min: "0", Max: "65535", Help: "the workers of each host listen on this `PORT` and the following ones, by TCP and UDP (default: any)"},
+		{At: &o.secretFile, Flag: "secret-file", Help: "the run's secret is in this `FILE` (default: RINGRUN_SECRET, else a new one)"},
 	}), w.Settings().With(
 		settings.Setting{Flag: "elastic-timeout", Default: "1m"},
 		settings.Setting{Flag: "grace", Default: "5s", Min: "100ms"},
-		settings.Setting{Flag: "log-format", Help: "format of the peers' logs and of ringrun's own lines: `WORDS`; json makes every line an object"},
-		settings.Setting{Flag: "ui", Read: hosts.ParseListen, Help: "a worker serves a page that shows the run at this `ADDR`: a port, for its own host alone, or host:port; see also ringrun ui"},
-		settings.Setting{Flag: "metrics", Read: hosts.ParseListen, Help: "the workers of each host serve /metrics for Prometheus at this `ADDR`, a port or host:port, and the ports after it, to whoever asks"},
+		settings.Setting{Flag: "log-format", Help: "the format of all output: `WORDS`"},
+		settings.Setting{Flag: "ui", Read: hosts.ParseListen, Help: "a worker serves the page of ringrun ui at this `ADDR`: host:port, or a port for its own host only"},
+		settings.Setting{Flag: "metrics", Read: hosts.ParseListen, Help: "the workers of each host serve /metrics for Prometheus at this `ADDR`, a port or host:port, and the following ports"},
 	), settings.About("Watching a run", slices.Concat(settings.Table{
-		{At: &o.output, Flag: "output", Help: "keep what each worker writes in files in this `DIR` on its host"},
-		{At: &o.audit, Flag: "audit", Help: "add to this `FILE` what each step consumed; ringrun audit FILE checks it"},
-		{At: &o.replay, Flag: "replay", Help: "divide each step among the peers as this `FILE` of -audit records, to reach the same bits with as many peers"},
+		{At: &o.output, Flag: "output", Help: "keep each worker's output in this `DIR` on its host"},
+		{At: &o.audit, Flag: "audit", Help: "record the samples of each step in this `FILE`, for ringrun audit"},
+		{At: &o.replay, Flag: "replay", Help: "split each batch as this `FILE` of -audit records, to reach the same bits"},
 	}, o.trace.Settings())))
 	return all.ByTopic()
 }

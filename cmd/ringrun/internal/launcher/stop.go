@@ -99,6 +99,12 @@ func (j *job) kill() {
 	}
 }
 
+// ExitStatus tells users what verdict decides. The help, the manual page and docs/running.md all take it from here.
+const ExitStatus = "The exit status is 0 if at least -min-n workers have finished and none has failed, or if all " +
+	"have left in time after SIGTERM. A worker that ends with an error has failed, unless a replacement joins the " +
+	"run; one that is killed or drained has not. The status is 2 for a mistake on the command line, 128 plus the " +
+	"number of a signal that ended ringrun (130 for Ctrl-C), and otherwise 1."
+
 // verdict returns the result of the job, from which its exit status follows.
 func (j *job) verdict() error {
 	n, slots, allDrained := map[state]int{}, 0, true

@@ -24,12 +24,12 @@ import (
 func Command() *cli.Command {
 	var all, asJSON bool
 	return &cli.Command{
-		Name: "model", Usage: "tell what a safetensors file holds, or in what others differ from it", ArgsUsage: "FILE…",
+		Name: "model", Usage: "tell what a safetensors file holds, or how others differ from it", ArgsUsage: "FILE…",
 		Description: "The file may be of mnist, charlm or a program of yours, of PyTorch, of Hugging Face, or the index of several\n" +
 			"(model.safetensors.index.json). TYPE is what -form of mnist and charlm writes: keep=0.25 says that a quarter of the\n" +
-			"weights is left. Two runs have the same order if they walked through as many samples with the same seed.",
+			"weights is left. Two runs have the same order if they used as many samples with the same seed.",
 		Flags: cmdline.Flags(settings.Table{
-			{At: &all, Flag: "range", Help: "also tell the range of each tensor of a file of more than 256 MB, and of several files"},
+			{At: &all, Flag: "range", Help: "also print the ranges of tensors in files above 256 MB, and in several files"},
 			{At: &asJSON, Flag: "json", Help: "print one JSON object for each file"},
 		}),
 		Action: func(_ context.Context, c *cli.Command) error {

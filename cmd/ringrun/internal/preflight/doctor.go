@@ -32,22 +32,40 @@ import (
 	"golang.org/x/term"
 )
 
+const doctorHelp = `It uses the same ssh, agents and addresses as a run, so give it the run's -port, -network, -cache,
+-output and -checkpoint. Every finding is ok, warn or fail, with its cause and a remedy. The command fails if a run
+would not work. It examines:
+
+  ssh, names   how each host is reached; host names; loopback in /etc/hosts
+  addresses    which one is used, which others would do, and which two hosts
+               share; TCP and UDP; whether a firewall drops or rejects
+  MTU          the largest packet that arrives, and black holes for larger ones
+  speed        round trip and bandwidth of each pair, one pair a host at a time
+  model        with -params and -compute: a step over the slowest pair, and
+               how much -codec and -local would help
+  clocks       the offset from this host's; tickets depend on both sides' clocks
+  host         shared memory, cores and quota, load, AVX2, FMA, AVX-512, memory,
+               open files, disk, noexec, the versions of kernel and Go
+
+The size of /dev/shm does not matter: shared memory has no file. Ports are probed in the range that the system
+hands out.`
+
 // DoctorCommand returns ringrun doctor. It starts an agent on each host, collects each host's facts (limits,
 // clock, addresses), and probes the network between all pairs. Package doctor turns the results into findings.
 func DoctorCommand() *cli.Command {
 	x, asJSON := new(checkup), new(bool)
 	return &cli.Command{
 		Name: "doctor", Usage: "tell what would keep a run from working, on this host or between several",
-		UsageText: "ringrun doctor [-H HOSTS | -hostfile FILE] [options]",
-		Flags: cmdline.Flags(append(hosts.Settings("examine these `HOSTS`, and from each the ways to each other, as ringrun -H would use them"), settings.Table{
-			{At: &x.cache, Flag: "cache", Read: remote.ParseCache, Help: "the hosts keep ringrun in this `DIR` (default: ~/.cache/ringrun there)"},
-			{At: &x.network, Flag: "network", Help: "peers are to reach each other by these `NETWORKS` only: 10.1.0.0/16, or names of interfaces"},
-			{At: &x.port, Flag: "port", Min: "0", Max: "65535", Help: "the founder is to listen on this `PORT`"},
-			{At: &x.dirs, Flag: "output", Help: "workers are to write in this `DIR`"},
-			{At: &x.dirs, Flag: "checkpoint", Help: "checkpoints are to go to this `DIR`"},
-			{At: new(string), Flag: "params", Read: cmdline.As(&x.model.params, input.Count), Help: "also tell what a model of so many parameters would gain by which option, such as 25M; see -compute"},
-			{At: &x.model.compute, Flag: "compute", Help: "what a forward and backward pass of it takes one peer"},
-			{At: asJSON, Flag: "json", Help: "print all that was found out as one JSON object"},
+		Description: doctorHelp,
+		Flags: cmdline.Flags(append(hosts.Settings("examine these `HOSTS` and the network between them"), settings.Table{
+			{At: &x.cache, Flag: "cache", Read: remote.ParseCache, Help: "other hosts keep ringrun and PROG in this `DIR` (default: ~/.cache/ringrun there)"},
+			{At: &x.network, Flag: "network", Help: "use only these `NETWORKS`: 10.1.0.0/16, or names of interfaces (default: an address that all hosts reach)"},
+			{At: &x.port, Flag: "port", Min: "0", Max: "65535", Help: "check this `PORT`"},
+			{At: &x.dirs, Flag: "output", Help: "check this `DIR` for output"},
+			{At: &x.dirs, Flag: "checkpoint", Help: "check this `DIR` for checkpoints"},
+			{At: new(string), Flag: "params", Read: cmdline.As(&x.model.params, input.Count), Help: "also advise options for a model of `N` parameters, such as 25M"},
+			{At: &x.model.compute, Flag: "compute", Help: "a pass of that model takes one peer this `TIME`"},
+			{At: asJSON, Flag: "json", Help: "print one JSON object"},
 		}...)),
 		Action: func(ctx context.Context, c *cli.Command) error {
 			all, err := hosts.Find(c, os.Getenv)

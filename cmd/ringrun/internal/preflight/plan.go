@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -20,17 +21,25 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
+const planHelp = `The links are given by -bandwidth and -latency, or were measured: by ringrun doctor -json (-links),
+or in a run that goes on (-from). The latter watches the run for 3 s, takes the step time and the size of the
+gradients from it, and says how far the prediction is off for it.
+
+  ringrun plan -n 64 -params 25M -compute 180ms -bandwidth 1Gbit -latency 100us
+
+The prediction covers the algorithms as peers choose them, overlap with the backward pass, codecs, local steps,
+jitter and hosts of different speed. It does not cover peers that compete for one host's processors and memory,
+switches that carry less than their ports, or packet loss.`
+
 // PlanCommand returns ringrun plan, which predicts how the step time scales with the number of peers. The cost
 // model is in package bench/plan. This file builds its input from flags and measurements (plan_measure.go),
 // and prints the prediction as a table, as JSON or as an SVG chart.
 func PlanCommand() *cli.Command {
 	w := new(planOptions)
 	return &cli.Command{
-		Name: "plan", Usage: "predict how long a step takes among many peers, what limits it, and what would help",
-		Description: "The links are given by -bandwidth and -latency, or were measured: by ringrun doctor -json (-links), or by\n" +
-			"a run that goes on (-from), which also tells what a step takes one peer, and how much it sends.\n\n" +
-			"  ringrun plan -n 64 -params 25M -batch 32 -compute 180ms -bandwidth 1Gbit -latency 100us",
-		Flags: runs.AskFlags(w.settings()),
+		Name: "plan", Usage: "predict how long a step takes among many peers, and what would help",
+		Description: planHelp,
+		Flags:       runs.AskFlags(w.settings()),
 		Action: func(ctx context.Context, c *cli.Command) error {
 			p, err := w.newForecast(ctx, c)
 			if err != nil {
@@ -66,32 +75,34 @@ type planOptions struct {
 }
 
 func (w *planOptions) settings() settings.Table {
-	return settings.Table{
-		{At: &w.Peers, Flag: "n", Min: "1", Help: "how many peers (default: 8, or those of -from)"},
-		{At: &w.Slots, Flag: "slots", Default: "1", Help: "how many peers on each host"},
-		{At: new(string), Flag: "params", Read: cmdline.As(&w.Params, input.Count), Help: "parameters of the model, such as 25M"},
+	return slices.Concat(settings.About("Peers and model", settings.Table{
+		{At: &w.Peers, Flag: "n", Min: "1", Help: "the number of peers (default: 8, or those of -from)"},
+		{At: &w.Slots, Flag: "slots", Default: "1", Help: "peers on each host"},
+		{At: new(string), Flag: "params", Read: cmdline.As(&w.Params, input.Count), Help: "the model has `N` parameters, such as 25M"},
 		{At: &w.Width, Flag: "width", Default: "4", Help: "bytes of a gradient's element"},
-		{At: &w.Codec, Flag: "codec", Help: "codec of the gradients: raw, half, bf16, int8 or int4 (default: raw, or that of -from)"},
-		{At: &w.Alone, Flag: "local", Default: "1", Min: "1", Help: "local steps of each peer between two all-reduces"},
-		{At: &w.Compute, Flag: "compute", Help: "what a forward and backward pass takes one peer"},
+		{At: &w.Codec, Flag: "codec", Help: "raw, half, bf16, int8 or int4 (default: raw, or that of -from)"},
+		{At: &w.Alone, Flag: "local", Default: "1", Min: "1", Help: "local steps between two all-reduces"},
+		{At: &w.Compute, Flag: "compute", Help: "a pass takes one peer this `TIME`"},
 		{At: new(string), Flag: "speeds", Read: cmdline.As(&w.Speeds, parseSpeeds),
-			Help: "how fast the peers are, such as 1,1,1,0.5: 1 is the speed of -compute; the list repeats for further peers (default: all alike)"},
-		{At: &w.shares, Flag: "shares", Default: "auto", Words: []string{"auto", "even"}, Help: "faster peers get more samples (auto), or all get as many (even)"},
-		{At: &w.Update, Flag: "update", Help: "what the update of the parameters takes"},
+			Help: "relative `SPEEDS` of the peers, such as 1,1,0.5; the list repeats (default: all 1)"},
+		{At: &w.Jitter, Flag: "jitter", Default: "0.02", Help: "the variation of the peers' pass times, as a share"},
+		{At: &w.shares, Flag: "shares", Default: "auto", Words: []string{"auto", "even"}, Help: "auto gives faster peers more samples, even gives all as many"},
+		{At: &w.Update, Flag: "update", Help: "the update of the parameters takes this `TIME`"},
 		{At: &w.Batch, Flag: "batch", Help: "samples of one peer in a step"},
 		{At: &w.policy, Flag: "batch-policy", Default: "scale", Words: []string{"constant", "scale"},
-			Help: "with more peers: scale (the batch of each stays) or constant (that of all)"},
+			Help: "`POLICY` for more peers: constant keeps the total batch, scale keeps each peer's"},
+	}), settings.About("Links", settings.Table{
 		{At: new(string), Flag: "bandwidth", Read: cmdline.As(&w.Link.Bandwidth, parseBandwidth),
-			Help: "bandwidth of each host's link: 1Gbit, 100Mbit, 10Gbit (of which 94 % is payload), or 118MB of payload a second"},
-		{At: &w.Link.Latency, Flag: "latency", Help: "latency of a message between hosts, processor time included (default: 50us, or as it was measured)"},
-		{At: &w.links, Flag: "links", Help: "the links are in this `FILE` of ringrun doctor -json; the slowest counts"},
+			Help: "the `RATE` of each host's link, such as 1Gbit, of which 94 % is payload, or 118MB of payload"},
+		{At: &w.Link.Latency, Flag: "latency", Help: "latency between hosts, with processor time (default: 50us, or as measured)"},
+		{At: &w.links, Flag: "links", Help: "take the slowest link in this `FILE` of ringrun doctor -json"},
 		{At: &w.from, Flag: "from", Help: "measure the run that has a peer at `ADDR`"},
 		{At: &w.Late, Flag: "late", Help: "no overlap: the all-reduce begins after the backward pass"},
-		{At: new(string), Flag: "bucket", Default: "256K", Read: cmdline.As(&w.Bucket, input.Size), Help: "bytes of gradients that travel together"},
-		{At: &w.Jitter, Flag: "jitter", Default: "0.02", Help: "how much the computation varies from peer to peer, as a share of it"},
+		{At: new(string), Flag: "bucket", Default: "256K", Read: cmdline.As(&w.Bucket, input.Size), Help: "`BYTES` of gradients that are sent together"},
+	}), settings.Table{
 		{At: &w.json, Flag: "json", Help: "print one JSON object"},
 		{At: &w.plot, Flag: "plot", Help: "also draw the efficiency in `FILE`, an .svg"},
-	}
+	})
 }
 
 func parseSpeeds(text string) (all []float64, err error) {

@@ -230,7 +230,7 @@ func (r *Recorder) Close(out *console.Printer) error {
 // TraceCommand returns "ringrun trace".
 func TraceCommand() *cli.Command {
 	return &cli.Command{
-		Name: "trace", Usage: "record what all peers do, as a timeline for chrome://tracing or ui.perfetto.dev", ArgsUsage: "[ADDR]",
+		Name: "trace", Usage: "record a timeline of all peers, for chrome://tracing or ui.perfetto.dev", ArgsUsage: "[ADDR]",
 		Flags: AskFlags(settings.Table{
 			{At: new(string), Flag: "o", Default: "trace.json", Help: "write the timeline to this `FILE`"},
 			{At: new(time.Duration), Flag: "for", Default: "5s", Min: "1ms", Help: "record for this `TIME`, or until Ctrl-C"},
@@ -253,9 +253,9 @@ type TraceOptions struct {
 // Settings returns the options -trace, -trace-steps and -trace-mb.
 func (o *TraceOptions) Settings() settings.Table {
 	return settings.Table{
-		{At: &o.File, Flag: "trace", Help: "record what all peers do, from the first step on, to this `FILE`: a timeline for chrome://tracing or ui.perfetto.dev"},
+		{At: &o.File, Flag: "trace", Help: "record a timeline of all peers, from the first step on, to this `FILE`"},
 		{At: &o.steps, Flag: "trace-steps", Help: "trace the first `N` steps only"},
-		{At: &o.Megabytes, Flag: "trace-mb", Default: "256", Min: "1", Help: "when FILE has this many `MB` it is renamed (trace.json to trace.1.json), which replaces an older one"},
+		{At: &o.Megabytes, Flag: "trace-mb", Default: "256", Min: "1", Help: "rename the trace at this many `MB`, trace.json to trace.1.json, and begin a new one"},
 	}
 }
 

@@ -143,7 +143,7 @@ func TicketCommand() *cli.Command {
 		Name: "ticket", Usage: "print one word with which others can join a run", ArgsUsage: "[ADDR]",
 		Flags: AskFlags(settings.Table{
 			{At: new(time.Duration), Flag: "for", Default: "24h", Help: "the ticket is valid for this `TIME`"},
-			{At: new(string), Flag: "at", Help: "others reach the run at these `ADDRESSES`, which its peers do not know: host or host:port,… of a router or a cloud"},
+			{At: new(string), Flag: "at", Help: "others reach the run at these `ADDRESSES` of a router or a cloud: host or host:port,…"},
 		}),
 		Action: Asking(func(ctx context.Context, c *cli.Command, a *Client) error {
 			first, err := a.First(ctx)
