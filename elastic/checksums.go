@@ -112,7 +112,7 @@ func (c *checksums) afterShare(_ context.Context, gen *generation, all []status,
 	case !mine.WasShared, needed && mine.Steps < steps: // it is new, or has missed steps
 		c.seniority = seniority{Joined: steps}
 		c.resumed = mine.HasState && mine.Steps > 0
-	case needed && mine.Steps == steps:
+	case needed && mine.Steps == steps && !slices.ContainsFunc(all, func(s status) bool { return s.Steps == steps && s.compareProgress(&mine) > 0 }):
 		c.Healed++
 		c.Verified = false
 	}
@@ -272,12 +272,12 @@ func Eldest(g *Group) bool { return g.checksums.eldest }
 // Resumed is for adapters. It reports whether this peer started from a checkpoint.
 func Resumed(g *Group) bool { return g.checksums.resumed }
 
-// diverged compares the peers that have made the same steps with the source of the state. It returns nil if
+// diverged compares the peers that are equally far with the source of the state. It returns nil if
 // all are equal. inexact is Check.Inexact.
 func diverged(all []status, source int, mine []stepHashes, inexact string) *DivergedError {
 	right := all[source]
 	equals := slices.DeleteFunc(slices.Clone(all), func(s status) bool {
-		return !s.WasShared || s.Steps != right.Steps
+		return !s.WasShared || s.compareProgress(&right) != 0
 	})
 	e, reduced := firstDifference(equals, mine)
 	odd := slices.DeleteFunc(slices.Clone(equals), func(s status) bool { return s.Sum == right.Sum })

@@ -212,7 +212,7 @@ func (m *member) save(ctx context.Context, write func() error) error {
 	defer cancel()
 	watching.Go(func() { m.cancelWithoutRing(together, 2*m.cfg.linger, cancel) })
 	defer m.setPhase(m.setPhase(Waiting)) // so that a long wait is reported as a stall of the writer
-	saves := &m.ending.Saves
+	saves, steps := &m.ending.Saves, m.sampler.Steps
 	put := write
 	write = func() error {
 		defer m.setPhase(m.setPhase(Computing))
@@ -220,10 +220,14 @@ func (m *member) save(ctx context.Context, write func() error) error {
 	}
 	for !saves.Over() {
 		gen, err := m.sync(together)
-		if err == nil && m.sampler.Calls < m.sampler.Call { // the others know that it is written, and are in the next call of Shards
+		if err == nil && m.sampler.Calls < m.sampler.Call { // other peers are in the next call of Shards
+			// They know that it is written, or have got the state after the program's decision to save, and did not call Save.
+			if !saves.Written() && m.sampler.Steps == steps {
+				err = saves.Write(write)
+			}
 			m.views.setLast(nil)
 			m.ending.Again()
-			return nil
+			return err
 		}
 		if err == nil && saves.Mine(gen.rank) {
 			if err := saves.Write(write); err != nil {
@@ -413,7 +417,7 @@ func (m *member) reportDone() error {
 		e.Own = m.sampler.Steps + st.Own
 	}
 	if m.cfg.ReportSteps {
-		if err := m.hashState(); err != nil {
+		if err := m.reportChange(); err != nil {
 			return err
 		}
 		e.Sum = sumText(m.replica.sum)

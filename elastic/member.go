@@ -231,6 +231,9 @@ func (m *member) share(ctx context.Context, gen *generation) error {
 		m.sampler.Next = sampler.Step{} // the collectives of the step ran on the previous ring
 	}
 	m.disk.lock(ctx, &m.replica, m.cfg.Membership.Run+" ("+gen.founder()+")", m.cfg.lockTimeout)
+	if err := m.reportChange(); err != nil {
+		return err
+	}
 	mine, err := m.status(gen)
 	if err != nil {
 		return err
@@ -283,6 +286,7 @@ func (m *member) status(gen *generation) (status, error) {
 		HasGradient: l.Next.Taken,
 		Positions:   l.Next.Mine,
 		Stopped:     m.ending.Phase() == ending.Stopped || m.ending.Phase() == ending.Complete,
+		Saving:      m.ending.Phase() == ending.Complete,
 		Call:        l.Call,
 		WasShared:   m.sharedAs == id,
 		mustMatch:   matchOf(m),

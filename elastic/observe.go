@@ -299,6 +299,19 @@ func (m *member) hashState() error {
 	return err
 }
 
+// reportChange hashes the state before it goes to another peer, or at the end, if Config.ReportSteps is set. It
+// reports if the program has changed the state since the last step, as it does with a best result that it keeps.
+func (m *member) reportChange() error {
+	was := m.replica.sum
+	if err := m.hashState(); err != nil {
+		return err
+	}
+	if was != 0 && m.replica.sum != was {
+		m.emit(event.Event{Kind: event.Changed, Steps: m.sampler.Steps, Commit: event.Commit{Was: sumText(was), Sum: sumText(m.replica.sum)}})
+	}
+	return nil
+}
+
 // record keeps the black box of a peer up to date until stop is called.
 func record(ctx context.Context, m *member) (stop func()) {
 	return m.monitor.box.Record(ctx, recorder.Peer{

@@ -250,6 +250,17 @@ func (g *Group) Epoch() uint64 { return g.View() }
 // Steps returns the number of steps committed since the run began.
 func (g *Group) Steps() uint64 { return g.sampler.Steps }
 
+// EpochsDone returns the number of epochs that the run has completed, as far as this peer has taken part or
+// received the state. A loop that calls Shards once for each epoch compares it with its own counter, which is behind
+// on a newcomer and after a checkpoint: there the first call ends the run's current epoch, and the following ones
+// yield nothing until the counter has caught up.
+func EpochsDone(g *Group) int {
+	if s := g.sampler.State; s != nil {
+		return s.Epoch
+	}
+	return 0
+}
+
 // OwnSteps returns the number of local steps per peer in all committed rounds since the run began.
 // Without local steps it equals Steps.
 func (g *Group) OwnSteps() uint64 {

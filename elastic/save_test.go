@@ -231,3 +231,76 @@ func TestSaveAndDie(t *testing.T) {
 		}
 	}
 }
+
+// A program keeps its best result in the state, and saves after each epoch that improves it. A peer dies at some
+// moment around the end of the first epoch, so that some of the others have returned from Shards, and have changed
+// their state, and some have not. That is no divergence, and the result of each epoch is written.
+func TestKeepTheBestAndDie(t *testing.T) {
+	t.Parallel()
+	for victim := range 4 {
+		for frame := 1; frame <= 8; frame += stride() {
+			t.Run(fmt.Sprintf("victim=%d/frame=%d", victim, frame), func(t *testing.T) {
+				t.Parallel()
+				playKeepTheBest(t, victim, frame)
+			})
+		}
+	}
+}
+
+func playKeepTheBest(t *testing.T, victim, frame int) {
+	c := newCluster(t, Samples{Count: 96, Batch: 32, Shard: 8, Epochs: 1, Seed: 1})
+	c.diverge = "stop"
+	var mu sync.Mutex // guards the three below
+	written, sent, armed := map[int]bool{}, 0, false
+	c.tap = &tap{see: func(p *peer, _ ring.Edge, h ring.Header, _ []byte) error {
+		mu.Lock()
+		defer mu.Unlock()
+		if p.index() == victim && armed && h.Kind == ring.Data {
+			if sent++; sent == frame {
+				return c.tap.kill(p)
+			}
+		}
+		return nil
+	}}
+	c.loop = func(ctx context.Context, g *Group, p *peer) error {
+		gradient, best := make([]float64, c.samples.Count), &p.model.marks
+		for epoch := 1; epoch <= 3; epoch++ {
+			for _, err := range g.Shards(ctx, c.samples) {
+				if err == nil {
+					err = Mean(ctx, g, gradient, func([]float64) error { p.model.counts[0]++; return nil })
+				}
+				if err != nil {
+					return err
+				}
+				mu.Lock()
+				armed = armed || p.index() == victim && g.Steps() == 3
+				mu.Unlock()
+			}
+			if EpochsDone(g) != epoch || float64(epoch) <= *best {
+				continue
+			}
+			*best = float64(epoch)
+			if err := g.Save(ctx, func() error {
+				mu.Lock()
+				defer mu.Unlock()
+				written[epoch] = true
+				return nil
+			}); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	for range 4 {
+		c.start(4)
+	}
+	c.wait()
+	for i, p := range c.peers {
+		if i != victim && (p.err != nil || p.model.marks != 3 || !p.g.Complete()) {
+			t.Errorf("%s ends with %v and the best of epoch %v, complete: %t", p.id, p.err, p.model.marks, p.g.Complete())
+		}
+	}
+	if len(written) != 3 {
+		t.Errorf("written: epochs %v, want all three", written)
+	}
+}

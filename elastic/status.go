@@ -36,6 +36,7 @@ type status struct {
 	HasGradient  bool   // has a gradient for the next step, or is computing it
 	WasShared    bool   // it has shared the state with this group before
 	Stopped      bool   // its loop has ended before the run
+	Saving       bool   // the call of Shards has returned on it, and it is in Group.Save
 	NeverSkips   bool   // see subgroups
 	SplitsShards bool   // its part of a step need not be whole shards
 	AssignedTo   int    // among how many peers the next step was divided
@@ -49,6 +50,19 @@ type status struct {
 	resumeInfo
 	seniority
 	Hashes []stepHashes // of the last steps
+}
+
+// compareProgress returns a positive number if the program of s is further than that of t, and a negative one if
+// it is behind. After the same steps, a program that has returned from a call of Shards is further: it may have
+// changed the state there, as the others will or would have.
+func (s *status) compareProgress(t *status) int {
+	saving := func(s *status) int {
+		if s.Saving {
+			return 1
+		}
+		return 0
+	}
+	return cmp.Or(cmp.Compare(s.Steps, t.Steps), cmp.Compare(s.Call, t.Call), saving(s)-saving(t))
 }
 
 // exchangeStatuses all-gathers the statuses: first the headers, then one copy of each section that not all
@@ -81,8 +95,8 @@ type plan struct {
 	KeepsGradient []bool // ranks whose gradient counts
 }
 
-// decide chooses the peer whose state is the group's. Among the peers that have a state, it is that with the
-// most steps; then the one that most peers have; then that of the senior peer; then that of the lowest rank.
+// decide chooses the peer whose state is the group's. Among the peers that have a state, it is the one that is
+// furthest; then the one that most peers have; then that of the senior peer; then that of the lowest rank.
 func decide(all []status) (plan, error) {
 	source := -1
 	votes := votes(all)
@@ -90,14 +104,22 @@ func decide(all []status) (plan, error) {
 		if !s.HasState {
 			continue
 		}
-		if source < 0 || s.Steps > all[source].Steps ||
-			s.Steps == all[source].Steps && votes[s.Sum] > votes[all[source].Sum] ||
-			s.Steps == all[source].Steps && votes[s.Sum] == votes[all[source].Sum] && s.Sum != all[source].Sum && s.outranks(&all[source].seniority) {
+		if source < 0 {
+			source = r
+		}
+		t := &all[source]
+		if order := cmp.Or(s.compareProgress(t), votes[s.Sum]-votes[t.Sum]); order > 0 || order == 0 && s.Sum != t.Sum && s.outranks(&t.seniority) {
 			source = r
 		}
 	}
 	if source < 0 {
 		return plan{}, fmt.Errorf("elastic: nobody is left that has the state of this run (%s all joined later)", names(all))
+	}
+	for r, s := range all {
+		// A peer that was excluded after it had ended a call of Shards with the group still has the group's state.
+		if s.Steps > 0 && s.Steps == all[source].Steps && s.compareProgress(&all[source]) > 0 {
+			source = r
+		}
 	}
 	p := plan{Plan: transfer.Plan{
 		Source: source, Needs: make([]bool, len(all)), Sum: all[source].Sum, Bytes: all[source].Bytes,
@@ -154,7 +176,7 @@ type stepHashes struct {
 //	+-------+-----+---------------------+------------------------------------------+--------------------+
 //	| flags | sum | hashes of sections  | the numbers, in the order of encode      | runs of positions  |
 //	+-------+-----+---------------------+------------------------------------------+--------------------+
-//	  1       8     8 each                varints                                    varints: from the
+//	  2       8     8 each                varints                                    varints: from the
 //	                                                                                 end of the run
 //	                                                                                 before, length - 1
 type statusHeader struct {
@@ -164,7 +186,7 @@ type statusHeader struct {
 
 const (
 	sections     = 3 // mustMatch, resumeInfo and Hashes
-	headerFixed  = 1 + 8 + 8*sections
+	headerFixed  = 2 + 8 + 8*sections
 	maxPositions = 1 << 24 // in a peer's part of a step
 )
 
@@ -172,7 +194,7 @@ const (
 func (s *status) section(i int) any { return [sections]any{&s.mustMatch, &s.resumeInfo, &s.Hashes}[i] }
 
 func (s *status) flags() []*bool {
-	return []*bool{&s.ViaRing, &s.HasState, &s.HasGradient, &s.WasShared, &s.Stopped, &s.SplitsShards, &s.NeverSkips, &s.Verified}
+	return []*bool{&s.ViaRing, &s.HasState, &s.HasGradient, &s.WasShared, &s.Stopped, &s.SplitsShards, &s.NeverSkips, &s.Verified, &s.Saving}
 }
 
 // ranges packs ascending positions into ranges, both ends included.
@@ -189,12 +211,13 @@ func ranges(positions []int) [][2]int {
 }
 
 func (h *statusHeader) encode() []byte {
-	b := make([]byte, 1, headerFixed+32)
+	var flags uint16
 	for i, f := range h.flags() {
 		if *f {
-			b[0] |= 1 << i
+			flags |= 1 << i
 		}
 	}
+	b := binary.LittleEndian.AppendUint16(make([]byte, 0, headerFixed+32), flags)
 	b = binary.LittleEndian.AppendUint64(b, h.Sum)
 	for _, x := range h.hashes {
 		b = binary.LittleEndian.AppendUint64(b, x)
@@ -215,15 +238,15 @@ var errStatus = errors.New("elastic: no status")
 
 // parseHeader is the inverse of encode.
 func parseHeader(b []byte) (h statusHeader, err error) {
-	if len(b) < headerFixed || b[0]>>len(h.flags()) > 0 {
+	if len(b) < headerFixed || binary.LittleEndian.Uint16(b)>>len(h.flags()) > 0 {
 		return h, errStatus
 	}
 	for i, f := range h.flags() {
-		*f = b[0]>>i&1 == 1
+		*f = binary.LittleEndian.Uint16(b)>>i&1 == 1
 	}
-	h.Sum = binary.LittleEndian.Uint64(b[1:])
+	h.Sum = binary.LittleEndian.Uint64(b[2:])
 	for i := range h.hashes {
-		h.hashes[i] = binary.LittleEndian.Uint64(b[9+8*i:])
+		h.hashes[i] = binary.LittleEndian.Uint64(b[10+8*i:])
 	}
 	b = b[headerFixed:]
 	number := func() int64 {
@@ -405,12 +428,15 @@ var errAlone = errors.New("elastic: the loop of this peer has ended before those
 // settleMismatch returns this peer's error after a mismatch in the previous generation, or nil. own is the
 // error of this peer's communicator; it is cleared.
 func settleMismatch(all []status, rank int, own *atomic.Pointer[error]) error {
-	mismatch, stopped, calls := "", 0, false
+	mismatch, stopped, saving, calls := "", 0, 0, false
 	for _, s := range all {
 		mismatch = cmp.Or(mismatch, s.Clash)
 		calls = calls || s.Call != all[0].Call
 		if s.Stopped {
 			stopped++
+		}
+		if s.Saving {
+			saving++
 		}
 	}
 	if mismatch == "" {
@@ -418,7 +444,7 @@ func settleMismatch(all []status, rank int, own *atomic.Pointer[error]) error {
 	}
 	why := own.Swap(nil)
 	switch {
-	case stopped == len(all), stopped == 0 && calls: // or some have begun the next call of Shards, and the rest will follow
+	case stopped == len(all), stopped == saving && calls: // or some have begun the next call of Shards, and the rest will follow
 		return nil
 	case stopped == 0 && why != nil:
 		return *why

@@ -156,6 +156,9 @@ func TestDecide(t *testing.T) {
 		{"a newcomer at rank 0 with more steps is no source", []status{n(9, 9), v(5, 1)}, 1, []bool{true, false}, []bool{false, true}},
 		{"one committed, two did not", []status{v(5, 1), v(6, 2), v(5, 1)}, 1, []bool{true, false, true}, []bool{false, true, false}},
 		{"a rejoined peer's gradient does not count", []status{v(5, 1), {Steps: 5, Sum: 1, HasGradient: true}}, 0, []bool{false, false}, []bool{true, false}},
+		{"one is in the next call of Shards", []status{v(5, 1), v(5, 1), {Steps: 5, Sum: 2, Call: 1, HasState: true}}, 2, []bool{true, true, false}, []bool{false, false, false}},
+		{"a rejoined peer is in Save", []status{v(5, 1), {Steps: 5, Sum: 2, Saving: true}}, 1, []bool{true, false}, []bool{false, false}},
+		{"a rejoined peer is in an earlier Save", []status{v(5, 1), {Steps: 4, Sum: 2, Saving: true}}, 0, []bool{false, true}, []bool{true, false}},
 		{"divergence: the majority", []status{v(5, 3), v(5, 1), v(5, 1)}, 1, []bool{true, false, false}, []bool{false, true, true}},
 	} {
 		p, err := decide(tt.all)

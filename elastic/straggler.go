@@ -351,6 +351,9 @@ func (n *byteCounter) Write(b []byte) (int, error) {
 
 // send starts to copy the leader's state to the late peer.
 func (r *skipper) send() error {
+	if err := r.m.reportChange(); err != nil {
+		return err
+	}
 	var b bytes.Buffer
 	if err := r.m.replica.save(&b); err != nil {
 		return err

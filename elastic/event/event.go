@@ -142,6 +142,7 @@ const (
 
 	// Steps.
 	Step     Kind = "step"     // a step is committed; see Commit
+	Changed  Kind = "changed"  // the program has changed the state since the last step: its hash was Was, and is Sum
 	Retried  Kind = "retry"    // the step after Steps is reduced again
 	Stalled  Kind = "stalled"  // the step after Steps waits for Peers; For says what they do
 	Diverged Kind = "diverged" // the state of Peers differs from the others'
@@ -215,6 +216,7 @@ var kinds = map[Kind]Row{
 	Behind:     {Line: true, Page: true},
 
 	Step:     {Line: true},
+	Changed:  {Line: true},
 	Retried:  {Line: true, Page: true, Box: blackbox.Retried, Say: "reduces step {step} again{why}", Weight: 1},
 	Stalled:  {Line: true, Page: true, Box: blackbox.Stalled, Say: "step {next} waits for {text}", Weight: 2},
 	Diverged: {Line: true, Page: true, Box: blackbox.Diverged, Say: "peers differ{why}", Weight: 2},

@@ -107,11 +107,11 @@ func TestHelloForgedProof(t *testing.T) {
 		_, _, err := identity("b", "run", testSecret).Accept(b, true)
 		result <- err
 	}()
-	a.Write(message(6, Stream, "\x03run\x06forger"+strings.Repeat("?", startBytes+32)))
+	a.Write(message(7, Stream, "\x03run\x06forger"+strings.Repeat("?", startBytes+32)))
 	if _, err := handshake.Gossip.Read(a, challenge); err != nil {
 		t.Fatal(err)
 	}
-	a.Write(message(6, proof, strings.Repeat("?", 32)))
+	a.Write(message(7, proof, strings.Repeat("?", 32)))
 	var refused *handshake.Rejection
 	if err := <-result; !errors.As(err, &refused) || !strings.Contains(err.Error(), `"forger"`) {
 		t.Errorf("acceptor says %v, want a refusal that names the forger", err)
@@ -165,20 +165,20 @@ func TestHelloVersion(t *testing.T) {
 
 	var out bytes.Buffer
 	_, _, err := ours.Accept(pair{bytes.NewReader(theirs), &out}, true)
-	if err == nil || !strings.Contains(err.Error(), "speaks version 4, not 6") {
+	if err == nil || !strings.Contains(err.Error(), "speaks version 4, not 7") {
 		t.Errorf("acceptor says %v", err)
 	}
-	if !bytes.Equal(out.Bytes(), message(6, refusal, "run")) {
+	if !bytes.Equal(out.Bytes(), message(7, refusal, "run")) {
 		t.Errorf("it was answered %q", out.Bytes())
 	}
 
-	_, _, err = ours.Accept(pair{bytes.NewReader(message(7, 77, "nobody knows")), io.Discard}, true)
-	if err == nil || !strings.Contains(err.Error(), "speaks version 7, not 6") {
+	_, _, err = ours.Accept(pair{bytes.NewReader(message(8, 77, "nobody knows")), io.Discard}, true)
+	if err == nil || !strings.Contains(err.Error(), "speaks version 8, not 7") {
 		t.Errorf("acceptor says %v", err)
 	}
 
 	_, err = ours.Dial(pair{bytes.NewReader(message(4, refusal, "run")), io.Discard}, Probe)
-	if err == nil || !strings.Contains(err.Error(), "speaks version 4 and this program version 6") {
+	if err == nil || !strings.Contains(err.Error(), "speaks version 4 and this program version 7") {
 		t.Errorf("dialer says %v", err)
 	}
 }
@@ -223,7 +223,7 @@ func TestWire(t *testing.T) {
 	if got := []byte{Stream, Probe, Hold, Control, ticket, secret, handshake.Expired, Service, Keep, Relay, Answer}; !bytes.Equal(got, []byte{1, 2, 6, 7, 8, 9, 10, 11, 12, 13, 14}) {
 		t.Errorf("kinds %v", got)
 	}
-	for kind, version := range map[byte]byte{Stream: 6, Control: 4, ticket: 4} { // the ringrun command may be of another build
+	for kind, version := range map[byte]byte{Stream: 7, Control: 4, ticket: 4} { // the ringrun command may be of another build
 		a, b := identity("a", "run", testSecret), identity("b", "run", testSecret)
 		key, begins := DeriveKey([]byte(testSecret), "hello", "run"), "\x03run\x01a"+string(a.start[:])
 		var dialer, acceptor bytes.Buffer
