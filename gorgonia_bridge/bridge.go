@@ -148,7 +148,8 @@ func changed(param string) string {
 
 // Keep adds a value of the program to the state that joining peers and stragglers get: a counter, a
 // random generator, an average of the weights. It must be equal on all peers after equal steps, and
-// change only where all of them change it, as after a Step that was committed. Its name must be
+// change only where all of them change it, as after a Step that was committed. A change between two
+// calls of Shards must be one that can be made twice, such as keeping a minimum. Its name must be
 // unique in this Bridge, and the same on all peers. Keep is called before the first Shards or Step.
 func (b *Bridge) Keep(name string, s elastic.State) error {
 	items := b.items
@@ -161,6 +162,16 @@ func (b *Bridge) Keep(name string, s elastic.State) error {
 	b.items = items
 	b.group.SetState(items)
 	return nil
+}
+
+// KeepValue is Keep for a value without Save and Load: a []float32, []float64 or *int, a pointer to a value that
+// encoding/binary can write, or an encoding.BinaryMarshaler that can also unmarshal.
+func (b *Bridge) KeepValue(name string, what any) error {
+	s, err := adapter.StateOf(what)
+	if err != nil {
+		return fmt.Errorf("bridge: KeepValue(%q): %w", name, err)
+	}
+	return b.Keep(name, s)
 }
 
 // Rebind switches to the parameters of another graph, whose values are used from now on. They

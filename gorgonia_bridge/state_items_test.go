@@ -102,6 +102,7 @@ func TestKeepRefuses(t *testing.T) {
 		"of nil":                w.bridge.Keep("other", nil),
 		`"it") was called`:      w.bridge.Keep("it", &counter{}),
 		"a name of 0 bytes":     w.bridge.Keep("", &counter{}),
+		"string cannot be":      w.bridge.KeepValue("name", "text"),
 		"has no BatchNorm node": w.bridge.KeepNorms(w.graph),
 	} {
 		if err == nil || !strings.Contains(err.Error(), want) {
@@ -112,14 +113,14 @@ func TestKeepRefuses(t *testing.T) {
 
 // Peers that begin with other items get those of one of them.
 func TestGroupSharesItems(t *testing.T) {
-	items := make([]*counter, 3)
+	items, values := make([]*counter, 3), []float64{1, 2, 3}
 	errs := newCluster(t).start(len(items), func(i int, ctx context.Context, g *elastic.Group) error {
 		w, err := attached(t, g, netOptions{dtype: tensor.Float32, kind: tapeBound, seed: uint64(1 + i)}, solvers["SGD"]())
 		if err != nil {
 			return err
 		}
 		items[i] = &counter{n: uint64(1000 * (1 + i))}
-		if err := w.bridge.Keep("counter", items[i]); err != nil {
+		if err := errors.Join(w.bridge.Keep("counter", items[i]), w.bridge.KeepValue("value", &values[i])); err != nil {
 			return err
 		}
 		return trainShards(ctx, g, w, func(s elastic.Shard) error {
@@ -131,6 +132,9 @@ func TestGroupSharesItems(t *testing.T) {
 	})
 	if err := errors.Join(errs...); err != nil {
 		t.Fatal(err)
+	}
+	if values[1] != values[0] || values[2] != values[0] {
+		t.Errorf("the peers end with the values %v, want that of one of them", values)
 	}
 	for i, c := range items {
 		if c.n != items[0].n || c.n%1000 == 0 {

@@ -122,3 +122,35 @@ func TestWitness(t *testing.T) {
 	w.ends(0, `^ringrun: witness of the run at `, `^ringrun: the run has ended`)
 	s.ringrun("witness", addr).ends(1, `nobody answers there`)
 }
+
+// The loop of "What one peer does" in docs/training.md does what that page says, although rank 0 dies and a
+// newcomer joins. Chaos accepts that the program changes its state between two steps.
+func TestWhatOnePeerDoes(t *testing.T) {
+	parallel(t)
+	prog, err := buildProg("epochs")
+	if err != nil {
+		t.Fatal(err)
+	}
+	brake, saved := scriptFile(t, ""), filepath.Join(t.TempDir(), "best")
+	l := newStage(t).ringrun("chaos", "-hang", "1m", "-silence", "20s", "-n", "3", "-script", scriptFile(t, "kill p0 at step 12\njoin"),
+		prog, "-brake", brake, "-save", saved)
+	l.until(1, `^ringrun: view \d+: \d peers \(.*p3 joined`)
+	l.until(1, `^ringrun: all faults have happened`)
+	if err := os.Remove(brake); err != nil {
+		t.Fatal(err)
+	}
+	text := l.ends(0, `^\[0\] epoch 1 loss 9$`, `^\[[12]\] epoch 13 loss 3$`, `^ringrun: all promises kept: `)
+	if n := strings.Count(text, "epoch 13 loss"); n != 1 {
+		t.Errorf("%d peers have printed the last epoch, want rank 0 only:\n%s", n, text)
+	}
+	l.until(3, `^\[[123]\] stopped after 13 epochs, the best was 10$`)
+	if best, err := os.ReadFile(saved); string(best) != "10" {
+		t.Errorf("the model of epoch %q is saved, error %v; want epoch 10", best, err)
+	}
+	initial := l.until(1, `^\[0\] initial weight (\d+)$`)[0][1]
+	for _, line := range l.until(3, `^\[\d\] first weight (\d+)$`) {
+		if line[1] != initial {
+			t.Errorf("%q, want the initial weight of rank 0, %s", line[0], initial)
+		}
+	}
+}

@@ -12,10 +12,11 @@ import (
 //   - One chain of steps must lead to the final state, and use every sample once per epoch.
 //   - Off that chain there may be only single steps, which a peer committed just before it died.
 type Audit struct {
-	steps map[state]Step
-	views map[inView]Step
-	last  Step
-	err   error
+	steps  map[state]Step
+	views  map[inView]Step
+	before map[state]string // the hash that a state had before the program changed it
+	last   Step
+	err    error
 }
 
 // ErrAudit is wrapped by all errors of an [Audit].
@@ -57,6 +58,26 @@ func (a *Audit) Add(s Step) {
 	}
 }
 
+// Change adds a peer's report that its program has changed the state after so many steps, from the hash was to sum.
+func (a *Audit) Change(steps uint64, was, sum string) {
+	if a.before == nil {
+		a.before = map[state]string{}
+	}
+	a.before[state{steps, sum}] = was
+}
+
+// unchanged returns the state that a step has left, and that the program has changed into at.
+func (a *Audit) unchanged(at state) state {
+	for range len(a.before) { // changes may undo each other
+		was, changed := a.before[at]
+		if _, known := a.steps[at]; known || !changed {
+			break
+		}
+		at.sum = was
+	}
+	return at
+}
+
 // Steps returns the number of the newest step.
 func (a *Audit) Steps() uint64 { return a.last.Steps }
 
@@ -76,6 +97,7 @@ func (a *Audit) Verify(end string) (lost int, err error) {
 	history := map[state]bool{}
 	walks := map[int]map[int]uint64{} // by epoch and position, the step that used the sample
 	for at.steps > 0 {
+		at = a.unchanged(at)
 		s, known := a.steps[at]
 		if !known {
 			return 0, fmt.Errorf("%w: nobody has reported step %d, which led to the state %s", ErrAudit, at.steps, at.sum)

@@ -49,6 +49,23 @@ func TestAudit(t *testing.T) {
 	}), "", "walk 0 has consumed 3 of 4 samples")
 }
 
+// A program may change its state between two steps, if a peer reports that.
+func TestAuditOfChangedState(t *testing.T) {
+	a := books(func(i int, s *Step) {
+		if i == 3 {
+			s.Was = "twice"
+		}
+	})
+	a.Change(3, "once", "twice")
+	a.Change(3, "twice", "once")
+	wrong(t, a, "", "nobody has reported step 3")
+	a.Change(3, "s3", "once")
+	a.Change(5, "s5", "end")
+	if lost, err := a.Verify("end"); lost != 0 || err != nil {
+		t.Errorf("%d lost, %v", lost, err)
+	}
+}
+
 func wrong(t *testing.T, a *Audit, end, want string) {
 	t.Helper()
 	if _, err := a.Verify(end); !errors.Is(err, ErrAudit) || !strings.Contains(err.Error(), want) {

@@ -179,6 +179,8 @@ func (cl *cluster) Heard(worker int, r event.Event) {
 		}
 		cl.audit.Add(chaos.Step{ID: r.ID, View: r.Epoch, Steps: r.Steps, Was: r.Was, Sum: r.Sum, Walk: r.Walk, Count: r.Count, Taken: r.Taken})
 		a.steps, a.sum = r.Steps, r.Sum
+	case event.Changed:
+		cl.audit.Change(r.Steps, r.Was, r.Sum)
 	case event.Done:
 		a.done, a.steps, a.sum = true, r.Steps, r.Sum
 		cl.stall.end()
