@@ -42,21 +42,34 @@ func TestReleasedAPI(t *testing.T) {
 	}
 }
 
+// A loadedModule gives access to the types of a module's packages, and of those that they import.
+type loadedModule struct {
+	packages map[string]listed // by import path
+	compiled types.Importer
+	checked  map[string]*types.Package // by folder: what source has returned
+}
+
+func loadModule(t *testing.T, dir string) *loadedModule {
+	m := &loadedModule{packages: map[string]listed{}, checked: map[string]*types.Package{}}
+	for _, p := range list(t, dir, nil, "-deps", "-export", "./...") {
+		m.packages[p.ImportPath] = p
+	}
+	m.compiled = importer.ForCompiler(token.NewFileSet(), "gc", func(path string) (io.ReadCloser, error) {
+		return os.Open(m.packages[path].Export)
+	})
+	return m
+}
+
 // exported describes the public packages of the module in a folder, one sorted line for each name, field and
 // method.
 func exported(t *testing.T, dir string) (lines []string) {
-	files := map[string]string{}
-	all := list(t, dir, nil, "-deps", "-export", "./...")
-	for _, p := range all {
-		files[p.ImportPath] = p.Export
-	}
-	compiled := importer.ForCompiler(token.NewFileSet(), "gc", func(path string) (io.ReadCloser, error) { return os.Open(files[path]) })
-	for _, p := range all {
+	code := loadModule(t, dir)
+	for _, p := range code.packages {
 		name, ours := strings.CutPrefix(p.ImportPath, module)
 		if !ours || p.Name == "main" || slices.Contains(strings.Split(name, "/"), "internal") {
 			continue
 		}
-		pkg, err := compiled.Import(p.ImportPath)
+		pkg, err := code.compiled.Import(p.ImportPath)
 		if err != nil {
 			t.Fatal(err)
 		}

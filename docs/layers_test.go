@@ -15,7 +15,7 @@ const module = "github.com/ringrun/ringrun/"
 // A row of the table says what a package may import.
 type row struct{ ours, others []string }
 
-// TestLayers holds the imports to the table of layers in design.md.
+// TestLayers holds the imports to the table in layers.txt.
 func TestLayers(t *testing.T) {
 	table := readTable(t)
 	seen := make(map[string]bool)
@@ -26,7 +26,7 @@ func TestLayers(t *testing.T) {
 		}
 		key, r, ok := find(table, name)
 		if !ok {
-			t.Errorf("package %s has no row in docs/design.md", name)
+			t.Errorf("package %s has no row in docs/layers.txt", name)
 			continue
 		}
 		seen[key] = true
@@ -35,13 +35,13 @@ func TestLayers(t *testing.T) {
 		}
 		for _, imp := range p.Imports {
 			if !allowed(imp, name, r) {
-				t.Errorf("package %s imports %s, which its row in docs/design.md does not allow", name, imp)
+				t.Errorf("package %s imports %s, which its row in docs/layers.txt does not allow", name, imp)
 			}
 		}
 	}
 	for key := range table {
 		if !seen[key] {
-			t.Errorf("docs/design.md has a row for %s, which is no package", key)
+			t.Errorf("docs/layers.txt has a row for %s, which is no package", key)
 		}
 	}
 }
@@ -70,41 +70,23 @@ func allowed(imp, name string, r row) bool {
 	return slices.ContainsFunc(r.others, func(o string) bool { return strings.Contains(imp, o) })
 }
 
-// readTable reads the rows between the lines "| package |" and the next empty one.
+// readTable reads layers.txt.
 func readTable(t *testing.T) map[string]row {
 	t.Helper()
-	text, err := os.ReadFile("design.md")
-	if err != nil {
-		t.Fatal(err)
-	}
 	table := make(map[string]row)
-	in := false
-	for line := range strings.Lines(string(text)) {
-		line = strings.TrimSpace(line)
-		switch {
-		case strings.HasPrefix(line, "| package |"):
-			in = true
-		case !strings.HasPrefix(line, "|"):
-			in = false
-		case in && !strings.HasPrefix(line, "|---"):
-			cells := strings.Split(strings.Trim(line, "|"), "|")
-			if len(cells) != 3 {
-				t.Fatalf("row %q has %d cells, want 3", line, len(cells))
-			}
-			for _, p := range words(cells[0]) {
-				table[p] = row{words(cells[1]), words(cells[2])}
-			}
+	for line := range strings.Lines(readPage(t, "layers.txt")) {
+		if line == "\n" || line[0] == '#' {
+			continue
+		}
+		cells := strings.Split(line, "|")
+		if len(cells) != 3 {
+			t.Fatalf("row %q has %d cells, want 3", line, len(cells))
+		}
+		for p := range strings.FieldsSeq(cells[0]) {
+			table[p] = row{strings.Fields(cells[1]), strings.Fields(cells[2])}
 		}
 	}
-	if len(table) == 0 {
-		t.Fatal("design.md has no table of layers")
-	}
 	return table
-}
-
-func words(cell string) []string {
-	cell = strings.NewReplacer("`", "", ",", " ", "–", " ").Replace(cell)
-	return strings.Fields(cell)
 }
 
 // A listed package is what go list says of it.

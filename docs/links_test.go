@@ -12,13 +12,9 @@ import (
 // TestLinks follows every link of the README and of the pages here that leads to a
 // file of this repository, and to a heading in it.
 func TestLinks(t *testing.T) {
-	pages, err := filepath.Glob("*.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	link := regexp.MustCompile(`\]\(([^)]*)\)`)
-	for _, page := range append(pages, "../README.md") {
-		for _, m := range link.FindAllStringSubmatch(readPage(t, page), -1) {
+	link, code := regexp.MustCompile(`\]\(([^)]*)\)`), regexp.MustCompile("(?s)```.*?```")
+	for _, page := range manual(t) {
+		for _, m := range link.FindAllStringSubmatch(code.ReplaceAllString(readPage(t, page), ""), -1) {
 			name, heading, _ := strings.Cut(m[1], "#")
 			if strings.Contains(name, "://") {
 				continue

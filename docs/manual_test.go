@@ -1,21 +1,122 @@
 package docs
 
 import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 )
 
+// TestWords holds the manual to its budget, in words as wc -w counts them.
+func TestWords(t *testing.T) {
+	total := 0
+	for _, page := range manual(t) {
+		n := len(strings.Fields(readPage(t, page)))
+		if most, ok := map[string]int{"../README.md": 700, "reference.md": 6200}[page]; ok && n > most {
+			t.Errorf("%s has %d words, want at most %d", page, n, most)
+		}
+		if page != "reference.md" {
+			total += n
+		}
+	}
+	if total > 18000 {
+		t.Errorf("the pages besides the reference have %d words, want at most 18000: move a mechanism to a package comment, or a detail to -h", total)
+	}
+}
+
+// surroundings declares what the Go examples of the manual take for granted.
+const surroundings = `
+var (
+	ctx      context.Context
+	group    *elastic.Group
+	oneEpoch elastic.Samples
+	t        *loop.Trainer
+	b        *bridge.Bridge
+	g        *gorgonia.ExprGraph
+	vm       gorgonia.VM
+	x        *gorgonia.Node
+	params   gorgonia.Nodes
+	w        []float32
+	found    weights.Found
+	err      error
+
+	build    func() (g *gorgonia.ExprGraph, x, y *gorgonia.Node, params gorgonia.Nodes, loss *gorgonia.Value)
+	load     func(x, y *gorgonia.Node, samples []int)
+	save     func(gorgonia.Nodes) error
+	evaluate func() float64
+	write    func() error
+)
+`
+
+// imports are the packages that the manual uses without saying so, by their names.
+var imports = map[string]string{
+	"context": "context", "fmt": "fmt", "log": "log", "math": "math",
+	"gorgonia": "gorgonia.org/gorgonia", "tensor": "gorgonia.org/tensor",
+	"elastic": module + "elastic", "data": module + "elastic/data", "local": module + "elastic/local", "loop": module + "elastic/loop",
+	"safetensors": module + "elastic/safetensors", "weights": module + "elastic/safetensors/weights",
+	"bridge": module + "gorgonia_bridge", "blas": module + "gorgonia_bridge/blas", "solver": module + "gorgonia_bridge/solver",
+	"ringtest": module + "ring/ringtest",
+}
+
+// TestExamplesCompile type-checks every block of Go in the manual. A line "…" stands for the reader's own code.
+func TestExamplesCompile(t *testing.T) {
+	code, checked := loadModule(t, ".."), 0
+	for _, page := range manual(t) {
+		for _, block := range goBlocks(readPage(t, page)) {
+			checked++
+			set := token.NewFileSet()
+			file, err := parser.ParseFile(set, page, program(strings.ReplaceAll(block, "…", "")), 0)
+			if err != nil {
+				t.Errorf("%v in\n%s", err, block)
+				continue
+			}
+			config := types.Config{Importer: code.compiled, Error: func(err error) {
+				if !strings.Contains(err.Error(), "and not used") {
+					t.Errorf("%v in\n%s", err, block)
+				}
+			}}
+			_, _ = config.Check("main", set, []*ast.File{file}, nil) // Error has got them all
+		}
+	}
+	if checked < 5 {
+		t.Errorf("only %d examples were found", checked)
+	}
+}
+
+// program completes an example, which is a file, imports and declarations, or statements.
+func program(block string) string {
+	if strings.HasPrefix(block, "package ") {
+		return block
+	}
+	head := "package main\n"
+	for name, path := range imports {
+		if !strings.Contains(block, `"`+path+`"`) {
+			head += "import " + name + ` "` + path + "\"\n"
+		}
+	}
+	if !strings.HasPrefix(block, "import ") {
+		block = "func _() error { for {\n" + block + "}; return nil }\n"
+	}
+	return head + block + surroundings
+}
+
+func goBlocks(page string) (blocks []string) {
+	for _, rest := range strings.Split(page, "```go\n")[1:] {
+		block, _, _ := strings.Cut(rest, "```")
+		blocks = append(blocks, block)
+	}
+	return blocks
+}
+
 // TestLoops holds the loops of training.md to the examples that run, line by line: a
 // line of the manual stands in the example, after those before it.
 func TestLoops(t *testing.T) {
-	examples := []string{"../gorgonia_bridge/example_loop_test.go", "../elastic/loop/example_test.go"}
-	var blocks []string // the long ones; others are lines for a reader's own loop
-	for _, block := range strings.Split(readPage(t, "training.md"), "```go\n")[1:] {
-		if block, _, _ = strings.Cut(block, "```"); strings.Count(block, "\n") >= 10 {
-			blocks = append(blocks, block)
-		}
-	}
+	examples := []string{"../gorgonia_bridge/example_loop_test.go", "../elastic/loop/example_test.go", "../cmd/ringrun/testdata/epochs/main.go"}
+	blocks := goBlocks(readPage(t, "training.md"))
 	if len(blocks) != len(examples) {
 		t.Fatalf("training.md has %d loops, want %d", len(blocks), len(examples))
 	}
@@ -36,6 +137,16 @@ func TestLoops(t *testing.T) {
 			t.Errorf("only %d lines of %s were compared", lines, example)
 		}
 	}
+}
+
+// manual returns the names of all pages.
+func manual(t *testing.T) []string {
+	t.Helper()
+	pages, err := filepath.Glob("*.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return append(pages, "../README.md", "examples/README.md")
 }
 
 func readPage(t *testing.T, name string) string {

@@ -2,7 +2,7 @@
 // and the latency and bandwidth of the links.
 //
 // [Setup.Predict] returns the time, how much communication the backward pass hides, and the bottleneck.
-// [Setup.Advice] suggests improvements. The model is that of docs/performance.md: gradients become ready
+// [Setup.Advice] suggests improvements. In the model, gradients become ready
 // layer by layer during the backward pass and are all-reduced in buckets, one after another; the step ends
 // when the last bucket is reduced.
 package plan

@@ -21,7 +21,7 @@ import (
 const (
 	millisecond = time.Millisecond
 	mbit        = 1e6 / 8
-	payload     = 0.94 // of the line rate, see docs/performance.md
+	payload     = 0.94 // of the line rate, as ringbench allreduce measures it
 )
 
 func predict(t testing.TB, s Setup) Prediction {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"net"
 	"os"
 	"os/exec"
@@ -22,7 +23,7 @@ type setup struct {
 	slow  bool // only with -long
 	idle  bool // it waits for a timeout
 	begin func(t *testing.T) *command
-	see   string // in the output, and in docs/failures.md
+	see   string // in the output: the cause
 	do    string // in the output: the remedy
 	also  string // in the output
 }
@@ -56,17 +57,23 @@ func (b setup) check(t *testing.T) {
 	}
 }
 
-// What users may see is explained in the manual.
+// The messages that the manual explains are those of broken set-ups.
 func TestSetupsAreInTheManual(t *testing.T) {
 	manual, err := os.ReadFile("../../docs/failures.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	all := slices.Concat(brokenOptions, brokenPrograms, brokenRuns, brokenHosts, brokenSSH)
-	for _, b := range all {
-		if !strings.Contains(string(manual), b.see) {
-			t.Errorf("%s: docs/failures.md does not have %q", b.name, b.see)
+	_, section, _ := strings.Cut(string(manual), "## When a run does not start\n")
+	section, _, _ = strings.Cut(section, "\n## ")
+	all, rows := slices.Concat(brokenOptions, brokenPrograms, brokenRuns, brokenHosts, brokenSSH), strings.Split(section, "\n| `")[1:]
+	for _, row := range rows {
+		message, _, _ := strings.Cut(row, "`")
+		if !slices.ContainsFunc(all, func(b setup) bool { return strings.Contains(b.see, message) }) {
+			t.Errorf("docs/failures.md explains %q, which no set-up causes", message)
 		}
+	}
+	if len(rows) == 0 || !strings.Contains(section, fmt.Sprintf("within %d s", setupTime/time.Second)) {
+		t.Errorf("docs/failures.md explains no message, or does not promise one within %v", setupTime)
 	}
 	if len(all) < 25 {
 		t.Errorf("%d broken set-ups, want 25 or more", len(all))

@@ -18,6 +18,10 @@ import (
 // A Digest is a summary of a data set, by which peers check before their first step that all have the
 // same samples, and locate the first that differs. [Set.Shards] does this for the file that it reads. A
 // program that reads its samples itself passes each to Add, and calls Compare before Group.Shards.
+//
+// The digest of a table or of IDX files covers all that is used of them. That of images covers all names and sizes,
+// and the first 128 KB and last 16 bytes of each image, or of 20,000 images if that is more than 1 GB together.
+// Of [Func] only the number and size of the samples are compared.
 type Digest struct {
 	facts  []string // options that must be equal, in words
 	form   uint64   // the set's fingerprint

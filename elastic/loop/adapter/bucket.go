@@ -65,7 +65,7 @@ type Buckets struct {
 
 func (b Buckets) plan() plan {
 	if b.First == 0 && b.Others == 0 {
-		return plan{first: 64 << 10, others: 256 << 10}
+		return plan{first: firstBucket, others: otherBuckets}
 	}
 	return plan{first: b.First, others: b.Others}
 }
@@ -79,6 +79,9 @@ type planner struct {
 }
 
 const (
+	firstBucket  = 64 << 10 // unless sizes are given or measured
+	otherBuckets = 256 << 10
+
 	probes     = 3
 	probeBytes = 256 << 10
 

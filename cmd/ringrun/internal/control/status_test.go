@@ -2,6 +2,7 @@ package control
 
 import (
 	"errors"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -75,5 +76,21 @@ func TestStatusTable(t *testing.T) {
 	}
 	if want := "p3 does not answer: somebody refuses: dial tcp 127.0.0.1:38455; through 10.0.0.1:1: no member has a line to it"; !strings.Contains(text.String(), want+"\n") {
 		t.Errorf("no %q in\n%s", want, text.String())
+	}
+}
+
+// The manual shows the columns of ringrun status in their order, and explains each.
+func TestColumnsAreInTheManual(t *testing.T) {
+	page, err := os.ReadFile("../../../../docs/observing.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if heads := strings.Join(statusHeads, " "); !strings.Contains(strings.Join(strings.Fields(string(page)), " "), heads) {
+		t.Errorf("docs/observing.md does not show %s", heads)
+	}
+	for _, head := range statusHeads {
+		if !strings.Contains(string(page), "`"+head+"` |") && !strings.Contains(string(page), "| `"+head+"`") {
+			t.Errorf("docs/observing.md does not explain the column %s", head)
+		}
 	}
 }
