@@ -3,6 +3,7 @@ package main
 import (
 	"encoding/json"
 	"net"
+	"os/exec"
 	"regexp"
 	"slices"
 	"strconv"
@@ -154,5 +155,21 @@ func checkFindings(t *testing.T, findings []doctor.Finding, want []string) {
 	}
 	if len(got) != len(want) {
 		t.Errorf("findings\n%s\nwant also\n%s", strings.Join(got, "\n"), strings.Join(want[len(got):], "\n"))
+	}
+}
+
+// A firewall that lets only -port and the following ones through is enough for a run, and doctor finds no fault.
+func TestOnlyThePortsAreOpen(t *testing.T) {
+	parallel(t)
+	n := newNetwork(t)
+	if _, err := exec.LookPath("nft"); err != nil {
+		t.Skip(err)
+	}
+	n.run("r", "nft", "add table ip wall; add chain ip wall through { type filter hook forward priority 0; policy drop; };"+
+		"add rule ip wall through ct state established,related accept; add rule ip wall through meta l4proto { tcp, udp } th dport 7946-7947 accept")
+	s := newStage(t).withNetwork(n)
+	s.ringrun("-H", "a:2,b:2", "-port", "7946", trainerProg(t), "-steps", "5").ends(0, `^ringrun: view \d+: 4 peers`)
+	if *long {
+		s.ringrun("doctor", "-H", "a,b", "-port", "7946").ends(0)
 	}
 }

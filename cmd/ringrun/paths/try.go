@@ -49,8 +49,14 @@ type Door struct {
 }
 
 // Open opens a Door on a free port, on all addresses of this host.
-func Open(token, name Token) (*Door, error) {
-	l, err := reach.Listen("", 0, reach.Token(token), string(name[:]), nil)
+func Open(token, name Token) (*Door, error) { return open(token, name, 0) }
+
+// open is Open on a given port, or on a free one if that is taken.
+func open(token, name Token, port int) (*Door, error) {
+	l, err := reach.Listen("", port, reach.Token(token), string(name[:]), nil)
+	if err != nil && port != 0 {
+		return Open(token, name)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -111,6 +117,7 @@ type Request struct {
 type Listen struct {
 	Token Token `json:"token"`
 	Name  Token `json:"name"`
+	Port  int   `json:"port,omitempty"` // the one that a firewall lets through; 0: any
 }
 
 // Tries ask a host to dial the Doors of others.
@@ -136,7 +143,7 @@ func (s *Servant) Serve(ctx context.Context, r Request) (reply Reply) {
 	switch {
 	case r.Listen != nil:
 		s.Close()
-		if s.door, err = Open(r.Listen.Token, r.Listen.Name); err == nil {
+		if s.door, err = open(r.Listen.Token, r.Listen.Name, r.Listen.Port); err == nil {
 			reply.Port = s.door.Port
 			reply.Addresses, err = Own()
 		}

@@ -74,7 +74,11 @@ func (x *dialer) chooseLateAddress(ctx context.Context, c *agent.Conn) error {
 // listen opens the test listener on a host, and returns the host's usable addresses.
 func (x *dialer) listen(ctx context.Context, c *agent.Conn, all []*agent.Conn, token paths.Token) (good []paths.Address, t paths.Target, err error) {
 	rand.Read(t.Name[:])
-	reply, err := c.AskPaths(ctx, paths.Request{Listen: &paths.Listen{Token: token, Name: t.Name}})
+	listen := paths.Listen{Token: token, Name: t.Name}
+	if len(all) > 1 { // other hosts will dial it
+		listen.Port = x.opts.port
+	}
+	reply, err := c.AskPaths(ctx, paths.Request{Listen: &listen})
 	if err != nil {
 		return nil, t, err
 	}

@@ -47,8 +47,8 @@ would not work. It examines:
   host         shared memory, cores and quota, load, AVX2, FMA, AVX-512, memory,
                open files, disk, noexec, the versions of kernel and Go
 
-The size of /dev/shm does not matter: shared memory has no file. Ports are probed in the range that the system
-hands out.`
+The size of /dev/shm does not matter: shared memory has no file. Without -port, ports are probed in the range that the
+system hands out.`
 
 // DoctorCommand returns ringrun doctor. It starts an agent on each host, collects each host's facts (limits,
 // clock, addresses), and probes the network between all pairs. Package doctor turns the results into findings.
@@ -359,15 +359,15 @@ func (h *host) readClock(ctx context.Context) error {
 	return nil
 }
 
-// open starts a host's listener for probes. The first host tries -port, and falls back to any port if it is taken.
+// open starts a host's listener for probes. It tries -port, which a firewall may be the only one to let through,
+// and falls back to any port if that is taken. Only on the first host a run would fail then.
 func (x *checkup) open(ctx context.Context, h *host, conns []*agent.Conn) error {
-	o := doctor.Open{Name: h.Name, Token: x.token, Reached: h.agent.Reached(conns), Toward: h.agent.Toward(conns)}
-	if h == x.hosts[0] {
-		o.Port = x.port
-	}
+	o := doctor.Open{Name: h.Name, Token: x.token, Port: x.port, Reached: h.agent.Reached(conns), Toward: h.agent.Toward(conns)}
 	reply, err := h.ask(ctx, doctor.Request{Open: &o})
 	if err == nil && reply.Error != "" && o.Port != 0 {
-		h.facts.PortBusy = reply.Error
+		if h == x.hosts[0] {
+			h.facts.PortBusy = reply.Error
+		}
 		o.Port = 0
 		reply, err = h.ask(ctx, doctor.Request{Open: &o})
 	}
