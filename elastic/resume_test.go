@@ -1,6 +1,7 @@
 package elastic
 
 import (
+	"context"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -158,5 +159,39 @@ func TestFolderInUse(t *testing.T) {
 	first.check()
 	if left, _ := filepath.Glob(filepath.Join(dir, ".*")); len(left) > 0 {
 		t.Errorf("%v are left", left)
+	}
+}
+
+// After a checkpoint from the middle of the second epoch, the weights are not those of the end of the first.
+func TestEpochEndedAfterACheckpoint(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	run := func(stopAt uint64) (ended []int) {
+		c := newCluster(t, Samples{Count: 96, Batch: 32, Shard: 32, Epochs: 1, Seed: 1})
+		c.config = func(_ int, cfg *Config) { cfg.Checkpoint.Dir = dir }
+		c.loop = func(ctx context.Context, g *Group, _ *peer) error {
+			for epoch := 1; epoch <= 3; epoch++ {
+				for shard, err := range g.Shards(ctx, c.samples) {
+					if err == nil {
+						err = Mean(ctx, g, []float64{0}, func([]float64) error { return nil })
+					}
+					if err != nil || shard.Step+1 == stopAt {
+						return err
+					}
+				}
+				if EpochEnded(g, epoch) {
+					ended = append(ended, epoch)
+				}
+			}
+			return nil
+		}
+		p := c.start(1)
+		if c.wait(); p.err != nil {
+			t.Fatal(p.err)
+		}
+		return ended
+	}
+	if first, second := run(4), run(0); !slices.Equal(first, []int{1}) || !slices.Equal(second, []int{2, 3}) {
+		t.Errorf("epochs %v have ended, and after the checkpoint %v; want 1, and then 2 and 3", first, second)
 	}
 }

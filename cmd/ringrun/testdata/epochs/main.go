@@ -36,8 +36,9 @@ func train(ctx context.Context) error {
 	weight, gradient := []float64{float64(os.Getpid())}, []float64{0}
 	fmt.Printf("initial weight %.0f\n", weight[0])
 	t.Param64("weight", weight, gradient)
-	evaluate := func() float64 { return math.Abs(float64(elastic.EpochsDone(group) - 10)) }
-	write := func() error { return os.WriteFile(*file, fmt.Append(nil, elastic.EpochsDone(group)), 0o600) }
+	done := 0 // epochs
+	evaluate := func() float64 { return math.Abs(float64(done - 10)) }
+	write := func() error { return os.WriteFile(*file, fmt.Append(nil, done), 0o600) }
 
 	best, bestEpoch := math.Inf(1), 0
 	t.Keep("best", &best)
@@ -58,9 +59,10 @@ func train(ctx context.Context) error {
 				weight[0] -= gradient[0]
 			}
 		}
-		if elastic.EpochsDone(group) != epoch {
+		if !elastic.EpochEnded(group, epoch) {
 			continue
 		}
+		done = epoch
 		loss := evaluate()
 		if group.Rank() == 0 {
 			fmt.Println("epoch", epoch, "loss", loss)
@@ -72,7 +74,7 @@ func train(ctx context.Context) error {
 			}
 		}
 	}
-	fmt.Printf("stopped after %d epochs, the best was %d\n", elastic.EpochsDone(group), bestEpoch)
+	fmt.Printf("stopped after %d epochs, the best was %d\n", done, bestEpoch)
 	return t.Close()
 }
 
