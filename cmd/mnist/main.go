@@ -124,7 +124,7 @@ func (s *settings) flags(stderr io.Writer) *flag.FlagSet {
 	f.String("hidden", "128", "`WIDTHS` of the hidden layers, such as 512,512; none for a linear model")
 	f.StringVar(&s.Save, "save", "", "write the model to this `FILE`: with names and shapes if it ends in .safetensors, else bare little-endian numbers")
 	f.StringVar(&s.Load, "load", "", "begin with this safetensors `FILE`, also one of PyTorch; with -model or -hidden, with the layers that fit")
-	f.BoolVar(&s.Predict, "predict", false, "classify the files with the model of -load: PNG, JPEG, GIF, BMP, WebP, IDX, CSV, or folders")
+	f.BoolVar(&s.Predict, "predict", false, "classify the files with the model of -load: IDX, CSV, or PNG, JPEG, GIF, BMP or WebP with one digit each, also photos; or folders of these")
 	f.IntVar(&s.local, "local", 0, "take `K` local steps between two all-reduces (default: ringrun's -local)")
 	f.BoolVar(&s.stats, "stats", false, "print how much communication overlapped with the passes")
 	s.AddForm(f)

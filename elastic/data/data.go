@@ -248,10 +248,10 @@ func (s *Set) Read(sample int, x, y []float32) error {
 func (s *Set) Close() error { return s.source.Close() }
 
 // Split divides a set in two: every nth sample goes to test, the others to train. Both share the
-// same files.
+// same files, and cannot be split again.
 func (s *Set) Split(n int) (train, test *Set) {
 	if n < 2 || s.part.every != 0 {
-		panic(fmt.Sprintf("data: Split(%d) of %s: want 2 or more, and once", n, s.name))
+		panic(fmt.Sprintf("data: Split(%d) of %s: want 2 or more, and a set that is not a part of another", n, s.name))
 	}
 	a, b := *s, *s
 	a.part, b.part = part{every: n}, part{every: n, test: true}
