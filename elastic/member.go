@@ -218,7 +218,7 @@ func (m *member) awaitMorePeers(ctx context.Context, gen *generation) error {
 // The State changes only after the whole all-reduce has returned, so a peer has applied a step or it has not, and
 // its status says which. The plan is:
 //
-//  1. The source is the peer with the most steps; see decide. A peer whose state differs gets that of the source,
+//  1. The source is the peer that is furthest; see decide. A peer whose state differs gets that of the source,
 //     and discards its gradient.
 //  2. If any peer holds a gradient, the interrupted step is finished. The peers without one compute the rest of the
 //     batch, except in a round of local steps, and the sum is divided by the number of samples in it.
