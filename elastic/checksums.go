@@ -107,12 +107,13 @@ func (c *checksums) readStatuses(gen *generation, all []status, p plan) error {
 // afterShare updates this peer's seniority.
 func (c *checksums) afterShare(_ context.Context, gen *generation, all []status, needed bool) error {
 	mine, steps := all[gen.rank], c.m.sampler.Steps
+	behind := slices.ContainsFunc(all, func(s status) bool { return s.Steps == steps && s.compareProgress(&mine) > 0 })
 	c.reset()
 	switch {
 	case !mine.WasShared, needed && mine.Steps < steps: // it is new, or has missed steps
 		c.seniority = seniority{Joined: steps}
 		c.resumed = mine.HasState && mine.Steps > 0
-	case needed && mine.Steps == steps && !slices.ContainsFunc(all, func(s status) bool { return s.Steps == steps && s.compareProgress(&mine) > 0 }):
+	case needed && mine.Steps == steps && !behind: // it had diverged
 		c.Healed++
 		c.Verified = false
 	}

@@ -72,7 +72,7 @@ func (r Run) Measure(ctx context.Context, peers []int, turns int, progress func(
 			}
 			apart := together
 			if n > 1 {
-				progress(fmt.Sprintf("%s, turn %d of %d: %d processes that do not talk", r.Name, turn+1, turns, n))
+				progress(fmt.Sprintf("%s, turn %d of %d: %d independent processes", r.Name, turn+1, turns, n))
 				if apart, err = r.Apart(ctx, n); err != nil {
 					return nil, err
 				}
@@ -236,7 +236,7 @@ func middle(v []float64) (lo, mid, hi float64) {
 
 // Header writes the table header for Result.WriteRow.
 func Header(w io.Writer) {
-	fmt.Fprintf(w, "#%9s %6s %12s %17s %9s %11s %12s %9s\n", "model", "peers", "samples/s", "turns", "times one", "efficiency", "do not talk", "of those")
+	fmt.Fprintf(w, "#%9s %6s %12s %17s %9s %11s %12s %9s\n", "model", "peers", "samples/s", "turns", "times one", "efficiency", "independent", "of those")
 }
 
 // WriteRow writes one line of the table.
@@ -251,7 +251,7 @@ func Plot(file string, results []Result) error {
 	for _, r := range results {
 		n, mark := float64(r.Size), strconv.Itoa(r.Size)
 		c.Add(r.Model, chart.Point{X: n, Y: r.Speedup, Low: r.SpeedupLow, High: r.SpeedupHigh}, mark)
-		c.Add(r.Model+", processes that do not talk", chart.Point{X: n, Y: r.ApartTimes}, mark)
+		c.Add(r.Model+", independent processes", chart.Point{X: n, Y: r.ApartTimes}, mark)
 	}
 	return c.Save(file)
 }

@@ -87,7 +87,7 @@ func TestPlot(t *testing.T) {
 		t.Fatal(err)
 	}
 	b, err := os.ReadFile(file)
-	for _, text := range []string{"<?xml", "mnist", "do not talk", "of one peer"} {
+	for _, text := range []string{"<?xml", "mnist", "independent processes", "of one peer"} {
 		if !strings.Contains(string(b), text) {
 			t.Errorf("the plot does not say %q (%v)", text, err)
 		}

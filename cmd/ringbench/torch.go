@@ -34,7 +34,7 @@ func (p *program) torchCommand() *cli.Command {
 			"  gorgonia  one process with our kernels, with gonum's product, and with\n" +
 			"            Gorgonia's own solver wrapped; needs no torch\n" +
 			"  ddp       one peer and several, against DistributedDataParallel over gloo, and\n" +
-			"            as many independent processes, which show what is lost by\n" +
+			"            as many independent ones (\"no talk\"), which show what is lost by\n" +
 			"            sharing the machine\n" +
 			"  script    the same PyTorch script on ringrun, also with -local 50, against\n" +
 			"            DistributedDataParallel, one process, and independent processes\n" +
@@ -254,7 +254,7 @@ func (c contest) ddp(ours, theirs, apart runner, peers int, transport string) co
 }
 
 // script compares a PyTorch script on ringrun with the same under DDP. With local steps the limit is as many
-// processes that do not talk, and until its first round ends each peer has the loss of one process.
+// independent processes, and until its first round ends each peer has the loss of one process.
 func (c contest) script(ours, local, theirs, apart runner, peers int, transport string) contest {
 	c.title += " in each process, " + transport
 	c.racers = []racer{

@@ -65,8 +65,7 @@ func Commands(all []help.Page, ofRingrun settings.Table) string {
 		if len(c.alike) > 0 {
 			fmt.Fprintf(&b, " Likewise %s.", strings.Join(c.alike, ", "))
 		}
-		own := slices.Clone(c.Options)
-		own = nameKnown(&b, "Common options", own, common)
+		own := nameKnown(&b, "Common options", c.Options, common)
 		own = nameKnown(&b, "As for `ringrun`", own, ofRingrun)
 		b.WriteString("\n" + Options(own))
 	}

@@ -117,7 +117,7 @@ func (o *options) settings() settings.Table {
 	}), w.Settings().With(
 		settings.Setting{Flag: "elastic-timeout", Default: "1m"},
 		settings.Setting{Flag: "grace", Default: "5s", Min: "100ms"},
-		settings.Setting{Flag: "log-format", Help: "the format of all output: `WORDS`"},
+		settings.Setting{Flag: "log-format", Help: "the format of the run's output: `WORDS`"},
 		settings.Setting{Flag: "ui", Read: hosts.ParseListen, Help: "a worker serves the page of ringrun ui at this `ADDR`: host:port, or a port for its own host only"},
 		settings.Setting{Flag: "metrics", Read: hosts.ParseListen, Help: "the workers of each host serve /metrics for Prometheus at this `ADDR`, a port or host:port, and the following ports"},
 	), settings.About("Watching a run", slices.Concat(settings.Table{
