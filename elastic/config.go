@@ -86,11 +86,16 @@ type Config struct {
 	hooks
 }
 
-// Between describes the network between the peers.
+// Between describes the network between the peers, and how far they trust each other.
 type Between struct {
 	Link string // emulates slow links, such as "rate=20mbit,rtt=80ms"; default: none
 	STUN string // STUN servers for peers behind a NAT, besides the peers that act as such: host:port,…
 	TURN string // TURN servers, which relay between such peers: user:password@host:port,…
+
+	// Robust is the protection from a peer with bad gradients, and must be the same on all peers: "bound" scales
+	// down a contribution that is far larger than the others; "median" also ends each round of local steps with the
+	// median of the sites in place of their mean; "off" does neither.
+	Robust string
 }
 
 // Dealing specifies how the samples of a step are divided among the peers. It must be the same on all peers.
@@ -112,6 +117,7 @@ type hooks struct {
 	askTimeout   time.Duration  // commonTimeout
 	load         func() float64 // ring.Load
 	processors   func() int     // ring.Processors
+	uiToken      string         // "auto"; see -ui-token
 	partner      partner        // none; see ComputedBy
 	forceReserve bool           // put peers in reserve even where steps get no faster
 
@@ -153,11 +159,15 @@ func (c *Config) settings() settings.Table {
 			Help: "`POLICY` when peers come and go: constant keeps the total batch, scale keeps each peer's"},
 		{At: &c.OnDivergence, Flag: "on-divergence", Env: "RINGRUN_ON_DIVERGENCE", Default: "heal", Words: []string{"heal", "stop"},
 			Help: "`POLICY` if the peers' weights differ: heal gives the minority the majority's, stop ends the run"},
+		{At: &c.Robust, Flag: "robust", Env: "RINGRUN_ROBUST", Default: "bound", Words: []string{"bound", "median", "off"},
+			Help: "`POLICY` against bad gradients: bound scales down those far larger than the others'; median also takes the sites' median in rounds of -local; off"},
 		{At: &c.Grace, Flag: "grace", Env: "RINGRUN_GRACE", Default: "30s", Min: "0",
 			Help: "after a signal a peer has this `TIME` to finish its step and leave"},
 		{At: &c.DrainFails, Env: "RINGRUN_DRAIN_FAILS", Help: "a drained peer returns an error, for schedulers that restart only failed processes"},
 	}), c.Checkpoint.settings(), settings.About("Watching a run", settings.Table{
 		{At: &c.UI, Flag: "ui", Env: "RINGRUN_UI", Read: readAddress, Help: "a page shows the run at this `ADDR` (host:port); see also ringrun ui"},
+		{At: &c.uiToken, Flag: "ui-token", Env: "RINGRUN_UI_TOKEN", Default: "auto", Words: []string{"auto", "always", "never"},
+			Help: "when the page asks for a token: `WORDS`; auto does if other hosts or users can reach it"},
 		{At: &c.Metrics, Flag: "metrics", Env: "RINGRUN_METRICS", Read: readAddress, Help: "serve /metrics for Prometheus at this `ADDR` (host:port), without a secret"},
 		{At: &c.Log, Flag: "log", Env: "RINGRUN_LOG", Default: "warn", Read: readLevel, Help: "the level of the peers' logs: `debug|info|warn|error`"},
 		{At: &c.LogFormat, Flag: "log-format", Env: "RINGRUN_LOG_FORMAT", Default: "console", Words: []string{"console", "json"},

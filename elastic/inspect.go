@@ -351,7 +351,7 @@ func (g *Group) Sent() uint64 { return g.counted().Sent }
 // servePages serves Config.UI and Config.Metrics.
 func (in *inspector) servePages(ctx context.Context, g *Group) {
 	pages.Serve(ctx, pages.Config{
-		Metrics: g.cfg.Metrics, UI: g.cfg.UI, Counts: in.metrics, Secret: g.cfg.Membership.Secret, Run: g.node().Run(),
+		Metrics: g.cfg.Metrics, UI: g.cfg.UI, Token: g.cfg.uiToken, Counts: in.metrics, Secret: g.cfg.Membership.Secret, Run: g.node().Run(),
 		Addr: func() string { return g.node().Addr() }, Over: g.ending.Over, Watch: in.monitor.Stats, Logger: g.cfg.Logger,
 	})
 }

@@ -33,6 +33,7 @@ const (
 type Config struct {
 	Metrics string       // listen address for Prometheus; "": none
 	UI      string       // listen address of the page; "": none
+	Token   string       // when the page asks for a token: "auto", "always" or "never"
 	Counts  http.Handler // serves the metrics
 	Secret  []byte
 	Run     string
