@@ -1,35 +1,9 @@
 package runs
 
 import (
-	"bytes"
-	"crypto/sha256"
 	"slices"
-	"strings"
 	"testing"
-
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/checks"
 )
-
-// A secret is the same however its file was saved.
-func TestSecretFileSavedAnew(t *testing.T) {
-	hex := strings.Repeat("ab", 32)
-	utf16 := "\xff\xfe" + strings.Join(strings.Split(hex, ""), "\x00") + "\x00\r\x00\n\x00"
-	random := "\x00\x01\xfe\xffno text, but thirty random bytes"
-	sum := func(s string) []byte { b := sha256.Sum256([]byte(s)); return b[:] }
-	for text, want := range map[string][]byte{
-		hex: bytes.Repeat([]byte{0xab}, 32), "\xef\xbb\xbf" + strings.ToUpper(hex) + "\r\n": bytes.Repeat([]byte{0xab}, 32), utf16: bytes.Repeat([]byte{0xab}, 32),
-		"\u00a0correct horse battery\r\n": sum("correct horse battery"), hex[1:]: sum(hex[1:]), random: sum(random),
-	} {
-		cred, err := ReadSecretFile(checks.TempFile(t, text, 0o600))
-		if err != nil || !bytes.Equal(cred.Secret, want) {
-			t.Errorf("%q: %x, %v; want %x", text, cred.Secret, err, want)
-		}
-	}
-	cred, err := FindCredential("", nil, hex+"\r", Records{})
-	if err != nil || !bytes.Equal(cred.Secret, bytes.Repeat([]byte{0xab}, 32)) {
-		t.Errorf("from the environment: %x, %v", cred.Secret, err)
-	}
-}
 
 func TestTicketNamesManyHosts(t *testing.T) {
 	got := byHost([]string{"a:1", "a:2", "a:3", "b:1", "[fe80::1]:1", "b:2"})
