@@ -6,9 +6,13 @@ import (
 	"encoding/hex"
 	"fmt"
 	"io"
+	"math"
 	"os"
+	"regexp"
+	"slices"
 	"strings"
 	"unicode"
+	"unicode/utf8"
 
 	"github.com/ringrun/ringrun/membership/input"
 	"golang.org/x/crypto/argon2"
@@ -18,7 +22,10 @@ import (
 // other text, a passphrase, which is stretched.
 
 // ReadSecretFile returns the secret that a file stands for, whatever its text encoding and line endings.
-func ReadSecretFile(name string) (Credential, error) {
+// It warns on stderr of a secret that others could guess.
+func ReadSecretFile(name string) (Credential, error) { return readSecretFile(name, os.Stderr) }
+
+func readSecretFile(name string, warnings io.Writer) (Credential, error) {
 	b, isText, err := readSecretBytes(name)
 	if err != nil {
 		return Credential{}, fmt.Errorf("-secret-file: %w", err)
@@ -26,17 +33,16 @@ func ReadSecretFile(name string) (Credential, error) {
 	if len(b) < minSecret {
 		return Credential{}, fmt.Errorf("-secret-file %s: %d bytes, want at least %d: openssl rand -hex 32 makes some", name, len(b), minSecret)
 	}
-	if secret, err := hex.DecodeString(string(b)); err == nil && len(secret) >= minSecret {
-		return Credential{Secret: secret, Given: true}, nil
+	warn := func(format string, args ...any) {
+		fmt.Fprintf(warnings, "ringrun: -secret-file %s: %s\n", name, fmt.Sprintf(format, args...))
 	}
-	if strings.Trim(string(b), "0123456789abcdefABCDEF") == "" && len(b) >= 2*minSecret-1 {
-		fmt.Fprintf(os.Stderr, "ringrun: -secret-file %s: %d hex digits are no whole number of bytes, so they are taken as a passphrase: is one missing?\n", name, len(b))
+	switch text := string(b); {
+	case isPattern(text) || isFewWords(text):
+		warn("this secret is easy to guess: take six random words, or what openssl rand -hex 32 prints")
+	case len(b)%2 == 1 && len(b) >= 2*minSecret-1 && strings.Trim(text, "0123456789abcdefABCDEF") == "":
+		warn("%d hex digits are no whole number of bytes, so they are taken as a passphrase: is one missing?", len(b))
 	}
-	if isText {
-		return Credential{Secret: stretch(b), Given: true}, nil
-	}
-	sum := sha256.Sum256(b)
-	return Credential{Secret: sum[:], Given: true}, nil
+	return Credential{Secret: deriveSecret(b, isText), Given: true}, nil
 }
 
 // maxSecret is the size above which a file is surely not a secret.
@@ -64,9 +70,67 @@ func readSecretBytes(name string) (b []byte, isText bool, err error) {
 	return []byte(input.Trim(text)), true, nil
 }
 
+func deriveSecret(content []byte, isText bool) []byte {
+	if secret, err := hex.DecodeString(string(content)); err == nil && len(secret) >= minSecret {
+		return secret
+	}
+	if isText {
+		return stretch(content)
+	}
+	sum := sha256.Sum256(content)
+	return sum[:]
+}
+
 // stretch makes each guess at a passphrase slow, since whoever reaches a peer can test guesses offline. The
 // parameters are the second choice of RFC 9106. The salt is fixed: hosts derive the secret before they meet.
 func stretch(passphrase []byte) []byte {
 	const passes, memoryKiB, threads, secretBytes = 3, 64 << 10, 4, 32
 	return argon2.IDKey(passphrase, []byte("ringrun passphrase"), passes, memoryKiB, threads, secretBytes)
+}
+
+// sequences are what people type without thinking: the alphabet, counting, and the rows of a keyboard.
+const sequences = "abcdefghijklmnopqrstuvwxyz 01234567890 9876543210 qwertyuiop asdfghjkl zxcvbnm "
+
+// isPattern reports whether few distinct characters, repeats or sequences leave little to guess in a secret. A
+// byte counts only if it differs from the last, and ends three that are new and in no sequence.
+func isPattern(secret string) bool {
+	const enoughBits = 44 // 16 random characters have about 60 by this estimate
+	b := slices.Compact([]byte(secret))
+	seen := []byte(sequences + strings.ToUpper(sequences))
+	counted, alphabet := 0, map[byte]bool{}
+	for i, c := range b {
+		if i < 2 || !bytes.Contains(seen, b[i-2:i+1]) {
+			counted++
+		}
+		seen, alphabet[c] = append(seen, c), true
+		if float64(counted)*math.Log2(float64(len(alphabet))) >= enoughBits {
+			return false
+		}
+	}
+	return true
+}
+
+// fewWords matches up to three words, which spaces, marks or capitals set apart, and a year or the like after them.
+var fewWords = regexp.MustCompile(`^(\pL\p{Ll}*)` + strings.Repeat(`((?:[ _.,-]+\pL|\p{Lu})\p{Ll}*)?`, 2) + `\PL{0,8}$`)
+
+// isFewWords reports whether a secret seems to consist of up to three words of a language.
+func isFewWords(secret string) bool {
+	if secret == strings.ToUpper(secret) {
+		secret = strings.ToLower(secret)
+	}
+	m := fewWords.FindStringSubmatch(secret)
+	return m != nil && !slices.ContainsFunc(m[1:], isNoWord)
+}
+
+var (
+	commonLetter = regexp.MustCompile(`[etaoinshrdlcu]`) // four in five letters of English, and half of random ones
+	unspeakable  = regexp.MustCompile(`[b-df-hj-np-tv-xz]{6}|q[^u]|j[^aeiou]`)
+)
+
+// isNoWord reports whether letters are too many for a word, and are not a few words run together either.
+func isNoWord(letters string) bool {
+	const oneWord, threeWords = 14, 26 // letters at most
+	n := utf8.RuneCountInString(letters)
+	common := len(commonLetter.FindAllString(letters, -1))
+	return n > oneWord && (n > threeWords || 4*common < 3*n || unspeakable.MatchString(letters))
 }

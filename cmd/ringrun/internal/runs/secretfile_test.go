@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"fmt"
+	"io"
+	"math/rand/v2"
 	"strings"
 	"testing"
 
@@ -20,7 +22,7 @@ func TestSecretFileSavedAnew(t *testing.T) {
 		hex: bytes.Repeat([]byte{0xab}, 32), "\xef\xbb\xbf" + strings.ToUpper(hex) + "\r\n": bytes.Repeat([]byte{0xab}, 32), utf16: bytes.Repeat([]byte{0xab}, 32),
 		"\u00a0correct horse battery\r\n": stretch([]byte("correct horse battery")), hex[1:]: stretch([]byte(hex[1:])), random: sum(random),
 	} {
-		cred, err := ReadSecretFile(checks.TempFile(t, text, 0o600))
+		cred, err := readSecretFile(checks.TempFile(t, text, 0o600), io.Discard)
 		if err != nil || !bytes.Equal(cred.Secret, want) {
 			t.Errorf("%q: %x, %v; want %x", text, cred.Secret, err, want)
 		}
@@ -36,5 +38,59 @@ func TestStretch(t *testing.T) {
 	const want = "a5bc89cb391e803f2a80411553da4b6d7559d79773a9c4faef6c74b1af4da707"
 	if got := fmt.Sprintf("%x", stretch([]byte("correct horse battery"))); got != want {
 		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+// warningsOf returns what reading a secret file warns of.
+func warningsOf(t *testing.T, name string) string {
+	t.Helper()
+	var said strings.Builder
+	if _, err := readSecretFile(name, &said); err != nil {
+		t.Fatal(err)
+	}
+	return said.String()
+}
+
+func TestWeakSecrets(t *testing.T) {
+	for _, text := range []string{
+		"aaaaaaaaaaaaaaaa", "abababababababab", "passwordpassword", "1234567890123456", "abcdefghijklmnopqrstuvwxyz", "qwertyuiopasdfghjkl",
+		strings.Repeat("0", 32), strings.Repeat("0", 33), strings.Repeat("deadbeef", 8), strings.Repeat("0123456789abcdef", 2),
+		"00112233445566778899aabbccddeeff", strings.Repeat("\x00", 32),
+		"correct horse battery", "correcthorsebattery", "CorrectHorseBattery", "CORRECT_HORSE_BATTERY", "my-training-secret2024!",
+		"mysupersecretpassword", "password12345678",
+	} {
+		name := checks.TempFile(t, text, 0o600)
+		want := "ringrun: -secret-file " + name + ": this secret is easy to guess: take six random words, or what openssl rand -hex 32 prints\n"
+		if got := warningsOf(t, name); got != want {
+			t.Errorf("%q: warned %q, want %q", text, got, want)
+		}
+	}
+}
+
+func TestGoodSecrets(t *testing.T) {
+	for _, text := range []string{"oak jar mule tent rib fog", "unmasked-gravity-pelican-stove-dwindle-crayon", "unmaskedgravitypelicanstovedwindlecrayon"} {
+		if got := warningsOf(t, checks.TempFile(t, text, 0o600)); got != "" {
+			t.Errorf("%q: %s", text, got)
+		}
+	}
+	const small, digits = "abcdefghijklmnopqrstuvwxyz", "0123456789"
+	random := rand.New(rand.NewPCG(1, 2))
+	for _, tt := range []struct {
+		alphabet     string
+		length, most int // most: warnings in 1000 secrets; letters may look like words by chance
+	}{{digits + "abcdef", 32, 0}, {small + strings.ToUpper(small) + digits + "+/", 20, 0}, {small + digits, 20, 10}, {small, 20, 10}} {
+		var weak []string
+		for range 1000 {
+			b := make([]byte, tt.length)
+			for i := range b {
+				b[i] = tt.alphabet[random.IntN(len(tt.alphabet))]
+			}
+			if isPattern(string(b)) || isFewWords(string(b)) {
+				weak = append(weak, string(b))
+			}
+		}
+		if len(weak) > tt.most {
+			t.Errorf("%d of 1000 random secrets count as weak, want at most %d: %q", len(weak), tt.most, weak)
+		}
 	}
 }
