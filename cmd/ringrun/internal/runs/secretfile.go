@@ -8,12 +8,14 @@ import (
 	"io"
 	"math"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/membership/input"
 	"golang.org/x/crypto/argon2"
 )
@@ -22,7 +24,7 @@ import (
 // other text, a passphrase, which is stretched.
 
 // ReadSecretFile returns the secret that a file stands for, whatever its text encoding and line endings.
-// It warns on stderr of a secret that others could guess.
+// It warns on stderr of a secret that others could guess or read.
 func ReadSecretFile(name string) (Credential, error) { return readSecretFile(name, os.Stderr) }
 
 func readSecretFile(name string, warnings io.Writer) (Credential, error) {
@@ -41,6 +43,9 @@ func readSecretFile(name string, warnings io.Writer) (Credential, error) {
 		warn("this secret is easy to guess: take six random words, or what openssl rand -hex 32 prints")
 	case len(b)%2 == 1 && len(b) >= 2*minSecret-1 && strings.Trim(text, "0123456789abcdefABCDEF") == "":
 		warn("%d hex digits are no whole number of bytes, so they are taken as a passphrase: is one missing?", len(b))
+	}
+	if othersCanRead(name) {
+		warn("other users can read it: chmod 600 %s", proc.ShellWord(name))
 	}
 	return Credential{Secret: deriveSecret(b, isText), Given: true}, nil
 }
@@ -68,6 +73,16 @@ func readSecretBytes(name string) (b []byte, isText bool, err error) {
 		return bytes.TrimSpace(raw), false, nil // random bytes
 	}
 	return []byte(input.Trim(text)), true, nil
+}
+
+// othersCanRead reports whether name is a regular file that its group or all users may read. The name of a
+// descriptor does not count: chmod needs that of the file.
+func othersCanRead(name string) bool {
+	if dir := filepath.Dir(name); name == "/dev/stdin" || dir == "/dev/fd" || dir == "/proc/self/fd" {
+		return false
+	}
+	st, err := os.Stat(name)
+	return err == nil && st.Mode().IsRegular() && st.Mode()&0o044 != 0
 }
 
 func deriveSecret(content []byte, isText bool) []byte {

@@ -6,7 +6,10 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"os"
+	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/checks"
@@ -91,6 +94,36 @@ func TestGoodSecrets(t *testing.T) {
 		}
 		if len(weak) > tt.most {
 			t.Errorf("%d of 1000 random secrets count as weak, want at most %d: %q", len(weak), tt.most, weak)
+		}
+	}
+}
+
+func TestSecretFileMode(t *testing.T) {
+	name := checks.TempFile(t, RandomHex(32), 0o600)
+	remedy := "ringrun: -secret-file " + name + ": other users can read it: chmod 600 " + name + "\n"
+	for _, tt := range []struct {
+		mode os.FileMode
+		want string
+	}{{0o600, ""}, {0o400, ""}, {0o640, remedy}, {0o604, remedy}} {
+		if err := os.Chmod(name, tt.mode); err != nil {
+			t.Fatal(err)
+		}
+		if got := warningsOf(t, name); got != tt.want {
+			t.Errorf("mode %o: warned %q, want %q", tt.mode, got, tt.want)
+		}
+	}
+	f, err := os.Open(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	pipe := filepath.Join(t.TempDir(), "pipe")
+	if err := syscall.Mkfifo(pipe, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{fmt.Sprint("/dev/fd/", f.Fd()), pipe} {
+		if othersCanRead(name) {
+			t.Errorf("%s counts as a file to protect", name)
 		}
 	}
 }
