@@ -169,7 +169,7 @@ func (m *member) exchangeLastReports(ctx context.Context, gen *generation) (bool
 
 // Save lets one peer write the result when all steps are done. All peers call it after their loop: rank 0
 // calls write, and the others wait for that. If rank 0 dies first or cannot write, the next peer writes, so
-// the result is saved as long as any peer lives.
+// the result is saved as long as any peer lives. The owner's peers come before those of guests.
 //
 // If peers lose contact at that moment, two of them may write the same result. So write should create a
 // temporary file and rename it, as safetensors.Replace does. On a peer that is not Complete, such as a
@@ -190,7 +190,7 @@ func (g *Group) Save(ctx context.Context, write func() error) error {
 		}
 		return nil
 	case !g.Complete() || g.sampler.Calls < g.sampler.Call, // or the group is in a later call of Shards
-		g.ending.Gone && g.Rank() > 0: // too late to ask the others
+		g.ending.Gone && !g.lastOrCurrent().writesResult(): // too late to ask the others
 		return nil
 	case g.ending.Gone:
 		return write()
@@ -229,7 +229,7 @@ func (m *member) save(ctx context.Context, write func() error) error {
 			m.ending.Again()
 			return err
 		}
-		if err == nil && saves.Mine(gen.rank) {
+		if err == nil && gen.writesResult() && !saves.Written() {
 			if err := saves.Write(write); err != nil {
 				m.ending.Saving(false)
 				m.drain() // the others go on without this peer
@@ -403,7 +403,7 @@ func (m *member) reportEnd(err error) error {
 
 // failure returns the event for an error. It is final if a replacement of this worker would fail as well.
 func failure(err error) event.Event {
-	final := errors.Is(err, errTooFew) || errors.Is(err, ErrGrace) || errors.As(err, new(incompatible))
+	final := errors.Is(err, errTooFew) || errors.Is(err, ErrGrace) || errors.Is(err, membership.ErrForgotten) || errors.As(err, new(incompatible))
 	return event.Event{Kind: event.Failed, Error: err.Error(), Final: final}
 }
 

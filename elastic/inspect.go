@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"net/http/pprof"
 	"os"
@@ -109,6 +110,7 @@ type Boxes recorder.Boxes
 //	GET /last            the final Glance; blocks until this peer ends
 //	GET /metrics         Prometheus metrics
 //	POST /drain          makes this peer leave between two steps
+//	POST /forget         shuts a guest out for good: ?guest=…
 //	GET /stacks          the stacks of all goroutines, as text
 //	GET /output          the recent output of the process; ?follow=1 streams new output too
 //	POST /output         reports how much output the launcher could not log: an Unkept, as JSON
@@ -130,6 +132,10 @@ type inspector struct {
 	unkept  atomic.Pointer[Unkept]
 }
 
+// guestRequests are those that a guest may make of the peers of others: to see the state of the run, to join it, and to
+// leave a copy of its black box.
+var guestRequests = []string{"GET /status", "GET /glance", "GET /last", "GET /metrics", "GET /trace", "GET /clock", "GET /common", "POST /blackbox"}
+
 func newInspector(w *monitor) *inspector {
 	in := &inspector{monitor: w, mux: http.NewServeMux(), began: time.Now()}
 	in.metrics = metrics.Handler(in.reading)
@@ -148,6 +154,7 @@ func newInspector(w *monitor) *inspector {
 		acknowledge(w, http.StatusAccepted)
 		g.Drain()
 	}))
+	in.mux.HandleFunc("POST /forget", in.joined(forget))
 	in.mux.HandleFunc("GET /stacks", func(w http.ResponseWriter, _ *http.Request) {
 		_ = profiles.Lookup("goroutine").WriteTo(w, 2) // fails only if the client has gone
 	})
@@ -216,7 +223,8 @@ func ask(ctx context.Context, client *http.Client, method, addr, path string, bo
 	case resp.StatusCode == http.StatusServiceUnavailable:
 		return fmt.Errorf("peer at %s: %w", addr, ErrJoining)
 	case resp.StatusCode/100 != 2:
-		return fmt.Errorf("elastic: peer at %s: %s", addr, resp.Status)
+		why, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<10))
+		return fmt.Errorf("elastic: peer at %s: %s: %s", addr, resp.Status, bytes.TrimSpace(why))
 	case into == nil:
 		return nil
 	}
@@ -371,6 +379,18 @@ func (in *inspector) expect(g *Group, w http.ResponseWriter, r *http.Request) {
 	}
 	g.node().Expect(peers)
 	w.WriteHeader(http.StatusAccepted)
+}
+
+// forgetTimeout is how long POST /forget waits until the other peers know.
+const forgetTimeout = 2 * time.Second
+
+// forget handles POST /forget.
+func forget(g *Group, w http.ResponseWriter, r *http.Request) {
+	ctx, cancel := context.WithTimeout(r.Context(), forgetTimeout)
+	defer cancel()
+	if err := g.node().Forget(ctx, r.FormValue("guest")); err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+	}
 }
 
 // over handles POST /over, which a launcher sends when its other workers have ended the run.

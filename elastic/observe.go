@@ -319,23 +319,27 @@ func record(ctx context.Context, m *member) (stop func()) {
 		Client: func() (*http.Client, error) { return m.node().ControlClient() },
 		Neighbour: func() (membership.Peer, bool) {
 			gen := m.current()
-			if gen == nil || len(gen.view.Peers) < 2 {
+			if gen == nil {
 				return membership.Peer{}, false
 			}
-			return copyHolder(gen.view, gen.rank), true
+			return copyHolder(gen.view, gen.rank)
 		},
 	}, m.drained.Done())
 }
 
 // copyHolder returns the peer that keeps a copy of a rank's black box: the next one in the ring on another
-// host, so that the copy outlives this host, or else simply the next one.
-func copyHolder(v membership.View, rank int) membership.Peer {
-	n := len(v.Peers)
-	here := session.Near(v.Peers[rank].Meta)
-	for i := 1; i < n; i++ {
-		if p := v.Peers[(rank+i)%n]; session.Near(p.Meta) != here {
-			return p
+// host, so that the copy outlives this host, or else simply the next one. A guest gets no boxes but its own.
+func copyHolder(v membership.View, rank int) (holder membership.Peer, ok bool) {
+	own := v.Peers[rank]
+	here := session.Near(own.Meta)
+	for i := 1; i < len(v.Peers); i++ {
+		switch p := v.Peers[(rank+i)%len(v.Peers)]; {
+		case membership.GuestOf(p.ID) != "" && membership.GuestOf(p.ID) != membership.GuestOf(own.ID):
+		case session.Near(p.Meta) != here:
+			return p, true
+		case !ok:
+			holder, ok = p, true
 		}
 	}
-	return v.Peers[(rank+1)%n]
+	return holder, ok
 }

@@ -174,8 +174,16 @@ func TestCopyHolder(t *testing.T) {
 		{view("a", "a", "a"), 1, "2"}, {view("a", "a", "a"), 2, "0"},
 		{view("a", "a", "b", "b"), 0, "2"}, {view("a", "a", "b", "b"), 3, "0"}, {view("a", "b"), 1, "0"},
 	} {
-		if got := copyHolder(tt.v, tt.rank); got.ID != tt.want {
+		if got, _ := copyHolder(tt.v, tt.rank); got.ID != tt.want {
 			t.Errorf("of %v rank %d: %s, want %s", tt.v, tt.rank, got.ID, tt.want)
+		}
+	}
+	// No guest gets the box of another.
+	v := view("a", "b", "c", "c")
+	v.Peers[1].ID, v.Peers[2].ID, v.Peers[3].ID = "1@0000000b", "2@0000000c", "3@0000000c"
+	for rank, want := range []string{"", "0", "0", "0"} {
+		if got, ok := copyHolder(v, rank); got.ID != want || ok != (want != "") {
+			t.Errorf("among guests, rank %d: %q, want %q", rank, got.ID, want)
 		}
 	}
 }

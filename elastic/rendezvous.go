@@ -139,6 +139,9 @@ func (m *rendezvous) takeView(ctx context.Context, t nextView) error {
 	}
 	m.follow(ctx, t.view.Epoch)
 	m.beginChange()
+	if m.now != nil && slices.ContainsFunc(ids(m.now.view), m.views.session.Node.Forgotten) {
+		m.now.comm.Close() // that peer would never be ready for the next view
+	}
 	if err := m.views.session.Learn(t.view); err != nil {
 		return incompatible{err}
 	}
@@ -371,7 +374,7 @@ func (m *rendezvous) rejoin(ctx context.Context) error {
 	cfg := m.cfg
 	old := m.views.session
 	m.views.excluded.Store(true)
-	cfg.Membership.ID = freshID(old.Node.ID())
+	cfg.Membership.ID = membership.CredentialOf(cfg.Membership.Secret).ID(freshID(old.Node.ID()))
 	m.cfg.Logger.Warn("the group went on without this peer; joining again",
 		zap.String("was", old.Node.ID()), zap.String("is", cfg.Membership.ID))
 	ctx, cancel := context.WithCancel(ctx)

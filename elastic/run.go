@@ -59,6 +59,7 @@ import (
 	"github.com/ringrun/ringrun/elastic/internal/ending"
 	"github.com/ringrun/ringrun/elastic/internal/session"
 	"github.com/ringrun/ringrun/elastic/internal/transfer"
+	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/ring"
 	"github.com/ringrun/ringrun/ring/shm"
 )
@@ -91,7 +92,7 @@ func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Gro
 	if err := cfg.validate(); err != nil {
 		return err
 	}
-	cfg.Membership.ID = cmp.Or(cfg.Membership.ID, fmt.Sprintf("peer-%08x", rand.Uint32()))
+	cfg.Membership.ID = membership.CredentialOf(cfg.Membership.Secret).ID(cmp.Or(cfg.Membership.ID, fmt.Sprintf("peer-%08x", rand.Uint32())))
 	w := newMonitor(&cfg)
 	defer w.box.Close()
 	defer w.box.Panicked()
@@ -100,7 +101,7 @@ func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Gro
 		return err
 	}
 	in := newInspector(w)
-	cfg.Membership.Control, cfg.Membership.Held = in.mux, true
+	cfg.Membership.Control, cfg.Membership.Guests, cfg.Membership.Held = in.mux, guestRequests, true
 	arena := cfg.partner.arena
 	if arena == nil {
 		arena = session.NewArena(cfg.Transport, cfg.Logger)

@@ -29,12 +29,16 @@ import (
 // A Config identifies this peer and the group that it founds or joins. Zero fields mean the
 // defaults given here.
 type Config struct {
-	// ID names this peer. It must never be reused, not even after a restart. Default: random.
+	// ID names this peer. It must never be reused, not even after a restart; see also Credential.ID. Default: random.
 	ID string
 	// Run names the run; peers with another name are refused. Default: "ringrun".
 	Run string
-	// Secret authenticates the peers of a run to each other. At least 16 bytes; required.
+	// Secret authenticates the peers of a run to each other: at least 16 bytes that the owner has
+	// chosen, or the result of Ticket.Redeem. Required.
 	Secret []byte
+	// Ledger names a file that keeps which tickets are used and which guests are forgotten, for later
+	// runs with the same Secret and Run. Peers may share it. Default: that is kept while any peer lives.
+	Ledger string
 
 	// Bind is the host:port, for TCP and UDP, that this peer listens on;
 	// port 0 picks a free one. Default: "127.0.0.1:0".
@@ -88,8 +92,10 @@ type Config struct {
 	Near func(meta []byte) string
 
 	// Control serves HTTP requests from tools that know the secret but are not peers; see
-	// ControlClient. Default: such requests are rejected.
+	// ControlClient. On a guest's peer it also serves that guest. Default: such requests are rejected.
 	Control http.Handler
+	// Guests lists the requests that Control also serves to other guests, as "GET /status".
+	Guests []string
 
 	// OnPartition selects what happens when so many peers are silent, but not proven dead, that
 	// the others have no quorum: "pause" (default: they wait), "stop" (they fail with
@@ -144,6 +150,7 @@ func (c *Config) Settings() settings.Table {
 		{At: &c.Found, Env: "RINGRUN_FOUND", Help: "found a group, unless a peer at RINGRUN_JOIN answers"},
 		{At: (*addresses)(&c.Join), Env: "RINGRUN_JOIN", Help: "join the group that has peers at these `ADDRESSES`: host:port,…"},
 		{At: &c.JoinFile, Env: "RINGRUN_JOIN_FILE", Internal: true, Help: "a `FILE` with further addresses, one a line, which a launcher keeps up to date"},
+		{At: &c.Ledger, Env: "RINGRUN_LEDGER", Help: "keep used tickets and forgotten guests in this `FILE`; ringrun chooses one"},
 		{At: &c.JoinWait, Env: "RINGRUN_JOIN_WAIT", Min: "0", Help: "keep trying to join for this `TIME`, if that is more than 10s"},
 		{At: (*addresses)(&c.peers), Env: "RINGRUN_PEERS", Help: "`ADDRESSES` at which peers may be, for workers that another launcher restarts at their old addresses"},
 		{At: &c.Expect, Env: "RINGRUN_EXPECT", Min: "1", Max: most, Help: "begin with this many peers, or with fewer when no new one has come for a while"},
@@ -163,6 +170,7 @@ func (c Config) withDefaults() Config {
 	if c.ID == "" {
 		c.ID = hex.EncodeToString(randomBytes(6))
 	}
+	c.ID = CredentialOf(c.Secret).ID(c.ID)
 	c.Settings().Defaults()
 	c.ExpectTimeout = cmp.Or(c.ExpectTimeout, 30*time.Second)
 	c.JoinTimeout = cmp.Or(c.JoinTimeout, 30*time.Second)
@@ -183,6 +191,8 @@ func (c Config) validate() error {
 	switch {
 	case len(c.Secret) < minSecret:
 		return fmt.Errorf("membership: Secret has %d bytes, at least %d are needed", len(c.Secret), minSecret)
+	case GuestOf(c.ID) != CredentialOf(c.Secret).Guest:
+		return fmt.Errorf("membership: ID %q ends in @ and 8 hex digits, as only those of guests do", c.ID)
 	case len(c.Meta) > consensus.MaxMeta:
 		return fmt.Errorf("membership: Meta has %d bytes, at most %d are allowed", len(c.Meta), consensus.MaxMeta)
 	case c.Expect < 0 || c.ExpectTimeout < 0 || c.JoinTimeout < 0 || c.JoinWait < 0:

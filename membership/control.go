@@ -2,35 +2,36 @@ package membership
 
 import (
 	"context"
-	"crypto/ed25519"
-	"crypto/rand"
 	"crypto/tls"
-	"crypto/x509"
-	"crypto/x509/pkix"
 	"fmt"
-	"math/big"
 	"net"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/ringrun/ringrun/membership/internal/hello"
 	"github.com/ringrun/ringrun/membership/internal/relay"
+	"github.com/ringrun/ringrun/membership/internal/trust"
 	"go.uber.org/zap"
 )
 
 // The control endpoint, through which launchers and tools talk to a running peer: HTTP over TLS on
-// the peer's gossip port. The TLS configuration is derived from the secret of the run.
+// the peer's gossip port. The client's certificate says whether it is the owner or a guest.
 
 // ControlClient returns an HTTP client for the Config.Control handlers of a run's peers. URLs have
 // the form http://HOST:PORT/…, with a peer's address; the connection uses TLS all the same.
-// Errors explain why the process at that address is not a peer of the run.
+// Errors explain why the process at that address is not a peer of the run. A request that a guest
+// may not make has the status 403.
 func ControlClient(secret []byte, run string) (*http.Client, error) {
-	const id = "control"
-	t, err := TLS(secret, run, id)
+	if err := checkSecret(secret); err != nil {
+		return nil, err
+	}
+	self := hello.New(run, "control", secret)
+	t, err := self.TLS()
 	if err != nil {
 		return nil, err
 	}
-	return controlClient(t, relay.NewClient(hello.New(run, id, secret)).Dial), nil
+	return controlClient(t, relay.NewClient(self).Dial), nil
 }
 
 // ControlClient is the function of that name for a peer of the run: its requests take the node's own routes,
@@ -43,21 +44,20 @@ func (n *Node) newControlClient() (*http.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return controlClient(t, func(ctx context.Context, addr string, kind byte) (net.Conn, error) {
-		s, _, err := network.Dial(ctx, addr, kind)
-		return s, err
+	return controlClient(t, func(ctx context.Context, addr string, kind byte) (net.Conn, hello.Welcome, error) {
+		return network.Dial(ctx, addr, kind)
 	}), nil
 }
 
-func controlClient(t *tls.Config, open func(ctx context.Context, addr string, kind byte) (net.Conn, error)) *http.Client {
+func controlClient(t *tls.Config, open func(ctx context.Context, addr string, kind byte) (net.Conn, hello.Welcome, error)) *http.Client {
 	dial := func(ctx context.Context, _, addr string) (net.Conn, error) {
 		ctx, cancel := context.WithTimeout(ctx, helloTimeout) // net/http keeps dialing after a request is cancelled
 		defer cancel()
-		conn, err := open(ctx, addr, hello.Control)
+		conn, w, err := open(ctx, addr, hello.Control)
 		if err != nil {
 			return nil, err
 		}
-		return tls.Client(conn, t), nil
+		return tls.Client(conn, trust.Expect(t, w.ID)), nil
 	}
 	return &http.Client{Transport: &http.Transport{DialContext: dial, IdleConnTimeout: controlTimeout / 2, DisableCompression: true}}
 }
@@ -71,12 +71,12 @@ const (
 
 // serveControl serves Config.Control until the port is shut down.
 func (p *port) serveControl(cfg Config) error {
-	t, err := TLS(cfg.Secret, cfg.Run, cfg.ID)
+	t, err := p.relay.TLS()
 	if err != nil {
 		return err
 	}
 	server := &http.Server{
-		Handler: cfg.Control, ReadHeaderTimeout: controlTimeout, IdleTimeout: controlTimeout,
+		Handler: p.guard(cfg.Control, cfg.Guests), ReadHeaderTimeout: controlTimeout, IdleTimeout: controlTimeout,
 		ErrorLog: zap.NewStdLog(cfg.Logger.Named("control")),
 	}
 	l := p.listenTo(control)
@@ -87,65 +87,43 @@ func (p *port) serveControl(cfg Config) error {
 	return nil
 }
 
-// certName is the name in every certificate of a run: addresses prove nothing.
-const certName = "ringrun"
-
-// certTime is the fixed time at which certificates start, expire and are verified.
-var certTime = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
-
-// TLS returns the configuration for either end of a mutual TLS connection within a run. The key of
-// a certificate authority is derived from the secret and signs a fresh certificate, so exactly those
-// who know the secret are accepted. Verification uses a fixed time instead of the clock, which may
-// be wrong; expiry is not needed, since the secret ends with the run.
-func TLS(secret []byte, run, id string) (*tls.Config, error) {
-	if len(secret) < minSecret {
-		return nil, fmt.Errorf("membership: secret of %d bytes, at least %d are needed", len(secret), minSecret)
-	}
-	authority := ed25519.NewKeyFromSeed(hello.DeriveKey(secret, "authority", run))
-	root, err := certificate(certName+" "+run, nil, authority.Public(), authority)
-	if err != nil {
-		return nil, err
-	}
-	public, private, err := ed25519.GenerateKey(rand.Reader)
-	if err != nil {
-		return nil, fmt.Errorf("membership: key: %w", err)
-	}
-	leaf, err := certificate(id, root, public, authority)
-	if err != nil {
-		return nil, err
-	}
-	pool := x509.NewCertPool()
-	pool.AddCert(root)
-	return &tls.Config{
-		MinVersion:   tls.VersionTLS13,
-		Certificates: []tls.Certificate{{Certificate: [][]byte{leaf.Raw}, PrivateKey: private, Leaf: leaf}},
-		ServerName:   certName,
-		RootCAs:      pool,
-		ClientCAs:    pool,
-		ClientAuth:   tls.RequireAndVerifyClientCert,
-		Time:         func() time.Time { return certTime },
-	}, nil
+// guard passes on the requests of the owner and of this peer's own guest, and those of other guests that are listed.
+func (p *port) guard(h http.Handler, listed []string) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		by, err := p.self.OtherEnd(*r.TLS)
+		if err == nil {
+			err = p.self.Admits(by)
+		}
+		request := r.Method + " " + r.URL.Path
+		switch guest := GuestOf(by.ID); {
+		case err != nil, guest == "", guest == p.self.Guest && by.Until == 0:
+		case !slices.Contains(listed, request), by.Until != 0 && r.Method != http.MethodGet:
+			err = fmt.Errorf("only the owner of the run may do that, not a guest (%s)", request)
+		}
+		if err != nil {
+			http.Error(w, err.Error(), http.StatusForbidden)
+			return
+		}
+		ctx, cancel := context.WithCancel(r.Context())
+		defer cancel()
+		defer p.self.Ledger.AfterForget(by.ID, cancel)()
+		h.ServeHTTP(w, r.WithContext(ctx))
+	})
 }
 
-// certificate signs a public key. With a nil parent it returns the authority's own certificate.
-func certificate(name string, parent *x509.Certificate, public any, authority ed25519.PrivateKey) (*x509.Certificate, error) {
-	c := &x509.Certificate{
-		SerialNumber:          new(big.Int).SetBytes(randomBytes(16)),
-		Subject:               pkix.Name{CommonName: name},
-		DNSNames:              []string{certName},
-		NotBefore:             certTime,
-		NotAfter:              certTime,
-		KeyUsage:              x509.KeyUsageDigitalSignature,
-		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
-		BasicConstraintsValid: true,
+// TLS returns the configuration for either end of a mutual TLS connection within a run. It has a new key, which the
+// run certifies for the ID, and accepts exactly such keys, those of guests included. The other end's ID is the common
+// name in its certificate. No clock is consulted, since it may be wrong.
+func TLS(secret []byte, run, id string) (*tls.Config, error) {
+	if err := checkSecret(secret); err != nil {
+		return nil, err
 	}
-	if parent == nil {
-		c.IsCA, c.KeyUsage, c.ExtKeyUsage, c.DNSNames = true, x509.KeyUsageCertSign, nil, nil
-		parent = c
+	return trust.NewKeys(trust.Parse(secret, run), id).TLS()
+}
+
+func checkSecret(secret []byte) error {
+	if len(secret) < minSecret {
+		return fmt.Errorf("membership: secret of %d bytes, at least %d are needed", len(secret), minSecret)
 	}
-	der, err := x509.CreateCertificate(rand.Reader, c, parent, public, authority)
-	if err != nil {
-		return nil, fmt.Errorf("membership: certificate: %w", err)
-	}
-	return x509.ParseCertificate(der)
+	return nil
 }

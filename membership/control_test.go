@@ -86,7 +86,7 @@ func TestControlOfTheMute(t *testing.T) {
 	c := relay.NewClient(hello.New("run", "a", randomBytes(minSecret)))
 	for there, wait := false, 10*time.Millisecond; !there; wait *= 2 { // on a busy machine the time may be over before there is a connection
 		ctx, cancel := context.WithTimeout(t.Context(), wait)
-		if _, err := c.Dial(ctx, l.Addr().String(), hello.Control); !errors.Is(err, context.DeadlineExceeded) {
+		if _, _, err := c.Dial(ctx, l.Addr().String(), hello.Control); !errors.Is(err, context.DeadlineExceeded) {
 			t.Fatalf("%v, want %v", err, context.DeadlineExceeded)
 		}
 		cancel()
@@ -132,6 +132,6 @@ func mustTLS(t *testing.T, secret []byte, run string) *tls.Config {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.InsecureSkipVerify = true
+	c.VerifyConnection = nil
 	return c
 }

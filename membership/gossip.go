@@ -1,7 +1,6 @@
 package membership
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"maps"
@@ -12,19 +11,18 @@ import (
 
 	"github.com/hashicorp/memberlist"
 	"github.com/ringrun/ringrun/membership/internal/consensus"
-	"github.com/ringrun/ringrun/membership/internal/hello"
 	"go.uber.org/zap"
 )
 
 // A gossip wraps hashicorp/memberlist for a Node. It discovers the addresses of the other peers,
 // and carries consensus messages and signals to them: small ones as UDP packets, large ones over
-// TCP streams. memberlist's opinion of who is alive is only a hint; package consensus decides. memberlist encrypts
-// packets and streams with AES-256-GCM, under a key that is derived from the secret of the run.
+// TCP streams. memberlist's opinion of who is alive is only a hint; package consensus decides. Packets and
+// streams are encrypted with AES-256-GCM, under keys that all members know, and messages are signed by their senders.
 type gossip struct {
 	port    *port
 	list    *memberlist.Memberlist
 	open    func() error // creates list, once this peer's address is known
-	deliver func(b []byte)
+	deliver func(from string, b []byte)
 	out     *sendQueue
 	log     *zap.Logger
 	founded bool // this peer has founded the group, not joined it
@@ -37,7 +35,7 @@ type gossip struct {
 	running sync.WaitGroup    // calls that close waits for
 }
 
-// Messages up to maxPacket are sent only as a packet, which with memberlist's overhead fits the
+// Messages up to maxPacket are sent only as a packet, which with its signature fits the
 // usual MTU. Those up to maxFragmented are sent both over a stream and as a packet: after a
 // partition heals, a fragmented packet may arrive long before a stream does.
 const (
@@ -46,14 +44,15 @@ const (
 )
 
 // startGossip binds the port, then founds the group or joins it. deliver gets
-// each message for this peer, in any order, some of them twice or never; it is
+// each message for this peer with its sender's ID, in any order, some of them twice or never; it is
 // called from several goroutines, must not block, and may keep the bytes.
-func startGossip(ctx context.Context, cfg Config, deliver func(b []byte)) (*gossip, error) {
+func startGossip(ctx context.Context, cfg Config, deliver func(from string, b []byte)) (*gossip, error) {
 	p, err := listen(cfg)
 	if err != nil {
 		return nil, err
 	}
 	g := &gossip{port: p, deliver: deliver, log: cfg.Logger, known: make(map[string]string)}
+	p.hear = g.hear
 	g.out = &sendQueue{send: g.transmit, log: g.log, queues: make(map[string][][]byte)}
 	g.open = sync.OnceValue(func() error {
 		list, err := memberlist.Create(g.config(cfg))
@@ -85,11 +84,12 @@ func (g *gossip) config(cfg Config) *memberlist.Config {
 	c := memberlist.DefaultLANConfig()
 	c.Name = cfg.ID
 	c.Transport = g.port
-	c.SecretKey = hello.DeriveKey(cfg.Secret, "gossip", cfg.Run) // 32 bytes: AES-256-GCM
-	c.Logger, _ = zap.NewStdLogAt(cfg.Logger, zap.DebugLevel)    // fails for no valid level
+	c.SecretKey = g.port.self.Shared("memberlist")            // 32 bytes: AES-256-GCM
+	c.Logger, _ = zap.NewStdLogAt(cfg.Logger, zap.DebugLevel) // fails for no valid level
 	c.Delegate = delegate{g}
 	c.Events = events{g}
 	c.Conflict = events{g}
+	c.UDPBufferSize = maxPacket
 	c.TCPTimeout = streamTimeout
 	c.PushPullInterval = 5 * time.Second
 	c.AwarenessMaxMultiplier = 4
@@ -129,21 +129,24 @@ func (g *gossip) sample(n int) []string {
 // send sends a message to an address, which may or may not arrive. It does not
 // block and does not keep b.
 func (g *gossip) send(addr string, b []byte) {
+	sealed := g.port.self.Seal(forNode, b)
 	if len(b) > maxPacket {
-		g.out.put(addr, bytes.Clone(b))
+		g.out.put(addr, sealed)
 	}
 	if len(b) <= maxFragmented {
-		g.Tell(addr, b)
+		g.sendPacket(addr, sealed)
 	}
 }
 
 // Tell sends a message as a packet. It implements [relay.Gossip].
-func (g *gossip) Tell(addr string, b []byte) {
+func (g *gossip) Tell(addr string, b []byte) { g.sendPacket(addr, g.port.self.Seal(forNode, b)) }
+
+func (g *gossip) sendPacket(addr string, sealed []byte) {
 	if !g.begin() {
 		return
 	}
 	defer g.running.Done()
-	if err := g.list.SendToAddress(memberlist.Address{Addr: addr}, b); err != nil {
+	if err := g.port.sendTo(addr, sealed); err != nil {
 		g.log.Debug("gossip: packet not sent", zap.String("to", addr), zap.Error(err))
 	}
 }
@@ -157,7 +160,7 @@ func (g *gossip) sendReliable(ctx context.Context, addr string, b []byte) error 
 	if !g.begin() {
 		return ErrClosed
 	}
-	b = bytes.Clone(b)
+	b = g.port.self.Seal(forNode, b)
 	result := make(chan error, 1) // the sender never waits for us
 	go func() {
 		defer g.running.Done()
@@ -180,7 +183,7 @@ func (g *gossip) Announce() {
 	_ = g.list.UpdateNode(time.Millisecond) // the broadcast continues after this timeout
 }
 
-// transmit sends a message over a stream, within 2·streamTimeout.
+// transmit sends a sealed message over a stream, within 2·streamTimeout.
 func (g *gossip) transmit(addr string, b []byte) error {
 	to, err := netip.ParseAddrPort(addr)
 	if err == nil {
@@ -239,16 +242,31 @@ func (g *gossip) close() error {
 	return err
 }
 
-// A delegate gets messages from memberlist.
-type delegate struct{ g *gossip }
-
-func (d delegate) NotifyMsg(b []byte) {
-	if !d.g.begin() {
+// hear handles a message that has come as a packet or over a stream.
+func (g *gossip) hear(from string, b []byte) {
+	if !g.begin() {
 		return
 	}
-	defer d.g.running.Done()
-	if !d.g.port.relay.Forward(b) {
-		d.g.deliver(bytes.Clone(b))
+	defer g.running.Done()
+	if !g.port.relay.Forward(b) {
+		g.deliver(from, b)
+	}
+}
+
+// A delegate gets from memberlist the messages that come over streams, and the ledgers of other peers.
+type delegate struct{ g *gossip }
+
+func (d delegate) NotifyMsg(sealed []byte) {
+	if kind, from, b, err := d.g.port.self.Open(sealed); err == nil && kind == forNode {
+		d.g.hear(from, b)
+	}
+}
+
+func (d delegate) LocalState(bool) []byte { return d.g.port.self.Ledger.Encode() }
+
+func (d delegate) MergeRemoteState(b []byte, _ bool) {
+	if err := d.g.port.self.Ledger.Merge(b); err != nil {
+		d.g.log.Debug("gossip: a ledger is refused", zap.Error(err))
 	}
 }
 
@@ -256,8 +274,6 @@ func (d delegate) NotifyMsg(b []byte) {
 func (d delegate) NodeMeta(int) []byte { return d.g.port.relay.Meta() }
 
 func (delegate) GetBroadcasts(int, int) [][]byte { return nil }
-func (delegate) LocalState(bool) []byte          { return nil }
-func (delegate) MergeRemoteState([]byte, bool)   {}
 
 // events maintains gossip.known. Its methods run under memberlist's lock, so they must not call
 // memberlist. Memberlist.Members is no substitute: it returns pointers into state that this lock guards.

@@ -40,7 +40,7 @@ func (w *world) talkWith(cfg Config) talker {
 		w.Fatal(err)
 	}
 	heard := make(chan string, 256)
-	g, err := startGossip(w.ctx, cfg, func(b []byte) {
+	g, err := startGossip(w.ctx, cfg, func(_ string, b []byte) {
 		select {
 		case heard <- string(b):
 		default:
@@ -205,14 +205,16 @@ func TestGossipEncrypts(t *testing.T) {
 	wire := plain(t)
 	addr := wire.relay.Addr().String()
 
-	a.send(addr, []byte(words))
-	select {
-	case p := <-wire.PacketCh():
-		if len(p.Buf) < len(words) || bytes.Contains(p.Buf, []byte(words)) {
-			t.Errorf("packet %q", p.Buf)
-		}
-	case <-time.After(ample):
-		t.Fatal("no packet")
+	socket, err := net.ListenPacket("udp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer socket.Close()
+	socket.SetDeadline(time.Now().Add(ample))
+	a.send(socket.LocalAddr().String(), []byte(words))
+	packet := make([]byte, udpBytes)
+	if n, _, err := socket.ReadFrom(packet); err != nil || n < len(words) || bytes.Contains(packet, []byte(words)) {
+		t.Errorf("packet %q, %v", packet[:n], err)
 	}
 
 	if err := a.sendReliable(t.Context(), addr, []byte(words)); err != nil {
@@ -231,6 +233,14 @@ func TestGossipEncrypts(t *testing.T) {
 	}
 }
 
+// A listener hears the messages that memberlist understands.
+type listener struct {
+	delegate
+	heard chan string
+}
+
+func (l listener) NotifyMsg(b []byte) { l.heard <- string(b) }
+
 // Messages that are not encrypted are dropped, from strangers and even from those
 // who know the secret. That they would be understood otherwise shows a memberlist
 // without a key.
@@ -242,7 +252,7 @@ func TestGossipDropsUnencrypted(t *testing.T) {
 	open := plain(t)
 	heard := make(chan string, 2)
 	conf := memberlist.DefaultLocalConfig()
-	conf.Transport, conf.Delegate = open, delegate{&gossip{port: open, deliver: func(b []byte) { heard <- string(b) }}}
+	conf.Transport, conf.Delegate = open, listener{delegate{&gossip{port: open}}, heard}
 	conf.Logger, _ = zap.NewStdLogAt(zap.NewNop(), zap.DebugLevel)
 	list, err := memberlist.Create(conf)
 	if err != nil {
@@ -372,7 +382,7 @@ func TestBindErrors(t *testing.T) {
 	} {
 		cfg := w.config(Config{ID: "b"}).withDefaults()
 		cfg.Bind, cfg.Found = tt.bind, true
-		g, err := startGossip(t.Context(), cfg, func([]byte) {})
+		g, err := startGossip(t.Context(), cfg, func(string, []byte) {})
 		if err == nil {
 			g.close()
 			t.Errorf("bound %s", tt.bind)

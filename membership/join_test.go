@@ -22,7 +22,7 @@ import (
 func (w *world) joinFails(cfg Config) (took time.Duration, err error) {
 	w.Helper()
 	began := time.Now()
-	g, err := startGossip(w.ctx, w.config(cfg).withDefaults(), func([]byte) {})
+	g, err := startGossip(w.ctx, w.config(cfg).withDefaults(), func(string, []byte) {})
 	if err == nil {
 		g.close()
 		w.Fatalf("%s joined %v", cfg.ID, cfg.Join)
@@ -34,7 +34,7 @@ func (w *world) joinFails(cfg Config) (took time.Duration, err error) {
 func (w *world) joins(ctx context.Context, cfg Config) <-chan error {
 	joined := make(chan error, 1)
 	go func() {
-		g, err := startGossip(ctx, w.config(cfg).withDefaults(), func([]byte) {})
+		g, err := startGossip(ctx, w.config(cfg).withDefaults(), func(string, []byte) {})
 		if err == nil {
 			g.close()
 		}
@@ -65,7 +65,7 @@ func TestJoinRefused(t *testing.T) {
 			{"same ID", a.addr(), Config{ID: "a"}, `it has the ID "a" too`},
 			{"stranger", w.listenStranger(), Config{ID: "b"}, `it is not a ringrun peer: it said "220 mail`},
 			{"it hangs up", w.listenAnd(func(c net.Conn) { c.Read(make([]byte, 4)) }), Config{ID: "b"}, "it hung up without a word"},
-			{"another version", w.listenVersion(), Config{ID: "b"}, "it speaks version 4 and this program version 7"},
+			{"another version", w.listenVersion(), Config{ID: "b"}, "it speaks version 4 and this program version 8"},
 		} {
 			tt.cfg.Join = []string{tt.addr}
 			took, err := w.joinFails(tt.cfg)

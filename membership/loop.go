@@ -130,6 +130,7 @@ func (l *loop) flush() {
 		l.publish(v, l.checkPolicy(v))
 		l.watch()
 		l.pause.update(l)
+		l.evict()
 	}
 	if l.cfg.Witness && v.Epoch > 0 && a.AllLeave() {
 		l.publish(consensus.View{}, errEnded)

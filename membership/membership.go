@@ -25,6 +25,8 @@
 //	service.go          streams between members, for the layer above
 //	control.go          HTTP for launchers and tools, and the TLS of a run
 //	ticket.go           joining without knowing the secret
+//	guest.go            peers that have joined so, and how the owner shuts them out
+//	internal/trust      the keys of the owner, of guests and of each peer
 //	notice.go           events of a view change, for logs and tools
 //	config.go           settings, also those of other launchers
 package membership

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/membership/internal/consensus"
-	"github.com/ringrun/ringrun/membership/internal/hello"
+	"github.com/ringrun/ringrun/membership/internal/trust"
 )
 
 var variables = []string{"RINGRUN_ID", "RINGRUN_RUN", "RINGRUN_SECRET", "RINGRUN_BIND",
@@ -130,7 +130,7 @@ func TestDeriveKey(t *testing.T) {
 	for _, k := range []struct{ secret, purpose, run string }{
 		{"s", "hello", "run"}, {"s", "gossip", "run"}, {"s", "hello", "nur"}, {"t", "hello", "run"}, {"s", "hello\x00run", ""},
 	} {
-		key := hello.DeriveKey([]byte(k.secret), k.purpose, k.run)
+		key := trust.DeriveKey([]byte(k.secret), k.purpose, k.run)
 		if len(key) != 32 || slices.ContainsFunc(seen, func(b []byte) bool { return bytes.Equal(b, key) }) {
 			t.Errorf("%+v: key %x, seen %x", k, key, seen)
 		}

@@ -82,11 +82,14 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 			},
 			Party: cfg.Party, Held: cfg.Held, Rings: cfg.Rings, Near: cfg.Near,
 			Outwards: func(p consensus.Peer) bool { return Peer(p).Outwards() },
+			MayEnd:   func(id string) bool { return GuestOf(id) == "" || GuestOf(id) == GuestOf(cfg.ID) },
 		}),
 	}
 	l.relay.Report(l)
 	n.running.Go(l.run)
+	n.running.Go(n.followLedger)
 	p := n.gossip.port
+	p.self.Compare.Store(new(n.compareUses))
 	p.wg.Go(func() {
 		p.own.watch(func(to netip.AddrPort) { n.call(func(l *loop) { l.notices.moved(cfg.ID, to.String()) }) })
 	})
@@ -104,10 +107,10 @@ func (n *Node) Run() string { return n.cfg.Run }
 func (n *Node) Addr() string { return n.gossip.addr() }
 
 // deliver decodes and queues a message from the network. gossip calls it, so it must not block.
-func (n *Node) deliver(b []byte) {
+func (n *Node) deliver(from string, b []byte) {
 	m, err := consensus.Decode(b)
-	if err != nil {
-		n.log.Debug("dropped", zap.Error(err))
+	if err != nil || m.From != from {
+		n.log.Debug("dropped", zap.String("from", from), zap.String("as", m.From), zap.Error(err))
 		return
 	}
 	box := n.messages

@@ -1,9 +1,7 @@
 package membership
 
 import (
-	"bytes"
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -42,10 +40,11 @@ type port struct {
 	slots    chan struct{} // semaphore for maxStreams
 	grouped  atomic.Bool   // we are in a view, founded the group, or are known to it
 
-	packets   chan *memberlist.Packet // unbuffered: the kernel has a buffer
-	listReady atomic.Bool             // memberlist takes packets
-	streams   chan net.Conn           // unbuffered: memberlist only starts a goroutine
-	ctx       context.Context         // cancelled by Shutdown, which ends all streams
+	hear      func(from string, message []byte) // gets the packets of kind forNode
+	packets   chan *memberlist.Packet           // unbuffered: the kernel has a buffer
+	listReady atomic.Bool                       // memberlist takes packets, and hear is set
+	streams   chan net.Conn                     // unbuffered: memberlist only starts a goroutine
+	ctx       context.Context                   // cancelled by Shutdown, which ends all streams
 	end       context.CancelFunc
 	wg        sync.WaitGroup
 }
@@ -96,8 +95,10 @@ func listen(cfg Config) (*port, error) {
 	at, err := advertised(cfg.Advertise, relay.AddrPort(l.Addr()))
 	p.relay = relay.New(p.ctx, relay.Config{
 		Self: p.self, Listens: at, Rate: cfg.RelayRate, Reach: cfg.Reach, Deaths: cfg.deaths, Logger: cfg.Logger,
-		TLS: func() (*tls.Config, error) { return TLS(cfg.Secret, cfg.Run, cfg.ID) },
 	}, p)
+	if _, unread := loadLedger(p.self.Ledger, cfg.Ledger); err == nil && unread != nil {
+		err = fmt.Errorf("membership: the file of forgotten guests: %w", unread)
+	}
 	if err == nil && cfg.Control != nil {
 		err = p.serveControl(cfg)
 	}
@@ -174,6 +175,7 @@ func (p *port) serve(c net.Conn, stranger *strangers.Stranger) {
 	default:
 		return
 	}
+	s.Of(id)
 	switch kind {
 	case hello.Hold:
 		c.SetDeadline(time.Time{})
@@ -208,20 +210,33 @@ func (p *port) receive(s net.PacketConn) {
 		}
 		from := relay.AddrPort(addr)
 		if n > 0 && !p.relay.TakeSTUN(buf[:n], from) {
-			p.Deliver(bytes.Clone(buf[:n]), from)
+			p.Deliver(buf[:n], from)
 		}
 	}
 }
 
-// Deliver hands a packet to memberlist. Before memberlist runs the packet is dropped: it is meant
+// The kinds of packets. Each is signed by its sender and encrypted; see trust.Keys.Seal. memberlist does not say
+// who has sent a message, so those for the node bypass it.
+const (
+	forList = 'l' // a packet of memberlist
+	forNode = 'n' // a message of the agreement, or a packet to relay
+)
+
+// Deliver opens a packet and hands it on. Before memberlist runs the packet is dropped: it is meant
 // for an earlier owner of the address, and must not block the socket, which STUN needs.
-func (p *port) Deliver(b []byte, from netip.AddrPort) {
+func (p *port) Deliver(packet []byte, from netip.AddrPort) {
 	if !p.listReady.Load() {
 		return
 	}
-	select {
-	case p.packets <- &memberlist.Packet{Buf: b, From: net.UDPAddrFromAddrPort(from), Timestamp: time.Now()}:
-	case <-p.ctx.Done():
+	switch kind, id, b, err := p.self.Open(packet); {
+	case err != nil:
+	case kind == forNode:
+		p.hear(id, b)
+	case kind == forList:
+		select {
+		case p.packets <- &memberlist.Packet{Buf: b, From: net.UDPAddrFromAddrPort(from), Timestamp: time.Now()}:
+		case <-p.ctx.Done():
+		}
 	}
 }
 
@@ -257,11 +272,16 @@ func (p *port) StreamCh() <-chan net.Conn { return p.streams }
 
 // WriteTo implements [memberlist.Transport].
 func (p *port) WriteTo(b []byte, addr string) (time.Time, error) {
+	return time.Now(), p.sendTo(addr, p.self.Seal(forList, b))
+}
+
+// sendTo sends a sealed packet, by the route that leads to the address.
+func (p *port) sendTo(addr string, packet []byte) error {
 	to, err := netip.ParseAddrPort(addr)
 	if err != nil {
-		return time.Time{}, err
+		return err
 	}
-	return time.Now(), p.relay.Send(b, netip.AddrPortFrom(to.Addr().Unmap(), to.Port()))
+	return p.relay.Send(packet, netip.AddrPortFrom(to.Addr().Unmap(), to.Port()))
 }
 
 // WriteToAddress implements [memberlist.NodeAwareTransport].

@@ -18,8 +18,8 @@ import (
 // Listen with a name, and others Dial it by peer ID and name, even if it is behind a NAT.
 
 // Dial opens a stream to a service of another member: directly if possible, else through a relay,
-// whose ID is returned as via. Both ends have proved that they know the secret, and the other end
-// has the requested ID. The stream is not encrypted; see [TLS].
+// whose ID is returned as via. Both ends have proved that they belong to the run, and the other end
+// has the requested ID. The stream is not encrypted, and a relay can read and alter it; see [TLS].
 func (n *Node) Dial(ctx context.Context, peer, service string) (c net.Conn, via string, err error) {
 	if service == "" || len(service) > maxService {
 		return nil, "", fmt.Errorf("membership: a service with a name of %d bytes, want 1 to %d", len(service), maxService)

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -15,17 +16,20 @@ import (
 
 	"github.com/ringrun/ringrun/membership/first"
 	"github.com/ringrun/ringrun/membership/internal/hello"
+	"github.com/ringrun/ringrun/membership/internal/trust"
 )
 
 // A Ticket is an expiring invitation to a run, which a user can paste as one word (String,
 // ParseTicket). It holds addresses of peers and a key derived from the run's secret, but not the
-// secret itself. Redeem exchanges the key for the secret, until the ticket expires by the peer's clock.
+// secret itself. Redeem exchanges the key for a credential at a peer of the owner, until the ticket
+// expires by that peer's clock.
 type Ticket struct {
 	Run     string    `json:"r"`
 	Addrs   []string  `json:"a"` // of peers
 	Expires time.Time `json:"-"`
 	Until   int64     `json:"t"` // Expires, in seconds since 1970
 	Key     []byte    `json:"k"`
+	Terms   []byte    `json:"i,omitempty"` // the Invitation, encoded
 	Version string    `json:"v,omitempty"` // of the program that issued it
 
 	// Alike lists the settings that all peers of the run must share, as NAME=value
@@ -44,12 +48,41 @@ const (
 // ErrTicket reports text that is not a ticket, or is a truncated one.
 var ErrTicket = errors.New("membership: not a whole ticket: copy all of it, in quotes if it has several lines")
 
-// NewTicket makes a ticket for a run.
+// An Invitation says what a ticket is good for.
+type Invitation struct {
+	Expires time.Time
+	Uses    int  // how often it can be redeemed; default, and at most: MaxUses
+	Owner   bool // its holder gets the secret, and with it all that the owner may do; default: it becomes a guest
+}
+
+// MaxUses is how often one ticket can be redeemed.
+const MaxUses = trust.MaxUses
+
+// Invite makes a ticket for a run. addrs are those of the owner's peers.
+func Invite(secret []byte, run string, addrs []string, i Invitation) (Ticket, error) {
+	c, role := trust.Parse(secret, run), byte(trust.Guest)
+	switch {
+	case c.Guest != "":
+		return Ticket{}, errors.New("membership: only the owner of a run may invite, not a guest")
+	case i.Uses < 0 || i.Uses > MaxUses:
+		return Ticket{}, fmt.Errorf("membership: a ticket for %d uses, want 1 to %d", i.Uses, MaxUses)
+	case i.Owner:
+		role = trust.Owner
+	}
+	return newTicket(c, addrs, c.Invite(i.Expires.Unix(), role, i.Uses)), nil
+}
+
+// NewTicket makes a ticket for which Redeem returns the secret itself, any number of times.
+//
+// Deprecated: use Invite, whose tickets make guests.
 func NewTicket(secret []byte, run string, addrs []string, expires time.Time) Ticket {
-	t := Ticket{Run: run, Addrs: addrs, Until: expires.Unix(), Version: Version()}
-	t.Expires = time.Unix(t.Until, 0)
-	t.Key = hello.TicketKey(secret, run, t.Until)
-	return t
+	return newTicket(trust.Parse(secret, run), addrs, trust.Terms{Until: expires.Unix()})
+}
+
+func newTicket(c trust.Credential, addrs []string, t trust.Terms) Ticket {
+	return Ticket{
+		Run: c.Run, Addrs: addrs, Expires: time.Unix(t.Until, 0), Until: t.Until, Key: c.TicketKey(t), Terms: t.Encode(), Version: Version(),
+	}
 }
 
 // String returns the ticket as one word. Whoever reads it can join.
@@ -85,9 +118,24 @@ func ParseTicket(s string) (Ticket, error) {
 	return t, nil
 }
 
-// Redeem asks the peers that the ticket names for the secret of the run, and
-// returns it with the address of the peer that gave it.
+// Redeem asks the peers that the ticket names for a credential, which takes the place of the run's secret in
+// Config and ControlClient. It returns that with the address of the peer that gave it.
 func (t Ticket) Redeem(ctx context.Context) (secret []byte, addr string, err error) {
+	return t.redeem(ctx, false)
+}
+
+// Visit is Redeem for one who only wants to look at the run. It counts as no use of the ticket. The credential is
+// good for the GET requests of Config.Guests, until the ticket expires or is void.
+func (t Ticket) Visit(ctx context.Context) (secret []byte, addr string, err error) {
+	return t.redeem(ctx, true)
+}
+
+func (t Ticket) redeem(ctx context.Context, visit bool) (secret []byte, addr string, err error) {
+	terms, ok := trust.ParseTerms(t.Until, t.Terms)
+	if !ok {
+		return nil, "", fmt.Errorf("membership: the ticket is of version %s, which this version %s cannot read", t.Version, Version())
+	}
+	holder := trust.NewHolder(terms, visit)
 	if now := time.Now(); !now.Before(t.Expires) {
 		return nil, "", fmt.Errorf("membership: %w", t.expired(fmt.Sprintf(", and here it is %s", now.Format(time.RFC3339))))
 	}
@@ -98,14 +146,17 @@ func (t Ticket) Redeem(ctx context.Context) (secret []byte, addr string, err err
 	ways := make([]func(context.Context) (given, error), len(t.Addrs))
 	for i, addr := range t.Addrs {
 		ways[i] = func(ctx context.Context) (given, error) {
-			secret, err := t.redeemAt(ctx, addr)
+			secret, err := t.redeemAt(ctx, addr, holder)
 			if err != nil {
 				err = &ticketError{addr, err}
 			}
 			return given{secret, addr}, err
 		}
 	}
-	got, errs := first.Race[given]{Pause: redeemPause}.Run(ctx, ways...)
+	got, errs := first.Race[given]{Pause: redeemPause, Ends: spent}.Run(ctx, ways...)
+	if i := slices.IndexFunc(errs, spent); i >= 0 {
+		return nil, "", fmt.Errorf("membership: %w: ask for a new one (ringrun ticket)", errors.Unwrap(errs[i]))
+	}
 	switch {
 	case errs == nil:
 		return got.secret, got.addr, nil
@@ -117,6 +168,9 @@ func (t Ticket) Redeem(ctx context.Context) (secret []byte, addr string, err err
 	}
 	return nil, "", fmt.Errorf("membership: nobody takes the ticket: %w", errors.Join(t.addAdvice(errs)...))
 }
+
+// spent reports whether a peer has refused a ticket that no other would take.
+func spent(err error) bool { return errors.Is(err, trust.ErrUsed) || errors.Is(err, trust.ErrVoid) }
 
 // A ticketError is the failure to redeem a ticket at one address.
 type ticketError struct {
@@ -157,7 +211,7 @@ func (t Ticket) addAdvice(errs []error) []error {
 		errs = append(errs, errors.New("or they are in another network than this machine: only who is in the same network reaches them"))
 	case near:
 		errs = append(errs, errors.New("only who is in the same network as these peers can reach them. "+
-			"From elsewhere: start a peer of the run where others reach it (ringrun -join), and make the ticket there; or forward a port to one of these, and make it with -at"))
+			"From elsewhere: start a peer of the run where others reach it (ringrun -join, with a ticket of -owner), and make a new ticket; or forward a port to one of these, and make it with -at"))
 	}
 	return errs
 }
@@ -166,7 +220,7 @@ func (t Ticket) expired(where string) error {
 	return fmt.Errorf("the ticket has expired at %s%s: ask for a new one (ringrun ticket), or set the clock that is wrong", t.Expires.Format(time.RFC3339), where)
 }
 
-func (t Ticket) redeemAt(ctx context.Context, addr string) (secret []byte, err error) {
+func (t Ticket) redeemAt(ctx context.Context, addr string, h *trust.Holder) (secret []byte, err error) {
 	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
 	defer cancel()
 	c, err := hello.DialTCP(ctx, addr)
@@ -175,7 +229,7 @@ func (t Ticket) redeemAt(ctx context.Context, addr string) (secret []byte, err e
 	}
 	defer c.Close()
 	err = hello.Within(ctx, c, func() (err error) {
-		secret, err = hello.Redeem(c, t.Run, t.Key, t.Until)
+		secret, err = hello.Redeem(c, t.Run, t.Key, t.Until, h)
 		return err
 	})
 	if errors.Is(err, hello.ErrExpired) {

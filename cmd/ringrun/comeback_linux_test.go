@@ -64,7 +64,7 @@ func homesGoOn(t *testing.T, forwarded bool, options ...string) {
 	s.inCloud.signal(syscall.SIGTERM)
 	s.inCloud.ends(0, `the last peer that others could dial was here.* Start the same command here again`)
 	two()
-	s.homes[0].stops(laptop, lab)
+	over(laptop, lab)
 }
 
 // With the cloud gone a home's line is dead for a while. The tunnel outlasts that.
@@ -80,7 +80,7 @@ func TestHomeOutage(t *testing.T) {
 	two = s.atHome[0].trainsAs(2)
 	s.homes[0].sh("ip link set wlan0 up; ip route add default via 192.168.1.1")
 	timed(t, 5*time.Second, "both train again", two)
-	s.homes[1].stops(s.atHome...)
+	over(s.atHome...)
 }
 
 // Each of the three machines has two workers, and the cloud still lets in only one port.
@@ -89,7 +89,7 @@ func TestHomesOfSeveralWorkers(t *testing.T) {
 	s := newThreesome(t, false, nil, "-n", "2")
 	for n := range 2 {
 		p := s.behind(s.router(false))
-		s.homes, s.atHome = append(s.homes, p), append(s.atHome, p.trains("-n", "2", "-join", s.cloud.ticket()))
+		s.homes, s.atHome = append(s.homes, p), append(s.atHome, p.trains("-n", "2", "-join", s.cloud.ticket("-owner")))
 		s.atHome[n].joinsAs(4 + 2*n)()
 	}
 	s.atHome[0].until(6, `a tunnel is open`)
@@ -142,7 +142,7 @@ func TestHomeAlone(t *testing.T) {
 	if s.inCloud.lastStep() < step {
 		t.Errorf("the home was at step %d, and the cloud is at %d", step, s.inCloud.lastStep())
 	}
-	s.homes[0].stops(s.atHome[0], s.inCloud)
+	s.cloud.stops(s.atHome[0], s.inCloud)
 }
 
 // The cloud's launcher has detached before anybody joins. Its command finds the run all the same.
@@ -175,7 +175,7 @@ func TestHomesAfterDrain(t *testing.T) {
 	alone := s.atHome[0].trainsAs(1)
 	s.cloud.ringrun("drain", "p0").ends(0, `^ringrun: no peer can be dialed: nobody can join`)
 	alone()
-	s.homes[0].stops(s.atHome[0], s.inCloud)
+	s.cloud.stops(s.atHome[0], s.inCloud)
 }
 
 // A laptop is closed at home, and opened in another network; later it changes networks while it is awake.
@@ -201,7 +201,7 @@ func TestHomeLaptopTravels(t *testing.T) {
 	s.atHome[0].after(`\] step \d+$`)()
 	timed(t, 10*time.Second, "the laptop trains by another interface", func() time.Duration { return time.Since(began) })
 	timed(t, 10*time.Second, "it has a tunnel again", tunnel)
-	laptop.stops(append(s.atHome, s.inCloud)...)
+	s.cloud.stops(append(s.atHome, s.inCloud)...)
 }
 
 // A second machine joins at a port that its router forwards. Then the first is dispensable, and finds the run there.
@@ -211,7 +211,7 @@ func TestHomesSecondServer(t *testing.T) {
 	s := newThreesome(t, false, []bool{true, true})
 	second, outside := s.forwarded()
 	second.env = append(second.env, "RINGRUN_ADVERTISE="+outside+":7946")
-	ticket := s.cloud.ticket()
+	ticket := s.cloud.ticket("-owner")
 	there := second.trains("-join", ticket)
 	there.joinsAs(4)()
 	three := there.trainsAs(3)

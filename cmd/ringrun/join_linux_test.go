@@ -67,7 +67,7 @@ func TestTicketOutlivesMaker(t *testing.T) {
 	maker, server := i.at("public", slow.Line{}), i.at("public", slow.Line{})
 	first := maker.train("-network", "eth0", "-n", "1")
 	first.until(1, `step 1$`)
-	run := server.train("-join", maker.ticket())
+	run := server.train("-join", maker.ticket("-owner"))
 	run.until(1, `step \d+1$`)
 	ticket := maker.ticket()
 	kill(t, maker.worker(), syscall.SIGKILL)

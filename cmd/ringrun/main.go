@@ -62,7 +62,7 @@ func init() { runtime.LockOSThread() }
 func main() {
 	c := newCommand()
 	args := append(os.Args[:1:1], cmdline.Respell(c, os.Args[1:])...)
-	err := runs.HideTicket(args)
+	err := runs.HideTicket(c, args)
 	if err == nil {
 		err = c.Run(context.Background(), args)
 	}
@@ -104,7 +104,7 @@ func newCommand() *cli.Command {
 	all.Metadata = map[string]any{cmdline.Notes: notes}
 	const others = "Other commands"
 	all.Commands = slices.Concat(
-		cmdline.Topic("Commands for the run with a peer at ADDR, or else for the only one here",
+		cmdline.Topic("Commands for the run at ADDR, which may be a ticket, or else the only one here",
 			control.StatusCommand(), control.TopCommand(), control.UICommand(), control.StacksCommand(), control.LogsCommand(),
 			runs.TraceCommand(), runs.TicketCommand(), control.StopCommand(), control.DrainCommand(), control.WitnessCommand()),
 		cmdline.Topic("Commands for before and after a run",
@@ -211,7 +211,7 @@ Workers have RANK, WORLD\_SIZE and LOCAL\_RANK, and what begins with RINGRUN\_ f
 : black boxes of the last runs, and with -detach what the workers write
 
 **~/.local/state/ringrun/runs**
-: addresses and secrets of runs that go on, for this user only
+: addresses and secrets of runs that go on, used tickets and forgotten guests; for this user only
 
 **~/.cache/ringrun**
 : programs that were built here, and copies for this host

@@ -129,7 +129,7 @@ func meet(t *testing.T, a, b laboratory.Gate, most time.Duration) {
 		first.until(1, `by": "member"`)
 		t.Logf("%v to the first step; through a member", took)
 	}
-	server.ringrun("status").ends(0, `p0-\w+(.*\n)+1 .*-\w{8} (.*\n)+2 .*-\w{8} `)
+	server.ringrun("status").ends(0, `p0-\w+(.*\n)+1 .*-\w{8}@\w{8} (.*\n)+2 .*-\w{8}@\w{8} `)
 	over(run, first, second)
 }
 

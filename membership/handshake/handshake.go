@@ -1,5 +1,5 @@
 // Package handshake implements the mutual authentication that begins every connection between two
-// peers, at the gossip port and on the links of a ring. Each end proves that it knows the secret of
+// peers, at the gossip port and on the links of a ring. Each end proves that it knows a key of
 // the run, and a dialer that is refused learns why.
 //
 //	dialer                                    acceptor
@@ -38,13 +38,14 @@ type Party struct {
 	Format
 	Run, ID string
 	Key     []byte // of the proofs
-	// TicketKey returns the key that an acceptor uses instead after a hello of kind Ticket.
-	TicketKey func(until int64) []byte
+	// KeyFor, if set, returns the key that an acceptor uses after a hello, or nil for Key.
+	KeyFor func(Hello) []byte
 }
 
 // A Session is a handshake that has succeeded.
 type Session struct {
 	Hello
+	Said   []byte        // the hello as it was sent
 	Answer []byte        // of the acceptor
 	RTT    time.Duration // about how long a round trip takes
 
@@ -65,7 +66,8 @@ var ErrSecret = errors.New("it has another secret")
 // [ErrSecret], [ErrStranger], or that of the connection.
 func (p Party) Dial(rw io.ReadWriter, h Hello) (*Session, error) {
 	h.Run, h.ID, p.Format = p.Run, p.ID, p.For(h.Kind)
-	s := &Session{Hello: h, format: p.Format, key: p.Key, transcript: p.encodeHello(h, newNonce())}
+	said := p.encodeHello(h, newNonce())
+	s := &Session{Hello: h, Said: said, format: p.Format, key: p.Key, transcript: said}
 	sent := time.Now()
 	if _, err := rw.Write(s.transcript); err != nil {
 		return nil, err
@@ -89,10 +91,10 @@ func (p Party) Dial(rw io.ReadWriter, h Hello) (*Session, error) {
 	return s, p.Write(rw, p.proof, s.Sum("dialer"))
 }
 
-// Accept is the acceptor's part. If version and run match, it calls answer with the hello, which is
-// not authenticated yet; answer may refuse it by returning a [*Rejection]. After a hello of kind
+// Accept is the acceptor's part. If version and run match, it calls answer with the Session so far, whose
+// hello is not authenticated yet; answer may refuse it by returning a [*Rejection]. After a hello of kind
 // Probe the dialer has proved nothing.
-func (p Party) Accept(rw io.ReadWriter, answer func(Hello) ([]byte, error)) (*Session, error) {
+func (p Party) Accept(rw io.ReadWriter, answer func(*Session) ([]byte, error)) (*Session, error) {
 	s, err := p.accept(rw, answer)
 	if r, ok := errors.AsType[*Rejection](err); ok && r.Reason != "" {
 		p.Refuse(rw, r.Reason)
@@ -101,7 +103,7 @@ func (p Party) Accept(rw io.ReadWriter, answer func(Hello) ([]byte, error)) (*Se
 }
 
 // accept sets the Format of p to that of the hello.
-func (p *Party) accept(rw io.ReadWriter, answer func(Hello) ([]byte, error)) (*Session, error) {
+func (p *Party) accept(rw io.ReadWriter, answer func(*Session) ([]byte, error)) (*Session, error) {
 	h, said, err := p.readHello(rw)
 	if err != nil {
 		return nil, errors.Join(errNoHello, err)
@@ -112,12 +114,14 @@ func (p *Party) accept(rw io.ReadWriter, answer func(Hello) ([]byte, error)) (*S
 			Report: fmt.Sprintf("peer %q of another run, %q, not %q", h.ID, h.Run, p.Run),
 		}
 	}
-	s := &Session{Hello: h, format: p.Format, key: p.Key, transcript: said}
-	if s.Answer, err = answer(h); err != nil {
+	s := &Session{Hello: h, Said: said, format: p.Format, key: p.Key, transcript: said}
+	if s.Answer, err = answer(s); err != nil {
 		return nil, err
 	}
-	if h.Kind == Ticket {
-		s.key = p.TicketKey(h.Until)
+	if p.KeyFor != nil {
+		if key := p.KeyFor(h); key != nil {
+			s.key = key
+		}
 	}
 	open := slices.Concat(s.Answer, newNonce())
 	sent := time.Now()

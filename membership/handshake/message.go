@@ -33,14 +33,18 @@ type Format struct {
 }
 
 // Gossip is the Format at the gossip port. Its version covers all protocols that peers use to train.
-var Gossip = Format{Version: 7, magic: "RINGRUN", challenge: 3, refusal: 4, proof: 5}
+var Gossip = Format{Version: 8, magic: "RINGRUN", challenge: 3, refusal: 4, proof: 5}
 
 // For returns the Format of a handshake that begins with a hello of this kind. Control requests and tickets
 // have a version of their own, since the ringrun command that sends them may be of another build than the
 // program.
 func (f Format) For(kind byte) Format {
-	if !f.link && (kind == Control || kind == Ticket) {
+	switch {
+	case f.link:
+	case kind == Control:
 		f.Version = 4
+	case kind == Ticket:
+		f.Version = 5
 	}
 	return f
 }
@@ -95,7 +99,8 @@ func (f Format) head(kind byte, size int) (b []byte) {
 	return binary.BigEndian.AppendUint16(b, uint16(size))
 }
 
-// Read returns the body of a message of the given kind, and never reads past it. If another
+// Read returns the body of a message of the given kind, and never reads past it. A refusal, or a message of
+// another version, is a [*Refusal].
 func (f Format) Read(r io.Reader, kind byte) ([]byte, error) {
 	m, err := f.read(r, false)
 	expired := !f.link && m.kind == Expired

@@ -153,9 +153,7 @@ func (t *Transport) detour(ctx context.Context, e ring.Edge) (peerConn, error) {
 	if w, ok := conn.(dialRoute); ok {
 		_, back = w.Way()
 	}
-	if via != "" {
-		conn = detoured{conn}
-	}
+	conn = detoured{conn} // with or without a relay: the other end cannot verify which
 	addr := conn.RemoteAddr().String()
 	v, err := t.listener.Introduce(ctx, conn, addr, e, false)
 	return peerConn{v, true, Path{Addr: addr, Detour: true, Via: via, Back: back}}, err

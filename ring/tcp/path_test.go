@@ -3,11 +3,14 @@ package tcp
 import (
 	"bytes"
 	"context"
+	"crypto/x509"
 	"errors"
 	"io"
 	"net"
 	"slices"
 	"strconv"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -153,33 +156,104 @@ func (s spy) Write(b []byte) (int, error) {
 	return s.Conn.Write(b)
 }
 
-// TestDetourIsSealed: who carries a detour does not read it, though all are on one host.
+// A bitFlipper changes one bit of what is written, once it is told to.
+type bitFlipper struct {
+	net.Conn
+	now *atomic.Bool
+}
+
+func (f bitFlipper) Write(b []byte) (int, error) {
+	if b = bytes.Clone(b); f.now.Load() {
+		b[len(b)-1] ^= 1
+	}
+	return f.Conn.Write(b)
+}
+
+// carry sends a frame over a link, and returns the error of receiving it.
+func carry(t *testing.T, from, to ring.Link, body []byte) error {
+	t.Helper()
+	if err := from.Send(ring.Header{Kind: ring.Data, Length: uint32(len(body))}, body); err != nil {
+		t.Fatal(err)
+	}
+	got := make([]byte, len(body))
+	_, err := to.Next()
+	if err == nil {
+		_, err = io.ReadFull(to, got)
+	}
+	if err == nil && !bytes.Equal(got, body) {
+		t.Errorf("%q has arrived as %q", body, got)
+	}
+	return err
+}
+
+// TestDetourIsSealed: who carries a detour neither reads nor changes it, with any Privacy, though all are on one host.
 //
-// Promise: encryption.
+// Promise: relays.
 func TestDetourIsSealed(t *testing.T) {
 	ringtest.CheckLeaks(t)
-	var seen bytes.Buffer
-	ts := detouring(t, 2, func(_ int, cfg *Config) {
-		cfg.TLS = testTLS()
-		detour := cfg.Detour
-		cfg.Detour = func(ctx context.Context, peer string) (net.Conn, string, error) {
-			conn, via, err := detour(ctx, peer)
-			return spy{conn, &seen}, via, err
+	for _, privacy := range []Privacy{BetweenHosts, Always, Never, OnRequest} {
+		var seen bytes.Buffer
+		var forges atomic.Bool
+		ts := detouring(t, 2, func(_ int, cfg *Config) {
+			cfg.TLS, cfg.Privacy = testTLS(), privacy
+			detour := cfg.Detour
+			cfg.Detour = func(ctx context.Context, peer string) (net.Conn, string, error) {
+				conn, via, err := detour(ctx, peer)
+				return spy{bitFlipper{conn, &forges}, &seen}, via, err
+			}
+		})
+		from, to := join(t, ts[0], ts[1])
+		secret := []byte("what the gradients are")
+		if err := carry(t, from, to, secret); err != nil || bytes.Contains(seen.Bytes(), secret) {
+			t.Errorf("privacy %d: %v, or a member could read a link that it carries", privacy, err)
+		}
+		if forges.Store(true); carry(t, from, to, secret) == nil {
+			t.Errorf("privacy %d: a changed frame is not noticed", privacy)
+		}
+	}
+}
+
+// TestForeignPeers: peers without a common Secret have a link that is encrypted with any Privacy, and only if
+// Verify takes the certificate. The key that they share does not pass for the Secret.
+//
+// Promise: guests.
+func TestForeignPeers(t *testing.T) {
+	ringtest.CheckLeaks(t)
+	var verified atomic.Int32
+	shared := []byte("a key that all members know")
+	ts := group(t, 4, func(i int, cfg *Config) {
+		cfg.TLS, cfg.Privacy = testTLS(), OnRequest
+		cfg.Foreign = func(peer string) []byte {
+			if i == 0 && peer == "p3" {
+				return nil
+			}
+			return shared
+		}
+		cfg.Verify = func(peer string, _ *x509.Certificate) error {
+			if verified.Add(1); peer == "p2" {
+				return &RefusedError{Reason: "another's key"}
+			}
+			return nil
+		}
+		if i > 0 {
+			cfg.Secret = []byte("the secret of guest " + cfg.ID)
 		}
 	})
-	from, to := join(t, ts[0], ts[1])
-	secret := []byte("what the gradients are")
-	if err := from.Send(ring.Header{Kind: ring.Data, Length: uint32(len(secret))}, secret); err != nil {
-		t.Fatal(err)
+	if from, to := join(t, ts[0], ts[1]); carry(t, from, to, []byte("x")) != nil || verified.Load() != 2 {
+		t.Errorf("no link, or %d of its ends have verified the other", verified.Load())
 	}
-	got := make([]byte, len(secret))
-	if _, err := to.Next(); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := io.ReadFull(to, got); err != nil || !bytes.Equal(got, secret) {
-		t.Fatalf("%q, %v", got, err)
-	}
-	if bytes.Contains(seen.Bytes(), secret) {
-		t.Error("a member could read a link that it carries")
+	for _, tt := range []struct {
+		from, to int
+		want     string
+	}{{0, 2, "another's key"}, {3, 0, "its secret is not the secret"}} {
+		from, to := ts[tt.from], ts[tt.to]
+		go func() {
+			if l, err := to.Accept(t.Context(), ring.Edge{Self: to.cfg.ID, Peer: from.cfg.ID, Epoch: 1}); err == nil {
+				l.Close()
+			}
+		}()
+		if _, err := from.Dial(t.Context(), ring.Edge{Self: from.cfg.ID, Peer: to.cfg.ID, Epoch: 1}); err == nil || !strings.Contains(err.Error(), tt.want) {
+			t.Errorf("%+v: %v", tt, err)
+		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
@@ -56,9 +57,14 @@ type Config struct {
 	// Outwards reports whether a peer, possibly this one, can only dial out, as behind a NAT. Such
 	// a peer also dials the peers whose links it accepts. Default: all can be dialed.
 	Outwards func(peer string) bool
-	TLS      *tls.Config       // for both ends, with certificates that both check; default: nothing is encrypted
-	Privacy  Privacy           // with TLS: which links are encrypted
-	Refused  func(line string) // gets a log line about refused connections, at most one a minute; optional
+	TLS      *tls.Config // for both ends, with certificates that both check; default: nothing is encrypted
+	Privacy  Privacy     // with TLS: which links are encrypted
+	// Foreign returns nil for a peer that knows Secret. For any other it returns the key of their handshake, which
+	// others may know too; so these links are always encrypted, and need TLS and Verify. Default: all know Secret.
+	Foreign func(peer string) (key []byte)
+	// Verify, if set, refuses an encrypted link unless the certificate that TLS has accepted is that of the peer.
+	Verify  func(peer string, c *x509.Certificate) error
+	Refused func(line string) // gets a log line about refused connections, at most one a minute; optional
 }
 
 func (c *Config) validate() error {
@@ -69,14 +75,16 @@ func (c *Config) validate() error {
 	switch {
 	case c.Resolve == nil:
 		return errors.New("tcp: no way to resolve peers")
-	case c.Privacy < BetweenHosts || c.Privacy > Never:
+	case c.Privacy < BetweenHosts || c.Privacy > OnRequest:
 		return fmt.Errorf("tcp: privacy %d", c.Privacy)
+	case c.Foreign != nil && (c.TLS == nil || c.Verify == nil):
+		return errors.New("tcp: Foreign without TLS and Verify")
 	}
 	return host.Validate(c.FrameBytes, c.Lanes)
 }
 
 func (c *Config) accept() accept.Config {
-	return accept.Config{Transport: "tcp", Magic: "ringrun", ID: c.ID, Run: c.Run, Secret: c.Secret, Privacy: c.privacy, Refused: c.Refused}
+	return accept.Config{Transport: "tcp", Magic: "ringrun", ID: c.ID, Run: c.Run, Secret: c.Secret, KeyFor: c.Foreign, Privacy: c.privacy, Refused: c.Refused}
 }
 
 // A RefusedError reports why the peer at the other end refused a link.
@@ -161,6 +169,9 @@ func (t *Transport) complete(ctx context.Context, a peerConn, e ring.Edge) (ring
 			s, err = newTLSSealer(ctx, v, t.cfg.TLS, a.dialed)
 			return err
 		})
+		if err == nil {
+			err = t.cfg.verify(e.Peer, s.ConnectionState())
+		}
 	}
 	if err != nil {
 		v.Close()

@@ -25,7 +25,7 @@ type tlsSealer struct {
 }
 
 // Privacy selects which links are encrypted. The two ends may differ: a link is encrypted if
-// either end requires it.
+// either end requires it. Detours (Config.Detour) and links to Config.Foreign peers are encrypted with any setting.
 type Privacy int
 
 const (
@@ -34,20 +34,38 @@ const (
 	BetweenHosts Privacy = iota
 	// Always encrypts all links.
 	Always
-	// Never encrypts nothing, and refuses peers that insist. Only the checksums of TCP then protect the bodies of
+	// Never encrypts no other link, and refuses peers that insist. Only the checksums of TCP then protect the bodies of
 	// frames.
 	Never
+	// OnRequest is like Never, but encrypts for a peer that insists.
+	OnRequest
 )
 
-// privacy returns this end's setting for a connection.
-func (c *Config) privacy(conn net.Conn) accept.Privacy {
+// privacy returns this end's setting for a connection to a peer.
+func (c *Config) privacy(conn net.Conn, peer string) accept.Privacy {
+	_, detour := conn.(detoured)
 	switch {
-	case c.TLS == nil || c.Privacy == Never:
+	case c.TLS == nil:
 		return accept.Never
-	case c.Privacy == BetweenHosts && isLocal(conn):
+	case detour || c.Foreign != nil && c.Foreign(peer) != nil:
+		return accept.Always
+	case c.Privacy == Never:
+		return accept.Never
+	case c.Privacy == OnRequest || c.Privacy == BetweenHosts && isLocal(conn):
 		return accept.Either
 	}
 	return accept.Always
+}
+
+// verify calls Config.Verify.
+func (c *Config) verify(peer string, cs tls.ConnectionState) error {
+	switch {
+	case c.Verify == nil:
+		return nil
+	case len(cs.PeerCertificates) == 0:
+		return fmt.Errorf("TLS: %s has no certificate", peer)
+	}
+	return c.Verify(peer, cs.PeerCertificates[0])
 }
 
 // isLocal reports whether a connection stays on this host.

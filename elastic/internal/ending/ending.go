@@ -156,9 +156,6 @@ type Saves struct {
 // Ask counts a call of Group.Save.
 func (s *Saves) Ask() { s.asked++ }
 
-// Mine reports whether the peer of this rank is to write.
-func (s *Saves) Mine(rank int) bool { return rank == 0 && !s.Written() }
-
 // Write calls write and, if it succeeds, marks all requested saves as done.
 func (s *Saves) Write(write func() error) error {
 	s.Writing = true

@@ -117,15 +117,12 @@ func TestSaves(t *testing.T) {
 		busy := func(p *saver) bool { return !p.dead && p.file < files }
 		for slices.ContainsFunc(all, busy) {
 			view := slices.DeleteFunc(slices.Clone(all), func(p *saver) bool { return !busy(p) })
-			if first := view[0]; first.Mine(0) && !die(first) {
+			if first := view[0]; !first.Written() && !die(first) {
 				_ = first.Write(func() error { written[first.file]++; return nil })
 			}
 			var said []uint64
 			broken := false
-			for rank, p := range view {
-				if rank > 0 && p.Mine(rank) {
-					t.Fatal("two write at once")
-				}
+			for _, p := range view {
 				broken = die(p) || broken
 				said = append(said, p.Done())
 			}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/elastic/blackbox"
+	"github.com/ringrun/ringrun/membership"
 )
 
 // heldCopies are the copies that this peer keeps of its neighbours' black boxes, in case their hosts are
@@ -112,10 +113,22 @@ func (r *Recorder) Receive(w http.ResponseWriter, q *http.Request) {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
+	if guest := guestOf(q); guest != "" && guest != membership.GuestOf(l.Header.ID) {
+		http.Error(w, "a guest may send only its own boxes", http.StatusForbidden)
+		return
+	}
 	have, err := r.heldCopies.put(l)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
 	_ = json.NewEncoder(w).Encode(ack{have, now})
+}
+
+// guestOf returns the name of the guest that makes a request, or "" for the owner; see membership.TLS.
+func guestOf(q *http.Request) string {
+	if q.TLS == nil {
+		return ""
+	}
+	return membership.GuestOf(q.TLS.PeerCertificates[0].Subject.CommonName)
 }

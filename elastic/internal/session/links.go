@@ -3,6 +3,9 @@ package session
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -26,7 +29,7 @@ import (
 //
 // A direct connection gets a head start over the node's stream (see ring/tcp/path.go), and the node prefers a
 // tunnel to a relay. A stream counts as leaving the host, so its TLS runs from end to end and a relay cannot read
-// it, unless Config.TLS is "never".
+// it, whatever Config.TLS says.
 type linkRouter struct {
 	self         string
 	shm          *shm.Transport // nil where there is no shared memory
@@ -188,6 +191,20 @@ func (b *addressBook) shm(peer string) (string, error) {
 	return m.SHM, err
 }
 
+// verify returns an error unless a certificate of the run is that of a peer. Whoever has the secret can certify a key
+// for any ID, so the key must also be the one in the view. A peer that has just left the view has only its ID.
+func (b *addressBook) verify(peer string, c *x509.Certificate) error {
+	if m, err := b.find(peer); c.Subject.CommonName != peer || err == nil && m.Key != fingerprint(c) {
+		return fmt.Errorf("elastic: the other end of the link to %s has the key of another (%q): somebody on the way poses as that peer", peer, c.Subject.CommonName)
+	}
+	return nil
+}
+
+func fingerprint(c *x509.Certificate) string {
+	sum := sha256.Sum256(c.RawSubjectPublicKeyInfo)
+	return base64.RawStdEncoding.EncodeToString(sum[:15])
+}
+
 // sameHost reports whether two peers can share memory.
 func (b *addressBook) sameHost(p, q string) bool {
 	m, err := b.find(p)
@@ -252,10 +269,12 @@ func (s *Session) logLinks(v membership.View) {
 }
 
 // place names this peer's host. Peers of one host reduce among themselves first. Config.Host overrides what
-// the kernel says, so that one machine can act as several hosts.
+// the kernel says, so that one machine can act as several hosts. A guest's peers share no host, and so no memory,
+// with those of others.
 func (c Config) place() string {
 	name, _ := os.Hostname()
-	return cmp.Or(c.Host, shm.Identity(), name, c.Membership.ID) // with the ID, the peer counts as a host of its own
+	host := cmp.Or(c.Host, shm.Identity(), name, c.Membership.ID) // with the ID, the peer counts as a host of its own
+	return membership.CredentialOf(c.Membership.Secret).ID(host)
 }
 
 // Near returns the host in a peer's Meta. Views keep the peers of a host together, so that a ring leaves each

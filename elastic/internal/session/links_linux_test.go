@@ -1,6 +1,7 @@
 package session
 
 import (
+	"crypto/x509"
 	"fmt"
 	"strings"
 	"testing"
@@ -135,5 +136,26 @@ func TestOtherHost(t *testing.T) {
 		if err != nil && !(strings.Contains(err.Error(), "there") && strings.Contains(err.Error(), "here") && strings.Contains(err.Error(), "shm")) {
 			t.Errorf("%v does not mention both hosts and the transport", err)
 		}
+	}
+}
+
+// A member that has the secret can certify a key for any ID, but not the key that the view has for it.
+//
+// Promise: relays.
+func TestKeyOfTheView(t *testing.T) {
+	certify := func(id string) *x509.Certificate {
+		cfg, err := membership.TLS([]byte("sixteen bytes or more"), "test", id)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return cfg.Certificates[0].Leaf
+	}
+	real, book := certify("p1"), &addressBook{}
+	book.replace(map[string]meta{"p1": {Key: fingerprint(real)}})
+	if err := book.verify("p1", real); err != nil {
+		t.Error(err)
+	}
+	if book.verify("p1", certify("p1")) == nil || book.verify("p2", real) == nil {
+		t.Error("another key passes")
 	}
 }

@@ -62,6 +62,7 @@ type meta struct {
 	Host      string   `json:"host,omitempty"` // shm.Identity, if it has an address there
 	Order     string   `json:"order"`          // Config.Order
 	TLS       string   `json:"tls"`            // Config.TLS
+	Key       string   `json:"key,omitempty"`  // the fingerprint of its key for TLS
 	Place     string   `json:"place"`          // its host, whether it shares memory or not
 
 	// From the view.
@@ -132,6 +133,8 @@ func (s *Session) Learn(v membership.View) error {
 		return fmt.Errorf("elastic: %s orders the ring by %s, but this peer (%s) by %s", first, group.Order, s.Node.ID(), own.Order)
 	case own.TLS != group.TLS:
 		return fmt.Errorf("elastic: %s is started with TLS %s, but this peer (%s) with %s", first, group.TLS, s.Node.ID(), own.TLS)
+	case kindOf(own.Transport).oneHost && membership.GuestOf(first) != membership.GuestOf(own.id):
+		return fmt.Errorf("elastic: the run has transport %s, and a guest shares no memory with others: it needs auto, or a ticket of -owner", own.Transport)
 	case kindOf(own.Transport).oneHost && !own.sharesWith(group):
 		return fmt.Errorf("elastic: %s is on %q, but this peer (%s) on %q: transport %s does not reach so far, auto does", first, group.Host, s.Node.ID(), own.Host, own.Transport)
 	}

@@ -94,17 +94,27 @@ func listenAuto(cfg Config, book *addressBook, m *meta, arena *shm.Arena) (ring.
 
 // listenRTC prepares for the links that go through tunnels; see linkRouter.forPeers. Those have the frames of
 // package tcp, whose own listener is not needed: it is on loopback, and its address is not published.
-func listenRTC(cfg Config, book *addressBook, _ *meta, _ *shm.Arena) (_ ring.Transport, err error) {
+func listenRTC(cfg Config, book *addressBook, m *meta, _ *shm.Arena) (_ ring.Transport, err error) {
 	t := &linkRouter{self: cfg.Membership.ID, book: book, logger: cfg.Logger, prefersRTC: true}
 	cfg.Membership.Bind = ""
-	if t.tcp, err = listenTCP(cfg, book, new(meta), t); err != nil {
+	if t.tcp, err = listenTCP(cfg, book, m, t); err != nil {
 		return nil, err
 	}
+	m.TCP = nil
 	return t, nil
 }
 
-// privacies are the values of Config.TLS.
-var privacies = map[string]tcp.Privacy{"auto": tcp.BetweenHosts, "always": tcp.Always, "never": tcp.Never}
+// privacy returns what Config.TLS means for this peer. "never" is meant for the owner's own network, which a ticket is
+// made to leave.
+func (c Config) privacy() tcp.Privacy {
+	switch {
+	case c.TLS == "always":
+		return tcp.Always
+	case c.TLS == "never" && !membership.CredentialOf(c.Membership.Secret).Invited:
+		return tcp.OnRequest
+	}
+	return tcp.BetweenHosts
+}
 
 // connectAuto adds WebRTC, and relaying by the node for peers that cannot be dialed.
 func connectAuto(cfg Config, n *membership.Node, t ring.Transport) (ring.Transport, error) {
@@ -128,14 +138,23 @@ func listenTCP(cfg Config, book *addressBook, m *meta, around *linkRouter) (*tcp
 	if err != nil {
 		return nil, err
 	}
+	m.Key = fingerprint(credentials.Certificates[0].Leaf)
+	own, shared := membership.LinkKeys(cfg.Membership.Secret, cfg.Membership.Run)
 	links := tcp.Config{
 		ID:      cfg.Membership.ID,
 		Run:     cfg.Membership.Run,
-		Secret:  cfg.Membership.Secret,
+		Secret:  own,
 		Bind:    net.JoinHostPort(host, "0"),
 		Resolve: book.tcp,
 		TLS:     credentials,
-		Privacy: privacies[cfg.TLS],
+		Privacy: cfg.privacy(),
+		Verify:  book.verify,
+		Foreign: func(peer string) []byte {
+			if membership.GuestOf(peer) == membership.GuestOf(cfg.Membership.ID) {
+				return nil
+			}
+			return shared
+		},
 		Refused: func(line string) { cfg.Logger.Warn("links: " + line) },
 	}
 	if around != nil {
@@ -149,10 +168,11 @@ func listenTCP(cfg Config, book *addressBook, m *meta, around *linkRouter) (*tcp
 }
 
 func listenSHM(cfg Config, book *addressBook, m *meta, arena *shm.Arena) (*shm.Transport, error) {
+	own, _ := membership.LinkKeys(cfg.Membership.Secret, cfg.Membership.Run)
 	t, err := shm.Listen(shm.Config{
 		ID:      cfg.Membership.ID,
 		Run:     cfg.Membership.Run,
-		Secret:  cfg.Membership.Secret,
+		Secret:  own,
 		Resolve: book.shm,
 		Refused: func(line string) { cfg.Logger.Warn("links: " + line) },
 		Arena:   arena,

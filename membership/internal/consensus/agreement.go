@@ -81,6 +81,8 @@ type Config struct {
 	Near   func(meta []byte) string
 	// Outwards reports whether a peer can only dial outwards (behind a NAT); nil means none is.
 	Outwards func(Peer) bool
+	// MayEnd reports whether to believe a peer that says that the run has ended; nil means any.
+	MayEnd func(id string) bool
 }
 
 // New returns an Agreement without a view or, if c.Found, with a group of one.
@@ -95,7 +97,7 @@ func New(c Config) *Agreement {
 		loss:    &quorumLoss{member: m},
 		vote:    &acceptor{member: m},
 		fanout:  &fanout{member: m},
-		ending:  &ending{member: m, missing: make(map[string]missingPeer)},
+		ending:  &ending{member: m, mayEnd: c.MayEnd, missing: make(map[string]missingPeer)},
 	}
 	a.dissemination = &dissemination{member: m, joins: a.joins}
 	a.proposer = &proposer{

@@ -18,6 +18,7 @@ type ending struct {
 	end      *End                   // nil until the run has ended
 	finished bool                   // this peer has called Finish
 	missing  map[string]missingPeer // peers that were left out of a view
+	mayEnd   func(id string) bool   // Config.MayEnd
 	seekTill int                    // tick until which they are probed
 }
 
@@ -116,12 +117,14 @@ func (a *Agreement) Missing() []Peer {
 	return slices.Concat(a.ending.absent(), a.joins.awaited())
 }
 
-// HearEnd records the end of the run as reported by peer from, or by a launcher if from is "".
+// HearEnd records the end of the run as reported by peer from, or by a launcher if from is "". A member takes
+// it from a peer that may not end the run only as that peer's leave. If the run has ended indeed, this one finds that
+// it has no step left.
 func (a *Agreement) HearEnd(from string, e End) {
 	switch {
 	case a.view.Group != "" && e.Group != a.view.Group && !descends(e.Group, a.view.Group) && !descends(a.view.Group, e.Group):
 		a.foreign = e.Group
-	case a.ending.finished:
+	case a.ending.finished, from != "" && a.ending.mayEnd != nil && !a.ending.mayEnd(from) && a.view.has(a.self.ID):
 		if a.view.has(from) {
 			a.leaving[from] = true
 		}

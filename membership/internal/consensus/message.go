@@ -96,8 +96,8 @@ func (b Ballot) less(c Ballot) bool {
 const MaxPeers = 1 << 14
 
 const (
-	// MaxPacket is the largest message that fits a packet.
-	MaxPacket = 1200
+	// MaxPacket is the largest message that fits a packet, with the signatures of its sender and a relay.
+	MaxPacket = 1000
 	// MaxMeta is the largest size of Peer.Meta.
 	MaxMeta = 1 << 10
 

@@ -1,90 +1,123 @@
 // Package hello applies package membership/handshake to a peer's gossip port. The dialer's first
 // message, the hello, names the kind of stream that it wants, and both ends send their ID and a
-// random value that identifies this start of the process. A dialer with a ticket (an expiring
-// invitation) receives the secret of the run.
+// random value that identifies this start of the process.
+//
+// The handshake shows only that the other end has been let into the run. So each end also signs it with its own key:
+// the acceptor in its answer, and the dialer in a message right after its proof, which costs no round trip. A control
+// stream leaves that to the TLS that follows. A dialer with a ticket has no key yet, and gets one (ticket.go).
 package hello
 
 import (
 	"context"
-	"crypto/aes"
-	"crypto/cipher"
-	"crypto/hmac"
 	"crypto/rand"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"slices"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/ringrun/ringrun/membership/handshake"
+	"github.com/ringrun/ringrun/membership/internal/trust"
 )
 
 // An Identity holds this peer's ID and keys for handshakes.
 type Identity struct {
-	ID     string
-	party  handshake.Party
-	start  [startBytes]byte // random
-	secret []byte           // sent to dialers that have a valid ticket
+	*trust.Keys
+	// Compare, if set, merges the Ledger with those of the owner's other peers; see trust.Keys.Use.
+	Compare atomic.Pointer[func()]
+
+	party handshake.Party
+	start [startBytes]byte // random
 }
 
 // The kinds of messages. They share their numbers with those of handshake.Gossip.
 const (
-	Stream  = 1                 // a hello: gossip follows
-	Probe   = handshake.Probe   // who are you?
-	Hold    = 6                 // nothing follows: the dialer waits for the stream to end
-	Control = handshake.Control // TLS and HTTP follow
-	ticket  = handshake.Ticket  // the acceptor sends the secret, see Redeem
-	secret  = 9                 // not a hello: the message that carries the secret
-	Service = 11                // the name of a service follows
-	Keep    = 12                // TLS follows, and the frames of a connection that package relay keeps
-	Relay   = 13                // a question of package relay about an address follows
-	Answer  = 14                // a token follows, and then the stream that the acceptor has asked for with it
+	Stream     = 1                 // a hello: gossip follows
+	Probe      = handshake.Probe   // who are you?
+	Hold       = 6                 // nothing follows: the dialer waits for the stream to end
+	Control    = handshake.Control // TLS and HTTP follow
+	ticket     = handshake.Ticket  // the acceptor sends a credential, see Redeem
+	credential = 9                 // not a hello: the message that carries it
+	Service    = 11                // the name of a service follows
+	Keep       = 12                // TLS follows, and the frames of a connection that package relay keeps
+	Relay      = 13                // a question of package relay about an address follows
+	Answer     = 14                // a token follows, and then the stream that the acceptor has asked for with it
+	signature  = 15                // not a hello: the dialer's signature
 )
 
 // startBytes is the size of the random value that identifies one start of a process.
 const startBytes = 16
 
-// New returns the Identity of a process that has just started.
+// New returns the Identity of a process that has just started. secret is for trust.Parse.
 func New(run, id string, secret []byte) *Identity {
-	d := &Identity{ID: id, secret: secret, party: handshake.Party{
-		Format: handshake.Gossip, Run: run, ID: id, Key: DeriveKey(secret, "hello", run),
-		TicketKey: func(until int64) []byte { return TicketKey(secret, run, until) },
-	}}
+	d := &Identity{Keys: trust.NewKeys(trust.Parse(secret, run), id)}
+	d.party = handshake.Party{Format: handshake.Gossip, Run: run, ID: d.ID, Key: d.Hello, KeyFor: d.ticketKey}
 	rand.Read(d.start[:]) // never fails
 	return d
 }
 
-// DeriveKey makes the key for one purpose of one run out of the secret.
-func DeriveKey(secret []byte, purpose, run string) []byte {
-	m := hmac.New(sha256.New, secret)
-	fmt.Fprintf(m, "ringrun membership %s\x00%s", purpose, run)
-	return m.Sum(nil)
-}
-
-// A Welcome is an acceptor's answer. On the wire it is a byte for Grouped, the ID, and start.
+// A Welcome is an acceptor's answer. On the wire it is a byte for Grouped, the ID, start, and the signature.
+// A forgotten guest gets the byte shutOut instead, and the entry of the ledger that says so.
 type Welcome struct {
 	Grouped bool // the acceptor belongs to a group that was founded
 	ID      string
 	start   [startBytes]byte
 }
 
+const shutOut = 2
+
 // Is reports whether w came from this peer itself.
 func (d *Identity) Is(w Welcome) bool { return w.start == d.start }
 
-// Dial is the dialer's part. The welcome that it returns is authentic.
+// Dial is the dialer's part. The welcome that it returns is authentic; for the kind Control the caller must check
+// its ID by TLS.
 func (d *Identity) Dial(rw io.ReadWriter, kind byte) (Welcome, error) {
 	s, err := d.party.Dial(rw, handshake.Hello{Kind: kind, Extra: d.start[:]})
 	if err != nil {
-		return Welcome{}, explain(err, d.party.Run, kind)
+		return Welcome{}, explain(err, d.Run, kind)
 	}
-	id, start := handshake.CutName(s.Answer[min(1, len(s.Answer)):])
-	if len(start) != startBytes || s.Answer[0] > 1 {
+	if len(s.Answer) > 0 && s.Answer[0] == shutOut && d.Ledger.Merge(s.Answer[1:]) == nil && d.Ledger.Forgotten(d.ID) {
+		return Welcome{}, &MismatchError{Ours: true, Text: trust.ErrForgotten.Error(), cause: trust.ErrForgotten}
+	}
+	id, rest := handshake.CutName(s.Answer[min(1, len(s.Answer)):])
+	if len(rest) < startBytes || s.Answer[0] > 1 {
 		return Welcome{}, &MismatchError{Text: "it said hello in a way that cannot be read"}
 	}
-	return Welcome{Grouped: s.Answer[0] == 1, ID: id, start: [startBytes]byte(start)}, nil
+	w, signed := Welcome{Grouped: s.Answer[0] == 1, ID: id, start: [startBytes]byte(rest)}, rest[startBytes:]
+	if kind == Control {
+		return w, nil
+	}
+	welcome := s.Answer[:len(s.Answer)-len(signed)]
+	if err := d.check(id, "acceptor", slices.Concat(s.Said, welcome), signed, false); err != nil {
+		return Welcome{}, &MismatchError{Text: fmt.Sprintf("it says that it is %q, but %v", id, err)}
+	}
+	if kind == Probe {
+		return w, nil
+	}
+	return w, d.party.Write(rw, signature, d.Sign("dialer", s.Sum("signature")))
+}
+
+// check returns an error unless a signature is that of the peer with an ID, and that peer is still in the run.
+func (d *Identity) check(id, purpose string, data, signed []byte, mayVisit bool) error {
+	by, err := d.Verify(purpose, data, signed)
+	if err != nil || by.ID != id || by.Until != 0 && !mayVisit {
+		return trust.ErrForged
+	}
+	return d.Admits(by)
+}
+
+// Admits returns an error if the holder of a key is no longer in the run.
+func (d *Identity) Admits(s trust.Signer) error {
+	switch {
+	case d.Ledger.Forgotten(s.ID):
+		return trust.ErrForgotten
+	case s.Until != 0 && time.Now().Unix() >= s.Until:
+		return ErrExpired
+	}
+	return nil
 }
 
 // A MismatchError explains why the peer at an address is incompatible. A retry does not help.
@@ -92,9 +125,11 @@ type MismatchError struct {
 	Text   string
 	Ours   bool // it has our run's name nevertheless
 	Theirs bool // it is of another run
+	cause  error
 }
 
 func (e *MismatchError) Error() string { return e.Text }
+func (e *MismatchError) Unwrap() error { return e.cause }
 
 // explain turns a dialer's handshake error into one with advice for the user.
 func explain(err error, run string, kind byte) error {
@@ -114,64 +149,55 @@ func explain(err error, run string, kind byte) error {
 	case r.Text != run:
 		return &MismatchError{Theirs: true, Text: fmt.Sprintf(
 			"it is of run %q, and this peer of run %q: check the address, and that both have the same secret and RINGRUN_RUN", r.Text, run)}
+	case kind == ticket:
+		return &MismatchError{Text: "it is a guest's peer, and only the owner's take tickets"}
 	}
 	return &MismatchError{Text: "it refuses this peer without saying why"}
 }
 
-// Accept is the acceptor's part. It returns the kind of the dialer's hello and its ID, which is
-// authenticated unless the kind is Probe. handshake.Blame turns its errors into log text.
+// Accept is the acceptor's part. It returns the kind of the dialer's hello and its ID, or "" for the kinds that
+// prove none: Probe, Control and that of a ticket. handshake.Blame turns its errors into log text.
 func (d *Identity) Accept(rw io.ReadWriter, grouped bool) (kind byte, id string, err error) {
-	s, err := d.party.Accept(rw, func(h handshake.Hello) ([]byte, error) {
-		if len(h.Extra) != startBytes || !slices.Contains([]byte{Stream, Probe, Hold, Control, Service, Keep, Relay, Answer, ticket}, h.Kind) {
-			return nil, handshake.ErrStranger
+	s, err := d.party.Accept(rw, func(s *handshake.Session) ([]byte, error) {
+		if s.Kind == ticket {
+			return nil, d.checkTicket(rw, s.Hello)
 		}
-		if h.Kind == ticket && time.Now().Unix() >= h.Until {
-			expired := &handshake.Rejection{Report: fmt.Sprintf("somebody with a ticket that has expired at %v", time.Unix(h.Until, 0))}
-			return nil, errors.Join(expired, d.party.For(ticket).Write(rw, handshake.Expired, nil))
-		}
-		welcome := []byte{0}
-		if grouped {
-			welcome[0] = 1
-		}
-		return append(handshake.AppendName(welcome, d.ID), d.start[:]...), nil
+		return d.welcome(s, grouped)
 	})
+	switch {
+	case err != nil:
+		return 0, "", err
+	case s.Kind == ticket:
+		return s.Kind, "", d.answerTicket(rw, s)
+	case s.Kind == Probe || s.Kind == Control:
+		return s.Kind, "", nil
+	}
+	signed, err := d.party.Read(rw, signature)
 	if err != nil {
 		return 0, "", err
 	}
-	if s.Kind == ticket {
-		err = d.party.For(ticket).Write(rw, secret, ticketCipher(s).Seal(nil, make([]byte, 12), d.secret, nil))
+	if err := d.check(s.ID, "dialer", s.Sum("signature"), signed, s.Kind == Relay); err != nil {
+		return 0, "", &handshake.Rejection{Report: fmt.Sprintf("peer %q: %v", s.ID, err)}
 	}
-	return s.Kind, s.ID, err
+	return s.Kind, s.ID, nil
 }
 
-// TicketKey derives the key of a ticket that expires at the Unix time until.
-func TicketKey(secret []byte, run string, until int64) []byte {
-	return DeriveKey(DeriveKey(secret, "ticket", run), fmt.Sprint(until), run)
-}
-
-// ErrExpired reports that a ticket has expired by the acceptor's clock.
-var ErrExpired = errors.New("the ticket has expired")
-
-// Redeem shows a ticket to a peer, and returns the secret of the run.
-func Redeem(rw io.ReadWriter, run string, key []byte, until int64) ([]byte, error) {
-	party := handshake.Party{Format: handshake.Gossip, Run: run, ID: "ticket", Key: key}
-	s, err := party.Dial(rw, handshake.Hello{Kind: ticket, Until: until, Extra: make([]byte, startBytes)})
-	if err != nil {
-		return nil, explain(err, run, ticket)
+// welcome returns the answer to a hello. Its signature covers the dialer's nonce.
+func (d *Identity) welcome(s *handshake.Session, grouped bool) ([]byte, error) {
+	if len(s.Extra) != startBytes || !slices.Contains([]byte{Stream, Probe, Hold, Control, Service, Keep, Relay, Answer}, s.Kind) {
+		return nil, handshake.ErrStranger
 	}
-	sealed, err := party.For(ticket).Read(rw, secret)
-	if err != nil {
-		return nil, err
+	if proof := d.Ledger.Proof(s.ID); proof != nil {
+		return append([]byte{shutOut}, proof...), nil
 	}
-	return ticketCipher(s).Open(nil, make([]byte, 12), sealed, nil)
-}
-
-// ticketCipher returns the cipher that encrypts the secret. Its key derives from both nonces and is
-// used once, so a fixed GCM nonce is safe.
-func ticketCipher(s *handshake.Session) cipher.AEAD {
-	block, _ := aes.NewCipher(s.Sum("secret")) // cannot fail with a 32-byte key
-	a, _ := cipher.NewGCM(block)               // cannot fail with AES
-	return a
+	b := []byte{0}
+	if grouped {
+		b[0] = 1
+	}
+	if b = append(handshake.AppendName(b, d.ID), d.start[:]...); s.Kind == Control {
+		return b, nil
+	}
+	return append(b, d.Sign("acceptor", slices.Concat(s.Said, b))...), nil
 }
 
 // DialTCP dials addr, and treats a TCP self-connection as refused.

@@ -2,8 +2,6 @@ package hello
 
 import (
 	"bytes"
-	"crypto/aes"
-	"crypto/cipher"
 	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/hex"
@@ -17,6 +15,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/membership/handshake"
+	"github.com/ringrun/ringrun/membership/internal/trust"
 )
 
 func identity(id, run, secret string) *Identity {
@@ -36,7 +35,7 @@ const (
 
 // message is one as a test writes it by hand.
 func message(version, kind byte, body string) []byte {
-	return append([]byte{'R', 'I', 'N', 'G', 'R', 'U', 'N', version, kind, 0, byte(len(body))}, body...)
+	return append([]byte{'R', 'I', 'N', 'G', 'R', 'U', 'N', version, kind, byte(len(body) >> 8), byte(len(body))}, body...)
 }
 
 // shake lets two peers greet each other over a pipe.
@@ -107,11 +106,11 @@ func TestHelloForgedProof(t *testing.T) {
 		_, _, err := identity("b", "run", testSecret).Accept(b, true)
 		result <- err
 	}()
-	a.Write(message(7, Stream, "\x03run\x06forger"+strings.Repeat("?", startBytes+32)))
+	a.Write(message(8, Stream, "\x03run\x06forger"+strings.Repeat("?", startBytes+32)))
 	if _, err := handshake.Gossip.Read(a, challenge); err != nil {
 		t.Fatal(err)
 	}
-	a.Write(message(7, proof, strings.Repeat("?", 32)))
+	a.Write(message(8, proof, strings.Repeat("?", 32)))
 	var refused *handshake.Rejection
 	if err := <-result; !errors.As(err, &refused) || !strings.Contains(err.Error(), `"forger"`) {
 		t.Errorf("acceptor says %v, want a refusal that names the forger", err)
@@ -165,20 +164,20 @@ func TestHelloVersion(t *testing.T) {
 
 	var out bytes.Buffer
 	_, _, err := ours.Accept(pair{bytes.NewReader(theirs), &out}, true)
-	if err == nil || !strings.Contains(err.Error(), "speaks version 4, not 7") {
+	if err == nil || !strings.Contains(err.Error(), "speaks version 4, not 8") {
 		t.Errorf("acceptor says %v", err)
 	}
-	if !bytes.Equal(out.Bytes(), message(7, refusal, "run")) {
+	if !bytes.Equal(out.Bytes(), message(8, refusal, "run")) {
 		t.Errorf("it was answered %q", out.Bytes())
 	}
 
-	_, _, err = ours.Accept(pair{bytes.NewReader(message(8, 77, "nobody knows")), io.Discard}, true)
-	if err == nil || !strings.Contains(err.Error(), "speaks version 8, not 7") {
+	_, _, err = ours.Accept(pair{bytes.NewReader(message(9, 77, "nobody knows")), io.Discard}, true)
+	if err == nil || !strings.Contains(err.Error(), "speaks version 9, not 8") {
 		t.Errorf("acceptor says %v", err)
 	}
 
 	_, err = ours.Dial(pair{bytes.NewReader(message(4, refusal, "run")), io.Discard}, Probe)
-	if err == nil || !strings.Contains(err.Error(), "speaks version 4 and this program version 7") {
+	if err == nil || !strings.Contains(err.Error(), "speaks version 4 and this program version 8") {
 		t.Errorf("dialer says %v", err)
 	}
 }
@@ -214,50 +213,36 @@ func FuzzHandshake(f *testing.F) {
 	})
 }
 
-// Peers of other builds say and expect the same bytes: this is the handshake, written out by hand.
+// The ringrun command may be of another build than the program, and says and expects these bytes.
 func TestWire(t *testing.T) {
-	const until = 1<<32 + 7
-	if got, want := hex.EncodeToString(TicketKey([]byte(testSecret), "run", 1893456000)), "feafe95402e3d7c9d92e1582a61544c663fc0bdc786dd87d2ed0c05947806b4a"; got != want {
-		t.Errorf("key of a ticket %s, want %s", got, want)
-	}
-	if got := []byte{Stream, Probe, Hold, Control, ticket, secret, handshake.Expired, Service, Keep, Relay, Answer}; !bytes.Equal(got, []byte{1, 2, 6, 7, 8, 9, 10, 11, 12, 13, 14}) {
+	if got := []byte{Stream, Probe, Hold, Control, ticket, credential, handshake.Expired, Service, Keep, Relay, Answer, signature}; !bytes.Equal(got, []byte{1, 2, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15}) {
 		t.Errorf("kinds %v", got)
 	}
-	for kind, version := range map[byte]byte{Stream: 7, Control: 4, ticket: 4} { // the ringrun command may be of another build
-		a, b := identity("a", "run", testSecret), identity("b", "run", testSecret)
-		key, begins := DeriveKey([]byte(testSecret), "hello", "run"), "\x03run\x01a"+string(a.start[:])
-		var dialer, acceptor bytes.Buffer
-		x, y := net.Pipe()
-		var accepted sync.WaitGroup
-		accepted.Go(func() { b.Accept(tee{y, &acceptor}, true) })
-		if kind == ticket {
-			key, begins = TicketKey([]byte(testSecret), "run", until), "\x00\x00\x00\x01\x00\x00\x00\x07\x03run\x06ticket"+string(make([]byte, 16))
-			Redeem(tee{x, &dialer}, "run", key, until)
-		} else {
-			a.Dial(tee{x, &dialer}, kind)
-		}
-		x.Close()
-		accepted.Wait()
-		sum := func(purpose string, said ...[]byte) []byte {
-			m := hmac.New(sha256.New, key)
-			m.Write(append([]byte(purpose+"\x00"), slices.Concat(said...)...))
-			return m.Sum(nil)
-		}
-		withNonce := func(body string, sent bytes.Buffer) string { return body + sent.String()[11+len(body):][:32] }
-		hello := message(version, kind, withNonce(begins, dialer))
-		welcome := message(version, challenge, withNonce("\x01\x01b"+string(b.start[:]), acceptor)+string(make([]byte, 32)))
-		open := welcome[:len(welcome)-32]
-		copy(welcome[len(open):], sum("acceptor", hello, open))
-		if want := slices.Concat(hello, message(version, proof, string(sum("dialer", hello, welcome)))); !bytes.Equal(dialer.Bytes(), want) {
-			t.Errorf("kind %d: the dialer says %x, want %x", kind, dialer.Bytes(), want)
-		}
-		if kind == ticket {
-			block, _ := aes.NewCipher(sum("secret", hello, welcome))
-			gcm, _ := cipher.NewGCM(block)
-			welcome = append(welcome, message(version, secret, string(gcm.Seal(nil, make([]byte, 12), []byte(testSecret), nil)))...)
-		}
-		if !bytes.Equal(acceptor.Bytes(), welcome) {
-			t.Errorf("kind %d: the acceptor says %x, want %x", kind, acceptor.Bytes(), welcome)
-		}
+	a, b := identity("a", "run", testSecret), identity("b", "run", testSecret)
+	if got, want := hex.EncodeToString(a.TicketKey(trust.Terms{Until: 1893456000})), "feafe95402e3d7c9d92e1582a61544c663fc0bdc786dd87d2ed0c05947806b4a"; got != want {
+		t.Errorf("key of a ticket %s, want %s", got, want)
+	}
+	var dialer, acceptor bytes.Buffer
+	x, y := net.Pipe()
+	var accepted sync.WaitGroup
+	accepted.Go(func() { b.Accept(tee{y, &acceptor}, true) })
+	a.Dial(tee{x, &dialer}, Control)
+	x.Close()
+	accepted.Wait()
+	sum := func(purpose string, said ...[]byte) []byte {
+		m := hmac.New(sha256.New, trust.DeriveKey([]byte(testSecret), "hello", "run"))
+		m.Write(append([]byte(purpose+"\x00"), slices.Concat(said...)...))
+		return m.Sum(nil)
+	}
+	withNonce := func(body string, sent bytes.Buffer) string { return body + sent.String()[11+len(body):][:32] }
+	hello := message(4, Control, withNonce("\x03run\x01a"+string(a.start[:]), dialer))
+	welcome := message(4, challenge, withNonce("\x01\x01b"+string(b.start[:]), acceptor)+string(make([]byte, 32)))
+	open := welcome[:len(welcome)-32]
+	copy(welcome[len(open):], sum("acceptor", hello, open))
+	if want := slices.Concat(hello, message(4, proof, string(sum("dialer", hello, welcome)))); !bytes.Equal(dialer.Bytes(), want) {
+		t.Errorf("the dialer says %x, want %x", dialer.Bytes(), want)
+	}
+	if !bytes.Equal(acceptor.Bytes(), welcome) {
+		t.Errorf("the acceptor says %x, want %x", acceptor.Bytes(), welcome)
 	}
 }

@@ -129,18 +129,18 @@ func TestClient(t *testing.T) {
 		a, b := g.join("a", "203.0.113.1", ""), g.join("b", "192.168.1.2", "203.0.113.11")
 		c := NewClient(hello.New("run", "control", []byte("sixteen bytes or more")))
 		c.dial = g.net.Host("203.0.113.9", "").Dial
-		if _, err := c.Dial(g.Context(), b.Addr().String(), hello.Control); err == nil {
+		if _, _, err := c.Dial(g.Context(), b.Addr().String(), hello.Control); err == nil {
 			g.Error("reached before anybody has answered")
 		}
 		for _, p := range []*peer{a, b} {
-			s, err := c.Dial(g.Context(), p.Addr().String(), hello.Stream)
+			s, _, err := c.Dial(g.Context(), p.Addr().String(), hello.Stream)
 			if err != nil {
 				g.Fatalf("%s: %v", p.id, err)
 			}
 			s.Close()
 		}
 		b.end()
-		if _, err := c.Dial(g.Context(), b.Addr().String(), hello.Control); !errors.Is(err, ErrNoRoute) || !strings.Contains(err.Error(), "has ended") {
+		if _, _, err := c.Dial(g.Context(), b.Addr().String(), hello.Control); !errors.Is(err, ErrNoRoute) || !strings.Contains(err.Error(), "has ended") {
 			g.Errorf("after b has ended: %v", err)
 		}
 	})
@@ -157,7 +157,7 @@ func TestClientWithoutMembers(t *testing.T) {
 		c.rememberRelay("203.0.113.1:7946")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
-		if _, err := c.Dial(ctx, netip.AddrPortFrom(VirtualAddr("b"), 7946).String(), hello.Control); err == nil || ctx.Err() != nil {
+		if _, _, err := c.Dial(ctx, netip.AddrPortFrom(VirtualAddr("b"), 7946).String(), hello.Control); err == nil || ctx.Err() != nil {
 			t.Errorf("%v, want an error long before the hour is over", err)
 		}
 	})

@@ -36,7 +36,7 @@ const maxMembers = 3
 // Dial opens an authenticated stream; kind is one of package hello's. For a peer behind a NAT it
 // tries the peer's port on this machine, then asks the remembered members to relay. In a run with such
 // peers it asks them for any other as well, whose address may be private or behind a firewall.
-func (c *Client) Dial(ctx context.Context, addr string, kind byte) (net.Conn, error) {
+func (c *Client) Dial(ctx context.Context, addr string, kind byte) (net.Conn, hello.Welcome, error) {
 	routes, virtualAddr := []route{c.direct(addr, true)}, netip.Addr{}
 	switch to, err := netip.ParseAddrPort(addr); {
 	case err != nil:
@@ -56,14 +56,14 @@ func (c *Client) Dial(ctx context.Context, addr string, kind byte) (net.Conn, er
 	})
 	switch {
 	case virtualAddr.IsValid() && errors.Is(err, ErrNoRoute):
-		return nil, fmt.Errorf("the peer with the virtual address %s has ended, or has no connection to a relay: %w", virtualAddr, ErrNoRoute)
+		return nil, m.Welcome, fmt.Errorf("the peer with the virtual address %s has ended, or has no connection to a relay: %w", virtualAddr, ErrNoRoute)
 	case err != nil:
-		return nil, err
+		return nil, m.Welcome, err
 	case virtualAddr.IsValid():
 		c.hidden.Store(true)
 	}
 	c.rememberRelay(m.RemoteAddr().String()) // that peer, or its relay
-	return m.Conn, nil
+	return m.Conn, m.Welcome, nil
 }
 
 // direct returns a route that dials addr. proof means that a refused connection proves the peer

@@ -33,7 +33,7 @@ func (d *detector) Report(a Agreement) { d.agreement.Store(&a) }
 // change. A peer holds its port for its whole life, and an ID is never reused, so a peer is dead when
 //
 //   - its own host refuses connections to the port, or
-//   - another peer answers there, and proves that it knows the secret.
+//   - another peer answers there, and proves that it belongs to the run.
 //
 // Nothing else is proof: not silence (it may be stopped, or cut off), an unreachable network, or an
 // unauthenticated answer. This assumes that no firewall sends a reset in the host's name. It also assumes that a

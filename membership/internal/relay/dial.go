@@ -13,6 +13,7 @@ import (
 
 	"github.com/ringrun/ringrun/membership/first"
 	"github.com/ringrun/ringrun/membership/internal/hello"
+	"github.com/ringrun/ringrun/membership/internal/trust"
 )
 
 // Opening streams to peers. A route is one way to connect: directly, by asking a peer behind a NAT
@@ -86,6 +87,7 @@ func (n *Network) dialFirst(ctx context.Context, routes []route, kind byte) (*St
 		}
 		s := n.NewStream(m.Conn)
 		s.Via = by.via
+		s.Of(m.ID)
 		m.Conn = s
 		return m, nil
 	})
@@ -170,17 +172,23 @@ func tryRoutes(ctx context.Context, routes []route, take func(context.Context, r
 type Stream struct {
 	net.Conn
 	Via    string // ID of the relay, or ""
+	ledger *trust.Ledger
 	forget func() bool
+	spare  func() bool // undoes Of; nil: it was not called
 	once   sync.Once
 	done   chan struct{} // closed by Close
 }
 
 // NewStream returns a Stream over a connection.
 func (n *Network) NewStream(c net.Conn) *Stream {
-	s := &Stream{Conn: c, done: make(chan struct{})}
+	s := &Stream{Conn: c, ledger: n.Self.Ledger, done: make(chan struct{})}
 	s.forget = context.AfterFunc(n.ctx, s.shut)
 	return s
 }
+
+// Of names the peer at the other end, before the stream is handed on. If that is a guest's, the stream is closed
+// when the guest is forgotten.
+func (s *Stream) Of(id string) { s.spare = s.ledger.AfterForget(id, s.shut) }
 
 // Way returns the ID of the stream's relay, or else whether the dialed peer has dialed back.
 func (s *Stream) Way() (via string, back bool) {
@@ -213,5 +221,8 @@ func (s *Stream) shut() {
 func (s *Stream) Close() error {
 	s.shut()
 	s.forget()
+	if s.spare != nil {
+		s.spare()
+	}
 	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/membership/internal/hello"
+	"github.com/ringrun/ringrun/membership/internal/trust"
 	"go.uber.org/zap"
 )
 
@@ -72,6 +73,7 @@ func (k *pool) secure(ctx context.Context, s *Stream, id string, ours bool) (*co
 	if err != nil {
 		return nil, err
 	}
+	cfg = trust.Expect(cfg, id)
 	over := tls.Server(s, cfg)
 	if ours {
 		over = tls.Client(s, cfg)

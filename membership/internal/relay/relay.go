@@ -50,6 +50,7 @@ type Network struct {
 	publicAddress
 	seeker
 	Tunnels Tunnels
+	TLS     func() (*tls.Config, error) // that of Self, which is made on first use
 	port    Port
 	routes  *routes
 	pool    *pool
@@ -100,18 +101,17 @@ type Agreement interface {
 // A Config describes the peer of a Network.
 type Config struct {
 	Self    *hello.Identity
-	Listens netip.AddrPort              // the address that this peer advertises, unless it turns out unreachable
-	TLS     func() (*tls.Config, error) // for kept connections
-	Rate    int                         // limit on all relayed streams together, in bytes per second; 0: none
-	Reach   func(addr string) bool      // for tests: false drops what is sent to addr; may be nil
-	Deaths  Deaths                      // told to each peer that opens a kept connection
+	Listens netip.AddrPort         // the address that this peer advertises, unless it turns out unreachable
+	Rate    int                    // limit on all relayed streams together, in bytes per second; 0: none
+	Reach   func(addr string) bool // for tests: false drops what is sent to addr; may be nil
+	Deaths  Deaths                 // told to each peer that opens a kept connection
 	Logger  *zap.Logger
 }
 
 // New returns a Network that lives until ctx ends.
 func New(ctx context.Context, cfg Config, port Port) *Network {
 	n := &Network{Config: cfg, port: port, routes: newRoutes(), streams: newStreams(cfg.Rate), ctx: ctx}
-	n.TLS = sync.OnceValues(cfg.TLS)
+	n.TLS = sync.OnceValues(cfg.Self.TLS)
 	n.pool, n.detector.net, n.seeker.net = newPool(n), n, n
 	n.Tunnels = Tunnels{net: n, asked: make(map[string]bool), peers: make(map[string]*tunnel)}
 	n.publicAddress.init(n)

@@ -2,12 +2,7 @@ package relay
 
 import (
 	"context"
-	"crypto/ed25519"
-	"crypto/rand"
-	"crypto/tls"
-	"crypto/x509"
 	"io"
-	"math/big"
 	"net"
 	"net/netip"
 	"sync"
@@ -25,23 +20,12 @@ import (
 type group struct {
 	*testing.T
 	net   memnet.Net
-	tls   *tls.Config
 	peers []*peer
 	cut   sync.Map // ways from a peer to an address
 }
 
 func inMemory(t *testing.T, test func(g *group)) {
-	public, private, err := ed25519.GenerateKey(rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
-	c := &x509.Certificate{SerialNumber: big.NewInt(1)}
-	der, err := x509.CreateCertificate(rand.Reader, c, c, public, private)
-	if err != nil {
-		t.Fatal(err)
-	}
-	cfg := &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: private}}}
-	synctest.Test(t, func(t *testing.T) { test(&group{T: t, tls: cfg}) })
+	synctest.Test(t, func(t *testing.T) { test(&group{T: t}) })
 }
 
 // A peer is a Network with the least of a port, of gossip and of an agreement.
@@ -67,7 +51,7 @@ func (g *group) start(id, addr, router string, change ...func(*Config)) *peer {
 	ctx, cancel := context.WithCancel(context.Background())
 	cfg := Config{
 		Self: hello.New("run", id, []byte("sixteen bytes or more")), Listens: AddrPort(l.Addr()),
-		TLS: func() (*tls.Config, error) { return g.tls, nil }, Logger: zap.NewNop(),
+		Logger: zap.NewNop(),
 		Reach: func(addr string) bool {
 			_, cut := g.cut.Load(id + " to " + addr)
 			return !cut

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"github.com/ringrun/ringrun/membership/internal/trust"
 )
 
 // A seeker is the part of a Network that finds the others again: after this peer's host has got another
@@ -153,6 +155,9 @@ func (c *conn) tellDeaths() {
 func (c *conn) hearDeaths(body []byte) bool {
 	var d Deaths
 	err := json.Unmarshal(body, &d)
+	if guest := trust.GuestOf(c.id); guest != "" { // it speaks for its own peers only
+		d.Dead = slices.DeleteFunc(d.Dead, func(id string) bool { return trust.GuestOf(id) != guest })
+	}
 	if a := c.net.agreement.Load(); err == nil && a != nil {
 		(*a).Died(d)
 	}

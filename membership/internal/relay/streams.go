@@ -26,7 +26,7 @@ import (
 //	   | <-- one byte ----- | <------------- the token   |  over a new connection
 //	   | <-- hello, proof … --- passed on as they are --> |
 //
-// The dialer may be the relay itself. A relay serves only dialers that have proved that they know the secret, and
+// The dialer may be the relay itself. A relay serves only dialers that have proved that they belong to the run, and
 // the two ends authenticate each other as on any stream.
 
 // streams is a relay's state for these streams.

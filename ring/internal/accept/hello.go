@@ -81,13 +81,27 @@ func newConn(conn net.Conn, s *handshake.Session, encrypted bool) *Conn {
 }
 
 func (c *Config) party() handshake.Party {
-	return handshake.Party{Format: handshake.Link(c.Transport, c.Magic), Run: c.Run, ID: c.ID, Key: c.Secret}
+	return handshake.Party{
+		Format: handshake.Link(c.Transport, c.Magic), Run: c.Run, ID: c.ID, Key: c.Secret,
+		KeyFor: func(h handshake.Hello) []byte { return c.key(h.ID) },
+	}
+}
+
+func (c *Config) key(peer string) []byte {
+	if c.KeyFor != nil {
+		if key := c.KeyFor(peer); key != nil {
+			return key
+		}
+	}
+	return c.Secret
 }
 
 // dialHandshake is the dialer's part of the handshake.
 func (c *Config) dialHandshake(conn net.Conn, e ring.Edge, back bool) (*Conn, error) {
-	h := hello{e.Peer, e.Epoch, uint16(e.Lane), c.privacy(conn), back}
-	s, err := c.party().Dial(conn, handshake.Hello{Extra: h.encode()})
+	h := hello{e.Peer, e.Epoch, uint16(e.Lane), c.privacy(conn, e.Peer), back}
+	p := c.party()
+	p.Key = c.key(e.Peer)
+	s, err := p.Dial(conn, handshake.Hello{Extra: h.encode()})
 	switch {
 	case errors.Is(err, handshake.ErrSecret):
 		return nil, &RefusedError{Reason: "its secret is not the secret of run " + c.Run}
@@ -108,7 +122,7 @@ func (c *Config) acceptHandshake(conn net.Conn) (slotKey, *Conn, error) {
 	conn.SetDeadline(time.Now().Add(HandshakeTime))
 	var key slotKey
 	var encrypted, ok bool
-	s, err := c.party().Accept(conn, func(from handshake.Hello) ([]byte, error) {
+	s, err := c.party().Accept(conn, func(from *handshake.Session) ([]byte, error) {
 		h, err := parseHello(from.Extra)
 		if err != nil {
 			return nil, err
@@ -116,7 +130,7 @@ func (c *Config) acceptHandshake(conn net.Conn) (slotKey, *Conn, error) {
 		if h.to != c.ID { // a peer of this run that used a stale address: not worth a report
 			return nil, &handshake.Rejection{Reason: fmt.Sprintf("you look for peer %q, this is peer %q", h.to, c.ID)}
 		}
-		own := c.privacy(conn)
+		own := c.privacy(conn, from.ID)
 		if encrypted, ok = agree(own, h.privacy); !ok {
 			return nil, &handshake.Rejection{Reason: disagreement(h.privacy), Report: fmt.Sprintf("%q and this peer differ in TLS", from.ID)}
 		}

@@ -46,18 +46,20 @@ type Config struct {
 	Run       string // name of the run; peers of another run are refused
 	Secret    []byte // shared by the peers of the run, at least 16 bytes
 
-	// Privacy returns this end's setting for a connection; default: Never.
-	Privacy func(net.Conn) Privacy
+	// KeyFor, if set, returns the key of the handshake with a peer, or nil for Secret.
+	KeyFor func(peer string) []byte
+	// Privacy returns this end's setting for a connection to a peer; default: Never.
+	Privacy func(conn net.Conn, peer string) Privacy
 	// Refused, if set, gets a log line about refused connections, at most one a minute. It
 	// must not block.
 	Refused func(line string)
 }
 
-func (c *Config) privacy(conn net.Conn) Privacy {
+func (c *Config) privacy(conn net.Conn, peer string) Privacy {
 	if c.Privacy == nil {
 		return Never
 	}
-	return c.Privacy(conn)
+	return c.Privacy(conn, peer)
 }
 
 // Validate checks the settings that all transports have.

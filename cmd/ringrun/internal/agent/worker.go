@@ -23,6 +23,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
+	"github.com/ringrun/ringrun/membership"
 )
 
 // A worker is one process of the user's training program, as its agent sees it. The agent starts it with
@@ -68,6 +69,9 @@ func startWorker(a *agent, s Start) (*worker, error) {
 	w.cmd.Env = append(append(w.cmd.Env, proc.Threads(s.Place, s.Beside)...), s.Env...)
 	w.cmd.Env = append(w.cmd.Env, "RINGRUN_BIND="+bind, "RINGRUN_REPORT=3", "PWD="+w.cmd.Dir, "RINGRUN_BLACKBOX="+w.exit.dir)
 	w.cmd.Env = append(w.cmd.Env, a.pythonEnv(s, w.cmd.Env)...)
+	if membership.GuestOf(value(s.Env, "RINGRUN_ID")) == "" && value(s.Env, "RINGRUN_LEDGER") == "" {
+		w.cmd.Env = append(w.cmd.Env, "RINGRUN_LEDGER="+runs.OpenRecords().Ledger(s.Run))
+	}
 	if s.Advertise != "" {
 		w.cmd.Env = append(w.cmd.Env, "RINGRUN_ADVERTISE="+s.Advertise)
 	}

@@ -100,14 +100,15 @@ func (p *Printer) write(worker int, stderr bool, text []byte) {
 
 // Note prints one line of ringrun itself.
 func (p *Printer) Note(format string, args ...any) {
+	text := withoutTickets(fmt.Sprintf(format, args...))
 	if p.Objects != nil {
-		p.Objects.err.Info(fmt.Sprintf(format, args...))
+		p.Objects.err.Info(text)
 		return
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	defer p.underStatus()()
-	p.err.print("ringrun:", bold, fmt.Appendf(nil, format, args...))
+	p.err.print("ringrun:", bold, []byte(text))
 }
 
 func (s stream) origin(text string, attr int) string {

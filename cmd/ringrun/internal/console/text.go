@@ -6,9 +6,12 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/ringrun/ringrun/membership"
 )
 
 // Helpers that all commands share: formatting of lists, counts, sizes and durations for messages, and the
@@ -141,10 +144,17 @@ func ExitCode(err error) int {
 
 // explain returns the message and the exit status for an error: 2 for a UsageError, else 1.
 func explain(err error) (text string, status int) {
-	if errors.As(err, new(UsageError)) {
-		return fmt.Sprintf("%v (ringrun -h explains)", err), 2
+	if text = withoutTickets(err.Error()); errors.As(err, new(UsageError)) {
+		return text + " (ringrun -h explains)", 2
 	}
-	return err.Error(), 1
+	return text, 1
+}
+
+var ticketWord = regexp.MustCompile(membership.TicketPrefix + `[\w-]+`)
+
+// withoutTickets shortens the tickets that a message quotes from a wrong place. Messages end up in logs and bug reports.
+func withoutTickets(text string) string {
+	return ticketWord.ReplaceAllLiteralString(text, membership.TicketPrefix+"…")
 }
 
 // PrintJSON prints one indented object, for -json.

@@ -79,7 +79,7 @@ func gather(ctx context.Context, c *cli.Command) (*evidence, error) {
 	e.Look = e.processState
 	args := c.Args().Slice()
 	if len(args) == 1 {
-		if _, err := hosts.ParseAddrs(args[0]); err == nil && !runs.IsFolder(args[0]) {
+		if _, err := hosts.ParseAddrs(args[0]); (err == nil || args[0] == runs.TicketEnv) && !runs.IsFolder(args[0]) {
 			return e, e.askPeers(ctx, c, args[0])
 		}
 	}

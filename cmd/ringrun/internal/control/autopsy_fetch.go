@@ -147,7 +147,7 @@ func unpackBox(br *bufio.Reader, head, dir string) error {
 
 // askPeers adds the boxes that the live peers of a run hold: their own, and their copies of other peers'.
 func (e *evidence) askPeers(ctx context.Context, c *cli.Command, addr string) error {
-	a, err := runs.NewClient(c, addr)
+	a, err := runs.NewClient(ctx, c, addr)
 	if err != nil {
 		return err
 	}

@@ -34,6 +34,9 @@ func StopCommand() *cli.Command {
 		Name: "stop", Usage: "ask all peers of a run to end, and kill those that do not", ArgsUsage: "[ADDR]",
 		Flags: runs.AskFlags(settings.Table{{At: new(time.Duration), Flag: "grace", Default: defaultGrace.String(), Help: "kill peers that are still there after this `TIME`"}}),
 		Action: runs.Asking(func(ctx context.Context, c *cli.Command, a *runs.Client) error {
+			if err := a.Credential.OwnerOnly("stop it"); err != nil {
+				return fmt.Errorf("%w; a guest takes its own workers out by Ctrl-C or ringrun drain", err)
+			}
 			ctx, _ = proc.Signals(ctx)
 			if err := stopRun(ctx, a, console.NewPrinter(os.Stdout, os.Stderr), c.Duration("grace")); err != nil {
 				return err
@@ -197,27 +200,42 @@ func poll(ctx context.Context, grace time.Duration, left func() int) (n int, err
 func DrainCommand() *cli.Command {
 	return &cli.Command{
 		Name: "drain", Usage: "let peers leave between two steps, while the others go on", ArgsUsage: "PEER…",
+		Description: `With -forget all peers of the guest leave, and those that have not after -grace are
+cut off. The guest's ticket is void; its other users stay only if they are in
+the run now. To forget a guest that has left, give a whole ID of one of its peers.`,
 		Flags: runs.AskFlags(settings.Table{
 			{At: new(string), Flag: "at", Help: "the run has a peer at this `ADDR` (default: the only run here)"},
 			{At: new(string), Flag: "all-on", Help: "drain all peers on this `HOST`"},
+			{At: new(bool), Flag: "forget", Help: "shut the guests that these peers belong to out for good"},
 			{At: new(time.Duration), Flag: "grace", Default: "30s", Help: "wait this `TIME` for them to leave"},
 		}),
-		Action: func(ctx context.Context, c *cli.Command) error {
-			if (c.NArg() == 0) == !c.IsSet("all-on") {
-				return console.Usagef("drain: which PEER, or -all-on which HOST?")
-			}
-			a, err := runs.NewClient(c, c.String("at"))
-			if err != nil {
-				return err
-			}
-			ctx, _ = proc.Signals(ctx)
-			leavers, err := leaversOf(ctx, a, c.Args().Slice(), c.String("all-on"))
-			if err != nil {
-				return err
-			}
-			return drainPeers(ctx, a, console.NewPrinter(os.Stdout, os.Stderr), leavers, c.Duration("grace"))
-		},
+		Action: runDrain,
 	}
+}
+
+func runDrain(ctx context.Context, c *cli.Command) error {
+	if (c.NArg() == 0) == !c.IsSet("all-on") {
+		return console.Usagef("drain: which PEER, or -all-on which HOST?")
+	}
+	a, err := runs.NewClient(ctx, c, c.String("at"))
+	if err != nil {
+		return err
+	}
+	ctx, _ = proc.Signals(ctx)
+	out := console.NewPrinter(os.Stdout, os.Stderr)
+	if c.Bool("forget") {
+		return forgetGuests(ctx, a, out, c.Args().Slice(), c.String("all-on"), c.Duration("grace"))
+	}
+	leavers, err := leaversOf(ctx, a, c.Args().Slice(), c.String("all-on"))
+	if err != nil {
+		return err
+	}
+	for _, p := range leavers {
+		if err := a.Credential.OwnerOnly("drain " + p.ID); err != nil && membership.GuestOf(p.ID) != a.Credential.Guest() {
+			return err
+		}
+	}
+	return drainPeers(ctx, a, out, leavers, c.Duration("grace"))
 }
 
 // leaversOf returns the named peers, plus all peers on host if that is not empty.
@@ -263,11 +281,7 @@ func drainPeers(ctx context.Context, a *runs.Client, out *console.Printer, peers
 	if err := asking.Wait(); err != nil {
 		return err
 	}
-	left := peers
-	_, err := poll(ctx, grace, func() int {
-		left = listening(ctx, a, left, nil, false)
-		return len(left)
-	})
+	left, err := awaitLeavers(ctx, a, peers, grace)
 	if err != nil {
 		return err
 	}
@@ -281,6 +295,15 @@ func drainPeers(ctx context.Context, a *runs.Client, out *console.Printer, peers
 		out.Note("%s", noneDialable)
 	}
 	return nil
+}
+
+// awaitLeavers waits until peers that were asked to leave have, and returns those that are left after the grace period.
+func awaitLeavers(ctx context.Context, a *runs.Client, peers []elastic.StatusPeer, grace time.Duration) ([]elastic.StatusPeer, error) {
+	_, err := poll(ctx, grace, func() int {
+		peers = listening(ctx, a, peers, nil, false)
+		return len(peers)
+	})
+	return peers, err
 }
 
 // WitnessCommand returns "ringrun witness".
@@ -301,11 +324,7 @@ func runWitness(ctx context.Context, c *cli.Command) error {
 	if c.NArg() == 0 {
 		return console.Usagef("witness: which ADDR has a peer of the run?")
 	}
-	addrs, err := hosts.ParseAddrs(c.Args().First())
-	if err != nil {
-		return console.Usagef("witness %s: %w", c.Args().First(), err)
-	}
-	cred, err := runs.FindCredential(c.String("secret-file"), addrs, os.Getenv("RINGRUN_SECRET"), runs.OpenRecords())
+	cred, addrs, err := runs.FindRun(ctx, c, c.Args().First(), membership.Ticket.Redeem)
 	if err != nil {
 		return err
 	}

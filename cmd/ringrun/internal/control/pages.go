@@ -155,7 +155,7 @@ func StacksCommand() *cli.Command {
 			if c.Args().Len() < 1 {
 				return console.Usagef("stacks: which peer? ringrun status lists them")
 			}
-			a, err := runs.NewClient(c, c.Args().Get(1))
+			a, err := runs.NewClient(ctx, c, c.Args().Get(1))
 			if err != nil {
 				return err
 			}

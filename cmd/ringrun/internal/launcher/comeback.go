@@ -92,6 +92,7 @@ func (c *comeback) find(ctx context.Context, o *options, cred *runs.Credential, 
 	defer cancel()
 	addr, err := membership.Find(looking, membership.Config{
 		Run: wanted.Run(), Secret: wanted.Secret, Bind: net.JoinHostPort(c.bind, strconv.Itoa(o.port)), Join: c.past.Addrs,
+		Ledger: runs.OpenRecords().Ledger(wanted.Run()),
 	}, c.past.View, c.past.Own)
 	switch {
 	case ctx.Err() != nil:
@@ -183,7 +184,7 @@ func (c *comeback) jobEnds(j *job) {
 			back = "This host cannot come back, which it could with -port"
 		}
 		j.out.Note("the last peer that others could dial was here. They go on if they reach each other, and else wait; "+
-			"nobody can join them, and the next death may stop them. %s; ringrun stop at one of them ends the run", back)
+			"nobody can join them, and the next death may stop them. %s; ringrun stop on a host of the owner, or Ctrl-C on each, ends the run", back)
 	}
 }
 

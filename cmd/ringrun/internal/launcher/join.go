@@ -17,8 +17,8 @@ import (
 	"github.com/ringrun/ringrun/membership"
 )
 
-// Joining the run of another launcher (-join). Before workers start, the launcher gets the run's secret, from
-// the user or by a ticket (a token from ringrun ticket), and adopts the options that all peers must share.
+// Joining the run of another launcher (-join). Before workers start, the launcher gets the run's secret from
+// the user, or a credential for a ticket (a token from ringrun ticket), and adopts the options that all peers must share.
 // Later, while none of its own workers is in the run, it polls the run for its peers and for its end.
 
 // credential returns the secret of the run. With -join it also adopts the run's options. In a Slurm step,
@@ -45,7 +45,7 @@ func (o *options) credential(ctx context.Context, recs runs.Records, note func(s
 	return runs.Credential{Secret: rec.Secret}, err
 }
 
-// redeem exchanges the ticket for the secret and the address of a peer. The ticket also has the options
+// redeem exchanges the ticket for a credential and the address of a peer. The ticket also has the options
 // that all peers share, in case the run does not answer fetchOptions.
 func (o *options) redeem(ctx context.Context) (runs.Credential, error) {
 	secret, addr, err := o.ticket.Redeem(ctx)

@@ -164,8 +164,12 @@ func (n *notices) learnAddrs(epoch uint64, addrs []string) {
 	case epoch == n.addrsOf || n.stopping() || n.over || !stays:
 	case was && !is:
 		n.shut = true
-		n.out.Note("the last peer that others could dial has gone: nobody can join this run any more, and the next death may stop it. " +
-			"If its host had a -port, the same command there brings it back; ringrun stop ends the run in good order")
+		end := "ringrun stop ends the run in good order"
+		if n.cred.Guest() != "" {
+			end = "Ctrl-C takes the workers here out"
+		}
+		n.out.Note("the last peer that others could dial has gone: nobody can join this run any more, and the next death may stop it. "+
+			"If its host had a -port, the same command there brings it back; %s", end)
 	case is && n.shut:
 		n.shut = false
 		n.out.Note("a peer that others can dial is back: the run can be joined again")

@@ -111,7 +111,7 @@ func (o *options) settings() settings.Table {
 		{At: &o.detach, Flag: "detach", Help: "end ringrun when the group has come together; the workers go on"},
 		{At: new(string), Flag: "config", Help: "read options and the program from this YAML `FILE`"},
 	})), settings.About("Finding the others", settings.Table{
-		{At: new(string), Flag: "join", Help: "join the run that has a peer at `ADDR` (host:port), or that a ticket is for"},
+		{At: new(string), Flag: "join", Help: "join the run that has a peer at `ADDR` (host:port), or that a ticket is for; - reads the ticket from standard input"},
 		{At: &o.port, Flag: "port", Min: "0", Max: "65535", Help: "the workers of each host listen on this `PORT` and the following ones, by TCP and UDP (default: any)"},
 		{At: &o.secretFile, Flag: "secret-file", Help: "the run's secret is in this `FILE` (default: RINGRUN_SECRET, else a new one)"},
 	}), w.Settings().With(
@@ -185,30 +185,16 @@ func (o *options) parse(c *cli.Command, raw []string) error {
 	return checkMistyped(c, o.prog)
 }
 
-// parseTicket parses the value of -join as a ticket, if it is one and not an address.
-func (o *options) parseTicket(c *cli.Command) error {
-	text := c.String("join")
-	switch {
-	case text == runs.TicketEnv:
-		text = os.Getenv(text)
-	case !strings.Contains(text, membership.TicketPrefix): // a pasted ticket may have text before it
-		if len(text) > longestHost && !strings.ContainsAny(text, ":,") {
-			return fmt.Errorf("-join: %w; it begins with %s", membership.ErrTicket, membership.TicketPrefix)
-		}
-		return nil
-	}
-	t, err := membership.ParseTicket(text)
-	if err != nil {
+// parseTicket reads the ticket of -join, if that has one and not an address.
+func (o *options) parseTicket(c *cli.Command) (err error) {
+	if o.ticket, err = runs.ReadTicket(c.String("join")); err != nil {
 		return fmt.Errorf("-join: %w", err)
 	}
-	o.ticket = &t
-	o.join = t.Addrs // until it is redeemed
+	if o.ticket != nil {
+		o.join = o.ticket.Addrs // until it is redeemed
+	}
 	return nil
 }
-
-// longestHost is the maximum length of a DNS label. A longer word that is no address is taken for a damaged
-// ticket, which is secret and must not appear in an error.
-const longestHost = 63
 
 // parseHosts finds the hosts and the number of workers on each.
 func (o *options) parseHosts(c *cli.Command) error {

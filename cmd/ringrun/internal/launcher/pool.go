@@ -20,6 +20,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic/blackbox"
+	"github.com/ringrun/ringrun/membership"
 )
 
 // A pool is the job's bookkeeping of workers and hosts. It derives the workers' IDs and environment, tracks the
@@ -63,7 +64,7 @@ func (p *pool) stopping() bool { return p.stage >= terminating }
 func (p *pool) add(s *slot) int {
 	i := len(p.workers)
 	s.taken = true
-	w := &worker{id: p.newID(i, s.host.Host), conn: s.host.conn, slot: s}
+	w := &worker{id: membership.CredentialOf(p.cred.Secret).ID(p.newID(i, s.host.Host)), conn: s.host.conn, slot: s}
 	p.workersMu.Lock()
 	p.workers = append(p.workers, w)
 	p.workersMu.Unlock()

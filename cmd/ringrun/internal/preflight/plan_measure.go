@@ -39,7 +39,7 @@ func (o *observed) print(w io.Writer) {
 
 // observe fills in the Setup from the live run at addr: the compute time, the model size, and the link.
 func (p *Forecast) observe(ctx context.Context, c *cli.Command, addr string) error {
-	a, err := runs.NewClient(c, addr)
+	a, err := runs.NewClient(ctx, c, addr)
 	if err != nil {
 		return err
 	}

@@ -221,7 +221,7 @@ func IDs(peers []elastic.StatusPeer) (ids []string) {
 // Workers returns the workers in the lists of this run's launchers on this host.
 func (a *Client) Workers() (all []Worker) {
 	for _, c := range a.recs.lists() {
-		if string(c.Secret) == string(a.Credential.Secret) {
+		if a.isOf(c.Secret) {
 			all = append(all, c.Workers...)
 		}
 	}

@@ -2,6 +2,7 @@ package runs
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -45,27 +46,52 @@ type Client struct {
 	others     []string // the other known addresses
 }
 
-// NewClient returns a client for the run that has a peer at addr, or if addr is empty, for this user's
-// only run on this host.
-func NewClient(c *cli.Command, addr string) (*Client, error) {
+// NewClient returns a client for the run that has a peer at addr, or that addr is a ticket for, or if addr is empty,
+// for this user's only run on this host.
+func NewClient(ctx context.Context, c *cli.Command, addr string) (*Client, error) {
 	recs := OpenRecords()
 	var cred Credential
 	var addrs []string
 	var err error
 	if addr == "" {
 		cred.Secret, addrs, err = recs.only()
-	} else if addrs, err = hosts.ParseAddrs(addr); err == nil {
-		cred, err = FindCredential(c.String("secret-file"), addrs, os.Getenv("RINGRUN_SECRET"), recs)
-		addrs = append(addrs, recs.runs()[string(cred.Secret)]...)
+	} else {
+		cred, addrs, err = FindRun(ctx, c, addr, membership.Ticket.Visit)
 	}
 	if err != nil {
 		return nil, err
 	}
 	a := ClientOf(cred)
 	a.recs = recs
-	a.Know(addrs)
+	a.Know(append(addrs, recs.run(cred.Run()).addrs...))
 	a.dialWorkersHere()
 	return a, nil
+}
+
+// FindRun returns the credential and some addresses for an argument, which is a list of addresses or a ticket. A ticket
+// is redeemed, by Ticket.Redeem or Visit, unless this user has a credential for its run.
+func FindRun(ctx context.Context, c *cli.Command, arg string, redeem func(membership.Ticket, context.Context) ([]byte, string, error)) (Credential, []string, error) {
+	recs, file, env := OpenRecords(), c.String("secret-file"), os.Getenv("RINGRUN_SECRET")
+	t, err := ReadTicket(arg)
+	if err != nil {
+		return Credential{}, nil, err
+	}
+	if t == nil {
+		addrs, err := hosts.ParseAddrs(arg)
+		if err != nil {
+			return Credential{}, nil, err
+		}
+		cred, err := FindCredential(file, addrs, env, recs)
+		return cred, addrs, err
+	}
+	if cred, err := FindCredential(file, nil, env, recs); err != nil || cred.Run() == t.Run {
+		return cred, t.Addrs, err
+	}
+	if known := recs.run(t.Run); known.secret != nil {
+		return Credential{Secret: known.secret}, t.Addrs, nil
+	}
+	secret, addr, err := redeem(*t, ctx)
+	return Credential{Secret: secret}, []string{addr}, err
 }
 
 // dialWorkersHere makes the client dial a worker of this host at the host's own addresses too, if it advertises
@@ -107,7 +133,7 @@ func ClientOf(c Credential) *Client {
 // Asking wraps do as a command action, passing it NewClient's result for the command's first argument.
 func Asking(do func(context.Context, *cli.Command, *Client) error) cli.ActionFunc {
 	return func(ctx context.Context, c *cli.Command) error {
-		a, err := NewClient(c, c.Args().First())
+		a, err := NewClient(ctx, c, c.Args().First())
 		if err != nil {
 			return err
 		}
@@ -119,6 +145,11 @@ func Asking(do func(context.Context, *cli.Command, *Client) error) cli.ActionFun
 func AskFlags(own settings.Table) []cli.Flag {
 	return cmdline.Flags(append(own, settings.Setting{At: new(string), Flag: "secret-file",
 		Help: "the run's secret is in this `FILE` (default: RINGRUN_SECRET, or what this host knows)"}))
+}
+
+// isOf reports whether a recorded secret is that of the client's run.
+func (a *Client) isOf(secret []byte) bool {
+	return Credential{Secret: secret}.Run() == a.Credential.Run()
 }
 
 // Know replaces the known addresses. It keeps Addr, if that is set.
@@ -194,7 +225,7 @@ func (a *Client) Meet(ctx context.Context, waits func()) error {
 		if err := proc.Sleep(ctx, PollEvery); err != nil {
 			return err
 		}
-		a.Know(a.recs.runs()[string(a.Credential.Secret)])
+		a.Know(a.recs.run(a.Credential.Run()).addrs)
 	}
 }
 
@@ -279,7 +310,7 @@ func (a *Client) Post(ctx context.Context, addr, path string) error {
 		return err
 	}
 	if resp.StatusCode >= 300 {
-		err = fmt.Errorf("peer at %s: %s", addr, resp.Status)
+		err = refusal(addr, resp)
 	}
 	return errors.Join(err, resp.Body.Close())
 }
@@ -304,9 +335,14 @@ func (a *Client) Get(ctx context.Context, addr, path string, w io.Writer) error 
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		text, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<10))
-		return fmt.Errorf("peer at %s: %s", addr, strings.TrimSpace(string(text)))
+		return refusal(addr, resp)
 	}
 	_, err = io.Copy(w, resp.Body)
 	return err
+}
+
+// refusal returns the error that a peer has answered with.
+func refusal(addr string, resp *http.Response) error {
+	text, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<10))
+	return fmt.Errorf("peer at %s: %s", addr, cmp.Or(strings.TrimSpace(string(text)), resp.Status))
 }

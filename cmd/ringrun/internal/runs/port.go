@@ -1,7 +1,6 @@
 package runs
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
@@ -89,7 +88,7 @@ func (a *Client) ForgetRun() {
 		names, _ := filepath.Glob(filepath.Join(dir, "port-*.run"))
 		for _, name := range names {
 			f := PortFile{[]string{dir}, filepath.Base(name)}
-			if rec, _ := f.Read(); bytes.Equal(rec.Secret, a.Credential.Secret) {
+			if rec, _ := f.Read(); a.isOf(rec.Secret) {
 				f.Remove()
 			}
 		}

@@ -59,6 +59,17 @@ func OpenRecords() Records {
 	return r
 }
 
+// Ledger returns the file in which the owner's peers on this host keep the used tickets and forgotten guests of a
+// run, or "" if there is no folder for it. It exists only if there are any, and outlives the run, since the secret may.
+func (r Records) Ledger(run string) string {
+	for _, d := range r.Dirs {
+		if privateFolder(d) == nil {
+			return filepath.Join(d, run+".ledger")
+		}
+	}
+	return ""
+}
+
 // Put records one peer, until remove is called or the process ends.
 func (r Records) Put(addr string, secret []byte) (remove func(), err error) {
 	return r.write(record{Addr: addr, Secret: secret})
@@ -115,9 +126,18 @@ func (rec record) write(dir string) (remove func(), err error) {
 	}, nil
 }
 
-// runs returns the addresses of all recorded peers, keyed by the secret of their run. A run whose workers
-// do not listen yet has no addresses. Some peers may have just ended.
-func (r Records) runs() map[string][]string {
+// A knownRun is what the records say about a run. It has no addresses while its workers do not listen yet, and some
+// may be those of peers that have just ended.
+type knownRun struct {
+	secret []byte // the owner's, if this user is also a guest
+	addrs  []string
+}
+
+// run returns the run with a name, or the zero value.
+func (r Records) run(name string) knownRun { return r.runs()[name] }
+
+// runs returns all recorded runs, by name.
+func (r Records) runs() map[string]knownRun {
 	var names []string
 	for _, dir := range r.Dirs {
 		in, _ := filepath.Glob(filepath.Join(dir, "*"+recordSuffix))
@@ -133,17 +153,21 @@ func (r Records) runs() map[string][]string {
 		})
 	}
 	reading.Wait()
-	runs := map[string][]string{}
 	for _, c := range r.lists() {
-		runs[string(c.Secret)] = nil
+		read = append(read, record{Secret: c.Secret})
 	}
-	for _, rec := range read {
-		if rec.Addr != "" {
-			runs[string(rec.Secret)] = append(runs[string(rec.Secret)], rec.Addr)
+	runs := map[string]knownRun{}
+	for _, rec := range slices.DeleteFunc(read, func(rec record) bool { return rec.Secret == nil }) {
+		cred := Credential{Secret: rec.Secret}
+		run := runs[cred.Run()]
+		if run.secret == nil || cred.Guest() == "" {
+			run.secret = rec.Secret
 		}
-	}
-	for _, addrs := range runs {
-		slices.Sort(addrs)
+		if rec.Addr != "" {
+			run.addrs = append(run.addrs, rec.Addr)
+			slices.Sort(run.addrs)
+		}
+		runs[cred.Run()] = run
 	}
 	return runs
 }
@@ -152,12 +176,12 @@ func (r Records) runs() map[string][]string {
 func (r Records) only() (secret []byte, addrs []string, err error) {
 	runs := r.runs()
 	var first []string
-	for s, addrs := range runs {
+	for _, run := range runs {
 		if len(runs) == 1 {
-			return []byte(s), addrs, nil
+			return run.secret, run.addrs, nil
 		}
-		if len(addrs) > 0 {
-			first = append(first, addrs[0])
+		if len(run.addrs) > 0 {
+			first = append(first, run.addrs[0])
 		}
 	}
 	if len(runs) == 0 {

@@ -116,7 +116,7 @@ func (w Worker) Is(p elastic.StatusPeer) bool { return p.ID == w.ID || p.Addr ==
 // Launchers returns the launchers of the run that live on this host.
 func (a *Client) Launchers() (all []proc.Process) {
 	for _, c := range a.recs.lists() {
-		if string(c.Secret) == string(a.Credential.Secret) && c.Launcher.Lives() {
+		if a.isOf(c.Secret) && c.Launcher.Lives() {
 			all = append(all, c.Launcher)
 		}
 	}

@@ -1,0 +1,82 @@
+package control
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
+	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/membership"
+)
+
+// forgetGuests is "ringrun drain -forget". It first drains the guests' peers, which costs the others no step, and then
+// has one of the owner's peers shut the guests out, whether they have left or not.
+func forgetGuests(ctx context.Context, a *runs.Client, out *console.Printer, names []string, host string, grace time.Duration) error {
+	if err := a.Credential.OwnerOnly("shut guests out"); err != nil {
+		return err
+	}
+	guests, err := guestsOf(ctx, a, names, host)
+	if err != nil {
+		return err
+	}
+	answers, err := a.All(ctx)
+	if err != nil {
+		return err
+	}
+	var owners, leavers []elastic.StatusPeer
+	for _, p := range runs.Living(answers) {
+		if guest := membership.GuestOf(p.ID); guest == "" {
+			owners = append(owners, p)
+		} else if slices.Contains(guests, guest) {
+			leavers = append(leavers, p)
+		}
+	}
+	if len(owners) == 0 {
+		return errors.New("no peer of the run's owner answers, and only those can shut a guest out: start one with ringrun -join")
+	}
+	leavers = filter(leavers, func(p elastic.StatusPeer) bool { return a.Post(ctx, p.Addr, "/drain") == nil })
+	if _, err := awaitLeavers(ctx, a, leavers, grace); err != nil {
+		return err
+	}
+	for _, guest := range guests {
+		for _, p := range owners {
+			if err = a.Post(ctx, p.Addr, "/forget?guest="+guest); err == nil {
+				break
+			}
+		}
+		if err != nil {
+			return err
+		}
+		out.Note("guest %s is shut out, and its ticket is void", guest)
+	}
+	return nil
+}
+
+// guestsOf returns the guests of the named peers, which need not be in the run if their whole IDs are given, and of
+// the peers on a host.
+func guestsOf(ctx context.Context, a *runs.Client, names []string, host string) (guests []string, err error) {
+	var whole, short []string
+	for _, name := range names {
+		if membership.GuestOf(name) != "" {
+			whole = append(whole, name)
+		} else {
+			short = append(short, name)
+		}
+	}
+	found, err := leaversOf(ctx, a, short, host)
+	if err != nil {
+		return nil, err
+	}
+	for _, id := range append(whole, runs.IDs(found)...) {
+		guest := membership.GuestOf(id)
+		if guest == "" {
+			return nil, fmt.Errorf("%s is no guest's peer: it has the run's secret, and only a new run with another secret shuts it out", id)
+		}
+		guests = append(guests, guest)
+	}
+	return slices.Compact(slices.Sorted(slices.Values(guests))), nil
+}

@@ -1,0 +1,230 @@
+package runs
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/membership"
+	"github.com/ringrun/ringrun/membership/input"
+	"github.com/ringrun/ringrun/membership/settings"
+	"github.com/urfave/cli/v3"
+	"golang.org/x/term"
+)
+
+// Tickets: "ringrun ticket" prints one, and ReadTicket finds one where an address may stand. A ticket is one word with
+// a key and some addresses of peers, with which others can join until it expires.
+
+// TicketCommand returns "ringrun ticket".
+func TicketCommand() *cli.Command {
+	return &cli.Command{
+		Name: "ticket", Usage: "print one word with which others can join a run", ArgsUsage: "[ADDR]",
+		Description: `Whoever joins with the ticket is a guest, also after it has expired: a guest trains,
+and sees status, top and ui. Logs, stacks, black boxes, stop, drain and tickets
+stay with the owner, and ringrun drain -forget shuts a guest out.`,
+		Flags: AskFlags(settings.Table{
+			{At: new(time.Duration), Flag: "for", Default: "24h", Help: "the ticket is valid for this `TIME`"},
+			{At: new(int), Flag: "uses", Default: strconv.Itoa(membership.MaxUses), Min: "1", Max: strconv.Itoa(membership.MaxUses),
+				Help: "`N` starts of ringrun -join can use it"},
+			{At: new(bool), Flag: "owner", Help: "its holder gets the run's secret for good, and may do all that you may"},
+			{At: new(string), Flag: "at", Help: "others reach the run at these `ADDRESSES` of a router or a cloud: host or host:port,…"},
+		}),
+		Action: Asking(printTicket),
+	}
+}
+
+func printTicket(ctx context.Context, c *cli.Command, a *Client) error {
+	if c.Duration("for") <= 0 {
+		return console.Usagef("-for %v: want more than 0, such as 1h", c.Duration("for"))
+	}
+	if err := a.Credential.OwnerOnly("make tickets"); err != nil {
+		return err
+	}
+	first, err := a.First(ctx)
+	if err != nil {
+		return err
+	}
+	var addrs []string // of the owner's peers: a guest's cannot certify a key
+	for _, p := range append([]elastic.StatusPeer{{ID: first.ID, Addr: a.Addr}}, first.Peers...) {
+		if membership.GuestOf(p.ID) == "" && !slices.Contains(addrs, p.Addr) {
+			addrs = append(addrs, p.Addr)
+		}
+	}
+	at, err := parseAt(c.String("at"), append(addrs, a.Addr)[0])
+	if err != nil {
+		return err
+	}
+	if addrs = byHost(slices.DeleteFunc(append(at, addrs...), membership.OnlyDialsOut)); len(addrs) == 0 {
+		return errors.New("no peer of the run's owner can be dialed from elsewhere: start one where others reach it, " +
+			"with the secret or a ticket of -owner, or forward a port to one and say so with -at HOST:PORT")
+	}
+	terms := membership.Invitation{Expires: time.Now().Add(c.Duration("for")), Owner: c.Bool("owner")}
+	if c.IsSet("uses") {
+		terms.Uses = c.Int("uses")
+	}
+	t, err := membership.Invite(a.Credential.Secret, a.Credential.Run(), addrs[:min(len(addrs), ticketAddrs)], terms)
+	if err != nil {
+		return err
+	}
+	t.Alike = first.Alike
+	fmt.Println(t)
+	explainTicket(console.NewPrinter(os.Stdout, os.Stderr), t, terms)
+	return nil
+}
+
+func explainTicket(out *console.Printer, t membership.Ticket, terms membership.Invitation) {
+	if !slices.ContainsFunc(t.Addrs, public) {
+		out.Note("it is for this network only, as far as the peers' addresses say. If a router forwards a port to one of them, add -at with the address outside")
+	}
+	if slices.Contains(t.Alike, "RINGRUN_TLS=never") {
+		out.Note("the run has -tls never, but the links of those who join with a ticket are encrypted all the same")
+	}
+	if terms.Owner {
+		out.Note("its holder gets the secret of the run, and cannot be shut out again")
+	} else {
+		out.Note("its holder is a guest, who trains and sees the model and the run's state; -owner gives more")
+	}
+	uses := ""
+	if terms.Uses > 0 {
+		uses = " and " + console.Count(terms.Uses, "use")
+	}
+	out.Note("good until %s%s for: ringrun -join TICKET PROG", t.Expires.Format(time.DateTime), uses)
+}
+
+// byHost moves one address of each host to the front: a ticket holds only a few, and must survive the
+// loss of one host.
+func byHost(addrs []string) []string {
+	seen := map[string]bool{}
+	var first, more []string
+	for _, a := range addrs {
+		host, _, _ := net.SplitHostPort(a)
+		if seen[host] {
+			more = append(more, a)
+		} else {
+			first = append(first, a)
+		}
+		seen[host] = true
+	}
+	return append(first, more...)
+}
+
+// parseAt parses the addresses of -at. An address without a port gets the port of peer.
+func parseAt(list, peer string) (addrs []string, err error) {
+	_, port, err := net.SplitHostPort(peer)
+	if err != nil {
+		return nil, err
+	}
+	for _, a := range input.List(list) {
+		if _, _, err := net.SplitHostPort(a); err != nil && a != "" {
+			a = net.JoinHostPort(strings.Trim(a, "[]"), port)
+		}
+		if a != "" {
+			addrs = append(addrs, a)
+		}
+	}
+	if _, err := hosts.ParseAddrs(strings.Join(addrs, ",")); err != nil && len(addrs) > 0 {
+		return nil, fmt.Errorf("-at %s: %w", list, err)
+	}
+	return addrs, nil
+}
+
+// public reports whether an address may be globally reachable. Host names count as public.
+func public(addr string) bool {
+	at, err := netip.ParseAddrPort(addr)
+	return err != nil || at.Addr().IsGlobalUnicast() && !at.Addr().IsPrivate()
+}
+
+// ticketAddrs is the most peer addresses in a ticket.
+const ticketAddrs = 4
+
+// TicketEnv is the environment variable in which HideTicket passes the ticket.
+const TicketEnv = "RINGRUN_TICKET"
+
+// ReadTicket returns the ticket that an argument is or names, or nil if it is none. "-" stands for standard input.
+func ReadTicket(arg string) (*membership.Ticket, error) {
+	switch {
+	case arg == "-":
+		if term.IsTerminal(int(os.Stdin.Fd())) {
+			fmt.Fprintln(os.Stderr, "ringrun: paste the ticket, and press Enter")
+		}
+		return scanTicket(os.Stdin)
+	case arg == TicketEnv:
+		arg = os.Getenv(TicketEnv)
+		os.Unsetenv(TicketEnv) // ssh, go and scripts need not inherit it
+	case !strings.Contains(arg, membership.TicketPrefix): // a pasted ticket may have text before it
+		if len(arg) > longestHost && !strings.ContainsAny(arg, ":,") {
+			return nil, fmt.Errorf("%w; it begins with %s", membership.ErrTicket, membership.TicketPrefix)
+		}
+		return nil, nil
+	}
+	t, err := membership.ParseTicket(arg)
+	return &t, err
+}
+
+// longestHost is the maximum length of a DNS label. A longer word that is no address is taken for a damaged
+// ticket, which is secret and must not appear in an error.
+const longestHost = 63
+
+// maxTicketText bounds the text in which scanTicket looks.
+const maxTicketText = 64 << 10
+
+// scanTicket reads until the lines so far end in a whole ticket, so it waits for no end of the input.
+func scanTicket(r io.Reader) (*membership.Ticket, error) {
+	var all []byte
+	for b, more := make([]byte, maxTicketText), true; more && len(all) < maxTicketText; {
+		n, err := r.Read(b)
+		all, more = append(all, b[:n]...), err == nil
+		text, _ := input.ReadText(bytes.NewReader(all)) // an error leaves no ticket
+		lines := ""
+		for line := range strings.Lines(text) {
+			lines += line
+			if t, err := membership.ParseTicket(lines); err == nil {
+				return &t, nil
+			}
+		}
+	}
+	return nil, fmt.Errorf("standard input: %w", membership.ErrTicket)
+}
+
+// HideTicket re-executes this program with a ticket moved to the environment, because all users of a host can read a
+// command line. That is the ticket of -join, or one given to a subcommand of root. HideTicket returns only if there is
+// none, or with an error.
+func HideTicket(root *cli.Command, args []string) error {
+	for i, a := range args {
+		if i == 0 || !strings.Contains(a, membership.TicketPrefix) {
+			continue
+		}
+		flag, ticket, joined := strings.Cut(a, "=")
+		hidden := slices.Clone(args)
+		if hidden[i] = flag + "=" + TicketEnv; !joined || !strings.HasPrefix(a, "-") {
+			flag, ticket, hidden[i] = args[i-1], a, TicketEnv
+		}
+		switch {
+		case root.Command(args[1]) != nil, strings.HasPrefix(flag, "-") && strings.Trim(flag, "-") == "join":
+		case i == 1, i == 2 && (args[1] == "join" || args[1] == "-H"):
+			return console.Usagef("a ticket stands behind -join: ringrun -join TICKET PROG")
+		default:
+			continue
+		}
+		self, err := os.Executable()
+		if err != nil {
+			return fmt.Errorf("find ringrun itself: %w", err)
+		}
+		os.Setenv(TicketEnv, ticket)
+		return fmt.Errorf("start anew without the ticket in sight: %w", syscall.Exec(self, hidden, os.Environ()))
+	}
+	return nil
+}
