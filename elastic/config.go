@@ -136,7 +136,7 @@ func (c *Config) settings() settings.Table {
 			Help: "the kind of links: `WORDS`; rtc is WebRTC, and auto takes the best that works for each link"},
 		{At: &c.STUN, Flag: "stun", Env: "RINGRUN_STUN", Read: readSTUN,
 			Help: "further STUN `SERVERS`: host:port,…"},
-		{At: &c.TURN, Flag: "turn", Env: "RINGRUN_TURN", Read: readTURN,
+		{At: &c.TURN, Flag: "turn", Env: "RINGRUN_TURN", Read: readTURN, Secret: true,
 			Help: "TURN `SERVERS` for peers that cannot reach each other: user:password@host:port,…"},
 		{At: &c.TLS, Flag: "tls", Env: "RINGRUN_TLS", Default: "auto", Words: []string{"auto", "always", "never"},
 			Help: "which TCP links are encrypted: `WORDS`; auto means those between hosts"},
@@ -239,13 +239,16 @@ func (c Config) session() session.Config {
 // Without a launcher it describes a group of one peer. With a launcher, or with checkpoints, FromEnv also
 // installs a signal handler: once Run has started, SIGTERM and SIGINT drain this peer. A second Ctrl-C ends
 // the process as usual, as does a second SIGTERM more than 3 s later.
+//
+// FromEnv removes the secret and the servers' passwords from the environment, so that child processes do not
+// inherit them. A later call still knows them.
 func FromEnv() (Config, error) {
 	m, err := membership.FromEnv()
 	if err != nil {
 		return Config{}, err
 	}
 	c := Config{Membership: m, Size: m.Expect, hooks: hooks{launched: m.Expect > 1 || len(m.Join) > 0}}
-	if _, err := c.settings().ReadEnv(os.Getenv); err != nil {
+	if _, err := c.settings().TakeEnv(); err != nil {
 		return Config{}, fmt.Errorf("elastic: %w", err)
 	}
 	if c.Grace > 0 || c.Checkpoint.Dir != "" {

@@ -3,6 +3,7 @@ package elastic
 import (
 	"bytes"
 	"context"
+	"os"
 	"strings"
 	"testing"
 
@@ -29,6 +30,21 @@ func TestLogOfRun(t *testing.T) {
 		}
 	}
 	t.Errorf("no line says where the peer is:\n%s", &out)
+}
+
+func TestPasswordLeavesEnv(t *testing.T) {
+	const servers = "alice:hunter2@127.0.0.1:3478"
+	t.Setenv("RINGRUN_TURN", servers)
+	for call := range 2 {
+		cfg, err := FromEnv()
+		if left := os.Getenv("RINGRUN_TURN"); err != nil || cfg.TURN != servers || left != "" {
+			t.Errorf("call %d: TURN %q, %v; the environment has %q", call, cfg.TURN, err, left)
+		}
+	}
+	t.Setenv("RINGRUN_TURN", "") // for later tests
+	if cfg, err := FromEnv(); err != nil || cfg.TURN != "" {
+		t.Errorf("set to nothing: TURN %q, %v", cfg.TURN, err)
+	}
 }
 
 func TestLogFromEnv(t *testing.T) {

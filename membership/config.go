@@ -144,7 +144,7 @@ func (c *Config) Settings() settings.Table {
 	return append(settings.About("Finding the others", settings.Table{
 		{At: &c.ID, Env: "RINGRUN_ID", Read: settings.Trim, Help: "name of this peer, new at each start (default: random)"},
 		{At: &c.Run, Env: "RINGRUN_RUN", Default: "ringrun", Read: settings.Trim, Help: "name of the run; peers of other runs are refused"},
-		{At: (*secret)(&c.Secret), Env: "RINGRUN_SECRET", Help: "the run's secret: 16 bytes or more, in hex"},
+		{At: (*secret)(&c.Secret), Env: "RINGRUN_SECRET", Secret: true, Help: "the run's secret: 16 bytes or more, in hex"},
 		{At: &c.Bind, Env: "RINGRUN_BIND", Default: "127.0.0.1:0", Read: settings.Trim, Help: "listen at this `HOST:PORT`, by TCP and UDP; port 0 is any"},
 		{At: &c.Advertise, Env: "RINGRUN_ADVERTISE", Read: settings.Trim, Help: "other peers reach this one at this `HOST` or host:port (default: where it listens)"},
 		{At: &c.Found, Env: "RINGRUN_FOUND", Help: "found a group, unless a peer at RINGRUN_JOIN answers"},
@@ -261,9 +261,12 @@ func splitAdvertise(s, defaultPort string) (host, port string) {
 // equivalents in MPI, Slurm and Kubernetes), with MASTER_ADDR and MASTER_PORT. If that launcher
 // restarts processes under their old ranks, rank 0 included, they also need RINGRUN_PEERS. With
 // nothing set, the Config founds a group of one that nobody can join.
+//
+// FromEnv removes RINGRUN_SECRET from the environment, so that child processes do not inherit it.
+// A later call still knows it.
 func FromEnv() (Config, error) {
 	var c Config
-	set, err := c.Settings().ReadEnv(os.Getenv)
+	set, err := c.Settings().TakeEnv()
 	if err != nil {
 		return Config{}, fmt.Errorf("membership: %w", err)
 	}
@@ -293,7 +296,7 @@ func readPolicy(s string) (string, error) {
 	return s, nil
 }
 
-// A secret is a flag.Value in hexadecimal. Its errors never quote the input.
+// A secret is a flag.Value in hexadecimal.
 type secret []byte
 
 func (s secret) String() string { return hex.EncodeToString(s) }

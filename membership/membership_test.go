@@ -3,6 +3,7 @@ package membership
 import (
 	"bytes"
 	"fmt"
+	"os"
 	"reflect"
 	"slices"
 	"strings"
@@ -40,6 +41,12 @@ func TestFromEnv(t *testing.T) {
 	}
 	if err := got.withDefaults().validate(); err != nil {
 		t.Error(err)
+	}
+	if _, set := os.LookupEnv("RINGRUN_SECRET"); set {
+		t.Error("child processes would inherit the secret")
+	}
+	if again, err := FromEnv(); err != nil || !reflect.DeepEqual(again, want) {
+		t.Errorf("the second time: got %+v, %v; want %+v", again, err, want)
 	}
 }
 

@@ -32,11 +32,25 @@ type Setting struct {
 	Help     string // one line; a word in `backquotes` names the value, and `WORDS` expands to Words
 	Topic    string
 	Internal bool // set by launchers, not by users
+	Secret   bool // the value may hold a password: no error shows it, and TakeEnv hides it from child processes
 }
 
 // Set parses and validates text, and stores the value. An error is a sentence fragment for the
 // caller to complete: "want at least 10ms", "is not hexadecimal", or `"90" has no unit`.
 func (s Setting) Set(text string) error {
+	err := s.set(text)
+	if err != nil && s.Secret && shows(err, text) {
+		return errors.New("is not valid")
+	}
+	return err
+}
+
+// shows reports whether an error has text in it, or quotes what may be a part of it.
+func shows(err error, text string) bool {
+	return strings.Contains(err.Error(), `"`) || text != "" && strings.Contains(err.Error(), text)
+}
+
+func (s Setting) set(text string) error {
 	switch p := s.At.(type) {
 	case flag.Value:
 		return p.Set(text)

@@ -2,6 +2,8 @@ package settings
 
 import (
 	"errors"
+	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -92,5 +94,52 @@ func TestMistakes(t *testing.T) {
 	a := trainer{steps: 100}
 	if err, want := a.settings().Check(), `steps is "100", want 1 to 99`; err == nil || err.Error() != want {
 		t.Errorf("%v; want %s", err, want)
+	}
+}
+
+// A secret leaves the environment, also if another variable is wrong, and is still known later.
+func TestTakeEnv(t *testing.T) {
+	var steps int
+	var key string
+	table := Table{{At: &steps, Env: "TEST_STEPS"}, {At: &key, Env: "TEST_KEY", Secret: true}}
+	take := func(want string) {
+		t.Helper()
+		key = ""
+		if _, err := table.TakeEnv(); err != nil || key != want || steps != 3 {
+			t.Errorf("key %q, %d steps, %v; want %q and 3", key, steps, err, want)
+		}
+		if _, set := os.LookupEnv("TEST_KEY"); set || os.Getenv("TEST_STEPS") != "3" {
+			t.Error("want the key, and nothing else, removed from the environment")
+		}
+	}
+	t.Setenv("TEST_KEY", "first")
+	t.Setenv("TEST_STEPS", "x")
+	if _, err := table.TakeEnv(); err == nil || os.Getenv("TEST_KEY") != "" {
+		t.Errorf("with a mistake: %v, and the key is %q", err, os.Getenv("TEST_KEY"))
+	}
+	t.Setenv("TEST_STEPS", "3")
+	take("first")
+	for _, anew := range []string{"second", ""} {
+		t.Setenv("TEST_KEY", anew)
+		take(anew)
+		take(anew)
+	}
+}
+
+func TestSecretInNoError(t *testing.T) {
+	for reason, want := range map[error]string{
+		errors.New("want a server"):        "KEY is not valid, want a server",
+		errors.New("has no server"):        "KEY has no server",
+		errors.New("alice:hunter2 is bad"): "KEY is not valid",
+		fmt.Errorf("%q is bad", "hunter2"): "KEY is not valid",
+	} {
+		key := "alice:hunter2"
+		table := Table{{At: &key, Env: "KEY", Secret: true, Read: func(string) (string, error) { return "", reason }}}
+		_, err := table.ReadEnv(lookup("KEY=" + key))
+		for _, err := range []error{err, table.Check()} {
+			if err == nil || err.Error() != want {
+				t.Errorf("%v: got %v, want %s", reason, err, want)
+			}
+		}
 	}
 }

@@ -3,9 +3,11 @@ package settings
 import (
 	"cmp"
 	"fmt"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/ringrun/ringrun/membership/input"
@@ -13,7 +15,7 @@ import (
 
 // A Table lists a program's options in the order of its help text. Each ties a flag and an
 // environment variable to a Go variable. Its methods fill these variables from the environment
-// (ReadEnv), apply defaults (Defaults), validate them (Check), and export them (Environ).
+// (ReadEnv, TakeEnv), apply defaults (Defaults), validate them (Check), and export them (Environ).
 type Table []Setting
 
 // About sets the Topic of all rows of t, and returns t.
@@ -51,7 +53,7 @@ func (t Table) Check() error {
 	for _, s := range t {
 		if text := s.String(); text != "" {
 			if err := s.Set(text); err != nil {
-				return valueError(s.name(), text, err)
+				return s.valueError(s.name(), text, err)
 			}
 		}
 	}
@@ -66,12 +68,37 @@ func (t Table) ReadEnv(getenv func(string) string) (any bool, err error) {
 			continue
 		}
 		if err := s.Set(text); err != nil && !s.isDefault(text) {
-			return true, valueError(s.Env, text, err)
+			return true, s.valueError(s.Env, text, err)
 		}
 		any = true
 	}
 	return any, nil
 }
+
+// TakeEnv is ReadEnv for the environment of this process, from which it removes the Secret variables, so that
+// child processes do not inherit them. Later calls still get their values, unless they are set anew.
+func (t Table) TakeEnv() (any bool, err error) {
+	taken.Lock()
+	secrets := map[string]string{}
+	for _, s := range t {
+		if !s.Secret {
+			continue
+		}
+		if text, set := os.LookupEnv(s.Env); set {
+			taken.values[s.Env] = text
+			os.Unsetenv(s.Env)
+		}
+		secrets[s.Env] = taken.values[s.Env]
+	}
+	taken.Unlock()
+	return t.ReadEnv(func(name string) string { return cmp.Or(secrets[name], os.Getenv(name)) })
+}
+
+// taken holds what TakeEnv has removed. Like the environment, it belongs to the whole process.
+var taken = struct {
+	sync.Mutex
+	values map[string]string
+}{values: map[string]string{}}
 
 // isDefault reports whether text is a zero duration, which stands for the default.
 func (s Setting) isDefault(text string) bool {
@@ -121,8 +148,11 @@ func (s Setting) name() string {
 }
 
 // valueError completes an error of Set to a sentence that names the setting.
-func valueError(name, text string, err error) error {
+func (s Setting) valueError(name, text string, err error) error {
 	is := fmt.Sprintf("%s is %q", name, text)
+	if s.Secret {
+		is = name + " is not valid"
+	}
 	if rest, ok := strings.CutPrefix(err.Error(), strconv.Quote(text)+" "); ok {
 		return fmt.Errorf("%s, which %s", is, rest)
 	}
