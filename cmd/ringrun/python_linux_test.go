@@ -293,6 +293,20 @@ func TestPythonMistakes(t *testing.T) {
 	s.ringrun(s.python, "-u", "tran.py").ends(1, `no such script: tran.py`)
 }
 
+func TestPythonHidesSecrets(t *testing.T) {
+	s := newTorchStage(t)
+	turn := "alice:hunter2@" + silentServer(t)
+	s.ringrun("-turn", turn, s.python, "testdata/torch/secrets_hidden.py", "itself").ends(0, `trained`)
+
+	writeFile(t, filepath.Join(s.dir, "ringrun.py"), s.ringrun("module").ends(0), 0o600)
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.env = append(s.env, "PYTHONPATH="+s.dir, "RINGRUN_EXE="+self, "RINGRUN_FOUND=1", "RINGRUN_SECRET="+strings.Repeat("ab", 32), "RINGRUN_TURN="+turn)
+	s.start(exec.Command(s.python, "testdata/torch/secrets_hidden.py", "spawn")).ends(0, `trained`)
+}
+
 // The host runs the copy of the script, which imports a module beside it, and a stale ringrun.py does no harm.
 func TestPythonOnHosts(t *testing.T) {
 	s := newTorchStage(t)
@@ -309,7 +323,7 @@ func TestPythonOnHosts(t *testing.T) {
 	for i := range copies {
 		copies[i] = filepath.Base(copies[i])
 	}
-	if want := []string{"mistakes.py", "nets.py", "ringrun.py", "train.py"}; !slices.Equal(copies, want) {
+	if want := []string{"mistakes.py", "nets.py", "ringrun.py", "secrets_hidden.py", "train.py"}; !slices.Equal(copies, want) {
 		t.Errorf("host b has %v, want %v", copies, want)
 	}
 }

@@ -32,6 +32,7 @@ import gc
 import itertools
 import json
 import mmap
+import multiprocessing
 import os
 import shutil
 import signal
@@ -1141,12 +1142,24 @@ class _WorkerInit:
             self.init(worker)
 
 
+def _take_secrets():
+    """Removes the secret variables from the environment, which all children inherit, and returns all taken so far.
+
+    They are kept beside the authkey of multiprocessing, so that a process which it starts can still be the one
+    that joins, also by spawn. _Peer clears them.
+    """
+    taken = multiprocessing.current_process()._config.setdefault("ringrun", {})
+    taken.update({name: os.environ.pop(name) for name in ("RINGRUN_SECRET", "RINGRUN_TURN") if name in os.environ})
+    return taken
+
+
 def _find_ringrun():
     """Returns the program that is to be the peer, or None if this script is alone."""
-    env = os.environ
+    env = {**_take_secrets(), **os.environ}
     if "RINGRUN_EXE" in env:
         return env["RINGRUN_EXE"]
-    if not any(name in env for name in ("RINGRUN_SECRET", "RINGRUN_CHECKPOINT_DIR")) and env.get("WORLD_SIZE", "1") == "1":
+    for_peer = ("RINGRUN_SECRET", "RINGRUN_FOUND", "RINGRUN_JOIN", "RINGRUN_CHECKPOINT_DIR")
+    if not any(name in env for name in for_peer) and env.get("WORLD_SIZE", "1") == "1":
         return None
     exe = shutil.which("ringrun")
     if not exe:
@@ -1180,7 +1193,7 @@ class _Peer:
         with file, theirs:
             file.truncate(size)
             self.memory = mmap.mmap(file.fileno(), size)
-            fds, env = [theirs.fileno(), file.fileno()], dict(os.environ)
+            fds, env = [theirs.fileno(), file.fileno()], {**_take_secrets(), **os.environ}
             command = [exe, "_python", *map(str, fds), *sys.argv[1:]]
             try:  # the launcher's pipe for reports, unless a wrapper has closed it
                 if not stat.S_ISFIFO(os.fstat(int(env["RINGRUN_REPORT"])).st_mode):
@@ -1191,6 +1204,7 @@ class _Peer:
             with _coarse_timers():
                 self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, pass_fds=fds, env=env)
         os.environ["RINGRUN_JOINED"] = "1"
+        _take_secrets().clear()
         self.socket.settimeout(None)
         self.lines = open(self.socket.fileno(), "rb", closefd=False)
         self.encode, self.decode = json.JSONEncoder().encode, json.JSONDecoder(object_hook=_Message).raw_decode
@@ -1312,3 +1326,5 @@ if os.environ.get("RINGRUN_MODULE", __file__) != __file__ and os.path.isfile(os.
     __file__ = os.environ["RINGRUN_MODULE"]
     with open(__file__, "rb") as _source:
         exec(compile(_source.read(), __file__, "exec"))
+else:
+    _take_secrets()
