@@ -265,6 +265,9 @@ func splitAdvertise(s, defaultPort string) (host, port string) {
 // FromEnv removes RINGRUN_SECRET from the environment, so that child processes do not inherit it.
 // A later call still knows it.
 func FromEnv() (Config, error) {
+	if name := strayTicket(os.Environ()); name != "" {
+		return Config{}, fmt.Errorf("membership: %s holds a ticket, which stands behind -join: ringrun -join TICKET PROG", name)
+	}
 	var c Config
 	set, err := c.Settings().TakeEnv()
 	if err != nil {
@@ -286,6 +289,18 @@ func FromEnv() (Config, error) {
 		return Config{}, errors.New("membership: neither RINGRUN_FOUND=1 nor RINGRUN_JOIN is set: found a group, or join which?")
 	}
 	return c, nil
+}
+
+// strayTicket returns the name of a variable of ours that holds a ticket by mistake, or "". As an
+// address, a name or a path the ticket would appear in errors and logs.
+func strayTicket(env []string) string {
+	for _, v := range env {
+		name, value, _ := strings.Cut(v, "=")
+		if strings.HasPrefix(name, "RINGRUN_") && !strings.HasSuffix(name, "_TICKET") && strings.Contains(value, TicketPrefix) {
+			return name
+		}
+	}
+	return ""
 }
 
 func readPolicy(s string) (string, error) {

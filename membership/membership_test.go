@@ -73,6 +73,7 @@ func TestFromEnvNothing(t *testing.T) {
 
 func TestFromEnvErrors(t *testing.T) {
 	secret := strings.Repeat("5e", 32)
+	t.Setenv("RINGRUN_TICKET", TicketPrefix+secret) // no mistake
 	for _, tt := range []struct{ name, value, want string }{
 		{"RINGRUN_SECRET", "", "is not set"},
 		{"RINGRUN_SECRET", "5e5e5e5e5e5e5e5e5x", "is not hexadecimal"},
@@ -83,6 +84,8 @@ func TestFromEnvErrors(t *testing.T) {
 		{"RINGRUN_EXPECT", "many", `is "many"`},
 		{"RINGRUN_JOIN_WAIT", "90", "90s are seconds"},
 		{"RINGRUN_JOIN", "host", `holds "host": want host:port`},
+		{"RINGRUN_JOIN", TicketPrefix + secret, "stands behind -join: ringrun -join TICKET"},
+		{"RINGRUN_RUN", TicketPrefix + secret, "holds a ticket"},
 		{"RINGRUN_RELAY_RATE", "20", "bits or bytes?"},
 		{"RINGRUN_RELAY_RATE", "20Tbit", "want 8bit to 16Gbit"},
 		{"RINGRUN_JOIN", "host:http", `holds "host:http": port "http"`},
