@@ -134,7 +134,7 @@ func (c *Config) settings() settings.Table {
 	return slices.Concat(settings.About("How gradients travel", settings.Table{
 		{At: &c.Transport, Flag: "transport", Env: "RINGRUN_TRANSPORT", Default: "auto", Words: Transports(),
 			Help: "the kind of links: `WORDS`; rtc is WebRTC, and auto takes the best that works for each link"},
-		{At: &c.STUN, Flag: "stun", Env: "RINGRUN_STUN", Read: readSTUN,
+		{At: &c.STUN, Flag: "stun", Env: "RINGRUN_STUN", Read: readSTUN, Secret: true, // it may be mistaken for -turn
 			Help: "further STUN `SERVERS`: host:port,…"},
 		{At: &c.TURN, Flag: "turn", Env: "RINGRUN_TURN", Read: readTURN, Secret: true,
 			Help: "TURN `SERVERS` for peers that cannot reach each other: user:password@host:port,…"},

@@ -1,8 +1,17 @@
 package main
 
 import (
+	"bytes"
+	"io/fs"
 	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
 	"testing"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/checks"
 )
 
 // silentServer returns the address of a UDP socket that never answers.
@@ -14,4 +23,60 @@ func silentServer(t *testing.T) string {
 	}
 	t.Cleanup(func() { c.Close() })
 	return c.LocalAddr().String()
+}
+
+func TestMistakesShowNoPassword(t *testing.T) {
+	parallel(t)
+	s := newStage(t)
+	check := func(l *command, status int) {
+		t.Helper()
+		if text := l.ends(status, `(?i)turn|stun`); strings.Contains(text, "hunter2") {
+			t.Errorf("%q: %s", l.cmd.Args[1:], text)
+		}
+	}
+	for _, args := range []string{
+		"-turn alice:hunter2", "--turn=127.0.0.1@alice:hunter2", "-stun alice:hunter2", "-stun alice:hunter2@127.0.0.1", "-trun=alice:hunter2",
+		"kubernetes -turn alice:hunter2", "doctor -turn=alice:hunter2", "chaos -stun alice:hunter2", "-env RINGRUN_TURN=alice:hunter2",
+	} {
+		check(s.ringrun(append(strings.Fields(args), "true")...), 2)
+	}
+	for _, line := range []string{"turn: alice:hunter2", "stun: [alice:hunter2]", "turn: alice:hunter2\xfc@127.0.0.1"} {
+		check(s.ringrun("-config", checks.TempFile(t, line, 0o600), "true"), 2)
+	}
+	for _, v := range []string{"RINGRUN_TURN=hunter2", "RINGRUN_STUN=alice:hunter2"} {
+		check(s.start(exec.Command("env", v, trainerProg(t))), 1)
+	}
+}
+
+// The password of a TURN server reaches the workers, and is on no command line, in no output and in no file.
+func TestRunShowsNoPassword(t *testing.T) {
+	parallel(t)
+	s := newStage(t)
+	server := silentServer(t)
+	config := checks.TempFile(t, "turn: alice:hunter2@"+server, 0o600)
+	in := func(name string) string { return filepath.Join(s.dir, name) }
+	l := s.ringrun("-config", config, "-n", "2", "-transport", "rtc", "-log", "debug", "-output", in("logs"), "-trace", in("trace"),
+		"-audit", in("audit"), "-checkpoint", in("checkpoints"), "-checkpoint-every", "1", trainerProg(t), "-data", "1000", "-leave")
+	l.until(1, `turn:`+server+`\S* does not answer`)
+	eventually(t, "a checkpoint", func() bool { all, _ := filepath.Glob(in("checkpoints/[^.]*")); return len(all) > 0 })
+	texts := map[string]string{"status": s.ringrun("status", "-json").ends(0), "ticket": s.ringrun("ticket").ends(0)}
+	for pid, args := range s.left() {
+		texts["command line of "+pid] = args
+	}
+	l.signal(syscall.SIGTERM)
+	texts["output"] = l.wait()
+	for where, text := range texts {
+		if strings.Contains(text, "hunter2") {
+			t.Errorf("%s: %s", where, text)
+		}
+	}
+	err := filepath.WalkDir(s.dir, func(name string, _ fs.DirEntry, err error) error {
+		if b, _ := os.ReadFile(name); bytes.Contains(b, []byte("hunter2")) {
+			t.Errorf("%s has the password", name)
+		}
+		return err
+	})
+	if err != nil {
+		t.Error(err)
+	}
 }

@@ -218,7 +218,8 @@ func STUN(addr string) (Server, error) {
 }
 
 // TURN returns the server that user:password@host:port names, or user:password@host. It may
-// be written as a URL, with turn: or turns: before it and ?transport=tcp behind it.
+// be written as a URL, with turn: or turns: before it and ?transport=tcp behind it. Errors
+// quote nothing: in a text that is wrong, any part may be the password.
 func TURN(text string) (Server, error) {
 	at := strings.LastIndexByte(text, '@')
 	who, secure := strings.CutPrefix(text[:max(at, 0)], "turns:")
@@ -232,7 +233,7 @@ func TURN(text string) (Server, error) {
 	}
 	addr, err := hostPort(addr, port)
 	switch {
-	case err != nil && at < 0: // the text may be a password, so the error must not quote it
+	case err != nil && at < 0:
 		return Server{}, errors.New("has no @ before a server: write user:password@host:port")
 	case err != nil:
 		return Server{}, err
@@ -240,13 +241,13 @@ func TURN(text string) (Server, error) {
 	user, password := login(strings.TrimPrefix(who, "turn:"))
 	switch {
 	case user == "" || password == "":
-		return Server{}, fmt.Errorf("%s wants a user and a password: user:password@host:port", addr)
+		return Server{}, errors.New("want a user and a password: user:password@host:port")
 	case transport == "" && secure:
 		transport = "tcp"
 	case transport == "":
 		transport = "udp"
 	case transport != "udp" && transport != "tcp" || secure && transport == "udp":
-		return Server{}, fmt.Errorf("%s by %s: want turn: with udp or tcp, or turns: with tcp", addr, transport)
+		return Server{}, errors.New("want turn: with udp or tcp, or turns: with tcp")
 	}
 	return Server{URLs: []string{scheme + addr + "?transport=" + transport}, Username: user, Credential: password}, nil
 }
@@ -268,7 +269,7 @@ func hostPort(s, defaultPort string) (string, error) {
 	}
 	_, err = net.LookupPort("udp", port)
 	if host == "" || strings.ContainsAny(host, "/?@ ") || strings.Contains(host, ":") && net.ParseIP(host) == nil || err != nil {
-		return "", fmt.Errorf("%q is no host:port", s)
+		return "", errors.New("want a server as host:port")
 	}
 	return net.JoinHostPort(host, port), nil
 }

@@ -121,13 +121,15 @@ func TestParseServer(t *testing.T) {
 		}
 	}
 	for text, want := range map[string]string{
-		"turn:turn.example.org:3478":                  "turn.example.org:3478 wants a user and a password",
-		"turns:turn.example.org:3478":                 "turn.example.org:3478 wants a user and a password",
-		"alice@turn.example.org":                      "turn.example.org:3478 wants a user and a password",
-		"alice:secret@turn.example.org:port":          `"turn.example.org:port" is no host:port`,
+		"turn:turn.example.org:3478":                  "want a user and a password",
+		"turns:turn.example.org:3478":                 "want a user and a password",
+		"alice@turn.example.org":                      "want a user and a password",
+		"alice:secret@turn.example.org:port":          "want a server as host:port",
+		"turn.example.org@alice:secret":               "want a server as host:port",
+		"secret":                                      "want a user and a password",
 		"stun:turn.example.org:3478":                  "has no @ before a server",
 		"alice:secret":                                "has no @ before a server",
-		"alice:secret@turn.example.org?transport=sip": "turn.example.org:3478 by sip",
+		"alice:secret@turn.example.org?transport=sip": "with udp or tcp",
 	} {
 		if _, err := TURN(text); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "secret") {
 			t.Errorf("TURN(%q): %v; want %q", text, err, want)

@@ -136,9 +136,12 @@ var badValue = regexp.MustCompile(`(?s)^invalid value (".*?") for flag -(\S+): (
 
 // Mistake rewords a parser error for the user. remedies maps options of other launchers to advice on what
 // to use instead. wrong is the format for an invalid value; it gets the flag's name, the value and the reason.
+// The value of a Secret setting is left out.
 func Mistake(c *cli.Command, err error, remedies map[string]string, wrong string) error {
 	if m := badValue.FindStringSubmatch(err.Error()); m != nil {
-		if value, err := strconv.Unquote(m[1]); err == nil && !strings.HasPrefix(m[3], `"`) {
+		o, _ := find(c, m[2]).(*option)
+		secret := o != nil && o.Secret
+		if value, err := strconv.Unquote(m[1]); err == nil && !secret && !strings.HasPrefix(m[3], `"`) {
 			return fmt.Errorf(wrong, m[2], value, m[3])
 		}
 		return fmt.Errorf("-%s: %s", m[2], m[3])
