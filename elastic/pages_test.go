@@ -12,16 +12,16 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// A peer shows the run to who has the token, where others can reach it; at an
-// address of this machine alone, to everybody.
+// A peer shows the run to who has the token, where others can reach it, or as
+// -ui-token says.
 func TestPage(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
-		bind  string
-		token bool
-	}{{"127.0.0.1:0", false}, {"0.0.0.0:0", true}} {
+		bind, when string
+		token      bool
+	}{{"127.0.0.1:0", "always", true}, {"0.0.0.0:0", "auto", true}, {"0.0.0.0:0", "never", false}} {
 		c := newCluster(t, Samples{Count: 64, Batch: 16, Shard: 4, Epochs: 1})
-		c.config = func(_ int, cfg *Config) { cfg.UI = tt.bind }
+		c.config = func(_ int, cfg *Config) { cfg.UI, cfg.uiToken = tt.bind, tt.when }
 		pages, free := make(chan string, 1), make(chan struct{})
 		c.heard = func(_ *peer, e event.Event) {
 			if e.Kind == "page" {

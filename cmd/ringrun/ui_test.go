@@ -70,7 +70,7 @@ func TestWorkersServe(t *testing.T) {
 	s := newStage(t)
 	first := webtest.FreePorts(t, 4)
 	ui := first + 3
-	l := s.ringrun("-n", "3", "-ui", strconv.Itoa(ui), "-metrics", strconv.Itoa(first), "-restart", "1", trainerProg(t))
+	l := s.ringrun("-n", "3", "-ui", strconv.Itoa(ui), "-ui-token", "never", "-metrics", strconv.Itoa(first), "-restart", "1", trainerProg(t))
 	url := l.until(1, `^ringrun: see (http://127.0.0.1:\d+/)$`)[0][1]
 	l.until(3, `^\[\d\] step 11$`)
 	if page := fetch(t, url); !strings.Contains(page, "<title>ringrun</title>") {
@@ -98,6 +98,34 @@ func TestWorkersServe(t *testing.T) {
 	l.ends(128 + int(syscall.SIGTERM))
 	if text, _ := l.output(); strings.Count(text, "see http") != 1 {
 		t.Errorf("where the page is was not said once:\n%s", text)
+	}
+}
+
+// Both pages ask for the token that is printed, if they are told to; one that is open to other hosts says so.
+func TestPageToken(t *testing.T) {
+	parallel(t)
+	s := newStage(t)
+	l := s.ringrun("-ui", strconv.Itoa(webtest.FreePorts(t, 1)), "-ui-token", "always", trainerProg(t))
+	l.until(1, `step 1$`)
+	for _, c := range []*command{l, s.ringrun("ui", "-ui-token", "always", "-listen", strconv.Itoa(webtest.FreePorts(t, 1)))} {
+		at := c.until(1, `^ringrun: see (http://127.0.0.1:\d+/)(\?token=\w+)$`)[0]
+		for query, want := range map[string]int{"": http.StatusUnauthorized, at[2]: http.StatusOK} {
+			resp, err := http.Get(at[1] + "app.js" + query)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if resp.Body.Close(); resp.StatusCode != want {
+				t.Errorf("%s: %s, want %d", resp.Request.URL, resp.Status, want)
+			}
+		}
+	}
+	anywhere := func() string { return fmt.Sprint("0.0.0.0:", webtest.FreePorts(t, 1)) }
+	for _, c := range []*command{
+		s.ringrun("ui", "-token", "never", "-listen", anywhere()),
+		newStage(t).ringrun("-ui-token", "never", "-ui", anywhere(), trainerProg(t)),
+	} {
+		c.until(1, `the page asks for no token: whoever reaches`)
+		c.until(1, `^ringrun: see http://\S+:\d+/$`)
 	}
 }
 
@@ -145,7 +173,7 @@ func TestUIWaits(t *testing.T) {
 	if err := os.WriteFile(ready, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	ui.until(1, `^ringrun: see http://127.0.0.1:\d+/$`)
+	ui.until(1, `^ringrun: see http://127.0.0.1:\d+/`)
 	ui.signal(syscall.SIGINT)
 	ui.ends(0)
 	l.signal(syscall.SIGTERM)
@@ -159,7 +187,7 @@ func TestUICountsToTheEnd(t *testing.T) {
 	brake := checks.TempFile(t, "", 0o600) // until the page shows the run
 	l := s.ringrun("-n", "2", trainerProg(t), "-steps", "120", "-brake", brake)
 	l.until(1, `step 1$`)
-	ui := s.ringrun("ui", "-listen", strconv.Itoa(webtest.FreePorts(t, 1)))
+	ui := s.ringrun("ui", "-token", "never", "-listen", strconv.Itoa(webtest.FreePorts(t, 1)))
 	resp, err := http.Get(ui.until(1, `^ringrun: see (http://127.0.0.1:\d+/)$`)[0][1] + "live")
 	if err != nil {
 		t.Fatal(err)
@@ -192,9 +220,8 @@ func TestUI(t *testing.T) {
 	l := s.ringrun("-n", "4", "-restart", "never", trainerProg(t))
 	addr := l.until(1, `^ringrun: listening; one more peer: ringrun -join (\S+) `)[0][1]
 	l.until(4, `^\[\d\] step 11$`)
-	ui := s.ringrun("ui", "-listen", strconv.Itoa(webtest.FreePorts(t, 1)), addr)
-	url := ui.until(1, `^ringrun: see (http://127.0.0.1:\d+/)$`)[0][1]
-	fetch(t, url)
+	ui := s.ringrun("ui", "-token", "always", "-listen", strconv.Itoa(webtest.FreePorts(t, 1)), addr)
+	url := ui.until(1, `^ringrun: see (http://127.0.0.1:\d+/\S+)$`)[0][1]
 	pids := s.pids()
 
 	b := webtest.Open(t)

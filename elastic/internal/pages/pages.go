@@ -104,10 +104,10 @@ func (c *Config) pageURL(what event.Kind, at net.Addr) string {
 	return url
 }
 
-// pageToken returns the token that a browser needs unless the address is loopback. It is the same on all
+// pageToken returns the token that a browser needs at an address, or "". It is the same on all
 // peers, and does not reveal the secret.
 func (c *Config) pageToken(at net.Addr) string {
-	if tcp, ok := at.(*net.TCPAddr); ok && tcp.IP.IsLoopback() {
+	if needs, _ := web.NeedsToken(c.Token, at); !needs {
 		return ""
 	}
 	mac := hmac.New(sha256.New, c.Secret)
@@ -117,6 +117,9 @@ func (c *Config) pageToken(at net.Addr) string {
 
 func (c *Config) serveRun(ctx context.Context, l net.Listener) error {
 	defer l.Close()
+	if _, warning := web.NeedsToken(c.Token, l.Addr()); warning != "" {
+		c.Logger.Warn(warning)
+	}
 	client, err := membership.ControlClient(c.Secret, c.Run)
 	if err != nil {
 		return err

@@ -17,6 +17,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
+	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/web"
 	"github.com/ringrun/ringrun/membership/settings"
 	"github.com/urfave/cli/v3"
@@ -27,13 +28,15 @@ import (
 
 // UICommand returns "ringrun ui".
 func UICommand() *cli.Command {
+	token := new(elastic.Config).Settings().Only("ui-token")[0]
+	token.Flag, token.Env, token.Topic = "token ui-token", "", ""
 	return &cli.Command{
 		Name: "ui", Usage: "show a run in the browser", ArgsUsage: "[ADDR]",
 		Flags: runs.AskFlags(settings.Table{{At: new(string), Flag: "listen", Read: hosts.ParseListen,
-			Help: "serve the page at this `ADDR`: host:port, or a port for this host only (default: port " + uiPort + ", or a free one)"}}),
+			Help: "serve the page at this `ADDR`: host:port, or a port for this host only (default: port " + uiPort + ", or a free one)"}, token}),
 		Action: runs.Asking(func(ctx context.Context, c *cli.Command, a *runs.Client) error {
 			ctx, _ = proc.Signals(ctx)
-			return servePage(ctx, a, c.String("listen"), console.NewPrinter(os.Stdout, os.Stderr))
+			return servePage(ctx, a, c.String("listen"), c.String("token"), console.NewPrinter(os.Stdout, os.Stderr))
 		}),
 	}
 }
@@ -41,8 +44,8 @@ func UICommand() *cli.Command {
 // uiPort spells RING on a telephone.
 const uiPort = "7464"
 
-// servePage serves the dashboard until ctx ends. On a non-loopback address it requires a random token.
-func servePage(ctx context.Context, a *runs.Client, listen string, out *console.Printer) error {
+// servePage serves the dashboard until ctx ends. when is the value of -token.
+func servePage(ctx context.Context, a *runs.Client, listen, when string, out *console.Printer) error {
 	err := a.Meet(ctx, func() { out.Note("the run has just begun: waiting until its first worker listens") })
 	if err != nil { // a wrong secret or address fails here
 		return err
@@ -53,13 +56,15 @@ func servePage(ctx context.Context, a *runs.Client, listen string, out *console.
 	}
 	cfg := web.Config{Client: a.HTTP, Seeds: a.Known}
 	at := url.URL{Scheme: "http", Host: l.Addr().String(), Path: "/"}
-	if tcp := l.Addr().(*net.TCPAddr); !tcp.IP.IsLoopback() {
+	if needs, warning := web.NeedsToken(when, l.Addr()); needs {
 		cfg.Token = runs.RandomHex(16)
 		at.RawQuery = "token=" + cfg.Token
-		if tcp.IP.IsUnspecified() {
-			name, _ := os.Hostname()
-			at.Host = net.JoinHostPort(name, strconv.Itoa(tcp.Port))
-		}
+	} else if warning != "" {
+		out.Note("%s", warning)
+	}
+	if tcp := l.Addr().(*net.TCPAddr); tcp.IP.IsUnspecified() {
+		name, _ := os.Hostname()
+		at.Host = net.JoinHostPort(name, strconv.Itoa(tcp.Port))
 	}
 	s := web.New(cfg)
 	defer s.Close()
