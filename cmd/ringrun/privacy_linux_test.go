@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"fmt"
 	"io/fs"
 	"net"
 	"os"
@@ -78,5 +79,47 @@ func TestRunShowsNoPassword(t *testing.T) {
 	})
 	if err != nil {
 		t.Error(err)
+	}
+}
+
+// What a run creates is private, and what was there keeps its mode.
+func TestFilesArePrivate(t *testing.T) {
+	parallel(t)
+	for _, existed := range []bool{false, true} {
+		s := newStage(t)
+		in := func(name string) string { return filepath.Join(s.dir, name) }
+		run := func(script string, args ...string) *command {
+			return s.start(exec.Command("sh", append([]string{"-c", "umask 022; cd; " + script}, args...)...))
+		}
+		file, folder := "600", "700"
+		if existed {
+			run("mkdir logs checkpoints; touch audit trace later logs/worker-0.log").ends(0)
+			file, folder = "644", "755"
+		}
+		self, err := os.Executable()
+		if err != nil {
+			t.Fatal(err)
+		}
+		l := run(`exec "$0" -output logs -trace trace -audit audit -checkpoint checkpoints -checkpoint-every 1h "$1" -data 1000 -leave`, self, trainerProg(t))
+		check := func(pattern, want string) {
+			t.Helper()
+			var names []string
+			eventually(t, pattern, func() bool { names, _ = filepath.Glob(in(pattern)); return len(names) > 0 })
+			if st, err := os.Stat(names[0]); err != nil {
+				t.Error(err)
+			} else if got := fmt.Sprintf("%o", st.Mode().Perm()); got != want {
+				t.Errorf("%s has mode %s, want %s", names[0], got, want)
+			}
+		}
+		check("checkpoints/.*.run", "600")
+		eventually(t, "a step in the audit file", func() bool { b, _ := os.ReadFile(in("audit")); return bytes.Count(b, []byte("\n")) > 1 })
+		run(`exec "$0" trace -for 1s -o later`, self).wait()
+		l.signal(syscall.SIGTERM)
+		l.wait()
+		for pattern, want := range map[string]string{
+			"checkpoints": folder, "checkpoints/[^.]*": "600", "logs": folder, "logs/*": file, "audit": file, "trace": file, "later": file,
+		} {
+			check(pattern, want)
+		}
 	}
 }

@@ -216,7 +216,7 @@ func Hold(ctx context.Context, dir string, l Lineage, run string) (*Lock, error)
 func tryHold(dir, lineage, run string) (*Lock, error) {
 	path := filepath.Join(dir, "."+lineage+".run")
 	for {
-		f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o644)
+		f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 		if err != nil {
 			return nil, err
 		}

@@ -198,7 +198,7 @@ type stored struct {
 
 // writable creates a folder if necessary, and returns an error if no file can be created in it.
 func writable(dir string) error {
-	if err := os.MkdirAll(dir, 0o755); err != nil {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
 	f, err := os.CreateTemp(dir, ".try.*.tmp")
@@ -294,7 +294,7 @@ func (c *Copy) size() int64 { return int64(len(c.header.encode())) + c.header.By
 
 // Save writes the checkpoint into dir atomically and durably.
 func (c *Copy) Save(dir string) (path string, err error) {
-	if err := os.MkdirAll(dir, 0o755); err != nil {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", err
 	}
 	f, err := os.CreateTemp(dir, "."+c.header.name()+".*.tmp")
@@ -330,7 +330,7 @@ func (c *Copy) writeAndRename(f *os.File, dir string) (path string, err error) {
 		return "", err
 	}
 	end, err := f.Seek(0, io.SeekCurrent)
-	if err := errors.Join(err, f.Truncate(end), f.Chmod(0o644), f.Sync(), f.Close()); err != nil {
+	if err := errors.Join(err, f.Truncate(end), f.Chmod(0o600), f.Sync(), f.Close()); err != nil {
 		return "", err
 	}
 	path = filepath.Join(dir, c.header.name())

@@ -25,7 +25,7 @@ func openAudit(path string) (auditFile, error) {
 	if path == "" {
 		return auditFile{}, nil
 	}
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
+	f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
 		return auditFile{}, fmt.Errorf("-audit: %w", err)
 	}

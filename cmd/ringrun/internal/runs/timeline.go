@@ -69,7 +69,7 @@ func newTimeline(name string, limit int64, now time.Time) (*timeline, error) {
 }
 
 func (t *timeline) open() error {
-	f, err := os.Create(t.name)
+	f, err := os.OpenFile(t.name, os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
