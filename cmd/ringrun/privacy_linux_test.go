@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -121,5 +122,34 @@ func TestFilesArePrivate(t *testing.T) {
 		} {
 			check(pattern, want)
 		}
+	}
+}
+
+// On a host with two networks, a run has sockets only on loopback and on the network that it is given.
+func TestListensWhereTold(t *testing.T) {
+	parallel(t)
+	self, err := os.Executable()
+	if _, missing := exec.LookPath("ss"); missing != nil {
+		t.Skip(missing)
+	} else if err != nil {
+		t.Fatal(err)
+	}
+	n := newNetwork(t)
+	for _, tt := range []struct{ options, want string }{
+		{"-transport auto", "127.0.0.1"}, {"-transport rtc", "127.0.0.1"}, {"-transport rtc -network tob", "10.77.2.1"},
+	} {
+		l := newStage(t).start(n.command("r", slices.Concat([]string{self, "-n", "2"}, strings.Fields(tt.options), []string{trainerProg(t)})...))
+		l.until(2, `^\[\d\] step 1$`)
+		out, err := n.command("r", "ss", "-Hlntu").Output()
+		if err != nil || !bytes.Contains(out, []byte(tt.want+":")) {
+			t.Errorf("%s: nothing listens at %s: %v\n%s", tt.options, tt.want, err, out)
+		}
+		for line := range strings.Lines(string(out)) {
+			if host, _, _ := net.SplitHostPort(strings.Fields(line)[4]); host != tt.want && host != "127.0.0.1" && host != "::1" {
+				t.Errorf("%s: %s", tt.options, line)
+			}
+		}
+		l.signal(syscall.SIGTERM)
+		l.wait()
 	}
 }
