@@ -9,11 +9,14 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/checks"
+	"github.com/ringrun/ringrun/elastic/web/webtest"
 )
 
 // silentServer returns the address of a UDP socket that never answers.
@@ -151,5 +154,27 @@ func TestListensWhereTold(t *testing.T) {
 		}
 		l.signal(syscall.SIGTERM)
 		l.wait()
+	}
+}
+
+// Without a folder for state, the secret is not written to the current one, even for a moment.
+func TestNoStateFolder(t *testing.T) {
+	parallel(t)
+	s := newStage(t)
+	s.env = append(s.env, "HOME="+checks.TempFile(t, "", 0o600), "XDG_CACHE_HOME=", "XDG_RUNTIME_DIR=")
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	untouched := time.Unix(1e9, 0)
+	if err := os.Chtimes(s.dir, untouched, untouched); err != nil {
+		t.Fatal(err)
+	}
+	cmd := exec.Command(self, "-n", "2", "-port", strconv.Itoa(webtest.FreePorts(t, 2)), trainerProg(t), "-steps", "3")
+	cmd.Dir = s.dir
+	s.start(cmd).ends(0, `the secret of this run cannot be recorded here`)
+	if st, err := os.Stat(s.dir); err != nil || !st.ModTime().Equal(untouched) {
+		left, _ := os.ReadDir(s.dir)
+		t.Errorf("the run has written to the current folder, and left %v: %v", left, err)
 	}
 }

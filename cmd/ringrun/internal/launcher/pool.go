@@ -328,7 +328,9 @@ func (p *pool) writeList(launcher proc.Process) {
 	if p.listFile == "" {
 		p.listFile = p.recs.ListFile(p.cred.Run())
 	}
-	_ = list.Write(p.listFile)
+	if p.listFile != "" { // else the secret would pass through the current folder
+		_ = list.Write(p.listFile)
+	}
 }
 
 // record stores the run's secret under a worker's address, so that this user's other commands can connect.
