@@ -51,6 +51,8 @@ func TestMistakesShowNoPassword(t *testing.T) {
 	for _, v := range []string{"RINGRUN_TURN=hunter2", "RINGRUN_STUN=alice:hunter2"} {
 		check(s.start(exec.Command("env", v, trainerProg(t))), 1)
 	}
+	s.env = append(s.env, "RINGRUN_TURN=alice:hunter2")
+	check(s.ringrun("true"), 2)
 }
 
 // The password of a TURN server reaches the workers, and is on no command line, in no output and in no file.
@@ -58,9 +60,9 @@ func TestRunShowsNoPassword(t *testing.T) {
 	parallel(t)
 	s := newStage(t)
 	server := silentServer(t)
-	config := checks.TempFile(t, "turn: alice:hunter2@"+server, 0o600)
+	s.env = append(s.env, "RINGRUN_TURN=alice:hunter2@"+server)
 	in := func(name string) string { return filepath.Join(s.dir, name) }
-	l := s.ringrun("-config", config, "-n", "2", "-transport", "rtc", "-log", "debug", "-output", in("logs"), "-trace", in("trace"),
+	l := s.ringrun("-n", "2", "-transport", "rtc", "-log", "debug", "-output", in("logs"), "-trace", in("trace"),
 		"-audit", in("audit"), "-checkpoint", in("checkpoints"), "-checkpoint-every", "1", trainerProg(t), "-data", "1000", "-leave")
 	l.until(1, `turn:`+server+`\S* does not answer`)
 	eventually(t, "a checkpoint", func() bool { all, _ := filepath.Glob(in("checkpoints/[^.]*")); return len(all) > 0 })

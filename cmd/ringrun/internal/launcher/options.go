@@ -158,6 +158,11 @@ func (o *options) parse(c *cli.Command, raw []string) error {
 	if err := o.readAddress(os.Getenv); err != nil {
 		return err
 	}
+	if !c.IsSet("turn") { // the variable keeps the password out of the list of processes
+		if _, err := o.worker.Settings().Only("turn").TakeEnv(); err != nil {
+			return console.Usagef("%w", err)
+		}
+	}
 	if !c.IsSet("grace") {
 		o.worker.Grace += proc.Crowding(o.n) // workers that share processors take longer to exit
 	}
