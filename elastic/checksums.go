@@ -12,6 +12,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 	"github.com/ringrun/ringrun/elastic/event"
+	"github.com/ringrun/ringrun/membership"
 )
 
 // This feature (see features.go) detects peers that have diverged: whose gradients or state are not equal bit
@@ -237,6 +238,8 @@ func (e *DivergedError) Error() string {
 	switch {
 	case e.Most:
 		text += fmt.Sprintf("from that of the others after step %d", e.Step)
+	case e.Elder && membership.GuestOf(e.right) == "" && !slices.ContainsFunc(e.Peers, func(id string) bool { return membership.GuestOf(id) == "" }):
+		text += fmt.Sprintf("from that of %s, which is the owner's, after step %d", e.right, e.Step)
 	case e.Elder:
 		text += fmt.Sprintf("from that of %s, which was there before, after step %d", e.right, e.Step)
 	case e.right != "":

@@ -101,7 +101,7 @@ func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Gro
 		return err
 	}
 	in := newInspector(w)
-	cfg.Membership.Control, cfg.Membership.Guests, cfg.Membership.Held = in.mux, guestRequests, true
+	cfg.Membership.Control, cfg.Membership.Guests.Requests, cfg.Membership.Held = in.mux, guestRequests, true
 	arena := cfg.partner.arena
 	if arena == nil {
 		arena = session.NewArena(cfg.Transport, cfg.Logger)

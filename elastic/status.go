@@ -18,6 +18,7 @@ import (
 	"github.com/ringrun/ringrun/elastic/internal/sampler"
 	"github.com/ringrun/ringrun/elastic/internal/stats"
 	"github.com/ringrun/ringrun/elastic/internal/transfer"
+	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/ring"
 	"github.com/zeebo/xxh3"
 )
@@ -96,7 +97,8 @@ type plan struct {
 }
 
 // decide chooses the peer whose state is the group's. Among the peers that have a state, it is the one that is
-// furthest; then the one that most peers have; then that of the senior peer; then that of the lowest rank.
+// furthest; then one of the owner's; then the one that most peers have; then that of the senior peer; then that of the
+// lowest rank.
 func decide(all []status) (plan, error) {
 	source := -1
 	votes := votes(all)
@@ -108,7 +110,7 @@ func decide(all []status) (plan, error) {
 			source = r
 		}
 		t := &all[source]
-		if order := cmp.Or(s.compareProgress(t), votes[s.Sum]-votes[t.Sum]); order > 0 || order == 0 && s.Sum != t.Sum && s.outranks(&t.seniority) {
+		if order := cmp.Or(s.compareProgress(t), s.compareOwner(&t.seniority), votes[s.Sum]-votes[t.Sum]); order > 0 || order == 0 && s.Sum != t.Sum && s.outranks(&t.seniority) {
 			source = r
 		}
 	}
@@ -159,6 +161,7 @@ type seniority struct {
 	Joined   uint64 // steps that the group had made when this peer came
 	Healed   int    // how often it received the state because its own differed
 	Verified bool   // its state was found equal to the others' since then, after steps of its own
+	guest    bool   // it is a guest's peer; from the view
 }
 
 // stepHashes are the hashes of one step, by which the first difference is found.
@@ -294,7 +297,7 @@ func parseHeaders(ids []string, blobs [][]byte) ([]statusHeader, error) {
 		if headers[r], err = parseHeader(b); err != nil {
 			return nil, fmt.Errorf("%w of rank %d", err, r)
 		}
-		headers[r].ID = ids[r]
+		headers[r].ID, headers[r].guest = ids[r], membership.GuestOf(ids[r]) != ""
 	}
 	return headers, nil
 }
@@ -403,8 +406,22 @@ func votes(all []status) map[uint64]int {
 	return n
 }
 
-// outranks reports whether s is trusted more than t: it is verified, or else joined earlier.
+// compareOwner returns 1 if s is the owner's peer and t a guest's, -1 for the opposite, and else 0.
+func (s *seniority) compareOwner(t *seniority) int {
+	switch {
+	case s.guest == t.guest:
+		return 0
+	case t.guest:
+		return 1
+	}
+	return -1
+}
+
+// outranks reports whether s is trusted more than t: it is the owner's, or else verified, or else joined earlier.
 func (s *seniority) outranks(t *seniority) bool {
+	if order := s.compareOwner(t); order != 0 {
+		return order > 0
+	}
 	return s.Verified && !t.Verified || s.Verified == t.Verified && s.Joined < t.Joined
 }
 
@@ -420,7 +437,8 @@ func (p plan) samplerPeers(all []status) []sampler.Peer {
 // A peer's loop may end before the others, by early stopping or because it has fewer batches. Then that
 // peer wants to end the run while the others want to reduce, and the communicator breaks with a mismatch. In
 // the next generation the statuses show whose loop has ended. These peers leave, and the others finish the
-// step. If no loop has ended the programs differ, and all fail with the error of the communicator.
+// step. If no loop has ended the programs differ, and all fail with the error of the communicator; guests
+// fail first, and the owner's peers try without them.
 
 // errAlone reports that this peer's loop has ended, and the others go on.
 var errAlone = errors.New("elastic: the loop of this peer has ended before those of the others")
@@ -446,6 +464,8 @@ func settleMismatch(all []status, rank int, own *atomic.Pointer[error]) error {
 	switch {
 	case stopped == len(all), stopped == saving && calls: // or some have begun the next call of Shards, and the rest will follow
 		return nil
+	case stopped == 0 && !all[rank].guest && slices.ContainsFunc(all, func(s status) bool { return s.guest }):
+		return fmt.Errorf("%w: the program of a guest may differ: %s", ring.ErrBroken, mismatch)
 	case stopped == 0 && why != nil:
 		return *why
 	case stopped == 0:

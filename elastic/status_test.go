@@ -142,6 +142,10 @@ func TestDecide(t *testing.T) {
 		return status{Steps: steps, Sum: sum, HasState: true, HasGradient: true}
 	}
 	n := func(steps, sum uint64) status { return status{Steps: steps, Sum: sum} }
+	guest := func(s status) status {
+		s.guest, s.Verified = true, true
+		return s
+	}
 	for _, tt := range []struct {
 		name   string
 		all    []status
@@ -159,6 +163,8 @@ func TestDecide(t *testing.T) {
 		{"one is in the next call of Shards", []status{v(5, 1), v(5, 1), {Steps: 5, Sum: 2, Call: 1, HasState: true}}, 2, []bool{true, true, false}, []bool{false, false, false}},
 		{"a rejoined peer is in Save", []status{v(5, 1), {Steps: 5, Sum: 2, Saving: true}}, 1, []bool{true, false}, []bool{false, false}},
 		{"a rejoined peer is in an earlier Save", []status{v(5, 1), {Steps: 4, Sum: 2, Saving: true}}, 0, []bool{false, true}, []bool{true, false}},
+		{"the owner against a majority of guests", []status{guest(v(5, 1)), guest(v(5, 1)), v(5, 3)}, 2, []bool{true, true, false}, []bool{false, false, true}},
+		{"a guest has committed, the owner has not", []status{v(5, 1), guest(v(6, 2))}, 1, []bool{true, false}, []bool{false, true}},
 		{"divergence: the majority", []status{v(5, 3), v(5, 1), v(5, 1)}, 1, []bool{true, false, false}, []bool{false, true, true}},
 	} {
 		p, err := decide(tt.all)

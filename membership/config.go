@@ -36,9 +36,6 @@ type Config struct {
 	// Secret authenticates the peers of a run to each other: at least 16 bytes that the owner has
 	// chosen, or the result of Ticket.Redeem. Required.
 	Secret []byte
-	// Ledger names a file that keeps which tickets are used and which guests are forgotten, for later
-	// runs with the same Secret and Run. Peers may share it. Default: that is kept while any peer lives.
-	Ledger string
 
 	// Bind is the host:port, for TCP and UDP, that this peer listens on;
 	// port 0 picks a free one. Default: "127.0.0.1:0".
@@ -94,8 +91,8 @@ type Config struct {
 	// Control serves HTTP requests from tools that know the secret but are not peers; see
 	// ControlClient. On a guest's peer it also serves that guest. Default: such requests are rejected.
 	Control http.Handler
-	// Guests lists the requests that Control also serves to other guests, as "GET /status".
-	Guests []string
+	// Guests is how this peer deals with those who have come by a ticket.
+	Guests Guests
 
 	// OnPartition selects what happens when so many peers are silent, but not proven dead, that
 	// the others have no quorum: "pause" (default: they wait), "stop" (they fail with
@@ -127,8 +124,13 @@ type Config struct {
 	// members that cannot reach each other. Default: 2.5 MB/s (20 Mbit/s).
 	RelayRate int
 
+	host host // nil: this machine
+	search
+}
+
+// search is what FromEnv and Find add to a Config, for a peer that starts where another has been.
+type search struct {
 	peers  []string     // further addresses to join at, under another launcher
-	host   host         // nil: this machine
 	deaths relay.Deaths // see Find
 }
 
@@ -150,7 +152,7 @@ func (c *Config) Settings() settings.Table {
 		{At: &c.Found, Env: "RINGRUN_FOUND", Help: "found a group, unless a peer at RINGRUN_JOIN answers"},
 		{At: (*addresses)(&c.Join), Env: "RINGRUN_JOIN", Help: "join the group that has peers at these `ADDRESSES`: host:port,…"},
 		{At: &c.JoinFile, Env: "RINGRUN_JOIN_FILE", Internal: true, Help: "a `FILE` with further addresses, one a line, which a launcher keeps up to date"},
-		{At: &c.Ledger, Env: "RINGRUN_LEDGER", Help: "keep used tickets and forgotten guests in this `FILE`; ringrun chooses one"},
+		{At: &c.Guests.Ledger, Env: "RINGRUN_LEDGER", Help: "keep used tickets and forgotten guests in this `FILE`; ringrun chooses one"},
 		{At: &c.JoinWait, Env: "RINGRUN_JOIN_WAIT", Min: "0", Help: "keep trying to join for this `TIME`, if that is more than 10s"},
 		{At: (*addresses)(&c.peers), Env: "RINGRUN_PEERS", Help: "`ADDRESSES` at which peers may be, for workers that another launcher restarts at their old addresses"},
 		{At: &c.Expect, Env: "RINGRUN_EXPECT", Min: "1", Max: most, Help: "begin with this many peers, or with fewer when no new one has come for a while"},
@@ -215,6 +217,9 @@ func (c Config) validate() error {
 		}
 	}
 	for _, a := range c.Join {
+		if strings.Contains(a, TicketPrefix) {
+			return errors.New("membership: Join holds a ticket: Ticket.Redeem gives the address and the secret for it")
+		}
 		if err := checkHostPort(a); err != nil {
 			return fmt.Errorf("membership: Join %q: %w", a, err)
 		}

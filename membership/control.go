@@ -76,7 +76,7 @@ func (p *port) serveControl(cfg Config) error {
 		return err
 	}
 	server := &http.Server{
-		Handler: p.guard(cfg.Control, cfg.Guests), ReadHeaderTimeout: controlTimeout, IdleTimeout: controlTimeout,
+		Handler: p.guard(cfg.Control, cfg.Guests.Requests), ReadHeaderTimeout: controlTimeout, IdleTimeout: controlTimeout,
 		ErrorLog: zap.NewStdLog(cfg.Logger.Named("control")),
 	}
 	l := p.listenTo(control)

@@ -20,6 +20,15 @@ import (
 // about them, and what a node does when the owner forgets one. Package trust has the keys, and the ledger of used
 // tickets and forgotten guests. Gossip spreads that ledger: memberlist merges it with its own state.
 
+// Guests is the part of a Config that is about guests.
+type Guests struct {
+	// Requests lists those that Config.Control serves to any guest, as "GET /status". Default: none.
+	Requests []string
+	// Ledger names a file that keeps which tickets are used and which guests are forgotten, for later
+	// runs with the same Secret and Run. Peers may share it. Default: that is kept while any peer lives.
+	Ledger string
+}
+
 // A Credential describes the holder of a Config.Secret.
 type Credential struct {
 	Invited bool   // it has come by a ticket of Invite
@@ -144,7 +153,7 @@ func (l *loop) evict() {
 	}
 }
 
-// Config.Ledger is a file with one entry a line, in base64. The peers of a host append to it what it lacks.
+// Guests.Ledger is a file with one entry a line, in base64. The peers of a host append to it what it lacks.
 
 // loadLedger merges the entries in a file into a ledger, and returns the file's text. It skips lines that are
 // incomplete, or of another run.
@@ -195,7 +204,7 @@ func (n *Node) followLedger() {
 			}
 		}
 		n.call((*loop).evict)
-		if err := saveLedger(n.ledger(), n.cfg.Ledger); err != nil {
+		if err := saveLedger(n.ledger(), n.cfg.Guests.Ledger); err != nil {
 			n.log.Warn("used tickets and forgotten guests are not saved, so a new run with this secret would let them in", zap.Error(err))
 		}
 	}

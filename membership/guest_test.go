@@ -171,7 +171,7 @@ func TestLedgerFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	inMemory(t, func(w *world) {
-		first := w.start(Config{ID: "p0", Ledger: file})
+		first := w.start(Config{ID: "p0", Guests: Guests{Ledger: file}})
 		used := w.invite(1, first)
 		if _, err := w.redeem(used, first); err != nil {
 			w.Fatal(err)
@@ -183,14 +183,14 @@ func TestLedgerFile(t *testing.T) {
 		first.Close()
 		bad.Close()
 
-		next := w.start(Config{ID: "p1", Ledger: file})
+		next := w.start(Config{ID: "p1", Guests: Guests{Ledger: file}})
 		if _, err := w.redeem(used, next); !errors.Is(err, trust.ErrUsed) {
 			w.Errorf("the used ticket: %v", err)
 		}
 		if _, err := Start(w.ctx, w.config(Config{Secret: bad.cfg.Secret}, next)); !errors.Is(err, ErrForgotten) {
 			w.Errorf("the guest: %v", err)
 		}
-		if _, err := Start(w.ctx, w.config(Config{Ledger: filepath.Dir(file)})); err == nil || !strings.Contains(err.Error(), filepath.Dir(file)) {
+		if _, err := Start(w.ctx, w.config(Config{Guests: Guests{Ledger: filepath.Dir(file)}})); err == nil || !strings.Contains(err.Error(), filepath.Dir(file)) {
 			w.Errorf("with a ledger that cannot be read: %v", err)
 		}
 	})
@@ -200,7 +200,7 @@ func TestLedgerFile(t *testing.T) {
 func TestWhoMayControl(t *testing.T) {
 	w := onMachine(t)
 	serving := func(cfg Config, through ...*Node) *Node {
-		cfg.Control, cfg.Guests = http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}), []string{"GET /open", "POST /open"}
+		cfg.Control, cfg.Guests.Requests = http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}), []string{"GET /open", "POST /open"}
 		return w.start(cfg, through...)
 	}
 	owner := serving(Config{ID: "p0"})

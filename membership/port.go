@@ -96,7 +96,7 @@ func listen(cfg Config) (*port, error) {
 	p.relay = relay.New(p.ctx, relay.Config{
 		Self: p.self, Listens: at, Rate: cfg.RelayRate, Reach: cfg.Reach, Deaths: cfg.deaths, Logger: cfg.Logger,
 	}, p)
-	if _, unread := loadLedger(p.self.Ledger, cfg.Ledger); err == nil && unread != nil {
+	if _, unread := loadLedger(p.self.Ledger, cfg.Guests.Ledger); err == nil && unread != nil {
 		err = fmt.Errorf("membership: the file of forgotten guests: %w", unread)
 	}
 	if err == nil && cfg.Control != nil {

@@ -125,7 +125,7 @@ func (t Ticket) Redeem(ctx context.Context) (secret []byte, addr string, err err
 }
 
 // Visit is Redeem for one who only wants to look at the run. It counts as no use of the ticket. The credential is
-// good for the GET requests of Config.Guests, until the ticket expires or is void.
+// good for the GET requests among Guests.Requests, until the ticket expires or is void.
 func (t Ticket) Visit(ctx context.Context) (secret []byte, addr string, err error) {
 	return t.redeem(ctx, true)
 }

@@ -208,3 +208,16 @@ func TestTicketsUnderTLSNever(t *testing.T) {
 	}
 	over(run)
 }
+
+// A guest whose program calls other collectives fails, and the owner goes on.
+func TestGuestWithAnotherProgram(t *testing.T) {
+	parallel(t)
+	owner := newStage(t)
+	run := owner.ringrun(trainerProg(t))
+	run.until(1, `step 1$`)
+	newStage(t).ringrun("-restart", "never", "-join", owner.invite(), trainerProg(t), "-buckets", "2").ends(1)
+	run.until(1, `view \d+: 2 peers`)
+	run.after(`step \d+$`)()
+	owner.ringrun("stop").ends(0)
+	run.ends(0)
+}

@@ -92,7 +92,7 @@ func (c *comeback) find(ctx context.Context, o *options, cred *runs.Credential, 
 	defer cancel()
 	addr, err := membership.Find(looking, membership.Config{
 		Run: wanted.Run(), Secret: wanted.Secret, Bind: net.JoinHostPort(c.bind, strconv.Itoa(o.port)), Join: c.past.Addrs,
-		Ledger: runs.OpenRecords().Ledger(wanted.Run()),
+		Guests: membership.Guests{Ledger: runs.OpenRecords().Ledger(wanted.Run())},
 	}, c.past.View, c.past.Own)
 	switch {
 	case ctx.Err() != nil:
