@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -322,6 +323,27 @@ func TestFinishReachesWhoWasCutOff(t *testing.T) {
 				w.Error(err)
 			}
 		}
+	})
+}
+
+// Peers of a large view finish one after the other. None then waits for word from one that has gone.
+func TestAllLeaveAtTheEnd(t *testing.T) {
+	inMemory(t, func(w *world) {
+		nodes := w.group(strings.Fields("a b c d e f g h i j k l")...)
+		v := w.see(len(nodes), nodes[0])
+		var leaving sync.WaitGroup
+		for _, n := range nodes {
+			sleep(w.ctx, 70*time.Millisecond)
+			n.Finish(End{Group: v.Group, Epoch: v.Epoch, Steps: 1})
+			leaving.Go(func() {
+				ctx, cancel := context.WithTimeout(w.ctx, 3*time.Second)
+				defer cancel()
+				if err := n.Leave(ctx); err != nil {
+					w.Errorf("%s: %v", n.ID(), err)
+				}
+			})
+		}
+		leaving.Wait()
 	})
 }
 

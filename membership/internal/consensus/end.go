@@ -71,12 +71,13 @@ func (o *ending) absent() []Peer {
 	return out
 }
 
+// finish also tells the members that are leaving already, whom remind spares: they wait until they have heard from all.
 func (o *ending) finish(e End) {
 	if o.finished {
 		return
 	}
 	o.end, o.finished = &e, true
-	for _, p := range o.absent() {
+	for _, p := range slices.Concat(o.others(func(string) bool { return true }), o.absent()) {
 		o.tell(p)
 	}
 }
@@ -121,14 +122,15 @@ func (a *Agreement) Missing() []Peer {
 // it from a peer that may not end the run only as that peer's leave. If the run has ended indeed, this one finds that
 // it has no step left.
 func (a *Agreement) HearEnd(from string, e End) {
-	switch {
-	case a.view.Group != "" && e.Group != a.view.Group && !descends(e.Group, a.view.Group) && !descends(a.view.Group, e.Group):
+	if a.view.Group != "" && e.Group != a.view.Group && !descends(e.Group, a.view.Group) && !descends(a.view.Group, e.Group) {
 		a.foreign = e.Group
-	case a.ending.finished, from != "" && a.ending.mayEnd != nil && !a.ending.mayEnd(from) && a.view.has(a.self.ID):
-		if a.view.has(from) {
-			a.leaving[from] = true
-		}
-	default:
+		return
+	}
+	if a.view.has(from) {
+		a.leaving[from] = true
+	}
+	doubted := from != "" && a.ending.mayEnd != nil && !a.ending.mayEnd(from) && a.view.has(a.self.ID)
+	if !a.ending.finished && !doubted {
 		a.ending.end = &e
 	}
 }
