@@ -176,13 +176,16 @@ func checkFit(all []status, rank int, compare func([]status) error) error {
 }
 
 // reference returns the peer with which all are compared. If some peers have trained together it is one of
-// them, and split is set if they differ. Otherwise it is the first of the largest set of equal initial peers.
+// them, the owner's before guests, and split is set if they differ. Otherwise it is the first of the largest set of equal initial peers.
 func reference(all []status, compare func([]status) error) (model status, split error) {
 	var old []status
 	for _, s := range all {
 		if s.WasShared {
 			old = append(old, s)
 		}
+	}
+	if owners := slices.DeleteFunc(slices.Clone(old), func(s status) bool { return s.guest }); len(owners) > 0 {
+		old = owners
 	}
 	if len(old) > 0 {
 		return old[0], checkAlike(old, compare)

@@ -95,6 +95,11 @@ func (c *checksums) readStatuses(gen *generation, all []status, p plan) error {
 		return nil
 	}
 	e.heals = e.heals && m.cfg.OnDivergence != "stop"
+	if !mine.guest || m.cfg.OnDivergence != "stop" {
+		if source := all[p.Source]; !source.guest && diverged(withoutGuests(all), p.Source, c.history, "") == nil {
+			e.right, e.heals = source.ID, true // only guests differ, which ends nothing
+		}
+	}
 	if e.worthReporting(all) {
 		m.emit(event.Event{Kind: event.Diverged, Steps: m.sampler.Steps, Peers: e.Peers, Error: e.Error()})
 		m.monitor.Warn(e.Error())
@@ -257,6 +262,15 @@ func (e *DivergedError) Error() string {
 }
 
 func (e *DivergedError) Unwrap() error { return ErrDiverged }
+
+// withoutGuests returns the statuses with those of guests as newcomers, whom diverged does not compare.
+func withoutGuests(all []status) []status {
+	all = slices.Clone(all)
+	for i := range all {
+		all[i].WasShared = all[i].WasShared && !all[i].guest
+	}
+	return all
+}
 
 // eldest returns the senior one of the peers that have the group's state.
 func eldest(all []status, p plan) int {

@@ -55,9 +55,7 @@ func (gen *generation) founder() string {
 }
 
 // writesResult reports whether this peer is the first to try Group.Save: the owner's first, if the owner has one.
-func (gen *generation) writesResult() bool {
-	return gen.rank == max(0, slices.IndexFunc(gen.view.Peers, func(p membership.Peer) bool { return membership.GuestOf(p.ID) == "" }))
-}
+func (gen *generation) writesResult() bool { return gen.rank == session.FirstOwner(gen.view) }
 
 // retire ends a generation whose collectives have all ended.
 func (gen *generation) retire() {

@@ -158,7 +158,8 @@ func (m *rendezvous) takeView(ctx context.Context, t nextView) error {
 	}
 	m.monitor.Emit(e)
 	if before.Epoch == 0 {
-		m.noRingSince, m.founding = time.Now(), m.cfg.Size > 1 && t.view.Epoch <= 2
+		m.noRingSince = time.Now()
+		m.founding = m.cfg.Size > 1 && t.view.Epoch <= 2 && membership.GuestOf(m.views.session.Node.ID()) == "" // a guest brings no state
 	}
 	m.admitted = true
 	m.next = m.startOpening(ctx, t.view)

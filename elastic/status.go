@@ -437,8 +437,8 @@ func (p plan) samplerPeers(all []status) []sampler.Peer {
 // A peer's loop may end before the others, by early stopping or because it has fewer batches. Then that
 // peer wants to end the run while the others want to reduce, and the communicator breaks with a mismatch. In
 // the next generation the statuses show whose loop has ended. These peers leave, and the others finish the
-// step. If no loop has ended the programs differ, and all fail with the error of the communicator; guests
-// fail first, and the owner's peers try without them.
+// step. If no loop has ended the programs differ, and all fail with the error of the communicator. Guests yield to the
+// owner: they fail first, and they end when the loops of all the owner's peers have.
 
 // errAlone reports that this peer's loop has ended, and the others go on.
 var errAlone = errors.New("elastic: the loop of this peer has ended before those of the others")
@@ -461,10 +461,15 @@ func settleMismatch(all []status, rank int, own *atomic.Pointer[error]) error {
 		return nil
 	}
 	why := own.Swap(nil)
+	guests := slices.ContainsFunc(all, func(s status) bool { return s.guest })
+	ownerGoesOn := slices.ContainsFunc(all, func(s status) bool { return !s.guest && !s.Stopped })
+	ownerStopped := !ownerGoesOn && slices.ContainsFunc(all, func(s status) bool { return !s.guest })
 	switch {
 	case stopped == len(all), stopped == saving && calls: // or some have begun the next call of Shards, and the rest will follow
 		return nil
-	case stopped == 0 && !all[rank].guest && slices.ContainsFunc(all, func(s status) bool { return s.guest }):
+	case ownerStopped && !all[rank].Stopped:
+		return incompatible{errors.New("elastic: the owner's loop has ended, and that of this guest has not: start it with the owner's options")}
+	case guests && !all[rank].guest && (stopped == 0 || ownerStopped):
 		return fmt.Errorf("%w: the program of a guest may differ: %s", ring.ErrBroken, mismatch)
 	case stopped == 0 && why != nil:
 		return *why
@@ -482,7 +487,7 @@ func checkResume(all []status) error {
 	why, steps := "", uint64(0)
 	for _, s := range all {
 		steps = max(steps, s.Steps)
-		if !s.HasState {
+		if !s.HasState || s.guest {
 			continue
 		}
 		if s.Taken != "" {

@@ -91,8 +91,7 @@ type Config struct {
 	// Control serves HTTP requests from tools that know the secret but are not peers; see
 	// ControlClient. On a guest's peer it also serves that guest. Default: such requests are rejected.
 	Control http.Handler
-	// Guests is how this peer deals with those who have come by a ticket.
-	Guests Guests
+	Guests
 
 	// OnPartition selects what happens when so many peers are silent, but not proven dead, that
 	// the others have no quorum: "pause" (default: they wait), "stop" (they fail with

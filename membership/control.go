@@ -45,7 +45,16 @@ func (n *Node) newControlClient() (*http.Client, error) {
 		return nil, err
 	}
 	return controlClient(t, func(ctx context.Context, addr string, kind byte) (net.Conn, hello.Welcome, error) {
-		return network.Dial(ctx, addr, kind)
+		s, w, err := network.Dial(ctx, addr, kind)
+		if err != nil {
+			return nil, w, err
+		}
+		// A relay could answer in the place of the member at that address.
+		if n.Forgotten(w.ID) || slices.ContainsFunc(n.members(), func(p Peer) bool { return p.Addr == addr && GuestOf(p.ID) != GuestOf(w.ID) }) {
+			s.Close()
+			return nil, w, fmt.Errorf("it is %q that answers at %s", w.ID, addr)
+		}
+		return s, w, nil
 	}), nil
 }
 

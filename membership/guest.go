@@ -76,7 +76,7 @@ func (n *Node) Forget(ctx context.Context, guest string) error {
 		return fmt.Errorf("membership: %w", err)
 	}
 	n.gossip.compare(ctx, others)
-	return nil
+	return n.ledger().Forget(guest, present) // with the uses that other peers have given out until now
 }
 
 // Forgotten reports whether the peer with an ID belongs to a guest that is shut out.
@@ -96,10 +96,18 @@ const (
 	maxCompared    = 16                      // peers at a time
 )
 
-// compareUses merges the ledger with those of the owner's first peers, before a ticket with a limit is answered.
+// compareUses merges the ledger with those of the owner's first peers, before a ticket is answered.
 func (n *Node) compareUses() {
 	var owners []string
-	for _, p := range n.members() {
+	all := n.members()
+	if len(all) == 0 { // this peer is a newcomer
+		n.gossip.mu.Lock()
+		for id, addr := range n.gossip.known {
+			all = append(all, Peer{ID: id, Addr: addr})
+		}
+		n.gossip.mu.Unlock()
+	}
+	for _, p := range all {
 		if p.ID != n.cfg.ID && GuestOf(p.ID) == "" && len(owners) < maxCompared {
 			owners = append(owners, p.Addr)
 		}

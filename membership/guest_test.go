@@ -256,3 +256,51 @@ func TestWhoMayControl(t *testing.T) {
 		}
 	}
 }
+
+// The peer that forgets a guest need not be the one that has taken its ticket, however soon it is asked.
+//
+// Promise: guests.
+func TestForgetAtAnotherPeer(t *testing.T) {
+	inMemory(t, func(w *world) {
+		owners := w.group("p0", "p1", "p2")
+		ticket := w.invite(0, owners...)
+		secret, err := w.redeem(ticket, owners[0])
+		spare, err2 := w.redeem(ticket, owners[2])
+		if err := errors.Join(err, err2, owners[1].Forget(w.ctx, CredentialOf(secret).Guest)); err != nil {
+			w.Fatal(err)
+		}
+		for _, at := range owners {
+			if _, err := w.redeem(ticket, at); !errors.Is(err, trust.ErrVoid) {
+				w.Errorf("the ticket at %s: %v", at.ID(), err)
+			}
+			if _, err := Start(w.ctx, w.config(Config{Secret: spare}, at)); !errors.Is(err, ErrForgotten) {
+				w.Errorf("a spare credential at %s: %v", at.ID(), err)
+			}
+		}
+	})
+}
+
+// What a peer sends to the owner does not go to a guest that answers at that address, as a relay could.
+//
+// Promise: relays.
+func TestControlAnsweredByAnother(t *testing.T) {
+	inMemory(t, func(w *world) {
+		owners := w.group("p0", "p1")
+		secret, err := w.redeem(w.invite(1, owners[0]), owners[0])
+		if err != nil {
+			w.Fatal(err)
+		}
+		owners[0].call(func(l *loop) { l.stopWatching() }) // so that p1 stays in the view
+		owners[1].Close()
+		serve := http.HandlerFunc(func(http.ResponseWriter, *http.Request) { w.Error("the guest has got the request") })
+		p, err := listen(w.config(Config{ID: "g", Secret: secret, Bind: owners[1].Addr(), Control: serve}).withDefaults())
+		if err != nil {
+			w.Fatal(err)
+		}
+		defer p.Shutdown()
+		client, _ := owners[0].ControlClient()
+		if _, err := client.Get("http://" + owners[1].Addr() + "/box"); err == nil || !strings.Contains(err.Error(), "that answers at") {
+			w.Error(err)
+		}
+	})
+}

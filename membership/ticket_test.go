@@ -15,6 +15,7 @@ func TestTicket(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer tr.Shutdown()
+	tr.grouped.Store(true)
 	addr, gone := tr.listener.Addr().String(), onMachine(t).gone()
 	in := func(d time.Duration) Ticket {
 		return NewTicket(secret, "run", []string{gone, addr}, time.Now().Add(d))

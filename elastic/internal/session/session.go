@@ -111,20 +111,20 @@ func (s *Session) Close() {
 	}
 }
 
-// Learn reads the addresses and options of a view's peers. It fails if this peer cannot talk to rank 0, the
-// oldest one.
+// Learn reads the addresses and options of a view's peers. It fails if this peer cannot talk to the oldest
+// one, of the owner's if there are any. No ring opens with a guest that says nonsense, and the present one goes on.
 func (s *Session) Learn(v membership.View) error {
 	peers := make(map[string]meta, len(v.Peers))
 	for _, p := range v.Peers {
 		var m meta
-		if err := json.Unmarshal(p.Meta, &m); err != nil {
+		if err := json.Unmarshal(p.Meta, &m); err != nil && membership.GuestOf(p.ID) == "" {
 			return fmt.Errorf("elastic: what %s says about itself: %w", p.ID, err)
 		}
 		m.id, m.outwards = p.ID, p.Outwards()
 		peers[p.ID] = m
 	}
-	group, own := peers[v.Peers[0].ID], peers[s.Node.ID()]
-	switch first := v.Peers[0].ID; {
+	first, own := v.Peers[FirstOwner(v)].ID, peers[s.Node.ID()]
+	switch group := peers[first]; {
 	case own.Transport != group.Transport:
 		return fmt.Errorf("elastic: %s uses transport %s, but this peer (%s) uses %s", first, group.Transport, s.Node.ID(), own.Transport)
 	case own.Codec != group.Codec:
@@ -152,6 +152,11 @@ func (s *Session) Learn(v membership.View) error {
 		s.Links = s.wrap(s.Node.ID(), s.Links)
 	}
 	return nil
+}
+
+// FirstOwner returns the lowest rank among the owner's peers, or 0 if the view has only guests.
+func FirstOwner(v membership.View) int {
+	return max(0, slices.IndexFunc(v.Peers, func(p membership.Peer) bool { return membership.GuestOf(p.ID) == "" }))
 }
 
 // RingOpened is called when the ring of the last learned view is open. In the background this peer then waits

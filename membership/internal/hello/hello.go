@@ -150,7 +150,7 @@ func explain(err error, run string, kind byte) error {
 		return &MismatchError{Theirs: true, Text: fmt.Sprintf(
 			"it is of run %q, and this peer of run %q: check the address, and that both have the same secret and RINGRUN_RUN", r.Text, run)}
 	case kind == ticket:
-		return &MismatchError{Text: "it is a guest's peer, and only the owner's take tickets"}
+		return &MismatchError{Text: "it is still starting, or is a guest's peer, and only the owner's take tickets"}
 	}
 	return &MismatchError{Text: "it refuses this peer without saying why"}
 }
@@ -160,7 +160,7 @@ func explain(err error, run string, kind byte) error {
 func (d *Identity) Accept(rw io.ReadWriter, grouped bool) (kind byte, id string, err error) {
 	s, err := d.party.Accept(rw, func(s *handshake.Session) ([]byte, error) {
 		if s.Kind == ticket {
-			return nil, d.checkTicket(rw, s.Hello)
+			return nil, d.checkTicket(rw, s.Hello, grouped)
 		}
 		return d.welcome(s, grouped)
 	})

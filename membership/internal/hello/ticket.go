@@ -30,13 +30,14 @@ func Redeem(rw io.ReadWriter, run string, key []byte, until int64, h *trust.Hold
 	return h.Finish(answer, s.Sum("credential"))
 }
 
-// checkTicket refuses a hello with a ticket that this peer does not take.
-func (d *Identity) checkTicket(w io.Writer, h handshake.Hello) error {
+// checkTicket refuses a hello with a ticket that this peer does not take. Outside a group it does not know which
+// tickets are used.
+func (d *Identity) checkTicket(w io.Writer, h handshake.Hello, grouped bool) error {
 	switch _, ok := trust.ParseRequest(h.Until, h.Extra); {
 	case !ok:
 		return handshake.ErrStranger
-	case d.Guest != "":
-		return &handshake.Rejection{Reason: "this is a guest's peer"}
+	case d.Guest != "" || !grouped:
+		return &handshake.Rejection{Reason: "this peer takes no tickets"}
 	case time.Now().Unix() >= h.Until:
 		expired := &handshake.Rejection{Report: fmt.Sprintf("somebody with a ticket that has expired at %v", time.Unix(h.Until, 0))}
 		return errors.Join(expired, d.party.For(ticket).Write(w, handshake.Expired, nil))

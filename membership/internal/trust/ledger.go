@@ -160,9 +160,6 @@ func (l *Ledger) Forget(guest string, present []string) error {
 			continue
 		}
 		known = true
-		if l.entries[entry{Guest: ticket}] != nil {
-			continue // the others were present when it was voided
-		}
 		l.state(entry{Guest: ticket})
 		for _, e := range all {
 			if !slices.Contains(present, e.Guest.String()) {

@@ -134,18 +134,21 @@ func ParseRequest(until int64, b []byte) (r Request, ok bool) {
 	return Request{t, b[0] == 1, recipient, b[1+keyBytes : fixed]}, ok && err == nil
 }
 
-// guestName returns the name of the guest with a key. Only the owner can compute it, so nobody can choose a name.
-func (k *Keys) guestName(key ed25519.PublicKey) name { return name(k.Private("guest " + string(key))) }
+// guestName returns the name of a request's sender. Only the owner can compute it, so nobody can choose a name. It
+// covers both keys: who repeats a recorded request, and so passes for its sender, cannot read the answer.
+func (k *Keys) guestName(r Request) name {
+	return name(k.Private("guest " + string(r.guest) + string(r.recipient.Bytes())))
+}
 
-// Use enters a request into the Ledger, once its sender has proved that it has the ticket. If it reports that the
-// ticket is limited, the caller must merge its ledger with those of the owner's other peers, in both directions, before
+// Use enters a request into the Ledger, once its sender has proved that it has the ticket. If it reports that this
+// is a use, the caller must merge its ledger with those of the owner's other peers, in both directions, before
 // it calls Answer. The ledger then has all requests that come before this one, since any later one gets a higher turn.
 // Peers that cannot reach each other each give out all uses.
-func (k *Keys) Use(r Request) (limited bool) {
+func (k *Keys) Use(r Request) (counts bool) {
 	if r.Role != 0 {
-		_ = k.Ledger.use(r.Terms, k.guestName(r.guest), r.visit) // Answer tells a refusal
+		_ = k.Ledger.use(r.Terms, k.guestName(r), r.visit) // Answer tells a refusal
 	}
-	return r.Uses > 0 && !r.visit
+	return r.Role != 0 && !r.visit
 }
 
 // The first byte of an answer that is no credential.
@@ -156,7 +159,7 @@ const (
 
 // Answer returns the message for the holder, after Use. session identifies the handshake.
 func (k *Keys) Answer(r Request, session []byte) ([]byte, error) {
-	guest, text := k.guestName(r.guest), handshake.AppendName([]byte(magic), k.Run)
+	guest, text := k.guestName(r), handshake.AppendName([]byte(magic), k.Run)
 	var refusal error
 	if r.Role != 0 {
 		refusal = k.Ledger.use(r.Terms, guest, true)

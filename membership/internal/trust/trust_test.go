@@ -83,6 +83,15 @@ func TestAnswerIsForOneHolder(t *testing.T) {
 	if _, err := first.Finish(answer, []byte("session")); err != nil {
 		t.Error(err)
 	}
+	once := NewHolder(owner.Invite(1, Owner, 1), false)
+	if _, err := ask(owner, once)(); err != nil {
+		t.Fatal(err)
+	}
+	copied := NewHolder(once.request.Terms, false)
+	copied.request.guest = once.request.guest
+	if _, err := ask(owner, copied)(); err != ErrUsed {
+		t.Errorf("a used ticket, with the key from a recording: %v", err)
+	}
 	impostor := NewKeys(Parse([]byte("another holder of the ticket"), "run"), "p0")
 	for _, terms := range []Terms{terms, owner.Invite(1, Guest, 0)} {
 		if _, err := ask(impostor, NewHolder(terms, false))(); !errors.Is(err, errAnswer) {

@@ -2,8 +2,10 @@ package control
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
+	"net/http/httptrace"
 	"slices"
 	"time"
 
@@ -44,7 +46,7 @@ func forgetGuests(ctx context.Context, a *runs.Client, out *console.Printer, nam
 	}
 	for _, guest := range guests {
 		for _, p := range owners {
-			if err = a.Post(ctx, p.Addr, "/forget?guest="+guest); err == nil {
+			if err = forgetAt(ctx, a, p.Addr, guest); err == nil {
 				break
 			}
 		}
@@ -52,6 +54,19 @@ func forgetGuests(ctx context.Context, a *runs.Client, out *console.Printer, nam
 			return err
 		}
 		out.Note("guest %s is shut out, and its ticket is void", guest)
+	}
+	return nil
+}
+
+// forgetAt asks one of the owner's peers to forget a guest. It checks who has agreed: the guest may be the relay.
+func forgetAt(ctx context.Context, a *runs.Client, addr, guest string) error {
+	var conn *tls.Conn
+	trace := &httptrace.ClientTrace{GotConn: func(got httptrace.GotConnInfo) { conn = got.Conn.(*tls.Conn) }}
+	if err := a.Post(httptrace.WithClientTrace(ctx, trace), addr, "/forget?guest="+guest); err != nil {
+		return err
+	}
+	if id := conn.ConnectionState().PeerCertificates[0].Subject.CommonName; membership.GuestOf(id) != "" {
+		return fmt.Errorf("%s has answered in the place of the owner's peer at %s: repeat the command on that peer's host", id, addr)
 	}
 	return nil
 }
