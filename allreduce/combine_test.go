@@ -1,6 +1,8 @@
 package allreduce
 
 import (
+	"cmp"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -41,5 +43,24 @@ func combineOnce[T float32 | float64](t *testing.T, n, srcs int, by float64) {
 	Combine([]Vector{Of(other), vs[0]}, vs, by)
 	if !slices.Equal(other, want) || !slices.Equal(xs[0], want) {
 		t.Errorf("%d sums of %d vectors times %v are wrong", n, srcs, by)
+	}
+}
+
+func TestSquaredNorm(t *testing.T) {
+	inf := math.Inf(1)
+	for _, tt := range []struct {
+		x    Vector
+		want float64
+	}{
+		{Of([]float32{}), 0},
+		{Of(slices.Repeat([]float32{-2}, combineBytes/4+5)), combineBytes + 20},
+		{Of([]float32{0x1p100}), 0x1p200},
+		{Of([]float64{1e200}), inf},
+		{Of([]float64{1, -inf}), math.NaN()},
+		{Of([]float32{1, float32(math.NaN())}), math.NaN()},
+	} {
+		if got := SquaredNorm(tt.x); cmp.Compare(got, tt.want) != 0 {
+			t.Errorf("SquaredNorm of %d %v = %v, want %v", tt.x.Len(), tt.x.Type(), got, tt.want)
+		}
 	}
 }

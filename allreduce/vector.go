@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"unsafe"
 
 	"github.com/ringrun/ringrun/allreduce/internal/reduce"
@@ -223,6 +224,25 @@ func Combine(dsts, xs []Vector, by float64) {
 			combine(&simd.Float64, parts[float64](dsts, lo, hi), parts[float64](xs, lo, hi), by)
 		}
 	}
+}
+
+// SquaredNorm returns the sum of the squares of x, which must be of float32 or float64. It is NaN if an element
+// is not finite, and infinite if only the sum is. Its last bits may differ between processors.
+func SquaredNorm(x Vector) float64 {
+	if x.typ == Float32 {
+		return squaredNorm(simd.Squares32, Elements[float32](x))
+	}
+	return squaredNorm(simd.Squares64, Elements[float64](x))
+}
+
+func squaredNorm[T float32 | float64](squares func([]T) float64, x []T) (sum float64) {
+	for part := range slices.Chunk(x, combineBytes/8) {
+		sum += squares(part)
+	}
+	if math.IsInf(sum, 0) && slices.ContainsFunc(x, func(v T) bool { return v-v != 0 }) {
+		return math.NaN()
+	}
+	return sum
 }
 
 func parts[T float32 | float64](all []Vector, lo, hi int) [][]T {

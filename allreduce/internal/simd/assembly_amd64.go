@@ -45,6 +45,8 @@ func avx2() Set {
 			scaleInt32AVX2, addScaleInt32AVX2, sumInt32AVX2, sumScaleInt32AVX2,
 		}.kernels(),
 		Int64:               i64,
+		Squares32:           squaring(4, squaresFloat32AVX2),
+		Squares64:           squaring(4, squaresFloat64AVX2),
 		HalfFromFloat32:     conversion(8, halfFromFloat32AVX2, halves),
 		Float32FromHalf:     conversion(8, float32FromHalfAVX2, floats),
 		BFloat16FromFloat32: conversion(8, bfloat16FromFloat32AVX2, bfloat16s),
@@ -79,6 +81,8 @@ func avx512() Set {
 			8, addInt64AVX512, minInt64AVX512, maxInt64AVX512, mulInt64AVX512,
 			scaleInt64AVX512, addScaleInt64AVX512, sumInt64AVX512, sumScaleInt64AVX512,
 		}.kernels(),
+		Squares32:           squaring(8, squaresFloat32AVX512),
+		Squares64:           squaring(8, squaresFloat64AVX512),
 		HalfFromFloat32:     conversion(16, halfFromFloat32AVX512, halves),
 		Float32FromHalf:     conversion(16, float32FromHalfAVX512, floats),
 		BFloat16FromFloat32: conversion(16, bfloat16FromFloat32AVX512, bfloat16s),
@@ -136,6 +140,16 @@ func (l loops[T]) kernels() Kernels[T] {
 			}
 			sumScale(dsts, srcs, by, n)
 		},
+	}
+}
+
+func squaring[T float32 | float64](lanes int, whole func(x *T, n int) float64) func(x []T) float64 {
+	return func(x []T) float64 {
+		n := len(x) &^ (lanes - 1)
+		if n == 0 {
+			return squares(x)
+		}
+		return whole(&x[0], n) + squares(x[n:])
 	}
 }
 

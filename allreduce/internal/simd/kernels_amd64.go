@@ -267,3 +267,15 @@ func fromSignsAVX512(dst *float32, bits *uint8, means *float32, blocks int, n in
 
 //go:noescape
 func streamAVX512(dst *byte, src *byte, n int)
+
+//go:noescape
+func squaresFloat32AVX2(x *float32, n int) float64
+
+//go:noescape
+func squaresFloat64AVX2(x *float64, n int) float64
+
+//go:noescape
+func squaresFloat32AVX512(x *float32, n int) float64
+
+//go:noescape
+func squaresFloat64AVX512(x *float64, n int) float64

@@ -5818,3 +5818,227 @@ doneSM:
 	SFENCE
 	VZEROUPPER
 	RET
+
+// func squaresFloat32AVX2(x *float32, n int) float64
+// Requires: AVX, AVX2, SSE2
+TEXT ·squaresFloat32AVX2(SB), NOSPLIT, $0-24
+	MOVQ  x+0(FP), AX
+	MOVQ  n+8(FP), CX
+	VPXOR Y0, Y0, Y0
+	VPXOR Y1, Y1, Y1
+	VPXOR Y2, Y2, Y2
+	VPXOR Y3, Y3, Y3
+	XORQ  DX, DX
+	MOVQ  CX, BX
+	ANDQ  $-16, BX
+	CMPQ  DX, BX
+	JGE   doneSO
+
+loopSN:
+	VCVTPS2PD (AX)(DX*4), Y4
+	VMULPD    Y4, Y4, Y4
+	VADDPD    Y4, Y0, Y0
+	VCVTPS2PD 16(AX)(DX*4), Y4
+	VMULPD    Y4, Y4, Y4
+	VADDPD    Y4, Y1, Y1
+	VCVTPS2PD 32(AX)(DX*4), Y4
+	VMULPD    Y4, Y4, Y4
+	VADDPD    Y4, Y2, Y2
+	VCVTPS2PD 48(AX)(DX*4), Y4
+	VMULPD    Y4, Y4, Y4
+	VADDPD    Y4, Y3, Y3
+	ADDQ      $0x00000010, DX
+	CMPQ      DX, BX
+	JLT       loopSN
+
+doneSO:
+	CMPQ DX, CX
+	JGE  doneSQ
+
+loopSP:
+	VCVTPS2PD (AX)(DX*4), Y4
+	VMULPD    Y4, Y4, Y4
+	VADDPD    Y4, Y0, Y0
+	ADDQ      $0x00000004, DX
+	CMPQ      DX, CX
+	JLT       loopSP
+
+doneSQ:
+	VADDPD       Y1, Y0, Y0
+	VADDPD       Y2, Y0, Y0
+	VADDPD       Y3, Y0, Y0
+	VEXTRACTF128 $0x01, Y0, X1
+	VADDPD       X1, X0, X0
+	VHADDPD      X0, X0, X0
+	MOVSD        X0, ret+16(FP)
+	VZEROUPPER
+	RET
+
+// func squaresFloat64AVX2(x *float64, n int) float64
+// Requires: AVX, AVX2, SSE2
+TEXT ·squaresFloat64AVX2(SB), NOSPLIT, $0-24
+	MOVQ  x+0(FP), AX
+	MOVQ  n+8(FP), CX
+	VPXOR Y0, Y0, Y0
+	VPXOR Y1, Y1, Y1
+	VPXOR Y2, Y2, Y2
+	VPXOR Y3, Y3, Y3
+	XORQ  DX, DX
+	MOVQ  CX, BX
+	ANDQ  $-16, BX
+	CMPQ  DX, BX
+	JGE   doneSS
+
+loopSR:
+	VMOVUPD (AX)(DX*8), Y4
+	VMULPD  Y4, Y4, Y4
+	VADDPD  Y4, Y0, Y0
+	VMOVUPD 32(AX)(DX*8), Y4
+	VMULPD  Y4, Y4, Y4
+	VADDPD  Y4, Y1, Y1
+	VMOVUPD 64(AX)(DX*8), Y4
+	VMULPD  Y4, Y4, Y4
+	VADDPD  Y4, Y2, Y2
+	VMOVUPD 96(AX)(DX*8), Y4
+	VMULPD  Y4, Y4, Y4
+	VADDPD  Y4, Y3, Y3
+	ADDQ    $0x00000010, DX
+	CMPQ    DX, BX
+	JLT     loopSR
+
+doneSS:
+	CMPQ DX, CX
+	JGE  doneSU
+
+loopST:
+	VMOVUPD (AX)(DX*8), Y4
+	VMULPD  Y4, Y4, Y4
+	VADDPD  Y4, Y0, Y0
+	ADDQ    $0x00000004, DX
+	CMPQ    DX, CX
+	JLT     loopST
+
+doneSU:
+	VADDPD       Y1, Y0, Y0
+	VADDPD       Y2, Y0, Y0
+	VADDPD       Y3, Y0, Y0
+	VEXTRACTF128 $0x01, Y0, X1
+	VADDPD       X1, X0, X0
+	VHADDPD      X0, X0, X0
+	MOVSD        X0, ret+16(FP)
+	VZEROUPPER
+	RET
+
+// func squaresFloat32AVX512(x *float32, n int) float64
+// Requires: AVX, AVX512F, SSE2
+TEXT ·squaresFloat32AVX512(SB), NOSPLIT, $0-24
+	MOVQ   x+0(FP), AX
+	MOVQ   n+8(FP), CX
+	VPXORD Z0, Z0, Z0
+	VPXORD Z1, Z1, Z1
+	VPXORD Z2, Z2, Z2
+	VPXORD Z3, Z3, Z3
+	XORQ   DX, DX
+	MOVQ   CX, BX
+	ANDQ   $-32, BX
+	CMPQ   DX, BX
+	JGE    doneSW
+
+loopSV:
+	VCVTPS2PD (AX)(DX*4), Z4
+	VMULPD    Z4, Z4, Z4
+	VADDPD    Z4, Z0, Z0
+	VCVTPS2PD 32(AX)(DX*4), Z4
+	VMULPD    Z4, Z4, Z4
+	VADDPD    Z4, Z1, Z1
+	VCVTPS2PD 64(AX)(DX*4), Z4
+	VMULPD    Z4, Z4, Z4
+	VADDPD    Z4, Z2, Z2
+	VCVTPS2PD 96(AX)(DX*4), Z4
+	VMULPD    Z4, Z4, Z4
+	VADDPD    Z4, Z3, Z3
+	ADDQ      $0x00000020, DX
+	CMPQ      DX, BX
+	JLT       loopSV
+
+doneSW:
+	CMPQ DX, CX
+	JGE  doneSY
+
+loopSX:
+	VCVTPS2PD (AX)(DX*4), Z4
+	VMULPD    Z4, Z4, Z4
+	VADDPD    Z4, Z0, Z0
+	ADDQ      $0x00000008, DX
+	CMPQ      DX, CX
+	JLT       loopSX
+
+doneSY:
+	VADDPD        Z1, Z0, Z0
+	VADDPD        Z2, Z0, Z0
+	VADDPD        Z3, Z0, Z0
+	VEXTRACTF64X4 $0x01, Z0, Y1
+	VADDPD        Y1, Y0, Y0
+	VEXTRACTF128  $0x01, Y0, X1
+	VADDPD        X1, X0, X0
+	VHADDPD       X0, X0, X0
+	MOVSD         X0, ret+16(FP)
+	VZEROUPPER
+	RET
+
+// func squaresFloat64AVX512(x *float64, n int) float64
+// Requires: AVX, AVX512F, SSE2
+TEXT ·squaresFloat64AVX512(SB), NOSPLIT, $0-24
+	MOVQ   x+0(FP), AX
+	MOVQ   n+8(FP), CX
+	VPXORD Z0, Z0, Z0
+	VPXORD Z1, Z1, Z1
+	VPXORD Z2, Z2, Z2
+	VPXORD Z3, Z3, Z3
+	XORQ   DX, DX
+	MOVQ   CX, BX
+	ANDQ   $-32, BX
+	CMPQ   DX, BX
+	JGE    doneTA
+
+loopSZ:
+	VMOVUPD (AX)(DX*8), Z4
+	VMULPD  Z4, Z4, Z4
+	VADDPD  Z4, Z0, Z0
+	VMOVUPD 64(AX)(DX*8), Z4
+	VMULPD  Z4, Z4, Z4
+	VADDPD  Z4, Z1, Z1
+	VMOVUPD 128(AX)(DX*8), Z4
+	VMULPD  Z4, Z4, Z4
+	VADDPD  Z4, Z2, Z2
+	VMOVUPD 192(AX)(DX*8), Z4
+	VMULPD  Z4, Z4, Z4
+	VADDPD  Z4, Z3, Z3
+	ADDQ    $0x00000020, DX
+	CMPQ    DX, BX
+	JLT     loopSZ
+
+doneTA:
+	CMPQ DX, CX
+	JGE  doneTC
+
+loopTB:
+	VMOVUPD (AX)(DX*8), Z4
+	VMULPD  Z4, Z4, Z4
+	VADDPD  Z4, Z0, Z0
+	ADDQ    $0x00000008, DX
+	CMPQ    DX, CX
+	JLT     loopTB
+
+doneTC:
+	VADDPD        Z1, Z0, Z0
+	VADDPD        Z2, Z0, Z0
+	VADDPD        Z3, Z0, Z0
+	VEXTRACTF64X4 $0x01, Z0, Y1
+	VADDPD        Y1, Y0, Y0
+	VEXTRACTF128  $0x01, Y0, X1
+	VADDPD        X1, X0, X0
+	VHADDPD       X0, X0, X0
+	MOVSD         X0, ret+16(FP)
+	VZEROUPPER
+	RET

@@ -58,6 +58,19 @@ func addScale[T Number](dst, src []T, by T) {
 	}
 }
 
+// squares keeps four sums, so that an addition need not wait for the one before it.
+func squares[T float32 | float64](x []T) float64 {
+	var a, b, c, d float64
+	for ; len(x) >= 4; x = x[4:] {
+		p, q, r, s := float64(x[0]), float64(x[1]), float64(x[2]), float64(x[3])
+		a, b, c, d = a+p*p, b+q*q, c+r*r, d+s*s
+	}
+	for _, v := range x {
+		a += float64(v) * float64(v)
+	}
+	return a + b + c + d
+}
+
 // Sums are computed sumLen elements at a time, in a buffer that stays in the L1 cache.
 // Up to sumFew elements (small vectors, and the tail of an assembly loop) are summed
 // one by one, to avoid zeroing that buffer.

@@ -5,8 +5,8 @@
 // GODEBUG=cpu.avx512f=off or cpu.avx2=off disables a level.
 //
 // All implementations give bitwise equal results, so peers with different processors
-// agree. NaNs are the exception: if both operands are NaN, Go does not specify the payload
-// of the result; and a new NaN, such as ∞-∞, has its sign bit set on amd64 but not on arm64.
+// agree. Sums of squares and NaNs are the exceptions: if both operands are NaN, Go does not specify the
+// payload of the result; and a new NaN, such as ∞-∞, has its sign bit set on amd64 but not on arm64.
 //
 // github.com/viterin/vek adds float32 as fast as this package (see ringbench kernels),
 // but it supports only floats and AVX2, its min and max drop NaN, it neither converts nor
@@ -56,6 +56,9 @@ type Set struct {
 	Int32   Kernels[int32]
 	Int64   Kernels[int64]
 
+	Squares32 func(x []float32) float64
+	Squares64 func(x []float64) float64
+
 	HalfFromFloat32, BFloat16FromFloat32 func(dst []uint16, src []float32)
 	Float32FromHalf, Float32FromBFloat16 func(dst []float32, src []uint16)
 
@@ -80,6 +83,12 @@ var (
 )
 
 var (
+	// Squares32 and Squares64 return the sum of the squares of x. They compute in float64, in which the
+	// square of a float32 neither overflows nor becomes subnormal, which is slow. The order of the
+	// additions depends on the implementation.
+	Squares32 = best.Squares32
+	Squares64 = best.Squares64
+
 	// HalfFromFloat32 rounds float32 to IEEE 754 binary16, to nearest, ties to
 	// even. Overflow gives an infinity, and a NaN becomes a quiet NaN.
 	// dst and src have the same length.
@@ -159,6 +168,8 @@ func plainSet() Set {
 		Float64:             plain[float64](),
 		Int32:               plain[int32](),
 		Int64:               plain[int64](),
+		Squares32:           squares[float32],
+		Squares64:           squares[float64],
 		HalfFromFloat32:     halves,
 		Float32FromHalf:     floats,
 		BFloat16FromFloat32: bfloat16s,

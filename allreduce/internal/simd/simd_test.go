@@ -177,3 +177,20 @@ func TestHash(t *testing.T) {
 		}
 	}
 }
+
+// Sums of small integers are exact in any order. The factor makes each square overflow a float32.
+func TestSquares(t *testing.T) {
+	r := seeded()
+	for _, s := range Sets() {
+		for _, n := range lengths() {
+			narrow, wide, want := make([]float32, n+1)[1:], make([]float64, n+1)[1:], 0.0
+			for i := range n {
+				wide[i] = float64(r.IntN(2000)-1000) * 0x1p70
+				narrow[i], want = float32(wide[i]), want+wide[i]*wide[i]
+			}
+			if a, b := s.Squares32(narrow), s.Squares64(wide); a != want || b != want {
+				t.Fatalf("%s, %d elements: %v and %v, want %v", s.Level, n, a, b, want)
+			}
+		}
+	}
+}

@@ -220,3 +220,37 @@ func end(p Register, count string) Register {
 	ADDQ(p, e)
 	return e
 }
+
+// squares emits the kernel that adds up the squares of floats, in float64.
+func squares(l level, e element) {
+	function("squares", e, l, "func(x *T, n int) float64")
+	x, n := pointer("x"), pointer("n")
+	load, lanes := VMOVUPD, l.width/8
+	if e.size == 4 {
+		load = VCVTPS2PD
+	}
+	acc, v := l.vectors(4), l.vectors(4)
+	for _, a := range acc {
+		l.xor(a, a, a)
+	}
+	loop(n, lanes, len(v), func(i Register, vectors int) {
+		for k := range vectors {
+			load(at(x, i, e.size, k, lanes*e.size), v[k])
+			VMULPD(v[k], v[k], v[k])
+			VADDPD(v[k], acc[k], acc[k])
+		}
+	})
+	for _, a := range acc[1:] {
+		VADDPD(a, acc[0], acc[0])
+	}
+	y, sum, upper := acc[0].AsY(), acc[0].AsX(), YMM()
+	if l.wide() {
+		VEXTRACTF64X4(Imm(1), acc[0], upper)
+		VADDPD(upper, y, y)
+	}
+	VEXTRACTF128(Imm(1), y, upper.AsX())
+	VADDPD(upper.AsX(), sum, sum)
+	VHADDPD(sum, sum, sum)
+	Store(sum, ReturnIndex(0))
+	done()
+}

@@ -35,6 +35,10 @@ func main() {
 		fromSigns(l)
 		stream(l)
 	}
+	for _, l := range levels {
+		squares(l, elements[0])
+		squares(l, elements[1])
+	}
 	Generate()
 }
 
