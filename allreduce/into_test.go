@@ -63,3 +63,44 @@ func TestStartInto(t *testing.T) {
 		g.close()
 	}
 }
+
+// Whether the small vector travels inside the other or beside it, that one gets the bits of a sum of its own.
+func TestStartWith(t *testing.T) {
+	noLeaks(t)
+	for _, n := range []int{1, 2, 3, 5} {
+		g := open(t, n, ringtest.Options{}, allreduce.Config{SmallBytes: 100})
+		for _, length := range intoLengths {
+			g.must(withTask[float32](length))
+			g.must(withTask[float64](length))
+		}
+		g.close()
+	}
+}
+
+func withTask[T float32 | float64](length int) func(context.Context, *allreduce.Comm) error {
+	return func(ctx context.Context, c *allreduce.Comm) error {
+		r := rand.New(rand.NewPCG(uint64(c.Rank()), 2))
+		mine, got, want := make([]T, length), make([]T, length), make([]T, length)
+		for i := range mine {
+			mine[i] = T(r.NormFloat64())
+		}
+		few, sums, wantSums := make([]float32, 7), make([]float32, 7), make([]float32, 7)
+		for i := range few {
+			few[i], wantSums[i] = float32(i), float32(i*c.Size())
+		}
+		works := allreduce.StartWith(c, allreduce.Into{To: allreduce.Of(got), From: allreduce.Of(mine), By: 1 / 3.0},
+			[]allreduce.Into{{To: allreduce.Of(sums), From: allreduce.Of(few), By: 1}})
+		if length < 10000 && len(works) != 1 {
+			return fmt.Errorf("%d elements take %d collectives", length, len(works))
+		}
+		for _, w := range append(works, c.StartInto(allreduce.Of(want), allreduce.Of(mine), allreduce.Sum, 1/3.0)) {
+			if err := w.Wait(ctx); err != nil {
+				return err
+			}
+		}
+		if !slices.Equal(got, want) || !slices.Equal(sums, wantSums) {
+			return fmt.Errorf("%d %T: got %v… and %v, want %v… and %v", length, T(0), got[:min(4, length)], sums, want[:min(4, length)], wantSums)
+		}
+		return nil
+	}
+}
