@@ -48,7 +48,8 @@ type Method interface {
 	// Name returns the method's name with its parameters, such as "topk:0.001".
 	Name() string
 	// Sum sums the tensors over all peers. If it fails because a peer is lost, call it
-	// again for the same step with the next communicator; it starts over.
+	// again for the same step with the next communicator; it starts over. So it does if all
+	// peers call it again before Keep.
 	Sum(ctx context.Context, c *allreduce.Comm, s Step, tensors []Tensor) error
 	// Keep commits the step: the residuals of the last Sum will be added to the next one.
 	// After a Whole step they are zero, and the methods of all peers have the same state.

@@ -36,7 +36,7 @@ type compressor interface {
 	// sum. Elements that are not finite are never left out.
 	sum(ctx context.Context, c *allreduce.Comm, step uint64, parts []part) error
 	// reset drops the state from earlier sums that all peers share. It is called for
-	// every new communicator, so that joining peers need no such state.
+	// every new communicator, so that joining peers need no such state, and when a sum is repeated.
 	reset()
 }
 
@@ -59,11 +59,12 @@ func (f *feedback) Name() string { return f.name }
 
 // Sum compresses the tensors for which that pays, and sums the others exactly, fused into one vector.
 func (f *feedback) Sum(ctx context.Context, c *allreduce.Comm, s Step, tensors []Tensor) error {
+	again := f.given
 	f.summed, f.given, f.by = false, false, s.By
 	if err := f.initResiduals(tensors); err != nil {
 		return err
 	}
-	if f.comm != c {
+	if f.comm != c || again {
 		f.comm = c
 		f.reset()
 	}
