@@ -109,7 +109,7 @@ func askCommon(ctx context.Context, m *member) *common {
 // differs returns an error that names how the newcomer m differs from the group: an option, the model or
 // the samples.
 func (c *common) differs(m *member) error {
-	if err := c.otherOption(m, "transport", "tls", "codec", "order"); err != nil {
+	if err := c.otherOption(m, "transport", "tls", "codec", "order", "robust"); err != nil {
 		return err
 	}
 	mine := status{ID: m.id(), mustMatch: matchOf(m)}
@@ -136,7 +136,7 @@ func (c *common) otherOption(m *member, flags ...string) error {
 
 // matchOf returns what a peer must have in common with the others.
 func matchOf(m *member) mustMatch {
-	c := mustMatch{Digest: m.replica.model.digest, Data: m.replica.data.digest, Shares: m.sampler.Parts.Spec}
+	c := mustMatch{Digest: m.replica.model.digest, Data: m.replica.data.digest, Shares: m.sampler.Parts.Spec, Robust: m.cfg.Robust}
 	if m.sampler.State != nil {
 		c.Samples = Samples(m.sampler.State.Samples)
 	}
@@ -220,7 +220,17 @@ func checkAlike(all []status, compare func([]status) error) error {
 	if err := compare(all); err != nil {
 		return err
 	}
-	return checkSamples(all)
+	return cmp.Or(checkSamples(all), checkRobust(all))
+}
+
+// checkRobust checks that all peers have the same Config.Robust, without which their collectives differ.
+func checkRobust(all []status) error {
+	for _, s := range all {
+		if a := all[0]; s.Robust != a.Robust {
+			return fmt.Errorf("elastic: peers disagree: %s has -robust %s, %s has -robust %s: start all with the same", a.ID, a.Robust, s.ID, s.Robust)
+		}
+	}
+	return nil
 }
 
 // checkSamples checks that all peers have the same Samples.

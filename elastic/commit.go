@@ -5,10 +5,12 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"math"
 	"slices"
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/allreduce/compress"
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/elastic/internal/sampler"
 	"go.uber.org/zap"
@@ -104,6 +106,92 @@ func (g *Group) Commit(ctx context.Context, reduce func(c *allreduce.Comm, w Wei
 		}
 		g.retries++
 		g.emit(event.Event{Kind: event.Retried, Epoch: gen.view.Epoch, Steps: g.sampler.Steps, Error: err.Error()})
+	}
+}
+
+// Mean is Commit for loops whose gradient is a slice. The loop adds the gradient of each sample to gradient,
+// and calls Mean after each pass. After the last pass of a step Mean all-reduces the gradient, calls update
+// with the mean over the samples of all peers, which is the same on every peer, and clears gradient. In a
+// loop without Shards it is the mean over the peers.
+func Mean[T float32 | float64](ctx context.Context, g *Group, gradient []T, update func(mean []T) error) error {
+	if g.Accumulating() {
+		return nil
+	}
+	mean, _ := g.mean.([]T)
+	if len(mean) != len(gradient) {
+		mean = make([]T, len(gradient))
+		g.mean, g.meanHash = mean, func() uint64 { return allreduce.Of(mean).Hash() }
+	}
+	if g.meanBound == nil {
+		g.meanBound = NewBound(g)
+	}
+	b, spoiled := g.meanBound, "" // a message, if the mean has a NaN or an infinity
+	_, err := g.Commit(ctx, func(c *allreduce.Comm, w Weights) error {
+		err := reduceMean(ctx, g, c, w, mean, gradient)
+		if spoiled = ""; err == nil && !b.Finite() {
+			spoiled, err = whoseNotFinite(ctx, g, c, mean, gradient)
+		}
+		return err
+	}, func() error {
+		b.Keep()
+		err := update(mean)
+		if err == nil && spoiled != "" {
+			err = Spoiled(g, spoiled, 0)
+		}
+		return err
+	})
+	clear(gradient)
+	return err
+}
+
+// reduceMean is the reduce function of Mean.
+func reduceMean[T float32 | float64](ctx context.Context, g *Group, c *allreduce.Comm, w Weights, mean, gradient []T) error {
+	b, n := g.meanBound, w.Total
+	if st := g.sampler.State; st != nil {
+		n *= float64(st.Samples.Shard)
+	}
+	s := compress.Step{Number: g.Steps(), By: 1 / n, Whole: w.Whole}
+	from := scaled(gradient, b.Measure(c, w, func() float64 { return allreduce.SquaredNorm(allreduce.Of(gradient)) }))
+	if err := sumMean(ctx, g, c, s, mean, from); err != nil {
+		return err
+	}
+	if by, again := b.Judge(); again {
+		from = scaled(gradient, by)
+		if err := sumMean(ctx, g, c, s, mean, from); err != nil {
+			return err
+		}
+	}
+	if from, single := any(from).([]float32); single && g.Choice().Due() {
+		return g.Choice().Look(ctx, s, matrixOf(any(mean).([]float32), from))
+	}
+	return nil
+}
+
+// sumMean sums a gradient, and at the same time the norms of its Bound.
+func sumMean[T float32 | float64](ctx context.Context, g *Group, c *allreduce.Comm, s compress.Step, mean, from []T) (err error) {
+	if from, single := any(from).([]float32); single && g.Method() != nil {
+		norms := g.meanBound.StartNorms(c)
+		return cmp.Or(g.Method().Sum(ctx, c, s, matrixOf(any(mean).([]float32), from)), norms(ctx))
+	}
+	sum, norms := allreduce.Into{To: allreduce.Of(mean), From: allreduce.Of(from), By: s.By}, g.meanBound.Norms()
+	if len(norms) > 0 && c.Choice(sum.To) == allreduce.Shared && g.Choice().Exact() { // the peers synchronize once
+		return c.SumEach(ctx, []allreduce.Into{sum, norms[0]})
+	}
+	for _, w := range allreduce.StartWith(c, sum, norms) {
+		err = cmp.Or(err, w.Wait(ctx)) // all of them: until then the communicator uses their memory
+	}
+	return err
+}
+
+// matrixOf presents slices as a nearly square matrix and a remainder, since compression methods do not
+// compress vectors.
+func matrixOf(to, from []float32) []compress.Tensor {
+	rows := max(1, int(math.Sqrt(float64(len(to)))))
+	cols := len(to) / rows
+	n := rows * cols
+	return []compress.Tensor{
+		{Name: "gradient", Shape: []int{rows, cols}, To: to[:n], From: from[:n]},
+		{Name: "rest of the gradient", Shape: []int{len(to) - n}, To: to[n:], From: from[n:]},
 	}
 }
 

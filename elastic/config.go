@@ -220,7 +220,7 @@ func (c Config) validate() error {
 	case c.Membership.Witness:
 		return errors.New("elastic: a witness does not train: see membership.Witness")
 	}
-	return nil
+	return c.checkMedian()
 }
 
 // Transports returns the names that Config.Transport may have.

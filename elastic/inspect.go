@@ -77,6 +77,10 @@ type StatusPart struct {
 	Missed uint64             `json:"missed,omitempty"` // steps that the others made without this peer, which was late
 	Routes []StatusRoute      `json:"routes,omitempty"` // of the links to the next peer and from the previous one
 	Lapsed bool               `json:"lapsed,omitempty"` // the run wrote checkpoints, but no peer does any more
+
+	// Bounded counts, by the ID of each peer, the steps in which this peer has seen its contribution scaled down;
+	// see Config.Robust.
+	Bounded map[string]uint64 `json:"bounded,omitempty"`
 }
 
 // StatusLink is the speed of a link of the ring, as rank 0 has measured it to choose algorithms: the latency of
@@ -253,7 +257,7 @@ func acknowledge(w http.ResponseWriter, status int) {
 
 // Alike returns the settings that all peers of a run must have in common.
 func Alike(c *Config) settings.Table {
-	return c.Settings().Only("transport", "tls", "codec", "local", "batch-policy", "order")
+	return c.Settings().Only("transport", "tls", "codec", "local", "batch-policy", "order", "robust")
 }
 
 // inspect returns this peer's Status, without Uptime and Unkept.
@@ -273,6 +277,7 @@ func (g *Group) inspect() Status {
 	}
 	counted := g.monitor.Counted()
 	s.Retries, s.Missed, s.Observed = counted.Retries, counted.Missed, map[string]Number{}
+	s.Bounded = counted.Bounded
 	for name, v := range counted.Observed {
 		s.Observed[name] = Number(v)
 	}

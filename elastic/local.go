@@ -65,15 +65,24 @@ func (r *round) ask(short bool) {
 	r.work = r.gen.comm.Start(allreduce.Of(r.word), allreduce.Max)
 }
 
-// checkProgram fails if -local is set and the program takes no local steps.
+// checkProgram fails if -local is set and the program takes no local steps, or if the median is wanted without them.
 func (l *localRounds) checkProgram() error {
-	if l.m.cfg.rounds() && !l.m.sampler.Rule.Local {
+	rounds := l.m.cfg.rounds()
+	if rounds && !l.m.sampler.Rule.Local {
 		return incompatible{errNoLocal}
+	}
+	if st := l.m.sampler.State; st != nil {
+		rounds = st.Samples.Local != 0
+	}
+	if !rounds && l.m.cfg.Robust == "median" {
+		return incompatible{errNoRounds}
 	}
 	return nil
 }
 
 var errNoLocal = errors.New("elastic: this program takes no local steps (it never asks Group.OwnStep): run it without -local")
+
+var errNoRounds = errors.New("elastic: -robust median is for rounds of local steps, and this run has none: add -local 50, or use -robust bound")
 
 // beforePass cuts the round short, if that is needed.
 func (l *localRounds) beforePass(gen *generation) {

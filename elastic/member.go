@@ -42,6 +42,7 @@ type member struct {
 	confirmedAt time.Time       // time of the last Node.Confirm, which reports that the ring works
 	retries     uint64          // steps that were reduced again
 	meanHash    func() uint64   // hashes what Mean has reduced; nil if the program does not call Mean
+	meanBound   *Bound          // of Mean, likewise
 	askedToJoin bool            // see askToJoin
 }
 

@@ -140,6 +140,7 @@ type mustMatch struct {
 	Data    []byte `json:",omitempty"` // of the samples; see SetDataDigest
 	Samples Samples
 	Shares  string `json:",omitempty"` // Config.Shares; a newcomer takes those of the group
+	Robust  string `json:",omitempty"` // Config.Robust
 }
 
 // resumeInfo is what a peer was started with, and what it found on disk.

@@ -147,6 +147,7 @@ const (
 	Stalled  Kind = "stalled"  // the step after Steps waits for Peers; For says what they do
 	Diverged Kind = "diverged" // the state of Peers differs from the others'
 	Spoiled  Kind = "spoiled"  // gradients were not finite; For says whose, and the outcome
+	Bounded  Kind = "bounded"  // the contribution of Peers[0] was scaled down; For says by how much
 	Audit    Kind = "audit"    // Record
 	Travels  Kind = "travels"  // the way gradients are sent has changed; For says how and why
 
@@ -221,6 +222,7 @@ var kinds = map[Kind]Row{
 	Stalled:  {Line: true, Page: true, Box: blackbox.Stalled, Say: "step {next} waits for {text}", Weight: 2},
 	Diverged: {Line: true, Page: true, Box: blackbox.Diverged, Say: "peers differ{why}", Weight: 2},
 	Spoiled:  {Line: true},
+	Bounded:  {Line: true},
 	Audit:    {Line: true},
 	Travels:  {Line: true},
 

@@ -22,13 +22,17 @@
 // With Delay the differences are sent while the last steps of the round are computed. The updates of these
 // steps stay in the peer's weights and are sent in the next round, so none is lost.
 //
+// A difference that is far larger than those of the other peers is scaled down, and with -robust median the
+// median of the sites replaces the mean; see elastic.Config.Robust.
+//
 // The state that all peers have in common, and that newcomers and checkpoints get, is the global weights and
 // their velocity. When a peer is lost, the others reduce their differences again.
 //
 // # Inside
 //
-//	outer.go  the outer optimizer, for any tensors
-//	local.go  a Model connects it to a group, for weights in slices
+//	outer.go   the outer optimizer, for any tensors
+//	median.go  the median of the sites, in place of the mean
+//	local.go   a Model connects it to a group, for weights in slices
 package local
 
 import (
@@ -66,6 +70,7 @@ func New(g *elastic.Group, weights [][]float32, opts ...Option) (*Model, error) 
 	if err != nil {
 		return nil, err
 	}
+	o.SetBound(elastic.NewBound(g))
 	m := &Model{outer: o, group: g}
 	g.SetState(m)
 	g.SetCheck(elastic.Check{Reduced: o.Reduced, State: o.Sums})
@@ -186,16 +191,15 @@ func Nesterov(rate, momentum float64) Option {
 func Average() Option { return Nesterov(1, 0) }
 
 // Delay overlaps communication with computation: the differences are sent during the last steps of a round, one
-// part of the model after the other. It has no effect if the peers share memory.
+// part of the model after the other. It has no effect if the peers share memory, or with -robust median.
 func Delay(steps int) Option { return func(r *rule) { r.delay = steps } }
 
 // globalWeights are the global weights of one tensor, of float32 or float64. Their arithmetic rounds in the same
 // way on all processors.
 type globalWeights interface {
 	vector() allreduce.Vector
-	// difference sets sum to share·(global - weights) for elements lo to hi, and sent, unless it is
-	// nil, to global - weights.
-	difference(weights allreduce.Vector, lo, hi int, share float32, sum, sent []float32)
+	// difference writes global - weights, for elements lo to hi.
+	difference(weights allreduce.Vector, lo, hi int, to []float32)
 	// step moves the global weights by sum, the mean difference. This peer's weights become the new global
 	// ones, plus their own updates since sent was computed.
 	step(r *rule, weights allreduce.Vector, lo, hi int, velocity, sum, sent []float32)
@@ -215,14 +219,10 @@ type numbers[T float32 | float64] []T
 
 func (a numbers[T]) vector() allreduce.Vector { return allreduce.Of(a) }
 
-func (a numbers[T]) difference(weights allreduce.Vector, lo, hi int, share float32, sum, sent []float32) {
+func (a numbers[T]) difference(weights allreduce.Vector, lo, hi int, to []float32) {
 	w := allreduce.Elements[T](weights)[lo:hi]
 	for i, x := range a[lo:hi] {
-		away := float32(x - w[i])
-		sum[i] = share * away
-		if sent != nil {
-			sent[i] = away
-		}
+		to[i] = float32(x - w[i])
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
@@ -22,6 +23,8 @@ import (
 type Outer struct {
 	rule    rule
 	carrier Carrier
+	bound   *elastic.Bound
+	median  median
 	tensors []tensor
 	length  int // of all tensors together
 
@@ -65,7 +68,7 @@ func NewOuter(c Carrier, tensors []Tensor, opts ...Option) (*Outer, error) {
 	if err != nil {
 		return nil, err
 	}
-	o := &Outer{rule: r, carrier: c}
+	o := &Outer{rule: r, carrier: c, bound: new(elastic.Bound)}
 	for _, t := range tensors {
 		w := t.Weights()
 		a := newGlobalWeights(w)
@@ -87,10 +90,14 @@ func NewOuter(c Carrier, tensors []Tensor, opts ...Option) (*Outer, error) {
 	return o, nil
 }
 
+// SetBound makes the Outer follow elastic.Config.Robust, before the first round. Without it all differences count as
+// they are.
+func (o *Outer) SetBound(b *elastic.Bound) { o.bound = b }
+
 // Advance is called after each local step but the last of a round, with the number of steps left,
 // and Group.EarlyRound. With Delay it starts the all-reduces that are due.
 func (o *Outer) Advance(left int, early func() (*allreduce.Comm, elastic.Weights, bool)) {
-	if left > o.rule.delay || left < 1 {
+	if left > o.rule.delay || left < 1 || o.bound.Held() || o.bound.Median() {
 		return
 	}
 	c, w, ok := early()
@@ -101,7 +108,7 @@ func (o *Outer) Advance(left int, early func() (*allreduce.Comm, elastic.Weights
 		o.begin(c, w)
 	}
 	for k := len(o.inFlight.works); k < len(o.inFlight.parts) && left <= o.rule.delay-k*o.rule.delay/len(o.inFlight.parts); k++ {
-		o.launch(k)
+		o.launch(k + 1)
 		o.inFlight.early++
 	}
 }
@@ -113,12 +120,27 @@ func (o *Outer) Reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weights
 		o.begin(c, w)
 	}
 	from := time.Now()
-	for k := len(o.inFlight.works); k < len(o.inFlight.parts); k++ {
-		o.launch(k)
+	defer func() { o.took = [2]time.Duration{time.Since(o.began), time.Since(from)} }()
+	if o.bound.Median() {
+		return o.reduceByMedian(ctx, c, w)
 	}
-	err := o.inFlight.wait(ctx)
-	o.took = [2]time.Duration{time.Since(o.began), time.Since(from)}
-	return err
+	f := &o.inFlight
+	o.launch(len(f.parts))
+	if err := f.wait(ctx); err != nil {
+		return err
+	}
+	by, again := o.bound.Judge()
+	if !again {
+		return nil
+	}
+	if o.sent == nil { // the sum has replaced the differences
+		o.differ(part{0, o.length})
+	}
+	f.works = f.works[:0]
+	for _, p := range f.parts {
+		o.send(p, by)
+	}
+	return f.wait(ctx)
 }
 
 // Took returns how long the all-reduces of the last round took, including the wait for slower peers, and how
@@ -137,24 +159,77 @@ func (o *Outer) begin(c *allreduce.Comm, w elastic.Weights) {
 	}
 }
 
-// launch computes the differences in part k, and starts their all-reduce.
-func (o *Outer) launch(k int) {
-	f := &o.inFlight
-	lo, hi := f.parts[k].lo, f.parts[k].hi
-	if f.idle && o.sent == nil {
-		clear(o.sum[lo:hi])
-	} else {
-		o.each(lo, hi, func(t *tensor, from, to int) {
-			var sent []float32
-			if o.sent != nil {
-				sent = o.sent[t.at+from : t.at+to]
-			}
-			t.global.difference(t.Weights(), from, to, o.share, o.sum[t.at+from:t.at+to], sent)
-		})
+// launch starts the all-reduces of the first n parts, unless they have started. The norms go just before the last
+// part, which completes them.
+func (o *Outer) launch(n int) {
+	f, by := &o.inFlight, 1.0
+	parts := f.parts[len(f.works):n]
+	for _, p := range parts {
+		o.differ(p)
 	}
+	if len(parts) > 0 && n == len(f.parts) {
+		by = o.measure()
+	}
+	for _, p := range parts {
+		if p.hi == o.length {
+			f.norms = o.bound.StartNorms(f.comm)
+		}
+		o.send(p, by)
+	}
+}
+
+// differences returns the memory of this peer's differences, without its weight.
+func (o *Outer) differences() []float32 {
+	if o.sent != nil {
+		return o.sent
+	}
+	return o.sum
+}
+
+// differ computes the differences in a part.
+func (o *Outer) differ(p part) {
+	to := o.differences()
+	if o.inFlight.idle && o.sent == nil {
+		clear(to[p.lo:p.hi])
+		return
+	}
+	o.each(p.lo, p.hi, func(t *tensor, lo, hi int) { t.global.difference(t.Weights(), lo, hi, to[t.at+lo:t.at+hi]) })
+}
+
+// measure gives the Bound the norm of the differences, and returns their factor. All peers take about as many steps,
+// so the norm does not grow with a peer's share. Steps that are too large soon overflow, so differences that are not
+// finite count as too large.
+func (o *Outer) measure() (by float64) {
+	f := &o.inFlight
+	even := elastic.Weights{Mine: 1, Total: float64(f.comm.Size())}
+	if f.idle {
+		even.Mine = 0
+	}
+	return o.bound.Measure(f.comm, even, func() float64 {
+		if n := allreduce.SquaredNorm(allreduce.Of(o.differences())); !math.IsNaN(n) {
+			return n
+		}
+		return math.Inf(1)
+	})
+}
+
+// weigh sets a part of o.sum to the differences times a factor; 0 makes zeros also of NaNs.
+func (o *Outer) weigh(p part, by float64) {
+	to, from := o.sum[p.lo:p.hi], o.differences()[p.lo:p.hi]
+	if by == 0 {
+		clear(to)
+		return
+	}
+	allreduce.Combine([]allreduce.Vector{allreduce.Of(to)}, []allreduce.Vector{allreduce.Of(from)}, by)
+}
+
+// send starts the all-reduce of a part, with the factor of the Bound.
+func (o *Outer) send(p part, by float64) {
+	f := &o.inFlight
+	o.weigh(p, by*float64(o.share))
 	m := o.carrier.Method()
 	if m == nil {
-		f.works = append(f.works, f.comm.Start(allreduce.Of(o.sum[lo:hi]), allreduce.Sum).Wait)
+		f.works = append(f.works, f.comm.Start(allreduce.Of(o.sum[p.lo:p.hi]), allreduce.Sum).Wait)
 		return
 	}
 	f.works = append(f.works, sumBy(m, f.comm, compress.Step{Number: o.rounds, By: 1, Whole: f.whole}, o.named()))
@@ -195,6 +270,7 @@ func (o *Outer) Apply() {
 		t.global.step(&o.rule, t.Weights(), from, to, o.velocity[t.at+from:], o.sum[t.at+from:], nil)
 	})
 	o.rounds++
+	o.bound.Keep()
 	o.inFlight.end()
 }
 
@@ -232,6 +308,7 @@ type inFlight struct {
 	parts []part // of the differences, in the order in which they start
 	comm  *allreduce.Comm
 	works []func(context.Context) error // each waits for a part that was started
+	norms func(context.Context) error   // waits for those of the Bound; nil: they have not started
 	early int                           // parts that were started before the end of the round
 	whole bool                          // a compression method must send its residuals too
 	idle  bool                          // this peer had no samples
@@ -255,6 +332,9 @@ func (r rule) cut(length int, method bool) []part {
 // wait waits for all works, even after an error: until then the communicator uses their memory.
 func (f *inFlight) wait(ctx context.Context) error {
 	var first error
+	if f.norms != nil {
+		first = f.norms(ctx)
+	}
 	for _, wait := range f.works {
 		if err := wait(ctx); err != nil && first == nil {
 			first = err
@@ -263,7 +343,7 @@ func (f *inFlight) wait(ctx context.Context) error {
 	return first
 }
 
-func (f *inFlight) end() { f.comm, f.works, f.early = nil, f.works[:0], 0 }
+func (f *inFlight) end() { f.comm, f.works, f.norms, f.early = nil, f.works[:0], nil, 0 }
 
 // sumBy starts to sum with a compression method, and returns a function that waits for the result.
 func sumBy(m compress.Method, c *allreduce.Comm, s compress.Step, tensors []compress.Tensor) func(context.Context) error {

@@ -27,6 +27,7 @@ type cluster struct {
 	codec string
 
 	logger *zap.Logger
+	config func(i int, cfg *elastic.Config) // may be nil
 }
 
 func newCluster(t *testing.T) *cluster {
@@ -55,6 +56,9 @@ func (s *cluster) join(i, size int, opts ...Option) (*Trainer, error) {
 		Dealing: elastic.Dealing{Shares: "even"}, // however busy the machine is
 		Silence: 20 * time.Second,                // nobody is lost because the machine is busy
 		Logger:  s.logger,
+	}
+	if s.config != nil {
+		s.config(i, &cfg)
 	}
 	if i == 0 {
 		cfg.Report = s

@@ -27,6 +27,7 @@ type Reading struct {
 
 	Views, Joined, Lost, Retries, Breaks, Checkpoints, Missed uint64
 
+	Bounded  map[string]uint64  // by the ID of a peer: steps in which its contribution was scaled down
 	Observed map[string]float64 // the latest values passed to Group.Observe
 }
 
@@ -89,6 +90,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	counter("peers_lost_total", "Peers that are gone and have not said that they leave.", r.Lost)
 	counter("retries_total", "Steps that were reduced again because a ring broke.", r.Retries)
 	counter("missed_steps_total", "Steps that the others made without this peer, which was late.", r.Missed)
+	counter("bounded_steps_total", "Steps in which the contribution of this peer was scaled down.", r.Bounded[r.ID])
 	counter("ring_breaks_total", "Rings that broke.", r.Breaks)
 	counter("checkpoints_total", "Checkpoints that this peer has written.", r.Checkpoints)
 	for name, v := range r.Observed {

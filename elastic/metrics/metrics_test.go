@@ -16,7 +16,7 @@ func someReading() (Reading, bool) {
 		StepTimes: Histogram{Count: 3, Sum: 0.6, Counts: map[float64]uint64{0.1: 1, 1: 3}},
 		Phases:    map[string]float64{"computing": 2.5, "reducing": 0.5},
 		Samples:   640, Sent: 1000, Received: 2000, Views: 2, Joined: 3, Lost: 1, Retries: 4, Breaks: 5, Checkpoints: 6,
-		Observed: map[string]float64{"loss": 0.25},
+		Observed: map[string]float64{"loss": 0.25}, Bounded: map[string]uint64{"p0-9f01": 7, "p1-03aa": 8},
 	}, true
 }
 
@@ -33,7 +33,7 @@ func TestHandler(t *testing.T) {
 		`ringrun_phase_seconds_total{phase="computing"} 2.5`, `ringrun_phase_seconds_total{phase="reducing"} 0.5`,
 		"ringrun_samples_total 640", "ringrun_sent_bytes_total 1000", "ringrun_received_bytes_total 2000",
 		"ringrun_views_total 2", "ringrun_peers_joined_total 3", "ringrun_peers_lost_total 1", "ringrun_retries_total 4",
-		"ringrun_ring_breaks_total 5", "ringrun_checkpoints_total 6", `ringrun_observed{name="loss"} 0.25`, "go_goroutines ",
+		"ringrun_bounded_steps_total 7", "ringrun_ring_breaks_total 5", "ringrun_checkpoints_total 6", `ringrun_observed{name="loss"} 0.25`, "go_goroutines ",
 	} {
 		if !strings.Contains(w.Body.String(), "\n"+want) {
 			t.Errorf("no line %q in\n%s", want, w.Body)

@@ -57,6 +57,7 @@ type position struct {
 func New(cfg Config) *Stats {
 	w := &Stats{cfg: cfg, launcher: json.NewEncoder(cfg.Launcher), Meter: newMeter(cfg.Box)}
 	w.eventCounts.Observed = map[string]float64{}
+	w.eventCounts.Bounded, w.eventCounts.lastBounded = map[string]uint64{}, map[string]uint64{}
 	w.slow.Store(new([]event.SlowPeer))
 	w.processStats = &processStats{
 		now: time.Now, read: func() counters { return readCounters("/") },
@@ -112,9 +113,10 @@ func (w *Stats) Warn(what string, fields ...zap.Field) {
 // eventCounts are the counters, recent events and history for Prometheus and the page. A step costs them a
 // lock and some additions.
 type eventCounts struct {
-	mu              sync.Mutex // guards all below
-	metrics.Reading            // Sent and Received cover only past views
-	peers           []string   // of the newest view in use
+	mu              sync.Mutex        // guards all below
+	metrics.Reading                   // Sent and Received cover only past views
+	peers           []string          // of the newest view in use
+	lastBounded     map[string]uint64 // the last step that Bounded has counted for each peer
 	times           [len(stepBounds) + 1]uint64
 	recentEvents    recentEvents
 	history         history
@@ -176,6 +178,20 @@ func (w *Stats) Missed(steps uint64) {
 	w.eventCounts.Missed += steps
 }
 
+// Bounded counts a step in which a peer's contribution was scaled down, and returns the count. It returns 0 if that
+// step was counted already, as it may be with several models.
+func (w *Stats) Bounded(id string, step uint64) int {
+	t := &w.eventCounts
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if last, ok := t.lastBounded[id]; ok && last == step {
+		return 0
+	}
+	t.lastBounded[id] = step
+	t.Bounded[id]++
+	return int(t.Bounded[id])
+}
+
 // Counted returns the metrics for Prometheus, without the bytes of the current ring.
 func (w *Stats) Counted() metrics.Reading {
 	now, at, t := w.Read(), w.position.Load(), &w.eventCounts
@@ -184,6 +200,7 @@ func (w *Stats) Counted() metrics.Reading {
 	r := t.Reading
 	r.ID, r.Epoch, r.Rank, r.Step = at.id, at.epoch, at.rank, now.Step
 	r.Observed, r.Phases, r.StepTimes.Counts = maps.Clone(t.Observed), map[string]float64{}, map[float64]uint64{}
+	r.Bounded = maps.Clone(t.Bounded)
 	for p, d := range now.Spent {
 		r.Phases[string(p)] = d.Seconds()
 	}

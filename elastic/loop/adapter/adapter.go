@@ -14,6 +14,7 @@
 //	reduce.go    the all-reduces
 //	trailer.go   the last all-reduce of a step: scalars, averages, the learning rate
 //	checks.go    detection of common mistakes in training loops
+//	bound.go     what a peer sends if its gradients are far larger than the others'
 //	rounds.go    local steps, in which peers average weights instead of gradients
 //	nets.go      several models that are updated alternately, as in a GAN
 //	param.go     the description of the model that peers compare before they train
@@ -67,8 +68,8 @@ type Config struct {
 	// grow with the number of samples in a pass. If Cut is nil, that check is skipped.
 	Cut  func() bool
 	Flat string
-	// Of is the group to which non-finite gradients are reported, and which chooses the peer whose
-	// hyperparameters a Tuned framework gets. If it is nil, neither is done.
+	// Of is the group that bounds gradients, to which non-finite ones are reported, and which chooses the
+	// peer whose hyperparameters a Tuned framework gets. If it is nil, none of that is done.
 	Of *elastic.Group
 	// Apart is set if the framework computes passes on a thread other than its caller's.
 	Apart bool
@@ -117,7 +118,7 @@ type Rider interface {
 func New(g Group, f Framework, c Config) *Adapter {
 	gs := &gradients{params: c.Params, each: make([]gradient, len(c.Params)), memory: g, framework: f}
 	r := &reducer{
-		gradients: gs, trailer: newTrailer(c.Params, c.Means), planner: planner{Buckets: c.Buckets},
+		gradients: gs, trailer: newTrailer(c.Params, c.Means), planner: planner{Buckets: c.Buckets}, bound: elastic.NewBound(c.Of),
 		warn: g.Warn, changed: c.Changed, largest: c.Largest, near: c.Apart && runtime.GOMAXPROCS(0) == 1,
 	}
 	a := &Adapter{Config: c, group: g, framework: f, gradients: gs, reducer: r}
@@ -269,6 +270,9 @@ func (a *Adapter) step(zeroes bool, update func() error) error {
 		if err == nil && c.Size() > 1 {
 			err = a.checkMeans(c)
 		}
+		if err == nil {
+			w, err = r.withoutBounded(context.Background(), c, w, r.trailer.sum, r.trailer.means())
+		}
 		if err != nil || a.rider == nil {
 			return err
 		}
@@ -280,6 +284,7 @@ func (a *Adapter) step(zeroes bool, update func() error) error {
 				return err
 			}
 		}
+		r.bound.Keep()
 		r.deliver()
 		err := a.guardedUpdate(update)
 		if peers > 1 {

@@ -27,7 +27,7 @@ type nonFinite struct {
 // checkMeans checks the means after the all-reduce. They are the same on all peers, so either all peers or
 // none enter the collective that finds the origin of a NaN.
 func (a *Adapter) checkMeans(c *allreduce.Comm) (err error) {
-	a.nonFinite.is = a.Of != nil && !a.reducer.finite()
+	a.nonFinite.is = a.Of != nil && !a.reducer.bound.Finite() && !a.reducer.finite()
 	if a.nonFinite.is {
 		a.nonFinite.why, err = elastic.NotFinite(context.Background(), a.Of, c, a.ownNotFinite())
 	}
@@ -241,11 +241,7 @@ func (g *meanProbe) detect(gs *gradients, cut func() bool) bool {
 	if g.known || !cut() {
 		return false
 	}
-	now := 0.0
-	for i := range gs.each {
-		now += squaredNorm(gs.sumOf(&gs.each[i]))
-	}
-	was := g.first
+	now, was := gs.squaredNorm(), g.first
 	if g.first = now; gs.passes != 1 || !(was > 0 && now >= 0) || math.IsInf(now, 0) {
 		return false
 	}
@@ -257,14 +253,4 @@ func (g *meanProbe) detect(gs *gradients, cut func() bool) bool {
 	away := g.mean - halfway
 	g.known = g.n >= minProbeSteps && math.Abs(away) > minStdErrors*math.Sqrt(g.squares/(g.n-1)/g.n)
 	return g.known && away > 0
-}
-
-func squaredNorm(a array.Array) (sum float64) {
-	for _, x := range a.F32 {
-		sum += float64(x) * float64(x)
-	}
-	for _, x := range a.F64 {
-		sum += x * x
-	}
-	return sum
 }

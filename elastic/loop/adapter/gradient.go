@@ -23,6 +23,7 @@ type gradients struct {
 	arenas  [2]arena // nil until they are needed
 	local   int      // index of the arena that holds this peer's own gradients
 	buckets []bucket
+	scaled  scaled
 }
 
 // An allocator provides memory that communicators can read without a copy, such as shared memory.
@@ -204,7 +205,7 @@ func (gs *gradients) finish(zeroed bool) {
 		}
 		g.passes, g.home, g.early = 0, false, false
 	}
-	gs.passes = 0
+	gs.passes, gs.scaled.is = 0, false
 }
 
 // drop discards the gradients accumulated since the last step.

@@ -1,6 +1,7 @@
 package adapter
 
 import (
+	"cmp"
 	"context"
 	"runtime"
 	"time"
@@ -19,6 +20,7 @@ type reducer struct {
 	gradients *gradients
 	trailer   trailer
 	planner   planner
+	bound     *elastic.Bound
 	early     func() (*allreduce.Comm, elastic.Weights, bool) // Group.Early
 	warn      func(string)
 	changed   func(param string) string // see Config
@@ -115,7 +117,7 @@ func (r *reducer) endPass() {
 // ready in this pass, as when a Gorgonia machine has run twice, the buckets that were sent are stale.
 // The trailer's redo flag then makes all peers reduce them again.
 func (r *reducer) ready(g *gradient) {
-	if r.inFlight.comm == nil && !r.asked && !r.noSync && !r.noOverlap && r.inFlight.done() {
+	if r.inFlight.comm == nil && !r.asked && !r.noSync && !r.noOverlap && !r.bound.Held() && r.inFlight.done() {
 		r.asked = true
 		if c, w, ok := r.early(); ok {
 			r.begin(c, w)
@@ -163,6 +165,8 @@ func (r *reducer) launch(k int) {
 	switch {
 	case w.Mine == 0:
 		to.Zero()
+	case gs.scaled.is:
+		from = gs.scaled.arena.bucket(bucket)
 	case gs.placed(bucket):
 		from = gs.own().bucket(bucket)
 	default:
@@ -180,32 +184,42 @@ func (r *reducer) reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weigh
 	if r.inFlight.comm != c {
 		r.begin(c, w)
 	}
-	if m := r.method(); m != nil {
-		r.gradients.allocate()
-		return r.compress(ctx, m)
-	}
-	if c.Size() == 1 {
+	gs := r.gradients
+	gs.scale(r.bound.Measure(c, w, gs.squaredNorm))
+	if c.Size() == 1 && r.method() == nil {
 		return nil // see deliver
 	}
-	r.gradients.allocate()
-	if r.inFlight.atOnce {
-		if err := r.reduceAtOnce(ctx); err != nil {
+	gs.allocate()
+	if err := r.sum(ctx, from); err != nil {
+		return err
+	}
+	if by, again := r.bound.Judge(); again {
+		gs.scale(by)
+		r.begin(c, w)
+		if err := r.sum(ctx, time.Now()); err != nil {
 			return err
 		}
-		return r.checkCodec(ctx)
+	}
+	if err := r.checkCodec(ctx); err != nil || r.inFlight.atOnce {
+		return err
+	}
+	return r.planner.measure(ctx, c, gs.bytes)
+}
+
+// sum sums what has not been sent yet, and waits for all of it. from is the end of the pass.
+func (r *reducer) sum(ctx context.Context, from time.Time) error {
+	if m := r.method(); m != nil {
+		return r.compress(ctx, m)
+	}
+	if r.inFlight.atOnce {
+		return r.reduceAtOnce(ctx)
 	}
 	if !r.inFlight.redo {
 		for k := len(r.inFlight.works); k < len(r.gradients.buckets); k++ {
 			r.launch(k)
 		}
 	}
-	if err := r.complete(ctx, from); err != nil {
-		return err
-	}
-	if err := r.checkCodec(ctx); err != nil {
-		return err
-	}
-	return r.planner.measure(ctx, c, r.gradients.bytes)
+	return r.complete(ctx, from)
 }
 
 // complete starts the trailer and waits for all all-reduces. If any peer has set the redo flag, all
@@ -218,8 +232,10 @@ func (r *reducer) complete(ctx context.Context, from time.Time) error {
 		f.start(v, v, 1/f.weights.Total)
 	}
 	r.trailer.pack(gs, f.weights, f.redo)
-	f.began = append(f.began, time.Now())
-	f.works = append(f.works, f.comm.With(nil).Start(allreduce.Of(r.trailer.values), allreduce.Sum)) // without a codec, which would round it
+	began := time.Now()
+	for _, w := range allreduce.StartWith(f.comm.With(nil), r.trailer.into(), r.bound.Norms()) { // without a codec, which would round it
+		f.began, f.works = append(f.began, began), append(f.works, w)
+	}
 	err := f.wait(ctx)
 	if err == nil {
 		r.stats.addTimes(f, from)
@@ -245,6 +261,8 @@ func (r *reducer) reduceAtOnce(ctx context.Context) error {
 		switch {
 		case w.Mine == 0:
 			own.bucket(bucket).Zero()
+		case gs.scaled.is:
+			own = gs.scaled.arena
 		case !gs.placed(bucket):
 			for _, p := range bucket.parts {
 				if g := &gs.each[p.param]; !g.placed() {
@@ -255,16 +273,15 @@ func (r *reducer) reduceAtOnce(ctx context.Context) error {
 		r.inputs = append(r.inputs, allreduce.Into{To: vectorOf(gs.means().bucket(bucket)), From: vectorOf(own.bucket(bucket)), By: 1 / w.Total})
 	}
 	r.trailer.pack(gs, w, false)
-	values := allreduce.Of(r.trailer.values)
-	last, comm := allreduce.Into{To: values, From: values, By: 1}, r.inFlight.comm
-	lossy := r.lossy()
-	if !lossy {
-		r.inputs = append(r.inputs, last)
+	r.inputs = append(append(r.inputs, r.trailer.into()), r.bound.Norms()...)
+	comm, coded := r.inFlight.comm, len(r.inputs)
+	if r.lossy() {
+		coded = len(gs.buckets)
 	}
 	err := r.nearPass(func() error {
-		err := comm.SumEach(ctx, r.inputs)
-		if err == nil && lossy {
-			err = comm.With(nil).StartSum(last).Wait(ctx)
+		err := comm.SumEach(ctx, r.inputs[:coded])
+		if err == nil && coded < len(r.inputs) {
+			err = comm.With(nil).SumEach(ctx, r.inputs[coded:])
 		}
 		return err
 	})
@@ -363,9 +380,9 @@ func (r *reducer) compress(ctx context.Context, m compress.Method) error {
 		r.inputs = append(r.inputs, allreduce.Into{To: vectorOf(to), From: vectorOf(own), By: 1 / w.Total})
 	})
 	r.trailer.pack(gs, w, false)
-	values := allreduce.Of(r.trailer.values)
-	r.inputs = append(r.inputs, allreduce.Into{To: values, From: values, By: 1})
-	err := c.SumEach(ctx, r.inputs)
+	r.inputs = append(r.inputs, r.trailer.into())
+	norms := r.bound.StartNorms(c)
+	err := cmp.Or(c.SumEach(ctx, r.inputs), norms(ctx))
 	if err == nil && len(tensors) > 0 {
 		err = m.Sum(ctx, c, stepOf(r.gradients.memory.(compressor).Steps(), w), tensors)
 	}
@@ -381,9 +398,12 @@ func (r *reducer) tensors(rest func(to, own array.Array)) (all []compress.Tensor
 	gs := r.gradients
 	for _, p := range gs.slots {
 		own, to := gs.own().at(p), gs.means().at(p)
-		if r.inFlight.weights.Mine == 0 {
+		switch {
+		case r.inFlight.weights.Mine == 0:
 			own.Zero()
-		} else {
+		case gs.scaled.is:
+			own = gs.scaled.arena.at(p)
+		default:
 			own = gs.sumOf(&gs.each[p.param])
 		}
 		if to.F32 == nil {

@@ -93,6 +93,7 @@ func (l *rounds) begin() error {
 	if err != nil {
 		return err
 	}
+	outer.SetBound(a.reducer.bound)
 	l.sums = make([]float64, len(a.reducer.trailer.metrics))
 	l.means = make([]float64, len(l.sums))
 	l.outer = outer
@@ -289,6 +290,10 @@ func (l *rounds) reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weight
 	if err := c.With(nil).AllReduce(ctx, allreduce.Of(l.means), allreduce.Sum); err != nil {
 		return err
 	}
+	w, err := a.reducer.withoutBounded(ctx, c, w, func(i int) float64 { return l.sums[i] }, l.means)
+	if err != nil {
+		return err
+	}
 	if a.rider != nil {
 		if err := a.rider.Reduce(ctx, c, w); err != nil {
 			return err
@@ -301,21 +306,25 @@ func (l *rounds) reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weight
 }
 
 // shareOptimizer broadcasts the optimizer state of rank 0, so that all peers can save the same
-// bytes. That of any other peer would do as well.
-func (l *rounds) shareOptimizer(ctx context.Context, c *allreduce.Comm) (err error) {
-	if c.Rank() == 0 {
+// bytes. That of any other peer does as well, and takes its place if rank 0 is bounded.
+func (l *rounds) shareOptimizer(ctx context.Context, c *allreduce.Comm) error {
+	root, err := l.adapter.reducer.firstUnbounded(ctx, c)
+	if err != nil {
+		return err
+	}
+	if c.Rank() == root {
 		if l.nextOptimizer, err = l.adapter.saveOptimizer(); err != nil {
 			return err
 		}
 	}
 	length := []uint64{uint64(len(l.nextOptimizer))}
-	if err := c.Broadcast(ctx, allreduce.Of(length), 0); err != nil {
+	if err := c.Broadcast(ctx, allreduce.Of(length), root); err != nil {
 		return err
 	}
-	if c.Rank() > 0 {
+	if c.Rank() != root {
 		l.nextOptimizer = make([]byte, length[0])
 	}
-	return c.Broadcast(ctx, allreduce.Of(l.nextOptimizer), 0)
+	return c.Broadcast(ctx, allreduce.Of(l.nextOptimizer), root)
 }
 
 // apply updates the weights with the result of the round.

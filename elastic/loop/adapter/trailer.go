@@ -4,6 +4,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic"
 )
 
@@ -82,7 +83,7 @@ func (t *trailer) pack(gs *gradients, w elastic.Weights, redo bool) {
 	t.tuning.put(t.shared())
 	if w.Mine > 0 {
 		for i, p := range t.scalars {
-			t.values[i] = gs.sumOf(&gs.each[p]).At(0) / w.Total
+			t.values[i] = gs.scaled.of(gs.sumOf(&gs.each[p]).At(0)) / w.Total
 		}
 		for i, m := range t.metrics {
 			t.values[len(t.scalars)+i] = m.sum / w.Total
@@ -92,6 +93,17 @@ func (t *trailer) pack(gs *gradients, w elastic.Weights, redo bool) {
 		t.values[len(t.values)-1] = 1
 	}
 }
+
+// into returns the all-reduce of the vector.
+func (t *trailer) into() allreduce.Into {
+	return allreduce.Into{To: allreduce.Of(t.values), From: allreduce.Of(t.values), By: 1}
+}
+
+// sum returns metric i, summed over this peer's passes.
+func (t *trailer) sum(i int) float64 { return t.metrics[i].sum }
+
+// means returns the part of the vector that holds the metrics.
+func (t *trailer) means() []float64 { return t.values[len(t.scalars):][:len(t.metrics)] }
 
 // shared returns the part of the vector that holds the hyperparameters.
 func (t *trailer) shared() []float64 {

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -102,6 +103,7 @@ func remarks(answers []runs.Answer) (all []string) {
 	if view := runs.NewestView(answers); len(view) > 0 && !slices.ContainsFunc(view, dialable) {
 		all = append(all, noneDialable)
 	}
+	all = append(all, bounded(answers)...)
 	for _, s := range slow(answers) {
 		all = append(all, s.String())
 	}
@@ -174,6 +176,20 @@ func describeSplit(answers []runs.Answer) string {
 		what = "the group has fallen apart"
 	}
 	return fmt.Sprintf("%s: of %s, %s", what, console.Count(len(answers), "worker"), strings.Join(parts, ", "))
+}
+
+// bounded returns a remark on each peer whose contributions were scaled down, with the largest count that any reports.
+func bounded(answers []runs.Answer) (all []string) {
+	steps := map[string]uint64{}
+	for _, a := range answers {
+		for id, n := range a.Bounded {
+			steps[id] = max(steps[id], n)
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(steps)) {
+		all = append(all, fmt.Sprintf("%s contributed far more than the others: it was bounded in %s (see -robust)", id, console.Count(int(steps[id]), "step")))
+	}
+	return all
 }
 
 // slow lists the peers that any peer reports as slow, each once.

@@ -94,3 +94,15 @@ func TestColumnsAreInTheManual(t *testing.T) {
 		}
 	}
 }
+
+// A peer that was bounded gets a remark, with the count of the peer that has seen most.
+func TestStatusOfABoundedPeer(t *testing.T) {
+	all := []runs.Answer{{Status: elastic.Status{Epoch: 1}}, {Status: elastic.Status{Epoch: 1}}}
+	if got := remarks(all); len(got) > 0 {
+		t.Errorf("remarks on a healthy run: %q", got)
+	}
+	all[0].Bounded, all[1].Bounded = map[string]uint64{"p7": 12}, map[string]uint64{"p7": 3}
+	if got := remarks(all); len(got) != 1 || !strings.HasPrefix(got[0], "p7 ") || !strings.Contains(got[0], "bounded in 12 steps") {
+		t.Errorf("the remarks are %q", got)
+	}
+}

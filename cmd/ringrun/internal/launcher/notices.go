@@ -65,6 +65,8 @@ func (n *notices) report(i int, r event.Event) {
 		}
 	case event.Travels, event.Spoiled:
 		n.once(r.For, "%s", r.For)
+	case event.Bounded:
+		n.once(r.For, "%s", n.named(r.For))
 	case event.Diverged:
 		n.once(r.Error, "%s", r.Error)
 	case event.Behind:

@@ -1,0 +1,284 @@
+package elastic
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/allreduce/compress"
+	"github.com/ringrun/ringrun/elastic/event"
+	"github.com/ringrun/ringrun/elastic/internal/bound"
+	"github.com/ringrun/ringrun/elastic/internal/session"
+	"github.com/ringrun/ringrun/membership"
+)
+
+// This file checks what peers contribute to a step: a Bound scales down a gradient that is far larger than the
+// others, Sites says who votes where the median replaces the mean, and NotFinite and Spoiled deal with NaNs.
+
+// A Bound keeps a peer whose gradients are far too large from spoiling the model; see Config.Robust. Mean and the
+// adapters have one. A program with its own Commit has one for each model, and uses it so, on all peers alike:
+//
+//	reduce:  by := b.Measure(c, w, squaredNorm)
+//	         wait := b.StartNorms(c)
+//	         … sum by × gradient, and call wait …
+//	         if by, again := b.Judge(); again {
+//	                 … sum by × gradient …
+//	         }
+//	apply:   b.Keep()
+//
+// by is 1 on a healthy peer. If it is 0 the peer sends zeros, since its gradient may not be finite. The zero Bound
+// does nothing, and so does any with -robust off.
+type Bound struct {
+	g       *Group
+	history bound.History
+	verdict bound.Verdict
+
+	// Of the step in progress.
+	peers []membership.Peer // of the view; a peer that is left out of the step has no report
+	rank  int               // among these
+	by    float64
+	mine  []float32        // this peer's report, and zeros
+	all   []float32        // the sum of those
+	norms []allreduce.Into // from mine to all; empty if the step is not judged
+}
+
+// NewBound returns a Bound for the gradients of one model.
+func NewBound(g *Group) *Bound {
+	if g == nil || g.cfg.Robust == "off" {
+		return new(Bound)
+	}
+	return &Bound{g: g}
+}
+
+// Held reports whether this peer is bounded step after step. It must then send nothing before Measure, as it
+// otherwise may (see Group.Early).
+func (b *Bound) Held() bool { return b.history.Held() }
+
+// Measure begins an attempt to reduce a step, and returns the factor for this peer's gradient. squaredNorm returns
+// that of the gradient, as allreduce.SquaredNorm does; it is called only if there are other peers.
+func (b *Bound) Measure(c *allreduce.Comm, w Weights, squaredNorm func() float64) (by float64) {
+	if b.by, b.norms = 1, b.norms[:0]; b.g == nil || c.Size() == 1 {
+		return 1
+	}
+	view, id := &b.g.sharedIn, b.g.sharedAs
+	b.peers, b.rank = view.Peers, view.Rank(id)
+	if n := bound.SlotLen * len(b.peers); n != len(b.mine) {
+		b.mine, b.all = make([]float32, n), make([]float32, n)
+	}
+	slot, by := b.history.Report(bound.Contribution{
+		Norm: math.Sqrt(squaredNorm()), Share: w.Mine * float64(c.Size()) / w.Total,
+		Guest: membership.GuestOf(id) != "", First: b.g.Steps() == 0,
+	})
+	clear(b.mine)
+	copy(b.mine[bound.SlotLen*b.rank:], slot[:])
+	b.by, b.norms = by, append(b.norms, allreduce.Into{To: allreduce.Of(b.all), From: allreduce.Of(b.mine), By: 1})
+	return by
+}
+
+// Norms returns what the peers must sum, without a lossy codec, between Measure and Judge: one small vector, or none.
+// It can share a collective with the gradients: see Comm.SumEach and allreduce.StartWith.
+func (b *Bound) Norms() []allreduce.Into { return b.norms }
+
+// StartNorms starts to sum Norms, and returns a function that waits for the result.
+func (b *Bound) StartNorms(c *allreduce.Comm) (wait func(context.Context) error) {
+	if len(b.norms) == 0 {
+		return func(context.Context) error { return nil }
+	}
+	return c.With(nil).StartSum(b.norms[0]).Wait
+}
+
+// Judge reports, with the same answer on all peers, whether the gradients must be summed again, and with which
+// factor for this peer's.
+func (b *Bound) Judge() (by float64, again bool) {
+	if len(b.norms) == 0 {
+		return 1, false
+	}
+	b.verdict.Judge(b.all)
+	return b.verdict.By(b.rank, b.by), b.verdict.Again
+}
+
+// Finite reports, after Judge, whether the norms prove that the sum is finite. All peers get the same answer.
+func (b *Bound) Finite() bool { return len(b.norms) > 0 && b.verdict.Finite && b.g.Choice().Exact() }
+
+// Bounded reports, after Judge, whether this peer's gradient is scaled down, and whether that of any peer is.
+func (b *Bound) Bounded() (mine, anyones bool) {
+	all := b.bounded()
+	return slices.ContainsFunc(all, func(e bound.Excess) bool { return e.Rank == b.rank }), len(all) > 0
+}
+
+func (b *Bound) bounded() []bound.Excess {
+	if len(b.norms) == 0 {
+		return nil
+	}
+	return b.verdict.Bounded
+}
+
+// Keep commits the step, so that one that is reduced again after a broken ring counts once. Every peer counts and
+// reports those that were bounded: the launcher of a guest is not that of the owner.
+func (b *Bound) Keep() {
+	if len(b.norms) == 0 {
+		return
+	}
+	b.history = b.history.After(&b.verdict, b.rank)
+	for _, e := range b.bounded() {
+		id, steps := b.peers[e.Rank].ID, b.g.sampler.Steps
+		if n := b.g.monitor.Bounded(id, steps); isPowerOfTen(n) {
+			text := fmt.Sprintf("step %d: %s", steps+1, describeExcess(id, e.Times, n))
+			b.g.emit(event.Event{Kind: event.Bounded, Steps: steps, Peers: []string{id}, For: text})
+			b.g.monitor.Warn(text)
+		}
+	}
+}
+
+func describeExcess(id string, times float64, steps int) string {
+	what := fmt.Sprintf("%.4g times as large as those of the others, and was scaled down", times)
+	if math.IsInf(times, 0) {
+		what = "not finite, and was left out"
+	}
+	if steps > 1 {
+		what += fmt.Sprintf(" (%d steps so far)", steps)
+	}
+	return fmt.Sprintf("the contribution of %s was %s. Look at its data and its host; -robust off takes it as it is", id, what)
+}
+
+// scaled returns x times a factor of a Bound, and does not change x.
+func scaled[T float32 | float64](x []T, by float64) []T {
+	if by == 1 {
+		return x
+	}
+	to := make([]T, len(x))
+	if by > 0 {
+		allreduce.Combine([]allreduce.Vector{allreduce.Of(to)}, []allreduce.Vector{allreduce.Of(x)}, by)
+	}
+	return to
+}
+
+// Median reports whether rounds of local steps are to end with the median of the Sites, as those of package local do.
+func (b *Bound) Median() bool { return b.g != nil && b.g.cfg.Robust == "median" }
+
+// leastSites is the least number of values whose median is not moved by one of them.
+const leastSites = 3
+
+// Sites names the site of each rank, for the median. All peers call it inside the reduce function of Commit, and get
+// the same answer. The peers of a guest are one site. Those of the owner are grouped in the first way that makes three
+// sites in all: by sites that are far apart, by hosts, or not at all.
+func (b *Bound) Sites(ctx context.Context, c *allreduce.Comm) ([]string, error) {
+	told, err := c.Gather(ctx, b.g.session.Site())
+	if err != nil {
+		return nil, err
+	}
+	view := b.g.sharedIn
+	return chooseSites(ids(view), session.Sites(told), b.g.session.Hosts(view)), nil
+}
+
+func chooseSites(ids, far, hosts []string) (sites []string) {
+	for _, places := range [][]string{far, hosts, ids} {
+		sites = sites[:0]
+		for rank, place := range places {
+			if guest := membership.GuestOf(ids[rank]); guest != "" {
+				place = "\x00" + guest // which no host is called
+			}
+			sites = append(sites, place)
+		}
+		if len(slices.Compact(slices.Sorted(slices.Values(sites)))) >= leastSites {
+			break
+		}
+	}
+	return sites
+}
+
+// checkMedian refuses the median with a compression method, whose peers never see each other's contributions.
+func (c Config) checkMedian() error {
+	if choice, err := compress.NewChoice(c.Codec, nil); c.Robust != "median" || err != nil || !choice.Carries() {
+		return nil
+	}
+	return fmt.Errorf("elastic: -robust median does not work with -codec %s, which holds back a part of each contribution: use -codec raw, half or int8, or -robust bound", c.Codec)
+}
+
+// NotFinite finds the peers that caused a NaN or an infinity in a reduced sum. It is for adapters, the
+// packages that connect a framework to a Group. All peers call it inside the reduce function of Commit; own
+// names the tensor that was not finite on this peer, or is empty. It returns a sentence that names the peers
+// and the tensor. With a nil communicator it considers this peer alone.
+func NotFinite(ctx context.Context, g *Group, c *allreduce.Comm, own string) (string, error) {
+	mine := ""
+	if own != "" {
+		mine = g.id() + "\n" + own
+	}
+	all := [][]byte{[]byte(mine)}
+	if c != nil {
+		var err error
+		if all, err = c.Gather(ctx, all[0]); err != nil {
+			return "", err
+		}
+	}
+	part, who := "", []string{}
+	for _, b := range all {
+		if id, named, ok := strings.Cut(string(b), "\n"); ok {
+			part = cmp.Or(part, named) // the first peer's tensor suffices
+			who = append(who, id)
+		}
+	}
+	if len(who) == 0 {
+		return "the sum of all gradients was not finite, though those of each peer were: they are too large", nil
+	}
+	if n := len(who); n > 3 {
+		who = append(who[:2], fmt.Sprintf("%d more peers", n-2))
+	}
+	return fmt.Sprintf("%s on %s was not finite", part, strings.Join(who, ", ")), nil
+}
+
+// whoseNotFinite is NotFinite for Mean, if the mean is not finite.
+func whoseNotFinite[T float32 | float64](ctx context.Context, g *Group, c *allreduce.Comm, mean, gradient []T) (string, error) {
+	if finite(mean) {
+		return "", nil
+	}
+	own := ""
+	if !finite(gradient) {
+		own = "the gradient"
+	}
+	return NotFinite(ctx, g, c, own)
+}
+
+func finite[T float32 | float64](x []T) bool {
+	var a, b, c, d T // x-x is 0 for a finite x and NaN otherwise, and NaN propagates
+	for ; len(x) >= 4; x = x[4:] {
+		a, b, c, d = a+(x[0]-x[0]), b+(x[1]-x[1]), c+(x[2]-x[2]), d+(x[3]-x[3])
+	}
+	for _, v := range x {
+		a += v - v
+	}
+	return a+b+c+d == 0
+}
+
+// maxUndone is how many steps in a row may be undone before training fails.
+const maxUndone = 10
+
+// Spoiled reports a step whose gradients were not finite. Adapters call it in apply: why comes from NotFinite,
+// and undone is how many steps in a row were undone for that reason. It returns an error after more than 10.
+func Spoiled(g *Group, why string, undone int) error {
+	g.spoiled++
+	text := fmt.Sprintf("step %d: %s", g.sampler.Steps+1, why)
+	if undone > 0 {
+		text += ", and the step changes nothing"
+	}
+	g.Observe("steps with gradients not finite", float64(g.spoiled))
+	if undone > maxUndone {
+		return incompatible{fmt.Errorf("elastic: %d steps in a row have changed nothing: %s. Look at the samples, and for a learning rate that is too large", undone, text)}
+	}
+	if isPowerOfTen(g.spoiled) {
+		g.emit(event.Event{Kind: event.Spoiled, Steps: g.sampler.Steps, For: text})
+		g.monitor.Warn(text)
+	}
+	return nil
+}
+
+func isPowerOfTen(times int) bool {
+	for times >= 10 && times%10 == 0 {
+		times /= 10
+	}
+	return times == 1
+}
