@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync/atomic"
 
 	"github.com/cespare/xxhash/v2"
 	"github.com/ringrun/ringrun/allreduce"
@@ -19,7 +18,6 @@ import (
 	"github.com/ringrun/ringrun/elastic/internal/stats"
 	"github.com/ringrun/ringrun/elastic/internal/transfer"
 	"github.com/ringrun/ringrun/membership"
-	"github.com/ringrun/ringrun/ring"
 	"github.com/zeebo/xxh3"
 )
 
@@ -433,53 +431,6 @@ func (p plan) samplerPeers(all []status) []sampler.Peer {
 		peers[r] = sampler.Peer{HasGradient: p.KeepsGradient[r], Positions: s.Positions, AssignedTo: s.AssignedTo, SplitsShards: s.SplitsShards, ShardTime: s.ShardTime}
 	}
 	return peers
-}
-
-// A peer's loop may end before the others, by early stopping or because it has fewer batches. Then that
-// peer wants to end the run while the others want to reduce, and the communicator breaks with a mismatch. In
-// the next generation the statuses show whose loop has ended. These peers leave, and the others finish the
-// step. If no loop has ended the programs differ, and all fail with the error of the communicator. Guests yield to the
-// owner: they fail first, and they end when the loops of all the owner's peers have.
-
-// errAlone reports that this peer's loop has ended, and the others go on.
-var errAlone = errors.New("elastic: the loop of this peer has ended before those of the others")
-
-// settleMismatch returns this peer's error after a mismatch in the previous generation, or nil. own is the
-// error of this peer's communicator; it is cleared.
-func settleMismatch(all []status, rank int, own *atomic.Pointer[error]) error {
-	mismatch, stopped, saving, calls := "", 0, 0, false
-	for _, s := range all {
-		mismatch = cmp.Or(mismatch, s.Clash)
-		calls = calls || s.Call != all[0].Call
-		if s.Stopped {
-			stopped++
-		}
-		if s.Saving {
-			saving++
-		}
-	}
-	if mismatch == "" {
-		return nil
-	}
-	why := own.Swap(nil)
-	guests := slices.ContainsFunc(all, func(s status) bool { return s.guest })
-	ownerGoesOn := slices.ContainsFunc(all, func(s status) bool { return !s.guest && !s.Stopped })
-	ownerStopped := !ownerGoesOn && slices.ContainsFunc(all, func(s status) bool { return !s.guest })
-	switch {
-	case stopped == len(all), stopped == saving && calls: // or some have begun the next call of Shards, and the rest will follow
-		return nil
-	case ownerStopped && !all[rank].Stopped:
-		return incompatible{errors.New("elastic: the owner's loop has ended, and that of this guest has not: start it with the owner's options")}
-	case guests && !all[rank].guest && (stopped == 0 || ownerStopped):
-		return fmt.Errorf("%w: the program of a guest may differ: %s", ring.ErrBroken, mismatch)
-	case stopped == 0 && why != nil:
-		return *why
-	case stopped == 0:
-		return errors.New(mismatch)
-	case all[rank].Stopped:
-		return errAlone
-	}
-	return fmt.Errorf("%w: the loop of a peer has ended", ring.ErrBroken)
 }
 
 // checkResume fails if another run uses a peer's checkpoint folder, or if the peers would begin from scratch
