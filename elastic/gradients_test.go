@@ -147,10 +147,10 @@ func TestGuestThatIsNotFinite(t *testing.T) {
 	c := newCentring(t, 20, timesOn(2, 5, float32(math.NaN())))
 	c.config = func(i int, cfg *Config) {
 		if i == 1 {
-			cfg.Membership.ID += "@0123abcd"
+			asGuest(t, &cfg.Membership)
 		}
 	}
-	if loss, n := c.run(2); !(loss < 1.02) || n != centringSteps-5 || len(c.said) != 3 || !strings.Contains(c.said[0], "@0123abcd was not finite, and was left out") {
+	if loss, n := c.run(2); !(loss < 1.02) || n != centringSteps-5 || len(c.said) != 3 || !strings.Contains(c.said[0], " was not finite, and was left out") {
 		t.Errorf("the loss is %v times the least, %d steps are bounded, and it is said: %q", loss, n, c.said)
 	}
 }

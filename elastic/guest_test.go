@@ -130,3 +130,16 @@ func TestOwnerPrevails(t *testing.T) {
 		})
 	}
 }
+
+// asGuest replaces the secret of a peer by a guest's credential, which a peer of an earlier run with that secret gives.
+func asGuest(t *testing.T, m *membership.Config) {
+	n, err := membership.Start(t.Context(), membership.Config{Run: m.Run, Secret: m.Secret, Found: true})
+	if err == nil {
+		defer n.Close()
+		ticket, _ := membership.Invite(m.Secret, n.Run(), []string{n.Addr()}, membership.Invitation{Expires: time.Now().Add(time.Hour)})
+		m.Secret, _, err = ticket.Redeem(t.Context())
+	}
+	if err != nil {
+		t.Error(err)
+	}
+}

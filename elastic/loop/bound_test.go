@@ -7,10 +7,12 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/local"
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
+	"github.com/ringrun/ringrun/membership"
 )
 
 // A centring learns the centre of noisy points. Its loss is the mean squared distance to the points.
@@ -82,7 +84,7 @@ func (c centring) run(t *testing.T) (loss float64, all []centred) {
 	s.codec = c.codec
 	s.config = func(i int, cfg *elastic.Config) {
 		if cfg.Robust, cfg.Transport = c.robust, c.route; c.guest && i == c.peers-1 {
-			cfg.Membership.ID += "@0123abcd"
+			asGuest(t, &cfg.Membership)
 		}
 	}
 	var opts []Option
@@ -165,5 +167,18 @@ func TestMedian(t *testing.T) {
 				t.Errorf("the loss is %v times the least", loss)
 			}
 		})
+	}
+}
+
+// asGuest replaces the secret of a peer by a guest's credential, which a peer of an earlier run with that secret gives.
+func asGuest(t *testing.T, m *membership.Config) {
+	n, err := membership.Start(t.Context(), membership.Config{Run: m.Run, Secret: m.Secret, Found: true})
+	if err == nil {
+		defer n.Close()
+		ticket, _ := membership.Invite(m.Secret, n.Run(), []string{n.Addr()}, membership.Invitation{Expires: time.Now().Add(time.Hour)})
+		m.Secret, _, err = ticket.Redeem(t.Context())
+	}
+	if err != nil {
+		t.Error(err)
 	}
 }
