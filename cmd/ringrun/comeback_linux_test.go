@@ -175,7 +175,7 @@ func TestHomesAfterDrain(t *testing.T) {
 	alone := s.atHome[0].trainsAs(1)
 	s.cloud.ringrun("drain", "p0").ends(0, `^ringrun: no peer can be dialed: nobody can join`)
 	alone()
-	s.cloud.stops(s.atHome[0], s.inCloud)
+	over(s.atHome[0], s.inCloud)
 }
 
 // A laptop is closed at home, and opened in another network; later it changes networks while it is awake.
