@@ -49,13 +49,20 @@ func (n *Node) newControlClient() (*http.Client, error) {
 		if err != nil {
 			return nil, w, err
 		}
-		// A relay could answer in the place of the member at that address.
-		if n.Forgotten(w.ID) || slices.ContainsFunc(n.members(), func(p Peer) bool { return p.Addr == addr && GuestOf(p.ID) != GuestOf(w.ID) }) {
+		if !n.mayAnswer(w.ID, addr) {
 			s.Close()
 			return nil, w, fmt.Errorf("it is %q that answers at %s", w.ID, addr)
 		}
 		return s, w, nil
 	}), nil
+}
+
+// mayAnswer reports whether a peer may get a request that is sent to an address. A guest that relays could answer in
+// the place of another, so it must be the member there, once this peer has a view.
+func (n *Node) mayAnswer(id, addr string) bool {
+	guest, all := GuestOf(id), n.members()
+	there := slices.ContainsFunc(all, func(p Peer) bool { return p.Addr == addr && GuestOf(p.ID) == guest })
+	return !n.Forgotten(id) && (guest == "" || there || len(all) == 0)
 }
 
 func controlClient(t *tls.Config, open func(ctx context.Context, addr string, kind byte) (net.Conn, hello.Welcome, error)) *http.Client {

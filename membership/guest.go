@@ -2,16 +2,20 @@ package membership
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/base64"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/ringrun/ringrun/membership/internal/hello"
 	"github.com/ringrun/ringrun/membership/internal/trust"
 	"go.uber.org/zap"
 )
@@ -75,7 +79,7 @@ func (n *Node) Forget(ctx context.Context, guest string) error {
 	if err := n.ledger().Forget(guest, present); err != nil {
 		return fmt.Errorf("membership: %w", err)
 	}
-	n.gossip.compare(ctx, others)
+	n.gossip.port.compare(ctx, others)
 	return n.ledger().Forget(guest, present) // with the uses that other peers have given out until now
 }
 
@@ -114,36 +118,54 @@ func (n *Node) compareUses() {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), compareTimeout)
 	defer cancel()
-	n.gossip.compare(ctx, owners)
+	n.gossip.port.compare(ctx, owners)
 }
 
-// compare exchanges the state of gossip, which includes the ledger, with the members at some addresses. It returns
-// when all have answered or failed, or ctx ends.
-func (g *gossip) compare(ctx context.Context, addrs []string) {
-	if !g.begin() {
-		return
+// compare exchanges ledgers with the members at some addresses, and returns when all have answered or failed, or ctx
+// ends. Each merges before it answers, which memberlist's exchange does not promise.
+func (p *port) compare(ctx context.Context, addrs []string) {
+	var asking sync.WaitGroup
+	defer asking.Wait()
+	room := make(chan struct{}, maxCompared)
+	for _, addr := range addrs {
+		room <- struct{}{}
+		asking.Go(func() {
+			defer func() { <-room }()
+			s, _, err := p.relay.Dial(ctx, addr, hello.Ledger)
+			if err == nil {
+				defer s.Close()
+				err = hello.Within(ctx, s, func() error { return cmp.Or(p.writeLedger(s), p.readLedger(s)) })
+			}
+			if err != nil {
+				p.log.Debug("gossip: the ledger was not compared", zap.String("with", addr), zap.Error(err))
+			}
+		})
 	}
-	done := make(chan struct{})
-	go func() { // memberlist's Join takes no context
-		defer g.running.Done()
-		defer close(done)
-		var asking sync.WaitGroup
-		room := make(chan struct{}, maxCompared)
-		for _, addr := range addrs {
-			room <- struct{}{}
-			asking.Go(func() {
-				defer func() { <-room }()
-				if _, err := g.list.Join([]string{addr}); err != nil {
-					g.log.Debug("gossip: the ledger was not compared", zap.String("with", addr), zap.Error(err))
-				}
-			})
-		}
-		asking.Wait()
-	}()
-	select {
-	case <-done:
-	case <-ctx.Done():
+}
+
+// maxLedger bounds a ledger on a stream, where it is sealed and follows its size in 4 bytes.
+const maxLedger = 16 << 20
+
+func (p *port) writeLedger(w io.Writer) error {
+	sealed := p.self.Seal(forLedger, p.self.Ledger.Encode())
+	_, err := w.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(sealed))), sealed...))
+	return err
+}
+
+func (p *port) readLedger(r io.Reader) error {
+	var size uint32
+	if err := binary.Read(r, binary.BigEndian, &size); err != nil {
+		return err
 	}
+	sealed, err := io.ReadAll(io.LimitReader(r, min(int64(size), maxLedger)))
+	if err != nil {
+		return err
+	}
+	_, _, entries, err := p.self.Open(sealed)
+	if err != nil {
+		return err
+	}
+	return p.self.Ledger.Merge(entries)
 }
 
 // evict asks for a view without the peers of forgotten guests. No member hears them any more, so they count as dead.

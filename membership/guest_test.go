@@ -290,7 +290,6 @@ func TestControlAnsweredByAnother(t *testing.T) {
 		if err != nil {
 			w.Fatal(err)
 		}
-		owners[0].call(func(l *loop) { l.stopWatching() }) // so that p1 stays in the view
 		owners[1].Close()
 		serve := http.HandlerFunc(func(http.ResponseWriter, *http.Request) { w.Error("the guest has got the request") })
 		p, err := listen(w.config(Config{ID: "g", Secret: secret, Bind: owners[1].Addr(), Control: serve}).withDefaults())

@@ -186,6 +186,10 @@ func (p *port) serve(c net.Conn, stranger *strangers.Stranger) {
 		}
 	case hello.Service:
 		p.serveService(s)
+	case hello.Ledger:
+		if p.readLedger(s) == nil {
+			_ = p.writeLedger(s) // the dialer notices
+		}
 	case hello.Stream:
 		select {
 		case p.streams <- s: // memberlist sets a deadline of its own
@@ -218,8 +222,9 @@ func (p *port) receive(s net.PacketConn) {
 // The kinds of packets. Each is signed by its sender and encrypted; see trust.Keys.Seal. memberlist does not say
 // who has sent a message, so those for the node bypass it.
 const (
-	forList = 'l' // a packet of memberlist
-	forNode = 'n' // a message of the agreement, or a packet to relay
+	forList   = 'l' // a packet of memberlist
+	forNode   = 'n' // a message of the agreement, or a packet to relay
+	forLedger = 'g' // a ledger, which comes only over a stream
 )
 
 // Deliver opens a packet and hands it on. Before memberlist runs the packet is dropped: it is meant
