@@ -10,9 +10,12 @@ import (
 	"io"
 	"iter"
 	"os"
+	"os/user"
 	"strings"
 	"unicode"
 
+	"golang.org/x/text/encoding/htmlindex"
+	"golang.org/x/text/encoding/ianaindex"
 	utf "golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
 )
@@ -23,6 +26,40 @@ func Reader(r io.Reader) io.Reader {
 	b := bufio.NewReader(r)
 	head, _ := b.Peek(4) // an error comes again with the first Read
 	return transform.NewReader(b, transform.Chain(decoder(head), newlines{}))
+}
+
+// Decode converts r to UTF-8 from an encoding that cannot be detected. It has the name by which browsers know it,
+// such as windows-1252, latin1, koi8-r, shift_jis or macintosh, or by which IANA does, such as cp850.
+func Decode(r io.Reader, encoding string) (io.Reader, error) {
+	e, err := htmlindex.Get(encoding)
+	if err != nil {
+		e, _ = ianaindex.IANA.Encoding(encoding) // nil if it has no decoder
+	}
+	if e == nil {
+		return nil, fmt.Errorf("%q is no known encoding, as windows-1252, windows-1251, koi8-r, shift_jis, gbk and macintosh are", encoding)
+	}
+	return transform.NewReader(r, utf.BOMOverride(e.NewDecoder())), nil
+}
+
+// Path replaces a leading ~ or ~user by the home folder, as shells do except in -flag=~/x and in files. If that
+// folder is not known the error says so, lest a folder called ~ be made.
+func Path(s string) (string, error) {
+	rest, is := strings.CutPrefix(s, "~")
+	if !is {
+		return s, nil
+	}
+	name := rest[:strings.IndexAny(rest+"/", "/"+string(os.PathSeparator))]
+	if name == "" {
+		home, err := os.UserHomeDir()
+		if err != nil {
+			return "", fmt.Errorf("%s: %w: write the whole path", s, err)
+		}
+		return home + rest, nil
+	}
+	if u, err := user.Lookup(name); err == nil {
+		return u.HomeDir + rest[len(name):], nil
+	}
+	return s, nil // a name that begins with ~
 }
 
 // MaxFile is the largest text that ReadFile accepts, in bytes: a hundred times the size of a

@@ -3,6 +3,7 @@ package input
 import (
 	"io"
 	"os"
+	"os/user"
 	"path/filepath"
 	"reflect"
 	"strings"
@@ -117,4 +118,43 @@ func FuzzReader(f *testing.F) {
 			t.Errorf("%q: %q", b, whole)
 		}
 	})
+}
+
+func TestDecode(t *testing.T) {
+	for _, tt := range []struct{ encoding, text, want string }{
+		{"Latin1", "gr\xf6\xdfe \x80", "größe €"},
+		{"koi8-r", "\xed\xc1\xcd\xc1", "Мама"},
+		{"cp850", "gr\x94\xe1e", "größe"},
+		{"windows-1252", "\ufeffgröße", "größe"}, // a byte-order mark knows better
+	} {
+		r, err := Decode(strings.NewReader(tt.text), tt.encoding)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got, err := ReadText(r); got != tt.want || err != nil {
+			t.Errorf("%q in %s: %q, %v; want %q", tt.text, tt.encoding, got, err, tt.want)
+		}
+	}
+	if _, err := Decode(nil, "ansi"); err == nil || !strings.Contains(err.Error(), "windows-1252") {
+		t.Errorf("an unknown name: %v", err)
+	}
+}
+
+func TestPath(t *testing.T) {
+	t.Setenv("HOME", "/home/a")
+	t.Setenv("USERPROFILE", "/home/a")
+	want := map[string]string{"~": "/home/a", "~/x/~": "/home/a/x/~", "./~": "./~", "~$draft.csv": "~$draft.csv", "": ""}
+	if me, err := user.Current(); err == nil && !strings.Contains(me.Username, `\`) {
+		want["~"+me.Username+"/x"] = me.HomeDir + "/x"
+	}
+	for s, want := range want {
+		if got, err := Path(s); got != want || err != nil {
+			t.Errorf("%q: %q, %v; want %q", s, got, err, want)
+		}
+	}
+	t.Setenv("HOME", "")
+	t.Setenv("USERPROFILE", "")
+	if got, err := Path("~/x"); err == nil {
+		t.Errorf("without a home folder: %q", got)
+	}
 }
