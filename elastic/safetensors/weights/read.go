@@ -28,34 +28,30 @@ func Read(path string, model []Tensor, opts ...Option) (Found, error) {
 // ReadFrom is like Read, for an open file.
 func ReadFrom(f *safetensors.File, model []Tensor, opts ...Option) (Found, error) {
 	o := newOptions(opts)
-	placed, err := o.place(model)
+	all, err := o.place(model)
 	if err != nil {
 		return Found{}, err
 	}
-	found := compare(f, placed)
-	wanted := slices.DeleteFunc(slices.Clone(model), func(t Tensor) bool { return slices.Contains(o.except, t.Name) })
-	nothing := len(wanted) > 0 && len(found.Missing) == len(wanted)
-	if !o.partly && len(found.Missing)+len(found.Unused) > 0 || nothing {
-		return found, found.mismatch(f)
-	}
-	sources := make([]*source, len(placed))
-	for i, p := range placed {
-		if p.except || slices.Contains(found.Missing, p.own.Name) {
-			continue
-		}
-		if sources[i], err = open(f, p.Name); err == nil {
-			err = p.fits(f, sources[i])
-		}
-		if err != nil {
+	found := compare(f, all)
+	both := slices.DeleteFunc(all, func(p placed) bool { return p.except || slices.Contains(found.Missing, p.own.Name) })
+	sources := make([]*source, len(both))
+	for i, p := range both { // first, since the scales of a form that is not read would only seem left over
+		if sources[i], err = open(f, p.Name); err != nil {
 			return found, err
 		}
 	}
-	for i, s := range sources {
-		if s == nil {
-			continue
+	nothing := len(both) == 0 && len(found.Missing) > 0
+	if !o.partly && len(found.Missing)+len(found.Unused) > 0 || nothing {
+		return found, found.mismatch(f)
+	}
+	for i, p := range both {
+		if err := p.fits(f, sources[i]); err != nil {
+			return found, err
 		}
-		if err := s.fill(placed[i].Tensor); err != nil {
-			return found, fmt.Errorf("%s: weight %q: %w", f.Name(), placed[i].Name, err)
+	}
+	for i, p := range both {
+		if err := sources[i].fill(p.Tensor); err != nil {
+			return found, fmt.Errorf("%s: weight %q: %w", f.Name(), p.Name, err)
 		}
 	}
 	return found, nil

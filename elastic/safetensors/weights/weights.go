@@ -32,6 +32,9 @@
 //
 //	w = np.zeros(shape, np.float32)
 //	w[np.unpackbits(bitmask, axis=-1, count=shape[-1], bitorder="little").reshape(shape) == 1] = compressed
+//
+// Of other programs, Read also takes I8 with one scale for all, for each row, for each column, or for equal
+// groups in a row. It refuses zero points, scales of blocks, and any whose shape has two meanings.
 package weights
 
 import (

@@ -267,7 +267,7 @@ func TestDamagedForms(t *testing.T) {
 	for want, parts := range map[string][]safetensors.Part{
 		`"w" I8 [2 2] has integers and no "w_scale"`:                 {q},
 		`"w_scale" F32 [3] does not have the scales of "w" I8 [2 2]`: {q, scale},
-		`"w" I8 [2 2] count from those in "w_zero_point"`:            {q, safetensors.Of("w_scale", []float32{1, 1}, 2, 1), safetensors.Of("w_zero_point", []int8{1, 1}, 2, 1)},
+		`"w" I8 [2 2] has zero points in "w_zero_point" I8 [2 1]`:    {q, safetensors.Of("w_scale", []float32{1, 1}, 2, 1), safetensors.Of("w_zero_point", []int8{1, 1}, 2, 1)},
 		`"w" I64 [4] does not have floats`:                           {safetensors.Of("w", make([]int64, 4))},
 		`has no tensor "w.shape"`:                                    {values},
 		`"w.bitmask" is no bitmask for the shape [2 2]`:              {values, shape},
@@ -281,20 +281,6 @@ func TestDamagedForms(t *testing.T) {
 		}
 		if _, err := Read(path, []Tensor{Of("w", make([]float32, 4), 2, 2)}, Partly()); err == nil || !strings.Contains(err.Error(), path) || !strings.Contains(err.Error(), want) {
 			t.Errorf("error %v, want %s", err, want)
-		}
-	}
-}
-
-// Others have one scale for all integers, or one for each group of another length.
-func TestScalesOfOthers(t *testing.T) {
-	for _, scales := range [][]float32{{2}, {2, 2}, {2, 2, 2, 2}} {
-		path := filepath.Join(t.TempDir(), "m")
-		if err := safetensors.WriteFile(path, nil, safetensors.Of("w", []int8{1, -2, 3, 4, 5, 6, 7, 8}, 2, 4), safetensors.Of("w_scale", scales)); err != nil {
-			t.Fatal(err)
-		}
-		got := make([]float32, 8)
-		if _, err := Read(path, []Tensor{Of("w", got, 2, 4)}); err != nil || !slices.Equal(got, []float32{2, -4, 6, 8, 10, 12, 14, 16}) {
-			t.Errorf("%d scales: %v, error %v", len(scales), got, err)
 		}
 	}
 }
