@@ -139,3 +139,14 @@ func TestTensorsBesideIntegers(t *testing.T) {
 		t.Errorf("a weight that is called like zero points: %v", err)
 	}
 }
+
+func TestSmallFloatsAreRefused(t *testing.T) {
+	for as, bits := range map[safetensors.Type]int{"F8_E4M3": 8, "F8_E5M2FNUZ": 8, "F6_E2M3": 6, "F4": 4} {
+		w := safetensors.Of("w", make([]uint8, 4*bits/8), 2, 2)
+		w.Type = as
+		_, err := readW(foreign(t, w, safetensors.Of("w_scale", []float32{1})), w.Shape)
+		if want := fmt.Sprintf(`"w" %s [2 2] has %d-bit floats, which are not read`, as, bits); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("error %v, want %s", err, want)
+		}
+	}
+}

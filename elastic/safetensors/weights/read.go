@@ -244,7 +244,11 @@ func openFloats(f *safetensors.File, name string) (*floats, error) {
 	}
 	t, _ := f.Tensor(name)
 	if floatSizes[t.Type] == 0 {
-		return nil, fmt.Errorf("%s: tensor %v does not have floats", f.Name(), t)
+		what := "does not have floats"
+		if kind, _, _ := strings.Cut(string(t.Type), "_"); kind[0] == 'F' { // F8_E4M3, F4 and the like
+			what = fmt.Sprintf("has %s-bit floats, which are not read", kind[1:])
+		}
+		return nil, fmt.Errorf("%s: tensor %v %s: save the model in bf16, f16 or f32", f.Name(), t, what)
 	}
 	return &floats{r: bufio.NewReaderSize(r, min(t.Len()*floatSizes[t.Type], 64<<10)), as: t.Type}, nil
 }
