@@ -60,8 +60,8 @@ func TestSafetensorsOfAGroup(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	if m := f.Metadata(); m["steps"] != "20" || len(m["order"]) != 64 || m["version"] == "" {
-		t.Errorf("metadata %v, want the steps, the order and the version", m)
+	if m := f.Metadata(); m["steps"] != "20" || len(m["order"]) != 64 || m["version"] == "" || m["format"] != "pt" {
+		t.Errorf("metadata %v, want the steps, the order, the version and the format", m)
 	}
 	if got := fmt.Sprint(f.Tensors()); got != `["w0" F32 [5 4] "b0" F32 [1 4] "w1" F32 [4 3] "b1" F32 [1 3] "s" F32 []]` {
 		t.Errorf("the file has %s", got)

@@ -56,7 +56,7 @@ func (t *trained) save(s settings, data *text) error {
 		return err
 	}
 	return t.Bridge.WriteSafetensors(s.Save, append(t.model.shape.inFile(), weights.In(s.Form),
-		weights.Note(alphabetKey, string(alphabet)), weights.Note("format", "pt"), bridge.Order(s.samples(data)))...)
+		weights.Note(alphabetKey, string(alphabet)), bridge.Order(s.samples(data)))...)
 }
 
 // readModelFile reads a model's shape and alphabet, but not its weights.

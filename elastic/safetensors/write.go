@@ -1,7 +1,8 @@
 // Package safetensors reads and writes the safetensors format, in which PyTorch, JAX and
 // others exchange models:
 //
-//	err := safetensors.WriteFile("m.safetensors", nil, safetensors.Of("w", w, 784, 128))
+//	metadata := map[string]string{"format": "pt"} // as the library transformers wants it
+//	err := safetensors.WriteFile("m.safetensors", metadata, safetensors.Of("w", w, 784, 128))
 //	…
 //	f, err := safetensors.Open("m.safetensors")
 //	w, err := safetensors.Elements[float32](f, "w")

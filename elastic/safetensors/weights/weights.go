@@ -151,7 +151,7 @@ type options struct {
 }
 
 func newOptions(opts []Option) options {
-	o := options{names: make(map[string]string), notes: make(map[string]string)}
+	o := options{names: make(map[string]string), notes: map[string]string{"format": "pt"}}
 	for _, opt := range opts {
 		opt(&o)
 	}
@@ -187,7 +187,8 @@ func Partly() Option { return func(o *options) { o.partly = true } }
 // In makes Write store the weights in a smaller Form.
 func In(f Form) Option { return func(o *options) { o.form = f } }
 
-// Note adds an entry to the file's metadata, which Read returns in Found.Metadata.
+// Note adds an entry to the file's metadata, which Read returns in Found.Metadata. The entry "format"
+// is "pt" unless another is noted: the library transformers refuses metadata without it.
 func Note(key, text string) Option { return func(o *options) { o.notes[key] = text } }
 
 // A placed tensor is named and shaped as in the file.

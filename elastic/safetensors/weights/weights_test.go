@@ -397,3 +397,16 @@ func TestWriteExcept(t *testing.T) {
 		t.Errorf("the file lacks %q, want the last weight alone; error %v", found.Missing, err)
 	}
 }
+
+// Every file tells its format, which is PyTorch's unless the program notes another.
+func TestFormatIsNoted(t *testing.T) {
+	model := []Tensor{Of("w", []float32{1}, 1)}
+	for _, tt := range []struct {
+		opts []Option
+		want string
+	}{{nil, "pt"}, {[]Option{Note("steps", "5")}, "pt"}, {[]Option{Note("format", "flax")}, "flax"}} {
+		if found, err := Read(write(t, model, tt.opts...), model); err != nil || found.Metadata["format"] != tt.want {
+			t.Errorf("metadata %v, error %v; want the format %s", found.Metadata, err, tt.want)
+		}
+	}
+}

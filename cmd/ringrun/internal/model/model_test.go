@@ -67,7 +67,8 @@ func TestForms(t *testing.T) {
 	write(t, dir, "i8", "i8", w)
 	write(t, dir, "kept", "keep=0.5", w)
 	expect(t, told(t, dir, "m"), `
-m: 10 parameters, f32, in 296 bytes
+m: 10 parameters, f32, in 312 bytes
+  format        pt
   "odd\x1b[2J"  `+strings.Repeat("x", 64)+`…
   steps         1500
 
@@ -75,21 +76,26 @@ NAME       TYPE  SHAPE  FROM  TO
 fc.weight  f32   [2 4]  -2    127
 fc.bias    f32   [2]    -1    0.5`)
 	expect(t, told(t, dir, "i8"), `
-i8: 10 parameters, i8 and f32, in 232 bytes
+i8: 10 parameters, i8 and f32, in 264 bytes
+  format  pt
 
 NAME       TYPE  SHAPE  FROM    TO
 fc.bias    f32   [2]    -1      0.5
 fc.weight  i8    [2 4]  -2.008  127`)
 	expect(t, told(t, dir, "kept"), `
-kept: 10 parameters, f32, of which 6 are left, in 394 bytes
+kept: 10 parameters, f32, of which 6 are left, in 426 bytes
+  format  pt
 
 NAME     TYPE          SHAPE  FROM  TO
 fc       f32,keep=0.5  [2 4]  0     127
 fc.bias  f32           [2]    -1    0.5`)
 	expect(t, told(t, dir, "i8", "kept", "i8"), `
-i8: 10 parameters, i8 and f32, in 232 bytes
-kept: 10 parameters, f32, of which 6 are left, in 394 bytes
-i8: 10 parameters, i8 and f32, in 232 bytes
+i8: 10 parameters, i8 and f32, in 264 bytes
+  format  pt
+kept: 10 parameters, f32, of which 6 are left, in 426 bytes
+  format  pt
+i8: 10 parameters, i8 and f32, in 264 bytes
+  format  pt
 
 kept, compared with i8:
 NAME       THERE     HERE                ELEMENTS  DIFFER BY UP TO
