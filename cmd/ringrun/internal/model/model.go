@@ -60,9 +60,9 @@ const quick = 256 << 20
 // A Report describes one file.
 type Report struct {
 	File       string            `json:"file"`
-	Parameters int64             `json:"parameters"`
-	Left       int64             `json:"left"`  // parameters that were not pruned
-	Types      []string          `json:"types"` // of the parameters, the most frequent first
+	Parameters int64             `json:"parameters"` // the elements of all Tensors, of any type
+	Left       int64             `json:"left"`       // parameters that were not pruned
+	Types      []string          `json:"types"`      // of the parameters, the most frequent first
 	Bytes      int64             `json:"bytes"`
 	Metadata   map[string]string `json:"metadata,omitempty"`
 	Tensors    []Tensor          `json:"tensors"`
@@ -108,14 +108,12 @@ func reportOn(f *safetensors.File, ranges bool) (r Report, err error) {
 	counts := make(map[string]int) // parameters of each type
 	for _, w := range weights.List(f) {
 		t := Tensor{Name: w.Name, Type: typeOf(w), Shape: w.Shape}
-		if w.Form != (weights.Form{}) {
-			name := strings.ToLower(string(w.Form.Type))
-			if counts[name] += w.Len(); !slices.Contains(r.Types, name) {
-				r.Types = append(r.Types, name)
-			}
-			r.Parameters += int64(w.Len())
-			r.Left += int64(math.Round(float64(w.Len()) * cmp.Or(w.Form.Keep, 1)))
+		name := strings.ToLower(string(w.Type))
+		if counts[name] += w.Len(); !slices.Contains(r.Types, name) {
+			r.Types = append(r.Types, name)
 		}
+		r.Parameters += int64(w.Len())
+		r.Left += int64(math.Round(float64(w.Len()) * cmp.Or(w.Form.Keep, 1)))
 		if ranges {
 			if t.Range, err = rangeOf(f, w); err != nil {
 				return r, err

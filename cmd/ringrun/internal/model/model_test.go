@@ -125,7 +125,7 @@ func TestForeignTensors(t *testing.T) {
 		raw("e4m3", "F8_E4M3", 4, 0x7e, 0xfe, 0x01, 0x7f), raw("e5m2", "F8_E5M2", 3, 0x7b, 0x81, 0xfc), raw("f4", "F4", 2, 0x12))
 	write("b", safetensors.Of("w", []float32{nan, 1, float32(math.Inf(-1))}), safetensors.Of("q", []int8{-3, 3}), safetensors.Of("ids", []int64{-1, 5, 6}))
 	expect(t, told(t, dir, "a"), `
-a: 5 parameters, f32, in 712 bytes
+a: 21 parameters, f32, f8_e4m3, i64, f8_e5m2, bool, i8 and f4, in 712 bytes
 
 NAME          TYPE     SHAPE  FROM        TO
 ids           i64      [2]    -1          5
@@ -140,8 +140,8 @@ e4m3          f8_e4m3  [4]    -448        448        1 infinite or NaN
 e5m2          f8_e5m2  [3]    -1.526e-05  5.734e+04  1 infinite or NaN
 f4            f4       [2]`)
 	expect(t, told(t, dir, "b", "a"), `
-b: 3 parameters, f32, in 214 bytes
-a: 5 parameters, f32, in 712 bytes
+b: 8 parameters, i64, f32 and i8, in 214 bytes
+a: 21 parameters, f32, f8_e4m3, i64, f8_e5m2, bool, i8 and f4, in 712 bytes
 
 a, compared with b:
 NAME          THERE    HERE         ELEMENTS  DIFFER BY UP TO

@@ -39,8 +39,12 @@ func printAll(w io.Writer, reports []Report) error {
 
 func (r Report) printHead(w io.Writer) {
 	fmt.Fprintf(w, "%s: %s parameter%s", r.File, grouped(r.Parameters), console.Either(int(r.Parameters), "", "s"))
-	if len(r.Types) > 0 {
-		fmt.Fprintf(w, ", %s", strings.Join(r.Types, " and "))
+	for i, name := range r.Types {
+		if i > 0 && i == len(r.Types)-1 {
+			fmt.Fprintf(w, " and %s", name)
+		} else {
+			fmt.Fprintf(w, ", %s", name)
+		}
 	}
 	if r.Left < r.Parameters {
 		fmt.Fprintf(w, ", of which %s are left", grouped(r.Left))
