@@ -366,7 +366,7 @@ func TestFilesAreChecked(t *testing.T) {
 		"-save DIR":                            "that is a folder",
 		"-form f8":                             `"f8" is no form of weights`,
 		"-load DIR/none":                       "no such file",
-		"-load DIR/x.bin":                      "x.bin: 3 bytes, want at least the 8",
+		"-load DIR/x.bin":                      "x.bin: this is no safetensors file",
 		"-load DIR/two.safetensors":            "two.safetensors: its last layer does not have the 10 outputs",
 		"-load DIR/gap.safetensors":            `gap.safetensors: layer "b" is [10 3], and where it stands a model of mnist has [10 2]`,
 		"-load DIR/none.safetensors -hidden 4": "none.safetensors has no layers",

@@ -204,7 +204,7 @@ func TestModel(t *testing.T) {
 		t.Fatal(err)
 	}
 	for args, want := range map[string]string{
-		"model": `no FILE`, "model " + text: `text: .*this is no safetensors file$`, "model " + filepath.Dir(dir): `is a folder`, "model " + path + " " + dir + "/none": `none: no such file`,
+		"model": `no FILE`, "model " + text: `text: this is no safetensors file`, "model " + filepath.Dir(dir): `is a folder`, "model " + path + " " + dir + "/none": `none: no such file`,
 	} {
 		status := 1
 		if args == "model" {

@@ -101,26 +101,16 @@ func New(r io.ReaderAt, size int64, name string) (*File, error) {
 }
 
 func parse(r io.ReaderAt, size int64, name string) (*File, error) {
-	head := make([]byte, min(size, 16))
-	if _, err := r.ReadAt(head, 0); err != nil && !errors.Is(err, io.EOF) {
+	n, err := headerLength(r, size)
+	if err != nil {
 		return nil, err
 	}
-	if what := otherFormat(head); what != "" {
-		return nil, errors.New(what)
-	}
-	if size < 8 {
-		return nil, fmt.Errorf("%d bytes, want at least the 8 that a safetensors file begins with", size)
-	}
-	n := binary.LittleEndian.Uint64(head)
-	if n > MaxHeader {
-		return nil, fmt.Errorf("a header of %d bytes, at most %d: this is no safetensors file", n, MaxHeader)
-	}
-	data := size - 8 - int64(n)
+	data := size - 8 - n
 	if data < 0 {
-		return nil, fmt.Errorf("%d bytes, but its header alone has %d: it has been cut off, or is no safetensors file", size, n)
+		return nil, fmt.Errorf("%d bytes, but its header alone has %d: it has been cut off", size, n)
 	}
 	text := make([]byte, n)
-	if _, err := io.ReadFull(io.NewSectionReader(r, 8, int64(n)), text); err != nil {
+	if _, err := io.ReadFull(io.NewSectionReader(r, 8, n), text); err != nil {
 		return nil, fmt.Errorf("read the header: %w", err)
 	}
 	h, err := parseHeader(text, data)
@@ -132,31 +122,6 @@ func parse(r io.ReaderAt, size int64, name string) (*File, error) {
 		f.add(location{e.Tensor, name, r, size - data + e.begin, e.end - e.begin})
 	}
 	return f, nil
-}
-
-// otherFormat returns a message if the file has the magic bytes of another well-known format. A header
-// length may begin with the same bytes, but is followed by a brace.
-func otherFormat(head []byte) string {
-	if len(head) > 8 && head[8] == '{' {
-		return ""
-	}
-	const pickle, page = "is a Python pickle: save the model with safetensors.torch.save_file", "is a web page: download the file that it is about"
-	for begin, what := range map[string]string{
-		"PK\x03\x04":      "is a zip file, as torch.save writes: save the model with safetensors.torch.save_file",
-		"\x80\x02":        pickle,
-		"\x80\x04":        pickle,
-		"\x80\x05":        pickle,
-		"\x89HDF":         "is an HDF5 file, as Keras writes: want safetensors",
-		"<!doctype":       page,
-		"<!DOCTYPE":       page,
-		"version https:/": "is only the pointer that Git LFS leaves: git lfs pull brings the file",
-		"GGUF":            "is a GGUF file, want safetensors",
-	} {
-		if bytes.HasPrefix(head, []byte(begin)) {
-			return what
-		}
-	}
-	return ""
 }
 
 func (f *File) add(p location) {
@@ -299,6 +264,9 @@ func openIndex(r io.ReadCloser, size int64, path string) (*File, error) {
 	}
 	names, err := parseIndex(b)
 	if err != nil {
+		if !bytes.HasPrefix(bytes.TrimSpace(b), []byte("{")) {
+			err = otherFormat(bytes.NewReader(b), int64(len(b)), b[:min(len(b), headLen)])
+		}
 		return nil, err
 	}
 	all := &File{name: path, metadata: make(map[string]string), places: make(map[string]location, len(names))}

@@ -144,40 +144,15 @@ func TestMalformedFiles(t *testing.T) {
 		{`{"w":` + w, 8, `its JSON: unexpected EOF`},
 		{`{"w":` + w + `}}`, 8, `its JSON: invalid character '}'`},
 		{`{"w":` + w + `} 5`, 8, `5 follows the JSON`},
-		{` {"w":` + w + `}`, 8, `its header begins with " {\"w\":{\"dt", want {`},
-		{`["w"]`, 0, `its header begins with "[\"w\"]"`},
+		{` {"w":` + w + `}`, 8, `this is no safetensors file: its 71 bytes begin with "7\x00`},
+		{`["w"]`, 0, `this is no safetensors file`},
 		{"{\"\xff\":" + w + `}`, 8, `its header is not UTF-8`},
-		{``, 0, `its header begins with ""`},
+		{``, 0, `this is no safetensors file`},
 	} {
 		_, err := parsed(fileOf(tt.header, make([]byte, tt.data)...))
 		if err == nil || !strings.HasPrefix(err.Error(), "m.safetensors: ") || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%s and %d bytes: error %v\nwant %s", tt.header, tt.data, err, tt.want)
 		}
-	}
-}
-
-func TestOtherFiles(t *testing.T) {
-	for text, want := range map[string]string{
-		"":                                   "0 bytes, want at least the 8",
-		"PK\x03\x04 and so on …":             "zip file, as torch.save writes: save the model with safetensors.torch.save_file",
-		"\x80\x02}q\x00(X\x01…":              "Python pickle",
-		"\x80\x04\x95…":                      "Python pickle",
-		"<!doctype html><html>":              "web page",
-		"\x89HDF\r\n\x1a\n":                  "HDF5",
-		"version https://git-lfs":            "git lfs pull",
-		"any other text":                     "this is no safetensors file",
-		"\x10\x00\x00\x00\x00\x00\x00\x00{}": "10 bytes, but its header alone has 16: it has been cut off",
-	} {
-		path := filepath.Join(t.TempDir(), "m")
-		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := Open(path); err == nil || !strings.HasPrefix(err.Error(), path+": ") || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q: error %v, want it to say %q", text, err, want)
-		}
-	}
-	if _, err := Open(t.TempDir()); err == nil || !strings.Contains(err.Error(), "is a folder") {
-		t.Errorf("a folder: error %v", err)
 	}
 }
 
