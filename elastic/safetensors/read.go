@@ -13,6 +13,8 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+
+	"github.com/ringrun/ringrun/membership/input"
 )
 
 // A File is an open safetensors file, or all files of a sharded model, which a JSON index lists. Open
@@ -36,8 +38,18 @@ type location struct {
 }
 
 // Open opens a file, or all files listed in an index such as model.safetensors.index.json. If path is a
-// directory, it opens the index in it or, if there is none, the only safetensors file.
+// directory, it opens the index in it or, if there is none, the only safetensors file. A leading ~ is the
+// home folder.
 func Open(path string) (*File, error) {
+	path, err := input.Path(path)
+	if err != nil {
+		return nil, err
+	}
+	return openPath(path)
+}
+
+// openPath takes a ~ literally, lest a name in an index lead out of its folder.
+func openPath(path string) (*File, error) {
 	if info, err := os.Stat(path); err == nil && info.IsDir() {
 		path = filepath.Join(path, fileIn(path))
 	}
@@ -283,7 +295,7 @@ func (f *File) openShards(files map[string]string) (err error) {
 	for _, name := range slices.Sorted(maps.Keys(files)) {
 		file := files[name]
 		if parts[file] == nil {
-			if parts[file], err = Open(filepath.Join(filepath.Dir(f.name), file)); err != nil {
+			if parts[file], err = openPath(filepath.Join(filepath.Dir(f.name), file)); err != nil {
 				return err
 			}
 			f.closers = append(f.closers, parts[file])

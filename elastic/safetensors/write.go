@@ -34,6 +34,8 @@ import (
 	"path/filepath"
 	"slices"
 	"unicode/utf8"
+
+	"github.com/ringrun/ringrun/membership/input"
 )
 
 // A Part is a tensor to be written. Its Write function is called once, and must write the
@@ -124,8 +126,12 @@ func WriteFile(path string, metadata map[string]string, parts ...Part) error {
 // Replace writes a file atomically: it writes and syncs a temporary file in the same directory,
 // and renames that to path. Until then a previous file stays intact. Several processes may write
 // the same path. If path is a symbolic link, its target is replaced; a device or a pipe is written
-// to directly.
+// to directly. A leading ~ is the home folder.
 func Replace(path string, write func(w io.Writer) error) error {
+	path, err := input.Path(path)
+	if err != nil {
+		return err
+	}
 	if to, err := filepath.EvalSymlinks(path); err == nil {
 		path = to
 	}

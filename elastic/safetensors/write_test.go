@@ -339,6 +339,31 @@ func TestIndex(t *testing.T) {
 	}
 }
 
+// A path may begin with ~, but a name in an index may not.
+func TestHomeFolder(t *testing.T) {
+	home := t.TempDir()
+	t.Setenv("HOME", home)
+	t.Setenv("USERPROFILE", home)
+	t.Chdir(t.TempDir())
+	if err := WriteFile("~/m.safetensors", nil, Of("w", []int8{7})); err != nil {
+		t.Fatal(err)
+	}
+	for _, path := range []string{filepath.Join(home, "m.safetensors"), "~/m.safetensors", "~"} {
+		f, err := Open(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		same[int8](t, f, "w", 7)
+		f.Close()
+	}
+	if err := os.WriteFile("index.json", []byte(`{"weight_map":{"w":"~/m.safetensors"}}`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := Open("index.json"); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("an index that names a file in ~: error %v, want %v", err, os.ErrNotExist)
+	}
+}
+
 // Of what is accepted every tensor can be read, and it comes back from a file of ours.
 func FuzzParse(f *testing.F) {
 	f.Add(fileOf(`{"w":{"dtype":"F32","shape":[2],"data_offsets":[0,8]}}`, make([]byte, 8)...))
