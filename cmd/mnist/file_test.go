@@ -323,6 +323,57 @@ func TestModelOfKeras(t *testing.T) {
 	agrees(t, path, []dense{first, last})
 }
 
+// Weights and biases find each other under the names that frameworks and people give them.
+func TestOrdinaryNames(t *testing.T) {
+	t.Parallel()
+	var layers []dense
+	for _, size := range [][2]int{{12, imageBytes}, {12, 12}, {12, 12}, {classes, 12}} {
+		l := dense{out: size[0]}
+		for i := range size[0] * size[1] {
+			l.weight = append(l.weight, float32(math.Sin(float64(7*i+len(layers))))/8)
+		}
+		for i := range size[0] {
+			l.bias = append(l.bias, float32(i+len(layers))/16)
+		}
+		layers = append(layers, l)
+	}
+	numbered := []string{"1", "2", "9", "10"}
+	keras := []string{"dense", "dense_1", "dense_2", "dense_3"}
+	for _, tt := range []struct {
+		weight, bias string
+		layers       []string
+		biasShape    []int // with 0 for its length
+	}{
+		{"%s/kernel:0", "%s/bias:0", keras, []int{0}},
+		{"layers/%s/vars/0", "layers/%s/vars/1", keras, []int{0}},
+		{"%s_kernel", "%s_bias", keras, []int{0}},
+		{"%s/w", "%s/b", keras, []int{0}},
+		{"W%s", "b%s", numbered, []int{0}},
+		{"W%s", "B%s", numbered, []int{0, 1}},
+		{"w%s", "b%s", numbered, []int{1, 0}},
+		{"W_fc%s", "b_fc%s", numbered, []int{0}},
+		{"weights.%s", "biases.%s", numbered, []int{0}},
+		{"layer%sWeights", "layer%sBias", numbered, []int{0}},
+		{"coefs_%s", "intercepts_%s", numbered, []int{0}},
+	} {
+		t.Run(tt.weight, func(t *testing.T) {
+			model := []weights.Tensor{weights.Of("optimizer/vars/2", layers[0].weight, 12, imageBytes)}
+			for i, l := range layers {
+				shape := slices.Clone(tt.biasShape)
+				shape[slices.Index(shape, 0)] = l.out
+				model = append(model, weights.Of(fmt.Sprintf(tt.bias, tt.layers[i]), l.bias, shape...),
+					weights.Of(fmt.Sprintf(tt.weight, tt.layers[i]), l.weight, l.out, len(l.weight)/l.out).Transposed())
+			}
+			slices.Reverse(model)
+			path := filepath.Join(t.TempDir(), "m.safetensors")
+			if err := weights.Write(path, model); err != nil {
+				t.Fatal(err)
+			}
+			agrees(t, path, layers)
+		})
+	}
+}
+
 func TestFilesAreChecked(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -344,6 +395,8 @@ func TestFilesAreChecked(t *testing.T) {
 	}
 	for name, all := range map[string][]safetensors.Part{
 		"orphan": {safetensors.Of("a.weight", make([]float32, classes*imageBytes), classes, imageBytes), safetensors.Of("b.bias", make([]float32, classes), classes)},
+		"blocks": {safetensors.Of("a.weight", make([]int8, classes*imageBytes), classes, imageBytes), safetensors.Of("a.weight_scale", make([]float32, 14), 2, 7)},
+		"norm":   {safetensors.Of("0.weight", make([]float32, classes*imageBytes), classes, imageBytes), safetensors.Of("1.weight", make([]float32, classes), classes)},
 		"flax":   {safetensors.Of("a.kernel", make([]float32, 3*3*8), 3, 3, 1, 8)},
 	} {
 		if err := safetensors.WriteFile(path(name+".safetensors"), nil, all...); err != nil {
@@ -359,20 +412,22 @@ func TestFilesAreChecked(t *testing.T) {
 	write("empty.csv", "# nothing\n")
 	write("x.bin", "\x01\x02\x03")
 	for args, want := range map[string]string{
-		"-predict":                             "-predict: no files",
-		"-predict x.png":                       "-predict needs -load",
-		"-form i8 -save m":                     `-form i8 needs -save with a name that ends in .safetensors, not "m"`,
-		"-save DIR/none/m":                     "-save DIR/none/m: stat DIR/none: no such file",
-		"-save DIR":                            "that is a folder",
-		"-form f8":                             `"f8" is no form of weights`,
-		"-load DIR/none":                       "no such file",
-		"-load DIR/x.bin":                      "x.bin: this is no safetensors file",
-		"-load DIR/two.safetensors":            "two.safetensors: its last layer does not have the 10 outputs",
-		"-load DIR/gap.safetensors":            `gap.safetensors: layer "b" is [10 3], and where it stands a model of mnist has [10 2]`,
-		"-load DIR/none.safetensors -hidden 4": "none.safetensors has no layers",
-		"-load DIR/hollow.safetensors":         `hollow.safetensors: tensor "a.weight" F32 [0 784] is no weight`,
-		"-load DIR/orphan.safetensors":         `orphan.safetensors: the bias of "b" belongs to no weight`,
-		"-load DIR/flax.safetensors":           `flax.safetensors: filters "a.kernel" are [3 3 1 8], want [out in 3 3]`,
+		"-predict":                                                "-predict: no files",
+		"-predict x.png":                                          "-predict needs -load",
+		"-form i8 -save m":                                        `-form i8 needs -save with a name that ends in .safetensors, not "m"`,
+		"-save DIR/none/m":                                        "-save DIR/none/m: stat DIR/none: no such file",
+		"-save DIR":                                               "that is a folder",
+		"-form f8":                                                `"f8" is no form of weights`,
+		"-load DIR/none":                                          "no such file",
+		"-load DIR/x.bin":                                         "x.bin: this is no safetensors file",
+		"-load DIR/two.safetensors":                               "two.safetensors: its last layer does not have the 10 outputs",
+		"-load DIR/gap.safetensors":                               `gap.safetensors: layer "b" is [10 3], and where it stands a model of mnist has [10 2]`,
+		"-load DIR/none.safetensors -hidden 4":                    "none.safetensors has no layers",
+		"-load DIR/hollow.safetensors":                            `hollow.safetensors: tensor "a.weight" F32 [0 784] is no weight`,
+		"-load DIR/orphan.safetensors":                            `orphan.safetensors: the bias of "b" belongs to no weight`,
+		"-load DIR/blocks.safetensors":                            `"a.weight_scale" F32 [2 7] does not have the scales of "a.weight"`,
+		"-load DIR/norm.safetensors":                              `tensor "1.weight" F32 [10] is no weight`,
+		"-load DIR/flax.safetensors":                              `flax.safetensors: filters "a.kernel" are [3 3 1 8], want [out in 3 3]`,
 		"-load DIR/nan.safetensors -predict DIR/light.csv":        "the model of -load computes NaN or infinity",
 		"-load DIR/m.safetensors -predict DIR/photo.heic":         "photo.heic: is a HEIC picture",
 		"-data DIR/archive.zip":                                   "archive.zip: is a ZIP archive: unpack it",

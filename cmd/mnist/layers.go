@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/ringrun/ringrun/elastic/safetensors"
@@ -22,8 +23,8 @@ type layer struct {
 	param      string // the parameters in the graph are called "w"+param and "b"+param
 	shape      []int
 	weight     string // the name of the weight tensor
+	bias       string // the name of the bias tensor; "" if there is none
 	transposed bool   // the file has it as [in, out]
-	noBias     bool
 	pruned     bool
 }
 
@@ -36,17 +37,23 @@ func (s shape) layers() []layer {
 	var all []layer
 	in, at := 1, 0
 	for i, n := range s.channels {
-		all = append(all, layer{name: fmt.Sprint(at), weight: fmt.Sprint(at, ".weight"), param: fmt.Sprint("c", i), shape: []int{n, in, 3, 3}})
+		all = append(all, sequential(at, fmt.Sprint("c", i), n, in, 3, 3))
 		in, at = n, at+3
 	}
 	if in = s.inputs(); len(s.channels) > 0 {
 		at++
 	}
 	for i, n := range append(slices.Clone(s.hidden), classes) {
-		all = append(all, layer{name: fmt.Sprint(at), weight: fmt.Sprint(at, ".weight"), param: fmt.Sprint(i), shape: []int{n, in}})
+		all = append(all, sequential(at, fmt.Sprint(i), n, in))
 		in, at = n, at+2
 	}
 	return all
+}
+
+// sequential returns the layer at an index of an nn.Sequential.
+func sequential(at int, param string, shape ...int) layer {
+	name := fmt.Sprint(at)
+	return layer{name: name, weight: name + ".weight", bias: name + ".bias", param: param, shape: shape}
 }
 
 // inputs returns the input width of the first dense layer.
@@ -66,34 +73,12 @@ func readLayers(path string) ([]layer, error) {
 		return nil, err
 	}
 	defer f.Close()
-	biased := make(map[string]bool)
-	var layers []layer
-	for _, t := range weights.List(f) {
-		name, last := splitName(t.Name)
-		switch {
-		case last == "bias":
-			biased[name] = true
-		case last != "weight" && last != "kernel" && len(t.Shape) < 3 && t.Len() < 2: // skip counters and empty tensors
-		case len(t.Shape) != 2 && len(t.Shape) != 4 || t.Len() == 0:
-			return nil, fmt.Errorf("%s: tensor %v is no weight of a layer that mnist has: see its -model and -hidden", path, t)
-		case len(t.Shape) == 4 && (t.Shape[2] != 3 || t.Shape[3] != 3):
-			return nil, fmt.Errorf("%s: filters %q are %v, want [out in 3 3], as PyTorch has them", path, t.Name, t.Shape)
-		default:
-			if last != "weight" && last != "kernel" {
-				name = t.Name
-			}
-			layers = append(layers, layer{name: name, weight: t.Name, shape: t.Shape, pruned: t.Form.Keep > 0})
-		}
+	layers, err := layersIn(f)
+	if err != nil {
+		return nil, err
 	}
 	if len(layers) == 0 {
 		return nil, fmt.Errorf("%s has no layers", path)
-	}
-	for i, l := range layers {
-		layers[i].noBias = !biased[l.name]
-		delete(biased, l.name)
-	}
-	for name := range biased {
-		return nil, fmt.Errorf("%s: the bias of %q belongs to no weight: want both under one name", path, name)
 	}
 	slices.SortFunc(layers, func(a, b layer) int {
 		return cmp.Or(cmp.Compare(len(b.shape), len(a.shape)), strings.Compare(sortable(a.name), sortable(b.name)))
@@ -106,12 +91,78 @@ func readLayers(path string) ([]layer, error) {
 	return layers, nil
 }
 
-// splitName splits "fc1.weight" into "fc1" and "weight".
-func splitName(tensor string) (layer, last string) {
-	if i := strings.LastIndexAny(tensor, "./"); i >= 0 {
-		return tensor[:i], tensor[i+1:]
+// layersIn returns the layers of a file, each weight with its bias, in no particular order.
+func layersIn(f *safetensors.File) (layers []layer, err error) {
+	all := slices.DeleteFunc(weights.List(f), func(t weights.Weight) bool {
+		return strings.HasPrefix(t.Name, "optimizer") // Keras saves its moments with the model
+	})
+	// The largest first: a weight comes before its bias, and before scales that cannot be read.
+	slices.SortStableFunc(all, func(a, b weights.Weight) int {
+		return cmp.Or(cmp.Compare(b.Len(), a.Len()), cmp.Compare(len(b.Shape), len(a.Shape)))
+	})
+	for len(all) > 0 {
+		t := all[0]
+		all = all[1:]
+		if !weightEnd.MatchString(t.Name) && !biasEnd.MatchString(t.Name) && len(t.Shape) < 3 && t.Len() < 2 {
+			continue // a counter, or an empty tensor
+		}
+		if err := checkWeight(f, t); err != nil {
+			return nil, err
+		}
+		l := layer{name: weightEnd.ReplaceAllString(t.Name, ""), weight: t.Name, shape: t.Shape, pruned: t.Form.Keep > 0}
+		if i := biasOf(t.Name, all); i >= 0 {
+			l.bias = all[i].Name
+			all = slices.Delete(all, i, i+1)
+		}
+		layers = append(layers, l)
 	}
-	return tensor, ""
+	return layers, nil
+}
+
+// What follows the name of a layer in those of its tensors: "fc1.weight", "dense/kernel:0", "dense/vars/0".
+var (
+	weightEnd = regexp.MustCompile(`(?i)[./_](weights?|kernel|w|vars[./]0)(:0)?$`)
+	biasEnd   = regexp.MustCompile(`(?i)[./_]bias(:0)?$`)
+)
+
+// checkWeight returns an error unless t can be the weight of a layer.
+func checkWeight(f *safetensors.File, t weights.Weight) error {
+	switch {
+	case biasEnd.MatchString(t.Name):
+		return fmt.Errorf("%s: the bias of %q belongs to no weight: want both under one name", f.Name(), biasEnd.ReplaceAllString(t.Name, ""))
+	case len(t.Shape) != 2 && len(t.Shape) != 4 || t.Len() == 0:
+		return fmt.Errorf("%s: tensor %v is no weight of a layer that mnist has, nor named as the bias of one, like b1 of W1: see its -model and -hidden", f.Name(), t)
+	case len(t.Shape) == 4 && (t.Shape[2] != 3 || t.Shape[3] != 3):
+		return fmt.Errorf("%s: filters %q are %v, want [out in 3 3], as PyTorch has them", f.Name(), t.Name, t.Shape)
+	}
+	_, err := weights.Elements(f, t.Name) // refuses a form that is not read
+	return err
+}
+
+// biasOf returns the index of the bias of a weight, or -1. That is a row or column whose name has a word for bias
+// in place of one for weight, or else a vector with the next number, as in "dense/vars/1" and "arr_1".
+func biasOf(weight string, all []weights.Weight) int {
+	weight = strings.ToLower(weight)
+	names := []string{weight + ".bias"} // a pruned weight is listed without ".weight"
+	for at := range weight {
+		for _, w := range []string{"weights", "weight", "kernel", "coefs", "coef", "w"} {
+			if rest, ok := strings.CutPrefix(weight[at:], w); ok {
+				for _, b := range []string{"biases", "bias", "intercepts", "intercept", "b"} {
+					names = append(names, weight[:at]+b+rest)
+				}
+			}
+		}
+	}
+	if i := slices.IndexFunc(all, func(t weights.Weight) bool {
+		return slices.Contains(names, strings.ToLower(t.Name)) && slices.Contains(t.Shape, t.Len())
+	}); i >= 0 {
+		return i
+	}
+	stem := strings.TrimRight(weight, "0123456789")
+	n, err := strconv.Atoi(weight[len(stem):])
+	return slices.IndexFunc(all, func(t weights.Weight) bool {
+		return err == nil && len(t.Shape) == 1 && strings.EqualFold(t.Name, stem+strconv.Itoa(n+1))
+	})
 }
 
 // transposed turns the shapes of dense layers from [in, out], as in Keras and Flax, into those of PyTorch.
@@ -192,11 +243,11 @@ func matching(model, file []layer) (opts []weights.Option, missing int) {
 			missing++
 			continue
 		}
-		names[w], names[b] = file[i].weight, file[i].name+".bias"
+		names[w], names[b] = file[i].weight, cmp.Or(file[i].bias, b)
 		if len(l.shape) == 2 && !file[i].transposed {
 			opts = append(opts, weights.Transposed(w))
 		}
-		if file[i].noBias {
+		if file[i].bias == "" {
 			opts = append(opts, weights.Except(b))
 		}
 	}
