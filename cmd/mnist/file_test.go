@@ -404,6 +404,7 @@ func TestFilesAreChecked(t *testing.T) {
 		}
 	}
 	write("light.csv", strings.Repeat("0,", imageBytes)+"\n")
+	write("seven.csv", "7"+strings.Repeat(",0", imageBytes)+"\n")
 	write("photo.heic", "\x00\x00\x00\x18ftypheic\x00\x00\x00\x00mif1heic")
 	write("archive.zip", "PK\x03\x04\x14\x00")
 	write("short.csv", "1,2,3\n")
@@ -429,6 +430,7 @@ func TestFilesAreChecked(t *testing.T) {
 		"-load DIR/norm.safetensors":                              `tensor "1.weight" F32 [10] is no weight`,
 		"-load DIR/flax.safetensors":                              `flax.safetensors: filters "a.kernel" are [3 3 1 8], want [out in 3 3]`,
 		"-load DIR/nan.safetensors -predict DIR/light.csv":        "the model of -load computes NaN or infinity",
+		"-load DIR/nan.safetensors -predict DIR/seven.csv":        "the model of -load computes NaN or infinity",
 		"-load DIR/m.safetensors -predict DIR/photo.heic":         "photo.heic: is a HEIC picture",
 		"-data DIR/archive.zip":                                   "archive.zip: is a ZIP archive: unpack it",
 		"-load DIR/m.safetensors -model conv":                     "has no layer that fits -model and -hidden: its first one is [4 784], want [8 1 3 3]",

@@ -1,6 +1,8 @@
 package main
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"math"
 	"math/rand/v2"
@@ -109,23 +111,31 @@ func accuracy(params gorgonia.Nodes, sh shape, s *samples) (float64, error) {
 	m.StartWith(params)
 	defer m.VM.Close()
 	right, err := m.countRight(s)
+	if errors.Is(err, example.ErrNotFinite) { // a run that has diverged still has its summary
+		err = nil
+	}
 	return float64(right) / float64(s.count()), err
 }
 
 // evaluatedRows is the batch size for testing and predicting.
 const evaluatedRows = 250
 
-// countRight returns how many samples the model gets right.
+// countRight returns how many samples the model gets right, and example.ErrNotFinite if it computes no
+// numbers for one.
 func (m *model) countRight(s *samples) (n int, err error) {
+	var notFinite error
 	err = m.classify(s, func(i int, logp []float32) {
-		if best(logp) == int(s.labels[i]) {
+		switch best(logp) {
+		case int(s.labels[i]):
 			n++
+		case -1:
+			notFinite = example.ErrNotFinite
 		}
 	})
-	return n, err
+	return n, cmp.Or(err, notFinite)
 }
 
-// best returns the digit that is most probable.
+// best returns the digit that is most probable, or -1 if there is a NaN.
 func best(logp []float32) int { return slices.Index(logp, slices.Max(logp)) }
 
 // classify calls f for each sample, with the log-probability of each digit.

@@ -255,3 +255,15 @@ func TestResize(t *testing.T) {
 		}
 	}
 }
+
+// A run that has diverged ends with an accuracy, not with the error of -predict.
+func TestAccuracyOfNaN(t *testing.T) {
+	m, err := newModel(4, shape{}, 0, false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	m.Params[1].Value().Data().([]float32)[0] = float32(math.NaN())
+	if got, err := accuracy(m.Params, m.shape, generate(9, 0, 4)); got != 0 || err != nil {
+		t.Errorf("accuracy %v, error %v; want 0 and none", got, err)
+	}
+}
