@@ -20,6 +20,8 @@ import (
 	"github.com/ringrun/ringrun/elastic/internal/stats"
 	"github.com/ringrun/ringrun/elastic/internal/trace"
 	"github.com/ringrun/ringrun/membership"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
 )
 
 // This file is the telemetry of a peer: the public types for its phases, events and trace spans, and the
@@ -194,10 +196,24 @@ func (r *SpanReader) Next() (Span, error) {
 // the pass.
 func WaitedForData(g *Group, began time.Time) { g.monitor.Inside("wait for data", began) }
 
+// DescribeData logs what the program has understood of its data set, once for each text. The founder does so at
+// the default level too, so that the output of every run has the line once.
+func DescribeData(g *Group, text string) {
+	if g.described == text {
+		return
+	}
+	g.described = text
+	g.cfg.Logger.Info(text)
+	if log := g.monitor.log; log.Level() == zap.WarnLevel && g.cfg.Membership.Found {
+		_ = log.Core().Write(zapcore.Entry{Level: zap.InfoLevel, Time: time.Now(), Message: text}, nil) // there is no other log to tell
+	}
+}
+
 // A monitor passes what happens in this peer to the launcher, the pages, the log and the black box.
 type monitor struct {
 	*stats.Stats
 	box        *recorder.Recorder
+	log        *zap.Logger                // that of Config, without the box
 	assignment atomic.Pointer[assignment] // of the last step
 }
 
@@ -247,7 +263,7 @@ func newMonitor(cfg *Config) *monitor {
 	if cfg.Trace {
 		w.Trace.Record()
 	}
-	return &monitor{Stats: w, box: box}
+	return &monitor{Stats: w, box: box, log: raw}
 }
 
 // codecChanged reports that the codec has changed, and why.

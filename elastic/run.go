@@ -190,8 +190,9 @@ type Group struct {
 	member
 	arena *shm.Arena // nil where there is no shared memory
 
-	mean    any // the buffer of Mean
-	spoiled int // steps whose gradients were not finite
+	mean      any    // the buffer of Mean
+	spoiled   int    // steps whose gradients were not finite
+	described string // see DescribeData
 }
 
 func newGroup(cfg Config, w *monitor, s *session.Session, arena *shm.Arena, choice *compress.Choice) *Group {

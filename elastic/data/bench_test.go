@@ -2,6 +2,10 @@ package data_test
 
 import (
 	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -106,4 +110,32 @@ func readInLoop(ctx context.Context, g *elastic.Group, read reader, s elastic.Sa
 		}
 	}
 	return nil
+}
+
+// BenchmarkOpen opens the same samples in each format: narrow ones with names, and wide ones of pixels.
+func BenchmarkOpen(b *testing.B) {
+	pixels := strings.Repeat("0,0,0,17,255,0,128,", 112)
+	for _, tt := range []struct{ name, header, line string }{
+		{"csv/narrow", "length,width,weight,age,color,label\n", "5.125,-3.5,1200.25,37,green,yes\n"},
+		{"json/narrow", "", `{"length": 5.125, "width": -3.5, "weight": 1200.25, "age": 37, "color": "green", "label": "yes"}` + "\n"},
+		{"csv/wide", strings.Repeat("pixel,", 784) + "label\n", pixels + "7\n"},
+		{"json/wide", "", `{"pixels":[` + strings.TrimSuffix(pixels, ",") + `],"label":7}` + "\n"},
+	} {
+		for _, size := range []int{10 << 20, 100 << 20} {
+			b.Run(fmt.Sprintf("%s/MB=%d", tt.name, size>>20), func(b *testing.B) {
+				path := filepath.Join(b.TempDir(), "table")
+				if err := os.WriteFile(path, []byte(tt.header+strings.Repeat(tt.line, size/len(tt.line))), 0o600); err != nil {
+					b.Fatal(err)
+				}
+				b.SetBytes(int64(size))
+				for b.Loop() {
+					set, err := data.Open(path, data.Options{})
+					if err != nil {
+						b.Fatal(err)
+					}
+					set.Close()
+				}
+			})
+		}
+	}
 }

@@ -10,34 +10,42 @@
 package data
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"slices"
+	"strings"
+	"unicode"
+
+	"github.com/ringrun/ringrun/membership/input"
 )
 
 // Options describe how to interpret a data set. X is the features of a sample, and Y its target. All
 // peers must use the same options, except for Readers.
 type Options struct {
 	// Label is the column of a table, or the key of JSON objects, that holds the target: its name, or
-	// its number starting at 1. "-" means none. Default: the column named label, class, target or y;
-	// or else the only text column, if it is the first or the last.
+	// its number starting at 1. "-" means none. Default: the column named label or target; a first or
+	// last one named class or y, unless x and y are coordinates; or else the only text column, if it is
+	// the first or the last.
 	Label string
 
 	// Numbers makes the label a quantity, for regression; Y then has one column. Otherwise the label
 	// is a class, and Y is one-hot, with a column for each class.
 	Numbers bool
 
-	// Columns are the feature columns. Default: all except the label and an index, which is a column
-	// that counts the rows and has no name, the name index, or a name that ends in id. A numeric column
-	// becomes one column of X. A text column is one-hot encoded, and may have up to 200 different values.
+	// Columns are the feature columns. Default: all except the label and an index, which is a first column
+	// of whole numbers without a name, or of different ones named index or id; or a column that counts the
+	// rows and whose name ends in id. A numeric column becomes one column of X. A text column is one-hot
+	// encoded, and may have up to 200 different values.
 	Columns []string
 
 	// Without are columns to leave out, such as names, whose values rarely repeat.
 	Without []string
 
-	// Texts are numeric columns to treat as categories, such as postcodes.
+	// Texts are columns to take as categories, exactly as they are written: numbers such as postcodes,
+	// dates, or texts that differ only in case.
 	Texts []string
 
 	// Fill allows missing values: empty, NA, N/A, NaN, null, ? or -, or an absent key in JSON. A
@@ -47,6 +55,14 @@ type Options struct {
 	Fill bool
 
 	Scale Scale // of X; default: Plain
+
+	// These say how a table was saved. They are needed only where a file has two readings, and Open then
+	// asks for them.
+	Comma    rune   // the separator, in ASCII; ' ' is any run of blanks and tabs
+	Decimal  rune   // the decimal sign in numbers such as 1,234 and 1.234: ',' or '.'
+	Header   int    // the line with the names of the columns, from 1 on; -1: there is none
+	Footer   int    // how many lines at the end are no samples; -1: the last one is a sample, not a total
+	Encoding string // of a file that is neither UTF-8 nor UTF-16, such as windows-1252 or shift_jis
 
 	// Width and Height are the size of images in X; images of other sizes are stretched. Default: the
 	// size of the first image. Gray gives them one channel instead of red, green and blue.
@@ -58,9 +74,9 @@ type Options struct {
 	Readers int
 
 	// Like gives this set the columns, classes, image size, scale and fill values of another one,
-	// typically a test set those of the training set. All other options except Readers are then
-	// ignored. A table may lack the label; Y is then zeros. A text that the other set does not have
-	// is encoded as all zeros.
+	// typically a test set those of the training set. Other options are then ignored, except Readers
+	// and how the table was saved. A table may lack the label; Y is then zeros. Texts match whatever their
+	// case; one that the other set does not have is encoded as all zeros.
 	Like *Set
 }
 
@@ -80,8 +96,20 @@ type schema struct {
 	shape   []int    // of X
 	outputs int      // columns of Y
 	classes []string // by column of Y; nil if the label is not a class
-	columns []column // for a table: the columns that make up X
-	label   string   // for a table: the name of the label column, or "-"
+	about   string   // what was understood, for Set.String
+
+	// For a table:
+	columns []column // that make up X
+	label   column   // named "-" if there is none
+	header  bool
+	decimal byte // the sign in numbers such as 1,234; 0 if there are none
+}
+
+func (f schema) columnNames() (names []string) {
+	for _, c := range f.columns {
+		names = append(names, c.name)
+	}
+	return names
 }
 
 func (f schema) width() int {
@@ -106,17 +134,21 @@ type source interface {
 
 // Open opens a table or a folder. A table is a text file, optionally gzipped:
 //
-//   - CSV: separated by commas, semicolons, tabs, bars or spaces, with a header line, an ARFF
-//     header, or neither
+//   - CSV: separated by commas, semicolons, tabs, bars or spaces, with a header line or without
+//   - ARFF, as Weka and OpenML write it
 //   - JSON: one object or array per line, or one array of them
 //
 // A folder has a subfolder for each class, with images in PNG, JPEG, GIF, BMP or WebP. An image
 // becomes values from 0 to 1 in the layout of convolutions: channels, rows, columns.
 //
-// Open validates a whole table once, and its error names the line that is wrong. It keeps 4 bytes of
-// memory per line; samples are read when they are needed. The limits are 2 billion lines of 8 MB each,
-// and 10,000 classes.
+// Open validates a whole table once. Its error names the line that is wrong, or both readings and the
+// option that decides; [Set.String] says what it understood. It keeps less than 4 bytes of memory per line;
+// samples are read when they are needed. The limits are 2 billion lines of 8 MB each, and 10,000 classes.
 func Open(name string, o Options) (*Set, error) {
+	name, err := input.Path(name)
+	if err != nil {
+		return nil, fmt.Errorf("data: %w", err)
+	}
 	info, err := os.Stat(name)
 	if err != nil {
 		return nil, fmt.Errorf("data: %w", err)
@@ -149,8 +181,7 @@ func newSet(name string, o Options, readers int, open func(Options) (source, sch
 	}
 	s := &Set{name: name, options: o}
 	if o.Like != nil {
-		s.options = o.Like.options
-		s.options.Like = o.Like
+		s.options.Fill, s.options.Numbers, s.options.Scale = o.Like.options.Fill, o.Like.options.Numbers, o.Like.options.Scale
 	}
 	s.options.Readers = readers
 	var err error
@@ -174,6 +205,13 @@ func (o Options) validate() error {
 		return fmt.Errorf("data: images of %d x %d: give both Options.Width and Options.Height, or neither", o.Width, o.Height)
 	case o.Scale > Standard:
 		return fmt.Errorf("data: Options.Scale is %d, want Plain, Unit or Standard", o.Scale)
+	case o.Comma < 0 || o.Comma > unicode.MaxASCII || strings.ContainsRune("\"\r\n", o.Comma):
+		return fmt.Errorf("data: Options.Comma is %q, want a character of ASCII other than a quote or the end of a line", o.Comma)
+	case o.Decimal != 0 && o.Decimal != '.' && o.Decimal != ',':
+		return fmt.Errorf("data: Options.Decimal is %q, want '.' or ','", o.Decimal)
+	}
+	if _, err := input.Decode(nil, cmp.Or(o.Encoding, "utf-8")); err != nil {
+		return fmt.Errorf("data: Options.Encoding: %w", err)
 	}
 	return nil
 }
@@ -199,6 +237,22 @@ func (s *Set) check() error {
 	return nil
 }
 
+// String says in one line how the set was understood: of a table the separator, decimal sign and header, the
+// features, the label with how often each class comes in the file, and the columns that were left out.
+// [Set.Shards] logs it.
+func (s *Set) String() string {
+	size := fmt.Sprint(s.count, " samples")
+	if s.part.every > 0 {
+		size = fmt.Sprint(s.Len(), " of ", size)
+	}
+	return strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) {
+			return ' '
+		}
+		return r
+	}, s.name+": "+size+cmp.Or(s.about, fmt.Sprint(" of the shape ", s.shape)))
+}
+
 // Len returns the number of samples.
 func (s *Set) Len() int { return s.part.size(s.count) }
 
@@ -216,14 +270,16 @@ func (s *Set) Outputs() int { return s.outputs }
 func (s *Set) Classes() []string { return slices.Clone(s.classes) }
 
 // Columns returns the names of the columns of X, such as age and sex=female, or nil if s is not a table.
-func (s *Set) Columns() (names []string) {
+func (s *Set) Columns() []string { return s.columnsOf(strings.Clone) }
+
+func (s *Set) columnsOf(spell func(text string) string) (names []string) {
 	for _, c := range s.columns {
 		if c.texts == nil {
 			names = append(names, c.name)
 			continue
 		}
-		for _, text := range c.texts.all {
-			names = append(names, c.name+"="+text)
+		for _, text := range c.texts.names {
+			names = append(names, c.name+"="+spell(text))
 		}
 	}
 	return names

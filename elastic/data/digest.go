@@ -29,6 +29,7 @@ type Digest struct {
 	level  uint     // a block covers 1<<level samples
 	blocks []block
 
+	about string                       // Set.String, for the log
 	name  string                       // on this peer, for errors
 	where func(first, last int) string // names some samples, for errors
 }
@@ -85,10 +86,14 @@ func (d *Digest) fold() {
 func (d *Digest) Note(fact string) { d.facts = append(d.facts, fact) }
 
 // Compare makes the peers of a group compare their digests, including peers that join later; a
-// checkpoint of other samples is rejected. It does nothing if d is nil.
+// checkpoint of other samples is rejected. It logs the String of the digest's Set. It does nothing if d is nil.
 func (d *Digest) Compare(g *elastic.Group) {
-	if d != nil {
-		elastic.SetDataDigest(g, d.encode(), d.compare)
+	if d == nil {
+		return
+	}
+	elastic.SetDataDigest(g, d.encode(), d.compare)
+	if d.about != "" {
+		elastic.DescribeData(g, d.about)
 	}
 }
 
@@ -241,7 +246,14 @@ const fingerprintSamples = 8
 // from the middle of an epoch depend on it: do not change it. Peers compare the Digest, not this.
 func (s *Set) fingerprint() (uint64, error) {
 	h := fnv.New64a()
-	fmt.Fprintf(h, "%d %v %d %q %q %d %+v %v ", s.count, s.shape, s.outputs, s.classes, s.Columns(), s.options.Scale, s.part, s.scale.fill)
+	classes, columns := s.classes, s.columnsOf(func(text string) string { return canonical(text, false) })
+	if s.label.exact { // leading zeros do not count
+		classes = nil
+		for _, name := range s.classes {
+			classes = append(classes, canonical(name, false))
+		}
+	}
+	fmt.Fprintf(h, "%d %v %d %q %q %d %+v %v ", s.count, s.shape, s.outputs, classes, columns, s.options.Scale, s.part, s.scale.means)
 	for _, c := range s.columns {
 		if c.texts != nil {
 			fmt.Fprintf(h, "%d ", c.texts.usual)
@@ -284,7 +296,7 @@ func (s *Set) describe() (print uint64, d *Digest, err error) {
 		return print, nil, nil
 	}
 	copied := *sums
-	copied.form, copied.facts = print, s.facts()
+	copied.form, copied.facts, copied.about = print, s.facts(), s.String()
 	return print, &copied, nil
 }
 
@@ -297,11 +309,7 @@ func (s *Set) facts() []string {
 	if s.columns == nil {
 		return append(facts, fmt.Sprint("samples of the shape ", s.shape), "classes "+short(s.classes))
 	}
-	var names []string
-	for _, c := range s.columns {
-		names = append(names, c.name)
-	}
-	return append(facts, "the label "+s.label, "columns "+short(names))
+	return append(facts, "the label "+s.label.name, "columns "+short(s.columnNames()))
 }
 
 // short abbreviates a long list, and adds a checksum so that different lists still differ.

@@ -77,12 +77,12 @@ func TestEverySampleCounts(t *testing.T) {
 	for i := range 600 {
 		rows = append(rows, fmt.Sprintf("%d,%v,%s,%s", i%7, float32(i)/8, []string{"red", "blue"}[i%2], []string{"yes", "no"}[i/2%2]))
 	}
-	open := func(rows []string, end string, part int64) *Digest {
+	open := func(rows []string, end string) *Digest {
 		path := filepath.Join(t.TempDir(), "t.csv")
 		if err := os.WriteFile(path, []byte("a,b,c,label"+end+strings.Join(rows, end)+end), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		s, err := newSet(path, Options{}, 4, func(o Options) (source, schema, error) { return readTable(path, o, part) })
+		s, err := Open(path, Options{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -97,8 +97,8 @@ func TestEverySampleCounts(t *testing.T) {
 	compare := func(d, other *Digest) error {
 		return d.compare(ids, [][]byte{d.encode(), other.encode(), d.encode()})
 	}
-	was := open(rows, "\n", partBytes)
-	if err := compare(was, open(rows, "\r\n", 2000)); err != nil { // read in parts
+	was := open(rows, "\n")
+	if err := compare(was, open(rows, "\r\n")); err != nil {
 		t.Error(err)
 	}
 	for at := range rows {
@@ -108,13 +108,13 @@ func TestEverySampleCounts(t *testing.T) {
 				continue
 			}
 			other := append(append(append([]string(nil), rows[:at]...), changed), rows[at+1:]...)
-			err := compare(was, open(other, "\n", partBytes))
+			err := compare(was, open(other, "\n"))
 			if want := fmt.Sprintf("line %d of ", at+2); err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "t.csv on p1 differs from p0") {
 				t.Errorf("%s in place of %s: %v, want %s", changed, rows[at], err, want)
 			}
 		}
 	}
-	err := compare(was, open(rows[:599], "\n", partBytes))
+	err := compare(was, open(rows[:599], "\n"))
 	if err == nil || !strings.Contains(err.Error(), "599 samples on p1 and 600 on p0") || !strings.Contains(err.Error(), "line 601 of") {
 		t.Errorf("without the last line: %v", err)
 	}

@@ -3,12 +3,18 @@ package data
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"compress/gzip"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"unsafe"
 
 	"github.com/ringrun/ringrun/membership/input"
 )
@@ -25,6 +31,10 @@ type file struct {
 
 // openFile opens a file, and decompresses it if it is gzipped.
 func openFile(name string) (*file, error) {
+	name, err := input.Path(name)
+	if err != nil {
+		return nil, err
+	}
 	f, err := os.Open(name)
 	if err != nil {
 		return nil, err
@@ -38,24 +48,47 @@ func openFile(name string) (*file, error) {
 		return nil, err
 	}
 	out := &file{name: name, ReaderAt: f, size: info.Size(), disk: f, was: info}
-	head := out.head(4)
+	head := out.bytes(0, 4)
 	switch {
 	case bytes.HasPrefix(head, []byte("\x1f\x8b")): // gzip, whatever the extension
-		zip, err := gzip.NewReader(bufio.NewReaderSize(f, 1<<16))
+		packed := bufio.NewReaderSize(f, 1<<16)
+		zip, err := gzip.NewReader(packed)
 		if err != nil {
 			return nil, errors.Join(fmt.Errorf("%s: %w", name, err), f.Close())
 		}
-		return out, out.replaceWith(zip)
+		return out, out.replaceWith(unpadded{zip, packed})
 	case bytes.HasPrefix(head, []byte("PK\x03\x04")):
 		return nil, errors.Join(fmt.Errorf("%s: this is a ZIP archive or a workbook: unpack it, or save it as CSV", name), f.Close())
 	}
 	return out, nil
 }
 
-// head returns up to n bytes from the start of the file.
-func (f *file) head(n int) []byte {
-	b := make([]byte, min(int64(n), f.size))
-	n, _ = f.ReadAt(b, 0) // the next read reports the error
+// unpadded reads a gzip file and ignores zeros behind it, as gzip(1) does: tapes and block devices add them.
+type unpadded struct {
+	*gzip.Reader
+	packed *bufio.Reader
+}
+
+func (u unpadded) Read(b []byte) (int, error) {
+	u.Multistream(false)
+	n, err := u.Reader.Read(b)
+	for err == io.EOF {
+		next, e := u.packed.Peek(1)
+		switch {
+		case e != nil:
+			return n, e
+		case next[0] != 0:
+			return n, u.Reset(u.packed)
+		}
+		_, _ = u.packed.Discard(1) // it is in the buffer
+	}
+	return n, err
+}
+
+// bytes returns up to n bytes from an offset on.
+func (f *file) bytes(from int64, n int) []byte {
+	b := make([]byte, min(int64(n), f.size-from))
+	n, _ = f.ReadAt(b, from) // the next read reports the error
 	return b[:n]
 }
 
@@ -92,24 +125,35 @@ func (f *file) Close() error {
 	return f.disk.Close()
 }
 
-// bom is the byte order mark that some editors write before UTF-8.
-var bom = []byte("\xef\xbb\xbf")
+// macLine matches a line that ends with \r alone. Before a separator that is left from joining columns of Windows files.
+var macLine = regexp.MustCompile(`\r[^\r\n,;|\t]`)
 
-// toText converts f to UTF-8 whose lines end with \n or \r\n, unless it is that already.
-func (f *file) toText() error {
-	head := bytes.TrimPrefix(f.head(1<<16), bom)
-	utf16 := bytes.IndexByte(head, 0) >= 0 || bytes.HasPrefix(head, []byte("\xff\xfe")) || bytes.HasPrefix(head, []byte("\xfe\xff"))
-	onlyCR := bytes.IndexByte(head, '\r') >= 0 && bytes.IndexByte(head, '\n') < 0
-	if !utf16 && !onlyCR {
-		return nil
+// openText opens a file of text, and converts it to UTF-8 whose lines end with \n or \r\n, unless it is that already.
+func openText(name, encoding string) (*file, error) {
+	f, err := openFile(name)
+	if err != nil {
+		return nil, err
 	}
-	if err := f.replaceWith(input.Reader(io.NewSectionReader(f.ReaderAt, 0, f.size))); err != nil {
-		return err
+	all := io.NewSectionReader(f.ReaderAt, 0, f.size)
+	switch head := f.bytes(0, 1<<16); {
+	case encoding != "":
+		text, _ := input.Decode(all, encoding) // Options.validate has tried the name
+		err = f.replaceWith(input.Reader(text))
+	case bytes.IndexByte(head, 0) >= 0 || bytes.HasPrefix(head, []byte("\xff\xfe")) || bytes.HasPrefix(head, []byte("\xfe\xff")) || macLine.Match(head):
+		err = f.replaceWith(input.Reader(all))
 	}
-	if bytes.IndexByte(f.head(1<<16), 0) >= 0 {
-		return errors.Join(fmt.Errorf("%s: this is no text: want CSV, JSON Lines or a folder of images; data.IDX opens the files of MNIST", f.name), f.Close())
+	if err == nil && bytes.IndexByte(f.bytes(0, 1<<16), 0) >= 0 {
+		err = errors.Join(fmt.Errorf("%s: this is no text: want CSV, JSON Lines or a folder of images; data.IDX opens the files of MNIST", name), f.Close())
 	}
-	return nil
+	return f, err
+}
+
+// start returns the offset of the text, which is behind the byte-order mark if there is one.
+func (f *file) start() int64 {
+	if string(f.bytes(0, 3)) == "\ufeff" {
+		return 3
+	}
+	return 0
 }
 
 // readUnchanged fills b from an offset, and fails if the file was modified since it was opened. If its
@@ -120,41 +164,113 @@ func (f *file) readUnchanged(b []byte, from int64) error {
 		return err
 	}
 	if now, e := f.disk.Stat(); e != nil || err != nil || now.Size() != f.size || !now.ModTime().Equal(f.was.ModTime()) {
-		return fmt.Errorf("%s has changed since training began: train on a copy that nobody writes to", f.name)
+		return f.changed()
 	}
 	return nil
 }
 
-// line returns the number of the line that contains the byte at an offset.
-func (f *file) line(at int64) int {
-	n, b := 1, make([]byte, 1<<16)
-	for r := io.NewSectionReader(f, 0, at); ; {
-		k, err := r.Read(b)
-		n += bytes.Count(b[:k], []byte{'\n'})
-		if err != nil {
-			return n
-		}
-	}
+func (f *file) changed() error {
+	return fmt.Errorf("%s has changed since training began: train on a copy that nobody writes to", f.name)
 }
 
-// cuts splits the file from an offset on into at most n parts of whole lines, and returns their bounds.
-func (f *file) cuts(from int64, n int) []int64 {
-	cuts, b := []int64{from}, make([]byte, 1<<16)
-	for i := 1; i < n; i++ {
-		at := from + (f.size-from)/int64(n)*int64(i)
-		for r := io.NewSectionReader(f, at, maxRecord); ; {
-			k, err := r.Read(b)
-			if end := bytes.IndexByte(b[:k], '\n'); end >= 0 {
-				at += int64(end) + 1
+// A syntax cuts text into records.
+type syntax interface {
+	// cut appends the fields of the record with which text begins, and returns its length, also with an error. What
+	// stands between records has no fields. A record that reaches the end of text is cut again if the file has more.
+	cut(fields []string, text string) (_ []string, n int, err error)
+}
+
+// A record is a row of a table.
+type record struct {
+	fields []string
+	at     int64
+	err    error
+	apart  bool // an empty line is above it; only firstRows tells
+}
+
+const maxRecord = 8 << 20 // bytes
+
+var (
+	errStop = errors.New("stop")
+	errLong = fmt.Errorf("a record of more than %d MB: is a quote or a bracket left open?", maxRecord>>20)
+)
+
+// A recordBuffer is the memory of a call of records.
+type recordBuffer struct {
+	text   []byte
+	fields []string
+}
+
+var recordBuffers = sync.Pool{New: func() any { return new(recordBuffer) }}
+
+// records calls each for the records between two offsets, until that returns an error; errStop ends without one.
+// Fields point into a buffer, so that a file of any size makes no garbage: each must clone what it keeps.
+func (f *file) records(as syntax, from, to int64, each func(record) error) error {
+	b := recordBuffers.Get().(*recordBuffer)
+	defer recordBuffers.Put(b)
+	for size := int64(1 << 17); from < to; {
+		n := min(size, to-from)
+		b.text = slices.Grow(b.text[:0], int(n))[:n]
+		if err := f.readUnchanged(b.text, from); err != nil {
+			return err
+		}
+		text, more := unsafe.String(&b.text[0], n), from+n < to
+		for text != "" {
+			fields, used, err := as.cut(b.fields[:0], text)
+			if b.fields = fields; used == len(text) && more {
 				break
 			}
-			if at += int64(k); err != nil {
-				break
+			if err := each(record{fields: fields, at: from, err: err}); err != nil {
+				return unlessStop(err)
 			}
+			text, from = text[used:], from+int64(used)
 		}
-		if at > cuts[len(cuts)-1] && at < f.size {
-			cuts = append(cuts, at)
+		if len(text) == maxRecord {
+			return unlessStop(each(record{at: from, err: errLong}))
 		}
+		size = min(max(size, 2*int64(len(text))), maxRecord)
 	}
-	return append(cuts, f.size)
+	return nil
+}
+
+func unlessStop(err error) error {
+	if err == errStop {
+		return nil
+	}
+	return err
+}
+
+// lineLen returns the length of the first line of a text, with its end.
+func lineLen(text string) int { return cmp.Or(strings.IndexByte(text, '\n')+1, len(text)) }
+
+// lines is the syntax whose records are lines.
+type lines struct{}
+
+func (lines) cut(_ []string, text string) ([]string, int, error) { return nil, lineLen(text), nil }
+
+// line returns the number of the line that has the byte at an offset.
+func (f *file) line(at int64) (n int) {
+	_ = f.records(lines{}, 0, min(at+1, f.size), func(record) error { n++; return nil }) // it is for a message
+	return n
+}
+
+// lineStart returns the offset of a line, or of the end.
+func (f *file) lineStart(n int) int64 {
+	at := f.size
+	_ = f.records(lines{}, f.start(), f.size, func(r record) error { // the next read reports the error
+		if n--; n > 0 {
+			return nil
+		}
+		at = r.at
+		return errStop
+	})
+	return at
+}
+
+// errorAt puts the line of an offset before an error, if there is one.
+func (f *file) errorAt(at int64, err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("line %d: %w", f.line(at), err)
 }

@@ -1,6 +1,7 @@
 package data_test
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -14,6 +15,9 @@ import (
 	"testing"
 	"time"
 
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+	"go.uber.org/zap/zaptest/observer"
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 
@@ -71,6 +75,32 @@ func lateGroup(t *testing.T, size int, late <-chan struct{}, train func(ctx cont
 	}
 	all.Wait()
 	return errs
+}
+
+// TestSaysWhatItRead: the log of a run has the String of its set once, at the default level.
+func TestSaysWhatItRead(t *testing.T) {
+	for level, want := range map[zapcore.Level]int{zap.InfoLevel: 1, zap.WarnLevel: 1, zap.ErrorLevel: 0} {
+		core, logs := observer.New(level)
+		set, err := data.Open("testdata/points.csv", data.Options{Numbers: true})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer set.Close()
+		cfg := elastic.Config{Logger: zap.New(core), Membership: membership.Config{Found: true, Run: t.Name(), Secret: []byte("a secret of the test")}}
+		err = elastic.Run(t.Context(), cfg, func(ctx context.Context, g *elastic.Group) error {
+			for range 2 {
+				for _, err := range set.Shards(ctx, g, elastic.Samples{Batch: 40, Epochs: 1}) {
+					if err = cmp.Or(err, elastic.Mean(ctx, g, []float32{0}, func([]float32) error { return nil })); err != nil {
+						return err
+					}
+				}
+			}
+			return nil
+		})
+		if got := logs.FilterMessage(set.String()).Len(); got != want || err != nil {
+			t.Errorf("level %v: %d times, want %d; error %v", level, got, want, err)
+		}
+	}
 }
 
 // TestShards: three peers get every sample once in each walk through the data, with what it says;

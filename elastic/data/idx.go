@@ -19,7 +19,7 @@ import (
 type idx struct {
 	*file
 	as    encoding
-	bytes [256]float32 // lookup table for one-byte types
+	table [256]float32 // lookup table for one-byte types
 	shape []int        // of a sample
 	begin int64        // offset of the values
 	count int
@@ -55,14 +55,14 @@ func readIDX(name string) (*idx, error) {
 
 // header parses the header, and checks it against the size of the file.
 func (x *idx) header() error {
-	head := x.head(4 + 4*255)
+	head := x.bytes(0, 4+4*255)
 	if len(head) < 8 || head[0] != 0 || head[1] != 0 || encodings[head[2]].size == 0 || head[3] == 0 {
 		return fmt.Errorf("this is not an IDX file, the format of MNIST: it begins with %q; data.Open takes CSV, JSON and folders of images", head[:min(len(head), 16)])
 	}
 	x.as, x.begin = encodings[head[2]], 4+4*int64(head[3])
 	if x.as.size == 1 {
-		for v := range x.bytes {
-			x.bytes[v] = x.as.value([]byte{byte(v)})
+		for v := range x.table {
+			x.table[v] = x.as.value([]byte{byte(v)})
 		}
 	}
 	if int64(len(head)) < x.begin {
@@ -93,7 +93,7 @@ func (x *idx) read(sample int, to []float32) error {
 	}
 	if x.as.size == 1 { // pixels: a table is several times as fast as a call
 		for i, v := range b {
-			to[i] = x.bytes[v]
+			to[i] = x.table[v]
 		}
 		return nil
 	}
@@ -152,7 +152,7 @@ func IDXBytes(samples, labels string) (shape []int, x []byte, y []float32, err e
 	}
 	defer src.Close()
 	p := src.(*idxPair)
-	if kind := p.samples.head(3)[2]; kind != 0x08 {
+	if kind := p.samples.bytes(0, 3)[2]; kind != 0x08 {
 		return nil, nil, nil, fmt.Errorf("%s: its values are of type %#02x, want bytes (0x08)", samples, kind)
 	}
 	x = make([]byte, p.samples.size-p.samples.begin)
@@ -168,8 +168,8 @@ func (p *idxPair) readLabels(name string) error {
 	if len(y.shape) != 0 || y.count != p.samples.count {
 		return fmt.Errorf("%s has %d labels of the shape %v, and %s %d samples: want a number for each", name, y.count, y.shape, p.samples.name, p.samples.count)
 	}
-	for v := range y.bytes { // labels are not scaled like pixels
-		y.bytes[v] = float32(v)
+	for v := range y.table { // labels are not scaled like pixels
+		y.table[v] = float32(v)
 	}
 	p.labels = make([]float32, y.count)
 	return y.read(0, p.labels)

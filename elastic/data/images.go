@@ -33,6 +33,7 @@ import (
 type imageFolder struct {
 	folder  string
 	classes []string
+	empty   []string   // subfolders without images
 	names   [][]string // file names, by subfolder
 	ends    []int      // by subfolder: the sample number after its last image
 	columns []int      // by subfolder: its column of Y
@@ -67,7 +68,9 @@ func openImages(folder string, o Options) (source, schema, error) {
 		defer p.Close()
 		g.size = p.posture.Turn(p.size)
 	}
-	for _, name := range g.classes {
+	var counts []example
+	for at, name := range g.classes {
+		counts = append(counts, example{text: name, count: len(g.names[at])})
 		i := slices.Index(f.classes, name)
 		if i < 0 {
 			return nil, f, fmt.Errorf("%s is no class of %s", filepath.Join(folder, name), o.Like.name)
@@ -79,6 +82,10 @@ func openImages(folder string, o Options) (source, schema, error) {
 		channels = 1
 	}
 	f.outputs, f.shape = len(f.classes), []int{channels, g.size.Y, g.size.X}
+	f.about = fmt.Sprintf(" of the shape %v; classes: %s", f.shape, tally(counts))
+	if g.empty != nil {
+		f.about += "; left out, without images: " + list(g.empty)
+	}
 	return g, f, nil
 }
 
@@ -106,6 +113,8 @@ func (g *imageFolder) list() error {
 		}
 		if count += len(names); len(names) > 0 {
 			g.classes, g.names, g.ends = append(g.classes, class.Name()), append(g.names, names), append(g.ends, count)
+		} else {
+			g.empty = append(g.empty, class.Name())
 		}
 	}
 	if count == 0 {
@@ -182,10 +191,16 @@ func (g *imageFolder) read(sample int, x, y []float32) error {
 	}
 	to := image.NewRGBA(image.Rectangle{Max: p.posture.Turn(g.size)})
 	draw.Draw(to, to.Rect, image.White, image.Point{}, draw.Src) // background for transparent pixels
-	if from := img.Bounds(); from.Size() == to.Rect.Size() {
-		draw.Draw(to, to.Rect, img, from.Min, draw.Over)
+	all := image.Rectangle{Max: p.size}
+	if img.Bounds() != all { // the frame of a GIF
+		screen := image.NewRGBA(all)
+		draw.Draw(screen, all, img, image.Point{}, draw.Src)
+		img = screen
+	}
+	if all == to.Rect {
+		draw.Draw(to, all, img, image.Point{}, draw.Over)
 	} else {
-		draw.CatmullRom.Scale(to, to.Rect, img, from, draw.Over, nil)
+		draw.CatmullRom.Scale(to, to.Rect, img, all, draw.Over, nil)
 	}
 	g.channels(to, p.posture, x)
 	y[g.columns[folder]] = 1
@@ -252,7 +267,7 @@ func (p *imageFile) readHead() error {
 	if err != nil {
 		return err
 	}
-	c, _, err := image.DecodeConfig(io.NewSectionReader(p, 0, info.Size()))
+	c, kind, err := image.DecodeConfig(io.NewSectionReader(p, 0, info.Size()))
 	if err != nil {
 		return err
 	}
@@ -261,7 +276,11 @@ func (p *imageFile) readHead() error {
 	}
 	p.bytes, p.size, p.head = info.Size(), image.Pt(c.Width, c.Height), make([]byte, min(info.Size(), firstBytes))
 	_, err = p.ReadAt(p.head, 0)
-	p.posture = exif.Of(p.head)
+	tags := p.head
+	if err == nil && kind == "webp" && p.bytes > firstBytes {
+		tags, err = io.ReadAll(io.NewSectionReader(p, 0, p.bytes))
+	}
+	p.posture = exif.Of(tags)
 	return err
 }
 

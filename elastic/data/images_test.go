@@ -2,8 +2,10 @@ package data
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"image"
 	"image/color"
 	"image/gif"
@@ -77,6 +79,9 @@ func TestImages(t *testing.T) {
 	}
 	if got := say(s); got != want {
 		t.Errorf("got\n%swant\n%s", got, want)
+	}
+	if want := "4 samples of the shape [3 1 2]; classes: 2 × cats, 2 × dogs; left out, without images: none"; !strings.HasSuffix(s.String(), want) {
+		t.Errorf("%v, want %s", s, want)
 	}
 	if s, err = Open(dir, Options{Width: 1, Height: 1, Gray: true}); err != nil {
 		t.Fatal(err)
@@ -172,9 +177,49 @@ func TestPosture(t *testing.T) {
 	}
 }
 
+// TestPostureInChunks: PNG and WebP files have the tag of a JPEG photo in a chunk.
+func TestPostureInChunks(t *testing.T) {
+	const tag = "II\x2a\x00\x08\x00\x00\x00\x01\x00\x12\x01\x03\x00\x01\x00\x00\x00\x06\x00\x00\x00\x00\x00\x00\x00" // 26 bytes
+	plain := pngOf(picture(2, 1, color.White))
+	chunk := binary.BigEndian.AppendUint32([]byte("\x00\x00\x00\x1aeXIf"+tag), crc32.ChecksumIEEE([]byte("eXIf"+tag)))
+	// One transparent pixel, lossless, and a chunk that puts the tag behind the first bytes.
+	chunks := "WEBPVP8X\x0a\x00\x00\x00\x08\x00\x00\x00\x00\x00\x00\x00\x00\x00" + "VP8L\x0d\x00\x00\x00\x2f\x00\x00\x00\x10\x07\x10\x11\x11\x88\x88\xfe\x07\x00" +
+		"JUNK\x00\x00\x04\x00" + strings.Repeat("x", 4<<16) + "EXIF\x1a\x00\x00\x00" + tag
+	for name, file := range map[string]string{"png": plain[:33] + string(chunk) + plain[33:], "webp": string(binary.LittleEndian.AppendUint32([]byte("RIFF"), uint32(len(chunks)))) + chunks} {
+		p, err := openImageFile(write(t, name, file))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if p.Close(); p.posture != 6 {
+			t.Errorf("%s: posture %d, want 6", name, p.posture)
+		}
+	}
+}
+
+// TestSmallFrame: the first frame of a GIF has its place on the screen, also when that is stretched.
+func TestSmallFrame(t *testing.T) {
+	var b bytes.Buffer
+	colors := color.Palette{color.Black, color.White}
+	if err := gif.EncodeAll(&b, &gif.GIF{Image: []*image.Paletted{image.NewPaletted(image.Rect(4, 4, 12, 12), colors)}, Delay: []int{0}, Config: image.Config{ColorModel: colors, Width: 16, Height: 16}}); err != nil {
+		t.Fatal(err)
+	}
+	for _, side := range []int{16, 8, 32} {
+		s, err := Open(folder(t, map[string]string{"a/1.gif": b.String()}), Options{Gray: true, Width: side, Height: side})
+		if err != nil {
+			t.Fatal(err)
+		}
+		x := make([]float32, side*side)
+		if err := s.Read(0, x, []float32{0}); err != nil || x[0] != 1 || x[len(x)-1] != 1 || x[side*side/2+side/2] != 0 {
+			t.Errorf("%d pixels wide: corners %v and %v, middle %v, error %v", side, x[0], x[len(x)-1], x[side*side/2+side/2], err)
+		}
+	}
+}
+
 // FuzzPosture: no beginning of a file is too strange.
 func FuzzPosture(f *testing.F) {
 	f.Add([]byte("\xff\xd8\xff\xe1\x00\x22Exif\x00\x00II\x2a\x00\x08\x00\x00\x00\x01\x00\x12\x01\x03\x00\x01\x00\x00\x00\x06\x00\x00\x00"))
+	f.Add([]byte("\x89PNG\r\n\x1a\n\x00\x00\x00\x08eXIfMM\x00\x2a\x00\x00\x00\x08"))
+	f.Add([]byte("RIFF\x00\x00\x00\x00WEBPVP8 \xff\xff\xff\xffEXIF"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if p := exif.Of(b); p < 1 || p > 8 {
 			t.Errorf("%q has the posture %d", b, p)

@@ -1,222 +1,150 @@
 package data
 
 import (
-	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
+	"regexp"
 	"strings"
+
+	"github.com/tidwall/gjson"
 )
 
-// Tables in JSON: one object or array per sample, either one per line or all in one array. Each is
-// flattened into a list of fields, so that the rest of the package can treat it like a CSV record. When a
-// table is opened, sniffJSON takes the keys and their order from the first records.
-
-// A layout is the format of a table in JSON.
-type layout struct {
-	listed bool  // all records are in one array
-	keys   []key // empty if the records are arrays
+// objects is the syntax of a table in JSON: an object or an array for each sample, a line each or all in an array.
+// It flattens a record into fields: one for each element of an array of numbers, and one for any other value.
+type objects struct {
+	listed bool // the records are in an array
+	arrays bool // they are arrays
+	keys   []*key
+	byName map[string]*key
+	width  int // fields of an object; 0 while the keys are being collected
 }
 
-// A key is a key of the objects. Its value becomes one field, or one per element if it is an array.
+// A key is a key of the objects.
 type key struct {
-	name  string
-	size  int // number of fields; 0 if no value has been seen yet
-	array bool
+	name     string
+	at, size int    // of its fields; size is 0 while all values have been null
+	array    bool   // its value is an array of numbers
+	example  string // its first value
 }
 
-// sniffJSON reports whether a text is JSON, and finds its layout and the names of its fields.
-func sniffJSON(head []byte) (l *layout, names []string, is bool, err error) {
-	head = bytes.TrimSpace(bytes.TrimPrefix(head, bom))
-	if len(head) == 0 || head[0] != '{' && head[0] != '[' {
-		return nil, nil, false, nil
-	}
-	l = &layout{}
-	d := json.NewDecoder(bytes.NewReader(head))
-	if rest := bytes.TrimSpace(head[1:]); head[0] == '[' && len(rest) > 0 && (rest[0] == '{' || rest[0] == '[') {
-		l.listed, head = true, rest
-		_, _ = d.Token() // the bracket
-	}
-	if head[0] == '[' {
-		return l, nil, true, nil
-	}
-	if !l.listed && isFrame(head) {
-		return nil, nil, true, errFrame
-	}
-	places := make(map[string]int)
-	for n := 0; n < columnRecords && d.More(); n++ {
-		keys, err := keysOf(d)
-		if err != nil && n == 0 {
-			return nil, nil, true, fmt.Errorf("the first object: %w", explainNaN(err))
-		}
-		if err != nil { // invalid, or truncated at the end of head
-			break
-		}
-		l.add(keys, places)
-	}
-	return l, l.names(), true, nil
-}
+var (
+	jsonStart = regexp.MustCompile(`^\s*(\[\s*)?([{\[])`)
+	errFrame  = errors.New(`all of it is one object: want one for each sample, a line each or in an array; pandas writes them with to_json(NAME, orient="records", lines=True)`)
+)
 
-var errFrame = errors.New(`all of it is one object: want one for each sample, a line each or in an array; pandas writes them with to_json(NAME, orient="records", lines=True)`)
-
-// isFrame reports whether a text is one object that holds the whole table, like a pandas DataFrame: its
-// values are all objects, or all arrays of one length, or one of them is an array of objects.
-func isFrame(text []byte) bool {
-	var all map[string]json.RawMessage
-	if json.Unmarshal(text, &all) != nil { // several objects, or a truncated one
-		return false
+// openJSON collects the keys of the first records, or of all, and returns the first samples.
+func (t *table) openJSON(start [][]byte, all bool) ([]record, error) {
+	j := &objects{listed: len(start[1]) > 0, arrays: start[2][0] == '[', byName: make(map[string]*key)}
+	t.syntax, t.begin = j, t.begin+int64(len(start[0])-1)
+	t.say("JSON")
+	if tail := strings.TrimSpace(string(t.bytes(max(t.end-512, 0), 512))); j.listed && !strings.HasSuffix(tail, "]") {
+		return nil, errors.New("its array is not closed: is the file cut off?")
 	}
-	objects, lengths := 0, make(map[int]bool)
-	for _, value := range all {
-		var list []json.RawMessage
-		switch {
-		case value[0] == '{':
-			objects++
-		case json.Unmarshal(value, &list) != nil:
-			return false
-		case len(list) > 0 && list[0][0] == '{':
-			return true
-		default:
-			lengths[len(list)] = true
-		}
+	rows := t.firstRows(j, t.begin)
+	if j.arrays && len(rows) > 0 {
+		t.width = len(rows[0].fields)
+		return rows, nil
 	}
-	return objects > 0 && objects == len(all) || len(all) > 1 && objects == 0 && len(lengths) == 1
-}
-
-// keysOf reads the next object and returns its keys.
-func keysOf(d *json.Decoder) (keys []key, err error) {
-	if open, err := d.Token(); err != nil || open != json.Delim('{') {
-		return nil, errors.Join(err, errors.New("want an object"))
-	}
-	for d.More() {
-		name, err := d.Token()
-		var value json.RawMessage
-		if err == nil {
-			err = d.Decode(&value)
-		}
-		if err != nil {
+	if all {
+		if err := t.records(j, t.begin, t.end, func(record) error { return nil }); err != nil {
 			return nil, err
 		}
-		k := key{name: name.(string), array: value[0] == '['}
-		if string(value) != "null" {
-			k.size = len(fieldsOf(nil, value))
-		}
-		keys = append(keys, k)
 	}
-	_, err = d.Token()
-	return keys, err
-}
-
-// add merges the keys of one more object into the layout. places maps names to indices in l.keys.
-func (l *layout) add(keys []key, places map[string]int) {
-	for _, k := range keys {
-		i, seen := places[k.name]
-		switch {
-		case !seen:
-			places[k.name] = len(l.keys)
-			l.keys = append(l.keys, k)
-		case l.keys[i].size == 0:
-			l.keys[i] = k
+	nested := 0
+	for _, k := range j.keys {
+		k.at, k.size = len(t.names), max(k.size, 1)
+		for i := range k.size {
+			if t.names = append(t.names, k.name); k.array {
+				t.names[k.at+i] = fmt.Sprintf("%s[%d]", k.name, i)
+			}
+		}
+		if v := gjson.Parse(k.example); v.IsArray() && v.Get("0").IsObject() {
+			nested += len(j.keys)
+		} else if v.IsObject() || v.IsArray() && len(j.keys) > 1 {
+			nested++
 		}
 	}
-}
-
-func (l *layout) names() (names []string) {
-	for i := range l.keys {
-		k := &l.keys[i]
-		if !k.array {
-			k.size = 1
-			names = append(names, k.name)
-		}
-		for j := 0; k.array && j < k.size; j++ {
-			names = append(names, fmt.Sprintf("%s[%d]", k.name, j))
+	j.width, t.width = len(t.names), len(t.names)
+	if rows = t.firstRows(j, t.begin); len(rows) == 1 && !j.listed && nested >= max(len(j.keys), 1) {
+		return nil, errFrame
+	}
+	for _, k := range j.keys { // the type of a key that comes late
+		if !k.array && len(rows) > 0 && len(rows[0].fields) == j.width && rows[0].fields[k.at] == "" {
+			rows[0].fields[k.at] = k.example
 		}
 	}
-	return names
+	return rows, nil
 }
 
-// fieldsOf appends the fields of a value: one for each element of a numeric array, which may be nested,
-// and one for any other value.
-func fieldsOf(fields []string, value json.RawMessage) []string {
-	switch text := string(value); {
-	case value[0] == '"':
-		_ = json.Unmarshal(value, &text) // cannot fail: value is valid JSON
-		return append(fields, text)
-	case value[0] == '[' && !strings.ContainsAny(text, `"{`):
-		return append(fields, strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune("[], \t\r\n", r) })...)
-	default:
-		return append(fields, text)
+func (j *objects) cut(fields []string, text string) (_ []string, n int, err error) {
+	between := " \t\r\n,"
+	if j.listed { // arrays of objects may follow each other
+		between = map[bool]string{false: " \t\r\n,][", true: " \t\r\n,]"}[j.arrays]
 	}
-}
-
-func (l *layout) records(r io.Reader, whole bool) records {
-	return &jsonRecords{layout: l, Decoder: json.NewDecoder(r), open: whole && l.listed}
-}
-
-type jsonRecords struct {
-	*layout
-	*json.Decoder
-	open   bool // the opening bracket of the array comes next
-	closes bool // a closing bracket follows the last record
-	fields []string
-}
-
-func (j *jsonRecords) next() (fields []string, from, to int64, err error) {
-	if j.open {
-		if _, err := j.Token(); err != nil {
-			return nil, 0, 0, err
+	if n := len(text) - len(strings.TrimLeft(text, between)); n > 0 {
+		return fields, n, nil
+	}
+	value := gjson.Get(text, "..0")
+	n = max(len(value.Raw), 1)
+	switch {
+	case !gjson.Valid(text[:n]):
+		return nil, n, syntaxError(text[:max(n, min(len(text), 1<<10))])
+	case j.arrays && value.IsArray():
+		value.ForEach(func(_, v gjson.Result) bool { fields, _ = flatten(fields, v); return true })
+		return fields, n, nil
+	case j.arrays || !value.IsObject():
+		return nil, n, fmt.Errorf("%.20s is not of the kind of the first record: want all objects, or all arrays", value.Raw)
+	}
+	fields = append(fields, make([]string, j.width)...) // absent values are empty
+	value.ForEach(func(name, v gjson.Result) bool {
+		all, array := flatten(fields, v)
+		k, value := j.byName[name.Str], all[j.width:]
+		if k == nil && j.width == 0 {
+			k = &key{name: strings.Clone(name.Str)}
+			j.keys, j.byName[k.name] = append(j.keys, k), k
 		}
-		j.open, j.closes = false, true
-	}
-	if j.closes && !j.More() {
-		return nil, 0, j.InputOffset(), io.EOF
-	}
-	var value json.RawMessage
-	if err = j.Decode(&value); err == nil {
-		err = j.flatten(value)
-	}
-	to = j.InputOffset()
-	if wrong := (*json.SyntaxError)(nil); errors.As(err, &wrong) {
-		to = wrong.Offset
-	}
-	return j.fields, to - int64(len(value)), to, explainNaN(err)
+		switch fields = all[:j.width]; {
+		case k == nil:
+			err = fmt.Errorf("the key %s is new", name.Raw)
+		case v.Type == gjson.Null:
+		case j.width == 0 && k.size == 0:
+			k.size, k.array, k.example = len(value), array, strings.Clone(v.String())
+		case j.width == 0:
+		case len(value) != k.size:
+			err = fmt.Errorf("%s has %d numbers, and %d in the first lines", k.name, len(value), k.size)
+		default:
+			copy(fields[k.at:], value)
+		}
+		return err == nil
+	})
+	return fields, n, err
 }
 
-func explainNaN(err error) error {
-	if err != nil && strings.Contains(err.Error(), "'N' looking for") {
+// flatten appends the fields of a value, and reports whether it is an array of numbers, which may be nested.
+func flatten(fields []string, v gjson.Result) (_ []string, array bool) {
+	if v.Type == gjson.String {
+		return append(fields, v.Str), false
+	}
+	if !v.IsArray() || strings.Contains(v.Raw, `"`) || strings.Contains(v.Raw, "{") {
+		return append(fields, v.Raw), false
+	}
+	for text, from, i := v.Raw, 0, 0; i < len(text); i++ {
+		if c := text[i]; c == ',' || c <= ' ' || c == '[' || c == ']' {
+			if from < i {
+				fields = append(fields, text[from:i])
+			}
+			from = i + 1
+		}
+	}
+	return fields, true
+}
+
+func syntaxError(text string) error {
+	err := cmp.Or(json.NewDecoder(strings.NewReader(text)).Decode(new(any)), errors.New("invalid JSON"))
+	if strings.Contains(err.Error(), "'N' looking for") {
 		return fmt.Errorf("%w: for the NaN of Python write null", err)
 	}
 	return err
-}
-
-// flatten puts the fields of a value in the order of the layout.
-func (j *jsonRecords) flatten(value json.RawMessage) error {
-	j.fields = j.fields[:0]
-	if len(j.keys) == 0 {
-		var all []json.RawMessage
-		if err := json.Unmarshal(value, &all); err != nil {
-			return fmt.Errorf("want an array, as the first one: %w", err)
-		}
-		for _, v := range all {
-			j.fields = fieldsOf(j.fields, v)
-		}
-		return nil
-	}
-	all := make(map[string]json.RawMessage, len(j.keys))
-	if err := json.Unmarshal(value, &all); err != nil {
-		return fmt.Errorf("want an object, as the first one: %w", err)
-	}
-	for _, k := range j.keys {
-		n := len(j.fields)
-		if v, ok := all[k.name]; ok && string(v) != "null" {
-			j.fields = fieldsOf(j.fields, v)
-		} else {
-			j.fields = append(j.fields, make([]string, k.size)...)
-		}
-		if got := len(j.fields) - n; got != k.size {
-			return fmt.Errorf("%s has %d numbers, and %d in the first lines", k.name, got, k.size)
-		}
-	}
-	return nil
 }

@@ -13,287 +13,193 @@ import (
 	"golang.org/x/text/unicode/norm"
 )
 
-// Classes and categories of a table. While a columnScan reads the file, labelCounts counts the values of
-// the label column, and valueCounts those of each text column. The counts yield the one-hot columns of Y
-// and X, and reveal mistakes: typos, quantities taken for classes, columns of unique names.
+// The classes of a label and the categories of a text column. The scan counts texts as they are written; at its end
+// the counts become the one-hot columns of Y and X, and reveal typos, quantities and columns of unique names.
 
-// labelCounts counts the classes in the label column.
-type labelCounts struct {
-	seen map[string]*class // by name
-	odd  int64             // end offset of the record that the error of check refers to
+// findCategories turns the texts of each column into its categories, and says what the columns are.
+func (s *scan) findCategories() error {
+	var features, many []string
+	for _, c := range s.counts {
+		label := c.column == &s.label
+		about, err := "", error(nil)
+		switch {
+		case c.column.texts == nil:
+			about = c.unit
+		case s.options.Like != nil:
+			about, err = s.match(c, label)
+		case label:
+			about, err = s.findClasses(c)
+		default:
+			all, none := c.merge(true)
+			if given := s.index.len() - none; len(c.texts) > 4*c.most || len(all) > c.most || len(all) > fewTexts && 2*len(all) > given {
+				first := slices.MinFunc(all, func(a, b example) int { return cmp.Compare(a.at, b.at) })
+				many = append(many, fmt.Sprintf("%s (%.40q, …)", c.name, first.text))
+				continue
+			}
+			c.column.texts, about, err = newCategories(all, none), fmt.Sprint(len(all), " texts"), s.checkTypos(c, all)
+		}
+		switch {
+		case err != nil:
+			return err
+		case label:
+			s.said = append(s.said, strings.TrimSuffix(fmt.Sprintf("; label %s: %s", c.name, about), ": "))
+		default:
+			features = append(features, strings.TrimSuffix(fmt.Sprintf("%s (%s)", c.name, about), " ()"))
+		}
+	}
+	if many != nil {
+		return fmt.Errorf("too many different texts (more than %d, or most of them unique) to learn from: %s. Leave them out with Options.Without", maxTexts, list(many))
+	}
+	s.said = append(s.said, "; columns: "+list(features))
+	return nil
 }
 
-const maxClasses = 10_000
-
-type class struct {
-	count int
-	end   int64 // end offset of the first record of this class
+// findClasses makes the classes of a label, unless it looks like a quantity or has a typo.
+func (s *scan) findClasses(c counts) (about string, err error) {
+	all, _ := c.merge(false)
+	texts := slices.DeleteFunc(slices.Clone(all), func(e example) bool { return isNumber(e.text) })
+	for _, e := range all {
+		if n, err := parseNumber(e.text, s.decimal); err == nil && !n.whole() && n.unit == "" && !c.exact {
+			return "", s.errorAt(e.at, fmt.Errorf("the label, column %s, is %s: to learn a quantity, and not a class, set Options.Numbers", c.name, e.text))
+		}
+	}
+	switch {
+	case len(c.texts) > 4*c.most || len(all) > c.most:
+		return "", fmt.Errorf("the label, column %s, has more than %d classes: to learn a quantity, set Options.Numbers", c.name, maxClasses)
+	case c.exact:
+	case len(texts) == 0 && len(all) > fewTexts && 3*len(all) > s.index.len():
+		return "", fmt.Errorf("the label, column %s, has %d different numbers: to learn a quantity, set Options.Numbers; if they are classes, name the column in Options.Texts", c.name, len(all))
+	case len(texts) == 1 && texts[0].count == 1 && len(all) > 2:
+		return "", s.errorAt(texts[0].at, fmt.Errorf("the label, column %s, has %q, and numbers everywhere else: correct it, or name the column in Options.Texts", c.name, texts[0].text))
+	}
+	c.column.texts = newCategories(all, math.MaxInt)
+	return tally(all), s.checkTypos(c, all)
 }
 
-// className returns the canonical form of a label, so that 3 and 3.0 are the same class.
-func className(s string) string {
-	if _, ok := digits(s); ok && (s[0] != '0' || len(s) == 1) {
+// checkTypos asks about texts that differ only in case or final punctuation, and about a text of several lines that
+// comes once: two stray quotes make one.
+func (s *scan) checkTypos(c counts, all []example) error {
+	seen := make(map[string]example)
+	for _, e := range all {
+		other, twice := seen[fold(e.text)]
+		switch {
+		case c.exact:
+		case twice:
+			if other.count < e.count {
+				e, other = other, e
+			}
+			return s.errorAt(e.at, fmt.Errorf("column %s has %q, and elsewhere %q: write them alike; if they differ, name the column in Options.Texts", c.name, e.text, other.text))
+		case e.count == 1 && strings.ContainsAny(e.text, "\r\n"):
+			return s.errorAt(e.at, fmt.Errorf("column %s has %.40q: is a quote left open? If not, name the column in Options.Texts", c.name, e.text))
+		}
+		seen[fold(e.text)] = e
+	}
+	return nil
+}
+
+// match looks the texts of a column up in the set of Options.Like. It refuses an unknown class, and names unknown texts.
+func (s *scan) match(c counts, label bool) (about string, err error) {
+	all, _ := c.merge(!label)
+	unknown := slices.DeleteFunc(slices.Clone(all), func(e example) bool { return c.column.texts.find(e.text) >= 0 })
+	switch {
+	case label && len(unknown) > 0:
+		return "", s.errorAt(unknown[0].at, fmt.Errorf("column %s has %q, which is no class of %s", c.name, unknown[0].text, s.options.Like.name))
+	case label:
+		return tally(all), nil
+	case len(unknown) > 0:
+		return "unknown: " + tally(unknown), nil
+	}
+	return "", nil
+}
+
+// tally lists texts, and how often each comes.
+func tally(all []example) string {
+	var names []string
+	for _, e := range all {
+		names = append(names, fmt.Sprintf("%d × %s", e.count, e.text))
+	}
+	return list(names)
+}
+
+// merge returns the texts of a column by their canonical names, numbers in their order and then the others, and how
+// many values of a feature are missing.
+func (c counts) merge(feature bool) (all []example, none int) {
+	merged := make(map[string]example)
+	for text, e := range c.texts {
+		if feature && missingText(text) {
+			none += e.count
+			continue
+		}
+		name := canonical(text, feature || c.exact)
+		m := cmp.Or(merged[name], example{text: name, at: e.at})
+		merged[name] = example{name, min(m.at, e.at), m.count + e.count}
+	}
+	value := func(s string) float64 {
+		if x, err := strconv.ParseFloat(s, 64); err == nil {
+			return x
+		}
+		return math.Inf(1)
+	}
+	return slices.SortedFunc(maps.Values(merged), func(a, b example) int {
+		return cmp.Or(cmp.Compare(value(a.text), value(b.text)), strings.Compare(a.text, b.text))
+	}), none
+}
+
+// canonical returns the name of a category, so that 3 and 3.0 are one. With zeros, 01234 and 1234 are two.
+func canonical(s string, zeros bool) string {
+	s = norm.NFC.String(input.Trim(s)) // é may be one code point or two
+	if s == "" || s[len(s)-1] > '9' || zeros && len(s) > 1 && s[0] == '0' && s[1]-'0' <= 9 {
 		return s
 	}
-	s = norm.NFC.String(input.Trim(s)) // é may be one code point or two
-	if x, err := strconv.ParseFloat(s, 64); err == nil && math.Abs(x) < 1<<53 && x == float64(int64(x)) {
-		return strconv.FormatInt(int64(x), 10)
+	if n, err := parseNumber(s, 0); err == nil && n.unit == "" && n.whole() && math.Abs(n.x) < 1<<53 && !(n.doubt && n.sign == ',') {
+		return strconv.FormatInt(int64(n.x), 10)
 	}
 	return s
 }
 
-// add counts the label of the record that ends at an offset.
-func (l *labelCounts) add(label string, end int64) error {
-	if c := l.seen[label]; c != nil {
-		c.count++
-		return nil
-	}
-	name := className(label)
-	if c := l.seen[name]; c != nil {
-		c.count++
-		return nil
-	}
-	x, err := noCommas.number(name)
-	switch {
-	case missingText(name) && name != "-": // "-" may be a class, as the opposite of "+"
-		return fmt.Errorf("has no value: fill it in, or delete the line")
-	case err == nil && x != float32(int64(x)):
-		return fmt.Errorf("is %s: to learn a quantity, and not a class, set Options.Numbers", name)
-	case len(l.seen) == maxClasses:
-		return errClasses
-	}
-	if err := input.CheckEncoding(name); err != nil {
-		return fmt.Errorf("has a text that cannot be read: %w", err)
-	}
-	l.seen[strings.Clone(name)] = &class{1, end}
-	return nil
+// fold returns a name in lower case and Unicode NFKC, without final punctuation.
+func fold(name string) string {
+	return strings.TrimRight(strings.ToLower(norm.NFKC.String(input.Trim(name))), ".,;: ")
 }
 
-// join adds the counts of the next part of the file.
-func (l *labelCounts) join(next labelCounts) error {
-	for name, c := range next.seen {
-		if mine := l.seen[name]; mine != nil {
-			mine.count += c.count
-		} else if len(l.seen) == maxClasses {
-			return errClasses
-		} else {
-			l.seen[name] = c
-		}
-	}
-	return nil
-}
-
-var errClasses = fmt.Errorf("has more than %d classes: to learn a quantity, set Options.Numbers", maxClasses)
-
-// isQuantity reports whether the classes are numbers that rarely repeat, such as prices.
-func (l *labelCounts) isQuantity() bool {
-	all := 0
-	for name, c := range l.seen {
-		if !looksNumeric(name) {
-			return false
-		}
-		all += c.count
-	}
-	return len(l.seen) > fewTexts && 3*len(l.seen) > all
-}
-
-// check looks for a typo: a class that occurs once, and either differs from another only in case or final
-// punctuation, or is the only text among numbers.
-func (l *labelCounts) check() error {
-	like, texts := make(map[string]string), 0
-	for name, c := range l.seen {
-		if other := l.seen[like[bare(name)]]; other == nil || c.count > other.count || c.count == other.count && c.end < other.end {
-			like[bare(name)] = name
-		}
-		if !looksNumeric(name) {
-			texts++
-		}
-	}
-	for _, name := range l.names() {
-		c := l.seen[name]
-		if l.odd = c.end; c.count > 1 {
-			continue
-		}
-		if other := like[bare(name)]; other != name && !looksNumeric(name) {
-			return fmt.Errorf("has %q once, and elsewhere %q: write them alike", name, other)
-		}
-		if texts == 1 && len(l.seen) > 2 && !looksNumeric(name) {
-			return fmt.Errorf("has %q, and numbers everywhere else: correct it, or delete the line", name)
-		}
-	}
-	return nil
-}
-
-// alike returns the index of the only class that equals name except for case or final punctuation, or -1.
-func alike(classes []string, name string) int {
-	found := -1
-	for i, class := range classes {
-		if bare(class) != bare(name) {
-			continue
-		}
-		if found >= 0 {
-			return -1
-		}
-		found = i
-	}
-	return found
-}
-
-// bare returns a name in lower case and Unicode NFKC, without final punctuation.
-func bare(name string) string {
-	return strings.TrimRight(strings.ToLower(norm.NFKC.String(name)), ".,;: ")
-}
-
-func (l *labelCounts) names() []string { return inOrder(l.seen) }
-
-// inOrder returns the sorted keys: numbers in numeric order, then texts.
-func inOrder[V any](seen map[string]V) []string {
-	return slices.SortedFunc(maps.Keys(seen), func(a, b string) int {
-		x, errX := strconv.ParseFloat(a, 64)
-		y, errY := strconv.ParseFloat(b, 64)
-		switch {
-		case errX == nil && errY == nil:
-			return cmp.Or(cmp.Compare(x, y), strings.Compare(a, b))
-		case errX == nil:
-			return -1
-		case errY == nil:
-			return 1
-		}
-		return strings.Compare(a, b)
-	})
-}
-
-// A column is a feature column of a table. It becomes one column of X if it is numeric, or one per category.
-type column struct {
-	name  string
-	field int         // index in a record
-	texts *categories // nil for a numeric column
-}
-
-func (c column) width() int {
-	if c.texts == nil {
-		return 1
-	}
-	return len(c.texts.all)
-}
-
-// categories are the texts that a column has in the training file. Each gets a one-hot column of X.
+// categories are the texts that a column has in the training set. Each gets a one-hot column of X or Y.
 type categories struct {
-	all   []string // in the order of their columns of X
-	place map[string]int
-	usual int // index of the category that replaces a missing text, or -1
+	names  []string
+	place  map[string]int // by name
+	folded map[string]int // by folded name; -1 if that fits several
+	usual  int            // the category that replaces a missing text, or -1
 }
 
-const (
-	maxTexts = 200 // distinct texts in a column
-	fewTexts = 10  // up to this many distinct values are fine even if none repeats
-)
-
-// write writes s one-hot into x. An unknown text is all zeros.
-func (v *categories) write(s string, x []float32) {
-	clear(x)
-	i, ok := v.place[s]
-	if !ok {
-		i, ok = v.place[className(s)]
+func newCategories(all []example, none int) *categories {
+	c := &categories{place: make(map[string]int), folded: make(map[string]int), usual: -1}
+	for i, e := range all {
+		c.names, c.place[e.text] = append(c.names, e.text), i
+		loose := fold(canonical(e.text, false))
+		if _, twice := c.folded[loose]; twice {
+			c.folded[loose] = -1
+		} else {
+			c.folded[loose] = i
+		}
+		if e.count > none || e.count == none && c.usual < 0 {
+			none, c.usual = e.count, i
+		}
 	}
-	if !ok && missingText(input.Trim(s)) {
-		i, ok = v.usual, v.usual >= 0
-	}
-	if ok {
-		x[i] = 1
-	}
+	return c
 }
 
-// valueCounts counts the texts of a column.
-type valueCounts struct {
-	seen        map[string]int // nil once there are more than maxTexts
-	given, none int            // number of values that are present, and missing
-	odd         string         // an example for errors; not a number, if possible
-}
-
-// add counts a text. It returns errMissing if s marks a missing value.
-func (t *valueCounts) add(s string) error {
-	if _, ok := t.seen[s]; !ok {
-		if missingText(input.Trim(s)) {
-			t.none++
-			return errMissing
-		}
-		if t.seen == nil {
-			t.given++
-			return nil
-		}
-		s = className(s)
-		if err := input.CheckEncoding(s); err != nil {
-			return err
-		}
-		if t.odd == "" || looksNumeric(t.odd) && !looksNumeric(s) {
-			t.odd = strings.Clone(s)
-		}
+// find returns the category of a text, or -1.
+func (c *categories) find(s string) int {
+	if i, ok := c.place[s]; ok {
+		return i
 	}
-	t.count(s, 1)
-	return nil
-}
-
-func (t *valueCounts) count(s string, n int) {
-	if t.given += n; t.seen == nil {
-		return
+	if i, ok := c.place[canonical(s, true)]; ok {
+		return i
 	}
-	if _, ok := t.seen[s]; !ok {
-		if len(t.seen) == maxTexts {
-			t.seen = nil
-			return
-		}
-		s = strings.Clone(s)
+	if missingText(s) {
+		return c.usual
 	}
-	t.seen[s] += n
-}
-
-// join adds the counts of the next part of the file.
-func (t *valueCounts) join(next *valueCounts) {
-	t.none += next.none
-	if t.odd == "" {
-		t.odd = next.odd
+	if i, ok := c.folded[fold(canonical(s, false))]; ok {
+		return i
 	}
-	if next.seen == nil {
-		t.given, t.seen = t.given+next.given, nil
-		return
-	}
-	for s, n := range next.seen {
-		t.count(s, n)
-	}
-}
-
-// tooMany reports whether the column has too many distinct texts to learn from, like names or ticket numbers.
-func (t *valueCounts) tooMany() bool {
-	return t.seen == nil || len(t.seen) > fewTexts && 2*len(t.seen) > t.given
-}
-
-func (t *valueCounts) categories() *categories {
-	out := &categories{all: inOrder(t.seen), place: make(map[string]int), usual: -1}
-	most := t.none
-	for i, s := range out.all {
-		out.place[s] = i
-		if n := t.seen[s]; n > most || n == most && out.usual < 0 {
-			most, out.usual = n, i
-		}
-	}
-	return out
-}
-
-// hasTexts reports whether a column has categories rather than numbers. A few texts among numbers are
-// typos or marks for missing values, unless there are many different ones.
-func hasTexts(rows [][]string, i int) bool {
-	given, odd, different := 0, 0, make(map[string]bool)
-	for _, row := range rows {
-		if i >= len(row) {
-			continue
-		}
-		if _, ok := digits(row[i]); !ok && missing(input.Trim(row[i])) {
-			continue
-		} else if given++; !ok && isText(row[i]) {
-			odd++
-			different[row[i]] = true
-		}
-	}
-	return odd > 0 && 2*odd >= given || len(different) > fewTexts
+	return -1
 }

@@ -96,18 +96,18 @@ func TestNoLabel(t *testing.T) {
 	}
 }
 
-// TestCutInText: a part that begins within a text of several lines is noticed, also where that text
-// looks like a record and nobody learns from it.
+// TestCutInText: a text of several lines is one field, also where it looks like records and the buffer ends
+// within it.
 func TestCutInText(t *testing.T) {
-	for rows := 100; rows < 106; rows++ { // the middle is at another place
-		text := strings.Repeat("1,0,\"so\n7,1,it is\n7,1,said\"\n2,1,\n", rows)
-		s, f, err := readTable(write(t, "table", text), Options{Label: "2", Columns: []string{"1"}}, 700)
+	for shift := range 36 {
+		const rows = 5000
+		text := strings.Repeat("\n", shift) + strings.Repeat("1,0,\"so\n7,1,it is\n7,1,said\"\n2,1,\n", rows)
+		s, err := open(t, "table", text, Options{Label: "2", Columns: []string{"1"}})
 		if err != nil {
 			t.Fatal(err)
 		}
-		s.Close()
-		if f.count != 2*rows {
-			t.Errorf("%d samples, want %d", f.count, 2*rows)
+		if s.Len() != 2*rows {
+			t.Errorf("%d samples, want %d", s.Len(), 2*rows)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package data
 
 import (
+	"cmp"
 	"math"
 )
 
@@ -22,6 +23,7 @@ const (
 // A scaling maps x to (x - shift) / width, with one pair per column of X, or one for all pixels of an image.
 type scaling struct {
 	fill         []float32 // replaces missing values (NaN), by column of X; nil without Options.Fill
+	means        []float32 // the same before table.center, for the fingerprint
 	shift, width []float32
 }
 
@@ -47,37 +49,46 @@ func (s scaling) apply(x []float32) {
 
 // fit computes the scaling for Options.Scale and Options.Fill.
 func (s *Set) fit() error {
-	if like := s.options.Like; like != nil {
-		s.scale = like.scale
-		return nil
-	}
-	fill, scale := s.options.Fill && s.columns != nil, s.options.Scale != Plain
-	if !fill && !scale {
+	t, _ := s.source.(*table)
+	fill, scale := s.options.Fill && t != nil, s.options.Scale != Plain
+	if like := s.options.Like; like != nil || !fill && !scale {
+		s.scale = cmp.Or(like, s).scale
 		return nil
 	}
 	all, err := s.sampleMoments()
-	if err != nil {
-		return err
+	if fill {
+		s.scale.means = meansOf(all)
 	}
-	for _, p := range all {
-		if fill {
-			s.scale.fill = append(s.scale.fill, float32(p.mean))
-		}
-		if scale {
-			shift, width := p.scale(s.options.Scale)
-			s.scale.shift, s.scale.width = append(s.scale.shift, shift), append(s.scale.width, width)
-		}
+	if err == nil && scale && t != nil && t.center(all) {
+		all, err = s.sampleMoments()
 	}
-	at := 0
-	for _, c := range s.columns {
-		for range c.width() {
-			if scale && c.texts != nil { // it stays 0 or 1
-				s.scale.shift[at], s.scale.width[at] = 0, 1
-			}
-			at++
-		}
+	if fill {
+		s.scale.fill = meansOf(all)
 	}
-	return nil
+	for i := 0; scale && i < len(all); i++ {
+		shift, width := all[i].scale(s.options.Scale)
+		s.scale.shift, s.scale.width = append(s.scale.shift, shift), append(s.scale.width, width)
+	}
+	return err
+}
+
+func meansOf(all []moments) (means []float32) {
+	for _, m := range all {
+		means = append(means, float32(m.mean))
+	}
+	return means
+}
+
+// center makes the table subtract the mean from each column that is far from 0 for its spread, such as times in
+// seconds, before its numbers become float32 and lose the digits in which they differ. It reports whether there is one.
+func (t *table) center(all []moments) (some bool) {
+	for i, c := range t.columns {
+		if m := all[0]; c.texts == nil && float64(m.n*m.mean)*m.mean > 256*m.squares {
+			t.columns[i].origin, some = m.mean, true
+		}
+		all = all[c.width():]
+	}
+	return some
 }
 
 // sampleMoments returns the moments of each column, or of all numbers of images, over some of the samples.
@@ -89,6 +100,12 @@ func (s *Set) sampleMoments() ([]moments, error) {
 	all := make([]moments, columns)
 	for i := range all {
 		all[i] = moments{least: math.Inf(1), most: math.Inf(-1)}
+	}
+	at := 0
+	for _, c := range s.columns {
+		for range c.width() {
+			all[at].oneHot, at = c.texts != nil, at+1
+		}
 	}
 	x, y := make([]float32, s.Width()), make([]float32, s.outputs)
 	n := min(s.count, most)
@@ -110,6 +127,7 @@ type moments struct {
 	n, mean, squares float64 // by Welford's method
 	least, most      float64
 	none             float64 // count of missing values, which will be the mean
+	oneHot           bool    // it stays 0 or 1
 }
 
 func (s *moments) add(v float64) {
@@ -131,7 +149,7 @@ func (s *moments) scale(as Scale) (shift, width float32) {
 		from, wide = s.least, s.most-s.least
 	}
 	switch {
-	case s.n == 0:
+	case s.n == 0 || s.oneHot:
 		return 0, 1
 	case float32(wide) == 0:
 		return float32(from), 1

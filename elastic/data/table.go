@@ -1,273 +1,275 @@
 package data
 
 import (
-	"bufio"
 	"bytes"
+	"cmp"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"math"
 	"slices"
-	"sync"
+	"strings"
+
+	"github.com/ringrun/ringrun/membership/input"
 )
 
-// A table is the source for CSV and JSON files. Open detects the format (csv.go, json.go), chooses the
-// columns (choice.go) and indexes the records (scan.go); after that, read parses one record per sample.
+// A table is the source for CSV, ARFF and JSON files. Open finds the syntax (csv.go, json.go) and the header
+// (header.go) in the first rows, chooses the columns (columns.go), and checks and indexes all records (scan.go). After
+// that, read parses one record for each sample.
 type table struct {
 	*file
-	grammar  grammar
-	index    index
-	chosen   choice
-	classes  map[string]int // by name
-	notation notation
-	sums     *Digest
-	parsers  sync.Pool // of *recordParser
+	schema
+	syntax     syntax
+	begin, end int64    // of the samples in the file
+	width      int      // fields in a record
+	names      []string // the header, or nil
+	index      index
+	sums       *Digest
+	said       []string // what was understood, for Set.String
 }
 
-// A grammar is the format of a table's records: a dialect of CSV, or a layout of JSON.
-type grammar interface {
-	// records returns a parser of r, which is the whole file or a part that begins with a record.
-	records(r io.Reader, whole bool) records
+func (t *table) say(format string, args ...any) {
+	t.said = append(t.said, ", "+fmt.Sprintf(format, args...))
 }
 
-type records interface {
-	// next returns the fields of the next record, valid until the next call, and its byte range.
-	// It returns io.EOF after the last record.
-	next() (fields []string, from, to int64, err error)
-}
-
-// A recordParser parses single records, and keeps its buffers from one to the next.
-type recordParser struct {
-	text   []byte
-	reader bytes.Reader
-	buffer *bufio.Reader
-	again  *csvRecords // reused for the next record; nil for JSON, whose decoder cannot be reused
-}
-
-// fields parses the first record in p.text.
-func (p *recordParser) fields(as grammar) ([]string, error) {
-	p.reader.Reset(p.text)
-	p.buffer.Reset(&p.reader)
-	if p.again != nil {
-		fields, _, _, err := p.again.next()
-		return fields, err
-	}
-	all := as.records(p.buffer, false)
-	p.again, _ = all.(*csvRecords)
-	fields, _, _, err := all.next()
-	return fields, err
-}
-
-func openTable(name string, o Options) (source, schema, error) { return readTable(name, o, partBytes) }
-
-func readTable(name string, o Options, part int64) (source, schema, error) {
-	f, err := openFile(name)
+func openTable(name string, o Options) (source, schema, error) {
+	f, err := openText(name, o.Encoding)
 	if err != nil {
-		return nil, schema{}, err
-	}
-	if err := f.toText(); err != nil {
 		return nil, schema{}, err
 	}
 	t := &table{file: f}
-	t.parsers.New = func() any { return &recordParser{buffer: bufio.NewReader(nil)} }
-	form, err := t.scan(o, part)
-	if err != nil {
-		return nil, form, errors.Join(fmt.Errorf("%s: %w", name, err), f.Close())
+	err = t.open(o, false)
+	if j, is := t.syntax.(*objects); err != nil && is && !j.arrays { // the cause may be a key that comes late
+		t = &table{file: f}
+		err = t.open(o, true)
 	}
-	return t, form, nil
+	if err != nil {
+		return nil, schema{}, errors.Join(fmt.Errorf("%s: %w", name, err), f.Close())
+	}
+	t.sums.where = func(first, last int) string { return t.lines(first, last, o.Encoding) }
+	return t, t.schema, nil
 }
 
-const headBytes = maxRecord // bytes at the start of a table from which its format is detected
-
-// scan detects the format and reads the table once, in parallel parts of at least part bytes.
-func (t *table) scan(o Options, part int64) (schema, error) {
-	head := t.head(headBytes)
-	whole := int64(len(head)) == t.size
-	skip := 0
-	layout, names, is, err := sniffJSON(head)
-	if err != nil {
-		return schema{}, err
-	}
-	var rows [][]string
-	if is {
-		t.grammar = layout
-		rows = firstRecords(head, whole, layout, columnRecords)
-	} else {
-		var d dialect
-		if d, names, rows, err = sniffCSV(head, whole, o.Like); err != nil {
-			return schema{}, err
-		}
-		t.grammar, skip = d, d.skip
-	}
-	if len(rows) == 0 {
-		return schema{}, errors.New("it has no samples")
-	}
-	if t.chosen, err = choose(names, rows, o); err != nil {
-		return schema{}, err
-	}
-	as, _ := t.grammar.(dialect)
-	c := &columnScan{file: t.file, grammar: t.grammar, fields: commonLen(rows), choice: t.chosen, fill: o.Fill, like: o.Like, semicolons: as.comma == ';'}
-	if c, err = c.readAll(skip, part); err != nil {
-		return schema{}, err
-	}
-	if t.notation, err = c.finish(); err != nil {
-		return schema{}, err
-	}
-	t.index, t.chosen = c.index, c.choice
-	t.sums = c.digest
-	t.sums.name, t.sums.where = t.name, t.lines
-	f := schema{count: t.index.len(), shape: []int{t.chosen.width()}, columns: t.chosen.columns, label: t.chosen.labelName}
-	return t.outputs(f, c.labels.names(), o)
-}
-
-// outputs adds the columns of Y to a schema.
-func (t *table) outputs(f schema, labels []string, o Options) (schema, error) {
-	switch {
-	case t.chosen.labelName == "-":
-		return f, nil
-	case t.chosen.numbers:
-		f.outputs = 1
-		return f, nil
-	case o.Like != nil:
-		f.classes = o.Like.classes
+func (t *table) open(o Options, allKeys bool) (err error) {
+	t.begin, t.end, t.sums = t.start(), t.size, &Digest{name: t.name}
+	var rows []record
+	switch head := t.bytes(t.begin, 1<<16); {
+	case jsonStart.Match(head) && isJSON(head):
+		rows, err = t.openJSON(jsonStart.FindSubmatch(head), allKeys)
+	case relation.Match(head):
+		rows, err = t.openARFF()
 	default:
-		f.classes = labels
+		t.cutFooter(o.Footer)
+		rows, err = t.openCSV(o)
 	}
-	f.outputs, t.classes = len(f.classes), make(map[string]int)
-	for i, name := range f.classes {
-		t.classes[name] = i
+	switch {
+	case err != nil:
+		return err
+	case len(rows) == 0:
+		return errors.New("it has no samples")
+	case !slices.ContainsFunc(rows, func(r record) bool { return len(r.fields) == t.width && r.err == nil }):
+		return t.errorAt(rows[0].at, cmp.Or(rows[0].err, fmt.Errorf("%d fields, and %d names", len(rows[0].fields), t.width)))
 	}
-	for _, name := range labels {
-		if _, ok := t.classes[name]; ok {
-			continue
-		}
-		i := alike(f.classes, name)
-		if i < 0 {
-			return f, fmt.Errorf("its column %s has %q, which is no class of %s", f.label, name, o.Like.name)
-		}
-		t.classes[name] = i
-	}
-	return f, nil
-}
-
-func (t *table) read(sample int, x, y []float32) error {
-	from, to := t.index.at(sample)
-	p := t.parsers.Get().(*recordParser)
-	defer t.parsers.Put(p)
-	p.text = slices.Grow(p.text[:0], int(to-from))[:to-from]
-	if err := t.readUnchanged(p.text, from); err != nil {
+	t.begin, t.header = rows[0].at, t.names != nil
+	if err := t.choose(rows, o); err != nil {
 		return err
 	}
-	fields, err := p.fields(t.grammar)
-	if err == nil {
-		err = t.readColumns(fields, x)
+	if err := t.scan(o); err != nil {
+		return err
 	}
-	if err == nil && t.chosen.label >= 0 {
-		err = t.readLabel(fields[t.chosen.label], y)
-	}
-	if err != nil { // unexpected: scan has validated all records
-		return fmt.Errorf("%s, line %d: %w", t.name, t.line(from), err)
-	}
+	t.describe()
 	return nil
+}
+
+// isJSON tells JSON from a table whose first name is in brackets, such as [cm].
+func isJSON(head []byte) bool {
+	rest := bytes.TrimLeft(head, "[ \t\r\n")
+	return len(rest) > 0 && bytes.ContainsAny(rest[:1], `{"-0123456789]`) || bytes.HasPrefix(rest, []byte("null")) ||
+		bytes.HasPrefix(rest, []byte("true")) || bytes.HasPrefix(rest, []byte("false"))
+}
+
+// cutFooter moves the end of the table above its last n lines that are not empty.
+func (t *table) cutFooter(n int) {
+	if n <= 0 {
+		return
+	}
+	from := max(t.end-maxRecord, t.begin)
+	tail := t.bytes(from, maxRecord)
+	for range min(n, len(tail)) {
+		tail = tail[:bytes.LastIndexAny(bytes.TrimRight(tail, " \t\r\n,;|"), "\r\n")+1]
+	}
+	t.end = from + int64(len(tail))
+}
+
+// describe completes the schema.
+func (t *table) describe() {
+	t.count, t.shape = t.index.len(), []int{0}
+	used := map[int]bool{t.label.field: true}
+	for _, c := range t.columns {
+		t.shape[0], used[c.field] = t.shape[0]+c.width(), true
+	}
+	if t.label.name != "-" {
+		t.outputs = t.label.width()
+	}
+	if t.label.texts != nil {
+		t.classes = t.label.texts.names
+	}
+	var out []string
+	for i := range t.width {
+		if name := fmt.Sprint("column ", i+1); !used[i] && t.header {
+			out = append(out, cmp.Or(input.Trim(t.names[i]), name))
+		} else if !used[i] {
+			out = append(out, name)
+		}
+	}
+	t.about = strings.Join(t.said, "") + "; left out: " + cmp.Or(list(out), "nothing")
+}
+
+// firstRows returns the first records from an offset on, from which all but the counts of a table are decided.
+func (t *table) firstRows(as syntax, from int64) (rows []record) {
+	_, csv := as.(separator)
+	apart, bytes, seen := false, 0, 0
+	err := t.records(as, from, t.end, func(r record) error {
+		if seen++; r.err == nil && (len(r.fields) == 0 || csv && isBlank(r.fields)) {
+			apart = true
+		} else {
+			r.fields, r.apart, apart = slices.Clone(r.fields), apart, false
+			for i, s := range r.fields {
+				r.fields[i], bytes = strings.Clone(s), bytes+len(s)+16
+			}
+			rows = append(rows, r)
+		}
+		if len(rows) == firstRecords || bytes > 2*maxRecord || !csv && seen > 4*firstRecords {
+			return errStop
+		}
+		return nil
+	})
+	if err != nil {
+		rows = append(rows, record{at: from, err: err})
+	}
+	return rows
+}
+
+const firstRecords = 1_000
+
+// isBlank reports whether a record is an empty row, which spreadsheets write as blank fields.
+func isBlank(fields []string) bool {
+	return !slices.ContainsFunc(fields, func(s string) bool { return input.Trim(s) != "" })
+}
+
+// sample calls f with the record of the ith sample.
+func (t *table) sample(i int, f func(record) error) error {
+	from, to := t.index.at(i)
+	return t.records(t.syntax, from, to, func(r record) error {
+		if r.err != nil || len(r.fields) != t.width {
+			return t.changed()
+		}
+		return cmp.Or(f(r), errStop)
+	})
 }
 
 // missingNumber marks a missing number, until scaling.apply fills it in.
 var missingNumber = float32(math.NaN())
 
-func (t *table) readColumns(fields []string, x []float32) (err error) {
-	at := 0
-	for i := range t.chosen.columns {
-		c := &t.chosen.columns[i]
-		if c.texts != nil {
-			c.texts.write(fields[c.field], x[at:at+c.width()])
-			at += c.width()
-			continue
+func (t *table) read(sample int, x, y []float32) error { return t.values(sample, x, y, true) }
+
+func (t *table) values(sample int, x, y []float32, centered bool) error {
+	return t.sample(sample, func(r record) error {
+		for i := range t.columns {
+			c, origin := &t.columns[i], 0.0
+			if centered {
+				origin = c.origin
+			}
+			x = x[t.write(c, r.fields[c.field], origin, x):]
 		}
-		if x[at], err = t.notation.number(fields[c.field]); errors.Is(err, errMissing) {
-			x[at] = missingNumber
-		} else if err != nil {
-			return err
+		if t.label.field >= 0 {
+			t.write(&t.label, r.fields[t.label.field], 0, y)
 		}
-		at++
-	}
-	return nil
+		return nil
+	})
 }
 
-func (t *table) readLabel(label string, y []float32) (err error) {
-	if t.classes == nil {
-		y[0], err = t.notation.number(label)
-		return err
+// write writes the value of a column, which the scan has checked, and returns how many numbers that takes.
+func (t *table) write(c *column, text string, origin float64, to []float32) int {
+	if c.texts != nil {
+		clear(to[:c.width()])
+		if i := c.texts.find(text); i >= 0 {
+			to[i] = 1
+		}
+	} else if n, err := parseNumber(text, t.decimal); err == nil {
+		to[0] = float32(n.x - origin)
+	} else {
+		to[0] = missingNumber
 	}
-	y[t.classes[className(label)]] = 1
-	return nil
-}
-
-func (t *table) digest(int) (*Digest, error) { return t.sums, nil }
-
-// lines names the lines of some samples, for an error. It opens the file again: the table may be closed.
-func (t *table) lines(first, last int) string {
-	f, err := openFile(t.name)
-	if err == nil {
-		err = f.toText()
-	}
-	if err != nil || first >= t.index.len() {
-		return fmt.Sprintf("what follows the last line of %s", t.name)
-	}
-	defer f.Close()
-	line := func(sample int) int {
-		_, end := t.index.at(min(sample, t.index.len()-1))
-		return f.line(end - 1)
-	}
-	if a, b := line(first), line(last); a < b {
-		return fmt.Sprintf("one of lines %d to %d of %s", a, b, t.name)
-	}
-	return fmt.Sprintf("line %d of %s", line(first), t.name)
+	return c.width()
 }
 
 func (t *table) sign(w io.Writer, sample int) error {
-	x, y := make([]float32, t.chosen.width()), make([]float32, max(len(t.classes), 1))
-	if t.chosen.label < 0 {
+	x, y := make([]float32, t.shape[0]), make([]float32, t.outputs)
+	if t.label.field < 0 {
 		y = nil
 	}
-	if err := t.read(sample, x, y); err != nil {
+	if err := t.values(sample, x, y, false); err != nil {
 		return err
 	}
 	return writeValues(w, x, y)
 }
 
-// An index stores the offset of each record of a file in little more than 4 bytes: a full offset for
-// each block of 256 records, and for each record its distance from that.
+func (t *table) digest(int) (*Digest, error) { return t.sums, nil }
+
+// lines names the lines of some samples, for an error. It opens the file again: the table may be closed.
+func (t *table) lines(first, last int, encoding string) string {
+	f, err := openText(t.name, encoding)
+	if err == nil {
+		defer f.Close()
+	}
+	if err != nil || first >= t.count {
+		return "what follows the last line of " + t.name
+	}
+	from, _ := t.index.at(first)
+	to, _ := t.index.at(min(last, t.count-1))
+	if a, b := f.line(from), f.line(to); a < b {
+		return fmt.Sprintf("one of lines %d to %d of %s", a, b, t.name)
+	}
+	return fmt.Sprintf("line %d of %s", f.line(from), t.name)
+}
+
+// An index has the offsets of the samples, and then that of their end. A block has one offset and the distances to
+// the following ones as varints, so a sample takes 1.3 bytes, or 2.3 if its line is longer than 127.
 type index struct {
-	blocks []int64
-	inside []uint32
-	end    int64
+	blocks []indexBlock
+	count  int
+	last   int64
 }
 
-const (
-	blockRecords = 256
-	maxRecord    = 8 << 20 // bytes; keeps a block below 4 GB
-)
-
-// add appends a record that begins at an offset.
-func (x *index) add(at int64) error {
-	if len(x.inside)%blockRecords == 0 {
-		x.blocks = append(x.blocks, at)
-	}
-	d := at - x.blocks[len(x.blocks)-1]
-	if d > math.MaxUint32 {
-		return fmt.Errorf("%d records take more than 4 GB", blockRecords)
-	}
-	x.inside = append(x.inside, uint32(d))
-	return nil
+type indexBlock struct {
+	at        int64
+	distances []byte
 }
 
-func (x *index) len() int { return len(x.inside) }
+const blockRecords = 128
 
-// at returns where a record begins, and where the next one does.
+func (x *index) add(at int64) {
+	if x.count > 0 {
+		b := &x.blocks[len(x.blocks)-1]
+		b.distances = binary.AppendUvarint(b.distances, uint64(at-x.last))
+	}
+	if x.count%blockRecords == 0 {
+		x.blocks = append(x.blocks, indexBlock{at, make([]byte, 0, blockRecords*len(binary.AppendUvarint(nil, uint64(at-x.last))))})
+	}
+	x.count, x.last = x.count+1, at
+}
+
+func (x *index) len() int { return x.count - 1 }
+
+// at returns where a sample begins, and where the next one does.
 func (x *index) at(i int) (from, to int64) {
-	from = x.blocks[i/blockRecords] + int64(x.inside[i])
-	if to = x.end; i+1 < len(x.inside) {
-		to = x.blocks[(i+1)/blockRecords] + int64(x.inside[i+1])
+	b := x.blocks[i/blockRecords]
+	to = b.at
+	for range i%blockRecords + 1 {
+		d, n := binary.Uvarint(b.distances)
+		from, to, b.distances = to, to+int64(d), b.distances[n:]
 	}
 	return from, to
 }

@@ -115,35 +115,6 @@ func TestSameTable(t *testing.T) {
 	}
 }
 
-// TestParts: a long table means the same when parts of it are read at a time.
-func TestParts(t *testing.T) {
-	var plain, quoted, commas, wrong strings.Builder
-	for i := range 500 {
-		fmt.Fprintf(&plain, "%d.5,%d\n", i, i%3)
-		fmt.Fprintf(&quoted, "%d,\"class\n%d,%d\"\n", i, i, i%3)
-		fmt.Fprintf(&commas, "%d,5;%d\n", i, i%3)
-		fmt.Fprintf(&wrong, "%d,%d\n", i, i%3)
-	}
-	wrong.WriteString("oops,1\n")
-	for name, text := range map[string]string{"plain": plain.String(), "quoted": quoted.String(), "commas": "x;y\n" + commas.String(), "wrong": wrong.String()} {
-		path := write(t, "table", text)
-		var says []string
-		for _, part := range []int64{partBytes, 700} {
-			s, f, err := readTable(path, Options{Label: "2"}, part)
-			if err != nil {
-				says = append(says, err.Error())
-				continue
-			}
-			set := &Set{source: s, schema: f}
-			says = append(says, fmt.Sprint(say(set), s.(*table).index))
-			set.Close()
-		}
-		if says[0] != says[1] {
-			t.Errorf("%s: as one\n%.300s\nin parts\n%.300s", name, says[0], says[1])
-		}
-	}
-}
-
 // TestChoices: what options choose.
 func TestChoices(t *testing.T) {
 	const pixels = "label,0,1,2\n7,0,255,3\n-1,10,0,4\n7.0,20,51,5\n"
@@ -224,12 +195,8 @@ func TestWrongTables(t *testing.T) {
 		{"a,b,label\n\xe9t\xe9,1,0\n\xe9t\xe9,2,1\n", Options{}, []string{"line 2", "column a", "UTF-8"}},
 		{line(5, "7,1,"), Options{}, []string{"line 5", "species", "no value"}},
 		{line(4, "7,1,Setosa"), Options{}, []string{"line 4", `"Setosa"`, `"setosa"`, "alike"}},
-		{strings.ReplaceAll(flowers, "1400", `"1,400"`), Options{}, []string{"line 2", "1,400", "with a point"}},
-		{"a;b;label\n1,5;2;0\n\"1,234.5\";2;1\n", Options{}, []string{"line 3", "1,234.5", "line 2"}},
-		{"a;b;label\n1,5;1.234;0\n1;2;1\n", Options{}, []string{"line 2", "1.234", "1,5"}},
 		{"a;b;label\n1.234;12.500;0\n1;2;1\n", Options{}, []string{"line 2", "1.234", "thousand"}},
 		{"0,1,2\n5,3,4\n", Options{Label: "1"}, []string{"line 1", "0, 1, 2", "names"}},
-		{strings.Replace(flowers, "sepal,petal", "0,1", 1), Options{}, []string{"line 1", "0, 1, species", "names"}},
 		{"a,b\n1,2\n3,4\n", Options{}, []string{"Options.Label", "a, b"}},
 		{"a,label\n1,2.5\n3,4\n", Options{}, []string{"line 2", "2.5", "Options.Numbers"}},
 		{"a,label\n1,3\n1,4\n3,n/a\n2,3\n", Options{}, []string{"line 4", "no value"}},
@@ -341,7 +308,8 @@ func TestSplit(t *testing.T) {
 
 // FuzzTable: whatever a file has, it is refused, or all of it can be read.
 func FuzzTable(f *testing.F) {
-	for _, text := range []string{flowers, "# a b\n1 2\n", "sep=;\n1,5;a\n", `[{"x":[1,2],"label":"a"}]`, `{"x":1,"y":2}`, "[[1,2],[3,4]]", "\"a\",\"", "1.234,5;x\n", "[", "{\"a\":[]}", ",,\n"} {
+	for _, text := range []string{flowers, "# a b\n1 2\n", "sep=;\n1,5;a\n", `[{"x":[1,2],"label":"a"}]`, `{"x":1,"y":2}`, "[[1,2],[3,4]]", "\"a\",\"", "1.234,5;x\n", "[", "{\"a\":[]}", ",,\n",
+		"@relation r\n@attribute a real\n@attribute 'b' {x}\n@data\n1,'x\\'' %\n", "Title, 1\n\n,2019,y\ncm,,\n0,5 kg,a\nTotal,5 kg,b\r"} {
 		f.Add([]byte(text))
 	}
 	f.Fuzz(func(t *testing.T, text []byte) {

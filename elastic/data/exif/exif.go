@@ -1,4 +1,4 @@
-// Package exif reads the orientation tag of a JPEG photo, and maps pixels so that it is upright.
+// Package exif reads the orientation tag of a photo, and maps pixels so that it is upright.
 package exif
 
 import (
@@ -35,15 +35,25 @@ func (p Posture) From(x, y int, size image.Point) (column, row int) {
 	return x, y
 }
 
-// Of returns the posture in the first bytes of a JPEG file, or 1 if there is none.
+// Of returns the posture in the bytes of a JPEG, PNG or WebP file, or 1 if there is none. The first bytes of a JPEG
+// or PNG file suffice; WebP has it behind the pixels.
 //
 //	FF D8 | FF E1 | length | Exif 0 0 | II or MM, 42 | offset of the tags | … | tags
-//	                                    ^ offsets count from here
-func Of(jpeg []byte) Posture {
-	if !bytes.HasPrefix(jpeg, []byte{0xff, 0xd8}) {
-		return 1
+//	                                    ^ offsets count from here; chunks of PNG and WebP begin here
+func Of(file []byte) Posture {
+	for b, is := bytes.CutPrefix(file, []byte("\x89PNG\r\n\x1a\n")); is && len(b) > 8; {
+		if string(b[4:8]) == "eXIf" {
+			return postureIn(b[8:])
+		}
+		b = b[min(12+uint64(binary.BigEndian.Uint32(b)), uint64(len(b))):]
 	}
-	for b := jpeg[2:]; len(b) > 4 && b[0] == 0xff; {
+	for b := file[min(12, len(file)):]; bytes.HasPrefix(file, []byte("RIFF")) && len(b) > 8; {
+		if string(b[:4]) == "EXIF" {
+			return postureIn(bytes.TrimPrefix(b[8:], []byte("Exif\x00\x00")))
+		}
+		b = b[min(8+(uint64(binary.LittleEndian.Uint32(b[4:]))+1)&^1, uint64(len(b))):]
+	}
+	for b, is := bytes.CutPrefix(file, []byte{0xff, 0xd8}); is && len(b) > 4 && b[0] == 0xff; {
 		n := 2 + int(binary.BigEndian.Uint16(b[2:]))
 		if n > len(b) || b[1] == 0xda { // 0xda starts the pixel data
 			break
