@@ -131,7 +131,7 @@ kill p2 at step 38`
 // trainingLoss is the mean cross-entropy of a model over what it was trained with.
 func trainingLoss(t *testing.T, dir string, params []float32) float64 {
 	t.Helper()
-	data, _, err := readDataSet(dir, "")
+	data, _, err := readDataSet(dir, byDefault)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/ringrun/ringrun/elastic/data"
 	"github.com/ringrun/ringrun/elastic/safetensors"
 	"github.com/ringrun/ringrun/elastic/safetensors/weights"
 	bridge "github.com/ringrun/ringrun/gorgonia_bridge"
@@ -407,6 +408,10 @@ func TestFilesAreChecked(t *testing.T) {
 	write("seven.csv", "7"+strings.Repeat(",0", imageBytes)+"\n")
 	write("photo.heic", "\x00\x00\x00\x18ftypheic\x00\x00\x00\x00mif1heic")
 	write("archive.zip", "PK\x03\x04\x14\x00")
+	write("page.jpg", "\n<!DOCTYPE html><html>")
+	write("seven.svg", `<?xml version="1.0"?><svg/>`)
+	write("scan.pdf", "%PDF-1.4\n")
+	write("gap.csv", "7,"+strings.Repeat(",0", imageBytes-1)+"\n7"+strings.Repeat(",0", imageBytes)+"\n")
 	write("short.csv", "1,2,3\n")
 	write("dark.csv", strings.Repeat("0,", imageBytes-1)+"256\n")
 	write("letter.csv", "10"+strings.Repeat(",0", imageBytes)+"\n")
@@ -432,6 +437,10 @@ func TestFilesAreChecked(t *testing.T) {
 		"-load DIR/nan.safetensors -predict DIR/light.csv":        "the model of -load computes NaN or infinity",
 		"-load DIR/nan.safetensors -predict DIR/seven.csv":        "the model of -load computes NaN or infinity",
 		"-load DIR/m.safetensors -predict DIR/photo.heic":         "photo.heic: is a HEIC picture",
+		"-load DIR/m.safetensors -predict DIR/page.jpg":           "page.jpg: is a web page",
+		"-load DIR/m.safetensors -predict DIR/seven.svg":          "seven.svg: is an SVG drawing",
+		"-load DIR/m.safetensors -predict DIR/scan.pdf":           "scan.pdf: is a PDF",
+		"-data DIR/gap.csv":                                       "line 1: column 2 has no value: leave the column out with -without, or write one",
 		"-data DIR/archive.zip":                                   "archive.zip: is a ZIP archive: unpack it",
 		"-load DIR/m.safetensors -model conv":                     "has no layer that fits -model and -hidden: its first one is [4 784], want [8 1 3 3]",
 		"-load DIR/m.safetensors -predict DIR/no":                 "DIR/no: no such file",
@@ -469,7 +478,7 @@ func TestOtherRows(t *testing.T) {
 		return path
 	}
 	read := func(path, label string) *samples {
-		train, _, err := readDataSet(path, label)
+		train, _, err := readDataSet(path, data.Options{Label: label})
 		if err != nil {
 			t.Fatal(err)
 		}

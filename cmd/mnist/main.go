@@ -27,6 +27,7 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/internal/example"
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/elastic/data"
 	"github.com/ringrun/ringrun/elastic/safetensors/weights"
 	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
 	"gorgonia.org/gorgonia"
@@ -46,14 +47,14 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return err
 	}
 	if s.Predict {
-		return s.predict(stdout)
+		return s.predict(stdout, stderr)
 	}
 	data, test, err := load(s)
 	if err != nil {
 		return err
 	}
-	if data.labelsFrom != "" {
-		fmt.Fprintf(stdout, "%s: its %s says which digits they are\n", s.data, data.labelsFrom)
+	if data.remark != "" {
+		fmt.Fprintf(stdout, "%s: %s\n", s.data, data.remark)
 	}
 	cfg, err := elastic.FromEnv()
 	if err != nil {
@@ -91,7 +92,7 @@ type settings struct {
 	scale  float64
 	seed   uint64
 	data   string
-	label  string
+	table  data.Options // Label is that of -label
 	shape  shape
 	stats  bool
 	local  int
@@ -102,7 +103,8 @@ type settings struct {
 
 var usage = example.Usage{Summary: "train a net that reads digits", Topics: [][2]string{
 	{"Training", "epochs steps batch shard lr solver scale local seed stats"},
-	{"Data and model", "data label model hidden"},
+	{"Data and model", "data model hidden"},
+	{"Tables", "label without comma decimal header footer encoding"},
 	{"Model files", "save form load predict"},
 }}
 
@@ -119,7 +121,7 @@ func (s *settings) flags(stderr io.Writer) *flag.FlagSet {
 	f.Float64Var(&s.scale, "scale", 1, "multiply the rate of momentum by `K`, with warm-up, for a batch K times as large")
 	f.Uint64Var(&s.seed, "seed", 1, "seed of the weights, the order of samples, and generated digits")
 	f.StringVar(&s.data, "data", "", "`PATH` of a table with an image a line, or of a folder with IDX files or with images in folders 0 to 9 (default: generate digits)")
-	f.StringVar(&s.label, "label", "", "name or number, from 1, of the table's `COLUMN` with the digit (default: label or class, else the first or last)")
+	addTableFlags(f, &s.table)
 	f.String("model", "mlp", "mlp, or conv: two layers of 3×3 filters before the hidden ones")
 	f.String("hidden", "128", "`WIDTHS` of the hidden layers, such as 512,512; none for a linear model")
 	f.StringVar(&s.Save, "save", "", "write the model to this `FILE`: with names and shapes if it ends in .safetensors, else bare little-endian numbers")

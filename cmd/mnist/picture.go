@@ -1,10 +1,12 @@
 package main
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"image"
 	"image/color"
+	imagedraw "image/draw"
 	_ "image/gif"
 	_ "image/jpeg"
 	_ "image/png"
@@ -36,17 +38,18 @@ func readPicture(r io.ReadSeeker) ([]byte, error) {
 	if _, err := r.Seek(0, io.SeekStart); err != nil {
 		return nil, err
 	}
-	head := make([]byte, 128<<10)
-	n, _ := io.ReadFull(r, head) // Decode reports the error
-	if _, err := r.Seek(0, io.SeekStart); err != nil {
-		return nil, err
-	}
-	picture, _, err := image.Decode(r)
+	file, _ := io.ReadAll(io.LimitReader(r, 8*maxPicture)) // Decode reports the error
+	picture, _, err := image.Decode(bytes.NewReader(file))
 	if err != nil {
 		return nil, fmt.Errorf("a damaged %s: %w", format, err)
 	}
+	if all := image.Rect(0, 0, info.Width, info.Height); picture.Bounds() != all { // the frame of a GIF
+		screen := image.NewNRGBA(all)
+		imagedraw.Draw(screen, all, picture, image.Point{}, imagedraw.Src)
+		picture = screen
+	}
 	for _, background := range []float64{1, 0} { // for transparent pixels: try white, then black
-		c := inkOf(picture, background).upright(exif.Of(head[:n]))
+		c := inkOf(picture, background).upright(exif.Of(file))
 		part := c.cropped()
 		switch {
 		case part.ink == nil:

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -10,14 +11,16 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 
 	"github.com/ringrun/ringrun/cmd/internal/example"
+	"github.com/ringrun/ringrun/elastic/data"
 )
 
 // predict implements -predict: it classifies the images in the input files with the model of -load. For a file
 // with labels it prints the accuracy; for others, each predicted digit and its probability.
-func (s settings) predict(out io.Writer) error {
+func (s settings) predict(out, stderr io.Writer) error {
 	m, err := newModel(evaluatedRows, s.shape, 0, false)
 	if err != nil {
 		return err
@@ -35,7 +38,7 @@ func (s settings) predict(out io.Writer) error {
 	var errs []error // one bad photo does not keep the others from being read
 	for _, path := range s.Inputs {
 		for _, path := range picturesIn(path) {
-			errs = append(errs, m.predictFile(w, path, s.label))
+			errs = append(errs, m.predictFile(w, stderr, path, s.table))
 		}
 	}
 	return errors.Join(append(errs, w.Flush())...)
@@ -62,10 +65,13 @@ func picturesIn(path string) (all []string) {
 }
 
 // predictFile classifies the images in one file or data set, and prints the result.
-func (m *model) predictFile(w io.Writer, path, label string) error {
-	s, known, err := readDigits(path, label)
+func (m *model) predictFile(w, stderr io.Writer, path string, table data.Options) error {
+	s, known, err := readDigits(path, table)
 	if err != nil {
 		return err
+	}
+	if s.table != "" {
+		fmt.Fprintln(stderr, s.table)
 	}
 	if known != "" {
 		right, err := m.countRight(s)
@@ -92,7 +98,7 @@ func (m *model) predictFile(w io.Writer, path, label string) error {
 
 // readDigits reads a file, whose format it detects from the contents, or a data set folder (its test set, if
 // it is split). known describes where the labels were found, and is "" if there are none.
-func readDigits(path, label string) (s *samples, known string, err error) {
+func readDigits(path string, table data.Options) (s *samples, known string, err error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, "", err
@@ -115,8 +121,14 @@ func readDigits(path, label string) (s *samples, known string, err error) {
 		case strings.HasPrefix(string(head), "\x00\x00\x08"):
 			s, err = readIDX(path, "")
 			return s, "", err
+		case strings.HasPrefix(string(head), "%PDF"):
+			err = errors.New("is a PDF: save its picture as PNG or JPEG")
+		case markup.Match(head) && bytes.Contains(head, []byte("<svg")):
+			err = errors.New("is an SVG drawing: save it as PNG")
+		case markup.Match(head):
+			err = errors.New("is a web page or XML, and no picture: save the picture itself")
 		case isText(head):
-			return readTable(path, label)
+			return readTable(path, table)
 		case strings.HasPrefix(string(head), "PK\x03\x04"):
 			err = errors.New("is a ZIP archive: unpack it")
 		case len(head) > 12 && string(head[4:8]) == "ftyp":
@@ -130,6 +142,8 @@ func readDigits(path, label string) (s *samples, known string, err error) {
 	}
 	return &samples{pixels: pixels, labels: []byte{0}}, "", nil
 }
+
+var markup = regexp.MustCompile(`^[\s\x{feff}]*<[!?a-zA-Z]`)
 
 // unpackedHead returns the first bytes of a file, unpacked if it is a gzip file.
 func unpackedHead(f io.ReadSeeker) ([]byte, error) {

@@ -11,14 +11,16 @@ import (
 	"strings"
 
 	"github.com/ringrun/ringrun/elastic/data"
+	"github.com/ringrun/ringrun/membership/input"
 )
 
 // samples is a data set in memory: images and their labels. load generates it or reads it from -data (MNIST's
 // IDX files, folders of images, or a table), and fill copies a batch into the model's inputs.
 type samples struct {
-	pixels     []byte // imageBytes each, 0 to 255
-	labels     []byte
-	labelsFrom string // which column of a table had the labels
+	pixels []byte // imageBytes each, 0 to 255
+	labels []byte
+	table  string // how a table was understood
+	remark string // which column had the labels, or which folders were left out
 
 	draw   func(i int)  // renders generated sample i if needed; nil if all samples are ready
 	digest *data.Digest // lets peers check that they have the same data
@@ -35,7 +37,7 @@ func (s *samples) count() int { return len(s.labels) }
 // load returns the training and the test set: read from -data, or generated.
 func load(s settings) (train, test *samples, err error) {
 	if s.data != "" {
-		return readDataSet(s.data, s.label)
+		return readDataSet(s.data, s.table)
 	}
 	return generated(s.seed, 0, generatedTrain), generated(s.seed, generatedTrain, generatedTest), nil
 }
@@ -103,18 +105,25 @@ const (
 
 // readDataSet reads what -data names: a folder with the files of MNIST, one with a folder of images for
 // each digit, or a table. Without a test set of its own, every fifth image is held out.
-func readDataSet(path, label string) (train, test *samples, err error) {
+func readDataSet(path string, table data.Options) (train, test *samples, err error) {
+	if path, err = input.Path(path); err != nil {
+		return nil, nil, err
+	}
 	if info, err := os.Stat(path); err != nil || info.IsDir() {
 		return readFolder(path)
 	}
-	s, known, err := readDigits(path, label)
+	s, known, err := readDigits(path, table)
 	switch {
 	case err != nil:
 		return nil, nil, err
 	case known == "":
 		return nil, nil, fmt.Errorf("-data %s: it does not say which digits its images are: want a folder with the four files of MNIST, or a table with %d columns", path, imageBytes+1)
 	}
-	s.labelsFrom = known
+	counts := make([]int, classes)
+	for _, digit := range s.labels {
+		counts[digit]++
+	}
+	s.remark = fmt.Sprintf("its %s says which digits they are; 0 to %d come %v times", known, classes-1, counts)
 	return s.holdOut(path)
 }
 
@@ -128,15 +137,21 @@ func readFolder(path string) (train, test *samples, err error) {
 		return s.holdOut(path)
 	}
 	all, _ := os.ReadDir(path) // readMNIST reports the error
+	var others []string
 	for _, e := range all {
 		part, name := filepath.Join(path, e.Name()), strings.ToLower(e.Name())
 		switch {
 		case err != nil || !hasDigitFolders(part):
-		case strings.HasPrefix(name, "train"):
+		case strings.HasPrefix(name, "train") && train == nil:
 			train, err = readImages(part)
-		case strings.HasPrefix(name, "test"):
+		case strings.HasPrefix(name, "test") && test == nil:
 			test, err = readImages(part)
+		default:
+			others = append(others, e.Name())
 		}
+	}
+	if train != nil && others != nil {
+		train.remark = "the images in " + strings.Join(others, ", ") + " are left out: it reads one folder train, and one folder test"
 	}
 	switch {
 	case err != nil || train != nil && test != nil:
@@ -165,7 +180,7 @@ func (s *samples) holdOut(path string) (train, test *samples, err error) {
 	if s.count() < 5 {
 		return nil, nil, fmt.Errorf("-data %s: %d images, want some to train and some to test with", path, s.count())
 	}
-	train, test = &samples{digest: s.digest, labelsFrom: s.labelsFrom}, &samples{}
+	train, test = &samples{digest: s.digest, remark: s.remark}, &samples{}
 	for i, label := range s.labels {
 		to := train
 		if i%5 == 4 {

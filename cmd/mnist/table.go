@@ -1,6 +1,9 @@
 package main
 
 import (
+	"cmp"
+	"errors"
+	"flag"
 	"fmt"
 	"slices"
 	"strconv"
@@ -8,20 +11,23 @@ import (
 	"unicode"
 
 	"github.com/ringrun/ringrun/elastic/data"
+	"github.com/ringrun/ringrun/membership/input"
 )
 
 // readTable reads a table with one image per row, like Kaggle's MNIST CSV, in any format of package data. A
-// row has 784 pixels from 0 to 255 (or 0 to 1, if no pixel exceeds 1), and optionally a label. label names
-// the label column; if it is "", the column is guessed. The result digit describes the column used.
-func readTable(path, label string) (s *samples, digit string, err error) {
-	set, err := data.Open(path, data.Options{Label: "-"})
+// row has 784 pixels from 0 to 255 (or 0 to 1, if no pixel exceeds 1), and optionally a label. o.Label names
+// the label column; if it is "", digitColumn finds it. The result digit describes the column used.
+func readTable(path string, o data.Options) (s *samples, digit string, err error) {
+	label := o.Label
+	o.Label = "-"
+	set, err := data.Open(path, o)
 	if err != nil {
-		return nil, "", err
+		return nil, "", errors.New(asFlags.Replace(err.Error()))
 	}
 	defer set.Close()
 	t := &table{names: set.Columns(), values: make([]float32, 0, set.Len()*set.Width())}
 	if i := slices.IndexFunc(t.names, func(name string) bool { return strings.Contains(name, "=") }); i >= 0 {
-		return nil, "", fmt.Errorf("%s: a column has texts, as %s: want numbers, also for digits", path, t.names[i])
+		return nil, "", fmt.Errorf("%s: a column has texts, as %s: want numbers, also for digits; -without leaves a column out", path, t.names[i])
 	}
 	if n := len(t.names); n != imageBytes && n != imageBytes+1 {
 		return nil, "", fmt.Errorf("%s: a line has %d numbers, want the %d pixels of an image, or %d with its digit", path, n, imageBytes, imageBytes+1)
@@ -47,7 +53,33 @@ func readTable(path, label string) (s *samples, digit string, err error) {
 		return nil, "", err
 	}
 	s.digest.Note("the digits in " + digit)
+	s.table = set.String()
 	return s, digit, nil
+}
+
+// asFlags turns the advice of package data into this program's.
+var asFlags = strings.NewReplacer("set Options.Fill, ", "", "Options.Texts or ", "", "Options.Without", "-without", "Options.Comma", "-comma",
+	"Options.Decimal", "-decimal", "Options.Header", "-header", "Options.Footer", "-footer", "Options.Encoding", "-encoding")
+
+// addTableFlags binds the options that say how to read a table.
+func addTableFlags(f *flag.FlagSet, o *data.Options) {
+	character := func(to *rune) func(string) error {
+		return func(s string) error {
+			s = cmp.Or(map[string]string{"tab": "\t", `\t`: "\t", "space": " "}[s], s)
+			if len(s) != 1 {
+				return errors.New("want one character, or tab or space")
+			}
+			*to = rune(s[0])
+			return nil
+		}
+	}
+	f.StringVar(&o.Label, "label", "", "name or number, from 1, of the table's `COLUMN` with the digit (default: label or class, else the first or last)")
+	f.Func("without", "`COLUMNS` to leave out, such as file,id", func(s string) error { o.Without = append(o.Without, input.List(s)...); return nil })
+	f.Func("comma", "the `CHARACTER` between fields, or tab or space", character(&o.Comma))
+	f.Func("decimal", "the decimal `SIGN`, . or ,", character(&o.Decimal))
+	f.IntVar(&o.Header, "header", 0, "the `LINE` with the names of the columns; -1: none")
+	f.IntVar(&o.Footer, "footer", 0, "leave out the last `N` lines; -1: the last is no total")
+	f.StringVar(&o.Encoding, "encoding", "", "the table's encoding, a `NAME` such as windows-1252 (default: UTF-8 or UTF-16)")
 }
 
 // A table has a row of numbers for each image.

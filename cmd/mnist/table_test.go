@@ -5,12 +5,17 @@ import (
 	"fmt"
 	"image"
 	"image/png"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/ringrun/ringrun/elastic/data"
 )
+
+var byDefault data.Options
 
 // drawn is an image with ink from the darkest to the palest, and none at its corners.
 func drawn() []byte {
@@ -57,7 +62,7 @@ func TestSameTable(t *testing.T) {
 		{"", "", "%.0f", 255, "7", "785", "column 785"},
 		{"", "", "%.0f", 255, "", "", ""},
 	} {
-		s, digit, err := readTable(tableOf(t, tt.names, tt.first, tt.pixel, tt.most, tt.last), tt.label)
+		s, digit, err := readTable(tableOf(t, tt.names, tt.first, tt.pixel, tt.most, tt.last), data.Options{Label: tt.label})
 		if err != nil || digit != tt.want || !slices.Equal(s.pixels, drawn()) || tt.want != "" && !strings.Contains(tt.first+tt.last, fmt.Sprint(s.labels[0])) {
 			t.Errorf("%.20q, digits %q and %q, pixels %s: took %q, want %q, error %v", tt.names, tt.first, tt.last, tt.pixel, digit, tt.want, err)
 		}
@@ -77,7 +82,7 @@ func TestSortedColumns(t *testing.T) {
 	if err := os.WriteFile(path, []byte(names+"\n"+values+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if s, _, err := readTable(path, ""); err != nil || !slices.Equal(s.pixels, drawn()) {
+	if s, _, err := readTable(path, byDefault); err != nil || !slices.Equal(s.pixels, drawn()) {
 		t.Errorf("the image is another one, error %v", err)
 	}
 }
@@ -92,7 +97,7 @@ func TestDarkDigits(t *testing.T) {
 	if err := os.WriteFile(path, []byte(b.String()+"7\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s, digit, err := readTable(path, "")
+	s, digit, err := readTable(path, byDefault)
 	if err != nil || digit != "column 785" || s.labels[0] != 7 || !slices.Equal(s.pixels, drawn()) {
 		t.Errorf("took %q for the digit, error %v", digit, err)
 	}
@@ -106,10 +111,27 @@ func TestWhereIsTheDigit(t *testing.T) {
 		{"", "", "1", "a line has the 784 pixels of an image, and no digit"},
 		{"12", "", "", "the digit, column 1, is 12, want 0 to 9"},
 	} {
-		_, _, err := readTable(tableOf(t, "", tt.first, "%.0f", 255, tt.last), tt.label)
+		_, _, err := readTable(tableOf(t, "", tt.first, "%.0f", 255, tt.last), data.Options{Label: tt.label})
 		if err == nil || !strings.Contains(strings.ToLower(err.Error()), tt.want) {
 			t.Errorf("digit %q, -label %q: error %v, want it to say %q", tt.first, tt.label, err, tt.want)
 		}
+	}
+}
+
+// TestTableFlags: the flags that errors ask for make a table readable, and the run says what it has read.
+func TestTableFlags(t *testing.T) {
+	text := "exported\nfile:digit" + strings.Repeat(":pixel", imageBytes) + "\n"
+	for i := range 20 {
+		text += fmt.Sprintf("gr\xfcn%d.png:%d%s\n", i, i%2, strings.Repeat(":0", imageBytes))
+	}
+	path := filepath.Join(dirOf(t, map[string][]byte{"t.csv": []byte(text + "the end\n")}), "t.csv")
+	args := []string{"-steps", "1", "-hidden", "4", "-data", path, "-comma", ":", "-header", "2", "-footer", "1", "-decimal", ",", "-encoding", "latin1"}
+	if err := run(t.Context(), args, io.Discard, io.Discard); err == nil || !strings.HasSuffix(err.Error(), `file ("grün0.png", …). Leave them out with -without`) {
+		t.Errorf("with the names of files: %v", err)
+	}
+	var out strings.Builder
+	if err := run(t.Context(), append(args, "-without", "file"), &out, io.Discard); err != nil || !strings.Contains(out.String(), "column digit says which digits they are; 0 to 9 come [10 10 0 0 0 0 0 0 0 0] times") {
+		t.Errorf("%s, error %v", &out, err)
 	}
 }
 
@@ -126,16 +148,20 @@ func TestFolderOfImages(t *testing.T) {
 		files[fmt.Sprintf("MNIST [png]/Training/%d/%02d.png", digit, i)] = b.Bytes()
 		if i < 7 {
 			files[fmt.Sprintf("MNIST [png]/testing/%d/%02d.png", digit, i)] = b.Bytes()
+			files[fmt.Sprintf("MNIST [png]/val/%d/%02d.png", digit, i)] = b.Bytes()
 		}
 	}
 	dir := filepath.Join(dirOf(t, files), "MNIST [png]")
 	for path, want := range map[string][2]int{dir: {20, 7}, dir + "/Training": {16, 4}} {
-		train, test, err := readDataSet(path, "")
+		train, test, err := readDataSet(path, byDefault)
 		if err != nil || train.count() != want[0] || test.count() != want[1] {
 			t.Fatalf("%s: %v, error %v, want %v images", path, train, err, want)
 		}
+		if strings.Contains(train.remark, "images in val are left out") != (path == dir) {
+			t.Errorf("%s: the remark is %q", path, train.remark)
+		}
 	}
-	all, known, err := readDigits(dir+"/Training", "")
+	all, known, err := readDigits(dir+"/Training", byDefault)
 	if err != nil || known != "folders" || all.count() != 20 {
 		t.Fatalf("to predict: %v, by its %s, error %v", all, known, err)
 	}

@@ -114,7 +114,7 @@ func (t *trained) save(s settings, data *samples) error {
 	}
 	layers := s.shape.layers()
 	opts, _ := matching(layers, layers)
-	return t.Bridge.WriteSafetensors(s.Save, append(opts, weights.In(s.Form), weights.Note("format", "pt"), bridge.Order(s.samples(data)))...)
+	return t.Bridge.WriteSafetensors(s.Save, append(opts, weights.In(s.Form), bridge.Order(s.samples(data)))...)
 }
 
 // progress prints the loss, also at the first step of each epoch.
