@@ -71,12 +71,25 @@ func TestClip(t *testing.T) {
 	g := newGroup(t, methodsOf(t, 4, "topk:1,clip=2"))
 	parts := tensors(4, []int{40, 50})
 	for rank, p := range parts {
-		p[0].From[rank] = 4 * float32(1+rank) // 1 is allowed, of which a quarter counts
+		p[0].From[rank] = 4 * float32(1+rank) // a quarter of it counts, and 1 is allowed
 	}
 	sum := g.sum(Step{Number: 1000, By: 0.25}, parts)[0].To[:4]
 	for rank, v := range sum {
-		if math.Abs(float64(v)-0.25) > 1e-6 {
-			t.Errorf("rank %d has given %v, want 0.25", rank, v)
+		if math.Abs(float64(v)-1) > 1e-6 {
+			t.Errorf("rank %d has given %v, want 1", rank, v)
+		}
+	}
+}
+
+func TestClipLeavesSmallGradients(t *testing.T) {
+	for _, peers := range []int{1, 4, 8} {
+		parts := tensors(peers, []int{40, 50})
+		for _, p := range parts {
+			p[0].From[0] = 1
+		}
+		g := newGroup(t, methodsOf(t, peers, "topk:1,clip=2"))
+		if mean := g.sum(Step{Number: 1000, By: 1 / float64(peers)}, parts)[0].To[0]; mean != 1 {
+			t.Errorf("%d peers with a gradient of norm 1: the mean has %v", peers, mean)
 		}
 	}
 }

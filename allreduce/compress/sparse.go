@@ -302,7 +302,7 @@ func (m *momentum) Sum(ctx context.Context, c *allreduce.Comm, s Step, tensors [
 		}
 	}
 	m.own = append(m.own[:0], tensors...)
-	by := s.By * m.clipFactor(s.By*float64(c.Size()), c.Size(), tensors)
+	by := s.By * m.clipFactor(s.By, c.Size(), tensors)
 	for i, t := range tensors {
 		put(m.next[i], m.velocities[i], m.by, nil)
 		addTimes(m.next[i], t.From, float32(by))
@@ -329,8 +329,8 @@ func (m *momentum) mask() {
 	}
 }
 
-// clipFactor returns the factor that limits the norm of this peer's gradient, times by, to
-// clip/√peers. Uncorrelated gradients of all peers then add up to a norm of clip.
+// clipFactor returns the factor that limits the norm of this peer's part of the mean, its gradient times by, to
+// clip/√peers. Uncorrelated parts of all peers then add up to a norm of clip.
 func (m *momentum) clipFactor(by float64, peers int, tensors []Tensor) float64 {
 	if m.clip == 0 {
 		return 1
