@@ -2,6 +2,7 @@ package slow
 
 import (
 	"math"
+	"strings"
 	"testing"
 	"time"
 )
@@ -27,6 +28,18 @@ func TestParse(t *testing.T) {
 		got, err := Parse(text)
 		if (err != nil) != (want == Line{}) || err == nil && got != want {
 			t.Errorf("%q: %+v, %v; want %+v", text, got, err, want)
+		}
+	}
+}
+
+func TestParseNamesMistakes(t *testing.T) {
+	for text, want := range map[string]string{
+		"rate=20mbit,rtt=1s,RATE=1mbit": "rate=20mbit and RATE=1mbit: which of the two?",
+		"rate=20mbit,rtt=80ms,":         "a comma too many",
+		"loss=1%, ,rtt=80ms":            "a comma too many",
+	} {
+		if _, err := Parse(text); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: %v; want %s", text, err, want)
 		}
 	}
 }

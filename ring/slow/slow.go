@@ -230,9 +230,17 @@ const wanted = "want rate=20mbit,rtt=80ms,loss=1%, say, or some of them"
 
 // Parse reads a line: "rate=20mbit,rtt=80ms,loss=1%", or some of these parts.
 func Parse(text string) (l Line, err error) {
+	given := map[string]string{}
 	for _, part := range input.List(text) {
 		name, value, _ := strings.Cut(part, "=")
-		switch strings.ToLower(input.Trim(name)) {
+		name = strings.ToLower(input.Trim(name))
+		if part == "" && strings.Contains(text, ",") {
+			return l, errors.New("has a comma too many: leave it out, or is a variable empty?")
+		} else if before := given[name]; before != "" {
+			return l, fmt.Errorf("has %s and %s: which of the two?", before, part)
+		}
+		given[name] = part
+		switch name {
 		case "rate":
 			l.Rate, _, err = input.Rate(value)
 		case "rtt":
