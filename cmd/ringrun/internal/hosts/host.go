@@ -131,6 +131,13 @@ func (r *slotList) add(entry string) error {
 }
 
 func (r *slotList) addOne(entry string) error {
+	if isNumber(strings.Replace(entry, ".", "", 1)) { // spreadsheets may write 8.0
+		before := "HOST"
+		if n := len(r.hosts); n > 0 {
+			before = r.hosts[n-1].Name
+		}
+		return fmt.Errorf("a number alone is no host: write %s:%s for slots, or the host's whole name", before, strings.TrimSuffix(entry, ".0"))
+	}
 	h, err := parseHost(entry)
 	if err != nil {
 		return err

@@ -69,6 +69,20 @@ func TestHostFileDialects(t *testing.T) {
 	}
 }
 
+// "node1,8" may mean eight slots, or node1 and node8.
+func TestNumberIsNoHost(t *testing.T) {
+	for text, want := range map[string]string{
+		"node1,8": "node1:8", "host,slots\nnode1, 8": "node1:8", "node1,8.0": "node1:8", "node1\n8": "node1:8", "8,node1": "HOST:8",
+	} {
+		if got, err := parseHostLines(text); err == nil || !strings.Contains(err.Error(), "a number alone is no host: write "+want+" ") {
+			t.Errorf("%q: %v, %v; want an error that offers %s", text, got, err, want)
+		}
+	}
+	if got, err := parseHosts("192.0.2.1,8:1"); err != nil || len(got) != 2 {
+		t.Errorf("an address, and a host that ssh knows as 8: %v, %v", got, err)
+	}
+}
+
 func FuzzExpandNodes(f *testing.F) {
 	f.Add("n[1-3,07],login")
 	f.Add("]],[")
