@@ -60,12 +60,7 @@ func (s Setting) set(text string) error {
 		*p = append(*p, text)
 		return nil
 	case *bool:
-		b, err := strconv.ParseBool(input.Trim(text))
-		if err != nil {
-			return errors.New("want 1 or 0")
-		}
-		*p = b
-		return nil
+		return setBool(p, text)
 	case *int:
 		return setWithin(s, p, text, input.Int)
 	case *uint64:
@@ -90,6 +85,19 @@ func (s Setting) setString(p *string, text string) (err error) {
 		}
 	}
 	*p = text
+	return nil
+}
+
+// setBool knows the words of Go and those of YAML 1.1.
+func setBool(p *bool, text string) error {
+	switch strings.ToLower(input.Trim(text)) {
+	case "1", "t", "true", "y", "yes", "on":
+		*p = true
+	case "0", "f", "false", "n", "no", "off":
+		*p = false
+	default:
+		return errors.New("want true or false")
+	}
 	return nil
 }
 
