@@ -207,9 +207,13 @@ func (s Setup) validate() error {
 	case s.Peers < 1 || s.Peers > 1<<20:
 		return bad("%d peers, want 1 to %d", s.Peers, 1<<20)
 	case s.Params < 1 || int64(s.Params) > 1<<42:
-		return bad("%d parameters", s.Params)
-	case s.Compute <= 0 || s.Compute > 24*time.Hour || s.Update < 0 || s.Cycle < 0:
-		return bad("%v of computation in a step, an update of %v", s.Compute, s.Update)
+		return bad("%d parameters, want 1 to %d", s.Params, int64(1<<42))
+	case s.Compute <= 0 || s.Compute > 24*time.Hour:
+		return bad("%v of computation in a step, want more than 0 and at most 24h", s.Compute)
+	case s.Update < 0:
+		return bad("an update of %v, want 0 or more", s.Update)
+	case s.Cycle < 0:
+		return bad("a cycle of %v, want 0 or more", s.Cycle)
 	case !(s.Forward > 0 && s.Forward < 1):
 		return bad("a forward pass of %v of the computation", s.Forward)
 	case codecs[s.Codec].share == 0:
@@ -217,12 +221,18 @@ func (s Setup) validate() error {
 			strings.Join(slices.Sorted(maps.Keys(codecs)), ", "))
 	case s.Alone < 1:
 		return bad("%d local steps", s.Alone)
-	case s.Width < 1 || s.Width > 8 || s.First < 1 || s.Bucket < 1 || !(s.Jitter >= 0 && s.Jitter <= 1):
-		return bad("parameters of %d bytes, buckets of %d and %d, jitter %v", s.Width, s.First, s.Bucket, s.Jitter)
+	case s.Width < 1 || s.Width > 8:
+		return bad("a width of %d, want 1 to 8 bytes: 2 for 16 bits, 4 for 32", s.Width)
+	case s.First < 1 || s.Bucket < 1:
+		return bad("a bucket of %d bytes, want at least 1", min(s.First, s.Bucket))
+	case !(s.Jitter >= 0 && s.Jitter <= 1):
+		return bad("a jitter of %v, want a share from 0 to 1, such as 0.05 or 5%%", s.Jitter)
 	case !(work > 0):
 		return bad("layers without work")
-	case s.Peers > s.Slots && !(s.Link.Bandwidth > 0 && s.Link.Latency >= 0):
-		return bad("several hosts, and links of %v bytes/s and %v between them", s.Link.Bandwidth, s.Link.Latency)
+	case s.Peers > s.Slots && !(s.Link.Bandwidth > 0):
+		return bad("a bandwidth of %v bytes/s between hosts, want more than 0", s.Link.Bandwidth)
+	case s.Peers > s.Slots && s.Link.Latency < 0:
+		return bad("a latency of %v between hosts, want 0 or more", s.Link.Latency)
 	}
 	return nil
 }
