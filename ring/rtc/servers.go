@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/url"
 	"os"
+	"regexp"
 	"strings"
 	"sync"
 	"time"
@@ -218,11 +220,12 @@ func STUN(addr string) (Server, error) {
 }
 
 // TURN returns the server that user:password@host:port names, or user:password@host. It may
-// be written as a URL, with turn: or turns: before it and ?transport=tcp behind it. Errors
-// quote nothing: in a text that is wrong, any part may be the password.
+// be written as a URL, with turn: or turns: before it and ?transport=tcp behind it. After turn://
+// or turns:// the user and the password are percent-encoded. Errors quote nothing: in a text that
+// is wrong, any part may be the password.
 func TURN(text string) (Server, error) {
 	at := strings.LastIndexByte(text, '@')
-	who, secure := strings.CutPrefix(text[:max(at, 0)], "turns:")
+	user, password, secure, loginErr := login(text[:max(at, 0)])
 	addr, transport, _ := strings.Cut(text[at+1:], "?transport=")
 	if at < 0 {
 		addr = strings.TrimPrefix(strings.TrimPrefix(addr, "turns:"), "turn:")
@@ -231,15 +234,16 @@ func TURN(text string) (Server, error) {
 	if secure {
 		scheme, port = "turns:", securePort
 	}
-	addr, err := hostPort(addr, port)
+	addr, err := hostPort(strings.TrimSuffix(addr, "/"), port)
 	switch {
 	case err != nil && at < 0:
 		return Server{}, errors.New("has no @ before a server: write user:password@host:port")
 	case err != nil:
 		return Server{}, err
 	}
-	user, password := login(strings.TrimPrefix(who, "turn:"))
 	switch {
+	case loginErr != nil:
+		return Server{}, loginErr
 	case user == "" || password == "":
 		return Server{}, errors.New("want a user and a password: user:password@host:port")
 	case transport == "" && secure:
@@ -252,13 +256,37 @@ func TURN(text string) (Server, error) {
 	return Server{URLs: []string{scheme + addr + "?transport=" + transport}, Username: user, Credential: password}, nil
 }
 
-// login splits user:password. The name of a time-limited user has a colon itself: 1798761600:user.
-func login(who string) (user, password string) {
+var (
+	turnScheme  = regexp.MustCompile(`^(?i:turn(s?):(//)?)`)
+	otherScheme = regexp.MustCompile(`^[a-zA-Z]+://.*:`)
+	twoServers  = regexp.MustCompile(`(?s)@.*[\s\pZ;].*:`)
+)
+
+// login parses what stands before the @. The name of a time-limited user has a colon itself: 1798761600:user.
+func login(who string) (user, password string, secure bool, err error) {
+	encoded := false
+	if m := turnScheme.FindStringSubmatch(who); m != nil {
+		who, secure, encoded = who[len(m[0]):], m[1] != "", m[2] != ""
+	}
+	switch {
+	case otherScheme.MatchString(who):
+		return "", "", false, errors.New("want turn:// or turns:// at the beginning, or neither")
+	case twoServers.MatchString(who):
+		return "", "", false, errors.New("may be two servers, or one: put a comma between two, or write %40 for the @ in a password, after turn://")
+	}
 	user, password, _ = strings.Cut(who, ":")
 	if name, rest, more := strings.Cut(password, ":"); more && len(user) >= 10 && strings.Trim(user, "0123456789") == "" {
-		return user + ":" + name, rest
+		user, password = user+":"+name, rest
 	}
-	return user, password
+	if !encoded {
+		return user, password, secure, nil
+	}
+	user, err1 := url.PathUnescape(user)
+	password, err2 := url.PathUnescape(password)
+	if err1 != nil || err2 != nil {
+		return "", "", false, errors.New("has a % without two hex digits: after turn:// write %25 for it")
+	}
+	return user, password, secure, nil
 }
 
 // hostPort completes and checks an address.
@@ -268,7 +296,7 @@ func hostPort(s, defaultPort string) (string, error) {
 		host, port = strings.Trim(s, "[]"), defaultPort
 	}
 	_, err = net.LookupPort("udp", port)
-	if host == "" || strings.ContainsAny(host, "/?@ ") || strings.Contains(host, ":") && net.ParseIP(host) == nil || err != nil {
+	if host == "" || strings.ContainsAny(host, "/?@; \t\n") || strings.Contains(host, ":") && net.ParseIP(host) == nil || err != nil {
 		return "", errors.New("want a server as host:port")
 	}
 	return net.JoinHostPort(host, port), nil

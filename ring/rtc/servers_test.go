@@ -114,6 +114,9 @@ func TestParseServer(t *testing.T) {
 		{"turn:alice:secret@203.0.113.1?transport=tcp", "turn:203.0.113.1:3478?transport=tcp", "alice", "secret"},
 		{"turns:alice:secret@turn.example.org", "turns:turn.example.org:5349?transport=tcp", "alice", "secret"},
 		{"1798761600:alice:c2Vj/mV0+A==@turn.example.org", "turn:turn.example.org:3478?transport=udp", "1798761600:alice", "c2Vj/mV0+A=="},
+		{"turn://alice:secret@turn.example.org/", "turn:turn.example.org:3478?transport=udp", "alice", "secret"},
+		{"TURNS://a%40b:se%2Cc+ret@turn.example.org", "turns:turn.example.org:5349?transport=tcp", "a@b", "se,c+ret"},
+		{"a@b:se%2C c%ret@turn.example.org", "turn:turn.example.org:3478?transport=udp", "a@b", "se%2C c%ret"},
 	} {
 		s, err := TURN(tt.text)
 		if err != nil || s.URLs[0] != tt.url || s.Username != tt.user || s.Credential != tt.password {
@@ -130,6 +133,11 @@ func TestParseServer(t *testing.T) {
 		"stun:turn.example.org:3478":                  "has no @ before a server",
 		"alice:secret":                                "has no @ before a server",
 		"alice:secret@turn.example.org?transport=sip": "with udp or tcp",
+		"a:secret@a.example:3478 b:secret@b.example":  "may be two servers",
+		"a:secret@a.example;b:secret@b.example":       "may be two servers",
+		"a:secret@a.example\nb.example":               "want a server as host:port",
+		"https://alice:secret@turn.example.org":       "want turn:// or turns://",
+		"turn://alice:%secret@turn.example.org":       "write %25",
 	} {
 		if _, err := TURN(text); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "secret") {
 			t.Errorf("TURN(%q): %v; want %q", text, err, want)

@@ -229,7 +229,9 @@ func ParseServers(stun, turn string) (all []rtc.Server, err error) {
 				continue // an empty list
 			}
 			s, err := kind.read(part)
-			if err != nil {
+			if err != nil && strings.Contains(kind.list, ",") && strings.Contains(kind.list, "@") {
+				return nil, fmt.Errorf("%w; commas separate servers, and one in a password is written %%2C, after turn://", err)
+			} else if err != nil {
 				return nil, err
 			}
 			all = append(all, s)

@@ -350,3 +350,12 @@ func TestLinkStream(t *testing.T) {
 	}
 	to.Close()
 }
+
+func TestCommaInPassword(t *testing.T) {
+	if _, err := ParseServers("", "me:p,w@a.example"); err == nil || !strings.Contains(err.Error(), "%2C, after turn://") {
+		t.Errorf("%v; want a way to write the comma", err)
+	}
+	if all, err := ParseServers("", "turn://me:p%2Cw@a.example, you:pw@b.example"); err != nil || len(all) != 2 || all[0].Credential != "p,w" {
+		t.Errorf("%+v, %v", all, err)
+	}
+}
