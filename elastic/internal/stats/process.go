@@ -21,11 +21,15 @@ type counters struct {
 	faults    uint64        // major page faults
 	ran       time.Duration // CPU time of all threads
 	queued    time.Duration // time in the run queue, of all threads
-	throttled time.Duration // by the limit of the cgroup
+	groups    []groupTime   // of its cgroup and those above it
 	stolen    float64       // the host's CPU time taken by its hypervisor
 	total     float64       // the host's total CPU time
 	computing time.Duration // in the phase Computing
 }
+
+// A groupTime is how long the threads of a cgroup have run, and how long its own limit has stopped them. Both are
+// sums over all processors.
+type groupTime struct{ ran, throttled time.Duration }
 
 // readCounters reads proc and sys under root. Counters that cannot be read, as outside Linux, are 0.
 func readCounters(root string) counters {
@@ -52,12 +56,24 @@ func readCounters(root string) counters {
 	}
 	groups, _ := self.Cgroups()
 	if i := slices.IndexFunc(groups, func(g procfs.Cgroup) bool { return g.HierarchyID == 0 }); i >= 0 { // version 2
-		text, _ := os.ReadFile(filepath.Join(root, "sys/fs/cgroup", groups[i].Path, "cpu.stat"))
-		_, rest, _ := strings.Cut(string(text), "throttled_usec ")
-		us, _, _ := strings.Cut(rest, "\n")
-		c.throttled, _ = time.ParseDuration(us + "us")
+		dir := filepath.Join(root, "sys/fs/cgroup")
+		for name := range strings.SplitSeq(strings.TrimSuffix(groups[i].Path, "/"), "/") {
+			dir = filepath.Join(dir, name)
+			c.groups = append(c.groups, readGroupTime(dir))
+		}
 	}
 	return c
+}
+
+func readGroupTime(dir string) groupTime {
+	text, _ := os.ReadFile(filepath.Join(dir, "cpu.stat"))
+	field := func(name string) time.Duration {
+		_, rest, _ := strings.Cut(string(text), name+" ")
+		us, _, _ := strings.Cut(rest, "\n")
+		d, _ := time.ParseDuration(us + "us")
+		return d
+	}
+	return groupTime{ran: field("usage_usec"), throttled: field("throttled_usec")}
 }
 
 // processStats keeps recent readings of the counters. It reads them when a reason is requested, and rarely
@@ -103,7 +119,7 @@ type cause uint8
 const (
 	unknown   cause = iota // e.g. clock rate, disk or network, which no counter shows
 	paging                 // amount: faults per second
-	throttled              // amount: percent, by the limit of its cgroup
+	throttled              // amount: percent, by the limit of its cgroup or of one above it
 	stolen                 // amount: percent of the host
 	contended              // amount: percent of its runnable time spent queued
 	blocked                // amount: percent of the computing time in which no thread could run
@@ -165,10 +181,10 @@ func reasonBetween(a, b counters) reason {
 	if took > 0 && b.faults > a.faults {
 		faults = uint32(min(float64(b.faults-a.faults)/took.Seconds(), 1e9))
 	}
-	queued, ran, stopped := (b.queued - a.queued).Seconds(), (b.ran - a.ran).Seconds(), (b.throttled - a.throttled).Seconds()
+	queued, ran, limited := (b.queued - a.queued).Seconds(), (b.ran - a.ran).Seconds(), throttledShare(a, b)
 	computing, idle := (b.computing - a.computing).Seconds(), 0.0
 	if ran > 0 { // otherwise the kernel has no schedstat
-		idle = computing - ran - queued - stopped
+		idle = computing - ran - queued - limited*took.Seconds()
 	}
 	starving := percent(idle, computing)
 	if starving < starveFrom {
@@ -176,7 +192,7 @@ func reasonBetween(a, b counters) reason {
 	}
 	for _, r := range []reason{
 		{paging, faults},
-		{throttled, percent(stopped, took.Seconds())},
+		{throttled, percent(limited, 1)},
 		{stolen, percent(b.stolen-a.stolen, b.total-a.total)},
 		{blocked, starving},
 		{contended, percent(queued, queued+ran)},
@@ -186,4 +202,19 @@ func reasonBetween(a, b counters) reason {
 		}
 	}
 	return reason{}
+}
+
+// throttledShare returns the share of the time from a to b for which the tightest limit has stopped its cgroup. For a
+// group that uses several processors, that is its share of the time for which they have run or would have.
+func throttledShare(a, b counters) (share float64) {
+	if len(a.groups) != len(b.groups) { // the process was moved
+		return 0
+	}
+	for i, g := range b.groups {
+		if stopped := g.throttled - a.groups[i].throttled; stopped > 0 {
+			wanted := max(b.at.Sub(a.at), stopped+g.ran-a.groups[i].ran)
+			share = max(share, stopped.Seconds()/wanted.Seconds())
+		}
+	}
+	return share
 }

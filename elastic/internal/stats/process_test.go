@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"reflect"
 	"runtime"
 	"strings"
 	"testing"
@@ -23,12 +24,15 @@ func TestCause(t *testing.T) {
 	}{
 		{"waits for its disk", counters{faults: 1200, ran: s}, reason{paging, 600}, "waits for its disk: 600 page faults/s"},
 		{"reads its program", counters{faults: 99, ran: s}, reason{}, "cause unknown"},
-		{"has a limit", counters{throttled: s, ran: s}, reason{throttled, 50}, "limit stops it 50% of the time"},
+		{"has a limit", counters{groups: []groupTime{{s, s}}, ran: s}, reason{throttled, 50}, "limit stops it 50% of the time"},
+		{"has a limit, and 8 threads", counters{groups: []groupTime{{12 * s, 4 * s}}, ran: 12 * s}, reason{throttled, 25}, "25%"},
+		{"has a wide limit, and company", counters{groups: []groupTime{{15 * s, s}}, ran: 9 * s, queued: 3 * s}, reason{contended, 25}, "other load"},
+		{"has a limit further up", counters{groups: []groupTime{{4 * s, 4 * s}, {s, 0}}, ran: s}, reason{throttled, 50}, "50%"},
 		{"is on a full machine", counters{stolen: 30, total: 200, ran: s}, reason{stolen, 15}, "the hypervisor takes 15%"},
 		{"has company", counters{ran: 1500 * time.Millisecond, queued: s / 2}, reason{contended, 25}, "other load: 25%"},
 		{"has little company", counters{ran: 1900 * time.Millisecond, queued: s / 10}, reason{}, "cause unknown"},
-		{"swaps, in company", counters{faults: 5000, ran: s, queued: s, throttled: s}, reason{paging, 2500}, "2500 page faults/s"},
-		{"has a limit that is reported late", counters{throttled: 5 * s}, reason{throttled, 100}, "100%"},
+		{"swaps, in company", counters{faults: 5000, ran: s, queued: s, groups: []groupTime{{s, s}}}, reason{paging, 2500}, "2500 page faults/s"},
+		{"has a limit that is reported late", counters{groups: []groupTime{{0, 5 * s}}}, reason{throttled, 100}, "100%"},
 		{"sleeps", counters{}, reason{}, "cause unknown"},
 		{"waits for data", counters{ran: s / 5, computing: 2 * s}, reason{blocked, 90}, "waits 90% of the time, and not for a processor: for its data"},
 		{"waits for data now and then", counters{ran: 1500 * time.Millisecond, computing: 2 * s}, reason{}, "cause unknown"},
@@ -37,7 +41,7 @@ func TestCause(t *testing.T) {
 		{"is not told what it runs", counters{computing: 2 * s}, reason{}, "cause unknown"},
 	} {
 		tt.then.at = at.Add(2 * s)
-		got := reasonBetween(counters{at: at}, tt.then)
+		got := reasonBetween(counters{at: at, groups: make([]groupTime, len(tt.then.groups))}, tt.then)
 		if got != tt.want || !strings.Contains(got.String(), tt.text) {
 			t.Errorf("a peer that %s: %+v, %q; want %+v, %q", tt.name, got, got, tt.want, tt.text)
 		}
@@ -72,7 +76,7 @@ func TestOldCountersAreForgotten(t *testing.T) {
 
 func TestReadCounters(t *testing.T) {
 	root := t.TempDir()
-	if c := readCounters(root); c != (counters{at: c.at}) {
+	if c := readCounters(root); !reflect.DeepEqual(c, counters{at: c.at}) {
 		t.Errorf("without /proc: %+v", c)
 	}
 	for name, text := range map[string]string{
@@ -82,6 +86,7 @@ func TestReadCounters(t *testing.T) {
 		"proc/7/task/8/schedstat":    "500000000 10000000 12\n",
 		"proc/7/task/9/status":       "a thread that has just ended",
 		"proc/7/cgroup":              "4:cpu:/x\n0::/a/b\n",
+		"sys/fs/cgroup/a/cpu.stat":   "usage_usec 7000000\nthrottled_usec 1000000\n",
 		"sys/fs/cgroup/a/b/cpu.stat": "usage_usec 100\nnr_throttled 4\nthrottled_usec 2500000\nnr_bursts 0\n",
 	} {
 		path := filepath.Join(root, name)
@@ -93,8 +98,9 @@ func TestReadCounters(t *testing.T) {
 		t.Fatal(err)
 	}
 	got := readCounters(root)
-	want := counters{at: got.at, faults: 317, ran: 2 * time.Second, queued: 30 * time.Millisecond, throttled: 2500 * time.Millisecond, stolen: 8, total: 36}
-	if got != want {
+	want := counters{at: got.at, faults: 317, ran: 2 * time.Second, queued: 30 * time.Millisecond, stolen: 8, total: 36}
+	want.groups = []groupTime{{}, {7 * time.Second, time.Second}, {100 * time.Microsecond, 2500 * time.Millisecond}}
+	if !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 	if c := readCounters("/"); runtime.GOOS == "linux" && c.total == 0 {
