@@ -4,6 +4,7 @@ package example
 
 import (
 	"bufio"
+	"cmp"
 	"compress/gzip"
 	"context"
 	"errors"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/ringrun/ringrun/elastic/blackbox"
 	"github.com/ringrun/ringrun/elastic/safetensors/weights"
+	"github.com/ringrun/ringrun/membership/input"
 )
 
 // Main calls run with the arguments of the process, and exits with 1 if it fails. Signals are left to
@@ -55,6 +57,9 @@ func (s *Files) Parse(f *flag.FlagSet, args []string, hint string) error {
 		}
 		s.Inputs, args = append(s.Inputs, f.Arg(0)), f.Args()[1:]
 	}
+	if err := s.expandPaths(f); err != nil {
+		return err
+	}
 	switch {
 	case !s.Predict && len(s.Inputs) > 0:
 		return fmt.Errorf("unexpected argument %q", s.Inputs[0])
@@ -64,6 +69,24 @@ func (s *Files) Parse(f *flag.FlagSet, args []string, hint string) error {
 		return errors.New("-predict needs -load and the file of a model, as -save writes it")
 	}
 	return checkWritable(s.Save)
+}
+
+// expandPaths replaces ~ by the home folder in the inputs, and in the flags whose help calls their value FILE or PATH.
+func (s *Files) expandPaths(f *flag.FlagSet) (failed error) {
+	expand := func(name string) string {
+		path, err := input.Path(name)
+		failed = cmp.Or(failed, err)
+		return path
+	}
+	for i, name := range s.Inputs {
+		s.Inputs[i] = expand(name)
+	}
+	f.Visit(func(x *flag.Flag) {
+		if value, _ := flag.UnquoteUsage(x); value == "FILE" || value == "PATH" {
+			_ = x.Value.Set(expand(x.Value.String())) // a string takes any value
+		}
+	})
+	return failed
 }
 
 // checkWritable returns an error if path cannot be written, so that a run fails before training, not after.
