@@ -172,7 +172,7 @@ func (c *Config) settings() settings.Table {
 		{At: &c.Log, Flag: "log", Env: "RINGRUN_LOG", Default: "warn", Read: readLevel, Help: "the level of the peers' logs: `debug|info|warn|error`"},
 		{At: &c.LogFormat, Flag: "log-format", Env: "RINGRUN_LOG_FORMAT", Default: "console", Words: []string{"console", "json"},
 			Help: "format of the logs: `WORDS`; json makes every line an object"},
-		{At: &c.BlackBox, Env: "RINGRUN_BLACKBOX", Help: "keep the black box in this `DIR`, for ringrun autopsy"},
+		{At: &c.BlackBox, Env: "RINGRUN_BLACKBOX", Path: true, Help: "keep the black box in this `DIR`, for ringrun autopsy"},
 		{At: new(string), Env: OutputEnv, Internal: true, Help: "what this process writes is kept in this `FILE`, for -output"},
 		{At: &c.Trace, Env: "RINGRUN_TRACE", Internal: true, Help: "keep what is traced from the first step on, for -trace"},
 		{At: &c.Audit, Env: "RINGRUN_AUDIT", Internal: true, Help: "one of the peers with the same name here reports what each step consumed, for -audit"},

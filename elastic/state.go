@@ -247,7 +247,7 @@ type Checkpoint struct {
 
 func (c *Checkpoint) settings() settings.Table {
 	return settings.About("Checkpoints", settings.Table{
-		{At: &c.Dir, Flag: "checkpoint", Env: "RINGRUN_CHECKPOINT_DIR", Help: "write checkpoints to this `DIR` on every host, and begin with the most advanced one there"},
+		{At: &c.Dir, Flag: "checkpoint", Env: "RINGRUN_CHECKPOINT_DIR", Path: true, Help: "write checkpoints to this `DIR` on every host, and begin with the most advanced one there"},
 		{At: (*every)(c), Flag: "checkpoint-every", Env: "RINGRUN_CHECKPOINT_EVERY", Default: "100", Help: "write a checkpoint every `K` steps, or after a time such as 30s"},
 		{At: &c.Keep, Flag: "checkpoint-keep", Env: "RINGRUN_CHECKPOINT_KEEP", Default: "3", Min: "1", Help: "keep `N` checkpoints"},
 		{At: &c.Anew, Flag: "checkpoint-anew", Env: "RINGRUN_CHECKPOINT_ANEW", Help: "start over, and leave the existing checkpoints alone"},

@@ -80,7 +80,7 @@ func (f *common) plotFlag() settings.Setting {
 		}
 		return file, chart.CheckFile(file)
 	}
-	return settings.Setting{At: &f.plot, Flag: "plot", Topic: "Output", Read: check, Help: "also draw `FILE`, an .svg or .png"}
+	return settings.Setting{At: &f.plot, Flag: "plot", Path: true, Topic: "Output", Read: check, Help: "also draw `FILE`, an .svg or .png"}
 }
 
 // peersFlag returns the flag -n, a list of peer counts, with the default usual.

@@ -51,7 +51,7 @@ func (p *program) torchCommand() *cli.Command {
 			f.peersFlag("2", "numbers of peers in ddp and script"),
 			f.turnsFlag(),
 			{At: &f.time, Flag: "time", Default: "1s", Min: "1ms", Help: "time of training in each turn"},
-			{At: &f.python, Flag: "python", Help: "the `PROGRAM` that imports torch (default: python3)"},
+			{At: &f.python, Flag: "python", Path: true, Help: "the `PROGRAM` that imports torch (default: python3)"},
 			f.jsonFlag(),
 		}...)),
 		Action: func(ctx context.Context, _ *cli.Command) error { return p.versusTorch(ctx, f) },

@@ -73,6 +73,35 @@ func TestHosts(t *testing.T) {
 
 // A host's login script may print a title and no end of a line, and go on in the
 // background.
+// ~ is the home folder on the host that uses the path.
+func TestHomeInPaths(t *testing.T) {
+	parallel(t)
+	s := newStage(t).withHosts()
+	there := envOf(s, "TEST_HOSTS") + "/a"
+	writeFile(t, s.dir+"/trainer", "#!/bin/sh\nRINGRUN_BIND=127.0.0.1:0 exec "+trainerProg(t)+` "$@"`, 0o700)
+	writeFile(t, s.dir+"/hostfile", "a", 0o600)
+	writeFile(t, s.dir+"/run.yaml", `
+hostfile: ~/hostfile
+audit: ~/audit
+cache: ~/my cache
+output: ~/output
+checkpoint: ~/saved
+checkpoint-every: 1
+program: ~/trainer
+args: [-steps, 3]`, 0o600)
+	s.ringrun("-config=~/run.yaml").ends(0, `one more peer: ringrun -join 127\.0\.0\.1:.* ~/trainer -steps 3$`)
+	s.ringrun("audit", "~/audit").ends(0, "^ok: ")
+	for _, pattern := range []string{"/my cache/*", "/output/*", "/saved/*"} {
+		if files, _ := filepath.Glob(there + pattern); len(files) == 0 {
+			t.Errorf("there is no %s", there+pattern)
+		}
+	}
+	writeFile(t, s.dir+"/echo", "#!/bin/sh\necho \"$@\"", 0o700)
+	writeFile(t, s.dir+"/run.yaml", "H: a\nprogram: ~/echo\nargs: [~/x, y~]", 0o600)
+	s.ringrun("-config=~/run.yaml").ends(0, `/a/x y~$`)
+	s.ringrun("~/echo", "~/x").ends(0, `~/x$`) // a shell has left it so
+}
+
 func TestTalkativeLoginScript(t *testing.T) {
 	parallel(t)
 	newStage(t).withHosts().ringrun("-H", "titled", trainerProg(t), "-steps", "301").ends(0, `^\[0\] step 301$`)

@@ -28,6 +28,7 @@ type Setting struct {
 	Min, Max string                       // limits, likewise
 	Words    []string                     // the allowed values, if not nil
 	Read     func(string) (string, error) `json:"-"` // for strings: validates and normalizes a value
+	Path     bool                         // for strings: names a file or folder, in which ~ is the home folder; see input.Path
 
 	Help     string // one line; a word in `backquotes` names the value, and `WORDS` expands to Words
 	Topic    string
@@ -77,6 +78,11 @@ func (s Setting) setString(p *string, text string) (err error) {
 	if s.Words != nil {
 		if text = strings.ToLower(input.Trim(text)); !slices.Contains(s.Words, text) {
 			return fmt.Errorf("want %s", strings.Join(s.Words, ", "))
+		}
+	}
+	if s.Path {
+		if text, err = input.Path(text); err != nil {
+			return fmt.Errorf("needs the home folder for %w", err)
 		}
 	}
 	if s.Read != nil {

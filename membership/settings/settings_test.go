@@ -80,6 +80,22 @@ func TestDefaults(t *testing.T) {
 	}
 }
 
+// A path may come from a variable or from the program.
+func TestHomeInPaths(t *testing.T) {
+	t.Setenv("HOME", "/home/a")
+	read, given := "", "~/given"
+	table := Table{{At: &read, Env: "READ", Path: true}, {At: &given, Env: "GIVEN", Path: true}}
+	_, err := table.ReadEnv(lookup("READ=~/read"))
+	if table.Defaults(); err != nil || read != "/home/a/read" || given != "/home/a/given" {
+		t.Errorf("%s and %s, %v", read, given, err)
+	}
+	t.Setenv("HOME", "")
+	given = "~/given"
+	if table.Defaults(); table.Check() == nil {
+		t.Errorf("without a home folder: %s, and no error", given)
+	}
+}
+
 func TestYesAndNo(t *testing.T) {
 	for text, want := range map[string]bool{"1": true, "True": true, "yes": true, "ON": true, "0": false, "false": false, "No": false, "off": false} {
 		got := !want

@@ -36,9 +36,12 @@ func (t Table) ByTopic() (sorted Table) {
 	return sorted
 }
 
-// Defaults assigns its Default to each variable that is zero. It panics on an invalid default.
+// Defaults assigns its Default to each variable that is zero, and expands ~ in paths. It panics on an invalid default.
 func (t Table) Defaults() {
 	for _, s := range t {
+		if s.Path && s.String() != "" {
+			_ = s.Set(s.String()) // Check reports the error
+		}
 		if s.Default == "" || s.String() != "" {
 			continue
 		}

@@ -19,19 +19,33 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/internal/help"
 	"github.com/ringrun/ringrun/membership"
+	"github.com/ringrun/ringrun/membership/input"
 	"github.com/ringrun/ringrun/membership/settings"
 	"github.com/urfave/cli/v3"
 )
 
-// Flags returns a cli.Flag for each setting that has a flag name, and applies their defaults.
+// Flags returns a cli.Flag for each setting that has a flag name, and applies their defaults. A path that has
+// a variable is passed on as typed: its ~ is the home folder of the worker that reads it, perhaps on another host.
 func Flags(t settings.Table) (flags []cli.Flag) {
 	for _, s := range t {
 		if s.Flag != "" {
+			s.Path = s.Path && s.Env == ""
 			settings.Table{s}.Defaults()
 			flags = append(flags, &option{Setting: s, initial: s.Default})
 		}
 	}
 	return flags
+}
+
+// Paths returns the arguments of a command that takes files or folders, with ~ expanded.
+func Paths(c *cli.Command) (paths []string, err error) {
+	paths = slices.Clone(c.Args().Slice())
+	for i := range paths {
+		if paths[i], err = input.Path(paths[i]); err != nil {
+			return nil, err
+		}
+	}
+	return paths, nil
 }
 
 // As returns a Setting.Read function that parses the text with parse and stores the result in *to.

@@ -11,13 +11,13 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/reach"
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
 	"github.com/ringrun/ringrun/membership"
+	"github.com/ringrun/ringrun/membership/input"
 	"github.com/ringrun/ringrun/ring/shm"
 	"golang.org/x/sys/cpu"
 	"golang.org/x/sys/unix"
@@ -167,9 +167,6 @@ func (f *Facts) folders(q Query) {
 		f.Folders = append(f.Folders, checkFolder(cache, UseCache))
 	}
 	for _, d := range q.Dirs {
-		if home, err := os.UserHomeDir(); err == nil && strings.HasPrefix(d, "~/") {
-			d = filepath.Join(home, d[2:])
-		}
 		f.Folders = append(f.Folders, checkFolder(d, UseData))
 	}
 }
@@ -181,7 +178,11 @@ const (
 )
 
 // checkFolder creates a folder if necessary, tries to write to it, and reads its free space.
-func checkFolder(dir, use string) Folder {
+func checkFolder(name, use string) Folder {
+	dir, err := input.Path(name)
+	if err != nil {
+		return Folder{Path: name, Use: use, Error: err.Error()}
+	}
 	f := Folder{Path: dir, Use: use}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		f.Error = err.Error()

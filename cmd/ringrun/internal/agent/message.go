@@ -39,6 +39,7 @@ type Start struct {
 	Yields bool     `json:"yields,omitempty"` // use any port if Port is taken
 	Beside int      `json:"beside,omitempty"` // the number of the job's workers on this host, including this one
 	Place  int      `json:"place,omitempty"`  // this worker's index among them
+	Expand bool     `json:"expand,omitempty"` // no shell has seen Args: a ~ at the beginning of one is this host's home folder
 
 	// Output is the folder for files with what the worker writes; none without.
 	// runs.DefaultOutput leaves the choice to the agent.

@@ -24,6 +24,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/membership"
+	"github.com/ringrun/ringrun/membership/input"
 )
 
 // A worker is one process of the user's training program, as its agent sees it. The agent starts it with
@@ -47,6 +48,9 @@ func startWorker(a *agent, s Start) (*worker, error) {
 		return nil, err
 	}
 	if err := a.resolveScript(&s); err != nil {
+		return nil, err
+	}
+	if err := s.expandPaths(); err != nil {
 		return nil, err
 	}
 	w := &worker{index: s.Worker, grace: s.Grace, exit: newExitRecorder(&a.ooms, s.Worker, s.Env)}
@@ -113,6 +117,17 @@ func startWorker(a *agent, s Start) (*worker, error) {
 	w.exit.started(w.pid)
 	a.add(w)
 	return w, nil
+}
+
+// expandPaths replaces ~ by the home folder on this host.
+func (s *Start) expandPaths() (err error) {
+	for i := 0; s.Expand && i < len(s.Args); i++ {
+		if s.Args[i], err = input.Path(s.Args[i]); err != nil {
+			return err
+		}
+	}
+	s.Output, err = input.Path(s.Output)
+	return err
 }
 
 // openPipes creates the pipes for the worker's stdout, stderr and reports, and returns the worker's ends.

@@ -88,7 +88,7 @@ func (s *scenario) settings() settings.Table {
 		{At: new(string), Flag: "behind", Read: s.readGates, Help: "put the workers behind these `KINDS` of NAT in turn; see ringbench nat -h"},
 		{At: new(string), Flag: "link", Read: s.readLine, Help: "put each worker behind a `LINE` such as rtt=80ms,rate=50mbit,loss=1%"},
 	}), settings.About("Faults", settings.Table{
-		{At: new(string), Flag: "script", Help: "read the faults from this `FILE`"},
+		{At: new(string), Flag: "script", Path: true, Help: "read the faults from this `FILE`"},
 		{At: &s.seed, Flag: "seed", Help: "generate the faults from this `SEED` (default: a new one)"},
 		{At: &s.count, Flag: "faults", Default: "20", Help: "generate `N` faults"},
 		{At: new(string), Flag: "without", Help: "generate no faults of these `KINDS`, such as cut,drain"},

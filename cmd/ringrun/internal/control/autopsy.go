@@ -11,6 +11,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
@@ -77,7 +78,10 @@ type evidence struct {
 func gather(ctx context.Context, c *cli.Command) (*evidence, error) {
 	e := &evidence{Case: autopsy.Case{Boot: blackbox.Boot()}}
 	e.Look = e.processState
-	args := c.Args().Slice()
+	args, err := cmdline.Paths(c)
+	if err != nil {
+		return nil, err
+	}
 	if len(args) == 1 {
 		if _, err := hosts.ParseAddrs(args[0]); (err == nil || args[0] == runs.TicketEnv) && !runs.IsFolder(args[0]) {
 			return e, e.askPeers(ctx, c, args[0])

@@ -114,7 +114,7 @@ func (f *Finder) First(ctx context.Context, need int, patience time.Duration) ([
 func Settings(help string) settings.Table {
 	return settings.Table{
 		{At: new(string), Flag: "H host hosts", Help: help},
-		{At: new(string), Flag: "hostfile machinefile f", Help: "read the hosts from this `FILE`, one a line"},
+		{At: new(string), Flag: "hostfile machinefile f", Path: true, Help: "read the hosts from this `FILE`, one a line"},
 	}
 }
 

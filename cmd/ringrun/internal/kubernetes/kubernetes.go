@@ -75,7 +75,7 @@ func (m *manifest) settings() settings.Table {
 		{At: &m.User, Flag: "user", Default: "65532", Min: "0", Help: "run as this `UID`; not every cluster allows 0, root"},
 		{At: new(string), Flag: "volume", Help: "mount `CLAIM:/DIR` in all pods"},
 		{At: &m.Port, Flag: "port", Default: "29400", Min: "1", Max: "65535", Help: "peers listen on this `PORT`"},
-		{At: new(string), Flag: "secret-file", Help: "the run's secret is in this `FILE` (default: RINGRUN_SECRET, else a new one)"},
+		{At: new(string), Flag: "secret-file", Path: true, Help: "the run's secret is in this `FILE` (default: RINGRUN_SECRET, else a new one)"},
 	}), settings.About("The run", m.peer.Settings().Only("checkpoint", "codec", "min-n", "grace").With(
 		settings.Setting{Flag: "grace", Min: "2s", Help: "an evicted pod has this `TIME` to finish its step, and a minute more to end"},
 	)))

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 
+	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic"
@@ -52,7 +53,11 @@ func AuditCommand() *cli.Command {
 			if c.NArg() == 0 {
 				return console.Usagef("no FILE: which audit?")
 			}
-			return checkAudit(os.Stdout, c.Args().Slice())
+			paths, err := cmdline.Paths(c)
+			if err != nil {
+				return err
+			}
+			return checkAudit(os.Stdout, paths)
 		},
 	}
 }

@@ -30,6 +30,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/event"
+	"github.com/ringrun/ringrun/membership/input"
 	"github.com/urfave/cli/v3"
 )
 
@@ -132,6 +133,7 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 // ownFiles returns the absolute paths of what belongs to the run on this host, and not to the program.
 func (o *options) ownFiles() (all []string) {
 	for _, name := range []string{o.worker.Checkpoint.Dir, o.output, o.audit, o.trace.File, o.secretFile} {
+		name, _ = input.Path(name) // without a home folder nothing is in it
 		if path, err := filepath.Abs(name); name != "" && err == nil {
 			all = append(all, path)
 		}

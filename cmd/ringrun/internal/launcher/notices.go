@@ -248,7 +248,11 @@ func (o *options) joinCommand(addr string) string {
 		words = append(words, "-audit", proc.ShellWord(o.audit))
 	}
 	for _, s := range append([]string{o.prog}, o.args...) {
-		words = append(words, proc.ShellWord(s))
+		if rest, home := strings.CutPrefix(s, "~/"); home && o.inFile { // for the shell to expand
+			words = append(words, "~/"+proc.ShellWord(rest))
+		} else {
+			words = append(words, proc.ShellWord(s))
+		}
 	}
 	return strings.Join(words, " ")
 }

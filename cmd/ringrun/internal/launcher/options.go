@@ -87,6 +87,7 @@ type options struct {
 type program struct {
 	prog      string
 	args      []string
+	inFile    bool           // they are those of -config
 	script    *remote.Script // nil unless the program is Python's
 	misplaced string         // one of args that may be meant for ringrun
 }
@@ -109,11 +110,11 @@ func (o *options) settings() settings.Table {
 		{At: (*restarts)(&o.restart), Flag: "restart", Default: "3", Help: "replace the worker of a slot up to `N` times in a short while, or never"},
 		{At: &o.lease, Flag: "lease", Default: agent.DefaultLease.String(), Min: "2s", Help: "workers end when their host has not heard from the launcher for this `TIME`; not with -detach"},
 		{At: &o.detach, Flag: "detach", Help: "end ringrun when the group has come together; the workers go on"},
-		{At: new(string), Flag: "config", Help: "read options and the program from this YAML `FILE`"},
+		{At: new(string), Flag: "config", Path: true, Help: "read options and the program from this YAML `FILE`"},
 	})), settings.About("Finding the others", settings.Table{
 		{At: new(string), Flag: "join", Help: "join the run that has a peer at `ADDR` (host:port), or that a ticket is for; - reads the ticket from standard input"},
 		{At: &o.port, Flag: "port", Min: "0", Max: "65535", Help: "the workers of each host listen on this `PORT` and the following ones, by TCP and UDP (default: any)"},
-		{At: &o.secretFile, Flag: "secret-file", Help: "the run's secret is in this `FILE` (default: RINGRUN_SECRET, else a new one)"},
+		{At: &o.secretFile, Flag: "secret-file", Path: true, Help: "the run's secret is in this `FILE` (default: RINGRUN_SECRET, else a new one)"},
 	}), w.Settings().With(
 		settings.Setting{Flag: "elastic-timeout", Default: "1m"},
 		settings.Setting{Flag: "grace", Default: "5s", Min: "100ms"},
@@ -122,8 +123,8 @@ func (o *options) settings() settings.Table {
 		settings.Setting{Flag: "metrics", Read: hosts.ParseListen, Help: "the workers of each host serve /metrics for Prometheus at this `ADDR`, a port or host:port, and the following ports"},
 	), settings.About("Watching a run", slices.Concat(settings.Table{
 		{At: &o.output, Flag: "output", Help: "keep each worker's output in this `DIR` on its host"},
-		{At: &o.audit, Flag: "audit", Help: "record the samples of each step in this `FILE`, for ringrun audit"},
-		{At: &o.replay, Flag: "replay", Help: "split each batch as this `FILE` of -audit records, to reach the same bits"},
+		{At: &o.audit, Flag: "audit", Path: true, Help: "record the samples of each step in this `FILE`, for ringrun audit"},
+		{At: &o.replay, Flag: "replay", Path: true, Help: "split each batch as this `FILE` of -audit records, to reach the same bits"},
 	}, o.trace.Settings())))
 	return all.ByTopic()
 }
@@ -144,7 +145,7 @@ func (o *options) parse(c *cli.Command, raw []string) error {
 	}
 	args := programArgs(c.Args().Slice(), raw)
 	if len(args) == 0 && file.Program != "" {
-		args = append([]string{file.Program}, file.Args...)
+		args, o.inFile = append([]string{file.Program}, file.Args...), true
 	}
 	if c.IsSet("n") && o.n < 1 {
 		return console.Usagef("-n %d: at least 1 worker is needed", o.n)

@@ -27,7 +27,7 @@ func (j *job) start(i int, addrs []string) {
 		dir = "/"
 	}
 	s := agent.Start{
-		Worker: i, Path: w.conn.Prog, Args: j.opts.args, Dir: dir, Env: j.env(w),
+		Worker: i, Path: w.conn.Prog, Args: j.opts.args, Expand: j.opts.inFile, Dir: dir, Env: j.env(w),
 		Script: j.opts.script, Packed: j.opts.script != nil && !w.conn.Host.Local,
 		Output: j.opts.output, Run: j.cred.Run(), Grace: j.opts.worker.Grace,
 		Beside: len(w.slot.host.slots), Place: w.slot.local,

@@ -95,13 +95,13 @@ func (w *planOptions) settings() settings.Table {
 		{At: new(string), Flag: "bandwidth", Read: cmdline.As(&w.Link.Bandwidth, parseBandwidth),
 			Help: "the `RATE` of each host's link, such as 1Gbit, of which 94 % is payload, or 118MB of payload"},
 		{At: &w.Link.Latency, Flag: "latency", Help: "latency between hosts, with processor time (default: 50us, or as measured)"},
-		{At: &w.links, Flag: "links", Help: "take the slowest link in this `FILE` of ringrun doctor -json"},
+		{At: &w.links, Flag: "links", Path: true, Help: "take the slowest link in this `FILE` of ringrun doctor -json"},
 		{At: &w.from, Flag: "from", Help: "measure the run that has a peer at `ADDR`"},
 		{At: &w.Late, Flag: "late", Help: "no overlap: the all-reduce begins after the backward pass"},
 		{At: new(string), Flag: "bucket", Default: "256K", Read: cmdline.As(&w.Bucket, input.Size), Help: "`BYTES` of gradients that are sent together"},
 	}), settings.Table{
 		{At: &w.json, Flag: "json", Help: "print one JSON object"},
-		{At: &w.plot, Flag: "plot", Help: "also draw the efficiency in `FILE`, an .svg"},
+		{At: &w.plot, Flag: "plot", Path: true, Help: "also draw the efficiency in `FILE`, an .svg"},
 	})
 }
 

@@ -1157,7 +1157,7 @@ def _find_ringrun():
     """Returns the program that is to be the peer, or None if this script is alone."""
     env = {**_take_secrets(), **os.environ}
     if "RINGRUN_EXE" in env:
-        return env["RINGRUN_EXE"]
+        return os.path.expanduser(env["RINGRUN_EXE"])
     for_peer = ("RINGRUN_SECRET", "RINGRUN_FOUND", "RINGRUN_JOIN", "RINGRUN_CHECKPOINT_DIR")
     if not any(name in env for name in for_peer) and env.get("WORLD_SIZE", "1") == "1":
         return None

@@ -24,6 +24,7 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
+	"github.com/ringrun/ringrun/membership/input"
 )
 
 // Building the user's program, and ringrun itself, for the platform of each host. Installer.Build calls
@@ -40,8 +41,11 @@ type Program struct {
 
 // FindProgram resolves name as a shell does, in PATH, or else as a path, and checks that it can be run or built.
 func FindProgram(name string, args []string) (Program, error) {
-	found := name
-	if !strings.Contains(name, "/") {
+	found, err := input.Path(name)
+	if err != nil {
+		return Program{}, err
+	}
+	if !strings.Contains(found, "/") {
 		if p, err := exec.LookPath(name); err == nil || errors.Is(err, exec.ErrDot) {
 			found = p
 		}

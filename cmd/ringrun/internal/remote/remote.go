@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -50,10 +51,13 @@ const reachWait = 9 * time.Second // for a host to answer at all
 // Marker prefixes the output lines of our scripts, to tell them from what a login script prints.
 const Marker = "ringrun-says "
 
+// homePrefix matches the part of a path that a shell replaces by a home folder, if it is not quoted.
+var homePrefix = regexp.MustCompile(`^~(\w[\w.-]*)?(/|$)`)
+
 // ParseCache validates the value of -cache.
 func ParseCache(dir string) (string, error) {
-	if dir != "" && !path.IsAbs(dir) {
-		return "", errors.New("want a path that begins with /")
+	if dir != "" && !path.IsAbs(dir) && !homePrefix.MatchString(dir) {
+		return "", errors.New("want a path that begins with / or ~/")
 	}
 	return dir, nil
 }
@@ -78,7 +82,13 @@ func (in *Installer) Reach(ctx context.Context, h hosts.Host) (*Remote, error) {
 	folder := `$(case $XDG_CACHE_HOME in (/*) echo "$XDG_CACHE_HOME" ;; (*) echo "$HOME/.cache" ;; esac)/ringrun
 [ "$d" != /.cache/ringrun ] || { echo "HOME is not set" >&2; exit 1; }`
 	if in.Cache != "" {
-		folder = proc.Quote(in.Cache)
+		home := homePrefix.FindString(in.Cache)
+		folder = home
+		if rest := in.Cache[len(home):]; rest != "" {
+			folder += proc.Quote(rest)
+		}
+		folder += `
+case $d in (/*) ;; (*) echo "-cache $d: that home folder is not known here" >&2; exit 1 ;; esac`
 	}
 	said, err := r.script(ctx, `
 umask 077

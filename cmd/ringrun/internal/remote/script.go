@@ -16,6 +16,7 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
+	"github.com/ringrun/ringrun/membership/input"
 )
 
 // Python programs on other hosts. The interpreter is not copied: each host has its own. What travels in place of
@@ -24,7 +25,7 @@ import (
 
 // A Script is a command line that runs Python.
 type Script struct {
-	Python string   // a name in PATH, or an absolute path; "": the file is executable
+	Python string   // a name in PATH, an absolute path, or one from ~; "": the file is executable
 	Args   []string // all after the interpreter
 	At     int      // the index of the file in Args; -1: there is none, as with -m
 	File   string   // its absolute path
@@ -38,7 +39,7 @@ var (
 
 // findScript returns the Script that a command line runs, or nil if it is not Python's. p is what its first word names.
 func findScript(p Program, args []string) (*Script, error) {
-	s := &Script{Python: p.shown, Args: args}
+	s := &Script{Python: p.shown, Args: slices.Clone(args)}
 	switch {
 	case strings.HasSuffix(p.path, ".py"):
 		s.Python, s.Args = "python3", append([]string{p.path}, args...)
@@ -49,7 +50,7 @@ func findScript(p Program, args []string) (*Script, error) {
 		}
 	case !pythonName.MatchString(filepath.Base(p.path)):
 		return nil, nil
-	case strings.Contains(p.shown, "/"):
+	case strings.Contains(p.shown, "/") && !strings.HasPrefix(p.shown, "~"):
 		s.Python = p.path
 	}
 	var module bool
@@ -57,6 +58,9 @@ func findScript(p Program, args []string) (*Script, error) {
 	if s.At, module = scriptAt(s.Args); module {
 		s.Folder, err = os.Getwd()
 	} else if s.At >= 0 {
+		if s.Args[s.At], err = input.Path(s.Args[s.At]); err != nil {
+			return nil, err
+		}
 		if _, err := os.Stat(s.Args[s.At]); err != nil {
 			return nil, fmt.Errorf("no such script: %s; is the path right, from the folder in which ringrun was started?", s.Args[s.At])
 		}
@@ -271,7 +275,10 @@ func (s *Script) Command(copied string) (path string, args []string, err error) 
 	if s.Python == "" {
 		return args[0], args[1:], nil
 	}
-	if path, err = exec.LookPath(s.Python); err != nil && !errors.Is(err, exec.ErrDot) {
+	if path, err = input.Path(s.Python); err != nil {
+		return "", nil, err
+	}
+	if path, err = exec.LookPath(path); err != nil && !errors.Is(err, exec.ErrDot) {
 		return "", nil, fmt.Errorf("there is no %s: each host needs its own Python with torch, by that name in PATH or at that path", s.Python)
 	}
 	return path, args, nil

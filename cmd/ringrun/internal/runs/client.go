@@ -143,7 +143,7 @@ func Asking(do func(context.Context, *cli.Command, *Client) error) cli.ActionFun
 
 // AskFlags returns the flags of a command that uses a Client: its own, plus -secret-file.
 func AskFlags(own settings.Table) []cli.Flag {
-	return cmdline.Flags(append(own, settings.Setting{At: new(string), Flag: "secret-file",
+	return cmdline.Flags(append(own, settings.Setting{At: new(string), Flag: "secret-file", Path: true,
 		Help: "the run's secret is in this `FILE` (default: RINGRUN_SECRET, or what this host knows)"}))
 }
 

@@ -232,7 +232,7 @@ func TraceCommand() *cli.Command {
 	return &cli.Command{
 		Name: "trace", Usage: "record a timeline of all peers, for chrome://tracing or ui.perfetto.dev", ArgsUsage: "[ADDR]",
 		Flags: AskFlags(settings.Table{
-			{At: new(string), Flag: "o", Default: "trace.json", Help: "write the timeline to this `FILE`"},
+			{At: new(string), Flag: "o", Path: true, Default: "trace.json", Help: "write the timeline to this `FILE`"},
 			{At: new(time.Duration), Flag: "for", Default: "5s", Min: "1ms", Help: "record for this `TIME`, or until Ctrl-C"},
 		}),
 		Action: Asking(func(ctx context.Context, c *cli.Command, a *Client) error {
@@ -253,7 +253,7 @@ type TraceOptions struct {
 // Settings returns the options -trace, -trace-steps and -trace-mb.
 func (o *TraceOptions) Settings() settings.Table {
 	return settings.Table{
-		{At: &o.File, Flag: "trace", Help: "record a timeline of all peers, from the first step on, to this `FILE`"},
+		{At: &o.File, Flag: "trace", Path: true, Help: "record a timeline of all peers, from the first step on, to this `FILE`"},
 		{At: &o.steps, Flag: "trace-steps", Help: "trace the first `N` steps only"},
 		{At: &o.Megabytes, Flag: "trace-mb", Default: "256", Min: "1", Help: "rename the trace at this many `MB`, trace.json to trace.1.json, and begin a new one"},
 	}
