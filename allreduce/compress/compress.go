@@ -162,7 +162,7 @@ type parameters struct {
 func (p *parameters) number(name string, usual, least, most float64) float64 {
 	first := len(p.known) == 0
 	p.known = append(p.known, name)
-	value := usual
+	value, seen := usual, false
 	for i, g := range p.given {
 		key, text, named := strings.Cut(g, "=")
 		if !named && first && i == 0 {
@@ -176,7 +176,10 @@ func (p *parameters) number(name string, usual, least, most float64) float64 {
 			p.fail("%s is %q, want a number from %v to %v", name, text, least, most)
 			return usual
 		}
-		value, p.given[i] = v, name+"="
+		if seen {
+			p.fail("%s is %v and %v: which of the two?", name, value, v)
+		}
+		value, seen, p.given[i] = v, true, name+"="
 	}
 	switch text := strconv.FormatFloat(value, 'g', -1, 64); {
 	case first:
@@ -216,6 +219,8 @@ func (p *parameters) check() error {
 		key, _, named := strings.Cut(g, "=")
 		switch {
 		case named && slices.Contains(p.known, key):
+		case g == "" && len(p.given) > 1:
+			p.fail("a comma too many")
 		case len(p.known) == 0:
 			p.fail("no parameter %q, there are none", g)
 		default:

@@ -270,6 +270,8 @@ func TestNames(t *testing.T) {
 		"":                 "there are topk:0.001",
 		"topp:0.1":         "there are topk:0.001",
 		"topk:2":           "share is \"2\", want a number from",
+		"topk:0.1,share=1": "share is 0.1 and 1: which of the two?",
+		"topk:0.1,":        "a comma too many",
 		"topk:nan":         "share is \"nan\", want a number from",
 		"topk:x":           "share is \"x\", want a number from",
 		"topk:0.1,0.2":     "no parameter \"0.2\", there are share, warmup",
