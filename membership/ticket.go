@@ -9,10 +9,8 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
-	"unicode"
 
 	"github.com/ringrun/ringrun/membership/first"
 	"github.com/ringrun/ringrun/membership/internal/hello"
@@ -45,7 +43,7 @@ const (
 	redeemPause = 250 * time.Millisecond // until the next peer is asked
 )
 
-// ErrTicket reports text that is not a ticket, or is a truncated one.
+// ErrTicket reports text that is not a ticket, or is a truncated or altered one.
 var ErrTicket = errors.New("membership: not a whole ticket: copy all of it, in quotes if it has several lines")
 
 // An Invitation says what a ticket is good for.
@@ -91,31 +89,13 @@ func (t Ticket) String() string {
 	if err != nil {
 		panic(err) // strings and numbers
 	}
-	sum := sha256.Sum256(b)
-	return TicketPrefix + base64.RawURLEncoding.EncodeToString(append(b, sum[:ticketSum]...))
+	return TicketPrefix + ticketWord(b)
 }
 
-// ParseTicket parses the output of String. It tolerates the line breaks, quotes and line prefixes
-// that mail programs add.
-func ParseTicket(s string) (Ticket, error) {
-	_, word, ok := strings.Cut(s, TicketPrefix)
-	word = strings.Map(func(r rune) rune {
-		if r < 0x80 && (r == '-' || r == '_' || unicode.IsLetter(r) || unicode.IsDigit(r)) {
-			return r
-		}
-		return -1
-	}, word)
-	b, err := base64.RawURLEncoding.DecodeString(word)
-	if !ok || err != nil || len(b) < ticketSum {
-		return Ticket{}, ErrTicket
-	}
-	b, sum := b[:len(b)-ticketSum], b[len(b)-ticketSum:]
-	var t Ticket
-	if want := sha256.Sum256(b); string(want[:ticketSum]) != string(sum) || json.Unmarshal(b, &t) != nil || len(t.Addrs) == 0 {
-		return Ticket{}, ErrTicket
-	}
-	t.Expires = time.Unix(t.Until, 0)
-	return t, nil
+// ticketWord returns what follows the prefix: a ticket's JSON and its checksum, in base64.
+func ticketWord(object []byte) string {
+	sum := sha256.Sum256(object)
+	return base64.RawURLEncoding.EncodeToString(slices.Concat(object, sum[:ticketSum]))
 }
 
 // Redeem asks the peers that the ticket names for a credential, which takes the place of the run's secret in

@@ -62,6 +62,58 @@ func TestTicket(t *testing.T) {
 	}
 }
 
+// pastedTicket returns a ticket whose checksum has this text in it.
+func pastedTicket(has string) string {
+	for until := int64(0); ; until++ {
+		s := Ticket{Run: "run", Addrs: []string{"192.0.2.1:7000"}, Until: until, Key: make([]byte, 32)}.String()
+		if strings.Contains(s[len(TicketPrefix):], has) {
+			return s
+		}
+	}
+}
+
+func TestPastedTicket(t *testing.T) {
+	for _, s := range []string{pastedTicket("--"), pastedTicket("_"), pastedTicket("")} {
+		texts := []string{
+			"Hi, the ringrun ticket: ringrun -join " + s + " ./prog\n\nCheers, Bob", "_" + s + "_", "<" + s + ">", s + "\n-- \nBob",
+			"R" + s[1:] + ".", s[:50] + "…\n" + s, strings.ReplaceAll(s, "_", `\_`),
+			strings.ReplaceAll(s, "-", "\u2011"), strings.ReplaceAll(s, "-", "\u2013"), strings.ReplaceAll(s, "--", "\u2014"),
+			strings.ReplaceAll(s, "-", "=E2=80=\r\n=91"), strings.ReplaceAll(s, "-", "&#8209;"), strings.ReplaceAll(s, "-", "%2D"),
+		}
+		for i := range len(s) {
+			for _, gap := range []string{
+				" ", "\r\n> > ", "-\n", "\u00ad", "\u200b", "=\r\n", "=20\r\n", "<wbr>", "<br />\n&gt;&nbsp;", `\n`, "\nBob> ", "\n[12:01] Bob: ",
+			} {
+				texts = append(texts, "Take "+s[:i]+gap+s[i:]+" for it")
+			}
+		}
+		for _, text := range texts {
+			if got, err := ParseTicket(text); err != nil || got.String() != s {
+				t.Errorf("%q: %v", text, err)
+			}
+		}
+	}
+}
+
+func TestDamagedTicket(t *testing.T) {
+	s := pastedTicket("-")
+	for i := len(TicketPrefix); i < len(s); i++ {
+		if _, err := ParseTicket(s[:i]); err != ErrTicket {
+			t.Errorf("cut to %d bytes: %v", i, err)
+		}
+		for _, text := range []string{s[:i] + "\n\nRegards", s[:i] + s[i+1:], s[:i] + "_" + s[i+1:]} {
+			if _, err := ParseTicket(text); !errors.Is(err, ErrTicket) {
+				t.Errorf("%q: %v", text, err)
+			}
+		}
+	}
+	for _, text := range []string{strings.ToLower(s), strings.Replace(s, "QUFB", "QUFC", 1)} {
+		if _, err := ParseTicket(text); err == nil || !strings.Contains(err.Error(), "changed or missing") {
+			t.Errorf("%q: %v", text, err)
+		}
+	}
+}
+
 func FuzzParseTicket(f *testing.F) {
 	f.Add(NewTicket(randomBytes(16), "run", []string{"a:1"}, time.Now()).String())
 	f.Fuzz(func(t *testing.T, s string) {

@@ -33,3 +33,15 @@ func TestFew(t *testing.T) {
 		t.Errorf("got %q", got)
 	}
 }
+
+func TestWithoutTickets(t *testing.T) {
+	const line = "eyJyIjoicnVuIiwiYSI6WyIxOTIuMC4y"
+	for text, want := range map[string]string{
+		"open ringrun\u2011ticket\u2011" + line + "\n> " + line + ": no such file": "open ringrun-ticket-…: no such file",
+		"ask for a new one (ringrun ticket), or ringrun ticket -owner":             "ask for a new one (ringrun ticket), or ringrun ticket -owner",
+	} {
+		if got := withoutTickets(text); got != want {
+			t.Errorf("%q: %q, want %q", text, got, want)
+		}
+	}
+}

@@ -164,14 +164,20 @@ func ReadTicket(arg string) (*membership.Ticket, error) {
 	case arg == TicketEnv:
 		arg = os.Getenv(TicketEnv)
 		os.Unsetenv(TicketEnv) // ssh, go and scripts need not inherit it
-	case !strings.Contains(arg, membership.TicketPrefix): // a pasted ticket may have text before it
-		if len(arg) > longestHost && !strings.ContainsAny(arg, ":,") {
+	case !hasTicket(arg):
+		if slices.ContainsFunc(input.List(arg), func(a string) bool { return len(a) > longestHost && !strings.Contains(a, ":") }) {
 			return nil, fmt.Errorf("%w; it begins with %s", membership.ErrTicket, membership.TicketPrefix)
 		}
 		return nil, nil
 	}
 	t, err := membership.ParseTicket(arg)
 	return &t, err
+}
+
+// hasTicket reports whether an argument has a ticket in it, whole or damaged, perhaps among other words.
+func hasTicket(arg string) bool {
+	_, err := membership.ParseTicket(arg) // for an altered ticket it wraps ErrTicket
+	return err != membership.ErrTicket || strings.Contains(arg, membership.TicketPrefix)
 }
 
 // longestHost is the maximum length of a DNS label. A longer word that is no address is taken for a damaged
@@ -181,22 +187,20 @@ const longestHost = 63
 // maxTicketText bounds the text in which scanTicket looks.
 const maxTicketText = 64 << 10
 
-// scanTicket reads until the lines so far end in a whole ticket, so it waits for no end of the input.
+// scanTicket reads until the text so far has a whole ticket, so it waits for no end of the input.
 func scanTicket(r io.Reader) (*membership.Ticket, error) {
 	var all []byte
+	failed := membership.ErrTicket
 	for b, more := make([]byte, maxTicketText), true; more && len(all) < maxTicketText; {
 		n, err := r.Read(b)
 		all, more = append(all, b[:n]...), err == nil
 		text, _ := input.ReadText(bytes.NewReader(all)) // an error leaves no ticket
-		lines := ""
-		for line := range strings.Lines(text) {
-			lines += line
-			if t, err := membership.ParseTicket(lines); err == nil {
-				return &t, nil
-			}
+		t, err := membership.ParseTicket(text)
+		if failed = err; err == nil {
+			return &t, nil
 		}
 	}
-	return nil, fmt.Errorf("standard input: %w", membership.ErrTicket)
+	return nil, fmt.Errorf("standard input: %w", failed)
 }
 
 // HideTicket re-executes this program with a ticket moved to the environment, because all users of a host can read a
@@ -204,7 +208,7 @@ func scanTicket(r io.Reader) (*membership.Ticket, error) {
 // none, or with an error.
 func HideTicket(root *cli.Command, args []string) error {
 	for i, a := range args {
-		if i == 0 || !strings.Contains(a, membership.TicketPrefix) {
+		if i == 0 || !hasTicket(a) {
 			continue
 		}
 		flag, ticket, joined := strings.Cut(a, "=")
