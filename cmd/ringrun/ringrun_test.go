@@ -227,3 +227,16 @@ func TestSecretFile(t *testing.T) {
 	s.env = append(s.env, "RINGRUN_SECRET=abcd")
 	s.ringrun(workerProg(t), "-env").ends(1, `^ringrun: RINGRUN_SECRET: want at least 16 bytes in hex: `)
 }
+
+func TestReplayWithOtherSamples(t *testing.T) {
+	parallel(t)
+	s := newStage(t)
+	writeFile(t, s.dir+"/audit", `{"kind":"view","run":"a","epoch":1,"step":0,"samples":{"Count":40,"Batch":8,"Shard":8},"peers":["a"]}
+{"kind":"step","run":"a","epoch":1,"step":1,"took":[{"peer":"a","positions":[[0,7]]}]}
+{"kind":"st`, 0o600)
+	l := s.ringrun("-replay", s.dir+"/audit", trainerProg(t), "-data", "1000")
+	l.until(1, `-replay: line 3 of \S+ is cut off`)
+	l.until(1, `will not reach the same bits: the number of samples was 40 and is 1000`)
+	l.signal(syscall.SIGINT)
+	l.wait()
+}

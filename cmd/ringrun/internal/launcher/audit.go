@@ -1,23 +1,26 @@
 package launcher
 
 import (
+	"bytes"
+	"cmp"
+	"compress/gzip"
 	"context"
-	"errors"
+	"encoding/json"
 	"fmt"
 	"io"
 	"os"
+	"strings"
 
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/membership/input"
 	"github.com/urfave/cli/v3"
 )
 
 // An auditFile is the file of -audit, a log of which samples each step consumed. The job appends the records
 // that workers report (elastic.Record), and ringrun audit checks them later. The zero value discards them.
 type auditFile struct {
-	name string // a random ID that makes workers report; see elastic.Config.Audit
 	file *os.File
 	bad  bool // a write has failed, and the error was returned
 }
@@ -30,7 +33,24 @@ func openAudit(path string) (auditFile, error) {
 	if err != nil {
 		return auditFile{}, fmt.Errorf("-audit: %w", err)
 	}
-	return auditFile{name: runs.RandomHex(4), file: f}, nil
+	a := auditFile{file: f}
+	if endsInLine(path) {
+		err = a.write(nil) // or the first record would continue a torn one
+	}
+	return a, err
+}
+
+// endsInLine reports whether a file has bytes after its last line break.
+func endsInLine(path string) bool {
+	st, err := os.Stat(path)
+	if err != nil || !st.Mode().IsRegular() {
+		return false
+	}
+	f, _ := os.Open(path) // on a nil file ReadAt returns an error
+	defer f.Close()
+	var last [1]byte
+	_, err = f.ReadAt(last[:], st.Size()-1)
+	return err == nil && last[0] != '\n'
 }
 
 // write appends a record. After the first error it does nothing.
@@ -62,25 +82,106 @@ func AuditCommand() *cli.Command {
 	}
 }
 
-// dealtShares reads from an audit file how each step's samples were divided among the peers, for -replay.
-func dealtShares(path string) (string, error) {
-	f, err := os.Open(path)
+// A recording is the text of an audit file.
+type recording struct {
+	text    []byte           // without torn lines
+	torn    string           // tells the user of them; "": there are none
+	samples *elastic.Samples // of the last view; nil if the program chooses its samples itself
+}
+
+// readRecording reads an audit file, which may be gzipped. A launcher that is killed, or a full disk, may tear the last
+// line of a run. That is the last of the file, or stands before the first view of the next run.
+func readRecording(path string) (r recording, err error) {
+	text, cut, err := readUnzipped(path)
 	if err != nil {
-		return "", errors.Unwrap(err) // the caller names the path
+		return r, err
 	}
-	defer f.Close()
-	return elastic.DealtShares(f)
+	lines := bytes.Split(bytes.TrimRight(text, "\x00 \n"), []byte("\n"))
+	isView := func(i int) bool { return bytes.HasPrefix(lines[i], []byte(`{"kind":"view"`)) }
+	if cut {
+		r.torn = fmt.Sprintf("%s is cut off after line %d", path, len(lines))
+	}
+	for i, line := range lines {
+		if !isView(i) && i+1 < len(lines) && !isView(i+1) {
+			continue
+		}
+		var record elastic.Record
+		if err := json.NewDecoder(bytes.NewReader(bytes.TrimRight(line, "\x00"))).Decode(&record); err == io.ErrUnexpectedEOF {
+			lines[i], r.torn = nil, fmt.Sprintf("line %d of %s is cut off, and left out", i+1, path)
+		}
+		r.samples = cmp.Or(record.Samples, r.samples)
+	}
+	r.text = bytes.Join(lines, []byte("\n"))
+	return r, nil
+}
+
+// readUnzipped returns the text of a file. cut reports that it is gzipped, and ends too early.
+func readUnzipped(path string) (text []byte, cut bool, err error) {
+	if text, err = os.ReadFile(path); err != nil {
+		return nil, false, err
+	}
+	if z, err := gzip.NewReader(bytes.NewReader(text)); err == nil {
+		text, err = io.ReadAll(z)
+		if cut = err == io.ErrUnexpectedEOF; err != nil && !cut {
+			return nil, false, fmt.Errorf("%s: %w", path, err)
+		}
+	}
+	text, err = io.ReadAll(input.Reader(bytes.NewReader(text)))
+	return text, cut, err
+}
+
+// readReplay reads the file of -replay, and sets the shares by which its run has divided each step.
+func (o *options) readReplay() (err error) {
+	if o.recorded, err = readRecording(o.replay); err != nil {
+		return console.Usagef("-replay: %w", err)
+	}
+	if o.worker.Shares, err = elastic.DealtShares(bytes.NewReader(o.recorded.text)); err != nil {
+		return console.Usagef("-replay %s: %w", o.replay, err)
+	}
+	o.recorded.text = nil // the run may be long
+	return nil
+}
+
+// compareReplay tells the user if a record of this run has other samples than the run of -replay had.
+func (n *notices) compareReplay(record []byte) {
+	then := n.opts.recorded.samples
+	var r elastic.Record
+	if then == nil || json.Unmarshal(record, &r) != nil || r.Samples == nil {
+		return
+	}
+	if changes := changedSamples(*then, *r.Samples); changes != "" {
+		n.once("replay", "-replay %s: this run will not reach the same bits: %s", n.opts.replay, changes)
+	}
+}
+
+// changedSamples lists the differences that give steps other samples. How long a run lasts is not among them.
+func changedSamples(then, now elastic.Samples) string {
+	var all []string
+	for _, f := range []struct {
+		name      string
+		then, now any
+	}{
+		{"the number of samples", then.Count, now.Count}, {"the batch", then.Batch, now.Batch}, {"the shard", then.Shard, now.Shard},
+		{"the seed", then.Seed, now.Seed}, {"-batch-policy scale", then.Scale, now.Scale}, {"-local", cmp.Or(then.Local, 1), cmp.Or(now.Local, 1)},
+	} {
+		if f.then != f.now {
+			all = append(all, fmt.Sprintf("%s was %v and is %v", f.name, f.then, f.now))
+		}
+	}
+	return strings.Join(all, ", ")
 }
 
 func checkAudit(w io.Writer, paths []string) error {
 	var files []io.Reader
 	for _, path := range paths {
-		f, err := os.Open(path)
+		r, err := readRecording(path)
 		if err != nil {
 			return err
 		}
-		defer f.Close()
-		files = append(files, f)
+		if r.torn != "" {
+			fmt.Fprintln(w, r.torn)
+		}
+		files = append(files, bytes.NewReader(r.text))
 	}
 	a, err := elastic.CheckAudit(files...)
 	if err != nil {

@@ -43,6 +43,9 @@ func run(ctx context.Context, c *cli.Command, o *options) error {
 	if o.misplaced != "" {
 		out.Note("one worker starts: %s stands behind %s and is for that program; options of ringrun stand before it", o.misplaced, o.prog)
 	}
+	if o.recorded.torn != "" {
+		out.Note("-replay: %s; later steps may reach other bits", o.recorded.torn)
+	}
 	err := runJob(ctx, *o, out)
 	out.Merger.Flush()
 	out.ReportLost(true)
@@ -91,7 +94,11 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 		return err
 	}
 	defer audit.file.Close() // harmless if there is none
-	o.worker.Audit, o.worker.Trace = audit.name, o.trace.File != ""
+	// The workers' records also show whether a replay has the same samples.
+	if o.audit != "" || o.recorded.samples != nil {
+		o.worker.Audit = runs.RandomHex(4)
+	}
+	o.worker.Trace = o.trace.File != ""
 	x := &dialer{opts: &o, out: out, installer: &remote.Installer{Prog: prog, Cache: o.cache, Omit: o.ownFiles(), Guard: g, Out: out}}
 	if err := x.connect(ctx); err != nil {
 		return pointToDoctor(err, o.hosts)

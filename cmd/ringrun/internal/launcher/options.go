@@ -64,8 +64,9 @@ type options struct {
 	port       int           // of the first worker of each host; 0: any
 	own        ownAddress    // of workers on this host
 	lease      time.Duration
-	audit      string // the file of -audit
-	replay     string // the audit file of an earlier run
+	audit      string    // the file of -audit
+	replay     string    // the audit file of an earlier run
+	recorded   recording // what that holds
 	output     string
 	trace      runs.TraceOptions
 	detach     bool
@@ -168,8 +169,8 @@ func (o *options) parse(c *cli.Command, raw []string) error {
 		o.worker.Grace += proc.Crowding(o.n) // workers that share processors take longer to exit
 	}
 	if o.replay != "" {
-		if o.worker.Shares, err = dealtShares(o.replay); err != nil {
-			return console.Usagef("-replay %s: %w", o.replay, err)
+		if err := o.readReplay(); err != nil {
+			return err
 		}
 	}
 	if err := o.validate(c); err != nil {

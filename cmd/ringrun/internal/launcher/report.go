@@ -72,6 +72,7 @@ func (j *job) report(i int, line []byte) {
 	case event.Done, event.Drained, event.Over:
 		j.finishes(i, r)
 	case event.Audit:
+		j.notices.compareReplay(r.Record)
 		if err := j.audit.write(r.Record); err != nil {
 			j.out.Note("-audit: %v", err)
 		}
