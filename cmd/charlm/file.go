@@ -126,7 +126,7 @@ func (s settings) predict(out io.Writer) error {
 	}
 	rng := rand.New(rand.NewPCG(s.seed, 's'))
 	for _, path := range s.Inputs {
-		chars, err := readText(path, s.bytes)
+		chars, err := s.decoder.readText(path, s.bytes)
 		if err == nil && s.sample > 0 {
 			err = s.continueText(m, known, chars, rng, out)
 		} else if err == nil {

@@ -28,6 +28,7 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/safetensors/weights"
 	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
+	"github.com/ringrun/ringrun/membership/input"
 	"gorgonia.org/gorgonia"
 )
 
@@ -80,6 +81,8 @@ type settings struct {
 	course string
 	shape  shape
 
+	decoder decoder
+
 	example.Files
 	loaded *modelFile // of -load
 
@@ -90,7 +93,7 @@ type settings struct {
 var usage = example.Usage{Summary: "train a language model that predicts the next character", Topics: [][2]string{
 	{"Training", "steps batch shard lr seed course"},
 	{"Local steps", "local delay average"},
-	{"Text and model", "text bytes context embedding hidden"},
+	{"Text and model", "text encoding bytes context embedding hidden"},
 	{"Model files", "save form load predict sample"},
 }}
 
@@ -103,7 +106,8 @@ func (s *settings) flags(stderr io.Writer) *flag.FlagSet {
 	f.IntVar(&s.shard, "shard", 0, "`N` characters in a pass (default: a quarter of the batch)")
 	f.Float64Var(&s.lr, "lr", 0.003, "the largest learning `RATE` of AdamW, with warm-up and cosine decay")
 	f.Uint64Var(&s.seed, "seed", 1, "seed of the weights and of the order of samples")
-	f.StringVar(&s.text, "text", "", "`PATH` of a file or folder to learn, in UTF-8, UTF-16 or Windows-1252; of a folder the Go files, else all texts (default: Go's standard library)")
+	f.StringVar(&s.text, "text", "", "`PATH` of a file or folder to learn; of a folder the Go files, else all texts (default: Go's standard library)")
+	f.StringVar(&s.decoder.encoding, "encoding", "", "`NAME` of the texts' encoding, such as koi8-r (default: UTF-8, UTF-16 or Windows-1252)")
 	f.IntVar(&s.bytes, "bytes", 1<<20, "learn at most `N` bytes; the text after them is the test")
 	f.IntVar(&s.sample, "sample", 0, "generate `N` characters at the end; with -predict, after each text")
 	f.StringVar(&s.Save, "save", "", "write the model to this safetensors `FILE`")
@@ -121,7 +125,7 @@ func (s *settings) flags(stderr io.Writer) *flag.FlagSet {
 }
 
 func parseSettings(args []string, stderr io.Writer) (settings, error) {
-	var s settings
+	s := settings{decoder: decoder{notes: stderr}}
 	f := s.flags(stderr)
 	err := s.Parse(f, args, "give those with text to read: charlm -load m.safetensors -predict main.go")
 	if err != nil {
@@ -152,6 +156,9 @@ func (s settings) validate() error {
 		if f.x < f.lo || f.x > f.top {
 			return fmt.Errorf("-%s %d, want %d to %d", f.name, f.x, f.lo, f.top)
 		}
+	}
+	if _, err := input.Decode(nil, cmp.Or(s.decoder.encoding, "utf-8")); err != nil {
+		return fmt.Errorf("-encoding: %w", err)
 	}
 	hidden := uint64(s.shape.context) * uint64(s.shape.embedding) * uint64(s.shape.hidden) // weights of that layer
 	if err := example.CheckMemory("-context × -embedding × -hidden", hidden); err != nil {

@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"unicode/utf8"
 
@@ -41,7 +42,7 @@ func load(ctx context.Context, s settings) (*text, error) {
 		}
 		path = filepath.Join(root, "src")
 	}
-	chars, err := read(path, s.bytes+maxTest)
+	chars, err := s.decoder.read(path, s.bytes+maxTest)
 	if err != nil {
 		return nil, err
 	}
@@ -156,19 +157,19 @@ func goRoot(ctx context.Context) (string, error) {
 
 // read returns up to limit bytes of a text file, or of a folder's Go files, concatenated, without tests,
 // test data and generated files. From a folder without Go files it reads all text files.
-func read(path string, limit int) ([]byte, error) {
+func (d *decoder) read(path string, limit int) ([]byte, error) {
 	info, err := os.Stat(path)
 	if err != nil {
 		return nil, err
 	}
 	if !info.IsDir() {
-		return readText(path, limit)
+		return d.readText(path, limit)
 	}
-	out, err := walk(path, limit, func(name string, d fs.DirEntry) ([]byte, error) {
+	out, err := walk(path, limit, func(name string, e fs.DirEntry) ([]byte, error) {
 		switch {
-		case d.IsDir() && name != path && (d.Name() == "testdata" || d.Name() == "vendor" || d.Name() == "cmd"):
+		case e.IsDir() && name != path && (e.Name() == "testdata" || e.Name() == "vendor" || e.Name() == "cmd"):
 			return nil, filepath.SkipDir
-		case d.IsDir() || !strings.HasSuffix(name, ".go") || strings.HasSuffix(name, "_test.go"):
+		case e.IsDir() || !strings.HasSuffix(name, ".go") || strings.HasSuffix(name, "_test.go"):
 			return nil, nil
 		}
 		b, err := readHead(name, limit)
@@ -180,17 +181,17 @@ func read(path string, limit int) ([]byte, error) {
 	if err != nil || len(out) > 0 {
 		return out, err
 	}
-	return walk(path, limit, func(name string, d fs.DirEntry) ([]byte, error) {
+	return walk(path, limit, func(name string, e fs.DirEntry) ([]byte, error) {
 		switch {
-		case name != path && strings.HasPrefix(d.Name(), "."):
-			if d.IsDir() {
+		case name != path && strings.HasPrefix(e.Name(), "."):
+			if e.IsDir() {
 				return nil, filepath.SkipDir
 			}
 			return nil, nil
-		case !d.Type().IsRegular():
+		case !e.Type().IsRegular():
 			return nil, nil
 		}
-		b, err := readText(name, limit)
+		b, err := d.readText(name, limit)
 		if errors.Is(err, errNoText) { // skip binary files
 			return nil, nil
 		}
@@ -225,32 +226,55 @@ func readHead(path string, limit int) ([]byte, error) {
 
 var errNoText = errors.New("this is no text")
 
+// A decoder reads text files as UTF-8.
+type decoder struct {
+	encoding string    // of -encoding; "": detect it
+	notes    io.Writer // is told of the first file that is taken for Windows-1252; may be nil
+}
+
 // readText reads up to limit bytes of a text file, which may be gzipped, and converts them to UTF-8.
-func readText(path string, limit int) ([]byte, error) {
+func (d *decoder) readText(path string, limit int) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	r, err := example.Gunzip(f)
-	var b []byte
-	if err == nil {
-		b, err = io.ReadAll(io.LimitReader(input.Reader(r), int64(limit)))
-	}
+	b, err := d.decode(f, limit)
 	if err == nil && bytes.IndexByte(b, 0) >= 0 {
 		err = errNoText
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	return toUTF8(b), nil
+	if good, bad := countUTF8(b, limit); d.encoding != "" || bad <= good { // a few invalid bytes are damage
+		return b, nil
+	}
+	return d.western(path, b)
 }
 
-// toUTF8 decodes a text as Windows-1252, which includes Latin-1, unless it is mostly valid UTF-8: then
-// the invalid bytes are damage, and it stays as it is.
-func toUTF8(b []byte) []byte {
-	good, bad := 0, 0
-	for rest := b; len(rest) > 0; {
+// decode applies -encoding, except to a text that is evidently UTF-8: a folder may have both kinds.
+func (d *decoder) decode(r io.Reader, limit int) (b []byte, err error) {
+	head := func(r io.Reader) ([]byte, error) { return io.ReadAll(io.LimitReader(input.Reader(r), int64(limit))) }
+	if r, err = example.Gunzip(r); err != nil {
+		return nil, err
+	}
+	if d.encoding == "" {
+		return head(r)
+	}
+	var raw bytes.Buffer
+	b, err = head(io.TeeReader(r, &raw))
+	if good, bad := countUTF8(raw.Bytes(), raw.Len()); err != nil || good > 0 && bad == 0 {
+		return b, err
+	}
+	if r, err = input.Decode(io.MultiReader(&raw, r), d.encoding); err != nil {
+		return nil, err
+	}
+	return head(r)
+}
+
+// countUTF8 counts the characters of several bytes, and the invalid bytes. A character that limit cuts is neither.
+func countUTF8(b []byte, limit int) (good, bad int) {
+	for rest := b; len(rest) > 0 && (len(b) < limit || utf8.FullRune(rest)); {
 		r, n := utf8.DecodeRune(rest)
 		if rest = rest[n:]; n > 1 {
 			good++
@@ -258,11 +282,41 @@ func toUTF8(b []byte) []byte {
 			bad++
 		}
 	}
-	if bad <= good {
-		return b
+	return good, bad
+}
+
+// oddWord matches what other encodings become when they are read as Windows-1252, and Western words seldom have.
+var oddWord = regexp.MustCompile(`[\x{80}-\x{9f}\x{fffd}ƒˆ˜¨¸]` + // unassigned, or nearly unused
+	`|[^[:ascii:]«»“”‘’–—…·•¿¡]{4}` + // a run of letters and symbols, as of Cyrillic or CJK
+	`|\p{Ll}[À-ÖØ-ÞŠŒŽŸ‚„‡•]` + // a capital or an opening mark after a small letter
+	`|\pL[^[:ascii:]\pL‘’´–—…·®™°×\xad]\pL`) // a symbol between letters
+
+// western decodes a text as Windows-1252, which includes Latin-1, unless more than a fifth of its words that are
+// not ASCII then look odd.
+func (d *decoder) western(path string, b []byte) ([]byte, error) {
+	b, _ = charmap.Windows1252.NewDecoder().Bytes(b) // it has a character for each byte
+	words, odd, n, first := 0, 0, 0, ""
+	for line := range bytes.Lines(b) {
+		n++
+		for word := range bytes.FieldsSeq(line) {
+			if utf8.RuneCount(word) == len(word) {
+				continue
+			}
+			if words++; oddWord.Match(word) {
+				if odd++; odd == 1 {
+					first = fmt.Sprintf("line %d is not UTF-8, and in Windows-1252 it would have %.20q", n, word)
+				}
+			}
+		}
 	}
-	out, _ := charmap.Windows1252.NewDecoder().Bytes(b) // it has a character for each byte
-	return out
+	if 5*odd > words {
+		return nil, fmt.Errorf("%s: %s: name its encoding with -encoding, such as windows-1251, koi8-r, shift_jis, gbk, cp850, macintosh or windows-1252", path, first)
+	}
+	if d.notes != nil {
+		fmt.Fprintf(d.notes, "%s is not UTF-8, and is read as Windows-1252; -encoding names another\n", path)
+		d.notes = nil
+	}
+	return b, nil
 }
 
 // samples returns the number of training samples: one for each character that has a full context.

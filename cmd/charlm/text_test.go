@@ -10,6 +10,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"golang.org/x/text/encoding"
+	"golang.org/x/text/encoding/charmap"
+	"golang.org/x/text/encoding/japanese"
+	"golang.org/x/text/encoding/simplifiedchinese"
 )
 
 func TestText(t *testing.T) {
@@ -58,15 +63,15 @@ func TestRead(t *testing.T) {
 		}
 	}
 	for limit, want := range map[int]string{1000: "first second third", 8: "first se"} {
-		if got, err := read(dir, limit); err != nil || string(got) != want {
+		if got, err := new(decoder).read(dir, limit); err != nil || string(got) != want {
 			t.Errorf("at most %d bytes: %q, %v; want %q", limit, got, err, want)
 		}
 	}
-	if got, err := read(filepath.Join(dir, "c.txt"), 4); err != nil || string(got) != "no G" {
+	if got, err := new(decoder).read(filepath.Join(dir, "c.txt"), 4); err != nil || string(got) != "no G" {
 		t.Errorf("a file: %q, %v", got, err)
 	}
 	windows := write(t, "w", []byte("\xef\xbb\xbfone\r\ntwo\r\n"))
-	if got, err := read(windows, 100); err != nil || string(got) != "one\ntwo\n" { // as -predict reads it
+	if got, err := new(decoder).read(windows, 100); err != nil || string(got) != "one\ntwo\n" { // as -predict reads it
 		t.Errorf("a text of Windows: %q, %v", got, err)
 	}
 }
@@ -87,11 +92,65 @@ func TestReadEncodings(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if got, err := read(dir, 1000); err != nil || string(got) != strings.Repeat(text, 3) {
+	if got, err := new(decoder).read(dir, 1000); err != nil || string(got) != strings.Repeat(text, 3) {
 		t.Errorf("read %q, error %v, want three times %q", got, err, text)
 	}
-	if _, err := read(filepath.Join(dir, "e.png"), 1000); err == nil || !strings.Contains(err.Error(), "e.png: this is no text") {
+	if _, err := new(decoder).read(filepath.Join(dir, "e.png"), 1000); err == nil || !strings.Contains(err.Error(), "e.png: this is no text") {
 		t.Errorf("of a picture: error %v", err)
+	}
+}
+
+// Western text is read with a note. Any other is refused until -encoding names it.
+func TestUnknownEncodings(t *testing.T) {
+	const (
+		german  = "Über die Größe der Bäume wäre später zu hören.\n"
+		french  = "L'été dernier, il était déjà à côté de la rivière.\n"
+		spanish = "¿Qué pasó? El niño comió también aquí.\n"
+	)
+	western := []string{
+		german, french, spanish, "«\u00a0Ça…\u00a0» dit-il, l’œuvre à 5\u00a0€\n", "“Don’t,” she said—“it’s 20°C.”\n",
+		"A informação não é fácil.\n", "Það er þýðing á íslensku.\n", "Hääyö, päätös ja sää.\n",
+	}
+	for _, tt := range []struct {
+		name  string
+		from  encoding.Encoding
+		texts []string
+	}{
+		{"windows-1252", charmap.Windows1252, western},
+		{"windows-1251", charmap.Windows1251, []string{"Мама мыла раму.\n"}},
+		{"koi8-r", charmap.KOI8R, []string{"Мама мыла раму.\n"}},
+		{"windows-1250", charmap.Windows1250, []string{"Była to długa książka.\n"}},
+		{"shift_jis", japanese.ShiftJIS, []string{"これは日本語です。\n", "テスト\n"}},
+		{"euc-jp", japanese.EUCJP, []string{"これは日本語です。\n"}},
+		{"gbk", simplifiedchinese.GBK, []string{"你好，世界\n", "un café déjà\n"}},
+		{"cp850", charmap.CodePage850, []string{german, french, spanish}},
+		{"macintosh", charmap.Macintosh, []string{german, french, spanish}},
+	} {
+		for _, text := range tt.texts {
+			text = "1\n" + text
+			raw, err := tt.from.NewEncoder().Bytes([]byte(text))
+			if err != nil {
+				t.Fatal(err)
+			}
+			var notes strings.Builder
+			path := write(t, "text", raw)
+			got, err := (&decoder{notes: &notes}).read(path, 1000)
+			if tt.from == charmap.Windows1252 {
+				if err != nil || string(got) != text || !strings.Contains(notes.String(), "read as Windows-1252") {
+					t.Errorf("%q: %q, %v, and the note %q", text, got, err, &notes)
+				}
+			} else if err == nil || !strings.Contains(err.Error(), "line 2 is not UTF-8") {
+				t.Errorf("%q in %s: %q, %v; want a question", text, tt.name, got, err)
+			}
+			for _, path := range []string{path, write(t, "utf8", []byte(text))} {
+				if got, err := (&decoder{encoding: tt.name}).read(path, 1000); err != nil || string(got) != text {
+					t.Errorf("%q with -encoding %s: %q, %v", text, tt.name, got, err)
+				}
+			}
+		}
+	}
+	if got, err := new(decoder).read(write(t, "cut", []byte("abü")), 3); err != nil || string(got) != "ab\xc3" {
+		t.Errorf("UTF-8 that the limit cuts: %q, %v", got, err)
 	}
 }
 
