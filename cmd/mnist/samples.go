@@ -11,7 +11,6 @@ import (
 	"strings"
 
 	"github.com/ringrun/ringrun/elastic/data"
-	"github.com/ringrun/ringrun/membership/input"
 )
 
 // samples is a data set in memory: images and their labels. load generates it or reads it from -data (MNIST's
@@ -106,9 +105,6 @@ const (
 // readDataSet reads what -data names: a folder with the files of MNIST, one with a folder of images for
 // each digit, or a table. Without a test set of its own, every fifth image is held out.
 func readDataSet(path string, table data.Options) (train, test *samples, err error) {
-	if path, err = input.Path(path); err != nil {
-		return nil, nil, err
-	}
 	if info, err := os.Stat(path); err != nil || info.IsDir() {
 		return readFolder(path)
 	}
