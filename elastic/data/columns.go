@@ -18,7 +18,7 @@ type column struct {
 	unit   string      // of all its numbers
 	texts  *categories // nil for numbers
 	origin float64     // is subtracted from its numbers: see table.center
-	exact  bool        // Options.Texts has it, so its texts count as they are written
+	exact  bool        // Options.Texts has it, so case and leading zeros count
 }
 
 func (c column) width() int {
@@ -38,7 +38,7 @@ type choice struct {
 
 // choose sets the features and the label of a table.
 func (t *table) choose(rows []record, o Options) error {
-	c := newChoice(t.names, t.width, rows)
+	c := newChoice(t.names, t.fields, rows)
 	if o.Like != nil {
 		return t.chooseLike(c, o.Like)
 	}
@@ -48,8 +48,8 @@ func (t *table) choose(rows []record, o Options) error {
 	if err := errors.Join(err1, err2, err3); err != nil {
 		return err
 	}
-	usual := slices.DeleteFunc(count(0, t.width), func(i int) bool { return slices.Contains(c.spare, i) || slices.Contains(without, i) })
-	label, err := c.findLabel(o.Label, usual)
+	usual := slices.DeleteFunc(count(0, t.fields), func(i int) bool { return slices.Contains(c.spare, i) || slices.Contains(without, i) })
+	label, err := c.findLabel(o, usual)
 	switch {
 	case err != nil:
 		return err
@@ -84,6 +84,9 @@ func (t *table) choose(rows []record, o Options) error {
 func (t *table) chooseLike(c choice, like *Set) error {
 	if len(like.columns) == 0 {
 		return fmt.Errorf("%s is no table: Options.Like wants a set of the same kind", like.name)
+	}
+	if !like.header && t.fields > like.fields {
+		return fmt.Errorf("it has %d columns, and %s has %d without names: which are the same?", t.fields, like.name, like.fields)
 	}
 	t.columns, t.label = slices.Clone(like.columns), like.label
 	if t.label.field = -1; like.label.name != "-" {
@@ -133,17 +136,25 @@ var unnamed = regexp.MustCompile(`^(unnamed: 0(\.\d+)*|\.\.\.1)$`)
 // texts; a first one called index or id that has different whole numbers; or one that counts and ends in id.
 func isIndex(name string, at int, column []string) bool {
 	numbers := numbersIn(column)
-	whole, counts := len(numbers) == len(column), len(numbers) == len(column)
-	for i, n := range numbers {
-		whole, counts = whole && n.whole(), counts && n.x == numbers[0].x+float64(i)
-	}
+	whole := len(numbers) == len(column) && allWhole(numbers)
 	switch name = strings.ToLower(name); {
 	case name == "" && at == 0 || unnamed.MatchString(name):
-		return whole || repeats(column) == 0 && len(numbers) < len(column)
-	case name == "index" || name == "id":
-		return counts || at == 0 && whole && repeats(column) == 0
+		return whole || len(numbers) < len(column) && repeats(column) == 0
+	case at == 0 && (name == "index" || name == "id"):
+		return whole && repeats(column) == 0
 	}
-	return counts && (name == "" || strings.HasSuffix(name, "id"))
+	return (name == "" || name == "index" || strings.HasSuffix(name, "id")) && countsRows(column)
+}
+
+// countsRows reports whether each value of a column is one more than the last.
+func countsRows(column []string) bool {
+	numbers := numbersIn(column)
+	for i, n := range numbers {
+		if n.x != numbers[0].x+float64(i) {
+			return false
+		}
+	}
+	return len(numbers) == len(column)
 }
 
 // find returns the index of the column with a name, or with a number from 1 on if numbers are allowed; or -1.
@@ -186,38 +197,44 @@ func (c choice) findAll(want []string, option string) (fields []int, err error) 
 
 var usualLabels = []string{"label", "class", "target", "y"}
 
-// findLabel returns the index of the label, or -1 for none: see Options.Label. Without a name it is among fields.
-func (c choice) findLabel(want string, fields []int) (int, error) {
-	if want == "-" {
+// findLabel returns the index of the label, or -1 for none: see Options.Label. By default it is among fields.
+func (c choice) findLabel(o Options, fields []int) (int, error) {
+	if o.Label == "-" {
 		return -1, nil
 	}
-	if want != "" {
-		i, err := c.find(want, true)
+	if o.Label != "" {
+		i, err := c.find(o.Label, true)
 		if err != nil {
 			err = fmt.Errorf("Options.Label: %w", err)
 		}
 		return i, err
 	}
-	named := func(name string) int {
-		return slices.IndexFunc(fields, func(i int) bool { return strings.EqualFold(c.names[i], name) })
+	var names []string
+	var texts []int
+	for _, i := range fields {
+		if names = append(names, c.names[i]); hasTexts(c.values[i]) {
+			texts = append(texts, i)
+		}
 	}
-	texts := slices.DeleteFunc(slices.Clone(fields), func(i int) bool { return !hasTexts(c.values[i]) })
+	named := func(want string) int {
+		return slices.IndexFunc(names, func(name string) bool { return strings.EqualFold(name, want) })
+	}
 	text := len(texts) == 1 && (texts[0] == fields[0] || texts[0] == fields[len(fields)-1])
 	for _, name := range usualLabels {
-		at := named(name)
-		coordinate := name == "y" && named("x") >= 0 && at >= 0 && !hasTexts(c.values[fields[at]]) && (text || named("z") >= 0)
-		switch {
+		switch at := named(name); {
 		case at < 0:
-		case name == "label" || name == "target" || (at == 0 || at == len(fields)-1) && !coordinate:
+		case name == "class" && at > 0 && at < len(fields)-1: // of a cabin or a school, perhaps
+			text = false
+		case name == "y" && named("x") >= 0 && !slices.Contains(texts, fields[at]) && (named("z") >= 0 || text && !o.Numbers): // a coordinate, perhaps
+			text = text && !allWhole(numbersIn(c.values[fields[at]]))
+		default:
 			return fields[at], nil
-		default: // a cabin's class, or a coordinate: perhaps the label, perhaps not
-			text = text && coordinate
 		}
 	}
 	if text {
 		return texts[0], nil
 	}
-	return 0, fmt.Errorf("which column is to be learned? Set Options.Label to one of %s, or to \"-\" for none", list(c.names))
+	return 0, fmt.Errorf("which column is to be learned? Set Options.Label to one of %s, or to \"-\" for none", list(names))
 }
 
 // list joins names for a message, and abbreviates a long list.

@@ -17,13 +17,13 @@ type separator byte
 var errQuote = errors.New("a quote is left open: close it or delete it; within quotes, write a quote twice")
 
 func (c separator) cut(fields []string, text string) (_ []string, n int, err error) {
-	end := lineEnd(text, 0)
+	end, quotes := lineEnd(text, 0), true
 	for i := 0; i <= end; i++ {
 		from := i
 		for i < end && (text[i] == ' ' || text[i] == '\t' && c != '\t') {
 			i++
 		}
-		if i < end && text[i] == '"' {
+		if i < end && text[i] == '"' && quotes {
 			if field, n, err := c.unquote(text[i:]); err != nil {
 				return nil, i + n, err
 			} else if n > 0 {
@@ -32,6 +32,7 @@ func (c separator) cut(fields []string, text string) (_ []string, n int, err err
 				}
 				continue
 			}
+			quotes = false // none is closed in the rest of this line
 		}
 		if c == ' ' {
 			from = i
@@ -98,16 +99,19 @@ type layout struct {
 
 func (t *table) readAs(c separator) layout {
 	r := layout{separator: c, rows: t.firstRows(c, t.begin)}
-	top := slices.IndexFunc(r.rows, func(r record) bool { return filled(r.fields) > 1 && !isComment(r.fields, 0) })
+	if c == ' ' { // a comment may have as many words as a sample has fields
+		r.rows = slices.DeleteFunc(r.rows, func(r record) bool { return r.err == nil && r.fields[0] == "#" })
+	}
+	top := max(0, slices.IndexFunc(r.rows, func(r record) bool { return filled(r.fields) > 1 && !isComment(r.fields, 0) }))
 	counts := make(map[int]int)
-	for _, row := range r.rows[max(top, 0):] {
+	for _, row := range r.rows[top:] {
 		if n := len(row.fields); n > 0 {
 			if counts[n]++; counts[n] > counts[r.width] || counts[n] == counts[r.width] && n > 1 {
 				r.width = n
 			}
 		}
 	}
-	for _, row := range r.rows {
+	for _, row := range r.rows[top:] {
 		if len(row.fields) == r.width {
 			r.even = append(r.even, row.fields)
 		}
@@ -201,7 +205,7 @@ func (t *table) openCSV(o Options) ([]record, error) {
 	if err != nil {
 		return nil, err
 	}
-	t.syntax, t.width = r.separator, r.width
+	t.syntax, t.separator, t.fields = r.separator, r.separator, r.width
 	t.say("separator %q", rune(r.separator))
 	return t.findHeader(r.rows, o)
 }
@@ -259,7 +263,7 @@ func (t *table) openARFF() ([]record, error) {
 		data, t.begin = len(r.fields) > 0 && strings.EqualFold(r.fields[0], "@data"), t.end
 		return nil
 	})
-	t.syntax, t.width = arff{}, len(t.names)
+	t.syntax, t.fields = arff{}, len(t.names)
 	t.say("ARFF")
 	return t.firstRows(arff{}, t.begin), err
 }

@@ -26,8 +26,8 @@ import (
 // peers must use the same options, except for Readers.
 type Options struct {
 	// Label is the column of a table, or the key of JSON objects, that holds the target: its name, or
-	// its number starting at 1. "-" means none. Default: the column named label or target; a first or
-	// last one named class or y, unless x and y are coordinates; or else the only text column, if it is
+	// its number starting at 1. "-" means none. Default: the column named label or target; class, if it
+	// is the first or the last; y, unless x and y may be coordinates; or else the only text column, if it is
 	// the first or the last.
 	Label string
 
@@ -44,8 +44,8 @@ type Options struct {
 	// Without are columns to leave out, such as names, whose values rarely repeat.
 	Without []string
 
-	// Texts are columns to take as categories, exactly as they are written: numbers such as postcodes,
-	// dates, or texts that differ only in case.
+	// Texts are columns to take as categories: numbers such as postcodes, dates, or texts that differ
+	// only in case.
 	Texts []string
 
 	// Fill allows missing values: empty, NA, N/A, NaN, null, ? or -, or an absent key in JSON. A
@@ -99,10 +99,12 @@ type schema struct {
 	about   string   // what was understood, for Set.String
 
 	// For a table:
-	columns []column // that make up X
-	label   column   // named "-" if there is none
-	header  bool
-	decimal byte // the sign in numbers such as 1,234; 0 if there are none
+	columns   []column // that make up X
+	label     column   // named "-" if there is none
+	fields    int      // in a record
+	header    bool
+	separator separator // 0 for JSON and ARFF
+	decimal   byte      // the sign in numbers such as 1,234; 0 if there are none
 }
 
 func (f schema) columnNames() (names []string) {

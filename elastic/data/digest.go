@@ -247,7 +247,7 @@ const fingerprintSamples = 8
 func (s *Set) fingerprint() (uint64, error) {
 	h := fnv.New64a()
 	classes, columns := s.classes, s.columnsOf(func(text string) string { return canonical(text, false) })
-	if s.label.exact { // leading zeros do not count
+	if s.label.exact { // the fingerprint knows no leading zeros
 		classes = nil
 		for _, name := range s.classes {
 			classes = append(classes, canonical(name, false))
@@ -309,7 +309,11 @@ func (s *Set) facts() []string {
 	if s.columns == nil {
 		return append(facts, fmt.Sprint("samples of the shape ", s.shape), "classes "+short(s.classes))
 	}
-	return append(facts, "the label "+s.label.name, "columns "+short(s.columnNames()))
+	facts = append(facts, "the label "+s.label.name, "columns "+short(s.columnNames()))
+	if s.options.Decimal != 0 {
+		facts = append(facts, fmt.Sprintf("Options.Decimal %q", s.options.Decimal))
+	}
+	return facts
 }
 
 // short abbreviates a long list, and adds a checksum so that different lists still differ.

@@ -27,7 +27,7 @@ type heading struct {
 
 // findHeader sets the names of the columns, if there are any, and returns the rows below them.
 func (t *table) findHeader(rows []record, o Options) ([]record, error) {
-	h, names := heading{t.width, make(map[string]bool)}, slices.Concat([]string{o.Label}, o.Columns, o.Without, o.Texts)
+	h, names := heading{t.fields, make(map[string]bool)}, slices.Concat([]string{o.Label}, o.Columns, o.Without, o.Texts)
 	if o.Like != nil {
 		names = append(o.Like.columnNames(), o.Like.label.name)
 	}
@@ -39,8 +39,9 @@ func (t *table) findHeader(rows []record, o Options) ([]record, error) {
 			rows[i].fields = r.fields[:h.width]
 		}
 	}
+	rival := false // a title that has all its fields
 	for o.Header <= 0 && len(rows) > 1 && h.isTitle(rows, o.Header == 0) {
-		rows = rows[1:]
+		rival, rows = rival || filled(rows[0].fields) == h.width, rows[1:]
 	}
 	if len(rows) == 0 || rows[0].err != nil {
 		return rows, nil
@@ -49,10 +50,11 @@ func (t *table) findHeader(rows []record, o Options) ([]record, error) {
 	is, sure := o.Header > 0, true
 	if names := h.completed(rows); names != nil && o.Header >= 0 {
 		first.fields, is = names, true
+	} else if o.Header == 0 && o.Like != nil {
+		is = hasNames(first.fields, o.Like) || h.isNamed(rows) || h.examine(rows).above && numbersIn(first.fields) == nil
 	} else if o.Header == 0 {
-		if is, sure = h.isHeader(rows); o.Like != nil {
-			is, sure = h.isLike(first.fields, o.Like) || is && sure && len(rows) > 1, true
-		}
+		is, sure = h.isHeader(rows)
+		sure = sure && !(rival && numbersIn(first.fields) != nil && !h.isNamed(rows))
 	}
 	if !sure {
 		return nil, fmt.Errorf("line %d: are %s the names of columns, or a sample? Set Options.Header to %[1]d, or to -1 for no names", line, list(first.fields))
@@ -83,14 +85,14 @@ func (h heading) isTitle(rows []record, headers bool) bool {
 	case rows[0].err != nil || even && h.isNamed(rows):
 		return false
 	case h.width > 1 && filled(first) == 1 && filled(first[:1]) == 1 && !(even && isNumber(first[0])):
-		return true
+		return !even || !slices.Contains(values(rows[1:], h.width, 0), first[0])
 	case h.isSample(rows) && !isProse(first, rows[1].fields):
 		return false
 	}
 	for i := 1; headers && i < min(len(rows)-1, maxTitles) && !h.isSample(rows[i:]); i++ {
 		r := rows[i]
-		if is, sure := h.isHeader(rows[i:]); (is || !sure) && !h.isUnits(rows[i:]) && (!even || h.isNamed(rows[i:]) ||
-			r.apart && !rows[i+1].apart || filled(r.fields) > filled(first) || isProse(first, r.fields)) {
+		more := r.apart && !rows[i+1].apart || isProse(first, r.fields) || filled(r.fields) > filled(first) && numbersIn(r.fields) == nil
+		if !h.isUnits(rows[i:]) && len(r.fields) == h.width && (!even || h.isNamed(rows[i:]) || more && numbersIn(rows[i+1].fields) != nil) {
 			return true
 		}
 	}
@@ -113,16 +115,16 @@ func isProse(line, table []string) bool {
 	return slices.ContainsFunc(line, spaced) && !slices.ContainsFunc(table, spaced)
 }
 
-// completed returns the names of a header that lacks one, or nil. R omits the name of the row names, and other
-// programs that of the empty column behind a last separator.
+// completed returns the names of a header that lacks one, or nil. R omits that of the index, and other programs
+// that of the empty column behind a last separator.
 func (h heading) completed(rows []record) []string {
-	names := rows[0].fields
+	names, first := rows[0].fields, values(rows[1:], h.width, 0)
 	switch {
 	case h.width < 3 || len(names) != h.width-1 || len(rows) < 2 || len(numbersIn(names)) > 0 && !h.isNamed(rows) || isProse(names, rows[1].fields):
 		return nil
 	case filled(values(rows[1:], h.width, h.width-1)) == 0:
 		return slices.Concat(names, []string{""})
-	case repeats(values(rows[1:], h.width, 0)) == 0:
+	case countsRows(first) || hasTexts(first) && repeats(first) == 0:
 		return slices.Concat([]string{""}, names)
 	}
 	return nil
@@ -142,8 +144,8 @@ func (h heading) isNamed(rows []record) bool {
 	return false
 }
 
-// isLike reports whether a row has all the names in the header of another set, which may be numbers.
-func (heading) isLike(fields []string, like *Set) bool {
+// hasNames reports whether a row has all the names in the header of another set, which may be numbers.
+func hasNames(fields []string, like *Set) bool {
 	has := make(map[string]bool)
 	for _, s := range fields {
 		has[input.Trim(s)] = true
@@ -163,25 +165,38 @@ func (h heading) isHeader(rows []record) (is, sure bool) {
 		return named, true
 	}
 	e := h.examine(rows)
-	n := len(e.numbers)
 	switch {
-	case n == 0 && (e.above || len(rows) == 1):
+	case e.numbers == nil && (e.above || len(rows) == 1):
 		return true, true
 	case e.again || len(rows) == 1:
 		return false, true
-	case n == 0 && e.gap:
+	case e.numbers != nil:
+		return e.areNames(rows)
+	case e.gap:
 		return false, !e.rare
-	case n == 0:
-		return e.rare, e.rare
 	}
-	whole := !slices.ContainsFunc(e.numbers, func(n number) bool { return !n.whole() })
-	series := isSeries(e.numbers) && !isSeries(numbersIn(rows[1].fields))
+	return e.rare && !e.alone, e.rare && !e.alone // a table of texts
+}
+
+// areNames is isHeader for a row with numbers. They are names if they look like names and something else in the row
+// says so too. If only one of the two holds, the user has to tell.
+func (e evidence) areNames(rows []record) (is, sure bool) {
+	n, next := len(e.numbers), numbersIn(rows[1].fields)
+	whole := allWhole(e.numbers)
 	round := !slices.ContainsFunc(e.numbers, func(n number) bool { return n.x < 10 || math.Mod(n.x, 10) != 0 })
-	if series && (n > 9 || e.once && (e.unlike || e.numbers[0].x == 0)) || (e.above || e.index) && (series || round || whole && e.unlike) {
-		return true, true
-	}
 	rising := slices.IsSortedFunc(e.numbers, func(a, b number) int { return cmp.Or(cmp.Compare(a.x, b.x), -1) })
-	return false, !(e.above || series || e.once && round || e.rare && (len(rows) > 10 || n > 1 && whole && (rising || e.unlike)))
+	series := isSeries(e.numbers) && !isSeries(next)
+	switch {
+	case series && n > 9, // 0,1,2,…,783
+		series && e.once && (e.numbers[0].x == 0 || n > 1 && e.unlike && !e.alone), // 2019,2020,kind
+		(e.above || e.index) && (series || round || whole && e.unlike):             // price,2020
+		return true, true
+	case series || e.above || e.once && round,
+		e.rare && (len(rows) > 10 || n > 1 && whole && (rising || e.unlike)),                         // a class that comes only here
+		slices.Equal(rows[0].fields, []string{"0", "1"}) && !slices.ContainsFunc(next, number.whole): // of pandas
+		return false, false
+	}
+	return false, true
 }
 
 // evidence compares the fields of a row with the columns below them.
@@ -194,6 +209,7 @@ type evidence struct {
 	again   bool // a text comes again in its column
 	once    bool // a text does not
 	rare    bool // though the others in its column do
+	alone   bool // and are all the same
 }
 
 func (h heading) examine(rows []record) evidence {
@@ -217,6 +233,7 @@ func (h heading) examine(rows []record) evidence {
 			e.again = true
 		default:
 			e.once, e.rare = true, e.rare || len(column) > 0 && 3*repeats(column) >= len(column)
+			e.alone = e.alone || len(column) > 1 && repeats(column) == len(column)-1
 		}
 	}
 	return e

@@ -30,21 +30,21 @@ type key struct {
 }
 
 var (
-	jsonStart = regexp.MustCompile(`^\s*(\[\s*)?([{\[])`)
+	jsonStart = regexp.MustCompile(`^\s*(\[\s*)?(\{|\[\s*(?:["\[{\]]|[-+.\w]+\s*,))`) // but not [cm] or [0-10]
 	errFrame  = errors.New(`all of it is one object: want one for each sample, a line each or in an array; pandas writes them with to_json(NAME, orient="records", lines=True)`)
 )
 
 // openJSON collects the keys of the first records, or of all, and returns the first samples.
-func (t *table) openJSON(start [][]byte, all bool) ([]record, error) {
+func (t *table) openJSON(start [][]byte, all, like bool) ([]record, error) {
 	j := &objects{listed: len(start[1]) > 0, arrays: start[2][0] == '[', byName: make(map[string]*key)}
-	t.syntax, t.begin = j, t.begin+int64(len(start[0])-1)
+	t.syntax, t.begin = j, t.begin+int64(len(start[0])-len(start[2]))
 	t.say("JSON")
 	if tail := strings.TrimSpace(string(t.bytes(max(t.end-512, 0), 512))); j.listed && !strings.HasSuffix(tail, "]") {
 		return nil, errors.New("its array is not closed: is the file cut off?")
 	}
 	rows := t.firstRows(j, t.begin)
 	if j.arrays && len(rows) > 0 {
-		t.width = len(rows[0].fields)
+		t.fields = len(rows[0].fields)
 		return rows, nil
 	}
 	if all {
@@ -52,7 +52,7 @@ func (t *table) openJSON(start [][]byte, all bool) ([]record, error) {
 			return nil, err
 		}
 	}
-	nested := 0
+	nested := 0 // arrays, and twice the objects: one record with two is a table by columns
 	for _, k := range j.keys {
 		k.at, k.size = len(t.names), max(k.size, 1)
 		for i := range k.size {
@@ -60,14 +60,14 @@ func (t *table) openJSON(start [][]byte, all bool) ([]record, error) {
 				t.names[k.at+i] = fmt.Sprintf("%s[%d]", k.name, i)
 			}
 		}
-		if v := gjson.Parse(k.example); v.IsArray() && v.Get("0").IsObject() {
-			nested += len(j.keys)
-		} else if v.IsObject() || v.IsArray() && len(j.keys) > 1 {
+		if strings.HasPrefix(strings.TrimLeft(k.example, "[ \t\r\n"), "{") {
+			nested += 2
+		} else if strings.HasPrefix(k.example, "[") {
 			nested++
 		}
 	}
-	j.width, t.width = len(t.names), len(t.names)
-	if rows = t.firstRows(j, t.begin); len(rows) == 1 && !j.listed && nested >= max(len(j.keys), 1) {
+	j.width, t.fields = len(t.names), len(t.names)
+	if rows = t.firstRows(j, t.begin); len(rows) == 1 && !j.listed && !like && nested > 1 {
 		return nil, errFrame
 	}
 	for _, k := range j.keys { // the type of a key that comes late

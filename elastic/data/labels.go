@@ -83,7 +83,7 @@ func (s *scan) checkTypos(c counts, all []example) error {
 	for _, e := range all {
 		other, twice := seen[fold(e.text)]
 		switch {
-		case c.exact:
+		case c.exact || s.syntax == arff{}: // which declares its texts
 		case twice:
 			if other.count < e.count {
 				e, other = other, e

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"math"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -100,7 +101,7 @@ func (n *number) parse(s string) error {
 // parseWritten parses the forms that only numberForm knows.
 func (n *number) parseWritten(s string) error {
 	m := numberForm.FindStringSubmatch(s)
-	if m == nil || m[4]+m[5] == "" {
+	if m == nil || m[4] == "" && (m[5] == "" || m[2] != "" && m[5][0] == ',') { // "€,12" is a unit and a separator
 		return errText
 	}
 	minus, whole, fraction, exponent := strings.Trim(m[1]+m[3], "+"), m[4], m[5], m[6]
@@ -132,6 +133,10 @@ func (n *number) set(x float64) error {
 
 func (n number) whole() bool { return n.x == math.Trunc(n.x) }
 
+func allWhole(all []number) bool {
+	return !slices.ContainsFunc(all, func(n number) bool { return !n.whole() })
+}
+
 func isNumber(s string) bool {
 	_, err := parseNumber(s, 0)
 	return err == nil
@@ -143,21 +148,20 @@ func missing(s string) bool {
 		return false
 	}
 	switch strings.ToLower(s) {
-	case "", "?", "-", "na", "n/a", "#n/a", "<na>", "nan", "nat", "null", "none", "nil", `\n`:
+	case "", "?", "-", "na", "n/a", "#n/a", "<na>", "nan", "nat", "null", "none", "nil", `\n`, ".", "..", "--", "–", "—":
 		return true
 	}
 	return false
 }
 
-// missingText is like missing for a text column, in which "none" and "nil" are valid categories.
+// missingText is like missing for a text column, in which some of the marks are valid categories.
 func missingText(s string) bool {
-	s = input.Trim(s)
-	return missing(s) && !strings.EqualFold(s, "none") && !strings.EqualFold(s, "nil")
+	return missing(s) && !slices.Contains([]string{"none", "nil", ".", "..", "--", "–", "—"}, strings.ToLower(input.Trim(s)))
 }
 
-// noCategory matches dates, times of day and nested JSON.
+// noCategory matches dates, times of day, nested JSON and the errors of spreadsheets.
 var noCategory = regexp.MustCompile(`(?s)^(\d{4}[-/.]\d\d?[-/.]\d\d?|\d\d?[-/.]\d\d?[-/.]\d\d(\d\d)?|\d\d?[- ]\pL{3}[- ]\d\d(\d\d)?|\pL{3,9} \d\d?,? \d{4})(\b|T)` +
-	`|^\d+:\d\d(:\d\d([.,]\d+)?)?( ?[AaPp][Mm])?$|^(\{.*\}|\[.*\])$`)
+	`|^\d+:\d\d(:\d\d([.,]\d+)?)?( ?[AaPp][Mm])?$|^(\{.*\}|\[.*\]|#[A-Z/0]+[!?])$`)
 
 // hasTexts reports whether a column has categories: half of its values are texts, or more than 10 different ones.
 // Fewer are typos among numbers. Dates and numbers in disguise, such as ="5.1", count as numbers, so that they are

@@ -76,6 +76,8 @@ func TestSeparator(t *testing.T) {
 		{text: "18.0   8   307.0\t\"ford torino\"\n15.5   6   350.0\t\"ford torino\"\n", means: "1 2 3/18 8 307 ford torino/15.5 6 350 ford torino"},
 		{text: "id,tags\n1,2;3\n2,5;6\n", words: `',' (["2" "5;6"]) or ';' (["2,5" "6"])|Options.Comma`},
 		{text: "n,tags\n1,2;3\n2,5;6\n", o: Options{Comma: ','}, means: "n/1 2;3/2 5;6"},
+		{text: strings.Repeat("# run 5\n", 4) + "a,label\n1,x\n", means: "a/1 x"},
+		{text: "# my data\n1 2 x\n3 4 x\n", means: "1 2/1 2 x/3 4 x"},
 		{text: "a:label\n1:x\n", o: Options{Comma: ':'}, means: "a/1 x"},
 		{text: "price;label\n1,5;good\n2,5\n3,5;bad\n", words: "line 3: 1 fields"},
 		{text: "1 1:0.5 2:0.1\n-1 1:0.25 2:3\n", o: Options{Label: "1"}, words: "LIBSVM"},
@@ -108,6 +110,9 @@ func TestNumbers(t *testing.T) {
 		{text: "people\tlabel\n1.234\tx\n999\ty\n", o: Options{Decimal: ','}, means: "people/1234 x/999 y"},
 		{text: "a,label\n\"1,400\",x\n", words: "line 2|1,400|Options.Decimal"},
 		{text: "a;b;c;label\n1,5;2.5;1.234;x\n", words: "line 2|1.234|Options.Decimal"},
+		{text: "a,sizes,label\n1.234,\"1,2\",x\n", words: "line 2|1.234|Options.Decimal"},
+		{text: "a,label\n1.5,x\n.,y\n..,y\n", o: Options{Fill: true}, means: "a/1.5 x/1.5 y/1.5 y"},
+		{text: "a,label\n1.5,x\n#DIV/0!,y\n", words: "line 3|no number"},
 		{text: flowers, o: Options{Decimal: ';'}, words: "Options.Decimal"},
 	})
 }
@@ -144,6 +149,15 @@ func TestHeader(t *testing.T) {
 		{text: "a,b\n1,2,3,x\n4,5,6,x\n", o: Options{Label: "b"}, words: "line 1"},
 		{text: "Sales of 2026, by town\n\nage,kind\n5,x\n6,y\n", means: "age/5 x/6 y", words: "header in line 3"},
 		{text: "Rows:,2\nBy:,Ann\n\nage,label\n5,x\n6,y\n", means: "age/5 x/6 y"},
+		{text: "2000,house\n1500,flat\n1400,loft\n", words: "line 1|Options.Header"},
+		{text: "10,20,small\n30,45,big\n35,50,big\n", words: "line 1|Options.Header"},
+		{text: "0,1\n0.35,-1.2\n0.82,0.4\n", o: Options{Label: "2", Numbers: true}, words: "line 1|Options.Header"},
+		{text: "0,1\n1,3\n2,5\n", o: Options{Label: "2", Numbers: true}, means: "1/0 1/1 3/2 5"},
+		{text: "a,label\n1,5,x\n3,2,y\n", words: "line 1: the header has 2 fields, and the rows 3"},
+		{text: "color,kind\n\nred,a\nblue,b\nblue,b\nblue,c\n", o: Options{Label: "2"}, means: "color=blue color=red/0 1 a/1 0 b/1 0 b/1 0 c"},
+		{text: "cat,,\ndog,1,2\ncat,3,4\n", o: Options{Fill: true}, means: "2 3/2 3 cat/1 2 dog/3 4 cat"},
+		{text: ",a,b,kind\n0,1,2,x\n1,5,7,y\n2,6,9,z\n", means: "a b/1 2 x/5 7 y/6 9 z"},
+		{text: "a, b, c, kind\n0,1,2,x\n9,5,7,y\n4,6,9,z\n", words: "line 2|Options.Header"},
 		{text: "size,,\na,b,kind\n" + rich, means: "a b" + means},
 		{text: "1,2,3\n4,5,6\n\na,b,kind\n" + rich, o: Options{Header: 4}, means: "a b" + means},
 		{text: "569,30,malignant\n1,2,3,4,x\n5,6,7,8,x\n", means: "1 2 3 4/1 2 3 4 x/5 6 7 8 x", words: "samples from line 2"},
@@ -162,22 +176,26 @@ func TestIndexAndLabel(t *testing.T) {
 		{text: ",a,kind\nMazda,1,x\nFiat,2,y\nVolvo,3,x\n", means: means},
 		{text: ",cap,label\n0,x,p\n1,b,e\n", means: "cap=b cap=x/0 1 p/1 0 e"},
 		{text: "x,y,z\n1,2,3\n4,5,6\n", words: "Options.Label"},
-		{text: "kind,x,y\np,1,2\nq,4,5\n", means: "x y/1 2 p/4 5 q"},
+		{text: "kind,x,y\np,1,2.5\nq,4,5\n", means: "x y/1 2.5 p/4 5 q"},
+		{text: "kind,x,y\np,1,2.5\nq,4,5\n", o: Options{Numbers: true}, means: "kind=p kind=q x/1 0 1 2.5/0 1 4 5"},
+		{text: "kind,x,y\np,1,0\nq,4,1\n", words: "Options.Label to one of kind, x, y"},
 		{text: "x,y\n1,2\n4,5\n", means: "x/1 2/4 5"},
 		{text: "survived,class,age\n0,First,20\n1,Third,30\n", words: "Options.Label"},
 	})
 }
 
 func TestTotal(t *testing.T) {
-	const sales = "kind,sales,cost\na,10,2\nb,20,8\na,30,12\n"
-	const means = "sales cost/10 2 a/20 8 b/30 12 a"
+	const sales = "kind,sales,cost\na,10,2\nb,20,8\na,25,10\na,5,2\n"
+	const means = "sales cost/10 2 a/20 8 b/25 10 a/5 2 a"
 	tryRules(t, []ruleCase{
-		{text: sales + "Total,61,22\n", words: "line 5: is Total, 61, 22 a total, or a sample?|Options.Footer"},
-		{text: sales + "Yhteensä,60,22\n", words: "line 5|a total"},
+		{text: sales + "Total,61,22\n", words: "line 6: is Total, 61, 22 a total or a note, or a sample?|Options.Footer"},
+		{text: sales + "Yhteensä,60,22\n", words: "line 6|a total"},
+		{text: sales + "Total,60,22\nSource: ours\n", o: Options{Footer: 1}, words: "line 6|Options.Footer to 2"},
+		{text: sales + "Source: ours,,\n", o: Options{Fill: true}, words: "line 6|Options.Footer to 1"},
 		{text: sales + "Total,60,22\n,,\nSource: ours\n\n", o: Options{Footer: 2}, means: means},
 		{text: sales + "Total,60,22\n", o: Options{Footer: -1}, means: means + "/60 22 Total"},
 		{text: sales + "b,60,22\n", means: means + "/60 22 b"},
-		{text: sales + "Source: ours\n", words: "line 5: 1 fields|Options.Footer"},
+		{text: sales + "Source: ours\n", words: "line 6: 1 fields|Options.Footer"},
 	})
 }
 
@@ -200,6 +218,25 @@ func TestSpellings(t *testing.T) {
 	tryRules(t, []ruleCase{
 		{text: "SEX;zip;mass;label\nMale;1234;7 kg;A\nFEMALE.;7;8 kg;b\n", o: Options{Like: train}, means: columns + "/0 1 0 1 7 a/1 0 0 0 8 b", words: "zip (unknown: 1 × 7)"},
 		{text: "sex,zip,mass\nmale,99,700 g\n", o: Options{Like: train}, words: "line 2|another unit than kg"},
+	})
+}
+
+// TestSavedUnlike: a file to test with may be saved in another way than that to train with.
+func TestSavedUnlike(t *testing.T) {
+	like := func(text string, o Options) Options {
+		s, err := open(t, "train", text, o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return Options{Like: s}
+	}
+	german, texts := like("a;label\n1,5;x\n3,5;average\n", Options{Footer: -1}), like("r,x\nr,y\nq,x\n", Options{Label: "2"})
+	tryRules(t, []ruleCase{
+		{text: "a,label\n1.234,x\n2,average\n", o: german, means: "a/1.234 x/2 average"},
+		{text: "a;label\n1.234;x\n", o: german, means: "a/1234 x"},
+		{text: "q,x\nr,y\nr,y\n", o: texts, means: "1=q 1=r/1 0 x/0 1 y/0 1 y"},
+		{text: "q,r,x\n", o: texts, words: "3 columns|2 without names"},
+		{text: "2020,2019\n1,2\n", o: like("2019,2020,kind\n1,2,x\n", Options{Label: "kind"}), means: "2019 2020/2 1"},
 	})
 }
 
@@ -228,6 +265,7 @@ func TestJSON(t *testing.T) {
 		{text: late, o: Options{Fill: true}, means: "a b=red" + strings.Repeat("/1 0 p", 1200) + "/1 1 p"},
 		{text: late, o: Options{Without: []string{"b"}}, means: "a" + strings.Repeat("/1 p", 1201), words: "left out: b"},
 		{text: `{"a\u00e4":"1,5","label":"\"p\""}`, means: `aä/1.5 "p"`},
+		{text: `{"data":[[1,2],[3,4]],"target":[0,1],"name":"t"}`, words: "one object"},
 		{text: "[cm],label\n1,p\n", means: "[cm]/1 p"},
 	})
 }

@@ -54,13 +54,12 @@ func (t *table) scan(o Options) error {
 	if t.label.field >= 0 {
 		s.counts = append(s.counts, counts{column: &t.label, texts: make(map[string]*example), most: maxClasses})
 	}
-	_, csv := t.syntax.(separator)
 	err := t.records(t.syntax, t.begin, t.end, func(r record) error {
-		if r.err == nil && (len(r.fields) == 0 || csv && (isBlank(r.fields) || isComment(r.fields, t.width))) {
+		if r.err == nil && (len(r.fields) == 0 || t.separator != 0 && (isBlank(r.fields) || isComment(r.fields, t.fields))) {
 			return nil
 		}
 		if r.err == nil {
-			r.err = s.add(r, csv)
+			r.err = s.add(r)
 		}
 		return t.errorAt(r.at, r.err)
 	})
@@ -74,13 +73,15 @@ func (t *table) scan(o Options) error {
 }
 
 // add checks and counts a sample.
-func (s *scan) add(r record, csv bool) error {
+func (s *scan) add(r record) error {
 	switch {
-	case len(r.fields) != s.width:
-		return fmt.Errorf("%d fields, and %d in the first lines: correct it, or set Options.Header or Options.Footer if it is a note", len(r.fields), s.width)
+	case len(r.fields) != s.fields && s.separator == 0:
+		return fmt.Errorf("%d fields, want %d", len(r.fields), s.fields)
+	case len(r.fields) != s.fields:
+		return fmt.Errorf("%d fields, and %d in the first lines: correct it, or set Options.Header or Options.Footer if it is a note", len(r.fields), s.fields)
 	case s.index.len() == maxSamples:
 		return fmt.Errorf("more than %d samples", maxSamples)
-	case csv && s.names != nil && sameFields(r.fields, s.names):
+	case s.separator != 0 && s.names != nil && sameFields(r.fields, s.names):
 		return errors.New("the header comes again, as when files are joined: delete the line; if both are samples, set Options.Header to -1")
 	}
 	s.content = s.content[:0]
@@ -176,23 +177,26 @@ func (s *scan) explain(err error, c *column, text string) error {
 	return fmt.Errorf("column %s has %.40q, %w: correct it, or name the column in Options.Texts or Options.Without", c.name, text, err)
 }
 
-// findDecimal decides what 1,234 and 1.234 mean: what the other numbers say, or else the training set, or else the
-// separator. Semicolons go with decimal commas and tabs with either; all else goes with points.
+// findDecimal decides what 1,234 and 1.234 mean: what the other numbers say; or else a training set with the same
+// separator; or else the separator. Semicolons go with decimal commas, and tabs with either. In all other tables a
+// point does not separate thousands unless the user says so.
 func (s *scan) findDecimal() error {
 	has := func(sign byte, doubt bool) bool { return s.sign(sign, doubt).text != "" }
-	c, _ := s.syntax.(separator)
 	point, comma := has('.', false), has(',', false)
+	either := s.separator == ';' || s.separator == '\t'
 	switch like := s.options.Like; {
 	case s.options.Decimal != 0:
 		s.decimal = byte(s.options.Decimal)
-	case point && comma:
-	case point || comma:
-		s.decimal = map[bool]byte{true: '.', false: ','}[point]
-	case like != nil && like.decimal != 0:
-		s.decimal = like.decimal
-	case c == ';' && has(',', true) && !has('.', true):
+	case point && !comma:
+		s.decimal = '.'
+	case comma && !point && (either || !has('.', true)):
 		s.decimal = ','
-	case c != ';' && c != '\t' && has('.', true) && !has(',', true):
+	case comma:
+	case like != nil && like.separator == s.separator && like.decimal != 0:
+		s.decimal = like.decimal
+	case s.separator == ';' && has(',', true) && !has('.', true):
+		s.decimal = ','
+	case !either && has('.', true) && !has(',', true):
 		s.decimal = '.'
 	}
 	if e := cmp.Or(*s.sign(',', true), *s.sign('.', true)); s.decimal == 0 && e.text != "" {
@@ -205,28 +209,31 @@ func (s *scan) findDecimal() error {
 	return nil
 }
 
-var totalWord = regexp.MustCompile(`(?i)^((grand |sub)?total[se]?|sum(me|ma|a)?|gesamt\w*|insgesamt|somme|totaal|итого|合计|合計|mean|average)( .*|:)?$`)
+var totalWord = regexp.MustCompile(`(?i)^\s*((grand |sub)?total[se]?|sum(me|ma|a)?|gesamt\w*|insgesamt|somme|totaal|итого|合计|合計|mean|average)( .*|:)?$`)
 
-// checkTotal asks about a last line that says Total, or has the sums of three or more rows, unless its label or the
-// word comes in other rows too.
+// checkTotal asks about a last line that says Total, has the sums of four or more rows, or has nothing but a note;
+// unless its label or that word is known from other rows.
 func (s *scan) checkTotal() error {
 	n := s.index.len()
-	if _, csv := s.syntax.(separator); !csv || n < 2 || s.options.Footer != 0 {
+	if s.separator == 0 || n < 2 || s.options.Footer < 0 {
 		return nil
 	}
 	return s.sample(n-1, func(r record) error {
-		word, sums, some := slices.IndexFunc(r.fields, func(f string) bool { return totalWord.MatchString(input.Trim(f)) }), n > 3, false
+		word, sums, some := slices.IndexFunc(r.fields, totalWord.MatchString), n > 4, false
+		if s.fields > 2 && isBlank(r.fields[1:]) && !isNumber(r.fields[0]) {
+			word = 0
+		}
 		for _, c := range s.counts {
 			text := r.fields[c.field]
 			if x, err := parseNumber(text, 0); c.column.texts == nil && err == nil {
 				sums, some = sums && math.Abs(c.sum-2*x.x) <= math.Abs(x.x)/1000, some || x.x != 0
-			} else if e := c.texts[text]; e != nil && e.count > 1 && (c.field == word || c.column == &s.label) {
+			} else if e := c.texts[text]; e != nil && (c.field == word || c.column == &s.label) && (e.count > 1 || s.options.Like != nil && c.column.texts.find(text) >= 0) {
 				return nil
 			}
 		}
 		if word < 0 && !(sums && some) {
 			return nil
 		}
-		return s.errorAt(r.at, fmt.Errorf("is %s a total, or a sample? Set Options.Footer to 1, or to -1 for a sample", list(r.fields)))
+		return s.errorAt(r.at, fmt.Errorf("is %s a total or a note, or a sample? Set Options.Footer to %d, or to -1 for a sample", list(r.fields), s.options.Footer+1))
 	})
 }

@@ -22,7 +22,6 @@ type table struct {
 	schema
 	syntax     syntax
 	begin, end int64    // of the samples in the file
-	width      int      // fields in a record
 	names      []string // the header, or nil
 	index      index
 	sums       *Digest
@@ -55,8 +54,8 @@ func (t *table) open(o Options, allKeys bool) (err error) {
 	t.begin, t.end, t.sums = t.start(), t.size, &Digest{name: t.name}
 	var rows []record
 	switch head := t.bytes(t.begin, 1<<16); {
-	case jsonStart.Match(head) && isJSON(head):
-		rows, err = t.openJSON(jsonStart.FindSubmatch(head), allKeys)
+	case o.Comma == 0 && jsonStart.Match(head):
+		rows, err = t.openJSON(jsonStart.FindSubmatch(head), allKeys, o.Like != nil)
 	case relation.Match(head):
 		rows, err = t.openARFF()
 	default:
@@ -68,8 +67,8 @@ func (t *table) open(o Options, allKeys bool) (err error) {
 		return err
 	case len(rows) == 0:
 		return errors.New("it has no samples")
-	case !slices.ContainsFunc(rows, func(r record) bool { return len(r.fields) == t.width && r.err == nil }):
-		return t.errorAt(rows[0].at, cmp.Or(rows[0].err, fmt.Errorf("%d fields, and %d names", len(rows[0].fields), t.width)))
+	case !slices.ContainsFunc(rows, func(r record) bool { return len(r.fields) == t.fields && r.err == nil }):
+		return t.errorAt(rows[0].at, cmp.Or(rows[0].err, fmt.Errorf("%d fields, and %d names", len(rows[0].fields), t.fields)))
 	}
 	t.begin, t.header = rows[0].at, t.names != nil
 	if err := t.choose(rows, o); err != nil {
@@ -80,13 +79,6 @@ func (t *table) open(o Options, allKeys bool) (err error) {
 	}
 	t.describe()
 	return nil
-}
-
-// isJSON tells JSON from a table whose first name is in brackets, such as [cm].
-func isJSON(head []byte) bool {
-	rest := bytes.TrimLeft(head, "[ \t\r\n")
-	return len(rest) > 0 && bytes.ContainsAny(rest[:1], `{"-0123456789]`) || bytes.HasPrefix(rest, []byte("null")) ||
-		bytes.HasPrefix(rest, []byte("true")) || bytes.HasPrefix(rest, []byte("false"))
 }
 
 // cutFooter moves the end of the table above its last n lines that are not empty.
@@ -116,7 +108,7 @@ func (t *table) describe() {
 		t.classes = t.label.texts.names
 	}
 	var out []string
-	for i := range t.width {
+	for i := range t.fields {
 		if name := fmt.Sprint("column ", i+1); !used[i] && t.header {
 			out = append(out, cmp.Or(input.Trim(t.names[i]), name))
 		} else if !used[i] {
@@ -162,7 +154,7 @@ func isBlank(fields []string) bool {
 func (t *table) sample(i int, f func(record) error) error {
 	from, to := t.index.at(i)
 	return t.records(t.syntax, from, to, func(r record) error {
-		if r.err != nil || len(r.fields) != t.width {
+		if r.err != nil || len(r.fields) != t.fields {
 			return t.changed()
 		}
 		return cmp.Or(f(r), errStop)
