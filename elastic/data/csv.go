@@ -105,7 +105,7 @@ func (t *table) readAs(c separator) layout {
 	top := max(0, slices.IndexFunc(r.rows, func(r record) bool { return filled(r.fields) > 1 && !isComment(r.fields, 0) }))
 	counts := make(map[int]int)
 	for _, row := range r.rows[top:] {
-		if n := len(row.fields); n > 0 {
+		if n := len(row.fields); n > 1 || n == 1 && !isComment(row.fields, 0) {
 			if counts[n]++; counts[n] > counts[r.width] || counts[n] == counts[r.width] && n > 1 {
 				r.width = n
 			}
@@ -167,7 +167,7 @@ func (t *table) findSeparator(given rune) (layout, error) {
 		}
 	}
 	blanks := t.readAs(' ')
-	if len(all) == 0 && len(blanks.rows) > 0 && slices.ContainsFunc(blanks.rows[len(blanks.rows)-1].fields, libsvm.MatchString) && !blanks.hasText(noCategory.MatchString) {
+	if len(all) == 0 && blanks.hasText(func(s string) bool { return libsvm.MatchString(s) && !noCategory.MatchString(s) }) {
 		return blanks, errors.New("it is in the sparse format of LIBSVM, column:value: write all values as CSV, or read it with data.Func")
 	}
 	if len(all) == 0 {

@@ -125,7 +125,7 @@ func (f *file) Close() error {
 	return f.disk.Close()
 }
 
-// macLine matches a line that ends with \r alone. Before a separator that is left from joining columns of Windows files.
+// macLine matches a line that ends with \r alone. A \r before a separator is left from joining columns of Windows files.
 var macLine = regexp.MustCompile(`\r[^\r\n,;|\t]`)
 
 // openText opens a file of text, and converts it to UTF-8 whose lines end with \n or \r\n, unless it is that already.

@@ -14,11 +14,11 @@ import (
 // objects is the syntax of a table in JSON: an object or an array for each sample, a line each or all in an array.
 // It flattens a record into fields: one for each element of an array of numbers, and one for any other value.
 type objects struct {
-	listed bool // the records are in an array
-	arrays bool // they are arrays
-	keys   []*key
-	byName map[string]*key
-	width  int // fields of an object; 0 while the keys are being collected
+	between string // what may stand between records
+	arrays  bool   // they are arrays
+	keys    []*key
+	byName  map[string]*key
+	width   int // fields of an object; 0 while the keys are being collected
 }
 
 // A key is a key of the objects.
@@ -36,10 +36,15 @@ var (
 
 // openJSON collects the keys of the first records, or of all, and returns the first samples.
 func (t *table) openJSON(start [][]byte, all, like bool) ([]record, error) {
-	j := &objects{listed: len(start[1]) > 0, arrays: start[2][0] == '[', byName: make(map[string]*key)}
+	j, listed := &objects{between: " \t\r\n,", arrays: start[2][0] == '[', byName: make(map[string]*key)}, len(start[1]) > 0
+	if listed && j.arrays {
+		j.between += "]"
+	} else if listed { // arrays of objects may follow each other
+		j.between += "]["
+	}
 	t.syntax, t.begin = j, t.begin+int64(len(start[0])-len(start[2]))
 	t.say("JSON")
-	if tail := strings.TrimSpace(string(t.bytes(max(t.end-512, 0), 512))); j.listed && !strings.HasSuffix(tail, "]") {
+	if tail := strings.TrimSpace(string(t.bytes(max(t.end-512, 0), 512))); listed && !strings.HasSuffix(tail, "]") {
 		return nil, errors.New("its array is not closed: is the file cut off?")
 	}
 	rows := t.firstRows(j, t.begin)
@@ -48,7 +53,7 @@ func (t *table) openJSON(start [][]byte, all, like bool) ([]record, error) {
 		return rows, nil
 	}
 	if all {
-		if err := t.records(j, t.begin, t.end, func(record) error { return nil }); err != nil {
+		if err := t.records(j, t.begin, t.end, func(r record) error { return t.errorAt(r.at, r.err) }); err != nil {
 			return nil, err
 		}
 	}
@@ -67,7 +72,7 @@ func (t *table) openJSON(start [][]byte, all, like bool) ([]record, error) {
 		}
 	}
 	j.width, t.fields = len(t.names), len(t.names)
-	if rows = t.firstRows(j, t.begin); len(rows) == 1 && !j.listed && !like && nested > 1 {
+	if rows = t.firstRows(j, t.begin); len(rows) == 1 && !listed && !like && nested > 1 {
 		return nil, errFrame
 	}
 	for _, k := range j.keys { // the type of a key that comes late
@@ -79,17 +84,13 @@ func (t *table) openJSON(start [][]byte, all, like bool) ([]record, error) {
 }
 
 func (j *objects) cut(fields []string, text string) (_ []string, n int, err error) {
-	between := " \t\r\n,"
-	if j.listed { // arrays of objects may follow each other
-		between = map[bool]string{false: " \t\r\n,][", true: " \t\r\n,]"}[j.arrays]
-	}
-	if n := len(text) - len(strings.TrimLeft(text, between)); n > 0 {
+	if n := len(text) - len(strings.TrimLeft(text, j.between)); n > 0 {
 		return fields, n, nil
 	}
 	value := gjson.Get(text, "..0")
 	n = max(len(value.Raw), 1)
 	switch {
-	case !gjson.Valid(text[:n]):
+	case n <= 1<<18 && !gjson.Valid(text[:n]), n > 1<<18 && !json.Valid([]byte(text[:n])): // gjson recurses for each bracket
 		return nil, n, syntaxError(text[:max(n, min(len(text), 1<<10))])
 	case j.arrays && value.IsArray():
 		value.ForEach(func(_, v gjson.Result) bool { fields, _ = flatten(fields, v); return true })

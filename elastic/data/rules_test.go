@@ -266,6 +266,7 @@ func TestJSON(t *testing.T) {
 		{text: late, o: Options{Without: []string{"b"}}, means: "a" + strings.Repeat("/1 p", 1201), words: "left out: b"},
 		{text: `{"a\u00e4":"1,5","label":"\"p\""}`, means: `aä/1.5 "p"`},
 		{text: `{"data":[[1,2],[3,4]],"target":[0,1],"name":"t"}`, words: "one object"},
+		{text: `{"a":` + strings.Repeat("[", maxRecord-100), words: "line 1|depth"},
 		{text: "[cm],label\n1,p\n", means: "[cm]/1 p"},
 	})
 }

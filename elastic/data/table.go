@@ -118,21 +118,21 @@ func (t *table) describe() {
 	t.about = strings.Join(t.said, "") + "; left out: " + cmp.Or(list(out), "nothing")
 }
 
-// firstRows returns the first records from an offset on, from which all but the counts of a table are decided.
+// firstRows returns the first records from an offset on, by which separator, header and types of columns are decided.
 func (t *table) firstRows(as syntax, from int64) (rows []record) {
 	_, csv := as.(separator)
-	apart, bytes, seen := false, 0, 0
+	apart, size := false, 0
 	err := t.records(as, from, t.end, func(r record) error {
-		if seen++; r.err == nil && (len(r.fields) == 0 || csv && isBlank(r.fields)) {
-			apart = true
+		if r.err == nil && (len(r.fields) == 0 || csv && isBlank(r.fields)) {
+			apart, size = true, size+16
 		} else {
 			r.fields, r.apart, apart = slices.Clone(r.fields), apart, false
 			for i, s := range r.fields {
-				r.fields[i], bytes = strings.Clone(s), bytes+len(s)+16
+				r.fields[i], size = strings.Clone(s), size+len(s)+16
 			}
 			rows = append(rows, r)
 		}
-		if len(rows) == firstRecords || bytes > 2*maxRecord || !csv && seen > 4*firstRecords {
+		if len(rows) == firstRecords || size > 2*maxRecord {
 			return errStop
 		}
 		return nil
