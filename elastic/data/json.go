@@ -31,6 +31,7 @@ type key struct {
 
 var (
 	jsonStart = regexp.MustCompile(`^\s*(\[\s*)?(\{|\[\s*(?:["\[{\]]|[-+.\w]+\s*,))`) // but not [cm] or [0-10]
+	errCutOff = errors.New("a bracket is left open: is the file cut off?")
 	errFrame  = errors.New(`all of it is one object: want one for each sample, a line each or in an array; pandas writes them with to_json(NAME, orient="records", lines=True)`)
 )
 
@@ -45,7 +46,7 @@ func (t *table) openJSON(start [][]byte, all, like bool) ([]record, error) {
 	t.syntax, t.begin = j, t.begin+int64(len(start[0])-len(start[2]))
 	t.say("JSON")
 	if tail := strings.TrimSpace(string(t.bytes(max(t.end-512, 0), 512))); listed && !strings.HasSuffix(tail, "]") {
-		return nil, errors.New("its array is not closed: is the file cut off?")
+		return nil, errCutOff
 	}
 	rows := t.firstRows(j, t.begin)
 	if j.arrays && len(rows) > 0 {
@@ -90,6 +91,8 @@ func (j *objects) cut(fields []string, text string) (_ []string, n int, err erro
 	value := gjson.Get(text, "..0")
 	n = max(len(value.Raw), 1)
 	switch {
+	case n == len(text) && text[n-1] != '}' && text[n-1] != ']': // mostly the end of the buffer
+		return fields, n, errCutOff
 	case n <= 1<<18 && !gjson.Valid(text[:n]), n > 1<<18 && !json.Valid([]byte(text[:n])): // gjson recurses for each bracket
 		return nil, n, syntaxError(text[:max(n, min(len(text), 1<<10))])
 	case j.arrays && value.IsArray():

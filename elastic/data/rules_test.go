@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"runtime/debug"
 	"strings"
 	"testing"
 )
@@ -260,13 +261,13 @@ func TestJSON(t *testing.T) {
 		{text: array[:len(array)-1], words: "cut off"},
 		{text: array[:len(array)-1] + ",5]", words: "line 1: 5 is not of the kind"},
 		{text: `[[1,2],[0,1]]` + "\n" + `[[3,4],[1,0]]`, o: Options{Label: "-"}, words: "line 2"},
-		{text: `{"a":1,"label":"p"}` + "\n" + `{"a":2,"lab`, words: "line 2"},
+		{text: `{"a":1,"label":"p"}` + "\n" + `{"a":2,"lab`, words: "line 2|cut off"},
 		{text: late, words: "line 1: column b has no value|Options.Fill"},
 		{text: late, o: Options{Fill: true}, means: "a b=red" + strings.Repeat("/1 0 p", 1200) + "/1 1 p"},
 		{text: late, o: Options{Without: []string{"b"}}, means: "a" + strings.Repeat("/1 p", 1201), words: "left out: b"},
 		{text: `{"a\u00e4":"1,5","label":"\"p\""}`, means: `aä/1.5 "p"`},
 		{text: `{"data":[[1,2],[3,4]],"target":[0,1],"name":"t"}`, words: "one object"},
-		{text: `{"a":` + strings.Repeat("[", maxRecord-100), words: "line 1|depth"},
+		{text: `{"a":` + strings.Repeat("[", maxRecord-100) + "]", words: "line 1|depth"},
 		{text: "[cm],label\n1,p\n", means: "[cm]/1 p"},
 	})
 }
@@ -327,10 +328,14 @@ func TestFiles(t *testing.T) {
 
 // TestMemory: a further row costs less than 4 bytes, garbage included.
 func TestMemory(t *testing.T) {
+	if testing.Short() {
+		t.Skip("under the race detector, pools drop their buffers at random")
+	}
+	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // a collection would empty them
 	for _, line := range []string{"5.125,17,green,yes\n", `{"a":5.125,"b":[1,2],"color":"green","label":"yes"}` + "\n"} {
 		allocated := func(rows int) float64 {
 			path, least := write(t, "table", strings.Repeat(line, rows)), math.Inf(1)
-			for range 3 { // the pool may have lost its buffer
+			for range 3 { // the first fills them
 				var before, after runtime.MemStats
 				runtime.ReadMemStats(&before)
 				s, err := Open(path, Options{Label: "4"})
