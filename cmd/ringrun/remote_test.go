@@ -71,8 +71,6 @@ func TestHosts(t *testing.T) {
 	}
 }
 
-// A host's login script may print a title and no end of a line, and go on in the
-// background.
 // ~ is the home folder on the host that uses the path.
 func TestHomeInPaths(t *testing.T) {
 	parallel(t)
@@ -102,6 +100,8 @@ args: [-steps, 3]`, 0o600)
 	s.ringrun("~/echo", "~/x").ends(0, `~/x$`) // a shell has left it so
 }
 
+// A host's login script may print a title and no end of a line, and go on in the
+// background.
 func TestTalkativeLoginScript(t *testing.T) {
 	parallel(t)
 	newStage(t).withHosts().ringrun("-H", "titled", trainerProg(t), "-steps", "301").ends(0, `^\[0\] step 301$`)
