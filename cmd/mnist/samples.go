@@ -134,7 +134,7 @@ func readFolder(path string) (train, test *samples, err error) {
 	}
 	all, _ := os.ReadDir(path) // readMNIST reports the error
 	var others []string
-	for _, e := range all {
+	for _, e := range slices.Backward(all) { // of several, the last counts
 		part, name := filepath.Join(path, e.Name()), strings.ToLower(e.Name())
 		switch {
 		case err != nil || !hasDigitFolders(part):
@@ -143,7 +143,7 @@ func readFolder(path string) (train, test *samples, err error) {
 		case strings.HasPrefix(name, "test") && test == nil:
 			test, err = readImages(part)
 		default:
-			others = append(others, e.Name())
+			others = slices.Insert(others, 0, e.Name())
 		}
 	}
 	if train != nil && others != nil {

@@ -58,8 +58,8 @@ func readTable(path string, o data.Options) (s *samples, digit string, err error
 }
 
 // asFlags turns the advice of package data into this program's.
-var asFlags = strings.NewReplacer("set Options.Fill, ", "", "Options.Texts or ", "", "Options.Without", "-without", "Options.Comma", "-comma",
-	"Options.Decimal", "-decimal", "Options.Header", "-header", "Options.Footer", "-footer", "Options.Encoding", "-encoding")
+var asFlags = strings.NewReplacer("set Options.Fill, ", "", "Options.Texts or ", "", "Options.Texts", "-without", "Options.Without", "-without",
+	"Options.Comma", "-comma", "Options.Decimal", "-decimal", "Options.Header", "-header", "Options.Footer", "-footer", "Options.Encoding", "-encoding")
 
 // addTableFlags binds the options that say how to read a table.
 func addTableFlags(f *flag.FlagSet, o *data.Options) {

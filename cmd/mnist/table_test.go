@@ -135,6 +135,15 @@ func TestTableFlags(t *testing.T) {
 	}
 }
 
+// TestTableAdvice: an error offers no option that this program lacks.
+func TestTableAdvice(t *testing.T) {
+	row := strings.Repeat(",0", imageBytes) + "\n"
+	path := filepath.Join(dirOf(t, map[string][]byte{"t.csv": []byte("writer" + strings.Repeat(",pixel", imageBytes) + "\n" + strings.Repeat("ann"+row, 20) + "Ann" + row)}), "t.csv")
+	if _, _, err := readTable(path, byDefault); err == nil || !strings.HasSuffix(err.Error(), "name the column in -without") {
+		t.Errorf("texts that differ in case: %v", err)
+	}
+}
+
 // TestFolderOfImages: images in the folders of their digits are what they are in MNIST's files, also where
 // some are set apart to test with.
 func TestFolderOfImages(t *testing.T) {
@@ -150,6 +159,9 @@ func TestFolderOfImages(t *testing.T) {
 			files[fmt.Sprintf("MNIST [png]/testing/%d/%02d.png", digit, i)] = b.Bytes()
 			files[fmt.Sprintf("MNIST [png]/val/%d/%02d.png", digit, i)] = b.Bytes()
 		}
+		if i < 3 { // of several folders to test with, the last counts
+			files[fmt.Sprintf("MNIST [png]/test/%d/%02d.png", digit, i)] = b.Bytes()
+		}
 	}
 	dir := filepath.Join(dirOf(t, files), "MNIST [png]")
 	for path, want := range map[string][2]int{dir: {20, 7}, dir + "/Training": {16, 4}} {
@@ -157,7 +169,7 @@ func TestFolderOfImages(t *testing.T) {
 		if err != nil || train.count() != want[0] || test.count() != want[1] {
 			t.Fatalf("%s: %v, error %v, want %v images", path, train, err, want)
 		}
-		if strings.Contains(train.remark, "images in val are left out") != (path == dir) {
+		if strings.Contains(train.remark, "images in test, val are left out") != (path == dir) {
 			t.Errorf("%s: the remark is %q", path, train.remark)
 		}
 	}

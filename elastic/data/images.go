@@ -277,7 +277,7 @@ func (p *imageFile) readHead() error {
 	p.bytes, p.size, p.head = info.Size(), image.Pt(c.Width, c.Height), make([]byte, min(info.Size(), firstBytes))
 	_, err = p.ReadAt(p.head, 0)
 	tags := p.head
-	if err == nil && kind == "webp" && p.bytes > firstBytes {
+	if err == nil && kind == "webp" && p.bytes > firstBytes && string(p.head[12:16]) == "VP8X" && p.head[20]&8 != 0 { // it has Exif, at its end
 		tags, err = io.ReadAll(io.NewSectionReader(p, 0, p.bytes))
 	}
 	p.posture = exif.Of(tags)

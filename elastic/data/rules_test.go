@@ -195,6 +195,7 @@ func TestTotal(t *testing.T) {
 		{text: sales + "Source: ours,,\n", o: Options{Fill: true}, words: "line 6|Options.Footer to 1"},
 		{text: sales + "Total,60,22\n,,\nSource: ours\n\n", o: Options{Footer: 2}, means: means},
 		{text: sales + "Total,60,22\n", o: Options{Footer: -1}, means: means + "/60 22 Total"},
+		{text: sales, o: Options{Footer: 9}, words: "no samples|Options.Footer"},
 		{text: sales + "b,60,22\n", means: means + "/60 22 b"},
 		{text: sales + "Source: ours\n", words: "line 6: 1 fields|Options.Footer"},
 	})
@@ -209,6 +210,7 @@ func TestSpellings(t *testing.T) {
 		{text: "zip,label\n01234,x\n1234,y\n", o: Options{Texts: []string{"zip"}}, means: "zip=01234 zip=1234/1 0 x/0 1 y"},
 		{text: "gr\xf6\xdfe,klasse\n1,x\n", o: Options{Columns: []string{"größe"}}, words: "unknown encoding|Options.Encoding"},
 		{text: "gr\xf6\xdfe,klasse\n1,sch\xf6n\n", o: Options{Encoding: "latin1"}, means: "größe/1 schön"},
+		{text: "a,label\n1,sch\xf6n\n", words: "line 2: column label|unknown encoding|Options.Encoding"},
 		{text: flowers, o: Options{Encoding: "ansi"}, words: "Options.Encoding|windows-1252"},
 	})
 	train, err := open(t, "train", "sex,zip,mass,label\nmale,01234,5 kg,a\nfemale,99,6 kg,b\n", Options{Texts: []string{"zip"}})
@@ -250,6 +252,8 @@ func TestARFF(t *testing.T) {
 		{text: head + "Ulm,1,x\nUlm,2,y,{5}\n", words: "line 8|weight"},
 		{text: head + "Ulm,1,x\n'Ulm,2,y\n", words: "line 8|quote"},
 		{text: head, words: "no samples"},
+		{text: strings.Repeat("% a long description of the data set\n", 3000) + head + "Ulm,1,x\n", means: "the city=Ulm n/1 1 x", words: "ARFF"},
+		{text: head + "Ulm,1,x\nUlm,2,y\n", o: Options{Footer: 1}, words: "JSON or ARFF|Options.Footer"},
 	})
 }
 
@@ -268,6 +272,7 @@ func TestJSON(t *testing.T) {
 		{text: `{"a\u00e4":"1,5","label":"\"p\""}`, means: `aä/1.5 "p"`},
 		{text: `{"data":[[1,2],[3,4]],"target":[0,1],"name":"t"}`, words: "one object"},
 		{text: `{"a":` + strings.Repeat("[", maxRecord-100) + "]", words: "line 1|depth"},
+		{text: array, o: Options{Header: 1}, words: "JSON or ARFF|Options.Header"},
 		{text: "[cm],label\n1,p\n", means: "[cm]/1 p"},
 	})
 }
@@ -332,7 +337,7 @@ func TestMemory(t *testing.T) {
 		t.Skip("under the race detector, pools drop their buffers at random")
 	}
 	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // a collection would empty them
-	for _, line := range []string{"5.125,17,green,yes\n", `{"a":5.125,"b":[1,2],"color":"green","label":"yes"}` + "\n"} {
+	for _, line := range []string{"5.125,17,green,yes\n", "5.125,17,Red,Yes\n", `{"a":5.125,"b":[1,2],"color":"green","label":"yes"}` + "\n"} {
 		allocated := func(rows int) float64 {
 			path, least := write(t, "table", strings.Repeat(line, rows)), math.Inf(1)
 			for range 3 { // the first fills them

@@ -9,7 +9,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/ringrun/ringrun/membership/input"
 )
@@ -129,17 +128,18 @@ func (s *scan) sign(sign byte, doubt bool) *example {
 	return &both[0]
 }
 
+// addText counts a text, and checks it when it first comes.
 func (s *scan) addText(c *counts, text string, at int64) error {
-	e := c.texts[text]
-	if e == nil && len(c.texts) <= 4*c.most { // a category may have several spellings
+	if e := c.texts[text]; e != nil {
+		e.count++
+		return nil
+	}
+	if len(c.texts) <= 4*c.most { // a category may have several spellings
 		if err := checkEncoding(text); err != nil {
 			return err
 		}
-		e = &example{text: strings.Clone(text), at: at}
+		e := &example{text: strings.Clone(text), at: at, count: 1}
 		c.texts[e.text] = e
-	}
-	if e != nil {
-		e.count++
 	}
 	if missingText(text) && !(c.column == &s.label && input.Trim(text) == "-") { // the opposite of the class +
 		return errMissing
@@ -148,22 +148,16 @@ func (s *scan) addText(c *counts, text string, at int64) error {
 }
 
 func checkEncoding(s string) error {
-	if !utf8.ValidString(s) || strings.ContainsRune(s, utf8.RuneError) {
-		return encodingError(strings.Clone(s))
+	if err := input.CheckEncoding(s); err != nil {
+		return fmt.Errorf("%w, or set Options.Encoding, such as windows-1252", err)
 	}
 	return nil
-}
-
-type encodingError string
-
-func (e encodingError) Error() string {
-	return fmt.Sprintf("%.40q is in an unknown encoding: save the file as UTF-8, or set Options.Encoding, such as windows-1252", string(e))
 }
 
 // explain adds advice for the user to the error of a field.
 func (s *scan) explain(err error, c *column, text string) error {
 	switch like := s.options.Like; {
-	case errors.As(err, new(encodingError)):
+	case c.texts != nil && err != errMissing:
 		return fmt.Errorf("column %s: %w", c.name, err)
 	case c == &s.label && err == errMissing:
 		return fmt.Errorf("the label, column %s, has no value: fill it in, or delete the line", c.name)

@@ -1,6 +1,7 @@
 package data
 
 import (
+	"bufio"
 	"bytes"
 	"cmp"
 	"encoding/binary"
@@ -56,7 +57,7 @@ func (t *table) open(o Options, allKeys bool) (err error) {
 	switch head := t.bytes(t.begin, 1<<16); {
 	case o.Comma == 0 && jsonStart.Match(head):
 		rows, err = t.openJSON(jsonStart.FindSubmatch(head), allKeys, o.Like != nil)
-	case relation.Match(head):
+	case relation.MatchReader(bufio.NewReader(io.NewSectionReader(t, t.begin, t.size))): // comments may fill the head
 		rows, err = t.openARFF()
 	default:
 		t.cutFooter(o.Footer)
@@ -65,6 +66,10 @@ func (t *table) open(o Options, allKeys bool) (err error) {
 	switch {
 	case err != nil:
 		return err
+	case t.separator == 0 && (o.Header > 0 || o.Footer > 0):
+		return errors.New("Options.Header and Options.Footer count lines of CSV, and this is JSON or ARFF: leave them out")
+	case len(rows) == 0 && (o.Header > 0 || o.Footer > 0):
+		return fmt.Errorf("it has no samples, with Options.Header %d and Options.Footer %d", o.Header, o.Footer)
 	case len(rows) == 0:
 		return errors.New("it has no samples")
 	case !slices.ContainsFunc(rows, func(r record) bool { return len(r.fields) == t.fields && r.err == nil }):

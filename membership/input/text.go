@@ -140,7 +140,7 @@ func ReadText(r io.Reader) (string, error) {
 // The check is separate so that callers can tolerate such bytes in comments.
 func CheckEncoding(s string) error {
 	if strings.ContainsRune(s, unicode.ReplacementChar) {
-		return fmt.Errorf("%q is in an unknown encoding: save the file as UTF-8", s)
+		return fmt.Errorf("%.200q is in an unknown encoding: save the file as UTF-8", s)
 	}
 	return nil
 }

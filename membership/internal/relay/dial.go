@@ -174,7 +174,7 @@ type Stream struct {
 	Via    string // ID of the relay, or ""
 	ledger *trust.Ledger
 	forget func() bool
-	spare  func() bool // undoes Of; nil: it was not called
+	undoOf func() bool // nil: Of was not called
 	once   sync.Once
 	done   chan struct{} // closed by Close
 }
@@ -188,7 +188,7 @@ func (n *Network) NewStream(c net.Conn) *Stream {
 
 // Of names the peer at the other end, before the stream is handed on. If that is a guest's, the stream is closed
 // when the guest is forgotten.
-func (s *Stream) Of(id string) { s.spare = s.ledger.AfterForget(id, s.shut) }
+func (s *Stream) Of(id string) { s.undoOf = s.ledger.AfterForget(id, s.shut) }
 
 // Way returns the ID of the stream's relay, or else whether the dialed peer has dialed back.
 func (s *Stream) Way() (via string, back bool) {
@@ -221,8 +221,8 @@ func (s *Stream) shut() {
 func (s *Stream) Close() error {
 	s.shut()
 	s.forget()
-	if s.spare != nil {
-		s.spare()
+	if s.undoOf != nil {
+		s.undoOf()
 	}
 	return nil
 }
