@@ -306,6 +306,10 @@ type Weights struct {
 	// Whole tells a program that has called Group.Carries to send everything that it holds back, such as
 	// residuals. It is set on all peers in the same step.
 	Whole bool
+
+	// Short is set, on all peers and only in Commit, if the step is a round of local steps that a join or drain has
+	// cut short.
+	Short bool
 }
 
 // A Shard is the input of one pass.

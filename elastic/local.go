@@ -120,6 +120,7 @@ func (l *localRounds) beforeReduce(ctx context.Context, gen *generation) (bool, 
 		return true, nil
 	}
 	r := l.current(gen)
+	l.m.sampler.Next.Weights.Short = r.short
 	if r.short {
 		l.m.sampler.Settle() // the view is to change after it
 	}

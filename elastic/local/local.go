@@ -17,7 +17,8 @@
 // difference between the global weights and its own. The mean of these differences, weighted by samples, is
 // the gradient for one step of the outer optimizer on the global weights: by default SGD with Nesterov
 // momentum, as in DiLoCo (Douillard et al., 2023); with Average the plain mean of all weights, which is local
-// SGD. All peers continue from the new global weights.
+// SGD. All peers continue from the new global weights. A round that a join or drain has cut short neither uses nor
+// changes the velocity: several may follow each other with a few samples each, and the weights would overshoot.
 //
 // With Delay the differences are sent while the last steps of the round are computed. The updates of these
 // steps stay in the peer's weights and are sent in the next round, so none is lost.
@@ -202,7 +203,7 @@ type globalWeights interface {
 	difference(weights allreduce.Vector, lo, hi int, to []float32)
 	// step moves the global weights by sum, the mean difference. This peer's weights become the new global
 	// ones, plus their own updates since sent was computed.
-	step(r *rule, weights allreduce.Vector, lo, hi int, velocity, sum, sent []float32)
+	step(r *rule, short bool, weights allreduce.Vector, lo, hi int, velocity, sum, sent []float32)
 }
 
 func newGlobalWeights(weights allreduce.Vector) globalWeights {
@@ -226,12 +227,16 @@ func (a numbers[T]) difference(weights allreduce.Vector, lo, hi int, to []float3
 	}
 }
 
-func (a numbers[T]) step(r *rule, weights allreduce.Vector, lo, hi int, velocity, sum, sent []float32) {
+func (a numbers[T]) step(r *rule, short bool, weights allreduce.Vector, lo, hi int, velocity, sum, sent []float32) {
 	w, a := allreduce.Elements[T](weights)[lo:hi], a[lo:hi]
 	for i := range a {
-		v := float32(r.momentum*velocity[i]) + sum[i]
-		velocity[i] = v
-		by := T(float32(r.rate * (sum[i] + float32(r.momentum*v))))
+		direction := sum[i]
+		if !short {
+			v := float32(r.momentum*velocity[i]) + sum[i]
+			velocity[i] = v
+			direction += float32(r.momentum * v)
+		}
+		by := T(float32(r.rate * direction))
 		a[i] -= by
 		if sent == nil {
 			w[i] = a[i]

@@ -32,6 +32,7 @@ type Outer struct {
 	sum      []float32 // this peer's term of the mean difference, and then that mean
 	sent     []float32 // with Delay: this peer's differences when they were sent
 	share    float32   // the weight of this peer in the mean, when it last had samples
+	short    bool      // the round was cut short
 	rounds   uint64
 
 	inFlight inFlight
@@ -119,6 +120,7 @@ func (o *Outer) Reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weights
 	if c != o.inFlight.comm {
 		o.begin(c, w)
 	}
+	o.short = w.Short
 	from := time.Now()
 	defer func() { o.took = [2]time.Duration{time.Since(o.began), time.Since(from)} }()
 	if o.bound.Median() {
@@ -264,10 +266,10 @@ func (o *Outer) Apply() {
 		late = o.inFlight.parts[o.inFlight.early-1].hi
 	}
 	o.each(0, late, func(t *tensor, from, to int) {
-		t.global.step(&o.rule, t.Weights(), from, to, o.velocity[t.at+from:], o.sum[t.at+from:], o.sent[t.at+from:])
+		t.global.step(&o.rule, o.short, t.Weights(), from, to, o.velocity[t.at+from:], o.sum[t.at+from:], o.sent[t.at+from:])
 	})
 	o.each(late, o.length, func(t *tensor, from, to int) {
-		t.global.step(&o.rule, t.Weights(), from, to, o.velocity[t.at+from:], o.sum[t.at+from:], nil)
+		t.global.step(&o.rule, o.short, t.Weights(), from, to, o.velocity[t.at+from:], o.sum[t.at+from:], nil)
 	})
 	o.rounds++
 	o.bound.Keep()

@@ -314,3 +314,21 @@ func TestOptionsAreChecked(t *testing.T) {
 		t.Errorf("the options are %q", s)
 	}
 }
+
+// A round that was cut short moves the weights by its own differences alone, and leaves the velocity to the next.
+func TestShortRound(t *testing.T) {
+	c := newCrew(t, 1, Nesterov(0.5, 0.5))
+	o, wide := c.outers[0], c.wide[0]
+	for i, tt := range []struct {
+		short         bool
+		learned, want float64
+	}{{false, 8, 6}, {true, 2, 7}, {true, 0, 7}, {false, 0, 8}} {
+		wide[0] += tt.learned
+		if err := o.Reduce(t.Context(), c.comms[0], elastic.Weights{Mine: 1, Total: 1, Short: tt.short}); err != nil {
+			t.Fatal(err)
+		}
+		if o.Apply(); wide[0] != tt.want {
+			t.Errorf("round %d: the weight is %v, want %v", i+1, wide[0], tt.want)
+		}
+	}
+}

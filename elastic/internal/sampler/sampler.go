@@ -92,8 +92,8 @@ type pass struct {
 
 // Weights is elastic.Weights, which describes the fields.
 type Weights struct {
-	Mine, Total float64
-	Whole       bool
+	Mine, Total  float64
+	Whole, Short bool
 }
 
 // A Shard is elastic.Shard, which describes the fields.
