@@ -225,11 +225,18 @@ func (c *cluster) skipped(x *havoc) []*peer {
 		if x.misfit[p] && p.err == nil && !p.drained { // or it came when the run was over
 			c.t.Errorf("%s trained with another batch", p.id)
 		}
-		if x.killed[p] || x.misfit[p] || p.drained || p != x.rock && tooLate(p.err) {
+		if x.killed[p] || x.misfit[p] || p.drained || p != x.rock && (tooLate(p.err) || x.foundOnlyLatePeers(p.err)) {
 			out = append(out, p)
 		}
 	}
 	return out
+}
+
+// foundOnlyLatePeers reports whether a join failed after the rock had finished, and the only peers that answered
+// wanted to join as well.
+func (x *havoc) foundOnlyLatePeers(err error) bool {
+	return err != nil && x.rock.err == nil && strings.Contains(err.Error(), "is in no group itself") &&
+		strings.Contains(err.Error(), x.rock.g.node().Addr()+": no process listens there")
 }
 
 func tooLate(err error) bool {
