@@ -202,7 +202,7 @@ func (c *tuner) measure(ctx context.Context) (err error) {
 	c.mu.Unlock()
 	switch {
 	case l != nil && l.far:
-		return c.measureLine(ctx, l.places)
+		return c.measureLine(ctx, len(l.places))
 	case c.size > timedPeers:
 		return c.measureMany(ctx, all)
 	}

@@ -50,11 +50,11 @@ func (byHosts) flow(a *allReduce, _ *lane) flow {
 // A hierarchy holds the groups of peers and the pipeline of stages that TwoLevel needs.
 type hierarchy struct {
 	c         *Comm
-	down, up  *Comm // the peers of this host; nil if every peer is alone on its host
-	across    *Comm // nil if another peer is the host's leader
-	byLeaders bool  // only the first peer of each host takes part in the across stage
-	places    int   // number of hosts or sites
-	far       bool  // the places are sites, few enough for links between all
+	down, up  *Comm   // the peers of this host; nil if every peer is alone on its host
+	across    *Comm   // nil if another peer is the host's leader
+	byLeaders bool    // only the first peer of each host takes part in the across stage
+	places    [][]int // the ranks of each host or site
+	far       bool    // the places are sites, few enough for links between all
 
 	queue  []piece    // whole vectors; guarded by c.mu
 	filled *sync.Cond // queue is not empty, or c.stopped
@@ -156,12 +156,17 @@ func (l *hierarchy) pop() piece {
 	return p
 }
 
+// pieces returns into how many pieces a vector is cut.
+func (l *hierarchy) pieces(bytes int) int {
+	if l.down == nil && len(l.places) > 2 {
+		return 1 // pieces would change the order of additions, which matters for more than two
+	}
+	return max(1, (bytes+pieceBytes-1)/pieceBytes)
+}
+
 // descend starts the first stage of all pieces of a work.
 func (l *hierarchy) descend(all piece, out chan<- piece) bool {
-	w, n := all.w, max(1, (all.w.bytes+pieceBytes-1)/pieceBytes)
-	if l.down == nil && l.places > 2 {
-		n = 1 // pieces would change the order of additions, which matters for more than two
-	}
+	w, n := all.w, l.pieces(all.w.bytes)
 	for i := range n {
 		lo, hi := ring.Chunk(w.x.len, n, i)
 		p := all
@@ -246,7 +251,7 @@ func (l *hierarchy) cross(p piece) *Work {
 	}
 	switch {
 	case p.w.codec != nil:
-	case l.far && l.places == 2:
+	case l.far && len(l.places) == 2:
 		w.algorithm = Exchange // the traffic and result of Ring, in one step
 	case l.across.meshed && p.latencyBound:
 		w.algorithm = Direct // likewise, in two steps
@@ -312,7 +317,7 @@ func (c *Comm) byPlaces(ctx context.Context, places []string, sites bool) error 
 	if len(locals) < 2 || len(locals) == c.size && !far {
 		return nil
 	}
-	l := &hierarchy{c: c, filled: c.newCond(), places: len(locals), far: far}
+	l := &hierarchy{c: c, filled: c.newCond(), places: locals, far: far}
 	mine := slices.IndexFunc(locals, func(ranks []int) bool { return slices.Contains(ranks, c.rank) })
 	var err error
 	for _, g := range []**Comm{&l.down, &l.up} {

@@ -54,7 +54,8 @@
 //
 // collective.go defines the interface of a collective. parts.go, broadcast.go, gather.go, alltoall.go and
 // message.go implement the other operations; scaled.go and many.go implement variants of all-reduce.
-// algorithm.go chooses between the ring algorithm and those in the files algorithm_….
+// algorithm.go chooses between the ring algorithm and those in the files algorithm_…, and order.go says
+// in which order they add.
 // board.go replaces the lanes when peers share memory, and poll.go replaces the lanes' goroutines when links
 // can be polled. group.go creates subgroups of peers, and mismatch.go reports ErrMismatch.
 package allreduce
@@ -121,6 +122,9 @@ func (c *Comm) With(codec Codec) *Comm {
 	return &Comm{engine: c.engine, groups: c.groups, config: c.config, codec: codec}
 }
 
+// Codec returns the codec of this handle's collectives.
+func (c *Comm) Codec() Codec { return c.codec }
+
 // codecFor returns the codec for elements of the type, nil if they are sent raw.
 func (c *Comm) codecFor(t Type) Codec {
 	if c.codec.ID() == Raw.ID() || !c.codec.Supports(t) {
@@ -146,7 +150,7 @@ func (c *Comm) Close() error {
 // first the ring breaks, because a single peer cannot withdraw from a collective.
 //
 // Chunk i of the vector (see ring.Chunk) is reduced in the rank order i+1, i+2, …, i
-// by every algorithm except TwoLevel; see algorithm_hierarchy.go for its order.
+// by every algorithm except TwoLevel; see Order.
 func (c *Comm) AllReduce(ctx context.Context, x Vector, op Op) error {
 	if err := checkOp("all-reduce", x, op); err != nil {
 		return err

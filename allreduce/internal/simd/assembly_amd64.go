@@ -313,3 +313,13 @@ func Overwrite(dst, src []byte) {
 
 //go:noescape
 func overwrite(dst, src *byte, n int)
+
+// Prefetch begins to load both ends of some rows of a table into the cache, all at once.
+func Prefetch(table []byte, rows []int, rowBytes int) {
+	if len(table) > 0 && len(rows) > 0 {
+		prefetch(&table[0], &rows[0], len(rows), rowBytes)
+	}
+}
+
+//go:noescape
+func prefetch(table *byte, rows *int, n, rowBytes int)

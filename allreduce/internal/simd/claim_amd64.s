@@ -20,3 +20,20 @@ TEXT ·overwrite(SB), NOSPLIT, $0-24
 	MOVQ n+16(FP), CX
 	REP; MOVSB
 	RET
+
+// func prefetch(table *byte, rows *int, n, rowBytes int)
+TEXT ·prefetch(SB), NOSPLIT, $0-32
+	MOVQ table+0(FP), DI
+	MOVQ rows+8(FP), SI
+	MOVQ n+16(FP), CX
+	MOVQ rowBytes+24(FP), DX
+again:
+	MOVQ  (SI), AX
+	IMULQ DX, AX
+	ADDQ  DI, AX
+	PREFETCHT0 (AX)
+	PREFETCHT0 -1(AX)(DX*1)
+	ADDQ  $8, SI
+	DECQ  CX
+	JG    again
+	RET
