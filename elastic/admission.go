@@ -112,7 +112,7 @@ func askCommon(ctx context.Context, m *member) *common {
 // differs returns an error that names how the newcomer m differs from the group: an option, the model or
 // the samples.
 func (c *common) differs(m *member) error {
-	if err := c.otherOption(m, "transport", "tls", "codec", "order", "robust"); err != nil {
+	if err := c.otherOption(m, "transport", "tls", "codec", "order", "robust", "sparse"); err != nil {
 		return err
 	}
 	mine := status{ID: m.id(), mustMatch: matchOf(m)}
@@ -139,7 +139,7 @@ func (c *common) otherOption(m *member, flags ...string) error {
 
 // matchOf returns what a peer must have in common with the others.
 func matchOf(m *member) mustMatch {
-	c := mustMatch{Digest: m.replica.model.digest, Data: m.replica.data.digest, Shares: m.sampler.Parts.Spec, Robust: m.cfg.Robust}
+	c := mustMatch{Digest: m.replica.model.digest, Data: m.replica.data.digest, Shares: m.sampler.Parts.Spec, Robust: m.cfg.Robust, Sparse: m.cfg.Sparse}
 	if m.sampler.State != nil {
 		c.Samples = Samples(m.sampler.State.Samples)
 	}
@@ -223,14 +223,18 @@ func checkAlike(all []status, compare func([]status) error) error {
 	if err := compare(all); err != nil {
 		return err
 	}
-	return cmp.Or(checkSamples(all), checkRobust(all))
+	return cmp.Or(checkSamples(all), checkOptions(all))
 }
 
-// checkRobust checks that all peers have the same Config.Robust, without which their collectives differ.
-func checkRobust(all []status) error {
+// checkOptions checks that all peers have the same options of those that decide which collectives they run.
+func checkOptions(all []status) error {
+	const text = "elastic: peers disagree: %s has -%s %s, %s has -%[2]s %[5]s: start all with the same"
 	for _, s := range all {
-		if a := all[0]; s.Robust != a.Robust {
-			return fmt.Errorf("elastic: peers disagree: %s has -robust %s, %s has -robust %s: start all with the same", a.ID, a.Robust, s.ID, s.Robust)
+		switch a := all[0]; {
+		case s.Robust != a.Robust:
+			return fmt.Errorf(text, a.ID, "robust", a.Robust, s.ID, s.Robust)
+		case s.Sparse != a.Sparse:
+			return fmt.Errorf(text, a.ID, "sparse", a.Sparse, s.ID, s.Sparse)
 		}
 	}
 	return nil

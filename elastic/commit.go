@@ -11,6 +11,7 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/allreduce/compress"
+	"github.com/ringrun/ringrun/allreduce/sparse"
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/elastic/internal/sampler"
 	"go.uber.org/zap"
@@ -121,9 +122,11 @@ func Mean[T float32 | float64](ctx context.Context, g *Group, gradient []T, upda
 	if len(mean) != len(gradient) {
 		mean = make([]T, len(gradient))
 		g.mean, g.meanHash = mean, func() uint64 { return allreduce.Of(mean).Hash() }
+		g.meanRows.vector = sparse.Vector{Dense: allreduce.Of(mean)}
+		g.meanRows.vector.Cut(0, len(mean), 0, 0)
 	}
 	if g.meanBound == nil {
-		g.meanBound = NewBound(g)
+		g.meanBound, g.meanRows.summer = NewBound(g), NewSummer(g)
 	}
 	b, spoiled := g.meanBound, "" // a message, if the mean has a NaN or an infinity
 	_, err := g.Commit(ctx, func(c *allreduce.Comm, w Weights) error {
@@ -134,6 +137,7 @@ func Mean[T float32 | float64](ctx context.Context, g *Group, gradient []T, upda
 		return err
 	}, func() error {
 		b.Keep()
+		g.meanRows.summer.Keep()
 		err := update(mean)
 		if err == nil && spoiled != "" {
 			err = Spoiled(g, spoiled, 0)
@@ -152,6 +156,7 @@ func reduceMean[T float32 | float64](ctx context.Context, g *Group, c *allreduce
 	}
 	s := compress.Step{Number: g.Steps(), By: 1 / n, Whole: w.Whole}
 	from := scaled(gradient, b.Measure(c, w, func() float64 { return allreduce.SquaredNorm(allreduce.Of(gradient)) }))
+	g.meanRows.summer.Begin(c, s.Number)
 	if err := sumMean(ctx, g, c, s, mean, from); err != nil {
 		return err
 	}
@@ -174,6 +179,12 @@ func sumMean[T float32 | float64](ctx context.Context, g *Group, c *allreduce.Co
 		return cmp.Or(g.Method().Sum(ctx, c, s, matrixOf(any(mean).([]float32), from)), norms(ctx))
 	}
 	sum, norms := allreduce.Into{To: allreduce.Of(mean), From: allreduce.Of(from), By: s.By}, g.meanBound.Norms()
+	switch done, err := g.meanRows.sum(ctx, sum); {
+	case err != nil:
+		return err
+	case done:
+		return g.meanBound.StartNorms(c)(ctx)
+	}
 	if len(norms) > 0 && c.Choice(sum.To) == allreduce.Shared && g.Choice().Exact() { // the peers synchronize once
 		return c.SumEach(ctx, []allreduce.Into{sum, norms[0]})
 	}

@@ -96,6 +96,10 @@ type Between struct {
 	// down a contribution that is far larger than the others; "median" also ends each round of local steps with the
 	// median of the sites in place of their mean; "off" does neither.
 	Robust string
+
+	// Sparse says when gradients travel as those of their rows that are not zero, and must be the same on all peers:
+	// "auto" if that is faster, "always", or "never". See package sparse.
+	Sparse string
 }
 
 // Dealing specifies how the samples of a step are divided among the peers. It must be the same on all peers.
@@ -142,6 +146,8 @@ func (c *Config) settings() settings.Table {
 			Help: "which TCP links are encrypted: `WORDS`; auto means those between hosts"},
 		{At: &c.Codec, Flag: "codec", Env: "RINGRUN_CODEC", Default: "raw", Read: compress.Read,
 			Help: "send gradients with this `CODEC`: " + strings.Join(compress.Choices(), ", ")},
+		{At: &c.Sparse, Flag: "sparse", Env: "RINGRUN_SPARSE", Default: "auto", Words: []string{"auto", "always", "never"},
+			Help: "send only the touched rows of gradients: `WORDS`; auto: if faster"},
 		{At: (*localSteps)(&c.Local), Flag: "local", Env: "RINGRUN_LOCAL", Default: "1",
 			Help: "take `K` local steps between two all-reduces; auto: as many as the links need"},
 		{At: &c.Shares, Flag: "shares", Env: "RINGRUN_SHARES", Default: "auto", Read: readShares,

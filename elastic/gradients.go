@@ -10,6 +10,7 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/allreduce/compress"
+	"github.com/ringrun/ringrun/allreduce/sparse"
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/elastic/internal/bound"
 	"github.com/ringrun/ringrun/elastic/internal/session"
@@ -18,6 +19,7 @@ import (
 
 // This file checks what peers contribute to a step: a Bound scales down a gradient that is far larger than the
 // others, Sites says who votes where the median replaces the mean, and NotFinite and Spoiled deal with NaNs.
+// NewSummer is for contributions that are mostly zero.
 
 // A Bound keeps a peer whose gradients are far too large from spoiling the model; see Config.Robust. Mean and the
 // adapters have one. A program with its own Commit has one for each model, and uses it so, on all peers alike:
@@ -281,4 +283,31 @@ func isPowerOfTen(times int) bool {
 		times /= 10
 	}
 	return times == 1
+}
+
+// NewSummer returns a Summer for the gradients of one model, which follows Config.Sparse and counts its rows
+// for the Status. Mean and the adapters have one.
+func NewSummer(g *Group) *sparse.Summer {
+	if g == nil {
+		return new(sparse.Summer)
+	}
+	return &sparse.Summer{Mode: sparse.Mode(g.cfg.Sparse), Kept: func(n sparse.Counts) { g.monitor.Rows(g.sampler.Steps+1, n) }}
+}
+
+// flatRows sums the gradient of Mean by rows. Its shape is not known, so these are blocks of a fixed length.
+type flatRows struct {
+	summer *sparse.Summer
+	vector sparse.Vector
+}
+
+// sum reports whether it has computed the sum. Otherwise an all-reduce is faster.
+func (f *flatRows) sum(ctx context.Context, s allreduce.Into) (done bool, err error) {
+	f.vector.Take(s.From)
+	f.summer.Look(&f.vector)
+	if err := f.summer.Sum(ctx, []*sparse.Vector{&f.vector}, s.By); err != nil || !f.vector.ByRows() {
+		return false, err
+	}
+	clear(s.To.Bytes())
+	f.vector.Store(s.To)
+	return true, nil
 }

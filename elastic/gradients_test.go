@@ -224,6 +224,19 @@ func TestRobustIsChecked(t *testing.T) {
 	}
 }
 
+func TestSparseMustMatch(t *testing.T) {
+	t.Parallel()
+	c := newCentring(t, 1, timesOn(3, 0, 1))
+	c.config = func(i int, cfg *Config) { cfg.Sparse = []string{"", "auto", "never"}[i] }
+	for range 3 {
+		c.start(3)
+	}
+	c.wait()
+	if err := c.peers[2].err; err == nil || !strings.Contains(err.Error(), "-sparse never") || c.peers[0].err != nil {
+		t.Errorf("the peer that differs ends with %v, the first with %v", err, c.peers[0].err)
+	}
+}
+
 func TestChooseSites(t *testing.T) {
 	for _, tt := range []struct{ ids, far, hosts, want string }{
 		{"a b c d", "x y z z", "h i j k", "x y z z"},

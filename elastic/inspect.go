@@ -81,7 +81,12 @@ type StatusPart struct {
 	// Bounded counts, by the ID of each peer, the steps in which this peer has seen its contribution scaled down;
 	// see Config.Robust.
 	Bounded map[string]uint64 `json:"bounded,omitempty"`
+
+	Rows *StatusRows `json:"rows,omitempty"` // nil: no gradient has travelled as rows; see Config.Sparse
 }
+
+// StatusRows counts the rows that have travelled in place of whole gradients.
+type StatusRows metrics.Rows
 
 // StatusLink is the speed of a link of the ring, as rank 0 has measured it to choose algorithms: the latency of
 // a message, and bytes per second for a large vector. There is none if the peers share memory.
@@ -257,7 +262,7 @@ func acknowledge(w http.ResponseWriter, status int) {
 
 // Alike returns the settings that all peers of a run must have in common.
 func Alike(c *Config) settings.Table {
-	return c.Settings().Only("transport", "tls", "codec", "local", "batch-policy", "order", "robust")
+	return c.Settings().Only("transport", "tls", "codec", "local", "batch-policy", "order", "robust", "sparse")
 }
 
 // inspect returns this peer's Status, without Uptime and Unkept.
@@ -277,7 +282,9 @@ func (g *Group) inspect() Status {
 	}
 	counted := g.monitor.Counted()
 	s.Retries, s.Missed, s.Observed = counted.Retries, counted.Missed, map[string]Number{}
-	s.Bounded = counted.Bounded
+	if s.Bounded = counted.Bounded; counted.Rows.Steps > 0 {
+		s.Rows = (*StatusRows)(&counted.Rows)
+	}
 	for name, v := range counted.Observed {
 		s.Observed[name] = Number(v)
 	}

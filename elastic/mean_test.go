@@ -236,3 +236,46 @@ func TestMeanThatIsNotFinite(t *testing.T) {
 		}
 	}
 }
+
+// Of a gradient that is mostly zero Mean sends the rest, also in the step that a death interrupts.
+func TestMeanByRows(t *testing.T) {
+	t.Parallel()
+	const length = 100003
+	c := newCluster(t, someSamples)
+	c.loop = func(ctx context.Context, g *Group, p *peer) error {
+		gradient := make([]float32, length)
+		for shard, err := range g.Shards(ctx, p.samples) {
+			if err != nil {
+				return err
+			}
+			if p.id == "p2-0" && shard.Step == 7 {
+				p.kill()
+				return errKilled
+			}
+			at := length - 1 - 1000*int(shard.Step%90)
+			gradient[at] += float32(len(shard.Samples))
+			err := Mean(ctx, g, gradient, func(mean []float32) error {
+				if others := slices.Concat(mean[:at], mean[at+1:]); mean[at] < 0.999 || mean[at] > 1.001 || slices.Max(others) != 0 {
+					t.Errorf("%s, step %d: means %v and up to %v of samples that say 1 and 0", p.id, shard.Step, mean[at], slices.Max(others))
+				}
+				return nil
+			})
+			if err != nil {
+				return err
+			}
+		}
+		if r := g.inspect().Rows; r == nil || r.Steps != g.Steps() || r.Of != length/16 || r.Width != 16 || r.Summed != 1 {
+			t.Errorf("%s: rows %+v after %d steps", p.id, r, g.Steps())
+		}
+		return nil
+	}
+	for range 3 {
+		c.start(3)
+	}
+	c.wait()
+	for _, p := range c.peers[:2] {
+		if p.err != nil || !p.g.Complete() {
+			t.Errorf("%s: %v, complete %t", p.id, p.err, p.g.Complete())
+		}
+	}
+}

@@ -43,7 +43,8 @@ type member struct {
 	retries     uint64          // steps that were reduced again
 	meanHash    func() uint64   // hashes what Mean has reduced; nil if the program does not call Mean
 	meanBound   *Bound          // of Mean, likewise
-	askedToJoin bool            // see askToJoin
+	meanRows    flatRows
+	askedToJoin bool // see askToJoin
 }
 
 // sync returns a generation whose peers all have the same state. It shares the

@@ -139,6 +139,7 @@ type mustMatch struct {
 	Samples Samples
 	Shares  string `json:",omitempty"` // Config.Shares; a newcomer takes those of the group
 	Robust  string `json:",omitempty"` // Config.Robust
+	Sparse  string `json:",omitempty"` // Config.Sparse
 }
 
 // resumeInfo is what a peer was started with, and what it found on disk.

@@ -65,7 +65,7 @@ func TestJoinRefused(t *testing.T) {
 			{"same ID", a.addr(), Config{ID: "a"}, `it has the ID "a" too`},
 			{"stranger", w.listenStranger(), Config{ID: "b"}, `it is not a ringrun peer: it said "220 mail`},
 			{"it hangs up", w.listenAnd(func(c net.Conn) { c.Read(make([]byte, 4)) }), Config{ID: "b"}, "it hung up without a word"},
-			{"another version", w.listenVersion(), Config{ID: "b"}, "it speaks version 4 and this program version 8"},
+			{"another version", w.listenVersion(), Config{ID: "b"}, "it speaks version 4 and this program version 9"},
 		} {
 			tt.cfg.Join = []string{tt.addr}
 			took, err := w.joinFails(tt.cfg)

@@ -238,7 +238,10 @@ func TestPlan(t *testing.T) {
 	if n := len(f.Table); n != 3 || f.Table[2].Algorithm != "shared" || f.Table[2].Efficiency < 0.9 {
 		t.Errorf("on one host: %+v", f.Table)
 	}
+	s.ringrun("plan", "-n", "4", "-params", "16M", "-rows", "10k", "-compute", "3ms", "-bandwidth", "1Gbit").ends(0,
+		`, which touches 10000 of 1000000 rows of 16; `, `^ +4 +2\d\.\dms `, `^limited by the rows: .*; 1 bucket, by rows$`)
 	for args, want := range map[string]string{
+		"plan -params 1M -tables 1M": `-tables and -row-length need -rows`, "plan -params 1M -compute 1s -n 1 -rows 1M": `1000000 touched rows, but`,
 		"plan": `-params: how many parameters`, "plan -params 1M": `-compute: what does a step`, "plan -params 1M -compute 1s": `-bandwidth: what do the links`,
 		"plan -params x": `"x" is not a number such as 25M`, "plan -params 1M -compute 1s -bandwidth 3": `"3": bits or bytes`,
 		"plan -params 1M -compute 1s -bandwidth 1Gbit -codec zstd": `codec "zstd"`, "plan -batch-policy x": `want constant, scale`,

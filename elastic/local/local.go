@@ -33,6 +33,7 @@
 //
 //	outer.go   the outer optimizer, for any tensors
 //	median.go  the median of the sites, in place of the mean
+//	rows.go    differences that are mostly zero travel as rows
 //	local.go   a Model connects it to a group, for weights in slices
 package local
 
@@ -72,6 +73,7 @@ func New(g *elastic.Group, weights [][]float32, opts ...Option) (*Model, error) 
 		return nil, err
 	}
 	o.SetBound(elastic.NewBound(g))
+	o.SetSummer(elastic.NewSummer(g), nil)
 	m := &Model{outer: o, group: g}
 	g.SetState(m)
 	g.SetCheck(elastic.Check{Reduced: o.Reduced, State: o.Sums})

@@ -11,6 +11,7 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/allreduce/compress"
+	"github.com/ringrun/ringrun/allreduce/sparse"
 	"github.com/ringrun/ringrun/elastic"
 )
 
@@ -25,6 +26,7 @@ type Outer struct {
 	carrier Carrier
 	bound   *elastic.Bound
 	median  median
+	rows    rows
 	tensors []tensor
 	length  int // of all tensors together
 
@@ -69,7 +71,7 @@ func NewOuter(c Carrier, tensors []Tensor, opts ...Option) (*Outer, error) {
 	if err != nil {
 		return nil, err
 	}
-	o := &Outer{rule: r, carrier: c, bound: new(elastic.Bound)}
+	o := &Outer{rule: r, carrier: c, bound: new(elastic.Bound), rows: rows{summer: new(sparse.Summer)}}
 	for _, t := range tensors {
 		w := t.Weights()
 		a := newGlobalWeights(w)
@@ -128,7 +130,7 @@ func (o *Outer) Reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weights
 	}
 	f := &o.inFlight
 	o.launch(len(f.parts))
-	if err := f.wait(ctx); err != nil {
+	if err := o.complete(ctx); err != nil {
 		return err
 	}
 	by, again := o.bound.Judge()
@@ -142,7 +144,7 @@ func (o *Outer) Reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weights
 	for _, p := range f.parts {
 		o.send(p, by)
 	}
-	return f.wait(ctx)
+	return o.complete(ctx)
 }
 
 // Took returns how long the all-reduces of the last round took, including the wait for slower peers, and how
@@ -156,6 +158,7 @@ func (o *Outer) begin(c *allreduce.Comm, w elastic.Weights) {
 	parts := o.rule.cut(o.length, o.carrier.Method() != nil) // the method may have changed
 	o.inFlight = inFlight{parts: parts, works: o.inFlight.works[:0], comm: c, whole: w.Whole, idle: w.Mine == 0}
 	o.began = time.Now()
+	o.rows.begin(o)
 	if w.Mine > 0 {
 		o.share = float32(w.Mine / w.Total)
 	}
@@ -230,11 +233,14 @@ func (o *Outer) send(p part, by float64) {
 	f := &o.inFlight
 	o.weigh(p, by*float64(o.share))
 	m := o.carrier.Method()
-	if m == nil {
+	switch {
+	case m != nil:
+		f.works = append(f.works, sumBy(m, f.comm, compress.Step{Number: o.rounds, By: 1, Whole: f.whole}, o.named()))
+	case o.rows.holds(len(f.works)):
+		f.works = append(f.works, func(context.Context) error { return nil }) // see complete
+	default:
 		f.works = append(f.works, f.comm.Start(allreduce.Of(o.sum[p.lo:p.hi]), allreduce.Sum).Wait)
-		return
 	}
-	f.works = append(f.works, sumBy(m, f.comm, compress.Step{Number: o.rounds, By: 1, Whole: f.whole}, o.named()))
 }
 
 // named returns o.sum as the tensors that a compression method takes.
@@ -273,6 +279,7 @@ func (o *Outer) Apply() {
 	})
 	o.rounds++
 	o.bound.Keep()
+	o.rows.summer.Keep()
 	o.inFlight.end()
 }
 

@@ -30,10 +30,14 @@
 // computation of the others. The other features of elastic and ringrun work, too: codecs, local steps
 // for slow links (ringrun -local 50), checkpoints, the audit.
 //
+// Of a gradient that is mostly zero, as an embedding's, only the other rows travel. With Rows and Touched
+// neither the Trainer nor the update spends any time on the rest.
+//
 // # Inside
 //
 //	loop.go   a Trainer, and what is attached to it
 //	pass.go   the loop: Shards, Ready and Step
+//	rows.go   Rows and Touched
 //	model.go  the attached slices, as package adapter sees them; that package does the reducing
 package loop
 
@@ -153,16 +157,16 @@ func (t *Trainer) Net() *Trainer {
 func (t *Trainer) Group() *elastic.Group { return t.group }
 
 // Param attaches weights and their gradient, before the first pass; all peers start with the weights
-// of one of them. The row-major shape is for codecs that compress matrices; the default is the shape
-// closest to a square. The name must be the same on all peers; if it is empty, the parameter is named
+// of one of them. The row-major shape is for Rows, and for codecs that compress matrices, whose default is
+// the shape closest to a square. The name must be the same on all peers; if it is empty, the parameter is named
 // after its index.
 func (t *Trainer) Param(name string, weights, gradient []float32, shape ...int) {
-	t.attach(param{name, shape, array.Array{F32: weights}, array.Array{F32: gradient}})
+	t.attach(param{name: name, shape: shape, weights: array.Array{F32: weights}, gradient: array.Array{F32: gradient}})
 }
 
 // Param64 is Param for float64.
 func (t *Trainer) Param64(name string, weights, gradient []float64, shape ...int) {
-	t.attach(param{name, shape, array.Array{F64: weights}, array.Array{F64: gradient}})
+	t.attach(param{name: name, shape: shape, weights: array.Array{F64: weights}, gradient: array.Array{F64: gradient}})
 }
 
 func (t *Trainer) attach(p param) {

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/allreduce/sparse/rowset"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
 	"github.com/ringrun/ringrun/elastic/loop/array"
@@ -40,6 +41,8 @@ type param struct {
 	name              string
 	shape             []int
 	weights, gradient array.Array
+	flat              bool       // the program has given no shape
+	touched           rowset.Set // see Trainer.Touched
 }
 
 // check validates the name, the slices and the shape.
@@ -75,17 +78,6 @@ func overlap(a, b array.Array) bool {
 	return from < other+uintptr(b.Len()*b.Size()) && other < from+uintptr(a.Len()*a.Size())
 }
 
-// scale multiplies the gradient by the weight of the pass.
-func (p *param) scale(by float64) {
-	switch by {
-	case 1:
-	case 0: // the mean over no samples may be NaN
-		p.gradient.Zero()
-	default:
-		adapter.Scale(p.gradient, by)
-	}
-}
-
 func (m *model) attach(p param) error {
 	if p.name == "" {
 		p.name = fmt.Sprint("weights ", len(m.params))
@@ -101,7 +93,7 @@ func (m *model) attach(p param) error {
 			return fmt.Errorf("loop: parameter %q shares memory with parameter %q: each needs weights and a gradient of its own", p.name, other.name)
 		}
 	}
-	if len(p.shape) == 0 {
+	if p.flat = len(p.shape) == 0; p.flat {
 		p.shape = shapeOf(p.weights.Len())
 	}
 	m.index[p.name] = len(m.params)
@@ -174,7 +166,7 @@ const meansWarning = "loop: gradients do not grow with the samples of a pass, so
 func (m *model) adapt(g adapter.Group, of *elastic.Group, cut func() bool) *adapter.Adapter {
 	c := adapter.Config{Who: "loop", Bad: ErrState, Changed: changed, Cut: cut, Flat: meansWarning, Of: of}
 	for _, p := range m.params {
-		c.Params = append(c.Params, adapter.Param{Name: p.name, Shape: slices.Clone(p.shape), Size: p.weights.Size()})
+		c.Params = append(c.Params, adapter.Param{Name: p.name, Shape: slices.Clone(p.shape), Size: p.weights.Size(), Flat: p.flat})
 	}
 	for _, a := range m.means {
 		c.Means = append(c.Means, a.Mean)
@@ -256,7 +248,7 @@ func (t *Trainer) Weights(name string, access func(use func(weights []float32)),
 	var common []float32
 	access(func(w []float32) { common = append(common, w...) })
 	n := len(t.model.params)
-	t.attach(param{name, shape, array.Array{F32: common}, array.New(4, len(common))})
+	t.attach(param{name: name, shape: shape, weights: array.Array{F32: common}, gradient: array.New(4, len(common))})
 	if len(t.model.params) > n {
 		t.model.learners = append(t.model.learners, learner{n, access})
 	}
@@ -283,7 +275,11 @@ func (m *model) diffLearners(count float64) error {
 		if err != nil {
 			return err
 		}
-		p.scale(count)
+		if count == 0 { // what a pass without samples has learned may be NaN
+			p.gradient.Zero()
+		} else if count != 1 {
+			adapter.Scale(p.gradient, count)
+		}
 	}
 	return nil
 }

@@ -205,8 +205,20 @@ func (t *Trainer) Ready(name string) {
 	case t.adapter.Times(i) > 0:
 		t.fail(fmt.Errorf("loop: Ready(%q) twice in a pass", name))
 	case t.err == nil:
-		t.model.params[i].scale(t.scale)
+		t.scaleGradient(i)
 		t.adapter.Ready(i)
+	}
+}
+
+// scaleGradient multiplies a complete gradient by the weight of the pass.
+func (t *Trainer) scaleGradient(i int) {
+	x := t.model.params[i].gradient
+	switch rows := t.adapter.Rows(i).OfPass(x); t.scale {
+	case 1:
+	case 0: // the mean over no samples may be NaN
+		rows.Zero(x.Bytes())
+	default:
+		rows.Scale(x.Bytes(), t.scale)
 	}
 }
 
@@ -224,7 +236,7 @@ func (t *Trainer) Step() bool {
 	}
 	for i := range t.model.params {
 		if t.adapter.Times(i) == 0 {
-			t.model.params[i].scale(t.scale)
+			t.scaleGradient(i)
 		}
 	}
 	t.model.scaleMeans(t.scale)

@@ -29,6 +29,20 @@ type Reading struct {
 
 	Bounded  map[string]uint64  // by the ID of a peer: steps in which its contribution was scaled down
 	Observed map[string]float64 // the latest values passed to Group.Observe
+	Rows     Rows
+}
+
+// Rows counts the rows that have travelled in place of whole gradients.
+type Rows struct {
+	Steps uint64 `json:"steps"` // in which any did
+	Total uint64 `json:"total"` // that this peer has sent in those
+
+	// Of the last of those steps.
+	Step   uint64 `json:"step"`   // its number, from 1
+	Sent   uint64 `json:"sent"`   // by this peer
+	Summed uint64 `json:"summed"` // different rows, from all peers
+	Of     uint64 `json:"of"`     // all rows of their tables
+	Width  uint64 `json:"width"`  // elements of these rows, on average
 }
 
 // A Histogram is cumulative: Counts maps each upper bound to the number of observations up to it.
@@ -85,6 +99,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	counter("samples_total", "Samples of all peers in the steps that this peer has committed.", r.Samples)
 	counter("sent_bytes_total", "Bytes that others have got from this peer, by links or shared memory.", r.Sent)
 	counter("received_bytes_total", "Bytes that this peer has got from others.", r.Received)
+	counter("sent_rows_total", "Rows that this peer has sent in place of whole gradients.", r.Rows.Total)
 	counter("views_total", "Views that this peer has been in.", r.Views)
 	counter("peers_joined_total", "Peers that have joined since.", r.Joined)
 	counter("peers_lost_total", "Peers that are gone and have not said that they leave.", r.Lost)

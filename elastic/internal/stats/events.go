@@ -16,6 +16,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/ringrun/ringrun/allreduce/sparse"
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/elastic/internal/recorder"
 	"github.com/ringrun/ringrun/elastic/metrics"
@@ -190,6 +191,19 @@ func (w *Stats) Bounded(id string, step uint64) int {
 	t.lastBounded[id] = step
 	t.Bounded[id]++
 	return int(t.Bounded[id])
+}
+
+// Rows counts the rows that have travelled in a step. With several models it is called for each.
+func (w *Stats) Rows(step uint64, n sparse.Counts) {
+	t := &w.eventCounts
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	r := &t.Rows
+	if r.Step != step {
+		*r = metrics.Rows{Steps: r.Steps + 1, Total: r.Total, Step: step}
+	}
+	r.Width = (r.Width*r.Of + uint64(n.Elements)) / (r.Of + uint64(n.Of))
+	r.Total, r.Sent, r.Summed, r.Of = r.Total+uint64(n.Sent), r.Sent+uint64(n.Sent), r.Summed+uint64(n.Summed), r.Of+uint64(n.Of)
 }
 
 // Counted returns the metrics for Prometheus, without the bytes of the current ring.

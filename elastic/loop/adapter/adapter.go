@@ -12,20 +12,20 @@
 //	gradient.go  the buffers in which the gradients of a step accumulate
 //	bucket.go    which gradients are all-reduced together
 //	reduce.go    the all-reduces
+//	rows.go      gradients in which most rows are zero
 //	trailer.go   the last all-reduce of a step: scalars, averages, the learning rate
 //	checks.go    detection of common mistakes in training loops
 //	bound.go     what a peer sends if its gradients are far larger than the others'
 //	rounds.go    local steps, in which peers average weights instead of gradients
 //	nets.go      several models that are updated alternately, as in a GAN
 //	param.go     the description of the model that peers compare before they train
+//	stats.go     how much communication the passes have hidden
 //	save.go      the saved state, for joining peers and checkpoints
 package adapter
 
 import (
 	"context"
-	"fmt"
 	"runtime"
-	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic"
@@ -116,14 +116,19 @@ type Rider interface {
 // New returns an Adapter for a model. It assumes that gradients become ready in the reverse order of
 // the parameters; see Arrange.
 func New(g Group, f Framework, c Config) *Adapter {
-	gs := &gradients{params: c.Params, each: make([]gradient, len(c.Params)), memory: g, framework: f}
+	gs := &gradients{params: c.Params, each: make([]gradient, len(c.Params)), memory: g, framework: f, warn: g.Warn}
+	for i, p := range c.Params {
+		gs.each[i].touched = newTouched(p)
+	}
 	r := &reducer{
 		gradients: gs, trailer: newTrailer(c.Params, c.Means), planner: planner{Buckets: c.Buckets}, bound: elastic.NewBound(c.Of),
-		warn: g.Warn, changed: c.Changed, largest: c.Largest, near: c.Apart && runtime.GOMAXPROCS(0) == 1,
+		summer: elastic.NewSummer(c.Of), steps: func() uint64 { return 0 },
+		changed: c.Changed, largest: c.Largest, near: c.Apart && runtime.GOMAXPROCS(0) == 1,
 	}
 	a := &Adapter{Config: c, group: g, framework: f, gradients: gs, reducer: r}
 	a.rounds.adapter = a
 	if c.Of != nil {
+		r.steps = c.Of.Steps
 		r.trailer.tuning.eldest = func() bool { return elastic.Eldest(c.Of) }
 	}
 	if a.rounds.group, _ = g.(roundGroup); a.rounds.group != nil {
@@ -136,7 +141,7 @@ func New(g Group, f Framework, c Config) *Adapter {
 
 // Join moves an Adapter to another group, before its first pass.
 func (a *Adapter) Join(g Group) {
-	a.group, a.gradients.memory, a.reducer.warn = g, g, g.Warn
+	a.group, a.gradients.memory, a.gradients.warn = g, g, g.Warn
 	a.rounds.group, _ = g.(roundGroup)
 }
 
@@ -367,57 +372,4 @@ func Join(ctx context.Context, cfg elastic.Config) (inside context.Context, g *e
 		loop <- err
 		return <-ended
 	}, nil
-}
-
-// Stats reports how well this peer has overlapped communication with computation since it started.
-type Stats struct {
-	Steps uint64 // committed
-
-	// Counts of tensor gradients in those steps. Early ones were sent during the backward pass. Held
-	// ones were ready during the pass, but sent after it: there was no ring yet, the pass was run twice,
-	// or peers share memory and one has a single processor. Late ones were not known to be ready before
-	// the end of the pass, as with Gorgonia without the option VM. Gradients of scalars are sent with
-	// the averages, and are not counted.
-	Early, Held, Late uint64
-	Redone            uint64 // steps that were reduced twice: a pass was run twice, or the loop has changed gradients
-
-	Bytes   uint64 // of gradients that were reduced over more than one peer
-	Buckets int    // the current number of buckets
-
-	// Comm is the time for which all-reduces were in flight, including waits for slower peers.
-	// Exposed is the part of Comm after the end of the pass, which no computation overlapped.
-	Comm, Exposed time.Duration
-
-	// Hint is a line of code that would make the program faster, or empty.
-	Hint string
-}
-
-// Hidden returns the communication time that overlapped with passes.
-func (s Stats) Hidden() time.Duration { return s.Comm - s.Exposed }
-
-// String formats the statistics on one line.
-func (s Stats) String() string {
-	share := 0.0
-	if s.Comm > 0 {
-		share = 100 * float64(s.Hidden()) / float64(s.Comm)
-	}
-	per := time.Duration(max(s.Steps, 1))
-	line := fmt.Sprintf("%d steps: gradients %d early, %d held, %d late, %d redone; %d buckets; a step communicates %v, %v of it exposed (%.0f%% hidden)",
-		s.Steps, s.Early, s.Held, s.Late, s.Redone, s.Buckets,
-		(s.Comm / per).Round(time.Microsecond), (s.Exposed / per).Round(time.Microsecond), share)
-	if s.Hint != "" {
-		line += "; faster with " + s.Hint
-	}
-	return line
-}
-
-// add counts a step that was committed.
-func (s *Stats) add(step Stats, peers, bytes int) {
-	s.Steps++
-	s.Early += step.Early
-	s.Held += step.Held
-	s.Late += step.Late
-	if peers > 1 {
-		s.Bytes += uint64(bytes)
-	}
 }

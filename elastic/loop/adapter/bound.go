@@ -32,7 +32,9 @@ func (s *scaled) of(x float64) float64 {
 // squaredNorm returns that of all gradients together. It is valid after collect.
 func (gs *gradients) squaredNorm() (sum float64) {
 	for i := range gs.each {
-		sum += allreduce.SquaredNorm(vectorOf(gs.sumOf(&gs.each[i])))
+		for part := range gs.elements(i) {
+			sum += allreduce.SquaredNorm(vectorOf(part))
+		}
 	}
 	return sum
 }

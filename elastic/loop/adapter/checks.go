@@ -50,8 +50,10 @@ func (a *Adapter) checkOwn() (err error) {
 func (a *Adapter) ownNotFinite() string {
 	gs := a.gradients
 	for i := range gs.each {
-		if !a.reducer.isFinite(gs.sumOf(&gs.each[i])) {
-			return fmt.Sprintf("the gradient of %q", gs.params[i].Name)
+		for part := range gs.elements(i) {
+			if !a.reducer.isFinite(part) {
+				return fmt.Sprintf("the gradient of %q", gs.params[i].Name)
+			}
 		}
 	}
 	return ""
@@ -60,9 +62,15 @@ func (a *Adapter) ownNotFinite() string {
 // finite reports whether all means are finite.
 func (r *reducer) finite() bool {
 	gs := r.gradients
-	for _, p := range gs.slots {
-		if !r.isFinite(gs.means().at(p)) {
-			return false
+	for k, b := range gs.buckets {
+		for i, p := range b.parts {
+			mean := gs.means().at(p)
+			if r.byRows(k) {
+				mean = array.Over(gs.vectors[k].Tables[i].Sum.Values, p.size)
+			}
+			if !r.isFinite(mean) {
+				return false
+			}
 		}
 	}
 	return array.Array{F64: r.trailer.values[:len(r.trailer.scalars)]}.Finite()
@@ -203,14 +211,17 @@ func (r *reducer) recheck() {
 	if f.comm == nil || f.redo || r.changed == nil {
 		return
 	}
-	for _, b := range gs.buckets[:f.marked] {
+	for k, b := range gs.buckets[:f.marked] {
+		if f.held[k] {
+			continue
+		}
 		for _, p := range b.parts {
 			g := &gs.each[p.param]
 			if r.sample(gs.sent(g), g.sent.largest) == g.sent.hash {
 				continue
 			}
 			f.redo, r.twice = !f.atOnce, true
-			r.warn(r.changed(gs.params[p.param].Name))
+			gs.warn(r.changed(gs.params[p.param].Name))
 			return
 		}
 	}

@@ -2,8 +2,8 @@ package adapter
 
 import (
 	"slices"
-	"unsafe"
 
+	"github.com/ringrun/ringrun/allreduce/sparse"
 	"github.com/ringrun/ringrun/elastic/loop/array"
 )
 
@@ -16,6 +16,7 @@ type gradients struct {
 	framework Framework
 	each      []gradient // one per parameter
 	passes    int        // that have been collected in this step
+	warn      func(string)
 
 	memory  allocator
 	slots   []slot   // of the tensors' gradients, in the order in which they become ready
@@ -23,6 +24,7 @@ type gradients struct {
 	arenas  [2]arena // nil until they are needed
 	local   int      // index of the arena that holds this peer's own gradients
 	buckets []bucket
+	vectors []*sparse.Vector // by bucket
 	scaled  scaled
 }
 
@@ -40,6 +42,8 @@ type gradient struct {
 	sum    array.Array
 	passes int // number of passes in sum
 
+	touched touched
+
 	// For tensors, not for scalars.
 	slot   slot
 	bucket int
@@ -55,9 +59,10 @@ func (g *gradient) placed() bool { return g.home || g.bound && g.ready > 0 }
 
 // cut makes the buckets of a plan.
 func (gs *gradients) cut(p plan) {
-	gs.buckets = p.cut(gs.slots)
+	gs.buckets, gs.vectors = p.cut(gs.slots), nil
 	nameBuckets(gs.buckets, gs.params)
 	for k, bucket := range gs.buckets {
+		gs.vectors = append(gs.vectors, gs.vector(bucket))
 		for _, p := range bucket.parts {
 			gs.each[p.param].bucket, gs.each[p.param].slot = k, p
 		}
@@ -84,7 +89,8 @@ func (gs *gradients) swap() { gs.local = 1 - gs.local }
 // unbind undoes Adapter.Homes.
 func (gs *gradients) unbind() {
 	for i := range gs.each {
-		gs.each[i].bound, gs.each[i].grad = false, array.Array{}
+		g := &gs.each[i]
+		g.bound, g.grad, g.touched.clean = false, array.Array{}, false
 	}
 }
 
@@ -138,6 +144,7 @@ func (gs *gradients) collect(more bool) error {
 		}
 		g := &gs.each[i]
 		g.grad, g.home, g.early = a, home, false
+		gs.collectRows(i, more)
 		if !home && (more || g.passes > 0) {
 			g.accumulate(a)
 		}
@@ -150,11 +157,17 @@ func (g *gradient) accumulate(a array.Array) {
 	if g.sum.Len() == 0 {
 		g.sum = array.New(a.Size(), a.Len())
 	}
-	if g.passes == 0 {
-		g.sum.CopyFrom(a)
+	t := &g.touched
+	if g.passes > 0 {
+		t.pass.Add(g.sum.Bytes(), a.Bytes())
 	} else {
-		Add(g.sum, a)
+		if !t.pass.Full() {
+			t.sum.Zero(g.sum.Bytes())
+		}
+		t.sum.Clear()
+		t.pass.Copy(g.sum.Bytes(), a.Bytes())
 	}
+	t.sum.Include(&t.pass)
 	g.passes++
 }
 
@@ -162,32 +175,49 @@ func (g *gradient) accumulate(a array.Array) {
 // collect, because two parameters may share one gradient.
 func (gs *gradients) zeroForNextPass() {
 	for i := range gs.each {
-		if g := &gs.each[i]; !g.home {
-			g.grad.Zero()
+		g := &gs.each[i]
+		if !g.home {
+			g.touched.pass.Zero(g.grad.Bytes())
 		}
+		g.touched.endPass()
 	}
 	gs.passes++
 }
 
-// deliver makes the means the framework's gradients. A peer that is alone has reduced nothing: it
-// divides its own sums by total, the weight of its passes.
-func (gs *gradients) deliver(alone bool, total float64) {
+// deliver makes the means of a bucket the framework's gradients.
+func (gs *gradients) deliver(b bucket) {
+	for _, p := range b.parts {
+		g := &gs.each[p.param]
+		if g.touched.step.Fill(); g.home {
+			gs.framework.Show(p.param, 1-gs.local)
+		} else {
+			g.grad.CopyFrom(gs.means().at(p))
+		}
+	}
+}
+
+// deliverOwn is deliver for a peer that has reduced nothing: it divides its own sums by total, the weight of its
+// passes. Two parameters may share one gradient, unless its rows were named, so that is not divided in place.
+func (gs *gradients) deliverOwn(total float64) {
 	for _, p := range gs.slots {
-		switch g := &gs.each[p.param]; {
-		case !alone:
-		case !g.home:
+		g := &gs.each[p.param]
+		rows := &g.touched.step
+		if !g.home && !g.touched.told {
 			gs.allocate()
 			scale(gs.means().at(p), gs.sumOf(g), 1/total)
-		case total != 1:
-			scale(gs.sumOf(g), gs.sumOf(g), 1/total)
+			continue
+		}
+		if !g.home {
+			rows.Copy(g.grad.Bytes(), gs.sumOf(g).Bytes())
+		}
+		if total != 1 {
+			rows.Scale(g.grad.Bytes(), 1/total)
 		}
 	}
 	for _, p := range gs.slots {
-		switch g := &gs.each[p.param]; {
-		case !g.home:
+		if g := &gs.each[p.param]; !g.home && !g.touched.told {
+			g.touched.step.Fill()
 			g.grad.CopyFrom(gs.means().at(p))
-		case !alone:
-			gs.framework.Show(p.param, 1-gs.local)
 		}
 	}
 }
@@ -197,13 +227,18 @@ func (gs *gradients) deliver(alone bool, total float64) {
 func (gs *gradients) finish(zeroed bool) {
 	for i := range gs.each {
 		g := &gs.each[i]
+		t := &g.touched
+		if !t.told || g.bound && !g.home {
+			t.step.Fill()
+		}
 		if g.bound && !(g.home && zeroed) {
-			gs.own().at(g.slot).Zero()
+			t.step.Zero(gs.own().at(g.slot).Bytes())
 		}
 		if !g.home {
-			g.grad.Zero()
+			t.step.Zero(g.grad.Bytes())
 		}
 		g.passes, g.home, g.early = 0, false, false
+		t.endStep()
 	}
 	gs.passes, gs.scaled.is = 0, false
 }
@@ -212,6 +247,7 @@ func (gs *gradients) finish(zeroed bool) {
 func (gs *gradients) drop() {
 	for i := range gs.each {
 		g := &gs.each[i]
+		g.touched.endStep()
 		if g.passes, g.early = 0, false; g.bound {
 			gs.own().at(g.slot).Zero()
 		} else if a, _, err := gs.framework.Gradient(i); err == nil {
@@ -245,13 +281,7 @@ type slot struct {
 func (s slot) bytes() int { return s.len * s.size }
 
 // array returns n elements of size bytes each, starting at byte offset off.
-func (a arena) array(size, off, n int) array.Array {
-	at := unsafe.Pointer(&a[off])
-	if size == 4 {
-		return array.Array{F32: unsafe.Slice((*float32)(at), n)}
-	}
-	return array.Array{F64: unsafe.Slice((*float64)(at), n)}
-}
+func (a arena) array(size, off, n int) array.Array { return array.Over(a[off:off+n*size], size) }
 
 func (a arena) at(s slot) array.Array { return a.array(s.size, s.off, s.len) }
 

@@ -20,6 +20,7 @@ type Param struct {
 	Shape    []int // empty for a scalar
 	Size     int   // bytes of an element: 4, a float32, or 8
 	ColMajor bool  // column-major layout
+	Flat     bool  // the shape is made up, and says nothing about rows
 }
 
 // Len returns the number of elements.

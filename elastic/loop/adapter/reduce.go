@@ -8,6 +8,7 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/allreduce/compress"
+	"github.com/ringrun/ringrun/allreduce/sparse"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/loop/array"
 )
@@ -21,10 +22,11 @@ type reducer struct {
 	trailer   trailer
 	planner   planner
 	bound     *elastic.Bound
+	summer    *sparse.Summer
+	steps     func() uint64                                   // Group.Steps
 	early     func() (*allreduce.Comm, elastic.Weights, bool) // Group.Early
-	warn      func(string)
-	changed   func(param string) string // see Config
-	largest   func(array.Array) int     // likewise
+	changed   func(param string) string                       // see Config
+	largest   func(array.Array) int                           // likewise
 
 	inFlight inFlight
 	missing  []int            // for each bucket, how many gradients are not ready yet
@@ -45,15 +47,24 @@ type reducer struct {
 type inFlight struct {
 	comm    *allreduce.Comm // nil: none
 	weights elastic.Weights
-	works   []*allreduce.Work // of the first buckets, in order; then the trailer
+	works   []*allreduce.Work // of the first buckets that are not held, in order; then the trailer and the others
 	began   []time.Time       // of each work
+	next    int               // number of buckets that were started, or passed over because they are held
 	marked  int               // number of buckets that are ready and have fingerprints
 	redo    bool              // gradients have changed since they were sent
 	atOnce  bool              // nothing starts before the end of the pass: see reduceAtOnce
+
+	// See rows.go.
+	counts    bool      // buckets may travel as rows
+	held      []bool    // by bucket: it waits for the count of its rows
+	rowsEnded time.Time // when the sum by rows did, if there was one
 }
 
 // mayStart reports whether buckets may be started.
 func (f *inFlight) mayStart() bool { return f.comm != nil && !f.redo && !f.atOnce && f.comm.Size() > 1 }
+
+// started reports whether bucket k was started before the end of the pass.
+func (f *inFlight) started(k int) bool { return k < f.next && !f.held[k] }
 
 // start starts an all-reduce that sets x to the sum of from over all peers, times by.
 func (f *inFlight) start(x, from allreduce.Vector, by float64) {
@@ -125,7 +136,7 @@ func (r *reducer) ready(g *gradient) {
 	}
 	if g.ready++; g.ready > 1 {
 		r.twice = true
-		r.inFlight.redo = r.inFlight.redo || r.inFlight.comm != nil && g.bucket < len(r.inFlight.works)
+		r.inFlight.redo = r.inFlight.redo || r.inFlight.comm != nil && r.inFlight.started(g.bucket)
 		return
 	}
 	if !g.bound {
@@ -138,9 +149,11 @@ func (r *reducer) ready(g *gradient) {
 	r.missing[g.bucket]--
 	for f := &r.inFlight; (f.mayStart() || r.watches()) && f.marked < len(r.missing) && r.missing[f.marked] == 0; f.marked++ {
 		if !f.atOnce {
-			r.launch(f.marked)
+			r.launchUpTo(f.marked + 1)
 		}
-		r.takeFingerprints(r.gradients.buckets[f.marked])
+		if !f.held[f.marked] {
+			r.takeFingerprints(r.gradients.buckets[f.marked])
+		}
 	}
 }
 
@@ -148,9 +161,20 @@ func (r *reducer) ready(g *gradient) {
 // are discarded.
 func (r *reducer) begin(c *allreduce.Comm, w elastic.Weights) {
 	_ = r.inFlight.wait(context.Background()) // their errors do not matter
-	r.inFlight = inFlight{comm: c, weights: w, works: r.inFlight.works[:0], began: r.inFlight.began[:0], atOnce: c.AtOnce() || r.method() != nil}
+	r.inFlight = inFlight{comm: c, weights: w, works: r.inFlight.works[:0], began: r.inFlight.began[:0], held: r.inFlight.held[:0]}
+	r.inFlight.atOnce = c.AtOnce() || r.method() != nil
 	if p := &r.planner; c != p.measured && p.now != p.plan() {
 		r.cut(p.plan())
+	}
+	r.hold()
+}
+
+// launchUpTo starts the first n buckets, unless they have started or are held.
+func (r *reducer) launchUpTo(n int) {
+	for f := &r.inFlight; f.next < n; f.next++ {
+		if !f.held[f.next] {
+			r.launch(f.next)
+		}
 	}
 }
 
@@ -185,6 +209,7 @@ func (r *reducer) reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weigh
 		r.begin(c, w)
 	}
 	gs := r.gradients
+	r.look()
 	gs.scale(r.bound.Measure(c, w, gs.squaredNorm))
 	if c.Size() == 1 && r.method() == nil {
 		return nil // see deliver
@@ -215,29 +240,33 @@ func (r *reducer) sum(ctx context.Context, from time.Time) error {
 		return r.reduceAtOnce(ctx)
 	}
 	if !r.inFlight.redo {
-		for k := len(r.inFlight.works); k < len(r.gradients.buckets); k++ {
-			r.launch(k)
-		}
+		r.launchUpTo(len(r.gradients.buckets))
 	}
 	return r.complete(ctx, from)
 }
 
-// complete starts the trailer and waits for all all-reduces. If any peer has set the redo flag, all
-// peers reduce the buckets once more. That peer may not have started every bucket; it first starts the
+// complete starts the trailer, sums the held buckets, and waits for all. If any peer has set the redo flag, all
+// peers reduce the other buckets once more. That peer may not have started every bucket; it first starts the
 // missing ones with arbitrary content, because the other peers wait for them.
 func (r *reducer) complete(ctx context.Context, from time.Time) error {
 	f, gs := &r.inFlight, r.gradients
-	for k := len(f.works); k < len(gs.buckets); k++ {
-		v := vectorOf(gs.means().bucket(gs.buckets[k]))
-		f.start(v, v, 1/f.weights.Total)
+	for k := f.next; k < len(gs.buckets); k++ {
+		if v := vectorOf(gs.means().bucket(gs.buckets[k])); !f.held[k] {
+			f.start(v, v, 1/f.weights.Total)
+		}
 	}
 	r.trailer.pack(gs, f.weights, f.redo)
 	began := time.Now()
 	for _, w := range allreduce.StartWith(f.comm.With(nil), r.trailer.into(), r.bound.Norms()) { // without a codec, which would round it
 		f.began, f.works = append(f.began, began), append(f.works, w)
 	}
-	err := f.wait(ctx)
-	if err == nil {
+	err := r.sumRows(ctx)
+	for k := range gs.buckets {
+		if err == nil && f.held[k] && !r.byRows(k) {
+			r.launch(k)
+		}
+	}
+	if err = cmp.Or(err, f.wait(ctx)); err == nil {
 		r.stats.addTimes(f, from)
 	}
 	if err != nil || !r.trailer.redo() {
@@ -245,9 +274,7 @@ func (r *reducer) complete(ctx context.Context, from time.Time) error {
 	}
 	r.stats.Redone++
 	r.begin(f.comm, f.weights)
-	for k := range gs.buckets {
-		r.launch(k)
-	}
+	r.launchUpTo(len(gs.buckets))
 	return f.wait(ctx)
 }
 
@@ -255,10 +282,15 @@ func (r *reducer) complete(ctx context.Context, from time.Time) error {
 // and have few processors, where starting early would only slow down the pass.
 func (r *reducer) reduceAtOnce(ctx context.Context) error {
 	from, gs, w := time.Now(), r.gradients, r.inFlight.weights
+	if err := r.sumRows(ctx); err != nil {
+		return err
+	}
 	r.inputs = r.inputs[:0]
-	for _, bucket := range gs.buckets {
+	for k, bucket := range gs.buckets {
 		own := gs.own()
 		switch {
+		case r.byRows(k):
+			continue
 		case w.Mine == 0:
 			own.bucket(bucket).Zero()
 		case gs.scaled.is:
@@ -273,10 +305,9 @@ func (r *reducer) reduceAtOnce(ctx context.Context) error {
 		r.inputs = append(r.inputs, allreduce.Into{To: vectorOf(gs.means().bucket(bucket)), From: vectorOf(own.bucket(bucket)), By: 1 / w.Total})
 	}
 	r.trailer.pack(gs, w, false)
-	r.inputs = append(append(r.inputs, r.trailer.into()), r.bound.Norms()...)
 	comm, coded := r.inFlight.comm, len(r.inputs)
-	if r.lossy() {
-		coded = len(gs.buckets)
+	if r.inputs = append(append(r.inputs, r.trailer.into()), r.bound.Norms()...); !r.lossy() {
+		coded = len(r.inputs)
 	}
 	err := r.nearPass(func() error {
 		err := comm.SumEach(ctx, r.inputs[:coded])
@@ -314,14 +345,23 @@ func (r *reducer) nearPass(f func() error) (err error) {
 func (r *reducer) deliver() {
 	alone, w := r.inFlight.comm.Size() == 1, r.inFlight.weights
 	reduced := !alone || r.method() != nil
+	gs := r.gradients
 	if !reduced {
-		r.trailer.pack(r.gradients, w, false)
+		r.trailer.pack(gs, w, false)
+		gs.deliverOwn(w.Total)
 	}
-	r.gradients.deliver(!reduced, w.Total)
+	for k, b := range gs.buckets {
+		if r.byRows(k) {
+			gs.deliverRows(b, gs.vectors[k])
+		} else if reduced {
+			gs.deliver(b)
+		}
+	}
 	if alone && reduced { // with several peers Adapter.step does it
-		r.gradients.swap()
+		gs.swap()
 	}
-	r.trailer.deliver(r.gradients)
+	r.trailer.deliver(gs)
+	r.summer.Keep()
 }
 
 // reduced returns the hashes of the means, for the group to compare. A peer that is
@@ -331,8 +371,8 @@ func (r *reducer) reduced() []elastic.Sum {
 		return nil
 	}
 	r.sums = r.sums[:0]
-	for _, b := range r.gradients.buckets {
-		r.sums = append(r.sums, elastic.Sum{Part: b.name, Hash: vectorOf(r.gradients.means().bucket(b)).Hash()})
+	for k, b := range r.gradients.buckets {
+		r.sums = append(r.sums, elastic.Sum{Part: b.name, Hash: r.hash(k)})
 	}
 	r.sums = append(r.sums, elastic.Sum{Part: "averages and scalars", Hash: allreduce.Of(r.trailer.values).Hash()})
 	return r.sums
@@ -393,12 +433,14 @@ func (r *reducer) compress(ctx context.Context, m compress.Method) error {
 }
 
 // tensors returns this peer's float32 gradients, with the buffers for their means. For each float64
-// gradient it calls rest.
+// gradient it calls rest. It leaves out those that were summed by rows.
 func (r *reducer) tensors(rest func(to, own array.Array)) (all []compress.Tensor) {
 	gs := r.gradients
 	for _, p := range gs.slots {
 		own, to := gs.own().at(p), gs.means().at(p)
 		switch {
+		case r.byRows(gs.each[p.param].bucket):
+			continue
 		case r.inFlight.weights.Mine == 0:
 			own.Zero()
 		case gs.scaled.is:
@@ -432,45 +474,4 @@ func (r *reducer) lossy() bool {
 
 func stepOf(number uint64, w elastic.Weights) compress.Step {
 	return compress.Step{Number: number, By: 1 / w.Total, Whole: w.Whole}
-}
-
-// addExposed adds the time of communication after the pass.
-func (s *Stats) addExposed(took time.Duration) { s.Comm, s.Exposed = s.Comm+took, s.Exposed+took }
-
-// addTimes adds the time for which all-reduces ran, counting overlaps once. Time after from, the end
-// of the pass, counts as exposed.
-func (s *Stats) addTimes(f *inFlight, from time.Time) {
-	var until time.Time
-	for i, w := range f.works {
-		began, ended := f.began[i], w.Ended()
-		if began.Before(until) {
-			began = until
-		}
-		if !ended.After(began) {
-			continue
-		}
-		s.Comm += ended.Sub(began)
-		if began.Before(from) {
-			began = from
-		}
-		s.Exposed += max(0, ended.Sub(began))
-		until = ended
-	}
-}
-
-// countGradients counts the step's gradients as early, held or late, before the remaining buckets start.
-func (r *reducer) countGradients() {
-	r.counted = Stats{}
-	for _, p := range r.gradients.slots {
-		switch g := &r.gradients.each[p.param]; {
-		case g.ready == 0:
-			r.counted.Late++
-		case r.inFlight.comm == nil, r.inFlight.redo:
-			r.counted.Held++
-		case r.inFlight.comm.Size() == 1, g.bucket < len(r.inFlight.works):
-			r.counted.Early++
-		default:
-			r.counted.Held++
-		}
-	}
 }

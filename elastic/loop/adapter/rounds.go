@@ -82,8 +82,9 @@ func (l *rounds) begin() error {
 	if _, err := a.weights(len(a.Params)); err != nil {
 		return err
 	}
-	tensors := make([]local.Tensor, len(a.Params))
+	tensors, widths := make([]local.Tensor, len(a.Params)), make([]int, len(a.Params))
 	for i, p := range a.Params {
+		_, widths[i], _ = a.gradients.each[i].touched.step.Shape()
 		tensors[i] = local.Tensor{Name: p.Name, Shape: p.tensor(array.Array{}, array.Array{}).Shape, Weights: func() allreduce.Vector {
 			w, _ := a.framework.Weights(i) // step has checked for an error
 			return vectorOf(w)
@@ -94,6 +95,7 @@ func (l *rounds) begin() error {
 		return err
 	}
 	outer.SetBound(a.reducer.bound)
+	outer.SetSummer(a.reducer.summer, widths)
 	l.sums = make([]float64, len(a.reducer.trailer.metrics))
 	l.means = make([]float64, len(l.sums))
 	l.outer = outer
@@ -232,7 +234,7 @@ func (l *rounds) step(weight float64, zeroes bool, update func() error) (err err
 		if err := a.checkOwn(); err != nil {
 			return err
 		}
-		gs.deliver(true, weight)
+		gs.deliverOwn(weight)
 		r.trailer.deliverOwn(gs, weight)
 		err = a.guardedUpdate(update)
 		used = err == nil

@@ -53,6 +53,24 @@ func (a Array) Backing() any {
 	return a.F32
 }
 
+// Bytes returns the memory of the elements.
+func (a Array) Bytes() []byte {
+	at := unsafe.Pointer(unsafe.SliceData(a.F32))
+	if a.F64 != nil {
+		at = unsafe.Pointer(unsafe.SliceData(a.F64))
+	}
+	return unsafe.Slice((*byte)(at), a.Len()*a.Size())
+}
+
+// Over is the inverse of Bytes, for elements of size bytes.
+func Over(b []byte, size int) Array {
+	at := unsafe.Pointer(unsafe.SliceData(b))
+	if size == 4 {
+		return Array{F32: unsafe.Slice((*float32)(at), len(b)/4)}
+	}
+	return Array{F64: unsafe.Slice((*float64)(at), len(b)/8)}
+}
+
 // At returns element i, whatever the type.
 func (a Array) At(i int) float64 {
 	if a.F64 != nil {

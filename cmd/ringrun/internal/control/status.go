@@ -125,7 +125,30 @@ func remarks(answers []runs.Answer) (all []string) {
 			all = append(all, fmt.Sprintf("%s that %s printed are missing in %s on host %s: %s", console.Size(u.Bytes), a.ID, u.File, a.Host, u.Error))
 		}
 	}
-	return append(all, routes(answers)...)
+	return slices.Concat(all, sparseRows(answers), routes(answers))
+}
+
+// sparseRows returns a remark on the rows that have travelled in place of whole gradients, if any have.
+func sparseRows(answers []runs.Answer) []string {
+	var last elastic.StatusRows
+	var total, peers, sent, steps uint64
+	for _, a := range answers {
+		if r := a.Rows; a.Err == nil && r != nil {
+			total, peers, sent = total+r.Total, peers+1, sent+r.Sent
+			if r.Step > last.Step {
+				last, steps = *r, a.Steps
+			}
+		}
+	}
+	if peers == 0 {
+		return nil
+	}
+	when := "in the last step"
+	if last.Step < steps {
+		when = fmt.Sprintf("last in step %d", last.Step)
+	}
+	return []string{fmt.Sprintf("gradients travelled as rows %s: %d of %d (%.3g %%), %d from a peer on average; these peers have sent %d in all",
+		when, last.Summed, last.Of, 100*float64(last.Summed)/float64(last.Of), sent/peers, total)}
 }
 
 // describeSplit describes how the workers are divided among views. It returns "" if all are in one.
