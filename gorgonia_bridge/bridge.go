@@ -28,6 +28,7 @@
 //	hook.go      notifies the Adapter when the tape machine has completed a gradient
 //	gradient.go  the Adapter reads and writes Gorgonia's gradients
 //	step.go      solver.Step lets the Adapter commit the step, and the inner solver apply the means
+//	rows.go      the rows of embeddings that a step has touched
 //	inner.go     that solver, and its learning rate
 //	state.go     the saved state, for joining peers and checkpoints
 //	norms.go     running statistics of batch norm

@@ -25,6 +25,8 @@ type gradients struct {
 	homes   [][2]*tensor.Dense    // of each parameter; nil without VM
 	tensors map[*tensor.Dense]int // the parameter index of each home
 	engine  tensor.Engine         // the hook's engine
+
+	onlySolver bool // see TakesRows
 }
 
 // Weights returns the current memory of parameter i.

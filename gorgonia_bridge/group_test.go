@@ -47,6 +47,7 @@ type cluster struct {
 	heard   func(e event) // what the first peer reports, if not nil
 	verify  int           // steps from one look at the parameters to the next; see elastic.Config
 	codec   string        // likewise
+	sparse  string        // likewise
 	logger  *zap.Logger   // likewise
 }
 
@@ -71,6 +72,7 @@ func (c *cluster) run(i, size int, train func(i int, ctx context.Context, g *ela
 	cfg := elastic.Config{
 		Membership: membership.Config{ID: fmt.Sprintf("p%d", i), Run: c.t.Name(), Secret: []byte("a secret of the test")},
 		Size:       size, VerifyEvery: c.verify, Codec: c.codec, Logger: c.logger,
+		Between: elastic.Between{Sparse: c.sparse},
 		Dealing: elastic.Dealing{Shares: "even"}, // however busy the machine is
 		Silence: 20 * time.Second,                // nobody is lost because the machine is busy
 	}

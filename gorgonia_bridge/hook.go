@@ -25,6 +25,7 @@ type hook struct {
 	adapter   *adapter.Adapter
 	engine    *engine
 
+	sparse   map[int]sparseGradient // by parameter: what a machine has computed last, if it knows the rows
 	modes    modes
 	err      error                       // why machines cannot be used
 	machines int                         // number of machines created with VM
@@ -34,7 +35,7 @@ type hook struct {
 }
 
 func newHook(gs *gradients) *hook {
-	h := &hook{gradients: gs, adapter: gs.adapter}
+	h := &hook{gradients: gs, adapter: gs.adapter, sparse: make(map[int]sparseGradient)}
 	h.engine = &engine{hook: h}
 	gs.engine = h.engine
 	return h
@@ -116,6 +117,7 @@ func (e *engine) AddScalar(x tensor.Tensor, y interface{}, left bool, opts ...te
 		if i, ok := e.hook.find(d); ok {
 			e.hook.Lock()
 			defer e.hook.Unlock()
+			e.hook.adapter.Rows(i).TouchAll()
 			e.hook.adapter.Ready(i)
 		}
 	}
@@ -146,9 +148,11 @@ func (h *hook) addGradient(i int, d *tensor.Dense, y tensor.Tensor, opts []tenso
 			err = fmt.Errorf("bridge: gradient of %q: %v", gs.params[i].name, r)
 		}
 	}()
-	own := h.adapter.Home(i)
+	own, rows := h.adapter.Home(i), h.touch(i, y)
 	switch v, ok := addend(y, gs.params[i]); {
 	case y == tensor.Tensor(d): // already written in place: see placeOf
+	case ok && rows != nil:
+		rows.Add(own.Bytes(), v.Bytes())
 	case !ok:
 		if _, err := h.engine.Engine.Add(d, y, opts...); err != nil {
 			return nil, err
@@ -180,7 +184,7 @@ func (h *hook) refit() {
 		return
 	}
 	if m := h.unfitted.Swap(nil); m != nil && computesWith(*m, h.engine) {
-		h.refitErr = blas.Refit(*m, h.placeOf)
+		h.refitErr = blas.RefitRows(*m, h.placeOf, h.rowsOf)
 	}
 }
 

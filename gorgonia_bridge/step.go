@@ -58,14 +58,22 @@ func (s *solver) Step(model []gorgonia.ValueGrad) error {
 	if err := b.model.check(model); err != nil {
 		return err
 	}
+	_, fast := b.inner.stepper.(ours.Stepper)
+	byRows := fast && b.inner.zeroes // not a type of the program's that embeds one of ours
+	b.gradients.onlySolver = byRows && b.adjust == nil
+	defer func() { b.gradients.onlySolver = false }()
 	return b.pass(b.inner.zeroes, func() error {
 		if b.adjust != nil {
-			if err := b.adjust(); err != nil {
+			err := b.adjust()
+			if b.searchRows(); err != nil {
 				return err
 			}
 		}
-		if _, fast := b.inner.stepper.(ours.Stepper); !fast {
+		if !fast {
 			return b.inner.stepper.Step(model)
+		}
+		if byRows {
+			model = b.withRows(model)
 		}
 		return b.adapter.NearPass(func() error { return b.inner.stepper.Step(model) })
 	})
@@ -100,6 +108,9 @@ func (b *Bridge) pass(zeroes bool, update func() error) error {
 	return b.adapter.Pass(zeroes, func() error {
 		b.hook.stepping = true
 		defer func() { b.hook.stepping = false }()
+		if !zeroes {
+			defer b.searchRows()
+		}
 		return update()
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"reflect"
 	"unsafe"
 
+	"github.com/ringrun/ringrun/allreduce/sparse/rowset"
 	"gonum.org/v1/gonum/blas"
 	"gonum.org/v1/gonum/blas/gonum"
 	"gorgonia.org/gorgonia"
@@ -275,28 +276,8 @@ func (loops[T]) gatherRows(axis int) compute {
 		}
 		to := s.output()
 		dst := data[T](to)
-		for i, n := range numbers {
+		for i, n := range rowset.Ahead(in[0].(*tensor.Dense).Raw, numbers, width*int(s.dtype.Size())) {
 			copy(dst[i*width:][:width], table[n*width:])
-		}
-		return to
-	}
-}
-
-// scatterRows is the gradient of gatherRows: it adds each row of the gradient to the row that it
-// came from.
-func (l loops[T]) scatterRows(axis int) compute {
-	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
-		table, dy := elements[T](in[0]), elements[T](in[1])
-		numbers, width, ok := rowIndices(in[2], table, in[0].Shape(), axis)
-		if !ok || len(dy) != len(numbers)*width {
-			return nil
-		}
-		to := s.output()
-		dx := data[T](to)
-		clear(dx)
-		for i, n := range numbers {
-			row := dx[n*width:][:width]
-			l.add(row, row, dy[i*width:][:width])
 		}
 		return to
 	}

@@ -20,6 +20,7 @@ type fastOp struct {
 	node        *gorgonia.Node
 	home        func() *tensor.Dense // if not nil, returns the caller's tensor for the result: see Refit
 	over        int                  // the index of an operand that the result may overwrite, or -1
+	sparse      *sparseResult        // nil unless it keeps track of the rows of its result
 
 	operand *tensor.Dense      // that operand, in this pass
 	kept    *tensor.Dense      // the memory that is reused
@@ -38,6 +39,9 @@ func (s *fastOp) Do(in ...gorgonia.Value) (v gorgonia.Value, err error) {
 		s.operand, _ = in[s.over].(*tensor.Dense)
 	}
 	if v = s.compute(s, in); v == nil {
+		if s.sparse != nil {
+			s.sparse.rows.Fill()
+		}
 		if v, err = s.Op.Do(in...); err != nil {
 			return nil, err
 		}

@@ -27,7 +27,14 @@ import (
 //
 // Gorgonia does not export its programs, so they are read through reflection. If their layout
 // differs from that of gorgonia v0.9.18, Refit returns an error and the machine works as before.
-func Refit(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense) (err error) {
+func Refit(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense) error {
+	return RefitRows(m, home, nil)
+}
+
+// RefitRows is Refit for a caller that works on the rows of an embedding's gradient. If rows is not nil, the tensors
+// that home's functions return must be zero. It is called once for each gradient that has a home and comes from
+// gorgonia.ByIndices alone, and may return nil.
+func RefitRows(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense, rows func(*gorgonia.Node) RowsFunc) (err error) {
 	defer func() { // reflection panics on an unexpected layout
 		if r := recover(); r != nil {
 			err = fmt.Errorf("blas: refit %T: %v", m, r)
@@ -44,8 +51,11 @@ func Refit(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense) (err e
 	t.batches = !machine.FieldByName("ExternMetadata").FieldByName("b").IsNil()
 	t.read(instructions)
 	t.replace()
+	if rows != nil {
+		t.trackRows()
+	}
 	t.prune()
-	t.assignOutputs(home)
+	t.assignOutputs(home, rows)
 
 	program := reflect.New(old.Type())
 	program.Elem().Set(expose(at).Elem())
@@ -142,7 +152,7 @@ func (t *tape) private(in *instruction) bool {
 
 // assignOutputs decides which fastOps write to a home, and which overwrite an operand: those for
 // which Gorgonia does so, if nothing reads the operand afterwards.
-func (t *tape) assignOutputs(home func(*gorgonia.Node) func() *tensor.Dense) {
+func (t *tape) assignOutputs(home func(*gorgonia.Node) func() *tensor.Dense, rows func(*gorgonia.Node) RowsFunc) {
 	last, viewed, by := make(map[int]int), make(map[int]bool), make(map[int]*instruction)
 	for i := range t.program {
 		in := &t.program[i]
@@ -162,13 +172,15 @@ func (t *tape) assignOutputs(home func(*gorgonia.Node) func() *tensor.Dense) {
 		}
 		if in.over >= 0 && (typeName(in.op) == "elemBinOp" || typeName(in.op) == "elemUnaryOp") {
 			r := in.reads[in.over]
-			if from := by[r]; last[r] == i && !viewed[r] && from.fast != nil && typeName(from.op) != "reshapeOp" && from.fast.home == nil {
+			if from := by[r]; last[r] == i && !viewed[r] && from.fast != nil && typeName(from.op) != "reshapeOp" && from.fast.home == nil && from.fast.sparse == nil {
 				in.fast.over = in.over
 				continue
 			}
 		}
 		if _, read := last[in.write]; !read && home != nil && len(in.node.DerivOf()) > 0 {
-			in.fast.home = home(in.node)
+			if in.fast.home = home(in.node); in.fast.home != nil && in.fast.sparse != nil {
+				in.fast.sparse.report = rows(in.node)
+			}
 		}
 	}
 }

@@ -2,7 +2,7 @@ package solver
 
 import "math"
 
-// The optimizers: SGD, Momentum, RMSProp, Adam, AdamW, LARS and LAMB. Each constructor describes its
+// The optimizers: SGD, Momentum, RMSProp, AdaGrad, Adam, AdamW, SparseAdam, LARS and LAMB. Each constructor describes its
 // algorithm, and Solver.Step calls the algorithm's update function for every parameter. Those
 // functions only compute coefficients; the loops over the elements are in kernel.go.
 
@@ -12,6 +12,7 @@ type algorithm struct {
 	keeps    []string // names of its state arrays, each as long as the parameter
 	takes    []string // options that it accepts besides the common ones
 	scratch  bool     // whether it needs a scratch buffer
+	zeros    zeros    // see rows.go
 	defaults hyper
 	update32 func(*hyper, *kernels[float32], part[float32])
 	update64 func(*hyper, *kernels[float64], part[float64])
@@ -33,6 +34,7 @@ type part[T float] struct {
 func NewSGD(opts ...Option) *Solver {
 	return newSolver(algorithm{
 		name:     "SGD",
+		zeros:    harmless,
 		takes:    []string{"WithL2Reg", "WithWeightDecay"},
 		defaults: hyper{rate: 0.001},
 		update32: updateSGD[float32], update64: updateSGD[float64],
@@ -64,6 +66,19 @@ func NewRMSProp(opts ...Option) *Solver {
 	}, opts)
 }
 
+// NewAdaGrad returns an AdaGrad solver (Duchi et al., 2011): v += g², w -= rate·g/√(v+eps).
+// By default the rate is 0.01 and eps 1e-20, which is like the 1e-10 that PyTorch adds to the root.
+func NewAdaGrad(opts ...Option) *Solver {
+	return newSolver(algorithm{
+		name:     "AdaGrad",
+		zeros:    harmless,
+		keeps:    []string{"square"},
+		takes:    []string{"WithEps", "WithL2Reg", "WithWeightDecay"},
+		defaults: hyper{rate: 0.01, eps: 1e-20},
+		update32: updateAdaGrad[float32], update64: updateAdaGrad[float64],
+	}, opts)
+}
+
 // NewAdam returns an Adam solver (Kingma and Ba, 2015): w -= rate·m/(√v+eps), where m and v are
 // the bias-corrected moving averages of the gradient and its square.
 // By default the rate is 0.001, beta1 0.9, beta2 0.999 and eps 1e-8.
@@ -75,6 +90,16 @@ func NewAdam(opts ...Option) *Solver {
 // w -= rate·decay·w. By default the decay is 0.01, the rest as in Adam.
 func NewAdamW(opts ...Option) *Solver {
 	return newSolver(adamAlgorithm("AdamW", hyper{decay: 0.01}), opts)
+}
+
+// NewSparseAdam returns Adam for embeddings, as PyTorch's SparseAdam: a row whose gradient is zero keeps its
+// weights and its moments, and so costs no time. Rows are the first axis of any parameter. For the others
+// w -= rate·(√b2/b1)·m/(√v+eps), where b1 and b2 are the bias corrections after all steps so far. The defaults
+// are those of Adam, whose results differ: it keeps moving rows by their old moments.
+func NewSparseAdam(opts ...Option) *Solver {
+	a := adamAlgorithm("SparseAdam", hyper{}, "WithL2Reg")
+	a.zeros, a.update32, a.update64 = skipped, updateSparseAdam[float32], updateSparseAdam[float64]
+	return newSolver(a, opts)
 }
 
 func adamAlgorithm(name string, defaults hyper, takes ...string) algorithm {
@@ -141,6 +166,19 @@ func updateRMSProp[T float](h *hyper, k *kernels[T], p part[T]) {
 func updateAdam[T float](h *hyper, k *kernels[T], p part[T]) {
 	c := newCoef(h, p)
 	c.setAdam(h, p.steps, p.rate)
+	k.adam(p.w, p.g, p.kept[0], p.kept[1], c)
+}
+
+func updateAdaGrad[T float](h *hyper, k *kernels[T], p part[T]) {
+	c := newCoef(h, p)
+	c.beta2, c.new2, c.eps = 1, 1, above0[T](h.eps)
+	k.rmsprop(p.w, p.g, p.kept[0], c)
+}
+
+func updateSparseAdam[T float](h *hyper, k *kernels[T], p part[T]) {
+	c := newCoef(h, p)
+	c.setAdam(h, p.steps, p.rate)
+	c.eps = above0[T](h.eps)
 	k.adam(p.w, p.g, p.kept[0], p.kept[1], c)
 }
 

@@ -252,10 +252,14 @@ func (k *kernels[T]) squares(x []T) float64 {
 		for i, v := range x[whole:n] {
 			a[i] += square(v)
 		}
-		total += ((a[0] + a[4]) + (a[2] + a[6])) + ((a[1] + a[5]) + (a[3] + a[7]))
+		total += sumOfLanes(a)
 		x = x[n:]
 	}
 	return total
+}
+
+func sumOfLanes(a [lanes]float64) float64 {
+	return ((a[0] + a[4]) + (a[2] + a[6])) + ((a[1] + a[5]) + (a[3] + a[7]))
 }
 
 // laneSquares returns the sums of squares of the 8 lanes. len(x) is a multiple of 8.

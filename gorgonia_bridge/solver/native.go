@@ -37,6 +37,7 @@ type adapter struct {
 	theirs gorgonia.Solver
 	native *native.Solver
 	work   []item
+	packer packer
 	now    [2]typedRule // the current step's rules: for tensors, and for scalars
 }
 
@@ -53,10 +54,17 @@ type typedRule struct {
 func (s *adapter) Step(model []gorgonia.ValueGrad) error {
 	defer func() { clear(s.work) }()
 	if err := s.open(model); err != nil {
+		unpackAll(model)
 		return s.theirs.Step(model)
 	}
 	for i := range s.work {
 		it := &s.work[i]
+		if it.takeRows(model[i]); it.rows != nil && s.now[0].skipsZeros() {
+			s.packer.update(it, it.rows, s.update)
+			it.zero()
+			continue
+		}
+		it.unpack()
 		for lo := 0; lo < it.w.Len(); lo += block {
 			hi := min(lo+block, it.w.Len())
 			s.update(it, lo, hi)

@@ -89,8 +89,10 @@ func (p *Pending) Kept(i int) [2]Elements {
 	return [2]Elements{Elements(p.work[i].kept[0]), Elements(p.work[i].kept[1])}
 }
 
-// Whole reports whether Update takes only whole parameters, as for LARS and LAMB.
-func (p *Pending) Whole() bool { return p.solver != nil && p.solver.algorithm.scratch }
+// Whole reports whether Update takes only whole parameters, as for LARS, LAMB and SparseAdam.
+func (p *Pending) Whole() bool {
+	return p.solver != nil && (p.solver.algorithm.scratch || p.solver.algorithm.zeros == skipped)
+}
 
 // Look examines the gradient of elements lo to hi of a parameter.
 func (p *Pending) Look(i, lo, hi int) Seen {
@@ -134,6 +136,8 @@ func (p *Pending) Update(i, lo, hi int) {
 	case p.Whole() && (lo != 0 || hi != it.w.Len()):
 		panic("solver: Update of a part, where the solver needs whole parameters")
 	case p.skipped || lo >= hi:
+	case p.Whole():
+		p.solver.updateWhole(it)
 	case p.solver != nil:
 		p.solver.update(it, lo, hi)
 	default:

@@ -20,6 +20,7 @@
 //
 //	solver.go    a Solver and its step; the constructors are in algorithm.go and option.go
 //	kernel.go    the loops, in Go and (kernel_amd64.go) in assembly
+//	rows.go      steps on some rows of a parameter
 //	schedule.go  learning rates
 //	native.go    fast steps for Gorgonia's own solvers
 //	state.go     Save and Load
@@ -33,6 +34,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ringrun/ringrun/allreduce/sparse/rowset"
 	"github.com/ringrun/ringrun/elastic/loop/state"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/array"
 	"gorgonia.org/gorgonia"
@@ -57,6 +59,7 @@ type Solver struct {
 
 	calls   uint64 // number of calls of open
 	scratch array.Array
+	packer  packer
 
 	// The step in progress.
 	work        []item
@@ -72,16 +75,19 @@ func (s *Solver) Step(model []gorgonia.ValueGrad) error {
 	if err := s.open(model); err != nil {
 		return err
 	}
+	for i := range s.work {
+		s.work[i].takeRows(model[i])
+	}
 	seen := s.checkGradients()
 	err := s.decide(seen)
 	if seen.Unsound == 0 {
 		for i := range s.work {
-			s.update(&s.work[i], 0, s.work[i].w.Len())
+			s.updateWhole(&s.work[i])
 		}
 	}
 	s.count(seen.Unsound > 0)
-	for _, it := range s.work { // only after all updates: two parameters may share a gradient
-		it.g.Zero()
+	for i := range s.work { // only after all updates: two parameters may share a gradient
+		s.work[i].zero()
 	}
 	return err
 }
@@ -90,8 +96,10 @@ func (s *Solver) Step(model []gorgonia.ValueGrad) error {
 type item struct {
 	w, g   array.Array
 	kept   [2]array.Array
-	slot   *slot // for a Solver
-	scalar bool  // for an adapter
+	rows   *rowset.Set // outside of which g is zero; nil: all
+	packed array.Array // if not empty these rows, and g is all zero
+	slot   *slot       // for a Solver
+	scalar bool        // for an adapter
 }
 
 func (it *item) part(lo, hi int) (w, g, a, b array.Array) {
@@ -105,6 +113,7 @@ type slot struct {
 	size     int // bytes in an element
 	len      int
 	kept     []array.Array // as in algorithm.keeps
+	rows     rowset.Set    // for SparseAdam: those of the step
 	excluded bool
 	asked    bool   // whether excluded is known
 	call     uint64 // Solver.calls when the parameter was last seen; detects duplicate names
@@ -174,7 +183,7 @@ type Seen struct {
 // checkGradients examines all gradients. It adds their squares in name order, so that the result does
 // not depend on the order of the parameters.
 func (s *Solver) checkGradients() Seen {
-	seen := Seen{Unsound: 1 + slices.IndexFunc(s.work, func(it item) bool { return !usableArray(it.g) })}
+	seen := Seen{Unsound: 1 + slices.IndexFunc(s.work, func(it item) bool { return !it.usable(&s.packer) })}
 	if seen.Unsound > 0 || s.hyper.norm == 0 {
 		return seen
 	}
@@ -182,7 +191,7 @@ func (s *Solver) checkGradients() Seen {
 	defer clear(s.order)
 	slices.SortFunc(s.order, func(a, b item) int { return strings.Compare(a.slot.name, b.slot.name) })
 	for _, it := range s.order {
-		seen.Squares += sumOfSquares(it.g)
+		seen.Squares += it.squares(&s.packer)
 	}
 	return seen
 }
@@ -257,6 +266,9 @@ func (s *Solver) item(i int, n gorgonia.ValueGrad) (item, error) {
 			name, grad.Shape(), grad.Dtype(), colMajor(grad), value.Shape(), value.Dtype(), colMajor(value))
 	}
 	sl, err := s.slot(name, value, w)
+	if err == nil && s.algorithm.zeros == skipped {
+		err = sl.setRows(value)
+	}
 	if err != nil {
 		return item{}, err
 	}

@@ -17,6 +17,9 @@ type Array = array.Array
 // New returns n zeros of size bytes each, 4 or 8.
 func New(size, n int) Array { return array.New(size, n) }
 
+// Over returns memory as elements of size bytes each.
+func Over(b []byte, size int) Array { return array.Over(b, size) }
+
 // Of returns the memory of v, not a copy, even for a scalar. If v is not contiguous float32 or
 // float64, the error is a predicate, such as "has no value", to which the caller prepends a subject.
 func Of(v gorgonia.Value) (Array, error) {
