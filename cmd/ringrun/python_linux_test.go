@@ -130,12 +130,24 @@ func TestPythonAsOneProcess(t *testing.T) {
 		{"uneven shares in several passes", "-n 3 -transport tcp -shares 3,1,1", "compare,shard,cycle --width 200", 3},
 		{"staged as on a GPU", "-n 2", "compare,accumulate,staged", 2},
 		{"stand-in for the hook of torch 2", "-n 2 -transport tcp", "compare,stand-in --width 200", 2},
+		{"embeddings in several passes", "-n 3 -transport tcp -sparse always", "compare,tables,shard --epochs 2", 3},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := newTorchStage(t)
 			neverDiverged(t, s.train(tt.options, tt.args).ends(0, `as one process`), tt.peers)
 		})
 	}
+}
+
+// The rows of embeddings travel without an option, status says how many, and the script ends as one process does.
+func TestPythonEmbeddings(t *testing.T) {
+	s := newTorchStage(t)
+	s.slowDown()
+	l := s.train("-n 2", "compare,tables,accumulate,twice --epochs 6")
+	l.until(1, `step 3 of 2 peers`)
+	s.ringrun("status").ends(0, `^gradients travelled as rows in the last step: \d{3} of 36000 `)
+	s.speedUp()
+	neverDiverged(t, l.ends(0, `as one process`), 2)
 }
 
 func TestPythonAlone(t *testing.T) {

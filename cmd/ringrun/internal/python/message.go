@@ -37,11 +37,13 @@ type request struct {
 	Samples *spec // next, at the start of an epoch
 	Took    bool  // next, leave: the script has taken all local steps of the last answer
 
-	Count  int       // ahead: how many samples to predict
-	Ready  []int     // ready, step: parameters whose gradients are complete
-	Unused []int     // step, again: parameters without a gradient
-	Rates  []float64 // step: learning rates
-	Loss   number    // step, and with Took: times the weights of the passes
+	Count  int         // ahead: how many samples to predict
+	Ready  []int       // ready, step: parameters whose gradients are complete
+	Unused []int       // step, again: parameters without a gradient
+	Rows   map[int]int // step: the count of each table's rows, by parameter
+	Whole  []int       // step: tables to whose buffers the script has added a dense gradient
+	Rates  []float64   // step: learning rates
+	Loss   number      // step, and with Took: times the weights of the passes
 
 	Bytes int    // done, after get
 	Error string // fail; done, after write
@@ -89,10 +91,11 @@ type pass struct {
 
 // means describes the averaged gradients.
 type means struct {
-	Unused []int     `json:"unused,omitempty"` // no peer has a gradient
-	Rates  []float64 `json:"rates,omitempty"`  // those of the eldest peer, if that is another
-	Loss   number    `json:"loss"`
-	Peers  int       `json:"peers"` // that have taken part
+	Unused []int       `json:"unused,omitempty"` // no peer has a gradient
+	Rates  []float64   `json:"rates,omitempty"`  // those of the eldest peer, if that is another
+	Rows   map[int]int `json:"rows,omitempty"`   // the count of each table's rows, by parameter
+	Loss   number      `json:"loss"`
+	Peers  int         `json:"peers"` // that have taken part
 }
 
 // A number travels as a string, since JSON has no NaN and no infinity.

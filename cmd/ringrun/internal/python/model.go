@@ -34,6 +34,7 @@ type tensor struct {
 	Shape []int
 	Size  int // bytes of an element
 	At    int
+	Rows  int // for an embedding with sparse gradients the offset of their rows, else 0: see table
 }
 
 func (t tensor) param() adapter.Param {
@@ -48,6 +49,7 @@ type model struct {
 	free    int
 	weights []array.Array // trained, then frozen, then the averaged buffers
 	buffers *buffers      // nil if there are none
+	tables  []table
 
 	staged bool      // since its last request the script has put all weights into the shared memory
 	side   int       // the buffer that has the means
@@ -68,6 +70,7 @@ func newModel(s *script, mem []byte, l *layout) (m *model, c adapter.Config, err
 		}
 		if m.weights = append(m.weights, m.array(t)); i < len(l.Trained) {
 			c.Params = append(c.Params, t.param())
+			m.addTable(i, t)
 		} else {
 			c.Frozen = append(c.Frozen, t.param())
 		}
@@ -80,12 +83,7 @@ func newModel(s *script, mem []byte, l *layout) (m *model, c adapter.Config, err
 }
 
 func (m *model) array(t tensor) array.Array {
-	n := t.param().Len()
-	at := unsafe.Pointer(&m.mem[t.At : t.At+n*t.Size][0])
-	if t.Size == 8 {
-		return array.Array{F64: unsafe.Slice((*float64)(at), n)}
-	}
-	return array.Array{F32: unsafe.Slice((*float32)(at), n)}
+	return array.Over(m.mem[t.At:][:t.param().Len()*t.Size], t.Size)
 }
 
 // alloc takes memory from the free part, which the script has made large enough. Its pages exist once they are used.

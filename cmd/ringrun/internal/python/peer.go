@@ -210,8 +210,8 @@ func (p *peer) pass(ctx context.Context, shard elastic.Shard, epoch int) error {
 	if err := p.reply(ctx, answer{Passes: []pass{plan}, Epoch: epoch}); err != nil || r.Op != "step" {
 		return err
 	}
-	if !plan.More {
-		p.zero(r.Unused, plan.Side)
+	if p.model.addRows(r); !plan.More {
+		p.zero(slices.DeleteFunc(slices.Clone(r.Unused), p.model.TakesRows), plan.Side)
 	}
 	updated := false
 	p.model.side, p.model.rates = plan.Side, nil
@@ -287,7 +287,7 @@ func (p *peer) observe() {
 
 // update lets the script use the means, until it wants its next batch.
 func (p *peer) update(ctx context.Context, plan pass) error {
-	m := &means{Loss: number(p.loss.Now()), Rates: p.model.rates, Peers: 1}
+	m := &means{Loss: number(p.loss.Now()), Rates: p.model.rates, Rows: p.model.moveRows(), Peers: 1}
 	if !plan.Local {
 		m.Peers = p.group.comm.Size()
 	}
@@ -301,6 +301,9 @@ func (p *peer) update(ctx context.Context, plan pass) error {
 		clear(b.change)
 	}
 	err := p.reply(ctx, answer{Means: m, Side: p.model.side})
+	if p.script.request.Op == "again" {
+		defer p.model.zeroTables()
+	}
 	for err == nil && p.script.request.Op == "again" {
 		m, err = p.again(ctx, 1-p.model.side)
 		if errors.Is(err, ring.ErrBroken) || errors.Is(err, allreduce.ErrMismatch) { // the next generation deals with both

@@ -180,7 +180,7 @@ class Sampler:
 class _Message:
     """An answer of the peer, or a part of one; message.go describes the fields. Those that it leaves out are None."""
     order = bytes = epoch = unstage = over = error = passes = means = ahead = None
-    samples = alone = local = homes = first = more = last = early = mixed = unused = rates = None
+    samples = alone = local = homes = first = more = last = early = mixed = unused = rows = rates = None
 
     def __init__(self, fields):
         self.__dict__ = fields
@@ -459,11 +459,11 @@ class _Loop:
 
     def reduce(self, run, loss):
         now, plan, model = self.now, self.now.plan, self.model
-        unused, ready = model.collect(run, plan.side, plan.weight, plan.first, plan.early)
+        unused, sent = model.collect(run, plan.side, plan.weight, plan.first, plan.early, model.tables)
         if plan.last:
             model.give_buffers()
         loss = _number(loss) * plan.weight if plan.samples else 0.0
-        answer = self.ask("step", unused=unused, ready=ready, loss=repr(loss), rates=self.state.rates())
+        answer = self.ask("step", unused=unused, ready=sent.ready, rows=sent.rows, whole=sent.whole, loss=repr(loss), rates=self.state.rates())
         if plan.last and not plan.local:
             model.take_buffers()
         if answer.means is None:
@@ -472,11 +472,11 @@ class _Loop:
             return
         now.peers, self.ring.loss = answer.means.peers, float(answer.means.loss)
         self.state.set_rates(answer.means.rates)
-        model.show_means(answer.side, answer.means.unused)
+        model.show_means(answer.side, answer.means.unused, answer.means.rows)
 
     def reduce_again(self, run):
         spare = 1 - self.model.shown
-        unused, _ = self.model.collect(run, spare, self.now.plan.weight, True, False)
+        unused, _ = self.model.collect(run, spare, self.now.plan.weight, True, False, {})
         means = self.ask("again", unused=unused).means
         if means is None:
             self.now.muted = True
@@ -572,6 +572,11 @@ def _number(loss):
     return loss.item() if isinstance(loss, torch.Tensor) and loss.numel() == 1 else 0.0
 
 
+def _sparse(indices, values, shape):
+    """A sparse tensor, whose indices are not checked."""
+    return torch.ops.aten._sparse_coo_tensor_unsafe(indices, values, shape, dtype=values.dtype, layout=torch.sparse_coo, device=values.device)
+
+
 def _note(text):
     print("ringrun:", text, file=sys.stderr, flush=True)
 
@@ -590,7 +595,8 @@ class _Model:
 
     Weights on the processor move there. Others, on a GPU or in 16 bits, are staged: copied there when the
     peer needs them, and back. Each gradient has two buffers there. Autograd's result is written to one,
-    from which the peers read it, and p.grad is then the other one, with the mean.
+    from which the peers read it, and p.grad is then the other one, with the mean. A sparse gradient and its
+    mean pass through a third place, as rows and their numbers.
     """
     EARLY_BYTES = 256 << 10  # of gradients, that are worth waking the peer
 
@@ -627,6 +633,7 @@ class _Model:
 
         self.placed, self.averaged = [], []  # (tensor's getter, its shared memory); of buffers also this peer's own
         self.homes = self.target = self.tell_ready = None
+        self.tables = {}  # by the index of an embedding with sparse gradients: the memory for numbers and rows
         self.nodes = []  # of autograd, whose hooks live as long as they do
         self.shown = 0
         self.filled = [False] * len(self.params)  # the gradient is in its buffer, in this step
@@ -642,7 +649,8 @@ class _Model:
         trained = sum(p.numel() * max(p.element_size(), 4) + 64 for p in self.params)
         others = sum(t().numel() * t().element_size() + 64 for _, t in self.frozen)
         buffers = sum(16 * b().numel() for _, b in self.buffers)
-        return (4 * trained + others + buffers + (2 << 20)) >> 20 << 20
+        rows = sum(8 * len(p) + p.numel() * max(p.element_size(), 4) + 64 for p, sparse in zip(self.params, self.sparse) if sparse)
+        return (4 * trained + others + buffers + rows + (2 << 20)) >> 20 << 20
 
     def view(self, at, like, dtype):
         flat = torch.frombuffer(self.memory, dtype=dtype, count=like.numel(), offset=at)
@@ -674,6 +682,12 @@ class _Model:
 
         layout = {"trained": [place(lambda p=p: p, self.names[p], self.travels_as(p), True) for p in self.params],
                   "frozen": [place(get, name, get().dtype, False) for name, get in self.frozen]}
+        for i, p in enumerate(self.params):
+            if self.sparse[i] and p.is_contiguous():
+                entry = layout["trained"][i]
+                entry["rows"] = reserve("", [], 8, 8 * len(p) + p.numel() * entry["size"])["at"]
+                numbers = torch.frombuffer(memory, dtype=torch.int64, count=len(p), offset=entry["rows"])
+                self.tables[i] = numbers, self.view(entry["rows"] + 8 * len(p), p, self.travels_as(p))
         count = sum(get().numel() for _, get in self.buffers)
         if count:
             shared, own = (reserve("buffers, such as running statistics", [count], 8, 8 * count) for _ in range(2))
@@ -731,21 +745,25 @@ class _Model:
         for p, g in zip(self.params, gradients):
             p.grad = g
 
-    def collect(self, run, side, weight, first, early):
-        """Runs a backward pass whose gradients go to the buffers. Returns the unused parameters, and those ready."""
+    def collect(self, run, side, weight, first, early, tables):
+        """Runs a backward pass whose gradients go to the buffers, or as rows to the tables.
+
+        Returns the unused parameters, and what the peer has yet to hear of the others.
+        """
         before = [(p, p.grad) for p in self.params if p.grad is not None]
         for p, _ in before:
             p.grad = None
         if first:
             self.filled = [False] * len(self.params)
-        self.target = target = types.SimpleNamespace(homes=self.homes[side], weight=weight, early=early, ready=[], bytes=0)
+        self.target = target = types.SimpleNamespace(homes=self.homes[side], weight=weight, early=early, tables=tables,
+                                                     ready=[], bytes=0, rows={}, whole=[])
         try:
             run()
         finally:
             self.target = None
             for p, g in before:
                 p.grad = g
-        return [i for i, filled in enumerate(self.filled) if not filled], target.ready
+        return [i for i, filled in enumerate(self.filled) if not filled], target
 
     def complete(self, i, *_):
         """Moves a gradient from autograd to its buffer, weighted by this peer's samples."""
@@ -755,14 +773,22 @@ class _Model:
         g, p.grad, home = p.grad, None, to.homes[i]
         if g is None or not to.weight:
             return
-        if g.requires_grad or g.is_sparse or self.is_staged(p, home):
-            g = g.detach().to(home, copy=True).to_dense()
-        if self.filled[i]:
-            home.add_(g, alpha=to.weight)
+        if i in to.tables and i not in to.rows and g.is_sparse and g.sparse_dim() == 1 and g._nnz() <= len(p):
+            numbers, rows = (x[:g._nnz()] for x in to.tables[i])
+            numbers.copy_(g._indices()[0])
+            torch.mul(g.detach()._values().to(rows), to.weight, out=rows)
+            to.rows[i] = len(numbers)
         else:
-            torch.mul(g, to.weight, out=home)
+            if g.requires_grad or g.is_sparse or self.is_staged(p, home):
+                g = g.detach().to(home, copy=True).to_dense()
+            if i in to.tables:
+                to.whole.append(i)
+            if self.filled[i]:
+                home.add_(g, alpha=to.weight)
+            else:
+                torch.mul(g, to.weight, out=home)
         self.filled[i] = True
-        if to.early:
+        if to.early and i not in to.tables:  # the peer adds their rows after the pass
             to.ready.append(i)
             to.bytes += 4 * home.numel()
             if to.bytes >= self.EARLY_BYTES:
@@ -782,30 +808,35 @@ class _Model:
     def is_staged(self, p, shared):
         return self.staging or p.dtype != shared.dtype or not p.is_cpu
 
-    def as_gradient(self, i, mean):
+    def as_gradient(self, i, mean, rows=None):
+        """Returns what p.grad is for a mean. With rows, that is so many rows of its table."""
         p = self.params[i]
+        if rows is not None:
+            numbers, values = self.tables[i]
+            return _sparse(numbers[None, :rows].to(p.device, copy=True), values[:rows].to(p, copy=True), p.shape)._coalesced_(True)
         if self.sparse[i]:
             return mean.to(p).to_sparse(1)
         return mean.to(p, copy=True) if self.is_staged(p, mean) else mean
 
-    def show_means(self, side, unused):
+    def show_means(self, side, unused, rows):
         self.shown = side
-        self.add_means(side, unused)
+        self.add_means(side, unused, rows)
 
-    def add_means(self, side, unused):
+    def add_means(self, side, unused, rows=None):
         """Adds means to p.grad, as a backward pass would. p.grad never lies in the buffer of the next one."""
         unused = set(unused or ())
         for i, (p, mean, shown) in enumerate(zip(self.params, self.homes[side], self.homes[self.shown])):
             if i in unused:
                 continue
-            self.spent[i] = False
+            self.spent[i], count = False, rows and getattr(rows, str(i), None)
             if p.grad is not None:
-                p.grad.add_(self.as_gradient(i, mean))
+                p.grad.add_(self.as_gradient(i, mean, count))
             else:
-                p.grad = self.as_gradient(i, mean if mean is shown else shown.copy_(mean))
+                p.grad = self.as_gradient(i, mean if mean is shown else shown.copy_(mean), count)
 
     def show_zeros(self, side):
-        self.show([self.as_gradient(i, home.zero_()) for i, home in enumerate(self.homes[side])])
+        self.show([self.as_gradient(i, home, 0) if i in self.tables else self.as_gradient(i, home.zero_())
+                   for i, home in enumerate(self.homes[side])])
 
     def spend(self, optimizer):
         for group in optimizer.param_groups:
@@ -1178,6 +1209,14 @@ def _coarse_timers():
         prctl(set_timer_slack, ctypes.c_ulong(0))  # the default
 
 
+def _memory_file():
+    """Returns a file that is never written to a disk, if the system has such. conda's Python lacks os.memfd_create."""
+    close_on_exec, allow_sealing = 1, 2
+    create = getattr(ctypes.CDLL(None), "memfd_create", None)
+    fd = create(b"ringrun", close_on_exec | allow_sealing) if create else -1
+    return open(fd, "r+b") if fd >= 0 else tempfile.TemporaryFile()
+
+
 class _Peer:
     """The child process. The messages are described in message.go, beside this file in ringrun's source."""
 
@@ -1185,10 +1224,7 @@ class _Peer:
         self.obey, self.write = obey, None
         self.pid, self.over, self.drain = os.getpid(), False, False
         self.lock = threading.Lock()  # autograd has a thread for each GPU
-        if hasattr(os, "memfd_create"):
-            file = open(os.memfd_create("ringrun", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING), "r+b")
-        else:
-            file = tempfile.TemporaryFile()
+        file = _memory_file()
         self.socket, theirs = socket.socketpair()
         with file, theirs:
             file.truncate(size)

@@ -33,3 +33,17 @@ class Net(nn.Module):
         out = self.out(self.hidden(x + self.frozen(x @ self.mask))) * self.scale
         rare = x[:, :1] > 2
         return out + rare * self.rare(x) if rare.any() else out
+
+
+class Tables(nn.Module):
+    """It looks up the inputs, rounded, in four embeddings."""
+
+    def __init__(self):
+        super().__init__()
+        self.words, self.bags = nn.Embedding(12000, 3, sparse=True), nn.EmbeddingBag(12000, 3, sparse=True)
+        self.tied, self.dense = nn.Embedding(12, 3, sparse=True), nn.Embedding(12000, 3)
+
+    def forward(self, x):
+        ids = (x * 1000).long() % 12000
+        out = self.words(ids[:, 0]) - self.words(ids[:, 1]) + self.bags(ids[:, 2:6]) + self.dense(ids[:, 6])
+        return out + self.tied(ids[:, 7] % 12) + x @ self.tied.weight

@@ -15,7 +15,7 @@ from torch.optim import lr_scheduler
 from torch.utils.data import DataLoader
 
 import ringrun
-from nets import Net, Points
+from nets import Net, Points, Tables
 
 parser = argparse.ArgumentParser()
 parser.add_argument("has", type=lambda words: set(words.split(",")))
@@ -88,6 +88,27 @@ class GAN:
         return loss.item()
 
 
+class Ranker:
+    """Its tables have sparse gradients, dense ones, and both at once from a tied layer."""
+
+    def __init__(self):
+        self.models = net, = [Tables()]
+        self.optimizers = [torch.optim.SparseAdam([net.words.weight], lr=0.05), torch.optim.Adagrad([net.bags.weight], lr=0.1),
+                           torch.optim.SGD([net.tied.weight, net.dense.weight], lr=0.1)]
+        self.by_epoch = None
+
+    def learn(self, i, x, y):
+        loss = cross_entropy(self.models[0](x), y)
+        (loss / ACCUMULATE).backward()
+        if "twice" in has and i % 3 == 0:
+            self.models[0](-x).square().mean().backward()
+        if (i + 1) % ACCUMULATE == 0:
+            for optimizer in self.optimizers:
+                optimizer.step()
+                optimizer.zero_grad(set_to_none=True)
+        return loss.item()
+
+
 def tensors(training):
     return [t.detach().double().flatten() for m in training.models for t in m.state_dict().values()]
 
@@ -104,7 +125,7 @@ def accuracy(net):
     return right / len(data)
 
 
-training = GAN() if "gan" in has else Classifier()
+training = GAN() if "gan" in has else Ranker() if "tables" in has else Classifier()
 if "compare" in has:  # with what torch makes of the same batches by itself
     torch.manual_seed(1)
     plain = type(training)()
