@@ -154,6 +154,9 @@ func (s Setup) simulateBuckets(compute float64) stepComm {
 	for _, b := range s.buckets(compute) {
 		f.buckets++
 		c := s.cost(b.bytes)
+		if b.tables {
+			c = s.tablesCost()
+		}
 		start := max(b.ready, free)
 		if cycle > 0 {
 			start = math.Ceil(start/cycle) * cycle
@@ -176,8 +179,9 @@ func (s Setup) simulateBuckets(compute float64) stepComm {
 
 // A bucket is a group of gradients: its size, and the time at which it is ready.
 type bucket struct {
-	bytes int
-	ready float64
+	bytes  int
+	ready  float64
+	tables bool // they are those of Setup.Tables
 }
 
 // buckets packs the gradients in the order in which they are ready. Those of a layer
@@ -204,6 +208,9 @@ func (s Setup) buckets(compute float64) (all []bucket) {
 	if b.bytes > 0 {
 		all = append(all, b)
 	}
+	if s.Tables.Touched > 0 { // embeddings come first in a model, so their gradients are last
+		all = append(all, bucket{s.Tables.Params * s.Width, compute, true})
+	}
 	return all
 }
 
@@ -220,6 +227,8 @@ func (s Setup) bottleneck(p Prediction, compute float64) string {
 		return "computation: communication is hidden behind it"
 	case p.latency > comm/2:
 		return fmt.Sprintf("latency: %v of communication are steps of messages, not bytes", round(seconds(p.latency)))
+	case p.Algorithm == "rows":
+		return fmt.Sprintf("the rows: each peer gets the %.0f of every other, after the backward pass", s.touched())
 	case s.Late || s.Alone > 1 || codecs[s.Codec].late:
 		return fmt.Sprintf("bandwidth: %s leave each host in a step, and nothing is hidden", size(p.Wire))
 	case comm > backward:
@@ -308,6 +317,9 @@ func (s Setup) Advice() ([]Advice, error) {
 	try("twice the batch of each peer", "half as many steps for the same samples; mind the learning rate", func(t *Setup) {
 		t.Compute *= 2
 		t.Batch *= 2
+		if t.Tables.Touched > 0 {
+			t.Tables.Touched = min(2*t.Tables.Touched, t.Tables.Params/t.Tables.Length)
+		}
 	})
 	for _, b := range []int{1 << 20, 4 << 20} {
 		if b > s.Bucket {

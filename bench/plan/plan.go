@@ -38,6 +38,8 @@ type Setup struct {
 	Speeds []float64
 	Even   bool
 
+	Tables Tables `json:",omitzero"` // the embeddings, which Layers leave out
+
 	Forward float64       // the forward pass's fraction of Compute; default 1/3
 	Layers  []Layer       // in the order of the backward pass; default: 64 alike
 	First   int           // bytes of the first bucket; default 64 KiB
@@ -84,9 +86,10 @@ func (s Setup) withDefaults() Setup {
 	s.Codec = cmp.Or(s.Codec, "raw")
 	s.Local.Latency = cmp.Or(s.Local.Latency, time.Microsecond)
 	s.Local.Bandwidth = cmp.Or(s.Local.Bandwidth, 10e9)
-	if len(s.Layers) == 0 {
+	s.Tables = s.Tables.WithDefaults(s.Params)
+	if dense := max(s.Params-s.Tables.Params, 0); len(s.Layers) == 0 {
 		for i := range evenLayers {
-			s.Layers = append(s.Layers, Layer{Params: (i+1)*s.Params/evenLayers - i*s.Params/evenLayers, Work: 1})
+			s.Layers = append(s.Layers, Layer{Params: (i+1)*dense/evenLayers - i*dense/evenLayers, Work: 1})
 		}
 	}
 	return s
@@ -234,7 +237,7 @@ func (s Setup) validate() error {
 	case s.Peers > s.Slots && s.Link.Latency < 0:
 		return bad("a latency of %v between hosts, want 0 or more", s.Link.Latency)
 	}
-	return nil
+	return s.Tables.validate(s.Params)
 }
 
 func seconds(x float64) time.Duration { return time.Duration(x * float64(time.Second)) }

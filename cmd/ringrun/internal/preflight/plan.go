@@ -26,10 +26,11 @@ or in a run that goes on (-from). The latter watches the run for 3 s, takes the 
 gradients from it, and says how far the prediction is off for it.
 
   ringrun plan -n 64 -params 25M -compute 180ms -bandwidth 1Gbit -latency 100us
+  ringrun plan -n 8 -params 16M -rows 10k -compute 5ms -bandwidth 1Gbit
 
-The prediction covers the algorithms as peers choose them, overlap with the backward pass, codecs, local steps,
-jitter and hosts of different speed. It does not cover peers that compete for one host's processors and memory,
-switches that carry less than their ports, or packet loss.`
+The prediction covers the algorithms as peers choose them, overlap with the backward pass, codecs, local steps, the
+rows of embeddings, jitter and hosts of different speed. It does not cover peers that compete for one host's
+processors and memory, switches that carry less than their ports, or packet loss.`
 
 // PlanCommand returns ringrun plan, which predicts how the step time scales with the number of peers. The cost
 // model is in package bench/plan. This file builds its input from flags and measurements (plan_measure.go),
@@ -80,6 +81,9 @@ func (w *planOptions) settings() settings.Table {
 		{At: &w.Slots, Flag: "slots", Default: "1", Help: "peers on each host"},
 		{At: new(string), Flag: "params", Read: cmdline.As(&w.Params, input.Count), Help: "the model has `N` parameters, such as 25M"},
 		{At: &w.Width, Flag: "width", Default: "4", Help: "bytes of a gradient's element"},
+		{At: new(string), Flag: "rows", Read: cmdline.As(&w.Tables.Touched, input.Count), Help: "a peer touches `N` rows of embeddings in a step"},
+		{At: &w.Tables.Length, Flag: "row-length", Min: "1", Help: "a row has `N` elements (default: 16)"},
+		{At: new(string), Flag: "tables", Read: cmdline.As(&w.Tables.Params, input.Count), Help: "embeddings have `N` of the parameters (default: all)"},
 		{At: &w.Codec, Flag: "codec", Help: "raw, half, bf16, int8 or int4 (default: raw, or that of -from)"},
 		{At: &w.Alone, Flag: "local", Default: "1", Min: "1", Help: "local steps between two all-reduces"},
 		{At: &w.Compute, Flag: "compute", Help: "a pass takes one peer this `TIME`"},
@@ -147,7 +151,12 @@ func (w *planOptions) newForecast(ctx context.Context, c *cli.Command) (*Forecas
 	s.Peers, s.Params, s.Codec = cmp.Or(w.Peers, s.Peers, len(s.Speeds), 8), cmp.Or(w.Params, s.Params), cmp.Or(w.Codec, s.Codec)
 	s.Compute, s.Update = cmp.Or(w.Compute, s.Compute), max(s.Update, w.Update)
 	s.Link = plan.Link{Latency: cmp.Or(w.Link.Latency, s.Link.Latency, defaultHop), Bandwidth: cmp.Or(w.Link.Bandwidth, s.Link.Bandwidth)}
+	s.Tables = plan.Tables{
+		Touched: cmp.Or(w.Tables.Touched, s.Tables.Touched), Params: cmp.Or(w.Tables.Params, s.Tables.Params), Length: cmp.Or(w.Tables.Length, s.Tables.Length),
+	}
 	switch {
+	case s.Tables.Touched == 0 && s.Tables != plan.Tables{}:
+		return nil, console.Usagef("-tables and -row-length need -rows: how many rows does a peer touch in a step? -rows 10k, say")
 	case s.Bucket == 0:
 		return nil, console.Usagef("-bucket 0: want at least a byte")
 	case s.Params == 0:
@@ -180,6 +189,9 @@ func (p *Forecast) print(w io.Writer) error {
 	if s.Batch > 0 {
 		fmt.Fprintf(w, " of %d samples", s.Batch)
 	}
+	if t := s.Tables.WithDefaults(s.Params); t.Touched > 0 {
+		fmt.Fprintf(w, ", which touches %d of %d rows of %d", t.Touched, t.Params/t.Length, t.Length)
+	}
 	if s.Alone > 1 {
 		fmt.Fprintf(w, ", %d local steps in a round", s.Alone)
 	}
@@ -202,7 +214,7 @@ func (p *Forecast) print(w io.Writer) error {
 	}
 	fmt.Fprintf(w, "\nlimited by %s", last.Limit)
 	if last.Algorithm != "" {
-		fmt.Fprintf(w, "; %d buckets, by %s", last.Buckets, last.Algorithm)
+		fmt.Fprintf(w, "; %s, by %s", console.Count(last.Buckets, "bucket"), last.Algorithm)
 	}
 	fmt.Fprintln(w)
 	if last.Even > 0 {

@@ -81,7 +81,9 @@ func (p *Forecast) compare(before, after []runs.Answer, took time.Duration) erro
 	if n > 1 {
 		// In a ring all-reduce each peer sends 2(n-1)/n of the encoded bytes; share is the codec's compression.
 		share := cmp.Or(plan.Share(s.Codec), 1)
-		s.Params = int(slices.Max(sent) * float64(n) / (2 * float64(n-1)) / float64(s.Width) / share)
+		s.Tables = tablesOf(before, after, steps)
+		dense := max(0, slices.Max(sent)-float64(n-1)*s.Tables.Bytes(s.Width))
+		s.Params = s.Tables.Params + int(dense*float64(n)/(2*float64(n-1))/float64(s.Width)/share)
 	}
 	p.Run = &observed{Peers: n, Steps: steps, Step: took / time.Duration(steps)}
 	if link := after[0].Link; link != nil {
@@ -95,6 +97,21 @@ func (p *Forecast) compare(before, after []runs.Answer, took time.Duration) erro
 		p.Run.Predicted = r.Step
 	}
 	return nil
+}
+
+// tablesOf returns the embeddings whose rows have travelled in the steps between two snapshots.
+func tablesOf(before, after []runs.Answer, steps uint64) (t plan.Tables) {
+	var sent uint64
+	for i, last := range after {
+		if r := last.Rows; r != nil {
+			sent += r.Total - cmp.Or(before[i].Rows, new(elastic.StatusRows)).Total
+			t.Params, t.Length = int(r.Of*r.Width), int(r.Width)
+		}
+	}
+	if t.Touched = int(sent / steps / uint64(len(after))); t.Touched == 0 {
+		return plan.Tables{}
+	}
+	return t
 }
 
 func ofSeconds(x float64) time.Duration { return time.Duration(x * float64(time.Second)) }
