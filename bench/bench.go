@@ -53,6 +53,7 @@ type Job struct {
 	Training *Training `json:"training,omitempty"`
 
 	Perceptron *Perceptron `json:"perceptron,omitempty"` // run by Serve, not by Job.Run: it needs an elastic.Group
+	Lookup     *Lookup     `json:"lookup,omitempty"`     // likewise
 	Meeting    *Meeting    `json:"meeting,omitempty"`    // likewise
 	Contest    *Contest    `json:"contest,omitempty"`
 	Matrix     *Matrix     `json:"matrix,omitempty"`

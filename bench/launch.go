@@ -403,6 +403,9 @@ func (p *peer) train(ctx context.Context, g *elastic.Group) error {
 	if job := p.Job.Perceptron; job != nil {
 		return job.Run(g, p.report)
 	}
+	if job := p.Job.Lookup; job != nil {
+		return job.Run(g, p.report)
+	}
 	if job := p.Job.Meeting; job != nil {
 		return job.Run(ctx, g, p.Peers, p.report)
 	}

@@ -82,7 +82,12 @@ func (p Perceptron) Run(g *elastic.Group, report func(Result)) error {
 		return err
 	}
 	n.fill(g.Rank())
-	for range p.Warmup {
+	return n.train(g, report)
+}
+
+// train warms up, measures, and reports on rank 0.
+func (n *perceptron) train(g *elastic.Group, report func(Result)) error {
+	for range n.Warmup {
 		if _, err := n.step(); err != nil {
 			return err
 		}
@@ -90,7 +95,7 @@ func (p Perceptron) Run(g *elastic.Group, report func(Result)) error {
 	loss := n.bridge.Metric("loss")
 	t, err := n.measure()
 	if err == nil && g.Rank() == 0 {
-		report(Result{Train: p.result(g.Size(), loss, t)})
+		report(Result{Train: n.result(g.Size(), loss, t)})
 	}
 	return err
 }
@@ -115,6 +120,7 @@ type perceptron struct {
 	params     gorgonia.Nodes
 	input      batch
 	y          []float32
+	load       func()         // if not nil, changes the input before each step
 	loss, late gorgonia.Value // late becomes 1 when Time has elapsed on this peer
 	vm         gorgonia.VM
 	bridge     *bridge.Bridge
@@ -178,11 +184,16 @@ func (n *perceptron) cost(x, y *gorgonia.Node) error {
 	if err != nil {
 		return err
 	}
-	sum, err := gorgonia.Sum(hits)
+	return n.total(hits, -1/float32(n.Batch))
+}
+
+// total adds the loss, the sum of x times a factor, and its gradients.
+func (n *perceptron) total(x *gorgonia.Node, by float32) error {
+	sum, err := gorgonia.Sum(x)
 	if err != nil {
 		return err
 	}
-	loss, err := gorgonia.Mul(sum, gorgonia.NewConstant(-1/float32(n.Batch)))
+	loss, err := gorgonia.Mul(sum, gorgonia.NewConstant(by))
 	if err != nil {
 		return err
 	}
@@ -228,6 +239,9 @@ func noise(x []float32, seed int, scale float32) {
 
 // step trains one step, and returns the duration of its forward and backward pass.
 func (n *perceptron) step() (pass time.Duration, err error) {
+	if n.load != nil {
+		n.load()
+	}
 	began := time.Now()
 	if err := n.vm.RunAll(); err != nil {
 		return 0, err

@@ -23,6 +23,7 @@ type Torch struct {
 	Python  string
 	Version string
 	script  string
+	batches int // if not 0, the script trains a Lookup with so many
 }
 
 // FindTorch looks for a Python that can import torch, first among pythons, and writes the
@@ -65,6 +66,11 @@ func torchCommand(ctx context.Context, python string, args ...string) *exec.Cmd 
 // Train runs the same training as Perceptron, with DistributedDataParallel if
 // there are several peers. Its processes do not outlive ctx.
 func (t *Torch) Train(ctx context.Context, p Perceptron, peers int) (TrainResult, error) {
+	return t.trainIn(ctx, nil, p, peers)
+}
+
+// trainIn is Train with the processes spread over network namespaces, if there are any.
+func (t *Torch) trainIn(ctx context.Context, netns []Netns, p Perceptron, peers int) (TrainResult, error) {
 	p = p.WithDefaults()
 	dir, err := os.MkdirTemp(filepath.Dir(t.script), "store")
 	if err != nil {
@@ -77,7 +83,7 @@ func (t *Torch) Train(ctx context.Context, p Perceptron, peers int) (TrainResult
 	var all sync.WaitGroup
 	for rank := range peers {
 		all.Go(func() {
-			if outs[rank], errs[rank] = t.run(ctx, p, rank, peers, filepath.Join(dir, "store")); errs[rank] != nil {
+			if outs[rank], errs[rank] = t.run(ctx, netns, p, rank, peers, filepath.Join(dir, "store")); errs[rank] != nil {
 				cancel()
 			}
 		})
@@ -112,13 +118,17 @@ func (t *Torch) TrainOnRing(ctx context.Context, ringrun string, p Perceptron, p
 // args returns the script and its arguments.
 func (t *Torch) args(p Perceptron, peers int) []string {
 	number := func(x float64) string { return strconv.FormatFloat(x, 'g', -1, 64) }
-	return []string{t.script, "--widths", joinInts(p.Widths), "--batch", strconv.Itoa(p.Batch),
+	return []string{t.script, "--batches", strconv.Itoa(t.batches), "--widths", joinInts(p.Widths), "--batch", strconv.Itoa(p.Batch),
 		"--filters", joinInts(p.Filters), "--embedding", strconv.Itoa(p.Embedding), "--solver", p.Solver,
 		"--seconds", number(p.Time.Seconds()), "--warmup", strconv.Itoa(p.Warmup), "--rate", number(p.Rate), "--world", strconv.Itoa(peers)}
 }
 
-func (t *Torch) run(ctx context.Context, p Perceptron, rank, peers int, store string) ([]byte, error) {
-	cmd := torchCommand(ctx, t.Python, append(t.args(p, peers), "--rank", strconv.Itoa(rank), "--store", store)...)
+func (t *Torch) run(ctx context.Context, netns []Netns, p Perceptron, rank, peers int, store string) ([]byte, error) {
+	args := slices.Concat([]string{t.Python}, t.args(p, peers), []string{"--rank", strconv.Itoa(rank), "--store", store})
+	if ns, ok := placeOf(netns, rank, peers); ok {
+		args = slices.Concat([]string{"ip", "netns", "exec", ns.Name}, args, []string{"--address", ns.Addr})
+	}
+	cmd := torchCommand(ctx, args[0], args[1:]...)
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	leave, err := func() {}, error(nil)
@@ -134,7 +144,8 @@ func (t *Torch) run(ctx context.Context, p Perceptron, rank, peers int, store st
 	if err != nil {
 		return nil, fmt.Errorf("torch, rank %d: %w: %s", rank, err, tail(&stderr))
 	}
-	return bytes.TrimSpace(stdout.Bytes()), nil
+	out := bytes.TrimSpace(stdout.Bytes())
+	return out[bytes.LastIndexByte(out, '\n')+1:], nil // the gloo of torch 2 prints a line of its own before
 }
 
 func joinInts(numbers []int) string {

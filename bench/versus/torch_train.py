@@ -1,14 +1,15 @@
-"""Times the training of a small net in PyTorch, for `ringbench versus-torch`.
+"""Times the training of a small net in PyTorch, for `ringbench versus-torch` and `ringbench rows`.
 
 The weights, the batch and the solver are those of bench/perceptron.go, so that
 the loss after the same steps says whether both have done the same work. With
 --world 2 or more it is DistributedDataParallel over gloo, one process each, and
-rank 0 prints. With --ringrun it is a script that ringrun has started. The result
-is one line of JSON.
+rank 0 prints. With --ringrun it is a script that ringrun has started. With
+--batches it is the embedding of bench/lookup.go. The result is one line of JSON.
 """
 import argparse
 import json
 import os
+import subprocess
 import time
 
 import torch
@@ -67,6 +68,31 @@ def batch(a, widths):
     return x, (torch.arange(a.batch) * 7 + a.rank) % widths[-1]
 
 
+def perceptron(a, widths):
+    """Returns the model, and its loss as a function of the model and the number of the step."""
+    x, y = batch(a, widths)
+    return build(a, widths), lambda model, _: F.cross_entropy(model(x), y)
+
+
+def lookup(a, widths):
+    """The same for an embedding with sparse gradients."""
+    def rows(seed):
+        i = torch.arange(a.batch) * 7919 % a.batch
+        lo, hi = (torch.div(k * widths[0], a.batch, rounding_mode="floor") for k in (i, i + 1))
+        x = (i * 2654435761 + seed * 1013904223) % 2**32
+        return lo + ((x ^ x >> 15) * 69069 % 2**32 >> 8) % (hi - lo)
+
+    batches = [rows(a.batches * a.rank + i) for i in range(a.batches)]
+    table = weigh(torch.nn.Embedding(widths[0], a.embedding, sparse=True), noise(widths[0] * a.embedding, 90).view(widths[0], -1))
+    return table, lambda model, step: model(batches[step % a.batches]).square().mean()
+
+
+def interface(address):
+    """The name of the network interface that has this address."""
+    shown = subprocess.run(["ip", "-o", "address", "show", "to", address], capture_output=True, text=True, check=True)
+    return shown.stdout.split()[1]
+
+
 def numbers(text):
     return [int(n) for n in text.split(",") if n]
 
@@ -88,6 +114,8 @@ def main():
     p.add_argument("--solver", choices=SOLVERS, required=True)
     p.add_argument("--filters", default="")
     p.add_argument("--embedding", type=int, default=0)
+    p.add_argument("--batches", type=int, default=0)
+    p.add_argument("--address", default="")
     p.add_argument("--rank", type=int, default=0)
     p.add_argument("--world", type=int, default=1)
     p.add_argument("--store", default="")
@@ -97,19 +125,19 @@ def main():
         a.rank = int(os.environ["RANK"])
 
     torch.set_num_threads(1)
-    widths = numbers(a.widths)
-    model = build(a, widths)
+    model, loss_of = (lookup if a.batches else perceptron)(a, numbers(a.widths))
+    if a.address:
+        os.environ["GLOO_SOCKET_IFNAME"] = interface(a.address)
     if a.world > 1 and not a.ringrun:
         dist.init_process_group("gloo", init_method="file://" + a.store, rank=a.rank, world_size=a.world)
         model = torch.nn.parallel.DistributedDataParallel(model)
     optimizer = SOLVERS[a.solver](model.parameters(), a.rate)
-    x, y = batch(a, widths)
     passes, ends = [], []
 
     def step():
         began = time.perf_counter()
         optimizer.zero_grad(set_to_none=True)
-        loss = F.cross_entropy(model(x), y)
+        loss = loss_of(model, len(ends))
         loss.backward()
         passes.append(time.perf_counter() - began)
         optimizer.step()

@@ -7,6 +7,7 @@
 //	ringbench matrix -n 4
 //	ringbench scale -n 1,2,4 -model resnet50,vgg16 -plot scale.svg
 //	ringbench scale -n 1,2,4 -model mnist -- -hidden 512,512
+//	ringbench rows -n 4 -touched 1%,10%
 //	ringbench kernels
 //	ringbench crowd -n 8,64,512
 //	ringbench nat -between port,symmetric
@@ -104,7 +105,7 @@ func (p *program) command() *cli.Command {
 		Commands: slices.Concat(
 			cmdline.Topic("Collectives", p.sweepCommands()...),
 			cmdline.Topic("Parts of an all-reduce", p.selectCommand(), p.matrixCommand(), p.kernelsCommand()),
-			cmdline.Topic("Training", p.scaleCommand(), p.codecsCommand()),
+			cmdline.Topic("Training", p.scaleCommand(), p.codecsCommand(), p.rowsCommand()),
 			cmdline.Topic("Against others", p.versusCommand(), p.torchCommand()),
 			cmdline.Topic("Simulations", p.crowdCommand(), p.natCommand())),
 		Version:        cmdline.Version(),

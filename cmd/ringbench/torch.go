@@ -69,16 +69,8 @@ func (p *program) versusTorch(ctx context.Context, f *torchFlags) error {
 			return err
 		}
 		defer os.RemoveAll(dir)
-		p.line.show("looking for torch")
-		if torch, err = bench.FindTorch(ctx, dir, f.python); err != nil {
+		if torch, f.ringrun, err = p.findTorch(ctx, dir, f.python, slices.Contains(f.contests, "script")); err != nil {
 			return err
-		}
-		if slices.Contains(f.contests, "script") {
-			programs, err := p.examplePrograms(ctx, dir, nil)
-			if err != nil {
-				return err
-			}
-			f.ringrun = programs["ringrun"]
 		}
 	}
 	for _, contest := range p.contests(*f, torch) {
@@ -92,6 +84,16 @@ func (p *program) versusTorch(ctx context.Context, f *torchFlags) error {
 		}
 	}
 	return nil
+}
+
+// findTorch returns torch and, if scripts are to run on it, the executable ringrun. Both may keep files in dir.
+func (p *program) findTorch(ctx context.Context, dir, python string, scripts bool) (torch *bench.Torch, ringrun string, err error) {
+	p.line.show("looking for torch")
+	if torch, err = bench.FindTorch(ctx, dir, python); err != nil || !scripts {
+		return torch, "", err
+	}
+	programs, err := p.examplePrograms(ctx, dir, nil)
+	return torch, programs["ringrun"], err
 }
 
 // A netSpec is a net that both ringrun and PyTorch can train.
