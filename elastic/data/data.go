@@ -7,6 +7,8 @@
 //	for batch, err := range set.Shards(ctx, g, elastic.Samples{Batch: 256, Shard: 32, Epochs: 5}) {
 //		… // batch.X and batch.Y are rows of float32
 //	}
+//
+// [ReadIDs] numbers the values of a table's columns, for embeddings.
 package data
 
 import (

@@ -53,15 +53,7 @@ func (t *table) scan(o Options) error {
 	if t.label.field >= 0 {
 		s.counts = append(s.counts, counts{column: &t.label, texts: make(map[string]*example), most: maxClasses})
 	}
-	err := t.records(t.syntax, t.begin, t.end, func(r record) error {
-		if r.err == nil && (len(r.fields) == 0 || t.separator != 0 && (isBlank(r.fields) || isComment(r.fields, t.fields))) {
-			return nil
-		}
-		if r.err == nil {
-			r.err = s.add(r)
-		}
-		return t.errorAt(r.at, r.err)
-	})
+	err := t.eachSample(s.add)
 	if t.index.add(t.end); err != nil || t.index.len() == 0 {
 		return err
 	}
@@ -71,17 +63,29 @@ func (t *table) scan(o Options) error {
 	return s.findCategories()
 }
 
+// eachSample calls f with each record that is a sample, and adds its line to the error of f.
+func (t *table) eachSample(f func(record) error) error {
+	return t.records(t.syntax, t.begin, t.end, func(r record) error {
+		switch {
+		case r.err != nil:
+		case len(r.fields) == 0 || t.separator != 0 && (isBlank(r.fields) || isComment(r.fields, t.fields)):
+		case len(r.fields) != t.fields && t.separator == 0:
+			r.err = fmt.Errorf("%d fields, want %d", len(r.fields), t.fields)
+		case len(r.fields) != t.fields:
+			r.err = fmt.Errorf("%d fields, and %d in the first lines: correct it, or set Options.Header or Options.Footer if it is a note", len(r.fields), t.fields)
+		case t.separator != 0 && t.names != nil && sameFields(r.fields, t.names):
+			r.err = errors.New("the header comes again, as when files are joined: delete the line; if both are samples, set Options.Header to -1")
+		default:
+			r.err = f(r)
+		}
+		return t.errorAt(r.at, r.err)
+	})
+}
+
 // add checks and counts a sample.
 func (s *scan) add(r record) error {
-	switch {
-	case len(r.fields) != s.fields && s.separator == 0:
-		return fmt.Errorf("%d fields, want %d", len(r.fields), s.fields)
-	case len(r.fields) != s.fields:
-		return fmt.Errorf("%d fields, and %d in the first lines: correct it, or set Options.Header or Options.Footer if it is a note", len(r.fields), s.fields)
-	case s.index.len() == maxSamples:
+	if s.index.len() == maxSamples {
 		return fmt.Errorf("more than %d samples", maxSamples)
-	case s.separator != 0 && s.names != nil && sameFields(r.fields, s.names):
-		return errors.New("the header comes again, as when files are joined: delete the line; if both are samples, set Options.Header to -1")
 	}
 	s.content = s.content[:0]
 	for i := range s.counts {

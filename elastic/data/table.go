@@ -51,9 +51,25 @@ func openTable(name string, o Options) (source, schema, error) {
 	return t, t.schema, nil
 }
 
-func (t *table) open(o Options, allKeys bool) (err error) {
-	t.begin, t.end, t.sums = t.start(), t.size, &Digest{name: t.name}
-	var rows []record
+func (t *table) open(o Options, allKeys bool) error {
+	rows, err := t.openRows(o, allKeys)
+	if err != nil {
+		return err
+	}
+	t.sums = &Digest{name: t.name}
+	if err := t.choose(rows, o); err != nil {
+		return err
+	}
+	if err := t.scan(o); err != nil {
+		return err
+	}
+	t.describe()
+	return nil
+}
+
+// openRows finds the syntax and the header, and returns the first samples.
+func (t *table) openRows(o Options, allKeys bool) (rows []record, err error) {
+	t.begin, t.end = t.start(), t.size
 	switch head := t.bytes(t.begin, 1<<16); {
 	case o.Comma == 0 && jsonStart.Match(head):
 		rows, err = t.openJSON(jsonStart.FindSubmatch(head), allKeys, o.Like != nil)
@@ -65,25 +81,18 @@ func (t *table) open(o Options, allKeys bool) (err error) {
 	}
 	switch {
 	case err != nil:
-		return err
+		return nil, err
 	case t.separator == 0 && (o.Header > 0 || o.Footer > 0):
-		return errors.New("Options.Header and Options.Footer count lines of CSV, and this is JSON or ARFF: leave them out")
+		return nil, errors.New("Options.Header and Options.Footer count lines of CSV, and this is JSON or ARFF: leave them out")
 	case len(rows) == 0 && (o.Header > 0 || o.Footer > 0):
-		return fmt.Errorf("it has no samples, with Options.Header %d and Options.Footer %d", o.Header, o.Footer)
+		return nil, fmt.Errorf("it has no samples, with Options.Header %d and Options.Footer %d", o.Header, o.Footer)
 	case len(rows) == 0:
-		return errors.New("it has no samples")
+		return nil, errors.New("it has no samples")
 	case !slices.ContainsFunc(rows, func(r record) bool { return len(r.fields) == t.fields && r.err == nil }):
-		return t.errorAt(rows[0].at, cmp.Or(rows[0].err, fmt.Errorf("%d fields, and %d names", len(rows[0].fields), t.fields)))
+		return nil, t.errorAt(rows[0].at, cmp.Or(rows[0].err, fmt.Errorf("%d fields, and %d names", len(rows[0].fields), t.fields)))
 	}
 	t.begin, t.header = rows[0].at, t.names != nil
-	if err := t.choose(rows, o); err != nil {
-		return err
-	}
-	if err := t.scan(o); err != nil {
-		return err
-	}
-	t.describe()
-	return nil
+	return rows, nil
 }
 
 // cutFooter moves the end of the table above its last n lines that are not empty.
