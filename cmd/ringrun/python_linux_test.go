@@ -63,9 +63,13 @@ func newTorchStage(t *testing.T) torchStage {
 	return s
 }
 
-// train starts train.py. options are ringrun's, args the script's.
+// train starts train.py. options are ringrun's, args the script's. A run that is compared with one process needs
+// the same batches, so it must not skip a straggler.
 func (s torchStage) train(options, args string) *command {
 	s.t.Helper()
+	if strings.HasPrefix(args, "compare") && !strings.Contains(options, "-shares") {
+		options += " -shares even"
+	}
 	return s.ringrun(slices.Concat(strings.Fields(options), []string{s.python, "testdata/torch/train.py"}, strings.Fields(args), []string{"--slow", s.slow})...)
 }
 
@@ -330,7 +334,7 @@ func TestPythonOnHosts(t *testing.T) {
 	stale := strings.Replace(s.ringrun("module").ends(0), "def join(", "def renamed(", 1)
 	writeFile(t, filepath.Join(folder, "ringrun.py"), stale, 0o600)
 	writeFile(t, filepath.Join(folder, ".env"), "secret", 0o600)
-	neverDiverged(t, s.ringrun("-H", "a,b", s.python, filepath.Join(folder, "train.py"), "compare").ends(0, `copying folder.tar`, `as one process`), 2)
+	neverDiverged(t, s.ringrun("-H", "a,b", "-shares", "even", s.python, filepath.Join(folder, "train.py"), "compare").ends(0, `copying folder.tar`, `as one process`), 2)
 	copies, _ := filepath.Glob(envOf(s.stage, "TEST_HOSTS") + "/b/.local/state/ringrun/scripts/project-*/*")
 	for i := range copies {
 		copies[i] = filepath.Base(copies[i])
