@@ -135,6 +135,7 @@ func TestPythonAsOneProcess(t *testing.T) {
 		{"staged as on a GPU", "-n 2", "compare,accumulate,staged", 2},
 		{"stand-in for the hook of torch 2", "-n 2 -transport tcp", "compare,stand-in --width 200", 2},
 		{"embeddings in several passes", "-n 3 -transport tcp -sparse always", "compare,tables,shard --epochs 2", 3},
+		{"embeddings and a peer without samples", "-n 2", "compare,tables,accumulate,twice --epochs 6", 2},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := newTorchStage(t)
@@ -147,7 +148,7 @@ func TestPythonAsOneProcess(t *testing.T) {
 func TestPythonEmbeddings(t *testing.T) {
 	s := newTorchStage(t)
 	s.slowDown()
-	l := s.train("-n 2", "compare,tables,accumulate,twice --epochs 6")
+	l := s.train("-n 2", "compare,tables,accumulate,twice --epochs 6 --count 350") // every batch has over 100 rows, whichever status sees
 	l.until(1, `step 3 of 2 peers`)
 	s.ringrun("status").ends(0, `^gradients travelled as rows in the last step: \d{3} of 36000 `)
 	s.speedUp()
