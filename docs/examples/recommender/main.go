@@ -91,11 +91,12 @@ func main() {
 	var o data.Options
 	epochs, file := flag.Int("epochs", 20, "passes through the table"), flag.String("save", "recommender.safetensors", "write the model to `FILE`")
 	flag.Func("columns", "the `NAMES` of the columns user,item (default: so named, or the first two)", func(s string) error { o.Columns = strings.Split(s, ","); return nil })
-	flag.Func("comma", "the `SEPARATOR`, if it is unusual", func(s string) error { o.Comma = []rune(s + ",")[0]; return nil })
+	comma := flag.String("comma", "", "the `CHARACTER` between fields, if it is unusual")
 	flag.IntVar(&o.Header, "header", 0, "the `LINE` with the names of the columns, or -1, if that is not clear")
-	if flag.Parse(); flag.NArg() != 1 || *epochs < 1 {
-		log.Fatal("usage: recommender [-epochs N] [options] FILE, a table of user,item; -h lists the options")
+	if flag.Parse(); flag.NArg() != 1 || *epochs < 1 || len([]rune(*comma)) > 1 {
+		log.Fatal("usage: recommender [-epochs N] [-comma ONE-CHARACTER] [options] FILE, a table of user,item; -h lists the options")
 	}
+	o.Comma = []rune(*comma + "\x00")[0]
 	ids, digest, err := data.ReadIDs(flag.Arg(0), o, "user", "item")
 	check(err)
 	nUsers, nItems := len(ids[0].IDs), len(ids[1].IDs)
