@@ -40,9 +40,9 @@ func (p *program) rowsCommand() *cli.Command {
 			{At: &f.task.Width, Flag: "width", Default: "16", Min: "1", Max: "65536", Help: "float32 numbers in a row"},
 			{At: new(string), Flag: "touched", Default: "1%", Read: list(&f.touched, parseTouched), Help: "`SHARES` of the rows that a peer touches"},
 			f.turnsFlag(),
-			{At: &f.task.Time, Flag: "time", Default: "1s", Min: "1ms", Help: "time of training in each turn"},
+			turnTimeFlag(&f.task.Time),
 			{At: &f.torch, Flag: "torch", Help: "also run PyTorch"},
-			{At: &f.python, Flag: "python", Path: true, Help: "the `PROGRAM` that imports torch (default: python3)"},
+			pythonFlag(&f.python),
 		}, f.linkFlags(), settings.Table{f.jsonFlag()})),
 		Action: func(ctx context.Context, _ *cli.Command) error { return p.rows(ctx, f) },
 	}

@@ -50,12 +50,20 @@ func (p *program) torchCommand() *cli.Command {
 				Help: strings.Join(bench.Solvers(), ", ") + "; several; PyTorch's rmsprop is another one"},
 			f.peersFlag("2", "numbers of peers in ddp and script"),
 			f.turnsFlag(),
-			{At: &f.time, Flag: "time", Default: "1s", Min: "1ms", Help: "time of training in each turn"},
-			{At: &f.python, Flag: "python", Path: true, Help: "the `PROGRAM` that imports torch (default: python3)"},
+			turnTimeFlag(&f.time),
+			pythonFlag(&f.python),
 			f.jsonFlag(),
 		}...)),
 		Action: func(ctx context.Context, _ *cli.Command) error { return p.versusTorch(ctx, f) },
 	}
+}
+
+func turnTimeFlag(at *time.Duration) settings.Setting {
+	return settings.Setting{At: at, Flag: "time", Default: "1s", Min: "1ms", Help: "time of training in each turn"}
+}
+
+func pythonFlag(at *string) settings.Setting {
+	return settings.Setting{At: at, Flag: "python", Path: true, Help: "the `PROGRAM` that imports torch (default: python3)"}
 }
 
 func (p *program) versusTorch(ctx context.Context, f *torchFlags) error {

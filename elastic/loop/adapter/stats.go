@@ -11,9 +11,9 @@ type Stats struct {
 
 	// Counts of tensor gradients in those steps. Early ones were sent during the backward pass. Held
 	// ones were ready during the pass, but sent after it: there was no ring yet, the pass was run twice,
-	// or peers share memory and one has a single processor. Late ones were not known to be ready before
-	// the end of the pass, as with Gorgonia without the option VM. Gradients of scalars are sent with
-	// the averages, and are not counted.
+	// their rows were counted, or peers share memory and one has a single processor. Late ones were not
+	// known to be ready before the end of the pass, as with Gorgonia without the option VM. Gradients of
+	// scalars are sent with the averages, and are not counted.
 	Early, Held, Late uint64
 	Redone            uint64 // steps that were reduced twice: a pass was run twice, or the loop has changed gradients
 
