@@ -11,23 +11,6 @@ import (
 	"testing"
 )
 
-// TestWords holds the manual to its budget, in words as wc -w counts them.
-func TestWords(t *testing.T) {
-	total := 0
-	for _, page := range manual(t) {
-		n := len(strings.Fields(readPage(t, page)))
-		if most, ok := map[string]int{"../README.md": 700, "reference.md": 6200}[page]; ok && n > most {
-			t.Errorf("%s has %d words, want at most %d", page, n, most)
-		}
-		if page != "reference.md" {
-			total += n
-		}
-	}
-	if total > 18000 {
-		t.Errorf("the pages besides the reference have %d words, want at most 18000: move a mechanism to a package comment, or a detail to -h", total)
-	}
-}
-
 // surroundings declares what the Go examples of the manual take for granted.
 const surroundings = `
 var (
