@@ -17,8 +17,9 @@ import (
 // This file compares the sizes of the peers' contributions to a step. A Bound reports a gradient that is far
 // larger than the others, and may scale it down. Sites names who votes where the median replaces the mean.
 
-// A Bound keeps a peer whose gradients are far too large from spoiling the model; see Config.Robust. Mean and the
-// adapters have one. A program with its own Commit has one for each model, and uses it so, on all peers alike:
+// A Bound finds a peer whose gradients are far larger than the others', and keeps it from spoiling the model as far
+// as Config.Robust allows. Mean and the adapters have one. A program with its own Commit has one for each model, and
+// uses it so, on all peers alike:
 //
 //	reduce:  by := b.Measure(c, w, squaredNorm)
 //	         wait := b.StartNorms(c)
@@ -32,29 +33,43 @@ import (
 // does nothing, and so does any with -robust off.
 type Bound struct {
 	g       *Group
-	history bound.History
+	number  int // of its table in boundTables
 	verdict bound.Verdict
 
 	// Of the step in progress.
-	peers []membership.Peer // of the view; a peer that is left out of the step has no report
-	rank  int               // among these
 	by    float64
 	mine  []float32        // this peer's report, and zeros
-	all   []float32        // the sum of those
+	all   []float32        // the sum of those; a peer that is left out of the step has no report
 	norms []allreduce.Into // from mine to all; empty if the step is not judged
 }
 
-// NewBound returns a Bound for the gradients of one model.
+// NewBound returns a Bound for the gradients of one model. What a Bound has learned is part of the checkpoint. A
+// program with several models must therefore create their Bounds in the same order at every start.
 func NewBound(g *Group) *Bound {
 	if g == nil || g.cfg.Robust == "off" {
 		return new(Bound)
 	}
-	return &Bound{g: g}
+
+	b := &Bound{g: g, number: g.bounds.add()}
+	b.verdict.OwnersExempt = g.cfg.Robust == "warn"
+	return b
 }
 
 // Held reports whether this peer is bounded step after step. It must then send nothing before Measure, as it
 // otherwise may (see Group.Early).
-func (b *Bound) Held() bool { return b.history.Held() }
+func (b *Bound) Held() bool {
+	if b.g == nil || len(b.table()) == 0 || b.exempt() {
+		return false
+	}
+	return b.table()[b.g.bounds.rank].Held()
+}
+
+// exempt reports whether this peer is never scaled.
+func (b *Bound) exempt() bool {
+	return b.verdict.OwnersExempt && membership.GuestOf(b.g.sharedAs) == ""
+}
+
+func (b *Bound) table() bound.Table { return b.g.bounds.tables[b.number] }
 
 // Measure begins an attempt to reduce a step, and returns the factor for this peer's gradient. squaredNorm returns
 // that of the gradient, as allreduce.SquaredNorm does; it is called only if there are other peers.
@@ -62,17 +77,16 @@ func (b *Bound) Measure(c *allreduce.Comm, w Weights, squaredNorm func() float64
 	if b.by, b.norms = 1, b.norms[:0]; b.g == nil || c.Size() == 1 {
 		return 1
 	}
-	view, id := &b.g.sharedIn, b.g.sharedAs
-	b.peers, b.rank = view.Peers, view.Rank(id)
-	if n := bound.SlotLen * len(b.peers); n != len(b.mine) {
+	table, rank := b.table(), b.g.bounds.rank
+	if n := bound.SlotLen * len(table); n != len(b.mine) {
 		b.mine, b.all = make([]float32, n), make([]float32, n)
 	}
-	slot, by := b.history.Report(bound.Contribution{
+	slot, by := table[rank].Report(bound.Contribution{
 		Norm: math.Sqrt(squaredNorm()), Share: w.Mine * float64(c.Size()) / w.Total,
-		Guest: membership.GuestOf(id) != "", First: b.g.Steps() == 0,
+		Guest: membership.GuestOf(b.g.sharedAs) != "", First: b.g.Steps() == 0, Exempt: b.exempt(),
 	})
 	clear(b.mine)
-	copy(b.mine[bound.SlotLen*b.rank:], slot[:])
+	copy(b.mine[bound.SlotLen*rank:], slot[:])
 	b.by, b.norms = by, append(b.norms, allreduce.Into{To: allreduce.Of(b.all), From: allreduce.Of(b.mine), By: 1})
 	return by
 }
@@ -96,7 +110,7 @@ func (b *Bound) Judge() (by float64, again bool) {
 		return 1, false
 	}
 	b.verdict.Judge(b.all)
-	return b.verdict.By(b.rank, b.by), b.verdict.Again
+	return b.verdict.By(b.g.bounds.rank, b.by), b.verdict.Again
 }
 
 // Finite reports, after Judge, whether the norms prove that the sum is finite. All peers get the same answer.
@@ -105,7 +119,7 @@ func (b *Bound) Finite() bool { return len(b.norms) > 0 && b.verdict.Finite && b
 // Bounded reports, after Judge, whether this peer's gradient is scaled down, and whether that of any peer is.
 func (b *Bound) Bounded() (mine, anyones bool) {
 	all := b.bounded()
-	return slices.ContainsFunc(all, func(e bound.Excess) bool { return e.Rank == b.rank }), len(all) > 0
+	return slices.ContainsFunc(all, func(e bound.Excess) bool { return e.Rank == b.g.bounds.rank }), len(all) > 0
 }
 
 func (b *Bound) bounded() []bound.Excess {
@@ -116,31 +130,49 @@ func (b *Bound) bounded() []bound.Excess {
 }
 
 // Keep commits the step, so that one that is reduced again after a broken ring counts once. Every peer counts and
-// reports those that were bounded: the launcher of a guest is not that of the owner.
+// reports the large contributions, since the launcher of a guest is not that of the owner.
 func (b *Bound) Keep() {
 	if len(b.norms) == 0 {
 		return
 	}
-	b.history = b.history.After(&b.verdict, b.rank)
-	for _, e := range b.bounded() {
-		id, steps := b.peers[e.Rank].ID, b.g.sampler.Steps
-		if n := b.g.monitor.Bounded(id, steps); isPowerOfTen(n) {
-			text := fmt.Sprintf("step %d: %s", steps+1, describeExcess(id, e.Times, n))
-			b.g.emit(event.Event{Kind: event.Bounded, Steps: steps, Peers: []string{id}, For: text})
-			b.g.monitor.Warn(text)
-		}
+	b.table().Keep(&b.verdict)
+
+	for _, e := range b.verdict.Bounded {
+		b.report(event.Bounded, e)
+	}
+	for _, e := range b.verdict.Outliers {
+		b.report(event.Outlier, e)
 	}
 }
 
-func describeExcess(id string, times float64, steps int) string {
-	what := fmt.Sprintf("%.4g times as large as those of the others, and was scaled down", times)
+// report counts a large contribution, and warns of a peer's first, tenth, hundredth and so on.
+func (b *Bound) report(kind event.Kind, e bound.Excess) {
+	id := b.g.bounds.peers[e.Rank]
+	steps := b.g.sampler.Steps
+	count := b.g.monitor.CountExcess(kind, id, steps)
+	if !isPowerOfTen(count) {
+		return
+	}
+
+	text := fmt.Sprintf("step %d: %s", steps+1, describeExcess(kind, id, e.Times, count))
+	b.g.emit(event.Event{Kind: kind, Steps: steps, Peers: []string{id}, For: text})
+	b.g.monitor.Warn(text)
+}
+
+func describeExcess(kind event.Kind, id string, times float64, steps int) string {
+	size := fmt.Sprintf("%.4g times as large as those of the others", times)
+	outcome, advice := "scaled down", "Look at its data and its host; -robust off takes it as it is"
 	if math.IsInf(times, 0) {
-		what = "not finite, and was left out"
+		size, outcome = "not finite", "left out"
 	}
+	if kind == event.Outlier {
+		outcome, advice = "used unchanged", "Unless its data are meant to differ from theirs, look at its data and its host; -robust bound limits it"
+	}
+
 	if steps > 1 {
-		what += fmt.Sprintf(" (%d steps so far)", steps)
+		outcome += fmt.Sprintf(" (%d steps so far)", steps)
 	}
-	return fmt.Sprintf("the contribution of %s was %s. Look at its data and its host; -robust off takes it as it is", id, what)
+	return fmt.Sprintf("the contribution of %s was %s, and was %s. %s", id, size, outcome, advice)
 }
 
 // scaled returns x times a factor of a Bound, and does not change x.

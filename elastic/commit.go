@@ -275,7 +275,7 @@ func (m *member) commit(ctx context.Context, gen *generation, apply func() error
 // checkpoint copies the state, which is then written in the background.
 func (m *member) checkpoint() {
 	defer m.monitor.Inside("checkpoint", time.Now())
-	if err := m.disk.save(&m.replica); err != nil {
+	if err := m.disk.save(m); err != nil {
 		m.cfg.Logger.Warn("no checkpoint", zap.Uint64("steps", m.sampler.Steps), zap.Error(err))
 	}
 }

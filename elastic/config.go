@@ -92,9 +92,10 @@ type Between struct {
 	STUN string // STUN servers for peers behind a NAT, besides the peers that act as such: host:port,…
 	TURN string // TURN servers, which relay between such peers: user:password@host:port,…
 
-	// Robust is the protection from a peer with bad gradients, and must be the same on all peers: "bound" scales
-	// down a contribution that is far larger than the others; "median" also ends each round of local steps with the
-	// median of the sites in place of their mean; "off" does neither.
+	// Robust says what happens to a contribution that is far larger than the others, and must be the same on all
+	// peers. "warn", the default, logs a warning and scales down only a guest's contribution. "bound" scales down that
+	// of any peer. "median" does the same, and also ends each round of local steps with the median of the sites in
+	// place of their mean. "off" does not compare contributions.
 	Robust string
 
 	// Sparse says when gradients travel as those of their rows that are not zero, and must be the same on all peers:
@@ -165,8 +166,8 @@ func (c *Config) settings() settings.Table {
 			Help: "`POLICY` when peers come and go: constant keeps the total batch, scale keeps each peer's"},
 		{At: &c.OnDivergence, Flag: "on-divergence", Env: "RINGRUN_ON_DIVERGENCE", Default: "heal", Words: []string{"heal", "stop"},
 			Help: "`POLICY` if the peers' weights differ: heal gives the minority the majority's, stop ends the run"},
-		{At: &c.Robust, Flag: "robust", Env: "RINGRUN_ROBUST", Default: "bound", Words: []string{"bound", "median", "off"},
-			Help: "`POLICY` against bad gradients: bound scales down those far larger than the others'; median also takes the sites' median in rounds of -local; off"},
+		{At: &c.Robust, Flag: "robust", Env: "RINGRUN_ROBUST", Default: "warn", Words: []string{"warn", "bound", "median", "off"},
+			Help: "`POLICY` for gradients far larger than the others': warn names the peer, and scales down only guests; bound scales down any peer; median also takes the sites' median in rounds of -local; off"},
 		{At: &c.Grace, Flag: "grace", Env: "RINGRUN_GRACE", Default: "30s", Min: "0",
 			Help: "after a signal a peer has this `TIME` to finish its step and leave"},
 		{At: &c.DrainFails, Env: "RINGRUN_DRAIN_FAILS", Help: "a drained peer returns an error, for schedulers that restart only failed processes"},

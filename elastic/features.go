@@ -7,6 +7,7 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic/event"
+	"github.com/ringrun/ringrun/elastic/internal/checkpoint"
 )
 
 // This file lists the optional features of training and defines the hooks through which the core (commit.go,
@@ -25,6 +26,7 @@ type sideFeatures struct {
 	passes    passes         // passes.go: collectives inside a pass
 
 	subgroups subgroups
+	bounds    boundTables
 }
 
 // switchOn attaches the features. The core calls them in this order, which matters: local times a round and
@@ -33,6 +35,7 @@ type sideFeatures struct {
 func (m *member) switchOn() {
 	m.features = []feature{
 		&m.subgroups,
+		&m.bounds,
 		m.flush.attach(m),
 		m.local.attach(m),
 		m.speeds.attach(m),
@@ -68,6 +71,10 @@ type feature interface {
 	afterCompare(gen *generation, mine report, all reports)                             // all is nil if the hashes of all peers are equal
 	readReports(ctx context.Context, gen *generation, words []uint64) ([]uint64, error) // takes its words off the front
 
+	// With checkpoints (state.go).
+	fillCheckpoint(h *checkpoint.Header) // adds what a resumed run needs besides the state
+	readCheckpoint(h checkpoint.Header)  // this peer has loaded the checkpoint, before its first share
+
 	// At the end (end.go).
 	fillLastReport(r *report) error
 	close(othersGoOn bool)
@@ -90,6 +97,8 @@ func (noHooks) afterApply(*generation, *event.Event, int) error               { 
 func (noHooks) afterStep(context.Context, *generation) error                  { return nil }
 func (noHooks) fillReport(_ *generation, _ *report, words []uint64) []uint64  { return words }
 func (noHooks) afterCompare(*generation, report, reports)                     {}
+func (noHooks) fillCheckpoint(*checkpoint.Header)                             {}
+func (noHooks) readCheckpoint(checkpoint.Header)                              {}
 func (noHooks) fillLastReport(*report) error                                  { return nil }
 func (noHooks) close(bool)                                                    {}
 func (noHooks) readReports(_ context.Context, _ *generation, words []uint64) ([]uint64, error) {

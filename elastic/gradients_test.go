@@ -34,7 +34,7 @@ func newCentring(t *testing.T, length int, times func(p *peer, step uint64) floa
 	}
 	c.loop = c.learn
 	c.heard = func(p *peer, e event.Event) {
-		if number(p.id) == 0 && (e.Kind == event.Bounded || e.Kind == event.Spoiled) {
+		if number(p.id) == 0 && (e.Kind == event.Bounded || e.Kind == event.Outlier || e.Kind == event.Spoiled) {
 			c.said = append(c.said, e.For)
 		}
 	}
@@ -111,9 +111,9 @@ func TestBoundOfMean(t *testing.T) {
 		from        uint64
 		least, most uint64 // steps that are bounded
 	}{
-		{"", centringSteps, 0, 0},
-		{"", 0, centringSteps, centringSteps},
-		{"", centringSteps / 2, centringSteps/2 - 3, centringSteps / 2},
+		{"bound", centringSteps, 0, 0},
+		{"bound", 0, centringSteps, centringSteps},
+		{"bound", centringSteps / 2, centringSteps/2 - 3, centringSteps / 2},
 		{"off", 0, 0, 0},
 	} {
 		c := newCentring(t, 20, timesOn(8, tt.from, 100))
@@ -128,12 +128,42 @@ func TestBoundOfMean(t *testing.T) {
 	}
 }
 
+// TestDefaultOnlyWarns checks that the default policy names a peer of the owner whose gradients are too large, and
+// trains to the same bits as a run that does not compare gradients.
+func TestDefaultOnlyWarns(t *testing.T) {
+	t.Parallel()
+	weights := map[string][]float32{}
+	for _, robust := range []string{"off", ""} {
+		c := newCentring(t, 20, timesOn(8, 0, 40))
+		c.config = func(_ int, cfg *Config) {
+			cfg.Robust = robust
+			cfg.Shares = "even"
+		}
+		if _, bounded := c.run(8); bounded > 0 {
+			t.Errorf("-robust %q scaled %d steps", robust, bounded)
+		}
+		weights[robust] = c.weights[c.peers[0]]
+
+		if robust == "" {
+			if len(c.said) == 0 || !strings.Contains(c.said[0], "p7-0") || !strings.Contains(c.said[0], "-robust bound") {
+				t.Errorf("the warnings are %q, want the peer and the option", c.said)
+			}
+			if counts := c.peers[0].g.inspect().Outliers; len(counts) != 1 || counts["p7-0"] == 0 {
+				t.Errorf("the status counts the outliers %v, want only p7-0", counts)
+			}
+		}
+	}
+	if !slices.Equal(weights[""], weights["off"]) {
+		t.Errorf("the default learns %v, and -robust off %v", weights[""], weights["off"])
+	}
+}
+
 // What was summed before the verdict leaves no trace in a residual, and does not turn the guard against the codec.
 func TestBoundWithCodecs(t *testing.T) {
 	t.Parallel()
 	for _, codec := range []string{"half", "int8", "topk:0.5,warmup=0", "powersgd:4", "int4"} {
 		c := newCentring(t, 1024, timesOn(3, 0, 1e30))
-		c.config = func(_ int, cfg *Config) { cfg.Codec = codec }
+		c.config = func(_ int, cfg *Config) { cfg.Codec, cfg.Robust = codec, "bound" }
 		loss, n := c.run(3)
 		if now := c.peers[0].g.Choice().Name(); !(loss < 1.02) || n != centringSteps || now != codec {
 			t.Errorf("%s: the loss is %v times the least, %d steps are bounded, and the codec is %s", codec, loss, n, now)
@@ -159,6 +189,7 @@ func TestGuestThatIsNotFinite(t *testing.T) {
 func TestDeathBeforeTheSecondSum(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, someSamples)
+	c.config = func(_ int, cfg *Config) { cfg.Robust = "bound" }
 	c.loop = func(ctx context.Context, g *Group, p *peer) error {
 		b, gradient, mean := NewBound(g), []float32{timesOn(4, 0, 64)(p, 0)}, []float32{0}
 		sum := func(c *allreduce.Comm, w Weights, by float64) error {
@@ -214,7 +245,7 @@ func TestRobustIsChecked(t *testing.T) {
 	}
 
 	c := newCentring(t, 1, timesOn(3, 0, 1))
-	c.config = func(i int, cfg *Config) { cfg.Robust = []string{"", "bound", "off"}[i] }
+	c.config = func(i int, cfg *Config) { cfg.Robust = []string{"", "warn", "off"}[i] }
 	for range 3 {
 		c.start(3)
 	}

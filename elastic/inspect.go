@@ -81,6 +81,9 @@ type StatusPart struct {
 	// Bounded counts, by the ID of each peer, the steps in which this peer has seen its contribution scaled down;
 	// see Config.Robust.
 	Bounded map[string]uint64 `json:"bounded,omitempty"`
+	// Outliers counts likewise the steps in which a contribution was far larger than the others', and was used
+	// unchanged.
+	Outliers map[string]uint64 `json:"outliers,omitempty"`
 
 	Rows *StatusRows `json:"rows,omitempty"` // nil: no gradient has travelled as rows; see Config.Sparse
 }
@@ -282,7 +285,9 @@ func (g *Group) inspect() Status {
 	}
 	counted := g.monitor.Counted()
 	s.Retries, s.Missed, s.Observed = counted.Retries, counted.Missed, map[string]Number{}
-	if s.Bounded = counted.Bounded; counted.Rows.Steps > 0 {
+	s.Bounded = counted.Bounded
+	s.Outliers = counted.Outliers
+	if counted.Rows.Steps > 0 {
 		s.Rows = (*StatusRows)(&counted.Rows)
 	}
 	for name, v := range counted.Observed {

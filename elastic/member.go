@@ -112,9 +112,12 @@ func (m *member) restore() error {
 		return nil
 	}
 	defer m.setPhase(m.setPhase(Computing)) // so that waiting peers report this one as the cause
-	path, err := m.disk.restore(&m.replica, m.id())
+	header, path, err := m.disk.restore(&m.replica, m.id())
 	if err != nil || path == "" {
 		return err
+	}
+	for _, f := range m.features {
+		f.readCheckpoint(header)
 	}
 	m.sampler.Next = sampler.Step{} // discard a gradient that was computed before
 	m.monitor.SetSteps(m.sampler.Steps)

@@ -80,7 +80,7 @@ func TestResumedWithOtherOptions(t *testing.T) {
 		d := newDisk(Config{Checkpoint: Checkpoint{Dir: dir, Keep: 1}, Logger: zap.NewNop()}, nil)
 		d.Told = startedWith(strings.Fields(tt.now))
 		r := replica{sampler: &sampler.Sampler{State: &sampler.State{Samples: sampler.Samples(someSamples)}}, state: &counter{counts: make([]float64, someSamples.Count)}, logger: zap.NewNop()}
-		if path, err := d.restore(&r, "p"); path == "" || err != nil || d.changed != tt.want {
+		if _, path, err := d.restore(&r, "p"); path == "" || err != nil || d.changed != tt.want {
 			t.Errorf("%s: %q, %v, %q, want %q", tt.now, path, err, d.changed, tt.want)
 		}
 	}

@@ -420,8 +420,8 @@ func (d *disk) lock(ctx context.Context, r *replica, run string, patience time.D
 	}
 }
 
-// restore loads a checkpoint, and returns its file; "": there is none that can be used.
-func (d *disk) restore(r *replica, id string) (path string, err error) {
+// restore loads a checkpoint, and returns its header and its file; "": there is none that can be used.
+func (d *disk) restore(r *replica, id string) (h checkpoint.Header, path string, err error) {
 	d.restored = true
 	h, path, refused, err := d.Restore(checkpoint.Program{Lineage: d.lineage(r), Fits: r.fits(), FitsData: r.data.fits(), Resume: r.resume})
 	switch {
@@ -434,11 +434,17 @@ func (d *disk) restore(r *replica, id string) (path string, err error) {
 		d.begun = time.Now().UTC().Format("2006-01-02T15:04:05.000Z ") + id
 	}
 	d.refused = refused
-	return path, err
+	return h, path, err
 }
 
 // save copies the state, and starts to write it in the background.
-func (d *disk) save(r *replica) error { return d.Begin(r.sampler.Steps, d.lineage(r), r.save) }
+func (d *disk) save(m *member) error {
+	h := checkpoint.Header{Steps: m.sampler.Steps, Lineage: d.lineage(&m.replica)}
+	for _, f := range m.features {
+		f.fillCheckpoint(&h)
+	}
+	return d.Begin(h, m.replica.save)
+}
 
 // close waits for the last write and releases the folder. If well is set, it first writes a final checkpoint.
 func (d *disk) close(m *member, well bool) {
@@ -449,7 +455,7 @@ func (d *disk) close(m *member, well bool) {
 	}
 	err := d.Wait()
 	if well && err == nil && r.sampler.Steps > d.Last() {
-		if err = d.save(r); err == nil {
+		if err = d.save(m); err == nil {
 			err = d.Wait()
 		}
 	}

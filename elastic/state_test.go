@@ -276,7 +276,7 @@ func TestRestartFromWhatIsGood(t *testing.T) {
 	ours := files(t, dir)
 	for steps, l := range map[uint64]checkpoint.Lineage{77: {Count: 3, Seed: 1}, 66: {Count: someSamples.Count, Seed: 1, Digest: []byte("a model")}} {
 		k := checkpoint.NewWriter(checkpoint.Config{Dir: dir, Keep: 1}, zap.NewNop(), func(uint64, string, error) {})
-		if err := errors.Join(k.Begin(steps, l, savedReplica().save), k.Wait()); err != nil {
+		if err := errors.Join(k.Begin(checkpoint.Header{Steps: steps, Lineage: l}, savedReplica().save), k.Wait()); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -151,6 +151,7 @@ type resumeInfo struct {
 	Clash   string         `json:",omitempty"` // see settleMismatch
 	Kept    checkpointDirs // where the run writes checkpoints
 	Audit   string         `json:",omitempty"` // Config.Audit
+	Bounds  *resumedBounds `json:",omitempty"` // see boundTables
 
 	Told      []string `json:",omitempty"` // see startedWith
 	Processor string   `json:",omitempty"` // GOARCH, on which rounding depends

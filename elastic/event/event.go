@@ -148,6 +148,7 @@ const (
 	Diverged Kind = "diverged" // the state of Peers differs from the others'
 	Spoiled  Kind = "spoiled"  // gradients were not finite; For says whose, and the outcome
 	Bounded  Kind = "bounded"  // the contribution of Peers[0] was scaled down; For says by how much
+	Outlier  Kind = "outlier"  // the contribution of Peers[0] was far larger than the others', and was used unchanged
 	Audit    Kind = "audit"    // Record
 	Travels  Kind = "travels"  // the way gradients are sent has changed; For says how and why
 
@@ -223,6 +224,7 @@ var kinds = map[Kind]Row{
 	Diverged: {Line: true, Page: true, Box: blackbox.Diverged, Say: "peers differ{why}", Weight: 2},
 	Spoiled:  {Line: true},
 	Bounded:  {Line: true},
+	Outlier:  {Line: true},
 	Audit:    {Line: true},
 	Travels:  {Line: true},
 

@@ -23,7 +23,7 @@
 // With Delay the differences are sent while the last steps of the round are computed. The updates of these
 // steps stay in the peer's weights and are sent in the next round, so none is lost.
 //
-// A difference that is far larger than those of the other peers is scaled down, and with -robust median the
+// A difference that is far larger than those of the other peers is reported or scaled down. With -robust median the
 // median of the sites replaces the mean; see elastic.Config.Robust.
 //
 // The state that all peers have in common, and that newcomers and checkpoints get, is the global weights and

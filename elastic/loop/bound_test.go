@@ -1,6 +1,7 @@
 package loop
 
 import (
+	"cmp"
 	"errors"
 	"math"
 	"math/rand/v2"
@@ -19,6 +20,7 @@ import (
 type centring struct {
 	peers, length        int
 	codec, robust, route string
+	shares               string
 	local                int
 	delay                int
 	ready                bool // gradients are sent during the pass
@@ -83,6 +85,7 @@ func (c centring) run(t *testing.T) (loss float64, all []centred) {
 	s := newCluster(t)
 	s.codec = c.codec
 	s.config = func(i int, cfg *elastic.Config) {
+		cfg.Shares = c.shares
 		if cfg.Robust, cfg.Transport = c.robust, c.route; c.guest && i == c.peers-1 {
 			asGuest(t, &cfg.Membership)
 		}
@@ -129,6 +132,9 @@ func TestBound(t *testing.T) {
 		"NaN of a guest":  {peers: 2, length: 20, times: math.NaN(), from: 9, guest: true, route: "tcp", ready: true},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if c.robust == "" && !c.guest { // a guest is bounded by default
+				c.robust = "bound"
+			}
 			loss, all := c.run(t)
 			if on := c.robust != "off"; loss < 1.02 != on || on && math.Abs(all[0].metric-1) > 1e-9 {
 				t.Errorf("the loss is %v times the least, and the average of 1 is %v", loss, all[0].metric)
@@ -148,8 +154,29 @@ func TestBoundOfRounds(t *testing.T) {
 		"topk":           {peers: 4, length: 2048, local: 4, times: 100, codec: "topk:0.5,warmup=0"},
 	} {
 		t.Run(name, func(t *testing.T) {
+			c.robust = cmp.Or(c.robust, "bound")
 			if loss, _ := c.run(t); loss < 1.02 != (c.robust != "off") {
 				t.Errorf("the loss is %v times the least", loss)
+			}
+		})
+	}
+}
+
+// TestOwnersAreNotScaledByDefault checks that a peer with far larger gradients counts in full by default, in the
+// weights and in the averages, with and without local steps.
+func TestOwnersAreNotScaledByDefault(t *testing.T) {
+	for name, c := range map[string]centring{
+		"steps":  {peers: 8, length: 20, times: 18, route: "tcp", ready: true},
+		"rounds": {peers: 8, length: 20, times: 18, local: 4},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c.shares = "even"
+			_, byDefault := c.run(t)
+			c.robust = "off"
+			_, off := c.run(t)
+
+			if !slices.Equal(byDefault[0].weights, off[0].weights) || byDefault[0].metric != off[0].metric {
+				t.Errorf("the default learns %+v, and -robust off %+v", byDefault[0], off[0])
 			}
 		})
 	}

@@ -28,6 +28,7 @@ type Reading struct {
 	Views, Joined, Lost, Retries, Breaks, Checkpoints, Missed uint64
 
 	Bounded  map[string]uint64  // by the ID of a peer: steps in which its contribution was scaled down
+	Outliers map[string]uint64  // likewise: steps in which it was far larger than the others', and was used unchanged
 	Observed map[string]float64 // the latest values passed to Group.Observe
 	Rows     Rows
 }
@@ -106,6 +107,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	counter("retries_total", "Steps that were reduced again because a ring broke.", r.Retries)
 	counter("missed_steps_total", "Steps that the others made without this peer, which was late.", r.Missed)
 	counter("bounded_steps_total", "Steps in which the contribution of this peer was scaled down.", r.Bounded[r.ID])
+	counter("outlier_steps_total", "Steps in which the contribution of this peer was far larger than the others', and was used unchanged.", r.Outliers[r.ID])
 	counter("ring_breaks_total", "Rings that broke.", r.Breaks)
 	counter("checkpoints_total", "Checkpoints that this peer has written.", r.Checkpoints)
 	for name, v := range r.Observed {

@@ -15,6 +15,10 @@
 // A contribution that breaks a rule is scaled to the others' norm, and the step is summed again. After 4 strikes
 // a peer is held: it scales before it sends, by the norm of the step before, until it has calmed down.
 //
+// A peer that breaks a rule need not be broken. Near the optimum the gradients add up to zero, so one peer among n
+// whose data are unlike the others' has n-1 times their norm in every step. The owner's peers can therefore be
+// exempt: they are judged by the same rules, but only reported, and never scaled.
+//
 // Peers are believed. The rules find a peer that is broken, not one that lies about its norm.
 package bound
 
@@ -110,9 +114,12 @@ type Contribution struct {
 	Share float64 // its weight, as a multiple of an even share; 0: it has no samples
 	Guest bool
 	First bool // the step is the first of the run, so no peak has been missed
+
+	// Exempt is set on a peer that is never scaled; see Verdict.OwnersExempt.
+	Exempt bool
 }
 
-// A History is what a peer remembers of its own steps. The zero value is that of a peer that has taken none.
+// A History is what is remembered of a peer's steps. The zero value is that of a peer that has taken none.
 type History struct {
 	peak, recent level
 	steps        int   // in peak, up to warmSteps
@@ -121,15 +128,17 @@ type History struct {
 	others       level // their norm in the last step
 }
 
-// Held reports whether this peer may have to scale its next contribution before it sends any of it.
+// Held reports whether this peer, unless it is exempt, may have to scale its next contribution before it sends any
+// of it.
 func (h History) Held() bool { return h.strikes == maxStrikes }
 
 // Report returns this peer's slot of the vector, and the factor for its contribution. A factor of 0 stands for
 // zeros, whatever the contribution is.
 func (h History) Report(c Contribution) (s Slot, by float64) {
 	r := report{strikes: h.strikes, guest: c.Guest, unsafe: !(c.Norm < safeNorm)}
+	held := h.Held() && !c.Exempt
 	switch broken := c.Guest && math.IsNaN(c.Norm); {
-	case c.Share == 0 && (broken || h.Held()): // 0/0 is no fault of a peer without samples
+	case c.Share == 0 && (broken || held): // 0/0 is no fault of a peer without samples
 		return r.encode(), 0
 	case broken:
 		r.norm = huge
@@ -143,7 +152,7 @@ func (h History) Report(c Contribution) (s Slot, by float64) {
 			r.peak = max(r.norm, h.peak)
 		}
 	}
-	if r.scaled = h.Held() && r.norm > h.others; r.scaled {
+	if r.scaled = held && r.norm > h.others; r.scaled {
 		return r.encode(), factor(r.norm, h.others)
 	}
 	return r.encode(), 1
@@ -164,8 +173,12 @@ func (h History) After(v *Verdict, rank int) History {
 		return h
 	}
 	o := v.othersOf(r)
+
+	// The peak and the strikes of the report repeat those of the peer's own History. They correct the copy of
+	// another peer, which may have missed steps.
+	h.strikes = min(r.strikes, maxStrikes)
 	if r.counts() {
-		h.peak, h.recent, h.steps = max(h.peak, r.norm), r.recent, min(h.steps+1, warmSteps)
+		h.peak, h.recent, h.steps = max(h.peak, r.peak, r.norm), r.recent, min(h.steps+1, warmSteps)
 	}
 	if r.peak != none {
 		h.steps = warmSteps
@@ -185,7 +198,7 @@ func (h History) After(v *Verdict, rank int) History {
 	case r.norm > h.others+strike:
 		h.calm = 0
 	default:
-		if h.calm++; h.calm == calmSteps {
+		if h.calm++; h.calm >= calmSteps {
 			h.strikes, h.calm = 0, 0
 		}
 	}
@@ -194,23 +207,28 @@ func (h History) After(v *Verdict, rank int) History {
 
 // A Verdict is what follows from the reports of a step. Its memory is reused.
 type Verdict struct {
-	Bounded []Excess // by ascending rank
-	Again   bool     // one of these was sent as it is, so the step must be summed again
-	Finite  bool     // an exact sum of the contributions is certain to be finite
+	// OwnersExempt is an input of Judge, and the same on all peers. If it is set, only guests are scaled.
+	OwnersExempt bool
+
+	Bounded  []Excess // the contributions that are scaled down, by ascending rank
+	Again    bool     // one of these was sent as it is, so the step must be summed again
+	Outliers []Excess // the contributions that break a rule but are exempt, by ascending rank
+	Finite   bool     // an exact sum of the contributions is certain to be finite
 
 	reports     []report
 	all, owners levels
 }
 
-// An Excess is a contribution that is scaled down.
+// An Excess is a contribution that breaks a rule.
 type Excess struct {
 	Rank  int
-	Times float64 // its norm over that of the others; infinite if it is replaced by zeros
+	Times float64 // its norm over that of the others; infinite if it is not finite
 }
 
 // Judge sets v from the sum of the vectors, in which a peer that was not in the step has zeros.
 func (v *Verdict) Judge(sum []float32) {
 	v.Bounded, v.Again, v.Finite, v.reports = v.Bounded[:0], false, true, v.reports[:0]
+	v.Outliers = v.Outliers[:0]
 	for ; len(sum) > 0; sum = sum[SlotLen:] {
 		v.reports = append(v.reports, decode(Slot(sum)))
 	}
@@ -222,17 +240,26 @@ func (v *Verdict) Judge(sum []float32) {
 		if r.scaled && o.norm == none {
 			o.norm = r.norm // nothing to compare with
 		}
-		if r.scaled || r.exceeds(o) {
-			v.Bounded = append(v.Bounded, Excess{rank, r.norm.over(o.norm)})
-			v.Again = v.Again || !r.scaled
+		if !r.scaled && !r.exceeds(o) {
+			continue
 		}
+
+		excess := Excess{rank, r.norm.over(o.norm)}
+		if v.exempt(r) {
+			v.Outliers = append(v.Outliers, excess)
+			continue
+		}
+		v.Bounded = append(v.Bounded, excess)
+		v.Again = v.Again || !r.scaled
 	}
 }
+
+func (v *Verdict) exempt(r report) bool { return v.OwnersExempt && !r.guest }
 
 // By returns the factor with which the peer of a rank sends again, given that with which it has sent.
 func (v *Verdict) By(rank int, sent float64) float64 {
 	r := v.reports[rank]
-	if o := v.othersOf(r); !r.scaled && r.exceeds(o) {
+	if o := v.othersOf(r); !r.scaled && !v.exempt(r) && r.exceeds(o) {
 		return factor(r.norm, o.norm)
 	}
 	return sent

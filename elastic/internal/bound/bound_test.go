@@ -26,7 +26,7 @@ func newGroup(peers int) *group {
 func (g *group) take(norm func(rank int) float64) {
 	var sum []float32
 	for i, h := range g.histories {
-		s, by := h.Report(Contribution{Norm: norm(i), Share: g.shares[i], Guest: g.guests[i], First: g.step == 0})
+		s, by := h.Report(Contribution{Norm: norm(i), Share: g.shares[i], Guest: g.guests[i], First: g.step == 0, Exempt: g.verdict.OwnersExempt && !g.guests[i]})
 		sum, g.by[i] = append(sum, s[:]...), by
 	}
 	v := &g.verdict

@@ -47,6 +47,9 @@ type Header struct {
 	// Told is the numeric options of the program that wrote the file.
 	Told []string `json:",omitempty"`
 
+	// Bounds is what each elastic.Bound of the program has learned: see bound.Table. Older files lack it.
+	Bounds [][]byte `json:",omitempty"`
+
 	head int64 // bytes before the state, in a file that was read
 }
 

@@ -109,11 +109,13 @@ func (k *Writer) Writing() bool {
 	}
 }
 
-// Begin copies the state by calling save, and starts to write the copy in the background.
-func (k *Writer) Begin(steps uint64, l Lineage, save func(w io.Writer) error) error {
-	began := time.Now()
+// Begin copies the state by calling save, and starts to write the copy in the background. It fills in Bytes and
+// Told of the header.
+func (k *Writer) Begin(h Header, save func(w io.Writer) error) error {
+	began, steps := time.Now(), h.Steps
 	k.last, k.at = steps, began
-	c := &Copy{header: Header{Steps: steps, Lineage: l, Told: k.Told}, spare: k.spare}
+	h.Told = k.Told
+	c := &Copy{header: h, spare: k.spare}
 	if err := save(c); err != nil {
 		return err
 	}

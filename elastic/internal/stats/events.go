@@ -58,7 +58,9 @@ type position struct {
 func New(cfg Config) *Stats {
 	w := &Stats{cfg: cfg, launcher: json.NewEncoder(cfg.Launcher), Meter: newMeter(cfg.Box)}
 	w.eventCounts.Observed = map[string]float64{}
-	w.eventCounts.Bounded, w.eventCounts.lastBounded = map[string]uint64{}, map[string]uint64{}
+	w.eventCounts.Bounded = map[string]uint64{}
+	w.eventCounts.Outliers = map[string]uint64{}
+	w.eventCounts.lastExcess = map[string]uint64{}
 	w.slow.Store(new([]event.SlowPeer))
 	w.processStats = &processStats{
 		now: time.Now, read: func() counters { return readCounters("/") },
@@ -117,7 +119,7 @@ type eventCounts struct {
 	mu              sync.Mutex        // guards all below
 	metrics.Reading                   // Sent and Received cover only past views
 	peers           []string          // of the newest view in use
-	lastBounded     map[string]uint64 // the last step that Bounded has counted for each peer
+	lastExcess      map[string]uint64 // the last step that CountExcess has counted for each peer
 	times           [len(stepBounds) + 1]uint64
 	recentEvents    recentEvents
 	history         history
@@ -179,18 +181,24 @@ func (w *Stats) Missed(steps uint64) {
 	w.eventCounts.Missed += steps
 }
 
-// Bounded counts a step in which a peer's contribution was scaled down, and returns the count. It returns 0 if that
-// step was counted already, as it may be with several models.
-func (w *Stats) Bounded(id string, step uint64) int {
+// CountExcess counts a step in which a peer's contribution was far larger than the others', and returns the count.
+// kind is event.Bounded or event.Outlier. It returns 0 if that step was counted already, as it may be with several
+// models.
+func (w *Stats) CountExcess(kind event.Kind, id string, step uint64) int {
 	t := &w.eventCounts
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if last, ok := t.lastBounded[id]; ok && last == step {
+	if last, ok := t.lastExcess[id]; ok && last == step {
 		return 0
 	}
-	t.lastBounded[id] = step
-	t.Bounded[id]++
-	return int(t.Bounded[id])
+	t.lastExcess[id] = step
+
+	counts := t.Bounded
+	if kind == event.Outlier {
+		counts = t.Outliers
+	}
+	counts[id]++
+	return int(counts[id])
 }
 
 // Rows counts the rows that have travelled in a step. With several models it is called for each.
@@ -215,6 +223,7 @@ func (w *Stats) Counted() metrics.Reading {
 	r.ID, r.Epoch, r.Rank, r.Step = at.id, at.epoch, at.rank, now.Step
 	r.Observed, r.Phases, r.StepTimes.Counts = maps.Clone(t.Observed), map[string]float64{}, map[float64]uint64{}
 	r.Bounded = maps.Clone(t.Bounded)
+	r.Outliers = maps.Clone(t.Outliers)
 	for p, d := range now.Spent {
 		r.Phases[string(p)] = d.Seconds()
 	}

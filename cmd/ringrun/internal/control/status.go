@@ -103,7 +103,7 @@ func remarks(answers []runs.Answer) (all []string) {
 	if view := runs.NewestView(answers); len(view) > 0 && !slices.ContainsFunc(view, dialable) {
 		all = append(all, noneDialable)
 	}
-	all = append(all, bounded(answers)...)
+	all = append(all, largeContributions(answers)...)
 	for _, s := range slow(answers) {
 		all = append(all, s.String())
 	}
@@ -201,17 +201,28 @@ func describeSplit(answers []runs.Answer) string {
 	return fmt.Sprintf("%s: of %s, %s", what, console.Count(len(answers), "worker"), strings.Join(parts, ", "))
 }
 
-// bounded returns a remark on each peer whose contributions were scaled down, with the largest count that any reports.
-func bounded(answers []runs.Answer) (all []string) {
-	steps := map[string]uint64{}
+// largeContributions returns a remark on each peer that contributed far more than the others, with the largest count
+// that any peer reports.
+func largeContributions(answers []runs.Answer) (all []string) {
+	bounded := map[string]uint64{}
+	unchanged := map[string]uint64{}
 	for _, a := range answers {
 		for id, n := range a.Bounded {
-			steps[id] = max(steps[id], n)
+			bounded[id] = max(bounded[id], n)
+		}
+		for id, n := range a.Outliers {
+			unchanged[id] = max(unchanged[id], n)
 		}
 	}
-	for _, id := range slices.Sorted(maps.Keys(steps)) {
-		all = append(all, fmt.Sprintf("%s contributed far more than the others: it was bounded in %s (see -robust)", id, console.Count(int(steps[id]), "step")))
+
+	remark := func(steps map[string]uint64, outcome string) {
+		for _, id := range slices.Sorted(maps.Keys(steps)) {
+			count := console.Count(int(steps[id]), "step")
+			all = append(all, fmt.Sprintf("%s contributed far more than the others: it was %s in %s (see -robust)", id, outcome, count))
+		}
 	}
+	remark(bounded, "bounded")
+	remark(unchanged, "used unchanged")
 	return all
 }
 

@@ -105,4 +105,8 @@ func TestStatusOfABoundedPeer(t *testing.T) {
 	if got := remarks(all); len(got) != 1 || !strings.HasPrefix(got[0], "p7 ") || !strings.Contains(got[0], "bounded in 12 steps") {
 		t.Errorf("the remarks are %q", got)
 	}
+	all[1].Outliers = map[string]uint64{"p2": 5}
+	if got := remarks(all); len(got) != 2 || !strings.HasPrefix(got[1], "p2 ") || !strings.Contains(got[1], "unchanged in 5 steps") {
+		t.Errorf("the remarks are %q", got)
+	}
 }

@@ -92,6 +92,9 @@ func (o *options) adoptOptions(alike []string) error {
 			}
 		}
 		typed := s.String()
+		if typed == "" && value == s.Default {
+			continue // the program's own default applies
+		}
 		if err := s.Set(value); err != nil {
 			return fmt.Errorf("-join: the run has -%s %s, which this ringrun does not know: %w", s.Flag, value, err)
 		}

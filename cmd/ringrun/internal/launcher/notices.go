@@ -65,7 +65,7 @@ func (n *notices) report(i int, r event.Event) {
 		}
 	case event.Travels, event.Spoiled:
 		n.once(r.For, "%s", r.For)
-	case event.Bounded:
+	case event.Bounded, event.Outlier:
 		n.once(r.For, "%s", n.named(r.For))
 	case event.Diverged:
 		n.once(r.Error, "%s", r.Error)

@@ -165,6 +165,9 @@ func (o *options) parse(c *cli.Command, raw []string) error {
 			return console.Usagef("%w", err)
 		}
 	}
+	if !c.IsSet("robust") {
+		o.worker.Robust = "" // the program's default: one that was built with an older release would refuse ours
+	}
 	if !c.IsSet("grace") {
 		o.worker.Grace += proc.Crowding(o.n) // workers that share processors take longer to exit
 	}
