@@ -245,7 +245,8 @@ func (c Config) session() session.Config {
 // FromEnv returns the Config that a launcher has put into the environment variables of Config.Settings.
 // Without a launcher it describes a group of one peer. With a launcher, or with checkpoints, FromEnv also
 // installs a signal handler: once Run has started, SIGTERM and SIGINT drain this peer. A second Ctrl-C ends
-// the process as usual, as does a second SIGTERM more than 3 s later.
+// the process as usual, as does a second SIGTERM more than 3 s later. Under ringrun, a program that has its own
+// handler for SIGINT is drained only after half of Grace, and any other program gets SIGTERM in place of SIGINT.
 //
 // FromEnv removes the secret and the servers' passwords from the environment, so that child processes do not
 // inherit them. A later call still knows them.
@@ -259,7 +260,7 @@ func FromEnv() (Config, error) {
 		return Config{}, fmt.Errorf("elastic: %w", err)
 	}
 	if c.Grace > 0 || c.Checkpoint.Dir != "" {
-		c.signals = drainOnSignal(duplicateTime)
+		c.signals = drainOnSignal(duplicateTime, c.Grace/2)
 		c.Drain = c.signals.drain
 	}
 	c.Logger = stats.Logger(c.Log, c.LogFormat, zapcore.Lock(os.Stderr))

@@ -5,11 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
-	"os/signal"
 	"sync"
-	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/ringrun/ringrun/elastic/event"
@@ -424,69 +420,6 @@ func (m *member) reportDone() error {
 	}
 	m.emit(e)
 	return nil
-}
-
-// OnSignal returns a channel for Config.Drain that is closed when one of the signals arrives. After that
-// signal, or after stop, the signals have their default behaviour again.
-func OnSignal(signals ...os.Signal) (drain <-chan struct{}, stop func()) {
-	ctx, stop := signal.NotifyContext(context.Background(), signals...)
-	context.AfterFunc(ctx, stop)
-	return ctx.Done(), stop
-}
-
-// duplicateTime is how long a second SIGTERM counts as a duplicate of the first.
-const duplicateTime = 3 * time.Second
-
-// A signalDrain drains this process's peer on SIGTERM or SIGINT. When a whole host or job ends, a worker gets
-// SIGTERM from the system and again from its launcher, so a second SIGTERM ends the process only after
-// duplicateTime. A second Ctrl-C ends it almost at once. Before Run there is nothing to save, and the first signal
-// ends the process.
-type signalDrain struct {
-	drain chan struct{}          // closed at the first signal
-	peer  atomic.Pointer[member] // the peer of this process while Run runs; else nil
-	began atomic.Bool            // peer has been set at some time
-}
-
-func drainOnSignal(echo time.Duration) *signalDrain {
-	n, heard := &signalDrain{drain: make(chan struct{})}, make(chan os.Signal, 1)
-	signal.Notify(heard, os.Interrupt, syscall.SIGTERM)
-	go n.watch(heard, echo)
-	return n
-}
-
-func (n *signalDrain) watch(heard chan os.Signal, echo time.Duration) {
-	s, from := <-heard, time.Now()
-	if n.peer.Load() != nil || n.began.Load() && s != os.Interrupt {
-		signal.Ignore(syscall.SIGPIPE) // the reader of this peer's output may have ended at once
-		close(n.drain)
-		for again := false; !again; {
-			s = <-heard
-			since := time.Since(from)
-			again = since > echo || s == os.Interrupt && since > echo/10
-		}
-		if m := n.peer.Load(); m != nil {
-			m.disk.warnLostSteps(m.monitor.Committed(), m.current())
-		}
-	}
-	signal.Stop(heard)
-	raise(s)
-}
-
-// raise sends a signal to this process, or exits where that cannot be done.
-func raise(s os.Signal) {
-	if self, err := os.FindProcess(os.Getpid()); err != nil || self.Signal(s) != nil {
-		os.Exit(1)
-	}
-}
-
-// hold registers the peer of this process until release is called.
-func (n *signalDrain) hold(m *member) (release func()) {
-	if n == nil {
-		return func() {}
-	}
-	n.began.Store(true)
-	n.peer.Store(m)
-	return func() { n.peer.Store(nil) }
 }
 
 // watchDrain drains this peer when Config.Drain is closed, and cancels the run if draining exceeds Config.Grace.

@@ -22,7 +22,7 @@ import (
 func TestSignalComesTwice(t *testing.T) {
 	signal.Reset(os.Interrupt, syscall.SIGTERM) // other tests call FromEnv
 	defer signal.Reset(os.Interrupt, syscall.SIGTERM, syscall.SIGPIPE)
-	n := drainOnSignal(time.Hour)
+	n := drainOnSignal(time.Hour, 0)
 	defer n.hold(&member{})()
 	runtime.LockOSThread() // a signal to this thread has arrived when Tgkill returns
 	defer runtime.UnlockOSThread()

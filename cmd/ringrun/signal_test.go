@@ -19,14 +19,14 @@ func kill(t testing.TB, pid string, s syscall.Signal) {
 	}
 }
 
-// Whatever ends the launcher, the workers hear SIGTERM, and may leave in good order.
+// TestSignalsLetWorkersLeave checks that workers with handlers get the signal that ends the launcher.
 func TestSignalsLetWorkersLeave(t *testing.T) {
 	parallel(t)
-	for _, s := range []syscall.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP} {
+	for s, got := range map[syscall.Signal]string{syscall.SIGINT: "interrupt", syscall.SIGTERM: "terminated", syscall.SIGHUP: "(hangup|terminated)"} {
 		l := newStage(t).ringrun("-n", "2", workerProg(t), "-polite")
 		l.until(2, `waiting`)
 		l.signal(s)
-		l.ends(128+int(s), `^\[0\] got terminated$`, `^\[1\] got terminated$`)
+		l.ends(128+int(s), `^\[0\] got `+got+`$`, `^\[1\] got `+got+`$`)
 		l.nothingLeft()
 	}
 }
@@ -36,7 +36,7 @@ func TestSecondSignalKills(t *testing.T) {
 	l := newStage(t).ringrun("-n", "2", workerProg(t), "-stubborn")
 	l.until(2, `waiting`)
 	l.signal(syscall.SIGINT)
-	l.until(2, `got terminated`)
+	l.until(2, `got interrupt`)
 	l.signal(syscall.SIGINT)
 	l.ends(128+int(syscall.SIGINT), `^ringrun: killing 2 workers$`)
 	l.nothingLeft()

@@ -56,6 +56,9 @@ func run(args []string) error {
 	for _, fd := range fds {
 		syscall.CloseOnExec(fd)
 	}
+	if signal.Ignored(os.Interrupt) { // package elastic may have taken this process for the worker
+		signal.Notify(make(chan os.Signal, 1), os.Interrupt) // exec resets a handler to the default
+	}
 	for _, s := range numbers[2:] {
 		signal.Ignore(syscall.Signal(s))
 	}

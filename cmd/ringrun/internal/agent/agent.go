@@ -219,15 +219,34 @@ func (a *agent) send(e Event) {
 }
 
 // signal sends s to the process groups of the workers in only, or of all if it is nil. why is recorded
-// for ringrun autopsy.
+// for ringrun autopsy. SIGINT stands for Ctrl-C; see proc.Interrupt. SIGHUP is followed by SIGTERM, since workers
+// without a handler ignore it.
 func (a *agent) signal(s syscall.Signal, only []int, why string) {
 	a.liveMu.Lock()
 	defer a.liveMu.Unlock()
+
+	interrupted := map[int]syscall.Signal{}
 	for pid, w := range a.live {
-		if only == nil || slices.Contains(only, w.index) {
-			w.asked = unix.SignalName(s) + " " + why
-			_ = syscall.Kill(-pid, s) // gone already: nothing to do
+		if only != nil && !slices.Contains(only, w.index) {
+			continue
 		}
+		w.asked = unix.SignalName(s) + " " + why
+
+		// An error of Kill means that the worker has ended.
+		switch {
+		case s == syscall.SIGINT && w.isScript:
+			interrupted[pid] = syscall.SIGTERM // SIGINT would raise KeyboardInterrupt within a step
+		case s == syscall.SIGINT:
+			interrupted[pid] = syscall.SIGINT
+		case s == syscall.SIGHUP:
+			_ = syscall.Kill(-pid, syscall.SIGHUP)
+			_ = syscall.Kill(-pid, syscall.SIGTERM)
+		default:
+			_ = syscall.Kill(-pid, s)
+		}
+	}
+	if len(interrupted) > 0 {
+		proc.Interrupt(interrupted)
 	}
 }
 

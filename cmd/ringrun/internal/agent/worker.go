@@ -38,6 +38,7 @@ type worker struct {
 	report         *os.File
 	log            *logWriter    // the log file; nil without -output
 	grace          time.Duration // how long it has to exit after SIGTERM
+	isScript       bool          // it is a Python script
 	exit           *exitRecorder
 	asked          string // the last signal from the agent, with the reason; guarded by agent.liveMu
 }
@@ -53,7 +54,7 @@ func startWorker(a *agent, s Start) (*worker, error) {
 	if err := s.expandPaths(); err != nil {
 		return nil, err
 	}
-	w := &worker{index: s.Worker, grace: s.Grace, exit: newExitRecorder(&a.ooms, s.Worker, s.Env)}
+	w := &worker{index: s.Worker, grace: s.Grace, isScript: s.Script != nil, exit: newExitRecorder(&a.ooms, s.Worker, s.Env)}
 	if s.Follows && hosts.IsForeign(s.Bind) {
 		if host, _, _ := net.SplitHostPort(s.Advertise); host == s.Bind || s.Advertise == s.Bind {
 			s.Advertise = ""
@@ -107,7 +108,7 @@ func startWorker(a *agent, s Start) (*worker, error) {
 			f.Close()
 		}
 	}()
-	if err := a.guard.Start(w.cmd, syscall.SIGHUP); err != nil { // ignore SIGHUP, which a shutdown sends with SIGTERM
+	if err := a.guard.Start(w.cmd, proc.IgnoredAtStart(w.cmd.Path)...); err != nil {
 		for _, f := range w.pipes() {
 			f.Close()
 		}
@@ -173,7 +174,10 @@ func (w *worker) run(a *agent) {
 	}
 	asked := ""
 	err := proc.Reap(w.cmd, func(by syscall.Signal) {
-		if by == syscall.SIGTERM {
+		if by == syscall.SIGTERM || (by == syscall.SIGINT && a.asked(w) == "") {
+			_ = syscall.Kill(-w.pid, syscall.SIGTERM) // in case only a wrapper script has got the signal
+		}
+		if by == syscall.SIGTERM || by == syscall.SIGINT {
 			w.awaitPeer(silent)
 		}
 		w.exit.exited()
@@ -197,10 +201,9 @@ func (w *worker) run(a *agent) {
 	a.send(e)
 }
 
-// awaitPeer waits, up to the grace period, for the report pipe to close. SIGTERM may have killed only a
+// awaitPeer waits, up to the grace period, for the report pipe to close. A signal may have killed only a
 // wrapper script, while the training program that it started is still leaving the run.
 func (w *worker) awaitPeer(silent <-chan struct{}) {
-	_ = syscall.Kill(-w.pid, syscall.SIGTERM) // in case only the script has got it
 	select {
 	case <-silent:
 	case <-time.After(w.grace):

@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// How a job ends. On a signal or a failure the launcher sends all workers SIGTERM, then SIGKILL after the grace
-// period, and at last kills their agents. With -detach it exits once the workers have formed a group.
+// How a job ends. On a signal or a failure the launcher passes the signal on or sends SIGTERM, sends SIGKILL after
+// the grace period, and at last kills their agents. With -detach it exits once the workers have formed a group.
 // verdict derives the exit status from the workers' final states.
 
 // A stage is the progress of the shutdown. Each stage between the first and the last has a deadline.
@@ -23,7 +23,7 @@ type stage int
 const (
 	going       stage = iota // normal operation
 	gathering                // with -detach: all workers listen, but are not yet in one view
-	terminating              // the workers were sent SIGTERM
+	terminating              // the workers were asked to end
 	killing                  // the workers were sent SIGKILL
 	givenUp                  // their agents were killed; the job waits no longer
 )
@@ -34,7 +34,7 @@ func (j *job) fail(format string, args ...any) {
 		j.broken = true
 		j.out.Note(format, args...)
 	}
-	j.stop()
+	j.stop(syscall.SIGTERM)
 }
 
 // echoTime is for how long another SIGTERM or SIGHUP counts as the same signal: a shutdown sends several.
@@ -59,13 +59,13 @@ func (j *job) interrupt(s syscall.Signal) {
 		what = "Ctrl-C"
 	}
 	j.out.Note("%s: %s; once more kills what is left", what, j.notices.whatIsKept())
-	j.stop()
+	j.stop(s)
 }
 
-// stop sends all workers SIGTERM and starts the grace period.
-func (j *job) stop() {
+// stop sends all workers a signal and starts the grace period.
+func (j *job) stop(s syscall.Signal) {
 	j.dropUnstarted()
-	j.sendAll(agent.Request{Signal: syscall.SIGTERM})
+	j.sendAll(agent.Request{Signal: s})
 	if !j.stopping() {
 		j.stage = terminating
 		j.deadline.Reset(j.opts.worker.Grace)

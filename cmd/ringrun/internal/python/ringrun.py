@@ -1223,6 +1223,7 @@ class _Peer:
     def __init__(self, exe, size, obey):
         self.obey, self.write = obey, None
         self.pid, self.over, self.drain = os.getpid(), False, False
+        self.claimed = False  # see claim_ctrl_c
         self.lock = threading.Lock()  # autograd has a thread for each GPU
         file = _memory_file()
         self.socket, theirs = socket.socketpair()
@@ -1256,6 +1257,15 @@ class _Peer:
             _exit(-signal.SIGTERM)
         self.drain = True
 
+    def claim_ctrl_c(self):
+        """Asks for Ctrl-C as SIGINT once the script has its own handler; see signalForCtrlC in ringrun's source."""
+        if self.claimed or signal.getsignal(signal.SIGINT) in (signal.default_int_handler, signal.SIG_DFL, signal.SIG_IGN):
+            return
+        if threading.current_thread() is threading.main_thread():
+            self.claimed = True
+            if signal.getsignal(signal.SIGURG) == signal.SIG_DFL:
+                signal.signal(signal.SIGURG, lambda *_: None)
+
     def on_exception(self, kind, error, traceback):
         self.excepthook(kind, error, traceback)
         if self.is_open():
@@ -1277,6 +1287,7 @@ class _Peer:
     def ask(self, request):
         if not self.is_open():
             raise Error("this process has left the run")
+        self.claim_ctrl_c()
         self.tell(request)
         failure = None
         while True:

@@ -1,0 +1,7 @@
+//go:build !linux
+
+package interrupt
+
+const canProbe = false
+
+func isCaught() bool { return false }
