@@ -249,7 +249,7 @@ func (c Config) session() session.Config {
 // handler for SIGINT is drained only after half of Grace, and any other program gets SIGTERM in place of SIGINT.
 //
 // FromEnv removes the secret and the servers' passwords from the environment, so that child processes do not
-// inherit them. A later call still knows them.
+// inherit them. A later call still knows them, on Linux also in a program that has started itself again.
 func FromEnv() (Config, error) {
 	m, err := membership.FromEnv()
 	if err != nil {

@@ -267,7 +267,7 @@ func splitAdvertise(s, defaultPort string) (host, port string) {
 // nothing set, the Config founds a group of one that nobody can join.
 //
 // FromEnv removes RINGRUN_SECRET from the environment, so that child processes do not inherit it.
-// A later call still knows it.
+// A later call still knows it, on Linux also in a program that has started itself again.
 func FromEnv() (Config, error) {
 	if name := strayTicket(os.Environ()); name != "" {
 		return Config{}, fmt.Errorf("membership: %s holds a ticket, which stands behind -join: ringrun -join TICKET PROG", name)

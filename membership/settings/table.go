@@ -3,11 +3,9 @@ package settings
 import (
 	"cmp"
 	"fmt"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/ringrun/ringrun/membership/input"
@@ -77,31 +75,6 @@ func (t Table) ReadEnv(getenv func(string) string) (any bool, err error) {
 	}
 	return any, nil
 }
-
-// TakeEnv is ReadEnv for the environment of this process, from which it removes the Secret variables, so that
-// child processes do not inherit them. Later calls still get their values, unless they are set anew.
-func (t Table) TakeEnv() (any bool, err error) {
-	taken.Lock()
-	secrets := map[string]string{}
-	for _, s := range t {
-		if !s.Secret {
-			continue
-		}
-		if text, set := os.LookupEnv(s.Env); set {
-			taken.values[s.Env] = text
-			os.Unsetenv(s.Env)
-		}
-		secrets[s.Env] = taken.values[s.Env]
-	}
-	taken.Unlock()
-	return t.ReadEnv(func(name string) string { return cmp.Or(secrets[name], os.Getenv(name)) })
-}
-
-// taken holds what TakeEnv has removed. Like the environment, it belongs to the whole process.
-var taken = struct {
-	sync.Mutex
-	values map[string]string
-}{values: map[string]string{}}
 
 // isDefault reports whether text is a zero duration, which stands for the default.
 func (s Setting) isDefault(text string) bool {
