@@ -258,14 +258,17 @@ func TURN(text string) (Server, error) {
 
 var (
 	turnScheme  = regexp.MustCompile(`^(?i:turn(s?):(//)?)`)
-	otherScheme = regexp.MustCompile(`^[a-zA-Z]+://.*:`)
-	twoServers  = regexp.MustCompile(`(?s)@.*[\s\pZ;].*:`)
+	otherScheme = regexp.MustCompile(`^(?i:https?|stuns?|tcp|udp|d?tls|wss?)://.*:`)
+
+	// twoServers matches a password that holds the address of a server and then the next server's user. The address
+	// must be unmistakable, since a password may have any of these characters: it has a domain, a port or brackets.
+	twoServers = regexp.MustCompile(`@(([\w-]+\.)+[a-zA-Z][\w-]+|(\d+\.){3}\d+|\[[\w:%]+\]|localhost|[\w-]+:\d+)(:\d+)?/?(\?transport=\w+)?[\s\pZ;]+[^\s:]+:`)
 )
 
 // login parses what stands before the @. The name of a time-limited user has a colon itself: 1798761600:user.
 func login(who string) (user, password string, secure bool, err error) {
 	encoded := false
-	if m := turnScheme.FindStringSubmatch(who); m != nil {
+	if m := turnScheme.FindStringSubmatch(who); m != nil && !isUserName(m[0], who) {
 		who, secure, encoded = who[len(m[0]):], m[1] != "", m[2] != ""
 	}
 	switch {
@@ -287,6 +290,11 @@ func login(who string) (user, password string, secure bool, err error) {
 		return "", "", false, errors.New("has a % without two hex digits: after turn:// write %25 for it")
 	}
 	return user, password, secure, nil
+}
+
+// isUserName reports whether what looks like a scheme is the user, as in TURN:password.
+func isUserName(scheme, who string) bool {
+	return scheme != strings.ToLower(scheme) && strings.HasSuffix(scheme, ":") && strings.Count(who, ":") == 1
 }
 
 // hostPort completes and checks an address.

@@ -136,6 +136,7 @@ func TestParseServer(t *testing.T) {
 		"a:secret@a.example:3478 b:secret@b.example":  "may be two servers",
 		"a:secret@a.example;b:secret@b.example":       "may be two servers",
 		"a:secret@a.example\nb.example":               "want a server as host:port",
+		"a:secret@a:3478 b:secret@b":                  "may be two servers",
 		"https://alice:secret@turn.example.org":       "want turn:// or turns://",
 		"turn://alice:%secret@turn.example.org":       "write %25",
 	} {
@@ -193,4 +194,15 @@ func listenTCP(t *testing.T) net.Listener {
 		t.Fatal(err)
 	}
 	return l
+}
+
+// TestOddPasswords checks that a password may have the characters that also separate servers and their parts.
+func TestOddPasswords(t *testing.T) {
+	for _, login := range []string{"me:p@ss w:rd", "me:a@b;c:d", "me:x@ ;:", "me:@1.2 a:", "me://x:y", "TURN:secret"} {
+		user, password, _ := strings.Cut(login, ":")
+		s, err := TURN(login + "@turn.example.org")
+		if err != nil || s.Username != user || s.Credential != password {
+			t.Errorf("%q: got the user %q and the password %q, %v", login, s.Username, s.Credential, err)
+		}
+	}
 }
