@@ -86,6 +86,9 @@ type slotList struct {
 
 // addList adds entries that are separated by commas or spaces.
 func (r *slotList) addList(list string) error {
+	if err := checkNoSlotColumn(splitHosts(list)); err != nil {
+		return err
+	}
 	for _, part := range splitHosts(list) {
 		words := input.Words(part)
 		if len(words) == 0 {
@@ -107,6 +110,30 @@ func (r *slotList) addList(list string) error {
 		}
 	}
 	return nil
+}
+
+// checkNoSlotColumn refuses a list in which names and numbers alternate, as in a spreadsheet's "node1,8": the numbers
+// may be slots or hosts. In any other list a number is a host, such as an alias of ssh.
+func checkNoSlotColumn(parts []string) error {
+	isCount := func(s string) bool { return isNumber(strings.TrimSuffix(s, ".0")) } // spreadsheets may write 8.0
+	if len(parts) == 0 || len(parts)%2 == 1 {
+		return nil
+	}
+	for pair := range slices.Chunk(parts, 2) {
+		name, count := input.Trim(pair[0]), input.Trim(pair[1])
+		if name == "" || isCount(name) || hasSlots(name) || !isCount(count) {
+			return nil
+		}
+	}
+
+	name := input.Trim(parts[0])
+	count := strings.TrimSuffix(input.Trim(parts[1]), ".0")
+	return fmt.Errorf("%s after %s may be its slots or another host: write %[2]s:%[1]s for slots, or %[1]s:1 for a host", count, name)
+}
+
+// hasSlots reports whether an entry ends with a number of slots.
+func hasSlots(entry string) bool {
+	return strings.Contains(entry[strings.LastIndex(entry, "]")+1:], ":")
 }
 
 // hostList matches an entry with a Slurm range: n[01-04,07]:2.
@@ -131,13 +158,6 @@ func (r *slotList) add(entry string) error {
 }
 
 func (r *slotList) addOne(entry string) error {
-	if isNumber(strings.Replace(entry, ".", "", 1)) { // spreadsheets may write 8.0
-		before := "HOST"
-		if n := len(r.hosts); n > 0 {
-			before = r.hosts[n-1].Name
-		}
-		return fmt.Errorf("a number alone is no host: write %s:%s for slots, or the host's whole name", before, strings.TrimSuffix(entry, ".0"))
-	}
 	h, err := parseHost(entry)
 	if err != nil {
 		return err
@@ -173,8 +193,8 @@ func parseHost(s string) (Host, error) {
 		if rest != "" {
 			slots = rest[1:]
 		}
-	} else if strings.Count(s, ":") > 1 {
-		return Host{}, fmt.Errorf("%q: an IPv6 address stands in brackets, as in [::1]:2", s)
+	} else if lacksBrackets(s) {
+		return Host{}, errNoBrackets(s)
 	} else if before, after, ok := strings.Cut(s, ":"); ok {
 		name, slots = before, after
 	}
@@ -186,6 +206,23 @@ func parseHost(s string) (Host, error) {
 		return Host{}, fmt.Errorf("%q is not a host name", name)
 	}
 	return Host{Name: name, Slots: n}, nil
+}
+
+// lacksBrackets reports whether an entry seems to be an IPv6 address without brackets.
+func lacksBrackets(entry string) bool {
+	return strings.Count(entry, ":") > 1 && !strings.Contains(entry, "[")
+}
+
+func errNoBrackets(entry string) error {
+	example := "[::1]:2"
+	user, address := "", entry
+	if at := strings.LastIndex(entry, "@"); at >= 0 {
+		user, address = entry[:at+1], entry[at+1:]
+	}
+	if net.ParseIP(zoneless(address)) != nil {
+		example = user + "[" + address + "]"
+	}
+	return fmt.Errorf("%q: an IPv6 address stands in brackets, as in %s", entry, example)
 }
 
 // validHostName refuses names that ssh or a shell would take for an option or a command.

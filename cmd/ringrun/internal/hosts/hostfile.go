@@ -90,7 +90,10 @@ func hostLine(words []string) (string, error) {
 
 // withSlots adds a number of slots to an entry that has none.
 func withSlots(entry, slots string) (string, error) {
-	if strings.Contains(entry[strings.LastIndex(entry, "]")+1:], ":") {
+	if lacksBrackets(entry) {
+		return "", errNoBrackets(entry)
+	}
+	if hasSlots(entry) {
 		return "", fmt.Errorf("%q and %q both give a number of slots", entry, slots)
 	}
 	return entry + ":" + slots, nil

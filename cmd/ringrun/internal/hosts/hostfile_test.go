@@ -1,6 +1,7 @@
 package hosts
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -72,14 +73,43 @@ func TestHostFileDialects(t *testing.T) {
 // "node1,8" may mean eight slots, or node1 and node8.
 func TestNumberIsNoHost(t *testing.T) {
 	for text, want := range map[string]string{
-		"node1,8": "node1:8", "host,slots\nnode1, 8": "node1:8", "node1,8.0": "node1:8", "node1\n8": "node1:8", "8,node1": "HOST:8",
+		"node1,8": "node1:8", "host,slots\nnode1, 8": "node1:8", "node1,8.0": "node1:8", "a,2,b,4": "a:2",
 	} {
-		if got, err := parseHostLines(text); err == nil || !strings.Contains(err.Error(), "a number alone is no host: write "+want+" ") {
+		if got, err := parseHostLines(text); err == nil || !strings.Contains(err.Error(), "write "+want+" ") {
 			t.Errorf("%q: %v, %v; want an error that offers %s", text, got, err, want)
 		}
 	}
-	if got, err := parseHosts("192.0.2.1,8:1"); err != nil || len(got) != 2 {
-		t.Errorf("an address, and a host that ssh knows as 8: %v, %v", got, err)
+}
+
+// TestNumberAsHost checks that a number is a host, such as an alias of ssh, wherever it cannot be a column of slots.
+func TestNumberAsHost(t *testing.T) {
+	for text, want := range map[string]string{
+		"8": "8:1", "8,9": "8:1 9:1", "8\n9": "8:1 9:1", "8 slots=2": "8:2", "8,a": "8:1 a:1", "a\n8": "a:1 8:1",
+		"a:2,8": "a:2 8:1", "a,8,9": "a:1 8:1 9:1", "a,8:1": "a:1 8:1",
+	} {
+		hosts, err := parseHostLines(text)
+		var got []string
+		for _, h := range hosts {
+			got = append(got, fmt.Sprintf("%s:%d", h.Name, h.Slots))
+		}
+		if strings.Join(got, " ") != want {
+			t.Errorf("%q: got %q, %v; want %s", text, got, err, want)
+		}
+	}
+}
+
+func TestIPv6WithoutBrackets(t *testing.T) {
+	for line, want := range map[string]string{
+		"fe80::1 slots=2":         "[fe80::1]",
+		"fe80::1 2":               "[fe80::1]",
+		"fe80::1":                 "[fe80::1]",
+		"fe80::1 max_slots=4":     "[fe80::1]",
+		"me@fe80::1%eth0 slots=2": "me@[fe80::1%eth0]",
+		"a, 2001:db8::7 2":        "[2001:db8::7]",
+	} {
+		if _, err := parseHostLines(line); err == nil || !strings.Contains(err.Error(), "in brackets, as in "+want) {
+			t.Errorf("%q: %v, want advice to write %s", line, err, want)
+		}
 	}
 }
 
