@@ -1,6 +1,8 @@
 package main
 
 import (
+	"crypto/sha256"
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -210,6 +212,35 @@ func TestJoin(t *testing.T) {
 	s.ringrun("-join", addr, workerProg(t)).ends(1, `^ringrun: -join `+regexp.QuoteMeta(addr)+`: nobody answers there: `)
 	if left, _ := filepath.Glob(filepath.Join(s.dir, ".local", "state", "ringrun", "runs", "*")); len(left) > 0 {
 		t.Errorf("records are left: %q", left)
+	}
+}
+
+// TestPassphraseOfEitherRelease checks that a passphrase reaches a run whose secret is the stretched passphrase, and
+// one whose secret is its SHA-256, as 8faea9a derives it.
+func TestPassphraseOfEitherRelease(t *testing.T) {
+	parallel(t)
+	const passphrase = "gravel orbit maple thunder violin quartz"
+	file := filepath.Join(t.TempDir(), "secret")
+	writeFile(t, file, passphrase+"\n", 0o600)
+
+	for _, stretched := range []bool{true, false} {
+		owner := newStage(t)
+		options := []string{"-secret-file", file}
+		if !stretched {
+			options = nil
+			owner.env = append(owner.env, fmt.Sprintf("RINGRUN_SECRET=%x", sha256.Sum256([]byte(passphrase))))
+		}
+		run := owner.ringrun(append(options, trainerProg(t), "-leave", "-data", "100")...)
+		addr := run.until(1, `ringrun -join (\S+)`)[0][1]
+		run.until(1, `view 1`)
+
+		elsewhere := newStage(t) // it has no record of the run
+		elsewhere.ringrun("status", "-secret-file", file, addr).ends(0, `p0-`)
+		newcomer := elsewhere.ringrun("-secret-file", file, "-join", addr, trainerProg(t), "-leave", "-data", "100")
+		run.until(1, `2 peers \(\S+ joined\)`)
+		elsewhere.ringrun("stop", "-secret-file", file, addr).ends(0)
+		run.ends(0)
+		newcomer.ends(0)
 	}
 }
 

@@ -53,7 +53,7 @@ func TestTracingCost(t *testing.T) {
 
 func askerOf(t *testing.T, secret, addr string) *runs.Client {
 	t.Helper()
-	cred, err := runs.FindCredential("", []string{addr}, secret, runs.Records{})
+	cred, err := runs.FindCredential(context.Background(), "", []string{addr}, secret, runs.Records{})
 	if err != nil {
 		t.Fatal(err)
 	}

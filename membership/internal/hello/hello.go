@@ -148,7 +148,7 @@ func explain(err error, run string, kind byte) error {
 	case r.Expired:
 		return ErrExpired
 	case r.Text != run:
-		return &MismatchError{Theirs: true, Text: fmt.Sprintf(
+		return &MismatchError{Theirs: true, cause: r, Text: fmt.Sprintf(
 			"it is of run %q, and this peer of run %q: check the address, and that both have the same secret and RINGRUN_RUN", r.Text, run)}
 	case kind == ticket:
 		return &MismatchError{Text: "it is still starting, or is a guest's peer, and only the owner's take tickets"}

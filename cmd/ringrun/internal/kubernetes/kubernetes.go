@@ -94,7 +94,7 @@ func (m *manifest) parse(c *cli.Command) error {
 	if len(m.Command) == 0 || m.Command[0] == "" {
 		return console.Usagef("kubernetes: no PROG: which program of the image shall the pods run?")
 	}
-	cred, err := runs.FindCredential(c.String("secret-file"), nil, os.Getenv("RINGRUN_SECRET"), runs.Records{})
+	cred, err := runs.FindCredential(context.Background(), c.String("secret-file"), nil, os.Getenv("RINGRUN_SECRET"), runs.Records{})
 	if err != nil {
 		return err
 	}

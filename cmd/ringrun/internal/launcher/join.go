@@ -28,7 +28,7 @@ func (o *options) credential(ctx context.Context, recs runs.Records, note func(s
 		return o.redeem(ctx)
 	}
 	if o.step == nil || o.step.Rank == 0 {
-		cred, err := runs.FindCredential(o.secretFile, o.join, os.Getenv("RINGRUN_SECRET"), recs)
+		cred, err := runs.FindCredential(ctx, o.secretFile, o.join, os.Getenv("RINGRUN_SECRET"), recs)
 		if none, ok := errors.AsType[*runs.NoSecret](err); ok {
 			err = fmt.Errorf("-join %w", none)
 			if none.Ticket {

@@ -47,7 +47,7 @@ func readSecretFile(name string, warnings io.Writer) (Credential, error) {
 	if othersCanRead(name) {
 		warn("other users can read it: chmod 600 %s", proc.ShellWord(name))
 	}
-	return Credential{Secret: deriveSecret(b, isText), Given: true}, nil
+	return deriveCredential(b, isText), nil
 }
 
 // maxSecret is the size above which a file is surely not a secret.
@@ -85,15 +85,15 @@ func othersCanRead(name string) bool {
 	return err == nil && st.Mode().IsRegular() && st.Mode()&0o044 != 0
 }
 
-func deriveSecret(content []byte, isText bool) []byte {
+func deriveCredential(content []byte, isText bool) Credential {
 	if secret, err := hex.DecodeString(string(content)); err == nil && len(secret) >= minSecret {
-		return secret
-	}
-	if isText {
-		return stretch(content)
+		return Credential{Secret: secret, Given: true}
 	}
 	sum := sha256.Sum256(content)
-	return sum[:]
+	if isText {
+		return Credential{Secret: stretch(content), Given: true, unstretched: sum[:]}
+	}
+	return Credential{Secret: sum[:], Given: true}
 }
 
 // stretch makes each guess at a passphrase slow, since whoever reaches a peer can test guesses offline. The

@@ -30,7 +30,7 @@ func TestSecretFileSavedAnew(t *testing.T) {
 			t.Errorf("%q: %x, %v; want %x", text, cred.Secret, err, want)
 		}
 	}
-	cred, err := FindCredential("", nil, hex+"\r", Records{})
+	cred, err := FindCredential(t.Context(), "", nil, hex+"\r", Records{})
 	if err != nil || !bytes.Equal(cred.Secret, bytes.Repeat([]byte{0xab}, 32)) {
 		t.Errorf("from the environment: %x, %v", cred.Secret, err)
 	}
