@@ -86,6 +86,7 @@ func (m *member) sync(ctx context.Context) (*generation, error) {
 		case err == nil:
 			gen.shared, gen.reports = true, reportExchange{interval: 1, minPause: minPauseFor(m.session.Hosts(gen.view), gen.rank)}
 			m.sharedIn = gen.view
+			m.emit(event.Event{Kind: event.HasState, Epoch: gen.view.Epoch})
 			if gen.allHaveState.Store(true); m.drained.Err() != nil {
 				m.node().Retire() // rendezvous.retire may have waited for newcomers to get the state
 			}

@@ -298,6 +298,10 @@ func (m *member) emitStep(gen *generation, epoch int, done sampler.Step) (*event
 		}
 		e.Was, e.Sum = sumText(was), sumText(m.replica.sum)
 	}
+	if !gen.stepped {
+		gen.stepped = true
+		m.emit(event.Event{Kind: event.AllHaveState, Epoch: gen.view.Epoch})
+	}
 	m.emit(e)
 	return &e, nil
 }

@@ -151,7 +151,7 @@ func (m *rendezvous) takeView(ctx context.Context, t nextView) error {
 	m.views.mu.Unlock()
 	e := event.Event{
 		Kind: event.View, Epoch: t.view.Epoch, Rank: t.view.Rank(m.views.session.Node.ID()), Peers: ids(t.view),
-		Left: m.views.session.Left(before, t.view),
+		Left: m.views.session.Left(before, t.view), TellsState: true,
 	}
 	for _, p := range t.view.Peers {
 		e.Addrs = append(e.Addrs, p.Addr)

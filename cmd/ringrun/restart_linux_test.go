@@ -1,6 +1,8 @@
 package main
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -22,6 +24,55 @@ func TestRestart(t *testing.T) {
 	l.until(1, `^ringrun: the job failed: 0 workers finished`)
 	if text := l.ends(1); strings.Count(text, "starts again") != 1 {
 		t.Errorf("want one worker started again:\n%s", text)
+	}
+}
+
+// TestJoinedCarriesTheRun kills the only other peer at the line "joined". The newcomer must have the state by then.
+func TestJoinedCarriesTheRun(t *testing.T) {
+	parallel(t)
+	s := newStage(t)
+	l := s.ringrun("-n", "2", trainerProg(t), "-leave", "-weights", "120000000")
+	l.until(2, `^\[\d\] step`)
+	first := s.pidOf("p0-")
+	kill(t, s.pidOf("p1-"), syscall.SIGKILL)
+
+	l.until(1, `\(p2 joined\)$`)
+	kill(t, first, syscall.SIGKILL)
+	l.until(1, `\(p0 was lost\)$`)
+	l.until(2, `^\[2\] step`)
+	l.signal(syscall.SIGINT)
+	l.ends(130, `^ringrun: worker 2 has left after step`)
+}
+
+// TestStatusOfAFailure checks that the exit status is the same whether a worker fails early, so that a replacement
+// joins, or in the last step. A failure after the last step always counts.
+func TestStatusOfAFailure(t *testing.T) {
+	group(t)
+	for _, tt := range []struct {
+		restart, step string
+		status        int
+	}{
+		{"3", "5", 0}, {"3", "38", 0}, {"3", "39", 0}, {"3", "40", 1},
+		{"never", "5", 1}, {"never", "39", 1},
+	} {
+		t.Run(tt.restart+" restarts, step "+tt.step, func(t *testing.T) {
+			parallel(t)
+			s := newStage(t)
+			brake := filepath.Join(s.dir, "brake")
+			awaitsReplacement := tt.restart == "3" && tt.step == "5"
+			if awaitsReplacement {
+				writeFile(t, brake, "", 0o600)
+			}
+
+			l := s.ringrun("-n", "2", "-restart", tt.restart, trainerProg(t), "-steps", "40", "-exit", "p1-", "-exit-at", tt.step, "-brake", brake)
+			if awaitsReplacement {
+				l.until(1, `\(p2 (is joining|joined)\)$`)
+				if err := os.Remove(brake); err != nil {
+					t.Fatal(err)
+				}
+			}
+			l.ends(tt.status, `^ringrun: worker 1 failed with status 3`)
+		})
 	}
 }
 

@@ -35,6 +35,8 @@ type Event struct {
 	Group   string `json:"group,omitempty"` // the group in which the run ended; see membership.End
 	// Late is set if this peer failed only because it could not rejoin the others.
 	Late bool `json:"late,omitempty"`
+	// TellsState is set on a View by a peer that emits HasState and AllHaveState. Older builds do not.
+	TellsState bool `json:"tells_state,omitempty"`
 	// Final is set if a replacement for this peer would fail too.
 	Final  bool            `json:"final,omitempty"`
 	Record json.RawMessage `json:"record,omitempty"` // a line of the audit
@@ -140,6 +142,10 @@ const (
 	Recovered  Kind = "recovered" // Slow is no longer slow
 	Behind     Kind = "behind"    // the run is slower than its fastest peer alone; For says why, and what helps
 
+	// The state in a view. A peer that has it can carry the run alone.
+	HasState     Kind = "has state"      // this peer has received the state of view Epoch, or had it already
+	AllHaveState Kind = "all have state" // all peers of view Epoch have committed a step together
+
 	// Steps.
 	Step     Kind = "step"     // a step is committed; see Commit
 	Changed  Kind = "changed"  // the program has changed the state since the last step: its hash was Was, and is Sum
@@ -216,6 +222,9 @@ var kinds = map[Kind]Row{
 	Slow:       {Line: true, Page: true},
 	Recovered:  {Line: true, Page: true},
 	Behind:     {Line: true, Page: true},
+
+	HasState:     {Line: true},
+	AllHaveState: {Line: true},
 
 	Step:     {Line: true},
 	Changed:  {Line: true},

@@ -60,6 +60,8 @@ type job struct {
 	broken    bool           // the job has failed, and the reason was printed
 	untrained bool           // the founder exited with 0 without calling elastic.Run
 	announced bool           // announceEnd has started
+
+	finalSteps uint64 // with which a worker has reported the run as done; 0: none has
 }
 
 type connEvent struct {
@@ -246,7 +248,7 @@ func (j *job) exited(i int, e agent.Event) {
 	default:
 		j.fail("the founder, worker 0, ended before it could be joined (%s)%s", how, w.lastError())
 	}
-	if j.opts.restart > 0 && j.founded && !j.stopping() && !j.over && w.replaceable(e.Signal) {
+	if j.opts.restart > 0 && j.founded && !j.stopping() && w.replaceable(e.Signal) {
 		j.scheduleRestart(i, how)
 	}
 	j.lowerExpected()

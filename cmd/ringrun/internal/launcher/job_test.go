@@ -174,7 +174,7 @@ func TestFate(t *testing.T) {
 		{"the next one was killed", &worker{state: killed, joined: true, after: failing}, killed},
 		{"the third one was not started", &worker{state: dropped, after: second}, killed},
 	} {
-		if got := tt.p.fate(); got != tt.want {
+		if got := tt.p.counted().state; got != tt.want {
 			t.Errorf("%s: %d, want %d", tt.name, got, tt.want)
 		}
 	}

@@ -52,14 +52,22 @@ func (j *job) report(i int, line []byte) {
 		}
 		j.notices.learnAddrs(r.Epoch, r.Addrs)
 		j.views.leave(r.Left)
+		j.views.awaitsState = r.TellsState
 		if j.views.add(r.Epoch, r.Peers) {
 			j.comeback.recordView(j, r)
 			j.listWorkers()
 			j.notices.newView(len(r.Peers))
 		}
 		j.notices.tellViews(false)
+	case event.HasState:
+		j.views.gotState(r.ID)
+		j.notices.tellViews(false)
+	case event.AllHaveState:
+		j.views.trained = max(j.views.trained, r.Epoch)
+		j.notices.tellViews(false)
 	case event.Complete:
 		w.part = complete
+		w.completeAt = r.Steps
 	case event.Again:
 		w.part = training
 	case event.Draining:
@@ -88,6 +96,8 @@ func (j *job) finishes(i int, r event.Event) {
 	switch r.Kind {
 	case event.Done:
 		w.part, j.over = complete, true
+		w.completeAt = r.Steps
+		j.finalSteps = max(j.finalSteps, r.Steps)
 		j.announceEnd(membership.End{Group: r.Group, Epoch: r.Epoch, Steps: r.Steps})
 		j.notices.end.done(len(j.views.newest()), max(r.Own, r.Steps))
 	case event.Drained:

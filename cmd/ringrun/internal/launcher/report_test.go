@@ -208,6 +208,35 @@ func TestViewWaitsForTheWorkersEnd(t *testing.T) {
 	expect("p0 has joined again", lines(false), "view 7: 2 peers (p0 was left out and is back)")
 }
 
+// TestJoinedNeedsTheState checks that a newcomer is called joined only when it has the state: a worker of this
+// launcher when it reports so, and any peer when its view has made a step.
+func TestJoinedNeedsTheState(t *testing.T) {
+	l := viewLog{awaitsState: true, index: map[string]int{"p0": 0, "p1": 1, "p2": 2}, finished: map[string]bool{}}
+	expect := func(all bool, want string) {
+		t.Helper()
+		if got := strings.Join(l.lines(all, func(int) bool { return false }), "; "); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+	l.add(2, []string{"p0"})
+	expect(false, "view 2: 1 peer")
+
+	l.add(3, []string{"p0", "p1"})
+	expect(false, "")
+	l.gotState("p1")
+	expect(false, "view 3: 2 peers (p1 joined)")
+
+	l.add(4, []string{"p0", "p1", "p2", "q"})
+	expect(true, "view 4: 4 peers (p2, q are joining)")
+	l.gotState("p0")
+	expect(false, "")
+	l.add(5, []string{"p0", "p1", "q"})
+	expect(false, "view 5: 3 peers (p2 was lost)")
+	l.trained = 5
+	expect(false, "view 5: 3 peers (q joined)")
+	expect(true, "")
+}
+
 // Several that are drained at once have left, whoever tells of it first.
 func TestViewWithoutTheDrained(t *testing.T) {
 	l := viewLog{index: map[string]int{"p0": 0, "p1": 1, "p2": 2, "p3": 3}, finished: map[string]bool{}}

@@ -21,7 +21,10 @@ import (
 // scheduleRestart counts the death of worker i, and decides after RestartHold whether to replace it.
 func (j *job) scheduleRestart(i int, how string) {
 	w := j.workers[i]
-	w.slot.failures.add(time.Now())
+	now := time.Now()
+	w.slot.failures.add(now)
+	w.mayBeReplaced = w.slot.failures.count(now) <= j.opts.restart
+
 	j.undecided++
 	j.timers.afterBeats(restartBeats, RestartHold/restartBeats, func() {
 		j.undecided--

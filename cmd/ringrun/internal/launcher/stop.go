@@ -104,16 +104,17 @@ func (j *job) kill() {
 
 // ExitStatus tells users what verdict decides. The help, the manual page and docs/running.md all take it from here.
 const ExitStatus = "The exit status is 0 if at least -min-n workers have finished and none has failed, or if all " +
-	"have left in time after SIGTERM. A worker that ends with an error has failed, unless a replacement joins the " +
-	"run; one that is killed or drained has not. The status is 2 for a mistake on the command line, 128 plus the " +
-	"number of a signal that ended ringrun (130 for Ctrl-C), and otherwise 1."
+	"have left in time after SIGTERM. A worker that ends with an error has failed, unless -restart allows a " +
+	"replacement and the error came before the end of the last step; one that is killed or drained has not. The " +
+	"status is 2 for a mistake on the command line, 128 plus the number of a signal that ended ringrun " +
+	"(130 for Ctrl-C), and otherwise 1."
 
 // verdict returns the result of the job, from which its exit status follows.
 func (j *job) verdict() error {
 	n, slots, allDrained := map[state]int{}, 0, true
 	for _, w := range j.workers {
 		if !w.replaced {
-			n[w.fate()]++
+			n[j.fate(w.counted())]++
 			slots++
 			allDrained = allDrained && w.part == drained && w.state == finished
 		}
@@ -137,6 +138,21 @@ func (j *job) verdict() error {
 		j.notices.end.some = fmt.Sprintf("%d of %s finished", n[finished], console.Count(slots, "worker"))
 	}
 	return nil
+}
+
+// fate returns the state of a worker for the verdict. A worker that failed in a step which the others then finished
+// counts as killed, whether or not the run lasted long enough for its replacement to join. An error after the last
+// step stays a failure: the worker may have been saving the result.
+func (j *job) fate(w *worker) state {
+	outlived := w.part == training && (j.finalSteps > 0 || j.othersDone)
+	if w.part == complete { // a program may call Shards once for each epoch
+		outlived = w.completeAt < j.finalSteps
+	}
+
+	if w.state == failed && w.mayBeReplaced && outlived {
+		return killed
+	}
+	return w.state
 }
 
 // hostLeaves handles an agent that has received SIGTERM and is draining its workers. Under Slurm that ends

@@ -12,6 +12,9 @@ import (
 // A viewLog turns the views (numbered lists of the peers in the group) that all workers report into one line
 // each, such as "view 3: 2 peers (p1 was lost)", for notices to print. A view that lacks a peer is held back
 // until it is known whether that peer finished, left or was lost.
+//
+// A newcomer has "joined" only when it has the state, since users take that word as leave to end the other peers. Its
+// view is held back too. If the state takes longer, the line says "is joining", and a second line follows.
 type viewLog struct {
 	founding bool           // this launcher founds a run of several: view 1, the founder alone, is not printed
 	index    map[string]int // the worker number for each peer ID of this launcher
@@ -22,6 +25,18 @@ type viewLog struct {
 	epoch uint64 // the number of the last view printed
 	peers []string
 	held  []heldView // later views, in order
+
+	awaitsState bool            // the workers report who has the state; those of older builds do not
+	hasState    map[string]bool // workers of this launcher that have reported it
+	trained     uint64          // the last view in which all peers have committed a step
+	joining     []arrival       // the peers that were printed as joining
+}
+
+// An arrival is a peer that has come into a view.
+type arrival struct {
+	id   string
+	view uint64
+	back bool // its worker was in the group before, under another ID
 }
 
 type heldView struct {
@@ -52,6 +67,33 @@ func (l *viewLog) leave(ids []string) {
 	}
 }
 
+// gotState records that a worker of this launcher has the state.
+func (l *viewLog) gotState(id string) {
+	if l.hasState == nil {
+		l.hasState = map[string]bool{}
+	}
+	l.hasState[id] = true
+}
+
+// lacksState reports whether a newcomer may still be without the state.
+func (l *viewLog) lacksState(a arrival) bool {
+	return l.awaitsState && !l.hasState[a.id] && l.trained < a.view
+}
+
+// arrivals returns the peers that are new in the next view, apart from those with which the group begins.
+func (l *viewLog) arrivals(next heldView) (all []arrival) {
+	for _, id := range next.peers {
+		if l.peers == nil || slices.Contains(l.peers, id) || l.own(id) {
+			continue
+		}
+		back := l.returned(id, l.peers)
+		if back || !l.founding || l.epoch > 1 {
+			all = append(all, arrival{id, next.epoch, back})
+		}
+	}
+	return all
+}
+
 // has reports whether the newest view that was reported has the peer.
 func (l *viewLog) has(id string) bool { return slices.Contains(l.newest(), id) }
 
@@ -68,12 +110,20 @@ func (l *viewLog) others() bool {
 	return slices.ContainsFunc(l.newest(), func(id string) bool { _, ours := l.index[id]; return !ours })
 }
 
-// lines formats the held views, and stops at one that lacks a peer for an unknown reason. With all set it
-// formats every view, and calls such a peer lost.
+// lines formats the held views. It stops at one that lacks a peer for an unknown reason, or has a newcomer without
+// the state. With all set it formats every view, and calls a missing peer lost.
 func (l *viewLog) lines(all bool, running func(worker int) bool) []string {
 	var lines []string
-	for len(l.held) > 0 && (all || !l.unsure(l.held[0].peers, running)) {
-		if line, ok := l.line(l.held[0].epoch, l.held[0].peers); ok {
+	if changes := l.sayJoined(); len(changes) > 0 {
+		lines = append(lines, l.format(changes))
+	}
+
+	for len(l.held) > 0 {
+		next := l.held[0]
+		if !all && (l.unsure(next.peers, running) || slices.ContainsFunc(l.arrivals(next), l.lacksState)) {
+			break
+		}
+		if line, ok := l.line(next); ok {
 			lines = append(lines, line)
 		}
 		l.held = l.held[1:]
@@ -90,20 +140,22 @@ func (l *viewLog) unsure(peers []string, running func(worker int) bool) bool {
 }
 
 // line formats the next view. It returns false for the founder's first view, and if peers have only finished.
-func (l *viewLog) line(epoch uint64, peers []string) (string, bool) {
-	var joined, lost, done, left, back []string
-	for _, id := range peers {
-		switch {
-		case l.peers == nil || slices.Contains(l.peers, id) || l.own(id):
-		case l.returned(id, l.peers):
-			back = append(back, id)
-		default:
-			joined = append(joined, id)
+func (l *viewLog) line(next heldView) (string, bool) {
+	arrivals := l.arrivals(next)
+	var back, waiting []string
+	for _, a := range arrivals {
+		if a.back {
+			back = append(back, a.id)
+		}
+		if l.lacksState(a) {
+			waiting = append(waiting, a.id)
 		}
 	}
+
+	var lost, done, left []string
 	for _, id := range l.peers {
 		switch {
-		case slices.Contains(peers, id) || l.own(id) || l.returned(id, back):
+		case slices.Contains(next.peers, id) || l.own(id) || l.returned(id, back):
 		case l.left[id]:
 			left = append(left, id)
 		case l.finished[id]:
@@ -112,24 +164,49 @@ func (l *viewLog) line(epoch uint64, peers []string) (string, bool) {
 			lost = append(lost, id)
 		}
 	}
-	if l.founding && l.epoch <= 1 {
-		joined = nil // the group assembles
-	}
-	onlyDone := len(done) > 0 && len(lost)+len(left)+len(joined) == 0
-	alone := l.founding && epoch == 1
-	l.epoch, l.peers = epoch, peers
+
+	l.epoch, l.peers = next.epoch, next.peers
+	l.joining = slices.DeleteFunc(l.joining, func(a arrival) bool { return !slices.Contains(next.peers, a.id) })
+	l.joining = append(l.joining, arrivals...)
+	joined := l.sayJoined()
+
+	onlyDone := len(done) > 0 && len(lost)+len(left)+len(joined)+len(waiting) == 0
+	alone := l.founding && next.epoch == 1
 	if onlyDone || alone {
 		return "", false
 	}
-	changes := slices.DeleteFunc([]string{
+	return l.format(slices.Concat(
 		l.say(lost, "was lost", "were lost"), l.say(done, "has finished", "have finished"),
-		l.say(left, "has left", "have left"), l.say(joined, "joined", "joined"), l.say(back, "was left out and is back", "were left out and are back"),
-	}, func(s string) bool { return s == "" })
-	line := fmt.Sprintf("view %d: %s", epoch, console.Count(len(peers), "peer"))
+		l.say(left, "has left", "have left"), joined, l.say(waiting, "is joining", "are joining"),
+	)), true
+}
+
+// sayJoined returns the changes for the joining peers that have the state now, and forgets these peers.
+func (l *viewLog) sayJoined() []string {
+	var joined, back []string
+	var still []arrival
+	for _, a := range l.joining {
+		switch {
+		case l.lacksState(a):
+			still = append(still, a)
+		case a.back:
+			back = append(back, a.id)
+		default:
+			joined = append(joined, a.id)
+		}
+	}
+
+	l.joining = still
+	return append(l.say(joined, "joined", "joined"), l.say(back, "was left out and is back", "were left out and are back")...)
+}
+
+// format returns the line for the last view printed.
+func (l *viewLog) format(changes []string) string {
+	line := fmt.Sprintf("view %d: %s", l.epoch, console.Count(len(l.peers), "peer"))
 	if len(changes) > 0 {
 		line += " (" + strings.Join(changes, "; ") + ")"
 	}
-	return line, true
+	return line
 }
 
 // own reports whether a peer is the only worker of this launcher.
@@ -156,15 +233,16 @@ func (l *viewLog) names(ids []string) []string {
 	return names
 }
 
-func (l *viewLog) say(ids []string, one, many string) string {
+// say returns the phrase for a change of some peers, or nothing if there are none.
+func (l *viewLog) say(ids []string, one, many string) []string {
 	names := l.names(ids)
 	switch len(ids) {
 	case 0:
-		return ""
+		return nil
 	case 1:
-		return names[0] + " " + one
+		return []string{names[0] + " " + one}
 	}
-	return console.Few(names) + " " + many
+	return []string{console.Few(names) + " " + many}
 }
 
 // ownName returns the display name of a worker of this launcher.

@@ -31,6 +31,10 @@ type worker struct {
 	after    *worker // the worker that it replaces; nil: none
 	replaced bool    // another worker has its slot
 
+	// mayBeReplaced is set if it has died, and -restart allows a replacement. The run may end before one joins.
+	mayBeReplaced bool
+	completeAt    uint64 // the steps of the run when its part was last complete
+
 	state      state
 	part       part
 	exitReason exitReason
@@ -106,13 +110,13 @@ func (w *worker) replaceable(s syscall.Signal) bool {
 		s != syscall.SIGTERM && s != syscall.SIGINT && s != syscall.SIGHUP
 }
 
-// fate is the state that counts for the worker's slot in the verdict. If a replacement came too late or
-// never started, it is the state of the worker before it.
-func (w *worker) fate() state {
+// counted returns the worker that counts for this one's slot in the verdict. If a replacement came too late or
+// never started, that is the worker before it.
+func (w *worker) counted() *worker {
 	for w.after != nil && !w.joined && (w.state == dropped || w.state == missed) {
 		w = w.after
 	}
-	return w.state
+	return w
 }
 
 // lastError is the best guess at why a worker has ended, to append to a message.

@@ -5,6 +5,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"flag"
 	"fmt"
 	"io"
@@ -23,7 +24,7 @@ var (
 	steps = flag.Int("steps", endless, "end after so many steps")
 	slow  = flag.String("slow", "", "the worker with this `ID` prefix computes for ever in step 5")
 	crash = flag.String("crash", "", "the worker with this `ID` prefix crashes in step 5")
-	exit  = flag.String("exit", "", "the worker with this `ID` prefix ends in step 5, without a word to the others")
+	exit  = flag.String("exit", "", "the worker with this `ID` prefix ends in the step of -exit-at, without a word to the others")
 	eat   = flag.String("eat", "", "the worker with this `ID` prefix takes memory from step 5 on, without end")
 	mute  = flag.String("mute", "", "the workers with this `ID` prefix never call elastic.Run")
 	read  = flag.String("read", "", "and for that reads from this `FILE`")
@@ -38,14 +39,35 @@ var (
 	quiet = flag.Duration("silence", 20*time.Second, "how long a neighbour may be silent at least: nobody is lost because the machine is busy")
 )
 
+var (
+	exitAt  = flag.Uint64("exit-at", 5, "see -exit; the number of -steps: after the run")
+	weights = flag.Int("weights", 0, "the state has `N` random bytes more")
+)
+
 const endless = 1 << 30
 
 var eaten [][]byte
 
-type model struct{ x []float32 }
+type model struct {
+	x       []float32
+	weights []byte
+}
 
-func (m *model) Save(w io.Writer) error { _, err := fmt.Fprintln(w, len(m.x)); return err }
-func (m *model) Load(r io.Reader) error { _, err := io.Copy(io.Discard, r); return err }
+func (m *model) Save(w io.Writer) error {
+	_, err := w.Write(m.weights)
+	if err == nil {
+		_, err = fmt.Fprintln(w, len(m.x))
+	}
+	return err
+}
+
+func (m *model) Load(r io.Reader) error {
+	_, err := io.ReadFull(r, m.weights)
+	if err == nil {
+		_, err = io.Copy(io.Discard, r)
+	}
+	return err
+}
 
 func main() {
 	flag.Parse()
@@ -70,6 +92,9 @@ func main() {
 		}
 		stop()
 	}
+	if *exit != "" && *exitAt == uint64(*steps) && strings.HasPrefix(os.Getenv("RINGRUN_ID"), *exit) {
+		os.Exit(3)
+	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
@@ -80,7 +105,8 @@ func train(ctx context.Context, g *elastic.Group) error {
 	if *deaf {
 		signal.Ignore(syscall.SIGTERM)
 	}
-	m := &model{make([]float32, 1000)}
+	m := &model{x: make([]float32, 1000), weights: make([]byte, *weights)}
+	rand.Read(m.weights)
 	g.SetState(m)
 	g.SetDigest([]byte(*kind), sameModel)
 	if *data > 0 {
@@ -91,7 +117,7 @@ func train(ctx context.Context, g *elastic.Group) error {
 			var none []int
 			fmt.Println(none[g.Steps()])
 		}
-		if *exit != "" && g.Steps() == 5 && strings.HasPrefix(os.Getenv("RINGRUN_ID"), *exit) {
+		if *exit != "" && g.Steps() == *exitAt && strings.HasPrefix(os.Getenv("RINGRUN_ID"), *exit) {
 			fmt.Fprintln(os.Stderr, "no such file")
 			os.Exit(3)
 		}
