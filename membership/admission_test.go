@@ -326,6 +326,26 @@ func TestFinishReachesWhoWasCutOff(t *testing.T) {
 	})
 }
 
+// TestBusyAtTheEndIsNotSilent checks that a peer which has finished does not warn of another that is still busy, as
+// with a large last checkpoint, and does not stop under the policy "stop".
+func TestBusyAtTheEndIsNotSilent(t *testing.T) {
+	inMemory(t, func(w *world) {
+		core, logs := observer.New(zap.WarnLevel)
+		nodes := w.cutGroup(new(cable), Config{Logger: zap.New(core), OnPartition: "stop"}, 0, 0)
+		end := End{Group: "a", Epoch: 2, Steps: 7}
+
+		nodes[1].Finish(end)
+		left := make(chan error)
+		go func() { left <- nodes[1].Leave(w.ctx) }()
+		sleep(w.ctx, 2*stopAfter)
+		nodes[0].Finish(end)
+
+		if err := errors.Join(nodes[0].Leave(w.ctx), <-left); err != nil || logs.Len() > 0 {
+			w.Errorf("error %v, warnings %v", err, logs.All())
+		}
+	})
+}
+
 // Peers of a large view finish one after the other. None then waits for word from one that has gone.
 func TestAllLeaveAtTheEnd(t *testing.T) {
 	inMemory(t, func(w *world) {

@@ -32,6 +32,8 @@ type loop struct {
 	calm   bool      // the agreement is idle, so the ticker runs at consensus.CalmTime
 	waited time.Time // when this peer last waited for a relay to come back
 	cutOff bool      // a pause without a quorum has been logged
+
+	finished bool // Node.Finish was called
 }
 
 // run handles events until Close.

@@ -230,7 +230,12 @@ func (n *Node) Confirm(epoch uint64) { n.call(func(l *loop) { l.agreement.Confir
 
 // Finish records that all members of a view have finished the run. From then on this node
 // notifies every peer that may not know it.
-func (n *Node) Finish(e End) { n.call(func(l *loop) { l.agreement.Finish(consensus.End(e)) }) }
+func (n *Node) Finish(e End) {
+	n.call(func(l *loop) {
+		l.finished = true
+		l.agreement.Finish(consensus.End(e))
+	})
+}
 
 // Tell records that the run has ended, as reported by a launcher. Unless this node
 // has finished itself, Next returns an EndedError.

@@ -57,6 +57,12 @@ type pause struct {
 // update logs that a pause has begun or ended, and ends the run if that is the policy. The loop
 // calls it at each tick.
 func (p *pause) update(l *loop) {
+	// After the end of the run nobody proposes a view. A member that is still busy, as with its last checkpoint, then
+	// sends nothing although it is not cut off.
+	if l.finished {
+		return
+	}
+
 	missing, ticks := l.agreement.Stalled()
 	if len(missing) == 0 || p.alone.IsZero() {
 		p.alone = time.Now()

@@ -20,8 +20,11 @@ import (
 // state into memory (Copy). Another goroutine writes the copy to a temporary file, syncs and renames it, and
 // removes old checkpoints of the same lineage (training), while training continues.
 
-// endTimeout is how long the end of a run waits for a checkpoint to be written.
-const endTimeout = 30 * time.Second
+// The end of a run waits for a checkpoint for endTimeout, plus the time that a slow disk needs for its size.
+const (
+	endTimeout      = 30 * time.Second
+	slowDiskPerByte = time.Second / 5e6
+)
 
 var errDiskSlow = errors.New("elastic: the disk is still writing")
 
@@ -46,6 +49,7 @@ type Writer struct {
 	wrote atomic.Uint64 // steps in the newest checkpoint that is on disk
 	last  uint64        // steps in the checkpoint that was last begun or restored
 	at    time.Time     // when the last checkpoint was begun
+	bytes int64         // in its state
 	busy  chan struct{} // closed when the write under way has ended
 	spare [][]byte      // buffers of the last copy, for reuse; not valid during a write
 }
@@ -121,6 +125,7 @@ func (k *Writer) Begin(h Header, save func(w io.Writer) error) error {
 	}
 	pause := time.Since(began)
 	k.spare = nil
+	k.bytes = c.header.Bytes
 	k.busy = make(chan struct{})
 	go func() {
 		defer close(k.busy)
@@ -143,7 +148,7 @@ func (k *Writer) Wait() error {
 	select {
 	case <-k.busy:
 		return nil
-	case <-time.After(endTimeout):
+	case <-time.After(endTimeout + time.Duration(k.bytes)*slowDiskPerByte):
 		return errDiskSlow
 	}
 }

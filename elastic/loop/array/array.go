@@ -90,14 +90,33 @@ func (a Array) Set(i int, x float64) {
 
 // Zero makes all elements zero.
 func (a Array) Zero() {
-	clear(a.F32)
-	clear(a.F64)
+	for b := a.Bytes(); len(b) > 0; {
+		b = b[clearSome(b):]
+	}
 }
 
 // CopyFrom copies the elements of b, which has the same type and length.
 func (a Array) CopyFrom(b Array) {
-	copy(a.F32, b.F32)
-	copy(a.F64, b.F64)
+	to, from := a.Bytes(), b.Bytes()
+	for len(to) > 0 && len(from) > 0 {
+		n := copySome(to, from)
+		to, from = to[n:], from[n:]
+	}
+}
+
+// atOnceBytes is how much is copied or cleared at a time. The runtime cannot interrupt copy and clear, which take a
+// second for a large parameter whose pages are new. A peer with one processor would send no heartbeat meanwhile.
+// It can interrupt the calls of copySome and clearSome.
+const atOnceBytes = 8 << 20
+
+//go:noinline
+func copySome(to, from []byte) int { return copy(to, from[:min(len(from), atOnceBytes)]) }
+
+//go:noinline
+func clearSome(b []byte) int {
+	n := min(len(b), atOnceBytes)
+	clear(b[:n])
+	return n
 }
 
 // pieceBytes is how much of an array is encoded at a time.

@@ -72,3 +72,23 @@ func BenchmarkFinite(b *testing.B) {
 		})
 	}
 }
+
+// TestLargeArrays checks that CopyFrom and Zero, which work in parts, reach every element.
+func TestLargeArrays(t *testing.T) {
+	for _, size := range []int{4, 8} {
+		n := 2*atOnceBytes/size + 3
+		from, to := New(size, n), New(size, n)
+		for i := range n {
+			from.Set(i, float64(i+1))
+		}
+
+		to.CopyFrom(from)
+		if !bytes.Equal(to.Bytes(), from.Bytes()) {
+			t.Errorf("elements of %d bytes: the copy differs", size)
+		}
+		to.Zero()
+		if !bytes.Equal(to.Bytes(), make([]byte, n*size)) {
+			t.Errorf("elements of %d bytes: not all are zero", size)
+		}
+	}
+}

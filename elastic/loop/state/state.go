@@ -191,11 +191,28 @@ func (d *Decoder) Fill(a array.Array) {
 
 // Array reads n elements of size bytes.
 func (d *Decoder) Array(size, n int) array.Array {
-	var a array.Array
-	for a.Len() < n && d.err == nil {
-		piece := array.New(size, min(n-a.Len(), maxPiece/size))
+	// n may be corrupt, so memory is allocated only for elements that have arrived.
+	var pieces []array.Array
+	read := 0
+	for read < n && d.err == nil {
+		piece := array.New(size, min(n-read, maxPiece/size))
 		d.Fill(piece)
-		a.F32, a.F64 = append(a.F32, piece.F32...), append(a.F64, piece.F64...)
+		pieces = append(pieces, piece)
+		read += piece.Len()
+	}
+
+	switch len(pieces) {
+	case 0:
+		return array.Array{}
+	case 1:
+		return pieces[0]
+	}
+
+	// append would copy all earlier pieces in one call, during which a peer sends no heartbeat.
+	a, at := array.New(size, read), 0
+	for _, piece := range pieces {
+		a.Part(at, at+piece.Len()).CopyFrom(piece)
+		at += piece.Len()
 	}
 	return a
 }
