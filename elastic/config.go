@@ -123,6 +123,7 @@ type hooks struct {
 	load         func() float64 // ring.Load
 	processors   func() int     // ring.Processors
 	uiToken      string         // "auto"; see -ui-token
+	tableRules   string         // "auto"; only passed on: package data reads the variable before Run
 	partner      partner        // none; see ComputedBy
 	forceReserve bool           // put peers in reserve even where steps get no faster
 
@@ -171,7 +172,10 @@ func (c *Config) settings() settings.Table {
 		{At: &c.Grace, Flag: "grace", Env: "RINGRUN_GRACE", Default: "30s", Min: "0",
 			Help: "after a signal a peer has this `TIME` to finish its step and leave"},
 		{At: &c.DrainFails, Env: "RINGRUN_DRAIN_FAILS", Help: "a drained peer returns an error, for schedulers that restart only failed processes"},
-	}), c.Checkpoint.settings(), settings.About("Watching a run", settings.Table{
+	}), c.Checkpoint.settings(), settings.About("Checkpoints", settings.Table{
+		{At: &c.tableRules, Flag: "table-rules", Env: "RINGRUN_TABLE_RULES", Default: "auto", Words: []string{"auto", "1", "2"},
+			Help: "the rules by which package data reads tables: `WORDS`; auto takes 2, unless the checkpoint or the model was made with 1"},
+	}), settings.About("Watching a run", settings.Table{
 		{At: &c.UI, Flag: "ui", Env: "RINGRUN_UI", Read: readAddress, Help: "a page shows the run at this `ADDR` (host:port); see also ringrun ui"},
 		{At: &c.uiToken, Flag: "ui-token", Env: "RINGRUN_UI_TOKEN", Default: "auto", Words: []string{"auto", "always", "never"},
 			Help: "when the page asks for a token: `WORDS`; auto does if other hosts or users can reach it"},

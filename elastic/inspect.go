@@ -265,7 +265,7 @@ func acknowledge(w http.ResponseWriter, status int) {
 
 // Alike returns the settings that all peers of a run must have in common.
 func Alike(c *Config) settings.Table {
-	return c.Settings().Only("transport", "tls", "codec", "local", "batch-policy", "order", "robust", "sparse")
+	return c.Settings().Only("transport", "tls", "codec", "local", "batch-policy", "order", "robust", "sparse", "table-rules")
 }
 
 // inspect returns this peer's Status, without Uptime and Unkept.

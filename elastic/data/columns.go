@@ -234,7 +234,7 @@ func (c choice) findLabel(o Options, fields []int) (int, error) {
 	if text {
 		return texts[0], nil
 	}
-	return 0, fmt.Errorf("which column is to be learned? Set Options.Label to one of %s, or to \"-\" for none", list(names))
+	return 0, doubtOfLabel(c.names, fmt.Errorf("which column is to be learned? Set Options.Label to one of %s, or to \"-\" for none", list(names)))
 }
 
 // list joins names for a message, and abbreviates a long list.

@@ -58,13 +58,18 @@ type Options struct {
 
 	Scale Scale // of X; default: Plain
 
-	// These say how a table was saved. They are needed only where a file has two readings, and Open then
-	// asks for them.
+	// These say how a table was saved. They are needed only where a file has two readings. Open then asks for
+	// them, in its error or in Set.Doubts.
 	Comma    rune   // the separator, in ASCII; ' ' is any run of blanks and tabs
 	Decimal  rune   // the decimal sign in numbers such as 1,234 and 1.234: ',' or '.'
 	Header   int    // the line with the names of the columns, from 1 on; -1: there is none
 	Footer   int    // how many lines at the end are no samples; -1: the last one is a sample, not a total
 	Encoding string // of a file that is neither UTF-8 nor UTF-16, such as windows-1252 or shift_jis
+
+	// Rules selects the rules by which a table is read: 2 are today's, and 1 those of the release 8faea9a, which
+	// keep a column "id" and take numbers with units for texts. The default is ringrun's -table-rules, or else 2,
+	// unless the run's checkpoint or a model file that the program names was made with the first rules.
+	Rules int
 
 	// Width and Height are the size of images in X; images of other sizes are stretched. Default: the
 	// size of the first image. Gray gives them one channel instead of red, green and blue.
@@ -99,6 +104,7 @@ type schema struct {
 	outputs int      // columns of Y
 	classes []string // by column of Y; nil if the label is not a class
 	about   string   // what was understood, for Set.String
+	doubts  []string // see Set.Doubts
 
 	// For a table:
 	columns   []column // that make up X
@@ -146,7 +152,7 @@ type source interface {
 // becomes values from 0 to 1 in the layout of convolutions: channels, rows, columns.
 //
 // Open validates a whole table once. Its error names the line that is wrong, or both readings and the
-// option that decides; [Set.String] says what it understood. It keeps less than 4 bytes of memory per line;
+// option that decides; [Set.String] says what it understood, and what it took in doubt. It keeps less than 4 bytes of memory per line;
 // samples are read when they are needed. The limits are 2 billion lines of 8 MB each, and 10,000 classes.
 func Open(name string, o Options) (*Set, error) {
 	name, err := input.Path(name)
@@ -157,11 +163,10 @@ func Open(name string, o Options) (*Set, error) {
 	if err != nil {
 		return nil, fmt.Errorf("data: %w", err)
 	}
-	open := openTable
 	if info.IsDir() {
-		open = openImages
+		return newSet(name, o, 4, func(o Options) (source, schema, error) { return openImages(name, o) })
 	}
-	return newSet(name, o, 4, func(o Options) (source, schema, error) { return open(name, o) })
+	return openWithRules(name, o)
 }
 
 // IDX opens two files in the format of MNIST, optionally gzipped: samples of any shape, and their
@@ -207,6 +212,8 @@ func (o Options) validate() error {
 		return fmt.Errorf("data: Options.Readers is %d, want 1 to %d", o.Readers, maxReaders)
 	case o.Width < 0 || o.Height < 0 || (o.Width == 0) != (o.Height == 0):
 		return fmt.Errorf("data: images of %d x %d: give both Options.Width and Options.Height, or neither", o.Width, o.Height)
+	case o.Rules < 0 || o.Rules > todaysRules:
+		return fmt.Errorf("data: Options.Rules is %d, want 1 or 2", o.Rules)
 	case o.Scale > Standard:
 		return fmt.Errorf("data: Options.Scale is %d, want Plain, Unit or Standard", o.Scale)
 	case o.Comma < 0 || o.Comma > unicode.MaxASCII || strings.ContainsRune("\"\r\n", o.Comma):
@@ -243,8 +250,13 @@ func (s *Set) check() error {
 
 // String says in one line how the set was understood: of a table the separator, decimal sign and header, the
 // features, the label with how often each class comes in the file, and the columns that were left out.
-// [Set.Shards] logs it.
+// It ends with the Doubts. [Set.Shards] logs it.
 func (s *Set) String() string {
+	doubts := ""
+	for _, d := range s.doubts {
+		doubts += "; in doubt: " + d
+	}
+
 	size := fmt.Sprint(s.count, " samples")
 	if s.part.every > 0 {
 		size = fmt.Sprint(s.Len(), " of ", size)
@@ -254,8 +266,12 @@ func (s *Set) String() string {
 			return ' '
 		}
 		return r
-	}, s.name+": "+size+cmp.Or(s.about, fmt.Sprint(" of the shape ", s.shape)))
+	}, s.name+": "+size+cmp.Or(s.about, fmt.Sprint(" of the shape ", s.shape))+doubts)
 }
+
+// Doubts returns a sentence for each place where the table has two readings and no option decides. It says which
+// reading was taken, and names the option.
+func (s *Set) Doubts() []string { return slices.Clone(s.doubts) }
 
 // Len returns the number of samples.
 func (s *Set) Len() int { return s.part.size(s.count) }

@@ -186,6 +186,12 @@ func (d *Digest) difference(a, b *Digest, on, than string) string {
 	if b.count == 0 && a.count > 0 {
 		return d.difference(b, a, than, on)
 	}
+	if first := slices.Contains(a.facts, firstRulesFact); first != slices.Contains(b.facts, firstRulesFact) {
+		if !first {
+			on, than = than, on
+		}
+		return fmt.Sprintf("%s has %s, and %s has not", on, firstRulesFact, than)
+	}
 	for i := range min(len(a.facts), len(b.facts)) {
 		if a.facts[i] != b.facts[i] {
 			return fmt.Sprintf("%s has %s, and %s has %s", on, a.facts[i], than, b.facts[i])
@@ -247,6 +253,9 @@ const fingerprintSamples = 8
 func (s *Set) fingerprint() (uint64, error) {
 	h := fnv.New64a()
 	classes, columns := s.classes, s.columnsOf(func(text string) string { return canonical(text, false) })
+	if _, first := s.source.(*firstTable); first {
+		columns = s.Columns()
+	}
 	if s.label.exact { // the fingerprint knows no leading zeros
 		classes = nil
 		for _, name := range s.classes {
@@ -308,6 +317,9 @@ func (s *Set) facts() []string {
 	}
 	if s.columns == nil {
 		return append(facts, fmt.Sprint("samples of the shape ", s.shape), "classes "+short(s.classes))
+	}
+	if _, first := s.source.(*firstTable); first {
+		facts = append(facts, firstRulesFact)
 	}
 	facts = append(facts, "the label "+s.label.name, "columns "+short(s.columnNames()))
 	if s.options.Decimal != 0 {

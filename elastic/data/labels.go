@@ -2,6 +2,7 @@ package data
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"math"
@@ -19,6 +20,8 @@ import (
 // findCategories turns the texts of each column into its categories, and says what the columns are.
 func (s *scan) findCategories() error {
 	var features, many []string
+	var doubted []*column // all at once, so that the table is read again only once
+	var firstDoubt error
 	for _, c := range s.counts {
 		label := c.column == &s.label
 		about, err := "", error(nil)
@@ -39,6 +42,9 @@ func (s *scan) findCategories() error {
 			c.column.texts, about, err = newCategories(all, none), fmt.Sprint(len(all), " texts"), s.checkTypos(c, all)
 		}
 		switch {
+		case errors.As(err, new(spellingError)):
+			doubted = append(doubted, c.column)
+			firstDoubt = cmp.Or(firstDoubt, err)
 		case err != nil:
 			return err
 		case label:
@@ -49,6 +55,9 @@ func (s *scan) findCategories() error {
 	}
 	if many != nil {
 		return fmt.Errorf("too many different texts (more than %d, or most of them unique) to learn from: %s. Leave them out with Options.Without", maxTexts, list(many))
+	}
+	if doubted != nil {
+		return doubtOfTexts(doubted, firstDoubt)
 	}
 	s.said = append(s.said, "; columns: "+list(features))
 	return nil
@@ -76,6 +85,9 @@ func (s *scan) findClasses(c counts) (about string, err error) {
 	return tally(all), s.checkTypos(c, all)
 }
 
+// A spellingError reports a text that may be a typo, or a category of its own.
+type spellingError struct{ error }
+
 // checkTypos asks about texts that differ only in case or final punctuation, and about a text of several lines that
 // comes once: two stray quotes make one.
 func (s *scan) checkTypos(c counts, all []example) error {
@@ -88,9 +100,14 @@ func (s *scan) checkTypos(c counts, all []example) error {
 			if other.count < e.count {
 				e, other = other, e
 			}
-			return s.errorAt(e.at, fmt.Errorf("column %s has %q, and elsewhere %q: write them alike; if they differ, name the column in Options.Texts", c.name, e.text, other.text))
+			err := fmt.Errorf("column %s has %q, and elsewhere %q: write them alike; if they differ, name the column in Options.Texts", c.name, e.text, other.text)
+			return s.errorAt(e.at, spellingError{err})
 		case e.count == 1 && strings.ContainsAny(e.text, "\r\n"):
-			return s.errorAt(e.at, fmt.Errorf("column %s has %.40q: is a quote left open? If not, name the column in Options.Texts", c.name, e.text))
+			err := fmt.Errorf("column %s has %.40q: is a quote left open? If not, name the column in Options.Texts", c.name, e.text)
+			if swallowedRow := s.separator != 0 && strings.Count(e.text, string(rune(s.separator))) >= s.fields-1; !swallowedRow {
+				err = spellingError{err}
+			}
+			return s.errorAt(e.at, err)
 		}
 		seen[fold(e.text)] = e
 	}

@@ -107,7 +107,7 @@ func TestNumbers(t *testing.T) {
 		{text: "a;label\n1.234.567;x\n1.234;x\n", means: "a/1.234567e+06 x/1234 x"},
 		{text: "a;b;label\n1,5;2.5;x\n", means: "a b/1.5 2.5 x", words: "decimal points and commas"},
 		{text: "a;label\n1,5;1,0\n2;1\n", means: "a/1.5 1/2 1"},
-		{text: "people\tlabel\n1.234\tx\n999\ty\n", words: "line 2: is 1.234 about 1.2, or a thousand times that?|Options.Decimal"},
+		{text: "people\tlabel\n1.234\tx\n999\ty\n", means: "people/1.234 x/999 y", words: "in doubt|line 2: is 1.234 about 1.2, or a thousand times that?|Options.Decimal"},
 		{text: "people\tlabel\n1.234\tx\n999\ty\n", o: Options{Decimal: ','}, means: "people/1234 x/999 y"},
 		{text: "a,label\n\"1,400\",x\n", words: "line 2|1,400|Options.Decimal"},
 		{text: "a;b;c;label\n1,5;2.5;1.234;x\n", words: "line 2|1.234|Options.Decimal"},
@@ -150,9 +150,9 @@ func TestHeader(t *testing.T) {
 		{text: "a,b\n1,2,3,x\n4,5,6,x\n", o: Options{Label: "b"}, words: "line 1"},
 		{text: "Sales of 2026, by town\n\nage,kind\n5,x\n6,y\n", means: "age/5 x/6 y", words: "header in line 3"},
 		{text: "Rows:,2\nBy:,Ann\n\nage,label\n5,x\n6,y\n", means: "age/5 x/6 y"},
-		{text: "2000,house\n1500,flat\n1400,loft\n", words: "line 1|Options.Header"},
-		{text: "10,20,small\n30,45,big\n35,50,big\n", words: "line 1|Options.Header"},
-		{text: "0,1\n0.35,-1.2\n0.82,0.4\n", o: Options{Label: "2", Numbers: true}, words: "line 1|Options.Header"},
+		{text: "2000,house\n1500,flat\n1400,loft\n", means: "1/2000 house/1500 flat/1400 loft", words: "in doubt|line 1|Options.Header"},
+		{text: "10,20,small\n30,45,big\n35,50,big\n", means: "1 2/10 20 small/30 45 big/35 50 big", words: "in doubt|line 1|Options.Header"},
+		{text: "0,1\n0.35,-1.2\n0.82,0.4\n", o: Options{Label: "2", Numbers: true}, means: "1/0 1/0.35 -1.2/0.82 0.4", words: "in doubt|line 1|Options.Header"},
 		{text: "0,1\n1,3\n2,5\n", o: Options{Label: "2", Numbers: true}, means: "1/0 1/1 3/2 5"},
 		{text: "a,label\n1,5,x\n3,2,y\n", words: "line 1: the header has 2 fields, and the rows 3"},
 		{text: "color,kind\n\nred,a\nblue,b\nblue,b\nblue,c\n", o: Options{Label: "2"}, means: "color=blue color=red/0 1 a/1 0 b/1 0 b/1 0 c"},
@@ -176,12 +176,12 @@ func TestIndexAndLabel(t *testing.T) {
 		{text: "acid,a,kind\n" + rows, means: "acid a/17 1 x/3 2 y/99 3 x"},
 		{text: ",a,kind\nMazda,1,x\nFiat,2,y\nVolvo,3,x\n", means: means},
 		{text: ",cap,label\n0,x,p\n1,b,e\n", means: "cap=b cap=x/0 1 p/1 0 e"},
-		{text: "x,y,z\n1,2,3\n4,5,6\n", words: "Options.Label"},
+		{text: "x,y,z\n1,2,3\n4,5,6\n", means: "x z/1 3 2/4 6 5", words: "in doubt|Options.Label"},
 		{text: "kind,x,y\np,1,2.5\nq,4,5\n", means: "x y/1 2.5 p/4 5 q"},
 		{text: "kind,x,y\np,1,2.5\nq,4,5\n", o: Options{Numbers: true}, means: "kind=p kind=q x/1 0 1 2.5/0 1 4 5"},
-		{text: "kind,x,y\np,1,0\nq,4,1\n", words: "Options.Label to one of kind, x, y"},
+		{text: "kind,x,y\np,1,0\nq,4,1\n", means: "kind=p kind=q x/1 0 1 0/0 1 4 1", words: "in doubt|Options.Label to one of kind, x, y"},
 		{text: "x,y\n1,2\n4,5\n", means: "x/1 2/4 5"},
-		{text: "survived,class,age\n0,First,20\n1,Third,30\n", words: "Options.Label"},
+		{text: "survived,class,age\n0,First,20\n1,Third,30\n", means: "survived age/0 20 First/1 30 Third", words: "in doubt|Options.Label"},
 	})
 }
 
@@ -204,9 +204,9 @@ func TestTotal(t *testing.T) {
 func TestSpellings(t *testing.T) {
 	const flowers = "a,label\n1,setosa\n2,setosa\n3,setosa\n4,Setosa\n5,Setosa\n"
 	tryRules(t, []ruleCase{
-		{text: flowers, words: `line 5: column label has "Setosa", and elsewhere "setosa"|Options.Texts`},
+		{text: flowers, means: "a/1 setosa/2 setosa/3 setosa/4 Setosa/5 Setosa", words: `in doubt|line 5: column label has "Setosa", and elsewhere "setosa"|Options.Texts`},
 		{text: flowers, o: Options{Texts: []string{"label"}}, means: "a/1 setosa/2 setosa/3 setosa/4 Setosa/5 Setosa"},
-		{text: "a,label\nyes,0\nYes,1\nyes,1\n", words: `line 3: column a has "Yes"`},
+		{text: "a,label\nyes,0\nYes,1\nyes,1\n", means: "a=Yes a=yes/0 1 0/1 0 1/0 1 1", words: `in doubt|line 3: column a has "Yes"`},
 		{text: "zip,label\n01234,x\n1234,y\n", o: Options{Texts: []string{"zip"}}, means: "zip=01234 zip=1234/1 0 x/0 1 y"},
 		{text: "gr\xf6\xdfe,klasse\n1,x\n", o: Options{Columns: []string{"größe"}}, words: "unknown encoding|Options.Encoding"},
 		{text: "gr\xf6\xdfe,klasse\n1,sch\xf6n\n", o: Options{Encoding: "latin1"}, means: "größe/1 schön"},

@@ -170,7 +170,8 @@ func (s sheet) save(rng *rand.Rand) []byte {
 	return wide
 }
 
-// TestSavedTables: however a table is saved, it is the same set or refused, and few are refused.
+// TestSavedTables: however a table is saved, it is the same set, or Open asks, in an error or a doubt; and it
+// seldom asks.
 func TestSavedTables(t *testing.T) {
 	path, refused := filepath.Join(t.TempDir(), "table"), 0
 	for seed := range *tables {
@@ -186,13 +187,15 @@ func TestSavedTables(t *testing.T) {
 			t.Logf("seed %d: %.150q: %v", seed, text, err)
 			continue
 		}
-		if got, want := strings.ReplaceAll(say(s), "-0 ", "0 "), strings.ReplaceAll(sheet.says(), "-0 ", "0 "); strings.ReplaceAll(got, "-0]", "0]") != strings.ReplaceAll(want, "-0]", "0]") {
+		if len(s.Doubts()) > 0 {
+			refused++
+		} else if got, want := strings.ReplaceAll(say(s), "-0 ", "0 "), strings.ReplaceAll(sheet.says(), "-0 ", "0 "); strings.ReplaceAll(got, "-0]", "0]") != strings.ReplaceAll(want, "-0]", "0]") {
 			t.Errorf("seed %d: %.300q is silently another set: %v", seed, text, s)
 		}
 		s.Close()
 	}
-	t.Logf("%d of %d tables were refused", refused, *tables)
+	t.Logf("%d of %d tables were refused or doubted", refused, *tables)
 	if refused > *tables/20 {
-		t.Errorf("more than 5 %% were refused")
+		t.Errorf("more than 5 %% were refused or doubted")
 	}
 }

@@ -50,7 +50,7 @@ func (s scaling) apply(x []float32) {
 // fit computes the scaling for Options.Scale and Options.Fill.
 func (s *Set) fit() error {
 	t, _ := s.source.(*table)
-	fill, scale := s.options.Fill && t != nil, s.options.Scale != Plain
+	fill, scale := s.options.Fill && s.columns != nil, s.options.Scale != Plain
 	if like := s.options.Like; like != nil || !fill && !scale {
 		s.scale = cmp.Or(like, s).scale
 		return nil

@@ -70,7 +70,7 @@ func (t *table) eachSample(f func(record) error) error {
 		case r.err != nil:
 		case len(r.fields) == 0 || t.separator != 0 && (isBlank(r.fields) || isComment(r.fields, t.fields)):
 		case len(r.fields) != t.fields && t.separator == 0:
-			r.err = fmt.Errorf("%d fields, want %d", len(r.fields), t.fields)
+			r.err = t.widthError("%d fields, want %d", len(r.fields))
 		case len(r.fields) != t.fields:
 			r.err = fmt.Errorf("%d fields, and %d in the first lines: correct it, or set Options.Header or Options.Footer if it is a note", len(r.fields), t.fields)
 		case t.separator != 0 && t.names != nil && sameFields(r.fields, t.names):
@@ -97,6 +97,9 @@ func (s *scan) add(r record) error {
 			err = s.addNumber(c, text, r.at)
 		}
 		if err != nil && !(s.options.Fill && err == errMissing && c.column != &s.label) {
+			if c.column.texts == nil { // the first rules may have taken such numbers for texts
+				return doubtOfTexts([]*column{c.column}, s.explain(err, c.column, text))
+			}
 			return s.explain(err, c.column, text)
 		}
 	}
@@ -199,7 +202,11 @@ func (s *scan) findDecimal() error {
 	}
 	if e := cmp.Or(*s.sign(',', true), *s.sign('.', true)); s.decimal == 0 && e.text != "" {
 		n, _ := parseNumber(e.text, 0)
-		return s.errorAt(e.at, fmt.Errorf("is %s about %.1f, or a thousand times that? Set Options.Decimal to '%c' or to '%c'", e.text, n.x, n.sign, '.'+','-n.sign))
+		err := fmt.Errorf("is %s about %.1f, or a thousand times that? Set Options.Decimal to '%c' or to '%c'", e.text, n.x, n.sign, '.'+','-n.sign)
+		if n.unit == "" { // the first rules take a number with a unit for a text, and so know nothing of its sign
+			err = doubtOfDecimal(err)
+		}
+		return s.errorAt(e.at, err)
 	}
 	if name := map[byte]string{'.': "point", ',': "comma"}[s.decimal]; name != "" || point {
 		s.say("decimal %s", cmp.Or(name, "points and commas"))
@@ -217,21 +224,38 @@ func (s *scan) checkTotal() error {
 		return nil
 	}
 	return s.sample(n-1, func(r record) error {
-		word, sums, some := slices.IndexFunc(r.fields, totalWord.MatchString), n > 4, false
-		if s.fields > 2 && isBlank(r.fields[1:]) && !isNumber(r.fields[0]) {
+		word := slices.IndexFunc(r.fields, totalWord.MatchString)
+		note := s.fields > 2 && isBlank(r.fields[1:]) && !isNumber(r.fields[0])
+		if note {
 			word = 0
 		}
+
+		allSums := n > 4
+		sums, means := 0, 0 // columns whose last number is not 0, and is the sum or the mean of the others
 		for _, c := range s.counts {
 			text := r.fields[c.field]
 			if x, err := parseNumber(text, 0); c.column.texts == nil && err == nil {
-				sums, some = sums && math.Abs(c.sum-2*x.x) <= math.Abs(x.x)/1000, some || x.x != 0
+				isSum := math.Abs(c.sum-2*x.x) <= math.Abs(x.x)/1000
+				allSums = allSums && isSum
+				if isSum && x.x != 0 {
+					sums++
+				}
+				if x.x != 0 && math.Abs(c.sum/float64(n)-x.x) <= math.Abs(x.x)/1000 {
+					means++
+				}
 			} else if e := c.texts[text]; e != nil && (c.field == word || c.column == &s.label) && (e.count > 1 || s.options.Like != nil && c.column.texts.find(text) >= 0) {
 				return nil
 			}
 		}
-		if word < 0 && !(sums && some) {
+		if word < 0 && !(allSums && sums > 0) {
 			return nil
 		}
-		return s.errorAt(r.at, fmt.Errorf("is %s a total or a note, or a sample? Set Options.Footer to %d, or to -1 for a sample", list(r.fields), s.options.Footer+1))
+
+		// One sign may be chance. With two the line is no sample, whatever the first rules make of it.
+		err := fmt.Errorf("is %s a total or a note, or a sample? Set Options.Footer to %d, or to -1 for a sample", list(r.fields), s.options.Footer+1)
+		if certain := note || sums > 1 || (word >= 0 && sums+means > 0); !certain {
+			err = doubtOfFooter(err)
+		}
+		return s.errorAt(r.at, err)
 	})
 }

@@ -33,10 +33,11 @@ func (t *table) say(format string, args ...any) {
 	t.said = append(t.said, ", "+fmt.Sprintf(format, args...))
 }
 
-func openTable(name string, o Options) (source, schema, error) {
+// readTable reads a table by today's rules. Its error may be a doubt.
+func readTable(name string, o Options) (*table, error) {
 	f, err := openText(name, o.Encoding)
 	if err != nil {
-		return nil, schema{}, err
+		return nil, err
 	}
 	t := &table{file: f}
 	err = t.open(o, false)
@@ -45,10 +46,10 @@ func openTable(name string, o Options) (source, schema, error) {
 		err = t.open(o, true)
 	}
 	if err != nil {
-		return nil, schema{}, errors.Join(fmt.Errorf("%s: %w", name, err), f.Close())
+		return nil, errors.Join(fmt.Errorf("%s: %w", name, err), f.Close())
 	}
 	t.sums.where = func(first, last int) string { return t.lines(first, last, o.Encoding) }
-	return t, t.schema, nil
+	return t, nil
 }
 
 func (t *table) open(o Options, allKeys bool) error {
@@ -89,10 +90,20 @@ func (t *table) openRows(o Options, allKeys bool) (rows []record, err error) {
 	case len(rows) == 0:
 		return nil, errors.New("it has no samples")
 	case !slices.ContainsFunc(rows, func(r record) bool { return len(r.fields) == t.fields && r.err == nil }):
-		return nil, t.errorAt(rows[0].at, cmp.Or(rows[0].err, fmt.Errorf("%d fields, and %d names", len(rows[0].fields), t.fields)))
+		return nil, t.errorAt(rows[0].at, cmp.Or(rows[0].err, t.widthError("%d fields, and %d names", len(rows[0].fields))))
 	}
 	t.begin, t.header = rows[0].at, t.names != nil
 	return rows, nil
+}
+
+// widthError returns the error for a record with a wrong number of fields; format gets that and the right number. In
+// ARFF it is a doubt: the first rules cut only at commas, so a text may have had blanks or a % without quotes.
+func (t *table) widthError(format string, fields int) error {
+	err := fmt.Errorf(format, fields, t.fields)
+	if t.syntax == (arff{}) {
+		return &doubt{error: err}
+	}
+	return err
 }
 
 // cutFooter moves the end of the table above its last n lines that are not empty.

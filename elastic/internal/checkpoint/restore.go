@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -63,6 +64,31 @@ func (k *Writer) Restore(p Program) (h Header, path, refused string, err error) 
 	return Header{}, "", refused, nil
 }
 
+// Headers returns the readable headers of the checkpoints in a folder, by path. Of trainings that were started with
+// Anew it returns only the latest, as Restore would choose.
+func Headers(dir string) map[string]Header {
+	all, _ := list(dir) // a folder that cannot be read has none
+	headers, latest := map[string]Header{}, ""
+	for _, s := range all {
+		if h, err := headerOf(s.path); err == nil {
+			headers[s.path] = h
+			latest = max(latest, h.Begun)
+		}
+	}
+
+	maps.DeleteFunc(headers, func(_ string, h Header) bool { return h.Begun != latest })
+	return headers
+}
+
+func headerOf(path string) (Header, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return Header{}, err
+	}
+	defer f.Close()
+	return readHeader(bufio.NewReader(f))
+}
+
 // A refusal is a file that cannot be used, and the reason.
 type refusal struct {
 	file string
@@ -91,12 +117,7 @@ func (p Program) choose(all []stored) (mine []stored, refused []refusal) {
 
 // checkHeader reads the header of a file and checks that it matches the program's model and data set.
 func (p Program) checkHeader(path string) (Header, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return Header{}, err
-	}
-	defer f.Close()
-	h, err := readHeader(bufio.NewReader(f))
+	h, err := headerOf(path)
 	if err != nil {
 		return Header{}, err
 	}
@@ -107,7 +128,11 @@ func (p Program) checkHeader(path string) (Header, error) {
 	}
 	switch {
 	case h.Count != p.Count || h.Seed != p.Seed:
-		return Header{}, Unusable("it is of %d samples with seed %d, here are %d with seed %d", h.Count, h.Seed, p.Count, p.Seed)
+		hint := ""
+		if len(h.Data) == 0 && len(p.Data) > 0 { // files of the first releases have no digest of the data
+			hint = " (if an earlier release wrote it, and the samples are a table, try -table-rules 1)"
+		}
+		return Header{}, Unusable("it is of %d samples with seed %d, here are %d with seed %d%s", h.Count, h.Seed, p.Count, p.Seed, hint)
 	case p.Fits != nil:
 		if err := p.Fits(h.Digest); err != nil {
 			return Header{}, Unusable("it is of another model: %v", err)
