@@ -68,11 +68,11 @@ func settle(name string, o Options, question error, first *firstTable) (source, 
 		doubts = append(doubts, said)
 
 		t, err := readTable(name, o)
-		if err == nil && t.count == first.Len() {
+		if err == nil && t.count == first.Len() && (t.separator == 0 || rune(t.separator) == first.Comma) {
 			t.doubts = doubts
 			return t, t.schema, nil
 		}
-		if err == nil { // the first rules have lost or invented samples, so their answers are worth nothing
+		if err == nil { // the first rules have cut the file wrongly, so their answers are worth nothing
 			return nil, schema{}, errors.Join(question, t.Close())
 		}
 		question = err

@@ -13,6 +13,7 @@ func TestDoubts(t *testing.T) {
 		{text: "at,label\n08:00,x\n09:30,y\n", means: "at=08:00 at=09:30/1 0 x/0 1 y", words: "in doubt|Options.Texts"},
 		{text: "a,label\n1,x\n2,x\n7,mean\n", means: "a/1 x/2 x/7 mean", words: "in doubt: the last line is taken for a sample|Options.Footer"},
 		{text: "a,b,label\n1,1,x\n2,2,\"very\ngood\"\n", means: "a b/1 1 x/2 2 very\ngood", words: "in doubt"},
+		{text: "hours;class\n9;1,5\n4;2,5\n8;1,5\n", means: "hours/9 1,5/4 2,5/8 1,5", words: "in doubt|Options.Numbers"},
 		{text: arff + "New York,a\nUlm,b\n", means: "town=New York town=Ulm/1 0 a/0 1 b", words: "in doubt: read by the first rules"},
 		{
 			text:  "size\tclass\tgene\n1.234\tx\ta\n2.500\ty\tA\n",

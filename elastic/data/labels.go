@@ -69,7 +69,11 @@ func (s *scan) findClasses(c counts) (about string, err error) {
 	texts := slices.DeleteFunc(slices.Clone(all), func(e example) bool { return isNumber(e.text) })
 	for _, e := range all {
 		if n, err := parseNumber(e.text, s.decimal); err == nil && !n.whole() && n.unit == "" && !c.exact {
-			return "", s.errorAt(e.at, fmt.Errorf("the label, column %s, is %s: to learn a quantity, and not a class, set Options.Numbers", c.name, e.text))
+			err := fmt.Errorf("the label, column %s, is %s: to learn a quantity, and not a class, set Options.Numbers", c.name, e.text)
+			if n.sign == ',' { // a class to the first rules, such as the grade 1,5
+				err = spellingError{err}
+			}
+			return "", s.errorAt(e.at, err)
 		}
 	}
 	switch {
@@ -85,7 +89,7 @@ func (s *scan) findClasses(c counts) (about string, err error) {
 	return tally(all), s.checkTypos(c, all)
 }
 
-// A spellingError reports a text that may be a typo, or a category of its own.
+// A spellingError reports a text that may be a mistake, or a category of its own.
 type spellingError struct{ error }
 
 // checkTypos asks about texts that differ only in case or final punctuation, and about a text of several lines that

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 
 	"github.com/ringrun/ringrun/elastic/internal/checkpoint"
@@ -133,10 +134,30 @@ func (f storedFiles) empty() bool { return len(f.checkpoints)+len(f.models) == 0
 // findStored looks in the checkpoint folder of the run, and at the folders and model files that the command line
 // names. If there are none, it takes the model files of the working directory whose names are in the executable.
 func findStored() storedFiles {
-	f := storedFiles{checkpoints: map[string]checkpoint.Header{}, models: map[string][][]int{}}
-	anew, _ := strconv.ParseBool(os.Getenv("RINGRUN_CHECKPOINT_ANEW"))
+	named := namedFiles()
+	f := storedFiles{checkpoints: map[string]checkpoint.Header{}, models: maps.Clone(named.models)}
 
-	for _, arg := range append([]string{os.Getenv("RINGRUN_CHECKPOINT_DIR")}, os.Args[min(1, len(os.Args)):]...) {
+	if anew, _ := strconv.ParseBool(os.Getenv("RINGRUN_CHECKPOINT_ANEW")); !anew {
+		maps.Copy(f.checkpoints, named.checkpoints)
+		if dir, err := input.Path(os.Getenv("RINGRUN_CHECKPOINT_DIR")); err == nil {
+			maps.Copy(f.checkpoints, checkpoint.Headers(dir))
+		}
+	}
+
+	if f.empty() {
+		for _, path := range modelsInExecutable() {
+			f.addModel(path)
+		}
+	}
+	return f
+}
+
+// namedFiles looks at the command line only once, since that may name thousands of tables.
+var namedFiles = sync.OnceValue(readCommandLine)
+
+func readCommandLine() storedFiles {
+	f := storedFiles{checkpoints: map[string]checkpoint.Header{}, models: map[string][][]int{}}
+	for _, arg := range os.Args[min(1, len(os.Args)):] {
 		if _, value, found := strings.Cut(arg, "="); found && strings.HasPrefix(arg, "-") {
 			arg = value
 		}
@@ -148,15 +169,9 @@ func findStored() storedFiles {
 		info, err := os.Stat(path)
 		switch {
 		case err != nil:
-		case info.IsDir() && !anew:
+		case info.IsDir():
 			maps.Copy(f.checkpoints, checkpoint.Headers(path))
 		case info.Mode().IsRegular():
-			f.addModel(path)
-		}
-	}
-
-	if f.empty() {
-		for _, path := range modelsInExecutable() {
 			f.addModel(path)
 		}
 	}

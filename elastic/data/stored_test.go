@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/ringrun/ringrun/elastic"
@@ -20,10 +21,15 @@ const patients = "id,age,mass,label\n8421,50,70,a\n97,61,82,b\n5012,43,66,a\n733
 func startedWith(t *testing.T, args ...string) {
 	before := os.Args
 	os.Args = append([]string{"prog"}, args...)
-	keepsFirstRules.Store(nil)
+	forget := func() {
+		keepsFirstRules.Store(nil)
+		namedFiles = sync.OnceValue(readCommandLine)
+	}
+
+	forget()
 	t.Cleanup(func() {
 		os.Args = before
-		keepsFirstRules.Store(nil)
+		forget()
 	})
 }
 
