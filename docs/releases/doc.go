@@ -1,0 +1,3 @@
+// Package releases has the tests of the promise that programs and files of every release keep working. They build
+// the released commits from git, and are skipped in a clone without these. Programs do not need this package.
+package releases
