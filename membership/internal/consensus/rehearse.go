@@ -48,7 +48,9 @@ type Rehearsed struct {
 type simPeer struct {
 	a        *Agreement
 	dead     bool
-	ticked   time.Duration // time of its last tick
+	silent   bool          // its host is dead too, so probes get no answer
+	calm     bool          // it ticks at CalmTime
+	ticked   time.Duration // time up to which its clock has been advanced
 	nextTick int           // sequence number of the scheduled tick; earlier ones are cancelled
 	free     time.Duration // time at which its link is idle again
 	probes   ids
@@ -102,11 +104,16 @@ func (g *Rehearsed) Kill(ctx context.Context, peers int) (Cost, error) {
 		return Cost{}, fmt.Errorf("membership: %d peers cannot lose %d", len(living), peers)
 	}
 	g.rng.Shuffle(len(living), func(i, j int) { living[i], living[j] = living[j], living[i] })
-	for _, p := range living[:peers] {
+	return g.kill(ctx, living[:peers])
+}
+
+// kill is Kill with given victims.
+func (g *Rehearsed) kill(ctx context.Context, victims []*simPeer) (Cost, error) {
+	for _, p := range victims {
 		p.dead = true
 	}
 	epoch := g.epoch
-	for _, p := range living[peers:] { // the ring's failure spreads from link to link
+	for _, p := range g.living() { // the ring's failure spreads from link to link
 		g.after(g.delay()+time.Duration(g.rng.Int64N(int64(10*g.r.Latency+1))), func() {
 			g.run(p, func() { p.a.Renew(epoch) })
 		})
@@ -156,10 +163,7 @@ func (g *Rehearsed) add(peers, expect int) {
 			}
 		}
 		g.peers, g.at[self.Addr] = append(g.peers, p), p
-		g.after(time.Duration(g.rng.Int64N(int64(TickTime))), func() {
-			p.ticked = g.now
-			g.run(p, p.a.Tick)
-		})
+		g.tickAfter(p, time.Duration(g.rng.Int64N(int64(TickTime))))
 	}
 }
 
@@ -172,16 +176,18 @@ func (g *Rehearsed) delay() time.Duration {
 	return g.r.Latency + time.Duration(g.rng.Int64N(int64(g.r.Latency)/2+1))
 }
 
-// run calls do for a peer, sends its messages and schedules its next tick, like membership's loop.
+// run calls do for a peer, sends its messages and adjusts its ticker, like membership's loop.
 func (g *Rehearsed) run(p *simPeer, do func()) {
 	if p.dead {
 		return
 	}
-	if ticks := int((g.now - p.ticked) / TickTime); ticks > 0 {
+	if p.calm { // a busy peer skips no tick
+		ticks := int((g.now - p.ticked) / TickTime)
 		p.a.Pass(ticks)
 		p.ticked += time.Duration(ticks) * TickTime
 	}
 	do()
+
 	out, v, decided := p.a.Ready()
 	if decided {
 		g.epoch = max(g.epoch, v.Epoch)
@@ -189,20 +195,37 @@ func (g *Rehearsed) run(p *simPeer, do func()) {
 	for _, m := range out {
 		g.post(p, m)
 	}
-	p.nextTick++
-	beat, next := p.nextTick, TickTime
-	if p.a.Settled() {
-		next = CalmTime
+
+	if calm := p.a.Settled(); calm != p.calm {
+		p.calm = calm
+		g.tickAfter(p, p.tickInterval())
 	}
-	g.after(next-(g.now-p.ticked), func() {
-		if p.nextTick != beat {
+}
+
+// tickAfter restarts a peer's ticker, with the first tick after d.
+func (g *Rehearsed) tickAfter(p *simPeer, d time.Duration) {
+	p.nextTick++
+	beat := p.nextTick
+	g.after(d, func() {
+		if p.dead || p.nextTick != beat {
 			return
 		}
-		g.run(p, p.a.Tick)
-		for _, s := range p.a.Suspects() {
-			g.probe(p, s)
-		}
+		g.tickAfter(p, p.tickInterval())
+		g.run(p, func() {
+			p.ticked = g.now
+			p.a.Tick()
+			for _, s := range p.a.Suspects() {
+				g.probe(p, s)
+			}
+		})
 	})
+}
+
+func (p *simPeer) tickInterval() time.Duration {
+	if p.calm {
+		return CalmTime
+	}
+	return TickTime
 }
 
 func (g *Rehearsed) post(from *simPeer, m Message) {
@@ -239,9 +262,11 @@ func (g *Rehearsed) probe(p *simPeer, s Peer) {
 	g.after(2*g.delay(), func() {
 		delete(p.probes, s.ID)
 		g.run(p, func() {
-			if to.dead {
+			switch {
+			case to.silent:
+			case to.dead:
 				p.a.MarkDead(s.ID)
-			} else {
+			default:
 				p.a.MarkAlive(s.ID)
 			}
 		})

@@ -44,3 +44,23 @@ func rehearse(t *testing.T, seed uint64) {
 		t.Errorf("%d peers in the end, %d in their view, want %d", len(g.living()), len(g.Peers()), want)
 	}
 }
+
+// TestRehearsalClock checks that the clock of a busy peer keeps the simulated time, so that its timeouts
+// are as long as those of a real peer.
+func TestRehearsalClock(t *testing.T) {
+	g, _, err := Rehearse(t.Context(), Rehearsal{Peers: 5, Latency: 200 * time.Millisecond, Seed: 1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	first := g.peers[0].a
+	began, firstTick := g.now, first.now
+
+	if _, err := g.kill(t.Context(), g.peers[4:]); err != nil {
+		t.Fatal(err)
+	}
+
+	got, want := time.Duration(first.now-firstTick)*TickTime, g.now-began
+	if (got - want).Abs() > CalmTime+TickTime {
+		t.Errorf("the peer's clock has advanced by %v in %v", got, want)
+	}
+}
