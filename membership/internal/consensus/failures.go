@@ -55,7 +55,7 @@ func (a *Agreement) suspectsInLargeView() (out []Peer) {
 	}
 	all := a.view.Members()
 	if e := a.fanout.forwarded; e != nil && len(e.wait) > 0 && a.now-e.began >= answerTime {
-		return e.silent(all)
+		return a.silent(e.told, func(id string) bool { return e.who[id] })
 	}
 	seat := a.view.seat(a.self.ID)
 	if seat > watchingSeats*a.few || a.now-a.proposer.since < answerTime {

@@ -121,11 +121,12 @@ func (d *fanout) report() {
 	d.send(e.parent, m)
 }
 
-// silent returns the children that have not answered.
-func (e *forwarded) silent(all []Peer) (out []Peer) {
-	for _, p := range all {
-		if _, told := e.told[p.ID]; told && !e.who[p.ID] {
-			out = append(out, p)
+// silent returns the children in told that have not answered, and are not proven dead.
+func (a *member) silent(told map[string][]int, answered func(id string) bool) (out []Peer) {
+	all := a.view.Members()
+	for _, id := range slices.Sorted(maps.Keys(told)) {
+		if !answered(id) && !a.dead[id] {
+			out = append(out, all[a.view.seat(id)])
 		}
 	}
 	return out

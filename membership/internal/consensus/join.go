@@ -14,6 +14,8 @@ import (
 type joinQueue struct {
 	*member
 	newcomers     map[string]newcomer
+	witnesses     int    // number of newcomers that are witnesses
+	successors    []Peer // cache of founderSuccessors; nil: not computed
 	party         int    // size of the largest party announced
 	joined        int    // tick at which the first waiting newcomer arrived
 	arrivals      int    // number of newcomers seen so far
@@ -60,14 +62,39 @@ func (c *joinQueue) add(p Peer, party int) (fresh bool) {
 		c.arrivals++
 		n.turn, c.latest = c.arrivals, c.now
 	}
+	if n.starts && n.peer.Addr != p.Addr {
+		c.successors = nil
+	}
+	if n.peer.Witness {
+		c.witnesses--
+	}
+	if p.Witness {
+		c.witnesses++
+	}
 	n.peer, n.heard = p, c.now
 	c.newcomers[p.ID], c.party = n, max(c.party, party)
 	return n.told == 0 || n.heard-n.told >= retell
 }
 
+// remove forgets a newcomer, if it is one.
+func (c *joinQueue) remove(id string) {
+	n := c.newcomers[id]
+	if n.peer.Witness {
+		c.witnesses--
+	}
+	if n.starts {
+		c.successors = nil
+	}
+	delete(c.newcomers, id)
+}
+
 // tick forgets newcomers that do not ask any more.
 func (c *joinQueue) tick() {
-	maps.DeleteFunc(c.newcomers, func(_ string, n newcomer) bool { return c.now-n.heard > forget })
+	for id, n := range c.newcomers {
+		if c.now-n.heard > forget {
+			c.remove(id)
+		}
+	}
 }
 
 // died forgets a dead peer, and ends the quarantine if no left-out peer remains.
@@ -76,7 +103,7 @@ func (c *joinQueue) died(id string) {
 	if len(c.leftOut) == 0 {
 		c.quarantineEnd = 0
 	}
-	delete(c.newcomers, id)
+	c.remove(id)
 }
 
 // begin handles a new view.
@@ -88,7 +115,7 @@ func (c *joinQueue) begin() {
 	c.adopted, c.joined = c.now, c.now
 	for id, n := range c.newcomers {
 		if v.has(id) {
-			delete(c.newcomers, id)
+			c.remove(id)
 		} else {
 			n.told = 0
 			c.newcomers[id] = n
@@ -129,15 +156,7 @@ func (c *joinQueue) waitedInVain() bool {
 }
 
 // trainers counts the newcomers that are not witnesses.
-func (c *joinQueue) trainers() int {
-	n := 0
-	for _, c := range c.newcomers {
-		if !c.peer.Witness {
-			n++
-		}
-	}
-	return n
-}
+func (c *joinQueue) trainers() int { return len(c.newcomers) - c.witnesses }
 
 // peers returns the newcomers, sorted by ID.
 func (c *joinQueue) peers() (all []Peer) {
@@ -238,8 +257,16 @@ const (
 // startsWith marks a newcomer as one of the initial peers.
 func (c *joinQueue) startsWith(id string) {
 	n := c.newcomers[id]
+	if n.starts {
+		return
+	}
 	n.starts = true
 	c.newcomers[id] = n
+
+	hasRoom := len(c.successors) < maxSuccessors
+	if c.maySucceed(n) && (hasRoom || n.turn < c.arrivals) {
+		c.successors = nil
+	}
 }
 
 // ack returns the acknowledgement of a join request. A waiting founder lists its successors in it.
@@ -248,14 +275,32 @@ func (c *joinQueue) ack() Message {
 	if !c.awaitsStart() {
 		return m
 	}
+	m.Expect = c.start.Expect
+	m.Newcomers = append([]Peer{{ID: c.self.ID, Addr: c.self.Addr}}, c.founderSuccessors()...)
+	return m
+}
+
+// founderSuccessors returns the earliest newcomers that may replace the founder. It keeps the result,
+// because each of thousands of newcomers asks for it twice a second.
+func (c *joinQueue) founderSuccessors() []Peer {
+	if c.successors != nil {
+		return c.successors
+	}
+
+	c.successors = []Peer{}
 	line := slices.SortedFunc(maps.Values(c.newcomers), func(a, b newcomer) int { return a.turn - b.turn })
-	m.Expect, m.Newcomers = c.start.Expect, []Peer{{ID: c.self.ID, Addr: c.self.Addr}}
 	for _, n := range line {
-		if n.starts && len(m.Newcomers) <= maxSuccessors && (c.only == nil || !c.only(n.peer)) { // else its death has no proof
-			m.Newcomers = append(m.Newcomers, Peer{ID: n.peer.ID, Addr: n.peer.Addr})
+		if len(c.successors) < maxSuccessors && c.maySucceed(n) {
+			c.successors = append(c.successors, Peer{ID: n.peer.ID, Addr: n.peer.Addr})
 		}
 	}
-	return m
+	return c.successors
+}
+
+// maySucceed reports whether a newcomer may replace the founder. It must be one of the initial peers,
+// and dialable: otherwise its own death would have no proof.
+func (c *joinQueue) maySucceed(n newcomer) bool {
+	return n.starts && (c.only == nil || !c.only(n.peer))
 }
 
 // founding is what a newcomer knows about a group that has not started.

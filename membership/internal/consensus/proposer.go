@@ -95,16 +95,7 @@ func (p *proposer) expire(ticks int) {
 
 // proposeDelay returns how many ticks this member waits before it proposes.
 func (p *proposer) proposeDelay() int {
-	before := 0
-	all := p.view.Members()
-	for _, m := range all[:p.view.seat(p.self.ID)] {
-		if p.remains(m.ID) {
-			before++
-		}
-	}
-	if !p.remains(p.self.ID) {
-		before = len(all)
-	}
+	before := p.placeInLine()
 	wait := min(before, p.few) * stagger * p.treeDepth()
 	if before > p.few { // it is unlikely that so many earlier members are all silent
 		wait += lateTurn + before - p.few
@@ -115,6 +106,32 @@ func (p *proposer) proposeDelay() int {
 		wait += patience * min(max(p.attempts, 1), mostPatient) * p.treeDepth()
 	}
 	return wait
+}
+
+// placeInLine returns the number of members whose turn to propose comes before ours. It runs at every
+// tick, so it counts the few members that go, not the many that remain.
+func (p *proposer) placeInLine() int {
+	if !p.remains(p.self.ID) {
+		return len(p.view.Peers) + len(p.view.Witnesses)
+	}
+
+	seat := p.view.seat(p.self.ID)
+	isEarlier := func(id string) bool { return p.view.has(id) && p.view.seat(id) < seat }
+	place := seat
+	for id := range p.dead {
+		if isEarlier(id) {
+			place--
+		}
+	}
+	if p.allDrain() {
+		return place
+	}
+	for id := range p.leaving {
+		if isEarlier(id) && !p.dead[id] {
+			place--
+		}
+	}
+	return place
 }
 
 // propose begins a proposal with a ballot above all that we know of.
