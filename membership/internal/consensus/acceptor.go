@@ -207,6 +207,8 @@ func (a *Agreement) passView(m Message) {
 func (a *Agreement) handleJoin(m Message) {
 	switch {
 	case a.view.Epoch == 0 || a.ending.end != nil:
+	case a.view.has(m.From) && a.largeView():
+		a.latecomers.add(m.From)
 	case a.view.has(m.From):
 		a.sendView(m)
 	case m.Held && !a.joins.awaitsStart():
@@ -274,6 +276,7 @@ func (a *Agreement) adopt(v View, b Ballot) {
 	a.vote.reset()
 	a.proposer.reset()
 	a.joins.begin()
+	a.latecomers.begin()
 	a.fanout.forwarded = nil
 	a.dissemination.toldAt, a.dissemination.retold = 0, 0
 }

@@ -10,6 +10,7 @@
 //	member.go     the state that all parts share, and sending
 //	fanout.go     large views: requests go down a tree, and answers come back up
 //	join.go       admitting newcomers; replacing a founder that dies early
+//	latecomers.go sending a large view again to newcomers that have missed it
 //	failures.go   whom to probe; the last stand (a view without a quorum); members behind a NAT
 //	end.go        the end of a run
 //	message.go    the wire format, and delta encoding of views
@@ -33,6 +34,7 @@ type Agreement struct {
 	*member
 	joining       *joining
 	joins         *joinQueue
+	latecomers    *latecomers
 	heard         *lastHeard
 	loss          *quorumLoss
 	vote          *acceptor
@@ -99,6 +101,7 @@ func New(c Config) *Agreement {
 		fanout:  &fanout{member: m},
 		ending:  &ending{member: m, mayEnd: c.MayEnd, missing: make(map[string]missingPeer)},
 	}
+	a.latecomers = &latecomers{member: m}
 	a.dissemination = &dissemination{member: m, joins: a.joins}
 	a.proposer = &proposer{
 		member: m, vote: a.vote, joins: a.joins, heard: a.heard, loss: a.loss,
@@ -202,7 +205,7 @@ func (a *Agreement) Settled() bool {
 	}
 	quiet := a.proposer.proposal == nil && a.fanout.forwarded == nil && a.vote.value == nil && a.resend == 0 && a.loss.lostQuorum < 0 && a.ending.end == nil
 	return quiet && !a.excluded && !a.self.Witness && a.now >= a.ending.seekTill && a.now >= a.joins.quarantineEnd &&
-		len(a.joins.newcomers) == 0 && !a.wanted()
+		len(a.joins.newcomers) == 0 && len(a.latecomers.askedAt) == 0 && !a.wanted()
 }
 
 // resendLost retransmits messages that may have been lost.
@@ -215,6 +218,7 @@ func (a *Agreement) resendLost() {
 		a.vote.broadcast(kindAsk) // a witness has no ring whose failure would signal a new view
 	}
 	if a.largeView() {
+		a.latecomers.serve()
 		a.dissemination.tick()
 		if a.proposer.proposal == nil {
 			a.vote.inquire()
