@@ -39,16 +39,21 @@ func (v *acceptor) accept(b Ballot, next *View) {
 	v.accepted, v.value = b, next
 }
 
-// inquire asks whether the accepted view was decided. It asks the proposer first and then, since
-// that may have died, the members 1, 2, 4, … seats after this one.
+// inquire asks whether the accepted view was decided. It asks its parent in the tree of dissemination
+// first, or the proposer in place of the root. Since that may have died, it then asks the members
+// 1, 2, 4, … seats after this one.
 func (v *acceptor) inquire() {
 	if v.value == nil || v.now-v.acceptedAt < undecided*(v.inquired+1) {
 		return
 	}
 	all := v.view.Members()
+	own := v.view.seat(v.self.ID)
 	seat := v.accepted.Rank
-	if v.inquired > 0 {
-		seat = (v.view.seat(v.self.ID) + 1<<((v.inquired-1)%14)%len(all)) % len(all)
+	switch {
+	case v.inquired > 0:
+		seat = (own + 1<<((v.inquired-1)%14)%len(all)) % len(all)
+	case own > v.few:
+		seat = (own - 1) / v.few
 	}
 	v.inquired++
 	if p := all[seat]; p.ID != v.self.ID && !v.dead[p.ID] {
@@ -151,7 +156,7 @@ func (a *Agreement) fromMember(m Message) {
 		a.leaving[m.From] = true
 	case kindNews:
 		a.dissemination.receive(m)
-	case kindPrepare, kindAccept:
+	case kindPrepare, kindAccept, kindBusy:
 		if a.mayPropose(m) {
 			a.answerProposer(m)
 		}
@@ -180,16 +185,24 @@ func (a *Agreement) mayPropose(m Message) bool {
 	return a.largeView() || m.Ballot.Rank == a.view.seat(m.From)
 }
 
-// answerProposer answers a prepare or accept request.
+// answerProposer answers a prepare or accept request. A "busy" message needs no answer.
 func (a *Agreement) answerProposer(m Message) {
 	if m.Ballot.less(a.vote.promised) {
 		a.send(a.view.Members()[m.Ballot.Rank], a.vote.message(kindRefuse))
 		return
 	}
 	a.proposer.backOff(m.Ballot)
+	if m.Kind == kindBusy {
+		a.proposer.postpone()
+		a.multicastSpans(m, m.Subtree)
+		return
+	}
 	if m.Kind == kindPrepare {
 		a.fanout.respond(m, a.proposer.promise(m.Ballot))
 		return
+	}
+	if a.largeView() && a.vote.accepted != m.Ballot { // the second phase gets a wait of its own
+		a.proposer.postpone()
 	}
 	a.vote.accept(m.Ballot, m.View)
 	a.fanout.respond(m, Message{Kind: kindAccepted, Epoch: m.Epoch, Ballot: m.Ballot})

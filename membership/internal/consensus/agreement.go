@@ -7,6 +7,7 @@
 //	agreement.go  the Agreement: its API, and the work of a tick
 //	acceptor.go   the Paxos acceptor; Step, which dispatches messages
 //	proposer.go   the Paxos proposer: when to propose, and which view
+//	pace.go       large views: timeouts that follow the links, and keeping other proposers waiting
 //	member.go     the state that all parts share, and sending
 //	fanout.go     large views: requests go down a tree, and answers come back up
 //	join.go       admitting newcomers; replacing a founder that dies early
@@ -219,7 +220,9 @@ func (a *Agreement) resendLost() {
 	}
 	if a.largeView() {
 		a.latecomers.serve()
-		a.dissemination.tick()
+		if !a.proposer.hasYielded() { // else the view is changing already
+			a.dissemination.tick()
+		}
 		if a.proposer.proposal == nil {
 			a.vote.inquire()
 		}

@@ -50,9 +50,7 @@ func (o *ending) begin() {
 			o.missing[p.ID] = missingPeer{peer: p}
 		}
 	}
-	for _, p := range o.view.Members() {
-		delete(o.missing, p.ID)
-	}
+	maps.DeleteFunc(o.missing, func(id string, _ missingPeer) bool { return o.view.has(id) })
 }
 
 func (o *ending) died(id string) {

@@ -44,13 +44,19 @@ const (
 
 // suspectsInLargeView is Suspects for a large view, where not everybody probes everybody: the
 // proposer and inner tree nodes probe members that do not answer, and the members that are next in
-// line to propose probe those before them.
+// line to propose probe the proposer, or those before them if there is none.
 func (a *Agreement) suspectsInLargeView() (out []Peer) {
 	if our := a.proposer.proposal; our != nil {
 		if a.now-our.staged < answerTime {
 			return nil
 		}
-		out = a.proposer.unanswered()
+		// A silent child comes first, because it hides its subtree.
+		out = a.silent(our.told, a.proposer.answered)
+		for _, p := range a.proposer.unanswered() {
+			if _, isChild := our.told[p.ID]; !isChild {
+				out = append(out, p)
+			}
+		}
 		return out[:min(len(out), maxSuspects)]
 	}
 	all := a.view.Members()
@@ -58,8 +64,15 @@ func (a *Agreement) suspectsInLargeView() (out []Peer) {
 		return a.silent(e.told, func(id string) bool { return e.who[id] })
 	}
 	seat := a.view.seat(a.self.ID)
-	if seat > watchingSeats*a.few || a.now-a.proposer.since < answerTime {
+	watches := min(seat, a.proposer.placeInLine()) < a.deputies()
+	if !watches || a.now-a.proposer.since < answerTime {
 		return nil
+	}
+	if rank := a.vote.promised.Rank; a.vote.hasLiveProposer() && rank != seat {
+		if a.heard.aliveSince(all[rank].ID, a.now-answerTime) {
+			return nil
+		}
+		return []Peer{all[rank]}
 	}
 	for _, p := range all[:seat] {
 		if len(out) < a.few && !a.dead[p.ID] && a.heard.last(p.ID) < a.proposer.since {

@@ -24,15 +24,18 @@ type fanout struct {
 // forwarded is a proposer's request that this peer has forwarded, with the answers so far.
 type forwarded struct {
 	request    Message          // as received
-	parent     Peer             // its sender, which gets the answers
+	parents    []Peer           // its latest senders, which get the answers
 	told       map[string][]int // the seats in each child's subtree, by the child's ID
 	began      int              // tick
 	answer     Message          // all answers so far, merged
 	who        ids              // members that have answered, including this one
 	wait       ids              // members that have not
-	unreported bool             // some answers have not been sent to the parent yet
-	sent       int              // tick of the last report to the parent
+	unreported bool             // some answers have not been sent to the parents yet
+	sent       int              // tick of the last report to the parents
 }
+
+// mostParents is the number of senders of a request that get the answers.
+const mostParents = 4
 
 // respond answers a proposer, at once or when our subtree has answered.
 func (d *fanout) respond(m, answer Message) {
@@ -45,7 +48,11 @@ func (d *fanout) respond(m, answer Message) {
 		e = &forwarded{answer: answer, who: ids{d.self.ID: true}, wait: ids{}}
 		d.forwarded = e
 	}
-	e.request, e.parent, e.unreported, e.began = m, Peer{ID: m.From, Addr: m.Addr}, true, d.now
+	e.request = m
+	e.unreported = true
+	e.began = d.now
+	e.addParent(Peer{ID: m.From, Addr: m.Addr})
+
 	var ask []int
 	all := d.view.Members()
 	each(m.Subtree, all, func(seat int, p Peer) {
@@ -56,6 +63,16 @@ func (d *fanout) respond(m, answer Message) {
 	})
 	e.told = d.multicast(m, all, ask)
 	d.finish()
+}
+
+// addParent records a sender of the request. Earlier senders keep getting the answers: a retransmission
+// may only be premature, and must not cut the tree that is about to complete.
+func (e *forwarded) addParent(p Peer) {
+	e.parents = slices.DeleteFunc(e.parents, func(old Peer) bool { return old.ID == p.ID })
+	e.parents = append(e.parents, p)
+	if len(e.parents) > mostParents {
+		e.parents = e.parents[1:]
+	}
 }
 
 // gather handles an answer to the forwarded request.
@@ -105,7 +122,7 @@ func (d *fanout) finish() {
 	}
 }
 
-// report sends the merged answers to the parent.
+// report sends the merged answers to the parents.
 func (d *fanout) report() {
 	e := d.forwarded
 	e.unreported, e.sent = false, d.now
@@ -118,7 +135,9 @@ func (d *fanout) report() {
 	slices.Sort(seats)
 	m := e.answer
 	m.Also = spansOf(seats)
-	d.send(e.parent, m)
+	for _, parent := range e.parents {
+		d.send(parent, m)
+	}
 }
 
 // silent returns the children in told that have not answered, and are not proven dead.

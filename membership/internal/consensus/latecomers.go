@@ -12,24 +12,24 @@ import (
 // the member that all of them ask, usually the founder, bytes in proportion to the square of the
 // group's size. Most requests need no answer, since the view is on its way down the tree. So a member
 // collects the requests during a pause, and then sends the view once: to one latecomer, which passes
-// it on to the others. Each pause is twice as long as the one before, in case the links are slow.
+// it on to the others.
 type latecomers struct {
 	*member
 	askedAt map[int]int // tick of the last request, by seat
 	since   int         // tick at which the pause began
-	rounds  int         // number of times that the view was sent
+	counted int         // number of latecomers at that tick; at first, of members
+	pauses  int         // number of pauses that have ended with latecomers
 }
 
 const (
-	membersPerTick = 32 // the first pause has a tick for this many members
-	mostDoublings  = 3  // limit on the number of times that the pause doubles
+	membersPerTick = 32 // a pause has a tick for this many members
+	fewLatecomers  = 64 // up to so many get the view after every pause
+	slowPauses     = 16 // pauses that the view may take to reach half of the members
 )
 
 // begin clears the state for a new view.
 func (l *latecomers) begin() {
-	l.askedAt = nil
-	l.since = l.now
-	l.rounds = 0
+	*l = latecomers{member: l.member, since: l.now, counted: l.view.size()}
 }
 
 // add records the join request of a member.
@@ -43,9 +43,7 @@ func (l *latecomers) add(id string) {
 
 // serve sends the view to the latecomers, if there are any and the pause is over.
 func (l *latecomers) serve() {
-	members := len(l.view.Peers) + len(l.view.Witnesses)
-	pause := (1 + members/membersPerTick) << min(l.rounds, mostDoublings)
-	if len(l.askedAt) == 0 || l.now-l.since < pause {
+	if len(l.askedAt) == 0 || l.now-l.since <= l.view.size()/membersPerTick {
 		return
 	}
 
@@ -56,14 +54,31 @@ func (l *latecomers) serve() {
 		return
 	}
 
-	// The rounds begin with different latecomers, since one may be unable to pass the view on.
-	first := l.rounds % len(seats)
+	l.pauses++
+	underWay := l.viewIsUnderWay(len(seats))
+	l.since = l.now
+	l.counted = len(seats)
+	if underWay {
+		return
+	}
+
+	// Each time another latecomer comes first, since one may be unable to pass the view on.
+	first := l.pauses % len(seats)
 	to := l.view.Members()[seats[first]]
 	others := spansOf(slices.Delete(seats, first, first+1))
 	v := l.view
 	l.send(to, Message{Kind: kindDecided, Epoch: v.Epoch, View: &v, Subtree: others, whole: true})
-
 	l.askedAt = nil
-	l.since = l.now
-	l.rounds++
+}
+
+// viewIsUnderWay reports whether so many latecomers are more likely behind slow links than behind a lost
+// message. A second copy would then only add to the load of those links.
+func (l *latecomers) viewIsUnderWay(latecomers int) bool {
+	switch {
+	case latecomers <= fewLatecomers:
+		return false
+	case 2*latecomers > l.view.size(): // most members are leaves of the tree, which it reaches last
+		return l.pauses%slowPauses != 0
+	}
+	return latecomers < l.counted-l.counted/8 // their number is still falling
 }

@@ -54,6 +54,7 @@ type Message struct {
 //	promise   member → proposer        I do; this I have accepted, these want in
 //	accept    proposer → members       accept this view
 //	accepted  member → proposer        I have
+//	busy      proposer → members       my proposal advances: do not propose; see pace.go
 //	refuse    member → proposer        I have promised a higher Ballot
 //	decided   any → any                view e is this
 //	ask       any → any                I may be behind: what is the newest view?
@@ -72,6 +73,7 @@ const (
 	kindPromise  kind = "promise"
 	kindAccept   kind = "accept"
 	kindAccepted kind = "accepted"
+	kindBusy     kind = "busy"
 	kindRefuse   kind = "refuse"
 	kindDecided  kind = "decided"
 	kindAsk      kind = "ask"
@@ -178,7 +180,7 @@ func (m Message) validate() error {
 		if len(m.Newcomers) != 1 || m.Newcomers[0].ID != m.From {
 			return fmt.Errorf("%w: %s joins with %d peers, want itself", errMessage, m.From, len(m.Newcomers))
 		}
-	case kindLeave, kindRenew, kindPrepare, kindPromise, kindAccepted, kindRefuse, kindAsk, KindSignal, kindFull, kindNoted, kindNews, kindOver:
+	case kindLeave, kindRenew, kindPrepare, kindPromise, kindAccepted, kindBusy, kindRefuse, kindAsk, KindSignal, kindFull, kindNoted, kindNews, kindOver:
 	default:
 		return fmt.Errorf("%w: kind %.40q", errMessage, m.Kind)
 	}

@@ -31,6 +31,7 @@ func sayings() []Message {
 		from(Message{Kind: kindAsk, Epoch: 3}),
 		from(Message{Kind: kindFull, Limit: 4}),
 		from(Message{Kind: kindNoted}),
+		from(Message{Kind: kindBusy, Epoch: 3, Ballot: Ballot{1, 0}, Subtree: []span{{2, 9}}}),
 		from(Message{Kind: kindNews, Epoch: 3, Unwanted: true, Party: 2, Leaving: []string{"c"}, Newcomers: []Peer{b}}),
 		from(Message{Kind: kindPrepare, Epoch: 3, Ballot: Ballot{2, 0}, Subtree: []span{{1, 7}, {9, 10}}}),
 		from(Message{Kind: kindAccepted, Epoch: 3, Ballot: Ballot{2, 0}, Also: []span{{1, 7}}, Dead: []string{"c"}}),

@@ -86,6 +86,22 @@ func TestMourner(t *testing.T) {
 	}
 }
 
+// TestDelegateKeepsItsParent checks that a retransmission through another member does not keep the
+// answers from the first sender.
+func TestDelegateKeepsItsParent(t *testing.T) {
+	d := &fanout{member: seated("a b c d", 1)}
+	promise := Message{Kind: kindPromise, From: "c", Ballot: Ballot{1, 0}}
+	for _, parent := range []string{"a", "d"} {
+		d.respond(Message{Kind: kindPrepare, From: parent, Ballot: promise.Ballot, Subtree: []span{{2, 3}}}, promise)
+	}
+	d.said()
+
+	d.gather(promise)
+	if got := fmt.Sprint(d.said()); got != "[promise a promise d]" {
+		t.Errorf("it sends %s, want a promise to both", got)
+	}
+}
+
 // A delegate answers for those in its charge when it has heard of all of them.
 func TestDelegate(t *testing.T) {
 	d := &fanout{member: seated("a b c d", 1)}

@@ -55,6 +55,7 @@ type proposal struct {
 	rounds   int // how often it was sent
 	request  Message
 	told     map[string][]int // as in forwarded
+	pace
 }
 
 // reset clears the state for a new view.
@@ -87,6 +88,8 @@ func (p *proposer) expire(ticks int) {
 	if our := p.proposal; our != nil {
 		our.began += ticks
 		our.staged += ticks
+		our.advancedAt += ticks
+		our.calledAt += ticks
 		if our.quorumAt >= 0 {
 			our.quorumAt += ticks
 		}
@@ -100,7 +103,11 @@ func (p *proposer) proposeDelay() int {
 	if before > p.few { // it is unlikely that so many earlier members are all silent
 		wait += lateTurn + before - p.few
 	}
-	if p.attempts > 0 || p.vote.hasLiveProposer() {
+	contested := p.attempts > 0 || p.vote.hasLiveProposer()
+	switch {
+	case contested && p.largeView():
+		wait += p.largeBackoff(before)
+	case contested:
 		// Back off more with each attempt, or two proposers that cannot hear each other would
 		// preempt each other forever.
 		wait += patience * min(max(p.attempts, 1), mostPatient) * p.treeDepth()
@@ -112,7 +119,7 @@ func (p *proposer) proposeDelay() int {
 // tick, so it counts the few members that go, not the many that remain.
 func (p *proposer) placeInLine() int {
 	if !p.remains(p.self.ID) {
-		return len(p.view.Peers) + len(p.view.Witnesses)
+		return p.view.size()
 	}
 
 	seat := p.view.seat(p.self.ID)
@@ -149,7 +156,7 @@ func (p *proposer) propose() {
 		have:     ids{p.self.ID: true},
 		quorumAt: -1,
 		accepts:  ids{},
-		sent:     p.now - repeat*p.treeDepth(),
+		pace:     pace{advancedAt: p.now, toldDeputiesAt: p.now, toldAllAt: p.now},
 	}
 	p.vote.promised = p.proposal.ballot
 	p.proposal.promises[p.self.ID] = p.promise(p.vote.promised)
@@ -175,6 +182,12 @@ func (p *proposer) backOff(b Ballot) {
 	}
 }
 
+// postpone restarts the wait for our turn, because another member's proposal has advanced.
+func (p *proposer) postpone() {
+	p.since = p.now
+	p.yieldedAt = p.now
+}
+
 // refused drops our proposal after a refusal with the higher ballot b, and makes the next one start
 // above b. It promises nothing to b's proposer.
 func (p *proposer) refused(b Ballot) {
@@ -197,7 +210,9 @@ func (p *proposer) drive() (decided *proposal) {
 	if our.view != nil && p.enough(our.accepts) {
 		return our
 	}
-	if p.now-our.sent < repeat*p.treeDepth() {
+	p.reassure()
+	p.lastCall()
+	if !p.mustSend() {
 		return nil
 	}
 	our.sent = p.now
@@ -205,20 +220,25 @@ func (p *proposer) drive() (decided *proposal) {
 	if our.view != nil {
 		m.Kind, m.View = kindAccept, our.view
 	}
-	all := p.view.Members()
-	var ask []int
-	for seat, to := range all {
-		if to.ID != p.self.ID && !p.dead[to.ID] && !(p.largeView() && p.answered(to.ID)) {
-			ask = append(ask, seat)
+	ask := p.recipients(func(id string) bool { return !p.largeView() || !p.answered(id) }, our.rounds)
+	our.rounds++
+	our.request, our.told = m, p.multicast(m, p.view.Members(), ask)
+	return nil
+}
+
+// recipients returns the seats of the other members that are not proven dead, and for which want is true.
+// Their order depends on the round, so that each multicast goes through other members.
+func (p *proposer) recipients(want func(id string) bool, round int) (seats []int) {
+	for seat, to := range p.view.Members() {
+		if to.ID != p.self.ID && !p.dead[to.ID] && want(to.ID) {
+			seats = append(seats, seat)
 		}
 	}
-	if len(ask) > p.few { // each time through other members
-		turn := our.rounds * len(ask) / 3 % len(ask)
-		ask = slices.Concat(ask[turn:], ask[:turn])
+	if len(seats) <= p.few {
+		return seats
 	}
-	our.rounds++
-	our.request, our.told = m, p.multicast(m, all, ask)
-	return nil
+	turn := round * len(seats) / 3 % len(seats)
+	return slices.Concat(seats[turn:], seats[:turn])
 }
 
 // unanswered returns the members that have not answered the current phase of our proposal.
@@ -260,8 +280,12 @@ func (p *proposer) gather(m Message) {
 		}
 		our.promises[m.From], have = m, our.have
 	}
+	known := len(have)
 	have[m.From] = true
 	each(m.Also, p.view.Members(), func(_ int, other Peer) { have[other.ID] = true })
+	if len(have) > known {
+		p.noteAnswer()
+	}
 }
 
 // died resends the request to a dead member's subtree through other members.
@@ -289,19 +313,24 @@ func (p *proposer) choose() {
 		return // nobody would be left who has the group's state
 	}
 	our.view, our.staged = &v, p.now
-	our.sent, our.rounds = p.now-repeat*p.treeDepth(), 0
+	our.advancedAt = p.now
+	our.rounds = 0
 	p.vote.accept(our.ballot, our.view)
 	our.accepts[p.self.ID] = true
 }
 
 // worthWaiting reports whether to wait for more promises: during the grace period, and up to
-// mostGrace for a member that answers probes.
+// mostGrace for a member that answers probes. In a large view it also waits while promises keep arriving.
 func (p *proposer) worthWaiting() bool {
 	our := p.proposal
 	waited := p.now - our.quorumAt
 	missing := slices.DeleteFunc(p.awaited(our.have), func(m Peer) bool { return p.gaveUp[m.ID] })
 	switch {
-	case len(missing) == 0 || waited >= mostGrace:
+	case len(missing) == 0:
+		return false
+	case p.expectsPromises():
+		return true
+	case waited >= mostGrace:
 		return false
 	case waited < max(p.grace, graceShare*(our.quorumAt-our.began)):
 		return true

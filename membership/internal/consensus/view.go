@@ -45,6 +45,9 @@ func (v View) Members() []Peer {
 	return slices.Concat(v.Peers, v.Witnesses)
 }
 
+// size returns the number of members.
+func (v View) size() int { return len(v.Peers) + len(v.Witnesses) }
+
 // seat returns a member's index in Members, or -1.
 func (v View) seat(id string) int {
 	if v.seats != nil {
