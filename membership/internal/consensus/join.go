@@ -263,6 +263,7 @@ func (c *joinQueue) startsWith(id string) {
 	n.starts = true
 	c.newcomers[id] = n
 
+	// The latest arrival cannot displace a successor from a full list.
 	hasRoom := len(c.successors) < maxSuccessors
 	if c.maySucceed(n) && (hasRoom || n.turn < c.arrivals) {
 		c.successors = nil
