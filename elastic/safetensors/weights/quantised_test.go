@@ -70,12 +70,58 @@ func TestScalesOfOthers(t *testing.T) {
 		{[]int{2, 2, 3, 3}, []int{2, 1, 1, 1}, runs(18, 18)},
 		{[]int{2, 1, 2}, []int{1, 1, 2}, []float32{1, 2, 1, 2}},
 		{[]int{2, 2, 200}, []int{2, 2, 1}, runs(200, 200, 200, 200)},
+		{[]int{2, 2, 3, 3}, []int{2, 2}, runs(9, 9, 9, 9)},
+		{[]int{2, 2, 3, 3}, []int{2, 2, 1, 1}, runs(9, 9, 9, 9)},
+		{[]int{2, 2, 10, 20}, []int{2, 2, 1, 1}, runs(200, 200, 200, 200)},
+		{[]int{1, 3}, []int{3}, runs(1, 1, 1)},
 		// Those of Write, whose groups have 256 elements even where equal ones would fit.
 		{[]int{2, 300}, []int{2, 2}, runs(256, 44, 256, 44)},
 		{[]int{1, 2, 150}, []int{1, 2}, runs(256, 44)},
 	} {
-		if got, err := readW(ones(t, tt.shape, tt.scales), tt.shape); err != nil || !slices.Equal(got, tt.want) {
-			t.Errorf("scales %v of %v: %v, error %v; want %v", tt.scales, tt.shape, got, err, tt.want)
+		got, doubts := readWithDoubts(t, ones(t, tt.shape, tt.scales), tt.shape)
+		if !slices.Equal(got, tt.want) || doubts != nil {
+			t.Errorf("scales %v of %v: %v, doubts %q; want %v and none", tt.scales, tt.shape, got, doubts, tt.want)
+		}
+	}
+}
+
+// readWithDoubts reads the weight "w", whatever else the file has.
+func readWithDoubts(t *testing.T, path string, shape []int) (w []float32, doubts []string) {
+	t.Helper()
+	w = make([]float32, safetensors.Tensor{Shape: shape}.Len())
+	found, err := Read(path, []Tensor{Of("w", w, shape...)}, Partly())
+	if err != nil {
+		t.Error(err)
+	}
+	return w, found.Doubts
+}
+
+// Scales with several meanings follow the rows, and Read reports the doubt.
+func TestDoubtfulScales(t *testing.T) {
+	for _, tt := range []struct {
+		shape, scales []int
+		want          []float32
+		reading       string
+	}{
+		{[]int{2, 2}, []int{2}, runs(2, 2), "each row"},
+		{[]int{3, 1, 3, 3}, []int{3}, runs(9, 9, 9), "each row"},
+		{[]int{2, 3}, []int{1, 2}, runs(3, 3), "each row"},
+		{[]int{2, 4}, []int{1, 2}, runs(4, 4), "each row"},
+		{[]int{2, 4}, []int{4}, runs(2, 2, 2, 2), "every 2 elements"},
+		{[]int{2, 6}, []int{4, 1}, runs(3, 3, 3, 3), "every 3 elements"},
+		{[]int{2, 6}, []int{2, 2, 1}, runs(3, 3, 3, 3), "every 3 elements"},
+		{[]int{2, 3, 3}, []int{2, 3}, runs(3, 3, 3, 3, 3, 3), "every 3 elements"},
+		{[]int{2, 4, 3, 3}, []int{2, 2}, runs(18, 18, 18, 18), "every 18 elements"},
+		{[]int{2, 2, 6}, []int{4, 2}, runs(3, 3, 3, 3, 3, 3, 3, 3), "every 3 elements"},
+		{[]int{2, 300}, []int{4}, runs(256, 44, 256, 44), "every 256 elements"},
+		{[]int{2, 784}, []int{2, 7}, runs(slices.Repeat([]int{112}, 14)...), "every 112 elements"},
+	} {
+		got, doubts := readWithDoubts(t, ones(t, tt.shape, tt.scales), tt.shape)
+		if !slices.Equal(got, tt.want) {
+			t.Errorf("scales %v of %v: %v, want %v", tt.scales, tt.shape, got, tt.want)
+		}
+		if len(doubts) != 1 || !strings.Contains(doubts[0], "one scale for "+tt.reading) {
+			t.Errorf("scales %v of %v: doubts %q, want one about %s", tt.scales, tt.shape, doubts, tt.reading)
 		}
 	}
 }
@@ -90,18 +136,13 @@ func TestScalesOfATransposedWeight(t *testing.T) {
 
 func TestUncertainScalesAreRefused(t *testing.T) {
 	for what, tt := range map[string]struct{ shape, scales []int }{
-		"rows or columns":        {[]int{2, 2}, []int{2}},
-		"columns or groups":      {[]int{2, 4}, []int{4}},
 		"blocks":                 {[]int{4, 4}, []int{2, 2}},
+		"blocks of a stack":      {[]int{2, 4, 6}, []int{2, 1, 2}},
 		"blocks of whole rows":   {[]int{4, 4}, []int{2, 1}},
-		"groups of columns":      {[]int{2, 4}, []int{1, 2}},
 		"groups down a column":   {[]int{4, 4}, []int{2, 4}},
-		"rows, transposed":       {[]int{2, 3}, []int{1, 2}},
-		"groups of 112 or 128":   {[]int{2, 784}, []int{2, 7}},
 		"unequal groups":         {[]int{2, 5}, []int{2, 2}},
 		"more than elements":     {[]int{2, 2}, []int{2, 4}},
 		"input channels":         {[]int{2, 2, 3, 3}, []int{1, 2, 1, 1}},
-		"one of two dimensions":  {[]int{2, 3, 3}, []int{2, 3}},
 		"none":                   {[]int{2, 2}, []int{2, 0}},
 		"several for one number": {[]int{}, []int{2}},
 	} {
@@ -137,6 +178,37 @@ func TestTensorsBesideIntegers(t *testing.T) {
 	model := []Tensor{Of("w", draw(8), shape...), Of("w_offset", draw(2), 2)}
 	if _, err := Read(write(t, model, In(Form{Type: safetensors.I8})), model); err != nil {
 		t.Errorf("a weight that is called like zero points: %v", err)
+	}
+}
+
+// A tensor beside the integers is no obstacle if its values have no effect.
+func TestNeutralTensorsBesideIntegers(t *testing.T) {
+	shape := []int{2, 4}
+	for _, tt := range []struct {
+		beside safetensors.Part
+		doubts int
+	}{
+		{safetensors.Of("w_g_idx", []int32{0, 0, 1, 1}), 0},
+		{safetensors.Of("w_g_idx", []int32{-1, -1, -1, -1}), 0},
+		{safetensors.Of("w_global_scale", []float32{1}), 0},
+		{safetensors.Of("w_zeros", make([]int8, 4), 2, 2), 0},
+		{safetensors.Of("w_offset", make([]float32, 4), 2, 2), 0},
+		{safetensors.Of("w_scale_inv", []float32{1, 1.0 / 2, 1.0 / 3, 1.0 / 4}, 2, 2), 1},
+	} {
+		got, doubts := readWithDoubts(t, ones(t, shape, []int{2, 2}, tt.beside), shape)
+		if want := runs(2, 2, 2, 2); !slices.Equal(got, want) || len(doubts) != tt.doubts {
+			t.Errorf("beside %v: %v, doubts %q; want %v and %d", tt.beside.Tensor, got, doubts, want, tt.doubts)
+		}
+	}
+}
+
+// Read accepts what Write has written, whatever the weights are called.
+func TestWeightsNamedLikeModifiers(t *testing.T) {
+	for _, m := range modifiers {
+		model := []Tensor{Of("w", draw(8), 2, 4), Of("w"+m.suffix, draw(2), 2, 1)}
+		if _, err := Read(write(t, model, In(Form{Type: safetensors.I8})), model); err != nil {
+			t.Error(err)
+		}
 	}
 }
 

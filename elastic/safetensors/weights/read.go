@@ -33,10 +33,14 @@ func ReadFrom(f *safetensors.File, model []Tensor, opts ...Option) (Found, error
 		return Found{}, err
 	}
 	found := compare(f, all)
+	own := make(map[string]bool)
+	for _, p := range all {
+		own[p.Name] = true
+	}
 	both := slices.DeleteFunc(all, func(p placed) bool { return p.except || slices.Contains(found.Missing, p.own.Name) })
 	sources := make([]*source, len(both))
 	for i, p := range both { // first, since the scales of a form that is not read would only seem left over
-		if sources[i], err = open(f, p.Name); err != nil {
+		if sources[i], err = open(f, p.Name, own); err != nil {
 			return found, err
 		}
 	}
@@ -53,6 +57,9 @@ func ReadFrom(f *safetensors.File, model []Tensor, opts ...Option) (Found, error
 		if err := sources[i].fill(p.Tensor); err != nil {
 			return found, fmt.Errorf("%s: weight %q: %w", f.Name(), p.Name, err)
 		}
+		if doubt := sources[i].doubt; doubt != "" {
+			found.Doubts = append(found.Doubts, doubt)
+		}
 	}
 	return found, nil
 }
@@ -62,6 +69,10 @@ type Found struct {
 	Missing  []string          // weights of the model that the file lacks; they are unchanged
 	Unused   []string          // tensors of the file that the model lacks
 	Metadata map[string]string // the file's metadata
+
+	// Doubts has a sentence for each weight that the file does not describe unambiguously, and that was read in the
+	// most likely way. Show them to the user.
+	Doubts []string
 }
 
 // compare lists the weights that only the file has, and those that only the model has.
@@ -112,6 +123,7 @@ func quoteFirst(names []string) string {
 // A source reads one weight of a file, in any form.
 type source struct {
 	shape []int
+	doubt string
 	reader
 }
 
@@ -133,19 +145,23 @@ func tensorsOf(f *safetensors.File, name string) []string {
 	return nil
 }
 
-// open returns a source for the named weight: pruned, quantised or plain floats.
-func open(f *safetensors.File, name string) (*source, error) {
+// open returns a source for the named weight: pruned, quantised or plain floats. own has the names of the model's
+// weights, if they are known.
+func open(f *safetensors.File, name string, own map[string]bool) (*source, error) {
 	t, whole := f.Tensor(name)
 	switch {
 	case !whole:
 		r, shape, err := openPruned(f, name)
-		return &source{shape, r}, err
+		return &source{shape: shape, reader: r}, err
 	case t.Type == safetensors.I8:
-		r, err := openQuantised(f, t)
-		return &source{t.Shape, r}, err
+		r, err := openQuantised(f, t, own)
+		if err != nil {
+			return nil, err
+		}
+		return &source{shape: t.Shape, doubt: r.doubt, reader: r}, nil
 	}
 	r, err := openFloats(f, name)
-	return &source{t.Shape, r}, err
+	return &source{shape: t.Shape, reader: r}, err
 }
 
 // fits compares shapes. Dimensions of 1 do not matter.
@@ -177,7 +193,7 @@ func (s *source) fill(t Tensor) error {
 // Elements returns a function that reads the next elements of a weight, in row-major order, and
 // decodes them from whatever Form the file has.
 func Elements(f *safetensors.File, name string) (read func(x []float64) error, err error) {
-	s, err := open(f, name)
+	s, err := open(f, name, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -188,10 +204,18 @@ func Elements(f *safetensors.File, name string) (read func(x []float64) error, e
 type Weight struct {
 	safetensors.Tensor      // with the shape of the decoded weight
 	Form               Form // zero for a tensor that is not a weight, such as plain integers
+
+	// Stored lists the tensors of the file that determine the weight's numbers: its elements first, then any scales or
+	// mask. A tensor in a form that is not read has its scales here too, although List also returns them on their own.
+	Stored []safetensors.Tensor
+
+	// Doubt says how the weight is read, if the file allows several readings. It is empty otherwise.
+	Doubt string
 }
 
 // List returns the weights of a file in order; one that is stored as several tensors is listed once.
-// A pruned weight is listed without the suffix ".weight", but can be read under either name.
+// A pruned weight is listed without the suffix ".weight", but can be read under either name. It keeps the suffix
+// if another tensor has the shorter name.
 func List(f *safetensors.File) []Weight {
 	parts := make(map[string]bool) // tensors that belong to others
 	var all []Weight
@@ -213,18 +237,63 @@ func weightOf(f *safetensors.File, t safetensors.Tensor) Weight {
 	if floatSizes[t.Type] > 0 {
 		w.Form.Type = t.Type
 	}
-	if base, ok := strings.CutSuffix(t.Name, ".compressed"); ok {
-		if _, shape, err := openPruned(f, base); err == nil {
-			w.Name, w.Shape = base, shape
+
+	if name, ok := prunedName(f, t); ok {
+		if _, shape, err := openPruned(f, name); err == nil {
+			w.Name, w.Shape = name, shape
 			w.Form.Keep = float64(t.Len()) / float64(w.Len())
 		}
 	}
 	if t.Type == safetensors.I8 {
-		if _, err := openQuantised(f, t); err == nil {
+		if r, err := openQuantised(f, t, nil); err == nil {
 			w.Form.Type = t.Type
+			w.Doubt = r.doubt
 		}
 	}
+
+	w.Stored = storedAs(f, w)
 	return w
+}
+
+// prunedName returns the name under which open finds the pruned weight whose kept elements t may be.
+func prunedName(f *safetensors.File, t safetensors.Tensor) (_ string, ok bool) {
+	base, ok := strings.CutSuffix(t.Name, ".compressed")
+	if !ok {
+		return "", false
+	}
+
+	for _, name := range []string{base, base + ".weight"} {
+		if names := tensorsOf(f, name); len(names) > 0 && names[0] == t.Name {
+			return name, true
+		}
+	}
+	return "", false
+}
+
+// storedAs returns the value of Weight.Stored.
+func storedAs(f *safetensors.File, w Weight) []safetensors.Tensor {
+	decoded := w.Form != Form{}
+	names := []string{w.Name, w.Name + scaleSuffix}
+	if decoded {
+		names = tensorsOf(f, w.Name)
+	}
+
+	var stored []safetensors.Tensor
+	for _, name := range names {
+		if t, ok := f.Tensor(name); ok {
+			stored = append(stored, t)
+		}
+	}
+	if decoded {
+		return stored
+	}
+
+	for _, m := range modifiers {
+		if t, ok := m.find(f, w.Tensor); ok {
+			stored = append(stored, t)
+		}
+	}
+	return stored
 }
 
 // floats reads a tensor of any floating-point type as float64.

@@ -34,7 +34,8 @@
 //	w[np.unpackbits(bitmask, axis=-1, count=shape[-1], bitorder="little").reshape(shape) == 1] = compressed
 //
 // Of other programs, Read also takes I8 with one scale for all, for each row, for each column, or for equal
-// groups in a row. It refuses zero points, scales of blocks, and any whose shape has two meanings.
+// groups in a row. It refuses zero points and scales of blocks. Scales whose shape has two meanings, such as
+// [n] for a matrix [n, n], are taken to follow the rows, and Found.Doubts reports that.
 package weights
 
 import (
