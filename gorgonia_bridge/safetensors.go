@@ -68,7 +68,7 @@ var errReadLate = errors.New("bridge: ReadSafetensors after training has begun, 
 // ReadSafetensors loads the parameters from a file, of this program or another, to continue training
 // or to fine-tune; package weights has the options. It must be called before the first Shards and,
 // with Join, before Solver. All peers read the file; a peer that joins later then receives the current
-// weights from the others.
+// weights from the others. Any Found.Doubts are also logged as warnings.
 func (b *Bridge) ReadSafetensors(path string, opts ...weights.Option) (weights.Found, error) {
 	g := coreOf(b.group)
 	if b.waitForPeers != nil && b.inner.solver != nil || g != nil && g.Steps() > 0 {
@@ -79,6 +79,9 @@ func (b *Bridge) ReadSafetensors(path string, opts ...weights.Option) (weights.F
 		return weights.Found{}, err
 	}
 	found, err := weights.Read(path, all, opts...)
+	for _, doubt := range found.Doubts {
+		b.group.Warn(path + ": " + doubt)
+	}
 	if err != nil || b.running == nil {
 		return found, err
 	}

@@ -121,12 +121,12 @@ func (o *modelFile) checkFlag(f *flag.Flag) error {
 }
 
 // predict implements -predict: it prints the model's bits per character on each text, or with -sample continues it.
-func (s settings) predict(out io.Writer) error {
+func (s settings) predict(out, stderr io.Writer) error {
 	known := &text{alphabet: s.loaded.alphabet}
 	s.shape = known.shaped(s.shape)
 	m, err := newModel(1, s.shape, 0, false)
 	if err == nil {
-		err = m.Read(s.Load, s.shape.inFile()...)
+		err = m.Read(s.Load, stderr, s.shape.inFile()...)
 	}
 	if err != nil {
 		return err

@@ -44,7 +44,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return err
 	}
 	if s.Predict {
-		return s.predict(stdout)
+		return s.predict(stdout, stderr)
 	}
 	data, err := load(ctx, s)
 	if err != nil {

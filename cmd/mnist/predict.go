@@ -29,7 +29,7 @@ func (s settings) predict(out, stderr io.Writer) error {
 	if missing > 0 {
 		return fmt.Errorf("-predict takes the model as %s has it: leave out -model and -hidden", s.Load)
 	}
-	if err := m.Read(s.Load, opts...); err != nil {
+	if err := m.Read(s.Load, stderr, opts...); err != nil {
 		return err
 	}
 	m.StartWith(m.Params)

@@ -2,6 +2,7 @@ package example
 
 import (
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"sync"
 
@@ -88,11 +89,16 @@ func (c *Classifier) StartWith(params gorgonia.Nodes) {
 	c.Start(gorgonia.WithEngine(blas.Engine{}))
 }
 
-// Read loads the parameters from a safetensors file, for inference.
-func (c *Classifier) Read(path string, opts ...weights.Option) error {
+// Read loads the parameters from a safetensors file, for inference. It prints any doubts about the file to stderr.
+func (c *Classifier) Read(path string, stderr io.Writer, opts ...weights.Option) error {
 	all, err := bridge.Weights(c.Params)
-	if err == nil {
-		_, err = weights.Read(path, all, opts...)
+	if err != nil {
+		return err
+	}
+
+	found, err := weights.Read(path, all, opts...)
+	for _, doubt := range found.Doubts {
+		fmt.Fprintf(stderr, "%s: %s\n", path, doubt)
 	}
 	return err
 }
