@@ -128,7 +128,7 @@ func open(t *testing.T, path string) (*model, []weights.Option) {
 		t.Fatal(err)
 	}
 	opts, _ := matching(sh.layers(), file)
-	if err := m.Read(path, opts...); err != nil {
+	if err := m.Read(path, io.Discard, opts...); err != nil {
 		t.Fatal(err)
 	}
 	m.StartWith(m.Params)
@@ -372,6 +372,99 @@ func TestOrdinaryNames(t *testing.T) {
 			}
 			agrees(t, path, layers)
 		})
+	}
+}
+
+// sineLayers returns dense layers of the given widths, behind the pixels.
+func sineLayers(widths ...int) (layers []dense) {
+	in := imageBytes
+	for _, out := range widths {
+		l := dense{out: out}
+		for i := range out * in {
+			l.weight = append(l.weight, float32(math.Sin(float64(7*i+len(layers)+1)))/8)
+		}
+		for i := range out {
+			l.bias = append(l.bias, float32(i+len(layers)+1)/16)
+		}
+		layers = append(layers, l)
+		in = out
+	}
+	return layers
+}
+
+// partsOf returns the tensors NAME.bias and NAME.weight of layers. A bias is a row.
+func partsOf(layers []dense, names ...string) (parts []safetensors.Part) {
+	for i, l := range layers {
+		parts = append(parts,
+			safetensors.Of(names[i]+".bias", l.bias, 1, l.out),
+			safetensors.Of(names[i]+".weight", l.weight, l.out, len(l.weight)/l.out))
+	}
+	return parts
+}
+
+func fileOf(t *testing.T, parts ...safetensors.Part) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "m.safetensors")
+	if err := safetensors.WriteFile(path, nil, parts...); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+// NAME.weight and NAME.bias make a layer, whatever NAME and the other tensors resemble.
+func TestMisleadingNames(t *testing.T) {
+	t.Parallel()
+	wide := sineLayers(12, 12, classes)
+	narrow := sineLayers(1, classes)
+	for name, tt := range map[string]struct {
+		layers []dense
+		parts  []safetensors.Part
+	}{
+		"a layer called optimizer":    {wide, partsOf(wide, "input", "optimizer_net", "output")},
+		"moments of a square layer":   {wide, append(partsOf(wide, "0", "2", "4"), partsOf(wide[1:2], "optimizer.m.2")...)},
+		"names that differ in case":   {wide, partsOf(wide, "a", "A", "out")},
+		"a bias as large as a weight": {narrow, partsOf(narrow, "0", "2")},
+		"numbers called like weights": {wide, append(partsOf(wide, "0", "2", "4"),
+			safetensors.Of("loss_weight", []float32{1}), safetensors.Of("logit_bias", []float32{1}), safetensors.Of("class_weights", []float32{}))},
+	} {
+		t.Run(name, func(t *testing.T) { agrees(t, fileOf(t, tt.parts...), tt.layers) })
+	}
+}
+
+// With -hidden, the form of a layer that is not used does not matter.
+func TestUnusedLayerIsNotRead(t *testing.T) {
+	t.Parallel()
+	head := safetensors.Of("head.weight", make([]int32, 3*12), 3, 12)
+	path := fileOf(t, append(partsOf(sineLayers(12), "body"), head)...)
+	if got := mnist(t, "-steps", "1", "-hidden", "12", "-load", path); !strings.HasPrefix(got, "1 of 2 layers begin as in") {
+		t.Errorf("mnist prints %q", got)
+	}
+}
+
+// Flat scales of a square matrix are those of its rows, and -predict reports the doubt.
+func TestFlatScalesOfASquareLayer(t *testing.T) {
+	t.Parallel()
+	layers := sineLayers(classes, classes)
+	integers := make([]int8, classes*classes)
+	scales := make([]float32, classes)
+	for i := range integers {
+		row := i / classes
+		integers[i] = int8(i%7 - 3)
+		scales[row] = float32(row+1) / 64
+		layers[1].weight[i] = float32(integers[i]) * scales[row]
+	}
+	path := fileOf(t, append(partsOf(layers[:1], "0"),
+		safetensors.Of("2.weight", integers, classes, classes),
+		safetensors.Of("2.weight_scale", scales),
+		safetensors.Of("2.bias", layers[1].bias))...)
+	agrees(t, path, layers)
+
+	table := filepath.Join(t.TempDir(), "digits.csv")
+	writeTable(t, table, generate(9, 0, 3))
+	var stderr bytes.Buffer
+	err := run(t.Context(), []string{"-load", path, "-predict", table}, io.Discard, &stderr)
+	if want := `"2.weight" I8 [10 10] is read with one scale for each row`; err != nil || !strings.Contains(stderr.String(), want) {
+		t.Errorf("error %v, and on stderr %q; want %q", err, &stderr, want)
 	}
 }
 

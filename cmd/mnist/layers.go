@@ -26,6 +26,7 @@ type layer struct {
 	bias       string // the name of the bias tensor; "" if there is none
 	transposed bool   // the file has it as [in, out]
 	pruned     bool
+	unreadable error // why the weight cannot be read; this matters only if the model has the layer
 }
 
 // maxConvLayers is the maximum number of convolutional layers: each halves the side of the image.
@@ -73,13 +74,45 @@ func readLayers(path string) ([]layer, error) {
 		return nil, err
 	}
 	defer f.Close()
-	layers, err := layersIn(f)
+
+	// Keras saves the moments of its optimizer with the model. Tensors with such names are left out, unless they are
+	// ordinary layers that make a whole model with the others.
+	all := weights.List(f)
+	others := slices.DeleteFunc(slices.Clone(all), isOfOptimizer)
+	if !slices.ContainsFunc(all, func(t weights.Weight) bool { return isMoment(t, others) }) {
+		layers, err := orderedLayers(f, all)
+		if err == nil && isModel(layers) {
+			return layers, nil
+		}
+	}
+	return orderedLayers(f, others)
+}
+
+func isOfOptimizer(t weights.Weight) bool { return strings.HasPrefix(t.Name, "optimizer") }
+
+// isMoment reports whether t is of the optimizer, and is named after one of the parameters or unlike a layer.
+func isMoment(t weights.Weight, parameters []weights.Weight) bool {
+	namedLikeLayer := certainEnd.MatchString(t.Name) || t.Form.Keep > 0
+	namedAfterParameter := slices.ContainsFunc(parameters, func(p weights.Weight) bool { return strings.HasSuffix(t.Name, p.Name) })
+	return isOfOptimizer(t) && (namedAfterParameter || !namedLikeLayer)
+}
+
+// isModel reports whether the layers make a whole model.
+func isModel(layers []layer) bool {
+	_, err := shapeOf(layers)
+	return err == nil
+}
+
+// orderedLayers returns the layers that the tensors make, in the order that readLayers describes.
+func orderedLayers(f *safetensors.File, tensors []weights.Weight) ([]layer, error) {
+	layers, err := layersIn(f, tensors)
 	if err != nil {
 		return nil, err
 	}
 	if len(layers) == 0 {
-		return nil, fmt.Errorf("%s has no layers", path)
+		return nil, fmt.Errorf("%s has no layers", f.Name())
 	}
+
 	slices.SortFunc(layers, func(a, b layer) int {
 		return cmp.Or(cmp.Compare(len(b.shape), len(a.shape)), strings.Compare(sortable(a.name), sortable(b.name)))
 	})
@@ -91,11 +124,10 @@ func readLayers(path string) ([]layer, error) {
 	return layers, nil
 }
 
-// layersIn returns the layers of a file, each weight with its bias, in no particular order.
-func layersIn(f *safetensors.File) (layers []layer, err error) {
-	all := slices.DeleteFunc(weights.List(f), func(t weights.Weight) bool {
-		return strings.HasPrefix(t.Name, "optimizer") // Keras saves its moments with the model
-	})
+// layersIn returns the layers that the tensors make, each weight with its bias, in no particular order.
+func layersIn(f *safetensors.File, all []weights.Weight) (layers []layer, err error) {
+	all, biases := takeNamedBiases(all)
+
 	// The largest first: a weight comes before its bias, and before scales that cannot be read.
 	slices.SortStableFunc(all, func(a, b weights.Weight) int {
 		return cmp.Or(cmp.Compare(b.Len(), a.Len()), cmp.Compare(len(b.Shape), len(a.Shape)))
@@ -103,14 +135,16 @@ func layersIn(f *safetensors.File) (layers []layer, err error) {
 	for len(all) > 0 {
 		t := all[0]
 		all = all[1:]
-		if !weightEnd.MatchString(t.Name) && !biasEnd.MatchString(t.Name) && len(t.Shape) < 3 && t.Len() < 2 {
-			continue // a counter, or an empty tensor
+		if isCounter(t) {
+			continue
 		}
 		if err := checkWeight(f, t); err != nil {
-			return nil, err
+			return nil, cmp.Or(firstUnreadable(layers), err) // t may be a part of a form that is not read
 		}
-		l := layer{name: weightEnd.ReplaceAllString(t.Name, ""), weight: t.Name, shape: t.Shape, pruned: t.Form.Keep > 0}
-		if i := biasOf(t.Name, all); i >= 0 {
+
+		l := layer{name: weightEnd.ReplaceAllString(t.Name, ""), weight: t.Name, bias: biases[t.Name], shape: t.Shape, pruned: t.Form.Keep > 0}
+		_, l.unreadable = weights.Elements(f, t.Name)
+		if i := biasOf(t.Name, all); i >= 0 && l.bias == "" {
 			l.bias = all[i].Name
 			all = slices.Delete(all, i, i+1)
 		}
@@ -119,24 +153,66 @@ func layersIn(f *safetensors.File) (layers []layer, err error) {
 	return layers, nil
 }
 
+// takeNamedBiases removes each NAME.bias that has a NAME.weight, a NAME.kernel or a NAME beside it. Their names leave
+// nothing to guess. It returns the other tensors, and the names of the biases by those of their weights.
+func takeNamedBiases(all []weights.Weight) (others []weights.Weight, biases map[string]string) {
+	isMatrix := make(map[string]bool)
+	for _, t := range all {
+		isMatrix[t.Name] = len(t.Shape) > 1
+	}
+
+	biases = make(map[string]string)
+	for _, t := range all {
+		name, isBias := strings.CutSuffix(t.Name, ".bias")
+		candidates := []string{name + ".weight", name + ".kernel", name + "/weight", name + "/kernel", name}
+		i := slices.IndexFunc(candidates, func(weight string) bool { return isMatrix[weight] })
+		if isBias && i >= 0 {
+			biases[candidates[i]] = t.Name
+		} else {
+			others = append(others, t)
+		}
+	}
+	return others, biases
+}
+
 // What follows the name of a layer in those of its tensors: "fc1.weight", "dense/kernel:0", "dense/vars/0".
+// Names with a certainEnd are used for nothing else, unlike "loss_weight".
 var (
-	weightEnd = regexp.MustCompile(`(?i)[./_](weights?|kernel|w|vars[./]0)(:0)?$`)
-	biasEnd   = regexp.MustCompile(`(?i)[./_]bias(:0)?$`)
+	weightEnd  = regexp.MustCompile(`(?i)[./_](weights?|kernel|w|vars[./]0)(:0)?$`)
+	biasEnd    = regexp.MustCompile(`(?i)[./_]bias(:0)?$`)
+	certainEnd = regexp.MustCompile(`[./](weight|kernel|bias)$`)
 )
+
+// isCounter reports whether t is a single number or an empty tensor that belongs to no layer.
+func isCounter(t weights.Weight) bool {
+	if t.Len() > 1 || len(t.Shape) > 2 || certainEnd.MatchString(t.Name) {
+		return false
+	}
+	isLayerOfOneUnit := t.Len() == 1 && len(t.Shape) == 2 && weightEnd.MatchString(t.Name)
+	return !isLayerOfOneUnit
+}
 
 // checkWeight returns an error unless t can be the weight of a layer.
 func checkWeight(f *safetensors.File, t weights.Weight) error {
 	switch {
-	case biasEnd.MatchString(t.Name):
+	case biasEnd.MatchString(t.Name) && (len(t.Shape) < 2 || slices.Contains(t.Shape, t.Len())):
 		return fmt.Errorf("%s: the bias of %q belongs to no weight: want both under one name", f.Name(), biasEnd.ReplaceAllString(t.Name, ""))
 	case len(t.Shape) != 2 && len(t.Shape) != 4 || t.Len() == 0:
 		return fmt.Errorf("%s: tensor %v is no weight of a layer that mnist has, nor named as the bias of one, like b1 of W1: see its -model and -hidden", f.Name(), t)
 	case len(t.Shape) == 4 && (t.Shape[2] != 3 || t.Shape[3] != 3):
 		return fmt.Errorf("%s: filters %q are %v, want [out in 3 3], as PyTorch has them", f.Name(), t.Name, t.Shape)
 	}
-	_, err := weights.Elements(f, t.Name) // refuses a form that is not read
-	return err
+	return nil
+}
+
+// firstUnreadable returns the error of the first layer whose weight is in a form that is not read, or nil.
+func firstUnreadable(layers []layer) error {
+	for _, l := range layers {
+		if l.unreadable != nil {
+			return l.unreadable
+		}
+	}
+	return nil
 }
 
 // biasOf returns the index of the bias of a weight, or -1. That is a row or column whose name has a word for bias

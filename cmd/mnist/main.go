@@ -168,6 +168,9 @@ func (s *settings) readLoaded(shaped bool) (err error) {
 	if s.loaded, err = readLayers(s.Load); err != nil || shaped {
 		return err
 	}
+	if err := firstUnreadable(s.loaded); err != nil {
+		return err
+	}
 	if s.shape, err = shapeOf(s.loaded); err != nil {
 		return fmt.Errorf("%s: %w", s.Load, err)
 	}

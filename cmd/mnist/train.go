@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -71,7 +72,8 @@ func (s settings) loadLayers(m *model, b *bridge.Bridge, out io.Writer) error {
 	layers := s.shape.layers()
 	opts, missing := matching(layers, s.loaded)
 	if missing == len(layers) {
-		return fmt.Errorf("%s has no layer that fits -model and -hidden: its first one is %v, want %v", s.Load, s.loaded[0].shape, layers[0].shape)
+		misfit := fmt.Errorf("%s has no layer that fits -model and -hidden: its first one is %v, want %v", s.Load, s.loaded[0].shape, layers[0].shape)
+		return cmp.Or(firstUnreadable(s.loaded), misfit)
 	}
 	if _, err := b.ReadSafetensors(s.Load, opts...); err != nil {
 		return err
