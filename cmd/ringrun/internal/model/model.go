@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"fmt"
 	"math"
 	"os"
 	"slices"
@@ -19,8 +20,8 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-// Command returns ringrun model. This file builds a Report for each file and compares them; print.go reads the
-// elements and prints the reports.
+// Command returns ringrun model. This file builds a Report for each file, compare.go compares them, numbers.go reads
+// the elements, and print.go prints the reports.
 func Command() *cli.Command {
 	var all, asJSON bool
 	return &cli.Command{
@@ -68,6 +69,9 @@ type Report struct {
 	Tensors    []Tensor          `json:"tensors"`
 	Differs    []Difference      `json:"differs,omitempty"` // from the first file
 
+	// Converted lists the weights that have exactly the numbers of the first file, but in another form.
+	Converted []Difference `json:"converted,omitempty"`
+
 	unread bool // the ranges were not computed
 }
 
@@ -77,6 +81,9 @@ type Tensor struct {
 	Type  string `json:"type"`
 	Shape []int  `json:"shape"`
 	Range *Range `json:"range,omitempty"`
+
+	// Doubt is set if the file allows several readings of the tensor, or if its scales cannot be applied.
+	Doubt string `json:"doubt,omitempty"`
 }
 
 // examine reads all files, and compares the others with the first.
@@ -90,7 +97,7 @@ func examine(paths []string, all bool) (reports []Report, err error) {
 		defer f.Close()
 		r, err := reportOn(f, all || len(paths) == 1 && f.Size() <= quick)
 		if err == nil && first != nil {
-			r.Differs, err = compare(first, f)
+			r.Differs, r.Converted, err = compare(first, f)
 		}
 		if err != nil {
 			return nil, err
@@ -107,7 +114,7 @@ func reportOn(f *safetensors.File, ranges bool) (r Report, err error) {
 	r = Report{File: f.Name(), Bytes: f.Size(), Metadata: f.Metadata(), Types: []string{}, Tensors: []Tensor{}, unread: !ranges}
 	counts := make(map[string]int) // parameters of each type
 	for _, w := range weights.List(f) {
-		t := Tensor{Name: w.Name, Type: typeOf(w), Shape: w.Shape}
+		t := Tensor{Name: w.Name, Type: typeOf(w), Shape: w.Shape, Doubt: doubtAbout(w)}
 		name := strings.ToLower(string(w.Type))
 		if counts[name] += w.Len(); !slices.Contains(r.Types, name) {
 			r.Types = append(r.Types, name)
@@ -125,94 +132,30 @@ func reportOn(f *safetensors.File, ranges bool) (r Report, err error) {
 	return r, nil
 }
 
+// doubtAbout returns the value of Tensor.Doubt.
+func doubtAbout(w weights.Weight) string {
+	if !hasUnreadScales(w) {
+		return w.Doubt
+	}
+
+	var names []string
+	for _, t := range w.Stored[1:] {
+		names = append(names, t.String())
+	}
+	return fmt.Sprintf("tensor %v is taken as it is stored: %s cannot be applied to it", w.Tensor, strings.Join(names, " and "))
+}
+
+// isWeight reports whether package weights decodes w.
+func isWeight(w weights.Weight) bool { return w.Form != weights.Form{} }
+
+// hasUnreadScales reports whether w is quantised in a way that package weights does not decode.
+func hasUnreadScales(w weights.Weight) bool { return !isWeight(w) && len(w.Stored) > 1 }
+
 // typeOf names a type as -form does.
 func typeOf(w weights.Weight) string {
-	if w.Form == (weights.Form{}) {
+	if !isWeight(w) {
 		return strings.ToLower(string(w.Type))
 	}
 	w.Form.Keep = math.Round(w.Form.Keep*1000) / 1000
 	return w.Form.String()
-}
-
-// A Difference describes a tensor that differs between the first file and another.
-type Difference struct {
-	Name     string  `json:"name"`
-	First    string  `json:"first,omitempty"` // type and shape in the first file; "": missing
-	Here     string  `json:"here,omitempty"`
-	Elements int     `json:"elements,omitempty"` // how many differ, if the shapes are equal
-	Largest  float64 `json:"largest,omitempty"`  // the largest finite absolute difference
-}
-
-// compare returns the tensors that differ, in the order of the first file.
-func compare(first, here *safetensors.File) (all []Difference, err error) {
-	others := make(map[string]weights.Weight)
-	for _, b := range weights.List(here) {
-		others[b.Name] = b
-	}
-	for _, a := range weights.List(first) {
-		b, there := find(others, a.Name)
-		if !there {
-			all = append(all, Difference{Name: a.Name, First: typeAndShape(a)})
-			continue
-		}
-		delete(others, b.Name)
-		d := Difference{Name: a.Name, First: typeAndShape(a), Here: typeAndShape(b)}
-		if slices.Equal(a.Shape, b.Shape) {
-			if err := d.measure(first, here, a, b); err != nil {
-				return nil, err
-			}
-			if d.Elements == 0 {
-				continue
-			}
-		}
-		all = append(all, d)
-	}
-	for _, b := range weights.List(here) {
-		if _, left := others[b.Name]; left {
-			all = append(all, Difference{Name: b.Name, Here: typeAndShape(b)})
-		}
-	}
-	return all, nil
-}
-
-// find looks up a weight with or without the suffix ".weight", which pruned weights lack.
-func find(all map[string]weights.Weight, name string) (w weights.Weight, there bool) {
-	for _, name := range []string{name, name + ".weight", strings.TrimSuffix(name, ".weight")} {
-		if w, there = all[name]; there {
-			break
-		}
-	}
-	return w, there
-}
-
-// measure compares the elements. Two NaNs count as equal, as do tensors of a type that reader does not know.
-func (d *Difference) measure(first, here *safetensors.File, a, b weights.Weight) error {
-	readA, err := reader(first, a)
-	if err != nil {
-		return err
-	}
-	readB, err := reader(here, b)
-	if err != nil || readA == nil || readB == nil {
-		return err
-	}
-	return inChunks(a.Len(), func(n int) error {
-		x, err := readA(n)
-		if err != nil {
-			return err
-		}
-		y, err := readB(n)
-		if err != nil {
-			return err
-		}
-		for i, v := range x {
-			if v == y[i] || v != v && y[i] != y[i] {
-				continue
-			}
-			d.Elements++
-			if by := math.Abs(v - y[i]); by <= math.MaxFloat64 {
-				d.Largest = max(d.Largest, by)
-			}
-		}
-		return nil
-	})
 }

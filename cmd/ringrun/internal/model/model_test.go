@@ -146,7 +146,7 @@ a: 21 parameters, f32, f8_e4m3, i64, f8_e5m2, bool, i8 and f4, in 712 bytes
 a, compared with b:
 NAME          THERE    HERE         ELEMENTS  DIFFER BY UP TO
 ids           i64 [3]  i64 [2]
-w             f32 [3]  f32 [3]      2         1
+w             f32 [3]  f32 [3]      2         1 (1 infinite or NaN)
 steps         -        i64 []
 lost          -        f32 [1]
 none          -        f32 [0 3]
