@@ -182,7 +182,7 @@ func (f *fetch) choose(mine []int) (int, bool) {
 func (f *fetch) receive(l ring.Link, i int, alive *time.Timer) error {
 	body := make([]byte, f.have.size(i))
 	for at := 0; at < len(body); {
-		h, err := l.Next()
+		h, err := nextMessage(l, func() { alive.Reset(f.idleTimeout) })
 		if err != nil {
 			return err
 		}
@@ -231,6 +231,17 @@ const (
 	OpGive
 )
 
+// nextMessage returns the header of the next message. It calls arriving whenever the link reports that one is on its way.
+func nextMessage(l ring.Link, arriving func()) (ring.Header, error) {
+	for {
+		h, err := l.Next()
+		if err != nil || h.Kind != ring.Alive {
+			return h, err
+		}
+		arriving()
+	}
+}
+
 // serve lets every needer fetch pieces until stop is called.
 func serve(ctx context.Context, g Group, p Plan, s *pieceStore) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
@@ -263,7 +274,7 @@ func (g Group) edge(peer string) ring.Edge {
 
 // answer serves one request.
 func answer(ctx context.Context, l ring.Link, g Group, s *pieceStore) error {
-	h, err := l.Next()
+	h, err := nextMessage(l, func() {})
 	if err != nil {
 		return err
 	}
