@@ -20,6 +20,10 @@ import (
 // host without power or a cut cable is noticed within Config.Silence and one tick. If only a link without regular
 // heartbeats is cut, that takes twice Silence, and longer if the reader has already waited for long. Under load the
 // timeout grows to at most ten times Silence.
+//
+// On a slow line heartbeats wait behind data, in buffers and routers where they cannot overtake. So every byte that
+// arrives on a link is a sign of life there, data from the same peer on another link postpones the verdict, and the
+// timeout grows with the queues that either peer measures on its links.
 
 // watch checks all links once per tick, until the ring ends.
 func (r *Ring) watch() {
@@ -37,10 +41,54 @@ func (r *Ring) watch() {
 		now := time.Now()
 		r.measureLoad(now.Sub(last)-r.tick(), ends)
 		last = now
+
+		r.gaugeLines(ends)
+		senders := dataSenders(ends)
 		for _, e := range ends {
-			r.checkLink(e)
+			r.checkLink(e, senders[e.peer])
 		}
 	}
+}
+
+// gaugeLines counts bytes that have arrived on a link as a sign of life, and records the longest queue. All links may
+// share the line of this host, so a queue that one of them measures may delay the others.
+func (r *Ring) gaugeLines(ends []*endpoint) {
+	var longest time.Duration
+	if r.parent != nil {
+		longest = time.Duration(r.parent.queueing.Load())
+	}
+
+	for _, e := range ends {
+		link, ok := e.link.(Gauged)
+		if !ok {
+			continue
+		}
+		gauge := link.Gauge()
+		longest = max(longest, gauge.Queueing)
+		if gauge.Arrivals != e.arrivals {
+			e.arrivals = gauge.Arrivals
+			e.progress.Add(2)
+		}
+	}
+	r.queueing.Store(int64(longest))
+}
+
+// noteData records that n bytes of a Data frame were read.
+func (e *endpoint) noteData(n int) {
+	if n > 0 && !e.gotData.Load() { // a load is cheaper than a store
+		e.gotData.Store(true)
+	}
+}
+
+// dataSenders returns the peers from which data was read since the last call.
+func dataSenders(ends []*endpoint) map[string]bool {
+	senders := make(map[string]bool)
+	for _, e := range ends {
+		if e.gotData.Swap(false) {
+			senders[e.peer] = true
+		}
+	}
+	return senders
 }
 
 // measureLoad records how late a tick is. It reads the load of this host only if the tick or a
@@ -58,11 +106,14 @@ const punctual = 5 * time.Millisecond
 
 func (r *Ring) tick() time.Duration { return r.silence / ticksPerSilence }
 
-// checkLink handles a tick for one link: it sends a heartbeat or a ping, or breaks the ring.
-func (r *Ring) checkLink(e *endpoint) {
+// checkLink handles a tick for one link: it sends a heartbeat or a ping, or breaks the ring. sending is set if
+// data from the peer has arrived on any link.
+func (r *Ring) checkLink(e *endpoint, sending bool) {
 	does := noAction
 	if !e.dialed || e.detector.beats { // on other links only the end that waits for data pings
 		here, there := r.loadDelay.delay(), time.Duration(e.peerDelay.Load())
+		queueing := time.Duration(max(r.queueing.Load(), e.peerQueueing.Load()))
+		e.detector.allowForLine(int(queueFactor*queueing/r.tick()), sending)
 		does = e.detector.onTick(e.progress.Load(), int(here/r.tick()), int(there/r.tick()))
 	}
 	switch {
@@ -105,13 +156,23 @@ func (e *endpoint) heartbeat(op uint8) (Header, bool) {
 		return Header{}, false
 	}
 	r := e.ring
-	return Header{Kind: Alive, Epoch: r.epoch, Op: op, Count: r.pulse.say(), Offset: uint64(r.loadDelay.delay())}, true
+	return Header{
+		Kind: Alive, Epoch: r.epoch, Op: op,
+		Count:  r.pulse.say(),
+		Offset: uint64(r.loadDelay.delay()),
+		Root:   uint32(time.Duration(r.queueing.Load()).Milliseconds()),
+	}, true
 }
 
-// onHeartbeat records the pulse and the load delay of the peer, and answers a ping.
+// onHeartbeat records the pulse, the load delay and the queueing of the peer, and answers a ping.
 func (e *endpoint) onHeartbeat(h Header) {
+	if h.Op == OpArriving { // it comes from the link, and has none of these
+		return
+	}
+
 	e.recordPulse(h.Count)
 	e.peerDelay.Store(int64(min(h.Offset, uint64(time.Hour))))
+	e.peerQueueing.Store(int64(time.Duration(h.Root) * time.Millisecond))
 	if h.Op == opAnswer {
 		e.sendHeartbeat(0)
 	}
@@ -125,6 +186,9 @@ const (
 	mostGrace = 9 * ticksPerSilence
 	// delayMemory is the half-life, in ticks, of a recorded delay.
 	delayMemory = 15 * ticksPerSilence
+	// queueFactor is how many times a heartbeat may have to pass a queue: a full one drops it, the loss
+	// is noticed after another round trip, and then it is sent again.
+	queueFactor = 3
 )
 
 // A failureDetector decides when the peer at the other end of a link has been silent for too long.
@@ -136,7 +200,8 @@ const (
 // is given up when the sign of life is overdue by Config.Silence plus a grace period.
 //
 // The grace period is the largest of: twice the longest recent delay of a sign of life on this
-// link, twice its round trip, and the delay that the load of either host makes likely.
+// link, twice its round trip, the delay that the load of either host or a queue on its line makes
+// likely, and the time for which the peer's data has kept arriving on other links.
 type failureDetector struct {
 	beats    bool // the peer sends a heartbeat every tick; otherwise it is pinged
 	rttTicks int  // ticks allowed for a ping and its answer to travel
@@ -159,6 +224,15 @@ const (
 	ask
 	giveUp
 )
+
+// allowForLine extends the grace period before a tick. It gets the ticks of delay that queues explain, and whether data
+// from the peer has arrived since the last tick.
+func (s *failureDetector) allowForLine(queueTicks int, sending bool) {
+	s.allowGrace(queueTicks, "the queue on a slow line explains")
+	if sending && (s.beats || s.asked) {
+		s.allowGrace(s.overdue+1, "its data on another link explains")
+	}
+}
 
 // onTick advances the detector by one tick. It gets the link's progress counter, and the ticks of
 // delay that the load of this host and of the peer's explains.

@@ -59,7 +59,8 @@ const (
 	// Data carries a segment of a collective.
 	Data Kind = iota + 1
 	// Alive is a heartbeat. Count is the sender's status; see Pulse. Offset is the delay, in ns, that the load of
-	// the sender's host explains. Op is 1 if the receiver must answer, else 0.
+	// the sender's host explains. Root is the longest Gauge.Queueing of its links, in ms. Op is 1 if the receiver
+	// must answer, OpArriving if the frame comes from the link itself, and else 0.
 	Alive
 	// Abort carries the reason why the ring broke; every peer forwards it.
 	Abort

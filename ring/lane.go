@@ -50,6 +50,7 @@ func (l *Lane) Read(p []byte) (int, error) {
 	e.progress.Add(1)
 	n, err := e.link.Read(p)
 	e.progress.Add(1)
+	e.noteData(n)
 	if err != nil && err != io.EOF {
 		err = e.readFailed(err)
 	}
@@ -78,6 +79,10 @@ type endpoint struct {
 	detector  failureDetector // belongs to ring.watch
 	lastPulse atomic.Uint64   // the peer's last status; see Pulse
 	peerDelay atomic.Int64    // the loadDelay that the peer has reported, in ns
+
+	peerQueueing atomic.Int64 // the Ring.queueing that the peer has reported, in ns
+	gotData      atomic.Bool  // bytes of a Data frame were read since the last tick
+	arrivals     uint32       // Gauge.Arrivals at the last tick; belongs to ring.watch
 }
 
 func newEndpoint(r *Ring, peer string, lane int) *endpoint {
@@ -272,6 +277,7 @@ func (l *Lane) Poll() (Header, bool, error) {
 // TryRead is a non-blocking Read. It returns 0 and no error if no bytes are available.
 func (l *Lane) TryRead(p []byte) (int, error) {
 	n, err := l.prev.poll.TryRead(p)
+	l.prev.noteData(n)
 	if err != nil && err != io.EOF {
 		err = l.prev.readFailed(err)
 	}

@@ -27,9 +27,9 @@
 // # Another transport
 //
 // Links are opened by a [Transport], such as ring/shm, ring/tcp and ring/rtc. A new one is a package
-// beside them that implements Transport and [Link]. Two interfaces are optional: a [Pollable] link is
-// faster, and a [Sharer] gives the ring a board. [Limits] describes the transport's properties, so
-// that no caller depends on its name.
+// beside them that implements Transport and [Link]. Some interfaces are optional: a [Pollable] link is
+// faster, a [Gauged] one gets more patience on a slow line, and a [Sharer] gives the ring a board.
+// [Limits] describes the transport's properties, so that no caller depends on its name.
 //
 // One test checks everything that a ring relies on:
 //
@@ -47,6 +47,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -60,6 +61,7 @@ type Ring struct {
 	pulse      Pulse
 	load       func() float64
 	loadDelay  loadDelay
+	queueing   atomic.Int64 // the longest Gauge.Queueing of its links, in ns
 	frameBytes int
 	lanes      []*Lane
 	chords     []*Lane

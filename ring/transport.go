@@ -78,6 +78,22 @@ type Pollable interface {
 // A Distant link reports its approximate round-trip time, which the failure detector allows for.
 type Distant interface{ RTT() time.Duration }
 
+// A Gauged link reports what it knows about the line under it, so that the failure detector does not take a slow
+// line for a silent peer. The interface is optional. Gauge may be called from any goroutine, and must not block.
+type Gauged interface{ Gauge() Gauge }
+
+// A Gauge is the state of the line under a link. Fields that the link cannot measure are zero.
+type Gauge struct {
+	// Arrivals changes when bytes from the neighbour arrive, even if Next or Read cannot return them yet.
+	Arrivals uint32
+	// Queueing is how much longer a round trip takes now than on the empty line.
+	Queueing time.Duration
+}
+
+// OpArriving in the Op of an Alive frame reports that a Data frame is on its way. A link that delivers frames only as a
+// whole returns such frames from Next meanwhile, in place of the bytes that a real line would deliver.
+const OpArriving = 2
+
 // Limits describes the properties of a transport.
 type Limits struct {
 	FrameBytes int // largest body worth sending in one frame, at most MaxBody

@@ -96,10 +96,14 @@ func Connect(t testing.TB, from, to ring.Transport, e ring.Edge) (dialed, accept
 	return take(t, "Dial", d), take(t, "Accept", a)
 }
 
-// Receive reads the given number of whole frames from a link; each body must fit buf.
+// Receive reads the given number of whole frames from a link; each body must fit buf. Reports that a frame is arriving
+// do not count.
 func Receive(l ring.Link, frames int, buf []byte) error {
 	for range frames {
 		h, err := l.Next()
+		for err == nil && h.Kind == ring.Alive && h.Op == ring.OpArriving {
+			h, err = l.Next()
+		}
 		if err != nil {
 			return err
 		}

@@ -1,12 +1,16 @@
 // Package slow wraps a transport to emulate a wide-area line, with its latency, bandwidth and packet
 // loss, so that one machine can show how a run would behave between homes or sites. Send copies each
 // frame into a queue, and a goroutine per link passes it to the real link when it is due.
+//
+// A real line delivers a long frame bit by bit, and short frames of other links in between. Here a frame arrives as a
+// whole, so Next meanwhile returns Alive frames with [ring.OpArriving], and heartbeats overtake the data of other links.
 package slow
 
 import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"net"
 	"strings"
@@ -95,6 +99,9 @@ func (m *meter) takes(bytes int) time.Duration {
 // ahead is the send buffer: Send returns this long before the transmission ends.
 const ahead = 20 * time.Millisecond
 
+// arrivingEvery is the interval at which a link reports that a long frame is arriving.
+const arrivingEvery = 50 * time.Millisecond
+
 // closeTime is how long a neighbour has to read the last frames of a closed link.
 const closeTime = time.Second
 
@@ -104,6 +111,9 @@ type link struct {
 	frames chan frame // in flight
 	closed chan struct{}
 
+	// incoming is the frame that Next has received and not returned yet, because the incoming line is busy.
+	incoming *frame
+
 	mu   sync.Mutex  // guards what follows
 	err  error       // the last error of the underlying Send
 	last *time.Timer // ends the link if the neighbour takes too long for its last frames
@@ -112,17 +122,33 @@ type link struct {
 type frame struct {
 	ring.Header
 	body []byte
-	due  time.Time // when it arrives at the other end
+
+	begins time.Time // from when on a real line would deliver its bytes
+	ends   time.Time // until when, if none were lost
+	due    time.Time // when it arrives at the other end
+}
+
+// arriving returns the frame that reports that f is on its way.
+func (f frame) arriving() ring.Header {
+	return ring.Header{Kind: ring.Alive, Op: ring.OpArriving, Epoch: f.Epoch}
 }
 
 // Send returns when the line has taken the frame, before it arrives. Lost packets are resent a
 // round trip later, and delay the frames behind them. Congestion control, which would also slow
 // a real sender, is not emulated.
 func (l *link) Send(h ring.Header, body []byte) error {
+	line := l.t.line
+	now := time.Now()
 	size := ring.HeaderBytes + len(body)
-	again, times := l.t.line.resent(size)
-	out := l.t.up.reserve(size+again, time.Now())
-	f := frame{h, append([]byte(nil), body...), out.Add(l.t.line.RTT/2 + time.Duration(times)*l.t.line.RTT)}
+	again, times := line.resent(size)
+	out := l.t.up.reserve(size+again, now)
+	if overtakes(h) {
+		out = now.Add(l.t.up.takes(size))
+	}
+
+	f := frame{Header: h, body: append([]byte(nil), body...), begins: now.Add(line.RTT / 2), ends: out.Add(line.RTT / 2)}
+	f.due = f.ends.Add(time.Duration(times) * line.RTT)
+
 	l.mu.Lock()
 	err := l.err
 	l.mu.Unlock()
@@ -137,15 +163,39 @@ func (l *link) Send(h ring.Header, body []byte) error {
 	return l.until(out.Add(-ahead))
 }
 
+// overtakes reports whether a frame passes those of other links that wait for the line: a heartbeat does, and so does
+// the last frame of a ring.
+func overtakes(h ring.Header) bool { return h.Kind != ring.Data }
+
 // Next receives a header and then applies the rate limit of the incoming direction. The frame is
 // taken to have begun arriving one transmission time ago.
 func (l *link) Next() (ring.Header, error) {
-	h, err := l.Link.Next()
-	if err != nil {
-		return h, err
+	if l.incoming == nil {
+		h, err := l.Link.Next()
+		if err != nil {
+			return h, err
+		}
+		if overtakes(h) {
+			return h, l.until(time.Now())
+		}
+		size := ring.HeaderBytes + int(h.Length)
+		l.incoming = &frame{Header: h, due: l.t.down.reserve(size, time.Now().Add(-l.t.down.takes(size)))}
 	}
-	size := ring.HeaderBytes + int(h.Length)
-	return h, l.until(l.t.down.reserve(size, time.Now().Add(-l.t.down.takes(size))))
+
+	f := l.incoming
+	if time.Until(f.due) > arrivingEvery {
+		return f.arriving(), l.until(time.Now().Add(arrivingEvery))
+	}
+	l.incoming = nil
+	return f.Header, l.until(f.due)
+}
+
+// Read reads the body of the frame that Next has returned.
+func (l *link) Read(p []byte) (int, error) {
+	if l.incoming != nil { // that was an Alive frame
+		return 0, io.EOF
+	}
+	return l.Link.Read(p)
 }
 
 var errClosed = fmt.Errorf("slow: %w", net.ErrClosed)
@@ -181,9 +231,21 @@ func (l *link) carry() {
 	}
 }
 
+// deliver passes a frame on when it is due, and until then reports that it is arriving.
 func (l *link) deliver(f frame) {
+	time.Sleep(time.Until(f.begins))
+	for time.Until(f.ends) > arrivingEvery {
+		time.Sleep(arrivingEvery)
+		l.pass(f.arriving(), nil)
+	}
+
 	time.Sleep(time.Until(f.due))
-	if err := l.Link.Send(f.Header, f.body); err != nil {
+	l.pass(f.Header, f.body)
+}
+
+// pass sends a frame on the real link, and keeps any error for Send.
+func (l *link) pass(h ring.Header, body []byte) {
+	if err := l.Link.Send(h, body); err != nil {
 		l.mu.Lock()
 		l.err = err
 		l.mu.Unlock()

@@ -19,6 +19,7 @@ type link struct {
 	linkBase
 	conn net.Conn // perhaps TLS
 	wire net.Conn // the connection under TLS, or conn itself
+	pipe *tlsPipe // nil without TLS
 
 	head []byte      // of Send: the encoded header
 	both [2][]byte   // header and body
@@ -61,6 +62,7 @@ func (t *Transport) newLink(conn net.Conn, s *tlsSealer, e ring.Edge, p Path) ri
 	l.path = p
 	if s != nil {
 		l.conn = s
+		l.pipe = s.pipe
 		l.in.Reset(s)
 	}
 	return l
@@ -118,6 +120,14 @@ func (l *link) Read(p []byte) (int, error) {
 	n, err := l.in.Read(p[:min(len(p), l.rest)])
 	l.rest -= n
 	return n, l.explain(err)
+}
+
+// Gauge implements ring.Gauged. TLS returns bytes only when their whole record has arrived.
+func (l *link) Gauge() ring.Gauge {
+	if l.pipe == nil {
+		return ring.Gauge{}
+	}
+	return ring.Gauge{Arrivals: l.pipe.arrivals.Load()}
 }
 
 // explain adds the peer and its address to err. After Close any error becomes net.ErrClosed.

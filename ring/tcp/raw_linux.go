@@ -16,6 +16,7 @@ import (
 	"unsafe"
 
 	"github.com/ringrun/ringrun/ring"
+	"golang.org/x/sys/unix"
 )
 
 // A rawLink is the TCP link on Linux, a ring.Pollable. It makes non-blocking system calls on a duplicate
@@ -39,6 +40,9 @@ type rawLink struct {
 	room     [readBytes]byte
 	ahead    atomic.Bool // buf or TLS may hold data that the socket no longer signals
 	readable *pollGate
+
+	local   bool       // the connection stays on this host
+	gauging sync.Mutex // held during Gauge, so that release does not close the descriptor under it
 }
 
 const (
@@ -66,6 +70,7 @@ func (t *Transport) newRawLink(conn *net.TCPConn, s *tlsSealer, e ring.Edge, p P
 		return nil
 	}
 	l := &rawLink{linkBase: linkBase{peer: e.Peer, addr: conn.RemoteAddr(), path: p, background: t.listener.Background}, fd: fd, lingerTime: t.linger, tlsSealer: s}
+	l.local = isLocal(conn)
 	if l.readable, err = newPollGate(fd, syscall.EPOLLIN|syscall.EPOLLRDHUP); err == nil {
 		err = l.readable.enableWake(&l.ahead)
 		if err == nil {
@@ -284,6 +289,22 @@ func (l *rawLink) Await() error {
 	return l.explain(l.readable.wait())
 }
 
+// Gauge implements ring.Gauged with the kernel's counters, which include segments that wait behind a lost one.
+func (l *rawLink) Gauge() ring.Gauge {
+	l.gauging.Lock()
+	defer l.gauging.Unlock()
+	if l.local || l.closed.Load() {
+		return ring.Gauge{}
+	}
+
+	info, err := unix.GetsockoptTCPInfo(l.fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+	if err != nil {
+		return ring.Gauge{}
+	}
+	queueing := time.Duration(info.Rtt-min(info.Min_rtt, info.Rtt)) * time.Microsecond
+	return ring.Gauge{Arrivals: info.Data_segs_in, Queueing: queueing}
+}
+
 // Close ends the sending half in order, as link.Close does.
 func (l *rawLink) Close() error {
 	l.once.Do(func() {
@@ -327,7 +348,9 @@ func (l *rawLink) linger() {
 func (l *rawLink) release() {
 	l.readable.close()
 	l.writable.close()
+	l.gauging.Lock()
 	syscall.Close(l.fd)
+	l.gauging.Unlock()
 	l.reading.Unlock()
 	l.writing.Unlock()
 }

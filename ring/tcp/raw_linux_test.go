@@ -7,6 +7,7 @@ import (
 	"net"
 	"runtime"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -125,5 +126,32 @@ func TestAwaitSeesWhatWasReadAhead(t *testing.T) {
 			}
 			poll(1)
 		}
+	}
+}
+
+// Gauge notices bytes that are too few for Next to return.
+func TestGaugeCountsArrivals(t *testing.T) {
+	ts := group(t, 2, nil)
+	a, b := connect(t, ts[0], ts[1], 1)
+	from, ok := a.(*rawLink)
+	if !ok {
+		t.Skip("no such links here")
+	}
+	to := b.(*rawLink)
+	to.local = false
+
+	before := to.Gauge().Arrivals
+	if _, err := syscall.Write(from.fd, []byte{'R'}); err != nil {
+		t.Fatal(err)
+	}
+	for to.Gauge().Arrivals == before {
+		if err := to.Await(); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	to.Close()
+	if got := to.Gauge(); got != (ring.Gauge{}) {
+		t.Errorf("a closed link has the gauge %+v", got)
 	}
 }

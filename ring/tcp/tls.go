@@ -9,6 +9,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/ringrun/ringrun/ring/internal/accept"
 )
@@ -118,6 +119,7 @@ func newTLSSealer(ctx context.Context, v *accept.Conn, cfg *tls.Config, dialed b
 type tlsPipe struct {
 	net.Conn                             // until attach
 	recv     func(p []byte) (int, error) // after attach; returns 0 and no error if no data is available
+	arrivals atomic.Uint32               // bytes read from Conn
 
 	mu   sync.Mutex // guards out and sent: a reader may have to write an alert
 	out  []byte     // buffered ciphertext
@@ -137,7 +139,9 @@ func (p *tlsPipe) attach(recv func(p []byte) (int, error)) {
 // Read reports a lack of data as a timeout, the one error after which crypto/tls can read again.
 func (p *tlsPipe) Read(b []byte) (int, error) {
 	if p.recv == nil {
-		return p.Conn.Read(b)
+		n, err := p.Conn.Read(b)
+		p.arrivals.Add(uint32(n))
+		return n, err
 	}
 	n, err := p.recv(b)
 	if n == 0 && err == nil {
