@@ -4,66 +4,69 @@ import (
 	"slices"
 
 	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/allreduce/sparse/breakeven"
 )
-
-// Nanoseconds of one peer's processor, for the sum and for what a training step does with its result: hashing,
-// copying, updating, zeroing. They are fitted to the times of ringbench rows.
-const (
-	perDenseByte = 0.55 // of the vector
-	perRow       = 16   // that any peer sends
-	perRowByte   = 0.85 // likewise
-	ownRows      = 2    // a peer's own rows cost so many times as much again
-	perGather    = 30e3
-)
-
-// Nanoseconds for a byte: on links that are not measured, those of 1 Gbit/s; and in a lossless codec.
-const perLinkByte, perPackedByte = 8.5, 2
 
 // faster reports whether a vector with these counts, by table and rank, is summed faster by rows. last is true
-// if no computation follows it. Otherwise an all-reduce may be hidden behind the backward pass, so most rows must
-// be zero, too.
-//
-// All peers must get the same answer, so each product is rounded: some processors would fuse it with the sum.
+// if no computation follows it. All peers get the same answer.
 func faster(c *allreduce.Comm, v *Vector, counts [][]int32, last bool) bool {
-	parts, rows, total := make([]float64, c.Size()), 0.0, 0.0
+	x := v.Dense
+	how := c.Choice(x)
+	sum := breakeven.Sum{
+		Peers:        c.Size(),
+		Bytes:        float64(len(x.Bytes())),
+		Overlaps:     !last,
+		SharedMemory: how == allreduce.Shared,
+	}
+
+	parts := make([]float64, c.Size())
 	for i := range v.Tables {
 		for rank, count := range counts[i] {
 			bytes, _ := v.Tables[i].bytesOf(count)
-			parts[rank], rows, total = parts[rank]+float64(bytes), rows+float64(count), total+float64(bytes)
+			parts[rank] += float64(bytes)
+			sum.Rows += float64(count)
+			sum.RowBytes += float64(bytes)
 		}
 	}
-	n, size := float64(c.Size()), float64(len(v.Dense.Bytes()))
-	if !last && 2*total > size*n {
-		return false
+	sum.LeastBytes = slices.Min(parts)
+	if sum.SharedMemory {
+		return sum.ByRows()
 	}
-	dense, sparse := onLinks(c, v.Dense, parts, total)
-	work := float64(perRow*rows) + float64(perRowByte*total)
-	return sparse+perGather+work+float64(ownRows*work/n) < dense+float64(perDenseByte*size)
+
+	switch codec := c.Codec(); {
+	case codec.Lossy():
+		sum.LossyBytes = float64(codec.Bound(x.Type(), x.Len()))
+		return sum.ByRows()
+	case codec.ID() != allreduce.Raw.ID() || c.Packs(len(x.Bytes())):
+		sum.Packed = true
+		sum.Untouched = untouched(parts, sum.Bytes)
+	}
+	sum.Links = measuredLinks(c, how)
+	return sum.ByRows()
 }
 
-// onLinks returns the nanoseconds for which links carry an all-reduce of x, and an all-gather of parts of so many
-// bytes. With a lossy codec the way changes the result, which must not depend on measured times.
-func onLinks(c *allreduce.Comm, x allreduce.Vector, parts []float64, total float64) (dense, sparse float64) {
-	how, codec, costs := c.Choice(x), c.Codec(), c.Costs()
-	if how == allreduce.Shared {
-		return 0, 0
+// untouched estimates the fraction of a vector that none of the parts covers, if they are independent.
+func untouched(parts []float64, size float64) float64 {
+	fraction := 1.0
+	for _, part := range parts {
+		fraction = float64(fraction * max(0, 1-part/size))
 	}
-	n, size, busiest := float64(c.Size()), float64(len(x.Bytes())), total-slices.Min(parts)
-	switch {
-	case codec.Lossy():
-		size = float64(codec.Bound(x.Type(), x.Len()))
-	case codec.ID() != allreduce.Raw.ID() || c.Packs(len(x.Bytes())): // rows that no peer has touched take no room
-		zero := 1.0
-		for _, part := range parts {
-			zero *= max(0, 1-part/size)
-		}
-		dense, size = float64(perPackedByte*size), float64(size*float64(1-float64(zero)))
+	return fraction
+}
+
+// measuredLinks returns what Tune has measured, for a vector that travels by the algorithm how, or nil.
+func measuredLinks(c *allreduce.Comm, how allreduce.Algorithm) *breakeven.Links {
+	costs := c.Costs()
+	if costs == nil {
+		return nil
 	}
-	if codec.Lossy() || costs == nil {
-		return dense + float64(2*(n-1)/n*size*perLinkByte), float64(busiest * perLinkByte)
-	}
-	counting := allreduce.Of(make([]int32, c.Size()))
+
+	counts := allreduce.Of(make([]int32, c.Size()))
 	step, bandwidth := costs.Link()
-	sparse = float64(costs.Time(c.Choice(counting), c.Size(), len(counting.Bytes()))) + float64((n-1)*float64(step))
-	return dense + float64(costs.Time(how, c.Size(), int(size))), sparse + float64(busiest/bandwidth*1e9)
+	return &breakeven.Links{
+		AllReduce: func(bytes int) float64 { return float64(costs.Time(how, c.Size(), bytes)) },
+		Counting:  float64(costs.Time(c.Choice(counts), c.Size(), len(counts.Bytes()))),
+		Step:      float64(step),
+		Bandwidth: bandwidth,
+	}
 }

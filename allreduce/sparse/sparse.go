@@ -29,6 +29,7 @@ import (
 	"slices"
 
 	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/allreduce/sparse/breakeven"
 	"github.com/ringrun/ringrun/allreduce/sparse/rowset"
 )
 
@@ -71,12 +72,10 @@ type Table struct {
 	count int // of this peer's rows, exact or estimated
 }
 
-const leastBytes, leastRows = 128 << 10, 256
-
 // large reports whether it may pay to count the rows.
 func (t *Table) large() bool {
 	rows, width, size := t.Rows.Shape()
-	return rows >= leastRows && rows*width*size >= leastBytes
+	return breakeven.Large(rows, rows*width*size)
 }
 
 // Store writes the rows of the sum to a table in which the others are zero.

@@ -49,8 +49,11 @@ const wholeBytes = 16 << 20
 
 // cost returns the cost of all-reducing size bytes by the algorithm that the peers would choose: the
 // fastest for a single vector.
-func (s Setup) cost(size int) cost {
-	hosts := (s.Peers + s.Slots - 1) / s.Slots
+func (s Setup) cost(size int) cost { return s.cheapest(size, cost.time) }
+
+// cheapest returns the cost of the algorithm that has the least price.
+func (s Setup) cheapest(size int, price func(cost) float64) cost {
+	hosts := s.hosts()
 	if hosts == 1 {
 		return s.shared(min(s.Slots, s.Peers), size)
 	}
@@ -66,7 +69,7 @@ func (s Setup) cost(size int) cost {
 		others = append(others, s.exchange(size), s.dissemination(size))
 	}
 	for _, c := range others {
-		if c.time() < best.time() {
+		if price(c) < price(best) {
 			best = c
 		}
 	}
