@@ -322,6 +322,37 @@ type Stats struct {
 	Sent, Received             uint64 // bytes, headers included
 	SentBodies, ReceivedBodies uint64 // bytes without headers
 	Frames                     uint64 // sent
+
+	// SentWithin is the part of Sent that TwoLevel has sent within this peer's host or site.
+	SentWithin uint64
+}
+
+// Stats returns the counts since New, excluding heartbeats. They include the groups through which TwoLevel sends, but
+// not those that the caller has made.
+func (e *engine) Stats() Stats {
+	e.mu.Lock()
+	l := e.hierarchy
+	e.mu.Unlock()
+
+	all := e.counted()
+	if l == nil {
+		return all
+	}
+	for _, group := range []*Comm{l.down, l.up, l.across} {
+		if group == nil {
+			continue
+		}
+		s := group.counted()
+		all.Sent += s.Sent
+		all.Received += s.Received
+		all.SentBodies += s.SentBodies
+		all.ReceivedBodies += s.ReceivedBodies
+		all.Frames += s.Frames
+		if group != l.across {
+			all.SentWithin += s.Sent
+		}
+	}
+	return all
 }
 
 type counters struct {
@@ -330,8 +361,8 @@ type counters struct {
 	shared                     atomic.Uint64 // bytes moved through shared memory; count as both sent and received
 }
 
-// Stats returns the counts since New, excluding heartbeats.
-func (e *engine) Stats() Stats {
+// counted returns the counts of this engine alone.
+func (e *engine) counted() Stats {
 	shared := e.stats.shared.Load()
 	sent, received := e.stats.sent.Load()+shared, e.stats.received.Load()+shared
 	frames := e.stats.sentFrames.Load()

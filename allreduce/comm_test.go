@@ -184,3 +184,27 @@ func TestUndecodable(t *testing.T) {
 		}
 	}
 }
+
+// Stats counts what TwoLevel sends, and tells apart what stays within a host.
+func TestStatsOfTwoLevels(t *testing.T) {
+	const length = 1 << 16
+	g := open(t, 4, ringtest.Options{}, allreduce.Config{})
+	g.must(func(ctx context.Context, c *allreduce.Comm) error {
+		return c.ByHosts(ctx, []string{"a", "a", "b", "b"})
+	})
+	g.must(func(ctx context.Context, c *allreduce.Comm) error {
+		return c.AllReduce(ctx, allreduce.Of(make([]float32, length)), allreduce.Sum)
+	})
+	g.must(func(ctx context.Context, c *allreduce.Comm) error { return c.Barrier(ctx) })
+
+	var within, across uint64
+	for _, c := range g.comms {
+		s := c.Stats()
+		within += s.SentWithin
+		across += s.Sent - s.SentWithin
+	}
+	const vector = 4 * length
+	if within/vector != 4 || across/vector != 2 {
+		t.Errorf("%d bytes within hosts and %d between them, want 4 and 2 vectors of %d", within, across, vector)
+	}
+}
