@@ -3,13 +3,16 @@ package elastic
 import (
 	"context"
 	"fmt"
-	"strings"
+	"net/netip"
+	"slices"
 	"time"
 
-	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/allreduce/codec"
+	"github.com/ringrun/ringrun/allreduce/compress"
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/elastic/internal/shares"
 	"github.com/ringrun/ringrun/elastic/internal/stats"
+	"github.com/ringrun/ringrun/membership/input"
 	"github.com/ringrun/ringrun/ring"
 	"go.uber.org/zap"
 )
@@ -28,8 +31,8 @@ type speeds struct {
 	own       int64         // this peer's ns per shard, as all peers estimate it
 	last      []stats.Speed // by rank; nil if the last reports had none
 
-	alone       shares.Alone
-	steps, sent uint64 // at the last compareAlone
+	account stats.Account // of the steps since the last compareAlone
+	alone   shares.Alone
 }
 
 const speedTime = 400 * time.Millisecond // from one exchange of speeds to the next
@@ -62,15 +65,33 @@ func (s *speeds) readStatuses(_ *generation, all []status, p plan) error {
 }
 
 func (s *speeds) afterShare(_ context.Context, gen *generation, _ []status, _ bool) error {
+	s.account = stats.Account{}
 	if s.sinceLast = 0; !gen.participants.complete() || s.m.sampler.Parts.Idle != nil { // the next report may be the only one for a while
 		s.sinceLast = speedTime
 	}
 	return nil
 }
 
-func (s *speeds) afterCatchUp(*generation) { s.sinceLast = speedTime }
+func (s *speeds) afterCatchUp(*generation) {
+	s.sinceLast = speedTime
+	s.account = stats.Account{}
+}
 
-// fillReport appends one word per rank if speeds are due: this peer's speed at its rank, and zeros elsewhere.
+// afterApply adds the step to the account.
+func (s *speeds) afterApply(gen *generation, e *event.Event, _ int) error {
+	if len(gen.view.Peers) == 1 {
+		return nil
+	}
+
+	totals := s.m.monitor.Totals()
+	traffic := gen.comm.Stats()
+	totals.Sent = traffic.Sent - traffic.SentWithin
+	s.account.Add(totals, len(e.Taken))
+	return nil
+}
+
+// fillReport appends one word per rank if speeds are due: this peer's speed at its rank, and zeros elsewhere. The
+// words of its account follow.
 func (s *speeds) fillReport(gen *generation, _ *report, words []uint64) []uint64 {
 	if s.sinceLast < speedTime {
 		return words
@@ -80,7 +101,49 @@ func (s *speeds) fillReport(gen *generation, _ *report, words []uint64) []uint64
 	speed := s.m.monitor.Speed()
 	speed.Busy = s.m.cfg.load()*float64(ring.Processors()) > float64(2*len(all)+2) // other processes want the processors
 	all[gen.rank] = speed.Word()
-	return append(words, all...)
+
+	account := s.account.Words(s.circumstances(gen))
+	return slices.Concat(words, all, account[:])
+}
+
+// circumstances describes this peer's host and links.
+func (s *speeds) circumstances(gen *generation) stats.Circumstances {
+	s.m.mu.Lock()
+	session := s.m.session
+	s.m.mu.Unlock()
+
+	hosts := session.Hosts(gen.view)
+	neighbours := 0
+	for _, host := range hosts {
+		if host == hosts[gen.rank] {
+			neighbours++
+		}
+	}
+
+	c := stats.Circumstances{
+		Rank:     gen.rank,
+		Emulated: s.m.cfg.Link != "",
+		Crowded:  neighbours > ring.Processors(),
+		Starved:  s.m.monitor.Starved(),
+	}
+	for _, route := range session.Routes(gen.view) {
+		other := gen.view.Peers[gen.view.Rank(route.Peer)]
+		if route.By != "shm" && !sameMachine(gen.view.Peers[gen.rank].Addr, other.Addr) {
+			c.Remote = true
+		}
+	}
+	return c
+}
+
+// sameMachine reports whether two peers' addresses are known to belong to one machine. The name of a host does not
+// prove that, since a user may give one name to a whole site.
+func sameMachine(a, b string) bool {
+	x, errX := netip.ParseAddrPort(a)
+	y, errY := netip.ParseAddrPort(b)
+	if errX != nil || errY != nil {
+		return false
+	}
+	return x.Addr() == y.Addr() || (x.Addr().IsLoopback() && y.Addr().IsLoopback())
 }
 
 // readReports passes the speeds of all peers to the sampler, which may change the shares.
@@ -101,86 +164,60 @@ func (s *speeds) readReports(_ context.Context, gen *generation, words []uint64)
 		parts.Observe(m.sampler.State, took, pace)
 		s.own = parts.ShardTimes()[gen.rank]
 		m.monitor.CompareSpeed(ids(gen.view), parts.ShardTimes(), s.last)
-		if m.sampler.State != nil {
-			s.compareAlone(gen)
-		}
+		s.compareAlone(gen, stats.Extremes(words[n:]))
+	} else {
+		s.account = stats.Account{}
 	}
-	return words[n:], nil
+	return words[n+stats.ExtremeWords:], nil
 }
 
-// compareAlone warns when the peers together are slower than the fastest of them alone, and suggests a remedy.
-func (s *speeds) compareAlone(gen *generation) {
-	m, l := s.m, &s.m.sampler
-	known, pace := l.Parts.ShardTimes(), l.Parts.StepTime
-	steps, sent := l.Steps-s.steps, gen.comm.Stats().Sent
-	bytes := (sent - min(s.sent, sent)) / max(steps, 1)
-	s.steps, s.sent = l.Steps, sent
-	fastest := 0
-	for r, ns := range known {
-		if ns < known[fastest] {
-			fastest = r
-		}
-	}
-	shard := float64(l.State.Samples.Shard)
-	one := time.Duration(float64(l.State.Size()) / shard * float64(known[fastest]))
-	if steps > maxInterval || len(known) == 1 || !s.alone.Update(time.Duration(steps)*pace, pace, one) {
+// compareAlone warns when the peers together are slower than the fastest of them alone.
+func (s *speeds) compareAlone(gen *generation, accounts stats.Extremes) {
+	m := s.m
+	if m.sampler.State == nil || !accounts.Complete() {
 		return
 	}
-	b := slowdown{peer: gen.view.Peers[fastest].ID, step: pace, alone: one, bytes: bytes, raw: m.cfg.Codec == allreduce.Raw.Name(),
-		local: l.Rule.Local && !l.Flush.Carries && l.State.Samples.Local != AutoLocal, even: l.Parts.Fixed()}
-	for r, n := range l.Parts.Of(l.State, len(known)) {
-		took := time.Duration(float64(n*l.State.Local()) / shard * float64(known[r]))
-		if took > b.last {
-			b.last, b.slowest = took, gen.view.Peers[r].ID
-		}
+	s.account.Restart()
+
+	slowdown := s.slowdown(gen, accounts)
+	what := slowdown.Warning()
+	alone := slowdown.Alone()
+	if what == "" { // without a cause, the run does not count as slow
+		alone = accounts.Step()
 	}
-	if k := gen.comm.Costs(); k != nil {
-		b.latency, b.bandwidth = k.Link()
+	if !s.alone.Update(accounts.Elapsed(), accounts.Step(), alone) {
+		return
 	}
-	what := b.String()
-	m.emit(event.Event{Kind: event.Behind, Steps: l.Steps, For: what})
+
+	m.emit(event.Event{Kind: event.Behind, Steps: m.sampler.Steps, For: what})
 	if gen.rank == 0 {
 		m.monitor.Warn(what)
 	}
 }
 
-// A slowdown is the data for the warning of compareAlone.
-type slowdown struct {
-	peer        string        // the fastest
-	step, alone time.Duration // time of a step now, and on that peer alone
-	slowest     string        // the peer that computes longest in a step…
-	last        time.Duration // …and for how long
-	bytes       uint64        // that a peer sends in a step
-	latency     time.Duration // of a link
-	bandwidth   float64       // bytes a second; 0: peers share memory
-	raw         bool          // there is no codec
-	local       bool          // the program can take local steps, and takes few or none
-	even        bool          // shares do not follow the speed of peers, though they could
-}
+// slowdown adds the speeds of the peers and the options of the run to their accounts.
+func (s *speeds) slowdown(gen *generation, accounts stats.Extremes) stats.Slowdown {
+	cfg := &s.m.cfg
+	l := &s.m.sampler
+	takesLocalSteps := l.State.Samples.Local == AutoLocal || l.State.Samples.Local > 1
+	suitsLocalSteps := !l.Flush.Carries || cfg.Codec == compress.Auto || cfg.Codec == codec.Int4{}.Name()
+	slowdown := stats.Slowdown{
+		Extremes:        accounts,
+		Peers:           ids(gen.view),
+		ShardTimes:      l.Parts.ShardTimes(),
+		Shard:           l.State.Samples.Shard,
+		Codec:           cfg.Codec,
+		Transport:       cfg.Transport,
+		CanUseLocal:     l.Rule.Local && !takesLocalSteps && suitsLocalSteps,
+		CanUseAutoCodec: cfg.Robust != "median",
+		FixedShares:     l.Parts.Fixed(),
+	}
 
-func (b slowdown) String() string {
-	s := fmt.Sprintf("together the peers are %.1f times slower than %s alone would be: a step takes %v", float64(b.step)/float64(b.alone), b.peer, event.Short(b.step))
-	if 2*b.last > b.step {
-		s += fmt.Sprintf(", and for %v of that all wait for %s to compute", event.Short(b.last), b.slowest)
-		if b.even {
-			return s + ". With -shares auto it gets fewer samples"
+	// The costs of an urgent ring are guessed, and busy peers may have measured no time for more bytes.
+	if costs := gen.comm.Costs(); costs != nil && !gen.urgent {
+		if _, bandwidth := costs.Link(); bandwidth < input.MaxRate {
+			slowdown.Bandwidth = bandwidth
 		}
-		return s + ". Without that peer the run is faster"
 	}
-	s += fmt.Sprintf(", and for %v of that gradients travel", event.Short(b.step-b.last))
-	if b.bandwidth == 0 {
-		return s + " or peers wait for a processor. Fewer peers help, or a larger batch"
-	}
-	s += fmt.Sprintf(": %s from each peer, over links of %.3g Mbit/s and %v", event.Size(b.bytes), b.bandwidth*8/1e6, event.Short(b.latency))
-	var helps []string
-	if b.local {
-		helps = append(helps, "-local auto (peers take steps of their own in between)")
-	}
-	if b.raw && float64(b.bytes)/b.bandwidth > (b.step-b.last).Seconds()/10 {
-		helps = append(helps, "-codec auto (fewer bytes)")
-	}
-	if helps == nil {
-		helps = []string{"a larger batch", "fewer peers"}
-	}
-	return s + ". What helps: " + strings.Join(helps, ", or ")
+	return slowdown
 }

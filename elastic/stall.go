@@ -30,8 +30,10 @@ const (
 
 // A blocker is a peer that keeps others waiting.
 type blocker struct {
-	id, what string
-	silent   bool // it does not answer
+	id, what  string
+	silent    bool // it does not answer
+	heardBusy bool // it is silent, and its last heartbeat showed it working on this step or a later one
+	brief     bool // it has only just begun what it does
 }
 
 // watchStalls runs beside training. When this peer has waited too long for gradients or for the group, it
@@ -39,7 +41,7 @@ type blocker struct {
 func (g *Group) watchStalls(ctx context.Context) {
 	late := time.NewTimer(stallTime)
 	defer late.Stop()
-	var told []blocker
+	var told, seen []blocker
 	var series stallSeries
 	for {
 		select {
@@ -54,11 +56,18 @@ func (g *Group) watchStalls(ctx context.Context) {
 			continue
 		}
 		if left := untilStalled(r, patience); left > 0 {
-			told = nil
+			told, seen = nil, nil
 			late.Reset(left)
 			continue
 		}
-		all := dropBriefSilence(g.blockers(ctx), time.Since(r.Since))
+
+		before := seen
+		seen = g.blockers(ctx, r.Step)
+		all := dropNewlyBusy(seen, before)
+		all = dropBriefSilence(all, time.Since(r.Since))
+		if g.ringVouches(time.Since(r.Since)) {
+			all = dropUnreached(all)
+		}
 		if g.monitor.Read().Since != r.Since { // the wait has ended meanwhile
 			all = nil
 		}
@@ -80,6 +89,27 @@ func dropBriefSilence(all []blocker, waited time.Duration) []blocker {
 		return all
 	}
 	return slices.DeleteFunc(all, func(b blocker) bool { return b.silent })
+}
+
+// dropNewlyBusy returns the peers without those that have only just begun to work, unless they also worked at the look
+// before. Such a peer has waited like this one, and is merely ahead of it.
+func dropNewlyBusy(all, before []blocker) []blocker {
+	return slices.DeleteFunc(slices.Clone(all), func(b blocker) bool {
+		workedBefore := slices.ContainsFunc(before, func(old blocker) bool { return old.id == b.id && !old.silent })
+		return b.brief && !workedBefore
+	})
+}
+
+// ringVouches reports whether the ring works after a wait in which a silent peer would have broken it.
+func (g *Group) ringVouches(waited time.Duration) bool {
+	gen := g.current()
+	return gen != nil && gen.comm.Err() == nil && waited > g.cfg.Silence
+}
+
+// dropUnreached drops the peers that do not answer, unless their heartbeats show them working. If the ring vouches for
+// them, the request has most likely waited behind the gradients on a slow line.
+func dropUnreached(all []blocker) []blocker {
+	return slices.DeleteFunc(all, func(b blocker) bool { return b.silent && !b.heardBusy })
 }
 
 // stallPatience returns how long this peer waits before it asks the others, and whether it is one that asks.
@@ -138,8 +168,9 @@ func (m *member) reportStall(r stats.Reading, all []blocker, again bool) {
 	m.emit(event.Event{Kind: event.Stalled, Steps: r.Step, Peers: who, For: what})
 }
 
-// blockers fetches the Status of all other peers of the view, and returns those that keep this peer waiting.
-func (g *Group) blockers(ctx context.Context) []blocker {
+// blockers fetches the Status of all other peers of the view, and returns those that keep this peer waiting
+// after so many steps.
+func (g *Group) blockers(ctx context.Context, steps uint64) []blocker {
 	gen := g.current()
 	if gen == nil {
 		return nil
@@ -173,7 +204,11 @@ func (g *Group) blockers(ctx context.Context) []blocker {
 	var all []blocker
 	for i, p := range gen.view.Peers {
 		if what := describeBlocker(said[i], errs[i], heard[p.ID]); what != "" && i != gen.rank {
-			all = append(all, blocker{p.ID, what, errs[i] != nil})
+			b := blocker{id: p.ID, what: what, silent: errs[i] != nil}
+			last := stats.ParseActivity(heard[p.ID])
+			b.heardBusy = b.silent && last.Step >= steps && (last.Phase == stats.Computing || last.Phase == stats.Applying)
+			b.brief = !b.silent && said[i].InPhase < stallTime.Seconds()/2
+			all = append(all, b)
 		}
 	}
 	return all

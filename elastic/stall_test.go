@@ -2,7 +2,6 @@ package elastic
 
 import (
 	"fmt"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -106,23 +105,29 @@ func TestStallLasts(t *testing.T) {
 	}
 }
 
-// A run that is slower than its fastest peer alone says why, and names only what helps there.
-func TestBehind(t *testing.T) {
-	const ms = time.Millisecond
-	for _, tt := range []struct {
-		name       string
-		b          slowdown
-		want, wont string
+// A peer that has just begun to compute is named only if it still computes at the next look, as it does in many short
+// passes.
+func TestStallNeedsLastingWork(t *testing.T) {
+	brief := []blocker{{id: "a", brief: true}}
+	for name, tt := range map[string]struct {
+		all, before []blocker
+		want        int
 	}{
-		{"slow lines", slowdown{step: 1400 * ms, alone: 20 * ms, last: 5 * ms, bytes: 500e3, latency: 40 * ms, bandwidth: 2.5e6, raw: true, local: true}, "70.0 times slower.*1.4s.*500 kB.*20 Mbit/s and 40ms.*-local auto.*-codec auto", "batch"},
-		{"a program without local steps", slowdown{step: 1400 * ms, alone: 20 * ms, bytes: 500e3, bandwidth: 2.5e6, raw: true}, "-codec auto", "-local"},
-		{"long lines, few bytes", slowdown{step: 400 * ms, alone: 20 * ms, bytes: 1e3, bandwidth: 2.5e6, raw: true, local: true}, "-local auto", "-codec"},
-		{"nothing is left to choose", slowdown{step: 400 * ms, alone: 20 * ms, bytes: 1e3, bandwidth: 2.5e6}, "a larger batch", "-local|-codec"},
-		{"one host", slowdown{step: 40 * ms, alone: 20 * ms, local: true, raw: true}, "Fewer peers help", "-local|-codec"},
-		{"a slow peer with an even share", slowdown{step: 100 * ms, alone: 20 * ms, last: 90 * ms, slowest: "p3", even: true}, "wait for p3 .*-shares auto", "-local|-codec"},
+		"it has computed for long": {[]blocker{{id: "a"}}, nil, 1},
+		"it has just begun":        {brief, nil, 0},
+		"it computed before":       {brief, brief, 1},
+		"it did not answer before": {brief, []blocker{{id: "a", silent: true}}, 0},
 	} {
-		if got := tt.b.String(); !regexp.MustCompile(tt.want).MatchString(got) || regexp.MustCompile(tt.wont).MatchString(got) {
-			t.Errorf("%s: %q, want %q without %q", tt.name, got, tt.want, tt.wont)
+		if got := dropNewlyBusy(tt.all, tt.before); len(got) != tt.want {
+			t.Errorf("%s: the step waits for %v, want %d peers", name, got, tt.want)
 		}
+	}
+}
+
+// While the ring works, a peer that cannot be asked is named only if its heartbeats show it working.
+func TestStallOnASlowLine(t *testing.T) {
+	all := []blocker{{id: "a", silent: true}, {id: "b", silent: true, heardBusy: true}, {id: "c"}}
+	if got := dropUnreached(all); len(got) != 2 || got[0].id != "b" {
+		t.Errorf("the step waits for %v, want b and c", got)
 	}
 }

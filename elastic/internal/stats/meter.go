@@ -35,8 +35,9 @@ type Meter struct {
 	due   time.Time // when the next Look should come; zero: none will
 
 	computeTime computeTime
-	part        float64 // this peer's fraction of the last step's samples
-	gain        float64 // see event.Commit
+	paused      time.Duration // the total of computeTime.lost
+	part        float64       // this peer's fraction of the last step's samples
+	gain        float64       // see event.Commit
 
 	box        *recorder.Recorder
 	computed   time.Duration   // spent[Computing] when the last step was committed
@@ -162,7 +163,9 @@ func (m *Meter) addPasses(passes float64) {
 		m.passes = append(m.passes, time.Duration(float64(took)/passes))
 	}
 	if len(m.passes) >= passesKept/2 {
+		before := m.computeTime.lost
 		m.computeTime.add(took, passes, time.Duration(float64(usualPass(m.passes))*passes))
+		m.paused += m.computeTime.lost - before
 	}
 }
 

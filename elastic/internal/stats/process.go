@@ -130,6 +130,7 @@ const (
 	pagingFrom = 50 // faults/s
 	shareFrom  = 10 // percent
 	starveFrom = 30 // percent, for blocked: every program waits a little
+	farLarger  = 3  // times the amount of a cause that comes first
 )
 
 // mostAmount is the largest amount that Speed.Word can hold.
@@ -190,18 +191,24 @@ func reasonBetween(a, b counters) reason {
 	if starving < starveFrom {
 		starving = 0
 	}
+	if faults >= pagingFrom {
+		return reason{paging, faults}
+	}
+
+	// A limit or a hypervisor also makes threads wait in the queue, or seem blocked. So an earlier cause gives way
+	// only to one that is far larger.
+	var worst reason
 	for _, r := range []reason{
-		{paging, faults},
 		{throttled, percent(limited, 1)},
 		{stolen, percent(b.stolen-a.stolen, b.total-a.total)},
 		{blocked, starving},
 		{contended, percent(queued, queued+ran)},
 	} {
-		if r.cause == paging && r.amount >= pagingFrom || r.cause != paging && r.amount >= shareFrom {
-			return r
+		if r.amount >= shareFrom && r.amount > farLarger*worst.amount {
+			worst = r
 		}
 	}
-	return reason{}
+	return worst
 }
 
 // throttledShare returns the share of the time from a to b for which the tightest limit has stopped its cgroup. For a

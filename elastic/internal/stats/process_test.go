@@ -38,6 +38,7 @@ func TestCause(t *testing.T) {
 		{"waits for data now and then", counters{ran: 1500 * time.Millisecond, computing: 2 * s}, reason{}, "cause unknown"},
 		{"waits for the others", counters{ran: s / 5, computing: s / 5}, reason{}, "cause unknown"},
 		{"waits for data, in company", counters{ran: s / 5, queued: s / 5, computing: 2 * s}, reason{blocked, 80}, "80%"},
+		{"waits for data, on a full machine", counters{stolen: 30, total: 200, ran: s / 5, computing: 2 * s}, reason{blocked, 90}, "90%"},
 		{"is not told what it runs", counters{computing: 2 * s}, reason{}, "cause unknown"},
 	} {
 		tt.then.at = at.Add(2 * s)

@@ -143,13 +143,23 @@ func (w *Stats) CompareSpeed(peers []string, known []int64, speeds []Speed) {
 	var slow []event.SlowPeer
 	for r, id := range peers {
 		if w.slowDetector.peers[id].slow && factors[r] > 1 { // otherwise it is about to recover
-			slow = append(slow, event.SlowPeer{ID: id, Factor: factors[r], Cause: speeds[r].why.String()})
+			slow = append(slow, event.SlowPeer{ID: id, Factor: factors[r], Cause: speeds[r].why.explaining(factors[r]).String()})
 		}
 	}
 	w.slow.Store(&slow)
 	for _, r := range changed {
-		w.reportSlow(event.SlowPeer{ID: peers[r], Factor: factors[r], Cause: speeds[r].why.String()}, w.slowDetector.peers[peers[r]].slow)
+		w.reportSlow(event.SlowPeer{ID: peers[r], Factor: factors[r], Cause: speeds[r].why.explaining(factors[r]).String()}, w.slowDetector.peers[peers[r]].slow)
 	}
+}
+
+// explaining returns r if it accounts for at least half of the time that a peer loses which is factor times as slow
+// as the others. Otherwise the cause is unknown.
+func (r reason) explaining(factor float64) reason {
+	lostPercent := 100 * (1 - 1/factor)
+	if r.cause != paging && float64(r.amount) < lostPercent/2 {
+		return reason{}
+	}
+	return r
 }
 
 // reportSlow emits the change on every peer, and logs it on rank 0 and on the slow peer.

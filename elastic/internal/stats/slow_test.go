@@ -81,3 +81,22 @@ func TestSlowAgainAndAgain(t *testing.T) {
 		t.Errorf("%d lines in ten minutes: %q", len(said), said)
 	}
 }
+
+// A small cause is not named for a large slowdown.
+func TestCauseMustExplain(t *testing.T) {
+	for _, tt := range []struct {
+		why    reason
+		factor float64
+		named  bool
+	}{
+		{reason{contended, 12}, 4, false},
+		{reason{contended, 12}, 1.3, true},
+		{reason{throttled, 50}, 2, true},
+		{reason{stolen, 15}, 3, false},
+		{reason{paging, 60}, 10, true},
+	} {
+		if got := tt.why.explaining(tt.factor); (got == tt.why) != tt.named {
+			t.Errorf("%v times as slow, and %q: the cause is %q", tt.factor, tt.why, got)
+		}
+	}
+}
