@@ -174,6 +174,8 @@ func (w *planOptions) newForecast(ctx context.Context, c *cli.Command) (*Forecas
 		return nil, console.Usagef("-params: how many parameters has the model? -params 25M, say, or -from a run that has it")
 	case s.Compute == 0:
 		return nil, console.Usagef("-compute: what does a step take one peer? -compute 180ms, say, or -from a run")
+	case s.Peers > s.Slots && s.Link.Bandwidth == 0 && p.Run != nil && p.Run.linkUnknown:
+		return nil, console.Usagef("-bandwidth: what do the links between the hosts carry? The peers of -from were too busy to measure it: 1Gbit, say; or -links")
 	case s.Peers > s.Slots && s.Link.Bandwidth == 0 && w.from != "":
 		return nil, console.Usagef("-bandwidth: what will the links between the hosts carry? The peers of -from share the memory of one, so it is not known: 1Gbit, say; or -links")
 	case s.Peers > s.Slots && s.Link.Bandwidth == 0:

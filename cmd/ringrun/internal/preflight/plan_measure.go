@@ -26,13 +26,19 @@ type observed struct {
 	Peers     int           `json:"peers"`
 	Steps     uint64        `json:"steps"`
 	Step      time.Duration `json:"step_ns"`
-	Predicted time.Duration `json:"predicted_ns"`
+	Predicted time.Duration `json:"predicted_ns"` // 0 if there is no prediction
+
+	linkUnknown bool // the peers have links, but no valid measurement of them
 }
 
 // observeTime is how long a run is watched.
 const observeTime = 3 * time.Second
 
 func (o *observed) print(w io.Writer) {
+	if o.Predicted == 0 {
+		fmt.Fprintf(w, "the run of %s takes %v a step (%d steps seen)\n", console.Count(o.Peers, "peer"), formatDuration(o.Step), o.Steps)
+		return
+	}
 	fmt.Fprintf(w, "the run of %s takes %v a step (%d steps seen); the model says %v for it, %+.0f %%\n",
 		console.Count(o.Peers, "peer"), formatDuration(o.Step), o.Steps, formatDuration(o.Predicted), 100*(o.Predicted.Seconds()/o.Step.Seconds()-1))
 }
@@ -86,10 +92,15 @@ func (p *Forecast) compare(before, after []runs.Answer, took time.Duration) erro
 		s.Params = s.Tables.Params + int(dense*float64(n)/(2*float64(n-1))/float64(s.Width)/share)
 	}
 	p.Run = &observed{Peers: n, Steps: steps, Step: took / time.Duration(steps)}
-	if link := after[0].Link; link != nil {
-		s.Link = plan.Link{Latency: ofSeconds(link.Latency), Bandwidth: link.Bandwidth}
-	} else {
+	switch link := after[0].Link; {
+	case link == nil:
 		s.Slots = max(s.Slots, n) // they share memory
+	case link.Bandwidth >= input.MaxRate:
+		// A large vector took no longer than a small one, so the peers have timed their waits for a processor.
+		p.Run.linkUnknown = true
+		return nil
+	default:
+		s.Link = plan.Link{Latency: ofSeconds(link.Latency), Bandwidth: link.Bandwidth}
 	}
 	now := *s
 	now.Jitter = 0 // the measured times include it

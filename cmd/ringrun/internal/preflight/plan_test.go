@@ -34,6 +34,25 @@ func TestCompareLooks(t *testing.T) {
 	}
 }
 
+// Peers that were too busy to measure their links report an endless bandwidth, which is not used.
+func TestUnmeasuredLink(t *testing.T) {
+	look := func(steps uint64) []runs.Answer {
+		status := elastic.Status{
+			Steps: steps, Sent: steps * 1e6, Codec: "raw", Spent: map[elastic.Phase]float64{elastic.Computing: float64(steps)},
+			Link: &elastic.StatusLink{Latency: 8e-3, Bandwidth: 1e15},
+		}
+		return []runs.Answer{{Status: status}, {Status: status}}
+	}
+
+	p := &Forecast{Setup: plan.Setup{Width: 4}}
+	if err := p.compare(look(10), look(30), 30*time.Second); err != nil {
+		t.Fatal(err)
+	}
+	if p.Setup.Link != (plan.Link{}) || p.Run.Predicted != 0 || !p.Run.linkUnknown {
+		t.Errorf("link %+v, run %+v; want no link and no prediction", p.Setup.Link, p.Run)
+	}
+}
+
 func TestLinksOfDoctor(t *testing.T) {
 	name := filepath.Join(t.TempDir(), "doctor.json")
 	for text, want := range map[string]plan.Link{
