@@ -3,14 +3,19 @@ package main
 import (
 	"bytes"
 	"errors"
+	"fmt"
+	"io/fs"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/ringrun/ringrun/allreduce/compress"
+	"github.com/ringrun/ringrun/elastic/blackbox"
 )
 
 // With each way to send less one peer leaves, one dies and one joins. Every sample is used as
@@ -48,15 +53,11 @@ func changes(t *testing.T, how string, steps int, flags ...string) {
 	j := startJob(t, args("-n", "4", "-min-n", "3", "-audit", audit)...)
 	addr := j.addr()
 	j.until(`step \d+`)
-	j.kill(2, syscall.SIGTERM)
-	j.until(`view \d+: 3 peers`)
-	j.upTo(steps * 3 / 4)
-	j.has(`worker 2 has left`)
+	j.drainBefore(steps*3/4, 2)
 	j.kill(1, syscall.SIGKILL) // two are too few: they wait for the latecomer, with a step begun
 	j.until(`view \d+: 2 peers`)
-	late := startJob(t, args("-n", "1", "-join", addr)...)
-	j.until(`view \d+: 3 peers`)
 	j.release()
+	late := startJob(t, args("-n", "1", "-join", addr)...)
 	joined := late.succeed(1)[0]
 	if status := j.wait(); status != 0 {
 		t.Fatalf("status %d, want 0:\n%s", status, strings.Join(j.seen, "\n"))
@@ -81,4 +82,53 @@ func changes(t *testing.T, how string, steps int, flags ...string) {
 	if out := j.ringrun("audit", audit); !strings.Contains(out, "\nok: ") {
 		t.Errorf("the audit says\n%s", out)
 	}
+}
+
+// drainBefore drains a worker, and lets the run go on to a step that is some rounds beyond its brake. A drain takes effect
+// only between steps, once the next ring is open. That may take longer than any number of steps, so the brake stays until then.
+func (j *job) drainBefore(step, worker int) {
+	j.t.Helper()
+	leaving := j.processes(fmt.Sprintf("RINGRUN_ID=p%d-", worker))
+	staying := slices.DeleteFunc(j.processes("RINGRUN_ID=p"), func(pid int) bool { return slices.Contains(leaving, pid) })
+	j.kill(worker, syscall.SIGTERM)
+
+	for late := time.Now().Add(hangTime); !j.ringIsOpen(staying); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(late) {
+			j.t.Fatalf("no ring without worker %d has opened", worker)
+		}
+	}
+	j.upTo(step)
+	j.has(fmt.Sprintf(`worker %d has left`, worker))
+}
+
+// ringIsOpen reports whether the black boxes of the processes show the open ring of a view that has just these.
+func (j *job) ringIsOpen(pids []int) bool {
+	open := 0
+	_ = filepath.WalkDir(j.home, func(path string, _ fs.DirEntry, _ error) error {
+		if filepath.Ext(path) != blackbox.Suffix {
+			return nil
+		}
+		text, _ := os.ReadFile(path)
+		box, err := blackbox.Parse(text)
+		if err == nil && box.Header.Keeper == "" && slices.Contains(pids, box.Header.PID) && hasOpenRing(box.Events, len(pids)) {
+			open++
+		}
+		return nil
+	})
+	return open == len(pids)
+}
+
+// hasOpenRing reports whether the newest view in a black box has so many peers, and its ring is open.
+func hasOpenRing(events []blackbox.Event, peers int) (open bool) {
+	var view blackbox.Event
+	for _, e := range events {
+		switch e.Kind {
+		case blackbox.View:
+			view = e
+			open = false
+		case blackbox.RingOpen:
+			open = e.Epoch == view.Epoch && len(view.Peers) == peers
+		}
+	}
+	return open
 }

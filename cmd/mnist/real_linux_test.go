@@ -149,6 +149,7 @@ type job struct {
 	cmd   *exec.Cmd
 	mark  string // in the environment of all its processes
 	brake string // the file of its brake
+	home  string // has the folders of its state
 	lines chan string
 	seen  []string
 }
@@ -191,8 +192,8 @@ func startJob(t *testing.T, args ...string) *job {
 		}
 		j.upTo(steps / 2)
 	}
-	home := filepath.Join(built.dir, fmt.Sprintf("%p", t)) // jobs of other tests have another secret, and are not seen
-	j.cmd.Env = append(os.Environ(), j.mark, "TEST_BRAKE="+j.brake, "XDG_STATE_HOME="+home+"/state", "XDG_CACHE_HOME="+home+"/cache", "XDG_RUNTIME_DIR=")
+	j.home = filepath.Join(built.dir, fmt.Sprintf("%p", t)) // jobs of other tests have another secret, and are not seen
+	j.cmd.Env = append(os.Environ(), j.mark, "TEST_BRAKE="+j.brake, "XDG_STATE_HOME="+j.home+"/state", "XDG_CACHE_HOME="+j.home+"/cache", "XDG_RUNTIME_DIR=")
 	out, w, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
