@@ -5,12 +5,12 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/ringrun/ringrun/elastic/chaos"
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/ring/ringtest/seeds"
 )
@@ -225,22 +225,15 @@ func (c *cluster) skipped(x *havoc) []*peer {
 		if x.misfit[p] && p.err == nil && !p.drained { // or it came when the run was over
 			c.t.Errorf("%s trained with another batch", p.id)
 		}
-		if x.killed[p] || x.misfit[p] || p.drained || p != x.rock && (tooLate(p.err) || x.foundOnlyLatePeers(p.err)) {
+		if x.killed[p] || x.misfit[p] || p.drained || (p != x.rock && tooLate(p.err)) {
 			out = append(out, p)
 		}
 	}
 	return out
 }
 
-// foundOnlyLatePeers reports whether a join failed after the rock had finished, and the only peers that answered
-// wanted to join as well.
-func (x *havoc) foundOnlyLatePeers(err error) bool {
-	return err != nil && x.rock.err == nil && strings.Contains(err.Error(), "is in no group itself") &&
-		strings.Contains(err.Error(), x.rock.g.node().Addr()+": no process listens there")
-}
-
+// tooLate reports whether a peer has failed because the others had finished the run. The newcomers that are left then
+// may also form a view in which none has the state.
 func tooLate(err error) bool {
-	return err != nil && slices.ContainsFunc([]string{"nobody answers", "not let in", "nobody is left", "hung up"}, func(s string) bool {
-		return strings.Contains(err.Error(), s)
-	})
+	return err != nil && (chaos.TooLate(err.Error()) || strings.Contains(err.Error(), "nobody is left that has the state"))
 }

@@ -117,7 +117,7 @@ func (cl *cluster) checkEnds(add func(format string, args ...any)) string {
 			if a.steps != first.steps || a.sum != first.sum {
 				add("worker %d ends with state %s after %d steps, worker %d with %s after %d", a.number, a.sum, a.steps, first.number, first.sum, first.steps)
 			}
-		case cl.anyDone() && (a.late || tooLate(a.why)):
+		case cl.anyDone() && (a.late || chaos.TooLate(a.why)):
 			cl.out.Note("worker %d came too late: %s", a.number, a.why)
 		default:
 			add("worker %d ended with %s: %s", a.number, a.status, a.why)
@@ -137,12 +137,4 @@ func (cl *cluster) checkEnds(add func(format string, args ...any)) string {
 
 func (cl *cluster) anyDone() bool {
 	return slices.ContainsFunc(cl.workers, func(a *worker) bool { return a.done })
-}
-
-// tooLate reports whether a worker failed because the run had ended when it
-// wanted to join, for the first time or again.
-func tooLate(why string) bool {
-	return slices.ContainsFunc([]string{"nobody answers", "not let in", "nobody is left who could", "nobody has answered", "hung up"}, func(s string) bool {
-		return strings.Contains(why, s)
-	})
 }
