@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/ringrun/ringrun/bench/lab/labtest"
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
@@ -16,6 +17,10 @@ import (
 // -ui-token says.
 func TestPage(t *testing.T) {
 	t.Parallel()
+	if !labtest.OnHost(t) {
+		return
+	}
+
 	for _, tt := range []struct {
 		bind, when string
 		token      bool

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+	"github.com/ringrun/ringrun/bench/lab/labtest"
 	"github.com/ringrun/ringrun/membership/internal/hello"
 	"github.com/ringrun/ringrun/membership/internal/relay"
 	"go.uber.org/zap"
@@ -394,6 +395,10 @@ func TestBindErrors(t *testing.T) {
 
 // What is advertised can be reached, whatever was bound.
 func TestAdvertise(t *testing.T) {
+	if !labtest.OnHost(t) {
+		return
+	}
+
 	for _, tt := range []struct{ bind, advertise, want string }{
 		{"127.0.0.1:0", "", "127.0.0.1:PORT"},
 		{"127.0.0.1:0", "10.1.2.3", "10.1.2.3:PORT"},

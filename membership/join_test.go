@@ -15,6 +15,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/ringrun/ringrun/bench/lab/labtest"
 	"github.com/ringrun/ringrun/membership/internal/hello"
 )
 
@@ -250,9 +251,10 @@ func TestJoinCancelled(t *testing.T) {
 
 // Loopback and another address of one host reach each other.
 func TestJoinFromLoopback(t *testing.T) {
-	if hostAddr().IsLoopback() {
-		t.Skip("this host has no address but loopback")
+	if !labtest.OnHost(t) {
+		return
 	}
+
 	w := onMachine(t)
 	a := w.talkWith(Config{ID: "a", Bind: "0.0.0.0:0"})
 	b := w.talk("b", a.addr())

@@ -16,12 +16,16 @@ import (
 
 func TestDoctorHere(t *testing.T) {
 	parallel(t)
-	s := newStage(t)
+	s := newStage(t).isolated()
 	text := s.ringrun("doctor").ends(0, `^  ok +localhost +memory +`, `^  ok +localhost +loopback +127\.0\.0\.1 answers$`)
 	if strings.Contains(text, "→") {
 		t.Errorf("one host, and a way to another:\n%s", text)
 	}
-	l, err := net.Listen("tcp", ":0")
+	var l net.Listener
+	err := s.inNetwork(func() (err error) {
+		l, err = net.Listen("tcp", ":0")
+		return err
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

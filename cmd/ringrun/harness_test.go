@@ -18,6 +18,8 @@ import (
 	"testing"
 	"time"
 
+	laboratory "github.com/ringrun/ringrun/bench/lab"
+	"github.com/ringrun/ringrun/bench/lab/labtest"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 )
 
@@ -195,6 +197,8 @@ type stage struct {
 	dir  string // home, cache and run-time folder
 	mark string
 	env  []string
+
+	network *laboratory.Host // in which its commands start; nil: this machine's
 }
 
 func newStage(t testing.TB) *stage {
@@ -214,6 +218,23 @@ func newStage(t testing.TB) *stage {
 	s.env = append(s.env, caches...)
 	t.Cleanup(func() { s.nothingLeft() })
 	return s
+}
+
+// isolated gives the stage a network of its own, for commands that listen beyond loopback.
+func (s *stage) isolated() *stage {
+	s.t.Helper()
+	if s.network == nil {
+		s.network = labtest.NewHost(s.t)
+	}
+	return s
+}
+
+// inNetwork calls f in the stage's network, where the sockets that it opens and the processes that it starts stay.
+func (s *stage) inNetwork(f func() error) error {
+	if s.network == nil {
+		return f()
+	}
+	return s.network.Do(f)
 }
 
 // goCaches are the folders of this user, for who has another home.
@@ -252,7 +273,7 @@ func (s *stage) start(cmd *exec.Cmd) *command {
 	l.cmd.Env = s.env
 	l.cmd.Stdout, l.cmd.Stderr = l, l
 	l.cmd.WaitDelay = 20 * time.Second
-	if err := l.cmd.Start(); err != nil {
+	if err := s.inNetwork(l.cmd.Start); err != nil {
 		s.t.Fatal(err)
 	}
 	go func() {

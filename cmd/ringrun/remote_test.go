@@ -14,12 +14,12 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
-	"github.com/ringrun/ringrun/cmd/ringrun/paths"
 )
 
-// withHosts gives the stage an ssh for which every name is a host.
+// withHosts gives the stage an ssh for which every name is a host. Their agents and workers listen beyond loopback.
 func (s *stage) withHosts() *stage {
 	s.t.Helper()
+	s.isolated()
 	bin := s.t.TempDir()
 	script, err := filepath.Abs("testdata/ssh")
 	if err != nil {
@@ -237,15 +237,14 @@ func TestCrossBuild(t *testing.T) {
 // all.
 func TestNetworkOfLateHost(t *testing.T) {
 	needLong(t)
-	own, err := paths.Own()
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, tt := range []struct{ network, late string }{
-		{own[0].IP.String(), `^\[1\] RINGRUN_BIND=` + regexp.QuoteMeta(net.JoinHostPort(own[0].IP.String(), "0")) + `$`},
-		{own[0].Iface, `^\[1\] RINGRUN_BIND=`},
-	} {
+	for _, byName := range []bool{false, true} {
 		s := newStage(t).withHosts()
+		address := s.network.Addr.String()
+		network := address
+		if byName {
+			network = "eth0"
+		}
+
 		list := filepath.Join(s.dir, "hosts")
 		write := func(text string) {
 			if err := os.WriteFile(list, []byte(text), 0o600); err != nil {
@@ -253,10 +252,10 @@ func TestNetworkOfLateHost(t *testing.T) {
 			}
 		}
 		write("a\n")
-		l := s.ringrun("-network", tt.network, "-hosts-from", "cat "+list, workerProg(t), "-env", "-polite")
+		l := s.ringrun("-network", network, "-hosts-from", "cat "+list, workerProg(t), "-env", "-polite")
 		l.until(1, `^\[0\] waiting`)
 		write("a\nb\n")
-		l.until(1, tt.late)
+		l.until(1, `^\[1\] RINGRUN_BIND=`+regexp.QuoteMeta(net.JoinHostPort(address, "0"))+`$`)
 		l.signal(syscall.SIGTERM)
 		l.until(2, `got terminated`)
 		l.ends(128 + int(syscall.SIGTERM))
@@ -281,12 +280,12 @@ func (s *stage) withSlurm(env ...string) *stage {
 
 func TestSlurmAllocation(t *testing.T) {
 	parallel(t)
-	s := newStage(t).withSlurm("SLURM_JOB_NODELIST=n[1-2]", "SLURM_TASKS_PER_NODE=2,1")
+	s := newStage(t).isolated().withSlurm("SLURM_JOB_NODELIST=n[1-2]", "SLURM_TASKS_PER_NODE=2,1")
 	s.ringrun(workerProg(t), "-env").ends(0, `^\[0\] HOME=.*/n1$`, `^\[1\] HOME=.*/n1$`, `^\[2\] HOME=.*/n2$`)
 	s.ringrun("-H", "localhost:2", workerProg(t), "-env").ends(0, `^\[1\] HOME=`)
-	down := newStage(t).withSlurm("SLURM_JOB_NODELIST=n1,down")
+	down := newStage(t).isolated().withSlurm("SLURM_JOB_NODELIST=n1,down")
 	down.ringrun(workerProg(t)).ends(1, `^ringrun: host down: srun: error: Required node not available`)
-	none := newStage(t).withSlurm("SLURM_JOB_NODELIST=n1", "PATH="+t.TempDir())
+	none := newStage(t).isolated().withSlurm("SLURM_JOB_NODELIST=n1", "PATH="+t.TempDir())
 	none.ringrun(workerProg(t)).ends(1, `srun is not in PATH; add it \(module load slurm\).* \(ringrun doctor tells more\)$`)
 }
 

@@ -80,7 +80,7 @@ func TestNoticeWithoutLauncher(t *testing.T) {
 // Slurm tells the processes that it has started itself, and means the whole job.
 func TestNoticeOfSlurm(t *testing.T) {
 	parallel(t)
-	s := newStage(t).withSlurm("SLURM_JOB_NODELIST=n[1-2]", "SLURM_TASKS_PER_NODE=1(x2)")
+	s := newStage(t).isolated().withSlurm("SLURM_JOB_NODELIST=n[1-2]", "SLURM_TASKS_PER_NODE=1(x2)")
 	l := s.ringrun("-grace", "1m", trainerProg(t), "-leave")
 	l.until(2, `^\[\d\] step 11$`)
 	agent := l.one(" _agent ")

@@ -119,11 +119,11 @@ func TestPageToken(t *testing.T) {
 			}
 		}
 	}
-	anywhere := func() string { return fmt.Sprint("0.0.0.0:", webtest.FreePorts(t, 1)) }
-	for _, c := range []*command{
-		s.ringrun("ui", "-token", "never", "-listen", anywhere()),
-		newStage(t).ringrun("-ui-token", "never", "-ui", anywhere(), trainerProg(t)),
-	} {
+
+	open := newStage(t).isolated()
+	run := open.ringrun("-ui-token", "never", "-ui", "0.0.0.0:7464", trainerProg(t))
+	run.until(1, `step 1$`)
+	for _, c := range []*command{run, open.ringrun("ui", "-token", "never", "-listen", "0.0.0.0:7465")} {
 		c.until(1, `the page asks for no token: whoever reaches`)
 		c.until(1, `^ringrun: see http://\S+:\d+/$`)
 	}

@@ -56,7 +56,7 @@ func (p pipe) Receive(ctx context.Context) (string, []byte, error) {
 
 func openRing(t *testing.T, self string, p pipe, silence time.Duration) (*ring.Ring, error) {
 	t.Helper()
-	tr, err := New(Config{ID: self, Signal: p, Loopback: true})
+	tr, err := New(Config{ID: self, Signal: p, Local: loopback})
 	if err != nil {
 		t.Fatal(err)
 	}

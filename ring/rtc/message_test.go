@@ -393,7 +393,7 @@ func TestBrokenSignaler(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			leakCheck(t)
-			tr, err := New(Config{ID: "a", Signal: s, Loopback: true})
+			tr, err := New(Config{ID: "a", Signal: s, Local: loopback})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"os"
 	"runtime"
 	"strings"
@@ -86,10 +87,13 @@ func (p post) Receive(ctx context.Context) (string, []byte, error) {
 	}
 }
 
+// loopback is the Config.Local that keeps a test off the real network.
+func loopback() netip.Addr { return netip.MustParseAddr("127.0.0.1") }
+
 // peer starts a transport that is closed, with all its goroutines, at the end.
 func (w *wire) peer(t testing.TB, id string) *Transport {
 	t.Helper()
-	tr, err := New(Config{ID: id, Signal: post{w, id}, Loopback: true})
+	tr, err := New(Config{ID: id, Signal: post{w, id}, Local: loopback})
 	if err != nil {
 		t.Fatal(err)
 	}

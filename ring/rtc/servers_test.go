@@ -53,6 +53,9 @@ func listenUDP(t *testing.T) net.PacketConn {
 func (w *wire) peerWith(t *testing.T, cfg Config) *Transport {
 	t.Helper()
 	cfg.Signal = post{w, cfg.ID}
+	if cfg.Local == nil {
+		cfg.Local = loopback
+	}
 	tr, err := New(cfg)
 	if err != nil {
 		t.Fatal(err)

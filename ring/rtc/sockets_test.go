@@ -9,6 +9,7 @@ import (
 
 	"github.com/pion/ice/v2"
 	"github.com/pion/transport/v2"
+	"github.com/ringrun/ringrun/bench/lab/labtest"
 )
 
 func TestOwnAddresses(t *testing.T) {
@@ -41,6 +42,29 @@ func TestOwnAddresses(t *testing.T) {
 		addr, _ := netip.ParseAddr(local)
 		if got := fmt.Sprint(ownAddresses(addr, interfaces)); got != want {
 			t.Errorf("ownAddresses(%q) = %s, want %s", local, got, want)
+		}
+	}
+}
+
+// A peer that is not bound offers all addresses of its host, and loopback too if it is asked to.
+func TestAllAddresses(t *testing.T) {
+	t.Parallel()
+	if !labtest.OnHost(t) {
+		return
+	}
+
+	unbound := func() netip.Addr { return netip.Addr{} }
+	for epoch, withLoopback := range []bool{false, true} {
+		w := newWire()
+		a := w.peerWith(t, Config{ID: "a", Local: unbound, Loopback: withLoopback})
+		b := w.peerWith(t, Config{ID: "b", Local: unbound, Loopback: withLoopback})
+		from, to := pair(t, a, b, uint64(epoch+1), 0)
+		send(t, from, 1, nil)
+		recv(t, to)
+
+		offer := from.(*link).conn.pc.LocalDescription().SDP
+		if !strings.Contains(offer, " 198.18.") || strings.Contains(offer, " 127.0.0.1 ") != withLoopback {
+			t.Errorf("with Loopback %v the offer is\n%s", withLoopback, offer)
 		}
 	}
 }

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/ringrun/ringrun/bench/lab/labtest"
 )
 
 // Each two hosts meet once, and nobody is in two pairs of a round.
@@ -196,6 +198,10 @@ func TestJudgeName(t *testing.T) {
 
 // Here a host examines itself, with somebody at another port who is no doctor.
 func TestProbe(t *testing.T) {
+	if !labtest.OnHost(t) {
+		return
+	}
+
 	var s Servant
 	s.Bind = func(reached, _ []string) string { return reached[0] }
 	defer func() { s.echo.Close() }()

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/ringrun/ringrun/bench/lab/labtest"
 )
 
 // host reads "10.0.0.1/24 eth0 1000 ssh: yes no; …": addresses, and who of the
@@ -77,6 +79,10 @@ func TestChoose(t *testing.T) {
 
 // Only who has the token is answered, and only the right name counts.
 func TestTry(t *testing.T) {
+	if !labtest.OnHost(t) {
+		return
+	}
+
 	token, name, other := Token{1}, Token{2}, Token{3}
 	d, err := Open(token, name)
 	if err != nil {
