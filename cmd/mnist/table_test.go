@@ -138,9 +138,15 @@ func TestTableFlags(t *testing.T) {
 // TestTableAdvice: an error offers no option that this program lacks.
 func TestTableAdvice(t *testing.T) {
 	row := strings.Repeat(",0", imageBytes) + "\n"
-	path := filepath.Join(dirOf(t, map[string][]byte{"t.csv": []byte("writer" + strings.Repeat(",pixel", imageBytes) + "\n" + strings.Repeat("ann"+row, 20) + "Ann" + row)}), "t.csv")
-	if _, _, err := readTable(path, byDefault); err == nil || !strings.HasSuffix(err.Error(), "name the column in -without") {
-		t.Errorf("texts that differ in case: %v", err)
+	for _, tt := range []struct{ usual, last, want string }{
+		{"ann", "Ann", "-without leaves a column out"},
+		{"7", "seven", "name the column in -without"},
+	} {
+		text := "writer" + strings.Repeat(",pixel", imageBytes) + "\n" + strings.Repeat(tt.usual+row, 20) + tt.last + row
+		path := filepath.Join(dirOf(t, map[string][]byte{"t.csv": []byte(text)}), "t.csv")
+		if _, _, err := readTable(path, byDefault); err == nil || !strings.HasSuffix(err.Error(), tt.want) {
+			t.Errorf("%s after %s: error %v, want it to end in %q", tt.last, tt.usual, err, tt.want)
+		}
 	}
 }
 

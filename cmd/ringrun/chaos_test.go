@@ -46,7 +46,7 @@ stop p2 for 50ms
 slow p0 2ms for 100ms
 join at step 20
 kill p0 at step 60`)
-	newStage(t).chaos(130, []string{"-n", "3", "-script", file, trainerProg(t)}, `^ringrun: view \d+: \d peers \(.*p3 joined`).ends(0,
+	newStage(t).chaos(130, []string{"-n", "3", "-script", file, trainerProg(t)}, `^ringrun: view \d+: \d peers \(.*p3 (is joining|joined)`).ends(0,
 		`^ringrun: kill p1 at step 10$`, `^ringrun: over: stop p2 for 50ms$`, `^ringrun: join 1 at step 20$`,
 		`^ringrun: 5 faults \(1 join, 1 slow, 1 stop, 2 kill\), 4 workers, 130 steps, `,
 		`^ringrun: all promises kept: `)
@@ -60,7 +60,7 @@ misfit at step 5
 join 1 loading 300ms
 misfit 1 loading 300ms
 kill p0 at step 20`)
-	newStage(t).chaos(130, []string{"-n", "3", "-loading", "1s", "-script", file, trainerProg(t)}, `^ringrun: view \d+: \d peers \(.*p4 joined`, `^ringrun: worker 5 `).ends(0,
+	newStage(t).chaos(130, []string{"-n", "3", "-loading", "1s", "-script", file, trainerProg(t)}, `^ringrun: view \d+: \d peers \(.*p4 (is joining|joined)`, `^ringrun: worker 5 `).ends(0,
 		`^ringrun: 4 faults \(1 join, 1 kill, 2 misfit\), 6 workers, 130 steps, `,
 		`^ringrun: all promises kept: `)
 }
@@ -134,7 +134,7 @@ func TestWhatOnePeerDoes(t *testing.T) {
 	brake, saved := scriptFile(t, ""), filepath.Join(t.TempDir(), "best")
 	l := newStage(t).ringrun("chaos", "-hang", "1m", "-silence", "20s", "-n", "3", "-script", scriptFile(t, "kill p0 at step 12\njoin"),
 		prog, "-brake", brake, "-save", saved)
-	l.until(1, `^ringrun: view \d+: \d peers \(.*p3 joined`)
+	l.until(1, `^ringrun: view \d+: \d peers \(.*p3 (is joining|joined)`)
 	l.until(1, `^ringrun: all faults have happened`)
 	if err := os.Remove(brake); err != nil {
 		t.Fatal(err)

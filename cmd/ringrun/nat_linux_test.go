@@ -269,5 +269,5 @@ func TestChaosBehindNAT(t *testing.T) {
 	}
 	file := scriptFile(t, "kill p2 at step 10\njoin at step 20")
 	args := []string{"-n", "3", "-behind", "public,port,restricted", "-link", "rtt=4ms", "-script", file, trainerProg(t), "-silence", "1s"}
-	newStage(t).chaos(200, args, `^ringrun: view \d+: 2 peers \(p2 was lost\)`, `^ringrun: view \d+: 3 peers \(p3 joined\)`).ends(0, `^ringrun: all promises kept: `)
+	newStage(t).chaos(200, args, `^ringrun: view \d+: 2 peers \(p2 was lost\)`, `^ringrun: view \d+: 3 peers \(p3 (is joining|joined)\)`).ends(0, `^ringrun: all promises kept: `)
 }

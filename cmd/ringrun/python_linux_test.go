@@ -340,7 +340,7 @@ func TestPythonOnHosts(t *testing.T) {
 	for i := range copies {
 		copies[i] = filepath.Base(copies[i])
 	}
-	if want := []string{"mistakes.py", "nets.py", "ringrun.py", "secrets_hidden.py", "train.py"}; !slices.Equal(copies, want) {
+	if want := []string{"handlers.py", "mistakes.py", "nets.py", "ringrun.py", "secrets_hidden.py", "train.py"}; !slices.Equal(copies, want) {
 		t.Errorf("host b has %v, want %v", copies, want)
 	}
 }

@@ -60,8 +60,6 @@ type job struct {
 	broken    bool           // the job has failed, and the reason was printed
 	untrained bool           // the founder exited with 0 without calling elastic.Run
 	announced bool           // announceEnd has started
-
-	finalSteps uint64 // with which a worker has reported the run as done; 0: none has
 }
 
 type connEvent struct {

@@ -48,6 +48,7 @@ func (j *job) report(i int, line []byte) {
 		for _, id := range r.Peers { // a worker that is about to exit may not have reported this view itself
 			if i, ours := j.views.index[id]; ours {
 				j.workers[i].joined = true
+				j.workers[i].lastView = max(j.workers[i].lastView, r.Epoch)
 			}
 		}
 		j.notices.learnAddrs(r.Epoch, r.Addrs)
@@ -67,7 +68,6 @@ func (j *job) report(i int, line []byte) {
 		j.notices.tellViews(false)
 	case event.Complete:
 		w.part = complete
-		w.completeAt = r.Steps
 	case event.Again:
 		w.part = training
 	case event.Draining:
@@ -96,8 +96,6 @@ func (j *job) finishes(i int, r event.Event) {
 	switch r.Kind {
 	case event.Done:
 		w.part, j.over = complete, true
-		w.completeAt = r.Steps
-		j.finalSteps = max(j.finalSteps, r.Steps)
 		j.announceEnd(membership.End{Group: r.Group, Epoch: r.Epoch, Steps: r.Steps})
 		j.notices.end.done(len(j.views.newest()), max(r.Own, r.Steps))
 	case event.Drained:

@@ -144,11 +144,8 @@ func (j *job) verdict() error {
 // counts as killed, whether or not the run lasted long enough for its replacement to join. An error after the last
 // step stays a failure: the worker may have been saving the result.
 func (j *job) fate(w *worker) state {
-	outlived := w.part == training && (j.finalSteps > 0 || j.othersDone)
-	if w.part == complete { // a program may call Shards once for each epoch
-		outlived = w.completeAt < j.finalSteps
-	}
-
+	// A launcher whose workers have all ended hears of no further steps, only of the end of the run.
+	outlived := j.views.trained > w.lastView || j.othersDone && w.part == training
 	if w.state == failed && w.mayBeReplaced && outlived {
 		return killed
 	}

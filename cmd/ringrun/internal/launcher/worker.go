@@ -33,7 +33,7 @@ type worker struct {
 
 	// mayBeReplaced is set if it has died, and -restart allows a replacement. The run may end before one joins.
 	mayBeReplaced bool
-	completeAt    uint64 // the steps of the run when its part was last complete
+	lastView      uint64 // the number of the last view that had it
 
 	state      state
 	part       part

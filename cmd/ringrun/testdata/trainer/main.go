@@ -40,7 +40,7 @@ var (
 )
 
 var (
-	exitAt  = flag.Uint64("exit-at", 5, "see -exit; the number of -steps: after the run")
+	exitAt  = flag.Uint64("exit-at", 5, "see -exit; the number of -steps: after the last step")
 	weights = flag.Int("weights", 0, "the state has `N` random bytes more")
 )
 
@@ -92,9 +92,6 @@ func main() {
 		}
 		stop()
 	}
-	if *exit != "" && *exitAt == uint64(*steps) && strings.HasPrefix(os.Getenv("RINGRUN_ID"), *exit) {
-		os.Exit(3)
-	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
@@ -117,10 +114,7 @@ func train(ctx context.Context, g *elastic.Group) error {
 			var none []int
 			fmt.Println(none[g.Steps()])
 		}
-		if *exit != "" && g.Steps() == *exitAt && strings.HasPrefix(os.Getenv("RINGRUN_ID"), *exit) {
-			fmt.Fprintln(os.Stderr, "no such file")
-			os.Exit(3)
-		}
+		exitIfDue(g.Steps())
 		if *eat != "" && g.Steps() >= 5 && strings.HasPrefix(os.Getenv("RINGRUN_ID"), *eat) {
 			meal := make([]byte, 16<<20)
 			for i := range meal {
@@ -150,7 +144,16 @@ func train(ctx context.Context, g *elastic.Group) error {
 			fmt.Println("step", g.Steps())
 		}
 	}
+	exitIfDue(g.Steps())
 	return nil
+}
+
+// exitIfDue ends the worker of -exit when the run has made the steps of -exit-at.
+func exitIfDue(steps uint64) {
+	if *exit != "" && steps == *exitAt && strings.HasPrefix(os.Getenv("RINGRUN_ID"), *exit) {
+		fmt.Fprintln(os.Stderr, "no such file")
+		os.Exit(3)
+	}
 }
 
 func braked(step uint64) bool {
