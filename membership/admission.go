@@ -43,10 +43,16 @@ const (
 	maxChecks = 64
 )
 
+// inCrowd stretches an interval or a timeout of admission while many newcomers wait for one member.
+func (l *loop) inCrowd(d time.Duration) time.Duration {
+	return d * time.Duration(l.agreement.Slowdown())
+}
+
 // admit passes a join request to the agreement, after a successful check if one is due.
 func (l *loop) admit(m consensus.Message) {
 	check := &l.joinCheck
-	if l.agreement.Status().View.Epoch == 0 || l.agreement.Has(m.From) || time.Since(check.passed[m.From]) < checkTime {
+	validFor := l.inCrowd(checkTime)
+	if l.agreement.Status().View.Epoch == 0 || l.agreement.Has(m.From) || time.Since(check.passed[m.From]) < validFor {
 		l.agreement.Step(m)
 		return
 	}
@@ -55,11 +61,12 @@ func (l *loop) admit(m consensus.Message) {
 		return // the newcomer will retry
 	}
 	check.asked++
+	timeout := l.inCrowd(checkTimeout)
 	l.probes.ask(about, func(ctx context.Context) func() {
-		lives := l.relay.Answers(ctx, m.From, m.Newcomers[0].Addr, checkTimeout)
+		lives := l.relay.Answers(ctx, m.From, m.Newcomers[0].Addr, timeout)
 		return func() {
 			check.asked--
-			maps.DeleteFunc(check.passed, func(_ string, at time.Time) bool { return time.Since(at) >= checkTime })
+			maps.DeleteFunc(check.passed, func(_ string, at time.Time) bool { return time.Since(at) >= l.inCrowd(checkTime) })
 			switch {
 			case lives:
 				check.passed[m.From] = time.Now()
@@ -121,7 +128,8 @@ func (l *loop) awaitAdmission() {
 		l.publish(consensus.View{}, fmt.Errorf("membership: %s was not let in within %v by %v%s", l.cfg.ID, l.cfg.JoinTimeout, contacts, why))
 		return
 	}
-	if !s.Heard && time.Since(e.began) > recheckAfter && time.Since(e.rechecked) > recheckAfter {
+	recheck := l.inCrowd(recheckAfter)
+	if !s.Heard && time.Since(e.began) > recheck && time.Since(e.rechecked) > recheck {
 		e.rechecked = time.Now()
 		few := contacts[:min(askFew, len(contacts))]
 		l.probes.ask("reach", func(ctx context.Context) func() {
@@ -129,7 +137,7 @@ func (l *loop) awaitAdmission() {
 			return func() { e.why = cmp.Or(why, e.why) }
 		})
 	}
-	if s.Heard || l.probes.busy["group"] || time.Since(e.looked) < searchInterval {
+	if s.Heard || l.probes.busy["group"] || time.Since(e.looked) < l.inCrowd(searchInterval) {
 		return
 	}
 	e.looked = time.Now()

@@ -116,6 +116,10 @@ type Config struct {
 	// or do not resolve: a scheduler may start the founder later. Default: 0.
 	JoinWait time.Duration
 
+	// Crowding is the number of peers that share each processor of this host, which a launcher sets.
+	// From 16 on they gossip less often, so that gossip leaves the processors to training.
+	Crowding int
+
 	// Logger receives the log. Default: no logging.
 	Logger *zap.Logger
 
@@ -156,6 +160,7 @@ func (c *Config) Settings() settings.Table {
 		{At: (*addresses)(&c.peers), Env: "RINGRUN_PEERS", Help: "`ADDRESSES` at which peers may be, for workers that another launcher restarts at their old addresses"},
 		{At: &c.Expect, Env: "RINGRUN_EXPECT", Min: "1", Max: most, Help: "begin with this many peers, or with fewer when no new one has come for a while"},
 		{At: &c.StartTimeout, Env: "RINGRUN_START_TIMEOUT", Default: "10m", Min: "1s", Help: "a founder that too few peers join ends after this `TIME`"},
+		{At: &c.Crowding, Env: "RINGRUN_CROWDING", Min: "0", Internal: true, Help: "this many peers share each processor of the host"},
 		{At: &c.Party, Env: "RINGRUN_PARTY", Min: "1", Max: most, Help: "this many newcomers join together; the group waits 10s at most for them"},
 	}), settings.About("Peers that come and go", settings.Table{
 		{At: &c.Limit, Flag: "max-n", Env: "RINGRUN_MAX_N", Min: "0", Max: most,

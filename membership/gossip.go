@@ -90,17 +90,28 @@ func (g *gossip) config(cfg Config) *memberlist.Config {
 	c.Events = events{g}
 	c.Conflict = events{g}
 	c.UDPBufferSize = maxPacket
-	c.TCPTimeout = streamTimeout
-	c.PushPullInterval = 5 * time.Second
+	c.EnableCompression = false
 	c.AwarenessMaxMultiplier = 4
 	c.SuspicionMaxTimeoutMult = 3
 	c.RetransmitMult = 2
-	c.GossipInterval = time.Second
-	c.ProbeInterval = 2 * time.Second
 	c.SuspicionMult = 2
-	c.EnableCompression = false
+
+	// On a crowded host an answer waits for a processor. If that fails the probe, the indirect probes,
+	// suspicions and denials that follow take the rest of the processors' time.
+	slowdown := time.Duration(min(max(cfg.Crowding/usualCrowding, 1), mostGossipSlowdown))
+	c.TCPTimeout = slowdown * streamTimeout
+	c.PushPullInterval = slowdown * 5 * time.Second
+	c.GossipInterval = slowdown * gossipInterval
+	c.ProbeInterval = slowdown * 2 * time.Second
+	c.ProbeTimeout = slowdown * 500 * time.Millisecond
 	return c
 }
+
+const (
+	gossipInterval     = time.Second
+	usualCrowding      = 8 // a processor spends on gossip at most what so many peers need
+	mostGossipSlowdown = 16
+)
 
 // addr returns the address at which the others reach us.
 func (g *gossip) addr() string { return g.port.relay.Addr().String() }
@@ -224,7 +235,7 @@ func (g *gossip) leave(timeout time.Duration) {
 // be called more than once.
 //
 // memberlist's goroutines end at once too, except for a probe in progress: that waits for its
-// timeout, 2 s at most, and touches none of our state.
+// timeout, and touches none of our state.
 func (g *gossip) close() error {
 	g.life.Lock()
 	defer g.life.Unlock()

@@ -120,7 +120,7 @@ func (a *Agreement) Step(m Message) {
 	}
 	switch next := a.view.Epoch + 1; {
 	case a.view.Epoch == 0 && m.Kind == kindFull:
-		a.joining.fullAt, a.joining.notedAt = m.Limit, a.now
+		a.joining.fullAt, a.joining.notedAt, a.joining.crowd = m.Limit, a.now, 0
 	case a.view.Epoch == 0 && m.Kind == kindNoted:
 		a.joining.noted(m)
 	case a.view.Epoch == 0:

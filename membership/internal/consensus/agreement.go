@@ -11,6 +11,7 @@
 //	member.go     the state that all parts share, and sending
 //	fanout.go     large views: requests go down a tree, and answers come back up
 //	join.go       admitting newcomers; replacing a founder that dies early
+//	crowd.go      many newcomers at once: asking less often
 //	latecomers.go sending a large view again to newcomers that have missed it
 //	failures.go   whom to probe; the last stand (a view without a quorum); members behind a NAT
 //	end.go        the end of a run
@@ -202,7 +203,7 @@ func (a *Agreement) Expire(ticks int) {
 // Settled reports whether the Agreement is idle: ticks do nothing until a message arrives.
 func (a *Agreement) Settled() bool {
 	if a.view.Epoch == 0 {
-		return a.joining.heard(askAgain) // a member has acknowledged our join request
+		return a.joining.rests()
 	}
 	quiet := a.proposer.proposal == nil && a.fanout.forwarded == nil && a.vote.value == nil && a.resend == 0 && a.loss.lostQuorum < 0 && a.ending.end == nil
 	return quiet && !a.excluded && !a.self.Witness && a.now >= a.ending.seekTill && a.now >= a.joins.quarantineEnd &&
@@ -351,7 +352,7 @@ type Status struct {
 func (a *Agreement) Status() Status {
 	s := Status{
 		View: a.view, Wanted: !a.excluded && a.wanted(), Voted: a.vote.promised, Excluded: a.excluded, LeftOut: a.excluded && a.now-a.wokeAt > wakeTime, Told: a.resend == 0,
-		LostQuorum: a.loss.lostQuorum >= 0, Paused: a.loss.pauses(), Heard: a.joining.heard(2 * askAgain), FullAt: a.joining.fullAt,
+		LostQuorum: a.loss.lostQuorum >= 0, Paused: a.loss.pauses(), Heard: a.joining.heard(2), FullAt: a.joining.fullAt,
 		Outside: a.view.Epoch == 0 && a.joining.outside(), Unbegun: a.joining.hasSuccessor(), Alone: a.joins.waitedInVain(),
 		Abandoned: a.loss.lostQuorum >= 0 && a.leaving[a.self.ID] && a.AllLeave(),
 	}

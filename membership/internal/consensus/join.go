@@ -17,6 +17,7 @@ type joinQueue struct {
 	witnesses     int    // number of newcomers that are witnesses
 	successors    []Peer // cache of founderSuccessors; nil: not computed
 	party         int    // size of the largest party announced
+	crowd         int    // the most newcomers that have waited, or were announced; see crowd.go
 	joined        int    // tick at which the first waiting newcomer arrived
 	arrivals      int    // number of newcomers seen so far
 	latest        int    // tick of the latest arrival
@@ -55,7 +56,7 @@ type Start struct {
 // add records a newcomer's request. It reports whether the parent in the tree should be notified.
 func (c *joinQueue) add(p Peer, party int) (fresh bool) {
 	if len(c.newcomers) == 0 {
-		c.joined, c.party = c.now, 0
+		c.joined, c.party, c.crowd = c.now, 0, 0
 	}
 	n, known := c.newcomers[p.ID]
 	if !known {
@@ -73,6 +74,7 @@ func (c *joinQueue) add(p Peer, party int) (fresh bool) {
 	}
 	n.peer, n.heard = p, c.now
 	c.newcomers[p.ID], c.party = n, max(c.party, party)
+	c.countCrowd()
 	return n.told == 0 || n.heard-n.told >= retell
 }
 
@@ -90,8 +92,9 @@ func (c *joinQueue) remove(id string) {
 
 // tick forgets newcomers that do not ask any more.
 func (c *joinQueue) tick() {
+	patience := forget * slowdownFor(c.crowd)
 	for id, n := range c.newcomers {
-		if c.now-n.heard > forget {
+		if c.now-n.heard > patience {
 			c.remove(id)
 		}
 	}
@@ -203,20 +206,33 @@ type joining struct {
 	askedAt int // tick of the last request
 	tries   int // number of attempts
 	notedAt int // tick of the last acknowledgement by a member
+	crowd   int // number of newcomers that it named
 	fullAt  int // see Status.FullAt
 }
 
-// heard reports whether a member has acknowledged a request within the last ticks.
-func (n *joining) heard(ticks int) bool { return n.notedAt > 0 && n.now-n.notedAt < ticks }
+// interval returns the number of ticks between requests once a member has acknowledged one.
+func (n *joining) interval() int { return askAgain * n.slowdown() }
+
+// heard reports whether a member has acknowledged a request within the last intervals.
+func (n *joining) heard(intervals int) bool {
+	return n.notedAt > 0 && n.now-n.notedAt < intervals*n.interval()
+}
+
+// pause returns the number of ticks from one request to the next.
+func (n *joining) pause() int {
+	if n.notedAt > 0 {
+		return n.interval()
+	}
+	return min(repeat<<min(n.tries, 8), n.interval())
+}
+
+// rests reports whether this peer has nothing to do for a while.
+func (n *joining) rests() bool { return n.heard(1) || n.pause() > askAgain }
 
 // ask sends join requests, with exponential backoff: to the first contact, which is most likely a
 // member, and on retries also to a rotating few of the others.
 func (n *joining) ask() {
-	every := min(repeat<<min(n.tries, 8), askAgain)
-	if n.heard(2 * askAgain) {
-		every = askAgain
-	}
-	if len(n.contacts) == 0 || n.tries > 0 && n.now-n.askedAt < every {
+	if len(n.contacts) == 0 || n.tries > 0 && n.now-n.askedAt < n.pause() {
 		return
 	}
 	n.tries++
@@ -273,6 +289,9 @@ func (c *joinQueue) startsWith(id string) {
 // ack returns the acknowledgement of a join request. A waiting founder lists its successors in it.
 func (c *joinQueue) ack() Message {
 	m := Message{Kind: kindNoted}
+	if len(c.newcomers) > 0 {
+		m.Party = c.crowd
+	}
 	if !c.awaitsStart() {
 		return m
 	}
@@ -282,7 +301,7 @@ func (c *joinQueue) ack() Message {
 }
 
 // founderSuccessors returns the earliest newcomers that may replace the founder. It keeps the result,
-// because each of thousands of newcomers asks for it twice a second.
+// because each of thousands of newcomers asks for it again and again.
 func (c *joinQueue) founderSuccessors() []Peer {
 	if c.successors != nil {
 		return c.successors
@@ -320,8 +339,8 @@ func (n *joining) noted(m Message) {
 	passedOn := len(m.Newcomers) > 0 && m.Newcomers[0].ID != m.From
 	switch {
 	case !passedOn:
-		n.notedAt, n.fullAt = n.now, 0
-	case len(n.successors) > 0 || n.heard(2*askAgain):
+		n.notedAt, n.fullAt, n.crowd = n.now, 0, m.Party
+	case len(n.successors) > 0 || n.heard(2):
 		return
 	}
 	if len(m.Newcomers) == 0 {
@@ -347,8 +366,11 @@ func (n *joining) notifySuccessor(p Peer) Message {
 
 // suspects returns the peer to probe while the founder is silent: the founder, then its successor.
 func (n *joining) suspects() (all []Peer) {
-	if len(n.successors) == 0 || n.heard(2*askAgain) {
+	if len(n.successors) == 0 || n.heard(2) {
 		return nil
+	}
+	if n.slowdown() > 1 && n.now != n.askedAt {
+		return nil // in a crowd it probes only as often as it asks
 	}
 	if !n.gone[n.founder.ID] {
 		return []Peer{n.founder}

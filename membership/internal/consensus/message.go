@@ -30,7 +30,7 @@ type Message struct {
 	Newcomers []Peer   `json:"newcomers,omitempty"`
 	Leaving   []string `json:"leaving,omitempty"`
 	Limit     int      `json:"limit,omitempty"`    // of the sender's view, when it is full
-	Party     int      `json:"party,omitempty"`    // number of newcomers that join together
+	Party     int      `json:"party,omitempty"`    // number of newcomers that join together; in noted: that wait
 	Expect    int      `json:"expect,omitempty"`   // number of initial peers; in join: the sender is one of them
 	Held      bool     `json:"held,omitempty"`     // in join: let the sender in only if the group has not begun
 	Unwanted  bool     `json:"unwanted,omitempty"` // the sender wants a new view

@@ -177,6 +177,9 @@ func (p *pool) env(w *worker) []string {
 	if w.batch > 1 {
 		m.Party = w.batch
 	}
+	if w.conn != nil && w.conn.Capacity.Processors > 0 {
+		m.Crowding = p.workersOn(w.conn) / w.conn.Capacity.Processors
+	}
 	late := p.startupDelay(w.conn)
 	if late > time.Second && len(o.join) == 0 {
 		m.JoinWait = late // the founder is slowed down as much
@@ -222,14 +225,19 @@ func (p *pool) startupDelay(c *agent.Conn) time.Duration {
 	if c == nil {
 		return 0
 	}
-	workers := 0
+	late := proc.CrowdingOn(c.Capacity.Processors, p.workersOn(c))
+	return time.Duration(float64(late) * max(1, min(p.firstTook, slowest).Seconds()/proc.PerWorker.Seconds()))
+}
+
+// workersOn counts the workers of a host that run or are about to.
+func (p *pool) workersOn(c *agent.Conn) int {
+	n := 0
 	for _, w := range p.workers {
 		if w.conn == c && (w.state == running || w.state == waiting) {
-			workers++
+			n++
 		}
 	}
-	late := proc.CrowdingOn(c.Capacity.Processors, workers)
-	return time.Duration(float64(late) * max(1, min(p.firstTook, slowest).Seconds()/proc.PerWorker.Seconds()))
+	return n
 }
 
 // maxStartupDelay returns the greatest startupDelay of any host.
