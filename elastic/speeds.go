@@ -31,8 +31,9 @@ type speeds struct {
 	own       int64         // this peer's ns per shard, as all peers estimate it
 	last      []stats.Speed // by rank; nil if the last reports had none
 
-	account stats.Account // of the steps since the last compareAlone
-	alone   shares.Alone
+	account         stats.Account // of the steps since the last compareAlone
+	alone           shares.Alone
+	allKeepAccounts bool // the builds of all peers add their accounts to the reports
 }
 
 const speedTime = 400 * time.Millisecond // from one exchange of speeds to the next
@@ -41,6 +42,7 @@ func (s *speeds) attach(m *member) feature { s.m = m; return s }
 
 // fillStatus adds this peer's time per shard.
 func (s *speeds) fillStatus(gen *generation, st *status) {
+	st.Accounts = true
 	if s.m.sampler.State == nil {
 		return
 	}
@@ -53,6 +55,8 @@ func (s *speeds) fillStatus(gen *generation, st *status) {
 // readStatuses adopts the group's Config.Shares. Otherwise some samples would be in two parts, and others in
 // none.
 func (s *speeds) readStatuses(_ *generation, all []status, p plan) error {
+	s.allKeepAccounts = !slices.ContainsFunc(all, func(st status) bool { return !st.Accounts })
+
 	parts, theirs := &s.m.sampler.Parts, all[p.Source]
 	if theirs.Shares == parts.Spec {
 		return nil
@@ -101,9 +105,13 @@ func (s *speeds) fillReport(gen *generation, _ *report, words []uint64) []uint64
 	speed := s.m.monitor.Speed()
 	speed.Busy = s.m.cfg.load()*float64(ring.Processors()) > float64(2*len(all)+2) // other processes want the processors
 	all[gen.rank] = speed.Word()
+	words = append(words, all...)
 
-	account := s.account.Words(s.circumstances(gen))
-	return slices.Concat(words, all, account[:])
+	if s.allKeepAccounts {
+		account := s.account.Words(s.circumstances(gen))
+		words = append(words, account[:]...)
+	}
+	return words
 }
 
 // circumstances describes this peer's host and links.
@@ -160,15 +168,22 @@ func (s *speeds) readReports(_ context.Context, gen *generation, words []uint64)
 		s.last[r] = stats.ParseSpeed(w)
 		took[r] = s.last[r].Pass
 	}
+	words = words[n:]
+
+	var accounts stats.Extremes
+	if s.allKeepAccounts {
+		words = words[copy(accounts[:], words):]
+	}
+
 	if parts := &m.sampler.Parts; parts.Idle == nil {
 		parts.Observe(m.sampler.State, took, pace)
 		s.own = parts.ShardTimes()[gen.rank]
 		m.monitor.CompareSpeed(ids(gen.view), parts.ShardTimes(), s.last)
-		s.compareAlone(gen, stats.Extremes(words[n:]))
+		s.compareAlone(gen, accounts)
 	} else {
 		s.account = stats.Account{}
 	}
-	return words[n+stats.ExtremeWords:], nil
+	return words, nil
 }
 
 // compareAlone warns when the peers together are slower than the fastest of them alone.

@@ -155,6 +155,7 @@ type resumeInfo struct {
 
 	Told      []string `json:",omitempty"` // see startedWith
 	Processor string   `json:",omitempty"` // GOARCH, on which rounding depends
+	Accounts  bool     `json:",omitempty"` // its build can add a stats.Account to its speed; 01b817e cannot
 }
 
 // A seniority decides which peer is right when bits differ and there is no majority.

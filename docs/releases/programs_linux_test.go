@@ -3,6 +3,8 @@ package releases
 import (
 	"bufio"
 	"encoding/json"
+	"errors"
+	"io"
 	"math"
 	"os/exec"
 	"path/filepath"
@@ -132,7 +134,8 @@ func TestPassphrase(t *testing.T) {
 		ringrun := today(t, "cmd/ringrun")
 
 		run := owner.command(r.built(t, "cmd/ringrun"), "-secret-file secret -grace 1m", r.built(t, "cmd/mnist"), "-hidden 8 -epochs 100000")
-		addr := owner.startTraining(run)
+		addr, output := owner.startTraining(run)
+		go io.Copy(io.Discard, output)
 		if status := elsewhere.run(ringrun, "status -secret-file secret", addr); !strings.Contains(status, "p0-") {
 			t.Errorf("the status has no peer:\n%s", status)
 		}
@@ -143,10 +146,37 @@ func TestPassphrase(t *testing.T) {
 	})
 }
 
-// startTraining starts a launcher of mnist, and returns its address once it has made a step.
-func (u user) startTraining(run *exec.Cmd) (addr string) {
+// TestMixedBuilds checks that a peer of today's build trains together with one of 01b817e, which has the same
+// version of gossip. If that is no longer so, raise the version: then the newcomer is refused, and harms nobody.
+func TestMixedBuilds(t *testing.T) {
+	forEach(t, func(r release) bool { return r.commit == "01b817e" }, func(t *testing.T, r release) {
+		u := newUser(t)
+		ringrun := today(t, "cmd/ringrun")
+		const options, training = "-robust bound -grace 1m -silence 20s", "-hidden 8 -epochs 100000"
+
+		run := u.command(ringrun, options, r.built(t, "cmd/mnist"), training)
+		addr, output := u.startTraining(run)
+		newcomer := u.command(ringrun, options, "-join", addr, today(t, "cmd/mnist"), training)
+		if err := newcomer.Start(); err != nil {
+			t.Fatal(err)
+		}
+
+		for range 3 { // mnist prints a line each second, and the peers exchange their speeds more often
+			u.readUntil(output, "samples/s  2 peers")
+		}
+		go io.Copy(io.Discard, output)
+		u.run(ringrun, "stop", addr)
+		if err := errors.Join(run.Wait(), newcomer.Wait()); err != nil {
+			t.Errorf("the run that was stopped: %v", err)
+		}
+	})
+}
+
+// startTraining starts a launcher of mnist. Once that has made a step, it returns the address, and the further output,
+// which the caller must read.
+func (u user) startTraining(run *exec.Cmd) (addr string, output *bufio.Reader) {
 	u.Helper()
-	output, err := run.StdoutPipe()
+	pipe, err := run.StdoutPipe()
 	if err != nil {
 		u.Fatal(err)
 	}
@@ -155,16 +185,22 @@ func (u user) startTraining(run *exec.Cmd) (addr string) {
 		u.Fatal(err)
 	}
 
-	said := ""
-	lines := bufio.NewScanner(output)
-	for !strings.Contains(said, "loss") && lines.Scan() {
-		said += lines.Text() + "\n"
-	}
-	go func() {
-		for lines.Scan() { // the run must not block on a full pipe
+	output = bufio.NewReader(pipe)
+	said := u.readUntil(output, "loss")
+	return strings.Fields(u.after(said, "ringrun -join "))[0], output
+}
+
+// readUntil returns the lines of an output, up to the first that has a marker.
+func (u user) readUntil(output *bufio.Reader, marker string) (said string) {
+	u.Helper()
+	for !strings.Contains(said, marker) {
+		line, err := output.ReadString('\n')
+		said += line
+		if err != nil {
+			u.Fatalf("no %q in the output:\n%s", marker, said)
 		}
-	}()
-	return strings.Fields(u.after(said, "ringrun -join "))[0]
+	}
+	return said
 }
 
 // TestScripts checks that the PyTorch scripts of a release print the same under today's ringrun, and that it resumes
