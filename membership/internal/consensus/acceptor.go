@@ -288,8 +288,8 @@ func (a *Agreement) adopt(v View, b Ballot) {
 	a.loss.reset()
 	a.vote.reset()
 	a.proposer.reset()
+	a.latecomers.begin(a.joins.waitingCrowd())
 	a.joins.begin()
-	a.latecomers.begin()
 	a.fanout.forwarded = nil
 	a.dissemination.toldAt, a.dissemination.retold = 0, 0
 }

@@ -28,6 +28,14 @@ func (c *joinQueue) countCrowd() {
 	}
 }
 
+// waitingCrowd returns the size of the crowd, or 0 if no newcomer waits.
+func (c *joinQueue) waitingCrowd() int {
+	if len(c.newcomers) == 0 {
+		return 0
+	}
+	return c.crowd
+}
+
 // slowdown returns the factor for this newcomer's intervals.
 func (n *joining) slowdown() int {
 	if n.notedAt > 0 {
@@ -39,11 +47,8 @@ func (n *joining) slowdown() int {
 // Slowdown returns the factor by which the caller should stretch its own intervals and timeouts of admission:
 // for a member, those of dialing newcomers; for a newcomer, those of looking for members.
 func (a *Agreement) Slowdown() int {
-	switch {
-	case a.view.Epoch == 0:
+	if a.view.Epoch == 0 {
 		return a.joining.slowdown()
-	case len(a.joins.newcomers) == 0:
-		return 1
 	}
-	return slowdownFor(a.joins.crowd)
+	return slowdownFor(a.joins.waitingCrowd())
 }

@@ -288,10 +288,7 @@ func (c *joinQueue) startsWith(id string) {
 
 // ack returns the acknowledgement of a join request. A waiting founder lists its successors in it.
 func (c *joinQueue) ack() Message {
-	m := Message{Kind: kindNoted}
-	if len(c.newcomers) > 0 {
-		m.Party = c.crowd
-	}
+	m := Message{Kind: kindNoted, Party: c.waitingCrowd()}
 	if !c.awaitsStart() {
 		return m
 	}

@@ -15,10 +15,11 @@ import (
 // it on to the others.
 type latecomers struct {
 	*member
-	askedAt map[int]int // tick of the last request, by seat
-	since   int         // tick at which the pause began
-	counted int         // number of latecomers at that tick; at first, of members
-	pauses  int         // number of pauses that have ended with latecomers
+	askedAt  map[int]int // tick of the last request, by seat
+	interval int         // ticks between two requests of a latecomer; see crowd.go
+	since    int         // tick at which the pause began
+	counted  int         // number of latecomers at that tick; at first, of members
+	pauses   int         // number of pauses that have ended with latecomers
 }
 
 const (
@@ -27,9 +28,14 @@ const (
 	slowPauses     = 16 // pauses that the view may take to reach half of the members
 )
 
-// begin clears the state for a new view.
-func (l *latecomers) begin() {
-	*l = latecomers{member: l.member, since: l.now, counted: l.view.size()}
+// begin clears the state for a new view. Its newcomers were told that so many of them wait.
+func (l *latecomers) begin(crowd int) {
+	*l = latecomers{member: l.member, interval: askAgain * slowdownFor(crowd), since: l.now, counted: l.view.size()}
+}
+
+// pause returns the length of a pause in ticks. In a crowd it is long enough for nearly all latecomers to ask.
+func (l *latecomers) pause() int {
+	return max(l.view.size()/membersPerTick, l.interval-askAgain)
 }
 
 // add records the join request of a member.
@@ -43,12 +49,12 @@ func (l *latecomers) add(id string) {
 
 // serve sends the view to the latecomers, if there are any and the pause is over.
 func (l *latecomers) serve() {
-	if len(l.askedAt) == 0 || l.now-l.since <= l.view.size()/membersPerTick {
+	if len(l.askedAt) == 0 || l.now-l.since <= l.pause() {
 		return
 	}
 
 	// A newcomer that has stopped asking has received the view.
-	maps.DeleteFunc(l.askedAt, func(_, at int) bool { return l.now-at > askAgain })
+	maps.DeleteFunc(l.askedAt, func(_, at int) bool { return l.now-at > l.interval })
 	seats := slices.Sorted(maps.Keys(l.askedAt))
 	if len(seats) == 0 {
 		return

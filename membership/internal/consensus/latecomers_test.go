@@ -83,3 +83,29 @@ func TestLatecomersPassTheViewOn(t *testing.T) {
 		}
 	}
 }
+
+// TestLatecomersOfACrowd checks that latecomers that were told to ask rarely are all counted, and so cost one copy.
+func TestLatecomersOfACrowd(t *testing.T) {
+	const (
+		members  = 1000
+		asking   = members / 8
+		interval = askAgain * mostSlowdown
+	)
+	v := crowdedView(members)
+	a := New(Config{Self: v.Peers[0]})
+	a.joins.add(v.Peers[1], members)
+	a.adopt(v, Ballot{})
+
+	for range 2 * interval {
+		for i, p := range v.Peers[members-asking:] {
+			if a.now%interval == i*interval/asking {
+				a.Step(Message{Kind: KindJoin, From: p.ID, Addr: p.Addr, Newcomers: []Peer{p}})
+			}
+		}
+		a.Tick()
+	}
+
+	if out, _, _ := a.Ready(); len(out) != 1 {
+		t.Errorf("%d copies of the view, want 1", len(out))
+	}
+}
