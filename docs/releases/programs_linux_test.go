@@ -4,8 +4,10 @@ import (
 	"bufio"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"math"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -157,16 +159,22 @@ func TestMixedBuilds(t *testing.T) {
 		run := u.command(ringrun, options, r.built(t, "cmd/mnist"), training)
 		addr, output := u.startTraining(run)
 		newcomer := u.command(ringrun, options, "-join", addr, today(t, "cmd/mnist"), training)
-		if err := newcomer.Start(); err != nil {
-			t.Fatal(err)
-		}
+		joined := make(chan error, 1)
+		go func() {
+			said, err := newcomer.CombinedOutput()
+			if err != nil {
+				fmt.Fprintf(os.Stderr, "the newcomer: %v\n%s", err, said)
+				run.Process.Signal(os.Interrupt)
+			}
+			joined <- err
+		}()
 
 		for range 3 { // mnist prints a line each second, and the peers exchange their speeds more often
 			u.readUntil(output, "samples/s  2 peers")
 		}
 		go io.Copy(io.Discard, output)
 		u.run(ringrun, "stop", addr)
-		if err := errors.Join(run.Wait(), newcomer.Wait()); err != nil {
+		if err := errors.Join(run.Wait(), <-joined); err != nil {
 			t.Errorf("the run that was stopped: %v", err)
 		}
 	})
@@ -197,7 +205,7 @@ func (u user) readUntil(output *bufio.Reader, marker string) (said string) {
 		line, err := output.ReadString('\n')
 		said += line
 		if err != nil {
-			u.Fatalf("no %q in the output:\n%s", marker, said)
+			u.Fatalf("no %q in the output:\n%.5000s", marker, said)
 		}
 	}
 	return said
