@@ -89,6 +89,7 @@ func once(t *testing.T, name string, create func(path string) error) string {
 func runIn(dir string, args ...string) error {
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Dir = dir
+	cmd.Env = append(os.Environ(), "GOGC=400") // the compiler is faster with fewer garbage collections
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("%s: %w\n%s", strings.Join(args, " "), err, out)
 	}

@@ -225,13 +225,19 @@ func TestScripts(t *testing.T) {
 			u := newUser(t)
 			u.run("cp -rL", filepath.Join(r.source(t), "docs/examples/pytorch")+"/.", ".")
 
-			old := u.run(r.built(t, "cmd/ringrun"), r.steady(), "-checkpoint saved -checkpoint-every 20 -checkpoint-keep 1000", python, script)
-			u.keepFirstCheckpoint("saved")
-			resumed := u.run(today(t, "cmd/ringrun"), r.steady(), "-checkpoint saved", python, script)
+			u.write("seeded.py", "import runpy, torch\ntorch.manual_seed(1)\nrunpy.run_path('"+script+"', run_name='__main__')\n")
 
-			want := lastLine(old, "[0] epoch")
-			if got := lastLine(resumed, "[0] epoch"); got != want || want == "" || !strings.Contains(resumed, "goes on from step") {
-				t.Errorf("%s: the release ends with %q; resumed today it says:\n%s", script, want, resumed)
+			oldRingrun := r.built(t, "cmd/ringrun")
+			u.run(oldRingrun, r.steady(), "-checkpoint saved -checkpoint-every 20 -checkpoint-keep 1000", python, "seeded.py")
+			u.keepFirstCheckpoint("saved")
+			u.run("cp -r saved copy")
+
+			// A resumed script draws other numbers for dropout, so both are resumed.
+			old := u.run(oldRingrun, r.steady(), "-checkpoint copy", python, "seeded.py")
+			resumed := u.run(today(t, "cmd/ringrun"), r.steady(), "-checkpoint saved", python, "seeded.py")
+			want := lastLoss(old)
+			if got := lastLoss(resumed); got != want || want == "" || !strings.Contains(resumed, "goes on from step") {
+				t.Errorf("%s: the release ends with %q; today it says:\n%s", script, want, resumed)
 			}
 		}
 	})
@@ -258,9 +264,10 @@ func (u user) keepFirstCheckpoint(dir string) {
 	u.run(append([]string{"rm"}, all[1:]...)...)
 }
 
-func lastLine(output, prefix string) (last string) {
+// lastLoss returns the last line in which worker 0 reports its loss.
+func lastLoss(output string) (last string) {
 	for line := range strings.Lines(output) {
-		if strings.HasPrefix(line, prefix) {
+		if strings.HasPrefix(line, "[0] ") && strings.Contains(line, ": loss") {
 			last = line
 		}
 	}
