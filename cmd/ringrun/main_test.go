@@ -265,8 +265,17 @@ func TestPlanFromARun(t *testing.T) {
 	l := s.ringrun("-n", "2", "-transport", "tcp", trainerProg(t), "-pause", "20ms")
 	l.pid(1)
 	addr := l.until(1, `-join (\S+) `)[0][1]
-	s.ringrun("plan", "-from", addr, "-n", "4").ends(0, `^4 peers, 1 on each host; .*codec raw; `+atLeast20ms+` of computation in a step; links of `,
+	defer func() {
+		l.signal(syscall.SIGTERM)
+		<-l.done
+	}()
+
+	plan := s.ringrun("plan", "-from", addr, "-n", "4")
+	if strings.Contains(plan.wait(), "too busy to measure it") { // the other tests have taken the processors
+		plan.ends(2, `^ringrun: -bandwidth: `)
+		s.ringrun("plan", "-from", addr, "-n", "4", "-bandwidth", "1Gbit").ends(0, `^the run of 2 peers takes `+atLeast20ms)
+		return
+	}
+	plan.ends(0, `^4 peers, 1 on each host; .*codec raw; `+atLeast20ms+` of computation in a step; links of `,
 		`^the run of 2 peers takes `+atLeast20ms+` a step \(\d+ steps seen\); the model says `)
-	l.signal(syscall.SIGTERM)
-	<-l.done
 }
