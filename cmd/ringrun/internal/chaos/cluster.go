@@ -117,6 +117,7 @@ func (cl *cluster) Starts(s *agent.Start) error {
 	}
 	command := h.Command(append([]string{s.Path}, s.Args...)...)
 	s.Bind, s.Path, s.Args = h.Addr.String(), command[0], command[1:]
+	s.Follows = false // the agent is outside the namespace, and would think that the host has lost this address
 	return nil
 }
 
