@@ -85,6 +85,7 @@ const (
 	goneAfter      = 3                      // failed searches in a row after which the group counts as ended
 	askFew         = 4                      // number of contacts that the first search asks
 	recheckAfter   = 2 * time.Second        // time without an answer after which this peer rechecks that it is reachable
+	latestRecheck  = 10 * time.Second       // the same in a crowd, at most: it must come well before JoinTimeout
 )
 
 // newcomer is the state of this peer until it is in a view. It checks whether a member is left who
@@ -128,7 +129,7 @@ func (l *loop) awaitAdmission() {
 		l.publish(consensus.View{}, fmt.Errorf("membership: %s was not let in within %v by %v%s", l.cfg.ID, l.cfg.JoinTimeout, contacts, why))
 		return
 	}
-	recheck := l.inCrowd(recheckAfter)
+	recheck := min(l.inCrowd(recheckAfter), latestRecheck)
 	if !s.Heard && time.Since(e.began) > recheck && time.Since(e.rechecked) > recheck {
 		e.rechecked = time.Now()
 		few := contacts[:min(askFew, len(contacts))]

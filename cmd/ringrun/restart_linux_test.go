@@ -64,7 +64,8 @@ func TestStatusOfAFailure(t *testing.T) {
 				writeFile(t, brake, "", 0o600)
 			}
 
-			l := s.ringrun("-n", "2", "-restart", tt.restart, trainerProg(t), "-steps", "40", "-exit", "p1-", "-exit-at", tt.step, "-brake", brake)
+			l := s.ringrun("-n", "2", "-restart", tt.restart, trainerProg(t), "-steps", "40", "-exit", "p1-", "-exit-at", tt.step,
+				"-brake", brake, "-all-done", filepath.Join(s.dir, "all-done"))
 			if awaitsReplacement {
 				l.until(1, `\(p2 (is joining|joined)\)$`)
 				if err := os.Remove(brake); err != nil {

@@ -1,5 +1,5 @@
 // Package labtest runs a test on a simulated host, so that it can listen on all addresses without being reachable
-// from the real network.
+// from the real network. It serves ringrun's own tests.
 package labtest
 
 import (

@@ -41,6 +41,7 @@ var (
 
 var (
 	exitAt  = flag.Uint64("exit-at", 5, "see -exit; the number of -steps: after the last step")
+	allDone = flag.String("all-done", "", "the others create this `FILE` after their last step; the worker of -exit waits for it there")
 	weights = flag.Int("weights", 0, "the state has `N` random bytes more")
 )
 
@@ -144,8 +145,31 @@ func train(ctx context.Context, g *elastic.Group) error {
 			fmt.Println("step", g.Steps())
 		}
 	}
+
+	if err := awaitLastStep(ctx); err != nil {
+		return err
+	}
 	exitIfDue(g.Steps())
 	return nil
+}
+
+// awaitLastStep lets the worker of -exit wait until another has committed the last step too. If it died sooner, the
+// other might have to repeat that step.
+func awaitLastStep(ctx context.Context) error {
+	if *allDone == "" {
+		return nil
+	}
+	if !strings.HasPrefix(os.Getenv("RINGRUN_ID"), *exit) {
+		return os.WriteFile(*allDone, nil, 0o600)
+	}
+
+	for ctx.Err() == nil {
+		if _, err := os.Stat(*allDone); err == nil {
+			return nil
+		}
+		time.Sleep(20 * time.Millisecond)
+	}
+	return ctx.Err()
 }
 
 // exitIfDue ends the worker of -exit when the run has made the steps of -exit-at.
