@@ -99,11 +99,16 @@ func (x *analysis) stall(e blackbox.Event, id string) {
 	_, what, _ := strings.Cut(e.Text, id+" (")
 	what, _, _ = strings.Cut(what, ")")
 	f := Fault{What: Stuck, Time: e.Time, Step: e.Step + 1, Phase: what, Text: "kept the others waiting: " + what}
-	if g := who.box.Gauge; g.Turn > 0 && g.Step == e.Step && g.Since < e.Time {
+
+	// The gauge has the peer's last phase, which may have begun between its answer and the event.
+	g := who.box.Gauge
+	silent := strings.HasPrefix(what, "does not answer")
+	samePhase := silent || strings.HasPrefix(what, g.Phase)
+	if g.Turn > 0 && g.Step == e.Step && g.Since < e.Time && samePhase {
 		f.Time = g.Since
 		f.Text = fmt.Sprintf("kept the others waiting: %s since %s, for %v", g.Phase, at(g.Since), event.Short(time.Duration(who.seen()-g.Since)))
 	}
-	if x.steps() > e.Step || strings.HasPrefix(what, "does not answer") {
+	if x.steps() > e.Step || silent {
 		f.What = ShortStall
 	}
 	x.add(who, f)
