@@ -28,10 +28,11 @@ import (
 
 // A common is the answer to GET /common: what a newcomer must have in common with a peer of the group.
 type common struct {
-	ID    string
-	Steps uint64
-	Call  int      // see CurrentCall
-	Alike []string // as in Status
+	ID      string
+	Steps   uint64
+	Call    int      // see CurrentCall
+	Alike   []string // as in Status
+	Prelude bool     `json:",omitempty"` // the peer has not begun to train
 	mustMatch
 }
 
@@ -56,7 +57,12 @@ func askToJoin(ctx context.Context, m *member) error {
 	if m.askedToJoin {
 		return nil
 	}
-	if theirs := askCommon(ctx, m); theirs != nil {
+	switch theirs := askCommon(ctx, m); {
+	case theirs == nil:
+	case m.prelude.active && !theirs.Prelude:
+		m.prelude.missed = true
+		return errBegun
+	case m.prelude.active == theirs.Prelude:
 		if err := theirs.differs(m); err != nil {
 			return incompatible{err}
 		}
@@ -303,6 +309,10 @@ func settleMismatch(all []status, rank int, own *atomic.Pointer[error]) error {
 	ownerStopped := !ownerGoesOn && slices.ContainsFunc(all, func(s status) bool { return !s.guest })
 	switch {
 	case stopped == len(all), stopped == saving && calls: // or some have begun the next call of Shards, and the rest will follow
+		return nil
+	case slices.ContainsFunc(all, func(s status) bool { return s.Summing }): // the others attend that sum
+		return nil
+	case stopped == 0 && all[rank].Guided: // the programs find out in the step how they differ
 		return nil
 	case ownerStopped && !all[rank].Stopped:
 		return incompatible{errors.New("elastic: the owner's loop has ended, and that of this guest has not: start it with the owner's options")}

@@ -43,6 +43,7 @@ type Record struct {
 	Samples *Samples          `json:"samples,omitempty"` // of a view, if the program calls Shards
 	Peers   []string          `json:"peers,omitempty"`   // of a view, in rank order
 	Took    []Share           `json:"took,omitempty"`
+	Asked   int               `json:"asked,omitempty"`  // of a script, which may leave batches out: the new positions that it wanted in this step
 	Shares  []int             `json:"shares,omitempty"` // the weights by which a step was divided, by rank; none: even
 	Sums    map[string]string `json:"sums,omitempty"`
 	Version string            `json:"version,omitempty"` // of a view: the ringrun version of the writing peer
@@ -104,7 +105,7 @@ func (a *auditing) afterCatchUp(gen *generation) {
 
 // afterApply records a step.
 func (a *auditing) afterApply(gen *generation, e *event.Event, _ int) error {
-	r := Record{Kind: "step", Step: e.Steps, Walk: e.Walk, Shares: e.Shares}
+	r := Record{Kind: "step", Step: e.Steps, Walk: e.Walk, Asked: e.Asked, Shares: e.Shares}
 	for rank, p := range gen.view.Peers {
 		s := Share{Peer: p.ID}
 		if rank < len(e.Hands) {
@@ -387,19 +388,23 @@ func (a *auditChecker) walks(order []uint64) {
 	walk := a.steps[order[0]].Walk
 	whole := order[0] == 1 // the first walk is recorded from its beginning
 	var took []stepRange
+	asked := 0
 	for _, n := range order {
 		r := a.steps[n]
 		if r.Walk != walk {
 			if r.Walk < walk {
 				a.problem("step %d goes back to walk %d, after walk %d", n, r.Walk, walk)
 			}
-			if missing, first := a.covered(walk, took); missing > 0 && whole {
+			missing, first := a.covered(walk, took)
+			if missing -= a.unasked(asked); missing > 0 && whole {
 				a.problem("walk %d: %d positions were not consumed, the first is %d", walk, missing, first)
 			} else if whole {
 				a.Walks++
 			}
 			walk, whole, took = r.Walk, true, took[:0]
+			asked = 0
 		}
+		asked += r.Asked
 		for _, s := range r.Took {
 			for _, span := range s.Positions {
 				if in, ok := a.within(n, span); ok {
@@ -411,6 +416,14 @@ func (a *auditChecker) walks(order []uint64) {
 	if missing, _ := a.covered(walk, took); missing == 0 && whole {
 		a.Walks++
 	}
+}
+
+// unasked returns how many positions of a walk the program has left out on purpose.
+func (a *auditChecker) unasked(asked int) int {
+	if asked == 0 {
+		return 0
+	}
+	return a.samples.Count - asked
 }
 
 // A stepRange is a range of positions, both ends included, that a step consumed.

@@ -38,6 +38,8 @@ func (g *Group) Shards(ctx context.Context, s Samples) iter.Seq2[Shard, error] {
 		if nothing || err != nil {
 			return
 		}
+		g.inShards = true
+		defer func() { g.inShards = false }()
 		for {
 			shard, more, err := g.nextPass(ctx)
 			if errors.Is(err, ErrDrained) || errors.Is(err, ErrOver) {
@@ -71,6 +73,7 @@ func (g *Group) Commit(ctx context.Context, reduce func(c *allreduce.Comm, w Wei
 			return false, err
 		}
 	}
+	g.endPrelude()
 	next := &g.sampler.Next
 	if g.sampler.State == nil {
 		next.Taken = true
@@ -357,13 +360,15 @@ func (g *Group) beginShards(s Samples) (nothing bool, err error) {
 	if sm.State == nil && g.sharedAs != "" {
 		return false, errors.New("elastic: Shards after a Commit without it: a loop takes all of its samples from Shards, or none")
 	}
+	g.endPrelude()
 	if err := sm.Begin(sampler.Samples(s)); err != nil || sm.Calls == 1 {
 		return false, err
 	}
-	if sm.Calls <= sm.Call || g.ending.Left() {
+	if (sm.Calls <= sm.Call && !g.overtaken) || g.ending.Left() {
 		return g.ending.Left() || g.ending.Over(), nil
 	}
-	sm.Call = sm.Calls
+	g.overtaken = false
+	sm.Call = max(sm.Call, sm.Calls)
 	publishCall(&g.member)
 	was := g.ending.Over()
 	g.ending.Again()

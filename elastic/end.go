@@ -87,7 +87,7 @@ func (m *member) finish(ctx context.Context) error {
 		if errors.Is(err, errFinal) {
 			return nil
 		}
-		if errors.Is(err, errAlone) {
+		if errors.Is(err, errAlone) || errors.Is(err, errBegun) {
 			m.ending.Leave(ending.Alone)
 			m.drain()
 			m.node().Retire() // the others continue while this peer writes its last checkpoint
@@ -100,6 +100,18 @@ func (m *member) finish(ctx context.Context) error {
 			return err
 		}
 	}
+}
+
+// withdraw makes this peer leave at once, as a drained one. It is for a peer that is between two steps for long.
+func (m *member) withdraw() {
+	if m.ending.Left() {
+		return
+	}
+	if m.ending.Phase() == ending.Complete {
+		m.ending.Again()
+	}
+	m.ending.Leave(ending.Drained)
+	m.drain()
 }
 
 // reportIdle reports that there was nothing to do, if the run resumed from a checkpoint of its last step.
@@ -332,11 +344,11 @@ func (m *member) leave() {
 }
 
 // writesFinalCheckpoint reports whether this peer writes a checkpoint of the last committed step: when Run
-// succeeds, or was cancelled outside apply. A drained peer whose ring broke writes one even if it is not its
+// succeeds, or was cancelled or has failed with an intact state. A drained peer whose ring broke writes one even if it is not its
 // host's writer, since the peers that were to continue may be dead.
 func writesFinalCheckpoint(m *member, err error) bool {
 	cancelled := errors.Is(err, context.Canceled) || errors.Is(err, ErrGrace)
-	whole := err == nil || errors.Is(err, ErrDrained) || cancelled && !m.replica.applying
+	whole := err == nil || errors.Is(err, ErrDrained) || (cancelled || m.replica.intact) && !m.replica.applying
 	gen := m.current()
 	return whole && gen != nil && (gen.writesCheckpoints || m.ending.Phase() == ending.Drained && !gen.retired.Load())
 }

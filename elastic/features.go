@@ -24,6 +24,9 @@ type sideFeatures struct {
 	checksums checksums      // checksums.go: peers compare hashes of gradients and state
 	reserve   reserve        // reserve.go: some peers idle where a host has too few processors
 	passes    passes         // passes.go: collectives inside a pass
+	guiding   guiding        // guide.go: steps whose batches the program chooses
+	annexing  annexing       // annex.go: a part of the state that may differ between peers
+	summing   summing        // sum.go: evaluation over the ring
 
 	subgroups subgroups
 	bounds    boundTables
@@ -43,6 +46,9 @@ func (m *member) switchOn() {
 		m.audit.attach(m),
 		m.checksums.attach(m),
 		m.reserve.attach(m),
+		m.guiding.attach(m),
+		m.annexing.attach(m),
+		m.summing.attach(m),
 		m.passes.attach(m),
 	}
 }
@@ -53,7 +59,9 @@ type feature interface {
 	// When the peers make their states equal (member.share).
 	fillStatus(gen *generation, s *status)                                            // adds what the other peers must know
 	readStatuses(gen *generation, all []status, p plan) error                         // sees all statuses, before the state is transferred
+	afterTransfer(ctx context.Context, gen *generation, all []status, p plan) error   // all peers have the state
 	afterShare(ctx context.Context, gen *generation, all []status, loaded bool) error // loaded: this peer got the state of another
+	attend(ctx context.Context, gen *generation, all []status) error                  // joins what other peers are doing, also in the prelude
 	afterCatchUp(gen *generation)                                                     // a skipped peer gets the state, without a share
 
 	// In a step (commit.go).
@@ -83,24 +91,26 @@ type feature interface {
 // noHooks is a feature that does nothing.
 type noHooks struct{}
 
-func (noHooks) fillStatus(*generation, *status)                               {}
-func (noHooks) readStatuses(*generation, []status, plan) error                { return nil }
-func (noHooks) afterShare(context.Context, *generation, []status, bool) error { return nil }
-func (noHooks) afterCatchUp(*generation)                                      {}
-func (noHooks) beforePass(*generation)                                        {}
-func (noHooks) mayStartEarly(*generation) bool                                { return true }
-func (noHooks) afterPasses(context.Context) error                             { return nil }
-func (noHooks) checkProgram() error                                           { return nil }
-func (noHooks) beforeReduce(context.Context, *generation) (bool, error)       { return true, nil }
-func (noHooks) afterReduce(time.Time)                                         {}
-func (noHooks) afterApply(*generation, *event.Event, int) error               { return nil }
-func (noHooks) afterStep(context.Context, *generation) error                  { return nil }
-func (noHooks) fillReport(_ *generation, _ *report, words []uint64) []uint64  { return words }
-func (noHooks) afterCompare(*generation, report, reports)                     {}
-func (noHooks) fillCheckpoint(*checkpoint.Header)                             {}
-func (noHooks) readCheckpoint(checkpoint.Header)                              {}
-func (noHooks) fillLastReport(*report) error                                  { return nil }
-func (noHooks) close(bool)                                                    {}
+func (noHooks) fillStatus(*generation, *status)                                  {}
+func (noHooks) readStatuses(*generation, []status, plan) error                   { return nil }
+func (noHooks) afterShare(context.Context, *generation, []status, bool) error    { return nil }
+func (noHooks) afterTransfer(context.Context, *generation, []status, plan) error { return nil }
+func (noHooks) attend(context.Context, *generation, []status) error              { return nil }
+func (noHooks) afterCatchUp(*generation)                                         {}
+func (noHooks) beforePass(*generation)                                           {}
+func (noHooks) mayStartEarly(*generation) bool                                   { return true }
+func (noHooks) afterPasses(context.Context) error                                { return nil }
+func (noHooks) checkProgram() error                                              { return nil }
+func (noHooks) beforeReduce(context.Context, *generation) (bool, error)          { return true, nil }
+func (noHooks) afterReduce(time.Time)                                            {}
+func (noHooks) afterApply(*generation, *event.Event, int) error                  { return nil }
+func (noHooks) afterStep(context.Context, *generation) error                     { return nil }
+func (noHooks) fillReport(_ *generation, _ *report, words []uint64) []uint64     { return words }
+func (noHooks) afterCompare(*generation, report, reports)                        {}
+func (noHooks) fillCheckpoint(*checkpoint.Header)                                {}
+func (noHooks) readCheckpoint(checkpoint.Header)                                 {}
+func (noHooks) fillLastReport(*report) error                                     { return nil }
+func (noHooks) close(bool)                                                       {}
 func (noHooks) readReports(_ context.Context, _ *generation, words []uint64) ([]uint64, error) {
 	return words, nil
 }
@@ -159,6 +169,6 @@ func (s *subgroups) open(ctx context.Context, gen *generation, ranks []int) (c *
 // that only it has, such as residuals or local steps, or where the program needs all peers in each pass.
 func (m *member) canSkip(gen *generation) bool {
 	s := &m.sampler
-	return !m.subgroups.failed && !s.Rule.Restart && s.State != nil && s.Parts.FollowSpeed() && !s.Flush.Carries &&
+	return !m.subgroups.failed && !s.Rule.Restart && !s.Rule.Guided && s.State != nil && s.Parts.FollowSpeed() && !s.Flush.Carries &&
 		s.State.RoundLength() <= 1 && m.replica.choice.Exact() && !gen.links.Limits().SlowToOpen && len(gen.view.Peers) > 1
 }

@@ -146,7 +146,7 @@ type inspector struct {
 
 // guestRequests are those that a guest may make of the peers of others: to see the state of the run, to join it, and to
 // leave a copy of its black box.
-var guestRequests = []string{"GET /status", "GET /glance", "GET /last", "GET /metrics", "GET /trace", "GET /clock", "GET /common", "POST /blackbox"}
+var guestRequests = []string{"GET /status", "GET /glance", "GET /last", "GET /metrics", "GET /trace", "GET /clock", "GET /common", "GET /preview", "POST /blackbox"}
 
 func newInspector(w *monitor) *inspector {
 	in := &inspector{monitor: w, mux: http.NewServeMux(), began: time.Now()}
@@ -181,6 +181,7 @@ func newInspector(w *monitor) *inspector {
 	in.mux.HandleFunc("POST /over", in.joined(in.over))
 	in.mux.HandleFunc("POST /expect", in.joined(in.expect))
 	in.mux.HandleFunc("GET /common", in.joined(serveCommon))
+	in.mux.HandleFunc("GET /preview", in.joined(servePreview))
 	in.mux.HandleFunc("GET /clock", func(to http.ResponseWriter, _ *http.Request) {
 		fmt.Fprint(to, w.Trace.Stamp(time.Now())) // in nanoseconds since 1970: by the clock of spans
 	})

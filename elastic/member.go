@@ -30,6 +30,7 @@ type member struct {
 	sampler sampler.Sampler // which samples the steps have
 	replica replica         // the training state, equal on all peers
 	ending  ending.State    // how far the run is from its end
+	prelude prelude         // the use of the ring before training
 	disk    disk            // checkpoints
 	mover   transfer.Mover  // sends and receives the state
 
@@ -45,6 +46,8 @@ type member struct {
 	meanBound   *Bound          // of Mean, likewise
 	meanRows    flatRows
 	askedToJoin bool // see askToJoin
+	inShards    bool // the program is in a loop over Shards
+	overtaken   bool // since this peer's last call of Shards has ended, the group has begun the next
 }
 
 // sync returns a generation whose peers all have the same state. It shares the
@@ -56,6 +59,8 @@ func (m *member) sync(ctx context.Context) (*generation, error) {
 		return nil, ErrOver
 	case m.ending.Left():
 		return nil, ErrDrained
+	case m.prelude.missed:
+		return nil, errBegun
 	}
 	if err := m.restore(); err != nil {
 		return nil, err
@@ -93,6 +98,7 @@ func (m *member) sync(ctx context.Context) (*generation, error) {
 			m.session.RetireIfMoved(gen.view)
 			m.monitor.Trace.Step(false)
 			return gen, nil
+		case errors.Is(err, errNotBegun):
 		case !retryable(ctx, err):
 			return nil, err
 		}
@@ -103,13 +109,19 @@ func (m *member) sync(ctx context.Context) (*generation, error) {
 // that take a fixed number of steps. Otherwise the first Commit does this, and a peer that receives the State
 // there loses its first gradient.
 func (g *Group) Sync(ctx context.Context) error {
+	g.endPrelude()
 	_, err := g.sync(ctx)
 	return err
 }
 
-// restore loads a checkpoint, once, if this peer is one of the initial peers of the group.
+// mayRestore reports whether this peer is one of the initial peers of the group, and has yet to look for a checkpoint.
+func (m *member) mayRestore() bool {
+	return !m.disk.restored && m.disk.Dir != "" && (m.cfg.Membership.Found || m.cfg.Size != 1)
+}
+
+// restore loads a checkpoint, once.
 func (m *member) restore() error {
-	if m.disk.restored || m.disk.Dir == "" || !m.cfg.Membership.Found && m.cfg.Size == 1 {
+	if !m.mayRestore() || m.prelude.active {
 		return nil
 	}
 	defer m.setPhase(m.setPhase(Computing)) // so that waiting peers report this one as the cause
@@ -236,7 +248,9 @@ func (m *member) share(ctx context.Context, gen *generation) error {
 	if m.sampler.Rule.Restart {
 		m.sampler.Next = sampler.Step{} // the collectives of the step ran on the previous ring
 	}
-	m.disk.lock(ctx, &m.replica, m.cfg.Membership.Run+" ("+gen.founder()+")", m.cfg.lockTimeout)
+	if !m.prelude.active {
+		m.disk.lock(ctx, &m.replica, m.cfg.Membership.Run+" ("+gen.founder()+")", m.cfg.lockTimeout)
+	}
 	if err := m.reportChange(); err != nil {
 		return err
 	}
@@ -248,7 +262,14 @@ func (m *member) share(ctx context.Context, gen *generation) error {
 	defer m.monitor.Inside("agree on the state", from)
 	all, err := exchangeStatuses(ctx, gen.comm, ids(gen.view), mine)
 	waited = time.Since(from)
+	if m.prelude.metAs != "" && mismatched(ctx, gen, err) {
+		return gen.abort("a peer is still using the ring before training")
+	}
 	if err != nil {
+		return err
+	}
+	if err := m.checkPrelude(all); err != nil {
+		m.mismatch.Store(nil)
 		return err
 	}
 	p, err := m.makePlan(all, gen)
@@ -261,6 +282,17 @@ func (m *member) share(ctx context.Context, gen *generation) error {
 	}
 	if p.anyNeeds() {
 		if err := m.transfer(ctx, gen, p); err != nil {
+			return err
+		}
+	}
+	if m.prelude.active {
+		return m.met(ctx, gen, all)
+	}
+	if p.Needs[gen.rank] {
+		m.sampler.Next.Taken = false // its gradient is of another state, even if the ring breaks before Reassign
+	}
+	for _, f := range m.features {
+		if err := f.afterTransfer(ctx, gen, all, p); err != nil {
 			return err
 		}
 	}
@@ -279,6 +311,16 @@ func (m *member) share(ctx context.Context, gen *generation) error {
 	}
 	gen.log("shared", zap.Uint64("epoch", gen.view.Epoch), zap.Uint64("steps", m.sampler.Steps),
 		zap.Bool("moved", p.anyNeeds()), zap.Duration("took", time.Since(began)))
+	return m.attend(ctx, gen, all)
+}
+
+// attend lets the features join what other peers are doing.
+func (m *member) attend(ctx context.Context, gen *generation, all []status) error {
+	for _, f := range m.features {
+		if err := f.attend(ctx, gen, all); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 
@@ -288,7 +330,7 @@ func (m *member) status(gen *generation) (status, error) {
 	s := status{
 		ID:          id,
 		Steps:       l.Steps,
-		HasState:    m.sharedAs == id || gen.view.Group == id || gen.founding,
+		HasState:    m.sharedAs == id || m.prelude.metAs == id || gen.view.Group == id || gen.founding,
 		HasGradient: l.Next.Taken,
 		Positions:   l.Next.Mine,
 		Stopped:     m.ending.Phase() == ending.Stopped || m.ending.Phase() == ending.Complete,
@@ -298,7 +340,7 @@ func (m *member) status(gen *generation) (status, error) {
 		mustMatch:   matchOf(m),
 		resumeInfo: resumeInfo{
 			Begun: d.begun, Named: d.named, Taken: d.taken, Refused: d.refused, Kept: d.describe(gen.view, gen.rank),
-			Told: d.Told, Processor: runtime.GOARCH,
+			Told: d.Told, Processor: runtime.GOARCH, Prelude: m.prelude.active,
 		},
 	}
 	if why := m.mismatch.Load(); why != nil {
@@ -336,7 +378,7 @@ func (m *member) makePlan(all []status, gen *generation) (p plan, err error) {
 	}
 	p, err = decide(ofLatestTraining(all))
 	for _, f := range m.features {
-		if err == nil {
+		if err == nil && !m.prelude.active {
 			err = f.readStatuses(gen, all, p)
 		}
 	}

@@ -282,7 +282,7 @@ func (m *member) setPhase(p Phase) Phase { return Phase(m.monitor.Enter(stats.Ph
 func (m *member) emitStep(gen *generation, epoch int, done sampler.Step) (*event.Event, error) {
 	l := &m.sampler
 	e := event.Event{Kind: event.Step, Epoch: gen.view.Epoch, Steps: l.Steps, Commit: event.Commit{
-		Walk: epoch, Taken: done.All, Hands: done.Parts,
+		Walk: epoch, Taken: done.All, Hands: done.Parts, Asked: done.Guided.Size,
 		Passes: done.Weights.Mine, Part: done.Weights.Mine / done.Weights.Total, Gain: max(l.Parts.Gain, 1),
 	}}
 	d := &assignment{view: gen.view, late: l.Absent()}

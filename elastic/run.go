@@ -46,6 +46,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"net/http"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -193,6 +194,8 @@ type Group struct {
 	mean      any    // the buffer of Mean
 	spoiled   int    // steps whose gradients were not finite
 	described string // see DescribeData
+
+	preview atomic.Pointer[http.HandlerFunc] // see OfferPreview
 }
 
 func newGroup(cfg Config, w *monitor, s *session.Session, arena *shm.Arena, choice *compress.Choice) *Group {

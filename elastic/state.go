@@ -42,6 +42,18 @@ type Resumer interface {
 	Resume(r io.Reader, digest []byte) (changed string, err error)
 }
 
+// An Annexed state has a part that may differ between peers, such as the variables of a script. That annex is not
+// compared. Checkpoints and newcomers get the annex of one peer, after the State.
+type Annexed interface {
+	State
+
+	// SaveAnnex returns the annex that belongs to what Save writes now.
+	SaveAnnex() ([]byte, error)
+
+	// LoadAnnex loads it. The annex is empty if a checkpoint has none.
+	LoadAnnex(annex []byte) error
+}
+
 // A replica is the state that all peers hold alike: the progress of the sampler, and the program's State.
 type replica struct {
 	sampler *sampler.Sampler
@@ -53,6 +65,7 @@ type replica struct {
 	sum   uint64      // hash of the state, kept only with Config.ReportSteps
 
 	applying bool             // a step is being applied, or that has failed: the state is not consistent
+	intact   bool             // the program has failed, and vouches for the state
 	choice   *compress.Choice // the choice of codec; may be nil
 }
 
@@ -103,10 +116,11 @@ func (r *replica) compare(all []status) error {
 //	+----------------+----------------------------+-------------+
 //
 // The spaces align the State to alignBytes, so that its unchanged parts fall into the same pieces after every
-// step, and need not be transferred again (see package transfer).
+// step, and need not be transferred again (see package transfer). In a checkpoint an annex may come before the State.
 type progress struct {
 	Steps  uint64
 	Ledger *sampler.State
+	Annex  int64 `json:",omitempty"` // its length in bytes; see Annexed
 }
 
 const (
@@ -114,15 +128,30 @@ const (
 	maxProgress = 64 << 20 // a Ledger is a few numbers and the positions that were left over
 )
 
-func (r *replica) save(w io.Writer) error {
-	b, err := json.Marshal(progress{r.sampler.Steps, r.sampler.State})
+func (r *replica) save(w io.Writer) error { return r.saveWith(w, nil) }
+
+// saveCheckpoint is save with the annex, if the state has one.
+func (r *replica) saveCheckpoint(w io.Writer) error {
+	state, annexed := r.state.(Annexed)
+	if !annexed {
+		return r.save(w)
+	}
+	annex, err := state.SaveAnnex()
+	if err != nil {
+		return err
+	}
+	return r.saveWith(w, annex)
+}
+
+func (r *replica) saveWith(w io.Writer, annex []byte) error {
+	b, err := json.Marshal(progress{r.sampler.Steps, r.sampler.State, int64(len(annex))})
 	if err != nil {
 		return err
 	}
 	for (4+len(b))%alignBytes != 0 {
 		b = append(b, ' ')
 	}
-	if _, err := w.Write(append(binary.LittleEndian.AppendUint32(nil, uint32(len(b))), b...)); err != nil {
+	if _, err := w.Write(slices.Concat(binary.LittleEndian.AppendUint32(nil, uint32(len(b))), b, annex)); err != nil {
 		return err
 	}
 	if r.state != nil {
@@ -161,7 +190,7 @@ func (r *replica) load(from io.Reader) error {
 
 // resume loads a checkpoint. It keeps this run's Samples, whose shard size and end may have changed.
 func (r *replica) resume(digest []byte, from io.Reader) error {
-	p, err := readProgress(from)
+	p, annex, err := readCheckpointHead(from)
 	if err != nil {
 		return err
 	}
@@ -176,6 +205,9 @@ func (r *replica) resume(digest []byte, from io.Reader) error {
 		changed, err = s.Resume(from, digest)
 	default:
 		err = s.Load(from)
+	}
+	if s, annexed := r.state.(Annexed); annexed && err == nil {
+		err = s.LoadAnnex(annex)
 	}
 	if err != nil {
 		return fmt.Errorf("%w: load state: %w", ErrCheckpoint, err)
@@ -196,6 +228,15 @@ func (r *replica) fits() func(digest []byte) error {
 		return s.Resumable
 	}
 	return r.model.fits()
+}
+
+// readCheckpointHead reads what comes before the State in a checkpoint.
+func readCheckpointHead(r io.Reader) (p progress, annex []byte, err error) {
+	if p, err = readProgress(r); err != nil {
+		return progress{}, nil, err
+	}
+	annex, err = io.ReadAll(io.LimitReader(r, p.Annex))
+	return p, annex, err
 }
 
 // readProgress reads up to where the State begins.
@@ -443,7 +484,7 @@ func (d *disk) save(m *member) error {
 	for _, f := range m.features {
 		f.fillCheckpoint(&h)
 	}
-	return d.Begin(h, m.replica.save)
+	return d.Begin(h, m.replica.saveCheckpoint)
 }
 
 // close waits for the last write and releases the folder. If well is set, it first writes a final checkpoint.

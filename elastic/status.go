@@ -52,7 +52,7 @@ type status struct {
 }
 
 // compareProgress returns a positive number if the program of s is further than that of t, and a negative one if
-// it is behind. After the same steps, a program that has returned from a call of Shards is further: it may have
+// it is behind. After the same steps, a program that has returned from a call of Shards or Sum is further: it may have
 // changed the state there, as the others will or would have.
 func (s *status) compareProgress(t *status) int {
 	saving := func(s *status) int {
@@ -61,7 +61,7 @@ func (s *status) compareProgress(t *status) int {
 		}
 		return 0
 	}
-	return cmp.Or(cmp.Compare(s.Steps, t.Steps), cmp.Compare(s.Call, t.Call), saving(s)-saving(t))
+	return cmp.Or(cmp.Compare(s.Steps, t.Steps), cmp.Compare(s.Call, t.Call), cmp.Compare(s.Summed, t.Summed), saving(s)-saving(t))
 }
 
 // exchangeStatuses all-gathers the statuses: first the headers, then one copy of each section that not all
@@ -142,7 +142,7 @@ type mustMatch struct {
 	Sparse  string `json:",omitempty"` // Config.Sparse
 }
 
-// resumeInfo is what a peer was started with, and what it found on disk.
+// resumeInfo is what a peer was started with, what it found on disk, and where its program is.
 type resumeInfo struct {
 	Begun   string         `json:",omitempty"` // checkpoint.Lineage.Begun
 	Named   string         `json:",omitempty"` // checkpoint.Lineage.Name
@@ -156,6 +156,13 @@ type resumeInfo struct {
 	Told      []string `json:",omitempty"` // see startedWith
 	Processor string   `json:",omitempty"` // GOARCH, on which rounding depends
 	Accounts  bool     `json:",omitempty"` // its build can add a stats.Account to its speed; 01b817e cannot
+	HasSum    bool     `json:",omitempty"` // its build has Group.Sum
+
+	Prelude    bool `json:",omitempty"` // it has not begun to train; see prelude
+	Guided     bool `json:",omitempty"` // its program uses a Guide
+	StaleAnnex bool `json:",omitempty"` // it lacks the annex of its state; see Annexed
+	Summing    bool `json:",omitempty"` // it is in Group.Sum
+	Summed     int  `json:",omitempty"` // calls of Group.Sum that have returned since its last step
 }
 
 // A seniority decides which peer is right when bits differ and there is no majority.

@@ -62,6 +62,7 @@ type Commit struct {
 	Taken []int  `json:"taken,omitempty"` // positions of the samples used
 
 	Hands  [][]int `json:"-"` // Taken, by rank
+	Asked  int     `json:"-"` // see elastic.Record
 	Shares []int   `json:"-"` // planned shares of the samples, by rank; nil: even
 	Passes float64 `json:"-"` // of this peer
 	Part   float64 `json:"-"` // this peer's fraction of the samples

@@ -27,6 +27,8 @@ type Program struct {
 	FitsData func(digest []byte) error
 	// Resume loads a saved state, or fails and changes nothing.
 	Resume func(digest []byte, saved io.Reader) error
+
+	anySamples bool // Count and Seed are not known yet
 }
 
 // Restore loads the most advanced checkpoint that the program can use, and returns its header and path. If a
@@ -62,6 +64,24 @@ func (k *Writer) Restore(p Program) (h Header, path, refused string, err error) 
 		refused = bad[0].String()
 	}
 	return Header{}, "", refused, nil
+}
+
+// Peek calls p.Resume for the checkpoint that Restore would load if the samples were the same, and reports whether
+// there is one. It leaves all errors to Restore.
+func (k *Writer) Peek(p Program) bool {
+	all, err := list(k.Dir)
+	if err != nil || k.Anew {
+		return false
+	}
+
+	p.anySamples = true
+	mine, _ := p.choose(all)
+	for _, s := range mine {
+		if _, err := p.restore(s.path); err == nil {
+			return true
+		}
+	}
+	return false
 }
 
 // Headers returns the readable headers of the checkpoints in a folder, by path. Of trainings that were started with
@@ -127,7 +147,7 @@ func (p Program) checkHeader(path string) (Header, error) {
 		}
 	}
 	switch {
-	case h.Count != p.Count || h.Seed != p.Seed:
+	case !p.anySamples && (h.Count != p.Count || h.Seed != p.Seed):
 		hint := ""
 		if len(h.Data) == 0 && len(p.Data) > 0 { // files of the first releases have no digest of the data
 			hint = " (if an earlier release wrote it, and the samples are a table, try -table-rules 1)"

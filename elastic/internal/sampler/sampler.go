@@ -9,6 +9,7 @@
 //	sampler.go  the step in progress: the part of each peer, and the passes of this one
 //	parts.go    how large each part is
 //	order.go    the random order of an epoch
+//	guided.go   steps whose batches the program chooses
 package sampler
 
 import (
@@ -44,6 +45,8 @@ type Rule struct {
 	Restart     bool // all peers restart an interrupted step
 	Local       bool // the program can take local steps
 	Probe       bool // split the single pass of the first steps in two; see elastic.CutPasses
+	Guided      bool // the program chooses the batch of each step; see guided.go
+	Positions   bool // the program gets positions, and maps them to samples itself
 	LocalSteps  int  // length of the next rounds, as the peers agreed; 0: unchanged
 }
 
@@ -77,6 +80,7 @@ type Step struct {
 	Mine     []int     // this peer's part
 	All      []int     // all parts, one after the other
 	Weights  Weights
+	Guided   Batch // with Rule.Guided
 
 	passes []pass // in which this peer computes its part
 	made   int    // how many of them have begun
@@ -120,7 +124,9 @@ func (s *Sampler) Begin(what Samples) error {
 
 // Done reports whether the group has committed all steps of its current call of Shards. It is always false
 // in a loop without Shards.
-func (s *Sampler) Done() bool { return s.State != nil && s.State.done(s.Steps, s.Call) }
+func (s *Sampler) Done() bool {
+	return s.State != nil && !s.Rule.Guided && s.State.done(s.Steps, s.Call)
+}
 
 // Take begins this peer's part of the next step.
 func (s *Sampler) Take(rank, peers int) {
@@ -253,6 +259,10 @@ func (s *Sampler) Pass() Shard {
 	if most > shard {
 		out.Rows = min(most, max(n.rows, p.hi-p.lo, 1)) // a graph has at least one row
 	}
+	if s.Rule.Positions {
+		out.Samples = slices.Clone(n.Mine[p.lo:p.hi])
+		return out
+	}
 	o := newOrder(s.State.Samples.Count, s.State.Samples.Seed, s.State.Epoch)
 	for _, at := range n.Mine[p.lo:p.hi] {
 		out.Samples = append(out.Samples, o.at(at))
@@ -327,6 +337,9 @@ func (s *Sampler) Weights(peers int) (w Weights, ok bool) {
 
 // Whole reports whether the next step is whole; see Flush. All peers get the same answer.
 func (s *Sampler) Whole() bool {
+	if s.Rule.Guided {
+		return s.Flush.Carries && (s.Flush.Next == s.Steps+1 || s.Next.Weights.Whole)
+	}
 	return s.Flush.Carries && (s.Flush.Next == s.Steps+1 || s.State != nil && s.State.last(len(s.Next.All), s.Call))
 }
 
@@ -379,6 +392,10 @@ func (s *Sampler) Reassign(all []Peer, rank int, again bool) {
 		s.Parts.refresh(all, s.State)
 	} else {
 		s.Parts.begin(all, s.State)
+	}
+	if s.Rule.Guided {
+		s.Next.Taken = all[rank].HasGradient
+		return
 	}
 	batch := s.State.batch()
 	if s.State.RoundLength() > 1 && anyGradient(all) {
@@ -445,7 +462,10 @@ func (s *Sampler) Commit() (done Step, walk, own int) {
 	s.Flush.Asked = s.Flush.Asked && !s.Flush.Done
 	s.Steps++
 	own = 1
-	if st := s.State; st != nil {
+	if st := s.State; s.Rule.Guided {
+		walk = st.follow(s.Next.Guided)
+		st.Shares = s.Parts.Uneven()
+	} else if st != nil {
 		steps, _ := st.count(len(s.Next.All))
 		walk, own = st.Epoch, int(steps)
 		st.commit(s.Next.All)

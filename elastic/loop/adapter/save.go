@@ -106,16 +106,31 @@ func (a *Adapter) Load(r io.Reader) error {
 		if err := take(); err != nil { // first, because it may reject the state
 			return err
 		}
-		weights, err := a.weights(len(values))
-		for i, w := range weights {
-			w.CopyFrom(values[i])
-		}
-		return err
+		return a.setParams(values)
 	}
 	if l != nil {
 		return l.load(r, set)
 	}
 	return set()
+}
+
+// LoadParams is Load for the parameters alone. It does not verify the checksum, which comes after the optimizer's state.
+func (a *Adapter) LoadParams(r io.Reader) error {
+	d := state.NewDecoder(r, a.Who, a.Bad)
+	d.Begin(stateMagic, stateVersion, "")
+	values := a.readParams(d)
+	if err := d.Err(); err != nil {
+		return err
+	}
+	return a.setParams(values)
+}
+
+func (a *Adapter) setParams(values []array.Array) error {
+	weights, err := a.weights(len(values))
+	for i, w := range weights {
+		w.CopyFrom(values[i])
+	}
+	return err
 }
 
 func (a *Adapter) readParams(d *state.Decoder) []array.Array {

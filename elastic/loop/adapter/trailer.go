@@ -11,7 +11,7 @@ import (
 // A trailer is the small float64 vector that the reducer all-reduces last in every step, after the
 // gradients of tensors. Its layout is
 //
-//	gradients of scalars | averages (Mean) | hyperparameters (Tuned) | redo flag
+//	gradients of scalars | averages (Mean) | hyperparameters (Tuned) | votes (Voter) | redo flag
 //
 // Scalars travel here because they have no slot in a gradient buffer. A peer sets the redo flag if its
 // gradients changed after they were sent; all peers then reduce all gradients again.
@@ -19,6 +19,7 @@ type trailer struct {
 	scalars []int // indices of the scalar parameters
 	metrics []*Mean
 	tuning  tuning
+	votes   int       // their number
 	values  []float64 // the vector
 }
 
@@ -76,11 +77,17 @@ func (t *trailer) clear() {
 
 // pack fills the vector with this peer's contribution to the sum.
 func (t *trailer) pack(gs *gradients, w elastic.Weights, redo bool) {
-	if n := len(t.scalars) + len(t.metrics) + t.tuning.read(gs.framework) + 1; n != len(t.values) {
+	var votes []float64
+	if v, ok := gs.framework.(Voter); ok {
+		votes = v.Votes()
+	}
+	t.votes = len(votes)
+	if n := len(t.scalars) + len(t.metrics) + t.tuning.read(gs.framework) + t.votes + 1; n != len(t.values) {
 		t.values = make([]float64, n)
 	}
 	clear(t.values)
 	t.tuning.put(t.shared())
+	copy(t.ballots(), votes)
 	if w.Mine > 0 {
 		for i, p := range t.scalars {
 			t.values[i] = gs.scaled.of(gs.sumOf(&gs.each[p]).At(0)) / w.Total
@@ -107,8 +114,11 @@ func (t *trailer) means() []float64 { return t.values[len(t.scalars):][:len(t.me
 
 // shared returns the part of the vector that holds the hyperparameters.
 func (t *trailer) shared() []float64 {
-	return t.values[len(t.scalars)+len(t.metrics) : len(t.values)-1]
+	return t.values[len(t.scalars)+len(t.metrics) : len(t.values)-1-t.votes]
 }
+
+// ballots returns the part of the vector that holds the votes.
+func (t *trailer) ballots() []float64 { return t.values[len(t.values)-1-t.votes:][:t.votes] }
 
 // redo reports, after the all-reduce, whether any peer has set the flag.
 func (t *trailer) redo() bool { return t.values[len(t.values)-1] > 0 }
@@ -123,6 +133,9 @@ func (t *trailer) deliver(gs *gradients) {
 		m.now = m.last
 	}
 	t.tuning.use(gs.framework, t.shared())
+	if v, ok := gs.framework.(Voter); ok {
+		v.Counted(t.ballots())
+	}
 }
 
 // deliverOwn hands the program the means over the passes of this peer, for a local step. total is
@@ -134,6 +147,14 @@ func (t *trailer) deliverOwn(gs *gradients, total float64) {
 	for _, m := range t.metrics {
 		m.now = m.sum / total
 	}
+}
+
+// A Voter is a framework that adds up numbers of its own in each step, without weights and without a further all-reduce.
+type Voter interface {
+	// Votes returns this peer's terms. All peers have equally many.
+	Votes() []float64
+	// Counted receives the sums, before the update. It must not keep the slice.
+	Counted(sums []float64)
 }
 
 // A Tuned framework has hyperparameters that the program may set before each step, such as the

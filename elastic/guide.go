@@ -1,0 +1,199 @@
+package elastic
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/elastic/event"
+	"github.com/ringrun/ringrun/elastic/internal/sampler"
+)
+
+// A Guide is for adapters of programs whose loops ringrun does not control, as those of PyTorch scripts. Such a program
+// chooses the batch of each step itself, and can repeat a step that has lost a peer. So its batches are those of one
+// process, whichever peers come and go. No peer is ever left out of a step for being slow.
+//
+//	Meet ─▶ Enter ─▶ Begin ─▶ Claim ─▶ Group.Commit, with Record in its apply function
+//	                   ▲                    │
+//	                   └───── Abandon, if apply has failed on purpose
+//
+// Its methods must be called from the training goroutine.
+type Guide struct{ g *Group }
+
+// GuideOf returns the Guide of a group.
+func GuideOf(g *Group) Guide { return Guide{g} }
+
+// guiding is the state of this feature (see features.go).
+type guiding struct {
+	noHooks
+	m *member
+
+	// interrupted is set if a peer had a gradient when the generation began. That peer is past the collectives that
+	// come before Commit, so no peer may run these until the step has ended.
+	interrupted bool
+
+	// ended is set from EndEpoch until the next step.
+	ended bool
+}
+
+func (d *guiding) attach(m *member) feature {
+	d.m = m
+	return d
+}
+
+func (d *guiding) fillStatus(_ *generation, s *status) { s.Guided = d.m.sampler.Rule.Guided }
+
+func (d *guiding) afterShare(_ context.Context, _ *generation, all []status, _ bool) error {
+	d.interrupted = slices.ContainsFunc(all, func(s status) bool { return s.HasGradient && s.Steps == d.m.sampler.Steps })
+	return nil
+}
+
+// Meet waits for the initial peers, and gives all the State of one, before the program has named its samples. It
+// returns false on a newcomer, which stays outside of the group.
+func (d Guide) Meet(ctx context.Context) (met bool, err error) {
+	d.g.prelude.active = true
+	if d.g.current() == nil && d.g.node().Outside(ctx) {
+		return false, nil
+	}
+
+	_, err = d.g.sync(ctx)
+	if errors.Is(err, errBegun) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// Enter names the samples, resumes from a checkpoint, and gives all peers the same State. A newcomer is admitted here.
+//
+// With local steps the program then takes its samples from Group.Shards, which yields their positions in the order of
+// the epoch. It does not call Begin, Claim, Record or Abandon.
+func (d Guide) Enter(ctx context.Context, s Samples) error {
+	g := d.g
+	if _, err := g.beginShards(s); err != nil {
+		return err
+	}
+	g.sampler.Calls = 0
+	g.sampler.Rule.Positions = true
+	g.sampler.Rule.Guided = g.sampler.State.Samples.Local == 0
+
+	defer g.setPhase(g.setPhase(Waiting))
+	_, err := g.sync(ctx)
+	return err
+}
+
+// Progress returns the epoch that the run is in, the first position in it that no step has reached, and the earlier
+// positions that no step has consumed.
+func (d Guide) Progress() (epoch, cursor int, left []int) {
+	st := d.g.sampler.State
+	return st.Epoch, st.Cursor, st.Back
+}
+
+// Begin waits until all peers have the same State, and returns this peer's rank, and the weights by which the ranks
+// divide the next batch. shares is nil if other peers have divided that batch in an earlier view.
+func (d Guide) Begin(ctx context.Context) (rank int, shares []int, err error) {
+	g := d.g
+	g.setPhase(Waiting)
+	defer g.setPhase(Computing)
+
+	gen, err := g.sync(ctx)
+	if err != nil || g.guiding.interrupted {
+		return 0, nil, err
+	}
+	return gen.rank, g.sampler.Shares(len(gen.view.Peers)), nil
+}
+
+// Comm returns the communicator for collectives between Begin and Claim, or nil if this step can have none.
+func (d Guide) Comm() *allreduce.Comm {
+	gen := d.g.current()
+	if gen == nil || !gen.shared || gen.comm.Err() != nil || d.g.guiding.interrupted {
+		return nil
+	}
+	return gen.comm
+}
+
+// Claim sets this peer's weight in the step. All peers pass the same w.Total and w.Whole.
+func (d Guide) Claim(w Weights) {
+	g := d.g
+	if g.guiding.ended {
+		g.guiding.ended = false
+		g.emit(event.Event{Kind: event.Again, Steps: g.sampler.Steps})
+	}
+	g.sampler.Claim(sampler.Weights(w))
+}
+
+// A GuidedBatch describes what a step of a Guide has consumed.
+type GuidedBatch struct {
+	// Foreign is set if the batch is not of the samples that were given to Enter.
+	Foreign bool
+	// The program has asked for Size positions of this Epoch, from First on.
+	Epoch, First, Size int
+	// Parts has the positions that each rank has contributed.
+	Parts [][]int
+}
+
+// Record notes the batch of the step that is being applied.
+func (d Guide) Record(b GuidedBatch) {
+	d.g.guiding.interrupted = false
+	d.g.sampler.Record(sampler.Batch(b))
+}
+
+// Abandon forgets a step that the program has not applied, or has undone.
+func (d Guide) Abandon() {
+	d.g.guiding.interrupted = false
+	d.g.replica.applying = false
+	d.g.sampler.Next = sampler.Step{}
+}
+
+// EndEpoch checks that the peers have equal states; if not, the next Begin deals with that. All peers call it directly
+// after the last Commit of an epoch.
+func (d Guide) EndEpoch(ctx context.Context) error {
+	g := d.g
+	g.guiding.ended = true
+	g.emit(event.Event{Kind: event.Complete, Steps: g.sampler.Steps})
+
+	comm := d.Comm()
+	if comm == nil || comm.Size() == 1 {
+		return nil
+	}
+
+	gen := g.current()
+	mine := g.newReport(gen)
+	for _, f := range g.features {
+		if err := f.fillLastReport(&mine); err != nil {
+			return err
+		}
+	}
+
+	defer g.setPhase(g.setPhase(Waiting))
+	all := mine.summary()
+	err := comm.AllReduce(ctx, allreduce.Of(all), allreduce.Max)
+	if err != nil && comm.Err() != nil && ctx.Err() == nil { // the next generation compares the states anyway
+		return nil
+	}
+	if err == nil && all.differ() {
+		gen.shared = false
+	}
+	return err
+}
+
+// Draining returns a channel that is closed when this peer is asked to leave. Any goroutine may call it.
+func (d Guide) Draining() <-chan struct{} { return d.g.drained.Done() }
+
+// Withdraw makes this peer leave between two steps, without waiting for the next one.
+func (d Guide) Withdraw() { d.g.withdraw() }
+
+// Failure returns the error with which the training function is to end. If intact is set, the State is that of the
+// last committed step, and goes into a last checkpoint. If final is set, the worker is not replaced.
+func (d Guide) Failure(err error, intact, final bool) error {
+	d.g.replica.intact = intact
+	if final {
+		return incompatible{err}
+	}
+	return err
+}
+
+// Shuffled returns the samples at the positions from lo up to hi in the order of an epoch.
+func (Guide) Shuffled(s Samples, epoch, lo, hi int) []int {
+	return sampler.Shuffled(s.Count, s.Seed, epoch, lo, hi)
+}

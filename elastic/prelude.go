@@ -1,0 +1,60 @@
+package elastic
+
+import (
+	"context"
+	"errors"
+	"slices"
+)
+
+// A prelude is the use of the ring before training, as for a first evaluation. The program has not named its samples
+// yet, so no checkpoint can be chosen. The peers only compare their models and make their states equal. When training
+// begins, they share the state again, as if they had not met.
+type prelude struct {
+	// active is set from the first use of the ring until training begins.
+	active bool
+	// metAs is the ID under which this peer has had the state of the others in the prelude.
+	metAs string
+	// missed is set once this peer knows that the others have begun to train.
+	missed bool
+}
+
+var (
+	// errBegun reports to a peer in its prelude that the others have begun to train.
+	errBegun = errors.New("elastic: the other peers have begun to train")
+	// errNotBegun reports to these others that they must wait for that peer.
+	errNotBegun = errors.New("elastic: a peer has not begun to train")
+)
+
+// endPrelude is called when the program begins to train.
+func (m *member) endPrelude() {
+	if !m.prelude.active {
+		return
+	}
+
+	m.prelude.active = false
+	m.prelude.missed = false
+	if gen := m.current(); gen != nil {
+		gen.shared = false
+	}
+}
+
+// checkPrelude returns an error if some peers are in their prelude, and others are not.
+func (m *member) checkPrelude(all []status) error {
+	switch {
+	case !slices.ContainsFunc(all, func(s status) bool { return s.Prelude != m.prelude.active }):
+		return nil
+	case m.prelude.active:
+		m.prelude.missed = true
+		return errBegun
+	}
+	return errNotBegun
+}
+
+// met ends member.share in the prelude.
+func (m *member) met(ctx context.Context, gen *generation, all []status) error {
+	mine := all[gen.rank]
+	m.prelude.metAs = mine.ID
+	m.common.Store(&common{ID: mine.ID, Alike: m.cfg.alikeEnv(), Prelude: true, mustMatch: mine.mustMatch})
+	m.excluded.Store(false)
+	return m.attend(ctx, gen, all)
+}
