@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -164,7 +165,7 @@ func (s settings) printLoss(m *model, known *text, path string, chars []byte, ou
 	if len(chars) <= s.shape.context {
 		return fmt.Errorf("%s has %d characters, and the model predicts one from the %d before it", path, len(chars), s.shape.context)
 	}
-	bits, err := m.bits(known.encode(chars))
+	bits, err := m.bits(context.Background(), nil, known.encode(chars))
 	if err == nil && example.Finite(bits) == nil {
 		err = example.ErrNotFinite
 	}

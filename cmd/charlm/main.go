@@ -55,14 +55,14 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return err
 	}
 	var result *trained
+	var sum summary
 	err = elastic.Run(ctx, cfg, func(ctx context.Context, g *elastic.Group) (err error) {
-		result, err = train(ctx, g, s, data, stdout)
+		if result, err = train(ctx, g, s, data, stdout); err != nil {
+			return err
+		}
+		sum, err = result.evaluate(ctx, s, data, stdout)
 		return err
 	})
-	if err != nil {
-		return err
-	}
-	sum, err := result.evaluate(s, data, stdout)
 	if err != nil {
 		return err
 	}

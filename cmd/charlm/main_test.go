@@ -107,7 +107,7 @@ func TestNumberOfPeersDoesNotMatter(t *testing.T) {
 	for _, size := range []int{1, 3} {
 		var hash string
 		for i, r := range runPeers(t, size, s, data) {
-			sum, err := r.evaluate(s, data, io.Discard)
+			sum, err := r.evaluate(t.Context(), s, data, io.Discard)
 			if err != nil {
 				t.Fatal(err)
 			}

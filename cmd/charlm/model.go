@@ -1,11 +1,13 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"math"
 	"math/rand/v2"
 
 	"github.com/ringrun/ringrun/cmd/internal/example"
+	"github.com/ringrun/ringrun/elastic"
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 )
@@ -88,29 +90,25 @@ func (m *model) clone(rows int) (*model, error) {
 	return c, nil
 }
 
-// bits returns how many bits per character the model needs for a text.
-func (m *model) bits(symbols []byte) (float64, error) {
+// bits returns how many bits per character the model needs for a text. The peers of g, if it is not nil, divide the work.
+func (m *model) bits(ctx context.Context, g *elastic.Group, symbols []byte) (float64, error) {
 	const rows = 256
 	m, err := m.clone(rows)
 	if err != nil {
 		return 0, err
 	}
 	defer m.VM.Close()
-	nats, count := 0.0, len(symbols)-m.shape.context
-	numbers := make([]int, 0, rows)
-	for n := range count {
-		if numbers = append(numbers, n); len(numbers) < rows && n < count-1 {
-			continue
-		}
+
+	windows := elastic.Samples{Count: len(symbols) - m.shape.context, Batch: rows}
+	nats, err := example.MeanScore(ctx, g, windows, func(numbers []int) (float64, error) {
+		defer m.VM.Reset()
 		m.shape.fill(symbols, m.xs, m.ys, numbers)
 		if err := m.VM.RunAll(); err != nil {
 			return 0, err
 		}
-		nats += float64(m.Loss.Data().(float32)) * rows
-		m.VM.Reset()
-		numbers = numbers[:0]
-	}
-	return nats / float64(count) / math.Ln2, nil
+		return float64(m.Loss.Data().(float32)) * rows, nil
+	})
+	return nats / math.Ln2, err
 }
 
 // generate samples n symbols from the model. The prompt is the first context symbols of

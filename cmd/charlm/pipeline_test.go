@@ -28,7 +28,7 @@ func staged(t *testing.T, stages int) (settings, *text) {
 
 func summaryOf(t *testing.T, r *trained, s settings, data *text) summary {
 	t.Helper()
-	sum, err := r.evaluate(s, data, io.Discard)
+	sum, err := r.evaluate(t.Context(), s, data, io.Discard)
 	if err != nil {
 		t.Fatal(err)
 	}

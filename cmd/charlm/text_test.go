@@ -187,7 +187,7 @@ func TestBits(t *testing.T) {
 		clear(p.Value().Data().([]float32))
 	}
 	for _, n := range []int{10, 256 + 3, 700} {
-		if got, err := m.bits(make([]byte, n)); err != nil || math.Abs(got-4) > 1e-5 {
+		if got, err := m.bits(t.Context(), nil, make([]byte, n)); err != nil || math.Abs(got-4) > 1e-5 {
 			t.Errorf("%d symbols: %v bits, %v; want 4", n, got, err)
 		}
 	}

@@ -124,8 +124,8 @@ type trained struct {
 }
 
 // evaluate tests the model, and returns the summary. With -sample the peer of rank 0 prints some text.
-func (t *trained) evaluate(s settings, data *text, out io.Writer) (summary, error) {
-	bits, err := t.model.bits(data.test)
+func (t *trained) evaluate(ctx context.Context, s settings, data *text, out io.Writer) (summary, error) {
+	bits, err := t.model.bits(ctx, t.Group, data.test)
 	if err != nil {
 		return summary{}, err
 	}

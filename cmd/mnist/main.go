@@ -61,17 +61,17 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return err
 	}
 	var result *trained
+	var sum summary
 	err = elastic.Run(ctx, cfg, func(ctx context.Context, g *elastic.Group) (err error) {
 		if cfg.Size < manyPeers {
 			data.drawAll() // or the first steps would take longer
 		}
-		result, err = train(ctx, g, s, data, stdout)
+		if result, err = train(ctx, g, s, data, stdout); err != nil {
+			return err
+		}
+		sum, err = result.evaluate(ctx, s, test)
 		return err
 	})
-	if err != nil {
-		return err
-	}
-	sum, err := result.evaluate(s, test)
 	if err != nil {
 		return err
 	}

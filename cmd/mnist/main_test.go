@@ -133,7 +133,7 @@ func numberOfPeersDoesNotMatter(t *testing.T, s settings) {
 		sums := make([]summary, size)
 		for i, r := range results {
 			var err error
-			if sums[i], err = r.evaluate(s, test); err != nil {
+			if sums[i], err = r.evaluate(t.Context(), s, test); err != nil {
 				t.Fatal(err)
 			}
 			if sums[i].Params != sums[0].Params || sums[i].Accuracy != sums[0].Accuracy || sums[i].Samples != sums[0].Samples || sums[i].Size != size {

@@ -2,7 +2,7 @@ package main
 
 import (
 	"cmp"
-	"errors"
+	"context"
 	"fmt"
 	"math"
 	"math/rand/v2"
@@ -12,6 +12,7 @@ import (
 	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/cmd/internal/example"
+	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
 )
 
@@ -102,19 +103,24 @@ func (m *model) convolution(x *gorgonia.Node, name string, filters int) (*gorgon
 }
 
 // accuracy returns the share of the samples that a model with these parameters
-// gets right.
-func accuracy(params gorgonia.Nodes, sh shape, s *samples) (float64, error) {
+// gets right. The peers of g, if it is not nil, divide the work.
+func accuracy(ctx context.Context, g *elastic.Group, params gorgonia.Nodes, sh shape, s *samples) (float64, error) {
 	m, err := newModel(min(s.count(), evaluatedRows), sh, 0, false)
 	if err != nil {
 		return 0, err
 	}
 	m.StartWith(params)
 	defer m.VM.Close()
-	right, err := m.countRight(s)
-	if errors.Is(err, example.ErrNotFinite) { // a run that has diverged still has its summary
-		err = nil
-	}
-	return float64(right) / float64(s.count()), err
+
+	return example.MeanScore(ctx, g, elastic.Samples{Count: s.count(), Batch: m.Rows}, func(numbers []int) (float64, error) {
+		right := 0.0
+		err := m.classifyBatch(s, numbers, func(i int, logp []float32) {
+			if best(logp) == int(s.labels[i]) {
+				right++
+			}
+		})
+		return right, err
+	})
 }
 
 // evaluatedRows is the batch size for testing and predicting.
@@ -141,17 +147,24 @@ func best(logp []float32) int { return slices.Index(logp, slices.Max(logp)) }
 // classify calls f for each sample, with the log-probability of each digit.
 func (m *model) classify(s *samples, f func(i int, logp []float32)) error {
 	for lo := 0; lo < s.count(); lo += m.Rows {
-		numbers := sequence(lo, min(lo+m.Rows, s.count()))
-		s.fill(m.xs, m.ys, numbers)
-		if err := m.VM.RunAll(); err != nil {
+		if err := m.classifyBatch(s, sequence(lo, min(lo+m.Rows, s.count())), f); err != nil {
 			return err
 		}
-		logp := m.LogP.Data().([]float32)
-		for row, i := range numbers {
-			f(i, logp[row*classes:][:classes])
-		}
-		m.VM.Reset()
 	}
+	return nil
+}
+
+// classifyBatch is classify for at most m.Rows samples.
+func (m *model) classifyBatch(s *samples, numbers []int, f func(i int, logp []float32)) error {
+	s.fill(m.xs, m.ys, numbers)
+	if err := m.VM.RunAll(); err != nil {
+		return err
+	}
+	logp := m.LogP.Data().([]float32)
+	for row, i := range numbers {
+		f(i, logp[row*classes:][:classes])
+	}
+	m.VM.Reset()
 	return nil
 }
 

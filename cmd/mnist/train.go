@@ -161,9 +161,9 @@ func (s summary) String() string {
 	return fmt.Sprintf("%.4g %% of the test digits right", 100*s.Accuracy)
 }
 
-// evaluate tests the model, and returns the summary.
-func (t *trained) evaluate(s settings, test *samples) (summary, error) {
-	right, err := accuracy(t.model.Params, s.shape, test)
+// evaluate tests the model together with the other peers, and returns the summary.
+func (t *trained) evaluate(ctx context.Context, s settings, test *samples) (summary, error) {
+	right, err := accuracy(ctx, t.Group, t.model.Params, s.shape, test)
 	return summary{
 		Position: t.Position, Samples: t.Samples, Loss: example.Finite(t.loss), Accuracy: right, SamplesPerSecond: t.PerSecond,
 		Params: t.Bridge.ParamsHash(), Seconds: t.Seconds, Retries: t.Retries, Drained: t.Drained,
