@@ -203,7 +203,7 @@ const manualTail = `
 **NO_COLOR**
 : no colours on a terminal
 
-Workers have RANK, WORLD\_SIZE and LOCAL\_RANK, and what begins with RINGRUN\_ for the library.
+Workers have RANK, WORLD\_SIZE and the other variables of torchrun, and what begins with RINGRUN\_ for the library.
 
 # FILES
 

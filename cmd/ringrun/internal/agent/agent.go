@@ -51,6 +51,7 @@ type agent struct {
 
 	ooms     oomWatcher
 	joinFile joinFile
+	pending  map[int]string // by worker; see startAhead
 }
 
 // Run serves the launcher's requests from stdin, and writes events to stdout, until stdin ends, the lease
@@ -73,6 +74,7 @@ func Run() error {
 	a.doctor.Bind = hosts.BindAddress
 	defer a.paths.Close()
 	defer a.joinFile.remove()
+	defer a.removePending()
 	defer a.end(terminate)
 	a.send(Event{Kind: evReady, SSH: os.Getenv("SSH_CONNECTION"), Env: variables(), Capacity: doctor.Measure()})
 	requests, broken := readRequests(heartbeatReader{os.Stdin, a.heartbeat.heard}, a.alive())
@@ -194,6 +196,11 @@ func (a *agent) serve(r Request) {
 	}
 	if r.JoinAddrs != nil {
 		a.joinFile.write(a.run, r.JoinAddrs)
+	}
+	if r.Direct != nil {
+		if err := a.direct(*r.Direct); err != nil {
+			a.send(Event{Kind: EvRefused, Worker: r.Direct.Worker, Text: err.Error()})
+		}
 	}
 	if r.Start == nil {
 		return

@@ -18,6 +18,7 @@ import (
 // A Request goes from the launcher to an agent, and asks for one thing.
 type Request struct {
 	Start     *Start         `json:"start,omitempty"`
+	Direct    *Start         `json:"direct,omitempty"` // the addresses for a worker that was started ahead
 	Lease     time.Duration  `json:"lease,omitempty"`  // a heartbeat: the agent exits if it hears nothing for this long
 	Detach    bool           `json:"detach,omitempty"` // keep running without the launcher until the last worker has exited
 	Signal    syscall.Signal `json:"signal,omitempty"` // send this to the process groups of all workers
@@ -49,6 +50,9 @@ type Start struct {
 	// Script replaces Path and Args if the program is Python's. If Packed is set, Path is the tar file of its folder.
 	Script *remote.Script `json:"script,omitempty"`
 	Packed bool           `json:"packed,omitempty"`
+
+	// Ahead starts a script before the addresses below are known. Request.Direct brings them.
+	Ahead bool `json:"ahead,omitempty"`
 
 	Grace time.Duration `json:"grace"` // from SIGTERM to SIGKILL, if the agent itself receives SIGTERM
 

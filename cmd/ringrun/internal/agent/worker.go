@@ -55,36 +55,19 @@ func startWorker(a *agent, s Start) (*worker, error) {
 		return nil, err
 	}
 	w := &worker{index: s.Worker, grace: s.Grace, isScript: s.Script != nil, exit: newExitRecorder(&a.ooms, s.Worker, s.Env)}
-	if s.Follows && hosts.IsForeign(s.Bind) {
-		if host, _, _ := net.SplitHostPort(s.Advertise); host == s.Bind || s.Advertise == s.Bind {
-			s.Advertise = ""
-		}
-		s.Bind = ""
-	}
-	if s.Bind == "" {
-		s.Bind = hosts.BindAddress(s.Reached, s.Toward)
-	}
-	if s.Yields && s.Port != 0 && !isFree(s.Bind, s.Port) {
-		s.Port = 0
-	}
-	bind := net.JoinHostPort(s.Bind, strconv.Itoa(s.Port))
 	w.cmd = exec.Command(s.Path, s.Args...)
 	w.cmd.Dir = a.startIn(s.Dir)
 	w.cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "RINGRUN_") })
 	w.cmd.Env = append(append(w.cmd.Env, proc.Threads(s.Place, s.Beside)...), s.Env...)
-	w.cmd.Env = append(w.cmd.Env, "RINGRUN_BIND="+bind, "RINGRUN_REPORT=3", "PWD="+w.cmd.Dir, "RINGRUN_BLACKBOX="+w.exit.dir)
+	w.cmd.Env = append(w.cmd.Env, "RINGRUN_REPORT=3", "PWD="+w.cmd.Dir, "RINGRUN_BLACKBOX="+w.exit.dir)
 	w.cmd.Env = append(w.cmd.Env, a.pythonEnv(s, w.cmd.Env)...)
 	if membership.GuestOf(value(s.Env, "RINGRUN_ID")) == "" && value(s.Env, "RINGRUN_LEDGER") == "" {
 		w.cmd.Env = append(w.cmd.Env, "RINGRUN_LEDGER="+runs.OpenRecords().Ledger(s.Run))
 	}
-	if s.Advertise != "" {
-		w.cmd.Env = append(w.cmd.Env, "RINGRUN_ADVERTISE="+s.Advertise)
-	}
-	if s.JoinAddrs != nil {
-		a.joinFile.write(s.Run, s.JoinAddrs)
-	}
-	if s.JoinAddrs != nil && a.joinFile.name != "" {
-		w.cmd.Env = append(w.cmd.Env, "RINGRUN_JOIN_FILE="+a.joinFile.name)
+	if s.Ahead {
+		w.cmd.Env = append(w.cmd.Env, a.startAhead(s))
+	} else {
+		w.cmd.Env = append(w.cmd.Env, a.networkEnv(s)...)
 	}
 	w.cmd.SysProcAttr = proc.WorkerAttr()
 	if s.Output != "" {
@@ -118,6 +101,34 @@ func startWorker(a *agent, s Start) (*worker, error) {
 	w.exit.started(w.pid)
 	a.add(w)
 	return w, nil
+}
+
+// networkEnv returns the variables that tell a worker where to listen, and where to find the join addresses.
+func (a *agent) networkEnv(s Start) []string {
+	if s.Follows && hosts.IsForeign(s.Bind) {
+		if host, _, _ := net.SplitHostPort(s.Advertise); host == s.Bind || s.Advertise == s.Bind {
+			s.Advertise = ""
+		}
+		s.Bind = ""
+	}
+	if s.Bind == "" {
+		s.Bind = hosts.BindAddress(s.Reached, s.Toward)
+	}
+	if s.Yields && s.Port != 0 && !isFree(s.Bind, s.Port) {
+		s.Port = 0
+	}
+
+	env := []string{"RINGRUN_BIND=" + net.JoinHostPort(s.Bind, strconv.Itoa(s.Port))}
+	if s.Advertise != "" {
+		env = append(env, "RINGRUN_ADVERTISE="+s.Advertise)
+	}
+	if s.JoinAddrs != nil {
+		a.joinFile.write(s.Run, s.JoinAddrs)
+	}
+	if s.JoinAddrs != nil && a.joinFile.name != "" {
+		env = append(env, "RINGRUN_JOIN_FILE="+a.joinFile.name)
+	}
+	return env
 }
 
 // expandPaths replaces ~ by the home folder on this host.

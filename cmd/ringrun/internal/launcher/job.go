@@ -109,6 +109,7 @@ func (j *job) run(signals <-chan syscall.Signal) error {
 		j.pollRun()
 	} else {
 		j.start(0, nil) // the others start when it listens; see founderListens
+		j.startAhead()
 	}
 	j.writeList(proc.Identify(os.Getpid()))
 	for (j.remaining() > 0 || j.restartPending()) && !j.detached {
@@ -280,9 +281,14 @@ func (p *pool) stateAfter(w *worker, e agent.Event) state {
 }
 
 // endUntrained ends the job when the founder has exited with 0 without calling elastic.Run, for example
-// after printing its usage. The other workers are not started.
+// after printing its usage. The other workers are not started, or are told so.
 func (j *job) endUntrained() {
 	j.untrained = true
+	ahead := j.count(running) > 0
+	j.direct(nil)
+	if ahead {
+		j.out.Note("worker 0 has ended well without %s: there was nothing to train", j.opts.entry())
+	}
 	if others := j.dropUnstarted(); others > 0 {
 		j.out.Note("worker 0 has ended well without %s: there was nothing to train, and %s not started", j.opts.entry(), console.Either(others, "worker 1 was", "the others were"))
 	}

@@ -160,19 +160,8 @@ func (p *pool) env(w *worker) []string {
 	c := o.worker
 	m := &c.Membership
 	m.ID, m.Run, m.Secret, m.Expect = w.id, p.cred.Run(), p.cred.Secret, 1 // a newcomer waits for no other peer
-	// The variables of torchrun, for programs that read them. Newcomers have no rank among the first workers.
-	ranks := []string{"LOCAL_RANK=" + strconv.Itoa(w.slot.local)}
-	switch {
-	case w.newcomer:
-	case o.step == nil && len(o.join) > 0:
-		ranks = nil
-	default:
-		rank, size := p.number(w), o.n
-		if o.step != nil {
-			rank, size = o.step.Rank, o.step.Size
-		}
+	if _, size, ok := p.place(w); ok && !w.newcomer {
 		m.Expect = size
-		ranks = append(ranks, "RANK="+strconv.Itoa(rank), "WORLD_SIZE="+strconv.Itoa(size))
 	}
 	if w.batch > 1 {
 		m.Party = w.batch
@@ -189,7 +178,7 @@ func (p *pool) env(w *worker) []string {
 	}
 	c.Grace -= c.Grace / 10 // so that the worker gives up before it is killed
 	c.UI, c.Metrics = p.pages(w.slot)
-	env := slices.Concat(o.env, ranks, c.Environ())
+	env := slices.Concat([]string{hashSeedEnv()}, o.env, p.torchrunEnv(w), c.Environ())
 	if !o.detach {
 		env = append(env, p.out.Environ()...)
 	}

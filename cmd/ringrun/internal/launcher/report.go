@@ -158,5 +158,7 @@ func (j *job) founderListens(addr string) {
 			j.start(i, []string{addr})
 		}
 	}
+	j.direct([]string{addr})
+	j.lowerExpected()
 	j.fill() // hosts may have been added
 }

@@ -22,13 +22,58 @@ import (
 func (j *job) start(i int, addrs []string) {
 	w := j.workers[i]
 	w.conn, w.state = w.slot.host.conn, running
+	s := j.describe(i, addrs)
+	if err := j.driver.Starts(&s); err != nil {
+		w.state = failed
+		j.fail("worker %d: %v", i, err)
+		return
+	}
+	w.conn.Send(agent.Request{Start: &s})
+	if !w.ahead {
+		j.watchStartup(w)
+	}
+}
+
+// startAhead starts the other workers of a script together with the founder, since a script takes long to load.
+func (j *job) startAhead() {
+	if j.opts.driver != nil || j.opts.script == nil || !j.opts.script.ImportsRingrun() {
+		return
+	}
+	for i, w := range j.workers {
+		if w.state == waiting {
+			w.ahead = true
+			j.start(i, nil)
+		}
+	}
+}
+
+// direct sends these workers the addresses at which they join; none if there will be no run.
+func (j *job) direct(addrs []string) {
+	for i, w := range j.workers {
+		switch {
+		case !w.ahead:
+		case w.state == running:
+			s := j.describe(i, addrs)
+			w.conn.Send(agent.Request{Direct: &s})
+			j.watchStartup(w)
+		case w.state == finished && len(addrs) > 0:
+			w.state = deserted
+			j.notices.exited(i, agent.Event{}, "")
+		}
+		w.ahead = false
+	}
+}
+
+// describe returns what the agent must know to start worker i.
+func (j *job) describe(i int, addrs []string) agent.Start {
+	w := j.workers[i]
 	dir, err := os.Getwd()
 	if err != nil {
 		dir = "/"
 	}
 	s := agent.Start{
 		Worker: i, Path: w.conn.Prog, Args: j.opts.args, Expand: j.opts.inFile, Dir: dir, Env: j.env(w),
-		Script: j.opts.script, Packed: j.opts.script != nil && !w.conn.Host.Local,
+		Script: j.opts.script, Packed: j.opts.script != nil && !w.conn.Host.Local, Ahead: w.ahead,
 		Output: j.opts.output, Run: j.cred.Run(), Grace: j.opts.worker.Grace,
 		Beside: len(w.slot.host.slots), Place: w.slot.local,
 		Follows: w.newcomer, Port: w.slot.port, Yields: j.founded, // a founder keeps its port: others may know it already
@@ -37,7 +82,7 @@ func (j *job) start(i int, addrs []string) {
 		s.JoinAddrs = sampleAddrs(addrs)
 		s.Toward = hosts.Of(s.JoinAddrs)
 		s.Env = append(s.Env, "RINGRUN_JOIN="+strings.Join(s.JoinAddrs, ","))
-	} else {
+	} else if !w.ahead {
 		s.Reached, s.Toward = w.conn.Reached(j.conns), w.conn.Toward(j.conns)
 		if j.opts.step != nil {
 			s.Toward = j.opts.step.Others()
@@ -45,13 +90,7 @@ func (j *job) start(i int, addrs []string) {
 		s.Env = append(s.Env, "RINGRUN_FOUND=1")
 	}
 	j.opts.address(w, &s)
-	if err := j.driver.Starts(&s); err != nil {
-		w.state = failed
-		j.fail("worker %d: %v", i, err)
-		return
-	}
-	w.conn.Send(agent.Request{Start: &s})
-	j.watchStartup(w)
+	return s
 }
 
 const (
@@ -89,7 +128,7 @@ func (j *job) watchStartup(w *worker) {
 // called it and cannot find the run reports that itself.
 func (p *pool) absent(since time.Duration) (all []int) {
 	for i, w := range p.workers {
-		if w.state == running && w.addr == "" && !w.called && time.Since(w.began) >= since-absentAfter/10 {
+		if w.state == running && w.addr == "" && !w.called && !w.ahead && time.Since(w.began) >= since-absentAfter/10 {
 			all = append(all, i)
 		}
 	}

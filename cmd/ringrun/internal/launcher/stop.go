@@ -126,7 +126,7 @@ func (j *job) verdict() error {
 		return proc.Interrupted(j.sig)
 	case j.broken:
 		return console.ExitStatus(1)
-	case j.untrained, j.othersDone && n[failed] == 0:
+	case (j.untrained || j.othersDone) && n[failed] == 0:
 		return nil
 	case n[failed] > 0:
 		j.out.Note("the job failed: %d of %s failed", n[failed], console.Count(slots, "worker"))

@@ -24,6 +24,7 @@ type worker struct {
 	process proc.Process // if it runs here
 	began   time.Time
 
+	ahead    bool    // it was started before the founder listened, and waits for its address
 	called   bool    // its program has called elastic.Run
 	joined   bool    // it was in a view
 	newcomer bool    // it was not among the initial workers

@@ -128,6 +128,9 @@ func run(ctx context.Context, socket, memory int) error {
 
 // train joins the group, and serves the script.
 func train(ctx context.Context, s *script, memory int) error {
+	if err := awaitFounder(); err != nil {
+		return err
+	}
 	cfg, err := elastic.FromEnv()
 	if err != nil {
 		return err

@@ -70,6 +70,34 @@ func findScript(p Program, args []string) (*Script, error) {
 	return s, err
 }
 
+// ImportsRingrun reports whether the script, or a Python file near it, imports ringrun. If none does, the script may be
+// a wrapper of another program.
+func (s *Script) ImportsRingrun() bool {
+	imports := func(file string) bool {
+		text, _ := os.ReadFile(file) // what cannot be read cannot be imported either
+		return importsRingrun.Match(text)
+	}
+	if imports(s.File) || slices.ContainsFunc(s.Args, importsRingrun.MatchString) {
+		return true
+	}
+
+	const mostFolders = 100 // the nearest ones; others are probably data
+	folders := []string{s.Folder}
+	for i := 0; i < min(len(folders), mostFolders); i++ {
+		entries, _ := os.ReadDir(folders[i])
+		for _, e := range entries {
+			path := filepath.Join(folders[i], e.Name())
+			if strings.HasSuffix(path, ".py") && e.Type().IsRegular() && imports(path) {
+				return true
+			}
+			if e.IsDir() && !strings.HasPrefix(e.Name(), ".") {
+				folders = append(folders, path)
+			}
+		}
+	}
+	return false
+}
+
 // runsByItself returns the text of a file, and reports whether it can be executed and names its interpreter.
 func runsByItself(file string) (text string, runs bool) {
 	b, _ := os.ReadFile(file) // Python says what is wrong with it

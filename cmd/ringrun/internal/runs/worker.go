@@ -168,6 +168,9 @@ func FindStep(getenv func(string) string) (*SlurmStep, error) {
 	return &SlurmStep{Rank: rank, Size: size, nodes: nodes, file: file}, err
 }
 
+// Nodes returns the hosts of the step.
+func (s *SlurmStep) Nodes() []string { return s.nodes }
+
 // Others returns the other hosts of the step.
 func (s *SlurmStep) Others() []string {
 	return slices.DeleteFunc(slices.Clone(s.nodes), func(n string) bool { return hosts.IsLocal(hosts.Host{Name: n}) })

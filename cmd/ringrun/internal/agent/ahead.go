@@ -1,0 +1,47 @@
+package agent
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/python"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
+)
+
+// A script needs seconds to import torch, so all workers of a script start at once, before the founder listens. The
+// variables that depend on the founder's address follow in a file, for which ringrun.join waits.
+
+// startAhead returns the variable that names that file.
+func (a *agent) startAhead(s Start) string {
+	if a.pending == nil {
+		a.pending = map[int]string{}
+	}
+	a.pending[s.Worker] = filepath.Join(cmp.Or(runs.BoxesFor(s.Run), os.TempDir()), "start-"+runs.RandomHex(8))
+	return python.PendingEnv + "=" + a.pending[s.Worker]
+}
+
+// direct writes the file of a worker that was started ahead. It is empty if there is no run to join.
+func (a *agent) direct(s Start) error {
+	file, started := a.pending[s.Worker]
+	if !started {
+		return nil // its start was refused
+	}
+
+	var env []string
+	if len(s.JoinAddrs) > 0 {
+		env = append(a.networkEnv(s), "RINGRUN_JOIN="+strings.Join(s.JoinAddrs, ","))
+	}
+	if err := runs.WriteFile(file, []byte(strings.Join(env, "\x00"))); err != nil {
+		return fmt.Errorf("the file with the founder's address: %w", err)
+	}
+	return nil
+}
+
+func (a *agent) removePending() {
+	for _, file := range a.pending {
+		os.Remove(file)
+	}
+}

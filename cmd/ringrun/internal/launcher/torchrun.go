@@ -1,0 +1,109 @@
+package launcher
+
+import (
+	"cmp"
+	"fmt"
+	"hash/crc32"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// Workers get the variables that torchrun sets, because scripts and their libraries read them. ringrun itself does not:
+// a peer's rank changes during a run.
+
+// place returns the RANK and the WORLD_SIZE of a worker, and whether it has them.
+//
+// A script that starts later gets a rank that no worker had before, so that it does not repeat what rank 0 does at its
+// start. The workers of a launcher with -join have no rank, since it cannot know which are taken.
+func (p *pool) place(w *worker) (rank, size int, ok bool) {
+	o := &p.opts
+	rank, size = p.number(w), o.n
+	switch {
+	case o.step == nil && len(o.join) > 0, w.newcomer && o.script == nil:
+		return 0, 0, false
+	case o.step != nil:
+		rank, size = rank*o.step.Size+o.step.Rank, o.step.Size
+	}
+	return rank, max(size, rank+1), true
+}
+
+// torchrunEnv returns those variables for a worker.
+func (p *pool) torchrunEnv(w *worker) []string {
+	rank, size, ok := p.place(w)
+	if !ok && !w.newcomer {
+		return nil
+	}
+	env := []string{"LOCAL_RANK=" + strconv.Itoa(w.slot.local)}
+	if !ok {
+		return env
+	}
+
+	restarts := 0
+	for before := w.after; before != nil; before = before.after {
+		restarts++
+	}
+	host, hosts, beside := slices.Index(p.hosts, w.slot.host), len(p.hosts), len(w.slot.host.slots)
+	if step := p.opts.step; step != nil {
+		host, _ = strconv.Atoi(os.Getenv("SLURM_NODEID"))
+		hosts = max(len(step.Nodes()), 1)
+		beside = max(step.Size/hosts, w.slot.local+1)
+	}
+
+	env = append(env, "RANK="+strconv.Itoa(rank), "WORLD_SIZE="+strconv.Itoa(size))
+	set := func(name string, value any) {
+		given := slices.ContainsFunc(p.opts.env, func(v string) bool { return strings.HasPrefix(v, name+"=") })
+		if !given {
+			env = append(env, fmt.Sprintf("%s=%v", name, value))
+		}
+	}
+	set("LOCAL_WORLD_SIZE", beside)
+	set("GROUP_RANK", host)
+	set("GROUP_WORLD_SIZE", hosts)
+	set("ROLE_NAME", "default")
+	set("ROLE_RANK", rank)
+	set("ROLE_WORLD_SIZE", size)
+	set("MASTER_ADDR", cmp.Or(os.Getenv("MASTER_ADDR"), p.masterAddr()))
+	set("MASTER_PORT", cmp.Or(os.Getenv("MASTER_PORT"), masterPort(p.cred.Run())))
+	set("TORCHELASTIC_RUN_ID", p.cred.Run())
+	set("TORCHELASTIC_RESTART_COUNT", restarts)
+	set("TORCHELASTIC_MAX_RESTARTS", p.opts.restart)
+	set("TORCHELASTIC_USE_AGENT_STORE", "False")
+	return env
+}
+
+// masterAddr returns the name or the address of the host of rank 0.
+func (p *pool) masterAddr() string {
+	if step := p.opts.step; step != nil && len(step.Nodes()) > 0 {
+		return step.Nodes()[0]
+	}
+
+	first := p.workers[0].slot.host
+	if first.conn != nil {
+		if addr := cmp.Or(first.conn.Reached(p.conns)...); addr != "" {
+			return addr
+		}
+	}
+	if first.Local {
+		return "127.0.0.1"
+	}
+	return first.Address()
+}
+
+// masterPort returns a port that depends on the run, so that runs on one host rarely share it. It lies between
+// torchrun's default and the ports that Linux assigns itself. ringrun does not listen there.
+func masterPort(run string) string {
+	const first, count = 29500, 3000
+	return strconv.Itoa(first + int(crc32.ChecksumIEEE([]byte(run))%count))
+}
+
+// hashSeedEnv gives the Python of all workers one seed for the hashes of strings. Otherwise each would order a set
+// differently. It is a constant, so that it also holds for other launchers of the run, and after a checkpoint.
+func hashSeedEnv() string {
+	seed := os.Getenv("PYTHONHASHSEED")
+	if seed == "" || seed == "random" {
+		seed = "0"
+	}
+	return "PYTHONHASHSEED=" + seed
+}
