@@ -81,19 +81,18 @@ func (r watchedReader) Read(b []byte) (int, error) {
 	return r.Reader.Read(b)
 }
 
-// PreviewCheckpoint is for adapters. On an initial peer it calls read with the saved State and the annex of the most
+// PreviewCheckpoint is for adapters. On an initial peer it calls read with the saved State of the most
 // advanced checkpoint of this model, whatever its samples, and reports whether there is one.
-func PreviewCheckpoint(g *Group, read func(state io.Reader, annex []byte) error) bool {
+func PreviewCheckpoint(g *Group, read func(state io.Reader) error) bool {
 	if !g.mayRestore() {
 		return false
 	}
 
 	open := func(_ []byte, saved io.Reader) error {
-		_, annex, err := readCheckpointHead(saved)
-		if err != nil {
+		if _, _, err := readCheckpointHead(saved); err != nil {
 			return err
 		}
-		return read(saved, annex)
+		return read(saved)
 	}
 	return g.disk.Peek(checkpoint.Program{Lineage: g.disk.lineage(&g.replica), Fits: g.replica.fits(), Resume: open})
 }

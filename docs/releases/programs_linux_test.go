@@ -225,14 +225,15 @@ func TestScripts(t *testing.T) {
 			u := newUser(t)
 			u.run("cp -rL", filepath.Join(r.source(t), "docs/examples/pytorch")+"/.", ".")
 
-			u.write("seeded.py", "import runpy, torch\ntorch.manual_seed(1)\nrunpy.run_path('"+script+"', run_name='__main__')\n")
+			// The release drew other numbers for dropout after each start.
+			const noDropout = "torch.nn.Dropout = torch.nn.Identity\n"
+			u.write("seeded.py", "import runpy, torch\n"+noDropout+"torch.manual_seed(1)\nrunpy.run_path('"+script+"', run_name='__main__')\n")
 
 			oldRingrun := r.built(t, "cmd/ringrun")
 			u.run(oldRingrun, r.steady(), "-checkpoint saved -checkpoint-every 20 -checkpoint-keep 1000", python, "seeded.py")
 			u.keepFirstCheckpoint("saved")
 			u.run("cp -r saved copy")
 
-			// A resumed script draws other numbers for dropout, so both are resumed.
 			old := u.run(oldRingrun, r.steady(), "-checkpoint copy", python, "seeded.py")
 			resumed := u.run(today(t, "cmd/ringrun"), r.steady(), "-checkpoint saved", python, "seeded.py")
 			want := lastLoss(old)

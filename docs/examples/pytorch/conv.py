@@ -13,7 +13,7 @@ from digits import Digits, accuracy
 
 
 def block(inputs, outputs):
-    return nn.Sequential(nn.Conv2d(inputs, outputs, 3, padding=1), nn.BatchNorm2d(outputs), nn.ReLU(), nn.MaxPool2d(2))
+    return nn.Sequential(nn.Conv2d(inputs, outputs, 3, padding=1), nn.SyncBatchNorm(outputs), nn.ReLU(), nn.MaxPool2d(2))
 
 
 def main():
@@ -29,14 +29,14 @@ def main():
 
     ring = ringrun.join(model, optimizer)
     loader = ring.loader(loader)
-    best = ring.keep({"accuracy": 0, "epoch": 0})  # newcomers and checkpoints get it
-    for epoch in ring.epochs(args.epochs):         # and begin at the epoch of the run
+    best = {"accuracy": 0, "epoch": 0}
+    for epoch in ring.epochs(args.epochs):  # a newcomer begins at the epoch of the run
         for x, y in loader:
             optimizer.zero_grad()
             nn.functional.cross_entropy(model(x), y).backward()
             optimizer.step()
         scheduler.step()
-        now = accuracy(model, test)
+        now = accuracy(ring, model, test)
         if ring.rank == 0:
             print(f"epoch {epoch}: loss {ring.loss:.3f}, accuracy {now:.3f}")
         if now > best["accuracy"]:

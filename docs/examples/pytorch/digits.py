@@ -29,9 +29,13 @@ class Digits(torch.utils.data.Dataset):
         return picture[None], i % 10
 
 
-def accuracy(model, data):
+def accuracy(ring, model, data):
+    """The peers share the work, and all get the same result."""
+    def count_right(indices):
+        x, y = torch.utils.data.default_collate([data[i] for i in indices])
+        return (model(x).argmax(1) == y).sum().item()
+
     model.eval()
-    with torch.no_grad():
-        right = sum((model(x).argmax(1) == y).sum().item() for x, y in torch.utils.data.DataLoader(data, batch_size=250))
+    right = ring.sum(count_right, len(data), batch=50)
     model.train()
     return right / len(data)

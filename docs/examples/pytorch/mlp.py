@@ -17,5 +17,5 @@ for epoch in range(3):
         optimizer.zero_grad()
         nn.functional.cross_entropy(model(x), y).backward()
         optimizer.step()
-    print(f"epoch {epoch}: loss {ring.loss:.3f}, accuracy {accuracy(model, test):.3f}")
+    print(f"epoch {epoch}: loss {ring.loss:.3f}, accuracy {accuracy(ring, model, test):.3f}")
 ring.save(lambda: torch.save(model.state_dict(), "mlp.pt"))

@@ -40,6 +40,9 @@ func (a *agent) pythonEnv(s Start, env []string) []string {
 	if value(env, "PYTHONUNBUFFERED") == "" { // its output is a pipe, and should appear as on a terminal
 		added = append(added, "PYTHONUNBUFFERED=1")
 	}
+	if s.Script != nil {
+		added = append(added, "RINGRUN_SCRIPT=1") // see sitecustomize.py
+	}
 	return added
 }
 

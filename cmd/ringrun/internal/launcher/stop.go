@@ -119,6 +119,10 @@ func (j *job) verdict() error {
 			allDrained = allDrained && w.part == drained && w.state == finished
 		}
 	}
+	if allDrained && slots > 0 && !j.over && !j.views.others() {
+		j.out.Note("the run has stopped unfinished")
+	}
+
 	switch {
 	case j.detached, j.sig == syscall.SIGTERM && allDrained:
 		return nil

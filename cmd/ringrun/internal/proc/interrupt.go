@@ -56,7 +56,7 @@ func Interrupt(groups map[int]syscall.Signal) {
 //
 // Shells and Python always catch SIGINT, but SIGTERM only if the script asks for that, so a handler for SIGTERM shows
 // what the script expects. The Go runtime always catches SIGTERM. It is recognised by its handler for SIGURG, which
-// ringrun.py also installs once the script has its own handler for SIGINT.
+// the Python package also installs once the script has its own handler for SIGINT.
 func signalForCtrlC(caught uint64) syscall.Signal {
 	catches := func(s syscall.Signal) bool { return caught&(1<<(s-1)) != 0 }
 	if catches(syscall.SIGINT) && (catches(syscall.SIGURG) || !catches(syscall.SIGTERM)) {

@@ -1,15 +1,13 @@
 package python
 
 import (
-	"context"
 	"fmt"
-	"math"
+	"io"
 	"runtime/debug"
 	"slices"
 	"unsafe"
 
 	"github.com/ringrun/ringrun/allreduce"
-	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
 	"github.com/ringrun/ringrun/elastic/loop/array"
 	"github.com/ringrun/ringrun/elastic/loop/state"
@@ -26,6 +24,7 @@ type layout struct {
 	Buffers, Own    tensor // as one vector of float64; no shape if there are none
 	Free            int    // offset
 	Rounding        uint32 // equal on processors that round alike
+	Interruptible   bool   // the script handles SIGIO; see interrupt
 }
 
 // A tensor is a part of the shared memory. A frozen one may have any type; its bytes count as float32.
@@ -54,6 +53,7 @@ type model struct {
 	staged bool      // since its last request the script has put all weights into the shared memory
 	side   int       // the buffer that has the means
 	rates  []float64 // of the eldest peer; nil: those of this one
+	votes  []float64 // see ballot.votes
 	copied bool      // a state was saved or loaded, and its copies are garbage now
 }
 
@@ -76,8 +76,7 @@ func newModel(s *script, mem []byte, l *layout) (m *model, c adapter.Config, err
 		}
 	}
 	if len(l.Buffers.Shape) > 0 {
-		own := m.array(l.Own).F64
-		m.buffers = &buffers{shared: m.array(l.Buffers).F64, own: own, change: make([]float64, len(own))}
+		m.buffers = newBuffers(m.array(l.Buffers).F64, m.array(l.Own).F64)
 	}
 	return m, c, nil
 }
@@ -112,16 +111,49 @@ func vector(a array.Array) allreduce.Vector {
 	return allreduce.Of(a.F32)
 }
 
-// Weights returns the shared memory of a tensor. The script first copies those tensors there that it keeps
-// elsewhere, as on a GPU, and takes them back with its answer.
-func (m *model) Weights(i int) (array.Array, error) {
-	if !m.staged {
-		if _, err := m.script.order("stage"); err != nil {
-			return array.Array{}, err
-		}
-		m.staged = true
+// Weights returns the shared memory of a tensor.
+func (m *model) Weights(i int) (array.Array, error) { return m.weights[i], m.stage() }
+
+// stage makes the script put the weights of the last step into the shared memory. It may keep some elsewhere, as on
+// a GPU, or have changed them since.
+func (m *model) stage() error {
+	if m.staged {
+		return nil
 	}
-	return m.weights[i], nil
+	_, err := m.script.order(answer{Order: "stage"})
+	m.staged = err == nil
+	return err
+}
+
+// release is called before the script computes again. It reports whether the script must take its weights back.
+func (m *model) release() bool {
+	m.dropGarbage()
+	staged := m.staged
+	m.staged = false
+	return staged
+}
+
+// writeWeights writes the bytes of all weights, as they are in the shared memory. Any goroutine may call it.
+func (m *model) writeWeights(w io.Writer) error {
+	for _, a := range m.weights {
+		if _, err := w.Write(a.Bytes()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readWeights is the reverse of writeWeights.
+func (m *model) readWeights(r io.Reader) error {
+	if err := m.stage(); err != nil {
+		return err
+	}
+	for _, a := range m.weights {
+		if _, err := io.ReadFull(r, a.Bytes()); err != nil {
+			return fmt.Errorf("the weights of the run: %w", err)
+		}
+	}
+	return nil
 }
 
 // Gradient returns the buffer to which the script has written.
@@ -138,12 +170,12 @@ func (m *model) Keep(e *state.Encoder) error {
 	return e.Pieces(m.script.state)
 }
 
-// Take decodes it. The script holds it back until its loop is in the epoch of that state.
+// Take decodes it. The script holds it back until its loop is at the place of that state.
 func (m *model) Take(d *state.Decoder) (take func() error) {
 	kept := d.EachPiece()
 	return func() error {
 		m.copied = true
-		_, err := m.script.order("set", kept...)
+		_, err := m.script.order(answer{Order: "set"}, kept...)
 		return err
 	}
 }
@@ -163,37 +195,13 @@ func (m *model) Numbers() []float64 { return m.script.request.Rates }
 
 // Use notes the learning rates that count in this step.
 func (m *model) Use(rates []float64, mine bool) {
-	if !mine {
+	if !mine && !slices.Equal(rates, m.Numbers()) {
 		m.rates = rates
 	}
 }
 
-// buffers is the adapter.Rider for what each pass changes besides gradients, such as the running statistics of
-// batch norm. All peers get the mean of the changes, so a constant keeps its bits.
-type buffers struct {
-	shared []float64 // equal on all peers
-	own    []float64 // after this peer's passes
-	change []float64
-}
+// Votes returns this peer's ballot.
+func (m *model) Votes() []float64 { return m.votes }
 
-// Reduce averages the changes.
-func (b *buffers) Reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weights) error {
-	for i, x := range b.own {
-		change := (x - b.shared[i]) * w.Mine / w.Total
-		if math.IsNaN(change) || math.IsInf(change, 0) { // an infinite constant, or a bad sample
-			change = 0
-		}
-		b.change[i] = change
-	}
-	return c.With(nil).AllReduce(ctx, allreduce.Of(b.change), allreduce.Sum)
-}
-
-// Commit applies the mean.
-func (b *buffers) Commit() {
-	for i, x := range b.change {
-		b.shared[i] += x
-	}
-}
-
-// Restore does nothing: after each step the script takes the shared values.
-func (b *buffers) Restore() {}
+// Counted receives the ballots of all peers.
+func (m *model) Counted(sums []float64) { copy(m.votes, sums) }

@@ -1,34 +1,33 @@
 // Package python lets PyTorch scripts train as peers.
 //
-// The worker is the script. It imports ringrun.py, which an agent puts on the PYTHONPATH of all workers. That
-// module starts ringrun again, as its child: the peer. The script computes, and the peer does everything that
-// needs a network. They talk over a socket, and both map the memory that holds weights and gradients.
+// The worker is the script. It imports the Python package in the folder ringrun, which an agent puts on the PYTHONPATH
+// of all workers. That package starts ringrun again, as its child: the peer. The script computes, and the peer does
+// everything that needs a network. They talk over a socket, and both map the memory that holds weights and gradients.
 //
-//	ringrun.py  what the script imports
-//	python.go   the module's way to the script, and the process of the peer
-//	message.go  what script and peer say to each other
-//	peer.go     the training loop of the peer, which follows that of the script
-//	model.go    the tensors in the shared memory, as package adapter sees them
+//	module.go       the package's way to the script
+//	python.go       the process of the peer
+//	message.go      what script and peer send each other; script.go is the socket
+//	peer.go         the loop that serves the script's requests
+//	start.go        joining the run
+//	step.go         a step; ballot.go checks that it covers its batch
+//	rounds.go       local steps
+//	collectives.go  evaluation, and collectives within a step
+//	model.go        the tensors in the shared memory, as package adapter sees them
 package python
 
 import (
-	"bytes"
+	"cmp"
 	"context"
-	"crypto/sha256"
-	_ "embed"
 	"errors"
 	"fmt"
 	"net"
 	"os"
-	"path/filepath"
+	"os/signal"
 	"strconv"
 	"sync"
 	"syscall"
 	"time"
 
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
-	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/blackbox"
 	"github.com/ringrun/ringrun/ring/shm"
@@ -36,56 +35,6 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sys/unix"
 )
-
-//go:embed ringrun.py
-var module []byte
-
-const moduleName = "ringrun.py"
-
-// Env writes the module into the cache folder, and returns the variables with which a script finds it, and
-// this program. path is the PYTHONPATH that the script would have otherwise.
-func Env(path string) ([]string, error) {
-	self, err := os.Executable()
-	if err != nil {
-		return nil, err
-	}
-	cache, err := xdg.Cache()
-	if err != nil {
-		return nil, err
-	}
-	sum := sha256.Sum256(module)
-	dir := filepath.Join(cache, "ringrun", "python", fmt.Sprintf("%x", sum[:6]))
-	file := filepath.Join(dir, moduleName)
-	if has, _ := os.ReadFile(file); !bytes.Equal(has, module) {
-		if err := xdg.Make(dir); err != nil {
-			return nil, err
-		}
-		if err := runs.WriteFile(file, module); err != nil {
-			return nil, err
-		}
-	}
-	if path != "" {
-		dir += string(filepath.ListSeparator) + path
-	}
-	return []string{"PYTHONPATH=" + dir, "RINGRUN_MODULE=" + file, "RINGRUN_EXE=" + self}, nil
-}
-
-// ModuleCommand returns the command that prints the module.
-func ModuleCommand() *cli.Command {
-	return &cli.Command{
-		Name:  "module",
-		Usage: "print the Python module: ringrun module > ringrun.py",
-		Description: "Scripts that ringrun starts find the module by themselves. With a copy beside it\n" +
-			"a script also runs alone, as python3 train.py, and under other launchers.",
-		Action: func(_ context.Context, c *cli.Command) error {
-			if c.Args().Present() {
-				return console.Usagef("ringrun module takes no arguments: ringrun module > %s", moduleName)
-			}
-			_, err := os.Stdout.Write(module)
-			return err
-		},
-	}
-}
 
 // PeerCommand returns the hidden command that the module starts. Its arguments are the descriptors of the socket
 // and of the memory, and then those of the script, whose numbers elastic compares between peers.
@@ -150,7 +99,7 @@ func train(ctx context.Context, s *script, memory int) error {
 	pid := os.Getppid()
 	elastic.ComputedBy(&cfg, pid, arena)
 	return elastic.Run(ctx, cfg, func(ctx context.Context, g *elastic.Group) error {
-		p, err := newPeer(g, s, mem)
+		p, err := newPeer(g, cfg, s, mem)
 		if err != nil {
 			return err
 		}
@@ -159,11 +108,50 @@ func train(ctx context.Context, s *script, memory int) error {
 		defer watching.Wait()
 		defer stop()
 		watching.Go(func() { p.watch(serving, pid, max(cfg.Silence, time.Second)) })
+		asked := make(chan os.Signal, 1)
+		signal.Notify(asked, syscall.SIGUSR1)
+		interruptible := s.request.Model.Interruptible && cfg.Checkpoint.Dir != ""
+		watching.Go(func() {
+			if p.awaitDrain(serving, asked) && interruptible {
+				interrupt(serving, pid, cmp.Or(cfg.Grace, defaultGrace)/2)
+			}
+		})
 		if err = p.serve(ctx); errors.Is(err, errGone) {
 			os.Exit(1) // a worker that has died, for the others and for the launcher
 		}
 		return err
 	})
+}
+
+// awaitDrain reports whether this peer is asked to leave before ctx ends. The script passes its SIGTERM on as SIGUSR1,
+// since a second SIGTERM would end this process.
+func (p *peer) awaitDrain(ctx context.Context, asked <-chan os.Signal) bool {
+	select {
+	case <-asked:
+		p.group.Drain()
+	case <-p.guide.Draining():
+	case <-ctx.Done():
+		return false
+	}
+	return true
+}
+
+const (
+	defaultGrace   = 30 * time.Second // as in elastic.Config
+	interruptEvery = 100 * time.Millisecond
+)
+
+// interrupt makes a script hand over its state if it has not come to the end of a step in time, as in a long evaluation.
+// The script ignores the signal while its state is changing, so it is sent again and again.
+func interrupt(ctx context.Context, pid int, after time.Duration) {
+	for wait := after; ; wait = interruptEvery {
+		select {
+		case <-time.After(wait):
+			_ = syscall.Kill(pid, syscall.SIGIO) // watch notices a script that is gone
+		case <-ctx.Done():
+			return
+		}
+	}
 }
 
 // stoppedTicks is for how many ticks of watch a script may be stopped.
@@ -184,8 +172,8 @@ func (p *peer) watch(ctx context.Context, pid int, every time.Duration) {
 		if os.Getppid() != pid {
 			os.Exit(1)
 		}
-		_, peers := p.place()
-		if _, state, _ := blackbox.StartOf(pid); state != "T" || peers < 2 {
+		alone := !p.admitted.Load() || p.group.Size() < 2 // asking for the size would get a newcomer admitted
+		if _, state, _ := blackbox.StartOf(pid); state != "T" || alone {
 			stopped = 0
 		} else if stopped++; stopped == stoppedTicks {
 			fmt.Fprintf(os.Stderr, "ringrun: the script has been stopped for %v, and other peers wait for it: it is killed\n", stoppedTicks*every)

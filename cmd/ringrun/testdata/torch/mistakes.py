@@ -21,18 +21,10 @@ def train(batches):
         optimizer.step()
 
 
-def one_ahead(batches):
-    batches = iter(batches)
-    now = next(batches)
-    for then in batches:
-        yield now
-        now = then
-
-
 data, net = Points(64), Net(8, False)
 optimizer = torch.optim.SGD(net.parameters(), lr=0.01)
 lazy = torch.nn.LazyLinear(2)
-refused("needs both, and has got Net", lambda: ringrun.join(net))
+refused("needs a model, and has got SGD", lambda: ringrun.join(optimizer))
 refused("LBFGS", lambda: ringrun.join(net, torch.optim.LBFGS(net.parameters())))
 refused("run the model once", lambda: ringrun.join(lazy, optimizer))
 ring = ringrun.join(net, optimizer)
@@ -42,13 +34,10 @@ refused("count is <nets.Points", lambda: ring.sampler(data, batch=8))
 refused("batch is 0", lambda: ring.sampler(len(data), batch=0))
 refused("put it into a dict", lambda: ring.keep(3))
 refused("wants a function", lambda: ring.save("m.pt"))
-refused("torch.utils.data.Subset", lambda: ring.loader(DataLoader(data, sampler=[1, 2])))
+refused("cannot divide an IterableDataset", lambda: ring.loader(DataLoader(torch.utils.data.ChainDataset([]))))
 batches = ring.sampler(len(data), batch=8)
 refused("batch_sampler=batches", lambda: train(DataLoader(data, sampler=batches, batch_size=8)))
 refused("of no batch of ring.sampler()", lambda: train(DataLoader(data)))
-refused("before its next batch is fetched", lambda: train(one_ahead(DataLoader(data, batch_sampler=batches))))
-refused("before the loop", lambda: ring.keep({}))
 train(DataLoader(data, batch_sampler=batches))
-net.frozen.requires_grad_(True)
-refused("frozen.weight was frozen", lambda: train(DataLoader(data, batch_sampler=batches)))
+refused("before the loop", lambda: ring.keep({}))
 print("all refused")

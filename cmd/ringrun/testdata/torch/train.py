@@ -156,11 +156,11 @@ for epoch in ring.epochs(args.epochs) if "epochs" in has else range(args.epochs)
             continue
         training.learn(i, x, y)
         seen += len(y)
+        if "noise" in has and i == 3:
+            training.models[0].scale.data += ring.rank * 1e-2
         if args.slow and os.path.exists(args.slow):
             print(f"step {ring.steps} of {ring.size} peers, script {os.getpid()}, at {time.time():.3f}")
             time.sleep(max(0.1, 20 / max(args.epochs * len(batches) - ring.steps, 1)))  # the end stays further away than a test waits
-    if "noise" in has:
-        training.models[0].scale.data += ring.rank * 1e-6
     if training.by_epoch:
         training.by_epoch.step()
     now = accuracy(training.models[0])

@@ -1,0 +1,113 @@
+package python
+
+import (
+	"math"
+
+	"github.com/ringrun/ringrun/elastic"
+)
+
+// A ballot is what one peer states about a backward pass. The ballots of all peers travel with the gradients. If they are
+// regular, the mean is the gradient of the whole batch. Otherwise the scripts decide what to do; see ballots.py.
+type ballot [ballotFields]float64
+
+// The fields of a ballot. Those from ballotBatch on must be equal on all peers.
+const (
+	ballotFrom    = iota // the first offset in the batch that the peer has computed
+	ballotTo             // the offset after its last
+	ballotAmount         // by how much its loss is divided, such as a number of tokens
+	ballotFlags          // anything unusual
+	ballotPattern        // a hash of the terms of its loss; 0 if it has no samples
+	ballotBatch          // a hash that identifies the batch
+	ballotBuffers        // a hash of what its forward pass has changed in the model
+	ballotFields
+)
+
+// A claim describes the batch of a step, and this peer's weight in it.
+type claim struct {
+	Weight, Mine, Total float64 // of this pass, of all passes of this peer, and of all peers
+	More                bool    // another pass comes before the update
+	Last                bool    // the batch is the last of its epoch
+
+	// The batch has Size positions of an Epoch from First on, and after these the positions in Owed. Those that are left
+	// over from an earlier epoch are -1. Foreign is set if the batch is not of the script's first sampler.
+	Epoch, First, Size int
+	Owed               []int
+	Foreign            bool
+}
+
+func (c claim) length() int { return c.Size + len(c.Owed) }
+
+// votes returns a vector with this ballot at a rank and zeros elsewhere, whose sum over the peers has all ballots.
+func (b ballot) votes(rank, peers int) []float64 {
+	all := make([]float64, peers*ballotFields)
+	copy(all[rank*ballotFields:], b[:])
+	return all
+}
+
+// readBallots splits that sum. It brings the numbers of other peers into their range.
+func readBallots(sum []float64, c claim) []ballot {
+	all := make([]ballot, len(sum)/ballotFields)
+	for rank := range all {
+		b := &all[rank]
+		for i := range b {
+			if x := sum[rank*ballotFields+i]; x > 0 && !math.IsInf(x, 0) {
+				b[i] = x
+			}
+		}
+		b[ballotTo] = min(math.Floor(b[ballotTo]), float64(c.length()))
+		b[ballotFrom] = min(math.Floor(b[ballotFrom]), b[ballotTo])
+	}
+	return all
+}
+
+// regular reports whether the peers agree, and have computed each sample of the batch once, in the order of their ranks.
+func regular(all []ballot, c claim) bool {
+	covered, pattern := 0.0, 0.0
+	for _, b := range all {
+		if b[ballotFlags] != 0 || b[ballotBatch] != all[0][ballotBatch] || b[ballotBuffers] != all[0][ballotBuffers] {
+			return false
+		}
+		if b[ballotFrom] == b[ballotTo] {
+			continue
+		}
+		if b[ballotFrom] != covered || (covered > 0 && b[ballotPattern] != pattern) {
+			return false
+		}
+		covered = b[ballotTo]
+		pattern = b[ballotPattern]
+	}
+	return covered == float64(c.length())
+}
+
+// count adds the result of the ballots to the means.
+func (m *means) count(all []ballot, c claim) {
+	m.Peers = len(all)
+	for _, b := range all {
+		m.Amount += number(b[ballotAmount])
+	}
+	if !regular(all, c) {
+		m.Odd = all
+	}
+}
+
+// consumed returns the positions that each peer has computed.
+func consumed(all []ballot, c claim) elastic.GuidedBatch {
+	batch := elastic.GuidedBatch{Foreign: c.Foreign, Epoch: c.Epoch, First: c.First, Parts: make([][]int, len(all))}
+	if !c.Foreign {
+		batch.Size = c.Size
+	}
+
+	for rank, b := range all {
+		from, to := int(b[ballotFrom]), int(b[ballotTo])
+		part := make([]int, 0, to-from)
+		for offset := from; offset < to; offset++ {
+			if offset < c.Size {
+				part = append(part, c.First+offset)
+			} else if owed := c.Owed[offset-c.Size]; owed >= 0 {
+				part = append(part, owed)
+			}
+		}
+		batch.Parts[rank] = part
+	}
+	return batch
+}

@@ -1,0 +1,97 @@
+package python
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+
+	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/ring"
+)
+
+// This file has the collectives that a script asks for besides the averaging of gradients. Those within a step are not
+// repeated if the ring breaks: the script repeats the step.
+
+// comm returns the communicator of the current step, or nil if there is none.
+func (p *peer) comm() *allreduce.Comm {
+	if p.updating {
+		return p.group.comm
+	}
+	return p.guide.Comm()
+}
+
+// outcome turns the error of such a collective into an answer, if the next generation deals with that error.
+func outcome(err error) (answer, error) {
+	mismatch := errors.Is(err, allreduce.ErrMismatch)
+	if mismatch || errors.Is(err, ring.ErrBroken) {
+		return answer{Failed: true, Mismatch: mismatch}, nil
+	}
+	return answer{}, err
+}
+
+// gather returns the bytes of all peers.
+func (p *peer) gather(ctx context.Context) (answer, [][]byte, error) {
+	mine, err := p.script.payload(&p.script.request)
+	c := p.comm()
+	if err != nil || c == nil {
+		return answer{Failed: true}, nil, err
+	}
+
+	// A peer whose script has ended also gathers. The empty all-reduce turns that into a mismatch.
+	guard := c.Start(allreduce.Of(make([]int32, 1)), allreduce.Min)
+	all, err := c.Gather(ctx, mine)
+	a, err := outcome(errors.Join(err, guard.Wait(ctx)))
+	return a, all, err
+}
+
+// add sums regions of the shared memory over all peers, in place.
+func (p *peer) add(ctx context.Context) (answer, error) {
+	c := p.comm()
+	if c == nil {
+		return answer{Failed: true}, nil
+	}
+
+	var sums []allreduce.Into
+	for _, t := range p.script.request.Regions {
+		v := vector(p.model.array(t))
+		sums = append(sums, allreduce.Into{To: v, From: v, By: 1})
+	}
+	return outcome(c.With(nil).SumEach(ctx, sums))
+}
+
+// sum evaluates over the ring, between two steps. The answer has Failed if the run has gone on without this peer.
+func (p *peer) sum(ctx context.Context) error {
+	r := &p.script.request
+	total, ok, err := elastic.SumNamed(ctx, p.group.Group, r.Name, r.Samples.elastic(), p.compute)
+	if err != nil {
+		return err
+	}
+	if !ok {
+		return p.reply(ctx, answer{Failed: true})
+	}
+
+	p.admit()
+	a := p.place()
+	a.Shape = total.Shape
+	return p.reply(ctx, a, allreduce.Of(total.Sums).Bytes())
+}
+
+// compute lets the script compute one batch of a sum.
+func (p *peer) compute(from, to int) (elastic.Summand, error) {
+	done, err := p.script.order(answer{Order: "compute", Range: []int{from, to}, Unstage: p.model.release()})
+	if done.Error != "" {
+		return elastic.Summand{}, p.guide.Failure(err, true, done.Final)
+	}
+	if err != nil {
+		return elastic.Summand{}, err
+	}
+
+	raw, err := p.script.payload(&done)
+	if err != nil {
+		return elastic.Summand{}, err
+	}
+	part := elastic.Summand{Sums: make([]float64, len(raw)/8), Shape: done.Shape}
+	_, err = binary.Decode(raw, binary.NativeEndian, part.Sums)
+	return part, err
+}

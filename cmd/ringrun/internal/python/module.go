@@ -1,0 +1,115 @@
+package python
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"embed"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
+	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
+	"github.com/urfave/cli/v3"
+)
+
+// sources has the package ringrun, and in startup the files that bring it to a script.
+//
+//go:embed ringrun/*.py startup/*.py
+var sources embed.FS
+
+// source returns an embedded file.
+func source(name string) []byte {
+	text, err := sources.ReadFile(name)
+	if err != nil {
+		panic(err)
+	}
+	return text
+}
+
+// modules returns the paths of the package's files.
+func modules() []string {
+	names, _ := fs.Glob(sources, "ringrun/*.py") // the pattern is valid
+	return names
+}
+
+// Env writes the package into the cache folder, and returns the variables with which a script finds it, and
+// this program. pythonPath is the PYTHONPATH that the script would have otherwise.
+func Env(pythonPath string) ([]string, error) {
+	self, err := os.Executable()
+	if err != nil {
+		return nil, err
+	}
+	dir, err := install()
+	if err != nil {
+		return nil, err
+	}
+
+	search := dir
+	if pythonPath != "" {
+		search += string(filepath.ListSeparator) + pythonPath
+	}
+	return []string{"PYTHONPATH=" + search, "RINGRUN_MODULE=" + filepath.Join(dir, "ringrun_redirect.py"), "RINGRUN_EXE=" + self}, nil
+}
+
+// install writes the files that are missing or damaged into a folder that is named after their contents.
+func install() (dir string, err error) {
+	cache, err := xdg.Cache()
+	if err != nil {
+		return "", err
+	}
+
+	names := append(modules(), "startup/ringrun_redirect.py", "startup/sitecustomize.py")
+	sum := sha256.New()
+	for _, name := range names {
+		sum.Write(source(name))
+	}
+	dir = filepath.Join(cache, "ringrun", "python", fmt.Sprintf("%.6x", sum.Sum(nil)))
+
+	for _, name := range names {
+		file := filepath.Join(dir, strings.TrimPrefix(name, "startup/"))
+		if has, _ := os.ReadFile(file); bytes.Equal(has, source(name)) {
+			continue
+		}
+		if err := xdg.Make(filepath.Dir(file)); err != nil {
+			return "", err
+		}
+		if err := runs.WriteFile(file, source(name)); err != nil {
+			return "", err
+		}
+	}
+	return dir, nil
+}
+
+// bundle returns the package as one file. Each module is a raw string in triple single quotes, which no module contains.
+func bundle() []byte {
+	const marker = "# The modules are inserted here.\n"
+
+	var all bytes.Buffer
+	for _, name := range modules() {
+		fmt.Fprintf(&all, "SOURCES[%q] = r'''%s'''\n\n", strings.TrimSuffix(path.Base(name), ".py"), source(name))
+	}
+	return bytes.Replace(source("startup/bundle.py"), []byte(marker), all.Bytes(), 1)
+}
+
+// ModuleCommand returns the command that prints the package as one file.
+func ModuleCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "module",
+		Usage: "print the Python module: ringrun module > ringrun.py",
+		Description: "Scripts that ringrun starts find the module by themselves. With a copy beside it\n" +
+			"a script also runs alone, as python3 train.py, and under other launchers.",
+		Action: func(_ context.Context, c *cli.Command) error {
+			if c.Args().Present() {
+				return console.Usagef("ringrun module takes no arguments: ringrun module > ringrun.py")
+			}
+			_, err := os.Stdout.Write(bundle())
+			return err
+		},
+	}
+}

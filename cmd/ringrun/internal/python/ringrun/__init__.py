@@ -1,0 +1,73 @@
+"""Train a PyTorch model with other peers: ringrun -n 4 python3 train.py
+
+    ring = ringrun.join(model, optimizer)                        # instead of DistributedDataParallel
+    loader = ring.loader(loader)                                 # instead of DistributedSampler
+    for epoch in range(5):
+        for x, y in loader:
+            optimizer.zero_grad()
+            loss(model(x), y).backward()                         # leaves the gradient of the whole batch in p.grad
+            optimizer.step()
+    ring.save(lambda: torch.save(model.state_dict(), "m.pt"))    # one peer writes
+
+A script ends with the model of one process, or it stops with a message that names the line and the remedy. Started as
+python3 train.py it trains alone, on the same batches. This package needs torch and nothing else.
+
+What a script calls:
+
+    api                           join and Ring
+    samplers, loaders             the batches of one process, and DataLoaders for them
+    sums                          the results of ring.sum
+
+Following the script:
+
+    loop                          which batch a backward pass belongs to; all that a script needs alone
+    member, together, local       the loop of a peer: in general, in step with the others, and with local steps
+    source, place                 the loops that the script is in
+    variables, holders, values    what its variables hold
+    carried                       which of them hold a peer's own samples
+    catchup, repeat, iterators    moving its loop forward to the run, and back by one batch
+    arrival, finishing, leaving   how it enters the run, completes a step that was saved early, and leaves
+
+One step:
+
+    reducer, ballots              averaging a backward pass, and checking that it covers the batch
+    remedies                      what the peers do if it does not
+    terms, losses, weigher        the weight of each peer's loss
+    gradients, buffers            p.grad, and what the forward pass changes
+    batchnorm, seeds, datacheck   SyncBatchNorm, random numbers, and comparing the peers' data
+
+The state for newcomers and checkpoints:
+
+    state, snapshots              what it has, and copies of it
+    stored, link                  its bytes, and their way to and from the peer
+    optimizers, schedules         the script's optimizers and schedulers
+
+The lower half, which does not depend on join:
+
+    peer, signals, environment    the child process that does everything that needs a network
+    model, serial, same_bits      tensors in shared memory, as bytes, and with equal rounding
+    output, imports, errors       what the script writes, patches of other packages, and messages
+"""
+
+import os as _os
+
+__all__ = ["Error", "Ring", "Sampler", "join"]
+
+# A copy beside the script may be of another version than the ringrun that has started it, whose package then counts.
+_redirect = _os.environ.get("RINGRUN_MODULE", "")
+_original = _os.path.join(_os.path.dirname(_redirect), "ringrun", "__init__.py")
+
+if _os.path.isfile(_redirect) and _os.path.abspath(__file__) != _os.path.abspath(_original):
+    __file__ = _redirect
+    with open(_redirect, "rb") as _source:
+        exec(compile(_source.read(), _redirect, "exec"))
+else:
+    from .api import Ring, join
+    from .environment import hide_ranks_from_accelerate as _hide_ranks_from_accelerate
+    from .environment import take_secrets as _take_secrets
+    from .errors import Error
+    from .samplers import Sampler
+    from .samplers import shuffled as _shuffled  # noqa: F401
+
+    _take_secrets()
+    _hide_ranks_from_accelerate()

@@ -1,0 +1,238 @@
+"""What a forward pass changes in the model: buffers, and the rows of an embedding with max_norm.
+
+The peers average numbers and vectors in every step; see buffers.go. That is right for the running statistics of batch
+norm. All other buffers are watched: if they come to differ between the peers, the reducer checks whether their mean is
+what one process would have.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import zlib
+from typing import Any
+
+import torch
+from torch import nn
+
+from .model import Entry, Model
+from .serial import bytes_of
+
+# A larger buffer is compared only now and then, unless torch has counted a change. Writes through .data are not counted.
+ALWAYS_COMPARED = 1 << 14
+
+# The base of batch norm and instance norm has no public name in torch 1.13 to 2.13.
+Norm = nn.modules.batchnorm._NormBase
+
+
+@dataclasses.dataclass(eq=False)
+class Watched:
+    """A tensor that a forward pass may change, and the value that all peers had after the last step."""
+
+    entry: Entry
+    agreed: torch.Tensor
+    stamp: tuple[int, int] = (0, 0)
+    has_changed: bool = False
+    limited: nn.Module | None = None  # the embedding with max_norm whose weight this is
+
+
+@dataclasses.dataclass
+class BufferValues:
+    """A copy of the vectors, and of the watched tensors by their number."""
+
+    vectors: torch.Tensor | None
+    watched: dict[int, torch.Tensor]
+
+    def equals(self, other: BufferValues) -> bool:
+        """Returns whether another copy has the same values, in the precision that buffers usually have."""
+        if self.vectors is not None and other.vectors is not None:
+            if not torch.allclose(self.vectors, other.vectors, rtol=1e-6, atol=0, equal_nan=True):
+                return False
+        return all(value is other.watched[i] or is_same(value, other.watched[i]) for i, value in self.watched.items())
+
+
+class Buffers:
+    """The buffers of a model."""
+
+    def __init__(self, model: Model) -> None:
+        self._model = model
+        self._shared: torch.Tensor | None = None  # the vectors after the last step, in float64
+        self._own: torch.Tensor | None = None  # those that this peer sends, and the means that it gets
+        self._views: list[tuple[Entry, torch.Tensor]] = []  # into the latter
+        self._stamp: int | None = None  # of the vectors, while they equal it
+        self._comparisons = 0
+
+        custom = [entry for entry in model.vectors + model.matrices + model.empty if not isinstance(entry.module, Norm)]
+        self.watched = [Watched(entry, entry.tensor.detach().clone()) for entry in custom]
+        for module in model.embeddings():
+            if module.max_norm is not None and module.weight in model.names:
+                entry = Entry(model.names[module.weight], {"": module.weight}, "")
+                self.watched.append(Watched(entry, module.weight.detach().clone(), has_changed=True, limited=module))
+
+    def reserve(self, layout: dict[str, Any]) -> None:
+        """Adds the vectors to the layout."""
+        count = sum(entry.tensor.numel() for entry in self._model.vectors)
+        if not count:
+            return
+
+        for key in ("buffers", "own"):
+            offset = self._model.reserve(8 * count)
+            layout[key] = {"name": "buffers, such as running statistics", "shape": [count], "size": 8, "at": offset}
+        self._shared = self._model.flat(layout["buffers"]["at"], count, torch.float64)
+        self._own = self._model.flat(layout["own"]["at"], count, torch.float64)
+
+        first = 0
+        for entry in self._model.vectors:
+            shape = entry.tensor.shape
+            self._views.append((entry, self._own[first : first + shape.numel()].view(shape)))
+            first += shape.numel()
+        self.share()
+
+    # Vectors.
+
+    def give(self) -> None:
+        """Puts the vectors where the peer reads them."""
+        self._stamp = None
+        for entry, view in self._views:
+            buffer = entry.owner[entry.key]
+            if buffer.shape == view.shape:
+                view.copy_(buffer.data)
+
+    def take(self) -> None:
+        """Takes the vectors from that place, where the peer has left the means."""
+        for entry, view in self._views:
+            buffer = entry.owner[entry.key]
+            if buffer.shape == view.shape:
+                buffer.data.copy_(view if buffer.is_floating_point() else view.round())
+        self._stamp = self._versions()
+
+    def share(self) -> None:
+        """Makes this peer's vectors those of the state. It is for the time before the first step."""
+        if self._shared is not None:
+            self.give()
+            self._shared.copy_(self._own)
+
+    def take_shared(self) -> None:
+        """Takes the vectors of the state."""
+        if self._own is not None:
+            self._own.copy_(self._shared)
+            self.take()
+
+    def level_statistics(self) -> None:
+        """Drops what batch norm has seen on this peer alone since the last backward pass, so that all evaluate alike."""
+        if self._own is not None:
+            self._own.copy_(self._shared)
+            self._stamp = None
+        for entry, view in self._views:
+            if isinstance(entry.module, Norm) and not isinstance(entry.module, nn.SyncBatchNorm):
+                entry.tensor.data.copy_(view if entry.tensor.is_floating_point() else view.round())
+
+    def _versions(self) -> int:
+        # Tensor._version counts the changes in place. Tried with torch 1.13 and 2.13.
+        return sum([entry.owner[entry.key]._version for entry, _ in self._views])
+
+    # Watched tensors.
+
+    def changed(self) -> dict[int, torch.Tensor]:
+        """Returns the watched tensors that differ from their agreed values."""
+        self._comparisons += 1
+        thorough = self._comparisons < 16 or self._comparisons % 128 < 3
+
+        found = {}
+        for i, watched in enumerate(self.watched):
+            tensor = watched.entry.tensor
+            stamp = (tensor._version, tensor.data_ptr())
+            suspect = thorough or watched.has_changed or stamp != watched.stamp or tensor.numel() <= ALWAYS_COMPARED
+            watched.stamp = stamp
+            if suspect and not is_same(tensor, watched.agreed):
+                watched.has_changed = True
+                found[i] = tensor.detach()
+        return found
+
+    def agree(self) -> None:
+        """Notes that all peers have the present values."""
+        for i, tensor in self.changed().items():
+            self.watched[i].agreed = tensor.clone()
+
+    def contribution(self, changed: dict[int, torch.Tensor]) -> dict[int, torch.Tensor]:
+        """Returns what the other peers need for merge: new values, and for an embedding the numbers of the rows."""
+        result = dict(changed)
+        for i, tensor in changed.items():
+            if self.watched[i].limited is not None:
+                result[i] = (tensor != self.watched[i].agreed).any(1).nonzero().flatten()
+        return result
+
+    def merge(self, contributions: list[dict[int, torch.Tensor]], samples: list[int]) -> None:
+        """Sets the changed tensors to the mean over the peers, which have had so many samples."""
+        active = [(values, count / sum(samples)) for values, count in zip(contributions, samples) if count]
+        for i in sorted(set().union(*contributions)):
+            watched = self.watched[i]
+            if watched.limited is not None:
+                _limit_rows(watched, [values[i] for values, _ in active if i in values])
+                continue
+
+            terms = [values.get(i, watched.agreed).cpu() for values, _ in active]
+            if all(term.shape != terms[0].shape or is_same(term, terms[0]) for term in terms):
+                assign(watched.entry.tensor, terms[0])
+                continue
+            mean = torch.stack([term.double() * weight for term, (_, weight) in zip(terms, active)]).sum(0)
+            assign(watched.entry.tensor, (mean if terms[0].is_floating_point() else mean.round()).to(terms[0].dtype))
+        self._stamp = None
+
+    # Copies.
+
+    def capture(self) -> BufferValues:
+        """Returns the present values."""
+        watched = {}
+        if self.watched:
+            watched = {i: each.agreed for i, each in enumerate(self.watched)}
+            watched.update((i, tensor.clone()) for i, tensor in self.changed().items())
+        if self._own is None:
+            return BufferValues(None, watched)
+
+        if self._stamp != self._versions():
+            self.give()
+        return BufferValues(self._own.clone(), watched)
+
+    def begin_step(self, values: BufferValues) -> None:
+        """Notes the weights of embeddings, which the last update has changed on all peers alike."""
+        for i, value in values.watched.items():
+            if self.watched[i].limited is not None:
+                self.watched[i].agreed = value
+
+    def restore(self, values: BufferValues) -> None:
+        """Is the reverse of capture."""
+        if self._own is not None and values.vectors is not None:
+            self._own.copy_(values.vectors)
+            self.take()
+        for i, value in values.watched.items():
+            assign(self.watched[i].entry.tensor, value)
+
+
+def digest(changed: dict[int, torch.Tensor]) -> int:
+    """Returns a number that is equal on peers with the same changes."""
+    total = 0
+    for i, tensor in changed.items():
+        total = zlib.crc32(bytes_of(tensor.cpu().contiguous()), total + i + 1)
+    return total
+
+
+def is_same(a: torch.Tensor, b: torch.Tensor) -> bool:
+    """Returns whether two tensors have the same type and elements."""
+    return bool(a.dtype == b.dtype and torch.equal(a, b.to(a.device)))
+
+
+def assign(tensor: torch.Tensor, value: torch.Tensor) -> None:
+    """Gives a tensor a copy of a value, unseen by autograd, and in its own memory if the shape allows."""
+    if tensor.shape != value.shape:
+        tensor.data = value.to(tensor, copy=True)
+    elif not is_same(tensor, value):
+        tensor.data.copy_(value)
+
+
+def _limit_rows(watched: Watched, rows: list[torch.Tensor]) -> None:
+    """Applies max_norm to the rows that any peer has looked up, once and so with the same bits everywhere."""
+    weight = watched.entry.tensor.data
+    weight.copy_(watched.agreed)
+    if rows and watched.limited is not None:
+        numbers = torch.cat(rows).to(weight.device)
+        torch.embedding_renorm_(weight, numbers, watched.limited.max_norm, watched.limited.norm_type)

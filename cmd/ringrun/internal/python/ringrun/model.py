@@ -1,0 +1,205 @@
+"""The tensors of the models, in the memory that script and peer share. model.go has the layout."""
+
+from __future__ import annotations
+
+import dataclasses
+import mmap
+from typing import Any, Iterator
+
+import torch
+from torch import nn
+
+from .errors import refusal
+
+ALIGNMENT = 64  # of each tensor
+
+# The base of all kinds of batch norm has no public name in torch 1.13 to 2.13.
+BatchNorm = nn.modules.batchnorm._BatchNorm
+
+
+@dataclasses.dataclass(eq=False)
+class Entry:
+    """A parameter or a buffer. It is looked up each time, since a module may replace a buffer."""
+
+    name: str
+    owner: dict[str, Any]
+    key: str
+    module: nn.Module | None = None
+
+    @property
+    def tensor(self) -> torch.Tensor:
+        return self.owner[self.key]
+
+
+class Model:
+    """The parameters and buffers of all models that were given to join.
+
+    Weights on the CPU move into the shared memory. Others, on a GPU or in 16 bits, are staged: they are copied there when
+    the peer needs them, and back.
+
+    Attributes:
+        trained: The parameters that required a gradient at join.
+        frozen: The other parameters.
+        vectors: The buffers that are numbers or vectors. The peers average them in every step.
+        matrices: The buffers of other shapes, which usually are constant.
+        empty: The buffers that had no elements at join.
+    """
+
+    def __init__(self, models: list[nn.Module], optimizers: list[torch.optim.Optimizer], staging: bool) -> None:
+        self.models = models
+        self.staging = staging
+        self.names = _name_parameters(models, optimizers)
+        self.trained = [p for p in self.names if p.requires_grad and p.numel()]
+        self.frozen = [p for p in self.names if not p.requires_grad and p.numel()]
+
+        self.vectors: list[Entry] = []
+        self.matrices: list[Entry] = []
+        self.empty: list[Entry] = []
+        for entry in _persistent_buffers(models):
+            buffer = entry.tensor
+            if not buffer.numel():
+                self.empty.append(entry)
+            elif buffer.dim() == 0 or (buffer.dim() == 1 and buffer.is_floating_point()):
+                self.vectors.append(entry)
+            else:
+                self.matrices.append(entry)
+
+        self.has_batch_norm = any(isinstance(module, BatchNorm) for module in self.modules())
+        self._memory: mmap.mmap | None = None
+        self._used = 0
+        self._placed: list[tuple[Entry, torch.Tensor]] = []
+
+    def modules(self) -> Iterator[nn.Module]:
+        """Yields the models and all their submodules."""
+        for model in self.models:
+            yield from model.modules()
+
+    def embeddings(self) -> list[nn.Module]:
+        """Returns the modules that look up rows."""
+        return [module for module in self.modules() if isinstance(module, (nn.Embedding, nn.EmbeddingBag))]
+
+    def weights(self) -> list[torch.Tensor]:
+        """Returns all parameters and buffers."""
+        return [*self.names, *(entry.tensor for entry in self.vectors + self.matrices + self.empty)]
+
+    def memory_needed(self) -> int:
+        """Returns room for weights, two gradients, the sum of a round of local steps, and rows. Unused pages cost nothing."""
+
+        def size(tensor: torch.Tensor) -> int:
+            return int(tensor.numel() * max(tensor.element_size(), 4)) + ALIGNMENT
+
+        total = 4 * sum(map(size, self.trained)) + 2 * sum(map(size, self.frozen))
+        total += 4 * sum(size(entry.tensor) for entry in self.vectors) + sum(size(entry.tensor) for entry in self.matrices)
+        total += 3 * sum(size(module.weight) for module in self.embeddings() if module.sparse)
+        return (total + (2 << 20)) >> 20 << 20
+
+    def move_to(self, memory: mmap.mmap) -> dict[str, Any]:
+        """Puts parameters and matrices into the memory, and returns their part of the layout."""
+        self._memory = memory
+
+        trained = []
+        for p in self.trained:
+            dtype = travels_as(p)
+            offset = self._place(Entry(self.names[p], {"": p}, ""), dtype)
+            trained.append({"name": self.names[p], "shape": list(p.shape) or [1], "size": size_of(dtype), "at": offset})
+
+        frozen = []
+        for entry in self.matrices + [Entry(self.names[p], {"": p}, "") for p in self.frozen]:
+            tensor = entry.tensor
+            name = f"{entry.name} {tuple(tensor.shape)} {str(tensor.dtype)[len('torch.') :]}, frozen"
+            words = -(-tensor.numel() * tensor.element_size() // 4)
+            frozen.append({"name": name, "shape": [words], "size": 4, "at": self._place(entry, tensor.dtype)})
+        return {"trained": trained, "frozen": frozen}
+
+    def reserve(self, length: int) -> int:
+        """Returns the offset of so many unused bytes."""
+        offset = self._used
+        self._used += -(-length // ALIGNMENT) * ALIGNMENT
+        return offset
+
+    def flat(self, offset: int, count: int, dtype: torch.dtype) -> torch.Tensor:
+        """Returns a vector in the shared memory."""
+        return torch.frombuffer(self._memory, dtype=dtype, count=count, offset=offset)
+
+    def view(self, offset: int, like: torch.Tensor, dtype: torch.dtype) -> torch.Tensor:
+        """Returns a tensor in the shared memory with the shape and the order of elements of another."""
+        strides = torch.empty_like(like, device="meta").stride()
+        return self.flat(offset, like.numel(), dtype).as_strided(like.shape, strides)
+
+    def stage(self) -> None:
+        """Copies the tensors that lie elsewhere into the shared memory."""
+        for tensor, shared in self._staged():
+            shared.copy_(tensor)
+
+    def unstage(self) -> None:
+        """Copies them back."""
+        for tensor, shared in self._staged():
+            tensor.copy_(shared)
+
+    def _place(self, entry: Entry, dtype: torch.dtype) -> int:
+        tensor = entry.tensor
+        offset = self.reserve(tensor.numel() * size_of(dtype))
+        shared = self.view(offset, tensor, dtype)
+        shared.copy_(tensor.detach())
+
+        may_grow = entry.module is not None and tensor.numel() == 1  # as the zero point of a quantizer does
+        if tensor.device.type == "cpu" and tensor.dtype == dtype and not self.staging and not may_grow:
+            tensor.data = shared
+        self._placed.append((entry, shared))
+        return offset
+
+    def _staged(self) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+        for entry, shared in self._placed:
+            tensor = entry.tensor
+            if tensor.data_ptr() == shared.data_ptr():
+                continue
+            if tensor.shape == shared.shape:
+                yield tensor.data, shared
+            elif entry.module is None:  # a buffer that has changed is in the annex
+                raise refusal(f"{entry.name} has another shape than at ringrun.join: change the model before you join")
+
+
+def travels_as(parameter: torch.Tensor) -> torch.dtype:
+    """Returns the type of a parameter and its gradient in the shared memory."""
+    return torch.float64 if parameter.dtype == torch.float64 else torch.float32
+
+
+def size_of(dtype: torch.dtype) -> int:
+    """Returns the bytes of one element."""
+    return int(torch.empty(0, dtype=dtype).element_size())
+
+
+def parameters_of(optimizer: torch.optim.Optimizer) -> Iterator[torch.Tensor]:
+    """Yields the parameters of all groups."""
+    for group in optimizer.param_groups:
+        yield from group["params"]
+
+
+def _prefixed(models: list[nn.Module]) -> list[tuple[str, nn.Module]]:
+    return [(f"{i}." if len(models) > 1 else "", model) for i, model in enumerate(models)]
+
+
+def _name_parameters(models: list[nn.Module], optimizers: list[torch.optim.Optimizer]) -> dict[torch.Tensor, str]:
+    names: dict[torch.Tensor, str] = {}
+    for prefix, model in _prefixed(models):
+        for name, p in model.named_parameters():
+            names.setdefault(p, prefix + name)
+    for optimizer in optimizers:
+        for p in parameters_of(optimizer):
+            names.setdefault(p, f"parameter {len(names)}")
+
+    for p, name in names.items():
+        if isinstance(p, nn.parameter.UninitializedParameter):
+            raise refusal(f"{name} has no shape yet: run the model once before ringrun.join")
+        if p.layout != torch.strided or (p.requires_grad and not p.is_floating_point()):
+            raise refusal(f"{name} is {p.dtype}, {p.layout}: only dense tensors of real numbers can be trained")
+    return names
+
+
+def _persistent_buffers(models: list[nn.Module]) -> Iterator[Entry]:
+    # named_buffers shows neither the owner of a buffer nor whether it is saved. Tried with torch 1.13 and 2.13.
+    for prefix, model in _prefixed(models):
+        for path, module in model.named_modules():
+            for key, buffer in module._buffers.items():
+                if buffer is not None and key not in module._non_persistent_buffers_set:
+                    yield Entry(f"{prefix}{path}.{key}".lstrip("."), module._buffers, key, module)

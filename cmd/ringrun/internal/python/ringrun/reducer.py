@@ -1,0 +1,315 @@
+"""Averages the backward passes of a step over the peers, and has the step's other collectives."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import math
+from typing import TYPE_CHECKING, Any
+
+import torch
+
+from . import ballots, buffers, datacheck, serial
+from .ballots import Ballot, Flag
+from .errors import note_once, refusal
+from .gradients import Pass
+from .loop import Backward, number
+from .samplers import Batch
+from .seeds import mix
+from .weigher import Weigher, Weighing
+
+if TYPE_CHECKING:
+    from .together import TogetherLoop
+
+
+@dataclasses.dataclass
+class Passes:
+    """What the earlier passes of a step with shard have computed."""
+
+    low: int
+    high: int
+    amount: float
+    pattern: int
+
+
+@dataclasses.dataclass
+class Reduction:
+    """The result of one backward pass.
+
+    Attributes:
+        means: The peer's description of the means; None if there are none.
+        ballots: Those of all peers, unless they were regular.
+        mismatch: Whether the peers have called different collectives.
+        changed: What the forward pass has changed among the watched tensors.
+    """
+
+    key: str
+    weighing: Weighing
+    means: dict[str, Any] | None
+    side: int
+    ballots: list[Ballot]
+    mismatch: bool
+    skipped: bool
+    unused: list[int]
+    thawed: list[int]
+    changed: dict[int, torch.Tensor]
+
+
+class Reducer:
+    """The communication within a step.
+
+    Attributes:
+        side: The buffer for the gradients of the next step.
+        early: Whether the peer can send gradients during the pass.
+        flags: For the next ballot.
+        passes: Is set between the passes of a step with shard.
+        compared: The feeds whose data the peers have compared.
+    """
+
+    def __init__(self, loop: TogetherLoop) -> None:
+        self.weigher = Weigher({p.numel() for p in loop.model.names})
+        self.side = 0
+        self.early = False
+        self.flags = 0
+        self.passes: Passes | None = None
+        self.compared: set[str] = set()
+
+        self._loop = loop
+        self._link = loop.link
+        self._state = loop.state
+        self._weight: float | None = None  # of the backward pass in progress
+        self._syncs = any(isinstance(module, torch.nn.SyncBatchNorm) for module in loop.model.modules())
+
+    def gather(self, mine: bytes) -> list[bytes] | None:
+        """Returns the bytes of all peers, or None if the ring has broken."""
+        answer = self._link.ask("gather", [mine])
+        return None if "failed" in answer else list(answer["payload"])
+
+    # For SyncBatchNorm.
+
+    def row_weight(self) -> float:
+        batch = self._loop.current_batch()
+        return (batch.high - batch.low) / batch.rows if batch else 0.0
+
+    def gradient_weight(self) -> float:
+        batch = self._loop.current_batch()
+        if self._weight == 0 and self.row_weight():  # its rows count in the statistics, though it has no tokens
+            self.flags |= Flag.WHOLE
+        return self._weight if self._weight is not None else batch.high - batch.low if batch else 0.0
+
+    def add(self, tensor: torch.Tensor) -> torch.Tensor:
+        mine = bytes(serial.bytes_of(tensor.detach().cpu().contiguous()))
+        parts = self.gather(mine)
+        if parts is None or any(len(part) != len(mine) for part in parts):
+            self.flags |= Flag.SPOILED
+            return tensor.clone()
+        stacked = torch.frombuffer(bytearray(b"".join(parts)), dtype=tensor.dtype).view(-1, *tensor.shape)
+        return sum(stacked[1:], stacked[0].clone()).to(tensor.device)
+
+    # Backward passes.
+
+    def reduce(
+        self, run: Backward, loss: torch.Tensor | None, before: dict[int, torch.Tensor], more: bool = False
+    ) -> Reduction:
+        """Runs a backward pass, and averages its gradients. They do not reach p.grad before accept.
+
+        Args:
+            run: The backward pass.
+            loss: What it is called on.
+            before: The gradients that exist.
+            more: Whether another pass of this peer follows, so that nothing is averaged yet.
+        """
+        step = self._loop.step
+        gradients = self._state.gradients
+        batch = step.batches[0]
+        spec = batch.cursor.sampler.order.spec
+        is_first = not self._loop.is_open
+        skipped = bool(self.flags and self.flags & Flag.SKIPPED)
+
+        key = f"{batch.site.name} #{step.backwards}"
+        weighing = self._weigh(key, loss, batch)
+        unit = self.weigher.agreement(key).unit
+        weight = weighing.amount / unit / (spec.shard or spec.batch)
+        passes = self._add_pass(batch, weighing)
+        self.passes = passes if more else None
+
+        fields: dict[str, Any] = {"claim": self._claim(batch, passes, more)} if is_first else {}
+        target = Pass(self.side if is_first else 1 - gradients.shown, weight, passes.low < batch.low, by_rows=is_first)
+        if is_first and self.early and not more and not self._syncs:
+            target.send_ready = lambda ready: self._link.peer.send(
+                {"op": "ready", "ready": ready, "claim": fields.pop("claim", None)}
+            )
+
+        thawed = gradients.thawed()
+        self._weight = weight
+        try:
+            unused = gradients.collect(run, target, before, thawed)
+        finally:
+            self._weight = None
+            for hook in weighing.hooks:
+                hook.remove()
+
+        self._state.buffers.give()
+        changed = self._state.buffers.changed() if not more else {}
+        fields["ballot"] = self._ballot(passes, weighing, unit, thawed, changed)
+        fields["loss"] = repr(number(loss) * weight * (weighing.scale or 1) if weight else 0.0)
+        fields["rates"] = self._rates()
+        optional = {"unused": unused, "ready": target.ready, "rows": target.rows, "whole": target.whole}
+        fields.update((name, value) for name, value in optional.items() if value)
+        answer = self._loop.ask("step" if is_first else "again", **fields)
+
+        means = answer.get("means")
+        side = answer.get("side", 0) if is_first else target.side
+        odd = ballots.read(means["odd"]) if means and "odd" in means else []
+        if ballots.any_has(odd, Flag.DOUBT):
+            self.weigher.agreement(key).consults = True
+        return Reduction(key, weighing, means, side, odd, "mismatch" in answer, skipped, unused, thawed, changed)
+
+    def _add_pass(self, batch: Batch, weighing: Weighing) -> Passes:
+        earlier = self.passes
+        if earlier is None:
+            return Passes(batch.low, batch.high, weighing.amount, weighing.pattern)
+        if earlier.pattern != weighing.pattern:
+            self.flags |= Flag.WHOLE
+        return Passes(earlier.low, batch.high, earlier.amount + weighing.amount, earlier.pattern)
+
+    def _claim(self, batch: Batch, passes: Passes, more: bool) -> dict[str, Any]:
+        span = batch.span
+        sampler = batch.cursor.sampler
+        spec = sampler.order.spec
+        full = spec.shard or spec.batch
+        claim: dict[str, Any] = {
+            "weight": (batch.high - batch.low) / full,
+            "mine": (passes.high - passes.low) / full,
+            "total": span.size / full,
+            "epoch": span.walk,
+            "first": span.first,
+            "size": span.end - span.first,
+        }
+
+        if more:
+            claim["more"] = True
+        if batch.cursor.at_end() and not sampler.feed.held:
+            claim["last"] = True
+        if span.owed:
+            claim["owed"] = [position if walk == span.walk else -1 for walk, position in span.owed]
+        if self._loop.main is None or sampler.feed.track is not self._loop.main.feed.track or span.end > spec.count:
+            claim["foreign"] = True
+        return claim
+
+    def _ballot(
+        self, passes: Passes, weighing: Weighing, unit: float, thawed: list[int], changed: dict[int, torch.Tensor]
+    ) -> Ballot:
+        batches = self._loop.step.batches
+        first = batches[0]
+        flags = self.flags | weighing.flags
+        if self.passes is None:
+            self.flags = 0
+
+        # A batch that is too small to divide is whole on every peer. That is right only if it has a term of its own.
+        if len(batches) > 1 and weighing.terms == 1 and any(batch.whole for batch in batches):
+            flags |= Flag.WHOLE
+
+        sampler = first.cursor.sampler
+        identity = mix(sampler.feed.name, tuple(first.span), sampler.order.digest(first.span.walk), thawed)
+        companions = [(each.span, each.cursor.sampler.order.digest(each.span.walk)) for each in batches[1:]]
+        pattern = mix(weighing.pattern, unit, companions)
+        return Ballot(passes.low, passes.high, passes.amount, int(flags), pattern, identity, buffers.digest(changed))
+
+    def _rates(self) -> list[float]:
+        rates = []
+        for optimizer in self._state.optimizers:
+            rates += [float(group.get("lr") or 0) for group in optimizer.param_groups]
+        return rates
+
+    def _weigh(self, key: str, loss: torch.Tensor | None, batch: Batch) -> Weighing:
+        loop = self._loop
+        samplers = [each.cursor.sampler for each in loop.step.batches]
+        has_new_data = any(sampler.feed.name not in self.compared for sampler in samplers)
+        if has_new_data:
+            loop.record_data(samplers)
+            self.compared.update(sampler.feed.name for sampler in samplers)
+
+        may_consult = loop.peers > 1 and not samplers[0].order.spec.shard
+        wants = has_new_data or (self.weigher.agreement(key).consults and not loop.is_undivided)
+        data = loop.fingerprints_of(samplers) if has_new_data else {}
+
+        def consult(opinion: Any) -> list[Any] | None:
+            parts = self.gather(json.dumps([opinion, data]).encode())
+            if parts is None or not all(part.startswith(b"[") for part in parts):
+                return None
+            answers = [json.loads(part) for part in parts]
+            for rank, (_, theirs) in enumerate(answers):
+                for name in theirs.keys() & data.keys():
+                    datacheck.compare(loop.fingerprints[name], datacheck.Fingerprint(**theirs[name]), f"rank {rank}")
+            return [each for each, _ in answers]
+
+        return self.weigher.weigh(key, loss, batch, loop.step.stated, consult if may_consult and wants else None)
+
+    def exchange_rest(self, reduction: Reduction) -> bool:
+        """Averages what has not travelled with the gradients, and returns whether the ring has held."""
+        state = self._state
+        state.buffers.take()
+
+        if len({ballot.buffers for ballot in reduction.ballots}) > 1:
+            parts = self.gather(serial.dumps(state.buffers.contribution(reduction.changed)))
+            if parts is None:
+                return False
+            state.buffers.merge(list(map(serial.loads, parts)), [ballot.high - ballot.low for ballot in reduction.ballots])
+
+        return not reduction.thawed or "failed" not in self._link.ask(
+            "add", regions=state.gradients.regions(reduction.thawed)
+        )
+
+    def accept(self, reduction: Reduction, loss: torch.Tensor | None) -> float:
+        """Adds the means to p.grad, and returns the loss of the whole batch. The script's loss gets that value too."""
+        means = reduction.means
+        assert means is not None
+        gradients = self._state.gradients
+        batch = self._loop.step.batches[0]
+        spec = batch.cursor.sampler.order.spec
+        agreement = self.weigher.agreement(reduction.key)
+
+        # The peer has divided by the amount that was expected.
+        amount = float(means["amount"])
+        factor = batch.span.size * agreement.unit / amount if amount else 1.0
+        if math.isclose(factor, 1, rel_tol=1e-13):
+            factor = 1.0
+        else:
+            agreement.unit = amount / batch.span.size
+
+        if not self._loop.step.backwards:
+            gradients.shown = reduction.side
+        gradients.add_means(reduction.side, means, factor)
+        gradients.add_thawed(reduction.thawed, factor * (spec.shard or spec.batch) / batch.span.size)
+        if reduction.changed or reduction.ballots:
+            self._state.buffers.agree()
+        if "rates" in means:
+            self._take_rates(means["rates"])
+
+        total = float(means["loss"]) * factor
+        if loss is not None and batch.high - batch.low < batch.span.size and not spec.shard:
+            set_loss(loss, total)
+        return total
+
+    def _take_rates(self, rates: list[float]) -> None:
+        own = self._rates()
+        if not all(math.isclose(a, b, rel_tol=1e-6) for a, b in zip(own, rates)):
+            text = (
+                f"the learning rate is {own} here and {rates} on the oldest peer, so it follows something of each peer's own, "
+                "such as its accuracy or its clock: compute it from the loss after backward, from ring.gather or from ring.sum"
+            )
+            if self._loop.options["strict"]:
+                raise refusal(text)
+            note_once(f"{text}. All peers use the rates of the oldest", topic="rates")
+
+        remaining = iter(zip(own, rates))
+        for optimizer in self._state.optimizers:
+            for group, (mine, rate) in zip(optimizer.param_groups, remaining):
+                if mine != rate:
+                    group["lr"] = rate
+
+
+def set_loss(loss: torch.Tensor, value: float) -> None:
+    """Gives the script's loss a value. Its old memory stays as it is, since a graph that is retained may need it."""
+    loss.data = torch.full_like(loss, value)

@@ -1,0 +1,616 @@
+"""The loop of a peer that makes every step together with the others.
+
+The ballots of a step show whether its mean is the gradient of one process. If it is not, because a peer has died or the
+scripts have done different things, nobody updates, and all repeat the step; remedies.py decides how.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import time
+import warnings
+from typing import Any, Iterable
+
+import torch
+
+from . import ballots, carried, serial, stored
+from .ballots import Flag
+from .batchnorm import Peers
+from .errors import Error, note, note_once, refusal
+from .finishing import Finishing
+from .iterators import Iterators
+from .loop import Backward
+from .member import Member
+from .model import BatchNorm, Model
+from .optimizers import watch_zero_grad
+from .peer import Answer
+from .place import Here
+from .reducer import Reducer, Reduction
+from .remedies import Action, Division, Remedies
+from .repeat import Repeat, Undo, inspect_loop
+from .same_bits import SameBits
+from .samplers import Batch, Cursor, Span
+from .snapshots import only_data, restore_variables
+from .state import Mark, Unfinished
+from .variables import Roots
+from .weigher import Agreement
+
+# A model with fewer parameters is copied in the first steps of a loop, in case these have several backward passes.
+CHEAP_TO_COPY = 1 << 26
+
+
+@dataclasses.dataclass
+class Record:
+    """What has happened in the last step that the peer has heard of.
+
+    Attributes:
+        before: The gradients before its first backward pass.
+        rollback: The state at that time, if the step may need to be repeated after an update.
+        late: Its collectives after the first backward pass.
+        mark: The Mark before it.
+        dropped: What the script gets back at its end, if the batch is left out.
+    """
+
+    site: str = ""
+    before: dict[int, torch.Tensor] = dataclasses.field(default_factory=dict)
+    rollback: Undo | None = None
+    late: int = 0
+    is_accepted: bool = False
+    is_settled: bool = False
+    mark: Mark | None = None
+    dropped: tuple[Undo, Roots] | None = None
+    losses: list[float] = dataclasses.field(default_factory=list)
+    gathered: list[list[torch.Tensor]] = dataclasses.field(default_factory=list)
+
+
+class TogetherLoop(Member):
+    """A Member whose steps are those of one process.
+
+    Attributes:
+        peers: Among how many the batches are divided. Unlike size, it also changes within a repeated step.
+        is_open: Whether the peer has averaged a step, and waits to commit it.
+    """
+
+    def __init__(self, model: Model, optimizers: list[torch.optim.Optimizer], program: str, average_buffers: bool) -> None:
+        self.is_open = False
+        self.record = Record()
+        self._repeat: Repeat | None = None
+        self._finishing: Finishing | None = None
+        super().__init__(model, optimizers, program)
+
+        self.peers = self.size
+        self.reducer = Reducer(self)
+        self.remedies = Remedies(self, average_buffers)
+        self._own_rank = self.rank
+        self._shares: tuple[int, ...] = ()  # none: this peer has no part
+        self._is_mixed = False
+        self._same_bits: SameBits | None = None
+        self._late: dict[str, int] = {}  # the most of Record.late, by site
+        self._steps_at: dict[str, int] = {}
+        self._pass_loop: tuple[Cursor, Iterators] | None = None
+        self._last_part = (0, 0)  # the rows of this peer and of all in the last step
+        watch_zero_grad(self._before_zeroing)
+
+    @property
+    def is_undivided(self) -> bool:
+        """Whether every peer computes the whole batch."""
+        return self.remedies.is_undivided or self.remedies.attempt.division is Division.WHOLE
+
+    def notes(self) -> dict[str, Any]:
+        return {
+            **super().notes(),
+            "agreements": {key: vars(each) for key, each in self.reducer.weigher.agreements.items()},
+            "compared": sorted(self.reducer.compared),
+            "undivided": self.remedies.is_undivided,
+            "buffers_checked": self.remedies.buffers_checked,
+            "parts": self.remedies.has_trained_on_part,
+            "late": self._late,
+            "private": self.state.mark.moment and carried.hidden_state(self.state.mark.moment, *self._last_part),
+        }
+
+    def take_notes(self, notes: dict[str, Any]) -> None:
+        super().take_notes(notes)
+        if notes.get("private"):
+            raise refusal(
+                f"{notes['private']} is carried from batch to batch for the samples of one peer, so it cannot be resumed: "
+                "keep it for the whole batch with ring.gather, and take this peer's part from that in each step"
+            )
+        self._late = notes.get("late", {})
+        self.remedies.end_step()
+
+        # A script may have been edited since its checkpoint, so a resumed run finds these out again.
+        if self.options["newcomer"] or self.has_stepped:
+            self.reducer.weigher.agreements = {key: Agreement(**each) for key, each in notes.get("agreements", {}).items()}
+            self.reducer.compared = set(notes.get("compared", ()))
+            self.remedies.is_undivided = notes.get("undivided", False)
+            self.remedies.has_trained_on_part = notes.get("parts", False)
+            self.remedies.buffers_checked |= notes.get("buffers_checked", False)
+
+    # The start of a step.
+
+    def batch_scale(self) -> int:
+        return self.size if self.options["scale"] else 1
+
+    def compares_data_in_step(self) -> bool:
+        return not self.options["newcomer"] and self.main is not None and not self.main.order.spec.shard
+
+    def entered(self, answer: Answer) -> None:
+        if self.arrival.is_behind and not self.options["newcomer"]:  # the script may fetch ahead before it has arrived
+            self._ask_for_step("next")
+
+    def begin_step(self, here: Here, cursor: Cursor | None) -> None:
+        if self.record.dropped is not None:
+            self._undo_dropped(here)
+        if self._repeat is None:
+            super().begin_step(here, cursor)
+            return
+        if not self._repeat.arrives(here, cursor):
+            self.step.muted = True
+            return
+
+        self.step.start = self._repeat.start
+        self._repeat = None
+        self.output.mute(False)
+        if cursor is not None and not cursor.started:
+            self._start(cursor, here)
+        self._prepare()
+
+    def synchronise(self, here: Here, cursor: Cursor | None) -> None:
+        state = self.state
+        start = self.step.start
+        assert start is not None
+        self.step.muted = False
+        self._ask_for_step("next", **({"ends": True} if start.place.ends else {}))
+        if self.arrival.is_behind:
+            return
+
+        if self._shares:
+            self.rank, self.size = self._own_rank, self.peers
+        if start.place.ends:
+            self._end_loop()
+        else:
+            state.buffers.begin_step(start.buffers)
+            self._prepare()
+
+    def _ask_for_step(self, op: str, **fields: Any) -> None:
+        self.is_open = False
+        answer = self.ask(op, **fields)
+        if "shares" in answer:
+            self._shares = tuple(answer["shares"])
+            self._own_rank = answer.get("rank", 0)
+            self.peers = len(self._shares)
+        self.reducer.side = answer.get("side", 0)
+        self.reducer.early = "early" in answer
+        self.reducer.flags = 0
+        self.reducer.passes = None
+        self._is_mixed = "mixed" in answer
+
+    def _prepare(self) -> None:
+        assert self.step.start is not None
+        self.record = Record(self.step.start.site.name, mark=self.state.mark)
+        if self.peers > 1:
+            passes = self.reducer.passes
+            self.state.seeds.begin_step(self.steps, self._own_rank, passes.high if passes else 0)
+        if self._is_mixed:
+            self._same_bits = SameBits()
+            self._same_bits.__enter__()
+
+    def _end_loop(self) -> None:
+        self.state.seeds.end_loop()
+        if self.peers > 1 and not self.is_open:
+            self.state.buffers.level_statistics()
+        self.state.freeze()
+
+    def reload(self, common: bytes, healed: bool) -> None:
+        state = self.state
+        pending = stored.load_common(state, common, settings=healed and self.state.mark.moment is self.step.start)
+        state.buffers.take_shared()
+        if healed:
+            state.buffers.agree()
+            state.gradients.adopt(pending)
+        if state.mark.moment is not None:
+            state.mark = Mark(self.state.refreshed(state.mark.moment), unfinished=state.mark.unfinished)
+
+    # Dividing batches.
+
+    def divide(self, batch: Batch) -> list[int]:
+        feed = batch.cursor.sampler.feed
+        size = batch.span.size
+        lead = self.holding[0].held[-1] if self.holding[0] is not feed else None
+
+        # A loop that may not train at all gets whole batches until it does.
+        is_new = not batch.cursor.trains and lead is None and self.has_trained and not feed.track.used
+        batch.whole = bool(self.step.passed) or self.is_undivided or (is_new and batch.site.direct)
+        if self.arrival.is_behind and not self.arrival.is_due(batch):
+            return batch.cursor.samples(batch.span, 0, size) if self.step.passed or batch.whole else self.filler(batch, 2)
+
+        if lead is not None:
+            batch.whole = lead.whole or self._smallest_part(lead) * size < lead.span.size
+            batch.low, batch.high = (offset * size // lead.span.size for offset in (lead.low, lead.high))
+        elif batch.whole:
+            batch.high = size if self._shares and self._own_rank == 0 else 0
+        else:
+            passes = self._passes(batch.cursor, size)
+            done = self.reducer.passes.high if self.reducer.passes else 0
+            batch.low, batch.high = next(each for each in passes if each[0] >= done)
+
+        if batch.whole:
+            return batch.cursor.samples(batch.span, 0, size)
+        return self._samples(batch.cursor, batch.span, batch.low, batch.high)
+
+    def _samples(self, cursor: Cursor, span: Span, low: int, high: int) -> list[int]:
+        return self.computable(cursor.samples(span, low, high) if low < high else cursor.samples(span, 0, 1))
+
+    def _offsets(self, cursor: Cursor, size: int) -> list[int]:
+        is_probe = self.remedies.attempt.division is Division.PROBE
+        return ballots.cut(size, self._shares or (1,), cursor.sampler.order.spec.shard or 1, is_probe)
+
+    def _passes(self, cursor: Cursor, size: int) -> list[tuple[int, int]]:
+        """Returns the offsets between which this peer computes a batch, in each pass."""
+        if not self._shares:
+            return [(0, 0)]
+        low, high = self._offsets(cursor, size)[self._own_rank : self._own_rank + 2]
+        most = cursor.sampler.order.spec.shard or size
+        return [(first, min(first + most, high)) for first in range(low, high, most)] or [(low, high)]
+
+    def _smallest_part(self, batch: Batch) -> int:
+        offsets = self._offsets(batch.cursor, batch.span.size)
+        return min(high - low for low, high in zip(offsets, offsets[1:]) if high > low)
+
+    def upcoming(self, cursor: Cursor, count: int) -> list[list[int]]:
+        held = cursor.sampler.feed.held
+        rest = []
+        if held and not cursor.reads and not held[-1].whole:
+            batch = held[-1]
+            passes = [each for each in self._passes(cursor, batch.span.size) if each[0] >= batch.high > batch.low]
+            rest = [self._samples(cursor, batch.span, *each) for each in passes]
+        return rest + super().upcoming(cursor, count)
+
+    def predict(self, cursor: Cursor, span: Span) -> list[list[int]]:
+        if self.step.passed or self.remedies.is_undivided:
+            return super().predict(cursor, span)
+        if self.arrival.is_behind:
+            return [self._samples(cursor, span, 0, min(2, span.size))]
+
+        lead = self.holding[0].held[-1] if self.holding else None
+        if lead is not None and lead.cursor is not cursor:
+            return [self._samples(cursor, span, *(offset * span.size // lead.span.size for offset in (lead.low, lead.high)))]
+        return [self._samples(cursor, span, *each) for each in self._passes(cursor, span.size)]
+
+    def current_batch(self) -> Batch | None:
+        """Returns the batch that the script is computing."""
+        if self.step.batches:
+            return self.step.batches[0]
+        if not self.holding:
+            return None
+        feed = self.holding[0]
+        return feed.held[-1] if feed.trained_at is not None and not feed.looks_ahead else feed.held[0]
+
+    # Backward passes.
+
+    def train(self, run: Backward, loss: torch.Tensor | None) -> None:
+        gradients = self.state.gradients
+        if self._finishing is not None:
+            self._finishing.backward(run, loss)
+        elif self.step.muted:
+            gradients.discard(run)
+        elif self.record.is_settled:
+            self.refuse("a backward pass after ring.sum, for the same batch: evaluate after the last backward pass")
+        else:
+            try:
+                self._reduce(run, loss)
+            except Error as error:
+                self.leaving.refused = error
+                raise
+
+        self.leaving.changed_at = time.monotonic()
+        if self._same_bits is not None:
+            self._same_bits.active = True
+
+    def skip(self, here: Here) -> None:
+        if self.step.muted or self._finishing is not None:
+            return
+        if self.reducer.passes is not None:
+            self.refuse("the script leaves out a part of a batch, with shard: decide by ring.steps, or leave shard out")
+
+        self.reducer.flags |= Flag.SKIPPED
+        if self.step.start is not None and self.state.buffers.capture().equals(self.step.start.buffers):
+            self.reducer.flags |= Flag.UNCHANGED
+        self._reduce(lambda: None, None)
+
+    def _reduce(self, run: Backward, loss: torch.Tensor | None) -> None:
+        record = self.record
+        batch = self.step.batches[0]
+        spec = batch.cursor.sampler.order.spec
+        if self.step.backwards:
+            before = self.state.gradients.current()
+            self._expect_late()
+        else:
+            before = self._begin_reducing(batch)
+
+        if spec.shard and (self.step.backwards or len(self.step.batches) > 1 or self.holding):
+            self.refuse("with shard a step has one batch and one backward pass: add the losses up, or leave shard out")
+        more = bool(spec.shard) and not batch.whole and batch.high < self._passes(batch.cursor, batch.span.size)[-1][1]
+        if more and self.reducer.flags & Flag.SKIPPED:
+            batch.high = self._passes(batch.cursor, batch.span.size)[-1][1]
+            more = False
+
+        reduction = self.reducer.reduce(run, loss, before, more)
+        record.late += bool(self.step.backwards)
+        if more:
+            self._next_pass(reduction)
+            return
+
+        # The peer has replaced this script's state, so its gradient does not count.
+        while reduction.means is None and not self.is_open and not self.arrival.is_behind:
+            batch.high = batch.low
+            self.reducer.side = reduction.side
+            reduction = self.reducer.reduce(lambda: None, None, self.state.gradients.current())
+        if self.arrival.is_behind:
+            self._mute(reduction.unused)
+            return
+
+        self.is_open = True
+        if self._act(self.remedies.choose(reduction), reduction.unused if batch.high > batch.low else []):
+            record.losses.append(self.reducer.accept(reduction, loss))
+            self.loss = record.losses[0]
+
+    def _begin_reducing(self, batch: Batch) -> dict[int, torch.Tensor]:
+        record = self.record
+        record.before = self.state.gradients.leave_buffers()
+        self._last_part = batch.rows, batch.span.size
+        if self.peers == 1:
+            return record.before
+
+        made = self._steps_at.get(record.site, 0)
+        if made == 0:
+            self._check_batch_norm()
+        if self._late.get(record.site) or (made < 2 and sum(p.numel() for p in self.model.trained) < CHEAP_TO_COPY):
+            record.rollback = Undo(
+                self.state.snapshot(constants=made < 2), {i: each.clone() for i, each in record.before.items()}
+            )
+        return record.before
+
+    def _check_batch_norm(self) -> None:
+        layers = [each for each in self.model.modules() if isinstance(each, BatchNorm) and each.training]
+        if self.rank == 0 and not all(isinstance(each, torch.nn.SyncBatchNorm) for each in layers):
+            note_once(
+                "batch norm normalises over each peer's part of a batch. For the model of one process, write "
+                "model = torch.nn.SyncBatchNorm.convert_sync_batchnorm(model) before ringrun.join"
+            )
+
+    def _expect_late(self) -> None:
+        record = self.record
+        self._late[record.site] = max(self._late.get(record.site, 0), record.late + 1)
+
+    def _act(self, action: Action, unused: list[int]) -> bool:
+        """Carries out a remedy, and returns whether the script gets the means."""
+        record = self.record
+        if action is Action.REPEAT:
+            self._repeat_step(unused)
+            return False
+
+        record.is_accepted = True
+        if action is Action.DROP:
+            here = Here()
+            record.dropped = self._undo(here, self.state.gradients.current()), self.state.roots(here)
+            self._mute(unused)
+        return action is Action.ACCEPT
+
+    def _undo(self, here: Here, gradients: dict[int, torch.Tensor]) -> Undo:
+        self.state.look(here)
+        tensors = self.state.snapshot()
+        for optimizer in self.state.all_optimizers():
+            tensors.add_optimizer(optimizer)
+        return Undo(tensors, {i: gradient.clone() for i, gradient in gradients.items()})
+
+    def _mute(self, unused: list[int], quietly: bool = True) -> None:
+        self.step.muted = True
+        self.state.gradients.show_zeros(unused)
+        if quietly:
+            self.output.mute(True)
+        warnings.filterwarnings("ignore", r"Detected call of `lr_scheduler\.step\(\)` before")
+
+    def _repeat_step(self, unused: list[int]) -> None:
+        here = Here()
+        record = self.record
+        found = self.remedies.take_iterators()
+        undo = record.rollback if self.step.backwards and record.rollback else self._undo(here, record.before)
+        for optimizer in self.state.all_optimizers():
+            undo.tensors.add_optimizer(optimizer)
+
+        record.is_accepted = False
+        self.state.gradients.show({})
+        with undo.tensors.in_place():
+            self._ask_for_step("abandon")
+        if not self.arrival.is_behind:  # otherwise some peers have completed the step
+            self._repeat = Repeat(self.state, here, found, undo)
+        self._mute(unused)
+
+    def _next_pass(self, reduction: Reduction) -> None:
+        here = Here()
+        cursor = self.step.batches[0].cursor
+        found = inspect_loop(
+            self.step, here, self._pass_loop[1] if self._pass_loop and self._pass_loop[0] is cursor else None
+        )
+        if found.obstacle:
+            self.refuse(f"with shard the loop must be able to repeat a batch, and {found.obstacle}: leave shard out")
+        self._pass_loop = cursor, found
+
+        tensors = self.state.snapshot(weights=self.state.by_hand, constants=False)
+        self._repeat = Repeat(self.state, here, found, Undo(tensors, self.record.before), is_pass=True)
+        self._mute(reduction.unused, quietly=False)
+
+    def _undo_dropped(self, here: Here | None) -> None:
+        assert self.record.dropped is not None
+        undo, roots = self.record.dropped
+        self.record.dropped = None
+        undo.tensors.restore(only_data)
+        if here is not None:
+            restore_variables(roots, self.state.roots(here), here, only_data)
+        self.state.gradients.adopt(undo.gradients)
+        self.output.mute(False)
+
+    # The rest of a step.
+
+    def may_update(self, optimizer: torch.optim.Optimizer) -> bool:
+        record = self.record
+        if self._finishing is not None:
+            return self._finishing.may_update()
+        if self.step.muted:
+            return False
+
+        mark = self.state.mark
+        if (not self.step.batches or record.is_settled) and mark.stored is None:
+            self.state.freeze()
+            if mark.tensors is not None:
+                mark.tensors.add_optimizer(optimizer)
+        elif record.rollback is not None:
+            if record.late < self._late.get(record.site, 0) or self._steps_at.get(record.site, 0) < 2:
+                record.rollback.tensors.add_optimizer(optimizer)
+            else:
+                record.rollback = None
+        return True
+
+    def _before_zeroing(self, parameters: Iterable[torch.Tensor]) -> None:
+        if self.has_trained and (self.step.updates or not self.step.backwards):
+            self.state.gradients.before_zeroing(parameters)
+
+    def _has_others(self) -> bool:
+        """Returns whether other peers have the rest of the batch that the script is computing."""
+        batch = self.current_batch()
+        is_live = not self.step.muted and self._finishing is None and not self.record.is_settled and self.link.task is None
+        return batch is not None and is_live and not batch.whole and (self.peers > 1 or batch.rows != batch.span.size)
+
+    def sharers(self) -> Peers | None:
+        if self.step.order and torch.is_grad_enabled():
+            self._before_forward()
+        batch = self.current_batch()
+        if batch is None or not self._has_others() or (self.step.updates and not torch.is_grad_enabled()):
+            return None
+        if batch.cursor.sampler.order.spec.shard:
+            self.refuse("SyncBatchNorm needs the whole batch at once: leave shard out")
+        return self.reducer
+
+    def gather(self, tensors: list[torch.Tensor], dim: int) -> list[torch.Tensor]:
+        batch = self.current_batch()
+        if batch is None or self.link.task is not None:
+            return tensors
+        if self._finishing is not None:
+            return self._finishing.gather(tensors)
+        if any(tensor.shape[dim] != batch.rows for tensor in tensors):
+            shapes = ", ".join(str(tuple(tensor.shape)) for tensor in tensors)
+            self.refuse(f"ring.gather: dimension {dim} of {shapes} is not this peer's {batch.rows} samples: give dim=")
+        if batch.cursor.sampler.order.spec.shard or self.record.is_settled:
+            self.refuse("ring.gather needs the peers at one batch: leave shard out, and call it before ring.sum")
+
+        whole = self._gather_rows(tensors, dim, batch) if self._has_others() else None
+        if whole is None:  # the script needs something of the right shape, whether or not this step counts
+            rows = torch.arange(batch.span.size) % batch.rows
+            whole = [tensor.index_select(dim, rows.to(tensor.device)) for tensor in tensors]
+        self.record.gathered.append(whole)
+        return whole
+
+    def _gather_rows(self, tensors: list[torch.Tensor], dim: int, batch: Batch) -> list[torch.Tensor] | None:
+        if self.step.backwards:
+            self._expect_late()
+            self.record.late += 1
+        own = [tensor.narrow(dim, 0, batch.high - batch.low) for tensor in tensors]
+        packed = self.reducer.gather(serial.dumps((batch.low, own))) or []
+        parts = sorted((serial.loads(each, (0, own)) for each in packed if each.startswith(b"{")), key=lambda part: part[0])
+        parts = [part for _, part in parts if part[0].shape[dim]]
+
+        if sum(part[0].shape[dim] for part in parts) == batch.span.size:
+            return [torch.cat(each, dim) for each in zip(*parts)]
+        if self.step.backwards:
+            self._act(self.remedies.after_break(), [])
+        else:
+            self.reducer.flags |= Flag.SPOILED
+        return None
+
+    # The end of a step.
+
+    def end_step(self) -> None:
+        record = self.record
+        if self._same_bits is not None:
+            self._same_bits.__exit__(None, None, None)
+            self._same_bits = None
+        if self._repeat is not None:
+            self.step.batches = []  # it does not count
+        elif self._finishing is not None and self.step.batches:
+            self._end_finishing()
+        elif self.step.batches and record.is_accepted:
+            self.counted = not record.is_settled
+            self._steps_at[record.site] = self._steps_at.get(record.site, 0) + 1
+            self.remedies.end_step()
+
+        self.state.gradients.carry()
+        super().end_step()
+
+    def finish_step(self, unfinished: Unfinished) -> None:
+        self._finishing = Finishing(self.state, unfinished)
+
+    def _end_finishing(self) -> None:
+        if self._finishing is not None and self.step.batches:
+            self._finishing.end()
+            self._finishing = None
+            self.record.is_settled = True
+
+    def leave_loop(self) -> None:
+        self._pass_loop = None
+        if not self.peer.is_open() or self.peer.waiting or self.leaving.is_torn:
+            return
+        if self._repeat is not None:
+            self.leaving.refused = self._repeat.escaped()
+            return
+
+        self._mark_step()
+        self.end_step()
+        if not self.arrival.is_behind:
+            self._end_loop()
+
+    def _mark_step(self) -> None:
+        """Makes the current step that of the Mark, though the script has not come to its next batch."""
+        record = self.record
+        start = self.step.start
+        self._end_finishing()
+        if record.dropped is not None:
+            self._undo_dropped(None)
+        if self.step.batches and record.is_accepted and not record.is_settled and start is not None:
+            record.is_settled = True
+            self.has_stepped = True
+            self.state.mark_unfinished(start, Unfinished(self.step.updates, [], record.losses, record.gathered))
+            self.publish(start.place, at_once=True)
+
+    def settle(self) -> None:
+        self._mark_step()
+        self.state.freeze()
+        self.is_open = False
+
+    def can_sum(self) -> bool:
+        return self._repeat is None and self.reducer.passes is None
+
+    def undo_partial_step(self) -> bool | None:
+        record = self.record
+        if self._repeat is not None:
+            self._repeat.undo_tensors()
+        if not self.is_open:
+            return False
+        if not record.is_accepted:
+            return True
+        if record.late >= self._late.get(record.site, 0) and self.leaving.refused is None:
+            return False
+        if record.rollback is None or record.mark is None:
+            return None
+
+        record.rollback.tensors.restore(only_data)
+        record.is_accepted = False
+        self.state.mark = record.mark
+        return True
+
+    def check_end(self) -> None:
+        if self._repeat is not None:
+            raise self._repeat.escaped()
+        owed = sum(len(track.owed) for track in self.tracks.values())
+        if owed:
+            note(f"no later batch has come for the {owed} samples of the lost peer, so they were not trained on")

@@ -1,0 +1,104 @@
+package python
+
+import (
+	"bufio"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+)
+
+// A script is the peer's end of the socket.
+type script struct {
+	in      *bufio.Reader
+	out     io.Writer
+	request request // the last one, which waits for its answer
+}
+
+func newScript(conn io.ReadWriter) *script {
+	return &script{in: bufio.NewReaderSize(conn, 64<<10), out: conn}
+}
+
+var errGone = errors.New("the script has ended without leaving the run")
+
+// read reads a line.
+func (s *script) read(r *request) error {
+	line, err := s.in.ReadBytes('\n')
+	if err != nil {
+		return errGone
+	}
+
+	*r = request{}
+	if err := json.Unmarshal(line, r); err != nil {
+		return fmt.Errorf("a message from the script: %w", err)
+	}
+	return nil
+}
+
+// payload reads the bytes that follow a line.
+func (s *script) payload(r *request) ([]byte, error) {
+	b := make([]byte, r.Bytes)
+	if _, err := io.ReadFull(s.in, b); err != nil {
+		return nil, errGone
+	}
+	return b, nil
+}
+
+// write writes a line, and the byte strings that follow it.
+func (s *script) write(a answer, payload ...[]byte) error {
+	for _, piece := range payload {
+		a.Sizes = append(a.Sizes, len(piece))
+	}
+	line, err := json.Marshal(a)
+	if err != nil {
+		return err
+	}
+
+	if _, err := s.out.Write(append(line, '\n')); err != nil {
+		return errGone
+	}
+	for _, piece := range payload {
+		if _, err := s.out.Write(piece); err != nil {
+			return errGone
+		}
+	}
+	return nil
+}
+
+// order makes the waiting script do something, and returns its confirmation. The caller reads the bytes after that.
+func (s *script) order(what answer, payload ...[]byte) (done request, err error) {
+	if err := s.write(what, payload...); err != nil {
+		return done, err
+	}
+
+	switch err := s.read(&done); {
+	case err != nil:
+		return done, err
+	case done.Error != "":
+		return done, errors.New(done.Error)
+	case done.Op != "done":
+		return done, fmt.Errorf("the script answers the order %q with %q: was it interrupted?", what.Order, done.Op)
+	}
+	return done, nil
+}
+
+// state copies the state of the script's optimizers and schedulers to w.
+func (s *script) state(w io.Writer) error {
+	done, err := s.order(answer{Order: "get"})
+	if err != nil {
+		return err
+	}
+
+	// The sizes of the writes are part of the saved state, so they must not depend on how the bytes arrive.
+	buffer := make([]byte, 64<<10)
+	for left := done.Bytes; left > 0; left -= len(buffer) {
+		piece := buffer[:min(left, len(buffer))]
+		if _, err := io.ReadFull(s.in, piece); err != nil {
+			return errGone
+		}
+		if err == nil { // after an error the rest is dropped, so that the next line begins at its start
+			_, err = w.Write(piece)
+		}
+	}
+	return err
+}

@@ -1,0 +1,40 @@
+"""The package ringrun in one file, as `ringrun module` prints it."""
+
+from __future__ import annotations
+
+import importlib.abc
+import importlib.machinery
+import linecache
+import sys
+import types
+
+SOURCES: dict[str, str] = {}
+
+# The modules are inserted here.
+
+
+class Importer(importlib.abc.MetaPathFinder, importlib.abc.Loader):
+    """Imports the modules of the package from SOURCES."""
+
+    def find_spec(self, name: str, path: object, target: object = None) -> importlib.machinery.ModuleSpec | None:
+        if path is not __path__ or name.rpartition(".")[2] not in SOURCES:
+            return None
+        return importlib.machinery.ModuleSpec(name, self)
+
+    def exec_module(self, module: types.ModuleType) -> None:
+        run_source(module.__name__.rpartition(".")[2], vars(module))
+
+
+def run_source(name: str, namespace: dict[str, object]) -> None:
+    source = SOURCES[name]
+    file = f"{__file__}/{name}.py"
+    linecache.cache[file] = (len(source), None, source.splitlines(keepends=True), file)  # for tracebacks
+    exec(compile(source, file, "exec"), namespace)
+
+
+__path__: list[str] = []
+__package__ = __name__
+if __spec__ is not None:
+    __spec__.submodule_search_locations = __path__
+sys.meta_path.insert(0, Importer())
+run_source("__init__", globals())

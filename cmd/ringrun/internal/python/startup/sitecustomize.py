@@ -1,0 +1,105 @@
+"""Notices a script that trains under ringrun without ringrun.join. Python imports this file when it starts."""
+
+import atexit
+import functools
+import importlib.machinery
+import importlib.util
+import os
+import re
+import sys
+import threading
+import types
+from typing import Any
+
+FOLDER = os.path.dirname(os.path.abspath(__file__))
+PATIENCE = 3.0  # seconds from the first backward pass; a script may try its model before it joins
+REMEDY = "Add `ring = ringrun.join(model, optimizer)` and `loader = ring.loader(loader)` before the loop"
+
+# Only the process that the launcher has started is stopped. Its children may train something else.
+IS_WORKER = os.environ.pop("RINGRUN_SCRIPT", "") == "1" and os.environ.get("WORLD_SIZE") != "1"
+WORKER = os.getpid()
+
+
+def has_joined() -> bool:
+    return getattr(sys.modules.get("ringrun.api"), "join_was_called", False) or "RINGRUN_JOINED" in os.environ
+
+
+def may_join_later(frames: "list[types.FrameType]") -> bool:
+    """Returns whether any of the loaded source files calls ringrun.join."""
+    files = {frame.f_code.co_filename for frame in frames}
+    for module in list(sys.modules.values()):
+        file = getattr(module, "__dict__", {}).get("__file__") or ""
+        if file.endswith(".py") and not file.startswith((sys.prefix, sys.base_prefix, FOLDER)):
+            files.add(file)
+
+    texts = list(getattr(sys, "orig_argv", []))
+    for file in files:
+        if os.path.isfile(file):
+            with open(file, errors="replace") as source:
+                texts.append(source.read())
+    return any(re.search(r"(?m)^[^#\n]*(ringrun\.join|from ringrun import|import ringrun as)", text) for text in texts)
+
+
+def report(text: str, fails: bool) -> None:
+    if has_joined():
+        return
+    print("ringrun:", text, file=sys.stderr, flush=True)
+    if fails and IS_WORKER and os.getpid() == WORKER:
+        sys.stdout.flush()
+        os._exit(1)
+
+
+def on_first_backward() -> None:
+    frames = [sys._getframe(2)]
+    while frames[-1].f_back is not None:
+        frames.append(frames[-1].f_back)
+    own = [frame for frame in frames if not re.search("-packages|sitecustomize", frame.f_code.co_filename)]
+    caller = own[0] if own else frames[-1]
+    place = f"{os.path.basename(caller.f_code.co_filename)}:{caller.f_lineno}"
+    text = f"{place}: the script trains, and has not called ringrun.join, so it would train alone. {REMEDY}"
+
+    if not may_join_later(frames):
+        report(text, fails=True)
+        return
+
+    reminder = threading.Timer(PATIENCE, report, [text, False])
+    reminder.daemon = True
+    reminder.start()
+    atexit.register(report, text, fails=True)
+
+
+def watch_backward(autograd: Any) -> None:
+    plain = autograd.backward
+    first = True
+
+    @functools.wraps(plain)
+    def backward(*args: Any, **kwargs: Any) -> Any:
+        nonlocal first
+        if first and not has_joined():
+            on_first_backward()
+        first = False
+        return plain(*args, **kwargs)
+
+    autograd.backward = backward
+
+
+def load(name: str, folders: "list[str]") -> Any:
+    spec = importlib.machinery.PathFinder.find_spec(name, folders)
+    if spec is None or spec.loader is None:
+        return None
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
+
+
+def is_ours(folder: str) -> bool:
+    return os.path.exists(os.path.join(folder, "ringrun_redirect.py"))
+
+
+# Importing the package itself would import torch.
+load("imports", [os.path.join(FOLDER, "ringrun")]).when_imported("torch.autograd", watch_backward)
+
+# This file hides the sitecustomize that the installation may have.
+_hidden = load("sitecustomize", [folder for folder in sys.path if not is_ours(folder)])
+if _hidden is not None:
+    sys.modules["sitecustomize"] = _hidden

@@ -1,0 +1,44 @@
+package python
+
+import "io"
+
+// A scriptState is the elastic.Annexed state of a script. Before training it is only the weights: the script may still
+// create schedulers, or load its optimizer.
+type scriptState struct {
+	model    *model
+	training bool
+}
+
+// Save implements elastic.State.
+func (s *scriptState) Save(w io.Writer) error {
+	if s.training {
+		return s.model.adapter.Save(w)
+	}
+	if err := s.model.stage(); err != nil {
+		return err
+	}
+	return s.model.writeWeights(w)
+}
+
+// Load implements elastic.State.
+func (s *scriptState) Load(r io.Reader) error {
+	if s.training {
+		return s.model.adapter.Load(r)
+	}
+	return s.model.readWeights(r)
+}
+
+// SaveAnnex returns the script's variables and its place in its loops.
+func (s *scriptState) SaveAnnex() ([]byte, error) {
+	done, err := s.model.script.order(answer{Order: "get-annex"})
+	if err != nil {
+		return nil, err
+	}
+	return s.model.script.payload(&done)
+}
+
+// LoadAnnex hands these to the script.
+func (s *scriptState) LoadAnnex(annex []byte) error {
+	_, err := s.model.script.order(answer{Order: "set-annex"}, annex)
+	return err
+}

@@ -1,0 +1,211 @@
+package python
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/elastic"
+)
+
+// This file follows the script through a step. The script's own code between its backward pass and its next batch is the
+// update, inside Group.Commit.
+
+// A group is an elastic.Group that allocates in the script's memory, and remembers what the last step was reduced on.
+type group struct {
+	*elastic.Group
+	model *model
+	comm  *allreduce.Comm
+	more  bool // see claim.More
+}
+
+func (g *group) Alloc(bytes int) []byte { return g.model.alloc(bytes) }
+
+func (g *group) Free([]byte) {}
+
+func (g *group) Accumulating() bool { return g.more || g.Group.Accumulating() }
+
+// maxMismatches is how often the peers may call different collectives in one step before it fails.
+const maxMismatches = 8
+
+func (g *group) Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic.Weights) error, apply func() error) (bool, error) {
+	mismatches := 0
+	return g.Group.Commit(ctx, func(c *allreduce.Comm, w elastic.Weights) error {
+		g.comm = c
+		g.model.votes = g.model.script.request.Ballot.votes(c.Rank(), c.Size())
+		err := reduce(c, w)
+
+		if errors.Is(err, allreduce.ErrMismatch) {
+			mismatches++
+		}
+		if mismatches == maxMismatches {
+			return fmt.Errorf("the scripts do different things in step %d: all peers must have the same parameter groups, "+
+				"and call ring.sum and ring.save alike (%v)", g.Steps()+1, err)
+		}
+		return err
+	}, apply)
+}
+
+var errAbandoned = errors.New("the script repeats the step")
+
+// next begins a step.
+func (p *peer) next(ctx context.Context) error {
+	rank, shares, err := p.guide.Begin(ctx)
+	if err != nil {
+		return err
+	}
+
+	a := answer{Rank: rank, Shares: shares, Side: p.adapter.Side(), Mixed: p.mixed}
+	if c := p.guide.Comm(); c != nil && p.group.Method() == nil {
+		a.Early = c.Size() > 1 && !c.AtOnce()
+	}
+	return p.reply(ctx, a)
+}
+
+// claimStep notes the weights of a pass.
+func (p *peer) claimStep(c claim) {
+	p.claim = c
+	p.group.more = c.More
+	if !c.More {
+		p.guide.Claim(elastic.Weights{Mine: c.Mine, Total: c.Total, Whole: c.Last})
+	}
+}
+
+// step ends a pass, and follows the script through the update if that was the last pass.
+func (p *peer) step(ctx context.Context) error {
+	r := &p.script.request
+	p.model.addRows(r)
+	p.model.side, p.model.rates = p.adapter.Side(), nil
+	if !p.claim.More {
+		p.zero(slices.DeleteFunc(slices.Clone(r.Unused), p.model.TakesRows), p.model.side)
+	}
+
+	updated := false
+	err := p.adapter.Pass(true, func() error {
+		updated = true
+		return p.update(ctx)
+	})
+
+	switch {
+	case errors.Is(err, errAbandoned):
+		p.guide.Abandon()
+		return nil
+	case err != nil:
+		return err
+	case !updated && p.group.Drained():
+		return nil
+	case !updated:
+		return p.reply(ctx, answer{Side: p.adapter.Side()})
+	}
+
+	p.observe()
+	if r.Ends && !p.group.Drained() {
+		return p.guide.EndEpoch(ctx)
+	}
+	return nil
+}
+
+// zero clears the gradients that the script has not written.
+func (p *peer) zero(params []int, side int) {
+	for _, i := range params {
+		p.adapter.Homes(i)[side].Zero()
+	}
+}
+
+// observe publishes the loss of the last step.
+func (p *peer) observe() {
+	if p.adapter.Stats().Steps > 0 {
+		p.group.Observe("loss", p.loss.Last())
+	}
+}
+
+// update lets the script use the means, until it wants its next batch.
+func (p *peer) update(ctx context.Context) error {
+	r := &p.script.request
+	m := &means{Loss: number(p.loss.Now()), Rates: p.model.rates, Rows: p.model.moveRows(), Peers: 1}
+	for i, used := range p.used {
+		if used.Now() == 0 {
+			m.Unused = append(m.Unused, i)
+		}
+	}
+	if !p.options.Local {
+		ballots := readBallots(p.model.votes, p.claim)
+		m.count(ballots, p.claim)
+		p.guide.Record(consumed(ballots, p.claim))
+		p.model.buffers.show()
+	}
+
+	p.updating = true
+	defer func() { p.updating = false }()
+	err := p.reply(ctx, answer{Means: m, Side: p.model.side})
+	if r.Op == "again" {
+		defer p.model.zeroTables()
+	}
+	for err == nil && r.Op == "again" {
+		err = p.again(ctx)
+	}
+
+	switch {
+	case err != nil:
+		return err
+	case r.Op == "abandon", r.Undone:
+		return errAbandoned
+	case r.Op == "fail" && !r.Intact:
+		return p.guide.Failure(errors.New(r.Error), false, r.Final)
+	}
+	return nil
+}
+
+// again averages the gradients of a further backward pass in the step, as of the generator of a GAN.
+func (p *peer) again(ctx context.Context) error {
+	m, err := p.reduceAgain(ctx, p.group.comm, 1-p.model.side)
+	a, err := outcome(err)
+	if err != nil {
+		return err
+	}
+
+	if !a.Failed {
+		a.Means = m
+	}
+	return p.reply(ctx, a)
+}
+
+// reduceAgain averages the gradients where they lie.
+func (p *peer) reduceAgain(ctx context.Context, c *allreduce.Comm, side int) (*means, error) {
+	r := &p.script.request
+	params := len(p.used)
+	head := slices.Concat(slices.Repeat([]float64{1}, params), []float64{float64(r.Loss)}, r.Ballot.votes(c.Rank(), c.Size()))
+	used := head[:params]
+	for _, i := range r.Unused {
+		used[i] = 0
+	}
+	if err := c.With(nil).AllReduce(ctx, allreduce.Of(head), allreduce.Sum); err != nil {
+		return nil, err
+	}
+
+	m := &means{Loss: number(head[params] / p.claim.Total)}
+	m.count(readBallots(head[params+1:], p.claim), p.claim)
+	p.zero(slices.DeleteFunc(r.Unused, func(i int) bool { return used[i] == 0 }), side)
+
+	var sums []allreduce.Into
+	for i := range used {
+		if v := vector(p.adapter.Homes(i)[side]); used[i] > 0 {
+			sums = append(sums, allreduce.Into{To: v, From: v, By: 1 / p.claim.Total})
+		} else {
+			m.Unused = append(m.Unused, i)
+		}
+	}
+	if err := c.SumEach(ctx, sums); err != nil {
+		return nil, err
+	}
+
+	if b := p.model.buffers; b != nil {
+		if err := b.Reduce(ctx, c, elastic.Weights{Mine: p.claim.Mine, Total: p.claim.Total}); err != nil {
+			return nil, err
+		}
+		b.show()
+	}
+	return m, nil
+}

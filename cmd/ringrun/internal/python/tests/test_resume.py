@@ -1,0 +1,107 @@
+"""A run that is stopped keeps every whole step, and continues as it would have."""
+
+import os
+import re
+import signal
+import subprocess
+
+import pytest
+from harness import assert_same, wait_for
+from test_start import AUGMENTED
+
+long = pytest.mark.long
+
+CHECKPOINT = "-checkpoint saved -checkpoint-every 1h"
+
+
+def test_dropout_and_augmentation_continue_bit_for_bit(usual):
+    train = usual(
+        model="model = nn.Sequential(nn.Linear(6, 8), nn.Dropout(), nn.Linear(8, 3))",
+        before=AUGMENTED.format("torch.randn(6) + random.random() + numpy.random.rand()"),
+    )
+    want = train.run().result
+    assert_same(train.survive("stop 10"), want, 0)
+
+
+@long
+def test_more_epochs_with_one_cycle(usual):
+    train = usual(
+        setup="cycle = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.1, total_steps=int(sys.argv[1]) * 7)\nrates = {}",
+        epochs="for epoch in range(int(sys.argv[1])):",
+        last='rates[f"{epoch} {i}"] = optimizer.param_groups[0]["lr"]\ncycle.step()',
+        save='ring.save(lambda: torch.save({key: rates[key] for key in rates if key > "2"}, "result.pt"))',
+    )
+    want = train.one_process("4")
+    assert train.run("2", options=CHECKPOINT).status == 0
+
+    longer = train.run("4", options=CHECKPOINT)
+    assert_same(longer, want)
+    assert "OneCycleLR has another length" in longer.output
+
+
+@long
+def test_fewer_epochs_than_the_checkpoint_has(usual):
+    train = usual(epochs="for epoch in range(int(sys.argv[1])):")
+    want = train.run("3", options=CHECKPOINT).result
+    assert_same(train.run("3", options=CHECKPOINT), want, 0)
+
+    shorter = train.run("2", options=CHECKPOINT)
+    assert shorter.status == 1 and "fewer epochs" in shorter.output, shorter.output
+
+
+@pytest.mark.parametrize("where, steps", [("evaluate", 14), pytest.param("last", 8, marks=long)])
+def test_sigterm_in_an_endless_evaluation(usual, where, steps):
+    train = usual(**{where: 'if epoch == 1 and sys.argv[1:]:\n    print("evaluating", flush=True)\n    time.sleep(600)'})
+    want = train.one_process()
+
+    process = train.start("slowly", options=CHECKPOINT + " -grace 8s")
+    wait_for(process, "evaluating", 2)
+    process.terminate()
+    stopped = train.finish(process)
+    assert "unfinished" in stopped.output and not stopped.result and "lost" not in stopped.output, stopped.output
+
+    resumed = train.run(options=CHECKPOINT)
+    assert_same(resumed, want)
+    assert re.search(rf"goes on from step {steps}\b", resumed.output), stopped.output + resumed.output
+
+
+def family(pid):
+    """Returns a process and its descendants."""
+    children = subprocess.run(["pgrep", "-P", str(pid)], capture_output=True).stdout.split()
+    return [pid, *(each for child in children for each in family(int(child)))]
+
+
+def test_sigterm_to_all_processes(usual):
+    train = usual(
+        loader="loader = ring.loader(DataLoader(data, batch_size=16, shuffle=True, num_workers=1))",
+        epochs="for epoch in itertools.count():",
+        first="""
+            if ring.steps == 9:
+                print("waiting", flush=True)
+                while not os.path.exists("signalled"):
+                    time.sleep(0.01)
+        """,
+    )
+    process = train.start(options=CHECKPOINT)
+    wait_for(process, "waiting", 2)
+    for pid in family(process.pid):
+        os.kill(pid, signal.SIGTERM)
+    (train.work / "signalled").touch()
+
+    stopped = train.finish(process)
+    assert "unfinished" in stopped.output and not re.search("lost|Traceback", stopped.output), stopped.output
+    assert list((train.work / "saved").glob("*.ckpt")), stopped.output
+
+
+@long
+@pytest.mark.parametrize("where, steps", [("first", 7), ("last", 8), ("evaluate", 14)])
+@pytest.mark.parametrize("failure", ["raise OSError('no space')", "sys.exit(3)"])
+def test_failure_on_all_peers(usual, where, steps, failure):
+    train = usual(**{where: f"if epoch == 1 and sys.argv[1:]: {failure}"})
+    want = train.one_process()
+    failed = train.run("fail", options=CHECKPOINT)
+    assert failed.status != 0, failed.output
+
+    resumed = train.run(options=CHECKPOINT)
+    assert_same(resumed, want)
+    assert re.search(rf"goes on from step {steps}\b", resumed.output), failed.output + resumed.output

@@ -1,1 +1,0 @@
-../../../cmd/ringrun/internal/python/ringrun.py
