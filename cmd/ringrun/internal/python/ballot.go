@@ -81,7 +81,6 @@ func regular(all []ballot, c claim) bool {
 
 // count adds the result of the ballots to the means.
 func (m *means) count(all []ballot, c claim) {
-	m.Peers = len(all)
 	for _, b := range all {
 		m.Amount += number(b[ballotAmount])
 	}

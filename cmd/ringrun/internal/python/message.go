@@ -1,6 +1,7 @@
 package python
 
 import (
+	"encoding/binary"
 	"encoding/json"
 	"strconv"
 )
@@ -98,7 +99,7 @@ type answer struct {
 
 	Means   *means  `json:"means,omitempty"`   // to step and again; nil: the script must not update
 	Passes  []pass  `json:"passes,omitempty"`  // to passes; none: the epoch has ended
-	Samples [][]int `json:"samples,omitempty"` // to shuffle and ahead
+	Samples [][]int `json:"samples,omitempty"` // to ahead
 	Shape   string  `json:"shape,omitempty"`   // to sum
 }
 
@@ -125,8 +126,16 @@ type means struct {
 	Rows   map[int]int `json:"rows,omitempty"`   // the count of each table's rows, by parameter
 	Loss   number      `json:"loss"`
 	Amount number      `json:"amount"`        // the sum over the ballots
-	Peers  int         `json:"peers"`         // that have taken part
 	Odd    []ballot    `json:"odd,omitempty"` // the ballots of all peers, unless they are regular
+}
+
+// asInt64s returns the bytes that follow the answer to shuffle.
+func asInt64s(samples []int) []byte {
+	b := make([]byte, 0, 8*len(samples))
+	for _, sample := range samples {
+		b = binary.NativeEndian.AppendUint64(b, uint64(sample))
+	}
+	return b
 }
 
 // A number travels as a string, since JSON has no NaN and no infinity.

@@ -142,7 +142,7 @@ func (p *peer) reply(ctx context.Context, a answer, payload ...[]byte) error {
 		a, payload = answer{}, nil
 		switch r.Op {
 		case "shuffle":
-			a.Samples = [][]int{p.guide.Shuffled(r.Samples.elastic(), r.Epoch, r.From, r.To)}
+			payload = [][]byte{asInt64s(p.guide.Shuffled(r.Samples.elastic(), r.Epoch, r.From, r.To))}
 		case "ahead":
 			a.Samples = elastic.UpcomingPasses(p.group.Group, r.Count)
 		case "gather":

@@ -124,7 +124,7 @@ func (p *peer) observe() {
 // update lets the script use the means, until it wants its next batch.
 func (p *peer) update(ctx context.Context) error {
 	r := &p.script.request
-	m := &means{Loss: number(p.loss.Now()), Rates: p.model.rates, Rows: p.model.moveRows(), Peers: 1}
+	m := &means{Loss: number(p.loss.Now()), Rates: p.model.rates, Rows: p.model.moveRows()}
 	for i, used := range p.used {
 		if used.Now() == 0 {
 			m.Unused = append(m.Unused, i)

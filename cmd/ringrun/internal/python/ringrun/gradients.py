@@ -64,6 +64,8 @@ class Gradients:
 
         sparse = {id(module.weight) for module in model.embeddings() if module.sparse}
         self._sparse = {i for i, p in enumerate(self.parameters) if id(p) in sparse}
+        self._types = list(map(travels_as, self.parameters))
+        self._staged: set[int] = set()
         self._homes: list[list[torch.Tensor]] = []
         self._in_buffer: set[int] = set()  # the ids of these tensors
         self._tables: dict[int, tuple[torch.Tensor, torch.Tensor]] = {}
@@ -106,6 +108,11 @@ class Gradients:
                 self._nodes.append(p.expand_as(p).grad_fn.next_functions[0][0])  # accumulates p.grad
                 self._nodes[-1].register_hook(hook)
             p.requires_grad_(required)
+
+    def find_staged(self) -> None:
+        """Notes the parameters whose gradients cannot lie in the buffers. A script may move its model between two loops."""
+        pairs = enumerate(zip(self.parameters, self._types))
+        self._staged = {i for i, (p, dtype) in pairs if self.model.staging or p.dtype != dtype or not p.is_cpu}
 
     def current(self) -> dict[int, torch.Tensor]:
         """Returns the gradients that exist."""
@@ -197,12 +204,12 @@ class Gradients:
         home = self._homes[target.side][i]
         is_table = target.by_rows and i in self._tables
         if not (is_table and self._write_rows(i, gradient, target)):
-            if gradient.requires_grad or gradient.is_sparse or self._is_staged(p, home):
+            if gradient.requires_grad or gradient.is_sparse or i in self._staged:
                 gradient = gradient.detach().to(home, copy=True).to_dense()
             if i in self._filled:
                 home.add_(gradient, alpha=target.weight)
             else:
-                torch.mul(gradient, target.weight, out=home)
+                torch.mul(gradient, _as_tensor(target.weight, home.dtype), out=home)
         self._filled.add(i)
 
         if target.send_ready and not is_table:  # the peer adds rows after the pass
@@ -258,7 +265,7 @@ class Gradients:
                 gradient = self._rows_as_gradient(i, rows[str(i)], factor)
             else:
                 if factor != 1:
-                    mean.mul_(factor)
+                    mean.mul_(_as_tensor(factor, mean.dtype))
                 if side != self.shown and p.grad is None:  # p.grad never lies in the buffer of the next pass
                     mean = self._homes[self.shown][i].copy_(mean)
                 gradient = self._as_gradient(i, mean)
@@ -280,14 +287,11 @@ class Gradients:
         else:
             p.grad.add_(gradient)
 
-    def _is_staged(self, p: torch.Tensor, shared: torch.Tensor) -> bool:
-        return bool(self.model.staging or p.dtype != shared.dtype or not p.is_cpu)
-
     def _as_gradient(self, i: int, mean: torch.Tensor) -> torch.Tensor:
         p = self.parameters[i]
         if i in self._sparse:
             return mean.to(p).to_sparse(1)
-        return mean.to(p, copy=True) if self._is_staged(p, mean) else mean
+        return mean.to(p, copy=True) if i in self._staged else mean
 
     def _rows_as_gradient(self, i: int, count: int, factor: float) -> torch.Tensor:
         p = self.parameters[i]
@@ -304,9 +308,13 @@ class Gradients:
 
     # After the update.
 
-    def spend(self, numbers: Iterable[int]) -> None:
-        """Notes that an optimizer has used the gradients of some parameters."""
+    def spend(self, optimizer: torch.optim.Optimizer) -> bool:
+        """Notes that an optimizer uses its gradients, and returns whether all its parameters are of the model."""
+        numbers: list[int | None] = []
+        for group in optimizer.param_groups:
+            numbers += map(self.numbers.get, map(id, group["params"]))
         self._fresh.difference_update(numbers)
+        return None not in numbers
 
     def before_zeroing(self, parameters: Iterable[torch.Tensor]) -> None:
         """Drops the gradients that zero_grad is about to fill with zeros. That saves two passes over their memory."""
@@ -333,3 +341,9 @@ class Gradients:
             )
         self._fresh = set(pending)
         self.show(self.pending)
+
+
+@functools.lru_cache(maxsize=16)
+def _as_tensor(factor: float, dtype: torch.dtype) -> torch.Tensor:
+    """Returns a factor in the form that torch need not convert. For a small gradient that halves the time of a product."""
+    return torch.scalar_tensor(factor, dtype=dtype, device="cpu")

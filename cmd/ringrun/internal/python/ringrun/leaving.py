@@ -119,8 +119,8 @@ class Leaving:
             return
         if self.untrained_loop:
             raise refusal(
-                "this loop has made no backward pass: ringrun averages what backward leaves in p.grad, and a peer has only a "
-                "part of each batch, so write drop_last=True in place of a test of its length",
+                "this loop has made no backward pass: ringrun averages what backward leaves in p.grad, and a peer has "
+                "only a part of each batch, so write drop_last=True in place of a test of its length",
                 self.untrained_loop,
             )
         if member.own_gradients and arrival.weights_have_changed():
@@ -128,7 +128,8 @@ class Leaving:
                 "the script has trained without batches of the ring, and so alone: use ring.loader or ring.sampler"
             )
         note(
-            "the script has ended without a backward pass on a batch of ring.sampler(), so it has not trained with the others"
+            "the script has ended without a backward pass on a batch of ring.sampler(), so it has not "
+            "trained with the others"
         )
 
     def _on_interrupt(self, frame: types.FrameType | None) -> None:

@@ -90,7 +90,8 @@ def patch_iter(protect_workers: bool) -> None:
             return LoaderBatches(sampler, loader, start)
         if isinstance(loader.sampler, Sampler):
             raise refusal(
-                "ring.sampler() yields whole batches: write DataLoader(data, batch_sampler=batches), without sampler and batch_size"
+                "ring.sampler() yields whole batches: "
+                "write DataLoader(data, batch_sampler=batches), without sampler and batch_size"
             )
         return start(loader)
 

@@ -44,6 +44,17 @@ class LocalLoop(Member):
     def is_at_end(self, cursor: Cursor) -> bool:
         return False  # only the peer knows
 
+    def begin_step(self, here: Here, cursor: Cursor | None) -> None:
+        # Nobody reads the state within a series of plain steps, so it is not captured there.
+        is_plain = cursor is not None and cursor.trains and here.site.header and not cursor.sampler.order.spec.shard
+        if not (is_plain and self._plans and "positions" in self._plans[0]) or self.arrival.is_behind:
+            super().begin_step(here, cursor)
+
+        # Peers take different numbers of steps, so one may have more than a schedule expects.
+        for each in self.kept:
+            if isinstance(each, torch.optim.lr_scheduler.OneCycleLR):
+                each.last_epoch = min(each.last_epoch, each.total_steps - 1)
+
     def synchronise(self, here: Here, cursor: Cursor | None) -> None:
         start = self.step.start
         assert start is not None
@@ -58,11 +69,6 @@ class LocalLoop(Member):
             self.state.freeze()
         elif self.size > 1:
             self.state.seeds.begin_step(self.steps, self.rank, cursor.index)
-
-        # Peers take different numbers of steps, so one may have more than a schedule expects.
-        for each in self.kept:
-            if isinstance(each, torch.optim.lr_scheduler.OneCycleLR):
-                each.last_epoch = min(each.last_epoch, each.total_steps - 1)
 
     def _ask_for_plans(self, epoch: int) -> None:
         answer = self.ask("passes", epoch=epoch, **self._report())
@@ -95,6 +101,8 @@ class LocalLoop(Member):
 
         spec = cursor.sampler.order.spec
         if self.step.passed or self.holding:  # the loop may not train at all, and gets the samples that it has not had
+            if cursor.index == 1:
+                cursor.unread = sorted(set(range(spec.count)).difference(self._samples(cursor, self._plans[0])))
             if not cursor.unread:
                 self.drop_held()
                 return self.finish(cursor, here)
@@ -103,8 +111,6 @@ class LocalLoop(Member):
         elif self._plans:
             cursor.walk = self._plans[0]["epoch"]
             samples = self._samples(cursor, self._plans[0])
-            if not cursor.trains and spec.count <= 1 << 24:
-                cursor.unread = sorted(set(range(spec.count)).difference(samples))
         else:
             cursor.trains = True
             return self.finish(cursor, here)

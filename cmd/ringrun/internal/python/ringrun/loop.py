@@ -64,6 +64,7 @@ class Loop:
         steps: The batches before the current step.
         holding: The feeds from which the script holds batches, in the order of fetching.
         own_gradients: Whether p.grad comes from a backward pass outside of any batch.
+        retains_graph: Whether the last backward pass has kept its graph for another.
     """
 
     def __init__(self, model: Model) -> None:
@@ -77,6 +78,7 @@ class Loop:
         self.has_fetched = False
         self.has_trained = False
         self.own_gradients = False
+        self.retains_graph = False
 
         self.first_sampler: Sampler | None = None
         self.tracks: dict[str, Track] = {}
@@ -96,6 +98,7 @@ class Loop:
         @functools.wraps(plain)
         def backward(tensors: Any, grad_tensors: Any = None, *args: Any, **kwargs: Any) -> None:
             is_loss = grad_tensors is None and isinstance(tensors, torch.Tensor) and tensors.numel() == 1
+            self.retains_graph = any(args[:2]) or bool(kwargs.get("retain_graph") or kwargs.get("create_graph"))
             self.backward(lambda: plain(tensors, grad_tensors, *args, **kwargs), tensors if is_loss else None)
 
         torch.autograd.backward = uncompiled(backward)

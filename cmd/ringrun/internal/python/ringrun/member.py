@@ -130,7 +130,7 @@ class Member(Loop):
 
     def shuffle(self, count: int, seed: int, walk: int, first: int, end: int) -> list[int]:
         fields: dict[str, Any] = {"samples": {"count": count, "seed": seed}, "epoch": walk, "from": first, "to": end}
-        return list(self.link.ask("shuffle", **fields)["samples"][0])
+        return memoryview(self.link.ask("shuffle", **fields)["payload"][0]).cast("q").tolist()
 
     def shown_steps(self) -> int:
         target = self.arrival.target
@@ -326,13 +326,8 @@ class Member(Loop):
         if self.arrival.is_behind or not self.may_update(optimizer):
             return
 
-        gradients = self.state.gradients
-        numbers = [gradients.numbers.get(id(p), -1) for p in parameters_of(optimizer) if p.grad is not None]
-        if -1 in numbers and any(
-            p.numel() and p not in self.model.names for p in parameters_of(optimizer) if p.grad is not None
-        ):
+        if not self.state.gradients.spend(optimizer):
             self.check_stranger(optimizer)
-        gradients.spend(numbers)
         self.state.by_hand = False
 
         self.leaving.is_torn = True
@@ -344,8 +339,8 @@ class Member(Loop):
         strangers = [p for p in parameters_of(optimizer) if p not in self.model.names and p.grad is not None]
         if self.step.batches and any(isinstance(p, torch.nn.Parameter) for p in strangers):
             self.refuse(
-                "this optimizer trains a parameter that was not in the model at ringrun.join, with the gradient of this peer "
-                "alone: create all layers first, and give all models to ringrun.join"
+                "this optimizer trains a parameter that was not in the model at ringrun.join, with the gradient of "
+                "this peer alone: create all layers first, and give all models to ringrun.join"
             )
 
     def end_reading(self, cursor: Cursor, here: Here) -> None:
@@ -459,7 +454,7 @@ class Member(Loop):
         """Is called when the peer has been admitted, or has resumed."""
 
     def reload(self, common: bytes, healed: bool) -> None:
-        """Loads a state of the place where the script is: that of other peers if healed, or else one that the peer has kept."""
+        """Loads a state of the place where the script is: that of other peers if healed, or else one that was set aside."""
         raise NotImplementedError
 
     def check_end(self) -> None:

@@ -83,7 +83,7 @@ class Model:
         return [*self.names, *(entry.tensor for entry in self.vectors + self.matrices + self.empty)]
 
     def memory_needed(self) -> int:
-        """Returns room for weights, two gradients, the sum of a round of local steps, and rows. Unused pages cost nothing."""
+        """Returns room for weights, two gradients, the sum of a round of local steps, and rows. Unused pages are free."""
 
         def size(tensor: torch.Tensor) -> int:
             return int(tensor.numel() * max(tensor.element_size(), 4)) + ALIGNMENT

@@ -43,6 +43,7 @@ class Watcher:
     def __init__(self, loop: Loop) -> None:
         self._loop = loop
         self._stepping = False
+        self._joined = set(map(id, loop.model.names))
         self._uncompiled_step = uncompiled(self._step)
 
         plain_init = Optimizer.__init__
@@ -72,8 +73,7 @@ class Watcher:
         optimizer.step = types.MethodType(wrapped, optimizer)
 
     def _step(self, optimizer: Optimizer, plain: Callable[..., Any], args: Any, kwargs: dict[str, Any]) -> Any:
-        names = self._loop.model.names
-        if self._stepping or not any(p in names for p in parameters_of(optimizer)):
+        if self._stepping or self._joined.isdisjoint(map(id, parameters_of(optimizer))):
             if not self._stepping:
                 self._loop.check_stranger(optimizer)
             return plain(*args, **kwargs)

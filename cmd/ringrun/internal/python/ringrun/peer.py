@@ -60,7 +60,8 @@ class Peer:
         """Sends a line, and the bytes that follow it."""
         if pieces:
             message["bytes"] = sum(map(len, pieces))
-        line = self._encode(message).encode() + b"\n"
+        text = f'{{"op":"{message["op"]}"}}' if len(message) == 1 else self._encode(message)
+        line = text.encode() + b"\n"
 
         try:
             with self._lock:

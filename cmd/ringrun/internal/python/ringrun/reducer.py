@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import dataclasses
 import json
 import math
@@ -15,7 +16,7 @@ from .errors import note_once, refusal
 from .gradients import Pass
 from .loop import Backward, number
 from .samplers import Batch
-from .seeds import mix
+from .seeds import mix_numbers
 from .weigher import Weigher, Weighing
 
 if TYPE_CHECKING:
@@ -211,9 +212,9 @@ class Reducer:
             flags |= Flag.WHOLE
 
         sampler = first.cursor.sampler
-        identity = mix(sampler.feed.name, tuple(first.span), sampler.order.digest(first.span.walk), thawed)
+        identity = mix_numbers(sampler.feed.code, first.span, sampler.order.digest(first.span.walk), *thawed)
         companions = [(each.span, each.cursor.sampler.order.digest(each.span.walk)) for each in batches[1:]]
-        pattern = mix(weighing.pattern, unit, companions)
+        pattern = mix_numbers(weighing.pattern, unit, *companions)
         return Ballot(passes.low, passes.high, passes.amount, int(flags), pattern, identity, buffers.digest(changed))
 
     def _rates(self) -> list[float]:
@@ -289,15 +290,16 @@ class Reducer:
 
         total = float(means["loss"]) * factor
         if loss is not None and batch.high - batch.low < batch.span.size and not spec.shard:
-            set_loss(loss, total)
+            set_loss(loss, total, self._loop.retains_graph)
         return total
 
     def _take_rates(self, rates: list[float]) -> None:
         own = self._rates()
         if not all(math.isclose(a, b, rel_tol=1e-6) for a, b in zip(own, rates)):
             text = (
-                f"the learning rate is {own} here and {rates} on the oldest peer, so it follows something of each peer's own, "
-                "such as its accuracy or its clock: compute it from the loss after backward, from ring.gather or from ring.sum"
+                f"the learning rate is {own} here and {rates} on the oldest peer, so it follows something of each "
+                "peer's own, such as its accuracy or its clock: "
+                "compute it from the loss after backward, from ring.gather or from ring.sum"
             )
             if self._loop.options["strict"]:
                 raise refusal(text)
@@ -310,6 +312,9 @@ class Reducer:
                     group["lr"] = rate
 
 
-def set_loss(loss: torch.Tensor, value: float) -> None:
-    """Gives the script's loss a value. Its old memory stays as it is, since a graph that is retained may need it."""
-    loss.data = torch.full_like(loss, value)
+def set_loss(loss: torch.Tensor, value: float, is_retained: bool = True) -> None:
+    """Gives the script's loss a value. If its graph is retained, that may need the old memory as it is."""
+    if is_retained or loss.dtype != torch.float32 or not loss.is_cpu or type(loss) is not torch.Tensor:
+        loss.data = torch.full_like(loss, value)
+    else:  # with cold caches an operation of torch would cost each step some 50 µs
+        ctypes.c_float.from_address(loss.data_ptr()).value = value

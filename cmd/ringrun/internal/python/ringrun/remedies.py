@@ -200,7 +200,8 @@ class Remedies:
             return self._repeat(Finding.OTHER_BATCHES, Division.WHOLE)
         raise refusal(
             "the peers are at different batches or epochs. Decide about break and continue by what they share, such as "
-            "ring.steps or the result of ring.gather; seed a sampler's own generator; and let all hosts resume from one snapshot",
+            "ring.steps or the result of ring.gather; seed a sampler's own generator; "
+            "and let all hosts resume from one snapshot",
             self._where(),
         )
 
@@ -248,8 +249,8 @@ class Remedies:
             structure, rules = reduction.weighing.assumed
             loop.reducer.weigher.agreement(reduction.key).rules[structure] = rules
         note_once(
-            "this loop cannot repeat a batch to check how its loss combines over the peers. A sum is taken to be a mean if it "
-            f"is divided by at least the number of this peer's samples. {WEIGH}"
+            "this loop cannot repeat a batch to check how its loss combines over the peers. A sum is taken to be a mean "
+            f"if it is divided by at least the number of this peer's samples. {WEIGH}"
         )
         return Action.ACCEPT
 

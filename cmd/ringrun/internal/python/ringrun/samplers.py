@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import bisect
 import dataclasses
+import functools
 from typing import TYPE_CHECKING, Any, Callable, Iterable, List, NamedTuple
 
 import torch
@@ -210,6 +211,10 @@ class Feed:
     trained_at: str | None = None
     resume: tuple[int, int, int] | None = None
     random: list[str] | None = None
+
+    @functools.cached_property
+    def code(self) -> int:
+        return mix(self.name)
 
     @property
     def looks_ahead(self) -> bool:

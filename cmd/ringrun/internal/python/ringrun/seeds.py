@@ -49,6 +49,11 @@ def mix(*numbers: object) -> int:
     return zlib.crc32(repr(numbers).encode())
 
 
+def mix_numbers(*numbers: object) -> int:
+    """Is a faster mix for numbers and tuples of them, whose hashes are the same in every 64-bit Python since 3.8."""
+    return hash(numbers) & 0xFFFFFFFF
+
+
 @contextlib.contextmanager
 def seeded(seed: int, names: Iterable[str] | None = None) -> Iterator[None]:
     """Seeds some global generators, or all, and afterwards lets them continue where they were."""

@@ -116,6 +116,7 @@ class State:
         """Finds out what a Moment must copy from now on. thorough includes the attributes that have not changed yet."""
         variables = self.variables
         variables.look(self.roots(here))
+        self.gradients.find_staged()
         slots = variables.found.slots
 
         cheap = Targets()
