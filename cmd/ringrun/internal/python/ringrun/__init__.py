@@ -33,6 +33,7 @@ One step:
     reducer, ballots              averaging a backward pass, and checking that it covers the batch
     remedies                      what the peers do if it does not
     terms, losses, weigher        the weight of each peer's loss
+    mixing                        statistics over the batch that the script computes itself
     gradients, buffers            p.grad, and what the forward pass changes
     batchnorm, seeds, datacheck   SyncBatchNorm, random numbers, and comparing the peers' data
 

@@ -44,11 +44,13 @@ class Part:
 
     Attributes:
         samples: The samples that count. rows is twice as many if batch norm needed the only one twice.
+        mixing: The line that seems to compute a statistic over these samples; see mixing.py.
     """
 
     terms: list[Term]
     samples: int
     rows: int
+    mixing: str = ""
 
     def structure(self) -> str:
         """Returns a name for the kinds of its terms."""
@@ -97,6 +99,12 @@ def choose_rules(parts: list[Part], probed: bool) -> list[Rule] | Rule:
         NeedsProbe: If the parts are too alike, and are not yet from two divisions.
         Indivisible: If no rules give the loss of one process.
     """
+    several = [part for part in parts if part.rows > 1]
+    if several and all(part.mixing for part in several):
+        if not probed:
+            raise NeedsProbe
+        raise Indivisible(f"depends on a statistic over the batch, from {several[0].mixing}")
+
     if len({part.structure() for part in parts}) > 1:
         return _rule_for_loop(parts)
     if not probed and all(len(part.terms) > 2 and len(part.terms) % part.rows == 0 for part in parts):

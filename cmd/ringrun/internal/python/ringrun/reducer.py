@@ -68,7 +68,7 @@ class Reducer:
     """
 
     def __init__(self, loop: TogetherLoop) -> None:
-        self.weigher = Weigher({p.numel() for p in loop.model.names})
+        self.weigher = Weigher({p.numel() for p in loop.model.names}, loop.mixing)
         self.side = 0
         self.early = False
         self.flags = 0

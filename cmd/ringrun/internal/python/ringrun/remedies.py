@@ -244,6 +244,11 @@ class Remedies:
             was_probe = self.attempt.division is Division.PROBE
             return self._repeat(Finding.PROBE, Division.SHARES if was_probe else Division.PROBE)
 
+        if reduction.weighing.mixing:
+            text = "if this is a statistic over the samples, it covers each peer's part of a batch, unlike in one process"
+            note_once(f"{text}: take it from ring.gather", reduction.weighing.mixing)
+            return Action.ACCEPT
+
         # The peers try again in the next step, unless this loop can never repeat one.
         if reduction.weighing.assumed is not None and loop.step.batches[0].cursor.index > 2:
             structure, rules = reduction.weighing.assumed

@@ -275,6 +275,12 @@ def calls(file: str, function: str) -> bool:
     return any(_called(node) == function for node in ast.walk(_parse(file)))
 
 
+def mentions(file: str, module: str, attribute: str) -> bool:
+    """Returns whether a file has the expression module.attribute."""
+    found = [node for node in ast.walk(_parse(file)) if isinstance(node, ast.Attribute) and node.attr == attribute]
+    return any(getattr(node.value, "id", "") == module for node in found)
+
+
 def exits(loop: LoopNode) -> list[ast.stmt]:
     """Returns the statements of a loop's body that may leave the loop."""
 

@@ -165,7 +165,16 @@ def _read_reductions(node: Any, factor: float) -> Term:
 
     if is_mean:
         return Term(MEAN, factor, divisor, elements)
+    divisor *= _inner_divisor(inner)
     return Term(SUM, factor / divisor if divisor else math.inf, 1.0, elements)
+
+
+def _inner_divisor(node: Any) -> float:
+    """Returns the number by which all elements are divided before their sum, as in (losses / len(x)).sum()."""
+    if _operation(node) != "Div" or any(_inputs(node)[1:]):
+        return 1.0
+    other = node._saved_other
+    return 1.0 if isinstance(other, torch.Tensor) and other.numel() > 1 else _value(other)
 
 
 def _sizes(node: Any) -> tuple[int, ...] | None:

@@ -13,7 +13,7 @@ from typing import Any, Iterable
 
 import torch
 
-from . import ballots, carried, serial, stored
+from . import ballots, carried, serial, source, stored
 from .ballots import Flag
 from .batchnorm import Peers
 from .errors import Error, note, note_once, refusal
@@ -21,10 +21,11 @@ from .finishing import Finishing
 from .iterators import Iterators
 from .loop import Backward
 from .member import Member
+from .mixing import MixingWatch
 from .model import BatchNorm, Model
 from .optimizers import watch_zero_grad
 from .peer import Answer
-from .place import Here
+from .place import Here, Site
 from .reducer import Reducer, Reduction
 from .remedies import Action, Division, Remedies
 from .repeat import Repeat, Undo, inspect_loop
@@ -79,6 +80,7 @@ class TogetherLoop(Member):
         super().__init__(model, optimizers, program)
 
         self.peers = self.size
+        self.mixing = MixingWatch(self._own_rows)
         self.reducer = Reducer(self)
         self.remedies = Remedies(self, average_buffers)
         self._own_rank = self.rank
@@ -191,9 +193,22 @@ class TogetherLoop(Member):
         if self.peers > 1:
             passes = self.reducer.passes
             self.state.seeds.begin_step(self.steps, self._own_rank, passes.high if passes else 0)
+            if self.record.site not in self._steps_at and self._may_watch(self.step.start.site):
+                self.mixing.start()
         if self._is_mixed:
             self._same_bits = SameBits()
             self._same_bits.__enter__()
+
+    def _may_watch(self, site: Site) -> bool:
+        """Returns whether to watch the first step of a loop. torch.compile would compile everything twice."""
+        if not site.loops or any(hasattr(module, "_orig_mod") for module in self.model.modules()):
+            return False
+        files = {level.code.co_filename for level in site.levels if level.is_script}
+        return not any(source.mentions(file, "torch", "compile") for file in files)
+
+    def _own_rows(self) -> int:
+        batch = self.current_batch()
+        return batch.rows if batch and not batch.whole else 0
 
     def _end_loop(self) -> None:
         self.state.seeds.end_loop()
@@ -221,6 +236,8 @@ class TogetherLoop(Member):
         # A loop that may not train at all gets whole batches until it does.
         is_new = not batch.cursor.trains and lead is None and self.has_trained and not feed.track.used
         batch.whole = bool(self.step.passed) or self.is_undivided or (is_new and batch.site.direct)
+        if batch.whole and lead is None:
+            self.mixing.stop()
         if self.arrival.is_behind and not self.arrival.is_due(batch):
             return batch.cursor.samples(batch.span, 0, size) if self.step.passed or batch.whole else self.filler(batch, 2)
 
@@ -535,6 +552,7 @@ class TogetherLoop(Member):
         if self._same_bits is not None:
             self._same_bits.__exit__(None, None, None)
             self._same_bits = None
+        self.mixing.stop()
         if self._repeat is not None:
             self.step.batches = []  # it does not count
         elif self._finishing is not None and self.step.batches:

@@ -11,6 +11,7 @@ from . import losses
 from .ballots import Flag
 from .errors import note_once
 from .losses import Part, Rule
+from .mixing import MixingWatch
 from .samplers import Batch
 from .terms import HIDDEN, Term, terms_of
 
@@ -47,6 +48,7 @@ class Weighing:
         scale: The factor that makes the loss an estimate for the whole batch; None if its terms need different ones.
         assumed: The structure of the loss and the rules that were assumed for it, if a probe is needed to be sure.
         reason: Why the loss is indivisible.
+        mixing: That of this peer's Part.
     """
 
     amount: float
@@ -57,6 +59,7 @@ class Weighing:
     hooks: list[Any] = dataclasses.field(default_factory=list)
     assumed: tuple[str, list[str]] | None = None
     reason: str = ""
+    mixing: str = ""
 
 
 class Weigher:
@@ -66,10 +69,11 @@ class Weigher:
         seen: The peers' losses in earlier attempts at the current step, by the key of the backward pass.
     """
 
-    def __init__(self, weight_sizes: set[int]) -> None:
+    def __init__(self, weight_sizes: set[int], watch: MixingWatch) -> None:
         self.agreements: dict[str, Agreement] = {}
         self.seen: dict[str, list[Part]] = {}
         self._weight_sizes = weight_sizes
+        self._watch = watch
 
     def agreement(self, key: str) -> Agreement:
         """Returns the agreement about a backward pass."""
@@ -100,12 +104,12 @@ class Weigher:
         is_part = samples > 0 and (samples < batch.span.size or key in self.seen) and not batch.whole
         nodes = terms_of(loss) if is_part and loss is not None and stated is None else {}
         terms = list(nodes.values()) if stated is None or not is_part else [Term("mean", 1.0, stated)]
-        part = Part(terms, samples, batch.rows)
+        part = Part(terms, samples, batch.rows, self._watch.culprit(loss) if nodes else "")
 
-        weighing = Weighing(samples * agreement.unit, terms=len(terms))
+        weighing = Weighing(samples * agreement.unit, terms=len(terms), mixing=part.mixing)
         parts = None
         if consult is not None:
-            answers = consult([list(map(vars, terms)), samples, batch.rows] if terms else None)
+            answers = consult([list(map(vars, terms)), samples, batch.rows, part.mixing] if terms else None)
             parts = answers and [Part([Term(**term) for term in each[0]], *each[1:]) for each in answers if each]
             self._decide(key, parts, weighing)
             if parts:
@@ -126,7 +130,7 @@ class Weigher:
 
     def _assume(self, part: Part, batch: Batch, weighing: Weighing) -> list[Rule]:
         rules, is_certain = losses.assume_rules(part, batch.span.size, self._weight_sizes)
-        if not is_certain:
+        if not is_certain or part.mixing:
             weighing.flags |= Flag.DOUBT | Flag.PROBE
         weighing.assumed = part.structure(), [rule.value for rule in rules]
         return rules

@@ -42,6 +42,11 @@ RIGHT = {
     "contrastive": dict(loss="loss = F.cross_entropy(model(x) @ model(x + 1).T, torch.arange(len(x)))"),
     "root of a mean": dict(loss="loss = F.mse_loss(model(x), x[:, :3]).sqrt()"),
     "dice": dict(loss="p = model(x).sigmoid()[:, 0]\nloss = 1 - 2 * (p * y).sum() / (p.sum() + y.sum())"),
+    "inputs that are scaled by the batch": dict(first="x = (x - x.mean(0)) / x.std()"),
+    "weights that add up to one": dict(
+        loss="w = (y + 1) / (y + 1).sum()\nloss = (F.cross_entropy(model(x), y, reduction='none') * w).sum()"
+    ),
+    "division before the sum": dict(loss="loss = (F.cross_entropy(model(x), y, reduction='none') / len(x)).sum()"),
     "label smoothing": dict(
         loss="loss = F.cross_entropy(model(x), y, torch.tensor([1.0, 5, 9]), ignore_index=0, label_smoothing=0.1)"
     ),
@@ -132,6 +137,14 @@ def test_refused(usual, name):
     changes, remedy = REFUSED[name]
     train = usual(**changes)
     assert_refused(train, train.run(), remedy)
+
+
+def test_a_dimension_that_has_the_size_of_a_part_by_chance(usual):
+    train = usual(loss="w = model[0].weight * 1\nloss = F.cross_entropy(model[2](F.linear(x, w - w.mean(0))), y)")
+    want = train.one_process()
+    outcome = train.run()
+    assert_same(outcome, want)
+    assert "whole batches" not in outcome.output, outcome.output
 
 
 CHUNKS = {
