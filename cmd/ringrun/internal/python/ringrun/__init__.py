@@ -47,7 +47,8 @@ The lower half, which does not depend on join:
 
     peer, signals, environment    the child process that does everything that needs a network
     model, serial, same_bits      tensors in shared memory, as bytes, and with equal rounding
-    output, imports, errors       what the script writes, patches of other packages, and messages
+    imports, modes                patching other packages, and intercepting the operations of torch
+    output, errors                what the script writes, and messages
 """
 
 import os as _os

@@ -8,13 +8,31 @@ step has had, and makes only the updates that were missing.
 from __future__ import annotations
 
 import warnings
+from typing import Any, Sequence
 
 import torch
 
+from . import values
 from .loop import Backward
+from .modes import Mode
 from .reducer import set_loss
 from .snapshots import snapshot_of
 from .state import WEIGHTS, State, Unfinished
+
+IN_PLACE = set("add_ sub_ mul_ div_ lerp_ addcmul_ addcdiv_ __iadd__ __isub__ __imul__ __idiv__ __itruediv__".split())
+
+
+class NoSecondUpdate(Mode):
+    """Leaves out arithmetic in place on some tensors, so that the rest of the step reads what it did the first time."""
+
+    def __init__(self, tensors: list[torch.Tensor]) -> None:
+        super().__init__()
+        self._addresses = {tensor.data_ptr() for tensor in tensors}
+
+    def call(self, func: Any, name: str, args: Sequence[Any], kwargs: dict[str, Any]) -> Any:
+        if name in IN_PLACE and values.is_tensor(args[0]) and args[0].data_ptr() in self._addresses:
+            return args[0]
+        return func(*args, **kwargs)
 
 
 class Finishing:
@@ -31,6 +49,9 @@ class Finishing:
         for variable, found in state.tensors_by_variable().items():
             tensors += [tensor for _, tensor in found] if variable in unfinished.updated else []
         self._updated = snapshot_of(tensors)
+        self._guard = NoSecondUpdate(tensors)
+        if tensors:
+            self._guard.start()
         warnings.filterwarnings("ignore", r"Detected call of `lr_scheduler\.step\(\)` before")
 
     def backward(self, run: Backward, loss: torch.Tensor | None) -> None:
@@ -60,4 +81,5 @@ class Finishing:
 
     def end(self) -> None:
         """Undoes what the script has done a second time to its own tensors, such as a moving average."""
+        self._guard.stop()
         self._updated.restore()

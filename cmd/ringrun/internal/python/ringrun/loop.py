@@ -10,6 +10,7 @@ but this module's Loop; peers use the subclasses in together.py and local.py.
 
 from __future__ import annotations
 
+import collections
 import dataclasses
 import functools
 import threading
@@ -20,6 +21,7 @@ import torch
 
 from . import source, sums
 from .model import Model
+from .modes import is_compiling
 from .optimizers import uncompiled
 from .place import Here, Site
 from .samplers import Batch, Cursor, CustomOrder, Feed, Order, Sampler, Span, Spec, Track, shuffled
@@ -226,8 +228,9 @@ class Loop:
         samples = self.divide(batch)
         batch.rows = len(samples)
         if not cursor.trains and not batch.whole:
-            given = set(samples)
-            cursor.unread += [sample for sample in cursor.samples(span, 0, span.size) if sample not in given]
+            rest = collections.Counter(cursor.samples(span, 0, span.size))  # a weighted sampler repeats samples
+            rest.subtract(samples)
+            cursor.unread += rest.elements()
         return samples
 
     def hold(self, span: Span, cursor: Cursor, here: Here) -> Batch:
@@ -353,8 +356,7 @@ class Loop:
         return passed
 
     def _before_forward(self, *_: object) -> None:
-        compiling = getattr(getattr(torch, "compiler", None), "is_compiling", None)
-        if not (compiling and compiling()) and torch.is_grad_enabled() and not self._in_backward:
+        if not is_compiling() and torch.is_grad_enabled() and not self._in_backward:
             self._check_turn()
 
     def _check_turn(self) -> None:

@@ -13,6 +13,7 @@ from typing import Any, Callable, Iterable, NamedTuple, Sequence
 import torch
 
 from .errors import note_once, script_line
+from .modes import Mode
 
 MEANS = {"mean", "nanmean", "sum", "nansum"}
 SPREADS = {"std", "var", "std_mean", "var_mean", "median", "max", "min", "amax", "amin"}
@@ -22,7 +23,7 @@ COMBINES = {"sub", "rsub", "mul", "rmul", "div", "rdiv", "truediv", "gt", "ge", 
 
 # The result of these does not depend on the values of their tensors, or of any but the first.
 OF_NONE = {"grad", "zeros_like", "ones_like", "empty_like", "full_like", "rand_like", "randn_like", "new_zeros", "new_ones"}
-OF_FIRST = {"to", "type_as", "expand_as", "view_as", "reshape_as"}
+OF_FIRST = {"to", "type_as", "expand_as", "view_as", "reshape_as", "embedding"}
 
 
 class Trace(NamedTuple):
@@ -37,50 +38,31 @@ class Trace(NamedTuple):
     line: str
 
 
-class MixingWatch(torch.overrides.TorchFunctionMode):
+class MixingWatch(Mode):
     """Follows statistics over the first dimension, from start to stop. rows returns the number of this peer's samples."""
 
     def __init__(self, rows: Callable[[], int]) -> None:
         super().__init__()
         self._rows = rows
-        self._is_entered = False
         self._traces: dict[int, tuple[weakref.ref[torch.Tensor], Trace]] = {}
-        self._is_compiling = getattr(getattr(torch, "compiler", None), "is_compiling", lambda: False)
         os.register_at_fork(after_in_child=self.stop)
 
-    def start(self) -> None:
-        """Begins to watch."""
-        if not self._is_entered:
-            torch.overrides._push_mode(self)
-            self._is_entered = True
-
     def stop(self) -> None:
-        """Ends that, and keeps the modes that the script has entered since. Within an operation it has no effect."""
-        if not self._is_entered:
-            return
-        modes = [torch.overrides._pop_mode() for _ in torch.overrides._get_current_function_mode_stack()]
-        for mode in reversed(modes):
-            if mode is not self:
-                torch.overrides._push_mode(mode)
-
-        if self in modes:
-            self._is_entered = False
-            self._traces.clear()
+        super().stop()
+        self._traces.clear()
 
     def culprit(self, loss: torch.Tensor | None) -> str:
         """Returns the line whose statistic is mixed into a loss, or nothing."""
         trace = self._trace_of(loss) if self._traces else None
         return trace.line if trace and trace.is_mixed else ""
 
-    def __torch_function__(self, func: Any, classes: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
-        kwargs = kwargs or {}
+    def call(self, func: Any, name: str, args: Sequence[Any], kwargs: dict[str, Any]) -> Any:
         result = func(*args, **kwargs)
-        if self._is_compiling():
-            return result
+        if name == "embedding" and kwargs.get("max_norm") is not None:  # the table now depends on all rows of the part
+            self._traces[id(args[1])] = weakref.ref(args[1]), Trace(True, script_line())
 
         results = _tensors([result])
-        name = getattr(func, "__name__", "").strip("_")
-        trace = self._follow(name, args, kwargs) if results and args and name not in OF_NONE else None
+        trace = self._follow(name.strip("_"), args, kwargs) if results and name not in OF_NONE else None
         if trace:
             self._traces.update((id(tensor), (weakref.ref(tensor), trace)) for tensor in results)
         return result

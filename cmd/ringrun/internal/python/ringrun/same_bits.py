@@ -11,6 +11,7 @@ from typing import Any, Callable, Sequence
 
 import torch
 
+from .modes import Mode
 from .serial import bytes_of
 
 # What each function adds to its first argument.
@@ -37,21 +38,19 @@ def probe_rounding(device: torch.device) -> int:
     return zlib.crc32(bytes_of(torch.cat(results).cpu()), zlib.crc32(torch.__version__.encode()))
 
 
-class SameBits(torch.overrides.TorchFunctionMode):
-    """While it is entered and active, each operation rounds by itself, and norms and roots are taken in 64 bits."""
+class SameBits(Mode):
+    """While it is started and active, each operation rounds by itself, and norms and roots are taken in 64 bits."""
 
     def __init__(self) -> None:
         super().__init__()
         self.active = False
 
-    def __torch_function__(self, func: Any, classes: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
-        kwargs = kwargs or {}
-        name = getattr(func, "__name__", "")
+    def call(self, func: Any, name: str, args: Sequence[Any], kwargs: dict[str, Any]) -> Any:
         single = name[len(FOREACH) :] if name.startswith(FOREACH) else name
         operation = single.rstrip("_")
 
         known = operation in TERMS or operation in WIDE
-        if not self.active or not known or not args or kwargs.get("out") is not None:
+        if not self.active or not known or kwargs.get("out") is not None:
             return func(*args, **kwargs)
         if single == name:
             return _compute(func, single, args, kwargs)

@@ -89,6 +89,7 @@ class TogetherLoop(Member):
         self._same_bits: SameBits | None = None
         self._late: dict[str, int] = {}  # the most of Record.late, by site
         self._steps_at: dict[str, int] = {}
+        self._divided_at: set[str] = set()  # the sites that have trained on a divided batch
         self._pass_loop: tuple[Cursor, Iterators] | None = None
         self._last_part = (0, 0)  # the rows of this peer and of all in the last step
         watch_zero_grad(self._before_zeroing)
@@ -193,15 +194,15 @@ class TogetherLoop(Member):
         if self.peers > 1:
             passes = self.reducer.passes
             self.state.seeds.begin_step(self.steps, self._own_rank, passes.high if passes else 0)
-            if self.record.site not in self._steps_at and self._may_watch(self.step.start.site):
+            if self.record.site not in self._divided_at and self._may_watch(self.step.start.site):
                 self.mixing.start()
         if self._is_mixed:
             self._same_bits = SameBits()
-            self._same_bits.__enter__()
+            self._same_bits.start()
 
     def _may_watch(self, site: Site) -> bool:
         """Returns whether to watch the first step of a loop. torch.compile would compile everything twice."""
-        if not site.loops or any(hasattr(module, "_orig_mod") for module in self.model.modules()):
+        if not site.loops or self.is_undivided or any(hasattr(module, "_orig_mod") for module in self.model.modules()):
             return False
         files = {level.code.co_filename for level in site.levels if level.is_script}
         return not any(source.mentions(file, "torch", "compile") for file in files)
@@ -550,7 +551,7 @@ class TogetherLoop(Member):
     def end_step(self) -> None:
         record = self.record
         if self._same_bits is not None:
-            self._same_bits.__exit__(None, None, None)
+            self._same_bits.stop()
             self._same_bits = None
         self.mixing.stop()
         if self._repeat is not None:
@@ -560,6 +561,8 @@ class TogetherLoop(Member):
         elif self.step.batches and record.is_accepted:
             self.counted = not record.is_settled
             self._steps_at[record.site] = self._steps_at.get(record.site, 0) + 1
+            if self.step.backwards and self.peers > 1 and not self.step.batches[0].whole:
+                self._divided_at.add(record.site)
             self.remedies.end_step()
 
         self.state.gradients.carry()
