@@ -65,6 +65,12 @@ class Arrival:
     def target(self) -> Place | None:
         return self.way.target if self.way else None
 
+    @property
+    def has_only_read(self) -> bool:
+        """Whether a resumed script has not begun to catch up. If it has resumed by itself, it may have no epoch left."""
+        member = self._member
+        return self.way is not None and not (member.options["newcomer"] or member.has_trained or self.way.skipped_epochs)
+
     # Joining.
 
     def before_join(self) -> None:
@@ -223,6 +229,7 @@ class Arrival:
         if not target.key:
             skips = visits.passes < target.passes
             visits.passes += skips
+            self.way.skipped_epochs |= skips
             return skips
 
         (call, turn), (their_call, their_turn) = visits.epochs, target.epochs
@@ -254,6 +261,7 @@ class Arrival:
     def approach(self, here: Here, cursor: Cursor | None, place: Place) -> Place | None:
         """Is called when the script turns to a new batch. If it has arrived, gives it the state and returns its place."""
         while self.way is not None:
+            self.way.least_steps = self._member.facts.last_stage
             distance = self.way.distance(here, cursor, place)
             if distance in (Distance.BEHIND, Distance.LOOP_BEHIND):
                 self._go_dry(here, cursor, place, ends_loop=distance == Distance.LOOP_BEHIND)
@@ -282,7 +290,7 @@ class Arrival:
         if not self._has_told and target.passes > place.passes and not self._member.has_stepped:
             note(f"the run has done {target.passes} epochs; this script goes through them without training or printing")
         self._has_told = True
-        self._member.output.mute(True)
+        self._member.output.mute(bool(here.site.loops) or not self.has_only_read)
         warnings.filterwarnings("ignore", r"Detected call of `lr_scheduler\.step\(\)` before")
         if cursor is not None and ends_loop:
             cursor.stopped = True

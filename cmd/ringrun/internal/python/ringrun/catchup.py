@@ -116,6 +116,7 @@ class CatchUp:
         since_update: Those since the last one with an update.
         cycle: For a checkpoint without an annex, what the latter must be on arrival, and the most that it has been.
         skipped_epochs: Whether Ring.epochs has left out any.
+        least_steps: The steps that a while loop must make before it jumps to the target.
     """
 
     def __init__(self, target: Place | None, dry_steps: int = 0) -> None:
@@ -124,6 +125,7 @@ class CatchUp:
         self.since_update = 0
         self.cycle = (0, 0)
         self.skipped_epochs = False
+        self.least_steps = 0
         self._known: dict[str, tuple[bool, list[str]]] = {}
 
     def distance(self, here: Here, cursor: Cursor | None, own: Place) -> Distance:
@@ -176,6 +178,8 @@ class CatchUp:
         assert target is not None
         if own.steps >= target.steps:
             return True
+        if own.steps < self.least_steps:
+            return False
         if target.held and len(own.loops) > 1 and own.walk == target.walk:  # it can fetch the right batches within an epoch
             return own.index >= target.index
         return self.dry_steps > target.held and not self._inspect(here, cursor)[1]

@@ -105,7 +105,7 @@ class Leaving:
         member.check_end()
 
         # A replacement that finds the script's last snapshot has nothing to do. The run is then about to end too.
-        target = arrival.target
+        target = None if arrival.has_only_read else arrival.target
         while target is not None and arrival.refresh() and arrival.target == target:
             time.sleep(POLL)
         if target is not None:

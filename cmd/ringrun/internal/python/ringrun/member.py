@@ -37,11 +37,13 @@ class Facts:
         data: The fingerprint of each feed.
         sums: The last result of each call of Ring.sum. It stands for the results of the epochs that are passed over.
         epochs: The turns of Ring.epochs that cannot be left out, because they create an optimizer or the like.
+        last_stage: The steps by which the script had created its last optimizer.
     """
 
     data: dict[str, dict[str, Any]] = dataclasses.field(default_factory=dict)
     sums: dict[str, list[str]] = dataclasses.field(default_factory=dict)
     epochs: list[list[Any]] = dataclasses.field(default_factory=list)
+    last_stage: int = 0
 
 
 class Member(Loop):
@@ -288,10 +290,13 @@ class Member(Loop):
     def _note_structure(self) -> None:
         state = self.state
         objects = {path: id(each) for path, each in state.variables.found.objects.items() if len(path) == 2}
-        structure = objects, [len(each.param_groups) for each in state.all_optimizers()], len(self.feeds)
+        stage = [(id(each), len(each.param_groups)) for each in state.all_optimizers()]
+        structure = stage, objects, len(self.feeds)
         if self._structure not in (None, structure) and self.has_trained and not self.arrival.is_behind:
             turns = (self._last_epochs, self.visits.epochs)
             self.facts.epochs += [turn for turn in turns if turn[1] is not None and turn not in self.facts.epochs]
+            if stage != self._structure[0]:
+                self.facts.last_stage = self.steps
             self._publish_facts()
         self._structure = structure
         self._last_epochs = self.visits.epochs
@@ -345,6 +350,8 @@ class Member(Loop):
 
     def end_reading(self, cursor: Cursor, here: Here) -> None:
         loops = here.site.loops
+        if self.arrival.has_only_read and len(loops) == 1:
+            self.output.mute(False)
         if not self.has_trained and cursor.index > 1 and loops and source.trains_in(loops[-1].node):
             self.leaving.untrained_loop = here.site.where()
 
@@ -414,6 +421,8 @@ class Member(Loop):
 
     def _is_passing(self) -> bool:
         """Returns whether the script runs through code that does not count."""
+        if self.arrival.has_only_read and not Here().site.loops:
+            return False
         return self.arrival.target is not None or self.output.muted
 
     def _sum_over_ring(self, name: str, task: sums.Task) -> sums.Result | None:

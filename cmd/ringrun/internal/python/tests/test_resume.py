@@ -49,6 +49,37 @@ def test_fewer_epochs_than_the_checkpoint_has(usual):
     assert shorter.status == 1 and "fewer epochs" in shorter.output, shorter.output
 
 
+@long
+@pytest.mark.parametrize("look", ["pass", "next(iter(loader))", "for batch in loader: pass"])
+def test_its_own_snapshot_of_the_last_epoch(usual, look):
+    train = usual(
+        setup=f"""
+            {look}
+            start = 0
+            if os.path.exists("own.pt"):
+                start, weights = torch.load("own.pt")
+                model.load_state_dict(weights)
+        """,
+        epochs="for epoch in range(start, 4):",
+        evaluate='ring.save(lambda: torch.save((epoch + 1, model.state_dict()), "own.pt"))',
+        after='assert not sys.argv[1:]\nprint("tested", ring.sum(len, 10))',
+    )
+    want = train.one_process()
+    assert train.run("fail", options=CHECKPOINT).status == 1
+
+    again = train.run(options=CHECKPOINT)
+    assert_same(again, want)
+    assert again.output.count("tested 10") == 2, again.output
+
+
+@long
+@pytest.mark.parametrize("fault", ["stop 10", "kill 10"])
+def test_an_evaluation_between_a_look_and_the_loop(usual, fault):
+    train = usual(setup="next(iter(loader))\nassert ring.sum(len, 10) == 10")
+    want = train.one_process()
+    assert_same(train.survive(fault), want)
+
+
 @pytest.mark.parametrize("where, steps", [("evaluate", 14), pytest.param("last", 8, marks=long)])
 def test_sigterm_in_an_endless_evaluation(usual, where, steps):
     train = usual(**{where: 'if epoch == 1 and sys.argv[1:]:\n    print("evaluating", flush=True)\n    time.sleep(600)'})

@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+import socket
 import subprocess
 import sys
 
@@ -127,6 +128,8 @@ def test_another_launcher_without_ringrun(usual, variables):
 def test_mpirun(usual):
     train = usual(after='print("peers:", ring.size)')
     env = {**os.environ, "RINGRUN_EXE": launcher(), "RINGRUN_SECRET": os.urandom(16).hex(), "PYTHONPATH": str(TESTS.parent)}
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        env.update(MASTER_ADDR="127.0.0.1", MASTER_PORT=str(free.getsockname()[1]))
     command = ["mpirun", "--allow-run-as-root", "--oversubscribe", "-n", "2", sys.executable, train.path]
     done = subprocess.run(command, cwd=train.work, env=env, capture_output=True, text=True, timeout=HANG_TIME)
     assert done.stdout.count("peers: 2") == 2, done.stderr

@@ -61,7 +61,11 @@ def fail_after_update(loop):
         update(*args)
         raise ValueError("a fault after the update")
 
+    def failing_later(*_):  # a script that updates by hand calls no optimizer
+        raise ValueError("a fault after the update")
+
     loop.update = failing
+    loop.fetch = failing_later
 
 
 def strike(loop):
