@@ -7,6 +7,7 @@ import (
 	"go/types"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -31,6 +32,7 @@ var (
 	load     func(x, y *gorgonia.Node, samples []int)
 	save     func(gorgonia.Nodes) error
 	evaluate func() float64
+	correct  func(samples []int) float64
 	write    func() error
 )
 `
@@ -100,6 +102,7 @@ func goBlocks(page string) (blocks []string) {
 func TestLoops(t *testing.T) {
 	examples := []string{"../gorgonia_bridge/example_loop_test.go", "../elastic/loop/example_test.go", "../cmd/ringrun/testdata/epochs/main.go"}
 	blocks := goBlocks(readPage(t, "training.md"))
+	blocks = slices.DeleteFunc(blocks, func(block string) bool { return !strings.Contains(block, ".Shards(") })
 	if len(blocks) != len(examples) {
 		t.Fatalf("training.md has %d loops, want %d", len(blocks), len(examples))
 	}
