@@ -160,7 +160,7 @@ class Here:
 
     def variables(self, level: Level) -> Any:
         """Returns the local variables of a level."""
-        return self.frames[level.depth].f_locals
+        return variables_of(self.frames[level.depth])
 
     def turns(self) -> list[list[Any]]:
         """Returns the values of the counters of each loop, apart from the one that is fetching."""
@@ -186,8 +186,18 @@ class Here:
         return [value for value in values if type(value) in (int, float, str)]
 
 
+def variables_of(frame: types.FrameType) -> Any:
+    """Returns the local variables of a running function, or the variables of a running module."""
+    # Since Python 3.12, f_locals of a module shows the hidden variables of its comprehensions after a jump.
+    return frame.f_globals if _is_module(frame) else frame.f_locals
+
+
+def _is_module(frame: types.FrameType) -> bool:
+    return frame.f_code.co_name == "<module>"
+
+
 def set_variable(frame: types.FrameType, name: str, value: object) -> None:
     """Sets a local variable of a running function, as a debugger does."""
-    frame.f_locals[name] = value
-    if sys.version_info < (3, 13):  # since then f_locals writes through
+    variables_of(frame)[name] = value
+    if not _is_module(frame) and sys.version_info < (3, 13):  # since then f_locals writes through
         ctypes.pythonapi.PyFrame_LocalsToFast(ctypes.py_object(frame), ctypes.c_int(0))

@@ -17,7 +17,7 @@ from torch import nn
 from . import source, values
 from .holders import holder_of
 from .model import Model
-from .place import Here, Site
+from .place import Here, Site, variables_of
 from .schedules import SCHEDULERS
 
 Path = Tuple[Union[str, int], ...]
@@ -180,7 +180,7 @@ class Variables:
         roots = []
         for frame in frames:
             running = here.frames[frame.depth]
-            variables = dict(running.f_globals if frame.is_global else running.f_locals)
+            variables = dict(running.f_globals if frame.is_global else variables_of(running))
             for name in frame.scratch:
                 value = variables.get(name)
                 if type(value) in (torch.Tensor, tuple, list, dict) and not values.is_scalar(value):
