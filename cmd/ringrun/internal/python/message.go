@@ -82,6 +82,7 @@ type answer struct {
 	Unstage bool   `json:"unstage,omitempty"` // the weights in the shared memory may have changed
 	Over    bool   `json:"over,omitempty"`    // this peer has left
 	Error   string `json:"error,omitempty"`   // with Over
+	Refused bool   `json:"refused,omitempty"` // the Error is about the line that the script is at
 
 	// Failed is set if a collective has no result, and Mismatch too if the peers have called different ones.
 	Failed   bool `json:"failed,omitempty"`

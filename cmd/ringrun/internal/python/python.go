@@ -70,6 +70,7 @@ func run(ctx context.Context, socket, memory int) error {
 	last := answer{Over: true}
 	if err := train(ctx, s, memory); err != nil {
 		last.Error = err.Error()
+		last.Refused = errors.Is(err, errUnlike)
 	}
 	_ = s.write(last) // a script that has died needs none
 	return nil

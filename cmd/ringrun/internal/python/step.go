@@ -30,6 +30,8 @@ func (g *group) Accumulating() bool { return g.more || g.Group.Accumulating() }
 // maxMismatches is how often the peers may call different collectives in one step before it fails.
 const maxMismatches = 8
 
+var errUnlike = errors.New("the scripts do different things")
+
 func (g *group) Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic.Weights) error, apply func() error) (bool, error) {
 	mismatches := 0
 	return g.Group.Commit(ctx, func(c *allreduce.Comm, w elastic.Weights) error {
@@ -41,8 +43,8 @@ func (g *group) Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic
 			mismatches++
 		}
 		if mismatches == maxMismatches {
-			return fmt.Errorf("the scripts do different things in step %d: all peers must have the same parameter groups, "+
-				"and call ring.sum and ring.save alike (%v)", g.Steps()+1, err)
+			return fmt.Errorf("%w in step %d: all peers must leave out the same batches, have the same parameter groups, "+
+				"and call ring.sum and ring.save alike (%v)", errUnlike, g.Steps()+1, err)
 		}
 		return err
 	}, apply)

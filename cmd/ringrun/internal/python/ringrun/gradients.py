@@ -129,14 +129,18 @@ class Gradients:
 
     # The backward pass.
 
-    def leave_buffers(self) -> dict[int, torch.Tensor]:
-        """Moves the gradients that the script has not cleared out of the buffers, and returns all that remain."""
+    def leave_buffers(self, skipped: bool = False) -> dict[int, torch.Tensor]:
+        """Moves the gradients that the script has not cleared out of the buffers, and returns all that remain.
+
+        A script that has skipped its batch may have skipped zero_grad too, so that shows nothing about its habits.
+        """
         left = self.current()
         for i, gradient in list(left.items()):
             if i in self.pending:
                 continue
             if bool((gradient._values() if gradient.is_sparse else gradient).any()):
-                self.uncleared.add(i)
+                if not skipped:
+                    self.uncleared.add(i)
                 self.parameters[i].grad = left[i] = gradient.clone()
             else:
                 self.zeroed.add(i)

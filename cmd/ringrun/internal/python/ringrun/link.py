@@ -6,7 +6,7 @@ import contextlib
 from typing import Any, Callable, Sequence
 
 from . import stored, sums
-from .errors import Error
+from .errors import Error, refusal
 from .peer import Answer, Peer
 from .serial import Pieces
 from .state import State
@@ -55,7 +55,7 @@ class Link:
         if self._failure is not None:
             raise self._failure
         if "error" in answer:
-            raise Error(answer["error"])
+            raise refusal(answer["error"]) if "refused" in answer else Error(answer["error"])
         if "over" in answer and op != "leave":
             self.drained = True
             raise SystemExit(0)

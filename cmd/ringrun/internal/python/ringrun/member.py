@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import dataclasses
 import time
+import weakref
 from typing import Any, Callable, Iterable, Iterator
 
 import torch
@@ -77,6 +78,8 @@ class Member(Loop):
         self._turns: dict[str, int] = {}  # steps, by the name of their site
         self._noticed_at = 0.0
         self._structure: Any = None
+        self._used_optimizers: weakref.WeakSet[torch.optim.Optimizer] = weakref.WeakSet(optimizers)
+        self._has_new_optimizer = False
         self._last_epochs = self.visits.epochs
         self._cache_checked: set[Site] = set()
         self._summed_losses: dict[str, str] = {}  # the variable that adds up the losses of several batches, by site
@@ -271,11 +274,12 @@ class Member(Loop):
             self.leaving.signals.claim_ctrl_c()
 
     def _look(self, here: Here, cursor: Cursor | None) -> None:
-        """Searches the script's variables at the start of each loop, and in its first steps ever more rarely."""
+        """Searches the script's variables for each new loop or optimizer, and in a loop's steps ever more rarely."""
         turn = self._turns[here.site.name] = self._turns.get(here.site.name, 0) + 1
         is_new_loop = cursor is not None and cursor.index == 0
-        if not is_new_loop and turn & (turn - 1) and turn % 1024:
+        if not (is_new_loop or self._has_new_optimizer) and turn & (turn - 1) and turn % 1024:
             return
+        self._has_new_optimizer = False
 
         state = self.state
         for feed in self.holding:
@@ -326,6 +330,10 @@ class Member(Loop):
                 "optimizer.step() with gradients that are of no batch of ring.sampler(), and so of this peer alone: "
                 "loop over ring.loader(loader) itself, outside of torch.no_grad(), with the model in training mode"
             )
+
+        if optimizer not in self._used_optimizers:
+            self._used_optimizers.add(optimizer)
+            self._has_new_optimizer = True
 
         self.step.updates += 1
         if self.arrival.is_behind or not self.may_update(optimizer):

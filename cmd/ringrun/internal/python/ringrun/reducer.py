@@ -81,6 +81,11 @@ class Reducer:
         self._weight: float | None = None  # of the backward pass in progress
         self._syncs = any(isinstance(module, torch.nn.SyncBatchNorm) for module in loop.model.modules())
 
+    @property
+    def has_skipped(self) -> bool:
+        """Whether the script has left out the current batch."""
+        return bool(self.flags and self.flags & Flag.SKIPPED)
+
     def gather(self, mine: bytes) -> list[bytes] | None:
         """Returns the bytes of all peers, or None if the ring has broken."""
         answer = self._link.ask("gather", [mine])
@@ -125,7 +130,7 @@ class Reducer:
         batch = step.batches[0]
         spec = batch.cursor.sampler.order.spec
         is_first = not self._loop.is_open
-        skipped = bool(self.flags and self.flags & Flag.SKIPPED)
+        skipped = self.has_skipped
 
         key = f"{batch.site.name} #{step.backwards}"
         weighing = self._weigh(key, loss, batch)
@@ -209,6 +214,10 @@ class Reducer:
 
         # A batch that is too small to divide is whole on every peer. That is right only if it has a term of its own.
         if len(batches) > 1 and weighing.terms == 1 and any(batch.whole for batch in batches):
+            flags |= Flag.WHOLE
+
+        # A single sample that came twice, for batch norm, has half the weight. That must not apply to another batch.
+        if len(batches) > 1 and any(not batch.whole and batch.rows > batch.high - batch.low > 0 for batch in batches):
             flags |= Flag.WHOLE
 
         sampler = first.cursor.sampler

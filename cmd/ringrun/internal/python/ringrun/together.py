@@ -349,7 +349,7 @@ class TogetherLoop(Member):
         if spec.shard and (self.step.backwards or len(self.step.batches) > 1 or self.holding):
             self.refuse("with shard a step has one batch and one backward pass: add the losses up, or leave shard out")
         more = bool(spec.shard) and not batch.whole and batch.high < self._passes(batch.cursor, batch.span.size)[-1][1]
-        if more and self.reducer.flags & Flag.SKIPPED:
+        if more and self.reducer.has_skipped:
             batch.high = self._passes(batch.cursor, batch.span.size)[-1][1]
             more = False
 
@@ -375,7 +375,7 @@ class TogetherLoop(Member):
 
     def _begin_reducing(self, batch: Batch) -> dict[int, torch.Tensor]:
         record = self.record
-        record.before = self.state.gradients.leave_buffers()
+        record.before = self.state.gradients.leave_buffers(self.reducer.has_skipped)
         self._last_part = batch.rows, batch.span.size
         if self.peers == 1:
             return record.before

@@ -101,7 +101,8 @@ class Weigher:
         """
         agreement = self.agreement(key)
         samples = batch.high - batch.low
-        is_part = samples > 0 and (samples < batch.span.size or key in self.seen) and not batch.whole
+        is_probe = key in self.seen and consult is not None
+        is_part = samples > 0 and (samples < batch.span.size or is_probe) and not batch.whole
         nodes = terms_of(loss) if is_part and loss is not None and stated is None else {}
         terms = list(nodes.values()) if stated is None or not is_part else [Term("mean", 1.0, stated)]
         part = Part(terms, samples, batch.rows, self._watch.culprit(loss) if nodes else "")

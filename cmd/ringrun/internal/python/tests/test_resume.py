@@ -104,7 +104,7 @@ def family(pid):
 
 def test_sigterm_to_all_processes(usual):
     train = usual(
-        loader="loader = ring.loader(DataLoader(data, batch_size=16, shuffle=True, num_workers=1))",
+        loader="loader = ring.loader(DataLoader(data, 16, shuffle=True, num_workers=1, multiprocessing_context='fork'))",
         epochs="for epoch in itertools.count():",
         first="""
             if ring.steps == 9:

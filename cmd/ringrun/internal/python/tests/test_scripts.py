@@ -49,6 +49,7 @@ def test_as_one_process(script, name, fault):
 
     outcome = train.survive(fault)
     assert_same(outcome, want, 1e-4 if name == "lora" else 1e-9)  # transformers computes its loss in float32
+    assert "whole batches" not in outcome.output
     if fault.startswith("kill"):
         assert re.search(r"worker 0 was killed", outcome.output), "the result must come from the replacement"
     elif fault:
