@@ -21,7 +21,7 @@ from .loop import Step
 from .peer import Answer
 from .place import Here
 from .samplers import Batch, Cursor, Span, Track
-from .snapshots import Moment, Snapshot, restore_variables, snapshot_of
+from .snapshots import ModelSnapshot, Moment, Snapshot, restore_variables
 from .state import Mark, Unfinished
 from .variables import Frame
 
@@ -76,7 +76,7 @@ class Arrival:
     def before_join(self) -> None:
         """Is called while the script has its own weights."""
         if os.environ.get("RINGRUN_CHECKPOINT_DIR"):
-            self._own_weights = snapshot_of(self._state.model.weights())
+            self._own_weights = ModelSnapshot(self._state.model)
 
     def after_join(self, answer: Answer) -> None:
         """Is called when it has those of the run."""
@@ -98,7 +98,7 @@ class Arrival:
 
     def _note_own_weights(self) -> None:
         if self._own_weights is not None and self.weights_have_changed():
-            self._own_weights = snapshot_of(self._state.model.weights())
+            self._own_weights = ModelSnapshot(self._state.model)
 
     def refresh(self) -> bool:
         """Looks where the run is now, from outside. Returns whether a peer has answered."""
@@ -181,7 +181,7 @@ class Arrival:
             return
 
         state.buffers.take_shared()
-        state.mark = Mark(None, snapshot_of(state.model.weights()), stored=(common, packed))
+        state.mark = Mark(None, ModelSnapshot(state.model), stored=(common, packed))
         member.counted = False
         member.step.muted = True
 

@@ -16,7 +16,7 @@ from . import values
 from .loop import Backward
 from .modes import Mode
 from .reducer import set_loss
-from .snapshots import snapshot_of
+from .snapshots import Snapshot, Targets
 from .state import WEIGHTS, State, Unfinished
 
 IN_PLACE = set("add_ sub_ mul_ div_ lerp_ addcmul_ addcdiv_ __iadd__ __isub__ __imul__ __idiv__ __itruediv__".split())
@@ -48,7 +48,7 @@ class Finishing:
         tensors = []
         for variable, found in state.tensors_by_variable().items():
             tensors += [tensor for _, tensor in found] if variable in unfinished.updated else []
-        self._updated = snapshot_of(tensors)
+        self._updated = Snapshot(Targets(tensors=tensors))
         self._guard = NoSecondUpdate(tensors)
         if tensors:
             self._guard.start()

@@ -9,12 +9,13 @@ from __future__ import annotations
 import contextlib
 import copy
 import dataclasses
-from typing import TYPE_CHECKING, Any, Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Any, Callable, Iterator
 
 import torch
 
 from . import values
 from .buffers import BufferValues, assign
+from .model import Model
 from .optimizers import inner_optimizers
 from .place import Here, Site, set_variable
 from .samplers import Cursor, Span
@@ -139,9 +140,20 @@ class Snapshot:
                     mapping[key] = value
 
 
-def snapshot_of(tensors: Iterable[torch.Tensor]) -> Snapshot:
-    """Returns a Snapshot of some tensors."""
-    return Snapshot(Targets(tensors=list(tensors)))
+class ModelSnapshot(Snapshot):
+    """Copies of all parameters and buffers. If the script replaces a buffer, its copy goes into the new tensor."""
+
+    def __init__(self, model: Model) -> None:
+        super().__init__(Targets(tensors=model.weights()))
+        self._model = model
+
+    def present(self) -> Snapshot:
+        self.targets.tensors = self._model.weights()
+        return super().present()
+
+    def restore(self, accept: Filter | None = None) -> None:
+        self.targets.tensors = self._model.weights()
+        super().restore(accept)
 
 
 def _clone(value: Any) -> Any:

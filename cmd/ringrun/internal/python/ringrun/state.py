@@ -238,14 +238,15 @@ class State:
     def mark_in_place(self) -> Iterator[None]:
         """Gives the script's objects the values of the Mark for a while."""
         mark = self.mark
-        snapshots = [] if mark.fresh or mark.tensors is None else [mark.tensors]
-        if mark.moment is not None and not mark.fresh:
-            watched = [(self.buffers.watched[i].entry.tensor, value) for i, value in mark.moment.buffers.watched.items()]
-            snapshots += [mark.moment.objects, Snapshot.of_values(watched)]
-
         with contextlib.ExitStack() as stack:
-            for snapshot in snapshots:
-                stack.enter_context(snapshot.in_place())
+            if mark.tensors is not None and not mark.fresh:
+                stack.enter_context(mark.tensors.in_place())
+
+            if mark.moment is not None and not mark.fresh:
+                stack.enter_context(mark.moment.objects.in_place())  # that may bring back a buffer that was replaced
+                watched = mark.moment.buffers.watched.items()
+                buffers = [(self.buffers.watched[i].entry.tensor, value) for i, value in watched]
+                stack.enter_context(Snapshot.of_values(buffers).in_place())
             yield
 
 

@@ -136,3 +136,14 @@ def test_failure_on_all_peers(usual, where, steps, failure):
     resumed = train.run(options=CHECKPOINT)
     assert_same(resumed, want)
     assert re.search(rf"goes on from step {steps}\b", resumed.output), failed.output + resumed.output
+
+
+@long
+@pytest.mark.parametrize("fault", ["kill 1", "kill 8", "crash 9+1"])
+def test_a_buffer_that_the_forward_pass_replaces(usual, fault):
+    train = usual(
+        before='model.register_buffer("centre", torch.zeros(1, 6))',
+        first="model.centre = 0.9 * model.centre + 0.1 * x.mean(0)",
+        last="ring.sum(lambda rows: model(X[rows] - model.centre).sum(), 20, batch=8)",
+    )
+    assert_same(train.survive(fault), train.one_process())
