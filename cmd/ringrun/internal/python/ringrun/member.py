@@ -55,6 +55,7 @@ class Member(Loop):
         fingerprints: Of this peer's data, by feed.
         counted: Whether the script has made a step that the Mark does not have yet.
         has_stepped: Whether it has made any step that counts.
+        must_look: Whether the next step must search the script's variables again.
         main: The sampler by which the peer names checkpoints, and whose positions it audits.
     """
 
@@ -71,6 +72,7 @@ class Member(Loop):
         self.fingerprints: dict[str, datacheck.Fingerprint] = {}
         self.counted = False
         self.has_stepped = False
+        self.must_look = False
         self.main: Sampler | None = None
 
         self._place: Place | None = None  # where the current step has begun
@@ -79,7 +81,6 @@ class Member(Loop):
         self._noticed_at = 0.0
         self._structure: Any = None
         self._used_optimizers: weakref.WeakSet[torch.optim.Optimizer] = weakref.WeakSet(optimizers)
-        self._has_new_optimizer = False
         self._last_epochs = self.visits.epochs
         self._cache_checked: set[Site] = set()
         self._summed_losses: dict[str, str] = {}  # the variable that adds up the losses of several batches, by site
@@ -277,9 +278,9 @@ class Member(Loop):
         """Searches the script's variables for each new loop or optimizer, and in a loop's steps ever more rarely."""
         turn = self._turns[here.site.name] = self._turns.get(here.site.name, 0) + 1
         is_new_loop = cursor is not None and cursor.index == 0
-        if not (is_new_loop or self._has_new_optimizer) and turn & (turn - 1) and turn % 1024:
+        if not (is_new_loop or self.must_look) and turn & (turn - 1) and turn % 1024:
             return
-        self._has_new_optimizer = False
+        self.must_look = False
 
         state = self.state
         for feed in self.holding:
@@ -333,7 +334,7 @@ class Member(Loop):
 
         if optimizer not in self._used_optimizers:
             self._used_optimizers.add(optimizer)
-            self._has_new_optimizer = True
+            self.must_look = True
 
         self.step.updates += 1
         if self.arrival.is_behind or not self.may_update(optimizer):

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from .loop import Loop
 
 SMALL = 1 << 16  # elements of a constant value that is copied all the same, in case the script is about to change it
+MOST_HOLDERS = 64  # of constant numbers, that are copied in every step for the same reason
 
 WEIGHTS: Path = ("weights",)  # stands for the model among the witnesses
 
@@ -120,7 +121,7 @@ class State:
         slots = variables.found.slots
 
         cheap = Targets()
-        mappings = [*self._groups(), *(variables.found.holders.values() if thorough else ())]
+        mappings = [*self._groups(), *(variables.found.holders.values() if thorough else self._holders_of_numbers())]
         for path, slot in slots.items():
             has_changed = path in variables.changed
             if slot.frame is None and (has_changed or isinstance(slot.owner, SCHEDULERS)):
@@ -135,6 +136,15 @@ class State:
         cheap.tensors = [tensor for tensor in cheap.tensors if not variables.is_weight(tensor)]
         self._cheap = cheap
         self._witnesses = self._choose_witnesses()
+
+    def _holders_of_numbers(self) -> list[dict[Any, Any]]:
+        """Returns the script's own dicts and objects that have numbers, in case it begins to change one of these."""
+        holders = {}
+        for _, slot in sorted(self.variables.found.slots.items(), key=lambda item: len(item[0])):
+            is_own = slot.frame is None and not str(type(slot.owner).__module__).startswith("torch.")
+            if is_own and type(slot.value) in (int, float) and type(slot.holder) is dict:
+                holders[id(slot.holder)] = slot.holder
+        return list(holders.values())[:MOST_HOLDERS]
 
     def _groups(self) -> list[dict[str, Any]]:
         found = []

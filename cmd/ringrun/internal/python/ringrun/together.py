@@ -417,6 +417,7 @@ class TogetherLoop(Member):
 
     def _undo(self, here: Here, gradients: dict[int, torch.Tensor]) -> Undo:
         self.state.look(here)
+        self.must_look = True
         tensors = self.state.snapshot()
         for optimizer in self.state.all_optimizers():
             tensors.add_optimizer(optimizer)
@@ -433,9 +434,11 @@ class TogetherLoop(Member):
         here = Here()
         record = self.record
         found = self.remedies.take_iterators()
-        undo = record.rollback if self.step.backwards and record.rollback else self._undo(here, record.before)
-        for optimizer in self.state.all_optimizers():
-            undo.tensors.add_optimizer(optimizer)
+        if self.step.backwards and record.rollback:
+            with record.rollback.tensors.in_place():  # alone it lacks what the rest of the step changes for the first time
+                undo = self._undo(here, record.rollback.gradients)
+        else:
+            undo = self._undo(here, record.before)
 
         record.is_accepted = False
         self.state.gradients.show({})

@@ -298,3 +298,20 @@ def test_trainer_with_accumulation(usual, fault):
     )
     want = train.one_process()
     assert_same(train.survive(fault), want)
+
+
+@pytest.mark.parametrize(
+    "parts",
+    [
+        {"first": 'if epoch or i >= 4: seen["steps"] += 1'},
+        {"last": 'F.cross_entropy(model(x), y).backward()\noptimizer.step()\nif epoch or i >= 4: seen["steps"] += 1'},
+    ],
+    ids=["before the pass", "after a second pass"],
+)
+def test_a_repeated_step_in_which_a_value_changes_for_the_first_time(usual, parts):
+    train = usual(
+        setup='seen = {"steps": 0}',
+        save='ring.save(lambda: torch.save({**model.state_dict(), **seen}, "result.pt"))',
+        **parts,
+    )
+    assert_same(train.survive("lose 4+1" if "last" in parts else "lose 4"), train.one_process())
