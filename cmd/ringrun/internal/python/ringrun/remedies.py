@@ -57,12 +57,14 @@ class Attempt:
 
     Attributes:
         cause: Why the attempt before it has failed.
+        probed: For a probe, the backward pass that has asked for it.
         buffers: For a check of buffers, the backward pass after which they differed, and their means.
     """
 
     number: int = 1
     division: Division = Division.SHARES
     cause: Finding = Finding.NONE
+    probed: str = ""
     buffers: tuple[str, dict[int, torch.Tensor]] | None = None
 
 
@@ -131,6 +133,8 @@ class Remedies:
 
         finding = ballots.judge(reduction.ballots, batch.span.size) if reduction.ballots else Finding.NONE
         action = self._for_finding(finding, reduction)
+        if action is Action.ACCEPT and self.attempt.probed == reduction.key:
+            action = self._end_check()
         if action is Action.REPEAT:
             return action
         if not loop.reducer.exchange_rest(reduction):
@@ -242,7 +246,9 @@ class Remedies:
         has_passes = loop.step.batches[0].cursor.sampler.order.spec.shard
         if self.attempt.number < 6 and not has_passes and not self._obstacle():
             was_probe = self.attempt.division is Division.PROBE
-            return self._repeat(Finding.PROBE, Division.SHARES if was_probe else Division.PROBE)
+            action = self._repeat(Finding.PROBE, Division.SHARES if was_probe else Division.PROBE)
+            self.attempt.probed = "" if was_probe else reduction.key
+            return action
 
         if reduction.weighing.mixing:
             text = "if this is a statistic over the samples, it covers each peer's part of a batch, unlike in one process"
@@ -258,6 +264,13 @@ class Remedies:
             f"if it is divided by at least the number of this peer's samples. {WEIGH}"
         )
         return Action.ACCEPT
+
+    def _end_check(self) -> Action:
+        """Repeats a step that a check has divided differently, since random numbers and rounding depend on the division.
+
+        A resumed run makes its checks again, in a step in which the first run has made none.
+        """
+        return Action.ACCEPT if self._obstacle() else self._repeat(Finding.NONE, Division.SHARES)
 
     def _for_indivisible(self, finding: Finding, reduction: Reduction) -> Action:
         loop = self._loop
@@ -286,10 +299,11 @@ class Remedies:
 
         if self.attempt.buffers is not None and self.attempt.buffers[0] == reduction.key:
             self.buffers_checked = True
-            if not _are_close(now, self.attempt.buffers[1]):
-                self._stop_dividing(
-                    f"the forward pass changes the buffer {names} in a way that the peers' mean does not give. {remedy}"
-                )
+            if _are_close(now, self.attempt.buffers[1]):
+                return self._end_check()
+            self._stop_dividing(
+                f"the forward pass changes the buffer {names} in a way that the peers' mean does not give. {remedy}"
+            )
             return Action.ACCEPT
 
         active = [ballot for ballot in reduction.ballots if ballot.high > ballot.low]

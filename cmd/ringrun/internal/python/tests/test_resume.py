@@ -14,13 +14,15 @@ long = pytest.mark.long
 CHECKPOINT = "-checkpoint saved -checkpoint-every 1h"
 
 
-def test_dropout_and_augmentation_continue_bit_for_bit(usual):
+# Step 14 has the short batch of an epoch, for which the resumed run checks its loss by another division.
+@pytest.mark.parametrize("fault", ["raise 13", pytest.param("stop 10", marks=long)])
+def test_dropout_and_augmentation_continue_bit_for_bit(usual, fault):
     train = usual(
         model="model = nn.Sequential(nn.Linear(6, 8), nn.Dropout(), nn.Linear(8, 3))",
         before=AUGMENTED.format("torch.randn(6) + random.random() + numpy.random.rand()"),
     )
     want = train.run().result
-    assert_same(train.survive("stop 10"), want, 0)
+    assert_same(train.survive(fault), want, 0)
 
 
 @long
