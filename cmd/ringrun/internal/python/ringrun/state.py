@@ -29,7 +29,8 @@ if TYPE_CHECKING:
     from .loop import Loop
 
 SMALL = 1 << 16  # elements of a constant value that is copied all the same, in case the script is about to change it
-MOST_HOLDERS = 64  # of constant numbers, that are copied in every step for the same reason
+MOST_HOLDERS = 64  # dicts and objects that are copied in every step, though their numbers have not changed yet
+MOST_ARRAYS = 16  # small tensors and arrays of the script that are copied in every step
 
 WEIGHTS: Path = ("weights",)  # stands for the model among the witnesses
 
@@ -90,6 +91,8 @@ class State:
 
         self._trained_at_first: list[bool] = []
         self._cheap = Targets()  # what a Moment copies
+        self._arrays = Targets()  # what copy_arrays always copies
+        self._changes_early: set[Path] = set()  # see note_early_changes
         self._witnesses: list[tuple[Path, torch.Tensor]] = []
 
     def begin(self) -> None:
@@ -121,6 +124,7 @@ class State:
         slots = variables.found.slots
 
         cheap = Targets()
+        arrays = []
         mappings = [*self._groups(), *(variables.found.holders.values() if thorough else self._holders_of_numbers())]
         for path, slot in slots.items():
             has_changed = path in variables.changed
@@ -130,6 +134,13 @@ class State:
             may_change = has_changed or (thorough and _is_small(slot.value))
             if may_change and not is_replaced and not isinstance(slot.owner, (nn.Module, *SCHEDULERS)):
                 cheap.add(slot.value, cheaply=True)
+                if _is_small_array(slot.value) and not variables.is_weight(slot.value):
+                    arrays.append(path)
+
+        arrays.sort(key=lambda path: (path not in variables.changed, len(path)))
+        self._arrays = Targets()
+        for path in arrays[:MOST_ARRAYS]:
+            self._arrays.add(slots[path].value, cheaply=False)
 
         mappings += [vars(each) for each in self.loop.kept if hasattr(each, "get_scale")]  # a GradScaler
         cheap.mappings = list({id(each): each for each in mappings if not isinstance(each, (list, tuple))}.values())
@@ -139,8 +150,10 @@ class State:
 
     def _holders_of_numbers(self) -> list[dict[Any, Any]]:
         """Returns the script's own dicts and objects that have numbers, in case it begins to change one of these."""
+        least_nested_first = sorted(self.variables.found.slots.items(), key=lambda item: len(item[0]))
+
         holders = {}
-        for _, slot in sorted(self.variables.found.slots.items(), key=lambda item: len(item[0])):
+        for _, slot in least_nested_first:
             is_own = slot.frame is None and not str(type(slot.owner).__module__).startswith("torch.")
             if is_own and type(slot.value) in (int, float) and type(slot.holder) is dict:
                 holders[id(slot.holder)] = slot.holder
@@ -194,6 +207,24 @@ class State:
             tracks={kind: dict(vars(track)) for kind, track in self.loop.tracks.items()},
             feeds=feeds,
         )
+
+    def note_early_changes(self, start: Moment) -> None:
+        """Finds the variables whose tensors have changed between the start of a step and its backward pass."""
+        for variable, tensor, was in start.witnesses:
+            if variable != WEIGHTS and variable not in self._changes_early and values.sample(tensor) != was:
+                self._changes_early.add(variable)
+
+    def copy_arrays(self, everything: bool) -> Snapshot | None:
+        """Returns copies of the tensors and arrays that the script may change before its backward pass.
+
+        These are small ones, and those that it has changed there before, such as a momentum encoder.
+        """
+        tensors = list(self._arrays.tensors)
+        if everything or self._changes_early:
+            for variable, found in self.tensors_by_variable().items():
+                if variable != WEIGHTS and (everything or variable in self._changes_early):
+                    tensors += [tensor for _, tensor in found]
+        return Snapshot(Targets(tensors=tensors)) if tensors else None
 
     def refreshed(self, moment: Moment) -> Moment:
         """Returns a Moment with what the script has now loaded from another peer."""
@@ -258,6 +289,10 @@ class State:
                 buffers = [(self.buffers.watched[i].entry.tensor, value) for i, value in watched]
                 stack.enter_context(Snapshot.of_values(buffers).in_place())
             yield
+
+
+def _is_small_array(value: Any) -> bool:
+    return (values.is_tensor(value) or is_numpy(value)) and bool(value.shape) and _is_small(value)
 
 
 def _is_small(value: Any) -> bool:

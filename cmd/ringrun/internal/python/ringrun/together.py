@@ -6,6 +6,7 @@ scripts have done different things, nobody updates, and all repeat the step; rem
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import time
 import warnings
@@ -31,7 +32,7 @@ from .remedies import Action, Division, Remedies
 from .repeat import Repeat, Undo, inspect_loop
 from .same_bits import SameBits
 from .samplers import Batch, Cursor, Span
-from .snapshots import only_data, restore_variables
+from .snapshots import Snapshot, only_data, restore_variables
 from .state import Mark, Unfinished
 from .variables import Roots
 from .weigher import Agreement
@@ -45,6 +46,7 @@ class Record:
     """What has happened in the last step that the peer has heard of.
 
     Attributes:
+        arrays: The tensors that the script may change before its backward pass, as they were at its start.
         before: The gradients before its first backward pass.
         rollback: The state at that time, if the step may need to be repeated after an update.
         late: Its collectives after the first backward pass.
@@ -53,6 +55,7 @@ class Record:
     """
 
     site: str = ""
+    arrays: Snapshot | None = None
     before: dict[int, torch.Tensor] = dataclasses.field(default_factory=dict)
     rollback: Undo | None = None
     late: int = 0
@@ -192,6 +195,7 @@ class TogetherLoop(Member):
         assert self.step.start is not None
         self.record = Record(self.step.start.site.name, mark=self.state.mark)
         if self.peers > 1:
+            self.record.arrays = self.state.copy_arrays(everything=self._steps_at.get(self.record.site, 0) < 4)
             passes = self.reducer.passes
             self.state.seeds.begin_step(self.steps, self._own_rank, passes.high if passes else 0)
             if self.record.site not in self._divided_at and self._may_watch(self.step.start.site):
@@ -380,6 +384,8 @@ class TogetherLoop(Member):
         if self.peers == 1:
             return record.before
 
+        if self.step.start is not None:
+            self.state.note_early_changes(self.step.start)
         made = self._steps_at.get(record.site, 0)
         if made == 0:
             self._check_batch_norm()
@@ -434,11 +440,15 @@ class TogetherLoop(Member):
         here = Here()
         record = self.record
         found = self.remedies.take_iterators()
-        if self.step.backwards and record.rollback:
-            with record.rollback.tensors.in_place():  # alone it lacks what the rest of the step changes for the first time
-                undo = self._undo(here, record.rollback.gradients)
-        else:
-            undo = self._undo(here, record.before)
+        rollback = record.rollback if self.step.backwards else None
+
+        # The earlier copies have only what is known to change. The rest of this step may change more, so all is copied.
+        with contextlib.ExitStack() as earlier:
+            if rollback is not None:
+                earlier.enter_context(rollback.tensors.in_place())
+            if record.arrays is not None:
+                earlier.enter_context(record.arrays.in_place())
+            undo = self._undo(here, rollback.gradients if rollback else record.before)
 
         record.is_accepted = False
         self.state.gradients.show({})

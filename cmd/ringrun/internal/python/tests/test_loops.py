@@ -315,3 +315,25 @@ def test_a_repeated_step_in_which_a_value_changes_for_the_first_time(usual, part
         **parts,
     )
     assert_same(train.survive("lose 4+1" if "last" in parts else "lose 4"), train.one_process())
+
+
+@pytest.mark.parametrize("zeros", ["torch.zeros(5)", "torch.zeros(5).numpy()"])
+def test_a_repeated_step_that_changes_an_array_before_its_pass(usual, zeros):
+    train = usual(
+        setup=f"noise = {zeros}",
+        first="noise[i % 5] += 0.1",
+        loss="loss = F.cross_entropy(model(x + noise.sum()), y)",
+    )
+    assert_same(train.survive("lose 12"), train.one_process())
+
+
+@pytest.mark.parametrize(
+    "update", ["k.data.lerp_(q.data, 0.2)", pytest.param("k.data = 0.8 * k.data + 0.2 * q.data", marks=pytest.mark.long)]
+)
+def test_a_repeated_step_that_updates_a_momentum_encoder_before_its_pass(usual, update):
+    train = usual(
+        setup="keys = nn.Sequential(nn.Linear(6, 8), nn.Tanh(), nn.Linear(8, 3)).requires_grad_(False)",
+        first=f"for k, q in zip(keys.parameters(), model.parameters()):\n    {update}",
+        loss="loss = F.cross_entropy(model(x) + keys(x), y, reduction='sum') / len(x)",
+    )
+    assert_same(train.survive("lose 12"), train.one_process())
