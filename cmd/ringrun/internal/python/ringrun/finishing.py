@@ -71,6 +71,11 @@ class Finishing:
             state.gradients.adopt(self._gradients)
             state.gradients.show({**zeros, **state.gradients.pending})
 
+    def is_due(self) -> bool:
+        """Returns whether the script has come to the batch of that step. It may first leave others out, as it did then."""
+        step = self._state.loop.step
+        return bool(step.batches and (step.backwards or not self._unfinished.losses))
+
     def may_update(self) -> bool:
         """Returns whether the step of an optimizer that the script calls now is missing."""
         return self._state.loop.step.updates > self._unfinished.updates

@@ -585,7 +585,7 @@ class TogetherLoop(Member):
         self._finishing = Finishing(self.state, unfinished)
 
     def _end_finishing(self) -> None:
-        if self._finishing is not None and self.step.batches:
+        if self._finishing is not None and self._finishing.is_due():
             self._finishing.end()
             self._finishing = None
             self.record.is_settled = True

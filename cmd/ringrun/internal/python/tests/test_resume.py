@@ -149,3 +149,9 @@ def test_a_buffer_that_the_forward_pass_replaces(usual, fault):
         last="ring.sum(lambda rows: model(X[rows] - model.centre).sum(), 20, batch=8)",
     )
     assert_same(train.survive(fault), train.one_process())
+
+
+@long
+def test_an_exception_in_the_step_after_a_first_batch_that_is_left_out(usual):
+    train = usual(first="if i == 0:\n    continue")
+    assert_same(train.survive("late 7"), train.one_process())
