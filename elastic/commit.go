@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"iter"
-	"math"
 	"slices"
 	"time"
 
@@ -170,7 +169,7 @@ func reduceMean[T float32 | float64](ctx context.Context, g *Group, c *allreduce
 		}
 	}
 	if from, single := any(from).([]float32); single && g.Choice().Due() {
-		return g.Choice().Look(ctx, s, matrixOf(any(mean).([]float32), from))
+		return g.Choice().Look(ctx, s, compress.AsMatrix(any(mean).([]float32), from))
 	}
 	return nil
 }
@@ -179,7 +178,7 @@ func reduceMean[T float32 | float64](ctx context.Context, g *Group, c *allreduce
 func sumMean[T float32 | float64](ctx context.Context, g *Group, c *allreduce.Comm, s compress.Step, mean, from []T) (err error) {
 	if from, single := any(from).([]float32); single && g.Method() != nil {
 		norms := g.meanBound.StartNorms(c)
-		return cmp.Or(g.Method().Sum(ctx, c, s, matrixOf(any(mean).([]float32), from)), norms(ctx))
+		return cmp.Or(g.Method().Sum(ctx, c, s, compress.AsMatrix(any(mean).([]float32), from)), norms(ctx))
 	}
 	sum, norms := allreduce.Into{To: allreduce.Of(mean), From: allreduce.Of(from), By: s.By}, g.meanBound.Norms()
 	switch done, err := g.meanRows.sum(ctx, sum); {
@@ -195,18 +194,6 @@ func sumMean[T float32 | float64](ctx context.Context, g *Group, c *allreduce.Co
 		err = cmp.Or(err, w.Wait(ctx)) // all of them: until then the communicator uses their memory
 	}
 	return err
-}
-
-// matrixOf presents slices as a nearly square matrix and a remainder, since compression methods do not
-// compress vectors.
-func matrixOf(to, from []float32) []compress.Tensor {
-	rows := max(1, int(math.Sqrt(float64(len(to)))))
-	cols := len(to) / rows
-	n := rows * cols
-	return []compress.Tensor{
-		{Name: "gradient", Shape: []int{rows, cols}, To: to[:n], From: from[:n]},
-		{Name: "rest of the gradient", Shape: []int{len(to) - n}, To: to[n:], From: from[n:]},
-	}
 }
 
 // reduce is one attempt to reduce the step. It returns false without an error if the peers must make their

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -359,16 +360,28 @@ func (c Config) rounds() bool { return c.Local > 1 || c.Local == AutoLocal }
 // ComputedBy is for adapters of frameworks that compute in another process of this host, as Python's do. That
 // process then counts as the worker: its ID, its memory and the time that it took to start are this peer's. arena
 // is the memory in which both keep gradients, which Run closes; it may be nil.
-func ComputedBy(c *Config, pid int, arena *shm.Arena) { c.partner = partner{pid, arena} }
+func ComputedBy(c *Config, pid int, arena *shm.Arena) {
+	c.partner = partner{pid, arena, new(atomic.Int64)}
+}
 
 // A partner is the process that computes for this peer. The zero value stands for none.
 type partner struct {
 	pid   int
 	arena *shm.Arena
+
+	successor *atomic.Int64 // the process that has taken the place of pid, or 0
+}
+
+// current returns the process that computes now, or 0.
+func (p partner) current() int {
+	if p.successor == nil {
+		return p.pid
+	}
+	return cmp.Or(int(p.successor.Load()), p.pid)
 }
 
 // worker returns the process that the launcher has started.
-func (p partner) worker() int { return cmp.Or(p.pid, os.Getpid()) }
+func (p partner) worker() int { return cmp.Or(p.current(), os.Getpid()) }
 
 // lead returns how much earlier than this process the partner has started.
 func (p partner) lead() time.Duration {
@@ -383,7 +396,7 @@ func (p partner) lead() time.Duration {
 
 // resident returns the memory of the partner, the arena included.
 func (p partner) resident() uint64 {
-	all, _ := blackbox.ResidentOf(p.pid)
+	all, _ := blackbox.ResidentOf(p.current())
 	return all
 }
 

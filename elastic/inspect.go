@@ -17,6 +17,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	ossignal "os/signal"
 	"runtime"
 	"syscall"
 
@@ -344,6 +345,9 @@ func (in *inspector) end(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	acknowledge(w, http.StatusOK)
+	if g := in.group.Load(); g != nil && ossignal.Ignored(signal) { // the peer leaves signals to its partner
+		g.Drain()
+	}
 	raise(signal)
 }
 

@@ -32,6 +32,18 @@ type Tensor struct {
 	From  []float32 // this peer's input; it is not changed, unless it is To
 }
 
+// AsMatrix presents slices as a nearly square matrix and a remainder, since compression methods do not
+// compress vectors.
+func AsMatrix(to, from []float32) []Tensor {
+	rows := max(1, int(math.Sqrt(float64(len(to)))))
+	cols := len(to) / rows
+	n := rows * cols
+	return []Tensor{
+		{Name: "gradient", Shape: []int{rows, cols}, To: to[:n], From: from[:n]},
+		{Name: "rest of the gradient", Shape: []int{len(to) - n}, To: to[n:], From: from[n:]},
+	}
+}
+
 // A Step holds the parameters of one call of Method.Sum.
 type Step struct {
 	Number uint64  // steps completed before this one; the same on all peers

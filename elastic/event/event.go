@@ -159,6 +159,11 @@ const (
 	Audit    Kind = "audit"    // Record
 	Travels  Kind = "travels"  // the way gradients are sent has changed; For says how and why
 
+	// Programs that call collectives themselves.
+	Fixed     Kind = "fixed"     // the program has the fixed Rank among Count, and cannot go on without the others
+	Resizable Kind = "resizable" // from now on it can
+	Replaced  Kind = "replaced"  // its process has died, and a spare has taken over; For has the details
+
 	// The end of a run.
 	Complete Kind = "complete" // this peer has all steps, though training may not have returned
 	Again    Kind = "again"    // the program continues training after Complete
@@ -237,6 +242,10 @@ var kinds = map[Kind]Row{
 	Outlier:  {Line: true},
 	Audit:    {Line: true},
 	Travels:  {Line: true},
+
+	Fixed:     {Line: true},
+	Resizable: {Line: true},
+	Replaced:  {Line: true, Box: "replaced", Say: "{text}", Weight: 2},
 
 	Complete: {Line: true},
 	Again:    {Line: true},

@@ -107,6 +107,7 @@ func (t Table) With(changes ...Setting) Table {
 		i := slices.IndexFunc(t, func(s Setting) bool { return s.name() == c.name() })
 		s := &t[i]
 		s.Default, s.Min, s.Max, s.Help = cmp.Or(c.Default, s.Default), cmp.Or(c.Min, s.Min), cmp.Or(c.Max, s.Max), cmp.Or(c.Help, s.Help)
+		s.Flag += strings.TrimPrefix(c.Flag, c.name()) // further aliases
 		if c.Read != nil {
 			s.Read = c.Read
 		}
