@@ -24,6 +24,7 @@
 //	control      status, top, ui, logs, stacks, autopsy, stop, drain, witness
 //	preflight    doctor, plan
 //	python       the module that PyTorch scripts import, and the peer beside each script
+//	ranks        the peer beside a script for torch.distributed or Horovod
 //	chaos, kubernetes, model    a command each
 //	console, proc, reach        output, processes, addresses
 package main
@@ -49,6 +50,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/model"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/preflight"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/python"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ranks"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/membership/settings"
@@ -131,7 +133,7 @@ func hiddenCommands() []*cli.Command {
 			defer remote.UseCached(c.Args().Slice())()
 			return agent.Run()
 		}},
-		python.PeerCommand(),
+		python.PeerCommand(), ranks.PeerCommand(), ranks.KeeperCommand(),
 		{Name: "_unpack", Hidden: true, Action: func(context.Context, *cli.Command) error { return remote.RunUnpack() }},
 		{Name: "_prune", Hidden: true, Action: func(_ context.Context, c *cli.Command) error {
 			return remote.PruneCache(c.Args().First(), time.Now(), 0, 0)

@@ -203,12 +203,13 @@ var remedies = func() map[string]string {
 		{"np", "-n N is how many"}, // these three are for subcommands that lack these aliases
 		{"host hosts", "-H names the hosts"},
 		{"machinefile", "-hostfile FILE names the hosts"},
-		{"nnodes nodes", "the hosts are those of -H or -hostfile, all of them"},
-		{"node-rank rdzv-backend rdzv-endpoint rdzv-id rdzv-conf standalone master-addr master-port launcher bootstrap mca",
-			"leave it out: peers find each other"},
+		{"nodes", "the hosts are those of -H or -hostfile, all of them"},
+		{"launcher bootstrap mca", "leave it out: peers find each other"},
 		{"oversubscribe bind-to map-by rank-by report-bindings", "leave it out: ringrun binds each worker to its share of the processors, and workers may outnumber them"},
 		{"allow-run-as-root", "leave it out: root may do it"},
-		{"max-restarts", "-restart N says how often a worker that dies is replaced"},
+		{"fusion-threshold-mb cycle-time-ms cache-capacity autotune hierarchical-allreduce", "leave it out: ringrun has no cycles to tune"},
+		{"network-interface network-interfaces local-addr", "-network names the interfaces or addresses"},
+		{"timeline-filename", "-trace FILE records a timeline"},
 		{"log-dir redirects tee output-filename", "-output DIR keeps what workers write"},
 		{"wdir wd", "workers start in the folder in which ringrun is started"},
 	} {

@@ -105,7 +105,7 @@ func TestOtherLaunchersOptions(t *testing.T) {
 		}
 	}
 	for args, want := range map[string]string{
-		"--nnodes 2 true": "there is no option -nnodes: the hosts are those of -H", "-ppn 0 true": "want 1 to 16384", "-n 16385 true": "a run has at most 16384 workers",
+		"--nodes 2 true": "there is no option -nodes: the hosts are those of -H", "-ppn 0 true": "want 1 to 16384", "-n 16385 true": "a run has at most 16384 workers",
 		"-machinefile /nonexistent true": "-hostfile /nonexistent: open", "statsu": "is the command ringrun status meant?",
 	} {
 		if _, err := readOptions(t, "", strings.Fields(args)...); err == nil || !strings.Contains(err.Error(), want) {

@@ -62,10 +62,13 @@ func (p *pool) openHosts() []*slot {
 	all := make([]*slot, len(p.opts.place))
 	for i, h := range p.opts.place {
 		s := p.hosts[h].add()
-		if p.opts.step != nil { // the other tasks on this host have launchers of their own
+		if p.opts.step != nil && p.opts.nodes == 0 { // the other tasks on this host have launchers of their own
 			s.local, _ = strconv.Atoi(os.Getenv("SLURM_LOCALID"))
 		}
 		s.port = p.opts.portOf(s.local)
+		if i == 0 {
+			s.port = cmp.Or(p.opts.founderPort, s.port)
+		}
 		all[i] = s
 	}
 	for _, h := range p.opts.found { // slots that no worker has yet
@@ -177,7 +180,7 @@ func (p *pool) dropAgent(c *agent.Conn) {
 
 // fill starts workers in vacant slots, up to the limit of the run, and agents on hosts that need one.
 func (j *job) fill() {
-	if !j.founded || j.stopping() || j.over || j.detached {
+	if !j.founded || j.stopping() || j.over || j.detached || j.fixed {
 		return
 	}
 	most := j.opts.n

@@ -73,7 +73,7 @@ func newJob(o options, cred runs.Credential, recs runs.Records, out *console.Pri
 		p.driver = noHooks{}
 	}
 	p.views = viewLog{
-		founding: len(o.join) == 0 && o.n > 1, single: o.n == 1 && o.hostsFrom == "",
+		founding: len(o.join) == 0 && max(o.n, o.seat.Size) > 1, single: o.n == 1 && o.hostsFrom == "",
 		index: map[string]int{}, finished: map[string]bool{},
 	}
 	j := &job{
@@ -247,6 +247,7 @@ func (j *job) exited(i int, e agent.Event) {
 	default:
 		j.fail("the founder, worker 0, ended before it could be joined (%s)%s", how, w.lastError())
 	}
+	j.checkRanks()
 	if j.opts.restart > 0 && j.founded && !j.stopping() && w.replaceable(e.Signal) {
 		j.scheduleRestart(i, how)
 	}
@@ -268,7 +269,7 @@ func (p *pool) stateAfter(w *worker, e agent.Event) state {
 		return killed
 	case e.Status == 0 && w.part == outlived:
 		return missed
-	case e.Status == 0 && w.part == training && w.exitReason < asked && !p.stopping() && p.founded:
+	case e.Status == 0 && w.part == training && w.exitReason < asked && !p.stopping() && p.founded && !(p.fixed && w.joined):
 		return deserted
 	case e.Status == 0:
 		return finished
@@ -314,6 +315,7 @@ func (j *job) lost(c *agent.Conn, why string) {
 			j.fail("the founder is lost")
 		}
 	}
+	j.checkRanks()
 	j.lowerExpected()
 	j.vacate(c)
 }

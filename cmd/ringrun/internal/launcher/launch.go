@@ -46,7 +46,7 @@ func run(ctx context.Context, c *cli.Command, o *options) error {
 	if o.recorded.torn != "" {
 		out.Note("-replay: %s; later steps may reach other bits", o.recorded.torn)
 	}
-	err := runJob(ctx, *o, out)
+	err := runAttempts(ctx, *o, out)
 	out.Merger.Flush()
 	out.ReportLost(true)
 	if sig, ok := errors.AsType[proc.Interrupted](err); ok {
@@ -65,7 +65,7 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 	ctx, signals := proc.Signals(ctx)
 	recs := runs.OpenRecords()
 	back := newComeback(&o, recs)
-	cred, noCred := o.credential(ctx, recs, out.Note)
+	cred, noCred := o.meetNodes(ctx, recs, out.Note)
 	if noCred != nil && !back.recorded() { // with a record, a ticket that has expired does no harm
 		return noCred
 	}
@@ -134,7 +134,7 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 	if err != nil && noHome == nil && !errors.As(err, new(proc.Interrupted)) && runs.IsFolder(dir) {
 		out.Note("ringrun autopsy %s tells what happened", run)
 	}
-	return err
+	return j.restartAfter(err)
 }
 
 // ownFiles returns the absolute paths of what belongs to the run on this host, and not to the program.

@@ -63,7 +63,7 @@ func (n *notices) report(i int, r event.Event) {
 			n.once("lingers", "all %d steps are done; waiting some seconds for %s, which may come back for the result",
 				r.Steps, console.Few(n.views.names(r.Peers)))
 		}
-	case event.Travels, event.Spoiled:
+	case event.Travels, event.Spoiled, event.Replaced:
 		n.once(r.For, "%s", r.For)
 	case event.Bounded, event.Outlier:
 		n.once(r.For, "%s", n.named(r.For))
@@ -218,7 +218,7 @@ func (n *notices) tellNewJoin() {
 
 // nextContact returns a worker to replace n.contact if that has exited; -1 if there is no need, or no candidate.
 func (n *notices) nextContact() int {
-	if !n.founded || n.stopping() || n.workers[n.contact].state == running {
+	if !n.founded || n.stopping() || n.fixed || n.workers[n.contact].state == running {
 		return -1
 	}
 	return slices.IndexFunc(n.workers, func(w *worker) bool {

@@ -78,7 +78,10 @@ type options struct {
 	cache      string          // folder for copies on other hosts
 	env        []string        // extra environment variables of workers
 	step       *runs.SlurmStep // the Slurm step of which this launcher is one task; nil: none
+	perNode    perNode
 	program
+	torchrunOptions
+	attempt
 
 	driver Driver     // nil: none
 	sizes  <-chan int // see Drive
@@ -100,10 +103,10 @@ func Settings() settings.Table { return new(options).settings() }
 func (o *options) settings() settings.Table {
 	w := &o.worker
 	all := slices.Concat(settings.About("Workers and hosts", slices.Concat(settings.Table{
-		{At: &o.n, Flag: "n np", Help: "start `N` workers (default: one, or one per slot of -H)"},
-		{At: new(int), Flag: "nproc-per-node ppn npernode", Min: "1", Max: strconv.Itoa(hosts.MaxWorkers), Help: "start `N` workers on each host, however many slots it has"},
+		{At: &o.n, Flag: "n np num-proc", Help: "start `N` workers (default: one, or one per slot of -H)"},
+		{At: &o.perNode, Flag: "nproc-per-node ppn npernode", Help: "start `N` workers on each host, however many slots it has; cpu: as many as this host has processors"},
 	}, hosts.Settings("start workers on these `HOSTS`, by ssh: name:slots,… or [IPv6]:slots (default: those of the Slurm job, else this host)"), settings.Table{
-		{At: &o.hostsFrom, Flag: "hosts-from", Help: "this shell `SCRIPT` prints the hosts, as in a hostfile, and is asked every two seconds"},
+		{At: &o.hostsFrom, Flag: "hosts-from host-discovery-script", Help: "this shell `SCRIPT` prints the hosts, as in a hostfile, and is asked every two seconds"},
 		{At: &o.cache, Flag: "cache", Read: remote.ParseCache, Help: "other hosts keep ringrun and PROG in this `DIR` (default: ~/.cache/ringrun there)"},
 		{At: new([]string), Flag: "env x", Help: "give workers on other hosts this variable: `NAME` or NAME=VALUE; may be repeated"},
 		{At: &o.network, Flag: "network", Help: "use only these `NETWORKS`: 10.1.0.0/16, or names of interfaces (default: an address that all hosts reach)"},
@@ -117,6 +120,8 @@ func (o *options) settings() settings.Table {
 		{At: &o.port, Flag: "port", Min: "0", Max: "65535", Help: "the workers of each host listen on this `PORT` and the following ones, by TCP and UDP (default: any)"},
 		{At: &o.secretFile, Flag: "secret-file", Path: true, Help: "the run's secret is in this `FILE` (default: RINGRUN_SECRET, else a new one)"},
 	}), w.Settings().With(
+		settings.Setting{Flag: "min-n min-np min-num-proc"},
+		settings.Setting{Flag: "max-n max-np max-num-proc"},
 		settings.Setting{Flag: "elastic-timeout", Default: "1m"},
 		settings.Setting{Flag: "grace", Default: "5s", Min: "100ms"},
 		settings.Setting{Flag: "log-format", Help: "the format of the run's output: `WORDS`"},
@@ -126,7 +131,7 @@ func (o *options) settings() settings.Table {
 		{At: &o.output, Flag: "output", Help: "keep each worker's output in this `DIR` on its host"},
 		{At: &o.audit, Flag: "audit", Path: true, Help: "record the samples of each step in this `FILE`, for ringrun audit"},
 		{At: &o.replay, Flag: "replay", Path: true, Help: "split each batch as this `FILE` of -audit records, to reach the same bits"},
-	}, o.trace.Settings())))
+	}, o.trace.Settings())), o.torchrunOptions.settings())
 	return all.ByTopic()
 }
 
@@ -152,6 +157,9 @@ func (o *options) parse(c *cli.Command, raw []string) error {
 		return console.Usagef("-n %d: at least 1 worker is needed", o.n)
 	}
 	if err := o.parseHosts(c); err != nil {
+		return err
+	}
+	if err := o.parseTorchrun(c); err != nil {
 		return err
 	}
 	if o.env, err = proc.ParseEnv(c.StringSlice("env"), os.LookupEnv); err != nil {
@@ -188,6 +196,9 @@ func (o *options) parse(c *cli.Command, raw []string) error {
 	if len(args) == 0 || args[0] == "" {
 		return console.Usagef("no PROG: which program shall the workers run?")
 	}
+	if o.module {
+		args = append([]string{"python3", "-m"}, args...)
+	}
 	o.prog, o.args = args[0], args[1:]
 	if o.n == 1 && o.step == nil {
 		o.misplaced = misplaced(c, o.args)
@@ -212,7 +223,10 @@ func (o *options) parseHosts(c *cli.Command) error {
 	if o.hosts, err = hosts.Find(c, os.Getenv); err != nil {
 		return err
 	}
-	if len(o.hosts) == 0 && !c.IsSet("join") {
+	if o.isOneNode(c) {
+		o.hosts = nil
+	}
+	if len(o.hosts) == 0 && !c.IsSet("join") && !o.standalone {
 		if o.step, err = runs.FindStep(os.Getenv); err != nil {
 			return err
 		}
@@ -228,7 +242,7 @@ func (o *options) parseHosts(c *cli.Command) error {
 	if o.hostsFrom != "" {
 		return nil // the script is asked later
 	}
-	if each := c.Int("nproc-per-node"); c.IsSet("nproc-per-node") {
+	if each := int(o.perNode); each > 0 {
 		for i := range o.hosts {
 			o.hosts[i].Slots = each
 		}

@@ -40,6 +40,7 @@ type pool struct {
 	workers   []*worker     // including those that have exited; append only with workersMu held
 	workersMu sync.Mutex
 	views     viewLog
+	fixedRanks
 
 	founded  bool  // the run exists, so workers can join it
 	over     bool  // the run has ended
@@ -118,6 +119,8 @@ func (p *pool) dropUnstarted() (n int) {
 func (p *pool) newID(i int, h hosts.Host) string {
 	n, unique := p.opts.n, 2
 	switch s := p.opts.step; {
+	case p.opts.seat.Size > 0 && i < n && p.cred.Guest() == "":
+		i, n = p.opts.seat.First+i, p.opts.seat.Size
 	case s == nil && len(p.opts.join) > 0:
 		return p.hostID(h) + "-" + runs.RandomHex(4)
 	case i >= n:
@@ -176,9 +179,12 @@ func (p *pool) env(w *worker) []string {
 	if m.StartTimeout = 10000 * time.Hour; o.startWait > 0 {
 		m.StartTimeout = o.startWait + late + time.Minute // so that the launcher's timeout fires first
 	}
+	if o.restarts > 0 && len(o.join) > 0 {
+		m.JoinWait = m.StartTimeout // the founder's launcher starts again in its own time
+	}
 	c.Grace -= c.Grace / 10 // so that the worker gives up before it is killed
 	c.UI, c.Metrics = p.pages(w.slot)
-	env := slices.Concat([]string{hashSeedEnv()}, o.env, p.torchrunEnv(w), c.Environ())
+	env := slices.Concat([]string{hashSeedEnv()}, o.env, p.torchrunEnv(w), o.recoverEnv(), c.Environ())
 	if !o.detach {
 		env = append(env, p.out.Environ()...)
 	}

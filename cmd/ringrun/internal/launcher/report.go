@@ -66,6 +66,8 @@ func (j *job) report(i int, line []byte) {
 	case event.AllHaveState:
 		j.views.trained = max(j.views.trained, r.Epoch)
 		j.notices.tellViews(false)
+	case event.Fixed, event.Resizable:
+		j.ranksReported(r)
 	case event.Complete:
 		w.part = complete
 	case event.Again:
@@ -144,7 +146,11 @@ func (j *job) announceEnd(e membership.End) {
 // founderListens starts the other workers once worker 0, which creates the run, listens at addr.
 func (j *job) founderListens(addr string) {
 	j.founded = true
-	j.notices.tellJoin(addr, "listening; ")
+	if j.fixed {
+		j.notices.tellRanks(addr)
+	} else {
+		j.notices.tellJoin(addr, "listening; ")
+	}
 	if s := j.opts.step; s != nil {
 		remove, err := s.Tell(addr, j.cred.Secret)
 		if err != nil {

@@ -36,7 +36,7 @@ func (j *job) start(i int, addrs []string) {
 
 // startAhead starts the other workers of a script together with the founder, since a script takes long to load.
 func (j *job) startAhead() {
-	if j.opts.driver != nil || j.opts.script == nil || !j.opts.script.ImportsRingrun() {
+	if j.opts.driver != nil || j.opts.script == nil || !j.opts.script.Trains() {
 		return
 	}
 	for i, w := range j.workers {
@@ -225,7 +225,8 @@ func (j *job) lowerExpected() {
 	if expected == len(first) || founder.state != running {
 		return
 	}
-	a, addr, path := runs.ClientOf(j.cred), founder.addr, fmt.Sprintf("/expect?peers=%d", expected)
+	elsewhere := max(j.opts.seat.Size-j.opts.n, 0)
+	a, addr, path := runs.ClientOf(j.cred), founder.addr, fmt.Sprintf("/expect?peers=%d", expected+elsewhere)
 	j.background.Go(func() {
 		for a.Post(j.ctx, addr, path) != nil && proc.Sleep(j.ctx, missingPause) == nil {
 		}

@@ -8,19 +8,25 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 )
 
-// Workers get the variables that torchrun sets, because scripts and their libraries read them. ringrun itself does not:
-// a peer's rank changes during a run.
+// Workers get the variables that torchrun sets, because scripts and their libraries read them. A script that calls
+// torch.distributed or Horovod keeps this rank. The rank of any other peer changes during a run.
 
 // place returns the RANK and the WORLD_SIZE of a worker, and whether it has them.
 //
 // A script that starts later gets a rank that no worker had before, so that it does not repeat what rank 0 does at its
-// start. The workers of a launcher with -join have no rank, since it cannot know which are taken.
+// start. The workers of a launcher with -join have no rank unless it has a seat, since it cannot know which are taken.
 func (p *pool) place(w *worker) (rank, size int, ok bool) {
 	o := &p.opts
 	rank, size = p.number(w), o.n
 	switch {
+	case o.seat.Size > 0 && !w.newcomer:
+		rank, size = o.seat.First+rank, o.seat.Size
+	case o.seat.Size > 0 && o.script != nil:
+		rank = o.seat.Size + (rank-o.n)*o.seat.Nodes + o.seat.Node
 	case o.step == nil && len(o.join) > 0, w.newcomer && o.script == nil:
 		return 0, 0, false
 	case o.step != nil:
@@ -40,12 +46,14 @@ func (p *pool) torchrunEnv(w *worker) []string {
 		return env
 	}
 
-	restarts := 0
+	restarts := p.opts.restarts
 	for before := w.after; before != nil; before = before.after {
 		restarts++
 	}
 	host, hosts, beside := slices.Index(p.hosts, w.slot.host), len(p.hosts), len(w.slot.host.slots)
-	if step := p.opts.step; step != nil {
+	if seat := p.opts.seat; seat.Size > 0 {
+		host, hosts = seat.Node, seat.Nodes
+	} else if step := p.opts.step; step != nil {
 		host, _ = strconv.Atoi(os.Getenv("SLURM_NODEID"))
 		hosts = max(len(step.Nodes()), 1)
 		beside = max(step.Size/hosts, w.slot.local+1)
@@ -64,12 +72,19 @@ func (p *pool) torchrunEnv(w *worker) []string {
 	set("ROLE_NAME", "default")
 	set("ROLE_RANK", rank)
 	set("ROLE_WORLD_SIZE", size)
-	set("MASTER_ADDR", cmp.Or(os.Getenv("MASTER_ADDR"), p.masterAddr()))
-	set("MASTER_PORT", cmp.Or(os.Getenv("MASTER_PORT"), masterPort(p.cred.Run())))
+	set("MASTER_ADDR", cmp.Or(p.opts.masterHost, os.Getenv("MASTER_ADDR"), p.masterAddr()))
+	set("MASTER_PORT", p.masterPort())
 	set("TORCHELASTIC_RUN_ID", p.cred.Run())
 	set("TORCHELASTIC_RESTART_COUNT", restarts)
 	set("TORCHELASTIC_MAX_RESTARTS", p.opts.restart)
 	set("TORCHELASTIC_USE_AGENT_STORE", "False")
+	set("HOROVOD_RANK", rank)
+	set("HOROVOD_SIZE", size)
+	set("HOROVOD_LOCAL_RANK", w.slot.local)
+	set("HOROVOD_LOCAL_SIZE", beside)
+	set("HOROVOD_CROSS_RANK", host)
+	set("HOROVOD_CROSS_SIZE", hosts)
+	set("HOROVOD_HOSTNAME", w.slot.host.Name)
 	return env
 }
 
@@ -77,6 +92,10 @@ func (p *pool) torchrunEnv(w *worker) []string {
 func (p *pool) masterAddr() string {
 	if step := p.opts.step; step != nil && len(step.Nodes()) > 0 {
 		return step.Nodes()[0]
+	}
+
+	if len(p.opts.join) > 0 {
+		return cmp.Or(hosts.Of(p.opts.join)...)
 	}
 
 	first := p.workers[0].slot.host
@@ -91,11 +110,19 @@ func (p *pool) masterAddr() string {
 	return first.Address()
 }
 
-// masterPort returns a port that depends on the run, so that runs on one host rarely share it. It lies between
-// torchrun's default and the ports that Linux assigns itself. ringrun does not listen there.
-func masterPort(run string) string {
-	const first, count = 29500, 3000
-	return strconv.Itoa(first + int(crc32.ChecksumIEEE([]byte(run))%count))
+// masterPort returns a port at which ringrun does not listen. Unless the user has named one it depends on the run, so
+// that runs on one host rarely share it, and lies between torchrun's default and the ports that Linux assigns itself.
+func (p *pool) masterPort() string {
+	const count = 3000
+
+	switch o := &p.opts; {
+	case o.endpoint != "":
+		return strconv.Itoa(o.masterPort + 1)
+	case o.masterPort != 0:
+		return strconv.Itoa(o.masterPort)
+	}
+	ofRun := defaultMasterPort + int(crc32.ChecksumIEEE([]byte(p.cred.Run()))%count)
+	return cmp.Or(os.Getenv("MASTER_PORT"), strconv.Itoa(ofRun))
 }
 
 // hashSeedEnv gives the Python of all workers one seed for the hashes of strings. Otherwise each would order a set

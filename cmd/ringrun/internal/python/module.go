@@ -10,6 +10,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
@@ -20,7 +21,7 @@ import (
 
 // sources has the package ringrun, and in startup the files that bring it to a script.
 //
-//go:embed ringrun/*.py startup/*.py
+//go:embed ringrun/*.py ringrun/*/*.py startup/*.py
 var sources embed.FS
 
 // source returns an embedded file.
@@ -32,7 +33,7 @@ func source(name string) []byte {
 	return text
 }
 
-// modules returns the paths of the package's files.
+// modules returns the paths of the package's files, without its folders: only scripts under the launcher need these.
 func modules() []string {
 	names, _ := fs.Glob(sources, "ringrun/*.py") // the pattern is valid
 	return names
@@ -64,7 +65,8 @@ func install() (dir string, err error) {
 		return "", err
 	}
 
-	names := append(modules(), "startup/ringrun_redirect.py", "startup/sitecustomize.py")
+	inFolders, _ := fs.Glob(sources, "ringrun/*/*.py") // the pattern is valid
+	names := slices.Concat(modules(), inFolders, []string{"startup/ringrun_redirect.py", "startup/sitecustomize.py"})
 	sum := sha256.New()
 	for _, name := range names {
 		sum.Write(source(name))

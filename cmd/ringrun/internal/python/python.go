@@ -38,31 +38,72 @@ import (
 
 // PeerCommand returns the hidden command that the module starts. Its arguments are the descriptors of the socket
 // and of the memory, and then those of the script, whose numbers elastic compares between peers.
-func PeerCommand() *cli.Command {
-	return &cli.Command{
-		Name: "_python", Hidden: true, SkipFlagParsing: true,
-		Action: func(ctx context.Context, c *cli.Command) error {
-			socket, err1 := strconv.Atoi(c.Args().Get(0))
-			memory, err2 := strconv.Atoi(c.Args().Get(1))
-			if err := errors.Join(err1, err2); err != nil {
-				return err
-			}
-			ended := make(chan error)
-			go func() { ended <- run(ctx, socket, memory) }() // the main goroutine is locked to its thread, which slows every wake-up
-			return <-ended
-		},
+func PeerCommand() *cli.Command { return Command("_python", run) }
+
+// Command returns a hidden command with the arguments of PeerCommand.
+func Command(name string, serve func(ctx context.Context, script net.Conn, memory Memory) error) *cli.Command {
+	action := func(ctx context.Context, c *cli.Command) error {
+		socket, err1 := strconv.Atoi(c.Args().Get(0))
+		descriptor, err2 := strconv.Atoi(c.Args().Get(1))
+		if err := errors.Join(err1, err2); err != nil {
+			return err
+		}
+
+		file := os.NewFile(uintptr(socket), "script")
+		conn, err := net.FileConn(file)
+		if err != nil {
+			return err
+		}
+		file.Close()
+		defer conn.Close()
+
+		memory, err := mapMemory(descriptor)
+		if err != nil {
+			return fmt.Errorf("the memory of the script: %w", err)
+		}
+
+		ended := make(chan error)
+		go func() { ended <- serve(ctx, conn, memory) }() // the main goroutine is locked to its thread, which slows every wake-up
+		return <-ended
 	}
+	return &cli.Command{Name: name, Hidden: true, SkipFlagParsing: true, Action: action}
+}
+
+// Memory is the file that script and peer both map.
+type Memory struct {
+	Bytes      []byte
+	descriptor int
+}
+
+func mapMemory(descriptor int) (Memory, error) {
+	var info unix.Stat_t
+	if err := unix.Fstat(descriptor, &info); err != nil {
+		return Memory{}, err
+	}
+	mapped, err := unix.Mmap(descriptor, 0, int(info.Size), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	return Memory{mapped, descriptor}, err
+}
+
+// Configure waits until there is a run to join, and returns the Config for the peer of the script with this process ID.
+func Configure(pid int, memory Memory) (elastic.Config, error) {
+	if err := awaitFounder(); err != nil {
+		return elastic.Config{}, err
+	}
+	cfg, err := elastic.FromEnv()
+	if err != nil {
+		return cfg, err
+	}
+
+	arena, err := shm.AdoptArena(memory.descriptor, memory.Bytes)
+	if err != nil {
+		cfg.Logger.Info("gradients are copied on their way to the peers of this host", zap.Error(err))
+	}
+	elastic.ComputedBy(&cfg, pid, arena)
+	return cfg, nil
 }
 
 // run is the peer from start to end. The script reports how the run has ended, so that is its last answer.
-func run(ctx context.Context, socket, memory int) error {
-	file := os.NewFile(uintptr(socket), "script")
-	conn, err := net.FileConn(file)
-	if err != nil {
-		return err
-	}
-	file.Close()
-	defer conn.Close()
+func run(ctx context.Context, conn net.Conn, memory Memory) error {
 	s := newScript(conn)
 	if err := s.read(&s.request); err != nil {
 		return err
@@ -77,30 +118,14 @@ func run(ctx context.Context, socket, memory int) error {
 }
 
 // train joins the group, and serves the script.
-func train(ctx context.Context, s *script, memory int) error {
-	if err := awaitFounder(); err != nil {
-		return err
-	}
-	cfg, err := elastic.FromEnv()
-	if err != nil {
-		return err
-	}
-	var info unix.Stat_t
-	if err := unix.Fstat(memory, &info); err != nil {
-		return fmt.Errorf("the memory of the script: %w", err)
-	}
-	mem, err := unix.Mmap(memory, 0, int(info.Size), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
-	if err != nil {
-		return fmt.Errorf("the memory of the script: %w", err)
-	}
-	arena, err := shm.AdoptArena(memory, mem)
-	if err != nil {
-		cfg.Logger.Info("gradients are copied on their way to the peers of this host", zap.Error(err))
-	}
+func train(ctx context.Context, s *script, memory Memory) error {
 	pid := os.Getppid()
-	elastic.ComputedBy(&cfg, pid, arena)
+	cfg, err := Configure(pid, memory)
+	if err != nil {
+		return err
+	}
 	return elastic.Run(ctx, cfg, func(ctx context.Context, g *elastic.Group) error {
-		p, err := newPeer(g, cfg, s, mem)
+		p, err := newPeer(g, cfg, s, memory.Bytes)
 		if err != nil {
 			return err
 		}

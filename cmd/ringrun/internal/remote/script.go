@@ -35,6 +35,8 @@ type Script struct {
 var (
 	pythonName     = regexp.MustCompile(`^(python|pypy)[0-9.]*t?$`)
 	importsRingrun = regexp.MustCompile(`(?m)^\s*(import|from)\b[^#\n]*\bringrun\b`)
+	importsTorch   = regexp.MustCompile(`(?m)^\s*(import|from)\b[^#\n]*\b(torch|horovod|transformers|accelerate|(pytorch_)?lightning)\b`)
+	runsPrograms   = regexp.MustCompile(`\bsubprocess\b|\bos\.(exec|spawn|system)`)
 )
 
 // findScript returns the Script that a command line runs, or nil if it is not Python's. p is what its first word names.
@@ -43,7 +45,7 @@ func findScript(p Program, args []string) (*Script, error) {
 	switch {
 	case strings.HasSuffix(p.path, ".py"):
 		s.Python, s.Args = "python3", append([]string{p.path}, args...)
-		if text, runs := runsByItself(p.path); runs && !importsRingrun.MatchString(text) {
+		if text, runs := runsByItself(p.path); runs && !importsRingrun.MatchString(text) && !usesTorch(text) {
 			return nil, nil // a program like any other, such as the wrapper of one in Go
 		} else if runs {
 			s.Python = ""
@@ -70,9 +72,18 @@ func findScript(p Program, args []string) (*Script, error) {
 	return s, err
 }
 
-// ImportsRingrun reports whether the script, or a Python file near it, imports ringrun. If none does, the script may be
-// a wrapper of another program.
-func (s *Script) ImportsRingrun() bool {
+// usesTorch reports whether the text of a script imports torch or a library on top of it, and starts no other program.
+func usesTorch(text string) bool {
+	return importsTorch.MatchString(text) && !runsPrograms.MatchString(text)
+}
+
+// Trains reports whether the script uses torch, or it or a Python file near it imports ringrun. Otherwise it may be a
+// wrapper of another program.
+func (s *Script) Trains() bool {
+	if text, _ := os.ReadFile(s.File); usesTorch(string(text)) {
+		return true
+	}
+
 	imports := func(file string) bool {
 		text, _ := os.ReadFile(file) // what cannot be read cannot be imported either
 		return importsRingrun.Match(text)

@@ -49,6 +49,8 @@ The lower half, which does not depend on join:
     model, serial, same_bits      tensors in shared memory, as bytes, and with equal rounding
     imports, modes                patching other packages, and intercepting the operations of torch
     output, errors                what the script writes, and messages
+
+The folders ranks, horovod and recovery build on that half, for scripts that were written for torchrun or horovodrun.
 """
 
 import os as _os

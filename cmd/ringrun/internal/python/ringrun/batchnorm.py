@@ -32,7 +32,7 @@ def patch_forward(current: Callable[[], Peers | None]) -> None:
 
     def forward(layer: nn.SyncBatchNorm, x: torch.Tensor) -> torch.Tensor:
         peers = current() if layer.training or layer.running_mean is None else None
-        return BatchNorm.forward(layer, x) if peers is None else _normalise(layer, x, peers)
+        return BatchNorm.forward(layer, x) if peers is None else normalise(layer, x, peers)
 
     nn.SyncBatchNorm.forward = uncompiled(forward)
 
@@ -51,7 +51,8 @@ class _SumOverPeers(torch.autograd.Function):
         return total / weight if weight else total * 0, None
 
 
-def _normalise(layer: nn.SyncBatchNorm, x: torch.Tensor, peers: Peers) -> torch.Tensor:
+def normalise(layer: nn.SyncBatchNorm, x: torch.Tensor, peers: Peers) -> torch.Tensor:
+    """Is the forward pass of a layer in training, with the statistics of all peers."""
     others = [0, *range(2, x.dim())]
     shape = [1, -1, *[1] * (x.dim() - 2)]
     precise = x if x.dtype == torch.float64 else x.float()

@@ -9,7 +9,10 @@ import types
 
 STANDARD_LIBRARY = os.path.dirname(os.__file__)
 
+_PACKAGES = {f"{__package__}{folder}" for folder in ("", ".horovod", ".ranks", ".recovery")}
+
 _noted: set[str] = set()
+_short_names: dict[str, str] = {}  # by file; empty unless it is the user's. Each collective asks for its line
 
 
 class Error(RuntimeError):
@@ -44,7 +47,7 @@ def note_once(text: str, line: str = "", topic: str = "") -> None:
 
 def is_ours(frame: types.FrameType) -> bool:
     """Returns whether a frame runs code of this package."""
-    return frame.f_globals.get("__package__") == __package__
+    return frame.f_globals.get("__package__") in _PACKAGES
 
 
 @functools.lru_cache(maxsize=None)
@@ -63,7 +66,10 @@ def script_line() -> str:
     """Returns the innermost line of the user's code that is running, such as train.py:40."""
     frame: types.FrameType | None = sys._getframe(1)
     while frame is not None:
-        if not is_ours(frame) and is_script_file(frame.f_code.co_filename):
-            return f"{os.path.basename(frame.f_code.co_filename)}:{frame.f_lineno}"
+        file = frame.f_code.co_filename
+        if file not in _short_names:
+            _short_names[file] = os.path.basename(file) if not is_ours(frame) and is_script_file(file) else ""
+        if _short_names[file]:
+            return f"{_short_names[file]}:{frame.f_lineno}"
         frame = frame.f_back
     return os.path.basename(sys.argv[0])

@@ -41,15 +41,7 @@ class Peer:
         self._encode = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
         self._decode = json.JSONDecoder().raw_decode
 
-        self._socket, theirs = socket.socketpair()
-        with _memory_file() as file, theirs:
-            file.truncate(memory_size)
-            self.memory = mmap.mmap(file.fileno(), memory_size)
-            self.process = _start(program, [theirs.fileno(), file.fileno()])
-        os.environ["RINGRUN_JOINED"] = "1"
-        take_secrets().clear()
-
-        self._socket.settimeout(None)
+        self.process, self._socket, self.memory = start_peer(program, "_python", memory_size)
         self._lines = os.fdopen(self._socket.fileno(), "rb", closefd=False)
 
     def is_open(self) -> bool:
@@ -123,8 +115,22 @@ def exit_now(status: int) -> NoReturn:
     os._exit(status)
 
 
-def _start(program: str, descriptors: list[int]) -> subprocess.Popen[bytes]:
-    command = [program, "_python", *map(str, descriptors), *sys.argv[1:]]
+def start_peer(program: str, kind: str, memory_size: int) -> tuple[subprocess.Popen[bytes], socket.socket, mmap.mmap]:
+    """Starts a hidden command of ringrun, and returns it with the socket to it and the memory that both map."""
+    ours, theirs = socket.socketpair()
+    with memory_file() as file, theirs:
+        file.truncate(memory_size)
+        memory = mmap.mmap(file.fileno(), memory_size)
+        process = _start(program, kind, [theirs.fileno(), file.fileno()])
+    os.environ["RINGRUN_JOINED"] = "1"
+    take_secrets().clear()
+
+    ours.settimeout(None)
+    return process, ours, memory
+
+
+def _start(program: str, kind: str, descriptors: list[int]) -> subprocess.Popen[bytes]:
+    command = [program, kind, *map(str, descriptors), *sys.argv[1:]]
     env = {**take_secrets(), **os.environ}
 
     # The peer reports to the launcher through a pipe, unless a wrapper has closed that.
@@ -150,7 +156,7 @@ def _coarse_timers() -> Iterator[None]:
         prctl(set_timer_slack, ctypes.c_ulong(0))  # the default
 
 
-def _memory_file() -> IO[bytes]:
+def memory_file() -> IO[bytes]:
     """Returns a file that is never written to a disk, if the system has such. conda's Python lacks os.memfd_create."""
     close_on_exec = 1
     allow_sealing = 2

@@ -1,4 +1,7 @@
-"""Notices a script that trains under ringrun without ringrun.join. Python imports this file when it starts."""
+"""Python imports this file when it starts under ringrun.
+
+It leads torch.distributed and horovod to the run, and notices a script that trains without being in the run.
+"""
 
 import atexit
 import functools
@@ -14,10 +17,14 @@ from typing import Any
 FOLDER = os.path.dirname(os.path.abspath(__file__))
 PATIENCE = 3.0  # seconds from the first backward pass; a script may try its model before it joins
 REMEDY = "Add `ring = ringrun.join(model, optimizer)` and `loader = ring.loader(loader)` before the loop"
+OTHER_REMEDIES = {
+    "accelerate": "Accelerate and Trainer are distributed on CPUs only with cpu=True, use_cpu=True or ACCELERATE_USE_CPU=1",
+    "lightning": 'Lightning is distributed only with strategy="ddp", and devices for the workers of a host',
+}
+JOINS = r"ringrun\.join|from ringrun import|import ringrun as|init_process_group|import horovod"
 
 # Only the process that the launcher has started is stopped. Its children may train something else.
 IS_WORKER = os.environ.pop("RINGRUN_SCRIPT", "") == "1" and os.environ.get("WORLD_SIZE") != "1"
-WORKER = os.getpid()
 
 
 def has_joined() -> bool:
@@ -25,7 +32,7 @@ def has_joined() -> bool:
 
 
 def may_join_later(frames: "list[types.FrameType]") -> bool:
-    """Returns whether any of the loaded source files calls ringrun.join."""
+    """Returns whether any of the loaded source files joins the run."""
     files = {frame.f_code.co_filename for frame in frames}
     for module in list(sys.modules.values()):
         file = getattr(module, "__dict__", {}).get("__file__") or ""
@@ -37,7 +44,7 @@ def may_join_later(frames: "list[types.FrameType]") -> bool:
         if os.path.isfile(file):
             with open(file, errors="replace") as source:
                 texts.append(source.read())
-    return any(re.search(r"(?m)^[^#\n]*(ringrun\.join|from ringrun import|import ringrun as)", text) for text in texts)
+    return any(re.search(rf"(?m)^[^#\n]*({JOINS})", text) for text in texts)
 
 
 def report(text: str, fails: bool) -> None:
@@ -57,6 +64,7 @@ def on_first_backward() -> None:
     caller = own[0] if own else frames[-1]
     place = f"{os.path.basename(caller.f_code.co_filename)}:{caller.f_lineno}"
     text = f"{place}: the script trains, and has not called ringrun.join, so it would train alone. {REMEDY}"
+    text += "".join(f". {remedy}" for library, remedy in OTHER_REMEDIES.items() if library in sys.modules)
 
     if not may_join_later(frames):
         report(text, fails=True)
@@ -96,8 +104,15 @@ def is_ours(folder: str) -> bool:
     return os.path.exists(os.path.join(folder, "ringrun_redirect.py"))
 
 
-# Importing the package itself would import torch.
-load("imports", [os.path.join(FOLDER, "ringrun")]).when_imported("torch.autograd", watch_backward)
+# The package gets a second name, without its __init__.py, which would import torch and prepare for ringrun.join.
+_package = importlib.machinery.ModuleSpec("_ringrun", None, is_package=True)
+_package.submodule_search_locations = [os.path.join(FOLDER, "ringrun")]
+sys.modules["_ringrun"] = importlib.util.module_from_spec(_package)
+
+importlib.import_module("_ringrun.recovery.keeper").start()
+WORKER = os.getpid()
+importlib.import_module("_ringrun.ranks.hooks").install()
+importlib.import_module("_ringrun.imports").when_imported("torch.autograd", watch_backward)
 
 # This file hides the sitecustomize that the installation may have.
 _hidden = load("sitecustomize", [folder for folder in sys.path if not is_ours(folder)])

@@ -1,0 +1,128 @@
+package launcher
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ranks"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
+	"github.com/ringrun/ringrun/elastic/event"
+)
+
+// A script for torch.distributed or Horovod has fixed ranks, which its peers report. No worker of such a job is replaced
+// alone. As under torchrun, the loss of one ends all, and -max-restarts starts all again. The launcher does not notice the
+// deaths that -recover mends; see package ranks.
+
+// An attempt is what a job takes over from the one before it. The zero value is that of the first job.
+type attempt struct {
+	restarts int
+
+	// If the run has several launchers, they meet again in the same way.
+	cred        runs.Credential
+	joinedAt    []string
+	founderPort int
+	seat        ranks.Seat
+	same        []string // the options that all peers share
+}
+
+// A restart is the result of a job whose workers are all to start again.
+type restart struct{ next attempt }
+
+func (restart) Error() string { return "the workers start again" }
+
+// runAttempts runs jobs until one needs no restart.
+func runAttempts(ctx context.Context, o options, out *console.Printer) error {
+	for {
+		err := runJob(ctx, o, out)
+		again, ok := errors.AsType[restart](err)
+		if !ok {
+			return err
+		}
+		o.attempt = again.next
+	}
+}
+
+// fixedRanks is the state of a job in this respect.
+type fixedRanks struct {
+	fixed   bool
+	resizes bool // the script uses hvd.elastic, so workers come and go as in any other run
+}
+
+// ranksReported handles the events Fixed and Resizable.
+func (j *job) ranksReported(r event.Event) {
+	j.resizes = j.resizes || r.Kind == event.Resizable
+	j.fixed = !j.resizes
+	j.checkRanks()
+}
+
+// checkRanks ends a job that has lost a fixed rank.
+func (j *job) checkRanks() {
+	lost := slices.IndexFunc(j.workers, j.isLostRank)
+	if !j.fixed || j.stopping() || lost < 0 {
+		return
+	}
+
+	j.out.Merger.Flush()
+	rank, _, _ := j.place(j.workers[lost])
+	switch o := &j.opts; {
+	case j.workers[lost].exitReason >= asked:
+		j.fail("rank %d was asked to end, so the run stops unfinished", rank)
+	case o.recover || o.mostRestarts > 0:
+		j.fail("rank %d has ended, and the other ranks cannot go on without it", rank)
+	default:
+		j.fail("rank %d has ended, so all ranks end, as under torchrun. With -recover a rank that is killed is replaced, and the "+
+			"others keep their state; -max-restarts N starts all again", rank)
+	}
+}
+
+// isLostRank reports whether a worker has ended before the run, or without seeing the ranks of other launchers end.
+func (j *job) isLostRank(w *worker) bool {
+	if w.state == finished {
+		return !w.joined || w.exitReason >= asked || (w.why != "" && j.opts.hasOtherLaunchers())
+	}
+	return w.state > finished
+}
+
+// restartAfter returns a restart if a job that has ended with err is to have one, and otherwise err.
+func (j *job) restartAfter(err error) error {
+	o := &j.opts
+	wasAsked := slices.ContainsFunc(j.workers, func(w *worker) bool { return w.exitReason >= asked })
+	hasBegun := slices.ContainsFunc(j.workers, func(w *worker) bool { return w.called })
+	if err == nil || j.sig != 0 || wasAsked || (hasBegun && !j.fixed) || o.restarts >= o.mostRestarts {
+		return err
+	}
+
+	next := attempt{restarts: o.restarts + 1}
+	if o.hasOtherLaunchers() {
+		next.cred, next.joinedAt, next.seat = j.cred, o.join, o.seat
+		next.founderPort, next.same = j.workers[0].slot.port, o.worker.Environ()
+	}
+	j.out.Note("restart %d of %d: all ranks start again, and keep only what the script itself has saved", next.restarts, o.mostRestarts)
+	return restart{next}
+}
+
+// recoverEnv returns the variable that makes Python keep a spare; see sitecustomize.py.
+func (o *options) recoverEnv() []string {
+	if !o.recover {
+		return nil
+	}
+	return []string{"RINGRUN_RECOVER=1"}
+}
+
+// tellRanks says how the ranks of other launchers come, in place of how to add a peer.
+func (n *notices) tellRanks(addr string) {
+	o := &n.opts
+	missing := o.seat.Size - o.n
+	if missing <= 0 || o.step != nil {
+		return
+	}
+
+	how := fmt.Sprintf("ringrun ticket %s prints a ticket, and ringrun -n %d -join TICKET … starts them on another host", addr, o.n)
+	if o.endpoint != "" {
+		how = "their launchers need this run's secret, from a shared home folder, RINGRUN_SECRET or -secret-file"
+	}
+	n.out.Note("listening at %s for %s: %s", addr, console.Count(missing, "more rank"), how)
+}

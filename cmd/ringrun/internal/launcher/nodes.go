@@ -1,0 +1,277 @@
+package launcher
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/ringrun/ringrun/cmd/internal/cmdline"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ranks"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
+	"github.com/ringrun/ringrun/membership/input"
+	"github.com/ringrun/ringrun/membership/settings"
+	"github.com/urfave/cli/v3"
+)
+
+// The options of torchrun. With -nnodes each node has a launcher of its own. That of node 0 founds the run at the
+// endpoint, and the others join it there.
+
+// torchrunOptions is that part of the command line.
+type torchrunOptions struct {
+	recover      bool
+	mostRestarts int
+	module       bool
+	standalone   bool
+	nodes        int
+	node         int    // -1: the founder gives it out
+	endpoint     string // host:port; "": the others come by -join, or by Slurm
+	masterHost   string
+	masterPort   int
+}
+
+const (
+	defaultMasterPort = 29500
+	defaultRdzvPort   = 29400
+)
+
+func (t *torchrunOptions) settings() settings.Table {
+	return settings.About("Scripts for torchrun or horovodrun", settings.Table{
+		{At: &t.recover, Flag: "recover", Help: "replace a rank that is killed by a spare copy of its process; the others keep their state"},
+		{At: &t.mostRestarts, Flag: "max-restarts", Min: "0", Help: "if a rank is lost, start all again, up to `N` times (default: 0, or -restart with -recover)"},
+		{At: &t.module, Flag: "m module", Help: "PROG is a module of Python"},
+		{At: &t.standalone, Flag: "standalone", Help: "use this host alone, also within a Slurm job"},
+		{At: new(string), Flag: "nnodes", Read: cmdline.As(&t.nodes, parseNodes), Help: "the run has `N` hosts: those of -H or of Slurm, or else each with a launcher of its own"},
+		{At: &t.node, Flag: "node-rank", Min: "0", Help: "this launcher's `INDEX` among them (default: by the order of arrival)"},
+		{At: &t.endpoint, Flag: "rdzv-endpoint", Read: settings.Trim, Help: "these launchers meet at this `HOST:PORT` of node 0"},
+		{At: &t.masterHost, Flag: "master-addr", Read: settings.Trim, Help: "the `HOST` of -rdzv-endpoint, and MASTER_ADDR"},
+		{At: &t.masterPort, Flag: "master-port", Min: "0", Max: "65535", Help: "the `PORT` of -rdzv-endpoint; with one launcher, MASTER_PORT"},
+		{At: new(string), Flag: "rdzv-backend", Words: []string{"static", "c10d"}, Help: "has no effect: `WORDS`"},
+		{At: new([]string), Flag: "rdzv-id rdzv-conf monitor-interval start-method", Help: "has no effect, with any `VALUE`"},
+		{At: new(bool), Flag: "no-python gloo mpi", Help: "has no effect"},
+	})
+}
+
+// parseNodes reads N, or torchrun's MIN:MAX if both are equal.
+func parseNodes(text string) (int, error) {
+	least, most, isRange := strings.Cut(input.Trim(text), ":")
+	n, err := strconv.Atoi(least)
+	switch {
+	case err != nil || n < 1 || n > hosts.MaxWorkers:
+		return 0, fmt.Errorf("want 1 to %d", hosts.MaxWorkers)
+	case isRange && least != most:
+		return 0, errors.New("want one number, since ranks are fixed; with ringrun.join or hvd.elastic hosts may come and go")
+	}
+	return n, nil
+}
+
+// perNode is the value of -nproc-per-node.
+type perNode int
+
+func (n *perNode) String() string { return "" }
+
+func (n *perNode) Set(text string) error {
+	switch input.Trim(text) {
+	case "cpu":
+		*n = perNode(runtime.GOMAXPROCS(0))
+		return nil
+	case "gpu", "auto":
+		return errors.New("ringrun does not count GPUs: want a number, or cpu for one worker on each processor")
+	}
+	return settings.Setting{At: (*int)(n), Min: "1", Max: strconv.Itoa(hosts.MaxWorkers)}.Set(text)
+}
+
+// isOneNode reports whether this launcher keeps to its own host, whatever hosts a Slurm job has.
+func (o *options) isOneNode(c *cli.Command) bool {
+	named := c.IsSet("H") || c.IsSet("hostfile")
+	return !named && (o.standalone || o.nodes == 1 || c.IsSet("node-rank"))
+}
+
+// parseTorchrun checks these options, once the hosts are known.
+func (o *options) parseTorchrun(c *cli.Command) error {
+	switch {
+	case c.IsSet("max-restarts") && !c.IsSet("restart"):
+		o.restart = o.mostRestarts
+	case !c.IsSet("max-restarts") && (o.recover || c.IsSet("restart")):
+		o.mostRestarts = o.restart
+	}
+	if !c.IsSet("node-rank") {
+		o.node = -1
+	}
+
+	startsAll := len(o.hosts) != 1 || !o.hosts[0].Local
+	switch {
+	case o.recover && runtime.GOOS != "linux":
+		return console.Usagef("-recover needs Linux; -max-restarts N starts all ranks again")
+	case o.standalone && (o.nodes > 1 || startsAll):
+		return console.Usagef("-standalone means this host alone, and other hosts are asked for too: leave it out")
+	case o.node >= max(o.nodes, 1):
+		return console.Usagef("-node-rank %d: want less than -nnodes, which is %d", o.node, max(o.nodes, 1))
+	case o.nodes > 0 && startsAll && o.nodes != len(o.hosts):
+		return console.Usagef("-nnodes %d: workers are to start on %s", o.nodes, console.Count(len(o.hosts), "host"))
+	case o.nodes > 1 && o.step != nil && o.nodes != o.step.Size:
+		return console.Usagef("-nnodes %d: srun has started %s; it needs --ntasks-per-node 1", o.nodes, console.Count(o.step.Size, "task"))
+	case o.step != nil && o.n > 1:
+		o.nodes, o.node, o.endpoint = o.step.Size, o.step.Rank, ""
+	case o.nodes <= 1 || startsAll || o.step != nil:
+		o.nodes, o.node, o.endpoint = 0, -1, ""
+	case c.IsSet("join"):
+		o.endpoint = ""
+	case o.endpoint == "" && o.masterHost == "" && o.masterPort == 0 && o.node < 0:
+		o.node = 0
+	default:
+		return o.parseEndpoint()
+	}
+	return nil
+}
+
+// parseEndpoint completes the endpoint with the defaults of torchrun.
+func (o *options) parseEndpoint() error {
+	if o.endpoint == "" {
+		o.endpoint = net.JoinHostPort(cmp.Or(o.masterHost, "127.0.0.1"), strconv.Itoa(cmp.Or(o.masterPort, defaultMasterPort)))
+	}
+	if _, _, err := net.SplitHostPort(o.endpoint); err != nil {
+		o.endpoint = net.JoinHostPort(strings.Trim(o.endpoint, "[]"), strconv.Itoa(defaultRdzvPort))
+	}
+
+	host, port, _ := net.SplitHostPort(o.endpoint)
+	number, err := strconv.ParseUint(port, 10, 16)
+	if err != nil || number == 0 || host == "" {
+		return console.Usagef("-rdzv-endpoint %s: want the host of node 0 and a port from 1 to 65535, such as alpha:29400", o.endpoint)
+	}
+	o.masterHost, o.masterPort = host, int(number)
+	return nil
+}
+
+// hasOtherLaunchers reports whether this launcher has only some of the ranks.
+func (o *options) hasOtherLaunchers() bool {
+	return o.seat.Size > o.n || (o.step != nil && o.step.Size > 1)
+}
+
+// meetNodes returns the credential of the run, and finds this launcher's seat among others.
+func (o *options) meetNodes(ctx context.Context, recs runs.Records, note func(string, ...any)) (runs.Credential, error) {
+	isAgain := o.cred.Secret != nil
+	if isAgain {
+		o.join, o.node = o.joinedAt, o.seat.Node
+	}
+	if o.endpoint != "" {
+		if err := o.approachEndpoint(ctx, recs, note); err != nil {
+			return runs.Credential{}, err
+		}
+	}
+	if isAgain {
+		return o.cred, o.adoptOptions(o.same)
+	}
+
+	cred, err := o.credential(ctx, recs, note)
+	switch {
+	case err != nil:
+	case o.nodes > 1 && o.node >= 0:
+		o.seat = ranks.Seat{Node: o.node, Nodes: o.nodes, First: o.node * o.n, Size: o.nodes * o.n}
+	case len(o.join) > 0 && o.step == nil:
+		asking, cancel := context.WithTimeout(ctx, runs.AskTimeout)
+		defer cancel()
+		o.seat, err = ranks.AskSeat(asking, runs.ClientOf(cred), o.join[0], o.n)
+	}
+	return cred, err
+}
+
+// approachEndpoint prepares node 0 to listen at the endpoint, and lets any other node wait for that.
+func (o *options) approachEndpoint(ctx context.Context, recs runs.Records, note func(string, ...any)) error {
+	addrs, err := net.DefaultResolver.LookupHost(ctx, o.masterHost)
+	if err != nil {
+		return fmt.Errorf("the host of node 0: %w", err)
+	}
+	slices.SortStableFunc(addrs, func(a, b string) int { return strings.Count(a, ":") - strings.Count(b, ":") }) // IPv4 first
+	own := slices.IndexFunc(addrs, func(addr string) bool { return !hosts.IsForeign(addr) })
+	if o.node < 0 && own >= 0 && claimPort(recs, o.masterPort) {
+		o.node = 0
+	}
+
+	if o.node != 0 {
+		o.join = []string{net.JoinHostPort(addrs[0], strconv.Itoa(o.masterPort))}
+		return o.awaitEndpoint(ctx, recs, note)
+	}
+
+	o.founderPort = o.masterPort
+	switch {
+	case o.own.bind != "":
+	case own < 0: // a router or a cloud forwards it
+		o.own.bind, o.own.advertise = "0.0.0.0", addrs[0]
+	case addrs[own] != o.masterHost && o.masterHost != "localhost" && net.ParseIP(addrs[own]).IsLoopback():
+		o.own.bind = "0.0.0.0" // Debian gives a host's own name the address 127.0.1.1
+	default:
+		o.own.bind = addrs[own]
+	}
+	return nil
+}
+
+// claimPort reports whether this is the first launcher of this host to ask for a port. The claim ends with the process.
+func claimPort(recs runs.Records, port int) bool {
+	host, _ := os.Hostname()
+	for _, dir := range recs.Dirs {
+		_ = os.MkdirAll(dir, 0o700) // Open reports it
+		name := filepath.Join(dir, fmt.Sprintf("endpoint-%s-%d.lock", proc.ShellSafe(host), port))
+		if file, err := syscall.Open(name, syscall.O_CREAT|syscall.O_RDWR|syscall.O_CLOEXEC, 0o600); err == nil {
+			return syscall.Flock(file, syscall.LOCK_EX|syscall.LOCK_NB) != syscall.EWOULDBLOCK
+		}
+	}
+	return true
+}
+
+const (
+	endpointPause = 200 * time.Millisecond // between two looks for node 0
+	recordTime    = 5 * time.Second        // until a shared home folder shows the record of its secret
+)
+
+// awaitEndpoint returns when node 0 listens, and its secret is known here.
+func (o *options) awaitEndpoint(ctx context.Context, recs runs.Records, note func(string, ...any)) error {
+	if o.cred.Secret != nil {
+		return nil // the workers wait for it
+	}
+	note("waiting for node 0 at %s", o.endpoint)
+
+	began := time.Now()
+	for !accepts(ctx, o.join[0]) {
+		if o.startWait > 0 && time.Since(began) > o.startWait {
+			return fmt.Errorf("node 0 has not listened at %s within %v (-start-timeout): is it started, and is that port open?", o.endpoint, o.startWait)
+		}
+		if err := proc.Sleep(ctx, endpointPause); err != nil {
+			return err
+		}
+	}
+
+	for began = time.Now(); time.Since(began) < recordTime; {
+		if err := proc.Sleep(ctx, endpointPause); err != nil {
+			return err
+		}
+		_, err := runs.FindCredential(ctx, o.secretFile, o.join, os.Getenv("RINGRUN_SECRET"), recs)
+		if !errors.As(err, new(*runs.NoSecret)) {
+			return err
+		}
+	}
+	return fmt.Errorf("node 0 listens at %s, and its secret is not known here. Unlike torchrun, ringrun admits nobody without it: give "+
+		"all nodes the same RINGRUN_SECRET (openssl rand -hex 32) or -secret-file, or start them from one host with -H", o.endpoint)
+}
+
+// accepts reports whether something listens at an address.
+func accepts(ctx context.Context, addr string) bool {
+	dialer := net.Dialer{Timeout: runs.AskTimeout}
+	conn, err := dialer.DialContext(ctx, "tcp", addr)
+	if err == nil {
+		conn.Close()
+	}
+	return err == nil
+}

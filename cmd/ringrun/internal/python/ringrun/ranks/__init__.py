@@ -1,0 +1,13 @@
+"""Runs scripts that were written for torchrun or horovodrun, and do not import ringrun.
+
+sitecustomize.py loads the package under the name _ringrun, without its __init__.py, so that nothing of ringrun.join
+applies to such a script.
+
+    hooks         what is patched when Python starts
+    distributed   init_process_group and new_group
+    backend       the ProcessGroup of torch.distributed
+    collectives   the collectives on tensors, for it and for the folder horovod
+    pickles       objects from a guest
+    run           this process as a rank
+    channel       requests to the peer
+"""

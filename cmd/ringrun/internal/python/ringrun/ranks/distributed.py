@@ -1,0 +1,135 @@
+"""Gives init_process_group and new_group the backend of ringrun, unless the script gets one for its GPUs.
+
+Torch picks backends by name, and scripts test for the name "gloo". So the private function that makes all groups is
+wrapped, and the group is filed under that name. Tried with torch 1.13, 2.1 and 2.13.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import multiprocessing
+import os
+import sys
+from typing import Any, Callable
+
+import torch
+import torch.distributed as dist
+from torch.distributed import distributed_c10d as c10d
+
+from ..errors import note_once, refusal
+from ..imports import when_imported
+from . import pickles, run
+from .backend import ProcessGroup
+
+NAME = "ringrun"
+
+_is_active = False  # whether the default group is that of the run
+
+
+def init(plain: Callable[..., None], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    """Is init_process_group."""
+    global _is_active
+    asked = inspect.signature(plain).bind(*args, **kwargs).arguments
+    if dist.is_initialized():
+        plain(**asked)  # raises torch's error
+
+    _is_active = _is_for_the_run(asked)
+    if not _is_active:
+        plain(**asked)
+        return
+
+    rank = asked.get("rank", -1)
+    place = run.join(None if rank == -1 else rank).place
+    _patch_torch()
+    if _is_replaced(asked.get("backend")):
+        asked.update(backend="gloo", pg_options=None)
+
+    # Only nccl reads the store, so without GPUs rank 0 need not be reachable at MASTER_ADDR.
+    if asked.get("backend") == "gloo" and not _has_nccl() and asked.get("store") is None:
+        asked.update(init_method=None, store=dist.HashStore(), rank=place.rank, world_size=place.size)
+    plain(**asked)
+
+
+def _is_for_the_run(asked: dict[str, Any]) -> bool:
+    """Returns whether the group is to be that of the launcher's workers, and not one that the script arranges itself."""
+    if run.current() is None and ("RINGRUN_JOINED" in os.environ or "ringrun.api" in sys.modules):
+        return False
+
+    workers = int(os.environ.get("RINGRUN_EXPECT", 1))
+    size = asked.get("world_size", -1)
+    size = int(os.environ.get("WORLD_SIZE", workers)) if size == -1 else size
+    if asked.get("backend") == "fake" or size == 1 < workers:
+        return False
+
+    is_spawned = multiprocessing.parent_process() is not None
+    if size != workers and workers == 1 and is_spawned:
+        note_once("the script starts its own ranks, so they use torch's backend, and ringrun does not see them")
+        os.environ["RINGRUN_JOINED"] = "1"
+        return False
+    if size != workers:
+        raise refusal(f"the script asks for {size} ranks, and the run has {workers}: start it with ringrun -n {size}")
+    if is_spawned and asked.get("rank", -1) not in (-1, int(os.environ["HOROVOD_RANK"])):
+        raise refusal(
+            "each worker starts ranks of its own, as by mp.spawn: call the function directly, with the rank in RANK"
+        )
+    return True
+
+
+def _has_nccl() -> bool:
+    return bool(dist.is_nccl_available() and torch.cuda.is_available())
+
+
+def _is_replaced(backend: str | None) -> bool:
+    names = {part.rpartition(":")[2] for part in str(backend or "undefined").lower().split(",")}
+    if names & {"nccl", "undefined"} and _has_nccl():
+        return False
+    if names == {"nccl"}:
+        note_once("there is no nccl with a GPU here, so the collectives use ringrun's links")
+    return names <= {"gloo", "mpi", "nccl", "undefined", NAME}
+
+
+@functools.lru_cache(maxsize=None)
+def _patch_torch() -> None:
+    made: list[ProcessGroup] = []
+    takes_devices = "devices" in inspect.signature(dist.Backend.register_backend).parameters
+    dist.Backend.register_backend(NAME, lambda *_: made.pop(), **({"devices": ["cpu"]} if takes_devices else {}))
+    plain_helper = c10d._new_process_group_helper
+    plain_barrier = c10d._store_based_barrier
+
+    @functools.wraps(plain_helper)
+    def helper(size: int, rank: int, ranks: list[int], backend: str, *args: Any, **kwargs: Any) -> Any:
+        if not _is_active or not _is_replaced(backend):
+            return plain_helper(size, rank, ranks, backend, *args, **kwargs)
+        if sys._getframe(1).f_locals.get("use_local_synchronization"):
+            raise refusal(
+                "all ranks must call new_group, also those outside of the group: leave use_local_synchronization out"
+            )
+
+        is_default = not dist.is_initialized()
+        group = run.join().group(None if is_default else list(ranks), kwargs["timeout"].total_seconds())
+        ours = group and ProcessGroup(group)
+        made[:] = [ours] if ours else []
+        result = plain_helper(size, rank, ranks, dist.Backend(NAME), *args, **kwargs)
+
+        if ours in c10d._pg_map:
+            c10d._pg_map[ours] = (dist.Backend.GLOO, c10d._pg_map[ours][1])
+        return result
+
+    def barrier(*args: Any, **kwargs: Any) -> None:
+        if not _is_active or _has_nccl():  # otherwise the ranks have met already, and share no store
+            plain_barrier(*args, **kwargs)
+
+    c10d._new_process_group_helper = helper
+    c10d._store_based_barrier = barrier
+    c10d._pickler = pickles.repeatable(c10d._pickler)
+    if run.join().place.has_guests:
+        c10d._unpickler = pickles.GuestUnpickler
+        when_imported("torch.distributed.optim.zero_redundancy_optimizer", _refuse_loading)
+
+
+def _refuse_loading(zero: Any) -> None:
+    def refuse(*args: Any, **kwargs: Any) -> None:
+        raise pickles.refused("the state of ZeroRedundancyOptimizer")
+
+    zero._broadcast_object = refuse  # it calls torch.load

@@ -1,0 +1,51 @@
+"""Starts the keeper, and tells it which process is the spare; see keeper.go. This file imports no torch."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from ..ranks.channel import Channel
+
+VARIABLE = "RINGRUN_RECOVER"
+
+_will = -1  # the descriptor
+_script = 0  # the keeper's child
+
+
+def start() -> None:
+    """With -recover, turns this process into the keeper, and returns in a child of it."""
+    global _will, _script
+    if os.environ.get(VARIABLE) != "1":
+        return
+    os.environ[VARIABLE] = "kept"
+    os.environ.setdefault("TOKENIZERS_PARALLELISM", "false")  # a fork would wait for these threads
+
+    import ctypes
+
+    from ..peer import memory_file
+
+    set_child_subreaper = 36
+    ctypes.CDLL(None).prctl(set_child_subreaper, ctypes.c_ulong(1))
+    with memory_file() as file:
+        _will = os.dup(file.fileno())
+
+    child = os.fork()
+    if child:
+        os.set_inheritable(_will, True)
+        program = os.environ["RINGRUN_EXE"]
+        os.execv(program, [program, "_keeper", str(child), str(_will)])
+    _script = os.getpid()
+
+
+def protect(channel: Channel, rank: int) -> None:
+    """With -recover, keeps a spare of this process from now on."""
+    if _script == os.getpid():
+        from .spare import Spares
+
+        Spares(channel, rank, _will).start()
+    elif VARIABLE in os.environ:
+        from ..errors import note
+
+        note(f"rank {rank} cannot be recovered, since another Python has started it: give ringrun the script itself")

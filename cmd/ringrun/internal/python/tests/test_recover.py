@@ -1,0 +1,155 @@
+"""With -recover a run that loses a rank ends like one that does not, or says why it starts again."""
+
+import re
+
+import pytest
+from launching import UNCHANGED, differences, ringrun, write_script
+
+long = pytest.mark.long
+
+RECOVER = "-recover --max-restarts 0"
+
+
+def with_deaths(tmp_path, name, **conditions):
+    """Returns a copy of a script that dies after some of its lines, each time that a condition holds."""
+    text = (UNCHANGED / name).read_text()
+    for line, condition in conditions.items():
+        text, count = re.subn(rf"(?m)^( *){re.escape(line)}.*\n", rf"\g<0>\1if {condition}: os.kill(os.getpid(), 9)\n", text)
+        assert count == 1, line
+    (tmp_path / name).write_text(text)
+    return tmp_path / name
+
+
+@pytest.mark.parametrize(
+    "options, workers",
+    [("-n 2", 2), pytest.param("-n 2", 0, marks=long), pytest.param("-n 3 -transport tcp -codec int4", 1, marks=long)],
+)
+def test_deaths_all_over_a_script(tmp_path, options, workers):
+    deaths = {
+        "model = nn.parallel": "rank == 1",
+        "loss.backward()": "y.sum() % 20 == 0",
+        "print(loss.item(), file=log)": "y.sum() % 20 == 1",
+        'print(f"rank {rank} has done': "epoch == rank",
+        "os.mkdir": "epoch == 0",
+        'torch.save({"model"': "epoch == 1",
+        "os.rename": "epoch == 2",
+        "shutil.rmtree": "epoch == 3",
+        "torch.save(average": "True",
+    }
+    arguments = ["--workers", workers]
+    want = ringrun(tmp_path / "want", options, UNCHANGED / "ddp.py", *arguments).ends()
+    got = ringrun(tmp_path / "got", f"{options} {RECOVER}", with_deaths(tmp_path, "ddp.py", **deaths), *arguments).ends()
+
+    assert got.output.count("was killed by SIGKILL; its spare") > len(deaths), got.output
+    assert not differences(got.files(), want.files())
+    assert sorted(re.findall("rank . has done.*", got.output)) == sorted(re.findall("rank . has done.*", want.output))
+
+
+@long
+def test_deaths_under_horovod(tmp_path):
+    want = ringrun(tmp_path / "want", "-n 2", UNCHANGED / "horovod_train.py").ends()
+    script = with_deaths(tmp_path, "horovod_train.py", **{"loss.backward()": "x[0, 0] > 2.3", "hvd.join()": "epoch == 1"})
+    assert not differences(ringrun(tmp_path / "got", f"-n 2 {RECOVER}", script).ends().files(), want.files())
+
+
+def test_open_requests_shared_logs_and_files_that_are_read(tmp_path):
+    body = """
+        import json, logging, pathlib
+        torch.set_num_threads(2)
+        logging.basicConfig(filename="all.log", format="%(created)s %(message)s")
+        history = pathlib.Path(f"history-{rank}.json")
+        history.write_text("[]")
+        source = open(__file__, "rb", buffering=0)
+        late = torch.zeros(1)
+        receive = dist.irecv(late, 1 - rank)
+
+        for step in range(12):
+            x = torch.ones(100000) * source.read(1)[0]
+            work = dist.all_reduce(x, async_op=True)
+            if step % 3 == 0:
+                history.write_text(json.dumps([*json.loads(history.read_text()), step]))
+            work.wait()
+            dist.all_reduce(torch.tensor(time.time(), dtype=torch.float64))
+            logging.warning("%d %s", rank, chr(int(x[-1]) // 2))
+            if step % 4 == rank + 1:
+                os.kill(os.getpid(), 9)
+
+        dist.send(torch.ones(1), 1 - rank)
+        receive.wait()
+        assert late == 1 and history.read_text() == "[0, 3, 6, 9]"
+    """
+    script = write_script(tmp_path, body)
+    ringrun(tmp_path, f"-n 2 {RECOVER}", script).ends().until("other numbers for all_reduce of 1 float64")
+    for rank in range(2):
+        assert "".join(re.findall(rf"\d {rank} (.)\n", (tmp_path / "all.log").read_text())) == script.read_text()[:12]
+
+
+@long
+def test_workers_that_stream_a_file(tmp_path):
+    body = """
+        class Lines(torch.utils.data.IterableDataset):
+            def __iter__(self):
+                with open("numbers", "rb", buffering=0) as file:
+                    yield from map(int, file)
+
+        loader = torch.utils.data.DataLoader(Lines(), None, num_workers=2, persistent_workers=True)
+        for epoch in range(2):
+            seen = []
+            for number in loader:
+                seen.append(number)
+                dist.barrier()
+                if len(seen) % 10 == 0:
+                    open("renews the spare", "w").close()
+                if len(seen) % 17 == 0:
+                    os.kill(os.getpid(), 9)
+            assert seen == sorted([*range(30)] * 2), seen
+    """
+    (tmp_path / "numbers").write_text("\n".join(map(str, range(30))))
+    assert ringrun(tmp_path, f"-n 1 {RECOVER}", write_script(tmp_path, body)).ends().output.count("its spare") == 6
+
+
+@long
+def test_tensorboard(tmp_path):
+    events = pytest.importorskip("tensorboard.backend.event_processing.event_accumulator")
+    body = """
+        from torch.utils.tensorboard import SummaryWriter
+        with SummaryWriter("log") as writer:
+            for step in range(100):
+                writer.add_scalar("loss", step, step)
+                dist.barrier()
+                if step % 30 == 29:
+                    os.kill(os.getpid(), 9)
+    """
+    ringrun(tmp_path, f"-n 1 {RECOVER}", write_script(tmp_path, body)).ends()
+    assert [each.step for each in events.EventAccumulator(str(tmp_path / "log")).Reload().Scalars("loss")] == list(
+        range(100)
+    )
+
+
+@pytest.mark.parametrize(
+    "before, why",
+    [
+        ("x = torch.tensor(os.getpid())", "its spare computes other values for all_reduce of 1 int64 at train.py:7"),
+        pytest.param(
+            "threading.Thread(target=threading.Event().wait, name='feeder', daemon=True).start(); save()",
+            "thread 'feeder'",
+            marks=long,
+        ),
+        pytest.param("x.share_memory_(); save()", "shared memory", marks=long),
+        pytest.param("child = subprocess.Popen(['sleep', '99'])", "child process", marks=long),
+        pytest.param("assert not first", "has ended with an error", marks=long),
+        pytest.param("first and os.abort()", "4 times at the same place", marks=long),
+    ],
+)
+def test_what_falls_back_to_a_restart(tmp_path, before, why):
+    body = f"""
+        import subprocess, threading; first = rank == 1 and os.environ["TORCHELASTIC_RESTART_COUNT"] == "0"
+        time.monotonic = lambda now=time.monotonic(): now; x = torch.ones(1); save = lambda: open("saved", "w").close()
+        {before}
+        dist.all_reduce(x)
+        first and os.kill(os.getpid(), 9)
+        dist.barrier()
+    """
+    run = ringrun(tmp_path, "-n 2 -recover", write_script(tmp_path, body)).ends()
+    run.until(f"rank 1 cannot be recovered: .*{why}")
+    run.until("restart 1 of 3")

@@ -1,0 +1,111 @@
+package ranks
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/ringrun/ringrun/allreduce"
+)
+
+// A journal has the requests that the script has made since its spare was forked. A spare that takes over makes them
+// again, and gets the same results without any other rank. Its inputs must be the same too, which proves that it has the
+// state that the other ranks have seen.
+type journal struct {
+	entries map[uint64]*entry
+	unused  map[int][][]byte // the memory of forgotten entries, by size
+}
+
+// An entry is a request and its result.
+type entry struct {
+	request *request
+	memory  []byte
+	result  result
+	done    chan struct{} // closed when result is set
+
+	journaled bool   // memory is the journal's, so that the request can go on while a spare uses its region
+	hash      uint64 // of the input
+}
+
+// A divergedError reports that a spare does not repeat what its predecessor did.
+type divergedError struct{ error }
+
+func newJournal() *journal {
+	return &journal{entries: map[uint64]*entry{}, unused: map[int][][]byte{}}
+}
+
+// add moves an entry from its region into the journal.
+func (j *journal) add(e *entry) {
+	input := e.memory[:e.request.input]
+	e.memory = j.allocate(len(e.memory))
+	copy(e.memory, input)
+
+	e.journaled = true
+	e.hash = allreduce.Of(input).Hash()
+	j.entries[e.request.number] = e
+}
+
+func (j *journal) allocate(size int) []byte {
+	free := j.unused[size]
+	if len(free) == 0 {
+		aligned := make([]uint64, (size+7)/8)
+		return allreduce.Of(aligned).Bytes()[:size]
+	}
+	j.unused[size] = free[:len(free)-1]
+	return free[len(free)-1]
+}
+
+// forget drops the requests before a number, except those that open lists: the new spare still waits for these.
+func (j *journal) forget(next uint64, open string) {
+	kept := strings.Fields(open)
+	clear(j.unused)
+	for number, e := range j.entries {
+		if number < next && !slices.Contains(kept, strconv.FormatUint(number, 10)) {
+			delete(j.entries, number)
+			j.unused[len(e.memory)] = append(j.unused[len(e.memory)], e.memory)
+		}
+	}
+}
+
+// find returns the entry that a spare's request repeats, or one with a divergedError. remark is for the user.
+func (j *journal) find(r *request, input []byte) (e *entry, remark string) {
+	if j != nil {
+		e = j.entries[r.number]
+	}
+
+	switch {
+	case e == nil:
+		return diverged("the result of %s was not kept", describe(r.text)), ""
+	case r.kind == kindAgain:
+		return e, ""
+	case !sameCall(*r, *e.request):
+		return diverged("its spare calls %s, where it had called %s", describe(r.text), describe(e.request.text)), ""
+	case allreduce.Of(input).Hash() == e.hash:
+		return e, ""
+	case isStatistic(r):
+		return e, fmt.Sprintf("the spare has other numbers for %s, such as a measured time; the first result counts", describe(r.text))
+	}
+	return diverged("its spare computes other values for %s, so the script depends on a clock, on the system's random "+
+		"numbers or on files that have changed", describe(r.text)), ""
+}
+
+// sameCall reports whether two requests differ only in the place of their regions.
+func sameCall(a, b request) bool {
+	a.at = b.at
+	return a == b
+}
+
+// isStatistic reports whether a request reduces a few floats that are no gradients. The result replaces the input, so the
+// ranks stay equal even if that input differs.
+func isStatistic(r *request) bool {
+	const mostBytes = 32
+	isFloat := r.element == allreduce.Float32 || r.element == allreduce.Float64
+	return r.kind == kindReduce && isFloat && r.tag == 0 && r.input <= mostBytes
+}
+
+func diverged(format string, args ...any) *entry {
+	e := &entry{result: result{err: divergedError{fmt.Errorf(format, args...)}}, done: make(chan struct{})}
+	close(e.done)
+	return e
+}

@@ -1,0 +1,97 @@
+package ranks
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/url"
+	"strconv"
+	"sync"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
+)
+
+// A script reads its rank from the environment. So a launcher that has no -node-rank, such as a guest's, asks the founder
+// for ranks before it starts its workers.
+
+// A Seat is the place of one launcher's workers among all ranks. The zero Seat is that of a run without fixed ranks.
+type Seat struct {
+	Node, Nodes int // the launcher's index, and the number of launchers
+	First, Size int // its first rank, and the number of all ranks
+}
+
+const seatQuery = "seat"
+
+type seatAnswer struct {
+	Seat    Seat
+	Refusal string
+}
+
+// AskSeat asks the peer at addr for the ranks of so many workers.
+func AskSeat(ctx context.Context, c *runs.Client, addr string, workers int) (Seat, error) {
+	var body bytes.Buffer
+	var answer seatAnswer
+	err := c.Get(ctx, addr, fmt.Sprintf("/preview?%s=%d", seatQuery, workers), &body)
+	if err != nil || json.Unmarshal(body.Bytes(), &answer) != nil {
+		return Seat{}, nil // other programs do not know the question
+	}
+
+	if answer.Refusal != "" {
+		return Seat{}, errors.New(answer.Refusal)
+	}
+	return answer.Seat, nil
+}
+
+// seats gives out the ranks that the founder's launcher does not have.
+type seats struct {
+	mu        sync.Mutex
+	next      Seat
+	resizable bool
+}
+
+func (s *seats) init(self member, isFounder bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.resizable = self.Newcomer
+	s.next = Seat{Node: 1, Nodes: self.Size / max(self.Beside, 1), First: self.Size, Size: self.Size}
+	if isFounder {
+		s.next.First = self.Beside
+	}
+}
+
+// fill notes that all ranks have met.
+func (s *seats) fill() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.next.First = s.next.Size
+}
+
+// open lets any number of workers join from now on.
+func (s *seats) open() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.resizable = true
+}
+
+func (s *seats) answer(query url.Values) seatAnswer {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.resizable {
+		return seatAnswer{}
+	}
+
+	seat := s.next
+	workers, _ := strconv.Atoi(query.Get(seatQuery))
+	if free := seat.Size - seat.First; workers < 1 || workers > free {
+		return seatAnswer{Refusal: fmt.Sprintf("the script of this run has a fixed number of ranks, %d, and this peer has %d to give "+
+			"out, not %d. Start the first launcher with -nnodes for all hosts, and join at the address of its rank 0", seat.Size, free, workers)}
+	}
+
+	s.next.Node++
+	s.next.First += workers
+	seat.Nodes = max(seat.Nodes, s.next.Node)
+	return seatAnswer{Seat: seat}
+}
