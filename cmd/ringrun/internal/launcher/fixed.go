@@ -70,8 +70,10 @@ func (j *job) checkRanks() {
 	switch o := &j.opts; {
 	case j.workers[lost].exitReason >= asked:
 		j.fail("rank %d was asked to end, so the run stops unfinished", rank)
-	case o.recover || o.mostRestarts > 0:
-		j.fail("rank %d has ended, and the other ranks cannot go on without it", rank)
+	case o.recover:
+		j.fail("rank %d has ended and has left no spare that could take over, so all ranks end", rank)
+	case o.mostRestarts > 0:
+		j.fail("rank %d has ended, so all ranks end; with -recover one that is killed is replaced alone", rank)
 	default:
 		j.fail("rank %d has ended, so all ranks end, as under torchrun. With -recover a rank that is killed is replaced, and the "+
 			"others keep their state; -max-restarts N starts all again", rank)

@@ -60,7 +60,7 @@ func (t *torchrunOptions) settings() settings.Table {
 		{At: &t.masterPort, Flag: "master-port", Min: "0", Max: "65535", Help: "the `PORT` of -rdzv-endpoint; with one launcher, MASTER_PORT"},
 		{At: new(string), Flag: "rdzv-backend", Words: []string{"static", "c10d"}, Help: "has no effect: `WORDS`"},
 		{At: new([]string), Flag: "rdzv-id rdzv-conf monitor-interval start-method", Help: "has no effect, with any `VALUE`"},
-		{At: new(bool), Flag: "no-python gloo mpi", Help: "has no effect"},
+		{At: new(bool), Flag: "no-python gloo mpi verbose", Help: "has no effect"},
 	})
 }
 
@@ -104,7 +104,7 @@ func (o *options) parseTorchrun(c *cli.Command) error {
 	switch {
 	case c.IsSet("max-restarts") && !c.IsSet("restart"):
 		o.restart = o.mostRestarts
-	case !c.IsSet("max-restarts") && (o.recover || c.IsSet("restart")):
+	case !c.IsSet("max-restarts") && o.recover:
 		o.mostRestarts = o.restart
 	}
 	if !c.IsSet("node-rank") {

@@ -8,13 +8,13 @@ import (
 
 func TestTorchrunOptions(t *testing.T) {
 	for args, want := range map[string]string{
-		"--standalone --nnodes 1 --nproc_per_node 3":           "3 workers, node -1 of 0 at , 0 restarts",
-		"--nnodes 1:1 --rdzv-endpoint localhost:0":             "1 workers, node -1 of 0 at , 0 restarts",
-		"--nnodes 2 -H a,b --nproc-per-node 2 -recover":        "4 workers, node -1 of 0 at , 3 restarts",
-		"--nnodes 2 --max_restarts 5":                          "1 workers, node 0 of 2 at , 5 restarts",
-		"--nnodes 2 --node_rank 1 --master_addr a":             "1 workers, node 1 of 2 at a:29500, 0 restarts",
-		"--nnodes 4 --rdzv_backend c10d --rdzv_endpoint a":     "1 workers, node -1 of 4 at a:29400, 0 restarts",
-		"--nnodes 2 --rdzv-endpoint [::1]:7 -restart 2 --gloo": "1 workers, node -1 of 2 at [::1]:7, 2 restarts",
+		"--standalone --nnodes 1 --nproc_per_node 3":             "3 workers, node -1 of 0 at , 0 restarts",
+		"--nnodes 1:1 --rdzv-endpoint localhost:0":               "1 workers, node -1 of 0 at , 0 restarts",
+		"--nnodes 2 -H a,b --nproc-per-node 2 -recover":          "4 workers, node -1 of 0 at , 3 restarts",
+		"--nnodes 2 --max_restarts 5":                            "1 workers, node 0 of 2 at , 5 restarts",
+		"--nnodes 2 --node_rank 1 --master_addr a":               "1 workers, node 1 of 2 at a:29500, 0 restarts",
+		"--nnodes 4 --rdzv_backend c10d --rdzv_endpoint a":       "1 workers, node -1 of 4 at a:29400, 0 restarts",
+		"--nnodes 2 --rdzv-endpoint [::1]:7 -recover -restart 2": "1 workers, node -1 of 2 at [::1]:7, 2 restarts",
 		"--nnodes 1:4":                   "want one number",
 		"--nnodes 3 -H a,b":              "workers are to start on 2 hosts",
 		"--nnodes 2 --node-rank 2":       "want less than -nnodes",

@@ -295,6 +295,8 @@ func (n *notices) whatIsKept() string {
 	switch {
 	case !n.takesPart():
 		return "the workers end; none of them has begun to train, so nothing is lost"
+	case n.fixed:
+		return "the ranks get SIGTERM; only what the script itself saves is kept"
 	case n.views.others():
 		return "the workers here finish their step and leave; the others go on"
 	case dir != "":
@@ -307,7 +309,7 @@ func (n *notices) whatIsKept() string {
 // recorder files) on this host.
 func (n *notices) whatIsLost() string {
 	lost := runs.StepsOf(n.cred.Run())
-	if lost -= min(n.saved, lost); lost == 0 || n.views.others() {
+	if lost -= min(n.saved, lost); lost == 0 || n.fixed || n.views.others() {
 		return ""
 	}
 	since := ""

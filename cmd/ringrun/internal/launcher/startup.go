@@ -165,10 +165,13 @@ func (o *options) notCome(all []int, d time.Duration) string {
 
 // entry names the function with which the program joins the run.
 func (o program) entry() string {
-	if o.script != nil {
+	switch {
+	case o.script == nil:
+		return "elastic.Run"
+	case o.script.ImportsRingrun():
 		return "ringrun.join"
 	}
-	return "elastic.Run"
+	return "ringrun.join, init_process_group or hvd.init"
 }
 
 // unfinished says how a program may have exited without leaving the run.

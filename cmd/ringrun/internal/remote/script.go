@@ -77,13 +77,14 @@ func usesTorch(text string) bool {
 	return importsTorch.MatchString(text) && !runsPrograms.MatchString(text)
 }
 
-// Trains reports whether the script uses torch, or it or a Python file near it imports ringrun. Otherwise it may be a
-// wrapper of another program.
+// Trains reports whether the script uses torch or ringrun. Otherwise it may be a wrapper of another program.
 func (s *Script) Trains() bool {
-	if text, _ := os.ReadFile(s.File); usesTorch(string(text)) {
-		return true
-	}
+	text, _ := os.ReadFile(s.File) // there is none with -m
+	return usesTorch(string(text)) || s.ImportsRingrun()
+}
 
+// ImportsRingrun reports whether the script, or a Python file near it, imports ringrun.
+func (s *Script) ImportsRingrun() bool {
 	imports := func(file string) bool {
 		text, _ := os.ReadFile(file) // what cannot be read cannot be imported either
 		return importsRingrun.Match(text)

@@ -89,7 +89,7 @@ def shutdown() -> None:
     global _is_initialized
     if not _is_initialized or run.current() is None:
         return
-    if run.uncaught_error() is None:
+    if not run.join().failure():
         engine().finish()
     stop_timeline()
     _forget_process_sets()

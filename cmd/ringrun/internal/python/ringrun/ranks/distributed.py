@@ -11,7 +11,7 @@ import inspect
 import multiprocessing
 import os
 import sys
-from typing import Any, Callable
+from typing import Any, Callable, NoReturn
 
 import torch
 import torch.distributed as dist
@@ -25,6 +25,18 @@ from .backend import ProcessGroup
 NAME = "ringrun"
 
 _is_active = False  # whether the default group is that of the run
+
+
+class NoStore(dist.Store):
+    """Stands for the store of rank 0. One that each rank had for itself would give wrong answers."""
+
+    def _refuse(self, *_: Any) -> NoReturn:
+        raise refusal("the ranks share no store under ringrun: pass one to init_process_group, as store=dist.TCPStore(…)")
+
+    add = check = compare_set = delete_key = get = num_keys = set = wait = _refuse
+
+
+_no_store = NoStore()  # torch does not keep the Python object alive
 
 
 def init(plain: Callable[..., None], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
@@ -47,7 +59,7 @@ def init(plain: Callable[..., None], args: tuple[Any, ...], kwargs: dict[str, An
 
     # Only nccl reads the store, so without GPUs rank 0 need not be reachable at MASTER_ADDR.
     if asked.get("backend") == "gloo" and not _has_nccl() and asked.get("store") is None:
-        asked.update(init_method=None, store=dist.HashStore(), rank=place.rank, world_size=place.size)
+        asked.update(init_method=None, store=_no_store, rank=place.rank, world_size=place.size)
     plain(**asked)
 
 
@@ -64,7 +76,10 @@ def _is_for_the_run(asked: dict[str, Any]) -> bool:
 
     is_spawned = multiprocessing.parent_process() is not None
     if size != workers and workers == 1 and is_spawned:
-        note_once("the script starts its own ranks, so they use torch's backend, and ringrun does not see them")
+        note_once(
+            "the script starts its own ranks, which use torch's backend. ringrun does not see them, and ends them "
+            "at -start-timeout: call the function of mp.spawn directly, with the rank in RANK"
+        )
         os.environ["RINGRUN_JOINED"] = "1"
         return False
     if size != workers:
@@ -101,7 +116,7 @@ def _patch_torch() -> None:
     def helper(size: int, rank: int, ranks: list[int], backend: str, *args: Any, **kwargs: Any) -> Any:
         if not _is_active or not _is_replaced(backend):
             return plain_helper(size, rank, ranks, backend, *args, **kwargs)
-        if sys._getframe(1).f_locals.get("use_local_synchronization"):
+        if sys._getframe(1).f_locals.get("use_local_synchronization") and size < run.join().place.size:
             raise refusal(
                 "all ranks must call new_group, also those outside of the group: leave use_local_synchronization out"
             )

@@ -60,6 +60,7 @@ class Run:
         self.channel = Channel(os.environ["RINGRUN_EXE"])
         self._groups = 0
         self._counted_at = 0  # Channel.sent at the last step
+        self._exit = (0, "")  # Channel.sent at the last sys.exit, and that call if it was a failure
 
         hello = {
             "rank": rank,
@@ -72,6 +73,7 @@ class Run:
 
         hooks.at_exit.append(self._leave)
         self._count_steps()
+        self._watch_exit()
         keeper.protect(self.channel, self.place.rank)
 
     def _meet(self, kind: Kind, hello: bytes = b"") -> Place:
@@ -125,14 +127,33 @@ class Run:
 
         record.__exit__ = exit_and_count
 
+    def _watch_exit(self) -> None:
+        """Notes the status of sys.exit, which Python does not tell its exit handlers."""
+        plain = sys.exit
+
+        @functools.wraps(plain)
+        def exit_with(status: Any = None) -> None:
+            self._exit = self.channel.sent, f"sys.exit({status!r}) at {script_line()}" if status else ""
+            plain(status)
+
+        vars(sys)["exit"] = exit_with
+
+    def failure(self) -> str:
+        """Returns why the script is ending, unless it ends well. A rank that fails does not wait for the others."""
+        error = _uncaught_error()
+        if error is not None:
+            return f"{type(error).__name__}: {error}".splitlines()[0]
+
+        sent, call = self._exit
+        return self.channel.timed_out or (call if sent == self.channel.sent else "")
+
     def _leave(self) -> None:
         if current() is not self:
             return
         with contextlib.suppress(OSError, ValueError, AttributeError):
             sys.stdout.flush()
 
-        error = uncaught_error()
-        failure = self.channel.timed_out if error is None else f"{type(error).__name__}: {error}".splitlines()[0]
+        failure = self.failure()
         try:
             self.channel.ask(Call(Kind.FAIL, failure) if failure else Call(Kind.END, "the end of the script"))
         except Lost:
@@ -142,7 +163,7 @@ class Run:
                 note(str(problem))
 
 
-def uncaught_error() -> BaseException | None:
+def _uncaught_error() -> BaseException | None:
     """Returns the exception with which the script is ending. pytest and debuggers set sys.last_value too."""
     error = getattr(sys, "last_value", None)
     if error is None or error.__traceback__ is None:
