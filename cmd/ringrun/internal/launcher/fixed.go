@@ -56,6 +56,7 @@ func (j *job) ranksReported(r event.Event) {
 	j.resizes = j.resizes || r.Kind == event.Resizable
 	j.fixed = !j.resizes
 	j.checkRanks()
+	j.fill() // hosts may have been added meanwhile
 }
 
 // checkRanks ends a job that has lost a fixed rank.

@@ -296,7 +296,7 @@ func (n *notices) whatIsKept() string {
 	case !n.takesPart():
 		return "the workers end; none of them has begun to train, so nothing is lost"
 	case n.fixed:
-		return "the ranks get SIGTERM; only what the script itself saves is kept"
+		return "the ranks end; only what the script itself saves is kept"
 	case n.views.others():
 		return "the workers here finish their step and leave; the others go on"
 	case dir != "":

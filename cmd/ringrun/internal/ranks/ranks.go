@@ -62,6 +62,9 @@ type peer struct {
 	// switching is locked while the ranks may change to another ring; see offerSwitch.
 	switching sync.Mutex
 
+	// expectsBreak is set when the script has ended, or can go on with other ranks.
+	expectsBreak atomic.Bool
+
 	outcome chan error    // what the training function is to return
 	left    chan struct{} // closed when elastic.Run has returned
 	failure error         // what it has returned
@@ -98,6 +101,7 @@ func (p *peer) join(ctx context.Context, input []byte) ([]byte, error) {
 	least := h.Size
 	if h.Newcomer {
 		least = p.cfg.MinSize
+		p.expectsBreak.Store(true)
 	}
 	place, err := p.meet(ctx, h.member, least, p.cfg.Membership.StartTimeout)
 	if err != nil {
@@ -185,6 +189,7 @@ func (p *peer) serveQuery(w http.ResponseWriter, r *http.Request) {
 
 // resize lets the run go on with other numbers of ranks from now on, as hvd.elastic does.
 func (p *peer) resize() {
+	p.expectsBreak.Store(true)
 	p.seats.open()
 	p.ring.Emit(event.Event{Kind: event.Resizable})
 }
@@ -199,6 +204,7 @@ func (p *peer) regroup(ctx context.Context) ([]byte, error) {
 
 // end is the last collective of a script. A rank that has ended still forwards the messages of the others.
 func (p *peer) end(ctx context.Context, w *world, r *request) error {
+	p.expectsBreak.Store(true)
 	_, err := w.all.agree(ctx, call{text: r.text})
 	if err == nil {
 		p.ring.End()

@@ -79,6 +79,7 @@ func (p *peer) meet(ctx context.Context, self member, least int, patience time.D
 	}
 	p.world.Store(w)
 	p.seats.fill()
+	go p.watchRing(ctx, w)
 
 	at := w.place()
 	at.Codec = p.hasCodec()
@@ -266,7 +267,22 @@ func (p *peer) switchRing(ctx context.Context, old *world) error {
 	w.progress = old.progress
 	w.all.buckets = old.all.buckets
 	p.world.Store(w)
+	go p.watchRing(ctx, w)
 	return nil
+}
+
+// watchRing leaves a run of fixed ranks as soon as it has lost one. The script may compute for long before it notices,
+// and workers that other launchers start again meanwhile must not join what is left.
+func (p *peer) watchRing(ctx context.Context, w *world) {
+	<-w.all.comm.Done()
+
+	p.switching.Lock()
+	isInUse := p.world.Load() == w
+	p.switching.Unlock()
+
+	if isInUse && !p.expectsBreak.Load() {
+		p.leave(p.explain(ctx, w, w.all.comm.Err()))
+	}
 }
 
 // A lostError reports that the ring has broken.

@@ -13,6 +13,9 @@ import signal
 import sys
 import tempfile
 import time
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from launching import differences, ringrun
 
@@ -35,8 +38,11 @@ def main():
 
         run, _, began = start("")
         want = run.ends().files()
+        print(f"without -recover: {time.monotonic() - began:.1f}s, {len(want)} files")
+        run, _, began = start("-recover")
+        assert not differences(run.ends().files(), want)
         duration = time.monotonic() - began
-        print(f"without -recover: {duration:.1f}s, {len(want)} files")
+        print(f"with -recover: {duration:.1f}s")
 
         failures = 0
         for _ in range(options.times):
@@ -45,7 +51,8 @@ def main():
             delay = chance.uniform(0, 0.95 * duration)
             time.sleep(delay)
             with contextlib.suppress(ProcessLookupError):
-                os.kill(pids[rank], signal.SIGKILL)
+                if run.process.poll() is None:
+                    os.kill(pids[rank], signal.SIGKILL)
 
             status = run.wait()
             wrong = differences(run.files(), want)

@@ -1,9 +1,11 @@
 """With -recover a run that loses a rank ends like one that does not, or says why it starts again."""
 
 import re
+import sys
 
 import pytest
-from launching import UNCHANGED, differences, ringrun, write_script
+from harness import TESTS, launcher
+from launching import UNCHANGED, Launch, differences, ringrun, write_script
 
 long = pytest.mark.long
 
@@ -43,6 +45,11 @@ def test_deaths_all_over_a_script(tmp_path, options, workers):
     assert got.output.count("was killed by SIGKILL; its spare") > len(deaths), got.output
     assert not differences(got.files(), want.files())
     assert sorted(re.findall("rank . has done.*", got.output)) == sorted(re.findall("rank . has done.*", want.output))
+
+
+def test_a_kill_at_a_random_time(tmp_path):
+    command = sys.executable, TESTS / "kills.py", "--times", 1, UNCHANGED / "ddp.py"
+    Launch(tmp_path, *command, TEST_RINGRUN=launcher()).ends().until("the same files")
 
 
 @long
@@ -108,6 +115,25 @@ def test_workers_that_stream_a_file(tmp_path):
     assert ringrun(tmp_path, f"-n 1 {RECOVER}", write_script(tmp_path, body)).ends().output.count("its spare") == 6
 
 
+def test_libraries_that_mind_a_fork(tmp_path):
+    body = """
+        import logging.handlers
+        def forbid(event, _):
+            if event == "os.fork" and not os.path.exists("allowed"):
+                raise RuntimeError("no fork now")
+        sys.addaudithook(forbid)
+        open("allowed", "w").close()
+
+        logging.root.addHandler(logging.handlers.RotatingFileHandler("log", maxBytes=5, backupCount=9, delay=True))
+        for step in range(6):
+            logging.warning(step)
+            os.kill(os.getpid(), 9)
+            dist.barrier()
+    """
+    ringrun(tmp_path, f"-n 1 {RECOVER}", write_script(tmp_path, body)).ends()
+    assert "".join(path.read_text() for path in sorted(tmp_path.glob("log*"))[::-1]).split() == list("012345")
+
+
 @long
 def test_tensorboard(tmp_path):
     events = pytest.importorskip("tensorboard.backend.event_processing.event_accumulator")
@@ -142,9 +168,10 @@ def test_tensorboard(tmp_path):
     ],
 )
 def test_what_falls_back_to_a_restart(tmp_path, before, why):
+    """The script's clock stands still, so that only its own doings renew the spare."""
     body = f"""
         import subprocess, threading; first = rank == 1 and os.environ["TORCHELASTIC_RESTART_COUNT"] == "0"
-        time.monotonic = lambda now=time.monotonic(): now; x = torch.ones(1); save = lambda: open("saved", "w").close()
+        time.monotonic = lambda: 0; x = torch.ones(1); save = lambda: open("saved", "w").close()
         {before}
         dist.all_reduce(x)
         first and os.kill(os.getpid(), 9)

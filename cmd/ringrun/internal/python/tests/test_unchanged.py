@@ -5,10 +5,12 @@ import os
 import re
 import shutil
 import signal
+import sys
 
 import pytest
 import torch
-from launching import UNCHANGED, differences, free_port, ringrun, torchrun, write_script
+from harness import TESTS, launcher
+from launching import UNCHANGED, Launch, differences, free_port, ringrun, torchrun, write_script
 
 long = pytest.mark.long
 
@@ -146,6 +148,25 @@ def test_nodes_meet_and_restart(tmp_path, how):
 
     output = "".join(node.ends().output for node in nodes)
     assert all(f"attempt 1: rank {rank} of node {rank // 2} has 6" in output for rank in range(4))
+
+
+@long
+def test_a_node_restarts_while_the_other_still_computes(tmp_path):
+    body = """
+        dist.barrier()
+        if os.environ["TORCHELASTIC_RESTART_COUNT"] == "0":
+            os.kill(os.getpid(), 9) if rank else time.sleep(15)
+        dist.barrier()
+    """
+    options = f"--nnodes 2 --max-restarts 1 --master-port {free_port()} --node-rank"
+    for node in [ringrun(tmp_path, options, node, write_script(tmp_path, body)) for node in range(2)]:
+        node.ends().until("restart 1 of 1")
+
+
+def test_the_benchmark(tmp_path):
+    benchmark = TESTS.parents[4] / "bench" / "versus" / "unchanged.py"
+    run = Launch(tmp_path, sys.executable, benchmark, "gloo", "--turns=1", "--count=2", "--ringrun", launcher())
+    run.ends().until(r"all_reduce of 4 bytes( +[\d.]+){5}")
 
 
 @pytest.mark.parametrize("kind", ["", pytest.param("-owner", marks=long)])

@@ -10,6 +10,7 @@ import functools
 import inspect
 import multiprocessing
 import os
+import pickle
 import sys
 from typing import Any, Callable, NoReturn
 
@@ -138,8 +139,8 @@ def _patch_torch() -> None:
     c10d._new_process_group_helper = helper
     c10d._store_based_barrier = barrier
     c10d._pickler = pickles.repeatable(c10d._pickler)
+    c10d._unpickler = lambda file: (pickles.GuestUnpickler if run.join().place.has_guests else pickle.Unpickler)(file)
     if run.join().place.has_guests:
-        c10d._unpickler = pickles.GuestUnpickler
         when_imported("torch.distributed.optim.zero_redundancy_optimizer", _refuse_loading)
 
 

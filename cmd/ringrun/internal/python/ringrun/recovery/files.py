@@ -16,6 +16,7 @@ import signal
 import stat
 import sys
 import threading
+import traceback
 from typing import Any, Callable
 
 import torch
@@ -92,7 +93,7 @@ class Watch:
         is_on: Callable[[], bool],
     ) -> None:
         self._appends = appends
-        self._before_change = before_change
+        self._report_change = before_change
         self._before_command = before_command
         self._is_on = is_on
         self._rewritten: set[str] = set()  # the files that were last opened with "w+" or "x+"
@@ -131,6 +132,11 @@ class Watch:
         self._watch_writer(torch.serialization._open_zipfile_writer_file, "__init__")
         for name in ("safetensors.torch", "safetensors.numpy"):
             when_imported(name, lambda module: self._watch_writer(module, "serialize_file"))
+
+    def _before_change(self, undo: Undo) -> None:
+        """Reports a change, unless it is one of the package filelock. That forbids a fork, and its files hold no result."""
+        if not any(frame.f_globals.get("__package__") == "filelock" for frame, _ in traceback.walk_stack(sys._getframe())):
+            self._report_change(undo)
 
     def _watch_writer(self, owner: Any, name: str) -> None:
         plain = getattr(owner, name)
@@ -184,7 +190,7 @@ class Watch:
 
         path = os.path.realpath(os.fsdecode(file))
         exists = os.path.exists(path)
-        if _is_cache(path) or (exists and not os.path.isfile(path)):
+        if _holds_no_result(path) or (exists and not os.path.isfile(path)):
             return None
 
         if flags & os.O_APPEND:
@@ -203,6 +209,7 @@ class Watch:
     def open_files(self) -> Offsets:
         """Returns what a spare must know of the files that are open now."""
         files = [file for file in list_open_files() if not file.flags & os.O_APPEND]
+        files = [file for file in files if not _holds_no_result(_path_of(file.descriptor))]
         for file in files:
             if file.flags & os.O_RDWR and os.fstat(file.descriptor).st_nlink:
                 path = _path_of(file.descriptor)
@@ -216,8 +223,8 @@ def _path_of(file: Any, folder: int | None = None) -> str:
     return os.path.join(os.getcwd() if folder is None or folder < 0 else _path_of(folder), os.fsdecode(file))
 
 
-def _is_cache(path: str) -> bool:
-    return "/__pycache__" in path or path.startswith("/proc/")
+def _holds_no_result(path: str) -> bool:
+    return "/__pycache__" in path or path.startswith("/proc/") or path.endswith(".lock")
 
 
 def _version_of(path: str) -> tuple[int, int]:
@@ -235,13 +242,13 @@ def _nothing() -> None:
 
 
 def _create(path: str) -> Undo | None:
-    if os.path.lexists(path) or _is_cache(path):
+    if os.path.lexists(path) or _holds_no_result(path):
         return None
     return lambda: os.unlink(path) if os.path.lexists(path) else None
 
 
 def _remove(path: str, create: Callable[[str], None]) -> Undo | None:
-    if not os.path.lexists(path) or _is_cache(path):
+    if not os.path.lexists(path) or _holds_no_result(path):
         return None
     return lambda: None if os.path.lexists(path) else create(path)
 

@@ -12,6 +12,7 @@ import contextlib
 import dataclasses
 import functools
 import io
+import logging
 import multiprocessing
 import os
 import pickle
@@ -49,11 +50,20 @@ class Forked:
 
 
 def fork() -> int:
-    """Is os.fork, without the new seed that the module random gives a child."""
+    """Is os.fork, but the child keeps what Python resets in it: the state of random, and the locks of logging."""
     state = random.getstate()
-    child = os.fork()
+    locks = [handler.lock for handler in list(vars(logging)["_at_fork_reinit_lock_weakset"]) if handler.lock]
+    held = [lock for lock in locks if getattr(lock, "_is_owned", bool)()]  # a handler may be rotating its file
+
+    try:
+        child = os.fork()
+    except Exception as error:  # libraries forbid it at times
+        raise Obstacle(f"it cannot fork: {error}") from error
+
     if not child:
         random.setstate(state)
+        for lock in held:
+            lock.acquire()
     return child
 
 
