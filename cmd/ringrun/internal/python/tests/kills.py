@@ -44,8 +44,9 @@ def main():
         duration = time.monotonic() - began
         print(f"with -recover: {duration:.1f}s")
 
+        kills = 0
         failures = 0
-        for _ in range(options.times):
+        while kills < options.times:
             run, pids, began = start("-recover -max-restarts 0")
             rank = chance.randrange(2)
             delay = chance.uniform(0, 0.95 * duration)
@@ -55,6 +56,11 @@ def main():
                     os.kill(pids[rank], signal.SIGKILL)
 
             status = run.wait()
+            if status == 0 and "was killed" not in run.output:  # the rank had ended already
+                duration = delay
+                continue
+
+            kills += 1
             wrong = differences(run.files(), want)
             pause = "".join(re.findall(r"caught up in (\S+)", run.output)) or "none"
             verdict = f"status {status}, other files: {wrong}\n{run.output[-3000:]}" if status or wrong else "the same files"

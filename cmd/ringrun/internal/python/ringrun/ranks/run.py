@@ -66,7 +66,7 @@ class Run:
             "rank": rank,
             "size": int(os.environ.get("WORLD_SIZE", 1)),
             "beside": int(os.environ.get("LOCAL_WORLD_SIZE", 1)),
-            "host": f"{socket.gethostname()} {os.environ.get('HOROVOD_HOSTNAME', '')}",
+            "host": f"{socket.gethostname()} {os.environ.get('HOROVOD_HOSTNAME', 'localhost')}",
             "process": os.getpid(),
         }
         self.place = self._meet(Kind.JOIN, json.dumps(hello).encode())

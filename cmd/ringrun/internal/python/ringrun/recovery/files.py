@@ -1,8 +1,8 @@
 """Sees each change that the script makes outside of its process, so that a spare repeats none by mistake.
 
 A spare is forked before a change to a file. If it takes over, the change may have been made or not. So it first undoes
-the change as far as needed to make it again: it removes a new link, or renames a file back. Files that were written
-before that change are never touched.
+the change as far as needed to make it again: it removes a new link, or brings back the source of a rename. Files that
+were written before that change are never touched.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import dataclasses
 import fcntl
 import functools
 import os
+import shutil
 import signal
 import stat
 import sys
@@ -254,4 +255,10 @@ def _remove(path: str, create: Callable[[str], None]) -> Undo | None:
 
 
 def _rename(old: str, new: str) -> Undo | None:
-    return _remove(old, lambda _: os.rename(new, old))
+    def bring_back(_: str) -> None:
+        if stat.S_ISREG(os.lstat(new).st_mode):
+            shutil.copy2(new, old)  # a script renames a checkpoint so that there always is a whole one
+        else:
+            os.rename(new, old)
+
+    return _remove(old, bring_back)

@@ -212,18 +212,20 @@ class Spares:
             f"{self._channel.steps} while the others wait"
         )
         try:
+            self._count_death(self._channel.resume(news))
             self._appends.begin_replay()
             for repair in repairs:
                 repair()
-            last = self._channel.resume(news)
         except (obstacles.Obstacle, OSError, Error) as obstacle:
             self._give_up(str(obstacle))
 
-        self._deaths = self._deaths + 1 if last == self._replayed else 1
-        self._replayed = last
-        if self._deaths > MOST_DEATHS:
-            self._give_up(f"it has died {self._deaths} times at the same place")
         threading.Thread(target=self._watch_progress, args=[IDLE_TIME + age], name=obstacles.OUR_THREAD, daemon=True).start()
+
+    def _count_death(self, last_request: int) -> None:
+        self._deaths = self._deaths + 1 if last_request == self._replayed else 1
+        self._replayed = last_request
+        if self._deaths > MOST_DEATHS:
+            raise obstacles.Obstacle(f"it has died {self._deaths} times at the same place")
 
     def _watch_progress(self, patience: float) -> None:
         """Ends a spare that hangs before it has caught up, as one does that waits for a thread of some library."""
