@@ -345,7 +345,7 @@ func (in *inspector) end(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	acknowledge(w, http.StatusOK)
-	if g := in.group.Load(); g != nil && ossignal.Ignored(signal) { // the peer leaves signals to its partner
+	if g := in.group.Load(); g != nil && g.cfg.partner.pid != 0 && ossignal.Ignored(signal) { // the peer leaves signals to its partner
 		g.Drain()
 	}
 	raise(signal)
