@@ -242,7 +242,7 @@ func TestBareHosts(t *testing.T) {
 	}
 }
 
-// pad makes a file longer by what cannot be compressed.
+// pad appends what cannot be compressed to a file, until it has at least this size.
 func pad(t *testing.T, file string, size int64) {
 	t.Helper()
 	f, err := os.OpenFile(file, os.O_WRONLY|os.O_APPEND, 0)
@@ -254,7 +254,7 @@ func pad(t *testing.T, file string, size int64) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := f.Write(noise(size - st.Size())); err != nil {
+	if _, err := f.Write(noise(max(size-st.Size(), 0))); err != nil {
 		t.Fatal(err)
 	}
 }
