@@ -208,10 +208,22 @@ func (p *peer) end(ctx context.Context, w *world, r *request) error {
 	_, err := w.all.agree(ctx, call{text: r.text})
 	if err == nil {
 		p.ring.End()
+		w.linger(ctx)
 	}
 	err = p.explain(ctx, w, err)
 	p.leave(err)
 	return err
+}
+
+// lingerTime bounds the wait of linger.
+const lingerTime = 10 * time.Second
+
+// linger waits until all ranks have seen the end. What a peer sends just before it leaves may be lost in a tunnel or a
+// relay, and that must not be its part of the last collective.
+func (w *world) linger(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, lingerTime)
+	defer cancel()
+	_ = w.all.comm.Barrier(ctx) // a rank that has left has passed it
 }
 
 // leave ends elastic.Run, and waits for that.
