@@ -158,6 +158,11 @@ func (k *Writer) save(c *Copy) (path string, err error) {
 	if path, err = k.Write(c, k.Dir); full(err) {
 		path, err = k.makeRoom(c, err)
 	}
+	if isGone(err) { // a faster host has taken the temporary file for that of a dead writer
+		if later := overtaken(k.Dir, c.header); later != "" {
+			return later, nil
+		}
+	}
 	if err == nil {
 		err = prune(k.Dir, c.header, k.Keep)
 	}
@@ -176,7 +181,7 @@ func (k *Writer) makeRoom(c *Copy, why error) (path string, err error) {
 	lineage := c.header.Lineage.ID()
 	own = slices.DeleteFunc(own, func(s stored) bool { return s.lineage != lineage || s.steps >= c.header.Steps })
 	for ; len(own) > 1; own = own[:len(own)-1] {
-		if err := os.Remove(own[len(own)-1].path); err != nil {
+		if err := remove(own[len(own)-1].path); err != nil {
 			return "", err
 		}
 		if path, err = k.Write(c, k.Dir); !full(err) {
@@ -249,16 +254,38 @@ func prune(dir string, h Header, keep int) error {
 			continue
 		}
 		if keep--; keep < 0 {
-			err = errors.Join(err, os.Remove(s.path))
+			err = errors.Join(err, remove(s.path))
 		}
 	}
 	left, _ := filepath.Glob(filepath.Join(dir, "."+own+"-*.ckpt.*.tmp"))
 	for _, path := range left {
 		if filepath.Base(path) < "."+h.name() {
-			err = errors.Join(err, os.Remove(path))
+			err = errors.Join(err, remove(path))
 		}
 	}
 	return err
+}
+
+// remove removes a file, unless the writer of another host that shares the folder was faster.
+func remove(path string) error {
+	if err := os.Remove(path); !isGone(err) {
+		return err
+	}
+	return nil
+}
+
+// isGone reports whether an error says that a file was removed. NFS reports that as a stale handle if it was open.
+func isGone(err error) bool { return errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ESTALE) }
+
+// overtaken returns the path of a later checkpoint of the same training in dir, or "".
+func overtaken(dir string, h Header) string {
+	all, _ := list(dir) // the caller has an error to report already
+	for _, s := range all {
+		if s.lineage == h.Lineage.ID() && s.steps > h.Steps {
+			return s.path
+		}
+	}
+	return ""
 }
 
 // A Copy is a checkpoint in memory.
