@@ -59,7 +59,7 @@ type Config struct {
 	Drain <-chan struct{} // closing it has the effect of Group.Drain; default: none
 	Grace time.Duration   // time limit for draining
 	// DrainFails makes Run return ErrDrained when this peer was drained. It is for schedulers that
-	// do not restart a process that has exited successfully.
+	// do not restart a process that has exited successfully. FromEnv sets it in a Slurm job without ringrun.
 	DrainFails bool
 
 	Logger    *zap.Logger // default: none
@@ -263,6 +263,9 @@ func FromEnv() (Config, error) {
 	c := Config{Membership: m, Size: m.Expect, hooks: hooks{launched: m.Expect > 1 || len(m.Join) > 0}}
 	if _, err := c.settings().TakeEnv(); err != nil {
 		return Config{}, fmt.Errorf("elastic: %w", err)
+	}
+	if os.Getenv("SLURM_JOB_ID") != "" && c.Report == nil && os.Getenv("RINGRUN_DRAIN_FAILS") == "" {
+		c.DrainFails = true // without a launcher, only the exit status shows Slurm that the run is unfinished
 	}
 	if c.Grace > 0 || c.Checkpoint.Dir != "" {
 		c.signals = drainOnSignal(duplicateTime, c.Grace/2)

@@ -257,8 +257,11 @@ func newMonitor(cfg *Config) *monitor {
 	if m.Logger == raw {
 		m.Logger = cfg.Logger
 	}
-	m.Notice = box.Noticed
 	w := stats.New(stats.Config{ID: m.ID, Launcher: cfg.Report, Steps: cfg.ReportSteps, Box: box, Logger: cfg.Logger})
+	m.Notice = func(n membership.Notice) {
+		box.Noticed(n)
+		w.Report(event.Event{Kind: event.Kind(n.What), Epoch: n.Epoch, Error: n.Text})
+	}
 	w.Annotate(raw)
 	if cfg.Trace {
 		w.Trace.Record()

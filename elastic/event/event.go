@@ -214,8 +214,8 @@ var kinds = map[Kind]Row{
 	Proven:    {Box: blackbox.Dead, Say: "{peer} is proven dead", Weight: 2},
 	Proposed:  {Box: blackbox.Proposed, Say: "{peer} proposes the next view"},
 	LeftOut:   {Box: blackbox.Excluded, Say: "learns that the others went on without it", Weight: 2},
-	Paused:    {Box: blackbox.Paused, Say: "waits{why}", Weight: 2},
-	Resumed:   {Box: blackbox.Resumed, Say: "need not wait any more", Weight: 2},
+	Paused:    {Line: true, Box: blackbox.Paused, Say: "waits{why}", Weight: 2},
+	Resumed:   {Line: true, Box: blackbox.Resumed, Say: "need not wait any more", Weight: 2},
 
 	View:       {Line: true, Box: blackbox.View, Say: "view {epoch}: {peers}", Weight: 2},
 	RingOpen:   {Box: blackbox.RingOpen, Say: "the ring of view {epoch} is open", Weight: 1},

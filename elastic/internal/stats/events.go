@@ -96,7 +96,12 @@ func (w *Stats) Emit(e event.Event) {
 	if row.Page {
 		w.eventCounts.record(&e)
 	}
-	if row.Line {
+	w.Report(e)
+}
+
+// Report sends an event to the launcher only, if it is of a kind that launchers get.
+func (w *Stats) Report(e event.Event) {
+	if e.Kind.Row().Line {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		_ = w.launcher.Encode(e) // the run continues without a launcher

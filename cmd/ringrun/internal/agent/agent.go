@@ -43,6 +43,7 @@ type agent struct {
 	doctor  doctor.Servant
 	paths   paths.Servant
 
+	batch     *batchJob
 	heartbeat heartbeat
 	detached  bool // the end of stdin no longer ends the agent
 
@@ -72,6 +73,8 @@ func Run() error {
 	defer g.Close()
 	a := &agent{guard: g, out: json.NewEncoder(os.Stdout), live: map[int]*worker{}}
 	a.doctor.Bind = hosts.BindAddress
+	stopWatching := a.watchBatchJob()
+	defer stopWatching()
 	defer a.paths.Close()
 	defer a.joinFile.remove()
 	defer a.removePending()
@@ -86,10 +89,14 @@ func Run() error {
 		case <-idle:
 			return nil
 		case <-beat.C:
-			if lease := a.heartbeat.lease; lease > 0 && a.heartbeat.beat() >= lease {
+			if lease := a.heartbeat.lease; lease > 0 && a.heartbeat.beat() >= lease && !a.batch.checkFirstNode() {
 				return fmt.Errorf("no word from the launcher for %v: its workers end here", lease)
 			}
 		case r, ok := <-requests:
+			if !ok && a.heartbeat.lease > 0 && a.batch.hasLostFirstNode() {
+				requests = nil
+				continue
+			}
 			if !ok {
 				if !a.detached {
 					return <-broken
@@ -206,6 +213,7 @@ func (a *agent) serve(r Request) {
 		return
 	}
 	a.grace, a.run = r.Start.Grace, r.Start.Run
+	a.batch.starts(*r.Start)
 	w, err := startWorker(a, *r.Start)
 	if err != nil {
 		a.send(Event{Kind: EvRefused, Worker: r.Start.Worker, Text: err.Error()})
@@ -215,8 +223,22 @@ func (a *agent) serve(r Request) {
 	a.workers.Go(func() { w.run(a) })
 }
 
-// send writes an event to the launcher. Errors are ignored: if the launcher is gone, stdin ends.
+// send passes an event on to the launcher.
 func (a *agent) send(e Event) {
+	if a.batch != nil {
+		a.batch.send(e)
+	} else {
+		a.write(e)
+	}
+}
+
+// note sends a message for the user.
+func (a *agent) note(format string, args ...any) {
+	a.send(Event{Kind: EvNote, Text: fmt.Sprintf(format, args...)})
+}
+
+// write writes an event to stdout. Errors are ignored: if the launcher is gone, stdin ends.
+func (a *agent) write(e Event) {
 	a.outMu.Lock()
 	defer a.outMu.Unlock()
 	if a.out == nil {

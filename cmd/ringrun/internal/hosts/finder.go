@@ -144,5 +144,12 @@ func Find(c *cli.Command, getenv func(string) string) ([]Host, error) {
 		}
 		return hosts, nil
 	}
-	return Slurm(getenv)
+
+	nodes, err := Slurm(getenv)
+	if !c.IsSet("n") && !asksForTasks(getenv) {
+		for i := range nodes {
+			nodes[i].Slots = 1
+		}
+	}
+	return nodes, err
 }

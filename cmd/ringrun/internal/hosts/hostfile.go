@@ -143,6 +143,17 @@ func Slurm(getenv func(string) string) ([]Host, error) {
 	return hosts, nil
 }
 
+// asksForTasks reports whether the job was submitted with a number of tasks. If not, sbatch and salloc fill
+// SLURM_TASKS_PER_NODE from SLURM_JOB_CPUS_PER_NODE, although srun then starts one task on each node.
+func asksForTasks(getenv func(string) string) bool {
+	for _, name := range []string{"NTASKS", "NPROCS", "NTASKS_PER_NODE", "NTASKS_PER_GPU", "NTASKS_PER_SOCKET"} {
+		if getenv("SLURM_"+name) != "" {
+			return true
+		}
+	}
+	return getenv("SLURM_JOB_CPUS_PER_NODE") == ""
+}
+
 var errNodes = errors.New("not a list of nodes")
 
 // MaxNodes limits the expansion of a node list; no real cluster has more.

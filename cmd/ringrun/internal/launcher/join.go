@@ -8,11 +8,13 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/slurm"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/membership"
 )
@@ -39,6 +41,13 @@ func (o *options) credential(ctx context.Context, recs runs.Records, note func(s
 			err = o.fetchOptions(ctx, cred)
 		}
 		return cred, err
+	}
+	if job := slurm.Current(); job != nil {
+		waiting, stop := context.WithCancel(ctx)
+		var watching sync.WaitGroup
+		defer watching.Wait()
+		defer stop()
+		watching.Go(func() { job.WatchStart(waiting) })
 	}
 	rec, err := o.step.Meet(ctx, note)
 	o.join = []string{rec.Addr}

@@ -10,6 +10,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/slurm"
 	"golang.org/x/sys/unix"
 )
 
@@ -107,7 +108,7 @@ const ExitStatus = "The exit status is 0 if at least -min-n workers have finishe
 	"have left in time after SIGTERM. A worker that ends with an error has failed, unless -restart allows a " +
 	"replacement and the error came before the end of the last step; one that is killed or drained has not. The " +
 	"status is 2 for a mistake on the command line, 128 plus the number of a signal that ended ringrun " +
-	"(130 for Ctrl-C), and otherwise 1."
+	"(130 for Ctrl-C), and otherwise 1. In a Slurm job a run that was stopped unfinished never has status 0."
 
 // verdict returns the result of the job, from which its exit status follows.
 func (j *job) verdict() error {
@@ -119,16 +120,18 @@ func (j *job) verdict() error {
 			allDrained = allDrained && w.part == drained && w.state == finished
 		}
 	}
-	if allDrained && slots > 0 && !j.over && !j.views.others() {
+	isUnfinished := j.isUnfinished()
+	if isUnfinished {
 		j.out.Note("the run has stopped unfinished")
 	}
 
+	// Slurm takes status 0 for a completed job, and starts the jobs that depend on it.
 	switch {
-	case j.detached, j.sig == syscall.SIGTERM && allDrained:
+	case j.detached, j.sig == syscall.SIGTERM && allDrained && !slurm.InJob():
 		return nil
 	case j.sig != 0:
 		return proc.Interrupted(j.sig)
-	case j.broken:
+	case j.broken, isUnfinished && slurm.InJob():
 		return console.ExitStatus(1)
 	case (j.untrained || j.othersDone) && n[failed] == 0:
 		return nil
@@ -142,6 +145,13 @@ func (j *job) verdict() error {
 		j.notices.end.some = fmt.Sprintf("%d of %s finished", n[finished], console.Count(slots, "worker"))
 	}
 	return nil
+}
+
+// isUnfinished reports whether workers were drained before the end of the run, and no other peer carries it on.
+func (j *job) isUnfinished() bool {
+	wasDrained := slices.ContainsFunc(j.workers, func(w *worker) bool { return w.part == drained })
+	othersGoOn := j.views.others() && !j.comeback.ended
+	return wasDrained && !j.over && !j.detached && !othersGoOn
 }
 
 // fate returns the state of a worker for the verdict. A worker that failed in a step which the others then finished
