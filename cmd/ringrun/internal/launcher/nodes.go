@@ -181,9 +181,11 @@ func (o *options) meetNodes(ctx context.Context, recs runs.Records, note func(st
 	case o.nodes > 1 && o.node >= 0:
 		o.seat = ranks.Seat{Node: o.node, Nodes: o.nodes, First: o.node * o.n, Size: o.nodes * o.n}
 	case len(o.join) > 0 && o.step == nil && (o.script != nil || len(o.there) > 0):
-		asking, cancel := context.WithTimeout(ctx, runs.AskTimeout)
-		defer cancel()
-		o.seat, err = ranks.AskSeat(asking, runs.ClientOf(cred), o.join[0], o.n)
+		tries := 1 // the workers report a run that has never answered
+		if len(o.there) > 0 || o.ticket != nil || o.endpoint != "" {
+			tries = 5
+		}
+		o.seat, err = ranks.AskSeat(ctx, runs.ClientOf(cred), o.join[0], o.n, tries)
 	}
 	return cred, err
 }

@@ -6,6 +6,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
+	"net"
 	"net/url"
 	"strconv"
 	"sync"
@@ -22,18 +24,32 @@ type Seat struct {
 	First, Size int // its first rank, and the number of all ranks
 }
 
-const seatQuery = "seat"
+const (
+	seatQuery  = "seat"
+	askerQuery = "asker" // a launcher that asks again gets the same seat
+)
 
 type seatAnswer struct {
 	Seat    Seat
 	Refusal string
 }
 
-// AskSeat asks the peer at addr for the ranks of so many workers.
-func AskSeat(ctx context.Context, c *runs.Client, addr string, workers int) (Seat, error) {
+// AskSeat asks the peer at addr for the ranks of so many workers. It makes up to tries attempts if the network fails.
+func AskSeat(ctx context.Context, c *runs.Client, addr string, workers, tries int) (Seat, error) {
+	path := fmt.Sprintf("/preview?%s=%d&%s=%s", seatQuery, workers, askerQuery, runs.RandomHex(8))
 	var body bytes.Buffer
+	var err error
+	for range tries {
+		body.Reset()
+		asking, cancel := context.WithTimeout(ctx, runs.AskTimeout)
+		err = c.Get(asking, addr, path, &body)
+		cancel()
+		if !errors.As(err, new(net.Error)) && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
+			break
+		}
+	}
+
 	var answer seatAnswer
-	err := c.Get(ctx, addr, fmt.Sprintf("/preview?%s=%d", seatQuery, workers), &body)
 	if err != nil || json.Unmarshal(body.Bytes(), &answer) != nil {
 		return Seat{}, nil // other programs do not know the question
 	}
@@ -48,6 +64,7 @@ func AskSeat(ctx context.Context, c *runs.Client, addr string, workers int) (Sea
 type seats struct {
 	mu        sync.Mutex
 	next      Seat
+	given     map[string]Seat // by asker
 	resizable bool
 }
 
@@ -55,6 +72,7 @@ func (s *seats) init(self member, isFounder bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
+	s.given = map[string]Seat{}
 	s.resizable = self.Newcomer
 	s.next = Seat{Node: 1, Nodes: self.Size / max(self.Beside, 1), First: self.Size, Size: self.Size}
 	if isFounder {
@@ -83,6 +101,11 @@ func (s *seats) answer(query url.Values) seatAnswer {
 		return seatAnswer{}
 	}
 
+	asker := query.Get(askerQuery)
+	if seat, isAgain := s.given[asker]; isAgain {
+		return seatAnswer{Seat: seat}
+	}
+
 	seat := s.next
 	workers, _ := strconv.Atoi(query.Get(seatQuery))
 	if free := seat.Size - seat.First; workers < 1 || workers > free {
@@ -93,5 +116,6 @@ func (s *seats) answer(query url.Values) seatAnswer {
 	s.next.Node++
 	s.next.First += workers
 	seat.Nodes = max(seat.Nodes, s.next.Node)
+	s.given[asker] = seat
 	return seatAnswer{Seat: seat}
 }
