@@ -17,6 +17,7 @@ import (
 
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/ring"
+	"github.com/ringrun/ringrun/ring/rtc"
 	"github.com/ringrun/ringrun/ring/shm"
 	"github.com/ringrun/ringrun/ring/tcp"
 	"go.uber.org/zap"
@@ -36,6 +37,7 @@ type linkRouter struct {
 	tcp          *tcp.Transport
 	rtc          ring.Transport // opens tunnels; nil until there is a node
 	prefersRTC   bool           // the transport is "rtc"
+	servers      []rtc.Server   // of STUN and TURN
 	node         network
 	book         *addressBook
 	routeHistory routeHistory

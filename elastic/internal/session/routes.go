@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -213,9 +214,13 @@ func remedyFor(from, to meta) string {
 }
 
 // relayWarning returns the warning that a link is relayed, with a remedy.
-func relayWarning(self string, r Route) string {
-	return fmt.Sprintf("what is between %s and %s goes through %s, which is slower: nobody can dial either of the two, and %s. To make it faster %s, or name a TURN server (-turn)",
-		self, r.Peer, cmp.Or(r.Via, "another peer"), strings.TrimPrefix(r.Why, noDialing), openPort)
+func relayWarning(self string, r Route, servers []rtc.Server) string {
+	turn := "name a TURN server (-turn)"
+	if slices.ContainsFunc(servers, func(s rtc.Server) bool { return s.Username != "" }) {
+		turn = "check the address and the password of -turn, and that the server's relay ports are open"
+	}
+	return fmt.Sprintf("what is between %s and %s goes through %s, which is slower: nobody can dial either of the two, and %s. To make it faster %s, or %s",
+		self, r.Peer, cmp.Or(r.Via, "another peer"), strings.TrimPrefix(r.Why, noDialing), openPort, turn)
 }
 
 // ParseServers parses the lists of STUN servers (host:port,…) and TURN servers (user:password@host:port,…).

@@ -77,7 +77,7 @@ func NewArena(transport string, l *zap.Logger) *shm.Arena {
 
 // listenAuto opens shared memory, if there is any, and TCP.
 func listenAuto(cfg Config, book *addressBook, m *meta, arena *shm.Arena) (ring.Transport, error) {
-	t := &linkRouter{self: cfg.Membership.ID, book: book, logger: cfg.Logger}
+	t := &linkRouter{self: cfg.Membership.ID, book: book, logger: cfg.Logger, servers: cfg.Servers}
 	var err error
 	if t.shm, err = listenSHM(cfg, book, m, arena); err != nil {
 		cfg.Logger.Debug("no shared memory", zap.Error(err))
@@ -95,7 +95,7 @@ func listenAuto(cfg Config, book *addressBook, m *meta, arena *shm.Arena) (ring.
 // listenRTC prepares for the links that go through tunnels; see linkRouter.forPeers. Those have the frames of
 // package tcp, whose own listener is not needed: it is on loopback, and its address is not published.
 func listenRTC(cfg Config, book *addressBook, m *meta, _ *shm.Arena) (_ ring.Transport, err error) {
-	t := &linkRouter{self: cfg.Membership.ID, book: book, logger: cfg.Logger, prefersRTC: true}
+	t := &linkRouter{self: cfg.Membership.ID, book: book, logger: cfg.Logger, servers: cfg.Servers, prefersRTC: true}
 	cfg.Membership.Bind = ""
 	if t.tcp, err = listenTCP(cfg, book, m, t); err != nil {
 		return nil, err

@@ -120,7 +120,7 @@ func (t *linkRouter) look() (better bool) {
 		})
 		if warns {
 			r, _ = t.routeHistory.find(r.Peer, false)
-			t.logger.Warn("links: " + relayWarning(t.self, r))
+			t.logger.Warn("links: " + relayWarning(t.self, r, t.servers))
 		}
 	}
 	return better
