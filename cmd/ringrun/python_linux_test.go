@@ -324,7 +324,7 @@ func TestPythonHidesSecrets(t *testing.T) {
 	s.start(exec.Command(s.python, "testdata/torch/secrets_hidden.py", "spawn")).ends(0, `trained`)
 }
 
-// The host runs the copy of the script, which imports a module beside it, and a stale ringrun.py does no harm.
+// Hosts that share the disk run the script itself, which imports a module beside it, and a stale ringrun.py does no harm.
 func TestPythonOnHosts(t *testing.T) {
 	s := newTorchStage(t)
 	s.withHosts()
@@ -334,14 +334,9 @@ func TestPythonOnHosts(t *testing.T) {
 	}
 	stale := strings.Replace(s.ringrun("module").ends(0), "def join(", "def renamed(", 1)
 	writeFile(t, filepath.Join(folder, "ringrun.py"), stale, 0o600)
-	writeFile(t, filepath.Join(folder, ".env"), "secret", 0o600)
-	neverDiverged(t, s.ringrun("-H", "a,b", "-shares", "even", s.python, filepath.Join(folder, "train.py"), "compare").ends(0, `copying folder.tar`, `as one process`), 2)
-	copies, _ := filepath.Glob(envOf(s.stage, "TEST_HOSTS") + "/b/.local/state/ringrun/scripts/project-*/*")
-	for i := range copies {
-		copies[i] = filepath.Base(copies[i])
-	}
-	if want := []string{"handlers.py", "mistakes.py", "nets.py", "ringrun.py", "secrets_hidden.py", "train.py"}; !slices.Equal(copies, want) {
-		t.Errorf("host b has %v, want %v", copies, want)
+	neverDiverged(t, s.ringrun("-H", "a,b", "-shares", "even", s.python, filepath.Join(folder, "train.py"), "compare").ends(0, `as one process`), 2)
+	if copies, _ := filepath.Glob(envOf(s.stage, "TEST_HOSTS") + "/b/.local/state/ringrun/scripts/*"); len(copies) > 0 {
+		t.Errorf("host b has the copies %v", copies)
 	}
 }
 

@@ -32,7 +32,6 @@ type agent struct {
 	guard *proc.Guard
 	run   string        // name of the run, from the first Start
 	dir   string        // where workers start, once known
-	copy  string        // of the folder of a script, once it is unpacked
 	grace time.Duration // how long workers have to exit after SIGTERM
 	left  bool          // leave has already waited for the grace period
 
@@ -50,6 +49,8 @@ type agent struct {
 	liveMu sync.Mutex
 	live   map[int]*worker // by process id
 
+	script   *hostScript // nil until a script has started
+	results  results
 	ooms     oomWatcher
 	joinFile joinFile
 	pending  map[int]string // by worker; see startAhead
@@ -78,6 +79,7 @@ func Run() error {
 	defer a.paths.Close()
 	defer a.joinFile.remove()
 	defer a.removePending()
+	defer a.leaveScript()
 	defer a.end(terminate)
 	a.send(Event{Kind: evReady, SSH: os.Getenv("SSH_CONNECTION"), Env: variables(), Capacity: doctor.Measure()})
 	requests, broken := readRequests(heartbeatReader{os.Stdin, a.heartbeat.heard}, a.alive())

@@ -22,6 +22,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/slurm"
 	"github.com/ringrun/ringrun/cmd/ringrun/paths"
 )
 
@@ -34,7 +35,7 @@ const (
 // srun for another host. The launcher and ringrun doctor get one from Dial.
 type Conn struct {
 	Host  hosts.Host
-	Prog  string      // the program's path on that host
+	Prog  string      // the program's path on that host; see Start.Script
 	guard *proc.Guard // kills ssh if the launcher dies
 	cmd   *exec.Cmd
 	in    *sendQueue
@@ -116,6 +117,9 @@ func (c *Conn) start(note func(string, ...any)) error {
 	c.notes.Go(func() {
 		console.EachLine(stderr, func(line []byte) {
 			text := strings.TrimSpace(string(line))
+			if slurm.IsNoise(text) {
+				return
+			}
 			c.stderrMu.Lock()
 			c.stderr = text
 			c.stderrMu.Unlock()

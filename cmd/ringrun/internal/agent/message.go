@@ -47,9 +47,12 @@ type Start struct {
 	Output string `json:"output,omitempty"`
 	Run    string `json:"run,omitempty"` // the name of the run
 
-	// Script replaces Path and Args if the program is Python's. If Packed is set, Path is the tar file of its folder.
+	// Script replaces Path and Args if the program is Python's. Path is then the tar file of its project, or "" if the
+	// host sees the project itself.
 	Script *remote.Script `json:"script,omitempty"`
-	Packed bool           `json:"packed,omitempty"`
+
+	// Remote is set unless the host is the launcher's.
+	Remote bool `json:"remote,omitempty"`
 
 	// Ahead starts a script before the addresses below are known. Request.Direct brings them.
 	Ahead bool `json:"ahead,omitempty"`
@@ -82,6 +85,7 @@ const (
 	EvExited  = "exited"  // Worker, Status or Signal
 	evAlive   = "alive"   // the reply to a heartbeat
 	EvNote    = "note"    // Text, for the user
+	EvWritten = "written" // Files: what the workers have written on that host
 	EvLeaving = "leaving" // the agent has got SIGTERM, and drains its workers
 	evDoctor  = "doctor"  // Doctor
 	evPaths   = "paths"   // Paths
@@ -105,6 +109,8 @@ type Event struct {
 	SSH      string          `json:"ssh,omitempty"` // the agent's SSH_CONNECTION: client, port, server, port
 
 	Env []string `json:"env,omitempty"` // names of the variables that workers inherit on that host
+
+	Files []Written `json:"files,omitempty"`
 
 	Doctor *doctor.Reply `json:"doctor,omitempty"`
 	Paths  *paths.Reply  `json:"paths,omitempty"`

@@ -7,27 +7,70 @@ import (
 	"strings"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/python"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 )
 
 // What the agent does for Python programs: it finds their interpreter and their folder on this host, lets them
 // import ringrun, and keeps their last traceback for ringrun autopsy.
 
+// A hostScript is how this host runs the script.
+type hostScript struct {
+	place  remote.Place
+	python string
+}
+
 // resolveScript sets the program, the arguments and the folder with which a script starts on this host.
-func (a *agent) resolveScript(s *Start) (err error) {
+func (a *agent) resolveScript(s *Start) error {
 	if s.Script == nil {
 		return nil
 	}
-	if s.Packed && a.copy == "" {
-		if a.copy, err = s.Script.Unpack(s.Path); err != nil {
-			return fmt.Errorf("copy of %s: %w", s.Script.Folder, err)
-		}
-		if a.dir = s.Script.StartIn(s.Dir, a.copy); a.dir != "" {
-			host, _ := os.Hostname()
-			a.send(Event{Kind: EvNote, Text: fmt.Sprintf("workers on %s start in a copy of %s: %s", host, s.Dir, a.dir)})
+	if a.script == nil {
+		if err := a.prepareScript(*s); err != nil {
+			return err
 		}
 	}
-	s.Path, s.Args, err = s.Script.Command(a.copy)
-	return err
+
+	s.Path, s.Args = s.Script.Command(a.script.python, a.script.place, a.startIn(s.Dir))
+	return nil
+}
+
+func (a *agent) prepareScript(s Start) (err error) {
+	script := &hostScript{python: s.Script.Found}
+	host, _ := os.Hostname()
+
+	if s.Path != "" {
+		runDirs := []string{value(s.Env, "RINGRUN_CHECKPOINT_DIR")}
+		if s.Output != runs.DefaultOutput {
+			runDirs = append(runDirs, s.Output)
+		}
+		script.place, err = s.Script.Settle(s.Path, s.Dir, runDirs)
+		if err != nil {
+			return fmt.Errorf("copy of %s: %w", s.Script.Root, err)
+		}
+		a.dir = script.place.Dir
+	}
+
+	if s.Remote || script.python == "" {
+		script.python, err = s.Script.Interpreter(a.startIn(s.Dir), slices.Concat(os.Environ(), s.Env))
+		if err != nil {
+			script.place.Leave()
+			return err
+		}
+	}
+
+	for _, text := range script.place.Notes {
+		a.note("workers on %s %s", host, text)
+	}
+	a.script = script
+	return nil
+}
+
+// leaveScript is called after the last worker.
+func (a *agent) leaveScript() {
+	if a.script != nil {
+		a.script.place.Leave()
+	}
 }
 
 // pythonEnv returns the variables with which a worker can import ringrun. All workers get them, since any program

@@ -82,6 +82,7 @@ func startWorker(a *agent, s Start) (*worker, error) {
 		w.cmd.Env = append(w.cmd.Env, "RINGRUN_OUTPUT="+name)
 	}
 
+	a.watchResults(s, w.cmd.Dir)
 	theirs, err := w.openPipes()
 	if err != nil {
 		return nil, err
@@ -209,6 +210,7 @@ func (w *worker) run(a *agent) {
 	}
 	e := w.exited(err)
 	e.End = w.exit.finish(e, w.cmd.ProcessState, asked)
+	a.reportResults()
 	a.send(e)
 }
 

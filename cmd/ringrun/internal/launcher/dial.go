@@ -43,7 +43,11 @@ func (x *dialer) connect(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		progs[i] = paths[1]
+		if len(paths) > 1 {
+			progs[i] = paths[1]
+		} else {
+			progs[i] = x.opts.script.File
+		}
 	}
 	x.conns, err = forAll(ctx, remotes, func(ctx context.Context, _ int, r *remote.Remote) (*agent.Conn, error) {
 		return agent.Dial(ctx, x.installer, r, x.opts.lease)

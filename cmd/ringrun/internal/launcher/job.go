@@ -138,6 +138,7 @@ func (j *job) run(signals <-chan syscall.Signal) error {
 		}
 	}
 	j.out.Merger.Flush()
+	j.notices.written.tell(j.out)
 	j.comeback.jobEnds(j)
 	return j.notices.conclude(j.verdict())
 }
@@ -208,6 +209,8 @@ func (j *job) handle(e connEvent) {
 		j.report(e.Worker, e.Line)
 	case agent.EvExited:
 		j.exited(e.Worker, e.Event)
+	case agent.EvWritten:
+		j.notices.written.add(e.conn.Host.Name, e.Files)
 	case agent.EvLeaving:
 		j.hostLeaves(e.conn)
 	case agent.EvLost:

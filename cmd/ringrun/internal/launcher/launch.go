@@ -62,6 +62,9 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 		return err
 	}
 	o.script = prog.Script
+	if o.script != nil {
+		o.script.Omit = o.ownFiles()
+	}
 	ctx, signals := proc.Signals(ctx)
 	recs := runs.OpenRecords()
 	back := newComeback(&o, recs)
@@ -99,7 +102,7 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 		o.worker.Audit = runs.RandomHex(4)
 	}
 	o.worker.Trace = o.trace.File != ""
-	x := &dialer{opts: &o, out: out, installer: &remote.Installer{Prog: prog, Cache: o.cache, Omit: o.ownFiles(), Guard: g, Out: out}}
+	x := &dialer{opts: &o, out: out, installer: &remote.Installer{Prog: prog, Cache: o.cache, Guard: g, Out: out}}
 	if err := x.connect(ctx); err != nil {
 		return pointToDoctor(err, o.hosts)
 	}

@@ -34,6 +34,7 @@ type notices struct {
 	shut    bool        // it was said that no peer can be dialed
 	page    string      // the address of the page of -ui
 	saved   uint64      // steps in the newest checkpoint
+	written writtenFiles
 	end     lastNotice
 }
 
@@ -268,6 +269,8 @@ func (n *notices) exited(i int, e agent.Event, how string) {
 		n.out.Note("worker %d was %s: %s", i, how, event.InUse(e.End.Memory, e.End.Limit))
 	case w.state == killed:
 		n.out.Of(i, "was "+how, "were "+how)
+	case w.state == deserted && w.why != "":
+		n.out.Note("worker %d has ended with status 0, but has not finished: %s", i, w.why)
 	case w.state == deserted && w.joined:
 		n.out.Note("worker %d has ended with status 0 in the middle of the run: %s", i, n.opts.unfinished())
 	case w.state == deserted:

@@ -73,7 +73,7 @@ func (j *job) describe(i int, addrs []string) agent.Start {
 	}
 	s := agent.Start{
 		Worker: i, Path: w.conn.Prog, Args: j.opts.args, Expand: j.opts.inFile, Dir: dir, Env: j.env(w),
-		Script: j.opts.script, Packed: j.opts.script != nil && !w.conn.Host.Local, Ahead: w.ahead,
+		Script: j.opts.script, Remote: !w.conn.Host.Local, Ahead: w.ahead,
 		Output: j.opts.output, Run: j.cred.Run(), Grace: j.opts.worker.Grace,
 		Beside: len(w.slot.host.slots), Place: w.slot.local,
 		Follows: w.newcomer, Port: w.slot.port, Yields: j.founded, // a founder keeps its port: others may know it already

@@ -28,7 +28,7 @@ import (
 )
 
 // Building the user's program, and ringrun itself, for the platform of each host. Installer.Build calls
-// buildProgram and buildRingrun, which run go build, cross-compiling if needed, into the user's cache folder.
+// programFor and ringrunFor, which run go build, cross-compiling if needed, into the user's cache folder.
 
 // A Program is what the workers run: an executable, Go source that is built for each platform, or a script.
 type Program struct {
@@ -101,9 +101,26 @@ func checkFile(path, name string) error {
 	return nil
 }
 
+// programFor returns the path of the program's executable for a host.
+func (in *Installer) programFor(ctx context.Context, r *Remote) (string, error) {
+	exe, err := in.buildProgram(ctx, r.platform, r.platform != ThisPlatform)
+	if err != nil {
+		return "", err
+	}
+
+	lack := r.lacks(exe)
+	switch {
+	case lack == "":
+		return exe, nil
+	case in.Prog.source:
+		return in.buildProgram(ctx, r.platform, true)
+	}
+	return "", fmt.Errorf("host %s cannot start %s, which %s: build it with CGO_ENABLED=0, or on that host", r.Host.Name, in.Prog.shown, lack)
+}
+
 // buildProgram returns the path of the program's executable for a platform. The result is cached, so that an
 // unchanged program is not linked again.
-func (in *Installer) buildProgram(ctx context.Context, platform string) (string, error) {
+func (in *Installer) buildProgram(ctx context.Context, platform string, static bool) (string, error) {
 	p := in.Prog
 	if !p.source {
 		return p.path, nil
@@ -116,11 +133,11 @@ func (in *Installer) buildProgram(ctx context.Context, platform string) (string,
 		pkg = filepath.Base(p.path)
 	}
 	target := ""
-	if platform != ThisPlatform {
+	if static {
 		target = " for " + platform
 	}
 	exe, err := in.goBuild(ctx, goBuild{
-		what: p.shown + target, dir: dir, args: []string{pkg}, key: p.path, platform: platform,
+		what: p.shown + target, dir: dir, args: []string{pkg}, key: p.path, platform: platform, static: static,
 		name: strings.TrimSuffix(filepath.Base(p.path), ".go"),
 	})
 	if errors.As(err, new(cacheError)) {
@@ -128,7 +145,7 @@ func (in *Installer) buildProgram(ctx context.Context, platform string) (string,
 	}
 	if err != nil && ctx.Err() == nil {
 		err = fmt.Errorf("%s does not build%s (%w): correct what the compiler says above", p.shown, target, err)
-		if platform != ThisPlatform {
+		if static {
 			err = fmt.Errorf("%w (other platforms are built without cgo; an executable that was built there can be given instead)", err)
 		}
 	}
@@ -168,6 +185,7 @@ type goBuild struct {
 	args     []string // flags and package
 	key      string   // with the platform, chooses the folder in the cache
 	platform string
+	static   bool   // without cgo, so that any host of that platform can start it
 	name     string // of the executable
 }
 
@@ -185,7 +203,7 @@ func (in *Installer) goBuild(ctx context.Context, b goBuild) (string, error) {
 		return "", cacheError{err}
 	}
 	key := b.key
-	if b.platform != ThisPlatform {
+	if b.static {
 		key += "\x00" + b.platform
 	}
 	sum := sha256.Sum256([]byte(key))
@@ -205,7 +223,7 @@ func (in *Installer) goBuild(ctx context.Context, b goBuild) (string, error) {
 	cmd := exec.CommandContext(ctx, "go", append([]string{"build", "-o", exe}, b.args...)...)
 	messages := in.Out.Raw()
 	cmd.Dir, cmd.Stdout, cmd.Stderr = b.dir, messages, messages
-	if b.platform != ThisPlatform {
+	if b.static {
 		cmd.Env = append(os.Environ(), crossEnv(b.platform)...)
 	}
 	if err := proc.RunGuarded(cmd, in.Guard); err != nil {
@@ -223,16 +241,36 @@ func crossEnv(platform string) []string {
 
 const ourModule = "github.com/ringrun/ringrun"
 
-// buildRingrun returns the path of ringrun for a platform: this executable, a ringrun-GOOS-GOARCH in the same
-// folder, or one that it builds from source.
-func (in *Installer) buildRingrun(ctx context.Context, on string) (string, error) {
+// ringrunFor returns the path of a ringrun that a host can start: this executable if possible.
+func (in *Installer) ringrunFor(ctx context.Context, r *Remote) (string, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return "", fmt.Errorf("find ringrun itself: %w", err)
 	}
-	if on == ThisPlatform {
-		return self, nil
+
+	why := "is " + r.platform
+	if r.platform == ThisPlatform {
+		lack := r.lacks(self)
+		if lack == "" {
+			return self, nil
+		}
+		why = "cannot start this ringrun, which " + lack
+		in.Out.Note("host %s %s; it needs one that was built with CGO_ENABLED=0", r.Host.Name, why)
 	}
+
+	exe, err := in.buildRingrun(ctx, self, r.platform)
+	if err != nil {
+		return "", fmt.Errorf("host %s %s: %w", r.Host.Name, why, err)
+	}
+	if lack := r.lacks(exe); lack != "" {
+		return "", fmt.Errorf("host %s cannot start %s, which %s: build it with CGO_ENABLED=0", r.Host.Name, exe, lack)
+	}
+	return exe, nil
+}
+
+// buildRingrun returns the path of another ringrun for a platform: a ringrun-GOOS-GOARCH in the folder of self, or
+// one that it builds from source.
+func (in *Installer) buildRingrun(ctx context.Context, self, on string) (string, error) {
 	beside := filepath.Join(filepath.Dir(self), "ringrun-"+strings.ReplaceAll(on, "/", "-"))
 	if _, err := os.Stat(beside); err == nil {
 		return beside, sameVersion(beside, on)
@@ -246,7 +284,7 @@ func (in *Installer) buildRingrun(ctx context.Context, on string) (string, error
 	}
 	exe, err := in.goBuild(ctx, goBuild{
 		what: "ringrun for " + on, dir: dir, args: []string{"-trimpath", "-ldflags=-s -w", "./cmd/ringrun"},
-		key: ourModule + "/cmd/ringrun", platform: on, name: "ringrun",
+		key: ourModule + "/cmd/ringrun", platform: on, static: true, name: "ringrun",
 	})
 	if err != nil && ctx.Err() == nil {
 		return "", fmt.Errorf("ringrun does not build from %s: %w; put ringrun of that platform and the same version here instead: %s", dir, err, beside)

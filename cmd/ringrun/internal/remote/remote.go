@@ -26,14 +26,13 @@ import (
 // An Installer brings ringrun and the program to the hosts of a run. The launcher and ringrun doctor
 // call Reach for each host, and agent.Dial calls Install.
 type Installer struct {
-	Prog  Program  // zero: only ringrun is installed
-	Cache string   // folder for copies on other hosts; "": the user's cache folder there
-	Omit  []string // absolute paths that do not come along with a script
+	Prog  Program // zero: only ringrun is installed
+	Cache string  // folder for copies on other hosts; "": the user's cache folder there
 	Guard *proc.Guard
 	Out   *console.Printer
 
 	mu     sync.Mutex          // guards the fields below; held while building, so that each is built once
-	built  map[string][]string // by platform: the paths of ringrun and of the program
+	built  map[string][]string // by kind of host: the paths of ringrun and of the program
 	hashed map[string]File     // by path
 }
 
@@ -43,7 +42,11 @@ type Remote struct {
 	Host     hosts.Host
 	Dir      string // absolute
 	platform string // GOOS/GOARCH, such as linux/arm64
+	libc     libc
 	guard    *proc.Guard
+
+	// SeesProject is set if the host has the very folder of the script, as on a shared disk.
+	SeesProject bool
 }
 
 const reachWait = 9 * time.Second // for a host to answer at all
@@ -65,7 +68,7 @@ func ParseCache(dir string) (string, error) {
 // Reach contacts a host, creates its cache folder, and detects its platform. If a Slurm node is slow to
 // answer, it prints a note and keeps waiting.
 func (in *Installer) Reach(ctx context.Context, h hosts.Host) (*Remote, error) {
-	r := &Remote{Host: h, platform: ThisPlatform, guard: in.Guard}
+	r := &Remote{Host: h, platform: ThisPlatform, guard: in.Guard, SeesProject: h.Local}
 	if h.Local {
 		return r, nil
 	}
@@ -90,7 +93,9 @@ func (in *Installer) Reach(ctx context.Context, h hosts.Host) (*Remote, error) {
 		folder += `
 case $d in (/*) ;; (*) echo "-cache $d: that home folder is not known here" >&2; exit 1 ;; esac`
 	}
-	said, err := r.script(ctx, `
+	askProject, removeProbe := in.Prog.Script.probe(h)
+	defer removeProbe()
+	said, err := r.script(ctx, askProject+askLibc()+`
 umask 077
 d=`+folder+`
 mkdir -p "$d" && cd "$d" || exit 1
@@ -103,6 +108,8 @@ echo "`+Marker+`dir $(pwd)"`)
 		return nil, fmt.Errorf("host %s: its shell does not answer as a POSIX shell does: %s sh -c true must work; does a login script end it, or start another?", h.Name, h.LoginCommand())
 	}
 	r.platform = platform(said["os"])
+	r.libc = parseLibc(said)
+	r.SeesProject = said["project"] == "shared"
 	return r, nil
 }
 
@@ -111,10 +118,8 @@ echo "`+Marker+`dir $(pwd)"`)
 func (in *Installer) Build(ctx context.Context, r *Remote) ([]string, error) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	key, packs := r.platform, in.Prog.Script != nil && !r.Host.Local
-	if packs {
-		key += " with the folder"
-	}
+	packs := in.Prog.Script != nil && !r.SeesProject
+	key := fmt.Sprint(r.platform, r.libc, packs)
 	if paths, ok := in.built[key]; ok {
 		return paths, nil
 	}
@@ -125,8 +130,8 @@ func (in *Installer) Build(ctx context.Context, r *Remote) ([]string, error) {
 			return nil, err
 		}
 		paths = []string{archive}
-	} else if in.Prog.path != "" {
-		exe, err := in.buildProgram(ctx, r.platform)
+	} else if in.Prog.path != "" && in.Prog.Script == nil {
+		exe, err := in.programFor(ctx, r)
 		if err != nil {
 			return nil, err
 		}
@@ -138,9 +143,9 @@ func (in *Installer) Build(ctx context.Context, r *Remote) ([]string, error) {
 		}
 		paths = []string{exe}
 	}
-	self, err := in.buildRingrun(ctx, r.platform)
+	self, err := in.ringrunFor(ctx, r)
 	if err != nil {
-		return nil, fmt.Errorf("host %s is %s: %w", r.Host.Name, r.platform, err)
+		return nil, err
 	}
 	if in.built == nil {
 		in.built, in.hashed = map[string][]string{}, map[string]File{}
@@ -159,6 +164,9 @@ func (in *Installer) Install(ctx context.Context, r *Remote) ([]string, error) {
 	files, err := in.hash(paths)
 	if err != nil {
 		return nil, err
+	}
+	if in.Prog.source {
+		files[1].isRebuilt = true
 	}
 	return r.supply(ctx, in.Out, files)
 }

@@ -55,56 +55,14 @@ func TestWhatComesAlong(t *testing.T) {
 	if err := os.Truncate(filepath.Join(s.Folder, "data/big"), entryBytes+1); err != nil {
 		t.Fatal(err)
 	}
-	files, left, err := s.files([]string{filepath.Join(s.Folder, "saved")})
-	if err != nil || !slices.Equal(files, []string{"notes.txt", "pkg/net.py", "train.py"}) || !slices.Equal(left, []string{"data"}) {
+	s.Omit = []string{filepath.Join(s.Folder, "saved")}
+	files, left, err := s.files()
+	if err != nil || !slices.Equal(files, []string{"notes.txt", "pkg", "pkg/net.py", "train.py"}) || !slices.Equal(left, []string{"data"}) {
 		t.Errorf("%v come along, %v are too large, error %v", files, left, err)
 	}
-	t.Setenv("HOME", s.Folder)
-	if files, _, err := s.files(nil); err != nil || !slices.Equal(files, []string{"train.py"}) {
+	s.Home = s.Folder
+	if files, _, err := s.files(); err != nil || !slices.Equal(files, []string{"train.py"}) {
 		t.Errorf("of a home folder %v come along, error %v", files, err)
-	}
-}
-
-// A host that lacks the folder runs the script in its copy, which keeps what an earlier run has written.
-func TestCopyOfFolder(t *testing.T) {
-	t.Setenv("XDG_CACHE_HOME", t.TempDir())
-	t.Setenv("XDG_STATE_HOME", t.TempDir())
-	s := project(t, "train.py", "pkg/net.py")
-	archive, err := (&Installer{Prog: Program{Script: s}}).pack(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	copied, err := s.Unpack(archive)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if dir := s.StartIn(s.Folder, copied); dir != "" {
-		t.Errorf("a host that has the script starts in %s", dir)
-	}
-	if err := os.RemoveAll(s.Folder); err != nil {
-		t.Fatal(err)
-	}
-	if dir := s.StartIn(s.Folder, copied); dir != copied {
-		t.Errorf("a host without the script starts in %q, want %s", dir, copied)
-	}
-	if err := os.WriteFile(filepath.Join(copied, "m.pt"), []byte("text"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if again, err := s.Unpack(archive); err != nil || again != copied {
-		t.Fatalf("the second copy is %s, error %v", again, err)
-	}
-	for _, name := range []string{"pkg/net.py", "m.pt"} {
-		if text, err := os.ReadFile(filepath.Join(copied, name)); string(text) != "text" {
-			t.Errorf("%s has %q, error %v", name, text, err)
-		}
-	}
-	s.Python = "sh"
-	if _, args, err := s.Command(copied); err != nil || !slices.Equal(args, []string{filepath.Join(copied, "train.py"), "--lr", "1"}) {
-		t.Errorf("the arguments are %q, error %v", args, err)
-	}
-	s.Python = "/nowhere/python3"
-	if _, _, err := s.Command(copied); err == nil || !strings.Contains(err.Error(), "each host needs its own Python") {
-		t.Errorf("without the interpreter: error %v", err)
 	}
 }
 

@@ -20,6 +20,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 	"github.com/ringrun/ringrun/cmd/ringrun/doctor"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 )
 
@@ -32,6 +33,9 @@ type File struct {
 	Path string
 	hash string
 	size int64
+
+	// isRebuilt is set if ringrun has built the file, so that a later run may replace it.
+	isRebuilt bool
 }
 
 // NewFile reads and hashes a file.
@@ -71,41 +75,60 @@ size() { wc -c < "$1" | tr -d " "; }
 // supply copies the files that the host lacks, and returns the paths of all there. The first file
 // is ringrun.
 func (r *Remote) supply(ctx context.Context, out *console.Printer, files []File) (at []string, err error) {
-	has, err := r.hasFiles(ctx, files)
+	at, err = r.findFiles(ctx, files)
 	if err != nil {
 		return nil, fmt.Errorf("host %s: %w", r.Host.Name, withRemedy(r.Host.Name, err))
 	}
 	unpack := "" // the host has nothing but a shell
 	for i, p := range files {
-		if !has[i] {
+		if at[i] == "" {
 			if err := r.Put(ctx, p, unpack, out); err != nil {
 				return nil, fmt.Errorf("host %s: copy %s: %w", r.Host.Name, p.name(), withRemedy(r.Host.Name, err))
 			}
+			at[i] = p.In(r.Dir)
 		}
-		at = append(at, p.In(r.Dir))
 		unpack = at[0] // now it has ringrun
 	}
 	return at, nil
 }
 
-// hasFiles reports which files the host already has, intact.
-func (r *Remote) hasFiles(ctx context.Context, files []File) ([]bool, error) {
+// findFiles returns for each file a path at which the host has it intact, or "".
+func (r *Remote) findFiles(ctx context.Context, files []File) ([]string, error) {
 	wait := r.Host.Patience(checkWait)
 	ctx, cancel := context.WithTimeoutCause(ctx, wait, fmt.Errorf("no answer within %v", wait))
 	defer cancel()
-	script := sumFunc
-	for i, p := range files { // touching .used keeps a file from being pruned
-		to := proc.Quote(p.In(r.Dir))
-		script += fmt.Sprintf(`[ -x %s ] && touch %s/.used && echo "%shas%d $(size %s) $(sum %s)"
-`, to, proc.Quote(path.Dir(p.In(r.Dir))), Marker, i, to, to)
-	}
-	said, err := r.script(ctx, script+"exit 0")
-	has := make([]bool, len(files))
+
+	script := sumFunc + "umask 077\n"
 	for i, p := range files {
-		f := strings.Fields(said["has"+strconv.Itoa(i)])
-		has[i] = len(f) > 0 && f[0] == fmt.Sprint(p.size) && (len(f) == 1 || f[1] == p.hash)
+		script += fmt.Sprintf("at=; %s\necho \"%sat%d $at\"\n", r.findScript(p), Marker, i)
 	}
-	return has, err
+	said, err := r.script(ctx, script)
+
+	at := make([]string, len(files))
+	for i, p := range files {
+		at[i] = map[string]string{"original": p.Path, "cache": p.In(r.Dir)}[said["at"+strconv.Itoa(i)]]
+	}
+	return at, err
+}
+
+// findScript returns shell commands that set $at to "original" or "cache" if the host has a file there.
+func (r *Remote) findScript(p File) string {
+	original, cached := proc.Quote(p.Path), proc.Quote(p.In(r.Dir))
+	folder := proc.Quote(path.Dir(p.In(r.Dir)))
+
+	// Touching .used keeps a file from being pruned.
+	inCache := fmt.Sprintf(`[ -x %[1]s ] && touch %[2]s/.used && [ "$(size %[1]s)" = %[3]d ] && case $(sum %[1]s) in (""|%[4]s) at=cache ;; esac`,
+		cached, folder, p.size, p.hash)
+	if r.Host.Via != hosts.ViaSlurm {
+		return inCache
+	}
+
+	// The nodes of a cluster usually share a disk. A hard link keeps a file there that the next job may replace.
+	isShared := fmt.Sprintf(`[ -x %[1]s ] && [ "$(sum %[1]s)" = %s ]`, original, p.hash)
+	if p.isRebuilt {
+		return fmt.Sprintf("%s && mkdir -p %s && ln %s %s 2>/dev/null\n%s", isShared, folder, original, cached, inCache)
+	}
+	return fmt.Sprintf("if %s; then at=original; else %s; fi", isShared, inCache)
 }
 
 var (

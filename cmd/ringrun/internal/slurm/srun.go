@@ -14,11 +14,14 @@ import (
 func Srun(ctx context.Context, node, script string, environ []string) *exec.Cmd {
 	env, taken := withoutTaskOptions(environ)
 	cmd := exec.CommandContext(ctx, "srun", "--overlap", "--nodes=1", "--ntasks=1", "--nodelist="+node,
-		"--mem=0", "--cpu-bind=quiet,none", "--no-kill", "--kill-on-bad-exit=0", "--wait=0", "--mpi=none", "--export=ALL",
+		"--mem=0", "--cpu-bind=none", "--no-kill", "--kill-on-bad-exit=0", "--wait=0", "--mpi=none", "--export=ALL",
 		"--quiet", "--unbuffered", "sh", "-c", taken+script)
 	cmd.Env = env
 	return cmd
 }
+
+// IsNoise reports whether a line from Srun's stderr only says that --cpu-bind=none was needless on this cluster.
+func IsNoise(line string) bool { return strings.HasSuffix(line, "lacks support for cpu binding") }
 
 // taskOptions are variables that sbatch and salloc set and that srun reads as options. They describe one
 // task, or all nodes together, or change srun's output: none of that fits the step of an agent.

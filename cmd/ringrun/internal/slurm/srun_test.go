@@ -17,7 +17,7 @@ func TestSrun(t *testing.T) {
 	t.Setenv("SLURM_GPUS", "8")
 	t.Setenv("SRUN_CPUS_PER_TASK", "8")
 	cmd := Srun(t.Context(), "n1", `echo "$SLURM_CPUS_PER_TASK of $SLURM_JOB_ID"`, os.Environ())
-	for _, want := range []string{"--nodelist=n1", "--overlap", "--mem=0", "--cpu-bind=quiet,none", "--no-kill", "--kill-on-bad-exit=0", "--wait=0"} {
+	for _, want := range []string{"--nodelist=n1", "--overlap", "--mem=0", "--cpu-bind=none", "--no-kill", "--kill-on-bad-exit=0", "--wait=0"} {
 		if !slices.Contains(cmd.Args, want) {
 			t.Errorf("no %s in %q", want, cmd.Args)
 		}

@@ -105,6 +105,24 @@ def test_elastic_ranks_go_on_and_take_a_newcomer(tmp_path, victim):
     assert "begins at 8" in run.output and run.output.count("each sample once: True") == 2, run.output
 
 
+def test_elastic_run_fails_if_only_a_newcomer_is_left(tmp_path):
+    body = """
+        @hvd.elastic.run
+        def train(state):
+            if os.environ["RANK"] == "1":
+                os.kill(os.getpid(), 9)
+            hvd.allreduce(torch.ones(1))
+            print("rank", hvd.rank(), "is process", os.getpid())
+            time.sleep(600)
+
+        train(hvd.elastic.ObjectState())
+    """
+    run = ringrun(tmp_path, "-np 2 --min-np 1 -restart 1", write_script(tmp_path, body, START))
+    run.until("p2 is joining|p2 joined")
+    os.kill(run.pid_of(0), 9)
+    run.ends(1).until("no rank that has trained is left")
+
+
 def test_negotiation_decides_alike_in_any_order(monkeypatch):
     monkeypatch.setattr(negotiation, "MESSAGE_BYTES", 100)
     for seed in range(200):

@@ -1,0 +1,110 @@
+package agent
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/ringrun/ringrun/membership/input"
+)
+
+// Whichever peer has rank 0 at the end saves the model, on its own host. So the agent of another host looks for new files
+// after its last worker: in the workers' folder, and at the paths that their command line names.
+
+// A Written is a file that has changed while the workers ran.
+type Written struct {
+	Path     string    `json:"path"`
+	Modified time.Time `json:"modified"`
+}
+
+// results says where to look for them. It is set before the first worker starts.
+type results struct {
+	roots []string
+	since time.Time
+}
+
+const (
+	searchTime  = 500 * time.Millisecond // within the time that the launcher gives a killed worker
+	mostWritten = 1000
+)
+
+// watchResults notes where a worker that is about to start in dir may write.
+func (a *agent) watchResults(s Start, dir string) {
+	if !s.Remote || a.results.roots != nil {
+		return
+	}
+
+	roots := []string{dir}
+	if a.script != nil {
+		roots = append(roots, a.script.place.Results...)
+	}
+	for _, arg := range slices.Concat(s.Args, []string{value(s.Env, "RINGRUN_CHECKPOINT_DIR")}) {
+		path, err := input.Path(arg[strings.IndexByte(arg, '=')+1:])
+		if strings.HasPrefix(path, "../") {
+			path = filepath.Join(dir, path)
+		}
+		if err == nil && filepath.IsAbs(path) {
+			roots = append(roots, filepath.Clean(path))
+		}
+	}
+	a.results = results{roots: roots, since: time.Now()}
+}
+
+// reportResults sends EvWritten if no worker is left.
+func (a *agent) reportResults() {
+	a.liveMu.Lock()
+	isIdle := len(a.live) == 0
+	a.liveMu.Unlock()
+	if !isIdle {
+		return
+	}
+
+	if files := a.results.search(time.Now().Add(searchTime)); len(files) > 0 {
+		a.send(Event{Kind: EvWritten, Files: files})
+	}
+}
+
+// search returns the new files, the nearest first, as far as it gets by the deadline. It skips hidden ones.
+func (r results) search(deadline time.Time) (files []Written) {
+	seen := map[string]bool{}
+	queue := slices.Clone(r.roots)
+	for i := 0; i < len(queue) && len(files) < mostWritten && time.Now().Before(deadline); i++ {
+		path := queue[i]
+		stat := os.Lstat
+		if i < len(r.roots) {
+			stat = os.Stat
+		}
+		info, err := stat(path)
+		if err != nil || seen[path] {
+			continue
+		}
+		seen[path] = true
+
+		if info.Mode().IsRegular() && info.ModTime().After(r.since) {
+			files = append(files, Written{path, info.ModTime()})
+		}
+		if info.IsDir() {
+			queue = append(queue, someEntries(path)...)
+		}
+	}
+	return files
+}
+
+// someEntries returns the paths of the first entries of a folder. A data set may have millions.
+func someEntries(dir string) (paths []string) {
+	f, err := os.Open(dir)
+	if err != nil {
+		return nil
+	}
+	defer f.Close()
+
+	names, _ := f.Readdirnames(2 * mostWritten) // those before an error will do
+	for _, name := range names {
+		if !strings.HasPrefix(name, ".") && name != "__pycache__" {
+			paths = append(paths, filepath.Join(dir, name))
+		}
+	}
+	return paths
+}

@@ -1,0 +1,64 @@
+package launcher
+
+import (
+	"cmp"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+)
+
+// writtenFiles collects the results that lie on other hosts only, to tell the user of them at the end.
+type writtenFiles struct {
+	folders []string            // as host:path, in the order of their arrival
+	names   map[string][]string // by folder
+}
+
+// add records the files that workers have written on a host, unless this host sees them too.
+func (w *writtenFiles) add(host string, files []agent.Written) {
+	if w.names == nil {
+		w.names = map[string][]string{}
+	}
+
+	for _, file := range files {
+		// A file that is newer here is probably still being written on a shared disk, as the output of a Slurm job is.
+		if info, err := os.Stat(file.Path); err == nil && !info.ModTime().Before(file.Modified) {
+			continue
+		}
+
+		folder, name := host+":"+filepath.Dir(file.Path), filepath.Base(file.Path)
+		if w.names[folder] == nil {
+			w.folders = append(w.folders, folder)
+		}
+		if !slices.Contains(w.names[folder], name) {
+			w.names[folder] = append(w.names[folder], name)
+		}
+	}
+}
+
+// mostFolders is how many folders tell names.
+const mostFolders = 10
+
+// tell prints a line for each folder. Rare names come first: only one host has saved the model.
+func (w *writtenFiles) tell(out *console.Printer) {
+	hostsWith := map[string]int{}
+	for _, names := range w.names {
+		for _, name := range names {
+			hostsWith[name]++
+		}
+	}
+	byRarity := func(a, b string) int { return cmp.Or(cmp.Compare(hostsWith[a], hostsWith[b]), cmp.Compare(a, b)) }
+	for _, names := range w.names {
+		slices.SortFunc(names, byRarity)
+	}
+	slices.SortStableFunc(w.folders, func(a, b string) int { return cmp.Compare(hostsWith[w.names[a][0]], hostsWith[w.names[b][0]]) })
+
+	for _, folder := range w.folders[:min(len(w.folders), mostFolders)] {
+		out.Note("written on another host, in %s: %s", folder, console.Few(w.names[folder]))
+	}
+	if more := len(w.folders) - mostFolders; more > 0 {
+		out.Note("files were written in %s of other hosts", console.Count(more, "more folder"))
+	}
+}

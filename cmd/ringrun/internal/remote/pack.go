@@ -1,0 +1,234 @@
+package remote
+
+import (
+	"archive/tar"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
+	"golang.org/x/sys/unix"
+)
+
+// Limits of what comes along with a script.
+const (
+	entryBytes  = 100e6 // of a file or subfolder; a larger one stays behind
+	entryFiles  = 10000
+	folderBytes = 1e9
+)
+
+// pack writes the tar file of a script's project, and returns its path. Equal projects give equal bytes.
+func (in *Installer) pack(ctx context.Context) (string, error) {
+	s := in.Prog.Script
+	names, left, err := s.files()
+	if err != nil {
+		return "", err
+	}
+	if len(left) > 0 {
+		in.Out.Note("other hosts get a copy of %s, but not of %s (more than %s or %d files): they need their own, by an absolute path",
+			s.Root, strings.Join(left, ", "), console.Megabytes(entryBytes), entryFiles)
+	}
+
+	cache, err := xdg.Cache()
+	if err != nil {
+		return "", cacheError{err}
+	}
+	dir := filepath.Join(cache, "ringrun", "build", s.name())
+	unlock, err := lockFolder(ctx, dir)
+	if err != nil {
+		return "", cacheError{err}
+	}
+	defer unlock()
+
+	file := filepath.Join(dir, "folder.tar")
+	return file, replaceFile(file, 0o600, func(w io.Writer) error {
+		archive := tar.NewWriter(w)
+		for _, name := range names {
+			if err := addEntry(archive, s.Root, name); err != nil {
+				return fmt.Errorf("copy %s for other hosts: %w", s.Root, err)
+			}
+		}
+		return archive.Close()
+	})
+}
+
+// name tells the project from others of this user.
+func (s *Script) name() string {
+	return fmt.Sprintf("%s-%.4x", strings.Trim(filepath.Base(s.Root), "./"), sha256.Sum256([]byte(s.Root)))
+}
+
+// files lists the files and folders that come along, and the entries that are too large, relative to Root. The limits
+// apply to each entry of the folders from Folder up to Root.
+func (s *Script) files() (names, left []string, err error) {
+	if s.Root == "" {
+		return nil, nil, nil
+	}
+
+	total := int64(0)
+	for dir := s.Folder; ; dir = filepath.Dir(dir) {
+		entries, err := os.ReadDir(dir)
+		if err != nil {
+			return nil, nil, err
+		}
+		for _, e := range entries {
+			path := filepath.Join(dir, e.Name())
+			if isWithin(s.Folder, path) {
+				names = append(names, s.relative(path))
+				continue
+			}
+
+			w := s.walk(path)
+			if w.tooLarge() || (dir != s.Folder && total+w.bytes > folderBytes) {
+				left = append(left, s.relative(path))
+				continue
+			}
+			names = append(names, w.names...)
+			total += w.bytes
+		}
+		if dir == s.Root {
+			break
+		}
+	}
+
+	if total > folderBytes {
+		return nil, nil, fmt.Errorf("other hosts get a copy of the script's folder, and %s has %s, at most %s: move the script, or the data",
+			s.Folder, console.Megabytes(total), console.Megabytes(folderBytes))
+	}
+	slices.Sort(names)
+	return names, left, nil
+}
+
+// relative returns the name in the project of a path below Root.
+func (s *Script) relative(path string) string {
+	name, _ := filepath.Rel(s.Root, path) // both are absolute
+	return name
+}
+
+const pythonCache = "__pycache__"
+
+// isForeign reports whether a path below Root is not a part of the project. Hidden files may hold secrets.
+func (s *Script) isForeign(path string) bool {
+	base := filepath.Base(path)
+	switch {
+	case path == s.File:
+		return false
+	case strings.HasPrefix(base, "."), base == pythonCache, slices.Contains(s.Omit, path):
+		return true
+	}
+	return (filepath.Dir(path) == s.Home && !strings.HasSuffix(base, ".py")) || isEnvironment(path)
+}
+
+// isEnvironment reports whether a folder is a virtual or conda environment.
+func isEnvironment(dir string) bool {
+	return exists(filepath.Join(dir, "pyvenv.cfg")) || exists(filepath.Join(dir, "conda-meta"))
+}
+
+// A walk collects what lies below one entry of a project, until that is too much. It follows links.
+type walk struct {
+	script *Script
+	names  []string
+	files  int
+	bytes  int64
+}
+
+func (s *Script) walk(path string) *walk {
+	w := &walk{script: s}
+	w.add(path)
+	return w
+}
+
+func (w *walk) tooLarge() bool {
+	folders := len(w.names) - w.files
+	return w.bytes > entryBytes || w.files > entryFiles || folders > entryFiles
+}
+
+func (w *walk) add(path string) {
+	if w.tooLarge() || w.script.isForeign(path) {
+		return
+	}
+
+	info, err := os.Stat(path)
+	switch {
+	case err != nil, unix.Access(path, unix.R_OK) != nil: // the script cannot read it either
+	case info.Mode().IsRegular():
+		w.names = append(w.names, w.script.relative(path))
+		w.files++
+		w.bytes += info.Size()
+	case info.IsDir():
+		w.names = append(w.names, w.script.relative(path))
+		entries, _ := os.ReadDir(path)
+		for _, e := range entries {
+			w.add(filepath.Join(path, e.Name()))
+		}
+	}
+}
+
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
+}
+
+func addEntry(archive *tar.Writer, root, name string) error {
+	f, err := os.Open(filepath.Join(root, name))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	st, err := f.Stat()
+	if err != nil {
+		return err
+	}
+
+	if st.IsDir() {
+		return archive.WriteHeader(&tar.Header{Name: name, Typeflag: tar.TypeDir, Mode: 0o700})
+	}
+	if err := archive.WriteHeader(&tar.Header{Name: name, Size: st.Size(), Mode: int64(st.Mode()&0o100 | 0o600)}); err != nil {
+		return err
+	}
+	_, err = io.CopyN(archive, f, st.Size())
+	return err
+}
+
+// replaceFile writes a file under another name first, since another run may be reading it.
+func replaceFile(name string, mode os.FileMode, write func(io.Writer) error) error {
+	f, err := os.CreateTemp(filepath.Dir(name), ".new")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(f.Name()) // unless it was renamed
+	if err := errors.Join(write(f), f.Chmod(mode), f.Close()); err != nil {
+		return err
+	}
+	return os.Rename(f.Name(), name)
+}
+
+// readArchive calls visit for each entry of a tar file that pack has written.
+func readArchive(file string, visit func(*tar.Header, io.Reader) error) error {
+	f, err := os.Open(file)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+
+	for r := tar.NewReader(f); ; {
+		h, err := r.Next()
+		switch {
+		case err == io.EOF:
+			return nil
+		case err != nil:
+			return fmt.Errorf("%s: %w", file, err)
+		case !filepath.IsLocal(h.Name):
+			return fmt.Errorf("%s has a file outside of the folder: %q", file, h.Name)
+		}
+		if err := visit(h, r); err != nil {
+			return err
+		}
+	}
+}
