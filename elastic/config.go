@@ -125,6 +125,7 @@ type hooks struct {
 	processors   func() int     // ring.Processors
 	uiToken      string         // "auto"; see -ui-token
 	tableRules   string         // "auto"; only passed on: package data reads the variable before Run
+	completions  int            // none; see latecomers.go
 	partner      partner        // none; see ComputedBy
 	forceReserve bool           // put peers in reserve even where steps get no faster
 
@@ -173,6 +174,8 @@ func (c *Config) settings() settings.Table {
 		{At: &c.Grace, Flag: "grace", Env: "RINGRUN_GRACE", Default: "30s", Min: "0",
 			Help: "after a signal a peer has this `TIME` to finish its step and leave"},
 		{At: &c.DrainFails, Env: "RINGRUN_DRAIN_FAILS", Help: "a drained peer returns an error, for schedulers that restart only failed processes"},
+		{At: &c.completions, Env: "RINGRUN_COMPLETIONS", Min: "0",
+			Help: "the scheduler restarts processes until `N` have ended well, so one peer stays after the run to report its end to the missing ones"},
 	}), c.Checkpoint.settings(), settings.About("Checkpoints", settings.Table{
 		{At: &c.tableRules, Flag: "table-rules", Env: "RINGRUN_TABLE_RULES", Default: "auto", Words: []string{"auto", "1", "2"},
 			Help: "the rules by which package data reads tables: `WORDS`; auto takes 2, unless the checkpoint or the model was made with 1"},

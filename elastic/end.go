@@ -334,6 +334,7 @@ func (m *member) leave() {
 	if m.ending.Run != nil && m.ending.Saves.Written() {
 		m.session.Node.Finish(*m.ending.Run)
 		patience = max(patience, m.cfg.linger)
+		m.awaitLatecomers()
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()

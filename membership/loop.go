@@ -33,7 +33,8 @@ type loop struct {
 	waited time.Time // when this peer last waited for a relay to come back
 	cutOff bool      // a pause without a quorum has been logged
 
-	finished bool // Node.Finish was called
+	finished   bool     // Node.Finish was called
+	latecomers []string // the peers that have asked to join since
 }
 
 // run handles events until Close.
@@ -46,6 +47,7 @@ func (l *loop) run() {
 		case m := <-l.messages:
 			l.catchUp()
 			if m.Kind == consensus.KindJoin {
+				l.noteLatecomer(m.From)
 				l.admit(m)
 			} else {
 				a.Step(m)

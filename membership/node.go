@@ -237,6 +237,18 @@ func (n *Node) Finish(e End) {
 	})
 }
 
+// Latecomers returns the IDs of the peers that have asked to join after Finish. The node reports the end to them.
+func (n *Node) Latecomers() (ids []string) {
+	n.call(func(l *loop) { ids = slices.Clone(l.latecomers) })
+	return ids
+}
+
+func (l *loop) noteLatecomer(id string) {
+	if l.finished && len(l.latecomers) < MaxPeers && !slices.Contains(l.latecomers, id) {
+		l.latecomers = append(l.latecomers, id)
+	}
+}
+
 // Tell records that the run has ended, as reported by a launcher. Unless this node
 // has finished itself, Next returns an EndedError.
 func (n *Node) Tell(e End) { n.call(func(l *loop) { l.agreement.HearEnd("", consensus.End(e)) }) }

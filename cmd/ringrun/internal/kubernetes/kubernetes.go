@@ -3,15 +3,18 @@
 package kubernetes
 
 import (
+	"cmp"
 	"context"
 	_ "embed"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"os"
+	"path"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"text/template"
 	"time"
@@ -20,7 +23,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/membership/settings"
 	"github.com/urfave/cli/v3"
@@ -37,8 +40,7 @@ func Command() *cli.Command {
 			if err := m.parse(c); err != nil {
 				return err
 			}
-			t := template.New("manifest").Funcs(template.FuncMap{"q": yamlString, "text": yamlText})
-			return template.Must(t.Parse(manifestText)).Execute(os.Stdout, m)
+			return m.write(os.Stdout)
 		},
 	}
 }
@@ -55,7 +57,10 @@ type manifest struct {
 	Env, Own           []pair // environment variables: those of -env, and ringrun's own
 	User               int
 	Claim, Dir         string // a volume claim, and where it is mounted
-	Secret             string
+	Home               string // where an empty home folder is mounted; "": nowhere
+	GPUs               int
+	Resources          []pair // besides processors and memory
+	Secret, Run        string
 	GraceSeconds       int64
 	Retries            int
 	Forgotten          time.Duration
@@ -63,19 +68,26 @@ type manifest struct {
 	peer elastic.Config
 }
 
+func (m *manifest) write(w io.Writer) error {
+	t := template.New("manifest").Funcs(template.FuncMap{"q": yamlString, "text": yamlText})
+	return template.Must(t.Parse(manifestText)).Execute(w, m)
+}
+
 func (m *manifest) settings() settings.Table {
 	return slices.Concat(settings.About("The job", settings.Table{
 		{At: &m.N, Flag: "n", Help: "start `N` pods"},
 		{At: &m.Image, Flag: "image", Help: "the `IMAGE` that has PROG"},
-		{At: &m.Name, Flag: "name", Help: "the job's `NAME` (default: that of PROG)"},
+		{At: &m.Name, Flag: "name", Help: "the job's `NAME` (default: that of PROG, or of its script)"},
 		{At: &m.Namespace, Flag: "namespace", Help: "the job's `NAMESPACE` (default: that of kubectl)"},
 		{At: &m.CPU, Flag: "cpu", Default: "1", Read: quantityOf("4 or 500m"), Help: "each pod requests `N` processors, such as 4 or 500m"},
-		{At: &m.Memory, Flag: "memory", Default: "1Gi", Read: quantityOf("8Gi"), Help: "each pod may use this `SIZE` of memory, such as 8Gi"},
+		{At: &m.Memory, Flag: "memory", Read: quantityOf("8Gi"), Help: "each pod may use this `SIZE` of memory, such as 8Gi (default: 1Gi, or 4Gi for Python)"},
+		{At: &m.GPUs, Flag: "gpu", Min: "0", Help: "each pod gets `N` GPUs of NVIDIA"},
+		{At: new([]string), Flag: "resource", Help: "each pod gets another resource, as `NAME=QUANTITY`, such as amd.com/gpu=1; may be repeated"},
 		{At: new([]string), Flag: "env", Help: "give each pod this variable: `NAME` or NAME=VALUE; may be repeated"},
 		{At: &m.User, Flag: "user", Default: "65532", Min: "0", Help: "run as this `UID`; not every cluster allows 0, root"},
 		{At: new(string), Flag: "volume", Help: "mount `CLAIM:/DIR` in all pods"},
 		{At: &m.Port, Flag: "port", Default: "29400", Min: "1", Max: "65535", Help: "peers listen on this `PORT`"},
-		{At: new(string), Flag: "secret-file", Path: true, Help: "the run's secret is in this `FILE` (default: RINGRUN_SECRET, else a new one)"},
+		{At: new(string), Flag: "secret-file", Path: true, Help: "the run's secret is in this `FILE` (default: RINGRUN_SECRET, else one that follows from the options and a key of this user)"},
 	}), settings.About("The run", m.peer.Settings().Only("checkpoint", "codec", "min-n", "grace").With(
 		settings.Setting{Flag: "grace", Min: "2s", Help: "an evicted pod has this `TIME` to finish its step, and a minute more to end"},
 	)))
@@ -94,34 +106,110 @@ func (m *manifest) parse(c *cli.Command) error {
 	if len(m.Command) == 0 || m.Command[0] == "" {
 		return console.Usagef("kubernetes: no PROG: which program of the image shall the pods run?")
 	}
-	cred, err := runs.FindCredential(context.Background(), c.String("secret-file"), nil, os.Getenv("RINGRUN_SECRET"), runs.Records{})
-	if err != nil {
-		return err
-	}
 	env, err := proc.ParseEnv(c.StringSlice("env"), os.LookupEnv)
 	if err != nil {
 		return err
 	}
-	if m.Name == "" {
-		m.Name = labelOf(m.Command[0])
+
+	program, memory := m.Command[0], "1Gi"
+	if script, isPython := remote.ScriptName(m.Command); isPython {
+		memory = "4Gi" // importing torch alone takes some hundred MB
+		if label.MatchString(labelOf(script)) {
+			program = script
+		}
 	}
+	m.Name = cmp.Or(m.Name, labelOf(program))
+	m.Memory = cmp.Or(m.Memory, memory)
 	m.Claim, m.Dir, _ = strings.Cut(c.String("volume"), ":")
 	if err := m.validate(c); err != nil {
 		return err
 	}
-	m.Secret, m.Retries, m.Forgotten = hex.EncodeToString(cred.Secret), 20*m.N, 24*time.Hour
+	if err := m.parseResources(c.StringSlice("resource")); err != nil {
+		return err
+	}
+
+	m.Env = pairs(env)
+	m.addDefaultEnv(c.IsSet("user"))
+	m.configurePeers()
+	return m.chooseSecret(c.String("secret-file"))
+}
+
+var resourceName = regexp.MustCompile(`^([a-z0-9.-]+/[\w.-]+|ephemeral-storage|hugepages-\w+)$`)
+
+func (m *manifest) parseResources(list []string) error {
+	if m.GPUs > 0 {
+		list = append(list, fmt.Sprint("nvidia.com/gpu=", m.GPUs))
+	}
+
+	for i, r := range pairs(list) {
+		if !resourceName.MatchString(r.Name) || !quantity.MatchString(r.Value) {
+			return console.Usagef("kubernetes -resource %s: want NAME=QUANTITY, such as amd.com/gpu=1; -cpu and -memory are options of their own", list[i])
+		}
+		if has(m.Resources, r.Name) {
+			return console.Usagef("kubernetes: the resource %s is asked for twice: leave one out", r.Name)
+		}
+		m.Resources = append(m.Resources, r)
+	}
+	return nil
+}
+
+// home is the home folder of a user whom the image does not know. It hides what the image has at that path.
+const home = "/home/peer"
+
+// addDefaultEnv adds the variables that PyTorch needs in a container, unless -env has them. Any program may start Python.
+func (m *manifest) addDefaultEnv(hasOwnUser bool) {
+	if !hasOwnUser && !has(m.Env, "HOME") {
+		m.Env = append(m.Env, pair{"HOME", home})
+		if path.Clean(m.Dir) != home {
+			m.Home = home
+		}
+	}
+
+	for _, v := range []pair{
+		{"USER", "ringrun"}, // getpass.getuser fails without a name
+		{"OMP_NUM_THREADS", strconv.Itoa(wholeCPUs(m.CPU))}, // the default is a thread for each processor of the node
+		{"PYTHONUNBUFFERED", "1"},
+		{"PYTHONHASHSEED", "0"}, // all peers order a set alike
+		{"LOCAL_RANK", "0"},
+		{"LOCAL_WORLD_SIZE", "1"},
+	} {
+		if !has(m.Env, v.Name) {
+			m.Env = append(m.Env, v)
+		}
+	}
+}
+
+// wholeCPUs returns the number of whole processors in a quantity, but at least 1.
+func wholeCPUs(quantity string) int {
+	number, isMilli := strings.CutSuffix(quantity, "m")
+	cpus, _ := strconv.ParseFloat(number, 64) // no node has a thousand of them
+	if isMilli {
+		cpus /= 1000
+	}
+	return max(int(cpus), 1)
+}
+
+// configurePeers sets what the Job and the library need to train together.
+func (m *manifest) configurePeers() {
+	m.Retries = 20
+	m.Forgotten = 24 * time.Hour
 	m.GraceSeconds = int64((m.peer.Grace + leaveTime).Seconds())
+
 	m.peer.Grace -= m.peer.Grace / 10
-	m.peer.DrainFails = true // otherwise Kubernetes would count a drained pod as completed
-	m.peer.Membership.Run = cred.Run()
+	m.peer.DrainFails = true                      // otherwise Kubernetes would count a drained pod as completed
 	m.peer.Membership.JoinWait = 10 * time.Minute // time to pull images, and for the first pod to start
-	m.Env, m.Own = pairs(env), pairs(m.peer.Environ())
+
 	var peers []string
 	for i := range min(m.N, mostPeers) {
 		peers = append(peers, fmt.Sprintf("%s-%d.%s:%d", m.Name, i, m.Name, m.Port))
 	}
-	m.Own = append(m.Own, pair{"RINGRUN_PEERS", strings.Join(peers, ",")})
-	return nil
+	m.Own = append(pairs(m.peer.Environ()),
+		pair{"RINGRUN_PEERS", strings.Join(peers, ",")},
+		pair{"RINGRUN_COMPLETIONS", strconv.Itoa(m.N)})
+}
+
+func has(all []pair, name string) bool {
+	return slices.ContainsFunc(all, func(p pair) bool { return p.Name == name })
 }
 
 func pairs(env []string) (all []pair) {

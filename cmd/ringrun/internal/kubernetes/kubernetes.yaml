@@ -4,7 +4,7 @@
 # Pods find each other by the names that the service gives them. The first founds
 # the group; one that is started anew, the first as well, joins it again. A pod that is
 # to go, as when its node is drained, leaves between two steps; another takes its place.
-# When the first pod has ended well the job is complete.
+# The job is complete when all pods have ended well.
 apiVersion: v1
 kind: Secret
 metadata:
@@ -14,9 +14,9 @@ metadata:
 {{- end}}
   labels: {app.kubernetes.io/name: {{q .Name}}, app.kubernetes.io/managed-by: ringrun}
 type: Opaque
-immutable: true
-stringData:
+stringData: # a later manifest leaves the run's own key in place, for the pods of a job that still runs
   secret: {{q .Secret}}
+  run-{{.Run}}: {{q .Secret}}
 ---
 apiVersion: v1
 kind: Service
@@ -46,8 +46,7 @@ spec:
   completionMode: Indexed
   completions: {{.N}}
   parallelism: {{.N}}
-  backoffLimit: {{.Retries}}
-  successPolicy: {rules: [{succeededCount: 1}]} # who comes when the run has ended finds nobody
+  backoffLimitPerIndex: {{.Retries}}
   podFailurePolicy: {rules: [{action: Ignore, onPodConditions: [{type: DisruptionTarget, status: "True"}]}]} # drained nodes do not count
   ttlSecondsAfterFinished: {{.Forgotten.Seconds}}
   template:
@@ -79,12 +78,14 @@ spec:
 {{- range .Env}}
         - {name: {{q .Name}}, value: {{text .Value}}}
 {{- end}}
-        - {name: WORLD_SIZE, value: {{q .N}}} # the rank is JOB_COMPLETION_INDEX
+        - {name: WORLD_SIZE, value: {{q .N}}}
+        - {name: RANK, valueFrom: {fieldRef: {fieldPath: "metadata.annotations['batch.kubernetes.io/job-completion-index']"}}}
         - {name: MASTER_ADDR, value: {{.Name}}-0.{{.Name}}}
         - {name: MASTER_PORT, value: {{q .Port}}}
         - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
         - {name: RINGRUN_BIND, value: "[$(POD_IP)]:{{.Port}}"}
-        - {name: RINGRUN_SECRET, valueFrom: {secretKeyRef: {name: {{.Name}}-secret, key: secret}}}
+        - {name: RINGRUN_SECRET, valueFrom: {secretKeyRef: {name: {{.Name}}-secret, key: "run-{{.Run}}"}}}
+        - {name: RINGRUN_RUN, value: {{q .Run}}}
 {{- range .Own}}
         - {name: {{.Name}}, value: {{text .Value}}}
 {{- end}}
@@ -93,7 +94,11 @@ spec:
         - {name: gossip-udp, containerPort: {{.Port}}, protocol: UDP}
         resources:
           requests: {cpu: {{q .CPU}}, memory: {{q .Memory}}}
-          limits: {memory: {{q .Memory}}} # none for processors: who is slowed down slows all
+          limits: # none for processors: a peer that is throttled slows all
+            memory: {{q .Memory}}
+{{- range .Resources}}
+            {{q .Name}}: {{q .Value}}
+{{- end}}
         readinessProbe: # and no livenessProbe: the group itself leaves out who hangs
           tcpSocket: {port: gossip-tcp}
           periodSeconds: 10
@@ -101,9 +106,19 @@ spec:
           allowPrivilegeEscalation: false
           capabilities: {drop: [ALL]}
           seccompProfile: {type: RuntimeDefault}
-{{- if .Claim}}
         volumeMounts:
+{{- if .Claim}}
         - {name: shared, mountPath: {{q .Dir}}}
+{{- end}}
+{{- with .Home}}
+        - {name: home, mountPath: {{q .}}}
+{{- end}}
+        - {name: shm, mountPath: /dev/shm}
       volumes:
+{{- if .Claim}}
       - {name: shared, persistentVolumeClaim: {claimName: {{q .Claim}}}}
 {{- end}}
+{{- if .Home}}
+      - {name: home, emptyDir: {}}
+{{- end}}
+      - {name: shm, emptyDir: {medium: Memory}} # the usual 64 MB are too few for the workers of a DataLoader
