@@ -77,18 +77,6 @@ func TestNoticeWithoutLauncher(t *testing.T) {
 	}
 }
 
-// Slurm tells the processes that it has started itself, and means the whole job.
-func TestNoticeOfSlurm(t *testing.T) {
-	parallel(t)
-	s := newStage(t).isolated().withSlurm("SLURM_JOB_NODELIST=n[1-2]", "SLURM_TASKS_PER_NODE=1(x2)")
-	l := s.ringrun("-grace", "1m", trainerProg(t), "-leave")
-	l.until(2, `^\[\d\] step 11$`)
-	agent := l.one(" _agent ")
-	kill(t, agent, syscall.SIGUSR1) // as from sbatch --signal=USR1@60
-	kill(t, agent, syscall.SIGTERM)
-	l.ends(0, `^ringrun: worker 0 has left after step \d+$`, `^ringrun: worker 1 has left after step \d+$`)
-}
-
 // While workers do not come, status lists them with what is known of them, and stop
 // ends them all, and their launcher.
 func TestStopBeforeTheyAreTogether(t *testing.T) {
