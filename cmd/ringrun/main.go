@@ -63,6 +63,7 @@ func init() { runtime.LockOSThread() }
 
 func main() {
 	c := newCommand()
+	allowVersionProgram(c, os.Args[1:])
 	args := append(os.Args[:1:1], cmdline.Respell(c, os.Args[1:])...)
 	err := runs.HideTicket(c, args)
 	if err == nil {
@@ -102,7 +103,8 @@ const commandStatus = "The exit status is 0 on success, 2 for a mistake on the c
 
 func newCommand() *cli.Command {
 	all := launcher.Command()
-	all.Version, all.Description = cmdline.Version(), description
+	all.Version = cmdline.ReleaseVersion(python.Version())
+	all.Description = description
 	all.Metadata = map[string]any{cmdline.Notes: notes}
 	const others = "Other commands"
 	all.Commands = slices.Concat(
@@ -112,7 +114,7 @@ func newCommand() *cli.Command {
 		cmdline.Topic("Commands for before and after a run",
 			preflight.DoctorCommand(), preflight.PlanCommand(), chaos.Command(), kubernetes.Command(),
 			control.AutopsyCommand(), launcher.AuditCommand(), model.Command()),
-		cmdline.Topic(others, python.ModuleCommand(), manual(),
+		cmdline.Topic(others, python.ModuleCommand(), manual(), versionCommand(),
 			&cli.Command{Name: "help", Usage: "print the help of ringrun, or of a command", ArgsUsage: "[COMMAND]", Action: showHelp}),
 		hiddenCommands())
 	for _, c := range all.Commands {

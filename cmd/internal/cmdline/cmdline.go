@@ -291,3 +291,13 @@ func distance(a, b string) int {
 func Version() string {
 	return fmt.Sprintf("%s (%s, %s/%s)", membership.Version(), runtime.Version(), runtime.GOOS, runtime.GOARCH)
 }
+
+// ReleaseVersion is like Version, but begins with a version number. All commits between two releases have the same
+// number, so the module's version follows if the build has recorded it.
+func ReleaseVersion(number string) string {
+	build := fmt.Sprintf("%s, %s/%s", runtime.Version(), runtime.GOOS, runtime.GOARCH)
+	if module := membership.Version(); module != "(devel)" {
+		build += ", module " + module
+	}
+	return fmt.Sprintf("%s (%s)", number, build)
+}

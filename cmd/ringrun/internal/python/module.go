@@ -33,6 +33,13 @@ func source(name string) []byte {
 	return text
 }
 
+// Version returns the version number of ringrun. It is kept in the Python package, which must know it without being built.
+func Version() string {
+	_, rest, _ := strings.Cut(string(source("ringrun/version.py")), `__version__ = "`)
+	number, _, _ := strings.Cut(rest, `"`)
+	return number
+}
+
 // modules returns the paths of the package's files, without its folders: only scripts under the launcher need these.
 func modules() []string {
 	names, _ := fs.Glob(sources, "ringrun/*.py") // the pattern is valid

@@ -4,8 +4,16 @@ import (
 	"bytes"
 	"os"
 	"path/filepath"
+	"regexp"
 	"testing"
 )
+
+// TestVersion checks that the number has a form that is valid both for a Go module and for a wheel.
+func TestVersion(t *testing.T) {
+	if got := Version(); !regexp.MustCompile(`^\d+\.\d+\.\d+$`).MatchString(got) {
+		t.Errorf("Version() = %q, want MAJOR.MINOR.PATCH", got)
+	}
+}
 
 func TestBundleHasEveryModule(t *testing.T) {
 	all := bundle()
