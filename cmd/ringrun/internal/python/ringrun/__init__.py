@@ -46,6 +46,7 @@ The state for newcomers and checkpoints:
 The lower half, which does not depend on join:
 
     peer, signals, environment    the child process that does everything that needs a network
+    executable, version           its program, which must have the version of this package
     model, serial, same_bits      tensors in shared memory, as bytes, and with equal rounding
     imports, modes                patching other packages, and intercepting the operations of torch
     output, errors                what the script writes, and messages
@@ -53,9 +54,27 @@ The lower half, which does not depend on join:
 The folders ranks, horovod and recovery build on that half, for scripts that were written for torchrun or horovodrun.
 """
 
+import importlib.util as _importlib_util
 import os as _os
+import sys as _sys
 
 __all__ = ["Error", "Ring", "Sampler", "join"]
+
+
+def _is_command() -> bool:
+    """Returns whether python -m ringrun imports the package. The command needs no torch, and must inherit the secrets."""
+    importer = _sys._getframe(1).f_back
+    while importer is not None and importer.f_code.co_filename.startswith("<frozen importlib"):
+        importer = importer.f_back
+    return importer is not None and importer.f_globals.get("__name__") == "runpy"
+
+
+def _missing_torch(name: str) -> None:
+    """Is the package's __getattr__ where torch is not installed."""
+    if name in __all__:
+        raise ModuleNotFoundError(f"ringrun.{name} needs torch: {_sys.executable} -m pip install torch", name="torch")
+    raise AttributeError(f"module 'ringrun' has no attribute {name!r}")
+
 
 # A copy beside the script may be of another version than the ringrun that has started it, whose package then counts.
 _redirect = _os.environ.get("RINGRUN_MODULE", "")
@@ -66,12 +85,17 @@ if _os.path.isfile(_redirect) and _os.path.abspath(__file__) != _os.path.abspath
     with open(_redirect, "rb") as _source:
         exec(compile(_source.read(), _redirect, "exec"))
 else:
-    from .api import Ring, join
-    from .environment import hide_ranks_from_accelerate as _hide_ranks_from_accelerate
-    from .environment import take_secrets as _take_secrets
     from .errors import Error
-    from .samplers import Sampler
-    from .samplers import shuffled as _shuffled  # noqa: F401
+    from .version import __version__ as __version__
 
-    _take_secrets()
-    _hide_ranks_from_accelerate()
+    if _importlib_util.find_spec("torch") is None:
+        globals()["__getattr__"] = _missing_torch  # hidden from type checkers, which would accept any name
+    elif not _is_command():
+        from .api import Ring, join
+        from .environment import hide_ranks_from_accelerate as _hide_ranks_from_accelerate
+        from .environment import take_secrets as _take_secrets
+        from .samplers import Sampler
+        from .samplers import shuffled as _shuffled  # noqa: F401
+
+        _take_secrets()
+        _hide_ranks_from_accelerate()

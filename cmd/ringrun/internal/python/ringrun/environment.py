@@ -5,15 +5,15 @@ from __future__ import annotations
 import functools
 import multiprocessing
 import os
-import shutil
 import sys
 from typing import Any
 
 from .errors import refusal
+from .executable import check_version, find_executable
 from .imports import when_imported
 
 SECRETS = ("RINGRUN_SECRET", "RINGRUN_TURN")
-PEER_OPTIONS = ("RINGRUN_SECRET", "RINGRUN_FOUND", "RINGRUN_JOIN", "RINGRUN_CHECKPOINT_DIR")
+PEER_OPTIONS = ("RINGRUN_EXE", "RINGRUN_SECRET", "RINGRUN_FOUND", "RINGRUN_JOIN", "RINGRUN_CHECKPOINT_DIR")
 
 # The number of processes under torchrun, Open MPI and MPICH, in the order of membership/config.go.
 WORLD_SIZES = ("WORLD_SIZE", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE")
@@ -38,17 +38,16 @@ def take_secrets() -> dict[str, str]:
 def find_ringrun() -> str | None:
     """Returns the program that is to be the peer, or None if this script is alone."""
     env = {**take_secrets(), **os.environ}
-    if "RINGRUN_EXE" in env:
-        return os.path.expanduser(env["RINGRUN_EXE"])
     if not any(name in env for name in PEER_OPTIONS) and not _is_one_of_several(env):
         return None
 
-    program = shutil.which("ringrun")
+    program = find_executable()
     if not program:
         raise refusal(
             "another launcher has started this script as a peer, and there is no ringrun in PATH: put it there, or set "
             "RINGRUN_EXE. To let each process train alone, set WORLD_SIZE=1"
         )
+    check_version(program)
     return program
 
 

@@ -32,6 +32,9 @@ def run_source(name: str, namespace: dict[str, object]) -> None:
     exec(compile(source, file, "exec"), namespace)
 
 
+if __name__ == "__main__":
+    sys.exit(f"ringrun: {__file__} is only for import: run the command ringrun, or delete this copy if pip has installed it")
+
 __path__: list[str] = []
 __package__ = __name__
 if __spec__ is not None:
