@@ -106,6 +106,13 @@ func newCommand() *cli.Command {
 	all.Version = cmdline.ReleaseVersion(python.Version())
 	all.Description = description
 	all.Metadata = map[string]any{cmdline.Notes: notes}
+	all.Before = func(ctx context.Context, c *cli.Command) (context.Context, error) {
+		if sub := c.Command(c.Args().First()); sub != nil && sub.Hidden {
+			return ctx, nil // ringrun's own processes keep the PATH that they are given
+		}
+		return ctx, python.UseOwnEnvironment(ctx)
+	}
+
 	const others = "Other commands"
 	all.Commands = slices.Concat(
 		cmdline.Topic("Commands for the run at ADDR, which may be a ticket, or else the only one here",
