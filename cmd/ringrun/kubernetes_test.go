@@ -99,6 +99,7 @@ func TestManifestMistakes(t *testing.T) {
 		"-n 2 -image i -cpu lots prog":     `-cpu lots: want a quantity`,
 		"-n 2 -image i -memory 1G1 prog":   `-memory 1G1: want a quantity`,
 		"-n 2 -image i -resource gpu prog": `-resource gpu: want NAME=QUANTITY`,
+		"-n 2 -image i ringrun prog":       `each pod would train alone`,
 		"-n 2 -image i -min-n 3 prog":      `-min-n 3: want 1 to 2`,
 		"-n 2 -image i -volume x prog":     `-volume x: want CLAIM:/DIR`,
 		"-n 2 -image i -port 70000 prog":   `-port 70000: want 1 to 65535`,

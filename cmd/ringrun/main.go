@@ -20,6 +20,7 @@
 //	agent        is ringrun on each host, and the launcher's connection to it
 //	hosts        which hosts, how many workers on each, by which address
 //	remote       ssh and srun, builds and copies for other hosts
+//	slurm        Slurm's commands, and the end of a job that has lost its first node
 //	runs         the runs of this user on this host, a client for their peers; ticket, trace
 //	control      status, top, ui, logs, stacks, autopsy, stop, drain, witness
 //	preflight    doctor, plan
@@ -110,7 +111,7 @@ func newCommand() *cli.Command {
 		if sub := c.Command(c.Args().First()); sub != nil && sub.Hidden {
 			return ctx, nil // ringrun's own processes keep the PATH that they are given
 		}
-		return ctx, python.UseOwnEnvironment(ctx)
+		return ctx, remote.UseOwnEnvironment()
 	}
 
 	const others = "Other commands"

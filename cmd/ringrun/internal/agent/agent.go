@@ -148,7 +148,9 @@ func (a *agent) alive() func() {
 // readRequests decodes r into a channel of requests; the second channel gets the final error, nil at EOF.
 // It calls alive for each heartbeat (a request with a Lease), but forwards only those that change the lease.
 func readRequests(r io.Reader, alive func()) (<-chan Request, <-chan error) {
-	requests, broken := make(chan Request), make(chan error, 1)
+	// Requests wait here while the agent unpacks a large project, so that the heartbeats behind them are answered.
+	requests := make(chan Request, 2*hosts.MaxWorkers)
+	broken := make(chan error, 1)
 	go func() {
 		defer close(requests)
 		var lease time.Duration

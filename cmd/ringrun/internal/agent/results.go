@@ -3,6 +3,7 @@ package agent
 import (
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -11,7 +12,7 @@ import (
 )
 
 // Whichever peer has rank 0 at the end saves the model, on its own host. So the agent of another host looks for new files
-// after its last worker: in the workers' folder, and at the paths that their command line names.
+// after its last worker: in the workers' folder, and at the paths that their command line or script names.
 
 // A Written is a file that has changed while the workers ran.
 type Written struct {
@@ -40,16 +41,41 @@ func (a *agent) watchResults(s Start, dir string) {
 	if a.script != nil {
 		roots = append(roots, a.script.place.Results...)
 	}
-	for _, arg := range slices.Concat(s.Args, []string{value(s.Env, "RINGRUN_CHECKPOINT_DIR")}) {
+	for _, arg := range slices.Concat(s.Args, pathsInScript(s), []string{value(s.Env, "RINGRUN_CHECKPOINT_DIR")}) {
 		path, err := input.Path(arg[strings.IndexByte(arg, '=')+1:])
 		if strings.HasPrefix(path, "../") {
 			path = filepath.Join(dir, path)
 		}
-		if err == nil && filepath.IsAbs(path) {
+		if err == nil && filepath.IsAbs(path) && !systemPath.MatchString(filepath.Clean(path)) {
 			roots = append(roots, filepath.Clean(path))
 		}
 	}
 	a.results = results{roots: roots, since: time.Now()}
+}
+
+var (
+	quotedPath = regexp.MustCompile(`["']((?:~|\.\.)?/[^"'{%\n]+)`)
+	systemPath = regexp.MustCompile(`^/($|(proc|sys|dev)(/|$))`)
+)
+
+// pathsInScript returns the strings in a worker's script that lead out of its working directory.
+func pathsInScript(s Start) (paths []string) {
+	if s.Script == nil || s.Script.File == "" {
+		return nil
+	}
+
+	file := s.Script.File
+	if at := s.Script.At; s.Script.Python == "" {
+		file = s.Path
+	} else if filepath.IsAbs(s.Args[at]) { // it may be a copy
+		file = s.Args[at]
+	}
+
+	text, _ := os.ReadFile(file) // Python reports that
+	for _, match := range quotedPath.FindAllSubmatch(text, -1) {
+		paths = append(paths, string(match[1]))
+	}
+	return paths
 }
 
 // reportResults sends EvWritten if no worker is left.

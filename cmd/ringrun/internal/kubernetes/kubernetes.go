@@ -225,6 +225,9 @@ var (
 	quantity = regexp.MustCompile(`^[0-9]+(\.[0-9]+)?([EPTGMk]|[EPTGMK]i|m)?$`)
 )
 
+// meetsOthers matches the options with which several launchers make one run.
+var meetsOthers = regexp.MustCompile(`^--?(join|nnodes|config)\b`)
+
 // quantityOf returns a validator for Kubernetes quantities; such is an example for its error message.
 func quantityOf(such string) func(string) (string, error) {
 	return func(s string) (string, error) {
@@ -248,6 +251,8 @@ func (m *manifest) validate(c *cli.Command) error {
 		return console.Usagef("kubernetes -n %d: at least 1 pod is needed", m.N)
 	case m.N > hosts.MaxWorkers:
 		return console.Usagef("kubernetes -n %d: a run has at most %d peers", m.N, hosts.MaxWorkers)
+	case m.N > 1 && path.Base(m.Command[0]) == "ringrun" && !slices.ContainsFunc(m.Command, meetsOthers.MatchString):
+		return console.Usagef("kubernetes: with %s as PROG each pod would train alone: name the program itself, such as python3 train.py", m.Command[0])
 	case m.Image == "":
 		return console.Usagef("kubernetes: no -image: which one has %s?", m.Command[0])
 	case !label.MatchString(m.Name):

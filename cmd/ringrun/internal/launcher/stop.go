@@ -147,11 +147,11 @@ func (j *job) verdict() error {
 	return nil
 }
 
-// isUnfinished reports whether workers were drained before the end of the run, and no other peer carries it on.
+// isUnfinished reports whether the run was stopped before its end, by ringrun stop or by draining its last peers.
 func (j *job) isUnfinished() bool {
 	wasDrained := slices.ContainsFunc(j.workers, func(w *worker) bool { return w.part == drained })
-	othersGoOn := j.views.others() && !j.comeback.ended
-	return wasDrained && !j.over && !j.detached && !othersGoOn
+	hasStopped := j.comeback.ended || (wasDrained && !j.views.others())
+	return hasStopped && !j.over && !j.detached
 }
 
 // fate returns the state of a worker for the verdict. A worker that failed in a step which the others then finished

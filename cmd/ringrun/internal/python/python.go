@@ -5,7 +5,6 @@
 // everything that needs a network. They talk over a socket, and both map the memory that holds weights and gradients.
 //
 //	module.go       the package's way to the script
-//	venv.go         the Python environment into which pip has installed ringrun
 //	python.go       the process of the peer
 //	message.go      what script and peer send each other; script.go is the socket
 //	peer.go         the loop that serves the script's requests

@@ -221,3 +221,12 @@ func TestKubernetesReplacesPods(t *testing.T) {
 	third.succeeds()
 	k.awaitJob("^3/2 .*Complete")
 }
+
+func TestKubernetesRunsAScriptForTorchrun(t *testing.T) {
+	k := newKubernetes(t)
+	k.append("ddp.py", readFile(t, "../../testdata/ddp.py"))
+	k.apply("-n 2 python3 " + k.path("ddp.py") + " /").ends(0)
+	for _, p := range []pod{k.startPod(0), k.startPod(1)} {
+		p.succeeds("2 ranks have learned the same")
+	}
+}

@@ -122,6 +122,18 @@ func TestSlurmUsesTheSharedDisk(t *testing.T) {
 	expectNo(t, s.run("find .cache -size +1M; find . -name '.ringrun-probe*'"), ".")
 }
 
+// Nothing is copied from a read-only folder either. A folder that only the first node has is copied.
+func TestSlurmOtherFolders(t *testing.T) {
+	notShort(t)
+	s := newSlurm(t, 2, defaultTimeout)
+	s.run("mkdir fixed && cp train.py fixed && chmod a-w fixed")
+	output := s.submit("-N2", recipes["exec"]+"python3 $HOME/fixed/train.py 1").ends("COMPLETED", "n2 runs /home/ada/fixed/train.py")
+	expectNo(t, output, "copy")
+
+	const moveToFirstNode = "mkdir /dev/shm/own && cp train.py $(which ringrun) /dev/shm/own && cd /dev/shm/own && PATH=$PWD:$PATH && "
+	s.submit("-N2", moveToFirstNode+recipes["exec"]+"python3 train.py 1").ends("COMPLETED", "copying ringrun", "n2 is done, among 2")
+}
+
 // A job that is stopped early writes a checkpoint, does not release the jobs that depend on it, and resumes.
 func TestSlurmUnfinishedRunIsNotCompleted(t *testing.T) {
 	const program = "trainer -leave -steps 400 -pause $(cat pause)"
@@ -277,4 +289,18 @@ func TestSlurmRunsAScriptForTorchrun(t *testing.T) {
 	for _, recipe := range recipes {
 		s.submit("-N2", recipe+"python3 ddp.py ddp.py").ends("COMPLETED", "2 ranks have learned the same")
 	}
+}
+
+// Fixed ranks cannot go on without the first node, although they are a majority.
+func TestSlurmRequeuesFixedRanks(t *testing.T) {
+	notShort(t)
+	s := newSlurm(t, 4, quickTimeout)
+	s.put("ddp.py", readFile(t, "../../testdata/ddp.py"))
+	job := s.submit("-N3 --no-kill", recipes["exec"]+"python3 ddp.py enough")
+	await(t, job.output, "rank 0 is process")
+
+	s.nodes[0].losePower()
+	await(t, job.output, "is requeued")
+	s.run("touch enough")
+	job.ends("COMPLETED", "3 ranks have learned the same")
 }

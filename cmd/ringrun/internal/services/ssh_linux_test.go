@@ -43,7 +43,8 @@ func TestSSHCopyFollowsTheProject(t *testing.T) {
 	expectNo(t, server.run("find . -name .env"), ".")
 
 	laptop.run("rm project/data/bad")
-	laptop.login(train).ends(0, `server runs .* reads \['data/good'\]`)
+	laptop.run(`sed -i 's|"m.pt"|"/home/ada/best.pt"|' project/train.py`)
+	laptop.login(train).ends(0, `server runs .* reads \['data/good'\]`, "in server:/home/ada: best.pt")
 }
 
 func TestSSHHostHasItsOwnCheckout(t *testing.T) {
