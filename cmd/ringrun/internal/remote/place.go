@@ -57,7 +57,7 @@ func (s *Script) probe(h hosts.Host) (commands string, remove func()) {
 // A Place is where a script runs on this host. The zero Place means the same paths as on the launcher's host.
 type Place struct {
 	Copy  string   // the folder that stands for Script.Root; "": the script runs in Root itself
-	Dir   string   // the working directory, if that is in Copy
+	Dir   string   // the working directory, if that is a copy too
 	Notes []string // for the user; each continues the words "workers on HOST"
 
 	// Results are the folders in which files with relative names end up.
@@ -130,7 +130,11 @@ func (s *Script) Settle(archive, dir string, runDirs []string) (Place, error) {
 	}
 	p.Copy = filepath.Join(c.top, c.prefix)
 	p.Results = append(p.Results, c.top)
-	if start := filepath.Join(p.Copy, s.relative(dir)); isWithin(dir, s.Root) && exists(start) {
+
+	// From a folder above the project, relative paths would lead into the host's own files.
+	start := filepath.Join(p.Copy, s.relative(dir))
+	isAbove := c.prefix != "" && isWithin(s.Root, dir)
+	if (isWithin(dir, s.Root) || isAbove) && exists(start) {
 		p.Dir = start
 		p.Notes = append(p.Notes, fmt.Sprintf("start in a copy of %s%s: %s", dir, why, start))
 	}

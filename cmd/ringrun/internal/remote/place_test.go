@@ -145,3 +145,15 @@ func TestHostHasItsOwnProject(t *testing.T) {
 	h.has(h.Dir, ".env=1 large/a=1 out/result=2 train.py=2")
 	h.has(h.root, ".env=1 data/bad=1 large/a=1 net.py=1 out/result=1 train.py=1")
 }
+
+// The script is started from the home folder, and reads project/data from there.
+func TestStartAboveAnOutdatedProject(t *testing.T) {
+	h := newTwoHosts(t, "project/train.py")
+	t.Setenv("XDG_CACHE_HOME", t.TempDir())
+	t.Setenv("XDG_STATE_HOME", t.TempDir())
+	t.Setenv("HOME", h.root)
+
+	h.write(h.root, "notes=1 project/data=old project/train.py=1")
+	h.run("project/data=new project/train.py=1")
+	h.has(h.Dir, "notes=1 project/data=new project/train.py=1")
+}
