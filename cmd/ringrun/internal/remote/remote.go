@@ -31,9 +31,10 @@ type Installer struct {
 	Guard *proc.Guard
 	Out   *console.Printer
 
-	mu     sync.Mutex          // guards the fields below; held while building, so that each is built once
-	built  map[string][]string // by kind of host: the paths of ringrun and of the program
-	hashed map[string]File     // by path
+	mu      sync.Mutex          // guards the fields below; held while building, so that each is built once
+	built   map[string][]string // by kind of host: the paths of ringrun and of the program
+	archive string              // of a script's project: a host that comes late gets the same files
+	hashed  map[string]File     // by path
 }
 
 // A Remote is a host that Reach has contacted. Unless it is this host, it has a POSIX shell that ssh or srun
@@ -125,11 +126,14 @@ func (in *Installer) Build(ctx context.Context, r *Remote) ([]string, error) {
 	}
 	var paths []string
 	if packs {
-		archive, err := in.pack(ctx)
-		if err != nil {
-			return nil, err
+		if in.archive == "" {
+			archive, err := in.pack(ctx)
+			if err != nil {
+				return nil, err
+			}
+			in.archive = archive
 		}
-		paths = []string{archive}
+		paths = []string{in.archive}
 	} else if in.Prog.path != "" && in.Prog.Script == nil {
 		exe, err := in.programFor(ctx, r)
 		if err != nil {

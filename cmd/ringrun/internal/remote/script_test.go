@@ -78,3 +78,27 @@ func TestExecutableScript(t *testing.T) {
 		}
 	}
 }
+
+// A host of another kind comes late, after the user has edited the script. It gets what the others run.
+func TestProjectIsPackedOnce(t *testing.T) {
+	t.Setenv("XDG_CACHE_HOME", t.TempDir())
+	s := project(t, "train.py")
+	in := &Installer{Prog: Program{Script: s}}
+	self, _ := os.Executable()
+	loader, _ := linkageOf(self)
+
+	var packed []entry
+	for _, glibc := range []int{100, 101} {
+		paths, err := in.Build(t.Context(), &Remote{platform: ThisPlatform, libc: libc{[]string{loader}, []int{glibc}}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		packed = append(packed, entryAt(paths[1]))
+		if err := os.WriteFile(s.File, []byte("edited"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if packed[0] != packed[1] {
+		t.Error("the hosts get different files")
+	}
+}

@@ -7,9 +7,8 @@ import socket
 import sys
 import time
 
-import torch
-
 import ringrun
+import torch
 
 
 def is_held(name: str) -> bool:
