@@ -202,6 +202,16 @@ func (s *Site) Renumber() {
 	s.outside.register(now, s)
 }
 
+// SetQueue sets the length of the queues on the site's line: a packet that would wait for longer than d
+// is dropped. The default is 100 ms. The site must not be the internet, or be behind several NATs.
+func (s *Site) SetQueue(d time.Duration) {
+	for _, w := range []*wire{s.up, s.down} {
+		w.mu.Lock()
+		w.limit = d
+		w.mu.Unlock()
+	}
+}
+
 // mtu returns 1500 if a simulated line lies between the site and the internet, so that loss hits packets
 // of realistic size. Otherwise it returns nearly the maximum, since this process pays per packet.
 func (s *Site) mtu() int {

@@ -281,7 +281,7 @@ func updateChecksum(sum []byte, was, is uint16) {
 	binary.BigEndian.PutUint16(sum, ^uint16(s))
 }
 
-// maxBacklog is the longest backlog of a wire; beyond it, new packets are dropped.
+// maxBacklog is the default limit of a wire's backlog.
 const maxBacklog = 100 * time.Millisecond
 
 // A wire is one direction of a site's line.
@@ -289,8 +289,9 @@ type wire struct {
 	next func([]byte) // where packets come out
 	line slow.Line
 
-	mu     sync.Mutex // guards what follows
-	free   time.Time  // when it finishes transmitting the queued packets
+	mu     sync.Mutex    // guards what follows
+	free   time.Time     // when it finishes transmitting the queued packets
+	limit  time.Duration // with a longer backlog, new packets are dropped
 	closed bool
 	queue  chan delayed
 	done   chan struct{}
@@ -302,7 +303,7 @@ type delayed struct {
 }
 
 func newWire(l slow.Line, next func([]byte)) *wire {
-	w := &wire{next: next, line: l, queue: make(chan delayed, 1<<14), done: make(chan struct{})}
+	w := &wire{next: next, line: l, limit: maxBacklog, queue: make(chan delayed, 1<<14), done: make(chan struct{})}
 	go w.carry()
 	return w
 }
@@ -324,7 +325,7 @@ func (w *wire) send(packet []byte) {
 	if w.free.Before(now) {
 		w.free = now
 	}
-	if w.closed || w.free.Sub(now) > maxBacklog {
+	if w.closed || w.free.Sub(now) > w.limit {
 		return
 	}
 	if l.Rate > 0 {
