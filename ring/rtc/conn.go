@@ -2,7 +2,10 @@ package rtc
 
 import (
 	"context"
+	"crypto/ecdh"
+	"crypto/rand"
 	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"net"
@@ -28,6 +31,9 @@ type conn struct {
 	dtls        *webrtc.DTLSTransport
 	track       *track
 	sockets     *sockets
+	private     *ecdh.PrivateKey // nil once the track has its keys
+	publicKey   string           // in hex
+	keyPackets  uint64
 	gather      time.Duration // how long to wait for addresses from STUN and TURN servers
 	slowServers func()        // called when the servers take longer than gather
 	failed      chan struct{} // closed when DTLS has failed
@@ -51,10 +57,17 @@ func (t *Transport) newConn() (*conn, error) {
 		return nil, fmt.Errorf("rtc: network: %w", err)
 	}
 	n.wrap = t.wrapSocket
+	private, err := ecdh.X25519().GenerateKey(rand.Reader)
+	if err != nil {
+		return nil, fmt.Errorf("rtc: new key: %w", err)
+	}
 	servers, gather := t.servers()
 	c := &conn{
 		track:       newTrack(),
 		sockets:     n,
+		private:     private,
+		publicKey:   hex.EncodeToString(private.PublicKey().Bytes()),
+		keyPackets:  t.keyPackets,
 		gather:      gather,
 		slowServers: t.recheckServers,
 		failed:      make(chan struct{}),
@@ -156,7 +169,7 @@ func (c *conn) offer(ctx context.Context) (string, error) {
 
 // answer takes the other side's offer and returns the description for it.
 func (c *conn) answer(ctx context.Context, offer description) (string, error) {
-	if err := c.pc.SetRemoteDescription(offer.SessionDescription); err != nil {
+	if err := c.setRemote(offer); err != nil {
 		return "", fmt.Errorf("rtc: offer received: %w", err)
 	}
 	d, err := c.pc.CreateAnswer(nil)
@@ -164,6 +177,16 @@ func (c *conn) answer(ctx context.Context, offer description) (string, error) {
 		return "", fmt.Errorf("rtc: answer: %w", err)
 	}
 	return c.describe(ctx, d)
+}
+
+// setRemote takes the other side's description, and gives the track its keys.
+func (c *conn) setRemote(d description) (err error) {
+	c.track.sealer, c.track.opener, err = agreeOnKeys(c.private, d.publicKey, c.keyPackets)
+	if err != nil {
+		return fmt.Errorf("public key: %w", err)
+	}
+	c.private = nil
+	return c.pc.SetRemoteDescription(d.SessionDescription)
 }
 
 // describe sets d as the local description and returns it with our candidate addresses. Local

@@ -38,6 +38,7 @@ func (t *Transport) Dial(ctx context.Context, e ring.Edge) (ring.Link, error) {
 
 func (t *Transport) dial(ctx context.Context, e ring.Edge, m message) (ring.Link, error) {
 	return t.attempt(e, m, func(l *link, inbox <-chan message) error {
+		m.Key = l.conn.publicKey
 		var err error
 		if m.SDP, err = l.conn.offer(ctx); err != nil {
 			return err
@@ -49,7 +50,7 @@ func (t *Transport) dial(ctx context.Context, e ring.Edge, m message) (ring.Link
 		if err != nil {
 			return err
 		}
-		if err := l.conn.pc.SetRemoteDescription(d.SessionDescription); err != nil {
+		if err := l.conn.setRemote(d); err != nil {
 			return fmt.Errorf("rtc: answer received: %w", err)
 		}
 		return t.await(ctx, l, d, inbox, nil)
@@ -121,7 +122,7 @@ func (t *Transport) answerOffer(ctx context.Context, e ring.Edge, m message, new
 		return nil, err
 	}
 	return t.attempt(e, m, func(l *link, inbox <-chan message) error {
-		a := message{Kind: kindAnswer, Session: m.Session, edge: m.edge}
+		a := message{Kind: kindAnswer, Session: m.Session, edge: m.edge, Key: l.conn.publicKey}
 		if a.SDP, err = l.conn.answer(ctx, d); err != nil {
 			return err
 		}

@@ -26,6 +26,7 @@ type message struct {
 	Session string `json:"session"` // random ID of one attempt to dial
 	edge
 	SDP    string `json:"sdp,omitempty"`    // of an offer or answer
+	Key    string `json:"key,omitempty"`    // of an offer or answer: a public X25519 key in hex
 	Reason string `json:"reason,omitempty"` // of an end
 }
 
@@ -38,7 +39,7 @@ const (
 )
 
 const (
-	version       = 3
+	version       = 4
 	maxSignal     = 48 << 10 // bytes of a whole message
 	maxID         = 256
 	maxLanes      = 256     // of one ring
@@ -136,12 +137,14 @@ func (m message) check() error {
 type description struct {
 	webrtc.SessionDescription
 	fingerprint [32]byte // SHA-256 of the certificate that DTLS must show
+	publicKey   string   // not checked yet; see agreeOnKeys
 }
 
 // parseDescription checks that m describes one track, secured by exactly
 // one certificate whose SHA-256 is given.
 func parseDescription(m message) (description, error) {
 	d := description{SessionDescription: webrtc.SessionDescription{Type: webrtc.NewSDPType(m.Kind), SDP: m.SDP}}
+	d.publicKey = m.Key
 	s, err := d.Unmarshal()
 	if err != nil {
 		return d, fmt.Errorf("rtc: description: %w", err)

@@ -21,6 +21,7 @@
 //	sockets.go       the addresses and sockets that pion gets
 //	servers.go       STUN and TURN servers
 //	track.go         packets over SRTP
+//	keys.go          their keys, which are renewed
 //	internal/stream  bytes over packets: retransmission, flow and congestion control
 //	link.go          frames over that stream
 package rtc
@@ -53,6 +54,7 @@ type Transport struct {
 
 	// Tests change these.
 	linger, silence time.Duration
+	keyPackets      uint64
 	wrapSocket      func(transport.UDPConn) transport.UDPConn // nil: sockets are used as they are
 
 	mu      sync.Mutex
@@ -140,15 +142,16 @@ func New(cfg Config) (*Transport, error) {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	t := &Transport{
-		cfg:     cfg,
-		inbox:   newSignalInbox(),
-		notes:   make(chan note, 64), // a burst from all lanes of both neighbours
-		cancel:  cancel,
-		linger:  linger,
-		silence: silence,
-		open:    newLifetime(),
-		peers:   make(map[string]lifetime),
-		closing: make(map[chan struct{}]struct{}),
+		cfg:        cfg,
+		inbox:      newSignalInbox(),
+		notes:      make(chan note, 64), // a burst from all lanes of both neighbours
+		cancel:     cancel,
+		linger:     linger,
+		silence:    silence,
+		keyPackets: keyPackets,
+		open:       newLifetime(),
+		peers:      make(map[string]lifetime),
+		closing:    make(map[chan struct{}]struct{}),
 	}
 	t.loops.Go(func() { t.receive(ctx) })
 	t.loops.Go(func() { t.sendNotes(ctx) })

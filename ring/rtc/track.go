@@ -1,6 +1,7 @@
 package rtc
 
 import (
+	"encoding/binary"
 	"io"
 	"sync"
 
@@ -16,6 +17,9 @@ import (
 // DTLS handshake yields. Its nonce is the packet counter, so none repeats, and it drops replayed
 // packets. No data travels in DTLS records, whose nonces pion draws at random: a fast link that lives
 // for days would repeat one, and then packets could be forged.
+//
+// The payload is sealed under keys that are renewed (keys.go). The low 16 bits of its number are RTP's
+// sequence number, and the high 32 bits are RTP's timestamp. SRTP refuses to send more packets than that.
 
 // codec is what the descriptions call the packets of a link.
 var codec = webrtc.RTPCodecParameters{
@@ -29,7 +33,12 @@ const rtpHeaderBytes = 12
 // A track sends and receives the packets of one connection. It implements webrtc.TrackLocal.
 type track struct {
 	out    webrtc.TrackLocalWriter // set by Bind, before started is closed
-	header rtp.Header              // of the next packet
+	header rtp.Header              // of the last packet
+
+	// The ciphers are set before the first call of send or receive. Each has a buffer for its results.
+	sealer         *sealer
+	opener         *opener
+	sealed, opened []byte
 
 	started chan struct{} // closed when SRTP has its keys, and pion accepts packets
 	start   func()        // closes started, once
@@ -61,8 +70,11 @@ func (t *track) Bind(c webrtc.TrackLocalContext) (webrtc.RTPCodecParameters, err
 // send sends a packet; one goroutine at a time may call it. It fails only if the connection is
 // closed: to pion an error of the socket is a lost packet.
 func (t *track) send(packet []byte) error {
-	_, err := t.out.WriteRTP(&t.header, packet)
-	t.header.SequenceNumber++
+	var number uint64
+	t.sealed, number = t.sealer.seal(t.sealed[:0], packet)
+	t.header.SequenceNumber = uint16(number)
+	t.header.Timestamp = uint32(number >> 16)
+	_, err := t.out.WriteRTP(&t.header, t.sealed)
 	return err
 }
 
@@ -73,6 +85,15 @@ func (t *track) receive(deliver func(packet []byte)) {
 		t.deliver = deliver
 		close(t.attached)
 	})
+}
+
+// open delivers the payload of an RTP packet, if it is authentic.
+func (t *track) open(p []byte) {
+	number := uint64(binary.BigEndian.Uint32(p[4:]))<<16 | uint64(binary.BigEndian.Uint16(p[2:]))
+	if packet, ok := t.opener.open(t.opened[:0], p[rtpHeaderBytes:], number); ok {
+		t.opened = packet
+		t.deliver(packet)
+	}
 }
 
 // newSink is pion's BufferFactory. pion asks for a buffer for RTCP when it has begun to receive.
@@ -91,7 +112,7 @@ type sink struct{ track *track }
 func (s sink) Write(p []byte) (int, error) {
 	if t := s.track; t != nil && len(p) >= rtpHeaderBytes {
 		if <-t.attached; t.deliver != nil {
-			t.deliver(p[rtpHeaderBytes:])
+			t.open(p)
 		}
 	}
 	return len(p), nil

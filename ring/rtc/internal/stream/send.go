@@ -67,7 +67,7 @@ const (
 func (p *packet) size() int { return int(p.span.hi-p.span.lo) + overheadBytes }
 
 const (
-	overheadBytes = 66 // the headers of this package, SRTP, UDP and IPv4
+	overheadBytes = 82 // the authentication tag, and the headers of this package, SRTP, UDP and IPv4
 	fullBytes     = maxData + overheadBytes
 
 	// The backlog is what is written and not yet sent. It must outlast the time that a busy host

@@ -114,7 +114,7 @@ func (l *line) carry(size int, arrive func()) {
 		return
 	}
 	l.waited += l.free - w.now
-	l.free += time.Duration(float64(size+56) / l.rate * float64(time.Second))
+	l.free += time.Duration(float64(size+72) / l.rate * float64(time.Second))
 	for again := w.rand.Float64() >= l.loss; again; again = w.rand.Float64() < l.duplicate {
 		w.at(l.free+l.rtt/2+w.upTo(l.jitter), arrive)
 	}

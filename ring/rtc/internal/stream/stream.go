@@ -21,9 +21,9 @@ import (
 )
 
 const (
-	// MaxPacket is the size of the largest packet. With the headers of SRTP, TURN, UDP and IPv6 it
-	// makes 1280 bytes, which every IPv6 path carries.
-	MaxPacket = 1200
+	// MaxPacket is the size of the largest packet. With its authentication tag and the headers of SRTP,
+	// TURN, UDP and IPv6 it makes 1280 bytes, which every IPv6 path carries.
+	MaxPacket = 1184
 	// Window bounds the bytes that one end has written and the other has not read.
 	Window = 8 << 20
 	// Never is the Deadline of a stream that waits for no timer.
