@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"os"
 	"os/exec"
+	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -37,13 +38,16 @@ const (
 )
 
 // BenchmarkBesideTCP reports how much of a line the payloads of a link and of a TCP flow fill. An
-// iteration is one second. It needs root:
+// iteration is one second. It needs root, and on a busy machine real-time priority:
 //
-//	go test ./ring/rtc -run '^$' -bench BesideTCP -benchtime 30x -timeout 1h
+//	go test ./ring/rtc -run '^$' -bench BesideTCP -benchtime 30x -timeout 1h -exec 'chrt -r 1'
 func BenchmarkBesideTCP(b *testing.B) {
 	if err := lab.Possible(); err != nil {
 		b.Skip(err)
 	}
+
+	// This process is the line. When it pauses to collect garbage, packets bunch and overflow the queue.
+	defer debug.SetGCPercent(debug.SetGCPercent(2000))
 
 	for _, mbit := range []float64{5, 20, 100} {
 		for _, rtt := range []time.Duration{10 * time.Millisecond, 40 * time.Millisecond, 80 * time.Millisecond} {

@@ -19,7 +19,7 @@ import (
 // Loss alone does not lower the estimate: a line that loses packets at random delivers no more to a
 // slower sender. Loss together with a queue does, and so does very heavy loss. Rounds that the
 // application cut short can raise the estimate but do not age it, so a burst after a pause starts
-// at the full rate.
+// at the full rate. Apart from the estimate, a ceiling limits the rate once a short queue has overflowed.
 //
 // The sender divides its packets into rounds, and each round yields a delivery rate, a number of
 // losses and a queueing delay. Rates and delays come from the times at which the receiver saw the
@@ -30,10 +30,14 @@ type congestion struct {
 	bandwidth float64              // in bytes a second: the maximum of samples
 	samples   [sampleCount]float64 // delivery rates, the latest first
 	rtt       minimum
+	leastRTT  time.Duration // of all time, so a queue that stands for long does not raise it
 	delay     minimum       // one way, plus the offset between the clocks
 	queue     time.Duration // the queueing delay of the last round
 	loss      float64       // the share of about the last lossMemory packets that were lost
 	emptied   time.Duration // when a packet last met no queue
+
+	overflows overflowDetector
+	ceiling   ceiling
 
 	phase     phase
 	gain      float64
@@ -75,13 +79,15 @@ const (
 	queueLoss  = 0.03 // above this loss, a round that loses a packet and meets a queue is congested
 	heavyLoss  = 0.25 // a round that loses more is congested in any case
 
+	shortQueue = 12 * time.Millisecond // a queue of this length is short, whatever the round trip
+
 	hostTime = 10 * time.Millisecond // what the window allows for hosts that answer late
 	quantum  = time.Millisecond      // packets that are due within it go together, to save wake-ups
 	catchUp  = 20 * time.Millisecond // the most that a sender which woke late makes up for
 )
 
 func newCongestion(rtt time.Duration) congestion {
-	c := congestion{gain: startupGain, rtt: minimum{current: rtt, previous: rtt}}
+	c := congestion{gain: startupGain, leastRTT: Never, rtt: minimum{current: rtt, previous: rtt}}
 	c.reset(roundPackets * fullBytes / c.roundTime().Seconds())
 	return c
 }
@@ -102,7 +108,7 @@ func duration(bytes int, rate float64) time.Duration {
 }
 
 // rate returns the pacing rate, in bytes a second.
-func (c *congestion) rate() float64 { return c.gain * c.bandwidth }
+func (c *congestion) rate() float64 { return min(c.gain*c.bandwidth, c.ceiling.rate(c.minRTT())) }
 
 // window returns how many bytes may be in flight.
 func (c *congestion) window() int {
@@ -138,7 +144,7 @@ func (c *congestion) onSent(now time.Duration, size int) *round {
 	c.drained = max(c.drained, now) + duration(size, c.bandwidth)
 	r.packets++
 	r.last = now
-	c.next = max(c.next, now-min(c.roundTime()/4, catchUp))
+	c.next = max(c.next, now-min(c.roundTime()/4, catchUp, c.ceiling.burst()))
 	c.next += duration(size, c.rate())
 	return r
 }
@@ -165,7 +171,7 @@ func (c *congestion) beginRound(now time.Duration) *round {
 	case c.phase == cruise:
 		c.gain = c.cruiseGain()
 	}
-	c.current = &round{base: c.bandwidth, began: now, delay: Never}
+	c.current = &round{base: c.bandwidth, began: now, delay: Never, startup: c.phase == startup}
 	c.rounds = append(c.rounds, c.current)
 	return c.current
 }
@@ -191,17 +197,53 @@ func (c *congestion) enter(p phase, gain float64) { c.phase, c.gain, c.spent = p
 // onAck takes the times of the latest packet that an ack reports.
 func (c *congestion) onAck(now time.Duration, p *packet, rtt, arrived time.Duration) {
 	c.rtt.add(now, rtt)
+	c.leastRTT = min(c.leastRTT, rtt)
 	if p.round == nil || p.size() < fullBytes/2 { // on a slow line the delay of a short packet is not comparable
 		return
 	}
 	c.delay.add(now, arrived-p.sent)
-	if !c.queued(arrived - p.sent - c.delay.value()) {
+	queue := arrived - p.sent - c.delay.value()
+	c.overflows.onDelay(queue)
+	c.ceiling.onDelay(queue)
+	if !c.queued(queue) {
 		c.emptied = now
 	}
 	p.round.mark(p.sent, arrived)
 	if c.phase == startup { // to wait for the end of the round would double the time that startup takes
 		c.raise(p.round.rate(c.roundTime() / 4))
 	}
+}
+
+// onResolved takes a packet that was acknowledged or lost.
+func (c *congestion) onResolved(now time.Duration, p *packet) {
+	p.round.resolve(p)
+	if p.state == acked {
+		c.overflows.onAcked()
+		c.ceiling.onAcked(p.size())
+		return
+	}
+
+	// Startup overshoots on purpose, so its losses show nothing about the line or about other flows.
+	if p.round.startup || c.phase == startup || !c.overflows.onLost() {
+		return
+	}
+
+	// In a long queue TCP gets its part without a ceiling, because the model bounds the bytes in flight.
+	if c.overflows.queue() > max(c.leastRTT*3/4, shortQueue) {
+		return
+	}
+	if c.ceiling.stale(now) {
+		c.restart()
+		return
+	}
+	c.ceiling.onOverflow(now, p.sent, c.bandwidth, c.minRTT(), c.overflows.queue())
+}
+
+// restart measures the line again, without a ceiling.
+func (c *congestion) restart() {
+	c.ceiling = ceiling{}
+	c.flat = 0
+	c.enter(startup, startupGain)
 }
 
 // queued reports whether a queueing delay is more than the jitter of timers and packet sizes.
@@ -223,12 +265,17 @@ func (c *congestion) evaluate(now time.Duration, r *round) {
 	if r.delay != Never {
 		c.queue = r.delay - c.delay.value()
 	}
+	rate := r.rate(c.roundTime() / 8)
+	if rate > 0 && !r.startup {
+		c.ceiling.onRound(now, r.began, rate, c.queue)
+	}
+	c.ceiling.setFloor(c.minRTT(), c.overflows.randomLoss())
+
 	c.loss += (float64(r.lost)/float64(r.packets) - c.loss) * min(float64(r.packets)/lossMemory, 1)
 	if r.lostMore(heavyLoss) || r.lost > 0 && c.loss > queueLoss && c.queued(c.queue) {
 		c.onCongestion(now, r)
 		return
 	}
-	rate := r.rate(c.roundTime() / 8)
 	if rate == 0 {
 		return
 	}
@@ -293,6 +340,7 @@ type round struct {
 	base        float64       // the estimate of the bandwidth when it began
 	began, last time.Duration // when its first and its last packet were sent
 	packets     int
+	startup     bool // it began in that phase
 	full        bool // it ended by its length, and not by a pause
 
 	acked, lost int           // packets

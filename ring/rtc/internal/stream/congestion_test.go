@@ -7,8 +7,8 @@ import (
 	"github.com/ringrun/ringrun/ring/ringtest/seeds"
 )
 
-// What the congestion control achieves on simulated lines; -v prints it. Headers take a twentieth
-// of a line, so no share is above 0.95.
+// What the congestion control achieves on simulated lines; -v prints it. Headers take a fifteenth
+// of a line, so no share is above 0.94.
 
 // usage returns the share of packets that a line's queue has dropped, and their mean wait in it.
 func (l *line) usage() (dropped float64, waited time.Duration) {
@@ -23,15 +23,16 @@ func TestFillsLine(t *testing.T) {
 		path
 		share float64
 	}{
-		"long":       {path{rate: 20 * mbit, rtt: 80 * ms, queue: 100 * ms}, 0.88},
-		"lossy":      {path{rate: 20 * mbit, rtt: 80 * ms, queue: 100 * ms, loss: 0.01}, 0.85},
-		"very lossy": {path{rate: 10 * mbit, rtt: 80 * ms, queue: 100 * ms, loss: 0.1}, 0.55},
-		"reordering": {path{rate: 10 * mbit, rtt: 80 * ms, queue: 100 * ms, jitter: 10 * ms}, 0.8},
-		"busy hosts": {path{rate: 20 * mbit, rtt: 80 * ms, queue: 100 * ms, stall: 20 * ms}, 0.8},
-		"shallow":    {path{rate: 10 * mbit, rtt: 80 * ms, queue: 5 * ms}, 0.85},
-		"deep":       {path{rate: 5 * mbit, rtt: 20 * ms, queue: time.Second}, 0.85},
-		"slow":       {path{rate: 1 * mbit, rtt: 80 * ms, queue: 100 * ms, loss: 0.01}, 0.8},
-		"near":       {path{rate: 10 * mbit, rtt: ms / 5, queue: 20 * ms}, 0.85},
+		"long":              {path{rate: 20 * mbit, rtt: 80 * ms, queue: 100 * ms}, 0.88},
+		"lossy":             {path{rate: 20 * mbit, rtt: 80 * ms, queue: 100 * ms, loss: 0.01}, 0.85},
+		"very lossy":        {path{rate: 10 * mbit, rtt: 80 * ms, queue: 100 * ms, loss: 0.1}, 0.55},
+		"reordering":        {path{rate: 10 * mbit, rtt: 80 * ms, queue: 100 * ms, jitter: 10 * ms}, 0.8},
+		"busy hosts":        {path{rate: 20 * mbit, rtt: 80 * ms, queue: 100 * ms, stall: 20 * ms}, 0.8},
+		"shallow":           {path{rate: 10 * mbit, rtt: 80 * ms, queue: 5 * ms}, 0.85},
+		"shallow and lossy": {path{rate: 20 * mbit, rtt: 80 * ms, queue: 5 * ms, loss: 0.01}, 0.75},
+		"deep":              {path{rate: 5 * mbit, rtt: 20 * ms, queue: time.Second}, 0.85},
+		"slow":              {path{rate: 1 * mbit, rtt: 80 * ms, queue: 100 * ms, loss: 0.01}, 0.8},
+		"near":              {path{rate: 10 * mbit, rtt: ms / 5, queue: 20 * ms}, 0.85},
 	} {
 		t.Run(name, func(t *testing.T) {
 			seeds.Each(t, 1, func(t *testing.T, seed uint64) {

@@ -308,7 +308,7 @@ func (s *sender) acknowledge(now time.Duration, numbers ranges) {
 				late = true
 				p.state = acked
 			case inFlight:
-				s.resolve(p, acked)
+				s.resolve(now, p, acked)
 			}
 			s.acked.add(p.span)
 			s.lost.remove(p.span)
@@ -325,12 +325,12 @@ func (s *sender) acknowledge(now time.Duration, numbers ranges) {
 }
 
 // resolve takes a packet out of flight.
-func (s *sender) resolve(p *packet, to state) {
+func (s *sender) resolve(now time.Duration, p *packet, to state) {
 	p.state = to
 	s.flight--
 	s.flightBytes -= p.size()
 	if p.round != nil {
-		p.round.resolve(p)
+		s.congestion.onResolved(now, p)
 	}
 }
 
@@ -353,7 +353,7 @@ func (s *sender) detectLoss(now time.Duration) {
 			s.lossTime = at
 			break
 		}
-		s.resolve(p, lost)
+		s.resolve(now, p, lost)
 		if !s.acked.covers(p.span) {
 			s.lost.add(span{max(p.span.lo, s.acked.prefix()), p.span.hi})
 		}
