@@ -39,13 +39,14 @@ type conn struct {
 	failed      chan struct{} // closed when DTLS has failed
 	silent      atomic.Bool   // ICE has heard nothing for Transport.silence
 	changed     chan struct{} // signals that silent has; capacity 1
+	checked     chan struct{} // signals an authentic ICE check of the other end; capacity 1
 }
 
 const (
 	keepalive = 2 * time.Second // ICE sends one if it has sent or heard nothing for so long
 	silence   = 5 * time.Second // after which ICE reports that the path is silent
-	// iceFailure is the silence after which ICE closes its sockets. It must never come, and 0 would
-	// make ICE give up its search for a path after the first silence.
+	// iceFailure is the silence after which ICE closes its sockets. It must never come, since the link
+	// decides that (consent.go), and 0 would make ICE give up its search for a path after the first silence.
 	iceFailure = 100 * 365 * 24 * time.Hour
 	// replayPackets is how many packets may overtake one before SRTP drops it as a replay.
 	replayPackets = 1024
@@ -72,6 +73,7 @@ func (t *Transport) newConn() (*conn, error) {
 		slowServers: t.recheckServers,
 		failed:      make(chan struct{}),
 		changed:     make(chan struct{}, 1),
+		checked:     make(chan struct{}, 1),
 	}
 	var media webrtc.MediaEngine
 	if err := media.RegisterCodec(codec, c.track.Kind()); err != nil {
@@ -107,6 +109,7 @@ func (t *Transport) settings(c *conn) (s webrtc.SettingEngine) {
 	// After an outage a NAT may map the other end to another address. Its keepalives, which are
 	// authenticated, then come from there, and the connection follows them.
 	s.SetICEBindingRequestHandler(func(*stun.Message, ice.Candidate, ice.Candidate, *ice.CandidatePair) bool {
+		notify(c.checked)
 		return c.silent.Load()
 	})
 	// How long to wait for a better pair of addresses; by default it is up to 2 s.
@@ -144,10 +147,7 @@ func (c *conn) path() string {
 func (c *conn) listen() {
 	c.pc.OnICEConnectionStateChange(func(s webrtc.ICEConnectionState) {
 		if silent := s == webrtc.ICEConnectionStateDisconnected; c.silent.Swap(silent) != silent {
-			select {
-			case c.changed <- struct{}{}:
-			default:
-			}
+			notify(c.changed)
 		}
 	})
 	fail := sync.OnceFunc(func() { close(c.failed) })
@@ -156,6 +156,14 @@ func (c *conn) listen() {
 			fail()
 		}
 	})
+}
+
+// notify wakes the reader of a channel of capacity 1, without waiting for it.
+func notify(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
 }
 
 // offer returns the description with which the other side can answer.

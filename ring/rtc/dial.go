@@ -209,6 +209,9 @@ func (t *Transport) shut(l *link) {
 	if l.stream != nil { // it was started
 		l.fail(net.ErrClosed)
 		<-l.done
+		if !l.hasConsent() {
+			l.conn.sockets.expire(0) // not even DTLS may announce the end
+		}
 	}
 	if err := l.conn.close(); err != nil {
 		t.cfg.Logger.Debug("close connection", zap.Error(l.wrap(err)))

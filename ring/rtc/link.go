@@ -2,7 +2,6 @@ package rtc
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -19,25 +18,27 @@ import (
 // writes frames into the stream, header after body after header, and Next and Read take them out.
 // pion's goroutine passes it the packets that arrive, and sendLoop sends those that it produces.
 
-// link is a ring.Link over one connection. Silence does not end it: only Close at either end, Bury,
-// or a peer that breaks the protocol.
+// link is a ring.Link over one connection. It ends with Close at either end, Bury, a peer that breaks
+// the protocol, or the expiry of consent.
 type link struct {
-	edge  ring.Edge
-	conn  *conn
-	rtt   time.Duration
-	begun time.Time // the zero of the stream's clock
-	shut  func()    // closes conn, in the background
+	edge ring.Edge
+	conn *conn
+	rtt  time.Duration
+	shut func() // closes conn, in the background
 
 	sendHeader, nextHeader [ring.HeaderBytes]byte // buffers of Send and of Next
 	rest                   int                    // unread bytes of the current body
 
-	heard chan struct{} // closed when the first packet arrives
-	wake  chan struct{} // tells sendLoop that the deadline is earlier now; capacity 1
-	done  chan struct{} // closed when sendLoop has returned
-	wg    sync.WaitGroup
+	heard   chan struct{} // closed when the first packet arrives
+	wake    chan struct{} // tells sendLoop that the deadline is earlier now; capacity 1
+	done    chan struct{} // closed when sendLoop has returned
+	expired chan struct{} // tells watch that the link is muted; capacity 1
+	wg      sync.WaitGroup
 
 	mu       sync.Mutex // guards the fields below
 	stream   *stream.Stream
+	begun    time.Time // the zero of the stream's clock
+	consent  consentState
 	readable sync.Cond
 	writable sync.Cond
 	deadline time.Duration // for which sendLoop waits; 0: it does not wait
@@ -51,12 +52,13 @@ const linger = 2 * time.Second
 // newLink returns a link over c, which is not connected yet. start and then openLink must follow.
 func newLink(c *conn, e ring.Edge) *link {
 	l := &link{
-		edge:  e,
-		conn:  c,
-		begun: time.Now(),
-		heard: make(chan struct{}),
-		wake:  make(chan struct{}, 1),
-		done:  make(chan struct{}),
+		edge:    e,
+		conn:    c,
+		begun:   time.Now(),
+		heard:   make(chan struct{}),
+		wake:    make(chan struct{}, 1),
+		expired: make(chan struct{}, 1),
+		done:    make(chan struct{}),
 	}
 	l.readable.L, l.writable.L = &l.mu, &l.mu
 	return l
@@ -67,6 +69,7 @@ func newLink(c *conn, e ring.Edge) *link {
 func (l *link) start() {
 	l.rtt = l.conn.roundTrip()
 	l.stream = stream.New(l.rtt)
+	l.stream.RequireConsent(time.Since(l.begun), consentTime)
 	l.stream.Probe()
 	hear := sync.OnceFunc(func() { close(l.heard) })
 	l.conn.track.receive(func(packet []byte) {
@@ -81,7 +84,10 @@ func (t *Transport) openLink(l *link, s session, inbox <-chan message) {
 	t.cfg.Logger.Debug("link open", zap.String("peer", l.edge.Peer), zap.Uint64("epoch", l.edge.Epoch), zap.Int("lane", l.edge.Lane),
 		zap.String("over", l.Path()), zap.Duration("round trip", l.rtt))
 	l.shut = sync.OnceFunc(func() { t.closeLater(func() { t.finish(l, s) }) })
-	l.wg.Go(func() { l.watch(t.peer(l.edge.Peer), inbox) })
+	l.wg.Go(func() {
+		t.watch(l, s, inbox)
+		l.shut() // else ICE would go on sending until the user closes the failed link
+	})
 }
 
 // finish waits until a closed link has delivered its frames, and closes its connection. After
@@ -234,20 +240,20 @@ func (l *link) changed() {
 	}
 	if l.deadline > 0 && (ended || l.stream.Deadline() < l.deadline) {
 		l.deadline = 0
-		select {
-		case l.wake <- struct{}{}:
-		default:
-		}
+		notify(l.wake)
 	}
 }
 
 // receive passes a packet to the stream.
 func (l *link) receive(packet []byte) {
-	now := time.Since(l.begun)
+	arrived := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
+	now := arrived.Sub(l.begun)
+	l.updateConsent(now)
 	switch {
-	case l.failed != nil:
+	case l.failed != nil, l.consent == muted:
 	case len(packet) == 0:
 		l.failed = l.wrap(errAbandoned)
 	default:
@@ -271,7 +277,9 @@ func (l *link) sendLoop() {
 		case err == errDelivered:
 			return
 		case err != nil:
-			_ = l.conn.track.send(nil) // if it is lost, the other end hears only silence
+			if l.hasConsent() {
+				_ = l.conn.track.send(nil) // if it is lost, the other end hears only silence
+			}
 			return
 		case len(packet) > 0:
 			if err := l.conn.track.send(packet); err != nil {
@@ -298,6 +306,12 @@ func (l *link) poll(buf []byte) (packet []byte, wait time.Duration, err error) {
 		return nil, 0, l.failed
 	}
 	now := time.Since(l.begun)
+	l.updateConsent(now)
+	if l.consent == muted {
+		l.deadline = stream.Never
+		return nil, stream.Never, nil
+	}
+
 	packet = l.stream.Poll(now, buf)
 	l.deadline = 0
 	l.changed()
@@ -313,15 +327,17 @@ func (l *link) poll(buf []byte) (packet []byte, wait time.Duration, err error) {
 
 // watch ends the link when the peer is declared dead or abandons the session. When ICE finds the
 // path silent, or working again, it has the stream probe: probes open the NATs on the way sooner
-// than ICE's keepalives, and after a long outage they have become rare.
-func (l *link) watch(peer context.Context, inbox <-chan message) {
+// than ICE's keepalives. It also acts on the expiry of consent.
+func (t *Transport) watch(l *link, s session, inbox <-chan message) {
+	peer := t.peer(l.edge.Peer)
 	for {
 		select {
 		case <-l.conn.changed:
-			l.mu.Lock()
-			l.stream.Probe()
-			l.changed()
-			l.mu.Unlock()
+			l.probeIf(granted)
+		case <-l.conn.checked:
+			l.probeIf(dormant)
+		case <-l.expired:
+			t.onExpiry(peer, l, s)
 		case m := <-inbox:
 			if m.Kind == kindEnd {
 				l.fail(fmt.Errorf("%w: %s", errAbandoned, m.Reason))

@@ -88,12 +88,16 @@ func TestLongBody(t *testing.T) {
 
 // A network stands between transports and their UDP sockets.
 type network struct {
-	down   atomic.Bool  // sending fails
-	failed atomic.Int64 // how often it has
+	down       atomic.Bool  // sending fails
+	failed     atomic.Int64 // how often it has
+	failedLong atomic.Int64 // how often for a packet of more than longPacket bytes
 
 	mu     sync.Mutex
 	meddle func(packet []byte) [][]byte // if set: returns what is sent in place of an SRTP packet
 }
+
+// longPacket is a size that only packets with data exceed.
+const longPacket = 1000
 
 // peers returns two transports on the network.
 func (n *network) peers(t *testing.T) (a, b *Transport) {
@@ -111,6 +115,9 @@ type faultySocket struct {
 
 func (s faultySocket) WriteTo(p []byte, to net.Addr) (int, error) {
 	if s.down.Load() {
+		if len(p) > longPacket {
+			s.failedLong.Add(1)
+		}
 		s.failed.Add(1)
 		return 0, syscall.ENETUNREACH
 	}

@@ -7,9 +7,10 @@
 // channel, because pion's SCTP halves its rate at every loss, and so cannot fill a
 // long line that loses packets.
 //
-// An open link does not fail because of silence, however long. It ends with Close at
-// either end, or with Bury. It probes until the path works again; through a TURN server that succeeds only while
-// the server keeps the allocation.
+// A link ends with Close at either end, or with Bury. After 30 s without an answer it
+// stops sending data, and fails if the Signaler still reaches the peer, so that a new
+// link can be opened. Otherwise it waits until the path works again; through a TURN
+// server that succeeds only while the server keeps the allocation.
 //
 // Offers and answers travel through a Signaler, which must be authentic: the
 // descriptions hold the fingerprints of the certificates, and a link opens only
@@ -24,6 +25,7 @@
 //	keys.go          their keys, which are renewed
 //	internal/stream  bytes over packets: retransmission, flow and congestion control
 //	link.go          frames over that stream
+//	consent.go       a link that gets no answer
 package rtc
 
 import (

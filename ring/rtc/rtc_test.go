@@ -12,6 +12,7 @@ import (
 	"runtime"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -25,6 +26,8 @@ type wire struct {
 	mu    sync.Mutex
 	boxes map[string]chan signal
 	alter func(m message) (message, bool) // if set: changes or drops a message
+
+	broken atomic.Bool // Send fails
 }
 
 type signal struct {
@@ -56,6 +59,9 @@ func (w *wire) setAlter(f func(m message) (message, bool)) {
 }
 
 func (p post) Send(ctx context.Context, to string, data []byte) error {
+	if p.wire.broken.Load() {
+		return errors.New("no route")
+	}
 	p.wire.mu.Lock()
 	alter := p.wire.alter
 	p.wire.mu.Unlock()

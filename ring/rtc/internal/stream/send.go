@@ -39,12 +39,12 @@ type sender struct {
 	reordered  time.Duration // when it last did
 	lossTime   time.Duration // when the oldest packet in flight counts as lost, or Never
 
-	lastSent   time.Duration
-	unanswered time.Duration // when the first of the probes since the last ack was sent
-	probes     int           // how many these are
-	probeDue   bool
+	lastSent time.Duration
+	probes   int // since the last ack
+	probeDue bool
 
 	congestion congestion
+	consent    consent
 }
 
 // A packet is the record of a data packet that was sent.
@@ -82,11 +82,9 @@ const (
 	// Probes are at most probeInterval apart, so data flows soon after an outage.
 	probeInterval = 400 * time.Millisecond
 	// SRTP sends only 16 bits of its packet counter, and a receiver that misses 2^15 packets in a
-	// row cannot decrypt any later one. So at most maxFlight packets are in flight, and in a long
-	// outage the interval grows to the outage's length divided by probeDivisor, which makes the
-	// number of probes logarithmic in that length.
-	maxFlight    = 1 << 13
-	probeDivisor = 1 << 11
+	// row cannot decrypt any later one. So at most maxFlight packets are in flight, and the probes
+	// of an outage end when consent expires.
+	maxFlight = 1 << 13
 )
 
 func newSender(rtt time.Duration) sender {
@@ -156,25 +154,28 @@ func (s *sender) ready() bool {
 
 func (s *sender) deadline() time.Duration {
 	switch {
-	case s.stopped:
-		return Never
-	case s.probeDue:
+	case s.probeDue && !s.stopped:
 		return 0
+	case s.consent.expired:
+		return Never
+	case s.stopped:
+		return s.consent.expiry()
 	case s.ready():
-		return min(s.lossTime, s.probeTime(), s.congestion.due())
+		return min(s.lossTime, s.probeTime(), s.consent.expiry(), s.congestion.due())
 	}
-	return min(s.lossTime, s.probeTime())
+	return min(s.lossTime, s.probeTime(), s.consent.expiry())
 }
 
 func (s *sender) poll(now time.Duration, b []byte) []byte {
-	if s.stopped {
+	s.consent.update(now)
+	if s.stopped || (s.consent.expired && !s.probeDue) {
 		return b
 	}
 	if now >= s.lossTime {
 		s.detectLoss(now)
 	}
 	switch {
-	case s.ready() && s.congestion.allows(now):
+	case !s.consent.expired && s.ready() && s.congestion.allows(now):
 		return s.appendData(now, b)
 	case s.probeDue || now >= s.probeTime():
 		return s.appendProbe(now, b)
@@ -204,12 +205,9 @@ func (s *sender) appendData(now time.Duration, b []byte) []byte {
 // packet, which saves a round trip if only that was lost.
 func (s *sender) appendProbe(now time.Duration, b []byte) []byte {
 	p := packet{sent: now}
-	if n := len(s.packets); n > 0 && s.probes < 2 && !s.acked.covers(s.packets[n-1].span) {
+	if n := len(s.packets); n > 0 && s.probes < 2 && !s.consent.expired && !s.acked.covers(s.packets[n-1].span) {
 		p.span = s.packets[n-1].span
 		p.span.lo = max(p.span.lo, s.acked.prefix())
-	}
-	if s.probes == 0 {
-		s.unanswered = now
 	}
 	s.probes++
 	s.probeDue = false
@@ -242,19 +240,15 @@ func (s *sender) appendLast(b []byte, ask bool) []byte {
 func (s *sender) end() uint64 { return s.first + uint64(len(s.packets)) }
 
 // probeTime returns when to send a probe: after acks have ceased, and while the receiver's window
-// is closed, since the ack that opens it may get lost.
+// is closed, since the ack that opens it may get lost. Otherwise a probe only renews consent.
 func (s *sender) probeTime() time.Duration {
 	switch {
 	case s.flight > 0 && (!s.delivered() || s.probes > 0): // else one answered probe is enough
-		longest := probeInterval
-		if s.probes > 0 {
-			longest = max(longest, (s.lastSent-s.unanswered)/probeDivisor)
-		}
-		return s.lastSent + min(min(s.rtt.timeout(), probeInterval)<<min(s.probes, 32), longest)
+		return s.lastSent + min(min(s.rtt.timeout(), probeInterval)<<min(s.probes, 32), probeInterval)
 	case s.written == s.limit && !s.closed:
 		return s.lastSent + probeInterval
 	}
-	return Never
+	return s.consent.nextCheck()
 }
 
 func (s *sender) onAck(now time.Duration, a *ack) error {
@@ -275,6 +269,7 @@ func (s *sender) onAck(now time.Duration, a *ack) error {
 	if end > s.ackedEnd {
 		p := &s.packets[end-1-s.first]
 		s.ackedEnd, s.probes = end, 0
+		s.consent.onAck(now, p.sent)
 		s.rtt.add(max(now-p.sent-a.held, time.Microsecond))
 		s.congestion.onAck(now, p, s.rtt.latest, a.arrived)
 	}

@@ -9,6 +9,9 @@
 //	packet.go      the two kinds of packet
 //	send.go        the sending half: acknowledgements, loss detection, probes
 //	congestion.go  the model of the path, which sets the pacing rate and the congestion window
+//	ceiling.go     the limit on that rate, which leaves TCP its part of a short queue
+//	overflow.go    which losses come from a full queue
+//	consent.go     the end of sending when acks cease
 //	buffer.go      bytes and ranges by their offset in the stream
 package stream
 
@@ -30,8 +33,8 @@ const (
 	Never = time.Duration(math.MaxInt64)
 )
 
-// A Stream is one end of a connection. It never fails because of silence. It is not safe for
-// concurrent use.
+// A Stream is one end of a connection. Silence never makes it fail, but see RequireConsent. It is not
+// safe for concurrent use.
 type Stream struct {
 	out sender
 	in  receiver
@@ -106,6 +109,9 @@ func (s *Stream) Receive(now time.Duration, packet []byte) error {
 	}
 	if d.fin {
 		s.out.stop()
+	}
+	if d.ackNow && s.Expired(now) {
+		s.Probe()
 	}
 	return nil
 }

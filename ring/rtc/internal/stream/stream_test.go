@@ -131,26 +131,6 @@ func TestOutage(t *testing.T) {
 	}
 }
 
-// The probes of a month without a path are fewer than SRTP can miss; see maxFlight. Probe then
-// ends the wait for the next one.
-func TestLongOutage(t *testing.T) {
-	w := newWorld(t, 1)
-	there, back := w.lines(path{rate: 20 * mbit, rtt: 80 * ms, queue: 100 * ms})
-	a, b := w.connect(there, back)
-	there.cut, back.cut = true, true
-	a.send(1)
-	w.run(30 * 24 * time.Hour)
-	if there.packets+maxFlight >= 1<<15 {
-		t.Errorf("%d packets were sent", there.packets)
-	}
-	there.cut, back.cut = false, false
-	a.Probe()
-	a.step()
-	if !w.until(time.Second, a.delivered) {
-		t.Errorf("%d bytes were read, want 1", b.read)
-	}
-}
-
 func TestViolations(t *testing.T) {
 	one := ranges{{0, 1}}
 	for name, packets := range map[string][][]byte{
