@@ -24,7 +24,7 @@ import (
 // With tunnels, a majority continues when the last dialable member dies, unless it dies in the seconds before they
 // are open. Between symmetric NATs a tunnel needs a TURN server.
 //
-// Silence does not close a tunnel, because there may be no way to open another. A silent tunnel is
+// This package does not close a silent tunnel, because there may be no way to open another. Such a tunnel is
 // not used, and is replaced if a new one opens before it is heard again.
 
 // An Opener returns a reliable byte stream to a member, which both ends have authenticated and which
