@@ -247,7 +247,7 @@ func (c *conn) handleFrame(ctx context.Context, kind byte, body []byte) bool {
 		if len(body) != 8 {
 			return false
 		}
-		c.put(framePong, append(appendAddr(append(body, counts), c.net.Addr()), c.net.pool.origin()...))
+		c.sendPong(body, counts)
 	case frameOpen, frameData, frameCredit, frameClose:
 		return c.mux != nil && c.mux.handle(kind, body)
 	case framePong:
@@ -267,6 +267,25 @@ func (c *conn) handleFrame(ctx context.Context, kind byte, body []byte) bool {
 	return true
 }
 
+func (c *conn) sendPong(number []byte, counts byte) {
+	c.put(framePong, append(appendAddr(append(number, counts), c.net.Addr()), c.net.pool.origin()...))
+}
+
+// sendLastPong lets the other end see this peer's origin before the connection closes, so that both can warn.
+func (c *conn) sendLastPong() {
+	c.sendPong(make([]byte, 8), 0) // no ping has this number
+	select {
+	case c.out <- nil: // ends the writer
+	default:
+		return
+	}
+
+	select {
+	case <-c.done:
+	case <-time.After(pingInterval):
+	}
+}
+
 func (c *conn) pong(body []byte) bool {
 	if len(body) < 9+addrBytes {
 		return false
@@ -274,6 +293,7 @@ func (c *conn) pong(body []byte) bool {
 	number := binary.BigEndian.Uint64(body)
 	addr, origin := cutAddr(body[9:])
 	if c.foreign = !c.net.pool.sameOrigin(c, string(origin)); c.foreign {
+		c.sendLastPong()
 		return false
 	}
 	c.mu.Lock()
