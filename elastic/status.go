@@ -64,6 +64,18 @@ func (s *status) compareProgress(t *status) int {
 	return cmp.Or(cmp.Compare(s.Steps, t.Steps), cmp.Compare(s.Call, t.Call), cmp.Compare(s.Summed, t.Summed), saving(s)-saving(t))
 }
 
+// compareShared returns 1 if only s has shared the state with the group, -1 if only t has, and else 0. An initial peer
+// whose first transfer was interrupted still has its own initial state.
+func (s *status) compareShared(t *status) int {
+	switch {
+	case s.WasShared == t.WasShared:
+		return 0
+	case s.WasShared:
+		return 1
+	}
+	return -1
+}
+
 // exchangeStatuses all-gathers the statuses: first the headers, then one copy of each section that not all
 // peers have.
 func exchangeStatuses(ctx context.Context, c *allreduce.Comm, ids []string, mine status) ([]status, error) {
@@ -95,8 +107,8 @@ type plan struct {
 }
 
 // decide chooses the peer whose state is the group's. Among the peers that have a state, it is the one that is
-// furthest; then one of the owner's; then the one that most peers have; then that of the senior peer; then that of the
-// lowest rank.
+// furthest; then one of the owner's; then one that the group has shared; then the one that most peers have; then that of
+// the senior peer; then that of the lowest rank.
 func decide(all []status) (plan, error) {
 	source := -1
 	votes := votes(all)
@@ -108,7 +120,8 @@ func decide(all []status) (plan, error) {
 			source = r
 		}
 		t := &all[source]
-		if order := cmp.Or(s.compareProgress(t), s.compareOwner(&t.seniority), votes[s.Sum]-votes[t.Sum]); order > 0 || order == 0 && s.Sum != t.Sum && s.outranks(&t.seniority) {
+		order := cmp.Or(s.compareProgress(t), s.compareOwner(&t.seniority), s.compareShared(t), votes[s.Sum]-votes[t.Sum])
+		if order > 0 || (order == 0 && s.Sum != t.Sum && s.outranks(&t.seniority)) {
 			source = r
 		}
 	}

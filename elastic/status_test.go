@@ -176,3 +176,19 @@ func TestDecide(t *testing.T) {
 		t.Errorf("without a veteran: %v, want an error that names late-1", err)
 	}
 }
+
+// The founder leaves during the first transfer, when only the peer of the higher rank has received its state. The other
+// still has its own initial weights, which is not a divergence.
+func TestInterruptedFirstTransfer(t *testing.T) {
+	all := []status{
+		{ID: "p1", Sum: 1, HasState: true},
+		{ID: "p2", Sum: 7, HasState: true, WasShared: true},
+	}
+	p, err := decide(all)
+	if err != nil || p.Source != 1 || !p.Needs[0] {
+		t.Errorf("plan %+v, error %v; want p1 to get the state of p2", p, err)
+	}
+	if e := diverged(all, p.Source, nil, ""); e != nil {
+		t.Error(e)
+	}
+}
