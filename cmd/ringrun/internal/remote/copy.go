@@ -107,6 +107,17 @@ func (c *folderCopy) linkEntries(dir, place string, chosen func(name string) boo
 	}
 }
 
+// linkTargets returns the paths on this host to which the copy has links.
+func (c *folderCopy) linkTargets() (paths []string) {
+	for _, e := range c.wanted {
+		if e.Link != "" {
+			paths = append(paths, e.Link)
+		}
+	}
+	slices.Sort(paths)
+	return paths
+}
+
 func anyName(string) bool { return true }
 
 func (c *folderCopy) listFile() string { return c.top + ".files" }

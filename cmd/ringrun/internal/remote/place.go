@@ -138,6 +138,9 @@ func (s *Script) Settle(archive, dir string, runDirs []string) (Place, error) {
 		p.Dir = start
 		p.Notes = append(p.Notes, fmt.Sprintf("start in a copy of %s%s: %s", dir, why, start))
 	}
+	if targets := c.linkTargets(); c.prefix == "" && len(targets) > 0 {
+		p.Notes = append(p.Notes, fmt.Sprintf("also see that host's own %s, which the copy lacks", console.Few(targets)))
+	}
 	if len(c.setAside) > 0 {
 		p.Notes = append(p.Notes, fmt.Sprintf("no longer see their earlier %s, now in %s", console.Few(c.setAside), c.asideDir()))
 	}

@@ -113,6 +113,9 @@ func TestScriptInASubfolder(t *testing.T) {
 	h.write(os.Getenv("HOME"), "corpus/a=1 letters/a=1")
 	h.run("scripts/train.py=open('corpus/a') lib/net.py=1")
 	h.has(h.Dir, "corpus/a=1 lib/net.py=1 scripts/train.py=open('corpus/a')")
+	if !strings.Contains(strings.Join(h.Notes, "\n"), filepath.Join(os.Getenv("HOME"), "corpus")) {
+		t.Errorf("no note names the host's own data: %q", h.Notes)
+	}
 }
 
 func TestHostHasItsOwnProject(t *testing.T) {
