@@ -125,6 +125,7 @@ type hooks struct {
 	processors   func() int     // ring.Processors
 	uiToken      string         // "auto"; see -ui-token
 	tableRules   string         // "auto"; only passed on: package data reads the variable before Run
+	hostModel    string         // "auto"; see -host-model
 	completions  int            // none; see latecomers.go
 	partner      partner        // none; see ComputedBy
 	forceReserve bool           // put peers in reserve even where steps get no faster
@@ -152,6 +153,8 @@ func (c *Config) settings() settings.Table {
 			Help: "send gradients with this `CODEC`: " + strings.Join(compress.Choices(), ", ")},
 		{At: &c.Sparse, Flag: "sparse", Env: "RINGRUN_SPARSE", Default: "auto", Words: []string{"auto", "always", "never"},
 			Help: "send only the touched rows of gradients: `WORDS`; auto: if faster"},
+		{At: &c.hostModel, Flag: "host-model", Env: "RINGRUN_HOST_MODEL", Default: "auto", Words: []string{"auto", "always", "off"},
+			Help: "the peers of a host keep one model, and update it together: `WORDS`; auto: unless it is small"},
 		{At: (*localSteps)(&c.Local), Flag: "local", Env: "RINGRUN_LOCAL", Default: "1",
 			Help: "take `K` local steps between two all-reduces; auto: as many as the links need"},
 		{At: &c.Shares, Flag: "shares", Env: "RINGRUN_SHARES", Default: "auto", Read: readShares,

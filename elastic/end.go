@@ -334,7 +334,9 @@ func (m *member) leave() {
 	if m.ending.Run != nil && m.ending.Saves.Written() {
 		m.session.Node.Finish(*m.ending.Run)
 		patience = max(patience, m.cfg.linger)
-		m.awaitLatecomers()
+		for _, f := range m.features {
+			f.afterFinish()
+		}
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()

@@ -16,17 +16,19 @@ import (
 
 // sideFeatures holds the state of each feature. member embeds it.
 type sideFeatures struct {
-	flush     flush          // flush.go: steps that send what a codec has held back
-	local     localRounds    // local.go: several local steps between two all-reduces
-	speeds    speeds         // speeds.go: faster peers get more samples; straggler and reserve read its measurements
-	straggler stragglerWatch // straggler.go: steps without a peer that is late
-	audit     auditing       // audit.go: a record of which step used which samples
-	checksums checksums      // checksums.go: peers compare hashes of gradients and state
-	reserve   reserve        // reserve.go: some peers idle where a host has too few processors
-	passes    passes         // passes.go: collectives inside a pass
-	guiding   guiding        // guide.go: steps whose batches the program chooses
-	annexing  annexing       // annex.go: a part of the state that may differ between peers
-	summing   summing        // sum.go: evaluation over the ring
+	flush      flush          // flush.go: steps that send what a codec has held back
+	local      localRounds    // local.go: several local steps between two all-reduces
+	speeds     speeds         // speeds.go: faster peers get more samples; straggler and reserve read its measurements
+	straggler  stragglerWatch // straggler.go: steps without a peer that is late
+	audit      auditing       // audit.go: a record of which step used which samples
+	checksums  checksums      // checksums.go: peers compare hashes of gradients and state
+	reserve    reserve        // reserve.go: some peers idle where a host has too few processors
+	passes     passes         // passes.go: collectives inside a pass
+	guiding    guiding        // guide.go: steps whose batches the program chooses
+	annexing   annexing       // annex.go: a part of the state that may differ between peers
+	summing    summing        // sum.go: evaluation over the ring
+	hostModel  hostModel      // hostmodel.go: the peers of a host keep one model
+	latecomers latecomers     // latecomers.go: one peer stays after the run, for those that a scheduler starts late
 
 	subgroups subgroups
 	bounds    boundTables
@@ -49,6 +51,8 @@ func (m *member) switchOn() {
 		m.guiding.attach(m),
 		m.annexing.attach(m),
 		m.summing.attach(m),
+		m.hostModel.attach(m),
+		m.latecomers.attach(m),
 		m.passes.attach(m),
 	}
 }
@@ -86,6 +90,7 @@ type feature interface {
 	// At the end (end.go).
 	fillLastReport(r *report) error
 	close(othersGoOn bool)
+	afterFinish() // the run has ended with its result, and this peer is about to leave
 }
 
 // noHooks is a feature that does nothing.
@@ -110,6 +115,7 @@ func (noHooks) afterCompare(*generation, report, reports)                       
 func (noHooks) fillCheckpoint(*checkpoint.Header)                                {}
 func (noHooks) readCheckpoint(checkpoint.Header)                                 {}
 func (noHooks) fillLastReport(*report) error                                     { return nil }
+func (noHooks) afterFinish()                                                     {}
 func (noHooks) close(bool)                                                       {}
 func (noHooks) readReports(_ context.Context, _ *generation, words []uint64) ([]uint64, error) {
 	return words, nil

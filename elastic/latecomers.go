@@ -7,13 +7,25 @@ import (
 	"go.uber.org/zap"
 )
 
+// latecomers is the feature (see features.go) for schedulers that count completed processes.
+//
 // A Kubernetes Job is complete when a pod of each index has ended well. A pod that starts after the end of the run, as
 // the replacement of an evicted one or on a full cluster, would find nobody, and fail again and again. So if the run ends
 // with fewer peers than RINGRUN_COMPLETIONS, one peer stays to report the end. The others exit, and free their nodes.
+type latecomers struct {
+	noHooks
+	m *member
+}
 
-// awaitLatecomers returns when the missing peers have learnt that the run is over, at once if that is another peer's task.
+func (l *latecomers) attach(m *member) feature {
+	l.m = m
+	return l
+}
+
+// afterFinish returns when the missing peers have learnt that the run is over, at once if that is another peer's task.
 // It waits as long as a newcomer would wait for the group.
-func (m *member) awaitLatecomers() {
+func (l *latecomers) afterFinish() {
+	m := l.m
 	gen := m.lastOrCurrent()
 	if gen == nil || len(gen.view.Peers) >= m.cfg.completions {
 		return

@@ -170,6 +170,7 @@ type resumeInfo struct {
 	Processor string   `json:",omitempty"` // GOARCH, on which rounding depends
 	Accounts  bool     `json:",omitempty"` // its build can add a stats.Account to its speed; 01b817e cannot
 	HasSum    bool     `json:",omitempty"` // its build has Group.Sum
+	HostModel bool     `json:",omitempty"` // it wants to keep one model with the peers of its host
 
 	Prelude    bool `json:",omitempty"` // it has not begun to train; see prelude
 	Guided     bool `json:",omitempty"` // its program uses a Guide

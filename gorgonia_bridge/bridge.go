@@ -29,6 +29,7 @@
 //	gradient.go  the Adapter reads and writes Gorgonia's gradients
 //	step.go      solver.Step lets the Adapter commit the step, and the inner solver apply the means
 //	rows.go      the rows of embeddings that a step has touched
+//	host.go      the peers of a host divide the step of the solver
 //	inner.go     that solver, and its learning rate
 //	state.go     the saved state, for joining peers and checkpoints
 //	norms.go     running statistics of batch norm
@@ -124,6 +125,7 @@ func attach(g group, nodes gorgonia.Nodes, opts ...Option) (*Bridge, error) {
 		Means: o.means, Buckets: o.buckets, Changed: changed, Largest: largest, Apart: true, Of: coreOf(g),
 	})
 	b.gradients.adapter = b.adapter
+	b.gradients.host = b.adapter.Share(leastShared, adapter.Room{})
 	b.hook = newHook(b.gradients)
 	if err := b.norms.connect(g, m.params); err != nil {
 		return nil, err
@@ -196,6 +198,7 @@ func (b *Bridge) Close() {
 	_ = b.adapter.Wait() // until no all-reduce uses the memory
 	b.hook.unfitted.Store(nil)
 	b.gradients.release()
+	b.gradients.host.Release()
 }
 
 // An Option changes how a Bridge works.

@@ -26,7 +26,9 @@ type gradients struct {
 	tensors map[*tensor.Dense]int // the parameter index of each home
 	engine  tensor.Engine         // the hook's engine
 
-	onlySolver bool // see TakesRows
+	host       *adapter.Host
+	stepping   []gorgonia.ValueGrad // the argument of the solver's Step, during that call
+	onlySolver bool                 // see TakesRows
 }
 
 // Weights returns the current memory of parameter i.

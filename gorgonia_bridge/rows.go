@@ -50,8 +50,9 @@ type sparseNode struct {
 // Rows returns those of the mean gradient.
 func (n sparseNode) Rows() (*rowset.Set, []byte) { return n.rows, n.packed }
 
-// TakesRows reports whether a solver of package solver is all that reads the mean gradients in this step.
-func (gs *gradients) TakesRows(int) bool { return gs.onlySolver }
+// TakesRows reports whether a solver of package solver is all that reads the mean gradients in this step. The
+// update of a team reads them whole.
+func (gs *gradients) TakesRows(int) bool { return gs.onlySolver && gs.host.Team().File == nil }
 
 // withRows returns the parameters for a solver of package solver: those whose rows are known carry them.
 func (b *Bridge) withRows(model []gorgonia.ValueGrad) []gorgonia.ValueGrad {

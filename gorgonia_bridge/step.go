@@ -61,7 +61,8 @@ func (s *solver) Step(model []gorgonia.ValueGrad) error {
 	_, fast := b.inner.stepper.(ours.Stepper)
 	byRows := fast && b.inner.zeroes // not a type of the program's that embeds one of ours
 	b.gradients.onlySolver = byRows && b.adjust == nil
-	defer func() { b.gradients.onlySolver = false }()
+	b.gradients.stepping = model
+	defer func() { b.gradients.onlySolver, b.gradients.stepping = false, nil }()
 	return b.pass(b.inner.zeroes, func() error {
 		if b.adjust != nil {
 			err := b.adjust()

@@ -156,6 +156,7 @@ const (
 	Spoiled  Kind = "spoiled"  // gradients were not finite; For says whose, and the outcome
 	Bounded  Kind = "bounded"  // the contribution of Peers[0] was scaled down; For says by how much
 	Outlier  Kind = "outlier"  // the contribution of Peers[0] was far larger than the others', and was used unchanged
+	Unshared Kind = "unshared" // the peers of a host cannot keep one model; For says why
 	Audit    Kind = "audit"    // Record
 	Travels  Kind = "travels"  // the way gradients are sent has changed; For says how and why
 
@@ -242,6 +243,7 @@ var kinds = map[Kind]Row{
 	Outlier:  {Line: true},
 	Audit:    {Line: true},
 	Travels:  {Line: true},
+	Unshared: {Line: true},
 
 	Fixed:     {Line: true},
 	Resizable: {Line: true},

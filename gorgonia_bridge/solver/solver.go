@@ -21,6 +21,7 @@
 //	solver.go    a Solver and its step; the constructors are in algorithm.go and option.go
 //	kernel.go    the loops, in Go and (kernel_amd64.go) in assembly
 //	rows.go      steps on some rows of a parameter
+//	blocks.go    a step that the peers of a host divide
 //	schedule.go  learning rates
 //	native.go    fast steps for Gorgonia's own solvers
 //	state.go     Save and Load
@@ -180,20 +181,27 @@ type Seen struct {
 	Squares float64 // the sum of the squared gradients, if WithClipNorm needs it
 }
 
-// checkGradients examines all gradients. It adds their squares in name order, so that the result does
-// not depend on the order of the parameters.
+// checkGradients examines all gradients.
 func (s *Solver) checkGradients() Seen {
-	seen := Seen{Unsound: 1 + slices.IndexFunc(s.work, func(it item) bool { return !it.usable(&s.packer) })}
-	if seen.Unsound > 0 || s.hyper.norm == 0 {
-		return seen
+	if first := slices.IndexFunc(s.work, func(it item) bool { return !it.usable(&s.packer) }); first >= 0 {
+		return Seen{Unsound: 1 + first}
+	}
+	return Seen{Squares: s.squaresForClipping()}
+}
+
+// squaresForClipping adds the squares of all gradients, if WithClipNorm needs them. It does so in name order, so that
+// the result does not depend on the order of the parameters.
+func (s *Solver) squaresForClipping() (sum float64) {
+	if s.hyper.norm == 0 {
+		return 0
 	}
 	s.order = append(s.order[:0], s.work...)
 	defer clear(s.order)
 	slices.SortFunc(s.order, func(a, b item) int { return strings.Compare(a.slot.name, b.slot.name) })
 	for _, it := range s.order {
-		seen.Squares += it.squares(&s.packer)
+		sum += it.squares(&s.packer)
 	}
-	return seen
+	return sum
 }
 
 // decide sets the scale of the gradients. It fails if the step is to be skipped, and too many have been.

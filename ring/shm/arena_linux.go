@@ -87,7 +87,19 @@ func arenaSize() int {
 
 // Alloc returns zeroed memory, aligned to 128 bytes, or to a page or huge page if it is at
 // least that large. The error wraps ErrArena if there is no room.
-func (a *Arena) Alloc(bytes int) ([]byte, error) {
+func (a *Arena) Alloc(bytes int) ([]byte, error) { return a.alloc(bytes, true) }
+
+// Reserve is Alloc for memory that may never be used. Its pages are allocated when they are touched.
+func (a *Arena) Reserve(bytes int) ([]byte, error) { return a.alloc(bytes, false) }
+
+// Populate makes a result of Reserve as fast as one of Alloc. It changes no byte.
+func (a *Arena) Populate(b []byte) {
+	if at, ok := a.offsetOf(b); ok && len(b) >= hugeBytes {
+		hugePages(a.mem[at:][:roundUp(len(b), hugeBytes)])
+	}
+}
+
+func (a *Arena) alloc(bytes int, populate bool) ([]byte, error) {
 	if bytes < 0 || bytes > maxArena {
 		return nil, fmt.Errorf("%w: %d bytes", ErrArena, bytes)
 	}
@@ -110,7 +122,7 @@ func (a *Arena) Alloc(bytes int) ([]byte, error) {
 	}
 	a.used[at] = size
 	clear(a.mem[at:max(at, min(at+size, a.zeroed))])
-	if fresh := max(at, roundUp(a.zeroed, hugeBytes)); align == hugeBytes && fresh < at+size {
+	if fresh := max(at, roundUp(a.zeroed, hugeBytes)); populate && align == hugeBytes && fresh < at+size {
 		hugePages(a.mem[fresh : at+size])
 	}
 	a.zeroed = max(a.zeroed, at+size)

@@ -28,6 +28,12 @@ func AdoptArena(int, []byte) (*Arena, error) { return nil, errUnsupported }
 // Alloc returns an error.
 func (*Arena) Alloc(int) ([]byte, error) { return nil, errUnsupported }
 
+// Reserve returns an error.
+func (*Arena) Reserve(int) ([]byte, error) { return nil, errUnsupported }
+
+// Populate does nothing.
+func (*Arena) Populate([]byte) {}
+
 // Free ignores the memory.
 func (*Arena) Free([]byte) {}
 

@@ -13,6 +13,7 @@
 //	bucket.go    which gradients are all-reduced together
 //	reduce.go    the all-reduces
 //	rows.go      gradients in which most rows are zero
+//	host.go      one model and one mean for the peers of a host; blocks.go is their update
 //	trailer.go   the last all-reduce of a step: scalars, averages, the learning rate
 //	checks.go    detection of common mistakes in training loops
 //	bound.go     what a peer sends if its gradients are far larger than the others'
@@ -29,6 +30,7 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/elastic/internal/host"
 	"github.com/ringrun/ringrun/elastic/loop/array"
 	"github.com/ringrun/ringrun/elastic/loop/state"
 )
@@ -127,6 +129,7 @@ func New(g Group, f Framework, c Config) *Adapter {
 	}
 	a := &Adapter{Config: c, group: g, framework: f, gradients: gs, reducer: r}
 	a.rounds.adapter = a
+	r.host = Host{adapter: a, peer: new(host.Peer)}
 	if c.Of != nil {
 		r.steps = c.Of.Steps
 		r.trailer.tuning.eldest = func() bool { return elastic.Eldest(c.Of) }
@@ -271,7 +274,7 @@ func (a *Adapter) step(zeroes bool, update func() error) error {
 	peers, passes := 0, 0.0
 	reduce := func(c *allreduce.Comm, w elastic.Weights) error {
 		peers, passes = c.Size(), w.Total
-		err := r.reduce(context.Background(), c, w)
+		err := r.host.reduce(context.Background(), c, w)
 		if err == nil && c.Size() > 1 {
 			err = a.checkMeans(c)
 		}
@@ -291,8 +294,8 @@ func (a *Adapter) step(zeroes bool, update func() error) error {
 		}
 		r.bound.Keep()
 		r.deliver()
-		err := a.guardedUpdate(update)
-		if peers > 1 {
+		err := a.guardedUpdate(func() error { return r.host.update(update) })
+		if peers > 1 && !r.host.HasMeans() {
 			a.gradients.swap()
 		}
 		used = err == nil

@@ -63,6 +63,9 @@ func (a *Adapter) ownNotFinite() string {
 func (r *reducer) finite() bool {
 	gs := r.gradients
 	for k, b := range gs.buckets {
+		if r.host.sound() {
+			break
+		}
 		for i, p := range b.parts {
 			mean := gs.means().at(p)
 			if r.byRows(k) {

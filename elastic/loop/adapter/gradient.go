@@ -4,7 +4,9 @@ import (
 	"slices"
 
 	"github.com/ringrun/ringrun/allreduce/sparse"
+	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/loop/array"
+	"github.com/ringrun/ringrun/ring/shm"
 )
 
 // gradients holds this peer's gradients for the current step, in two arenas: flat buffers with one slot
@@ -26,6 +28,11 @@ type gradients struct {
 	buckets []bucket
 	vectors []*sparse.Vector // by bucket
 	scaled  scaled
+
+	// See host.go.
+	onHost    arena      // the means of this step, if the peers of the host keep them once
+	reserve   *shm.Arena // if not nil, the second arena is from here, and costs no memory until it is used
+	untouched bool       // it was not used yet
 }
 
 // An allocator provides memory that communicators can read without a copy, such as shared memory.
@@ -74,14 +81,35 @@ func (gs *gradients) allocate() {
 	if gs.arenas[0] != nil || gs.bytes == 0 {
 		return
 	}
-	for i := range gs.arenas {
-		gs.arenas[i] = gs.memory.Alloc(gs.bytes)
+
+	gs.arenas[gs.local] = gs.memory.Alloc(gs.bytes)
+	var second []byte
+	if gs.reserve != nil {
+		second, _ = gs.reserve.Reserve(gs.bytes) // if it is full, Alloc has other memory
+	}
+	if gs.untouched = second != nil; !gs.untouched {
+		second = gs.memory.Alloc(gs.bytes)
+	}
+	gs.arenas[1-gs.local] = second
+}
+
+// useBothArenas is called before an all-reduce.
+func (gs *gradients) useBothArenas() {
+	if gs.untouched {
+		gs.reserve.Populate(gs.means())
+		gs.untouched = false
 	}
 }
 
 // own is the arena in which this peer's passes accumulate; means is the one that receives the results.
-func (gs *gradients) own() arena   { return gs.arenas[gs.local] }
-func (gs *gradients) means() arena { return gs.arenas[1-gs.local] }
+func (gs *gradients) own() arena { return gs.arenas[gs.local] }
+
+func (gs *gradients) means() arena {
+	if gs.onHost != nil {
+		return gs.onHost
+	}
+	return gs.arenas[1-gs.local]
+}
 
 // swap exchanges the arenas, for the next step.
 func (gs *gradients) swap() { gs.local = 1 - gs.local }
@@ -131,6 +159,24 @@ func (gs *gradients) placed(b bucket) bool {
 		}
 	}
 	return true
+}
+
+// gather returns an arena that has this peer's term of the sum of a bucket.
+func (gs *gradients) gather(b bucket, w elastic.Weights) arena {
+	own := gs.own()
+	switch {
+	case w.Mine == 0:
+		own.bucket(b).Zero()
+	case gs.scaled.is:
+		return gs.scaled.arena
+	default:
+		for _, p := range b.parts {
+			if g := &gs.each[p.param]; !g.placed() {
+				own.at(p).CopyFrom(gs.sumOf(g))
+			}
+		}
+	}
+	return own
 }
 
 // collect fetches the gradients after a pass, and accumulates them if the step has several passes.
@@ -188,9 +234,12 @@ func (gs *gradients) zeroForNextPass() {
 func (gs *gradients) deliver(b bucket) {
 	for _, p := range b.parts {
 		g := &gs.each[p.param]
-		if g.touched.step.Fill(); g.home {
+		g.touched.step.Fill()
+		switch {
+		case gs.onHost != nil: // the update reads them there
+		case g.home:
 			gs.framework.Show(p.param, 1-gs.local)
-		} else {
+		default:
 			g.grad.CopyFrom(gs.means().at(p))
 		}
 	}
@@ -240,7 +289,7 @@ func (gs *gradients) finish(zeroed bool) {
 		g.passes, g.home, g.early = 0, false, false
 		t.endStep()
 	}
-	gs.passes, gs.scaled.is = 0, false
+	gs.passes, gs.scaled.is, gs.onHost = 0, false, nil
 }
 
 // drop discards the gradients accumulated since the last step.

@@ -21,6 +21,7 @@ type reducer struct {
 	gradients *gradients
 	trailer   trailer
 	planner   planner
+	host      Host
 	bound     *elastic.Bound
 	summer    *sparse.Summer
 	steps     func() uint64                                   // Group.Steps
@@ -162,7 +163,7 @@ func (r *reducer) ready(g *gradient) {
 func (r *reducer) begin(c *allreduce.Comm, w elastic.Weights) {
 	_ = r.inFlight.wait(context.Background()) // their errors do not matter
 	r.inFlight = inFlight{comm: c, weights: w, works: r.inFlight.works[:0], began: r.inFlight.began[:0], held: r.inFlight.held[:0]}
-	r.inFlight.atOnce = c.AtOnce() || r.method() != nil
+	r.inFlight.atOnce = c.AtOnce() || r.method() != nil || r.host.Sums(c)
 	if p := &r.planner; c != p.measured && p.now != p.plan() {
 		r.cut(p.plan())
 	}
@@ -215,6 +216,7 @@ func (r *reducer) reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weigh
 		return nil // see deliver
 	}
 	gs.allocate()
+	gs.useBothArenas()
 	if err := r.sum(ctx, from); err != nil {
 		return err
 	}
@@ -287,21 +289,10 @@ func (r *reducer) reduceAtOnce(ctx context.Context) error {
 	}
 	r.inputs = r.inputs[:0]
 	for k, bucket := range gs.buckets {
-		own := gs.own()
-		switch {
-		case r.byRows(k):
+		if r.byRows(k) {
 			continue
-		case w.Mine == 0:
-			own.bucket(bucket).Zero()
-		case gs.scaled.is:
-			own = gs.scaled.arena
-		case !gs.placed(bucket):
-			for _, p := range bucket.parts {
-				if g := &gs.each[p.param]; !g.placed() {
-					own.at(p).CopyFrom(gs.sumOf(g))
-				}
-			}
 		}
+		own := gs.gather(bucket, w)
 		r.inputs = append(r.inputs, allreduce.Into{To: vectorOf(gs.means().bucket(bucket)), From: vectorOf(own.bucket(bucket)), By: 1 / w.Total})
 	}
 	r.trailer.pack(gs, w, false)
@@ -372,7 +363,9 @@ func (r *reducer) reduced() []elastic.Sum {
 	}
 	r.sums = r.sums[:0]
 	for k, b := range r.gradients.buckets {
-		r.sums = append(r.sums, elastic.Sum{Part: b.name, Hash: r.hash(k)})
+		if !r.host.HasMeans() { // else all peers have the same memory
+			r.sums = append(r.sums, elastic.Sum{Part: b.name, Hash: r.hash(k)})
+		}
 	}
 	r.sums = append(r.sums, elastic.Sum{Part: "averages and scalars", Hash: allreduce.Of(r.trailer.values).Hash()})
 	return r.sums

@@ -11,17 +11,23 @@ import (
 // A trailer is the small float64 vector that the reducer all-reduces last in every step, after the
 // gradients of tensors. Its layout is
 //
-//	gradients of scalars | averages (Mean) | hyperparameters (Tuned) | votes (Voter) | redo flag
+//	gradients of scalars | averages (Mean) | hyperparameters (Tuned) | votes (Voter) | flags
 //
 // Scalars travel here because they have no slot in a gradient buffer. A peer sets the redo flag if its
-// gradients changed after they were sent; all peers then reduce all gradients again.
+// gradients changed after they were sent; all peers then reduce all gradients again. It adds meetFlag if the peers of
+// the hosts must form new teams.
 type trailer struct {
 	scalars []int // indices of the scalar parameters
 	metrics []*Mean
 	tuning  tuning
 	votes   int       // their number
 	values  []float64 // the vector
+
+	asksToMeet bool
 }
+
+// meetFlag is larger than the sum of the redo flags of all peers.
+const meetFlag = 1 << 24
 
 // A Mean is a number that is averaged along with the gradients, over all passes of all peers in a
 // step, and weighted like them.
@@ -99,6 +105,9 @@ func (t *trailer) pack(gs *gradients, w elastic.Weights, redo bool) {
 	if redo {
 		t.values[len(t.values)-1] = 1
 	}
+	if t.asksToMeet {
+		t.values[len(t.values)-1] += meetFlag
+	}
 }
 
 // into returns the all-reduce of the vector.
@@ -121,7 +130,10 @@ func (t *trailer) shared() []float64 {
 func (t *trailer) ballots() []float64 { return t.values[len(t.values)-1-t.votes:][:t.votes] }
 
 // redo reports, after the all-reduce, whether any peer has set the flag.
-func (t *trailer) redo() bool { return t.values[len(t.values)-1] > 0 }
+func (t *trailer) redo() bool { return math.Mod(t.values[len(t.values)-1], meetFlag) > 0 }
+
+// meeting does the same for meetFlag.
+func (t *trailer) meeting() bool { return t.values[len(t.values)-1] >= meetFlag }
 
 // deliver hands the means to the program, after the all-reduce.
 func (t *trailer) deliver(gs *gradients) {

@@ -64,7 +64,7 @@ func (n *notices) report(i int, r event.Event) {
 			n.once("lingers", "all %d steps are done; waiting some seconds for %s, which may come back for the result",
 				r.Steps, console.Few(n.views.names(r.Peers)))
 		}
-	case event.Travels, event.Spoiled, event.Replaced:
+	case event.Travels, event.Spoiled, event.Replaced, event.Unshared:
 		n.once(r.For, "%s", r.For)
 	case event.Bounded, event.Outlier:
 		n.once(r.For, "%s", n.named(r.For))

@@ -1,0 +1,129 @@
+package solver
+
+import (
+	"math"
+	"math/bits"
+
+	"gorgonia.org/gorgonia"
+
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/array"
+)
+
+// Blocks is a step in parts, for package gorgonia_bridge, in which the peers of a host divide the update. The result has
+// the bits of Step, however the parts are cut.
+type Blocks struct {
+	work      []item // with the means as gradients
+	gradients []array.Array
+	part      item
+
+	signature uint64
+	update    func(it *item, lo, hi int)
+	count     func()
+}
+
+// Elementwise reports whether s is a result of StepperOf that treats each element by itself, as BeginBlocks needs.
+func Elementwise(s gorgonia.Solver) bool {
+	switch s := s.(type) {
+	case *Solver:
+		return !s.algorithm.scratch && s.algorithm.zeros != skipped
+	case *adapter:
+		return true
+	}
+	return false
+}
+
+// BeginBlocks begins a step of an Elementwise solver, with means in place of the parameters' gradients. If sound is true,
+// the caller has checked those of all tensors. The result is nil if Step would skip this step.
+func BeginBlocks(s gorgonia.Solver, model []gorgonia.ValueGrad, mean func(i int) array.Array, sound bool) (*Blocks, error) {
+	if native, ok := s.(*adapter); ok {
+		return native.beginBlocks(model, mean)
+	}
+	return s.(*Solver).beginBlocks(model, mean, sound)
+}
+
+func (s *Solver) beginBlocks(model []gorgonia.ValueGrad, mean func(int) array.Array, sound bool) (*Blocks, error) {
+	if err := s.open(model); err != nil {
+		return nil, err
+	}
+	b := newBlocks(s.work, mean, s.update, func() { s.count(false) })
+
+	for _, it := range s.work {
+		mayBeScalar := it.g.Len() == 1
+		if (!sound || mayBeScalar) && !usableArray(it.g) {
+			return nil, nil
+		}
+	}
+	if err := s.decide(Seen{Squares: s.squaresForClipping()}); err != nil {
+		return nil, err
+	}
+
+	b.sign(s.rate, s.scale) // the other options are in the String, which peers compare
+	for i, it := range s.work {
+		b.sign(float64(it.slot.steps))
+		if it.slot.excluded {
+			b.sign(float64(i))
+		}
+	}
+	return b, nil
+}
+
+func (s *adapter) beginBlocks(model []gorgonia.ValueGrad, mean func(int) array.Array) (*Blocks, error) {
+	if err := s.open(model); err != nil {
+		return nil, err
+	}
+	b := newBlocks(s.work, mean, s.update, s.native.Count)
+
+	r := &s.now[0].updateRule
+	b.sign(r.l1, r.l2, r.batch, r.clip, r.eta, r.eps, r.beta1, r.beta2, r.new2, r.bias[0], r.bias[1])
+	return b, nil
+}
+
+func newBlocks(work []item, mean func(int) array.Array, update func(*item, int, int), count func()) *Blocks {
+	b := &Blocks{work: work, gradients: make([]array.Array, len(work)), update: update, count: count}
+	for i := range work {
+		b.gradients[i] = work[i].g
+		work[i].g = mean(i)
+	}
+	return b
+}
+
+func (b *Blocks) sign(numbers ...float64) {
+	const odd = 0x9e3779b97f4a7c15
+	for _, x := range numbers {
+		b.signature = bits.RotateLeft64(b.signature^math.Float64bits(x), 29) * odd
+	}
+}
+
+// Signature returns a hash of the step's options.
+func (b *Blocks) Signature() uint64 { return b.signature }
+
+// Arrays returns the memory of parameter i, and that of the solver's state of it. Unused arrays are empty.
+func (b *Blocks) Arrays(i int) [3][]byte {
+	it := &b.work[i]
+	return [3][]byte{it.w.Bytes(), it.kept[0].Bytes(), it.kept[1].Bytes()}
+}
+
+// Apply updates a range of these arrays, or a copy of it, that begins at an offset in bytes.
+func (b *Blocks) Apply(i, offset int, arrays [3][]byte) {
+	part := &b.part
+	*part = b.work[i]
+	size := part.w.Size()
+
+	part.w = array.Over(arrays[0], size)
+	part.g = part.g.Part(offset/size, offset/size+part.w.Len())
+	for k, kept := range arrays[1:] {
+		if len(kept) > 0 {
+			part.kept[k] = array.Over(kept, size)
+		}
+	}
+	b.update(part, 0, part.w.Len())
+}
+
+// End counts the step, and zeroes the parameters' gradients.
+func (b *Blocks) End() {
+	b.count()
+	for _, g := range b.gradients {
+		g.Zero()
+	}
+	clear(b.work)
+}
