@@ -53,6 +53,9 @@ type Arenas struct {
 	reduction reduce.Reduction
 }
 
+// Of returns the memory of a rank.
+func (a *Arenas) Of(rank int) []byte { return a.all[rank] }
+
 // Sum computes elements lo to hi of a sum, with the bits that SumEach would give them. The terms are the vectors with the
 // type and length of to that begin at an offset, in bytes, in each peer's memory.
 func (a *Arenas) Sum(to Vector, offset int, by float64, lo, hi int) {

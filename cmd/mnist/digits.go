@@ -164,9 +164,22 @@ func line(ink []float64, a, b point, pen float64) {
 	y0, y1 := pixelRange(a.y, b.y, reach)
 	for y := y0; y < y1; y++ {
 		for x := x0; x < x1; x++ {
-			d := distance(point{float64(x) + .5, float64(y) + .5}, a, b)
 			i := y*side + x
-			ink[i] = max(ink[i], min(1, reach-d))
+			if ink[i] == 1 {
+				continue
+			}
+
+			// Most pixels are clearly too far to get more ink, or within the pen, and need no root.
+			const margin = 1e-9
+			dx, dy := offset(point{float64(x) + .5, float64(y) + .5}, a, b)
+			square, enough := dx*dx+dy*dy, reach-ink[i]
+			switch {
+			case square > enough*enough+margin:
+			case square < pen*pen-margin:
+				ink[i] = 1
+			default:
+				ink[i] = max(ink[i], min(1, reach-math.Hypot(dx, dy)))
+			}
 		}
 	}
 }
@@ -175,12 +188,14 @@ func pixelRange(a, b, reach float64) (lo, hi int) {
 	return max(0, int(min(a, b)-reach)), min(side, int(max(a, b)+reach)+1)
 }
 
-// distance returns how far p is from the line between a and b.
-func distance(p, a, b point) float64 {
+// offset returns the way to p from the nearest point of the line between a and b.
+func offset(p, a, b point) (x, y float64) {
 	dx, dy := b.x-a.x, b.y-a.y
-	t := 0.0
-	if l := dx*dx + dy*dy; l > 0 {
-		t = min(max(((p.x-a.x)*dx+(p.y-a.y)*dy)/l, 0), 1)
+	x, y = p.x-a.x, p.y-a.y
+	along, length := x*dx+y*dy, dx*dx+dy*dy
+	if along <= 0 {
+		return x, y
 	}
-	return math.Hypot(p.x-a.x-t*dx, p.y-a.y-t*dy)
+	t := min(along/length, 1)
+	return x - t*dx, y - t*dy
 }

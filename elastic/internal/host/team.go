@@ -14,6 +14,7 @@ import (
 //	+-------+---------+----------------------------------+--------------------+-------+------+
 //	| ended | unsound | for each member: barriers that   | for each block of  | means | room |
 //	|       |         | it has reached, two signatures   | the sum: its claim |       |      |
+//	|       |         |                                  | and members' norms |       |      |
 //	+-------+---------+----------------------------------+--------------------+-------+------+
 //	0       64        128, 256, …
 //
@@ -57,7 +58,7 @@ func blocksIn(bytes int) int { return roundUp(bytes, BlockBytes) / BlockBytes }
 func claimsAt(members int) int { return lineBytes * (1 + members) }
 
 func (s Size) meansAt(members int) int {
-	return roundUp(claimsAt(members)+8*blocksIn(s.Means), pageBytes)
+	return roundUp(claimsAt(members)+8*(1+members)*blocksIn(s.Means), pageBytes)
 }
 
 func (s Size) roomAt(members int) int { return roundUp(s.meansAt(members)+s.Means, pageBytes) }
@@ -201,16 +202,31 @@ func (t *Team) claim(wordsAt, blocks int, least, mark uint64) iter.Seq[int] {
 	}
 }
 
-// Sum calls sum for the ranges of Means that no other member has taken. sum reports whether its result is sound. All
-// members call Sum between two barriers of their communicator.
-func (t *Team) Sum(sum func(lo, hi int) (sound bool)) {
+// Sum calls sum for the ranges of Means that no other member has taken. sum adds the squares of each member's term to
+// squares, and reports whether its result is sound. All members call Sum between two barriers of their communicator.
+func (t *Team) Sum(sum func(lo, hi int, squares []float64) (sound bool)) {
 	t.sums++
 	for block := range t.claim(claimsAt(t.Members), blocksIn(t.size.Means), t.sums, t.sums) {
 		lo := block * BlockBytes
-		if !sum(lo, min(lo+BlockBytes, t.size.Means)) {
+		squares := t.squaresOf(block)
+		clear(squares)
+		if !sum(lo, min(lo+BlockBytes, t.size.Means), squares) {
 			t.word(unsoundAt).Store(t.sums)
 		}
 	}
+}
+
+func (t *Team) squaresOf(block int) []float64 {
+	at := claimsAt(t.Members) + 8*blocksIn(t.size.Means) + 8*t.Members*block
+	return unsafe.Slice((*float64)(unsafe.Pointer(&t.memory[at])), t.Members)
+}
+
+// SquaredNorm returns, after the second barrier, that of this member's term of the last Sum.
+func (t *Team) SquaredNorm() (sum float64) {
+	for block := range blocksIn(t.size.Means) {
+		sum += t.squaresOf(block)[t.Member]
+	}
+	return sum
 }
 
 // Sound reports, after the second barrier, whether all ranges of the last Sum were sound.

@@ -13,7 +13,7 @@
 //	bucket.go    which gradients are all-reduced together
 //	reduce.go    the all-reduces
 //	rows.go      gradients in which most rows are zero
-//	host.go      one model and one mean for the peers of a host; blocks.go is their update
+//	host.go      one model for the peers of a host; hostsum.go is their sum, blocks.go their update
 //	trailer.go   the last all-reduce of a step: scalars, averages, the learning rate
 //	checks.go    detection of common mistakes in training loops
 //	bound.go     what a peer sends if its gradients are far larger than the others'

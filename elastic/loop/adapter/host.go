@@ -3,8 +3,6 @@ package adapter
 import (
 	"context"
 	"os"
-	"sort"
-	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic"
@@ -152,80 +150,6 @@ func (h *Host) meetIfAsked(ctx context.Context, c *allreduce.Comm) error {
 		h.peer.Release()
 	}
 	return err
-}
-
-// sum computes the mean in the team's file. It returns false on all peers if this step needs an all-reduce.
-func (h *Host) sum(ctx context.Context, c *allreduce.Comm, w elastic.Weights) (summed bool, err error) {
-	r, gs := h.adapter.reducer, h.adapter.gradients
-	began := time.Now()
-	if r.inFlight.comm != c {
-		r.begin(c, w)
-	}
-
-	gs.allocate()
-	gs.scale(1)
-	r.bound.Measure(c, w, gs.squaredNorm)
-	r.trailer.pack(gs, w, false)
-	r.inputs = append(append(r.inputs[:0], r.trailer.into()), r.bound.Norms()...)
-	if err := c.SumEach(ctx, r.inputs); err != nil {
-		return false, err
-	}
-	if err := h.meetIfAsked(ctx, c); err != nil {
-		return false, err
-	}
-
-	team := h.peer.Team()
-	_, again := r.bound.Judge()
-	_, bounded := r.bound.Bounded()
-	if team == nil || team.Members != c.Size() || again || bounded {
-		return false, nil
-	}
-
-	for _, b := range gs.buckets {
-		gs.gather(b, w)
-	}
-	factor := 1.0
-	if f, ok := gs.framework.(Rescaler); ok {
-		factor = f.Factor(r.trailer.ballots())
-	}
-	err = r.nearPass(func() (err error) {
-		summed, err = c.ReadArenas(ctx, gs.own(), func(all *allreduce.Arenas) {
-			team.Sum(func(lo, hi int) bool { return sumRange(all, team.Means(), gs.buckets, lo, hi, 1/w.Total, factor) })
-		})
-		return err
-	})
-
-	if summed {
-		gs.onHost = team.Means()
-		clear(r.inFlight.held)
-		r.stats.addExposed(time.Since(began))
-	}
-	return summed, err
-}
-
-// soundSquares bounds the squared norm of a sound range of the means. Every solver accepts their elements.
-const soundSquares = 0x1p120
-
-// sumRange computes bytes lo to hi of the means, and checks them while they are in the cache.
-func sumRange(all *allreduce.Arenas, means arena, buckets []bucket, lo, hi int, by, factor float64) (sound bool) {
-	first := sort.Search(len(buckets), func(k int) bool { return buckets[k].parts[0].off > lo }) - 1
-	sound = true
-
-	for _, b := range buckets[first:] {
-		offset, n := b.span()
-		if offset >= hi {
-			break
-		}
-		from, to := max(lo-offset, 0)/b.size, min((hi-offset)/b.size, n)
-		all.Sum(vectorOf(means.bucket(b)), offset, by, from, to)
-
-		part := means.bucket(b).Part(from, to)
-		if factor != 1 {
-			Scale(part, factor)
-		}
-		sound = sound && allreduce.SquaredNorm(vectorOf(part)) < soundSquares
-	}
-	return sound
 }
 
 // sound reports whether the means of all tensors were found sound when they were summed.
