@@ -125,7 +125,7 @@ func attach(g group, nodes gorgonia.Nodes, opts ...Option) (*Bridge, error) {
 		Means: o.means, Buckets: o.buckets, Changed: changed, Largest: largest, Apart: true, Of: coreOf(g),
 	})
 	b.gradients.adapter = b.adapter
-	b.gradients.host = b.adapter.Share(leastShared, adapter.Room{})
+	b.adapter.Host().Share(leastShared, adapter.Room{})
 	b.hook = newHook(b.gradients)
 	if err := b.norms.connect(g, m.params); err != nil {
 		return nil, err
@@ -198,7 +198,7 @@ func (b *Bridge) Close() {
 	_ = b.adapter.Wait() // until no all-reduce uses the memory
 	b.hook.unfitted.Store(nil)
 	b.gradients.release()
-	b.gradients.host.Release()
+	b.adapter.Host().Release()
 }
 
 // An Option changes how a Bridge works.

@@ -26,7 +26,6 @@ type gradients struct {
 	tensors map[*tensor.Dense]int // the parameter index of each home
 	engine  tensor.Engine         // the hook's engine
 
-	host       *adapter.Host
 	stepping   []gorgonia.ValueGrad // the argument of the solver's Step, during that call
 	onlySolver bool                 // see TakesRows
 }

@@ -52,7 +52,9 @@ func (n sparseNode) Rows() (*rowset.Set, []byte) { return n.rows, n.packed }
 
 // TakesRows reports whether a solver of package solver is all that reads the mean gradients in this step. The
 // update of a team reads them whole.
-func (gs *gradients) TakesRows(int) bool { return gs.onlySolver && gs.host.Team().File == nil }
+func (gs *gradients) TakesRows(int) bool {
+	return gs.onlySolver && gs.adapter.Host().Team().File == nil
+}
 
 // withRows returns the parameters for a solver of package solver: those whose rows are known carry them.
 func (b *Bridge) withRows(model []gorgonia.ValueGrad) []gorgonia.ValueGrad {

@@ -227,12 +227,11 @@ func (p *product) block(w *workspace, b panel, i, j, m, n, k int, add bool) {
 		for ii := 0; ii < m; ii += high {
 			rows := min(high, m-ii)
 			tile := p.kern.tiles[rows]
-			c := p.c.from(i+ii, j+jj)
-			if cols == wide && c.col == 1 {
-				tile(k, a, strip, step, c.data, c.row, add)
+			if cols == wide && p.c.col == 1 { // a copy of the struct would wait for the stores of the last tile
+				tile(k, a, strip, step, p.c.data[(i+ii)*p.c.row+j+jj:], p.c.row, add)
 			} else {
 				tile(k, a, strip, step, w.tile[:], wide, false)
-				c.put(w.tile[:], wide, rows, cols, add)
+				p.c.from(i+ii, j+jj).put(w.tile[:], wide, rows, cols, add)
 			}
 			a = a[p.kern.left.width*k:]
 		}

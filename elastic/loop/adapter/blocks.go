@@ -37,6 +37,9 @@ func (h *Host) update(alone func() error) error {
 	}
 
 	team.Steps++
+	if h.adapter.nonFinite.is { // the update may have to be undone
+		h.peer.EndTeam()
+	}
 	updater, inGo := h.adapter.framework.(BlockUpdater)
 	if !inGo {
 		return alone()

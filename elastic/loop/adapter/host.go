@@ -35,12 +35,15 @@ type Host struct {
 // Room is what a Sharer that is no BlockUpdater needs in a team's file, in bytes.
 type Room struct{ Once, EachPeer int }
 
+// Host returns the Adapter's part in the model of its host.
+func (a *Adapter) Host() *Host { return &a.reducer.host }
+
 // Share lets the peers of a host keep one model, unless it has fewer than least bytes. The Framework must be a Sharer.
 // Share is called once, before the first step and before Homes.
-func (a *Adapter) Share(least int, room Room) *Host {
-	h := &a.reducer.host
+func (h *Host) Share(least int, room Room) {
+	a := h.adapter
 	if a.Of == nil {
-		return h
+		return
 	}
 
 	frozen := 0
@@ -58,7 +61,6 @@ func (a *Adapter) Share(least int, room Room) *Host {
 	if a.gradients.bytes > 0 {
 		h.peer.Want(a.gradients.bytes+frozen >= least)
 	}
-	return h
 }
 
 // A Team describes the file that the peers of this host share; see package host.

@@ -23,10 +23,10 @@ import (
 //	sum                    ──▶    evaluates over the ring
 //	stop, leave, fail
 //
-// Within a step the script may also send gather and add, which are collectives, and at any time shuffle and ahead. With
+// Within a step the script may also send gather and add, which are collectives, and at any time shuffle, ahead and cover. With
 // local steps it sends passes in place of next, and one answer may have several.
 //
-// Before it answers, the peer may give orders, each of which the script confirms with done: stage, get, set, get-annex,
+// Before it answers, the peer may give orders, each of which the script confirms with done: stage, uncover, get, set, get-annex,
 // set-annex and compute.
 
 // A request is a line from the script.
@@ -47,15 +47,20 @@ type request struct {
 	// Place and Facts are for newcomers; see notice.
 	Place, Facts json.RawMessage
 
-	Claim   *claim      // the first ready or step of a pass
-	Ballot  ballot      // step, again
-	Ready   []int       // ready, step: parameters whose gradients are complete
-	Unused  []int       // step, again: parameters without a gradient
-	Rows    map[int]int // step: the count of each table's rows, by parameter
-	Whole   []int       // step: tables to whose buffers the script has added a dense gradient
-	Rates   []float64   // step: learning rates
-	Loss    number      // step, again, and with Took: times the weights of the passes
-	Regions []tensor    // add
+	Claim    *claim      // the first ready or step of a pass
+	Ballot   ballot      // step, again
+	Ready    []int       // ready, step: parameters whose gradients are complete
+	Unused   []int       // step, again: parameters without a gradient
+	Rows     map[int]int // step: the count of each table's rows, by parameter
+	Whole    []int       // step: tables to whose buffers the script has added a dense gradient
+	Rates    []float64   // step: learning rates
+	Expected float64     // step: the sum of the ballots' amounts that the gradients are weighted for
+	Loss     number      // step, again, and with Took: times the weights of the passes
+	Regions  []tensor    // add
+
+	Cover       region   // cover
+	Uncovered   []region // with any line
+	Disturbance string   // with any request: why the script has ended its team
 
 	Error  string // fail; done, after compute
 	Intact bool   // fail: the state is that of a whole step
@@ -125,6 +130,7 @@ type means struct {
 	Unused []int       `json:"unused,omitempty"` // no peer has a gradient
 	Rates  []float64   `json:"rates,omitempty"`  // those of the eldest peer, if they differ from this peer's
 	Rows   map[int]int `json:"rows,omitempty"`   // the count of each table's rows, by parameter
+	Host   *onHost     `json:"host,omitempty"`
 	Loss   number      `json:"loss"`
 	Amount number      `json:"amount"`        // the sum over the ballots
 	Odd    []ballot    `json:"odd,omitempty"` // the ballots of all peers, unless they are regular

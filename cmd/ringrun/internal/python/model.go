@@ -5,6 +5,7 @@ import (
 	"io"
 	"runtime/debug"
 	"slices"
+	"strconv"
 	"unsafe"
 
 	"github.com/ringrun/ringrun/allreduce"
@@ -13,18 +14,20 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/state"
 )
 
-// A layout says where the script keeps its tensors in the shared memory:
+// A layout says where the script keeps its tensors. The parameters are in the weightsFile, the rest in the shared memory:
 //
-//	+---------+--------+-------------------+----------------+------------------------------------+
-//	| trained | frozen | buffers, averaged | buffers, own   | free: gradients and what else the  |
-//	| weights |        | over all peers    | of this peer   | Adapter allocates                  |
-//	+---------+--------+-------------------+----------------+------------------------------------+
+//	+----------------+-------------------+----------------+------------------------------------+
+//	| buffers that   | buffers, averaged | buffers, own   | free: gradients and what else the  |
+//	| are not vectors| over all peers    | of this peer   | Adapter allocates                  |
+//	+----------------+-------------------+----------------+------------------------------------+
 type layout struct {
 	Trained, Frozen []tensor
-	Buffers, Own    tensor // as one vector of float64; no shape if there are none
-	Free            int    // offset
-	Rounding        uint32 // equal on processors that round alike
-	Interruptible   bool   // the script handles SIGIO; see interrupt
+	Buffers, Own    tensor     // as one vector of float64; no shape if there are none
+	Free            int        // offset
+	Rounding        uint32     // equal on processors that round alike
+	Interruptible   bool       // the script handles SIGIO; see interrupt
+	Weights, Socket int        // descriptors of the weightsFile
+	Host            *hostNeeds // nil if the model cannot be shared
 }
 
 // A tensor is a part of the shared memory. A frozen one may have any type; its bytes count as float32.
@@ -34,6 +37,8 @@ type tensor struct {
 	Size  int // bytes of an element
 	At    int
 	Rows  int // for an embedding with sparse gradients the offset of their rows, else 0: see table
+
+	Parameter bool // it is in the weightsFile
 }
 
 func (t tensor) param() adapter.Param {
@@ -47,8 +52,11 @@ type model struct {
 	mem     []byte
 	free    int
 	weights []array.Array // trained, then frozen, then the averaged buffers
+	frozen  []bool        // which of them are frozen parameters
 	buffers *buffers      // nil if there are none
 	tables  []table
+
+	objection string // see hostNeeds
 
 	staged bool      // since its last request the script has put all weights into the shared memory
 	side   int       // the buffer that has the means
@@ -59,6 +67,11 @@ type model struct {
 
 // newModel returns the model, and its description for the Adapter.
 func newModel(s *script, mem []byte, l *layout) (m *model, c adapter.Config, err error) {
+	if s.weights.Memory, err = mapMemory(l.Weights); err != nil {
+		return nil, c, fmt.Errorf("the weights of the script: %w", err)
+	}
+	s.weights.socket = l.Socket
+
 	m = &model{script: s, mem: mem, free: l.Free}
 	frozen := l.Frozen
 	if len(l.Buffers.Shape) > 0 {
@@ -68,6 +81,7 @@ func newModel(s *script, mem []byte, l *layout) (m *model, c adapter.Config, err
 		if len(t.Name) > state.MaxName || len(t.Shape) > adapter.MaxDims {
 			return nil, c, fmt.Errorf("parameter %q: want a name of at most %d bytes, and at most %d dimensions", t.Name, state.MaxName, adapter.MaxDims)
 		}
+		m.frozen = append(m.frozen, t.Parameter && i >= len(l.Trained))
 		if m.weights = append(m.weights, m.array(t)); i < len(l.Trained) {
 			c.Params = append(c.Params, t.param())
 			m.addTable(i, t)
@@ -82,7 +96,11 @@ func newModel(s *script, mem []byte, l *layout) (m *model, c adapter.Config, err
 }
 
 func (m *model) array(t tensor) array.Array {
-	return array.Over(m.mem[t.At:][:t.param().Len()*t.Size], t.Size)
+	memory := m.mem
+	if t.Parameter {
+		memory = m.script.weights.Bytes
+	}
+	return array.Over(memory[t.At:][:t.param().Len()*t.Size], t.Size)
 }
 
 // alloc takes memory from the free part, which the script has made large enough. Its pages exist once they are used.
@@ -133,9 +151,23 @@ func (m *model) release() bool {
 	return staged
 }
 
+// hashFrozen returns a hash of the frozen parameters. Any goroutine may call it.
+func (m *model) hashFrozen() string {
+	hash := uint64(0)
+	for i, a := range m.weights {
+		if m.frozen[i] {
+			hash = 31*hash + vector(a).Hash()
+		}
+	}
+	return strconv.FormatUint(hash, 16)
+}
+
 // writeWeights writes the bytes of all weights, as they are in the shared memory. Any goroutine may call it.
-func (m *model) writeWeights(w io.Writer) error {
-	for _, a := range m.weights {
+func (m *model) writeWeights(w io.Writer, withoutFrozen bool) error {
+	for i, a := range m.weights {
+		if withoutFrozen && m.frozen[i] {
+			continue
+		}
 		if _, err := w.Write(a.Bytes()); err != nil {
 			return err
 		}
@@ -144,11 +176,14 @@ func (m *model) writeWeights(w io.Writer) error {
 }
 
 // readWeights is the reverse of writeWeights.
-func (m *model) readWeights(r io.Reader) error {
+func (m *model) readWeights(r io.Reader, withoutFrozen bool) error {
 	if err := m.stage(); err != nil {
 		return err
 	}
-	for _, a := range m.weights {
+	for i, a := range m.weights {
+		if withoutFrozen && m.frozen[i] {
+			continue
+		}
 		if _, err := io.ReadFull(r, a.Bytes()); err != nil {
 			return fmt.Errorf("the weights of the run: %w", err)
 		}
@@ -183,7 +218,7 @@ func (m *model) Take(d *state.Decoder) (take func() error) {
 // dropGarbage returns the copies of a large state to the system. Steps allocate so little that the next
 // collection would be minutes away.
 func (m *model) dropGarbage() {
-	const large = 64 << 20 // of the shared memory, which has room for four times the model
+	const large = 64 << 20 // of the shared memory, which has room for three times the model
 	if m.copied && len(m.mem) > large {
 		go debug.FreeOSMemory()
 	}

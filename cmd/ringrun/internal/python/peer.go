@@ -30,6 +30,7 @@ type peer struct {
 	updating bool            // the script has the means, and the step is not committed
 	mixed    bool            // see answer.Mixed
 	rounds   rounds
+	team     adapter.Team // the last one that the script was told of
 
 	admitted atomic.Bool // this peer is in the group
 	notice   atomic.Pointer[notice]
@@ -69,6 +70,10 @@ func newPeer(g *elastic.Group, cfg elastic.Config, s *script, mem []byte) (*peer
 	p.adapter = adapter.New(p.group, m, c)
 	if m.adapter = p.adapter; m.buffers != nil {
 		p.adapter.Ride(m.buffers)
+	}
+	if l.Host != nil {
+		m.objection = l.Host.Objection
+		p.adapter.Host().Share(leastShared, l.Host.Room)
 	}
 
 	p.state = &scriptState{model: m}
@@ -145,6 +150,8 @@ func (p *peer) reply(ctx context.Context, a answer, payload ...[]byte) error {
 			payload = [][]byte{asInt64s(p.guide.Shuffled(r.Samples.elastic(), r.Epoch, r.From, r.To))}
 		case "ahead":
 			a.Samples = elastic.UpcomingPasses(p.group.Group, r.Count)
+		case "cover":
+			err = p.script.weights.cover(r.Cover)
 		case "gather":
 			a, payload, err = p.gather(ctx)
 		case "add":
@@ -167,6 +174,9 @@ func (p *peer) receive() error {
 		}
 
 		p.publish(r)
+		if r.Disturbance != "" {
+			p.adapter.Host().Disturb(r.Disturbance)
+		}
 		if r.Claim != nil {
 			p.claimStep(*r.Claim)
 		}

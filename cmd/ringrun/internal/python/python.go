@@ -12,7 +12,8 @@
 //	step.go         a step; ballot.go checks that it covers its batch
 //	rounds.go       local steps
 //	collectives.go  evaluation, and collectives within a step
-//	model.go        the tensors in the shared memory, as package adapter sees them
+//	model.go        the tensors in the shared memory, as package adapter sees them; weights.go has the parameters
+//	host.go         one model for the scripts of a host
 package python
 
 import (

@@ -12,6 +12,7 @@ import (
 type script struct {
 	in      *bufio.Reader
 	out     io.Writer
+	weights weightsFile
 	request request // the last one, which waits for its answer
 }
 
@@ -31,6 +32,12 @@ func (s *script) read(r *request) error {
 	*r = request{}
 	if err := json.Unmarshal(line, r); err != nil {
 		return fmt.Errorf("a message from the script: %w", err)
+	}
+
+	for _, region := range r.Uncovered {
+		if err := s.weights.uncover(region); err != nil {
+			return err
+		}
 	}
 	return nil
 }

@@ -26,6 +26,8 @@ type notice struct {
 type preview struct {
 	Notice notice
 	Model  *adapter.Digest `json:",omitempty"`
+
+	HasFrozen bool `json:",omitempty"` // the newcomer has the frozen parameters, so they are left out
 }
 
 // maxPreview bounds the length of that line.
@@ -79,11 +81,11 @@ func (p *peer) peek(ctx context.Context) error {
 func (p *peer) lookAtRun(ctx context.Context, weights bool) (found *notice, misfit error) {
 	query := ""
 	if weights {
-		query = "weights"
+		query = "weights&frozen=" + p.model.hashFrozen()
 	}
 
 	_ = elastic.PreviewPeer(ctx, p.group.Group, query, func(body io.Reader) error {
-		in := bufio.NewReader(io.LimitReader(body, maxPreview+int64(len(p.model.mem))))
+		in := bufio.NewReader(io.LimitReader(body, maxPreview+int64(len(p.model.mem))+int64(len(p.script.weights.Bytes))))
 		line, err := in.ReadBytes('\n')
 		if err != nil {
 			return err
@@ -101,7 +103,7 @@ func (p *peer) lookAtRun(ctx context.Context, weights bool) (found *notice, misf
 			misfit = p.guide.Failure(err, false, true)
 			return nil
 		}
-		return p.model.readWeights(in)
+		return p.model.readWeights(in, theirs.HasFrozen)
 	})
 	return found, misfit
 }
@@ -140,10 +142,11 @@ func (p *peer) servePreview(w http.ResponseWriter, r *http.Request) {
 	mine.Notice.Size = p.group.Size()
 	if r.URL.Query().Has("weights") {
 		mine.Model = &p.digest.Digest
+		mine.HasFrozen = r.URL.Query().Get("frozen") == p.model.hashFrozen()
 	}
 
 	if json.NewEncoder(w).Encode(mine) == nil && mine.Model != nil {
-		_ = p.model.writeWeights(w) // the newcomer notices, and asks another peer
+		_ = p.model.writeWeights(w, mine.HasFrozen) // the newcomer notices, and asks another peer
 	}
 }
 

@@ -17,15 +17,18 @@ func (s *scriptState) Save(w io.Writer) error {
 	if err := s.model.stage(); err != nil {
 		return err
 	}
-	return s.model.writeWeights(w)
+	return s.model.writeWeights(w, false)
 }
 
 // Load implements elastic.State.
 func (s *scriptState) Load(r io.Reader) error {
+	if _, err := s.model.script.order(answer{Order: "uncover"}); err != nil {
+		return err
+	}
 	if s.training {
 		return s.model.adapter.Load(r)
 	}
-	return s.model.readWeights(r)
+	return s.model.readWeights(r, false)
 }
 
 // SaveAnnex returns the script's variables and its place in its loops.

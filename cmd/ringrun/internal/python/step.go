@@ -61,7 +61,7 @@ func (p *peer) next(ctx context.Context) error {
 
 	a := answer{Rank: rank, Shares: shares, Side: p.adapter.Side(), Mixed: p.mixed}
 	if c := p.guide.Comm(); c != nil && p.group.Method() == nil {
-		a.Early = c.Size() > 1 && !c.AtOnce()
+		a.Early = c.Size() > 1 && !c.AtOnce() && !p.adapter.Host().Sums(c)
 	}
 	return p.reply(ctx, a)
 }
@@ -139,9 +139,14 @@ func (p *peer) update(ctx context.Context) error {
 		p.model.buffers.show()
 	}
 
+	var err error
+	if m.Host, err = p.describeTeam(); err != nil {
+		return err
+	}
+
 	p.updating = true
 	defer func() { p.updating = false }()
-	err := p.reply(ctx, answer{Means: m, Side: p.model.side})
+	err = p.reply(ctx, answer{Means: m, Side: p.model.side})
 	if r.Op == "again" {
 		defer p.model.zeroTables()
 	}

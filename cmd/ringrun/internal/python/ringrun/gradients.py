@@ -61,13 +61,14 @@ class Gradients:
         self.uncleared: set[int] = set()
         self.zeroed: set[int] = set()
         self.shown = 0  # the side that has the means
+        self.buffers_at = [0, 0]  # the offset of each side
 
         sparse = {id(module.weight) for module in model.embeddings() if module.sparse}
         self._sparse = {i for i, p in enumerate(self.parameters) if id(p) in sparse}
         self._types = list(map(travels_as, self.parameters))
         self._staged: set[int] = set()
         self._homes: list[list[torch.Tensor]] = []
-        self._in_buffer: set[int] = set()  # the ids of these tensors
+        self._means: list[torch.Tensor] = []  # those of the shown side, or what stands for them in a team
         self._tables: dict[int, tuple[torch.Tensor, torch.Tensor]] = {}
         self._regions: dict[int, dict[str, Any]] = {}  # of frozen parameters: the gradient, and then a 1 if there is one
         self._nodes: list[Any] = []  # of autograd, whose hooks live as long as they do
@@ -96,7 +97,7 @@ class Gradients:
         trained = self.model.trained
         for side in (0, 1):
             self._homes.append([self.model.view(at[side], p, travels_as(p)) for p, at in zip(trained, offsets)])
-            self._in_buffer.update(map(id, self._homes[side]))
+            self.buffers_at[side] = min((at[side] for at in offsets), default=0)
 
         for i, p in enumerate(trained):
             required = p.requires_grad
@@ -255,11 +256,16 @@ class Gradients:
 
     # The means.
 
+    def find_means(self, side: int, of_team: list[torch.Tensor] | None = None) -> None:
+        """Notes where the means of a step's first backward pass are."""
+        self.shown = side
+        self._means = of_team or self._homes[side]
+
     def add_means(self, side: int, means: dict[str, Any], factor: float) -> None:
         """Adds the means, times a factor, to p.grad, as a backward pass would."""
         unused = set(means.get("unused", ()))
         rows = means.get("rows", {})
-        for i, (p, mean) in enumerate(zip(self.parameters, self._homes[side])):
+        for i, (p, mean) in enumerate(zip(self.parameters, self._means if side == self.shown else self._homes[side])):
             if i in unused:
                 if i in self.zeroed and p.grad is None:
                     p.grad = self._zeros(i)
@@ -271,7 +277,7 @@ class Gradients:
                 if factor != 1:
                     mean.mul_(_as_tensor(factor, mean.dtype))
                 if side != self.shown and p.grad is None:  # p.grad never lies in the buffer of the next pass
-                    mean = self._homes[self.shown][i].copy_(mean)
+                    mean = self._means[i].copy_(mean)
                 gradient = self._as_gradient(i, mean)
             self._add(i, p, gradient)
 
@@ -333,7 +339,8 @@ class Gradients:
         for i in sorted(self._fresh | self.uncleared):
             p = self.parameters[i]
             if p.grad is not None:
-                p.grad = self.pending[i] = p.grad.clone() if id(p.grad) in self._in_buffer else p.grad
+                is_in_buffer = i < len(self._means) and p.grad is self._means[i]
+                p.grad = self.pending[i] = p.grad.clone() if is_in_buffer else p.grad
 
     def adopt(self, pending: dict[int, torch.Tensor]) -> None:
         """Makes copies of some gradients the pending ones, and the only ones."""

@@ -5,9 +5,10 @@ from __future__ import annotations
 import contextlib
 from typing import Any, Callable, Sequence
 
-from . import stored, sums
+from . import frozen, stored, sums
 from .errors import Error, refusal
 from .peer import Answer, Peer
+from .regions import Region
 from .serial import Pieces
 from .state import State
 
@@ -16,6 +17,7 @@ class Link:
     """The peer, as the training loop uses it.
 
     Attributes:
+        trained, frozen: The memory of the parameters.
         common, annex: The parts of a state that the peer has loaded, until the loop takes them.
         task: The call of Ring.sum that is in progress.
         extra: Fields that go along with the next request.
@@ -23,7 +25,10 @@ class Link:
     """
 
     def __init__(self, program: str, state: State, notes: Callable[[], dict[str, Any]]) -> None:
-        self.peer = Peer(program, state.model.memory_needed(), self._obey)
+        model = state.model
+        self.peer = Peer(program, model.memory_needed(), model.weights_needed(), self._obey)
+        self.trained = Region(self, 0, model.trained_bytes)
+        self.frozen = Region(self, model.trained_bytes, model.frozen_bytes)
         self.common: bytes | None = None
         self.annex: bytes | None = None
         self.task: sums.Task | None = None
@@ -32,6 +37,7 @@ class Link:
 
         self._state = state
         self._notes = notes
+        self._has_new_frozen = True
         self._in_place: contextlib.ExitStack | None = None
         self._failure: BaseException | None = None  # of the script's function, in a sum
 
@@ -60,6 +66,13 @@ class Link:
             self.drained = True
             raise SystemExit(0)
         return answer
+
+    def share_frozen(self) -> None:
+        """Shares the frozen parameters with the other scripts of the host, once after each load."""
+        model = self._state.model
+        if self._has_new_frozen and not model.staging and all(p.is_cpu for p in model.frozen):
+            frozen.share_region(self.frozen)
+        self._has_new_frozen = False
 
     def _release(self, message: Answer) -> None:
         """Gives the script its objects back."""
@@ -92,14 +105,20 @@ class Link:
         if order["order"] == "stage":
             self._put_mark_in_place()
             state.model.stage()
+            self.trained.stage()
+            self.frozen.stage()
             if self._is_before_training():
                 state.buffers.share()
+        elif order["order"] == "uncover":
+            self.frozen.uncover()
+            self._has_new_frozen = True
         elif order["order"] == "get":
             pieces = self._dump_common()
         elif order["order"] == "get-annex":
             pieces = self._dump_annex()
         elif order["order"] == "set":
             self._take_mark_away()
+            self.trained.uncover()
             stored.check_common(state, order["payload"][0])
             self.common = order["payload"][0]
         elif order["order"] == "set-annex":

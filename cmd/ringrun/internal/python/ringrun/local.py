@@ -183,7 +183,7 @@ class LocalLoop(Member):
         weighted = number(loss) * plan["weight"] if plan["weight"] else 0.0
         answer = self.ask("step", unused=unused, rows=target.rows, whole=target.whole, loss=repr(weighted))
         if "means" in answer:
-            gradients.shown = answer.get("side", 0)
+            gradients.find_means(answer.get("side", 0))
             gradients.add_means(gradients.shown, answer["means"], 1)
             self.loss = float(answer["means"]["loss"])
         else:

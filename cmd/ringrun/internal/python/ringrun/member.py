@@ -14,6 +14,7 @@ from . import carried, datacheck, iterators, source, sums
 from .arrival import Arrival
 from .catchup import Place, Visits
 from .errors import note_once, refusal
+from .host import Host
 from .leaving import Leaving
 from .link import Link
 from .loop import Backward, Loop
@@ -63,6 +64,7 @@ class Member(Loop):
         super().__init__(model)
         self.state = State(self, optimizers)
         self.link = Link(program, self.state, self.notes)
+        self.host = Host(self)
         self.output = Output()
         self.visits = Visits()
         self.facts = Facts()
@@ -94,10 +96,12 @@ class Member(Loop):
     def _join(self) -> None:
         state = self.state
         model = self.model
-        layout = model.move_to(self.peer.memory)
+        layout = model.move_to(self.peer.memory, self.peer.weights)
         state.gradients.reserve(layout)
         state.buffers.reserve(layout)
         layout["free"] = model.reserve(0)
+        layout["weights"], layout["socket"] = self.peer.descriptors
+        layout["host"] = self.host.needs()
         layout["rounding"] = probe_rounding(next(iter(model.names)).device)
         layout["interruptible"] = self.leaving.signals.interruptible
 
@@ -265,6 +269,7 @@ class Member(Loop):
             self.has_stepped = True
             self.publish(place)
         self.synchronise(here, cursor)
+        self.link.share_frozen()
 
     def publish(self, place: Place, at_once: bool = False) -> None:
         """Lets newcomers know of a place."""
@@ -345,7 +350,7 @@ class Member(Loop):
         self.state.by_hand = False
 
         self.leaving.is_torn = True
-        step()
+        self.host.step(optimizer, step)
         self.leaving.is_torn = False
         self.leaving.changed_at = time.monotonic()
 

@@ -10,6 +10,7 @@ import torch
 from torch import nn
 
 from .errors import refusal
+from .pages import PAGE, round_up
 
 ALIGNMENT = 64  # of each tensor
 
@@ -43,6 +44,8 @@ class Model:
         vectors: The buffers that are numbers or vectors. The peers average them in every step.
         matrices: The buffers of other shapes, which usually are constant.
         empty: The buffers that had no elements at join.
+        offsets: Those of the trained parameters in the weights' memory, by id. Their gradients have the same in a buffer.
+        trained_bytes, frozen_bytes: The two parts of that memory.
     """
 
     def __init__(self, models: list[nn.Module], optimizers: list[torch.optim.Optimizer], staging: bool) -> None:
@@ -65,6 +68,10 @@ class Model:
                 self.matrices.append(entry)
 
         self.has_batch_norm = any(isinstance(module, BatchNorm) for module in self.modules())
+        self.offsets, self.trained_bytes = _lay_out([(p, travels_as(p)) for p in reversed(self.trained)])
+        self._frozen_offsets, self.frozen_bytes = _lay_out([(p, p.dtype) for p in self.frozen])
+
+        self.weights_memory: mmap.mmap | None = None
         self._memory: mmap.mmap | None = None
         self._used = 0
         self._placed: list[tuple[Entry, torch.Tensor]] = []
@@ -83,48 +90,56 @@ class Model:
         return [*self.names, *(entry.tensor for entry in self.vectors + self.matrices + self.empty)]
 
     def memory_needed(self) -> int:
-        """Returns room for weights, two gradients, the sum of a round of local steps, and rows. Unused pages are free."""
+        """Returns room for buffers, two gradients, the sum of a round of local steps, and rows. Unused pages are free."""
 
         def size(tensor: torch.Tensor) -> int:
             return int(tensor.numel() * max(tensor.element_size(), 4)) + ALIGNMENT
 
-        total = 4 * sum(map(size, self.trained)) + 2 * sum(map(size, self.frozen))
+        total = 3 * sum(map(size, self.trained)) + sum(map(size, self.frozen))
         total += 4 * sum(size(entry.tensor) for entry in self.vectors) + sum(size(entry.tensor) for entry in self.matrices)
         total += 3 * sum(size(module.weight) for module in self.embeddings() if module.sparse)
         return (total + (2 << 20)) >> 20 << 20
 
-    def move_to(self, memory: mmap.mmap) -> dict[str, Any]:
-        """Puts parameters and matrices into the memory, and returns their part of the layout."""
+    def weights_needed(self) -> int:
+        """Returns room for the parameters."""
+        return max(self.trained_bytes + self.frozen_bytes, PAGE)
+
+    def move_to(self, memory: mmap.mmap, weights: mmap.mmap) -> dict[str, Any]:
+        """Puts matrices into the first memory and parameters into the second, and returns their part of the layout."""
         self._memory = memory
+        self.weights_memory = weights
 
         trained = []
         for p in self.trained:
             dtype = travels_as(p)
-            offset = self._place(Entry(self.names[p], {"": p}, ""), dtype)
-            trained.append({"name": self.names[p], "shape": list(p.shape) or [1], "size": size_of(dtype), "at": offset})
+            place = self._place(Entry(self.names[p], {"": p}, ""), dtype, self.offsets[id(p)])
+            trained.append({"name": self.names[p], "shape": list(p.shape) or [1], "size": size_of(dtype), **place})
 
         frozen = []
         for entry in self.matrices + [Entry(self.names[p], {"": p}, "") for p in self.frozen]:
             tensor = entry.tensor
             name = f"{entry.name} {tuple(tensor.shape)} {str(tensor.dtype)[len('torch.') :]}, frozen"
             words = -(-tensor.numel() * tensor.element_size() // 4)
-            frozen.append({"name": name, "shape": [words], "size": 4, "at": self._place(entry, tensor.dtype)})
+            is_buffer = entry.module is not None
+            offset = self.reserve(4 * words) if is_buffer else self.trained_bytes + self._frozen_offsets[id(tensor)]
+            frozen.append({"name": name, "shape": [words], "size": 4, **self._place(entry, tensor.dtype, offset)})
         return {"trained": trained, "frozen": frozen}
 
     def reserve(self, length: int) -> int:
         """Returns the offset of so many unused bytes."""
         offset = self._used
-        self._used += -(-length // ALIGNMENT) * ALIGNMENT
+        self._used += round_up(length, ALIGNMENT)
         return offset
 
     def flat(self, offset: int, count: int, dtype: torch.dtype) -> torch.Tensor:
         """Returns a vector in the shared memory."""
         return torch.frombuffer(self._memory, dtype=dtype, count=count, offset=offset)
 
-    def view(self, offset: int, like: torch.Tensor, dtype: torch.dtype) -> torch.Tensor:
-        """Returns a tensor in the shared memory with the shape and the order of elements of another."""
+    def view(self, offset: int, like: torch.Tensor, dtype: torch.dtype, memory: mmap.mmap | None = None) -> torch.Tensor:
+        """Returns a tensor with the shape and the order of elements of another; by default in the shared memory."""
         strides = torch.empty_like(like, device="meta").stride()
-        return self.flat(offset, like.numel(), dtype).as_strided(like.shape, strides)
+        flat = torch.frombuffer(memory or self._memory, dtype=dtype, count=like.numel(), offset=offset)
+        return flat.as_strided(like.shape, strides)
 
     def stage(self) -> None:
         """Copies the tensors that lie elsewhere into the shared memory."""
@@ -136,17 +151,17 @@ class Model:
         for tensor, shared in self._staged():
             tensor.copy_(shared)
 
-    def _place(self, entry: Entry, dtype: torch.dtype) -> int:
+    def _place(self, entry: Entry, dtype: torch.dtype, offset: int) -> dict[str, Any]:
         tensor = entry.tensor
-        offset = self.reserve(tensor.numel() * size_of(dtype))
-        shared = self.view(offset, tensor, dtype)
+        is_parameter = entry.module is None
+        shared = self.view(offset, tensor, dtype, self.weights_memory if is_parameter else None)
         shared.copy_(tensor.detach())
 
         may_grow = entry.module is not None and tensor.numel() == 1  # as the zero point of a quantizer does
         if tensor.device.type == "cpu" and tensor.dtype == dtype and not self.staging and not may_grow:
             tensor.data = shared
         self._placed.append((entry, shared))
-        return offset
+        return {"at": offset, "parameter": is_parameter}
 
     def _staged(self) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
         for entry, shared in self._placed:
@@ -173,6 +188,16 @@ def parameters_of(optimizer: torch.optim.Optimizer) -> Iterator[torch.Tensor]:
     """Yields the parameters of all groups."""
     for group in optimizer.param_groups:
         yield from group["params"]
+
+
+def _lay_out(tensors: list[tuple[torch.Tensor, torch.dtype]]) -> tuple[dict[int, int], int]:
+    """Returns the offset of each tensor by its id, and the bytes of all, in whole pages."""
+    offsets = {}
+    used = 0
+    for tensor, dtype in tensors:
+        offsets[id(tensor)] = used
+        used += round_up(tensor.numel() * size_of(dtype), ALIGNMENT)
+    return offsets, round_up(used)
 
 
 def _prefixed(models: list[nn.Module]) -> list[tuple[str, nn.Module]]:

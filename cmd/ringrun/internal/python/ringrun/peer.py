@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import array
 import contextlib
 import ctypes
 import json
@@ -12,12 +13,12 @@ import socket
 import stat
 import subprocess
 import sys
-import tempfile
 import threading
 from typing import IO, Any, Callable, Dict, Iterator, NoReturn, Sequence
 
 from .environment import take_secrets
 from .errors import Error
+from .pages import memory_file
 
 # A line from the peer. The byte strings that follow it are under "payload".
 Answer = Dict[str, Any]
@@ -30,9 +31,12 @@ class Peer:
         obey: Carries out an order that the peer gives before it answers, and confirms it.
         over: Whether the peer has left the run.
         waiting: Whether a request has not been answered. After an exception this means that the socket is of no use.
+        memory, weights: What both processes map. The other peers of the host can read the first, which has the gradients.
+        uncovered: The regions of the weights that have their own pages again, for the next message.
+        descriptors: Of the weights and of the socket for files, in the peer.
     """
 
-    def __init__(self, program: str, memory_size: int, obey: Callable[[Answer], None]) -> None:
+    def __init__(self, program: str, memory_size: int, weights_size: int, obey: Callable[[Answer], None]) -> None:
         self.obey = obey
         self.over = False
         self.waiting = False
@@ -41,7 +45,14 @@ class Peer:
         self._encode = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
         self._decode = json.JSONDecoder().raw_decode
 
-        self.process, self._socket, self.memory = start_peer(program, "_python", memory_size)
+        self.memory_file, self.memory = map_new_file(memory_size)
+        self.weights_file, self.weights = map_new_file(weights_size)
+        self.uncovered: list[dict[str, int]] = []
+
+        self._files, theirs = socket.socketpair()
+        with theirs:
+            self.descriptors = [self.weights_file.fileno(), theirs.fileno()]
+            self.process, self._socket = start_peer(program, "_python", self.memory_file, self.descriptors)
         self._lines = os.fdopen(self._socket.fileno(), "rb", closefd=False)
 
     def is_open(self) -> bool:
@@ -52,6 +63,8 @@ class Peer:
         """Sends a line, and the bytes that follow it."""
         if pieces:
             message["bytes"] = sum(map(len, pieces))
+        if self.uncovered:
+            message["uncovered"], self.uncovered = self.uncovered, []
         text = f'{{"op":"{message["op"]}"}}' if len(message) == 1 else self._encode(message)
         line = text.encode() + b"\n"
 
@@ -62,6 +75,18 @@ class Peer:
                     self._socket.sendall(piece)
         except ConnectionError:
             pass  # ask notices that the peer has ended
+
+    def send_file(self, file: IO[bytes]) -> None:
+        """Sends the file that the next request refers to."""
+        with contextlib.suppress(ConnectionError):  # ask notices that the peer has ended
+            self._files.sendmsg([b"\0"], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", [file.fileno()]))])
+
+    def receive_file(self) -> IO[bytes]:
+        """Returns the file that the last answer refers to."""
+        _, control, _, _ = self._files.recvmsg(1, socket.CMSG_SPACE(4), socket.MSG_CMSG_CLOEXEC)
+        if not control:
+            raise Error("a file from the peer has not arrived: is the limit on open files (ulimit -n) too low?")
+        return os.fdopen(array.array("i", control[0][2])[0], "r+b")
 
     def ask(self, request: dict[str, Any], pieces: Sequence[bytes | memoryview] = ()) -> Answer:
         """Sends a request, and returns its answer. If the peer has died, this process ends in the same way."""
@@ -115,21 +140,28 @@ def exit_now(status: int) -> NoReturn:
     os._exit(status)
 
 
-def start_peer(program: str, kind: str, memory_size: int) -> tuple[subprocess.Popen[bytes], socket.socket, mmap.mmap]:
-    """Starts a hidden command of ringrun, and returns it with the socket to it and the memory that both map."""
+def map_new_file(size: int) -> tuple[IO[bytes], mmap.mmap]:
+    """Returns a memory file, and a mapping of it."""
+    file = memory_file()
+    file.truncate(size)
+    return file, mmap.mmap(file.fileno(), size)
+
+
+def start_peer(
+    program: str, kind: str, memory: IO[bytes], inherited: Sequence[int] = ()
+) -> tuple[subprocess.Popen[bytes], socket.socket]:
+    """Starts a hidden command of ringrun, which maps the memory too, and returns it with the socket to it."""
     ours, theirs = socket.socketpair()
-    with memory_file() as file, theirs:
-        file.truncate(memory_size)
-        memory = mmap.mmap(file.fileno(), memory_size)
-        process = _start(program, kind, [theirs.fileno(), file.fileno()])
+    with theirs:
+        process = _start(program, kind, [theirs.fileno(), memory.fileno()], inherited)
     os.environ["RINGRUN_JOINED"] = "1"
     take_secrets().clear()
 
     ours.settimeout(None)
-    return process, ours, memory
+    return process, ours
 
 
-def _start(program: str, kind: str, descriptors: list[int]) -> subprocess.Popen[bytes]:
+def _start(program: str, kind: str, descriptors: list[int], inherited: Sequence[int]) -> subprocess.Popen[bytes]:
     command = [program, kind, *map(str, descriptors), *sys.argv[1:]]
     env = {**take_secrets(), **os.environ}
 
@@ -141,7 +173,7 @@ def _start(program: str, kind: str, descriptors: list[int]) -> subprocess.Popen[
             descriptors = [*descriptors, int(report)]
 
     with _coarse_timers():
-        return subprocess.Popen(command, stdin=subprocess.DEVNULL, pass_fds=descriptors, env=env)
+        return subprocess.Popen(command, stdin=subprocess.DEVNULL, pass_fds=[*descriptors, *inherited], env=env)
 
 
 @contextlib.contextmanager
@@ -154,12 +186,3 @@ def _coarse_timers() -> Iterator[None]:
         yield
     finally:
         prctl(set_timer_slack, ctypes.c_ulong(0))  # the default
-
-
-def memory_file() -> IO[bytes]:
-    """Returns a file that is never written to a disk, if the system has such. conda's Python lacks os.memfd_create."""
-    close_on_exec = 1
-    allow_sealing = 2
-    create = getattr(ctypes.CDLL(None), "memfd_create", None)
-    descriptor = create(b"ringrun", close_on_exec | allow_sealing) if create else -1
-    return os.fdopen(descriptor, "r+b") if descriptor >= 0 else tempfile.TemporaryFile()

@@ -159,6 +159,7 @@ class Reducer:
         changed = self._state.buffers.changed() if not more else {}
         fields["ballot"] = self._ballot(passes, weighing, unit, thawed, changed)
         fields["loss"] = repr(number(loss) * weight * (weighing.scale or 1) if weight else 0.0)
+        fields["expected"] = batch.span.size * unit
         fields["rates"] = self._rates()
         optional = {"unused": unused, "ready": target.ready, "rows": target.rows, "whole": target.whole}
         fields.update((name, value) for name, value in optional.items() if value)
@@ -166,6 +167,9 @@ class Reducer:
 
         means = answer.get("means")
         side = answer.get("side", 0) if is_first else target.side
+        if is_first and means:
+            gradients.find_means(side, self._loop.host.begin_update(means.get("host"), side))
+
         odd = ballots.read(means["odd"]) if means and "odd" in means else []
         if ballots.any_has(odd, Flag.DOUBT):
             self.weigher.agreement(key).consults = True
@@ -288,9 +292,7 @@ class Reducer:
         else:
             agreement.unit = amount / batch.span.size
 
-        if not self._loop.step.backwards:
-            gradients.shown = reduction.side
-        gradients.add_means(reduction.side, means, factor)
+        gradients.add_means(reduction.side, means, factor / means["host"]["factor"] if "host" in means else factor)
         gradients.add_thawed(reduction.thawed, factor * (spec.shard or spec.batch) / batch.span.size)
         if reduction.changed or reduction.ballots:
             self._state.buffers.agree()

@@ -567,6 +567,8 @@ class TogetherLoop(Member):
             self._same_bits.stop()
             self._same_bits = None
         self.mixing.stop()
+        if self.step.backwards and not self.step.muted:
+            self.host.end_step()
         if self._repeat is not None:
             self.step.batches = []  # it does not count
         elif self._finishing is not None and self.step.batches:

@@ -17,7 +17,7 @@ import weakref
 from typing import Any, Callable, NamedTuple, Sequence, Tuple
 
 from ..errors import Error
-from ..peer import start_peer
+from ..peer import map_new_file, start_peer
 
 REQUEST = struct.Struct("=5QqiiH3B")
 ANSWER = struct.Struct("=QQIi")
@@ -157,7 +157,9 @@ class Channel:
     """
 
     def __init__(self, program: str) -> None:
-        self.peer, self._socket, self._memory = start_peer(program, "_ranks", _address_space())
+        file, self._memory = map_new_file(_address_space())
+        with file:
+            self.peer, self._socket = start_peer(program, "_ranks", file)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", LOOK_EVERY, 0))
         self.address = ctypes.addressof(ctypes.c_char.from_buffer(self._memory))
 

@@ -18,6 +18,7 @@ import torch
 import torch.distributed as dist
 from torch.distributed import distributed_c10d as c10d
 
+from .. import frozen
 from ..errors import note_once, refusal
 from ..imports import when_imported
 from . import pickles, run
@@ -136,12 +137,25 @@ def _patch_torch() -> None:
         if not _is_active or _has_nccl():  # otherwise the ranks have met already, and share no store
             plain_barrier(*args, **kwargs)
 
+    _share_frozen_parameters(torch.nn.parallel.DistributedDataParallel)
     c10d._new_process_group_helper = helper
     c10d._store_based_barrier = barrier
     c10d._pickler = pickles.repeatable(c10d._pickler)
     c10d._unpickler = lambda file: (pickles.GuestUnpickler if run.join().place.has_guests else pickle.Unpickler)(file)
     if run.join().place.has_guests:
         when_imported("torch.distributed.optim.zero_redundancy_optimizer", _refuse_loading)
+
+
+def _share_frozen_parameters(ddp: Any) -> None:
+    """Makes DistributedDataParallel do that when it has given all ranks the same ones."""
+    plain = ddp.__init__
+
+    @functools.wraps(plain)
+    def init(self: Any, *args: Any, **kwargs: Any) -> None:
+        plain(self, *args, **kwargs)
+        frozen.share_parameters(self.parameters())
+
+    ddp.__init__ = init
 
 
 def _refuse_loading(zero: Any) -> None:

@@ -24,7 +24,7 @@ def start() -> None:
 
     import ctypes
 
-    from ..peer import memory_file
+    from ..pages import memory_file
 
     set_child_subreaper = 36
     ctypes.CDLL(None).prctl(set_child_subreaper, ctypes.c_ulong(1))

@@ -1,0 +1,120 @@
+"""Cuts the update of a parameter group into blocks, and lets torch's own function compute each.
+
+SGD, Adam and AdamW treat each element by itself, so the result has the bits of their plain step. A block stays in the cache
+through all their operations, which a large parameter does not. Tried with torch 1.13 and 2.13.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from typing import Any, Callable, Sequence
+
+import torch
+
+from . import pages
+from .team import BLOCK_BYTES, Block
+
+# Torch computes the last elements of a tensor apart from its vector loop, and may round them in another way. So tensors are
+# cut and joined only at multiples of so many bytes.
+VECTOR_BYTES = 256
+
+LEAST_BYTES = 64 << 10  # into which a parameter is cut
+
+
+class Call:
+    """A call of torch.optim.sgd.sgd, adam.adam or adamw.adamw, by which an optimizer updates one group.
+
+    Attributes:
+        states: The lists of the optimizer's tensors that are in use. SGD's has None before a parameter's first step.
+        counters: The steps of each parameter so far; SGD has none.
+    """
+
+    def __init__(self, function: Callable[..., None], lists: Sequence[list[Any]], options: dict[str, Any]) -> None:
+        self.options = options
+        self.parameters, self.gradients = lists[:2]
+        self._function = function
+        self._is_sgd = len(lists) == 3
+
+        if self._is_sgd:
+            self.states = [lists[2]] if options["momentum"] else []
+            self.counters = []
+        else:
+            self.states = [each for each in lists[2:5] if each]
+            self.counters = lists[5]
+
+    def ages(self) -> list[float]:
+        """Returns a number for each parameter. Those with equal ones are updated by the same formula."""
+        if self.counters:
+            return [counter.item() for counter in self.counters]
+        if self.states:
+            return [float(buffer is not None) for buffer in self.states[0]]
+        return [0.0] * len(self.parameters)
+
+    def apply(self, arrays: list[torch.Tensor], gradient: torch.Tensor, first: int, age: float) -> None:
+        """Updates the weights and the state of a block. first is the index of a parameter in it."""
+        weights, *state = arrays
+        if self.options.get("nesterov") and self.options.get("foreach"):
+            gradient = gradient.clone()  # torch adds to it
+
+        if not self._is_sgd:
+            counter = self.counters[first].clone()
+            self._function([weights], [gradient], state[:1], state[1:2], state[2:], [counter], **self.options)
+        elif state and not age:
+            buffers = [None]
+            self._function([weights], [gradient], buffers, **self.options)
+            state[0].copy_(buffers[0])
+        else:
+            self._function([weights], [gradient], state or [None], **self.options)
+
+
+@dataclasses.dataclass
+class Piece:
+    """Some bytes of the trained weights, whose gradients have the same offset. first is as in Call.apply."""
+
+    offset: int
+    length: int
+    dtype: torch.dtype
+    first: int
+    member: int = 0
+
+    def within(self, memory: Any, base: int) -> torch.Tensor:
+        """Returns the piece in an array that begins at an offset of a mapping."""
+        count = self.length // (torch.finfo(self.dtype).bits // 8)
+        return torch.frombuffer(memory, dtype=self.dtype, count=count, offset=base + self.offset)
+
+    def block(self, shared: Sequence[int], own: Sequence[int]) -> Block:
+        """Returns the piece in arrays that begin at these addresses."""
+        return Block(self.length, [at + self.offset for at in shared], [at + self.offset for at in own], self.member)
+
+
+def most_pieces(parameters: int, length: int) -> int:
+    """Returns a bound on the result of cut, for weights of so many bytes."""
+    return parameters + length // LEAST_BYTES + 1
+
+
+def cut(call: Call, offsets: list[int], ages: list[float], members: int) -> list[Piece]:
+    """Joins the parameters that follow each other, and cuts them so that all members get about the same."""
+    runs: list[Piece] = []
+    for i in sorted(range(len(offsets)), key=offsets.__getitem__):
+        p = call.parameters[i]
+        piece = Piece(offsets[i], p.numel() * p.element_size(), p.dtype, i)
+        last = runs[-1] if runs else None
+        follows = last is not None and last.offset + last.length == piece.offset and last.length % VECTOR_BYTES == 0
+        if last is not None and follows and last.dtype == p.dtype and ages[last.first] == ages[i]:
+            last.length += piece.length
+        else:
+            runs.append(piece)
+
+    total = sum(run.length for run in runs)
+    count = pages.round_up(total, members * BLOCK_BYTES) // BLOCK_BYTES
+    length = max(pages.round_up(total, count * VECTOR_BYTES) // count, LEAST_BYTES)
+
+    pieces = []
+    before = 0
+    for run in runs:
+        for start in range(0, run.length, length):
+            piece = dataclasses.replace(run, offset=run.offset + start, length=min(length, run.length - start))
+            piece.member = (before + piece.length // 2) * members // total
+            pieces.append(piece)
+            before += piece.length
+    return pieces

@@ -1,0 +1,166 @@
+"""One model for the scripts of a host: when a script shares its update, and when it makes its own.
+
+The peers form the teams; see Go's package host. hosted.py puts a model into a team's file, blocks.py cuts an update, and
+team.py divides it.
+"""
+
+from __future__ import annotations
+
+import functools
+import mmap
+import platform
+import sys
+import weakref
+from typing import TYPE_CHECKING, Any, Callable
+
+import torch
+
+from . import blocks, pages, team
+from .hosted import Disturbance, Hosted, Means
+from .model import travels_as
+from .team import Outcome, Team
+
+if TYPE_CHECKING:
+    from .member import Member
+
+# The functions of torch.optim that treat each element by itself, each in a module of its name, and how many lists they take.
+FUNCTIONS = {"sgd": 3, "adam": 6, "adamw": 6}
+
+SETTLING_STEPS = 3  # of a team, after which the copies that a loop's first steps make have been freed
+
+
+class Host:
+    """A script's part in the model of its host."""
+
+    def __init__(self, loop: Member) -> None:
+        self._loop = loop
+        self._model = loop.model
+        self._hosted: Hosted | None = None
+        self._steps = 0  # of its team
+        self._moved: weakref.WeakValueDictionary[int, torch.Tensor] = weakref.WeakValueDictionary()  # to earlier files
+
+        self._means: Means | None = None  # of this step
+        self._team_means: Means | None = None
+        self._own_means: dict[int, Means] = {}  # by side
+        self._has_updated = False
+        self._is_disturbed = False
+
+    def needs(self) -> dict[str, Any] | None:
+        """Returns what the peer must know to form teams, or None if the model is not in this host's memory."""
+        model = self._model
+        if model.staging or not all(p.is_cpu for p in model.trained) or sys.platform != "linux":
+            return None
+
+        objection = ""
+        if platform.machine() != "x86_64" or not pages.can_share():
+            objection = "scripts can share it only on x86-64, and need /proc/self/pagemap"
+        elif any(p.dtype != travels_as(p) for p in model.trained):
+            objection = "it has trained parameters of 16 bits"
+        elif any(module.sparse and module.weight.requires_grad for module in model.embeddings()):
+            objection = "it has embeddings with sparse gradients, which are summed and updated by rows"
+
+        once = team.ARRAYS * model.trained_bytes + team.room_for(self._most_blocks())
+        return {"room": {"once": once, "eachPeer": team.SLOT_BYTES}, "objection": objection}
+
+    def _most_blocks(self) -> int:
+        return blocks.most_pieces(len(self._model.trained), self._model.trained_bytes)
+
+    def begin_update(self, told: dict[str, Any] | None, side: int) -> list[torch.Tensor] | None:
+        """Takes what the peer says about the team of a step, and returns the means, unless the script is in no team."""
+        if told is None:
+            self._leave()
+            return None
+        if "team" in told:
+            self._enter(told["team"])
+
+        self._has_updated = False
+        self._steps += 1
+        if self._steps == SETTLING_STEPS:
+            pages.trim_heap()
+
+        self._means = means = self._team_means if "means" in told and self._team_means else self._view_of(side)
+        if means.watch.is_written(pages.count_faults()):
+            means.watch.forget_writes()
+        return means.tensors
+
+    def _view_of(self, side: int) -> Means:
+        if side not in self._own_means:
+            memory = mmap.mmap(self._loop.peer.memory_file.fileno(), 0, flags=mmap.MAP_PRIVATE)
+            self._own_means[side] = Means(self._model, memory, self._loop.state.gradients.buffers_at[side])
+        return self._own_means[side]
+
+    def _enter(self, told: dict[str, int]) -> None:
+        self._close()
+        joined = Team(self._loop.peer.receive_file(), told["member"], told["members"], told["room"], self._most_blocks())
+        self._hosted = Hosted(self._model, self._loop.link.trained, joined)
+        self._team_means = Means(self._model, joined.private, told["means"])
+        self._steps = 0
+        self._is_disturbed = False
+
+    def _close(self) -> None:
+        if self._hosted is not None:
+            self._moved.update((id(tensor), tensor) for tensor in self._hosted.states.values())
+            self._hosted.team.file.close()
+        self._hosted = self._means = self._team_means = None
+
+    def _leave(self) -> None:
+        """Gives all tensors memory of their own, so that the files of the teams are freed."""
+        if self._hosted is None:
+            return
+        self._close()
+        self._own_means.clear()
+
+        self._loop.link.trained.uncover()
+        for tensor in list(self._moved.values()):
+            tensor.data = tensor.clone()
+        self._moved.clear()
+
+    def step(self, optimizer: torch.optim.Optimizer, plain: Callable[[], object]) -> None:
+        """Makes the step of an optimizer. Its hooks and its bookkeeping run as ever; only its arithmetic is divided."""
+        if self._hosted is None:
+            plain()
+            return
+
+        modules = {name: vars(sys.modules[f"torch.optim.{name}"]) for name in FUNCTIONS}
+        originals = {name: module[name] for name, module in modules.items()}
+        for name, module in modules.items():
+            module[name] = functools.partial(self._update, originals[name], FUNCTIONS[name])
+
+        self._has_updated = False
+        try:
+            plain()
+        finally:
+            for name, module in modules.items():
+                module[name] = originals[name]
+
+        if not self._has_updated:
+            self._disturb(f"the optimizer is {type(optimizer).__name__}, and only SGD, Adam and AdamW can be divided")
+
+    def _update(self, function: Callable[..., None], count: int, /, *lists: list[Any], **options: Any) -> None:
+        """Stands for one of the FUNCTIONS."""
+        assert self._hosted is not None and self._means is not None
+        self._has_updated = True
+        try:
+            if len(lists) != count or torch.is_grad_enabled() or any(map(torch.is_tensor, options.values())):
+                raise Disturbance("the optimizer is differentiable, or has a tensor as an option")
+            if not lists[0]:
+                return
+            call = blocks.Call(function, lists, options)
+            if self._hosted.update(call, self._means, self._loop.steps) is Outcome.UNLIKE:
+                self._disturb("the peers' optimizers have different options")
+            return
+        except Disturbance as disturbance:
+            self._disturb(str(disturbance))
+        function(*lists, **options)
+
+    def end_step(self) -> None:
+        """Is called after a step in which the script got means. Other members may be waiting for its update."""
+        if self._hosted is not None and not self._has_updated:
+            self._disturb("the script adds up the gradients of several batches, or updates the weights itself")
+
+    def _disturb(self, why: str) -> None:
+        assert self._hosted is not None
+        self._hosted.team.end()
+        if why and not self._is_disturbed:
+            self._is_disturbed = True
+            self._loop.link.extra["disturbance"] = why

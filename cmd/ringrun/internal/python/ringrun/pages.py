@@ -1,0 +1,119 @@
+"""Memory files, and private mappings of them.
+
+On Linux a private mapping shows its file as that changes. A write gives the process a copy of the page, so scripts can
+read one model without being able to harm each other.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import functools
+import mmap
+import os
+import resource
+import sys
+import tempfile
+from typing import IO
+
+PAGE = mmap.PAGESIZE
+
+_LIBC = ctypes.CDLL(None, use_errno=True)
+_MAP_FIXED = 0x10
+
+# The last byte of a word of /proc/self/pagemap says whether the page is in memory, swapped, and of a file.
+_NOT_OWN = bytes(byte for byte in range(256) if not byte & 0xC0 or byte & 0x20)
+
+
+def memory_file(name: str = "ringrun") -> IO[bytes]:
+    """Returns a file that is never written to a disk, if the system has such. conda's Python lacks os.memfd_create."""
+    close_on_exec = 1
+    allow_sealing = 2
+    create = getattr(_LIBC, "memfd_create", None)
+    descriptor = create(name.encode(), close_on_exec | allow_sealing) if create else -1
+    return os.fdopen(descriptor, "r+b") if descriptor >= 0 else tempfile.TemporaryFile()
+
+
+def round_up(length: int, unit: int = PAGE) -> int:
+    """Returns the next multiple of a unit."""
+    return -(-length // unit) * unit
+
+
+def address_of(memory: mmap.mmap) -> int:
+    """Returns where a mapping begins."""
+    return ctypes.addressof(ctypes.c_char.from_buffer(memory))
+
+
+def map_over(address: int, length: int, file: IO[bytes], offset: int, private: bool) -> None:
+    """Replaces some pages of a mapping, so that all tensors in them see a part of a file."""
+    call = _LIBC.mmap
+    call.restype = ctypes.c_void_p
+    call.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long]
+
+    flags = _MAP_FIXED | (mmap.MAP_PRIVATE if private else mmap.MAP_SHARED)
+    if call(address, length, mmap.PROT_READ | mmap.PROT_WRITE, flags, file.fileno(), offset) != address:
+        raise OSError(ctypes.get_errno(), f"cannot map {length} bytes of weights")
+
+
+def are_equal(first: int, second: int, length: int) -> bool:
+    """Compares the bytes at two addresses."""
+    return not _LIBC.memcmp(ctypes.c_void_p(first), ctypes.c_void_p(second), ctypes.c_size_t(length))
+
+
+def trim_heap() -> None:
+    """Returns freed memory to the system."""
+    getattr(_LIBC, "malloc_trim", lambda _: None)(0)
+
+
+def count_faults() -> int:
+    """Returns the page faults of all threads so far."""
+    usage = resource.getrusage(resource.RUSAGE_SELF)
+    return usage.ru_minflt + usage.ru_majflt
+
+
+class Watch:
+    """Notices writes to a range of a private mapping."""
+
+    def __init__(self, address: int, length: int) -> None:
+        self.address = address
+        self.length = length
+        self._faults = -1  # before the range was last found unwritten
+
+    def is_written(self, faults: int) -> bool:
+        """Returns whether the range has a page of its own. That takes a page fault, and most steps have none."""
+        if faults == self._faults:
+            return False
+
+        words = os.pread(_page_table(os.getpid()), self.length // PAGE * 8, self.address // PAGE * 8)
+        if words[7::8].translate(None, _NOT_OWN):
+            return True
+        self._faults = faults
+        return False
+
+    def forget_writes(self) -> None:
+        """Makes the range show its file again."""
+        if _LIBC.madvise(ctypes.c_void_p(self.address), ctypes.c_size_t(self.length), mmap.MADV_DONTNEED):
+            raise OSError(ctypes.get_errno(), "cannot drop private pages: start ringrun with -host-model off")
+
+
+@functools.lru_cache(maxsize=None)
+def _page_table(process: int) -> int:
+    """Returns a descriptor of the pagemap. A fork needs one of its own."""
+    return os.open("/proc/self/pagemap", os.O_RDONLY)
+
+
+@functools.lru_cache(maxsize=None)
+def can_share() -> bool:
+    """Returns whether all this works here. Sandboxes imitate Linux only in part."""
+    if sys.platform != "linux" or sys.byteorder != "little":
+        return False
+    try:
+        with memory_file() as file:
+            file.truncate(PAGE)
+            with mmap.mmap(file.fileno(), PAGE, flags=mmap.MAP_PRIVATE) as page:
+                watch = Watch(address_of(page), PAGE)
+                os.pwrite(file.fileno(), bytes([page[0] + 1]), 0)
+                follows = page[0] == 1 and not watch.is_written(count_faults())
+                page[0] = 2
+                return follows and watch.is_written(count_faults())
+    except OSError:
+        return False
