@@ -2,6 +2,7 @@ package adapter
 
 import (
 	"context"
+	"math"
 	"sort"
 	"time"
 
@@ -96,13 +97,12 @@ type blockSum struct {
 	by, factor float64 // each rounds by itself; see Rescaler
 }
 
-// soundSquares bounds the squared norm of a sound block. Every solver accepts its elements.
-const soundSquares = 0x1p120
+// soundLimit bounds the elements of a sound block. Every solver accepts them.
+const soundLimit = 0x1p60
 
 // compute is the function for Team.Sum.
 func (s *blockSum) compute(lo, hi int, squares []float64) (sound bool) {
 	first := sort.Search(len(s.buckets), func(k int) bool { return s.buckets[k].parts[0].off > lo }) - 1
-	sound = true
 
 	for _, b := range s.buckets[first:] {
 		offset, n := b.span()
@@ -112,16 +112,19 @@ func (s *blockSum) compute(lo, hi int, squares []float64) (sound bool) {
 		from, to := max(lo-offset, 0)/b.size, min((hi-offset)/b.size, n)
 
 		s.terms.Sum(vectorOf(s.means.bucket(b)), offset, s.by, from, to)
-		mean := s.means.bucket(b).Part(from, to)
 		if s.factor != 1 {
-			Scale(mean, s.factor)
+			Scale(s.means.bucket(b).Part(from, to), s.factor)
 		}
-		sound = sound && allreduce.SquaredNorm(vectorOf(mean)) < soundSquares
 
 		for rank := range squares {
 			term := arena(s.terms.Of(rank)).bucket(b).Part(from, to)
 			squares[rank] += allreduce.SquaredNorm(vectorOf(term))
 		}
 	}
-	return sound
+
+	largest := 0.0 // no element of the sum exceeds the sum of the terms' norms
+	for _, each := range squares {
+		largest += math.Sqrt(each)
+	}
+	return largest*max(s.by, 1)*max(s.factor, 1) < soundLimit
 }
