@@ -6,7 +6,6 @@ import (
 	"github.com/ringrun/ringrun/allreduce/internal/board"
 	"github.com/ringrun/ringrun/allreduce/internal/cut"
 	"github.com/ringrun/ringrun/allreduce/internal/reduce"
-	"github.com/ringrun/ringrun/allreduce/internal/simd"
 	"github.com/ringrun/ringrun/ring"
 )
 
@@ -74,6 +73,3 @@ func (a *Arenas) Sum(to Vector, offset int, by float64, lo, hi int) {
 		}
 	}
 }
-
-// Overwrite is copy for memory that other cores have read. It does not fetch their cache lines first.
-func Overwrite(to, from []byte) { simd.Overwrite(to, from) }

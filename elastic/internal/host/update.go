@@ -1,14 +1,13 @@
 package host
 
-import "github.com/ringrun/ringrun/allreduce"
-
 // The update of one step. It begins with a barrier, so nothing changes before every member is bound to finish the step.
-// From then on the means stay as they are, and each block is whole in a known place:
+// From then on the means stay as they are, and the old values of each block are in a known place:
 //
-//	phase      the member                                  whole are
-//	claimed    updates a copy of the block, in its slot    the old values, in the block
-//	computed   copies the slot to the block                the new values, in the slot
-//	done                                                   the new values, in the block
+//	phase      the old values are
+//	free       in the block
+//	claimed    in the block, while the member copies them
+//	saved      in that member's slot, while it changes the block
+//	done       not needed
 //
 // So any member can finish alone, whatever the others do meanwhile.
 
@@ -43,7 +42,7 @@ type progress uint64
 
 const (
 	claimed = 1 + iota
-	computed
+	saved
 	done
 
 	memberBits = 16
@@ -80,10 +79,9 @@ func (u *update) reached(p progress, phase int) bool {
 	return p >= progressOf(u.team.barriers, phase, 0)
 }
 
-// slot returns a member's place for the copy of a block.
-func (u *update) slot(member int, b *block) (slot Arrays) {
+func (u *update) slot(member int) (slot Arrays) {
 	for i := range slot {
-		slot[i] = u.team.memory[u.slotsAt+member*slotBytes+i*BlockBytes:][:len(b.shared[i])]
+		slot[i] = u.team.memory[u.slotsAt+member*slotBytes+i*BlockBytes:][:BlockBytes]
 	}
 	return slot
 }
@@ -91,7 +89,7 @@ func (u *update) slot(member int, b *block) (slot Arrays) {
 func (u *update) copy(to, from Arrays) {
 	for i := range to {
 		u.team.pause()
-		allreduce.Overwrite(to[i], from[i])
+		copy(to[i], from[i])
 	}
 }
 
@@ -112,16 +110,15 @@ func (u *update) run(signature uint64, apply ApplyFunc) outcome {
 // work updates blocks as long as there are free ones.
 func (u *update) work(apply ApplyFunc) {
 	t := u.team
+	slot := u.slot(t.Member)
 	least := progressOf(t.barriers, claimed, 0)
 	mark := progressOf(t.barriers, claimed, t.Member)
 
 	for i := range t.claim(u.wordsAt, len(u.blocks), uint64(least), uint64(mark)) {
 		b := &u.blocks[i]
-		slot := u.slot(t.Member, b)
 		u.copy(slot, b.shared)
-		apply(b.param, b.offset, slot)
-		u.enter(i, computed)
-		u.copy(b.shared, slot)
+		u.enter(i, saved)
+		apply(b.param, b.offset, b.shared)
 		u.enter(i, done)
 	}
 }
@@ -159,13 +156,13 @@ func (u *update) takeCopy(i int) (updated bool) {
 	for {
 		before := u.progress(i)
 		from := b.shared
-		if u.reached(before, computed) && !u.reached(before, done) {
-			from = u.slot(before.member(), b)
+		if u.reached(before, saved) && !u.reached(before, done) {
+			from = u.slot(before.member())
 		}
 
 		u.copy(b.own, from)
 		if progress(u.team.word(u.wordsAt+8*i).Add(0)) == before { // a load could overtake those of the copy
-			return u.reached(before, computed)
+			return u.reached(before, done)
 		}
 	}
 }
