@@ -19,6 +19,7 @@ var avx2 = &kernel{
 	right:       packer{16, copy16, interleaving(8, 8)}, // packs B in strips of 16 columns
 	dot:         dotAVX2,
 	unpacked:    12 * 6, // B is not packed if A has at most this many rows
+	colliding:   8 * 6,  // or this many, if the rows of B collide
 	latency:     4,      // a tile of fewer rows is no faster
 	transpose2D: transposeAVX2,
 	atLeast:     atLeastAVX2,
@@ -34,6 +35,7 @@ var avx2 = &kernel{
 var avx512 = func() *kernel {
 	k := *avx2
 	k.name, k.tiles, k.unpacked = "avx512", tilesAVX512, 12*14
+	k.colliding = 0
 	k.left = packer{14, copy14, interleaving(8, 6)}
 	k.right = packer{32, copy32, interleaving(8, 8, 8, 8)}
 	return &k

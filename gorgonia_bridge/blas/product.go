@@ -196,10 +196,14 @@ type panel struct {
 	packed []float32
 }
 
+// Rows that are a multiple of collidingRow elements apart fall into few sets of the caches, and evict each other.
+const collidingRow = 512
+
 func (p *product) panel(w *workspace, l, j, k, n int) panel {
 	b := p.b.from(l, j)
 	kern := p.kern
-	if p.b.col != 1 || p.scaleB != 1 || p.m > kern.unpacked {
+	collides := kern.colliding > 0 && p.m > kern.colliding && p.b.row%collidingRow == 0
+	if p.b.col != 1 || p.scaleB != 1 || p.m > kern.unpacked || collides {
 		kern.right.pack(w.b[:], b, k, n, kern.right.width, p.scaleB)
 		return panel{packed: w.b[:]}
 	}
