@@ -26,6 +26,7 @@ type workerProgress struct {
 	joined   bool
 	complete bool // it has made all steps, and may be evaluating
 	asked    bool // to leave
+	exited   bool // its exit is being passed on
 }
 
 func newProgress() *progress { return &progress{running: map[int]*workerProgress{}} }
@@ -85,13 +86,24 @@ func (p *progress) takeAlarm() bool {
 	return alarm
 }
 
-// isLast reports whether a worker is the only one left, and was not asked to leave: that must not be delayed.
+// isLast notes that a worker has exited. It reports whether all others have too, unless it was asked to leave: that must
+// not be delayed.
 func (p *progress) isLast(worker int) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
 	w := p.running[worker]
-	return len(p.running) == 1 && w != nil && !w.asked
+	if w == nil {
+		return false
+	}
+	w.exited = true
+
+	for _, other := range p.running {
+		if !other.exited {
+			return false
+		}
+	}
+	return !w.asked
 }
 
 // stuckFor returns for how long all workers have been waiting for other peers. Without the first node, a worker that
