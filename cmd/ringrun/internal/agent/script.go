@@ -57,6 +57,9 @@ func (a *agent) prepareScript(s Start) (err error) {
 			script.place.Leave()
 			return err
 		}
+		if text := s.Script.NoteOn(script.python); text != "" {
+			script.place.Notes = append(script.place.Notes, text)
+		}
 	}
 
 	for _, text := range script.place.Notes {

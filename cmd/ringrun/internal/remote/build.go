@@ -171,7 +171,11 @@ func lockFolder(ctx context.Context, dir string) (unlock func(), err error) {
 		}
 		return func() { f.Close() }, nil
 	case <-ctx.Done():
-		return nil, context.Cause(ctx) // the process is about to exit, which closes f
+		go func() {
+			<-locked
+			f.Close()
+		}()
+		return nil, context.Cause(ctx)
 	}
 }
 

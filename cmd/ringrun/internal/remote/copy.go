@@ -13,7 +13,9 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
+	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
 	"golang.org/x/sys/unix"
@@ -123,10 +125,15 @@ func anyName(string) bool { return true }
 func (c *folderCopy) listFile() string { return c.top + ".files" }
 func (c *folderCopy) asideDir() string { return c.top + ".replaced" }
 
+// lockWait is how long update waits for that of another agent, which may be stopped.
+const lockWait = time.Minute
+
 // update makes the copy have the wanted entries, and no others but the workers' results.
 func (c *folderCopy) update() error {
 	// Other hosts may share the folder. Without locks they still write the same files.
-	if unlock, err := lockFolder(context.Background(), filepath.Dir(c.top)); err == nil {
+	ctx, cancel := context.WithTimeout(context.Background(), lockWait)
+	defer cancel()
+	if unlock, err := lockFolder(ctx, filepath.Dir(c.top)); err == nil {
 		defer unlock()
 	}
 
@@ -208,12 +215,24 @@ func (c *folderCopy) moveAside(name string) error {
 	}
 
 	name, _ = filepath.Rel(filepath.Join(c.top, c.prefix), path) // both are absolute
-	aside := filepath.Join(c.asideDir(), name)
-	if err := errors.Join(xdg.Make(filepath.Dir(aside)), os.RemoveAll(aside)); err != nil {
+	aside := freePath(c.asideDir(), name)
+	if err := xdg.Make(filepath.Dir(aside)); err != nil {
 		return err
 	}
 	c.setAside = append(c.setAside, name)
 	return os.Rename(path, aside)
+}
+
+// freePath returns the path of a name in a folder. If that is taken, the path is in the first numbered subfolder where it
+// is not.
+func freePath(dir, name string) string {
+	path := filepath.Join(dir, name)
+	for number := 2; ; number++ {
+		if _, err := os.Lstat(path); err != nil && !errors.Is(err, unix.ENOTDIR) || !entryAt(dir).Dir {
+			return path
+		}
+		path = filepath.Join(dir, strconv.Itoa(number), filepath.Join("/", name))
+	}
 }
 
 // unpack writes one entry of the archive, unless the copy has it.

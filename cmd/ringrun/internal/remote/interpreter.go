@@ -79,6 +79,14 @@ func (s *Script) Interpreter(dir string, env []string) (string, error) {
 	return found[0], nil
 }
 
+// NoteOn returns what the user should know of a result of Interpreter, or "". The text completes "workers on HOST".
+func (s *Script) NoteOn(python string) string {
+	if !s.InEnvironment || python == "" || strings.HasSuffix(python, strings.TrimPrefix(s.Found, s.Home)) {
+		return ""
+	}
+	return fmt.Sprintf("use %s in place of %s, so they may have other packages", python, s.Found)
+}
+
 // interpreters returns the names and paths that may be the user's Python on this host, the most likely first.
 func (s *Script) interpreters() []string {
 	var same []string

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -93,6 +94,10 @@ func TestCopyFollowsTheProject(t *testing.T) {
 	h.run("train.py=2 cats=2 config/a=2")
 	h.has(h.Dir, "cats=2 config/a=2 out/result=1 train.py=2")
 	h.has(h.Dir+".replaced", "model=trained")
+
+	h.write(h.Dir, "model=again")
+	h.run("train.py=2 model=old")
+	h.has(h.Dir+".replaced", "2/model=again model=trained")
 }
 
 // Release 01b817e left copies without a list of their files.
@@ -159,4 +164,31 @@ func TestStartAboveAnOutdatedProject(t *testing.T) {
 	h.write(h.root, "notes=1 project/data=old project/train.py=1")
 	h.run("project/data=new project/train.py=1")
 	h.has(h.Dir, "notes=1 project/data=new project/train.py=1")
+}
+
+// The log of a killed agent does not claim what the user changes later.
+func TestRunOfAKilledAgentEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		file := filepath.Join(t.TempDir(), "runs")
+		killed := openRunLog(file)
+		time.Sleep(time.Minute)
+		killed.stop()
+		death := time.Now()
+
+		time.Sleep(time.Hour)
+		next := openRunLog(file)
+		defer next.stop()
+		if late := next.runs[0].To.Sub(death); late < 0 || late > 2*renewEvery {
+			t.Errorf("the run ends %v after the death of its agent", late)
+		}
+	})
+}
+
+func TestOtherEnvironmentIsNamed(t *testing.T) {
+	s := Script{Python: "python3", Found: "/home/a/venv/bin/python3", Home: "/home/a", InEnvironment: true}
+	for python, named := range map[string]bool{s.Found: false, "/users/a/venv/bin/python3": false, "/usr/bin/python3": true} {
+		if note := s.NoteOn(python); strings.Contains(note, python) != named {
+			t.Errorf("%s: note %q", python, note)
+		}
+	}
 }

@@ -1,11 +1,14 @@
 package remote
 
 import (
+	"context"
 	"encoding/json"
 	"os"
 	"slices"
+	"sync"
 	"time"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"golang.org/x/sys/unix"
 )
 
@@ -14,11 +17,17 @@ import (
 type runLog struct {
 	file string
 	runs []period
+	stop func() // ends the renewal of the last period
 }
 
 type period struct{ From, To time.Time }
 
-const mostRuns = 10000
+const (
+	mostRuns = 10000
+
+	// A run is logged a little ahead, again and again, so that it ends soon after an agent that is killed.
+	renewEvery = 10 * time.Second
+)
 
 // openRunLog reads the log, and adds a run that begins now. If the log is lost, results count as the user's files.
 func openRunLog(file string) *runLog {
@@ -28,23 +37,40 @@ func openRunLog(file string) *runLog {
 	}
 
 	now := time.Now()
-	if n := len(l.runs); n > 0 && l.runs[n-1].To.IsZero() {
+	if n := len(l.runs); n > 0 && (l.runs[n-1].To.IsZero() || l.runs[n-1].To.After(now)) {
 		l.runs[n-1].To = now // its agent was killed
 	}
 	l.runs = append(l.runs[max(len(l.runs)-mostRuns, 0):], period{From: now})
-	l.save()
+	l.endIn(2 * renewEvery)
+
+	ctx, cancel := context.WithCancel(context.Background())
+	var renewing sync.WaitGroup
+	renewing.Go(func() {
+		for range proc.Ticks(ctx, renewEvery) {
+			l.endIn(2 * renewEvery)
+		}
+	})
+	l.stop = func() {
+		cancel()
+		renewing.Wait()
+	}
 	return l
 }
 
 // Leave records that the workers have ended.
 func (p Place) Leave() {
 	if l := p.runs; l != nil {
-		l.runs[len(l.runs)-1].To = time.Now()
-		l.save()
+		l.stop()
+		l.endIn(0)
 	}
 }
 
-func (l *runLog) save() { _ = writeJSON(l.file, l.runs) }
+// endIn writes the log with an end for the present run.
+func (l *runLog) endIn(wait time.Duration) {
+	runs := slices.Clone(l.runs)
+	runs[len(runs)-1].To = time.Now().Add(wait)
+	_ = writeJSON(l.file, runs)
+}
 
 // wrote reports whether a file was changed during an earlier run. It uses the ctime, which rsync and cp cannot preserve.
 func (l *runLog) wrote(path string) bool {
