@@ -57,7 +57,8 @@ type Status struct {
 	Sent      uint64            `json:"sent"` // bytes, in this view
 	Received  uint64            `json:"received"`
 	Uptime    float64           `json:"uptime"`
-	Memory    uint64            `json:"memory"` // bytes that the Go runtime has mapped, and those of the process in ComputedBy
+	Memory    uint64            `json:"memory"`        // bytes that the Go runtime has mapped, and those of the process in ComputedBy
+	PSS       uint64            `json:"pss,omitempty"` // bytes that the host pays for both: a page that n processes share counts 1/n; 0: unknown
 
 	Pass     float64           `json:"pass"`            // compute time of a pass
 	Why      string            `json:"why,omitempty"`   // what may slow this peer down
@@ -320,6 +321,7 @@ func (g *Group) inspect() Status {
 	memory := []samples.Sample{{Name: "/memory/classes/total:bytes"}}
 	samples.Read(memory)
 	s.Memory = memory[0].Value.Uint64() + g.cfg.partner.resident()
+	s.PSS = stats.ProportionalSize(os.Getpid()) + stats.ProportionalSize(g.cfg.partner.current())
 	return s
 }
 

@@ -2,6 +2,7 @@ package elastic
 
 import (
 	"fmt"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -65,7 +66,7 @@ func testStall(t *testing.T, n int) {
 	for err == nil && s.InPhase < 0.9 { // it may wait for less long than who has said so
 		s, err = AskStatus(c.ctx, client, p.g.node().Addr())
 	}
-	if err != nil || s.ID != "p0-0" || s.Steps != 2 || s.Phase != Reducing || len(s.Peers) != n || s.Sent == 0 || s.Memory == 0 {
+	if err != nil || s.ID != "p0-0" || s.Steps != 2 || s.Phase != Reducing || len(s.Peers) != n || s.Sent == 0 || s.Memory == 0 || s.PSS == 0 && runtime.GOOS == "linux" {
 		t.Errorf("status of p0-0: %+v, %v", s, err)
 	}
 	close(free)

@@ -279,7 +279,7 @@ function drawPeers(shot) {
     now(html(tr, 'td', 'now'), node, shot);
     const rate = node.state === 'live' ? sending(node) : null;
     html(tr, 'td', 'num', rate === null ? '' : `${bytes(rate)}/s`);
-    html(tr, 'td', 'num', st ? bytes(st.memory) : '');
+    html(tr, 'td', 'num', st ? bytes(st.pss || st.memory) : '');
     return tr;
   }));
 }

@@ -312,7 +312,7 @@ func rowOf(a runs.Answer, share string) []string {
 	return []string{
 		rank, s.ID, s.Host, a.Peer.Addr, view, fmt.Sprint(s.Steps), rate, share,
 		spent(elastic.Computing), spent(elastic.Reducing), spent(elastic.Waiting, elastic.Reserve),
-		fmt.Sprintf("%s %s", s.Phase, seconds(s.InPhase)), fmt.Sprintf("%.0f MB", float64(s.Memory)/1e6),
+		fmt.Sprintf("%s %s", s.Phase, seconds(s.InPhase)), fmt.Sprintf("%.0f MB", float64(cmp.Or(s.PSS, s.Memory))/1e6),
 	}
 }
 
