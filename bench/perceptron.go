@@ -3,6 +3,7 @@ package bench
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"math"
@@ -35,6 +36,9 @@ type Perceptron struct {
 	Embedding int    `json:"embedding"` // its width; the input is then Widths[0] tokens, with the classes as vocabulary
 	Solver    string `json:"solver"`    // one of Solvers; default: sgd
 	Foreign   bool   `json:"foreign"`   // use Gorgonia's own solver, wrapped, instead of ringrun's
+
+	// Layers makes it a transformer with an Embedding, which predicts a class for each token. Only Torch can train that.
+	Layers int `json:"layers,omitempty"`
 }
 
 // WithDefaults returns p with defaults for Time, Warmup, Solver and Rate where they are zero.
@@ -65,6 +69,9 @@ func (p Perceptron) Run(g *elastic.Group, report func(Result)) error {
 	p = p.WithDefaults()
 	if _, ok := solvers[p.Solver]; !ok {
 		return fmt.Errorf("bench: solver %q, want one of %v", p.Solver, Solvers())
+	}
+	if p.Layers > 0 {
+		return errors.New("bench: only PyTorch can train the transformer")
 	}
 	gorgonia.Use(blas.Implementation{})
 	if p.Gonum {
@@ -297,6 +304,9 @@ var solvers = map[string]struct {
 	}},
 	"adam": {0.0003, solver.NewAdam, func(rate float64) gorgonia.Solver {
 		return gorgonia.NewAdamSolver(gorgonia.WithLearnRate(rate))
+	}},
+	"adamw": {0.0003, solver.NewAdamW, func(rate float64) gorgonia.Solver { // Gorgonia has none
+		return solver.NewAdamW(solver.WithLearnRate(rate))
 	}},
 }
 

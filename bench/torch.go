@@ -2,6 +2,7 @@ package bench
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -22,19 +23,44 @@ import (
 type Torch struct {
 	Python  string
 	Version string
+	Fused   bool // use torch's fused optimizers, which CanFuse
+
+	CanFuse    bool // it has fused optimizers for the CPU
+	HasHorovod bool
+
 	script  string
 	batches int // if not 0, the script trains a Lookup with so many
+}
+
+const describeTorch = `
+import importlib.util, json, torch
+print(json.dumps({
+    "Version": torch.__version__,
+    "CanFuse": [int(part) for part in torch.__version__.split(".")[:2]] >= [2, 4],
+    "HasHorovod": bool(importlib.util.find_spec("horovod")),
+}))`
+
+// lastObject decodes the last JSON object in a program's output. Launchers and gloo print other text before it.
+func lastObject(out []byte, to any) error {
+	text := out[max(bytes.LastIndexByte(out, '{'), 0):]
+	if err := json.NewDecoder(bytes.NewReader(text)).Decode(to); err != nil {
+		return fmt.Errorf("said %q: %w", out, err)
+	}
+	return nil
 }
 
 // FindTorch looks for a Python that can import torch, first among pythons, and writes the
 // script to dir. If there is none, the error wraps ErrNotInstalled.
 func FindTorch(ctx context.Context, dir string, pythons ...string) (*Torch, error) {
+	ctx, cancel := Perceptron{}.withDeadline(ctx, 1)
+	defer cancel()
+
 	var tried []string
 	for _, python := range append(pythons, "python3", "/usr/bin/python3") {
 		if python == "" {
 			continue
 		}
-		out, err := torchCommand(ctx, python, "-c", "import torch; print(torch.__version__)").Output()
+		out, err := torchCommand(ctx, python, "-c", describeTorch).Output()
 		if err != nil {
 			tried = append(tried, python)
 			continue
@@ -43,7 +69,10 @@ func FindTorch(ctx context.Context, dir string, pythons ...string) (*Torch, erro
 		if err != nil {
 			return nil, err
 		}
-		t := &Torch{Python: python, Version: strings.TrimSpace(string(out)), script: filepath.Join(dir, "torch_train.py")}
+		t := &Torch{Python: python, script: filepath.Join(dir, "torch_train.py")}
+		if err := lastObject(out, t); err != nil {
+			return nil, fmt.Errorf("%s: %w", python, err)
+		}
 		return t, os.WriteFile(t.script, text, 0o644)
 	}
 	return nil, fmt.Errorf("torch: %w: none of %s imports it (Debian: python3-torch and libopenblas0-pthread)",
@@ -53,7 +82,7 @@ func FindTorch(ctx context.Context, dir string, pythons ...string) (*Torch, erro
 // torchCommand runs Python with one thread for each library, and with the kernels
 // that the library itself chooses for this processor.
 func torchCommand(ctx context.Context, python string, args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, python, args...)
+	cmd := rivalCommand(ctx, python, args...)
 	for _, e := range os.Environ() {
 		if !strings.HasPrefix(e, "OPENBLAS_") {
 			cmd.Env = append(cmd.Env, e)
@@ -77,7 +106,7 @@ func (t *Torch) trainIn(ctx context.Context, netns []Netns, p Perceptron, peers 
 		return TrainResult{}, err
 	}
 	defer os.RemoveAll(dir)
-	ctx, cancel := context.WithCancel(ctx) // the first failure stops the other ranks
+	ctx, cancel := p.withDeadline(ctx, peers) // the first failure stops the other ranks
 	defer cancel()
 	outs, errs := make([][]byte, peers), make([]error, peers)
 	var all sync.WaitGroup
@@ -93,24 +122,44 @@ func (t *Torch) trainIn(ctx context.Context, netns []Netns, p Perceptron, peers 
 		return TrainResult{}, err
 	}
 	var r TrainResult
-	if err := json.Unmarshal(outs[0], &r); err != nil {
-		return TrainResult{}, fmt.Errorf("torch: said %q: %w", outs[0], err)
+	if err := lastObject(outs[0], &r); err != nil {
+		return TrainResult{}, fmt.Errorf("torch: %w", err)
 	}
 	return r, nil
 }
 
 // TrainOnRing is Train for a script that the executable ringrun starts, with these options.
 func (t *Torch) TrainOnRing(ctx context.Context, ringrun string, p Perceptron, peers int, options ...string) (r TrainResult, err error) {
-	args := slices.Concat([]string{"-n", strconv.Itoa(peers), "-shares", "even"}, options, []string{t.Python}, t.args(p.WithDefaults(), peers), []string{"--ringrun"})
-	cmd := torchCommand(ctx, ringrun, args...)
+	launcher := slices.Concat([]string{ringrun, "-n", strconv.Itoa(peers), "-shares", "even"}, options)
+	return t.trainUnder(ctx, "ringrun", launcher, p, peers)
+}
+
+// TrainWithHorovod is Train with Horovod over MPI, in place of DistributedDataParallel.
+func (t *Torch) TrainWithHorovod(ctx context.Context, p Perceptron, peers int) (TrainResult, error) {
+	python, _ := exec.LookPath(t.Python)
+	mpiexec, err := exec.LookPath(filepath.Join(filepath.Dir(python), "mpiexec")) // that of a conda environment
+	if err != nil {
+		mpiexec = "mpiexec"
+	}
+	return t.trainUnder(ctx, "horovod", []string{mpiexec, "-n", strconv.Itoa(peers)}, p, peers)
+}
+
+// trainUnder lets a launcher start the script, which has an option with the name of each library.
+func (t *Torch) trainUnder(ctx context.Context, library string, launcher []string, p Perceptron, peers int) (r TrainResult, err error) {
+	ctx, cancel := p.withDeadline(ctx, peers)
+	defer cancel()
+
+	args := slices.Concat(launcher[1:], []string{t.Python}, t.args(p.WithDefaults(), peers), []string{"--" + library})
+	cmd := torchCommand(ctx, launcher[0], args...)
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
+
 	out, err := cmd.Output()
-	if err != nil {
-		return r, fmt.Errorf("torch on ringrun: %w: %s", err, tail(&stderr))
+	if err == nil {
+		err = lastObject(out, &r)
 	}
-	if err := json.Unmarshal(bytes.TrimPrefix(out, []byte("[0] ")), &r); err != nil {
-		return r, fmt.Errorf("torch on ringrun: said %q: %w", out, err)
+	if err != nil {
+		return r, fmt.Errorf("torch on %s: %w: %s", library, cmp.Or(context.Cause(ctx), err), tail(&stderr))
 	}
 	return r, nil
 }
@@ -120,6 +169,7 @@ func (t *Torch) args(p Perceptron, peers int) []string {
 	number := func(x float64) string { return strconv.FormatFloat(x, 'g', -1, 64) }
 	return []string{t.script, "--batches", strconv.Itoa(t.batches), "--widths", joinInts(p.Widths), "--batch", strconv.Itoa(p.Batch),
 		"--filters", joinInts(p.Filters), "--embedding", strconv.Itoa(p.Embedding), "--solver", p.Solver,
+		"--layers", strconv.Itoa(p.Layers), "--fused", strconv.FormatBool(t.Fused),
 		"--seconds", number(p.Time.Seconds()), "--warmup", strconv.Itoa(p.Warmup), "--rate", number(p.Rate), "--world", strconv.Itoa(peers)}
 }
 
@@ -142,10 +192,9 @@ func (t *Torch) run(ctx context.Context, netns []Netns, p Perceptron, rank, peer
 		leave()
 	}
 	if err != nil {
-		return nil, fmt.Errorf("torch, rank %d: %w: %s", rank, err, tail(&stderr))
+		return nil, fmt.Errorf("torch, rank %d: %w: %s", rank, cmp.Or(context.Cause(ctx), err), tail(&stderr))
 	}
-	out := bytes.TrimSpace(stdout.Bytes())
-	return out[bytes.LastIndexByte(out, '\n')+1:], nil // the gloo of torch 2 prints a line of its own before
+	return stdout.Bytes(), nil
 }
 
 func joinInts(numbers []int) string {

@@ -3,6 +3,7 @@ package bench
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"embed"
 	"encoding/json"
@@ -16,8 +17,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
-	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
 )
@@ -126,7 +125,8 @@ func (r Rival) Build(ctx context.Context, dir string) (program string, err error
 	return "", fmt.Errorf("%s: build: %w\n%s", r.Name, err, out)
 }
 
-// Run runs the benchmark once and returns a result per size. Its processes do not outlive ctx.
+// Run runs the benchmark once and returns a result per size. Its processes do not outlive ctx. If a size takes far
+// too long, the error wraps ErrDeadline.
 func (r Rival) Run(ctx context.Context, program string, peers int, s Sweep) ([]SizeResult, error) {
 	s = s.withDefaults()
 	args := append(r.args(program, peers), "--peer", r.Name, "--sizes", joinInts(s.Sizes),
@@ -140,15 +140,21 @@ func (r Rival) Run(ctx context.Context, program string, peers int, s Sweep) ([]S
 		defer os.RemoveAll(store)
 		args = append(args, "--store", store)
 	}
-	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
-	cmd.Env = append(os.Environ(), r.env...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = 5 * time.Second
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	out := newWatchedOutput(s.patience(peers), cancel)
+	defer out.timer.Stop()
+
 	var stderr bytes.Buffer
-	cmd.Stderr = &stderr
-	out, err := cmd.Output()
-	results, parseErr := parseResults(bytes.NewReader(out))
+	cmd := rivalCommand(ctx, args[0], args[1:]...)
+	cmd.Env = append(os.Environ(), r.env...)
+	cmd.Stdout, cmd.Stderr = out, &stderr
+	err := cmd.Run()
+	if err != nil {
+		err = cmp.Or(context.Cause(ctx), err)
+	}
+
+	results, parseErr := parseResults(&out.text)
 	for i := range results { // fields that the programs do not print, because they are fixed
 		l := &results[i]
 		l.Count, l.Type, l.Op, l.Collective = l.Bytes/4, allreduce.Float32.String(), allreduce.Sum.String(), "allreduce"

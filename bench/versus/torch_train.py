@@ -3,7 +3,8 @@
 The weights, the batch and the solver are those of bench/perceptron.go, so that
 the loss after the same steps says whether both have done the same work. With
 --world 2 or more it is DistributedDataParallel over gloo, one process each, and
-rank 0 prints. With --ringrun it is a script that ringrun has started. With
+rank 0 prints. With --ringrun it is a script that ringrun has started, and with
+--horovod one that mpiexec has. With
 --batches it is the embedding of bench/lookup.go. The result is one line of JSON.
 """
 import argparse
@@ -87,6 +88,23 @@ def lookup(a, widths):
     return table, lambda model, step: model(batches[step % a.batches]).square().mean()
 
 
+def transformer(a, widths):
+    """The same for a language model over sequences of widths[0] tokens."""
+    length, hidden, vocabulary = widths
+    torch.manual_seed(1)
+    layers = [torch.nn.TransformerEncoderLayer(a.embedding, 4, hidden, dropout=0, batch_first=True) for _ in range(a.layers)]
+    model = torch.nn.Sequential(torch.nn.Embedding(vocabulary, a.embedding), *layers, torch.nn.Linear(a.embedding, vocabulary))
+
+    torch.manual_seed(100 + a.rank)
+    texts = torch.randint(vocabulary, (8, a.batch, length + 1))
+
+    def loss(model, step):
+        text = texts[step % len(texts)]
+        return F.cross_entropy(model(text[:, :-1]).flatten(0, 1), text[:, 1:].flatten())
+
+    return model, loss
+
+
 def interface(address):
     """The name of the network interface that has this address."""
     shown = subprocess.run(["ip", "-o", "address", "show", "to", address], capture_output=True, text=True, check=True)
@@ -100,7 +118,8 @@ def numbers(text):
 SOLVERS = {
     "sgd": lambda params, rate: torch.optim.SGD(params, lr=rate),
     "momentum": lambda params, rate: torch.optim.SGD(params, lr=rate, momentum=0.9),
-    "adam": lambda params, rate: torch.optim.Adam(params, lr=rate),
+    "adam": torch.optim.Adam,
+    "adamw": torch.optim.AdamW,
 }
 
 
@@ -120,18 +139,27 @@ def main():
     p.add_argument("--world", type=int, default=1)
     p.add_argument("--store", default="")
     p.add_argument("--ringrun", action="store_true")
+    p.add_argument("--horovod", action="store_true")
+    p.add_argument("--layers", type=int, default=0)
+    p.add_argument("--fused", type=json.loads, default=False)
     a = p.parse_args()
+    if a.horovod:
+        import horovod.torch as hvd
+        hvd.init()
+        a.rank = hvd.rank()
     if a.ringrun:
         a.rank = int(os.environ["RANK"])
 
     torch.set_num_threads(1)
-    model, loss_of = (lookup if a.batches else perceptron)(a, numbers(a.widths))
+    model, loss_of = (transformer if a.layers else lookup if a.batches else perceptron)(a, numbers(a.widths))
     if a.address:
         os.environ["GLOO_SOCKET_IFNAME"] = interface(a.address)
-    if a.world > 1 and not a.ringrun:
+    if a.world > 1 and not a.ringrun and not a.horovod:
         dist.init_process_group("gloo", init_method="file://" + a.store, rank=a.rank, world_size=a.world)
-        model = torch.nn.parallel.DistributedDataParallel(model)
-    optimizer = SOLVERS[a.solver](model.parameters(), a.rate)
+        model = torch.nn.parallel.DistributedDataParallel(model, gradient_as_bucket_view=not a.batches)
+    optimizer = SOLVERS[a.solver](model.parameters(), a.rate, **({"fused": True} if a.fused else {}))
+    if a.horovod:
+        optimizer = hvd.DistributedOptimizer(optimizer, model.named_parameters())
     passes, ends = [], []
 
     def step():
@@ -174,7 +202,10 @@ def by_itself(a, step):
     for _ in range(5):
         step()
     steps = torch.tensor([max(10, int(5 * a.seconds / (time.perf_counter() - began)))])
-    if a.world > 1:
+    if a.horovod:
+        import horovod.torch as hvd
+        mean, steps = hvd.allreduce(mean), hvd.broadcast(steps, 0)
+    elif a.world > 1:
         dist.all_reduce(mean)
         mean /= a.world
         dist.broadcast(steps, 0)
@@ -184,10 +215,10 @@ def by_itself(a, step):
 
 
 def on_ring(a, model, optimizer, step):
-    """The same on ringrun, whose sampler needs the number of steps beforehand: 200 for each second."""
+    """The same on ringrun, whose sampler needs the number of steps beforehand: 200 for each second, 10 of a transformer."""
     import ringrun
     ring = ringrun.join(model, optimizer)
-    steps, batch = max(10, int(200 * a.seconds)), a.batch * a.world
+    steps, batch = max(10, int((10 if a.layers else 200) * a.seconds)), a.batch * a.world
     for i, _ in enumerate(ring.sampler(batch * (a.warmup + steps), batch=batch)):
         step()
         if i + 1 == a.warmup:

@@ -121,17 +121,13 @@ func (p *program) lookups(f common, task bench.Lookup, peers int) contest {
 
 // withTorch adds PyTorch to a contest of lookups: over gloo, and on ringrun if there is that executable.
 func (c contest) withTorch(torch *bench.Torch, ringrun string, task bench.Lookup, f common) contest {
-	add := func(name string, run runner) int {
-		c.racers = append(c.racers, racer{name, c.racers[0].peers, false, run})
-		return len(c.racers) - 1
-	}
-	gloo := add("torch DDP, gloo", func(ctx context.Context, peers int) (bench.TrainResult, error) {
+	gloo := c.add("torch DDP, gloo", func(ctx context.Context, peers int) (bench.TrainResult, error) {
 		return torch.Lookup(ctx, task, peers, f.netns)
 	})
 	if c.ratios = append(c.ratios, [2]int{0, gloo}); ringrun == "" {
 		return c
 	}
-	script := add("torch on ringrun", func(ctx context.Context, peers int) (bench.TrainResult, error) {
+	script := c.add("torch on ringrun", func(ctx context.Context, peers int) (bench.TrainResult, error) {
 		return torch.LookupOnRing(ctx, ringrun, task, peers, "-transport", f.peer.Transport)
 	})
 	c.ratios = append(c.ratios, [2]int{script, gloo})

@@ -37,7 +37,8 @@ func (p *program) torchCommand() *cli.Command {
 			"            as many independent ones (\"no talk\"), which show what is lost by\n" +
 			"            sharing the machine\n" +
 			"  script    the same PyTorch script on ringrun, also with -local 50, against\n" +
-			"            DistributedDataParallel, one process, and independent processes\n" +
+			"            DistributedDataParallel, one process, and independent processes; also\n" +
+			"            with fused=True for Adam, and against Horovod, if that Python has them\n" +
 			"and the nets\n" + describeNets() +
 			"Times are medians over the turns; ratios are taken turn by turn, their median\n" +
 			"and range printed. A pass is forward and backward; beside each median stands\n" +
@@ -69,6 +70,9 @@ func pythonFlag(at *string) settings.Setting {
 func (p *program) versusTorch(ctx context.Context, f *torchFlags) error {
 	if slices.Contains(f.solvers, "rmsprop") && f.needTorch() {
 		return errors.New("-solver: PyTorch's rmsprop is another one than ours; only -contest gorgonia has it")
+	}
+	if slices.Contains(f.nets, transformer.name) && !slices.Equal(f.contests, []string{"script"}) {
+		return errors.New("-net: only -contest script has the transformer")
 	}
 	torch := &bench.Torch{Version: "not asked"}
 	if f.needTorch() {
@@ -117,11 +121,15 @@ var nets = []netSpec{
 	{"text", "language model of cmd/charlm, batch 128", bench.Perceptron{Widths: []int{8, 256, 142}, Embedding: 16, Batch: 128}},
 }
 
+// transformer exists only in PyTorch, and so only in the contest script.
+var transformer = netSpec{"transformer", "transformer of 7.4 M parameters, 128 tokens", bench.Perceptron{Widths: []int{64, 1024, 8192}, Embedding: 256, Layers: 4, Batch: 2}}
+
 func describeNets() string {
 	var b strings.Builder
 	for _, n := range nets {
 		fmt.Fprintf(&b, "  %-9s %s\n", n.name, n.title)
 	}
+	fmt.Fprintf(&b, "  %s, only in script: 7.4 M parameters, 128 tokens\n", transformer.name)
 	return b.String()
 }
 
@@ -130,7 +138,7 @@ func netNames() []string {
 	for _, n := range nets {
 		names = append(names, n.name)
 	}
-	return names
+	return append(names, transformer.name)
 }
 
 // torchFlags are the flags of versus-torch.
@@ -159,6 +167,9 @@ func (f torchFlags) netsOf(contest string) (out []netSpec) {
 		if slices.Contains(names, n.name) || slices.Contains(names, "all") {
 			out = append(out, n)
 		}
+	}
+	if slices.Contains(names, transformer.name) {
+		out = append(out, transformer)
 	}
 	return out
 }
@@ -200,7 +211,8 @@ func (p *program) fill(c contest, name string, f torchFlags, torch *bench.Torch)
 	}
 	for _, peers := range f.peers {
 		if name == "script" {
-			all = append(all, c.script(onRing(), onRing("-local", "50"), theirs, p.apart(theirs), peers, f.peer.Transport))
+			script := c.script(onRing(), onRing("-local", "50"), theirs, p.apart(theirs), peers, f.peer.Transport)
+			all = append(all, script.withRivalsOf(torch, f))
 		} else {
 			all = append(all, c.ddp(ours(c.task), theirs, p.apart(ours(c.task)), peers, f.peer.Transport))
 		}
@@ -273,6 +285,35 @@ func (c contest) script(ours, local, theirs, apart runner, peers int, transport 
 	}
 	c.ratios = [][2]int{{0, 1}, {3, 1}, {2, 3}, {2, 4}}
 	return c
+}
+
+// withRivalsOf adds to a contest of scripts the racers that not every Python has.
+func (c contest) withRivalsOf(torch *bench.Torch, f torchFlags) contest {
+	if torch.CanFuse && strings.HasPrefix(c.task.Solver, "adam") {
+		fused := *torch
+		fused.Fused = true
+		theirs := c.add("torch DDP, fused", func(ctx context.Context, peers int) (bench.TrainResult, error) {
+			return fused.Train(ctx, c.task, peers)
+		})
+		ours := c.add("torch on ringrun, fused", func(ctx context.Context, peers int) (bench.TrainResult, error) {
+			return fused.TrainOnRing(ctx, f.ringrun, c.task, peers, "-transport", f.peer.Transport)
+		})
+		c.ratios = append(c.ratios, [2]int{0, theirs}, [2]int{ours, theirs})
+	}
+
+	if torch.HasHorovod {
+		horovod := c.add("Horovod", func(ctx context.Context, peers int) (bench.TrainResult, error) {
+			return torch.TrainWithHorovod(ctx, c.task, peers)
+		})
+		c.ratios = append(c.ratios, [2]int{0, horovod})
+	}
+	return c
+}
+
+// add adds a racer with as many peers as the first, and returns its index.
+func (c *contest) add(name string, run runner) int {
+	c.racers = append(c.racers, racer{name, c.racers[0].peers, false, run})
+	return len(c.racers) - 1
 }
 
 // apart returns a runner that runs independent single-peer trainings concurrently, and sums their rates.

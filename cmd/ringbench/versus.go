@@ -88,7 +88,7 @@ func (p *program) rivals(ctx context.Context, dir, transport string) ([]contesta
 		if r.Transport != kind {
 			continue
 		}
-		p.line.show("building " + r.Name)
+		p.progress("building %s", r.Name)
 		program, err := r.Build(ctx, dir)
 		if errors.Is(err, bench.ErrNotInstalled) {
 			p.line.clear()
@@ -106,6 +106,15 @@ func (p *program) rivals(ctx context.Context, dir, transport string) ([]contesta
 	return out, nil
 }
 
+// progress says what takes time now. Without a terminal it does so in a line of its own.
+func (p *program) progress(format string, args ...any) {
+	text := fmt.Sprintf(format, args...)
+	p.line.show(text)
+	if p.line.w == nil {
+		fmt.Fprintln(p.stderr, "ringbench:", text)
+	}
+}
+
 // turn measures ringrun and then each rival once.
 func (p *program) turn(ctx context.Context, turn int, s *sweep, rivals []contestant) ([]bench.SizeResult, error) {
 	var results []bench.SizeResult
@@ -115,6 +124,7 @@ func (p *program) turn(ctx context.Context, turn int, s *sweep, rivals []contest
 			p.row(true, r, nil)
 		}
 	}
+	p.progress("turn %d of %d: ringrun", turn+1, s.turns)
 	wrong := false
 	err := p.launch(ctx, s.n, s.common, bench.Job{Sweep: &s.Sweep}, func(r bench.Result) {
 		wrong = wrong || !r.Size.OK
@@ -127,7 +137,7 @@ func (p *program) turn(ctx context.Context, turn int, s *sweep, rivals []contest
 		return nil, err
 	}
 	for _, r := range rivals {
-		p.line.show(fmt.Sprintf("turn %d: %s", turn+1, r.Name))
+		p.progress("turn %d of %d: %s", turn+1, s.turns, r.Name)
 		lines, err := r.Run(ctx, r.program, s.n, s.Sweep)
 		for _, l := range lines {
 			if l.OK {

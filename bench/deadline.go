@@ -1,0 +1,63 @@
+package bench
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os/exec"
+	"slices"
+	"syscall"
+	"time"
+)
+
+// No benchmark waits for a rival without a deadline. Libraries that poll can take minutes where their processes outnumber
+// the processors, and some never exit.
+
+// ErrDeadline reports a rival that was stopped because it took too long.
+var ErrDeadline = errors.New("no result in time")
+
+func tooLate(patience time.Duration) error {
+	return fmt.Errorf("%w, so it was stopped after %v", ErrDeadline, patience.Round(time.Second))
+}
+
+// patience returns how long a rival may take for one size.
+func (s Sweep) patience(peers int) time.Duration {
+	const startup, perMegabyte = 10 * time.Second, 100 * time.Millisecond
+	largest := slices.Max(append([]int{0}, s.Sizes...))
+	return startup + 2*time.Duration(s.MaxTries)*s.MinTime + time.Duration(peers*(1+largest>>20))*perMegabyte
+}
+
+// withDeadline returns a context that ends when a training of PyTorch has taken far longer than it should.
+func (p Perceptron) withDeadline(ctx context.Context, peers int) (context.Context, context.CancelFunc) {
+	const startup = time.Minute
+	patience := time.Duration(peers) * (startup + 50*p.WithDefaults().Time)
+	return context.WithTimeoutCause(ctx, patience, tooLate(patience))
+}
+
+// rivalCommand returns a command whose processes end with ctx. They get SIGTERM first, on which mpirun ends its ranks.
+func rivalCommand(ctx context.Context, name string, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, name, args...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
+	cmd.WaitDelay = 5 * time.Second
+	return cmd
+}
+
+// A watchedOutput collects what a rival prints, and gives it up when its next result is overdue.
+type watchedOutput struct {
+	text     bytes.Buffer
+	patience time.Duration
+	timer    *time.Timer
+}
+
+func newWatchedOutput(patience time.Duration, giveUp context.CancelCauseFunc) *watchedOutput {
+	return &watchedOutput{patience: patience, timer: time.AfterFunc(patience, func() { giveUp(tooLate(patience)) })}
+}
+
+func (w *watchedOutput) Write(b []byte) (int, error) {
+	if bytes.Contains(b, []byte("}\n")) {
+		w.timer.Reset(w.patience)
+	}
+	return w.text.Write(b)
+}
