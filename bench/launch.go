@@ -369,6 +369,9 @@ func Serve(ctx context.Context, in io.Reader, out io.Writer, wrap func(Comm) Com
 	if err != nil {
 		return p.end(err)
 	}
+	if job := p.Job.Lookup; job != nil && job.Loop {
+		return p.end(job.runInLoop(ctx, cfg, p.report))
+	}
 	return p.end(elastic.Run(ctx, cfg, p.train))
 }
 

@@ -16,8 +16,9 @@ import (
 type Lookup struct {
 	Rows    int           `json:"rows"`
 	Width   int           `json:"width"`
-	Touched int           `json:"touched"` // different rows, by each peer in a step
-	Time    time.Duration `json:"time"`    // how long to measure
+	Touched int           `json:"touched"`        // different rows, by each peer in a step
+	Time    time.Duration `json:"time"`           // how long to measure
+	Loop    bool          `json:"loop,omitempty"` // with package loop, and without naming the rows; only in a Job
 }
 
 // lookupBatches is how many batches a peer takes in turns, so that their rows do not stay in a cache.

@@ -25,6 +25,7 @@ type event struct {
 	Addr  string
 	Peers []string
 	Error string
+	For   string
 }
 
 type reports func(event)
@@ -49,6 +50,8 @@ type cluster struct {
 	codec   string        // likewise
 	sparse  string        // likewise
 	logger  *zap.Logger   // likewise
+
+	configure func(i int, cfg *elastic.Config) // may be nil
 }
 
 func newCluster(t testing.TB) *cluster {
@@ -75,6 +78,9 @@ func (c *cluster) run(i, size int, train func(i int, ctx context.Context, g *ela
 		Between: elastic.Between{Sparse: c.sparse},
 		Dealing: elastic.Dealing{Shares: "even"}, // however busy the machine is
 		Silence: 20 * time.Second,                // nobody is lost because the machine is busy
+	}
+	if c.configure != nil {
+		c.configure(i, &cfg)
 	}
 	if i == 0 {
 		cfg.Membership.Found = true

@@ -42,7 +42,7 @@ var built struct {
 
 // The test binary is the program itself if it is told so, with a brake.
 func TestMain(m *testing.M) {
-	if file := os.Getenv("TEST_BRAKE"); file != "" {
+	if file := os.Getenv("TEST_BRAKE"); file != "" && !slices.Contains(os.Args, "-test.run") {
 		example.Main("mnist", func(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 			return run(ctx, args, brake{stdout, file}, stderr)
 		})

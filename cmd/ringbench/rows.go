@@ -41,6 +41,7 @@ func (p *program) rowsCommand() *cli.Command {
 			{At: new(string), Flag: "touched", Default: "1%", Read: list(&f.touched, parseTouched), Help: "`SHARES` of the rows that a peer touches"},
 			f.turnsFlag(),
 			turnTimeFlag(&f.task.Time),
+			{At: &f.task.Loop, Flag: "loop", Help: "use package loop in place of Gorgonia, and do not name the rows"},
 			{At: &f.torch, Flag: "torch", Help: "also run PyTorch"},
 			pythonFlag(&f.python),
 		}, f.linkFlags(), settings.Table{f.jsonFlag()})),

@@ -35,6 +35,7 @@ type Team struct {
 
 	// pause is called before each access to a word, and within copies. Simulations switch to another member there.
 	pause func()
+	idle  func(waited time.Duration) // is called between two looks of a wait
 }
 
 // Size is what a team's file must hold, in bytes.
@@ -90,7 +91,7 @@ func openTeam(box mailbox, member, members int, size Size) (*Team, error) {
 func newTeam(memory []byte, member, members int, size Size) *Team {
 	return &Team{
 		Member: member, Members: members, MeansAt: size.meansAt(members), RoomAt: size.roomAt(members),
-		memory: memory, size: size, closed: make(chan struct{}), pause: func() {},
+		memory: memory, size: size, closed: make(chan struct{}), pause: func() {}, idle: idle,
 	}
 }
 
@@ -142,7 +143,7 @@ func (t *Team) await(holds func() bool) bool {
 			t.End()
 			return false
 		}
-		idle(waited)
+		t.idle(waited)
 	}
 	return true
 }

@@ -83,7 +83,8 @@ class Watch:
         if faults == self._faults:
             return False
 
-        words = os.pread(_page_table(os.getpid()), self.length // PAGE * 8, self.address // PAGE * 8)
+        with open("/proc/self/pagemap", "rb", buffering=0) as table:  # an open one would be of no use to a fork
+            words = os.pread(table.fileno(), self.length // PAGE * 8, self.address // PAGE * 8)
         if words[7::8].translate(None, _NOT_OWN):
             return True
         self._faults = faults
@@ -93,12 +94,6 @@ class Watch:
         """Makes the range show its file again."""
         if _LIBC.madvise(ctypes.c_void_p(self.address), ctypes.c_size_t(self.length), mmap.MADV_DONTNEED):
             raise OSError(ctypes.get_errno(), "cannot drop private pages: start ringrun with -host-model off")
-
-
-@functools.lru_cache(maxsize=None)
-def _page_table(process: int) -> int:
-    """Returns a descriptor of the pagemap. A fork needs one of its own."""
-    return os.open("/proc/self/pagemap", os.O_RDONLY)
 
 
 @functools.lru_cache(maxsize=None)

@@ -1,0 +1,181 @@
+"""The scripts of a host keep one model, with the bits of torch's own optimizers, or one line says why they do not."""
+
+import os
+import re
+import signal
+
+import pytest
+import torch
+from harness import assert_same, wait_for
+
+pytestmark = pytest.mark.skipif(os.uname().sysname != "Linux" or os.uname().machine != "x86_64", reason="not shared here")
+
+ALWAYS = "-host-model always -on-divergence stop"
+STEPS = 28
+long = pytest.mark.long
+
+PARTS = {
+    "model": "model = nn.Sequential(nn.Linear(6, 64), nn.Tanh(), nn.Linear(64, 67), nn.Tanh(), nn.Linear(67, 3))",
+    "optimizer": "optimizer = torch.optim.AdamW(model.parameters(), lr=0.01)",
+    "before": "if 'RANK' in os.environ: import hosting",
+}
+
+
+def shared_updates(outcome):
+    return max(map(int, re.findall(r"(\d+) shared updates", outcome.output)))
+
+
+def reasons(outcome):
+    return re.findall(r"a model of its own, because (.*)", outcome.output)
+
+
+@pytest.mark.parametrize("dtype", ["float32", pytest.param("float64", marks=long)])
+def test_bits_of_torch(usual, dtype):
+    fused = "fused=True" if torch.__version__ >= "2.4" else "foreach=True"
+    changes = {
+        "model": """
+            widths = [6, 64, 67, 64, 61, 64, 64]
+            model = nn.Sequential(*map(nn.Linear, widths, widths[1:]), nn.Linear(64, 3))
+        """,
+        "optimizer": f"""
+            groups = [{{"params": model[0].parameters(), "weight_decay": 0}}, {{"params": model[5:].parameters()}}]
+            optimizer = [
+                torch.optim.AdamW(groups, lr=0.001),
+                torch.optim.Adam(model[1].parameters(), amsgrad=True, weight_decay=0.1),
+                torch.optim.Adam(model[2].parameters(), {fused}),
+                torch.optim.SGD(model[3].parameters(), lr=0.01, momentum=0.9, nesterov=True),
+                torch.optim.SGD(model[4].parameters(), lr=0.01),
+            ]
+            schedule = torch.optim.lr_scheduler.ExponentialLR(optimizer[0], 0.99)
+        """,
+        # A layer is used only now and then, and the loss divides by a count that differs from batch to batch.
+        "loss": """
+            hidden = model[:5](x)
+            loss = F.cross_entropy(model[6](model[5](hidden) if i % 3 == 2 else hidden), y, ignore_index=0)
+        """,
+        "update": """
+            model.zero_grad(set_to_none=True)
+            loss.backward()
+            for each in optimizer:
+                each.step()
+            schedule.step()
+        """,
+        "evaluate": "model.load_state_dict({name: each.clone() for name, each in model.state_dict().items()})",
+    }
+    train = usual(**{**PARTS, **changes})
+    train.env["DTYPE"] = dtype
+    want = train.one_process()
+
+    outcome = train.run(options=ALWAYS)
+    assert_same(outcome, want, 1e-3 if dtype == "float32" else 1e-6)
+    assert shared_updates(outcome) == 6 * STEPS and not reasons(outcome), outcome.output
+
+
+@pytest.mark.parametrize("peers", [3, pytest.param(2, marks=long)])
+def test_killed_in_a_block(usual, peers):
+    train = usual(**PARTS)
+    want = train.one_process()
+    train.env["STRIKE"] = "kill 10"
+
+    outcome = train.run(peers=peers, options=f"{ALWAYS} -restart never")
+    assert_same(outcome, want)
+    assert "struck" in outcome.output and shared_updates(outcome) == (STEPS if peers == 3 else 11), outcome.output
+
+
+@long
+def test_stopped_in_a_block(usual):
+    train = usual(**PARTS, last="print('updated', epoch, i, flush=True)")
+    want = train.one_process()
+    train.env["STRIKE"] = "stop 10"
+
+    process = train.start(options=ALWAYS)
+    victim = next(int(line.split()[-1]) for line in process.stdout if "struck" in line)
+    wait_for(process, "updated 1 3")
+    os.kill(victim, signal.SIGCONT)
+    assert_same(train.finish(process), want)
+
+
+@long
+@pytest.mark.parametrize("options", ["-codec zstd", "-H 127.0.0.1:2,127.0.0.2:2"])
+def test_means_from_an_all_reduce(usual, options):
+    train = usual(**PARTS, loss="loss = F.cross_entropy(model(x), y, ignore_index=0)")
+    want = train.one_process()
+
+    outcome = train.run(peers=4, options=f"{ALWAYS} {options}")
+    assert_same(outcome, want)
+    assert shared_updates(outcome) == STEPS, outcome.output
+
+
+def between(line):
+    return {"update": f"optimizer.zero_grad()\nloss.backward()\n{line}\noptimizer.step()"}
+
+
+HABITS = [
+    pytest.param({"last": "model[2].weight.detach().numpy()[30] *= 0.9"}, "changes weights"),
+    pytest.param(between("nn.utils.clip_grad_norm_(model.parameters(), 0.1)"), "changes the mean gradients"),
+    pytest.param(between("model[2].weight.grad = model[2].weight.grad * 2"), "replaces the mean", marks=long),
+    pytest.param({"last": "model[2].weight.data = model[2].weight.data * 0.9"}, "2.weight", marks=long),
+    pytest.param({"last": "optimizer.state[model[2].weight]['exp_avg'].zero_()"}, "optimizer's state", marks=long),
+    pytest.param({"optimizer": "optimizer = torch.optim.Adagrad(model.parameters())"}, "Adagrad", marks=long),
+    pytest.param({"update": "loss.backward()\nif i % 2: optimizer.step(); optimizer.zero_grad()"}, "adds up", marks=long),
+]
+
+
+@pytest.mark.parametrize("changes, reason", HABITS)
+def test_habit_that_needs_an_own_model(usual, changes, reason):
+    train = usual(**{**PARTS, **changes})
+    want = train.one_process()
+
+    outcome = train.run(options=ALWAYS)
+    assert_same(outcome, want)
+    assert [reason in each for each in reasons(outcome)] == [True], outcome.output
+
+
+FILE_OF = """
+def file_of(tensor):
+    for line in open("/proc/self/maps"):
+        low, high = (int(at, 16) for at in line.split()[0].split("-"))
+        if low <= tensor.data_ptr() < high:
+            return line.split()[4] if "ringrun-frozen" in line else "none"
+"""
+
+
+def test_frozen_once_with_a_newcomer(usual):
+    changes = {
+        "before": FILE_OF + "model[2].requires_grad_(False)",
+        "last": "if i == 3: print('frozen in', file_of(model[2].weight), 'epoch', epoch)",
+        "evaluate": "if epoch == 2: model[2].weight.data.mul_(0.5)",
+    }
+    train = usual(**{**PARTS, **changes})
+    want = train.one_process()
+
+    outcome = train.survive("kill 5", options=ALWAYS)
+    assert_same(outcome, want)
+    files = re.findall(r"frozen in (\w+) epoch [01]", outcome.output)
+    assert len(files) > 2 and len(set(files)) == 1 and files[0] != "none", outcome.output
+
+
+@pytest.mark.parametrize("options", ["", pytest.param("-recover", marks=long)])
+def test_frozen_once_under_ddp(script, options):
+    train = script(
+        FILE_OF
+        + """
+import torch
+from torch import nn
+
+torch.distributed.init_process_group("gloo")
+rank = torch.distributed.get_rank()
+model = nn.Sequential(*(nn.Linear(64, 64) for _ in range(4)))
+model[:3].requires_grad_(False)
+view, array = model[1].weight.detach()[0], model[2].weight.numpy()
+nn.parallel.DistributedDataParallel(model)(torch.ones(64)).sum().backward()
+
+view[0] = array[0, 0] = model[0].weight[0, 0] = rank
+torch.distributed.barrier()
+assert [layer.weight[0, 0] for layer in model[:3]] == [rank] * 3
+print("frozen in", file_of(model[0].weight))
+"""
+    )
+    outcome = train.run(options=f"{ALWAYS} {options}")
+    files = re.findall(r"frozen in (\d+)", outcome.output)
+    assert outcome.status == 0 and len(files) == 2 and files[0] == files[1], outcome.output
