@@ -150,7 +150,7 @@ func TestStrikesInTheUpdate(t *testing.T) {
 	parallel(t)
 	state := regexp.MustCompile(`state \w+`)
 	run := func(args ...string) (*job, string) {
-		j := startJob(t, append(args, "-on-divergence", "stop", "PROG", "-test.run", "TestStruckWorker")...)
+		j := startJob(t, append(args, "-on-divergence", "stop", os.Args[0], "-test.run", "TestStruckWorker")...)
 		status := j.wait()
 		output := strings.Join(j.seen, "\n")
 		if status != 0 || !state.MatchString(output) {

@@ -22,11 +22,12 @@ from typing import IO, Any, Iterable, Iterator, NamedTuple
 import torch
 
 from . import pages
+from .errors import note_once
 from .model import ALIGNMENT
 from .regions import Region
 
 LEAST_BYTES = 4 << 20  # that are worth a search
-LOCK_TIME = 60.0  # seconds that a script waits for another to write the file, before it writes its own
+LOCK_TIME = 60.0  # seconds that a script waits for the others, before it goes on regardless
 
 # conda's Python lacks these names.
 _ADD_SEALS, _GET_SEALS = 1033, 1034
@@ -43,11 +44,11 @@ class Part(NamedTuple):
 
 def share_region(region: Region) -> None:
     """Shares the frozen parameters of a script that has joined."""
-    file = _file_with([Part(region.address, region.length, 0)], region.length)
-    if file is not None:
-        with file:
-            region.cover(file, 0)
-        pages.trim_heap()
+    with _file_with([Part(region.address, region.length, 0)], region.length) as file:
+        if file is None:
+            return
+        region.cover(file, 0)
+    pages.trim_heap()
 
 
 def share_parameters(parameters: Iterable[torch.Tensor]) -> None:
@@ -63,11 +64,11 @@ def share_parameters(parameters: Iterable[torch.Tensor]) -> None:
         parts.append(Part(p.data_ptr(), p.numel() * p.element_size(), size))
         size += pages.round_up(parts[-1].length, ALIGNMENT)
 
-    file = _file_with(parts, size)
-    if file is None:
-        return
-    with file:
+    with _file_with(parts, size) as file:
+        if file is None:
+            return
         memory = mmap.mmap(file.fileno(), size, flags=mmap.MAP_PRIVATE)  # it keeps a descriptor, for others to find
+
     for p, part in zip(movable, parts):
         flat = torch.frombuffer(memory, dtype=p.dtype, count=p.numel(), offset=part.offset)
         p.data = flat.as_strided(p.shape, p.stride())
@@ -116,21 +117,24 @@ def _users_of(tensor: torch.Tensor) -> int:
     return ctypes.c_uint32.from_address(storage._cdata + 8).value  # it follows the pointer to the object's methods
 
 
-def _file_with(parts: list[Part], size: int) -> IO[bytes] | None:
-    """Returns a sealed file with these bytes, or None if they are not to be shared."""
+@contextlib.contextmanager
+def _file_with(parts: list[Part], size: int) -> Iterator[IO[bytes] | None]:
+    """Yields a sealed file with these bytes, or None if they are not to be shared. No other script searches meanwhile."""
     mode = os.environ.get("RINGRUN_HOST_MODEL", "").strip().lower()
     if mode == "off" or size < (1 if mode == "always" else LEAST_BYTES) or not pages.can_share():
-        return None
+        yield None
+        return
 
     sample = b"".join(ctypes.string_at(part.address, min(part.length, pages.PAGE)) for part in parts)
     name = f"ringrun-frozen-{os.getuid()}-{size}-{zlib.crc32(sample):08x}"
-    try:
-        with _lock(name):
-            if not _paths_of(name):
-                return _create(name, parts, size)
-        return _find(name, parts, size) or _create(name, parts, size)
-    except OSError:
-        return None
+    with contextlib.ExitStack() as stack:
+        file = None
+        try:
+            stack.enter_context(_lock(name))
+            file = stack.enter_context(_find(name, parts, size) or _create(name, parts, size))
+        except OSError as error:
+            note_once(f"this script keeps its own copy of the frozen parameters: {error}")
+        yield file
 
 
 @contextlib.contextmanager
