@@ -87,6 +87,9 @@ func (h *Host) HasMeans() bool { return h.adapter.gradients.onHost != nil }
 // sharing, and say why.
 func (h *Host) Disturb(why string) { h.peer.Disturb(why) }
 
+// EndTeam tells the other members not to wait for this peer's update.
+func (h *Host) EndTeam() { h.peer.EndTeam() }
+
 // Release gives the program's tensors memory of their own again.
 func (h *Host) Release() { h.peer.Release() }
 

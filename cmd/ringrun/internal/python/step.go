@@ -153,6 +153,9 @@ func (p *peer) update(ctx context.Context) error {
 	for err == nil && r.Op == "again" {
 		err = p.again(ctx)
 	}
+	if r.Op == "fail" || r.Op == "stop" || r.Op == "leave" {
+		p.adapter.Host().EndTeam()
+	}
 
 	switch {
 	case err != nil:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Callable
 import torch
 
 from . import blocks, pages, team
+from .heap import Trimmer
 from .hosted import Disturbance, Hosted, Means
 from .model import travels_as
 from .team import Outcome, Team
@@ -26,8 +27,6 @@ if TYPE_CHECKING:
 # The functions of torch.optim that treat each element by itself, each in a module of its name, and how many lists they take.
 FUNCTIONS = {"sgd": 3, "adam": 6, "adamw": 6}
 
-SETTLING_STEPS = 3  # of a team, after which the copies that a loop's first steps make have been freed
-
 
 class Host:
     """A script's part in the model of its host."""
@@ -36,7 +35,7 @@ class Host:
         self._loop = loop
         self._model = loop.model
         self._hosted: Hosted | None = None
-        self._steps = 0  # of its team
+        self._trimmer = Trimmer(0)
         self._moved: weakref.WeakValueDictionary[int, torch.Tensor] = weakref.WeakValueDictionary()  # to earlier files
 
         self._means: Means | None = None  # of this step
@@ -53,7 +52,7 @@ class Host:
 
         objection = ""
         if platform.machine() != "x86_64" or not pages.can_share():
-            objection = "scripts can share it only on x86-64, and need /proc/self/pagemap"
+            objection = "scripts can share it only on x86-64, with /proc/self/pagemap, and without ulimit -v"
         elif any(p.dtype != travels_as(p) for p in model.trained):
             objection = "it has trained parameters of 16 bits"
         elif any(module.sparse and module.weight.requires_grad for module in model.embeddings()):
@@ -74,9 +73,7 @@ class Host:
             self._enter(told["team"])
 
         self._has_updated = False
-        self._steps += 1
-        if self._steps == SETTLING_STEPS:
-            pages.trim_heap()
+        self._trimmer.step()
 
         self._means = means = self._team_means if "means" in told and self._team_means else self._view_of(side)
         if means.watch.is_written(pages.count_faults()):
@@ -94,7 +91,7 @@ class Host:
         joined = Team(self._loop.peer.receive_file(), told["member"], told["members"], told["room"], self._most_blocks())
         self._hosted = Hosted(self._model, self._loop.link.trained, joined)
         self._team_means = Means(self._model, joined.private, told["means"])
-        self._steps = 0
+        self._trimmer = Trimmer(self._model.trained_bytes)
         self._is_disturbed = False
 
     def _close(self) -> None:
@@ -141,8 +138,12 @@ class Host:
         assert self._hosted is not None and self._means is not None
         self._has_updated = True
         try:
-            if len(lists) != count or torch.is_grad_enabled() or any(map(torch.is_tensor, options.values())):
-                raise Disturbance("the optimizer is differentiable, or has a tensor as an option")
+            if len(lists) != count:
+                raise Disturbance(f"the optimizers of torch {torch.__version__} are called in an unknown way")
+            if torch.is_grad_enabled() or not all(
+                each is None or isinstance(each, (int, float)) for each in options.values()
+            ):
+                raise Disturbance("the optimizer is differentiable, or has an option that is no plain number")
             if not lists[0]:
                 return
             call = blocks.Call(function, lists, options)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import ctypes
 import dataclasses
 import mmap
+import struct
 import zlib
 from typing import Any
 
@@ -97,7 +98,8 @@ class Hosted:
             arrays = plan.arrays[i] if in_file else self._own_arrays(piece, len(call.states))
             call.apply(arrays, plan.gradients[i], piece.first, ages[piece.first])
 
-        signature = zlib.crc32(repr((step, ages[0], *call.options.values())).encode(), plan.signature)
+        numbers = [step, ages[0], *(each or 0 for each in call.options.values())]
+        signature = zlib.crc32(struct.pack(f"{len(numbers)}d", *numbers), plan.signature)
         outcome = self.team.update(plan.blocks, signature, apply)
 
         if call.counters:

@@ -101,6 +101,9 @@ def can_share() -> bool:
     """Returns whether all this works here. Sandboxes imitate Linux only in part."""
     if sys.platform != "linux" or sys.byteorder != "little":
         return False
+    if resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY:  # sharing maps a model several times
+        return False
+
     try:
         with memory_file() as file:
             file.truncate(PAGE)
