@@ -10,7 +10,7 @@ import (
 )
 
 // SharesMemory reports whether all peers are on one host, and sum in its memory, without a codec.
-func (c *Comm) SharesMemory() bool { return c.size > 1 && c.sharesMemory(c.codecFor(Float32)) }
+func (c *Comm) SharesMemory() bool { return c.Choice(Of([]float32(nil))) == Shared }
 
 // ReadArenas lets each peer read the memory of all, for peers that divide a sum among themselves and keep its result once.
 // mine has the same length on all peers. read is called when all have arrived, and ReadArenas returns when it has

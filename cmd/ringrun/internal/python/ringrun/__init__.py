@@ -43,6 +43,12 @@ The state for newcomers and checkpoints:
     stored, link                  its bytes, and their way to and from the peer
     optimizers, schedules         the script's optimizers and schedulers
 
+One model on each host:
+
+    host, hosted                  when the update is shared, and the tensors in the host's file
+    team, blocks                  dividing the update
+    frozen, regions, pages, heap  frozen parameters, and the memory under all this
+
 The lower half, which does not depend on join:
 
     peer, signals, environment    the child process that does everything that needs a network
