@@ -21,6 +21,7 @@ import (
 	"github.com/ringrun/ringrun/elastic/internal/checkpoint"
 	"github.com/ringrun/ringrun/elastic/internal/sampler"
 	"github.com/ringrun/ringrun/elastic/internal/session"
+	"github.com/ringrun/ringrun/elastic/internal/transfer"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/membership/input"
 	"github.com/ringrun/ringrun/membership/settings"
@@ -161,6 +162,10 @@ func (r *replica) saveWith(w io.Writer, annex []byte) error {
 	}
 	return nil
 }
+
+// AnchorParams is for adapters. State.Save calls it where the parameters begin, so that a newcomer does not fetch those
+// that it has, whatever was written before them. It writes nothing.
+func AnchorParams(w io.Writer) { transfer.Anchor(w) }
 
 // load loads a state that another peer has saved.
 func (r *replica) load(from io.Reader) error {

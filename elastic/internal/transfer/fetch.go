@@ -278,7 +278,7 @@ func answer(ctx context.Context, l ring.Link, g Group, s *pieceStore) error {
 	if err != nil {
 		return err
 	}
-	if h.Op != OpAsk || h.Epoch != g.View || int(h.Seq) >= len(s.pieces) || h.Length > 0 {
+	if h.Op != OpAsk || h.Epoch != g.View || int(h.Seq) >= len(s.pieces) || !s.lacks.has(int(h.Seq)) || h.Length > 0 {
 		return fmt.Errorf("elastic: asked op %d, epoch %d, piece %d of %d", h.Op, h.Epoch, h.Seq, len(s.pieces))
 	}
 	body, err := s.get(ctx, int(h.Seq))
@@ -303,6 +303,7 @@ func answer(ctx context.Context, l ring.Link, g Group, s *pieceStore) error {
 // A pieceStore holds the pieces of a state while other peers fetch them. Each can be fetched as soon as it is
 // saved.
 type pieceStore struct {
+	lacks  bitmap        // the pieces to hold
 	asked  chan struct{} // closed at the first request
 	mu     sync.Mutex    // guards the fields below, and the closing of asked
 	pieces [][]byte
@@ -310,15 +311,15 @@ type pieceStore struct {
 	wanted bool
 }
 
-func newPieceStore(pieces int) *pieceStore {
-	return &pieceStore{asked: make(chan struct{}), pieces: make([][]byte, pieces), more: make(chan struct{})}
+func newPieceStore(pieces int, lacks bitmap) *pieceStore {
+	return &pieceStore{lacks: lacks, asked: make(chan struct{}), pieces: make([][]byte, pieces), more: make(chan struct{})}
 }
 
-// put adds a piece. It returns false if the index is out of range.
+// put adds a piece. It returns false if the index is out of range, or no peer lacks the piece.
 func (s *pieceStore) put(i int, _ uint64, b []byte) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if i >= len(s.pieces) {
+	if i >= len(s.pieces) || !s.lacks.has(i) {
 		return false
 	}
 	s.pieces[i] = b

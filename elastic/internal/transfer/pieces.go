@@ -23,6 +23,7 @@ const maxPieces = 1 << 20
 type manifest struct {
 	bytes  int64
 	hashes []uint64 // xxHash3 of each piece
+	anchor int64    // see Anchor; only a hint, so the sum leaves it out
 }
 
 // piecesIn returns how many pieces a state has.
@@ -154,6 +155,11 @@ func (p *partial) reuse(i int, hash uint64, b []byte) bool {
 	}
 	return same
 }
+
+// A bitmap has one bit for each piece.
+type bitmap []byte
+
+func (b bitmap) has(piece int) bool { return piece/8 < len(b) && b[piece/8]>>(piece%8)&1 == 1 }
 
 // missingBitmap returns one bit for each piece that is missing.
 func (p *partial) missingBitmap() []byte {

@@ -13,6 +13,7 @@ package transfer
 import (
 	"cmp"
 	"context"
+	"encoding/binary"
 	"fmt"
 	"io"
 	"slices"
@@ -91,11 +92,16 @@ func (m *Mover) Move(ctx context.Context, g Group, p Plan) error {
 			return err
 		}
 	}
+	lacks, err := m.gatherLacks(ctx, g, p, want)
+	if err != nil {
+		return err
+	}
+
 	move := m.moveDirect
 	if p.viaRing() {
 		move = m.broadcastPieces
 	}
-	if err := move(ctx, g, p, want); err != nil {
+	if err := move(ctx, g, p, want, lacks); err != nil {
 		return err
 	}
 	if !needs {
@@ -161,14 +167,18 @@ func (m *Mover) broadcastManifest(ctx context.Context, g Group, p Plan) (manifes
 	if p.Bytes < 0 || n > maxPieces {
 		return manifest{}, fmt.Errorf("elastic: %s has a state of %d bytes, at most %d pieces of %d can travel", g.Peers[p.Source], p.Bytes, maxPieces, PieceBytes)
 	}
-	b := make([]byte, 8*n)
+	b := make([]byte, 8*n+8)
 	if g.Comm.Rank() == p.Source {
 		copy(b, m.own.encode())
+		binary.LittleEndian.PutUint64(b[8*n:], uint64(m.own.anchor))
 	}
 	if err := g.Comm.Broadcast(ctx, allreduce.Of(b), p.Source); err != nil {
 		return manifest{}, err
 	}
-	return parseManifest(b, p.Bytes, p.Sum)
+
+	want, err := parseManifest(b[:8*n], p.Bytes, p.Sum)
+	want.anchor = int64(min(binary.LittleEndian.Uint64(b[8*n:]), uint64(p.Bytes)))
+	return want, err
 }
 
 // resumePartial fills m.partial with the pieces that are here already: those that arrived in an earlier
@@ -185,6 +195,10 @@ func (m *Mover) resumePartial(want manifest) error {
 			have.reuse(i, old.hashes[i], b)
 		}
 	}
+	if err := m.reuseShifted(have); err != nil {
+		return err
+	}
+
 	same := false
 	for i, h := range m.own.hashes {
 		same = same || have.wants(i, h)
@@ -196,15 +210,40 @@ func (m *Mover) resumePartial(want manifest) error {
 	return err
 }
 
+// gatherLacks returns the pieces that any peer lacks. For a small state that is not worth a collective, and it returns all.
+func (m *Mover) gatherLacks(ctx context.Context, g Group, p Plan, want manifest) (bitmap, error) {
+	lacks := newPartial(want).missingBitmap()
+	if len(want.hashes) <= smallState {
+		return lacks, nil
+	}
+
+	var mine []byte
+	if p.Needs[g.Comm.Rank()] {
+		mine = m.partial.missingBitmap()
+	}
+	all, err := g.Comm.Gather(ctx, mine)
+	if err != nil {
+		return nil, err
+	}
+
+	clear(lacks)
+	for _, theirs := range all {
+		for i := range min(len(lacks), len(theirs)) {
+			lacks[i] |= theirs[i]
+		}
+	}
+	return lacks, nil
+}
+
 // moveDirect moves the state over direct links. A donor saves its state only when a needer first asks for a piece.
-func (m *Mover) moveDirect(ctx context.Context, g Group, p Plan, want manifest) error {
+func (m *Mover) moveDirect(ctx context.Context, g Group, p Plan, want manifest, lacks bitmap) error {
 	if p.Needs[g.Comm.Rank()] {
 		if err := m.fetch(ctx, g, p); err != nil {
 			return err
 		}
 		return g.Comm.Barrier(ctx)
 	}
-	s := newPieceStore(len(want.hashes))
+	s := newPieceStore(len(want.hashes), lacks)
 	stop := serve(ctx, g, p.servedBy(g.Comm.Rank()), s)
 	defer stop()
 	ctx, cancel := context.WithCancel(ctx)
@@ -227,25 +266,8 @@ func (m *Mover) moveDirect(ctx context.Context, g Group, p Plan, want manifest) 
 const inFlight = 4
 
 // broadcastPieces broadcasts the pieces that any peer lacks round the ring.
-func (m *Mover) broadcastPieces(ctx context.Context, g Group, p Plan, want manifest) error {
-	lacks := newPartial(want).missingBitmap() // bitmap of pieces to send; all of them for a small state
-	if len(want.hashes) > smallState {
-		var mine []byte
-		if p.Needs[g.Comm.Rank()] {
-			mine = m.partial.missingBitmap()
-		}
-		maps, err := g.Comm.Gather(ctx, mine)
-		if err != nil {
-			return err
-		}
-		clear(lacks)
-		for _, m := range maps {
-			for i := range min(len(lacks), len(m)) {
-				lacks[i] |= m[i]
-			}
-		}
-	}
-	s := newPieceStore(len(want.hashes))
+func (m *Mover) broadcastPieces(ctx context.Context, g Group, p Plan, want manifest, lacks bitmap) error {
+	s := newPieceStore(len(want.hashes), lacks)
 	if g.Comm.Rank() == p.Source {
 		if _, err := m.scan(s.put); err != nil {
 			return err
@@ -253,7 +275,7 @@ func (m *Mover) broadcastPieces(ctx context.Context, g Group, p Plan, want manif
 	}
 	c := ringTransfer{m: m, g: g, p: p, want: want, pieceStore: s}
 	for i := range want.hashes {
-		if lacks[i/8]>>(i%8)&1 == 1 {
+		if lacks.has(i) {
 			if err := c.send(ctx, i); err != nil {
 				c.drain(ctx)
 				return err

@@ -47,6 +47,7 @@ func (a *Adapter) Save(w io.Writer) error {
 	if err != nil {
 		return err
 	}
+	elastic.AnchorParams(w)
 	e := state.NewEncoder(w, stateMagic, stateVersion)
 	all := a.all()
 	values, err := a.weights(len(all))
