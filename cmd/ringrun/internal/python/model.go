@@ -5,7 +5,6 @@ import (
 	"io"
 	"runtime/debug"
 	"slices"
-	"strconv"
 	"unsafe"
 
 	"github.com/ringrun/ringrun/allreduce"
@@ -52,7 +51,6 @@ type model struct {
 	mem     []byte
 	free    int
 	weights []array.Array // trained, then frozen, then the averaged buffers
-	frozen  []bool        // which of them are frozen parameters
 	buffers *buffers      // nil if there are none
 	tables  []table
 
@@ -81,7 +79,6 @@ func newModel(s *script, mem []byte, l *layout) (m *model, c adapter.Config, err
 		if len(t.Name) > state.MaxName || len(t.Shape) > adapter.MaxDims {
 			return nil, c, fmt.Errorf("parameter %q: want a name of at most %d bytes, and at most %d dimensions", t.Name, state.MaxName, adapter.MaxDims)
 		}
-		m.frozen = append(m.frozen, t.Parameter && i >= len(l.Trained))
 		if m.weights = append(m.weights, m.array(t)); i < len(l.Trained) {
 			c.Params = append(c.Params, t.param())
 			m.addTable(i, t)
@@ -151,21 +148,10 @@ func (m *model) release() bool {
 	return staged
 }
 
-// hashFrozen returns a hash of the frozen parameters. Any goroutine may call it.
-func (m *model) hashFrozen() string {
-	hash := uint64(0)
-	for i, a := range m.weights {
-		if m.frozen[i] {
-			hash = 31*hash + vector(a).Hash()
-		}
-	}
-	return strconv.FormatUint(hash, 16)
-}
-
 // writeWeights writes the bytes of all weights, as they are in the shared memory. Any goroutine may call it.
-func (m *model) writeWeights(w io.Writer, withoutFrozen bool) error {
+func (m *model) writeWeights(w io.Writer, except map[int]bool) error {
 	for i, a := range m.weights {
-		if withoutFrozen && m.frozen[i] {
+		if except[i] {
 			continue
 		}
 		if _, err := w.Write(a.Bytes()); err != nil {
@@ -176,12 +162,12 @@ func (m *model) writeWeights(w io.Writer, withoutFrozen bool) error {
 }
 
 // readWeights is the reverse of writeWeights.
-func (m *model) readWeights(r io.Reader, withoutFrozen bool) error {
+func (m *model) readWeights(r io.Reader, except map[int]bool) error {
 	if err := m.stage(); err != nil {
 		return err
 	}
 	for i, a := range m.weights {
-		if withoutFrozen && m.frozen[i] {
+		if except[i] {
 			continue
 		}
 		if _, err := io.ReadFull(r, a.Bytes()); err != nil {

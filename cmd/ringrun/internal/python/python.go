@@ -8,7 +8,7 @@
 //	python.go       the process of the peer
 //	message.go      what script and peer send each other; script.go is the socket
 //	peer.go         the loop that serves the script's requests
-//	start.go        joining the run
+//	start.go        joining the run; frozen.go finds the tensors that a newcomer has already
 //	step.go         a step; ballot.go checks that it covers its batch
 //	rounds.go       local steps
 //	collectives.go  evaluation, and collectives within a step

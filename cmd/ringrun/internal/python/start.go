@@ -27,7 +27,7 @@ type preview struct {
 	Notice notice
 	Model  *adapter.Digest `json:",omitempty"`
 
-	HasFrozen bool `json:",omitempty"` // the newcomer has the frozen parameters, so they are left out
+	Equal map[int]bool `json:",omitempty"` // the tensors that the newcomer has, and that are left out
 }
 
 // maxPreview bounds the length of that line.
@@ -103,7 +103,7 @@ func (p *peer) lookAtRun(ctx context.Context, weights bool) (found *notice, misf
 			misfit = p.guide.Failure(err, false, true)
 			return nil
 		}
-		return p.model.readWeights(in, theirs.HasFrozen)
+		return p.model.readWeights(in, theirs.Equal)
 	})
 	return found, misfit
 }
@@ -142,11 +142,11 @@ func (p *peer) servePreview(w http.ResponseWriter, r *http.Request) {
 	mine.Notice.Size = p.group.Size()
 	if r.URL.Query().Has("weights") {
 		mine.Model = &p.digest.Digest
-		mine.HasFrozen = r.URL.Query().Get("frozen") == p.model.hashFrozen()
+		mine.Equal = p.model.equalTensors(r.URL.Query().Get("frozen"))
 	}
 
 	if json.NewEncoder(w).Encode(mine) == nil && mine.Model != nil {
-		_ = p.model.writeWeights(w, mine.HasFrozen) // the newcomer notices, and asks another peer
+		_ = p.model.writeWeights(w, mine.Equal) // the newcomer notices, and asks another peer
 	}
 }
 

@@ -17,7 +17,7 @@ func (s *scriptState) Save(w io.Writer) error {
 	if err := s.model.stage(); err != nil {
 		return err
 	}
-	return s.model.writeWeights(w, false)
+	return s.model.writeWeights(w, nil)
 }
 
 // Load implements elastic.State.
@@ -28,7 +28,7 @@ func (s *scriptState) Load(r io.Reader) error {
 	if s.training {
 		return s.model.adapter.Load(r)
 	}
-	return s.model.readWeights(r, false)
+	return s.model.readWeights(r, nil)
 }
 
 // SaveAnnex returns the script's variables and its place in its loops.
