@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from typing import Any, Callable, Sequence
 
-from . import frozen, stored, sums
+from . import frozen, pages, stored, sums
 from .errors import Error, refusal
 from .peer import Answer, Peer
 from .regions import Region
@@ -38,6 +38,7 @@ class Link:
         self._state = state
         self._notes = notes
         self._has_new_frozen = True
+        self._has_garbage = True  # copies of the weights, from joining or from a load
         self._in_place: contextlib.ExitStack | None = None
         self._failure: BaseException | None = None  # of the script's function, in a sum
 
@@ -73,6 +74,10 @@ class Link:
         if self._has_new_frozen and not model.staging and all(p.is_cpu for p in model.frozen):
             frozen.share_region(self.frozen)
         self._has_new_frozen = False
+
+        if self._has_garbage and self._state.mark.stored is None:  # a stored Mark has such a copy
+            pages.trim_heap()
+            self._has_garbage = False
 
     def _release(self, message: Answer) -> None:
         """Gives the script its objects back."""
@@ -111,7 +116,7 @@ class Link:
                 state.buffers.share()
         elif order["order"] == "uncover":
             self.frozen.uncover()
-            self._has_new_frozen = True
+            self._has_new_frozen = self._has_garbage = True
         elif order["order"] == "get":
             pieces = self._dump_common()
         elif order["order"] == "get-annex":
