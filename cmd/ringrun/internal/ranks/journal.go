@@ -2,6 +2,7 @@ package ranks
 
 import (
 	"fmt"
+	"runtime/debug"
 	"slices"
 	"strconv"
 	"strings"
@@ -59,12 +60,31 @@ func (j *journal) allocate(size int) []byte {
 // forget drops the requests before a number, except those that open lists: the new spare still waits for these.
 func (j *journal) forget(next uint64, open string) {
 	kept := strings.Fields(open)
-	clear(j.unused)
+	j.dropUnused()
 	for number, e := range j.entries {
 		if number < next && !slices.Contains(kept, strconv.FormatUint(number, 10)) {
 			delete(j.entries, number)
 			j.unused[len(e.memory)] = append(j.unused[len(e.memory)], e.memory)
 		}
+	}
+}
+
+// dropUnused drops the memory that no request has taken since the last spare. Much of it, as after the broadcast of a model,
+// goes back to the system at once: steps allocate so little that the next collection would be minutes away.
+func (j *journal) dropUnused() {
+	const much = 32 << 20
+	dropped := 0
+	for size, free := range j.unused {
+		dropped += size * len(free)
+	}
+	clear(j.unused)
+
+	inUse := 0
+	for _, e := range j.entries {
+		inUse += len(e.memory)
+	}
+	if dropped > max(much, inUse) {
+		go debug.FreeOSMemory()
 	}
 }
 

@@ -15,6 +15,7 @@ from typing import Any, Callable, Iterable, Iterator
 import torch
 
 from ..ranks.collectives import Group, bucket_numbers
+from ..ranks.run import share_frozen
 from ..recovery import keeper
 from .basics import ProcessSet, engine, global_process_set, place, size, team_of
 from .blocking import grouped_allreduce
@@ -230,6 +231,7 @@ class _Distributed:
     _plain: Any  # that class
     _gradients: Gradients
     _parameter_names: dict[torch.Tensor, str]
+    _unshared: Iterable[torch.Tensor] = ()  # until the first step, by which the script has broadcast them
     _is_synchronized = False
     _skips = False
 
@@ -257,6 +259,10 @@ class _Distributed:
 
     def step(self, closure: Any = None) -> Any:
         """Updates the parameters with the reduced gradients."""
+        if self._unshared:
+            share_frozen(self._unshared)
+            self._unshared = ()
+
         if self._gradients.options.op == Adasum:
             return self._step_by_adasum(closure)
 
@@ -344,13 +350,15 @@ def DistributedOptimizer(
         raise ValueError("gradient_predivide_factor needs op=hvd.Average")
     if backward_passes_per_step < 1:
         raise ValueError(f"backward_passes_per_step is {backward_passes_per_step}: want at least 1")
-    names = _name_parameters(optimizer, named_parameters)
+    named = None if named_parameters is None else list(named_parameters)
+    names = _name_parameters(optimizer, named)
 
     plain = type(optimizer)
     result: Any = object.__new__(type(plain.__name__, (_Distributed, plain), {"_plain": plain}))
     vars(result).update(vars(optimizer))
     vars(result).pop("step", None)  # a scheduler has bound it to the other optimizer
     result._parameter_names = names
+    result._unshared = list(dict.fromkeys([*names, *(p for _, p in named or ())]))
     result.process_set = process_set
     result.op = op
 

@@ -100,6 +100,9 @@ class Memory:
             self._copies.append((tensor, dense))
             tensor = dense
 
+        if type(tensor) is torch.nn.Parameter:
+            self._tensors.append(tensor.detach())  # a frozen one is not moved while it has an alias
+
         address = tensor.data_ptr()
         length = tensor.numel() * tensor.element_size()
         if length and not address:
