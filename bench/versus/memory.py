@@ -1,104 +1,180 @@
-"""Measures what a host pays for a model, with and without sharing it.
+"""Measures what a host pays for a model, beyond the same run with a tiny one. It needs Linux.
 
-    python3 bench/versus/memory.py
+    python3 bench/versus/memory.py                        # all cases
+    python3 bench/versus/memory.py lora-join --kill 0     # after worker 0 was killed and replaced
+    python3 bench/versus/memory.py --options="-host-model off"
 
-Each figure is the host's anonymous and shared memory during training, less that with a
-tiny model, in multiples of the weights. Nothing else should run meanwhile.
+The memory of a run is the anonymous PSS of its processes, and all pages of their memory files, mapped or not.
 """
 
 from __future__ import annotations
 
 import argparse
-import shlex
+import contextlib
+import itertools
+import os
+import signal
+import statistics
 import subprocess
 import sys
+import tempfile
 import time
-from typing import Any
+from pathlib import Path
 
+LAYERS = {"lora-join": 100, "lora-ddp": 100, "lora-horovod": 100, "adam-join": 25}
 WIDTH = 1000  # a layer has 4 MB
-LAYERS = {"adam": 25, "lora": 100, "lora-ddp": 100}
-STEPS = 8
+TINY_WIDTH = 8
+WARM_STEPS = 8
+SAMPLES = 7
+PATIENCE = 300  # seconds
 
 
-def host_bytes() -> int:
-    """Returns the memory of all processes, and of memory files that none has mapped."""
-    with open("/proc/meminfo") as file:
-        sizes = {line.split(":")[0]: int(line.split()[1]) for line in file}
-    return 1024 * (sizes["AnonPages"] + sizes["Shmem"] + sizes["PageTables"])
-
-
-def train(work: str, width: int, peers: int) -> None:
-    """Is one worker. It prints the host's memory in the last step."""
+def train(case: str, width: int) -> None:
+    """Is the script of a worker. It adds a byte to a file for each step that all workers make."""
     import torch
     from torch import nn
 
     class Adapted(nn.Module):
         def __init__(self) -> None:
             super().__init__()
-            self.base = nn.Linear(width, width).requires_grad_(False)
-            self.low = nn.Sequential(nn.Linear(width, 1), nn.Linear(1, width))
+            self.base = nn.Linear(width, width, bias=False).requires_grad_(False)
+            self.lora = nn.Sequential(nn.Linear(width, 1, bias=False), nn.Linear(1, width, bias=False))
 
         def forward(self, x: torch.Tensor) -> torch.Tensor:
-            return self.base(x) + self.low(x)
+            return x + 0.1 * (self.base(x) + self.lora(x))
 
-    torch.manual_seed(1)
-    layer = (lambda: nn.Linear(width, width)) if work == "adam" else Adapted
-    model: Any = nn.Sequential(*(layer() for _ in range(LAYERS[work])))
-    optimizer = torch.optim.Adam(p for p in model.parameters() if p.requires_grad)
+    torch.manual_seed(0)
+    method, api = case.split("-")
+    model = nn.Sequential(*(Adapted() if method == "lora" else nn.Linear(width, width) for _ in range(LAYERS[case])))
+    optimizer = torch.optim.Adam([p for p in model.parameters() if p.requires_grad], lr=1e-5)
+    peers = int(os.environ["MEMORY_PEERS"])
+    data = torch.randn(16 * peers, width)
+    batches = itertools.repeat(data[:1])
 
-    batches: Any = range(STEPS + 1)
-    if work == "lora-ddp":
-        torch.distributed.init_process_group("gloo")
-        model = nn.parallel.DistributedDataParallel(model)
-    else:
+    if api == "join":
         import ringrun
 
         ring = ringrun.join(model, optimizer)
-        batches = ring.sampler(peers * (STEPS + 1), batch=peers)
+        batches = ring.loader(torch.utils.data.DataLoader(data, batch_size=peers), steps=10**6)
+    elif api == "ddp":
+        torch.distributed.init_process_group("gloo")
+        model = nn.parallel.DistributedDataParallel(model)
+    else:
+        import horovod.torch as hvd
 
-    for step, _ in enumerate(batches, 1):
+        hvd.init()
+        hvd.broadcast_parameters(model.state_dict(), root_rank=0)
+        optimizer = hvd.DistributedOptimizer(optimizer, model.named_parameters())
+
+    for x in batches:
         optimizer.zero_grad()
-        model(torch.randn(1, width)).square().mean().backward()
+        model(x).square().mean().backward()
         optimizer.step()
-        if step == STEPS:
-            time.sleep(0.5)  # for the other workers to get here
-            print("memory", host_bytes())
+        if api != "join" or ring.size == peers:
+            with open(f"steps-{os.environ['RANK']}-{os.getpid()}", "a") as file:
+                file.write(".")
 
 
-def measure(options: argparse.Namespace, mode: str, work: str, width: int) -> int:
-    """Returns by how much a run increases the host's memory."""
-    peers = ["-n", str(options.n)]
-    launcher = [*shlex.split(options.ringrun), *peers, "-host-model", mode]
-    script = [sys.executable, __file__, *peers, "--train", work, "--width", str(width)]
+def descendants(root: int) -> list[int]:
+    """Returns a process, its children, and so on."""
+    parents = {}
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        with contextlib.suppress(OSError):
+            parents[int(pid)] = int(Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[1])
 
-    before = host_bytes()
-    run = subprocess.run(
-        launcher + script, capture_output=True, text=True, check=False, timeout=600
-    )
-    if run.returncode:
-        sys.exit(run.stdout + run.stderr)
-    lines = [line for line in run.stdout.splitlines() if "memory" in line]
-    return max(int(line.split()[-1]) for line in lines) - before
+    found = [root]
+    for pid in found:
+        found.extend(child for child, parent in parents.items() if parent == pid)
+    return found
+
+
+def memory_of(root: int) -> int:
+    """Returns the bytes of a run. A memory file that no process has open counts by its mapped pages."""
+    processes = [Path(f"/proc/{pid}") for pid in descendants(root)]
+    files = {}
+    for process in processes:
+        with contextlib.suppress(OSError):
+            files.update(open_memory_files(process))
+
+    total = sum(files.values())
+    for process in processes:
+        with contextlib.suppress(OSError):
+            total += int((process / "smaps_rollup").read_text().partition("Pss_Anon:")[2].partition("kB")[0] or 0) << 10
+            counts = False
+            for words in map(str.split, (process / "smaps").read_text().splitlines()):
+                if not words[0].endswith(":"):
+                    counts = words[1].endswith("s") and int(words[4]) not in files
+                elif counts and words[0] == "Pss:":
+                    total += int(words[1]) << 10
+    return total
+
+
+def open_memory_files(process: Path) -> dict[int, int]:
+    """Returns their bytes by inode."""
+    files = {}
+    for link in (process / "fd").iterdir():
+        with contextlib.suppress(OSError):
+            if os.readlink(link).startswith("/memfd:"):
+                status = link.stat()
+                files[status.st_ino] = 512 * status.st_blocks
+    return files
+
+
+def await_steps(run: subprocess.Popen[bytes], folder: Path, peers: int, steps: int) -> None:
+    """Returns when each worker has made so many more steps."""
+    before = {file: file.stat().st_size for file in folder.glob("steps-*")}
+    deadline = time.monotonic() + PATIENCE
+    while sum(file.stat().st_size >= before.get(file, 0) + steps for file in folder.glob("steps-*")) < peers:
+        if run.poll() is not None or time.monotonic() > deadline:
+            sys.exit(f"the run makes no steps:\n{(folder / 'log').read_text()}")
+        time.sleep(0.05)
+
+
+def measure(case: str, width: int, args: argparse.Namespace) -> float:
+    """Returns the median memory of a run over some steps."""
+    script = [sys.executable, os.path.abspath(__file__), case, "--train", str(width)]
+    command = [args.ringrun, "-n", str(args.peers), "-silence", "60s", *args.options.split(), *script]
+    env = {**os.environ, "OMP_NUM_THREADS": "1", "MEMORY_PEERS": str(args.peers)}
+
+    with tempfile.TemporaryDirectory() as name, open(Path(name, "log"), "w") as log:
+        folder = Path(name)
+        run = subprocess.Popen(command, cwd=folder, env=env, stdout=log, stderr=log)
+        try:
+            await_steps(run, folder, args.peers, WARM_STEPS)
+            if args.kill is not None:
+                (file,) = folder.glob(f"steps-{args.kill}-*")
+                os.kill(int(file.name.rpartition("-")[2]), signal.SIGKILL)
+                await_steps(run, folder, args.peers, 2 * WARM_STEPS)
+
+            samples = []
+            for _ in range(SAMPLES):
+                await_steps(run, folder, args.peers, 1)
+                samples.append(memory_of(run.pid))
+            return statistics.median(samples)
+        finally:
+            run.terminate()
+            run.wait()
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("-n", type=int, default=4, help="peers")
-    parser.add_argument("--ringrun", default="ringrun", help="its command and options")
-    parser.add_argument("--train", help=argparse.SUPPRESS)
-    parser.add_argument("--width", type=int, help=argparse.SUPPRESS)
-    options = parser.parse_args()
-    if options.train:
-        train(options.train, options.width, options.n)
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("cases", nargs="*", default=list(LAYERS), help=", ".join(LAYERS))
+    parser.add_argument("--ringrun", default="ringrun", help="the launcher: its name on the PATH, or its absolute path")
+    parser.add_argument("--options", default="", help="for the launcher")
+    parser.add_argument("--peers", type=int, default=4)
+    parser.add_argument("--kill", type=int, metavar="WORKER", help="measure after this worker was killed and replaced")
+    parser.add_argument("--train", type=int, help=argparse.SUPPRESS)
+    args = parser.parse_args()
+    if not set(args.cases) <= set(LAYERS):
+        parser.error(f"the cases are {', '.join(LAYERS)}")
+    if args.train:
+        train(args.cases[0], args.train)
         return
 
-    print(f"{'-host-model':20}{'auto':>8}{'off':>8}")
-    for work, layers in LAYERS.items():
-        weights = 4 * layers * WIDTH * WIDTH
-        tiny = measure(options, "off", work, 2)
-        used = [measure(options, mode, work, WIDTH) for mode in ("auto", "off")]
-        cells = "".join(f"{(each - tiny) / weights:8.2f}" for each in used)
-        print(f"{work:12}{weights // 10**6:5} MB{cells}", flush=True)
+    for case in args.cases:
+        model = 4 * WIDTH * WIDTH * LAYERS[case]
+        paid = measure(case, WIDTH, args) - measure(case, TINY_WIDTH, args)
+        print(f"{case}: {paid / 1e6:.0f} MB for a model of {model / 1e6:.0f} MB, {paid / model:.2f} times", flush=True)
 
 
 if __name__ == "__main__":
