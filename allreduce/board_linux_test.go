@@ -99,6 +99,27 @@ func (g hosted) freeArenas() {
 	}
 }
 
+// The first all-reduces of a size try each method of writing to the arenas. All give the bits of the ring.
+func TestBoardMethods(t *testing.T) {
+	for n, g := range openSharedGroups(t, 2, 3) {
+		r := rand.New(rand.NewPCG(1, uint64(n)))
+		for range 26 {
+			j := jobs[0](r, allreduce.Mean, n, 20001)
+			for rank := range n {
+				j.vectors[rank] = g.inArena(rank, j.vectors[rank])
+			}
+
+			g.must(func(ctx context.Context, c *allreduce.Comm) error {
+				if err := c.AllReduce(ctx, j.vectors[c.Rank()], allreduce.Mean); err != nil {
+					return err
+				}
+				return j.check(c.Rank())
+			})
+			g.freeArenas()
+		}
+	}
+}
+
 // TestBoardTypesAndOps compares every type and operation with the oracle of the
 // ring, bit for bit, for vectors that take each of the ways there are.
 func TestBoardTypesAndOps(t *testing.T) {

@@ -3,6 +3,7 @@ package board
 import (
 	"encoding/binary"
 	"fmt"
+	"time"
 	"unsafe"
 
 	"github.com/ringrun/ringrun/allreduce/internal/reduce"
@@ -75,17 +76,27 @@ func (p *post) setResult(place uint64) { binary.LittleEndian.PutUint64(p.words[:
 
 func (p *post) result() uint64 { return binary.LittleEndian.Uint64(p.words[:8]) }
 
+// setMethod and method access the index into methods that such a post proposes. Any value is valid.
+func (p *post) setMethod(index int) { p.words[8] = byte(index) }
+
+func (p *post) method() method { return methods[int(p.words[8])%len(methods)] }
+
 // large is an all-reduce of a vector that does not fit a slot.
 func (b *Board) large(t *Task) error {
 	result := b.place(t.X)
 	if result == notInArena {
 		t.inPlace()
 	}
+
+	contest := b.direct.contests.of(len(t.X))
+	proposal, timed := contest.next()
+	b.posted(b.me).setMethod(proposal)
 	b.posted(b.me).setResult(result)
 	b.post(t.Header, b.place(t.source()))
 	if err := b.awaitPosts(t.Header); err != nil {
 		return err
 	}
+
 	lo, hi := t.chunk(b.size, b.me)
 	b.count(len(t.X) + (b.size-2)*(hi-lo))
 	for rank := range b.size {
@@ -104,7 +115,20 @@ func (b *Board) large(t *Task) error {
 		}
 	}
 	b.terms.Vectors[b.me], b.direct.results[b.me] = t.source(), t.X
-	return b.reduceDirect(t)
+
+	b.direct.method = b.posted(0).method() // a peer's method affects the speed of the others, so all follow one
+	if len(t.X) >= streamBytes {
+		b.direct.method.fetch = streamed
+	}
+
+	if !timed {
+		contest.record(0)
+		return b.reduceDirect(t)
+	}
+	began := time.Now()
+	err := b.reduceDirect(t)
+	contest.record(time.Since(began))
+	return err
 }
 
 // place returns the offset of x in our arena, or notInArena.
@@ -140,14 +164,15 @@ func (b *Board) at(rank int, place uint64, t *Task) ([]byte, error) {
 // A block that a peer copies is still in the owner's cache, and the owner has just read the
 // block that it overwrites.
 type direct struct {
-	copied       []int    // by rank: number of blocks copied
-	results      [][]byte // by rank: the result vector, or with viaStages only the rank's chunk
-	viaStages    bool     // results are in the stages
-	resultCopier copier   // of results, from their owners
+	copied    []int    // by rank: number of blocks copied
+	results   [][]byte // by rank: the result vector, or with viaStages only the rank's chunk
+	viaStages bool     // results are in the stages
+	method    method   // of this turn
+	contests  contests
 }
 
 func newDirect(size int) direct {
-	return direct{copied: make([]int, size), results: make([][]byte, size), resultCopier: copier{special: simd.Overwrite, share: 1}}
+	return direct{copied: make([]int, size), results: make([][]byte, size)}
 }
 
 // reduceDirect runs the all-reduce that direct describes.
@@ -157,8 +182,6 @@ func (b *Board) reduceDirect(t *Task) error {
 	lo, hi := t.chunk(b.size, b.me)
 	b.locateResults(t)
 	clear(d.copied)
-	d.resultCopier.begin(b.turn, len(t.X))
-	defer d.resultCopier.end()
 	for k := 0; lo+k*block < hi; k++ {
 		at := lo + k*block
 		end := min(at+block, hi)
@@ -166,10 +189,12 @@ func (b *Board) reduceDirect(t *Task) error {
 		if d.viaStages {
 			also = d.results[b.me][at-lo : end-lo]
 		}
-		if d.resultCopier.useSpecial {
+		if d.method.sum == claimed {
+			simd.Claim(t.X[at:end])
+		}
+		if d.method.sum == overwritten {
 			b.terms.CombineAside(t.Reduction, t.X, b.me, at, end, also)
 		} else {
-			simd.Claim(t.X[at:end])
 			b.terms.Combine(t.Reduction, t.X, b.me, at, end, also)
 		}
 		if d.viaStages {
@@ -239,15 +264,7 @@ func (b *Board) fetch(t *Task, rank, block int, progress uint64) error {
 	}
 	for at, last := lo+d.copied[rank]*block, min(lo+ready*block, hi); at < last; at += block {
 		end := min(at+block, last)
-		to, from := t.X[at:end], d.results[rank][at-base:end-base]
-		if len(t.X) >= streamBytes {
-			simd.Stream(to, from)
-			continue
-		}
-		if !d.resultCopier.useSpecial {
-			simd.Claim(to)
-		}
-		d.resultCopier.copy(to, from)
+		d.method.fetch.copy(t.X[at:end], d.results[rank][at-base:end-base])
 	}
 	d.copied[rank] = ready
 	return nil
