@@ -23,6 +23,7 @@ import (
 //
 //	   0  sleepWord  not 0 while the owner dozes: a sequence number in the upper half,
 //	                 and the rank and offset of the awaited word in the lower
+//	 128  seatWord   the processor to which the owner is pinned, see ownSeat
 //	4096  sheet
 type board struct {
 	rank     int
@@ -164,8 +165,11 @@ func (b *board) Peek(rank, at int) uint64 {
 
 // Await implements ring.Board.
 func (b *board) Await(rank, at int, value uint64, quit func() error) (uint64, error) {
-	w := b.word(rank, at)
-	if v := spin(w, value, b.spins); v >= value {
+	v := spin(b.word(rank, at), value, b.spins)
+	if v < value && b.shared && !b.oversubscribed {
+		v = b.awaitSeated(rank, at, value)
+	}
+	if v >= value {
 		received()
 		return v, nil
 	}

@@ -37,6 +37,7 @@ func (t *Transport) Share(ctx context.Context, peers []string, at ring.Edge) (ri
 		b.Close()
 		return nil, err
 	}
+	b.seatWord(b.rank).Store(ownSeat())
 	return b, nil
 }
 
