@@ -38,6 +38,10 @@ type Rival struct {
 //go:embed versus
 var rivalSources embed.FS
 
+// Pinned reports whether the launcher ringrun would pin each of so many peers to one processor. A comparison then
+// pins ringrun's peers and MPI's ranks alike. gloo stays free, because its ranks have several threads.
+func Pinned(peers int) bool { return peers%runtime.NumCPU() == 0 }
+
 // mpi returns a rival for an MPI implementation; kind is "openmpi" or "mpich".
 func mpi(name, transport, kind string, env []string, options ...string) Rival {
 	r := Rival{Name: name, Transport: transport, env: env, source: "mpi_allreduce.c", starter: "mpirun." + kind}
@@ -50,7 +54,11 @@ func mpi(name, transport, kind string, env []string, options ...string) Rival {
 				args = append(args, "--mca", "mpi_yield_when_idle", "1")
 			}
 		}
-		return append(args, program)
+		args = append(args, program)
+		if Pinned(peers) {
+			args = append(args, "--pin")
+		}
+		return args
 	}
 	return r
 }

@@ -50,6 +50,8 @@ func (p *program) versus(ctx context.Context, s *sweep) error {
 	if s.link != "" {
 		return errors.New("-link: it would slow down only ringrun, not the others")
 	}
+	s.seated = bench.Pinned(s.n)
+
 	dir, err := os.MkdirTemp("", "ringbench-versus-")
 	if err != nil {
 		return err
