@@ -25,7 +25,8 @@ func tooLate(patience time.Duration) error {
 func (s Sweep) patience(peers int) time.Duration {
 	const startup, perMegabyte = 10 * time.Second, 100 * time.Millisecond
 	largest := slices.Max(append([]int{0}, s.Sizes...))
-	return startup + 2*time.Duration(s.MaxTries)*s.MinTime + time.Duration(peers*(1+largest>>20))*perMegabyte
+	rounds := time.Duration(s.Rounds*(s.MaxTries+1)) * (2*s.MinTime + disturbance) // if all are disturbed
+	return startup + rounds + time.Duration(peers*(1+largest>>20))*perMegabyte
 }
 
 // withDeadline returns a context that ends when a training of PyTorch has taken far longer than it should.
@@ -49,14 +50,22 @@ type watchedOutput struct {
 	text     bytes.Buffer
 	patience time.Duration
 	timer    *time.Timer
+	missing  int // results
 }
 
-func newWatchedOutput(patience time.Duration, giveUp context.CancelCauseFunc) *watchedOutput {
-	return &watchedOutput{patience: patience, timer: time.AfterFunc(patience, func() { giveUp(tooLate(patience)) })}
+// exitTime is how long a rival may live after its last result. MPICH over TCP sometimes hangs there.
+const exitTime = 2 * time.Second
+
+func newWatchedOutput(results int, patience time.Duration, giveUp context.CancelCauseFunc) *watchedOutput {
+	timer := time.AfterFunc(patience, func() { giveUp(tooLate(patience)) })
+	return &watchedOutput{patience: patience, timer: timer, missing: results}
 }
 
 func (w *watchedOutput) Write(b []byte) (int, error) {
-	if bytes.Contains(b, []byte("}\n")) {
+	if results := bytes.Count(b, []byte("}\n")); results > 0 {
+		if w.missing -= results; w.missing <= 0 {
+			w.patience = exitTime
+		}
 		w.timer.Reset(w.patience)
 	}
 	return w.text.Write(b)

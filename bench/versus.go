@@ -150,7 +150,7 @@ func (r Rival) Run(ctx context.Context, program string, peers int, s Sweep) ([]S
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	out := newWatchedOutput(s.patience(peers), cancel)
+	out := newWatchedOutput(len(s.Sizes), s.patience(peers), cancel)
 	defer out.timer.Stop()
 
 	var stderr bytes.Buffer
@@ -167,6 +167,9 @@ func (r Rival) Run(ctx context.Context, program string, peers int, s Sweep) ([]S
 		l := &results[i]
 		l.Count, l.Type, l.Op, l.Collective = l.Bytes/4, allreduce.Float32.String(), allreduce.Sum.String(), "allreduce"
 		l.Transport, l.Codec = r.Transport, "raw"
+	}
+	if errors.Is(err, ErrDeadline) && len(results) == len(s.Sizes) {
+		return results, fmt.Errorf("%s: did not exit after its last result, so it was stopped", r.Name)
 	}
 	if err != nil {
 		return results, fmt.Errorf("%s: %w: %s", r.Name, err, tail(&stderr))

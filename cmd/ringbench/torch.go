@@ -239,6 +239,9 @@ func (r racer) together() int {
 	return r.peers
 }
 
+// rival reports whether the racer runs without ringrun.
+func (r racer) rival() bool { return !strings.Contains(r.name, "ringrun") }
+
 // A contest lists racers that do the same work, and the pairs of them whose throughput is compared.
 type contest struct {
 	title  string
@@ -351,12 +354,22 @@ type raceResults struct {
 }
 
 // race runs every racer once per turn, and checks that those with the same group size reach the same loss.
+// A rival that misses its deadline takes no part in later turns.
 func (p *program) race(ctx context.Context, c contest, turns int) (raceResults, error) {
 	out := raceResults{c, make([][]bench.TrainResult, len(c.racers))}
 	for turn := range turns {
 		for i, r := range c.racers {
+			if len(out.turns[i]) < turn {
+				continue
+			}
+
 			p.line.show(fmt.Sprintf("turn %d of %d: %s, %d", turn+1, turns, r.name, r.peers))
 			result, err := r.run(ctx, r.peers)
+			if errors.Is(err, bench.ErrDeadline) && r.rival() {
+				p.line.clear()
+				fmt.Fprintf(p.stderr, "ringbench: going on without %s: %v\n", r.name, err)
+				continue
+			}
 			if err != nil {
 				return out, err
 			}
@@ -394,6 +407,9 @@ func (r raceResults) write(w io.Writer, asJSON bool, torch string) error {
 	fmt.Fprintf(w, "# %s; torch %s; medians of %d turns of %v\n", r.title, torch, len(r.turns[0]), r.task.Time)
 	fmt.Fprintf(w, "#%27s %6s %8s %8s %10s %8s %12s %10s\n", "", "peers", "ms/pass", "of 90 %", "ms/step", "of 90 %", "samples/s", "loss")
 	for i, racer := range r.racers {
+		if len(r.turns[i]) == 0 {
+			continue
+		}
 		fmt.Fprintf(w, " %27s %6d %8.3f %8.3f %10.3f %8.3f %12.0f %10.5f\n", racer.name, racer.peers,
 			r.median(i, func(t bench.TrainResult) float64 { return t.PassMS }),
 			r.median(i, func(t bench.TrainResult) float64 { return t.PassP90 }),
@@ -402,6 +418,9 @@ func (r raceResults) write(w io.Writer, asJSON bool, torch string) error {
 			r.median(i, func(t bench.TrainResult) float64 { return t.Rate }), r.turns[i][0].Loss)
 	}
 	for _, pair := range r.ratios {
+		if r.commonTurns(pair[0], pair[1]) == 0 {
+			continue
+		}
 		a, b := r.racers[pair[0]], r.racers[pair[1]]
 		lo, mid, hi := r.ratio(pair[0], pair[1])
 		fmt.Fprintf(w, "# %s with %d over %s with %d: %.2f times the samples/s (%.2f to %.2f)\n", a.name, a.peers, b.name, b.peers, mid, lo, hi)
@@ -418,10 +437,13 @@ func (r raceResults) median(i int, of func(bench.TrainResult) float64) float64 {
 	return mid
 }
 
+// commonTurns returns how many turns both racers have completed.
+func (r raceResults) commonTurns(a, b int) int { return min(len(r.turns[a]), len(r.turns[b])) }
+
 // ratio compares two racers turn by turn.
 func (r raceResults) ratio(a, b int) (lo, mid, hi float64) {
 	var v []float64
-	for i := range r.turns[a] {
+	for i := range r.commonTurns(a, b) {
 		v = append(v, r.turns[a][i].Rate/r.turns[b][i].Rate)
 	}
 	return middle(v)

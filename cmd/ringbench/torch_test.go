@@ -64,6 +64,35 @@ func TestRace(t *testing.T) {
 	}
 }
 
+// A race goes on without a rival that is too late, but not without ringrun.
+func TestRaceWithLateRival(t *testing.T) {
+	for completed := range 2 {
+		var stdout, stderr bytes.Buffer
+		p := &program{line: newStatusLine(&stderr), stderr: &stderr}
+		c, calls := rehearsed(2, 2), 0
+		punctual := c.racers[1].run
+		c.racers[1].run = func(ctx context.Context, peers int) (bench.TrainResult, error) {
+			if calls++; calls > completed {
+				return bench.TrainResult{}, bench.ErrDeadline
+			}
+			return punctual(ctx, peers)
+		}
+
+		r, err := p.race(t.Context(), c, 3)
+		if err != nil || calls != completed+1 || !strings.Contains(stderr.String(), "without b") {
+			t.Fatalf("late after %d turns: %d calls, %v, %q", completed, calls, err, &stderr)
+		}
+		if err := r.write(&stdout, false, ""); err != nil || strings.Count(stdout.String(), "over b") != completed {
+			t.Errorf("late after %d turns: %v\n%s", completed, err, &stdout)
+		}
+
+		c.racers[1].name = "torch on ringrun"
+		if _, err := p.race(t.Context(), c, 1); !errors.Is(err, bench.ErrDeadline) {
+			t.Errorf("ringrun is late: %v, want ErrDeadline", err)
+		}
+	}
+}
+
 // Peers that train apart are as fast as both together, and fail as one.
 func TestApart(t *testing.T) {
 	p := &program{line: newStatusLine(&bytes.Buffer{})}
