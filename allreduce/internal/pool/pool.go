@@ -14,7 +14,7 @@ type Buffers struct {
 
 // minPooled is the smallest size for which pooling is cheaper than allocating. Buffers
 // of that size are also aligned for every element type.
-const minPooled = 4 << 10
+const minPooled = 256
 
 // Get returns n bytes of undefined content, aligned for every element type.
 func (b *Buffers) Get(n int) []byte {
