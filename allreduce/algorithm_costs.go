@@ -185,7 +185,7 @@ func (c *tuner) broadcastCosts(ctx context.Context) error {
 const (
 	// tuneTime is how long peers time one size by all algorithms, or by one if there are many peers.
 	tuneTime = 30 * time.Millisecond
-	tuneMost = 15          // maximum runs per size and algorithm
+	tuneMost = 31          // maximum runs per size and algorithm
 	tuneSlow = time.Second // the largest size is skipped if one run of each algorithm would take longer
 
 	// timedPeers is the largest ring in which every algorithm is timed. Ring takes 2(n-1)
@@ -331,7 +331,21 @@ func (c *tuner) medianTime(ctx context.Context, a Algorithm, bytes int, while ti
 		times = append(times, time.Since(begin))
 		more = x[0] > 0
 	}
-	times = times[(len(times)+1)/2:]
-	slices.Sort(times)
-	return float64(times[len(times)/2]), nil
+	return float64(medianOfPairs(times[(len(times)+1)/2:])), nil
+}
+
+// medianOfPairs returns the median of the means of successive times. A peer that shares a processor sees short
+// and long runs in turn, and the median of single runs would be either.
+func medianOfPairs(times []time.Duration) time.Duration {
+	const fewest = 6 // with fewer, one preempted run would spoil half of the pairs
+	means := slices.Clone(times)
+	if len(times) >= fewest {
+		means = means[1:]
+		for i := range means {
+			means[i] = (times[i] + times[i+1]) / 2
+		}
+	}
+
+	slices.Sort(means)
+	return means[len(means)/2]
 }
