@@ -113,8 +113,13 @@ func (k *Costs) penalized(a Algorithm, n, bytes int) time.Duration {
 	if load := float64(algorithms[a].vectors(n) * k.transferTime(a, bytes)); a.sendsWhole() && load > slowLoad {
 		t += time.Duration(load / 2)
 	}
-	if last := probes[len(probes)-1]; a.sendsWhole() && bytes > last {
-		t += (t - k.Time(a, n, last)) / 4
+
+	from := probes[len(probes)-1]
+	if n > 2 { // they also send more than Ring, and their times vary more, so Ring should win a close call
+		from = probes[1]
+	}
+	if a.sendsWhole() && bytes > from {
+		t += (t - k.Time(a, n, from)) / 4
 	}
 	return t
 }
