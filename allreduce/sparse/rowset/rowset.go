@@ -107,27 +107,18 @@ func (s *Set) sort() {
 
 // Narrow keeps only the rows in which any bit of x is set. So a negative zero counts.
 func (s *Set) Narrow(x []byte) {
-	each := s.rowBytes()
-	if !s.full {
-		kept := s.List()[:0]
-		for _, row := range Ahead(x, s.list, each) {
-			if !Empty(x[row*each:][:each]) {
-				kept = append(kept, row)
-			}
-		}
-		s.list = kept
+	if s.full {
+		s.search(x)
 		return
 	}
-	s.Clear()
-	for row, at := 0, 0; row < s.rows; row, at = row+1, at+each {
-		if skip := firstSet(x[at:]); skip >= each {
-			if row += skip / each; row == s.rows {
-				break
-			}
-			at = row * each
+
+	each, kept := s.rowBytes(), s.List()[:0]
+	for _, row := range Ahead(x, s.list, each) {
+		if !Empty(x[row*each:][:each]) {
+			kept = append(kept, row)
 		}
-		s.list = append(s.list, row)
 	}
+	s.list = kept
 }
 
 // Empty reports whether no bit of some elements is set.

@@ -99,3 +99,29 @@ func TestEstimate(t *testing.T) {
 		}
 	}
 }
+
+// The search finds a single bit anywhere, in rows that are shorter or longer than its lines and pages.
+func TestSearchFindsEveryByte(t *testing.T) {
+	for _, width := range []int{1, 5, 16, 37, 2100} {
+		rows := 3*pageBytes/(4*width) + 1
+		x, s := bytesOf(make([]float32, rows*width)), New(rows, width, 4)
+		for at := range x {
+			x[at], x[len(x)-1] = 1<<(at%8), 0x80
+			s.Fill()
+			s.Narrow(x)
+			if want := slices.Compact([]int{at / (4 * width), rows - 1}); !slices.Equal(s.List(), want) {
+				t.Fatalf("width %d, byte %d: rows %v, want %v", width, at, s.List(), want)
+			}
+			x[at] = 0
+		}
+	}
+}
+
+func TestHugePagesKeepTheTable(t *testing.T) {
+	for _, n := range []int{0, 1, 1 << 20} {
+		x := slices.Repeat([]byte("table"), n)
+		if UseHugePages(x); !slices.Equal(x, slices.Repeat([]byte("table"), n)) {
+			t.Errorf("a table of %d bytes has changed", len(x))
+		}
+	}
+}

@@ -32,6 +32,8 @@ type touched struct {
 
 	checks int  // so far
 	wrong  bool // a check has failed, so Touch is ignored
+
+	searches int // steps in which the rows were searched, and then travelled
 }
 
 // rows returns an empty set for the rows of a parameter.
@@ -184,6 +186,9 @@ func (gs *gradients) deliverRows(b bucket, v *sparse.Vector) {
 		default:
 			t.step.Zero(to.Bytes())
 		}
+		if !g.home && !t.told {
+			gs.searched(p.param)
+		}
 		t.clean = g.home && t.told
 		t.step.Assign(v.Tables[i].Sum.Rows)
 		if f, ok := gs.framework.(RowTaker); ok && t.clean && f.TakesRows(p.param) {
@@ -191,6 +196,20 @@ func (gs *gradients) deliverRows(b bucket, v *sparse.Vector) {
 		} else {
 			v.Tables[i].Store(to.Bytes())
 		}
+	}
+}
+
+// searched notes that the rows of gradient i were found by a search, in the program's memory. The second time it moves
+// the gradient and its weights to huge pages: by then zeroing has put all pages of the gradient to use.
+func (gs *gradients) searched(i int) {
+	g := &gs.each[i]
+	if g.touched.searches++; g.touched.searches != 2 {
+		return
+	}
+
+	rowset.UseHugePages(g.grad.Bytes())
+	if weights, err := gs.framework.Weights(i); err == nil {
+		rowset.UseHugePages(weights.Bytes())
 	}
 }
 

@@ -1,0 +1,6 @@
+//go:build !linux
+
+package rowset
+
+// UseHugePages does nothing on this system.
+func UseHugePages(table []byte) {}
