@@ -164,7 +164,7 @@ const meansWarning = "loop: gradients do not grow with the samples of a pass, so
 
 // adapt makes the Adapter. of and cut are for adapter.Config.
 func (m *model) adapt(g adapter.Group, of *elastic.Group, cut func() bool) *adapter.Adapter {
-	c := adapter.Config{Who: "loop", Bad: ErrState, Changed: changed, Cut: cut, Flat: meansWarning, Of: of}
+	c := adapter.Config{Who: "loop", Bad: ErrState, Changed: changed, Cut: cut, Flat: meansWarning, Of: of, Distinct: true}
 	for _, p := range m.params {
 		c.Params = append(c.Params, adapter.Param{Name: p.name, Shape: slices.Clone(p.shape), Size: p.weights.Size(), Flat: p.flat})
 	}

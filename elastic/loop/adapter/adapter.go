@@ -75,6 +75,8 @@ type Config struct {
 	Of *elastic.Group
 	// Apart is set if the framework computes passes on a thread other than its caller's.
 	Apart bool
+	// Distinct is set if each parameter keeps the memory of its gradient, and shares it with no other.
+	Distinct bool
 }
 
 // A Framework holds the parameters of a model and computes their gradients. It may keep a gradient in
@@ -118,7 +120,7 @@ type Rider interface {
 // New returns an Adapter for a model. It assumes that gradients become ready in the reverse order of
 // the parameters; see Arrange.
 func New(g Group, f Framework, c Config) *Adapter {
-	gs := &gradients{params: c.Params, each: make([]gradient, len(c.Params)), memory: g, framework: f, warn: g.Warn}
+	gs := &gradients{params: c.Params, each: make([]gradient, len(c.Params)), memory: g, framework: f, warn: g.Warn, distinct: c.Distinct}
 	for i, p := range c.Params {
 		gs.each[i].touched = newTouched(p)
 	}

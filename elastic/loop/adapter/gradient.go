@@ -19,6 +19,7 @@ type gradients struct {
 	each      []gradient // one per parameter
 	passes    int        // that have been collected in this step
 	warn      func(string)
+	distinct  bool // see Config
 
 	memory  allocator
 	slots   []slot   // of the tensors' gradients, in the order in which they become ready
@@ -179,6 +180,14 @@ func (gs *gradients) gather(b bucket, w elastic.Weights) arena {
 	return own
 }
 
+// term is gather without a copy of a gradient that fills its bucket alone.
+func (gs *gradients) term(b bucket, w elastic.Weights) array.Array {
+	if len(b.parts) == 1 && w.Mine > 0 && !gs.scaled.is {
+		return gs.sumOf(&gs.each[b.parts[0].param])
+	}
+	return gs.gather(b, w).bucket(b)
+}
+
 // collect fetches the gradients after a pass, and accumulates them if the step has several passes.
 // The framework accumulates gradients at home itself. For other gradients, frameworks and even single
 // ops differ in whether the next pass adds to a gradient or overwrites it.
@@ -246,14 +255,18 @@ func (gs *gradients) deliver(b bucket) {
 }
 
 // deliverOwn is deliver for a peer that has reduced nothing: it divides its own sums by total, the weight of its
-// passes. Two parameters may share one gradient, unless its rows were named, so that is not divided in place.
+// passes. A gradient that two parameters may share is not divided in place; one with named rows is never shared.
 func (gs *gradients) deliverOwn(total float64) {
 	for _, p := range gs.slots {
 		g := &gs.each[p.param]
 		rows := &g.touched.step
 		if !g.home && !g.touched.told {
-			gs.allocate()
-			scale(gs.means().at(p), gs.sumOf(g), 1/total)
+			to := g.grad
+			if rows.Fill(); !gs.distinct {
+				gs.allocate()
+				to = gs.means().at(p)
+			}
+			scale(to, gs.sumOf(g), 1/total)
 			continue
 		}
 		if !g.home {
@@ -264,8 +277,7 @@ func (gs *gradients) deliverOwn(total float64) {
 		}
 	}
 	for _, p := range gs.slots {
-		if g := &gs.each[p.param]; !g.home && !g.touched.told {
-			g.touched.step.Fill()
+		if g := &gs.each[p.param]; !g.home && !g.touched.told && !gs.distinct {
 			g.grad.CopyFrom(gs.means().at(p))
 		}
 	}
@@ -285,6 +297,7 @@ func (gs *gradients) finish(zeroed bool) {
 		}
 		if !g.home {
 			t.step.Zero(g.grad.Bytes())
+			gs.useHugePages(i)
 		}
 		g.passes, g.home, g.early = 0, false, false
 		t.endStep()

@@ -292,8 +292,7 @@ func (r *reducer) reduceAtOnce(ctx context.Context) error {
 		if r.byRows(k) {
 			continue
 		}
-		own := gs.gather(bucket, w)
-		r.inputs = append(r.inputs, allreduce.Into{To: vectorOf(gs.means().bucket(bucket)), From: vectorOf(own.bucket(bucket)), By: 1 / w.Total})
+		r.inputs = append(r.inputs, allreduce.Into{To: vectorOf(gs.means().bucket(bucket)), From: vectorOf(gs.term(bucket, w)), By: 1 / w.Total})
 	}
 	r.trailer.pack(gs, w, false)
 	comm, coded := r.inFlight.comm, len(r.inputs)

@@ -33,7 +33,7 @@ type touched struct {
 	checks int  // so far
 	wrong  bool // a check has failed, so Touch is ignored
 
-	searches int // steps in which the rows were searched, and then travelled
+	huge bool // see useHugePages
 }
 
 // rows returns an empty set for the rows of a parameter.
@@ -186,9 +186,6 @@ func (gs *gradients) deliverRows(b bucket, v *sparse.Vector) {
 		default:
 			t.step.Zero(to.Bytes())
 		}
-		if !g.home && !t.told {
-			gs.searched(p.param)
-		}
 		t.clean = g.home && t.told
 		t.step.Assign(v.Tables[i].Sum.Rows)
 		if f, ok := gs.framework.(RowTaker); ok && t.clean && f.TakesRows(p.param) {
@@ -199,13 +196,14 @@ func (gs *gradients) deliverRows(b bucket, v *sparse.Vector) {
 	}
 }
 
-// searched notes that the rows of gradient i were found by a search, in the program's memory. The second time it moves
-// the gradient and its weights to huge pages: by then zeroing has put all pages of the gradient to use.
-func (gs *gradients) searched(i int) {
+// useHugePages moves gradient i and its weights to huge pages, if they are slices of the program. It does so once,
+// when the end of a step has zeroed the whole gradient: all its pages are then in use anyway.
+func (gs *gradients) useHugePages(i int) {
 	g := &gs.each[i]
-	if g.touched.searches++; g.touched.searches != 2 {
+	if !gs.distinct || g.touched.huge || !g.touched.step.Full() {
 		return
 	}
+	g.touched.huge = true
 
 	rowset.UseHugePages(g.grad.Bytes())
 	if weights, err := gs.framework.Weights(i); err == nil {

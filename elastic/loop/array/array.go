@@ -98,8 +98,13 @@ func (a Array) Zero() {
 // CopyFrom copies the elements of b, which has the same type and length.
 func (a Array) CopyFrom(b Array) {
 	to, from := a.Bytes(), b.Bytes()
+	piece := atOnceBytes
+	if len(from) <= atOnceBytes {
+		piece = cachedBytes
+	}
+
 	for len(to) > 0 && len(from) > 0 {
-		n := copySome(to, from)
+		n := copySome(to, from[:min(len(from), piece)])
 		to, from = to[n:], from[n:]
 	}
 }
@@ -109,8 +114,12 @@ func (a Array) CopyFrom(b Array) {
 // It can interrupt the calls of copySome and clearSome.
 const atOnceBytes = 8 << 20
 
+// cachedBytes is how much of an array that fits a cache is copied at a time. From 2 MiB on the runtime may write past
+// the caches, and the next reader would have to fetch it all from memory.
+const cachedBytes = 1 << 20
+
 //go:noinline
-func copySome(to, from []byte) int { return copy(to, from[:min(len(from), atOnceBytes)]) }
+func copySome(to, from []byte) int { return copy(to, from) }
 
 //go:noinline
 func clearSome(b []byte) int {
