@@ -51,10 +51,10 @@ def share_region(region: Region) -> None:
     pages.trim_heap()
 
 
-def share_parameters(parameters: Iterable[torch.Tensor]) -> bool:
-    """Shares those of some parameters that are frozen, by giving them new memory. Returns whether it has."""
+def share_parameters(parameters: Iterable[torch.Tensor]) -> None:
+    """Shares those of some parameters that are frozen, by giving them new memory."""
     if not pages.can_share():
-        return False
+        return
     loaded = _mapped_files()
     movable = [p for p in parameters if not p.requires_grad and _owns_its_memory(p, loaded)]
 
@@ -66,14 +66,13 @@ def share_parameters(parameters: Iterable[torch.Tensor]) -> bool:
 
     with _file_with(parts, size) as file:
         if file is None:
-            return False
+            return
         memory = mmap.mmap(file.fileno(), size, flags=mmap.MAP_PRIVATE)  # it keeps a descriptor, for others to find
 
     for p, part in zip(movable, parts):
         flat = torch.frombuffer(memory, dtype=p.dtype, count=p.numel(), offset=part.offset)
         p.data = flat.as_strided(p.shape, p.stride())
     pages.trim_heap()
-    return True
 
 
 def _mapped_files() -> list[range]:

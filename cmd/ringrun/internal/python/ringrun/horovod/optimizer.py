@@ -14,8 +14,8 @@ from typing import Any, Callable, Iterable, Iterator
 
 import torch
 
+from .. import frozen
 from ..ranks.collectives import Group, bucket_numbers
-from ..ranks.run import share_frozen
 from ..recovery import keeper
 from .basics import ProcessSet, engine, global_process_set, place, size, team_of
 from .blocking import grouped_allreduce
@@ -260,7 +260,7 @@ class _Distributed:
     def step(self, closure: Any = None) -> Any:
         """Updates the parameters with the reduced gradients."""
         if self._unshared:
-            share_frozen(self._unshared)
+            frozen.share_parameters(self._unshared)
             self._unshared = ()
 
         if self._gradients.options.op == Adasum:

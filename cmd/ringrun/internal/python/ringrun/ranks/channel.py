@@ -125,10 +125,6 @@ class Regions:
         """Is the reverse of allocate."""
         self._free.setdefault(_rounded(size), []).append(at)
 
-    def unused(self) -> list[tuple[int, int]]:
-        """Returns the offset and the size of each released region."""
-        return [(at, size) for size, free in list(self._free.items()) for at in free]
-
 
 def _rounded(size: int) -> int:
     return LEAST_REGION if size <= LEAST_REGION else 1 << (size - 1).bit_length()
@@ -233,13 +229,6 @@ class Channel:
 
     def _take_back(self, at: int) -> None:
         self._regions.release(at, self._lent.pop(self.address + at) + LEAST_REGION)
-
-    def trim(self) -> None:
-        """Returns the pages of all released regions to the system."""
-        with self._writing, contextlib.suppress(OSError):  # then they stay
-            for at, size in self._regions.unused():
-                if at % mmap.PAGESIZE == size % mmap.PAGESIZE == 0:
-                    self._memory.madvise(mmap.MADV_REMOVE, at, size)
 
     def is_resident(self, span: Span) -> bool:
         """Returns whether a span is a whole buffer of allocate."""

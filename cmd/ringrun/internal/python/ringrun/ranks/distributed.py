@@ -18,6 +18,7 @@ import torch
 import torch.distributed as dist
 from torch.distributed import distributed_c10d as c10d
 
+from .. import frozen
 from ..errors import note_once, refusal
 from ..imports import when_imported
 from . import pickles, run
@@ -152,7 +153,7 @@ def _share_frozen_parameters(ddp: Any) -> None:
     @functools.wraps(plain)
     def init(self: Any, *args: Any, **kwargs: Any) -> None:
         plain(self, *args, **kwargs)
-        run.share_frozen(self.parameters())
+        frozen.share_parameters(self.parameters())
 
     ddp.__init__ = init
 

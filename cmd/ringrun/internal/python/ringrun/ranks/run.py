@@ -9,11 +9,10 @@ import json
 import os
 import socket
 import sys
-from typing import Any, Iterable
+from typing import Any
 
 import torch
 
-from .. import frozen
 from ..errors import Error, note, refusal, script_line
 from ..recovery import keeper
 from . import hooks
@@ -52,13 +51,6 @@ def join(rank: int | None = None) -> Run:
             raise refusal("this worker is in the run already, by ringrun.join or by its parent process: join only once")
         _run = Run(int(os.environ.get("RANK", 0)) if rank is None else rank)
     return _run
-
-
-def share_frozen(parameters: Iterable[torch.Tensor]) -> None:
-    """Keeps frozen parameters once on the host, and frees the memory through which they were broadcast."""
-    run = current()
-    if frozen.share_parameters(parameters) and run is not None:
-        run.channel.trim()
 
 
 class Run:
