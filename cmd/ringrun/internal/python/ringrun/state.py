@@ -33,6 +33,9 @@ MOST_HOLDERS = 64  # dicts and objects that are copied in every step, though the
 MOST_ARRAYS = 16  # small tensors and arrays of the script that are copied in every step
 
 WEIGHTS: Path = ("weights",)  # stands for the model among the witnesses
+FROZEN: Path = ("frozen",)  # and for its frozen parameters, which the script may update by hand, as those of a teacher
+
+FEW_FROZEN = 1 << 24  # elements of frozen parameters that are copied all the same; see SMALL
 
 
 @dataclasses.dataclass
@@ -90,6 +93,8 @@ class State:
         self.by_hand = True
 
         self._trained_at_first: list[bool] = []
+        self._frozen_samples: dict[int, str] = {}  # by id, at the first batch
+        self._changing_frozen: dict[int, torch.Tensor] = {}  # by id
         self._cheap = Targets()  # what a Moment copies
         self._arrays = Targets()  # what copy_arrays always copies
         self._changes_early: set[Path] = set()  # see note_early_changes
@@ -101,6 +106,7 @@ class State:
         kept += [each for each in find_schedulers(self.optimizers) if not any(each is known for known in kept)]
         self.seeds = Seeds()
         self._trained_at_first = [p.requires_grad for p in self.gradients.parameters]
+        self._frozen_samples = {id(p): repr(values.sample(p)) for p in self.model.frozen}
 
     def toggled(self) -> dict[int, bool]:
         """Returns requires_grad of the parameters that the script has frozen or unfrozen since its first batch."""
@@ -121,6 +127,7 @@ class State:
         variables = self.variables
         variables.look(self.roots(here))
         self.gradients.find_staged()
+        self._look_at_frozen()
         slots = variables.found.slots
 
         cheap = Targets()
@@ -148,6 +155,20 @@ class State:
         self._cheap = cheap
         self._witnesses = self._choose_witnesses()
 
+    def _look_at_frozen(self) -> None:
+        for p in self.model.frozen:
+            if id(p) in self._frozen_samples and repr(values.sample(p)) != self._frozen_samples[id(p)]:
+                self._changing_frozen[id(p)] = p
+
+    def _frozen_by_hand(self, constants: bool) -> list[torch.Tensor]:
+        """Returns the frozen parameters that have changed. With constants these follow the others, unless they are many."""
+        found = list(self._changing_frozen.values())
+        if constants:
+            most = max(FEW_FROZEN, 2 * sum(p.numel() for p in self.model.trained))
+            others = [p for p in self.model.frozen if id(p) not in self._changing_frozen]
+            found = others + found if sum(p.numel() for p in others) <= most else found
+        return [p for p in found if not p.requires_grad]
+
     def _holders_of_numbers(self) -> list[dict[Any, Any]]:
         """Returns the script's own dicts and objects that have numbers, in case it begins to change one of these."""
         least_nested_first = sorted(self.variables.found.slots.items(), key=lambda item: len(item[0]))
@@ -174,6 +195,8 @@ class State:
                 is_number = not tensor.dim() and not isinstance(slot.owner, nn.Module)
                 if not (is_number or id(tensor) in cheap or tensor.is_inference() or self.variables.is_weight(tensor)):
                     found.setdefault(path[:2], []).append((path, tensor))
+        if self.model.frozen:
+            found[FROZEN] = [(FROZEN, p) for p in self._frozen_by_hand(constants=True)]
         if self.by_hand:
             found[WEIGHTS] = [(WEIGHTS, p) for p in self.model.names if p.requires_grad]
         return found
@@ -250,6 +273,7 @@ class State:
 
         targets.tensors = [each for each in targets.tensors if not variables.is_weight(each)]
         targets.tensors += [gradient for gradient in self.gradients.pending.values() if not gradient.is_sparse]
+        targets.tensors += self._frozen_by_hand(constants)
         if weights:
             targets.tensors += self.model.trained + [p for p in self.model.frozen if p.requires_grad]
         return Snapshot(targets)

@@ -57,12 +57,9 @@ def test_a_newcomer_previews_without_them(usual, change):
         assert len(files) > 2 and len(set(files)) == 1, outcome.output
 
 
-@long
-@pytest.mark.parametrize("fault", ["kill 9", "stop 9"])
-@pytest.mark.parametrize("write", WRITES)
+@pytest.mark.parametrize("fault", ["kill 9", pytest.param("stop 9", marks=long), pytest.param("late 9", marks=long)])
+@pytest.mark.parametrize("write", [pytest.param(each, marks=() if each == "teacher" else long) for each in WRITES])
 def test_a_script_that_changes_them(usual, write, fault):
-    if fault.startswith("kill") and WRITES[write].keys() & {"first", "last"}:
-        pytest.xfail("a step that is repeated does not undo its changes to the frozen parameters of the joined model")
     train = usual(model=MODEL, **WRITES[write])
     want = train.one_process()
     assert_same(train.survive(fault), want)

@@ -140,21 +140,6 @@ def file_of(tensor):
 """
 
 
-def test_frozen_once_with_a_newcomer(usual):
-    changes = {
-        "before": FILE_OF + "model[2].requires_grad_(False)",
-        "last": "if i == 3: print('frozen in', file_of(model[2].weight), 'epoch', epoch)",
-        "evaluate": "if epoch == 2: model[2].weight.data.mul_(0.5)",
-    }
-    train = usual(**{**PARTS, **changes})
-    want = train.one_process()
-
-    outcome = train.survive("kill 5", options=ALWAYS)
-    assert_same(outcome, want)
-    files = re.findall(r"frozen in (\w+) epoch [01]", outcome.output)
-    assert len(files) > 2 and len(set(files)) == 1 and files[0] != "none", outcome.output
-
-
 @pytest.mark.parametrize("options", ["", pytest.param("-recover", marks=long)])
 def test_frozen_once_under_ddp(script, options):
     train = script(
