@@ -37,8 +37,8 @@ func (p *program) torchCommand() *cli.Command {
 			"            as many independent ones (\"no talk\"), which show what is lost by\n" +
 			"            sharing the machine\n" +
 			"  script    the same PyTorch script on ringrun, also with -local 50, against\n" +
-			"            DistributedDataParallel, one process, and independent processes; also\n" +
-			"            with fused=True for Adam, and against Horovod, if that Python has them\n" +
+			"            DistributedDataParallel, one process, and independent processes;\n" +
+			"            also Adam with fused=True, and Horovod, if that Python has them\n" +
 			"and the nets\n" + describeNets() +
 			"Times are medians over the turns; ratios are taken turn by turn, their median\n" +
 			"and range printed. A pass is forward and backward; beside each median stands\n" +
