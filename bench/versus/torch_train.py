@@ -164,7 +164,7 @@ def main():
 
     def step():
         began = time.perf_counter()
-        optimizer.zero_grad(set_to_none=True)
+        optimizer.zero_grad(**({} if a.horovod else {"set_to_none": True}))  # Horovod takes no argument
         loss = loss_of(model, len(ends))
         loss.backward()
         passes.append(time.perf_counter() - began)
