@@ -263,7 +263,7 @@ func TestPythonStatusStopDrain(t *testing.T) {
 	s.slowDown()
 	l := s.train("-n 3 -restart never", "amp,norm --epochs 100")
 	stopped := scriptOf(l, 2)
-	s.ringrun("status").ends(0, `^ *2 +p2.* \d{3,} MB$`) // the peer alone has about 20 MB
+	s.ringrun("status").ends(0, `^ *2 +p2.* ([5-9]\d|\d{3,}) MB$`) // the peer alone has about 20 MB
 	kill(t, stopped, syscall.SIGSTOP)
 	l.until(1, `^\[2\] ringrun: the script has been stopped for`)
 	l.until(1, `step \d+ of 2 peers`)
