@@ -35,7 +35,7 @@ type tensor struct {
 	Shape []int
 	Size  int // bytes of an element
 	At    int
-	Rows  int // for an embedding with sparse gradients the offset of their rows, else 0: see table
+	Rows  *int // for an embedding with sparse gradients the offset of their rows: see table
 
 	Parameter bool // it is in the weightsFile
 }

@@ -26,14 +26,14 @@ type table struct {
 
 // addTable notes parameter i if it is a table.
 func (m *model) addTable(i int, t tensor) {
-	if t.Rows == 0 {
+	if t.Rows == nil {
 		return
 	}
 	rows, elements := t.Shape[0], t.param().Len()
 	m.tables = append(m.tables, table{
 		param: i, rows: rowset.New(rows, elements/rows, t.Size),
-		numbers: allreduce.Elements[int64](allreduce.Over(m.mem[t.Rows:][:8*rows], allreduce.Int64)),
-		values:  m.mem[t.Rows+8*rows:][:elements*t.Size],
+		numbers: allreduce.Elements[int64](allreduce.Over(m.mem[*t.Rows:][:8*rows], allreduce.Int64)),
+		values:  m.mem[*t.Rows+8*rows:][:elements*t.Size],
 	})
 }
 
