@@ -354,6 +354,7 @@ func (m *member) status(gen *generation) (status, error) {
 	}
 	defer m.setPhase(m.setPhase(Computing)) // so that waiting peers report this one as the cause
 	var err error
+	s.Anchors = true
 	s.Sum, s.Bytes, s.ViaRing, err = m.mover.Describe()
 	return s, err
 }

@@ -139,6 +139,7 @@ func decide(all []status) (plan, error) {
 	}, KeepsGradient: make([]bool, len(all))}
 	for r, s := range all {
 		p.ViaRing = p.ViaRing || s.ViaRing
+		p.OldBuild = p.OldBuild || !s.Anchors
 		p.Needs[r] = s.Steps != all[source].Steps || s.Sum != all[source].Sum
 		p.KeepsGradient[r] = s.HasGradient && s.HasState && !p.Needs[r]
 	}
@@ -170,6 +171,7 @@ type resumeInfo struct {
 	Processor string   `json:",omitempty"` // GOARCH, on which rounding depends
 	Accounts  bool     `json:",omitempty"` // its build can add a stats.Account to its speed; 01b817e cannot
 	HasSum    bool     `json:",omitempty"` // its build has Group.Sum
+	Anchors   bool     `json:",omitempty"` // its build has transfer.Anchor
 	HostModel bool     `json:",omitempty"` // it wants to keep one model with the peers of its host
 
 	Prelude    bool `json:",omitempty"` // it has not begun to train; see prelude

@@ -19,7 +19,7 @@ func (c *cutter) anchor() {
 // reuseShifted cuts this peer's state as if its anchor were that of the wanted one, and keeps the pieces that are equal.
 func (m *Mover) reuseShifted(have *partial) error {
 	shift := have.anchor - m.own.anchor
-	if shift == 0 || len(have.pieces) <= smallState {
+	if shift == 0 || have.anchor == 0 || len(have.pieces) <= smallState {
 		return nil
 	}
 
