@@ -148,7 +148,7 @@ func TestStruckWorker(t *testing.T) {
 // Promise: atomic steps.
 func TestStrikesInTheUpdate(t *testing.T) {
 	parallel(t)
-	state := regexp.MustCompile(`state \w+`)
+	state := regexp.MustCompile(`state [0-9a-f]{64}`)
 	run := func(args ...string) (*job, string) {
 		j := startJob(t, append(args, "-on-divergence", "stop", os.Args[0], "-test.run", "TestStruckWorker")...)
 		status := j.wait()
