@@ -48,8 +48,12 @@ func (w *weightsFile) mapOver(r region, descriptor, protection, flags int) error
 }
 
 func (w *weightsFile) send(file *os.File) error {
-	if err := unix.Sendmsg(w.socket, []byte{0}, unix.UnixRights(int(file.Fd())), nil, 0); err != nil {
+	err := unix.Sendmsg(w.socket, []byte{0}, unix.UnixRights(int(file.Fd())), nil, 0)
+	if errors.Is(err, unix.EPIPE) || errors.Is(err, unix.ECONNRESET) {
 		return errGone
+	}
+	if err != nil {
+		return fmt.Errorf("send the model of this host to the script: %w; -host-model off does without", err)
 	}
 	return nil
 }
