@@ -33,6 +33,7 @@ type common struct {
 	Call    int      // see CurrentCall
 	Alike   []string // as in Status
 	Prelude bool     `json:",omitempty"` // the peer has not begun to train
+	Sets    []Set    `json:",omitempty"`
 	mustMatch
 }
 
@@ -48,6 +49,7 @@ func serveCommon(g *Group, w http.ResponseWriter, _ *http.Request) {
 	}
 	c := *held
 	c.Steps = g.monitor.Committed()
+	c.Sets = g.monitor.knownSets()
 	answerJSON(w, c)
 }
 
@@ -98,6 +100,12 @@ func askCommon(ctx context.Context, m *member) *common {
 	if m.askedToJoin || m.current() != nil || !node.Outside(ctx) {
 		return nil
 	}
+	return fetchCommon(ctx, m)
+}
+
+// fetchCommon returns the answer of the first peer that has one, or nil.
+func fetchCommon(ctx context.Context, m *member) *common {
+	node := m.node()
 	client, err := node.ControlClient()
 	if err != nil {
 		return nil
@@ -148,7 +156,7 @@ func (c *common) otherOption(m *member, flags ...string) error {
 
 // matchOf returns what a peer must have in common with the others.
 func matchOf(m *member) mustMatch {
-	c := mustMatch{Digest: m.replica.model.digest, Data: m.replica.data.digest, Shares: m.sampler.Parts.Spec, Robust: m.cfg.Robust, Sparse: m.cfg.Sparse}
+	c := mustMatch{Digest: m.replica.model.digest, Data: m.replica.commonData().digest, Shares: m.sampler.Parts.Spec, Robust: m.cfg.Robust, Sparse: m.cfg.Sparse}
 	if m.sampler.State != nil {
 		c.Samples = Samples(m.sampler.State.Samples)
 	}
@@ -229,6 +237,11 @@ type incompatible struct{ error }
 func (m incompatible) Unwrap() error { return m.error }
 
 func checkAlike(all []status, compare func([]status) error) error {
+	for _, s := range all {
+		if s.Samples.Set != all[0].Samples.Set {
+			return fmt.Errorf("elastic: only one of %s and %s names its set: name the set of every peer, or of none", all[0].ID, s.ID)
+		}
+	}
 	if err := compare(all); err != nil {
 		return err
 	}
@@ -253,8 +266,12 @@ func checkOptions(all []status) error {
 func checkSamples(all []status) error {
 	for _, s := range all {
 		if a := all[0]; s.Samples != a.Samples {
+			hint := ""
+			if s.Samples.Count != a.Samples.Count {
+				hint = ". If peers are meant to hold different data, name the set of each (Samples.Set, or set= in Python)"
+			}
 			theirs, ours := a.Samples.diff(s.Samples), s.Samples.diff(a.Samples)
-			return fmt.Errorf("elastic: peers disagree about the samples: %s has %s, %s has %s: start all with the same data set, batch and seed", a.ID, theirs, s.ID, ours)
+			return fmt.Errorf("elastic: peers disagree about the samples: %s has %s, %s has %s: start all with the same data set, batch and seed%s", a.ID, theirs, s.ID, ours, hint)
 		}
 	}
 	return nil

@@ -47,6 +47,11 @@ type Record struct {
 	Shares  []int             `json:"shares,omitempty"` // the weights by which a step was divided, by rank; none: even
 	Sums    map[string]string `json:"sums,omitempty"`
 	Version string            `json:"version,omitempty"` // of a view: the ringrun version of the writing peer
+
+	// Sets are the named sets of a view. Their positions are numbered one set after the other.
+	Sets []Set `json:"sets,omitempty"`
+	// Missed has the positions that were due in a step and that no step uses, by the name of their set.
+	Missed map[string][][2]int `json:"missed,omitempty"`
 }
 
 // A Share is what one peer contributed to a step: positions in the shuffled order of the walk, as ranges
@@ -67,27 +72,68 @@ type auditing struct {
 	writer      int // rank
 	unconfirmed []Record
 	only        bool // no other peer has a Config.Audit
+
+	// Every peer keeps its last step. The ring may have broken before the peers that have a Config.Audit committed it.
+	last    *event.Event
+	lastGen *generation
 }
 
 func (a *auditing) attach(m *member) feature {
-	if a.m = m; m.cfg.Audit == "" {
-		return noHooks{}
-	}
+	a.m = m
 	return a
 }
 
-func (a *auditing) fillStatus(_ *generation, s *status) { s.Audit = a.m.cfg.Audit }
+func (a *auditing) isOn() bool { return a.m.cfg.Audit != "" }
+
+func (a *auditing) fillStatus(_ *generation, s *status) {
+	s.Audit = a.m.cfg.Audit
+	s.KeepsStep = true
+}
 
 func (a *auditing) afterShare(_ context.Context, gen *generation, all []status, _ bool) error {
-	a.writer = slices.IndexFunc(all, func(s status) bool { return s.Audit == a.m.cfg.Audit })
-	a.only = !slices.ContainsFunc(all, func(s status) bool { return s.Audit != "" && s.ID != all[gen.rank].ID })
-	a.afterCatchUp(gen)
+	if a.isOn() {
+		a.writer = slices.IndexFunc(all, func(s status) bool { return s.Audit == a.m.cfg.Audit })
+		a.only = !slices.ContainsFunc(all, func(s status) bool { return s.Audit != "" && s.ID != all[gen.rank].ID })
+		a.afterCatchUp(gen)
+	}
 	return nil
+}
+
+// attend hands the record of the last step to the audits whose peers have not committed it.
+func (a *auditing) attend(ctx context.Context, gen *generation, all []status) error {
+	steps := a.m.sampler.Steps
+	lacks := map[string]bool{}
+	for _, s := range all {
+		if s.Audit != "" && (s.WasShared || s.Holding != nil) { // the run has waited for the replacement of a set
+			lacks[s.Audit] = true
+		}
+	}
+	for _, s := range all {
+		if s.Steps == steps {
+			delete(lacks, s.Audit)
+		}
+	}
+	if len(lacks) == 0 || slices.ContainsFunc(all, func(s status) bool { return !s.KeepsStep }) {
+		return nil
+	}
+
+	var mine *Record
+	if a.last != nil && a.last.Steps == steps {
+		mine = new(a.lastRecord())
+	}
+	records, err := gatherJSON(ctx, gen.comm, mine)
+	if found := cmp.Or(records...); found != nil && lacks[a.m.cfg.Audit] && a.writer == gen.rank {
+		a.record(*found)
+	}
+	return err
 }
 
 // afterCatchUp records a view. Within one generation the writer has recorded the steps that it was in, except
 // perhaps the last one, so the other peers write only the rest.
 func (a *auditing) afterCatchUp(gen *generation) {
+	if !a.isOn() {
+		return
+	}
 	if a.gen == gen {
 		last := a.m.sampler.Steps
 		a.unconfirmed = slices.DeleteFunc(a.unconfirmed, func(r Record) bool { return r.Step < last && len(r.Took[a.writer].Positions) > 0 })
@@ -99,12 +145,27 @@ func (a *auditing) afterCatchUp(gen *generation) {
 	r := Record{Kind: "view", Peers: ids(gen.view), Step: a.m.sampler.Steps, Version: membership.Version()}
 	if st := a.m.sampler.State; st != nil {
 		r.Samples = (*Samples)(&st.Samples)
+		r.Sets = setsOf(st.Layout())
 	}
 	a.record(r.in(gen))
 }
 
 // afterApply records a step.
 func (a *auditing) afterApply(gen *generation, e *event.Event, _ int) error {
+	a.last, a.lastGen = e, gen
+	switch {
+	case !a.isOn():
+	case a.writer == gen.rank:
+		a.record(a.lastRecord())
+	default:
+		a.unconfirmed = append(a.unconfirmed, a.lastRecord())
+	}
+	return nil
+}
+
+// lastRecord returns the record of the last step that this peer has committed.
+func (a *auditing) lastRecord() Record {
+	e, gen := a.last, a.lastGen
 	r := Record{Kind: "step", Step: e.Steps, Walk: e.Walk, Asked: e.Asked, Shares: e.Shares}
 	for rank, p := range gen.view.Peers {
 		s := Share{Peer: p.ID}
@@ -113,19 +174,23 @@ func (a *auditing) afterApply(gen *generation, e *event.Event, _ int) error {
 		}
 		r.Took = append(r.Took, s)
 	}
-	if a.writer == gen.rank {
-		a.record(r.in(gen))
-	} else {
-		a.unconfirmed = append(a.unconfirmed, r.in(gen))
+	for k, missed := range e.Missed {
+		if len(missed) == 0 {
+			continue
+		}
+		if r.Missed == nil {
+			r.Missed = map[string][][2]int{}
+		}
+		r.Missed[a.m.sampler.State.Sets[k].Name] = ranges(missed)
 	}
-	return nil
+	return r.in(gen)
 }
 
 // afterCompare records a comparison of states. The writer's report shows that it has written all steps
 // before.
 func (a *auditing) afterCompare(gen *generation, mine report, all reports) {
 	a.unconfirmed = slices.DeleteFunc(a.unconfirmed, func(r Record) bool { return r.Step <= mine.Steps })
-	if a.writer != gen.rank || mine.StateStep == 0 {
+	if !a.isOn() || a.writer != gen.rank || mine.StateStep == 0 {
 		return
 	}
 	r := Record{Kind: "state", Step: mine.StateStep, Sums: map[string]string{}}
@@ -179,6 +244,9 @@ type AuditReport struct {
 	Compared   int      // steps after which the states were compared
 	Problems   []string // what is wrong; at most maxProblems of them
 	Unrecorded int      // problems beyond those
+
+	// Sets are the named sets, with what each has missed in the recorded steps.
+	Sets []Set
 }
 
 const maxProblems = 20
@@ -287,6 +355,7 @@ func readAudit(files []io.Reader) (*auditChecker, error) {
 type auditChecker struct {
 	AuditReport
 	samples *Samples
+	count   int // positions in the walk that is being checked
 	epochs  map[uint64]bool
 	steps   map[uint64]Record // the one that counts, by number
 	states  map[uint64]map[string]string
@@ -310,6 +379,11 @@ func (a *auditChecker) take(r Record) {
 		if a.samples == nil {
 			a.samples = r.Samples
 		}
+		if err := layoutOf(r.Sets).Validate(); err != nil {
+			a.problem("view %d: %v", r.Epoch, err)
+		} else if len(r.Sets) >= len(a.Sets) {
+			a.Sets = r.Sets
+		}
 	case "step":
 		a.step(r)
 	case "state":
@@ -331,6 +405,7 @@ func (a *auditChecker) restart(r Record) {
 	}
 	a.Run = r.Run
 	a.epochs = map[uint64]bool{}
+	a.Sets = nil
 	maps.DeleteFunc(a.steps, func(step uint64, _ Record) bool { return step > r.Step })
 	maps.DeleteFunc(a.states, func(step uint64, _ map[string]string) bool { return step > r.Step })
 }
@@ -389,6 +464,10 @@ func (a *auditChecker) walks(order []uint64) {
 	whole := order[0] == 1 // the first walk is recorded from its beginning
 	var took []stepRange
 	asked := 0
+	a.beginWalk(walk)
+	for k := range a.Sets {
+		a.Sets[k].Missed = 0
+	}
 	for _, n := range order {
 		r := a.steps[n]
 		if r.Walk != walk {
@@ -403,8 +482,10 @@ func (a *auditChecker) walks(order []uint64) {
 			}
 			walk, whole, took = r.Walk, true, took[:0]
 			asked = 0
+			a.beginWalk(walk)
 		}
 		asked += r.Asked
+		took = append(took, a.missedIn(r)...)
 		for _, s := range r.Took {
 			for _, span := range s.Positions {
 				if in, ok := a.within(n, span); ok {
@@ -418,12 +499,30 @@ func (a *auditChecker) walks(order []uint64) {
 	}
 }
 
+// beginWalk sets the number of positions in a walk.
+func (a *auditChecker) beginWalk(walk int) {
+	a.count = a.samples.Count + layoutOf(a.Sets).In(walk).Total()
+}
+
+// missedIn counts and returns the positions that the sets have missed in a step. No other step may consume these.
+func (a *auditChecker) missedIn(r Record) (all []stepRange) {
+	for k, set := range a.Sets {
+		for _, span := range r.Missed[set.Name] {
+			if in, ok := a.within(r.Step, span); ok {
+				a.Sets[k].Missed += in.to - in.from + 1
+				all = append(all, in)
+			}
+		}
+	}
+	return all
+}
+
 // unasked returns how many positions of a walk the program has left out on purpose.
 func (a *auditChecker) unasked(asked int) int {
-	if asked == 0 {
+	if asked == 0 || layoutOf(a.Sets).Streams() {
 		return 0
 	}
-	return a.samples.Count - asked
+	return a.count - asked
 }
 
 // A stepRange is a range of positions, both ends included, that a step consumed.
@@ -434,7 +533,7 @@ type stepRange struct {
 
 // within clips a range to the data set, and reports positions outside it as a problem.
 func (a *auditChecker) within(step uint64, span [2]int) (stepRange, bool) {
-	from, to, count := span[0], span[1], a.samples.Count
+	from, to, count := span[0], span[1], a.count
 	switch {
 	case from > to:
 		return stepRange{}, false
@@ -452,7 +551,11 @@ func (a *auditChecker) within(step uint64, span [2]int) (stepRange, bool) {
 func (a *auditChecker) covered(walk int, took []stepRange) (missing, first int) {
 	slices.SortFunc(took, func(x, y stepRange) int { return cmp.Or(cmp.Compare(x.from, y.from), cmp.Compare(x.step, y.step)) })
 	last := stepRange{to: -1} // of those so far, the one that reaches furthest
+	layout := layoutOf(a.Sets)
 	miss := func(from, to int) {
+		if layout.Streams() { // a stream ends before the positions of the next one begin
+			from = max(from, to-to%layout[0].Room())
+		}
 		if missing == 0 {
 			first = from
 		}
@@ -472,6 +575,6 @@ func (a *auditChecker) covered(walk int, took []stepRange) (missing, first int) 
 			last = t
 		}
 	}
-	miss(last.to+1, a.samples.Count)
+	miss(last.to+1, a.count)
 	return missing, first
 }

@@ -77,6 +77,9 @@ func (b *Bound) Measure(c *allreduce.Comm, w Weights, squaredNorm func() float64
 	if b.by, b.norms = 1, b.norms[:0]; b.g == nil || c.Size() == 1 {
 		return 1
 	}
+	if b.g.sampler.HasSets() && b.g.cfg.Robust == "warn" { // the gradients of different sets are meant to differ
+		return 1
+	}
 	table, rank := b.table(), b.g.bounds.rank
 	if n := bound.SlotLen * len(table); n != len(b.mine) {
 		b.mine, b.all = make([]float32, n), make([]float32, n)

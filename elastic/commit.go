@@ -72,6 +72,9 @@ func (g *Group) Commit(ctx context.Context, reduce func(c *allreduce.Comm, w Wei
 			return false, err
 		}
 	}
+	if g.sampler.State == nil && g.sampler.HasSets() {
+		return false, errors.New("elastic: Commit without Shards, after Group.Sets: take the samples of a set from Shards")
+	}
 	g.endPrelude()
 	next := &g.sampler.Next
 	if g.sampler.State == nil {
@@ -98,6 +101,9 @@ func (g *Group) Commit(ctx context.Context, reduce func(c *allreduce.Comm, w Wei
 			*next = sampler.Even(len(gen.view.Peers))
 		}
 		reduced, err := g.reduce(ctx, gen, reduce)
+		if reduced && g.sampler.Void() {
+			return false, g.commit(ctx, gen, func() error { return nil })
+		}
 		if reduced {
 			return true, g.commit(ctx, gen, apply)
 		}
@@ -209,6 +215,9 @@ func (m *member) reduce(ctx context.Context, gen *generation, reduce func(*allre
 			return false, err
 		}
 	}
+	if m.sampler.Void() {
+		return true, nil
+	}
 	w, _ := m.sampler.Weights(len(gen.view.Peers))
 	if err := reduce(m.replica.choice.On(comm), Weights(w)); err != nil {
 		return false, err
@@ -229,7 +238,7 @@ func (m *member) reduce(ctx context.Context, gen *generation, reduce func(*allre
 // commit applies a step that was reduced, counts it, and lets the peers exchange reports.
 func (m *member) commit(ctx context.Context, gen *generation, apply func() error) error {
 	m.setPhase(Applying)
-	if m.replica.choice.Keep(m.sampler.Whole()) { // the codec is to change, and must send its residuals first
+	if !m.sampler.Void() && m.replica.choice.Keep(m.sampler.Whole()) { // the codec is to change, and must send its residuals first
 		m.sampler.AskWhole()
 	}
 	m.replica.applying = true
@@ -270,62 +279,6 @@ func (m *member) checkpoint() {
 	}
 }
 
-// Samples specifies how the data set is divided into steps and passes. All peers of a run must use the same
-// values.
-type Samples struct {
-	Count  int    // samples in the data set
-	Batch  int    // samples in one step, summed over all peers, however many there are; see Scale
-	Shard  int    // samples in one pass of one peer; default: Batch, of which each peer gets its part
-	Epochs int    // end after this many epochs; 0: no limit
-	Steps  uint64 // end after this many steps; 0: no limit
-	Seed   uint64 // seed of the shuffle
-	Scale  bool   // a step has Batch samples per peer, see Group.LearningRateScale; default: Config.Batch decides
-
-	// Local is how many steps each peer takes on its own (see Group.OwnStep) in one step of the group, which is
-	// then a round of Local × Batch samples. A round ends early at the end of an epoch, when peers come or go,
-	// and at Steps, which counts local steps: a run has as many samples as without Local. 1: no local steps;
-	// default: Config.Local. See also AutoLocal.
-	Local int `json:",omitempty"`
-
-	// Rows is the maximum number of samples in one pass. A peer whose part of a step fits takes it in one
-	// pass; see Shard.Rows. If all peers have room for more than a Shard, or no Shard is set, parts need not
-	// be whole shards, and so follow the speed of the peers more closely. The result of training does not
-	// depend on Rows. Default: Shard.
-	Rows int `json:"-"`
-}
-
-// AutoLocal, as Samples.Local, lets the peers choose the number of local steps from round to round: the
-// smallest for which reducing takes about a twentieth of the time spent computing.
-const AutoLocal = sampler.AutoLocal
-
-// Weights are the contributions to a step, in full passes: samples divided by Samples.Shard. In a loop
-// without Shards every peer has weight 1.
-type Weights struct {
-	Mine  float64 // this peer's contribution; may be 0
-	Total float64 // the sum over all peers
-
-	// Whole tells a program that has called Group.Carries to send everything that it holds back, such as
-	// residuals. It is set on all peers in the same step.
-	Whole bool
-
-	// Short is set, on all peers and only in Commit, if the step is a round of local steps that a join or drain has
-	// cut short.
-	Short bool
-}
-
-// A Shard is the input of one pass.
-type Shard struct {
-	Epoch   int    // complete epochs before this step
-	Step    uint64 // steps committed before this one
-	Samples []int  // at most Rows sample indices; may be empty if there are more peers than shards
-	Last    bool   // this peer's part of the step ends with this pass
-
-	// Rows is the number of samples that a graph needs room for: the size of this peer's largest pass in a
-	// full step, as long as the group and its shares do not change. Without Samples.Rows it is always
-	// Samples.Shard.
-	Rows int
-}
-
 // beginShards starts a call of Shards. nothing is true if that call has nothing to yield.
 //
 // A program may call Shards once for each epoch. Sampler.Calls counts this program's calls; Sampler.Call is
@@ -343,6 +296,11 @@ func (g *Group) beginShards(s Samples) (nothing bool, err error) {
 	}
 	if err := sampler.Samples(s).Validate(); err != nil {
 		return false, err
+	}
+	for _, f := range g.features {
+		if err := f.checkSamples(&s); err != nil {
+			return false, incompatible{err}
+		}
 	}
 	if sm.State == nil && g.sharedAs != "" {
 		return false, errors.New("elastic: Shards after a Commit without it: a loop takes all of its samples from Shards, or none")
@@ -418,7 +376,15 @@ func (g *Group) takeStep(ctx context.Context) (more bool, err error) {
 			g.ending.Resume()
 			g.sampler.Take(gen.rank, len(gen.view.Peers))
 			g.sampler.Next.Begun = time.Now()
-			return true, nil
+			if !g.sampler.Void() || !g.sampler.Rule.Restart {
+				return true, nil
+			}
+
+			// This program would sum before Commit, and the step has no samples to divide by.
+			if _, err := g.Commit(ctx, nil, nil); err != nil {
+				return false, err
+			}
+			continue
 		}
 		g.ending.Finish(true)
 		if ended, err := g.end(ctx, gen); ended || err != nil {

@@ -37,9 +37,12 @@ type Config struct {
 	Membership membership.Config
 	Host       string        // name of this peer's host
 	Size       int           // peers to wait for before the first step; default 1
-	MinSize    int           // training pauses while there are fewer peers
+	MinSize    int           // training pauses while there are fewer peers, or fewer named sets; default: 1 peer, or all sets
 	MinWait    time.Duration // Run fails when that pause has lasted this long
 	Silence    time.Duration // a neighbour that is silent this long breaks the ring
+
+	// SetWait is MinWait for a run with named sets. Default: MinWait if that is set, and otherwise DefaultSetWait.
+	SetWait time.Duration
 
 	// These must be the same on all peers.
 	Transport string // the transport for gradients; see Transports
@@ -87,6 +90,9 @@ type Config struct {
 	hooks
 }
 
+// DefaultSetWait is how long a run waits for an absent set, which a person may have to start again.
+const DefaultSetWait = 10 * time.Minute
+
 // Between describes the network between the peers, and how far they trust each other.
 type Between struct {
 	Link string // emulates slow links, such as "rate=20mbit,rtt=80ms"; default: none
@@ -126,6 +132,7 @@ type hooks struct {
 	uiToken      string         // "auto"; see -ui-token
 	tableRules   string         // "auto"; only passed on: package data reads the variable before Run
 	hostModel    string         // "auto"; see -host-model
+	minSets      int            // MinSize, if the user has set it
 	completions  int            // none; see latecomers.go
 	partner      partner        // none; see ComputedBy
 	forceReserve bool           // put peers in reserve even where steps get no faster
@@ -165,8 +172,9 @@ func (c *Config) settings() settings.Table {
 			Help: "make links as slow as this `LINE`, such as rate=20mbit,rtt=80ms"},
 		{At: &c.Host, Env: "RINGRUN_HOST", Read: settings.Trim, Help: "name of this peer's host (default: what the kernel says)"},
 	}), settings.About("Peers that come and go", settings.Table{
-		{At: &c.MinSize, Flag: "min-n", Env: "RINGRUN_MIN_N", Default: "1", Min: "1", Help: "with fewer than `N` peers the run waits, and then fails"},
-		{At: &c.MinWait, Flag: "elastic-timeout", Env: "RINGRUN_ELASTIC_TIMEOUT", Min: "0", Help: "wait this `TIME` for -min-n peers"},
+		{At: &c.MinSize, Flag: "min-n", Env: "RINGRUN_MIN_N", Default: "1", Min: "1", Help: "with fewer than `N` peers, of any launcher, the run waits, and then fails; with named sets it counts those, and the default is all"},
+		{At: &c.MinWait, Flag: "elastic-timeout", Env: "RINGRUN_ELASTIC_TIMEOUT", Min: "0", Help: "wait this `TIME` for -min-n peers; for an absent set the default is 10m"},
+		{At: &c.SetWait, Env: "RINGRUN_SET_WAIT", Internal: true, Min: "0", Help: "wait this `TIME` for an absent set"},
 		{At: &c.Silence, Flag: "silence", Env: "RINGRUN_SILENCE", Default: "1s", Min: "10ms", Help: "a neighbour that is silent for this `TIME` is lost"},
 		{At: &c.Batch, Flag: "batch-policy", Env: "RINGRUN_BATCH_POLICY", Default: "constant", Words: []string{"constant", "scale"},
 			Help: "`POLICY` when peers come and go: constant keeps the total batch, scale keeps each peer's"},
@@ -200,6 +208,13 @@ func (c *Config) settings() settings.Table {
 }
 
 func (c Config) withDefaults() Config {
+	c.minSets = c.MinSize
+	c.SetWait = cmp.Or(c.SetWait, c.MinWait, DefaultSetWait)
+	if c.Membership.Found && c.MinSize > max(c.Size, 1) { // the others come from other launchers
+		c.Size = c.MinSize
+		c.Membership.Expect = c.MinSize
+	}
+
 	c.settings().Defaults()
 	c.Size, c.MinSize, c.VerifyEvery = max(c.Size, 1), max(c.MinSize, 1), cmp.Or(c.VerifyEvery, 64)
 	c.linger, c.lockTimeout = cmp.Or(c.linger, lingerTime), cmp.Or(c.lockTimeout, lockTimeout)
@@ -233,8 +248,6 @@ func (c Config) validate() error {
 	switch err := c.settings().Check(); {
 	case err != nil:
 		return fmt.Errorf("elastic: %w", err)
-	case c.Membership.Found && c.MinSize > c.Size:
-		return fmt.Errorf("elastic: at least %d peers wanted, but only %d to start with", c.MinSize, c.Size)
 	case c.Membership.Witness:
 		return errors.New("elastic: a witness does not train: see membership.Witness")
 	}

@@ -177,7 +177,8 @@ func (m *member) exchangeLastReports(ctx context.Context, gen *generation) (bool
 
 // Save lets one peer write the result when all steps are done. All peers call it after their loop: rank 0
 // calls write, and the others wait for that. If rank 0 dies first or cannot write, the next peer writes, so
-// the result is saved as long as any peer lives. The owner's peers come before those of guests.
+// the result is saved as long as any peer lives. The owner's peers come before those of guests. With named sets, one peer
+// of each guest writes as well, so that every site has the result.
 //
 // If peers lose contact at that moment, two of them may write the same result. So write should create a
 // temporary file and rename it, as safetensors.Replace does. On a peer that is not Complete, such as a
@@ -198,7 +199,7 @@ func (g *Group) Save(ctx context.Context, write func() error) error {
 		}
 		return nil
 	case !g.Complete() || g.sampler.Calls < g.sampler.Call, // or the group is in a later call of Shards
-		g.ending.Gone && !g.lastOrCurrent().writesResult(): // too late to ask the others
+		g.ending.Gone && !g.lastOrCurrent().writesResult() && !g.lastOrCurrent().savesCopy: // too late to ask the others
 		return nil
 	case g.ending.Gone:
 		return write()
@@ -209,7 +210,13 @@ func (g *Group) Save(ctx context.Context, write func() error) error {
 	if gen := g.current(); gen.comm.Err() != nil { // the rendezvous replaces no broken ring after the end
 		g.node().Renew(gen.view.Epoch)
 	}
-	return g.save(ctx, write)
+	if err := g.save(ctx, write); err != nil || !g.lastOrCurrent().savesCopy {
+		return err
+	}
+
+	saves.Writing = true
+	defer func() { saves.Writing = false }()
+	return write()
 }
 
 // save returns when the result is written and, if this peer wrote it, the others have been told.

@@ -29,6 +29,8 @@ type sideFeatures struct {
 	summing    summing        // sum.go: evaluation over the ring
 	hostModel  hostModel      // hostmodel.go: the peers of a host keep one model
 	latecomers latecomers     // latecomers.go: one peer stays after the run, for those that a scheduler starts late
+	namedSets  namedSets      // sets.go: peers that hold different data
+	rollCall   rollCall       // rollcall.go: before a sum, the peers find out which sets have samples in it
 
 	subgroups subgroups
 	bounds    boundTables
@@ -48,6 +50,8 @@ func (m *member) switchOn() {
 		m.audit.attach(m),
 		m.checksums.attach(m),
 		m.reserve.attach(m),
+		m.namedSets.attach(m),
+		m.rollCall.attach(m),
 		m.guiding.attach(m),
 		m.annexing.attach(m),
 		m.summing.attach(m),
@@ -69,6 +73,7 @@ type feature interface {
 	afterCatchUp(gen *generation)                                                     // a skipped peer gets the state, without a share
 
 	// In a step (commit.go).
+	checkSamples(s *Samples) error // at each call of Shards: fails if the feature cannot work with these
 	beforePass(gen *generation)
 	mayStartEarly(gen *generation) bool                              // whether collectives may begin before Commit
 	afterPasses(ctx context.Context) error                           // the loop asks for the next step, or ends, without a Commit
@@ -102,6 +107,7 @@ func (noHooks) afterShare(context.Context, *generation, []status, bool) error   
 func (noHooks) afterTransfer(context.Context, *generation, []status, plan) error { return nil }
 func (noHooks) attend(context.Context, *generation, []status) error              { return nil }
 func (noHooks) afterCatchUp(*generation)                                         {}
+func (noHooks) checkSamples(*Samples) error                                      { return nil }
 func (noHooks) beforePass(*generation)                                           {}
 func (noHooks) mayStartEarly(*generation) bool                                   { return true }
 func (noHooks) afterPasses(context.Context) error                                { return nil }
@@ -172,9 +178,9 @@ func (s *subgroups) open(ctx context.Context, gen *generation, ranks []int) (c *
 }
 
 // canSkip reports whether steps can be made without some peers. They cannot where a peer holds something
-// that only it has, such as residuals or local steps, or where the program needs all peers in each pass.
+// that only it has, such as residuals, local steps or a set, or where the program needs all peers in each pass.
 func (m *member) canSkip(gen *generation) bool {
 	s := &m.sampler
-	return !m.subgroups.failed && !s.Rule.Restart && !s.Rule.Guided && s.State != nil && s.Parts.FollowSpeed() && !s.Flush.Carries &&
+	return !m.subgroups.failed && !s.Rule.Restart && !s.Rule.Guided && s.State != nil && !s.HasSets() && s.Parts.FollowSpeed() && !s.Flush.Carries &&
 		s.State.RoundLength() <= 1 && m.replica.choice.Exact() && !gen.links.Limits().SlowToOpen && len(gen.view.Peers) > 1
 }

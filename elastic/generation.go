@@ -42,6 +42,7 @@ type generation struct {
 	participants participants
 	reports      reportExchange
 	shared       bool // the peers have made their states equal
+	savesCopy    bool // this peer writes the result too, for a guest with a set of its own
 	stepped      bool // they have committed a step
 
 	used         atomic.Bool // training has begun on it, so it ends only between two steps

@@ -138,6 +138,24 @@ func (d Guide) Record(b GuidedBatch) {
 	d.g.sampler.Record(sampler.Batch(b))
 }
 
+// Sets returns the named sets of the run, and the ranks of the peers that hold the set of this one.
+func (d Guide) Sets() (sets []Set, holders []int) {
+	return d.g.monitor.knownSets(), d.g.sampler.Holders(d.g.sampler.Local.Name)
+}
+
+// SavesCopy reports whether this peer writes results for its own site, besides the peer that writes those of the run.
+func (d Guide) SavesCopy() bool { return d.g.lastOrCurrent().savesCopy }
+
+// EndStream reports, before Group.Commit, how many samples this peer's stream has in this epoch.
+func (d Guide) EndStream(length int) { d.g.sampler.EndStream(length) }
+
+// Due returns how many samples the peers should have computed of the batch that is being applied. Named sets may be
+// absent, and streams may have ended; last is set if all have.
+func (d Guide) Due(b GuidedBatch) (samples int, last bool) {
+	s := &d.g.sampler
+	return s.Due(sampler.Batch(b)), s.State.Layout().Streams() && s.StreamsEnd(b.Epoch, b.First+b.Size)
+}
+
 // Abandon forgets a step that the program has not applied, or has undone.
 func (d Guide) Abandon() {
 	d.g.guiding.interrupted = false

@@ -88,6 +88,10 @@ type StatusPart struct {
 	Outliers map[string]uint64 `json:"outliers,omitempty"`
 
 	Rows *StatusRows `json:"rows,omitempty"` // nil: no gradient has travelled as rows; see Config.Sparse
+
+	// Set names the data of this peer, and Sets are all sets of the run; see Samples.Set.
+	Set  string `json:"set,omitempty"`
+	Sets []Set  `json:"sets,omitempty"`
 }
 
 // StatusRows counts the rows that have travelled in place of whole gradients.
@@ -283,6 +287,10 @@ func (g *Group) inspect() Status {
 	}
 	s.Host, _ = os.Hostname()
 	s.Alike = g.cfg.alikeEnv()
+	s.Sets = g.monitor.knownSets()
+	if s.Sets != nil { // the name was set before these were published, and never changes
+		s.Set = g.sampler.Local.Name
+	}
 	for _, p := range g.monitor.Slow() {
 		s.Slow = append(s.Slow, Slow(p))
 	}

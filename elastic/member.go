@@ -187,9 +187,10 @@ func quietTime(startup, joinWait time.Duration) time.Duration {
 // errTooFew is the error of a run that has had fewer than Config.MinSize peers for Config.MinWait.
 var errTooFew = errors.New("elastic: too few peers left")
 
-// tooFew reports whether a generation has too few peers to train. At the end of the run any number will do.
+// tooFew reports whether a generation has too few peers to train. At the end of the run any number will do. With named
+// sets, Config.MinSize counts those instead.
 func (m *member) tooFew(gen *generation) bool {
-	if len(gen.view.Peers) >= m.cfg.MinSize || m.ending.Phase() != ending.Training {
+	if len(gen.view.Peers) >= m.cfg.MinSize || m.ending.Phase() != ending.Training || m.sampler.HasSets() {
 		m.tooFewSince = time.Time{}
 		return false
 	}

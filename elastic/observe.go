@@ -1,6 +1,7 @@
 package elastic
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -215,6 +216,15 @@ type monitor struct {
 	box        *recorder.Recorder
 	log        *zap.Logger                // that of Config, without the box
 	assignment atomic.Pointer[assignment] // of the last step
+	sets       atomic.Pointer[[]Set]      // nil without named sets
+}
+
+// knownSets returns the named sets of the run. Any goroutine may call it.
+func (w *monitor) knownSets() []Set {
+	if sets := w.sets.Load(); sets != nil {
+		return *sets
+	}
+	return nil
 }
 
 // An assignment is how the steps of a view are divided. It is the same on all peers.
@@ -277,6 +287,12 @@ func (w *monitor) codecChanged(how string) {
 
 func (m *member) emit(e event.Event) { m.monitor.Emit(e) }
 
+// warnOfSets reports sets that are absent: to the launcher, or to the log if there is none.
+func (m *member) warnOfSets(text string) {
+	m.emit(event.Event{Kind: event.Absent, Steps: m.sampler.Steps, For: text})
+	m.monitor.Warn(text)
+}
+
 // setPhase sets this peer's phase, and returns the previous one.
 func (m *member) setPhase(p Phase) Phase { return Phase(m.monitor.Enter(stats.Phase(p))) }
 
@@ -285,13 +301,18 @@ func (m *member) setPhase(p Phase) Phase { return Phase(m.monitor.Enter(stats.Ph
 func (m *member) emitStep(gen *generation, epoch int, done sampler.Step) (*event.Event, error) {
 	l := &m.sampler
 	e := event.Event{Kind: event.Step, Epoch: gen.view.Epoch, Steps: l.Steps, Commit: event.Commit{
-		Walk: epoch, Taken: done.All, Hands: done.Parts, Asked: done.Guided.Size,
-		Passes: done.Weights.Mine, Part: done.Weights.Mine / done.Weights.Total, Gain: max(l.Parts.Gain, 1),
+		Walk: epoch, Taken: done.All, Hands: done.Parts, Asked: done.Guided.Size, Missed: done.Missed,
+		Passes: done.Weights.Mine, Part: done.Weights.Mine / cmp.Or(done.Weights.Total, 1), Gain: max(l.Parts.Gain, 1),
 	}}
 	d := &assignment{view: gen.view, late: l.Absent()}
 	if l.State != nil {
-		e.Count, e.Shares = l.State.Samples.Count, l.State.Shares
+		e.Count, e.Shares = l.State.Count(), l.State.Shares
 		d.parts = l.Parts.OfRound(l.State, len(gen.view.Peers))
+	}
+	if l.HasSets() {
+		for rank, part := range done.Parts {
+			d.parts[rank] = len(part)
+		}
 	}
 	m.monitor.assignment.Store(d)
 	if m.cfg.ReportSteps {

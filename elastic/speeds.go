@@ -178,8 +178,10 @@ func (s *speeds) readReports(_ context.Context, gen *generation, words []uint64)
 	if parts := &m.sampler.Parts; parts.Idle == nil {
 		parts.Observe(m.sampler.State, took, pace)
 		s.own = parts.ShardTimes()[gen.rank]
-		m.monitor.CompareSpeed(ids(gen.view), parts.ShardTimes(), s.last)
-		s.compareAlone(gen, accounts)
+		if !m.sampler.HasSets() { // no peer could take over the samples of another set
+			m.monitor.CompareSpeed(ids(gen.view), parts.ShardTimes(), s.last)
+			s.compareAlone(gen, accounts)
+		}
 	} else {
 		s.account = stats.Account{}
 	}

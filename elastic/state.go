@@ -65,6 +65,8 @@ type replica struct {
 	data  fingerprint // see SetDataDigest
 	sum   uint64      // hash of the state, kept only with Config.ReportSteps
 
+	encoding fingerprint // see SetEncodingDigest
+
 	applying bool             // a step is being applied, or that has failed: the state is not consistent
 	intact   bool             // the program has failed, and vouches for the state
 	choice   *compress.Choice // the choice of codec; may be nil
@@ -99,10 +101,18 @@ func (l fingerprint) fits() func(digest []byte) error {
 	}
 }
 
+// commonData returns the fingerprint of what the data of all peers must have in common.
+func (r *replica) commonData() fingerprint {
+	if r.sampler.HasSets() {
+		return r.encoding
+	}
+	return r.data
+}
+
 // compare checks the digests of all peers: first of the data, since the model may depend on them.
 func (r *replica) compare(all []status) error {
-	if err := r.data.compare(all, func(s status) []byte { return s.Data }); err != nil {
-		if steps := slices.MaxFunc(all, func(a, b status) int { return cmp.Compare(a.Steps, b.Steps) }).Steps; steps > 0 {
+	if err := r.commonData().compare(all, func(s status) []byte { return s.Data }); err != nil {
+		if steps := slices.MaxFunc(all, func(a, b status) int { return cmp.Compare(a.Steps, b.Steps) }).Steps; steps > 0 && !r.sampler.HasSets() {
 			return fmt.Errorf("%w: it has changed since the run began, which is at step %d, or this is another copy", err, steps)
 		}
 		return err
@@ -435,7 +445,7 @@ func newDisk(cfg Config, emit func(event.Event)) disk {
 
 // lineage returns the identity of the training that r belongs to: model, data set and seed.
 func (d *disk) lineage(r *replica) checkpoint.Lineage {
-	l := checkpoint.Lineage{Digest: r.model.digest, Data: r.data.digest, Begun: d.begun, Name: d.named}
+	l := checkpoint.Lineage{Digest: r.model.digest, Data: r.commonData().digest, Begun: d.begun, Name: d.named}
 	if r.sampler.State != nil {
 		l.Count, l.Seed = r.sampler.State.Samples.Count, r.sampler.State.Samples.Seed
 	}
@@ -469,7 +479,7 @@ func (d *disk) lock(ctx context.Context, r *replica, run string, patience time.D
 // restore loads a checkpoint, and returns its header and its file; "": there is none that can be used.
 func (d *disk) restore(r *replica, id string) (h checkpoint.Header, path string, err error) {
 	d.restored = true
-	h, path, refused, err := d.Restore(checkpoint.Program{Lineage: d.lineage(r), Fits: r.fits(), FitsData: r.data.fits(), Resume: r.resume})
+	h, path, refused, err := d.Restore(checkpoint.Program{Lineage: d.lineage(r), Fits: r.fits(), FitsData: r.commonData().fits(), Resume: r.resume})
 	switch {
 	case path != "":
 		d.resumed, d.begun, d.named = h.Steps, h.Begun, h.Lineage.ID()

@@ -172,6 +172,7 @@ type resumeInfo struct {
 	Accounts  bool     `json:",omitempty"` // its build can add a stats.Account to its speed; 01b817e cannot
 	HasSum    bool     `json:",omitempty"` // its build has Group.Sum
 	Anchors   bool     `json:",omitempty"` // its build has transfer.Anchor
+	KeepsStep bool     `json:",omitempty"` // its build can send the audit record of its last step
 	HostModel bool     `json:",omitempty"` // it wants to keep one model with the peers of its host
 
 	Prelude    bool `json:",omitempty"` // it has not begun to train; see prelude
@@ -179,6 +180,22 @@ type resumeInfo struct {
 	StaleAnnex bool `json:",omitempty"` // it lacks the annex of its state; see Annexed
 	Summing    bool `json:",omitempty"` // it is in Group.Sum
 	Summed     int  `json:",omitempty"` // calls of Group.Sum that have returned since its last step
+
+	Holding *holding `json:",omitempty"` // nil without Samples.Set
+}
+
+// A holding describes the named set of a peer, and the sets that it waits for.
+type holding struct {
+	Name  string
+	Count int
+	// Digest must be equal on the peers of the set; see SetEncodingDigest.
+	Digest []byte `json:",omitempty"`
+	// Joined are the sets that this peer knows of, and that are not in the state yet.
+	Joined sampler.Layout `json:",omitempty"`
+	// Enough is the number of sets with which the owner lets the run go on. With 0 it needs all.
+	Enough int `json:",omitempty"`
+	// Least is the number of sets that this peer demands in any case.
+	Least int `json:",omitempty"`
 }
 
 // A seniority decides which peer is right when bits differ and there is no majority.

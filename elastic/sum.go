@@ -17,11 +17,15 @@ import (
 // This feature (see features.go) evaluates a model over the ring. Package evaluation has the protocol, and this file runs it.
 
 // Sum divides an evaluation among the peers. It calls add for batches of s.Batch consecutive samples out of s.Count,
-// and sets sums to the total over all batches, with the same bits on every peer. The other fields of s are ignored.
+// and sets sums to the total over all batches, with the same bits on every peer. Of the other fields of s only Set counts.
 // add gets a zeroed slice of the length of sums, and adds the results of its samples to it.
 //
 // Each sample counts once, whichever peers come and go. add may be called again for the batches of a peer that has
 // died. So if it writes predictions, it should name a file after its first sample, and create that by renaming.
+//
+// With s.Set each named set has s.Count samples of its own, and the total is over all sets. It lacks a set that has no
+// peer at that time, and a warning names that set; so count the samples in one of the sums. In a run with named sets, a
+// Sum without s.Set sends nothing: each peer computes all its samples, and gets their total.
 //
 // All peers call Sum, outside of a loop over Shards. A program need not train at all. On a newcomer that passes
 // through the epochs that it has missed, Sum leaves zeros; see EpochEnded. Sum returns ErrDrained if this peer was
@@ -37,17 +41,15 @@ func (g *Group) Sum(ctx context.Context, s Samples, sums []float64, add func(sam
 	}
 
 	clear(sums)
+	if g.sampler.HasSets() && s.Set == "" && s.Batch > 0 {
+		total, err := (&setSum{samples: s, compute: compute}).part(0, 1)
+		copy(sums, total.Sums)
+		return err
+	}
+
 	total, _, err := SumNamed(ctx, g, fmt.Sprint(len(sums)), s, compute)
 	copy(sums, total.Sums)
 	return err
-}
-
-// A Summand is the result of one batch in SumNamed, or the total of all.
-type Summand struct {
-	// Sums are the numbers that are added up.
-	Sums []float64
-	// Shape tells the program how to interpret Sums. It must be the same for all batches.
-	Shape string
 }
 
 // SumNamed is Group.Sum for adapters that learn the shape of the result only from computing a batch. name identifies
@@ -58,7 +60,7 @@ func SumNamed(ctx context.Context, g *Group, name string, s Samples, compute fun
 		return Summand{}, false, fmt.Errorf("elastic: Sum of %d samples in batches of %d: set Samples.Count and Samples.Batch", s.Count, s.Batch)
 	case g.inShards || g.summing.wanted != nil:
 		return Summand{}, false, errors.New("elastic: Sum inside a loop over Shards, or inside another Sum: call Shards once for each epoch, and Sum after it")
-	case s.Count == 0:
+	case s.Count == 0 && s.Set == "":
 		return Summand{}, true, nil
 	}
 
@@ -67,6 +69,9 @@ func SumNamed(ctx context.Context, g *Group, name string, s Samples, compute fun
 	}
 
 	task := &sumTask{key: g.summing.nextKey(name, s), compute: compute}
+	if s.Set != "" {
+		task.bySets = &setSum{samples: s, compute: compute}
+	}
 	if err := g.summing.run(ctx, task); err != nil {
 		return Summand{}, false, err
 	}
@@ -92,6 +97,7 @@ type sumTask struct {
 	key     evaluation.Key
 	compute func(from, to int) (Summand, error)
 	began   time.Time
+	bySets  *setSum // nil without Samples.Set
 }
 
 // Peers compute for this long between two rounds. The time doubles from round to round, so that a short evaluation
@@ -145,6 +151,9 @@ func (s *summing) nextKey(name string, samples Samples) evaluation.Key {
 	}
 
 	s.ordinals[name]++
+	if samples.Set != "" {
+		return evaluation.Key{Steps: s.steps, Name: name, Ordinal: s.ordinals[name] - 1, Count: 1, Batch: 1, BySets: true}
+	}
 	return evaluation.Key{Steps: s.steps, Name: name, Ordinal: s.ordinals[name] - 1, Count: samples.Count, Batch: samples.Batch}
 }
 
@@ -278,10 +287,29 @@ func (s *summing) rounds(ctx context.Context, gen *generation, task *sumTask) er
 			}
 			return gen.abort("a peer joins or leaves")
 		}
-		if err := s.compute(task, todo, period); err != nil {
+		if key, due := talks.Unsettled(); due {
+			err = s.settle(ctx, gen, task, key)
+		} else {
+			err = s.compute(task, todo, period)
+		}
+		if err != nil {
 			return err
 		}
 	}
+}
+
+// settle takes part in a sum by sets, with samples if it is the one that this peer has asked for.
+func (s *summing) settle(ctx context.Context, gen *generation, task *sumTask, key evaluation.Key) error {
+	own := new(setSum)
+	if task != nil && task.key == key {
+		own = task.bySets
+	}
+
+	total, err := own.total(ctx, s.m, gen)
+	if err == nil {
+		s.book.Settle(key, evaluation.Result{Sums: total.Sums, Shape: total.Shape})
+	}
+	return err
 }
 
 func gatherMessages(ctx context.Context, gen *generation, mine evaluation.Message) ([]evaluation.Message, error) {
@@ -322,6 +350,13 @@ func (s *summing) compute(task *sumTask, todo evaluation.Spans, period time.Dura
 
 // alone completes a sum without the other peers.
 func (s *summing) alone(task *sumTask) error {
+	if task.bySets != nil {
+		s.m.warnOfSets(fmt.Sprintf("the evaluation after step %d has only set %s: the other peers are gone", task.key.Steps, task.bySets.samples.Set))
+		total, err := task.bySets.part(0, 1)
+		s.book.Settle(task.key, evaluation.Result{Sums: total.Sums, Shape: total.Shape})
+		return err
+	}
+
 	talks := s.book.Open(&task.key)
 	for {
 		todo, more, err := talks.Receive([]evaluation.Message{talks.Message()}, 0, 0)

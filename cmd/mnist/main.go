@@ -92,6 +92,7 @@ type settings struct {
 	scale  float64
 	seed   uint64
 	data   string
+	set    string
 	table  data.Options // Label is that of -label
 	shape  shape
 	stats  bool
@@ -104,6 +105,7 @@ type settings struct {
 var usage = example.Usage{Summary: "train a net that reads digits", Topics: [][2]string{
 	{"Training", "epochs steps batch shard lr solver scale local seed stats"},
 	{"Data and model", "data model hidden"},
+	{"Sites with data of their own", "set"},
 	{"Tables", "label without comma decimal header footer encoding"},
 	{"Model files", "save form load predict"},
 }}
@@ -121,6 +123,7 @@ func (s *settings) flags(stderr io.Writer) *flag.FlagSet {
 	f.Float64Var(&s.scale, "scale", 1, "multiply the rate of momentum by `K`, with warm-up, for a batch K times as large")
 	f.Uint64Var(&s.seed, "seed", 1, "seed of the weights, the order of samples, and generated digits")
 	f.StringVar(&s.data, "data", "", "`PATH` of a table with an image a line, or of a folder with IDX files or with images in folders 0 to 9 (default: generate digits)")
+	f.StringVar(&s.set, "set", "", "this peer's -data is the set with this `NAME`; peers with other names have other digits")
 	addTableFlags(f, &s.table)
 	f.String("model", "mlp", "mlp, or conv: two layers of 3×3 filters before the hidden ones")
 	f.String("hidden", "128", "`WIDTHS` of the hidden layers, such as 512,512; none for a linear model")

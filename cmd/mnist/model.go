@@ -104,7 +104,7 @@ func (m *model) convolution(x *gorgonia.Node, name string, filters int) (*gorgon
 
 // accuracy returns the share of the samples that a model with these parameters
 // gets right. The peers of g, if it is not nil, divide the work.
-func accuracy(ctx context.Context, g *elastic.Group, params gorgonia.Nodes, sh shape, s *samples) (float64, error) {
+func accuracy(ctx context.Context, g *elastic.Group, params gorgonia.Nodes, sh shape, s *samples, set string) (float64, error) {
 	m, err := newModel(min(s.count(), evaluatedRows), sh, 0, false)
 	if err != nil {
 		return 0, err
@@ -112,7 +112,7 @@ func accuracy(ctx context.Context, g *elastic.Group, params gorgonia.Nodes, sh s
 	m.StartWith(params)
 	defer m.VM.Close()
 
-	return example.MeanScore(ctx, g, elastic.Samples{Count: s.count(), Batch: m.Rows}, func(numbers []int) (float64, error) {
+	return example.MeanScore(ctx, g, elastic.Samples{Count: s.count(), Batch: m.Rows, Set: set}, func(numbers []int) (float64, error) {
 		right := 0.0
 		err := m.classifyBatch(s, numbers, func(i int, logp []float32) {
 			if best(logp) == int(s.labels[i]) {

@@ -263,7 +263,7 @@ func TestAccuracyOfNaN(t *testing.T) {
 		t.Fatal(err)
 	}
 	m.Params[1].Value().Data().([]float32)[0] = float32(math.NaN())
-	if got, err := accuracy(t.Context(), nil, m.Params, m.shape, generate(9, 0, 4)); got != 0 || err != nil {
+	if got, err := accuracy(t.Context(), nil, m.Params, m.shape, generate(9, 0, 4), ""); got != 0 || err != nil {
 		t.Errorf("accuracy %v, error %v; want 0 and none", got, err)
 	}
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -38,7 +39,9 @@ func load(s settings) (train, test *samples, err error) {
 	if s.data != "" {
 		return readDataSet(s.data, s.table)
 	}
-	return generated(s.seed, 0, generatedTrain), generated(s.seed, generatedTrain, generatedTest), nil
+
+	seed := s.seed + uint64(crc32.ChecksumIEEE([]byte(s.set))) // each set gets other digits
+	return generated(seed, 0, generatedTrain), generated(seed, generatedTrain, generatedTest), nil
 }
 
 // drawAll renders all generated samples now, instead of on demand.

@@ -33,9 +33,14 @@ func train(ctx context.Context, g *elastic.Group, s settings, data *samples, out
 	}
 	m.Start(b.VM())
 	defer func() { m.VM.Close() }()
-	solver := b.Local(s.newSolver(data.count(), g.LearningRateScale), s.local)
+	count, err := s.countAll(ctx, g, data)
+	if err != nil {
+		return nil, err
+	}
+	solver := b.Local(s.newSolver(count, g.LearningRateScale), s.local)
 	progress := newProgress(g, b, s.shard, out)
-	data.digest.Compare(g) // all peers are to have the same file
+	data.digest.Compare(g)                 // all peers are to have the same file
+	elastic.SetEncodingDigest(g, nil, nil) // or with -set any file: each becomes 784 pixels and a digit
 
 	for shard, err := range g.Shards(ctx, s.samples(data)) {
 		if err != nil {
@@ -96,6 +101,7 @@ func (s settings) samples(data *samples) elastic.Samples {
 		Epochs: s.epochs,
 		Steps:  s.steps,
 		Seed:   s.seed,
+		Set:    s.set,
 	}
 }
 
@@ -163,7 +169,7 @@ func (s summary) String() string {
 
 // evaluate tests the model together with the other peers, and returns the summary.
 func (t *trained) evaluate(ctx context.Context, s settings, test *samples) (summary, error) {
-	right, err := accuracy(ctx, t.Group, t.model.Params, s.shape, test)
+	right, err := accuracy(ctx, t.Group, t.model.Params, s.shape, test, s.set)
 	return summary{
 		Position: t.Position, Samples: t.Samples, Loss: example.Finite(t.loss), Accuracy: right, SamplesPerSecond: t.PerSecond,
 		Params: t.Bridge.ParamsHash(), Seconds: t.Seconds, Retries: t.Retries, Drained: t.Drained,

@@ -1,6 +1,7 @@
 package data
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"iter"
@@ -30,7 +31,8 @@ const (
 // Shards is like Group.Shards, but also loads the samples: it yields this peer's batches, pass by pass,
 // and prefetches the next ones. Samples.Count may be 0. The order depends on Seed and on the data.
 // Peers with different files fail before their first step, even if they join later, and a checkpoint
-// of other data is rejected: see [Digest].
+// of other data is rejected: see [Digest]. With Samples.Set the files of different sets may differ, but must have the
+// same columns, classes and scale; see [Options.Like].
 //
 // ringrun top, ringrun ui and Prometheus show how long training waits for samples as "data wait %",
 // measured over the last second or more.
@@ -44,6 +46,10 @@ func (s *Set) Shards(ctx context.Context, g *elastic.Group, samples elastic.Samp
 			return
 		}
 		print, digest, err := s.describe()
+		if samples.Set != "" {
+			print = 0 // the seed is common to all sets
+			err = cmp.Or(err, s.checkOwnData())
+		}
 		if err != nil {
 			yield(Batch{}, err)
 			return

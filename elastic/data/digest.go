@@ -29,6 +29,8 @@ type Digest struct {
 	level  uint     // a block covers 1<<level samples
 	blocks []block
 
+	meaning []byte // see Set.meaning; nil for a digest that the program has made
+
 	about string                       // Set.String, for the log
 	name  string                       // on this peer, for errors
 	where func(first, last int) string // names some samples, for errors
@@ -92,6 +94,7 @@ func (d *Digest) Compare(g *elastic.Group) {
 		return
 	}
 	elastic.SetDataDigest(g, d.encode(), d.compare)
+	elastic.SetEncodingDigest(g, d.meaning, compareMeanings)
 	if d.about != "" {
 		elastic.DescribeData(g, d.about)
 	}
@@ -149,7 +152,7 @@ func (d *Digest) compare(ids []string, all [][]byte) error {
 	if more > 0 {
 		text += fmt.Sprintf(", as do %d more peers", more)
 	}
-	return errors.New(text + ". Give all peers the same data set and options")
+	return errors.New(text + ". Give all peers the same data set and options, or name the set of each (Samples.Set)")
 }
 
 // minority returns the first peer whose digest differs from the most common one, or -1; the first peer
@@ -306,6 +309,7 @@ func (s *Set) describe() (print uint64, d *Digest, err error) {
 	}
 	copied := *sums
 	copied.form, copied.facts, copied.about = print, s.facts(), s.String()
+	copied.meaning = s.meaning()
 	return print, &copied, nil
 }
 

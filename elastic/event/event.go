@@ -63,6 +63,7 @@ type Commit struct {
 
 	Hands  [][]int `json:"-"` // Taken, by rank
 	Asked  int     `json:"-"` // see elastic.Record
+	Missed [][]int `json:"-"` // the positions that each named set has missed
 	Shares []int   `json:"-"` // planned shares of the samples, by rank; nil: even
 	Passes float64 `json:"-"` // of this peer
 	Part   float64 `json:"-"` // this peer's fraction of the samples
@@ -160,6 +161,10 @@ const (
 	Audit    Kind = "audit"    // Record
 	Travels  Kind = "travels"  // the way gradients are sent has changed; For says how and why
 
+	// Named sets.
+	Sets   Kind = "sets"   // For describes the sets of the run, and what they have missed
+	Absent Kind = "absent" // For names sets that the run waits for, or goes on without
+
 	// Programs that call collectives themselves.
 	Fixed     Kind = "fixed"     // the program has the fixed Rank among Count, and cannot go on without the others
 	Resizable Kind = "resizable" // from now on it can
@@ -244,6 +249,9 @@ var kinds = map[Kind]Row{
 	Audit:    {Line: true},
 	Travels:  {Line: true},
 	Unshared: {Line: true},
+
+	Sets:   {Line: true},
+	Absent: {Line: true, Box: "absent", Say: "{text}", Weight: 2},
 
 	Fixed:     {Line: true},
 	Resizable: {Line: true},

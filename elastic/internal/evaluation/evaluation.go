@@ -27,6 +27,9 @@ type Key struct {
 	Ordinal int
 	// Count is the number of samples, and Batch the number in one batch.
 	Count, Batch int
+	// BySets is set if each named set has samples of its own. The peers then compute the total outside of the Session,
+	// as one batch, and call Book.Settle.
+	BySets bool `json:",omitempty"`
 }
 
 func (k Key) batches() int { return (k.Count-1)/k.Batch + 1 }
@@ -61,6 +64,11 @@ func (b *Book) Total(k Key) (Result, bool) {
 // Add records the result of a batch that this peer has computed.
 func (b *Book) Add(k Key, batch int, r Result) error {
 	return b.page(k).own.add(Part{Batches: Spans{{batch, batch + 1}}, Result: r})
+}
+
+// Settle records the total of a sum by sets.
+func (b *Book) Settle(k Key, total Result) {
+	b.page(k).agreed = Part{Batches: Spans{{0, 1}}, Result: total}
 }
 
 // Forget drops the sums that were made before a number of steps.
@@ -122,6 +130,14 @@ func (s *Session) Receive(all []Message, rank, first int) (todo Spans, more bool
 	}
 	s.turnTo(earliest(all, key))
 	return nil, s.about != nil, nil
+}
+
+// Unsettled returns the sum by sets that all peers must compute before the next round, if there is one.
+func (s *Session) Unsettled() (Key, bool) {
+	if !s.merged || !s.about.BySets {
+		return Key{}, false
+	}
+	return *s.about, true
 }
 
 func (s *Session) turnTo(key *Key) {

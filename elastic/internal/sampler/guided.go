@@ -22,10 +22,20 @@ func (s *Sampler) Shares(peers int) []int {
 // Claim begins this peer's part of a guided step. The step is whole (see Flush) if w.Whole is set.
 func (s *Sampler) Claim(w Weights) {
 	s.Next = Step{Assigned: true, Taken: true, Weights: w}
+	s.streamEnd = 0
 }
 
 // Record notes which positions the guided step in progress has consumed.
 func (s *Sampler) Record(b Batch) {
+	if s.HasSets() { // the program has numbered the samples of the batch from b.First on
+		positions := s.State.Layout().In(b.Epoch).Between(b.First, b.First+b.Size)
+		for _, part := range b.Parts {
+			for i := range part {
+				part[i] = positions[part[i]-b.First]
+			}
+		}
+	}
+
 	s.Next.Guided = b
 	s.Next.All = slices.Concat(b.Parts...)
 	if !b.Foreign {

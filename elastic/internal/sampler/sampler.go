@@ -10,6 +10,8 @@
 //	parts.go    how large each part is
 //	order.go    the random order of an epoch
 //	guided.go   steps whose batches the program chooses
+//	sets.go     named sets, which only some peers hold; layout.go numbers their positions
+//	streams.go  sets of unknown size
 package sampler
 
 import (
@@ -33,6 +35,13 @@ type Sampler struct {
 
 	Call  int // the call of Shards that the group is in, from 1 on
 	Calls int // how often this program has called Shards
+
+	// Local is the set of this peer. It has no name in a run whose peers all hold the same data.
+	Local Set
+
+	holders   map[string][]int // ranks, by the name of their set
+	mostRows  int              // see sizeOfSetSteps
+	streamEnd int              // see StreamEnd
 
 	rows   int // Samples.Rows
 	absent int // rank + 1 of a peer that gets no samples; 0: none
@@ -82,6 +91,10 @@ type Step struct {
 	Weights  Weights
 	Guided   Batch // with Rule.Guided
 
+	Dropped bool    // see Sampler.Drop
+	Missed  [][]int // after Commit: the positions that each set has missed
+	ends    []int64 // see TakeEnds
+
 	passes []pass // in which this peer computes its part
 	made   int    // how many of them have begun
 	probes bool   // the first pass was shortened by Rule.Probe
@@ -111,7 +124,11 @@ type Shard struct {
 
 // Begin starts a call of Shards. Later calls must have the same Samples.
 func (s *Sampler) Begin(what Samples) error {
-	s.rows, what.Rows = what.Rows, 0 // it may differ between peers
+	if err := s.Name(what); err != nil {
+		return err
+	}
+	s.rows = what.Rows
+	what = what.Common()
 	if s.State == nil {
 		s.State, s.Call = &State{Samples: what}, 1
 	}
@@ -132,6 +149,9 @@ func (s *Sampler) Done() bool {
 func (s *Sampler) Take(rank, peers int) {
 	if s.Next.Assigned {
 		s.Next = s.step(s.Next.Parts, rank) // Begin may have changed the size of passes since
+	} else if s.HasSets() {
+		s.Shares(peers)
+		s.Next = s.step(s.assignBySets(make([]Peer, peers)), rank)
 	} else {
 		s.State.peers, s.State.steps = peers, s.Steps
 		s.Parts.applySchedule(s.State, peers)
@@ -147,6 +167,7 @@ func (s *Sampler) Take(rank, peers int) {
 		s.Next = s.step(parts, rank)
 	}
 	s.Next.Taken = true
+	s.streamEnd = 0
 }
 
 // interleave spreads the parts of a long round over blocks, so that a round which is cut short leaves its
@@ -177,7 +198,9 @@ func (s *Sampler) step(parts [][]int, rank int) Step {
 	shard, peers, own := s.State.Samples.Shard, len(parts), 1
 	n.Weights = Weights{Mine: float64(len(n.Mine)) / float64(shard), Total: float64(len(n.All)) / float64(shard)}
 	n.rows = Cut(s.State.BatchSize(), s.unit(), s.Parts.Weights(peers))[rank]
-	if s.State.RoundLength() > 1 { // a faster peer takes more local steps, not larger ones
+	if s.HasSets() {
+		own, n.rows = s.sizeOfSetSteps(len(n.Mine))
+	} else if s.State.RoundLength() > 1 { // a faster peer takes more local steps, not larger ones
 		n.rows = Cut(s.State.BatchSize(), s.unit(), shares.Even(peers))[0]
 		own = (2*s.State.Local()*len(n.Mine)*peers/max(len(n.All), 1) + 1) / 2 // rounded
 		own = max(own, roundUp(len(n.Mine), n.rows)/n.rows, 1)
@@ -193,6 +216,9 @@ func (s *Sampler) step(parts [][]int, rank int) Step {
 // probes is set if Rule.Probe has shortened the first pass.
 func (s *Sampler) passes(size, own int) (all []pass, probes bool) {
 	unit, most := s.unit(), s.maxPass()
+	if s.HasSets() { // a local step of a small set may be less than a shard
+		unit = 1
+	}
 	units := roundUp(size, unit) / unit
 	own = min(own, units)
 	for i := range own {
@@ -259,15 +285,24 @@ func (s *Sampler) Pass() Shard {
 	if most > shard {
 		out.Rows = min(most, max(n.rows, p.hi-p.lo, 1)) // a graph has at least one row
 	}
-	if s.Rule.Positions {
-		out.Samples = slices.Clone(n.Mine[p.lo:p.hi])
-		return out
-	}
-	o := newOrder(s.State.Samples.Count, s.State.Samples.Seed, s.State.Epoch)
-	for _, at := range n.Mine[p.lo:p.hi] {
-		out.Samples = append(out.Samples, o.at(at))
-	}
+	out.Samples = s.samplesAt(n.Mine[p.lo:p.hi])
 	return out
+}
+
+// samplesAt returns what the program gets for some of this peer's positions.
+func (s *Sampler) samplesAt(positions []int) (samples []int) {
+	first := s.firstPosition()
+	isShuffled := !s.Rule.Positions && s.Local.Count != Stream
+	o := newOrder(cmp.Or(s.State.Samples.Count, s.Local.Count), seedOfSet(s.State.Samples.Seed, s.Local.Name), s.State.Epoch)
+
+	for _, position := range positions {
+		sample := position - first
+		if isShuffled {
+			sample = o.at(sample)
+		}
+		samples = append(samples, sample)
+	}
+	return samples
 }
 
 // pass returns the current pass: the one that has begun last.
@@ -340,7 +375,13 @@ func (s *Sampler) Whole() bool {
 	if s.Rule.Guided {
 		return s.Flush.Carries && (s.Flush.Next == s.Steps+1 || s.Next.Weights.Whole)
 	}
-	return s.Flush.Carries && (s.Flush.Next == s.Steps+1 || s.State != nil && s.State.last(len(s.Next.All), s.Call))
+	return s.Flush.Carries && (s.Flush.Next == s.Steps+1 || s.State != nil && s.endsCall())
+}
+
+// endsCall reports whether the current call of Shards ends with the step in progress.
+func (s *Sampler) endsCall() bool {
+	positions, endsEpoch := s.settled()
+	return s.State.last(len(positions), endsEpoch, s.Call)
 }
 
 // Even returns the Step of a loop without Shards, in which every peer has weight 1.
@@ -397,11 +438,7 @@ func (s *Sampler) Reassign(all []Peer, rank int, again bool) {
 		s.Next.Taken = all[rank].HasGradient
 		return
 	}
-	batch := s.State.batch()
-	if s.State.RoundLength() > 1 && anyGradient(all) {
-		batch = nil // assign nothing new, or the peers that are done would wait a whole round for the others
-	}
-	parts, restart := reassign(all, batch, s.unit(), s.Parts.Weights(len(all)))
+	parts, restart := s.redivide(all)
 	if restart {
 		s.Next = Step{}
 		return
@@ -411,6 +448,20 @@ func (s *Sampler) Reassign(all []Peer, rank int, again bool) {
 		s.Next.Taken = true
 		s.Next.passes, s.Next.made, s.Next.probes = was.passes, was.made, false
 	}
+}
+
+// redivide returns the parts of the next step in a new view; see reassign.
+func (s *Sampler) redivide(all []Peer) (parts [][]int, restart bool) {
+	if s.HasSets() {
+		s.mostRows = 0
+		return s.assignBySets(all), false
+	}
+
+	batch := s.State.batch()
+	if s.State.RoundLength() > 1 && anyGradient(all) {
+		batch = nil // assign nothing new, or the peers that are done would wait a whole round for the others
+	}
+	return reassign(all, batch, s.unit(), s.Parts.Weights(len(all)))
 }
 
 // reassign returns the parts of the next step. A peer that has a gradient keeps its part, and the others
@@ -462,13 +513,20 @@ func (s *Sampler) Commit() (done Step, walk, own int) {
 	s.Flush.Asked = s.Flush.Asked && !s.Flush.Done
 	s.Steps++
 	own = 1
+	if s.HasSets() {
+		s.commitSets()
+	}
 	if st := s.State; s.Rule.Guided {
 		walk = st.follow(s.Next.Guided)
 		st.Shares = s.Parts.Uneven()
 	} else if st != nil {
-		steps, _ := st.count(len(s.Next.All))
+		settled, endsEpoch := s.settled()
+		steps, _ := st.count(len(settled))
 		walk, own = st.Epoch, int(steps)
-		st.commit(s.Next.All)
+		st.commit(settled)
+		if endsEpoch && st.Sets.Streams() {
+			st.Epoch, st.Cursor, st.Part = walk+1, 0, 0
+		}
 		st.Shares = s.Parts.Uneven()
 		st.Long = cmp.Or(s.Rule.LocalSteps, st.Long)
 	}

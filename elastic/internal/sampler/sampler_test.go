@@ -153,7 +153,7 @@ func TestLostPartsOfRoundsComeAgain(t *testing.T) {
 					used[p] = true
 				}
 				samples += len(consumed)
-				last := l.last(len(consumed), 1)
+				last := l.last(len(consumed), len(consumed) == l.left(), 1)
 				l.commit(consumed)
 				if err := l.Validate(); err != nil {
 					t.Fatal(err)

@@ -15,8 +15,18 @@ type Samples struct {
 	Count, Batch, Shard, Epochs int
 	Steps, Seed                 uint64
 	Scale                       bool
-	Local                       int `json:",omitempty"`
-	Rows                        int `json:"-"`
+	Local                       int    `json:",omitempty"`
+	Rows                        int    `json:"-"`
+	Set                         string `json:",omitempty"`
+}
+
+// Common returns the Samples without what may differ between the peers of a run.
+func (s Samples) Common() Samples {
+	s.Rows = 0
+	if s.Set != "" {
+		s.Set, s.Count = AnySet, 0
+	}
+	return s
 }
 
 // AutoLocal, as Samples.Local, lets the peers choose the number of local steps from round to round.
@@ -32,8 +42,14 @@ const (
 
 // Validate returns an error for the first field that is out of range.
 func (s Samples) Validate() error {
+	if s.Set != "" {
+		if err := CheckName(s.Set); err != nil {
+			return err
+		}
+	}
+
 	switch {
-	case s.Count < 1:
+	case s.Count < Stream, s.Count < 1 && s.Set == "":
 		return fmt.Errorf("elastic: a data set of %d samples", s.Count)
 	case s.Batch < 1:
 		return fmt.Errorf("elastic: a batch of %d samples", s.Batch)
@@ -75,6 +91,12 @@ type State struct {
 
 	Shares []int `json:",omitempty"` // of the last step, by rank: see Parts; nil: even
 
+	// Sets are the named sets. With these, Cursor is the progress of their Layout, and Back has positions in it.
+	Sets Layout `json:",omitempty"`
+	// Joined are the sets that have come since the last step. The next step saves them, so that peers which have
+	// committed the same steps always hold equal States.
+	Joined Layout `json:"-"`
+
 	peers int    // among which the step in progress was divided; for Samples.Scale
 	steps uint64 // steps of the group before the step in progress; for Samples.Local
 }
@@ -84,22 +106,28 @@ func (st *State) Validate() error {
 	if err := st.Samples.Validate(); err != nil {
 		return err
 	}
+	if err := st.Sets.Validate(); err != nil {
+		return err
+	}
 	if st.Long < 0 || st.Long > MaxLocal {
 		return fmt.Errorf("elastic: the progress has rounds of %d local steps", st.Long)
 	}
-	if st.Part < 0 || st.Part > st.Samples.Count {
+	if st.Part < 0 || st.Part > st.Count() {
 		return fmt.Errorf("elastic: the progress has %d samples of a step", st.Part)
 	}
 	if err := ValidWeights(st.Shares); err != nil {
 		return fmt.Errorf("elastic: the progress has shares: %w", err)
 	}
-	if st.Epoch < 0 || st.Cursor < 0 || st.Cursor > st.Samples.Count {
-		return fmt.Errorf("elastic: the progress is at epoch %d, position %d of %d", st.Epoch, st.Cursor, st.Samples.Count)
+	if st.Epoch < 0 || st.Cursor < 0 || st.Cursor > st.Count() {
+		return fmt.Errorf("elastic: the progress is at epoch %d, position %d of %d", st.Epoch, st.Cursor, st.Count())
 	}
-	last := -1
+	last, end := -1, st.Cursor
+	if st.Samples.Set != "" {
+		end = st.Count()
+	}
 	for _, p := range st.Back {
-		if p <= last || p >= st.Cursor {
-			return fmt.Errorf("elastic: the progress returns position %d after %d, before %d", p, last, st.Cursor)
+		if p <= last || p >= end {
+			return fmt.Errorf("elastic: the progress returns position %d after %d, before %d", p, last, end)
 		}
 		last = p
 	}
@@ -120,6 +148,9 @@ func (st *State) RoundLength() int {
 	if s.Local != AutoLocal {
 		return s.Local
 	}
+	if s.Set != "" { // sets that differ drift apart in long rounds
+		return MinLocal
+	}
 	most := MaxLocal
 	if s.Steps > 0 {
 		most = int(min(MaxLocal, s.Steps/minRounds))
@@ -130,9 +161,12 @@ func (st *State) RoundLength() int {
 	return max(min(st.Long, most), MinLocal)
 }
 
+// left returns the number of positions of the epoch that no committed step has used.
+func (st *State) left() int { return len(st.Back) + st.Count() - st.Cursor }
+
 // Size returns how many samples the step in progress has.
 func (st *State) Size() int {
-	s, left := st.Samples, len(st.Back)+st.Samples.Count-st.Cursor
+	s, left := st.Samples, st.left()
 	local := uint64(min(max(st.RoundLength(), 1), left/st.BatchSize()+1)) // no round is longer than the epoch
 	if s.Steps > 0 {
 		local = min(local, s.Steps-(st.steps+st.Own)%s.Steps)
@@ -153,7 +187,7 @@ func (st *State) count(consumed int) (steps uint64, part int) {
 		return 1, 0
 	}
 	each, all := st.BatchSize(), st.Part+consumed
-	if consumed == len(st.Back)+st.Samples.Count-st.Cursor {
+	if consumed == st.left() {
 		return uint64(roundUp(all, each) / each), 0
 	}
 	return uint64(all / each), all % each
@@ -164,6 +198,11 @@ func (st *State) count(consumed int) (steps uint64, part int) {
 func (st *State) batch() []int {
 	n := st.Size()
 	b := slices.Clone(st.Back[:min(n, len(st.Back))])
+	if st.Samples.Set != "" {
+		b = append(b, st.Layout().In(st.Epoch).Between(st.Cursor, st.Cursor+n-len(b))...)
+		slices.Sort(b)
+		return b
+	}
 	for p := st.Cursor; len(b) < n; p++ {
 		b = append(b, p)
 	}
@@ -184,14 +223,14 @@ func (st *State) commit(consumed []int) {
 	}
 	st.Back = append(missed, st.Back[old:]...)
 	slices.Sort(st.Back)
-	for len(st.Back) > 0 && st.Back[len(st.Back)-1] == st.Cursor-1 { // move the cursor back instead: a long round may have been cut short
+	for st.Samples.Set == "" && len(st.Back) > 0 && st.Back[len(st.Back)-1] == st.Cursor-1 { // move the cursor back instead: a long round may have been cut short
 		st.Back, st.Cursor = st.Back[:len(st.Back)-1], st.Cursor-1
 	}
 	if len(st.Back) > 0 {
 		return
 	}
 	st.Back = nil // nil and empty must save to the same bytes
-	if st.Cursor == st.Samples.Count {
+	if st.Cursor == st.Count() {
 		st.Epoch, st.Cursor = st.Epoch+1, 0
 	}
 }
@@ -203,10 +242,10 @@ func (st *State) done(steps uint64, call int) bool {
 }
 
 // last reports whether a call of Shards ends with the step in progress, if that consumes this many samples.
-func (st *State) last(consumed, call int) bool {
+func (st *State) last(consumed int, endsEpoch bool, call int) bool {
 	s := st.Samples
 	steps, _ := st.count(consumed)
-	return s.Epochs > 0 && st.Epoch+1 >= s.Epochs*call && consumed == len(st.Back)+s.Count-st.Cursor ||
+	return s.Epochs > 0 && st.Epoch+1 >= s.Epochs*call && endsEpoch ||
 		s.Steps > 0 && st.steps+st.Own+steps >= s.Steps*uint64(call)
 }
 

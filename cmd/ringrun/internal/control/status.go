@@ -125,7 +125,7 @@ func remarks(answers []runs.Answer) (all []string) {
 			all = append(all, fmt.Sprintf("%s that %s printed are missing in %s on host %s: %s", console.Size(u.Bytes), a.ID, u.File, a.Host, u.Error))
 		}
 	}
-	return slices.Concat(all, sparseRows(answers), routes(answers))
+	return slices.Concat(all, namedSets(answers), sparseRows(answers), routes(answers))
 }
 
 // sparseRows returns a remark on the rows that have travelled in place of whole gradients, if any have.

@@ -192,6 +192,13 @@ func checkAudit(w io.Writer, paths []string) error {
 	if a.Again > 0 {
 		fmt.Fprintf(w, "%s made again, which only lost peers had committed\n", console.Count(a.Again, "step"))
 	}
+	used := "every sample of these walks was used exactly once"
+	for _, set := range a.Sets {
+		fmt.Fprintf(w, "set %v\n", set)
+		if set.Missed > 0 || set.From > 0 {
+			used = "apart from what the sets have missed, every sample of these walks was used exactly once"
+		}
+	}
 	for _, p := range a.Problems {
 		fmt.Fprintf(w, "WRONG: %s\n", p)
 	}
@@ -199,6 +206,6 @@ func checkAudit(w io.Writer, paths []string) error {
 		fmt.Fprintf(w, "%s in all\n", console.Count(n, "fault"))
 		return console.ExitStatus(1)
 	}
-	fmt.Fprintf(w, "ok: every sample of these walks was used exactly once, and the states were equal all %s they were compared\n", console.Count(a.Compared, "time"))
+	fmt.Fprintf(w, "ok: %s, and the states were equal all %s they were compared\n", used, console.Count(a.Compared, "time"))
 	return nil
 }

@@ -66,6 +66,13 @@ func (n *notices) report(i int, r event.Event) {
 		}
 	case event.Travels, event.Spoiled, event.Replaced, event.Unshared:
 		n.once(r.For, "%s", r.For)
+	case event.Sets:
+		n.end.sets = r.For
+	case event.Absent:
+		if !n.stopping() {
+			n.tellViews(true)
+			n.once(r.For, "%s", r.For)
+		}
 	case event.Bounded, event.Outlier:
 		n.once(r.For, "%s", n.named(r.For))
 	case event.Diverged:
@@ -331,6 +338,7 @@ type lastNotice struct {
 	peers int
 	took  time.Duration
 	some  string // how many workers finished, if not all did
+	sets  string // the named sets, and what they have missed
 }
 
 // restored records that a worker has found a checkpoint. The run resumes from the newest.
@@ -364,10 +372,14 @@ func (l *lastNotice) done(peers int, steps uint64) {
 	}
 }
 
-// conclude prints the last line if err is nil, and returns err.
+// conclude prints the last line if err is nil or the run has named sets, and returns err.
 func (n *notices) conclude(err error) error {
 	n.tellRestored()
 	switch {
+	case n.end.sets != "" && err == nil && n.end.peers > 0:
+		n.out.Note("done: %s; %s", n.end.sentence(n.out.Outcome()), n.end.sets)
+	case n.end.sets != "":
+		n.out.Note("so far: %s", n.end.sets)
 	case err == nil && n.end.peers > 0 && n.out.ForPeople():
 		n.out.Note("done: %s", n.end.sentence(n.out.Outcome()))
 	case err == nil && n.end.some != "":

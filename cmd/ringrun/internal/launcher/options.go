@@ -70,6 +70,7 @@ type options struct {
 	output     string
 	trace      runs.TraceOptions
 	detach     bool
+	hasMinSize bool // the user has given -min-n
 	secretFile string
 	ticket     *membership.Ticket // given for -join; nil: none
 	typed      []string           // options that all peers share and that the user has given
@@ -175,6 +176,11 @@ func (o *options) parse(c *cli.Command, raw []string) error {
 	}
 	if !c.IsSet("robust") {
 		o.worker.Robust = "" // the program's default: one that was built with an older release would refuse ours
+	}
+	o.hasMinSize = c.IsSet("min-n")
+	o.worker.SetWait = max(o.worker.MinWait, time.Millisecond)
+	if !c.IsSet("elastic-timeout") {
+		o.worker.SetWait = elastic.DefaultSetWait
 	}
 	if !c.IsSet("grace") {
 		o.worker.Grace += proc.Crowding(o.n) // workers that share processors take longer to exit
@@ -289,13 +295,13 @@ func (o *options) validate(c *cli.Command) error {
 		return console.Usagef("-hosts-from %s: the launcher asks it, and with -detach there is none", o.hostsFrom)
 	case o.step != nil && o.detach:
 		return console.Usagef("-detach: Slurm ends what a task of a step leaves behind; sbatch lets the job go on without this terminal")
-	case o.worker.MinSize > total:
-		return console.Usagef("-min-n %d: want 1 to %d, the number of workers", o.worker.MinSize, total)
+	case o.worker.Membership.Limit > 0 && o.worker.Membership.Limit < o.worker.MinSize:
+		return console.Usagef("-min-n %d: want at most %d, as -max-n says", o.worker.MinSize, o.worker.Membership.Limit)
 	case o.worker.Membership.Limit > 0 && o.worker.Membership.Limit < total:
 		return console.Usagef("-max-n %d: want at least %d, the number of workers", o.worker.Membership.Limit, total)
 	case o.worker.Membership.Limit > 0 && len(o.join) > 0:
 		return console.Usagef("-max-n %d: the founder of the run has said how many peers it may have", o.worker.Membership.Limit)
-	case len(o.join) == 0 && o.hostsFrom == "" && total > 0 && dealt > 0 && dealt != total:
+	case len(o.join) == 0 && o.hostsFrom == "" && total > 0 && dealt > 0 && dealt != max(total, o.worker.MinSize):
 		how := "-shares " + o.worker.Shares
 		if o.replay != "" {
 			how = "-replay " + o.replay

@@ -183,6 +183,9 @@ func (p *pool) env(w *worker) []string {
 		m.JoinWait = m.StartTimeout // the founder's launcher starts again in its own time
 	}
 	c.Grace -= c.Grace / 10 // so that the worker gives up before it is killed
+	if !o.hasMinSize && c.MinSize == 1 {
+		c.MinSize = 0 // a run with named sets has another default
+	}
 	c.UI, c.Metrics = p.pages(w.slot)
 	env := slices.Concat([]string{hashSeedEnv()}, o.env, p.torchrunEnv(w), o.recoverEnv(), c.Environ())
 	if !o.detach {

@@ -151,6 +151,9 @@ func (j *job) founderListens(addr string) {
 	} else {
 		j.notices.tellJoin(addr, "listening; ")
 	}
+	if missing := j.opts.worker.MinSize - max(j.opts.n, j.opts.seat.Size); missing > 0 && j.opts.step == nil {
+		j.out.Note("-min-n is %d: the run begins when other launchers have added %s", j.opts.worker.MinSize, console.Count(missing, "peer"))
+	}
 	if s := j.opts.step; s != nil {
 		remove, err := s.Tell(addr, j.cred.Secret)
 		if err != nil {

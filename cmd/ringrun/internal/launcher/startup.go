@@ -228,7 +228,7 @@ func (j *job) lowerExpected() {
 	if expected == len(first) || founder.state != running {
 		return
 	}
-	elsewhere := max(j.opts.seat.Size-j.opts.n, 0)
+	elsewhere := max(j.opts.seat.Size-j.opts.n, j.opts.worker.MinSize-j.opts.n, 0)
 	a, addr, path := runs.ClientOf(j.cred), founder.addr, fmt.Sprintf("/expect?peers=%d", expected+elsewhere)
 	j.background.Go(func() {
 		for a.Post(j.ctx, addr, path) != nil && proc.Sleep(j.ctx, missingPause) == nil {

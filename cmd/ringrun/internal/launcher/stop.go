@@ -138,13 +138,22 @@ func (j *job) verdict() error {
 	case n[failed] > 0:
 		j.out.Note("the job failed: %d of %s failed", n[failed], console.Count(slots, "worker"))
 		return console.ExitStatus(1)
-	case n[finished]+n[missed] < j.opts.worker.MinSize:
+	case n[finished]+n[missed] < j.leastFinished():
 		j.out.Note("the job failed: %s finished, -min-n is %d", console.Count(n[finished], "worker"), j.opts.worker.MinSize)
 		return console.ExitStatus(1)
 	case n[killed]+n[dropped]+n[missed]+n[deserted] > 0:
 		j.notices.end.some = fmt.Sprintf("%d of %s finished", n[finished], console.Count(slots, "worker"))
 	}
 	return nil
+}
+
+// leastFinished returns how many of this launcher's workers must finish. If -min-n counts sets, or the peers of other
+// launchers too, the peers have enforced it.
+func (j *job) leastFinished() int {
+	if j.opts.worker.MinSize > j.opts.n || j.notices.end.sets != "" {
+		return 1
+	}
+	return j.opts.worker.MinSize
 }
 
 // isUnfinished reports whether the run was stopped before its end, by ringrun stop or by draining its last peers.

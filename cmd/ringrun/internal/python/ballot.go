@@ -1,7 +1,9 @@
 package python
 
 import (
+	"cmp"
 	"math"
+	"slices"
 
 	"github.com/ringrun/ringrun/elastic"
 )
@@ -60,9 +62,14 @@ func readBallots(sum []float64, c claim) []ballot {
 	return all
 }
 
-// regular reports whether the peers agree, and have computed each sample of the batch once, in the order of their ranks.
-func regular(all []ballot, c claim) bool {
-	covered, pattern := 0.0, 0.0
+// regular reports whether the peers agree, and have computed so many samples of the batch, each once.
+func regular(all []ballot, due int) bool {
+	byOffset := func(a, b ballot) int { return cmp.Compare(a[ballotFrom], b[ballotFrom]) }
+	if !slices.IsSortedFunc(all, byOffset) {
+		all = slices.SortedFunc(slices.Values(all), byOffset)
+	}
+
+	var covered, end, pattern float64
 	for _, b := range all {
 		if b[ballotFlags] != 0 || b[ballotBatch] != all[0][ballotBatch] || b[ballotBuffers] != all[0][ballotBuffers] {
 			return false
@@ -70,21 +77,29 @@ func regular(all []ballot, c claim) bool {
 		if b[ballotFrom] == b[ballotTo] {
 			continue
 		}
-		if b[ballotFrom] != covered || (covered > 0 && b[ballotPattern] != pattern) {
+		if b[ballotFrom] < end || (covered > 0 && b[ballotPattern] != pattern) {
 			return false
 		}
-		covered = b[ballotTo]
+		covered += b[ballotTo] - b[ballotFrom]
+		end = b[ballotTo]
 		pattern = b[ballotPattern]
 	}
-	return covered == float64(c.length())
+	return due > 0 && covered == float64(due)
 }
 
 // count adds the result of the ballots to the means.
-func (m *means) count(all []ballot, c claim) {
+func (p *peer) count(m *means, all []ballot) {
+	c := p.claim
+	due := c.length()
+	if p.samples.Set != "" {
+		due, m.Ends = p.guide.Due(elastic.GuidedBatch{Epoch: c.Epoch, First: c.First, Size: c.Size})
+		m.Excused = c.length() - due
+	}
+
 	for _, b := range all {
 		m.Amount += number(b[ballotAmount])
 	}
-	if !regular(all, c) {
+	if !regular(all, due) {
 		m.Odd = all
 	}
 }

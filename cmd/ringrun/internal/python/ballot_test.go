@@ -16,6 +16,7 @@ func TestRegular(t *testing.T) {
 	}{
 		{"two halves", []ballot{{ballotFrom: 4, ballotTo: 8}}, true},
 		{"an idle peer", []ballot{{ballotPattern: 1}, {ballotFrom: 4, ballotTo: 8}}, true},
+		{"sets in another order than ranks", []ballot{{ballotFrom: 6, ballotTo: 8}, {ballotFrom: 4, ballotTo: 6}}, true},
 		{"a lost peer", nil, false},
 		{"an overlap", []ballot{{ballotFrom: 3, ballotTo: 8}}, false},
 		{"a flag", []ballot{{ballotFrom: 4, ballotTo: 8, ballotFlags: 1}}, false},
@@ -23,7 +24,7 @@ func TestRegular(t *testing.T) {
 		{"another batch", []ballot{{ballotFrom: 4, ballotTo: 8, ballotBatch: 1}}, false},
 		{"other buffers", []ballot{{ballotFrom: 4, ballotTo: 8, ballotBuffers: 1}}, false},
 	} {
-		if got := regular(append([]ballot{first}, test.others...), claim{Size: 8}); got != test.want {
+		if got := regular(append([]ballot{first}, test.others...), 8); got != test.want {
 			t.Errorf("%s: regular is %v, want %v", test.name, got, test.want)
 		}
 	}
@@ -41,13 +42,13 @@ func FuzzBallots(f *testing.F) {
 		all := readBallots(slices.Concat(mine[:], theirs[:]), c)
 
 		var m means
-		m.count(all, c)
+		(&peer{claim: c}).count(&m, all)
 		if _, err := json.Marshal(m); err != nil {
 			t.Fatal(err)
 		}
 
 		positions := slices.Concat(consumed(all, c).Parts...)
-		if regular(all, c) && !slices.Equal(positions, []int{10, 11, 12, 13, 7}) {
+		if regular(all, c.length()) && !slices.Equal(positions, []int{10, 11, 12, 13, 7}) {
 			t.Errorf("the ballots %v are regular, and cover %v", all, positions)
 		}
 	})

@@ -11,6 +11,7 @@ import (
 //
 //	script                        peer
 //	join: the tensors      ──▶    meets the initial peers, or fetches the weights of the run
+//	set: its name          ──▶    answers with the named sets of all peers
 //	peek                   ──▶    asks a peer where the run is; for a newcomer
 //	enter: the samples     ──▶    resumes from a checkpoint, or is admitted
 //	next                   ──▶    waits for the other peers; answers with their shares
@@ -44,6 +45,9 @@ type request struct {
 	Ends    bool    // next: the script is at the end of an epoch
 	Took    bool    // the script has taken all local steps of the last answer
 
+	Digest       string // enter: of the samples of a named set
+	StreamLength int    // step, passes: the samples that the script's stream has in this epoch, once it has ended
+
 	// Place and Facts are for newcomers; see notice.
 	Place, Facts json.RawMessage
 
@@ -73,6 +77,7 @@ type request struct {
 type spec struct {
 	Count, Batch, Shard int
 	Steps, Seed         uint64
+	Set                 string
 }
 
 // An answer is a line from the peer.
@@ -97,6 +102,7 @@ type answer struct {
 	Notice   *notice   `json:"notice,omitempty"`   // to join and peek
 	Progress *progress `json:"progress,omitempty"` // to enter
 	Homes    [][2]int  `json:"homes,omitempty"`    // to enter: the offsets of both buffers of each gradient
+	Sets     *setNews  `json:"sets,omitempty"`     // to set, and later when they change
 
 	Shares []int `json:"shares,omitempty"` // to next; none: they stay as they were
 	Side   int   `json:"side,omitempty"`   // the buffer for the next gradients; with Means, the one that has them
@@ -134,6 +140,11 @@ type means struct {
 	Loss   number      `json:"loss"`
 	Amount number      `json:"amount"`        // the sum over the ballots
 	Odd    []ballot    `json:"odd,omitempty"` // the ballots of all peers, unless they are regular
+
+	// Excused counts the samples of the batch that are of absent sets, or beyond the ends of streams.
+	Excused int `json:"excused,omitempty"`
+	// Ends is set if all streams end with this batch.
+	Ends bool `json:"ends,omitempty"`
 }
 
 // asInt64s returns the bytes that follow the answer to shuffle.

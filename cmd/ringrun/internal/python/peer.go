@@ -31,6 +31,7 @@ type peer struct {
 	mixed    bool            // see answer.Mixed
 	rounds   rounds
 	team     adapter.Team // the last one that the script was told of
+	sets     setNews      // likewise
 
 	admitted atomic.Bool // this peer is in the group
 	notice   atomic.Pointer[notice]
@@ -108,6 +109,8 @@ func (p *peer) serve(ctx context.Context) error {
 		switch r.Op {
 		case "peek":
 			err = p.peek(ctx)
+		case "set":
+			err = p.nameSet(ctx)
 		case "enter":
 			err = p.enter(ctx)
 		case "next", "abandon":
@@ -136,6 +139,7 @@ func (p *peer) reply(ctx context.Context, a answer, payload ...[]byte) error {
 	r := &p.script.request
 	for {
 		a.Unstage = p.model.release()
+		p.addSetNews(&a)
 		if err := p.script.write(a, payload...); err != nil {
 			return err
 		}
@@ -180,6 +184,9 @@ func (p *peer) receive() error {
 		if r.Claim != nil {
 			p.claimStep(*r.Claim)
 		}
+		if r.StreamLength > 0 {
+			p.guide.EndStream(r.StreamLength)
+		}
 		for _, i := range r.Ready {
 			p.adapter.Ready(i)
 		}
@@ -195,7 +202,7 @@ func (p *peer) place() answer {
 }
 
 func (s spec) elastic() elastic.Samples {
-	samples := elastic.Samples{Count: s.Count, Batch: s.Batch, Shard: s.Shard, Steps: s.Steps, Seed: s.Seed}
+	samples := elastic.Samples{Count: s.Count, Batch: s.Batch, Shard: s.Shard, Steps: s.Steps, Seed: s.Seed, Set: s.Set}
 	if s.Steps == 0 {
 		samples.Epochs = 1
 	}

@@ -10,6 +10,7 @@
 //	peer.go         the loop that serves the script's requests
 //	start.go        joining the run; frozen.go finds the tensors that a newcomer has already
 //	step.go         a step; ballot.go checks that it covers its batch
+//	sets.go         named sets
 //	rounds.go       local steps
 //	collectives.go  evaluation, and collectives within a step
 //	model.go        the tensors in the shared memory, as package adapter sees them; weights.go has the parameters

@@ -155,6 +155,9 @@ func (p *peer) enter(ctx context.Context) error {
 	asked := p.script.request.Samples
 	p.samples = asked.elastic()
 	p.state.training = true
+	if digest := p.script.request.Digest; digest != "" {
+		elastic.SetDataDigest(p.group.Group, []byte(digest), nil)
+	}
 	if err := p.guide.Enter(ctx, p.samples); err != nil {
 		return err
 	}

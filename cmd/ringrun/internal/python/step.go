@@ -134,7 +134,7 @@ func (p *peer) update(ctx context.Context) error {
 	}
 	if !p.options.Local {
 		ballots := readBallots(p.model.votes, p.claim)
-		m.count(ballots, p.claim)
+		p.count(m, ballots)
 		p.guide.Record(consumed(ballots, p.claim))
 		p.model.buffers.show()
 	}
@@ -196,7 +196,7 @@ func (p *peer) reduceAgain(ctx context.Context, c *allreduce.Comm, side int) (*m
 	}
 
 	m := &means{Loss: number(head[params] / p.claim.Total)}
-	m.count(readBallots(head[params+1:], p.claim), p.claim)
+	p.count(m, readBallots(head[params+1:], p.claim))
 	p.zero(slices.DeleteFunc(r.Unused, func(i int) bool { return used[i] == 0 }), side)
 
 	var sums []allreduce.Into

@@ -16,6 +16,7 @@ What a script calls:
 
     api                           join and Ring
     samplers, loaders             the batches of one process, and DataLoaders for them
+    sets, streams                 batches over the data of several sites, and of an IterableDataset
     sums                          the results of ring.sum
 
 Following the script:

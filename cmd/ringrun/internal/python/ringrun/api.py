@@ -16,7 +16,8 @@ from .local import LocalLoop
 from .loop import Loop
 from .model import Model
 from .optimizers import NO_LBFGS, Watcher
-from .samplers import Sampler, Spec
+from .samplers import STREAM, Sampler, Spec
+from .streams import Window
 from .together import TogetherLoop
 
 T = TypeVar("T")
@@ -140,6 +141,7 @@ class Ring:
         shard: int = 0,
         shuffle: bool = True,
         drop_last: bool = False,
+        set: str | None = None,
     ) -> Sampler:
         """Returns this peer's part of each batch, as lists of indices. It also serves as the batch_sampler of a DataLoader.
 
@@ -152,23 +154,31 @@ class Ring:
                 for one batch, and only the last time updates anything.
             shuffle: Whether each epoch has another order. Otherwise the samples come in the order of their indices.
             drop_last: Whether a last batch of fewer samples is left out.
+            set: Names this peer's data, if the peers hold different data. count is then the size of that set, and each batch
+                takes the same fraction of every set. Peers with the same name must hold the same samples.
 
         Raises:
             Error: If a number is out of range.
         """
         options = {"count": count, "batch": batch, "seed": seed, "steps": steps, "shard": shard}
-        sampler = self._sampler({**options, "shuffle": shuffle, "drop_last": drop_last})
+        sampler = self._sampler({**options, "shuffle": shuffle, "drop_last": drop_last, "set": set})
         self._loop.inspect_data(sampler)
         return sampler
 
     def _sampler(self, options: dict[str, Any], custom: Any = None) -> Sampler:
+        options["set"] = _name_of_set(options.get("set"))
         for name in ("count", "batch", "seed", "steps", "shard"):
-            least = 1 if name in ("count", "batch") else 0
+            least = 1 if name == "batch" or (name == "count" and not options["set"]) else 0
             options[name] = _whole_number(
                 options.get(name, 0), least, f"ring.sampler: {name}", "ring.sampler(len(data), batch=256)"
             )
         options["shard"] = min(options["shard"], options["batch"])
-        return self._loop.new_sampler(Spec(**options, custom=custom is not None), custom)
+
+        if isinstance(custom, Window):
+            options["count"] = STREAM
+        elif custom is not None:
+            options["custom"] = True
+        return self._loop.new_sampler(Spec(**options), custom)
 
     def loader(self, loader: DataLoader, **options: Any) -> DataLoader:
         """Returns a DataLoader that yields this peer's part of each batch of the given one.
@@ -178,11 +188,11 @@ class Ring:
             **options: Further arguments of Ring.sampler.
 
         Raises:
-            Error: If its samples have no indices, as in an IterableDataset.
+            Error: If it has an IterableDataset, and set= does not name that.
         """
-        arguments, custom = loaders.describe(loader)
+        arguments, custom = loaders.describe(loader, options)
         sampler = self._sampler({**arguments, **options}, custom)
-        result = loaders.like(loader, sampler)
+        result = loaders.like(loader, sampler, custom)
         self._loop.inspect_data(sampler, result)
         return result
 
@@ -250,7 +260,7 @@ class Ring:
         result: Any = tuple(whole) if isinstance(part, tuple) else whole if isinstance(part, list) else whole[0]
         return result
 
-    def sum(self, function: Callable[[list[int]], Any], count: int, batch: int = 256) -> Any:
+    def sum(self, function: Callable[[list[int]], Any], count: int, batch: int = 256, *, set: str | None = None) -> Any:
         """Divides an evaluation among the peers, and returns the same total on each. All peers call it.
 
         Each sample counts once, also if a peer dies; the function is then called again for that peer's batches.
@@ -260,6 +270,8 @@ class Ring:
                 tensors or arrays, a tuple, list or dict of them, or None.
             count: The number of samples.
             batch: The most indices in one call.
+            set: Names this peer's samples, if the peers hold different ones. The total is over all sets that have a peer.
+                In a run with named sets a call without it sends nothing: each peer gets the total of its own samples.
 
         Returns:
             The total, in the structure that the function returns. Tensors are float64 or int64, on the CPU.
@@ -272,17 +284,17 @@ class Ring:
             raise refusal(
                 f"ring.sum wants a function of indices: {example}. For results of a training batch use ring.gather"
             )
-        count = _whole_number(count, 1, "ring.sum: count", example)
+        count = _whole_number(count, 1 if set is None else 0, "ring.sum: count", example)
         batch = _whole_number(batch, 1, "ring.sum: batch", example)
 
         with torch.no_grad():
-            return self._loop.sum(sums.Task(function, count, batch)).value()
+            return self._loop.sum(sums.Task(function, count, batch, _name_of_set(set))).value()
 
     def save(self, write: Callable[[], object]) -> None:
         """Calls write on one peer. All peers call save.
 
         Outside of the loop over the batches they wait until write has returned, and the next peer writes if that one dies.
-        Within that loop rank 0 writes, and nobody waits.
+        Within that loop rank 0 writes, and nobody waits. With named sets one peer of each guest writes too.
 
         Raises:
             Error: If write is not a function.
@@ -290,6 +302,12 @@ class Ring:
         if not callable(write):
             raise refusal('ring.save wants a function: ring.save(lambda: torch.save(model.state_dict(), "m.pt"))')
         self._loop.save(write)
+
+
+def _name_of_set(name: Any) -> str:
+    if name is not None and not (isinstance(name, str) and name):
+        raise refusal(f'set is {name!r:.40}, want a name for this peer\'s data, as in set="north"')
+    return name or ""
 
 
 def _whole_number(value: Any, least: int, name: str, example: str) -> int:

@@ -129,7 +129,7 @@ class Arrival:
         state.buffers.share()
         state.mark = Mark(state.capture(here, Place()), fresh=True)
 
-        answer = member.link.ask("enter", samples=member.main.spec)
+        answer = member.link.ask("enter", samples=member.main.spec, digest=member.digest_of_set())
         self.is_outside = False
         self.progress = {**answer["progress"], "steps": answer.get("steps", 0)}
         if "homes" in answer:
@@ -381,11 +381,14 @@ class Arrival:
         track = cursor.sampler.feed.track
         cursor.walk, cursor.position, cursor.index = progress["epoch"], progress["cursor"], target.index
         if not spec.steps and progress["epoch"] > target.passes:
-            cursor.walk, cursor.position = progress["epoch"] - 1, spec.count
+            cursor.walk, cursor.position = (
+                progress["epoch"] - 1,
+                cursor.order.length(progress["epoch"] - 1) if spec.set else spec.count,
+            )
 
         track.used = True
         track.walk, track.position = (cursor.walk, cursor.position) if spec.steps else (cursor.walk + 1, 0)
-        track.owed = tuple((cursor.walk, position) for position in progress.get("left", ()))
+        track.owed = tuple((cursor.walk, position) for position in progress.get("left", ()) if not spec.set)
         if is_old and cursor.position:
             track.shuffled_walk = cursor.walk
 

@@ -61,11 +61,12 @@ def missing(ballots: list[Ballot], size: int) -> list[int]:
     return sorted(set(range(size)).difference(*(range(ballot.low, ballot.high) for ballot in ballots)))
 
 
-def judge(ballots: list[Ballot], size: int) -> Finding:
-    """Returns what is the matter with a step. All peers get the same answer."""
+def judge(ballots: list[Ballot], size: int, excused: int = 0) -> Finding:
+    """Returns what is the matter with a step, of whose samples some may be excused. All peers get the same answer."""
     skipped = [bool(ballot.flags & Flag.SKIPPED) for ballot in ballots]
     active = [ballot for ballot in ballots if ballot.high > ballot.low]
-    is_complete = sum(ballot.high - ballot.low for ballot in active) == size and not missing(ballots, size)
+    computed = sum(ballot.high - ballot.low for ballot in active)
+    is_complete = 0 < computed == size - excused and len(missing(ballots, size)) == excused
 
     checks = [
         (len({ballot.batch for ballot in ballots}) > 1, Finding.OTHER_BATCHES),

@@ -10,7 +10,7 @@ import dataclasses
 import json
 import math
 import zlib
-from typing import Any, Iterator, Mapping
+from typing import Any, Iterable, Iterator, Mapping
 
 import torch
 from torch.utils.data import DataLoader
@@ -139,6 +139,15 @@ def _summary(value: Any) -> list[float]:
     weights = torch.arange(1, len(flat) + 1, device="cpu") * 7919 % 251 - 125.5
     terms = flat * weights
     return [float(terms.sum()), float(terms.norm()) * (1e-12 if is_exact else TOLERANCE)]
+
+
+def digest(fingerprints: Iterable[Fingerprint]) -> str:
+    """Returns a text that is equal for equal data, also if hosts round differently. It is empty if nothing is known."""
+    numbers = []
+    for fingerprint in fingerprints:
+        for _, summaries in sorted(fingerprint.fields.items()):
+            numbers += [f"{number:.1e}" for number, _ in summaries]
+    return " ".join(numbers)
 
 
 def compare(own: Fingerprint, other: Fingerprint, whose: str) -> None:

@@ -10,6 +10,7 @@ from .errors import Error, refusal
 from .peer import Answer, Peer
 from .regions import Region
 from .serial import Pieces
+from .sets import Sets
 from .state import State
 
 
@@ -34,6 +35,7 @@ class Link:
         self.task: sums.Task | None = None
         self.extra: dict[str, Any] = {}
         self.drained = False
+        self.sets = Sets()
 
         self._state = state
         self._notes = notes
@@ -58,6 +60,8 @@ class Link:
         self.extra = {}
         answer = self.peer.ask(request, payload)
         self._release(answer)
+        if "sets" in answer:
+            self.sets.update(answer["sets"])
 
         if self._failure is not None:
             raise self._failure

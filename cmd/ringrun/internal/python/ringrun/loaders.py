@@ -15,26 +15,28 @@ from .errors import refusal
 from .samplers import Batches, Sampler
 from .seeds import generators, mix, seeded
 from .signals import WorkerInit, sigterm_blocked
+from .streams import Window
 
 OPTIONS = ("num_workers", "collate_fn", "pin_memory", "pin_memory_device", "timeout", "worker_init_fn", "generator")
 WORKER_OPTIONS = ("multiprocessing_context", "prefetch_factor", "persistent_workers")
 
 
-def describe(loader: DataLoader) -> tuple[dict[str, Any], Any]:
-    """Returns the arguments of Ring.sampler for the batches of a loader, and its batch sampler if that must choose them."""
+def describe(loader: DataLoader, options: dict[str, Any]) -> tuple[dict[str, Any], Any]:
+    """Returns the arguments of Ring.sampler for a loader, and its batch sampler or stream if that chooses the batches."""
     if not isinstance(loader, DataLoader):
         raise refusal(
             f"ring.loader needs a DataLoader, and has got a {type(loader).__name__}: take indices from ring.sampler"
         )
     batches = loader.batch_sampler
-    if isinstance(loader.dataset, IterableDataset):
-        raise refusal("ring.loader cannot divide an IterableDataset: give it a data set with __len__ and __getitem__")
     if batches is None:
         raise refusal(
             "ring.loader needs a DataLoader with batch_size or batch_sampler: let its data set return single samples"
         )
     if isinstance(batches, Sampler):
         raise refusal("this DataLoader has a sampler of the ring already: leave out ring.loader")
+
+    if isinstance(loader.dataset, IterableDataset):
+        return _describe_stream(loader, options)
 
     order = getattr(batches, "sampler", batches)
     if getattr(order, "num_replicas", 1) > 1:
@@ -46,6 +48,12 @@ def describe(loader: DataLoader) -> tuple[dict[str, Any], Any]:
         shuffle = type(order) is RandomSampler
         return {"count": count, "batch": batches.batch_size, "shuffle": shuffle, "drop_last": batches.drop_last}, None
 
+    if options.get("set") is not None:
+        if type(batches) is not BatchSampler or not hasattr(order, "__len__"):
+            raise refusal("with set= a batch is drawn from all sets: give the DataLoader a batch_size, and no batch_sampler")
+        whole = BatchSampler(order, batches.batch_size, drop_last=False)
+        return {"count": len(order), "batch": batches.batch_size, "drop_last": batches.drop_last}, whole
+
     # For a custom sampler these numbers only bound the positions, and give the unit of weights.
     size = getattr(batches, "batch_size", None)
     drawn = getattr(order, "num_samples", None)
@@ -55,11 +63,38 @@ def describe(loader: DataLoader) -> tuple[dict[str, Any], Any]:
     }, batches
 
 
-def like(loader: DataLoader, sampler: Sampler) -> DataLoader:
-    """Returns a DataLoader with the options of another, for the batches of a sampler."""
+def _describe_stream(loader: DataLoader, options: dict[str, Any]) -> tuple[dict[str, Any], Window]:
+    if options.get("set") is None:
+        raise refusal(
+            'an IterableDataset needs a name, alike on the peers that read the same stream: ring.loader(loader, set="name"). '
+            "Or give it a data set with __len__ and __getitem__"
+        )
+    if options.get("shard"):
+        raise refusal("shard= does not work with an IterableDataset: leave it out, and take a smaller batch")
+
+    reading = {
+        **_options_of(loader),
+        "collate_fn": list,
+        "pin_memory": False,
+        "generator": None,
+        "persistent_workers": False,
+    }
+    chunks = DataLoader(loader.dataset, loader.batch_size, drop_last=loader.drop_last, **reading)
+    return {"count": 1, "batch": loader.batch_size, "shuffle": False}, Window(
+        chunks, mix(options.get("seed", 0), options["set"])
+    )
+
+
+def _options_of(loader: DataLoader) -> dict[str, Any]:
     names = OPTIONS + WORKER_OPTIONS if loader.num_workers else OPTIONS
-    options = {name: getattr(loader, name) for name in names if hasattr(loader, name)}
-    result = DataLoader(loader.dataset, batch_sampler=sampler, **options)
+    return {name: getattr(loader, name) for name in names if hasattr(loader, name)}
+
+
+def like(loader: DataLoader, sampler: Sampler, custom: Any) -> DataLoader:
+    """Returns a DataLoader with the options of another, for the batches of a sampler. custom is from describe."""
+    if isinstance(custom, Window):
+        return DataLoader(custom, batch_sampler=sampler, collate_fn=loader.collate_fn, pin_memory=loader.pin_memory)
+    result = DataLoader(loader.dataset, batch_sampler=sampler, **_options_of(loader))
 
     # Scripts call loader.sampler.set_epoch, and DataLoader refuses to set that attribute.
     if sampler.order.spec.custom:

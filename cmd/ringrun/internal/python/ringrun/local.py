@@ -14,11 +14,11 @@ import torch
 
 from . import ballots, stored
 from .gradients import Pass
-from .loop import Backward, number
+from .loop import READS_STREAM, Backward, number
 from .member import Member
 from .model import Model
 from .place import Here
-from .samplers import Batch, Cursor, Span
+from .samplers import STREAM, Batch, Cursor, Span
 from .snapshots import only_data
 
 
@@ -45,6 +45,9 @@ class LocalLoop(Member):
         return False  # only the peer knows
 
     def begin_step(self, here: Here, cursor: Cursor | None) -> None:
+        if cursor is not None and self._plans and self._is_main(cursor):
+            self._trim_plan(cursor)
+
         # Nobody reads the state within a series of plain steps, so it is not captured there.
         is_plain = cursor is not None and cursor.trains and here.site.header and not cursor.sampler.order.spec.shard
         if not (is_plain and self._plans and "positions" in self._plans[0]) or self.arrival.is_behind:
@@ -81,6 +84,21 @@ class LocalLoop(Member):
             self.state.buffers.take_shared()
             self._ends_round = False
 
+    def _trim_plan(self, cursor: Cursor) -> None:
+        """Removes the positions beyond the end of a stream from the next plan."""
+        order = cursor.order.own
+        plan = self._plans[0]
+        if order.spec.count != STREAM:
+            return
+
+        planned = plan.pop("positions", [])
+        end = order.reach(plan["epoch"], planned[-1] + 1) if planned else 0
+        existing = [position for position in planned if position < end]
+        if existing:
+            plan["positions"] = existing
+            plan["weight"] *= len(existing) / len(planned)
+        self.link.extra.update(order.news(plan["epoch"]))
+
     def _report(self) -> dict[str, Any]:
         """Returns what the peer must learn of the last series."""
         loss, self._loss_sum = self._loss_sum, 0.0
@@ -101,6 +119,8 @@ class LocalLoop(Member):
 
         spec = cursor.sampler.order.spec
         if self.step.passed or self.holding:  # the loop may not train at all, and gets the samples that it has not had
+            if spec.count == STREAM:
+                self.refuse(READS_STREAM)
             if cursor.index == 1:
                 cursor.unread = sorted(set(range(spec.count)).difference(self._samples(cursor, self._plans[0])))
             if not cursor.unread:
@@ -109,6 +129,7 @@ class LocalLoop(Member):
             samples = cursor.unread[: spec.shard or spec.batch]
             del cursor.unread[: len(samples)]
         elif self._plans:
+            self._trim_plan(cursor)
             cursor.walk = self._plans[0]["epoch"]
             samples = self._samples(cursor, self._plans[0])
         else:
@@ -121,7 +142,9 @@ class LocalLoop(Member):
 
     def _samples(self, cursor: Cursor, plan: dict[str, Any]) -> list[int]:
         walk = plan["epoch"]
-        order = cursor.sampler.order
+        order = cursor.order.own
+        if order.spec.set and "positions" not in plan:
+            return self.computable(cursor.order.spare_samples(1))
         if order.spec.custom and order.length(walk) != order.spec.count:
             self.refuse("with -local a sampler must draw as many samples as the data set has: leave -local out")
 
@@ -145,7 +168,7 @@ class LocalLoop(Member):
         plans = list(self._plans)[1 : count + 1]
         if len(plans) < count:
             later = self.link.ask("ahead", count=count * len(self._plans[0].get("positions", [0]))).get("samples", ())
-            plans += [{"epoch": cursor.walk, "positions": positions or [0]} for positions in later]
+            plans += [{"epoch": cursor.walk, **({"positions": positions} if positions else {})} for positions in later]
         return [self._samples(cursor, plan) for plan in plans]
 
     def train(self, run: Backward, loss: torch.Tensor | None) -> None:

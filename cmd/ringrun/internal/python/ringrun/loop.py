@@ -24,7 +24,8 @@ from .model import Model
 from .modes import is_compiling
 from .optimizers import uncompiled
 from .place import Here, Site
-from .samplers import Batch, Cursor, CustomOrder, Feed, Order, Sampler, Span, Spec, Track, shuffled
+from .samplers import STREAM, Batch, Cursor, CustomOrder, Feed, Order, Sampler, Span, Spec, Track, shuffled
+from .streams import StreamOrder, Window
 
 if TYPE_CHECKING:
     from .batchnorm import Peers
@@ -32,6 +33,8 @@ if TYPE_CHECKING:
 
 # As Feed.ahead: the script fetches several batches, and then trains on one after another.
 CHUNKED = -1
+
+READS_STREAM = "this loop reads the stream of ring.loader without training: put it under torch.no_grad()"
 
 Backward = Callable[[], None]
 
@@ -67,6 +70,7 @@ class Loop:
         holding: The feeds from which the script holds batches, in the order of fetching.
         own_gradients: Whether p.grad comes from a backward pass outside of any batch.
         retains_graph: Whether the last backward pass has kept its graph for another.
+        own_set: The arguments of the sampler with set=, on a peer.
     """
 
     def __init__(self, model: Model) -> None:
@@ -82,6 +86,7 @@ class Loop:
         self.own_gradients = False
         self.retains_graph = False
 
+        self.own_set: Spec | None = None
         self.first_sampler: Sampler | None = None
         self.tracks: dict[str, Track] = {}
         self.feeds: dict[str, Feed] = {}
@@ -105,8 +110,8 @@ class Loop:
 
         torch.autograd.backward = uncompiled(backward)
 
-    def new_sampler(self, spec: Spec, custom: Iterable[Any] | None = None) -> Sampler:
-        """Returns a sampler, whose batches are those of a sampler of the script if that is given."""
+    def new_sampler(self, spec: Spec, custom: Iterable[Any] | Window | None = None) -> Sampler:
+        """Returns a sampler, whose batches are those of a sampler or a stream of the script if that is given."""
         site = Here().site
         origin = (site, self._created.count((spec, site)))
         self._created.append((spec, site))
@@ -114,17 +119,22 @@ class Loop:
         if origin not in origins:
             origins.append(origin)
 
-        kind = " ".join(str(int(value)) for value in dataclasses.astuple(spec))
+        kind = spec.kind()
         track = self.tracks.setdefault(kind, Track())
         name = f"{kind} #{origins.index(origin)}"
         feed = self.feeds.setdefault(name, Feed(name, track))
 
-        order = Order(spec, self.shuffle)
-        if custom is not None:
-            order = CustomOrder(spec, self.shuffle, custom, None if site.loops else 0)
-        sampler = Sampler(self, feed, order)
+        sampler = Sampler(self, feed, self.new_order(spec, custom, site))
         self.first_sampler = sampler if self.first_sampler is None else self.first_sampler
         return sampler
+
+    def new_order(self, spec: Spec, custom: Iterable[Any] | Window | None, site: Site) -> Order:
+        """Returns the order for new_sampler."""
+        if isinstance(custom, Window):
+            return StreamOrder(spec, custom)
+        if custom is not None:
+            return CustomOrder(spec, self.shuffle, custom, None if site.loops else 0)
+        return Order(spec, self.shuffle)
 
     # Fetching.
 
@@ -161,6 +171,8 @@ class Loop:
     def _cannot_train(self, cursor: Cursor) -> bool:
         if not torch.is_grad_enabled():
             return True
+        if self.own_set is not None:
+            return not cursor.order.spec.set
         is_other = self.has_trained and not cursor.sampler.feed.track.used
         return is_other and not any(module.training for module in self.model.modules())
 
@@ -198,7 +210,7 @@ class Loop:
         self._created.clear()
 
         # A script that resumes by itself continues with the order of its epoch.
-        if not track.used and order.spec.steps and not order.spec.custom:
+        if not track.used and order.spec.steps and not order.spec.custom and order.spec.count != STREAM:
             track.walk, batches = divmod(here.first_epoch() * order.spec.steps, max(order.batches(), 1))
             track.position = batches * order.spec.batch
         elif not track.used:
@@ -215,6 +227,9 @@ class Loop:
     def deal(self, cursor: Cursor, here: Here) -> list[int] | None:
         """Takes the next batch from a cursor, and returns this peer's samples."""
         feed = cursor.sampler.feed
+        if self.step.passed and cursor.order.own is not cursor.order:
+            self._pass_other_sets(cursor)
+
         if feed.again:
             span = feed.again.pop(0)
         elif cursor.at_end():
@@ -232,6 +247,16 @@ class Loop:
             rest.subtract(samples)
             cursor.unread += rest.elements()
         return samples
+
+    def _pass_other_sets(self, cursor: Cursor) -> None:
+        """Moves a loop that may only read past the batches that have no sample of this peer's set."""
+        while not cursor.at_end():
+            low, high = cursor.order.window(dataclasses.replace(cursor).advance(self.batch_scale()))
+            if low < high:
+                return
+            if cursor.order.spec.count == STREAM:
+                self.refuse(READS_STREAM)
+            cursor.advance(self.batch_scale())
 
     def hold(self, span: Span, cursor: Cursor, here: Here) -> Batch:
         """Notes that the script gets a batch."""

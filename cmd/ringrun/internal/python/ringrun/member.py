@@ -23,9 +23,12 @@ from .output import Output
 from .peer import Answer, Peer
 from .place import Here, Site
 from .same_bits import probe_rounding
-from .samplers import Batch, Cursor, Feed, Sampler
+from .samplers import Batch, Cursor, Feed, Order, Sampler, Span, Spec
+from .seeds import mix
+from .sets import PooledOrder
 from .snapshots import Moment
 from .state import Mark, State, Unfinished
+from .streams import Window
 
 NOTICE_EVERY = 0.05  # seconds between two reports of the place, for newcomers
 REMEMBERED = 1 << 20  # bytes of a sum that newcomers get
@@ -40,12 +43,14 @@ class Facts:
         sums: The last result of each call of Ring.sum. It stands for the results of the epochs that are passed over.
         epochs: The turns of Ring.epochs that cannot be left out, because they create an optimizer or the like.
         last_stage: The steps by which the script had created its last optimizer.
+        ends: See Sets.ends.
     """
 
     data: dict[str, dict[str, Any]] = dataclasses.field(default_factory=dict)
     sums: dict[str, list[str]] = dataclasses.field(default_factory=dict)
     epochs: list[list[Any]] = dataclasses.field(default_factory=list)
     last_stage: int = 0
+    ends: dict[str, int] = dataclasses.field(default_factory=dict)
 
 
 class Member(Loop):
@@ -148,6 +153,33 @@ class Member(Loop):
 
     # The data.
 
+    def new_order(self, spec: Spec, custom: Iterable[Any] | Window | None, site: Site) -> Order:
+        if not spec.set:
+            return super().new_order(spec, custom, site)
+        if self.own_set is None and self.main is not None:
+            self.refuse("set= after the first batch of another sampler: name the set before any loop")
+        if self.own_set not in (None, spec):
+            self.refuse("a second sampler with set=, and a peer trains on one set: evaluate with ring.sum(…, set=…)")
+
+        if self.own_set is None:
+            self.own_set = spec
+            self.first_sampler = None
+            self.ask("set", samples=dataclasses.asdict(spec))
+        own = dataclasses.replace(spec, seed=mix(spec.seed, spec.set), drop_last=False)
+        return PooledOrder(spec, super().new_order(own, custom, site), self.link.sets)
+
+    def end_streams(self, span: Span) -> None:
+        """Notes that all streams end with a batch."""
+        self.link.sets.ends.setdefault(str(span.walk), span.end)
+        self.facts.ends = self.link.sets.ends
+        self._publish_facts()
+
+    def digest_of_set(self) -> str:
+        """Returns a text that is equal on the peers of one named set."""
+        if self.own_set is None or self.main is None:
+            return ""
+        return datacheck.digest(each for name, each in self.fingerprints.items() if name.startswith(self.main.feed.name))
+
     def inspect_data(self, sampler: Sampler, loader: Any = None) -> None:
         feed = sampler.feed
         if loader is None and feed.name not in self.fingerprints:
@@ -161,13 +193,16 @@ class Member(Loop):
     def learn(self, facts: dict[str, Any]) -> None:
         """Adopts the Facts of the run, and compares the data with this peer's."""
         self.facts = Facts(**facts)
+        self.link.sets.ends.update(self.facts.ends)
         for name, own in self.fingerprints.items():
             if name in self.facts.data:
                 datacheck.compare(own, datacheck.Fingerprint(**self.facts.data[name]), "the run")
         self._publish_facts()
 
     def fingerprints_of(self, samplers: Iterable[Sampler]) -> dict[str, dict[str, Any]]:
-        """Returns this peer's fingerprints for some samplers, as JSON."""
+        """Returns this peer's fingerprints for some samplers, as JSON. Those of a named set stay here."""
+        if self.own_set is not None:
+            return {}
         names = [sampler.feed.name + suffix for sampler in samplers for suffix in ("", " loader")]
         return {name: vars(self.fingerprints[name]) for name in names if name in self.fingerprints}
 
@@ -320,7 +355,7 @@ class Member(Loop):
 
     def filler(self, batch: Batch, count: int = 1) -> list[int]:
         """Returns samples that the script can compute, for a peer that has none that count."""
-        return self.computable(batch.cursor.samples(batch.span, 0, min(count, batch.span.size)))
+        return self.computable(batch.cursor.filler(batch.span, count))
 
     def computable(self, samples: list[int]) -> list[int]:
         """Returns a single sample twice if the model has batch norm."""
@@ -331,6 +366,8 @@ class Member(Loop):
 
     def update(self, optimizer: torch.optim.Optimizer, step: Callable[[], object]) -> None:
         self.before_update()
+        if self.own_gradients and not self.step.batches and self.own_set is not None:
+            self.refuse("optimizer.step() with gradients that are of no batch of the sampler with set=: train on that one")
         if self.own_gradients and not self.step.batches:
             self.refuse(
                 "optimizer.step() with gradients that are of no batch of ring.sampler(), and so of this peer alone: "
@@ -386,13 +423,17 @@ class Member(Loop):
 
     def sum(self, task: sums.Task) -> sums.Result:
         name = _name_of_call(Here().site, "sum")
-        if self.link.task is not None:
+        if self.link.task is not None or (self.own_set is not None and not task.set):
             return task.compute_all()
 
         result = None if self._is_passing() else self._evaluate(name, task)
         if result is None and name in self.facts.sums and self._is_passing():
             shape, numbers = self.facts.sums[name]
             return sums.Result(shape, base64.b64decode(numbers))
+        if result is None and task.set:
+            if not self._is_passing():
+                note_once("the other peers are not at this ring.sum, so it has only this peer's set: call it between epochs")
+            return task.compute_all()
         result = result or task.compute_all()
 
         if len(result.numbers) <= REMEMBERED:
@@ -410,7 +451,9 @@ class Member(Loop):
 
         result = self._sum_over_ring(name, dataclasses.replace(task, function=compute_and_check))
         total, changes = result.value() if result else (None, 0)
-        if changes and self.size > 1:
+        if changes > 0 and task.set:
+            self.refuse("this evaluation changes the model, by the samples of one set: call model.eval() before it")
+        if changes > 0 and self.size > 1:
             note_once("this evaluation changes the model, so every peer computes all of it: is model.eval() missing?")
             buffers.restore(before)
             return None
@@ -428,10 +471,12 @@ class Member(Loop):
         elif self._is_passing():
             pass
         elif (in_step and start is not None and site.name.startswith(start.site.name)) or not self.can_sum():
-            if self.rank == 0:
+            if self.rank == 0 or self.link.sets.saves_copy:
                 write()
         else:
             self._sum_over_ring(_name_of_call(site, "save"), sums.Task(write_once, 1, 1))
+            if self.link.sets.saves_copy:
+                write()
 
     def _is_passing(self) -> bool:
         """Returns whether the script runs through code that does not count."""
@@ -447,7 +492,7 @@ class Member(Loop):
 
         self.link.task = task
         try:
-            answer = self.ask("sum", name=name, samples={"count": task.count, "batch": task.batch})
+            answer = self.ask("sum", name=name, samples={"count": task.count, "batch": task.batch, "set": task.set})
         finally:
             self.link.task = None
         if "failed" in answer:

@@ -55,6 +55,11 @@ class Reduction:
     thawed: list[int]
     changed: dict[int, torch.Tensor]
 
+    @property
+    def excused(self) -> int:
+        """The samples of the batch that are of absent sets, or beyond the ends of streams."""
+        return int((self.means or {}).get("excused", 0))
+
 
 class Reducer:
     """The communication within a step.
@@ -161,6 +166,7 @@ class Reducer:
         fields["loss"] = repr(number(loss) * weight * (weighing.scale or 1) if weight else 0.0)
         fields["expected"] = batch.span.size * unit
         fields["rates"] = self._rates()
+        fields.update(batch.cursor.order.own.news(batch.span.walk))
         optional = {"unused": unused, "ready": target.ready, "rows": target.rows, "whole": target.whole}
         fields.update((name, value) for name, value in optional.items() if value)
         answer = self._loop.ask("step" if is_first else "again", **fields)
@@ -169,6 +175,8 @@ class Reducer:
         side = answer.get("side", 0) if is_first else target.side
         if is_first and means:
             gradients.find_means(side, self._loop.host.begin_update(means.get("host"), side))
+        if means and "ends" in means:
+            self._loop.end_streams(batch.span)
 
         odd = ballots.read(means["odd"]) if means and "odd" in means else []
         if ballots.any_has(odd, Flag.DOUBT):
@@ -203,7 +211,8 @@ class Reducer:
             claim["last"] = True
         if span.owed:
             claim["owed"] = [position if walk == span.walk else -1 for walk, position in span.owed]
-        if self._loop.main is None or sampler.feed.track is not self._loop.main.feed.track or span.end > spec.count:
+        is_main = self._loop.main is not None and sampler.feed.track is self._loop.main.feed.track
+        if not is_main or (span.end > spec.count and not spec.set):
             claim["foreign"] = True
         return claim
 

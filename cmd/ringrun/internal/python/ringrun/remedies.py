@@ -109,6 +109,10 @@ class Remedies:
         self._iterators = self._iterators or inspect_loop(step, Here())
         return self._iterators.obstacle
 
+    def _can_repeat_whole(self, after_skip: bool = False) -> bool:
+        """Returns whether the step can be repeated with the whole batch on every peer."""
+        return self._loop.own_set is None and not self._obstacle(after_skip)
+
     def _repeat(self, cause: Finding, division: Division) -> Action:
         if self.attempt.number == MOST_ATTEMPTS:
             raise refusal(
@@ -131,7 +135,7 @@ class Remedies:
         if reduction.means is None:
             return self.after_break()
 
-        finding = ballots.judge(reduction.ballots, batch.span.size) if reduction.ballots else Finding.NONE
+        finding = ballots.judge(reduction.ballots, batch.span.size, reduction.excused) if reduction.ballots else Finding.NONE
         action = self._for_finding(finding, reduction)
         if action is Action.ACCEPT and self.attempt.probed == reduction.key:
             action = self._end_check()
@@ -175,17 +179,22 @@ class Remedies:
         return Action.DROP
 
     def _for_missing_samples(self, reduction: Reduction) -> Action:
+        if reduction.excused == self._loop.step.batches[0].span.size:
+            return Action.DROP
+
         obstacle = self._obstacle()
         if not obstacle:
             # Collectives within a pass also fail if one script has left the batch out, without any death.
-            again = self.attempt.cause is Finding.INCOMPLETE and self.attempt.number > 3
+            again = self.attempt.cause is Finding.INCOMPLETE and self.attempt.number > 3 and self._can_repeat_whole()
             return self._repeat(Finding.INCOMPLETE, Division.WHOLE if again else Division.SHARES)
 
         step = self._loop.step
         batch = step.batches[0]
         span = batch.span
         offsets = ballots.missing(reduction.ballots, span.size)
-        if not step.backwards:
+        if self._loop.own_set is not None:
+            self._note_loss(obstacle, f"{len(offsets) - reduction.excused} of its samples are missed")
+        elif not step.backwards:
             positions = [(span.walk, position) for position in range(span.first, span.end)] + list(span.owed)
             batch.cursor.sampler.feed.track.owed += tuple(positions[offset] for offset in offsets)
             self._note_loss(obstacle, f"{len(offsets)} of its samples move into a later batch")
@@ -200,7 +209,7 @@ class Remedies:
     # Scripts leave batches out.
 
     def _for_other_batches(self) -> Action:
-        if not self._loop.is_undivided and not self._obstacle(after_skip=True):
+        if not self._loop.is_undivided and self._can_repeat_whole(after_skip=True):
             return self._repeat(Finding.OTHER_BATCHES, Division.WHOLE)
         raise refusal(
             "the peers are at different batches or epochs. Decide about break and continue by what they share, such as "
@@ -214,7 +223,7 @@ class Remedies:
         batch = self._loop.step.batches[0]
         is_short = batch.span.size < batch.cursor.sampler.order.spec.batch
         is_suspect = is_short or not self.has_trained_on_part
-        if is_suspect and self._loop.peers > 1 and not batch.whole and not self._obstacle(after_skip=True):
+        if is_suspect and self._loop.peers > 1 and not batch.whole and self._can_repeat_whole(after_skip=True):
             return self._repeat(Finding.ALL_SKIPPED, Division.WHOLE)
         return Action.PASS
 
@@ -228,7 +237,7 @@ class Remedies:
 
     def _for_skip_by_some(self, reduction: Reduction) -> Action:
         has_lost = bool(ballots.missing(reduction.ballots, self._loop.step.batches[0].span.size))
-        if (has_lost or not self._loop.is_undivided) and not self._obstacle(after_skip=True):
+        if (has_lost or not self._loop.is_undivided) and self._can_repeat_whole(after_skip=True):
             return self._repeat(Finding.SOME_SKIPPED, Division.WHOLE)
 
         if not all(ballot.flags & Flag.SKIPPED for ballot in reduction.ballots):
@@ -278,11 +287,14 @@ class Remedies:
         if loop.step.batches[0].cursor.sampler.order.spec.shard or self._obstacle():
             raise refusal(reason)
 
-        if finding is Finding.INDIVISIBLE:
-            self._stop_dividing(reason)
         if finding is Finding.UNLIKE_LOSSES and self.attempt.cause is not finding:
             loop.reducer.weigher.agreements.pop(reduction.key)
             return self._repeat(finding, Division.SHARES)
+        if not self._can_repeat_whole():
+            raise refusal(reason)
+
+        if finding is Finding.INDIVISIBLE:
+            self._stop_dividing(reason)
         return self._repeat(finding, Division.WHOLE)
 
     def _stop_dividing(self, reason: str) -> None:
@@ -309,7 +321,7 @@ class Remedies:
         active = [ballot for ballot in reduction.ballots if ballot.high > ballot.low]
         if not now or len(active) < 2:
             return Action.ACCEPT
-        if loop.step.batches[0].cursor.sampler.order.spec.shard or self._obstacle():
+        if loop.step.batches[0].cursor.sampler.order.spec.shard or not self._can_repeat_whole():
             self.buffers_checked = True
             note_once(
                 f"the forward pass changes the buffer {names}, and the peers take its mean, which one process may not have"

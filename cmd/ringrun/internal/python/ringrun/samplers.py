@@ -8,6 +8,7 @@ from __future__ import annotations
 import bisect
 import dataclasses
 import functools
+import sys
 from typing import TYPE_CHECKING, Any, Callable, Iterable, List, NamedTuple
 
 import torch
@@ -19,6 +20,9 @@ if TYPE_CHECKING:
     from .place import Site
 
 BLOCK = 1 << 14  # positions that are shuffled at once
+
+STREAM = -1  # the count of an IterableDataset
+STREAM_ROOM = 1 << (40 if sys.maxsize > 1 << 32 else 24)  # its positions in a walk, as in layout.go
 
 # Returns the samples of a data set, a seed and a walk, between two positions.
 Shuffle = Callable[[int, int, int, int, int], List[int]]
@@ -36,6 +40,14 @@ class Spec:
     shuffle: bool = True
     drop_last: bool = False
     custom: bool = False
+    set: str = ""
+
+    def kind(self) -> str:
+        """Returns a name that is equal on all peers, also if they hold different sets. Checkpoints contain it."""
+        numbers = [self.count, self.batch, self.seed, self.steps, self.shard, self.shuffle, self.drop_last, self.custom]
+        if self.set:
+            numbers = [0, self.batch, self.seed, self.steps, self.shard, self.drop_last]
+        return " ".join(str(int(number)) for number in numbers)
 
 
 class Span(NamedTuple):
@@ -52,10 +64,15 @@ class Span(NamedTuple):
 
 
 class Order:
-    """The samples of each walk, shuffled or as they are."""
+    """The samples of each walk, shuffled or as they are.
+
+    Attributes:
+        own: The order of the data that this peer holds. It is another one only with named sets.
+    """
 
     def __init__(self, spec: Spec, shuffle: Shuffle) -> None:
         self.spec = spec
+        self.own: Order = self
         self._shuffle = shuffle
         self._blocks: dict[tuple[int, int], list[int]] = {}
 
@@ -69,7 +86,27 @@ class Order:
 
     def batch_end(self, walk: int, first: int, scale: int) -> int:
         """Returns the position after so many batches from a position on."""
-        return min(first + scale * self.spec.batch, self.length(walk))
+        return self.reach(walk, first + scale * self.spec.batch)
+
+    def reach(self, walk: int, end: int) -> int:
+        """Returns a position, or the length of the walk if that is less."""
+        return min(end, self.length(walk))
+
+    def window(self, span: Span) -> tuple[int, int]:
+        """Returns the offsets in a batch between which this peer holds the samples."""
+        return 0, span.size
+
+    def positions(self, span: Span, low: int, high: int) -> tuple[int, int]:
+        """Returns the positions, in this peer's data, of what it holds between two offsets in a batch."""
+        return min(span.first + low, span.end), min(span.first + high, span.end)
+
+    def spare_samples(self, count: int) -> list[int]:
+        """Returns samples for a pass that does not count, unless those of the batch will do."""
+        return []
+
+    def news(self, walk: int) -> dict[str, int]:
+        """Returns what the peer must learn about a walk, as fields of a request."""
+        return {}
 
     def digest(self, walk: int) -> int:
         """Returns a number that is equal on peers with the same order."""
@@ -245,16 +282,21 @@ class Cursor:
     unread: list[int] = dataclasses.field(default_factory=list)
     visit: tuple[str, int] = ("", 0)
 
+    @property
+    def order(self) -> Order:
+        """The order of its batches. A loop that only reads gets those of this peer's own data."""
+        return self.sampler.order.own if self.reads else self.sampler.order
+
     def at_end(self) -> bool:
         """Returns whether the loop has had all its batches."""
-        order = self.sampler.order
+        order = self.order
         if order.spec.steps and not self.reads and order.length(self.walk):
             return self.index >= order.spec.steps
         return self.position >= order.length(self.walk)
 
     def advance(self, scale: int) -> Span:
         """Returns the next batch, which is scale times as large as that of one process."""
-        order = self.sampler.order
+        order = self.order
         if self.position >= order.length(self.walk):
             self.walk += 1
             self.position = 0
@@ -269,10 +311,14 @@ class Cursor:
     def samples(self, span: Span, low: int, high: int) -> list[int]:
         """Returns the samples between two offsets in a batch."""
         own = span.end - span.first
-        found = self.between(span.walk, span.first + min(low, own), span.first + min(high, own))
+        found = self.between(span.walk, *self.order.positions(span, low, high))
         for walk, position in span.owed[max(low - own, 0) : max(high - own, 0)]:
             found += self.between(walk, position, position + 1)
         return found
+
+    def filler(self, span: Span, count: int) -> list[int]:
+        """Returns up to so many samples for a pass that does not count."""
+        return self.order.spare_samples(count) or self.samples(span, 0, min(count, span.size))
 
     def between(self, walk: int, first: int, end: int) -> list[int]:
         """Returns the samples between two positions of a walk."""

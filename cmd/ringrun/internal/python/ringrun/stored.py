@@ -15,13 +15,14 @@ from torch import nn
 
 from . import optimizers, serial, values
 from .buffers import BufferValues
-from .errors import Error, refusal
+from .errors import Error, note_once, refusal
 from .holders import holder_of
 from .model import parameters_of
 from .place import Here
+from .schedules import SCHEDULERS
 from .snapshots import Moment, write_variable
 from .state import State
-from .variables import Frame, Path, describe, is_tally
+from .variables import Frame, Path, Slot, describe, is_tally
 
 VERSION = 1
 
@@ -138,6 +139,7 @@ def dump_annex(state: State, moment: Moment, notes: dict[str, Any]) -> serial.Pi
         "unfinished": unfinished and vars(unfinished),
     }
 
+    withheld: set[str] = set()
     present = state.variables.found
     state.variables.look(moment.roots)
     head = {
@@ -146,14 +148,15 @@ def dump_annex(state: State, moment: Moment, notes: dict[str, Any]) -> serial.Pi
         "notes": notes,
         "origins": state.seeds.origins,
         "rest": serial.encode(rest, tensors),
-        "variables": _dump_variables(state, tensors),
+        "variables": _dump_variables(state, tensors, withheld),
+        "withheld": sorted(withheld),
         "objects": _dump_objects(state, tensors),
     }
     state.variables.found = present
     return serial.pack(head, tensors)
 
 
-def _dump_variables(state: State, tensors: list[torch.Tensor]) -> list[Any]:
+def _dump_variables(state: State, tensors: list[torch.Tensor], withheld: set[str]) -> list[Any]:
     variables = state.variables
     kept = {id(each) for each in state.loop.kept if isinstance(each, nn.Module)}
     weights = state.model.weights()
@@ -170,10 +173,28 @@ def _dump_variables(state: State, tensors: list[torch.Tensor]) -> list[Any]:
             continue
         if slot.frame is not None and is_tally(slot.frame, str(path[-1]), slot.value):
             continue
-        if values.has_only_words(slot.value):
+        if state.loop.own_set is not None and not (path in variables.changed and _may_leave_site(slot)):
+            if path in variables.changed and not _is_kept(state, slot):
+                withheld.add(describe(path[:2]))
+        elif values.has_only_words(slot.value):
             encoded = serial.encode(values.export(slot.value, stand_in), tensors)
             entries.append([path, path in variables.changed, encoded])
     return entries
+
+
+def _may_leave_site(slot: Slot) -> bool:
+    """Returns whether other sites may get a value. Any list or tensor might hold samples, unless a model owns it."""
+    is_number = values.is_scalar(slot.value) and not isinstance(slot.value, (str, bytes))
+    is_of_model = isinstance(slot.owner, nn.Module) and any(
+        slot.value is each for each in (*slot.owner.parameters(), *slot.owner.buffers())
+    )
+    return is_number or is_of_model or isinstance(slot.owner, SCHEDULERS)
+
+
+def _is_kept(state: State, slot: Slot) -> bool:
+    """Returns whether a value is in the part of the state that is equal on all peers."""
+    owners = [*state.loop.kept, *state.optimizers]
+    return any(each is slot.owner or each is slot.holder or each is slot.value for each in owners)
 
 
 def _dump_objects(state: State, tensors: list[torch.Tensor]) -> list[Any]:
@@ -218,6 +239,11 @@ class Annex:
         self._load_objects(state, here)
         self.load_variables(state, here, only_tensors=False)
         self._reset_others(state, here)
+        if self.head.get("withheld"):
+            note_once(
+                f"{', '.join(self.head['withheld'])} may hold data of one site, so this script lacks the run's values: "
+                "give ring.keep what is equal at all sites"
+            )
 
         state.buffers.restore(BufferValues(*self.rest["buffers"]))
         state.gradients.uncleared = set(self.rest["uncleared"])

@@ -49,6 +49,7 @@ class Task:
     function: Callable[[list[int]], Any]
     count: int
     batch: int
+    set: str = ""
     shape: str = ""  # of the results so far
 
     def compute(self, first: int, end: int) -> Result:
@@ -61,6 +62,10 @@ class Task:
 
     def compute_all(self) -> Result:
         """Returns the total without other peers."""
+        if not self.count:  # a peer without data has a made-up sample, which gives the shape
+            zeros = torch.zeros_like(self.compute(0, 1).vector())
+            return Result(self.shape, bytes(bytes_of(zeros)))
+
         starts = range(0, self.count, self.batch)
         total = sum(self.compute(start, min(start + self.batch, self.count)).vector() for start in starts)
         return Result(self.shape, bytes(bytes_of(total)))

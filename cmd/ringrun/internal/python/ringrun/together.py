@@ -88,6 +88,7 @@ class TogetherLoop(Member):
         self.remedies = Remedies(self, average_buffers)
         self._own_rank = self.rank
         self._shares: tuple[int, ...] = ()  # none: this peer has no part
+        self._holders: list[int] = []  # those of Sets, in the view of the shares
         self._is_mixed = False
         self._same_bits: SameBits | None = None
         self._late: dict[str, int] = {}  # the most of Record.late, by site
@@ -184,6 +185,7 @@ class TogetherLoop(Member):
         if "shares" in answer:
             self._shares = tuple(answer["shares"])
             self._own_rank = answer.get("rank", 0)
+            self._holders = self.link.sets.holders
             self.peers = len(self._shares)
         self.reducer.side = answer.get("side", 0)
         self.reducer.early = "early" in answer
@@ -234,6 +236,9 @@ class TogetherLoop(Member):
     # Dividing batches.
 
     def divide(self, batch: Batch) -> list[int]:
+        if self.own_set is not None:
+            return self._divide_set(batch)
+
         feed = batch.cursor.sampler.feed
         size = batch.span.size
         lead = self.holding[0].held[-1] if self.holding[0] is not feed else None
@@ -252,31 +257,64 @@ class TogetherLoop(Member):
         elif batch.whole:
             batch.high = size if self._shares and self._own_rank == 0 else 0
         else:
-            passes = self._passes(batch.cursor, size)
-            done = self.reducer.passes.high if self.reducer.passes else 0
-            batch.low, batch.high = next(each for each in passes if each[0] >= done)
+            batch.low, batch.high = self._next_offsets(batch)
 
         if batch.whole:
             return batch.cursor.samples(batch.span, 0, size)
         return self._samples(batch.cursor, batch.span, batch.low, batch.high)
 
+    def _divide_set(self, batch: Batch) -> list[int]:
+        """Is divide for a named set, whose peers never have a whole batch."""
+        cursor = batch.cursor
+        if self.step.passed:  # the loop may not train at all, and then wants all samples of the set
+            batch.low, high = cursor.order.window(batch.span)
+            batch.high = high if self._holders[:1] == [self._own_rank] else batch.low
+            return cursor.samples(batch.span, batch.low, high)
+        if self.arrival.is_behind and not self.arrival.is_due(batch):
+            return self.filler(batch, 2)
+
+        batch.low, batch.high = self._next_offsets(batch)
+        return self._samples(cursor, batch.span, batch.low, batch.high)
+
+    def _next_offsets(self, batch: Batch) -> tuple[int, int]:
+        done = self.reducer.passes.high if self.reducer.passes else 0
+        return next(each for each in self._passes(batch.cursor, batch.span) if each[0] >= done)
+
     def _samples(self, cursor: Cursor, span: Span, low: int, high: int) -> list[int]:
-        return self.computable(cursor.samples(span, low, high) if low < high else cursor.samples(span, 0, 1))
+        return self.computable(cursor.samples(span, low, high) if low < high else cursor.filler(span, 1))
 
-    def _offsets(self, cursor: Cursor, size: int) -> list[int]:
+    def _offsets(self, cursor: Cursor, size: int, shares: tuple[int, ...]) -> list[int]:
         is_probe = self.remedies.attempt.division is Division.PROBE
-        return ballots.cut(size, self._shares or (1,), cursor.sampler.order.spec.shard or 1, is_probe)
+        return ballots.cut(size, shares, cursor.sampler.order.spec.shard or 1, is_probe)
 
-    def _passes(self, cursor: Cursor, size: int) -> list[tuple[int, int]]:
+    def _passes(self, cursor: Cursor, span: Span) -> list[tuple[int, int]]:
         """Returns the offsets between which this peer computes a batch, in each pass."""
         if not self._shares:
             return [(0, 0)]
-        low, high = self._offsets(cursor, size)[self._own_rank : self._own_rank + 2]
-        most = cursor.sampler.order.spec.shard or size
+        if self.own_set is None:
+            low, high = self._offsets(cursor, span.size, self._shares)[self._own_rank : self._own_rank + 2]
+        else:
+            low, high = self._part_of_set(cursor, span)
+
+        most = cursor.sampler.order.spec.shard or span.size
         return [(first, min(first + most, high)) for first in range(low, high, most)] or [(low, high)]
 
+    def _part_of_set(self, cursor: Cursor, span: Span) -> tuple[int, int]:
+        if self._own_rank not in self._holders:
+            return 0, 0
+        first, end = cursor.order.window(span)
+
+        # No sample can move to another set, so a probe leaves one out. The step is repeated after it anyway.
+        if self.remedies.attempt.division is Division.PROBE and end - first > 1:
+            end -= 1
+
+        shares = tuple(self._shares[rank] for rank in self._holders)
+        offsets = self._offsets(cursor, end - first, shares if any(shares) else (1,) * len(shares))
+        place = self._holders.index(self._own_rank)
+        return first + offsets[place], first + offsets[place + 1]
+
     def _smallest_part(self, batch: Batch) -> int:
-        offsets = self._offsets(batch.cursor, batch.span.size)
+        offsets = self._offsets(batch.cursor, batch.span.size, self._shares or (1,))
         return min(high - low for low, high in zip(offsets, offsets[1:]) if high > low)
 
     def upcoming(self, cursor: Cursor, count: int) -> list[list[int]]:
@@ -284,20 +322,20 @@ class TogetherLoop(Member):
         rest = []
         if held and not cursor.reads and not held[-1].whole:
             batch = held[-1]
-            passes = [each for each in self._passes(cursor, batch.span.size) if each[0] >= batch.high > batch.low]
+            passes = [each for each in self._passes(cursor, batch.span) if each[0] >= batch.high > batch.low]
             rest = [self._samples(cursor, batch.span, *each) for each in passes]
         return rest + super().upcoming(cursor, count)
 
     def predict(self, cursor: Cursor, span: Span) -> list[list[int]]:
         if self.step.passed or self.remedies.is_undivided:
-            return super().predict(cursor, span)
+            return [samples for samples in super().predict(cursor, span) if samples]
         if self.arrival.is_behind:
-            return [self._samples(cursor, span, 0, min(2, span.size))]
+            return [self.computable(cursor.filler(span, 2))]
 
         lead = self.holding[0].held[-1] if self.holding else None
         if lead is not None and lead.cursor is not cursor:
             return [self._samples(cursor, span, *(offset * span.size // lead.span.size for offset in (lead.low, lead.high)))]
-        return [self._samples(cursor, span, *each) for each in self._passes(cursor, span.size)]
+        return [self._samples(cursor, span, *each) for each in self._passes(cursor, span)]
 
     def current_batch(self) -> Batch | None:
         """Returns the batch that the script is computing."""
@@ -352,9 +390,9 @@ class TogetherLoop(Member):
 
         if spec.shard and (self.step.backwards or len(self.step.batches) > 1 or self.holding):
             self.refuse("with shard a step has one batch and one backward pass: add the losses up, or leave shard out")
-        more = bool(spec.shard) and not batch.whole and batch.high < self._passes(batch.cursor, batch.span.size)[-1][1]
+        more = bool(spec.shard) and not batch.whole and batch.high < self._passes(batch.cursor, batch.span)[-1][1]
         if more and self.reducer.has_skipped:
-            batch.high = self._passes(batch.cursor, batch.span.size)[-1][1]
+            batch.high = self._passes(batch.cursor, batch.span)[-1][1]
             more = False
 
         reduction = self.reducer.reduce(run, loss, before, more)
@@ -527,6 +565,8 @@ class TogetherLoop(Member):
         batch = self.current_batch()
         if batch is None or self.link.task is not None:
             return tensors
+        if self.own_set is not None:
+            self.refuse("ring.gather would send values of single samples to other sites: use ring.sum(…, set=…)")
         if self._finishing is not None:
             return self._finishing.gather(tensors)
         if any(tensor.shape[dim] != batch.rows for tensor in tensors):

@@ -1,0 +1,29 @@
+package control
+
+import (
+	"fmt"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
+)
+
+// namedSets returns a line of ringrun status for each named set of the run.
+func namedSets(answers []runs.Answer) (lines []string) {
+	var furthest runs.Answer
+	holders := map[string][]string{}
+	for _, a := range answers {
+		holders[a.Set] = append(holders[a.Set], a.ID)
+		if a.Sets != nil && a.Steps >= furthest.Steps {
+			furthest = a
+		}
+	}
+
+	for _, set := range furthest.Sets {
+		line := fmt.Sprintf("set %v has no peer that answers", set)
+		if peers := holders[set.Name]; len(peers) > 0 {
+			line = fmt.Sprintf("set %v is on %s", set, console.Few(peers))
+		}
+		lines = append(lines, line)
+	}
+	return lines
+}

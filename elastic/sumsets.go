@@ -1,0 +1,165 @@
+package elastic
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	"github.com/ringrun/ringrun/allreduce"
+)
+
+// A setSum is one peer's side of a Group.Sum over named sets. The peers of each set divide its batches evenly, and one
+// all-reduce adds up the results. The zero value is a peer that has not asked for the sum, and adds nothing.
+type setSum struct {
+	samples Samples
+	compute func(from, to int) (Summand, error)
+
+	// result is that of the last call of part, which had these arguments. Another view may need it again.
+	result       Summand
+	index, peers int
+}
+
+// A setOffer is what the other peers must know of a setSum. It has no results.
+type setOffer struct {
+	Set          string
+	Count, Batch int
+	Numbers      int
+	Shape        string
+}
+
+// maxSummand bounds the numbers that a peer without samples allocates on the word of another.
+const maxSummand = 1 << 27
+
+// total returns the sum over all sets of a generation.
+func (s *setSum) total(ctx context.Context, m *member, gen *generation) (Summand, error) {
+	mine := setOffer{Set: s.samples.Set, Count: s.samples.Count, Batch: s.samples.Batch}
+	offers, err := gatherJSON(ctx, gen.comm, mine)
+	if err != nil {
+		return Summand{}, err
+	}
+	holders, err := holdersOf(offers, ids(gen.view))
+	if err != nil {
+		return Summand{}, incompatible{err}
+	}
+
+	var own Summand
+	if ranks := holders[mine.Set]; mine.Count > 0 {
+		before := m.setPhase(Computing)
+		own, err = s.part(slices.Index(ranks, gen.rank), len(ranks))
+		m.setPhase(before)
+	}
+	if err != nil {
+		return Summand{}, err
+	}
+
+	mine.Numbers, mine.Shape = len(own.Sums), own.Shape
+	offers, err = gatherJSON(ctx, gen.comm, mine)
+	if err != nil {
+		return Summand{}, err
+	}
+	total, err := emptyTotal(offers)
+	if err != nil {
+		return Summand{}, incompatible{err}
+	}
+
+	warnOfUnevaluated(m, offers)
+	copy(total.Sums, own.Sums)
+	return total, gen.comm.With(nil).AllReduce(ctx, allreduce.Of(total.Sums), allreduce.Sum)
+}
+
+// part returns the sum over the batches of one of a set's peers.
+func (s *setSum) part(index, peers int) (Summand, error) {
+	if s.index == index && s.peers == peers {
+		return s.result, nil
+	}
+
+	var sum Summand
+	count, batch := s.samples.Count, min(s.samples.Batch, max(s.samples.Count, 1))
+	for from := index * batch; from < count; from += peers * batch {
+		one, err := s.compute(from, min(from+batch, count))
+		if err != nil {
+			return Summand{}, err
+		}
+
+		if sum.Sums == nil {
+			sum = Summand{Sums: make([]float64, len(one.Sums)), Shape: one.Shape}
+		}
+		if len(one.Sums) != len(sum.Sums) {
+			return Summand{}, fmt.Errorf("elastic: Sum: one batch gives %d numbers, and another %d", len(sum.Sums), len(one.Sums))
+		}
+		for i, x := range one.Sums {
+			sum.Sums[i] += x
+		}
+	}
+
+	s.result = sum
+	s.index, s.peers = index, peers
+	return sum, nil
+}
+
+// holdersOf returns the ranks that have samples of each set.
+func holdersOf(offers []setOffer, ids []string) (map[string][]int, error) {
+	holders := map[string][]int{}
+	for rank, o := range offers {
+		if o.Count <= 0 {
+			continue
+		}
+
+		holders[o.Set] = append(holders[o.Set], rank)
+		if first := holders[o.Set][0]; o.Count != offers[first].Count || o.Batch != offers[first].Batch {
+			return nil, fmt.Errorf("elastic: Sum: set %q has %d samples in batches of %d on %s, and %d in batches of %d on %s: give other data another name",
+				o.Set, offers[first].Count, offers[first].Batch, ids[first], o.Count, o.Batch, ids[rank])
+		}
+	}
+	return holders, nil
+}
+
+// emptyTotal returns zeros in the shape that the results of all sets must have.
+func emptyTotal(offers []setOffer) (Summand, error) {
+	longest := slices.MaxFunc(offers, func(a, b setOffer) int { return a.Numbers - b.Numbers })
+	for _, o := range offers {
+		if o.Numbers < 0 || o.Numbers > maxSummand {
+			return Summand{}, fmt.Errorf("elastic: Sum: set %q gives %d numbers, of at most %d", o.Set, o.Numbers, maxSummand)
+		}
+		if o.Numbers > 0 && (o.Numbers != longest.Numbers || o.Shape != longest.Shape) {
+			return Summand{}, fmt.Errorf("elastic: Sum: the results of sets %q and %q have different shapes", o.Set, longest.Set)
+		}
+	}
+	return Summand{Sums: make([]float64, longest.Numbers), Shape: longest.Shape}, nil
+}
+
+// warnOfUnevaluated names the sets of the run of which no peer takes part in a sum.
+func warnOfUnevaluated(m *member, offers []setOffer) {
+	var absent []string
+	for _, set := range m.monitor.knownSets() {
+		takesPart := func(rank int) bool { return rank < len(offers) && offers[rank].Set != "" }
+		if !slices.ContainsFunc(m.sampler.Holders(set.Name), takesPart) {
+			absent = append(absent, set.Name)
+		}
+	}
+
+	if len(absent) > 0 {
+		m.warnOfSets(fmt.Sprintf("the evaluation after step %d lacks %s", m.sampler.Steps, nameSets(absent)))
+	}
+}
+
+// gatherJSON returns a value of each peer, by rank.
+func gatherJSON[T any](ctx context.Context, c *allreduce.Comm, mine T) ([]T, error) {
+	text, err := json.Marshal(mine)
+	if err != nil {
+		return nil, err
+	}
+	texts, err := c.Gather(ctx, text)
+	if err != nil {
+		return nil, err
+	}
+
+	all := make([]T, len(texts))
+	for rank, text := range texts {
+		if err := json.Unmarshal(text, &all[rank]); err != nil {
+			return nil, fmt.Errorf("elastic: the message of rank %d: %w", rank, err)
+		}
+	}
+	return all, nil
+}
