@@ -28,7 +28,8 @@ type engine struct {
 	boardQueue *boardQueue // nil where peers do not share memory
 	buffers    pool.Buffers
 	stats      counters
-	trace      *Trace // may be nil
+	trace      *Trace    // may be nil
+	delegate   *delegate // nil unless the Comm is from Delegate
 
 	running sync.WaitGroup // all goroutines that touch vectors
 	ended   chan struct{}  // closed when all of them have ended and all works are done
@@ -115,6 +116,9 @@ func (e *engine) Done() <-chan struct{} { return e.ended }
 // Err returns nil while the Comm is usable, and afterwards the reason: ErrMismatch, or
 // an error that wraps ring.ErrBroken.
 func (e *engine) Err() error {
+	if e.delegate != nil {
+		return e.delegate.plain.Err()
+	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.err
@@ -221,6 +225,10 @@ const helpBytes = exchangePair
 func (e *engine) begin(ctx context.Context, of collective, waits bool) (help, poll bool) {
 	w := of.work()
 	w.e, w.of, w.done = e, of, make(chan struct{})
+	if e.delegate != nil {
+		e.delegate.run(ctx, of)
+		return false, false
+	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.number(w)

@@ -134,6 +134,9 @@ func (c *Comm) StartSum(s Into) *Work {
 // all of them. If the peers share memory and the vectors are small in total, the peers
 // synchronize only once.
 func (c *Comm) SumEach(ctx context.Context, sums []Into) error {
+	if c.delegate != nil {
+		return c.delegate.sumEach(ctx, c, sums)
+	}
 	if c.size > 1 && fitOneTurn(c, sums) {
 		for _, s := range sums {
 			clear(s.Rest.Bytes())
@@ -151,9 +154,9 @@ func (c *Comm) SumEach(ctx context.Context, sums []Into) error {
 
 // AtOnce reports whether it is faster to call SumEach when all vectors are ready than to
 // start each sum early. That is so if the peers share memory and one has a single processor,
-// which early sums would take away from computing the vectors. After the same collectives
+// which early sums would take away from computing the vectors, and on a Comm from Delegate. After the same collectives
 // all peers get the same answer.
-func (c *Comm) AtOnce() bool { return c.boardQueue.singleProcessor() }
+func (c *Comm) AtOnce() bool { return c.delegate != nil || c.boardQueue.singleProcessor() }
 
 // maxExtraRead is how many more bytes a peer may read in SumEach than if each peer summed up
 // only its chunk.

@@ -2,6 +2,7 @@ package elastic
 
 import (
 	"context"
+	"errors"
 	"io"
 	"slices"
 
@@ -24,6 +25,9 @@ func BareOf(g *Group) Bare { return Bare{g} }
 // the run has ended.
 func (b Bare) Open(ctx context.Context, least int) (*allreduce.Comm, membership.View, error) {
 	g := b.g
+	if g.cfg.Secure > 0 {
+		return nil, membership.View{}, incompatible{errors.New("elastic: -secure cannot mask the collectives of a script for torchrun or Horovod: use ringrun.join, and ring.loader with set=")}
+	}
 	if gen := g.current(); gen != nil && gen.used.Load() && gen.comm.Err() == nil {
 		gen.retire()
 	}

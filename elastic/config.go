@@ -108,6 +108,11 @@ type Between struct {
 	// Sparse says when gradients travel as those of their rows that are not zero, and must be the same on all peers:
 	// "auto" if that is faster, "always", or "never". See package sparse.
 	Sparse string
+
+	// Secure makes this peer contribute only to masked sums of at least so many named sets, from 3 on; see Samples.Set.
+	// Every peer must set it, and none takes it from the run. The communicator that Commit passes to reduce then only
+	// sums, and a step whose sum is interrupted is dropped with its samples. Default: gradients are not masked.
+	Secure int
 }
 
 // Dealing specifies how the samples of a step are divided among the peers. It must be the same on all peers.
@@ -187,6 +192,9 @@ func (c *Config) settings() settings.Table {
 		{At: &c.DrainFails, Env: "RINGRUN_DRAIN_FAILS", Help: "a drained peer returns an error, for schedulers that restart only failed processes"},
 		{At: &c.completions, Env: "RINGRUN_COMPLETIONS", Min: "0",
 			Help: "the scheduler restarts processes until `N` have ended well, so one peer stays after the run to report its end to the missing ones"},
+	}), settings.About("Sites with data of their own", settings.Table{
+		{At: &c.Secure, Flag: "secure", Env: "RINGRUN_SECURE", Min: "0",
+			Help: "this site contributes only to masked sums of at least `N` named sets, 3 or more; every site must give it"},
 	}), c.Checkpoint.settings(), settings.About("Checkpoints", settings.Table{
 		{At: &c.tableRules, Flag: "table-rules", Env: "RINGRUN_TABLE_RULES", Default: "auto", Words: []string{"auto", "1", "2"},
 			Help: "the rules by which package data reads tables: `WORDS`; auto takes 2, unless the checkpoint or the model was made with 1"},
@@ -216,6 +224,9 @@ func (c Config) withDefaults() Config {
 	}
 
 	c.settings().Defaults()
+	if c.Secure > 0 {
+		c.closeSideChannels()
+	}
 	c.Size, c.MinSize, c.VerifyEvery = max(c.Size, 1), max(c.MinSize, 1), cmp.Or(c.VerifyEvery, 64)
 	c.linger, c.lockTimeout = cmp.Or(c.linger, lingerTime), cmp.Or(c.lockTimeout, lockTimeout)
 	c.askTimeout = cmp.Or(c.askTimeout, commonTimeout)
@@ -250,6 +261,9 @@ func (c Config) validate() error {
 		return fmt.Errorf("elastic: %w", err)
 	case c.Membership.Witness:
 		return errors.New("elastic: a witness does not train: see membership.Witness")
+	}
+	if err := c.CheckSecure(); err != nil {
+		return fmt.Errorf("elastic: %w", err)
 	}
 	return c.checkMedian()
 }

@@ -31,6 +31,7 @@ type sideFeatures struct {
 	latecomers latecomers     // latecomers.go: one peer stays after the run, for those that a scheduler starts late
 	namedSets  namedSets      // sets.go: peers that hold different data
 	rollCall   rollCall       // rollcall.go: before a sum, the peers find out which sets have samples in it
+	secureSum  secureSum      // secure.go: masked sums
 
 	subgroups subgroups
 	bounds    boundTables
@@ -38,7 +39,8 @@ type sideFeatures struct {
 
 // switchOn attaches the features. The core calls them in this order, which matters: local times a round and
 // audit records a step before checksums spends time on hashing; reserve clears what checksums put into a
-// report; and passes, whose links may fail to open, comes after all others have seen the new generation.
+// report; the sets are complete before keys are exchanged, and those before summing uses them; and passes,
+// whose links may fail to open, comes after all others have seen the new generation.
 func (m *member) switchOn() {
 	m.features = []feature{
 		&m.subgroups,
@@ -52,6 +54,7 @@ func (m *member) switchOn() {
 		m.reserve.attach(m),
 		m.namedSets.attach(m),
 		m.rollCall.attach(m),
+		m.secureSum.attach(m),
 		m.guiding.attach(m),
 		m.annexing.attach(m),
 		m.summing.attach(m),

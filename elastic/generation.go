@@ -12,6 +12,7 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic/event"
+	"github.com/ringrun/ringrun/elastic/internal/secure"
 	"github.com/ringrun/ringrun/elastic/internal/session"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/ring"
@@ -41,9 +42,11 @@ type generation struct {
 	// These belong to the training goroutine.
 	participants participants
 	reports      reportExchange
-	shared       bool // the peers have made their states equal
-	savesCopy    bool // this peer writes the result too, for a guest with a set of its own
-	stepped      bool // they have committed a step
+	shared       bool          // the peers have made their states equal
+	savesCopy    bool          // this peer writes the result too, for a guest with a set of its own
+	stepped      bool          // they have committed a step
+	masks        *secure.Masks // nil: sums are open
+	leastSets    int           // that a sum must have
 
 	used         atomic.Bool // training has begun on it, so it ends only between two steps
 	allHaveState atomic.Bool // newcomers have received the state

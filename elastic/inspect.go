@@ -92,6 +92,8 @@ type StatusPart struct {
 	// Set names the data of this peer, and Sets are all sets of the run; see Samples.Set.
 	Set  string `json:"set,omitempty"`
 	Sets []Set  `json:"sets,omitempty"`
+	// Secure is Config.Secure.
+	Secure int `json:"secure,omitempty"`
 }
 
 // StatusRows counts the rows that have travelled in place of whole gradients.
@@ -208,10 +210,13 @@ func (in *inspector) joined(answer func(*Group, http.ResponseWriter, *http.Reque
 	}
 }
 
-func (in *inspector) status(g *Group, w http.ResponseWriter, _ *http.Request) {
+func (in *inspector) status(g *Group, w http.ResponseWriter, r *http.Request) {
 	s := g.inspect()
 	s.Uptime = time.Since(in.began).Seconds()
 	s.Unkept = in.unkept.Load()
+	if in.withholds(r) {
+		s.Observed = nil
+	}
 	answerJSON(w, s)
 }
 
@@ -287,6 +292,7 @@ func (g *Group) inspect() Status {
 	}
 	s.Host, _ = os.Hostname()
 	s.Alike = g.cfg.alikeEnv()
+	s.Secure = g.cfg.Secure
 	s.Sets = g.monitor.knownSets()
 	if s.Sets != nil { // the name was set before these were published, and never changes
 		s.Set = g.sampler.Local.Name

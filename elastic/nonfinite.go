@@ -17,6 +17,10 @@ import (
 // names the tensor that was not finite on this peer, or is empty. It returns a sentence that names the peers
 // and the tensor. With a nil communicator it considers this peer alone.
 func NotFinite(ctx context.Context, g *Group, c *allreduce.Comm, own string) (string, error) {
+	if c != nil && c.Delegates() {
+		return countNotFinite(ctx, g, c, own)
+	}
+
 	mine := ""
 	if own != "" {
 		mine = g.id() + "\n" + own
@@ -42,6 +46,23 @@ func NotFinite(ctx context.Context, g *Group, c *allreduce.Comm, own string) (st
 		who = append(who[:2], fmt.Sprintf("%d more peers", n-2))
 	}
 	return fmt.Sprintf("%s on %s was not finite", part, strings.Join(who, ", ")), nil
+}
+
+// countNotFinite is NotFinite for masked sums. Other peers learn only how many are at fault.
+func countNotFinite(ctx context.Context, g *Group, c *allreduce.Comm, own string) (string, error) {
+	count := []int64{0}
+	if own != "" {
+		count[0] = 1
+	}
+	if err := c.AllReduce(ctx, allreduce.Of(count), allreduce.Sum); err != nil {
+		return "", err
+	}
+
+	text := fmt.Sprintf("the gradients of %d of %d peers were not finite", count[0], c.Size())
+	if own != "" {
+		text += fmt.Sprintf(", among them %s on %s", own, g.id())
+	}
+	return text, nil
 }
 
 // whoseNotFinite is NotFinite for Mean, if the mean is not finite.

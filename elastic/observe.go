@@ -8,6 +8,7 @@ import (
 	"io"
 	"math"
 	"net/http"
+	"slices"
 	"strconv"
 	"sync/atomic"
 	"time"
@@ -126,6 +127,13 @@ func (in *inspector) glance(g *Group, w http.ResponseWriter, r *http.Request) {
 	}{Glance: Glance{Now: time.Now().UnixMilli(), Status: g.inspect(), Ended: g.ending.Over()}}
 	out.Status.Uptime = time.Since(in.began).Seconds()
 	out.Events, out.Last, out.Points = g.monitor.Since(number, err == nil, after)
+	if in.withholds(r) {
+		out.Status.Observed = nil
+		out.Points = slices.Clone(out.Points)
+		for i := range out.Points {
+			out.Points[i].Observed = nil
+		}
+	}
 	answerJSON(w, out)
 }
 
@@ -217,6 +225,9 @@ type monitor struct {
 	log        *zap.Logger                // that of Config, without the box
 	assignment atomic.Pointer[assignment] // of the last step
 	sets       atomic.Pointer[[]Set]      // nil without named sets
+
+	confidential atomic.Bool // see confidential.go
+	guest        string      // whose peer this is; "": the owner's
 }
 
 // knownSets returns the named sets of the run. Any goroutine may call it.
@@ -276,7 +287,10 @@ func newMonitor(cfg *Config) *monitor {
 	if cfg.Trace {
 		w.Trace.Record()
 	}
-	return &monitor{Stats: w, box: box, log: raw}
+
+	made := &monitor{Stats: w, box: box, log: raw, guest: membership.GuestOf(m.ID)}
+	made.confidential.Store(cfg.Secure > 0)
+	return made
 }
 
 // codecChanged reports that the codec has changed, and why.
@@ -365,6 +379,9 @@ func record(ctx context.Context, m *member) (stop func()) {
 			gen := m.current()
 			if gen == nil {
 				return membership.Peer{}, false
+			}
+			if m.monitor.confidential.Load() {
+				return copyHolder(ownSite(gen.view, gen.rank))
 			}
 			return copyHolder(gen.view, gen.rank)
 		},

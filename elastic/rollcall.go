@@ -7,8 +7,12 @@ import (
 	"github.com/ringrun/ringrun/allreduce"
 )
 
-// rollCall is the feature (see features.go) for steps whose samples are known only when the peers have computed them.
-// Before the sum, one small all-reduce tells all peers where the streams have ended.
+// rollCall is the feature (see features.go) for steps whose samples are settled only when the peers have computed them.
+// Before the sum, one small all-reduce tells all peers which sets have samples, and where the streams have ended.
+//
+// Confidential peers then drop the step if it has too few sets, or if any peer has sent its input for this step before:
+// a sum with a site, minus the same sum without it, is that site's input. A peer that dies while the others compute
+// costs no step, since the roll call fails before any input is sent.
 type rollCall struct {
 	noHooks
 	m *member
@@ -21,13 +25,22 @@ func (r *rollCall) attach(m *member) feature {
 
 func (r *rollCall) isNeeded() bool {
 	st := r.m.sampler.State
-	return st != nil && st.Layout().Streams()
+	return st != nil && (st.Layout().Streams() || r.m.monitor.confidential.Load())
+}
+
+func (r *rollCall) fillStatus(_ *generation, s *status) { s.SpentStep = r.m.spentStep }
+
+func (r *rollCall) readStatuses(_ *generation, all []status, _ plan) error {
+	for _, s := range all {
+		r.m.spentStep = max(r.m.spentStep, s.SpentStep)
+	}
+	return nil
 }
 
 // attend refuses programs that sum before Commit, and so before the roll call.
 func (r *rollCall) attend(context.Context, *generation, []status) error {
 	if r.isNeeded() && r.m.sampler.Rule.Restart {
-		return incompatible{errors.New("elastic: SyncBatchNorm and nets that step in turns do not work with streams: use one net, with plain batch norm")}
+		return incompatible{errors.New("elastic: SyncBatchNorm and nets that step in turns work neither with streams nor with -secure: use one net, without SyncBatchNorm")}
 	}
 	return nil
 }
@@ -41,14 +54,30 @@ func (r *rollCall) beforeReduce(ctx context.Context, gen *generation) (bool, err
 
 	s := &r.m.sampler
 	layout := s.State.Layout()
-	ends := make([]int64, len(layout))
+	words := make([]int64, 2*len(layout))
+	ends, contributes := words[:len(layout)], words[len(layout):]
 	if own := layout.Index(s.Local.Name); own >= 0 {
 		ends[own] = int64(s.StreamEnd())
+		if s.Contributes() {
+			contributes[own] = 1
+		}
 	}
-	if err := gen.comm.AllReduce(ctx, allreduce.Of(ends), allreduce.Max); err != nil {
+	if err := gen.comm.AllReduce(ctx, allreduce.Of(words), allreduce.Max); err != nil {
 		return false, err
 	}
 
-	s.TakeEnds(ends, gen.rank)
+	if layout.Streams() {
+		s.TakeEnds(ends, gen.rank)
+	}
+
+	sets := 0
+	for _, has := range contributes {
+		if has > 0 {
+			sets++
+		}
+	}
+	if sets < gen.leastSets || r.m.spentStep == s.Steps+1 {
+		s.Drop()
+	}
 	return true, nil
 }

@@ -102,7 +102,7 @@ func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Gro
 		return err
 	}
 	in := newInspector(w)
-	cfg.Membership.Control, cfg.Membership.Guests.Requests, cfg.Membership.Held = in.mux, guestRequests, true
+	cfg.Membership.Control, cfg.Membership.Guests.Requests, cfg.Membership.Held = in, guestRequests, true
 	arena := cfg.partner.arena
 	if arena == nil {
 		arena = session.NewArena(cfg.Transport, cfg.Logger)
@@ -110,11 +110,14 @@ func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Gro
 	if arena != nil {
 		defer arena.Close()
 	}
+	if cfg.Secure > 0 { // the other peers of the host can read an arena
+		arena = nil
+	}
 	if cfg.launched && hasRun.Swap(true) {
 		w.Emit(failure(errTwice))
 		return errTwice
 	}
-	w.Emit(event.Event{Kind: event.Joining, ID: cfg.Membership.ID})
+	w.Emit(event.Event{Kind: event.Joining, ID: cfg.Membership.ID, Count: cfg.Secure})
 	s, err := session.Join(ctx, cfg.session(), arena)
 	if err != nil {
 		if cfg.launched { // the program may call Run again

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/hmac"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -91,10 +92,14 @@ func (n *namedSets) fillStatus(_ *generation, s *status) {
 	}
 
 	own := m.sampler.Local
-	s.Holding = &holding{Name: own.Name, Count: own.Count, Joined: n.joined, Enough: n.enough, Least: m.cfg.minSets}
+	s.Holding = &holding{Name: own.Name, Count: own.Count, Joined: n.joined, Enough: n.enough, Least: max(m.cfg.minSets, m.cfg.Secure)}
 	if digest := m.replica.data.digest; digest != nil {
-		hash := sha256.Sum256(digest)
-		s.Holding.Digest = hash[:]
+		hash := sha256.New()
+		if m.monitor.confidential.Load() { // other sites must not be able to test a guess of the data
+			hash = hmac.New(sha256.New, m.cfg.Membership.Secret)
+		}
+		hash.Write(digest)
+		s.Holding.Digest = hash.Sum(nil)
 	}
 }
 

@@ -65,7 +65,8 @@ type replica struct {
 	data  fingerprint // see SetDataDigest
 	sum   uint64      // hash of the state, kept only with Config.ReportSteps
 
-	encoding fingerprint // see SetEncodingDigest
+	encoding   fingerprint // see SetEncodingDigest
+	hasOwnData bool        // the program must name a set, though it may not have done so yet
 
 	applying bool             // a step is being applied, or that has failed: the state is not consistent
 	intact   bool             // the program has failed, and vouches for the state
@@ -101,9 +102,12 @@ func (l fingerprint) fits() func(digest []byte) error {
 	}
 }
 
+// keepsData reports whether this peer's data may differ from those of other peers, and must stay here.
+func (r *replica) keepsData() bool { return r.hasOwnData || r.sampler.HasSets() }
+
 // commonData returns the fingerprint of what the data of all peers must have in common.
 func (r *replica) commonData() fingerprint {
-	if r.sampler.HasSets() {
+	if r.keepsData() {
 		return r.encoding
 	}
 	return r.data

@@ -154,6 +154,7 @@ type mustMatch struct {
 	Shares  string `json:",omitempty"` // Config.Shares; a newcomer takes those of the group
 	Robust  string `json:",omitempty"` // Config.Robust
 	Sparse  string `json:",omitempty"` // Config.Sparse
+	Secure  int    `json:",omitempty"` // Config.Secure; its value may differ, if it is not 0
 }
 
 // resumeInfo is what a peer was started with, what it found on disk, and where its program is.
@@ -181,7 +182,8 @@ type resumeInfo struct {
 	Summing    bool `json:",omitempty"` // it is in Group.Sum
 	Summed     int  `json:",omitempty"` // calls of Group.Sum that have returned since its last step
 
-	Holding *holding `json:",omitempty"` // nil without Samples.Set
+	Holding   *holding `json:",omitempty"` // nil without Samples.Set
+	SpentStep uint64   `json:",omitempty"` // see member.spentStep
 }
 
 // A holding describes the named set of a peer, and the sets that it waits for.

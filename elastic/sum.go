@@ -25,7 +25,8 @@ import (
 //
 // With s.Set each named set has s.Count samples of its own, and the total is over all sets. It lacks a set that has no
 // peer at that time, and a warning names that set; so count the samples in one of the sums. In a run with named sets, a
-// Sum without s.Set sends nothing: each peer computes all its samples, and gets their total.
+// Sum without s.Set sends nothing: each peer computes all its samples, and gets their total. With Config.Secure the sums are
+// masked. They are NaN if too few sets take part, or if a peer is lost while they are added up.
 //
 // All peers call Sum, outside of a loop over Shards. A program need not train at all. On a newcomer that passes
 // through the epochs that it has missed, Sum leaves zeros; see EpochEnded. Sum returns ErrDrained if this peer was
@@ -41,7 +42,7 @@ func (g *Group) Sum(ctx context.Context, s Samples, sums []float64, add func(sam
 	}
 
 	clear(sums)
-	if g.sampler.HasSets() && s.Set == "" && s.Batch > 0 {
+	if g.replica.keepsData() && s.Set == "" && s.Batch > 0 {
 		total, err := (&setSum{samples: s, compute: compute}).part(0, 1)
 		copy(sums, total.Sums)
 		return err

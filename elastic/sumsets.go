@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"math"
 	"slices"
 
 	"github.com/ringrun/ringrun/allreduce"
@@ -18,6 +19,7 @@ type setSum struct {
 	// result is that of the last call of part, which had these arguments. Another view may need it again.
 	result       Summand
 	index, peers int
+	isSpent      bool // the result has been in a masked sum
 }
 
 // A setOffer is what the other peers must know of a setSum. It has no results.
@@ -26,6 +28,7 @@ type setOffer struct {
 	Count, Batch int
 	Numbers      int
 	Shape        string
+	Spent        bool
 }
 
 // maxSummand bounds the numbers that a peer without samples allocates on the word of another.
@@ -33,7 +36,7 @@ const maxSummand = 1 << 27
 
 // total returns the sum over all sets of a generation.
 func (s *setSum) total(ctx context.Context, m *member, gen *generation) (Summand, error) {
-	mine := setOffer{Set: s.samples.Set, Count: s.samples.Count, Batch: s.samples.Batch}
+	mine := setOffer{Set: s.samples.Set, Count: s.samples.Count, Batch: s.samples.Batch, Spent: s.isSpent}
 	offers, err := gatherJSON(ctx, gen.comm, mine)
 	if err != nil {
 		return Summand{}, err
@@ -64,8 +67,15 @@ func (s *setSum) total(ctx context.Context, m *member, gen *generation) (Summand
 	}
 
 	warnOfUnevaluated(m, offers)
+	if len(holders) < gen.leastSets || slices.ContainsFunc(offers, func(o setOffer) bool { return o.Spent }) {
+		m.warnOfSets(fmt.Sprintf("the evaluation after step %d gives NaN: -secure needs %d sets in it, and allows no second attempt", m.sampler.Steps, gen.leastSets))
+		total.Sums = slices.Repeat([]float64{math.NaN()}, len(total.Sums))
+		return total, nil
+	}
+
+	s.isSpent = gen.masks != nil
 	copy(total.Sums, own.Sums)
-	return total, gen.comm.With(nil).AllReduce(ctx, allreduce.Of(total.Sums), allreduce.Sum)
+	return total, gen.masks.Sum(ctx, gen.comm, allreduce.Of(total.Sums))
 }
 
 // part returns the sum over the batches of one of a set's peers.

@@ -103,7 +103,7 @@ type Kind string
 const (
 	// Events of this peer.
 	Began     Kind = "began"
-	Joining   Kind = "joining"   // the program has called elastic.Run, and this peer looks for its group
+	Joining   Kind = "joining"   // the program has called elastic.Run, and this peer looks for its group; Count is its -secure
 	Listening Kind = "listening" // at Addr; with a new ID after a rejoin
 	Taken     Kind = "taken"     // Addr, wanted for the service For, is in use
 	Page      Kind = "page"      // the web page is served at Addr

@@ -3,6 +3,8 @@ package loop
 import (
 	"context"
 	"iter"
+	"math"
+	"slices"
 	"sync"
 	"testing"
 
@@ -86,5 +88,44 @@ func TestSetsGiveThePooledGradient(t *testing.T) {
 			p.ready = true
 		})
 		checkPooled(t, programs, batches)
+	}
+}
+
+func newSecureCluster(t *testing.T) *cluster {
+	c := newCluster(t)
+	c.config = func(_ int, cfg *elastic.Config) { cfg.Secure = 3 }
+	return c
+}
+
+func TestSecureSumGivesThePooledGradient(t *testing.T) {
+	programs, batches := trainSites(newSecureCluster(t), elastic.Samples{Batch: 96, Epochs: 1}, func(_ int, p *program) { p.ready = true })
+	checkPooled(t, programs, batches)
+}
+
+// Promise: secure sum. With local steps the moments stay at their site, also in the last round.
+func TestMomentsStayAtTheirSite(t *testing.T) {
+	samples := elastic.Samples{Batch: 100, Epochs: 1, Local: 5}
+	open, _ := trainSites(newCluster(t), samples, func(int, *program) {})
+	masked, _ := trainSites(newSecureCluster(t), samples, func(int, *program) {})
+
+	if masked[1].distance(open[1]) > 1e-5 || masked[1].distance(masked[0]) > 0 {
+		t.Errorf("got %s and %s, and without masks %s", masked[0].state(), masked[1].state(), open[1].state())
+	}
+	if !slices.Equal(open[0].moment, open[1].moment) || slices.Equal(masked[0].moment, masked[1].moment) {
+		t.Errorf("the moments are %v and %v, and without masks %v and %v", masked[0].moment, masked[1].moment, open[0].moment, open[1].moment)
+	}
+}
+
+func TestSecureSumUndoesNaN(t *testing.T) {
+	programs, _ := trainSites(newSecureCluster(t), elastic.Samples{Batch: 100, Shard: 100, Epochs: 1}, func(i int, p *program) {
+		p.spoil = func(pass int) float64 {
+			if i == 1 && pass == 3 {
+				return math.NaN()
+			}
+			return 0
+		}
+	})
+	if p := programs[0]; p.steps != 9 || p.distance(programs[1]) != 0 {
+		t.Errorf("got %s and %s, want nine updates", p.state(), programs[1].state())
 	}
 }

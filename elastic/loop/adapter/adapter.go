@@ -77,6 +77,9 @@ type Config struct {
 	Apart bool
 	// Distinct is set if each parameter keeps the memory of its gradient, and shares it with no other.
 	Distinct bool
+	// WithholdsMoments is set if Framework.Keep leaves out what an optimizer has learned from the samples of this peer
+	// alone. Otherwise the peers of a secure sum do not share the optimizer's state after local steps.
+	WithholdsMoments bool
 }
 
 // A Framework holds the parameters of a model and computes their gradients. It may keep a gradient in

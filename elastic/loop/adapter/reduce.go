@@ -296,6 +296,10 @@ func (r *reducer) reduceAtOnce(ctx context.Context) error {
 	}
 	r.trailer.pack(gs, w, false)
 	comm, coded := r.inFlight.comm, len(r.inputs)
+	if comm.Delegates() {
+		defer func() { r.stats.addExposed(time.Since(from)) }()
+		return r.trailer.sumApart(ctx, comm, r.inputs)
+	}
 	if r.inputs = append(append(r.inputs, r.trailer.into()), r.bound.Norms()...); !r.lossy() {
 		coded = len(r.inputs)
 	}

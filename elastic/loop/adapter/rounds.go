@@ -29,6 +29,9 @@ type rounds struct {
 	nextOptimizer []byte       // the same for the round that is being committed
 	sums          []float64    // of each metric, over the passes of this peer in this round
 	means         []float64    // of each metric, over the passes of all peers
+
+	// isOptimizerOwn is set with a secure sum. The optimizer's state then stays here, and Save has the initial one.
+	isOptimizerOwn bool
 }
 
 // roundGroup is the part of elastic.Group that local steps use.
@@ -104,7 +107,12 @@ func (l *rounds) begin() error {
 }
 
 // Kept must be called after the optimizer state was changed outside a step, identically on all peers.
-func (a *Adapter) Kept() error { return a.rounds.snapshotOptimizer() }
+func (a *Adapter) Kept() error {
+	if a.rounds.isOptimizerOwn {
+		return nil
+	}
+	return a.rounds.snapshotOptimizer()
+}
 
 func (l *rounds) snapshotOptimizer() (err error) {
 	if l.outer != nil {
@@ -301,10 +309,13 @@ func (l *rounds) reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weight
 			return err
 		}
 	}
-	if l.nextOptimizer = nil; !w.Whole {
+
+	l.nextOptimizer = nil
+	l.isOptimizerOwn = c.Delegates() && !a.WithholdsMoments
+	if !w.Whole || l.isOptimizerOwn {
 		return nil
 	}
-	return l.shareOptimizer(ctx, c)
+	return l.shareOptimizer(ctx, c.Plain())
 }
 
 // shareOptimizer broadcasts the optimizer state of rank 0, so that all peers can save the same

@@ -1,6 +1,8 @@
 package adapter
 
 import (
+	"cmp"
+	"context"
 	"math"
 	"slices"
 
@@ -113,6 +115,17 @@ func (t *trailer) pack(gs *gradients, w elastic.Weights, redo bool) {
 // into returns the all-reduce of the vector.
 func (t *trailer) into() allreduce.Into {
 	return allreduce.Into{To: allreduce.Of(t.values), From: allreduce.Of(t.values), By: 1}
+}
+
+// sumApart sums the vector along with other inputs, on a communicator that may mask them. What comes after the metrics
+// does not depend on the samples and must keep its bits, so that part is summed in the open.
+func (t *trailer) sumApart(ctx context.Context, c *allreduce.Comm, inputs []allreduce.Into) error {
+	n := len(t.scalars) + len(t.metrics)
+	ofSamples := allreduce.Of(t.values[:n])
+
+	open := c.Plain().With(nil).Start(allreduce.Of(t.values[n:]), allreduce.Sum)
+	err := c.With(nil).SumEach(ctx, append(inputs, allreduce.Into{To: ofSamples, From: ofSamples, By: 1}))
+	return cmp.Or(err, open.Wait(ctx))
 }
 
 // sum returns metric i, summed over this peer's passes.

@@ -25,5 +25,8 @@ func namedSets(answers []runs.Answer) (lines []string) {
 		}
 		lines = append(lines, line)
 	}
+	if furthest.Secure > 0 {
+		lines = append(lines, fmt.Sprintf("sums are masked, and have at least %d sets", furthest.Secure))
+	}
 	return lines
 }

@@ -247,7 +247,7 @@ func (n *notices) tellJoin(addr, prefix string) {
 // and those for checkpoints and audit, which must continue after the workers here have left.
 func (o *options) joinCommand(addr string) string {
 	words := []string{"ringrun", "-join", addr}
-	for _, s := range append(elastic.Alike(&o.worker), o.worker.Settings().Only("checkpoint", "checkpoint-every", "checkpoint-keep")...) {
+	for _, s := range append(elastic.Alike(&o.worker), o.worker.Settings().Only("secure", "checkpoint", "checkpoint-every", "checkpoint-keep")...) {
 		if v := s.String(); v != s.Default && v != "" && v != "0" {
 			words = append(words, "-"+s.Flag, proc.ShellWord(v))
 		}

@@ -289,6 +289,9 @@ func (o *options) validate(c *cli.Command) error {
 	if o.hostsFrom != "" && total == 0 { // not known yet
 		total = o.worker.MinSize
 	}
+	if err := o.worker.CheckSecure(); err != nil {
+		return console.Usagef("%w", err)
+	}
 	dealt := sharers(o.worker.Shares)
 	switch {
 	case o.hostsFrom != "" && o.detach:

@@ -32,7 +32,12 @@ func (j *job) report(i int, line []byte) {
 	switch r.Kind {
 	case event.Joining:
 		w.called = true
+		w.masks = r.Count > 0
 	case event.Listening:
+		if j.opts.worker.Secure > 0 && !w.masks {
+			j.fail("-secure: the program would send its gradients unmasked: build it with this version of ringrun, and let it call elastic.FromEnv")
+			j.kill()
+		}
 		w.addr = r.Addr
 		j.notices.listens(w)
 		if j.lastCame = time.Now(); j.firstTook == 0 {

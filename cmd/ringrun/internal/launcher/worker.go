@@ -26,6 +26,7 @@ type worker struct {
 
 	ahead    bool    // it was started before the founder listened, and waits for its address
 	called   bool    // its program has called elastic.Run
+	masks    bool    // it has reported that it follows -secure
 	joined   bool    // it was in a view
 	newcomer bool    // it was not among the initial workers
 	batch    int     // newcomers that start together with it

@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic"
 )
 
@@ -44,6 +45,26 @@ func (b ballot) votes(rank, peers int) []float64 {
 	all := make([]float64, peers*ballotFields)
 	copy(all[rank*ballotFields:], b[:])
 	return all
+}
+
+// public returns what the other peers may see of a ballot in a step that has this communicator, and this weight of the peer.
+func (b ballot) public(c *allreduce.Comm, weight float64) ballot {
+	if weight == 0 { // the step may have been dropped
+		b[ballotTo] = b[ballotFrom]
+	}
+	if weight == 0 || c.Delegates() {
+		b[ballotAmount] = 0
+	}
+	return b
+}
+
+// ownAmount returns the amount of this peer's ballot after its last pass. A sum of class weights depends on the labels, so
+// with a secure sum the amounts are masked like the loss.
+func (p *peer) ownAmount() (float64, error) {
+	if p.claim.More {
+		return 0, nil
+	}
+	return p.script.request.Ballot[ballotAmount], nil
 }
 
 // readBallots splits that sum. It brings the numbers of other peers into their range.

@@ -18,6 +18,9 @@ func (p *peer) comm() *allreduce.Comm {
 	if p.updating {
 		return p.group.comm
 	}
+	if p.options.Secure { // it would not be masked
+		return nil
+	}
 	return p.guide.Comm()
 }
 

@@ -122,6 +122,7 @@ type options struct {
 	Local    bool `json:"local"`  // peers take local steps
 	Scale    bool `json:"scale"`  // the batch grows with the number of peers
 	Strict   bool `json:"strict"` // peers that differ end the run
+	Secure   bool `json:"secure"` // sums are masked
 }
 
 // progress is the result of elastic.Guide.Progress.

@@ -25,6 +25,7 @@ type peer struct {
 	samples elastic.Samples
 
 	loss     *adapter.Mean
+	amount   *adapter.Mean   // see ownAmount; nil without a secure sum
 	used     []*adapter.Mean // by parameter: the share of the samples that have given it a gradient
 	claim    claim           // of the current pass
 	updating bool            // the script has the means, and the step is not committed
@@ -51,7 +52,7 @@ func newPeer(g *elastic.Group, cfg elastic.Config, s *script, mem []byte) (*peer
 		return nil, err
 	}
 	p := &peer{group: &group{Group: g, model: m}, guide: elastic.GuideOf(g), script: s, model: m}
-	p.options = options{Local: g.Local() > 1, Scale: cfg.Batch == "scale", Strict: cfg.OnDivergence == "stop"}
+	p.options = options{Local: g.Local() > 1, Scale: cfg.Batch == "scale", Strict: cfg.OnDivergence == "stop", Secure: cfg.Secure > 0}
 
 	p.loss = adapter.NewMean("loss", func() (float64, error) {
 		loss := s.request.Loss
@@ -68,6 +69,11 @@ func newPeer(g *elastic.Group, cfg elastic.Config, s *script, mem []byte) (*peer
 	}
 
 	c.Who, c.Bad, c.Of, c.Means = "ringrun", errState, g, append([]*adapter.Mean{p.loss}, p.used...)
+	if p.options.Secure {
+		p.amount = adapter.NewMean("amount", p.ownAmount)
+		c.Means = append(c.Means, p.amount)
+		c.WithholdsMoments = true
+	}
 	p.adapter = adapter.New(p.group, m, c)
 	if m.adapter = p.adapter; m.buffers != nil {
 		p.adapter.Ride(m.buffers)

@@ -140,7 +140,8 @@ func (p *peer) servePreview(w http.ResponseWriter, r *http.Request) {
 		mine.Notice = *n
 	}
 	mine.Notice.Size = p.group.Size()
-	if r.URL.Query().Has("weights") {
+	areOwn := p.options.Local && p.options.Secure // the weights have the local steps of this site alone
+	if r.URL.Query().Has("weights") && !areOwn {
 		mine.Model = &p.digest.Digest
 		mine.Equal = p.model.equalTensors(r.URL.Query().Get("frozen"))
 	}

@@ -36,7 +36,7 @@ func (g *group) Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic
 	mismatches := 0
 	return g.Group.Commit(ctx, func(c *allreduce.Comm, w elastic.Weights) error {
 		g.comm = c
-		g.model.votes = g.model.script.request.Ballot.votes(c.Rank(), c.Size())
+		g.model.votes = g.model.script.request.Ballot.public(c, w.Mine).votes(c.Rank(), c.Size())
 		err := reduce(c, w)
 
 		if errors.Is(err, allreduce.ErrMismatch) {
@@ -60,7 +60,7 @@ func (p *peer) next(ctx context.Context) error {
 	}
 
 	a := answer{Rank: rank, Shares: shares, Side: p.adapter.Side(), Mixed: p.mixed}
-	if c := p.guide.Comm(); c != nil && p.group.Method() == nil {
+	if c := p.guide.Comm(); c != nil && p.group.Method() == nil && !p.options.Secure {
 		a.Early = c.Size() > 1 && !c.AtOnce() && !p.adapter.Host().Sums(c)
 	}
 	return p.reply(ctx, a)
@@ -135,6 +135,9 @@ func (p *peer) update(ctx context.Context) error {
 	if !p.options.Local {
 		ballots := readBallots(p.model.votes, p.claim)
 		p.count(m, ballots)
+		if p.amount != nil {
+			m.Amount = number(p.amount.Now() * p.claim.Total)
+		}
 		p.guide.Record(consumed(ballots, p.claim))
 		p.model.buffers.show()
 	}
@@ -182,21 +185,34 @@ func (p *peer) again(ctx context.Context) error {
 	return p.reply(ctx, a)
 }
 
+// sumHead sums numbers that depend on the samples, and the ballots, which a secure sum leaves open.
+func sumHead(ctx context.Context, c *allreduce.Comm, head, votes []float64) error {
+	if !c.Delegates() {
+		return c.AllReduceAll(ctx, []allreduce.Vector{allreduce.Of(head), allreduce.Of(votes)}, allreduce.Sum)
+	}
+	if err := c.Plain().AllReduce(ctx, allreduce.Of(votes), allreduce.Sum); err != nil {
+		return err
+	}
+	return c.AllReduce(ctx, allreduce.Of(head), allreduce.Sum)
+}
+
 // reduceAgain averages the gradients where they lie.
 func (p *peer) reduceAgain(ctx context.Context, c *allreduce.Comm, side int) (*means, error) {
 	r := &p.script.request
 	params := len(p.used)
-	head := slices.Concat(slices.Repeat([]float64{1}, params), []float64{float64(r.Loss)}, r.Ballot.votes(c.Rank(), c.Size()))
+	head := slices.Concat(slices.Repeat([]float64{1}, params), []float64{float64(r.Loss), r.Ballot[ballotAmount]})
 	used := head[:params]
 	for _, i := range r.Unused {
 		used[i] = 0
 	}
-	if err := c.With(nil).AllReduce(ctx, allreduce.Of(head), allreduce.Sum); err != nil {
+	votes := r.Ballot.public(c, p.claim.Mine).votes(c.Rank(), c.Size())
+	if err := sumHead(ctx, c.With(nil), head, votes); err != nil {
 		return nil, err
 	}
 
 	m := &means{Loss: number(head[params] / p.claim.Total)}
-	p.count(m, readBallots(head[params+1:], p.claim))
+	p.count(m, readBallots(votes, p.claim))
+	m.Amount = number(head[params+1])
 	p.zero(slices.DeleteFunc(r.Unused, func(i int) bool { return used[i] == 0 }), side)
 
 	var sums []allreduce.Into

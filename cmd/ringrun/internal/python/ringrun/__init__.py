@@ -42,6 +42,7 @@ The state for newcomers and checkpoints:
 
     state, snapshots              what it has, and copies of it
     stored, link                  its bytes, and their way to and from the peer
+    sharing                       which of it may go to another site
     optimizers, schedules         the script's optimizers and schedulers
 
 One model on each host:

@@ -117,6 +117,10 @@ class Buffers:
             self._own.copy_(self._shared)
             self.take()
 
+    def common(self) -> torch.Tensor | None:
+        """Returns a copy of the vectors of the state."""
+        return None if self._shared is None else self._shared.clone()
+
     def level_statistics(self) -> None:
         """Drops what batch norm has seen on this peer alone since the last backward pass, so that all evaluate alike."""
         if self._own is not None:

@@ -71,6 +71,8 @@ class Loop:
         own_gradients: Whether p.grad comes from a backward pass outside of any batch.
         retains_graph: Whether the last backward pass has kept its graph for another.
         own_set: The arguments of the sampler with set=, on a peer.
+        is_confidential: Whether other peers may learn of this one's samples only through sums.
+        withholds_moments: Whether its optimizers learn from these samples alone, so that their state must stay here.
     """
 
     def __init__(self, model: Model) -> None:
@@ -86,6 +88,8 @@ class Loop:
         self.own_gradients = False
         self.retains_graph = False
 
+        self.is_confidential = False
+        self.withholds_moments = False
         self.own_set: Spec | None = None
         self.first_sampler: Sampler | None = None
         self.tracks: dict[str, Track] = {}

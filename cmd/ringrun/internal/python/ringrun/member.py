@@ -98,6 +98,11 @@ class Member(Loop):
         """The child process."""
         return self.link.peer
 
+    @property
+    def has_own_data(self) -> bool:
+        """Whether the script has named a set, or must do so."""
+        return self.own_set is not None or self.is_confidential
+
     def _join(self) -> None:
         state = self.state
         model = self.model
@@ -114,6 +119,8 @@ class Member(Loop):
         self.arrival.before_join()
         answer = self.link.ask("join", model=layout)
         self.options = answer["run"]
+        self.is_confidential = self.options["secure"]
+        self.withholds_moments = self.is_confidential and self.options["local"]
         self.take_rank(answer)
         self.arrival.after_join(answer)
 
@@ -201,7 +208,7 @@ class Member(Loop):
 
     def fingerprints_of(self, samplers: Iterable[Sampler]) -> dict[str, dict[str, Any]]:
         """Returns this peer's fingerprints for some samplers, as JSON. Those of a named set stay here."""
-        if self.own_set is not None:
+        if self.has_own_data:
             return {}
         names = [sampler.feed.name + suffix for sampler in samplers for suffix in ("", " loader")]
         return {name: vars(self.fingerprints[name]) for name in names if name in self.fingerprints}
@@ -258,6 +265,8 @@ class Member(Loop):
 
     def begin(self, here: Here, sampler: Sampler) -> None:
         """Is called before the first batch."""
+        if self.is_confidential and self.own_set is None:
+            self.refuse('-secure counts named sets: name this site\'s data, as in ring.loader(loader, set="north")')
         if self.main is None:
             self.main = sampler
             self.has_fetched = True
@@ -423,7 +432,7 @@ class Member(Loop):
 
     def sum(self, task: sums.Task) -> sums.Result:
         name = _name_of_call(Here().site, "sum")
-        if self.link.task is not None or (self.own_set is not None and not task.set):
+        if self.link.task is not None or (self.has_own_data and not task.set):
             return task.compute_all()
 
         result = None if self._is_passing() else self._evaluate(name, task)

@@ -162,6 +162,9 @@ class Reducer:
 
         self._state.buffers.give()
         changed = self._state.buffers.changed() if not more else {}
+        if changed and self._loop.is_confidential:
+            name = self._state.buffers.watched[min(changed)].entry.name
+            raise refusal(f"the forward pass changes {name}, which would reveal this site's samples: keep it constant")
         fields["ballot"] = self._ballot(passes, weighing, unit, thawed, changed)
         fields["loss"] = repr(number(loss) * weight * (weighing.scale or 1) if weight else 0.0)
         fields["expected"] = batch.span.size * unit
@@ -205,6 +208,8 @@ class Reducer:
             "size": span.end - span.first,
         }
 
+        if self.has_skipped and self._loop.is_confidential:  # the sum of the others may have too few sets
+            claim["mine"] = 0
         if more:
             claim["more"] = True
         if batch.cursor.at_end() and not sampler.feed.held:
@@ -253,7 +258,7 @@ class Reducer:
             loop.record_data(samplers)
             self.compared.update(sampler.feed.name for sampler in samplers)
 
-        may_consult = loop.peers > 1 and not samplers[0].order.spec.shard
+        may_consult = loop.peers > 1 and not samplers[0].order.spec.shard and not loop.is_confidential
         wants = has_new_data or (self.weigher.agreement(key).consults and not loop.is_undivided)
         data = loop.fingerprints_of(samplers) if has_new_data else {}
 

@@ -102,6 +102,8 @@ class Remedies:
         """Returns why the step cannot be repeated, or nothing."""
         loop = self._loop
         step = loop.step
+        if loop.is_confidential:
+            return "no sample may be in two sums"
         if step.backwards and loop.record.rollback is None:
             return "it has made more backward passes than ever before"
         if (after_skip or step.passed) and not (step.start and step.start.site.fetching):
@@ -201,6 +203,8 @@ class Remedies:
         return Action.ACCEPT if len(offsets) < span.size else Action.DROP
 
     def _note_loss(self, obstacle: str, consequence: str) -> None:
+        if self._loop.is_confidential:  # that is the rule of such a run, whose last line counts the samples
+            return
         cause = f"step {self._loop.steps + 1} has lost a peer, and this loop cannot repeat a batch, since {obstacle}"
         if self._loop.options["strict"]:
             raise refusal(f"{cause}: start the run again from its checkpoint. {PLAIN_LOOP}", self._where())

@@ -13,16 +13,16 @@ from typing import Any
 import torch
 from torch import nn
 
-from . import optimizers, serial, values
+from . import optimizers, serial, sharing, values
 from .buffers import BufferValues
-from .errors import Error, note_once, refusal
+from .catchup import Place
+from .errors import Error, refusal
 from .holders import holder_of
 from .model import parameters_of
 from .place import Here
-from .schedules import SCHEDULERS
 from .snapshots import Moment, write_variable
 from .state import State
-from .variables import Frame, Path, Slot, describe, is_tally
+from .variables import Frame, Path, describe, is_tally
 
 VERSION = 1
 
@@ -35,12 +35,16 @@ SAME_SCRIPT = "start all peers with the same script and options, or use -checkpo
 def dump_common(state: State) -> serial.Pieces:
     """Returns that part. The Mark must be in place."""
     moment = state.mark.moment
+    moments = list(map(_moments, state.optimizers)), moment.pending if moment else {}
+    if state.loop.withholds_moments:
+        moments = [], {}
+
     tensors: list[torch.Tensor] = []
     head = {
         "version": VERSION,
         "optimizers": [type(optimizer).__name__ for optimizer in state.optimizers],
         "settings": serial.encode(_settings(state), tensors),
-        "moments": serial.encode((list(map(_moments, state.optimizers)), moment.pending if moment else {}), tensors),
+        "moments": serial.encode(moments, tensors),
     }
     return serial.pack(head, tensors)
 
@@ -88,7 +92,7 @@ def _settings(state: State) -> tuple[list[dict[str, Any]], list[Any]]:
     groups = []
     for optimizer in state.optimizers:
         groups += optimizers.settings_of(optimizer)
-    return groups, [_contents(each) for each in state.loop.kept]
+    return groups, [_contents(each) if sharing.may_keep(state, each) else None for each in state.loop.kept]
 
 
 def _contents(kept: Any) -> Any:
@@ -112,6 +116,8 @@ def _load_settings(state: State, encoded: Any, tensors: list[torch.Tensor]) -> N
             group.update(next(saved_groups))
 
     for each, saved in zip(state.loop.kept, kept):
+        if saved is None:
+            continue
         if hasattr(each, "state_dict") and not isinstance(each, dict):
             each.load_state_dict(saved)
         else:
@@ -139,6 +145,9 @@ def dump_annex(state: State, moment: Moment, notes: dict[str, Any]) -> serial.Pi
         "unfinished": unfinished and vars(unfinished),
     }
 
+    if state.loop.is_confidential:
+        sharing.censor(state, rest)
+
     withheld: set[str] = set()
     present = state.variables.found
     state.variables.look(moment.roots)
@@ -148,7 +157,7 @@ def dump_annex(state: State, moment: Moment, notes: dict[str, Any]) -> serial.Pi
         "notes": notes,
         "origins": state.seeds.origins,
         "rest": serial.encode(rest, tensors),
-        "variables": _dump_variables(state, tensors, withheld),
+        "variables": _dump_variables(state, moment.place, tensors, withheld),
         "withheld": sorted(withheld),
         "objects": _dump_objects(state, tensors),
     }
@@ -156,7 +165,7 @@ def dump_annex(state: State, moment: Moment, notes: dict[str, Any]) -> serial.Pi
     return serial.pack(head, tensors)
 
 
-def _dump_variables(state: State, tensors: list[torch.Tensor], withheld: set[str]) -> list[Any]:
+def _dump_variables(state: State, place: Place, tensors: list[torch.Tensor], withheld: set[str]) -> list[Any]:
     variables = state.variables
     kept = {id(each) for each in state.loop.kept if isinstance(each, nn.Module)}
     weights = state.model.weights()
@@ -173,28 +182,13 @@ def _dump_variables(state: State, tensors: list[torch.Tensor], withheld: set[str
             continue
         if slot.frame is not None and is_tally(slot.frame, str(path[-1]), slot.value):
             continue
-        if state.loop.own_set is not None and not (path in variables.changed and _may_leave_site(slot)):
-            if path in variables.changed and not _is_kept(state, slot):
+        if state.loop.own_set is not None and not sharing.may_leave_site(state, place, path, slot):
+            if sharing.would_be_missed(state, path, slot):
                 withheld.add(describe(path[:2]))
         elif values.has_only_words(slot.value):
             encoded = serial.encode(values.export(slot.value, stand_in), tensors)
             entries.append([path, path in variables.changed, encoded])
     return entries
-
-
-def _may_leave_site(slot: Slot) -> bool:
-    """Returns whether other sites may get a value. Any list or tensor might hold samples, unless a model owns it."""
-    is_number = values.is_scalar(slot.value) and not isinstance(slot.value, (str, bytes))
-    is_of_model = isinstance(slot.owner, nn.Module) and any(
-        slot.value is each for each in (*slot.owner.parameters(), *slot.owner.buffers())
-    )
-    return is_number or is_of_model or isinstance(slot.owner, SCHEDULERS)
-
-
-def _is_kept(state: State, slot: Slot) -> bool:
-    """Returns whether a value is in the part of the state that is equal on all peers."""
-    owners = [*state.loop.kept, *state.optimizers]
-    return any(each is slot.owner or each is slot.holder or each is slot.value for each in owners)
 
 
 def _dump_objects(state: State, tensors: list[torch.Tensor]) -> list[Any]:
@@ -203,7 +197,11 @@ def _dump_objects(state: State, tensors: list[torch.Tensor]) -> list[Any]:
         saved = None
         if isinstance(each, torch.optim.Optimizer) and "state" in vars(each):
             is_common = each in state.optimizers and not optimizers.inner_optimizers(each)
-            saved = None if is_common else (optimizers.settings_of(each), optimizers.export_state(each))
+            saved = (
+                None
+                if is_common or state.loop.withholds_moments
+                else (optimizers.settings_of(each), optimizers.export_state(each))
+            )
         entries.append([path, _kind(each), serial.encode(saved, tensors)])
     return entries
 
@@ -240,10 +238,7 @@ class Annex:
         self.load_variables(state, here, only_tensors=False)
         self._reset_others(state, here)
         if self.head.get("withheld"):
-            note_once(
-                f"{', '.join(self.head['withheld'])} may hold data of one site, so this script lacks the run's values: "
-                "give ring.keep what is equal at all sites"
-            )
+            sharing.note_withheld(state, self.head["withheld"])
 
         state.buffers.restore(BufferValues(*self.rest["buffers"]))
         state.gradients.uncleared = set(self.rest["uncleared"])

@@ -112,5 +112,6 @@ def _rebuild(shape: Any, rest: list[torch.Tensor]) -> Any:
         return float(numbers[0]) if numbers[1] else int(numbers[0])
 
     sizes, integral = items
+    integral = integral and not numbers.isnan().any()  # a secure sum that has failed
     tensor = numbers.reshape(sizes).to(torch.int64 if integral else torch.float64, copy=True)
     return tensor if kind == "tensor" else tensor.numpy()

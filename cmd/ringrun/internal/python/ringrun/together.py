@@ -557,6 +557,8 @@ class TogetherLoop(Member):
         batch = self.current_batch()
         if batch is None or not self._has_others() or (self.step.updates and not torch.is_grad_enabled()):
             return None
+        if self.is_confidential:
+            self.refuse("SyncBatchNorm would send the statistics of each site: use GroupNorm or LayerNorm")
         if batch.cursor.sampler.order.spec.shard:
             self.refuse("SyncBatchNorm needs the whole batch at once: leave shard out")
         return self.reducer

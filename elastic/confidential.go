@@ -1,0 +1,96 @@
+package elastic
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+
+	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/membership"
+)
+
+// A peer is confidential if it takes part in a secure sum. This file closes the ways, besides that sum, by which other
+// sites could learn of its data. A site is the owner of the run, or one guest.
+
+// leastSecure is the least Config.Secure. Of two sites, each could subtract its own term from the sum.
+const leastSecure = 3
+
+// closeSideChannels changes the defaults that would reveal the gradient of one peer: its norm, its rows, or its memory.
+func (c *Config) closeSideChannels() {
+	if c.Robust == "warn" {
+		c.Robust = "off"
+	}
+	if c.Sparse == "auto" {
+		c.Sparse = "never"
+	}
+	if c.hostModel == "auto" {
+		c.hostModel = "off"
+	}
+}
+
+// CheckSecure returns an error if an option contradicts Secure. Run calls it; a launcher can do so before it starts workers.
+func (c Config) CheckSecure() error {
+	c = c.withDefaults()
+	conflict := func(option, value, why string) error {
+		return fmt.Errorf("-secure does not work with -%s %s, which %s: leave that option out", option, value, why)
+	}
+
+	switch {
+	case c.Secure == 0:
+	case c.Secure < leastSecure:
+		return fmt.Errorf("-secure %d: want at least %d, since of two sites each can subtract its own term from the sum", c.Secure, leastSecure)
+	case c.Codec != allreduce.Raw.Name():
+		return conflict("codec", c.Codec, "cannot add or compress masked numbers")
+	case c.Robust != "off":
+		return conflict("robust", c.Robust, "compares the contributions of single peers")
+	case c.Sparse != "never":
+		return conflict("sparse", c.Sparse, "sends the rows of each peer")
+	case c.hostModel != "off":
+		return conflict("host-model", c.hostModel, "lets peers read each other's gradients")
+	}
+	return nil
+}
+
+// sumInputs sums vectors that come from the samples of the step in progress, and notes that these are spent.
+func (m *member) sumInputs(ctx context.Context, gen *generation, vectors ...allreduce.Vector) error {
+	m.spentStep = m.sampler.Steps + 1
+	if m.sampler.Next.Dropped {
+		for _, x := range vectors {
+			clear(x.Bytes())
+		}
+	}
+	return gen.masks.Sum(ctx, gen.comm, vectors...)
+}
+
+// publicRequests are those that a confidential peer answers to other sites. They steer the run, or return names, counts
+// and times.
+var publicRequests = []string{
+	"GET /status", "GET /glance", "GET /last", "GET /trace", "GET /clock", "GET /common", "GET /preview",
+	"POST /blackbox", "POST /drain", "POST /forget", "POST /end", "POST /over", "POST /expect",
+}
+
+// ServeHTTP answers a request to the control port.
+func (in *inspector) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if in.withholds(r) && !slices.Contains(publicRequests, r.Method+" "+r.URL.Path) {
+		http.Error(w, "this peer keeps its data confidential, and answers that only to its own site", http.StatusForbidden)
+		return
+	}
+	in.mux.ServeHTTP(w, r)
+}
+
+// withholds reports whether a request must not get what the program has logged or observed.
+func (in *inspector) withholds(r *http.Request) bool {
+	if !in.monitor.confidential.Load() {
+		return false
+	}
+	return r.TLS == nil || membership.GuestOf(r.TLS.PeerCertificates[0].Subject.CommonName) != in.monitor.guest
+}
+
+// ownSite returns a view with only the peers of one rank's site, and the rank in that.
+func ownSite(v membership.View, rank int) (membership.View, int) {
+	id := v.Peers[rank].ID
+	isOther := func(p membership.Peer) bool { return membership.GuestOf(p.ID) != membership.GuestOf(id) }
+	site := membership.View{Peers: slices.DeleteFunc(slices.Clone(v.Peers), isOther)}
+	return site, site.Rank(id)
+}
