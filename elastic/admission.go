@@ -303,9 +303,10 @@ func (s Samples) diff(t Samples) string {
 	}{
 		{"Count", s.Count, t.Count}, {"Batch", s.Batch, t.Batch}, {"Shard", s.Shard, t.Shard}, {"Epochs", s.Epochs, t.Epochs},
 		{"Steps", s.Steps, t.Steps}, {"Seed", s.Seed, t.Seed}, {"Scale", s.Scale, t.Scale}, {"Local", s.Local, t.Local}, {"Rows", s.Rows, t.Rows},
+		{"Private", s.Private, t.Private},
 	} {
 		if f.mine != f.theirs {
-			all = append(all, fmt.Sprintf("%s:%v", f.name, f.mine))
+			all = append(all, fmt.Sprintf("%s:%+v", f.name, f.mine))
 		}
 	}
 	return strings.Join(all, " ")

@@ -247,6 +247,8 @@ type AuditReport struct {
 
 	// Sets are the named sets, with what each has missed in the recorded steps.
 	Sets []Set
+	// Private is set if the samples were drawn in secret. The positions then stand for the expected samples.
+	Private bool
 }
 
 const maxProblems = 20
@@ -460,6 +462,7 @@ func (a *auditChecker) walks(order []uint64) {
 	if a.samples == nil {
 		return // the program chooses its samples itself
 	}
+	a.Private = a.samples.Private != Privacy{}
 	walk := a.steps[order[0]].Walk
 	whole := order[0] == 1 // the first walk is recorded from its beginning
 	var took []stepRange

@@ -123,6 +123,9 @@ func (g *Group) Commit(ctx context.Context, reduce func(c *allreduce.Comm, w Wei
 // with the mean over the samples of all peers, which is the same on every peer, and clears gradient. In a
 // loop without Shards it is the mean over the peers.
 func Mean[T float32 | float64](ctx context.Context, g *Group, gradient []T, update func(mean []T) error) error {
+	if g.clipper != nil {
+		return privateMean(ctx, g, gradient, update)
+	}
 	if g.Accumulating() {
 		return nil
 	}

@@ -10,8 +10,8 @@ import (
 	"github.com/ringrun/ringrun/membership"
 )
 
-// A peer is confidential if it takes part in a secure sum. This file closes the ways, besides that sum, by which other
-// sites could learn of its data. A site is the owner of the run, or one guest.
+// A peer is confidential with Config.Secure or Samples.Private. This file closes the ways, besides the sums, by which
+// other sites could learn of its data. A site is the owner of the run, or one guest.
 
 // leastSecure is the least Config.Secure. Of two sites, each could subtract its own term from the sum.
 const leastSecure = 3

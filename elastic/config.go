@@ -85,6 +85,10 @@ type Config struct {
 	// memory, and end with the process.
 	BlackBox string
 
+	// Budgets is the folder that records how much privacy each set has spent; see Samples.Private. It must outlast the
+	// run. Default: ringrun/budgets in $XDG_STATE_HOME or ~/.local/state.
+	Budgets string
+
 	Dealing
 	Between
 	hooks
@@ -195,6 +199,8 @@ func (c *Config) settings() settings.Table {
 	}), settings.About("Sites with data of their own", settings.Table{
 		{At: &c.Secure, Flag: "secure", Env: "RINGRUN_SECURE", Min: "0",
 			Help: "this site contributes only to masked sums of at least `N` named sets, 3 or more; every site must give it"},
+		{At: &c.Budgets, Flag: "budgets", Env: "RINGRUN_BUDGETS", Path: true,
+			Help: "record in this `DIR` how much privacy each set has spent (default: ~/.local/state/ringrun/budgets)"},
 	}), c.Checkpoint.settings(), settings.About("Checkpoints", settings.Table{
 		{At: &c.tableRules, Flag: "table-rules", Env: "RINGRUN_TABLE_RULES", Default: "auto", Words: []string{"auto", "1", "2"},
 			Help: "the rules by which package data reads tables: `WORDS`; auto takes 2, unless the checkpoint or the model was made with 1"},

@@ -32,6 +32,7 @@ type sideFeatures struct {
 	namedSets  namedSets      // sets.go: peers that hold different data
 	rollCall   rollCall       // rollcall.go: before a sum, the peers find out which sets have samples in it
 	secureSum  secureSum      // secure.go: masked sums
+	private    privateSteps   // private.go: differential privacy for each sample
 
 	subgroups subgroups
 	bounds    boundTables
@@ -55,6 +56,7 @@ func (m *member) switchOn() {
 		m.namedSets.attach(m),
 		m.rollCall.attach(m),
 		m.secureSum.attach(m),
+		m.private.attach(m),
 		m.guiding.attach(m),
 		m.annexing.attach(m),
 		m.summing.attach(m),

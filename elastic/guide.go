@@ -70,11 +70,11 @@ func (d Guide) Meet(ctx context.Context) (met bool, err error) {
 // the epoch. It does not call Begin, Claim, Record or Abandon.
 func (d Guide) Enter(ctx context.Context, s Samples) error {
 	g := d.g
+	g.sampler.Rule.Positions = true
 	if _, err := g.beginShards(s); err != nil {
 		return err
 	}
 	g.sampler.Calls = 0
-	g.sampler.Rule.Positions = true
 	g.sampler.Rule.Guided = g.sampler.State.Samples.Local == 0
 
 	defer g.setPhase(g.setPhase(Waiting))
@@ -148,6 +148,10 @@ func (d Guide) SavesCopy() bool { return d.g.lastOrCurrent().savesCopy }
 
 // EndStream reports, before Group.Commit, how many samples this peer's stream has in this epoch.
 func (d Guide) EndStream(length int) { d.g.sampler.EndStream(length) }
+
+// Draw returns this peer's secret samples for a step with Samples.Private. They hold while the peers of its set stay the
+// same. The program clips their gradients itself.
+func (d Guide) Draw() []int { return d.g.sampler.Draw(d.g.sharedIn.Rank(d.g.sharedAs)) }
 
 // Due returns how many samples the peers should have computed of the batch that is being applied. Named sets may be
 // absent, and streams may have ended; last is set if all have.

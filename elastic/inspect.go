@@ -94,6 +94,8 @@ type StatusPart struct {
 	Sets []Set  `json:"sets,omitempty"`
 	// Secure is Config.Secure.
 	Secure int `json:"secure,omitempty"`
+	// Privacy is what the set of this peer has spent; nil without Samples.Private.
+	Privacy *PrivacySpent `json:"privacy,omitempty"`
 }
 
 // StatusRows counts the rows that have travelled in place of whole gradients.
@@ -293,6 +295,7 @@ func (g *Group) inspect() Status {
 	s.Host, _ = os.Hostname()
 	s.Alike = g.cfg.alikeEnv()
 	s.Secure = g.cfg.Secure
+	s.Privacy = g.monitor.privacy.Load()
 	s.Sets = g.monitor.knownSets()
 	if s.Sets != nil { // the name was set before these were published, and never changes
 		s.Set = g.sampler.Local.Name

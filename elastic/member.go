@@ -43,6 +43,7 @@ type member struct {
 	confirmedAt time.Time       // time of the last Node.Confirm, which reports that the ring works
 	retries     uint64          // steps that were reduced again
 	spentStep   uint64          // the last step for which a confidential peer is known to have sent its input
+	clipper     *Clipper        // nil without Samples.Private
 	meanHash    func() uint64   // hashes what Mean has reduced; nil if the program does not call Mean
 	meanBound   *Bound          // of Mean, likewise
 	meanRows    flatRows

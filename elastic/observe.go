@@ -222,9 +222,10 @@ func DescribeData(g *Group, text string) {
 type monitor struct {
 	*stats.Stats
 	box        *recorder.Recorder
-	log        *zap.Logger                // that of Config, without the box
-	assignment atomic.Pointer[assignment] // of the last step
-	sets       atomic.Pointer[[]Set]      // nil without named sets
+	log        *zap.Logger                  // that of Config, without the box
+	assignment atomic.Pointer[assignment]   // of the last step
+	sets       atomic.Pointer[[]Set]        // nil without named sets
+	privacy    atomic.Pointer[PrivacySpent] // nil without Samples.Private
 
 	confidential atomic.Bool // see confidential.go
 	guest        string      // whose peer this is; "": the owner's
@@ -301,7 +302,7 @@ func (w *monitor) codecChanged(how string) {
 
 func (m *member) emit(e event.Event) { m.monitor.Emit(e) }
 
-// warnOfSets reports sets that are absent: to the launcher, or to the log if there is none.
+// warnOfSets reports news of the named sets, such as an absence: to the launcher, or to the log if there is none.
 func (m *member) warnOfSets(text string) {
 	m.emit(event.Event{Kind: event.Absent, Steps: m.sampler.Steps, For: text})
 	m.monitor.Warn(text)

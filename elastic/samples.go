@@ -2,6 +2,7 @@ package elastic
 
 import (
 	"fmt"
+	"math"
 	"strings"
 
 	"github.com/ringrun/ringrun/elastic/internal/sampler"
@@ -37,6 +38,37 @@ type Samples struct {
 	// themselves. Each step takes the same fraction of every set, so sets count by their size. A peer whose Count is 0
 	// contributes nothing. By default the run waits for a set that has lost all its peers; see Config.MinSize.
 	Set string `json:",omitempty"`
+
+	// Private makes the training differentially private for each sample. It needs a Set. Each step then takes each sample
+	// with the probability Batch / (all samples), by a secret choice, so an epoch has no sample for certain. Each pass has
+	// one sample, or none; Shard must be 1 or 0.
+	Private Privacy `json:",omitzero"`
+}
+
+// Privacy is the budget of Samples.Private. It covers the gradients, and so the model. Averaged losses, the results of
+// Group.Sum and the choice of hyperparameters are outside of it.
+type Privacy = struct {
+	// Epsilon and Delta bound what all runs on a set together reveal of one sample; see Config.Budgets. The default
+	// Delta is 1e-5, and it should be less than one over the number of samples. Clip is the norm to which the gradient
+	// of each sample is scaled down.
+	Epsilon, Delta, Clip float64
+
+	// Epochs and Steps are the length of the whole run, over which the budget is spread. They default to those of the
+	// Samples, so a program that calls Shards more than once must set one.
+	Epochs int
+	Steps  uint64
+}
+
+// PrivacySpent is how much of its budget a set has spent, in all runs.
+type PrivacySpent struct {
+	Epsilon float64 `json:"epsilon"`
+	Budget  float64 `json:"budget"`
+	Delta   float64 `json:"delta"`
+}
+
+// String rounds up, as in "ε = 0.731 of 1 at δ = 1e-05".
+func (p PrivacySpent) String() string {
+	return fmt.Sprintf("ε = %.3f of %v at δ = %v", math.Ceil(1000*p.Epsilon)/1000, p.Budget, p.Delta)
 }
 
 // AutoLocal, as Samples.Local, lets the peers choose the number of local steps from round to round: the

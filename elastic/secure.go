@@ -110,7 +110,7 @@ const checkedSteps = 1000
 // checkSets returns an error if full steps would be dropped, because some sets are too small to have a sample in each.
 func (s *secureSum) checkSets(st *sampler.State, least int) error {
 	layout := st.Layout().In(st.Epoch)
-	if len(layout) < least {
+	if len(layout) < least || s.m.sampler.IsPrivate() { // then every set adds noise to every step
 		return nil
 	}
 	if len(layout) > least && !s.hasWarned {

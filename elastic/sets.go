@@ -155,9 +155,13 @@ func (n *namedSets) attend(ctx context.Context, gen *generation, all []status) e
 // meet reads the sets of a view from its statuses. A peer whose set does not fit fails, and the others go on.
 func (n *namedSets) meet(ctx context.Context, gen *generation, all []status, saved sampler.Layout) error {
 	joined, culprit, err := joinSets(all, saved)
+	if err == nil && len(joined) > 0 && len(saved) > 0 && n.m.sampler.IsPrivate() {
+		culprit = slices.IndexFunc(all, func(s status) bool { return s.Holding.Name == joined[0].Name })
+		err = fmt.Errorf("elastic: set %q comes after the first step, and the noise is planned without it: let -min-n wait for all sets", joined[0].Name)
+	}
 	if err != nil {
 		lastBarrier(ctx, gen.comm)
-		if culprit == gen.rank {
+		if culprit == gen.rank || culprit < 0 {
 			return incompatible{err}
 		}
 		n.m.cfg.Logger.Warn(err.Error())

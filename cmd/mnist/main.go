@@ -98,6 +98,8 @@ type settings struct {
 	stats  bool
 	local  int
 
+	privacy elastic.Privacy
+
 	example.Files
 	loaded []layer // the layers in the file of -load
 }
@@ -105,7 +107,7 @@ type settings struct {
 var usage = example.Usage{Summary: "train a net that reads digits", Topics: [][2]string{
 	{"Training", "epochs steps batch shard lr solver scale local seed stats"},
 	{"Data and model", "data model hidden"},
-	{"Sites with data of their own", "set"},
+	{"Sites with data of their own", "set epsilon delta clip"},
 	{"Tables", "label without comma decimal header footer encoding"},
 	{"Model files", "save form load predict"},
 }}
@@ -124,6 +126,9 @@ func (s *settings) flags(stderr io.Writer) *flag.FlagSet {
 	f.Uint64Var(&s.seed, "seed", 1, "seed of the weights, the order of samples, and generated digits")
 	f.StringVar(&s.data, "data", "", "`PATH` of a table with an image a line, or of a folder with IDX files or with images in folders 0 to 9 (default: generate digits)")
 	f.StringVar(&s.set, "set", "", "this peer's -data is the set with this `NAME`; peers with other names have other digits")
+	f.Float64Var(&s.privacy.Epsilon, "epsilon", 0, "train with differential privacy: all runs on the set together spend this `EPSILON`")
+	f.Float64Var(&s.privacy.Delta, "delta", 0, "with -epsilon: its `DELTA` (default 1e-5)")
+	f.Float64Var(&s.privacy.Clip, "clip", 0, "with -epsilon: scale the gradient of each sample down to this `NORM` (default 1)")
 	addTableFlags(f, &s.table)
 	f.String("model", "mlp", "mlp, or conv: two layers of 3×3 filters before the hidden ones")
 	f.String("hidden", "128", "`WIDTHS` of the hidden layers, such as 512,512; none for a linear model")
@@ -157,6 +162,10 @@ func parseSettings(args []string, stderr io.Writer) (settings, error) {
 	f.Visit(func(f *flag.Flag) { shaped = shaped || f.Name == "model" || f.Name == "hidden" })
 	if err := s.readLoaded(shaped); err != nil {
 		return settings{}, err
+	}
+	if s.isPrivate() {
+		s.shard = cmp.Or(s.shard, 1)
+		s.privacy.Clip = cmp.Or(s.privacy.Clip, 1)
 	}
 	s.shard = cmp.Or(s.shard, max(1, s.batch/8))
 	return s, s.validate()
@@ -193,6 +202,8 @@ func (s settings) validate() error {
 		return fmt.Errorf("-batch %d, want at least 1", s.batch)
 	case s.shard < 1 || s.shard > s.batch:
 		return fmt.Errorf("-shard %d, want 1 to the batch of %d", s.shard, s.batch)
+	case s.isPrivate() && s.set == "":
+		return errors.New("-epsilon needs -set and a name, under which the budget of the data is kept")
 	case s.local < 0:
 		return fmt.Errorf("-local %d, want 0 or more", s.local)
 	case !(s.lr > 0):

@@ -24,7 +24,7 @@ func train(ctx context.Context, g *elastic.Group, s settings, data *samples, out
 	if err != nil {
 		return nil, err
 	}
-	b, err := bridge.Attach(g, m.Params, bridge.Average("loss", &m.Loss))
+	b, err := bridge.Attach(g, m.Params, s.averages(m)...)
 	if err != nil {
 		return nil, err
 	}
@@ -94,14 +94,15 @@ func (s settings) loadLayers(m *model, b *bridge.Bridge, out io.Writer) error {
 
 func (s settings) samples(data *samples) elastic.Samples {
 	return elastic.Samples{
-		Count:  data.count(),
-		Batch:  s.batch,
-		Shard:  s.shard,
-		Rows:   s.batch,
-		Epochs: s.epochs,
-		Steps:  s.steps,
-		Seed:   s.seed,
-		Set:    s.set,
+		Count:   data.count(),
+		Batch:   s.batch,
+		Shard:   s.shard,
+		Rows:    s.batch,
+		Epochs:  s.epochs,
+		Steps:   s.steps,
+		Seed:    s.seed,
+		Set:     s.set,
+		Private: s.privacy,
 	}
 }
 
@@ -135,15 +136,21 @@ type progress struct {
 func newProgress(g *elastic.Group, b *bridge.Bridge, shard int, out io.Writer) *progress {
 	p := &progress{Progress: example.Progress{Group: g, Bridge: b, Passes: b.Passes, Shard: shard}, loss: math.NaN()}
 	p.Say = func(perSecond float64, peers string) {
-		fmt.Fprintf(out, "epoch %d  step %d%s  loss %.4f  %.0f samples/s  %s\n", p.epoch+1, p.Steps, p.Round(), p.loss, perSecond, peers)
+		loss := fmt.Sprintf("  loss %.4f", p.loss)
+		if elastic.ClipperOf(g) != nil {
+			loss = ""
+		}
+		fmt.Fprintf(out, "epoch %d  step %d%s%s  %.0f samples/s  %s\n", p.epoch+1, p.Steps, p.Round(), loss, perSecond, peers)
 	}
 	return p
 }
 
 // step is called after each committed step, with the number of epochs that were complete before it.
 func (p *progress) step(epoch int) {
-	p.loss = p.Bridge.Metric("loss")
-	p.Group.Observe("loss", p.loss)
+	if elastic.ClipperOf(p.Group) == nil {
+		p.loss = p.Bridge.Metric("loss")
+		p.Group.Observe("loss", p.loss)
+	}
 	begins := epoch > p.epoch
 	p.epoch = epoch
 	p.Step(begins)

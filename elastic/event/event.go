@@ -38,13 +38,14 @@ type Event struct {
 	// TellsState is set on a View by a peer that emits HasState and AllHaveState. Older builds do not.
 	TellsState bool `json:"tells_state,omitempty"`
 	// Final is set if a replacement for this peer would fail too.
-	Final  bool            `json:"final,omitempty"`
-	Record json.RawMessage `json:"record,omitempty"` // a line of the audit
-	Error  string          `json:"error,omitempty"`
-	For    string          `json:"for,omitempty"` // free text; its meaning depends on Kind
-	Slow   *SlowPeer       `json:"slow,omitempty"`
-	File   string          `json:"file,omitempty"`  // a checkpoint
-	Count  int             `json:"count,omitempty"` // size of the data set, or number of peers required
+	Final   bool            `json:"final,omitempty"`
+	Record  json.RawMessage `json:"record,omitempty"` // a line of the audit
+	Error   string          `json:"error,omitempty"`
+	For     string          `json:"for,omitempty"` // free text; its meaning depends on Kind
+	Slow    *SlowPeer       `json:"slow,omitempty"`
+	File    string          `json:"file,omitempty"`  // a checkpoint
+	Count   int             `json:"count,omitempty"` // size of the data set, or number of peers required
+	Epsilon float64         `json:"epsilon,omitempty"`
 	Commit
 
 	// Not sent to the launcher.
@@ -164,6 +165,7 @@ const (
 	// Named sets.
 	Sets   Kind = "sets"   // For describes the sets of the run, and what they have missed
 	Absent Kind = "absent" // For names sets that the run waits for, or goes on without
+	Spent  Kind = "spent"  // this peer's set has spent Epsilon of its privacy budget; For describes that
 
 	// Programs that call collectives themselves.
 	Fixed     Kind = "fixed"     // the program has the fixed Rank among Count, and cannot go on without the others
@@ -251,6 +253,7 @@ var kinds = map[Kind]Row{
 	Unshared: {Line: true},
 
 	Sets:   {Line: true},
+	Spent:  {Line: true},
 	Absent: {Line: true, Box: "absent", Say: "{text}", Weight: 2},
 
 	Fixed:     {Line: true},

@@ -33,7 +33,14 @@ func (t *Trainer) Shards(s elastic.Samples) iter.Seq[elastic.Shard] {
 // samples from files: loop.Over(t, set.Shards, samples).
 func Over[B interface{ Dealt() elastic.Shard }](t *Trainer, deal func(context.Context, *elastic.Group, elastic.Samples) iter.Seq2[B, error], s elastic.Samples) iter.Seq[B] {
 	shard := cmp.Or(s.Shard, s.Batch)
+	isPrivate := s.Private != elastic.Privacy{}
+	if isPrivate {
+		shard = 1
+	}
 	return func(yield func(B) bool) {
+		if isPrivate && len(t.model.learners) > 0 {
+			t.fail(errors.New("loop: private training needs gradients, and Weights has a solver that sees the samples: use Param"))
+		}
 		if !t.begin(shard) {
 			return
 		}
@@ -243,7 +250,7 @@ func (t *Trainer) Step() bool {
 	if t.fail(t.model.diffLearners(t.count)); t.err != nil {
 		return false
 	}
-	if t.count > 0 {
+	if t.count > 0 && elastic.ClipperOf(t.group) == nil {
 		if text := t.model.unused.observe(&t.model); text != "" {
 			t.group.Warn(text)
 		}

@@ -129,3 +129,20 @@ func TestSecureSumUndoesNaN(t *testing.T) {
 		t.Errorf("got %s and %s, want nine updates", p.state(), programs[1].state())
 	}
 }
+
+// TestPrivateLoop checks that gradients have the scale of a mean, with and without local steps.
+func TestPrivateLoop(t *testing.T) {
+	for _, local := range []int{1, 2} {
+		samples := elastic.Samples{Batch: 500, Epochs: 2, Local: local}
+		want, _ := trainSites(newCluster(t), samples, func(int, *program) {})
+
+		c, budgets := newCluster(t), t.TempDir()
+		c.config = func(_ int, cfg *elastic.Config) { cfg.Secure, cfg.Budgets = 3, budgets }
+		samples.Private = elastic.Privacy{Epsilon: 100, Clip: 30}
+		got, _ := trainSites(c, samples, func(_ int, p *program) { p.means = true })
+
+		if moved := want[0].distance(newProgram(0)); got[0].distance(want[0]) > moved/4 || got[0].distance(got[2]) > 0 {
+			t.Errorf("%d local steps: got %s and %s, without noise %s", local, got[0].state(), got[2].state(), want[0].state())
+		}
+	}
+}

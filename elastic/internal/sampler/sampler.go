@@ -12,6 +12,7 @@
 //	guided.go   steps whose batches the program chooses
 //	sets.go     named sets, which only some peers hold; layout.go numbers their positions
 //	streams.go  sets of unknown size
+//	private.go  samples that are drawn in secret
 package sampler
 
 import (
@@ -57,6 +58,9 @@ type Rule struct {
 	Guided      bool // the program chooses the batch of each step; see guided.go
 	Positions   bool // the program gets positions, and maps them to samples itself
 	LocalSteps  int  // length of the next rounds, as the peers agreed; 0: unchanged
+
+	// Poisson returns each number below count with a probability; see private.go.
+	Poisson func(count int, rate float64) []int
 }
 
 // Flush tracks whole steps: those in which the peers send everything that they carry, such as residuals.
@@ -94,6 +98,7 @@ type Step struct {
 	Dropped bool    // see Sampler.Drop
 	Missed  [][]int // after Commit: the positions that each set has missed
 	ends    []int64 // see TakeEnds
+	drawn   []int   // with Samples.Private: the samples, which the passes index in place of Mine
 
 	passes []pass // in which this peer computes its part
 	made   int    // how many of them have begun
@@ -168,6 +173,9 @@ func (s *Sampler) Take(rank, peers int) {
 	}
 	s.Next.Taken = true
 	s.streamEnd = 0
+	if s.IsPrivate() {
+		s.drawPasses(rank)
+	}
 }
 
 // interleave spreads the parts of a long round over blocks, so that a round which is cut short leaves its
@@ -285,6 +293,10 @@ func (s *Sampler) Pass() Shard {
 	if most > shard {
 		out.Rows = min(most, max(n.rows, p.hi-p.lo, 1)) // a graph has at least one row
 	}
+	if s.IsPrivate() {
+		out.Samples = slices.Clone(n.drawn[p.lo:p.hi])
+		return out
+	}
 	out.Samples = s.samplesAt(n.Mine[p.lo:p.hi])
 	return out
 }
@@ -348,7 +360,7 @@ func (n *Step) CutShort() {
 
 // InRound reports whether the step in progress is a round that can be cut short.
 func (s *Sampler) InRound() bool {
-	return s.State != nil && s.State.RoundLength() > 1 && !s.Rule.EqualPasses
+	return s.State != nil && s.State.RoundLength() > 1 && !s.Rule.EqualPasses && !s.IsPrivate()
 }
 
 // Own returns the size of the local step that ends with the last pass, in shards; 0: none ends.
@@ -546,6 +558,9 @@ func (s *Sampler) Upcoming(rank, peers, n int) (next [][]int) {
 				return next
 			}
 			idle = 0
+		}
+		if c.IsPrivate() { // the next step is not drawn yet
+			break
 		}
 		if c.Next.Taken {
 			c.Commit()

@@ -15,9 +15,10 @@ type Samples struct {
 	Count, Batch, Shard, Epochs int
 	Steps, Seed                 uint64
 	Scale                       bool
-	Local                       int    `json:",omitempty"`
-	Rows                        int    `json:"-"`
-	Set                         string `json:",omitempty"`
+	Local                       int     `json:",omitempty"`
+	Rows                        int     `json:"-"`
+	Set                         string  `json:",omitempty"`
+	Private                     Privacy `json:",omitzero"`
 }
 
 // Common returns the Samples without what may differ between the peers of a run.

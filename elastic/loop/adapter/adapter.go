@@ -18,6 +18,7 @@
 //	checks.go    detection of common mistakes in training loops
 //	bound.go     what a peer sends if its gradients are far larger than the others'
 //	rounds.go    local steps, in which peers average weights instead of gradients
+//	private.go   differential privacy: each sample is clipped, and the sum gets noise
 //	nets.go      several models that are updated alternately, as in a GAN
 //	param.go     the description of the model that peers compare before they train
 //	stats.go     how much communication the passes have hidden
@@ -26,6 +27,7 @@ package adapter
 
 import (
 	"context"
+	"errors"
 	"runtime"
 
 	"github.com/ringrun/ringrun/allreduce"
@@ -80,6 +82,8 @@ type Config struct {
 	// WithholdsMoments is set if Framework.Keep leaves out what an optimizer has learned from the samples of this peer
 	// alone. Otherwise the peers of a secure sum do not share the optimizer's state after local steps.
 	WithholdsMoments bool
+	// RiderIsConstant is set if the framework ensures that no private pass changes the Rider.
+	RiderIsConstant bool
 }
 
 // A Framework holds the parameters of a model and computes their gradients. It may keep a gradient in
@@ -233,12 +237,18 @@ func (a *Adapter) Pass(zeroes bool, update func() error) error {
 	if err := a.closePass(more); err != nil || more {
 		return err
 	}
+	if c := elastic.ClipperOf(a.Of); c != nil {
+		return a.privateStep(c, zeroes, update)
+	}
 	return a.step(zeroes, update)
 }
 
 // Sum runs a pass whose gradients are added to those of the following passes; nothing is sent.
 // Under elastic.Group.Shards it is not needed.
 func (a *Adapter) Sum(run func() error) error {
+	if elastic.ClipperOf(a.Of) != nil { // the sample would count twice
+		return errors.New(a.Who + ": private training has one pass for each sample: add its losses up in one graph")
+	}
 	a.reducer.noSync = true
 	err := run()
 	a.reducer.noSync = false
@@ -251,6 +261,9 @@ func (a *Adapter) Sum(run func() error) error {
 // closePass collects the gradients and averages of a pass, and prepares for the next pass if the
 // step has more.
 func (a *Adapter) closePass(more bool) error {
+	if c := elastic.ClipperOf(a.Of); c != nil {
+		return a.clipPass(c, more)
+	}
 	if err := a.gradients.collect(more); err != nil {
 		return err
 	}

@@ -5,13 +5,18 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
+	"github.com/ringrun/ringrun/elastic"
 )
 
 // namedSets returns a line of ringrun status for each named set of the run.
 func namedSets(answers []runs.Answer) (lines []string) {
 	var furthest runs.Answer
 	holders := map[string][]string{}
+	spent := map[string]*elastic.PrivacySpent{}
 	for _, a := range answers {
+		if most := spent[a.Set]; most == nil || (a.Privacy != nil && a.Privacy.Epsilon > most.Epsilon) {
+			spent[a.Set] = a.Privacy
+		}
 		holders[a.Set] = append(holders[a.Set], a.ID)
 		if a.Sets != nil && a.Steps >= furthest.Steps {
 			furthest = a
@@ -22,6 +27,9 @@ func namedSets(answers []runs.Answer) (lines []string) {
 		line := fmt.Sprintf("set %v has no peer that answers", set)
 		if peers := holders[set.Name]; len(peers) > 0 {
 			line = fmt.Sprintf("set %v is on %s", set, console.Few(peers))
+		}
+		if spent[set.Name] != nil {
+			line += fmt.Sprintf(", and has spent %v", spent[set.Name])
 		}
 		lines = append(lines, line)
 	}

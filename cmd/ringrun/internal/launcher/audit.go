@@ -199,6 +199,9 @@ func checkAudit(w io.Writer, paths []string) error {
 			used = "apart from what the sets have missed, every sample of these walks was used exactly once"
 		}
 	}
+	if a.Private {
+		used = "the samples were drawn in secret, every step is recorded"
+	}
 	for _, p := range a.Problems {
 		fmt.Fprintf(w, "WRONG: %s\n", p)
 	}

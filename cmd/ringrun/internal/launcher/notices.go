@@ -68,6 +68,11 @@ func (n *notices) report(i int, r event.Event) {
 		n.once(r.For, "%s", r.For)
 	case event.Sets:
 		n.end.sets = r.For
+	case event.Spent:
+		if r.Epsilon >= n.end.epsilon {
+			n.end.epsilon = r.Epsilon
+			n.end.spent = "; " + r.For + " is spent"
+		}
 	case event.Absent:
 		if !n.stopping() {
 			n.tellViews(true)
@@ -247,7 +252,7 @@ func (n *notices) tellJoin(addr, prefix string) {
 // and those for checkpoints and audit, which must continue after the workers here have left.
 func (o *options) joinCommand(addr string) string {
 	words := []string{"ringrun", "-join", addr}
-	for _, s := range append(elastic.Alike(&o.worker), o.worker.Settings().Only("secure", "checkpoint", "checkpoint-every", "checkpoint-keep")...) {
+	for _, s := range append(elastic.Alike(&o.worker), o.worker.Settings().Only("secure", "budgets", "checkpoint", "checkpoint-every", "checkpoint-keep")...) {
 		if v := s.String(); v != s.Default && v != "" && v != "0" {
 			words = append(words, "-"+s.Flag, proc.ShellWord(v))
 		}
@@ -339,6 +344,9 @@ type lastNotice struct {
 	took  time.Duration
 	some  string // how many workers finished, if not all did
 	sets  string // the named sets, and what they have missed
+
+	epsilon float64 // the most that a set of this launcher has spent
+	spent   string  // the same, as the end of the line
 }
 
 // restored records that a worker has found a checkpoint. The run resumes from the newest.
@@ -377,9 +385,9 @@ func (n *notices) conclude(err error) error {
 	n.tellRestored()
 	switch {
 	case n.end.sets != "" && err == nil && n.end.peers > 0:
-		n.out.Note("done: %s; %s", n.end.sentence(n.out.Outcome()), n.end.sets)
+		n.out.Note("done: %s; %s", n.end.sentence(n.out.Outcome()), n.end.sets+n.end.spent)
 	case n.end.sets != "":
-		n.out.Note("so far: %s", n.end.sets)
+		n.out.Note("so far: %s", n.end.sets+n.end.spent)
 	case err == nil && n.end.peers > 0 && n.out.ForPeople():
 		n.out.Note("done: %s", n.end.sentence(n.out.Outcome()))
 	case err == nil && n.end.some != "":

@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"strconv"
+
+	"github.com/ringrun/ringrun/elastic"
 )
 
 // Script and peer take turns on a socket, with one line of JSON each. Bytes may follow a line. Both are from the same
@@ -24,7 +26,7 @@ import (
 //	sum                    ──▶    evaluates over the ring
 //	stop, leave, fail
 //
-// Within a step the script may also send gather and add, which are collectives, and at any time shuffle, ahead and cover. With
+// Within a step the script may also send gather and add, which are collectives, and at any time shuffle, draw, ahead and cover. With
 // local steps it sends passes in place of next, and one answer may have several.
 //
 // Before it answers, the peer may give orders, each of which the script confirms with done: stage, uncover, get, set, get-annex,
@@ -78,6 +80,7 @@ type spec struct {
 	Count, Batch, Shard int
 	Steps, Seed         uint64
 	Set                 string
+	Private             elastic.Privacy
 }
 
 // An answer is a line from the peer.

@@ -69,6 +69,7 @@ func newPeer(g *elastic.Group, cfg elastic.Config, s *script, mem []byte) (*peer
 	}
 
 	c.Who, c.Bad, c.Of, c.Means = "ringrun", errState, g, append([]*adapter.Mean{p.loss}, p.used...)
+	c.RiderIsConstant = true // see private.py
 	if p.options.Secure {
 		p.amount = adapter.NewMean("amount", p.ownAmount)
 		c.Means = append(c.Means, p.amount)
@@ -158,6 +159,8 @@ func (p *peer) reply(ctx context.Context, a answer, payload ...[]byte) error {
 		switch r.Op {
 		case "shuffle":
 			payload = [][]byte{asInt64s(p.guide.Shuffled(r.Samples.elastic(), r.Epoch, r.From, r.To))}
+		case "draw":
+			payload = [][]byte{asInt64s(p.guide.Draw())}
 		case "ahead":
 			a.Samples = elastic.UpcomingPasses(p.group.Group, r.Count)
 		case "cover":
@@ -208,7 +211,7 @@ func (p *peer) place() answer {
 }
 
 func (s spec) elastic() elastic.Samples {
-	samples := elastic.Samples{Count: s.Count, Batch: s.Batch, Shard: s.Shard, Steps: s.Steps, Seed: s.Seed, Set: s.Set}
+	samples := elastic.Samples{Count: s.Count, Batch: s.Batch, Shard: s.Shard, Steps: s.Steps, Seed: s.Seed, Set: s.Set, Private: s.Private}
 	if s.Steps == 0 {
 		samples.Epochs = 1
 	}

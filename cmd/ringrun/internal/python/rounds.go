@@ -62,6 +62,9 @@ func (p *peer) epoch(ctx context.Context) error {
 // pass follows the script through one pass.
 func (p *peer) pass(ctx context.Context, shard elastic.Shard) error {
 	weight := float64(len(shard.Samples)) / float64(cmp.Or(p.samples.Shard, p.samples.Batch))
+	if p.isPrivate() { // the number of samples is secret
+		weight = 1
+	}
 	p.claim = claim{Weight: weight, More: !shard.Last && p.group.OwnWeight() == 0}
 	plan := pass{Epoch: shard.Epoch, Positions: shard.Samples, Weight: weight, First: p.adapter.Between(), Last: shard.Last}
 	if p.samples.Shard == 0 {

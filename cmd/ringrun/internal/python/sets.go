@@ -37,3 +37,6 @@ func (p *peer) addSetNews(a *answer) {
 	p.sets = now
 	a.Sets = &now
 }
+
+// isPrivate reports whether the script trains with epsilon=.
+func (p *peer) isPrivate() bool { return elastic.ClipperOf(p.group.Group) != nil }

@@ -60,7 +60,7 @@ func (p *peer) next(ctx context.Context) error {
 	}
 
 	a := answer{Rank: rank, Shares: shares, Side: p.adapter.Side(), Mixed: p.mixed}
-	if c := p.guide.Comm(); c != nil && p.group.Method() == nil && !p.options.Secure {
+	if c := p.guide.Comm(); c != nil && p.group.Method() == nil && !p.options.Secure && !p.isPrivate() {
 		a.Early = c.Size() > 1 && !c.AtOnce() && !p.adapter.Host().Sums(c)
 	}
 	return p.reply(ctx, a)
@@ -118,7 +118,7 @@ func (p *peer) zero(params []int, side int) {
 
 // observe publishes the loss of the last step.
 func (p *peer) observe() {
-	if p.adapter.Stats().Steps > 0 {
+	if p.adapter.Stats().Steps > 0 && !p.isPrivate() {
 		p.group.Observe("loss", p.loss.Last())
 	}
 }
@@ -139,7 +139,9 @@ func (p *peer) update(ctx context.Context) error {
 			m.Amount = number(p.amount.Now() * p.claim.Total)
 		}
 		p.guide.Record(consumed(ballots, p.claim))
-		p.model.buffers.show()
+		if !p.isPrivate() { // then they are constant, and are not averaged
+			p.model.buffers.show()
+		}
 	}
 
 	var err error

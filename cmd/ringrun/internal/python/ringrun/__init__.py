@@ -35,6 +35,7 @@ One step:
     remedies                      what the peers do if it does not
     terms, losses, weigher        the weight of each peer's loss
     mixing                        statistics over the batch that the script computes itself
+    private, clipping             differential privacy for each sample
     gradients, buffers            p.grad, and what the forward pass changes
     batchnorm, seeds, datacheck   SyncBatchNorm, random numbers, and comparing the peers' data
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import os
-from typing import Any, Callable, Iterable, Iterator, SupportsIndex, TypeVar
+from typing import Any, Callable, Iterable, Iterator, SupportsFloat, SupportsIndex, TypeVar
 
 import torch
 from torch.utils.data import DataLoader
@@ -16,7 +16,7 @@ from .local import LocalLoop
 from .loop import Loop
 from .model import Model
 from .optimizers import NO_LBFGS, Watcher
-from .samplers import STREAM, Sampler, Spec
+from .samplers import STREAM, Privacy, Sampler, Spec
 from .streams import Window
 from .together import TogetherLoop
 
@@ -128,7 +128,7 @@ class Ring:
 
     @property
     def loss(self) -> float:
-        """What backward was first called on in the last batch, over the samples of all peers."""
+        """The first loss of the last batch, over the samples of all peers; with epsilon=, of this one."""
         return self._loop.loss
 
     def sampler(
@@ -142,6 +142,10 @@ class Ring:
         shuffle: bool = True,
         drop_last: bool = False,
         set: str | None = None,
+        epsilon: float | None = None,
+        clip: float | None = None,
+        delta: float | None = None,
+        epochs: int | None = None,
     ) -> Sampler:
         """Returns this peer's part of each batch, as lists of indices. It also serves as the batch_sampler of a DataLoader.
 
@@ -156,12 +160,18 @@ class Ring:
             drop_last: Whether a last batch of fewer samples is left out.
             set: Names this peer's data, if the peers hold different data. count is then the size of that set, and each batch
                 takes the same fraction of every set. Peers with the same name must hold the same samples.
+            epsilon: Makes the training differentially private for each sample. It is the budget of all runs on this set.
+                Batches are then drawn in secret and vary in size, and backward leaves a noisy gradient.
+            clip: With epsilon, the norm to which the gradient of each sample is scaled down.
+            delta: With epsilon, its delta. The default is 1e-5.
+            epochs: With epsilon, the number of loops over the sampler, unless Ring.epochs gives it.
 
         Raises:
             Error: If a number is out of range.
         """
         options = {"count": count, "batch": batch, "seed": seed, "steps": steps, "shard": shard}
-        sampler = self._sampler({**options, "shuffle": shuffle, "drop_last": drop_last, "set": set})
+        privacy = {"epsilon": epsilon, "clip": clip, "delta": delta, "epochs": epochs}
+        sampler = self._sampler({**options, **privacy, "shuffle": shuffle, "drop_last": drop_last, "set": set})
         self._loop.inspect_data(sampler)
         return sampler
 
@@ -173,6 +183,7 @@ class Ring:
                 options.get(name, 0), least, f"ring.sampler: {name}", "ring.sampler(len(data), batch=256)"
             )
         options["shard"] = min(options["shard"], options["batch"])
+        options["privacy"] = _take_privacy(options, custom)
 
         if isinstance(custom, Window):
             options["count"] = STREAM
@@ -302,6 +313,26 @@ class Ring:
         if not callable(write):
             raise refusal('ring.save wants a function: ring.save(lambda: torch.save(model.state_dict(), "m.pt"))')
         self._loop.save(write)
+
+
+def _take_privacy(options: dict[str, Any], custom: Any) -> Privacy | None:
+    """Removes the arguments for private training from those of Ring.sampler, and checks them."""
+    epsilon, delta, clip, epochs = (options.pop(name, None) for name in Privacy._fields)
+    if (epsilon, delta, clip, epochs) == (None,) * 4:
+        return None
+
+    example = 'ring.loader(loader, set="north", epsilon=3, clip=1)'
+    delta = 1e-5 if delta is None else delta
+    for name, value, limit in ("epsilon", epsilon, math.inf), ("clip", clip, math.inf), ("delta", delta, 1):
+        if not isinstance(value, SupportsFloat) or not 0 < float(value) < limit:
+            raise refusal(f"{name} is {value!r:.40}, want a number above 0 and below {limit}, as in {example}")
+    if not options["set"]:
+        raise refusal(f"epsilon= needs a name under which the budget of the data is kept, as in {example}")
+    if custom is not None or options["shard"]:
+        raise refusal("with epsilon= ringrun draws the batches: take a data set with indices, no sampler, and no shard=")
+
+    options["drop_last"] = False  # all batches have the same expected size
+    return Privacy(float(epsilon), float(delta), float(clip), _whole_number(epochs or 0, 0, "epochs", "epochs=10"))
 
 
 def _name_of_set(name: Any) -> str:

@@ -129,7 +129,7 @@ class Arrival:
         state.buffers.share()
         state.mark = Mark(state.capture(here, Place()), fresh=True)
 
-        answer = member.link.ask("enter", samples=member.main.spec, digest=member.digest_of_set())
+        answer = member.link.ask("enter", samples=member.samples_for_peer(), digest=member.digest_of_set())
         self.is_outside = False
         self.progress = {**answer["progress"], "steps": answer.get("steps", 0)}
         if "homes" in answer:

@@ -66,7 +66,7 @@ def describe(loader: DataLoader, options: dict[str, Any]) -> tuple[dict[str, Any
 def _describe_stream(loader: DataLoader, options: dict[str, Any]) -> tuple[dict[str, Any], Window]:
     if options.get("set") is None:
         raise refusal(
-            'an IterableDataset needs a name, alike on the peers that read the same stream: ring.loader(loader, set="name"). '
+            'an IterableDataset needs a name, alike on all peers that read it: ring.loader(loader, set="name"). '
             "Or give it a data set with __len__ and __getitem__"
         )
     if options.get("shard"):

@@ -7,8 +7,9 @@ each round. The gradients stay with torch, unless a step has several passes.
 from __future__ import annotations
 
 import collections
+import dataclasses
 import warnings
-from typing import Any
+from typing import Any, Iterable
 
 import torch
 
@@ -17,9 +18,11 @@ from .gradients import Pass
 from .loop import READS_STREAM, Backward, number
 from .member import Member
 from .model import Model
-from .place import Here
-from .samplers import STREAM, Batch, Cursor, Span
+from .place import Here, Site
+from .private import SKIPS_PRIVATE
+from .samplers import STREAM, Batch, Cursor, Order, Span, Spec
 from .snapshots import only_data
+from .streams import Window
 
 
 class LocalLoop(Member):
@@ -37,6 +40,11 @@ class LocalLoop(Member):
 
     def notes(self) -> dict[str, Any]:
         return {**super().notes(), "local": True}
+
+    def new_order(self, spec: Spec, custom: Iterable[Any] | Window | None, site: Site) -> Order:
+        if spec.privacy is not None:  # with shard each local step goes through the peer, which adds the noise
+            spec = dataclasses.replace(spec, shard=spec.batch)
+        return super().new_order(spec, custom, site)
 
     def _is_main(self, cursor: Cursor) -> bool:
         return self.main is not None and cursor.sampler.feed.track is self.main.feed.track
@@ -132,6 +140,8 @@ class LocalLoop(Member):
             self._trim_plan(cursor)
             cursor.walk = self._plans[0]["epoch"]
             samples = self._samples(cursor, self._plans[0])
+            if self.private is not None:
+                self.private.begin_step(self._plans[0].get("positions", []))
         else:
             cursor.trains = True
             return self.finish(cursor, here)
@@ -145,6 +155,8 @@ class LocalLoop(Member):
         order = cursor.order.own
         if order.spec.set and "positions" not in plan:
             return self.computable(cursor.order.spare_samples(1))
+        if self.private is not None:
+            return list(plan["positions"])  # the samples themselves
         if order.spec.custom and order.length(walk) != order.spec.count:
             self.refuse("with -local a sampler must draw as many samples as the data set has: leave -local out")
 
@@ -220,6 +232,8 @@ class LocalLoop(Member):
         warnings.filterwarnings("ignore", r"Detected call of `lr_scheduler\.step\(\)` before")
 
     def skip(self, here: Here) -> None:
+        if self.private is not None and not self.step.muted:
+            self.refuse(SKIPS_PRIVATE)
         if not self.step.muted and self._plans and self.step.batches[0].cursor.sampler.order.spec.shard:
             self._add_pass(lambda: None, None, self._plans[0])
 

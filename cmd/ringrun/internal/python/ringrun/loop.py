@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Callable, Iterable, Iterator
 import torch
 
 from . import source, sums
+from .errors import refusal
 from .model import Model
 from .modes import is_compiling
 from .optimizers import uncompiled
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
 CHUNKED = -1
 
 READS_STREAM = "this loop reads the stream of ring.loader without training: put it under torch.no_grad()"
+READS_PRIVATE = "with epsilon= a loop must train on every batch: to read the data, put it under torch.no_grad()"
 
 Backward = Callable[[], None]
 
@@ -134,6 +136,8 @@ class Loop:
 
     def new_order(self, spec: Spec, custom: Iterable[Any] | Window | None, site: Site) -> Order:
         """Returns the order for new_sampler."""
+        if spec.privacy is not None:
+            raise refusal("with epsilon= the peer adds the noise and keeps the budget: start the script with ringrun")
         if isinstance(custom, Window):
             return StreamOrder(spec, custom)
         if custom is not None:
@@ -231,6 +235,8 @@ class Loop:
     def deal(self, cursor: Cursor, here: Here) -> list[int] | None:
         """Takes the next batch from a cursor, and returns this peer's samples."""
         feed = cursor.sampler.feed
+        if self.step.passed and cursor.order.spec.privacy is not None:
+            self.refuse(READS_PRIVATE)
         if self.step.passed and cursor.order.own is not cursor.order:
             self._pass_other_sets(cursor)
 
@@ -345,7 +351,7 @@ class Loop:
         step = self.step
         self._in_backward = True
         try:
-            self.train(run, loss)
+            self.protect_and_train(run, loss)
         finally:
             self._in_backward = False
         step.backwards += 1
@@ -450,6 +456,10 @@ class Loop:
     def predict(self, cursor: Cursor, span: Span) -> list[list[int]]:
         """Returns what divide will probably return for a batch, in each of its passes."""
         return [cursor.samples(span, 0, span.size)]
+
+    def protect_and_train(self, run: Backward, loss: torch.Tensor | None) -> None:
+        """Calls train, with clipped gradients if the samples are private."""
+        self.train(run, loss)
 
     def train(self, run: Backward, loss: torch.Tensor | None) -> None:
         """Runs a backward pass of the current step."""

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import base64
 import dataclasses
+import secrets
+import sys
 import time
 import weakref
-from typing import Any, Callable, Iterable, Iterator
+from typing import Any, Callable, Iterable, Iterator, Sized
 
 import torch
 
@@ -17,11 +19,12 @@ from .errors import note_once, refusal
 from .host import Host
 from .leaving import Leaving
 from .link import Link
-from .loop import Backward, Loop
+from .loop import Backward, Loop, number
 from .model import Model, parameters_of
 from .output import Output
 from .peer import Answer, Peer
 from .place import Here, Site
+from .private import Private, check_opacus
 from .same_bits import probe_rounding
 from .samplers import Batch, Cursor, Feed, Order, Sampler, Span, Spec
 from .seeds import mix
@@ -67,6 +70,8 @@ class Member(Loop):
 
     def __init__(self, model: Model, optimizers: list[torch.optim.Optimizer], program: str) -> None:
         super().__init__(model)
+        check_opacus(model, optimizers)
+        self.private: Private | None = None
         self.state = State(self, optimizers)
         self.link = Link(program, self.state, self.notes)
         self.host = Host(self)
@@ -171,8 +176,11 @@ class Member(Loop):
         if self.own_set is None:
             self.own_set = spec
             self.first_sampler = None
-            self.ask("set", samples=dataclasses.asdict(spec))
-        own = dataclasses.replace(spec, seed=mix(spec.seed, spec.set), drop_last=False)
+            if spec.privacy is not None:
+                self.private = Private(self, spec.privacy)
+                self.is_confidential = True
+            self.ask("set", samples={"set": spec.set, "count": spec.count})
+        own = dataclasses.replace(spec, seed=mix(spec.seed, spec.set), drop_last=False, privacy=None)
         return PooledOrder(spec, super().new_order(own, custom, site), self.link.sets)
 
     def end_streams(self, span: Span) -> None:
@@ -180,6 +188,18 @@ class Member(Loop):
         self.link.sets.ends.setdefault(str(span.walk), span.end)
         self.facts.ends = self.link.sets.ends
         self._publish_facts()
+
+    def samples_for_peer(self) -> dict[str, Any]:
+        """Returns what the peer must know of the main sampler."""
+        assert self.main is not None
+        spec = self.main.spec
+        return spec if self.private is None else {**spec, "private": self.private.plan(spec["steps"])}
+
+    def check_buffers(self, changed: dict[int, torch.Tensor]) -> None:
+        """Refuses watched buffers that a forward pass has changed, on a confidential peer."""
+        if changed and self.is_confidential:
+            name = self.state.buffers.watched[min(changed)].entry.name
+            raise refusal(f"the forward pass changes {name}, which would reveal this site's samples: keep it constant")
 
     def digest_of_set(self) -> str:
         """Returns a text that is equal on the peers of one named set."""
@@ -222,7 +242,7 @@ class Member(Loop):
         self.link.extra["facts"] = vars(self.facts)
 
     def sample_seed(self) -> int | None:
-        return self.state.seeds.origins["torch"]
+        return self.state.seeds.origins["torch"] if self.private is None else secrets.randbits(63)
 
     def fetch(self, cursor: Cursor) -> list[int] | None:
         self.leaving.check()
@@ -248,6 +268,16 @@ class Member(Loop):
         if name and self.holding:
             self.refuse(f"{name} has the losses of several batches: call backward for each batch, and step after the last")
         super().backward(run, loss)
+
+    def protect_and_train(self, run: Backward, loss: torch.Tensor | None) -> None:
+        if not self.has_stepped or "opacus" in sys.modules:
+            check_opacus(self.model, self.state.all_optimizers())
+        if self.private is None or self.step.muted:
+            self.train(run, loss)
+            return
+
+        self.train(self.private.clip(loss), None)  # the loss has no noise, so it stays here
+        self.loss = number(loss)
 
     def _check_cache(self, cursor: Cursor) -> None:
         site = Here().site
@@ -360,6 +390,8 @@ class Member(Loop):
         if step.batches and self._place is not None:
             self.visits.count(self._place, step.batches[0].cursor)
             self.arrival.count_step(step)
+        if self.private is not None:
+            self.private.end_step()
         super().end_step()
 
     def filler(self, batch: Batch, count: int = 1) -> list[int]:
@@ -417,6 +449,8 @@ class Member(Loop):
 
     def epochs(self, epochs: Iterable[Any]) -> Iterator[Any]:
         assert self.first_sampler is not None
+        if self.private is not None and not self.private.loops and isinstance(epochs, Sized):
+            self.private.loops = len(epochs)
         self.begin(Here(), self.first_sampler)
         call = self.visits.epochs[0] + 1
         by_value = isinstance(epochs, range) and epochs.step > 0

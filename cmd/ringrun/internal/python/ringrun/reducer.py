@@ -141,6 +141,8 @@ class Reducer:
         weighing = self._weigh(key, loss, batch)
         unit = self.weigher.agreement(key).unit
         weight = weighing.amount / unit / (spec.shard or spec.batch)
+        if self._loop.private is not None:  # the peer divides the clipped sum
+            weight = 1.0
         passes = self._add_pass(batch, weighing)
         self.passes = passes if more else None
 
@@ -162,9 +164,7 @@ class Reducer:
 
         self._state.buffers.give()
         changed = self._state.buffers.changed() if not more else {}
-        if changed and self._loop.is_confidential:
-            name = self._state.buffers.watched[min(changed)].entry.name
-            raise refusal(f"the forward pass changes {name}, which would reveal this site's samples: keep it constant")
+        self._loop.check_buffers(changed)
         fields["ballot"] = self._ballot(passes, weighing, unit, thawed, changed)
         fields["loss"] = repr(number(loss) * weight * (weighing.scale or 1) if weight else 0.0)
         fields["expected"] = batch.span.size * unit
@@ -208,6 +208,8 @@ class Reducer:
             "size": span.end - span.first,
         }
 
+        if self._loop.private is not None:  # its draw does not depend on its part of the batch
+            claim["mine"] = float(batch.is_drawn)
         if self.has_skipped and self._loop.is_confidential:  # the sum of the others may have too few sets
             claim["mine"] = 0
         if more:
@@ -272,7 +274,9 @@ class Reducer:
                     datacheck.compare(loop.fingerprints[name], datacheck.Fingerprint(**theirs[name]), f"rank {rank}")
             return [each for each, _ in answers]
 
-        return self.weigher.weigh(key, loss, batch, loop.step.stated, consult if may_consult and wants else None)
+        return self.weigher.weigh(
+            key, loss, batch, None if loop.private else loop.step.stated, consult if may_consult and wants else None
+        )
 
     def exchange_rest(self, reduction: Reduction) -> bool:
         """Averages what has not travelled with the gradients, and returns whether the ring has held."""
@@ -301,7 +305,7 @@ class Reducer:
         # The peer has divided by the amount that was expected.
         amount = float(means["amount"])
         factor = batch.span.size * agreement.unit / amount if amount else 1.0
-        if math.isclose(factor, 1, rel_tol=1e-13):
+        if math.isclose(factor, 1, rel_tol=1e-13) or self._loop.private is not None:
             factor = 1.0
         else:
             agreement.unit = amount / batch.span.size

@@ -28,6 +28,15 @@ STREAM_ROOM = 1 << (40 if sys.maxsize > 1 << 32 else 24)  # its positions in a w
 Shuffle = Callable[[int, int, int, int, int], List[int]]
 
 
+class Privacy(NamedTuple):
+    """The arguments of Ring.sampler for private training."""
+
+    epsilon: float
+    delta: float
+    clip: float
+    epochs: int
+
+
 @dataclasses.dataclass(frozen=True)
 class Spec:
     """The arguments of Ring.sampler. custom is set if a sampler of the script chooses the batches."""
@@ -41,6 +50,7 @@ class Spec:
     drop_last: bool = False
     custom: bool = False
     set: str = ""
+    privacy: Privacy | None = None
 
     def kind(self) -> str:
         """Returns a name that is equal on all peers, also if they hold different sets. Checkpoints contain it."""
@@ -213,6 +223,7 @@ class Batch:
         rows: How many samples the script has got. That is more than high - low if some of them do not count.
         whole: Whether every peer has got all samples.
         stale: Whether the batch was fetched before its step had to be repeated.
+        is_drawn: Whether its samples are a secret draw that counts. low and high then only stand for them.
     """
 
     span: Span
@@ -223,6 +234,7 @@ class Batch:
     rows: int = 0
     whole: bool = False
     stale: bool = False
+    is_drawn: bool = False
 
 
 @dataclasses.dataclass(eq=False)

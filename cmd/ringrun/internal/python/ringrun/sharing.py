@@ -60,5 +60,6 @@ def note_withheld(state: State, names: list[str]) -> None:
 def censor(state: State, rest: dict[str, Any]) -> None:
     """Removes from the annex of a confidential peer what may come from its own samples."""
     rest["buffers"] = state.buffers.common(), {}
-    if state.loop.withholds_moments:
+    own_set = state.loop.own_set
+    if state.loop.withholds_moments or (own_set is not None and own_set.privacy is not None):
         rest["loss"] = math.nan

@@ -27,6 +27,7 @@ from .model import BatchNorm, Model
 from .optimizers import watch_zero_grad
 from .peer import Answer
 from .place import Here, Site
+from .private import SKIPS_PRIVATE
 from .reducer import Reducer, Reduction
 from .remedies import Action, Division, Remedies
 from .repeat import Repeat, Undo, inspect_loop
@@ -89,6 +90,7 @@ class TogetherLoop(Member):
         self._own_rank = self.rank
         self._shares: tuple[int, ...] = ()  # none: this peer has no part
         self._holders: list[int] = []  # those of Sets, in the view of the shares
+        self._is_divided = False  # the shares are of the current view
         self._is_mixed = False
         self._same_bits: SameBits | None = None
         self._late: dict[str, int] = {}  # the most of Record.late, by site
@@ -182,7 +184,8 @@ class TogetherLoop(Member):
     def _ask_for_step(self, op: str, **fields: Any) -> None:
         self.is_open = False
         answer = self.ask(op, **fields)
-        if "shares" in answer:
+        self._is_divided = "shares" in answer
+        if self._is_divided:
             self._shares = tuple(answer["shares"])
             self._own_rank = answer.get("rank", 0)
             self._holders = self.link.sets.holders
@@ -208,6 +211,8 @@ class TogetherLoop(Member):
 
     def _may_watch(self, site: Site) -> bool:
         """Returns whether to watch the first step of a loop. torch.compile would compile everything twice."""
+        if self.private is not None:  # it has a watch of its own
+            return False
         if not site.loops or self.is_undivided or any(hasattr(module, "_orig_mod") for module in self.model.modules()):
             return False
         files = {level.code.co_filename for level in site.levels if level.is_script}
@@ -274,7 +279,14 @@ class TogetherLoop(Member):
             return self.filler(batch, 2)
 
         batch.low, batch.high = self._next_offsets(batch)
+        if self.private is not None:
+            batch.is_drawn = self._own_rank in self._holders and self._is_divided
+            batch.high = batch.high if batch.is_drawn else batch.low
+            return self.private.begin_step(self.private.draw(batch.span, self._division()) if batch.is_drawn else [])
         return self._samples(cursor, batch.span, batch.low, batch.high)
+
+    def _division(self) -> tuple[int, ...]:
+        return self._own_rank, *self._holders
 
     def _next_offsets(self, batch: Batch) -> tuple[int, int]:
         done = self.reducer.passes.high if self.reducer.passes else 0
@@ -331,6 +343,8 @@ class TogetherLoop(Member):
             return [samples for samples in super().predict(cursor, span) if samples]
         if self.arrival.is_behind:
             return [self.computable(cursor.filler(span, 2))]
+        if self.private is not None:
+            return [self.private.predict(span, self._division()) or [0]]
 
         lead = self.holding[0].held[-1] if self.holding else None
         if lead is not None and lead.cursor is not cursor:
@@ -370,6 +384,8 @@ class TogetherLoop(Member):
     def skip(self, here: Here) -> None:
         if self.step.muted or self._finishing is not None:
             return
+        if self.private is not None:
+            self.refuse(SKIPS_PRIVATE)
         if self.reducer.passes is not None:
             self.refuse("the script leaves out a part of a batch, with shard: decide by ring.steps, or leave shard out")
 
@@ -404,6 +420,7 @@ class TogetherLoop(Member):
         # The peer has replaced this script's state, so its gradient does not count.
         while reduction.means is None and not self.is_open and not self.arrival.is_behind:
             batch.high = batch.low
+            batch.is_drawn = False
             self.reducer.side = reduction.side
             reduction = self.reducer.reduce(lambda: None, None, self.state.gradients.current())
         if self.arrival.is_behind:

@@ -62,6 +62,7 @@ LOADER = "ring.loader(DataLoader(data, 30, shuffle=True), set=site)"
 
 
 def text(loader=LOADER, loss=MEAN, epochs=3, before="", mark=""):
+    """Returns the script. before comes before ringrun.join, and mark on the line of backward."""
     return HEAD + textwrap.dedent(before) + SITE + LOOP.format(loader=loader, loss=loss, epochs=epochs, mark=mark)
 
 

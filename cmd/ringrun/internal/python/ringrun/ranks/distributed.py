@@ -67,6 +67,8 @@ def init(plain: Callable[..., None], args: tuple[Any, ...], kwargs: dict[str, An
 
 def _is_for_the_run(asked: dict[str, Any]) -> bool:
     """Returns whether the group is to be that of the launcher's workers, and not one that the script arranges itself."""
+    if int(os.environ.get("RINGRUN_SECURE") or 0):
+        raise refusal("-secure cannot mask the collectives of torch.distributed: use ringrun.join, and set= in ring.loader")
     if run.current() is None and ("RINGRUN_JOINED" in os.environ or "ringrun.api" in sys.modules):
         return False
 

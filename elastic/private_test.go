@@ -1,0 +1,184 @@
+package elastic
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/ringrun/ringrun/elastic/internal/privacy"
+)
+
+// A privateRun is a federation whose gradients are huge in the element of their sample, and zero in all others.
+type privateRun struct {
+	*federation
+	budgets string
+	means   [][]float64 // of the founder's steps
+	drawn   map[uint64][]int
+}
+
+const noiseOnly = 5000 // further elements
+
+func newPrivateRun(t *testing.T, secure int, budgets string, s Samples) *privateRun {
+	r := &privateRun{federation: newFederation(t, s), budgets: budgets, drawn: map[uint64][]int{}}
+	r.configure(func(cfg *Config) {
+		cfg.Secure = secure
+		cfg.Budgets = r.budgets
+	})
+
+	r.loop = func(ctx context.Context, g *Group, p *peer) error {
+		gradient := make([]float64, pooledSamples+noiseOnly)
+		update := func(mean []float64) error {
+			p.model.marks += totalOf(mean)
+			if p.index() == 0 {
+				r.means = append(r.means, slices.Clone(mean))
+			}
+			return nil
+		}
+
+		for shard, err := range g.Shards(ctx, p.samples) {
+			if err == nil && r.at != nil {
+				err = r.at(p, shard)
+			}
+			for _, i := range shard.Samples {
+				i += sitesOfTests[p.samples.Set][0]
+				gradient[i] = 1e6
+				r.mu.Lock()
+				r.drawn[shard.Step] = append(r.drawn[shard.Step], i)
+				r.mu.Unlock()
+			}
+			if err == nil {
+				err = Mean(ctx, g, gradient, update)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	return r
+}
+
+func (r *privateRun) spent(set string) privacy.History {
+	b, err := privacy.OpenBudget(r.budgets, set)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	defer b.Close()
+	return b.Spent()
+}
+
+// Promise: privacy budget. A step is the clipped gradients of the drawn samples, and as much noise as the budget records.
+func TestPrivateSteps(t *testing.T) {
+	t.Parallel()
+	const batch, clip, epsilon = 30, 0.5, 200 // so large that the samples show through the noise
+
+	// Under masks three sites add half of the variance each. In the open each of the four peers adds all of it.
+	for secure, variance := range map[int]float64{3: 1.5, 0: 4} {
+		r := newPrivateRun(t, secure, t.TempDir(), Samples{Batch: batch, Epochs: 3, Private: Privacy{Epsilon: epsilon, Clip: clip}})
+		r.found("north", "north", "south", "west", "cloud")
+		r.succeed()
+
+		spent := r.spent("north")
+		if got := spent.Epsilon(1e-5); spent.Steps() != 12 || spent[0].Rate != 0.3 || got > epsilon || got < 0.99*epsilon {
+			t.Fatalf("the budget has %v, which is ε = %v", spent, got)
+		}
+		if shown := r.peers[2].g.inspect().Privacy; shown.Epsilon != spent.Epsilon(1e-5) {
+			t.Errorf("the status has %v", shown)
+		}
+
+		var squares, signal, samples float64
+		for step, mean := range r.means {
+			for _, x := range mean[pooledSamples:] {
+				squares += x * x
+			}
+			drawn := slices.Sorted(slices.Values(r.drawn[uint64(step)]))
+			if len(slices.Compact(drawn)) < len(drawn) {
+				t.Errorf("step %d has a sample twice", step)
+			}
+			for _, i := range drawn {
+				signal += mean[i] * batch / clip
+				samples++
+			}
+		}
+
+		noise := math.Sqrt(squares/12/noiseOnly) * batch / clip
+		if want := spent[0].Noise * math.Sqrt(variance); math.Abs(noise/want-1) > 0.02 {
+			t.Errorf("-secure %d: the noise is %.4f times the clipping norm, want %.4f", secure, noise, want)
+		}
+		if math.Abs(samples-360) > 110 || math.Abs(signal-samples) > 7*noise*math.Sqrt(samples) {
+			t.Errorf("-secure %d: %v samples were drawn, and add up to %v clipping norms", secure, samples, signal)
+		}
+	}
+}
+
+var smallBudget = Samples{Batch: 20, Epochs: 2, Private: Privacy{Epsilon: 1, Clip: 1}}
+
+// Promise: privacy budget. A replacement on a new disk gets the steps of the run, and the budget lasts.
+func TestPrivateRunWithADeath(t *testing.T) {
+	t.Parallel()
+	for frame := range 6 {
+		r := newPrivateRun(t, 3*(frame%2), t.TempDir(), smallBudget)
+		r.killAtFrame(2 * frame)
+		r.found("north", "south", "west")
+		r.awaitNotice("waits for set south")
+
+		r.budgets = t.TempDir()
+		replacement := r.add(1, "south")
+		r.wait()
+
+		spent := r.spent("south")
+		if replacement.err != nil || len(r.means) < 8 || spent.Steps() < int64(len(r.means)) || spent.Epsilon(1e-5) > 1 {
+			t.Errorf("frame %d: after %d updates the budget has %v: %v", frame, len(r.means), spent, replacement.err)
+		}
+	}
+}
+
+// Promise: privacy budget. No restart resets it.
+func TestBudgetOutlivesRuns(t *testing.T) {
+	t.Parallel()
+	budgets := t.TempDir()
+	run := func(killAt uint64) *privateRun {
+		r := newPrivateRun(t, 0, budgets, smallBudget)
+		r.killAt(0, killAt)
+		r.found("north")
+		r.wait()
+		return r
+	}
+
+	if spent := run(3).spent("north"); spent.Steps() != 3 {
+		t.Fatalf("after a crash the budget has %v", spent)
+	}
+
+	second := run(100)
+	second.awaitNotice("times the noise")
+	if spent := second.spent("north"); second.peers[0].err != nil || spent.Steps() != 3+8 || math.Abs(spent.Epsilon(1e-5)-0.999) > 0.001 {
+		t.Fatalf("after a second run the budget has %v: %v", spent, second.peers[0].err)
+	}
+
+	third := run(100)
+	if err := fmt.Sprint(third.peers[0].err); len(third.means) > 0 || !strings.Contains(err, "has spent ε = 1.000 of 1") {
+		t.Errorf("a third run makes %d steps: %s", len(third.means), err)
+	}
+}
+
+func TestPrivateRefusals(t *testing.T) {
+	t.Parallel()
+	for want, change := range map[string]func(*privateRun){
+		"clipping norm above 0":  func(r *privateRun) { r.samples.Private.Clip = math.NaN() },
+		"set Samples.Shard to 1": func(r *privateRun) { r.samples.Shard = 4 },
+		"Epochs or Steps":        func(r *privateRun) { r.samples.Epochs = 0 },
+		"planned for 4":          func(r *privateRun) { r.samples.Private.Epochs = 1 },
+		"without noise":          func(r *privateRun) { r.loop = r.count },
+	} {
+		r := newPrivateRun(t, 0, t.TempDir(), smallBudget)
+		change(r)
+		r.found("north")
+		r.wait()
+		if err := r.peers[0].err; !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+}
