@@ -147,7 +147,7 @@ func TestSecureSumOnTheWire(t *testing.T) {
 
 	f.found("north", "south", "west")
 	f.succeed()
-	if least, most := slices.Min(counts[:]), slices.Max(counts[:]); least < 600 || most > 1.6*least {
+	if least, most := slices.Min(counts[:]), slices.Max(counts[:]); least < 500 || most > 1.7*least {
 		t.Errorf("each byte was sent %v to %v times", least, most)
 	}
 }

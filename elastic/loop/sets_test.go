@@ -93,7 +93,7 @@ func TestSetsGiveThePooledGradient(t *testing.T) {
 
 func newSecureCluster(t *testing.T) *cluster {
 	c := newCluster(t)
-	c.config = func(_ int, cfg *elastic.Config) { cfg.Secure = 3 }
+	c.config = func(_ int, cfg *elastic.Config) { cfg.Secure, cfg.Transport = 3, "tcp" }
 	return c
 }
 

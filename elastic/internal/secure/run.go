@@ -22,7 +22,11 @@ func (m *Masks) Sum(ctx context.Context, c *allreduce.Comm, vectors ...allreduce
 	for err == nil && !s.Done() {
 		var works []*allreduce.Work
 		for words, ok := s.Send(); ok; words, ok = s.Send() {
-			works = append(works, c.Start(words, allreduce.Sum))
+			via := c
+			if !c.SharesMemory() {
+				via = c.With(s.Codec())
+			}
+			works = append(works, via.Start(words, allreduce.Sum))
 		}
 
 		for _, w := range works { // all of them: until then the communicator uses their memory

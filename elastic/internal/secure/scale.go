@@ -24,7 +24,7 @@ type format struct {
 }
 
 var formats = map[allreduce.Type]format{
-	allreduce.Float32: {width: 32, fraction: 23, perRung: 2},
+	allreduce.Float32: {width: 32, fraction: 23, perRung: 1},
 	allreduce.Float64: {width: 64, fraction: 52, perRung: 8},
 }
 
@@ -33,8 +33,19 @@ func (f format) exponents() int { return 1 << (f.width - 1 - f.fraction) }
 
 func (f format) rungs() int { return f.exponents() / f.perRung }
 
-// factor returns the power of two by which so many peers multiply their floats, if the sum of their ladders is this.
-func (f format) factor(ladder []uint64, peers int) float64 {
+// A scale turns floats into integers.
+type scale struct {
+	factor float64 // a power of two
+	width  int     // the bits of a word that count
+}
+
+// scale returns the scale for so many peers, if the sum of their ladders is this.
+func (f format) scale(ladder []uint64, peers int) scale {
+	width := f.width
+	if width == 32 && peers <= mostNarrowPeers {
+		width = narrowBits
+	}
+
 	height := len(ladder)
 	for height > 1 && ladder[height-1] == 0 {
 		height--
@@ -42,7 +53,7 @@ func (f format) factor(ladder []uint64, peers int) float64 {
 
 	bias := f.exponents()/2 - 1
 	bound := height*f.perRung - bias // all magnitudes are below 2 to this power
-	return math.Ldexp(1, min(f.width-1-bits.Len(uint(peers))-bound, 1022))
+	return scale{math.Ldexp(1, min(width-1-bits.Len(uint(peers))-bound, 1022)), width}
 }
 
 // asWords returns the memory of a vector as unsigned integers of the same width.
@@ -97,13 +108,14 @@ func toIntegers(x allreduce.Vector, factor float64) {
 }
 
 // toFloats is the reverse of toIntegers.
-func toFloats(x allreduce.Vector, factor float64) {
-	unit := 1 / factor
+func toFloats(x allreduce.Vector, s scale) {
+	unit := 1 / s.factor
 	switch x.Type() {
 	case allreduce.Float32:
+		unused := uint(32 - s.width)
 		words := allreduce.Elements[uint32](asWords(x))
 		for i, w := range words {
-			words[i] = math.Float32bits(float32(float64(int32(w)) * unit))
+			words[i] = math.Float32bits(float32(float64(int32(w<<unused)>>unused) * unit))
 		}
 	case allreduce.Float64:
 		words := allreduce.Elements[uint64](asWords(x))

@@ -214,3 +214,19 @@ func FuzzReceive(f *testing.F) {
 		}
 	})
 }
+
+func FuzzNarrow(f *testing.F) {
+	f.Add([]byte("three words."), uint8(3))
+	f.Add([]byte("seven b"), uint8(2))
+
+	f.Fuzz(func(t *testing.T, b []byte, n uint8) {
+		_ = narrow{}.Decode(allreduce.Of(make([]uint32, n)), b)
+
+		words, got := make([]uint32, len(b)/4), make([]uint32, len(b)/4)
+		copy(allreduce.Of(words).Bytes(), b)
+		err := narrow{}.Decode(allreduce.Of(got), narrow{}.AppendTo(nil, allreduce.Of(words)))
+		if err != nil || !slices.EqualFunc(got, words, func(a, b uint32) bool { return a == b%(1<<narrowBits) }) {
+			t.Errorf("%x comes back as %x: %v", words, got, err)
+		}
+	})
+}

@@ -11,7 +11,8 @@ import (
 var ErrMasks = errors.New("secure: the masks of the peers do not cancel, so their models or their sums so far differ")
 
 // pieceBytes is the size of the messages into which vectors are cut, so that one travels while the next is masked.
-const pieceBytes = 256 << 10
+// Smaller ones are slower between sites that are far apart.
+const pieceBytes = 2 << 20
 
 // A Sum is one peer's side of a sum of some vectors. The caller replaces each message from Send by its sum over all peers,
 // and calls Receive for the messages in the same order. They are:
@@ -36,8 +37,9 @@ type term struct {
 
 // A message is prepared when it is sent, and finished when its sum is there.
 type message struct {
-	prepare func() allreduce.Vector
-	finish  func() error
+	prepare  func() allreduce.Vector
+	finish   func() error
+	isNarrow bool
 }
 
 // Begin starts a sum of vectors of floats or integers with 32 or 64 bits. Their elements are undefined until it is done.
@@ -81,6 +83,14 @@ func (s *Sum) Send() (words allreduce.Vector, ok bool) {
 	return words, true
 }
 
+// Codec returns the shortest encoding of the message that Send has returned last.
+func (s *Sum) Codec() allreduce.Codec {
+	if s.messages[s.sent-1].isNarrow {
+		return narrow{}
+	}
+	return allreduce.Raw
+}
+
 // Receive takes the sum that has replaced the oldest outstanding message.
 func (s *Sum) Receive() error {
 	s.received++
@@ -119,14 +129,14 @@ func (s *Sum) plan(first []uint64) error {
 
 	for _, t := range s.terms {
 		f, isFloat := formats[t.x.Type()]
-		factor := 1.0
+		var by scale
 		if isFloat {
-			factor = f.factor(t.ladder[:f.rungs()], len(s.streams.sources))
+			by = f.scale(t.ladder[:f.rungs()], len(s.streams.sources))
 		}
 
 		perPiece := pieceBytes / t.x.Type().Size()
 		for lo := 0; lo < t.x.Len(); lo += perPiece {
-			s.messages = append(s.messages, pieceMessage(t.x.Slice(lo, min(lo+perPiece, t.x.Len())), factor))
+			s.messages = append(s.messages, pieceMessage(t.x.Slice(lo, min(lo+perPiece, t.x.Len())), by))
 		}
 		if isFloat && t.ladder[f.rungs()] != 0 {
 			s.messages = append(s.messages, s.marksMessage(t))
@@ -135,14 +145,15 @@ func (s *Sum) plan(first []uint64) error {
 	return nil
 }
 
-func pieceMessage(piece allreduce.Vector, factor float64) message {
+func pieceMessage(piece allreduce.Vector, by scale) message {
 	return message{
+		isNarrow: by.width == narrowBits,
 		prepare: func() allreduce.Vector {
-			toIntegers(piece, factor)
+			toIntegers(piece, by.factor)
 			return asWords(piece)
 		},
 		finish: func() error {
-			toFloats(piece, factor)
+			toFloats(piece, by)
 			return nil
 		},
 	}
