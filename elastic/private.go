@@ -50,9 +50,6 @@ func (p *privateSteps) checkSamples(s *Samples) (err error) {
 	if s.Private.Epochs == 0 && s.Private.Steps == 0 {
 		s.Private.Epochs, s.Private.Steps = s.Epochs, s.Steps
 	}
-	if m.sampler.Rule.NoShards && !m.sampler.Rule.Positions {
-		s.Shard = 1
-	}
 	s.Rows = 0
 	if err := p.validate(s); err != nil || m.clipper != nil {
 		return err
@@ -129,6 +126,9 @@ func (p *privateSteps) attend(ctx context.Context, gen *generation, _ []status) 
 	if err := p.shareHistory(ctx, gen); err != nil {
 		return err
 	}
+	if err := p.checkComplete(); err != nil {
+		return incompatible{err}
+	}
 
 	planned, needed, refusal := p.chooseNoise()
 	noise := []float64{needed}
@@ -177,6 +177,22 @@ func (p *privateSteps) shareHistory(ctx context.Context, gen *generation) error 
 	}
 	p.publish()
 	return err
+}
+
+// checkComplete fails if the model has had more steps on this set than the budget knows, as when a checkpoint has
+// outlasted the budget's folder.
+func (p *privateSteps) checkComplete() error {
+	if p.budget == nil {
+		return nil
+	}
+
+	s := &p.m.sampler
+	taken, recorded := s.State.PrivateSteps[s.Local.Name], p.budget.Spent().Steps()
+	if recorded >= taken {
+		return nil
+	}
+	return fmt.Errorf("elastic: the model has had %d steps on set %s, and its privacy budget %s has %d: give -budgets the folder of the earlier run, or a copy",
+		taken, s.Local.Name, p.budget.Path(), recorded)
 }
 
 // plannedSteps returns the number of steps, or of local steps, over which the budget is spread.

@@ -2,6 +2,7 @@ package elastic
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -70,14 +71,16 @@ func (r *privateRun) spent(set string) privacy.History {
 	return b.Spent()
 }
 
-// Promise: privacy budget. A step is the clipped gradients of the drawn samples, and as much noise as the budget records.
+// A step is the clipped gradients of the drawn samples, and as much noise as the budget records.
+//
+// Promise: privacy budget.
 func TestPrivateSteps(t *testing.T) {
 	t.Parallel()
 	const batch, clip, epsilon = 30, 0.5, 200 // so large that the samples show through the noise
 
 	// Under masks three sites add half of the variance each. In the open each of the four peers adds all of it.
 	for secure, variance := range map[int]float64{3: 1.5, 0: 4} {
-		r := newPrivateRun(t, secure, t.TempDir(), Samples{Batch: batch, Epochs: 3, Private: Privacy{Epsilon: epsilon, Clip: clip}})
+		r := newPrivateRun(t, secure, t.TempDir(), Samples{Batch: batch, Shard: 1, Epochs: 3, Private: Privacy{Epsilon: epsilon, Clip: clip}})
 		r.found("north", "north", "south", "west", "cloud")
 		r.succeed()
 
@@ -114,9 +117,11 @@ func TestPrivateSteps(t *testing.T) {
 	}
 }
 
-var smallBudget = Samples{Batch: 20, Epochs: 2, Private: Privacy{Epsilon: 1, Clip: 1}}
+var smallBudget = Samples{Batch: 20, Shard: 1, Epochs: 2, Private: Privacy{Epsilon: 1, Clip: 1}}
 
-// Promise: privacy budget. A replacement on a new disk gets the steps of the run, and the budget lasts.
+// A replacement on a new disk gets the steps of the run, and the budget lasts.
+//
+// Promise: privacy budget.
 func TestPrivateRunWithADeath(t *testing.T) {
 	t.Parallel()
 	for frame := range 6 {
@@ -136,7 +141,9 @@ func TestPrivateRunWithADeath(t *testing.T) {
 	}
 }
 
-// Promise: privacy budget. No restart resets it.
+// No restart resets it.
+//
+// Promise: privacy budget.
 func TestBudgetOutlivesRuns(t *testing.T) {
 	t.Parallel()
 	budgets := t.TempDir()
@@ -164,11 +171,44 @@ func TestBudgetOutlivesRuns(t *testing.T) {
 	}
 }
 
+// A checkpoint is resumed only if the budget has all steps of its model.
+//
+// Promise: privacy budget.
+func TestPrivateCheckpoints(t *testing.T) {
+	t.Parallel()
+	run := func(checkpoints, budgets string, epochs int, private Privacy) error {
+		r := newPrivateRun(t, 0, budgets, Samples{Batch: 20, Shard: 1, Epochs: epochs, Private: private})
+		r.configure(func(cfg *Config) {
+			cfg.Budgets = budgets
+			cfg.Checkpoint = Checkpoint{Dir: checkpoints}
+		})
+		r.found("north")
+		r.wait()
+		return r.peers[0].err
+	}
+
+	private := Privacy{Epsilon: 1, Clip: 1, Epochs: 2}
+	noisy, plain, budgets := t.TempDir(), t.TempDir(), t.TempDir()
+	if err := errors.Join(run(noisy, budgets, 1, private), run(plain, budgets, 1, Privacy{})); err != nil {
+		t.Fatal(err)
+	}
+
+	if err := run(plain, budgets, 2, private); !strings.Contains(fmt.Sprint(err), "trained without differential privacy") {
+		t.Errorf("from a model without noise: %v", err)
+	}
+	if err := run(noisy, t.TempDir(), 2, private); !strings.Contains(fmt.Sprint(err), "has had 4 steps on set north") {
+		t.Errorf("with a new budget: %v", err)
+	}
+	if err := run(noisy, budgets, 2, private); err != nil {
+		t.Errorf("with its own budget: %v", err)
+	}
+}
+
 func TestPrivateRefusals(t *testing.T) {
 	t.Parallel()
 	for want, change := range map[string]func(*privateRun){
 		"clipping norm above 0":  func(r *privateRun) { r.samples.Private.Clip = math.NaN() },
-		"set Samples.Shard to 1": func(r *privateRun) { r.samples.Shard = 4 },
+		"set Samples.Shard to 1": func(r *privateRun) { r.samples.Shard = 0 },
 		"Epochs or Steps":        func(r *privateRun) { r.samples.Epochs = 0 },
 		"planned for 4":          func(r *privateRun) { r.samples.Private.Epochs = 1 },
 		"without noise":          func(r *privateRun) { r.loop = r.count },

@@ -41,7 +41,7 @@ type Samples struct {
 
 	// Private makes the training differentially private for each sample. It needs a Set. Each step then takes each sample
 	// with the probability Batch / (all samples), by a secret choice, so an epoch has no sample for certain. Each pass has
-	// one sample, or none; Shard must be 1 or 0.
+	// one sample, or none; Shard must be 1, which is the default in package loop.
 	Private Privacy `json:",omitzero"`
 }
 

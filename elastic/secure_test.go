@@ -54,7 +54,9 @@ func (f *federation) watchSums() {
 	}
 }
 
-// Promise: secure sum. No input is in two sums, whichever frame of a step is a site's last.
+// No input is in two sums, whichever frame of a step is a site's last.
+//
+// Promise: secure sum.
 func TestSecureSumWithADeath(t *testing.T) {
 	t.Parallel()
 	for frame := range 14 {
@@ -85,7 +87,9 @@ func TestSecureSumWithADeath(t *testing.T) {
 	}
 }
 
-// Promise: secure sum. A short last batch, and the rest of the longer streams, would be sums of too few sets.
+// A short last batch, and the rest of the longer streams, would be sums of too few sets.
+//
+// Promise: secure sum.
 func TestSecureSumHasEnoughSets(t *testing.T) {
 	t.Parallel()
 	for streams, want := range map[bool]int{false: 1, true: 68} {
@@ -101,7 +105,9 @@ func TestSecureSumHasEnoughSets(t *testing.T) {
 	}
 }
 
-// Promise: secure sum. An evaluation of two sets is not summed.
+// An evaluation of two sets is not summed.
+//
+// Promise: secure sum.
 func TestSecureEvaluationHasEnoughSets(t *testing.T) {
 	t.Parallel()
 	f := newSecureFederation(t, Samples{Batch: 50, Epochs: 1})
@@ -116,7 +122,9 @@ func TestSecureEvaluationHasEnoughSets(t *testing.T) {
 	f.verify(1)
 }
 
-// Promise: secure sum. On the links, gradients of zeros look like random bytes until they are the sum of all.
+// On the links, gradients of zeros look like random bytes until they are the sum of all.
+//
+// Promise: secure sum.
 func TestSecureSumOnTheWire(t *testing.T) {
 	t.Parallel()
 	const length = 30_011
@@ -152,7 +160,9 @@ func TestSecureSumOnTheWire(t *testing.T) {
 	}
 }
 
-// Promise: secure sum. A program's own reduce function can do nothing but sum.
+// A program's own reduce function can do nothing but sum.
+//
+// Promise: secure sum.
 func TestSecureCommitOnlySums(t *testing.T) {
 	t.Parallel()
 	reduce := func(c *allreduce.Comm, _ Weights) error {
@@ -223,7 +233,9 @@ func TestSecureRefusals(t *testing.T) {
 	}
 }
 
-// Promise: secure sum. What the program logs and observes is served only to its own site.
+// What the program logs and observes is served only to its own site.
+//
+// Promise: secure sum.
 func TestConfidentialRequests(t *testing.T) {
 	t.Parallel()
 	f := newSecureFederation(t, Samples{})

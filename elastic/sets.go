@@ -18,7 +18,7 @@ import (
 )
 
 // Sets returns the named sets of the run, for a program that needs their sizes before it trains, as for a schedule of
-// its learning rate. Of s only Set and Count are used. All peers call it, and it waits for as many sets as Shards would.
+// its learning rate. Pass the Samples that Shards will get. All peers call it, and it waits for as many sets as Shards would.
 // Later calls return at once, with what the sets have missed so far.
 func (g *Group) Sets(ctx context.Context, s Samples) ([]Set, error) {
 	if err := sampler.CheckName(s.Set); err != nil {
@@ -29,6 +29,10 @@ func (g *Group) Sets(ctx context.Context, s Samples) ([]Set, error) {
 	}
 	if g.sampler.State != nil || g.monitor.knownSets() != nil {
 		return slices.Clone(g.monitor.knownSets()), nil
+	}
+
+	if s.Private != (Privacy{}) {
+		g.monitor.confidential.Store(true)
 	}
 
 	defer g.setPhase(g.setPhase(Waiting))

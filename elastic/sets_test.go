@@ -250,7 +250,9 @@ func TestSetsCountByTheirSize(t *testing.T) {
 	}
 }
 
-// Promise: every sample once. The run waits for a set, whichever frame its only peer has sent last.
+// The run waits for a set, whichever frame its only peer has sent last.
+//
+// Promise: every sample once.
 func TestSetIsWaitedFor(t *testing.T) {
 	t.Parallel()
 	for frame := range 8 {

@@ -217,6 +217,9 @@ func (r *replica) resume(digest []byte, from io.Reader) error {
 	if (p.Ledger == nil) != (l.State == nil) {
 		return checkpoint.Unusable("only one of the two runs takes its samples from Shards")
 	}
+	if l.IsPrivate() && p.Ledger.Samples.Private == (Privacy{}) {
+		return checkpoint.Unusable("it was trained without differential privacy, so no epsilon would hold for the model")
+	}
 	changed := ""
 	switch s := r.state.(type) {
 	case nil:

@@ -32,11 +32,11 @@ func (t *Trainer) Shards(s elastic.Samples) iter.Seq[elastic.Shard] {
 // Over is like Trainer.Shards for another source of batches, such as package data, which reads the
 // samples from files: loop.Over(t, set.Shards, samples).
 func Over[B interface{ Dealt() elastic.Shard }](t *Trainer, deal func(context.Context, *elastic.Group, elastic.Samples) iter.Seq2[B, error], s elastic.Samples) iter.Seq[B] {
-	shard := cmp.Or(s.Shard, s.Batch)
 	isPrivate := s.Private != elastic.Privacy{}
 	if isPrivate {
-		shard = 1
+		s.Shard = cmp.Or(s.Shard, 1)
 	}
+	shard := cmp.Or(s.Shard, s.Batch)
 	return func(yield func(B) bool) {
 		if isPrivate && len(t.model.learners) > 0 {
 			t.fail(errors.New("loop: private training needs gradients, and Weights has a solver that sees the samples: use Param"))

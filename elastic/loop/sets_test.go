@@ -102,7 +102,9 @@ func TestSecureSumGivesThePooledGradient(t *testing.T) {
 	checkPooled(t, programs, batches)
 }
 
-// Promise: secure sum. With local steps the moments stay at their site, also in the last round.
+// With local steps the moments stay at their site, also in the last round.
+//
+// Promise: secure sum.
 func TestMomentsStayAtTheirSite(t *testing.T) {
 	samples := elastic.Samples{Batch: 100, Epochs: 1, Local: 5}
 	open, _ := trainSites(newCluster(t), samples, func(int, *program) {})

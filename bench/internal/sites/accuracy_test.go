@@ -34,7 +34,7 @@ type trial struct {
 
 func trials() []trial {
 	rounds := func(local int) elastic.Samples { return elastic.Samples{Batch: 160, Epochs: 30, Local: local} }
-	private := elastic.Samples{Batch: 500, Epochs: 10, Private: elastic.Privacy{Epsilon: 1, Clip: 0.5}}
+	private := elastic.Samples{Batch: 500, Shard: 1, Epochs: 10, Private: elastic.Privacy{Epsilon: 1, Clip: 0.5}}
 	return []trial{
 		{name: "pooled", sites: 1, hidden: 32, rate: 0.2, samples: rounds(1)},
 		{name: "equal/local=50", sites: 5, hidden: 32, rate: 0.2, samples: rounds(50)},

@@ -109,7 +109,9 @@ func record(t *testing.T, b *Budget, run string, steps int64) {
 	}
 }
 
-// Promise: privacy budget. The peers of one run count once, other runs add up, and a crash in a write loses no earlier step.
+// The peers of one run count once, other runs add up, and a crash in a write loses no earlier step.
+//
+// Promise: privacy budget.
 func TestBudgetOnlyGrows(t *testing.T) {
 	dir := t.TempDir()
 	one, other := openBudget(t, dir), openBudget(t, dir)

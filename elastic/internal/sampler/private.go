@@ -81,3 +81,14 @@ func (s *Sampler) drawPasses(rank int) {
 		n.passes = append(n.passes, last)
 	}
 }
+
+// countPrivateSteps adds the step in progress to the count of each set that has a peer.
+func (s *Sampler) countPrivateSteps() {
+	st := s.State
+	if st.PrivateSteps == nil {
+		st.PrivateSteps = map[string]int64{}
+	}
+	for name := range s.holders {
+		st.PrivateSteps[name] += int64(st.Local())
+	}
+}

@@ -177,6 +177,10 @@ func (s *Sampler) settled() (positions []int, endsEpoch bool) {
 // commitSets adds what the step in progress has missed, and the sets that have joined, to the saved State.
 func (s *Sampler) commitSets() {
 	st := s.State
+	if s.IsPrivate() && !s.Next.Dropped {
+		s.countPrivateSteps()
+	}
+
 	if b := s.Next.Guided; s.Rule.Guided {
 		s.Next.Missed, _ = s.forfeited(st.Layout().In(b.Epoch).Between(b.First, b.First+b.Size))
 	} else {

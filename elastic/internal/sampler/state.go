@@ -97,6 +97,8 @@ type State struct {
 	// Joined are the sets that have come since the last step. The next step saves them, so that peers which have
 	// committed the same steps always hold equal States.
 	Joined Layout `json:"-"`
+	// PrivateSteps counts, for each set, the steps and local steps in which its samples were drawn.
+	PrivateSteps map[string]int64 `json:",omitempty"`
 
 	peers int    // among which the step in progress was divided; for Samples.Scale
 	steps uint64 // steps of the group before the step in progress; for Samples.Local

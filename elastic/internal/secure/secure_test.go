@@ -70,7 +70,9 @@ func play[T float32 | float64 | int64](masks []*Masks, inputs [][]T, watch func(
 	return err
 }
 
-// Promise: secure sum. It needs no range: numbers of any magnitude add up, also if all peers have the largest.
+// It needs no range: numbers of any magnitude add up, also if all peers have the largest.
+//
+// Promise: secure sum.
 func TestAnyMagnitude(t *testing.T) {
 	for seed := range uint64(200) {
 		rng := rand.New(rand.NewPCG(seed, 0))
@@ -129,7 +131,9 @@ func chiSquared(b []byte) (sum float64) {
 	return sum
 }
 
-// Promise: secure sum. The messages of any peers but all add up to random bytes, and no mask is used twice.
+// The messages of any peers but all add up to random bytes, and no mask is used twice.
+//
+// Promise: secure sum.
 func TestPartialSumsAreRandom(t *testing.T) {
 	seen := map[string]bool{}
 	masks := agree(t, "", "", "", "")
@@ -166,7 +170,9 @@ func TestPartialSumsAreRandom(t *testing.T) {
 	}
 }
 
-// Promise: secure sum. A peer that takes its own masks off another's message is left with random bytes.
+// A peer that takes its own masks off another's message is left with random bytes.
+//
+// Promise: secure sum.
 func TestOnePeerCannotUnmask(t *testing.T) {
 	masks := agree(t, "", "", "")
 	sent := allreduce.Of(make([]uint32, 10_000))
@@ -181,7 +187,9 @@ func TestOnePeerCannotUnmask(t *testing.T) {
 	}
 }
 
-// Promise: secure sum. Peers with different models send nothing but the first message.
+// Peers with different models send nothing but the first message.
+//
+// Promise: secure sum.
 func TestOtherModel(t *testing.T) {
 	messages := 0
 	err := play(agree(t, "a", "a", "b"), [][]float32{{1}, {2}, {3}}, func([]allreduce.Vector) { messages++ })

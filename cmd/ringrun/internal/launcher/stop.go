@@ -104,7 +104,7 @@ func (j *job) kill() {
 }
 
 // ExitStatus tells users what verdict decides. The help, the manual page and docs/running.md all take it from here.
-const ExitStatus = "The exit status is 0 if at least -min-n workers have finished and none has failed, or if all " +
+const ExitStatus = "The exit status is 0 if at least -min-n peers have finished and no worker has failed, or if all " +
 	"have left in time after SIGTERM. A worker that ends with an error has failed, unless -restart allows a " +
 	"replacement and the error came before the end of the last step; one that is killed or drained has not. The " +
 	"status is 2 for a mistake on the command line, 128 plus the number of a signal that ended ringrun " +

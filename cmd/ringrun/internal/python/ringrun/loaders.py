@@ -66,8 +66,8 @@ def describe(loader: DataLoader, options: dict[str, Any]) -> tuple[dict[str, Any
 def _describe_stream(loader: DataLoader, options: dict[str, Any]) -> tuple[dict[str, Any], Window]:
     if options.get("set") is None:
         raise refusal(
-            'an IterableDataset needs a name, alike on all peers that read it: ring.loader(loader, set="name"). '
-            "Or give it a data set with __len__ and __getitem__"
+            "ringrun cannot divide an IterableDataset without a name that all its readers share: "
+            'write ring.loader(loader, set="name"), or use a data set with __len__ and __getitem__'
         )
     if options.get("shard"):
         raise refusal("shard= does not work with an IterableDataset: leave it out, and take a smaller batch")

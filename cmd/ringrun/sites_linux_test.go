@@ -1,0 +1,51 @@
+package main
+
+import (
+	"bytes"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/ringrun/ringrun/ring/slow"
+)
+
+// TestSitesExample follows docs/sites.md from the tickets to the model, with both guests behind NATs.
+func TestSitesExample(t *testing.T) {
+	python := newTorchStage(t).python
+	script, err := filepath.Abs("../../docs/examples/pytorch/sites.py")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	i := newInternet(t)
+	north, south, west := i.at("public", slow.Line{}), i.at("port", slow.Line{}), i.at("carrier", slow.Line{})
+	start := func(p *place, site string, options ...string) *command {
+		p.env = append(p.env, "PYTHONDONTWRITEBYTECODE=1", "OMP_NUM_THREADS=1")
+		program := []string{python, script, "--site", site, "--epsilon", "3", "--epochs", "2", "--out", filepath.Join(p.dir, "sites.pt")}
+		return p.ringrun(slices.Concat(options, []string{"-secure", "3"}, program)...)
+	}
+
+	owner := start(north, "north", "-network", "eth0", "-port", "7946", "-min-n", "3")
+	owner.until(1, `listening`)
+	runs := []*command{
+		owner,
+		start(south, "south", "-join", north.ticket("-uses", "1")),
+		start(west, "west", "-join", north.ticket("-uses", "1")),
+	}
+	for _, run := range runs {
+		run.ends(0, `of the 500 test records`, `done: 3 peers, 40 steps; sets north \(2000 samples.*ε = [23]\.\d+ of 3`)
+	}
+
+	var models [][]byte
+	for _, p := range []*place{north, south, west} {
+		model, err := os.ReadFile(filepath.Join(p.dir, "sites.pt"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		models = append(models, model)
+	}
+	if len(slices.CompactFunc(models, bytes.Equal)) > 1 {
+		t.Error("the sites have different models")
+	}
+}
