@@ -74,3 +74,16 @@ def test_script_for_torchrun_is_refused(tmp_path):
     script = Script(tmp_path, "import torch.distributed as dist\ndist.init_process_group('gloo')\nprint('has begun')")
     outcome = script.run(peers=3, options="-secure 3")
     assert outcome.status == 1 and "cannot mask" in outcome.output and "has begun" not in outcome.output, outcome.output
+
+
+@long
+@pytest.mark.parametrize("privacy", ["", ", epsilon=50, clip=1"])
+def test_peer_without_samples(tmp_path, privacy):
+    loader = f"DataLoader(data, batch_sampler=ring.sampler(len(data) * has_data, 30, set=site{privacy}))"
+    text = sites.text(loader).replace("len(data), batch=8", "len(data) * has_data, batch=8")
+    cloud = "has_data = os.environ['LOCAL_RANK'] != '0'\nsite = site if has_data else 'cloud'\n"
+    script = Script(tmp_path, text.replace("ring = ringrun", cloud + "ring = ringrun"))
+    outcome = script.run(peers=4, options="-secure 3 -budgets budgets")
+
+    assert outcome.status == 0 and outcome.result["count"] == 100, outcome.output
+    assert privacy or sites.samples_of_epochs(script) == [list(range(100))] * 3
