@@ -91,11 +91,11 @@ def test_sets_with_local_steps(tmp_path, loader, fault):
 
 @long
 def test_samples_stay_out_of_the_state(tmp_path):
-    text = sites.text(before="seen = []\n", mark="; seen += [f'record{n}' for n in numbers.tolist()]; last = x * 1")
-    script = Script(tmp_path, text + "assert seen and last.dim()")
+    text = sites.text(before="seen = []\n", mark="; seen += [f'record{n}' for n in numbers.tolist()]")
+    script = Script(tmp_path, text.replace("model(x), y", "model(x + 0 * len(seen)), y"))  # so training depends on it
     outcome = script.run(peers=3, options="-checkpoint saved", fault="lose 5")
 
-    assert outcome.status == 0 and "may hold data of one site" in outcome.output, outcome.output
+    assert outcome.status == 0 and "seen may hold data of one site" in outcome.output, outcome.output
     saved = [path.read_bytes() for path in (script.work / "saved").glob("*.ckpt")]
     assert saved and not any(b"record" in each for each in saved)
 
