@@ -45,7 +45,7 @@ func (t *boardQueue) allReduce(ctx context.Context, x Vector, op Op) (ok bool, e
 		return false, nil
 	}
 	t.spare.initReduce(t.e, kindAllReduce, x, op, nil)
-	t.spare.of = &t.spare
+	t.spare.collective = &t.spare
 	t.enter(&t.spare.Work)
 	t.e.mu.Unlock()
 	return true, t.runInline(ctx, &t.spare.Work)
@@ -59,7 +59,7 @@ func (t *boardQueue) run(ctx context.Context, of collective) (ok bool, err error
 		t.e.mu.Unlock()
 		return false, nil
 	}
-	w.e, w.of = t.e, of
+	w.e, w.collective = t.e, of
 	t.enter(w)
 	t.e.mu.Unlock()
 	err = t.runInline(ctx, w)
@@ -187,7 +187,7 @@ func (t *boardQueue) do(ctx context.Context, w *Work, waits bool) error {
 	}
 	t.board.Begin(ctx, waits)
 	t.task = board.Task{Header: &w.head, X: w.x.Bytes(), Reduction: &w.reduction}
-	err := w.of.onBoard(t.board, &t.task)
+	err := w.collective.onBoard(t.board, &t.task)
 	t.board.End()
 	if err == nil {
 		return nil

@@ -31,7 +31,7 @@ func TestFailedTurnIsTheLast(t *testing.T) {
 	first, second := []int64{1, 2, 3}, []int64{4, 5, 6}
 	for _, x := range [][]int64{first, second} {
 		w := newAllReduce(c.engine, Of(x), Sum, nil)
-		w.of = w
+		w.collective = w
 		if err := turns.do(context.Background(), &w.Work, true); err == nil {
 			t.Fatal("a turn that nobody else takes went well")
 		}

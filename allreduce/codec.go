@@ -74,11 +74,11 @@ const countBytes = 4
 
 // takeEncoded is takeRaw for encoded elements. It also returns the segment that forwards them.
 func (f *ringFlow) takeEncoded(g hop, x Vector, length int, b body) (segment, int, error) {
-	n, err := f.w.readCount(x, length, b)
+	n, err := f.work.readCount(x, length, b)
 	if err != nil {
 		return segment{}, 0, err
 	}
-	buffers, codec := &f.w.e.buffers, f.w.codec
+	buffers, codec := &f.work.e.buffers, f.work.codec
 	enc := buffers.Get(length)
 	binary.LittleEndian.PutUint32(enc, uint32(n))
 	if err := b.fill(enc[countBytes:]); err != nil {
@@ -91,7 +91,7 @@ func (f *ringFlow) takeEncoded(g hop, x Vector, length int, b body) (segment, in
 	}
 	dec := buffers.Get(n * x.typ.Size())
 	if err = codec.Decode(over(dec, x.typ, n), enc[countBytes:]); err == nil {
-		f.w.reduction.Merge(x.Bytes(), dec, g.final)
+		f.work.reduction.Merge(x.Bytes(), dec, g.final)
 	}
 	buffers.Put(dec)
 	buffers.Put(enc)

@@ -1,6 +1,10 @@
 // Package allreduce implements collectives (all-reduce, broadcast, gather, …) and
 // point-to-point messages among the peers of a ring.
 //
+// This package serves ringrun itself, and programs that call collectives directly.
+//
+// A typical use:
+//
 //	c := allreduce.New(r, allreduce.Config{})
 //	defer c.Close()
 //	err := c.AllReduce(ctx, allreduce.Of(gradients), allreduce.Mean)
@@ -175,20 +179,20 @@ func (c *Comm) Start(x Vector, op Op) *Work {
 
 // Work is a collective in progress.
 type Work struct {
-	e         *engine
-	of        collective  // the collective that embeds this Work
-	head      ring.Header // what all peers must agree on; every frame carries it
-	x         Vector
-	codec     Codec            // nil: raw
-	costs     *Costs           // of its links; nil: those of e
-	rest      Vector           // receives the residual of a lossy codec; empty: not wanted
-	reduction reduce.Reduction // only of collectives that reduce
-	algorithm Algorithm        // Auto until the work is numbered, and for collectives without a choice
-	bytes     int              // counted against Config.InFlightBytes
-	frame     int              // how many elements fit a frame
-	after     func()           // called on success, before the work is done
-	traced    traced           // see Trace
-	poller    poller           // used by the goroutine that waits for it, see poll.go
+	e          *engine
+	collective collective  // the collective that embeds this Work
+	head       ring.Header // what all peers must agree on; every frame carries it
+	x          Vector
+	codec      Codec            // nil: raw
+	costs      *Costs           // of its links; nil: those of e
+	rest       Vector           // receives the residual of a lossy codec; empty: not wanted
+	reduction  reduce.Reduction // only of collectives that reduce
+	algorithm  Algorithm        // Auto until the work is numbered, and for collectives without a choice
+	bytes      int              // counted against Config.InFlightBytes
+	frame      int              // how many elements fit a frame
+	after      func()           // called on success, before the work is done
+	traced     traced           // see Trace
+	poller     poller           // used by the goroutine that waits for it, see poll.go
 
 	pending int // events left until it is done: per flow, last frame sent and last received; guarded by e.mu
 	done    chan struct{}
@@ -233,7 +237,7 @@ func (w *Work) isDone() bool {
 }
 
 func (w *Work) giveUp(ctx context.Context) {
-	w.e.fail(codeCanceled, fmt.Errorf("%s given up: %w", w.of.title(), context.Cause(ctx)))
+	w.e.fail(codeCanceled, fmt.Errorf("%s given up: %w", w.collective.title(), context.Cause(ctx)))
 }
 
 // Ended returns the time at which the work ended. It is valid only after Done is closed.
@@ -297,7 +301,7 @@ func (e *engine) traceBegin(w *Work) {
 	if e.trace == nil {
 		return
 	}
-	name, _ := w.of.names()
+	name, _ := w.collective.names()
 	if tag := e.trace.Begins(name); tag != 0 {
 		w.traced = traced{tag, time.Now()}
 	}
@@ -310,7 +314,7 @@ func (e *engine) traceEnd(w *Work, ended time.Time, err error) {
 	}
 	tag := w.traced.tag
 	w.traced.tag = 0
-	name, _ := w.of.names()
+	name, _ := w.collective.names()
 	e.trace.Done(tag, Event{
 		Seq: w.head.Seq, Kind: name, Bytes: w.bytes, Algorithm: w.algorithm,
 		Began: w.traced.began, Ended: ended, Err: err,

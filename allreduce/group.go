@@ -117,7 +117,7 @@ func (f *groups) makeGroup(ctx context.Context, mine []int, open opener, members
 	}
 	r, err := open(c.ring, ctx, ranks, number)
 	if err != nil {
-		return nil, explain(err)
+		return nil, restoreMismatch(err)
 	}
 	return f.adopt(r), nil
 }

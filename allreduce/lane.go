@@ -92,13 +92,13 @@ const scratchBytes = 256 << 10
 func (l *lane) launch(w *Work) {
 	e := l.entries[w.head.Seq]
 	switch {
-	case w.algorithm != Shared && w.of.uses(l):
+	case w.algorithm != Shared && w.collective.uses(l):
 		if e == nil {
 			e = &entry{}
 			l.entries[w.head.Seq] = e
 		}
 		w.pending += 2
-		e.flow = w.of.flow(l)
+		e.flow = w.collective.flow(l)
 		if s := e.flow.open(); s.work != nil {
 			l.out.push(s)
 		}

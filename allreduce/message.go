@@ -98,7 +98,7 @@ func (m *messages) begin(call string, x Vector, k messageKey, peer int) *Work {
 		return e.refuse(err)
 	}
 	n := &message{key: k, sends: k.from == e.rank, allowed: -1}
-	n.Work = Work{e: e, of: n, x: x, bytes: len(x.Bytes()), done: make(chan struct{}), pending: 1}
+	n.Work = Work{e: e, collective: n, x: x, bytes: len(x.Bytes()), done: make(chan struct{}), pending: 1}
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.err != nil {

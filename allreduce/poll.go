@@ -64,7 +64,7 @@ func (d *poller) tryPoll(ctx context.Context, w *Work) bool {
 	mine := d.room[:0]
 	for _, l := range e.lanes {
 		p, ok := l.mover.(*polled)
-		if ok && (l.index == 0 || l.index >= e.width) && w.of.uses(l) && l.recvErr == nil && p.receiving.TryLock() {
+		if ok && (l.index == 0 || l.index >= e.width) && w.collective.uses(l) && l.recvErr == nil && p.receiving.TryLock() {
 			p.poller = d
 			p.changes.Add(1)
 			p.sends = true
@@ -113,7 +113,7 @@ func (d *poller) sleep() bool {
 	}
 	p := d.lanes[0]
 	d.w.e.mu.Lock()
-	expects := d.w.of.expects(p.l)
+	expects := d.w.collective.expects(p.l)
 	d.w.e.mu.Unlock()
 	return expects && p.sleep()
 }

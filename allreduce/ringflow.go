@@ -10,11 +10,19 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// ringFlow runs the ring algorithm on one lane (a link from the previous peer and one to the next).
-// open sends this peer's first chunk. The lane then calls take for each incoming frame, which adds it
-// to this peer's elements or copies it (takeRaw), and forwards the result. An all-reduce takes
-// 2(size-1) steps, in each of which a peer sends 1/size of the vector; see ring.Steps. Other
-// collectives use ringFlow with another schedule, the list of ranges (hops) to send and receive.
+// ringFlow runs the ring algorithm for one collective on one lane. A lane is a link from the previous
+// peer and a link to the next peer.
+//
+// The method open sends this peer's first chunk. The lane then calls take for each incoming frame. take
+// merges the frame into this peer's elements or copies it over them, and forwards the result. An
+// all-reduce takes 2(size-1) steps, in each of which a peer sends 1/size of the vector; see ring.Steps.
+// Other collectives use ringFlow with a different schedule.
+//
+// Three words name ranges of the vector:
+//
+//   - A hop is the range that one peer sends to the next peer in one step.
+//   - A piece is a part of a long hop, small enough to stay in the CPU cache; see cut.Waves.
+//   - A segment is a range in the lane's send queue, which cuts it into frames.
 //
 // The vector is cut into chunks first, and only then is each hop divided among the lanes,
 // so the order of the additions does not depend on the number of lanes or the frame size.
@@ -27,92 +35,134 @@ import (
 // copy by the decoded value; the other peers decode and forward exactly these bytes.
 type ringFlow struct {
 	schedule
-	w      *Work
-	l      *lane
-	lanes  int  // number of lanes that share the vector
-	greets bool // a greeting comes first, see checkGreeting
-	waves  cut.Waves
-	done   int // elements of the current piece that have arrived
+	work *Work
+	lane *lane
+
+	// laneCount is the number of parallel lanes among which each hop is divided.
+	laneCount int
+	// awaitsGreeting is true until the previous peer's greeting has arrived. Only collectives with a
+	// root exchange greetings; see checkGreeting.
+	awaitsGreeting bool
+	// waves tracks which piece of which hop arrives next.
+	waves cut.Waves
+	// received is the number of elements of the current piece that have arrived.
+	received int
 }
 
-// subrange restricts a hop to this lane's share, and that share to one piece.
-func (f *ringFlow) subrange(g hop, piece int) hop {
-	a, b := ring.Chunk(g.hi-g.lo, f.lanes, f.l.index)
-	c, d := ring.Chunk(b-a, f.waves.Pieces, piece)
-	g.lo, g.hi = g.lo+a+c, g.lo+a+d
-	return g
+// subrange narrows a hop to the elements that this lane carries in the given piece.
+func (f *ringFlow) subrange(h hop, piece int) hop {
+	laneLo, laneHi := ring.Chunk(h.hi-h.lo, f.laneCount, f.lane.index)
+	pieceLo, pieceHi := ring.Chunk(laneHi-laneLo, f.waves.Pieces, piece)
+	h.lo, h.hi = h.lo+laneLo+pieceLo, h.lo+laneLo+pieceHi
+	return h
 }
 
+// open queues the segments that this peer can send before it has received anything, except for the last
+// one, which it returns for the lane to queue. The caller holds the engine's lock.
 func (f *ringFlow) open() segment {
-	var all []segment
-	if f.greets {
-		all = append(all, segment{work: f.w})
+	// A peer that expects a greeting also sends one.
+	var segments []segment
+	if f.awaitsGreeting {
+		segments = append(segments, segment{work: f.work})
 	}
-	for _, g := range f.opening {
+
+	// Only the first pieces are sent now. sendNextPiece sends one more for each piece that arrives.
+	for _, h := range f.opening {
 		for piece := range min(f.waves.Pieces, f.waves.Ahead) {
-			all = append(all, f.first(g, piece))
+			segments = append(segments, f.openingSegment(h, piece))
 		}
 	}
-	last := len(all) - 1
-	for _, s := range all[:last] {
-		f.l.out.push(s)
+
+	last := len(segments) - 1
+	for _, s := range segments[:last] {
+		f.lane.out.push(s)
 	}
-	all[last].last = f.forwards == 0 && f.waves.Pieces <= f.waves.Ahead
-	return all[last]
+
+	// With nothing to forward and no piece held back, the flow sends nothing after this segment.
+	segments[last].last = f.forwards == 0 && f.waves.Pieces <= f.waves.Ahead
+	return segments[last]
 }
 
-// first returns the segment for one piece of an opening hop.
-func (f *ringFlow) first(g hop, piece int) segment {
-	g = f.subrange(g, piece)
-	return segment{work: f.w, step: g.step, piece: piece, lo: g.lo, hi: g.hi, encode: f.w.codec != nil, fresh: true}
+// openingSegment returns the segment for one piece of an opening hop, which carries this peer's own
+// elements.
+func (f *ringFlow) openingSegment(h hop, piece int) segment {
+	h = f.subrange(h, piece)
+	return segment{
+		work:   f.work,
+		step:   h.step,
+		piece:  piece,
+		lo:     h.lo,
+		hi:     h.hi,
+		encode: f.work.codec != nil,
+		fresh:  true,
+	}
 }
 
-// sendNextPiece queues the next piece of the opening hop, when a piece of the first
-// incoming hop is complete.
+// sendNextPiece is called when a piece has arrived completely. If that piece belongs to the first
+// incoming hop, it queues the next piece of the opening hop. Sending thus stays waves.Ahead pieces ahead
+// of receiving.
 func (f *ringFlow) sendNextPiece() {
 	piece := f.waves.Piece + f.waves.Ahead
 	if f.waves.Hop > 0 || piece >= f.waves.Pieces {
 		return
 	}
-	s := f.first(f.opening[0], piece)
+
+	s := f.openingSegment(f.opening[0], piece)
 	s.last = f.forwards == 0 && piece == f.waves.Pieces-1
-	f.l.out.forward(s)
+	f.lane.out.forward(s)
 }
 
-func (f *ringFlow) take(h ring.Header, b body) (bool, error) {
-	if f.greets {
-		f.greets = false
-		return f.arrivals == 0, checkGreeting(h)
+// take merges or copies one incoming frame into the vector, and forwards the result if the next peer
+// needs it. It reports whether this was the last frame that the flow expects.
+func (f *ringFlow) take(header ring.Header, b body) (bool, error) {
+	if f.awaitsGreeting {
+		f.awaitsGreeting = false
+		return f.arrivals == 0, checkGreeting(header)
 	}
-	g := f.subrange(f.arrival(f.waves.Hop), f.waves.Piece)
-	if int(h.Step) != g.step || h.Offset != uint64(g.lo+f.done) {
-		return false, fmt.Errorf("segment at %d, want step %d at %d", h.Offset, g.step, g.lo+f.done)
+
+	// The schedule fixes the order of the frames, so any other step or offset violates the protocol.
+	expected := f.subrange(f.arrival(f.waves.Hop), f.waves.Piece)
+	offset := expected.lo + f.received
+	if int(header.Step) != expected.step || header.Offset != uint64(offset) {
+		return false, fmt.Errorf("segment at %d, want step %d at %d", header.Offset, expected.step, offset)
 	}
-	s, n, err := f.takeBody(g, int(h.Length), b)
+
+	out, count, err := f.takeBody(expected, int(header.Length), b)
 	if err != nil {
 		return false, err
 	}
-	if n == 0 && g.lo < g.hi {
-		return false, fmt.Errorf("empty segment of %d elements", g.hi-g.lo)
+	if count == 0 && expected.lo < expected.hi {
+		return false, fmt.Errorf("empty segment of %d elements", expected.hi-expected.lo)
 	}
-	s.work, s.step, s.piece, s.lo, s.hi = f.w, g.next, f.waves.Piece, g.lo+f.done, g.lo+f.done+n
-	f.done += n
-	whole := g.lo+f.done == g.hi
+
+	out.work = f.work
+	out.step = expected.next
+	out.piece = f.waves.Piece
+	out.lo, out.hi = offset, offset+count
+
+	f.received += count
+	pieceComplete := out.hi == expected.hi
+
+	// Forward the elements without waiting for the rest of the piece, to keep the next link busy. If they
+	// go no further, their buffer must be released here instead of by the send queue.
 	if f.waves.Hop < f.forwards {
-		s.last = whole && f.waves.Hop == f.forwards-1 && f.waves.Piece == f.waves.Pieces-1
-		f.l.out.forward(s)
-	} else if s.pooled {
-		f.w.e.buffers.Put(s.body)
+		out.last = pieceComplete && f.waves.Hop == f.forwards-1 && f.waves.Piece == f.waves.Pieces-1
+		f.lane.out.forward(out)
+	} else if out.pooled {
+		f.work.e.buffers.Put(out.body)
 	}
-	if !whole {
+	if !pieceComplete {
 		return false, nil
 	}
+
 	f.sendNextPiece()
-	f.done = 0
-	return !f.waves.Next(), nil
+	f.received = 0
+	morePieces := f.waves.Next()
+	return !morePieces, nil
 }
 
-// checkGreeting validates a greeting: an empty frame that is sent only so that peers compare headers.
+// checkGreeting returns an error unless h is the header of a greeting. A greeting is an empty frame of
+// step 0. Its header lets the receiver check that both peers have called the same collective.
 func checkGreeting(h ring.Header) error {
 	if h.Step != 0 || h.Length != 0 {
 		return fmt.Errorf("%d bytes, want an empty frame of step 0 first", h.Length)
@@ -120,159 +170,222 @@ func checkGreeting(h ring.Header) error {
 	return nil
 }
 
-// takeBody reads the elements of one frame. It returns their number, and a segment that
-// forwards them: from the vector, as the received bytes, or encoded again.
-func (f *ringFlow) takeBody(g hop, length int, b body) (s segment, n int, err error) {
-	x := f.w.x.Slice(g.lo+f.done, g.hi)
-	if f.w.codec == nil {
-		n, err = f.takeRaw(g, x, length, b)
-		return segment{}, n, err
+// takeBody reads a frame body of length bytes into the next elements of hop h, and returns their count.
+// The returned segment determines how they are forwarded: straight from the vector, as the received
+// bytes, or encoded again. The caller fills in its range.
+func (f *ringFlow) takeBody(h hop, length int, b body) (out segment, count int, err error) {
+	remaining := f.work.x.Slice(h.lo+f.received, h.hi)
+	if f.work.codec == nil {
+		count, err = f.takeRaw(h, remaining, length, b)
+		return segment{}, count, err
 	}
-	return f.takeEncoded(g, x, length, b)
+	return f.takeEncoded(h, remaining, length, b)
 }
 
-// takeRaw is where two chunks are summed: it merges the body of a frame into the elements at the
-// start of x, or copies it there, and returns how many elements that were.
-func (f *ringFlow) takeRaw(g hop, x Vector, length int, b body) (int, error) {
-	size, mine := x.typ.Size(), x.Bytes()
-	if length%size != 0 || length > len(mine) {
+// takeRaw merges an unencoded frame body of length bytes into the elements at the start of x, or copies
+// it there if h.merge is false. It returns the number of elements. This is where two chunks are summed.
+func (f *ringFlow) takeRaw(h hop, x Vector, length int, b body) (int, error) {
+	elementBytes := x.typ.Size()
+	local := x.Bytes()
+	if length%elementBytes != 0 || length > len(local) {
 		return 0, fmt.Errorf("%d bytes of %v, want at most %d elements", length, x.typ, x.len)
 	}
-	if !g.merge {
-		return length / size, b.fill(mine[:length])
+
+	// A copy needs no buffer: it is read straight into the vector.
+	if !h.merge {
+		return length / elementBytes, b.fill(local[:length])
 	}
-	for at := 0; at < length; {
-		p, err := b.next(length - at)
+
+	// The body may deliver its bytes in several blocks, each valid only until the next is read.
+	for offset := 0; offset < length; {
+		incoming, err := b.next(length - offset)
 		if err != nil {
 			return 0, err
 		}
-		f.w.reduction.Merge(mine[at:at+len(p)], p, g.final)
-		at += len(p)
+		f.work.reduction.Merge(local[offset:offset+len(incoming)], incoming, h.final)
+		offset += len(incoming)
 	}
-	return length / size, nil
+	return length / elementBytes, nil
 }
 
-// An allReduce is the all-reduce collective. Its schedule is that of Ring; algorithm.go
-// may choose another algorithm.
+// An allReduce is the all-reduce collective. This file has its schedule for the algorithm Ring;
+// algorithm.go may choose another algorithm.
 type allReduce struct {
 	ringBased
-	from   Vector // see StartInto; empty: x
+
+	// from is the input if the result goes to a different vector; see StartInto. If from is empty, the
+	// work's vector x is both input and result.
+	from Vector
+	// bruck and direct hold the state of the algorithms Dissemination and Direct, if one of them is used.
 	bruck  *bruck
 	direct *direct
 }
 
+// newAllReduce returns an all-reduce of x that has not been started. codec may be nil.
 func newAllReduce(e *engine, x Vector, op Op, codec Codec) *allReduce {
 	a := new(allReduce)
 	a.initReduce(e, kindAllReduce, x, op, codec)
 	return a
 }
 
+// allReduce is newAllReduce with the codec that the Comm uses for the element type of x.
 func (c *Comm) allReduce(x Vector, op Op) *allReduce {
 	return newAllReduce(c.engine, x, op, c.codecFor(x.typ))
 }
 
+// names returns the collective's name in a Trace, and the template that describes it in an ErrMismatch.
 func (*allReduce) names() (trace, wants string) { return "all-reduce", "the $op of $what ($codec)" }
 
+// onBoard runs the all-reduce in the memory that the peers of one host share.
 func (a *allReduce) onBoard(b *board.Board, t *board.Task) error {
 	t.From = a.from.Bytes()
 	return b.AllReduce(t)
 }
 
+// schedule returns this peer's hops in a ring all-reduce. In the first size-1 steps the peer merges each
+// incoming chunk with its own elements, which leaves it with one chunk of the result. In the other size-1
+// steps it copies the remaining chunks of the result. It forwards every chunk except the last.
 func (a *allReduce) schedule() schedule {
-	n, me := a.e.size, a.e.rank
+	size := a.e.size
+	rank := a.e.rank
+
 	return schedule{
-		opening:  []hop{a.hop(0, ring.SendChunk(me, n, 0))},
-		arrivals: ring.Steps(n), forwards: ring.Steps(n) - 1,
-		arrival: func(i int) hop {
-			g := a.hop(i, ring.RecvChunk(me, n, i))
-			g.merge, g.final = ring.Reduces(n, i), i == n-2
-			return g
+		opening:  []hop{a.hop(0, ring.SendChunk(rank, size, 0))},
+		arrivals: ring.Steps(size),
+		forwards: ring.Steps(size) - 1,
+		arrival: func(step int) hop {
+			h := a.hop(step, ring.RecvChunk(rank, size, step))
+			h.merge = ring.Reduces(size, step)
+			h.final = step == size-2
+			return h
 		},
 	}
 }
 
-// A schedule lists, for one collective and one peer, the hops that the peer sends first and those
-// that it receives. It only computes ranges; ringFlow does the I/O.
+// A schedule lists the hops that one peer sends and receives in one collective. It only computes
+// ranges; ringFlow does the I/O.
 type schedule struct {
-	opening            []hop           // hops sent before anything has arrived
-	arrivals, forwards int             // number of incoming hops; the first forwards of them are forwarded
-	arrival            func(i int) hop // returns the i-th incoming hop
+	// opening holds the hops that the peer sends before it has received anything.
+	opening []hop
+	// arrivals is the number of incoming hops.
+	arrivals int
+	// forwards is the number of incoming hops, counted from the first, that are passed on to the next peer.
+	forwards int
+	// arrival returns the i-th incoming hop.
+	arrival func(i int) hop
 }
 
 // A hop is a range of elements on its way from one peer to the next.
 type hop struct {
-	step   int // in the headers of its frames
+	// step is the step number in the headers of the hop's frames.
+	step int
+	// The hop carries the elements from lo up to, but not including, hi.
 	lo, hi int
-	merge  bool // with this peer's elements; else it is copied
-	final  bool // after this merge the elements are the result
-	next   int  // step number under which it is forwarded
+	// merge is true if the receiver combines the elements with its own, and false if it overwrites its own.
+	merge bool
+	// final is true for the last merge, which produces the result.
+	final bool
+	// next is the step number under which the receiver forwards the elements.
+	next int
 }
 
-// ringBased is embedded by the collectives that have a schedule, and run as a ringFlow.
+// ringBased is embedded by the collectives that have a schedule and run as a ringFlow.
 type ringBased struct {
 	Work
-	parts cut.Parts // of x
-	// In a collective with a root, each peer first sends a greeting at step 0, so that
-	// a mismatch is detected even between peers that exchange no data.
+
+	// parts divides the work's vector into one range for each rank.
+	parts cut.Parts
+	// rooted is true for a collective with a root, such as a broadcast. Each peer then first sends an empty
+	// frame, the greeting, so that a mismatch is detected even between peers that exchange no data.
 	rooted bool
-	root   int
+	// root is the rank of the root, if there is one.
+	root int
 }
 
-// initReduce initializes a work that reduces x.
+// initReduce initializes a work that combines the peers' vectors x with op.
 func (r *ringBased) initReduce(e *engine, kind uint8, x Vector, op Op, codec Codec) {
 	r.init(e, kind+uint8(op), x, codec)
-	early := op == Mean && (x.typ == Float16 || codec != nil && codec.Lossy()) // the sum may be out of range
-	r.reduction = reduce.Reduction{Type: reduce.Type(x.typ), Op: reduce.Op(op), Size: e.size, Early: early}
+
+	// A sum can overflow float16 or a lossy encoding although the mean fits. In these cases each peer
+	// divides its elements before they are summed.
+	divideFirst := op == Mean && (x.typ == Float16 || (codec != nil && codec.Lossy()))
+	r.reduction = reduce.Reduction{Type: reduce.Type(x.typ), Op: reduce.Op(op), Size: e.size, Early: divideFirst}
 }
 
-// init initializes a work that sends x or parts of it.
+// init initializes a work that sends x or parts of it. op identifies the collective in frame headers.
 func (r *ringBased) init(e *engine, op uint8, x Vector, codec Codec) {
-	r.e, r.x, r.codec, r.bytes = e, x, codec, len(x.Bytes())
+	r.e = e
+	r.x = x
+	r.codec = codec
+	r.bytes = len(x.Bytes())
 	r.chooseRoute(false)
 	r.parts = cut.Even(x.len, e.size)
+
+	// Every frame carries this header, so that the receiver can detect a call with different arguments.
 	r.head = ring.Header{Op: op, Type: uint8(x.typ), Count: uint64(x.len)}
 	if codec != nil {
 		r.head.Codec = codec.ID()
 	}
 }
 
-// distance returns the number of hops from the root to this peer.
+// distance returns the number of links along the ring from the root to this peer.
 func (r *ringBased) distance() int { return mod(r.e.rank-r.root, r.e.size) }
 
-// hop returns the hop that carries a rank's part at a step.
+// hop returns the hop that carries a rank's part of the vector in the given step. The rank is taken
+// modulo the number of peers.
 func (r *ringBased) hop(step, rank int) hop {
 	lo, hi := r.parts.Of(mod(rank, r.e.size))
 	return hop{step: step, lo: lo, hi: hi, next: step + 1}
 }
 
-// whole returns the hop that carries the whole vector to or from the root.
+// whole returns the hop that carries the whole vector to or from the root. It has step 1 on every link,
+// because step 0 is the greeting.
 func (r *ringBased) whole() hop { return hop{step: 1, hi: r.x.len, next: 1} }
 
-// Part returns the byte range of a rank's part.
+// Part returns the byte range of a rank's part of the vector.
 func (r *ringBased) Part(rank int) (lo, hi int) {
 	lo, hi = r.parts.Of(rank)
 	return lo * r.x.typ.Size(), hi * r.x.typ.Size()
 }
 
-// farStep is the time of a step, in nanoseconds, from which the delay of the links counts for more than caches.
+// farStep is the latency of one ring step, in nanoseconds, at which keeping the links busy becomes more
+// important than keeping the pieces in the CPU cache.
 const farStep = 5e6
 
 // laneBytes is the number of bytes per chunk that justifies one more lane.
 const laneBytes = 16 << 10
 
-// lanes returns how many lanes share the vector: the same on all peers.
+// lanes returns the number of parallel lanes that carry the vector. All peers compute the same number.
 func (r *ringBased) lanes() int { return min(r.e.width, 1+r.bytes/r.e.size/laneBytes) }
 
+// uses reports whether lane l carries a share of the vector.
 func (r *ringBased) uses(l *lane) bool { return l.index < r.lanes() }
 
+// flow returns the ringFlow that runs the collective on lane l.
 func (r *ringBased) flow(l *lane) flow {
-	f := &ringFlow{w: &r.Work, l: l, schedule: r.of.(interface{ schedule() schedule }).schedule(), lanes: r.lanes(), greets: r.rooted, waves: cut.Waves{Pieces: 1, Ahead: cut.Near}}
-	f.waves.Hops = f.arrivals
-	if !r.rooted {
-		f.waves.Pieces = cut.Pieces(r.bytes/r.e.size/f.lanes, r.e.ring.FrameBytes())
+	// The schedule comes from the collective that embeds r.
+	scheduler := r.collective.(interface{ schedule() schedule })
+	f := &ringFlow{
+		work:           &r.Work,
+		lane:           l,
+		schedule:       scheduler.schedule(),
+		laneCount:      r.lanes(),
+		awaitsGreeting: r.rooted,
+		waves:          cut.Waves{Pieces: 1, Ahead: cut.Near},
 	}
-	if k := cmp.Or(r.costs, r.e.costs); k != nil && k[0].Step >= farStep { // the same on all peers
+	f.waves.Hops = f.arrivals
+
+	// Long hops are cut into pieces, so that merged elements are forwarded while they are still in the cache.
+	if !r.rooted {
+		f.waves.Pieces = cut.Pieces(r.bytes/r.e.size/f.laneCount, r.e.ring.FrameBytes())
+	}
+
+	// Links with a high latency need more pieces in flight. All peers have the same costs, so they agree on
+	// the order of the pieces.
+	costs := cmp.Or(r.costs, r.e.costs)
+	if costs != nil && costs[0].Step >= farStep {
 		f.waves.Ahead = cut.Far
 	}
+
 	return f
 }
