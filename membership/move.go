@@ -145,8 +145,8 @@ func (n *Node) Bound(ctx context.Context) netip.AddrPort {
 
 // Has implements host. It takes one request to the system, where Addrs takes one for each interface.
 func (machine) Has(ip netip.Addr) bool {
-	all, err := net.InterfaceAddrs()
-	return err != nil || slices.ContainsFunc(all, func(a net.Addr) bool { return ipOf(a) == ip })
+	all, err := relay.HostAddrs()
+	return err != nil || slices.Contains(all, ip)
 }
 
 // Addrs implements host.

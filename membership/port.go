@@ -386,12 +386,11 @@ func advertised(want string, bound netip.AddrPort) (netip.AddrPort, error) {
 // IPv6, private rather than public, loopback if there is nothing else.
 func hostAddr() netip.Addr {
 	best, bestScore := netip.AddrFrom4([4]byte{127, 0, 0, 1}), 0
-	all, err := net.InterfaceAddrs()
+	all, err := relay.HostAddrs()
 	if err != nil {
 		return best
 	}
-	for _, a := range all {
-		ip := ipOf(a)
+	for _, ip := range all {
 		if !ip.IsGlobalUnicast() {
 			continue
 		}

@@ -6,6 +6,8 @@ import (
 	"math"
 	"slices"
 	"time"
+
+	"github.com/ringrun/ringrun/elastic/event"
 )
 
 // The cost model behind Setup.Predict. An all-reduce costs latency plus transfer time, by a formula for each
@@ -242,22 +244,12 @@ func (s Setup) bottleneck(p Prediction, compute float64) string {
 	case p.Algorithm == "rows":
 		return fmt.Sprintf("the rows: each peer gets the %.0f of every other, after the backward pass", s.touched())
 	case s.Late || s.Alone > 1 || codecs[s.Codec].late:
-		return fmt.Sprintf("bandwidth: %s leave each host in a step, and nothing is hidden", size(p.Wire))
+		return fmt.Sprintf("bandwidth: %s leave each host in a step, and nothing is hidden", event.Size(uint64(p.Wire)))
 	case comm > backward:
 		return fmt.Sprintf("bandwidth: %s leave each host in a step, which takes %v, and the backward pass hides at most %v of that",
-			size(p.Wire), round(p.Comm), round(seconds(backward)))
+			event.Size(uint64(p.Wire)), round(p.Comm), round(seconds(backward)))
 	}
 	return fmt.Sprintf("the end: %v of communication are left when the backward pass has ended, because the last gradients are large", round(p.Exposed))
-}
-
-func size(bytes float64) string {
-	switch {
-	case bytes >= 1e9:
-		return fmt.Sprintf("%.2f GB", bytes/1e9)
-	case bytes >= 1e6:
-		return fmt.Sprintf("%.1f MB", bytes/1e6)
-	}
-	return fmt.Sprintf("%.0f kB", bytes/1e3)
 }
 
 // round rounds d to three significant digits.

@@ -135,7 +135,7 @@ func TestTable(t *testing.T) {
 	if !slices.Equal(peers, []int{1, 2, 4, 6}) || all[0].Efficiency != 1 || all[0].Speedup != 1 {
 		t.Errorf("peers %v, alone %+v", peers, all[0])
 	}
-	if p := all[3]; p.Step < time.Second || !strings.HasPrefix(p.Limit, "bandwidth: 166.7 MB leave each host") {
+	if p := all[3]; p.Step < time.Second || !strings.HasPrefix(p.Limit, "bandwidth: 167 MB leave each host") {
 		t.Errorf("among six: %+v", p)
 	}
 }

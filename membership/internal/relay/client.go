@@ -118,16 +118,29 @@ func (c *Client) relayRoutes(to netip.AddrPort) (all []route) {
 	return all
 }
 
-// ownAddrs returns the addresses of this host, loopback first.
-func ownAddrs() []netip.Addr {
-	own := []netip.Addr{netip.AddrFrom4([4]byte{127, 0, 0, 1})}
+// HostAddrs returns the IP addresses of all network interfaces of this host.
+func HostAddrs() ([]netip.Addr, error) {
 	all, err := net.InterfaceAddrs()
 	if err != nil {
-		return own
+		return nil, err
 	}
+
+	ips := make([]netip.Addr, 0, len(all))
 	for _, a := range all {
-		if p, err := netip.ParsePrefix(a.String()); err == nil && p.Addr().IsGlobalUnicast() {
-			own = append(own, p.Addr())
+		if prefix, err := netip.ParsePrefix(a.String()); err == nil {
+			ips = append(ips, prefix.Addr())
+		}
+	}
+	return ips, nil
+}
+
+// ownAddrs returns 127.0.0.1, followed by the global unicast addresses of this host.
+func ownAddrs() []netip.Addr {
+	own := []netip.Addr{netip.AddrFrom4([4]byte{127, 0, 0, 1})}
+	all, _ := HostAddrs() // after an error, only loopback is tried
+	for _, ip := range all {
+		if ip.IsGlobalUnicast() {
+			own = append(own, ip)
 		}
 	}
 	return own
