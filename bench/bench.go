@@ -3,6 +3,8 @@
 // of sizes, or a [Training], which emulates data-parallel training of a known model. Rank 0 reports the Results,
 // which can be written as tables, JSON or plots.
 //
+// This package serves ringrun itself. Training programs do not need to import it.
+//
 // Bandwidth is defined as in nccl-tests: algbw is the vector's size divided by the time. For an all-reduce, busbw
 // is algbw times 2(n-1)/n: the rate at which each peer sends and receives, comparable across numbers of peers.
 //

@@ -2,6 +2,8 @@
 // agrees with them by Paxos on a sequence of views: numbered lists of peers, identical on all
 // members. The members of a view are its peers and its witnesses, which vote but do not train.
 //
+// This package serves ringrun itself, and programs that form their own group of peers without package elastic.
+//
 // [Start] makes this process a peer, [Node.Next] waits for a view that it
 // belongs to:
 //

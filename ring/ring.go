@@ -1,6 +1,8 @@
 // Package ring arranges the peers of one view in a ring and carries frames
 // between neighbours.
 //
+// This package serves ringrun itself, and programs that bring their own transport or collectives.
+//
 // A view is the agreed list of peers, numbered by its epoch. A link connects two peers, and a lane
 // is a pair of links: to the next peer and from the previous one. Open opens all lanes. The first
 // error breaks the ring, and every peer is told why. A ring is never repaired: the next view opens

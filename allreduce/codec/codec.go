@@ -1,6 +1,8 @@
 // Package codec implements codecs that make an all-reduce send fewer bytes: Zstd, which is lossless, and
 // the types in lossy.go, which round. ByName returns one for allreduce.Config.Codec. This file also
 // has the code that the lossy codecs share: block layout, and conversion to float32 and to 16 bits.
+//
+// This package serves ringrun itself, and programs that choose a codec for their own collectives.
 package codec
 
 import (

@@ -1,6 +1,10 @@
 // Package compress sums gradients approximately, sending far fewer bytes than their size. It uses
 // error feedback: the residual, the part that one step leaves out, is added to the next step.
 //
+// This package serves ringrun itself, and programs and adapters that sum gradients themselves.
+//
+// A typical use:
+//
 //	m, err := compress.ByName("topk:0.001")
 //	err = m.Sum(ctx, comm, compress.Step{Number: steps, By: 1 / total}, gradients)
 //	… update parameters by the To of each tensor …

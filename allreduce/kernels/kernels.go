@@ -1,5 +1,7 @@
 // Package kernels exposes the inner loops of allreduce (package internal/simd) to benchmark
-// programs. Programs that only use allreduce do not need it.
+// programs.
+//
+// This package serves ringrun itself. Training programs do not need to import it.
 package kernels
 
 import (

@@ -1,6 +1,8 @@
 // Package sparse sums vectors in which most rows are zero, such as the gradients of embeddings, by sending only
 // the other rows and their numbers.
 //
+// This package serves ringrun itself, and programs and adapters that sum sparse gradients themselves.
+//
 // The peers count their rows, and compare the predicted times of both ways (cost.go). If rows are faster, each
 // peer gets those of all others in one all-gather, and adds them in the order of an all-reduce (merge.go). So the
 // way changes no bit of the result. Rows are never rounded by a lossy codec.

@@ -1,4 +1,6 @@
 // Package chart draws benchmark results as line charts with error bars, or as bars, and saves them as SVG or PNG.
+//
+// This package serves ringrun itself. Training programs do not need to import it.
 package chart
 
 import (

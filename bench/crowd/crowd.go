@@ -3,6 +3,10 @@
 // simulated network with a simulated clock. For larger groups, formulas replace the rings. A Training adds the steps
 // and the failures of a whole run.
 //
+// This package serves ringrun itself. Training programs do not need to import it.
+//
+// A typical use:
+//
 //	err := crowd.Links{Latency: time.Millisecond, Rate: 125e6}.Play(ctx, 500, true, func(r crowd.Row) { … })
 package crowd
 

@@ -2,6 +2,10 @@
 // (local networks). Each site is behind a gate (a NAT or firewall) and a line (an uplink with delay, rate
 // limit and loss). Routing, gates and lines are code in this process.
 //
+// This package serves ringrun itself. Training programs do not need to import it.
+//
+// A typical use:
+//
 //	world := lab.New()
 //	defer world.Close()
 //	server, err := world.Internet.Site(lab.Gate{}, slow.Line{}).Host()

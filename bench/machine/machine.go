@@ -1,4 +1,6 @@
 // Package machine reads CPU time and memory usage for package bench, and pins processes to CPUs.
+//
+// This package serves ringrun itself. Training programs do not need to import it.
 package machine
 
 import (

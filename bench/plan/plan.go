@@ -1,6 +1,8 @@
 // Package plan predicts the step time of data-parallel training on n peers, from the step time of one peer
 // and the latency and bandwidth of the links.
 //
+// This package serves ringrun itself. Training programs do not need to import it.
+//
 // [Setup.Predict] returns the time, how much communication the backward pass hides, and the bottleneck.
 // [Setup.Advice] suggests improvements. In the model, gradients become ready
 // layer by layer during the backward pass and are all-reduced in buckets, one after another; the step ends

@@ -1,6 +1,10 @@
 // Package sim is a virtual clock and a network of flows, on which the benchmarks simulate clusters that this machine
 // is not. A simulation runs on one goroutine at a time, and the same seed gives the same result.
 //
+// This package serves ringrun itself. Training programs do not need to import it.
+//
+// The source files are:
+//
 //	clock.go       events, and processes that wait for them
 //	cluster.go     peers, sites and failures, as flags and files describe them
 //	net.go         flows, which share the links fairly

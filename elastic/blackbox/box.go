@@ -1,6 +1,8 @@
 // Package blackbox is a flight recorder: it keeps the last minutes of a peer's events in a file that
 // outlives the process, however that ends.
 //
+// This package serves ringrun itself. Training programs do not need to import it.
+//
 // A [Box] is a circular buffer of events in a memory-mapped file, so SIGKILL loses nothing. It also holds
 // a [Gauge], the peer's current activity. In case a whole host is lost, each peer also keeps a copy of a
 // neighbour's box. [ReadFolder] reads the files, for package autopsy.

@@ -1,4 +1,7 @@
 // Package chaos injects faults into a group of peers, for "ringrun chaos" and for tests.
+//
+// This package serves ringrun itself. Training programs do not need to import it.
+//
 // A script has one fault per line:
 //
 //	kill p2 at step 7               kill its process

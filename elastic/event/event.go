@@ -2,6 +2,8 @@
 // [Event] once, and the [Row] of its [Kind] routes it to any of three consumers: the launcher, the black box
 // (a crash-proof log, see package blackbox) and the web page. The page receives a [Note] for each event, and
 // a [Point] for its charts about once a second.
+//
+// This package serves ringrun itself. Training programs do not need to import it.
 package event
 
 import (

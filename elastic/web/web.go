@@ -1,6 +1,8 @@
 // Package web is the read-only dashboard of a run: the ring, its speed, and its events. A [Server] serves
 // the embedded page, polls the peers (watch.go), and streams snapshots of the run (snapshot.go) to browsers
 // as server-sent events. "ringrun ui" and a peer's -ui option use it.
+//
+// This package serves ringrun itself. Training programs do not need to import it.
 package web
 
 import (

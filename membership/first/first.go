@@ -1,4 +1,6 @@
 // Package first races several attempts with staggered starts, and takes the first that succeeds.
+//
+// This package serves ringrun itself. Training programs do not need to import it.
 package first
 
 import (

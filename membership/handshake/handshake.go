@@ -2,6 +2,10 @@
 // peers, at the gossip port and on the links of a ring. Each end proves that it knows a key of
 // the run, and a dialer that is refused learns why.
 //
+// This package serves ringrun itself. Training programs do not need to import it.
+//
+// The two ends exchange these messages:
+//
 //	dialer                                    acceptor
 //	  | hello ---------------------------------> |  version, run, ID, extra, nonce
 //	  | <----------------- challenge, or refusal |  answer, nonce, proof

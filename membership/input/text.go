@@ -1,6 +1,8 @@
 // Package input parses what people write: text files in any common encoding ([Reader], [ReadFile],
 // [Lines]), and sizes, rates, counts and durations in their usual spellings ([Size], [Rate], [Count],
 // [Duration]). Ambiguous input is rejected with an error that shows how to write each meaning.
+//
+// This package serves ringrun itself. Training programs do not need to import it.
 package input
 
 import (

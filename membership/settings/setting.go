@@ -1,6 +1,8 @@
 // Package settings describes a program's options as a [Table]. Each row, a [Setting], ties a flag
 // and an environment variable to a Go variable, and gives its default, limits and help text.
 // Parsing, validation and help are all derived from the rows.
+//
+// This package serves ringrun itself. Training programs do not need to import it.
 package settings
 
 import (

@@ -1,5 +1,7 @@
 // Package strangers protects a listener from connections that have not authenticated yet
 // ("strangers"): it bounds the file descriptors and the log lines that they can consume.
+//
+// This package serves ringrun itself. Training programs do not need to import it.
 package strangers
 
 import (

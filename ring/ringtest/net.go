@@ -1,6 +1,8 @@
 // Package ringtest has an in-memory network for tests of what is built on
 // package ring, and the suite that every transport must pass.
 //
+// This package serves ringrun itself, and the tests of custom transports and collectives.
+//
 // The network uses no sockets and no clock but package time's, so that it runs
 // inside a testing/synctest bubble.
 package ringtest

@@ -1,6 +1,8 @@
 // Package rtc carries the links of a ring over WebRTC, for peers
 // that cannot reach each other by TCP: behind NATs, with STUN and TURN.
 //
+// This package serves ringrun itself, and programs that open a ring themselves.
+//
 // New makes the transport of a peer. Every link is a PeerConnection of its own,
 // with its own congestion control; several lanes are several connections between
 // the same two peers. A link runs its own reliable stream over SRTP. It uses no data

@@ -1,6 +1,8 @@
 // Package shm opens the links of a ring between processes of one host over
 // shared memory.
 //
+// This package serves ringrun itself, and programs that open a ring themselves.
+//
 // Each end of a link writes its frames to a segment, a circular buffer that the other
 // end maps read-only. A Unix socket between them carries the handshake and the
 // descriptors of the segments, wakes a sleeping end, and closes at once when the

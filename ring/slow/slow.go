@@ -2,6 +2,8 @@
 // loss, so that one machine can show how a run would behave between homes or sites. Send copies each
 // frame into a queue, and a goroutine per link passes it to the real link when it is due.
 //
+// This package serves ringrun itself. Training programs do not need to import it.
+//
 // A real line delivers a long frame bit by bit, and short frames of other links in between. Here a frame arrives as a
 // whole, so Next meanwhile returns Alive frames with [ring.OpArriving], and heartbeats overtake the data of other links.
 package slow

@@ -1,5 +1,7 @@
 // Package tcp opens the links of a ring over TCP.
 //
+// This package serves ringrun itself, and programs that open a ring themselves.
+//
 // Each peer listens on one port as long as it lives. Whoever connects must
 // prove that it knows the secret of the run before anything else is read from
 // it, and learns why if it is refused.

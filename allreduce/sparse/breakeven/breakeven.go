@@ -1,6 +1,7 @@
 // Package breakeven decides whether tables, such as embeddings, are summed faster by their touched rows or whole.
-// Package sparse asks it in each step of a run, and ringrun plan for a prediction, so the two agree. It serves ringrun
-// itself, and is not meant for training programs.
+// Package sparse asks it in each step of a run, and ringrun plan for a prediction, so the two agree.
+//
+// This package serves ringrun itself. Training programs do not need to import it.
 //
 // All peers of a run must get the same answer. So the functions are pure, and each product is rounded by an explicit
 // conversion: some processors would otherwise fuse it with a sum.

@@ -1,5 +1,7 @@
 // Package rowset keeps track of the rows of a table that may not be zero, and works on these rows only.
 //
+// This package serves ringrun itself. Training programs do not need to import it.
+//
 // A table is the memory of a tensor of float32 or float64, passed as bytes; its rows are equally long and
 // follow each other.
 package rowset

@@ -1,5 +1,7 @@
 // Package labtest runs a test on a simulated host, so that it can listen on all addresses without being reachable
-// from the real network. It serves ringrun's own tests.
+// from the real network.
+//
+// This package serves ringrun itself. Training programs do not need to import it.
 package labtest
 
 import (

@@ -1,4 +1,6 @@
 // Package webtest drives a headless Chromium over the DevTools protocol, to test the page of package web.
+//
+// This package serves ringrun itself. Training programs do not need to import it.
 package webtest
 
 import (

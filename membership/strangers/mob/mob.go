@@ -1,5 +1,7 @@
 // Package mob simulates, for tests, the unwanted clients of an open port: scanners, programs that
 // have the wrong address, and attackers.
+//
+// This package serves ringrun itself. Training programs do not need to import it.
 package mob
 
 import (

@@ -1,5 +1,9 @@
 // Package seeds runs randomized simulations reproducibly. A seed determines all that happens in
-// one, and all simulations of this module take the same two flags:
+// a simulation.
+//
+// This package serves ringrun itself. Training programs do not need to import it.
+//
+// All simulations of this module take the same two flags:
 //
 //	go test ./elastic -run TestChaos -seeds 200    run 200 seeds
 //	go test ./elastic -run TestChaos -seed 17 -v   run only seed 17, and log its events
