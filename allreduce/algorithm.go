@@ -73,11 +73,11 @@ func ParseAlgorithm(name string) (Algorithm, error) {
 	if i := slices.Index(algorithmNames[:], name); i >= 0 {
 		return Algorithm(i), nil
 	}
-	return 0, fmt.Errorf("%w: %q, there are %q", ErrAlgorithm, name, algorithmNames)
+	return 0, fmt.Errorf("%w: %q; the algorithms are %q", ErrAlgorithm, name, algorithmNames)
 }
 
 // ErrAlgorithm reports an algorithm that the ring, or the codec, does not allow.
-var ErrAlgorithm = errors.New("allreduce: no such algorithm here")
+var ErrAlgorithm = errors.New("allreduce: algorithm not available")
 
 // An algorithm implements an Algorithm over the lanes of a ring. Each is a row of algorithms.
 type algorithm interface {

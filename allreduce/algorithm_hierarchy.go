@@ -310,7 +310,7 @@ func (c *Comm) BySites(ctx context.Context, sites []string) error {
 
 func (c *Comm) byPlaces(ctx context.Context, places []string, sites bool) error {
 	if len(places) != c.size {
-		return fmt.Errorf("%w: %d hosts of %d peers", ErrGroup, len(places), c.size)
+		return fmt.Errorf("%w: %d hosts were given for %d peers; each peer needs one", ErrGroup, len(places), c.size)
 	}
 	locals := byHost(places)
 	far := sites && len(locals) <= meshHosts

@@ -46,7 +46,7 @@ func newAllToAll(c *Comm, dst, src []Vector) (*allToAll, error) {
 	}
 	mine := c.rank
 	if src[mine].len != dst[mine].len {
-		return nil, fmt.Errorf("%w: %d elements for oneself, with room for %d", ErrParts, src[mine].len, dst[mine].len)
+		return nil, fmt.Errorf("%w: this peer sends %d elements to itself, but the destination holds %d", ErrParts, src[mine].len, dst[mine].len)
 	}
 	copy(dst[mine].Bytes(), src[mine].Bytes())
 	w := &allToAll{dst: dst, src: src}
@@ -146,7 +146,7 @@ func (f *pairwise) keep(h ring.Header, b body) error {
 	if h.Count != uint64(len(dst.Bytes())) {
 		e.mu.Lock()
 		defer e.mu.Unlock()
-		e.openDispute(fmt.Sprintf("%s of epoch %d: in an all-to-all %s sends %d %v to %s, which wants %d",
+		e.openDispute(fmt.Sprintf("%s of epoch %d: in an all-to-all %s sends %d %v to %s, which expects %d",
 			f.w.title(), e.Epoch(), e.peers[from], int(h.Count)/dst.typ.Size(), dst.typ, e.peers[e.rank], dst.len))
 		f.disputed = true
 		return nil

@@ -49,7 +49,7 @@ func (raw) AppendTo(b []byte, x Vector) []byte { return append(b, x.Bytes()...) 
 
 func (raw) Decode(x Vector, b []byte) error {
 	if len(b) != len(x.Bytes()) {
-		return fmt.Errorf("allreduce: %d bytes for %d %v", len(b), x.Len(), x.Type())
+		return fmt.Errorf("allreduce: %d bytes is the wrong length for %d %v elements", len(b), x.Len(), x.Type())
 	}
 	copy(x.Bytes(), b)
 	return nil

@@ -142,7 +142,7 @@ func (c *Comm) codecFor(t Type) Codec {
 func (c *Comm) Close() error {
 	c.setErr(fmt.Errorf("%w: closed", ring.ErrBroken))
 	if c.making.Load() > 0 { // others wait for a link to this peer; an orderly close would not wake them
-		c.ring.Fail(codeFault, "closed while a group was made")
+		c.ring.Fail(codeFault, "the communicator was closed while a group was being created")
 	}
 	err := c.ring.Close()
 	<-c.ended

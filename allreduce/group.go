@@ -61,7 +61,7 @@ func (f *groups) group(ctx context.Context, ranks []int, open opener) (*Comm, er
 			return nil, err
 		}
 		if slices.Contains(ranks[:i], rank) {
-			return nil, fmt.Errorf("%w: rank %d is twice in the group %v", ErrRank, rank, ranks)
+			return nil, fmt.Errorf("%w: rank %d appears twice in the group %v", ErrRank, rank, ranks)
 		}
 	}
 	return f.makeGroup(ctx, ranks, open, func(all [][]int) ([]int, error) {
@@ -78,7 +78,7 @@ func (f *groups) Split(ctx context.Context, color, key int) (*Comm, error) {
 		var ranks []int
 		for rank, of := range all {
 			if len(of) != 2 {
-				return nil, fmt.Errorf("%w: %s gives ranks, %s a colour", ErrGroup, c.peers[rank], c.peers[c.rank])
+				return nil, fmt.Errorf("%w: %s defines the group by ranks, but %s by a colour", ErrGroup, c.peers[rank], c.peers[c.rank])
 			}
 			if of[0] == color && color >= 0 {
 				ranks = append(ranks, rank)
@@ -147,7 +147,7 @@ func (f *groups) agreeGroup(ctx context.Context, mine []int) (number int, all []
 			words = append(words, int(binary.LittleEndian.Uint64(b)))
 		}
 		if len(words) == 0 || len(b) > 0 {
-			return 0, nil, fmt.Errorf("%w: what %s wants ends with %d bytes", ErrGroup, c.peers[rank], len(b))
+			return 0, nil, fmt.Errorf("%w: the group request of %s is malformed in its last %d bytes", ErrGroup, c.peers[rank], len(b))
 		}
 		number = max(number, words[0])
 		all = append(all, words[1:])
@@ -165,7 +165,7 @@ func (f *groups) checkGroups(all [][]int) error {
 		}
 		for _, other := range ranks {
 			if other < 0 || other >= c.size || !slices.Equal(all[other], ranks) {
-				return fmt.Errorf("%w: %s wants ranks %v, rank %d does not", ErrGroup, c.peers[rank], ranks, other)
+				return fmt.Errorf("%w: %s requests ranks %v, but rank %d does not", ErrGroup, c.peers[rank], ranks, other)
 			}
 		}
 	}

@@ -41,7 +41,7 @@ func newFused(c *Comm, xs []Vector, op Op) (*allReduce, error) {
 	typ, n, lengths := xs[0].typ, 0, make([]int, len(xs))
 	for i, x := range xs {
 		if x.typ != typ {
-			return nil, fmt.Errorf("%w: all-reduce of vectors of %v and %v in one", ErrType, typ, x.typ)
+			return nil, fmt.Errorf("%w: one all-reduce cannot combine vectors of %v and %v", ErrType, typ, x.typ)
 		}
 		lengths[i] = x.len
 		n += x.len
@@ -185,7 +185,7 @@ func NewPlan(specs []Spec, firstBytes, bucketBytes int) (*Plan, error) {
 		}
 		seen[s.Name] = i
 		if !s.Type.valid() {
-			return nil, fmt.Errorf("allreduce: tensor %q of %v", s.Name, s.Type)
+			return nil, fmt.Errorf("allreduce: tensor %q of %v: the element type is not supported", s.Name, s.Type)
 		}
 		if s.Len < 0 {
 			return nil, fmt.Errorf("allreduce: tensor %q has %d elements", s.Name, s.Len)
@@ -250,7 +250,7 @@ func (b *Bucket) tensors(at func(i int) Vector) (all []Vector) {
 	for k, i := range b.specs {
 		x := at(i)
 		if x.typ != b.vector.typ || x.len != b.lengths[k] {
-			panic(fmt.Sprintf("allreduce: tensor %d is %d %v, its spec said %d %v", i, x.len, x.typ, b.lengths[k], b.vector.typ))
+			panic(fmt.Sprintf("allreduce: tensor %d is %d %v, but its spec declares %d %v", i, x.len, x.typ, b.lengths[k], b.vector.typ))
 		}
 		all = append(all, x)
 	}

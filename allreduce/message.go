@@ -89,7 +89,7 @@ func (m *messages) begin(call string, x Vector, k messageKey, peer int) *Work {
 	e := m.engine
 	err := e.checkRank(call, peer)
 	if err == nil && peer == e.rank {
-		err = fmt.Errorf("%w: %s rank %d, which is this one", ErrRank, call, peer)
+		err = fmt.Errorf("%w: cannot %s rank %d, which is this peer's own rank", ErrRank, call, peer)
 	}
 	if err == nil {
 		err = checkType(call, x)
@@ -182,7 +182,7 @@ func (n *message) grant() {
 func (n *message) useGrant(h ring.Header) {
 	e := n.e
 	if h.Count != uint64(n.x.len) || Type(h.Type) != n.x.typ {
-		e.openDispute(fmt.Sprintf("%s, epoch %d: %s sends %d %v, %s wants %d %v", n.title(), e.Epoch(),
+		e.openDispute(fmt.Sprintf("%s, epoch %d: %s sends %d %v, %s expects %d %v", n.title(), e.Epoch(),
 			e.peers[n.key.from], n.x.len, n.x.typ, e.peers[n.key.to], h.Count, Type(h.Type)))
 		return
 	}

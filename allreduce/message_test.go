@@ -142,7 +142,7 @@ func TestMessageMismatch(t *testing.T) {
 					<-c.Done()
 					return c.Err()
 				})
-				want := fmt.Sprintf("message 0 from p%d to p%d, epoch 7: p%d sends 5 float32, p%d wants %d %v", from, to, from, to, wrong.Len(), wrong.Type())
+				want := fmt.Sprintf("message 0 from p%d to p%d, epoch 7: p%d sends 5 float32, p%d expects %d %v", from, to, from, to, wrong.Len(), wrong.Type())
 				for rank, err := range errs {
 					if !errors.Is(err, allreduce.ErrMismatch) || !strings.Contains(err.Error(), want) {
 						t.Errorf("%s, size %d, from %d: rank %d: %v, want %q", name, n, from, rank, err, want)

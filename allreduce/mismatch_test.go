@@ -271,7 +271,7 @@ func TestMismatchOfBlock(t *testing.T) {
 				}
 				return c.Barrier(ctx)
 			})
-			want := fmt.Sprintf("collective 0 of epoch 7: in an all-to-all p%d sends 6 int16 to p%d, which wants 7", from, to)
+			want := fmt.Sprintf("collective 0 of epoch 7: in an all-to-all p%d sends 6 int16 to p%d, which expects 7", from, to)
 			for rank, err := range errs {
 				if !errors.Is(err, allreduce.ErrMismatch) || !strings.Contains(err.Error(), want) {
 					t.Errorf("size %d: rank %d: %v, want %q", n, rank, err, want)

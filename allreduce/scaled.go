@@ -53,7 +53,7 @@ func (c *Comm) WeightedMean(ctx context.Context, x Vector, weight float64) error
 		return err
 	}
 	if x.typ.integral() {
-		return fmt.Errorf("%w: weighted mean of %v", ErrType, x.typ)
+		return fmt.Errorf("%w: a weighted mean needs floating-point elements, not %v", ErrType, x.typ)
 	}
 	if weight < 0 {
 		weight = math.NaN() // so that all peers fail
@@ -63,7 +63,7 @@ func (c *Comm) WeightedMean(ctx context.Context, x Vector, weight float64) error
 		return err
 	}
 	if !(total[0] > 0) || math.IsInf(total[0], 0) {
-		return fmt.Errorf("%w: their sum is %v", ErrWeight, total[0])
+		return fmt.Errorf("%w: their sum is %v, but must be positive and finite", ErrWeight, total[0])
 	}
 	return c.AllReduceScaled(ctx, x, Sum, Scale{Before: weight / total[0], After: 1})
 }
@@ -87,7 +87,7 @@ func newInto(c *Comm, s Into, op Op) (*allReduce, error) {
 		return nil, fmt.Errorf("%w: all-reduce of %d %v into %d %v", ErrType, from.len, from.typ, x.len, x.typ)
 	}
 	if s.Rest.len != 0 && (s.Rest.typ != x.typ || s.Rest.len != x.len) {
-		return nil, fmt.Errorf("%w: the rest of %d %v in %d %v", ErrType, x.len, x.typ, s.Rest.len, s.Rest.typ)
+		return nil, fmt.Errorf("%w: the vector has %d %v, but Rest has %d %v", ErrType, x.len, x.typ, s.Rest.len, s.Rest.typ)
 	}
 	clear(s.Rest.Bytes())
 	scale, rest := Scale{Before: 1, After: s.By}, Vector{}

@@ -158,7 +158,7 @@ func Over(b []byte, t Type) Vector {
 // over returns n elements at the start of b as a Vector.
 func over(b []byte, t Type, n int) Vector {
 	if n*t.Size() > len(b) {
-		panic(fmt.Sprintf("allreduce: %d %v in %d bytes", n, t, len(b)))
+		panic(fmt.Sprintf("allreduce: %d %v elements do not fit in %d bytes", n, t, len(b)))
 	}
 	return Vector{unsafe.Pointer(unsafe.SliceData(b)), n, t}
 }
@@ -190,7 +190,7 @@ func (x Vector) Hash() uint64 { return simd.Hash(x.Bytes()) }
 // Slice returns elements lo to hi, in the same memory.
 func (x Vector) Slice(lo, hi int) Vector {
 	if lo < 0 || hi < lo || hi > x.len {
-		panic(fmt.Sprintf("allreduce: elements %d to %d of %d", lo, hi, x.len))
+		panic(fmt.Sprintf("allreduce: elements %d to %d are out of range for a vector of %d", lo, hi, x.len))
 	}
 	if lo == hi {
 		return Vector{nil, 0, x.typ}
@@ -201,7 +201,7 @@ func (x Vector) Slice(lo, hi int) Vector {
 // Elements returns the slice that x was made of, or panics if T is not its type.
 func Elements[T Element](x Vector) []T {
 	if t := typeOf[T](); t != x.typ {
-		panic(fmt.Sprintf("allreduce: elements of a vector of %v as %v", x.typ, t))
+		panic(fmt.Sprintf("allreduce: cannot access a vector of %v as %v", x.typ, t))
 	}
 	return unsafe.Slice((*T)(x.at), x.len)
 }
@@ -306,7 +306,7 @@ var (
 	// not have, or a vector that was not made by Of.
 	ErrType = errors.New("allreduce: wrong type")
 	// ErrWeight reports weights whose sum is not a positive number. All peers get it.
-	ErrWeight = errors.New("allreduce: weights do not add up")
+	ErrWeight = errors.New("allreduce: invalid weights")
 )
 
 func (e *engine) checkRank(call string, rank int) error {
@@ -328,7 +328,7 @@ func checkOp(call string, x Vector, op Op) error {
 		return err
 	}
 	if !reduce.Op(op).Suits(reduce.Type(x.typ)) {
-		return fmt.Errorf("%w: %s: the %v of %v", ErrType, call, op, x.typ)
+		return fmt.Errorf("%w: %s: the %v of %v is not supported", ErrType, call, op, x.typ)
 	}
 	return nil
 }

@@ -74,7 +74,7 @@ func (j Job) Run(ctx context.Context, c Comm, report func(Result), progress func
 	case j.Matrix != nil:
 		return j.Matrix.Run(ctx, c, report, progress)
 	}
-	return fmt.Errorf("bench: a job without content")
+	return fmt.Errorf("bench: the job specifies no benchmark")
 }
 
 // A Result is one row of a job's output. Exactly one field is set.

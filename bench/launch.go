@@ -438,7 +438,7 @@ var errInterrupted = errors.New("bench: interrupted")
 
 func (p *peer) measure(ctx context.Context, c *allreduce.Comm, alloc func(bytes int) []byte) error {
 	if c.Size() != p.Peers {
-		return fmt.Errorf("bench: %d peers came together, want %d", c.Size(), p.Peers)
+		return fmt.Errorf("bench: %d peers joined, but %d were expected", c.Size(), p.Peers)
 	}
 	var measured Comm = c
 	if p.wrap != nil {

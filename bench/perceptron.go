@@ -358,7 +358,7 @@ func (n *perceptron) front() (*gorgonia.Node, error) {
 	}
 	side := int(math.Sqrt(float64(width)))
 	if side*side != width {
-		return nil, fmt.Errorf("bench: %d pixels are no square picture", width)
+		return nil, fmt.Errorf("bench: %d pixels do not form a square image", width)
 	}
 	out := n.node("x", n.input.numbers, rows, 1, side, side)
 	var err error

@@ -104,7 +104,7 @@ func newSweep(s Sweep, c Comm, progress func(string)) (*sweep, error) {
 func largestSize(sizes []int, t allreduce.Type) (most int, err error) {
 	for _, bytes := range sizes {
 		if bytes < 0 || bytes%t.Size() != 0 {
-			return 0, fmt.Errorf("bench: %d bytes are no whole number of %v", bytes, t)
+			return 0, fmt.Errorf("bench: %d bytes are not a whole number of %v elements", bytes, t)
 		}
 		most = max(most, bytes)
 	}
@@ -239,7 +239,7 @@ func (s *sweep) rounds(ctx context.Context, n, iters int) (measured, error) {
 			return m, err
 		}
 		if r.foreign/r.wall > s.MaxForeign && try < s.Rounds*s.MaxTries {
-			s.reportProgress("%s: others used %.2f processors; once more", FormatSize(n*s.width), r.foreign/r.wall)
+			s.reportProgress("%s: other processes used %.2f CPUs; repeating the round", FormatSize(n*s.width), r.foreign/r.wall)
 			if err := pause(ctx, disturbance); err != nil {
 				return m, err
 			}

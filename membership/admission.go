@@ -73,7 +73,7 @@ func (l *loop) admit(m consensus.Message) {
 				l.agreement.Step(m)
 			case time.Since(check.told) > warnInterval:
 				check.told = time.Now()
-				l.log.Warn("somebody wants to be let in whom this peer does not reach: is the port there open, and not hidden by a router?",
+				l.log.Warn("cannot reach a peer that asks to join: check that its port is open and not behind a NAT",
 					zap.String("peer", m.From), zap.String("addr", m.Newcomers[0].Addr))
 			}
 		}
@@ -110,7 +110,7 @@ func (l *loop) awaitAdmission() {
 	}
 	if s.FullAt > 0 && !e.full {
 		e.full = true
-		l.log.Warn("the group has as many peers as it may have: this one waits until one of them leaves",
+		l.log.Warn("the group has its maximum number of peers: this peer waits until one of them leaves",
 			zap.Int("peers", s.FullAt), zap.Duration("at most", l.cfg.JoinTimeout))
 	}
 	contacts := l.contacts()
@@ -124,7 +124,7 @@ func (l *loop) awaitAdmission() {
 			why = ": " + e.why
 		}
 		if s.FullAt > 0 {
-			why = fmt.Sprintf(": the group has the %d peers that it may have, and lets another in when one of them leaves", s.FullAt)
+			why = fmt.Sprintf(": the group has its maximum of %d peers, and admits another only when one of them leaves", s.FullAt)
 		}
 		l.publish(consensus.View{}, fmt.Errorf("membership: %s was not let in within %v by %v%s", l.cfg.ID, l.cfg.JoinTimeout, contacts, why))
 		return

@@ -72,7 +72,7 @@ func TestLimit(t *testing.T) {
 		second := w.start(Config{ID: "b"}, first)
 		w.see(2, second)
 		third := w.start(Config{ID: "c", JoinTimeout: 3 * time.Second}, first)
-		if _, err := third.Next(w.ctx, 0); err == nil || !strings.Contains(err.Error(), "has the 2 peers that it may have") {
+		if _, err := third.Next(w.ctx, 0); err == nil || !strings.Contains(err.Error(), "has its maximum of 2 peers") {
 			w.Errorf("one too many: %v", err)
 		}
 		third.Close()
@@ -188,7 +188,7 @@ func TestHalvesPause(t *testing.T) {
 			}
 		}
 		said := logs.FilterMessageSnippet(words).All()[0].Message
-		for _, want := range []string{"no word since ", "2 of the 4 members of view 2", "(127.0.0.1:"} {
+		for _, want := range []string{"no message since ", "2 of the 4 members of view 2", "(127.0.0.1:"} {
 			if !strings.Contains(said, want) {
 				w.Errorf("%q does not say %q", said, want)
 			}

@@ -146,27 +146,27 @@ const (
 // Settings returns the table that binds fields of c to flags and environment variables.
 func (c *Config) Settings() settings.Table {
 	most := strconv.Itoa(MaxPeers)
-	return append(settings.About("Finding the others", settings.Table{
+	return append(settings.About("Finding the other peers", settings.Table{
 		{At: &c.ID, Env: "RINGRUN_ID", Read: settings.Trim, Help: "name of this peer, new at each start (default: random)"},
 		{At: &c.Run, Env: "RINGRUN_RUN", Default: "ringrun", Read: settings.Trim, Help: "name of the run; peers of other runs are refused"},
 		{At: (*secret)(&c.Secret), Env: "RINGRUN_SECRET", Secret: true, Help: "the run's secret: 16 bytes or more, in hex"},
 		{At: &c.Bind, Env: "RINGRUN_BIND", Default: "127.0.0.1:0", Read: settings.Trim, Help: "listen at this `HOST:PORT`, by TCP and UDP; port 0 is any"},
 		{At: &c.Advertise, Env: "RINGRUN_ADVERTISE", Read: settings.Trim, Help: "other peers reach this one at this `HOST` or host:port (default: where it listens)"},
-		{At: &c.Found, Env: "RINGRUN_FOUND", Help: "found a group, unless a peer at RINGRUN_JOIN answers"},
+		{At: &c.Found, Env: "RINGRUN_FOUND", Help: "start a new group, unless a peer at RINGRUN_JOIN answers"},
 		{At: (*addresses)(&c.Join), Env: "RINGRUN_JOIN", Help: "join the group that has peers at these `ADDRESSES`: host:port,…"},
-		{At: &c.JoinFile, Env: "RINGRUN_JOIN_FILE", Path: true, Internal: true, Help: "a `FILE` with further addresses, one a line, which a launcher keeps up to date"},
+		{At: &c.JoinFile, Env: "RINGRUN_JOIN_FILE", Path: true, Internal: true, Help: "a `FILE` with further addresses, one per line, which a launcher keeps up to date"},
 		{At: &c.Guests.Ledger, Env: "RINGRUN_LEDGER", Path: true, Help: "keep used tickets and forgotten guests in this `FILE`; ringrun chooses one"},
 		{At: &c.JoinWait, Env: "RINGRUN_JOIN_WAIT", Min: "0", Help: "keep trying to join for this `TIME`, if that is more than 10s"},
 		{At: (*addresses)(&c.peers), Env: "RINGRUN_PEERS", Help: "`ADDRESSES` at which peers may be, for workers that another launcher restarts at their old addresses"},
-		{At: &c.Expect, Env: "RINGRUN_EXPECT", Min: "1", Max: most, Help: "begin with this many peers, or with fewer when no new one has come for a while"},
-		{At: &c.StartTimeout, Env: "RINGRUN_START_TIMEOUT", Default: "10m", Min: "1s", Help: "a founder that too few peers join ends after this `TIME`"},
-		{At: &c.Crowding, Env: "RINGRUN_CROWDING", Min: "0", Internal: true, Help: "this many peers share each processor of the host"},
+		{At: &c.Expect, Env: "RINGRUN_EXPECT", Min: "1", Max: most, Help: "begin training with this many peers, or with fewer if no new peer has joined for a while"},
+		{At: &c.StartTimeout, Env: "RINGRUN_START_TIMEOUT", Default: "10m", Min: "1s", Help: "the peer that started the group gives up if too few peers have joined after this `TIME`"},
+		{At: &c.Crowding, Env: "RINGRUN_CROWDING", Min: "0", Internal: true, Help: "this many peers share each CPU of the host"},
 		{At: &c.Party, Env: "RINGRUN_PARTY", Min: "1", Max: most, Help: "this many newcomers join together; the group waits 10s at most for them"},
 	}), settings.About("Peers that come and go", settings.Table{
 		{At: &c.Limit, Flag: "max-n", Env: "RINGRUN_MAX_N", Min: "0", Max: most,
 			Help: "never admit more than `N` peers (default: any number)"},
 		{At: &c.OnPartition, Flag: "on-partition", Env: "RINGRUN_ON_PARTITION", Default: "pause", Read: readPolicy,
-			Help: "`POLICY` of peers that cannot reach a majority: pause, stop, or prefer=ID, with which the half that has this peer goes on"},
+			Help: "`POLICY` for peers that cannot reach a majority: pause, stop, or prefer=ID, which lets the half with peer ID continue"},
 		{At: (*rate)(&c.RelayRate), Flag: "relay-rate", Env: "RINGRUN_RELAY_RATE", Default: "20Mbit",
 			Help: "each peer relays at most this `RATE` for peers that cannot reach each other"},
 	})...)
@@ -198,18 +198,18 @@ func (c Config) validate() error {
 	case len(c.Secret) < minSecret:
 		return fmt.Errorf("membership: Secret has %d bytes, at least %d are needed", len(c.Secret), minSecret)
 	case GuestOf(c.ID) != CredentialOf(c.Secret).Guest:
-		return fmt.Errorf("membership: ID %q ends in @ and 8 hex digits, as only those of guests do", c.ID)
+		return fmt.Errorf("membership: ID %q ends in @ and 8 hex digits, a form that is reserved for guests", c.ID)
 	case len(c.Meta) > consensus.MaxMeta:
 		return fmt.Errorf("membership: Meta has %d bytes, at most %d are allowed", len(c.Meta), consensus.MaxMeta)
 	case c.Expect < 0 || c.ExpectTimeout < 0 || c.JoinTimeout < 0 || c.JoinWait < 0:
 		return fmt.Errorf("membership: negative Expect (%d), ExpectTimeout (%v), JoinTimeout (%v) or JoinWait (%v)",
 			c.Expect, c.ExpectTimeout, c.JoinTimeout, c.JoinWait)
 	case c.Limit > 0 && c.Limit < c.Expect:
-		return fmt.Errorf("membership: at most %d peers, of which %d are expected to begin", c.Limit, c.Expect)
+		return fmt.Errorf("membership: the group is limited to at most %d peers, but %d are expected at the start", c.Limit, c.Expect)
 	case c.Witness && c.Found:
-		return errors.New("membership: a witness has no model, so it can found no group")
+		return errors.New("membership: a witness cannot start a group, because it has no model")
 	case !c.Found && len(c.Join) == 0:
-		return errors.New("membership: neither Found nor Join is set: found a group, or join which?")
+		return errors.New("membership: neither Found nor Join is set: set Found to start a group, or Join to the addresses of an existing one")
 	}
 	if err := checkHostPort(c.Bind); err != nil {
 		return fmt.Errorf("membership: Bind %q: %w", c.Bind, err)
@@ -222,7 +222,7 @@ func (c Config) validate() error {
 	}
 	for _, a := range c.Join {
 		if strings.Contains(a, TicketPrefix) {
-			return errors.New("membership: Join holds a ticket: Ticket.Redeem gives the address and the secret for it")
+			return errors.New("membership: Join holds a ticket instead of an address: call Ticket.Redeem to get the address and the secret")
 		}
 		if err := checkHostPort(a); err != nil {
 			return fmt.Errorf("membership: Join %q: %w", a, err)
@@ -275,7 +275,7 @@ func splitAdvertise(s, defaultPort string) (host, port string) {
 // A later call still knows it, on Linux also in a program that has started itself again.
 func FromEnv() (Config, error) {
 	if name := strayTicket(os.Environ()); name != "" {
-		return Config{}, fmt.Errorf("membership: %s holds a ticket, which stands behind -join: ringrun -join TICKET PROG", name)
+		return Config{}, fmt.Errorf("membership: %s holds a ticket; pass it to -join instead: ringrun -join TICKET PROG", name)
 	}
 	var c Config
 	set, err := c.Settings().TakeEnv()
@@ -293,9 +293,9 @@ func FromEnv() (Config, error) {
 	case !set:
 		c.Found, c.Secret = true, randomBytes(32)
 	case c.Secret == nil:
-		return Config{}, errors.New("membership: RINGRUN_SECRET is not set, which all peers of a run share")
+		return Config{}, errors.New("membership: RINGRUN_SECRET is not set: set it to the same secret for all peers of the run")
 	case !c.Found && len(c.Join) == 0:
-		return Config{}, errors.New("membership: neither RINGRUN_FOUND=1 nor RINGRUN_JOIN is set: found a group, or join which?")
+		return Config{}, errors.New("membership: neither RINGRUN_FOUND=1 nor RINGRUN_JOIN is set: set the first to start a group, or the second to join one")
 	}
 	return c, nil
 }
@@ -418,9 +418,9 @@ func (c *Config) fromLauncher(getenv func(string) string, peers []string) error 
 	master := net.JoinHostPort(host, port)
 	switch p, err := strconv.ParseUint(port, 10, 16); {
 	case c.Secret == nil:
-		return fmt.Errorf("membership: %s says that this is one of %d processes, but RINGRUN_SECRET is not set, which all peers of a run share", d.size, size)
+		return fmt.Errorf("membership: according to %s this is one of %d processes, but RINGRUN_SECRET is not set: set it to the same secret for all of them", d.size, size)
 	case host == "" || port == "":
-		return fmt.Errorf("membership: %s says that this is one of %d processes, but not MASTER_ADDR and MASTER_PORT where they meet", d.size, size)
+		return fmt.Errorf("membership: according to %s this is one of %d processes: set MASTER_ADDR and MASTER_PORT so that they can find each other", d.size, size)
 	case err != nil || p == 0:
 		return fmt.Errorf("membership: MASTER_PORT is %q, want a port", port)
 	case getenv("TORCHELASTIC_RUN_ID") != "": // torchrun itself listens at that port
@@ -487,7 +487,7 @@ func findLauncher(getenv func(string) string) (d rankVars, rank, size int, err e
 func addressToward(other string) (string, error) {
 	c, err := net.DialTimeout("udp", other, 5*time.Second) // the timeout is for name resolution
 	if err != nil {
-		return "", fmt.Errorf("membership: no way to MASTER_ADDR: %w", err)
+		return "", fmt.Errorf("membership: cannot find a route to MASTER_ADDR: %w", err)
 	}
 	defer c.Close()
 	return net.JoinHostPort(c.LocalAddr().(*net.UDPAddr).IP.String(), "0"), nil

@@ -51,7 +51,7 @@ func (n *Node) newControlClient() (*http.Client, error) {
 		}
 		if !n.mayAnswer(w.ID, addr) {
 			s.Close()
-			return nil, w, fmt.Errorf("it is %q that answers at %s", w.ID, addr)
+			return nil, w, fmt.Errorf("a different peer, %q, answers at %s", w.ID, addr)
 		}
 		return s, w, nil
 	}), nil

@@ -54,8 +54,8 @@ func TestControl(t *testing.T) {
 		secret []byte
 		run    string
 	}{
-		"has another secret": {randomBytes(minSecret), "run"},
-		`it is of run "run"`: {secret, "other"},
+		"has another secret":      {randomBytes(minSecret), "run"},
+		`it belongs to run "run"`: {secret, "other"},
 	} {
 		if got, err := get(tr, from.secret, from.run); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %q, %v; want an error with %q", got, err, want)

@@ -277,7 +277,7 @@ func (d delegate) LocalState(bool) []byte { return d.g.port.self.Ledger.Encode()
 
 func (d delegate) MergeRemoteState(b []byte, _ bool) {
 	if err := d.g.port.self.Ledger.Merge(b); err != nil {
-		d.g.log.Debug("gossip: a ledger is refused", zap.Error(err))
+		d.g.log.Debug("gossip: rejected another peer's list of used tickets and forgotten guests", zap.Error(err))
 	}
 }
 
@@ -314,7 +314,7 @@ func (e events) NotifyLeave(n *memberlist.Node) {
 func (e events) NotifyUpdate(n *memberlist.Node) { e.NotifyJoin(n) }
 
 func (e events) NotifyConflict(mine, other *memberlist.Node) {
-	e.g.log.Warn("gossip: two peers have one ID", zap.String("peer", mine.Name),
+	e.g.log.Warn("gossip: two peers have the same ID", zap.String("peer", mine.Name),
 		zap.String("addr", mine.Address()), zap.String("other", other.Address()))
 }
 

@@ -379,7 +379,7 @@ func TestBindErrors(t *testing.T) {
 	for _, tt := range []struct{ bind, want string }{
 		{a.addr(), "taken by another process: choose another port"},
 		{s.LocalAddr().String(), "taken by another process: choose another port"},
-		{"192.0.2.1:0", "no address of this host"},
+		{"192.0.2.1:0", "not an address of this host"},
 	} {
 		cfg := w.config(Config{ID: "b"}).withDefaults()
 		cfg.Bind, cfg.Found = tt.bind, true

@@ -137,7 +137,7 @@ func (p *port) compare(ctx context.Context, addrs []string) {
 				err = hello.Within(ctx, s, func() error { return cmp.Or(p.writeLedger(s), p.readLedger(s)) })
 			}
 			if err != nil {
-				p.log.Debug("gossip: the ledger was not compared", zap.String("with", addr), zap.Error(err))
+				p.log.Debug("gossip: cannot compare the list of used tickets and forgotten guests with another peer", zap.String("with", addr), zap.Error(err))
 			}
 		})
 	}

@@ -298,7 +298,7 @@ func TestControlAnsweredByAnother(t *testing.T) {
 		}
 		defer p.Shutdown()
 		client, _ := owners[0].ControlClient()
-		if _, err := client.Get("http://" + owners[1].Addr() + "/box"); err == nil || !strings.Contains(err.Error(), "that answers at") {
+		if _, err := client.Get("http://" + owners[1].Addr() + "/box"); err == nil || !strings.Contains(err.Error(), ", answers at") {
 			w.Error(err)
 		}
 	})

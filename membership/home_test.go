@@ -280,7 +280,7 @@ func TestSecondGroupIsNoticed(t *testing.T) {
 		v := w.see(1, home)
 		w.start(Config{ID: "anew", Bind: "203.0.113.1:7946", host: w.net.Host("203.0.113.1", ""), Logger: zap.New(core)})
 		w.stays(home, v, time.Minute)
-		for _, want := range []string{"another run listens at 203.0.113.1:7946", "home calls from an earlier run"} {
+		for _, want := range []string{"another run listens at 203.0.113.1:7946", "home connects from an earlier run"} {
 			if n := logs.FilterMessageSnippet(want).Len(); n != 1 {
 				w.Errorf("%q was said %d times: %v", want, n, logs.All())
 			}

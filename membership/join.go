@@ -114,7 +114,7 @@ const (
 	lastPause  = time.Second
 )
 
-var errAlone = errors.New("it is up but is in no group itself yet: was one founded?")
+var errAlone = errors.New("it is running but is in no group itself yet: has any peer started a group?")
 
 // foundOrJoin founds a group unless a peer of the join list is in one. Peers of other runs are
 // ignored, since they may have taken over the old ports. A peer of this run with another secret is
@@ -130,7 +130,7 @@ func (g *gossip) foundOrJoin(ctx context.Context, cfg Config) (founded bool, err
 	}
 	for i, err := range errs {
 		if m := (*hello.MismatchError)(nil); errors.As(err, &m) && m.Ours {
-			return false, fmt.Errorf("membership: found or join %s: %w", addrs[i], err)
+			return false, fmt.Errorf("membership: start a group or join %s: %w", addrs[i], err)
 		}
 		g.log.Info("gossip: no group there", zap.String("addr", addrs[i]), zap.Error(err))
 	}
@@ -312,11 +312,11 @@ func explain(err error) string {
 	case errors.As(err, &dns):
 		return fmt.Sprintf("the name %q cannot be resolved: %s", dns.Name, dns.Err)
 	case errors.Is(err, hello.ErrMute):
-		return hello.ErrMute.Error() + ": is that a ringrun peer's address and not another program's, and that peer not stopped?"
+		return hello.ErrMute.Error() + ": is that a ringrun peer's address? If so, check that the peer is not suspended"
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded):
-		return "no answer: is the host up, the port open in its firewall, and that peer not stopped?"
+		return "no answer: check that the host is up, the port is open in its firewall, and the peer is not suspended"
 	case hungUp(err):
-		return "it hung up without a word: is that a ringrun peer's address?"
+		return "it hung up without answering: is that a ringrun peer's address?"
 	case errors.Is(err, syscall.EHOSTUNREACH), errors.Is(err, syscall.ENETUNREACH):
 		return "the host cannot be reached from here"
 	}

@@ -61,11 +61,11 @@ func TestJoinRefused(t *testing.T) {
 			cfg        Config
 			want       string
 		}{
-			{"another run", a.addr(), Config{ID: "b", Run: "other"}, `it is of run "run", and this peer of run "other": check the address`},
+			{"another run", a.addr(), Config{ID: "b", Run: "other"}, `it belongs to run "run", and this peer to run "other": check the address`},
 			{"another secret", a.addr(), Config{ID: "b", Secret: []byte("another secret, long enough")}, "has another secret"},
 			{"same ID", a.addr(), Config{ID: "a"}, `it has the ID "a" too`},
-			{"stranger", w.listenStranger(), Config{ID: "b"}, `it is not a ringrun peer: it said "220 mail`},
-			{"it hangs up", w.listenAnd(func(c net.Conn) { c.Read(make([]byte, 4)) }), Config{ID: "b"}, "it hung up without a word"},
+			{"stranger", w.listenStranger(), Config{ID: "b"}, `it is not a ringrun peer: it sent "220 mail`},
+			{"it hangs up", w.listenAnd(func(c net.Conn) { c.Read(make([]byte, 4)) }), Config{ID: "b"}, "it hung up without answering"},
 			{"another version", w.listenVersion(), Config{ID: "b"}, "it speaks version 4 and this program version 9"},
 		} {
 			tt.cfg.Join = []string{tt.addr}
@@ -141,7 +141,7 @@ func TestJoinNobody(t *testing.T) {
 			is         error
 		}{
 			{w.gone(), "no process listens there", syscall.ECONNREFUSED},
-			{w.listenMute(), "it takes the connection and says nothing", context.DeadlineExceeded},
+			{w.listenMute(), "it accepts the connection but sends nothing", context.DeadlineExceeded},
 		} {
 			took, err := w.joinFails(Config{ID: "b", Join: []string{tt.addr}})
 			if !strings.Contains(err.Error(), "nobody answers at "+tt.addr+": "+tt.want) || !errors.Is(err, tt.is) {

@@ -124,7 +124,7 @@ func (l *loop) flush() {
 		l.gossip.send(m.Dest, a.Pack(m).Encode())
 	}
 	if theirs := a.Foreign(); theirs != "" {
-		l.log.Error("another group answers to the same run and secret; the two do not merge",
+		l.log.Error("another group uses the same run name and secret; the two do not merge",
 			zap.String("ours", v.Group), zap.String("theirs", theirs))
 	}
 	if decided {
@@ -141,7 +141,7 @@ func (l *loop) flush() {
 	}
 	s := a.Status()
 	if s.Paused && !l.cutOff {
-		l.log.Warn(strings.TrimSuffix("most of the view are dead, and this peer was cut off for a while: the others may have gone on, so it waits for word from them. "+l.relay.Advice(), ". "),
+		l.log.Warn(strings.TrimSuffix("most members of the view are dead, and this peer was cut off for a while: the others may have continued without it, so it waits for a message from them. "+l.relay.Advice(), ". "),
 			zap.Uint64("epoch", v.Epoch))
 	}
 	l.cutOff = s.Paused
@@ -149,10 +149,10 @@ func (l *loop) flush() {
 		l.publish(consensus.View{}, &EndedError{End(*s.End)})
 	}
 	if s.Alone {
-		l.publish(consensus.View{}, fmt.Errorf("membership: no other peer has come for %v, or fewer than are needed to begin", l.cfg.StartTimeout))
+		l.publish(consensus.View{}, fmt.Errorf("membership: no other peer has joined within %v, or too few to begin training", l.cfg.StartTimeout))
 	}
 	if s.Abandoned {
-		l.publish(consensus.View{}, fmt.Errorf("%w: %s was to leave, and most of view %d are dead", ErrExcluded, l.cfg.ID, v.Epoch))
+		l.publish(consensus.View{}, fmt.Errorf("%w: %s was about to leave, and most members of view %d are dead", ErrExcluded, l.cfg.ID, v.Epoch))
 	}
 	if s.Told && l.leftOut() {
 		l.mu.Lock()
@@ -189,7 +189,7 @@ func (l *loop) checkStranded() {
 		l.waited = time.Now()
 	}
 	if l.agreement.Stranded(int(l.cfg.JoinTimeout/tickTime)) && time.Since(l.waited) > l.cfg.JoinTimeout {
-		l.publish(consensus.View{}, fmt.Errorf("%w: most of view %d are dead, and may have gone on without %s before: nobody has answered for %v",
+		l.publish(consensus.View{}, fmt.Errorf("%w: most members of view %d are dead, and may have continued without %s before they died: nobody has answered for %v",
 			ErrStranded, l.agreement.Status().View.Epoch, l.cfg.ID, l.cfg.JoinTimeout))
 	}
 }

@@ -91,7 +91,7 @@ var (
 	// ErrExcluded reports that the group has decided a view without this peer. The process may
 	// join again under another ID. A peer that missed the decision learns of it from the first member that it
 	// talks to.
-	ErrExcluded = errors.New("membership: the group went on without this peer")
+	ErrExcluded = errors.New("membership: the group continued without this peer")
 	// ErrStranded reports that most members are dead, and that no peer could tell whether they
 	// had excluded this one before they died.
 	ErrStranded = errors.New("membership: stranded")

@@ -64,7 +64,7 @@ func (a *ownAddress) watch(moved func(to netip.AddrPort)) {
 				continue
 			}
 			displaced = true
-			p.log.Warn(was.Addr().String() + " is no longer an address of this host: this peer joins again from the next address that the host has")
+			p.log.Warn(was.Addr().String() + " is no longer an address of this host: this peer will rejoin as soon as the host has a new address")
 			p.relay.Displace()
 			moved(was)
 		}

@@ -68,7 +68,7 @@ func (n *notices) update(a *consensus.Agreement) {
 	n.excluded = s.Excluded
 	if s.Paused != n.paused {
 		n.paused = s.Paused
-		n.pause(s.Paused, "most of the view are dead, and the others may have gone on without this peer")
+		n.pause(s.Paused, "most members of the view are dead, and the others may have continued without this peer")
 	}
 }
 

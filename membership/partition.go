@@ -73,7 +73,7 @@ func (p *pause) update(l *loop) {
 	case len(missing) == 0:
 		if !p.began.IsZero() && v.Epoch > p.epoch && l.agreement.Has(l.cfg.ID) {
 			l.notices.pause(false, "")
-			l.log.Warn("the group is complete enough again, and goes on", zap.Duration("after a pause of", time.Since(p.began).Round(time.Millisecond)))
+			l.log.Warn("enough members are reachable again, and the group continues", zap.Duration("after a pause of", time.Since(p.began).Round(time.Millisecond)))
 			p.began = time.Time{}
 		}
 	case p.began.IsZero():
@@ -99,7 +99,7 @@ func describeMissing(v consensus.View, missing []consensus.Peer, silence time.Du
 	if more := len(missing) - len(names); more > 0 {
 		names = append(names, fmt.Sprintf("%d others", more))
 	}
-	return fmt.Sprintf("no word since %s from %s, %d of the %d members of view %d, and no proof that they are dead",
+	return fmt.Sprintf("no message since %s from %s, %d of the %d members of view %d, and no proof that they are dead",
 		time.Now().Add(-silence).Format(time.TimeOnly), strings.Join(names, ", "), len(missing), len(v.Members()), v.Epoch)
 }
 
@@ -109,7 +109,7 @@ func (p policy) consequence(advice string) string {
 		return fmt.Sprintf("the run ends in %v unless they answer", stopAfter)
 	}
 	return "this peer waits, and loses nothing. " + cmp.Or(advice,
-		"It goes on when they answer; if they will not, end their processes or start their hosts again, or end this run")
+		"It continues when they answer; if they never will, kill their processes, restart their hosts, or stop this run")
 }
 
 // errEnded tells a witness that nobody trains any more.
@@ -139,7 +139,7 @@ func Witness(ctx context.Context, cfg Config) error {
 			return err
 		}
 		cfg.Join, cfg.Bind = n.Others(), n.Bound(ctx).String()
-		n.log.Warn("the group went on without this witness; joining again")
+		n.log.Warn("the group continued without this witness; joining again")
 		n.Close()
 	}
 }
@@ -159,7 +159,7 @@ func (n *Node) followViews(ctx context.Context) error {
 // checkPolicy returns an error if the view's preferred peer differs from the configured one.
 func (n *Node) checkPolicy(v consensus.View) error {
 	if p := n.policy.prefer; p != "" && p != v.Prefer {
-		return fmt.Errorf("membership: this peer was told -on-partition prefer=%s, but its group prefers %s: all peers of a group have to prefer the same one",
+		return fmt.Errorf("membership: this peer was started with -on-partition prefer=%s, but its group prefers %s: all peers of a group must prefer the same peer",
 			p, cmp.Or(v.Prefer, "nobody"))
 	}
 	return nil

@@ -79,7 +79,7 @@ type alteredError struct{}
 func (alteredError) Unwrap() error { return ErrTicket }
 
 func (alteredError) Error() string {
-	return "membership: not a whole ticket: characters of it are changed or missing: copy it again, or ask for it in a file"
+	return "membership: not a whole ticket: some characters are changed or missing: copy it again, or ask for it in a file"
 }
 
 // readings returns a text with each combination of repairs. A repair may also do harm; the checksum decides.

@@ -166,7 +166,7 @@ func (p *port) serve(c net.Conn, stranger *strangers.Stranger) {
 	kind, id, err := p.self.Accept(c, p.grouped.Load())
 	stranger.Leave(handshake.Blame(err))
 	if err != nil {
-		p.log.Debug("gossip: no hello", zap.Stringer("from", c.RemoteAddr()), zap.Error(err))
+		p.log.Debug("gossip: handshake failed", zap.Stringer("from", c.RemoteAddr()), zap.Error(err))
 		return
 	}
 	select {
@@ -354,7 +354,7 @@ func bindError(addr string, err error) error {
 	case errors.Is(err, syscall.EADDRINUSE):
 		return fmt.Errorf("membership: %s is taken by another process: choose another port, or 0 for any free one: %w", addr, err)
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
-		return fmt.Errorf("membership: %s is no address of this host: bind one that it has (ip addr lists them): %w", addr, err)
+		return fmt.Errorf("membership: %s is not an address of this host: bind one of its addresses (ip addr lists them): %w", addr, err)
 	}
 	return fmt.Errorf("membership: bind %s: %w", addr, err)
 }
@@ -377,7 +377,7 @@ func advertised(want string, bound netip.AddrPort) (netip.AddrPort, error) {
 		ap = netip.AddrPortFrom(ap.Addr(), bound.Port())
 	}
 	if !ap.Addr().IsValid() || ap.Addr().IsUnspecified() {
-		return netip.AddrPort{}, fmt.Errorf("membership: advertise %s: others cannot reach that", want)
+		return netip.AddrPort{}, fmt.Errorf("membership: advertise %s: other peers cannot reach that address; use a specific address of this host", want)
 	}
 	return ap, nil
 }

@@ -26,14 +26,14 @@ func (n *Node) Dial(ctx context.Context, peer, service string) (c net.Conn, via 
 	}
 	addr, ok := n.addrOf(peer)
 	if !ok || peer == n.cfg.ID {
-		return nil, "", fmt.Errorf("membership: dial %s: it is in no view, and gossip does not know it", peer)
+		return nil, "", fmt.Errorf("membership: dial %s: the peer is in no view, and gossip has no address for it", peer)
 	}
 	s, w, err := n.gossip.port.relay.Dial(ctx, addr, hello.Service)
 	if err != nil {
 		return nil, "", fmt.Errorf("membership: dial %s at %s: %w", peer, addr, err)
 	}
 	if w.ID != peer {
-		err = fmt.Errorf("it is %q that answers there", w.ID)
+		err = fmt.Errorf("a different peer, %q, answers there", w.ID)
 	} else {
 		err = requestService(ctx, s, service)
 	}
@@ -63,7 +63,7 @@ func (n *Node) Listen(service string) (net.Listener, error) {
 const maxService = 64
 
 // ErrNoService reports that a member does not listen to a service; it may later.
-var ErrNoService = errors.New("membership: nobody listens to that service there")
+var ErrNoService = errors.New("membership: the peer has no listener for that service")
 
 // addrOf returns a peer's address from the newest view, or else from gossip.
 func (n *Node) addrOf(peer string) (string, bool) {

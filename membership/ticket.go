@@ -113,11 +113,11 @@ func (t Ticket) Visit(ctx context.Context) (secret []byte, addr string, err erro
 func (t Ticket) redeem(ctx context.Context, visit bool) (secret []byte, addr string, err error) {
 	terms, ok := trust.ParseTerms(t.Until, t.Terms)
 	if !ok {
-		return nil, "", fmt.Errorf("membership: the ticket is of version %s, which this version %s cannot read", t.Version, Version())
+		return nil, "", fmt.Errorf("membership: the ticket was issued by version %s, and this version, %s, cannot read it", t.Version, Version())
 	}
 	holder := trust.NewHolder(terms, visit)
 	if now := time.Now(); !now.Before(t.Expires) {
-		return nil, "", fmt.Errorf("membership: %w", t.expired(fmt.Sprintf(", and here it is %s", now.Format(time.RFC3339))))
+		return nil, "", fmt.Errorf("membership: %w", t.expired(fmt.Sprintf(", and this host's clock shows %s", now.Format(time.RFC3339))))
 	}
 	type given struct {
 		secret []byte
@@ -144,9 +144,9 @@ func (t Ticket) redeem(ctx context.Context, visit bool) (secret []byte, addr str
 		return nil, "", fmt.Errorf("membership: redeem the ticket: %w", context.Cause(ctx))
 	}
 	if t.Version != "" && t.Version != Version() {
-		errs = append(errs, fmt.Errorf("the ticket is of version %s, this is %s", t.Version, Version()))
+		errs = append(errs, fmt.Errorf("the ticket was issued by version %s, and this is version %s", t.Version, Version()))
 	}
-	return nil, "", fmt.Errorf("membership: nobody takes the ticket: %w", errors.Join(t.addAdvice(errs)...))
+	return nil, "", fmt.Errorf("membership: no peer accepted the ticket: %w", errors.Join(t.addAdvice(errs)...))
 }
 
 // spent reports whether a peer has refused a ticket that no other would take.
@@ -184,20 +184,20 @@ func (t Ticket) addAdvice(errs []error) []error {
 		near = near && err == nil && (at.Addr().IsPrivate() || at.Addr().IsLoopback())
 	}
 	if gone {
-		errs = append(errs, errors.New("if the run goes on, these peers have left it: ask there for a new ticket (ringrun ticket)"))
+		errs = append(errs, errors.New("if the run is still in progress, these peers have left it: ask its owner for a new ticket (ringrun ticket)"))
 	}
 	switch {
 	case near && gone:
-		errs = append(errs, errors.New("or they are in another network than this machine: only who is in the same network reaches them"))
+		errs = append(errs, errors.New("or this machine is in another network: these peers have private addresses, which are reachable only from their own network"))
 	case near:
-		errs = append(errs, errors.New("only who is in the same network as these peers can reach them. "+
-			"From elsewhere: start a peer of the run where others reach it (ringrun -join, with a ticket of -owner), and make a new ticket; or forward a port to one of these, and make it with -at"))
+		errs = append(errs, errors.New("these peers have private addresses, which are reachable only from their own network. "+
+			"To join from elsewhere, start a peer of the run on a reachable host (ringrun -join, with a ticket made with -owner) and make a new ticket; or forward a port to one of these peers and make the ticket with -at"))
 	}
 	return errs
 }
 
 func (t Ticket) expired(where string) error {
-	return fmt.Errorf("the ticket has expired at %s%s: ask for a new one (ringrun ticket), or set the clock that is wrong", t.Expires.Format(time.RFC3339), where)
+	return fmt.Errorf("the ticket has expired at %s%s: ask for a new one (ringrun ticket), or correct the clock if it is wrong", t.Expires.Format(time.RFC3339), where)
 }
 
 func (t Ticket) redeemAt(ctx context.Context, addr string, h *trust.Holder) (secret []byte, err error) {
@@ -213,7 +213,7 @@ func (t Ticket) redeemAt(ctx context.Context, addr string, h *trust.Holder) (sec
 		return err
 	})
 	if errors.Is(err, hello.ErrExpired) {
-		err = t.expired(" by the clock there")
+		err = t.expired(" by the clock of the peer that checked it")
 	}
 	return secret, err
 }

@@ -32,7 +32,7 @@ func TestTicket(t *testing.T) {
 	if err != nil || !bytes.Equal(got, secret) || from != addr {
 		t.Errorf("redeemed %x from %s, %v; want %x from %s", got, from, err, secret, addr)
 	}
-	if _, _, err := NewTicket(secret, "run", []string{gone}, time.Now().Add(time.Hour)).Redeem(t.Context()); err == nil || !strings.Contains(err.Error(), "ask there for a new ticket") || !strings.Contains(err.Error(), "in the same network") || strings.Contains(err.Error(), "forward a port") {
+	if _, _, err := NewTicket(secret, "run", []string{gone}, time.Now().Add(time.Hour)).Redeem(t.Context()); err == nil || !strings.Contains(err.Error(), "ask its owner for a new ticket") || !strings.Contains(err.Error(), "only from their own network") || strings.Contains(err.Error(), "forward a port") {
 		t.Errorf("a ticket whose peers have left, or from another network: %v", err)
 	}
 	if _, _, err := in(-time.Second).Redeem(t.Context()); err == nil || !strings.Contains(err.Error(), "the ticket has expired at") {
@@ -41,7 +41,7 @@ func TestTicket(t *testing.T) {
 	// Whoever holds an old one cannot make it newer, nor lie about the time.
 	old := in(-time.Second)
 	old.Expires = time.Now().Add(time.Hour) // for the check of our own
-	if _, _, err := old.Redeem(t.Context()); err == nil || !strings.Contains(err.Error(), "by the clock there") {
+	if _, _, err := old.Redeem(t.Context()); err == nil || !strings.Contains(err.Error(), "by the clock of the peer") {
 		t.Errorf("an old ticket that is not checked here: %v", err)
 	}
 	old.Until = old.Expires.Unix()
@@ -52,7 +52,7 @@ func TestTicket(t *testing.T) {
 		t.Errorf("a ticket of a run that was there before: %v", err)
 	}
 	foreign := Ticket{Run: "run", Until: ticket.Until, Expires: ticket.Expires, Version: "v0.0.1"}
-	if _, _, err := foreign.Redeem(t.Context()); err == nil || !strings.Contains(err.Error(), "of version v0.0.1, this is") {
+	if _, _, err := foreign.Redeem(t.Context()); err == nil || !strings.Contains(err.Error(), "by version v0.0.1, and this is") {
 		t.Errorf("a ticket of another version that nobody takes: %v", err)
 	}
 	for _, s := range []string{"", "127.0.0.1:1", TicketPrefix, ticket.String()[:60], ticket.String() + "A", strings.ToUpper(ticket.String())} {

@@ -217,7 +217,7 @@ func TestSilentPeerIsFound(t *testing.T) {
 //
 // Promise: failure detection.
 func TestBusyMachineIsAllowedFor(t *testing.T) {
-	findsSilent(t, ring.Config{Load: func() float64 { return 12 }}, "p1 has been silent for 2s, 1s and what the load of this machine explains", 300*time.Millisecond)
+	findsSilent(t, ring.Config{Load: func() float64 { return 12 }}, "p1 has been silent for 2s, which is the timeout of 1s plus an allowance for the load of this machine", 300*time.Millisecond)
 }
 
 // findsSilent stops a peer, and wants the others to give it up after two seconds, or at

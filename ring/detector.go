@@ -228,9 +228,9 @@ const (
 // allowForLine extends the grace period before a tick. It gets the ticks of delay that queues explain, and whether data
 // from the peer has arrived since the last tick.
 func (s *failureDetector) allowForLine(queueTicks int, sending bool) {
-	s.allowGrace(queueTicks, "the queue on a slow line explains")
+	s.allowGrace(queueTicks, "the queue on a slow network link")
 	if sending && (s.beats || s.asked) {
-		s.allowGrace(s.overdue+1, "its data on another link explains")
+		s.allowGrace(s.overdue+1, "its data on another link")
 	}
 }
 
@@ -253,10 +253,10 @@ func (s *failureDetector) onTick(progress uint32, here, there int) verdict {
 		return noAction
 	}
 	s.asked = !s.beats
-	s.allowGrace(2*s.late, "earlier delays explain")
-	s.allowGrace(s.rttTicks, "the round-trip time explains")
-	s.allowGrace(there, "the load of its machine explains")
-	s.allowGrace(here, "the load of this machine explains")
+	s.allowGrace(2*s.late, "earlier delays")
+	s.allowGrace(s.rttTicks, "the round-trip time")
+	s.allowGrace(there, "the load of its machine")
+	s.allowGrace(here, "the load of this machine")
 	switch {
 	case s.overdue >= ticksPerSilence+s.grace:
 		return giveUp
@@ -423,7 +423,7 @@ func (e *endpoint) silenceError() *AbortError {
 	r := e.ring
 	text := fmt.Sprintf("lane %d: %s has been silent for %v", e.lane, e.peer, r.silence+time.Duration(e.detector.grace)*r.tick())
 	if e.detector.grace > 0 {
-		text += fmt.Sprintf(", %v and what %s", r.silence, e.detector.why)
+		text += fmt.Sprintf(", which is the timeout of %v plus an allowance for %s", r.silence, e.detector.why)
 	}
 	if word := r.Heard()[e.peer]; word != 0 && r.pulse.Read != nil {
 		text += "; last heard " + r.pulse.Read(word)

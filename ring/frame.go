@@ -189,7 +189,7 @@ func abortFrame(rank, about int, why *AbortError) (Header, []byte) {
 func (e *endpoint) onAbort(h Header) error {
 	r := e.ring
 	if int64(h.Root) >= int64(len(r.peers)) || h.Length > maxText {
-		r.fail(fmt.Errorf("lane %d: %s says that rank %d of %d broke the ring, in %d bytes",
+		r.fail(fmt.Errorf("lane %d: invalid abort frame from %s: it reports that rank %d of %d broke the ring, in %d bytes",
 			e.lane, e.peer, h.Root, len(r.peers), h.Length))
 		return r.Err()
 	}

@@ -67,10 +67,10 @@ func (r *Ring) members(ranks []int) ([]string, error) {
 	var peers []string
 	for i, rank := range ranks {
 		if rank < 0 || rank >= len(r.peers) {
-			return nil, fmt.Errorf("ring: group of rank %d of %d", rank, len(r.peers))
+			return nil, fmt.Errorf("ring: the group lists rank %d, but the ring has %d peers", rank, len(r.peers))
 		}
 		if slices.Contains(ranks[:i], rank) {
-			return nil, fmt.Errorf("ring: rank %d is twice in the group %v", rank, ranks)
+			return nil, fmt.Errorf("ring: rank %d appears twice in the group %v", rank, ranks)
 		}
 		peers = append(peers, r.peers[rank])
 	}

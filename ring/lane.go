@@ -32,7 +32,7 @@ func (l *Lane) Send(h Header, body []byte) error {
 func (l *Lane) complete(h Header, body []byte) Header {
 	r := l.next.ring
 	if len(body) > r.frameBytes {
-		panic(fmt.Sprintf("ring: body of %d bytes in a ring whose frames take %d", len(body), r.frameBytes))
+		panic(fmt.Sprintf("ring: a frame body of %d bytes exceeds this ring's limit of %d", len(body), r.frameBytes))
 	}
 	h.Kind, h.Epoch, h.Length = Data, r.epoch, uint32(len(body))
 	return h

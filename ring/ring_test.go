@@ -125,7 +125,7 @@ func TestConfigIsChecked(t *testing.T) {
 		`"x" is not among the 2 peers`: {Self: "x", Peers: []string{"a", "b"}},
 		"twice":                        {Self: "a", Peers: []string{"a", "b", "a"}},
 		"-1 lanes":                     {Self: "a", Peers: []string{"a", "b"}, Lanes: -1},
-		"silence of 1ns":               {Self: "a", Peers: []string{"a", "b"}, Silence: 1},
+		"silence timeout is 1ns":       {Self: "a", Peers: []string{"a", "b"}, Silence: 1},
 		"no transport":                 {Self: "a", Peers: []string{"a", "b"}},
 	} {
 		if want != "no transport" {
@@ -439,9 +439,9 @@ func TestGroupNonsense(t *testing.T) {
 			number int
 			want   string
 		}{
-			{[]int{0, 3}, 1, "group of rank 3 of 3"},
-			{[]int{0, -1}, 1, "group of rank -1 of 3"},
-			{[]int{0, 1, 0}, 1, "rank 0 is twice"},
+			{[]int{0, 3}, 1, "rank 3, but the ring has 3 peers"},
+			{[]int{0, -1}, 1, "rank -1, but the ring has 3 peers"},
+			{[]int{0, 1, 0}, 1, "rank 0 appears twice"},
 			{[]int{1, 2}, 1, "rank 0 is not in the group"},
 			{nil, 1, "rank 0 is not in the group"},
 			{[]int{0, 1}, 0, "group number 0"},

@@ -51,7 +51,7 @@ func ByName(name string) (allreduce.Codec, error) {
 			return c, nil
 		}
 	}
-	return nil, fmt.Errorf("codec: no codec %q, there are %s", name, strings.Join(Names(), ", "))
+	return nil, fmt.Errorf("codec: unknown codec %q; the codecs are %s", name, strings.Join(Names(), ", "))
 }
 
 // A Loss bounds the error of an element after one encoding and decoding; the bound is the
@@ -115,7 +115,7 @@ func (l layout) encode(b []byte, x allreduce.Vector, f func(elements []byte, hea
 // such values might change when they are encoded again.
 func (l layout) decode(name string, x allreduce.Vector, b []byte, f func(x []float32, elements []byte, heads []float32) bool) error {
 	if len(b) != l.size(x.Len()) {
-		return fmt.Errorf("codec: %s: %d bytes for %d elements", name, len(b), x.Len())
+		return fmt.Errorf("codec: %s: %d bytes is the wrong length for %d elements", name, len(b), x.Len())
 	}
 	return l.each(x, b, func(s *scratch, x allreduce.Vector, heads, elements []byte) (err error) {
 		h := s.heads[:len(heads)/4]
@@ -216,7 +216,7 @@ func narrow(b []byte, x allreduce.Vector, convert func(dst []uint16, src []float
 // widen is the inverse of narrow.
 func widen(name string, x allreduce.Vector, b []byte, convert func(dst []float32, src []uint16)) error {
 	if len(b) != 2*x.Len() {
-		return fmt.Errorf("codec: %s: %d bytes for %d elements", name, len(b), x.Len())
+		return fmt.Errorf("codec: %s: %d bytes is the wrong length for %d elements", name, len(b), x.Len())
 	}
 	if h, ok := halves(b); ok && x.Type() == allreduce.Float32 {
 		convert(allreduce.Elements[float32](x), h)

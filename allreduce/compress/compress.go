@@ -193,7 +193,7 @@ func (p *parameters) number(name string, usual, least, most float64) float64 {
 			return usual
 		}
 		if seen {
-			p.fail("%s is %v and %v: which of the two?", name, value, v)
+			p.fail("%s is given twice, as %v and %v", name, value, v)
 		}
 		value, seen, p.given[i] = v, true, name+"="
 	}
@@ -236,11 +236,11 @@ func (p *parameters) check() error {
 		switch {
 		case named && slices.Contains(p.known, key):
 		case g == "" && len(p.given) > 1:
-			p.fail("a comma too many")
+			p.fail("there is an extra comma")
 		case len(p.known) == 0:
-			p.fail("no parameter %q, there are none", g)
+			p.fail("no parameter %q; this method takes none", g)
 		default:
-			p.fail("no parameter %q, there are %s", g, strings.Join(p.known, ", "))
+			p.fail("no parameter %q; the parameters are %s", g, strings.Join(p.known, ", "))
 		}
 	}
 	return p.err

@@ -270,12 +270,12 @@ func TestNames(t *testing.T) {
 		"":                 "there are topk:0.001",
 		"topp:0.1":         "there are topk:0.001",
 		"topk:2":           "share is \"2\", want a number from",
-		"topk:0.1,share=1": "share is 0.1 and 1: which of the two?",
-		"topk:0.1,":        "a comma too many",
+		"topk:0.1,share=1": "share is given twice, as 0.1 and 1",
+		"topk:0.1,":        "an extra comma",
 		"topk:nan":         "share is \"nan\", want a number from",
 		"topk:x":           "share is \"x\", want a number from",
-		"topk:0.1,0.2":     "no parameter \"0.2\", there are share, warmup",
-		"topk:0.1,speed=1": "no parameter \"speed=1\", there are share, warmup",
+		"topk:0.1,0.2":     "no parameter \"0.2\"; the parameters are share, warmup",
+		"topk:0.1,speed=1": "no parameter \"speed=1\"; the parameters are share, warmup",
 		"topk:warmup=1.5":  "warmup is 1.5, want a whole number",
 	} {
 		if m, err := ByName(name); err == nil || !strings.Contains(err.Error(), want) {

@@ -131,11 +131,11 @@ func (f *feedback) initResiduals(tensors []Tensor) error {
 		}
 	}
 	if len(tensors) != len(f.residuals) {
-		return fmt.Errorf("compress: %d tensors, and %d in the step before", len(tensors), len(f.residuals))
+		return fmt.Errorf("compress: this step has %d tensors, but the previous step had %d", len(tensors), len(f.residuals))
 	}
 	for i, t := range tensors {
 		if n := f.residuals[i].length; len(t.To) != n || len(t.From) != n {
-			return fmt.Errorf("compress: tensor %s is of %d elements to sum and %d for the sum, and of %d in the first step", t.Name, len(t.From), len(t.To), n)
+			return fmt.Errorf("compress: tensor %s has %d input elements and %d output elements, but had %d in the first step", t.Name, len(t.From), len(t.To), n)
 		}
 	}
 	return nil

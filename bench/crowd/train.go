@@ -57,12 +57,12 @@ const (
 func (t Training) Simulate(ctx context.Context, ways []examples.Way, report func(Outcome)) error {
 	links, n := t.typicalLinks(), len(t.Cluster.Peers)
 	took := map[string]float64{} // ms, by event
-	patient, cancel := context.WithTimeoutCause(ctx, cmp.Or(t.Patience, sim.Forever), fmt.Errorf("no view after %v of simulating", t.Patience))
+	patient, cancel := context.WithTimeoutCause(ctx, cmp.Or(t.Patience, sim.Forever), fmt.Errorf("the peers agreed on no view after %v of simulating", t.Patience))
 	defer cancel()
 	noView := links.Play(patient, n, false, func(r Row) { took[r.Event] = r.MS })
 	failures := t.failures()
 	if len(failures) > maxFailures {
-		return fmt.Errorf("more than %d failures: want a shorter run, or a longer mtbf", maxFailures)
+		return fmt.Errorf("more than %d failures: simulate a shorter run, or a longer mtbf", maxFailures)
 	}
 	for _, w := range ways {
 		s := t.Model

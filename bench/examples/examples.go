@@ -176,7 +176,7 @@ func summary(out string, into any) error {
 			continue
 		}
 		if err := json.Unmarshal([]byte("{"+text), into); err != nil {
-			return fmt.Errorf("the summary is no JSON: %w", err)
+			return fmt.Errorf("the summary is not valid JSON: %w", err)
 		}
 		return nil
 	}
@@ -284,7 +284,7 @@ func FindPrograms(ctx context.Context, dir string, names ...string) (map[string]
 		files[name] = file
 	}
 	if len(missing) > 0 {
-		return nil, fmt.Errorf("%s: %w, and here is no source to build from: run this in a clone of %s, or there, once: go install ./cmd/%s",
+		return nil, fmt.Errorf("%s: %w, and there is no source here to build it from: run this in a clone of %s, or install it once from a clone: go install ./cmd/%s",
 			strings.Join(missing, ", "), bench.ErrNotInstalled, module, strings.Join(missing, " ./cmd/"))
 	}
 	return files, nil

@@ -58,7 +58,7 @@ func TestExampleFails(t *testing.T) {
 	for want, text := range map[string]string{
 		"no summary":            "echo hello",
 		"no samples_per_second": `echo 'summary {"x":1}'`,
-		"no JSON":               "echo 'summary {x'",
+		"not valid JSON":        "echo 'summary {x'",
 		"out of coffee":         "echo out of coffee >&2; exit 3",
 	} {
 		r := rehearsal(t)

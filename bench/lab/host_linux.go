@@ -47,7 +47,7 @@ func (s *Site) Host() (*Host, error) {
 	if err != nil {
 		h.tun.Close() // safe on a nil file
 		h.space.Close()
-		return nil, fmt.Errorf("lab: a host: %w", err)
+		return nil, fmt.Errorf("lab: create a simulated host: %w", err)
 	}
 	go h.listen()
 	s.net.keep(h)
@@ -70,7 +70,7 @@ func inNamespace(leave, f func() error) error {
 	}
 	defer func() {
 		if err := unix.Setns(int(home.Fd()), unix.CLONE_NEWNET); err != nil {
-			panic(fmt.Sprintf("lab: a thread does not come back to the network of its process: %v", err))
+			panic(fmt.Sprintf("lab: cannot return a thread to the network namespace of its process: %v", err))
 		}
 	}()
 	return f()
@@ -192,7 +192,7 @@ func Possible() error {
 	defer n.Close()
 	_, err := n.Internet.Host()
 	if errors.Is(err, unix.EPERM) || errors.Is(err, unix.EACCES) {
-		return fmt.Errorf("%w: it takes root, or user namespaces and a /dev/net/tun that all may open", err)
+		return fmt.Errorf("%w: this needs root, or user namespaces and a /dev/net/tun that all users may open", err)
 	}
 	return err
 }

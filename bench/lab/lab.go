@@ -249,7 +249,7 @@ func (s *Site) addresses() (four, six netip.Prefix, err error) {
 	defer s.mu.Unlock()
 	n := firstHost + s.hosts
 	if n > 254 || s.number > 255 {
-		return four, six, fmt.Errorf("no address is left: a site has %d hosts at most, and another one 255 sites", 255-firstHost)
+		return four, six, fmt.Errorf("no address is left: a site can contain at most %d hosts and 255 other sites", 255-firstHost)
 	}
 	s.hosts++
 	a := s.outer(byte(n))

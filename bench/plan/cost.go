@@ -234,17 +234,17 @@ func (s Setup) bottleneck(p Prediction, compute float64) string {
 	comm, backward := p.Comm.Seconds(), compute*(1-s.Forward)
 	switch {
 	case s.Peers == 1:
-		return "computation: nobody else takes part"
+		return "computation: there is only one peer"
 	case exposed < 0.02*step && s.Jitter > 0 && p.Efficiency < 0.97:
 		return "the slowest peer of each step, for which the others wait"
 	case exposed < 0.02*step:
 		return "computation: communication is hidden behind it"
 	case p.latency > comm/2:
-		return fmt.Sprintf("latency: %v of communication are steps of messages, not bytes", round(seconds(p.latency)))
+		return fmt.Sprintf("latency: %v of the communication time is message latency, not data transfer", round(seconds(p.latency)))
 	case p.Algorithm == "rows":
-		return fmt.Sprintf("the rows: each peer gets the %.0f of every other, after the backward pass", s.touched())
+		return fmt.Sprintf("the rows: each peer receives %.0f touched rows from every other peer, after the backward pass", s.touched())
 	case s.Late || s.Alone > 1 || codecs[s.Codec].late:
-		return fmt.Sprintf("bandwidth: %s leave each host in a step, and nothing is hidden", event.Size(uint64(p.Wire)))
+		return fmt.Sprintf("bandwidth: %s leave each host in a step, and none of that overlaps with computation", event.Size(uint64(p.Wire)))
 	case comm > backward:
 		return fmt.Sprintf("bandwidth: %s leave each host in a step, which takes %v, and the backward pass hides at most %v of that",
 			event.Size(uint64(p.Wire)), round(p.Comm), round(seconds(backward)))

@@ -227,7 +227,7 @@ func (s Setup) validate() error {
 	work := 0.0
 	for _, l := range s.Layers {
 		if l.Params < 0 || l.Work < 0 {
-			return bad("a layer of %d parameters and work %v", l.Params, l.Work)
+			return bad("a layer has %d parameters and work %v; neither may be negative", l.Params, l.Work)
 		}
 		work += l.Work
 	}
@@ -248,12 +248,12 @@ func (s Setup) validate() error {
 	case s.Cycle < 0:
 		return bad("a cycle of %v, want 0 or more", s.Cycle)
 	case !(s.Forward > 0 && s.Forward < 1):
-		return bad("a forward pass of %v of the computation", s.Forward)
+		return bad("a forward pass of %v of the computation, want a share above 0 and below 1", s.Forward)
 	case codecs[s.Codec].share == 0:
-		return bad("codec %q: how much zstd and others save depends on the gradients; there are %s", s.Codec,
+		return bad("codec %q cannot be predicted: how much zstd and others save depends on the gradients; choose one of %s", s.Codec,
 			strings.Join(slices.Sorted(maps.Keys(codecs)), ", "))
 	case s.Alone < 1:
-		return bad("%d local steps", s.Alone)
+		return bad("%d local steps, want at least 1", s.Alone)
 	case s.Width < 1 || s.Width > 8:
 		return bad("a width of %d, want 1 to 8 bytes: 2 for 16 bits, 4 for 32", s.Width)
 	case s.First < 1 || s.Bucket < 1:
@@ -261,7 +261,7 @@ func (s Setup) validate() error {
 	case !(s.Jitter >= 0 && s.Jitter <= 1):
 		return bad("a jitter of %v, want a share from 0 to 1, such as 0.05 or 5%%", s.Jitter)
 	case !(work > 0):
-		return bad("layers without work")
+		return bad("the total work of the layers must be more than 0")
 	case s.Peers > s.Slots && !(s.Link.Bandwidth > 0):
 		return bad("a bandwidth of %v bytes/s between hosts, want more than 0", s.Link.Bandwidth)
 	case s.Peers > s.Slots && s.Link.Latency < 0:

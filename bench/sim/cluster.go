@@ -168,7 +168,7 @@ func (g *Group) Set(options string) error {
 		i := slices.IndexFunc(table, func(s settings.Setting) bool { return slices.Contains(strings.Fields(s.Flag), strings.ToLower(name)) })
 		switch {
 		case !ok || i < 0:
-			return fmt.Errorf("%q, want an option of the cluster, = and its value without spaces, such as rate=1Gbit", word)
+			return fmt.Errorf("%q, want a cluster option as NAME=VALUE without spaces, such as rate=1Gbit", word)
 		case seen[i]:
 			return fmt.Errorf("%s is given twice", name)
 		}
@@ -207,13 +207,13 @@ func ReadGroups(file string, base Group, least, most int) (groups []Group, err e
 func (g *Group) check() error {
 	switch {
 	case len(g.deaths) > g.Peers:
-		return fmt.Errorf("%d deaths among %d peers", len(g.deaths), g.Peers)
+		return fmt.Errorf("%d deaths among %d peers are too many", len(g.deaths), g.Peers)
 	case g.sites > g.Peers:
-		return fmt.Errorf("%d sites for %d peers", g.sites, g.Peers)
+		return fmt.Errorf("%d sites for %d peers: each site needs at least one peer", g.sites, g.Peers)
 	case g.sites > 1 && g.uplink == 0 && g.rtt == 0:
 		return errors.New("sites needs the uplink or the rtt between them")
 	case g.slots > 1 && (g.sites > 1 || g.uplink > 0 || g.rtt > 0 || g.up > 0):
-		return errors.New("slots does not go with sites, uplink, rtt and up: describe a host of several peers as a site")
+		return errors.New("slots cannot be combined with sites, uplink, rtt or up: describe a host with several peers as a site")
 	}
 	return nil
 }
@@ -223,7 +223,7 @@ func (g *Group) check() error {
 func NewCluster(seed uint64, groups ...Group) (*Cluster, error) {
 	c, rng := &Cluster{Sites: []Site{{}}}, rand.New(rand.NewPCG(seed, 'l'))
 	if g := groups[0]; len(groups) == 1 && g.sites < 2 && (g.uplink > 0 || g.rtt > 0) {
-		return nil, errors.New("uplink and rtt are between sites, and all peers are at one: give sites")
+		return nil, errors.New("uplink and rtt apply between sites, but all peers are at one site: give sites as well")
 	}
 	for _, g := range groups {
 		if err := g.check(); err != nil {

@@ -38,7 +38,7 @@ func (x *analysis) death(p *worker) {
 	case erred:
 		f.What, f.Time, f.Text = Error, failed.Time, "failed: "+failed.Text
 	case p.end != nil && p.end.Status != 0:
-		f.What, f.Time, f.Text = Exited, p.end.Time, fmt.Sprintf("ended with status %d, without a word to the others", p.end.Status)
+		f.What, f.Time, f.Text = Exited, p.end.Time, fmt.Sprintf("exited with status %d without notifying the other peers", p.end.Status)
 		if p.end.Last != "" {
 			f.Text += ": " + p.end.Last
 		}
@@ -75,13 +75,13 @@ func (x *analysis) noticed(p *worker, gone int64) int64 {
 func (x *analysis) vanished(p *worker) (What, string) {
 	switch {
 	case p.state == Rebooted:
-		return HostGone, "was on a host that has started again since"
+		return HostGone, "was on a host that has since rebooted"
 	case p.box.Header.Keeper != "":
-		return HostGone, fmt.Sprintf("is gone, or out of reach, with its host: only the copy of its black box at %s is left", x.nameOf(p.box.Header.Keeper))
+		return HostGone, fmt.Sprintf("is gone or unreachable, together with its host: only the copy of its black box at %s is left", x.nameOf(p.box.Header.Keeper))
 	case p.state == Gone:
-		return Vanished, "is gone, and its end was not recorded: it was killed together with its launcher, or has exited without a word"
+		return Vanished, "is gone, and its exit was not recorded: it was killed together with its launcher, or exited without reporting it"
 	}
-	return Vanished, "has not been heard of since"
+	return Vanished, "stopped recording events for an unknown reason"
 }
 
 // memory describes a worker's memory use and limit.
@@ -147,10 +147,10 @@ func (x *analysis) losses() {
 		case p.state == Stopped:
 			f.What, f.Text = Frozen, "was stopped (SIGSTOP, or a debugger), and still is"
 		case f.Time < lost-silent/2:
-			f.What, f.Text = Frozen, "stopped: there is no sign of life from it since, and the others went on without it"
+			f.What, f.Text = Frozen, "stopped: it has shown no sign of life since, and the others continued without it"
 		default:
 			f.What, f.Time = Cut, x.suspected(p, lost)
-			f.Text = "was cut off: it ran, but the others heard nothing from it, and went on without it"
+			f.Text = "was cut off: it kept running, but the others received nothing from it and continued without it"
 		}
 		if f.What == Frozen && !lapsed { // after a lapse, the gauge shows a later time
 			f = p.withPhase(f)
@@ -176,7 +176,7 @@ func (x *analysis) exclusions(p *worker) {
 		if e.Kind != blackbox.Excluded || x.drained(p, e.Time) {
 			continue
 		}
-		f := Fault{What: Cut, Time: e.Time, Text: "was cut off: it ran, but heard nothing from the others, who went on without it"}
+		f := Fault{What: Cut, Time: e.Time, Text: "was cut off: it kept running, but received nothing from the others, which continued without it"}
 		around := func(l blackbox.Event) bool { return l.Time > e.Time-5*soon && l.Time < e.Time+soon }
 		if l, ok := p.lapse(p.box.Header.Silent, around); ok && x.lapsedAlone(p, l) {
 			f.What, f.Time, f.Text = Frozen, l.Time-l.Value, frozen(l)
@@ -201,7 +201,7 @@ func (x *analysis) drained(p *worker, left int64) bool {
 }
 
 func frozen(l blackbox.Event) string {
-	return fmt.Sprintf("did not run for %v (it was stopped, or got no processor), and the others went on without it", event.Short(time.Duration(l.Value)))
+	return fmt.Sprintf("did not run for %v (it was stopped, or got no CPU time), and the others continued without it", event.Short(time.Duration(l.Value)))
 }
 
 // lapse returns the worker's first lapse that lasted at least silent/2 and satisfies match.

@@ -22,14 +22,14 @@ func (x *analysis) pauses() {
 			if e.Kind != blackbox.Paused {
 				continue
 			}
-			f := Fault{What: Partition, Time: e.Time, Text: "could not go on: " + e.Text}
+			f := Fault{What: Partition, Time: e.Time, Text: "could not continue: " + e.Text}
 			if over := slices.IndexFunc(p.box.Events[i:], func(e blackbox.Event) bool { return e.Kind == blackbox.Resumed }); over >= 0 {
 				f.until, f.minor = p.box.Events[i+over].Time, true
 			}
 			x.add(p, f)
 			if missed := x.missed(e); len(missed) > 0 && (cut == nil || e.Time < cut.Time) {
 				cut = &Fault{What: Cut, Peer: p.name, Host: p.host, Time: e.Time, until: f.until, Text: fmt.Sprintf(
-					"was cut off by the network from %s, which ran, and those who could reach each other were too few to go on", strings.Join(missed, ", "))}
+					"was cut off by the network from %s, which kept running, and too few peers could reach each other to continue", strings.Join(missed, ", "))}
 			}
 		}
 	}
@@ -59,7 +59,7 @@ func (x *analysis) divergences() {
 		if len(e.Peers) > 0 && x.byID[e.Peers[0]] != nil {
 			who = x.byID[e.Peers[0]]
 		}
-		f := Fault{What: Diverged, Time: e.Time, Step: e.Step, Text: "held other bits than the others: " + e.Text}
+		f := Fault{What: Diverged, Time: e.Time, Step: e.Step, Text: "had a state that differed from the other peers': " + e.Text}
 		for _, id := range e.Peers[min(1, len(e.Peers)):] {
 			f.Also = append(f.Also, x.nameOf(id))
 		}
@@ -169,12 +169,12 @@ func (x *analysis) sentence(r Report) string {
 	}
 	switch {
 	case f.WentOn > 0:
-		fmt.Fprintf(&b, "; the others went on %v later", event.Short(f.WentOn))
+		fmt.Fprintf(&b, "; the others continued %v later", event.Short(f.WentOn))
 		if r.Outcome == Well {
-			b.WriteString(", and ended well")
+			b.WriteString(", and finished normally")
 		}
 	case f.class() == 3 && f.until == 0 && r.Outcome != Well && r.Outcome != GoesOn:
-		b.WriteString("; nobody made a step after that")
+		b.WriteString("; no step was completed after that")
 	}
 	return b.String()
 }
@@ -191,13 +191,13 @@ func (x *analysis) noFault(r Report) string {
 	}
 	switch {
 	case len(x.workers) == 0:
-		return "nothing is left of this run"
+		return "no records of this run are left"
 	case r.Outcome == GoesOn:
-		return fmt.Sprintf("nothing went wrong so far: the run goes on, after step %d", x.steps())
+		return fmt.Sprintf("nothing went wrong so far: the run is still in progress, after step %d", x.steps())
 	case r.Outcome == Failed || r.Outcome == Halted:
-		return fmt.Sprintf("no fault is recorded, but no peer has ended well; the last step was %d", x.steps())
+		return fmt.Sprintf("no fault is recorded, but no peer finished normally; the last step was %d", x.steps())
 	case drained > 0:
-		return fmt.Sprintf("nothing went wrong: %d peers ended well after step %d, %d had been drained", done, x.steps(), drained)
+		return fmt.Sprintf("nothing went wrong: %d peers finished normally after step %d, %d had been drained", done, x.steps(), drained)
 	}
-	return fmt.Sprintf("nothing went wrong: %d peers ended well after step %d", done, x.steps())
+	return fmt.Sprintf("nothing went wrong: %d peers finished normally after step %d", done, x.steps())
 }

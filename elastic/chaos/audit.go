@@ -48,7 +48,7 @@ func (a *Audit) Add(s Step) {
 		a.steps, a.views = map[state]Step{}, map[inView]Step{}
 	}
 	if other, known := a.views[inView{s.View, s.Steps}]; known && other.Sum != s.Sum && a.err == nil {
-		a.err = fmt.Errorf("%w: in view %d, %s and %s end step %d with different bits, %s and %s",
+		a.err = fmt.Errorf("%w: in view %d, %s and %s end step %d with different states (checksums %s and %s)",
 			ErrAudit, s.View, other.ID, s.ID, s.Steps, other.Sum, s.Sum)
 	}
 	a.views[inView{s.View, s.Steps}] = s
@@ -100,7 +100,7 @@ func (a *Audit) Verify(end string) (lost int, err error) {
 		at = a.unchanged(at)
 		s, known := a.steps[at]
 		if !known {
-			return 0, fmt.Errorf("%w: nobody has reported step %d, which led to the state %s", ErrAudit, at.steps, at.sum)
+			return 0, fmt.Errorf("%w: no peer has reported step %d, which led to the state %s", ErrAudit, at.steps, at.sum)
 		}
 		if err := markConsumed(walks, s); err != nil {
 			return 0, err
@@ -140,7 +140,7 @@ func (a *Audit) countLost(history map[state]bool) (int, error) {
 		n++
 		before := state{at.steps - 1, s.Was}
 		if _, known := a.steps[before]; known && !history[before] {
-			return 0, fmt.Errorf("%w: two groups: %s went on to step %d in view %d from a state that the others have not had",
+			return 0, fmt.Errorf("%w: two groups: %s continued to step %d in view %d from a state that the other peers never had",
 				ErrAudit, s.ID, s.Steps, s.View)
 		}
 	}

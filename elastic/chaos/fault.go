@@ -128,7 +128,7 @@ type SyntaxError struct {
 
 func (e *SyntaxError) Error() string {
 	if e.Text == "" {
-		return fmt.Sprintf("line %d ends where %s is wanted", e.Line, e.Want)
+		return fmt.Sprintf("line %d ends where %s is expected", e.Line, e.Want)
 	}
 	return fmt.Sprintf("line %d, word %d: %q, want %s", e.Line, e.Word, e.Text, e.Want)
 }

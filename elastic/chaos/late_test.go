@@ -5,7 +5,7 @@ import "testing"
 func TestTooLate(t *testing.T) {
 	const (
 		gone  = "127.0.0.1:1: no process listens there: is the address right, and that peer still running?"
-		alone = "127.0.0.1:2: it is up but is in no group itself yet: was one founded?"
+		alone = "127.0.0.1:2: it is running but is in no group itself yet: has any peer started a group?"
 	)
 	for why, want := range map[string]bool{
 		"membership: nobody answers at " + gone:                         true,

@@ -33,14 +33,14 @@ func TestAudit(t *testing.T) {
 		t.Errorf("one step was lost with its peer: %d lost, %v", lost, err)
 	}
 	a.Add(Step{ID: "c", View: 1, Steps: 4, Was: "x", Sum: "y"})
-	wrong(t, a, "", "two groups: c went on to step 4")
+	wrong(t, a, "", "two groups: c continued to step 4")
 	wrong(t, books(func(int, *Step) {}), "s9", "step 5, which led to the state s9")
 	wrong(t, &Audit{}, "", "no step was reported")
 	wrong(t, books(func(i int, s *Step) {
 		if i == 2 {
 			s.Sum = "z"
 		}
-	}), "", "in view 2, a and b end step 3 with different bits, s3 and z")
+	}), "", "in view 2, a and b end step 3 with different states (checksums s3 and z)")
 	wrong(t, books(func(i int, s *Step) { s.Taken = []int{0, 1} }), "", "position 0 of walk 1 was consumed twice, by steps 3 and 4")
 	wrong(t, books(func(i int, s *Step) {
 		if i == 1 {
@@ -58,7 +58,7 @@ func TestAuditOfChangedState(t *testing.T) {
 	})
 	a.Change(3, "once", "twice")
 	a.Change(3, "twice", "once")
-	wrong(t, a, "", "nobody has reported step 3")
+	wrong(t, a, "", "no peer has reported step 3")
 	a.Change(3, "s3", "once")
 	a.Change(5, "s5", "end")
 	if lost, err := a.Verify("end"); lost != 0 || err != nil {

@@ -36,15 +36,15 @@ func TestLine(t *testing.T) {
 // What goes into a black box comes out as a sentence.
 func TestSentence(t *testing.T) {
 	for want, e := range map[string]Event{
-		"listens at a:1":                        {Kind: Listening, ID: "p0", Addr: "a:1"},
-		"view 2: p0 p1":                         {Kind: View, Epoch: 2, Peers: []string{"p0", "p1"}},
-		"p1 is proven dead":                     {Kind: Proven, Peers: []string{"p1"}},
-		"reduces step 8 again: ring: broken":    {Kind: Retried, Steps: 7, Error: "ring: broken"},
-		"step 8 waits for p1 (computing)":       {Kind: Stalled, Steps: 7, Peers: []string{"p1"}, For: "p1 (computing)"},
-		"checkpoint after step 7":               {Kind: Saved, Steps: 7, File: "x"},
-		"no checkpoint after step 7: disk full": {Kind: Unsaved, Steps: 7, Error: "disk full"},
-		"did not run for 1.2s":                  {Kind: Lapse, Value: int64(1234 * time.Millisecond)},
-		"was asked to end by ringrun stop":      {Kind: Ending, For: "by ringrun stop"},
+		"listens at a:1":    {Kind: Listening, ID: "p0", Addr: "a:1"},
+		"view 2: p0 p1":     {Kind: View, Epoch: 2, Peers: []string{"p0", "p1"}},
+		"p1 is proven dead": {Kind: Proven, Peers: []string{"p1"}},
+		"repeats the all-reduce of step 8: ring: broken": {Kind: Retried, Steps: 7, Error: "ring: broken"},
+		"step 8 waits for p1 (computing)":                {Kind: Stalled, Steps: 7, Peers: []string{"p1"}, For: "p1 (computing)"},
+		"checkpoint after step 7":                        {Kind: Saved, Steps: 7, File: "x"},
+		"no checkpoint after step 7: disk full":          {Kind: Unsaved, Steps: 7, Error: "disk full"},
+		"did not run for 1.2s":                           {Kind: Lapse, Value: int64(1234 * time.Millisecond)},
+		"was asked to end by ringrun stop":               {Kind: Ending, For: "by ringrun stop"},
 	} {
 		if got, weight := Sentence(e.Entry()); got != want || weight != e.Kind.Row().Weight {
 			t.Errorf("%q weighs %d, want %q", got, weight, want)

@@ -92,20 +92,20 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 		prometheus.Labels{"id": r.ID, "transport": r.Transport, "codec": r.Codec})
 	gauge("view_epoch", "Number of the view that this peer is in; 0 before the first.", int(r.Epoch))
 	gauge("view_peers", "Peers in the view.", r.Size)
-	gauge("rank", "Place of this peer in the view; -1 before the first.", r.Rank)
+	gauge("rank", "Rank of this peer in the view; -1 before the first view.", r.Rank)
 	gauge("step", "Steps that the run has committed.", int(r.Step))
-	ch <- prometheus.MustNewConstHistogram(prometheus.NewDesc("ringrun_step_seconds", "From one committed step to the next.", nil, nil),
+	ch <- prometheus.MustNewConstHistogram(prometheus.NewDesc("ringrun_step_seconds", "Time from one committed step to the next.", nil, nil),
 		r.StepTimes.Count, r.StepTimes.Sum, r.StepTimes.Counts)
 	for p, seconds := range r.Phases {
 		emit(prometheus.CounterValue, "phase_seconds_total", "Time that this peer has spent in each phase.", seconds, prometheus.Labels{"phase": p})
 	}
 	counter("samples_total", "Samples of all peers in the steps that this peer has committed.", r.Samples)
-	counter("sent_bytes_total", "Bytes that others have got from this peer, by links or shared memory.", r.Sent)
-	counter("received_bytes_total", "Bytes that this peer has got from others.", r.Received)
+	counter("sent_bytes_total", "Bytes that this peer has sent to other peers, over links or shared memory.", r.Sent)
+	counter("received_bytes_total", "Bytes that this peer has received from other peers.", r.Received)
 	counter("sent_rows_total", "Rows that this peer has sent in place of whole gradients.", r.Rows.Total)
 	counter("views_total", "Views that this peer has been in.", r.Views)
-	counter("peers_joined_total", "Peers that have joined since.", r.Joined)
-	counter("peers_lost_total", "Peers that are gone and have not said that they leave.", r.Lost)
+	counter("peers_joined_total", "Peers that have joined after this peer.", r.Joined)
+	counter("peers_lost_total", "Peers that disappeared without announcing that they were leaving.", r.Lost)
 	counter("retries_total", "Steps that were reduced again because a ring broke.", r.Retries)
 	counter("missed_steps_total", "Steps that the others made without this peer, which was late.", r.Missed)
 	counter("bounded_steps_total", "Steps in which the contribution of this peer was scaled down.", r.Bounded[r.ID])
@@ -113,6 +113,6 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	counter("ring_breaks_total", "Rings that broke.", r.Breaks)
 	counter("checkpoints_total", "Checkpoints that this peer has written.", r.Checkpoints)
 	for name, v := range r.Observed {
-		emit(prometheus.GaugeValue, "observed", "What the program says of itself, such as its loss.", v, prometheus.Labels{"name": name})
+		emit(prometheus.GaugeValue, "observed", "Values that the training program reports, such as its loss.", v, prometheus.Labels{"name": name})
 	}
 }

@@ -157,7 +157,7 @@ func steady(t *testing.T, b *webtest.Browser) {
 		t.Error("the selected address is no longer selected")
 	}
 	c.peers[3].kill()
-	b.Until(`document.querySelector('#alarm').innerText === 'No answer from p3: nobody listens at its address'`)
+	b.Until(`document.querySelector('#alarm').innerText === 'No answer from p3: no process listens at its address'`)
 	b.Until(`window.word = document.querySelector('#alarm').firstChild, window.up = document.querySelector('#facts').innerText, true`)
 	c.mu.Lock()
 	c.tell(event.Note{Kind: "retry"}) // is drawn at once, and the numbers with it

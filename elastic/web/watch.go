@@ -404,7 +404,7 @@ func (w *watcher) fetch(ctx context.Context, url string) (g glance, err error) {
 
 var (
 	errSilent = errors.New("it does not answer")
-	errGone   = errors.New("nobody listens at its address")
+	errGone   = errors.New("no process listens at its address")
 )
 
 // shortError reduces the error of a request to a few words for the page.

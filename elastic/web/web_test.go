@@ -275,7 +275,7 @@ func TestPeerKilled(t *testing.T) {
 	}
 	c.peers[1].kill()
 	within(t, v.untilStates("p0 live, p1 silent, p2 live"), 2*time.Second)
-	v.until("it is said why", func(s snapshot) bool { return s.Nodes[1].Why == "nobody listens at its address" })
+	v.until("it is said why", func(s snapshot) bool { return s.Nodes[1].Why == "no process listens at its address" })
 	c.leave(1, false)
 	v.untilStates("p0 live, p1 lost, p2 live")
 	c.leave(1, true)

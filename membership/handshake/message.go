@@ -71,7 +71,7 @@ const (
 // ErrStranger reports bytes that no peer would have sent.
 var ErrStranger = errors.New("it is not a ringrun peer")
 
-func stranger(said []byte) error { return fmt.Errorf("%w: it said %.16q", ErrStranger, said) }
+func stranger(said []byte) error { return fmt.Errorf("%w: it sent %.16q", ErrStranger, said) }
 
 // A Refusal is the error of a dialer that received a refusal instead of the expected message.
 type Refusal struct {

@@ -17,7 +17,7 @@ func Duration(s string) (time.Duration, error) {
 		return d, nil
 	}
 	if _, err := strconv.ParseFloat(text, 64); err == nil {
-		return 0, fmt.Errorf("%q has no unit: %ss are seconds, %sm minutes", s, text, text)
+		return 0, fmt.Errorf("%q has no unit: write %ss for seconds or %sm for minutes", s, text, text)
 	}
 	if strings.Contains(text, ",") {
 		_, _, err := number(s, "")

@@ -15,5 +15,5 @@ func Example() {
 	fmt.Println(err)
 	// Output:
 	// 1572864 2m30s 1.25e+09
-	// "90" has no unit: 90s are seconds, 90m minutes
+	// "90" has no unit: write 90s for seconds or 90m for minutes
 }

@@ -19,7 +19,7 @@ func Size(s string) (int, error) {
 	case err != nil:
 		return 0, err
 	case u.bits() && !u.lowerCase():
-		return 0, fmt.Errorf("%q is a number of bits: %s are bytes", s, u.format(x, "B"))
+		return 0, fmt.Errorf("%q is a number of bits: write %s for bytes", s, u.format(x, "B"))
 	case u.perSecond != "":
 		return 0, fmt.Errorf("%q is a rate, want %s", s, want)
 	}

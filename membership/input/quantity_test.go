@@ -17,7 +17,7 @@ func TestSize(t *testing.T) {
 	}
 	refuse(t, func(s string) error { _, err := Size(s); return err }, map[string]string{
 		"": "not a size", "x": "not a size", "-1": "not a size", "1.2.3K": "not a size", "1X": "not a size", "2T": "at most", "1.0001K": "not a size", "Ki": "not a size",
-		"64Kb": "bits: 64KB", "10 Gbit": "bits: 10GB", "1GB/s": "a rate", "1,5 GB": "write 1.5", "0x10": "not a size", "NaN": "not a size", "1e999": "not a size", "5i": "not a size",
+		"64Kb": "bits: write 64KB", "10 Gbit": "bits: write 10GB", "1GB/s": "a rate", "1,5 GB": "write 1.5", "0x10": "not a size", "NaN": "not a size", "1e999": "not a size", "5i": "not a size",
 	})
 }
 
@@ -73,7 +73,7 @@ func TestDuration(t *testing.T) {
 		}
 	}
 	refuse(t, func(s string) error { _, err := Duration(s); return err }, map[string]string{
-		"90": "90s are seconds, 90m minutes", "1:30": "write 1h30m, or 1m30s", "1,5 s": "write 1.5", "": "not a time", "s": "not a time", "2 weeks": "not a time", "9999999d": "not a time",
+		"90": "write 90s for seconds or 90m for minutes", "1:30": "write 1h30m, or 1m30s", "1,5 s": "write 1.5", "": "not a time", "s": "not a time", "2 weeks": "not a time", "9999999d": "not a time",
 		"200 years": "not a time", "106751d 106751d": "not a time", "-": "not a time", "1s x": "not a time",
 	})
 }

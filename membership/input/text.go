@@ -38,7 +38,7 @@ func Decode(r io.Reader, encoding string) (io.Reader, error) {
 		e, _ = ianaindex.IANA.Encoding(encoding) // nil if it has no decoder
 	}
 	if e == nil {
-		return nil, fmt.Errorf("%q is no known encoding, as windows-1252, windows-1251, koi8-r, shift_jis, gbk and macintosh are", encoding)
+		return nil, fmt.Errorf("%q is not a known encoding; examples are windows-1252, windows-1251, koi8-r, shift_jis, gbk and macintosh", encoding)
 	}
 	return transform.NewReader(r, utf.BOMOverride(e.NewDecoder())), nil
 }
@@ -133,7 +133,7 @@ func ReadText(r io.Reader) (string, error) {
 		return "", fmt.Errorf("it has more than %d MB: is it the right file?", MaxFile>>20)
 	}
 	if at := bytes.IndexByte(text, 0); at >= 0 {
-		return "", fmt.Errorf("line %d has a byte 0: this is no text in UTF-8 or UTF-16", 1+bytes.Count(text[:at], []byte{'\n'}))
+		return "", fmt.Errorf("line %d has a NUL byte: the file is not UTF-8 or UTF-16 text", 1+bytes.Count(text[:at], []byte{'\n'}))
 	}
 	return strings.ToValidUTF8(string(text), string(unicode.ReplacementChar)), nil
 }

@@ -71,7 +71,7 @@ func TestReadFile(t *testing.T) {
 		t.Error("who is in an unknown encoding?")
 	}
 	write("a\nb\x00\n")
-	if _, err := ReadFile(name); err == nil || !strings.Contains(err.Error(), "line 2 has a byte 0") {
+	if _, err := ReadFile(name); err == nil || !strings.Contains(err.Error(), "line 2 has a NUL byte") {
 		t.Errorf("a file that is no text: %v", err)
 	}
 	if _, err := ReadText(endless{}); err == nil || !strings.Contains(err.Error(), "more than 16 MB") {

@@ -84,7 +84,7 @@ func (s Setting) setString(p *string, text string) (err error) {
 	}
 	if s.Path {
 		if text, err = input.Path(text); err != nil {
-			return fmt.Errorf("needs the home folder for %w", err)
+			return fmt.Errorf("needs the home directory for %w", err)
 		}
 	}
 	if s.Read != nil {
@@ -149,7 +149,7 @@ func (s Setting) Limits() string {
 func readUint(s string) (uint64, error) {
 	n, err := strconv.ParseUint(input.Trim(s), 10, 64)
 	if err != nil {
-		return 0, fmt.Errorf("%q is not a whole number from 0 on", s)
+		return 0, fmt.Errorf("%q is not a whole number of 0 or more", s)
 	}
 	return n, nil
 }

@@ -108,8 +108,8 @@ func TestYesAndNo(t *testing.T) {
 // An error names the setting, the value and what is wanted.
 func TestMistakes(t *testing.T) {
 	for env, want := range map[string]string{
-		"STEPS=0": `STEPS is "0", want 1 to 99`, "STEPS=x": `STEPS is "x", which is not a whole number`, "SEED=-1": `SEED is "-1", which is not a whole number from 0 on`,
-		"PAUSE=5ms": `PAUSE is "5ms", want at least 10ms`, "PAUSE=90": `PAUSE is "90", which has no unit: 90s are seconds, 90m minutes`,
+		"STEPS=0": `STEPS is "0", want 1 to 99`, "STEPS=x": `STEPS is "x", which is not a whole number`, "SEED=-1": `SEED is "-1", which is not a whole number of 0 or more`,
+		"PAUSE=5ms": `PAUSE is "5ms", want at least 10ms`, "PAUSE=90": `PAUSE is "90", which has no unit: write 90s for seconds or 90m for minutes`,
 		"SOLVER=lamb": `SOLVER is "lamb", want sgd, adam`, "VERBOSE=maybe": `VERBOSE is "maybe", want true or false`, "SAVE=/": `SAVE is the root of all files`,
 	} {
 		if _, err := new(trainer).settings().ReadEnv(lookup(env)); err == nil || err.Error() != want {

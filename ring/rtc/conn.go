@@ -260,7 +260,7 @@ func (c *conn) failure(announced [32]byte) error {
 }
 
 // errCertificate reports that the DTLS certificate does not match the signalled fingerprint.
-var errCertificate = errors.New("rtc: not the certificate that was announced")
+var errCertificate = errors.New("rtc: the peer's certificate is not the one that it announced")
 
 // close ends the connection and waits for pion's goroutines.
 func (c *conn) close() (err error) {

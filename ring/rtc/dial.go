@@ -89,7 +89,7 @@ func (t *Transport) Accept(ctx context.Context, e ring.Edge) (ring.Link, error) 
 func (t *Transport) accept(ctx context.Context, e ring.Edge, name edge) (ring.Link, error) {
 	offers := t.inbox.accept(name)
 	if offers == nil {
-		return nil, errors.New("rtc: this edge is being accepted already")
+		return nil, errors.New("rtc: this link is being accepted already")
 	}
 	defer t.inbox.unaccept(name)
 	var last error
@@ -191,7 +191,7 @@ func (t *Transport) await(ctx context.Context, l *link, d description, inbox <-c
 
 var (
 	errRefused = errors.New("rtc: refused")
-	errNewer   = errors.New("rtc: a newer offer came")
+	errNewer   = errors.New("rtc: a newer offer has replaced this one")
 )
 
 func refused(m message) error { return fmt.Errorf("%w: %s", errRefused, m.Reason) }

@@ -62,7 +62,7 @@ func (e edge) String() string {
 }
 
 // errMessage reports a signal that is not a message of this version.
-var errMessage = errors.New("rtc: not a signal")
+var errMessage = errors.New("rtc: invalid signaling message")
 
 func newSession() string {
 	b := make([]byte, sessionBytes)

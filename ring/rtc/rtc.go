@@ -204,7 +204,7 @@ func (t *Transport) stop(err error) {
 func (t *Transport) begin(ctx context.Context, e ring.Edge) (_ context.Context, end func(), err error) {
 	switch {
 	case e.Self != t.cfg.ID:
-		return nil, nil, fmt.Errorf("rtc: edge of %q, but this is %q", e.Self, t.cfg.ID)
+		return nil, nil, fmt.Errorf("rtc: the requested link belongs to peer %q, but this is %q", e.Self, t.cfg.ID)
 	case e.Peer == e.Self || e.Peer == "" || len(e.Peer) > maxID:
 		return nil, nil, fmt.Errorf("rtc: no link from %q to %q", e.Self, e.Peer)
 	case e.Lane < 0 || e.Lane >= maxLane:

@@ -61,7 +61,7 @@ func (t *Transport) watchServer(ctx context.Context, h *serverProbe) {
 		}
 		switch {
 		case err != nil && was == nil:
-			t.cfg.Logger.Warn(fmt.Sprintf("links: %s %v. Peers go on without it", h.URLs[0], err))
+			t.cfg.Logger.Warn(fmt.Sprintf("links: %s %v. The peers continue without this server", h.URLs[0], err))
 		case err == nil && was != nil:
 			t.cfg.Logger.Info(fmt.Sprintf("links: %s works now", h.URLs[0]))
 		}
@@ -84,7 +84,7 @@ func (h *serverProbe) probe(ctx context.Context, log *zap.Logger) error {
 	}
 	conn, err := dialServer(ctx, u)
 	if err != nil {
-		return fmt.Errorf("is not reached: %w", err)
+		return fmt.Errorf("cannot be reached: %w", err)
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
@@ -157,7 +157,7 @@ func (h *serverProbe) allocate(ctx context.Context, conn net.Conn, log *zap.Logg
 	case err == nil:
 		return relay.Close()
 	case strings.Contains(err.Error(), "error response"): // pion has no type for it
-		return fmt.Errorf("does not serve user %q with this password: %w", h.Username, err)
+		return fmt.Errorf("rejects user %q with this password: %w", h.Username, err)
 	}
 	return fmt.Errorf("does not answer as a TURN server: %w", err)
 }
@@ -275,7 +275,7 @@ func login(who string) (user, password string, secure bool, err error) {
 	case otherScheme.MatchString(who):
 		return "", "", false, errors.New("want turn:// or turns:// at the beginning, or neither")
 	case twoServers.MatchString(who):
-		return "", "", false, errors.New("may be two servers, or one: put a comma between two, or write %40 for the @ in a password, after turn://")
+		return "", "", false, errors.New("may be two servers, or one: separate two servers with a comma; for an @ in a password, begin with turn:// and write %40")
 	}
 	user, password, _ = strings.Cut(who, ":")
 	if name, rest, more := strings.Cut(password, ":"); more && len(user) >= 10 && strings.Trim(user, "0123456789") == "" {
@@ -287,7 +287,7 @@ func login(who string) (user, password string, secure bool, err error) {
 	user, err1 := url.PathUnescape(user)
 	password, err2 := url.PathUnescape(password)
 	if err1 != nil || err2 != nil {
-		return "", "", false, errors.New("has a % without two hex digits: after turn:// write %25 for it")
+		return "", "", false, errors.New("has a % without two hex digits: after turn://, write %25 for a percent sign")
 	}
 	return user, password, secure, nil
 }

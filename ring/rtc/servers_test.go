@@ -166,7 +166,7 @@ func TestUselessServers(t *testing.T) {
 		Server
 		want string
 	}{
-		{wrong, `does not serve user "peer" with this password: `},
+		{wrong, `rejects user "peer" with this password: `},
 		{Server{URLs: []string{"turn:" + nobody.Addr().String() + "?transport=udp"}, Username: "peer", Credential: secret}, "does not answer as a TURN server"},
 		{Server{URLs: []string{"turn:no..name:3478?transport=udp"}, Username: "peer", Credential: secret}, "lookup no..name: no such host"},
 		{Server{URLs: []string{"turn:" + nobody.Addr().String() + "?transport=tcp"}, Username: "peer", Credential: secret}, "connection refused"},

@@ -50,7 +50,7 @@ func newSegment(ringBytes int) (_ *segment, fd int, err error) {
 	return &segment{mem: mem, buffer: mem[pageBytes:]}, fd, nil
 }
 
-var errSegment = errors.New("shm: not a segment")
+var errSegment = errors.New("shm: invalid shared memory segment")
 
 // mapSegment validates and maps the segment of the other end, and closes the descriptor.
 func mapSegment(fd int) (*segment, error) {

@@ -48,7 +48,7 @@ func (c *Config) validate() error {
 	host := c.accept()
 	switch {
 	case c.Resolve == nil:
-		return errors.New("shm: no way to resolve peers")
+		return errors.New("shm: Config.Resolve is not set, so the transport cannot resolve peers to addresses")
 	case !validRing(c.RingBytes):
 		return fmt.Errorf("shm: ring of %d bytes, want a power of two from %d to %d", c.RingBytes, minRing, maxRing)
 	}

@@ -34,9 +34,9 @@ func TestParse(t *testing.T) {
 
 func TestParseNamesMistakes(t *testing.T) {
 	for text, want := range map[string]string{
-		"rate=20mbit,rtt=1s,RATE=1mbit": "rate=20mbit and RATE=1mbit: which of the two?",
-		"rate=20mbit,rtt=80ms,":         "a comma too many",
-		"loss=1%, ,rtt=80ms":            "a comma too many",
+		"rate=20mbit,rtt=1s,RATE=1mbit": "rate=20mbit and RATE=1mbit: give only one of them",
+		"rate=20mbit,rtt=80ms,":         "an extra comma",
+		"loss=1%, ,rtt=80ms":            "an extra comma",
 	} {
 		if _, err := Parse(text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v; want %s", text, err, want)

@@ -290,7 +290,7 @@ type Line struct {
 	Loss float64       // the share of packets that is lost on the way to another peer
 }
 
-const wanted = "want rate=20mbit,rtt=80ms,loss=1%, say, or some of them"
+const wanted = "want rate=20mbit,rtt=80ms,loss=1% or similar; each part is optional"
 
 // Parse reads a line: "rate=20mbit,rtt=80ms,loss=1%", or some of these parts.
 func Parse(text string) (l Line, err error) {
@@ -299,9 +299,9 @@ func Parse(text string) (l Line, err error) {
 		name, value, _ := strings.Cut(part, "=")
 		name = strings.ToLower(input.Trim(name))
 		if part == "" && strings.Contains(text, ",") {
-			return l, errors.New("has a comma too many: leave it out, or is a variable empty?")
+			return l, errors.New("has an extra comma: remove it, or check for an empty shell variable")
 		} else if before := given[name]; before != "" {
-			return l, fmt.Errorf("has %s and %s: which of the two?", before, part)
+			return l, fmt.Errorf("has %s and %s: give only one of them", before, part)
 		}
 		given[name] = part
 		switch name {
@@ -314,7 +314,7 @@ func Parse(text string) (l Line, err error) {
 				err = fmt.Errorf("loss=%s: want 0%% to %.0f%%", input.Trim(value), 100*mostLoss)
 			}
 		default:
-			err = fmt.Errorf("%q is none of rate=…, rtt=… and loss=…: %s", part, wanted)
+			err = fmt.Errorf("%q is not one of rate=…, rtt=… and loss=…: %s", part, wanted)
 		}
 		if err != nil {
 			return l, err

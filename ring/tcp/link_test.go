@@ -70,8 +70,8 @@ func TestPrivacy(t *testing.T) {
 		{between, Always, true, ""},
 		{Always, between, true, ""},
 		{Always, Always, true, ""},
-		{Always, never, false, "you want links encrypted, this peer wants them in the clear"},
-		{never, Always, false, "you want links in the clear, this peer wants them encrypted"},
+		{Always, never, false, "the dialing peer encrypts its links, but the accepting peer does not"},
+		{never, Always, false, "the accepting peer encrypts its links, but the dialing peer does not"},
 	} {
 		ts := group(t, 2, func(i int, cfg *Config) { cfg.TLS, cfg.Privacy = testTLS(), []Privacy{tt.a, tt.b}[i] })
 		if tt.refused != "" {

@@ -49,7 +49,7 @@ const neighbourStart = 100 * time.Millisecond
 // detourPause is the time between two attempts at a detour.
 const detourPause = 250 * time.Millisecond
 
-var errNoWay = errors.New("the peer has no address, and has not called")
+var errNoWay = errors.New("the peer has no address to dial, and has not connected to this peer")
 
 // A route is one attempt to connect to a peer.
 type route = func(context.Context) (peerConn, error)

@@ -76,11 +76,11 @@ func (c *Config) validate() error {
 	host := c.accept()
 	switch {
 	case c.Resolve == nil:
-		return errors.New("tcp: no way to resolve peers")
+		return errors.New("tcp: Config.Resolve is not set, so the transport cannot resolve peers to addresses")
 	case c.Privacy < BetweenHosts || c.Privacy > OnRequest:
-		return fmt.Errorf("tcp: privacy %d", c.Privacy)
+		return fmt.Errorf("tcp: privacy %d is not a valid value of Config.Privacy", c.Privacy)
 	case c.Foreign != nil && (c.TLS == nil || c.Verify == nil):
-		return errors.New("tcp: Foreign without TLS and Verify")
+		return errors.New("tcp: Config.Foreign needs Config.TLS and Config.Verify")
 	}
 	return host.Validate(c.FrameBytes, c.Lanes)
 }

@@ -89,7 +89,7 @@ func onThisHost(ip net.IP) bool {
 }
 
 // errUnbound reports that an attacker in between has spliced two connections.
-var errUnbound = errors.New("the TLS at the other end is that of another connection")
+var errUnbound = errors.New("the TLS session at the other end belongs to another connection")
 
 // newTLSSealer runs the TLS handshake, which ctx must bound. ALPN binds it to the link's own handshake. There are
 // no session tickets and no early data, so every link has fresh keys, and a recording stays unreadable if the

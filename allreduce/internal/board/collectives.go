@@ -64,7 +64,7 @@ func (b *Board) readLengths(lengths []int, of func(rank int) uint64) error {
 	for rank := range lengths {
 		n := of(rank)
 		if n > maxBlob {
-			return fmt.Errorf("%s gives %d bytes", b.peers[rank], n)
+			return fmt.Errorf("%s announces an invalid length of %d bytes", b.peers[rank], n)
 		}
 		lengths[rank] = int(n)
 	}

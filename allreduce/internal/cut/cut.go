@@ -32,7 +32,7 @@ func NewParts(n, size int, lengths []int) (Parts, error) {
 	bounds, even, at := make([]int, 0, size+1), true, 0
 	for rank, length := range lengths {
 		if length < 0 || length > n-at {
-			return p, fmt.Errorf("part %d of %d elements, after %d of %d", rank, length, at, n)
+			return p, fmt.Errorf("part %d of %d elements does not fit at offset %d of a vector of %d", rank, length, at, n)
 		}
 		lo, hi := ring.Chunk(n, size, rank)
 		even = even && lo == at && hi-lo == length
@@ -40,7 +40,7 @@ func NewParts(n, size int, lengths []int) (Parts, error) {
 		at += length
 	}
 	if at != n {
-		return p, fmt.Errorf("parts of %d elements together, the vector has %d", at, n)
+		return p, fmt.Errorf("the parts have %d elements in total, but the vector has %d", at, n)
 	}
 	if !even {
 		p.bounds = append(bounds, at)

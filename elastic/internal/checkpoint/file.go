@@ -121,17 +121,17 @@ func Unusable(format string, args ...any) error {
 func readHeader(r io.Reader) (Header, error) {
 	var head [fileHead]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
-		return Header{}, Unusable("it ends within its first %d bytes", fileHead)
+		return Header{}, Unusable("the file is truncated within its first %d bytes", fileHead)
 	}
 	if string(head[:4]) != fileMagic {
-		return Header{}, Unusable("it begins with %q, want %q", head[:4], fileMagic)
+		return Header{}, Unusable("the file begins with %q, but a checkpoint begins with %q", head[:4], fileMagic)
 	}
 	if v := binary.LittleEndian.Uint32(head[4:]); v != fileVersion {
-		return Header{}, Unusable("version %d, this is version %d", v, fileVersion)
+		return Header{}, Unusable("the file has format version %d, but this build reads version %d", v, fileVersion)
 	}
 	n := int64(binary.LittleEndian.Uint32(head[8:]))
 	if n > maxHeader {
-		return Header{}, Unusable("a header of %d bytes, at most %d", n, maxHeader)
+		return Header{}, Unusable("the file has a header of %d bytes, but the limit is %d", n, maxHeader)
 	}
 	b, err := io.ReadAll(io.LimitReader(r, n)) // allocates only for bytes that exist, whatever n claims
 	if err != nil {
@@ -139,16 +139,16 @@ func readHeader(r io.Reader) (Header, error) {
 	}
 	var h Header
 	if int64(len(b)) < n {
-		return Header{}, Unusable("it ends in its header")
+		return Header{}, Unusable("the file is truncated in its header")
 	}
 	if err := json.Unmarshal(b, &h); err != nil {
-		return Header{}, Unusable("its header: %v", err)
+		return Header{}, Unusable("cannot parse its header: %v", err)
 	}
 	if h.Name != "" && !lineageName.MatchString(h.Name) {
-		return Header{}, Unusable("it is of a training named %q", h.Name)
+		return Header{}, Unusable("its header has the invalid training name %q", h.Name)
 	}
 	if h.Bytes < 0 || h.Count < 0 {
-		return Header{}, Unusable("a state of %d bytes, %d samples", h.Bytes, h.Count)
+		return Header{}, Unusable("its header has a negative size: a state of %d bytes, %d samples", h.Bytes, h.Count)
 	}
 	h.head = int64(fileHead) + n
 	return h, nil
@@ -163,17 +163,17 @@ func verify(r io.Reader, size int64) (Header, error) {
 		return Header{}, err
 	}
 	if rest := size - h.head - sha256.Size; rest != h.Bytes {
-		return Header{}, Unusable("%d bytes of state, want %d", max(rest, 0), h.Bytes)
+		return Header{}, Unusable("the file has %d bytes of state, but its header specifies %d", max(rest, 0), h.Bytes)
 	}
 	if _, err := io.CopyN(io.Discard, in, h.Bytes); err != nil {
-		return Header{}, Unusable("it ends in the state: %v", err)
+		return Header{}, Unusable("the file is truncated in the state: %v", err)
 	}
 	want, got := sum.Sum(nil), make([]byte, sha256.Size)
 	if _, err := io.ReadFull(r, got); err != nil {
-		return Header{}, Unusable("it ends in its sum")
+		return Header{}, Unusable("the file is truncated in its checksum")
 	}
 	if !bytes.Equal(got, want) {
-		return Header{}, Unusable("its SHA-256 is %x, it says %x", want, got)
+		return Header{}, Unusable("the file is damaged: its SHA-256 is %x, but the stored checksum is %x", want, got)
 	}
 	return h, nil
 }
@@ -194,7 +194,7 @@ func (c *Lock) Elsewhere() string {
 }
 
 // ErrTaken reports that another run has the folder.
-var ErrTaken = errors.New("elastic: the folder for checkpoints is in use")
+var ErrTaken = errors.New("elastic: the checkpoint directory is in use")
 
 // retryPause is the time between two attempts to get the lock.
 const retryPause = 150 * time.Millisecond
@@ -229,7 +229,7 @@ func tryHold(dir, lineage, run string) (*Lock, error) {
 			continue
 		}
 		if name, since, _ := strings.Cut(who, "\n"); err == nil && name != run {
-			err = fmt.Errorf("%w: %s, by run %s, since %s, on as many samples with the same seed: give each run a folder of its own, or end that one",
+			err = fmt.Errorf("%w: %s, by run %s, since %s, with the same number of samples and the same seed: give each run its own directory, or stop that run",
 				ErrTaken, dir, name, strings.TrimSpace(since))
 		}
 		if err != nil {

@@ -53,7 +53,7 @@ func (k *Writer) Restore(p Program) (h Header, path, refused string, err error) 
 			continue
 		}
 		for _, r := range bad {
-			k.Logger.Warn("a checkpoint is of no use here", zap.String("file", r.file), zap.Error(r.why))
+			k.Logger.Warn("skipping a checkpoint that this run cannot use", zap.String("file", r.file), zap.Error(r.why))
 		}
 		k.last = h.Steps
 		k.wrote.Store(h.Steps)
@@ -152,13 +152,13 @@ func (p Program) checkHeader(path string) (Header, error) {
 		if len(h.Data) == 0 && len(p.Data) > 0 { // files of the first releases have no digest of the data
 			hint = " (if an earlier release wrote it, and the samples are a table, try -table-rules 1)"
 		}
-		return Header{}, Unusable("it is of %d samples with seed %d, here are %d with seed %d%s", h.Count, h.Seed, p.Count, p.Seed, hint)
+		return Header{}, Unusable("it was saved for %d samples with seed %d, but this run has %d with seed %d%s", h.Count, h.Seed, p.Count, p.Seed, hint)
 	case p.Fits != nil:
 		if err := p.Fits(h.Digest); err != nil {
-			return Header{}, Unusable("it is of another model: %v", err)
+			return Header{}, Unusable("it was saved for another model: %v", err)
 		}
 	case string(h.Digest) != string(p.Digest):
-		return Header{}, Unusable("it is of another model")
+		return Header{}, Unusable("it was saved for another model")
 	}
 	return h, nil
 }

@@ -185,7 +185,7 @@ func (k *Writer) makeRoom(c *Copy, why error) (path string, err error) {
 			return "", err
 		}
 		if path, err = k.Write(c, k.Dir); !full(err) {
-			k.Logger.Warn("the disk has no room for as many checkpoints as are to be kept", zap.Int("keep", k.Keep), zap.Int("room", len(own)))
+			k.Logger.Warn("the disk has no room for the requested number of checkpoints, so fewer are kept", zap.Int("keep", k.Keep), zap.Int("room", len(own)))
 			return path, err
 		}
 	}

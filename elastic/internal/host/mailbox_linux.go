@@ -69,7 +69,7 @@ func (b mailbox) receive() (*os.File, error) {
 			unix.Close(descriptor)
 		}
 	}
-	return nil, errors.New("the file of the host has not arrived")
+	return nil, errors.New("the host's shared memory file was not received")
 }
 
 func descriptorsIn(control []byte) (all []int) {

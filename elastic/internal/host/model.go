@@ -32,13 +32,13 @@ type model struct {
 }
 
 var (
-	errEnded    = errors.New("the team has ended")
-	errReplaced = errors.New("the program replaces the tensors of its weights, or the solver's state")
+	errEnded    = errors.New("the peers of this host have stopped sharing the model")
+	errReplaced = errors.New("the program replaces the tensors of its weights, or the optimizer's state")
 	errWritten  = errors.New("the program changes weights itself")
-	errUnlike   = errors.New("the peers' solvers have different options")
-	errLayout   = errors.New("the peers' tensors lie differently in memory")
+	errUnlike   = errors.New("the peers' optimizers have different options")
+	errLayout   = errors.New("the peers' tensors have different memory layouts")
 	errDiffers  = errors.New("the peers have different weights")
-	errNoPages  = errors.New("no large tensor begins at a page of ordinary memory")
+	errNoPages  = errors.New("no large tensor begins at a page boundary in ordinary memory")
 )
 
 // Update updates all trained tensors, with the team if it can. signature is equal on peers whose apply does the same.

@@ -77,7 +77,7 @@ func (c *Config) servePage(ctx context.Context, what event.Kind, addr string, se
 			return
 		case attempts == 2:
 			c.Watch.Emit(event.Event{Kind: event.Taken, For: string(what), Addr: addr})
-			c.Watch.Warn("somebody listens there already, another peer or another program; this peer will when it is free",
+			c.Watch.Warn("the address is in use by another peer or program; this peer will listen there when it is free",
 				zap.String("for", string(what)), zap.String("address", addr))
 		}
 		select {

@@ -31,7 +31,7 @@ const (
 // put applies an update, and returns the sequence number of the newest event in the copy.
 func (s *heldCopies) put(l boxUpdate) (uint64, error) {
 	if l.Header.Run != s.run || l.Header.ID == "" || len(l.Header.ID) > 128 || l.Header.ID == s.holder {
-		return 0, errors.New("elastic: not a box of this run")
+		return 0, errors.New("elastic: not a black box of this run")
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -114,7 +114,7 @@ func (r *Recorder) Receive(w http.ResponseWriter, q *http.Request) {
 		return
 	}
 	if guest := guestOf(q); guest != "" && guest != membership.GuestOf(l.Header.ID) {
-		http.Error(w, "a guest may send only its own boxes", http.StatusForbidden)
+		http.Error(w, "a guest may send only its own black boxes", http.StatusForbidden)
 		return
 	}
 	have, err := r.heldCopies.put(l)

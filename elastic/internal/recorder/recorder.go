@@ -55,7 +55,7 @@ func New(cfg Config) *Recorder {
 	if cfg.Dir != "" {
 		var err error
 		if r.box, err = blackbox.Create(cfg.Dir, h); err != nil {
-			cfg.Logger.Warn("no black box on disk", zap.Error(err))
+			cfg.Logger.Warn("cannot keep the black box on disk", zap.Error(err))
 			cfg.Dir = ""
 		}
 	}

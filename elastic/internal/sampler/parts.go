@@ -233,7 +233,7 @@ func readSchedule(text string) (schedule, error) {
 		from, list, _ := strings.Cut(part, ":")
 		step, err := strconv.ParseUint(from, 10, 64)
 		if err != nil || len(s) > 0 && step <= s[len(s)-1].step {
-			return nil, fmt.Errorf("%w; %q is no later step", errShares, from)
+			return nil, fmt.Errorf("%w; %q is not a step number, or not greater than the previous one", errShares, from)
 		}
 		w, err := readWeights(list)
 		if err != nil {
@@ -248,7 +248,7 @@ func readSchedule(text string) (schedule, error) {
 func ValidWeights(all []int) error {
 	for _, w := range all {
 		if w < 0 || w > maxWeight {
-			return fmt.Errorf("%d is no number from 0 to %d", w, maxWeight)
+			return fmt.Errorf("%d is not a number from 0 to %d", w, maxWeight)
 		}
 	}
 	if all != nil && !slices.ContainsFunc(all, func(w int) bool { return w > 0 }) {
@@ -264,7 +264,7 @@ func readWeights(list string) (all []int, err error) {
 	for _, part := range strings.Split(list, ",") {
 		w, err := input.Int(part)
 		if err != nil {
-			return nil, fmt.Errorf("%w; %q is no number", errShares, part)
+			return nil, fmt.Errorf("%w; %q is not a number", errShares, part)
 		}
 		all = append(all, w)
 	}

@@ -138,7 +138,7 @@ func (s *Sampler) Begin(what Samples) error {
 		s.State, s.Call = &State{Samples: what}, 1
 	}
 	if what != s.State.Samples {
-		return fmt.Errorf("elastic: Shards is called again with other samples, %+v after %+v: Epochs and Steps count for each call, and the rest stays the same", what, s.State.Samples)
+		return fmt.Errorf("elastic: Shards is called again with other samples, %+v after %+v: Epochs and Steps apply to each call separately, but the other values shown must stay the same", what, s.State.Samples)
 	}
 	s.Calls++
 	return nil

@@ -51,17 +51,17 @@ func (s Samples) Validate() error {
 
 	switch {
 	case s.Count < Stream, s.Count < 1 && s.Set == "":
-		return fmt.Errorf("elastic: a data set of %d samples", s.Count)
+		return fmt.Errorf("elastic: a data set of %d samples is invalid: Samples.Count must be at least 1", s.Count)
 	case s.Batch < 1:
-		return fmt.Errorf("elastic: a batch of %d samples", s.Batch)
+		return fmt.Errorf("elastic: a batch of %d samples is invalid: the global batch size must be at least 1", s.Batch)
 	case s.Shard < 1 || s.Shard > s.Batch:
-		return fmt.Errorf("elastic: a shard of %d samples in a batch of %d", s.Shard, s.Batch)
+		return fmt.Errorf("elastic: a shard of %d samples in a batch of %d is invalid: Samples.Shard must be between 1 and the global batch size", s.Shard, s.Batch)
 	case s.Epochs < 0:
-		return fmt.Errorf("elastic: %d epochs", s.Epochs)
+		return fmt.Errorf("elastic: cannot train for %d epochs: Samples.Epochs must not be negative", s.Epochs)
 	case s.Local < AutoLocal:
-		return fmt.Errorf("elastic: %d local steps in a round", s.Local)
+		return fmt.Errorf("elastic: cannot take %d local steps in a round: check Samples.Local", s.Local)
 	case s.Rows != 0 && s.Rows < s.Shard:
-		return fmt.Errorf("elastic: passes of at most %d samples, and shards of %d", s.Rows, s.Shard)
+		return fmt.Errorf("elastic: passes of at most %d samples cannot hold shards of %d: Samples.Rows must be at least Samples.Shard", s.Rows, s.Shard)
 	}
 	return nil
 }
@@ -113,16 +113,16 @@ func (st *State) Validate() error {
 		return err
 	}
 	if st.Long < 0 || st.Long > MaxLocal {
-		return fmt.Errorf("elastic: the progress has rounds of %d local steps", st.Long)
+		return fmt.Errorf("elastic: the saved progress is invalid: it has rounds of %d local steps", st.Long)
 	}
 	if st.Part < 0 || st.Part > st.Count() {
-		return fmt.Errorf("elastic: the progress has %d samples of a step", st.Part)
+		return fmt.Errorf("elastic: the saved progress is invalid: it has %d samples of a step", st.Part)
 	}
 	if err := ValidWeights(st.Shares); err != nil {
-		return fmt.Errorf("elastic: the progress has shares: %w", err)
+		return fmt.Errorf("elastic: the saved progress has invalid shares: %w", err)
 	}
 	if st.Epoch < 0 || st.Cursor < 0 || st.Cursor > st.Count() {
-		return fmt.Errorf("elastic: the progress is at epoch %d, position %d of %d", st.Epoch, st.Cursor, st.Count())
+		return fmt.Errorf("elastic: the saved progress is out of range: epoch %d, position %d of %d", st.Epoch, st.Cursor, st.Count())
 	}
 	last, end := -1, st.Cursor
 	if st.Samples.Set != "" {
@@ -130,7 +130,7 @@ func (st *State) Validate() error {
 	}
 	for _, p := range st.Back {
 		if p <= last || p >= end {
-			return fmt.Errorf("elastic: the progress returns position %d after %d, before %d", p, last, end)
+			return fmt.Errorf("elastic: the saved progress lists position %d as returned, but it must be above %d and below %d", p, last, end)
 		}
 		last = p
 	}

@@ -49,7 +49,7 @@ func (m *Masks) Begin(vectors []allreduce.Vector) (*Sum, error) {
 	words := 1
 	for _, x := range vectors {
 		if x.Type().Size() < 4 {
-			return nil, fmt.Errorf("%w: a secure sum of %v, want 32 or 64 bits", allreduce.ErrType, x.Type())
+			return nil, fmt.Errorf("%w: cannot compute a secure sum of %v: the elements must have 32 or 64 bits", allreduce.ErrType, x.Type())
 		}
 		if x.Len() == 0 {
 			continue

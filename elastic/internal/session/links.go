@@ -58,7 +58,7 @@ const service = "links"
 // detour opens a connection through the membership node, to a peer that cannot be dialed directly.
 func (t *linkRouter) detour(ctx context.Context, peer string) (net.Conn, string, error) {
 	if t.node == nil {
-		return nil, "", errors.New("elastic: there is no node yet")
+		return nil, "", errors.New("elastic: this peer has not started its membership node yet")
 	}
 	return t.node.Dial(ctx, peer, service)
 }
@@ -197,7 +197,7 @@ func (b *addressBook) shm(peer string) (string, error) {
 // for any ID, so the key must also be the one in the view. A peer that has just left the view has only its ID.
 func (b *addressBook) verify(peer string, c *x509.Certificate) error {
 	if m, err := b.find(peer); c.Subject.CommonName != peer || err == nil && m.Key != fingerprint(c) {
-		return fmt.Errorf("elastic: the other end of the link to %s has the key of another (%q): somebody on the way poses as that peer", peer, c.Subject.CommonName)
+		return fmt.Errorf("elastic: the other end of the link to %s has the key of another peer (%q): something on the network path poses as that peer", peer, c.Subject.CommonName)
 	}
 	return nil
 }

@@ -67,9 +67,9 @@ func (s *Session) waitsFor(err error) string {
 	switch {
 	case err == nil:
 	case errors.Is(err, syscall.EADDRNOTAVAIL), errors.Is(err, syscall.ENETUNREACH):
-		return "its host has no address from which the others are reached"
+		return "its host has no address from which it can reach the other peers"
 	case s.book.allOutwards():
-		return "the run has no peer that can be dialed. Start the same command again where the last one was"
+		return "the run has no peer that accepts incoming connections. Start the same command again on the host of the last peer that did"
 	}
 	return ""
 }

@@ -199,18 +199,18 @@ func (t *linkRouter) explained(e ring.Edge, dialed bool, err error) error {
 	return fmt.Errorf("%w. %s", err, remedyFor(from, to))
 }
 
-const openPort = "open a port at one of them, and forward it (RINGRUN_BIND, RINGRUN_ADVERTISE)"
+const openPort = "open a port on one of their hosts, and forward it in the router (RINGRUN_BIND, RINGRUN_ADVERTISE)"
 
 // remedyFor returns advice for a link between two peers that does not open.
 func remedyFor(from, to meta) string {
 	at := strings.Join(to.TCP, " or ")
 	switch {
 	case from.outwards && to.outwards:
-		return fmt.Sprintf("Nobody can dial %s or %s, and no other peer carries what is between them: %s, or name a TURN server (-turn)", from.id, to.id, openPort)
+		return fmt.Sprintf("Neither %s nor %s accepts incoming connections, and no other peer relays between them: %s, or name a TURN server (-turn)", from.id, to.id, openPort)
 	case to.outwards:
-		return fmt.Sprintf("Nobody can dial %s, and it does not get through to %s: let TCP to %s pass", to.id, from.id, strings.Join(from.TCP, " or "))
+		return fmt.Sprintf("%s accepts no incoming connections, and cannot connect to %s: allow TCP to %s in the firewall", to.id, from.id, strings.Join(from.TCP, " or "))
 	}
-	return fmt.Sprintf("%s does not get through to %s: let TCP to %s pass", from.id, to.id, at)
+	return fmt.Sprintf("%s cannot connect to %s: allow TCP to %s in the firewall", from.id, to.id, at)
 }
 
 // relayWarning returns the warning that a link is relayed, with a remedy.
@@ -219,7 +219,7 @@ func relayWarning(self string, r Route, servers []rtc.Server) string {
 	if slices.ContainsFunc(servers, func(s rtc.Server) bool { return s.Username != "" }) {
 		turn = "check the address and the password of -turn, and that the server's relay ports are open"
 	}
-	return fmt.Sprintf("what is between %s and %s goes through %s, which is slower: nobody can dial either of the two, and %s. To make it faster %s, or %s",
+	return fmt.Sprintf("traffic between %s and %s goes through %s, which is slower: neither accepts incoming connections, and %s. To make it faster, %s, or %s",
 		self, r.Peer, cmp.Or(r.Via, "another peer"), strings.TrimPrefix(r.Why, noDialing), openPort, turn)
 }
 
@@ -235,7 +235,7 @@ func ParseServers(stun, turn string) (all []rtc.Server, err error) {
 			}
 			s, err := kind.read(part)
 			if err != nil && strings.Contains(kind.list, ",") && strings.Contains(kind.list, "@") {
-				return nil, fmt.Errorf("%w; commas separate servers, and one in a password is written %%2C, after turn://", err)
+				return nil, fmt.Errorf("%w; commas separate servers; for a comma in a password, begin with turn:// and write %%2C", err)
 			} else if err != nil {
 				return nil, err
 			}

@@ -67,10 +67,10 @@ func TestRemedies(t *testing.T) {
 		from, to meta
 		want     string
 	}{
-		{home, office, "Nobody can dial home or office, and no other peer carries"},
-		{cloud, home, "Nobody can dial home, and it does not get through to cloud: let TCP to 198.51.100.1:7 pass"},
-		{home, cloud, "home does not get through to cloud: let TCP to 198.51.100.1:7 pass"},
-		{cloud, lab, "cloud does not get through to lab: let TCP to 198.51.100.2:8 pass"},
+		{home, office, "Neither home nor office accepts incoming connections, and no other peer relays"},
+		{cloud, home, "home accepts no incoming connections, and cannot connect to cloud: allow TCP to 198.51.100.1:7 in the firewall"},
+		{home, cloud, "home cannot connect to cloud: allow TCP to 198.51.100.1:7 in the firewall"},
+		{cloud, lab, "cloud cannot connect to lab: allow TCP to 198.51.100.2:8 in the firewall"},
 	} {
 		if got := remedyFor(tt.from, tt.to); !strings.HasPrefix(got, tt.want) {
 			t.Errorf("from %s to %s: %q, want %q", tt.from.id, tt.to.id, got, tt.want)
@@ -88,7 +88,7 @@ func TestNoWay(t *testing.T) {
 	_, dialed := all[0].Dial(ctx, ring.Edge{Self: "p0", Peer: "p1", Epoch: 1})
 	_, accepted := all[1].Accept(ctx, ring.Edge{Self: "p1", Peer: "p0", Epoch: 1})
 	for _, err := range []error{dialed, accepted} {
-		if err == nil || !strings.Contains(err.Error(), "Nobody can dial p0 or p1") {
+		if err == nil || !strings.Contains(err.Error(), "Neither p0 nor p1 accepts") {
 			t.Errorf("%v does not say who cannot be reached", err)
 		}
 	}
@@ -352,7 +352,7 @@ func TestLinkStream(t *testing.T) {
 }
 
 func TestCommaInPassword(t *testing.T) {
-	if _, err := ParseServers("", "me:p,w@a.example"); err == nil || !strings.Contains(err.Error(), "%2C, after turn://") {
+	if _, err := ParseServers("", "me:p,w@a.example"); err == nil || !strings.Contains(err.Error(), "turn:// and write %2C") {
 		t.Errorf("%v; want a way to write the comma", err)
 	}
 	if all, err := ParseServers("", "turn://me:p%2Cw@a.example, you:pw@b.example"); err != nil || len(all) != 2 || all[0].Credential != "p,w" {

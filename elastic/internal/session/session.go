@@ -118,7 +118,7 @@ func (s *Session) Learn(v membership.View) error {
 	for _, p := range v.Peers {
 		var m meta
 		if err := json.Unmarshal(p.Meta, &m); err != nil && membership.GuestOf(p.ID) == "" {
-			return fmt.Errorf("elastic: what %s says about itself: %w", p.ID, err)
+			return fmt.Errorf("elastic: cannot parse the metadata of peer %s: %w", p.ID, err)
 		}
 		m.id, m.outwards = p.ID, p.Outwards()
 		peers[p.ID] = m
@@ -134,9 +134,9 @@ func (s *Session) Learn(v membership.View) error {
 	case own.TLS != group.TLS:
 		return fmt.Errorf("elastic: %s is started with TLS %s, but this peer (%s) with %s", first, group.TLS, s.Node.ID(), own.TLS)
 	case kindOf(own.Transport).oneHost && membership.GuestOf(first) != membership.GuestOf(own.id):
-		return fmt.Errorf("elastic: the run has transport %s, and a guest shares no memory with others: it needs auto, or a ticket of -owner", own.Transport)
+		return fmt.Errorf("elastic: the run has transport %s, but a guest shares no memory with other peers: use transport auto, or a ticket made with -owner", own.Transport)
 	case kindOf(own.Transport).oneHost && !own.sharesWith(group):
-		return fmt.Errorf("elastic: %s is on %q, but this peer (%s) on %q: transport %s does not reach so far, auto does", first, group.Host, s.Node.ID(), own.Host, own.Transport)
+		return fmt.Errorf("elastic: %s is on %q, but this peer (%s) on %q: transport %s does not reach other hosts; use transport auto", first, group.Host, s.Node.ID(), own.Host, own.Transport)
 	}
 	s.search.end()
 	s.search.countView(s.book.replace(peers), peers)

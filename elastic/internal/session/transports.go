@@ -182,7 +182,7 @@ func listenSHM(cfg Config, book *addressBook, m *meta, arena *shm.Arena) (*shm.T
 	}
 	if m.Host = shm.Identity(); m.Host == "" {
 		t.Close()
-		return nil, errors.New("elastic: this host does not say which it is, so nobody can share its memory")
+		return nil, errors.New("elastic: cannot determine the identity of this host, which peers need to share memory")
 	}
 	m.SHM = t.Addr()
 	return t, nil
@@ -237,7 +237,7 @@ func (s signals) Send(ctx context.Context, to string, data []byte) error {
 // explainBindError adds advice to the error of binding an address that this host does not have.
 func explainBindError(host string, err error) error {
 	if errors.Is(err, syscall.EADDRNOTAVAIL) {
-		return fmt.Errorf("elastic: %s is no address of this host: bind one that it has (ip addr lists them): %w", host, err)
+		return fmt.Errorf("elastic: %s is not an address of this host: bind one of its addresses (ip addr lists them): %w", host, err)
 	}
 	return err
 }

@@ -147,15 +147,15 @@ func (r reason) String() string {
 	case paging:
 		return fmt.Sprintf("waits for its disk: %d page faults/s", r.amount)
 	case throttled:
-		return fmt.Sprintf("its cgroup's processor limit stops it %d%% of the time", r.amount)
+		return fmt.Sprintf("its cgroup's CPU limit stops it %d%% of the time", r.amount)
 	case stolen:
 		return fmt.Sprintf("the hypervisor takes %d%% of its host's time", r.amount)
 	case contended:
-		return fmt.Sprintf("other load: %d%% of the time it waits for a processor", r.amount)
+		return fmt.Sprintf("other load: %d%% of the time it waits for a CPU", r.amount)
 	case blocked:
-		return fmt.Sprintf("waits %d%% of the time, and not for a processor: for its data, a disk or another program", r.amount)
+		return fmt.Sprintf("waits %d%% of the time, and not for a CPU: for its data, a disk or another program", r.amount)
 	}
-	return "cause unknown: a slower or throttled processor, or more work"
+	return "cause unknown: a slower or throttled CPU, or more work"
 }
 
 // reason returns the most serious recent cause of slowness.

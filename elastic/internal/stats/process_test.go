@@ -34,7 +34,7 @@ func TestCause(t *testing.T) {
 		{"swaps, in company", counters{faults: 5000, ran: s, queued: s, groups: []groupTime{{s, s}}}, reason{paging, 2500}, "2500 page faults/s"},
 		{"has a limit that is reported late", counters{groups: []groupTime{{0, 5 * s}}}, reason{throttled, 100}, "100%"},
 		{"sleeps", counters{}, reason{}, "cause unknown"},
-		{"waits for data", counters{ran: s / 5, computing: 2 * s}, reason{blocked, 90}, "waits 90% of the time, and not for a processor: for its data"},
+		{"waits for data", counters{ran: s / 5, computing: 2 * s}, reason{blocked, 90}, "waits 90% of the time, and not for a CPU: for its data"},
 		{"waits for data now and then", counters{ran: 1500 * time.Millisecond, computing: 2 * s}, reason{}, "cause unknown"},
 		{"waits for the others", counters{ran: s / 5, computing: s / 5}, reason{}, "cause unknown"},
 		{"waits for data, in company", counters{ran: s / 5, queued: s / 5, computing: 2 * s}, reason{blocked, 80}, "80%"},

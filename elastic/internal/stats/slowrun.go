@@ -261,7 +261,7 @@ func (s Slowdown) peer(rank int) string { return s.Peers[min(rank, len(s.Peers)-
 func (s Slowdown) slowPeer() string {
 	passes, rank, _ := parseWithPeer(s.Extremes[longestPasses])
 	waiting := passes - time.Duration(^s.Extremes[shortestPasses])
-	text := fmt.Sprintf(", and for up to %v of that all wait for %s to compute", event.Short(waiting), s.peer(rank))
+	text := fmt.Sprintf(", and for up to %v of that the other peers wait for %s to compute", event.Short(waiting), s.peer(rank))
 	if s.FixedShares {
 		return text + ". With -shares auto it gets fewer samples"
 	}
@@ -270,17 +270,17 @@ func (s Slowdown) slowPeer() string {
 
 func (s Slowdown) lackOfProcessors() string {
 	_, rank, crowded := parseWithPeer(s.Extremes[longestStarved])
-	text := fmt.Sprintf(", and for much of that %s waits for a processor", s.peer(rank))
+	text := fmt.Sprintf(", and for much of that %s waits for a CPU", s.peer(rank))
 	if crowded {
-		return text + ": its host has more peers than processors. Fewer peers help"
+		return text + ": its host has more peers than CPUs. Use fewer peers"
 	}
-	return text + ". What helps: less other load on its host, or more processors"
+	return text + ". What helps: less other load on its host, or more CPUs"
 }
 
 func (s Slowdown) slowLinks(waiting time.Duration) string {
 	links := "the network"
 	if s.Extremes[anyEmulated] > 0 {
-		links = "the line of -link"
+		links = "the link that -link emulates"
 	}
 	sent := s.Extremes[mostSent]
 	size := event.Size(sent)
@@ -291,7 +291,7 @@ func (s Slowdown) slowLinks(waiting time.Duration) string {
 
 	var helps []string
 	if s.CanUseLocal {
-		helps = append(helps, "-local auto (peers take steps of their own in between)")
+		helps = append(helps, "-local auto (peers take several steps between synchronizations)")
 	}
 	// A codec shortens the transfer, but not the latency, and rows travel without it.
 	limitedByBytes := s.Bandwidth > 0 && float64(sent)/s.Bandwidth > waiting.Seconds()/4

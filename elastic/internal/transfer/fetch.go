@@ -24,7 +24,7 @@ const (
 )
 
 // errNoDonor reports that the donors did not deliver all pieces. The next generation broadcasts the state round the ring.
-var errNoDonor = errors.New("elastic: no donor could be reached directly")
+var errNoDonor = errors.New("elastic: no peer that has the state could be reached directly")
 
 // A fetch is one generation's attempt to complete a partial state. Each donor is asked for the lowest pieces
 // that no other donor was asked for. At the end, outstanding pieces are requested from a second donor, so that
@@ -66,7 +66,7 @@ func (m *Mover) fetch(ctx context.Context, g Group, p Plan) error {
 				if err == nil || ctx.Err() != nil {
 					return
 				}
-				m.Logger.Warn("state does not come from a peer", zap.String("peer", peer), zap.Error(err))
+				m.Logger.Warn("cannot fetch the state from a peer", zap.String("peer", peer), zap.Error(err))
 				if time.Since(began) >= f.dialTimeout && f.lacks() == lacked {
 					return // nothing came from any donor, so the spares would fail too
 				}
@@ -188,7 +188,7 @@ func (f *fetch) receive(l ring.Link, i int, alive *time.Timer) error {
 		}
 		if h.Op != OpGive || h.Epoch != f.g.View || int(h.Seq) != i || h.Offset != uint64(at) ||
 			h.Count != uint64(len(body)) || h.Length == 0 || int(h.Length) > len(body)-at {
-			return fmt.Errorf("elastic: given %d of %d bytes at %d of piece %d, want some at %d of %d of piece %d",
+			return fmt.Errorf("elastic: received %d of %d bytes at offset %d of state piece %d, expected offset %d of %d in piece %d",
 				h.Length, h.Count, h.Offset, h.Seq, at, len(body), i)
 		}
 		part := body[at : at+int(h.Length)]
@@ -279,7 +279,7 @@ func answer(ctx context.Context, l ring.Link, g Group, s *pieceStore) error {
 		return err
 	}
 	if h.Op != OpAsk || h.Epoch != g.View || int(h.Seq) >= len(s.pieces) || !s.lacks.has(int(h.Seq)) || h.Length > 0 {
-		return fmt.Errorf("elastic: asked op %d, epoch %d, piece %d of %d", h.Op, h.Epoch, h.Seq, len(s.pieces))
+		return fmt.Errorf("elastic: invalid request for state: op %d, epoch %d, piece %d of %d", h.Op, h.Epoch, h.Seq, len(s.pieces))
 	}
 	body, err := s.get(ctx, int(h.Seq))
 	if err != nil {

@@ -168,7 +168,7 @@ func (p Plan) servedBy(donor int) Plan {
 func (m *Mover) broadcastManifest(ctx context.Context, g Group, p Plan) (manifest, error) {
 	n := piecesIn(p.Bytes)
 	if p.Bytes < 0 || n > maxPieces {
-		return manifest{}, fmt.Errorf("elastic: %s has a state of %d bytes, at most %d pieces of %d can travel", g.Peers[p.Source], p.Bytes, maxPieces, PieceBytes)
+		return manifest{}, fmt.Errorf("elastic: %s has a state of %d bytes, but at most %d pieces of %d bytes can be transferred", g.Peers[p.Source], p.Bytes, maxPieces, PieceBytes)
 	}
 	b := make([]byte, 8*n+8)
 	if g.Comm.Rank() == p.Source {

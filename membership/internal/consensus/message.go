@@ -108,7 +108,7 @@ const (
 	maxRound   = 1 << 62 // so that there is always a higher one
 )
 
-var errMessage = errors.New("membership: not a message")
+var errMessage = errors.New("membership: invalid message")
 
 // packed is the first byte of a compressed message; an uncompressed one begins with '{'. Large
 // messages list many similar peers, and compress well.
@@ -300,7 +300,7 @@ func (a *member) Pack(m Message) Message {
 }
 
 // errBase reports a delta against a view that this peer does not have.
-var errBase = errors.New("membership: a change of another view")
+var errBase = errors.New("membership: the received change applies to a different view")
 
 // unpack is the inverse of Pack. It fails with errBase if the base view is unknown.
 func (a *member) unpack(m Message) (Message, error) {

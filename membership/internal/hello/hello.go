@@ -85,7 +85,7 @@ func (d *Identity) Dial(rw io.ReadWriter, kind byte) (Welcome, error) {
 	}
 	id, rest := handshake.CutName(s.Answer[min(1, len(s.Answer)):])
 	if len(rest) < startBytes || s.Answer[0] > 1 {
-		return Welcome{}, &MismatchError{Text: "it said hello in a way that cannot be read"}
+		return Welcome{}, &MismatchError{Text: "its handshake message cannot be parsed"}
 	}
 	w, signed := Welcome{Grouped: s.Answer[0] == 1, ID: id, start: [startBytes]byte(rest)}, rest[startBytes:]
 	if kind == Control {
@@ -93,7 +93,7 @@ func (d *Identity) Dial(rw io.ReadWriter, kind byte) (Welcome, error) {
 	}
 	welcome := s.Answer[:len(s.Answer)-len(signed)]
 	if err := d.check(id, "acceptor", slices.Concat(s.Said, welcome), signed, false); err != nil {
-		return Welcome{}, &MismatchError{Text: fmt.Sprintf("it says that it is %q, but %v", id, err)}
+		return Welcome{}, &MismatchError{Text: fmt.Sprintf("it claims to be %q, but %v", id, err)}
 	}
 	if kind == Probe {
 		return w, nil
@@ -139,7 +139,7 @@ func explain(err error, run string, kind byte) error {
 	switch {
 	case errors.Is(err, handshake.ErrSecret):
 		return &MismatchError{Ours: true, Text: fmt.Sprintf(
-			"it is of run %q too but has another secret: all peers of a run share one (RINGRUN_SECRET)", run)}
+			"it also belongs to a run named %q but has another secret: all peers of a run need the same RINGRUN_SECRET", run)}
 	case !refused:
 		return err
 	case r.Version != version:
@@ -149,11 +149,11 @@ func explain(err error, run string, kind byte) error {
 		return ErrExpired
 	case r.Text != run:
 		return &MismatchError{Theirs: true, cause: r, Text: fmt.Sprintf(
-			"it is of run %q, and this peer of run %q: check the address, and that both have the same secret and RINGRUN_RUN", r.Text, run)}
+			"it belongs to run %q, and this peer to run %q: check the address, and that both have the same secret and RINGRUN_RUN", r.Text, run)}
 	case kind == ticket:
-		return &MismatchError{Text: "it is still starting, or is a guest's peer, and only the owner's take tickets"}
+		return &MismatchError{Text: "it is still starting, or is a guest's peer; only the peers of the run's owner accept tickets"}
 	}
-	return &MismatchError{Text: "it refuses this peer without saying why"}
+	return &MismatchError{Text: "it refuses this peer without giving a reason"}
 }
 
 // Accept is the acceptor's part. It returns the kind of the dialer's hello and its ID, or "" for the kinds that
@@ -214,7 +214,7 @@ func DialTCP(ctx context.Context, addr string) (net.Conn, error) {
 }
 
 // ErrMute reports that a peer accepted the connection but did not answer in time.
-var ErrMute = errors.New("it takes the connection and says nothing")
+var ErrMute = errors.New("it accepts the connection but sends nothing")
 
 // Within calls talk, and interrupts it by closing c if ctx ends first; the error then wraps ErrMute.
 func Within(ctx context.Context, c io.Closer, talk func() error) error {

@@ -80,7 +80,7 @@ func TestHelloMismatch(t *testing.T) {
 		run, secret  string
 		dial, accept string // what their errors must say
 	}{
-		{"run", "other", testSecret, `of run "other", and this peer of run "run"`, `of another run, "run"`},
+		{"run", "other", testSecret, `to run "other", and this peer to run "run"`, `of another run, "run"`},
 		{"secret", "run", "another secret, long enough", "another secret", "EOF"},
 	} {
 		a, b := identity("a", "run", testSecret), identity("b", tt.run, tt.secret)

@@ -37,9 +37,9 @@ func (d *Identity) checkTicket(w io.Writer, h handshake.Hello, grouped bool) err
 	case !ok:
 		return handshake.ErrStranger
 	case d.Guest != "" || !grouped:
-		return &handshake.Rejection{Reason: "this peer takes no tickets"}
+		return &handshake.Rejection{Reason: "this peer does not accept tickets"}
 	case time.Now().Unix() >= h.Until:
-		expired := &handshake.Rejection{Report: fmt.Sprintf("somebody with a ticket that has expired at %v", time.Unix(h.Until, 0))}
+		expired := &handshake.Rejection{Report: fmt.Sprintf("a client with a ticket that has expired at %v", time.Unix(h.Until, 0))}
 		return errors.Join(expired, d.party.For(ticket).Write(w, handshake.Expired, nil))
 	}
 	return nil

@@ -65,7 +65,7 @@ func TestTermsAreFixed(t *testing.T) {
 	if _, _, _, err := redeem(owner, guest.TicketKey(terms), terms, false); err == nil {
 		t.Error("a guest has made a ticket")
 	}
-	if _, _, _, err := redeem(guest, owner.TicketKey(terms), terms, false); err == nil || !strings.Contains(err.Error(), "only the owner's take tickets") {
+	if _, _, _, err := redeem(guest, owner.TicketKey(terms), terms, false); err == nil || !strings.Contains(err.Error(), "only the peers of the run's owner accept tickets") {
 		t.Errorf("at a guest's peer: %v", err)
 	}
 	if _, _, _, err := redeem(owner, owner.TicketKey(terms), terms, false); err != nil {

@@ -61,7 +61,7 @@ func (n *Network) Recheck(ctx context.Context, members []string) (why string) {
 	}
 	for _, at := range members {
 		if a, err := n.askMember(ctx, at); err == nil && a.Why != "" {
-			n.Logger.Warn("a member does not reach this peer, which is why it is not let in: it keeps connections to members from now on", zap.String("because", a.Why))
+			n.Logger.Warn("this peer was not admitted because a member of the group cannot reach it: from now on it uses other members as relays", zap.String("because", a.Why))
 			n.switchToRelay(a.Why)
 			return a.Why
 		}
@@ -99,13 +99,13 @@ func (n *Network) checkBack(ctx context.Context, id string, from netip.AddrPort,
 	var q reachQuestion
 	a := reachAnswer{Self: n.Addr()}
 	if err := json.Unmarshal(question, &q); err != nil || !q.At.IsValid() {
-		a.Why = "it does not say where it listens"
+		a.Why = "it did not send its listening address"
 	} else {
 		a.Reached, a.Why = n.reachBack(ctx, id, q.At, netip.AddrPortFrom(from.Addr(), q.At.Port()))
 		a.Far, a.Near = n.routes.otherSites(a.Self, q.At), n.routes.sameSite(a.Self, q.At)
 	}
 	if a.Why != "" {
-		n.Logger.Info("gossip: a peer can only dial outwards, members relay for it", zap.String("peer", id), zap.String("because", a.Why))
+		n.Logger.Info("gossip: a peer accepts no incoming connections, so other members relay for it", zap.String("peer", id), zap.String("because", a.Why))
 	}
 	b, err := json.Marshal(a)
 	if err != nil {
@@ -223,14 +223,14 @@ func (n *Network) local() bool { return n.Listens.Addr().IsLoopback() && n.Reach
 
 // conclude returns the address at which all members reach this peer, or why it needs relays.
 func conclude(answers []reachAnswer) (reached netip.AddrPort, why string) {
-	why = "no member at another place can say whether it is reached"
+	why = "no member outside its own network can check whether it is reachable"
 	for _, a := range answers {
 		switch {
 		case Virtual(a.Self.Addr()): // a neighbour behind the same NAT proves nothing
 		case a.Why != "":
 			return reached, a.Why
 		case reached.IsValid() && reached != a.Reached:
-			return reached, fmt.Sprintf("some reach it at %s, others at %s", reached, a.Reached)
+			return reached, fmt.Sprintf("some members reach it at %s, others at %s", reached, a.Reached)
 		default:
 			reached, why = a.Reached, ""
 		}
@@ -255,7 +255,7 @@ func (n *Network) askMember(ctx context.Context, at string) (a reachAnswer, err 
 		return a, err
 	}
 	if err := json.Unmarshal(answer, &a); err != nil {
-		return a, fmt.Errorf("membership: what %s says about reaching this peer: %w", c.id, err)
+		return a, fmt.Errorf("membership: cannot read the reply of %s on whether this peer is reachable: %w", c.id, err)
 	}
 	if a.id = c.id; a.Why == "" && !Virtual(a.Self.Addr()) {
 		ctx, cancel := context.WithTimeout(ctx, stunTimeout)
@@ -288,7 +288,7 @@ func (n *Network) switchToRelay(why string) {
 	if n.outwards.Swap(true) {
 		return
 	}
-	n.Logger.Info("this peer can only dial outwards: members relay for it. To be reached directly, it needs a port (RINGRUN_BIND) that firewalls let in and its router forwards under the same number",
+	n.Logger.Info("this peer can only make outgoing connections, so other members relay for it. To be reached directly, it needs a port (RINGRUN_BIND) that is open in the firewall and that its router forwards under the same number",
 		zap.String("because", why))
 	n.pool.start()
 }

@@ -29,7 +29,7 @@ func TestConclude(t *testing.T) {
 		{"all reach it", []reachAnswer{{Self: tower, Reached: outside}, {Self: tower, Reached: outside}}, outside, ""},
 		{"one does not", []reachAnswer{{Self: tower, Reached: outside}, {Self: tower, Why: "nobody answers"}}, netip.AddrPort{}, "nobody answers"},
 		{"each elsewhere", []reachAnswer{{Self: tower, Reached: outside}, {Self: tower, Reached: lan}}, netip.AddrPort{}, "others at 192.168.1.2"},
-		{"only a neighbour says so", []reachAnswer{{Self: cottage, Reached: lan}}, netip.AddrPort{}, "no member at another place"},
+		{"only a neighbour says so", []reachAnswer{{Self: cottage, Reached: lan}}, netip.AddrPort{}, "no member outside its own network"},
 		{"a neighbour, and one at another place", []reachAnswer{{Self: cottage, Reached: lan}, {Self: tower, Reached: outside}}, outside, ""},
 	} {
 		reached, why := conclude(tt.answers)
@@ -108,7 +108,7 @@ func TestRelayIsFull(t *testing.T) {
 			}
 			all = append(all, s)
 		}
-		if _, _, err := b.Dial(g.Context(), c.Addr().String(), hello.Hold); err == nil || !strings.Contains(err.Error(), "as many streams as it may") {
+		if _, _, err := b.Dial(g.Context(), c.Addr().String(), hello.Hold); err == nil || !strings.Contains(err.Error(), "limit of relayed streams") {
 			g.Errorf("one too many: %v", err)
 		}
 		all[0].Close()

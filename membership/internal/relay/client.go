@@ -50,7 +50,7 @@ func (c *Client) Dial(ctx context.Context, addr string, kind byte) (net.Conn, he
 		m, err := by.connect(ctx, c.self, kind)
 		if err == nil && virtualAddr.IsValid() && VirtualAddr(m.ID) != virtualAddr {
 			m.Close()
-			err = fmt.Errorf("it is %q that answers", m.ID)
+			err = fmt.Errorf("a different peer, %q, answers", m.ID)
 		}
 		return m, err
 	})

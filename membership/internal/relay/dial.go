@@ -38,7 +38,7 @@ func (n *Network) Dial(ctx context.Context, addr string, kind byte) (s *Stream, 
 	}
 	if to, err := netip.ParseAddrPort(addr); err == nil && Virtual(to.Addr()) && to.Addr() != VirtualAddr(w.ID) {
 		s.Close()
-		return nil, w, fmt.Errorf("it is %q that answers in its place", w.ID)
+		return nil, w, fmt.Errorf("a different peer, %q, answers in its place", w.ID)
 	}
 	return s, w, nil
 }
@@ -135,14 +135,14 @@ func (by route) connect(ctx context.Context, self *hello.Identity, kind byte) (m
 		}
 	}
 	if !by.proof && errors.Is(err, syscall.ECONNREFUSED) {
-		err = fmt.Errorf("somebody refuses: %v", err)
+		err = fmt.Errorf("the connection was refused, which does not prove that the peer is dead: %v", err)
 	}
 	return m, err
 }
 
 func errIfOther(want, is string) error {
 	if want != is {
-		return fmt.Errorf("it is %q that answers there", is)
+		return fmt.Errorf("a different peer, %q, answers there", is)
 	}
 	return nil
 }

@@ -68,7 +68,7 @@ func newMux(ours bool, local, remote net.Addr, done <-chan struct{}, serve func(
 	return m
 }
 
-var errMuxFull = errors.New("the tunnel has ended, or carries as many streams as it may")
+var errMuxFull = errors.New("the tunnel is closed, or has reached its limit of streams")
 
 // open returns a new stream, without waiting for the other end.
 func (m *mux) open() (net.Conn, error) {

@@ -105,8 +105,8 @@ func (s *seeker) Advice() string {
 	for _, r := range former {
 		at = append(at, r.at.String())
 	}
-	return fmt.Sprintf("No peer that can be dialed answers, so nobody relays for this one, and nobody can join. "+
-		"It keeps calling at %s: if the peer there has ended, start the same command there again", strings.Join(at, ", "))
+	return fmt.Sprintf("No peer that accepts incoming connections answers, so this peer has no relay, and no new peer can join. "+
+		"This peer keeps trying to connect to %s: if the peer there has ended, start the same command there again", strings.Join(at, ", "))
 }
 
 // A formerRelay is a peer that has relayed for this one. While this peer has no relay, it keeps
@@ -182,8 +182,8 @@ func (k *pool) sameOrigin(c *conn, theirs string) bool {
 	if c.ours {
 		k.warnOtherRun(c.remote.String())
 	} else {
-		k.warn(fmt.Sprintf("%s calls from an earlier run with the same secret, which goes on beside this one; "+
-			"the two do not merge. To take part in that one, end this run and start it again", c.id))
+		k.warn(fmt.Sprintf("%s connects from an earlier run with the same secret, which is still running; "+
+			"the two do not merge. To take part in the earlier run, stop this run and start it again", c.id))
 	}
 	return false
 }

@@ -85,7 +85,7 @@ func askRelay(ctx context.Context, c net.Conn, to netip.AddrPort, hops byte) err
 	case answer[0] == relayRefused:
 		return syscall.ECONNREFUSED
 	case answer[0] == relayFull:
-		return errors.New("that member relays as many streams as it may")
+		return errors.New("that member has reached its limit of relayed streams")
 	case answer[0] != relayed:
 		return ErrNoRoute
 	}
@@ -219,7 +219,7 @@ func (n *Network) dialBack(member net.Addr, token []byte) {
 		defer cancel()
 		s, _, err := n.dialFirst(ctx, []route{{at: member.String()}}, hello.Answer)
 		if err != nil {
-			n.Logger.Debug("gossip: no stream for a member that wants one", zap.Stringer("at", member), zap.Error(err))
+			n.Logger.Debug("gossip: cannot open the stream that a member requested", zap.Stringer("at", member), zap.Error(err))
 			return
 		}
 		if _, err := s.Write(token); err != nil {

@@ -213,7 +213,7 @@ func Expect(cfg *tls.Config, id string) *tls.Config {
 			return err
 		}
 		if is := cs.PeerCertificates[0].Subject.CommonName; is != id {
-			return fmt.Errorf("it is %q that answers in the place of %q", is, id)
+			return fmt.Errorf("peer %q answers instead of %q", is, id)
 		}
 		return nil
 	}

@@ -179,7 +179,7 @@ func (k *Keys) Answer(r Request, session []byte) ([]byte, error) {
 	return hpke.Seal(r.recipient, hpke.HKDFSHA256(), hpke.AES256GCM(), session, text)
 }
 
-var errAnswer = errors.New("the answer is not from the run that has made the ticket")
+var errAnswer = errors.New("the answer is not from the run that issued the ticket")
 
 // Finish returns the credential in an answer, for Parse.
 func (h *Holder) Finish(answer, session []byte) ([]byte, error) {

@@ -102,7 +102,7 @@ func TestRefusal(t *testing.T) {
 	}{
 		{"run", func(g *guest) { g.cfg.Run = "mnist" }, `you belong to run "mnist", this is run "test"`},
 		{"secret", func(g *guest) { g.cfg.Secret = []byte("sixteen other bytes") }, "its secret is not the secret of run test"},
-		{"peer", func(g *guest) { g.goal = other.Addr() }, `you look for peer "p1", this is peer "p7"`},
+		{"peer", func(g *guest) { g.goal = other.Addr() }, `the connection is meant for peer "p1", but this is peer "p7"`},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			ringtest.CheckLeaks(t)
@@ -343,7 +343,7 @@ func TestReports(t *testing.T) {
 	}{
 		{func(h *spoken) { h.version++ }, "a peer that speaks version 5, not 4: use one build of ringrun everywhere"},
 		{func(h *spoken) { h.run = "mnist" }, `peer "p0" of another run, "mnist", not "test"`},
-		{func(h *spoken) { h.privacy = Always }, `"p0" and this peer differ in TLS`},
+		{func(h *spoken) { h.privacy = Always }, `"p0" and this peer have different TLS settings`},
 		{func(h *spoken) { h.to = "p7" }, ""}, // one of ours, with an old address
 		{func(h *spoken) {}, `peer "p0", which has another secret`},
 	} {

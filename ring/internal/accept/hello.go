@@ -128,11 +128,11 @@ func (c *Config) acceptHandshake(conn net.Conn) (slotKey, *Conn, error) {
 			return nil, err
 		}
 		if h.to != c.ID { // a peer of this run that used a stale address: not worth a report
-			return nil, &handshake.Rejection{Reason: fmt.Sprintf("you look for peer %q, this is peer %q", h.to, c.ID)}
+			return nil, &handshake.Rejection{Reason: fmt.Sprintf("the connection is meant for peer %q, but this is peer %q", h.to, c.ID)}
 		}
 		own := c.privacy(conn, from.ID)
 		if encrypted, ok = agree(own, h.privacy); !ok {
-			return nil, &handshake.Rejection{Reason: disagreement(h.privacy), Report: fmt.Sprintf("%q and this peer differ in TLS", from.ID)}
+			return nil, &handshake.Rejection{Reason: disagreement(h.privacy), Report: fmt.Sprintf("%q and this peer have different TLS settings", from.ID)}
 		}
 		key = slotKey{ring.Edge{Self: h.to, Peer: from.ID, Epoch: h.epoch, Lane: int(h.lane)}, h.back}
 		return []byte{byte(own)}, nil
@@ -162,9 +162,9 @@ func agree(a, b Privacy) (encrypted, ok bool) {
 // disagreement returns the refusal for a dialer whose Privacy conflicts with ours.
 func disagreement(dialer Privacy) string {
 	if dialer == Always {
-		return "you want links encrypted, this peer wants them in the clear: use one setting of TLS everywhere"
+		return "the dialing peer encrypts its links, but the accepting peer does not: use one setting of TLS everywhere"
 	}
-	return "you want links in the clear, this peer wants them encrypted: use one setting of TLS everywhere"
+	return "the accepting peer encrypts its links, but the dialing peer does not: use one setting of TLS everywhere"
 }
 
 // The kinds of the two messages after the handshake. They have no body.
