@@ -1,6 +1,7 @@
 package docs
 
 import (
+	"cmp"
 	"go/ast"
 	"go/parser"
 	"go/token"
@@ -39,7 +40,14 @@ func readSource(t *testing.T, dir string) source {
 	return s
 }
 
-func (s source) file(at token.Pos) string { return filepath.Base(s.set.Position(at).Filename) }
+// mainFile maps the second file of a feature to the file that has its attach method.
+var mainFile = map[string]string{"auditcheck.go": "audit.go", "diverge.go": "checksums.go"}
+
+// file returns the name of the file that contains a position. All files of a feature count as its main file.
+func (s source) file(at token.Pos) string {
+	name := filepath.Base(s.set.Position(at).Filename)
+	return cmp.Or(mainFile[name], name)
+}
 
 // features returns the files of package elastic that have an attach method.
 func (s source) features(t *testing.T) map[string]bool {
@@ -103,7 +111,7 @@ func TestFeatureIsSwitchedOnOnce(t *testing.T) {
 // in other packages.
 func TestUsualPath(t *testing.T) {
 	for _, tt := range []struct{ dir, files, words string }{
-		{"elastic", `^(commit|member|reports|generation|rendezvous|run|end)\.go$`, `(?i)straggl|skip|reserve|audit|checksum|flush|speed`},
+		{"elastic", `^(commit|shards|mean|member|reports|generation|rendezvous|run|end)\.go$`, `(?i)straggl|skip|reserve|audit|checksum|flush|speed`},
 		{"membership", `^(loop|gossip|join|admission|partition)\.go$`, `\bNAT|\bSTUN|Outwards|DialsOut|Via$`},
 	} {
 		s, files, words := readSource(t, tt.dir), regexp.MustCompile(tt.files), regexp.MustCompile(tt.words)

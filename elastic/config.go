@@ -11,13 +11,11 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/allreduce/compress"
-	"github.com/ringrun/ringrun/elastic/blackbox"
 	"github.com/ringrun/ringrun/elastic/internal/sampler"
 	"github.com/ringrun/ringrun/elastic/internal/session"
 	"github.com/ringrun/ringrun/elastic/internal/stats"
@@ -25,7 +23,6 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 	"github.com/ringrun/ringrun/membership/settings"
 	"github.com/ringrun/ringrun/ring"
-	"github.com/ringrun/ringrun/ring/shm"
 	"github.com/ringrun/ringrun/ring/slow"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
@@ -398,55 +395,3 @@ func (n *localSteps) String() string {
 
 // rounds reports whether peers are to take local steps.
 func (c Config) rounds() bool { return c.Local > 1 || c.Local == AutoLocal }
-
-// ComputedBy is for adapters of frameworks that compute in another process of this host, as Python's do. That
-// process then counts as the worker: its ID, its memory and the time that it took to start are this peer's. arena
-// is the memory in which both keep gradients, which Run closes; it may be nil.
-func ComputedBy(c *Config, pid int, arena *shm.Arena) {
-	c.partner = partner{pid, arena, new(atomic.Int64)}
-}
-
-// A partner is the process that computes for this peer. The zero value stands for none.
-type partner struct {
-	pid   int
-	arena *shm.Arena
-
-	successor *atomic.Int64 // the process that has taken the place of pid, or 0
-}
-
-// current returns the process that computes now, or 0.
-func (p partner) current() int {
-	if p.successor == nil {
-		return p.pid
-	}
-	return cmp.Or(int(p.successor.Load()), p.pid)
-}
-
-// worker returns the process that the launcher has started.
-func (p partner) worker() int { return cmp.Or(p.current(), os.Getpid()) }
-
-// lead returns how much earlier than this process the partner has started.
-func (p partner) lead() time.Duration {
-	const tick = 10 * time.Millisecond // USER_HZ
-	theirs, _, ok := blackbox.StartOf(p.pid)
-	ours, _, _ := blackbox.StartOf(os.Getpid())
-	if !ok || theirs > ours {
-		return 0
-	}
-	return time.Duration(ours-theirs) * tick
-}
-
-// resident returns the memory of the partner, the arena included.
-func (p partner) resident() uint64 {
-	all, _ := blackbox.ResidentOf(p.current())
-	return all
-}
-
-// withOwn returns the resident memory of both processes, with the arena counted once.
-func (p partner) withOwn() uint64 {
-	if p.pid == 0 {
-		return blackbox.Resident()
-	}
-	own, shared := blackbox.ResidentOf(os.Getpid())
-	return p.resident() + own - shared
-}

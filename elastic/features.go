@@ -11,8 +11,8 @@ import (
 )
 
 // This file lists the optional features of training and defines the hooks through which the core (commit.go,
-// member.go, reports.go, end.go) calls them. Each feature has a file of its own. To remove one, delete its
-// file, its field in sideFeatures and its entry in switchOn.
+// shards.go, member.go, reports.go, end.go) calls them. Each feature has files of its own. To remove one, delete
+// its files, its field in sideFeatures and its entry in switchOn.
 
 // sideFeatures holds the state of each feature. member embeds it.
 type sideFeatures struct {
@@ -77,7 +77,7 @@ type feature interface {
 	attend(ctx context.Context, gen *generation, all []status) error                  // joins what other peers are doing, also in the prelude
 	afterCatchUp(gen *generation)                                                     // a skipped peer gets the state, without a share
 
-	// In a step (commit.go).
+	// In a step (shards.go, commit.go).
 	checkSamples(s *Samples) error // at each call of Shards: fails if the feature cannot work with these
 	beforePass(gen *generation)
 	mayStartEarly(gen *generation) bool                              // whether collectives may begin before Commit
@@ -93,7 +93,7 @@ type feature interface {
 	afterCompare(gen *generation, mine report, all reports)                             // all is nil if the hashes of all peers are equal
 	readReports(ctx context.Context, gen *generation, words []uint64) ([]uint64, error) // takes its words off the front
 
-	// With checkpoints (state.go).
+	// With checkpoints (checkpoint.go).
 	fillCheckpoint(h *checkpoint.Header) // adds what a resumed run needs besides the state
 	readCheckpoint(h checkpoint.Header)  // this peer has loaded the checkpoint, before its first share
 

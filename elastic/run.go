@@ -258,14 +258,6 @@ func (g *Group) Epoch() uint64 { return g.View() }
 // Steps returns the number of steps committed since the run began.
 func (g *Group) Steps() uint64 { return g.sampler.Steps }
 
-// EpochEnded is for loops that call Shards once for each epoch. After a call it reports whether this peer has the
-// state of the end of the given epoch, counted from 1. It has not if it was drained, or if the loop's counter is
-// behind the run, as on a newcomer and after a checkpoint; Shards then lets the counter catch up.
-func EpochEnded(g *Group, epoch int) bool {
-	s := g.sampler.State
-	return g.Complete() && s != nil && s.Epoch == epoch && s.Cursor == 0
-}
-
 // OwnSteps returns the number of local steps per peer in all committed rounds since the run began.
 // Without local steps it equals Steps.
 func (g *Group) OwnSteps() uint64 {

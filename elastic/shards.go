@@ -1,0 +1,190 @@
+package elastic
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"iter"
+	"slices"
+	"time"
+
+	"github.com/ringrun/ringrun/elastic/event"
+	"github.com/ringrun/ringrun/elastic/internal/sampler"
+)
+
+// This file hands the training loop its samples, one pass at a time. A pass is one forward and backward pass of
+// one peer, and a step has one or more. Package sampler chooses the samples, samples.go has the types, and
+// commit.go ends the step.
+
+// Shards yields this peer's samples, pass by pass, until the end that s specifies. The loop accumulates the
+// gradients of the passes, and calls Commit after the last pass of each step. Every sample is in exactly one
+// committed step of an epoch, whichever peers come and go. The sequence also ends after an error, when this
+// peer was drained, and when the run has ended without it; see Complete.
+//
+// Another call with the same Samples runs for as many epochs or steps again, so a program may call Shards
+// once for each epoch.
+func (g *Group) Shards(ctx context.Context, s Samples) iter.Seq2[Shard, error] {
+	return func(yield func(Shard, error) bool) {
+		nothing, err := g.beginShards(s)
+		if err != nil {
+			yield(Shard{}, err)
+		}
+		if nothing || err != nil {
+			return
+		}
+		g.inShards = true
+		defer func() { g.inShards = false }()
+		for {
+			shard, more, err := g.nextPass(ctx)
+			if errors.Is(err, ErrDrained) || errors.Is(err, ErrOver) {
+				return
+			}
+			if err != nil {
+				yield(Shard{}, err)
+				return
+			}
+			if !more || !yield(shard, nil) {
+				return
+			}
+		}
+	}
+}
+
+// Accumulating reports whether this peer has passes left in the current step. If so, the loop keeps
+// accumulating gradients and does not call Commit yet.
+func (g *Group) Accumulating() bool { return g.sampler.Accumulating() }
+
+// EpochEnded is for loops that call Shards once for each epoch. After a call it reports whether this peer has the
+// state of the end of the given epoch, counted from 1. It has not if it was drained, or if the loop's counter is
+// behind the run, as on a newcomer and after a checkpoint; Shards then lets the counter catch up.
+func EpochEnded(g *Group, epoch int) bool {
+	s := g.sampler.State
+	return g.Complete() && s != nil && s.Epoch == epoch && s.Cursor == 0
+}
+
+// Upcoming predicts the samples of this peer's next passes, at least n of them, assuming that no peer comes,
+// goes or slows down. There are fewer near the end of the run, and none before the first pass. It is a hint
+// for prefetching: only what Shards yields counts. Call it from the training goroutine.
+func Upcoming(g *Group, n int) []int { return slices.Concat(UpcomingPasses(g, n)...) }
+
+// UpcomingPasses is Upcoming, with the samples of each pass apart.
+func UpcomingPasses(g *Group, n int) [][]int {
+	if g.sampler.State == nil || g.Rank() < 0 {
+		return nil
+	}
+	return g.sampler.Upcoming(g.Rank(), g.Size(), n)
+}
+
+// beginShards starts a call of Shards. nothing is true if that call has nothing to yield.
+//
+// A program may call Shards once for each epoch. Sampler.Calls counts this program's calls; Sampler.Call is
+// the call that the group is in, agreed in member.share. A peer that joined or resumed later is behind in its
+// count: its first call lasts until the group's current call ends, and the calls that the group has finished
+// begin no new loop.
+func (g *Group) beginShards(s Samples) (nothing bool, err error) {
+	sm := &g.sampler
+	if sm.Rule.NoShards = s.Shard == 0; sm.Rule.NoShards {
+		s.Shard = s.Batch
+	}
+	s.Scale = s.Scale || g.cfg.Batch == "scale"
+	if s.Local = cmp.Or(s.Local, g.cfg.Local); s.Local == 1 {
+		s.Local = 0 // the same as no local steps
+	}
+	if err := sampler.Samples(s).Validate(); err != nil {
+		return false, err
+	}
+	for _, f := range g.features {
+		if err := f.checkSamples(&s); err != nil {
+			return false, incompatible{err}
+		}
+	}
+	if sm.State == nil && g.sharedAs != "" {
+		return false, errors.New("elastic: Shards after a Commit without it: a loop takes all of its samples from Shards, or none")
+	}
+	g.endPrelude()
+	if err := sm.Begin(sampler.Samples(s)); err != nil || sm.Calls == 1 {
+		return false, err
+	}
+	if (sm.Calls <= sm.Call && !g.overtaken) || g.ending.Left() {
+		return g.ending.Left() || g.ending.Over(), nil
+	}
+	g.overtaken = false
+	sm.Call = max(sm.Call, sm.Calls)
+	publishCall(&g.member)
+	was := g.ending.Over()
+	g.ending.Again()
+	g.views.setLast(nil)
+	if gen := g.current(); was && gen.comm.Err() != nil { // the rendezvous replaces no broken ring after the end
+		g.node().Renew(gen.view.Epoch)
+	}
+	g.emit(event.Event{Kind: event.Again, Steps: sm.Steps})
+	return false, nil
+}
+
+var errUncommitted = errors.New("elastic: the loop asks for samples of the next step but has not committed the last one (Step, or Commit, after the last pass)")
+
+// nextPass returns the next pass. more is false at the end of the run, when all
+// peers have committed the last step.
+func (g *Group) nextPass(ctx context.Context) (s Shard, more bool, err error) {
+	defer g.setPhase(Computing)
+	switch {
+	case !g.sampler.Next.Taken:
+		g.setPhase(Waiting)
+		if more, err := g.takeStep(ctx); !more {
+			return Shard{}, false, err
+		}
+	case !g.sampler.Accumulating():
+		if err := g.endPasses(ctx); err != nil || g.sampler.Next.Taken {
+			return Shard{}, false, cmp.Or(err, errUncommitted)
+		}
+		return g.nextPass(ctx)
+	}
+	gen := g.current()
+	for _, f := range g.features {
+		f.beforePass(gen)
+	}
+	return Shard(g.sampler.Pass()), true, nil
+}
+
+// endPasses is called when the loop asks for the next step, or ends, without a Commit.
+func (m *member) endPasses(ctx context.Context) error {
+	for _, f := range m.features {
+		if err := f.afterPasses(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// takeStep begins this peer's part of the next step. It returns false at the end of the run. It loops because a
+// peer that was excluded just when it committed the last step may get the state of the others, and find that
+// steps are left.
+func (g *Group) takeStep(ctx context.Context) (more bool, err error) {
+	for {
+		gen, err := g.sync(ctx)
+		if errors.Is(err, errFinal) {
+			return false, nil
+		}
+		if err != nil {
+			return false, err
+		}
+		if !g.sampler.Done() {
+			g.ending.Resume()
+			g.sampler.Take(gen.rank, len(gen.view.Peers))
+			g.sampler.Next.Begun = time.Now()
+			if !g.sampler.Void() || !g.sampler.Rule.Restart {
+				return true, nil
+			}
+
+			// This program would sum before Commit, and the step has no samples to divide by.
+			if _, err := g.Commit(ctx, nil, nil); err != nil {
+				return false, err
+			}
+			continue
+		}
+		g.ending.Finish(true)
+		if ended, err := g.end(ctx, gen); ended || err != nil {
+			return false, err
+		}
+	}
+}
