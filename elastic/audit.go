@@ -80,7 +80,7 @@ func (a *auditing) fillStatus(_ *generation, s *status) {
 	s.KeepsStep = true
 }
 
-func (a *auditing) afterShare(_ context.Context, gen *generation, all []status, _ bool) error {
+func (a *auditing) afterSync(_ context.Context, gen *generation, all []status, _ bool) error {
 	if a.isOn() {
 		a.writer = slices.IndexFunc(all, func(s status) bool { return s.Audit == a.m.cfg.Audit })
 		a.only = !slices.ContainsFunc(all, func(s status) bool { return s.Audit != "" && s.ID != all[gen.rank].ID })

@@ -119,7 +119,7 @@ func TestAuditOfTheLastStepOfItsWriter(t *testing.T) {
 	peers, all := []membership.Peer{{ID: "a"}, {ID: "b"}, {ID: "c"}}, []status{{ID: "a"}, {ID: "b"}, {ID: "c"}}
 	all[0].Audit, all[1].Audit = "one", "one"
 	gen := &generation{view: membership.View{Epoch: 1, Peers: peers}, rank: 1}
-	_ = m.audit.afterShare(t.Context(), gen, all, false) // it cannot fail
+	_ = m.audit.afterSync(t.Context(), gen, all, false) // it cannot fail
 	for m.sampler.Steps = 1; ; m.sampler.Steps++ {
 		e := event.Event{Steps: m.sampler.Steps, Commit: event.Commit{Hands: [][]int{{0}, {1}, nil}}}
 		if err := m.audit.afterApply(gen, &e, 1); err != nil {
@@ -130,7 +130,7 @@ func TestAuditOfTheLastStepOfItsWriter(t *testing.T) {
 		}
 	}
 	m.audit.afterCatchUp(gen)
-	_ = m.audit.afterShare(t.Context(), &generation{view: membership.View{Epoch: 2, Peers: peers[1:]}}, all[1:], false)
+	_ = m.audit.afterSync(t.Context(), &generation{view: membership.View{Epoch: 2, Peers: peers[1:]}}, all[1:], false)
 	if got := told.String(); strings.Contains(got, `"step":1,"took"`) || !strings.Contains(got, `"step":2,"took"`) {
 		t.Errorf("written are not step 2 alone, and a view:\n%s", got)
 	}

@@ -60,8 +60,8 @@ func (b *boundTables) readStatuses(_ *generation, all []status, p plan) error {
 	return nil
 }
 
-// afterShare gives every table the ranks of the new view.
-func (b *boundTables) afterShare(_ context.Context, gen *generation, _ []status, _ bool) error {
+// afterSync gives every table the ranks of the new view.
+func (b *boundTables) afterSync(_ context.Context, gen *generation, _ []status, _ bool) error {
 	peers := ids(gen.view)
 	for i, t := range b.tables {
 		b.tables[i] = t.Reorder(b.peers, peers)

@@ -52,7 +52,7 @@ func trainSpiky(t *testing.T, dirs []string, until uint64) (learned float32, sca
 			}
 			err := Mean(ctx, g, gradient, func(mean []float32) error {
 				w.value -= mean[0]
-				if _, anyones := g.meanBound.Bounded(); anyones && shard.Step > 130 && g.Rank() == 0 {
+				if _, anyones := g.mean.bound.Bounded(); anyones && shard.Step > 130 && g.Rank() == 0 {
 					scaledLate = true
 				}
 				return nil

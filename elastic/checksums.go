@@ -11,7 +11,7 @@ import (
 
 // This feature (see features.go) detects peers that have diverged: whose gradients or state are not equal bit
 // for bit. Each peer hashes the result of every all-reduce and, now and then, its state. The hashes are sent in
-// the reports between steps (reports.go). If they differ, the peers exchange statuses again (member.share), and
+// the reports between steps (reports.go). If they differ, the peers exchange statuses again (member.syncState), and
 // diverge.go finds the step, the part and the likely cause.
 //
 // With Config.OnDivergence "heal", the peers that differ get the state of the majority; the samples of the steps in
@@ -104,8 +104,8 @@ func (c *checksums) readStatuses(gen *generation, all []status, p plan) error {
 	return nil
 }
 
-// afterShare updates this peer's seniority.
-func (c *checksums) afterShare(_ context.Context, gen *generation, all []status, needed bool) error {
+// afterSync updates this peer's seniority.
+func (c *checksums) afterSync(_ context.Context, gen *generation, all []status, needed bool) error {
 	mine, steps := all[gen.rank], c.m.sampler.Steps
 	behind := slices.ContainsFunc(all, func(s status) bool { return s.Steps == steps && s.compareProgress(&mine) > 0 })
 	c.reset()
@@ -130,8 +130,8 @@ func (c *checksums) reset() {
 // afterReduce hashes the result of the all-reduce.
 func (c *checksums) afterReduce(time.Time) {
 	check := c.check.Reduced
-	if check == nil && c.m.meanHash != nil {
-		check = func() []Sum { return []Sum{{Part: "gradient", Hash: c.m.meanHash()}} }
+	if check == nil && c.m.mean.hash != nil {
+		check = func() []Sum { return []Sum{{Part: "gradient", Hash: c.m.mean.hash()}} }
 	}
 	if check == nil || c.every == 0 {
 		return

@@ -46,7 +46,7 @@ func (g *Group) Commit(ctx context.Context, reduce func(c *allreduce.Comm, w Wei
 	defer g.setPhase(Computing)
 	for {
 		g.setPhase(Waiting)
-		gen, err := g.sync(ctx)
+		gen, err := g.awaitGeneration(ctx)
 		if g.ending.Left() && g.sampler.State != nil {
 			*next = sampler.Step{} // so that Shards ends
 			return false, nil
@@ -80,7 +80,7 @@ func (g *Group) Commit(ctx context.Context, reduce func(c *allreduce.Comm, w Wei
 }
 
 // reduce is one attempt to reduce the step. It returns false without an error if the peers must make their
-// states equal first (member.share).
+// states equal first (member.syncState).
 func (m *member) reduce(ctx context.Context, gen *generation, reduce func(*allreduce.Comm, Weights) error) (bool, error) {
 	comm, err := gen.participants.stepComm(ctx)
 	if comm == nil || err != nil {
@@ -179,7 +179,7 @@ func (g *Group) Early() (c *allreduce.Comm, w Weights, ok bool) {
 // steps: ok can be true while passes are left.
 func (g *Group) EarlyRound() (c *allreduce.Comm, w Weights, ok bool) {
 	gen := g.current()
-	if gen == nil || !gen.shared || gen.comm.Err() != nil || !gen.participants.complete() {
+	if gen == nil || !gen.stateSynced || gen.comm.Err() != nil || !gen.participants.complete() {
 		return nil, Weights{}, false
 	}
 	weights, ok := g.sampler.Weights(len(gen.view.Peers))

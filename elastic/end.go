@@ -24,12 +24,12 @@ import (
 //     alive. These join, get the state, and end with the others (linger).
 //  2. The peers gather their last reports. If one knows of a later view, all change to that first. A peer that has
 //     all reports knows that all have committed the last step, so the run is over (end).
-//  3. A peer that has ended tells that to any peer that asks, again for lingerTime at most (leave). If the asking
+//  3. A peer that has ended reports that to any peer that asks, again for lingerTime at most (leave). If the asking
 //     peer has the final state, it is complete too. Otherwise Run returns nil there, and Group.Drained is true. A
-//     launcher tells the workers that no peer could reach. A peer that hears nothing fails with ErrLeftOut after
+//     launcher notifies the workers that no peer could reach. A peer that gets no answer fails with ErrLeftOut after
 //     the JoinTimeout of package membership.
 //
-// Save runs between the second stage and the third. After the write the peers gather reports again, which say how
+// Save runs between the second stage and the third. After the write the peers gather reports again, which show how
 // often the result was written. A peer that has had no ring for twice lingerTime, or can get none, writes the
 // result itself unless it knows that it is written.
 //
@@ -81,12 +81,16 @@ func (m *member) finish(ctx context.Context) error {
 	if m.ending.Over() {
 		return nil
 	}
+
+	// Try to end the run with the other peers, again in each new generation.
 	m.ending.Finish(m.sampler.Done())
 	for {
-		gen, err := m.sync(ctx)
+		gen, err := m.awaitGeneration(ctx)
 		if errors.Is(err, errFinal) {
 			return nil
 		}
+
+		// The other peers are still training, so this one leaves alone.
 		if errors.Is(err, errAlone) || errors.Is(err, errBegun) {
 			m.ending.Leave(ending.Alone)
 			m.drain()
@@ -96,17 +100,21 @@ func (m *member) finish(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		if ended, err := m.end(ctx, gen); ended || err != nil {
 			return err
 		}
 	}
 }
 
-// withdraw makes this peer leave at once, as a drained one. It is for a peer that is between two steps for long.
+// withdraw marks this peer as drained at once, without waiting for a step to end. It is for a peer that will not
+// take a step soon, for example during an evaluation.
 func (m *member) withdraw() {
 	if m.ending.Left() {
 		return
 	}
+
+	// A peer cannot go from Complete to Drained directly, so it returns to Training first.
 	if m.ending.Phase() == ending.Complete {
 		m.ending.Again()
 	}
@@ -116,14 +124,15 @@ func (m *member) withdraw() {
 
 // reportIdle reports that there was nothing to do, if the run resumed from a checkpoint of its last step.
 func (m *member) reportIdle() {
-	l := &m.sampler
-	if m.disk.resumed == 0 || l.Steps != m.disk.resumed || !l.Done() {
+	s := &m.sampler
+	if m.disk.resumed == 0 || s.Steps != m.disk.resumed || !s.Done() {
 		return
 	}
-	end := l.State.Samples.End()
-	m.emit(event.Event{Kind: event.Idle, Steps: l.Steps, For: end})
+
+	end := s.State.Samples.End()
+	m.emit(event.Event{Kind: event.Idle, Steps: s.Steps, For: end})
 	if m.cfg.Report == io.Discard { // there is no launcher to print the event
-		m.cfg.Logger.Warn("nothing is left to do: the checkpoint is of the end; ask for more, or begin anew", zap.Uint64("steps", l.Steps), zap.String("asked for", end))
+		m.cfg.Logger.Warn("nothing is left to do: the checkpoint is of the end; ask for more, or begin anew", zap.Uint64("steps", s.Steps), zap.String("asked for", end))
 	}
 }
 
@@ -133,10 +142,14 @@ func (m *member) end(ctx context.Context, gen *generation) (bool, error) {
 	if gen.participants.loopEnded(ctx) != nil {
 		return false, nil
 	}
+
+	// Give absent peers time to return for the final state. Then check that all peers have the same state.
 	m.linger(ctx, gen)
-	if alike, err := m.exchangeLastReports(ctx, gen); !alike {
+	if agree, err := m.exchangeLastReports(ctx, gen); !agree {
 		return false, err
 	}
+
+	// The run is over. Rank and Size keep their values from now on, even when other peers exit.
 	m.views.setLast(gen)
 	m.ending.Complete(membership.End{Group: gen.view.Group, Epoch: gen.view.Epoch, Steps: m.sampler.Steps})
 	m.emit(event.Event{Kind: event.Complete, Steps: m.sampler.Steps})
@@ -144,7 +157,7 @@ func (m *member) end(ctx context.Context, gen *generation) (bool, error) {
 }
 
 // exchangeLastReports gathers every peer's report after the last step, and returns true if all agree. It
-// returns false without an error if another generation or member.share must come first.
+// returns false without an error if another generation or member.syncState must come first.
 func (m *member) exchangeLastReports(ctx context.Context, gen *generation) (bool, error) {
 	mine := m.newReport(gen)
 	for _, f := range m.features {
@@ -153,6 +166,7 @@ func (m *member) exchangeLastReports(ctx context.Context, gen *generation) (bool
 		}
 	}
 	mine.Saved = m.ending.Saves.Done()
+
 	b, err := gen.comm.Gather(ctx, mine.encode())
 	switch {
 	case retryable(ctx, err), mismatched(ctx, gen, err):
@@ -164,13 +178,18 @@ func (m *member) exchangeLastReports(ctx context.Context, gen *generation) (bool
 	if err != nil {
 		return false, err
 	}
-	for _, n := range all {
-		m.ending.Saves.Heard(n.Saved)
+
+	// Learn whether another peer has written the result; see Group.Save.
+	for _, theirs := range all {
+		m.ending.Saves.Heard(theirs.Saved)
 	}
+
+	// A later view may have newcomers that need the final state, so switch to that view first.
 	if all.knowsLater() && !mine.Leaving && !mine.Out {
 		gen.retire()
 		return false, nil
 	}
+
 	mine.StateStep = 0 // the audit records only comparisons between steps
 	return !m.compareReports(gen, mine, all), nil
 }
@@ -190,6 +209,8 @@ func (g *Group) Save(ctx context.Context, write func() error) error {
 			return err
 		}
 	}
+
+	// Handle the cases that need no agreement with the other peers.
 	switch {
 	case saves.Writing: // within another Save
 		return write()
@@ -198,12 +219,19 @@ func (g *Group) Save(ctx context.Context, write func() error) error {
 			g.Warn(fmt.Sprintf("the model was not saved: the run was ended after step %d; a file that is there is older", g.OwnSteps()))
 		}
 		return nil
-	case !g.Complete() || g.sampler.Calls < g.sampler.Call, // or the group is in a later call of Shards
-		g.ending.Gone && !g.lastOrCurrent().writesResult() && !g.lastOrCurrent().savesCopy: // too late to ask the others
+	case !g.Complete():
+		return nil
+	case g.sampler.Calls < g.sampler.Call: // the group is in a later call of Shards
 		return nil
 	case g.ending.Gone:
+		// Run has returned, so there is no ring. The last view decides which peers write.
+		if gen := g.lastOrCurrent(); !gen.writesResult() && !gen.savesCopy {
+			return nil
+		}
 		return write()
 	}
+
+	// Keep a ring open until one peer has written the result.
 	saves.Ask()
 	g.ending.Saving(true)
 	defer g.ending.Saving(false)
@@ -214,29 +242,39 @@ func (g *Group) Save(ctx context.Context, write func() error) error {
 		return err
 	}
 
+	// This peer also writes a copy for its own site.
 	saves.Writing = true
 	defer func() { saves.Writing = false }()
 	return write()
 }
 
-// save returns when the result is written and, if this peer wrote it, the others have been told.
+// save lets one peer of the view call write, and the next peer if that one fails. It returns when the result is
+// written and, if this peer wrote it, the other peers know that.
 func (m *member) save(ctx context.Context, write func() error) error {
-	together, cancel := context.WithCancel(ctx)
+	// The other peers may have exited already, so stop waiting for them if no ring opens.
+	ringCtx, cancel := context.WithCancel(ctx)
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer cancel()
-	watching.Go(func() { m.cancelWithoutRing(together, 2*m.cfg.linger, cancel) })
-	defer m.setPhase(m.setPhase(Waiting)) // so that a long wait is reported as a stall of the writer
-	saves, steps := &m.ending.Saves, m.sampler.Steps
-	put := write
+	watching.Go(func() { m.cancelWithoutRing(ringCtx, 2*m.cfg.linger, cancel) })
+
+	// Only the writer counts as computing, so that a long wait is reported as a stall of that peer.
+	defer m.setPhase(m.setPhase(Waiting))
+	programWrite := write
 	write = func() error {
 		defer m.setPhase(m.setPhase(Computing))
-		return put()
+		return programWrite()
 	}
+
+	saves := &m.ending.Saves
+	steps := m.sampler.Steps
 	for !saves.Over() {
-		gen, err := m.sync(together)
-		if err == nil && m.sampler.Calls < m.sampler.Call { // other peers are in the next call of Shards
-			// They know that it is written, or have got the state after the program's decision to save, and did not call Save.
+		gen, err := m.awaitGeneration(ringCtx)
+
+		// Other peers have begun the next call of Shards. Either they know that the result is written, or they received
+		// the state after the program decided to save, and never called Save. To be safe, write it here unless the state
+		// has advanced.
+		if err == nil && m.sampler.Calls < m.sampler.Call {
 			if !saves.Written() && m.sampler.Steps == steps {
 				err = saves.Write(write)
 			}
@@ -244,16 +282,20 @@ func (m *member) save(ctx context.Context, write func() error) error {
 			m.ending.Again()
 			return err
 		}
+
+		// The chosen peer writes. If that fails it leaves, and the next view chooses another.
 		if err == nil && gen.writesResult() && !saves.Written() {
 			if err := saves.Write(write); err != nil {
 				m.ending.Saving(false)
-				m.drain() // the others go on without this peer
+				m.drain() // the other peers continue without this one
 				gen.comm.Close()
 				return err
 			}
 		}
+
+		// The reports carry the news that the result is written.
 		if err == nil {
-			_, err = m.exchangeLastReports(together, gen)
+			_, err = m.exchangeLastReports(ringCtx, gen)
 		}
 		switch {
 		case err == nil:
@@ -270,8 +312,8 @@ func (m *member) save(ctx context.Context, write func() error) error {
 	return nil
 }
 
-// errFinal tells a peer that waits for the end that it has the final state: another peer saw all peers of a
-// view commit the last step.
+// errFinal reports to a peer that waits for the end of the run that it has the final state: another peer saw all
+// peers of a view commit the last step.
 var errFinal = errors.New("elastic: all peers have committed the last step")
 
 const (
@@ -286,17 +328,22 @@ const (
 func (m *member) linger(ctx context.Context, gen *generation) {
 	tick := time.NewTicker(lingerCheck)
 	defer tick.Stop()
+
 	for {
 		missing := m.node().Missing()
-		if len(missing) == 0 || !m.ending.LingersSince.IsZero() && time.Since(m.ending.LingersSince) > m.cfg.linger || m.hasNext(gen) {
+		timedOut := !m.ending.LingersSince.IsZero() && time.Since(m.ending.LingersSince) > m.cfg.linger
+		if len(missing) == 0 || timedOut || m.hasNext(gen) {
 			return
 		}
+
+		// The wait is timed and reported once, however many generations it spans.
 		if m.ending.LingersSince.IsZero() {
 			m.ending.LingersSince = time.Now()
 			names := ids(membership.View{Peers: missing})
 			m.emit(event.Event{Kind: event.Lingers, Steps: m.sampler.Steps, Peers: names})
 			gen.log("all steps are done; waiting for peers that were left out", zap.Strings("peers", names), zap.Duration("at most", m.cfg.linger))
 		}
+
 		select {
 		case <-tick.C:
 		case <-gen.comm.Done():
@@ -309,14 +356,16 @@ func (m *member) linger(ctx context.Context, gen *generation) {
 	}
 }
 
-// noMoreViews records why no generation follows, and returns the error for the caller.
+// noMoreViews handles err, the reason why no further generation will come, and updates m.ending. If the run has
+// ended, it returns errFinal on a peer that has the final state, and ErrOver on any other. Other errors are
+// returned unchanged.
 func (m *member) noMoreViews(err error) error {
 	var over *membership.EndedError
 	switch {
 	case m.ending.Phase() == ending.Complete: // the program has called again after the end
 	case errors.Is(err, ErrDrained):
 		m.ending.Leave(ending.Drained)
-	case !errors.As(err, &over):
+	case !errors.As(err, &over): // a failure, not the end of the run
 	case m.hasFinalState(over.End):
 		m.ending.Complete(over.End)
 		return errFinal
@@ -330,22 +379,25 @@ func (m *member) noMoreViews(err error) error {
 // hasFinalState reports whether this peer has the state that the run ended with: it has committed as many
 // steps, and made its state equal to the others' in the last view or a later one.
 func (m *member) hasFinalState(e membership.End) bool {
-	return m.ending.Phase() != ending.Training && m.sampler.Steps == e.Steps && m.sharedIn.Group == e.Group && m.sharedIn.Epoch >= e.Epoch
+	return m.ending.Phase() != ending.Training && m.sampler.Steps == e.Steps && m.syncedView.Group == e.Group && m.syncedView.Epoch >= e.Epoch
 }
 
 // leave announces that this peer leaves, and closes the session. At the end of the run it waits a little
 // longer, for a peer that was cut off just then and must still learn of the end.
 func (m *member) leave() {
-	patience := leaveTimeout
+	timeout := leaveTimeout
 	m.ending.Gone = true
+
+	// If the run is complete and its result is saved, the node reports that to peers that may not know.
 	if m.ending.Run != nil && m.ending.Saves.Written() {
 		m.session.Node.Finish(*m.ending.Run)
-		patience = max(patience, m.cfg.linger)
+		timeout = max(timeout, m.cfg.linger)
 		for _, f := range m.features {
 			f.afterFinish()
 		}
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	if err := m.session.Node.Leave(ctx); err != nil {
 		m.cfg.Logger.Debug("leave", zap.Error(err))
@@ -353,22 +405,31 @@ func (m *member) leave() {
 	m.session.Close()
 }
 
-// writesFinalCheckpoint reports whether this peer writes a checkpoint of the last committed step: when Run
-// succeeds, or was cancelled or has failed with an intact state. A drained peer whose ring broke writes one even if it is not its
-// host's writer, since the peers that were to continue may be dead.
+// writesFinalCheckpoint reports whether this peer writes a checkpoint of the last committed step before Run
+// returns. err is the result of training.
 func writesFinalCheckpoint(m *member, err error) bool {
+	// The state must be consistent. After an error it is so only if no update was in progress, and the run was
+	// cancelled or the program has declared the state intact.
 	cancelled := errors.Is(err, context.Canceled) || errors.Is(err, ErrGrace)
-	whole := err == nil || errors.Is(err, ErrDrained) || (cancelled || m.replica.intact) && !m.replica.applying
+	consistent := err == nil || errors.Is(err, ErrDrained) || ((cancelled || m.replica.intact) && !m.replica.applying)
 	gen := m.current()
-	return whole && gen != nil && (gen.writesCheckpoints || m.ending.Phase() == ending.Drained && !gen.retired.Load())
+	if !consistent || gen == nil {
+		return false
+	}
+
+	// One peer of each host writes. So does a drained peer whose ring broke, since the peers that were to continue may
+	// be dead.
+	return gen.writesCheckpoints || (m.ending.Phase() == ending.Drained && !gen.retired.Load())
 }
 
 // survivorAddr returns the address of a peer on another host that continues after this one has left, or "".
 func survivorAddr(m *member) string {
-	gen, p := m.current(), m.ending.Phase()
-	if gen == nil || p != ending.Drained && p != ending.Alone {
+	gen := m.current()
+	phase := m.ending.Phase()
+	if gen == nil || (phase != ending.Drained && phase != ending.Alone) {
 		return ""
 	}
+
 	for rank, p := range gen.view.Peers {
 		if rank != gen.rank && hostOf(p) != hostOf(gen.view.Peers[gen.rank]) {
 			return p.Addr
@@ -377,20 +438,24 @@ func survivorAddr(m *member) string {
 	return ""
 }
 
-// reportEnd emits how this peer ends, and returns the result of Run.
+// reportEnd closes the features, and emits this peer's last event: too late, drained, failed or done. It turns
+// err, the result of training, into the result of Run.
 func (m *member) reportEnd(err error) error {
 	phase := m.ending.Phase()
 	drained := m.ending.Left() && (err == nil || errors.Is(err, ErrDrained))
-	othersGoOn := drained && (phase == ending.Drained || phase == ending.Alone)
+	othersContinue := drained && (phase == ending.Drained || phase == ending.Alone)
 	for _, f := range m.features {
-		f.close(othersGoOn)
+		f.close(othersContinue)
 	}
-	if othersGoOn {
+
+	// Warn if this peer's exit leaves steps without a checkpoint.
+	if othersContinue {
 		m.disk.warnLastWriter(m.current())
 	}
-	if err != nil && !errors.Is(err, ErrOver) || phase == ending.Disbanded {
+	if (err != nil && !errors.Is(err, ErrOver)) || phase == ending.Disbanded {
 		m.disk.warnLostSteps(m.sampler.Steps, m.current())
 	}
+
 	alone := phase == ending.Alone
 	switch {
 	case m.ending.Late != nil && (err == nil || errors.Is(err, ErrOver)):
@@ -398,6 +463,7 @@ func (m *member) reportEnd(err error) error {
 		m.cfg.Logger.Warn("came back too late", zap.Uint64("steps", m.sampler.Steps), zap.Error(late))
 		m.emit(event.Event{Kind: event.Over, Steps: m.sampler.Steps, Epoch: late.Epoch, Error: late.Error()})
 		return nil
+
 	case drained:
 		why := ""
 		if alone {
@@ -408,11 +474,14 @@ func (m *member) reportEnd(err error) error {
 			return fmt.Errorf("%w after step %d, and the run is not over", ErrDrained, m.sampler.Steps)
 		}
 		return nil
+
 	case err != nil && (m.excluded.Load() || errors.Is(err, membership.ErrStranded)) && !errors.Is(err, context.Canceled):
 		err = fmt.Errorf("%w: %w", ErrLeftOut, err)
 		m.emit(event.Event{Kind: event.Failed, Error: err.Error(), Late: true})
+
 	case err != nil:
 		m.emit(failure(err))
+
 	default:
 		return m.reportDone()
 	}
@@ -425,7 +494,7 @@ func failure(err error) event.Event {
 	return event.Event{Kind: event.Failed, Error: err.Error(), Final: final}
 }
 
-// reportDone emits the end of a peer that has finished.
+// reportDone emits the Done event of a peer that has completed the run, with its step counts.
 func (m *member) reportDone() error {
 	e := event.Event{Kind: event.Done, Steps: m.sampler.Steps, Retries: m.retries}
 	if run := m.ending.Run; run != nil {
@@ -434,12 +503,15 @@ func (m *member) reportDone() error {
 	if st := m.sampler.State; st != nil && st.Own > 0 {
 		e.Own = m.sampler.Steps + st.Own
 	}
+
+	// With ReportSteps the event includes the hash of the final state.
 	if m.cfg.ReportSteps {
 		if err := m.reportChange(); err != nil {
 			return err
 		}
 		e.Sum = sumText(m.replica.sum)
 	}
+
 	m.emit(e)
 	return nil
 }
@@ -453,6 +525,8 @@ func (m *member) watchDrain(ctx context.Context, cancel context.CancelCauseFunc)
 	case <-ctx.Done():
 		return
 	}
+
+	// The drain has begun. Run cancels ctx if it completes in time.
 	select {
 	case <-time.After(m.cfg.Grace):
 		cancel(fmt.Errorf("%w: no step has ended within the grace of %v", ErrGrace, m.cfg.Grace))

@@ -69,13 +69,13 @@ func (m *member) switchOn() {
 // A feature is a set of hooks, which the training goroutine calls in the order in which they are listed.
 // A feature embeds noHooks and defines only those that it needs.
 type feature interface {
-	// When the peers make their states equal (member.share).
-	fillStatus(gen *generation, s *status)                                            // adds what the other peers must know
-	readStatuses(gen *generation, all []status, p plan) error                         // sees all statuses, before the state is transferred
-	afterTransfer(ctx context.Context, gen *generation, all []status, p plan) error   // all peers have the state
-	afterShare(ctx context.Context, gen *generation, all []status, loaded bool) error // loaded: this peer got the state of another
-	attend(ctx context.Context, gen *generation, all []status) error                  // joins what other peers are doing, also in the prelude
-	afterCatchUp(gen *generation)                                                     // a skipped peer gets the state, without a share
+	// When the peers make their states equal (member.syncState).
+	fillStatus(gen *generation, s *status)                                           // adds what the other peers must know
+	readStatuses(gen *generation, all []status, p plan) error                        // sees all statuses, before the state is transferred
+	afterTransfer(ctx context.Context, gen *generation, all []status, p plan) error  // all peers have the state
+	afterSync(ctx context.Context, gen *generation, all []status, loaded bool) error // loaded: this peer got the state of another
+	attend(ctx context.Context, gen *generation, all []status) error                 // joins what other peers are doing, also in the prelude
+	afterCatchUp(gen *generation)                                                    // a skipped peer gets the state, without a share
 
 	// In a step (shards.go, commit.go).
 	checkSamples(s *Samples) error // at each call of Shards: fails if the feature cannot work with these
@@ -108,7 +108,7 @@ type noHooks struct{}
 
 func (noHooks) fillStatus(*generation, *status)                                  {}
 func (noHooks) readStatuses(*generation, []status, plan) error                   { return nil }
-func (noHooks) afterShare(context.Context, *generation, []status, bool) error    { return nil }
+func (noHooks) afterSync(context.Context, *generation, []status, bool) error     { return nil }
 func (noHooks) afterTransfer(context.Context, *generation, []status, plan) error { return nil }
 func (noHooks) attend(context.Context, *generation, []status) error              { return nil }
 func (noHooks) afterCatchUp(*generation)                                         {}
@@ -138,7 +138,7 @@ type participants interface {
 	complete() bool                                        // whether all peers are in every step
 	stepComm(ctx context.Context) (*allreduce.Comm, error) // where to reduce this step; nil: share the state first
 	stepDone(ctx context.Context) (all bool, err error)    // all: every peer was in the step, so reports can follow
-	shareDone(missedSteps uint64, took time.Duration)      // member.share has returned, with or without an error
+	syncDone(missedSteps uint64, took time.Duration)       // member.syncState has returned, with or without an error
 	loopEnded(ctx context.Context) error                   // the training loop of this peer has ended
 }
 
@@ -147,7 +147,7 @@ type everybody struct{ comm *allreduce.Comm }
 func (everybody) complete() bool                                      { return true }
 func (e everybody) stepComm(context.Context) (*allreduce.Comm, error) { return e.comm, nil }
 func (everybody) stepDone(context.Context) (bool, error)              { return true, nil }
-func (everybody) shareDone(uint64, time.Duration)                     {}
+func (everybody) syncDone(uint64, time.Duration)                      {}
 func (everybody) loopEnded(context.Context) error                     { return nil }
 
 // subgroups opens communicators for the features that leave peers out of steps. Once opening one has timed

@@ -42,7 +42,7 @@ type generation struct {
 	// These belong to the training goroutine.
 	participants participants
 	reports      reportExchange
-	shared       bool          // the peers have made their states equal
+	stateSynced  bool          // the peers have made their states equal
 	savesCopy    bool          // this peer writes the result too, for a guest with a set of its own
 	stepped      bool          // they have committed a step
 	masks        *secure.Masks // nil: sums are open

@@ -44,7 +44,7 @@ func (d *guiding) attach(m *member) feature {
 
 func (d *guiding) fillStatus(_ *generation, s *status) { s.Guided = d.m.sampler.Rule.Guided }
 
-func (d *guiding) afterShare(_ context.Context, _ *generation, all []status, _ bool) error {
+func (d *guiding) afterSync(_ context.Context, _ *generation, all []status, _ bool) error {
 	d.interrupted = slices.ContainsFunc(all, func(s status) bool { return s.HasGradient && s.Steps == d.m.sampler.Steps })
 	return nil
 }
@@ -57,7 +57,7 @@ func (d Guide) Meet(ctx context.Context) (met bool, err error) {
 		return false, nil
 	}
 
-	_, err = d.g.sync(ctx)
+	_, err = d.g.awaitGeneration(ctx)
 	if errors.Is(err, errBegun) {
 		return false, nil
 	}
@@ -78,7 +78,7 @@ func (d Guide) Enter(ctx context.Context, s Samples) error {
 	g.sampler.Rule.Guided = g.sampler.State.Samples.Local == 0
 
 	defer g.setPhase(g.setPhase(Waiting))
-	_, err := g.sync(ctx)
+	_, err := g.awaitGeneration(ctx)
 	return err
 }
 
@@ -96,7 +96,7 @@ func (d Guide) Begin(ctx context.Context) (rank int, shares []int, err error) {
 	g.setPhase(Waiting)
 	defer g.setPhase(Computing)
 
-	gen, err := g.sync(ctx)
+	gen, err := g.awaitGeneration(ctx)
 	if err != nil || g.guiding.interrupted {
 		return 0, nil, err
 	}
@@ -106,7 +106,7 @@ func (d Guide) Begin(ctx context.Context) (rank int, shares []int, err error) {
 // Comm returns the communicator for collectives between Begin and Claim, or nil if this step can have none.
 func (d Guide) Comm() *allreduce.Comm {
 	gen := d.g.current()
-	if gen == nil || !gen.shared || gen.comm.Err() != nil || d.g.guiding.interrupted {
+	if gen == nil || !gen.stateSynced || gen.comm.Err() != nil || d.g.guiding.interrupted {
 		return nil
 	}
 	return gen.comm
@@ -151,7 +151,7 @@ func (d Guide) EndStream(length int) { d.g.sampler.EndStream(length) }
 
 // Draw returns this peer's secret samples for a step with Samples.Private. They hold while the peers of its set stay the
 // same. The program clips their gradients itself.
-func (d Guide) Draw() []int { return d.g.sampler.Draw(d.g.sharedIn.Rank(d.g.sharedAs)) }
+func (d Guide) Draw() []int { return d.g.sampler.Draw(d.g.syncedView.Rank(d.g.syncedID)) }
 
 // Due returns how many samples the peers should have computed of the batch that is being applied. Named sets may be
 // absent, and streams may have ended; last is set if all have.
@@ -194,7 +194,7 @@ func (d Guide) EndEpoch(ctx context.Context) error {
 		return nil
 	}
 	if err == nil && all.differ() {
-		gen.shared = false
+		gen.stateSynced = false
 	}
 	return err
 }

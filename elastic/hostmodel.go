@@ -38,7 +38,7 @@ func HostOf(g *Group) (*host.Peer, *shm.Arena) {
 
 func (h *hostModel) fillStatus(_ *generation, s *status) { s.HostModel = h.peer.Wants() }
 
-func (h *hostModel) afterShare(_ context.Context, gen *generation, all []status, _ bool) error {
+func (h *hostModel) afterSync(_ context.Context, gen *generation, all []status, _ bool) error {
 	hosts := h.m.session.Hosts(gen.view)
 	if identity := shm.Identity(); identity != "" {
 		h.peer.Key = fmt.Sprintln(identity, os.Getuid(), hosts[gen.rank])

@@ -93,7 +93,7 @@ func (l *localRounds) beforePass(gen *generation) {
 	r := l.current(gen)
 	switch asked := r.work != nil; {
 	case s.HasSets() && gen.comm.Err() != nil && l.m.drained.Err() == nil: // the replacement of a lost set will take the whole round
-	case !gen.shared || gen.comm.Err() != nil, !asked && (l.m.drained.Err() != nil || l.m.hasNext(gen)):
+	case !gen.stateSynced || gen.comm.Err() != nil, !asked && (l.m.drained.Err() != nil || l.m.hasNext(gen)):
 		s.Next.CutShort()
 	case !asked:
 		if left, known := s.Next.Left(); known && left < askTime {
@@ -129,7 +129,7 @@ func (l *localRounds) beforeReduce(ctx context.Context, gen *generation) (bool, 
 	if err := l.m.monitor.Await(ctx, r.work); err != nil || r.word[0] == 0 {
 		return true, err
 	}
-	gen.shared, r.short, r.work = false, true, nil
+	gen.stateSynced, r.short, r.work = false, true, nil
 	return false, nil
 }
 
@@ -150,7 +150,7 @@ func (l *localRounds) afterStep(context.Context, *generation) error {
 	return nil
 }
 
-func (l *localRounds) afterShare(context.Context, *generation, []status, bool) error {
+func (l *localRounds) afterSync(context.Context, *generation, []status, bool) error {
 	l.end, l.steps = time.Time{}, 0
 	l.computing, l.reducing = 0, 0
 	return nil

@@ -17,9 +17,10 @@ import (
 	"go.uber.org/zap"
 )
 
-// This file is what the training goroutine does when a peer joins, leaves or dies. Each such change starts a
-// new generation: a view (the agreed list of peers) with its open ring. sync waits for that generation, and
-// share makes the training states of its peers equal. Shards and Commit call sync before they use the ring.
+// This file is what the training goroutine does when a peer joins, leaves or dies. Each such change starts a new
+// generation: a view (the agreed list of peers) with its open ring. awaitGeneration waits for that generation, and
+// syncState makes the training states of its peers equal. Shards and Commit call awaitGeneration before they use
+// the ring.
 
 // A member is this peer as the training goroutine sees it. Group embeds it.
 type member struct {
@@ -27,35 +28,54 @@ type member struct {
 	monitor *monitor
 	views
 
-	sampler sampler.Sampler // which samples the steps have
-	replica replica         // the training state, equal on all peers
-	ending  ending.State    // how far the run is from its end
-	prelude prelude         // the use of the ring before training
-	disk    disk            // checkpoints
-	mover   transfer.Mover  // sends and receives the state
+	// sampler counts the steps, and decides which samples each one has.
+	sampler sampler.Sampler
+	// replica is the training state, which is equal on all peers.
+	replica replica
+	// ending records whether this peer is training, has finished or has left.
+	ending ending.State
+	// prelude tracks the use of the ring before training, as for a first evaluation.
+	prelude prelude
+	// disk reads and writes checkpoints.
+	disk disk
+	// mover sends the state to other peers, and receives it from them.
+	mover transfer.Mover
 
+	// features are the hooks of the optional features, in calling order; see features.go.
 	features []feature
 	sideFeatures
 
-	sharedAs    string          // the ID under which this peer last had the group's state
-	sharedIn    membership.View // the last view whose peers made their states equal
-	tooFewSince time.Time       // since when there are fewer peers than Config.MinSize, else zero
-	confirmedAt time.Time       // time of the last Node.Confirm, which reports that the ring works
-	retries     uint64          // steps that were reduced again
-	spentStep   uint64          // the last step for which a confidential peer is known to have sent its input
-	clipper     *Clipper        // nil without Samples.Private
-	meanHash    func() uint64   // hashes what Mean has reduced; nil if the program does not call Mean
-	meanBound   *Bound          // of Mean, likewise
-	meanRows    flatRows
-	askedToJoin bool // see askToJoin
-	inShards    bool // the program is in a loop over Shards
-	overtaken   bool // since this peer's last call of Shards has ended, the group has begun the next
+	// syncedID is the ID that this peer had at its last syncState, or "" before the first. An excluded peer rejoins
+	// under a new ID, so its old state then no longer counts as the group's.
+	syncedID string
+	// syncedView is the last view whose peers made their states equal.
+	syncedView membership.View
+	// tooFewSince is when the group fell below Config.MinSize. It is zero while there are enough peers.
+	tooFewSince time.Time
+	// confirmedAt is the time of the last Node.Confirm, which reports that the ring works.
+	confirmedAt time.Time
+
+	// retries counts the steps that were reduced again after a ring broke.
+	retries uint64
+	// spentStep is the last step for which a confidential peer is known to have sent its input; see rollCall.
+	spentStep uint64
+	// clipper clips gradients and adds noise. It is nil without Samples.Private.
+	clipper *Clipper
+	// mean holds the buffers of Mean.
+	mean meanState
+
+	// askedToJoin is set once this peer has asked to be admitted to the view.
+	askedToJoin bool
+	// inShards is set while the program is in a loop over Shards.
+	inShards bool
+	// overtaken is set if the group has begun its next call of Shards since this peer's last call ended.
+	overtaken bool
 }
 
-// sync returns a generation whose peers all have the same state. It shares the
-// state first when the generation is new, and waits for the next generation when
-// the ring breaks meanwhile.
-func (m *member) sync(ctx context.Context) (*generation, error) {
+// awaitGeneration returns a generation whose ring is open and whose peers all have the same state. Usually that is
+// the current generation, and it returns at once. For a new generation it first calls syncState. If the ring
+// breaks meanwhile, it waits for the next one.
+func (m *member) awaitGeneration(ctx context.Context) (*generation, error) {
 	switch {
 	case m.ending.Phase() == ending.Late:
 		return nil, ErrOver
@@ -64,6 +84,8 @@ func (m *member) sync(ctx context.Context) (*generation, error) {
 	case m.prelude.missed:
 		return nil, errBegun
 	}
+
+	// Start-up: these three calls do nothing once the peer is training.
 	if err := m.restore(); err != nil {
 		return nil, err
 	}
@@ -73,34 +95,45 @@ func (m *member) sync(ctx context.Context) (*generation, error) {
 	if err := m.awaitFirstPeers(ctx); err != nil {
 		return nil, m.noMoreViews(err)
 	}
+
 	for {
 		gen, err := m.await(ctx)
 		if err != nil {
 			return nil, m.noMoreViews(err)
 		}
-		if gen.shared {
+		if gen.stateSynced {
 			return gen, nil
 		}
+
 		if m.tooFew(gen) {
 			if err := m.awaitMorePeers(ctx, gen); err != nil {
 				return nil, m.noMoreViews(err)
 			}
 			continue
 		}
+
+		// Once the generation is marked as used, the rendezvous no longer closes it for a newer view.
 		gen.used.Store(true)
-		err = m.share(ctx, gen)
+		err = m.syncState(ctx, gen)
 		switch {
 		case err == nil:
-			gen.shared, gen.reports = true, reportExchange{interval: 1, minPause: minPauseFor(m.session.Hosts(gen.view), gen.rank)}
-			m.sharedIn = gen.view
+			gen.stateSynced = true
+			gen.reports = reportExchange{interval: 1, minPause: minPauseFor(m.session.Hosts(gen.view), gen.rank)}
+			m.syncedView = gen.view
 			m.emit(event.Event{Kind: event.HasState, Epoch: gen.view.Epoch})
-			if gen.allHaveState.Store(true); m.drained.Err() != nil {
-				m.node().Retire() // rendezvous.retire may have waited for newcomers to get the state
+
+			// The newcomers have the state now, so this peer may leave if it was drained or its address has changed. See
+			// rendezvous.retire.
+			gen.allHaveState.Store(true)
+			if m.drained.Err() != nil {
+				m.node().Retire()
 			}
 			m.session.RetireIfMoved(gen.view)
+
 			m.monitor.Trace.Step(false)
 			return gen, nil
 		case errors.Is(err, errNotBegun):
+			// Another peer has not begun to train. Try again, which waits for it.
 		case !retryable(ctx, err):
 			return nil, err
 		}
@@ -112,7 +145,7 @@ func (m *member) sync(ctx context.Context) (*generation, error) {
 // there loses its first gradient.
 func (g *Group) Sync(ctx context.Context) error {
 	g.endPrelude()
-	_, err := g.sync(ctx)
+	_, err := g.awaitGeneration(ctx)
 	return err
 }
 
@@ -121,16 +154,19 @@ func (m *member) mayRestore() bool {
 	return !m.disk.restored && m.disk.Dir != "" && (m.cfg.Membership.Found || m.cfg.Size != 1)
 }
 
-// restore loads a checkpoint, once.
+// restore loads the most advanced checkpoint, if there is one. Only initial peers do so, and only once. Newcomers
+// receive the state from the group.
 func (m *member) restore() error {
 	if !m.mayRestore() || m.prelude.active {
 		return nil
 	}
+
 	defer m.setPhase(m.setPhase(Computing)) // so that waiting peers report this one as the cause
 	header, path, err := m.disk.restore(&m.replica, m.id())
 	if err != nil || path == "" {
 		return err
 	}
+
 	for _, f := range m.features {
 		f.readCheckpoint(header)
 	}
@@ -140,31 +176,37 @@ func (m *member) restore() error {
 	return nil
 }
 
-// awaitFirstPeers waits while this peer is the founder (the first peer) of a group that has not begun. The
-// membership node decides when the group begins; this function only detects that no other peer will come.
+// awaitFirstPeers makes the founder (the peer that starts the group) wait until the other initial peers have
+// joined. The membership node decides when the group begins. This function returns an error if no other peer will
+// come.
 func (m *member) awaitFirstPeers(ctx context.Context) error {
-	if m.sharedAs != "" || m.cfg.Size == 1 {
+	if m.syncedID != "" || m.cfg.Size == 1 {
 		return nil
 	}
+
 	for {
 		m.mu.Lock()
 		gen, err, changed, nobodyCame := m.now, m.err, m.changed, m.nobodyCame
 		m.mu.Unlock()
-		if err != nil || gen != nil && gen.view.Epoch > 1 {
+
+		// View 1 has only the founder, so any later view means that the group has begun.
+		if err != nil || (gen != nil && gen.view.Epoch > 1) {
 			return err // a founder that is alone by now has seen the others come and go
 		}
-		var look <-chan time.Time
+
+		var recheck <-chan time.Time
 		switch {
 		case nobodyCame && len(m.node().Missing()) == 0:
 			return errNobodyCame
 		case nobodyCame:
-			look = time.After(lingerCheck) // a peer that waits to be admitted may still die
+			recheck = time.After(lingerCheck) // a peer that waits to be admitted may still die
 		case gen != nil && m.node().BeginsAlone():
 			return nil
 		}
+
 		select {
 		case <-changed:
-		case <-look:
+		case <-recheck:
 		case <-m.drained.Done():
 			return ErrDrained
 		case <-ctx.Done():
@@ -179,9 +221,9 @@ var errNobodyCame = errors.New("elastic: all others that were to start have ende
 // processBegan is about when this process started.
 var processBegan = time.Now()
 
-// quietTime is how long a founder waits after the last arrival before it begins without the missing peers.
-// They are started when the founder listens, and each may need as long to load as the founder did. On a busy
-// host, or under a scheduler, arrivals are further apart.
+// quietTime returns how long the first peer of a group waits after the latest arrival before it begins without the
+// missing peers. startup is how long that peer took to load: the other peers are started once it listens, and may
+// need as long. joinWait allows for a scheduler, under which arrivals are further apart.
 func quietTime(startup, joinWait time.Duration) time.Duration {
 	return expectTimeout + min(max(startup, 0), longestStartup) + min(joinWait, longestJoinWait)
 }
@@ -189,8 +231,8 @@ func quietTime(startup, joinWait time.Duration) time.Duration {
 // errTooFew is the error of a run that has had fewer than Config.MinSize peers for Config.MinWait.
 var errTooFew = errors.New("elastic: too few peers left")
 
-// tooFew reports whether a generation has too few peers to train. At the end of the run any number will do. With named
-// sets, Config.MinSize counts those instead.
+// tooFew reports whether a generation has fewer peers than Config.MinSize, and resets tooFewSince if it has
+// enough. Any number is enough at the end of the run, and in a run with named sets, where MinSize counts sets.
 func (m *member) tooFew(gen *generation) bool {
 	if len(gen.view.Peers) >= m.cfg.MinSize || m.ending.Phase() != ending.Training || m.sampler.HasSets() {
 		m.tooFewSince = time.Time{}
@@ -199,8 +241,8 @@ func (m *member) tooFew(gen *generation) bool {
 	return true
 }
 
-// awaitMorePeers returns when there is another generation, and fails when there were too few peers for
-// Config.MinWait. gen is not marked as used, so the next one need not wait for a step to end.
+// awaitMorePeers waits until gen, which has too few peers, is replaced or breaks. It fails once the group has been
+// too small for Config.MinWait. gen is not marked as used, so the next generation need not wait for a step to end.
 func (m *member) awaitMorePeers(ctx context.Context, gen *generation) error {
 	if m.tooFewSince.IsZero() {
 		m.tooFewSince = time.Now()
@@ -208,7 +250,8 @@ func (m *member) awaitMorePeers(ctx context.Context, gen *generation) error {
 	if m.cfg.MinWait > 0 {
 		m.emit(event.Event{Kind: event.Few, Epoch: gen.view.Epoch, Peers: ids(gen.view), Count: m.cfg.MinSize})
 	}
-	late := time.After(m.cfg.MinWait - time.Since(m.tooFewSince))
+
+	timeout := time.After(m.cfg.MinWait - time.Since(m.tooFewSince))
 	for {
 		m.mu.Lock()
 		now, err, changed := m.now, m.err, m.changed
@@ -216,12 +259,13 @@ func (m *member) awaitMorePeers(ctx context.Context, gen *generation) error {
 		if err != nil || now != gen || gen.comm.Err() != nil {
 			return nil // views.await returns the error
 		}
+
 		select {
 		case <-changed:
 		case <-gen.comm.Done():
 		case <-m.drained.Done():
 			return ErrDrained // there is no step to finish
-		case <-late:
+		case <-timeout:
 			if m.cfg.MinWait == 0 {
 				return fmt.Errorf("%w: %d, at least %d wanted", errTooFew, len(gen.view.Peers), m.cfg.MinSize)
 			}
@@ -232,7 +276,7 @@ func (m *member) awaitMorePeers(ctx context.Context, gen *generation) error {
 	}
 }
 
-// share makes the states of a generation's peers equal. The peers all-gather their statuses, each computes
+// syncState makes the states of a generation's peers equal. The peers all-gather their statuses, each computes
 // the same plan from them, and peers that are behind receive the state. Then the samples of the next step
 // are reassigned; surviving peers keep the gradients that they hold.
 //
@@ -244,10 +288,16 @@ func (m *member) awaitMorePeers(ctx context.Context, gen *generation) error {
 //  2. If any peer holds a gradient, the interrupted step is finished. The peers without one compute the rest of the
 //     batch, except in a round of local steps, and the sum is divided by the number of samples in it.
 //  3. Samples that no peer has computed, because their peer died, come first in the next step.
-func (m *member) share(ctx context.Context, gen *generation) error {
-	began, waited := time.Now(), time.Duration(0)
-	in, again, steps := gen.participants, !gen.participants.complete(), m.sampler.Steps
-	defer func() { in.shareDone(m.sampler.Steps-steps, time.Since(began)-waited) }()
+func (m *member) syncState(ctx context.Context, gen *generation) error {
+	// Measure the cost of catching up, without the time spent waiting for other peers to arrive.
+	began := time.Now()
+	var waited time.Duration
+	participants := gen.participants
+	someLeftOut := !participants.complete()
+	stepsBefore := m.sampler.Steps
+	defer func() { participants.syncDone(m.sampler.Steps-stepsBefore, time.Since(began)-waited) }()
+
+	// Prepare this peer's status. It includes whether another run has locked the checkpoint directory.
 	if m.sampler.Rule.Restart {
 		m.sampler.Next = sampler.Step{} // the collectives of the step ran on the previous ring
 	}
@@ -261,10 +311,12 @@ func (m *member) share(ctx context.Context, gen *generation) error {
 	if err != nil {
 		return err
 	}
-	from := time.Now()
-	defer m.monitor.Inside("agree on the state", from)
+
+	// Exchange the statuses, so that all peers decide from the same facts.
+	exchangeBegan := time.Now()
+	defer m.monitor.Inside("agree on the state", exchangeBegan)
 	all, err := exchangeStatuses(ctx, gen.comm, ids(gen.view), mine)
-	waited = time.Since(from)
+	waited = time.Since(exchangeBegan)
 	if m.prelude.metAs != "" && mismatched(ctx, gen, err) {
 		return gen.abort("a peer is still using the ring before training")
 	}
@@ -275,6 +327,8 @@ func (m *member) share(ctx context.Context, gen *generation) error {
 		m.mismatch.Store(nil)
 		return err
 	}
+
+	// Choose the source of the state, and copy its state to the peers whose state differs.
 	p, err := m.makePlan(all, gen)
 	if err != nil {
 		lastBarrier(ctx, gen.comm)
@@ -288,36 +342,48 @@ func (m *member) share(ctx context.Context, gen *generation) error {
 			return err
 		}
 	}
+
+	// Before training there is no step to reassign.
 	if m.prelude.active {
 		return m.met(ctx, gen, all)
 	}
+
 	if p.Needs[gen.rank] {
-		m.sampler.Next.Taken = false // its gradient is of another state, even if the ring breaks before Reassign
+		// The gradient belongs to the old state. Discard it now, since the ring may break before Reassign.
+		m.sampler.Next.Taken = false
 	}
 	for _, f := range m.features {
 		if err := f.afterTransfer(ctx, gen, all, p); err != nil {
 			return err
 		}
 	}
-	m.sharedAs, m.disk.begun, m.disk.named = mine.ID, all[p.Source].Begun, all[p.Source].Named
+
+	// This peer now has the group's state. Record that, and publish the options that newcomers must match.
+	m.syncedID = mine.ID
+	m.disk.begun = all[p.Source].Begun
+	m.disk.named = all[p.Source].Named
 	m.disk.learn(all, gen)
 	if err := m.hashState(); err != nil {
 		return err
 	}
 	m.common.Store(&common{ID: mine.ID, Steps: m.sampler.Steps, Call: m.sampler.Call, Alike: m.cfg.alikeEnv(), mustMatch: mine.mustMatch})
 	m.excluded.Store(false)
-	m.sampler.Reassign(p.samplerPeers(all), gen.rank, again)
+
+	// Divide the next step among the peers of this view.
+	m.sampler.Reassign(p.samplerPeers(all), gen.rank, someLeftOut)
 	for _, f := range m.features {
-		if err := f.afterShare(ctx, gen, all, p.Needs[gen.rank]); err != nil {
+		if err := f.afterSync(ctx, gen, all, p.Needs[gen.rank]); err != nil {
 			return err
 		}
 	}
+
 	gen.log("shared", zap.Uint64("epoch", gen.view.Epoch), zap.Uint64("steps", m.sampler.Steps),
 		zap.Bool("moved", p.anyNeeds()), zap.Duration("took", time.Since(began)))
 	return m.attend(ctx, gen, all)
 }
 
-// attend lets the features join what other peers are doing.
+// attend is the last phase of syncState. It lets each feature run collectives that need all peers, for example to
+// exchange keys or to take part in an evaluation that other peers have begun.
 func (m *member) attend(ctx context.Context, gen *generation, all []status) error {
 	for _, f := range m.features {
 		if err := f.attend(ctx, gen, all); err != nil {
@@ -327,44 +393,55 @@ func (m *member) attend(ctx context.Context, gen *generation, all []status) erro
 	return nil
 }
 
-// status returns the status that this peer sends to the others in share.
+// status returns the status that this peer sends to the others in syncState.
 func (m *member) status(gen *generation) (status, error) {
-	id, l, d := gen.view.Peers[gen.rank].ID, &m.sampler, &m.disk
+	id := gen.view.Peers[gen.rank].ID
 	s := status{
 		ID:          id,
-		Steps:       l.Steps,
-		HasState:    m.sharedAs == id || m.prelude.metAs == id || gen.view.Group == id || gen.founding,
-		HasGradient: l.Next.Taken,
-		Positions:   l.Next.Mine,
+		Steps:       m.sampler.Steps,
+		HasState:    m.syncedID == id || m.prelude.metAs == id || gen.view.Group == id || gen.founding,
+		HasGradient: m.sampler.Next.Taken,
+		Positions:   m.sampler.Next.Mine,
 		Stopped:     m.ending.Phase() == ending.Stopped || m.ending.Phase() == ending.Complete,
 		Saving:      m.ending.Phase() == ending.Complete,
-		Call:        l.Call,
-		WasShared:   m.sharedAs == id,
+		Call:        m.sampler.Call,
+		WasShared:   m.syncedID == id,
 		mustMatch:   matchOf(m),
 		resumeInfo: resumeInfo{
-			Begun: d.begun, Named: d.named, Taken: d.taken, Refused: d.refused, Kept: d.describe(gen.view, gen.rank),
-			Told: d.Told, Processor: runtime.GOARCH, Prelude: m.prelude.active,
+			Begun:     m.disk.begun,
+			Named:     m.disk.named,
+			Taken:     m.disk.taken,
+			Refused:   m.disk.refused,
+			Kept:      m.disk.describe(gen.view, gen.rank),
+			Told:      m.disk.Told,
+			Processor: runtime.GOARCH,
+			Prelude:   m.prelude.active,
 		},
 	}
+
 	if why := m.mismatch.Load(); why != nil {
 		s.Clash = (*why).Error()
 	}
-	if l.State != nil {
-		s.AssignedTo = l.State.AssignedTo()
+	if m.sampler.State != nil {
+		s.AssignedTo = m.sampler.State.AssignedTo()
 	}
 	for _, f := range m.features {
 		f.fillStatus(gen, &s)
 	}
-	defer m.setPhase(m.setPhase(Computing)) // so that waiting peers report this one as the cause
+
+	// Hash the state. That can take long, so it counts as computing: waiting peers then report this one as the cause.
+	defer m.setPhase(m.setPhase(Computing))
 	var err error
 	s.Anchors = true
 	s.Sum, s.Bytes, s.ViaRing, err = m.mover.Describe()
 	return s, err
 }
 
-// makePlan derives the plan from the statuses of all peers. An error that wraps ring.ErrBroken means that
-// another peer must fail: this one goes on in the next generation.
+// makePlan checks that the peers can train together, and derives the plan for the state transfer from their
+// statuses. An error that wraps ring.ErrBroken means that another peer must fail, and this one continues in the
+// next generation.
 func (m *member) makePlan(all []status, gen *generation) (p plan, err error) {
+	// All peers must have the same model, samples and options, and must have called the same collectives.
 	if err = checkFit(all, gen.rank, m.replica.compare); err != nil {
 		if errors.Is(err, ring.ErrBroken) {
 			m.cfg.Logger.Warn("a newcomer does not fit", zap.Error(err))
@@ -374,12 +451,15 @@ func (m *member) makePlan(all []status, gen *generation) (p plan, err error) {
 	if err = settleMismatch(all, gen.rank, &m.mismatch); err != nil {
 		return p, err
 	}
+
 	for _, s := range all {
 		m.sampler.Call = max(m.sampler.Call, s.Call) // all peers are in the latest call of Shards
 	}
 	if err = checkResume(all); err != nil {
 		return p, err
 	}
+
+	// Choose the source of the state. A feature may still reject the plan, for example if peers have diverged.
 	p, err = decide(ofLatestTraining(all))
 	for _, f := range m.features {
 		if err == nil && !m.prelude.active {
@@ -392,17 +472,20 @@ func (m *member) makePlan(all []status, gen *generation) (p plan, err error) {
 // transfer sends the group's state to the peers that lack it.
 func (m *member) transfer(ctx context.Context, gen *generation, p plan) error {
 	defer m.monitor.Inside("state transfer", time.Now())
+
 	all := transfer.Group{Comm: gen.comm, Links: gen.links, Peers: ids(gen.view), View: gen.view.Epoch}
 	if err := m.mover.Move(ctx, all, p.Plan); err != nil {
 		return err
 	}
+
 	if p.Needs[gen.rank] {
 		m.monitor.SetSteps(m.sampler.Steps)
 	}
 	return nil
 }
 
-// lastBarrier lets the other peers reach the same error before this peer's exit breaks the ring.
+// lastBarrier waits briefly for the other peers before this one fails. They can then find and report the same
+// error, instead of only a ring that this peer's exit has broken.
 func lastBarrier(ctx context.Context, c *allreduce.Comm) {
 	ctx, cancel := context.WithTimeout(ctx, lastBarrierTimeout)
 	defer cancel()

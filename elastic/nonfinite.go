@@ -12,15 +12,16 @@ import (
 
 // This file finds and reports gradients that have a NaN or an infinity.
 
-// NotFinite finds the peers that caused a NaN or an infinity in a reduced sum. It is for adapters, the
-// packages that connect a framework to a Group. All peers call it inside the reduce function of Commit; own
-// names the tensor that was not finite on this peer, or is empty. It returns a sentence that names the peers
-// and the tensor. With a nil communicator it considers this peer alone.
+// NotFinite is for adapters: it finds the peers that caused a NaN or an infinity in a reduced sum. All peers call
+// it inside the reduce function of Commit. own names the tensor that was not finite on this peer, or is empty.
+// NotFinite returns a sentence that names the peers and the tensor. With a nil communicator it considers this peer
+// alone.
 func NotFinite(ctx context.Context, g *Group, c *allreduce.Comm, own string) (string, error) {
 	if c != nil && c.Delegates() {
 		return countNotFinite(ctx, g, c, own)
 	}
 
+	// Each peer at fault sends its ID and the name of its tensor. The other peers send nothing.
 	mine := ""
 	if own != "" {
 		mine = g.id() + "\n" + own
@@ -32,20 +33,23 @@ func NotFinite(ctx context.Context, g *Group, c *allreduce.Comm, own string) (st
 			return "", err
 		}
 	}
-	part, who := "", []string{}
+
+	tensor := ""
+	culprits := []string{}
 	for _, b := range all {
 		if id, named, ok := strings.Cut(string(b), "\n"); ok {
-			part = cmp.Or(part, named) // the first peer's tensor suffices
-			who = append(who, id)
+			tensor = cmp.Or(tensor, named) // the first peer's tensor suffices
+			culprits = append(culprits, id)
 		}
 	}
-	if len(who) == 0 {
+
+	if len(culprits) == 0 {
 		return "the sum of all gradients was not finite, though those of each peer were: they are too large", nil
 	}
-	if n := len(who); n > 3 {
-		who = append(who[:2], fmt.Sprintf("%d more peers", n-2))
+	if n := len(culprits); n > 3 {
+		culprits = append(culprits[:2], fmt.Sprintf("%d more peers", n-2))
 	}
-	return fmt.Sprintf("%s on %s was not finite", part, strings.Join(who, ", ")), nil
+	return fmt.Sprintf("%s on %s was not finite", tensor, strings.Join(culprits, ", ")), nil
 }
 
 // countNotFinite is NotFinite for masked sums. Other peers learn only how many are at fault.
@@ -65,11 +69,13 @@ func countNotFinite(ctx context.Context, g *Group, c *allreduce.Comm, own string
 	return text, nil
 }
 
-// whoseNotFinite is NotFinite for Mean, if the mean is not finite.
-func whoseNotFinite[T float32 | float64](ctx context.Context, g *Group, c *allreduce.Comm, mean, gradient []T) (string, error) {
+// explainNotFinite returns "" if mean is finite, and otherwise a sentence that names the peers at fault. All peers
+// have the same mean, so either all of them enter the collective in NotFinite, or none.
+func explainNotFinite[T float32 | float64](ctx context.Context, g *Group, c *allreduce.Comm, mean, gradient []T) (string, error) {
 	if finite(mean) {
 		return "", nil
 	}
+
 	own := ""
 	if !finite(gradient) {
 		own = "the gradient"
@@ -77,10 +83,16 @@ func whoseNotFinite[T float32 | float64](ctx context.Context, g *Group, c *allre
 	return NotFinite(ctx, g, c, own)
 }
 
+// finite reports whether x has no NaN and no infinity.
 func finite[T float32 | float64](x []T) bool {
-	var a, b, c, d T // x-x is 0 for a finite x and NaN otherwise, and NaN propagates
+	// v-v is 0 for a finite v and NaN otherwise, and a NaN propagates through a sum. Four independent sums let the CPU
+	// overlap the additions.
+	var a, b, c, d T
 	for ; len(x) >= 4; x = x[4:] {
-		a, b, c, d = a+(x[0]-x[0]), b+(x[1]-x[1]), c+(x[2]-x[2]), d+(x[3]-x[3])
+		a += x[0] - x[0]
+		b += x[1] - x[1]
+		c += x[2] - x[2]
+		d += x[3] - x[3]
 	}
 	for _, v := range x {
 		a += v - v
@@ -91,28 +103,33 @@ func finite[T float32 | float64](x []T) bool {
 // maxUndone is how many steps in a row may be undone before training fails.
 const maxUndone = 10
 
-// Spoiled reports a step whose gradients were not finite. Adapters call it in apply: why comes from NotFinite,
-// and undone is how many steps in a row were undone for that reason. It returns an error after more than 10.
+// Spoiled is for adapters: it reports a step whose gradients were not finite. Call it in the apply function of
+// Commit. why is the result of NotFinite, and undone is the number of consecutive steps that were undone for this
+// reason. Spoiled returns an error if undone exceeds 10.
 func Spoiled(g *Group, why string, undone int) error {
-	g.spoiled++
+	g.nonFiniteSteps++
 	text := fmt.Sprintf("step %d: %s", g.sampler.Steps+1, why)
 	if undone > 0 {
 		text += ", and the step changes nothing"
 	}
-	g.Observe("steps with gradients not finite", float64(g.spoiled))
+	g.Observe("steps with gradients not finite", float64(g.nonFiniteSteps))
+
 	if undone > maxUndone {
 		return incompatible{fmt.Errorf("elastic: %d steps in a row have changed nothing: %s. Look at the samples, and for a learning rate that is too large", undone, text)}
 	}
-	if isPowerOfTen(g.spoiled) {
+
+	// Warn the first time, the tenth, the hundredth and so on, so that the log stays short.
+	if isPowerOfTen(g.nonFiniteSteps) {
 		g.emit(event.Event{Kind: event.Spoiled, Steps: g.sampler.Steps, For: text})
 		g.monitor.Warn(text)
 	}
 	return nil
 }
 
-func isPowerOfTen(times int) bool {
-	for times >= 10 && times%10 == 0 {
-		times /= 10
+// isPowerOfTen reports whether n is 1, 10, 100 and so on.
+func isPowerOfTen(n int) bool {
+	for n >= 10 && n%10 == 0 {
+		n /= 10
 	}
-	return times == 1
+	return n == 1
 }

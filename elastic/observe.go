@@ -208,10 +208,10 @@ func WaitedForData(g *Group, began time.Time) { g.monitor.Inside("wait for data"
 // DescribeData logs what the program has understood of its data set, once for each text. The founder does so at
 // the default level too, so that the output of every run has the line once.
 func DescribeData(g *Group, text string) {
-	if g.described == text {
+	if g.dataDescription == text {
 		return
 	}
-	g.described = text
+	g.dataDescription = text
 	g.cfg.Logger.Info(text)
 	if log := g.monitor.log; log.Level() == zap.WarnLevel && g.cfg.Membership.Found {
 		_ = log.Core().Write(zapcore.Entry{Level: zap.InfoLevel, Time: time.Now(), Message: text}, nil) // there is no other log to tell
@@ -232,8 +232,8 @@ type monitor struct {
 }
 
 // knownSets returns the named sets of the run. Any goroutine may call it.
-func (w *monitor) knownSets() []Set {
-	if sets := w.sets.Load(); sets != nil {
+func (mon *monitor) knownSets() []Set {
+	if sets := mon.sets.Load(); sets != nil {
 		return *sets
 	}
 	return nil
@@ -295,9 +295,9 @@ func newMonitor(cfg *Config) *monitor {
 }
 
 // codecChanged reports that the codec has changed, and why.
-func (w *monitor) codecChanged(how string) {
-	w.Emit(event.Event{Kind: event.Travels, For: how})
-	w.Warn(how)
+func (mon *monitor) codecChanged(how string) {
+	mon.Emit(event.Event{Kind: event.Travels, For: how})
+	mon.Warn(how)
 }
 
 func (m *member) emit(e event.Event) { m.monitor.Emit(e) }

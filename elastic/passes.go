@@ -30,8 +30,8 @@ func (p *passes) afterPasses(ctx context.Context) error {
 	return p.turns(ctx)
 }
 
-// afterShare opens the communicator for collectives inside passes.
-func (p *passes) afterShare(ctx context.Context, gen *generation, _ []status, _ bool) (err error) {
+// afterSync opens the communicator for collectives inside passes.
+func (p *passes) afterSync(ctx context.Context, gen *generation, _ []status, _ bool) (err error) {
 	if !p.m.sampler.Rule.EqualPasses {
 		return nil
 	}
@@ -51,7 +51,7 @@ func (p *passes) afterStep(ctx context.Context, _ *generation) error {
 	if !p.m.sampler.Rule.EqualPasses || p.m.sampler.State != nil {
 		return nil
 	}
-	_, err := p.m.sync(ctx)
+	_, err := p.m.awaitGeneration(ctx)
 	return err
 }
 
@@ -85,7 +85,7 @@ func (g *Group) BindPasses() {
 // step or ends, and must call Commit. If the ring breaks before that, the adapter calls Again with the error,
 // and all peers restart the step.
 func TakeTurns(g *Group, commit func(context.Context) error) error {
-	if g.sampler.State != nil || g.sharedAs != "" {
+	if g.sampler.State != nil || g.syncedID != "" {
 		return errors.New("elastic: a program attaches all of its models before the first step; after bridge.Join, before the first Solver")
 	}
 	g.sampler.Rule.Restart, g.passes.turns = true, commit
@@ -117,7 +117,7 @@ func (g *Group) Pass() (c *allreduce.Comm, samples int, err error) {
 	switch {
 	case !g.sampler.Rule.EqualPasses:
 		return nil, 0, errors.New("elastic: Pass without BindPasses")
-	case gen == nil || !gen.shared || gen.comm.Err() != nil || g.sampler.State != nil && !g.sampler.Next.Taken:
+	case gen == nil || !gen.stateSynced || gen.comm.Err() != nil || g.sampler.State != nil && !g.sampler.Next.Taken:
 		return nil, 0, ErrNoTurn
 	case g.sampler.State == nil:
 		return g.passes.comm, -1, nil

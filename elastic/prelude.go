@@ -34,7 +34,7 @@ func (m *member) endPrelude() {
 	m.prelude.active = false
 	m.prelude.missed = false
 	if gen := m.current(); gen != nil {
-		gen.shared = false
+		gen.stateSynced = false
 	}
 }
 
@@ -50,7 +50,7 @@ func (m *member) checkPrelude(all []status) error {
 	return errNotBegun
 }
 
-// met ends member.share in the prelude.
+// met ends member.syncState in the prelude.
 func (m *member) met(ctx context.Context, gen *generation, all []status) error {
 	mine := all[gen.rank]
 	m.prelude.metAs = mine.ID

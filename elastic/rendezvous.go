@@ -27,87 +27,124 @@ import (
 //	ring e works ─┬─▶ all are ready: a step ends ─┴─▶ ring e closed, e+1 published
 //	              └─▶ it breaks ──────────────────▲
 type rendezvous struct {
-	cfg     Config
-	comm    allreduce.Config
-	arena   *shm.Arena // nil where there is no shared memory
+	cfg        Config
+	commConfig allreduce.Config
+
+	// arena is this peer's shared memory, or nil if there is none.
+	arena   *shm.Arena
 	monitor *monitor
-	views   *views
-	over    func() bool // whether the run has ended, so that a broken ring need not be replaced
+	// views is the state that the rendezvous shares with the training goroutine.
+	views *views
+	// runEnded reports whether the run has ended, so that a broken ring need not be replaced.
+	runEnded func() bool
 
-	following   <-chan nextView // delivers the next view; nil while none is awaited
-	now         *generation     // the generation published last, while its ring works; else nil
-	next        *pending        // the generation after it; nil: none yet
-	excluded    bool            // the group goes on without this peer
-	admitted    bool            // this peer has been in a view under its present ID
-	failedOpens int             // rings in a row that did not open
-	noRingSince time.Time       // zero once a ring has opened
-	changeBegan time.Time       // zero while the view does not change
+	// nextView delivers the result of requestView. It is nil while no view is requested.
+	nextView <-chan viewResult
+	// current is the generation that was published last, or nil once its ring has closed.
+	current *generation
+	// next is the generation that will replace current, or nil if there is none yet.
+	next *pending
+	// excluded is set if the group continues without this peer.
+	excluded bool
+	// admitted is set once this peer has been in a view under its present ID.
+	admitted bool
+	// failedOpens counts the consecutive rings that did not open.
+	failedOpens int
+	// noRingSince is when this peer received its first view. It is zero once a ring has opened.
+	noRingSince time.Time
+	// changeBegan is when the view change in progress began, or zero if there is none.
+	changeBegan time.Time
 
-	extraTime time.Duration // the sum of generation.extraTime since noRingSince
+	// extraTime is how much the timeouts for opening have been extended since noRingSince, because the host was busy.
+	extraTime time.Duration
 
-	founding bool   // this peer is one of the initial peers of the group
-	tuning   tuning // of the last ring that was measured
-	measured string // identifies the set of hosts whose links were measured
+	// founding is set if this peer is one of the initial peers of the group.
+	founding bool
+	// tuning holds the costs of collectives on the last ring that was measured.
+	tuning tuning
+	// measuredHosts identifies the set of hosts whose links were measured last.
+	measuredHosts string
 }
 
 // A pending generation is one whose ring is opening, or is open and not yet published.
 type pending struct {
-	gen    *generation
-	opened chan error // receives the result of opening, once
+	gen *generation
+	// opened receives the result of opening the ring, once.
+	opened chan error
+	// cancel aborts the opening.
 	cancel context.CancelFunc
+	// isOpen is set once a nil error has been received from opened.
 	isOpen bool
 }
 
-// A nextView is the result of Node.Next.
-type nextView struct {
+// A viewResult is the result of Node.Next.
+type viewResult struct {
 	view membership.View
 	err  error
 }
 
 // manage is the body of the goroutine. It runs until ctx ends or no view can follow, and publishes the reason.
-func (m *rendezvous) manage(ctx context.Context) {
-	m.follow(ctx, 0)
-	err := m.run(ctx)
-	m.dropNext()
-	if m.now != nil {
-		m.now.comm.Close()
+func (r *rendezvous) manage(ctx context.Context) {
+	r.requestView(ctx, 0)
+	err := r.run(ctx)
+
+	// Close both rings, which wakes the training goroutine if it is in a collective.
+	r.dropNext()
+	if r.current != nil {
+		r.current.comm.Close()
 	}
-	m.views.publish(nil, err)
+	r.views.publish(nil, err)
 }
 
 // run is the event loop. It handles one event at a time, and calls advance after each.
-func (m *rendezvous) run(ctx context.Context) error {
-	drained, told := m.views.drained.Done(), m.views.ended.Done()
+func (r *rendezvous) run(ctx context.Context) error {
+	// These two channels stay closed, so each is set to nil once it has been handled.
+	drained := r.views.drained.Done()
+	ended := r.views.ended.Done()
+
 	for {
 		var err error
 		select {
-		case t := <-m.following:
-			err = m.takeView(ctx, t)
-		case err = <-m.next.opening():
-			err = m.opened(ctx, err)
-		case <-m.next.done():
-			m.views.session.Node.Renew(m.next.gen.view.Epoch)
-			m.dropNext()
-		case <-m.now.done():
-			m.broke(ctx)
+		case result := <-r.nextView:
+			err = r.takeView(ctx, result)
+
+		case err = <-r.next.opening():
+			err = r.handleOpenResult(ctx, err)
+
+		case <-r.next.done():
+			// The next ring broke before it was used. Ask for another view.
+			r.views.session.Node.Renew(r.next.gen.view.Epoch)
+			r.dropNext()
+
+		case <-r.current.done():
+			r.handleBrokenRing(ctx)
+
 		case <-drained:
+			// This peer was asked to leave. If it is not in a view yet, it can do so at once.
 			drained = nil
-			if m.retire(); !m.admitted {
+			r.retire()
+			if !r.admitted {
 				err = ErrDrained
 			}
-		case addr := <-m.views.session.Moved():
-			m.monitor.Emit(event.Event{Kind: event.Listening, ID: m.views.session.Node.ID(), Addr: addr})
-			m.views.session.Node.Renew(m.views.newestView().Epoch)
-		case <-told:
-			told = nil
-			if over, ok := errors.AsType[*membership.EndedError](context.Cause(m.views.ended)); ok {
-				m.views.session.Node.Tell(over.End)
+
+		case addr := <-r.views.session.Moved():
+			// This peer's address has changed, so it needs a new view.
+			r.monitor.Emit(event.Event{Kind: event.Listening, ID: r.views.session.Node.ID(), Addr: addr})
+			r.views.session.Node.Renew(r.views.newestView().Epoch)
+
+		case <-ended:
+			// The launcher reports that the run has ended. The node will return that instead of a view.
+			ended = nil
+			if over, ok := errors.AsType[*membership.EndedError](context.Cause(r.views.ended)); ok {
+				r.views.session.Node.Tell(over.End)
 			}
+
 		case <-ctx.Done():
 			err = context.Cause(ctx)
 		}
+
 		if err == nil {
-			err = m.advance(ctx)
+			err = r.advance(ctx)
 		}
 		if err != nil {
 			return err
@@ -115,86 +152,115 @@ func (m *rendezvous) run(ctx context.Context) error {
 	}
 }
 
-// follow asks the node for the first view after the one with this number.
-func (m *rendezvous) follow(ctx context.Context, after uint64) {
-	ch := make(chan nextView, 1) // buffered, so that the goroutine ends even if nobody receives
-	m.following = ch
-	node := m.views.session.Node
+// requestView waits in the background for the first view with a number above after, and delivers it on r.nextView.
+func (r *rendezvous) requestView(ctx context.Context, after uint64) {
+	ch := make(chan viewResult, 1) // buffered, so that the goroutine ends even if nobody receives
+	r.nextView = ch
+
+	node := r.views.session.Node
 	go func() {
 		v, err := node.Next(ctx, after)
-		ch <- nextView{v, err}
+		ch <- viewResult{v, err}
 	}()
 }
 
 // takeView begins to open the ring of a new view, or notes that this peer is excluded.
-func (m *rendezvous) takeView(ctx context.Context, t nextView) error {
-	m.following = nil
-	m.dropNext()
+func (r *rendezvous) takeView(ctx context.Context, result viewResult) error {
+	// A ring that is not in use yet is obsolete now.
+	r.nextView = nil
+	r.dropNext()
 	switch {
-	case errors.Is(t.err, membership.ErrExcluded):
-		m.excluded = true
+	case errors.Is(result.err, membership.ErrExcluded):
+		r.excluded = true
 		return nil
-	case t.err != nil:
-		return t.err
+	case result.err != nil:
+		return result.err
 	}
-	m.follow(ctx, t.view.Epoch)
-	m.beginChange()
-	if m.now != nil && slices.ContainsFunc(ids(m.now.view), m.views.session.Node.Forgotten) {
-		m.now.comm.Close() // that peer would never be ready for the next view
+
+	view := result.view
+	r.requestView(ctx, view.Epoch)
+	r.beginChange()
+
+	// A guest that was shut out would never become ready for the next view, so do not wait for the step to end.
+	if r.current != nil && slices.ContainsFunc(ids(r.current.view), r.views.session.Node.Forgotten) {
+		r.current.comm.Close()
 	}
-	if err := m.views.session.Learn(t.view); err != nil {
+
+	// Record the view, and report it.
+	if err := r.views.session.Learn(view); err != nil {
 		return incompatible{err}
 	}
-	m.views.mu.Lock()
-	before := m.views.newest
-	m.views.newest = t.view
-	m.views.mu.Unlock()
+	r.views.mu.Lock()
+	before := r.views.newest
+	r.views.newest = view
+	r.views.mu.Unlock()
+
 	e := event.Event{
-		Kind: event.View, Epoch: t.view.Epoch, Rank: t.view.Rank(m.views.session.Node.ID()), Peers: ids(t.view),
-		Left: m.views.session.Left(before, t.view), TellsState: true,
+		Kind:       event.View,
+		Epoch:      view.Epoch,
+		Rank:       view.Rank(r.views.session.Node.ID()),
+		Peers:      ids(view),
+		Left:       r.views.session.Left(before, view),
+		TellsState: true,
 	}
-	for _, p := range t.view.Peers {
+	for _, p := range view.Peers {
 		e.Addrs = append(e.Addrs, p.Addr)
 	}
-	m.monitor.Emit(e)
+	r.monitor.Emit(e)
+
+	// This peer's first view shows whether it is an initial peer: those are in view 1 or 2.
 	if before.Epoch == 0 {
-		m.noRingSince = time.Now()
-		m.founding = m.cfg.Size > 1 && t.view.Epoch <= 2 && membership.GuestOf(m.views.session.Node.ID()) == "" // a guest brings no state
+		r.noRingSince = time.Now()
+		r.founding = r.cfg.Size > 1 && view.Epoch <= 2 && membership.GuestOf(r.views.session.Node.ID()) == "" // a guest brings no state
 	}
-	m.admitted = true
-	m.next = m.startOpening(ctx, t.view)
-	if m.views.drained.Err() != nil {
-		m.retire() // it may not have been in a view when it was drained
+	r.admitted = true
+	r.next = r.startOpening(ctx, view)
+
+	// Leave the view again if this peer was drained, or if its address has changed.
+	if r.views.drained.Err() != nil {
+		r.retire() // it may not have been in a view when it was drained
 	}
-	if gen := m.views.current(); gen != nil && gen.allHaveState.Load() && !hasNewcomer(t.view, gen.view) {
-		m.views.session.RetireIfMoved(t.view) // with its old address this ring may never open
+	if gen := r.views.current(); gen != nil && gen.allHaveState.Load() && !hasNewcomer(view, gen.view) {
+		r.views.session.RetireIfMoved(view) // with its old address this ring may never open
 	}
 	return nil
 }
 
 // retire asks the group for a view without this peer. It does nothing while newcomers lack the state, since
-// this peer may be the only one that has it; member.sync asks again after the transfer.
-func (m *rendezvous) retire() {
-	switch now := m.now; {
-	case now == nil:
-	case m.next != nil && hasNewcomer(m.next.gen.view, now.view), now.used.Load() && !now.allHaveState.Load():
-		return
+// this peer may be the only one that has it; member.awaitGeneration asks again after the transfer.
+func (r *rendezvous) retire() {
+	if gen := r.current; gen != nil {
+		if r.next != nil && hasNewcomer(r.next.gen.view, gen.view) {
+			return // a newcomer is about to join
+		}
+		if gen.used.Load() && !gen.allHaveState.Load() {
+			return // the state is being transferred
+		}
 	}
-	m.views.session.Node.Retire()
+
+	r.views.session.Node.Retire()
 }
 
 // startOpening creates the generation of a view, and opens its ring in the background.
-func (m *rendezvous) startOpening(ctx context.Context, v membership.View) *pending {
-	gen := &generation{view: v, rank: v.Rank(m.views.session.Node.ID()), links: m.views.session.Links, founding: m.founding, logger: m.cfg.Logger}
+func (r *rendezvous) startOpening(ctx context.Context, v membership.View) *pending {
+	gen := &generation{
+		view:     v,
+		rank:     v.Rank(r.views.session.Node.ID()),
+		links:    r.views.session.Links,
+		founding: r.founding,
+		logger:   r.cfg.Logger,
+	}
 	gen.writesCheckpoints = firstOfHost(v, gen.rank)
 	gen.log("view", zap.Uint64("epoch", v.Epoch), zap.Strings("peers", ids(v)))
+
 	ctx, cancel := context.WithCancel(ctx)
 	p := &pending{gen: gen, opened: make(chan error, 1), cancel: cancel}
-	go func() { p.opened <- m.open(ctx, gen) }()
+	go func() { p.opened <- r.open(ctx, gen) }()
 	return p
 }
 
-// opening and the two done methods return nil, which blocks in a select, when there is nothing to wait for.
+// opening returns the channel that delivers the result of opening the ring. If no ring is opening it returns nil,
+// which blocks in a select.
 func (p *pending) opening() <-chan error {
 	if p == nil || p.isOpen {
 		return nil
@@ -202,6 +268,8 @@ func (p *pending) opening() <-chan error {
 	return p.opened
 }
 
+// done returns a channel that is closed when the pending ring breaks. If no such ring is open it returns nil,
+// which blocks in a select.
 func (p *pending) done() <-chan struct{} {
 	if p == nil || !p.isOpen {
 		return nil
@@ -209,6 +277,8 @@ func (p *pending) done() <-chan struct{} {
 	return p.gen.comm.Done()
 }
 
+// done returns a channel that is closed when the ring breaks or is closed. For a nil generation it returns nil,
+// which blocks in a select.
 func (gen *generation) done() <-chan struct{} {
 	if gen == nil {
 		return nil
@@ -216,189 +286,231 @@ func (gen *generation) done() <-chan struct{} {
 	return gen.comm.Done()
 }
 
-// dropNext gives up the next generation.
-func (m *rendezvous) dropNext() {
-	p := m.next
+// dropNext discards the pending generation, if there is one, and closes its ring.
+func (r *rendezvous) dropNext() {
+	p := r.next
 	if p == nil {
 		return
 	}
-	m.next = nil
-	m.views.setNext(0, m.excluded)
+
+	r.next = nil
+	r.views.setNext(0, r.excluded)
+
+	// The ring may open in spite of the cancellation, so wait for the result.
 	p.cancel()
 	if p.isOpen || <-p.opened == nil {
 		p.gen.comm.Close()
 	}
 }
 
-// opened handles the result of opening the next ring. After a failure it asks for another view. A peer that
-// never had a ring gives up in the end, since each attempt costs the others time.
-func (m *rendezvous) opened(ctx context.Context, err error) error {
-	e := m.next.gen.view.Epoch
-	m.extraTime += m.next.gen.extraTime
-	patience := openAttempts*openTime(len(m.next.gen.view.Peers)) + m.extraTime
-	m.next.cancel()
+// handleOpenResult handles the result of opening the next ring. After a failure it asks for another view. A peer
+// that has never had a ring eventually returns an error instead, since each attempt delays the other peers.
+func (r *rendezvous) handleOpenResult(ctx context.Context, err error) error {
+	epoch := r.next.gen.view.Epoch
+	r.extraTime += r.next.gen.extraTime
+	timeout := openAttempts*openTime(len(r.next.gen.view.Peers)) + r.extraTime
+	r.next.cancel()
+
 	if err == nil {
-		m.views.session.Node.Confirm(e)
-		m.monitor.Emit(event.Event{Kind: event.RingOpen, Epoch: e})
-		m.next.isOpen = true
-		m.views.session.RingOpened(m.next.gen.view, m.next.gen.urgent && m.next.gen.rank == 0)
-		m.failedOpens = 0
-		m.noRingSince, m.extraTime = time.Time{}, 0
+		r.views.session.Node.Confirm(epoch)
+		r.monitor.Emit(event.Event{Kind: event.RingOpen, Epoch: epoch})
+		r.next.isOpen = true
+		r.views.session.RingOpened(r.next.gen.view, r.next.gen.urgent && r.next.gen.rank == 0)
+		r.failedOpens = 0
+		r.noRingSince = time.Time{}
+		r.extraTime = 0
 		return nil
 	}
-	m.monitor.Emit(event.Event{Kind: event.RingFailed, Epoch: e, Error: err.Error()})
-	m.next.gen.log("ring did not open", zap.Uint64("epoch", e), zap.Error(err))
-	if m.next = nil; m.views.drained.Err() != nil {
-		m.retire()
+
+	// The ring did not open. A drained peer no longer has to wait for the newcomers of that view.
+	r.monitor.Emit(event.Event{Kind: event.RingFailed, Epoch: epoch, Error: err.Error()})
+	r.next.gen.log("ring did not open", zap.Uint64("epoch", epoch), zap.Error(err))
+	r.next = nil
+	if r.views.drained.Err() != nil {
+		r.retire()
 	}
-	if ctx.Err() == nil && !m.noRingSince.IsZero() && time.Since(m.noRingSince) > patience {
-		return fmt.Errorf("elastic: no ring has opened for %v: %w", patience.Round(time.Second), err)
+
+	// Give up, or ask for another view after a backoff.
+	if ctx.Err() == nil && !r.noRingSince.IsZero() && time.Since(r.noRingSince) > timeout {
+		return fmt.Errorf("elastic: no ring has opened for %v: %w", timeout.Round(time.Second), err)
 	}
-	node := m.views.session.Node
-	time.AfterFunc(pauseAfter(m.failedOpens), func() { node.Renew(e) })
-	m.failedOpens++
+	node := r.views.session.Node
+	time.AfterFunc(openBackoff(r.failedOpens), func() { node.Renew(epoch) })
+	r.failedOpens++
 	return nil
 }
 
-// pauseAfter returns the backoff before the next view, given how many rings in a row have failed to open.
-func pauseAfter(rings int) time.Duration {
+// openBackoff returns the backoff before the next view, given how many rings in a row have failed to open.
+func openBackoff(rings int) time.Duration {
 	if rings == 0 {
 		return 0
 	}
-	return min(firstPause<<min(rings, 10), longestPause)
+	return min(firstBackoff<<min(rings, 10), longestBackoff)
 }
 
 const (
-	firstPause   = 10 * time.Millisecond
-	longestPause = time.Second
+	firstBackoff   = 10 * time.Millisecond
+	longestBackoff = time.Second
 )
 
-// broke handles the end of the ring in use, and asks for the next view.
-func (m *rendezvous) broke(ctx context.Context) {
-	gen := m.now
-	m.now = nil
-	m.beginChange()
+// handleBrokenRing is called when the ring in use has broken or was closed. It reports an unexpected break, and
+// asks for the next view unless the run has ended.
+func (r *rendezvous) handleBrokenRing(ctx context.Context) {
+	gen := r.current
+	r.current = nil
+	r.beginChange()
+
+	// If the peers called different collectives, the next generation needs the error; see settleMismatch.
 	if why := gen.comm.Err(); errors.Is(why, allreduce.ErrMismatch) {
-		m.views.mismatch.Store(&why)
+		r.views.mismatch.Store(&why)
 	}
-	if !m.over() && !gen.retired.Load() && ctx.Err() == nil {
-		m.monitor.Emit(event.Event{Kind: event.Broken, Epoch: gen.view.Epoch, Error: gen.comm.Err().Error()})
+
+	// A retired ring was closed on purpose between two steps, which is not a failure.
+	if !r.runEnded() && !gen.retired.Load() && ctx.Err() == nil {
+		r.monitor.Emit(event.Event{Kind: event.Broken, Epoch: gen.view.Epoch, Error: gen.comm.Err().Error()})
 		gen.log("ring broke", zap.Uint64("epoch", gen.view.Epoch), zap.Error(gen.comm.Err()))
-		m.reportSilent(gen)
+		r.reportSilent(gen)
 	}
-	if !m.over() && ctx.Err() == nil {
-		m.views.session.Node.Renew(gen.view.Epoch) // nothing happens if there is a later view
+
+	if !r.runEnded() && ctx.Err() == nil {
+		r.views.session.Node.Renew(gen.view.Epoch) // nothing happens if there is a later view
 	}
 	gen.comm.Close()
 }
 
-// reportSilent names, on every peer, the peer whose silence has broken the ring. If the next view still has
-// all peers of this one, its ring will not open either, and reportSilent does not wait for that.
-func (m *rendezvous) reportSilent(gen *generation) {
+// reportSilent logs which peer has stopped sending heartbeats, if that is why the ring of gen broke.
+func (r *rendezvous) reportSilent(gen *generation) {
 	abort, ok := errors.AsType[*ring.AbortError](gen.comm.Err())
 	if !ok || abort.About == "" {
 		return
 	}
+
 	const lastHeard = "; last heard "
 	why := abort.Text
 	if word := gen.comm.Heard()[abort.About]; word != 0 && !strings.Contains(why, lastHeard) { // a neighbour that gets no heartbeats was first
 		why += lastHeard + LastHeard(word)
 	}
-	m.monitor.Warn("a peer is silent", zap.String("silent", abort.About), zap.Uint64("epoch", gen.view.Epoch), zap.String("why", why))
-	m.monitor.Emit(event.Event{Kind: event.Silent, Peers: []string{abort.About}, Error: why})
-	if p := m.next; p != nil && !p.isOpen && !slices.ContainsFunc(gen.view.Peers, func(q membership.Peer) bool { return p.gen.view.Rank(q.ID) < 0 }) {
-		m.views.session.Node.Renew(p.gen.view.Epoch)
+	r.monitor.Warn("a peer is silent", zap.String("silent", abort.About), zap.Uint64("epoch", gen.view.Epoch), zap.String("why", why))
+	r.monitor.Emit(event.Event{Kind: event.Silent, Peers: []string{abort.About}, Error: why})
+
+	// If the next view still has all peers of this one, it includes the silent peer, and its ring will not open. Ask
+	// for another view now, without waiting for the timeout.
+	next := r.next
+	if next == nil || next.isOpen {
+		return
+	}
+	isRemoved := func(p membership.Peer) bool { return next.gen.view.Rank(p.ID) < 0 }
+	if !slices.ContainsFunc(gen.view.Peers, isRemoved) {
+		r.views.session.Node.Renew(next.gen.view.Epoch)
 	}
 }
 
-// advance publishes the next generation, or rejoins the group, once the present one has ended. A generation
-// on which training has not begun is ended at once.
-func (m *rendezvous) advance(ctx context.Context) error {
-	if m.now != nil && (m.next != nil || m.excluded) && !m.now.used.Load() {
-		m.now.comm.Close()
-		m.now = nil
+// advance moves a view change forward. While the current ring is in use, it only announces the change to the
+// training goroutine, which closes that ring between two steps. After that it publishes the next generation, or
+// rejoins the group if this peer was excluded.
+func (r *rendezvous) advance(ctx context.Context) error {
+	// A generation on which training has not begun can end at once.
+	if r.current != nil && (r.next != nil || r.excluded) && !r.current.used.Load() {
+		r.current.comm.Close()
+		r.current = nil
 	}
+
 	switch {
-	case m.now != nil && m.excluded:
-		m.views.setNext(0, true)
-	case m.now != nil && m.next != nil && m.next.isOpen:
-		m.views.setNext(m.next.gen.view.Epoch, false)
-	case m.now != nil:
-	case m.excluded && m.views.drained.Err() != nil:
+	case r.current != nil && r.excluded:
+		r.views.setNext(0, true)
+	case r.current != nil && r.next != nil && r.next.isOpen:
+		r.views.setNext(r.next.gen.view.Epoch, false)
+	case r.current != nil:
+	// There is no change to announce.
+
+	// In the remaining cases no ring is in use.
+	case r.excluded && r.views.drained.Err() != nil:
 		return ErrDrained
-	case m.excluded:
-		if err := m.rejoin(ctx); err != nil {
+	case r.excluded:
+		if err := r.rejoin(ctx); err != nil {
 			return err
 		}
-		m.excluded, m.admitted = false, false
-		m.views.setNext(0, false)
-		m.follow(ctx, 0)
-	case m.next != nil && m.next.isOpen:
-		m.now, m.next = m.next.gen, nil
-		m.endChange()
-		m.views.setNext(0, false)
-		m.publish()
+		r.excluded = false
+		r.admitted = false
+		r.views.setNext(0, false)
+		r.requestView(ctx, 0)
+	case r.next != nil && r.next.isOpen:
+		r.current = r.next.gen
+		r.next = nil
+		r.endChange()
+		r.views.setNext(0, false)
+		r.publish()
 	}
 	return nil
 }
 
-// publish hands m.now to the training goroutine.
-func (m *rendezvous) publish() {
-	gen := m.now
-	before, left := m.views.takeLeavers()
+// publish hands r.current to the training goroutine. It first emits an event with the new peers and the traffic of
+// the previous ring.
+func (r *rendezvous) publish() {
+	gen := r.current
+	before, left := r.views.takeLeavers()
 	e := event.Event{Kind: event.Entered, Epoch: gen.view.Epoch, Rank: gen.rank, Peers: ids(gen.view), Left: left}
 	if before != nil {
 		s := before.comm.Stats()
 		e.Sent, e.Received = s.Sent, s.Received
 	}
-	m.monitor.Emit(e)
-	m.views.publish(gen, nil)
+	r.monitor.Emit(e)
+
+	r.views.publish(gen, nil)
 }
 
-// beginChange and endChange enclose a change of the view, for the trace.
-func (m *rendezvous) beginChange() {
-	if m.changeBegan.IsZero() {
-		m.changeBegan = time.Now()
+// beginChange records the start time of a view change for the trace, unless a change is in progress already.
+func (r *rendezvous) beginChange() {
+	if r.changeBegan.IsZero() {
+		r.changeBegan = time.Now()
 	}
 }
 
-func (m *rendezvous) endChange() {
-	v := m.now.view
-	m.monitor.Trace.Tell(trace.Span{
-		Track: trace.Views, Name: fmt.Sprintf("view %d of %d", v.Epoch, len(v.Peers)), Step: m.monitor.Committed(), Epoch: v.Epoch,
-	}, m.changeBegan, time.Now())
-	m.changeBegan = time.Time{}
+// endChange adds the completed view change to the trace, as a span from beginChange until now.
+func (r *rendezvous) endChange() {
+	v := r.current.view
+	r.monitor.Trace.Tell(trace.Span{
+		Track: trace.Views, Name: fmt.Sprintf("view %d of %d", v.Epoch, len(v.Peers)), Step: r.monitor.Committed(), Epoch: v.Epoch,
+	}, r.changeBegan, time.Now())
+	r.changeBegan = time.Time{}
 }
 
 // rejoin joins the group again under a fresh ID, after this peer was excluded.
-func (m *rendezvous) rejoin(ctx context.Context) error {
-	cfg := m.cfg
-	old := m.views.session
-	m.views.excluded.Store(true)
+func (r *rendezvous) rejoin(ctx context.Context) error {
+	cfg := r.cfg
+	old := r.views.session
+	r.views.excluded.Store(true)
 	cfg.Membership.ID = membership.CredentialOf(cfg.Membership.Secret).ID(freshID(old.Node.ID()))
-	m.cfg.Logger.Warn("the group went on without this peer; joining again",
+	r.cfg.Logger.Warn("the group went on without this peer; joining again",
 		zap.String("was", old.Node.ID()), zap.String("is", cfg.Membership.ID))
+
+	// Stop trying if the run ends or this peer is drained.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(m.views.ended, cancel)()
-	defer context.AfterFunc(m.views.drained, cancel)()
-	s, err := old.Rejoin(ctx, cfg.session(), m.arena)
-	if over := context.Cause(m.views.ended); over != nil {
+	stopOnEnd := context.AfterFunc(r.views.ended, cancel)
+	defer stopOnEnd()
+	stopOnDrain := context.AfterFunc(r.views.drained, cancel)
+	defer stopOnDrain()
+
+	s, err := old.Rejoin(ctx, cfg.session(), r.arena)
+	if over := context.Cause(r.views.ended); over != nil {
 		if err == nil {
 			s.Close()
 		}
 		return over
 	}
-	if err != nil && m.views.drained.Err() != nil {
+	if err != nil && r.views.drained.Err() != nil {
 		return ErrDrained
 	}
 	if err != nil {
 		return fmt.Errorf("elastic: the group went on without %s, and it joins again as %s: %w", old.Node.ID(), cfg.Membership.ID, err)
 	}
-	m.monitor.Emit(event.Event{Kind: event.Listening, ID: s.Node.ID(), Addr: s.Node.Addr()})
-	m.founding = false
-	m.views.mu.Lock()
-	defer m.views.mu.Unlock()
-	m.views.session = s
+
+	// Continue in the new session, as a newcomer.
+	r.monitor.Emit(event.Event{Kind: event.Listening, ID: s.Node.ID(), Addr: s.Node.Addr()})
+	r.founding = false
+	r.views.mu.Lock()
+	defer r.views.mu.Unlock()
+	r.views.session = s
 	return nil
 }

@@ -19,87 +19,118 @@ import (
 // the same step whether their hashes are equal, and whether to switch to the next view (list of peers).
 // member.commit calls exchangeReports.
 
-// A reportExchange is the state of that all-reduce in one generation. It starts after one step and is read
-// after the next, so usually no peer waits for it.
+// A reportExchange is the state of the all-reduce of reports in one generation. The all-reduce starts after one
+// step and is read after the next, so usually no peer waits for it.
 type reportExchange struct {
-	steps    int           // since the last exchange started
-	interval int           // steps from one exchange to the next
-	minPause time.Duration // see minPauseFor
-	mine     report        // this peer's report in the last exchange
-	words    summary       // the summary, and after it the words of the features
-	work     *allreduce.Work
-	arrived  bool // work has ended
+	// steps counts the steps since the last exchange started.
+	steps int
+	// interval is the number of steps from one exchange to the next.
+	interval int
+	// minPause is the shortest time between two exchanges that suits this host; see minPauseFor.
+	minPause time.Duration
+	// mine is this peer's report in the last exchange.
+	mine report
+	// words is the buffer of the all-reduce: the summary, followed by the words that the features append.
+	words summary
+	// work is the all-reduce whose result has not been read yet, or nil.
+	work *allreduce.Work
+	// arrived is set once work has completed.
+	arrived bool
 }
 
-// exchangeReports follows each committed step. It reads the reports that started earlier, starts the next
-// ones if they are due, and may end the generation. A ring that breaks meanwhile is left to sync.
+// exchangeReports runs after each committed step. It reads the result of the previous exchange, starts the next
+// one if it is due, and may end the generation. A ring that breaks meanwhile is not an error here: the next
+// awaitGeneration handles it.
 func (m *member) exchangeReports(ctx context.Context, gen *generation) error {
-	t, before := &gen.reports, gen.participants
-	if all, err := before.stepDone(ctx); !all || err != nil {
+	exchange := &gen.reports
+
+	// Reports follow only steps in which all peers took part.
+	participants := gen.participants
+	if all, err := participants.stepDone(ctx); !all || err != nil {
 		return err
 	}
-	t.steps++
-	if t.work != nil { // begun after an earlier step
-		if heard, err := m.awaitReports(ctx, gen); !heard {
+	exchange.steps++
+
+	// Read the exchange that started after an earlier step.
+	if exchange.work != nil {
+		if arrived, err := m.awaitReports(ctx, gen); !arrived {
 			return err
 		}
-		t.work, t.arrived, t.interval = nil, false, t.words.interval()
-		if t.words.differ() {
+		exchange.work = nil
+		exchange.arrived = false
+		exchange.interval = exchange.words.interval()
+		if exchange.words.differ() {
 			return m.gatherReports(ctx, gen)
 		}
-		words, err := []uint64(t.words[summaryWords:]), error(nil)
+
+		// The hashes are equal. Each feature takes its own words off the front of the rest.
+		words := []uint64(exchange.words[summaryWords:])
+		var err error
 		for _, f := range m.features {
-			f.afterCompare(gen, t.mine, nil)
+			f.afterCompare(gen, exchange.mine, nil)
 			if words, err = f.readReports(ctx, gen, words); err != nil {
 				return err
 			}
 		}
-		if gen.participants != before { // some peers may not be in the next steps
+
+		// A feature may just have decided to leave some peers out of the next steps.
+		if gen.participants != participants {
 			if all, err := gen.participants.stepDone(ctx); !all || err != nil {
 				return err
 			}
 		}
 	}
-	if t.steps < t.interval && !m.sampler.WasWhole() { // always report after a whole step (flush.go): only then may the view change
+
+	// Start the next exchange if it is due. It always is after a step that sent all residuals (a whole step, see
+	// flush.go), since only then may the view change.
+	if exchange.steps < exchange.interval && !m.sampler.WasWhole() {
 		return nil
 	}
 	m.startReports(gen)
-	if !t.mine.urgent() {
+	if !exchange.mine.urgent() {
 		return nil
 	}
-	if heard, err := m.awaitReports(ctx, gen); !heard {
+
+	// This peer expects the view to change, so it needs the result before it begins another step.
+	if arrived, err := m.awaitReports(ctx, gen); !arrived {
 		return err
 	}
 	m.switchView(gen)
 	return nil
 }
 
-// startReports starts the all-reduce of the reports.
+// startReports builds this peer's report, and starts the all-reduce of all reports without waiting for it.
 func (m *member) startReports(gen *generation) {
-	t := &gen.reports
-	t.steps, t.mine = 0, m.newReport(gen)
+	exchange := &gen.reports
+	exchange.steps = 0
+	exchange.mine = m.newReport(gen)
+
 	var words []uint64
 	for _, f := range m.features {
-		words = f.fillReport(gen, &t.mine, words)
+		words = f.fillReport(gen, &exchange.mine, words)
 	}
-	t.words = append(t.mine.summary(), words...)
+	exchange.words = append(exchange.mine.summary(), words...)
+
+	// Aside keeps the trace from counting this all-reduce as a bucket of gradients.
 	m.monitor.Trace.Aside(true)
-	t.work = gen.comm.Start(allreduce.Of(t.words), allreduce.Max)
+	exchange.work = gen.comm.Start(allreduce.Of(exchange.words), allreduce.Max)
 	m.monitor.Trace.Aside(false)
 }
 
-// awaitReports waits for that all-reduce. It returns false if the ring has broken.
+// awaitReports waits for the all-reduce that startReports has started, and reports whether it succeeded. It
+// returns false without an error if the ring has broken.
 func (m *member) awaitReports(ctx context.Context, gen *generation) (bool, error) {
-	t := &gen.reports
-	if t.arrived {
+	exchange := &gen.reports
+	if exchange.arrived {
 		return true, nil
 	}
-	err := m.monitor.Await(ctx, t.work)
+
+	err := m.monitor.Await(ctx, exchange.work)
 	if retryable(ctx, err) || mismatched(ctx, gen, err) {
 		return false, nil
 	}
-	t.arrived = err == nil
-	return t.arrived, err
+	exchange.arrived = err == nil
+	return exchange.arrived, err
 }
 
 // gatherReports gathers the full report of each peer, after the summary has shown that their hashes differ.
@@ -111,6 +142,7 @@ func (m *member) gatherReports(ctx context.Context, gen *generation) error {
 	if err != nil {
 		return err
 	}
+
 	all, err := parseReports(blobs)
 	if err != nil {
 		return err
@@ -119,19 +151,20 @@ func (m *member) gatherReports(ctx context.Context, gen *generation) error {
 	return nil
 }
 
-// compareReports reports whether the hashes of the peers differ. If so, member.share runs before the next
+// compareReports reports whether the hashes of the peers differ. If so, member.syncState runs before the next
 // step, and identifies the peers that have diverged.
 func (m *member) compareReports(gen *generation, mine report, all reports) (differ bool) {
 	differ = all.differ()
 	if !differ {
-		all = nil
+		all = nil // for afterCompare, nil means that all hashes are equal
 	}
 	for _, f := range m.features {
 		f.afterCompare(gen, mine, all)
 	}
+
 	if differ {
 		gen.log("peers differ", zap.Uint64("epoch", gen.view.Epoch), zap.Uint64("steps", m.sampler.Steps))
-		gen.shared = false
+		gen.stateSynced = false
 	}
 	return differ
 }
@@ -142,14 +175,19 @@ func (m *member) newReport(gen *generation) report {
 	r := report{Ready: m.nextReady, Out: m.notInNext, KnowsLater: m.newest.Epoch > gen.view.Epoch}
 	r.Leaving = m.drained.Err() != nil && (r.Out || !hasNewcomer(m.newest, gen.view)) // newcomers get the state first
 	m.mu.Unlock()
-	r.Steps, r.StepTime, r.MinPause = m.sampler.Steps, m.monitor.StepTime(), gen.reports.minPause
+
+	r.Steps = m.sampler.Steps
+	r.StepTime = m.monitor.StepTime()
+	r.MinPause = gen.reports.minPause
 	return r
 }
 
 // switchView ends the generation if all peers are ready for the next one, or all leave. If peers hold data outside
 // the state, such as residuals, it first schedules a whole step, which sends these.
 func (m *member) switchView(gen *generation) {
-	mine, all := gen.reports.mine, gen.reports.words
+	mine := gen.reports.mine
+	all := gen.reports.words
+
 	switch {
 	case (all.allLeave() || all.allReady()) && !m.sampler.Settled():
 		m.sampler.Settle() // all peers have waited for these reports
@@ -157,16 +195,19 @@ func (m *member) switchView(gen *generation) {
 	case all.allLeave():
 		m.ending.Leave(ending.Disbanded)
 	case !all.allReady():
+		// Keep training on this ring until the next one is open on all peers.
 		if all.knowsLater() && !mine.KnowsLater && !mine.Out {
 			m.node().Renew(gen.view.Epoch) // a peer that knows of a later view answers with it
 		}
 		return
 	default:
+		// All peers that stay have opened the next ring.
 		if mine.Out && mine.Leaving {
 			m.ending.Leave(ending.Drained)
 		}
 		m.noteLeavers(gen)
 	}
+
 	gen.log("view ends after a step", zap.Uint64("epoch", gen.view.Epoch), zap.Uint64("steps", m.sampler.Steps))
 	gen.retire()
 }
@@ -182,6 +223,7 @@ func mismatched(ctx context.Context, gen *generation, err error) bool {
 	return ctx.Err() == nil && errors.Is(err, allreduce.ErrMismatch) && errors.Is(gen.comm.Err(), allreduce.ErrMismatch)
 }
 
+// done reports whether a collective has ended, without waiting for it.
 func done(w *allreduce.Work) bool {
 	select {
 	case <-w.Done():
@@ -199,21 +241,33 @@ func done(w *allreduce.Work) bool {
 //	+-------+-------+---------+------------+-------+-------+
 //	  1       8       8         8            8       8        bytes, little-endian
 type report struct {
-	Out        bool          // the next view is without this peer
-	Leaving    bool          // it was asked to leave
-	KnowsLater bool          // it knows of a later view that it is in
-	Ready      uint64        // number of the next view if its ring is open here, else 0
-	StepTime   time.Duration // of recent steps
-	MinPause   time.Duration // see minPauseFor
-	Steps      uint64        // committed
-	Reduced    uint64        // hash of the all-reduce results since the previous report
-	StateStep  uint64        // after this step…
-	State      uint64        // …the state had this hash; both 0: it was not hashed
-	Saved      uint64        // how often the result was saved, see Group.Save
+	// Out is set if the next view does not include the sender.
+	Out bool
+	// Leaving is set if the sender was asked to leave.
+	Leaving bool
+	// KnowsLater is set if the sender knows of a later view that includes it.
+	KnowsLater bool
+	// Ready is the number of the next view if the sender has opened its ring, and otherwise 0.
+	Ready uint64
+	// StepTime is the duration of the sender's recent steps.
+	StepTime time.Duration
+	// MinPause is the shortest time between reports that suits the sender's host; see minPauseFor.
+	MinPause time.Duration
+	// Steps is the number of committed steps.
+	Steps uint64
+	// Reduced is a hash of the all-reduce results since the previous report.
+	Reduced uint64
+	// StateStep is the step after which the state was hashed, or 0 if it was not hashed since the previous report.
+	StateStep uint64
+	// State is the hash of the state after StateStep, or 0.
+	State uint64
+	// Saved counts how often the result of the run was written; see Group.Save.
+	Saved uint64
 }
 
 const reportBytes = 1 + 5*8
 
+// encode returns the report in its wire format, which omits Ready, StepTime and MinPause.
 func (r report) encode() []byte {
 	b := make([]byte, 1, reportBytes)
 	for i, f := range []bool{r.Out, r.Leaving, r.KnowsLater} {
@@ -221,6 +275,7 @@ func (r report) encode() []byte {
 			b[0] |= 1 << i
 		}
 	}
+
 	for _, x := range append(r.mustEqual(), r.Saved) {
 		b = binary.LittleEndian.AppendUint64(b, x)
 	}
@@ -230,14 +285,23 @@ func (r report) encode() []byte {
 // mustEqual returns the fields that must be equal on all peers.
 func (r report) mustEqual() []uint64 { return []uint64{r.Steps, r.Reduced, r.StateStep, r.State} }
 
+// parseReport is the inverse of report.encode.
 func parseReport(b []byte) (report, error) {
 	if len(b) != reportBytes || b[0] >= 1<<3 {
 		return report{}, fmt.Errorf("elastic: a report of %d bytes, %x", len(b), b[:min(len(b), 1)])
 	}
+
 	word := func(i int) uint64 { return binary.LittleEndian.Uint64(b[1+8*i:]) }
 	flag := func(i int) bool { return b[0]>>i&1 == 1 }
 	return report{
-		Out: flag(0), Leaving: flag(1), KnowsLater: flag(2), Steps: word(0), Reduced: word(1), StateStep: word(2), State: word(3), Saved: word(4),
+		Out:        flag(0),
+		Leaving:    flag(1),
+		KnowsLater: flag(2),
+		Steps:      word(0),
+		Reduced:    word(1),
+		StateStep:  word(2),
+		State:      word(3),
+		Saved:      word(4),
 	}, nil
 }
 
@@ -247,6 +311,7 @@ func (r report) urgent() bool { return r.Out || r.Leaving || r.Ready > 0 }
 // reports are the reports of all peers after the same step, by rank. All peers draw the same conclusions.
 type reports []report
 
+// parseReports decodes the gathered reports, one for each rank.
 func parseReports(blobs [][]byte) (reports, error) {
 	all := make(reports, len(blobs))
 	for r, b := range blobs {
@@ -285,7 +350,7 @@ const (
 	summaryWords
 )
 
-// summary returns the summary of this report alone.
+// summary returns this report as a vector of words, which is this peer's input to the all-reduce.
 func (r report) summary() summary {
 	all := make(summary, summaryWords)
 	if !r.Leaving && !r.Out {
@@ -294,12 +359,18 @@ func (r report) summary() summary {
 	if r.KnowsLater || r.Out {
 		all[wordKnowsLater] = 1
 	}
+
+	// These values are also sent inverted, which yields their minimum. All peers have the same value if the minimum
+	// equals the maximum.
 	if !r.Out {
-		all[wordReady], all[wordReadyInverted] = r.Ready, ^r.Ready
+		all[wordReady] = r.Ready
+		all[wordReadyInverted] = ^r.Ready
 	}
 	all[wordHash] = fold(0, r.mustEqual())
 	all[wordHashInverted] = ^all[wordHash]
-	all[wordStepTime], all[wordMinPause] = uint64(r.StepTime.Microseconds()), uint64(r.MinPause.Microseconds())
+
+	all[wordStepTime] = uint64(r.StepTime.Microseconds())
+	all[wordMinPause] = uint64(r.MinPause.Microseconds())
 	return all
 }
 
@@ -318,35 +389,38 @@ func (s summary) knowsLater() bool { return s[wordKnowsLater] > 0 }
 // differ reports whether the steps or hashes of the peers differ.
 func (s summary) differ() bool { return s[wordHash] != ^s[wordHashInverted] }
 
-// Reports are exchanged about every reportTime, or less often where many peers share a processor; but at
+// Reports are exchanged about every reportTime, or less often where many peers share a CPU; but at
 // least every maxInterval steps.
 const (
-	reportTime        = 5 * time.Millisecond
-	maxReportPause    = 100 * time.Millisecond
-	peersPerProcessor = 4 // above which reports become rarer
-	maxInterval       = 16
+	reportTime     = 5 * time.Millisecond
+	maxReportPause = 100 * time.Millisecond
+	peersPerCPU    = 4 // above which reports become rarer
+	maxInterval    = 16
 )
 
+// stepTime returns the longest step time that any peer has reported.
 func (s summary) stepTime() time.Duration { return time.Duration(s[wordStepTime]) * time.Microsecond }
 
 // interval returns after how many steps the next reports follow.
 func (s summary) interval() int {
-	pace := s.stepTime()
-	if pace <= 0 {
+	stepTime := s.stepTime()
+	if stepTime <= 0 {
 		return 1
 	}
-	rest := min(max(time.Duration(s[wordMinPause])*time.Microsecond, reportTime), maxReportPause)
-	return int(min(max((rest+pace-1)/pace, 1), maxInterval))
+
+	// Convert the pause between reports to a number of steps, rounding up.
+	pause := min(max(time.Duration(s[wordMinPause])*time.Microsecond, reportTime), maxReportPause)
+	return int(min(max((pause+stepTime-1)/stepTime, 1), maxInterval))
 }
 
-// minPauseFor returns the least time between reports for this peer's host. It grows with the number of peers
-// per processor, since an exchange must schedule every one of them.
+// minPauseFor returns the shortest time between reports for the host of a rank. hosts names the host of each rank.
+// The time grows with the number of peers per CPU, since an exchange must schedule every one of them.
 func minPauseFor(hosts []string, rank int) time.Duration {
-	here := 0
+	peersOnHost := 0
 	for _, h := range hosts {
 		if h == hosts[rank] {
-			here++
+			peersOnHost++
 		}
 	}
-	return reportTime * time.Duration(here) / time.Duration(peersPerProcessor*ring.Processors())
+	return reportTime * time.Duration(peersOnHost) / time.Duration(peersPerCPU*ring.Processors())
 }

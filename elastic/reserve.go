@@ -13,7 +13,7 @@ import (
 
 // reserve is the feature (see features.go) for hosts with more peers than processors. The surplus peers are in
 // reserve: they keep the state and sleep, so that the others are not slowed down. The others take steps among
-// themselves for a period of about a second. Then all peers make their states equal (member.share), take two
+// themselves for a period of about a second. Then all peers make their states equal (member.syncState), take two
 // steps together, and the next period begins. If a peer dies meanwhile, the next generation recovers as usual. If
 // all peers that compute die, the steps of that period are repeated.
 //
@@ -61,8 +61,8 @@ func (r *reserve) fillStatus(gen *generation, s *status) {
 	}
 }
 
-// afterShare ends a period, or finds the peers that would be in reserve in a new generation.
-func (r *reserve) afterShare(_ context.Context, gen *generation, all []status, _ bool) error {
+// afterSync ends a period, or finds the peers that would be in reserve in a new generation.
+func (r *reserve) afterSync(_ context.Context, gen *generation, all []status, _ bool) error {
 	if r.isIdle() {
 		r.m.setPhase(Waiting)
 	}
@@ -124,7 +124,7 @@ func (r *reserve) readReports(ctx context.Context, gen *generation, words []uint
 		}
 	}
 	parts.Idle, r.active, r.began, r.from, r.until = r.out, true, time.Now(), steps, steps+n
-	gen.participants, gen.shared = r, !r.isIdle()
+	gen.participants, gen.stateSynced = r, !r.isIdle()
 	return words, nil
 }
 
@@ -155,13 +155,13 @@ func (r *reserve) stepDone(context.Context) (all bool, err error) {
 		if made := s.Steps - r.from; made > 0 { // 0 if the loop ended just when the period began
 			r.stepTime = time.Since(r.began).Nanoseconds() / int64(made)
 		}
-		r.gen.shared = false
+		r.gen.stateSynced = false
 	}
 	return false, nil
 }
 
-// shareDone matters if the ring broke during the share: a peer in reserve then waits as the others do.
-func (r *reserve) shareDone(uint64, time.Duration) {
+// syncDone matters if the ring broke during the share: a peer in reserve then waits as the others do.
+func (r *reserve) syncDone(uint64, time.Duration) {
 	if r.isIdle() {
 		r.m.setPhase(Waiting)
 	}

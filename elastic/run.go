@@ -93,16 +93,28 @@ func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Gro
 	if err := cfg.validate(); err != nil {
 		return err
 	}
-	cfg.Membership.ID = membership.CredentialOf(cfg.Membership.Secret).ID(cmp.Or(cfg.Membership.ID, fmt.Sprintf("peer-%08x", rand.Uint32())))
-	w := newMonitor(&cfg)
-	defer w.box.Close()
-	defer w.box.Panicked()
-	choice, err := compress.NewChoice(cfg.Codec, w.codecChanged)
+
+	name := cmp.Or(cfg.Membership.ID, fmt.Sprintf("peer-%08x", rand.Uint32()))
+	cfg.Membership.ID = membership.CredentialOf(cfg.Membership.Secret).ID(name)
+
+	// Start the monitor first, so that the black box also records a failure to join.
+	mon := newMonitor(&cfg)
+	defer mon.box.Close()
+	defer mon.box.Panicked()
+
+	choice, err := compress.NewChoice(cfg.Codec, mon.codecChanged)
 	if err != nil {
 		return err
 	}
-	in := newInspector(w)
-	cfg.Membership.Control, cfg.Membership.Guests.Requests, cfg.Membership.Held = in, guestRequests, true
+
+	// The peer answers control requests as soon as it listens. It is held outside the view until the program is ready
+	// to train, so that no other peer waits while it loads its data.
+	control := newInspector(mon)
+	cfg.Membership.Control = control
+	cfg.Membership.Guests.Requests = guestRequests
+	cfg.Membership.Held = true
+
+	// The arena is the shared memory in which the peers of one host reduce their gradients.
 	arena := cfg.partner.arena
 	if arena == nil {
 		arena = session.NewArena(cfg.Transport, cfg.Logger)
@@ -113,34 +125,51 @@ func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Gro
 	if cfg.Secure > 0 { // the other peers of the host can read an arena
 		arena = nil
 	}
+
+	// Connect to the other peers. A launcher provides for one join in each process.
 	if cfg.launched && hasRun.Swap(true) {
-		w.Emit(failure(errTwice))
+		mon.Emit(failure(errTwice))
 		return errTwice
 	}
-	w.Emit(event.Event{Kind: event.Joining, ID: cfg.Membership.ID, Count: cfg.Secure})
-	s, err := session.Join(ctx, cfg.session(), arena)
+	mon.Emit(event.Event{Kind: event.Joining, ID: cfg.Membership.ID, Count: cfg.Secure})
+	sess, err := session.Join(ctx, cfg.session(), arena)
 	if err != nil {
 		if cfg.launched { // the program may call Run again
 			hasRun.Store(false)
 		}
-		w.Emit(failure(err))
+		mon.Emit(failure(err))
 		return err
 	}
-	w.Emit(event.Event{Kind: event.Listening, ID: s.Node.ID(), Addr: s.Node.Addr()})
-	g := newGroup(cfg, w, s, arena, choice)
-	defer cfg.signals.hold(&g.member)()
-	in.group.Store(g)
+	mon.Emit(event.Event{Kind: event.Listening, ID: sess.Node.ID(), Addr: sess.Node.Addr()})
+
+	// From here on, signals and control requests act on the group.
+	g := newGroup(cfg, mon, sess, arena, choice)
+	releaseSignals := cfg.signals.hold(&g.member)
+	defer releaseSignals()
+	control.group.Store(g)
+
+	// Start the goroutines that run beside training. The rendezvous opens a ring for each new view.
 	ctx, cancel := context.WithCancelCause(ctx)
-	var running sync.WaitGroup
-	running.Go(func() {
-		m := rendezvous{cfg: cfg, comm: allreduce.Config{Codec: choice.Codec(), Pack: new(codec.Zstd), SmallBytes: smallBytes}, arena: arena, monitor: w, views: &g.views, over: g.ending.Over}
-		m.manage(ctx)
+	var background sync.WaitGroup
+	background.Go(func() {
+		r := rendezvous{
+			cfg:        cfg,
+			commConfig: allreduce.Config{Codec: choice.Codec(), Pack: new(codec.Zstd), SmallBytes: smallBytes},
+			arena:      arena,
+			monitor:    mon,
+			views:      &g.views,
+			runEnded:   g.ending.Over,
+		}
+		r.manage(ctx)
 	})
-	running.Go(func() { g.watchDrain(ctx, cancel) })
-	running.Go(func() { g.watchStalls(ctx) })
-	stop := record(ctx, &g.member)
-	running.Go(func() { in.servePages(ctx, g) })
-	g.setPhase(Computing) // the program may read its data, or build its model
+	background.Go(func() { g.watchDrain(ctx, cancel) })
+	background.Go(func() { g.watchStalls(ctx) })
+	stopRecording := record(ctx, &g.member)
+	background.Go(func() { control.servePages(ctx, g) })
+
+	// Train, and then wait for the other peers, which may still need this peer's state. The program counts as
+	// computing from the start, since it may first read its data or build its model.
+	g.setPhase(Computing)
 	err = train(ctx, g)
 	if err == nil {
 		err = g.endPasses(ctx)
@@ -151,13 +180,15 @@ func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Gro
 	if cause := context.Cause(ctx); cause != nil && (errors.Is(cause, ErrGrace) || errors.Is(err, ring.ErrBroken)) && err != nil {
 		err = cause // the ring was closed only because ctx was cancelled
 	}
+
+	// Shut down. The black box stops only after it has recorded how this peer ended.
 	cancel(nil)
-	running.Wait()
+	background.Wait()
 	g.disk.close(&g.member, writesFinalCheckpoint(&g.member, err))
 	err = g.reportEnd(err)
-	stop()
+	stopRecording()
 	g.setPhase(Waiting)
-	w.Trace.End()
+	mon.Trace.End()
 	g.leave()
 	return err
 }
@@ -171,18 +202,29 @@ func freshID(old string) string {
 }
 
 const (
-	openTimeout        = 5 * time.Second  // to open a ring of peers that are all alive; see openTime
-	openEach           = openTimeout / 50 // added for each peer
-	measureTimeout     = 30 * time.Second // for the measurements on a new ring
-	expectTimeout      = 20 * time.Second // between the arrivals of two initial peers; see quietTime
-	openAttempts       = 4                // a peer that never had a ring gives up after this many times openTime
-	longestStartup     = 10 * time.Minute // see quietTime
-	longestJoinWait    = time.Minute
-	leaveTimeout       = 2 * time.Second
-	lastBarrierTimeout = time.Second            // see lastBarrier
-	confirmTime        = 100 * time.Millisecond // least time between two calls of Node.Confirm by steps
+	// A ring of live peers must open within openTimeout, plus openEach for each peer.
+	openTimeout = 5 * time.Second
+	openEach    = openTimeout / 50
+	// A peer that has never had a ring gives up after openAttempts times that long.
+	openAttempts = 4
+	// measureTimeout limits the measurements on a new ring.
+	measureTimeout = 30 * time.Second
 
-	smallBytes = 4 << 10 // see allreduce.Config
+	// expectTimeout is how long the first peer waits between the arrivals of two initial peers. longestStartup and
+	// longestJoinWait limit the two allowances that quietTime adds to it.
+	expectTimeout   = 20 * time.Second
+	longestStartup  = 10 * time.Minute
+	longestJoinWait = time.Minute
+
+	// leaveTimeout limits the time to announce that this peer leaves.
+	leaveTimeout = 2 * time.Second
+	// lastBarrierTimeout is how long a failing peer waits for the other peers to find the same error.
+	lastBarrierTimeout = time.Second
+	// confirmTime is the shortest time between two calls of Node.Confirm by steps.
+	confirmTime = 100 * time.Millisecond
+
+	// smallBytes is the value of allreduce.Config.SmallBytes.
+	smallBytes = 4 << 10
 )
 
 // openTime returns the timeout for opening a ring of this many peers on a machine that is not busy.
@@ -192,19 +234,32 @@ func openTime(peers int) time.Duration { return openTimeout + time.Duration(peer
 // training goroutine, unless their documentation says otherwise.
 type Group struct {
 	member
-	arena *shm.Arena // nil where there is no shared memory
+	// arena is the shared memory for Alloc, or nil if there is none.
+	arena *shm.Arena
 
-	mean      any    // the buffer of Mean
-	spoiled   int    // steps whose gradients were not finite
-	described string // see DescribeData
+	// nonFiniteSteps counts the steps whose gradients had a NaN or an infinity.
+	nonFiniteSteps int
+	// dataDescription is the last text that DescribeData has logged.
+	dataDescription string
 
-	preview atomic.Pointer[http.HandlerFunc] // see OfferPreview
+	// preview is the handler that OfferPreview has set.
+	preview atomic.Pointer[http.HandlerFunc]
 }
 
-func newGroup(cfg Config, w *monitor, s *session.Session, arena *shm.Arena, choice *compress.Choice) *Group {
-	g := &Group{arena: arena, member: member{cfg: cfg, monitor: w, ending: ending.State{Logger: cfg.Logger}, disk: newDisk(cfg, w.Emit)}}
+// newGroup returns the Group of a peer that has just connected, with all features attached. It has no ring yet.
+func newGroup(cfg Config, mon *monitor, sess *session.Session, arena *shm.Arena, choice *compress.Choice) *Group {
+	g := &Group{
+		arena: arena,
+		member: member{
+			cfg:     cfg,
+			monitor: mon,
+			ending:  ending.State{Logger: cfg.Logger},
+			disk:    newDisk(cfg, mon.Emit),
+		},
+	}
 	_ = g.sampler.Parts.SetSpec(cfg.Shares) // validated by Run
-	g.views.init(s)
+	g.views.init(sess)
+
 	g.replica = replica{sampler: &g.sampler, logger: cfg.Logger, choice: choice}
 	g.switchOn()
 	g.mover = transfer.Mover{Save: g.replica.save, Load: g.replica.load, Logger: cfg.Logger, Silence: cfg.Silence}
@@ -261,8 +316,8 @@ func (g *Group) Steps() uint64 { return g.sampler.Steps }
 // OwnSteps returns the number of local steps per peer in all committed rounds since the run began.
 // Without local steps it equals Steps.
 func (g *Group) OwnSteps() uint64 {
-	if l := g.sampler.State; l != nil {
-		return g.sampler.Steps + l.Own
+	if state := g.sampler.State; state != nil {
+		return g.sampler.Steps + state.Own
 	}
 	return g.sampler.Steps * uint64(max(g.cfg.Local, 1))
 }
@@ -277,10 +332,13 @@ func (g *Group) Alloc(bytes int) []byte {
 			return b
 		}
 	}
+
+	// Allocate a little more ordinary memory than needed, and start at its first aligned address.
 	const align = 64
 	b := make([]byte, bytes+align-1)
-	at := -uintptr(unsafe.Pointer(&b[0])) & (align - 1)
-	return b[at : int(at)+bytes : int(at)+bytes]
+	offset := -uintptr(unsafe.Pointer(&b[0])) & (align - 1)
+	end := int(offset) + bytes
+	return b[offset:end:end]
 }
 
 // Free releases memory that Alloc has returned; otherwise it is kept until the process ends. No collective

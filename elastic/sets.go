@@ -39,10 +39,10 @@ func (g *Group) Sets(ctx context.Context, s Samples) ([]Set, error) {
 	g.prelude.active = true
 	for g.monitor.knownSets() == nil {
 		if gen := g.current(); gen != nil {
-			gen.shared = false
+			gen.stateSynced = false
 		}
 
-		_, err := g.sync(ctx)
+		_, err := g.awaitGeneration(ctx)
 		if errors.Is(err, errBegun) {
 			return g.namedSets.askRun(ctx)
 		}
@@ -289,7 +289,7 @@ func (n *namedSets) findAbsent(layout sampler.Layout, least int) {
 // beforePass sends a program whose collectives come before Commit back to attend, where it waits.
 func (n *namedSets) beforePass(gen *generation) {
 	if n.lack != "" && n.m.sampler.Rule.Restart {
-		gen.shared = false
+		gen.stateSynced = false
 	}
 }
 

@@ -32,8 +32,10 @@ func (g *Group) Shards(ctx context.Context, s Samples) iter.Seq2[Shard, error] {
 		if nothing || err != nil {
 			return
 		}
+
 		g.inShards = true
 		defer func() { g.inShards = false }()
+
 		for {
 			shard, more, err := g.nextPass(ctx)
 			if errors.Is(err, ErrDrained) || errors.Is(err, ErrOver) {
@@ -75,21 +77,26 @@ func UpcomingPasses(g *Group, n int) [][]int {
 	return g.sampler.Upcoming(g.Rank(), g.Size(), n)
 }
 
-// beginShards starts a call of Shards. nothing is true if that call has nothing to yield.
+// beginShards validates s and starts a call of Shards. nothing is true if that call has no samples to yield.
 //
-// A program may call Shards once for each epoch. Sampler.Calls counts this program's calls; Sampler.Call is
-// the call that the group is in, agreed in member.share. A peer that joined or resumed later is behind in its
-// count: its first call lasts until the group's current call ends, and the calls that the group has finished
-// begin no new loop.
+// A program may call Shards once for each epoch. Sampler.Calls counts this program's calls, and Sampler.Call is
+// the call that the group is in, as agreed in member.syncState. A peer that joined or resumed later is behind in
+// its count. Its first call lasts until the group's current call ends, and its following calls yield nothing until
+// it has caught up.
 func (g *Group) beginShards(s Samples) (nothing bool, err error) {
 	sm := &g.sampler
-	if sm.Rule.NoShards = s.Shard == 0; sm.Rule.NoShards {
+
+	// Fill in the defaults.
+	sm.Rule.NoShards = s.Shard == 0
+	if sm.Rule.NoShards {
 		s.Shard = s.Batch
 	}
 	s.Scale = s.Scale || g.cfg.Batch == "scale"
-	if s.Local = cmp.Or(s.Local, g.cfg.Local); s.Local == 1 {
+	s.Local = cmp.Or(s.Local, g.cfg.Local)
+	if s.Local == 1 {
 		s.Local = 0 // the same as no local steps
 	}
+
 	if err := sampler.Samples(s).Validate(); err != nil {
 		return false, err
 	}
@@ -98,9 +105,11 @@ func (g *Group) beginShards(s Samples) (nothing bool, err error) {
 			return false, incompatible{err}
 		}
 	}
-	if sm.State == nil && g.sharedAs != "" {
+	if sm.State == nil && g.syncedID != "" {
 		return false, errors.New("elastic: Shards after a Commit without it: a loop takes all of its samples from Shards, or none")
 	}
+
+	// Count the call. The first one needs nothing more, nor does a call that the group has begun already.
 	g.endPrelude()
 	if err := sm.Begin(sampler.Samples(s)); err != nil || sm.Calls == 1 {
 		return false, err
@@ -108,13 +117,17 @@ func (g *Group) beginShards(s Samples) (nothing bool, err error) {
 	if (sm.Calls <= sm.Call && !g.overtaken) || g.ending.Left() {
 		return g.ending.Left() || g.ending.Over(), nil
 	}
+
+	// This call is new to the group. The previous one has ended the run, so reopen the run.
 	g.overtaken = false
 	sm.Call = max(sm.Call, sm.Calls)
 	publishCall(&g.member)
-	was := g.ending.Over()
+	hadEnded := g.ending.Over()
 	g.ending.Again()
 	g.views.setLast(nil)
-	if gen := g.current(); was && gen.comm.Err() != nil { // the rendezvous replaces no broken ring after the end
+
+	// The rendezvous does not replace a ring that breaks after the end of the run, so ask for a new one here.
+	if gen := g.current(); hadEnded && gen.comm.Err() != nil {
 		g.node().Renew(gen.view.Epoch)
 	}
 	g.emit(event.Event{Kind: event.Again, Steps: sm.Steps})
@@ -123,22 +136,27 @@ func (g *Group) beginShards(s Samples) (nothing bool, err error) {
 
 var errUncommitted = errors.New("elastic: the loop asks for samples of the next step but has not committed the last one (Step, or Commit, after the last pass)")
 
-// nextPass returns the next pass. more is false at the end of the run, when all
-// peers have committed the last step.
+// nextPass returns the samples of this peer's next pass, and begins a new step if necessary. more is false at the
+// end of the run, when all peers have committed the last step.
 func (g *Group) nextPass(ctx context.Context) (s Shard, more bool, err error) {
 	defer g.setPhase(Computing)
+
 	switch {
 	case !g.sampler.Next.Taken:
+		// No step is in progress.
 		g.setPhase(Waiting)
 		if more, err := g.takeStep(ctx); !more {
 			return Shard{}, false, err
 		}
 	case !g.sampler.Accumulating():
+		// The step has no passes left, but the program has not committed it. That is an error unless a feature commits it
+		// now.
 		if err := g.endPasses(ctx); err != nil || g.sampler.Next.Taken {
 			return Shard{}, false, cmp.Or(err, errUncommitted)
 		}
 		return g.nextPass(ctx)
 	}
+
 	gen := g.current()
 	for _, f := range g.features {
 		f.beforePass(gen)
@@ -146,7 +164,8 @@ func (g *Group) nextPass(ctx context.Context) (s Shard, more bool, err error) {
 	return Shard(g.sampler.Pass()), true, nil
 }
 
-// endPasses is called when the loop asks for the next step, or ends, without a Commit.
+// endPasses lets a feature commit the step on behalf of the program; see TakeTurns. It is called when the loop
+// ends, or asks for the next step without having called Commit.
 func (m *member) endPasses(ctx context.Context) error {
 	for _, f := range m.features {
 		if err := f.afterPasses(ctx); err != nil {
@@ -161,13 +180,14 @@ func (m *member) endPasses(ctx context.Context) error {
 // steps are left.
 func (g *Group) takeStep(ctx context.Context) (more bool, err error) {
 	for {
-		gen, err := g.sync(ctx)
+		gen, err := g.awaitGeneration(ctx)
 		if errors.Is(err, errFinal) {
 			return false, nil
 		}
 		if err != nil {
 			return false, err
 		}
+
 		if !g.sampler.Done() {
 			g.ending.Resume()
 			g.sampler.Take(gen.rank, len(gen.view.Peers))
@@ -176,12 +196,15 @@ func (g *Group) takeStep(ctx context.Context) (more bool, err error) {
 				return true, nil
 			}
 
-			// This program would sum before Commit, and the step has no samples to divide by.
+			// The step has no samples, and this program sums before Commit, where it would divide by zero. Commit the empty
+			// step here instead of yielding it.
 			if _, err := g.Commit(ctx, nil, nil); err != nil {
 				return false, err
 			}
 			continue
 		}
+
+		// No steps are left, so try to end the run together with the other peers.
 		g.ending.Finish(true)
 		if ended, err := g.end(ctx, gen); ended || err != nil {
 			return false, err

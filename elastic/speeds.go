@@ -68,7 +68,7 @@ func (s *speeds) readStatuses(_ *generation, all []status, p plan) error {
 	return nil
 }
 
-func (s *speeds) afterShare(_ context.Context, gen *generation, _ []status, _ bool) error {
+func (s *speeds) afterSync(_ context.Context, gen *generation, _ []status, _ bool) error {
 	s.account = stats.Account{}
 	if s.sinceLast = 0; !gen.participants.complete() || s.m.sampler.Parts.Idle != nil { // the next report may be the only one for a while
 		s.sinceLast = speedTime

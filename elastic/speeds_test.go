@@ -270,8 +270,8 @@ func TestReserveWithoutSteps(t *testing.T) {
 	m := new(member)
 	m.switchOn()
 	r := &m.reserve
-	r.gen, r.began, r.until = &generation{shared: true}, time.Now().Add(-time.Second), 0
-	if all, err := r.stepDone(t.Context()); all || err != nil || r.gen.shared || r.stepTime != 0 {
-		t.Errorf("%t, %v; the peers meet: %t, and a step has taken %d ns", all, err, !r.gen.shared, r.stepTime)
+	r.gen, r.began, r.until = &generation{stateSynced: true}, time.Now().Add(-time.Second), 0
+	if all, err := r.stepDone(t.Context()); all || err != nil || r.gen.stateSynced || r.stepTime != 0 {
+		t.Errorf("%t, %v; the peers meet: %t, and a step has taken %d ns", all, err, !r.gen.stateSynced, r.stepTime)
 	}
 }

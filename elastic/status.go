@@ -20,7 +20,7 @@ import (
 	"github.com/zeebo/xxh3"
 )
 
-// This file is the status exchange of member.share, at the start of each generation: every peer sends a status
+// This file is the status exchange of member.syncState, at the start of each generation: every peer sends a status
 // to all others (exchangeStatuses), and derives from them the same plan for the state transfer (plan.go).
 
 // A status describes one peer's progress and state.

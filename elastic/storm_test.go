@@ -63,7 +63,7 @@ func TestLateStorm(t *testing.T) {
 		c.inside = func(p *peer, step uint64) { kill(p, step, 2) }
 		c.applied = func(p *peer, step uint64) { // all that are in the step come here
 			gen := p.g.current()
-			if gen.shared && gen.participants.complete() && mix(seed, step)%3 == 0 && p.g.canSkip(gen) {
+			if gen.stateSynced && gen.participants.complete() && mix(seed, step)%3 == 0 && p.g.canSkip(gen) {
 				_ = p.g.straggler.startSkipping(c.ctx, gen, int(mix(step, seed)%uint64(len(gen.view.Peers)))) // or the ring has broken
 			}
 		}

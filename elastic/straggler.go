@@ -290,7 +290,7 @@ func (r *skipper) stepComm(ctx context.Context) (*allreduce.Comm, error) {
 		if v == skippedThenCopy {
 			return nil, r.receive(ctx)
 		}
-		r.gen.shared = false
+		r.gen.stateSynced = false
 		return nil, nil
 	}
 	r.m.sampler.Without(r.late, r.gen.rank)
@@ -312,7 +312,7 @@ func (r *skipper) stepDone(ctx context.Context) (all bool, err error) {
 	}
 	switch r.verdict {
 	case skippedThenShare:
-		r.gen.shared = false
+		r.gen.stateSynced = false
 	case skippedThenCopy:
 		if r.gen.rank == r.leader {
 			if err := r.send(); err != nil {
@@ -335,8 +335,8 @@ func (r *skipper) loopEnded(ctx context.Context) error {
 	return r.gen.abort("the loop of this peer has ended")
 }
 
-// shareDone records how many steps this peer has missed, and how long it took to catch up.
-func (r *skipper) shareDone(missed uint64, took time.Duration) {
+// syncDone records how many steps this peer has missed, and how long it took to catch up.
+func (r *skipper) syncDone(missed uint64, took time.Duration) {
 	r.m.monitor.Missed(missed)
 	r.catchUpTime = (r.catchUpTime + took) / 2
 }

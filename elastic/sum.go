@@ -134,7 +134,7 @@ func (s *summing) attend(ctx context.Context, gen *generation, all []status) err
 func (s *summing) prepare(ctx context.Context) (behind bool, err error) {
 	m := s.m
 	switch {
-	case m.sampler.State == nil && m.sharedAs == "":
+	case m.sampler.State == nil && m.syncedID == "":
 		m.prelude.active = true
 	case m.sampler.State != nil && !m.sampler.Rule.Guided && !m.ending.Over(): // the program has left its loop early
 		err = m.finish(ctx)
@@ -228,7 +228,7 @@ func (s *summing) holdRing(ctx context.Context) (together context.Context, relea
 // withOthers holds a session on each ring until one session ends.
 func (s *summing) withOthers(ctx context.Context, task *sumTask) error {
 	for {
-		gen, err := s.m.sync(ctx)
+		gen, err := s.m.awaitGeneration(ctx)
 		if err != nil {
 			return noRing{err}
 		}

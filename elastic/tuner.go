@@ -23,37 +23,37 @@ import (
 // the costs by which collectives choose their algorithm.
 
 // open opens and tunes the ring of a generation, and sets gen.comm.
-func (m *rendezvous) open(ctx context.Context, gen *generation) error {
-	opening, stop := ring.WithPatience(ctx, openTime(len(gen.view.Peers)), m.cfg.load)
-	r, err := ring.Open(opening, ring.Config{
-		Self:      m.views.session.Node.ID(),
+func (r *rendezvous) open(ctx context.Context, gen *generation) error {
+	opening, stop := ring.WithPatience(ctx, openTime(len(gen.view.Peers)), r.cfg.load)
+	opened, err := ring.Open(opening, ring.Config{
+		Self:      r.views.session.Node.ID(),
 		Peers:     ids(gen.view),
 		Epoch:     gen.view.Epoch,
 		Transport: gen.links,
-		Silence:   m.cfg.Silence,
-		Load:      m.cfg.load,
+		Silence:   r.cfg.Silence,
+		Load:      r.cfg.load,
 		Pulse: ring.Pulse{
-			Say:  func() uint64 { return m.monitor.Activity().Word() },
+			Say:  func() uint64 { return r.monitor.Activity().Word() },
 			Read: func(word uint64) string { return stats.ParseActivity(word).String() },
 		},
 		Chords: !gen.links.Limits().SlowToOpen,
-		Mesh:   m.useMesh(gen),
+		Mesh:   r.useMesh(gen),
 	})
 	if gen.extraTime = stop(); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, measureTimeout)
 	defer cancel()
-	gen.urgent = m.urgent(gen.view)
-	cfg := m.comm
-	cfg.Trace = m.monitor.Trace.Of(gen.view.Epoch, m.monitor.Committed)
-	gen.comm = allreduce.New(r, cfg)
+	gen.urgent = r.urgent(gen.view)
+	cfg := r.commConfig
+	cfg.Trace = r.monitor.Trace.Of(gen.view.Epoch, r.monitor.Committed)
+	gen.comm = allreduce.New(opened, cfg)
 	gen.participants = everybody{gen.comm}
-	if err = m.reorder(ctx, gen); err == nil && !gen.links.Limits().SlowToOpen {
-		err = m.groupPeers(ctx, gen)
+	if err = r.reorder(ctx, gen); err == nil && !gen.links.Limits().SlowToOpen {
+		err = r.groupPeers(ctx, gen)
 	}
 	if err == nil {
-		err = m.tune(ctx, gen)
+		err = r.tune(ctx, gen)
 	}
 	if err != nil {
 		gen.comm.Close()
@@ -68,7 +68,7 @@ const (
 )
 
 // useMesh reports whether the peers of a generation have links to all others.
-func (m *rendezvous) useMesh(gen *generation) bool {
+func (r *rendezvous) useMesh(gen *generation) bool {
 	most, peers := math.MaxInt, len(gen.view.Peers)
 	if _, shares := gen.links.(ring.Sharer); shares {
 		most = meshShared
@@ -76,7 +76,7 @@ func (m *rendezvous) useMesh(gen *generation) bool {
 	if gen.links.Limits().SlowToOpen {
 		most = meshSlow
 	}
-	name := m.cfg.Codec // a compression method may have the name of the codec that it uses
+	name := r.cfg.Codec // a compression method may have the name of the codec that it uses
 	if name == compress.Auto {
 		name = codec.Int8{}.Name() // auto may choose it later
 	}
@@ -93,19 +93,19 @@ type tuning struct {
 }
 
 // tune gives the communicator the costs by which it chooses algorithms: cached, guessed, or measured now.
-func (m *rendezvous) tune(ctx context.Context, gen *generation) error {
-	ways := m.views.session.RouteKey(gen.view)
-	known := m.tuning.costs
-	if m.tuning.routes != ways {
+func (r *rendezvous) tune(ctx context.Context, gen *generation) error {
+	ways := r.views.session.RouteKey(gen.view)
+	known := r.tuning.costs
+	if r.tuning.routes != ways {
 		known = nil
 	}
 	guessed := known == nil && gen.urgent
 	if guessed {
-		known = cmp.Or(m.tuning.costs, wideAreaCosts())
+		known = cmp.Or(r.tuning.costs, wideAreaCosts())
 	}
 	costs, err := gen.comm.Tune(ctx, known)
 	if err == nil && costs != nil && !guessed {
-		m.tuning = tuning{ways, costs}
+		r.tuning = tuning{ways, costs}
 	}
 	return err
 }
@@ -117,33 +117,33 @@ var errReorder = errors.New("elastic: another order of the ring is faster")
 // as fast as its slowest link. For a new set of hosts, the first peers of all hosts measure the links between
 // them. If another order is better, all peers pass it to Node.Prefer and return errReorder, and the next view
 // has that order.
-func (m *rendezvous) reorder(ctx context.Context, gen *generation) error {
-	if !m.views.session.Measures(gen.view) {
+func (r *rendezvous) reorder(ctx context.Context, gen *generation) error {
+	if !r.views.session.Measures(gen.view) {
 		return nil
 	}
-	hosts := m.views.session.Hosts(gen.view)
+	hosts := r.views.session.Hosts(gen.view)
 	leaders, key := firstRanks(hosts)
 	todo := []int32{0} // rank 0 decides: a newcomer cannot know what was measured
-	if m.measured != key {
+	if r.measuredHosts != key {
 		todo[0] = 1
 	}
 	if err := gen.comm.Broadcast(ctx, allreduce.Of(todo), 0); err != nil {
 		return err
 	}
-	m.measured = key
+	r.measuredHosts = key
 	if todo[0] == 0 {
 		return nil
 	}
-	ways, err := m.cfg.measure(ctx, gen.comm, leaders)
+	ways, err := r.cfg.measure(ctx, gen.comm, leaders)
 	if err != nil {
 		return err
 	}
 	order := ring.Order(ways)
-	m.cfg.Logger.Debug("links between hosts", zap.Any("ways", ways), zap.Ints("best order", order))
+	r.cfg.Logger.Debug("links between hosts", zap.Any("ways", ways), zap.Ints("best order", order))
 	if !ring.Better(ways, order, slices.Sorted(slices.Values(order))) {
 		return nil
 	}
-	m.views.session.Node.Prefer(preferred(gen.view, hosts, leaders, order))
+	r.views.session.Node.Prefer(preferred(gen.view, hosts, leaders, order))
 	if err := gen.comm.Barrier(ctx); err != nil { // no peer may propose a view before all have called Prefer
 		return err
 	}
@@ -190,7 +190,7 @@ func wideAreaCosts() *allreduce.Costs {
 
 // groupPeers lets the peers reduce on two levels: first within each host, or within each site if sites are
 // far apart. Finding the sites takes some round trips, so an urgent ring does without.
-func (m *rendezvous) groupPeers(ctx context.Context, gen *generation) error {
+func (r *rendezvous) groupPeers(ctx context.Context, gen *generation) error {
 	if session.Spread(gen.view) {
 		urgent := []int32{0} // as rank 0 sees it
 		if gen.urgent {
@@ -200,7 +200,7 @@ func (m *rendezvous) groupPeers(ctx context.Context, gen *generation) error {
 			return err
 		}
 		if urgent[0] == 0 {
-			told, err := gen.comm.Gather(ctx, m.views.session.Site())
+			told, err := gen.comm.Gather(ctx, r.views.session.Site())
 			if err != nil {
 				return err
 			}
@@ -209,13 +209,13 @@ func (m *rendezvous) groupPeers(ctx context.Context, gen *generation) error {
 			}
 		}
 	}
-	return gen.comm.ByHosts(ctx, m.views.session.Hosts(gen.view))
+	return gen.comm.ByHosts(ctx, r.views.session.Hosts(gen.view))
 }
 
 // urgent reports whether v has peers behind NATs and training is stopped until its ring opens. Such a ring
 // skips slow measurements.
-func (m *rendezvous) urgent(v membership.View) bool {
-	if now := m.views.current(); m.monitor.Committed() > 0 && now != nil && now.comm.Err() == nil {
+func (r *rendezvous) urgent(v membership.View) bool {
+	if now := r.views.current(); r.monitor.Committed() > 0 && now != nil && now.comm.Err() == nil {
 		return false
 	}
 	for _, p := range v.Peers {
