@@ -18,25 +18,37 @@ import (
 // several times, with equal records. There are three kinds:
 //
 //	view   a view began: Epoch is its number, Peers its peers, Step the steps committed before it
-//	step   a step was committed: Step is its number, Epoch that of the view, Walk counts the walks
-//	       through the data from 0 on, and Took is what each peer contributed
+//	step   a step was committed: Step is its number, Epoch that of the view, Walk is the training
+//	       epoch, counted from 0, and Took is what each peer contributed
 //	state  the states after a step were compared: Sums has the hash of each peer
 //
 // If all peers that committed a step die before the others commit it, the others repeat the step. Then the
 // record with the highest Epoch counts.
 type Record struct {
-	Kind    string            `json:"kind"`
-	Run     string            `json:"run"` // ID of the peer that founded the group
-	Epoch   uint64            `json:"epoch"`
-	Step    uint64            `json:"step"`
-	Walk    int               `json:"walk,omitempty"`
-	Samples *Samples          `json:"samples,omitempty"` // of a view, if the program calls Shards
-	Peers   []string          `json:"peers,omitempty"`   // of a view, in rank order
-	Took    []Share           `json:"took,omitempty"`
-	Asked   int               `json:"asked,omitempty"`  // of a script, which may leave batches out: the new positions that it wanted in this step
-	Shares  []int             `json:"shares,omitempty"` // the weights by which a step was divided, by rank; none: even
-	Sums    map[string]string `json:"sums,omitempty"`
-	Version string            `json:"version,omitempty"` // of a view: the ringrun version of the writing peer
+	// Kind is "view", "step" or "state".
+	Kind string `json:"kind"`
+	// Run is the ID of the peer that started the group.
+	Run string `json:"run"`
+	// Epoch is the number of the view. The training epoch is Walk.
+	Epoch uint64 `json:"epoch"`
+	// Step is the number of the step, counted from 1. In a view record it is the number of steps before that view.
+	Step uint64 `json:"step"`
+	// Walk is the training epoch of a step, counted from 0.
+	Walk int `json:"walk,omitempty"`
+	// Samples is the program's argument to Shards. Only view records have it.
+	Samples *Samples `json:"samples,omitempty"`
+	// Peers are the IDs of the peers of a view, in rank order.
+	Peers []string `json:"peers,omitempty"`
+	// Took lists the samples that each peer contributed to a step.
+	Took []Share `json:"took,omitempty"`
+	// Asked is the number of new positions that a script requested in a step. Scripts may leave batches out.
+	Asked int `json:"asked,omitempty"`
+	// Shares are the weights by which a step was divided, by rank. It is empty if the step was divided evenly.
+	Shares []int `json:"shares,omitempty"`
+	// Sums maps each peer's ID to the hash of its state, in a state record.
+	Sums map[string]string `json:"sums,omitempty"`
+	// Version is the ringrun version of the peer that wrote a view record.
+	Version string `json:"version,omitempty"`
 
 	// Sets are the named sets of a view. Their positions are numbered one set after the other.
 	Sets []Set `json:"sets,omitempty"`
@@ -44,10 +56,11 @@ type Record struct {
 	Missed map[string][][2]int `json:"missed,omitempty"`
 }
 
-// A Share is what one peer contributed to a step: positions in the shuffled order of the walk, as ranges
-// that include both ends.
+// A Share is one peer's contribution to a step, in a Record.
 type Share struct {
-	Peer      string   `json:"peer"`
+	// Peer is the ID of the peer.
+	Peer string `json:"peer"`
+	// Positions are indices into the shuffled order of the epoch, as ranges that include both ends.
 	Positions [][2]int `json:"positions,omitempty"`
 }
 

@@ -21,15 +21,24 @@ import (
 
 // An AuditReport is what CheckAudit has found.
 type AuditReport struct {
-	Run        string
-	First      uint64   // the first recorded step
-	Last       uint64   // the last recorded step
-	Views      int      // distinct view numbers
-	Walks      int      // complete walks through the data that are recorded from beginning to end
-	Again      int      // steps that were repeated because only dead peers had committed them
-	Compared   int      // steps after which the states were compared
-	Problems   []string // what is wrong; at most maxProblems of them
-	Unrecorded int      // problems beyond those
+	// Run is the ID of the peer that started the group.
+	Run string
+	// First is the number of the first recorded step.
+	First uint64
+	// Last is the number of the last recorded step.
+	Last uint64
+	// Views is the number of different views.
+	Views int
+	// Walks is the number of epochs that are recorded from beginning to end.
+	Walks int
+	// Again counts the steps that were repeated because only dead peers had committed them.
+	Again int
+	// Compared counts the steps after which the states were compared.
+	Compared int
+	// Problems describes the first 20 problems. It is empty if the audit has passed.
+	Problems []string
+	// Unrecorded counts the problems that did not fit into Problems.
+	Unrecorded int
 
 	// Sets are the named sets, with what each has missed in the recorded steps.
 	Sets []Set
@@ -39,10 +48,10 @@ type AuditReport struct {
 
 const maxProblems = 20
 
-// CheckAudit reads the records of one run, from one file or several, in any order. It reports whether every
-// sample was consumed exactly once in every walk, and whether the peers' states were equal whenever they were
-// compared. If the run was restarted from a checkpoint, the earlier records of steps after that checkpoint
-// are ignored.
+// CheckAudit is for the ringrun command: it verifies the audit of a run. It reads the records from one file or
+// several, in any order. It reports whether every sample was consumed exactly once in every epoch, and whether the
+// peers' states were equal whenever they were compared. If the run was restarted from a checkpoint, the earlier
+// records of steps after that checkpoint are ignored.
 func CheckAudit(files ...io.Reader) (AuditReport, error) {
 	a, err := readAudit(files)
 	if err != nil {

@@ -18,7 +18,7 @@ import (
 // Open and End must not run at the same time. Any goroutine may call the other methods.
 type Bare struct{ g *Group }
 
-// BareOf returns the bare ring of a group.
+// BareOf is for adapters: it returns the bare ring of a group.
 func BareOf(g *Group) Bare { return Bare{g} }
 
 // Open closes the ring that it has returned before, and waits for one with at least so many peers. It returns ErrOver if
@@ -77,7 +77,7 @@ func (b Bare) Lost(ctx context.Context, v membership.View) []string {
 	return slices.DeleteFunc(ids(v), func(id string) bool { return next.Rank(id) >= 0 })
 }
 
-// SetPhase sets what the Status says that this peer does.
+// SetPhase sets the activity that this peer's Status reports.
 func (b Bare) SetPhase(p Phase) { b.g.setPhase(p) }
 
 // SetSteps reports how many updates the program has made.

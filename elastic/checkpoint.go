@@ -36,11 +36,24 @@ import (
 //
 // A Dir is for one run at a time: a second run with as many samples and the same seed fails.
 type Checkpoint struct {
-	Dir      string        // created if necessary; "": no checkpoints
-	Every    uint64        // steps between two checkpoints; default 100, or none if Interval is set
-	Interval time.Duration // time between two checkpoints; default: see Every
-	Keep     int           // how many are kept; default 3
-	Anew     bool          // start from scratch; checkpoints in Dir are ignored and kept
+	// Dir is the directory for the checkpoints. It is created if necessary. By default it is empty, and no checkpoints
+	// are written. Flag: -checkpoint.
+	Dir string
+
+	// Every is the number of steps between two checkpoints. The default is 100, unless Interval is set. Flag:
+	// -checkpoint-every, with a number.
+	Every uint64
+
+	// Interval is the time between two checkpoints. By default only Every applies. Flag: -checkpoint-every, with a
+	// duration.
+	Interval time.Duration
+
+	// Keep is the number of checkpoints to keep. The default is 3. Flag: -checkpoint-keep.
+	Keep int
+
+	// Anew starts training from scratch. Existing checkpoints in Dir are ignored, but not deleted. Flag:
+	// -checkpoint-anew.
+	Anew bool
 }
 
 func (c *Checkpoint) settings() settings.Table {
@@ -70,7 +83,8 @@ func (e *every) String() string {
 	return ""
 }
 
-// ParseEvery parses a period: "100" is every 100 steps, "30s" every 30 seconds.
+// ParseEvery is for launchers: it parses a value of -checkpoint-every. "100" means every 100 steps, and "30s"
+// every 30 seconds.
 func ParseEvery(s string) (steps uint64, interval time.Duration, err error) {
 	if steps, err = strconv.ParseUint(input.Trim(s), 10, 64); err == nil && steps > 0 {
 		return steps, 0, nil
@@ -84,8 +98,7 @@ func ParseEvery(s string) (steps uint64, interval time.Duration, err error) {
 // lockTimeout is how long a run waits for the lock on its checkpoint folder, which a dying run may still hold.
 const lockTimeout = 3 * time.Second
 
-// ErrCheckpoint reports a file that is no checkpoint, is damaged, or belongs to
-// another model or another data set.
+// ErrCheckpoint reports a file that is not a checkpoint, is damaged, or belongs to another model or data set.
 var ErrCheckpoint = checkpoint.ErrUnusable
 
 // A disk is this peer's checkpoint folder: the writer, the lock, and what was resumed from it.

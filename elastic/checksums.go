@@ -23,7 +23,9 @@ import (
 
 // A Sum is the hash of one part, such as a tensor, of the data that must be equal on all peers.
 type Sum struct {
-	Part string // its name, for messages
+	// Part is the name of the part, for messages.
+	Part string
+	// Hash is the hash of its contents.
 	Hash uint64
 }
 
@@ -35,8 +37,9 @@ type Check struct {
 	// State is called after apply, every Config.VerifyEvery steps, and hashes what apply has changed.
 	// Default: one hash of the saved State.
 	State func() []Sum
-	// Inexact is for frameworks whose updates may round differently from peer to peer. It says so, and what else
-	// may make states differ. If it is set and there is no majority, all peers get the state of the first one.
+	// Inexact is for frameworks whose updates may round differently from peer to peer. It is a sentence for messages,
+	// which names this and any other likely cause of different states. If it is set and there is no majority, all
+	// peers get the state of the first one.
 	Inexact string
 }
 

@@ -8,8 +8,8 @@ import (
 	"github.com/ringrun/ringrun/elastic/internal/privacy"
 )
 
-// A Clipper turns the gradients of single samples into the noisy mean of Samples.Private. It is for adapters; Mean uses it
-// too. A gradient is given as vectors of float32 or float64, always of the same lengths.
+// A Clipper is for adapters: it turns the gradients of single samples into the noisy mean of Samples.Private. Mean
+// uses one too. A gradient is given as vectors of float32 or float64, always of the same lengths.
 //
 //	after each pass:  c.Add(gradient)
 //	reduce:           c.Reduce(ctx), or after a local step c.ReduceAlone()
@@ -28,7 +28,8 @@ type Clipper struct {
 	notFinite int     // samples so far
 }
 
-// ClipperOf returns the Clipper of a group, or nil unless Shards was called with Samples.Private. g may be nil.
+// ClipperOf is for adapters: it returns the Clipper of a group, or nil unless Shards was called with
+// Samples.Private. g may be nil.
 func ClipperOf(g *Group) *Clipper {
 	if g == nil {
 		return nil

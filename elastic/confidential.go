@@ -29,7 +29,8 @@ func (c *Config) closeSideChannels() {
 	}
 }
 
-// CheckSecure returns an error if an option contradicts Secure. Run calls it; a launcher can do so before it starts workers.
+// CheckSecure is for launchers, which call it before they start workers: it returns an error if another option
+// conflicts with Secure. Run makes the same check.
 func (c Config) CheckSecure() error {
 	c = c.withDefaults()
 	conflict := func(option, value, why string) error {

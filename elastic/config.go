@@ -28,65 +28,128 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// Config specifies which group to join and how its peers communicate. A zero field takes the default named
-// here, or else that of Config.Settings, which docs/reference.md lists.
+// Config specifies which group to join and how its peers communicate. Most programs get it from [FromEnv]. A zero
+// field takes its default. The flags named below are those of the ringrun command; docs/reference.md lists the
+// matching environment variables.
 type Config struct {
+	// Membership specifies this peer's ID and address, the secret of the run, and how to find the other peers.
 	Membership membership.Config
-	Host       string        // name of this peer's host
-	Size       int           // peers to wait for before the first step; default 1
-	MinSize    int           // training pauses while there are fewer peers, or fewer named sets; default: 1 peer, or all sets
-	MinWait    time.Duration // Run fails when that pause has lasted this long
-	Silence    time.Duration // a neighbour that is silent this long breaks the ring
 
-	// SetWait is MinWait for a run with named sets. Default: MinWait if that is set, and otherwise DefaultSetWait.
+	// Host is the name of this peer's host. Peers with the same name count as being on one host. By default the host
+	// is identified through the operating system. Environment variable: RINGRUN_HOST.
+	Host string
+
+	// Size is the number of peers to wait for before the first step. The default is 1. FromEnv sets it to the number
+	// of peers that the launcher starts.
+	Size int
+
+	// MinSize is the smallest number of peers with which training continues; with fewer it pauses. The default is 1.
+	// In a run with named sets (see Samples.Set) it counts sets, and the default is all sets. Flag: -min-n.
+	MinSize int
+
+	// MinWait is how long training may pause for MinSize before Run fails. By default Run fails at once. Flag:
+	// -elastic-timeout.
+	MinWait time.Duration
+
+	// Silence is the heartbeat timeout: the ring breaks if a neighbour sends nothing for this long. The default is one
+	// second. Flag: -silence.
+	Silence time.Duration
+
+	// SetWait replaces MinWait in a run with named sets. The default is MinWait if that is set, and otherwise
+	// DefaultSetWait.
 	SetWait time.Duration
 
-	// These must be the same on all peers.
-	Transport string // the transport for gradients; see Transports
-	TLS       string // which TCP links are encrypted
-	Codec     string // how gradients are encoded
-	Batch     string // whether Samples.Batch is for all peers together ("constant") or for each ("scale")
-	// Order is the order of the peers in the ring. "hosts" keeps the peers of a host together. "measured"
-	// also orders the hosts by the speed of the links between them, which is measured when a generation
-	// begins with a new set of hosts.
+	// Transport selects the links that carry gradients: "shm" (shared memory), "tcp" or "rtc" (WebRTC). The default,
+	// "auto", takes the best one that works for each link. All peers must use the same value. Flag: -transport.
+	Transport string
+
+	// TLS selects which TCP links are encrypted: "always", "never", or the default "auto", which encrypts links
+	// between hosts. All peers must use the same value. Flag: -tls.
+	TLS string
+
+	// Codec selects how gradients are compressed for sending, such as "half", "int8" or "topk:0.001"; see
+	// [compress.Choices]. The default, "raw", sends their exact values. All peers must use the same value. Flag:
+	// -codec.
+	Codec string
+
+	// Batch selects the meaning of Samples.Batch. With "constant", the default, it is the global batch size. With
+	// "scale" it is the batch size of each peer. All peers must use the same value. Flag: -batch-policy.
+	Batch string
+
+	// Order selects the order of the peers in the ring. The default, "hosts", keeps the peers of a host together.
+	// "measured" also orders the hosts by the speed of the links between them, which is measured whenever the set of
+	// hosts changes. All peers must use the same value. Flag: -order.
 	Order string
 
-	VerifyEvery  int    // steps between two comparisons of the peers' states; default 64; negative: compare nothing
-	OnDivergence string // "heal" or "stop", when a peer's state differs from that of the majority
+	// VerifyEvery is the number of steps between two comparisons of the peers' states, by their hashes. The default is
+	// 64. A negative value turns off these comparisons, and the comparison of reduced gradients.
+	VerifyEvery int
 
-	Checkpoint Checkpoint // default: none
+	// OnDivergence selects what happens when the states of the peers differ. The default, "heal", copies the state of
+	// the majority to the other peers. "stop" ends the run with a DivergedError. Flag: -on-divergence.
+	OnDivergence string
 
-	Drain <-chan struct{} // closing it has the effect of Group.Drain; default: none
-	Grace time.Duration   // time limit for draining
-	// DrainFails makes Run return ErrDrained when this peer was drained. It is for schedulers that
-	// do not restart a process that has exited successfully. FromEnv sets it in a Slurm job without ringrun.
+	// Checkpoint specifies where and how often checkpoints are written. By default none are.
+	Checkpoint Checkpoint
+
+	// Drain is an optional channel. Closing it has the effect of Group.Drain. See FromEnv and OnSignal.
+	Drain <-chan struct{}
+
+	// Grace is how long a drained peer may take to finish its step before Run fails with ErrGrace. The default is 30
+	// seconds. Flag: -grace.
+	Grace time.Duration
+
+	// DrainFails makes Run return ErrDrained instead of nil when this peer was drained. It is for schedulers that do
+	// not restart a process that has exited successfully. FromEnv sets it in a Slurm job without ringrun. Environment
+	// variable: RINGRUN_DRAIN_FAILS.
 	DrainFails bool
 
-	Logger    *zap.Logger // default: none
-	Log       string      // the lowest level that the Logger of FromEnv writes
-	LogFormat string      // and its format
-	Metrics   string      // address that serves Prometheus metrics, without authentication; default: none
-	UI        string      // address that serves the web page of the run, see package web; default: none
-	Trace     bool        // buffer the trace from the first step on, for a client that connects within half a minute
-	Report    io.Writer   // receives events as JSON lines, for a launcher; default: none
+	// Logger receives this peer's log. By default the log is discarded. FromEnv sets a logger that writes to standard
+	// error.
+	Logger *zap.Logger
+
+	// Log is the lowest level that the logger created by FromEnv writes: "debug", "info", "warn" or "error". The
+	// default is "warn". Flag: -log.
+	Log string
+
+	// LogFormat is the format of the logger created by FromEnv: "console", the default, or "json". Flag: -log-format.
+	LogFormat string
+
+	// Metrics is the address, as host:port, at which Prometheus metrics are served without authentication. By default
+	// there is none. Flag: -metrics.
+	Metrics string
+
+	// UI is the address, as host:port, at which the web page of the run is served. By default there is none. Flag:
+	// -ui.
+	UI string
+
+	// Trace buffers the trace from the first step, for a client that connects within half a minute. The launcher sets
+	// it for -trace.
+	Trace bool
+
+	// Report is for the launcher. It receives this peer's events as JSON lines. By default they are discarded.
+	Report io.Writer
 	// ReportSteps also writes every committed step to Report, with a hash of the state. It is slow,
 	// and meant for tests.
 	ReportSteps bool
 
-	// Audit makes this peer report which samples each committed step used; see Record. Of the peers with
-	// the same value one reports, and another takes over when it dies. Default: none.
+	// Audit, if it is not empty, makes this peer report which samples each committed step used; see Record. Of the
+	// peers with the same value one reports, and another takes over when it dies. The launcher sets it for -audit.
 	Audit string
 
-	// BlackBox is the folder in which this peer keeps a record of its last minutes,
-	// and a copy of that of a neighbour, see package blackbox. Default: both are in
-	// memory, and end with the process.
+	// BlackBox is the directory in which this peer keeps a record of its last minutes, and a copy of a neighbour's
+	// record; see package blackbox. By default both are kept in memory, and are lost when the process exits.
+	// Environment variable: RINGRUN_BLACKBOX.
 	BlackBox string
 
-	// Budgets is the folder that records how much privacy each set has spent; see Samples.Private. It must outlast the
-	// run. Default: ringrun/budgets in $XDG_STATE_HOME or ~/.local/state.
+	// Budgets is the directory that records how much of its privacy budget each set has spent; see Samples.Private. It
+	// must outlast the run. The default is ringrun/budgets in $XDG_STATE_HOME or ~/.local/state. Flag: -budgets.
 	Budgets string
 
+	// Dealing has the fields Shares and Local, which control how steps are divided among the peers.
 	Dealing
+
+	// Between has the fields Link, STUN, TURN, Robust, Sparse and Secure.
 	Between
 	hooks
 }
@@ -94,35 +157,49 @@ type Config struct {
 // DefaultSetWait is how long a run waits for an absent set, which a person may have to start again.
 const DefaultSetWait = 10 * time.Minute
 
-// Between describes the network between the peers, and how far they trust each other.
+// Between is the part of a Config that describes the network between the peers, and how far they trust each other.
 type Between struct {
-	Link string // emulates slow links, such as "rate=20mbit,rtt=80ms"; default: none
-	STUN string // STUN servers for peers behind a NAT, besides the peers that act as such: host:port,…
-	TURN string // TURN servers, which relay between such peers: user:password@host:port,…
+	// Link emulates slow network links, for experiments. An example is "rate=20mbit,rtt=80ms". By default links are
+	// not slowed down. Flag: -link.
+	Link string
 
-	// Robust says what happens to a contribution that is far larger than the others, and must be the same on all
-	// peers. "warn", the default, logs a warning and scales down only a guest's contribution. "bound" scales down that
-	// of any peer. "median" does the same, and also ends each round of local steps with the median of the sites in
-	// place of their mean. "off" does not compare contributions.
+	// STUN is a comma-separated list of STUN servers, each as host:port, for peers behind a NAT. They are used in
+	// addition to the peers that act as STUN servers. By default there are none. Flag: -stun.
+	STUN string
+
+	// TURN is a comma-separated list of TURN servers, each as user:password@host:port. They relay traffic between
+	// peers that cannot reach each other. By default there are none. Flag: -turn.
+	TURN string
+
+	// Robust selects what happens to a gradient that is far larger than the other peers' gradients. The default,
+	// "warn", logs a warning and scales down only a guest's gradient. "bound" scales down the gradient of any peer.
+	// "median" does the same, and also ends each round of local steps with the median of the sites instead of their
+	// mean; see Bound.Sites. "off" does not compare gradients. All peers must use the same value. Flag: -robust.
 	Robust string
 
-	// Sparse says when gradients travel as those of their rows that are not zero, and must be the same on all peers:
-	// "auto" if that is faster, "always", or "never". See package sparse.
+	// Sparse selects when only the nonzero rows of a gradient are sent, as for embeddings: "always", "never", or the
+	// default "auto", which does so when that is estimated to be faster. All peers must use the same value. Flag:
+	// -sparse.
 	Sparse string
 
-	// Secure makes this peer contribute only to masked sums of at least so many named sets, from 3 on; see Samples.Set.
-	// Every peer must set it, and none takes it from the run. The communicator that Commit passes to reduce then only
-	// sums, and a step whose sum is interrupted is dropped with its samples. Default: gradients are not masked.
+	// Secure turns on secure aggregation: this peer contributes only to masked sums of at least this many named sets;
+	// see Samples.Set. The minimum is 3. Every peer must set it itself. The communicator that Commit passes to reduce
+	// can then only sum, and a step whose sum is interrupted is dropped with its samples. With the default, 0,
+	// gradients are not masked. Flag: -secure.
 	Secure int
 }
 
-// Dealing specifies how the samples of a step are divided among the peers. It must be the same on all peers.
+// Dealing is the part of a Config that specifies how the samples of a step are divided among the peers. It must be
+// the same on all peers.
 type Dealing struct {
-	// Shares is "auto" (faster peers get more samples), "even", or a weight for each rank, such as "2,2,1".
-	// With the result of DealtShares a run divides its steps as an earlier run did.
+	// Shares selects each peer's part of the global batch. The default, "auto", gives faster peers more samples. The
+	// other values are "even", or a weight for each rank, such as "2,2,1". With the result of DealtShares a run
+	// divides its steps as an earlier run did. Flag: -shares.
 	Shares string
-	// Local is the number of local steps that each peer takes in one step of the group; see Samples.Local.
-	// If it is set, a program that does not support local steps fails.
+
+	// Local is the number of local steps that each peer takes between two all-reduces, or AutoLocal; see
+	// Samples.Local. The default, 1, means no local steps. With more, a program that does not support local steps
+	// fails. Flag: -local.
 	Local int
 }
 
@@ -147,7 +224,7 @@ type hooks struct {
 	measure func(ctx context.Context, comm *allreduce.Comm, leaders []int) ([][]ring.Way, error) // Comm.Ways
 }
 
-// Settings returns the table of the fields of c that can be set by flags or environment variables.
+// Settings is for launchers: it returns the table of the fields of c that flags or environment variables can set.
 func (c *Config) Settings() settings.Table {
 	return slices.Concat(c.Membership.Settings(), c.settings())
 }
@@ -311,7 +388,7 @@ func FromEnv() (Config, error) {
 	return c, c.withDefaults().validate()
 }
 
-// Environ returns c as NAME=value pairs, for a process that calls FromEnv.
+// Environ is for launchers: it returns c as NAME=value pairs, for a process that calls FromEnv.
 func (c Config) Environ() []string { return c.Settings().Environ() }
 
 func readAddress(s string) (string, error) {

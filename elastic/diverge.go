@@ -19,17 +19,25 @@ var ErrDiverged = errors.New("elastic: peers have diverged")
 
 // A DivergedError describes where peers differed. It wraps ErrDiverged.
 type DivergedError struct {
-	Step  uint64   // the first step after which a difference was seen
-	Part  string   // the part of the reduced result or of the state that differed; see Check
-	Peers []string // the peers that differ from the trusted ones, or from each other
-	Most  bool     // a majority agrees, and is trusted
-	Elder bool     // there is no majority, and the peers with seniority are trusted
-	Why   string   // the likely cause, and a remedy
+	// Step is the first step after which a difference was seen.
+	Step uint64
+	// Part names the part of the reduced result or of the state that differed; see Check.
+	Part string
+	// Peers are the IDs of the peers that differ from the trusted peers or, if no peer is trusted, from each other.
+	Peers []string
+	// Most reports that a majority of the peers agrees, and is trusted.
+	Most bool
+	// Elder reports that there is no majority, and that the senior peers are trusted: the owner's peers, then peers
+	// whose state was verified before, then the peers that joined first.
+	Elder bool
+	// Why describes the likely cause and a remedy.
+	Why string
 
 	right string // a trusted peer; "": there is none
 	heals bool   // the others get its state, and the run continues
 }
 
+// Error names the peers, the step and the likely cause.
 func (e *DivergedError) Error() string {
 	who, verb := strings.Join(e.Peers, ", "), "differs"
 	if len(e.Peers) > 1 {
@@ -57,6 +65,7 @@ func (e *DivergedError) Error() string {
 	return text
 }
 
+// Unwrap returns ErrDiverged.
 func (e *DivergedError) Unwrap() error { return ErrDiverged }
 
 // withoutGuests returns the statuses with those of guests as newcomers, whom diverged does not compare.

@@ -21,7 +21,7 @@ import (
 // Its methods must be called from the training goroutine.
 type Guide struct{ g *Group }
 
-// GuideOf returns the Guide of a group.
+// GuideOf is for adapters: it returns the Guide of a group.
 func GuideOf(g *Group) Guide { return Guide{g} }
 
 // guiding is the state of this feature (see features.go).
@@ -126,7 +126,8 @@ func (d Guide) Claim(w Weights) {
 type GuidedBatch struct {
 	// Foreign is set if the batch is not of the samples that were given to Enter.
 	Foreign bool
-	// The program has asked for Size positions of this Epoch, from First on.
+	// Epoch, First and Size are the batch that the program has asked for: Size positions in the shuffled order of
+	// that epoch, starting at First.
 	Epoch, First, Size int
 	// Parts has the positions that each rank has contributed.
 	Parts [][]int

@@ -29,7 +29,8 @@ import (
 // This file is the HTTP interface of a peer. Its clients are the ringrun command, the web page, the launcher and
 // other peers. Run installs an inspector, whose comment lists the routes, on the membership node's control port.
 
-// Boxes is the answer to GET /blackbox: a peer's black box, and its copies of those of other peers.
+// Boxes is for monitoring tools: it is the response to GET /blackbox, with a peer's black box (the record of its
+// last minutes) and its copies of other peers' black boxes.
 type Boxes recorder.Boxes
 
 // An inspector is the HTTP handler of this peer. Clients connect with membership.ControlClient.
@@ -170,7 +171,8 @@ func ask(ctx context.Context, client *http.Client, method, addr, path string, bo
 // ErrJoining reports that a peer is running, but is not in the group yet.
 var ErrJoining = errors.New("elastic: it is joining")
 
-// AskStatus asks the peer at addr for its Status; see membership.ControlClient.
+// AskStatus is for monitoring tools: it fetches the Status of the peer at addr. client must come from
+// membership.ControlClient.
 func AskStatus(ctx context.Context, client *http.Client, addr string) (s Status, err error) {
 	err = ask(ctx, client, http.MethodGet, addr, "/status", nil, &s)
 	return s, err
@@ -184,7 +186,7 @@ func acknowledge(w http.ResponseWriter, status int) {
 	_ = http.NewResponseController(w).Flush() // fails only if the client has gone
 }
 
-// Alike returns the settings that all peers of a run must have in common.
+// Alike is for launchers: it returns the settings that all peers of a run must have in common.
 func Alike(c *Config) settings.Table {
 	return c.Settings().Only("transport", "tls", "codec", "local", "batch-policy", "order", "robust", "sparse", "table-rules")
 }
@@ -282,14 +284,19 @@ func (in *inspector) over(g *Group, w http.ResponseWriter, r *http.Request) {
 	g.setEnded(&membership.EndedError{End: membership.End{Group: r.FormValue("group"), Epoch: epoch, Steps: steps}})
 }
 
-// Unkept is output of a worker that its launcher could not write to the log file, as on a full disk.
+// Unkept is for the launcher: it describes output of a worker that could not be written to the log file, for
+// example because the disk is full.
 type Unkept struct {
-	Bytes int64  `json:"bytes"`
-	File  string `json:"file"`
+	// Bytes is the amount of output that was not written.
+	Bytes int64 `json:"bytes"`
+	// File is the path of the log file.
+	File string `json:"file"`
+	// Error is the reason why writing failed.
 	Error string `json:"error"`
 }
 
-// TellUnkept sends u to the peer at addr, which shows it in its Status; see membership.ControlClient.
+// TellUnkept is for the launcher: it sends u to the peer at addr, which shows it in its Status. client must come
+// from membership.ControlClient.
 func TellUnkept(ctx context.Context, client *http.Client, addr string, u Unkept) error {
 	return ask(ctx, client, http.MethodPost, addr, "/output", u, nil)
 }

@@ -11,10 +11,13 @@ import (
 
 // This file implements Mean, which ends a step for programs that keep their gradient in one slice.
 
-// Mean is Commit for loops whose gradient is a slice. The loop adds the gradient of each sample to gradient,
-// and calls Mean after each pass. After the last pass of a step Mean all-reduces the gradient, calls update
-// with the mean over the samples of all peers, which is the same on every peer, and clears gradient. In a
-// loop without Shards it is the mean over the peers.
+// Mean averages a gradient over all peers, and ends the step. The loop adds the gradient of each sample to
+// gradient, and calls Mean after each pass.
+//
+// After the last pass of a step, Mean all-reduces the gradient, calls update with the mean over the samples of all
+// peers, and clears gradient. That mean is the same on every peer. In a loop without Shards it is the mean over
+// the peers. update is not called if the other peers have completed or restarted the step without this one; see
+// [Group.Commit].
 func Mean[T float32 | float64](ctx context.Context, g *Group, gradient []T, update func(mean []T) error) error {
 	if g.clipper != nil {
 		return privateMean(ctx, g, gradient, update)

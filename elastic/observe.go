@@ -33,24 +33,26 @@ import (
 // A Phase is a peer's current activity.
 type Phase string
 
+// These are the phases of a peer.
 const (
 	Computing = Phase(stats.Computing) // in the program's loop: forward and backward passes
 	Waiting   = Phase(stats.Waiting)   // for the next view, or for the state
 	Reducing  = Phase(stats.Reducing)  // in the all-reduce of the gradients
-	Applying  = Phase(stats.Applying)  // the solver changes the parameters
-	Reserve   = Phase(stats.Reserve)   // idle, because its host has more peers than processors
+	Applying  = Phase(stats.Applying)  // the optimizer updates the parameters
+	Reserve   = Phase(stats.Reserve)   // idle, because its host has more peers than CPUs
 )
 
-// OutputEnv names the variable that says in which file a launcher keeps what this
-// process writes.
+// OutputEnv is for the launcher: it is the environment variable that names the file in which the output of this
+// process is logged.
 const OutputEnv = pages.OutputEnv
 
-// A Slow is a peer that computes slower than the others.
+// A Slow describes, in a Status, a peer that computes more slowly than the other peers.
 type Slow event.SlowPeer
 
+// String names the peer, how much slower it is, and the likely cause.
 func (s Slow) String() string { return event.SlowPeer(s).String() }
 
-// Kinds of Event.
+// These are the kinds of Event. Each comment lists the fields that such an event has.
 const (
 	EventView       = "view"       // Epoch, Peers, Joined, Lost, Left: the peers form a ring
 	EventBroken     = "broken"     // Epoch, Text: a ring broke
@@ -67,15 +69,21 @@ const (
 	EventDrained    = "drained"    // Step: this peer has left between two steps
 )
 
-// An Event is one change of the group, as a peer saw it.
+// An Event is for monitoring tools: it is one change of the group, as a peer saw it.
 type Event event.Note
 
-// A Point is a sample of the run's throughput over about a second, or over one step if that took longer.
+// A Point is for monitoring tools: it is the run's throughput over about a second, or over one step if that took
+// longer.
 type Point struct {
-	Time     int64             `json:"time"` // of its end: milliseconds since 1970, by the peer's clock
-	Step     uint64            `json:"step"`
-	Steps    float64           `json:"steps"`   // per second
-	Samples  float64           `json:"samples"` // per second, over all peers
+	// Time is the end of the interval, in Unix milliseconds by the peer's clock.
+	Time int64 `json:"time"`
+	// Step is the number of steps committed by then.
+	Step uint64 `json:"step"`
+	// Steps is the number of steps per second.
+	Steps float64 `json:"steps"`
+	// Samples is the number of samples per second, over all peers.
+	Samples float64 `json:"samples"`
+	// Observed has the metrics passed to Group.Observe, by name.
 	Observed map[string]Number `json:"observed,omitempty"`
 }
 
@@ -104,14 +112,20 @@ func (n *Number) UnmarshalJSON(b []byte) error {
 // are kept. It may be called from any goroutine.
 func (g *Group) Observe(name string, value float64) { g.monitor.Observe(name, value) }
 
-// A Glance is the answer to GET /glance: a peer's status, and the events and points since the client's last
-// request.
+// A Glance is for monitoring tools: it is the response to GET /glance, with a peer's status and the events and
+// points since the client's last request.
 type Glance struct {
-	Now    int64   `json:"now"` // milliseconds since 1970, by the peer's clock
-	Status Status  `json:"status"`
-	Ended  bool    `json:"ended"` // the run is over
-	Last   uint64  `json:"last"`  // number of the last event
+	// Now is the time of the response, in Unix milliseconds by the peer's clock.
+	Now int64 `json:"now"`
+	// Status is the peer's current status.
+	Status Status `json:"status"`
+	// Ended reports whether the run is over.
+	Ended bool `json:"ended"`
+	// Last is the number of the latest event.
+	Last uint64 `json:"last"`
+	// Events are the events after the number in the query parameter "events".
 	Events []Event `json:"events"`
+	// Points are the points after the time in the query parameter "points". Without that parameter there are none.
 	Points []Point `json:"points"`
 }
 
@@ -152,23 +166,33 @@ const (
 	Counts = Track(trace.Counts)
 )
 
-// A Span is an interval in the trace of a peer.
+// A Span is for monitoring tools: it is an interval in the trace of a peer.
 type Span struct {
+	// Track is the row in which the span is drawn.
 	Track Track
-	Name  string // of the phase, the nested activity or the bucket
-	Begin int64  // nanoseconds since 1970, by the peer's clock
-	End   int64
-	Step  uint64 // steps committed before it
-	Epoch uint64 // of the view
-	Lost  uint64 // spans before this one that were dropped because they came too fast
+	// Name is the name of the phase, the nested activity or the gradient bucket.
+	Name string
+	// Begin is the start time, in Unix nanoseconds by the peer's clock.
+	Begin int64
+	// End is the end time, in the same unit.
+	End int64
+	// Step is the number of steps committed before the span.
+	Step uint64
+	// Epoch is the number of the view.
+	Epoch uint64
+	// Lost counts the spans before this one that were dropped because they came too fast.
+	Lost uint64
 
-	// Of a collective.
-	Seq       uint64 // sequence number, equal on all peers of the view
-	Bytes     uint64
+	// Seq is the sequence number of a collective, which is equal on all peers of the view.
+	Seq uint64
+	// Bytes is the size of the collective's data.
+	Bytes uint64
+	// Algorithm names the algorithm that the collective used.
 	Algorithm string
-	Failed    bool
+	// Failed reports whether the collective ended with an error.
+	Failed bool
 
-	// Of a count: bytes since the previous count.
+	// Sent and Received are the bytes since the previous span on the track Counts. Only that track has them.
 	Sent, Received uint64
 }
 
@@ -186,7 +210,7 @@ func (s Span) AppendTo(b []byte) []byte {
 	}.AppendTo(b)
 }
 
-// A SpanReader reads what GET /trace sends.
+// A SpanReader is for monitoring tools: it decodes the spans in a response to GET /trace.
 type SpanReader struct{ r *trace.Reader }
 
 // NewSpanReader returns a reader of spans.
@@ -201,12 +225,13 @@ func (r *SpanReader) Next() (Span, error) {
 	}, err
 }
 
-// WaitedForData records that the loop has waited for samples since began. ringrun trace draws the wait inside
-// the pass.
+// WaitedForData is for adapters that load data, such as package data: it records that the loop has waited for
+// samples since began. ringrun trace draws the wait inside the pass.
 func WaitedForData(g *Group, began time.Time) { g.monitor.Inside("wait for data", began) }
 
-// DescribeData logs what the program has understood of its data set, once for each text. The founder does so at
-// the default level too, so that the output of every run has the line once.
+// DescribeData is for adapters that load data, such as package data: it logs a description of the data set, unless
+// the previous call had the same text. The peer that started the group logs it at the default log level too, so
+// that the output of every run has the line once.
 func DescribeData(g *Group, text string) {
 	if g.dataDescription == text {
 		return

@@ -105,7 +105,8 @@ func CutPasses(g *Group) (is func() bool) {
 // errNoPass reports that there is no ring for a pass yet.
 var errNoPass = errors.New("elastic: no ring for a pass")
 
-// ErrNoTurn is the error to pass to Again if Early returns nothing although the step has no passes left.
+// ErrNoTurn is for adapters: it is the error to pass to Again if Early returns nothing although the step has no
+// passes left.
 var ErrNoTurn = errors.Join(errNoPass, ring.ErrBroken)
 
 // Pass returns the communicator for collectives inside the current pass, which is separate from that of
@@ -143,8 +144,8 @@ func (g *Group) Again(ctx context.Context, err error) bool {
 	return true
 }
 
-// LearningRateScale returns the size of a step, or of a local step, as a multiple of Samples.Batch, for a
-// solver that scales its learning rate by it (the linear rule of Goyal et al., "Accurate, large minibatch
+// LearningRateScale returns the size of a step, or of a local step, as a multiple of Samples.Batch, for an
+// optimizer that scales its learning rate by it (the linear rule of Goyal et al., "Accurate, large minibatch
 // SGD", 2017). With a constant batch it is 1. With Samples.Scale it is the number of peers among which the
 // step was divided: the same on all peers, even if one is lost before the step is committed. The short last
 // step of an epoch counts as a full one. Call it in the apply function of Commit, or in the loop over Shards.
@@ -162,5 +163,6 @@ func (g *Group) LearningRateScale() float64 {
 	return float64(max(l.State.AssignedTo(), 1))
 }
 
-// Dealt returns the shard itself. It lets other code get the Shard from any type that embeds one.
+// Dealt is for adapters: it returns the shard itself, so that they can get the Shard from any type that embeds
+// one.
 func (s Shard) Dealt() Shard { return s }

@@ -179,7 +179,7 @@ func TestEpochEndedAfterACheckpoint(t *testing.T) {
 						return err
 					}
 				}
-				if EpochEnded(g, epoch) {
+				if g.EpochEnded(epoch) {
 					ended = append(ended, epoch)
 				}
 			}

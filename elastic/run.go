@@ -1,42 +1,3 @@
-// Package elastic trains on a group of peers that may change at any moment.
-//
-// Run joins the group and calls the training function once. Inside, two calls
-// matter: Shards yields the samples of each step, and Mean ends it:
-//
-//	elastic.Run(ctx, cfg, func(ctx context.Context, g *elastic.Group) error {
-//		g.SetState(model)
-//		for shard, err := range g.Shards(ctx, samples) {
-//			if err != nil {
-//				return err
-//			}
-//			… add the gradients of shard.Samples to gradient …
-//			if err := elastic.Mean(ctx, g, gradient, update); err != nil {
-//				return err
-//			}
-//		}
-//		return nil
-//	})
-//
-// Mean calls Group.Commit, which a program can also call with its own reduce function, as
-// gorgonia_bridge does. Package loop needs no callbacks.
-//
-// A view is the numbered list of peers that the group has agreed on. A generation is the life of one view:
-// the peers open a ring, make their states equal, and take steps. When a link breaks or the view changes,
-// the generation ends and the next one begins, in the same way whatever the cause. This happens inside
-// Shards and Commit, so the loop does not notice. The surviving peers finish an interrupted step with the
-// gradients that they still hold.
-//
-// To read the code, begin with the core:
-//
-//	commit.go      a step: Shards yields the samples, Commit reduces the gradients and applies them
-//	reports.go     after a step: the peers exchange reports, and may change to the next view
-//	member.go      a new generation: the peers exchange statuses (status.go), and those that lack
-//	               the state (state.go) get it
-//	rendezvous.go  a view becomes a ring (tuner.go), and then a generation (generation.go)
-//	end.go         the peers end the run together
-//
-// Package internal/sampler decides which samples a step has. features.go lists the optional features, each in
-// a file of its own. observe.go, inspect.go and stall.go report to the outside.
 package elastic
 
 import (
@@ -65,11 +26,12 @@ import (
 	"github.com/ringrun/ringrun/ring/shm"
 )
 
-// State is the training state that all peers must hold in common and that a newcomer receives: parameters,
-// solver state, and so on. Equal states must save to equal bytes. Load either loads everything that it
-// reads, or fails and changes nothing.
+// State is the training state that is equal on all peers: the parameters, the optimizer's state, and so on.
+// Newcomers receive it, and checkpoints store it.
 type State interface {
+	// Save writes the state. Equal states must produce equal bytes.
 	Save(w io.Writer) error
+	// Load reads what Save has written. It either loads everything that it reads, or fails and changes nothing.
 	Load(r io.Reader) error
 }
 
@@ -279,20 +241,29 @@ func (g *Group) SetDigest(mine []byte, check func(ids []string, all [][]byte) er
 	g.replica.model = fingerprint{mine, check}
 }
 
-// SetDataDigest is Group.SetDigest for the data set. A newcomer with other data is not admitted, and a
-// checkpoint made with other data is refused; check then gets "the checkpoint" and "this peer" as IDs.
-// Package data calls it for its data sets, and has a Digest for data that a program reads itself.
-func SetDataDigest(g *Group, mine []byte, check func(ids []string, all [][]byte) error) {
+// SetDataDigest is like SetDigest, but describes the data set. A newcomer with different data is not admitted, and
+// a checkpoint that was made with different data is refused. For a checkpoint, check receives the IDs "the
+// checkpoint" and "this peer". Package data calls SetDataDigest for its data sets, and has a Digest type for data
+// that a program reads itself.
+func (g *Group) SetDataDigest(mine []byte, check func(ids []string, all [][]byte) error) {
 	g.replica.data = fingerprint{mine, check}
 }
 
-// Method returns the compression method that Config.Codec names, or nil if gradients are reduced like any
-// vector, with the codec of the communicator. The reduce function calls Sum after the last pass; Commit keeps
-// the residuals.
+// SetDataDigest calls g.SetDataDigest.
+//
+// Deprecated: use [Group.SetDataDigest].
+func SetDataDigest(g *Group, mine []byte, check func(ids []string, all [][]byte) error) {
+	g.SetDataDigest(mine, check)
+}
+
+// Method is for adapters: it returns the compression method that Config.Codec names, or nil if gradients are
+// reduced like any vector, with the codec of the communicator. The reduce function calls the method's Sum after
+// the last pass, and Commit keeps the residuals.
 func (g *Group) Method() compress.Method { return g.replica.choice.Method() }
 
-// Choice returns the choice of codec for this step. A reduce function that uses no Method calls Look on the
-// sums whenever Due is true, so that a codec that loses too much precision is soon replaced.
+// Choice is for adapters: it returns the choice of codec for this step. A reduce function that does not use a
+// Method calls Look on the sums whenever Due is true, so that a codec that loses too much precision is soon
+// replaced.
 func (g *Group) Choice() *compress.Choice { return g.replica.choice }
 
 // Rank returns this peer's index in the current view, or -1 before the first view. After the end of the run
@@ -307,7 +278,7 @@ func (g *Group) View() uint64 { return g.enteredGeneration().view.Epoch }
 
 // Epoch returns the number of the current view.
 //
-// Deprecated: use View. An epoch is a walk through the data, as in [Shard].
+// Deprecated: use View. An epoch is one traversal of the data set, as in [Shard].
 func (g *Group) Epoch() uint64 { return g.View() }
 
 // Steps returns the number of steps committed since the run began.

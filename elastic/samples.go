@@ -13,24 +13,43 @@ import (
 // Samples specifies how the data set is divided into steps and passes. All peers of a run must use the same
 // values, except for Set and the Count of a set.
 type Samples struct {
-	Count  int    // samples in the data set
-	Batch  int    // samples in one step, summed over all peers, however many there are; see Scale
-	Shard  int    // samples in one pass of one peer; default: Batch, of which each peer gets its part
-	Epochs int    // end after this many epochs; 0: no limit
-	Steps  uint64 // end after this many steps; 0: no limit
-	Seed   uint64 // seed of the shuffle
-	Scale  bool   // a step has Batch samples per peer, see Group.LearningRateScale; default: Config.Batch decides
+	// Count is the number of samples in the data set. Shards yields indices from 0 to Count-1. It must be at least 1,
+	// unless Set is given.
+	Count int
 
-	// Local is how many steps each peer takes on its own (see Group.OwnStep) in one step of the group, which is
-	// then a round of Local × Batch samples. A round ends early at the end of an epoch, when peers come or go,
-	// and at Steps, which counts local steps: a run has as many samples as without Local. 1: no local steps;
-	// default: Config.Local. See also AutoLocal.
+	// Batch is the global batch size: the number of samples in one step, summed over all peers, however many there
+	// are. It must be at least 1. See also Scale.
+	Batch int
+
+	// Shard is the number of samples in one pass of one peer (the micro-batch size), at most Batch. A peer with a
+	// larger part of the batch accumulates gradients over several passes. The default is Batch, of which each peer
+	// gets its part.
+	Shard int
+
+	// Epochs ends the loop after this many epochs. The default, 0, means no limit.
+	Epochs int
+
+	// Steps ends the loop after this many steps. The default, 0, means no limit.
+	Steps uint64
+
+	// Seed determines the order into which the samples are shuffled in each epoch.
+	Seed uint64
+
+	// Scale makes Batch the batch size of each peer, so that the global batch size grows with the number of peers; see
+	// Group.LearningRateScale. It is also turned on if Config.Batch is "scale".
+	Scale bool
+
+	// Local is the number of local steps: updates that each peer makes without communication (see Group.OwnStep)
+	// within one step of the group. That step is then called a round, and has Local × Batch samples. A round ends
+	// early at the end of an epoch, when peers join or leave, and at Steps. Steps then counts local steps, so a run
+	// has as many samples as without Local. The value 1 means no local steps, and the default is Config.Local. See
+	// also AutoLocal.
 	Local int `json:",omitempty"`
 
 	// Rows is the maximum number of samples in one pass. A peer whose part of a step fits takes it in one
 	// pass; see Shard.Rows. If all peers have room for more than a Shard, or no Shard is set, parts need not
 	// be whole shards, and so follow the speed of the peers more closely. The result of training does not
-	// depend on Rows. Default: Shard.
+	// depend on Rows. The default is Shard.
 	Rows int `json:"-"`
 
 	// Set names this peer's data, in a run whose peers hold different data. Count is then the size of that set, and
@@ -39,34 +58,41 @@ type Samples struct {
 	// contributes nothing. By default the run waits for a set that has lost all its peers; see Config.MinSize.
 	Set string `json:",omitempty"`
 
-	// Private makes the training differentially private for each sample. It needs a Set. Each step then takes each sample
-	// with the probability Batch / (all samples), by a secret choice, so an epoch has no sample for certain. Each pass has
-	// one sample, or none; Shard must be 1, which is the default in package loop.
+	// Private turns on differential privacy for each sample. It is off by default, and needs a Set. Each step then
+	// draws each sample in secret, with the probability Batch / (all samples), so an epoch is not certain to use every
+	// sample. Each pass has one sample, or none. Shard must be 1, which is then the default in package loop.
 	Private Privacy `json:",omitzero"`
 }
 
 // Privacy is the budget of Samples.Private. It covers the gradients, and so the model. Averaged losses, the results of
 // Group.Sum and the choice of hyperparameters are outside of it.
 type Privacy = struct {
-	// Epsilon and Delta bound what all runs on a set together reveal of one sample; see Config.Budgets. The default
-	// Delta is 1e-5, and it should be less than one over the number of samples. Clip is the norm to which the gradient
-	// of each sample is scaled down.
-	Epsilon, Delta, Clip float64
+	// Epsilon is the ε of (ε, δ)-differential privacy. It bounds what all runs on a set together reveal about one
+	// sample; see Config.Budgets. It must be above 0.
+	Epsilon float64
+	// Delta is the δ of that guarantee. It should be less than one over the number of samples. The default is 1e-5.
+	Delta float64
+	// Clip is the largest norm of one sample's gradient. Larger gradients are scaled down to it. It must be above 0.
+	Clip float64
 
-	// Epochs and Steps are the length of the whole run, over which the budget is spread. They default to those of the
-	// Samples, so a program that calls Shards more than once must set one.
+	// Epochs is the length of the whole run, over which the budget is spread. If both Epochs and Steps are 0, they are
+	// taken from the Samples. A program that calls Shards more than once must therefore set one of them.
 	Epochs int
-	Steps  uint64
+	// Steps is that length in steps. If both are set, the shorter length applies.
+	Steps uint64
 }
 
 // PrivacySpent is how much of its budget a set has spent, in all runs.
 type PrivacySpent struct {
+	// Epsilon is the ε that has been spent so far.
 	Epsilon float64 `json:"epsilon"`
-	Budget  float64 `json:"budget"`
-	Delta   float64 `json:"delta"`
+	// Budget is the limit, Privacy.Epsilon.
+	Budget float64 `json:"budget"`
+	// Delta is the δ at which Epsilon holds.
+	Delta float64 `json:"delta"`
 }
 
-// String rounds up, as in "ε = 0.731 of 1 at δ = 1e-05".
+// String formats p with Epsilon rounded up, as in "ε = 0.731 of 1 at δ = 1e-05".
 func (p PrivacySpent) String() string {
 	return fmt.Sprintf("ε = %.3f of %v at δ = %v", math.Ceil(1000*p.Epsilon)/1000, p.Budget, p.Delta)
 }
@@ -78,8 +104,11 @@ const AutoLocal = sampler.AutoLocal
 // Weights are the contributions to a step, in full passes: samples divided by Samples.Shard. In a loop
 // without Shards every peer has weight 1.
 type Weights struct {
-	Mine  float64 // this peer's contribution; may be 0
-	Total float64 // the sum over all peers
+	// Mine is the size of this peer's contribution. It is 0 if the peer has no samples in the step.
+	Mine float64
+
+	// Total is the sum of Mine over all peers.
+	Total float64
 
 	// Whole tells a program that has called Group.Carries to send everything that it holds back, such as
 	// residuals. It is set on all peers in the same step.
@@ -92,10 +121,18 @@ type Weights struct {
 
 // A Shard is the input of one pass.
 type Shard struct {
-	Epoch   int    // complete epochs before this step
-	Step    uint64 // steps committed before this one
-	Samples []int  // at most Rows sample indices; may be empty if there are more peers than shards
-	Last    bool   // this peer's part of the step ends with this pass
+	// Epoch is the number of the current epoch, counted from 0.
+	Epoch int
+
+	// Step is the number of steps that were committed before this one.
+	Step uint64
+
+	// Samples are the indices of the samples in this pass, at most Rows of them. It may be empty if the step has fewer
+	// shards than there are peers.
+	Samples []int
+
+	// Last reports whether this is the peer's last pass in the step.
+	Last bool
 
 	// Rows is the number of samples that a graph needs room for: the size of this peer's largest pass in a
 	// full step, as long as the group and its shares do not change. Without Samples.Rows it is always
@@ -105,6 +142,7 @@ type Shard struct {
 
 // A Set is one of the named data sets of a run; see Samples.Set.
 type Set struct {
+	// Name is the Samples.Set of the peers that hold the set.
 	Name string `json:"name"`
 	// Count is the number of its samples, or -1 for a stream.
 	Count int `json:"count"`
@@ -143,7 +181,7 @@ func layoutOf(sets []Set) (layout sampler.Layout) {
 	return layout
 }
 
-// A Summand is the result of one batch in SumNamed, or the total of all.
+// A Summand is for adapters: it is the result of one batch in SumNamed, or the total over all batches.
 type Summand struct {
 	// Sums are the numbers that are added up.
 	Sums []float64

@@ -276,7 +276,7 @@ func playKeepTheBest(t *testing.T, victim, frame int) {
 				armed = armed || p.index() == victim && g.Steps() == 3
 				mu.Unlock()
 			}
-			if !EpochEnded(g, epoch) || float64(epoch) <= *best {
+			if !g.EpochEnded(epoch) || float64(epoch) <= *best {
 				continue
 			}
 			*best = float64(epoch)

@@ -53,11 +53,19 @@ func (g *Group) Sets(ctx context.Context, s Samples) ([]Set, error) {
 	return slices.Clone(g.monitor.knownSets()), nil
 }
 
-// SetEncodingDigest is SetDataDigest for what the peers of different sets must have in common, such as the columns and
-// classes of their tables. With named sets it is compared among all peers. The data digest is then compared only within
-// each set, and only a hash of it leaves this peer. Package data calls both functions for its data sets.
-func SetEncodingDigest(g *Group, mine []byte, check func(ids []string, all [][]byte) error) {
+// SetEncodingDigest is like SetDataDigest, but describes only what different named sets must have in common, such
+// as the columns and classes of their tables; see Samples.Set. With named sets this digest is compared among all
+// peers. The data digest is then compared only within each set, and only a hash of it leaves this peer. Package
+// data calls both methods for its data sets.
+func (g *Group) SetEncodingDigest(mine []byte, check func(ids []string, all [][]byte) error) {
 	g.replica.encoding = fingerprint{mine, check}
+}
+
+// SetEncodingDigest calls g.SetEncodingDigest.
+//
+// Deprecated: use [Group.SetEncodingDigest].
+func SetEncodingDigest(g *Group, mine []byte, check func(ids []string, all [][]byte) error) {
+	g.SetEncodingDigest(mine, check)
 }
 
 // namedSets is the feature (see features.go) for peers that hold different data. In each view it finds out which sets

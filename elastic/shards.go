@@ -56,20 +56,32 @@ func (g *Group) Shards(ctx context.Context, s Samples) iter.Seq2[Shard, error] {
 // accumulating gradients and does not call Commit yet.
 func (g *Group) Accumulating() bool { return g.sampler.Accumulating() }
 
-// EpochEnded is for loops that call Shards once for each epoch. After a call it reports whether this peer has the
-// state of the end of the given epoch, counted from 1. It has not if it was drained, or if the loop's counter is
-// behind the run, as on a newcomer and after a checkpoint; Shards then lets the counter catch up.
-func EpochEnded(g *Group, epoch int) bool {
+// EpochEnded reports whether this peer has the state from the end of the given epoch, counted from 1. It is for
+// loops that call Shards once for each epoch: check it after each call, before evaluating or saving the model.
+//
+// It is false if this peer was drained, or if the loop's epoch counter is behind the run, as on a newcomer or
+// after resuming from a checkpoint. Shards then yields nothing until the counter has caught up.
+func (g *Group) EpochEnded(epoch int) bool {
 	s := g.sampler.State
 	return g.Complete() && s != nil && s.Epoch == epoch && s.Cursor == 0
 }
 
+// EpochEnded calls g.EpochEnded.
+//
+// Deprecated: use [Group.EpochEnded].
+func EpochEnded(g *Group, epoch int) bool { return g.EpochEnded(epoch) }
+
 // Upcoming predicts the samples of this peer's next passes, at least n of them, assuming that no peer comes,
 // goes or slows down. There are fewer near the end of the run, and none before the first pass. It is a hint
 // for prefetching: only what Shards yields counts. Call it from the training goroutine.
-func Upcoming(g *Group, n int) []int { return slices.Concat(UpcomingPasses(g, n)...) }
+func (g *Group) Upcoming(n int) []int { return slices.Concat(UpcomingPasses(g, n)...) }
 
-// UpcomingPasses is Upcoming, with the samples of each pass apart.
+// Upcoming calls g.Upcoming.
+//
+// Deprecated: use [Group.Upcoming].
+func Upcoming(g *Group, n int) []int { return g.Upcoming(n) }
+
+// UpcomingPasses is for adapters: it is like [Group.Upcoming], but returns a separate slice for each pass.
 func UpcomingPasses(g *Group, n int) [][]int {
 	if g.sampler.State == nil || g.Rank() < 0 {
 		return nil

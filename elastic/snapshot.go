@@ -15,50 +15,89 @@ import (
 
 // This file defines and collects the Status of a peer, which inspect.go serves and ringrun status prints.
 
-// Status is the answer to GET /status: a snapshot of one peer. Times are in seconds.
+// Status is for monitoring tools: it is a snapshot of one peer, the response to GET /status. Times are in seconds.
 type Status struct {
-	ID        string            `json:"id"`
-	Host      string            `json:"host"`
-	PID       int               `json:"pid"`
-	Epoch     uint64            `json:"epoch"` // of the view; 0: there is none yet
-	Rank      int               `json:"rank"`
-	Peers     []StatusPeer      `json:"peers"`            // of the view, in rank order
-	Others    []string          `json:"others,omitempty"` // known addresses outside the view, which may have more peers of the run
-	Transport string            `json:"transport"`
-	Codec     string            `json:"codec"`
-	Alike     []string          `json:"alike,omitempty"` // options that a newcomer must have too, as NAME=value; defaults are omitted
-	Steps     uint64            `json:"steps"`           // committed
-	StepTime  float64           `json:"step_time"`
-	Phase     Phase             `json:"phase"`
-	InPhase   float64           `json:"in_phase"`
-	Bucket    int               `json:"bucket"`  // all-reduces started in this step
-	Buckets   int               `json:"buckets"` // all-reduces in the previous step
-	Spent     map[Phase]float64 `json:"spent"`
-	Sent      uint64            `json:"sent"` // bytes, in this view
-	Received  uint64            `json:"received"`
-	Uptime    float64           `json:"uptime"`
-	Memory    uint64            `json:"memory"`        // bytes that the Go runtime has mapped, and those of the process in ComputedBy
-	PSS       uint64            `json:"pss,omitempty"` // bytes that the host pays for both: a page that n processes share counts 1/n; 0: unknown
+	// ID is the peer's ID.
+	ID string `json:"id"`
+	// Host is the host name that the operating system reports.
+	Host string `json:"host"`
+	// PID is the ID of the worker process.
+	PID int `json:"pid"`
+	// Epoch is the number of the view, or 0 before the first view.
+	Epoch uint64 `json:"epoch"`
+	// Rank is the peer's index in the view, or -1 before the first view.
+	Rank int `json:"rank"`
+	// Peers are the peers of the view, in rank order.
+	Peers []StatusPeer `json:"peers"`
+	// Others are known addresses outside the view, at which there may be more peers of the run.
+	Others []string `json:"others,omitempty"`
+	// Transport is Config.Transport.
+	Transport string `json:"transport"`
+	// Codec is Config.Codec.
+	Codec string `json:"codec"`
+	// Alike lists the options that a newcomer must have too, as NAME=value. Defaults are omitted.
+	Alike []string `json:"alike,omitempty"`
+	// Steps is the number of committed steps.
+	Steps uint64 `json:"steps"`
+	// StepTime is the duration of recent steps.
+	StepTime float64 `json:"step_time"`
+	// Phase is the peer's current activity.
+	Phase Phase `json:"phase"`
+	// InPhase is the time since that phase began.
+	InPhase float64 `json:"in_phase"`
+	// Bucket is the number of all-reduces started in this step.
+	Bucket int `json:"bucket"`
+	// Buckets is the number of all-reduces in the previous step.
+	Buckets int `json:"buckets"`
+	// Spent is the total time spent in each phase.
+	Spent map[Phase]float64 `json:"spent"`
+	// Sent is the number of bytes sent in this view.
+	Sent uint64 `json:"sent"`
+	// Received is the number of bytes received in this view.
+	Received uint64 `json:"received"`
+	// Uptime is the time since Run was called.
+	Uptime float64 `json:"uptime"`
+	// Memory is the number of bytes that the Go runtime has mapped, plus the resident memory of the process given to
+	// ComputedBy.
+	Memory uint64 `json:"memory"`
+	// PSS is the proportional set size of both processes in bytes, or 0 if it is unknown. A page that n processes
+	// share counts 1/n.
+	PSS uint64 `json:"pss,omitempty"`
 
-	Pass     float64           `json:"pass"`            // compute time of a pass
-	Why      string            `json:"why,omitempty"`   // what may slow this peer down
-	Slow     []Slow            `json:"slow,omitempty"`  // the slow peers of the view
-	Heard    map[string]uint64 `json:"heard,omitempty"` // the last heartbeat of each neighbour; see LastHeard
-	Retries  uint64            `json:"retries"`
-	Observed map[string]Number `json:"observed,omitempty"` // see Group.Observe
-	Link     *StatusLink       `json:"link,omitempty"`
-	Unkept   *Unkept           `json:"unkept,omitempty"` // output that the launcher could not log; nil: none
+	// Pass is the compute time of one pass.
+	Pass float64 `json:"pass"`
+	// Why names a likely cause if something slows this peer down.
+	Why string `json:"why,omitempty"`
+	// Slow lists the slow peers of the view.
+	Slow []Slow `json:"slow,omitempty"`
+	// Heard maps each neighbour's ID to its last heartbeat, which LastHeard formats.
+	Heard map[string]uint64 `json:"heard,omitempty"`
+	// Retries counts the steps that were reduced again because a ring broke.
+	Retries uint64 `json:"retries"`
+	// Observed has the latest values passed to Group.Observe, by name.
+	Observed map[string]Number `json:"observed,omitempty"`
+	// Link is the measured speed of the ring's links, or nil if there is no measurement.
+	Link *StatusLink `json:"link,omitempty"`
+	// Unkept describes output that the launcher could not log, or is nil if there is none.
+	Unkept *Unkept `json:"unkept,omitempty"`
+	// StatusPart has the remaining fields.
 	StatusPart
 }
 
-// StatusPart is this peer's part in the steps, and in the ring.
+// StatusPart is the part of a Status that describes the peer's role in the steps and in the ring.
 type StatusPart struct {
-	Share  float64            `json:"share,omitempty"`  // its fraction of the last step that it was in
-	Shares map[string]float64 `json:"shares,omitempty"` // the fractions of all peers, in the same step
-	Gain   float64            `json:"gain,omitempty"`   // how many times as long the slowest peer would compute with even shares
-	Missed uint64             `json:"missed,omitempty"` // steps that the others made without this peer, which was late
-	Routes []StatusRoute      `json:"routes,omitempty"` // of the links to the next peer and from the previous one
-	Lapsed bool               `json:"lapsed,omitempty"` // the run wrote checkpoints, but no peer does any more
+	// Share is the peer's fraction of the last step in which it took part.
+	Share float64 `json:"share,omitempty"`
+	// Shares has the fractions of all peers in that step, by ID.
+	Shares map[string]float64 `json:"shares,omitempty"`
+	// Gain is how many times as long the slowest peer would compute with even shares.
+	Gain float64 `json:"gain,omitempty"`
+	// Missed counts the steps that the other peers took without this peer because it was late.
+	Missed uint64 `json:"missed,omitempty"`
+	// Routes describes the links to the next peer of the ring and from the previous one.
+	Routes []StatusRoute `json:"routes,omitempty"`
+	// Lapsed reports that the run used to write checkpoints, but none of its current peers does.
+	Lapsed bool `json:"lapsed,omitempty"`
 
 	// Bounded counts, by the ID of each peer, the steps in which this peer has seen its contribution scaled down;
 	// see Config.Robust.
@@ -67,38 +106,46 @@ type StatusPart struct {
 	// unchanged.
 	Outliers map[string]uint64 `json:"outliers,omitempty"`
 
-	Rows *StatusRows `json:"rows,omitempty"` // nil: no gradient has travelled as rows; see Config.Sparse
+	// Rows counts the gradient rows that were sent in place of dense gradients, or is nil if none were; see
+	// Config.Sparse.
+	Rows *StatusRows `json:"rows,omitempty"`
 
-	// Set names the data of this peer, and Sets are all sets of the run; see Samples.Set.
-	Set  string `json:"set,omitempty"`
-	Sets []Set  `json:"sets,omitempty"`
+	// Set is the name of this peer's data set; see Samples.Set.
+	Set string `json:"set,omitempty"`
+	// Sets lists all named sets of the run.
+	Sets []Set `json:"sets,omitempty"`
 	// Secure is Config.Secure.
 	Secure int `json:"secure,omitempty"`
-	// Privacy is what the set of this peer has spent; nil without Samples.Private.
+	// Privacy is how much of its privacy budget this peer's set has spent. It is nil without Samples.Private.
 	Privacy *PrivacySpent `json:"privacy,omitempty"`
 }
 
-// StatusRows counts the rows that have travelled in place of whole gradients.
+// StatusRows is the part of a Status that counts the rows sent in place of dense gradients.
 type StatusRows metrics.Rows
 
-// StatusLink is the speed of a link of the ring, as rank 0 has measured it to choose algorithms: the latency of
-// a message, and bytes per second for a large vector. There is none if the peers share memory.
+// StatusLink is the part of a Status that gives the speed of a link of the ring, as rank 0 has measured it to
+// choose algorithms. There is none if the peers share memory.
 type StatusLink struct {
-	Latency   float64 `json:"latency"`
+	// Latency is the latency of a message, in seconds.
+	Latency float64 `json:"latency"`
+	// Bandwidth is the throughput for a large vector, in bytes per second.
 	Bandwidth float64 `json:"bandwidth"`
-	Packed    bool    `json:"packed,omitempty"` // gradients without a codec are compressed losslessly on it
+	// Packed reports that gradients without a codec are compressed losslessly on this link.
+	Packed bool `json:"packed,omitempty"`
 }
 
 // StatusRoute is the route of a link: shared memory (shm), TCP (tcp), WebRTC (rtc), or relayed by another
 // peer (member).
 type StatusRoute session.Route
 
-// LastHeard formats a value of Status.Heard.
+// LastHeard is for monitoring tools: it formats a value of Status.Heard as the activity of the heartbeat's sender.
 func LastHeard(word uint64) string { return stats.ParseActivity(word).String() }
 
-// StatusPeer is one peer of the view.
+// StatusPeer is one peer of the view in a Status.
 type StatusPeer struct {
-	ID   string `json:"id"`
+	// ID is the peer's ID.
+	ID string `json:"id"`
+	// Addr is its address, as host:port.
 	Addr string `json:"addr"`
 }
 
@@ -173,8 +220,8 @@ func statusPeers(v membership.View) []StatusPeer {
 	return peers
 }
 
-// Routes returns the routes of this peer's links to the next peer of the ring and from the previous one. It may
-// be called at any time.
+// Routes is for benchmarks and monitoring tools: it returns the routes of this peer's links to the next peer of
+// the ring and from the previous one. It may be called at any time.
 func Routes(g *Group) (all []StatusRoute) {
 	g.mu.Lock()
 	s, gen := g.session, g.now

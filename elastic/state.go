@@ -29,8 +29,9 @@ type Resumer interface {
 	Resume(r io.Reader, digest []byte) (changed string, err error)
 }
 
-// An Annexed state has a part that may differ between peers, such as the variables of a script. That annex is not
-// compared. Checkpoints and newcomers get the annex of one peer, after the State.
+// Annexed is for adapters: it is a State with an annex, a part that may differ between peers, such as the
+// variables of a script. The annex is not compared. Checkpoints and newcomers get the annex of one peer, which is
+// loaded after the State.
 type Annexed interface {
 	State
 

@@ -18,6 +18,7 @@ type Stream[T any] func(epoch int) iter.Seq2[T, error]
 
 // A StreamShard is the input of one pass over a Stream.
 type StreamShard[T any] struct {
+	// Shard describes the pass.
 	Shard
 	// Values are the samples. Shard.Samples has their places in the stream.
 	Values []T

@@ -22,7 +22,7 @@ func TestUpcoming(t *testing.T) {
 					i := slices.Index(c.peers, p)
 					got[i] = append(got[i], shard.Samples...)
 					before, state := p.g.sampler, *p.g.sampler.State
-					expected := Upcoming(p.g, 90)
+					expected := p.g.Upcoming(90)
 					if !reflect.DeepEqual(before, p.g.sampler) || !reflect.DeepEqual(state, *p.g.sampler.State) {
 						t.Errorf("%s: to ask what comes has changed what comes", p.id)
 					}
@@ -59,7 +59,7 @@ func TestUpcomingAfterDeath(t *testing.T) {
 			return errKilled
 		case p == c.peers[0] && shard.Step > 7:
 			if expected == nil {
-				expected = append(slices.Clone(shard.Samples), Upcoming(p.g, 2000)...)
+				expected = append(slices.Clone(shard.Samples), p.g.Upcoming(2000)...)
 			}
 			got = append(got, shard.Samples...)
 		}
