@@ -151,7 +151,7 @@ func (c *common) otherOption(m *member, flags ...string) error {
 			want = strings.TrimPrefix(c.Alike[i], row.Env+"=")
 		}
 		if is := cmp.Or(row.String(), row.Default); is != want {
-			return fmt.Errorf("elastic: the run has -%s %s, as %s says, and this peer (%s) -%s %s: start it with -%s %s", row.Flag, want, c.ID, m.id(), row.Flag, is, row.Flag, want)
+			return fmt.Errorf("elastic: the run has -%s %s, as %s reports, but this peer (%s) has -%s %s: start it with -%s %s", row.Flag, want, c.ID, m.id(), row.Flag, is, row.Flag, want)
 		}
 	}
 	return nil
@@ -262,12 +262,12 @@ func checkMasking(a string, ofA int, b string, ofB int) error {
 	if ofA == 0 {
 		a, b = b, a
 	}
-	return fmt.Errorf("elastic: %s has -secure %d, and %s has not: every site must give that option itself", a, max(ofA, ofB), b)
+	return fmt.Errorf("elastic: %s has -secure %d, but %s does not: every site must pass that option itself", a, max(ofA, ofB), b)
 }
 
 // checkOptions checks that all peers have the same options of those that decide which collectives they run.
 func checkOptions(all []status) error {
-	const text = "elastic: peers disagree: %s has -%s %s, %s has -%[2]s %[5]s: start all with the same"
+	const text = "elastic: peers disagree: %s has -%s %s, %s has -%[2]s %[5]s: start all with the same value"
 	for _, s := range all {
 		switch a := all[0]; {
 		case s.Robust != a.Robust:
@@ -319,7 +319,7 @@ func (s Samples) diff(t Samples) string {
 // owner: they fail first, and they end when the loops of all the owner's peers have.
 
 // errAlone reports that this peer's loop has ended, and the others go on.
-var errAlone = errors.New("elastic: the loop of this peer has ended before those of the others")
+var errAlone = errors.New("elastic: this peer's training loop has ended while the other peers are still training")
 
 // settleMismatch returns this peer's error after a mismatch in the previous generation, or nil. own is the
 // error of this peer's communicator; it is cleared.
@@ -350,7 +350,7 @@ func settleMismatch(all []status, rank int, own *atomic.Pointer[error]) error {
 	case stopped == 0 && all[rank].Guided: // the programs find out in the step how they differ
 		return nil
 	case ownerStopped && !all[rank].Stopped:
-		return incompatible{errors.New("elastic: the owner's loop has ended, and that of this guest has not: start it with the owner's options")}
+		return incompatible{errors.New("elastic: the owner's loop has ended, but this guest is still training: start the guest with the owner's options")}
 	case guests && !all[rank].guest && (stopped == 0 || ownerStopped):
 		return fmt.Errorf("%w: the program of a guest may differ: %s", ring.ErrBroken, mismatch)
 	case stopped == 0 && why != nil:

@@ -41,7 +41,7 @@ func TestWrongNewcomerIsNotNoticed(t *testing.T) {
 	first := c.start(2)
 	c.start(2)
 	<-first.done
-	for i, want := range map[int][]string{2: {"Batch:32", "p2-0 has Batch:64"}, 3: {"the run has -codec raw", "(p3-0) -codec int8"}} {
+	for i, want := range map[int][]string{2: {"Batch:32", "p2-0 has Batch:64"}, 3: {"the run has -codec raw", "(p3-0) has -codec int8"}} {
 		for _, text := range want {
 			if err := c.peers[i].err; err == nil || !strings.Contains(err.Error(), text) {
 				t.Errorf("%s: %v, want %q in it", c.peers[i].id, err, text)

@@ -206,7 +206,7 @@ func (a *auditing) afterCompare(gen *generation, mine report, all reports) {
 	a.record(r.in(gen))
 }
 
-const nobodyAudits = "the audit ends here: those who go on were started without -audit"
+const nobodyAudits = "the audit ends here: the remaining peers were started without -audit"
 
 func (a *auditing) close(othersGoOn bool) {
 	if a.flush(); othersGoOn && a.only {

@@ -165,7 +165,7 @@ func TestAuditFindsFaults(t *testing.T) {
 		{"outside", []string{view, good[1], step(2, 2, 0, "[2,3]", "[4,4]"), good[4]}, "step 2 consumed position 4 of 4"},
 		{"states", append(good, state("x", "y")), "after step 2 the states differed: a against b"},
 		{"back", append(good, step(4, 2, 0, "[2,3]", "")), "step 4 goes back to walk 0, after walk 1"},
-		{"another run", append(good, strings.Replace(step(4, 2, 1, "[2,3]", ""), `"r"`, `"s"`, 1)), "step 4 is of run s, those before are of r"},
+		{"another run", append(good, strings.Replace(step(4, 2, 1, "[2,3]", ""), `"r"`, `"s"`, 1)), "step 4 belongs to run s, but earlier steps belong to run r"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			a, err := CheckAudit(strings.NewReader(strings.Join(tt.lines, "\n")))
@@ -215,7 +215,7 @@ func TestAuditOfWideRanges(t *testing.T) {
 		{[]string{step(1, 0, 0, half-1), step(2, 0, half, count-1)}, 1, ""},
 		{[]string{step(1, 0, half, count-1), step(2, 0, 0, half+1)}, 0, fmt.Sprintf("walk 0: positions %d to %d were consumed twice, in steps 1 and 2", half, half+1)},
 		{[]string{step(1, 0, 1, half-1), step(2, 0, half+1, count-1), step(3, 1, 0, 0)}, 0, "walk 0: 2 positions were not consumed, the first is 0"},
-		{[]string{step(1, 0, 0, count+7)}, 1, fmt.Sprintf("step 1 consumed position %d of %d", count, count)},
+		{[]string{step(1, 0, 0, count+7)}, 1, fmt.Sprintf("step 1 consumed position %d of %d, which is out of range", count, count)},
 	} {
 		a, err := CheckAudit(strings.NewReader(view + "\n" + strings.Join(tt.lines, "\n")))
 		if got := strings.Join(a.Problems, "; "); err != nil || got != tt.want || tt.want == "" && a.Walks != tt.walks {

@@ -73,10 +73,10 @@ func DealtShares(files ...io.Reader) (string, error) {
 	for _, n := range slices.Sorted(maps.Keys(a.steps)) {
 		r := a.steps[n]
 		if peers > 0 && len(r.Took) != peers {
-			return "", fmt.Errorf("elastic: step %d was made by %d peers, those before by %d: such a run cannot be repeated", n, len(r.Took), peers)
+			return "", fmt.Errorf("elastic: step %d was made by %d peers, but earlier steps by %d: such a run cannot be repeated", n, len(r.Took), peers)
 		}
 		if peers = len(r.Took); a.samples != nil && !r.followsShares(max(a.samples.Shard, 1)) {
-			return "", fmt.Errorf("elastic: step %d was not divided by shares, as when a peer is late, comes or goes: such a run cannot be repeated", n)
+			return "", fmt.Errorf("elastic: step %d was not divided by shares, as happens when a peer is late, joins or leaves: such a run cannot be repeated", n)
 		}
 		weights := r.Shares
 		if weights == nil {
@@ -189,7 +189,7 @@ func (a *auditChecker) take(r Record) {
 		}
 		maps.Copy(a.states[r.Step], r.Sums)
 	default:
-		a.problem("a record of kind %q", r.Kind)
+		a.problem("a record has the unknown kind %q", r.Kind)
 	}
 }
 
@@ -197,7 +197,7 @@ func (a *auditChecker) take(r Record) {
 // drops the previous run's records after that step.
 func (a *auditChecker) restart(r Record) {
 	if a.Run != "" && r.Kind != "view" {
-		a.problem("step %d is of run %s, those before are of %s", r.Step, r.Run, a.Run)
+		a.problem("step %d belongs to run %s, but earlier steps belong to run %s", r.Step, r.Run, a.Run)
 		return
 	}
 	a.Run = r.Run
@@ -336,9 +336,9 @@ func (a *auditChecker) within(step uint64, span [2]int) (stepRange, bool) {
 	case from > to:
 		return stepRange{}, false
 	case from < 0:
-		a.problem("step %d consumed position %d of %d", step, from, count)
+		a.problem("step %d consumed position %d of %d, which is out of range", step, from, count)
 	case to >= count:
-		a.problem("step %d consumed position %d of %d", step, max(from, count), count)
+		a.problem("step %d consumed position %d of %d, which is out of range", step, max(from, count), count)
 	}
 	from, to = max(from, 0), min(to, count-1)
 	return stepRange{from, to, step}, from <= to

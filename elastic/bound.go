@@ -191,12 +191,12 @@ func (b *Bound) report(kind event.Kind, e bound.Excess) {
 // the number of steps in which this has happened.
 func describeExcess(kind event.Kind, id string, times float64, steps int) string {
 	size := fmt.Sprintf("%.4g times as large as those of the others", times)
-	outcome, advice := "scaled down", "Look at its data and its host; -robust off takes it as it is"
+	outcome, advice := "scaled down", "Check that peer's data and host; -robust off uses such gradients unchanged"
 	if math.IsInf(times, 0) {
 		size, outcome = "not finite", "left out"
 	}
 	if kind == event.Outlier {
-		outcome, advice = "used unchanged", "Unless its data are meant to differ from theirs, look at its data and its host; -robust bound limits it"
+		outcome, advice = "used unchanged", "Unless that peer's data are meant to differ, check its data and host; -robust bound scales such gradients down"
 	}
 
 	if steps > 1 {
@@ -264,5 +264,5 @@ func (c Config) checkMedian() error {
 	if choice, err := compress.NewChoice(c.Codec, nil); c.Robust != "median" || err != nil || !choice.Carries() {
 		return nil
 	}
-	return fmt.Errorf("elastic: -robust median does not work with -codec %s, which holds back a part of each contribution: use -codec raw, half or int8, or -robust bound", c.Codec)
+	return fmt.Errorf("elastic: -robust median does not work with -codec %s, which defers a part of each update to later steps: use -codec raw, half or int8, or -robust bound", c.Codec)
 }

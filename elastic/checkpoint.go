@@ -58,10 +58,10 @@ type Checkpoint struct {
 
 func (c *Checkpoint) settings() settings.Table {
 	return settings.About("Checkpoints", settings.Table{
-		{At: &c.Dir, Flag: "checkpoint", Env: "RINGRUN_CHECKPOINT_DIR", Path: true, Help: "write checkpoints to this `DIR` on every host, and begin with the most advanced one there"},
+		{At: &c.Dir, Flag: "checkpoint", Env: "RINGRUN_CHECKPOINT_DIR", Path: true, Help: "write checkpoints to this `DIR` on every host, and resume from the most advanced one there"},
 		{At: (*every)(c), Flag: "checkpoint-every", Env: "RINGRUN_CHECKPOINT_EVERY", Default: "100", Help: "write a checkpoint every `K` steps, or after a time such as 30s"},
 		{At: &c.Keep, Flag: "checkpoint-keep", Env: "RINGRUN_CHECKPOINT_KEEP", Default: "3", Min: "1", Help: "keep `N` checkpoints"},
-		{At: &c.Anew, Flag: "checkpoint-anew", Env: "RINGRUN_CHECKPOINT_ANEW", Help: "start over, and leave the existing checkpoints alone"},
+		{At: &c.Anew, Flag: "checkpoint-anew", Env: "RINGRUN_CHECKPOINT_ANEW", Help: "start from scratch; existing checkpoints are ignored, but not deleted"},
 	})
 }
 
@@ -184,7 +184,7 @@ func (d *disk) warnLastWriter(gen *generation) {
 	}
 }
 
-const nobodyWrites = "nobody writes checkpoints any more: those who go on are on other hosts than those who did, and were started without -checkpoint"
+const nobodyWrites = "nobody writes checkpoints any more: the hosts that wrote them have left, and the remaining peers were started without -checkpoint"
 
 func newDisk(cfg Config, emit func(event.Event)) disk {
 	k := checkpoint.NewWriter(checkpoint.Config(cfg.Checkpoint), cfg.Logger, func(steps uint64, path string, err error) {
@@ -221,13 +221,13 @@ func (d *disk) lock(ctx context.Context, r *replica, run string, patience time.D
 	var err error
 	d.folder, err = checkpoint.Hold(ctx, d.Dir, l, run)
 	if at := d.folder.Elsewhere(); at != "" {
-		d.Logger.Warn(fmt.Sprintf("the run that has written into %s went on without this host, with the peers at %s: if it still does, this one "+
-			"trains beside it, from the same step (ringrun status %[2]s finds it, and ringrun -join %[2]s takes part)", d.Dir, at))
+		d.Logger.Warn(fmt.Sprintf("the run that has written into %s went on without this host, with the peers at %s: if it is still running, this run "+
+			"trains separately from the same step (ringrun status %[2]s shows the other run, and ringrun -join %[2]s joins it)", d.Dir, at))
 	}
 	if errors.Is(err, checkpoint.ErrTaken) {
 		d.taken = err.Error()
 	} else if err != nil {
-		d.Logger.Debug("the folder for checkpoints cannot be locked against other runs", zap.Error(err))
+		d.Logger.Debug("the checkpoint directory cannot be locked against other runs", zap.Error(err))
 	}
 }
 
@@ -271,7 +271,7 @@ func (d *disk) close(m *member, well bool) {
 		}
 	}
 	if err != nil {
-		d.Logger.Warn("the last checkpoint", zap.Uint64("steps", r.sampler.Steps), zap.Error(err))
+		d.Logger.Warn("cannot write the last checkpoint", zap.Uint64("steps", r.sampler.Steps), zap.Error(err))
 	}
 }
 
@@ -282,7 +282,7 @@ func (d *disk) warnLostSteps(steps uint64, gen *generation) {
 	case d.Dir != "" && gen.writesCheckpoints:
 		d.Logger.Warn(fmt.Sprintf("%d steps since the last checkpoint are lost", lost))
 	case d.Dir == "" && gen.rank == 0:
-		d.Logger.Warn(fmt.Sprintf("the run ends after step %d, and there is no checkpoint of it (ringrun -checkpoint FOLDER writes them)", steps))
+		d.Logger.Warn(fmt.Sprintf("the run ends after step %d, and there is no checkpoint of it (ringrun -checkpoint DIR writes checkpoints)", steps))
 	}
 }
 

@@ -44,8 +44,8 @@ func TestFlippedBit(t *testing.T) {
 		{"state", 4, false, "marks of p2-0 differs from that of the others after step 8"},
 		{"reduced", 3, true, "bucket 1 of p2-0 differs from that of the others after step 8"},
 		{"state", 3, true, "marks of p2-0 differs from that of the others after step 8"},
-		{"reduced", 2, false, "bucket 1 of p0-0, p1-0 differ after step 8, and no majority says which is right. The all-reduce gives all peers the same result, so"},
-		{"state", 2, false, "marks of p0-0, p1-0 differ after step 8, and no majority says which is right. All had the same gradients, so"},
+		{"reduced", 2, false, "bucket 1 of p0-0, p1-0 differ after step 8, and there is no majority to decide which is right. The all-reduce gives all peers the same result, so"},
+		{"state", 2, false, "marks of p0-0, p1-0 differ after step 8, and there is no majority to decide which is right. All peers had the same gradients but"},
 	} {
 		t.Run(fmt.Sprintf("%s/peers=%d/stop=%v", tt.where, tt.n, tt.stop), func(t *testing.T) {
 			c := newCluster(t, someSamples)
@@ -193,11 +193,11 @@ func TestCause(t *testing.T) {
 		{"alike", []status{s("a", 1, 0, true), s("b", 1, 64, false)}, "", "", true},
 		{"a newcomer", []status{s("a", 2, 100, false), s("b", 1, 0, true)}, "a", "a came after step 100", true},
 		{"two newcomers that agree", []status{s("a", 2, 100, false), s("b", 1, 0, true), s("c", 2, 100, false)}, "a c", "a came after step 100", true},
-		{"two that were equal to the elder before", []status{s("a", 2, 30, true), s("b", 1, 0, true), s("c", 2, 30, true)}, "b", "with random numbers", true},
+		{"two that were equal to the elder before", []status{s("a", 2, 30, true), s("b", 1, 0, true), s("c", 2, 30, true)}, "b", "with different random numbers", true},
 		{"another option", []status{s("a", 1, 0, false, "-lr 0.1", "-n 3"), s("b", 2, 0, false, "-lr 0.05", "-n 3")}, "a b", "b was started with -lr 0.05, a with -lr 0.1", false},
 		{"a number that may matter", []status{s("a", 1, 0, false, "-seed 1"), s("b", 2, 0, false, "-seed 2")}, "a b", "b (-seed 2) and a (-seed 1)", false},
 		{"a newcomer with another port", []status{s("a", 1, 0, true, "-port 1"), s("b", 2, 9, false, "-port 2")}, "b", "b came after step 9", true},
-		{"another processor", []status{s("a", 1, 0, false), s("b", 1, 0, false), arm}, "c", "c has a processor of kind arm64", true},
+		{"another processor", []status{s("a", 1, 0, false), s("b", 1, 0, false), arm}, "c", "c has the CPU architecture arm64", true},
 	} {
 		p, err := decide(tt.all)
 		if err != nil {

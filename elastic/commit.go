@@ -34,14 +34,14 @@ func (g *Group) Commit(ctx context.Context, reduce func(c *allreduce.Comm, w Wei
 		}
 	}
 	if g.sampler.State == nil && g.sampler.HasSets() {
-		return false, errors.New("elastic: Commit without Shards, after Group.Sets: take the samples of a set from Shards")
+		return false, errors.New("elastic: Commit without Shards, after Group.Sets: a program with a named set must take its samples from Shards")
 	}
 	g.endPrelude()
 	next := &g.sampler.Next
 	if g.sampler.State == nil {
 		next.Taken = true
 	} else if !next.Taken {
-		return false, errors.New("elastic: Commit without a step: take a shard first")
+		return false, errors.New("elastic: Commit was called with no step in progress: take a shard from Shards first")
 	}
 	defer g.setPhase(Computing)
 	for {
@@ -152,7 +152,7 @@ func (m *member) commit(ctx context.Context, gen *generation, apply func() error
 func (m *member) checkpoint() {
 	defer m.monitor.Inside("checkpoint", time.Now())
 	if err := m.disk.save(m); err != nil {
-		m.cfg.Logger.Warn("no checkpoint", zap.Uint64("steps", m.sampler.Steps), zap.Error(err))
+		m.cfg.Logger.Warn("cannot write a checkpoint", zap.Uint64("steps", m.sampler.Steps), zap.Error(err))
 	}
 }
 

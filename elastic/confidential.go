@@ -40,7 +40,7 @@ func (c Config) CheckSecure() error {
 	switch {
 	case c.Secure == 0:
 	case c.Secure < leastSecure:
-		return fmt.Errorf("-secure %d: want at least %d, since of two sites each can subtract its own term from the sum", c.Secure, leastSecure)
+		return fmt.Errorf("-secure %d: must be at least %d, since with two sites each can subtract its own gradient from the sum and see the other's", c.Secure, leastSecure)
 	case c.Codec != allreduce.Raw.Name():
 		return conflict("codec", c.Codec, "cannot add or compress masked numbers")
 	case c.Robust != "off":
@@ -74,7 +74,7 @@ var publicRequests = []string{
 // ServeHTTP answers a request to the control port.
 func (in *inspector) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if in.withholds(r) && !slices.Contains(publicRequests, r.Method+" "+r.URL.Path) {
-		http.Error(w, "this peer keeps its data confidential, and answers that only to its own site", http.StatusForbidden)
+		http.Error(w, "this peer keeps its data confidential, and accepts this request only from its own site", http.StatusForbidden)
 		return
 	}
 	in.mux.ServeHTTP(w, r)

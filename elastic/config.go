@@ -230,68 +230,68 @@ func (c *Config) Settings() settings.Table {
 }
 
 func (c *Config) settings() settings.Table {
-	return slices.Concat(settings.About("How gradients travel", settings.Table{
+	return slices.Concat(settings.About("Sending gradients", settings.Table{
 		{At: &c.Transport, Flag: "transport", Env: "RINGRUN_TRANSPORT", Default: "auto", Words: Transports(),
-			Help: "the kind of links: `WORDS`; rtc is WebRTC, and auto takes the best that works for each link"},
+			Help: "transport for gradients: `WORDS`; shm is shared memory, rtc is WebRTC, and auto takes the best one that works for each link"},
 		{At: &c.STUN, Flag: "stun", Env: "RINGRUN_STUN", Read: readSTUN, Secret: true, // it may be mistaken for -turn
-			Help: "further STUN `SERVERS`: host:port,…"},
+			Help: "additional STUN `SERVERS` for peers behind a NAT: host:port,…"},
 		{At: &c.TURN, Flag: "turn", Env: "RINGRUN_TURN", Read: readTURN, Secret: true,
 			Help: "TURN `SERVERS` for peers that cannot reach each other: user:password@host:port,…"},
 		{At: &c.TLS, Flag: "tls", Env: "RINGRUN_TLS", Default: "auto", Words: []string{"auto", "always", "never"},
-			Help: "which TCP links are encrypted: `WORDS`; auto means those between hosts"},
+			Help: "which TCP links are encrypted: `WORDS`; auto encrypts links between hosts"},
 		{At: &c.Codec, Flag: "codec", Env: "RINGRUN_CODEC", Default: "raw", Read: compress.Read,
 			Help: "send gradients with this `CODEC`: " + strings.Join(compress.Choices(), ", ")},
 		{At: &c.Sparse, Flag: "sparse", Env: "RINGRUN_SPARSE", Default: "auto", Words: []string{"auto", "always", "never"},
-			Help: "send only the touched rows of gradients: `WORDS`; auto: if faster"},
+			Help: "send only the nonzero rows of gradients, as for embeddings: `WORDS`; auto does so when that is faster"},
 		{At: &c.hostModel, Flag: "host-model", Env: "RINGRUN_HOST_MODEL", Default: "auto", Words: []string{"auto", "always", "off"},
-			Help: "the peers of a host keep one model, and update it together: `WORDS`; auto: unless it is small"},
+			Help: "the peers of a host share one copy of the model: `WORDS`; auto does so unless the model is small"},
 		{At: (*localSteps)(&c.Local), Flag: "local", Env: "RINGRUN_LOCAL", Default: "1",
-			Help: "take `K` local steps between two all-reduces; auto: as many as the links need"},
+			Help: "take `K` local steps between two all-reduces; auto chooses K from the measured compute and network times"},
 		{At: &c.Shares, Flag: "shares", Env: "RINGRUN_SHARES", Default: "auto", Read: readShares,
-			Help: "`SHARES` of the batch: auto gives faster peers more; even; or one number a peer, such as 2,2,1"},
+			Help: "the peers' `SHARES` of the global batch: auto (faster peers get more), even, or one weight for each peer, such as 2,2,1"},
 		{At: &c.Order, Flag: "order", Env: "RINGRUN_ORDER", Default: "hosts", Words: []string{"hosts", "measured"},
-			Help: "the order of the ring: `WORDS`; the second also sorts hosts by the speed of their links"},
+			Help: "order of the peers in the ring: `WORDS`; hosts keeps the peers of a host together, and measured also sorts hosts by the speed of their links"},
 		{At: &c.Link, Flag: "link", Env: "RINGRUN_LINK", Read: readLine,
-			Help: "make links as slow as this `LINE`, such as rate=20mbit,rtt=80ms"},
-		{At: &c.Host, Env: "RINGRUN_HOST", Read: settings.Trim, Help: "name of this peer's host (default: what the kernel says)"},
+			Help: "emulate a slow network `LINK` between the peers, such as rate=20mbit,rtt=80ms"},
+		{At: &c.Host, Env: "RINGRUN_HOST", Read: settings.Trim, Help: "name of this peer's host (default: from the operating system)"},
 	}), settings.About("Peers that come and go", settings.Table{
-		{At: &c.MinSize, Flag: "min-n", Env: "RINGRUN_MIN_N", Default: "1", Min: "1", Help: "with fewer than `N` peers, of any launcher, the run waits, and then fails; with named sets it counts those, and the default is all"},
-		{At: &c.MinWait, Flag: "elastic-timeout", Env: "RINGRUN_ELASTIC_TIMEOUT", Min: "0", Help: "wait this `TIME` for -min-n peers; for an absent set the default is 10m"},
-		{At: &c.SetWait, Env: "RINGRUN_SET_WAIT", Internal: true, Min: "0", Help: "wait this `TIME` for an absent set"},
-		{At: &c.Silence, Flag: "silence", Env: "RINGRUN_SILENCE", Default: "1s", Min: "10ms", Help: "a neighbour that is silent for this `TIME` is lost"},
+		{At: &c.MinSize, Flag: "min-n", Env: "RINGRUN_MIN_N", Default: "1", Min: "1", Help: "pause, and fail after -elastic-timeout, if the whole run has fewer than `N` peers; with named data sets N counts sets, and the default is all sets"},
+		{At: &c.MinWait, Flag: "elastic-timeout", Env: "RINGRUN_ELASTIC_TIMEOUT", Min: "0", Help: "wait this `TIME` for -min-n peers before failing; for a named data set without a peer the default is 10m"},
+		{At: &c.SetWait, Env: "RINGRUN_SET_WAIT", Internal: true, Min: "0", Help: "wait this `TIME` for a named data set that has no peer"},
+		{At: &c.Silence, Flag: "silence", Env: "RINGRUN_SILENCE", Default: "1s", Min: "10ms", Help: "heartbeat timeout: a peer that sends nothing for this `TIME` counts as lost"},
 		{At: &c.Batch, Flag: "batch-policy", Env: "RINGRUN_BATCH_POLICY", Default: "constant", Words: []string{"constant", "scale"},
-			Help: "`POLICY` when peers come and go: constant keeps the total batch, scale keeps each peer's"},
+			Help: "`POLICY` when the number of peers changes: constant keeps the global batch size, scale keeps the batch size of each peer"},
 		{At: &c.OnDivergence, Flag: "on-divergence", Env: "RINGRUN_ON_DIVERGENCE", Default: "heal", Words: []string{"heal", "stop"},
-			Help: "`POLICY` if the peers' weights differ: heal gives the minority the majority's, stop ends the run"},
+			Help: "`POLICY` if the peers' weights differ: heal copies the majority's weights to the other peers, stop ends the run"},
 		{At: &c.Robust, Flag: "robust", Env: "RINGRUN_ROBUST", Default: "warn", Words: []string{"warn", "bound", "median", "off"},
-			Help: "`POLICY` for gradients far larger than the others': warn names the peer, and scales down only guests; bound scales down any peer; median also takes the sites' median in rounds of -local; off"},
+			Help: "`POLICY` for a gradient far larger than the other peers' gradients: warn names the peer, and scales down only a guest's gradient; bound scales down any peer's; median also combines the sites' updates of -local by their median; off does not check"},
 		{At: &c.Grace, Flag: "grace", Env: "RINGRUN_GRACE", Default: "30s", Min: "0",
 			Help: "after a signal a peer has this `TIME` to finish its step and leave"},
-		{At: &c.DrainFails, Env: "RINGRUN_DRAIN_FAILS", Help: "a drained peer returns an error, for schedulers that restart only failed processes"},
+		{At: &c.DrainFails, Env: "RINGRUN_DRAIN_FAILS", Help: "a peer that leaves early on request (is drained) returns an error, for schedulers that restart only failed processes"},
 		{At: &c.completions, Env: "RINGRUN_COMPLETIONS", Min: "0",
-			Help: "the scheduler restarts processes until `N` have ended well, so one peer stays after the run to report its end to the missing ones"},
+			Help: "the scheduler restarts processes until `N` have succeeded, as in a Kubernetes Job; one peer then stays after the run to notify late workers that it has ended"},
 	}), settings.About("Sites with data of their own", settings.Table{
 		{At: &c.Secure, Flag: "secure", Env: "RINGRUN_SECURE", Min: "0",
-			Help: "this site contributes only to masked sums of at least `N` named sets, 3 or more; every site must give it"},
+			Help: "secure aggregation: this site contributes only to masked sums of at least `N` named data sets (3 or more); every site must pass this option"},
 		{At: &c.Budgets, Flag: "budgets", Env: "RINGRUN_BUDGETS", Path: true,
-			Help: "record in this `DIR` how much privacy each set has spent (default: ~/.local/state/ringrun/budgets)"},
+			Help: "record in this `DIR` how much of its privacy budget each data set has spent (default: ~/.local/state/ringrun/budgets)"},
 	}), c.Checkpoint.settings(), settings.About("Checkpoints", settings.Table{
 		{At: &c.tableRules, Flag: "table-rules", Env: "RINGRUN_TABLE_RULES", Default: "auto", Words: []string{"auto", "1", "2"},
-			Help: "the rules by which package data reads tables: `WORDS`; auto takes 2, unless the checkpoint or the model was made with 1"},
+			Help: "version of the rules by which package data parses tables: `WORDS`; auto takes 2, unless the checkpoint or the model was made with 1"},
 	}), settings.About("Watching a run", settings.Table{
-		{At: &c.UI, Flag: "ui", Env: "RINGRUN_UI", Read: readAddress, Help: "a page shows the run at this `ADDR` (host:port); see also ringrun ui"},
+		{At: &c.UI, Flag: "ui", Env: "RINGRUN_UI", Read: readAddress, Help: "serve a web page that shows the run at this `ADDR` (host:port); see also ringrun ui"},
 		{At: &c.uiToken, Flag: "ui-token", Env: "RINGRUN_UI_TOKEN", Default: "auto", Words: []string{"auto", "always", "never"},
-			Help: "when the page asks for a token: `WORDS`; auto does if other hosts or users can reach it"},
-		{At: &c.Metrics, Flag: "metrics", Env: "RINGRUN_METRICS", Read: readAddress, Help: "serve /metrics for Prometheus at this `ADDR` (host:port), without a secret"},
+			Help: "when the web page requires an access token: `WORDS`; auto requires one if other hosts or users can reach the page"},
+		{At: &c.Metrics, Flag: "metrics", Env: "RINGRUN_METRICS", Read: readAddress, Help: "serve /metrics for Prometheus at this `ADDR` (host:port), without authentication"},
 		{At: &c.Log, Flag: "log", Env: "RINGRUN_LOG", Default: "warn", Read: readLevel, Help: "the level of the peers' logs: `debug|info|warn|error`"},
 		{At: &c.LogFormat, Flag: "log-format", Env: "RINGRUN_LOG_FORMAT", Default: "console", Words: []string{"console", "json"},
-			Help: "format of the logs: `WORDS`; json makes every line an object"},
-		{At: &c.BlackBox, Env: "RINGRUN_BLACKBOX", Path: true, Help: "keep the black box in this `DIR`, for ringrun autopsy"},
-		{At: new(string), Env: OutputEnv, Internal: true, Help: "what this process writes is kept in this `FILE`, for -output"},
-		{At: &c.Trace, Env: "RINGRUN_TRACE", Internal: true, Help: "keep what is traced from the first step on, for -trace"},
-		{At: &c.Audit, Env: "RINGRUN_AUDIT", Internal: true, Help: "one of the peers with the same name here reports what each step consumed, for -audit"},
-		{At: (*reporter)(c), Env: "RINGRUN_REPORT", Internal: true, Help: "tell the launcher of every change, in JSON, by this `DESCRIPTOR`"},
-		{At: &c.ReportSteps, Env: "RINGRUN_REPORT_STEPS", Internal: true, Help: "also tell the launcher of every step, with a hash of the state"},
+			Help: "format of the logs: `WORDS`; json writes one JSON object per line"},
+		{At: &c.BlackBox, Env: "RINGRUN_BLACKBOX", Path: true, Help: "keep the black box (a record of the peer's last minutes) in this `DIR`, for ringrun autopsy"},
+		{At: new(string), Env: OutputEnv, Internal: true, Help: "the output of this process is logged in this `FILE`, for -output"},
+		{At: &c.Trace, Env: "RINGRUN_TRACE", Internal: true, Help: "buffer the trace from the first step, for -trace"},
+		{At: &c.Audit, Env: "RINGRUN_AUDIT", Internal: true, Help: "one of the peers with the same value of this variable reports which samples each step used, for -audit"},
+		{At: (*reporter)(c), Env: "RINGRUN_REPORT", Internal: true, Help: "report events to the launcher as JSON, on this file `DESCRIPTOR`"},
+		{At: &c.ReportSteps, Env: "RINGRUN_REPORT_STEPS", Internal: true, Help: "also report every step to the launcher, with a hash of the state"},
 	}))
 }
 
@@ -394,7 +394,7 @@ func (c Config) Environ() []string { return c.Settings().Environ() }
 func readAddress(s string) (string, error) {
 	s = input.Trim(s)
 	if _, _, err := net.SplitHostPort(s); err != nil {
-		return "", errors.New("want host:port")
+		return "", errors.New("expected host:port")
 	}
 	return s, nil
 }
@@ -411,7 +411,7 @@ func readShares(s string) (string, error) {
 func readLevel(s string) (string, error) {
 	l, err := zapcore.ParseLevel(input.Trim(s))
 	if err != nil {
-		return "", errors.New("want debug, info, warn or error")
+		return "", errors.New("expected debug, info, warn or error")
 	}
 	return l.String(), nil
 }
@@ -424,7 +424,7 @@ func (r *reporter) String() string { return "" }
 func (r *reporter) Set(text string) error {
 	fd, err := strconv.Atoi(text)
 	if err != nil || fd < 3 {
-		return errors.New("want a file descriptor from 3 on")
+		return errors.New("expected a file descriptor of 3 or higher")
 	}
 	closeOnExec(syscall.CloseOnExec, fd)
 	r.Report = os.NewFile(uintptr(fd), "report")
@@ -454,7 +454,7 @@ func (n *localSteps) Set(text string) error {
 	}
 	steps, err := input.Int(text)
 	if err != nil || steps < 1 {
-		return errors.New("want a number of steps from 1 on, or auto")
+		return errors.New("expected a number of steps of at least 1, or auto")
 	}
 	*n = localSteps(steps)
 	return nil

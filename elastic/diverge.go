@@ -50,17 +50,17 @@ func (e *DivergedError) Error() string {
 	case e.Elder && membership.GuestOf(e.right) == "" && !slices.ContainsFunc(e.Peers, func(id string) bool { return membership.GuestOf(id) == "" }):
 		text += fmt.Sprintf("from that of %s, which is the owner's, after step %d", e.right, e.Step)
 	case e.Elder:
-		text += fmt.Sprintf("from that of %s, which was there before, after step %d", e.right, e.Step)
+		text += fmt.Sprintf("from that of %s, which has been in the run longer, after step %d", e.right, e.Step)
 	case e.right != "":
 		text += fmt.Sprintf("from that of %s after step %d", e.right, e.Step)
 	default:
-		text += fmt.Sprintf("after step %d, and no majority says which is right", e.Step)
+		text += fmt.Sprintf("after step %d, and there is no majority to decide which is right", e.Step)
 	}
 	if e.Why != "" {
 		text += ". " + e.Why
 	}
 	if e.heals {
-		text += ". The run goes on with the state of " + e.right
+		text += ". The run continues with the state of " + e.right
 	}
 	return text
 }
@@ -112,7 +112,7 @@ func diverged(all []status, source int, mine []stepHashes, inexact string) *Dive
 	}
 	for _, s := range odd {
 		if s.Healed > 0 {
-			e.Why += fmt.Sprintf(". This has happened %d times, and in between %s learns with other weights, which helps the others less", s.Healed+1, s.ID)
+			e.Why += fmt.Sprintf(". This has happened %d times, and between repairs %s trains with different weights, which makes its gradients less useful", s.Healed+1, s.ID)
 			break
 		}
 	}
@@ -123,11 +123,11 @@ func diverged(all []status, source int, mine []stepHashes, inexact string) *Dive
 // all-reduce differed already.
 func cause(right status, odd []status, reduced bool, inexact string) string {
 	if reduced {
-		return "The all-reduce gives all peers the same result, so it was changed there before the program used it: by faulty memory, or by a goroutine that still writes to gradients"
+		return "The all-reduce gives all peers the same result, so the result was changed on that peer before the program used it: by faulty memory, or by a goroutine that still writes to gradients"
 	}
 	for _, s := range odd {
 		if here, there := difference(hyperparameters(s.Told), hyperparameters(right.Told)); here+there != "" {
-			return fmt.Sprintf("%s was started with %s, %s with %s: start all alike", s.ID, cmp.Or(here, "nothing of that kind"), right.ID, cmp.Or(there, "nothing of that kind"))
+			return fmt.Sprintf("%s was started with %s, %s with %s: start all peers with the same options", s.ID, cmp.Or(here, "no such option"), right.ID, cmp.Or(there, "no such option"))
 		}
 	}
 	if inexact != "" {
@@ -135,22 +135,22 @@ func cause(right status, odd []status, reduced bool, inexact string) string {
 	}
 	for _, s := range odd {
 		if s.Processor != right.Processor {
-			return fmt.Sprintf("%s has a processor of kind %s, %s of kind %s: Go rounds x*y + z once on some and twice on others; with float32(x*y) + z all have the same bits", s.ID, s.Processor, right.ID, right.Processor)
+			return fmt.Sprintf("%s has the CPU architecture %s, and %s has %s: Go rounds x*y + z once on some architectures and twice on others; write float32(x*y) + z to get the same bits on all", s.ID, s.Processor, right.ID, right.Processor)
 		}
 	}
-	const write = "take the number of steps from Group.Steps, or give what the program counts or draws to Keep"
+	const write = "take the number of steps from Group.Steps, or register the program's counters and random number generators with Keep"
 	for _, s := range odd {
 		if s.Joined > right.Joined {
-			return fmt.Sprintf("%s came after step %d, so the program seems to count steps itself, and its learning rate began anew there: %s", s.ID, s.Joined, write)
+			return fmt.Sprintf("%s came after step %d, so the program seems to count steps itself, and its learning rate schedule restarted on that peer: %s", s.ID, s.Joined, write)
 		}
 	}
 	other := ""
 	for _, s := range odd {
 		if here, there := difference(s.Told, right.Told); here+there != "" {
-			other = fmt.Sprintf(". Started with other numbers were %s (%s) and %s (%s)", s.ID, cmp.Or(here, "none"), right.ID, cmp.Or(there, "none"))
+			other = fmt.Sprintf(". The numeric options differ between %s (%s) and %s (%s)", s.ID, cmp.Or(here, "none"), right.ID, cmp.Or(there, "none"))
 		}
 	}
-	return "All had the same gradients, so they were used in another way: with a learning rate that follows the loss or the clock of each peer, or with random numbers of its own: " + write + other
+	return "All peers had the same gradients but applied them differently, for example with a learning rate that follows each peer's own loss or clock, or with different random numbers: " + write + other
 }
 
 // worthReporting is true the 1st, 10th, 100th … time that a peer differs, and whenever that ends the run.
@@ -177,7 +177,7 @@ func hyperparameters(told []string) []string {
 // source of the state.
 func hyperparameterWarning(mine, source status) string {
 	if here, there := difference(hyperparameters(mine.Told), hyperparameters(source.Told)); !mine.WasShared && here != "" && there != "" {
-		return fmt.Sprintf("this peer was started with %s, %s with %s: all should change the weights alike", here, source.ID, there)
+		return fmt.Sprintf("this peer was started with %s, %s with %s: all peers should use the same hyperparameters", here, source.ID, there)
 	}
 	return ""
 }

@@ -132,7 +132,7 @@ func (m *member) reportIdle() {
 	end := s.State.Samples.End()
 	m.emit(event.Event{Kind: event.Idle, Steps: s.Steps, For: end})
 	if m.cfg.Report == io.Discard { // there is no launcher to print the event
-		m.cfg.Logger.Warn("nothing is left to do: the checkpoint is of the end; ask for more, or begin anew", zap.Uint64("steps", s.Steps), zap.String("asked for", end))
+		m.cfg.Logger.Warn("nothing is left to do: the checkpoint is from the end of training; ask for more epochs or steps, or start over with -checkpoint-anew", zap.Uint64("steps", s.Steps), zap.String("asked for", end))
 	}
 }
 
@@ -216,7 +216,7 @@ func (g *Group) Save(ctx context.Context, write func() error) error {
 		return write()
 	case g.ending.Phase() == ending.Disbanded:
 		if g.Rank() == 0 {
-			g.Warn(fmt.Sprintf("the model was not saved: the run was ended after step %d; a file that is there is older", g.OwnSteps()))
+			g.Warn(fmt.Sprintf("the model was not saved: the run was ended after step %d; any existing model file is from an earlier save", g.OwnSteps()))
 		}
 		return nil
 	case !g.Complete():
@@ -272,8 +272,8 @@ func (m *member) save(ctx context.Context, write func() error) error {
 		gen, err := m.awaitGeneration(ringCtx)
 
 		// Other peers have begun the next call of Shards. Either they know that the result is written, or they received
-		// the state after the program decided to save, and never called Save. To be safe, write it here unless the state
-		// has advanced.
+		// the state after the program decided to save, and never called Save. To be safe, write it here unless it is
+		// known to be written or the state has advanced.
 		if err == nil && m.sampler.Calls < m.sampler.Call {
 			if !saves.Written() && m.sampler.Steps == steps {
 				err = saves.Write(write)
@@ -460,14 +460,14 @@ func (m *member) reportEnd(err error) error {
 	switch {
 	case m.ending.Late != nil && (err == nil || errors.Is(err, ErrOver)):
 		late := m.ending.Late
-		m.cfg.Logger.Warn("came back too late", zap.Uint64("steps", m.sampler.Steps), zap.Error(late))
+		m.cfg.Logger.Warn("this peer came back too late: the run has already ended", zap.Uint64("steps", m.sampler.Steps), zap.Error(late))
 		m.emit(event.Event{Kind: event.Over, Steps: m.sampler.Steps, Epoch: late.Epoch, Error: late.Error()})
 		return nil
 
 	case drained:
 		why := ""
 		if alone {
-			why = "its loop has ended, and the others go on"
+			why = "its loop has ended, and the other peers continue"
 		}
 		m.emit(event.Event{Kind: event.Drained, Steps: m.sampler.Steps, Retries: m.retries, Error: why})
 		if m.cfg.DrainFails && !alone {
@@ -529,7 +529,7 @@ func (m *member) watchDrain(ctx context.Context, cancel context.CancelCauseFunc)
 	// The drain has begun. Run cancels ctx if it completes in time.
 	select {
 	case <-time.After(m.cfg.Grace):
-		cancel(fmt.Errorf("%w: no step has ended within the grace of %v", ErrGrace, m.cfg.Grace))
+		cancel(fmt.Errorf("%w: no step has ended within the grace period of %v (-grace)", ErrGrace, m.cfg.Grace))
 	case <-ctx.Done():
 	}
 }

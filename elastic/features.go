@@ -75,7 +75,7 @@ type feature interface {
 	afterTransfer(ctx context.Context, gen *generation, all []status, p plan) error  // all peers have the state
 	afterSync(ctx context.Context, gen *generation, all []status, loaded bool) error // loaded: this peer got the state of another
 	attend(ctx context.Context, gen *generation, all []status) error                 // joins what other peers are doing, also in the prelude
-	afterCatchUp(gen *generation)                                                    // a skipped peer gets the state, without a share
+	afterCatchUp(gen *generation)                                                    // a skipped peer gets the state, without syncState
 
 	// In a step (shards.go, commit.go).
 	checkSamples(s *Samples) error // at each call of Shards: fails if the feature cannot work with these
@@ -83,7 +83,7 @@ type feature interface {
 	mayStartEarly(gen *generation) bool                              // whether collectives may begin before Commit
 	afterPasses(ctx context.Context) error                           // the loop asks for the next step, or ends, without a Commit
 	checkProgram() error                                             // at each Commit: fails if the program cannot train as configured
-	beforeReduce(ctx context.Context, gen *generation) (bool, error) // false: share the state first, and try again
+	beforeReduce(ctx context.Context, gen *generation) (bool, error) // false: run syncState first, and try again
 	afterReduce(began time.Time)
 	afterApply(gen *generation, e *event.Event, localSteps int) error
 	afterStep(ctx context.Context, gen *generation) error
@@ -95,7 +95,7 @@ type feature interface {
 
 	// With checkpoints (checkpoint.go).
 	fillCheckpoint(h *checkpoint.Header) // adds what a resumed run needs besides the state
-	readCheckpoint(h checkpoint.Header)  // this peer has loaded the checkpoint, before its first share
+	readCheckpoint(h checkpoint.Header)  // this peer has loaded the checkpoint, before its first syncState
 
 	// At the end (end.go).
 	fillLastReport(r *report) error
@@ -136,7 +136,7 @@ func (noHooks) readReports(_ context.Context, _ *generation, words []uint64) ([]
 // feature that leaves peers out puts its own implementation into generation.participants.
 type participants interface {
 	complete() bool                                        // whether all peers are in every step
-	stepComm(ctx context.Context) (*allreduce.Comm, error) // where to reduce this step; nil: share the state first
+	stepComm(ctx context.Context) (*allreduce.Comm, error) // where to reduce this step; nil: run syncState first
 	stepDone(ctx context.Context) (all bool, err error)    // all: every peer was in the step, so reports can follow
 	syncDone(missedSteps uint64, took time.Duration)       // member.syncState has returned, with or without an error
 	loopEnded(ctx context.Context) error                   // the training loop of this peer has ended

@@ -123,7 +123,7 @@ func TestOtherTLS(t *testing.T) {
 	first := c.start(2)
 	c.start(2)
 	<-first.done
-	if err := c.peers[2].err; err == nil || !strings.Contains(err.Error(), "the run has -tls always") || !strings.Contains(err.Error(), "this peer (p2-0) -tls never") {
+	if err := c.peers[2].err; err == nil || !strings.Contains(err.Error(), "the run has -tls always") || !strings.Contains(err.Error(), "this peer (p2-0) has -tls never") {
 		t.Errorf("got %v, want an error that names both settings", err)
 	}
 	c.check(c.peers[2])

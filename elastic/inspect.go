@@ -169,7 +169,7 @@ func ask(ctx context.Context, client *http.Client, method, addr, path string, bo
 }
 
 // ErrJoining reports that a peer is running, but is not in the group yet.
-var ErrJoining = errors.New("elastic: it is joining")
+var ErrJoining = errors.New("elastic: it is joining the group")
 
 // AskStatus is for monitoring tools: it fetches the Status of the peer at addr. client must come from
 // membership.ControlClient.
@@ -247,7 +247,7 @@ func (in *inspector) servePages(ctx context.Context, g *Group) {
 func (in *inspector) expect(g *Group, w http.ResponseWriter, r *http.Request) {
 	peers, err := strconv.Atoi(r.FormValue("peers"))
 	if err != nil || peers < 1 {
-		http.Error(w, "peers: want a number from 1 on", http.StatusBadRequest)
+		http.Error(w, "peers: expected a number of at least 1", http.StatusBadRequest)
 		return
 	}
 	if peers == 1 { // set before Node.Expect, or this peer would begin alone

@@ -80,7 +80,7 @@ func (l *localRounds) checkProgram() error {
 	return nil
 }
 
-var errNoLocal = errors.New("elastic: this program takes no local steps (it never asks Group.OwnStep): run it without -local")
+var errNoLocal = errors.New("elastic: this program takes no local steps (it never calls Group.OwnStep): run it without -local")
 
 var errNoRounds = errors.New("elastic: -robust median is for rounds of local steps, and this run has none: add -local 50, or use -robust bound")
 

@@ -216,7 +216,7 @@ func (m *member) awaitFirstPeers(ctx context.Context) error {
 }
 
 // errNobodyCame is the error of a founder whose launcher reports that no other worker is left to wait for.
-var errNobodyCame = errors.New("elastic: all others that were to start have ended before they joined")
+var errNobodyCame = errors.New("elastic: all other workers have ended before they joined the group")
 
 // processBegan is about when this process started.
 var processBegan = time.Now()
@@ -267,9 +267,9 @@ func (m *member) awaitMorePeers(ctx context.Context, gen *generation) error {
 			return ErrDrained // there is no step to finish
 		case <-timeout:
 			if m.cfg.MinWait == 0 {
-				return fmt.Errorf("%w: %d, at least %d wanted", errTooFew, len(gen.view.Peers), m.cfg.MinSize)
+				return fmt.Errorf("%w: %d, but -min-n requires at least %d", errTooFew, len(gen.view.Peers), m.cfg.MinSize)
 			}
-			return fmt.Errorf("%w: %d, at least %d wanted, for %v", errTooFew, len(gen.view.Peers), m.cfg.MinSize, m.cfg.MinWait)
+			return fmt.Errorf("%w: %d, but -min-n requires at least %d (waited for %v)", errTooFew, len(gen.view.Peers), m.cfg.MinSize, m.cfg.MinWait)
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
@@ -444,7 +444,7 @@ func (m *member) makePlan(all []status, gen *generation) (p plan, err error) {
 	// All peers must have the same model, samples and options, and must have called the same collectives.
 	if err = checkFit(all, gen.rank, m.replica.compare); err != nil {
 		if errors.Is(err, ring.ErrBroken) {
-			m.cfg.Logger.Warn("a newcomer does not fit", zap.Error(err))
+			m.cfg.Logger.Warn("a newcomer does not match the run's model, data or options", zap.Error(err))
 		}
 		return p, err
 	}

@@ -44,7 +44,7 @@ func NotFinite(ctx context.Context, g *Group, c *allreduce.Comm, own string) (st
 	}
 
 	if len(culprits) == 0 {
-		return "the sum of all gradients was not finite, though those of each peer were: they are too large", nil
+		return "the sum of all gradients was not finite, although each peer's gradients were finite: they are too large, and the sum overflowed", nil
 	}
 	if n := len(culprits); n > 3 {
 		culprits = append(culprits[:2], fmt.Sprintf("%d more peers", n-2))
@@ -115,7 +115,7 @@ func Spoiled(g *Group, why string, undone int) error {
 	g.Observe("steps with gradients not finite", float64(g.nonFiniteSteps))
 
 	if undone > maxUndone {
-		return incompatible{fmt.Errorf("elastic: %d steps in a row have changed nothing: %s. Look at the samples, and for a learning rate that is too large", undone, text)}
+		return incompatible{fmt.Errorf("elastic: %d steps in a row have changed nothing: %s. Check the samples for bad values, and whether the learning rate is too large", undone, text)}
 	}
 
 	// Warn the first time, the tenth, the hundredth and so on, so that the log stays short.

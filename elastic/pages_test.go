@@ -97,7 +97,7 @@ func visit(t *testing.T, c *http.Client, url string) (int, string) {
 // An address that is none is an error at once, not when somebody looks.
 func TestPageAddress(t *testing.T) {
 	for _, cfg := range []Config{{UI: "7464"}, {Metrics: "nowhere"}} {
-		if err := cfg.withDefaults().validate(); err == nil || !strings.Contains(err.Error(), "want host:port") {
+		if err := cfg.withDefaults().validate(); err == nil || !strings.Contains(err.Error(), "expected host:port") {
 			t.Errorf("%+v: %v", cfg, err)
 		}
 	}

@@ -86,7 +86,7 @@ func (g *Group) BindPasses() {
 // and all peers restart the step.
 func TakeTurns(g *Group, commit func(context.Context) error) error {
 	if g.sampler.State != nil || g.syncedID != "" {
-		return errors.New("elastic: a program attaches all of its models before the first step; after bridge.Join, before the first Solver")
+		return errors.New("elastic: a program must attach all of its models before the first step; with bridge.Join, attach them before the first call of Solver")
 	}
 	g.sampler.Rule.Restart, g.passes.turns = true, commit
 	return nil
@@ -103,7 +103,7 @@ func CutPasses(g *Group) (is func() bool) {
 }
 
 // errNoPass reports that there is no ring for a pass yet.
-var errNoPass = errors.New("elastic: no ring for a pass")
+var errNoPass = errors.New("elastic: no ring is open for the collectives of this pass")
 
 // ErrNoTurn is for adapters: it is the error to pass to Again if Early returns nothing although the step has no
 // passes left.
@@ -117,7 +117,7 @@ func (g *Group) Pass() (c *allreduce.Comm, samples int, err error) {
 	gen := g.current()
 	switch {
 	case !g.sampler.Rule.EqualPasses:
-		return nil, 0, errors.New("elastic: Pass without BindPasses")
+		return nil, 0, errors.New("elastic: Pass was called without an earlier call of BindPasses")
 	case gen == nil || !gen.stateSynced || gen.comm.Err() != nil || g.sampler.State != nil && !g.sampler.Next.Taken:
 		return nil, 0, ErrNoTurn
 	case g.sampler.State == nil:

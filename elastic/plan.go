@@ -139,7 +139,7 @@ func checkResume(all []status) error {
 	if why == "" || steps > 0 {
 		return nil
 	}
-	return incompatible{fmt.Errorf("elastic: there are checkpoints, and none can be used: %s. Start the run as it was, give it another folder, or let it begin anew (ringrun -checkpoint-anew)", why)}
+	return incompatible{fmt.Errorf("elastic: there are checkpoints, and none can be used: %s. Start the run with its original options, use another checkpoint directory, or start from scratch (ringrun -checkpoint-anew)", why)}
 }
 
 func names(all []status) string {

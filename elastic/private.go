@@ -57,7 +57,7 @@ func (p *privateSteps) checkSamples(s *Samples) (err error) {
 
 	if s.Count > 0 {
 		if p.budget, err = privacy.OpenBudget(m.cfg.Budgets, s.Set); err != nil {
-			return fmt.Errorf("elastic: the privacy budget, in the folder of -budgets: %w", err)
+			return fmt.Errorf("elastic: cannot open the privacy budget in the directory of -budgets: %w", err)
 		}
 	}
 	m.clipper = &Clipper{m: m, charge: p.charge}
@@ -134,7 +134,7 @@ func (p *privateSteps) attend(ctx context.Context, gen *generation, _ []status) 
 	noise := []float64{needed}
 	err := gen.comm.AllReduce(ctx, allreduce.Of(noise), allreduce.Max)
 	if err == nil && !(noise[0] >= needed && noise[0] <= mostNoiseGrowth*planned) {
-		refusal = cmp.Or(refusal, errors.New("elastic: the privacy budget of another site does not last for this run; its peers say how much is spent"))
+		refusal = cmp.Or(refusal, errors.New("elastic: the privacy budget of another site does not last for this run; that site's peers log how much is spent"))
 	}
 	if refusal != nil {
 		lastBarrier(ctx, gen.comm)
@@ -191,7 +191,7 @@ func (p *privateSteps) checkComplete() error {
 	if recorded >= taken {
 		return nil
 	}
-	return fmt.Errorf("elastic: the model has had %d steps on set %s, and its privacy budget %s has %d: give -budgets the folder of the earlier run, or a copy",
+	return fmt.Errorf("elastic: the model has had %d steps on set %s, and its privacy budget %s records only %d: set -budgets to the directory that the earlier run used, or to a copy of it",
 		taken, s.Local.Name, p.budget.Path(), recorded)
 }
 
@@ -214,7 +214,7 @@ func (p *privateSteps) chooseNoise() (planned, needed float64, err error) {
 	want := s.State.Samples.Private
 	planned = privacy.History(nil).NoiseFor(s.Rate(), p.plannedSteps(), want.Epsilon, want.Delta)
 	if math.IsInf(planned, 0) {
-		return 0, 0, fmt.Errorf("elastic: no noise gives ε = %v in %d steps: take a larger epsilon", want.Epsilon, p.plannedSteps())
+		return 0, 0, fmt.Errorf("elastic: no amount of noise achieves ε = %v in %d steps: use a larger epsilon", want.Epsilon, p.plannedSteps())
 	}
 
 	left := p.plannedSteps() - int64(s.Steps+s.State.Own)
@@ -241,7 +241,7 @@ func (p *privateSteps) charge() error {
 
 	if p.budget.SpentWith(p.run, next).Epsilon(want.Delta) <= want.Epsilon {
 		if err := p.budget.Record(p.run, next); err != nil {
-			return fmt.Errorf("elastic: no step is sent that is not in the privacy budget: %w", err)
+			return fmt.Errorf("elastic: the step was not sent, because it could not be recorded in the privacy budget: %w", err)
 		}
 		p.history = next
 		p.chargedStep = s.Steps + 1
@@ -252,11 +252,11 @@ func (p *privateSteps) charge() error {
 	}
 
 	p.m.replica.intact = true
-	return incompatible{p.exhausted(fmt.Sprintf("another step would exceed it; the run was planned for %d", p.plannedSteps()))}
+	return incompatible{p.exhausted(fmt.Sprintf("another step would exceed it; the run was planned for %d steps", p.plannedSteps()))}
 }
 
 func (p *privateSteps) exhausted(why string) error {
-	return fmt.Errorf("elastic: set %s has spent %v, as %s records, and %s. Epsilon covers all runs on these samples: raise it if they may reveal more",
+	return fmt.Errorf("elastic: set %s has spent %v, as %s records, and %s. Epsilon covers all runs on these samples: raise it only if a weaker privacy guarantee is acceptable",
 		p.m.sampler.Local.Name, p.m.monitor.privacy.Load(), p.budget.Path(), why)
 }
 

@@ -420,8 +420,7 @@ func (r *rendezvous) advance(ctx context.Context) error {
 		r.views.setNext(0, true)
 	case r.current != nil && r.next != nil && r.next.isOpen:
 		r.views.setNext(r.next.gen.view.Epoch, false)
-	case r.current != nil:
-	// There is no change to announce.
+	case r.current != nil: // there is no change to announce
 
 	// In the remaining cases no ring is in use.
 	case r.excluded && r.views.drained.Err() != nil:
@@ -503,7 +502,7 @@ func (r *rendezvous) rejoin(ctx context.Context) error {
 		return ErrDrained
 	}
 	if err != nil {
-		return fmt.Errorf("elastic: the group went on without %s, and it joins again as %s: %w", old.Node.ID(), cfg.Membership.ID, err)
+		return fmt.Errorf("elastic: the group went on without %s, which could not join again as %s: %w", old.Node.ID(), cfg.Membership.ID, err)
 	}
 
 	// Continue in the new session, as a newcomer.

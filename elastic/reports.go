@@ -288,7 +288,7 @@ func (r report) mustEqual() []uint64 { return []uint64{r.Steps, r.Reduced, r.Sta
 // parseReport is the inverse of report.encode.
 func parseReport(b []byte) (report, error) {
 	if len(b) != reportBytes || b[0] >= 1<<3 {
-		return report{}, fmt.Errorf("elastic: a report of %d bytes, %x", len(b), b[:min(len(b), 1)])
+		return report{}, fmt.Errorf("elastic: malformed step report (%d bytes, flags %x)", len(b), b[:min(len(b), 1)])
 	}
 
 	word := func(i int) uint64 { return binary.LittleEndian.Uint64(b[1+8*i:]) }

@@ -40,7 +40,7 @@ func (r *rollCall) readStatuses(_ *generation, all []status, _ plan) error {
 // attend refuses programs that sum before Commit, and so before the roll call.
 func (r *rollCall) attend(context.Context, *generation, []status) error {
 	if r.isNeeded() && r.m.sampler.Rule.Restart {
-		return incompatible{errors.New("elastic: SyncBatchNorm and nets that step in turns do not work with streams, -secure or private training: use one net, without SyncBatchNorm")}
+		return incompatible{errors.New("elastic: SyncBatchNorm and models that are updated in turns do not work with streams, -secure or private training: use one model, without SyncBatchNorm")}
 	}
 	return nil
 }

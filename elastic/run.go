@@ -38,8 +38,8 @@ type State interface {
 // hasRun is set once this process has joined as the peer that its launcher describes.
 var hasRun atomic.Bool
 
-var errTwice = errors.New("elastic: Run is called a second time in this process, but its launcher has started one run, and the peers find each other only once. " +
-	"For several trainings, as for folds or rates, start a run for each: for r in 0.1 0.01; do ringrun -n 4 ./prog -lr $r; done")
+var errTwice = errors.New("elastic: Run is called a second time in this process, but a worker that a launcher has started can join only one run. " +
+	"To train several times, as for cross-validation or different learning rates, start a run for each: for r in 0.1 0.01; do ringrun -n 4 ./prog -lr $r; done")
 
 // Run joins the group, calls train, and leaves. It returns the error of train, or the error of joining.
 // When train returns nil, Run first waits until all peers have committed the last step. It also waits a
@@ -88,7 +88,7 @@ func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Gro
 		arena = nil
 	}
 
-	// Connect to the other peers. A launcher provides for one join in each process.
+	// Connect to the other peers. A process that a launcher has started can do so only once.
 	if cfg.launched && hasRun.Swap(true) {
 		mon.Emit(failure(errTwice))
 		return errTwice

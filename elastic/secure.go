@@ -90,7 +90,7 @@ func (s *secureSum) exchangeKeys(ctx context.Context, gen *generation) (*secure.
 	for rank, o := range offers {
 		id := gen.view.Peers[rank].ID
 		if !node.SignedBy(id, slices.Concat(view, o.Key), o.Signature) {
-			return nil, fmt.Errorf("elastic: the key of %s for the secure sum does not have its signature", id)
+			return nil, fmt.Errorf("elastic: the key of %s for the secure sum does not have a valid signature", id)
 		}
 		publics[rank] = o.Key
 	}
@@ -115,7 +115,7 @@ func (s *secureSum) checkSets(st *sampler.State, least int) error {
 	}
 	if len(layout) > least && !s.hasWarned {
 		s.hasWarned = true
-		s.m.warnOfSets(fmt.Sprintf("-secure %d with %d sets: if the run goes on without one, the sums before and after reveal much of its gradient", least, len(layout)))
+		s.m.warnOfSets(fmt.Sprintf("-secure %d with %d sets: if the run continues after losing a set, the sums before and after reveal much of that set's gradient", least, len(layout)))
 	}
 
 	size := st.BatchSize() * max(st.RoundLength(), 1)
@@ -129,7 +129,7 @@ func (s *secureSum) checkSets(st *sampler.State, least int) error {
 		}
 
 		if len(layout)-len(empty) < least {
-			return fmt.Errorf("elastic: -secure %d needs samples of as many sets in each sum, and a step of %d samples may have none of %s: take a larger batch, or -local", least, size, nameSets(empty))
+			return fmt.Errorf("elastic: -secure %d needs samples from that many sets in each sum, but a step of %d samples may have none of %s: take a larger batch, or -local", least, size, nameSets(empty))
 		}
 	}
 	return nil

@@ -201,10 +201,10 @@ func TestSecureCommitOnlySums(t *testing.T) {
 func TestSecureRefusals(t *testing.T) {
 	t.Parallel()
 	for want, change := range map[string]func(*Config){
-		"-secure 2: want at least 3": func(c *Config) { c.Secure = 2 },
-		"-codec int8":                func(c *Config) { c.Codec = "int8" },
-		"-robust median":             func(c *Config) { c.Robust = "median" },
-		"-sparse always":             func(c *Config) { c.Sparse = "always" },
+		"-secure 2: must be at least 3": func(c *Config) { c.Secure = 2 },
+		"-codec int8":                   func(c *Config) { c.Codec = "int8" },
+		"-robust median":                func(c *Config) { c.Robust = "median" },
+		"-sparse always":                func(c *Config) { c.Sparse = "always" },
 	} {
 		c := Config{Between: Between{Secure: 3}}
 		change(&c)
@@ -225,7 +225,7 @@ func TestSecureRefusals(t *testing.T) {
 	alone.configure(func(cfg *Config) { cfg.Secure = 3 })
 	alone.add(3, "west")
 
-	for want, f := range map[string]*federation{"take a larger batch": small, "names none": unnamed, "every site must give": alone} {
+	for want, f := range map[string]*federation{"take a larger batch": small, "names none": unnamed, "every site must pass": alone} {
 		f.wait()
 		if err := f.peers[len(f.peers)-1].err; !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("got %v, want %q", err, want)

@@ -92,7 +92,7 @@ func (n *namedSets) attach(m *member) feature {
 func (n *namedSets) askRun(ctx context.Context) ([]Set, error) {
 	run := fetchCommon(ctx, n.m)
 	if run == nil {
-		return nil, errors.New("elastic: no peer of the run has answered which sets it has")
+		return nil, errors.New("elastic: no peer has answered the request for the run's list of named sets")
 	}
 	return run.Sets, layoutOf(run.Sets).Validate()
 }
@@ -169,7 +169,7 @@ func (n *namedSets) meet(ctx context.Context, gen *generation, all []status, sav
 	joined, culprit, err := joinSets(all, saved)
 	if err == nil && len(joined) > 0 && len(saved) > 0 && n.m.sampler.IsPrivate() {
 		culprit = slices.IndexFunc(all, func(s status) bool { return s.Holding.Name == joined[0].Name })
-		err = fmt.Errorf("elastic: set %q comes after the first step, and the noise is planned without it: let -min-n wait for all sets", joined[0].Name)
+		err = fmt.Errorf("elastic: set %q comes after the first step, and the privacy noise was planned without it: set -min-n to the number of sets, so that the run waits for all of them", joined[0].Name)
 	}
 	if err != nil {
 		lastBarrier(ctx, gen.comm)
@@ -252,11 +252,11 @@ func joinSets(all []status, saved sampler.Layout) (joined sampler.Layout, culpri
 // checkHolding compares the set of a peer with what the run knows of it, and with the first peer that holds it.
 func checkHolding(s, first *status, count int, streams bool) error {
 	own := s.Holding
-	const remedy = "peers with one name need the same samples, so give other data another name"
+	const remedy = "peers with the same set name need the same samples, so give other data another name"
 
 	switch {
 	case own.Count != 0 && (own.Count == sampler.Stream) != streams:
-		return fmt.Errorf("elastic: set %q of %s does not fit: the sets of a run are all streams, or all have a size, by which they count", own.Name, s.ID)
+		return fmt.Errorf("elastic: set %q of %s does not fit: a run cannot mix streams with sets of a known size", own.Name, s.ID)
 	case own.Count != count:
 		return fmt.Errorf("elastic: set %q has %d samples in this run, and %d on %s: %s", own.Name, count, own.Count, s.ID, remedy)
 	case own.Digest != nil && first.Holding.Digest != nil && !bytes.Equal(own.Digest, first.Holding.Digest):
@@ -274,7 +274,7 @@ func (n *namedSets) findAbsent(layout sampler.Layout, least int) {
 		case len(s.Holders(set.Name)) == 0:
 			absent = append(absent, set.Name)
 		case s.State != nil && set.From > s.State.Epoch:
-			n.m.warnOfSets(fmt.Sprintf("set %s has come in the middle of an epoch, and takes part from epoch %d on", set.Name, set.From+1))
+			n.m.warnOfSets(fmt.Sprintf("set %s has joined in the middle of an epoch, and takes part from epoch %d on", set.Name, set.From+1))
 		default:
 			present = append(present, set.Name)
 		}

@@ -118,7 +118,7 @@ func (g *Group) beginShards(s Samples) (nothing bool, err error) {
 		}
 	}
 	if sm.State == nil && g.syncedID != "" {
-		return false, errors.New("elastic: Shards after a Commit without it: a loop takes all of its samples from Shards, or none")
+		return false, errors.New("elastic: Shards was first called after Commit or Sync: a program must take all of its samples from Shards, or none")
 	}
 
 	// Count the call. The first one needs nothing more, nor does a call that the group has begun already.
@@ -146,7 +146,7 @@ func (g *Group) beginShards(s Samples) (nothing bool, err error) {
 	return false, nil
 }
 
-var errUncommitted = errors.New("elastic: the loop asks for samples of the next step but has not committed the last one (Step, or Commit, after the last pass)")
+var errUncommitted = errors.New("elastic: the loop asks for samples of the next step but has not committed the last one: call Step or Commit after the last pass of each step")
 
 // nextPass returns the samples of this peer's next pass, and begins a new step if necessary. more is false at the
 // end of the run, when all peers have committed the last step.

@@ -177,7 +177,7 @@ func (g *Group) blockers(ctx context.Context, steps uint64) []blocker {
 	}
 	client, err := g.node().ControlClient()
 	if err != nil {
-		g.cfg.Logger.Warn("cannot ask other peers what they do", zap.Error(err))
+		g.cfg.Logger.Warn("cannot request the status of other peers", zap.Error(err))
 		return nil
 	}
 	said := make([]Status, len(gen.view.Peers))

@@ -104,7 +104,7 @@ func (r *replica) commonData() fingerprint {
 func (r *replica) compare(all []status) error {
 	if err := r.commonData().compare(all, func(s status) []byte { return s.Data }); err != nil {
 		if steps := slices.MaxFunc(all, func(a, b status) int { return cmp.Compare(a.Steps, b.Steps) }).Steps; steps > 0 && !r.sampler.HasSets() {
-			return fmt.Errorf("%w: it has changed since the run began, which is at step %d, or this is another copy", err, steps)
+			return fmt.Errorf("%w: the data set has changed since the run began (it is now at step %d), or this peer has a different copy", err, steps)
 		}
 		return err
 	}
@@ -176,7 +176,7 @@ func (r *replica) load(from io.Reader) error {
 	}
 	l := r.sampler
 	if (p.Ledger == nil) != (l.State == nil) || p.Ledger != nil && p.Ledger.Samples != l.State.Samples {
-		return fmt.Errorf("elastic: the state received belongs to other samples")
+		return fmt.Errorf("elastic: the state received from another peer was trained with different Samples")
 	}
 	if r.state != nil {
 		if err := r.state.Load(from); err != nil {
@@ -252,11 +252,11 @@ func readCheckpointHead(r io.Reader) (p progress, annex []byte, err error) {
 func readProgress(r io.Reader) (progress, error) {
 	var head [4]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
-		return progress{}, fmt.Errorf("elastic: progress in a saved state: %w", err)
+		return progress{}, fmt.Errorf("elastic: read the progress header of a saved state: %w", err)
 	}
 	n := int64(binary.LittleEndian.Uint32(head[:]))
 	if n > maxProgress {
-		return progress{}, fmt.Errorf("elastic: progress of %d bytes in a saved state, at most %d", n, maxProgress)
+		return progress{}, fmt.Errorf("elastic: the progress header of a saved state has %d bytes, but the limit is %d", n, maxProgress)
 	}
 	var p progress
 	b, err := io.ReadAll(io.LimitReader(r, n)) // allocates only for bytes that exist, whatever n claims
@@ -267,7 +267,7 @@ func readProgress(r io.Reader) (progress, error) {
 		err = json.Unmarshal(b, &p)
 	}
 	if err != nil {
-		return progress{}, fmt.Errorf("elastic: progress in a saved state: %w", err)
+		return progress{}, fmt.Errorf("elastic: read the progress header of a saved state: %w", err)
 	}
 	if p.Ledger != nil {
 		if err := p.Ledger.Validate(); err != nil {

@@ -234,7 +234,7 @@ func (h *statusHeader) encode() []byte {
 	return b
 }
 
-var errStatus = errors.New("elastic: no status")
+var errStatus = errors.New("elastic: malformed status")
 
 // parseHeader is the inverse of encode.
 func parseHeader(b []byte) (h statusHeader, err error) {

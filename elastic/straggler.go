@@ -370,7 +370,7 @@ func (r *skipper) receive(ctx context.Context) error {
 		return err
 	}
 	if n[0] > 2*maxCopyBytes { // it was below maxCopyBytes when skipping began
-		return r.gen.abort(fmt.Sprintf("a state of %d bytes for a late peer", n[0]))
+		return r.gen.abort(fmt.Sprintf("the state for a late peer is too large: %d bytes", n[0]))
 	}
 	b := make([]byte, n[0])
 	if err := r.pair.Recv(ctx, allreduce.Of(b), 0); err != nil {

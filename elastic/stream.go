@@ -30,7 +30,7 @@ func (open Stream[T]) Shards(ctx context.Context, g *Group, s Samples) iter.Seq2
 	s.Count = sampler.Stream
 	return func(yield func(StreamShard[T], error) bool) {
 		if s.Set == "" {
-			yield(StreamShard[T]{}, errors.New("elastic: a stream needs a name: set Samples.Set, alike on the peers that read the same stream"))
+			yield(StreamShard[T]{}, errors.New("elastic: a stream needs a name: set Samples.Set, to the same name on all peers that read the same stream"))
 			return
 		}
 
@@ -99,7 +99,7 @@ func (r *streamReader[T]) rewind(epoch int) error {
 		return err
 	}
 	if r.hasEnded {
-		return fmt.Errorf("elastic: the stream has no samples in epoch %d: it must begin anew at each call", epoch+1)
+		return fmt.Errorf("elastic: the stream has no samples in epoch %d: the Stream function must start from the beginning at each call", epoch+1)
 	}
 	return nil
 }

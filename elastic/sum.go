@@ -58,7 +58,7 @@ func (g *Group) Sum(ctx context.Context, s Samples, sums []float64, add func(sam
 func SumNamed(ctx context.Context, g *Group, name string, s Samples, compute func(from, to int) (Summand, error)) (total Summand, ok bool, err error) {
 	switch {
 	case s.Count < 0 || s.Batch < 1:
-		return Summand{}, false, fmt.Errorf("elastic: Sum of %d samples in batches of %d: set Samples.Count and Samples.Batch", s.Count, s.Batch)
+		return Summand{}, false, fmt.Errorf("elastic: cannot compute a Sum of %d samples in batches of %d: set Samples.Count and Samples.Batch", s.Count, s.Batch)
 	case g.inShards || g.summing.wanted != nil:
 		return Summand{}, false, errors.New("elastic: Sum inside a loop over Shards, or inside another Sum: call Shards once for each epoch, and Sum after it")
 	case s.Count == 0 && s.Set == "":

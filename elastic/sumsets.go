@@ -130,7 +130,7 @@ func emptyTotal(offers []setOffer) (Summand, error) {
 	longest := slices.MaxFunc(offers, func(a, b setOffer) int { return a.Numbers - b.Numbers })
 	for _, o := range offers {
 		if o.Numbers < 0 || o.Numbers > maxSummand {
-			return Summand{}, fmt.Errorf("elastic: Sum: set %q gives %d numbers, of at most %d", o.Set, o.Numbers, maxSummand)
+			return Summand{}, fmt.Errorf("elastic: Sum: set %q gives %d numbers, but the limit is %d", o.Set, o.Numbers, maxSummand)
 		}
 		if o.Numbers > 0 && (o.Numbers != longest.Numbers || o.Shape != longest.Shape) {
 			return Summand{}, fmt.Errorf("elastic: Sum: the results of sets %q and %q have different shapes", o.Set, longest.Set)
