@@ -2,47 +2,51 @@ package bridge
 
 import (
 	"errors"
-	"time"
 
 	"gorgonia.org/gorgonia"
 
 	"github.com/ringrun/ringrun/elastic/local"
-	"github.com/ringrun/ringrun/elastic/loop/adapter"
 	ours "github.com/ringrun/ringrun/gorgonia_bridge/solver"
 )
 
 // The training step of a Bridge. The wrapped solver's Step ends a pass: it checks that the machine has
 // run, and calls Adapter.Pass, which after the last pass of a step all-reduces and runs the inner solver.
 
-// Solver wraps a Gorgonia solver. On the last pass of a step, Step averages the gradients of all
-// peers and then calls the inner Step; on earlier passes it only accumulates them. Step must be
-// given exactly the attached parameters, in their order.
+// Solver wraps a Gorgonia solver, and returns the solver that the training loop must use. After the last
+// pass of a step, its Step averages the gradients of all peers and then calls s.Step. After earlier passes
+// it only accumulates them. Step must be given exactly the attached parameters, in their order.
 //
-// Package solver computes the steps of Gorgonia's Vanilla, Momentum, RMSProp, Adam and AdaGrad
-// solvers in their place, with the same results; see solver.StepperOf.
+// For Gorgonia's Vanilla, Momentum, RMSProp, Adam and AdaGrad solvers, package solver computes the same
+// update faster; see solver.StepperOf.
 //
-// Joining peers get the state of the inner solver. So it must be one of Gorgonia's own, or an
-// elastic.State as those of package solver are; any other makes Step fail. If it is a fmt.Stringer,
-// peers can train together only if their strings are equal. To resume from a checkpoint only the
-// part before the first parenthesis must be equal: the rest are options, which may change.
+// Peers that join later receive the state of s. So s must be one of Gorgonia's own solvers, or implement
+// [elastic.State], as the optimizers of package solver do. With any other type Step fails. If s is a
+// fmt.Stringer, peers can train together only if their strings are equal. To resume from a checkpoint,
+// only the part before the first parenthesis must be equal: the rest lists options, which may change.
 //
-// After Join, Solver waits for the first peers, and all get the parameters of one of them; if that
-// fails, Step returns the error.
+// On a Bridge from [Join], Solver waits until the first peers have joined and have the same parameters. If
+// that fails, Step returns the error.
 func (b *Bridge) Solver(s gorgonia.Solver) gorgonia.Solver {
 	if b.inner.solver != nil {
-		return &solver{b: b, err: errors.New("bridge: a second solver on the same parameters: " + perNet)}
+		return &solver{bridge: b, err: errors.New("bridge: a second solver on the same parameters: " + perNet)}
 	}
+
+	// The solver is part of the digest by which the peers check that they train the same model.
 	b.inner = newInner(s)
 	b.publishDigest()
+
 	err := b.inner.err
 	if err == nil && b.waitForPeers != nil {
 		err = b.waitForPeers()
 	}
-	return &solver{b: b, err: err}
+	return &solver{bridge: b, err: err}
 }
 
+// A solver is the wrapper that Bridge.Solver returns.
 type solver struct {
-	b   *Bridge
+	bridge *Bridge
+
+	// err is an error from setting up the wrapper. Every call of Step returns it.
 	err error
 }
 
@@ -54,30 +58,45 @@ func (s *solver) Step(model []gorgonia.ValueGrad) error {
 	if s.err != nil {
 		return s.err
 	}
-	b := s.b
+	b := s.bridge
 	if err := b.model.check(model); err != nil {
 		return err
 	}
-	_, fast := b.inner.stepper.(ours.Stepper)
-	byRows := fast && b.inner.zeroes // not a type of the program's that embeds one of ours
-	b.gradients.onlySolver = byRows && b.adjust == nil
+
+	// The optimizers of package solver can skip the rows of a gradient that are zero. A program's own type
+	// that embeds one of them is a Stepper too, but may read any row; b.inner.zeroes is false for it.
+	_, isStepper := b.inner.stepper.(ours.Stepper)
+	takesRows := isStepper && b.inner.zeroes
+
+	// If no code of the program reads the means, the Adapter need not store them in Gorgonia's tensors.
+	b.gradients.onlySolver = takesRows && b.adjust == nil
 	b.gradients.stepping = model
-	defer func() { b.gradients.onlySolver, b.gradients.stepping = false, nil }()
-	return b.pass(b.inner.zeroes, func() error {
+	defer func() {
+		b.gradients.onlySolver = false
+		b.gradients.stepping = nil
+	}()
+
+	update := func() error {
+		// The function given to Adjust may write to any row, so the nonzero rows must be found again.
 		if b.adjust != nil {
 			err := b.adjust()
-			if b.searchRows(); err != nil {
+			b.searchRows()
+			if err != nil {
 				return err
 			}
 		}
-		if !fast {
+
+		// An unknown solver may depend on its thread, which NearPass can change.
+		if !isStepper {
 			return b.inner.stepper.Step(model)
 		}
-		if byRows {
+
+		if takesRows {
 			model = b.withRows(model)
 		}
 		return b.adapter.NearPass(func() error { return b.inner.stepper.Step(model) })
-	})
+	}
+	return b.pass(b.inner.zeroes, update)
 }
 
 // Adjust registers a function that runs in every step, after the gradients have been averaged
@@ -85,65 +104,75 @@ func (s *solver) Step(model []gorgonia.ValueGrad) error {
 // between RunAll and Step: clipping, scaling, logging norms. It must do the same on all peers.
 func (b *Bridge) Adjust(change func() error) { b.adjust = change }
 
-// Step is for loops that update their parameters themselves: it is like a wrapped solver's
-// Step, with update as the inner solver. When update is called, the gradient of every
-// parameter is the mean over all peers; afterwards it is zero. Joining peers do not get
-// the state that update keeps between steps.
+// Step ends a pass in a loop that updates its parameters without a solver. After the last pass of a step
+// it calls update. During that call the gradient of every parameter is the mean over all peers; afterwards
+// it is zero. If update keeps state between steps, register it with [Bridge.Keep], or joining peers will
+// not receive it.
 func (b *Bridge) Step(update func() error) error { return b.pass(false, update) }
 
-// pass ends a pass. After the last one of a step it calls update with the mean gradients. zeroes
-// is true if update zeroes them.
-func (b *Bridge) pass(zeroes bool, update func() error) error {
+// pass ends a forward and backward pass. After the last pass of a step it averages the gradients over all
+// peers and calls update. updateZeroes is true if update itself zeroes the gradients.
+func (b *Bridge) pass(updateZeroes bool, update func() error) error {
 	if err := b.checkLocal(); err != nil {
 		return err
 	}
-	if err := b.check(); err != nil {
+	if err := b.checkPass(); err != nil {
 		return err
 	}
+
+	// Between steps, point the nodes at the Adapter's buffers again: another machine may have replaced them.
 	defer func() {
 		b.norms.endPass()
 		if b.adapter.Between() {
 			b.gradients.rebind()
 		}
 	}()
-	return b.adapter.Pass(zeroes, func() error {
+
+	return b.adapter.Pass(updateZeroes, func() error {
+		// The hook must not mistake the tensor operations of the update for a backward pass.
 		b.hook.stepping = true
 		defer func() { b.hook.stepping = false }()
-		if !zeroes {
+
+		// The Adapter zeroes only the rows that it knows to be nonzero, and update may write to other rows.
+		if !updateZeroes {
 			defer b.searchRows()
 		}
 		return update()
 	})
 }
 
-// check returns an error if the gradients of the last pass cannot be used.
-func (b *Bridge) check() error {
+// checkPass returns an error if the gradients of the last pass cannot be used, for example because the
+// machine has not run, or has stopped in the middle of the pass.
+func (b *Bridge) checkPass() error {
 	if err := b.hook.check(); err != nil {
 		return err
 	}
 	return b.gradients.check()
 }
 
-// NoSync runs a pass whose gradients accumulate with those of the following passes
-// until Step; nothing is sent. Under Shards it is not needed.
+// NoSync calls run, which makes one pass, and sends nothing, like PyTorch's no_sync. The gradients
+// accumulate until the next Step. A loop over Group.Shards does not need NoSync.
 func (b *Bridge) NoSync(run func() error) error {
+	// SyncBatchNorm communicates in every pass, so a peer cannot make a pass by itself.
 	if len(b.norms.ops) > 0 {
 		return ErrPasses
 	}
+
 	return b.adapter.Sum(func() error {
 		if err := run(); err != nil {
 			return err
 		}
-		return b.check()
+		return b.checkPass()
 	})
 }
 
-// Local is like Solver, with local steps: each peer takes the given number of steps with its own
-// gradients and solver state, and then all average their weights; see package local. ringrun -local
-// and elastic.Samples override every, and enable local steps for Solver, too.
+// Local is like [Bridge.Solver], but with local steps: each peer takes the given number of steps with its
+// own gradients and optimizer state, and then all peers average their weights; see package local. The flag
+// ringrun -local and elastic.Samples.Local override that number, and also enable local steps in a program
+// that calls Solver.
 func (b *Bridge) Local(s gorgonia.Solver, every int, opts ...local.Option) gorgonia.Solver {
 	if err := b.adapter.SetLocal(every, opts...); err != nil {
-		return &solver{b: b, err: err}
+		return &solver{bridge: b, err: err}
 	}
 	return b.Solver(s)
 }
@@ -163,26 +192,7 @@ func (b *Bridge) checkLocal() error {
 func (b *Bridge) Forget() {
 	b.hook.Lock()
 	defer b.hook.Unlock()
+
 	b.adapter.Forget()
 	b.norms.endPass()
-}
-
-// Passes returns how many full passes, over all peers, went into the steps that
-// this peer has committed. Multiplied by the rows of a pass, it is the number of samples.
-func (b *Bridge) Passes() float64 { return b.adapter.Passes() }
-
-// Stats reports how well this peer has overlapped communication with computation since it started.
-type Stats adapter.Stats
-
-// Hidden returns the communication time that overlapped with passes.
-func (s Stats) Hidden() time.Duration { return adapter.Stats(s).Hidden() }
-
-// String formats the statistics on one line.
-func (s Stats) String() string { return adapter.Stats(s).String() }
-
-// Stats returns the communication statistics so far.
-func (b *Bridge) Stats() Stats {
-	s := Stats(b.adapter.Stats())
-	s.Hint = b.hook.hint()
-	return s
 }

@@ -1,28 +1,3 @@
-// Package adapter connects a model to a group of peers, whatever framework computes it. It is the
-// part that package loop and gorgonia_bridge share, like PyTorch's DistributedDataParallel: it
-// collects gradients in buckets, all-reduces them during the backward pass, and lets the program
-// apply the means. To connect another framework, implement Framework, and call Ready and Pass.
-//
-// A pass is one forward and backward pass. A step has one or more passes on each peer, and one
-// update. A bucket is a run of gradients that are all-reduced as one vector.
-//
-// # Inside
-//
-//	adapter.go   Pass, which ends a pass; after the last of a step it calls elastic.Group.Commit
-//	gradient.go  the buffers in which the gradients of a step accumulate
-//	bucket.go    which gradients are all-reduced together
-//	reduce.go    the all-reduces
-//	rows.go      gradients in which most rows are zero
-//	host.go      one model for the peers of a host; hostsum.go is their sum, blocks.go their update
-//	trailer.go   the last all-reduce of a step: scalars, averages, the learning rate
-//	checks.go    detection of common mistakes in training loops
-//	bound.go     what a peer sends if its gradients are far larger than the others'
-//	rounds.go    local steps, in which peers average weights instead of gradients
-//	private.go   differential privacy: each sample is clipped, and the sum gets noise
-//	nets.go      several models that are updated alternately, as in a GAN
-//	param.go     the description of the model that peers compare before they train
-//	stats.go     how much communication the passes have hidden
-//	save.go      the saved state, for joining peers and checkpoints
 package adapter
 
 import (
@@ -34,130 +9,91 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/internal/host"
 	"github.com/ringrun/ringrun/elastic/loop/array"
-	"github.com/ringrun/ringrun/elastic/loop/state"
 )
 
-// An Adapter connects the parameters of a model with a group. The training loop calls Ready for
-// each gradient that the backward pass has completed, and Pass after each pass. Its methods are for
-// the goroutine of that loop; Ready may also be called by a goroutine that the loop waits for.
+// An Adapter connects the parameters of a model to a group. The training loop calls Ready for each
+// gradient that the backward pass has completed, and Pass after each pass. Call its methods on the
+// goroutine of that loop; Ready may also be called by a goroutine that the loop waits for.
 type Adapter struct {
 	Config
 	group     Group
 	framework Framework
+
+	// gradients holds this peer's gradients of the current step, and reducer averages them over all peers.
 	gradients *gradients
 	reducer   *reducer
-	rounds    rounds
+
+	// rounds is the state of local steps, in which the peers average weights instead of gradients.
+	rounds rounds
+
+	// meanProbe detects a loop that averages its gradients over the samples instead of summing them.
 	meanProbe meanProbe
-	rider     Rider // or nil
-	passes    float64
+
+	// rider is an extra vector that is all-reduced in each step, or nil.
+	rider Rider
+
+	// passes is the total weight of all peers' passes in the steps that this peer has committed.
+	passes float64
+
+	// nonFinite records whether the mean gradient of the current step contains a NaN or an infinity.
 	nonFinite nonFinite
-}
-
-// A Config describes a model and the user's options.
-type Config struct {
-	Who    string  // the prefix of errors: the package that the program calls
-	Bad    error   // wrapped by errors about a state that does not fit
-	Params []Param // trained
-	Frozen []Param // not trained, but the same on all peers
-	Means  []*Mean
-	Buckets
-
-	// Changed returns the text of the warning that a parameter's gradient was modified after it was sent.
-	// It is nil if the program cannot modify gradients before Pass.
-	Changed func(param string) string
-	// Largest returns the index of the element with the largest magnitude. It makes the checks of
-	// gradients cheaper, and may be nil.
-	Largest func(array.Array) int
-	// Cut is the result of elastic.CutPasses, and Flat the text of the warning that gradients do not
-	// grow with the number of samples in a pass. If Cut is nil, that check is skipped.
-	Cut  func() bool
-	Flat string
-	// Of is the group that bounds gradients, to which non-finite ones are reported, and which chooses the
-	// peer whose hyperparameters a Tuned framework gets. If it is nil, none of that is done.
-	Of *elastic.Group
-	// Apart is set if the framework computes passes on a thread other than its caller's.
-	Apart bool
-	// Distinct is set if each parameter keeps the memory of its gradient, and shares it with no other.
-	Distinct bool
-	// WithholdsMoments is set if Framework.Keep leaves out what an optimizer has learned from the samples of this peer
-	// alone. Otherwise the peers of a secure sum do not share the optimizer's state after local steps.
-	WithholdsMoments bool
-	// RiderIsConstant is set if the framework ensures that no private pass changes the Rider.
-	RiderIsConstant bool
-}
-
-// A Framework holds the parameters of a model and computes their gradients. It may keep a gradient in
-// its own memory, or "at home": in the buffers that Adapter.Homes returns, which saves two copies.
-type Framework interface {
-	// Weights returns the memory of parameter i.
-	Weights(i int) (array.Array, error)
-
-	// Gradient returns the memory in which the last pass has left the gradient of parameter i.
-	// home reports whether that memory is Adapter.Home(i).
-	Gradient(i int) (a array.Array, home bool, err error)
-
-	// Show makes Adapter.Homes(i)[side] the gradient of parameter i. It is called only for gradients
-	// that are at home.
-	Show(i, side int)
-
-	// Keep encodes the state of the optimizer, such as moments. Take decodes it, and returns a function
-	// that installs it in the optimizer.
-	Keep(*state.Encoder) error
-	Take(*state.Decoder) (take func() error)
-}
-
-// A Group is the part of elastic.Group that an Adapter uses. For local steps it must also be a
-// roundGroup, and for compression a compressor.
-type Group interface {
-	allocator
-	Warn(string)
-	Accumulating() bool
-	Early() (*allreduce.Comm, elastic.Weights, bool)
-	Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic.Weights) error, apply func() error) (bool, error)
-}
-
-// A Rider is an extra vector that is all-reduced in every step along with the gradients, such as the
-// running statistics of batch norm.
-type Rider interface {
-	Reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weights) error
-	Commit()  // adopts the result of Reduce
-	Restore() // rolls back to the last Commit
 }
 
 // New returns an Adapter for a model. It assumes that gradients become ready in the reverse order of
 // the parameters; see Arrange.
 func New(g Group, f Framework, c Config) *Adapter {
-	gs := &gradients{params: c.Params, each: make([]gradient, len(c.Params)), memory: g, framework: f, warn: g.Warn, distinct: c.Distinct}
+	gs := &gradients{
+		params:    c.Params,
+		each:      make([]gradient, len(c.Params)),
+		memory:    g,
+		framework: f,
+		warn:      g.Warn,
+		distinct:  c.Distinct,
+	}
 	for i, p := range c.Params {
 		gs.each[i].touched = newTouched(p)
 	}
+
 	r := &reducer{
-		gradients: gs, trailer: newTrailer(c.Params, c.Means), planner: planner{Buckets: c.Buckets}, bound: elastic.NewBound(c.Of),
-		summer: elastic.NewSummer(c.Of), steps: func() uint64 { return 0 },
-		changed: c.Changed, largest: c.Largest, near: c.Apart && runtime.GOMAXPROCS(0) == 1,
+		gradients:        gs,
+		trailer:          newTrailer(c.Params, c.Means),
+		planner:          planner{Buckets: c.Buckets},
+		bound:            elastic.NewBound(c.Of),
+		summer:           elastic.NewSummer(c.Of),
+		steps:            func() uint64 { return 0 },
+		changed:          c.Changed,
+		largest:          c.Largest,
+		followPassThread: c.Apart && runtime.GOMAXPROCS(0) == 1,
 	}
+
 	a := &Adapter{Config: c, group: g, framework: f, gradients: gs, reducer: r}
 	a.rounds.adapter = a
 	r.host = Host{adapter: a, peer: new(host.Peer)}
+	r.early = a.early
 	if c.Of != nil {
 		r.steps = c.Of.Steps
 		r.trailer.tuning.eldest = func() bool { return elastic.Eldest(c.Of) }
 	}
-	if a.rounds.group, _ = g.(roundGroup); a.rounds.group != nil {
-		a.rounds.group.Local() // tells the group that this program can take local steps
+
+	// Local is called for its side effect: the group records that this program can take local steps.
+	a.rounds.group, _ = g.(roundGroup)
+	if a.rounds.group != nil {
+		a.rounds.group.Local()
 	}
-	r.early = a.early
+
 	a.Arrange(reverseOrder(c.Params))
 	return a
 }
 
-// Join moves an Adapter to another group, before its first pass.
+// Join moves the Adapter to another group. It must be called before the first pass.
 func (a *Adapter) Join(g Group) {
-	a.group, a.gradients.memory, a.gradients.warn = g, g, g.Warn
+	a.group = g
+	a.gradients.memory = g
+	a.gradients.warn = g.Warn
 	a.rounds.group, _ = g.(roundGroup)
 }
 
-// Ride sets the Rider.
+// Ride registers an extra vector that is all-reduced in every step along with the gradients.
 func (a *Adapter) Ride(r Rider) { a.rider = r }
 
 // Ready marks the gradient of parameter i as complete for this pass; the program must not touch
@@ -177,7 +113,8 @@ func (a *Adapter) Fresh(i int) bool {
 // peers. It does nothing once their buffers are allocated.
 func (a *Adapter) Arrange(order []int) { a.reducer.arrange(order) }
 
-// Order returns the parameters in the order in which their gradients are laid out and sent.
+// Order returns the indices of the non-scalar parameters, in the order in which their gradients are laid
+// out and sent.
 func (a *Adapter) Order() []int {
 	var order []int
 	for _, p := range a.gradients.slots {
@@ -186,8 +123,9 @@ func (a *Adapter) Order() []int {
 	return order
 }
 
-// Homes returns two buffers for the gradient of parameter i, from which it is all-reduced without a
-// copy. From now on the framework must add the gradient to the buffer with index Side.
+// Homes returns the Adapter's two buffers for the gradient of parameter i. One collects this peer's
+// gradient and the other receives the mean, so the all-reduce needs no copy. From now on the framework
+// must add the gradient to the buffer whose index Side returns.
 func (a *Adapter) Homes(i int) [2]array.Array {
 	gs := a.gradients
 	gs.allocate()
@@ -199,10 +137,12 @@ func (a *Adapter) Homes(i int) [2]array.Array {
 // Home returns the buffer to which the current pass adds the gradient of parameter i.
 func (a *Adapter) Home(i int) array.Array { return a.gradients.own().at(a.gradients.each[i].slot) }
 
-// Side returns the index of Home in Homes. It may change with every step.
+// Side returns the index, 0 or 1, of the buffer of Homes that collects this peer's gradients. It may
+// change with every step.
 func (a *Adapter) Side() int { return a.gradients.local }
 
-// Leave undoes Homes for all gradients. If free is true, it also returns their memory to the group.
+// Leave undoes Homes: the framework keeps all gradients in its own memory again. If free is true, Leave
+// also frees the Adapter's buffers.
 func (a *Adapter) Leave(free bool) {
 	a.gradients.unbind()
 	if free {
@@ -221,117 +161,181 @@ func (a *Adapter) Stats() Stats {
 	return s
 }
 
-// NearPass runs f on the processor that has computed the last pass, where that is faster.
+// NearPass calls f, if possible on the CPU that computed the last pass, whose caches hold the weights and
+// gradients. f may run on another thread.
 func (a *Adapter) NearPass(f func() error) error { return a.reducer.nearPass(f) }
 
-// Pass ends a pass. After the last one of a step it averages the gradients over all peers and calls
-// update, which changes the weights. zeroes is true if update zeroes the gradients that are at home.
+// Pass ends a forward and backward pass. After the last pass of a step it averages the gradients over all
+// peers and calls update, which changes the weights. After earlier passes it only accumulates the
+// gradients. zeroes is true if update itself zeroes the gradients that are in the buffers of Homes.
 func (a *Adapter) Pass(zeroes bool, update func() error) error {
-	switch l, err := a.local(); {
-	case err != nil:
-		return err
-	case l != nil:
-		return l.pass(zeroes, update)
-	}
-	more := a.group.Accumulating()
-	if err := a.closePass(more); err != nil || more {
+	// With local steps each peer applies its own gradients, and only the weights are averaged.
+	localRounds, err := a.local()
+	if err != nil {
 		return err
 	}
-	if c := elastic.ClipperOf(a.Of); c != nil {
-		return a.privateStep(c, zeroes, update)
+	if localRounds != nil {
+		return localRounds.pass(zeroes, update)
+	}
+
+	morePasses := a.group.Accumulating()
+	if err := a.closePass(morePasses); err != nil {
+		return err
+	}
+	if morePasses {
+		return nil
+	}
+
+	// The group has a clipper only in differentially private training.
+	if clipper := elastic.ClipperOf(a.Of); clipper != nil {
+		return a.privateStep(clipper, zeroes, update)
 	}
 	return a.step(zeroes, update)
 }
 
-// Sum runs a pass whose gradients are added to those of the following passes; nothing is sent.
-// Under elastic.Group.Shards it is not needed.
+// Sum calls run, which makes one pass, and keeps its gradients to be added to the gradients of the
+// following passes. Nothing is sent, as with PyTorch's no_sync. A loop over elastic.Group.Shards does not
+// need Sum.
 func (a *Adapter) Sum(run func() error) error {
-	if elastic.ClipperOf(a.Of) != nil { // the sample would count twice
+	// Differential privacy clips each pass separately, so a sample with two passes would count twice.
+	if elastic.ClipperOf(a.Of) != nil {
 		return errors.New(a.Who + ": private training has one pass for each sample: add its losses up in one graph")
 	}
+
 	a.reducer.noSync = true
 	err := run()
 	a.reducer.noSync = false
-	if err == nil {
-		err = a.closePass(true)
+	if err != nil {
+		return err
 	}
-	return err
+
+	return a.closePass(true)
 }
 
-// closePass collects the gradients and averages of a pass, and prepares for the next pass if the
-// step has more.
-func (a *Adapter) closePass(more bool) error {
-	if c := elastic.ClipperOf(a.Of); c != nil {
-		return a.clipPass(c, more)
+// closePass adds the gradients and metrics of the finished pass to the sums of the step. If the step has
+// more passes on this peer, it also prepares for the next one.
+func (a *Adapter) closePass(morePasses bool) error {
+	// In differentially private training the gradient of each sample is clipped before it is added.
+	if clipper := elastic.ClipperOf(a.Of); clipper != nil {
+		return a.clipPass(clipper, morePasses)
 	}
-	if err := a.gradients.collect(more); err != nil {
+
+	if err := a.gradients.collect(morePasses); err != nil {
 		return err
 	}
 	if err := a.reducer.trailer.add(); err != nil {
 		return err
 	}
+
+	// Warn if the loop averages its gradients over the samples although it should sum them.
 	if a.Cut != nil && a.meanProbe.detect(a.gradients, a.Cut) {
 		a.group.Warn(a.Flat)
 	}
-	if more {
+
+	if morePasses {
 		a.gradients.zeroForNextPass()
 		a.reducer.endPass()
 	}
 	return nil
 }
 
-// step commits a step: it reduces the gradients, and lets update apply the means.
-func (a *Adapter) step(zeroes bool, update func() error) error {
-	r, used := a.reducer, false
+// step commits a step: it averages the gradients over all peers, and calls update to apply the means. The
+// gradients are zero afterwards, whether or not the step was committed.
+func (a *Adapter) step(updateZeroes bool, update func() error) error {
+	r := a.reducer
+	updated := false
 	defer func() {
-		r.finish(used && zeroes)
+		r.finish(updated && updateZeroes)
 		r.endPass()
 	}()
+
+	// Before the remaining buckets start, count the gradients that were sent during the backward pass, and
+	// check that the loop has not modified them since.
 	r.countGradients()
 	r.recheck()
-	peers, passes := 0, 0.0
+
+	// Commit calls reduce again if the ring breaks, so peers and passes describe the last attempt.
+	var peers int
+	var passes float64
 	reduce := func(c *allreduce.Comm, w elastic.Weights) error {
-		peers, passes = c.Size(), w.Total
-		err := r.host.reduce(context.Background(), c, w)
-		if err == nil && c.Size() > 1 {
-			err = a.checkMeans(c)
-		}
-		if err == nil {
-			w, err = r.withoutBounded(context.Background(), c, w, r.trailer.sum, r.trailer.means())
-		}
-		if err != nil || a.rider == nil {
-			return err
-		}
-		return a.rider.Reduce(context.Background(), c, w)
+		peers = c.Size()
+		passes = w.Total
+		return a.reduceStep(c, w)
 	}
-	counted, err := a.group.Commit(context.Background(), reduce, func() error {
-		if peers == 1 {
-			if err := a.checkOwn(); err != nil {
-				return err
-			}
-		}
-		r.bound.Keep()
-		r.deliver()
-		err := a.guardedUpdate(func() error { return r.host.update(update) })
-		if peers > 1 && !r.host.HasMeans() {
-			a.gradients.swap()
-		}
-		used = err == nil
-		if used && a.rider != nil {
+	apply := func() error {
+		err := a.applyStep(peers, update)
+		updated = err == nil
+		if updated && a.rider != nil {
 			a.rider.Commit()
 		}
 		return err
-	})
-	if a.rider != nil && !counted {
+	}
+
+	// committed is false if the other peers have finished or restarted the step without this peer.
+	committed, err := a.group.Commit(context.Background(), reduce, apply)
+	if a.rider != nil && !committed {
 		a.rider.Restore()
 	}
-	if err == nil && counted {
+	if err == nil && committed {
 		a.passes += passes
-		r.stats.add(r.counted, peers, a.gradients.bytes)
+		r.stats.add(r.stepCounts, peers, a.gradients.bytes)
 	}
+
+	// Newly measured bucket sizes take effect between steps, when the old buckets are no longer in use.
 	if next := r.planner.next; next != (plan{}) {
 		r.cut(next)
 		r.planner.next = plan{}
+	}
+	return err
+}
+
+// reduceStep makes one attempt to average the gradients, the metrics and the Rider over the peers of c. It
+// does not change the model, so it can be repeated on a new ring.
+func (a *Adapter) reduceStep(c *allreduce.Comm, w elastic.Weights) error {
+	ctx := context.Background()
+	r := a.reducer
+
+	if err := r.host.reduce(ctx, c, w); err != nil {
+		return err
+	}
+
+	// Look for NaN and infinity, so that an update that spoils the weights can be undone.
+	if c.Size() > 1 {
+		if err := a.checkMeans(c); err != nil {
+			return err
+		}
+	}
+
+	// A peer whose gradient was scaled down as an outlier does not count in the metrics or the Rider.
+	w, err := r.withoutBounded(ctx, c, w, r.trailer.sum, r.trailer.means())
+	if err != nil || a.rider == nil {
+		return err
+	}
+	return a.rider.Reduce(ctx, c, w)
+}
+
+// applyStep hands the mean gradients to the framework and updates the weights. peers is the number of
+// peers that took part in the step.
+func (a *Adapter) applyStep(peers int, update func() error) error {
+	r := a.reducer
+
+	// reduceStep has looked for NaN and infinity only if there are other peers.
+	if peers == 1 {
+		if err := a.checkOwn(); err != nil {
+			return err
+		}
+	}
+
+	// The step will not be retried now, so its gradient norms count in the detection of outliers.
+	r.bound.Keep()
+
+	r.deliver()
+	err := a.guardedUpdate(func() error { return r.host.update(update) })
+
+	// The buffer that received the means collects the gradients of the next step. That does not apply if the
+	// means are in memory that the peers of the host share.
+	if peers > 1 && !r.host.HasMeans() {
+		a.gradients.swap()
 	}
 	return err
 }
@@ -354,43 +358,21 @@ func (a *Adapter) Abandon() {
 	a.reducer.inFlight.end()
 }
 
-// Reduced returns the hashes of the last step's all-reduce results, for elastic.Check.
+// Reduced returns hashes of the last step's all-reduce results. Peers compare them to detect that they
+// have diverged; see elastic.Check.
 func (a *Adapter) Reduced() []elastic.Sum {
-	if l := &a.rounds; l.outer != nil {
-		return l.outer.Reduced()
+	// With local steps the outer optimizer makes the all-reduces.
+	if outer := a.rounds.outer; outer != nil {
+		return outer.Reduced()
 	}
 	return a.reducer.reduced()
 }
 
-// early is Group.Early, except with local steps: then gradients are not sent.
+// early returns the communicator on which gradients may be sent during the current pass, if there is one.
+// With local steps it reports false, because gradients are not sent at all.
 func (a *Adapter) early() (*allreduce.Comm, elastic.Weights, bool) {
 	if g := a.rounds.group; g != nil && g.Local() > 1 {
 		return nil, elastic.Weights{}, false
 	}
 	return a.group.Early()
-}
-
-// Join wraps elastic.Run for a program that runs its loop in the calling function, not in a callback.
-// The program calls leave once, after its loop, with the loop's error; leave returns the error of the
-// run. inside is the context for the loop.
-func Join(ctx context.Context, cfg elastic.Config) (inside context.Context, g *elastic.Group, leave func(error) error, err error) {
-	joined := make(chan struct{})
-	loop := make(chan error, 1)  // the error of the loop
-	ended := make(chan error, 1) // the error of Run
-	go func() {
-		ended <- elastic.Run(ctx, cfg, func(ctx context.Context, group *elastic.Group) error {
-			inside, g = ctx, group
-			close(joined)
-			return <-loop
-		})
-	}()
-	select {
-	case err := <-ended:
-		return nil, nil, nil, err
-	case <-joined:
-	}
-	return inside, g, func(err error) error {
-		loop <- err
-		return <-ended
-	}, nil
 }

@@ -214,7 +214,7 @@ func (r *reducer) recheck() {
 	if f.comm == nil || f.redo || r.changed == nil {
 		return
 	}
-	for k, b := range gs.buckets[:f.marked] {
+	for k, b := range gs.buckets[:f.readyBuckets] {
 		if f.held[k] {
 			continue
 		}
@@ -223,7 +223,7 @@ func (r *reducer) recheck() {
 			if r.sample(gs.sent(g), g.sent.largest) == g.sent.hash {
 				continue
 			}
-			f.redo, r.twice = !f.atOnce, true
+			f.redo, r.changedAfterReady = !f.atOnce, true
 			gs.warn(r.changed(gs.params[p.param].Name))
 			return
 		}

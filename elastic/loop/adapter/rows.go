@@ -231,9 +231,9 @@ func (gs *gradients) dirty(b bucket) {
 func (r *reducer) hold() {
 	f, gs := &r.inFlight, r.gradients
 	r.summer.Begin(f.comm, r.steps())
-	f.counts = f.comm.Size() > 1 && r.method() == nil
+	f.countsRows = f.comm.Size() > 1 && r.method() == nil
 	for k, v := range gs.vectors {
-		if f.held = append(f.held, f.counts && r.summer.Holds(v)); !f.held[k] {
+		if f.held = append(f.held, f.countsRows && r.summer.Holds(v)); !f.held[k] {
 			gs.dirty(gs.buckets[k])
 		}
 	}
@@ -242,10 +242,10 @@ func (r *reducer) hold() {
 // byRows reports whether bucket k was summed by rows.
 func (r *reducer) byRows(k int) bool { return r.inFlight.held[k] && r.gradients.vectors[k].ByRows() }
 
-// look counts this peer's rows, and forgets those of buckets that go by an all-reduce.
-func (r *reducer) look() {
+// countRows counts this peer's rows, and forgets those of buckets that go by an all-reduce.
+func (r *reducer) countRows() {
 	f, gs := &r.inFlight, r.gradients
-	if !f.counts {
+	if !f.countsRows {
 		return
 	}
 	gs.allocate()
@@ -268,7 +268,7 @@ func (r *reducer) look() {
 // sumRows sums the held buckets for which rows are faster.
 func (r *reducer) sumRows(ctx context.Context) error {
 	f, gs := &r.inFlight, r.gradients
-	if !f.counts {
+	if !f.countsRows {
 		return nil
 	}
 	for k, v := range gs.vectors {

@@ -90,17 +90,17 @@ func (s *Stats) addTimes(f *inFlight, from time.Time) {
 
 // countGradients counts the step's gradients as early, held or late, before the remaining buckets start.
 func (r *reducer) countGradients() {
-	r.counted = Stats{}
+	r.stepCounts = Stats{}
 	for _, p := range r.gradients.slots {
 		switch g := &r.gradients.each[p.param]; {
 		case g.ready == 0:
-			r.counted.Late++
+			r.stepCounts.Late++
 		case r.inFlight.comm == nil, r.inFlight.redo:
-			r.counted.Held++
+			r.stepCounts.Held++
 		case r.inFlight.comm.Size() == 1, r.inFlight.started(g.bucket):
-			r.counted.Early++
+			r.stepCounts.Early++
 		default:
-			r.counted.Held++
+			r.stepCounts.Held++
 		}
 	}
 }
