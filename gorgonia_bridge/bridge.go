@@ -1,40 +1,3 @@
-// Package bridge lets an ordinary Gorgonia training loop run on a group of
-// peers. The loop stays as it is; a few lines join it to the others:
-//
-//	b, err := bridge.Attach(g, params, bridge.Average("loss", &loss)) // new
-//	vm := gorgonia.NewTapeMachine(graph, b.VM())                      // for BindDualValues(params...)
-//	solver := b.Solver(gorgonia.NewAdamSolver())                      // wrapped
-//	for shard, err := range g.Shards(ctx, samples) {                  // this peer's part
-//		… let x and y have the rows of shard.Samples, and zeros in the rest …
-//		vm.RunAll()
-//		solver.Step(gorgonia.NodesToValueGrads(params))
-//		vm.Reset()
-//	}
-//
-// Step sums the gradients of all passes and all peers, divides by the number of passes,
-// and lets the inner (wrapped) solver apply the result. So a loss that is the mean over
-// the rows of one pass yields the mean over the global batch, for any number of peers.
-//
-// With the option VM, gradients are all-reduced while the tape machine still computes
-// others. Without it, with or without BindDualValues, and with the Lisp machine, they
-// are all-reduced after the pass. Dropout masks and batch statistics are per peer.
-//
-// # Inside
-//
-// The parts that do not depend on Gorgonia, such as gradient buckets and their all-reduces, are in
-// package elastic/loop/adapter. The files here connect its Adapter with Gorgonia:
-//
-//	bridge.go    Attach, and its options
-//	hook.go      notifies the Adapter when the tape machine has completed a gradient
-//	gradient.go  the Adapter reads and writes Gorgonia's gradients
-//	step.go      solver.Step lets the Adapter commit the step, and the inner solver apply the means
-//	rows.go      the rows of embeddings that a step has touched
-//	host.go      the peers of a host divide the step of the solver
-//	inner.go     that solver, and its learning rate
-//	state.go     the saved state, for joining peers and checkpoints
-//	norms.go     running statistics of batch norm
-//	syncnorm.go  batch norm over the rows of all peers
-//	turns.go     several models that are updated alternately, as in a GAN
 package bridge
 
 import (
@@ -87,9 +50,9 @@ type group interface {
 // peers whose parameters differ in name, shape or type cannot train together: elastic.Run
 // fails on all of them, with one error that names the parameter and both shapes.
 //
-// A program that updates several graphs together gives the parameters of all of them to one
-// Bridge. Models that are updated alternately, each with its own solver, as in a GAN, have a
-// Bridge each: see turns.go.
+// A program that updates several graphs together passes all their parameters to one Bridge. For models
+// that are updated alternately, as in a GAN, call Attach and [Bridge.Solver] once for each model. Their
+// updates with the same samples count as one step of the group.
 func Attach(g *elastic.Group, params gorgonia.Nodes, opts ...Option) (*Bridge, error) {
 	if g.State() != nil {
 		return attachNext(g, params, opts...)
@@ -149,11 +112,13 @@ func changed(param string) string {
 		"to limit or scale the mean over all peers give the solver WithClip or WithClipNorm, or do it in the function that Bridge.Adjust takes", param)
 }
 
-// Keep adds a value of the program to the state that joining peers and stragglers get: a counter, a
-// random generator, an average of the weights. It must be equal on all peers after equal steps, and
-// change only where all of them change it, as after a Step that was committed. A change between two
-// calls of Shards must be one that can be made twice, such as keeping a minimum. Its name must be
-// unique in this Bridge, and the same on all peers. Keep is called before the first Shards or Step.
+// Keep adds a value to the state that is saved in checkpoints and sent to joining peers and stragglers,
+// such as a counter, a random generator or a moving average of the weights. Call it before the first
+// Shards or Step. The name must be unique in this Bridge, and the same on all peers.
+//
+// The value must be equal on all peers after the same step. So change it only where all peers do, for
+// example after a committed Step. A change between two calls of Shards must be idempotent, as keeping a
+// minimum is.
 func (b *Bridge) Keep(name string, s elastic.State) error {
 	items := b.items
 	if items == nil {
@@ -262,16 +227,16 @@ func (b *Bridge) Metric(name string) float64 {
 	panic(fmt.Sprintf("bridge: no value %q was given to Average", name))
 }
 
-// Join is for a program that keeps its loop in main: it joins the group that the launcher
-// describes in the environment, and attaches the parameters. Without a launcher that is a
-// group of one. The program calls leave once, after its loop, with the error of the loop;
-// leave returns the error of the run.
+// Join joins the group that the launcher describes in environment variables, and attaches the parameters.
+// It replaces [elastic.Run] and [Attach] in a program that keeps its loop in main. Without a launcher, the
+// program trains alone. Call leave once, after the loop, with the loop's error; leave returns the error of
+// the run.
 //
 //	b, leave, err := bridge.Join(ctx, params)
 //	…
 //	vm := gorgonia.NewTapeMachine(graph, b.VM())
 //	solver := b.Solver(gorgonia.NewAdamSolver())
-//	for batch := range batches { // each peer its own (see Group), as many as the others
+//	for batch := range batches { // different on each peer (see Bridge.Group), but equally many
 //		…
 //	}
 //	err = leave(nil)

@@ -36,10 +36,10 @@ func (b *Bridge) KeepNorms(g *gorgonia.ExprGraph) error {
 	return nil
 }
 
-// CopyNorms copies the running statistics of the BatchNorm nodes from one graph to another that is
-// built alike: from the one that trains to one that evaluates, after the machine of the latter was
-// made. (A machine with gorgonia.EvalMode on the training graph itself would stop it from
-// training.)
+// CopyNorms copies the running statistics of the BatchNorm nodes between two graphs of the same structure,
+// typically from the training graph to an evaluation graph. Call it after creating the machine of the
+// destination graph. Evaluation needs its own graph, because a machine with gorgonia.EvalMode on the
+// training graph would switch that graph out of training mode.
 func CopyNorms(to, from *gorgonia.ExprGraph) error {
 	a, err := newRunningNorms(to)
 	if err != nil {

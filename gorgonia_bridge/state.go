@@ -20,8 +20,9 @@ import (
 // Saving and loading of a Bridge, for joining peers and checkpoints. The Adapter encodes the parameters;
 // this file encodes the solver's state, and decides which of its options survive a resume.
 
-// Save writes the parameters and the state of the solver. After the same steps it writes the same
-// bytes on all peers.
+// Save is called by the group to write the parameters and the optimizer state, for checkpoints and joining
+// peers. To export a model, use [Bridge.WriteSafetensors]. After the same steps, Save writes the same
+// bytes on all peers:
 //
 //	+--------+---------+-------+----------------------------------+
 //	| "RRST" | version | count | count × (name, value)            |  parameters
@@ -50,8 +51,8 @@ func (b *Bridge) Save(w io.Writer) error {
 	return b.adapter.Save(w)
 }
 
-// Load restores the state that Save wrote, on this peer or another. If it does not match this
-// model and solver, nothing changes. Errors about the content wrap ErrState.
+// Load is called by the group to restore the state that Save wrote, on this peer or another. If the state
+// does not match this model and solver, nothing changes. Errors about the content wrap [ErrState].
 func (b *Bridge) Load(r io.Reader) error {
 	if err := b.checkState(); err != nil {
 		return err
@@ -200,8 +201,9 @@ func readKept(d *state.Decoder, params []param, per int) [][]gorgonia.Value {
 
 var _ elastic.Resumer = (*Bridge)(nil)
 
-// Resumable returns an error if training cannot resume from the state of a program with
-// digest was, because the parameters or the kind of solver differ.
+// Resumable is called by the group before it loads a checkpoint. The argument is the digest (the model
+// description) of the program that wrote the checkpoint. Resumable returns an error if the parameters or
+// the kind of solver differ from this program's.
 func (b *Bridge) Resumable(was []byte) error {
 	then, err := parseDigest(was)
 	if err != nil {
@@ -218,9 +220,9 @@ func (b *Bridge) Resumable(was []byte) error {
 	return nil
 }
 
-// Resume is Load for a checkpoint: the solver keeps the options that this program has set, such as
-// a new learning rate. was is the digest of the program that saved the state, or nil; changed lists
-// which options differ from it.
+// Resume is called by the group to load a checkpoint. Unlike Load, it keeps the solver options that this
+// program has set, such as a new learning rate. The argument was is the digest of the program that wrote
+// the checkpoint, or nil. The result changed lists the options that differ from that program's.
 func (b *Bridge) Resume(r io.Reader, was []byte) (changed string, err error) {
 	var then digest
 	if was != nil {

@@ -6,7 +6,8 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
 )
 
-// Stats reports how well this peer has overlapped communication with computation since it started.
+// Stats reports how well this peer has overlapped communication with computation since it started. The
+// fields are described at [adapter.Stats].
 type Stats adapter.Stats
 
 // Hidden returns the communication time that overlapped with passes.

@@ -67,8 +67,8 @@ func SyncBatchNorm(x, scale, bias *gorgonia.Node, momentum, epsilon float64) (ou
 	return out, scale, bias, op, err
 }
 
-// A SyncNormOp is the node of SyncBatchNorm that subtracts the mean and divides by
-// the standard deviation.
+// A SyncNormOp is the operation of [SyncBatchNorm] that subtracts the mean and divides by the standard
+// deviation. Programs need at most its methods Stats and SetTraining; Gorgonia calls the rest.
 type SyncNormOp struct {
 	momentum, epsilon float64
 	dims              int
@@ -116,10 +116,10 @@ func (op *SyncNormOp) SetTraining(training bool) error {
 	return nil
 }
 
-// Arity is 1.
+// Arity implements gorgonia.Op. The operation has one input.
 func (op *SyncNormOp) Arity() int { return 1 }
 
-// Type is that of a function from a tensor to one like it.
+// Type implements gorgonia.Op. The operation maps a tensor to a tensor of the same type.
 func (op *SyncNormOp) Type() hm.Type {
 	t := gorgonia.TensorType{Dims: op.dims, Of: hm.TypeVariable('a')}
 	return hm.NewFnType(t, t)
@@ -130,7 +130,7 @@ func (op *SyncNormOp) InferShape(in ...gorgonia.DimSizer) (tensor.Shape, error) 
 	return in[0].(tensor.Shape).Clone(), nil
 }
 
-// Do normalises.
+// Do implements gorgonia.Op. It returns the normalised input.
 func (op *SyncNormOp) Do(in ...gorgonia.Value) (gorgonia.Value, error) {
 	x, a, err := op.elements(in[0])
 	if err != nil {
@@ -214,13 +214,13 @@ func (op *SyncNormOp) SymDiff(in gorgonia.Nodes, _, grad *gorgonia.Node) (gorgon
 	return gorgonia.Nodes{d}, err
 }
 
-// ReturnsPtr is true.
+// ReturnsPtr implements gorgonia.Op. It returns true.
 func (op *SyncNormOp) ReturnsPtr() bool { return true }
 
-// CallsExtern is false.
+// CallsExtern implements gorgonia.Op. It returns false.
 func (op *SyncNormOp) CallsExtern() bool { return false }
 
-// OverwritesInput is -1: it does not.
+// OverwritesInput implements gorgonia.Op. It returns -1, because no input is overwritten.
 func (op *SyncNormOp) OverwritesInput() int { return -1 }
 
 // WriteHash writes the op's identity to h.
@@ -229,6 +229,7 @@ func (op *SyncNormOp) WriteHash(h hash.Hash) { fmt.Fprint(h, op.String()) }
 // Hashcode returns a hash of the op's identity.
 func (op *SyncNormOp) Hashcode() uint32 { return hashOf(op.String()) }
 
+// String implements gorgonia.Op. It returns the name of the operation.
 func (op *SyncNormOp) String() string {
 	return fmt.Sprintf("syncnorm-%v-%v", op.momentum, op.epsilon)
 }

@@ -14,6 +14,7 @@ import (
 // A Batch is the data of one pass (one forward and backward pass on this peer): a Shard, which lists the
 // numbers of the samples, and their values. [Set.Shards] and [Set.Batches] yield batches.
 type Batch struct {
+	// Shard lists the indices of the samples in this pass.
 	elastic.Shard
 
 	// X has a row of Set.Width numbers for each of the Samples, padded with zeros to Shard.Rows

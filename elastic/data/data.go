@@ -1,14 +1,3 @@
-// Package data is the data loader: it prefetches the samples that a group assigns to this peer, from
-// common kinds of files. [Open] reads CSV, JSON Lines and folders of images, [IDX] the files of
-// MNIST, and [Func] wraps the program's own reader. [Set.Shards] is the training loop:
-//
-//	set, err := data.Open("digits.csv", data.Options{})
-//	…
-//	for batch, err := range set.Shards(ctx, g, elastic.Samples{Batch: 256, Shard: 32, Epochs: 5}) {
-//		… // batch.X and batch.Y are rows of float32
-//	}
-//
-// [ReadIDs] numbers the values of a table's columns, for embeddings.
 package data
 
 import (
@@ -27,63 +16,80 @@ import (
 // Options describe how to interpret a data set. X is the features of a sample, and Y its target. All
 // peers must use the same options, except for Readers.
 type Options struct {
-	// Label is the column of a table, or the key of JSON objects, that holds the target: its name, or
-	// its number starting at 1. "-" means none. Default: the column named label or target; class, if it
-	// is the first or the last; y, unless x and y may be coordinates; or else the only text column, if it is
-	// the first or the last.
+	// Label selects the column of a table, or the key of JSON objects, that holds the target. It is a name, a
+	// column number starting at 1, or "-" for no label. The default is the column named label or target; or
+	// class, if that is the first or last column; or y, unless x and y may be coordinates; or else the only
+	// text column, if that is the first or last column.
 	Label string
 
-	// Numbers makes the label a quantity, for regression; Y then has one column. Otherwise the label
-	// is a class, and Y is one-hot, with a column for each class.
+	// Numbers makes the label a quantity, for regression; Y then has one column. By default the label is a
+	// class, and Y is one-hot, with a column for each class.
 	Numbers bool
 
-	// Columns are the feature columns. Default: all except the label and an index, which is a first column
-	// of whole numbers without a name, or of different ones named index or id; or a column that counts the
-	// rows and whose name ends in id. A numeric column becomes one column of X. A text column is one-hot
-	// encoded, and may have up to 200 different values.
+	// Columns lists the feature columns. A numeric column becomes one column of X. A text column is one-hot
+	// encoded, and may have up to 200 distinct values.
+	//
+	// The default is all columns except the label and a row index. A row index is an unnamed first column of
+	// integers, a first column of distinct integers named index or id, or a column that counts the rows and
+	// whose name ends in id.
 	Columns []string
 
-	// Without are columns to leave out, such as names, whose values rarely repeat.
+	// Without lists columns to omit, such as personal names, whose values rarely repeat.
 	Without []string
 
-	// Texts are columns to take as categories: numbers such as postcodes, dates, or texts that differ
-	// only in case.
+	// Texts lists columns to treat as categorical. Use it for numbers such as postcodes, for dates, and for
+	// strings that differ only in case.
 	Texts []string
 
-	// Fill allows missing values: empty, NA, N/A, NaN, null, ? or -, or an absent key in JSON. A
-	// missing number becomes the column's mean over 10,000 evenly spaced lines. A missing text becomes
-	// the most frequent one, or all zeros if missing values are more frequent still. The label cannot
-	// be missing.
+	// Fill allows missing values: empty, NA, N/A, NaN, null, ? or -, or an absent key in JSON. A missing
+	// number becomes the column's mean over 10,000 evenly spaced lines. A missing category becomes the most
+	// frequent one, or all zeros if missing values are more frequent still. The label cannot be missing.
 	Fill bool
 
-	Scale Scale // of X; default: Plain
+	// Scale selects how X is normalized: Plain, Unit or Standard. The default, Plain, leaves it unchanged.
+	Scale Scale
 
-	// These say how a table was saved. They are needed only where a file has two readings. Open then asks for
-	// them, in its error or in Set.Doubts.
-	Comma    rune   // the separator, in ASCII; ' ' is any run of blanks and tabs
-	Decimal  rune   // the decimal sign in numbers such as 1,234 and 1.234: ',' or '.'
-	Header   int    // the line with the names of the columns, from 1 on; -1: there is none
-	Footer   int    // how many lines at the end are no samples; -1: the last one is a sample, not a total
-	Encoding string // of a file that is neither UTF-8 nor UTF-16, such as windows-1252 or shift_jis
+	// Comma is the field separator, an ASCII character; ' ' means any sequence of spaces and tabs. By default
+	// it is detected, as are Decimal, Header and Footer. Set these only if a file is ambiguous; the error of
+	// Open, or Set.Doubts, then names the option.
+	Comma rune
 
-	// Rules selects the rules by which a table is read: 2 are today's, and 1 those of the release 8faea9a, which
-	// keep a column "id" and take numbers with units for texts. The default is ringrun's -table-rules, or else 2,
-	// unless the run's checkpoint or a model file that the program names was made with the first rules.
+	// Decimal is the decimal separator in numbers such as 1,234 and 1.234. It is ',' or '.', or 0 to detect it.
+	Decimal rune
+
+	// Header is the number of the line with the column names, starting at 1. It is -1 if there is no such
+	// line, or 0 to detect it.
+	Header int
+
+	// Footer is the number of lines at the end that are not samples. The value -1 declares that the last line
+	// is a sample, even if it looks like a total.
+	Footer int
+
+	// Encoding is the character encoding of a file that is neither UTF-8 nor UTF-16, such as "windows-1252" or
+	// "shift_jis".
+	Encoding string
+
+	// Rules selects the version of the rules for reading a table. Version 2 is current. Version 1, from
+	// release 8faea9a, keeps a column named "id" and treats numbers with units as text. The default is the
+	// flag ringrun -table-rules. Without the flag it is 2, unless the run's checkpoint, or a model file that
+	// the program names, was made with version 1.
 	Rules int
 
-	// Width and Height are the size of images in X; images of other sizes are stretched. Default: the
-	// size of the first image. Gray gives them one channel instead of red, green and blue.
+	// Width and Height are the size of the images in X, in pixels; images of other sizes are stretched. Set
+	// both or neither. The default is the size of the first image.
 	Width, Height int
-	Gray          bool
 
-	// Readers is the number of samples that are read concurrently. Default: 4, and 1 for Func, whose
+	// Gray gives images one channel instead of red, green and blue.
+	Gray bool
+
+	// Readers is the number of samples that are read concurrently. The default is 4, or 1 for Func, whose
 	// function may not be safe for concurrent use.
 	Readers int
 
-	// Like gives this set the columns, classes, image size, scale and fill values of another one,
-	// typically a test set those of the training set. Other options are then ignored, except Readers
-	// and how the table was saved. A table may lack the label; Y is then zeros. Texts match whatever their
-	// case; one that the other set does not have is encoded as all zeros.
+	// Like copies the columns, classes, image size, scale and fill values from another Set, typically from the
+	// training set to a test set. All other options are then ignored, except Readers and the file format
+	// (Comma to Encoding). A table may lack the label; Y is then zero. Categories match regardless of case,
+	// and a category that the other Set lacks is encoded as all zeros.
 	Like *Set
 }
 
@@ -142,18 +148,19 @@ type source interface {
 	io.Closer
 }
 
-// Open opens a table or a folder. A table is a text file, optionally gzipped:
+// Open opens a table or a directory of images. A table is a text file, optionally gzipped:
 //
 //   - CSV: separated by commas, semicolons, tabs, bars or spaces, with a header line or without
 //   - ARFF, as Weka and OpenML write it
 //   - JSON: one object or array per line, or one array of them
 //
-// A folder has a subfolder for each class, with images in PNG, JPEG, GIF, BMP or WebP. An image
-// becomes values from 0 to 1 in the layout of convolutions: channels, rows, columns.
+// A directory has a subdirectory for each class, with images in PNG, JPEG, GIF, BMP or WebP format. An
+// image becomes values from 0 to 1, in the order channels, rows, columns.
 //
-// Open validates a whole table once. Its error names the line that is wrong, or both readings and the
-// option that decides; [Set.String] says what it understood, and what it took in doubt. It keeps less than 4 bytes of memory per line;
-// samples are read when they are needed. The limits are 2 billion lines of 8 MB each, and 10,000 classes.
+// Open validates a whole table once. An error names the invalid line or, if the table is ambiguous, both
+// interpretations and the option that chooses between them. [Set.String] describes how the table was
+// interpreted, including any assumptions. The Set keeps less than 4 bytes of memory per line, and reads
+// samples when they are needed. The limits are 2 billion lines of 8 MB each, and 10,000 classes.
 func Open(name string, o Options) (*Set, error) {
 	name, err := input.Path(name)
 	if err != nil {
@@ -169,14 +176,15 @@ func Open(name string, o Options) (*Set, error) {
 	return openWithRules(name, o)
 }
 
-// IDX opens two files in the format of MNIST, optionally gzipped: samples of any shape, and their
-// labels. labels may be "". Bytes become numbers from 0 to 1.
+// IDX opens two files in the format of MNIST, optionally gzipped: one with samples of any shape, and one
+// with their labels. labels may be "". Byte values are scaled to the range 0 to 1.
 func IDX(samples, labels string, o Options) (*Set, error) {
 	return newSet(samples, o, 4, func(o Options) (source, schema, error) { return openIDX(samples, labels, o) })
 }
 
-// Func makes a Set of n samples that the program reads itself: read returns the sample with a given
-// number. All must have the lengths of the first. read may reuse its slices in the next call.
+// Func returns a Set of n samples that the program reads itself. read returns the features x and the
+// target y of the sample with the given index. All samples must have the same lengths as the first. read
+// may reuse its slices in the next call.
 func Func(n int, read func(sample int) (x, y []float32, err error), o Options) (*Set, error) {
 	return newSet("the function", o, 1, func(Options) (source, schema, error) { return openFunc(n, read) })
 }
@@ -248,9 +256,9 @@ func (s *Set) check() error {
 	return nil
 }
 
-// String says in one line how the set was understood: of a table the separator, decimal sign and header, the
-// features, the label with how often each class comes in the file, and the columns that were left out.
-// It ends with the Doubts. [Set.Shards] logs it.
+// String describes in one line how the data was interpreted. For a table it lists the separator, the
+// decimal separator, the header, the features, the label with the number of samples in each class, and the
+// omitted columns. It ends with [Set.Doubts]. [Set.Shards] logs this line.
 func (s *Set) String() string {
 	doubts := ""
 	for _, d := range s.doubts {
@@ -269,8 +277,8 @@ func (s *Set) String() string {
 	}, s.name+": "+size+cmp.Or(s.about, fmt.Sprint(" of the shape ", s.shape))+doubts)
 }
 
-// Doubts returns a sentence for each place where the table has two readings and no option decides. It says which
-// reading was taken, and names the option.
+// Doubts returns a sentence for each ambiguity in the table that no option resolves. The sentence states
+// which interpretation was chosen, and names the option that overrides it.
 func (s *Set) Doubts() []string { return slices.Clone(s.doubts) }
 
 // Len returns the number of samples.

@@ -19,9 +19,10 @@ import (
 // same samples, and locate the first that differs. [Set.Shards] does this for the file that it reads. A
 // program that reads its samples itself passes each to Add, and calls Compare before Group.Shards.
 //
-// The digest of a table or of IDX files covers all that is used of them. That of images covers all names and sizes,
-// and the first 128 KB and last 16 bytes of each image, or of 20,000 images if that is more than 1 GB together.
-// Of [Func] only the number and size of the samples are compared.
+// The digest of a table or of IDX files covers all the data that is used. The digest of images covers all
+// file names and sizes, and the first 128 KB and last 16 bytes of each image. If that is more than 1 GB in
+// total, the content of only 20,000 images is covered. For a Set from [Func], only the number and size of
+// the samples are compared.
 type Digest struct {
 	facts  []string // options that must be equal, in words
 	form   uint64   // the set's fingerprint
@@ -42,8 +43,8 @@ type block struct{ sum, placed uint64 }
 
 const maxBlocks = 512
 
-// NewDigest returns an empty digest. name and each are for errors: with "main.go" and "line", the third
-// sample is "line 3 of main.go".
+// NewDigest returns an empty digest. Error messages use name for the data set, and each for one sample:
+// with "main.go" and "line", the third sample is "line 3 of main.go".
 func NewDigest(name, each string) *Digest {
 	return &Digest{name: name, where: func(first, last int) string {
 		if first == last {
@@ -87,8 +88,9 @@ func (d *Digest) fold() {
 // Note adds a text that must be equal on all peers, such as an option that changes the samples.
 func (d *Digest) Note(fact string) { d.facts = append(d.facts, fact) }
 
-// Compare makes the peers of a group compare their digests, including peers that join later; a
-// checkpoint of other samples is rejected. It logs the String of the digest's Set. It does nothing if d is nil.
+// Compare makes the peers of a group compare their digests, including peers that join later. A checkpoint
+// that was trained on other samples is rejected. If the digest belongs to a Set, Compare logs
+// [Set.String]. It does nothing if d is nil.
 func (d *Digest) Compare(g *elastic.Group) {
 	if d == nil {
 		return

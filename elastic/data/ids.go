@@ -13,15 +13,25 @@ import (
 // An IDColumn is a column of a table whose values name things, such as users or words, each of which gets a row
 // of an embedding.
 type IDColumn struct {
+	// Name is the name of the column.
 	Name string
-	IDs  []string // the different values, in the order in which they first come
-	Rows []int    // for each sample, the index of its value in IDs
+
+	// IDs lists the distinct values, in the order of their first appearance.
+	IDs []string
+
+	// Rows has, for each sample, the index of its value in IDs.
+	Rows []int
 }
 
-// ReadIDs reads a column of identifiers for each of kinds, such as "user" and "item", from a table that Open would
-// read. It takes those of Options.Columns; or else for each kind the first column whose name begins with it, or
-// the first that is left and no index. Values are compared as texts, without the spaces around them. Of the other
-// options only those count that say how the table was saved. The Digest is for Compare.
+// ReadIDs reads columns of identifiers from a table in any format that [Open] accepts. It returns one
+// column for each of kinds, such as "user" and "item". Values are compared as strings, without surrounding
+// spaces.
+//
+// Options.Columns selects the columns. By default each kind gets the first column whose name begins with
+// the kind, or else the first remaining column that is not a row index. The only other options that apply
+// are the ones that describe the file format, such as Comma and Header.
+//
+// Call [Digest.Compare] on the returned digest to check that all peers have the same table.
 func ReadIDs(name string, o Options, kinds ...string) ([]IDColumn, *Digest, error) {
 	name, err := input.Path(name)
 	if err == nil {

@@ -143,8 +143,8 @@ func openIDX(samples, labels string, o Options) (source, schema, error) {
 	return p, f, nil
 }
 
-// IDXBytes reads two files like [IDX], but loads all samples at once, as unscaled bytes, for programs
-// that keep pixels in memory. shape is that of one sample, and y is nil without labels.
+// IDXBytes reads the same files as [IDX], but loads all samples at once as unscaled bytes, for programs
+// that keep the pixels in memory. shape is the shape of one sample. y is nil if there are no labels.
 func IDXBytes(samples, labels string) (shape []int, x []byte, y []float32, err error) {
 	src, f, err := openIDX(samples, labels, Options{Numbers: true})
 	if err != nil {

@@ -10,9 +10,14 @@ import (
 type Scale uint8
 
 const (
-	Plain    Scale = iota // unchanged; pixels range from 0 to 1
-	Unit                  // the minimum becomes 0, and the maximum 1
-	Standard              // mean 0 and standard deviation 1
+	// Plain leaves the numbers unchanged. Pixels range from 0 to 1.
+	Plain Scale = iota
+
+	// Unit maps the minimum to 0 and the maximum to 1.
+	Unit
+
+	// Standard scales to a mean of 0 and a standard deviation of 1.
+	Standard
 )
 
 const (

@@ -1,40 +1,3 @@
-// Package local implements local steps (local SGD and DiLoCo): each peer takes many steps alone, and after
-// such a round all peers average their updates. It is for links on which an all-reduce takes longer than a
-// step. A round is one step of the group; see elastic.Samples.Local. A loop whose weights are slices needs
-// two more lines:
-//
-//	model, err := local.New(g, [][]float32{weights})           // new
-//	for shard, err := range g.Shards(ctx, samples) {
-//		…                                                  // an ordinary step on weights
-//		err = model.Step(ctx)                              // new
-//	}
-//
-// For Gorgonia's loops package bridge does this.
-//
-// # What a round does
-//
-// All peers begin with the same weights, the global ones. At the end of the round each peer computes the
-// difference between the global weights and its own. The mean of these differences, weighted by samples, is
-// the gradient for one step of the outer optimizer on the global weights: by default SGD with Nesterov
-// momentum, as in DiLoCo (Douillard et al., 2023); with Average the plain mean of all weights, which is local
-// SGD. All peers continue from the new global weights. A round that a join or drain has cut short neither uses nor
-// changes the velocity: several may follow each other with a few samples each, and the weights would overshoot.
-//
-// With Delay the differences are sent while the last steps of the round are computed. The updates of these
-// steps stay in the peer's weights and are sent in the next round, so none is lost.
-//
-// A difference that is far larger than those of the other peers is reported or scaled down. With -robust median the
-// median of the sites replaces the mean; see elastic.Config.Robust.
-//
-// The state that all peers have in common, and that newcomers and checkpoints get, is the global weights and
-// their velocity. When a peer is lost, the others reduce their differences again.
-//
-// # Inside
-//
-//	outer.go   the outer optimizer, for any tensors
-//	median.go  the median of the sites, in place of the mean
-//	rows.go    differences that are mostly zero travel as rows
-//	local.go   a Model connects it to a group, for weights in slices
 package local
 
 import (
@@ -81,9 +44,9 @@ func New(g *elastic.Group, weights [][]float32, opts ...Option) (*Model, error) 
 	return m, nil
 }
 
-// Step is called after each pass, when the loop has updated the weights; a pass without samples
-// must change nothing. At the end of a round it replaces the weights by the new global ones.
-// Without local steps that is after every step, and the default rule is then Average.
+// Step ends a pass. Call it after the loop has updated the weights; a pass without samples must not change
+// them. At the end of a round, Step replaces the weights by the new global weights. If local steps are not
+// enabled, every step is a round, and the default option is [Average].
 func (m *Model) Step(ctx context.Context) error {
 	g := m.group
 	weight, last := g.OwnWeight(), !g.Accumulating()
@@ -113,7 +76,8 @@ func (m *Model) Step(ctx context.Context) error {
 	return err
 }
 
-// Save writes the state of the outer optimizer, and then the global weights.
+// Save implements [elastic.State]. It writes the state of the outer optimizer, and then the global
+// weights.
 func (m *Model) Save(w io.Writer) error {
 	err := m.outer.Save(w)
 	for _, t := range m.outer.tensors {
@@ -124,7 +88,7 @@ func (m *Model) Save(w io.Writer) error {
 	return err
 }
 
-// Load loads what Save wrote.
+// Load implements [elastic.State]. It restores the state that Save wrote.
 func (m *Model) Load(r io.Reader) error {
 	return m.outer.Load(r, func() error {
 		var all []byte // so that nothing changes if r ends early
@@ -141,7 +105,8 @@ func (m *Model) Load(r io.Reader) error {
 	})
 }
 
-// An Option changes how rounds end. All peers must use the same ones.
+// An Option configures how the peers combine their weights at the end of a round. All peers must use the
+// same options.
 type Option func(*rule)
 
 // A rule holds the options of the outer optimizer.
@@ -176,7 +141,7 @@ func (r rule) String() string {
 	return s
 }
 
-// Describe formats options, so that peers can compare them.
+// Describe is for adapters: it formats options as a string that the peers compare.
 func Describe(opts ...Option) string {
 	r, err := newRule(opts)
 	if err != nil {
@@ -190,7 +155,8 @@ func Nesterov(rate, momentum float64) Option {
 	return func(r *rule) { r.rate, r.momentum, r.usual = float32(rate), float32(momentum), false }
 }
 
-// Average lets each round end with the mean of all weights: Nesterov(1, 0), local SGD.
+// Average ends each round with the plain mean of all peers' weights, which is local SGD. It is equivalent
+// to Nesterov(1, 0).
 func Average() Option { return Nesterov(1, 0) }
 
 // Delay overlaps communication with computation: the differences are sent during the last steps of a round, one

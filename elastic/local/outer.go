@@ -15,12 +15,12 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 )
 
-// An Outer is the outer optimizer of DiLoCo. It holds the global weights, from which every peer begins a round
-// of local steps, and their velocity. At the end of a round Reduce averages the differences between the global
-// weights and each peer's own, and Apply updates the global weights with that mean. Model and package adapter
-// call it, on the training goroutine.
+// An Outer is the outer optimizer of DiLoCo, for adapters; training programs use [Model]. It holds the
+// global weights, from which every peer begins a round of local steps, and their velocity. At the end of a
+// round, Reduce averages the differences between the global weights and each peer's own, and Apply updates
+// the global weights with that mean. Call its methods on the training goroutine.
 //
-// Differences are sent as float32, also those of weights in float64.
+// Differences are sent as float32, even for float64 weights.
 type Outer struct {
 	rule    rule
 	carrier Carrier
@@ -48,24 +48,30 @@ type tensor struct {
 	global globalWeights
 }
 
-// A Tensor is a part of the model.
+// A Tensor is for adapters: it describes one parameter of the model to [NewOuter].
 type Tensor struct {
-	Name  string
+	// Name identifies the tensor, for example in error messages.
+	Name string
+
+	// Shape lists the dimensions in memory order. Compression methods use it.
 	Shape []int
 
 	// Weights returns the current memory of the tensor's weights: float32 or float64, always the same length.
 	Weights func() allreduce.Vector
 }
 
-// A Carrier is the part of an elastic.Group that an Outer needs.
+// A Carrier, which only adapters use, is the part of an [elastic.Group] that an [Outer] needs.
 type Carrier interface {
+	// Alloc returns memory that all-reduces can read without a copy.
 	Alloc(bytes int) []byte
+
 	// Method returns the compression method for the differences, or nil. Group.Commit keeps its
 	// residuals.
 	Method() compress.Method
 }
 
-// NewOuter returns an optimizer whose global weights are a copy of the tensors' current weights.
+// NewOuter is for adapters: it returns an outer optimizer whose global weights are a copy of the tensors'
+// current weights.
 func NewOuter(c Carrier, tensors []Tensor, opts ...Option) (*Outer, error) {
 	r, err := newRule(opts)
 	if err != nil {
@@ -93,12 +99,12 @@ func NewOuter(c Carrier, tensors []Tensor, opts ...Option) (*Outer, error) {
 	return o, nil
 }
 
-// SetBound makes the Outer follow elastic.Config.Robust, before the first round. Without it all differences count as
-// they are.
+// SetBound makes the Outer treat outsized differences as elastic.Config.Robust specifies. Call it before
+// the first round. Without it, all differences are used unchanged.
 func (o *Outer) SetBound(b *elastic.Bound) { o.bound = b }
 
-// Advance is called after each local step but the last of a round, with the number of steps left,
-// and Group.EarlyRound. With Delay it starts the all-reduces that are due.
+// Advance starts the all-reduces that are due under the option Delay. Call it after each local step except
+// the last of a round. left is the number of steps left in the round, and early is Group.EarlyRound.
 func (o *Outer) Advance(left int, early func() (*allreduce.Comm, elastic.Weights, bool)) {
 	if left > o.rule.delay || left < 1 || o.bound.Held() || o.bound.Median() {
 		return
@@ -372,7 +378,7 @@ func sumBy(m compress.Method, c *allreduce.Comm, s compress.Step, tensors []comp
 	}
 }
 
-// ErrState reports bytes that are not the saved state of these weights.
+// ErrState reports a saved state that is damaged or does not match these weights.
 var ErrState = errors.New("local: not a state of these weights")
 
 const (

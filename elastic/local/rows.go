@@ -16,8 +16,9 @@ type rows struct {
 	vectors []*sparse.Vector // by part; none with a compression method
 }
 
-// SetSummer makes the Outer follow elastic.Config.Sparse, before the first round. widths are those of the tensors'
-// rows, or nil if they are not known.
+// SetSummer lets the Outer send only the nonzero rows of differences, as elastic.Config.Sparse specifies.
+// Call it before the first round. widths has the row length of each tensor, or is nil if these are not
+// known.
 func (o *Outer) SetSummer(s *sparse.Summer, widths []int) { o.rows = rows{summer: s, widths: widths} }
 
 // begin prepares for an attempt to reduce a round.

@@ -1,44 +1,3 @@
-// Package loop makes any Go training loop data-parallel. Weights and gradients stay in the program's own
-// slices, and its loop keeps its structure. Started by ringrun, the program is one of several peers, which
-// may join and leave; started directly, it trains alone.
-//
-//	t, err := loop.Join(ctx)                                          // with the peers that ringrun starts
-//	t.Param("w", w, dw)                                               // weights, and their gradients
-//	for shard := range t.Shards(elastic.Samples{Count: 60000, Batch: 256, Epochs: 5}) {
-//		backward(shard.Samples)                                   // adds these samples' gradients to dw
-//		if t.Step() {                                             // dw is the mean over all samples of the batch
-//			update()                                          // changes w: the same on all peers
-//		}
-//	}
-//	err = t.Close()
-//
-// Batch is the global batch size, whatever the number of peers, so the learning rate need not change.
-// All peers end with bit-identical weights. When a peer dies, the others lose no step. A peer that joins
-// later receives the weights, and the values registered with Keep, such as moments and counters.
-//
-// # Which mean
-//
-// By default the gradient of a pass must be the sum over its samples, and Step turns it into the mean
-// over the samples of all peers. If the loss is already the mean over the samples of a pass, as in most
-// frameworks, use the option MeanLoss.
-//
-// The program may overwrite gradients or add to them: they are zero when a pass begins.
-//
-// # Faster
-//
-// Calling Ready in the backward pass, as soon as a gradient is complete, overlaps its all-reduce with the
-// computation of the others. The other features of elastic and ringrun work, too: codecs, local steps
-// for slow links (ringrun -local 50), checkpoints, the audit.
-//
-// Of a gradient that is mostly zero, as an embedding's, only the other rows travel. With Rows and Touched
-// neither the Trainer nor the update spends any time on the rest.
-//
-// # Inside
-//
-//	loop.go   a Trainer, and what is attached to it
-//	pass.go   the loop: Shards, Ready and Step
-//	rows.go   Rows and Touched
-//	model.go  the attached slices, as package adapter sees them; that package does the reducing
 package loop
 
 import (
@@ -52,10 +11,12 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/array"
 )
 
-// A Trainer connects a training loop over the program's own slices with the other peers. The
-// program attaches its slices (Param, Keep, Average), ranges over Shards or Steps, and calls Step
-// after each pass. All methods are for the goroutine of the loop; if that is locked to its thread,
-// it must stay so from the first pass on.
+// A Trainer connects a training loop to the other peers. The program attaches its memory with Param, Keep
+// and Average, ranges over Shards or Steps, and calls Step after each pass. The first error of any method
+// ends the loop, and Close returns it.
+//
+// Call all methods on the goroutine of the loop. If that goroutine is locked to its thread, it must stay
+// locked from the first pass on.
 type Trainer struct {
 	*run
 	options options
@@ -91,15 +52,17 @@ type options struct {
 	rounds []local.Option
 }
 
-// With joins the group that cfg describes. The default is elastic.FromEnv, which the launcher sets up.
+// With makes Join use the group that cfg describes. By default Join calls [elastic.FromEnv], which reads
+// the environment variables that the launcher sets.
 func With(cfg elastic.Config) Option { return func(o *options) { o.cfg = &cfg } }
 
 // MeanLoss declares that the loss is the mean over the samples of a pass, as in most frameworks, and not
 // their sum. Each pass is then weighted by its number of samples.
 func MeanLoss() Option { return func(o *options) { o.means = true } }
 
-// Local lets each peer take the given number of steps alone before all average their weights, for slow
-// links: see package local. ringrun -local and elastic.Samples override the number.
+// Local enables local steps, for slow network links: each peer takes the given number of steps alone, and
+// then all peers average their weights; see package local. The flag ringrun -local and
+// elastic.Samples.Local override the number.
 func Local(every int, opts ...local.Option) Option {
 	return func(o *options) { o.every, o.rounds = every, opts }
 }
@@ -153,18 +116,22 @@ func (t *Trainer) Net() *Trainer {
 	return o
 }
 
-// Group returns the group, for Rank, Size, LearningRateScale, Complete and more.
+// Group returns the group of peers, which has methods such as Rank, Size, EpochEnded, LearningRateScale
+// and Complete.
 func (t *Trainer) Group() *elastic.Group { return t.group }
 
-// Param attaches weights and their gradient, before the first pass; all peers start with the weights
-// of one of them. The row-major shape is for Rows, and for codecs that compress matrices, whose default is
-// the shape closest to a square. The name must be the same on all peers; if it is empty, the parameter is named
-// after its index.
+// Param attaches a slice of weights and the slice for their gradient. Call it before the first pass. All
+// peers start with the weights of one peer.
+//
+// The name must be the same on all peers. If it is empty, the parameter is named after its index.
+//
+// The shape is optional and row-major. [Trainer.Rows] needs it. Codecs that compress matrices also use it,
+// and without it assume the matrix that is closest to a square.
 func (t *Trainer) Param(name string, weights, gradient []float32, shape ...int) {
 	t.attach(param{name: name, shape: shape, weights: array.Array{F32: weights}, gradient: array.Array{F32: gradient}})
 }
 
-// Param64 is Param for float64.
+// Param64 is like [Trainer.Param], for float64 weights.
 func (t *Trainer) Param64(name string, weights, gradient []float64, shape ...int) {
 	t.attach(param{name: name, shape: shape, weights: array.Array{F64: weights}, gradient: array.Array{F64: gradient}})
 }
@@ -177,13 +144,15 @@ func (t *Trainer) attach(p param) {
 	t.fail(t.model.attach(p))
 }
 
-// Keep adds a value to the state that joining peers and checkpoints get: moments of the solver, a counter,
-// a random generator. It must be equal on all peers after equal steps, and change only with the weights.
-// Between two calls of Shards it may also take a best result: a peer may get that from another peer and then
-// compute it again, so making the change twice must not matter.
+// Keep adds a value to the state that is saved in checkpoints and sent to joining peers, such as optimizer
+// moments, a counter or a random generator. Call it before the first pass.
 //
-// what is a []float32, []float64 or *int, a pointer to a value that encoding/binary can write, an
-// encoding.BinaryMarshaler that can also unmarshal, such as *rand.PCG, or an elastic.State.
+// The value must be equal on all peers after the same step, and change only along with the weights. It may
+// also change between two calls of Shards, for example to record the best result so far. Such a change
+// must be idempotent, because a peer may receive the changed value and then make the change again.
+//
+// The value is a []float32, []float64 or *int, a pointer to a value that encoding/binary can write, an
+// encoding.BinaryMarshaler that can also unmarshal, such as *rand.PCG, or an [elastic.State].
 func (t *Trainer) Keep(name string, what any) {
 	s, err := adapter.StateOf(what)
 	switch {
@@ -233,8 +202,8 @@ func (t *Trainer) Close() error {
 	return t.err
 }
 
-// Fail is like Close, for an error of the program, which it returns. This peer ends with that error, and
-// the others continue.
+// Fail leaves the group because the program has failed with err. The other peers continue. Like Close, it
+// returns the Trainer's first error, which is err unless there was an earlier one.
 func (t *Trainer) Fail(err error) error {
 	t.fail(err)
 	return t.Close()

@@ -236,11 +236,11 @@ type learner struct {
 	access func(use func([]float32))
 }
 
-// Weights attaches weights that the program, or a framework with its own solver, updates in each pass.
-// Step then sets them, on all peers, to the mean of all peers' results, weighted by samples. With SGD,
-// including momentum if its buffer is attached too, this equals training on all samples in one process;
-// with other solvers it is an approximation. A program that attaches only such weights never gets a pass
-// without samples.
+// Weights attaches weights that the program, or a framework with its own optimizer, updates in each pass.
+// Step then sets them, on all peers, to the mean of all peers' results, weighted by the numbers of
+// samples. With SGD, including momentum if its buffer is attached too, this equals training on all samples
+// in one process. With other optimizers it is an approximation. A program that attaches only such weights
+// never gets a pass without samples.
 //
 // access must call use with the current memory of the weights, which use reads and writes. The memory
 // may differ from call to call, but its length must not.

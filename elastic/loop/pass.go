@@ -73,9 +73,9 @@ func Over[B interface{ Dealt() elastic.Shard }](t *Trainer, deal func(context.Co
 	}
 }
 
-// Steps is for loops that choose their own samples: games, random batches, a stream. The gradients of
-// all peers have equal weight. It yields the number of steps made so far, until there are n. A peer that
-// joins later starts at the current step.
+// Steps replaces Shards in loops that choose their own samples, for example from games, random batches or
+// a stream. It yields the number of steps made so far, until that reaches n. The gradients of all peers
+// have equal weight. A peer that joins later starts at the current step.
 func (t *Trainer) Steps(n int) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		if !t.begin(1) {
@@ -229,10 +229,13 @@ func (t *Trainer) scaleGradient(i int) {
 	}
 }
 
-// Step must be called after each pass. It returns true if the gradients are now the means over all peers;
-// the loop must then update the weights, and the values given to Keep, before the next pass. It returns
-// false if this peer has more passes in the step, so that the gradients only accumulate, or if the other
-// peers have made the step without this one, which now has their weights.
+// Step ends a pass, and must be called once after each pass. It returns true if the gradients are now the
+// means over all peers. The loop must then update the weights, and the values given to Keep, before the
+// next pass.
+//
+// Step returns false, and the loop must not update, in three cases: this peer has more passes in the step,
+// so the gradients only accumulate; the other peers have made the step without this peer, which now has
+// their weights; or an error has occurred, which Close returns.
 func (t *Trainer) Step() bool {
 	t.finishCommit() // the step of another net
 	if !t.inPass {

@@ -6,9 +6,10 @@ import (
 	"github.com/ringrun/ringrun/allreduce/sparse/rowset"
 )
 
-// Rows says that this pass writes only to these rows of a parameter's gradient, and to those of other calls in
-// the same pass. They are indices of the first axis of the shape that Param has got; they may be in any order, and
-// repeat. The Trainer then neither reads nor zeroes the other rows, which the update must not write to either.
+// Rows declares which rows of a parameter's gradient this pass writes to. Several calls in one pass add
+// up. The rows are indices into the first axis of the shape given to Param; they may be in any order, and
+// may repeat. The Trainer then neither reads nor zeroes the other rows, and the update must not write to
+// them.
 //
 //	t.Param("items", w, dw, 1_000_000, 16)
 //	for shard := range t.Shards(samples) {
@@ -20,8 +21,9 @@ import (
 //		}
 //	}
 //
-// In a pass without a call any row may have been written. The first passes, and a part of the gradient in each
-// later one, are checked: if another row is not zero, a warning names it, and Rows has no more effect.
+// In a pass without a call of Rows, any row may be written. The Trainer checks the whole gradient in the
+// first passes, and a part of it in each later pass. If an undeclared row is not zero, it logs a warning
+// and ignores Rows for that parameter from then on.
 func (t *Trainer) Rows(name string, touched []int) {
 	i, ok := t.table("Rows", name)
 	if !ok {
@@ -44,9 +46,9 @@ func (t *Trainer) Rows(name string, touched []int) {
 	}
 }
 
-// Touched returns the rows of a parameter in which the mean gradient is not zero, in ascending order. It is for
-// the update, when Step has returned true, and valid until the next pass. These are the rows of all peers, and the
-// same on all, except in local steps.
+// Touched returns the rows of a parameter in which the mean gradient is not zero, in ascending order. Call
+// it after Step has returned true; the result is valid until the next pass. It includes the rows that
+// other peers have written and is the same on all peers, except with local steps.
 func (t *Trainer) Touched(name string) []int {
 	i, ok := t.table("Touched", name)
 	if !ok {

@@ -41,7 +41,7 @@ type location struct {
 
 // Open opens a file, or all files listed in an index such as model.safetensors.index.json. If path is a
 // directory, it opens the index in it or, if there is none, the only safetensors file. A leading ~ is the
-// home folder.
+// home directory.
 func Open(path string) (*File, error) {
 	path, err := input.Path(path)
 	if err != nil {

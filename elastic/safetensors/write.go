@@ -1,25 +1,3 @@
-// Package safetensors reads and writes the safetensors format, in which PyTorch, JAX and
-// others exchange models:
-//
-//	metadata := map[string]string{"format": "pt"} // as the library transformers wants it
-//	err := safetensors.WriteFile("m.safetensors", metadata, safetensors.Of("w", w, 784, 128))
-//	…
-//	f, err := safetensors.Open("m.safetensors")
-//	w, err := safetensors.Elements[float32](f, "w")
-//
-// A file is
-//
-//	+----------------+----------------------+---------------------------------+
-//	| length, uint64 | header, JSON, spaces | elements of all tensors …       |  little-endian
-//	+----------------+----------------------+---------------------------------+
-//
-//	{"__metadata__": {"any": "text"}, "w": {"dtype": "F32", "shape": [784, 128], "data_offsets": [0, 401408]}}
-//
-// where the offsets count from the end of the header, the elements of a tensor are in
-// row-major order, and tensors neither leave gaps nor overlap. The spaces align the elements
-// to a multiple of eight bytes.
-//
-// Tensors are streamed: neither reading nor writing holds the file in memory.
 package safetensors
 
 import (
@@ -38,10 +16,12 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 )
 
-// A Part is a tensor to be written. Its Write function is called once, and must write the
-// elements little-endian, in row-major order.
+// A Part is a tensor to be written. [Of] makes one from a slice.
 type Part struct {
+	// Tensor gives the name, element type and shape.
 	Tensor
+
+	// Write is called once. It must write all elements to w, little-endian and in row-major order.
 	Write func(w io.Writer) error
 }
 
@@ -126,7 +106,7 @@ func WriteFile(path string, metadata map[string]string, parts ...Part) error {
 // Replace writes a file atomically: it writes and syncs a temporary file in the same directory,
 // and renames that to path. Until then a previous file stays intact. Several processes may write
 // the same path. If path is a symbolic link, its target is replaced; a device or a pipe is written
-// to directly. A leading ~ is the home folder.
+// to directly. A leading ~ is the home directory.
 func Replace(path string, write func(w io.Writer) error) error {
 	path, err := input.Path(path)
 	if err != nil {
@@ -223,11 +203,16 @@ var typeBits = map[Type]uint64{
 	"F6_E2M3": 6, "F6_E3M2": 6, "F4": 4,
 }
 
-// A Tensor describes a tensor as the header does.
+// A Tensor describes a tensor in a file's header. It does not hold the elements.
 type Tensor struct {
-	Name  string
-	Type  Type
-	Shape []int // empty for a scalar
+	// Name is the tensor's name, which is unique in the file.
+	Name string
+
+	// Type is the type of the elements, such as F32.
+	Type Type
+
+	// Shape lists the dimensions. It is empty for a scalar.
+	Shape []int
 }
 
 // String returns name, type and shape: "w" F32 [784 128].

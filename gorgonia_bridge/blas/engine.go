@@ -1,26 +1,3 @@
-// Package blas makes Gorgonia's float32 networks several times as fast on amd64,
-// without cgo. Two lines switch it on:
-//
-//	gorgonia.Use(blas.Implementation{})                                // matrix products
-//	gorgonia.NewTapeMachine(g, gorgonia.WithEngine(blas.Engine{}), …)  // transposes, comparisons, sums
-//
-// Conv2d and MaxPool2D replace Gorgonia's functions of these names, and AddRectify
-// replaces BroadcastAdd followed by Rectify.
-//
-// The matrix product is blocked as in Goto and van de Geijn, "Anatomy of
-// High-Performance Matrix Multiplication" (2008); see product.go. The kernels for
-// AVX2 and AVX-512 sum in the same order, for any number of threads, so the result
-// is the same bit for bit. On other processors, and with the build tag noasm, plain
-// Go is used; without fused multiply-add its last bits differ.
-//
-// # Inside
-//
-//	engine.go   Engine, and the permutation of axes
-//	product.go  Sgemm; threads.go divides it among threads
-//	kernel.go   the innermost loops, in Go and (kernel_amd64.go) in assembly, which gen writes
-//	conv.go     Conv2d; pool.go and rectify.go have the other ops
-//	tape.go     Refit, which replaces ops in the program of a tape machine by fast ones (fastop.go);
-//	            match.go finds convolutions and broadcasts, compute.go and arithmetic.go compute
 package blas
 
 import (

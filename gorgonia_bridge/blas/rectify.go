@@ -13,9 +13,9 @@ import (
 // A fused bias addition and ReLU (Gorgonia calls it Rectify) as a Gorgonia op, with its two gradients.
 // Fusing saves the broadcast copy of the bias and the intermediate tensors.
 
-// AddRectify is Gorgonia's Rectify(BroadcastAdd(x, bias, …)) in one node. x is rows×n
-// with a bias of 1×n, or batch×channels×height×width with one of 1×channels×1×1.
-// Its gradients take one node each. It works with the tape machine only.
+// AddRectify computes Gorgonia's Rectify(BroadcastAdd(x, bias, …)) in one node. Either x has the shape
+// rows×n and bias 1×n, or x has the shape batch×channels×height×width and bias 1×channels×1×1. Each of its
+// gradients is one node too. It works with the tape machine only.
 func AddRectify(x, bias *gorgonia.Node) (*gorgonia.Node, error) {
 	xs, bs := x.Shape(), bias.Shape()
 	want := xs.Clone()

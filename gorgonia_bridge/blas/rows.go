@@ -13,7 +13,8 @@ import (
 // is the sum of such gradients, if a table is used several times. These ops keep track of their rows, and spend no
 // time on the others.
 
-// A RowsFunc is called in each pass with a gradient, and with a set of rows outside of which that is zero.
+// A RowsFunc is the callback of [RefitRows], for package gorgonia_bridge. It is called in each pass with a
+// gradient and the set of its rows that may be nonzero.
 type RowsFunc func(gradient *tensor.Dense, rows *rowset.Set)
 
 // sparseResult is the state of a fastOp whose result is zero outside of some rows.

@@ -31,9 +31,10 @@ func Refit(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense) error 
 	return RefitRows(m, home, nil)
 }
 
-// RefitRows is Refit for a caller that works on the rows of an embedding's gradient. If rows is not nil, the tensors
-// that home's functions return must be zero. It is called once for each gradient that has a home and comes from
-// gorgonia.ByIndices alone, and may return nil.
+// RefitRows is for package gorgonia_bridge: it is like [Refit], and also reports the nonzero rows of
+// embedding gradients. The function rows is called once for each gradient that comes only from
+// gorgonia.ByIndices and for which home has returned a function; it may return nil. If rows is not nil,
+// the tensors that home's functions return must be zero.
 func RefitRows(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense, rows func(*gorgonia.Node) RowsFunc) (err error) {
 	defer func() { // reflection panics on an unexpected layout
 		if r := recover(); r != nil {

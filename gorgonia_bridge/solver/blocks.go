@@ -9,8 +9,8 @@ import (
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/array"
 )
 
-// Blocks is a step in parts, for package gorgonia_bridge, in which the peers of a host divide the update. The result has
-// the bits of Step, however the parts are cut.
+// Blocks is for package gorgonia_bridge: it is an optimizer step that the peers of a host divide among
+// themselves. The result is bit-identical to the result of Step, however the work is divided.
 type Blocks struct {
 	work      []item // with the means as gradients
 	gradients []array.Array
@@ -21,7 +21,8 @@ type Blocks struct {
 	count     func()
 }
 
-// Elementwise reports whether s is a result of StepperOf that treats each element by itself, as BeginBlocks needs.
+// Elementwise is for package gorgonia_bridge: it reports whether s is a result of [StepperOf] that updates
+// each element independently, as [BeginBlocks] requires.
 func Elementwise(s gorgonia.Solver) bool {
 	switch s := s.(type) {
 	case *Solver:
@@ -32,8 +33,9 @@ func Elementwise(s gorgonia.Solver) bool {
 	return false
 }
 
-// BeginBlocks begins a step of an Elementwise solver, with means in place of the parameters' gradients. If sound is true,
-// the caller has checked those of all tensors. The result is nil if Step would skip this step.
+// BeginBlocks is for package gorgonia_bridge: it begins a step of an [Elementwise] optimizer, with mean(i)
+// as the gradient of parameter i. If sound is true, the caller has already checked that no tensor's mean
+// is NaN or too large. The result is nil if Step would skip this step.
 func BeginBlocks(s gorgonia.Solver, model []gorgonia.ValueGrad, mean func(i int) array.Array, sound bool) (*Blocks, error) {
 	if native, ok := s.(*adapter); ok {
 		return native.beginBlocks(model, mean)
@@ -97,13 +99,15 @@ func (b *Blocks) sign(numbers ...float64) {
 // Signature returns a hash of the step's options.
 func (b *Blocks) Signature() uint64 { return b.signature }
 
-// Arrays returns the memory of parameter i, and that of the solver's state of it. Unused arrays are empty.
+// Arrays returns the memory of parameter i, followed by the memory of its optimizer state. Unused arrays
+// are empty.
 func (b *Blocks) Arrays(i int) [3][]byte {
 	it := &b.work[i]
 	return [3][]byte{it.w.Bytes(), it.kept[0].Bytes(), it.kept[1].Bytes()}
 }
 
-// Apply updates a range of these arrays, or a copy of it, that begins at an offset in bytes.
+// Apply updates a part of parameter i. arrays is a range of Arrays(i), or a copy of that range, and offset
+// is the start of the range in bytes.
 func (b *Blocks) Apply(i, offset int, arrays [3][]byte) {
 	part := &b.part
 	*part = b.work[i]

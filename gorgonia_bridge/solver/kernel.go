@@ -185,9 +185,12 @@ func tooLargeBits[T float](x T) uint64 {
 	return tooLarge64 - 1 - math.Float64bits(float64(x))&math.MaxInt64
 }
 
-// Elements holds the elements of one parameter, in memory order. One of the two slices is nil.
+// Elements is for package gorgonia_bridge: it holds the elements of one parameter, in memory order.
 type Elements struct {
+	// F32 holds the elements of a float32 parameter, and is nil otherwise.
 	F32 []float32
+
+	// F64 holds the elements of a float64 parameter, and is nil otherwise.
 	F64 []float64
 }
 

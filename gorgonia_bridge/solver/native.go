@@ -15,10 +15,11 @@ import (
 // state through package native, and applies the same update with single-pass loops. It reproduces
 // Gorgonia's quirks, such as different rules for scalars and tensors.
 
-// StepperOf returns a fast implementation of s.Step, or nil if there is none. A solver of this
-// package is returned as it is. For Gorgonia's Vanilla, Momentum, RMSProp, Adam and AdaGrad it
-// returns an adapter that is many times faster and gives the same result up to rounding. The adapter
-// reads the options of s in each step and keeps the state in s, so s itself can be used at any time.
+// StepperOf returns a fast implementation of s.Step, or nil if there is none; package gorgonia_bridge
+// calls it for every solver that it wraps. An optimizer of this package is returned unchanged. For
+// Gorgonia's Vanilla, Momentum, RMSProp, Adam and AdaGrad solvers it returns an adapter that is many times
+// faster and gives the same result up to rounding. The adapter reads the options of s in each step and
+// keeps the state in s, so s itself can be used at any time.
 func StepperOf(s gorgonia.Solver) Stepper {
 	switch s := s.(type) {
 	case Stepper:

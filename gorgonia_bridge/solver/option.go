@@ -157,14 +157,14 @@ func WithClip(limit float64) Option {
 	return number("WithClip", limit, positive, "a number above 0", func(h *hyper) *float64 { return &h.clip })
 }
 
-// WithClipNorm scales the gradient, all parameters together, so that its norm
-// is at most this. It comes before WithClip.
+// WithClipNorm scales the gradients down so that their norm, over all parameters together, is at most
+// norm. It is applied before [WithClip].
 func WithClipNorm(norm float64) Option {
 	return number("WithClipNorm", norm, positive, "a number above 0", func(h *hyper) *float64 { return &h.norm })
 }
 
-// WithBatchSize divides the gradient by the samples in a batch: for a loss that
-// is their sum, not their mean. It comes before clipping.
+// WithBatchSize divides the gradient by the given number of samples, before any clipping. Use it if the
+// loss is the sum over a batch, not the mean.
 func WithBatchSize(samples float64) Option {
 	in := func(x float64) bool { return x >= 1 && x <= math.MaxFloat64 }
 	return number("WithBatchSize", samples, in, "a number from 1", func(h *hyper) *float64 { return &h.batch })

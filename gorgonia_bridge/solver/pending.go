@@ -6,7 +6,8 @@ import "gorgonia.org/gorgonia"
 // (check the gradients), Decide (skip or clip), Update (ranges of elements), End. Nothing in this
 // module uses the phases.
 
-// A Stepper is a solver with a fast Step; see StepperOf.
+// Stepper is for package gorgonia_bridge: it is an optimizer whose Step this package computes; see
+// [StepperOf].
 type Stepper interface {
 	gorgonia.Solver
 

@@ -13,8 +13,8 @@ import (
 // Steps on some rows of a parameter. Where a gradient of zero changes neither a weight nor the solver's state, as
 // with SGD and AdaGrad, the other rows are skipped without changing a bit of the result.
 
-// A Sparse parameter knows where its gradient is zero. Package gorgonia_bridge gives such parameters to the
-// Step of this package's solvers.
+// Sparse is for package gorgonia_bridge: it is a parameter that reports which rows of its gradient may be
+// nonzero. The optimizers of this package accept such parameters in Step.
 type Sparse interface {
 	gorgonia.ValueGrad
 	// Rows returns a set of rows outside of which the gradient is zero. If packed is not nil, it has the elements

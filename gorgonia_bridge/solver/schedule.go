@@ -4,10 +4,10 @@ import (
 	"math"
 )
 
-// A Schedule returns the learning rate of a step, counted from 0; see WithSchedule. Its result must
-// be bit-identical on all peers, so it may depend only on the step, and must avoid math.Exp,
-// math.Pow and the like, whose last bit differs between processors. That is why the schedules in
-// this file use their own cosine and power.
+// A Schedule returns the learning rate of a step, counted from 0; see [WithSchedule]. Its result must be
+// bit-identical on all peers. So it may depend only on the step, and must avoid math.Exp, math.Pow and the
+// like, whose last bit differs between CPUs. The schedules of this package use their own cosine and power
+// functions.
 type Schedule func(step int) float64
 
 // Constant returns a constant schedule.
@@ -50,7 +50,8 @@ func StepDecay(rate, factor float64, at ...int) Schedule {
 	}
 }
 
-// Cosine is cosine annealing between two rates, and reaches to at the given step.
+// Cosine returns a cosine annealing schedule, which goes from the first rate to the second in the given
+// number of steps.
 func Cosine(from, to float64, steps int) Schedule {
 	return func(step int) float64 {
 		left := (1 + cosPi(progress(step, steps))) / 2

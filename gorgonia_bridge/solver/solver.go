@@ -1,31 +1,3 @@
-// Package solver provides optimizers ("solvers") for Gorgonia that update in place, in one pass
-// over memory and without allocating:
-//
-//	s := solver.NewAdam(solver.WithLearnRate(0.001))
-//	…
-//	s.Step(gorgonia.NodesToValueGrads(params))
-//
-// Their state, such as moments, is keyed by parameter name, so the parameters may be reordered and
-// the graph rebuilt. Save and Load transfer the state to another process, which is how package
-// gorgonia_bridge uses them; options are not transferred.
-//
-// A step with a non-finite gradient is skipped. If the gradient is an average over peers, as with
-// gorgonia_bridge, all peers skip it.
-//
-// Updates are deterministic: the same weights and gradients give bit-identical results on any
-// processor. Sums have a fixed order, products are rounded before they are added, and no step uses
-// math.Exp, math.Pow or the like.
-//
-// # Inside
-//
-//	solver.go    a Solver and its step; the constructors are in algorithm.go and option.go
-//	kernel.go    the loops, in Go and (kernel_amd64.go) in assembly
-//	rows.go      steps on some rows of a parameter
-//	blocks.go    a step that the peers of a host divide
-//	schedule.go  learning rates
-//	native.go    fast steps for Gorgonia's own solvers
-//	state.go     Save and Load
-//	pending.go   a step in parts, which is deprecated
 package solver
 
 import (
@@ -42,8 +14,8 @@ import (
 	"gorgonia.org/tensor"
 )
 
-// ErrNonFinite reports more steps in a row with a gradient that is not finite
-// than WithMaxSkipped allows.
+// ErrNonFinite reports that the gradient contained NaN or infinity in more consecutive steps than
+// [WithMaxSkipped] allows.
 var ErrNonFinite = errors.New("solver: gradients are not finite")
 
 // A Solver is an optimizer with its state. The constructors, such as NewAdam, choose its algorithm,
@@ -175,10 +147,14 @@ func (s *Solver) open(model []gorgonia.ValueGrad) (err error) {
 	return nil
 }
 
-// Seen summarizes the gradients, as a step needs before it updates any parameter.
+// Seen is needed only with [Pending]: it summarizes the gradients before any parameter is updated.
 type Seen struct {
-	Unsound int     // the first parameter, counted from 1, whose gradient makes the solver skip the step; 0: none
-	Squares float64 // the sum of the squared gradients, if WithClipNorm needs it
+	// Unsound is the number, starting at 1, of the first parameter whose gradient makes the optimizer skip the
+	// step. It is 0 if there is no such parameter.
+	Unsound int
+
+	// Squares is the sum of the squared gradient elements, if WithClipNorm needs it.
+	Squares float64
 }
 
 // checkGradients examines all gradients.

@@ -78,13 +78,17 @@ const (
 	stateVersion = 1
 )
 
-// ErrState reports bytes that are not the saved state of this solver.
+// ErrState reports a saved state that is damaged or does not match this optimizer.
 var ErrState = errors.New("solver: not a state of this solver")
 
-// A Record is the state of a solver for one parameter.
+// A Record is the optimizer state of one parameter, as [Solver.State] returns it.
 type Record struct {
-	Steps  int                  // steps that have updated the parameter
-	Values map[string][]float64 // "velocity"; or "mean", "square"; in the order of memory
+	// Steps is the number of steps that have updated the parameter.
+	Steps int
+
+	// Values holds the state arrays, each in the parameter's memory order. Depending on the algorithm, the
+	// keys are "velocity", "mean" and "square".
+	Values map[string][]float64
 }
 
 // State returns a copy of the state, by the names of the parameters.

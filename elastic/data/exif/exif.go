@@ -1,4 +1,6 @@
 // Package exif reads the orientation tag of a photo, and maps pixels so that it is upright.
+//
+// This package serves ringrun itself. Training programs do not need to import it.
 package exif
 
 import (

@@ -7,18 +7,25 @@ import (
 
 // Stats reports how well this peer has overlapped communication with computation since it started.
 type Stats struct {
-	Steps uint64 // committed
+	// Steps is the number of steps that this peer has committed.
+	Steps uint64
 
-	// Counts of tensor gradients in those steps. Early ones were sent during the backward pass. Held
+	// Early, Held and Late count the tensor gradients of those steps.
+	// Early ones were sent during the backward pass. Held
 	// ones were ready during the pass, but sent after it: there was no ring yet, the pass was run twice,
-	// their rows were counted, or peers share memory and one has a single processor. Late ones were not
+	// their rows were counted, or peers share memory and one has a single CPU. Late ones were not
 	// known to be ready before the end of the pass, as with Gorgonia without the option VM. Gradients of
 	// scalars are sent with the averages, and are not counted.
 	Early, Held, Late uint64
-	Redone            uint64 // steps that were reduced twice: a pass was run twice, or the loop has changed gradients
 
-	Bytes   uint64 // of gradients that were reduced over more than one peer
-	Buckets int    // the current number of buckets
+	// Redone counts the steps that were reduced twice, because a pass ran twice or the loop changed gradients.
+	Redone uint64
+
+	// Bytes is the total size of the gradients that were reduced over more than one peer.
+	Bytes uint64
+
+	// Buckets is the current number of buckets.
+	Buckets int
 
 	// Comm is the time for which all-reduces were in flight, including waits for slower peers.
 	// Exposed is the part of Comm after the end of the pass, which no computation overlapped.

@@ -1,5 +1,7 @@
 // Package array provides a slice of either float32 or float64, for code that handles weights and gradients
 // of both types.
+//
+// This package serves ringrun itself. Training programs do not need to import it.
 package array
 
 import (

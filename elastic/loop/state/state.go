@@ -2,6 +2,8 @@
 // and checkpoints. An Encoder writes numbers, names and arrays, followed by a checksum. A Decoder
 // reads them, and is safe on damaged input.
 //
+// This package serves ringrun itself. Training programs do not need to import it.
+//
 // Integers are little-endian. A name is a uint16 length and its bytes; an array is its elements,
 // without a length. Data of unknown length is written in pieces, each prefixed by a uint32 length,
 // and ends with a length of 0. The checksum is CRC-32C.

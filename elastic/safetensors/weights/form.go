@@ -19,7 +19,9 @@ import (
 // The zero Form is lossless.
 type Form struct {
 	// Type is the element type: F32, F16, BF16, or I8 with one scale per group of up to 256 elements.
+	// By default each weight keeps the type that it has in memory.
 	Type safetensors.Type
+
 	// Keep is the fraction of each matrix that is written, by largest magnitude: 0.1 prunes nine
 	// tenths, and 1 omits only zeros. 0 turns pruning off.
 	Keep float64

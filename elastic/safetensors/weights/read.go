@@ -66,12 +66,17 @@ func ReadFrom(f *safetensors.File, model []Tensor, opts ...Option) (Found, error
 
 // Found describes how the file that Read has read differs from the model.
 type Found struct {
-	Missing  []string          // weights of the model that the file lacks; they are unchanged
-	Unused   []string          // tensors of the file that the model lacks
-	Metadata map[string]string // the file's metadata
+	// Missing lists the weights of the model that the file lacks. Read leaves them unchanged.
+	Missing []string
 
-	// Doubts has a sentence for each weight that the file does not describe unambiguously, and that was read in the
-	// most likely way. Show them to the user.
+	// Unused lists the tensors of the file that the model lacks.
+	Unused []string
+
+	// Metadata is the metadata of the file, including the entries that Note has added.
+	Metadata map[string]string
+
+	// Doubts has a sentence for each weight that is ambiguous in the file, and was read in the most likely
+	// way. Show these sentences to the user.
 	Doubts []string
 }
 
@@ -202,14 +207,18 @@ func Elements(f *safetensors.File, name string) (read func(x []float64) error, e
 
 // A Weight describes a weight in a file.
 type Weight struct {
-	safetensors.Tensor      // with the shape of the decoded weight
-	Form               Form // zero for a tensor that is not a weight, such as plain integers
+	// Tensor describes the weight. Its Shape is the shape after decoding.
+	safetensors.Tensor
 
-	// Stored lists the tensors of the file that determine the weight's numbers: its elements first, then any scales or
-	// mask. A tensor in a form that is not read has its scales here too, although List also returns them on their own.
+	// Form is the way the weight is stored. It is zero for a tensor that is not a weight, such as plain integers.
+	Form Form
+
+	// Stored lists the tensors of the file that determine the weight's values: first its elements, then any
+	// scales or mask. If the form is not supported, the scales are listed here, and List also returns them
+	// separately.
 	Stored []safetensors.Tensor
 
-	// Doubt says how the weight is read, if the file allows several readings. It is empty otherwise.
+	// Doubt describes how the weight is interpreted if the file is ambiguous. It is empty otherwise.
 	Doubt string
 }
 

@@ -1,41 +1,3 @@
-// Package weights saves the weights of a model to a safetensors file, and loads them from one,
-// whichever program wrote it:
-//
-//	model := []weights.Tensor{weights.Of("w", w, 784, 10), weights.Of("b", b, 10)}
-//	err := weights.Write("m.safetensors", model)
-//	…
-//	found, err := weights.Read("m.safetensors", model, weights.Partly())
-//
-// Options rename weights and convert to PyTorch's layout (Names, Transposed, Vectors), omit some
-// (Except, Partly), and make the file smaller (In).
-//
-// # Smaller forms
-//
-// F16 and BF16 are types of the format. Quantised (I8) and pruned weights are stored as several
-// tensors, named as in the library compressed-tensors. Only matrices, tensors with at least two
-// dimensions larger than 1, are quantised or pruned; vectors stay floats. A tensor keeps its own type
-// if F16 or I8 cannot represent its values: infinities, NaN, and in F16 magnitudes from 65520 on.
-// For a weight "w" of shape s:
-//
-//	I8       "w"        I8 s; each element is to be multiplied by its scale:
-//	         "w_scale"  F32 [rows, groups]: one for up to 256 elements of a row, where the first
-//	                    dimension counts the rows, and the others are flattened
-//	pruned   "w.compressed"   the elements that are kept, in order
-//	         "w.bitmask"      U8, a bit for each element, lowest first: 1 if it is kept; each row of the
-//	                          last dimension begins with a new byte
-//	         "w.row_offsets"  I64, the index in compressed at which each such row begins
-//	         "w.shape"        I64, s
-//
-// A suffix ".weight" is dropped from the last four names. To decode both forms with numpy:
-//
-//	w = q.reshape(len(q), -1) * np.repeat(scale, 256, axis=1)[:, :q[0].size]  # then .reshape(q.shape)
-//
-//	w = np.zeros(shape, np.float32)
-//	w[np.unpackbits(bitmask, axis=-1, count=shape[-1], bitorder="little").reshape(shape) == 1] = compressed
-//
-// Of other programs, Read also takes I8 with one scale for all, for each row, for each column, or for equal
-// groups in a row. It refuses zero points and scales of blocks. Scales whose shape has two meanings, such as
-// [n] for a matrix [n, n], are taken to follow the rows, and Found.Doubts reports that.
 package weights
 
 import (
@@ -50,8 +12,12 @@ import (
 // A Tensor is a named parameter of a model. It refers to the program's memory, which Write reads
 // and Read fills.
 type Tensor struct {
-	Name    string
-	Shape   []int // empty for a scalar
+	// Name is the program's name for the parameter. The file uses it too, unless Names maps it to another.
+	Name string
+
+	// Shape lists the dimensions. It is empty for a scalar.
+	Shape []int
+
 	memory  allreduce.Vector
 	strides []int // of each dimension, in elements; nil means row-major
 }
@@ -171,8 +137,9 @@ func Transposed(names ...string) Option {
 	return func(o *options) { o.transposed = append(o.transposed, names...) }
 }
 
-// Vectors writes the single row of a tensor as a vector: a bias of [1, 10] as the [10] of
-// PyTorch, and one of [1, 8, 1, 1] as [8]. Read ignores dimensions of 1 even without this option.
+// Vectors makes Write store a tensor with a single row as a vector, as PyTorch expects: a bias of shape
+// [1, 10] becomes [10], and [1, 8, 1, 1] becomes [8]. Read ignores dimensions of 1 even without this
+// option.
 func Vectors() Option { return func(o *options) { o.vectors = true } }
 
 // Except names weights that Write omits and Read leaves unchanged, even if the file has them.
@@ -189,7 +156,7 @@ func Partly() Option { return func(o *options) { o.partly = true } }
 func In(f Form) Option { return func(o *options) { o.form = f } }
 
 // Note adds an entry to the file's metadata, which Read returns in Found.Metadata. The entry "format"
-// is "pt" unless another is noted: the library transformers refuses metadata without it.
+// defaults to "pt", because the transformers library rejects metadata without it.
 func Note(key, text string) Option { return func(o *options) { o.notes[key] = text } }
 
 // A placed tensor is named and shaped as in the file.

@@ -1,0 +1,28 @@
+// Package blas makes Gorgonia's float32 networks several times as fast on amd64, without cgo.
+//
+// Install [Implementation] first, for matrix products. Then give [Engine] to the tape machine, for
+// transposes, comparisons and sums:
+//
+//	gorgonia.Use(blas.Implementation{})
+//	vm := gorgonia.NewTapeMachine(g, gorgonia.WithEngine(blas.Engine{}))
+//
+// A program that uses Bridge.VM of package gorgonia_bridge needs only the first line: that option installs
+// the engine and applies [Refit].
+//
+// [Conv2d] and [MaxPool2D] replace Gorgonia's functions of the same names, and [AddRectify] replaces
+// BroadcastAdd followed by Rectify.
+//
+// The matrix product is blocked as in Goto and van de Geijn, "Anatomy of High-Performance Matrix
+// Multiplication" (2008). The kernels for AVX2 and AVX-512 sum in the same order for any number of
+// threads, so their results are bit-identical. On other CPUs, and with the build tag noasm, plain Go is
+// used; without fused multiply-add, the last bits of its results differ.
+package blas
+
+// The source files:
+//
+//	engine.go   Engine, and the permutation of axes
+//	product.go  Sgemm; threads.go divides it among threads
+//	kernel.go   the innermost loops, in Go and (kernel_amd64.go) in assembly, which gen writes
+//	conv.go     Conv2d; pool.go and rectify.go have the other ops
+//	tape.go     Refit, which replaces ops in the program of a tape machine by fast ones (fastop.go);
+//	            match.go finds convolutions and broadcasts, compute.go and arithmetic.go compute
