@@ -66,7 +66,7 @@ func attach(g group, nodes gorgonia.Nodes, opts ...Option) (*Bridge, error) {
 		opt(&o)
 	}
 	if len(nodes) == 0 {
-		return nil, fmt.Errorf("bridge: no parameters")
+		return nil, fmt.Errorf("bridge: no parameters were given")
 	}
 	all, err := newParams(append(slices.Clone(nodes), o.frozen...))
 	if err != nil {
@@ -108,8 +108,8 @@ func (b *Bridge) hashCheck() elastic.Check {
 func largest(a array.Array) int { return ours.Elements(a).Largest() }
 
 func changed(param string) string {
-	return fmt.Sprintf("gradients were changed between RunAll and Step, that of %q first. They count as they are, but each is the gradient of one peer, not yet the mean: "+
-		"to limit or scale the mean over all peers give the solver WithClip or WithClipNorm, or do it in the function that Bridge.Adjust takes", param)
+	return fmt.Sprintf("gradients were changed between RunAll and Step, starting with %q. The changed values are used, but the change applies to one peer's gradient, not to the mean: "+
+		"to clip or scale the mean over all peers, give the solver WithClip or WithClipNorm, or use Bridge.Adjust", param)
 }
 
 // Keep adds a value to the state that is saved in checkpoints and sent to joining peers and stragglers,
@@ -211,7 +211,7 @@ func scalarOf(name string, v gorgonia.Value) (float64, error) {
 	}
 	a, err := elementsOf(v)
 	if err != nil || a.Len() != 1 {
-		return 0, fmt.Errorf("bridge: average %q is a %T %v of %v, want a scalar of float32 or float64", name, v, v.Shape(), v.Dtype())
+		return 0, fmt.Errorf("bridge: average %q is a %T %v of %v, expected a scalar of float32 or float64", name, v, v.Shape(), v.Dtype())
 	}
 	return a.At(0), nil
 }
@@ -224,7 +224,7 @@ func (b *Bridge) Metric(name string) float64 {
 			return m.Last()
 		}
 	}
-	panic(fmt.Sprintf("bridge: no value %q was given to Average", name))
+	panic(fmt.Sprintf("bridge: no value named %q was given to Average", name))
 }
 
 // Join joins the group that the launcher describes in environment variables, and attaches the parameters.
@@ -298,7 +298,7 @@ func (d digest) compare(e digest, a, b string) error {
 		return fmt.Errorf("the solver is %q on %s but %q on %s", d.Solver, a, e.Solver, b)
 	}
 	if d.Synced != e.Synced {
-		return fmt.Errorf("%d nodes of SyncBatchNorm on %s but %d on %s", d.Synced, a, e.Synced, b)
+		return fmt.Errorf("the graph has %d nodes of SyncBatchNorm on %s but %d on %s", d.Synced, a, e.Synced, b)
 	}
 	return nil
 }

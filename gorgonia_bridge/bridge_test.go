@@ -34,7 +34,7 @@ func TestAttachRefuses(t *testing.T) {
 		{"none", nil, "no parameters"},
 		{"nil", gorgonia.Nodes{good, nil}, "parameter 1 is nil"},
 		{"equal names", gorgonia.Nodes{good, twin}, `parameters 0 and 1 are both named "good"`},
-		{"integers", gorgonia.Nodes{node("ints", tensor.New(tensor.WithShape(2), tensor.Of(tensor.Int)))}, `parameter "ints" is of int; only float32 and float64`},
+		{"integers", gorgonia.Nodes{node("ints", tensor.New(tensor.WithShape(2), tensor.Of(tensor.Int)))}, `parameter "ints" has the element type int; only float32 and float64`},
 		{"no value", gorgonia.Nodes{good, empty}, `parameter "empty" has no value`},
 		{"a view", gorgonia.Nodes{node("view", view)}, `parameter "view" is a view`},
 		{"long name", gorgonia.Nodes{node(strings.Repeat("n", 2000), tensor.New(tensor.WithShape(2), tensor.Of(tensor.Float32)))}, "a name of 2000 bytes"},
@@ -61,7 +61,7 @@ func TestMetricBeforeAStep(t *testing.T) {
 func TestAverageRefuses(t *testing.T) {
 	var nothing gorgonia.Value
 	var matrix gorgonia.Value = tensor.New(tensor.WithShape(2, 2), tensor.Of(tensor.Float32))
-	for want, v := range map[string]*gorgonia.Value{"has no value": &nothing, "want a scalar": &matrix} {
+	for want, v := range map[string]*gorgonia.Value{"has no value": &nothing, "expected a scalar": &matrix} {
 		n := newNet(t, netOptions{dtype: tensor.Float32, kind: tapeBound, rows: shard, seed: 1})
 		b, err := attach(&testGroup{}, n.params, Average("it", v))
 		if err != nil {
@@ -90,7 +90,7 @@ func TestDigestsNameTheDifference(t *testing.T) {
 		{func(d *digest) { d.Params[1].Name = "c" }, `bridge: parameter 1 is "b0" (1, 128) float32 on p0 but "c" (1, 128) float32 on p2`},
 		{func(d *digest) { d.Params = d.Params[:2] }, `bridge: parameter "s" () float32 is on p0 but not on p2`},
 		{func(d *digest) { d.Params = append(d.Params, adapter.ParamDigest{Name: "t", Type: "float32"}) }, `bridge: parameter "t" () float32 is on p2 but not on p0`},
-		{func(d *digest) { d.Averages = nil }, `bridge: averages are ["loss"] on p0 but [] on p2`},
+		{func(d *digest) { d.Averages = nil }, `bridge: the averaged metrics are ["loss"] on p0 but [] on p2`},
 		{func(d *digest) { d.Solver = "*gorgonia.Momentum" }, `bridge: the solver is "*gorgonia.AdamSolver" on p0 but "*gorgonia.Momentum" on p2`},
 	} {
 		other := mlp()
@@ -209,11 +209,11 @@ func TestRateThatCounts(t *testing.T) {
 		follows bool
 	}{
 		{"as all have it", tuning{}, 0.001, false, "", false},
-		{"another", tuning{}, 0.0005, false, "the learning rate is 0.001 here and 0.0005 on the peer that was there first", true},
+		{"another", tuning{}, 0.0005, false, "the learning rate is 0.001 here but 0.0005 on the peer that joined first", true},
 		{"another, again", tuning{warned: true}, 0.0005, false, "", true},
-		{"the first peer has left", tuning{warned: true, follows: true}, 0.001, true, "the learning rate is 0.001 from here on", false},
+		{"the first peer has left", tuning{warned: true, follows: true}, 0.001, true, "the learning rate is 0.001 from now on", false},
 		{"resumed, and the schedule goes on", tuning{resumed: 0.0011}, 0.001, true, "", false},
-		{"resumed, and it begins anew", tuning{resumed: 0.0001}, 0.001, true, "0.001 in the first step after a checkpoint that was written at 0.0001", false},
+		{"resumed, and it begins anew", tuning{resumed: 0.0001}, 0.001, true, "0.001 in the first step after resuming, but was 0.0001", false},
 	} {
 		gorgonia.WithLearnRate(0.001)(s)
 		n, err := native.Open(s)

@@ -138,7 +138,7 @@ func (gs *gradients) watched() bool {
 }
 
 // errNotRun reports a Step without a pass before it.
-var errNotRun = fmt.Errorf("bridge: no parameter has a new gradient: did the machine run, and was it Reset after the last time?")
+var errNotRun = fmt.Errorf("bridge: no parameter has a new gradient: did the Gorgonia machine run, and was it Reset after the previous pass?")
 
 // check returns an error if the pass has not run, or has stopped partway.
 func (gs *gradients) check() error {
@@ -149,7 +149,7 @@ func (gs *gradients) check() error {
 		case first < 0:
 			first = i
 		case times(i) != times(first):
-			return fmt.Errorf("bridge: the gradient of %q was added %d times and that of %q %d times: a machine stopped in the middle of a pass; call Forget after such an error, and begin the step anew",
+			return fmt.Errorf("bridge: the gradient of %q was added %d times but the gradient of %q %d times: a machine stopped in the middle of a pass; call Forget after such an error, and restart the step",
 				gs.params[first].name, times(first), gs.params[i].name, times(i))
 		}
 	}

@@ -76,7 +76,7 @@ func (h *hook) check() error {
 func (b *Bridge) prepare() (err error) {
 	for _, p := range b.model.params {
 		if p.node.Deriv() == nil {
-			return fmt.Errorf("bridge: parameter %q has no gradient yet where VM is used: call gorgonia.Grad before, or give it to Frozen", p.name)
+			return fmt.Errorf("bridge: parameter %q has no gradient yet: call gorgonia.Grad before creating the machine with VM, or pass the parameter to Frozen", p.name)
 		}
 	}
 	defer func() { // WithGrad panics
@@ -230,7 +230,7 @@ func (h *hook) hint() string {
 	case slow && h.gradients.params[0].dtype == tensor.Float32:
 		return "gorgonia.Use(blas.Implementation{})"
 	case h.refitErr != nil:
-		return "a machine as gorgonia v0.9.18 has it: " + h.refitErr.Error()
+		return "a standard tape machine of gorgonia v0.9.18: " + h.refitErr.Error()
 	}
 	return ""
 }
@@ -265,7 +265,7 @@ func modesOf(params []param) (all modes) {
 func (m modes) check() error {
 	for _, mode := range m {
 		if !mode.training.Bool() {
-			return fmt.Errorf("bridge: %s is not training any more: a machine with gorgonia.EvalMode was made on the same graph, and they share their ops; build another graph to evaluate", mode.op)
+			return fmt.Errorf("bridge: %s is no longer in training mode: a machine with gorgonia.EvalMode was made on the same graph, and machines share the graph's operations; build another graph to evaluate", mode.op)
 		}
 	}
 	return nil
@@ -280,7 +280,7 @@ func Pruned(g *gorgonia.ExprGraph, params gorgonia.Nodes, outputs ...*gorgonia.N
 	for _, p := range params {
 		d := p.Deriv()
 		if d == nil {
-			return nil, fmt.Errorf("bridge: parameter %q has no gradient: Pruned comes after gorgonia.Grad", p.Name())
+			return nil, fmt.Errorf("bridge: parameter %q has no gradient: call Pruned after gorgonia.Grad", p.Name())
 		}
 		wanted = append(wanted, d)
 	}

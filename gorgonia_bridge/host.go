@@ -31,7 +31,7 @@ func (gs *gradients) Objection() string {
 func (gs *gradients) BeginUpdate(mean func(int) array.Array, sound bool) adapter.BlockUpdate {
 	blocks, err := ours.BeginBlocks(gs.inner.stepper, gs.stepping, mean, sound)
 	if err != nil {
-		gs.adapter.Host().Disturb("the solver cannot divide its step (" + err.Error() + ")")
+		gs.adapter.Host().Disturb("the solver cannot divide its step among the peers (" + err.Error() + ")")
 	}
 	if blocks == nil {
 		return nil

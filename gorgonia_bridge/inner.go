@@ -132,7 +132,7 @@ func (gs *gradients) Numbers() []float64 {
 // Use sets the float options to the values that all peers use in this step.
 func (gs *gradients) Use(numbers []float64, mine bool) {
 	if text := gs.inner.tuning.use(numbers, mine); text != "" {
-		gs.warn("bridge: " + text + ". If the program counts steps itself, as for a schedule, its counter began anew: take the number of steps from Group.Steps")
+		gs.warn("bridge: " + text + ". If the program counts steps itself, for example for a learning rate schedule, its counter has restarted at 0: take the number of steps from Group.Steps")
 	}
 }
 
@@ -140,10 +140,10 @@ func (gs *gradients) Use(numbers []float64, mine bool) {
 func (t *tuning) use(numbers []float64, mine bool) (warning string) {
 	own, before := t.rate(), t.resumed
 	if t.resumed = 0; before > 0 && own > 0 && math.Abs(math.Log(own/before)) > math.Log(1.5) {
-		warning = fmt.Sprintf("the learning rate is %v in the first step after a checkpoint that was written at %v", own, before)
+		warning = fmt.Sprintf("the learning rate is %v in the first step after resuming, but was %v when the checkpoint was written", own, before)
 	}
 	if mine && t.follows {
-		warning = fmt.Sprintf("the learning rate is %v from here on, as this peer sets it: the one that all followed has left", own)
+		warning = fmt.Sprintf("the learning rate is %v from now on, which is this peer's value, because the peer that set it for the group has left", own)
 	}
 	t.follows = false
 	for i, at := range t.at {
@@ -156,7 +156,7 @@ func (t *tuning) use(numbers []float64, mine bool) (warning string) {
 			if name == rateName {
 				name = "learning rate"
 			}
-			warning = fmt.Sprintf("the %s is %v here and %v on the peer that was there first, which all use", name, *at, numbers[i])
+			warning = fmt.Sprintf("the %s is %v here but %v on the peer that joined first, whose value all peers use", name, *at, numbers[i])
 		}
 		*at = numbers[i]
 	}

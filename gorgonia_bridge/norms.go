@@ -50,7 +50,7 @@ func CopyNorms(to, from *gorgonia.ExprGraph) error {
 		return err
 	}
 	if len(a.kept) != len(b.kept) || len(a.ops) != len(b.ops) {
-		return fmt.Errorf("bridge: %d BatchNorm nodes with %d statistics, want %d with %d", len(b.ops), len(b.kept), len(a.ops), len(a.kept))
+		return fmt.Errorf("bridge: the graphs differ: one has %d BatchNorm nodes with %d statistics, the other %d with %d", len(b.ops), len(b.kept), len(a.ops), len(a.kept))
 	}
 	copy(a.kept, b.kept)
 	a.Restore()
@@ -152,7 +152,7 @@ func (n *runningNorms) Load(r io.Reader) error {
 		return err
 	}
 	if len(b) != 8*len(n.kept) {
-		return fmt.Errorf("%d bytes of statistics, want %d", len(b), 8*len(n.kept))
+		return fmt.Errorf("it has %d bytes of batch norm statistics, expected %d", len(b), 8*len(n.kept))
 	}
 	if err := (array.Array{F64: n.kept}).Read(bytes.NewReader(b)); err != nil {
 		return err

@@ -28,11 +28,11 @@ func (m *model) all() []param { return append(slices.Clone(m.params), m.frozen..
 // check returns an error unless Step was given exactly the trained parameters, in order.
 func (m *model) check(given []gorgonia.ValueGrad) error {
 	if len(given) != len(m.params) {
-		return fmt.Errorf("bridge: Step got %d parameters, %d are attached: %s", len(given), len(m.params), perNet)
+		return fmt.Errorf("bridge: Step got %d parameters, but %d are attached: %s", len(given), len(m.params), perNet)
 	}
 	for i, p := range m.params {
 		if n, ok := given[i].(*gorgonia.Node); !ok || n != p.node {
-			return fmt.Errorf("bridge: Step got %v as parameter %d, %q is attached there", given[i], i, p.name)
+			return fmt.Errorf("bridge: Step got %v as parameter %d, but %q was attached at that position", given[i], i, p.name)
 		}
 	}
 	return nil
@@ -103,10 +103,10 @@ func newParams(nodes gorgonia.Nodes) ([]param, error) {
 		}
 		name := n.Name()
 		if first, dup := seen[name]; dup {
-			return nil, fmt.Errorf("bridge: parameters %d and %d are both named %q; Gorgonia takes equal names for one node, so give each gorgonia.WithName", first, i, name)
+			return nil, fmt.Errorf("bridge: parameters %d and %d are both named %q; Gorgonia treats nodes with equal names as one node, so give each a unique name with gorgonia.WithName", first, i, name)
 		}
 		if len(name) == 0 || len(name) > state.MaxName {
-			return nil, fmt.Errorf("bridge: parameter %d has a name of %d bytes, want 1 to %d", i, len(name), state.MaxName)
+			return nil, fmt.Errorf("bridge: parameter %d has a name of %d bytes, expected 1 to %d", i, len(name), state.MaxName)
 		}
 		seen[name] = i
 		a, err := elementsOf(n.Value())
@@ -121,7 +121,7 @@ func newParams(nodes gorgonia.Nodes) ([]param, error) {
 			return nil, fmt.Errorf("bridge: parameter %q has no elements: %v", name, params[i].shape)
 		}
 		if len(params[i].shape) > adapter.MaxDims {
-			return nil, fmt.Errorf("bridge: parameter %q has %d dimensions, want at most %d", name, len(params[i].shape), adapter.MaxDims)
+			return nil, fmt.Errorf("bridge: parameter %q has %d dimensions, expected at most %d", name, len(params[i].shape), adapter.MaxDims)
 		}
 	}
 	return params, nil
@@ -192,7 +192,7 @@ func (p param) gradient() gorgonia.Value {
 func (p param) grad() (gorgonia.Value, array.Array, error) {
 	v := p.gradient()
 	if v == nil {
-		return nil, array.Array{}, fmt.Errorf("bridge: parameter %q has no gradient: is it in gorgonia.Grad, and did the machine run?", p.name)
+		return nil, array.Array{}, fmt.Errorf("bridge: parameter %q has no gradient: was it passed to gorgonia.Grad, and did the machine run?", p.name)
 	}
 	a, err := p.check(v)
 	if err != nil {
@@ -209,7 +209,7 @@ func (p param) check(v gorgonia.Value) (array.Array, error) {
 	}
 	_, tensorial := v.(*tensor.Dense)
 	if a.Size() != int(p.dtype.Size()) || a.Len() != p.len || tensorial == p.scalar() {
-		return array.Array{}, fmt.Errorf("has become a %T %v of %v, was %v of %v", v, v.Shape(), v.Dtype(), p.shape, p.dtype)
+		return array.Array{}, fmt.Errorf("has become a %T %v of %v, but was %v of %v", v, v.Shape(), v.Dtype(), p.shape, p.dtype)
 	}
 	return a, nil
 }

@@ -63,7 +63,7 @@ func Order(s elastic.Samples) weights.Option {
 	return weights.Note("order", fmt.Sprintf("%x", sha256.Sum256(b)))
 }
 
-var errReadLate = errors.New("bridge: ReadSafetensors after training has begun, when peers have their parameters from each other: call it right after Attach, KeepNorms or Join")
+var errReadLate = errors.New("bridge: ReadSafetensors was called after training has begun, when the peers have already synchronized their parameters: call it right after Attach, KeepNorms or Join")
 
 // ReadSafetensors loads the parameters from a file, of this program or another, to continue training
 // or to fine-tune; package weights has the options. It must be called before the first Shards and,

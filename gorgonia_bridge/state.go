@@ -61,7 +61,7 @@ func (b *Bridge) Load(r io.Reader) error {
 }
 
 // ErrState reports a saved state that is damaged or does not match this model.
-var ErrState = errors.New("bridge: not a state of this model")
+var ErrState = errors.New("bridge: the saved state is damaged or does not match this model")
 
 // write encodes the state of the solver: the options and per-parameter values of a Gorgonia solver,
 // or the output of another solver's Save.
@@ -153,13 +153,13 @@ func (in *inner) read(d *state.Decoder, params []param) (numbers []native.Number
 		numbers, values = in.native.Numbers(), in.native.Values()
 	}
 	if t := d.Name(); t != in.typeName() {
-		d.Fail("it is of solver %q, here it is %q", t, in.typeName())
+		d.Fail("it was saved with solver %q, but this program uses %q", t, in.typeName())
 	}
 	numbers = readNumbers(d, numbers)
 	switch n := d.Uint(4); {
 	case n == 0 || d.Err() != nil:
 	case n != uint64(len(params)) || values == 0:
-		d.Fail("the solver keeps values of %d parameters, the model has %d", n, len(params))
+		d.Fail("it has optimizer state for %d parameters, but the model has %d", n, len(params))
 	default:
 		kept = readKept(d, params, values)
 	}
@@ -169,13 +169,13 @@ func (in *inner) read(d *state.Decoder, params []param) (numbers []native.Number
 // readNumbers reads numbers with the names and kinds of like.
 func readNumbers(d *state.Decoder, like []native.Number) []native.Number {
 	if n := d.Uint(4); n != uint64(len(like)) {
-		d.Fail("the solver has %d numbers, here %d", n, len(like))
+		d.Fail("the saved solver has %d settings, but this program's has %d", n, len(like))
 	}
 	out := make([]native.Number, len(like))
 	for i, l := range like {
 		out[i] = native.Number{Name: d.Name(), Kind: byte(d.Uint(1)), Bits: d.Uint(8)}
 		if n := out[i]; n.Name != l.Name || n.Kind != l.Kind || n.Kind == 'b' && n.Bits > 1 {
-			d.Fail("number %d of the solver is %q, kind %q, bits %#x; here %q, kind %q", i, n.Name, n.Kind, n.Bits, l.Name, l.Kind)
+			d.Fail("setting %d of the saved solver is %q, kind %q, bits %#x, but this program expects %q, kind %q", i, n.Name, n.Kind, n.Bits, l.Name, l.Kind)
 		}
 	}
 	return out
@@ -188,11 +188,11 @@ func readKept(d *state.Decoder, params []param, per int) [][]gorgonia.Value {
 		switch n := int(d.Uint(1)); {
 		case n == 0 || d.Err() != nil:
 		case n != per:
-			d.Fail("the solver keeps %d values of %q, want %d", n, p.name, per)
+			d.Fail("the saved solver has %d state tensors for %q, expected %d", n, p.name, per)
 		default:
 			out[i] = make([]gorgonia.Value, per)
 			for j := range out[i] {
-				out[i][j] = p.read(d, "a value of the solver")
+				out[i][j] = p.read(d, "the optimizer state")
 			}
 		}
 	}
@@ -253,7 +253,7 @@ func (b *Bridge) Resume(r io.Reader, was []byte) (changed string, err error) {
 
 func parseDigest(b []byte) (d digest, err error) {
 	if err := json.Unmarshal(b, &d); err != nil {
-		return digest{}, fmt.Errorf("bridge: what the checkpoint says about its model: %w", err)
+		return digest{}, fmt.Errorf("bridge: decode the model description in the checkpoint: %w", err)
 	}
 	return d, nil
 }

@@ -70,8 +70,8 @@ func TestItems(t *testing.T) {
 		state []byte
 		want  string
 	}{
-		{"fewer items", []string{"one"}, state, "2 items, here 1"},
-		{"another name", []string{"one", "three"}, state, `item 1 is "two", here it is "three"`},
+		{"fewer items", []string{"one"}, state, "2 items, but this program has registered 1"},
+		{"another name", []string{"one", "three"}, state, `item 1 is "two", but in this program it is "three"`},
 		{"truncated", []string{"one", "two"}, state[:20], "truncated"},
 		{"a flipped bit", []string{"one", "two"}, append(bytes.Clone(state[:20]), append([]byte{state[20] ^ 1}, state[21:]...)...), "checksum"},
 		{"the bridge's part truncated", []string{"one", "two"}, state[:len(state)-5], "truncated"},
@@ -99,7 +99,7 @@ func TestKeepRefuses(t *testing.T) {
 		t.Fatal(err)
 	}
 	for want, err := range map[string]error{
-		"of nil":                w.bridge.Keep("other", nil),
+		"called with nil":       w.bridge.Keep("other", nil),
 		`"it") was called`:      w.bridge.Keep("it", &counter{}),
 		"a name of 0 bytes":     w.bridge.Keep("", &counter{}),
 		"string cannot be":      w.bridge.KeepValue("name", "text"),

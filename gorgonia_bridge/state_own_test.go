@@ -60,10 +60,10 @@ func TestLoadRefusesOtherSolversOfOurs(t *testing.T) {
 		state []byte
 		want  string
 	}{
-		{"another algorithm", state, `it is of "Adam", this is "Momentum"`},
+		{"another algorithm", state, `saved by "Adam", but this optimizer is "Momentum"`},
 		{"truncated", state[:len(state)-20], "truncated"},
 		{"a piece too long", long, "a piece of 65537 bytes"},
-		{"one of Gorgonia's", alone(t, o, solvers["Adam"]()).save(t), `solver "*gorgonia.AdamSolver", here it is "*solver.Solver"`},
+		{"one of Gorgonia's", alone(t, o, solvers["Adam"]()).save(t), `solver "*gorgonia.AdamSolver", but this program uses "*solver.Solver"`},
 	} {
 		err := b.bridge.Load(bytes.NewReader(tt.state))
 		if !errors.Is(err, ErrState) || !strings.Contains(err.Error(), tt.want) {

@@ -178,12 +178,12 @@ func TestLoadRefuses(t *testing.T) {
 	}{
 		{"empty", adam(), nil, "truncated"},
 		{"truncated", adam(), state[:len(state)-5], "truncated"},
-		{"something else", adam(), []byte("PK\x03\x04 and so on"), `begins with "PK\x03\x04", want "RRST"`},
-		{"version", adam(), flip(4), "version 0, this is version 1"},
+		{"something else", adam(), []byte("PK\x03\x04 and so on"), `begins with "PK\x03\x04", expected "RRST"`},
+		{"version", adam(), flip(4), "version 0, but this build reads version 1"},
 		{"a flipped bit in a weight", adam(), flip(60), "checksum"},
 		{"other shape", alone(t, wider, solvers["Adam"]()), state, `"w0"`},
 		{"other type", alone(t, other, solvers["Adam"]()), state, `the value of "w0" has 4-byte elements`},
-		{"other solver", alone(t, o, solvers["SGD"]()), state, `solver "*gorgonia.AdamSolver", here it is "*gorgonia.VanillaSolver"`},
+		{"other solver", alone(t, o, solvers["SGD"]()), state, `solver "*gorgonia.AdamSolver", but this program uses "*gorgonia.VanillaSolver"`},
 	} {
 		tt.w.train(t, 0, 1)
 		before := tt.w.save(t)

@@ -28,7 +28,7 @@ import (
 // that fails, Step returns the error.
 func (b *Bridge) Solver(s gorgonia.Solver) gorgonia.Solver {
 	if b.inner.solver != nil {
-		return &solver{bridge: b, err: errors.New("bridge: a second solver on the same parameters: " + perNet)}
+		return &solver{bridge: b, err: errors.New("bridge: cannot wrap a second solver for the same parameters: " + perNet)}
 	}
 
 	// The solver is part of the digest by which the peers check that they train the same model.
@@ -177,7 +177,7 @@ func (b *Bridge) Local(s gorgonia.Solver, every int, opts ...local.Option) gorgo
 	return b.Solver(s)
 }
 
-var errSyncedRounds = errors.New("bridge: SyncBatchNorm needs all peers in every pass, and with local steps each goes its own way: use gorgonia.BatchNorm and KeepNorms, or no local steps")
+var errSyncedRounds = errors.New("bridge: SyncBatchNorm needs all peers in every pass, so it does not work with local steps: use gorgonia.BatchNorm and KeepNorms, or turn off local steps")
 
 // checkLocal reports an error if there are both local steps and SyncBatchNorm.
 func (b *Bridge) checkLocal() error {

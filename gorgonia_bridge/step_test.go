@@ -327,11 +327,11 @@ func TestSolverRefuses(t *testing.T) {
 		err  error
 		want string
 	}{
-		{"a solver of the user", fresh(ownSolver{}).pass(0, shard, fresh(ownSolver{}).solver), "bridge.ownSolver is none of Gorgonia's own solvers"},
+		{"a solver of the user", fresh(ownSolver{}).pass(0, shard, fresh(ownSolver{}).solver), "bridge.ownSolver is not one of Gorgonia's own solvers"},
 		{"no solver", fresh(nil).solver.Step(model), "the solver is nil"},
 		{"a second solver", w.bridge.Solver(solvers["Adam"]()).Step(model), "a second solver"},
-		{"too few parameters", w.solver.Step(model[1:]), "Step got 4 parameters, 5 are attached"},
-		{"another order", w.solver.Step(swapped), `as parameter 0, "w0" is attached there`},
+		{"too few parameters", w.solver.Step(model[1:]), "Step got 4 parameters, but 5 are attached"},
+		{"another order", w.solver.Step(swapped), `as parameter 0, but "w0" was attached at that position`},
 		{"before the machine ran", w.solver.Step(model), `"w0" has no gradient`},
 	} {
 		if tt.err == nil || !strings.Contains(tt.err.Error(), tt.want) {

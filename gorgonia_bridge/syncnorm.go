@@ -42,11 +42,11 @@ import (
 func SyncBatchNorm(x, scale, bias *gorgonia.Node, momentum, epsilon float64) (out, γ, β *gorgonia.Node, op *SyncNormOp, err error) {
 	shape := x.Shape()
 	if len(shape) != 2 && len(shape) != 4 {
-		return nil, nil, nil, nil, fmt.Errorf("bridge: SyncBatchNorm of shape %v, want two or four dimensions", shape)
+		return nil, nil, nil, nil, fmt.Errorf("bridge: the input of SyncBatchNorm has the shape %v, expected two or four dimensions", shape)
 	}
 	dt, ok := x.Type().(gorgonia.TensorType)
 	if !ok || dt.Of != tensor.Float32 && dt.Of != tensor.Float64 {
-		return nil, nil, nil, nil, fmt.Errorf("bridge: SyncBatchNorm of %v, want float32 or float64", x.Type())
+		return nil, nil, nil, nil, fmt.Errorf("bridge: the input of SyncBatchNorm has the type %v, expected float32 or float64", x.Type())
 	}
 	of, channels := dt.Of.(tensor.Dtype), shape[1]
 	each := tensor.Shape{1, channels, 1, 1}[:len(shape)]
@@ -146,7 +146,7 @@ func (op *SyncNormOp) Do(in ...gorgonia.Value) (gorgonia.Value, error) {
 func (op *SyncNormOp) elements(v gorgonia.Value) (*tensor.Dense, array.Array, error) {
 	d, ok := v.(*tensor.Dense)
 	if !ok || d.Dims() != op.dims || d.Shape()[1] != op.mean.Len() || d.Dtype() != op.mean.Dtype() {
-		return nil, array.Array{}, fmt.Errorf("bridge: SyncBatchNorm of a %T %v of %v", v, v.Shape(), v.Dtype())
+		return nil, array.Array{}, fmt.Errorf("bridge: the input of SyncBatchNorm is a %T %v of %v, which does not match the shape or type that the node was built for", v, v.Shape(), v.Dtype())
 	}
 	a, err := elementsOf(d)
 	if err != nil {
@@ -199,7 +199,7 @@ func (op *SyncNormOp) begin(rows int) (int, error) {
 		return rows, nil
 	}
 	if op.ran {
-		return 0, errors.New("bridge: a machine ran twice before Step, with batch statistics over all peers")
+		return 0, errors.New("bridge: a machine ran twice before Step, which SyncBatchNorm does not allow")
 	}
 	op.ran = true
 	return op.peers.rows(rows)
@@ -252,7 +252,7 @@ func (op *syncNormDiff) Type() hm.Type {
 
 func (op *syncNormDiff) Do(in ...gorgonia.Value) (gorgonia.Value, error) {
 	if !op.training {
-		return nil, errors.New("bridge: the gradient of SyncBatchNorm that is not training")
+		return nil, errors.New("bridge: SyncBatchNorm has no gradient when it is not in training mode")
 	}
 	x, a, err := op.elements(in[0])
 	if err != nil {
@@ -282,7 +282,7 @@ func (op *syncNormDiff) SymDiff(gorgonia.Nodes, *gorgonia.Node, *gorgonia.Node) 
 
 // ErrPasses reports that batch statistics cannot be computed over all peers,
 // because the peers do not run the same number of passes in a step.
-var ErrPasses = errors.New("bridge: batch statistics over all peers need one pass at a time on each of them")
+var ErrPasses = errors.New("bridge: SyncBatchNorm needs all peers to run the same number of passes, one pass at a time")
 
 // syncNorms holds the SyncBatchNorm nodes of a Bridge, and runs the all-reduces that they need in
 // the middle of a pass.
@@ -310,7 +310,7 @@ func (s *syncNorms) connect(g group, params []param) error {
 	}
 	var ok bool
 	if s.group, ok = g.(passGroup); !ok {
-		return errors.New("bridge: this group has no collectives inside passes, which SyncBatchNorm needs")
+		return errors.New("bridge: this group does not support collectives during a pass, which SyncBatchNorm needs")
 	}
 	s.group.BindPasses()
 	return nil

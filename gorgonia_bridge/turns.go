@@ -28,12 +28,12 @@ import (
 // All updates with the samples of one step form one step of the group: see adapter.Nets.
 
 // perNet is the advice in errors about using several solvers.
-const perNet = "nets that step in turns, as those of a GAN, have a Bridge each, so call Attach and Solver for each of them"
+const perNet = "models that are updated alternately, as in a GAN, need a Bridge each, so call Attach and Solver for each of them"
 
 var (
-	errTwice = errors.New("bridge: these parameters are attached already: each net that steps in turns has its own")
-	errOther = errors.New("bridge: the group has a State that is not a Bridge's: give it to Bridge.Keep")
-	errNorms = errors.New("bridge: SyncBatchNorm needs all peers in every pass, and nets that step in turns cannot have it: use gorgonia.BatchNorm and KeepNorms")
+	errTwice = errors.New("bridge: these parameters are attached already: each Bridge needs parameters of its own")
+	errOther = errors.New("bridge: the group already has a State that is not a Bridge: pass that State to Bridge.Keep instead of Group.SetState")
+	errNorms = errors.New("bridge: SyncBatchNorm needs all peers in every pass, so it does not work with models that are updated alternately: use gorgonia.BatchNorm and KeepNorms")
 )
 
 // attachNext is Attach for all nets but the first.

@@ -43,7 +43,7 @@ func (s *Set) Shards(ctx context.Context, g *elastic.Group, samples elastic.Samp
 			samples.Count = s.Len()
 		}
 		if samples.Count != s.Len() {
-			yield(Batch{}, fmt.Errorf("data: Samples.Count is %d, and %s has %d samples: leave it 0", samples.Count, s.name, s.Len()))
+			yield(Batch{}, fmt.Errorf("data: Samples.Count is %d, but %s has %d samples: leave it 0 to use all samples", samples.Count, s.name, s.Len()))
 			return
 		}
 		print, digest, err := s.describe()
@@ -81,7 +81,7 @@ func (s *Set) Shards(ctx context.Context, g *elastic.Group, samples elastic.Samp
 func (s *Set) Batches(ctx context.Context, rows int) iter.Seq2[Batch, error] {
 	return func(yield func(Batch, error) bool) {
 		if rows < 1 {
-			yield(Batch{}, fmt.Errorf("data: batches of %d samples", rows))
+			yield(Batch{}, fmt.Errorf("data: cannot make batches of %d samples", rows))
 			return
 		}
 		begun := 0

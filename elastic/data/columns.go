@@ -56,9 +56,9 @@ func (t *table) choose(rows []record, o Options) error {
 	case o.Columns == nil:
 		fields = usual
 	case len(fields) == 0:
-		return errors.New("Options.Columns is empty: leave it out for all columns")
+		return errors.New("Options.Columns is empty: leave it nil to use all columns")
 	case slices.Contains(fields, label):
-		return fmt.Errorf("Options.Columns has %s, which is the label", c.names[label])
+		return fmt.Errorf("Options.Columns has %s, which is the label and cannot also be a feature", c.names[label])
 	}
 	at := func(i int, texts bool) column {
 		out := column{name: c.names[i], field: i, exact: slices.Contains(exact, i)}
@@ -83,10 +83,10 @@ func (t *table) choose(rows []record, o Options) error {
 // chooseLike selects the columns of another set, by name.
 func (t *table) chooseLike(c choice, like *Set) error {
 	if len(like.columns) == 0 {
-		return fmt.Errorf("%s is no table: Options.Like wants a set of the same kind", like.name)
+		return fmt.Errorf("%s is not a table: Options.Like needs a data set of the same kind", like.name)
 	}
 	if !like.header && t.fields > like.fields {
-		return fmt.Errorf("it has %d columns, and %s has %d without names: which are the same?", t.fields, like.name, like.fields)
+		return fmt.Errorf("it has %d columns, but %s has %d without names, so the columns cannot be matched", t.fields, like.name, like.fields)
 	}
 	t.columns, t.label = slices.Clone(like.columns), like.label
 	if t.label.field = -1; like.label.name != "-" {
@@ -95,7 +95,7 @@ func (t *table) chooseLike(c choice, like *Set) error {
 	for i, column := range t.columns {
 		at, err := c.find(column.name, !like.header)
 		if err != nil {
-			return fmt.Errorf("%w; %s has one", err, like.name)
+			return fmt.Errorf("%w; it needs the same columns as %s", err, like.name)
 		}
 		t.columns[i].field = at
 	}
@@ -173,7 +173,7 @@ func (c choice) find(want string, numbers bool) (int, error) {
 			return -1, fmt.Errorf("it has no column %q, and the name %w", want, err)
 		}
 	}
-	return -1, fmt.Errorf("it has no column %q: it has %s", want, list(c.names))
+	return -1, fmt.Errorf("it has no column %q: its columns are %s", want, list(c.names))
 }
 
 // findAll returns the indices of the named columns. The name of a JSON array selects all its elements.
@@ -234,7 +234,7 @@ func (c choice) findLabel(o Options, fields []int) (int, error) {
 	if text {
 		return texts[0], nil
 	}
-	return 0, doubtOfLabel(c.names, fmt.Errorf("which column is to be learned? Set Options.Label to one of %s, or to \"-\" for none", list(names)))
+	return 0, doubtOfLabel(c.names, fmt.Errorf("which column is the label? Set Options.Label to one of %s, or to \"-\" for none", list(names)))
 }
 
 // list joins names for a message, and abbreviates a long list.

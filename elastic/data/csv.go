@@ -14,7 +14,7 @@ import (
 // A separator is the syntax of CSV, by RFC 4180. A blank stands for any run of blanks and tabs.
 type separator byte
 
-var errQuote = errors.New("a quote is left open: close it or delete it; within quotes, write a quote twice")
+var errQuote = errors.New("a quote is left open: close it or delete it; inside a quoted field, write a quote twice")
 
 func (c separator) cut(fields []string, text string) (_ []string, n int, err error) {
 	end, quotes := lineEnd(text, 0), true
@@ -217,7 +217,7 @@ type arff struct{}
 var (
 	relation    = regexp.MustCompile(`(?i)^(%[^\r\n]*|\s)*@relation\s`)
 	arffEscapes = strings.NewReplacer(`\n`, "\n", `\r`, "\r", `\t`, "\t", `\\`, `\`, `\`, "")
-	errBraces   = errors.New("it has {…}, for sparse values or the weight of a sample: write all values, as Weka's filter SparseToNonSparse does, and no weights")
+	errBraces   = errors.New("it has {…}, which marks sparse values or a sample weight and is not supported: write all values, as Weka's filter SparseToNonSparse does, and remove the weights")
 )
 
 func (arff) cut(fields []string, text string) (_ []string, n int, err error) {

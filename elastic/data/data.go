@@ -217,17 +217,17 @@ func newSet(name string, o Options, readers int, open func(Options) (source, sch
 func (o Options) validate() error {
 	switch {
 	case o.Readers < 0 || o.Readers > maxReaders:
-		return fmt.Errorf("data: Options.Readers is %d, want 1 to %d", o.Readers, maxReaders)
+		return fmt.Errorf("data: Options.Readers is %d, expected 1 to %d", o.Readers, maxReaders)
 	case o.Width < 0 || o.Height < 0 || (o.Width == 0) != (o.Height == 0):
-		return fmt.Errorf("data: images of %d x %d: give both Options.Width and Options.Height, or neither", o.Width, o.Height)
+		return fmt.Errorf("data: invalid image size %d x %d: give both Options.Width and Options.Height, or neither", o.Width, o.Height)
 	case o.Rules < 0 || o.Rules > todaysRules:
-		return fmt.Errorf("data: Options.Rules is %d, want 1 or 2", o.Rules)
+		return fmt.Errorf("data: Options.Rules is %d, expected 1 or 2", o.Rules)
 	case o.Scale > Standard:
-		return fmt.Errorf("data: Options.Scale is %d, want Plain, Unit or Standard", o.Scale)
+		return fmt.Errorf("data: Options.Scale is %d, expected Plain, Unit or Standard", o.Scale)
 	case o.Comma < 0 || o.Comma > unicode.MaxASCII || strings.ContainsRune("\"\r\n", o.Comma):
-		return fmt.Errorf("data: Options.Comma is %q, want a character of ASCII other than a quote or the end of a line", o.Comma)
+		return fmt.Errorf("data: Options.Comma is %q, expected an ASCII character other than a quote or a line break", o.Comma)
 	case o.Decimal != 0 && o.Decimal != '.' && o.Decimal != ',':
-		return fmt.Errorf("data: Options.Decimal is %q, want '.' or ','", o.Decimal)
+		return fmt.Errorf("data: Options.Decimal is %q, expected '.' or ','", o.Decimal)
 	}
 	if _, err := input.Decode(nil, cmp.Or(o.Encoding, "utf-8")); err != nil {
 		return fmt.Errorf("data: Options.Encoding: %w", err)
@@ -247,11 +247,11 @@ func (s *Set) check() error {
 	case s.count == 0:
 		return errors.New("it has no samples")
 	case s.Width() == 0:
-		return errors.New("its samples have nothing to learn from, but for the label")
+		return errors.New("its samples have no features besides the label")
 	case s.Width() > maxNumbers || s.outputs > maxNumbers:
-		return fmt.Errorf("a sample has %d numbers, of at most %d", max(s.Width(), s.outputs), maxNumbers)
+		return fmt.Errorf("a sample has %d numbers, but the limit is %d", max(s.Width(), s.outputs), maxNumbers)
 	case like != nil && !slices.Equal(s.shape, like.shape):
-		return fmt.Errorf("its samples have the shape %v, and those of %s %v", s.shape, like.name, like.shape)
+		return fmt.Errorf("its samples have the shape %v, but the samples of %s have the shape %v", s.shape, like.name, like.shape)
 	}
 	return nil
 }
@@ -316,7 +316,7 @@ func (s *Set) columnsOf(spell func(text string) string) (names []string) {
 // Read reads one sample into x and y, which have room for Width and Outputs numbers.
 func (s *Set) Read(sample int, x, y []float32) error {
 	if sample < 0 || sample >= s.Len() {
-		return fmt.Errorf("data: sample %d of %s, which has %d", sample, s.name, s.Len())
+		return fmt.Errorf("data: there is no sample %d in %s, which has %d samples", sample, s.name, s.Len())
 	}
 	x, y = x[:s.Width()], y[:s.outputs]
 	clear(y)
@@ -335,7 +335,7 @@ func (s *Set) Close() error { return s.source.Close() }
 // same files, and cannot be split again.
 func (s *Set) Split(n int) (train, test *Set) {
 	if n < 2 || s.part.every != 0 {
-		panic(fmt.Sprintf("data: Split(%d) of %s: want 2 or more, and a set that is not a part of another", n, s.name))
+		panic(fmt.Sprintf("data: Split(%d) of %s: the argument must be 2 or more, and a result of Split cannot be split again", n, s.name))
 	}
 	a, b := *s, *s
 	a.part, b.part = part{every: n}, part{every: n, test: true}
@@ -376,7 +376,7 @@ type function struct {
 
 func openFunc(n int, read func(int) (x, y []float32, err error)) (source, schema, error) {
 	if n < 1 {
-		return nil, schema{}, fmt.Errorf("Func with %d samples", n)
+		return nil, schema{}, fmt.Errorf("Func cannot make a data set of %d samples", n)
 	}
 	x, y, err := read(0)
 	if err != nil {
@@ -388,7 +388,7 @@ func openFunc(n int, read func(int) (x, y []float32, err error)) (source, schema
 func (f *function) read(sample int, x, y []float32) error {
 	gotX, gotY, err := f.call(sample)
 	if err == nil && (len(gotX) != f.x || len(gotY) != f.y) {
-		err = fmt.Errorf("it has %d and %d numbers, and sample 0 has %d and %d", len(gotX), len(gotY), f.x, f.y)
+		err = fmt.Errorf("it has %d features and %d targets, but sample 0 has %d and %d", len(gotX), len(gotY), f.x, f.y)
 	}
 	if err != nil {
 		return fmt.Errorf("sample %d: %w", sample, err)

@@ -118,7 +118,7 @@ func (d *Digest) encode() []byte {
 	return b
 }
 
-var errDigest = errors.New("data: no digest")
+var errDigest = errors.New("data: invalid data set digest")
 
 func parseDigest(b []byte) (*Digest, error) {
 	line, sums, _ := bytes.Cut(b, []byte{'\n'})
@@ -154,7 +154,7 @@ func (d *Digest) compare(ids []string, all [][]byte) error {
 	if more > 0 {
 		text += fmt.Sprintf(", as do %d more peers", more)
 	}
-	return errors.New(text + ". Give all peers the same data set and options, or name the set of each (Samples.Set)")
+	return errors.New(text + ". Give all peers the same data set and options, or give each different data set its own name (Samples.Set)")
 }
 
 // minority returns the first peer whose digest differs from the most common one, or -1; the first peer
@@ -186,7 +186,7 @@ func minority(all [][]byte) (odd, usual, more int) {
 // difference describes how a, the digest of peer on, differs from b, that of peer than.
 func (d *Digest) difference(a, b *Digest, on, than string) string {
 	if a.count == 0 && b.count > 0 {
-		return fmt.Sprintf("%s makes its samples itself, and %s reads %d from a file", on, than, b.count)
+		return fmt.Sprintf("%s generates its own samples, but %s reads %d from a file", on, than, b.count)
 	}
 	if b.count == 0 && a.count > 0 {
 		return d.difference(b, a, than, on)
@@ -195,7 +195,7 @@ func (d *Digest) difference(a, b *Digest, on, than string) string {
 		if !first {
 			on, than = than, on
 		}
-		return fmt.Sprintf("%s has %s, and %s has not", on, firstRulesFact, than)
+		return fmt.Sprintf("%s has %s, but %s does not", on, firstRulesFact, than)
 	}
 	for i := range min(len(a.facts), len(b.facts)) {
 		if a.facts[i] != b.facts[i] {

@@ -57,7 +57,7 @@ func settle(name string, o Options, question error, first *firstTable) (source, 
 
 		if d.answer == nil {
 			s := first.schema("")
-			s.doubts = append(doubts, "read by the first rules: "+asked)
+			s.doubts = append(doubts, "read by -table-rules 1: "+asked)
 			return first, s, nil
 		}
 		meaning := d.answer(&o, first)
@@ -92,10 +92,10 @@ func doubtOfHeader(line int, err error) error {
 	return &doubt{err, func(o *Options, first *firstTable) string {
 		if first.HasHeader {
 			o.Header = line
-			return fmt.Sprintf("line %d is taken for the header", line)
+			return fmt.Sprintf("line %d is assumed to be the header", line)
 		}
 		o.Header = -1
-		return fmt.Sprintf("line %d is taken for a sample", line)
+		return fmt.Sprintf("line %d is assumed to be a sample", line)
 	}}
 }
 
@@ -107,7 +107,7 @@ func doubtOfLabel(names []string, err error) error {
 			return ""
 		}
 		o.Label = names[field]
-		return fmt.Sprintf("column %s is taken for the label", o.Label)
+		return fmt.Sprintf("column %s is assumed to be the label", o.Label)
 	}}
 }
 
@@ -123,7 +123,7 @@ func doubtOfDecimal(err error) error {
 func doubtOfFooter(err error) error {
 	return &doubt{err, func(o *Options, _ *firstTable) string {
 		o.Footer = -1
-		return "the last line is taken for a sample"
+		return "the last line is assumed to be a sample"
 	}}
 }
 
@@ -140,7 +140,7 @@ func doubtOfTexts(columns []*column, err error) error {
 			return ""
 		}
 		o.Texts = slices.Concat(o.Texts, names)
-		return "each spelling is taken for a category in " + list(names)
+		return "each spelling is treated as a separate category in " + list(names)
 	}}
 }
 

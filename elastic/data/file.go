@@ -41,7 +41,7 @@ func openFile(name string) (*file, error) {
 	}
 	info, err := f.Stat()
 	if err == nil && !info.Mode().IsRegular() {
-		err = fmt.Errorf("%s: want a regular file, not a pipe or a device", name)
+		err = fmt.Errorf("%s: expected a regular file, not a pipe or a device", name)
 	}
 	if err != nil {
 		f.Close()
@@ -103,7 +103,7 @@ func (f *file) replaceWith(r io.Reader) error {
 		_ = os.Remove(to.Name()) // the open file stays readable; on Windows this fails, and it is left behind
 		f.ReaderAt, f.disk, f.was = to, to, nil
 		if f.size, err = io.Copy(to, r); err != nil {
-			return errors.Join(fmt.Errorf("%s, read into %s: %w", f.name, os.TempDir(), err), to.Close())
+			return errors.Join(fmt.Errorf("copy %s to a temporary file in %s: %w", f.name, os.TempDir(), err), to.Close())
 		}
 		return nil
 	}
@@ -143,7 +143,7 @@ func openText(name, encoding string) (*file, error) {
 		err = f.replaceWith(input.Reader(all))
 	}
 	if err == nil && bytes.IndexByte(f.bytes(0, 1<<16), 0) >= 0 {
-		err = errors.Join(fmt.Errorf("%s: this is no text: want CSV, JSON Lines or a folder of images; data.IDX opens the files of MNIST", name), f.Close())
+		err = errors.Join(fmt.Errorf("%s: this is not a text file: expected CSV, JSON Lines or a directory of images; data.IDX opens the files of MNIST", name), f.Close())
 	}
 	return f, err
 }
@@ -170,7 +170,7 @@ func (f *file) readUnchanged(b []byte, from int64) error {
 }
 
 func (f *file) changed() error {
-	return fmt.Errorf("%s has changed since training began: train on a copy that nobody writes to", f.name)
+	return fmt.Errorf("%s has changed since training began: train on a copy that is not modified", f.name)
 }
 
 // A syntax cuts text into records.
@@ -192,7 +192,7 @@ const maxRecord = 8 << 20 // bytes
 
 var (
 	errStop = errors.New("stop")
-	errLong = fmt.Errorf("a record of more than %d MB: is a quote or a bracket left open?", maxRecord>>20)
+	errLong = fmt.Errorf("a record is longer than %d MB: is a quote or a bracket left open?", maxRecord>>20)
 )
 
 // A recordBuffer is the memory of a call of records.

@@ -58,7 +58,7 @@ func (s *Set) byFirstRules() (t *firstTable, done func(), err error) {
 		return t, func() {}, nil
 	}
 	if s.columns == nil {
-		return nil, nil, fmt.Errorf("%s is no table: Options.Like wants a set of the same kind", s.name)
+		return nil, nil, fmt.Errorf("%s is not a table: Options.Like needs a data set of the same kind", s.name)
 	}
 	if t, err = openFirstTable(s.name, s.options); err != nil {
 		return nil, nil, err

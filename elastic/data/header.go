@@ -57,7 +57,7 @@ func (t *table) findHeader(rows []record, o Options) ([]record, error) {
 		sure = sure && !(rival && numbersIn(first.fields) != nil && !h.isNamed(rows))
 	}
 	if !sure {
-		err := fmt.Errorf("line %d: are %s the names of columns, or a sample? Set Options.Header to %[1]d, or to -1 for no names", line, list(first.fields))
+		err := fmt.Errorf("line %d: are %s the names of columns, or a sample? Set Options.Header to %[1]d, or to -1 if there is no header", line, list(first.fields))
 		if slices.ContainsFunc(first.fields, isColumnWord) { // the first rules would make a class of it
 			return nil, err
 		}
@@ -68,7 +68,7 @@ func (t *table) findHeader(rows []record, o Options) ([]record, error) {
 		return rows, nil
 	}
 	if len(first.fields) != h.width {
-		return nil, fmt.Errorf("line %d: the header has %d fields, and the rows %d: correct it, or set Options.Header or Options.Comma", line, len(first.fields), h.width)
+		return nil, fmt.Errorf("line %d: the header has %d fields, but the rows have %d: correct it, or set Options.Header or Options.Comma", line, len(first.fields), h.width)
 	}
 	t.names = slices.Clone(first.fields)
 	t.names[0] = strings.TrimPrefix(t.names[0], "#") // numpy

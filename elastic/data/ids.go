@@ -60,7 +60,7 @@ func (t *table) readIDs(o Options, kinds []string) ([]IDColumn, error) {
 	rows, err := t.openRows(o, false)
 	n := len(kinds)
 	if t.fields == 1 && n > 1 { // whatever else is wrong then
-		return nil, fmt.Errorf("it has one column, want %s: set Options.Comma to what separates them", list(kinds))
+		return nil, fmt.Errorf("it has one column, but the columns %s are needed: set Options.Comma to the field separator", list(kinds))
 	}
 	if err != nil {
 		return nil, err
@@ -71,7 +71,7 @@ func (t *table) readIDs(o Options, kinds []string) ([]IDColumn, error) {
 		fields = c.findKinds(kinds)
 	}
 	if err != nil || len(fields) != n {
-		return nil, cmp.Or(err, fmt.Errorf("want the columns %s, and it has %s: name one for each in Options.Columns", list(kinds), list(c.names)))
+		return nil, cmp.Or(err, fmt.Errorf("the columns %s are needed, but it has %s: list the columns to use in Options.Columns", list(kinds), list(c.names)))
 	}
 	columns, known := make([]IDColumn, n), make([]map[string]int, n)
 	for i, field := range fields {
@@ -117,7 +117,7 @@ func (c *IDColumn) add(id string, known map[string]int) error {
 	row, ok := known[id]
 	if !ok {
 		if id == "" {
-			return errors.New("it is empty: fill it in, or delete the line")
+			return errors.New("the value is empty: fill it in, or delete the line")
 		}
 		if err := checkEncoding(id); err != nil {
 			return err

@@ -30,10 +30,10 @@ func TestReadIDs(t *testing.T) {
 		{"user_id,film\nann,Up\nbo,\"Lola, again\"\n", Options{}, "[ann bo] [0 1] [Up Lola, again] [0 1]"},
 		{lines("%[1]s::%[2]s::5\n"), Options{Comma: ':'}, same},
 		{lines(`{"user": "%[1]s", "item": %[2]s}` + "\n"), Options{}, same},
-		{lines("%[1]s::%[2]s::5\n"), Options{}, "it has one column, want user, item: set Options.Comma"},
+		{lines("%[1]s::%[2]s::5\n"), Options{}, "it has one column, but the columns user, item are needed: set Options.Comma"},
 		{"user,item\n1,2\n1,3\n", Options{Columns: []string{"user", "film"}}, `it has no column "film"`},
-		{"user,item\n1,2\n1,3\n", Options{Columns: []string{"user"}}, "name one for each in Options.Columns"},
-		{"user,item\n1,2\n1,3\n2,\n", Options{}, "line 4: column item: it is empty"},
+		{"user,item\n1,2\n1,3\n", Options{Columns: []string{"user"}}, "list the columns to use in Options.Columns"},
+		{"user,item\n1,2\n1,3\n2,\n", Options{}, "line 4: column item: the value is empty"},
 		{"user,item\n1,2\n1,3\n2,3,4\n", Options{}, "line 4: 3 fields"},
 		{"user,item\n", Options{}, "it has no samples"},
 	} {

@@ -57,7 +57,7 @@ func readIDX(name string) (*idx, error) {
 func (x *idx) header() error {
 	head := x.bytes(0, 4+4*255)
 	if len(head) < 8 || head[0] != 0 || head[1] != 0 || encodings[head[2]].size == 0 || head[3] == 0 {
-		return fmt.Errorf("this is not an IDX file, the format of MNIST: it begins with %q; data.Open takes CSV, JSON and folders of images", head[:min(len(head), 16)])
+		return fmt.Errorf("this is not an IDX file, the format of MNIST: it begins with %q; data.Open reads CSV, JSON and directories of images", head[:min(len(head), 16)])
 	}
 	x.as, x.begin = encodings[head[2]], 4+4*int64(head[3])
 	if x.as.size == 1 {
@@ -66,22 +66,22 @@ func (x *idx) header() error {
 		}
 	}
 	if int64(len(head)) < x.begin {
-		return errors.New("it ends within its header")
+		return errors.New("the file ends within its header")
 	}
 	want, size := int64(x.as.size), binary.BigEndian.Uint32(head[4:])
 	if size > math.MaxInt32 {
-		return fmt.Errorf("its header says %d samples, want at most %d", size, math.MaxInt32)
+		return fmt.Errorf("its header declares %d samples, expected at most %d", size, math.MaxInt32)
 	}
 	x.count = int(size)
 	for at := int64(8); at < x.begin; at += 4 {
 		d := int64(binary.BigEndian.Uint32(head[at:]))
 		if want *= d; d > maxNumbers || want > 8*maxNumbers {
-			return fmt.Errorf("its header says that a sample has more than %d values", maxNumbers)
+			return fmt.Errorf("its header declares that a sample has more than %d values", maxNumbers)
 		}
 		x.shape = append(x.shape, int(d))
 	}
 	if want *= int64(x.count); x.size-x.begin != want {
-		return fmt.Errorf("%d bytes after the header, which says %d: it is cut off, or still being written", x.size-x.begin, want)
+		return fmt.Errorf("%d bytes follow the header, which declares %d: the file is cut off, or still being written", x.size-x.begin, want)
 	}
 	return nil
 }
@@ -153,7 +153,7 @@ func IDXBytes(samples, labels string) (shape []int, x []byte, y []float32, err e
 	defer src.Close()
 	p := src.(*idxPair)
 	if kind := p.samples.bytes(0, 3)[2]; kind != 0x08 {
-		return nil, nil, nil, fmt.Errorf("%s: its values are of type %#02x, want bytes (0x08)", samples, kind)
+		return nil, nil, nil, fmt.Errorf("%s: its values are of type %#02x, expected bytes (0x08)", samples, kind)
 	}
 	x = make([]byte, p.samples.size-p.samples.begin)
 	return f.shape, x, p.labels, p.samples.readUnchanged(x, p.samples.begin)
@@ -166,7 +166,7 @@ func (p *idxPair) readLabels(name string) error {
 	}
 	defer y.Close()
 	if len(y.shape) != 0 || y.count != p.samples.count {
-		return fmt.Errorf("%s has %d labels of the shape %v, and %s %d samples: want a number for each", name, y.count, y.shape, p.samples.name, p.samples.count)
+		return fmt.Errorf("%s has %d labels of the shape %v, but %s has %d samples: expected one number for each sample", name, y.count, y.shape, p.samples.name, p.samples.count)
 	}
 	for v := range y.table { // labels are not scaled like pixels
 		y.table[v] = float32(v)
@@ -180,13 +180,13 @@ func (p *idxPair) classNames(like *Set) ([]string, error) {
 	most := float32(0)
 	for i, l := range p.labels {
 		if l < 0 || l >= maxClasses || l != float32(int(l)) {
-			return nil, fmt.Errorf("label %d is %v, want a class from 0 to %d: for quantities set Options.Numbers", i, l, maxClasses-1)
+			return nil, fmt.Errorf("label %d is %v, expected a class from 0 to %d: for regression, set Options.Numbers", i, l, maxClasses-1)
 		}
 		most = max(most, l)
 	}
 	if like != nil {
 		if int(most) >= len(like.classes) {
-			return nil, fmt.Errorf("it has class %v, and %s %d classes", most, like.name, len(like.classes))
+			return nil, fmt.Errorf("it has class %v, but %s has only %d classes", most, like.name, len(like.classes))
 		}
 		return like.classes, nil
 	}

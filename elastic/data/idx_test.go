@@ -74,8 +74,8 @@ func TestWithoutTempDir(t *testing.T) {
 func TestWrongIDX(t *testing.T) {
 	images, labels := idxText(8, []int{2, 1, 1}, 1, 2), idxText(8, []int{2}, 0, 1)
 	for _, tt := range []struct{ images, labels, want string }{
-		{images[:len(images)-1], labels, "images: 1 bytes after the header, which says 2"},
-		{images + "x", labels, "3 bytes after the header"},
+		{images[:len(images)-1], labels, "images: 1 bytes follow the header, which declares 2"},
+		{images + "x", labels, "3 bytes follow the header"},
 		{flowers, labels, "images: this is not an IDX file"},
 		{images[:9], labels, "ends within its header"},
 		{images, idxText(8, []int{3}, 0, 1, 2), "labels has 3 labels"},
@@ -84,7 +84,7 @@ func TestWrongIDX(t *testing.T) {
 		{images, idxText(0x0c, []int{2}, 0, 1, 0, 0, 0, 0, 0, 0), "label 0 is 65536"},
 		{idxText(8, []int{2, 1 << 20, 1 << 20}), labels, "more than"},
 		{idxText(8, []int{0, 1}), idxText(8, []int{0}), "no samples"},
-		{idxText(8, []int{1, 0}), idxText(8, []int{1}, 0), "nothing to learn from"},
+		{idxText(8, []int{1, 0}), idxText(8, []int{1}, 0), "no features"},
 	} {
 		_, err := IDX(write(t, "images", tt.images), write(t, "labels", tt.labels), Options{})
 		if err == nil || !strings.Contains(err.Error(), tt.want) {

@@ -52,7 +52,7 @@ func openImages(folder string, o Options) (source, schema, error) {
 	f := schema{classes: g.classes, count: g.count()}
 	if like := o.Like; like != nil {
 		if len(like.shape) != 3 {
-			return nil, f, fmt.Errorf("%s has no images: Options.Like wants a set of the same kind", like.name)
+			return nil, f, fmt.Errorf("%s has no images: Options.Like needs a data set of the same kind", like.name)
 		}
 		f.classes, g.gray, g.size = like.classes, like.shape[0] == 1, image.Pt(like.shape[2], like.shape[1])
 	}
@@ -73,7 +73,7 @@ func openImages(folder string, o Options) (source, schema, error) {
 		counts = append(counts, example{text: name, count: len(g.names[at])})
 		i := slices.Index(f.classes, name)
 		if i < 0 {
-			return nil, f, fmt.Errorf("%s is no class of %s", filepath.Join(folder, name), o.Like.name)
+			return nil, f, fmt.Errorf("%s is not a class of %s", filepath.Join(folder, name), o.Like.name)
 		}
 		g.columns = append(g.columns, i)
 	}
@@ -103,7 +103,7 @@ func (g *imageFolder) list() error {
 		path := filepath.Join(g.folder, class.Name())
 		if info, err := os.Stat(path); err != nil || !info.IsDir() { // follows symbolic links
 			if isImage(class.Name()) {
-				return fmt.Errorf("%s is in no folder of its class: want %s", path, filepath.Join(g.folder, "CLASS", class.Name()))
+				return fmt.Errorf("%s is not in a class directory: move it to %s", path, filepath.Join(g.folder, "CLASS", class.Name()))
 			}
 			continue
 		}
@@ -118,7 +118,7 @@ func (g *imageFolder) list() error {
 		}
 	}
 	if count == 0 {
-		return fmt.Errorf("%s has no folders of images: want one for each class", g.folder)
+		return fmt.Errorf("%s has no subdirectories with images: expected one for each class", g.folder)
 	}
 	return nil
 }
@@ -131,7 +131,7 @@ func imagesIn(folder string) (names []string, err error) {
 		switch {
 		case isLeftover(e.Name()):
 		case e.IsDir():
-			return nil, fmt.Errorf("%s is a folder in that of a class: is %s what you want to open?", path, folder)
+			return nil, fmt.Errorf("%s is a directory inside a class directory: did you mean to open %s?", path, folder)
 		case isImage(e.Name()):
 			names = append(names, strings.Clone(e.Name()))
 		case !isTextFile(path):
@@ -139,7 +139,7 @@ func imagesIn(folder string) (names []string, err error) {
 		}
 	}
 	if other != "" {
-		return nil, fmt.Errorf("%s: want PNG, JPEG, GIF, BMP or WebP: convert it, or move it away", other)
+		return nil, fmt.Errorf("%s: not a PNG, JPEG, GIF, BMP or WebP image: convert it, or move it elsewhere", other)
 	}
 	return names, err
 }
@@ -272,7 +272,7 @@ func (p *imageFile) readHead() error {
 		return err
 	}
 	if int64(c.Width)*int64(c.Height) > maxPixels {
-		return fmt.Errorf("it has %d x %d pixels, of at most %d million", c.Width, c.Height, maxPixels/1_000_000)
+		return fmt.Errorf("it has %d x %d pixels, but the limit is %d million", c.Width, c.Height, maxPixels/1_000_000)
 	}
 	p.bytes, p.size, p.head = info.Size(), image.Pt(c.Width, c.Height), make([]byte, min(info.Size(), firstBytes))
 	_, err = p.ReadAt(p.head, 0)
@@ -319,7 +319,7 @@ func (g *imageFolder) check(readers int) error {
 		errs = append(errs[:maxListed], fmt.Errorf("and %d more", n-maxListed))
 	}
 	if err := errors.Join(errs...); err != nil {
-		return fmt.Errorf("broken images, to be repaired or moved away: %w", err)
+		return fmt.Errorf("repair or remove these broken images: %w", err)
 	}
 	return nil
 }
@@ -410,7 +410,7 @@ func (g *imageFolder) digest(readers int) (*Digest, error) {
 // between names a range of images, for an error message.
 func (g *imageFolder) between(first, last int) string {
 	if first >= g.count() {
-		return "what follows the last image of " + g.folder
+		return "the data after the last image of " + g.folder
 	}
 	a, _ := g.image(first)
 	if b, _ := g.image(min(last, g.count()-1)); a != b {

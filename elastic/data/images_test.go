@@ -104,13 +104,13 @@ func TestWrongImages(t *testing.T) {
 		files map[string]string
 		want  string
 	}{
-		{nil, "has no folders of images"},
+		{nil, "has no subdirectories with images"},
 		{map[string]string{"1.png": img}, "CLASS"},
-		{map[string]string{"train/cats/1.png": img}, "train what you want to open"},
-		{map[string]string{"test/README": "cats", "test/cats/1.png": img}, "test what you want to open"},
-		{map[string]string{"cats/1.heic": img}, "1.heic: want PNG"},
-		{map[string]string{"cats/1.pgm": "P2\n1 1\n255\n0\n"}, "1.pgm: want PNG"},
-		{map[string]string{"cats/1.svg": "<svg/>"}, "1.svg: want PNG"},
+		{map[string]string{"train/cats/1.png": img}, "train?"},
+		{map[string]string{"test/README": "cats", "test/cats/1.png": img}, "test?"},
+		{map[string]string{"cats/1.heic": img}, "1.heic: not a PNG"},
+		{map[string]string{"cats/1.pgm": "P2\n1 1\n255\n0\n"}, "1.pgm: not a PNG"},
+		{map[string]string{"cats/1.svg": "<svg/>"}, "1.svg: not a PNG"},
 		{map[string]string{"cats/1.png": "GIF"}, "1.png: image: unknown format"},
 	} {
 		_, err := Open(folder(t, tt.files), Options{})

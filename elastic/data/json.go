@@ -99,7 +99,7 @@ func (j *objects) cut(fields []string, text string) (_ []string, n int, err erro
 		value.ForEach(func(_, v gjson.Result) bool { fields, _ = flatten(fields, v); return true })
 		return fields, n, nil
 	case j.arrays || !value.IsObject():
-		return nil, n, fmt.Errorf("%.20s is not of the kind of the first record: want all objects, or all arrays", value.Raw)
+		return nil, n, fmt.Errorf("%.20s has a different JSON type than the first record: records must be all objects or all arrays", value.Raw)
 	}
 	fields = append(fields, make([]string, j.width)...) // absent values are empty
 	value.ForEach(func(name, v gjson.Result) bool {
@@ -111,13 +111,13 @@ func (j *objects) cut(fields []string, text string) (_ []string, n int, err erro
 		}
 		switch fields = all[:j.width]; {
 		case k == nil:
-			err = fmt.Errorf("the key %s is new", name.Raw)
+			err = fmt.Errorf("the key %s does not occur in the first records", name.Raw)
 		case v.Type == gjson.Null:
 		case j.width == 0 && k.size == 0:
 			k.size, k.array, k.example = len(value), array, strings.Clone(v.String())
 		case j.width == 0:
 		case len(value) != k.size:
-			err = fmt.Errorf("%s has %d numbers, and %d in the first lines", k.name, len(value), k.size)
+			err = fmt.Errorf("%s has %d numbers here, but %d in the first lines", k.name, len(value), k.size)
 		default:
 			copy(fields[k.at:], value)
 		}
@@ -148,7 +148,7 @@ func flatten(fields []string, v gjson.Result) (_ []string, array bool) {
 func syntaxError(text string) error {
 	err := cmp.Or(json.NewDecoder(strings.NewReader(text)).Decode(new(any)), errors.New("invalid JSON"))
 	if strings.Contains(err.Error(), "'N' looking for") {
-		return fmt.Errorf("%w: for the NaN of Python write null", err)
+		return fmt.Errorf("%w: JSON has no NaN; write null instead", err)
 	}
 	return err
 }

@@ -54,7 +54,7 @@ func (s *scan) findCategories() error {
 		}
 	}
 	if many != nil {
-		return fmt.Errorf("too many different texts (more than %d, or most of them unique) to learn from: %s. Leave them out with Options.Without", maxTexts, list(many))
+		return fmt.Errorf("too many different values (more than %d, or most of them unique) to use these text columns as categories: %s. Leave them out with Options.Without", maxTexts, list(many))
 	}
 	if doubted != nil {
 		return doubtOfTexts(doubted, firstDoubt)
@@ -69,7 +69,7 @@ func (s *scan) findClasses(c counts) (about string, err error) {
 	texts := slices.DeleteFunc(slices.Clone(all), func(e example) bool { return isNumber(e.text) })
 	for _, e := range all {
 		if n, err := parseNumber(e.text, s.decimal); err == nil && !n.whole() && n.unit == "" && !c.exact {
-			err := fmt.Errorf("the label, column %s, is %s: to learn a quantity, and not a class, set Options.Numbers", c.name, e.text)
+			err := fmt.Errorf("the label, column %s, is %s: for regression instead of classification, set Options.Numbers", c.name, e.text)
 			if n.sign == ',' { // a class to the first rules, such as the grade 1,5
 				err = spellingError{err}
 			}
@@ -78,12 +78,12 @@ func (s *scan) findClasses(c counts) (about string, err error) {
 	}
 	switch {
 	case len(c.texts) > 4*c.most || len(all) > c.most:
-		return "", fmt.Errorf("the label, column %s, has more than %d classes: to learn a quantity, set Options.Numbers", c.name, maxClasses)
+		return "", fmt.Errorf("the label, column %s, has more than %d classes: for regression, set Options.Numbers", c.name, maxClasses)
 	case c.exact:
 	case len(texts) == 0 && len(all) > fewTexts && 3*len(all) > s.index.len():
-		return "", fmt.Errorf("the label, column %s, has %d different numbers: to learn a quantity, set Options.Numbers; if they are classes, name the column in Options.Texts", c.name, len(all))
+		return "", fmt.Errorf("the label, column %s, has %d different numbers: for regression, set Options.Numbers; if they are classes, name the column in Options.Texts", c.name, len(all))
 	case len(texts) == 1 && texts[0].count == 1 && len(all) > 2:
-		return "", s.errorAt(texts[0].at, fmt.Errorf("the label, column %s, has %q, and numbers everywhere else: correct it, or name the column in Options.Texts", c.name, texts[0].text))
+		return "", s.errorAt(texts[0].at, fmt.Errorf("the label, column %s, has %q, but numbers everywhere else: correct it, or name the column in Options.Texts", c.name, texts[0].text))
 	}
 	c.column.texts = newCategories(all, math.MaxInt)
 	return tally(all), s.checkTypos(c, all)
@@ -104,7 +104,7 @@ func (s *scan) checkTypos(c counts, all []example) error {
 			if other.count < e.count {
 				e, other = other, e
 			}
-			err := fmt.Errorf("column %s has %q, and elsewhere %q: write them alike; if they differ, name the column in Options.Texts", c.name, e.text, other.text)
+			err := fmt.Errorf("column %s has %q, and elsewhere %q: use one spelling; if they are different categories, name the column in Options.Texts", c.name, e.text, other.text)
 			return s.errorAt(e.at, spellingError{err})
 		case e.count == 1 && strings.ContainsAny(e.text, "\r\n"):
 			err := fmt.Errorf("column %s has %.40q: is a quote left open? If not, name the column in Options.Texts", c.name, e.text)
@@ -124,7 +124,7 @@ func (s *scan) match(c counts, label bool) (about string, err error) {
 	unknown := slices.DeleteFunc(slices.Clone(all), func(e example) bool { return c.column.texts.find(e.text) >= 0 })
 	switch {
 	case label && len(unknown) > 0:
-		return "", s.errorAt(unknown[0].at, fmt.Errorf("column %s has %q, which is no class of %s", c.name, unknown[0].text, s.options.Like.name))
+		return "", s.errorAt(unknown[0].at, fmt.Errorf("column %s has %q, which is not a class of %s", c.name, unknown[0].text, s.options.Like.name))
 	case label:
 		return tally(all), nil
 	case len(unknown) > 0:

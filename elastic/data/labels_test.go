@@ -91,7 +91,7 @@ func TestTexts(t *testing.T) {
 		{Options{Without: without}, []string{"Zip", "City=Bari", "City=Rome"}},
 		{Options{Without: without, Texts: []string{"zip"}}, []string{"Zip=10", "Zip=11", "Zip=12", "City=Bari", "City=Rome"}},
 		{Options{Columns: []string{"City", "Zip"}, Without: []string{"Zip"}}, []string{"City=Bari", "City=Rome"}},
-		{Options{Columns: []string{"Room"}, Texts: []string{"Room"}}, []string{`from: Room ("200", …). `}},
+		{Options{Columns: []string{"Room"}, Texts: []string{"Room"}}, []string{`categories: Room ("200", …). `}},
 		{Options{Without: []string{"Nam"}}, []string{"Options.Without", `"Nam"`, "Name, Zip"}},
 		{Options{Texts: []string{"Nam"}}, []string{"Options.Texts", `"Nam"`, "Name, Zip"}},
 	} {

@@ -17,7 +17,7 @@ type trait struct {
 	Hash [sha256.Size]byte
 }
 
-const useLike = "open every site's data with Options.Like, and a small file that all sites have, with all classes and texts"
+const useLike = "open every site's data with Options.Like set to a small data set that all sites share, and that contains all classes and categories"
 
 // meaning returns the traits of a set, as JSON.
 func (s *Set) meaning() []byte {
@@ -79,7 +79,7 @@ func compareMeanings(ids []string, all [][]byte) error {
 func (s *Set) checkOwnData() error {
 	switch {
 	case s.options.Like == nil && (s.scale.shift != nil || s.scale.fill != nil):
-		return fmt.Errorf("data: %s is scaled or filled from its own samples, so its numbers would mean something else than those of other sets: %s", s.name, useLike)
+		return fmt.Errorf("data: %s is scaled or filled from its own samples, so its values would not be comparable with other sites' data: %s", s.name, useLike)
 	case s.options.Like != nil && s.columns != nil && s.label.name != "-" && s.label.field < 0:
 		return fmt.Errorf("data: %s has no column %s, which is the label of %s", s.name, s.label.name, s.options.Like.name)
 	}

@@ -21,8 +21,8 @@ type number struct {
 
 var (
 	errMissing = errors.New("no value")
-	errText    = errors.New("no number")
-	errHuge    = errors.New("no number that a float32 can hold")
+	errText    = errors.New("which is not a number")
+	errHuge    = errors.New("which is not a number that a float32 can hold")
 )
 
 // parseNumber parses a field. A doubtful sign separates thousands if decimal is the other one.

@@ -113,7 +113,7 @@ func TestNumbers(t *testing.T) {
 		{text: "a;b;c;label\n1,5;2.5;1.234;x\n", words: "line 2|1.234|Options.Decimal"},
 		{text: "a,sizes,label\n1.234,\"1,2\",x\n", words: "line 2|1.234|Options.Decimal"},
 		{text: "a,label\n1.5,x\n.,y\n..,y\n", o: Options{Fill: true}, means: "a/1.5 x/1.5 y/1.5 y"},
-		{text: "a,label\n1.5,x\n#DIV/0!,y\n", words: "line 3|no number"},
+		{text: "a,label\n1.5,x\n#DIV/0!,y\n", words: "line 3|not a number"},
 		{text: flowers, o: Options{Decimal: ';'}, words: "Options.Decimal"},
 	})
 }
@@ -124,8 +124,8 @@ func TestUnits(t *testing.T) {
 		{text: "a;b;c;d;label\n12,5 %;-$5;1.200 €;5kg;x\n", means: "a b c d/12.5 -5 1200 5 x", words: "a (%), b ($), c (€), d (kg)"},
 		{text: "term,purpose,grade\n36 months,car,A\n60 months,car,B\n", o: Options{Label: "grade"}, means: "term purpose=car/36 1 A/60 1 B"},
 		{text: "a,b,label\n4WD,1 low,x\n2WD,2 high,y\n", means: "a=2WD a=4WD b=1 low b=2 high/0 1 1 0 x/1 0 0 1 y"},
-		{text: "a,label\n5 kg,x\n6 kg,x\n500 g,y\n", words: `line 4: column a has "500 g", in another unit than kg`},
-		{text: "a,label\n5,x\n6 kg,x\n", words: `line 3: column a has "6 kg", in another unit`},
+		{text: "a,label\n5 kg,x\n6 kg,x\n500 g,y\n", words: `line 4: column a has "500 g", which has a different unit than kg`},
+		{text: "a,label\n5,x\n6 kg,x\n", words: `line 3: column a has "6 kg", which has a different unit`},
 		{text: "a,b,kind\ncm,kg,\n1,2,x\n3,4,y\n", means: "a b/1 2 x/3 4 y", words: "units in line 2"},
 		{text: "age,kind\nten,rosa\n5,iris\n6,iris\n7,iris\n", words: `line 2: column age has "ten"`},
 	})
@@ -154,7 +154,7 @@ func TestHeader(t *testing.T) {
 		{text: "10,20,small\n30,45,big\n35,50,big\n", means: "1 2/10 20 small/30 45 big/35 50 big", words: "in doubt|line 1|Options.Header"},
 		{text: "0,1\n0.35,-1.2\n0.82,0.4\n", o: Options{Label: "2", Numbers: true}, means: "1/0 1/0.35 -1.2/0.82 0.4", words: "in doubt|line 1|Options.Header"},
 		{text: "0,1\n1,3\n2,5\n", o: Options{Label: "2", Numbers: true}, means: "1/0 1/1 3/2 5"},
-		{text: "a,label\n1,5,x\n3,2,y\n", words: "line 1: the header has 2 fields, and the rows 3"},
+		{text: "a,label\n1,5,x\n3,2,y\n", words: "line 1: the header has 2 fields, but the rows have 3"},
 		{text: "color,kind\n\nred,a\nblue,b\nblue,b\nblue,c\n", o: Options{Label: "2"}, means: "color=blue color=red/0 1 a/1 0 b/1 0 b/1 0 c"},
 		{text: "cat,,\ndog,1,2\ncat,3,4\n", o: Options{Fill: true}, means: "2 3/2 3 cat/1 2 dog/3 4 cat"},
 		{text: ",a,b,kind\n0,1,2,x\n1,5,7,y\n2,6,9,z\n", means: "a b/1 2 x/5 7 y/6 9 z"},
@@ -162,8 +162,8 @@ func TestHeader(t *testing.T) {
 		{text: "size,,\na,b,kind\n" + rich, means: "a b" + means},
 		{text: "1,2,3\n4,5,6\n\na,b,kind\n" + rich, o: Options{Header: 4}, means: "a b" + means},
 		{text: "569,30,malignant\n1,2,3,4,x\n5,6,7,8,x\n", means: "1 2 3 4/1 2 3 4 x/5 6 7 8 x", words: "samples from line 2"},
-		{text: "cap,odor,label\nx,a,p\nb,a,e\ncap,odor,label\nx,n,p\n", words: "line 4: the header comes again"},
-		{text: "cap,odor,kind\nx,a,p\nb,a,e\n\ufeffcap,odor,kind\nx,n,p\n", o: Options{Label: "3"}, words: "line 4: the header comes again"},
+		{text: "cap,odor,label\nx,a,p\nb,a,e\ncap,odor,label\nx,n,p\n", words: "line 4: the header is repeated"},
+		{text: "cap,odor,kind\nx,a,p\nb,a,e\n\ufeffcap,odor,kind\nx,n,p\n", o: Options{Label: "3"}, words: "line 4: the header is repeated"},
 	})
 }
 
@@ -220,7 +220,7 @@ func TestSpellings(t *testing.T) {
 	const columns = "sex=female sex=male zip=99 zip=01234 mass"
 	tryRules(t, []ruleCase{
 		{text: "SEX;zip;mass;label\nMale;1234;7 kg;A\nFEMALE.;7;8 kg;b\n", o: Options{Like: train}, means: columns + "/0 1 0 1 7 a/1 0 0 0 8 b", words: "zip (unknown: 1 × 7)"},
-		{text: "sex,zip,mass\nmale,99,700 g\n", o: Options{Like: train}, words: "line 2|another unit than kg"},
+		{text: "sex,zip,mass\nmale,99,700 g\n", o: Options{Like: train}, words: "line 2|a different unit than kg"},
 	})
 }
 
@@ -263,7 +263,7 @@ func TestJSON(t *testing.T) {
 	tryRules(t, []ruleCase{
 		{text: array + "\n" + array, means: "a/1 p/2 q/1 p/2 q", words: "JSON"},
 		{text: array[:len(array)-1], words: "cut off"},
-		{text: array[:len(array)-1] + ",5]", words: "line 1: 5 is not of the kind"},
+		{text: array[:len(array)-1] + ",5]", words: "line 1: 5 has a different JSON type"},
 		{text: `[[1,2],[0,1]]` + "\n" + `[[3,4],[1,0]]`, o: Options{Label: "-"}, words: "line 2"},
 		{text: `{"a":1,"label":"p"}` + "\n" + `{"a":2,"lab`, words: "line 2|cut off"},
 		{text: late, words: "line 1: column b has no value|Options.Fill"},

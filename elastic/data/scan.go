@@ -70,11 +70,11 @@ func (t *table) eachSample(f func(record) error) error {
 		case r.err != nil:
 		case len(r.fields) == 0 || t.separator != 0 && (isBlank(r.fields) || isComment(r.fields, t.fields)):
 		case len(r.fields) != t.fields && t.separator == 0:
-			r.err = t.widthError("%d fields, want %d", len(r.fields))
+			r.err = t.widthError("%d fields, expected %d", len(r.fields))
 		case len(r.fields) != t.fields:
-			r.err = fmt.Errorf("%d fields, and %d in the first lines: correct it, or set Options.Header or Options.Footer if it is a note", len(r.fields), t.fields)
+			r.err = fmt.Errorf("%d fields, but the first lines have %d: correct the line, or set Options.Header or Options.Footer if it is not a sample", len(r.fields), t.fields)
 		case t.separator != 0 && t.names != nil && sameFields(r.fields, t.names):
-			r.err = errors.New("the header comes again, as when files are joined: delete the line; if both are samples, set Options.Header to -1")
+			r.err = errors.New("the header is repeated, as in concatenated files: delete the line; if both are samples, set Options.Header to -1")
 		default:
 			r.err = f(r)
 		}
@@ -85,7 +85,7 @@ func (t *table) eachSample(f func(record) error) error {
 // add checks and counts a sample.
 func (s *scan) add(r record) error {
 	if s.index.len() == maxSamples {
-		return fmt.Errorf("more than %d samples", maxSamples)
+		return fmt.Errorf("it exceeds the limit of %d samples", maxSamples)
 	}
 	s.content = s.content[:0]
 	for i := range s.counts {
@@ -116,7 +116,7 @@ func (s *scan) addNumber(c *counts, text string, at int64) error {
 	if err != nil {
 		x = missingNumber
 	} else if n.unit != c.unit {
-		return fmt.Errorf("in another unit than %s", cmp.Or(c.unit, "its other numbers, which have none"))
+		return fmt.Errorf("which has a different unit than %s", cmp.Or(c.unit, "its other numbers, which have none"))
 	}
 	c.sum, s.content = c.sum+n.x, binary.LittleEndian.AppendUint32(s.content, math.Float32bits(x))
 	if n.sign != 0 {
@@ -173,7 +173,7 @@ func (s *scan) explain(err error, c *column, text string) error {
 	case err == errMissing && like != nil:
 		return fmt.Errorf("column %s has no value: fill it in, or set Options.Fill for %s", c.name, like.name)
 	case err == errMissing:
-		return fmt.Errorf("column %s has no value: set Options.Fill, leave the column out with Options.Without, or write one", c.name)
+		return fmt.Errorf("column %s has no value: set Options.Fill, leave the column out with Options.Without, or fill in the value", c.name)
 	}
 	return fmt.Errorf("column %s has %.40q, %w: correct it, or name the column in Options.Texts or Options.Without", c.name, text, err)
 }

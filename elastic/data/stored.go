@@ -113,7 +113,7 @@ func (o Options) rules() (int, error) {
 	text := input.Trim(os.Getenv("RINGRUN_TABLE_RULES"))
 	rules, known := map[string]int{"": 0, "auto": 0, "1": firstRules, "2": todaysRules}[text]
 	if !known {
-		return 0, fmt.Errorf("data: RINGRUN_TABLE_RULES is %q, want auto, 1 or 2", text)
+		return 0, fmt.Errorf("data: RINGRUN_TABLE_RULES is %q, expected auto, 1 or 2", text)
 	}
 	return rules, nil
 }

@@ -116,7 +116,7 @@ func TestRulesCanBeChosen(t *testing.T) {
 		t.Errorf("with -table-rules 1: %v", s)
 	}
 	t.Setenv("RINGRUN_TABLE_RULES", "old")
-	if _, err := open(t, "table", patients, Options{}); err == nil || !strings.Contains(err.Error(), "want auto, 1 or 2") {
+	if _, err := open(t, "table", patients, Options{}); err == nil || !strings.Contains(err.Error(), "expected auto, 1 or 2") {
 		t.Errorf("with an unknown value: %v", err)
 	}
 }

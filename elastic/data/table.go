@@ -84,13 +84,13 @@ func (t *table) openRows(o Options, allKeys bool) (rows []record, err error) {
 	case err != nil:
 		return nil, err
 	case t.separator == 0 && (o.Header > 0 || o.Footer > 0):
-		return nil, errors.New("Options.Header and Options.Footer count lines of CSV, and this is JSON or ARFF: leave them out")
+		return nil, errors.New("Options.Header and Options.Footer apply only to CSV, but this file is JSON or ARFF: leave them out")
 	case len(rows) == 0 && (o.Header > 0 || o.Footer > 0):
 		return nil, fmt.Errorf("it has no samples, with Options.Header %d and Options.Footer %d", o.Header, o.Footer)
 	case len(rows) == 0:
 		return nil, errors.New("it has no samples")
 	case !slices.ContainsFunc(rows, func(r record) bool { return len(r.fields) == t.fields && r.err == nil }):
-		return nil, t.errorAt(rows[0].at, cmp.Or(rows[0].err, t.widthError("%d fields, and %d names", len(rows[0].fields))))
+		return nil, t.errorAt(rows[0].at, cmp.Or(rows[0].err, t.widthError("%d fields, but %d column names", len(rows[0].fields))))
 	}
 	t.begin, t.header = rows[0].at, t.names != nil
 	return rows, nil
@@ -242,7 +242,7 @@ func (t *table) lines(first, last int, encoding string) string {
 		defer f.Close()
 	}
 	if err != nil || first >= t.count {
-		return "what follows the last line of " + t.name
+		return "the data after the last line of " + t.name
 	}
 	from, _ := t.index.at(first)
 	to, _ := t.index.at(min(last, t.count-1))

@@ -123,11 +123,11 @@ func newRule(opts []Option) (rule, error) {
 	}
 	switch {
 	case !(r.rate > 0):
-		return rule{}, fmt.Errorf("local: a rate of %v, want more than 0", r.rate)
+		return rule{}, fmt.Errorf("local: the outer learning rate is %v, but must be more than 0", r.rate)
 	case !(r.momentum >= 0 && r.momentum < 1):
-		return rule{}, fmt.Errorf("local: a momentum of %v, want 0 to less than 1", r.momentum)
+		return rule{}, fmt.Errorf("local: the outer momentum is %v, but must be at least 0 and less than 1", r.momentum)
 	case r.delay < 0:
-		return rule{}, fmt.Errorf("local: a delay of %d steps", r.delay)
+		return rule{}, fmt.Errorf("local: the delay is %d steps, but must not be negative", r.delay)
 	}
 	return r, nil
 }

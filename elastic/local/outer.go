@@ -82,13 +82,13 @@ func NewOuter(c Carrier, tensors []Tensor, opts ...Option) (*Outer, error) {
 		w := t.Weights()
 		a := newGlobalWeights(w)
 		if a == nil {
-			return nil, fmt.Errorf("local: %q is of %v, want float32 or float64", t.Name, w.Type())
+			return nil, fmt.Errorf("local: tensor %q has the element type %v, expected float32 or float64", t.Name, w.Type())
 		}
 		o.tensors = append(o.tensors, tensor{t, o.length, a})
 		o.length += w.Len()
 	}
 	if o.length == 0 {
-		return nil, errors.New("local: no weights")
+		return nil, errors.New("local: the model has no weights")
 	}
 	o.velocity = make([]float32, o.length)
 	o.sum = allreduce.Elements[float32](allreduce.Over(c.Alloc(4*o.length), allreduce.Float32))
@@ -379,7 +379,7 @@ func sumBy(m compress.Method, c *allreduce.Comm, s compress.Step, tensors []comp
 }
 
 // ErrState reports a saved state that is damaged or does not match these weights.
-var ErrState = errors.New("local: not a state of these weights")
+var ErrState = errors.New("local: the saved state is damaged or does not match these weights")
 
 const (
 	stateMagic   = "RRLO"
@@ -433,9 +433,9 @@ func (o *Outer) read(r io.Reader) (velocity []float32, rounds uint64, err error)
 	case err != nil:
 		return nil, 0, fmt.Errorf("%w: %w", ErrState, err)
 	case string(h.Magic[:]) != stateMagic || h.Version != stateVersion:
-		return nil, 0, fmt.Errorf("%w: it begins with %q, version %d, want %q, version %d", ErrState, h.Magic, h.Version, stateMagic, stateVersion)
+		return nil, 0, fmt.Errorf("%w: it begins with %q, version %d, expected %q, version %d", ErrState, h.Magic, h.Version, stateMagic, stateVersion)
 	case h.Elements != uint64(o.length):
-		return nil, 0, fmt.Errorf("%w: it has %d elements, want %d", ErrState, h.Elements, o.length)
+		return nil, 0, fmt.Errorf("%w: it has %d elements, expected %d", ErrState, h.Elements, o.length)
 	}
 	if _, err := io.ReadFull(r, allreduce.Of(velocity).Bytes()); err != nil {
 		return nil, 0, fmt.Errorf("%w: %w", ErrState, err)

@@ -107,7 +107,7 @@ func TestHintAfterACheckpoint(t *testing.T) {
 		if err := tr.Close(); err != nil {
 			t.Fatal(err)
 		}
-		if n := logs.FilterMessageSnippet("it begins at 0 again").Len(); n != epochs-1 {
+		if n := logs.FilterMessageSnippet("its counter restarts at 0").Len(); n != epochs-1 {
 			t.Errorf("run %d: said %d times: %v", epochs, n, logs.All())
 		}
 	}

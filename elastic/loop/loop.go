@@ -109,7 +109,7 @@ func Join(ctx context.Context, opts ...Option) (*Trainer, error) {
 // some passes, if it skips them on all peers.
 func (t *Trainer) Net() *Trainer {
 	if t.adapter != nil {
-		t.fail(errors.New("loop: Net after the first pass: call it before Shards"))
+		t.fail(errors.New("loop: Net was called after the first pass: call it before Shards"))
 	}
 	o := &Trainer{run: t.run, options: t.options, model: newModel()}
 	t.nets = append(t.nets, o)
@@ -138,7 +138,7 @@ func (t *Trainer) Param64(name string, weights, gradient []float64, shape ...int
 
 func (t *Trainer) attach(p param) {
 	if t.adapter != nil {
-		t.fail(fmt.Errorf("loop: Param(%q) after the first pass: attach all weights before Shards", p.name))
+		t.fail(fmt.Errorf("loop: Param(%q) was called after the first pass: attach all weights before Shards", p.name))
 		return
 	}
 	t.fail(t.model.attach(p))
@@ -159,7 +159,7 @@ func (t *Trainer) Keep(name string, what any) {
 	case err != nil:
 		t.fail(fmt.Errorf("loop: Keep(%q): %w", name, err))
 	case t.adapter != nil:
-		t.fail(fmt.Errorf("loop: Keep(%q) after the first pass: call it before Shards", name))
+		t.fail(fmt.Errorf("loop: Keep(%q) was called after the first pass: call it before Shards", name))
 	default:
 		t.fail(t.model.items.Add(name, s))
 	}
@@ -170,7 +170,7 @@ func (t *Trainer) Keep(name string, what any) {
 // With local steps it is the mean over this peer's samples only.
 func (t *Trainer) Average(x *float64) {
 	if t.adapter != nil {
-		t.fail(errors.New("loop: Average after the first pass: call it before Shards"))
+		t.fail(errors.New("loop: Average was called after the first pass: call it before Shards"))
 		return
 	}
 	t.fail(t.model.average(x))

@@ -19,21 +19,21 @@ func TestMistakes(t *testing.T) {
 	}{
 		{func(t *Trainer) {}, "call Param before the first pass"},
 		{func(t *Trainer) { t.Param(strings.Repeat("w", 2000), w, dw) }, "a name of 2000 bytes"},
-		{func(t *Trainer) { t.Param("w", w, dw[1:]) }, `"w" has 6 weights and a gradient of 5`},
+		{func(t *Trainer) { t.Param("w", w, dw[1:]) }, `"w" has 6 weights, but its gradient has 5`},
 		{func(t *Trainer) { t.Param("w", nil, nil) }, `"w" has no weights`},
-		{func(t *Trainer) { t.Param("w", w, dw, 2, 4) }, `"w" has 6 weights, and shape [2 4] has 8`},
+		{func(t *Trainer) { t.Param("w", w, dw, 2, 4) }, `"w" has 6 weights, but its shape [2 4] has 8`},
 		{func(t *Trainer) { t.Param("w", w, dw, -2, -3) }, `shape [-2 -3] has 0`},
 		{func(t *Trainer) { t.Param("w", w, dw); t.Param("w", w, dw) }, `two parameters are named "w"`},
 		{func(t *Trainer) { t.Param("w", w[:3], dw[:3]); t.Param("v", w[2:], dw[2:]) }, `"v" shares memory with parameter "w"`},
-		{func(t *Trainer) { t.Param("w", w, w) }, `"w" has one memory for its weights and its gradient`},
-		{func(t *Trainer) { t.Param("w", w, dw); t.Average(nil) }, `Average of nil`},
-		{func(t *Trainer) { x := new(float64); t.Param("w", w, dw); t.Average(x); t.Average(x) }, `Average twice of one number`},
+		{func(t *Trainer) { t.Param("w", w, w) }, `"w" uses the same memory for its weights and its gradient`},
+		{func(t *Trainer) { t.Param("w", w, dw); t.Average(nil) }, `Average was called with nil`},
+		{func(t *Trainer) { x := new(float64); t.Param("w", w, dw); t.Average(x); t.Average(x) }, `Average was called twice`},
 		{func(t *Trainer) { t.Weights("w", func(func([]float32)) {}) }, `"w" has no weights`},
-		{func(t *Trainer) { t.Param("w", w, dw); t.Keep("f", func() {}) }, `Keep("f"): func() cannot be written`},
-		{func(t *Trainer) { t.Param("w", w, dw); t.Keep("x", 7.0) }, `Keep("x"): float64 cannot be written`},
-		{func(t *Trainer) { t.Param("w", w, dw); t.Keep("x", nil) }, `Keep("x"): of nil`},
-		{func(t *Trainer) { t.Param("w", w, dw); t.Step() }, "Step without a pass"},
-		{func(t *Trainer) { t.Param("w", w, dw); t.Ready("w") }, "Ready outside of a pass"},
+		{func(t *Trainer) { t.Param("w", w, dw); t.Keep("f", func() {}) }, `Keep("f"): func() cannot be saved`},
+		{func(t *Trainer) { t.Param("w", w, dw); t.Keep("x", 7.0) }, `Keep("x"): float64 cannot be saved`},
+		{func(t *Trainer) { t.Param("w", w, dw); t.Keep("x", nil) }, `Keep("x"): the value is nil`},
+		{func(t *Trainer) { t.Param("w", w, dw); t.Step() }, "Step was called without a pass"},
+		{func(t *Trainer) { t.Param("w", w, dw); t.Ready("w") }, "Ready was called outside of a pass"},
 	} {
 		tr, err := newCluster(t).join(0, 1)
 		if err != nil {
@@ -56,13 +56,13 @@ func TestMistakesInTheLoop(t *testing.T) {
 		pass func(t *Trainer)
 		want string
 	}{
-		{func(*Trainer) {}, "a pass without Step"},
-		{func(t *Trainer) { t.Ready("v") }, `Ready("v"), but Param has no such name`},
-		{func(t *Trainer) { t.Ready("w"); t.Ready("w") }, `Ready("w") twice`},
-		{func(t *Trainer) { t.Step(); t.Step() }, "Step without a pass"},
-		{func(t *Trainer) { t.Step(); t.Ready("w") }, "Ready outside of a pass"},
-		{func(t *Trainer) { t.Param("late", make([]float32, 1), make([]float32, 1)); t.Step() }, `Param("late") after the first pass`},
-		{func(t *Trainer) { t.Keep("late", new(int)); t.Step() }, `Keep("late") after the first pass`},
+		{func(*Trainer) {}, "a pass ended without Step"},
+		{func(t *Trainer) { t.Ready("v") }, `Ready("v"): no parameter with this name`},
+		{func(t *Trainer) { t.Ready("w"); t.Ready("w") }, `Ready("w") was called twice`},
+		{func(t *Trainer) { t.Step(); t.Step() }, "Step was called without a pass"},
+		{func(t *Trainer) { t.Step(); t.Ready("w") }, "Ready was called outside of a pass"},
+		{func(t *Trainer) { t.Param("late", make([]float32, 1), make([]float32, 1)); t.Step() }, `Param("late") was called after the first pass`},
+		{func(t *Trainer) { t.Keep("late", new(int)); t.Step() }, `Keep("late") was called after the first pass`},
 	} {
 		tr, err := newCluster(t).join(0, 1)
 		if err != nil {
@@ -94,7 +94,7 @@ func TestAfterTheEnd(t *testing.T) {
 				t.Step()
 				t.Step()
 			}
-		}, "Step without a pass"},
+		}, "Step was called without a pass"},
 		{"no Step where gradients only add up", func(t *Trainer) {
 			samples := testSamples
 			samples.Shard = 5
@@ -103,23 +103,23 @@ func TestAfterTheEnd(t *testing.T) {
 					t.Step()
 				}
 			}
-		}, "a pass without Step"},
+		}, "a pass ended without Step"},
 		{"Step after Shards", func(t *Trainer) {
 			for range t.Shards(testSamples) {
 				t.Step()
 			}
 			t.Step()
-		}, "Step without a pass"},
+		}, "Step was called without a pass"},
 		{"Step after Steps", func(t *Trainer) {
 			for range t.Steps(3) {
 				t.Step()
 			}
 			t.Step()
-		}, "Step without a pass"},
+		}, "Step was called without a pass"},
 		{"no Step in Steps", func(t *Trainer) {
 			for range t.Steps(3) {
 			}
-		}, "a pass without Step"},
+		}, "a pass ended without Step"},
 		{"Close in the loop", func(t *Trainer) {
 			for range t.Shards(testSamples) {
 				t.Step()
@@ -133,7 +133,7 @@ func TestAfterTheEnd(t *testing.T) {
 			}
 			t.Close()
 			t.Step()
-		}, "Step without a pass"},
+		}, "Step was called without a pass"},
 		{"Shards after Close", func(t *Trainer) {
 			t.Close()
 			for range t.Shards(testSamples) {

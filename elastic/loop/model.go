@@ -16,7 +16,7 @@ import (
 )
 
 // ErrState reports a saved state that is damaged or does not match this program.
-var ErrState = errors.New("loop: not a state of this program")
+var ErrState = errors.New("loop: the saved state is damaged or does not match this program")
 
 // A model holds the slices that the program has attached to a Trainer, and is the adapter.Framework
 // through which the Adapter reads and writes them. There are three kinds: weights with gradients (param),
@@ -53,17 +53,17 @@ func (p *param) check() error {
 	}
 	switch {
 	case len(p.name) > state.MaxName:
-		return fmt.Errorf("loop: Param with a name of %d bytes, want at most %d", len(p.name), state.MaxName)
+		return fmt.Errorf("loop: Param was called with a name of %d bytes, expected at most %d", len(p.name), state.MaxName)
 	case n == 0:
 		return fmt.Errorf("loop: parameter %q has no weights", p.name)
 	case p.gradient.Len() != n:
-		return fmt.Errorf("loop: parameter %q has %d weights and a gradient of %d", p.name, n, p.gradient.Len())
+		return fmt.Errorf("loop: parameter %q has %d weights, but its gradient has %d elements", p.name, n, p.gradient.Len())
 	case overlap(p.weights, p.gradient):
-		return fmt.Errorf("loop: parameter %q has one memory for its weights and its gradient", p.name)
+		return fmt.Errorf("loop: parameter %q uses the same memory for its weights and its gradient", p.name)
 	case len(p.shape) > adapter.MaxDims:
-		return fmt.Errorf("loop: parameter %q has %d dimensions, want at most %d", p.name, len(p.shape), adapter.MaxDims)
+		return fmt.Errorf("loop: parameter %q has %d dimensions, expected at most %d", p.name, len(p.shape), adapter.MaxDims)
 	case len(p.shape) > 0 && size != n:
-		return fmt.Errorf("loop: parameter %q has %d weights, and shape %v has %d", p.name, n, p.shape, size)
+		return fmt.Errorf("loop: parameter %q has %d weights, but its shape %v has %d elements", p.name, n, p.shape, size)
 	}
 	return nil
 }
@@ -120,11 +120,11 @@ type average struct {
 
 func (m *model) average(x *float64) error {
 	if x == nil {
-		return errors.New("loop: Average of nil")
+		return errors.New("loop: Average was called with nil")
 	}
 	for _, a := range m.means {
 		if a.x == x {
-			return errors.New("loop: Average twice of one number")
+			return errors.New("loop: Average was called twice with the same pointer")
 		}
 	}
 	name := fmt.Sprint("average ", len(m.means))
@@ -159,8 +159,8 @@ func (m *model) scaleMeans(by float64) {
 }
 
 // meansWarning is the warning that gradients seem to be means although MeanLoss is not set.
-const meansWarning = "loop: gradients do not grow with the samples of a pass, so they seem to be means over these. " +
-	"What Step leaves is then far too small, and depends on the number of peers: use loop.Join(ctx, loop.MeanLoss()), or add up without dividing, and clip what Step leaves"
+const meansWarning = "loop: gradients do not grow with the number of samples in a pass, so they seem to be means, not sums. " +
+	"The gradients after Step are then far too small, and depend on the number of peers: use loop.Join(ctx, loop.MeanLoss()), or sum over the samples without dividing, and clip only after Step"
 
 // adapt makes the Adapter. of and cut are for adapter.Config.
 func (m *model) adapt(g adapter.Group, of *elastic.Group, cut func() bool) *adapter.Adapter {
@@ -175,8 +175,8 @@ func (m *model) adapt(g adapter.Group, of *elastic.Group, cut func() bool) *adap
 }
 
 func changed(param string) string {
-	return fmt.Sprintf("gradients were changed between Ready and Step, that of %q first. They count as they are, but each is the gradient of one peer, not yet the mean: "+
-		"to limit or scale the mean over all peers do it when Step has returned true", param)
+	return fmt.Sprintf("gradients were changed between Ready and Step, starting with %q. The changed values are used, but the change applies to one peer's gradient, not to the mean: "+
+		"to clip or scale the mean over all peers, do so after Step has returned true", param)
 }
 
 // Weights returns the program's slice.
@@ -261,11 +261,11 @@ func (m *model) diffLearners(count float64) error {
 	for _, l := range m.learners {
 		p := &m.params[l.param]
 		common, away := p.weights.F32, p.gradient.F32
-		err := fmt.Errorf("loop: parameter %q: access has not called use", p.name)
+		err := fmt.Errorf("loop: parameter %q: the access function given to Weights did not call its argument", p.name)
 		l.access(func(w []float32) {
 			err = nil
 			if len(w) != len(common) {
-				err = fmt.Errorf("loop: parameter %q has %d weights, had %d", p.name, len(w), len(common))
+				err = fmt.Errorf("loop: parameter %q has %d weights, but had %d when it was attached", p.name, len(w), len(common))
 				return
 			}
 			for i, x := range common {

@@ -96,9 +96,9 @@ func TestNetsInTurns(t *testing.T) {
 // A loop that steps no net, or tells what it has too late, ends with the reason.
 func TestMistakesWithNets(t *testing.T) {
 	for want, pass := range map[string]func(t, other *Trainer){
-		"a pass without Step":      func(*Trainer, *Trainer) {},
-		"Net after the first pass": func(t, _ *Trainer) { t.Net() },
-		"Step without a pass":      func(t, _ *Trainer) { t.Step(); t.Step() },
+		"a pass ended without Step":           func(*Trainer, *Trainer) {},
+		"Net was called after the first pass": func(t, _ *Trainer) { t.Net() },
+		"Step was called without a pass":      func(t, _ *Trainer) { t.Step(); t.Step() },
 	} {
 		tr, err := newCluster(t).join(0, 1)
 		if err != nil {

@@ -39,7 +39,7 @@ func Over[B interface{ Dealt() elastic.Shard }](t *Trainer, deal func(context.Co
 	shard := cmp.Or(s.Shard, s.Batch)
 	return func(yield func(B) bool) {
 		if isPrivate && len(t.model.learners) > 0 {
-			t.fail(errors.New("loop: private training needs gradients, and Weights has a solver that sees the samples: use Param"))
+			t.fail(errors.New("loop: private training needs gradients, but with Weights the framework updates the model from the samples directly: use Param"))
 		}
 		if !t.begin(shard) {
 			return
@@ -98,14 +98,14 @@ func (t *Trainer) Steps(n int) iter.Seq[int] {
 // begin connects the model to the group, before the first pass. It reports whether the loop may run.
 func (t *Trainer) begin(shard int) bool {
 	if t.closed() {
-		t.fail(errors.New("loop: a pass after Close"))
+		t.fail(errors.New("loop: a training loop was started after Close"))
 	}
 	if t.err != nil || t.adapter != nil {
 		return t.err == nil
 	}
 	for _, o := range t.nets {
 		if len(o.model.params) == 0 {
-			t.fail(errors.New("loop: no weights: call Param before the first pass"))
+			t.fail(errors.New("loop: no weights are attached: call Param before the first pass"))
 			return false
 		}
 	}
@@ -135,7 +135,7 @@ func (t *Trainer) begin(shard int) bool {
 // beginNets joins the models of several nets to the group.
 func (t *Trainer) beginNets(shard shardSize) error {
 	if t.options.every > 0 {
-		return errors.New("loop: nets that step in turns take no local steps: leave out the option Local")
+		return errors.New("loop: models that are updated alternately cannot take local steps: remove the option Local")
 	}
 	nets, err := adapter.NewNets(t.group, "loop", ErrState)
 	if err != nil {
@@ -179,7 +179,7 @@ func (t *Trainer) runPass(yield func() bool) bool {
 		o.inPass = false
 	}
 	if more && !stepped {
-		t.fail(errors.New("loop: a pass without Step: it is called once after each, also where gradients only add up"))
+		t.fail(errors.New("loop: a pass ended without Step: call Step once in every iteration of the loop, even if gradients only accumulate"))
 	}
 	return more && t.err == nil && !t.closed()
 }
@@ -192,7 +192,7 @@ func (t *Trainer) warnIfResumed() {
 	}
 	t.hinted = true
 	if elastic.Resumed(t.group) && elastic.Eldest(t.group) && len(t.model.items.Names()) == 0 {
-		t.group.Warn(fmt.Sprintf("loop: training goes on after step %d. If the program counts steps itself, as for a learning rate that changes, it begins at 0 again: "+
+		t.group.Warn(fmt.Sprintf("loop: training resumes from a checkpoint after step %d. If the program counts steps itself, for example for a learning rate schedule, its counter restarts at 0: "+
 			"take the number from Group().Steps(), or give the counter to Keep", t.group.Steps()))
 	}
 }
@@ -204,13 +204,13 @@ func (t *Trainer) Ready(name string) {
 	i, ok := t.model.index[name]
 	switch {
 	case !t.inPass:
-		t.fail(errors.New("loop: Ready outside of a pass"))
+		t.fail(errors.New("loop: Ready was called outside of a pass: call it in the loop, before Step"))
 	case !ok:
-		t.fail(fmt.Errorf("loop: Ready(%q), but Param has no such name", name))
+		t.fail(fmt.Errorf("loop: Ready(%q): no parameter with this name was attached with Param", name))
 	case t.model.learns(i):
-		t.fail(fmt.Errorf("loop: Ready(%q) of weights that the program changes itself: their gradient is known in Step", name))
+		t.fail(fmt.Errorf("loop: Ready(%q) does not apply to a parameter attached with Weights, whose change is not computed until Step", name))
 	case t.adapter.Times(i) > 0:
-		t.fail(fmt.Errorf("loop: Ready(%q) twice in a pass", name))
+		t.fail(fmt.Errorf("loop: Ready(%q) was called twice in a pass", name))
 	case t.err == nil:
 		t.scaleGradient(i)
 		t.adapter.Ready(i)
@@ -239,7 +239,7 @@ func (t *Trainer) scaleGradient(i int) {
 func (t *Trainer) Step() bool {
 	t.finishCommit() // the step of another net
 	if !t.inPass {
-		t.fail(errors.New("loop: Step without a pass: it is called once after each that Shards or Steps gives"))
+		t.fail(errors.New("loop: Step was called without a pass: call it exactly once in each iteration over Shards or Steps"))
 	}
 	if t.inPass = false; t.err != nil {
 		return false

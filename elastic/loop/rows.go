@@ -32,15 +32,15 @@ func (t *Trainer) Rows(name string, touched []int) {
 	all := t.model.params[i].shape[0]
 	for _, row := range touched {
 		if row < 0 || row >= all {
-			t.fail(fmt.Errorf("loop: Rows(%q) with row %d, want 0 to %d", name, row, all-1))
+			t.fail(fmt.Errorf("loop: Rows(%q) was called with row %d, expected 0 to %d", name, row, all-1))
 			return
 		}
 	}
 	switch {
 	case !t.inPass:
-		t.fail(fmt.Errorf("loop: Rows(%q) outside of a pass: call it before Step", name))
+		t.fail(fmt.Errorf("loop: Rows(%q) was called outside of a pass: call it before Step", name))
 	case t.adapter.Times(i) > 0:
-		t.fail(fmt.Errorf("loop: Rows(%q) after Ready: call it before", name))
+		t.fail(fmt.Errorf("loop: Rows(%q) was called after Ready: call Rows first", name))
 	default:
 		t.adapter.Rows(i).Touch(touched)
 	}
@@ -55,7 +55,7 @@ func (t *Trainer) Touched(name string) []int {
 		return nil
 	}
 	if !t.updates {
-		t.fail(fmt.Errorf("loop: Touched(%q) outside of an update: call it when Step has returned true", name))
+		t.fail(fmt.Errorf("loop: Touched(%q) was called outside of an update: call it when Step has returned true", name))
 		return nil
 	}
 	p := &t.model.params[i]
@@ -73,11 +73,11 @@ func (t *Trainer) Touched(name string) []int {
 func (t *Trainer) table(call, name string) (i int, ok bool) {
 	switch i, ok = t.model.index[name]; {
 	case !ok:
-		t.fail(fmt.Errorf("loop: %s(%q), but Param has no such name", call, name))
+		t.fail(fmt.Errorf("loop: %s(%q): no parameter with this name was attached with Param", call, name))
 	case t.model.learns(i):
-		t.fail(fmt.Errorf("loop: %s(%q) of weights that the program changes itself: attach them with Param", call, name))
+		t.fail(fmt.Errorf("loop: %s(%q) does not apply to a parameter attached with Weights: attach it with Param", call, name))
 	case t.model.params[i].flat:
-		t.fail(fmt.Errorf("loop: %s(%q), but its rows are not known: give Param a shape, as in t.Param(%[2]q, w, dw, rows, width)", call, name))
+		t.fail(fmt.Errorf("loop: %s(%q): the parameter's rows are not known: give Param a shape, as in t.Param(%[2]q, w, dw, rows, width)", call, name))
 	default:
 		return i, true
 	}

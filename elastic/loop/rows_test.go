@@ -275,12 +275,12 @@ func TestRowNotNamed(t *testing.T) {
 
 func TestRowsMistakes(t *testing.T) {
 	for want, mistake := range map[string]func(*Trainer){
-		`Rows("tabel"), but Param has no such name`:     func(t *Trainer) { t.Rows("tabel", nil) },
-		`Rows("table") with row 30000, want 0 to 29999`: func(t *Trainer) { t.Rows("table", []int{3, tableRows}) },
-		`Rows("table") with row -1`:                     func(t *Trainer) { t.Rows("table", []int{-1}) },
-		`Rows("bias"), but its rows are not known`:      func(t *Trainer) { t.Rows("bias", nil) },
-		`Rows("table") after Ready`:                     func(t *Trainer) { t.Ready("table"); t.Rows("table", nil) },
-		`Touched("table") outside of an update`:         func(t *Trainer) { t.Touched("table") },
+		`Rows("tabel"): no parameter with this name`:                   func(t *Trainer) { t.Rows("tabel", nil) },
+		`Rows("table") was called with row 30000, expected 0 to 29999`: func(t *Trainer) { t.Rows("table", []int{3, tableRows}) },
+		`Rows("table") was called with row -1`:                         func(t *Trainer) { t.Rows("table", []int{-1}) },
+		`Rows("bias"): the parameter's rows are not known`:             func(t *Trainer) { t.Rows("bias", nil) },
+		`Rows("table") was called after Ready`:                         func(t *Trainer) { t.Ready("table"); t.Rows("table", nil) },
+		`Touched("table") was called outside of an update`:             func(t *Trainer) { t.Touched("table") },
 	} {
 		l := lookup{samples: lookupSamples, during: func(t *Trainer, _ uint64) error { mistake(t); return nil }}
 		if _, errs := l.run(newCluster(t), 1); errs[0] == nil || !strings.Contains(errs[0].Error(), want) {

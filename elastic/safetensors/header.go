@@ -51,7 +51,7 @@ func (h header) encode() ([]byte, error) {
 		out = append(out, ' ')
 	}
 	if len(out)-8 > MaxHeader {
-		return nil, fmt.Errorf("a header of %d bytes, at most %d: fewer tensors or shorter names", len(out)-8, MaxHeader)
+		return nil, fmt.Errorf("the header would have %d bytes, but the limit is %d: use fewer tensors or shorter names", len(out)-8, MaxHeader)
 	}
 	binary.LittleEndian.PutUint64(out, uint64(len(out)-8))
 	return out, nil
@@ -74,7 +74,7 @@ func parseHeader(b []byte, data int64) (h header, err error) {
 		return h, errors.New("its header is not UTF-8")
 	}
 	if len(b) == 0 || b[0] != '{' {
-		return h, fmt.Errorf("its header begins with %.10q, want {", b)
+		return h, fmt.Errorf("its header begins with %.10q, expected {", b)
 	}
 	s := newScanner(b)
 	err = s.object("its header", func(name string) (err error) {
@@ -108,13 +108,13 @@ func (h header) checkLayout(data int64) error {
 			return fmt.Errorf("tensor %q has bytes %d to %d of the data, but %v of %s takes %d", e.Name, e.begin, e.end, e.Shape, e.Type, n)
 		}
 		if int64(int(n)) != n {
-			return fmt.Errorf("tensor %q takes %d bytes, more than a process has on this machine", e.Name, n)
+			return fmt.Errorf("tensor %q takes %d bytes, more than a process can address on this machine", e.Name, n)
 		}
 		if e.begin != at {
 			return fmt.Errorf("tensor %q begins at byte %d of the data, but %s ends at %d", e.Name, e.begin, before, at)
 		}
 		if e.end > data {
-			return fmt.Errorf("tensor %q ends at byte %d of the data, but there are %d: the file has been cut off", e.Name, e.end, data)
+			return fmt.Errorf("tensor %q ends at byte %d of the data, but there are only %d bytes: the file has been cut off", e.Name, e.end, data)
 		}
 		at, before = e.end, fmt.Sprintf("tensor %q before it", e.Name)
 	}
@@ -167,7 +167,7 @@ func (s scanner) delimiter(want json.Delim, what string) error {
 	if t, err := s.Token(); err != nil {
 		return jsonError(err)
 	} else if t != want {
-		return fmt.Errorf("%s is %v, want %v…", what, t, want)
+		return fmt.Errorf("%s is %v, expected %v…", what, t, want)
 	}
 	return nil
 }
@@ -180,7 +180,7 @@ func jsonError(err error) error {
 	if errors.Is(err, io.EOF) {
 		err = io.ErrUnexpectedEOF
 	}
-	return fmt.Errorf("its JSON: %w", err)
+	return fmt.Errorf("invalid JSON: %w", err)
 }
 
 // end checks that only spaces follow.
@@ -201,7 +201,7 @@ func (s scanner) text(what string) (string, error) {
 	}
 	text, ok := t.(string)
 	if !ok {
-		return "", fmt.Errorf("%s is %v, want a text", what, t)
+		return "", fmt.Errorf("%s is %v, expected a string", what, t)
 	}
 	return text, nil
 }
@@ -214,7 +214,7 @@ func (s scanner) texts() (map[string]string, error) {
 	case t == nil:
 		return nil, nil
 	case t != json.Delim('{'):
-		return nil, fmt.Errorf("%s is %v, want {…", metadataKey, t)
+		return nil, fmt.Errorf("%s is %v, expected {…", metadataKey, t)
 	}
 	all := make(map[string]string)
 	err := s.fields(metadataKey, func(name string) (err error) {
@@ -240,7 +240,7 @@ func (s scanner) entry(name string) (entry, error) {
 		case "data_offsets":
 			var at []int64
 			if at, err = numbers[int64](s, "the data_offsets of "+what); err == nil && len(at) != 2 {
-				return fmt.Errorf("the data_offsets of %s are %v, want two", what, at)
+				return fmt.Errorf("the data_offsets of %s are %v, expected two numbers", what, at)
 			}
 			if err == nil {
 				e.begin, e.end = at[0], at[1]
@@ -271,7 +271,7 @@ func numbers[T int | int64](s scanner, what string) ([]T, error) {
 		}
 		n, err := strconv.ParseInt(fmt.Sprint(t), 10, 64)
 		if _, ok := t.(json.Number); !ok || err != nil || n < 0 || int64(T(n)) != n {
-			return nil, fmt.Errorf("%s has %v, want integers from 0", what, t)
+			return nil, fmt.Errorf("%s has %v, expected non-negative integers", what, t)
 		}
 		all = append(all, T(n))
 	}

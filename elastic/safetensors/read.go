@@ -74,9 +74,9 @@ func open(f *os.File, path string) (*File, error) {
 	}
 	switch {
 	case info.IsDir():
-		return nil, errors.New("is a folder, want a safetensors file in it")
+		return nil, errors.New("is a directory: give the path of a safetensors file in it")
 	case !info.Mode().IsRegular():
-		return nil, errors.New("is a pipe or a device, which can only be read once: save what comes from it in a file")
+		return nil, errors.New("is a pipe or a device, which can only be read once: save its content to a file")
 	}
 	if strings.HasSuffix(path, ".json") {
 		return openIndex(f, info.Size(), path)
@@ -121,7 +121,7 @@ func parse(r io.ReaderAt, size int64, name string) (*File, error) {
 	}
 	data := size - 8 - n
 	if data < 0 {
-		return nil, fmt.Errorf("%d bytes, but its header alone has %d: it has been cut off", size, n)
+		return nil, fmt.Errorf("the file has %d bytes, but its header alone needs %d: it has been cut off", size, n)
 	}
 	text := make([]byte, n)
 	if _, err := io.ReadFull(io.NewSectionReader(r, 8, n), text); err != nil {
@@ -175,15 +175,15 @@ var otherFormats = []struct{ pattern, what string }{
 	{`\x08\x01\x12`, "probably a SavedModel of TensorFlow: " + fromNumpy},
 	{`\x08[\x03-\x1f][\x12\x1a\x22\x28\x32\x3a\x42]`, "probably an ONNX model: " + fromNumpy},
 	{`\x1f\x8b|\x28\xb5\x2f\xfd|\xfd7zXZ|BZh[1-9]1AY|7z\xbc\xaf|.{257}ustar`, "a compressed file or an archive: unpack it"},
-	{`\x89PNG|\xff\xd8\xff|GIF8[79]a`, "a picture: give the file of a model"},
-	{`version https://git-lfs`, "only the pointer that Git LFS leaves: git lfs pull brings the file"},
-	{`(\xef\xbb\xbf)?\s*<(?i:!doctype|!--|html|head|body|meta|script)`, "a web page: download the file that it is about"},
-	{`\xff\xfe.\x00|\xfe\xff\x00|[^\x00-\x08\x0e-\x1f]+$`, "text, such as CSV or JSON: give the file of a model"},
+	{`\x89PNG|\xff\xd8\xff|GIF8[79]a`, "an image: give the path of a model file"},
+	{`version https://git-lfs`, "only a Git LFS pointer: run git lfs pull to download the file"},
+	{`(\xef\xbb\xbf)?\s*<(?i:!doctype|!--|html|head|body|meta|script)`, "a web page: download the model file itself"},
+	{`\xff\xfe.\x00|\xfe\xff\x00|[^\x00-\x08\x0e-\x1f]+$`, "text, such as CSV or JSON: give the path of a model file"},
 }
 
 // otherFormat returns the error for a file that is no safetensors file, and begins with head.
 func otherFormat(r io.ReaderAt, size int64, head []byte) error {
-	const no = "this is no safetensors file"
+	const no = "this is not a safetensors file"
 	if len(head) >= 4 && string(head[:4]) == "PK\x03\x04" {
 		return fmt.Errorf("%s, but %s", no, zipFormat(r, size))
 	}
@@ -199,14 +199,14 @@ func otherFormat(r io.ReaderAt, size int64, head []byte) error {
 	if size == 0 {
 		return fmt.Errorf("%s: it is empty", no)
 	}
-	return fmt.Errorf("%s: its %d bytes begin with %q, want the length of a header of at most %d bytes, and {", no, size, head[:min(len(head), 12)], MaxHeader)
+	return fmt.Errorf("%s: its %d bytes begin with %q, expected a header length of at most %d bytes, followed by {", no, size, head[:min(len(head), 12)], MaxHeader)
 }
 
 // zipFormat tells by the names in a zip file which program has written it.
 func zipFormat(r io.ReaderAt, size int64) string {
 	z, _ := zip.NewReader(r, size) // with unsafe names there is an error, and a reader
 	if z == nil {
-		return "a zip file that is cut off or damaged, perhaps of torch.save, Keras or numpy: get the model as safetensors"
+		return "a zip file that is cut off or damaged, perhaps from torch.save, Keras or numpy: get the model as safetensors"
 	}
 	arrays := 0
 	for _, f := range z.File {
@@ -334,7 +334,7 @@ func Elements[T Element](f *File, name string) ([]T, error) {
 	}
 	t, _ := f.Tensor(name)
 	if types := typesOf[T](); !slices.Contains(types, t.Type) {
-		return nil, fmt.Errorf("%s: tensor %q is %s, want %v", f.name, name, t.Type, types[0])
+		return nil, fmt.Errorf("%s: tensor %q is %s, expected %v", f.name, name, t.Type, types[0])
 	}
 	out := make([]T, t.Len())
 	var buf []byte
@@ -357,7 +357,7 @@ func Elements[T Element](f *File, name string) ([]T, error) {
 func openIndex(r io.ReadCloser, size int64, path string) (*File, error) {
 	defer r.Close()
 	if size > MaxHeader {
-		return nil, fmt.Errorf("an index of %d bytes, at most %d", size, MaxHeader)
+		return nil, fmt.Errorf("the index has %d bytes, but the limit is %d", size, MaxHeader)
 	}
 	b, err := io.ReadAll(r)
 	if err != nil {
@@ -393,7 +393,7 @@ func (f *File) openShards(files map[string]string) (err error) {
 		}
 		p, ok := parts[file].places[name]
 		if !ok {
-			return fmt.Errorf("tensor %q is to be in %s, and is not", name, file)
+			return fmt.Errorf("the index lists tensor %q in %s, but that file does not contain it", name, file)
 		}
 		f.add(p)
 	}
@@ -411,14 +411,14 @@ func parseIndex(b []byte) (files map[string]string, err error) {
 		return s.object(key, func(name string) (err error) {
 			file, err := s.text(fmt.Sprintf("the file of tensor %q", name))
 			if err == nil && (!filepath.IsLocal(file) || filepath.Ext(file) == ".json") {
-				err = fmt.Errorf("the file of tensor %q is %q, want one beside the index", name, file)
+				err = fmt.Errorf("the file of tensor %q is %q, expected a safetensors file in the directory of the index", name, file)
 			}
 			files[name] = file
 			return err
 		})
 	})
 	if err == nil && files == nil {
-		err = errors.New("has no weight_map: it is no index of safetensors files")
+		err = errors.New("has no weight_map: it is not an index of safetensors files")
 	}
 	return files, err
 }

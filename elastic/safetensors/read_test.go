@@ -46,7 +46,7 @@ func TestOtherFiles(t *testing.T) {
 		"\x08\x01\x12\x80\x01":                  "SavedModel",
 		"\x1c\x00\x00\x00TFL3":                  "TensorFlow Lite",
 		"\x1f\x8b\x08\x00":                      "unpack it",
-		"\x89PNG\r\n\x1a\n":                     "a picture",
+		"\x89PNG\r\n\x1a\n":                     "an image",
 		"version https://git-lfs.github.com/\n": "git lfs pull",
 		"<!doctype html><html>":                 "web page",
 		"\n  <HTML lang=en>":                    "web page",
@@ -59,19 +59,19 @@ func TestOtherFiles(t *testing.T) {
 			if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := Open(path); err == nil || !strings.HasPrefix(err.Error(), path+": this is no safetensors file") || !strings.Contains(err.Error(), want) {
+			if _, err := Open(path); err == nil || !strings.HasPrefix(err.Error(), path+": this is not a safetensors file") || !strings.Contains(err.Error(), want) {
 				t.Errorf("%.40q: error %v, want it to say %q", text, err, want)
 			}
 		}
 	}
-	if _, err := Open(t.TempDir()); err == nil || !strings.Contains(err.Error(), "is a folder") {
+	if _, err := Open(t.TempDir()); err == nil || !strings.Contains(err.Error(), "is a directory") {
 		t.Errorf("a folder: error %v", err)
 	}
 }
 
 // A file that ends in its header is not taken for another format.
 func TestCutOffInTheHeader(t *testing.T) {
-	const want = "10 bytes, but its header alone has 16: it has been cut off"
+	const want = "10 bytes, but its header alone needs 16: it has been cut off"
 	if _, err := parsed(fileOf("{}              ")[:10]); err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("error %v, want %s", err, want)
 	}

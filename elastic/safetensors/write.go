@@ -46,7 +46,7 @@ func Write(w io.Writer, metadata map[string]string, parts ...Part) error {
 			return fmt.Errorf("safetensors: write tensor %q: %w", p.Name, err)
 		}
 		if to.left != 0 {
-			return fmt.Errorf("safetensors: tensor %q: got %d bytes, want %d for %v of %s", p.Name, want-to.left, want, p.Shape, p.Type)
+			return fmt.Errorf("safetensors: tensor %q: got %d bytes, expected %d for %v of %s", p.Name, want-to.left, want, p.Shape, p.Type)
 		}
 	}
 	return nil
@@ -66,7 +66,7 @@ func arrange(metadata map[string]string, parts []Part) (header, []Part, error) {
 		case seen[p.Name]:
 			return h, nil, fmt.Errorf("two tensors have the name %q", p.Name)
 		case at+n < at:
-			return h, nil, fmt.Errorf("with tensor %q the file would be longer than any can be", p.Name)
+			return h, nil, fmt.Errorf("with tensor %q the file would exceed the maximum file size", p.Name)
 		default:
 			h.entries = append(h.entries, entry{p.Tensor, at, at + n})
 			at += n
@@ -87,7 +87,7 @@ type limitedWriter struct {
 	left int64
 }
 
-var errTooMany = errors.New("more bytes than its shape and type take")
+var errTooMany = errors.New("more bytes than its shape and type allow")
 
 func (c *limitedWriter) Write(b []byte) (int, error) {
 	if int64(len(b)) > c.left {
@@ -231,7 +231,7 @@ func (t Tensor) Len() int {
 func (t Tensor) bytes() (int64, error) {
 	n, known := typeBits[t.Type]
 	if !known {
-		return 0, fmt.Errorf("tensor %q has the type %q, which is none of the format", t.Name, t.Type)
+		return 0, fmt.Errorf("tensor %q has the type %q, which the safetensors format does not define", t.Name, t.Type)
 	}
 	for _, d := range t.Shape {
 		high, low := bits.Mul64(n, uint64(d))
@@ -241,7 +241,7 @@ func (t Tensor) bytes() (int64, error) {
 		n = low
 	}
 	if n%8 != 0 {
-		return 0, fmt.Errorf("tensor %q, %v of %s, does not end with a whole byte", t.Name, t.Shape, t.Type)
+		return 0, fmt.Errorf("tensor %q, %v of %s, does not fill a whole number of bytes", t.Name, t.Shape, t.Type)
 	}
 	return int64(n / 8), nil
 }

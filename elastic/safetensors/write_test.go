@@ -69,7 +69,7 @@ func TestEveryTypeComesBack(t *testing.T) {
 	same[uint8](t, f, "U8", 255)
 	same(t, f, "BOOL", true, false, true)
 	same[float32](t, f, "none")
-	if _, err := Elements[float64](f, "F32"); err == nil || !strings.Contains(err.Error(), `m.safetensors: tensor "F32" is F32, want F64`) {
+	if _, err := Elements[float64](f, "F32"); err == nil || !strings.Contains(err.Error(), `m.safetensors: tensor "F32" is F32, expected F64`) {
 		t.Errorf("F32 read as F64: error %v", err)
 	}
 	if _, err := Elements[float64](f, "w"); err == nil || !strings.Contains(err.Error(), `m.safetensors has no tensor "w"`) {
@@ -118,7 +118,7 @@ func TestMalformedFiles(t *testing.T) {
 		data   int
 		want   string
 	}{
-		{`{"w":` + w + `}`, 7, `tensor "w" ends at byte 8 of the data, but there are 7: the file has been cut off`},
+		{`{"w":` + w + `}`, 7, `tensor "w" ends at byte 8 of the data, but there are only 7 bytes: the file has been cut off`},
 		{`{"w":` + w + `}`, 9, `1 bytes follow tensor "w", and belong to no tensor`},
 		{`{}`, 1, `1 bytes follow the header`},
 		{`{"w":` + w + `,"w":` + w + `}`, 8, `its header has "w" twice`},
@@ -128,26 +128,26 @@ func TestMalformedFiles(t *testing.T) {
 		{`{"w":{"dtype":"F32","shape":[2],"data_offsets":[8,0]}}`, 8, `tensor "w" has bytes 8 to 0 of the data, but [2] of F32 takes 8`},
 		{`{"w":{"dtype":"F32","shape":[3],"data_offsets":[0,8]}}`, 8, `tensor "w" has bytes 0 to 8 of the data, but [3] of F32 takes 12`},
 		{`{"w":{"dtype":"F33","shape":[2],"data_offsets":[0,8]}}`, 8, `tensor "w" has the type "F33"`},
-		{`{"w":{"dtype":"F4","shape":[3],"data_offsets":[0,1]}}`, 1, `tensor "w", [3] of F4, does not end with a whole byte`},
+		{`{"w":{"dtype":"F4","shape":[3],"data_offsets":[0,1]}}`, 1, `tensor "w", [3] of F4, does not fill a whole number of bytes`},
 		{`{"w":{"dtype":"F32","shape":[4294967296,4294967296],"data_offsets":[0,0]}}`, 0, `tensor "w" has the invalid shape`},
-		{`{"w":{"dtype":"F32","shape":null,"data_offsets":[0,4]}}`, 4, `the shape of tensor "w" is <nil>, want [`},
-		{`{"w":{"dtype":"F32","shape":[-1],"data_offsets":[0,4]}}`, 4, `the shape of tensor "w" has -1, want integers from 0`},
+		{`{"w":{"dtype":"F32","shape":null,"data_offsets":[0,4]}}`, 4, `the shape of tensor "w" is <nil>, expected [`},
+		{`{"w":{"dtype":"F32","shape":[-1],"data_offsets":[0,4]}}`, 4, `the shape of tensor "w" has -1, expected non-negative integers`},
 		{`{"w":{"dtype":"F32","shape":[1.0],"data_offsets":[0,4]}}`, 4, `the shape of tensor "w" has 1.0`},
 		{`{"w":{"dtype":"F32","shape":["1"],"data_offsets":[0,4]}}`, 4, `the shape of tensor "w" has 1`},
-		{`{"w":{"dtype":"F32","shape":[1],"data_offsets":[4]}}`, 4, `the data_offsets of tensor "w" are [4], want two`},
-		{`{"w":{"dtype":7,"shape":[1],"data_offsets":[0,4]}}`, 4, `the dtype of tensor "w" is 7, want a text`},
+		{`{"w":{"dtype":"F32","shape":[1],"data_offsets":[4]}}`, 4, `the data_offsets of tensor "w" are [4], expected two`},
+		{`{"w":{"dtype":7,"shape":[1],"data_offsets":[0,4]}}`, 4, `the dtype of tensor "w" is 7, expected a string`},
 		{`{"w":{"dtype":"F32","dtype":"I32","shape":[1],"data_offsets":[0,4]}}`, 4, `tensor "w" has "dtype" twice`},
 		{`{"w":{"dtype":"F32","data_offsets":[0,4]}}`, 4, `tensor "w" has no shape`},
-		{`{"w":5}`, 0, `tensor "w" is 5, want {`},
-		{`{"__metadata__":5}`, 0, `__metadata__ is 5, want {`},
-		{`{"__metadata__":{"steps":5}}`, 0, `"steps" in __metadata__ is 5, want a text`},
-		{`{"w":` + w, 8, `its JSON: unexpected EOF`},
-		{`{"w":` + w + `}}`, 8, `its JSON: invalid character '}'`},
+		{`{"w":5}`, 0, `tensor "w" is 5, expected {`},
+		{`{"__metadata__":5}`, 0, `__metadata__ is 5, expected {`},
+		{`{"__metadata__":{"steps":5}}`, 0, `"steps" in __metadata__ is 5, expected a string`},
+		{`{"w":` + w, 8, `invalid JSON: unexpected EOF`},
+		{`{"w":` + w + `}}`, 8, `invalid JSON: invalid character '}'`},
 		{`{"w":` + w + `} 5`, 8, `5 follows the JSON`},
-		{` {"w":` + w + `}`, 8, `this is no safetensors file: its 71 bytes begin with "7\x00`},
-		{`["w"]`, 0, `this is no safetensors file`},
+		{` {"w":` + w + `}`, 8, `this is not a safetensors file: its 71 bytes begin with "7\x00`},
+		{`["w"]`, 0, `this is not a safetensors file`},
 		{"{\"\xff\":" + w + `}`, 8, `its header is not UTF-8`},
-		{``, 0, `this is no safetensors file`},
+		{``, 0, `this is not a safetensors file`},
 	} {
 		_, err := parsed(fileOf(tt.header, make([]byte, tt.data)...))
 		if err == nil || !strings.HasPrefix(err.Error(), "m.safetensors: ") || !strings.Contains(err.Error(), tt.want) {
@@ -165,14 +165,14 @@ func TestWriteRefuses(t *testing.T) {
 		endless = append(endless, Part{Tensor: Tensor{name, U8, []int{1 << 30, 1 << 30}}})
 	}
 	for want, parts := range map[string][]Part{
-		`two tensors have the name "w"`:                     {Of("w", w), Of("w", w)},
-		`a tensor cannot have the name "__metadata__"`:      {Of(metadataKey, w)},
-		`a tensor cannot have the name "\xff"`:              {Of("\xff", w)},
-		`tensor "w": got 8 bytes, want 12 for [3] of F32`:   {short},
-		`write tensor "w": more bytes than its shape`:       {Of("w", w, 1)},
-		`write tensor "w": multiple Read calls`:             {failing},
-		`tensor "w" has the invalid shape [-2]`:             {Of("w", w, -2)},
-		`with tensor "h" the file would be longer than any`: endless,
+		`two tensors have the name "w"`:                       {Of("w", w), Of("w", w)},
+		`a tensor cannot have the name "__metadata__"`:        {Of(metadataKey, w)},
+		`a tensor cannot have the name "\xff"`:                {Of("\xff", w)},
+		`tensor "w": got 8 bytes, expected 12 for [3] of F32`: {short},
+		`write tensor "w": more bytes than its shape`:         {Of("w", w, 1)},
+		`write tensor "w": multiple Read calls`:               {failing},
+		`tensor "w" has the invalid shape [-2]`:               {Of("w", w, -2)},
+		`with tensor "h" the file would exceed the maximum`:   endless,
 	} {
 		if err := Write(io.Discard, nil, parts...); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("error %v, want %s", err, want)
@@ -324,11 +324,11 @@ func TestIndex(t *testing.T) {
 	defer all.Close()
 	same[int8](t, all, "b", 1)
 	for text, want := range map[string]string{
-		`{"weight_map":{"c":"a"}}`:         `tensor "c" is to be in a, and is not`,
-		`{"weight_map":{"a":"../a"}}`:      `the file of tensor "a" is "../a", want one beside the index`,
+		`{"weight_map":{"c":"a"}}`:         `lists tensor "c" in a, but that file does not contain it`,
+		`{"weight_map":{"a":"../a"}}`:      `the file of tensor "a" is "../a", expected a safetensors file in the directory of the index`,
 		`{"weight_map":{"a":"x.json"}}`:    `the file of tensor "a" is "x.json"`,
 		`{"weight_map":{"a":"gone"}}`:      `gone: no such file`,
-		`{"weight_map":{"a":1}}`:           `the file of tensor "a" is 1, want a text`,
+		`{"weight_map":{"a":1}}`:           `the file of tensor "a" is 1, expected a string`,
 		`{"weight_map":{"a":"a","a":"b"}}`: `weight_map has "a" twice`,
 		`{"model_type":"x"}`:               `has no weight_map`,
 		`{"weight_map":`:                   `unexpected EOF`,

@@ -26,9 +26,9 @@ func Conv2d(im, filter *gorgonia.Node, kernel tensor.Shape, pad, stride, dilatio
 	is, fs := im.Shape(), filter.Shape()
 	switch {
 	case is.Dims() != 4 || fs.Dims() != 4:
-		return nil, fmt.Errorf("blas: convolution of images %v by filters %v: want 4 dimensions each", is, fs)
+		return nil, fmt.Errorf("blas: convolution of images %v by filters %v: expected 4 dimensions each", is, fs)
 	case fs[1] != is[1] || fs[2] != kernel[0] || fs[3] != kernel[1]:
-		return nil, fmt.Errorf("blas: convolution of images %v by filters %v with a kernel %v", is, fs, kernel)
+		return nil, fmt.Errorf("blas: convolution of images %v by filters %v with a kernel %v: the filters must have the images' number of channels and the kernel's size", is, fs, kernel)
 	case w.outputSize(0, is[2]) < 1 || w.outputSize(1, is[3]) < 1:
 		return nil, fmt.Errorf("blas: convolution of images %v: a kernel of %v does not fit", is, kernel)
 	}
@@ -184,10 +184,10 @@ func tensorsOf(o op, prealloc gorgonia.Value, inputs []gorgonia.Value) (to *tens
 		in[i], ok = d, ok && tensorial
 	}
 	if !ok {
-		return nil, in, fmt.Errorf("blas: %v of %T into %T, want tensors", o, inputs[0], prealloc)
+		return nil, in, fmt.Errorf("blas: %v of %T into %T, expected tensors", o, inputs[0], prealloc)
 	}
 	if dt := in[0].Dtype(); dt != to.Dtype() || dt != tensor.Float32 && dt != tensor.Float64 {
-		return nil, in, fmt.Errorf("blas: %v of %v into %v, want float32 or float64", o, dt, to.Dtype())
+		return nil, in, fmt.Errorf("blas: %v of %v into %v, expected float32 or float64", o, dt, to.Dtype())
 	}
 	return to, in, nil
 }

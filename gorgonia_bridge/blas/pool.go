@@ -23,11 +23,11 @@ func MaxPool2D(x *gorgonia.Node, kernel tensor.Shape, pad, stride []int) (*gorgo
 	s := x.Shape()
 	switch {
 	case s.Dims() != 4:
-		return nil, fmt.Errorf("blas: pooling of %v: want 4 dimensions", s)
+		return nil, fmt.Errorf("blas: pooling of %v: expected 4 dimensions", s)
 	case w.outputSize(0, s[2]) < 1 || w.outputSize(1, s[3]) < 1:
 		return nil, fmt.Errorf("blas: pooling of %v: a kernel of %v does not fit", s, kernel)
 	case w.pad[0] >= w.kernel[0] || w.pad[1] >= w.kernel[1]:
-		return nil, fmt.Errorf("blas: pooling of %v: with a padding of %v a kernel of %v would find nothing", s, pad, kernel)
+		return nil, fmt.Errorf("blas: pooling of %v: the padding %v must be smaller than the kernel %v", s, pad, kernel)
 	}
 	return gorgonia.ApplyOp(poolOp{window: w, images: [4]int(s)}, x)
 }

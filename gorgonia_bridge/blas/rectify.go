@@ -25,7 +25,7 @@ func AddRectify(x, bias *gorgonia.Node) (*gorgonia.Node, error) {
 		}
 	}
 	if d := xs.Dims(); d != 2 && d != 4 || !slices.Equal(bs, want) {
-		return nil, fmt.Errorf("blas: rectify %v with a bias of %v: want rows×n and 1×n, or batch×channels×height×width and 1×channels×1×1", xs, bs)
+		return nil, fmt.Errorf("blas: rectify %v with a bias of %v: expected rows×n and 1×n, or batch×channels×height×width and 1×channels×1×1", xs, bs)
 	}
 	op := rectifyOp{what: rectified, rows: xs[0], width: xs[1], places: 1, dims: xs.Dims()}
 	if xs.Dims() == 4 {

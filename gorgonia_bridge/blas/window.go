@@ -25,7 +25,7 @@ func newWindow(kernel tensor.Shape, pad, stride, dilation []int) (window, error)
 	least := []int{1, 0, 1, 1}
 	for i, from := range [][]int{kernel, pad, stride, dilation} {
 		if len(from) != 2 {
-			return window{}, fmt.Errorf("blas: kernel %v, pad %v, stride %v, dilation %v: want two numbers each", kernel, pad, stride, dilation)
+			return window{}, fmt.Errorf("blas: kernel %v, pad %v, stride %v, dilation %v: expected two numbers each", kernel, pad, stride, dilation)
 		}
 		if x := slices.Min(from); x < least[i] {
 			return window{}, fmt.Errorf("blas: kernel %v, pad %v, stride %v, dilation %v: %d is too small", kernel, pad, stride, dilation, x)

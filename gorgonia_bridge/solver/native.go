@@ -93,7 +93,7 @@ func (s *adapter) open(model []gorgonia.ValueGrad) error {
 	return nil
 }
 
-var errOrder = errors.New("has its elements in another order than its gradient, or than the solver's state of it")
+var errOrder = errors.New("has a different memory order than its gradient or its optimizer state")
 
 // item validates parameter i of a model with of parameters, and looks up its memory.
 func (s *adapter) item(i int, n gorgonia.ValueGrad, of int) (item, error) {
@@ -146,7 +146,7 @@ func stateOf(pairs *[]*[2]gorgonia.Value, i, of int, value, grad gorgonia.Value)
 		*pairs = make([]*[2]gorgonia.Value, of)
 	}
 	if len(*pairs) != of {
-		return nil, fmt.Errorf("is one of %d, the solver knows %d", of, len(*pairs))
+		return nil, fmt.Errorf("is one of %d parameters, but the solver has state for %d", of, len(*pairs))
 	}
 	if p := (*pairs)[i]; p != nil {
 		return p, nil

@@ -38,7 +38,7 @@ type hyper struct {
 func number(name string, x float64, in func(x float64) bool, want string, at func(*hyper) *float64) Option {
 	return Option{name, func(h *hyper) error {
 		if !in(x) { // also if it is NaN
-			return fmt.Errorf("solver: %s is %v, want %s", name, x, want)
+			return fmt.Errorf("solver: %s is %v, expected %s", name, x, want)
 		}
 		*at(h) = x
 		return nil
@@ -51,7 +51,7 @@ func decayFactor(x float64) bool { return x >= 0 && x < 1 }
 
 // WithLearnRate sets a constant learning rate.
 func WithLearnRate(rate float64) Option {
-	return number("WithLearnRate", rate, notNegative, "a number from 0", func(h *hyper) *float64 {
+	return number("WithLearnRate", rate, notNegative, "a non-negative number", func(h *hyper) *float64 {
 		h.schedule = nil
 		return &h.rate
 	})
@@ -74,7 +74,7 @@ func WithSchedule(s Schedule) Option {
 func WithBatchScale(times func() float64, warmup int) Option {
 	return Option{"WithBatchScale", func(h *hyper) error {
 		if h.times, h.warmup = times, warmup; times == nil || warmup < 0 {
-			return fmt.Errorf("solver: WithBatchScale with a function (%t) and %d steps", times != nil, warmup)
+			return fmt.Errorf("solver: WithBatchScale needs a function (given: %t) and a non-negative number of warm-up steps (given: %d)", times != nil, warmup)
 		}
 		return nil
 	}}
@@ -118,13 +118,13 @@ func WithTrust(eta float64) Option {
 // WithL2Reg adds l2·weight to the gradient, after clipping and regardless of the batch size.
 // Adaptive solvers then scale it like the gradient, which WithWeightDecay avoids.
 func WithL2Reg(l2 float64) Option {
-	return number("WithL2Reg", l2, notNegative, "a number from 0", func(h *hyper) *float64 { return &h.l2 })
+	return number("WithL2Reg", l2, notNegative, "a non-negative number", func(h *hyper) *float64 { return &h.l2 })
 }
 
 // WithWeightDecay sets decoupled weight decay: each step subtracts rate·decay·weight. LARS and LAMB
 // instead add it to the direction, before that is scaled to the norm of the weights.
 func WithWeightDecay(decay float64) Option {
-	return number("WithWeightDecay", decay, notNegative, "a number from 0", func(h *hyper) *float64 { return &h.decay })
+	return number("WithWeightDecay", decay, notNegative, "a non-negative number", func(h *hyper) *float64 { return &h.decay })
 }
 
 // WithExclude selects parameters that get neither weight decay nor L2, and no layer-wise rate in
@@ -167,7 +167,7 @@ func WithClipNorm(norm float64) Option {
 // loss is the sum over a batch, not the mean.
 func WithBatchSize(samples float64) Option {
 	in := func(x float64) bool { return x >= 1 && x <= math.MaxFloat64 }
-	return number("WithBatchSize", samples, in, "a number from 1", func(h *hyper) *float64 { return &h.batch })
+	return number("WithBatchSize", samples, in, "a number of at least 1", func(h *hyper) *float64 { return &h.batch })
 }
 
 // WithMaxSkipped sets how many steps in a row may be skipped because the
@@ -175,7 +175,7 @@ func WithBatchSize(samples float64) Option {
 func WithMaxSkipped(steps int) Option {
 	return Option{"WithMaxSkipped", func(h *hyper) error {
 		if h.maxSkipped = steps; steps < 0 {
-			return fmt.Errorf("solver: WithMaxSkipped is %d, want a number from 0", steps)
+			return fmt.Errorf("solver: WithMaxSkipped is %d, expected a non-negative number", steps)
 		}
 		return nil
 	}}
@@ -188,7 +188,7 @@ var common = []string{"WithLearnRate", "WithSchedule", "WithBatchScale", "WithEx
 func (h *hyper) apply(solver string, takes []string, opts []Option) error {
 	for _, o := range opts {
 		if o.set == nil {
-			return fmt.Errorf("solver: an empty option for %s", solver)
+			return fmt.Errorf("solver: an empty option was passed to %s: create options with the With functions", solver)
 		}
 		if !slices.Contains(common, o.name) && !slices.Contains(takes, o.name) {
 			return fmt.Errorf("solver: %s has no option %s", solver, o.name)
@@ -207,14 +207,14 @@ func (h *hyper) rateAt(step int) (float64, error) {
 		rate = h.schedule(step)
 	}
 	if !notNegative(rate) {
-		return 0, fmt.Errorf("solver: the schedule gives a learning rate of %v for step %d", rate, step)
+		return 0, fmt.Errorf("solver: the schedule gives an invalid learning rate of %v for step %d", rate, step)
 	}
 	if h.times == nil {
 		return rate, nil
 	}
 	times := h.times()
 	if !positive(times) {
-		return 0, fmt.Errorf("solver: the batch of step %d is %v times the usual", step, times)
+		return 0, fmt.Errorf("solver: for step %d the function given to WithBatchScale returned %v, expected a finite number above 0", step, times)
 	}
 	if step < h.warmup {
 		times = 1 + float64((times-1)*float64(step))/float64(h.warmup)

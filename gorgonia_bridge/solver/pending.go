@@ -133,9 +133,9 @@ func (p *Pending) Skipped() bool { return p.skipped }
 func (p *Pending) Update(i, lo, hi int) {
 	switch it := &p.work[i]; {
 	case !p.decided:
-		panic("solver: Update before Decide")
+		panic("solver: Update was called before Decide")
 	case p.Whole() && (lo != 0 || hi != it.w.Len()):
-		panic("solver: Update of a part, where the solver needs whole parameters")
+		panic("solver: Update was called for a part of a parameter, but this optimizer needs whole parameters")
 	case p.skipped || lo >= hi:
 	case p.Whole():
 		p.solver.updateWhole(it)

@@ -188,7 +188,7 @@ func (sl *slot) nonZeroRows(it *item) *rowset.Set {
 // setRows gives the slot the shape of the rows of a parameter.
 func (sl *slot) setRows(v gorgonia.Value) error {
 	if colMajor(v) {
-		return fmt.Errorf("solver: parameter %q is in column order, and SparseAdam needs rows that follow each other: copy it to a tensor in row order", sl.name)
+		return fmt.Errorf("solver: parameter %q is column-major, but SparseAdam needs contiguous rows: copy it to a row-major tensor", sl.name)
 	}
 	rows := 1
 	if shape := v.Shape(); len(shape) > 0 {

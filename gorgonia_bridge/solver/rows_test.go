@@ -77,7 +77,7 @@ func TestSparseAdamRefusesColumns(t *testing.T) {
 		return tensor.New(tensor.WithShape(3, 2), tensor.Of(tensor.Float32), tensor.AsFortran(nil))
 	}
 	err := NewSparseAdam().Step([]gorgonia.ValueGrad{&param{"table", value(), value()}})
-	if err == nil || !strings.Contains(err.Error(), `"table" is in column order`) {
+	if err == nil || !strings.Contains(err.Error(), `"table" is column-major`) {
 		t.Errorf("got %v", err)
 	}
 }

@@ -183,7 +183,7 @@ func (s *Solver) squaresForClipping() (sum float64) {
 // decide sets the scale of the gradients. It fails if the step is to be skipped, and too many have been.
 func (s *Solver) decide(seen Seen) error {
 	if tries := s.inARow + 1; seen.Unsound > 0 && tries > s.hyper.maxSkipped {
-		return fmt.Errorf("%w: that of %q; step %d was tried %d times", ErrNonFinite, s.work[seen.Unsound-1].slot.name, s.steps, tries)
+		return fmt.Errorf("%w: the gradient of %q; step %d was tried %d times", ErrNonFinite, s.work[seen.Unsound-1].slot.name, s.steps, tries)
 	}
 	s.scale = 1 / s.hyper.batch
 	if norm := math.Sqrt(seen.Squares) * s.scale; s.hyper.norm > 0 && norm > s.hyper.norm {
@@ -246,7 +246,7 @@ func (s *Solver) item(i int, n gorgonia.ValueGrad) (item, error) {
 		return item{}, fmt.Errorf("solver: the gradient of %q %w", name, err)
 	}
 	if g.Size() != w.Size() || g.Len() != w.Len() || colMajor(grad) != colMajor(value) {
-		return item{}, fmt.Errorf("solver: the gradient of %q is %v of %v, columns first %t; the parameter is %v of %v, %t",
+		return item{}, fmt.Errorf("solver: the gradient of %q is %v of %v (column-major: %t), but the parameter is %v of %v (column-major: %t)",
 			name, grad.Shape(), grad.Dtype(), colMajor(grad), value.Shape(), value.Dtype(), colMajor(value))
 	}
 	sl, err := s.slot(name, value, w)
@@ -266,7 +266,7 @@ func (s *Solver) slot(name string, v gorgonia.Value, w array.Array) (*slot, erro
 	sl := s.slots[name]
 	if sl == nil {
 		if len(name) > state.MaxName {
-			return nil, fmt.Errorf("solver: a parameter has a name of %d bytes, at most %d", len(name), state.MaxName)
+			return nil, fmt.Errorf("solver: a parameter has a name of %d bytes, but the limit is %d", len(name), state.MaxName)
 		}
 		sl = &slot{name: name, size: w.Size(), len: w.Len()}
 		for range s.algorithm.keeps {
@@ -278,7 +278,7 @@ func (s *Solver) slot(name string, v gorgonia.Value, w array.Array) (*slot, erro
 		return nil, fmt.Errorf("solver: two parameters are named %q", name)
 	}
 	if sl.size != w.Size() || sl.len != w.Len() {
-		return nil, fmt.Errorf("solver: parameter %q has %d elements of %d bytes, the solver's state of it %d of %d bytes", name, w.Len(), w.Size(), sl.len, sl.size)
+		return nil, fmt.Errorf("solver: parameter %q has %d elements of %d bytes, but its optimizer state has %d of %d bytes", name, w.Len(), w.Size(), sl.len, sl.size)
 	}
 	if !sl.asked {
 		sl.excluded, sl.asked = s.hyper.exclude(name, v.Shape()), true

@@ -326,7 +326,7 @@ func TestOptionsAreChecked(t *testing.T) {
 		{NewAdam(WithLearnRate(-1)), "WithLearnRate is -1"},
 		{NewAdam(WithLearnRate(math.NaN())), "WithLearnRate is NaN"},
 		{NewAdam(WithLearnRate(math.Inf(1))), "WithLearnRate is +Inf"},
-		{NewAdam(WithBeta1(1)), "WithBeta1 is 1, want 0 ≤ x < 1"},
+		{NewAdam(WithBeta1(1)), "WithBeta1 is 1, expected 0 ≤ x < 1"},
 		{NewAdam(WithBeta2(-0.1)), "WithBeta2 is -0.1"},
 		{NewAdam(WithEps(0)), "WithEps is 0"},
 		{NewRMSProp(WithRho(2)), "WithRho is 2"},
@@ -338,7 +338,7 @@ func TestOptionsAreChecked(t *testing.T) {
 		{NewSGD(WithMaxSkipped(-1)), "WithMaxSkipped is -1"},
 		{NewSGD(WithSchedule(nil)), "WithSchedule is nil"},
 		{NewSGD(WithExclude(nil)), "WithExclude is nil"},
-		{NewSGD(Option{}), "an empty option for SGD"},
+		{NewSGD(Option{}), "an empty option was passed to SGD"},
 		{NewSGD(WithSchedule(func(int) float64 { return math.NaN() })), "rate of NaN for step 0"},
 		{NewSGD(WithSchedule(Polynomial(1, -1, 0, 1))), "rate of -1 for step 0"},
 	} {
@@ -375,7 +375,7 @@ func TestStepRefuses(t *testing.T) {
 		{"no value", with(func(p *param) { p.w = nil }), `"b0" has no value`},
 		{"no gradient", with(func(p *param) { p.g = nil }), `gradient of "b0" has no value`},
 		{"integers", with(func(p *param) { p.w = gorgonia.NewI(1) }), `"b0" is a *gorgonia.I of int`},
-		{"a tensor of integers", with(func(p *param) { p.w = tensor.New(tensor.WithShape(2), tensor.Of(tensor.Int)) }), `"b0" is of int`},
+		{"a tensor of integers", with(func(p *param) { p.w = tensor.New(tensor.WithShape(2), tensor.Of(tensor.Int)) }), `"b0" has the element type int`},
 		{"other type", with(func(p *param) { p.g = tensor.New(tensor.WithShape(1, 13), tensor.Of(tensor.Float64)) }), `gradient of "b0" is (1, 13) of float64`},
 		{"other length", with(func(p *param) { p.g = tensor.New(tensor.WithShape(1, 12), tensor.Of(tensor.Float32)) }), `gradient of "b0" is (1, 12) of float32`},
 		{"a view", with(func(p *param) { p.g = view(t) }), `gradient of "b0" is a view`},
@@ -383,7 +383,7 @@ func TestStepRefuses(t *testing.T) {
 		{"column order", with(func(p *param) {
 			p.w = tensor.New(tensor.WithShape(2, 3), tensor.Of(tensor.Float32), tensor.AsFortran(nil))
 			p.g = tensor.New(tensor.WithShape(2, 3), tensor.Of(tensor.Float32))
-		}), `columns first false; the parameter is (2, 3) of float32, true`},
+		}), `(column-major: false), but the parameter is (2, 3) of float32 (column-major: true)`},
 		{"a name twice", with(func(p *param) { p.name = "w0" }), `two parameters are named "w0"`},
 		{"a long name", with(func(p *param) { p.name = strings.Repeat("x", state.MaxName+1) }), `a name of 1025 bytes`},
 		{"twice the same", slices.Repeat(newModel(tensor.Float32, 1)[:2], 2), `two parameters are named "w0"`},
@@ -402,7 +402,7 @@ func TestStepRefuses(t *testing.T) {
 	}
 	newModel(tensor.Float32, 1).train(t, s, 0, 1)
 	for _, p := range []*param{newParam("w0", tensor.Float32, 5), newParam("w0", tensor.Float64, 7, 13)} {
-		if err := s.Step(model{p}.valueGrads()); err == nil || !strings.Contains(err.Error(), `the solver's state of it 91 of 4 bytes`) {
+		if err := s.Step(model{p}.valueGrads()); err == nil || !strings.Contains(err.Error(), `its optimizer state has 91 of 4 bytes`) {
 			t.Errorf("a parameter that has become %v of %v: error %v", p.w.Shape(), p.w.Dtype(), err)
 		}
 	}
@@ -504,7 +504,7 @@ func TestRateFollowsTheBatch(t *testing.T) {
 		t.Error("four times the batch is not four times the rate")
 	}
 	times = math.NaN()
-	if err := s.Step(m.valueGrads()); err == nil || !strings.Contains(err.Error(), "NaN times the usual") {
+	if err := s.Step(m.valueGrads()); err == nil || !strings.Contains(err.Error(), "WithBatchScale returned NaN") {
 		t.Errorf("error %v", err)
 	}
 	if err := NewSGD(WithBatchScale(nil, 1)).Step(m.valueGrads()); err == nil {

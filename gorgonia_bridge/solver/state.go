@@ -62,7 +62,7 @@ func (s *Solver) Load(r io.Reader) error {
 	d := state.NewDecoder(r, "solver", ErrState)
 	d.Begin(stateMagic, stateVersion, "")
 	if name := d.Name(); name != s.algorithm.name {
-		d.Fail("it is of %q, this is %q", name, s.algorithm.name)
+		d.Fail("it was saved by %q, but this optimizer is %q", name, s.algorithm.name)
 	}
 	steps, skipped, inARow := readCount(d), readCount(d), readCount(d)
 	slots := readSlots(d, len(s.algorithm.keeps))
@@ -79,7 +79,7 @@ const (
 )
 
 // ErrState reports a saved state that is damaged or does not match this optimizer.
-var ErrState = errors.New("solver: not a state of this solver")
+var ErrState = errors.New("solver: the saved state is damaged or does not match this optimizer")
 
 // A Record is the optimizer state of one parameter, as [Solver.State] returns it.
 type Record struct {
@@ -117,7 +117,7 @@ func readSlots(d *state.Decoder, arrays int) map[string]*slot {
 		switch {
 		case d.Err() != nil:
 		case sl.name <= last:
-			d.Fail("parameter %q comes after %q", sl.name, last)
+			d.Fail("parameter %q comes after %q, but the names must be sorted", sl.name, last)
 		case sl.size != 4 && sl.size != 8:
 			d.Fail("parameter %q has elements of %d bytes", sl.name, sl.size)
 		case sl.len == 0:
@@ -139,7 +139,7 @@ func readSlots(d *state.Decoder, arrays int) map[string]*slot {
 func readCount(d *state.Decoder) int {
 	n := d.Uint(8)
 	if n > math.MaxInt {
-		d.Fail("a count of %d", n)
+		d.Fail("a count of %d is too large", n)
 		return 0
 	}
 	return int(n)

@@ -209,9 +209,9 @@ func TestLoadRefuses(t *testing.T) {
 	}{
 		{"empty", NewAdam(), nil, "truncated"},
 		{"truncated", NewAdam(), state[:len(state)-1], "truncated"},
-		{"something else", NewAdam(), []byte("PK\x03\x04 and so on"), `begins with "PK\x03\x04", want "RRSO"`},
-		{"version", NewAdam(), change(4, 2), "version 2, this is version 1"},
-		{"other solver", NewAdamW(), state, `it is of "Adam", this is "AdamW"`},
+		{"something else", NewAdam(), []byte("PK\x03\x04 and so on"), `begins with "PK\x03\x04", expected "RRSO"`},
+		{"version", NewAdam(), change(4, 2), "version 2, but this build reads version 1"},
+		{"other solver", NewAdamW(), state, `saved by "Adam", but this optimizer is "AdamW"`},
 		{"a flipped bit", NewAdam(), append(bytes.Clone(state[:len(state)-9]), append([]byte{state[len(state)-9] ^ 1}, state[len(state)-8:]...)...), "checksum"},
 		{"a negative count", NewAdam(), change(4+2+2+4+7, 0x80), "a count of 9223372036854775810"},
 		{"a long name", NewAdam(), change(first, 0xff, 0xff), "a name of 65535 bytes"},

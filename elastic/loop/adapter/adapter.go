@@ -199,7 +199,7 @@ func (a *Adapter) Pass(zeroes bool, update func() error) error {
 func (a *Adapter) Sum(run func() error) error {
 	// Differential privacy clips each pass separately, so a sample with two passes would count twice.
 	if elastic.ClipperOf(a.Of) != nil {
-		return errors.New(a.Who + ": private training has one pass for each sample: add its losses up in one graph")
+		return errors.New(a.Who + ": private training allows only one pass for each sample: add up the sample's losses in one graph")
 	}
 
 	a.reducer.noSync = true

@@ -77,7 +77,7 @@ func (h *Host) updateBlocks(updater BlockUpdater) bool {
 	return true
 }
 
-var errTied = errors.New("two parameters share their memory, or that of their gradients")
+var errTied = errors.New("two parameters, or their gradients, share their memory")
 
 // tensors returns the memory of the model. Parameters that overlap would have to be updated one after the other.
 func (h *Host) tensors(u BlockUpdate) (host.Tensors, error) {

@@ -127,7 +127,7 @@ func (h *Host) reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weights)
 func (h *Host) objection() string {
 	gs := h.adapter.gradients
 	if _, inTurns := h.adapter.group.(*Net); inTurns {
-		return "several nets step in turns"
+		return "several models are updated alternately"
 	}
 
 	tables := 0

@@ -99,9 +99,9 @@ func (t *Net) Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic.W
 	n := t.nets
 	switch {
 	case n.group.Local() > 1:
-		return false, fmt.Errorf("%s: nets that step in turns take no local steps: run them without -local", n.who)
+		return false, fmt.Errorf("%s: models that are updated alternately cannot take local steps: run them without -local", n.who)
 	case n.group.OwnWeight() < 0:
-		return false, fmt.Errorf("%s: a loop with nets that step in turns takes its samples from Group.Shards", n.who)
+		return false, fmt.Errorf("%s: a loop that updates several models alternately must take its samples from Group.Shards", n.who)
 	}
 	c, w, ok := n.group.Early()
 	if !ok {
@@ -198,7 +198,7 @@ func (n *Nets) compare(ids []string, all [][]byte) error {
 	for i, b := range all {
 		var digests [][]byte
 		if err := json.Unmarshal(b, &digests); err != nil || len(digests) != len(n.all) {
-			return fmt.Errorf("%s: this program has %d nets that step in turns, that of %s has not: start all peers with the same program", n.who, len(n.all), ids[i])
+			return fmt.Errorf("%s: this program trains %d models alternately, but the program of %s does not: start all peers with the same program", n.who, len(n.all), ids[i])
 		}
 		for k, d := range digests {
 			each[k] = append(each[k], d)
@@ -241,9 +241,9 @@ func (n *Nets) Load(r io.Reader) error {
 
 func (n *Nets) load(r io.Reader, load func(*Net, io.Reader) error) error {
 	d := state.NewDecoder(r, n.who, n.bad)
-	d.Begin(netsMagic, netsVersion, ": it is that of a program with one net")
+	d.Begin(netsMagic, netsVersion, ": it was saved by a program with only one model")
 	if k := d.Uint(4); k != uint64(len(n.all)) {
-		d.Fail("%d nets, here %d", k, len(n.all))
+		d.Fail("it has %d models, but this program has %d", k, len(n.all))
 	}
 	saved := make([][]byte, len(n.all))
 	for i := range saved {
@@ -265,7 +265,7 @@ func (n *Nets) load(r io.Reader, load func(*Net, io.Reader) error) error {
 func (n *Nets) Resumable(was []byte) error {
 	var then [][]byte
 	if err := json.Unmarshal(was, &then); err != nil || len(then) != len(n.all) {
-		return fmt.Errorf("%s: the checkpoint is of a program with other nets, here %d step in turns", n.who, len(n.all))
+		return fmt.Errorf("%s: the checkpoint has a different number of models than this program, which trains %d alternately", n.who, len(n.all))
 	}
 	for i, t := range n.all {
 		var err error

@@ -174,13 +174,13 @@ func CompareAll[D any](who string, ids []string, all [][]byte, compare func(d, e
 		}
 		var d D
 		if err := json.Unmarshal(b, &d); err != nil {
-			return fmt.Errorf("%s: what %s says about its model: %w", who, ids[i], err)
+			return fmt.Errorf("%s: decode the model description from %s: %w", who, ids[i], err)
 		}
 		if i == 0 {
 			first = d
 		}
 		if err := compare(first, d, ids[0], ids[i]); err != nil {
-			return fmt.Errorf("%s: %w; all peers train one model: start them with the same program and options", who, err)
+			return fmt.Errorf("%s: %w; all peers must train the same model: start them with the same program and options", who, err)
 		}
 	}
 	return nil
@@ -192,16 +192,16 @@ func (d Digest) Compare(e Digest, a, b string) error {
 		return err
 	}
 	if !slices.Equal(d.Averages, e.Averages) {
-		return fmt.Errorf("averages are %q on %s but %q on %s", d.Averages, a, e.Averages, b)
+		return fmt.Errorf("the averaged metrics are %q on %s but %q on %s", d.Averages, a, e.Averages, b)
 	}
 	if !slices.Equal(d.Order, e.Order) {
-		return fmt.Errorf("gradients become ready in the order %q on %s but %q on %s: are their graphs built alike, and with Gorgonia both given to VM, or neither?", d.Order, a, e.Order, b)
+		return fmt.Errorf("gradients become ready in the order %q on %s but %q on %s: build the graph in the same way on all peers and, with Gorgonia, use Bridge.VM on all peers or on none", d.Order, a, e.Order, b)
 	}
 	if d.Rounds != e.Rounds {
-		return fmt.Errorf("rounds of local steps have %q on %s but %q on %s", d.Rounds, a, e.Rounds, b)
+		return fmt.Errorf("the options of local steps are %q on %s but %q on %s", d.Rounds, a, e.Rounds, b)
 	}
 	if d.Bucket != e.Bucket {
-		return fmt.Errorf("buckets are of %v bytes on %s but %v on %s", d.Bucket, a, e.Bucket, b)
+		return fmt.Errorf("the gradient buckets have %v bytes on %s but %v on %s", d.Bucket, a, e.Bucket, b)
 	}
 	return nil
 }

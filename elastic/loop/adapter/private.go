@@ -14,7 +14,7 @@ import (
 // clipPass is closePass for such a pass.
 func (a *Adapter) clipPass(c *elastic.Clipper, more bool) error {
 	if a.rider != nil && !a.RiderIsConstant {
-		return errors.New(a.Who + ": private training does not work with batch norm, whose statistics have no noise: leave those layers out")
+		return errors.New(a.Who + ": private training does not work with batch norm, because its statistics would be shared without noise: leave those layers out")
 	}
 	gradient, err := a.gradientVectors()
 	if err == nil {

@@ -51,7 +51,7 @@ type roundGroup interface {
 func (a *Adapter) SetLocal(every int, opts ...local.Option) error {
 	r := &a.rounds
 	if r.group == nil {
-		return errors.New(a.Who + ": this group has no local steps")
+		return errors.New(a.Who + ": this group does not support local steps")
 	}
 	r.group.SetLocal(every)
 	if r.options = opts; len(opts) > 0 {

@@ -137,7 +137,7 @@ func (gs *gradients) check(i int, rows *rowset.Set, x array.Array) {
 	if row := rows.Outside(x.Bytes(), lo, hi); row >= 0 {
 		t.wrong, t.clean = true, false
 		rows.Fill()
-		gs.warn(fmt.Sprintf("row %d of the gradient of %q is not zero, and is not among the rows that were named as touched. "+
+		gs.warn(fmt.Sprintf("row %d of the gradient of %q is not zero, but is not among the rows that were declared as touched. "+
 			"From now on all its rows are searched, which is slower", row, gs.params[i].Name))
 	}
 }

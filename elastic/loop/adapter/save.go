@@ -137,16 +137,16 @@ func (a *Adapter) setParams(values []array.Array) error {
 func (a *Adapter) readParams(d *state.Decoder) []array.Array {
 	all := a.all()
 	if n := d.Uint(4); n != uint64(len(all)) {
-		d.Fail("%d parameters, the model has %d", n, len(all))
+		d.Fail("it has %d parameters, but the model has %d", n, len(all))
 	}
 	values := make([]array.Array, len(all))
 	for i, p := range all {
 		if name := d.Name(); name != p.Name {
-			d.Fail("parameter %d is %q, in the model it is %q", i, name, p.Name)
+			d.Fail("parameter %d is %q, but in the model it is %q", i, name, p.Name)
 		}
 		shape, colMajor := p.ReadShape(d, "the value")
 		if d.Err() == nil && (!slices.Equal(shape, p.Shape) || colMajor != p.ColMajor) {
-			d.Fail("parameter %q is %v with columns first %t, in the model %v, %t", p.Name, dims(shape), colMajor, dims(p.Shape), p.ColMajor)
+			d.Fail("parameter %q has the shape %v (column-major: %t), but in the model it has %v (column-major: %t)", p.Name, dims(shape), colMajor, dims(p.Shape), p.ColMajor)
 		}
 		if d.Err() == nil {
 			values[i] = array.New(p.Size, p.Len())
@@ -170,14 +170,14 @@ func (p Param) ReadShape(d *state.Decoder, what string) (shape []int, colMajor b
 	for i := range shape {
 		n := d.Uint(8)
 		if n == 0 || left%n != 0 {
-			d.Fail("%s of %q has dimension %d of size %d, which does not make %v", what, p.Name, i, n, dims(p.Shape))
+			d.Fail("%s of %q has dimension %d of size %d, which does not fit the shape %v", what, p.Name, i, n, dims(p.Shape))
 			return nil, false
 		}
 		shape[i] = int(n)
 		left /= n
 	}
 	if left != 1 {
-		d.Fail("%s of %q is %v, the parameter is %v", what, p.Name, dims(shape), dims(p.Shape))
+		d.Fail("%s of %q is %v, but the parameter is %v", what, p.Name, dims(shape), dims(p.Shape))
 	}
 	return shape, order == 1
 }
@@ -239,13 +239,13 @@ func NewItems(who string, bad error, model elastic.Resumer) *Items {
 func (s *Items) Add(name string, it elastic.State) error {
 	switch {
 	case it == nil:
-		return fmt.Errorf("%s: Keep(%q) of nil", s.who, name)
+		return fmt.Errorf("%s: Keep(%q) was called with nil", s.who, name)
 	case len(name) == 0 || len(name) > state.MaxName:
-		return fmt.Errorf("%s: Keep with a name of %d bytes, want 1 to %d", s.who, len(name), state.MaxName)
+		return fmt.Errorf("%s: Keep was called with a name of %d bytes, expected 1 to %d", s.who, len(name), state.MaxName)
 	case len(s.all) == maxItems:
-		return fmt.Errorf("%s: Keep of more than %d items", s.who, maxItems)
+		return fmt.Errorf("%s: Keep accepts at most %d items", s.who, maxItems)
 	case slices.ContainsFunc(s.all, func(other item) bool { return other.name == name }):
-		return fmt.Errorf("%s: Keep(%q) was called before", s.who, name)
+		return fmt.Errorf("%s: Keep(%q) was called twice: each value needs its own name", s.who, name)
 	}
 	s.all = append(s.all, item{name, it})
 	return nil
@@ -327,12 +327,12 @@ func (s *Items) load(r io.Reader, model func(io.Reader) error) error {
 // Read reads what Write wrote; take loads it into the items.
 func (s *Items) Read(d *state.Decoder) (take func() error) {
 	if n := d.Uint(4); n != uint64(len(s.all)) {
-		d.Fail("%d items, here %d", n, len(s.all))
+		d.Fail("it has %d items, but this program has registered %d with Keep", n, len(s.all))
 	}
 	kept := make([][]byte, len(s.all))
 	for i, it := range s.all {
 		if name := d.Name(); name != it.name {
-			d.Fail("item %d is %q, here it is %q", i, name, it.name)
+			d.Fail("kept item %d is %q, but in this program it is %q", i, name, it.name)
 		}
 		kept[i] = d.Pieces()
 	}

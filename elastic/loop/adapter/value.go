@@ -23,10 +23,10 @@ func StateOf(what any) (elastic.State, error) {
 	case []float32, []float64:
 		return fixed{x}, nil
 	case nil:
-		return nil, errors.New("of nil")
+		return nil, errors.New("the value is nil")
 	}
 	if k := reflect.TypeOf(what).Kind(); binary.Size(what) <= 0 || k != reflect.Pointer && k != reflect.Slice {
-		return nil, fmt.Errorf("%T cannot be written and read again: want a []float32, []float64 or *int, a pointer to numbers or a struct of them, or something with Save and Load, or MarshalBinary and UnmarshalBinary", what)
+		return nil, fmt.Errorf("%T cannot be saved and restored: expected a []float32, []float64 or *int, a pointer to numbers or a struct of them, or a type with the methods Save and Load, or MarshalBinary and UnmarshalBinary", what)
 	}
 	return fixed{what}, nil
 }
@@ -43,7 +43,7 @@ func (f fixed) Load(r io.Reader) error {
 		return err
 	}
 	if n := binary.Size(f.at); len(b) != n {
-		return fmt.Errorf("%d bytes, want %d", len(b), n)
+		return fmt.Errorf("the saved value has %d bytes, expected %d", len(b), n)
 	}
 	_, err = binary.Decode(b, binary.LittleEndian, f.at)
 	return err

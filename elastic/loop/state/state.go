@@ -126,10 +126,10 @@ func (d *Decoder) Begin(magic string, version uint64, hint string) {
 	got := make([]byte, len(magic))
 	d.Bytes(got)
 	if string(got) != magic {
-		d.Fail("it begins with %q, want %q%s", got, magic, hint)
+		d.Fail("it begins with %q, expected %q%s", got, magic, hint)
 	}
 	if v := d.Uint(2); v != version {
-		d.Fail("version %d, this is version %d", v, version)
+		d.Fail("it has format version %d, but this build reads version %d", v, version)
 	}
 }
 
@@ -176,7 +176,7 @@ func (d *Decoder) Uint(n int) uint64 {
 func (d *Decoder) Name() string {
 	n := d.Uint(2)
 	if n > MaxName {
-		d.Fail("a name of %d bytes, at most %d", n, MaxName)
+		d.Fail("it has a name of %d bytes, but the limit is %d", n, MaxName)
 		return ""
 	}
 	b := make([]byte, n)
@@ -227,7 +227,7 @@ func (d *Decoder) EachPiece() (out [][]byte) {
 	for {
 		n := int(d.Uint(4))
 		if n > maxPiece {
-			d.Fail("a piece of %d bytes, at most %d", n, maxPiece)
+			d.Fail("it has a piece of %d bytes, but the limit is %d", n, maxPiece)
 		}
 		if n == 0 || d.err != nil {
 			return out
@@ -241,7 +241,7 @@ func (d *Decoder) EachPiece() (out [][]byte) {
 func (d *Decoder) Close() error {
 	want := uint64(d.sum.Sum32())
 	if got := d.Uint(4); d.err == nil && got != want {
-		d.Fail("checksum %#x, want %#x", got, want)
+		d.Fail("its checksum is %#x, expected %#x", got, want)
 	}
 	return d.err
 }

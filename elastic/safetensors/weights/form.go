@@ -36,13 +36,13 @@ func ParseForm(s string) (f Form, err error) {
 		word = strings.TrimSpace(word)
 		if part, ok := strings.CutPrefix(word, "keep="); ok {
 			if f.Keep, err = strconv.ParseFloat(part, 64); err != nil || f.Keep == 0 {
-				return f, fmt.Errorf("%q: %q is not a part of the weights, want more than 0 and at most 1", s, part)
+				return f, fmt.Errorf("%q: %q is not a valid fraction of weights to keep, expected more than 0 and at most 1", s, part)
 			}
 			continue
 		}
 		f.Type = safetensors.Type(strings.ToUpper(word))
 		if !slices.Contains(formTypes, f.Type) {
-			return f, fmt.Errorf("%q: %q is no form of weights, want f32, f16, bf16, i8, or keep= and the part to keep", s, word)
+			return f, fmt.Errorf("%q: %q is not a storage format for weights, expected f32, f16, bf16, i8, or keep= followed by the fraction to keep", s, word)
 		}
 	}
 	return f, f.validate()
@@ -63,11 +63,11 @@ func (f Form) String() string {
 func (f Form) validate() error {
 	switch {
 	case f.Type != "" && !slices.Contains(formTypes, f.Type):
-		return fmt.Errorf("weights: a form of type %q, want one of %v", f.Type, formTypes)
+		return fmt.Errorf("weights: invalid Form: the type is %q, expected one of %v", f.Type, formTypes)
 	case !(f.Keep >= 0 && f.Keep <= 1):
-		return fmt.Errorf("weights: a form that keeps %v of the weights, want more than 0 and at most 1", f.Keep)
+		return fmt.Errorf("weights: invalid Form: the fraction of weights to keep is %v, expected more than 0 and at most 1", f.Keep)
 	case f.Keep > 0 && f.Type == safetensors.I8:
-		return fmt.Errorf("weights: a form with both I8 and Keep, want one of them")
+		return fmt.Errorf("weights: invalid Form: quantisation (I8) and pruning (Keep) cannot be combined")
 	}
 	return nil
 }

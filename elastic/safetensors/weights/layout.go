@@ -146,6 +146,6 @@ func (l layout) doubt(t, s safetensors.Tensor) string {
 	if l.group < l.length {
 		reading = fmt.Sprintf("every %d elements of a row", l.group)
 	}
-	return fmt.Sprintf("tensor %v is read with one scale for %s, but the shape of %v does not prove that: "+
-		"if the scales belong to columns or to other groups, the weight is wrong; save the model with floats then", t, reading, s)
+	return fmt.Sprintf("tensor %v is read with one scale for %s, but the shape of %v is ambiguous: "+
+		"if the scales belong to columns or to other groups, the weight is wrong; in that case, save the model with floats", t, reading, s)
 }

@@ -155,14 +155,14 @@ func openPruned(f *safetensors.File, name string) (_ *prunedReader, shape []int,
 	total, length := 1, 1
 	for _, n := range sizes {
 		if n < 1 || n > int64(math.MaxInt/total) {
-			return nil, nil, fmt.Errorf("%s: tensor %q has the shape %v", f.Name(), shapeName, sizes)
+			return nil, nil, fmt.Errorf("%s: tensor %q specifies the invalid shape %v", f.Name(), shapeName, sizes)
 		}
 		length = int(n)
 		total *= length
 		shape = append(shape, length)
 	}
 	if m, ok := f.Tensor(bitmask); !ok || m.Type != safetensors.U8 || m.Len() != total/length*((length+7)/8) {
-		return nil, nil, fmt.Errorf("%s: tensor %q is no bitmask for the shape %v", f.Name(), bitmask, shape)
+		return nil, nil, fmt.Errorf("%s: tensor %q is not a bitmask for the shape %v", f.Name(), bitmask, shape)
 	}
 	values, err := openFloats(f, compressed)
 	if err != nil {
@@ -182,7 +182,7 @@ func (m *prunedReader) read(x []float64) (err error) {
 		}
 		if m.bits>>(m.at%8)&1 == 1 {
 			if err := m.values.read(x[i : i+1]); err != nil {
-				return fmt.Errorf("%w: its bitmask has more elements", err)
+				return fmt.Errorf("%w: its bitmask marks more elements than are stored", err)
 			}
 		}
 		if m.at++; m.at == m.length {
@@ -190,7 +190,7 @@ func (m *prunedReader) read(x []float64) (err error) {
 		}
 	}
 	if m.left -= len(x); m.left == 0 && !m.values.ended() {
-		return errors.New("has elements that its bitmask lacks")
+		return errors.New("has more stored elements than its bitmask marks")
 	}
 	return nil
 }

@@ -71,12 +71,12 @@ func openQuantised(f *safetensors.File, t safetensors.Tensor, own map[string]boo
 
 	s, ok := f.Tensor(t.Name + scaleSuffix)
 	if !ok || t.Len() == 0 {
-		return nil, fmt.Errorf("%s: tensor %v has integers and no %q beside it: %s", f.Name(), t, t.Name+scaleSuffix, useFloats)
+		return nil, fmt.Errorf("%s: tensor %v has integers, but the file has no scales %q for them: %s", f.Name(), t, t.Name+scaleSuffix, useFloats)
 	}
 	l, ok := layoutOf(t, s)
 	if !ok {
-		return nil, fmt.Errorf("%s: tensor %v does not have the scales of %v in a shape that tells which integers each belongs to: "+
-			"want [1], [rows 1], [1 columns] or [rows groups] with groups of a certain length, or %s", f.Name(), s, t, useFloats)
+		return nil, fmt.Errorf("%s: tensor %v has the scales of %v in an unsupported or ambiguous shape: "+
+			"expected [1], [rows 1], [1 columns] or [rows groups] with groups of unambiguous length; otherwise %s", f.Name(), s, t, useFloats)
 	}
 
 	integers, err := f.Reader(t.Name)

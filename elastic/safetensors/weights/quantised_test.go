@@ -147,7 +147,7 @@ func TestUncertainScalesAreRefused(t *testing.T) {
 		"several for one number": {[]int{}, []int{2}},
 	} {
 		_, err := readW(ones(t, tt.shape, tt.scales), tt.shape)
-		want := fmt.Sprintf(`"w_scale" F32 %v does not have the scales of "w" I8 %v`, tt.scales, tt.shape)
+		want := fmt.Sprintf(`"w_scale" F32 %v has the scales of "w" I8 %v`, tt.scales, tt.shape)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: error %v, want %s", what, err, want)
 		}
@@ -168,7 +168,7 @@ func TestTensorsBesideIntegers(t *testing.T) {
 		{"w_offset", scales, scales},
 	} {
 		path := ones(t, shape, tt.scales, filled[float32](tt.name, 0, 1, tt.shape))
-		want := fmt.Sprintf("in %q F32 %v, which are not read", tt.name, tt.shape)
+		want := fmt.Sprintf("in %q F32 %v, which are not supported", tt.name, tt.shape)
 		for _, opts := range [][]Option{nil, {Partly()}} {
 			if _, err := readW(path, shape, opts...); err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("error %v, want %s", err, want)
@@ -217,7 +217,7 @@ func TestSmallFloatsAreRefused(t *testing.T) {
 		w := safetensors.Of("w", make([]uint8, 4*bits/8), 2, 2)
 		w.Type = as
 		_, err := readW(foreign(t, w, safetensors.Of("w_scale", []float32{1})), w.Shape)
-		if want := fmt.Sprintf(`"w" %s [2 2] has %d-bit floats, which are not read`, as, bits); err == nil || !strings.Contains(err.Error(), want) {
+		if want := fmt.Sprintf(`"w" %s [2 2] has %d-bit floats, which are not supported`, as, bits); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("error %v, want %s", err, want)
 		}
 	}

@@ -109,7 +109,7 @@ func (f Found) mismatch(file *safetensors.File) error {
 	if len(f.Unused) > 0 {
 		why = append(why, "the model lacks "+quoteFirst(f.Unused))
 	}
-	return fmt.Errorf("%s does not fit the model: %s; if they have other names there, see Names, and Partly takes what both have", file.Name(), strings.Join(why, ", "))
+	return fmt.Errorf("%s does not fit the model: %s; use the option Names if the file has other names for them, or Partly to load only the weights that both have", file.Name(), strings.Join(why, ", "))
 }
 
 // quoteFirst quotes the first few names.
@@ -324,7 +324,7 @@ func openFloats(f *safetensors.File, name string) (*floats, error) {
 	if floatSizes[t.Type] == 0 {
 		what := "does not have floats"
 		if kind, _, _ := strings.Cut(string(t.Type), "_"); kind[0] == 'F' { // F8_E4M3, F4 and the like
-			what = fmt.Sprintf("has %s-bit floats, which are not read", kind[1:])
+			what = fmt.Sprintf("has %s-bit floats, which are not supported", kind[1:])
 		}
 		return nil, fmt.Errorf("%s: tensor %v %s: save the model in bf16, f16 or f32", f.Name(), t, what)
 	}

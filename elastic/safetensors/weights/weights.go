@@ -79,7 +79,7 @@ func squeezed(shape []int) []int {
 // check reports a shape that does not fit the memory.
 func (t Tensor) check() error {
 	if n := t.Len(); n != t.memory.Len() || slices.Min(append([]int{1}, t.Shape...)) < 0 {
-		return fmt.Errorf("weights: %q has %d elements in memory, and the shape %v", t.Name, t.memory.Len(), t.Shape)
+		return fmt.Errorf("weights: %q has %d elements in memory, which does not match its shape %v", t.Name, t.memory.Len(), t.Shape)
 	}
 	return nil
 }
@@ -180,7 +180,7 @@ func (o options) place(model []Tensor) ([]placed, error) {
 		switch short := squeezed(t.Shape); {
 		case slices.Contains(o.transposed, t.Name):
 			if len(t.Shape) != 2 {
-				return nil, fmt.Errorf("weights: %q is %v, and only what has two dimensions can be transposed", t.Name, t.Shape)
+				return nil, fmt.Errorf("weights: %q has the shape %v, but only a tensor with two dimensions can be transposed", t.Name, t.Shape)
 			}
 			p.Tensor = t.Transposed()
 		case o.vectors && len(short) <= 1 && len(t.Shape) > 1 && t.Shape[0] == 1:
@@ -199,7 +199,7 @@ func (o options) checkNames(model []Tensor) error {
 	has := make(map[string]bool)
 	for _, t := range model {
 		if has[t.Name] {
-			return fmt.Errorf("weights: two are named %q", t.Name)
+			return fmt.Errorf("weights: two tensors are named %q", t.Name)
 		}
 		has[t.Name] = true
 	}

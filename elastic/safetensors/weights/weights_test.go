@@ -212,7 +212,7 @@ func TestPartOfAModel(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), `weight "w1" is [1], but "w1" of the model is [2]`) || w0[0] != 0 {
 		t.Errorf("error %v, weights %v; want the shapes of w1 and nothing changed", err, w0)
 	}
-	if _, err := Read(path, model, Partly(), Names(map[string]string{"w0": "module.w0", "w1": "module.w1"})); err == nil || !strings.Contains(err.Error(), "see Names") {
+	if _, err := Read(path, model, Partly(), Names(map[string]string{"w0": "module.w0", "w1": "module.w1"})); err == nil || !strings.Contains(err.Error(), "option Names") {
 		t.Errorf("nothing in common: error %v", err)
 	}
 	found, err := Read(path, model, Except("w1"), Partly())
@@ -233,22 +233,22 @@ func TestRefused(t *testing.T) {
 		`Transposed names "v", which the model does not have`:                {Transposed("v")},
 		`Except names "v"`: {Except("v")},
 		`Names names "v"`:  {Names(map[string]string{"v": "w"})},
-		`it lacks "w", the model lacks "w"; if they have other names there, see Names`: {Names(map[string]string{"w": "v"})},
+		`it lacks "w", the model lacks "w"; use the option Names`: {Names(map[string]string{"w": "v"})},
 	} {
 		if _, err := Read(path, model, opts...); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("error %v, want %s", err, want)
 		}
 	}
 	for want, model := range map[string][]Tensor{
-		`"w" has 6 elements in memory, and the shape [2]`: {Of("w", w, 2)},
-		`two are named "w"`: {model[0], model[0]},
+		`"w" has 6 elements in memory, which does not match its shape [2]`: {Of("w", w, 2)},
+		`two tensors are named "w"`:                                        {model[0], model[0]},
 	} {
 		if err := Write(path, model); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("error %v, want %s", err, want)
 		}
 	}
 	for _, form := range []Form{{Type: safetensors.I16}, {Keep: 2}, {Keep: math.NaN()}, {Type: safetensors.I8, Keep: 0.5}} {
-		if err := Write(path, model, In(form)); err == nil || !strings.Contains(err.Error(), "weights: a form") {
+		if err := Write(path, model, In(form)); err == nil || !strings.Contains(err.Error(), "weights: invalid Form") {
 			t.Errorf("%+v: error %v", form, err)
 		}
 	}
@@ -265,15 +265,15 @@ func TestDamagedForms(t *testing.T) {
 	shape := safetensors.Of("w.shape", []int64{2, 2})
 	values := safetensors.Of("w.compressed", []float32{1})
 	for want, parts := range map[string][]safetensors.Part{
-		`"w" I8 [2 2] has integers and no "w_scale"`:                 {q},
-		`"w_scale" F32 [3] does not have the scales of "w" I8 [2 2]`: {q, scale},
-		`"w" I8 [2 2] has zero points in "w_zero_point" I8 [2 1]`:    {q, safetensors.Of("w_scale", []float32{1, 1}, 2, 1), safetensors.Of("w_zero_point", []int8{1, 1}, 2, 1)},
-		`"w" I64 [4] does not have floats`:                           {safetensors.Of("w", make([]int64, 4))},
-		`has no tensor "w.shape"`:                                    {values},
-		`"w.bitmask" is no bitmask for the shape [2 2]`:              {values, shape},
-		`"w.shape" has the shape [4611686018427387904 4]`:            {values, safetensors.Of("w.shape", []int64{1 << 62, 4})},
-		`weight "w": EOF: its bitmask has more elements`:             {values, shape, safetensors.Of("w.bitmask", []uint8{3, 0}, 2, 1)},
-		`weight "w": has elements that its bitmask lacks`:            {values, shape, safetensors.Of("w.bitmask", []uint8{0, 0}, 2, 1)},
+		`"w" I8 [2 2] has integers, but the file has no scales "w_scale"`: {q},
+		`"w_scale" F32 [3] has the scales of "w" I8 [2 2]`:                {q, scale},
+		`"w" I8 [2 2] has zero points in "w_zero_point" I8 [2 1]`:         {q, safetensors.Of("w_scale", []float32{1, 1}, 2, 1), safetensors.Of("w_zero_point", []int8{1, 1}, 2, 1)},
+		`"w" I64 [4] does not have floats`:                                {safetensors.Of("w", make([]int64, 4))},
+		`has no tensor "w.shape"`:                                         {values},
+		`"w.bitmask" is not a bitmask for the shape [2 2]`:                {values, shape},
+		`"w.shape" specifies the invalid shape [4611686018427387904 4]`:   {values, safetensors.Of("w.shape", []int64{1 << 62, 4})},
+		`weight "w": EOF: its bitmask marks more elements`:                {values, shape, safetensors.Of("w.bitmask", []uint8{3, 0}, 2, 1)},
+		`weight "w": has more stored elements than its bitmask marks`:     {values, shape, safetensors.Of("w.bitmask", []uint8{0, 0}, 2, 1)},
 	} {
 		path := filepath.Join(t.TempDir(), "m.safetensors")
 		if err := safetensors.WriteFile(path, nil, parts...); err != nil {

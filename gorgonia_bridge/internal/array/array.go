@@ -44,7 +44,7 @@ func ofDense(d *tensor.Dense) (Array, error) {
 	case tensor.Float64:
 		a.F64 = d.Float64s()
 	default:
-		return Array{}, fmt.Errorf("is of %v; only float32 and float64 can be trained", d.Dtype())
+		return Array{}, fmt.Errorf("has the element type %v; only float32 and float64 can be trained", d.Dtype())
 	}
 	if d.RequiresIterator() || a.Len() != d.Shape().TotalSize() {
 		return Array{}, fmt.Errorf("is a view %v of %d elements, not contiguous; clone it first", d.Shape(), a.Len())

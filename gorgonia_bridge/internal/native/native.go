@@ -43,7 +43,7 @@ func Open(s gorgonia.Solver) (*Solver, error) {
 		*gorgonia.RMSPropSolver, *gorgonia.AdaGradSolver, *gorgonia.BarzilaiBorweinSolver:
 		return open(reflect.ValueOf(s))
 	}
-	return nil, fmt.Errorf("%T is none of Gorgonia's own solvers, and has no Save and Load, so what it keeps between steps could not be given to peers that come later", s)
+	return nil, fmt.Errorf("%T is not one of Gorgonia's own solvers, and has no Save and Load methods, so its state cannot be sent to peers that join later", s)
 }
 
 func open(p reflect.Value) (*Solver, error) {
@@ -57,14 +57,14 @@ func open(p reflect.Value) (*Solver, error) {
 		case kindOf(f.Type) != 0:
 			s.numbers = append(s.numbers, field{f.Name, reflect.NewAt(f.Type, at).Elem()}) // settable, unlike v.Field(i)
 		case s.Values() > 0:
-			return nil, fmt.Errorf("%v keeps values in more than one place, gorgonia v0.9.18 in one", v.Type())
+			return nil, fmt.Errorf("%v keeps its state in more than one field, unlike in the supported version, gorgonia v0.9.18", v.Type())
 		case f.Type.Kind() == reflect.Slice && isRecord[gorgonia.Value](f.Type.Elem(), "dualValue", "Value", "d"):
 			s.Pairs = (*[]*[2]gorgonia.Value)(at)
 		case f.Type.Kind() == reflect.Map && f.Type.Key() == reflect.TypeFor[*gorgonia.Node]() &&
 			isRecord[tensor.Tensor](f.Type.Elem(), "adamwState", "expMA", "expMASq", "denom"):
 			s.states = (*map[*gorgonia.Node]*[3]tensor.Tensor)(at)
 		default:
-			return nil, fmt.Errorf("field %s of %v has type %v, which gorgonia v0.9.18 does not have there", f.Name, v.Type(), f.Type)
+			return nil, fmt.Errorf("field %s of %v has type %v, unlike in the supported version, gorgonia v0.9.18", f.Name, v.Type(), f.Type)
 		}
 	}
 	return s, nil
@@ -219,7 +219,7 @@ func (s *Solver) Kept(params gorgonia.Nodes) ([][]gorgonia.Value, error) {
 		}
 	}
 	if all != found {
-		return nil, fmt.Errorf("the solver keeps values of %d parameters, %d of them are attached", all, found)
+		return nil, fmt.Errorf("the solver has state for %d parameters, but only %d of them are attached", all, found)
 	}
 	if all == 0 {
 		return nil, nil

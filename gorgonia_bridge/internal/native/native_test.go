@@ -42,7 +42,7 @@ func TestFieldsAreChecked(t *testing.T) {
 		{&newField{}, "field schedule"},
 		{&otherCache{}, "field cache"},
 		{&otherMap{}, "field states"},
-		{&twoCaches{}, "in more than one place"},
+		{&twoCaches{}, "in more than one field"},
 		{(*sameDual)(nil), "is nil"},
 	} {
 		_, err := open(reflect.ValueOf(tt.solver))
